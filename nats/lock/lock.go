@@ -89,14 +89,14 @@ func Campaign(ctx context.Context, client *nats.Client, name string, value []byt
 		case l != nil:
 			l.Release()
 		}
-		if ctx.Err() != nil || !errors.Is(err, ErrLost) && !passes(err) { // after an outage it enters again
+		if ctx.Err() != nil || !errors.Is(err, ErrLost) && !isTransient(err) { // after an outage it enters again
 			return nil, fmt.Errorf("lock: %s: %w", name, err)
 		}
 	}
 }
 
-// passes reports whether a request has failed because no node has answered.
-func passes(err error) bool {
+// isTransient reports whether a request failed because no node replied.
+func isTransient(err error) bool {
 	return errors.Is(err, nats.ErrUnavailable) || errors.Is(err, nats.ErrUnknownOutcome) || errors.Is(err, natsgo.ErrConnectionReconnecting)
 }
 
@@ -166,27 +166,32 @@ func (l *Lock) leaving(ctx context.Context) (context.Context, context.CancelFunc
 	return context.WithTimeout(context.WithoutCancel(ctx), min(l.ttl, 2*time.Second))
 }
 
-// keep renews the key until the context ends. Until is when the context has to end if that fails.
+// keep renews the key until the context ends. The current lease ends at until.
+//
+// A timer ends the lease, so that the guarantee does not depend on a request returning in time.
 func (l *Lock) keep(renew func(context.Context) error, until time.Time) {
-	pause := l.ttl / 4
+	expiry := time.AfterFunc(time.Until(until), func() {
+		l.end(fmt.Errorf("%w: it was not renewed for %v: %w", ErrLost, l.lease(), nats.ErrUnavailable))
+	})
+	defer expiry.Stop()
+	next := until.Add(l.ttl/4 - l.lease())
 	for {
-		next := time.NewTimer(pause)
 		select {
-		case <-next.C:
+		case <-time.After(time.Until(next)):
 		case <-l.ctx.Done():
-			next.Stop()
 			return
 		}
-		asked := time.Now()
-		ctx, cancel := context.WithDeadline(l.ctx, until)
+		sent := time.Now()                                             // the store restarts the TTL no earlier than this
+		ctx, cancel := context.WithDeadline(l.ctx, until.Add(l.ttl/4)) // or the client's timeout would apply
 		err := renew(ctx)
 		cancel()
-		switch left := time.Until(until); {
-		case err == nil: // nobody else can have had the lock meanwhile
-			until, pause = asked.Add(l.lease()), l.ttl/4
-		case passes(err) && left > 0: // the client has given up before the lease ends
-			pause = min(time.Second, left)
-		case l.ctx.Err() == nil:
+		switch {
+		case err == nil:
+			until, next = sent.Add(l.lease()), sent.Add(l.ttl/4)
+			expiry.Reset(time.Until(until))
+		case isTransient(err):
+			next = time.Now().Add(min(time.Second, l.ttl/8))
+		default:
 			l.end(fmt.Errorf("%w: %w", ErrLost, err))
 			return
 		}
@@ -216,7 +221,7 @@ func (l *Lock) awaitTurn(ctx context.Context, name string) error {
 		switch {
 		case waiting.Err() != nil:
 			return context.Cause(waiting)
-		case err != nil && !passes(err):
+		case err != nil && !isTransient(err):
 			return err
 		}
 	}

@@ -2,6 +2,7 @@ package lock
 
 import (
 	"context"
+	"errors"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -70,4 +71,34 @@ func TestLongOutage(t *testing.T) {
 			t.Errorf("the lock has ended %v after its last renewal, after %d requests: %v", held, requests, context.Cause(l.ctx))
 		}
 	})
+}
+
+// TestLeaseEndsWhileARenewalHangs checks that the context ends on time even if a renewal ignores its context.
+func TestLeaseEndsWhileARenewalHangs(t *testing.T) {
+	t.Parallel()
+	for successes := range 3 {
+		synctest.Test(t, func(t *testing.T) {
+			l := &Lock{ttl: 16 * time.Second}
+			l.ctx, l.end = context.WithCancelCause(t.Context())
+			renewed, requests := time.Now(), 0
+			until := renewed.Add(l.lease())
+			l.renewing.Go(func() {
+				l.keep(func(context.Context) error {
+					if requests++; requests > successes {
+						time.Sleep(time.Hour)
+						return errors.New("stuck")
+					}
+					renewed = time.Now()
+					time.Sleep(time.Second) // the lease counts from the request, not from the reply
+					return nil
+				}, until)
+			})
+			<-l.ctx.Done()
+			ended := time.Now()
+			l.renewing.Wait()
+			if held, cause := ended.Sub(renewed), context.Cause(l.ctx); held != 12*time.Second || !errors.Is(cause, ErrLost) {
+				t.Errorf("after %d renewals the context ended %v after the last one, want 12s: %v", successes, held, cause)
+			}
+		})
+	}
 }
