@@ -16,7 +16,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/freeport"
+	"github.com/watchcast/watchcast/internal/testing/freeport"
 )
 
 // project is the Compose project of these tests, so that they do not disturb a running demo. It is

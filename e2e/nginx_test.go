@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/freeport"
+	"github.com/watchcast/watchcast/internal/testing/freeport"
 )
 
 // TestNginx types the session of README that configures nginx. An nginx of the test's own has its files in a directory

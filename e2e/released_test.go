@@ -19,7 +19,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/natstest"
+	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/nats"
 )
 

@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/documented"
+	"github.com/watchcast/watchcast/internal/testing/documented"
 )
 
 func TestDocumentedNumbers(t *testing.T) {

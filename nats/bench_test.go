@@ -3,7 +3,7 @@ package nats
 import (
 	"testing"
 
-	"github.com/watchcast/watchcast/internal/natstest"
+	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/nats/internal/kvtest"
 )
 

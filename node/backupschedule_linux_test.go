@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/smalldisk"
+	"github.com/watchcast/watchcast/internal/testing/smalldisk"
 )
 
 // TestBackupScheduleFullDisk: a node whose disk for backups is full or missing serves on, says what is wrong, and makes

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/internal/archive"
-	"github.com/watchcast/watchcast/internal/longtest"
+	"github.com/watchcast/watchcast/internal/testing/longtest"
 )
 
 // everySecond makes a node keep backups in a directory.

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/internal/certs"
-	"github.com/watchcast/watchcast/internal/freeport"
+	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/node/internal/broker"
 )
 

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/watchcast/watchcast/internal/longtest"
+	"github.com/watchcast/watchcast/internal/testing/longtest"
 )
 
 // TestCloseBesideSnapshot: nodes close quickly while one sends a snapshot to the other, which receives

@@ -12,7 +12,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/watchcast/watchcast/internal/longtest"
+	"github.com/watchcast/watchcast/internal/testing/longtest"
 	"github.com/watchcast/watchcast/node/internal/errs/errstest"
 )
 

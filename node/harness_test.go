@@ -14,28 +14,28 @@ import (
 	natsgo "github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/natstest"
+	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/node/internal/consensus"
 	"github.com/watchcast/watchcast/node/internal/lifecycle"
-	"github.com/watchcast/watchcast/node/internal/nodetest"
 )
 
 // Short names for helpers from package nodetest.
-const patience = nodetest.Patience
+const patience = wait.Patience
 
-func bounded(t testing.TB) context.Context { return nodetest.Bounded(t) }
-func testLogger(t testing.TB) *slog.Logger { return nodetest.Logger(t) }
+func bounded(t testing.TB) context.Context { return wait.Bounded(t) }
+func testLogger(t testing.TB) *slog.Logger { return wait.Logger(t) }
 
 func within[T any](t testing.TB, what string, f func() T) T {
 	t.Helper()
-	return nodetest.Within(t, what, f)
+	return wait.Within(t, what, f)
 }
 
 func eventually(t testing.TB, what string, condition func() bool) {
 	t.Helper()
-	nodetest.Eventually(t, what, condition)
+	wait.Eventually(t, what, condition)
 }
 
 // electionTimeout is for clusters that must keep their leader although a busy machine has long pauses.

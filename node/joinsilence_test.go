@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/freeport"
+	"github.com/watchcast/watchcast/internal/testing/freeport"
 )
 
 // TestJoinThroughSilence: the connection on which a joining node has asked for its vote fails silently.

@@ -3,7 +3,7 @@ package node
 import (
 	"testing"
 
-	"github.com/watchcast/watchcast/internal/freeport"
+	"github.com/watchcast/watchcast/internal/testing/freeport"
 )
 
 // TestBrokersMeetAgain: all nodes stop, and none of the brokers that their configuration names exists any more.

@@ -4,7 +4,7 @@ import (
 	"net"
 	"testing"
 
-	"github.com/watchcast/watchcast/internal/freeport"
+	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/node/internal/errs/errstest"
 )
 

@@ -12,7 +12,7 @@ import (
 	natsgo "github.com/nats-io/nats.go"
 	"github.com/nats-io/nkeys"
 
-	"github.com/watchcast/watchcast/internal/freeport"
+	"github.com/watchcast/watchcast/internal/testing/freeport"
 )
 
 // newNKey creates an NKey, and returns it with its public key.

@@ -6,7 +6,7 @@ import (
 
 	"go.uber.org/goleak"
 
-	"github.com/watchcast/watchcast/internal/longtest"
+	"github.com/watchcast/watchcast/internal/testing/longtest"
 )
 
 // TestMain fails if a closed node has left a goroutine running.

@@ -10,7 +10,7 @@ import (
 	natsgo "github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/longtest"
+	"github.com/watchcast/watchcast/internal/testing/longtest"
 )
 
 // TestMajorityLost stops two of three nodes, so that once the leader and once a follower is left.

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/freeport"
+	"github.com/watchcast/watchcast/internal/testing/freeport"
 )
 
 // TestOneNodeIsNoTwo: the addresses of two members lead to the same node, for example because it has

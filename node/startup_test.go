@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/freeport"
+	"github.com/watchcast/watchcast/internal/testing/freeport"
 )
 
 // heldLog is a log handler that blocks at a certain message until it is released. It keeps all

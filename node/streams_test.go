@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/freeport"
+	"github.com/watchcast/watchcast/internal/testing/freeport"
 )
 
 // TestThousandsOfStreams: a node has thousands of watches over HTTP. An idle one takes little memory,

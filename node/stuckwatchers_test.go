@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/natstest"
+	"github.com/watchcast/watchcast/internal/testing/natstest"
 )
 
 const (

@@ -14,10 +14,10 @@ import (
 
 	natsgo "github.com/nats-io/nats.go"
 
-	"github.com/watchcast/watchcast/internal/freeport"
 	"github.com/watchcast/watchcast/internal/logging"
-	"github.com/watchcast/watchcast/internal/longtest"
 	"github.com/watchcast/watchcast/internal/reload"
+	"github.com/watchcast/watchcast/internal/testing/freeport"
+	"github.com/watchcast/watchcast/internal/testing/longtest"
 )
 
 // TestBrokenFiles replaces the TLS files of a running node with broken ones, in several ways. New

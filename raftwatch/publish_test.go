@@ -11,8 +11,8 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 	natsgo "github.com/nats-io/nats.go"
 
-	"github.com/watchcast/watchcast/internal/freeport"
-	"github.com/watchcast/watchcast/internal/natstest"
+	"github.com/watchcast/watchcast/internal/testing/freeport"
+	"github.com/watchcast/watchcast/internal/testing/natstest"
 )
 
 // TestKilledLeaders: leaders are killed while others write. A plain subscriber receives every

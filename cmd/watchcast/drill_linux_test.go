@@ -13,7 +13,7 @@ import (
 
 	"github.com/watchcast/watchcast/internal/archive"
 	"github.com/watchcast/watchcast/internal/cli"
-	"github.com/watchcast/watchcast/internal/freeport"
+	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/nats"
 )
 

@@ -12,7 +12,7 @@ import (
 	"testing"
 
 	"github.com/watchcast/watchcast/internal/cli"
-	"github.com/watchcast/watchcast/internal/natstest"
+	"github.com/watchcast/watchcast/internal/testing/natstest"
 )
 
 // runner is a running watchcast run of the key k, with a shell command in dir.

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/internal/cli"
-	"github.com/watchcast/watchcast/internal/longtest"
+	"github.com/watchcast/watchcast/internal/testing/longtest"
 )
 
 // asProgram makes the test binary run as watchcast.

@@ -11,7 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/documented"
+	"github.com/watchcast/watchcast/internal/testing/documented"
 )
 
 // TestLimit checks that one line of each kind passes in a period, with the number of suppressed

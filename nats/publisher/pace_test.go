@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/natstest"
+	"github.com/watchcast/watchcast/internal/testing/natstest"
 )
 
 // TestPauseWhileBusy: publishing pauses only while the broker answers late for some time.

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/longtest"
+	"github.com/watchcast/watchcast/internal/testing/longtest"
 )
 
 var (

@@ -16,7 +16,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/freeport"
+	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/membership"
 )

@@ -4,7 +4,7 @@ import (
 	"os"
 	"testing"
 
-	"github.com/watchcast/watchcast/internal/longtest"
+	"github.com/watchcast/watchcast/internal/testing/longtest"
 )
 
 func TestMain(m *testing.M) {

@@ -10,8 +10,8 @@ import (
 
 	"github.com/nats-io/nats-server/v2/server"
 
-	"github.com/watchcast/watchcast/internal/freeport"
-	"github.com/watchcast/watchcast/internal/natstest"
+	"github.com/watchcast/watchcast/internal/testing/freeport"
+	"github.com/watchcast/watchcast/internal/testing/natstest"
 
 	"github.com/watchcast/watchcast/internal/cli"
 )

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/watchcast/watchcast/internal/cli"
-	"github.com/watchcast/watchcast/internal/longtest"
+	"github.com/watchcast/watchcast/internal/testing/longtest"
 )
 
 // machines returns loopback addresses that stand for one machine each, because no other test uses their

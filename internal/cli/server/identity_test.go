@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/freeport"
+	"github.com/watchcast/watchcast/internal/testing/freeport"
 
 	"github.com/watchcast/watchcast/internal/cli"
 )

@@ -9,8 +9,8 @@ import (
 
 	natsgo "github.com/nats-io/nats.go"
 
-	"github.com/watchcast/watchcast/internal/natstest"
-	"github.com/watchcast/watchcast/internal/smalldisk"
+	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/smalldisk"
 
 	"github.com/watchcast/watchcast/internal/cli"
 )

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/freeport"
+	"github.com/watchcast/watchcast/internal/testing/freeport"
 )
 
 // TestSupervisorIsTold: a node tells systemd that it has started, even while it waits for the other

@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/freeport"
+	"github.com/watchcast/watchcast/internal/testing/freeport"
 )
 
 // certificates writes a CA, and a certificate and key for 127.0.0.1. It returns the environment

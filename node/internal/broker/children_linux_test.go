@@ -6,7 +6,7 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/watchcast/watchcast/internal/freeport"
+	"github.com/watchcast/watchcast/internal/testing/freeport"
 )
 
 // TestRestartBesideChildProcesses: a program that starts child processes can stop a node and start it again at the

@@ -3,7 +3,7 @@ package broker
 import (
 	"testing"
 
-	"github.com/watchcast/watchcast/internal/documented"
+	"github.com/watchcast/watchcast/internal/testing/documented"
 )
 
 func TestDocumentedNumbers(t *testing.T) {

@@ -10,7 +10,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/fsm"
-	"github.com/watchcast/watchcast/node/internal/nodetest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
 // growingLog is a compaction whose log grows by entries of a given size. The state machine refuses
@@ -30,7 +30,7 @@ func newGrowingLog(t *testing.T) *growingLog {
 	if err != nil {
 		t.Fatal(err)
 	}
-	store, err := raft.NewFileSnapshotStoreWithLogger(t.TempDir(), 5, RaftLogger(nodetest.Logger(t)))
+	store, err := raft.NewFileSnapshotStoreWithLogger(t.TempDir(), 5, RaftLogger(wait.Logger(t)))
 	if err != nil {
 		t.Fatal(err)
 	}

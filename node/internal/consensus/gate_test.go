@@ -6,7 +6,7 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"github.com/watchcast/watchcast/node/internal/nodetest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
 // TestGate: no write enters a closed gate, and Close waits until the writes inside have left.
@@ -19,8 +19,8 @@ func TestGate(t *testing.T) {
 		}
 	}
 	closed := make(chan error, 1)
-	go func() { closed <- g.Close(nodetest.Bounded(t)) }()
-	nodetest.Eventually(t, "the gate closes", g.IsClosed)
+	go func() { closed <- g.Close(wait.Bounded(t)) }()
+	wait.Eventually(t, "the gate closes", g.IsClosed)
 	if g.Enter() {
 		t.Error("a write has entered a closed gate")
 	}
@@ -31,7 +31,7 @@ func TestGate(t *testing.T) {
 	default:
 	}
 	g.Leave()
-	if err := nodetest.Within(t, "close", func() error { return <-closed }); err != nil {
+	if err := wait.Within(t, "close", func() error { return <-closed }); err != nil {
 		t.Fatal(err)
 	}
 	g.Open()

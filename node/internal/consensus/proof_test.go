@@ -7,9 +7,9 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node/internal/datadir"
 	"github.com/watchcast/watchcast/node/internal/errs"
-	"github.com/watchcast/watchcast/node/internal/nodetest"
 )
 
 // TestMajority: only voters count, and this node only if it is a voter.
@@ -54,7 +54,7 @@ func TestNoProofForAnEarlierTerm(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	nodetest.Eventually(t, "it leads", func() bool { return p.LeadsIn(p.Raft.CurrentTerm()) })
+	wait.Eventually(t, "it leads", func() bool { return p.LeadsIn(p.Raft.CurrentTerm()) })
 	term := p.Raft.CurrentTerm()
 	if err := p.Prove(term, nil); err != nil {
 		t.Errorf("in its term: %v", err)

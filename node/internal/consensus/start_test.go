@@ -11,9 +11,9 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node/internal/datadir"
 	"github.com/watchcast/watchcast/node/internal/errs"
-	"github.com/watchcast/watchcast/node/internal/nodetest"
 	"github.com/watchcast/watchcast/node/internal/raftstore"
 	"github.com/watchcast/watchcast/node/internal/transport"
 )
@@ -76,7 +76,7 @@ func startedIn(t *testing.T, prepare func(*datadir.Dir) error) (*Participant, er
 			t.Error(err)
 		}
 	})
-	return p, p.Start(nodetest.Bounded(t), dir, fsm.New(fsm.Options{}), silent{})
+	return p, p.Start(wait.Bounded(t), dir, fsm.New(fsm.Options{}), silent{})
 }
 
 // silent is a Host that nobody asks.

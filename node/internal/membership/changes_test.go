@@ -7,11 +7,11 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node/internal/consensus"
 	"github.com/watchcast/watchcast/node/internal/datadir"
 	"github.com/watchcast/watchcast/node/internal/errs"
 	"github.com/watchcast/watchcast/node/internal/lifecycle"
-	"github.com/watchcast/watchcast/node/internal/nodetest"
 	"github.com/watchcast/watchcast/node/internal/raftstore"
 	"github.com/watchcast/watchcast/node/internal/transport"
 )
@@ -28,7 +28,7 @@ func (h leading) Lead(context.Context) (uint64, <-chan struct{}, error) { return
 // change that was never committed, so a caller who repeats that is not told that it was made.
 func TestNoChangeAfterTheTerm(t *testing.T) {
 	t.Parallel()
-	log, life := nodetest.Logger(t), lifecycle.New()
+	log, life := wait.Logger(t), lifecycle.New()
 	store, err := raftstore.Open(nil, consensus.RaftLogger(log), life.Fail)
 	if err != nil {
 		t.Fatal(err)
@@ -41,7 +41,7 @@ func TestNoChangeAfterTheTerm(t *testing.T) {
 	if err := c.Start(t.Context(), nil, fsm.New(fsm.Options{}), silent{}); err != nil {
 		t.Fatal(err)
 	}
-	nodetest.Eventually(t, "it leads", func() bool { return c.LeadsIn(c.Raft.CurrentTerm()) })
+	wait.Eventually(t, "it leads", func() bool { return c.LeadsIn(c.Raft.CurrentTerm()) })
 	n := New(Options{ID: "n1"}, leading{term: c.Raft.CurrentTerm()}, log, life)
 	n.Consensus = c
 	if err := n.Promote(t.Context(), "n1"); err != nil {

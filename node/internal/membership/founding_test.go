@@ -8,10 +8,10 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node/internal/consensus"
 	"github.com/watchcast/watchcast/node/internal/datadir"
 	"github.com/watchcast/watchcast/node/internal/lifecycle"
-	"github.com/watchcast/watchcast/node/internal/nodetest"
 	"github.com/watchcast/watchcast/node/internal/raftstore"
 	"github.com/watchcast/watchcast/node/internal/transport"
 )
@@ -57,7 +57,7 @@ func (silent) Over() error { return nil }
 // TestRaftEndsWhileFounding: if Raft ends while a node founds its cluster, the node does not report that
 // its disk has failed.
 func TestRaftEndsWhileFounding(t *testing.T) {
-	log, life := nodetest.Logger(t), lifecycle.New()
+	log, life := wait.Logger(t), lifecycle.New()
 	identity := datadir.NewIdentityFile(datadir.Identity{Node: "n1", Directory: "d"})
 	store, err := raftstore.Open(nil, consensus.RaftLogger(log), life.Fail)
 	if err != nil {

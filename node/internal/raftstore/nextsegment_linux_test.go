@@ -11,7 +11,7 @@ import (
 	walfs "github.com/hashicorp/raft-wal/fs"
 	"github.com/hashicorp/raft-wal/metadb"
 
-	"github.com/watchcast/watchcast/internal/smalldisk"
+	"github.com/watchcast/watchcast/internal/testing/smalldisk"
 )
 
 // TestNoRoomForNextSegment: a segment of the log is full, and there is no free space for the next one. The

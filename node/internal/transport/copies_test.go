@@ -4,15 +4,15 @@ import (
 	"context"
 	"testing"
 
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node/internal/datadir"
-	"github.com/watchcast/watchcast/node/internal/nodetest"
 )
 
 // TestOtherProcessIsAskedOnce: whether a process runs on a copy is found out once. If the old machine of a member does not
 // answer, the member waits for that only with its first connection.
 func TestOtherProcessIsAskedOnce(t *testing.T) {
 	t.Parallel()
-	a := NewPeerAuth(datadir.NewIdentityFile(datadir.Identity{Node: "n1"}), LeastRecent, nodetest.Logger(t), func(err error) { t.Error(err) }, func(string, bool) {})
+	a := NewPeerAuth(datadir.NewIdentityFile(datadir.Identity{Node: "n1"}), LeastRecent, wait.Logger(t), func(err error) { t.Error(err) }, func(string, bool) {})
 	asked := 0
 	a.SetFindOther(func(_ context.Context, p Process) string {
 		asked++

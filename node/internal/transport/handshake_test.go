@@ -13,16 +13,16 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node/internal/datadir"
 	"github.com/watchcast/watchcast/node/internal/errs"
-	"github.com/watchcast/watchcast/node/internal/nodetest"
 )
 
 // newLayer returns the Raft connections of a node with this identity. failed receives the error
 // with which the node stops.
 func newLayer(t *testing.T, self datadir.Identity, failed *error) *Layer {
 	t.Helper()
-	log := nodetest.Logger(t)
+	log := wait.Logger(t)
 	a := NewPeerAuth(datadir.NewIdentityFile(self), LeastRecent, log, func(err error) { *failed = err }, func(string, bool) {})
 	a.SetMembers(func() []raft.Server { return []raft.Server{{ID: "n1"}, {ID: "n2"}, {ID: "n3"}} }, func() bool { return false })
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -51,11 +51,11 @@ func connect(t *testing.T, from, to *Layer) error {
 		}
 		read <- err
 	}()
-	conn, err := from.Dial(raft.ServerAddress(to.Addr().String()), nodetest.Patience)
+	conn, err := from.Dial(raft.ServerAddress(to.Addr().String()), wait.Patience)
 	if err == nil {
 		_, err = conn.Write([]byte("x"))
 	}
-	return errors.Join(err, nodetest.Within(t, "the other end", func() error { return <-read }))
+	return errors.Join(err, wait.Within(t, "the other end", func() error { return <-read }))
 }
 
 // TestWhichPeersAreAccepted: which nodes may connect, and when a node stops by itself.
@@ -123,7 +123,7 @@ func TestMemberReplacesSecondProcess(t *testing.T) {
 		_, err = io.ReadAll(conn)
 		closed <- errors.Join(err, conn.Close())
 	}()
-	conn, err := second.Dial(raft.ServerAddress(self.Addr().String()), nodetest.Patience)
+	conn, err := second.Dial(raft.ServerAddress(self.Addr().String()), wait.Patience)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -135,7 +135,7 @@ func TestMemberReplacesSecondProcess(t *testing.T) {
 	if err := connect(t, self, member); err != nil {
 		t.Fatalf("connecting to the member: %v", err)
 	}
-	nodetest.Within(t, "the end of the connection with the second", func() error { return <-closed })
+	wait.Within(t, "the end of the connection with the second", func() error { return <-closed })
 	var stopped error
 	again := newLayer(t, datadir.Identity{Node: "n2", Directory: "dx", Cluster: "A"}, &stopped)
 	if err := connect(t, again, self); err == nil || !errors.Is(stopped, errs.ErrSameID) {
@@ -285,7 +285,7 @@ func TestPeerStops(t *testing.T) {
 			accepted <- conn
 		}()
 		var err error
-		if e.here, err = self.Dial(raft.ServerAddress(peers[id].Addr().String()), nodetest.Patience); err != nil {
+		if e.here, err = self.Dial(raft.ServerAddress(peers[id].Addr().String()), wait.Patience); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := e.here.Write([]byte("x")); err != nil {
@@ -361,7 +361,7 @@ func TestCopyIsRefused(t *testing.T) {
 		_, err = io.ReadAll(conn)
 		closed <- errors.Join(err, conn.Close())
 	}()
-	conn, err := newLayer(t, same, &failed).Dial(raft.ServerAddress(self.Addr().String()), nodetest.Patience)
+	conn, err := newLayer(t, same, &failed).Dial(raft.ServerAddress(self.Addr().String()), wait.Patience)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -385,7 +385,7 @@ func TestCopyIsRefused(t *testing.T) {
 			t.Errorf("the restarted node is refused: %v", err)
 		}
 	}
-	nodetest.Within(t, "the end of the old connection", func() error { return <-closed })
+	wait.Within(t, "the end of the old connection", func() error { return <-closed })
 	if failed != nil || asked != 4 {
 		t.Errorf("a node stops with %v, and the member was looked for %d times; want 4", failed, asked)
 	}

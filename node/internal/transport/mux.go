@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/listen"
+	"github.com/watchcast/watchcast/node/internal/listen"
 )
 
 // Port listens at a node's Raft address. Raft shares it with the HTTP requests that nodes send each

@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/internal/certs"
-	"github.com/watchcast/watchcast/node/internal/nodetest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
 const ourSecret = "sixteen bytes..."
@@ -66,7 +66,7 @@ func exchange(t *testing.T, secure *TLS, dial func(net.Conn, string) (net.Conn, 
 			conn.Close()
 		}
 	}()
-	defer func() { nodetest.Within(t, "the end of the listener", func() error { <-ended; return nil }) }()
+	defer func() { wait.Within(t, "the end of the listener", func() error { <-ended; return nil }) }()
 	plain, err := net.Dial("tcp", l.Addr().String())
 	if err != nil {
 		t.Fatal(err)
@@ -88,7 +88,7 @@ func exchange(t *testing.T, secure *TLS, dial func(net.Conn, string) (net.Conn, 
 
 func as(node *TLS) func(net.Conn, string) (net.Conn, error) {
 	return func(conn net.Conn, addr string) (net.Conn, error) {
-		ctx, cancel := context.WithTimeout(context.Background(), nodetest.Patience)
+		ctx, cancel := context.WithTimeout(context.Background(), wait.Patience)
 		defer cancel()
 		return node.client(ctx, conn, addr)
 	}

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/watchcast/watchcast/internal/smalldisk"
+	"github.com/watchcast/watchcast/internal/testing/smalldisk"
 )
 
 // TestFullDisk: a full disk may cut a line short. The lines after it are complete, and tell how many others are lost.

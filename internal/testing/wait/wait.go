@@ -1,5 +1,5 @@
-// Package nodetest has helpers for tests of nodes and their parts: time limits for waits, and a logger.
-package nodetest
+// Package wait has the one polling loop and the one time limit that tests use to wait for a condition.
+package wait
 
 import (
 	"context"
