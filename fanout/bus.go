@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/internal/keytree"
-	"github.com/watchcast/watchcast/internal/outcome"
+	"github.com/watchcast/watchcast/internal/kverr"
 )
 
 // Bus is a set of keys inside one program, such as its settings, with any number of watchers. Any
@@ -159,11 +159,11 @@ func (b *Bus) change(e *Event, at *uint64) (uint64, error) {
 	was := b.entries.Get(e.Key)
 	switch {
 	case e.Op == Delete && was == nil:
-		return 0, outcome.New(fmt.Sprintf("fanout: there is no key %q", e.Key), ErrNotFound)
+		return 0, kverr.New(fmt.Sprintf("fanout: there is no key %q", e.Key), ErrNotFound)
 	case at != nil && was == nil && *at != 0:
-		return 0, outcome.New(fmt.Sprintf("fanout: there is no key %q at revision %d", e.Key, *at), ErrConflict)
+		return 0, kverr.New(fmt.Sprintf("fanout: there is no key %q at revision %d", e.Key, *at), ErrConflict)
 	case at != nil && was != nil && *at != was.Revision:
-		return 0, outcome.New(fmt.Sprintf("fanout: key %q is at revision %d", e.Key, was.Revision), ErrConflict)
+		return 0, kverr.New(fmt.Sprintf("fanout: key %q is at revision %d", e.Key, was.Revision), ErrConflict)
 	}
 	b.revision++
 	e.Revision, e.Time = b.revision, time.Now()
@@ -191,7 +191,7 @@ func (b *Bus) Get(key string) (*Event, error) {
 	last := b.entries.Get(key)
 	b.mu.Unlock()
 	if last == nil {
-		return nil, outcome.New(fmt.Sprintf("fanout: there is no key %q", key), ErrNotFound)
+		return nil, kverr.New(fmt.Sprintf("fanout: there is no key %q", key), ErrNotFound)
 	}
 	e := *last
 	e.Value = copied(e.Value)

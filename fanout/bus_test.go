@@ -12,7 +12,7 @@ import (
 	"testing/synctest"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/outcome"
+	"github.com/watchcast/watchcast/internal/kverr"
 )
 
 func ExampleBus() {
@@ -57,7 +57,7 @@ func TestBusModel(t *testing.T) {
 			for n := range changes {
 				key := fmt.Sprint("k.", random.IntN(50))
 				if n%5 == 0 {
-					if _, err := b.Delete(key); err != nil && !errors.Is(err, outcome.ErrNotFound) {
+					if _, err := b.Delete(key); err != nil && !errors.Is(err, kverr.ErrNotFound) {
 						t.Errorf("delete: %v", err)
 					}
 				} else if _, err := b.Put(key, fmt.Append(nil, i, n)); err != nil {
@@ -71,7 +71,7 @@ func TestBusModel(t *testing.T) {
 						fmt.Sscan(string(e.Value), &count)
 					}
 					_, err := b.CompareAndSet("count", at, fmt.Append(nil, count+1))
-					if done = err == nil; err != nil && !errors.Is(err, outcome.ErrConflict) {
+					if done = err == nil; err != nil && !errors.Is(err, kverr.ErrConflict) {
 						t.Errorf("compare and set: %v", err)
 						return
 					}
@@ -198,10 +198,10 @@ func TestBusRefuses(t *testing.T) {
 	_, snapshot := fanout.NewBus(fanout.BusOptions{Registry: fanout.RegistryOptions{Snapshot: func(fanout.Filter) (s fanout.Snapshot, err error) { return }}})
 	for name, c := range map[string]struct{ got, want error }{
 		"an empty key":          {empty, fanout.ErrBadKey},
-		"delete of no key":      {gone, outcome.ErrNotFound},
-		"get of no key":         {nothing, outcome.ErrNotFound},
-		"an old revision":       {old, outcome.ErrConflict},
-		"a revision of no key":  {absent, outcome.ErrConflict},
+		"delete of no key":      {gone, kverr.ErrNotFound},
+		"get of no key":         {nothing, kverr.ErrNotFound},
+		"an old revision":       {old, kverr.ErrConflict},
+		"a revision of no key":  {absent, kverr.ErrConflict},
 		"put after Close":       {closed, fanout.ErrClosed},
 		"several after Close":   {closedAll, fanout.ErrClosed},
 		"no keys":               {none, fanout.ErrBadOption},

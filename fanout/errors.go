@@ -4,7 +4,7 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/watchcast/watchcast/internal/outcome"
+	"github.com/watchcast/watchcast/internal/kverr"
 )
 
 // Errors to compare with [errors.Is]. Every error of this package wraps one of them or a
@@ -12,10 +12,10 @@ import (
 // RegistryOptions.Snapshot returned.
 var (
 	// ErrNotFound means that a key of a [Bus] does not exist. It is the same as in package nats.
-	ErrNotFound = outcome.ErrNotFound
+	ErrNotFound = kverr.ErrNotFound
 	// ErrConflict means that a key of a [Bus] does not have the revision that
 	// [Bus.CompareAndSet] requires. It is the same as in package nats.
-	ErrConflict = outcome.ErrConflict
+	ErrConflict = kverr.ErrConflict
 	// ErrClosed ends a watcher that was stopped, or whose dispatcher ended.
 	ErrClosed = errors.New("fanout: closed")
 	// ErrLagged ends a watcher with the policy [Cancel] that lost events.
@@ -31,7 +31,7 @@ var (
 	// ErrBadKey refuses a key that is empty or too long.
 	ErrBadKey = errors.New("fanout: bad key")
 	// ErrKeyTooLong refuses a key of more than [MaxKeyBytes]. It wraps ErrBadKey.
-	ErrKeyTooLong = outcome.New(ErrBadKey.Error()+": too long", errors.Join(ErrBadKey, outcome.ErrTooLarge))
+	ErrKeyTooLong = kverr.New(ErrBadKey.Error()+": too long", errors.Join(ErrBadKey, kverr.ErrTooLarge))
 	// ErrBadPattern refuses a malformed pattern.
 	ErrBadPattern = errors.New("fanout: bad pattern")
 	// ErrBadOption refuses an option that is out of range or conflicts with another. The text names

@@ -4,19 +4,19 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/watchcast/watchcast/internal/outcome"
+	"github.com/watchcast/watchcast/internal/kverr"
 )
 
 // Errors to compare with [errors.Is]. Every error of this package wraps exactly one of them, or
 // [fanout.ErrBadKey], or [fanout.ErrBadOption].
 var (
 	// ErrNotFound means that the key does not exist. The error is a [*NotFoundError].
-	ErrNotFound = outcome.New("fsm: not found", outcome.ErrNotFound)
+	ErrNotFound = kverr.New("fsm: not found", kverr.ErrNotFound)
 	// ErrConflict means that the key does not have the revision that Command.IfRevision requires.
 	// The error is a [*ConflictError].
-	ErrConflict = outcome.New("fsm: conflict", outcome.ErrConflict)
+	ErrConflict = kverr.New("fsm: conflict", kverr.ErrConflict)
 	// ErrValueTooLarge refuses a value of more than Cluster.MaxValueBytes.
-	ErrValueTooLarge = outcome.New("fsm: value too large", outcome.ErrTooLarge)
+	ErrValueTooLarge = kverr.New("fsm: value too large", kverr.ErrTooLarge)
 	// ErrBadBatch refuses a batch without operations or with too many, one that has a key twice,
 	// and fields that only single commands or only whole batches may have.
 	ErrBadBatch = errors.New("fsm: bad batch")

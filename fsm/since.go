@@ -5,11 +5,11 @@ import (
 	"iter"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/outcome"
+	"github.com/watchcast/watchcast/internal/kverr"
 )
 
 // ErrGone means that the changes since a revision are no longer known. The error is a [*GoneError].
-var ErrGone = outcome.New("fsm: changes are not known", outcome.ErrGone)
+var ErrGone = kverr.New("fsm: changes are not known", kverr.ErrGone)
 
 // GoneError is the [ErrGone] of a revision. List the keys instead, and use the revision of the list
 // from then on.

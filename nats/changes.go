@@ -13,7 +13,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/outcome"
+	"github.com/watchcast/watchcast/internal/kverr"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -65,7 +65,7 @@ func sinceHeader(revision uint64) nats.Header {
 func (c *Client) read(ctx context.Context, op, pattern string, header nats.Header, opts []ReadOption) (*Changes, error) {
 	if err := fanout.CheckPattern(pattern); err != nil {
 		refused := &Error{Code: CodeBadRequest, Description: err.Error()}
-		return nil, outcome.New(refused.Error(), errors.Join(refused, err))
+		return nil, kverr.New(refused.Error(), errors.Join(refused, err))
 	}
 	if err := c.check(ctx); err != nil {
 		return nil, err

@@ -7,21 +7,21 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/outcome"
+	"github.com/watchcast/watchcast/internal/kverr"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
 // Reasons for which a request can fail, for [errors.Is]. The errors of packages node and fsm
 // match them, too.
 var (
-	ErrNotFound    = outcome.ErrNotFound    // the key does not exist
-	ErrConflict    = outcome.ErrConflict    // the key is not at the revision given with [IfRevision]
-	ErrGone        = outcome.ErrGone        // the changes since a revision are no longer known; use [Client.List]
-	ErrTooLarge    = outcome.ErrTooLarge    // the key, the value or all values of a batch are too long
-	ErrUnavailable = outcome.ErrUnavailable // no leader has answered; try again later
+	ErrNotFound    = kverr.ErrNotFound    // the key does not exist
+	ErrConflict    = kverr.ErrConflict    // the key is not at the revision given with [IfRevision]
+	ErrGone        = kverr.ErrGone        // the changes since a revision are no longer known; use [Client.List]
+	ErrTooLarge    = kverr.ErrTooLarge    // the key, the value or all values of a batch are too long
+	ErrUnavailable = kverr.ErrUnavailable // no leader has answered; try again later
 	// ErrUnknownOutcome: the write may have taken effect, or may still do so. Read the key to
 	// find out, or send the write again with the same [RequestID].
-	ErrUnknownOutcome = outcome.ErrUnknown
+	ErrUnknownOutcome = kverr.ErrUnknown
 )
 
 // ErrNotSent matches the error of a request that did not reach a broker, so that nothing was

@@ -8,7 +8,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/origin"
+	"github.com/watchcast/watchcast/internal/clusterid"
 )
 
 // batchTime is how long a mirror waits for the rest of a batch before it asks whether there is more.
@@ -84,7 +84,7 @@ func (f *mirrorFeed) run(ctx context.Context) error {
 			f.change(u)
 		case answered:
 			f.answer = false
-			origin.Tell(ctx, f.watch.answeredBy())
+			clusterid.Report(ctx, f.watch.answeredBy())
 			if f.batch > 0 && u.Revision >= f.revision {
 				f.batch = 0 // what was asked for includes the rest
 			}

@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/outcome"
+	"github.com/watchcast/watchcast/internal/kverr"
 )
 
 // Code tells why a request failed. Over NATS it is the value of the header
@@ -55,14 +55,14 @@ var codes = map[Code]struct {
 	is   error
 }{
 	CodeBadRequest:  {"bad_request", nil},
-	CodeNotFound:    {"not_found", outcome.ErrNotFound},
-	CodeConflict:    {"conflict", outcome.ErrConflict},
-	CodeGone:        {"gone", outcome.ErrGone},
-	CodeTooLarge:    {"too_large", outcome.ErrTooLarge},
+	CodeNotFound:    {"not_found", kverr.ErrNotFound},
+	CodeConflict:    {"conflict", kverr.ErrConflict},
+	CodeGone:        {"gone", kverr.ErrGone},
+	CodeTooLarge:    {"too_large", kverr.ErrTooLarge},
 	CodeBusy:        {"busy", nil},
 	CodeOldMember:   {"old_member", nil},
-	CodeUnavailable: {"unavailable", outcome.ErrUnavailable},
-	CodeUnknown:     {"unknown_outcome", outcome.ErrUnknown},
+	CodeUnavailable: {"unavailable", kverr.ErrUnavailable},
+	CodeUnknown:     {"unknown_outcome", kverr.ErrUnknown},
 
 	http.StatusForbidden:            {"forbidden", nil},
 	http.StatusMethodNotAllowed:     {"bad_method", nil},

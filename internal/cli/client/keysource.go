@@ -12,7 +12,7 @@ import (
 	natsgo "github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/origin"
+	"github.com/watchcast/watchcast/internal/clusterid"
 	"github.com/watchcast/watchcast/nats"
 )
 
@@ -152,7 +152,7 @@ func (f *followFlags) try(ctx context.Context, k *keySource) (*mirror, error) {
 // begin returns a mirror, unless accepts refuses its keys.
 func (k *keySource) begin(ctx context.Context) (_ *mirror, err error) {
 	m := &mirror{}
-	ctx = origin.With(ctx, func(cluster string) {
+	ctx = clusterid.WithCallback(ctx, func(cluster string) {
 		if !m.cluster.CompareAndSwap(nil, &cluster) && k.accepts != nil && *m.cluster.Load() != "" && *m.cluster.Load() != cluster {
 			m.moved.Store(true)
 		}

@@ -12,18 +12,18 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/watchcast/watchcast/internal/outcome"
+	"github.com/watchcast/watchcast/internal/kverr"
 )
 
 // Outcomes of reads and writes.
 var (
-	ErrNoLeader       = outcome.New("node: the cluster has no leader; are a majority of its nodes up and connected?", outcome.ErrUnavailable)
-	ErrNotLeader      = outcome.New("node: another node leads", outcome.ErrUnavailable)
-	ErrUnknownOutcome = outcome.New("node: unknown outcome; read to know", outcome.ErrUnknown)
-	ErrBehind         = outcome.New("node: this node is behind", outcome.ErrUnavailable)
+	ErrNoLeader       = kverr.New("node: the cluster has no leader; are a majority of its nodes up and connected?", kverr.ErrUnavailable)
+	ErrNotLeader      = kverr.New("node: another node leads", kverr.ErrUnavailable)
+	ErrUnknownOutcome = kverr.New("node: unknown outcome; read to know", kverr.ErrUnknown)
+	ErrBehind         = kverr.New("node: this node is behind", kverr.ErrUnavailable)
 	ErrOldMember      = errors.New("node: a member of the cluster runs an older version")
 	ErrBusy           = errors.New("node: too many requests are under way")
-	ErrRestoring      = outcome.New("node: a backup is being restored; repeat it in a moment", outcome.ErrUnavailable)
+	ErrRestoring      = kverr.New("node: a backup is being restored; repeat it in a moment", kverr.ErrUnavailable)
 	ErrBackupTooLarge = errors.New("node: backup too large")
 	ErrClosed         = errors.New("node: closed")
 	ErrUnauthorized   = errors.New("node: not authorized; give a user with the password, a token as a bearer token or a password, or a certificate of the cluster, as the node requires")

@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/outcome"
+	"github.com/watchcast/watchcast/internal/kverr"
 	"github.com/watchcast/watchcast/node/internal/consensus"
 	"github.com/watchcast/watchcast/node/internal/errs"
 	"github.com/watchcast/watchcast/node/internal/lifecycle"
@@ -23,7 +23,7 @@ func (n *Members) Outside() error {
 	if why == nil || from == nil || time.Now().Before(*from) {
 		return nil
 	}
-	return outcome.New("node: this node belongs to no cluster yet: "+*why, errs.ErrNoLeader)
+	return kverr.New("node: this node belongs to no cluster yet: "+*why, errs.ErrNoLeader)
 }
 
 // AwaitCluster waits while this node is about to found or join its cluster, and returns the error of

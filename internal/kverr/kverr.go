@@ -1,6 +1,6 @@
-// Package outcome defines the errors for the possible outcomes of a read or write. The state
-// machine, the node and the client over NATS all use them. Package nats exports them.
-package outcome
+// Package kverr defines the errors of reads and writes that the state machine, the node and the
+// NATS client share. Package nats exports them.
+package kverr
 
 import "errors"
 
