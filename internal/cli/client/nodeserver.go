@@ -5,7 +5,7 @@ import (
 	"net"
 	"os"
 
-	"gopkg.in/yaml.v3"
+	"go.yaml.in/yaml/v3"
 
 	"github.com/watchcast/watchcast/internal/cli"
 	"github.com/watchcast/watchcast/internal/textfile"
