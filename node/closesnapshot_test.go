@@ -22,7 +22,7 @@ func TestCloseBesideSnapshot(t *testing.T) {
 			// close after half a second.
 			const slow, sent = 256 << 10, 128 << 10
 			// A node that waits for the snapshot when it closes does so for longer than stop allows.
-			nodes, links := linked(t, 3, func(c *Config) { c.snapshotStall, c.closePatience = 2*patience, 2*patience })
+			nodes, links := linked(t, 3, func(c *Config) { c.tuning.SnapshotStall, c.tuning.ClosePatience = 2*patience, 2*patience })
 			leader, others := split(t, nodes)
 			for i := range 4 {
 				put(t, leader, fmt.Sprint("k.", i), string(make([]byte, 1<<20-valueHeadroom)))

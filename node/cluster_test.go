@@ -61,7 +61,7 @@ func startCluster(t testing.TB, size int, adjust ...func(*Config)) (nodes []*Nod
 		c := single(t)
 		c.ID = fmt.Sprintf("n%d", i+1)
 		c.Peers, c.Raft = peers, peers[c.ID]
-		c.ElectionTimeout, c.routePing = electionTimeout, routePing
+		c.ElectionTimeout, c.tuning.RoutePing = electionTimeout, routePing
 		c.Routes, c.JoinRoutes, c.ClusterSecret = routes[i], routes, "not a secret"
 		for _, f := range adjust {
 			f(&c)

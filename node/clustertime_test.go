@@ -19,7 +19,7 @@ func timed(t *testing.T, leader *Node) time.Duration {
 	return e.clock.now()
 }
 
-func neverTicks(c *Config) { c.tick = time.Hour }
+func neverTicks(c *Config) { c.tuning.Tick = time.Hour }
 
 // TestTimeSurvivesCleanStop: a restart does not extend the TTL of a key.
 func TestTimeSurvivesCleanStop(t *testing.T) {

@@ -99,7 +99,7 @@ func TestSnapshotWaitsForTheRecord(t *testing.T) {
 	defer cases.Wait()
 	cases.Run(t, "closed before that", func(t *testing.T) {
 		config := single(t)
-		config.recordPatience = time.Hour
+		config.tuning.RecordPatience = time.Hour
 		n := lead(t, config)
 		n.broker.Close() // stops publishing
 		last := put(t, n, "k", "v")
@@ -117,7 +117,7 @@ func TestSnapshotWaitsForTheRecord(t *testing.T) {
 	})
 	cases.Run(t, "given up", func(t *testing.T) {
 		config := single(t)
-		config.recordPatience = time.Millisecond
+		config.tuning.RecordPatience = time.Millisecond
 		n := lead(t, config)
 		n.broker.Close()
 		put(t, n, "k", "w")
@@ -159,7 +159,7 @@ func TestSnapshotIsGivenUp(t *testing.T) {
 // send the restored state to a node that was stopped.
 func TestRestoreBesideSnapshot(t *testing.T) {
 	t.Parallel()
-	nodes := clusterOf(t, 3, func(c *Config) { c.recordPatience = time.Hour })
+	nodes := clusterOf(t, 3, func(c *Config) { c.tuning.RecordPatience = time.Hour })
 	leader, others := split(t, nodes)
 	put(t, leader, "in.backup", "v")
 	backup, _ := backupOf(t, leader)

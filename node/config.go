@@ -12,6 +12,7 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/node/internal/broker"
 	"github.com/watchcast/watchcast/node/internal/consensus"
+	"github.com/watchcast/watchcast/node/internal/inside"
 	"github.com/watchcast/watchcast/node/internal/membership"
 	"github.com/watchcast/watchcast/node/internal/transport"
 )
@@ -229,25 +230,13 @@ type Config struct {
 	// Version is a semantic version that the NATS service and HTTP report. Default "0.0.0".
 	Version string
 
-	openFiles     int           // limit of open files; 0: the limit of the process
-	shares        fileShares    // how the open files are shared out
-	tick          time.Duration // tickPeriod, unless a test sets it
-	startupReport time.Duration // startupReport, unless a test sets it
-	// How long to listen for another cluster before this node founds one; 0: see [Config.listenTime].
-	listen          time.Duration
-	recordPatience  time.Duration  // how long a snapshot waits for the record of published events
-	closePatience   time.Duration  // closePatience, unless a test sets it
-	routePing       time.Duration  // see broker.Embedded
-	keepDeadLeader  bool           // see consensus.Options
-	replacePeriod   time.Duration  // consensus.ReplacePeriod, unless a test sets it
-	snapshotStall   time.Duration  // transport.SnapshotStall, unless a test sets it
-	changeTimeout   time.Duration  // membership.ChangeTimeout, unless a test sets it
-	routesAdvertise string         // address that other brokers dial for routes, if it differs from Routes
-	joinRaft        bool           // Join was a Raft address, and is now the URL of that
-	clients         *broker.Config // content of NATSConfig; nil: none
-	raftTLS         *transport.TLS // set by [Node.secure]
-	routesTLS       *tls.Config
-	sharedTLS       *transport.TLS // of Certs or the cluster secrets; nil: not used
+	tuning    inside.Tuning
+	shares    fileShares     // how the open files are shared out
+	joinRaft  bool           // Join was a Raft address, and is now the URL of that
+	clients   *broker.Config // content of NATSConfig; nil: none
+	raftTLS   *transport.TLS // set by [Node.secure]
+	routesTLS *tls.Config
+	sharedTLS *transport.TLS // of Certs or the cluster secrets; nil: not used
 }
 
 // defaults sets the fields that are empty to their defaults.
@@ -269,23 +258,23 @@ func (c *Config) defaults() {
 	if c.MaxPayload == 0 {
 		c.MaxPayload = 1 << 20
 	}
-	if c.tick == 0 {
-		c.tick = tickPeriod
+	if c.tuning.Tick == 0 {
+		c.tuning.Tick = tickPeriod
 	}
-	if c.startupReport == 0 {
-		c.startupReport = startupReport
+	if c.tuning.StartupReport == 0 {
+		c.tuning.StartupReport = startupReport
 	}
-	if c.recordPatience == 0 {
-		c.recordPatience = recordPatience
+	if c.tuning.RecordPatience == 0 {
+		c.tuning.RecordPatience = recordPatience
 	}
-	if c.closePatience == 0 {
-		c.closePatience = closePatience
+	if c.tuning.ClosePatience == 0 {
+		c.tuning.ClosePatience = closePatience
 	}
-	if c.replacePeriod == 0 {
-		c.replacePeriod = consensus.ReplacePeriod
+	if c.tuning.ReplacePeriod == 0 {
+		c.tuning.ReplacePeriod = consensus.ReplacePeriod
 	}
-	if c.changeTimeout == 0 {
-		c.changeTimeout = membership.ChangeTimeout
+	if c.tuning.ChangeTimeout == 0 {
+		c.tuning.ChangeTimeout = membership.ChangeTimeout
 	}
 	if c.ElectionTimeout == 0 {
 		c.ElectionTimeout = DefaultElectionTimeout
@@ -317,5 +306,5 @@ func (c *Config) listenTime() time.Duration {
 	if c.Routes == "" && c.NATSURL == "" {
 		return 0 // no other node uses this broker
 	}
-	return cmp.Or(c.listen, protocol.BeaconPeriod*5/2)
+	return cmp.Or(c.tuning.Listen, protocol.BeaconPeriod*5/2)
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node/internal/errs/errstest"
+	"github.com/watchcast/watchcast/node/internal/inside"
 )
 
 // TestBadConfig: each error wraps ErrConfig, and has one line with the field, its value and advice.
@@ -57,7 +58,7 @@ func TestBadConfig(t *testing.T) {
 		{"payload too large", Config{MaxPayload: 65 << 20}, []string{"MaxPayload", "68157440", "67108864"}},
 		{"payload negative", Config{MaxPayload: -1}, []string{"MaxPayload", "-1"}},
 		{"clients negative", Config{MaxClients: -1}, []string{"MaxClients", "-1", "1 or more"}},
-		{"more clients than files", Config{MaxClients: 200, openFiles: 256}, []string{"MaxClients", "200", "256", "128", "give less", "ulimit -n"}},
+		{"more clients than files", Config{MaxClients: 200, tuning: inside.Tuning{OpenFiles: 256}}, []string{"MaxClients", "200", "256", "128", "give less", "ulimit -n"}},
 		{"clients of an external broker", Config{NATSURL: "nats://127.0.0.1:4222", MaxClients: 5}, []string{"MaxClients", "NATSURL", "leave it out"}},
 		{"two brokers", Config{NATSURL: "nats://127.0.0.1:4222", NATS: "127.0.0.1:4223"}, []string{"NATSURL", "leave out", "NATS"}},
 		{"external brokers of no URL", Config{NATSURL: ", ,"}, []string{"NATSURL", `", ,"`, "give the URL of a broker"}},

@@ -30,7 +30,7 @@ func TestUnknownConnectionsAreLimited(t *testing.T) {
 	t.Parallel()
 	var log logged
 	c := single(t)
-	c.openFiles = 128
+	c.tuning.OpenFiles = 128
 	c.ID, c.Raft, c.Logger = "n1", "127.0.0.1:0", slog.New(slog.NewTextHandler(&log, nil))
 	n := lead(t, c)
 	port := n.consensus.Port
@@ -68,7 +68,7 @@ func TestFullWeb(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			c := serving(t)
-			c.openFiles = 128
+			c.tuning.OpenFiles = 128
 			if name == "https" {
 				files := newAuthority(t).issue()
 				c.HTTPTLS = HTTPTLS{files.Cert, files.Key}

@@ -50,7 +50,7 @@ func (n consensusNode) Recorded(revision uint64, void <-chan struct{}) error {
 	if n.dir == nil {
 		return nil
 	}
-	patience := time.NewTimer(n.config.recordPatience)
+	patience := time.NewTimer(n.config.tuning.RecordPatience)
 	defer patience.Stop()
 	tick := time.NewTicker(recordPoll)
 	defer tick.Stop()

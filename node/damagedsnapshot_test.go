@@ -189,7 +189,7 @@ func TestDamagedSnapshotIsTriedAgain(t *testing.T) {
 func TestDamagedSnapshotsArePaced(t *testing.T) {
 	t.Parallel()
 	c := single(t)
-	c.replacePeriod = 2 * time.Second
+	c.tuning.ReplacePeriod = 2 * time.Second
 	n := lead(t, c)
 	put(t, n, "k", "v")
 	takeSnapshot(t, n)
@@ -205,8 +205,8 @@ func TestDamagedSnapshotsArePaced(t *testing.T) {
 		eventually(t, "another one takes its place", func() bool { return newestDir(t, n) != dir })
 		replaced[i] = time.Now()
 	}
-	if got := replaced[1].Sub(replaced[0]); got < c.replacePeriod/2 {
-		t.Errorf("two were replaced within %v; want %v between them", got, c.replacePeriod)
+	if got := replaced[1].Sub(replaced[0]); got < c.tuning.ReplacePeriod/2 {
+		t.Errorf("two were replaced within %v; want %v between them", got, c.tuning.ReplacePeriod)
 	}
 	if got := n.Status().Log.Damaged; got != 2 {
 		t.Errorf("%d damaged snapshots are counted; want 2", got)

@@ -31,7 +31,7 @@ func (e *leaderTerm) expire(ctx context.Context) {
 		first, changed := n.machine.NextExpiry()
 		var due <-chan time.Time
 		if first != 0 { // a key has a time to live
-			wait := min(first, n.machine.Time()+n.config.tick) - e.clock.now()
+			wait := min(first, n.machine.Time()+n.config.tuning.Tick) - e.clock.now()
 			if wait <= 0 {
 				err := e.recordTime()
 				if errors.Is(err, errs.ErrRestoring) {

@@ -175,11 +175,11 @@ func TestTTLSurvivesItsLeader(t *testing.T) {
 func TestTick(t *testing.T) {
 	t.Parallel()
 	config := single(t)
-	config.tick = 20 * time.Millisecond
+	config.tuning.Tick = 20 * time.Millisecond
 	n := lead(t, config)
 	before := put(t, n, "plain", "")
 	began := time.Now()
-	eventually(t, "some ticks have passed", func() bool { return time.Since(began) > 5*config.tick })
+	eventually(t, "some ticks have passed", func() bool { return time.Since(began) > 5*config.tuning.Tick })
 	if n.Revision() != before {
 		t.Errorf("at revision %d after the last write, which was %d", n.Revision(), before)
 	}
@@ -187,7 +187,7 @@ func TestTick(t *testing.T) {
 		t.Fatal(err)
 	}
 	first := n.machine.Time()
-	eventually(t, "the cluster's time advances", func() bool { return n.machine.Time() > first+10*config.tick })
+	eventually(t, "the cluster's time advances", func() bool { return n.machine.Time() > first+10*config.tuning.Tick })
 	reached := n.machine.Time()
 	stop(t, n)
 	n = lead(t, config)
@@ -200,7 +200,7 @@ func TestTick(t *testing.T) {
 // longer because the leader changes as planned.
 func TestTimeIsHandedOver(t *testing.T) {
 	t.Parallel()
-	nodes := clusterOf(t, 3, func(c *Config) { c.tick = time.Hour }) // otherwise a tick may write it
+	nodes := clusterOf(t, 3, func(c *Config) { c.tuning.Tick = time.Hour }) // otherwise a tick may write it
 	leader, _ := split(t, nodes)
 	if _, err := leader.Put(bounded(t), "k", nil, TTL(time.Hour)); err != nil {
 		t.Fatal(err)

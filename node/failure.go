@@ -43,7 +43,7 @@ func (n *Node) limitClose() (stop func() bool) {
 	if n.consensus == nil || !n.consensus.HasOthers() { // Start has failed before Raft, or this is a single node
 		return func() bool { return true }
 	}
-	patience := n.config.closePatience
+	patience := n.config.tuning.ClosePatience
 	if n.consensus.IsRestoring() {
 		patience += settleTime
 	}

@@ -27,7 +27,7 @@ type audience struct {
 	once   *mirror // a self-healing watch without verification, of keys that change only once
 	raw    *mirror
 	crowd  *crowd
-	within *inside
+	within *localWatcher
 }
 
 // listen starts an audience at a node. Its clients reach the broker through a link.
@@ -173,8 +173,8 @@ func (m *mirror) rawReceiver(log *fanouttest.Log, name, pattern string, last uin
 	return r
 }
 
-// inside is an in-process watcher that was registered before the first change.
-type inside struct {
+// localWatcher is an in-process watcher that was registered before the first change.
+type localWatcher struct {
 	t    *testing.T
 	node *Node
 
@@ -182,9 +182,9 @@ type inside struct {
 	events []*fanout.Event
 }
 
-func insideOf(t *testing.T, n *Node) *inside {
+func insideOf(t *testing.T, n *Node) *localWatcher {
 	t.Helper()
-	i := &inside{t: t, node: n}
+	i := &localWatcher{t: t, node: n}
 	w := watch(t, n, ">", fanout.FromRevision(1), fanout.WithBuffer(fanout.MaxBuffer))
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
@@ -203,13 +203,13 @@ func insideOf(t *testing.T, n *Node) *inside {
 	return i
 }
 
-func (i *inside) all() []*fanout.Event {
+func (i *localWatcher) all() []*fanout.Event {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	return slices.Clone(i.events)
 }
 
-func (i *inside) reached(revision uint64) bool {
+func (i *localWatcher) reached(revision uint64) bool {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	return len(i.events) > 0 && i.events[len(i.events)-1].Revision >= revision
@@ -217,7 +217,7 @@ func (i *inside) reached(revision uint64) bool {
 
 // check compares what the watcher received with what was committed. For a killed node it checks only
 // what had arrived.
-func (i *inside) check(log *fanouttest.Log, last uint64, gone bool) {
+func (i *localWatcher) check(log *fanouttest.Log, last uint64, gone bool) {
 	i.t.Helper()
 	r := log.Receiver("within "+i.node.ID(), filterOf(i.t, ">"), 0)
 	for _, e := range i.all() {

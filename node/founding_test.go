@@ -211,7 +211,7 @@ func TestRefusedOutsideCluster(t *testing.T) {
 	alone := func(t *testing.T) Config {
 		c := foundersOf(t, 3)[0]
 		withHTTP(&c)
-		c.changeTimeout = time.Second
+		c.tuning.ChangeTimeout = time.Second
 		return c
 	}
 	for why, config := range map[string]func(*testing.T) Config{
@@ -311,7 +311,7 @@ func TestFoundersThatLeft(t *testing.T) {
 	waitReady(t, successor)
 
 	again := founder.config
-	again.DataDir, again.listen = t.TempDir(), 0
+	again.DataDir, again.tuning.Listen = t.TempDir(), 0
 	for name, peers := range map[string]map[string]string{"with its peers": again.Peers, "alone": nil} {
 		again.Peers = peers
 		n := start(t, again)

@@ -46,7 +46,7 @@ func TestFullRoute(t *testing.T) {
 	const waiting = 8 << 20
 	var linkBetween *link
 	far := bareBroker(t, "far", 128<<20, func(c *Config) { linkBetween = newLink(t, c.Routes) })
-	near := bareBroker(t, "near", waiting, func(c *Config) { c.JoinRoutes, c.routesAdvertise = []string{linkBetween.addr()}, nowhere })
+	near := bareBroker(t, "near", waiting, func(c *Config) { c.JoinRoutes, c.tuning.RoutesAdvertise = []string{linkBetween.addr()}, nowhere })
 	eventually(t, "there is a route", func() bool { return near.NumRoutes() == 1 && far.NumRoutes() == 1 })
 	conn := connect(t, far.ClientURL())
 	heard := subscribe(t, conn, ">")

@@ -30,7 +30,7 @@ func TestGivenUpCluster(t *testing.T) {
 	for _, back := range [][]*Node{old[1:2], old[1:]} { // one comes first
 		var nodes []*Node
 		for _, n := range back {
-			n.config.listen = 0 // the default
+			n.config.tuning.Listen = 0 // the default
 			nodes = append(nodes, start(t, n.config))
 		}
 		eventually(t, "the lost nodes stop themselves", func() bool {

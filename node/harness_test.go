@@ -49,17 +49,19 @@ const routePing = 5 * time.Second
 func impatient(c *Config) { c.ElectionTimeout = 3 * time.Second }
 
 // hasty is for nodes that close while the others store nothing.
-func hasty(c *Config) { c.closePatience = time.Second }
+func hasty(c *Config) { c.tuning.ClosePatience = time.Second }
 
 // simulated is for tests that act as the other nodes of a cluster.
-func simulated(c *Config) { c.keepDeadLeader = true }
+func simulated(c *Config) { c.tuning.KeepDeadLeader = true }
 
 // unrecorded makes snapshots not wait for the record of published events, which takes up to a beacon period.
-func unrecorded(c *Config) { c.recordPatience = time.Millisecond }
+func unrecorded(c *Config) { c.tuning.RecordPatience = time.Millisecond }
 
 // single returns the configuration of a single node on free ports.
 func single(t testing.TB) Config {
-	return Config{DataDir: t.TempDir(), NATS: "127.0.0.1:0", HTTP: Off, Logger: testLogger(t), listen: time.Millisecond}
+	c := Config{DataDir: t.TempDir(), NATS: "127.0.0.1:0", HTTP: Off, Logger: testLogger(t)}
+	c.tuning.Listen = time.Millisecond
+	return c
 }
 
 // inMemoryAlone is single without a disk, for tests with thousands of writes that do not depend on the

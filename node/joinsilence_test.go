@@ -47,7 +47,7 @@ func TestJoinThroughSilence(t *testing.T) {
 	}()
 	leader := lead(t, c)
 	joining := joiner(t, leader, "n2")
-	joining.changeTimeout = time.Second
+	joining.tuning.ChangeTimeout = time.Second
 	join(t, joining)
 	awaitMember(t, leader, "n2", true)
 	(<-dead).Close()

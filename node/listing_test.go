@@ -99,7 +99,7 @@ func sinceHeader(revision uint64) natsgo.Header {
 func TestListOverNATS(t *testing.T) {
 	t.Parallel()
 	config := single(t)
-	config.tick = time.Hour // otherwise the node would write entries because of the key with a TTL
+	config.tuning.Tick = time.Hour // otherwise the node would write entries because of the key with a TTL
 	n := lead(t, config)
 	conn := connect(t, n.NATSURL())
 	list := func(subject, pattern string, header natsgo.Header) listing {

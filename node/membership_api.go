@@ -155,8 +155,8 @@ func (n membersNode) NewestRoute() time.Time { return n.broker.NewestRoute() }
 // which the other nodes reach this one.
 func (n membersNode) RoutesAddress() string {
 	listens := n.broker.RoutesAddr()
-	if n.config.routesAdvertise != "" || listens == "" {
-		return n.config.routesAdvertise
+	if n.config.tuning.RoutesAdvertise != "" || listens == "" {
+		return n.config.tuning.RoutesAdvertise
 	}
 	_, port, _ := net.SplitHostPort(listens) // Routes may have port 0
 	host, _, _ := net.SplitHostPort(n.config.Routes)

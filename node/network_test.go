@@ -35,7 +35,7 @@ func newNetwork(t *testing.T, adjust ...func(*Config)) *network {
 		// Long enough for pauses of the machine, short enough for quick elections.
 		c.ElectionTimeout = 1500 * time.Millisecond
 		// The nodes cannot agree on one address for each, so none may tell the leader its own.
-		c.changeTimeout = time.Nanosecond
+		c.tuning.ChangeTimeout = time.Nanosecond
 	}}, adjust...)...)
 	for _, n := range w.nodes {
 		w.clients[n.ID()] = newLink(t, strings.TrimPrefix(n.NATSURL(), "nats://"))

@@ -83,7 +83,7 @@ func Start(ctx context.Context, c Config) (_ *Node, err error) {
 		return nil, err
 	}
 	if membership.FoundsAtOnce(ctx) {
-		c.listen = time.Nanosecond
+		c.tuning.Listen = time.Nanosecond
 	}
 	c.Logger = logging.Limit(c.Logger)
 	n := &Node{
@@ -105,7 +105,7 @@ func Start(ctx context.Context, c Config) (_ *Node, err error) {
 		ElectionTimeout: c.ElectionTimeout,
 		ListenFirst:     c.listenTime(),
 		Headroom:        valueHeadroom,
-		ChangeTimeout:   c.changeTimeout,
+		ChangeTimeout:   c.tuning.ChangeTimeout,
 	}, membersNode{n}, n.log, n.life)
 	n.warnSecretFiles()
 	n.startup.at(func() string { return "opening its data directory" })
@@ -173,9 +173,9 @@ func (n *Node) openStores() (err error) {
 		Strangers:       c.shares.raft,
 		ElectionTimeout: c.ElectionTimeout,
 		MaxLogBytes:     c.MaxLogBytes,
-		ReplacePeriod:   c.replacePeriod,
-		SnapshotStall:   c.snapshotStall,
-		KeepDeadLeader:  c.keepDeadLeader,
+		ReplacePeriod:   c.tuning.ReplacePeriod,
+		SnapshotStall:   c.tuning.SnapshotStall,
+		KeepDeadLeader:  c.tuning.KeepDeadLeader,
 		RouteTo:         n.routeTo,
 		Auth:            n.newPeerAuth(),
 		Logger:          c.Logger,

@@ -61,7 +61,7 @@ func (c *Config) checkFiles() error {
 	if c.MaxClients > 0 && c.NATSURL != "" {
 		return errs.BadConfig("%s is for the embedded broker, and %s uses an existing one; leave it out", errs.Field("MaxClients"), errs.Field("NATSURL"))
 	}
-	files := c.openFiles
+	files := c.tuning.OpenFiles
 	if files == 0 {
 		files = openFiles()
 	}

@@ -21,7 +21,7 @@ func TestRestoreKeepsTimeToLive(t *testing.T) {
 			t.Parallel()
 			at := func(now time.Duration) *Node {
 				config := single(t)
-				config.tick = time.Hour // a tick would hide an error of the restore
+				config.tuning.Tick = time.Hour // a tick would hide an error of the restore
 				n := lead(t, config)
 				e, _ := n.currentTerm()
 				if now > 0 {

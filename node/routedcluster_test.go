@@ -67,7 +67,7 @@ func linkRoutes(t *testing.T, links map[string]*link) func(*Config) {
 			clear(links)
 		}
 		all := c.JoinRoutes
-		c.JoinRoutes, c.routesAdvertise, c.routePing = nil, nowhere, 0
+		c.JoinRoutes, c.tuning.RoutesAdvertise, c.tuning.RoutePing = nil, nowhere, 0
 		for other := 1; other < own; other++ {
 			name := fmt.Sprintf("n%d-n%d", own, other)
 			links[name] = newLink(t, all[other-1])

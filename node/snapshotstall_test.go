@@ -16,7 +16,7 @@ import (
 // does not wait, and takes part in the next election.
 func TestLeaderGoesWithinSnapshot(t *testing.T) {
 	t.Parallel()
-	nodes := clusterOf(t, 3, impatient, func(c *Config) { c.snapshotStall = time.Second })
+	nodes := clusterOf(t, 3, impatient, func(c *Config) { c.tuning.SnapshotStall = time.Second })
 	leader, others := split(t, nodes)
 	put(t, leader, "k", "v")
 	const size = 1 << 20

@@ -117,7 +117,7 @@ func TestMovedNodeLeadsFirst(t *testing.T) {
 // a second answer. After a short interruption heartbeats come before that, and its address is right.
 func TestInterruptionMovesNobody(t *testing.T) {
 	t.Parallel()
-	w := newNetwork(t, func(c *Config) { c.changeTimeout, c.ElectionTimeout = 0, 3*time.Second }) // long, so that this leader stays
+	w := newNetwork(t, func(c *Config) { c.tuning.ChangeTimeout, c.ElectionTimeout = 0, 3*time.Second }) // long, so that this leader stays
 	leader, others := split(t, w.nodes)
 	follower := others[0]
 	for _, n := range []*Node{leader, others[1]} { // the follower still reaches them

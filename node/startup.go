@@ -41,7 +41,7 @@ func (n *Node) reportStartup(ctx context.Context) {
 	var said string
 	var at time.Time
 	for {
-		lifecycle.Pause(ctx, n.config.startupReport)
+		lifecycle.Pause(ctx, n.config.tuning.StartupReport)
 		if ctx.Err() != nil || n.life.Closing() || n.members.Removed.Load() || n.Err() != nil { // these are logged elsewhere
 			return
 		}

@@ -75,7 +75,7 @@ func TestStartIsSeen(t *testing.T) {
 	stop(t, n)
 
 	log, during, release := holdAt(t, "initial configuration") // Raft logs this after it has read the log
-	config.Logger, config.startupReport = slog.New(log), time.Millisecond
+	config.Logger, config.tuning.StartupReport = slog.New(log), time.Millisecond
 	started := make(chan *Node, 1)
 	go func() {
 		n, err := Start(bounded(t), config)

@@ -227,7 +227,7 @@ func TestTransferToSilentNode(t *testing.T) {
 func TestTransferThroughFollower(t *testing.T) {
 	t.Parallel()
 	w := &network{routes: make(map[string]*link)}
-	soon := func(c *Config) { c.changeTimeout = 3 * time.Second }
+	soon := func(c *Config) { c.tuning.ChangeTimeout = 3 * time.Second }
 	nodes := clusterOf(t, 3, linkRoutes(t, w.routes), impatient, withHTTP, soon)
 	leader, others := split(t, nodes)
 	to, asked := others[0].ID(), others[1]

@@ -147,7 +147,7 @@ func TestRaftPort(t *testing.T) {
 	t.Parallel()
 	c := serving(t)
 	c.ID, c.Raft, c.ElectionTimeout = "n1", freeport.Address(t), electionTimeout
-	c.openFiles = 256 // so that a few connections reach the limit
+	c.tuning.OpenFiles = 256 // so that a few connections reach the limit
 	n := lead(t, c)
 	addr := n.config.Raft
 	var who membership.Introduction

@@ -1,0 +1,61 @@
+// Package inside gives the test harness access to a node without adding to the node's public API.
+//
+// Package node imports this package and sets [TuningOf] and [PartsOf]. They take an any because
+// naming the types of package node here would be an import cycle; package clustertest has typed
+// wrappers.
+package inside
+
+import (
+	"time"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/node/internal/broker"
+	"github.com/watchcast/watchcast/node/internal/consensus"
+	"github.com/watchcast/watchcast/node/internal/datadir"
+	"github.com/watchcast/watchcast/node/internal/httpapi"
+	"github.com/watchcast/watchcast/node/internal/lifecycle"
+	"github.com/watchcast/watchcast/node/internal/membership"
+	"github.com/watchcast/watchcast/node/internal/publishing"
+)
+
+// Tuning holds the settings of a node that users cannot change. A zero field selects the default.
+type Tuning struct {
+	OpenFiles       int           // limit of open files; default: that of the process
+	Tick            time.Duration // how often the leader advances the cluster's time while keys have a TTL
+	StartupReport   time.Duration // how often a slow startup is logged
+	Listen          time.Duration // how long to listen for an existing cluster before bootstrapping one
+	RecordPatience  time.Duration // how long a snapshot waits for the record of published events
+	ClosePatience   time.Duration // how long Close waits for followers that store nothing
+	RoutePing       time.Duration // see broker.Embedded
+	RoutesAdvertise string        // address that other NATS servers dial for routes; default: Config.Routes
+	KeepDeadLeader  bool          // see consensus.Options
+	ReplacePeriod   time.Duration // default: consensus.ReplacePeriod
+	SnapshotStall   time.Duration // default: transport.SnapshotStall
+	ChangeTimeout   time.Duration // default: membership.ChangeTimeout
+}
+
+// Parts holds the components of a started node.
+type Parts struct {
+	Config      any          // a *node.Config, with the defaults filled in
+	Dir         *datadir.Dir // nil if the node keeps its data in memory
+	Ring        *fanout.Ring
+	Machine     *fsm.FSM
+	Broker      *broker.Broker
+	Consensus   *consensus.Participant
+	Web         *httpapi.Server // nil if HTTP is off
+	Publishing  *publishing.Publishing
+	Members     *membership.Members
+	Life        *lifecycle.Life
+	RestoreGate *consensus.Gate // closed while a restore holds back writes
+
+	Leads   func() bool   // reports whether the node is the leader and accepts writes
+	Unready func() string // returns why /readyz fails, or ""
+}
+
+var (
+	// TuningOf returns the settings in a *node.Config.
+	TuningOf func(config any) *Tuning
+	// PartsOf returns the components of a *node.Node.
+	PartsOf func(node any) Parts
+)
