@@ -7,6 +7,5 @@ import (
 )
 
 func main() {
-	server.WakeRarely()
 	cli.Main(server.Node)
 }

@@ -50,12 +50,7 @@ Shell
 See watchcast COMMAND --help for the flags, and watchcast --version for the version.
 `
 
-func main() {
-	if len(os.Args) > 1 && os.Args[1] == "node" {
-		server.WakeRarely()
-	}
-	cli.Main(run)
-}
+func main() { cli.Main(run) }
 
 // run is the program. It returns the exit code.
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {

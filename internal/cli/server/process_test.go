@@ -26,7 +26,6 @@ import (
 const asNode = "WATCHCAST_TEST_AS_NODE"
 
 func TestMain(m *testing.M) {
-	WakeRarely() // the nodes inherit it, and need not start twice
 	if os.Getenv(asNode) != "" {
 		useTestNames()
 		cli.Main(Node)

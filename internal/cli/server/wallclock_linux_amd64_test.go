@@ -45,7 +45,7 @@ func startWithClock(t *testing.T, env []string, args ...string) (*process, *wall
 	defer runtime.UnlockOSThread()
 	cmd := exec.Command(os.Args[0], args...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Ptrace: true}
-	p := startCommand(t, cmd, append(env, slackSet+"=yes")) // a new start would bring the original clock back
+	p := startCommand(t, cmd, env)
 	pid := cmd.Process.Pid
 	var status unix.WaitStatus
 	if _, err := unix.Wait4(pid, &status, 0, nil); err != nil || !status.Stopped() {

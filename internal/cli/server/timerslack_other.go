@@ -1,6 +1,0 @@
-//go:build !linux
-
-package server
-
-// WakeRarely does something only on Linux.
-func WakeRarely() {}
