@@ -102,7 +102,8 @@ func startBareMember(dir string, self raft.Server, servers raft.Configuration, t
 	conf.ElectionTimeout = 250 * time.Millisecond
 	conf.LeaderLeaseTimeout = 200 * time.Millisecond
 	if len(servers.Servers) > 1 {
-		conf.HeartbeatTimeout, conf.ElectionTimeout, conf.LeaderLeaseTimeout = trioElection, trioElection, trioElection*4/5
+		const election = time.Second // long enough that a busy host causes no elections
+		conf.HeartbeatTimeout, conf.ElectionTimeout, conf.LeaderLeaseTimeout = election, election, election*4/5
 	}
 	conf.MaxAppendEntries = 256
 	conf.BatchApplyCh = true

@@ -13,7 +13,6 @@ import (
 	natsgo "github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/fsm"
-	"github.com/watchcast/watchcast/internal/cli"
 )
 
 // natsRaft is the least that answers a put over NATS when a majority has it on disk: each process has a NATS server
@@ -46,7 +45,7 @@ func serveNATSRaft(args []string) int {
 	if err := natsRaftMember(args[0], strings.Split(args[1], ","), args[2], args[3:]); err != nil {
 		fmt.Fprintln(os.Stderr, "nats-raft:", err)
 	}
-	return cli.Failed
+	return exitFailed
 }
 
 // natsRaftMember answers puts while its Raft node leads.

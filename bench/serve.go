@@ -1,22 +1,18 @@
 package main
 
 import (
-	"context"
 	"flag"
 	"fmt"
 	"io"
 	"maps"
 	"os"
 	"os/exec"
-	"os/signal"
 	"slices"
-	"syscall"
+	"strings"
+	"sync"
 
 	"github.com/nats-io/nats-server/v2/server"
 	"go.etcd.io/etcd/server/v3/etcdmain"
-
-	"github.com/watchcast/watchcast/internal/cli"
-	node "github.com/watchcast/watchcast/internal/cli/server"
 )
 
 // serveFlag makes this program run as a server: --serve PROGRAM ARGUMENT... It must be the first
@@ -26,24 +22,18 @@ const serveFlag = "--serve"
 // programs are the servers that this program can run, by name. Each function returns the exit
 // code.
 var programs = map[string]func(args []string) int{
-	"watchcast": func(args []string) int {
-		node.WakeRarely()
-		ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-		defer stop()
-		return node.Watchcast(ctx, args, os.Stdout, os.Stderr)
-	},
 	"etcd": func(args []string) int {
 		etcdmain.Main(append([]string{"etcd"}, args...))
-		return cli.OK
+		return exitOK
 	},
 	"nats-server": func(args []string) int {
 		s, err := startNATSServer(args)
 		if err != nil {
 			fmt.Fprintln(os.Stderr, "nats-server:", err)
-			return cli.Failed
+			return exitFailed
 		}
 		s.WaitForShutdown()
-		return cli.OK
+		return exitOK
 	},
 	"nats-raft": serveNATSRaft,
 }
@@ -77,8 +67,29 @@ func serve(args []string) int {
 	return programs[args[0]](args[1:])
 }
 
-// serverCommand returns the command that starts a server in a process of its own.
+// watchcastBinary builds cmd/watchcast, a tool of this module, and returns its path in Go's build cache.
+var watchcastBinary = sync.OnceValues(func() (string, error) {
+	var stderr strings.Builder
+	build := exec.Command("go", "tool", "-n", "watchcast")
+	build.Stderr = &stderr
+	path, err := build.Output()
+	if err != nil {
+		return "", fmt.Errorf("build watchcast (run this program with go run -C bench .): %w: %s", err, &stderr)
+	}
+	return strings.TrimSpace(string(path)), nil
+})
+
+// serverCommand returns the command that starts watchcast or one of [programs] in its own process.
 func serverCommand(program string, args ...string) *exec.Cmd {
+	if program == "watchcast" {
+		path, err := watchcastBinary()
+		if err != nil {
+			return &exec.Cmd{Err: err}
+		}
+		node := exec.Command(path, append([]string{"node"}, args...)...)
+		node.SysProcAttr = dieWithParent()
+		return node
+	}
 	self, err := os.Executable()
 	if err != nil {
 		return &exec.Cmd{Err: err}

@@ -4,6 +4,7 @@ import (
 	"math"
 	"slices"
 	"strconv"
+	"time"
 )
 
 // median returns the median of at least one value.
@@ -44,3 +45,6 @@ func rounded(v float64) float64 {
 }
 
 func short(v float64) string { return strconv.FormatFloat(rounded(v), 'f', -1, 64) }
+
+// rate returns n per second.
+func rate(n int, d time.Duration) float64 { return float64(n) / d.Seconds() }

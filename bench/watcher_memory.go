@@ -131,3 +131,10 @@ func printSample(ctx context.Context, all []*measure, name string, e env, w io.W
 	}
 	return fmt.Errorf("%q takes no samples in a process of its own", name)
 }
+
+// stacks returns the bytes in use for goroutine stacks.
+func stacks() int64 {
+	var m runtime.MemStats
+	runtime.ReadMemStats(&m)
+	return int64(m.StackInuse)
+}
