@@ -16,7 +16,7 @@
 //	state machine ─ Push, Flush ─▶ Ring ─▶ Dispatcher ─▶ Registry ─▶ Watchers
 //	                                 └───▶ Cursors of other readers
 //
-// One goroutine pushes to the ring. Several goroutines can do so through a [Front].
+// One goroutine pushes to the ring.
 //
 // # Guarantees
 //
@@ -47,13 +47,6 @@
 //   - The counts add up. For each watcher, and for all together in [Stats], matched = delivered +
 //     conflated + dropped + pending. Stats has one more summand, discarded: events that were
 //     pending when their watcher ended.
-//
-// # Several producers
-//
-// A [Front] keeps these guarantees for several producers of one ring: the events of each producer
-// stay in order, and its batches whole. The front numbers the events itself. Its revisions mean
-// nothing in another process or after a restart, so [FromRevision], [WithInitial] and
-// DispatcherOptions.After are refused.
 //
 // # How events are lost
 //

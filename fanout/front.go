@@ -24,6 +24,9 @@ const MaxProducers = 1<<16 - 1
 //
 // [Event.SourceRevision] is the producer's own revision. PrevRevision refers to it, within the
 // events of one [Event.Source].
+//
+// Deprecated: Give each state machine its own [Ring], or use a [Bus] for keys that several
+// goroutines write. A Front keeps working, but its watchers cannot resume or read initial values.
 type Front struct {
 	producers atomic.Uint32
 
@@ -35,6 +38,8 @@ type Front struct {
 // NewFront returns a front for ring. The ring must be new: nothing was pushed, and preferably it
 // has no dispatcher yet. From then on only the front may push to it. The error wraps
 // [ErrBadOption].
+//
+// Deprecated: See [Front].
 func NewFront(ring *Ring) (*Front, error) {
 	switch {
 	case ring == nil:
@@ -73,6 +78,8 @@ func (f *Front) Dropped() uint64 { return 0 }
 
 // Producer publishes the changes of one state machine through a [Front]. One goroutine at a time
 // may use it.
+//
+// Deprecated: See [Front].
 type Producer struct {
 	front  *Front
 	source uint16

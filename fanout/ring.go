@@ -28,7 +28,7 @@ type RingOptions struct {
 // of readers, and also the history from which a reader can start.
 //
 // One producer goroutine at a time calls Push, Flush and Reset; for a state machine that is the
-// goroutine in which Raft applies entries. Several producers need a [Front]. Each reader has its
+// goroutine in which Raft applies entries. Each reader has its
 // own [Cursor].
 //
 // The writer never waits. When the ring is full it overwrites the oldest events, even if a reader

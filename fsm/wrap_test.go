@@ -201,6 +201,7 @@ func TestWrapBadOptions(t *testing.T) {
 		t.Fatal(err)
 	}
 	New(Options{Ring: own})
+	//lint:ignore SA1019 Front is deprecated but released, so it must keep working.
 	if _, err := fanout.NewFront(fronted); err != nil {
 		t.Fatal(err)
 	}
@@ -208,11 +209,12 @@ func TestWrapBadOptions(t *testing.T) {
 		"ring of another Wrap": second(Wrap(newLedger(), postings, WrapOptions{Ring: wrapped})),
 		"ring of New":          second(Wrap(newLedger(), postings, WrapOptions{Ring: own})),
 		"ring of a front":      second(Wrap(newLedger(), postings, WrapOptions{Ring: fronted})),
-		"front on a wrap":      second(fanout.NewFront(wrapped)),
-		"no machine":           second(Wrap(nil, postings, WrapOptions{Ring: newRing(t)})),
-		"no changes":           second(Wrap(newLedger(), nil, WrapOptions{Ring: newRing(t)})),
-		"no ring":              second(Wrap(newLedger(), postings, WrapOptions{})),
-		"used ring":            second(Wrap(newLedger(), postings, WrapOptions{Ring: used})),
+		//lint:ignore SA1019 Front is deprecated but released, so it must keep working.
+		"front on a wrap": second(fanout.NewFront(wrapped)),
+		"no machine":      second(Wrap(nil, postings, WrapOptions{Ring: newRing(t)})),
+		"no changes":      second(Wrap(newLedger(), nil, WrapOptions{Ring: newRing(t)})),
+		"no ring":         second(Wrap(newLedger(), postings, WrapOptions{})),
+		"used ring":       second(Wrap(newLedger(), postings, WrapOptions{Ring: used})),
 	} {
 		if !errors.Is(err, fanout.ErrBadOption) {
 			t.Errorf("%s: %v", name, err)

@@ -7,8 +7,9 @@
 //	w, err := n.Watch(ctx, "app.>")
 //	revision, err := n.Put(ctx, "app.color", []byte("blue"))
 //
-// One process can run several nodes. Libraries of the node register /debug/pprof/ and /debug/vars with
-// [net/http.DefaultServeMux], so a program that serves HTTP should have a ServeMux of its own.
+// One process can run several nodes. Importing this package exposes /debug/pprof/ and /debug/vars on
+// [net/http.DefaultServeMux], because nats-server and the Prometheus client register them there. An
+// application that serves HTTP should use its own ServeMux.
 //
 // # Guarantees
 //
