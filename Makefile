@@ -100,7 +100,7 @@ cli: build natscli nats-server ## the binaries, driven from outside with the rea
 	PROGRAMS=$(BIN) NATS_CLI=$(BIN)/nats go test -count=1 -tags cli -v ./e2e
 
 # The released versions. This one must stay compatible with them: see e2e/released_test.go.
-RELEASED := 704ce69 979dd27
+RELEASED := 704ce69 979dd27 31491a2
 WAS      := $(BIN)/released
 MODULE   := github.com/watchcast/watchcast
 # Differences that apidiff reports by mistake: it regards an alias to a type of another package as a change.

@@ -37,6 +37,9 @@ func released(t *testing.T, program string) string {
 	return filepath.Join(dir, program)
 }
 
+// releaseIs reports whether the release under test is the one with this commit.
+func releaseIs(commit string) bool { return filepath.Base(os.Getenv("RELEASED")) == commit }
+
 // fill writes keys of every kind, and 9 MB of long values.
 func fill(n node) {
 	n.t.Helper()
@@ -215,14 +218,19 @@ func TestRollingUpgrade(t *testing.T) {
 			nodes[i] = startMember(filepath.Join(bin, "node"), i)
 			awaitReady(i)
 		}
-		if i < len(nodes)-1 {
+		if i < len(nodes)-1 && !releaseIs("31491a2") { // 0.3 supports renewals
 			mustMatch(t, "a renewal while a released node is left", all.nats("req", "kv.batch", renewal), `runs an older version|give put or delete`)
 		}
 	}
 	eventually(t, "a renewal is carried out when no released node is left", func() bool {
 		return strings.Contains(all.nats("req", "kv.batch", renewal), "Watch-Rev")
 	})
-	if !strings.Contains(os.Getenv("RELEASED"), "704ce69") { // that one cannot come back after a cluster of 979dd27 either
+	switch { // 0.1 cannot rejoin a cluster of 0.2 either
+	case releaseIs("31491a2"): // the format is unchanged, so a rollback still works
+		nodes[0].stop()
+		nodes[0] = startMember(released(t, "node"), 0)
+		awaitReady(0)
+	case releaseIs("979dd27"):
 		nodes[0].stop()
 		old := startMember(released(t, "node"), 0)
 		if code := old.exit(); code == 0 {

@@ -58,7 +58,7 @@ func (m *machines) all() node {
 // Each gets the new program, but never two at a time.
 func TestUpgradeAtOnce(t *testing.T) {
 	t.Parallel()
-	if strings.Contains(os.Getenv("RELEASED"), "704ce69") {
+	if releaseIs("704ce69") {
 		return // it had no package, and its nodes do not know keys over HTTP
 	}
 	m := newMachines(t)
