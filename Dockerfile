@@ -1,5 +1,14 @@
-# The image contains only the static binaries that make build has built on the host.
-# So it needs no base image from a registry, and is no larger than the binaries.
+# Builds the static binaries, and an image that contains nothing else.
+ARG GO_IMAGE=golang:1.26
+
+FROM ${GO_IMAGE} AS build
+ENV CGO_ENABLED=0
+WORKDIR /src
+COPY go.mod go.sum ./
+RUN ["go", "mod", "download"]
+COPY . .
+RUN ["go", "build", "-trimpath", "-ldflags=-s -w", "-o", "/out/", "./cmd/node", "./cmd/subscriber", "./cmd/watchcast"]
+
 FROM scratch
-COPY bin/watchcast bin/node bin/subscriber /
+COPY --from=build /out/ /
 ENTRYPOINT ["/node"]

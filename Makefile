@@ -18,7 +18,7 @@ VCS := $(if $(shell git rev-parse HEAD 2>/dev/null),auto,false)
 
 .DELETE_ON_ERROR:
 .PRECIOUS: $(CURDIR)/bin/released/%/names
-.PHONY: $(BESIDE:%=%/test) help build check tests format lint test race fuzz torture modules cli released natscli nats-server engine image release debian package-test demo demo-down e2e containers drill bench clean
+.PHONY: $(BESIDE:%=%/test) help build check tests format lint test race fuzz torture modules cli released natscli nats-server engine image compose-image release debian package-test demo demo-down e2e containers drill bench clean
 
 BUILD := go build -buildvcs=$(VCS) -ldflags='-s -w'
 
@@ -129,8 +129,15 @@ released-%: $(WAS)/%/names build natscli
 engine:
 	@docker info >/dev/null 2>&1 || { echo "this needs a running Docker engine, and docker info fails; it tells why"; exit 1; }
 
-image: engine build ## the container image watchcast, from bin/ alone
-	docker build -q -t watchcast .
+image: engine build ## the container image watchcast, from the binaries in bin/; needs no registry
+	tools/image watchcast
+
+# As in a fresh clone: the image does not exist, and `up` has to build it.
+FRESH = GO_IMAGE=watchcast-go $(COMPOSE) --project-name watchcast-fresh
+compose-image: engine ## the same image, built from source by docker compose up
+	tools/go-image watchcast-go
+	docker rmi --force watchcast 2>/dev/null || true
+	$(FRESH) up --no-start; up=$$?; $(FRESH) down --volumes; docker rmi watchcast-go; exit $$up
 
 PLATFORMS := linux/amd64 linux/arm64 darwin/amd64 darwin/arm64
 
@@ -162,7 +169,7 @@ demo-down: ## removes the demo's containers, network and data
 e2e: containers drill ## nodes in containers
 
 containers: WHICH := -skip '^TestDrill$$'
-containers: image natscli ## the demo driven from outside: a killed leader, a cut network, restarts
+containers: compose-image build natscli ## the demo driven from outside: a killed leader, a cut network, restarts
 	$(E2E)
 
 drill: WHICH := -run '^TestDrill$$'

@@ -1,13 +1,13 @@
-# Three nodes with clustered brokers, a writer and two subscribers, on one
-# machine. `make demo` builds the image and starts it, `make demo-down` removes it
-# with its data. docs/cluster.md says what to try with it.
+# Three nodes, a writer and two subscribers on one host. `docker compose up` builds
+# the image and starts them; `docker compose down --volumes` removes them and their
+# data. docs/demo.md suggests things to try.
 #
 # Clients need no credentials and Raft is not encrypted here (WATCHCAST_INSECURE),
-# so ports are published on the host's loopback interface only. If another program
-# uses a port, set N1_NATS, N1_HTTP and so on to other ports.
+# so ports are published only on the loopback interface. If a port is in use, set
+# N1_NATS, N1_HTTP and so on.
 #
-# The file works with the Compose plugin and with docker-compose 1.29. It has no version
-# field: with one, docker-compose would expect a format without conditions in depends_on.
+# Works with the Compose plugin and docker-compose 1.29. Do not add a version field:
+# docker-compose would then reject the conditions in depends_on.
 
 x-container: &container
   image: watchcast
@@ -16,8 +16,8 @@ x-container: &container
 
 x-node: &node
   <<: *container
-  # Before a node ends, it transfers leadership and publishes all committed changes,
-  # within 10 s. If it is killed earlier, it only has more to do at its next start.
+  # A node that shuts down takes up to 10 s to transfer leadership and publish all
+  # committed changes. Killing it sooner is safe.
   stop_grace_period: 15s
   healthcheck:
     test: ["CMD", "/node", "health"]
@@ -50,6 +50,9 @@ x-client: &client
 services:
   n1:
     <<: *node
+    build: # for all services: parallel builds of one tag can conflict
+      context: .
+      args: {GO_IMAGE: "${GO_IMAGE:-golang:1.26}"}
     environment: {<<: *environment, WATCHCAST_ID: n1}
     volumes: ["n1:/data"]
     ports: ["127.0.0.1:${N1_NATS:-4222}:4222", "127.0.0.1:${N1_HTTP:-8080}:8080"]
