@@ -6,7 +6,8 @@ import (
 	"sync/atomic"
 )
 
-// byteLimits bounds the memory of the events that wait for watchers made with [WithBufferBytes].
+// byteLimits bounds the memory of the events that wait for watchers made with [WithBufferBytes]
+// and [DropOldest]. It comes on top of the limit of each buffer.
 //
 // Watchers share events: a thousand slow watchers of a key hold its changes once. So adding up
 // their buffers would say nothing. Instead, a watcher may hold a change only until so many bytes of
@@ -30,13 +31,16 @@ const (
 	maxSteps = MaxBufferBytes / byteStep
 )
 
+// byteSteps returns a limit in units of byteStep, rounded up.
+func byteSteps(bytes int64) uint16 { return uint16((bytes + byteStep - 1) / byteStep) }
+
 func (l *byteLimits) add(w *watcher, bytes int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.watchers == nil {
 		l.watchers = make(map[*watcher]int)
 	}
-	l.watchers[w] = int((bytes + byteStep - 1) / byteStep)
+	l.watchers[w] = int(byteSteps(bytes))
 	l.used.Store(true)
 }
 

@@ -54,11 +54,11 @@
 //
 //   - The ring wraps around before the dispatcher has read it. Every watcher receives a Lagged
 //     event.
-//   - The buffer of a watcher is full. The [Policy] of the watcher decides what is dropped. By
-//     default these are the newest events: the buffered ones stay, and the Lagged event comes
-//     before the next event that fits.
+//   - The buffer of a watcher is full, by count or by bytes. The [Policy] of the watcher decides
+//     what is dropped. By default these are the newest events: the buffered ones stay, and the
+//     Lagged event comes before the next event that fits.
 //   - They have waited while many bytes of other events came, and the watcher has a limit for that
-//     ([WithBufferBytes]).
+//     ([WithBufferBytes] with [DropOldest]).
 //
 // A watcher reads history by itself: the events of [FromRevision], or those after the state of
 // [WithInitial]. The writer can overtake it there, except with [Conflate]. Then this watcher alone

@@ -11,6 +11,7 @@ import (
 const (
 	MaxBuffer          = 1 << 20
 	DefaultMaxWatchers = 1 << 20
+	DefaultBufferBytes = 64 << 20
 	MinBufferBytes     = 4 << 20
 	MaxBufferBytes     = 4 << 30
 )
@@ -64,7 +65,7 @@ type WatchOption func(*watchOptions) error
 
 type watchOptions struct {
 	buffer      int   // 0 means RegistryOptions.Buffer
-	bufferBytes int64 // 0 means no limit
+	bufferBytes int64 // 0 means DefaultBufferBytes
 	policy      Policy
 	ops         opSet
 
@@ -78,8 +79,8 @@ func (o *watchOptions) check(buffer int) error {
 	if o.policy == Conflate && o.buffer != 0 {
 		return fmt.Errorf("%w: WithBuffer conflicts with WithPolicy(Conflate), which holds one change for each key; leave one out", ErrBadOption)
 	}
-	if o.policy != DropOldest && o.bufferBytes != 0 {
-		return fmt.Errorf("%w: WithBufferBytes drops the oldest changes; add WithPolicy(DropOldest)", ErrBadOption)
+	if o.policy == Conflate && o.bufferBytes != 0 {
+		return fmt.Errorf("%w: WithBufferBytes conflicts with WithPolicy(Conflate), which holds one change for each key; leave one out", ErrBadOption)
 	}
 	if o.initial && o.resume {
 		return fmt.Errorf("%w: FromRevision (history) conflicts with WithInitial (present state); leave one out", ErrBadOption)
@@ -100,7 +101,7 @@ func (o *watchOptions) startOption() string {
 
 // WithBuffer sets how many changes the watcher buffers for its consumer, from 1 to [MaxBuffer]. The
 // default is RegistryOptions.Buffer. Memory is allocated only when events have to wait. The buffer
-// keeps their values in memory, so choose a small one for large values and slow consumers.
+// is also limited in bytes; see [WithBufferBytes].
 //
 // A batch with more matching changes than the buffer holds is lost: the watcher receives a [Lagged]
 // event, or ends with the policy [Cancel]. This does not apply to batches from history
@@ -112,14 +113,15 @@ func WithBuffer(events int) WatchOption {
 	}
 }
 
-// WithBufferBytes bounds the memory of changes that wait for a slow consumer, in bytes from
-// [MinBufferBytes] to [MaxBufferBytes]. Without it only the number of changes is limited, and each
-// may be large. It needs the policy [DropOldest].
+// WithBufferBytes limits the memory of the changes that wait for a slow consumer, from
+// [MinBufferBytes] to [MaxBufferBytes], rounded up to a multiple of MinBufferBytes. The default is
+// [DefaultBufferBytes]. A buffer that holds that many bytes of keys, values and previous values is
+// full, and the [Policy] applies. It can exceed the limit by what the dispatcher reads from the ring
+// at once, so a consumer that keeps up loses nothing. The option conflicts with [Conflate].
 //
-// A change is lost if it still waits when so many bytes of events, for any watcher, have been
-// delivered after it. Watchers share the events, so this bounds one watcher, and also all watchers
-// with this limit together. The bytes are counted in steps of MinBufferBytes, so two steps more may
-// wait, and what the dispatcher reads at once.
+// With [DropOldest], setting the option also limits all such watchers together: a change is dropped
+// if it is still waiting after that many bytes of later events, for any watcher. These bytes are
+// counted in steps of MinBufferBytes, so up to two more steps may wait.
 func WithBufferBytes(bytes int64) WatchOption {
 	return func(o *watchOptions) error {
 		o.bufferBytes = bytes

@@ -35,7 +35,7 @@ func TestBadOptionIsNamed(t *testing.T) {
 	wantBadOption(t, watch(WithBuffer(0)), "WithBuffer", "is 0")
 	wantBadOption(t, watch(WithBuffer(-1)), "WithBuffer", "-1")
 	wantBadOption(t, watch(WithPolicy(DropOldest), WithBufferBytes(1)), "WithBufferBytes", "is 1")
-	wantBadOption(t, watch(WithBufferBytes(MinBufferBytes)), "WithBufferBytes", "DropOldest")
+	wantBadOption(t, watch(WithPolicy(Conflate), WithBufferBytes(MinBufferBytes)), "WithBufferBytes", "Conflate")
 	wantBadOption(t, watch(WithPolicy(Cancel+1)), "WithPolicy", "policy(4)")
 	wantBadOption(t, watch(WithOps()), "WithOps")
 	wantBadOption(t, watch(WithOps(Put, Lagged)), "WithOps", "lagged")

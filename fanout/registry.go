@@ -25,7 +25,7 @@ type Registry struct {
 	progress roster // watchers made with WithProgress
 	contexts contexts
 
-	byteLimits byteLimits // of watchers made with WithBufferBytes
+	byteLimits byteLimits // of watchers made with WithBufferBytes and DropOldest
 
 	count            atomic.Int64         // watchers, including those being registered
 	keyWatchers      atomic.Int64         // watchers of one key
@@ -107,7 +107,7 @@ func (r *Registry) register(ctx context.Context, w *watcher, opts []WatchOption)
 	if err := context.Cause(ctx); err != nil {
 		return nil, err
 	}
-	w.buf = buffer{limit: uint32(o.buffer), policy: o.policy, ops: o.ops}
+	w.buf = buffer{limit: uint32(o.buffer), byteSteps: byteSteps(o.bufferBytes), policy: o.policy, ops: o.ops}
 	w.after = math.MaxUint64 // activate sets the start; nothing may be delivered before
 	if w.flags.has(isPattern) || o.policy == Conflate || o.initial || o.resume || o.progress {
 		w.ensureExtra().wantProgress = o.progress
@@ -133,7 +133,7 @@ func (r *Registry) register(ctx context.Context, w *watcher, opts []WatchOption)
 		return nil, fmt.Errorf("%w: the limit is %d; raise RegistryOptions.MaxWatchers or stop some watchers", ErrTooManyWatchers, r.options.MaxWatchers)
 	}
 	r.insert(w)
-	if o.bufferBytes != 0 {
+	if o.bufferBytes != 0 && o.policy == DropOldest {
 		w.flags.set(limitedBytes, true)
 		r.byteLimits.add(w, o.bufferBytes)
 	}

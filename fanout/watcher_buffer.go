@@ -1,5 +1,7 @@
 package fanout
 
+import "cmp"
+
 // buffer is the bounded queue of a watcher, oldest event first. It applies the policy when it is
 // full. The watcher's mutex guards it.
 //
@@ -20,9 +22,10 @@ type buffer struct {
 
 	gapFrom, gapTo uint64 // range lost after the newest event; 0 if none
 
-	limit  uint32 // maximum number of changes; not used with Conflate
-	policy Policy
-	ops    opSet // kinds of change that the watcher receives
+	limit     uint32 // maximum number of changes; not used with Conflate
+	byteSteps uint16 // byte limit in units of byteStep; 0 means DefaultBufferBytes
+	policy    Policy
+	ops       opSet // kinds of change that the watcher receives
 }
 
 // opSet is a set of Ops. The zero value means all.
@@ -59,6 +62,20 @@ func (b *buffer) pending() uint32 {
 	return 0
 }
 
+// countBytes starts to count the bytes in the queue. It is called before each delivery, when a queue
+// exists only if the consumer is behind, so a consumer that keeps up does not pay for the byte limit.
+func (b *buffer) countBytes() {
+	if q := b.queue; q != nil && q.bytes == 0 && b.policy != Conflate {
+		q.countBytes()
+	}
+}
+
+// atByteLimit reports whether the waiting changes have reached the byte limit.
+func (b *buffer) atByteLimit() bool {
+	q := b.queue
+	return q != nil && q.bytes != 0 && q.bytes >= cmp.Or(int64(b.byteSteps)*byteStep, DefaultBufferBytes)
+}
+
 // put adds the events of one revision, and drops events if the policy requires it. It returns how
 // many events were dropped and how many were replaced by newer ones (Conflate). If cancel is true
 // the policy is Cancel, nothing was added and the watcher must end.
@@ -68,7 +85,7 @@ func (b *buffer) put(group []*Event) (dropped, conflated uint64, cancel bool) {
 	}
 	size, held := uint32(len(group)), b.pending()
 	if b.policy == DropOldest && size <= b.limit {
-		for held+size > b.limit {
+		for held+size > b.limit || b.atByteLimit() {
 			n := b.slots(0).dropFront()
 			if n == 0 {
 				break // the rest belongs to a batch that the consumer has received in part
@@ -77,7 +94,7 @@ func (b *buffer) put(group []*Event) (dropped, conflated uint64, cancel bool) {
 			dropped += uint64(n)
 		}
 	}
-	if held+size > b.limit {
+	if held+size > b.limit || b.atByteLimit() {
 		if b.policy == Cancel {
 			return 0, 0, true
 		}
@@ -198,4 +215,6 @@ func (b *buffer) ready() bool {
 }
 
 // clear drops all events.
-func (b *buffer) clear() { *b = buffer{limit: b.limit, policy: b.policy, ops: b.ops} }
+func (b *buffer) clear() {
+	*b = buffer{limit: b.limit, byteSteps: b.byteSteps, policy: b.policy, ops: b.ops}
+}

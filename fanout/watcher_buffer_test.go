@@ -34,6 +34,7 @@ func testBufferModel(t *rapid.T, policy Policy) {
 		if m.ended {
 			t.Skip("the watcher has ended")
 		}
+		b.countBytes()
 		b.reserve(len(group) + rapid.IntRange(0, 3).Draw(t, "more"))
 		gotDropped, gotConflated, cancel := b.put(group)
 		wantDropped, wantConflated := m.put(group)
@@ -121,14 +122,18 @@ func checkSlots(t rapid.TB, b *buffer) {
 	if b.single != nil {
 		t.Fatal("an event is held beside the slots")
 	}
-	used, events := uint32(0), uint32(0)
+	used, events, bytes := uint32(0), uint32(0), int64(0)
 	for _, e := range q.ring {
 		if e != nil {
 			used++
 			if e.counted() && !q.newest.superseded(e) {
 				events++
+				bytes += e.bytes()
 			}
 		}
+	}
+	if q.bytes != 0 && q.bytes != bytes {
+		t.Fatalf("the changes take %d bytes; the queue counts %d", bytes, q.bytes)
 	}
 	if used != q.n || events != q.events {
 		t.Fatalf("%d slots hold %d changes; the queue says %d and %d", used, events, q.n, q.events)

@@ -23,6 +23,7 @@ func (w *watcher) deliver(events []*Event, gaps *gaps) (l losses) {
 	if w.extra != nil {
 		w.extra.progress = nil
 	}
+	w.buf.countBytes()
 	w.buf.reserve(len(events))
 	for len(events) > 0 && l.cancel == nil {
 		size := 1

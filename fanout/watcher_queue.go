@@ -4,6 +4,7 @@ package fanout
 type queue struct {
 	ring       []*Event
 	newest     conflation // set only with Conflate
+	bytes      int64      // size of the waiting changes; 0 until countBytes is called
 	head       uint32     // index of the oldest slot
 	n          uint32     // number of slots in use
 	events     uint32     // number of changes that wait, without superseded ones
@@ -41,6 +42,25 @@ func (q *queue) append(e *Event) {
 	*q.slot(q.n - 1) = e
 	if e.counted() && !q.newest.replace(e) {
 		q.events++
+		if q.bytes != 0 {
+			q.bytes += e.bytes()
+		}
+	}
+}
+
+// countBytes sets bytes, which the other methods then keep up to date.
+func (q *queue) countBytes() {
+	for i := range q.n {
+		if e := *q.slot(i); e.counted() {
+			q.bytes += e.bytes()
+		}
+	}
+}
+
+// uncount subtracts a change that leaves the queue from bytes.
+func (q *queue) uncount(e *Event) {
+	if q.bytes != 0 {
+		q.bytes -= e.bytes()
 	}
 }
 
@@ -80,6 +100,7 @@ func (q *queue) pop() *Event {
 	q.dropSlot()
 	if e.counted() {
 		q.events--
+		q.uncount(e)
 		delete(q.newest, conflationKeyOf(e))
 	}
 	switch {
@@ -116,6 +137,7 @@ func (q *queue) dropFront() (changes uint32) {
 			}
 			to = e.Revision
 			changes++
+			q.uncount(e)
 		}
 	}
 	if changes == 0 {

@@ -79,7 +79,7 @@ const (
 	replayInUse                 // a consumer uses the replay; mu
 	readingSnapshot             // that consumer may be in a function of a Snapshot; mu
 	awaited                     // a consumer waits for an event; mu, see updateAwaited
-	limitedBytes                // made with WithBufferBytes; never changes after the registration
+	limitedBytes                // in Registry.byteLimits; never changes after the registration
 )
 
 func (f *flags) has(flag uint32) bool { return f.word.Load()&flag != 0 }
