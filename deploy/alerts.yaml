@@ -96,6 +96,14 @@ groups:
           summary: "The disk of {{ $labels.node }} has {{ $value | humanize1024 }}B left, and the node stops when it is full"
           runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/running.md#disk
 
+      - alert: WatchcastStoreAlmostFull
+        expr: watchcast_data_bytes / watchcast_data_limit_bytes >= 0.8
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The store uses {{ $value | humanizePercentage }} of the quota of {{ $labels.node }}; at 100%, writes that grow it are rejected"
+          runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/metrics.md#alerts
+
       - alert: WatchcastLogGrows
         expr: watchcast_log_bytes > 2 * watchcast_log_limit_bytes
         for: 5m

@@ -171,6 +171,10 @@ data: /var/lib/watchcast
 # can reach. See --nats-config and --http-token-file.
 #insecure: false
 
+# Quota for the store: keys and values, plus 200 bytes per key. Writes that would grow the store
+# beyond it are rejected. Use the same on every node (about a quarter of the available memory).
+#max-data-bytes: BYTES
+
 # Size of the Raft log at which a snapshot replaces it; twice the size of the last snapshot if that
 # is more (134217728).
 #max-log-bytes: 134217728

@@ -40,6 +40,7 @@ type FSM struct {
 	cluster atomic.Pointer[Cluster] // copy of store.cluster; nil before Init
 
 	replaced atomic.Uint64 // result of Replaced
+	size     atomic.Int64  // copy of store.size
 
 	mu    sync.RWMutex // locked for writing to apply and to copy
 	store *store
@@ -161,6 +162,7 @@ func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 	if f.cluster.Load() == nil {
 		f.noteCluster()
 	}
+	f.size.Store(f.store.size())
 	f.mu.Unlock()
 	f.replaced.Add(replaced)
 	switch {
@@ -234,6 +236,7 @@ func (f *FSM) Restore(r io.ReadCloser) error {
 	f.lock()
 	before := f.store.revision
 	f.store = s
+	f.size.Store(s.size())
 	f.noteCluster()
 	f.mu.Unlock()
 	if f.ring != nil {

@@ -99,9 +99,6 @@ func (f *FSM) listOf(key string) Listing {
 	return l
 }
 
-// entryBytes is the approximate size of an entry without its value.
-const entryBytes = 200
-
 // Replaced returns the total size in bytes of all entries that were replaced or deleted so far. The
 // increase since a [Listing] was made is what the listing keeps in memory beside the present state;
 // listings made later share it. Any goroutine may call it.

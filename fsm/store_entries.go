@@ -33,13 +33,24 @@ type tree[V any] = keytree.Tree[V]
 
 // entries holds the existing keys. The caller must lock it. A copy needs the lock for writing; see
 // [keytree.Tree].
-type entries struct{ tree[*Entry] }
+type entries struct {
+	tree[*Entry]
+	bytes int64 // total size of the entries
+}
 
 // set adds or replaces an entry and returns the old one, or nil.
 func (s *entries) set(e *Entry) (old *Entry) {
 	if old = s.tree.Set(e.Key, e.Revision, e); old != nil {
 		e.Key = old.Key // so that an equal string is not kept twice
 	}
+	s.bytes += e.size() - old.size()
+	return old
+}
+
+// Delete removes an entry and returns it, or nil.
+func (s *entries) Delete(key string) *Entry {
+	old := s.tree.Delete(key)
+	s.bytes -= old.size()
 	return old
 }
 

@@ -22,6 +22,9 @@ var (
 	// ErrUnknownOutcome: the write may have taken effect, or may still do so. Read the key to
 	// find out, or send the write again with the same [RequestID].
 	ErrUnknownOutcome = kverr.ErrUnknown
+	// ErrQuotaExceeded: the write would grow the store beyond the leader's --max-data-bytes, and
+	// changed nothing. Delete keys or raise the limit. The client does not retry it.
+	ErrQuotaExceeded = kverr.ErrQuotaExceeded
 )
 
 // ErrNotSent matches the error of a request that did not reach a broker, so that nothing was

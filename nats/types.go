@@ -45,6 +45,8 @@ const (
 	CodeOldMember   = protocol.CodeOldMember   // a node of the cluster runs an older version; upgrade all nodes
 	CodeUnavailable = protocol.CodeUnavailable // no leader has answered
 	CodeUnknown     = protocol.CodeUnknown     // it is not known whether the write has taken effect; read the key to find out
+
+	CodeQuotaExceeded = protocol.CodeQuotaExceeded // the store is full; see [ErrQuotaExceeded]
 )
 
 // MaxOperations is the maximum number of operations in a [Client.Batch].

@@ -197,6 +197,13 @@ type Config struct {
 	// dispatcher some hundred nanoseconds for each read of the ring. Default: off.
 	DetailedMetrics bool
 
+	// MaxDataBytes is the quota for the store: its keys and values, plus 200 bytes per key. As the
+	// leader, the node rejects a write that would grow the store beyond it with [ErrQuotaExceeded].
+	// Other writes, reads and watches continue, and existing data always loads. It should be the same
+	// on every node. The default is about a quarter of the available memory, or an eighth with InMemory:
+	// the lowest of Go's memory limit, the cgroup's limit and the physical memory, less the ring. Set
+	// it if the node shares that memory with much else.
+	MaxDataBytes int64
 	// MaxLogBytes is how much Raft log may follow the newest snapshot before the node takes another
 	// one, in bytes. Each log entry counts with its content and 256 bytes more. If twice the size
 	// of the newest snapshot is more, that counts instead. The limit bounds the time of a start
@@ -278,6 +285,9 @@ func (c *Config) defaults() {
 	}
 	if c.ElectionTimeout == 0 {
 		c.ElectionTimeout = DefaultElectionTimeout
+	}
+	if c.MaxDataBytes == 0 {
+		c.MaxDataBytes = c.defaultMaxDataBytes(availableMemory())
 	}
 	if c.MaxLogBytes == 0 {
 		c.MaxLogBytes = DefaultMaxLogBytes

@@ -91,6 +91,9 @@ func (c *Config) checkIdentity(wrong *problems) {
 	if c.MaxLogBytes < consensus.MinLogBytes {
 		wrong.add("%s is %d; give %d or more", errs.Field("MaxLogBytes"), c.MaxLogBytes, consensus.MinLogBytes)
 	}
+	if c.MaxDataBytes < 0 {
+		wrong.add("%s is %d; pass a positive number of bytes, or 0 to derive it from the available memory", errs.Field("MaxDataBytes"), c.MaxDataBytes)
+	}
 	if c.MaxRestoreBytes < 1 {
 		wrong.add("%s is %d; give 1 or more", errs.Field("MaxRestoreBytes"), c.MaxRestoreBytes)
 	}

@@ -28,6 +28,9 @@ var (
 	ErrOldMember = errs.ErrOldMember
 	// ErrBusy means that too many requests are under way. Nothing was changed.
 	ErrBusy = errs.ErrBusy
+	// ErrQuotaExceeded means that the write would grow the store beyond Config.MaxDataBytes. Nothing
+	// was changed. Delete keys or raise the limit.
+	ErrQuotaExceeded = fsm.ErrQuotaExceeded
 	// ErrRestoring means that a backup is being restored. Nothing was changed; try again after some
 	// seconds.
 	ErrRestoring = errs.ErrRestoring
@@ -140,6 +143,8 @@ func serviceCode(err error) protocol.Code {
 		return protocol.CodeConflict
 	case errors.Is(err, fsm.ErrValueTooLarge):
 		return protocol.CodeTooLarge
+	case errors.Is(err, ErrQuotaExceeded):
+		return protocol.CodeQuotaExceeded
 	case errors.Is(err, ErrOtherCluster): // the node has stopped; see [Node.Failed]
 		return protocol.CodeUnavailable
 	}

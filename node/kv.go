@@ -14,7 +14,7 @@ import (
 
 // Put sets key to value, and returns the revision of the change. It blocks until the change is on the
 // disks of a majority and applied. While there is no leader it waits for one. On a node that does not
-// lead it fails with [ErrNotLeader].
+// lead it fails with [ErrNotLeader], and if the store is full with [ErrQuotaExceeded].
 //
 // After [ErrUnknownOutcome] the change may have been made; after any other error it was not. One of them
 // is [ErrRestoring], after which the write can be repeated in a moment. If ctx ended before the change
@@ -201,11 +201,19 @@ func (n *Node) apply(e *leaderTerm, c fsm.Command) pending {
 	if len(data) > raftstore.MaxCommandBytes {
 		return pending{err: fmt.Errorf("%w: the batch takes %d bytes in the Raft log; the limit is %d; send several batches", fsm.ErrValueTooLarge, len(data), raftstore.MaxCommandBytes)}
 	}
+	reserved, err := n.reserve(c)
+	if err != nil {
+		return pending{err: err}
+	}
 	p, err := n.consensus.Propose(data)
 	if errors.Is(err, consensus.ErrEnded) {
 		err = n.whyEnded()
 	}
-	return pending{p, err}
+	if err != nil {
+		reserved.Release()
+		return pending{err: err}
+	}
+	return pending{Proposal: p, reserved: reserved}
 }
 
 // whyEnded returns the error for requests after Raft has shut down, or while it is about to.
@@ -222,7 +230,8 @@ func (n *Node) whyEnded() error {
 // pending is a proposed command.
 type pending struct {
 	consensus.Proposal
-	err error // set if the command was not proposed
+	reserved fsm.Reservation
+	err      error // set if the command was not proposed
 }
 
 // Wait returns the revision of the command, or why it was not carried out. It must be called once.
@@ -231,6 +240,7 @@ func (p pending) Wait() (revision uint64, err error) {
 		return 0, p.err
 	}
 	result, err := p.Proposal.Wait()
+	p.reserved.Release()
 	if err != nil {
 		return 0, err
 	}

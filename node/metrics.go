@@ -45,6 +45,8 @@ func newMetrics(n *Node) *metrics {
 	add(gauge, "term", "Raft term.", func(s Status) float64 { return float64(s.Term) })
 	add(gauge, "revision", "Revision of the last applied command.", func(s Status) float64 { return float64(s.Revision) })
 	add(gauge, "keys", "Keys that exist.", func(s Status) float64 { return float64(s.Keys) })
+	add(gauge, "data_bytes", "Size of the store, as counted toward the quota.", func(s Status) float64 { return float64(s.Data.Bytes) })
+	add(gauge, "data_limit_bytes", "Quota of this node (--max-data-bytes); as the leader it rejects writes that would grow the store beyond it.", func(s Status) float64 { return float64(s.Data.Limit) })
 	add(gauge, "log_bytes", "Bytes of Raft log after the newest snapshot, which a start applies again.", func(s Status) float64 { return float64(s.Log.Weight) })
 	add(gauge, "log_limit_bytes", "Bytes of Raft log at which the node takes the next snapshot.", func(s Status) float64 { return float64(s.Log.Limit) })
 	add(gauge, "snapshot_bytes", "Size of the newest snapshot; 0 if there is none.", func(s Status) float64 { return float64(s.Log.Snapshot) })

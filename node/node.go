@@ -37,6 +37,7 @@ type Node struct {
 	ring        *fanout.Ring
 	registry    *fanout.Registry
 	machine     *fsm.FSM
+	quota       *fsm.Quota
 	broker      *broker.Broker
 	consensus   *consensus.Participant
 	web         *httpapi.Server // nil if HTTP is off
@@ -222,6 +223,7 @@ func (n *Node) startFanout() (err error) {
 		return badOption(err)
 	}
 	n.machine = fsm.New(fsm.Options{Ring: n.ring, Logger: logging.Unlimited(n.log)})
+	n.quota = fsm.NewQuota(n.machine, n.config.MaxDataBytes)
 	// Run returns an error only when it was stopped.
 	n.life.Spawn("dispatcher", func(ctx context.Context) { dispatcher.Run(ctx) })
 	return nil

@@ -32,7 +32,8 @@ const lastRestorable = 1 << 62
 // Restore replaces the state of the whole cluster with a backup that it reads from in. The backup may
 // be from another cluster. Restore returns when a majority of the nodes has the new state. The cluster
 // keeps its id and its limit for values. Watchers in all nodes receive a Reset event, and NATS clients
-// a message on _watch.reset.
+// a message on _watch.reset. A backup larger than Config.MaxDataBytes is restored in full, and the
+// store then cannot grow.
 //
 // Restore works only on the leader, and otherwise fails with [ErrNotLeader]. It blocks while in blocks,
 // and while there is no leader. Only one Restore can run at a time. It reads and checks the whole
@@ -129,6 +130,9 @@ func (n *Node) replace(ctx context.Context, b *fsm.Backup, into fsm.Cluster) (Re
 	}
 	n.log.Info("restored a backup", "backup_cluster", r.Backup.Cluster.ID, "backup_revision", r.Backup.Revision,
 		"keys", r.Backup.Keys, "cluster", r.Cluster, "revision", r.Revision)
+	if n.machine.Size() > n.config.MaxDataBytes {
+		n.warnFull()
+	}
 	return r, nil
 }
 

@@ -16,6 +16,7 @@ type Status struct {
 	Term     uint64       `json:"term"`     // Raft's
 	Revision uint64       `json:"revision"` // revision of the last command that this node has applied
 	Keys     int          `json:"keys"`
+	Data     DataSize     `json:"data"`
 	Format   int          `json:"format"` // of the log; a node whose program knows only lower ones cannot join
 	NATS     string       `json:"nats"`   // URL for clients
 	Events   fanout.Stats `json:"events"` // counters of the in-process watchers
@@ -25,6 +26,12 @@ type Status struct {
 	Slow    uint64     `json:"slow_clients"`
 	Publish *Published `json:"published,omitempty"` // only on the leader
 	Backups *Backups   `json:"backups,omitempty"`   // only with Config.BackupDir
+}
+
+// DataSize is the size of the store and its quota, in bytes.
+type DataSize struct {
+	Bytes int64 `json:"bytes"` // see [fsm.FSM.Size]
+	Limit int64 `json:"limit"` // Config.MaxDataBytes of this node; the leader's limit is the one enforced
 }
 
 // Clients are the NATS clients of the embedded broker.
@@ -62,6 +69,7 @@ func (n *Node) Status() Status {
 		Term:     n.consensus.Raft.CurrentTerm(),
 		Revision: n.machine.Revision(),
 		Keys:     n.machine.Len(),
+		Data:     DataSize{Bytes: n.machine.Size(), Limit: n.config.MaxDataBytes},
 		Format:   n.machine.Format(),
 		NATS:     n.NATSURL(),
 		Events:   n.registry.Stats(),

@@ -12,6 +12,8 @@ var (
 	ErrTooLarge    = errors.New("watchcast: the key or value is too long")
 	ErrUnavailable = errors.New("watchcast: no leader has answered")
 	ErrUnknown     = errors.New("watchcast: the write may or may not have taken effect")
+
+	ErrQuotaExceeded = errors.New("watchcast: the store is full")
 )
 
 // New returns an error with its own text that matches is in [errors.Is].

@@ -29,6 +29,8 @@ const (
 	CodeOldMember   Code = 501 // a member of the cluster runs an older version; upgrade all nodes
 	CodeUnavailable Code = 503 // this node is not the leader, or there is none; retry
 	CodeUnknown     Code = 504 // leadership was lost during the write, or a disk failed; read to learn whether it took effect
+
+	CodeQuotaExceeded Code = 507 // the write would grow the store beyond --max-data-bytes; delete keys or raise the limit
 )
 
 // Error is the error of a failed request. [errors.Is] matches it with every [Error] that has the
@@ -63,6 +65,8 @@ var codes = map[Code]struct {
 	CodeOldMember:   {"old_member", nil},
 	CodeUnavailable: {"unavailable", kverr.ErrUnavailable},
 	CodeUnknown:     {"unknown_outcome", kverr.ErrUnknown},
+
+	CodeQuotaExceeded: {"quota_exceeded", kverr.ErrQuotaExceeded},
 
 	http.StatusForbidden:            {"forbidden", nil},
 	http.StatusMethodNotAllowed:     {"bad_method", nil},

@@ -46,6 +46,7 @@ var fieldFlags = map[string]string{
 	"HTTPOrigins":        "--http-origins",
 	"WriteLog":           "--write-log",
 	"Subjects":           "--watch-root, --kv-root",
+	"MaxDataBytes":       "--max-data-bytes",
 	"MaxLogBytes":        "--max-log-bytes",
 	"MaxRestoreBytes":    "--max-restore-bytes",
 	"BackupDir":          "--backup-dir",

@@ -109,6 +109,7 @@ type flags struct {
 	ElectionTimeout time.Duration `placeholder:"TIME" default:"250ms" group:"Cluster" help:"Time without a leader before an election (${default}). Use more if the network or the machines have longer pauses."`
 	Insecure        bool          `group:"Cluster" help:"Allow clients without credentials and unencrypted Raft and routes at addresses that other machines can reach. See --nats-config and --http-token-file."`
 
+	MaxDataBytes    int64 `placeholder:"BYTES" group:"Cluster" help:"Quota for the store: keys and values, plus 200 bytes per key. Writes that would grow the store beyond it are rejected. Use the same on every node (about a quarter of the available memory)."`
 	MaxLogBytes     int64 `placeholder:"BYTES" default:"134217728" group:"Cluster" help:"Size of the Raft log at which a snapshot replaces it; twice the size of the last snapshot if that is more (${default})."`
 	MaxRestoreBytes int64 `placeholder:"BYTES" default:"8589934592" group:"Cluster" help:"Largest backup that can be restored (${default})."`
 
@@ -205,6 +206,7 @@ func (f *flags) config(log *slog.Logger) node.Config {
 		NATSPublisherLogin: node.NATSLogin{Creds: f.NATSPublisherCreds, NKey: f.NATSPublisherNKey},
 
 		ProgressInterval: f.ProgressInterval,
+		MaxDataBytes:     f.MaxDataBytes,
 		MaxLogBytes:      f.MaxLogBytes,
 		MaxRestoreBytes:  f.MaxRestoreBytes,
 		DetailedMetrics:  f.DetailedMetrics,

@@ -13,6 +13,8 @@ import (
 	"sync"
 	"syscall"
 
+	"github.com/KimMachineGun/automemlimit/memlimit"
+
 	"github.com/watchcast/watchcast/node"
 
 	"github.com/watchcast/watchcast/internal/cli"
@@ -67,6 +69,7 @@ func runNode(ctx context.Context, name, text string, how guide, args []string, s
 	signal.Ignore(syscall.SIGPIPE)
 	log := slog.New(slog.NewTextHandler(stderr, &slog.HandlerOptions{Level: flags.level()}))
 	flags.warn(log)
+	limitMemory(log, memlimit.FromCgroup)
 	ctx, ended := handleHangups(ctx, log)
 	defer ended()
 	if err := serve(ctx, flags, log, stdout, how); err != nil {

@@ -11,11 +11,13 @@ import (
 	"text/tabwriter"
 	"time"
 
+	"github.com/dustin/go-humanize"
+
 	"github.com/watchcast/watchcast/internal/cli"
 	"github.com/watchcast/watchcast/node"
 )
 
-const statusText = `Prints the status of the node on this machine: its cluster and leader, its revision, and its addresses.
+const statusText = `Prints the status of the node on this machine: its cluster and leader, its revision, how much of its quota is in use, and its addresses.
 
 The command takes the address of the node from its environment or its settings file, so it needs no flags on the node's machine.
 
@@ -71,6 +73,14 @@ func backupText(b *node.Backups) string {
 	return text
 }
 
+// dataText describes how much of the quota is in use.
+func dataText(d node.DataSize) string {
+	if d.Limit == 0 {
+		return "not reported by this version"
+	}
+	return fmt.Sprintf("%s of %s (%d%%)", humanize.IBytes(uint64(d.Bytes)), humanize.IBytes(uint64(d.Limit)), 100*d.Bytes/d.Limit)
+}
+
 func printStatus(stdout io.Writer, s node.Status) error {
 	leader := s.Leader
 	switch leader {
@@ -87,6 +97,7 @@ func printStatus(stdout io.Writer, s node.Status) error {
 		{"leader", leader},
 		{"revision", s.Revision},
 		{"keys", s.Keys},
+		{"data", dataText(s.Data)},
 		{"log format", s.Format},
 		{"NATS", s.NATS},
 		{"NATS clients", s.Clients.Connected},

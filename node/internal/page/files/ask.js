@@ -40,6 +40,7 @@ export const count = n => n.toLocaleString("en");
 
 export function size(bytes) {
   if (bytes < 1000) return bytes + " B";
+  if (bytes >= 2 ** 30) return (bytes / 2 ** 30).toFixed(1) + " GiB";
   return bytes < 1e6 ? (bytes / 1024).toFixed(bytes < 10240 ? 1 : 0) + " KiB" : (bytes / 1048576).toFixed(1) + " MiB";
 }
 

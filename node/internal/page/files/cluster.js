@@ -24,6 +24,8 @@ function rate(name, value) {
   $(name + "-top").textContent = "most " + count(Math.round(Math.max(...line)));
 }
 
+const percentFull = s => Math.floor(100 * s.data.bytes / s.data.limit);
+
 function figures(s) {
   const published = s.published || {};
   const now = {
@@ -41,6 +43,7 @@ function figures(s) {
   $("cluster-id").textContent = s.cluster ? "cluster " + s.cluster.slice(0, 8) : "";
   document.title = s.id + " – Watchcast";
   $("keys").textContent = count(s.keys);
+  $("data").textContent = `${size(s.data.bytes)} of ${size(s.data.limit)} (${percentFull(s)}%)`;
   $("revision").textContent = count(s.revision);
   $("clients").textContent = count(s.clients.connected);
   $("watchers").textContent = count(s.events.watchers);
@@ -68,6 +71,7 @@ function members(m) {
 function health(s) {
   if (!s.leader) return ["bad", "no leader"];
   const role = s.leader === s.id ? "leads" : "leader is " + s.leader;
+  if (!down.length && percentFull(s) >= 80) return ["wait", `${role}, store is ${percentFull(s)}% full`];
   return down.length ? ["wait", `${role}, ${down.join(", ")} ${down.length > 1 ? "are" : "is"} down`] : ["good", role];
 }
 

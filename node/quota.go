@@ -1,0 +1,63 @@
+package node
+
+import (
+	"cmp"
+	"fmt"
+	"math"
+	"runtime/debug"
+
+	"github.com/KimMachineGun/automemlimit/memlimit"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/fsm"
+)
+
+const (
+	// baseMemory is set aside for what does not grow with the store, such as the embedded NATS server.
+	baseMemory = 32 << 20
+	// memoryPerDataByte is the memory that a node needs per byte of its store. The peak is a restore,
+	// when the leader holds the old state, the backup and the new state. The fourth share is for the
+	// garbage collector.
+	memoryPerDataByte = 4
+
+	quotaAdvice = "delete keys, or raise --max-data-bytes (Config.MaxDataBytes) on every node"
+)
+
+// defaultMaxDataBytes returns the default of MaxDataBytes for a process with that much memory.
+func (c *Config) defaultMaxDataBytes(memory int64) int64 {
+	// A process too small for a full ring still gets a usable store.
+	usable := max(memory-baseMemory-cmp.Or(c.Ring.MaxBytes, fanout.DefaultMaxBytes), memory/4)
+	limit := usable / memoryPerDataByte
+	if c.InMemory {
+		limit /= 2 // the Raft log and the snapshots are also in memory
+	}
+	const mib = 1 << 20
+	return max(limit/mib, 1) * mib
+}
+
+// availableMemory returns the lowest of Go's memory limit, the cgroup's limit, the physical memory and
+// the address space. It changes none of them.
+func availableMemory() int64 {
+	memory := uint64(min(debug.SetMemoryLimit(-1), math.MaxInt))
+	for _, source := range []memlimit.Provider{memlimit.FromCgroup, memlimit.FromSystem} {
+		if limit, err := source(); err == nil { // an error means that there is no such limit here
+			memory = min(memory, limit)
+		}
+	}
+	return int64(memory)
+}
+
+// reserve admits c under the quota. The caller must release the reservation.
+func (n *Node) reserve(c fsm.Command) (fsm.Reservation, error) {
+	r, err := n.quota.Reserve(c)
+	if err != nil {
+		n.warnFull()
+		return r, fmt.Errorf("%w; %s", err, quotaAdvice)
+	}
+	return r, nil
+}
+
+// warnFull logs that the store is full. The logger limits how often the line appears.
+func (n *Node) warnFull() {
+	n.log.Warn("the store is full, and writes that grow it are rejected; "+quotaAdvice, "bytes", n.machine.Size(), "limit", n.config.MaxDataBytes)
+}
