@@ -46,10 +46,11 @@ type attempts struct {
 	pause     time.Duration // before the next attempt
 	last      error         // why the last attempt failed
 	sent      bool          // an attempt that failed may have been carried out
+	sending   *atomic.Bool  // set before the first attempt is handed to the connection; see request
 }
 
-// exchange sends a request until it is answered or ctx ends. It returns the first message of the answer, and
-// where the others arrive. The caller has to drop the answer.
+// exchange sends a request until it is answered or ctx ends. It returns the first message of the reply, and
+// where the others arrive. The caller has to drop the answer. It may block on the connection, so call it through [request].
 //
 // The answer to an earlier attempt counts, too. Otherwise an answer that always takes longer than an attempt
 // would never arrive. If attempts took longer, the client would notice later that a request was lost with its
@@ -65,6 +66,9 @@ func (c *Client) exchange(ctx context.Context, a *attempts, m *nats.Msg) (o *ans
 	a.connError = c.o.Conn.LastError()
 	c.outstanding.Add(int64(len(m.Data)))
 	defer func() {
+		if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) { // perhaps too early for await to start a probe
+			c.suspectServer()
+		}
 		c.outstanding.Add(-int64(len(m.Data)))
 		if err != nil && o != nil {
 			o.drop()
@@ -78,25 +82,41 @@ func (c *Client) exchange(ctx context.Context, a *attempts, m *nats.Msg) (o *ans
 				err = sendError(c.o.Conn, m, err)
 			}
 		}
-		request := m
+		msg := m
 		if a.any && !a.leader {
-			request = c.toAnyNode(m)
+			msg = c.toAnyNode(m)
 		}
-		a.subject = request.Subject
+		a.subject = msg.Subject
 		began := time.Now()
 		if err == nil {
-			err = o.send(c.o.Conn, request)
+			err = a.send(ctx, o, msg)
 		}
 		if err == nil {
 			if first, err = a.await(ctx, o); err == nil {
 				a.usual().note(time.Since(began))
+				c.rememberServers()
 				return o, first, nil
 			}
 		}
-		if !a.leaderInstead(err) && !a.mayRetry(err) || !a.backOff(ctx) {
+		if !a.leaderInstead(err) && !a.mayRetry(err) {
+			return o, nil, a.failure(ctx)
+		}
+		if !errors.Is(err, &Error{Code: CodeBusy}) {
+			c.leavePartition()
+		}
+		if !a.backOff(ctx) {
 			return o, nil, a.failure(ctx)
 		}
 	}
+}
+
+// send sends one attempt, unless ctx has ended.
+func (a *attempts) send(ctx context.Context, o *answer, m *nats.Msg) error {
+	a.sending.Store(true)
+	if ctx.Err() != nil {
+		return notSent(context.Cause(ctx))
+	}
+	return o.send(a.client.o.Conn, m)
 }
 
 // connectionTick is the time between two checks whether the connection of a request still exists.
@@ -286,6 +306,7 @@ func (c *Client) limited(ctx context.Context) (context.Context, context.CancelFu
 func (c *Client) flush(ctx context.Context) error {
 	ctx, cancel := c.limited(ctx)
 	defer cancel()
+	defer time.AfterFunc(firstAttempt, c.suspectServer).Stop()
 	for {
 		err := c.o.Conn.FlushWithContext(ctx)
 		switch {
@@ -303,7 +324,7 @@ func (c *Client) flush(ctx context.Context) error {
 // got no answer: the connection was replaced, or the user may not publish the request.
 func (c *Client) measureDelivery(ctx context.Context, a *attempts) (took time.Duration, err error) {
 	began, connection := time.Now(), c.connection()
-	c.probe(ctx)
+	c.awaitProbe(ctx)
 	if c.connection() != connection {
 		return 0, nats.ErrDisconnected
 	}
@@ -315,22 +336,6 @@ func (c *Client) measureDelivery(ctx context.Context, a *attempts) (took time.Du
 		c.answers.renew(c)
 	}
 	return took, nil
-}
-
-// call sends a request until it is answered. It returns the answer, or the [*Error] that the
-// answer contains. A write must have a request id, so that it takes effect only once.
-func (c *Client) call(ctx context.Context, m *nats.Msg, a attempts) (*nats.Msg, error) {
-	if err := c.check(ctx); err != nil {
-		return nil, err
-	}
-	ctx, cancel := c.limited(ctx)
-	defer cancel()
-	a.client = c
-	o, reply, err := c.exchange(ctx, &a, m)
-	if err == nil {
-		o.drop()
-	}
-	return reply, err
 }
 
 // unanswered returns the error of a request that got no answer: a missing permission if the

@@ -109,22 +109,24 @@ func (r listRequest) message(s Subjects) *nats.Msg {
 func (c *Client) changes(ctx context.Context, r listRequest) (*Changes, error) {
 	first, cancel := c.limited(ctx)
 	defer cancel()
-	// Begin with a long attempt: a slow leader must not get requests for long replies again and
-	// again.
-	refused := c.o.Conn.LastError()
-	o, m, err := c.exchange(first, &attempts{client: c, time: longAttempt, any: r.any}, r.message(c.o.Subjects))
-	if err != nil {
-		return nil, err
-	}
-	h, err := protocol.DecodeChunk(m)
-	if err != nil {
-		o.drop()
-		return nil, err
-	}
-	return &Changes{
-		client: c, ctx: ctx, refused: refused, answer: o, conn: c.connection(), next: m, revision: h.Revision, cluster: h.Cluster, reply: m.Reply,
-		resume: &resumePoint{listRequest: r, at: h.Revision},
-	}, nil
+	// Start with a long attempt, so that a slow leader is not asked for a large reply repeatedly.
+	a, msg := &attempts{client: c, time: longAttempt, any: r.any}, r.message(c.o.Subjects)
+	return request(first, a, msg.Subject, func() (*Changes, error) {
+		refused := c.o.Conn.LastError()
+		o, m, err := c.exchange(first, a, msg)
+		if err != nil {
+			return nil, err
+		}
+		h, err := protocol.DecodeChunk(m)
+		if err != nil {
+			o.drop()
+			return nil, err
+		}
+		return &Changes{
+			client: c, ctx: ctx, refused: refused, answer: o, conn: c.connection(), next: m, revision: h.Revision, cluster: h.Cluster, reply: m.Reply,
+			resume: &resumePoint{listRequest: r, at: h.Revision},
+		}, nil
+	}, (*Changes).Close)
 }
 
 // Revision returns the revision of the state that the entries show. A result of List is complete
@@ -163,7 +165,7 @@ func (l *Changes) All() iter.Seq2[Change, error] {
 func (l *Changes) Close() {
 	l.answer.drop()
 	if l.reply != "" {
-		l.client.o.Conn.Publish(l.reply, []byte(protocol.AckEnough)) // if this is lost, the node gives up after AckTime
+		l.client.notify(l.ctx, l.reply, protocol.AckEnough) // if this is lost, the node gives up after AckTime
 		l.reply = ""
 	}
 }
@@ -209,7 +211,7 @@ func (l *Changes) acknowledge(m *nats.Msg) {
 	l.resume.taken = m.Data
 	if m.Reply != "" {
 		l.ack = m.Reply
-		l.client.o.Conn.Publish(m.Reply, nil) // if this is lost, the next chunk does not arrive in time
+		l.client.notify(l.ctx, m.Reply, "") // if this is lost, the next chunk does not arrive in time
 	}
 }
 
@@ -227,21 +229,32 @@ func (l *Changes) receive() (*nats.Msg, error) {
 				return m, protocol.AnswerError(m)
 			}
 			if m.Reply != "" { // the answer to another attempt
-				l.client.o.Conn.Publish(m.Reply, []byte(protocol.AckEnough))
+				l.client.notify(l.ctx, m.Reply, protocol.AckEnough)
 			}
 		case <-l.answer.all.ended:
 			if len(l.answer.messages) == 0 {
 				return nil, l.client.connectionClosed()
 			}
 		case <-tick.C:
-			if l.client.connection() != l.conn {
-				return nil, errRestLost
-			}
-			if l.client.denied(ctx, l.refused, toPublish, l.ack) {
-				return nil, ackForbidden(l.client.o.Subjects)
+			if err := l.checkConnection(ctx); err != nil && !errors.Is(err, errConnBlocked) {
+				return nil, err
 			}
 		case <-ctx.Done():
 			return nil, cmp.Or(context.Cause(l.ctx), errRestLost)
 		}
 	}
+}
+
+// checkConnection returns an error if the connection was replaced or the user may not acknowledge chunks.
+func (l *Changes) checkConnection(ctx context.Context) error {
+	c, conn, refused, ack := l.client, l.conn, l.refused, l.ack
+	_, err := interruptible(ctx, func() (none struct{}, err error) {
+		if c.connection() != conn {
+			err = errRestLost
+		} else if c.denied(ctx, refused, toPublish, ack) {
+			err = ackForbidden(c.o.Subjects)
+		}
+		return none, err
+	}, nil)
+	return err
 }

@@ -90,13 +90,17 @@ func quiet(o *nats.Options) error {
 // effect only once. If a node refuses a request, the error is an [*Error] with a code. The errors
 // match [ErrNotFound], [ErrConflict] and the others, of which [ErrUnknownOutcome] tells that a
 // write may have taken effect.
+//
+// A request returns within about 100 ms of the end of its context, even if the connection is blocked.
 type Client struct {
 	o               ClientOptions
 	monitor         *leaderMonitor
 	answers         answers       // to all requests
 	leaderOnly      atomic.Uint64 // number of the last connection on which only the leader answers; see [AnyNode]
 	outstanding     atomic.Int64  // bytes of requests without an answer
-	probing         sync.Mutex    // see probe
+	probes          atomic.Int32  // number of running probes
+	reconnecting    sync.Mutex    // held from the decision to reconnect until it is done, so that the next connection is spared
+	servers         knownServers
 	permissionCheck chan struct{} // mutex for askBroker, because refusals replace each other
 	resyncs         *resyncs
 	usualRead       usualTime   // of answers to reads
@@ -151,6 +155,7 @@ func NewClient(o ClientOptions) (*Client, error) {
 	c.answers.subject = o.Conn.NewInbox() + ".*"
 	c.closing, c.close = context.WithCancel(context.Background())
 	c.monitor, c.resyncs = newLeaderMonitor(c), newResyncs(c)
+	go c.rememberServers() // would block while the connection is being established
 	return c, nil
 }
 

@@ -24,28 +24,15 @@ func Dial(ctx context.Context, url string, options ...nats.Option) (*Client, err
 	if ctx == nil {
 		return nil, fmt.Errorf("%w: the context is nil", fanout.ErrBadOption)
 	}
-	type result struct {
-		conn *nats.Conn
-		err  error
+	conn, err := interruptible(ctx, func() (*nats.Conn, error) {
+		return nats.Connect(url, append(ClientConn(), options...)...)
+	}, (*nats.Conn).Close)
+	if ctx.Err() != nil {
+		conn.Close() // accepts nil
+		err = context.Cause(ctx)
 	}
-	dialed := make(chan result, 1) // the client library cannot be interrupted, so it connects in a goroutine
-	go func() {
-		conn, err := nats.Connect(url, append(ClientConn(), options...)...)
-		dialed <- result{conn, err}
-	}()
-	var r result
-	select {
-	case r = <-dialed:
-	case <-ctx.Done():
-		go func() {
-			if late := <-dialed; late.err == nil {
-				late.conn.Close()
-			}
-		}()
-		r.err = context.Cause(ctx)
-	}
-	if r.err != nil {
-		err := RedactError(url, r.err)
+	if err != nil {
+		err = RedactError(url, err)
 		if errors.Is(err, nats.ErrNoServers) {
 			err = fmt.Errorf("%w; is a node running there?", err)
 		} else if strings.HasPrefix(url, "http") {
@@ -53,5 +40,5 @@ func Dial(ctx context.Context, url string, options ...nats.Option) (*Client, err
 		}
 		return nil, fmt.Errorf("nats: cannot connect to %s: %w", Redact(url), err)
 	}
-	return NewClient(ClientOptions{Conn: r.conn, CloseConn: true})
+	return NewClient(ClientOptions{Conn: conn, CloseConn: true})
 }

@@ -202,8 +202,13 @@ func (l *leaderMonitor) watchConnection(ctx context.Context) {
 			l.c.each(func(w *Watch) { w.chooseFeed(bundles) })
 			wrong.leave(l.c)
 		}
+		if _, leads := l.cluster(); leads {
+			l.c.rememberServers()
+		} else {
+			l.c.leavePartition()
+		}
 		if time.Now().After(l.silentAt()) && time.Since(probed) > probePause {
-			l.c.probe(ctx)
+			l.c.awaitProbe(ctx)
 			probed = time.Now()
 		}
 	}

@@ -28,7 +28,7 @@ const mirrorKeys = 1 << 24
 // takes up to 25 ms, because the mirror has to find out that there is no more. If messages are lost, it may take
 // a second until the mirror notices, and the rest of a batch appears only then.
 func (c *Client) Mirror(ctx context.Context, pattern string) (*fanout.Mirror, error) {
-	return fanout.NewMirror(ctx, func(ctx context.Context, m *fanout.MirrorWriter) error {
+	return newMirror(ctx, func(ctx context.Context, m *fanout.MirrorWriter) error {
 		w, err := c.watchSoon(ctx, m, pattern)
 		if err != nil {
 			return err

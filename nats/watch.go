@@ -140,7 +140,7 @@ type WatchStats struct {
 // no more subscriptions on this connection. The latter is returned only once, because the broker
 // does not name the subscription, and the client library keeps its last error.
 func (c *Client) Watch(ctx context.Context, pattern string, o WatchOptions) (*Watch, error) {
-	return c.watch(ctx, pattern, o, false)
+	return interruptible(ctx, func() (*Watch, error) { return c.watch(ctx, pattern, o, false) }, (*Watch).Stop)
 }
 
 func (c *Client) watch(ctx context.Context, pattern string, o WatchOptions, marks bool) (*Watch, error) {

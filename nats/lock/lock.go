@@ -229,11 +229,12 @@ func (l *Lock) awaitTurn(ctx context.Context, name string) error {
 
 // awaitEnd waits until a key is gone.
 func (l *Lock) awaitEnd(ctx context.Context, key string) error {
+	ctx, stop := context.WithCancel(ctx)
+	defer stop() // ends the watch; Watch.Stop would wait for a blocked connection
 	w, err := l.client.Watch(ctx, fanout.SubjectForm(key), nats.WatchOptions{})
 	if err != nil {
 		return err
 	}
-	defer w.Stop()
 	for exists, synced := false, false; exists || !synced; {
 		u, err := w.Next(ctx)
 		switch {

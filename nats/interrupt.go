@@ -1,0 +1,72 @@
+package nats
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/watchcast/watchcast/fanout"
+)
+
+// A call whose context has ended gets graceTicks ticks to return its own, more specific error. Counting ticks keeps a
+// pause of the whole process from using up that time.
+const (
+	graceTick  = 10 * time.Millisecond
+	graceTicks = 10
+)
+
+// errConnBlocked is the reason for which [interruptible] abandons a call.
+var errConnBlocked = errors.New("the connection is blocked by a reconnect or a stalled write")
+
+// interruptible returns the result of call, or an error that matches [errConnBlocked] and the cause of ctx if call is still
+// running 100 ms after ctx has ended. If an abandoned call succeeds later, its result is passed to discard, which may be nil.
+//
+// Nearly every method of a nats.go connection takes one mutex, and nats.go holds it for seconds while it dials, waits for a
+// handshake or writes to a full socket. So code that has to honor a context uses the connection only inside interruptible.
+// Because call may outlive its caller, the two must not share mutable memory.
+func interruptible[T any](ctx context.Context, call func() (T, error), discard func(T)) (T, error) {
+	if ctx == nil {
+		return call() // which rejects the context
+	}
+	type result struct {
+		value T
+		err   error
+	}
+	done, abandoned := make(chan result), make(chan struct{})
+	go func() {
+		value, err := call()
+		select {
+		case done <- result{value, err}:
+		case <-abandoned:
+			if err == nil && discard != nil {
+				discard(value)
+			}
+		}
+	}()
+	select {
+	case r := <-done:
+		return r.value, r.err
+	case <-ctx.Done():
+	}
+	for range graceTicks {
+		select {
+		case r := <-done:
+			return r.value, r.err
+		case <-time.After(graceTick):
+		}
+	}
+	close(abandoned)
+	var zero T
+	return zero, fmt.Errorf("nats: %w: %w", errConnBlocked, context.Cause(ctx))
+}
+
+// newMirror is [fanout.NewMirror], except that it does not wait for a feed that is blocked on the connection when ctx ends.
+func newMirror(ctx context.Context, feed func(context.Context, *fanout.MirrorWriter) error) (*fanout.Mirror, error) {
+	return interruptible(ctx, func() (*fanout.Mirror, error) { return fanout.NewMirror(ctx, feed) }, (*fanout.Mirror).Close)
+}
+
+// notify publishes a message whose loss is harmless. It stops waiting for the connection when ctx ends.
+func (c *Client) notify(ctx context.Context, subject, data string) {
+	interruptible(ctx, func() (struct{}, error) { return struct{}{}, c.o.Conn.Publish(subject, []byte(data)) }, nil)
+}

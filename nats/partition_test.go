@@ -1,0 +1,114 @@
+package nats
+
+import (
+	"crypto/tls"
+	"net/url"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats-server/v2/server"
+	"github.com/nats-io/nats.go"
+
+	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/nats/internal/kvtest"
+)
+
+// partitionedClient returns a client that was given one of three clustered servers, and a function that leaves this server
+// on its own. The addresses that the other two advertise lead to k, which stands for the majority.
+func partitionedClient(t *testing.T, k *kvtest.KV) (c *Client, partition func()) {
+	t.Helper()
+	clustered := func(o *server.Options) { o.Cluster = server.ClusterOpts{Name: "c", Host: "127.0.0.1", Port: -1} }
+	given, _ := natstest.StartBroker(t, clustered)
+	var others []*server.Server
+	for range 2 {
+		other, _ := natstest.StartBroker(t, clustered, func(o *server.Options) {
+			o.Routes = server.RoutesFromStr("nats://" + given.ClusterAddr().String())
+			o.ClientAdvertise = strings.TrimPrefix(natstest.StartProxy(t, k.Broker.Addr().String()).URL(), "nats://")
+		})
+		others = append(others, other)
+	}
+	conn := natstest.Dial(t, given.ClientURL(), ClientConn()...)
+	natstest.Eventually(t, k.Ctx, "the other servers are discovered", func() bool { return len(conn.DiscoveredServers()) == 2 })
+	c = clientOn(t, conn)
+	natstest.Eventually(t, k.Ctx, "the client remembers them", func() bool {
+		c.servers.mu.Lock()
+		defer c.servers.mu.Unlock()
+		return len(c.servers.byHost) == 3
+	})
+	return c, func() {
+		for _, other := range others {
+			other.Shutdown()
+		}
+	}
+}
+
+// TestClientLeavesPartitionedServer checks that a client moves to a discovered server which its own no longer advertises.
+func TestClientLeavesPartitionedServer(t *testing.T) {
+	t.Parallel()
+	t.Run("request", func(t *testing.T) {
+		k := kvtest.Start(t, kvtest.NewBackend())
+		c, partition := partitionedClient(t, k)
+		partition()
+		if _, err := c.Put(k.Ctx, "k", nil); err != nil {
+			t.Error(err)
+		}
+	})
+	t.Run("no beacons", func(t *testing.T) {
+		k := kvtest.Start(t, kvtest.NewBackend())
+		c, partition := partitionedClient(t, k)
+		if err := c.listen(); err != nil { // as a watch does, but without its requests
+			t.Fatal(err)
+		}
+		partition()
+		natstest.Eventually(t, k.Ctx, "the client moves", func() bool { return c.o.Conn.ConnectedServerId() == k.Broker.ID() })
+	})
+}
+
+func poolOf(hosts string) (pool []nats.Server) {
+	for host := range strings.FieldsSeq(hosts) {
+		pool = append(pool, nats.Server{URL: &url.URL{Scheme: "nats", Host: host}})
+	}
+	return pool
+}
+
+// TestOnlyAPartitionRestoresServers checks that failed and removed servers cause no reconnect.
+func TestOnlyAPartitionRestoresServers(t *testing.T) {
+	t.Parallel()
+	for _, test := range []struct {
+		name, before, after string // the first server was given, and the others were discovered
+		working             time.Duration
+		want                int
+	}{
+		{"alone of three", "a b c", "a", 0, 2},
+		{"alone, but the old leader still replies", "a b c", "a", 2 * time.Second, 2},
+		{"given by name", "name a b c", "name a", 0, 2},
+		{"two of five", "a b c d e", "a b", 0, 3},
+		{"one of three failed", "a b c", "a b", 0, 0},
+		{"two of five failed", "a b c d e", "a b c", 0, 0},
+		{"removed long ago", "a b c", "a", 2 * forgetAfter, 0},
+	} {
+		var k knownServers
+		start, after := time.Now(), poolOf(test.after)
+		k.remember(start, func() []nats.Server { return poolOf(test.before) })
+		for d := time.Second; d <= test.working; d += time.Second {
+			k.remember(start.Add(d), func() []nats.Server { return after })
+		}
+		if got := k.beyondPartition(after, len(after)-1); len(got) != test.want {
+			t.Errorf("%s: restores %v, want %d servers", test.name, got, test.want)
+		}
+	}
+}
+
+// TestRestoringKeepsTLSNames checks that IP addresses are not restored if their certificates are verified against a host name.
+func TestRestoringKeepsTLSNames(t *testing.T) {
+	t.Parallel()
+	ip, name := []*url.URL{{Host: "192.0.2.1:4222"}}, []*url.URL{{Host: "n2.example:4222"}}
+	byName := tls.ConnectionState{ServerName: "n1.example"}
+	if !losesTLSName(byName, nil, ip) {
+		t.Error("an IP address discovered through a host name is restored")
+	}
+	if losesTLSName(byName, nil, name) || losesTLSName(tls.ConnectionState{}, nil, ip) || losesTLSName(byName, &tls.Config{ServerName: "all"}, ip) {
+		t.Error("an address is not restored although its name stays the same")
+	}
+}
