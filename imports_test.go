@@ -56,7 +56,7 @@ func TestImportsGoOneWay(t *testing.T) {
 		for _, dep := range deps(t, pkg) {
 			own, ok := strings.CutPrefix(dep, module)
 			switch own {
-			case "internal/kverr", "internal/keytree", "node/internal/listen", "internal/clusterid": // small parts that all may share
+			case "internal/atomicfile", "internal/kverr", "internal/keytree", "node/internal/listen", "internal/clusterid": // small parts that all may share
 				continue
 			}
 			if ok && own != pkg && !slices.ContainsFunc(may, func(name string) bool {

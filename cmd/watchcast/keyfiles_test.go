@@ -15,6 +15,7 @@ import (
 
 	"github.com/watchcast/watchcast/internal/cli"
 	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/nats/lock"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/nodetest"
 )
@@ -151,6 +152,43 @@ func TestImportShowsDifferences(t *testing.T) {
 	}
 	if out, _ := program(t, cli.OK, "list", "--keys"); out != "app.new\napp.other\napp.same\napple\n" {
 		t.Errorf("after the import there are\n%s", out)
+	}
+}
+
+// Neither import --delete, nor importing an export, nor restore --only --delete takes a lock from its holder. Other
+// deleted keys with a TTL are reported.
+func TestDeleteLeavesLocksAlone(t *testing.T) {
+	t.Setenv("XDG_CONFIG_HOME", t.TempDir())
+	n := nodetest.Start(t)
+	t.Setenv("NATS_URL", n.NATSURL())
+	c, err := nats.Dial(t.Context(), n.NATSURL())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	backup, exported := filepath.Join(t.TempDir(), "backup"), filepath.Join(t.TempDir(), "app.json")
+	program(t, cli.OK, "put", "app.a", "1")
+	program(t, cli.OK, "backup", backup, "--http", n.HTTPURL())
+	held, err := lock.Acquire(t.Context(), c, "app.nightly", time.Hour)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer held.Release()
+	program(t, cli.OK, "export", "app.>", exported)
+	for _, args := range [][]string{
+		{"import", file(t, "a.yaml", "a: 1\n"), "--prefix", "app", "--delete"},
+		{"import", exported, "--prefix", "app", "--delete"},
+		{"restore", backup, "--only", "app.>", "--delete", "--http", n.HTTPURL()},
+	} {
+		program(t, cli.OK, "put", "app.web.1", "up", "--ttl", "1h")
+		program(t, cli.OK, "put", "app.door.lock.front", "no TTL, so no lock")
+		out, said := program(t, cli.OK, args...)
+		if !strings.Contains(out, "0 keys written, 2 deleted") || !strings.Contains(said, "skipping 1 key held by locks") || !strings.Contains(said, "app.web.1, which has a TTL") {
+			t.Errorf("%q printed %q and %q", args, out, said)
+		}
+		if _, err := c.Batch(t.Context(), []nats.Operation{held.Held()}); err != nil {
+			t.Fatalf("%q took the lock: %v", args, err)
+		}
 	}
 }
 

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/internal/atomicfile"
 )
 
 // Backup is what the name of a backup tells.
@@ -80,14 +81,11 @@ func (d Dir) List(cluster string, end time.Time) (all []Backup, err error) {
 // A crash may leave a file whose name ends in .part. The next backup of the same node replaces it.
 func (d Dir) Add(b Backup, write func(io.Writer) error, accept func(io.Reader) error) error {
 	name := filepath.Join(d.Path, fmt.Sprintf(".watchcast-%s-%s.part", b.Cluster, d.Node))
-	if err := os.Remove(name); err != nil && !errors.Is(err, os.ErrNotExist) {
-		return err
-	}
-	part, err := os.OpenFile(name, os.O_CREATE|os.O_EXCL|os.O_RDWR, 0o600)
+	part, err := atomicfile.Create(filepath.Join(d.Path, b.Name()), name, 0o600)
 	if err != nil {
 		return err
 	}
-	_, err = Write(part, filepath.Join(d.Path, b.Name()), func(out io.Writer) error { return write(&steadyWriter{file: part}) }, accept)
+	_, err = Write(part, func(io.Writer) error { return write(&steadyWriter{file: part.File}) }, accept)
 	return err
 }
 

@@ -1,57 +1,29 @@
 package archive
 
 import (
-	"errors"
 	"io"
 	"os"
-	"path/filepath"
-	"runtime"
+
+	"github.com/watchcast/watchcast/internal/atomicfile"
 )
 
-// Write fills a new file and then gives it the name path, in the same directory. It does that only when the content
-// is complete, on the disk, and accepted by check, which reads it back. Otherwise it removes the file. It closes
-// the file in any case, and returns its size.
-func Write(part *os.File, path string, fill func(io.Writer) error, check func(io.Reader) error) (size int64, err error) {
-	defer func() {
-		closed := part.Close()
-		if err == nil {
-			err = closed
-		}
-		if err != nil {
-			err = errors.Join(err, os.Remove(part.Name()))
-		}
-	}()
+// Write fills part, and commits it once check has read it back and accepted it. Otherwise it discards part. It returns
+// the size of the file.
+func Write(part *atomicfile.Pending, fill func(io.Writer) error, check func(io.Reader) error) (size int64, err error) {
+	defer part.Discard()
 	if err := fill(part); err != nil {
 		return 0, err
 	}
 	if size, err = part.Seek(0, io.SeekCurrent); err != nil {
 		return 0, err
 	}
-	if err := part.Sync(); err != nil {
+	if err := part.Sync(); err != nil { // before check, whose verdict should be recent when the file is renamed
 		return size, err
 	}
-	if _, err := part.Seek(0, io.SeekStart); err != nil {
+	if err := check(io.NewSectionReader(part, 0, size)); err != nil {
 		return size, err
 	}
-	if err := check(part); err != nil {
-		return size, err
-	}
-	if err := os.Rename(part.Name(), path); err != nil {
-		return size, err
-	}
-	return size, syncDir(filepath.Dir(path))
-}
-
-// syncDir syncs the names in a directory. On Windows it does nothing, because directories cannot be synced there.
-func syncDir(path string) error {
-	if runtime.GOOS == "windows" {
-		return nil
-	}
-	dir, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	return errors.Join(dir.Sync(), dir.Close())
+	return size, part.Commit()
 }
 
 // syncEvery is how many bytes a [steadyWriter] writes between two syncs.

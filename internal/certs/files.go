@@ -1,6 +1,7 @@
 package certs
 
 import (
+	"context"
 	"crypto"
 	"crypto/tls"
 	"crypto/x509"
@@ -12,6 +13,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/watchcast/watchcast/internal/atomicfile"
 	"github.com/watchcast/watchcast/internal/textfile"
 )
 
@@ -78,7 +80,7 @@ func RenewAuthority(dir string) (*Authority, error) {
 	if err != nil {
 		return nil, err
 	}
-	return a, replace(newFile{filepath.Join(dir, "ca.pem"), func(file string) error { return writeCert(file, a.Cert.Raw) }})
+	return a, replace(dir, certPEM("ca.pem", a.Cert.Raw))
 }
 
 // WriteNode creates the directory of a node, with a certificate for hosts. It fails if the
@@ -112,37 +114,24 @@ func (a *Authority) RenewNode(dir, id string, hosts ...string) error {
 	if err != nil {
 		return err
 	}
-	cert, key, ca := Files(dir)
-	return replace(
-		newFile{key, func(file string) error { return writeKey(file, node.PrivateKey) }},
-		newFile{cert, func(file string) error { return writeCert(file, node.Certificate[0]) }},
-		newFile{ca, func(file string) error { return writeCert(file, a.Cert.Raw) }})
+	key, err := x509.MarshalPKCS8PrivateKey(node.PrivateKey)
+	if err != nil {
+		return err
+	}
+	return replace(dir, pemFile("node.key", "PRIVATE KEY", key, 0o600), certPEM("node.pem", node.Certificate[0]), certPEM("ca.pem", a.Cert.Raw))
 }
 
-// newFile is a file that replaces the one at path.
-type newFile struct {
-	path  string
-	write func(file string) error
+func pemFile(name, kind string, der []byte, mode fs.FileMode) atomicfile.File {
+	return atomicfile.File{Name: name, Data: pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der}), Mode: mode}
 }
 
-// replace writes all files before it renames the first one into the place of the old one: an old certificate does not fit a
-// new key.
-func replace(files ...newFile) error {
-	const made = ".new"
-	for _, f := range files {
-		if err := os.Remove(f.path + made); err != nil && !errors.Is(err, fs.ErrNotExist) { // of an attempt that was cut short
-			return err
-		}
-		if err := f.write(f.path + made); err != nil {
-			return err
-		}
-	}
-	for _, f := range files {
-		if err := os.Rename(f.path+made, f.path); err != nil {
-			return err
-		}
-	}
-	return nil
+func certPEM(name string, der []byte) atomicfile.File {
+	return pemFile(name, "CERTIFICATE", der, 0o644)
+}
+
+// replace writes all files before it renames the first, because an old certificate does not match a new key.
+func replace(dir string, files ...atomicfile.File) error {
+	return atomicfile.Replace(context.Background(), dir, files, nil, func(path string) string { return path + ".new" })
 }
 
 // ReadNode returns the certificate and key in the directory of a node.

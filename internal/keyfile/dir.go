@@ -1,6 +1,7 @@
 package keyfile
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -12,6 +13,7 @@ import (
 	"strings"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/atomicfile"
 	"github.com/watchcast/watchcast/internal/jsonerr"
 	"github.com/watchcast/watchcast/internal/textfile"
 )
@@ -65,22 +67,19 @@ func WriteDir(dir string, entries []Entry) error {
 	if err := files.differInCase(dir); err != nil {
 		return err
 	}
+	all := make([]atomicfile.File, 0, len(entries)+1)
 	for _, e := range entries {
-		if err := WriteFile(filepath.Join(dir, FileName(e.Key)), e.Value); err != nil {
+		all = append(all, atomicfile.File{Name: FileName(e.Key), Data: e.Value, Mode: 0o600})
+	}
+	gone := []string{aboutFile}
+	if len(about) > 0 {
+		data, err := json.MarshalIndent(about, "", "  ")
+		if err != nil {
 			return err
 		}
+		all, gone = append(all, atomicfile.File{Name: aboutFile, Data: append(data, '\n'), Mode: 0o600}), nil
 	}
-	if len(about) == 0 {
-		if err := os.Remove(filepath.Join(dir, aboutFile)); !errors.Is(err, fs.ErrNotExist) {
-			return err
-		}
-		return nil
-	}
-	data, err := json.MarshalIndent(about, "", "  ")
-	if err != nil {
-		return err
-	}
-	return WriteFile(filepath.Join(dir, aboutFile), append(data, '\n'))
+	return atomicfile.Replace(context.Background(), dir, all, gone, atomicfile.RandomTemp)
 }
 
 // FileNames returns the [FileName] of each key. If two keys would share a file in dir, the error is a
@@ -121,7 +120,7 @@ func (n names) differInCase(dir string) error {
 var ignoresCase = func(dir string) (bool, error) {
 	probe, err := os.CreateTemp(dir, ".case*")
 	if err != nil {
-		return false, nameInstead(dir, err)
+		return false, &fs.PathError{Op: "write", Path: dir, Err: errors.Unwrap(err)}
 	}
 	upper := filepath.Join(dir, strings.ToUpper(filepath.Base(probe.Name())))
 	_, missing := os.Stat(upper)

@@ -2,7 +2,6 @@ package keyfile
 
 import (
 	"errors"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
@@ -82,18 +81,5 @@ func TestDirectoryOfPeople(t *testing.T) {
 	}
 	if _, _, err := ReadDir(dir); err == nil || !strings.Contains(err.Error(), "is not a regular file") {
 		t.Errorf("a directory inside: %v", err)
-	}
-}
-
-// TestErrorsNameTheFile: the temporary file that replaces it is nothing that a user knows.
-func TestErrorsNameTheFile(t *testing.T) {
-	dir := t.TempDir()
-	for path, want := range map[string]error{filepath.Join(dir, "missing", "app.yaml"): fs.ErrNotExist, dir: fs.ErrExist} {
-		if err := WriteFile(path, nil); !errors.Is(err, want) || !strings.HasPrefix(err.Error(), "write "+path+": ") {
-			t.Errorf("the error of %s is %v; want %v", path, err, want)
-		}
-	}
-	if files, err := os.ReadDir(dir); err != nil || len(files) > 0 {
-		t.Errorf("files that were left: %v, %v", files, err)
 	}
 }

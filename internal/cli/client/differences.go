@@ -17,7 +17,9 @@ import (
 // Differences are the changes that make keys equal to a file.
 type Differences struct {
 	Changes   []Difference
-	Unchanged int // keys that are equal already
+	Unchanged int      // keys that are equal already
+	Locks     int      // keys of locks that were left alone
+	Expiring  []string // deleted keys that have a TTL
 }
 
 // Difference is the change of a key.
@@ -30,7 +32,7 @@ type Difference struct {
 // compare compares the keys of the store with the wanted ones. A wanted key with a time to live is always
 // written, because its time begins again.
 //
-// Keys below the key root that are not wanted are deleted, unless root is empty.
+// Keys below the key root that are not wanted are deleted, unless root is empty. The keys of locks are left alone.
 func compare(ctx context.Context, c *nats.Client, wanted map[string]keyfile.Entry, root string, p *progress) (*Differences, error) {
 	d, pattern := &Differences{}, common(wanted)
 	if root != "" {
@@ -56,10 +58,12 @@ func compare(ctx context.Context, c *nats.Client, wanted map[string]keyfile.Entr
 		switch {
 		case ok && e.TTL == 0 && old.TTL == 0 && bytes.Equal(e.Value, old.Value):
 			d.Unchanged++
+		case IsLockKey(old) && (ok && bytes.Equal(e.Value, old.Value) || !ok && root != ""):
+			d.Locks++ // rewriting the key, as the import of an export would, also takes the lock from its holder
 		case ok:
 			d.Changes = append(d.Changes, Difference{putOf(e), true, old.Value})
 		case root != "":
-			d.Changes = append(d.Changes, Difference{nats.Operation{Key: old.Key, Delete: true}, true, old.Value})
+			d.Delete(old, nil)
 		}
 	}
 	for key, e := range wanted {
@@ -69,6 +73,30 @@ func compare(ctx context.Context, c *nats.Client, wanted map[string]keyfile.Entr
 	}
 	slices.SortFunc(d.Changes, func(a, b Difference) int { return cmp.Compare(a.Key, b.Key) })
 	return d, nil
+}
+
+// IsLockKey reports whether c is the key of a lock's holder or of a waiter: NAME.lock.ID, with a TTL.
+func IsLockKey(c nats.Change) bool {
+	parent := c.Key[:max(strings.LastIndexByte(c.Key, '.'), 0)]
+	return c.TTL != 0 && strings.HasSuffix(parent, ".lock")
+}
+
+// Delete adds the deletion of a key, optionally on the condition that it still has a revision.
+func (d *Differences) Delete(old nats.Change, ifRevision *uint64) {
+	d.Changes = append(d.Changes, Difference{nats.Operation{Key: old.Key, Delete: true, IfRevision: ifRevision}, true, old.Value})
+	if old.TTL != 0 {
+		d.Expiring = append(d.Expiring, old.Key)
+	}
+}
+
+// Warn reports the affected keys that probably belong to running processes.
+func (d *Differences) Warn(say func(format string, args ...any)) {
+	if d.Locks > 0 {
+		say("skipping %s held by locks", count(d.Locks, "key"))
+	}
+	for _, key := range d.Expiring {
+		say("--delete includes %s, which has a TTL and may belong to a running process", fanout.SubjectForm(key))
+	}
 }
 
 func putOf(e keyfile.Entry) nats.Operation {

@@ -9,6 +9,7 @@ import (
 	"os"
 	"strings"
 
+	"github.com/watchcast/watchcast/internal/atomicfile"
 	"github.com/watchcast/watchcast/internal/keyfile"
 	"github.com/watchcast/watchcast/nats"
 )
@@ -147,7 +148,7 @@ func (f *exportFlags) write(stdout io.Writer, format keyfile.Format, entries []k
 		_, err = stdout.Write(data)
 		return cannotPrint(err)
 	}
-	return keyfile.WriteFile(f.To, data)
+	return atomicfile.WriteFile(f.To, data, 0o600) // values may be secret
 }
 
 // unusable returns an error of package keyfile as one about the command's arguments, unless it comes from the

@@ -29,7 +29,7 @@ Exit codes: 0 done, 1 failed, 2 wrong use or a file that cannot be read; then no
 type importFlags struct {
 	Prefix string `env:"-" placeholder:"KEY" help:"Put this key and a dot before each key of the file."`
 	DryRun bool   `name:"dry-run" short:"n" env:"-" help:"Write nothing; print a line for each key that would be set (+), changed (~) or deleted (-)."`
-	Delete bool   `env:"-" help:"Delete the keys below --prefix that the file does not have."`
+	Delete bool   `env:"-" help:"Delete the keys below --prefix that the file does not contain, except the keys of locks."`
 	Format string `short:"f" placeholder:"FORMAT" env:"-" help:"json, yaml, env or properties (that of the file's name; json for standard input)."`
 	From   string `arg:"" name:"file" help:"File, directory, or - for standard input."`
 	request
@@ -61,8 +61,9 @@ func Import(ctx context.Context, args []string, stdin io.Reader, stdout, stderr 
 		if err != nil {
 			return err
 		}
+		p.end()
+		d.Warn(newReporter(name, stderr).line)
 		if f.DryRun {
-			p.end()
 			if len(d.Changes) == 0 {
 				fmt.Fprintf(stderr, "%s: nothing would change; %s unchanged\n", name, count(d.Unchanged, "key"))
 			}

@@ -23,7 +23,7 @@ const syncText = `Keeps files equal to the keys that match a pattern, and runs a
 
 In .json and .yaml files app.db.host is host below db, and all values are strings.
 
-A file is replaced as a whole, only if its content changes, and keeps its mode and owner. Lines that a single file had before are kept once, in .watchcast-old-NAME beside it. While no node answers, or no key matches, the files stay as they are; --allow-empty lets them become empty. In a directory the files of deleted keys are deleted, and all other files stay. A list of its own files is in .watchcast-files there, and the id of their cluster in .watchcast-cluster. If another cluster answers at the start and lacks most of their keys, all files stay. To take its keys, stop sync, delete .watchcast-cluster, and start it again.
+A file is replaced as a whole, only if its content changes, and keeps its mode, owner, group and ACL. Lines that a single file had before are kept once, in .watchcast-old-NAME.saved next to it. While no node answers, or no key matches, the files stay as they are; --allow-empty lets them become empty. In a directory the files of deleted keys are deleted, and all other files stay. A list of its own files is in .watchcast-files there, and the id of their cluster in .watchcast-cluster. If another cluster answers at the start and lacks most of their keys, all files stay. To take its keys, stop sync, delete .watchcast-cluster, and start it again.
 
 The command runs once for all files that have changed together, and again until it succeeds, also after a restart. When sync is stopped, the command gets SIGTERM, and is killed if it has not ended after 5 s.
 

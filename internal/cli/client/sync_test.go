@@ -232,7 +232,7 @@ func TestSyncCommandAgain(t *testing.T) {
 		s.until("another two runs", func() bool { return strings.Count(text(runs), "run") > 2 })
 		write(t, ok, "")
 		s.until("the command has succeeded", func() bool {
-			for _, mark := range []string{dir + "/conf/" + dueMark, dir + "/" + dueMark + "-app.json"} {
+			for _, mark := range []string{dir + "/conf/" + dueMark, dir + "/" + markName("app.json")} {
 				if _, err := os.Stat(mark); err == nil {
 					return false
 				}

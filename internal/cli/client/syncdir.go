@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/atomicfile"
 	"github.com/watchcast/watchcast/internal/jsonerr"
 	"github.com/watchcast/watchcast/internal/keyfile"
 )
@@ -34,16 +35,16 @@ type fileList struct {
 
 // check refuses a directory that cannot be used with any keys.
 func (d *syncedDir) check() error {
-	f, err := openFolder(d.path)
+	f, err := atomicfile.Lock(d.path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return parentExists(d.path)
 	}
 	if err != nil {
 		return wrong("%s is not a directory that can be used: %w", d.path, cause(err))
 	}
-	defer f.close()
+	defer f.Close()
 	if _, err = d.list(f); err == nil {
-		_, err = f.readCluster()
+		_, err = readCluster(f)
 	}
 	return err
 }
@@ -57,28 +58,28 @@ func parentExists(path string) error {
 }
 
 // readList returns the list in a directory, which is empty if there is none.
-func (f *folder) readList() (l fileList, err error) {
+func readList(f *atomicfile.Dir) (l fileList, err error) {
 	data, err := f.ReadFile(ownFiles)
 	if errors.Is(err, fs.ErrNotExist) {
 		return l, nil
 	}
 	if err != nil {
-		return l, fmt.Errorf("cannot read %s: %w", f.path(ownFiles), cause(err))
+		return l, fmt.Errorf("cannot read %s: %w", f.Path(ownFiles), cause(err))
 	}
 	if err := json.Unmarshal(data, &l); err != nil {
-		return l, wrong("%s is not valid JSON: %w; delete the directory, or use another one", f.path(ownFiles), jsonerr.Plain(err))
+		return l, wrong("%s is not valid JSON: %w; delete the directory, or use another one", f.Path(ownFiles), jsonerr.Plain(err))
 	}
 	for _, name := range l.Files {
 		if name != filepath.Base(name) || strings.HasPrefix(name, ".") {
-			return l, wrong("%s names %q, which is no file of a key; delete the directory, or use another one", f.path(ownFiles), name)
+			return l, wrong("%s names %q, which is no file of a key; delete the directory, or use another one", f.Path(ownFiles), name)
 		}
 	}
 	return l, nil
 }
 
 // list returns the files that belong to keys.
-func (d *syncedDir) list(f *folder) (map[string]bool, error) {
-	l, err := f.readList()
+func (d *syncedDir) list(f *atomicfile.Dir) (map[string]bool, error) {
+	l, err := readList(f)
 	if err == nil && l.Pattern != "" && l.Pattern != d.pattern {
 		err = wrong("%s has the keys of %q; use another directory, or delete this one first", d.path, l.Pattern)
 	}
@@ -90,19 +91,19 @@ func (d *syncedDir) list(f *folder) (map[string]bool, error) {
 }
 
 // setList writes the list and, if it is known, the id of the cluster.
-func (d *syncedDir) setList(ctx context.Context, f *folder, names []string, cluster string) error {
+func (d *syncedDir) setList(ctx context.Context, f *atomicfile.Dir, names []string, cluster string) error {
 	data, err := jsonText(fileList{d.pattern, names}, " ")
 	if err != nil {
 		return err
 	}
-	all := []content{{ownFiles, data}}
+	all := []atomicfile.File{{Name: ownFiles, Data: data, Mode: 0o600}}
 	if cluster != "" {
-		all = append(all, content{ownCluster, []byte(cluster + "\n")})
+		all = append(all, atomicfile.File{Name: ownCluster, Data: []byte(cluster + "\n"), Mode: 0o600})
 	}
-	if all = slices.DeleteFunc(all, f.has); len(all) == 0 {
+	if all = slices.DeleteFunc(all, f.Contains); len(all) == 0 {
 		return nil
 	}
-	return f.replace(ctx, all, nil, 0o600)
+	return f.Replace(ctx, all)
 }
 
 // files returns the keys, and the name of the file of each.
@@ -125,11 +126,12 @@ func (d *syncedDir) write(ctx context.Context, s *fanout.State, cluster string) 
 	if err := os.Mkdir(d.path, d.mode|d.mode>>2&0o111); err != nil && !errors.Is(err, fs.ErrExist) {
 		return "", fmt.Errorf("cannot create %s: %w", d.path, cause(err))
 	}
-	f, err := openFolder(d.path)
+	f, err := atomicfile.Lock(d.path)
 	if err != nil {
 		return "", fmt.Errorf("cannot open %s: %w", d.path, cause(err))
 	}
-	defer f.close()
+	defer f.Close()
+	f.Sweep()
 	own, err := d.list(f)
 	if err != nil {
 		return "", err
@@ -152,11 +154,11 @@ func (d *syncedDir) write(ctx context.Context, s *fanout.State, cluster string) 
 		return "", err
 	}
 	if d.marks {
-		if err := f.markDue(""); err != nil {
+		if err := markDue(f, ""); err != nil {
 			return "", err
 		}
 	}
-	if err := f.replace(ctx, changed, gone, d.mode); err != nil {
+	if err := f.Replace(ctx, changed, gone...); err != nil {
 		return "", err
 	}
 	done = fmt.Sprintf("%s: %d written, %d deleted", d.path, len(changed), len(gone))
@@ -165,21 +167,21 @@ func (d *syncedDir) write(ctx context.Context, s *fanout.State, cluster string) 
 
 // changed returns the files that differ from their keys, also because somebody has edited or removed them. A file that is
 // there, and is not in the list, must have the value already. Otherwise somebody would lose it.
-func (d *syncedDir) changed(f *folder, own map[string]bool, gone, names []string, events []*fanout.Event) (all []content, err error) {
+func (d *syncedDir) changed(f *atomicfile.Dir, own map[string]bool, gone, names []string, events []*fanout.Event) (all []atomicfile.File, err error) {
 	before := make(map[string]string, len(gone))
 	for _, name := range gone {
 		before[strings.ToLower(name)] = name
 	}
 	for i, name := range names {
 		e := events[i]
-		c := content{name, e.Value}
+		c := atomicfile.File{Name: name, Data: e.Value, Mode: d.mode}
 		old, renamed := before[strings.ToLower(name)]
 		switch {
-		case renamed && f.same(old, name): // the file system ignores case, so the file will be gone
-		case f.has(c):
+		case renamed && sameFile(f.Path(old), f.Path(name)): // the file system ignores case, so the file will be gone
+		case f.Contains(c):
 			continue
-		case !own[name] && f.exists(name):
-			return nil, wrong("%s is there already and differs from the key %s; move the file away, or put its text into the key", f.path(name), fanout.SubjectForm(e.Key))
+		case !own[name] && f.Exists(name):
+			return nil, wrong("%s is there already and differs from the key %s; move the file away, or put its text into the key", f.Path(name), fanout.SubjectForm(e.Key))
 		}
 		all = append(all, c)
 	}

@@ -45,12 +45,12 @@ func TestSyncDirectory(t *testing.T) {
 
 	remove(t, n, "app.b.conf")
 	put(t, n, "app.c.conf", "4")
-	write(t, dir+temporary+"X", "left by a killed process")
+	write(t, dir+".watchcast-tmp-X", "left by a killed process")
 	mustSync(t, n, "app.>", dir)
 	if got := files(t, dir); got != "c.conf=4 own.conf=mine " {
 		t.Errorf("after a time without sync the directory has %s", got)
 	}
-	if _, err := os.Stat(dir + temporary + "X"); err == nil {
+	if _, err := os.Stat(dir + ".watchcast-tmp-X"); err == nil {
 		t.Error("a temporary file of a killed process is still there")
 	}
 }

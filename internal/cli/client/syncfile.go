@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/atomicfile"
 	"github.com/watchcast/watchcast/internal/keyfile"
 )
 
@@ -87,18 +88,22 @@ func (t *syncedFile) write(ctx context.Context, s *fanout.State, _ string) (done
 	if err != nil {
 		return "", err
 	}
-	f, err := openFolder(t.dir)
+	f, err := atomicfile.Lock(t.dir)
 	if err != nil {
 		return "", fmt.Errorf("cannot open %s: %w", t.dir, cause(err))
 	}
-	defer f.close()
-	if l, err := f.readList(); err != nil {
+	defer f.Close()
+	f.Sweep()
+	if err := renameLegacySideFiles(f, t.name); err != nil {
+		return "", err
+	}
+	if l, err := readList(f); err != nil {
 		return "", err
 	} else if slices.Contains(l.Files, t.name) {
-		return "", wrong("%s is the file of a key, which another watchcast sync writes; give another name", f.path(t.name))
+		return "", wrong("%s is the file of a key, which another watchcast sync writes; give another name", f.Path(t.name))
 	}
-	c := content{t.name, data}
-	if f.has(c) {
+	c := atomicfile.File{Name: t.name, Data: data, Mode: t.mode}
+	if f.Contains(c) {
 		t.own = true
 		return "", nil
 	}
@@ -107,23 +112,23 @@ func (t *syncedFile) write(ctx context.Context, s *fanout.State, _ string) (done
 	switch {
 	case t.mayEmpty:
 	case s.Len() == 0 && (filled || !t.template):
-		return "", noKeys(t.pattern, f.path(t.name))
+		return "", noKeys(t.pattern, f.Path(t.name))
 	case filled && len(bytes.TrimSpace(data)) == 0:
-		return "", keptError{fmt.Errorf("the template gives no text, so %s stays as it is; correct the template, or give --allow-empty", f.path(t.name))}
+		return "", keptError{fmt.Errorf("the template gives no text, so %s stays as it is; correct the template, or give --allow-empty", f.Path(t.name))}
 	}
 	if t.marks {
-		if err := f.markDue(t.name); err != nil {
+		if err := markDue(f, t.name); err != nil {
 			return "", err
 		}
 	}
-	done = f.path(t.name) + " written"
-	if old, err := f.ReadFile(t.name); err == nil && !t.own && !f.exists(oldText+t.name) && hasOtherLines(old, data) {
-		if err := f.replace(ctx, []content{{oldText + t.name, old}}, nil, 0o600); err != nil {
+	done = f.Path(t.name) + " written"
+	if old, err := f.ReadFile(t.name); err == nil && !t.own && !f.Exists(backupName(t.name)) && hasOtherLines(old, data) {
+		if err := f.Replace(ctx, []atomicfile.File{{Name: backupName(t.name), Data: old, Mode: 0o600}}); err != nil {
 			return "", err
 		}
-		done += " (its old text is now in " + f.path(oldText+t.name) + ")"
+		done += " (its old text is now in " + f.Path(backupName(t.name)) + ")"
 	}
-	if err := f.replace(ctx, []content{c}, nil, t.mode); err != nil {
+	if err := f.Replace(ctx, []atomicfile.File{c}); err != nil {
 		return "", err
 	}
 	t.own = true

@@ -15,7 +15,7 @@ func TestSyncKeepsOldText(t *testing.T) {
 	t.Parallel()
 	n, dir := startNode(t), t.TempDir()
 	const mine = "# my settings\nDB_HOST=localhost\nDEBUG=1\n"
-	file, kept := filepath.Join(dir, "app.env"), filepath.Join(dir, oldText+"app.env")
+	file, kept := filepath.Join(dir, "app.env"), filepath.Join(dir, backupName("app.env"))
 	write(t, file, mine)
 	put(t, n, "app.db.host", "1")
 	if _, said := syncOnce(t, n, "app.>", file); !strings.Contains(said, file+" written (its old text is now in "+kept+")") || strings.Count(said, "\n") != 1 {
@@ -45,7 +45,7 @@ func TestSyncKeepsOldText(t *testing.T) {
 	remove(t, n, "app.late")
 	s.until("the key is gone", func() bool { return !strings.Contains(text(filepath.Join(dir, "own.env")), "LATE=1\n") })
 	s.stop()
-	if all, err := filepath.Glob(filepath.Join(dir, oldText+"own*")); err != nil || len(all) > 0 {
+	if all, err := filepath.Glob(filepath.Join(dir, oldPrefix+"own*")); err != nil || len(all) > 0 {
 		t.Errorf("the old text of sync itself is kept: %v, %v", all, err)
 	}
 }
@@ -78,5 +78,32 @@ func TestSyncCommandWithoutKeys(t *testing.T) {
 	}
 	if _, err := os.Stat(dir + "/ran"); err != nil {
 		t.Errorf("the command has not run: %v", err)
+	}
+}
+
+// No side file matches *.env, before, while or after the command runs. That includes those of version 0.3, whose saved
+// text is kept and whose pending command still runs.
+func TestSyncSideFilesMatchNoGlob(t *testing.T) {
+	t.Parallel()
+	n := startNode(t)
+	put(t, n, "app.a", "1")
+	for name, files := range map[string]map[string]string{
+		"new":      {"app.env": "MINE=1\n"},
+		"upgraded": {"app.env": "", ".watchcast-old-app.env": "MINE=1\n", ".watchcast-due-app.env": ""},
+	} {
+		dir, during := t.TempDir(), filepath.Join(t.TempDir(), "during")
+		for file, content := range files {
+			if file == "app.env" && content == "" { // already current, so only the old mark can run the command
+				current := filepath.Join(t.TempDir(), file)
+				mustSync(t, n, "app.>", current)
+				content = text(current)
+			}
+			write(t, filepath.Join(dir, file), content)
+		}
+		mustSync(t, n, "app.>", dir+"/app.env", "--", "sh", "-c", `ls -A "$0" | grep '[.]env$' > "$1"`, dir, during)
+		after, _ := filepath.Glob(dir + "/*.env")
+		if saved := text(filepath.Join(dir, backupName("app.env"))); text(during) != "app.env\n" || len(after) != 1 || saved != "MINE=1\n" {
+			t.Errorf("%s: *.env matched %q during the command and %q after it; the saved text is %q", name, text(during), after, saved)
+		}
 	}
 }

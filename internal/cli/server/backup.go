@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"math/rand/v2"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -15,6 +16,7 @@ import (
 
 	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/internal/archive"
+	"github.com/watchcast/watchcast/internal/atomicfile"
 	"github.com/watchcast/watchcast/node"
 
 	"github.com/watchcast/watchcast/internal/cli"
@@ -153,11 +155,11 @@ func (f *backupFlags) free() error {
 // synced and checked.
 func (f *backupFlags) write(fill func(io.Writer) error) (info fsm.BackupInfo, size int64, err error) {
 	dir := filepath.Dir(f.File)
-	part, err := os.CreateTemp(dir, "."+filepath.Base(f.File)+".*.part")
+	part, err := atomicfile.Create(f.File, filepath.Join(dir, fmt.Sprintf(".%s.%d.part", filepath.Base(f.File), rand.Uint32())), 0o600)
 	if err != nil {
 		return info, 0, fmt.Errorf("cannot write to %s: %w", dir, err)
 	}
-	size, err = archive.Write(part, f.File, fill, func(in io.Reader) error {
+	size, err = archive.Write(part, fill, func(in io.Reader) error {
 		if info, err = fsm.CheckBackup(in); err != nil {
 			return fmt.Errorf("the node sent no valid backup: %w", err)
 		}

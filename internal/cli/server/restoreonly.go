@@ -63,6 +63,7 @@ func (f *restoreFlags) part(ctx context.Context, name string, stdout, stderr io.
 	if len(over) > 0 {
 		say("keys left out, because their time to live is over: %d", len(over))
 	}
+	d.Warn(say)
 	if f.DryRun {
 		if len(d.Changes) == 0 {
 			say("nothing would change")
@@ -131,8 +132,12 @@ func (f *restoreFlags) compare(ctx context.Context, wanted map[string]nats.Chang
 			change.Value, change.TTL = old.Value, old.TTL
 		case over[now.Key] || !f.Delete:
 			return
+		case client.IsLockKey(now):
+			d.Locks++
+			return
 		default:
-			change.Delete = true
+			d.Delete(now, &now.Revision)
+			return
 		}
 		d.Changes = append(d.Changes, change)
 	})

@@ -7,6 +7,8 @@ import (
 	"runtime"
 	"strings"
 	"syscall"
+
+	"github.com/watchcast/watchcast/internal/atomicfile"
 )
 
 // Named returns the paths of the entries of a directory whose names have this prefix and suffix.
@@ -24,21 +26,12 @@ func Named(dir, prefix, suffix string) (paths []string, err error) {
 // replaceFile replaces the content of a file atomically. With sync, the new content and the file's name
 // are on the disk when it returns.
 func replaceFile(path string, data []byte, sync bool) error {
-	f, err := os.OpenFile(path+".new", os.O_CREATE|os.O_WRONLY|os.O_TRUNC, 0o640)
+	f, err := atomicfile.Create(path, path+".new", 0o640)
 	if err != nil {
 		return err
 	}
-	_, err = f.Write(data)
-	if err == nil && sync {
-		err = f.Sync()
-	}
-	if err := errors.Join(err, f.Close()); err != nil {
-		return err
-	}
-	if err := os.Rename(path+".new", path); err != nil || !sync {
-		return err
-	}
-	return SyncDir(filepath.Dir(path))
+	f.NoSync = !sync
+	return f.Put(data)
 }
 
 // syncFile syncs an existing file and the directory that has its name.

@@ -1,0 +1,71 @@
+package atomicfile
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"sync"
+)
+
+// File is the new content of a file in a directory.
+type File struct {
+	Name string
+	Data []byte
+	Mode fs.FileMode // of a new file, regardless of the umask
+}
+
+// parallelWrites is the number of files written concurrently, because each waits for its own fsync.
+const parallelWrites = 16
+
+// Replace replaces files in dir, and removes the files named in gone. Nothing changes until all new content is on disk,
+// so a full disk leaves every file as it was. temp returns the temporary path for a destination, as [RandomTemp] does.
+func Replace(ctx context.Context, dir string, files []File, gone []string, temp func(path string) string) error {
+	pending := make([]*Pending, len(files))
+	defer func() {
+		for _, p := range pending {
+			p.Discard()
+		}
+	}()
+	errs := make([]error, parallelWrites)
+	var wg sync.WaitGroup
+	for w := range min(parallelWrites, len(files)) {
+		wg.Go(func() {
+			for i := w; i < len(files) && errs[w] == nil; i += parallelWrites {
+				if errs[w] = context.Cause(ctx); errs[w] == nil {
+					path := filepath.Join(dir, files[i].Name)
+					pending[i], errs[w] = stage(path, temp(path), files[i])
+				}
+			}
+		})
+	}
+	wg.Wait()
+	if err := cmp.Or(errs...); err != nil {
+		return err
+	}
+	for _, name := range gone {
+		if err := os.Remove(filepath.Join(dir, name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return pathError("cannot delete", filepath.Join(dir, name), err)
+		}
+	}
+	for _, p := range pending {
+		if err := p.rename(); err != nil {
+			return err
+		}
+	}
+	return syncDir(dir)
+}
+
+// stage writes, syncs and closes the temporary file for f.
+func stage(path, temp string, f File) (*Pending, error) {
+	p, err := Create(path, temp, f.Mode)
+	if err != nil {
+		return nil, err
+	}
+	if _, err = p.Write(f.Data); err == nil && !p.replaces {
+		err = p.Chmod(f.Mode)
+	}
+	return p, p.finish(err)
+}

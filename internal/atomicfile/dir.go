@@ -1,0 +1,80 @@
+package atomicfile
+
+import (
+	"bytes"
+	"context"
+	"crypto/rand"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+)
+
+// tempPrefix starts the names of the temporary files of a [Dir]. Other writers do not hold the lock, so they must not
+// use it.
+const tempPrefix = ".watchcast-tmp-"
+
+// Dir is a locked directory: other processes that call [Lock] wait until it is closed. Its methods never follow a link
+// out of the directory.
+type Dir struct {
+	*os.Root
+	self   *os.File // holds the lock
+	locked bool     // false if the file system cannot lock directories
+}
+
+// Lock opens a directory and waits for its lock.
+func Lock(path string) (*Dir, error) {
+	root, err := os.OpenRoot(path)
+	if err != nil {
+		return nil, pathError("open", path, err)
+	}
+	self, err := root.Open(".")
+	if err != nil {
+		root.Close()
+		return nil, pathError("open", path, err)
+	}
+	return &Dir{root, self, lock(self)}, nil
+}
+
+// Close releases the lock.
+func (d *Dir) Close() error {
+	d.self.Close()
+	return d.Root.Close()
+}
+
+// Path returns the path of a file in the directory.
+func (d *Dir) Path(name string) string { return filepath.Join(d.Name(), name) }
+
+// Exists reports whether the directory contains an entry with this name.
+func (d *Dir) Exists(name string) bool {
+	_, err := d.Lstat(name)
+	return err == nil
+}
+
+// Contains reports whether f is a regular file with exactly its content.
+func (d *Dir) Contains(f File) bool {
+	info, err := d.Lstat(f.Name)
+	if err != nil || !info.Mode().IsRegular() || info.Size() != int64(len(f.Data)) {
+		return false
+	}
+	data, err := d.ReadFile(f.Name)
+	return err == nil && bytes.Equal(data, f.Data)
+}
+
+// Replace is like the function [Replace], with temporary files that [Dir.Sweep] recognizes.
+func (d *Dir) Replace(ctx context.Context, files []File, gone ...string) error {
+	return Replace(ctx, d.Name(), files, gone, func(string) string { return d.Path(tempPrefix + rand.Text()) })
+}
+
+// Sweep removes the temporary files of a killed process. Without a lock, recent ones may still be in use, and stay.
+func (d *Dir) Sweep() {
+	names, _ := d.self.Readdirnames(-1) // on failure they stay until the next sweep
+	for _, name := range names {
+		if !strings.HasPrefix(name, tempPrefix) {
+			continue
+		}
+		if info, err := d.Lstat(name); err == nil && (d.locked || time.Since(info.ModTime()) > time.Hour) {
+			d.Remove(name)
+		}
+	}
+}

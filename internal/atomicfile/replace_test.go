@@ -1,0 +1,82 @@
+package atomicfile
+
+import (
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strings"
+	"testing"
+)
+
+func must(t *testing.T, errs ...error) {
+	t.Helper()
+	if err := errors.Join(errs...); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func content(path string) string {
+	data, _ := os.ReadFile(path)
+	return string(data)
+}
+
+// writers are the ways to replace a file.
+var writers = map[string]func(t *testing.T, path, text string) error{
+	"WriteFile": func(_ *testing.T, path, text string) error { return WriteFile(path, []byte(text), 0o600) },
+	"Replace": func(t *testing.T, path, text string) error {
+		return Replace(t.Context(), filepath.Dir(path), []File{{filepath.Base(path), []byte(text), 0o600}}, nil, RandomTemp)
+	},
+}
+
+// The content is synced before the rename, and the directory after it.
+func TestSyncOrder(t *testing.T) {
+	if runtime.GOOS == "windows" {
+		return // has no fsync for directories
+	}
+	defer func() { fsync = (*os.File).Sync }()
+	for name, write := range writers {
+		dir := t.TempDir()
+		path := filepath.Join(dir, "app.conf")
+		must(t, os.WriteFile(path, []byte("old"), 0o600))
+		var got []string
+		fsync = func(f *os.File) error {
+			if matches, _ := filepath.Glob(filepath.Join(dir, "*.conf")); len(matches) != 1 {
+				t.Errorf("%s: *.conf matches %q", name, matches)
+			}
+			got = append(got, content(f.Name())+"|"+content(path))
+			return f.Sync()
+		}
+		must(t, write(t, path, "new"))
+		if want := []string{"new|old", "|new"}; !slices.Equal(got, want) {
+			t.Errorf("%s: synced file|destination were %q, want %q", name, got, want)
+		}
+	}
+}
+
+func TestErrorsReferToTheDestination(t *testing.T) {
+	for name, write := range writers {
+		dir := t.TempDir()
+		must(t, os.Mkdir(filepath.Join(dir, "sub"), 0o700))
+		for path, want := range map[string]error{filepath.Join(dir, "missing", "app.yaml"): fs.ErrNotExist, filepath.Join(dir, "sub"): fs.ErrExist} {
+			if err := write(t, path, ""); !errors.Is(err, want) || !strings.HasPrefix(err.Error(), "write "+path+": ") {
+				t.Errorf("%s: %s: got %v, want %v", name, path, err, want)
+			}
+		}
+		if files, err := os.ReadDir(dir); err != nil || len(files) != 1 {
+			t.Errorf("%s left %v, %v", name, files, err)
+		}
+	}
+}
+
+func TestFailedBatchChangesNothing(t *testing.T) {
+	dir := t.TempDir()
+	a, b := filepath.Join(dir, "a"), filepath.Join(dir, "b")
+	must(t, os.WriteFile(a, []byte("old"), 0o600), os.WriteFile(b, []byte("old"), 0o600))
+	err := Replace(t.Context(), dir, []File{{"a", []byte("new"), 0o600}, {"missing/c", nil, 0o600}}, []string{"b"}, RandomTemp)
+	if files, _ := os.ReadDir(dir); err == nil || len(files) != 2 || content(a) != "old" || content(b) != "old" {
+		t.Errorf("got %v; the directory contains %v, with %q and %q", err, files, content(a), content(b))
+	}
+}
