@@ -7,7 +7,6 @@ import (
 	"os/exec"
 	"os/signal"
 	"path/filepath"
-	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -120,23 +119,6 @@ func TestCommandEndsWithItsWatch(t *testing.T) {
 	}
 }
 
-// TestCommandOfAKilledWatch: a command gets SIGTERM when its watch was killed.
-func TestCommandOfAKilledWatch(t *testing.T) {
-	url, dir := startNode(t), t.TempDir()
-	watch := watchRuns(t, url, dir, `echo runs > out; exec sleep 1000`, nil)
-	until(t, "the command runs", wrote(dir, "out", "runs"))
-	commands := running(t, parent, watch.Process.Pid, false)
-	if len(commands) != 1 {
-		t.Fatalf("the watch has the children %v; want one", commands)
-	}
-	ours, err := unix.Getsid(0)
-	if err != nil {
-		t.Fatal(err)
-	}
-	watch.Process.Kill()
-	until(t, "the command ends", func() bool { return !slices.Contains(running(t, session, ours, false), commands[0]) })
-}
-
 // TestWatchAsFirstProcess: as the first process of a container the watch reaps the processes that its
 // commands leave behind, whenever they end.
 func TestWatchAsFirstProcess(t *testing.T) {
@@ -215,7 +197,7 @@ func TestCommandAsksAtTheTerminal(t *testing.T) {
 	if err := watch.Wait(); err != nil {
 		t.Errorf("the watch ended with %v", err)
 	}
-	if left := running(t, group, watch.Process.Pid, false); len(left) > 0 {
+	if left := running(t, session, watch.Process.Pid, false); len(left) > 0 {
 		t.Errorf("the processes %v still run", left)
 	}
 }

@@ -16,7 +16,7 @@ const holdText = `Keeps a key in the store for as long as a program runs, such a
     watchcast hold svc.web.1 10.0.0.5:80 -- ./server
     watchcast hold svc.web.1 10.0.0.5:80                until Ctrl-C
 
-When the program ends, the key goes at once, and if this machine dies, after --ttl. After an outage the key comes back. If somebody else writes it, or if it exists and does not expire, it comes back when that is deleted or has expired. Watchers of the key hear of it when it comes and when it goes, not in between. Signals go to the program, which is killed if it runs 10 s after SIGTERM.
+When the program ends, the key goes at once, and if this machine dies, after --ttl. After an outage the key comes back. If somebody else writes it, or if it exists and does not expire, it comes back when that is deleted or has expired. Watchers of the key hear of it when it comes and when it goes, not in between. Signals go to the program. SIGTERM also goes to the processes that it has started, followed by SIGKILL after 10 s. Those that outlive the program are stopped in the same way.
 
 Exit codes: that of the program, or 128 and the number of the signal that has ended it; 1 no node or refused by the server, 2 wrong use.`
 
@@ -99,6 +99,6 @@ func beside(ctx context.Context, hold func(context.Context), run func() (int, er
 	go func() { defer close(held); hold(ctx) }()
 	code, err = run()
 	end()
-	<-held
+	waitAtMost(releaseWait, func() { <-held })
 	return code, err
 }

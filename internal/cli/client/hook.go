@@ -1,13 +1,11 @@
 package client
 
 import (
-	"bytes"
 	"context"
 	"fmt"
 	"io"
 	"os"
 	"os/exec"
-	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -51,13 +49,7 @@ func newHook(command []string, limit time.Duration, stdout io.Writer, say *repor
 func (h *hook) start(ctx context.Context) {
 	go func() {
 		defer close(h.over)
-		// Linux ends the command when the thread that started it ends, so this goroutine keeps its
-		// thread.
-		runtime.LockOSThread()
-		defer runtime.UnlockOSThread()
-		childEnded := inherited()
 		for ctx.Err() == nil {
-			reap()
 			e, last := h.next()
 			switch {
 			case e != nil:
@@ -74,7 +66,6 @@ func (h *hook) start(ctx context.Context) {
 			}
 			select {
 			case <-h.news:
-			case <-childEnded:
 			case <-ctx.Done():
 			}
 		}
@@ -141,11 +132,7 @@ func (h *hook) finish() {
 
 // run runs the command for a change. If ctx or the time limit ends first, it ends the command.
 func (h *hook) run(ctx context.Context, e *fanout.Event) error {
-	p, err := startProcess(h.commandFor(e))
-	if err != nil {
-		return err
-	}
-	return p.wait(ctx, h.limit, h.slow, func() bool {
+	return runHook(ctx, h.commandFor(e), e.Value, h.limit, h.slow, func() bool {
 		n := h.waits()
 		if n > 0 {
 			h.say.line("%s still runs for %s, and %s for it; --command-timeout would end it", h.command[0], fanout.SubjectForm(e.Key), waitFor(n))
@@ -154,10 +141,10 @@ func (h *hook) run(ctx context.Context, e *fanout.Event) error {
 	})
 }
 
-// commandFor returns the command with a change in its environment, and the value on standard input.
+// commandFor returns the command with a change in its environment.
 func (h *hook) commandFor(e *fanout.Event) *exec.Cmd {
 	c := exec.Command(h.command[0], h.command[1:]...)
-	c.Stdin, c.Stdout, c.Stderr = bytes.NewReader(e.Value), unlessClosed(h.stdout), unlessClosed(h.say.w)
+	c.Stdout, c.Stderr = unlessClosed(h.stdout), unlessClosed(h.say.w)
 	// The watch may itself be run by another one, and have the variables of its change.
 	c.Env = slices.DeleteFunc(os.Environ(), func(line string) bool {
 		name, _, _ := strings.Cut(line, "=")

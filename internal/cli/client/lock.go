@@ -18,7 +18,7 @@ const lockText = `Runs a program while this process holds a lock, so that it run
     watchcast lock jobs.nightly -- ./report.sh
     watchcast lock jobs.nightly --ttl 1m -- ./report.sh
 
-Those who wait get the lock in the order in which they came. Their keys are below the name: choose one outside the patterns that watchcast run and sync follow. If this process cannot reach the nodes for half to three quarters of --ttl, the program gets SIGTERM, and is killed before another one gets the lock. Then this command ends, too. Signals go to the program, which is killed if it runs 10 s after SIGTERM.
+Those who wait get the lock in the order in which they came. Their keys are below the name: choose one outside the patterns that watchcast run and sync follow. If this process cannot reach the nodes for half to three quarters of --ttl, the program and the processes that it has started get SIGTERM, and are killed before another one gets the lock. Then this command ends, too. Signals go to the program, which is killed if it runs 10 s after SIGTERM. Processes that outlive the program are stopped before the lock is released.
 
 Exit codes: that of the program, or 128 and the number of the signal that has ended it; 1 no node, refused by the server, or the lock was lost; 2 wrong use.`
 
@@ -63,7 +63,7 @@ func Lock(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io
 				say.line("%s", why)
 			}
 		})
-		l, err := lock.Acquire(getting, c, key, ttl)
+		l, err := acquire(getting, c, key, ttl)
 		late := err != nil && getting.Err() != nil
 		waiting.Stop()
 		stop()
@@ -75,7 +75,7 @@ func Lock(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io
 		}
 		if stopped {
 			if err == nil {
-				l.Release()
+				waitAtMost(releaseWait, l.Release)
 			}
 			say.line("stopped before the lock was free")
 			return cli.Failed, nil
@@ -83,9 +83,11 @@ func Lock(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io
 		if err != nil {
 			return 0, err
 		}
-		defer l.Release()
-		p := &program{command: command, stdin: stdin, stdout: stdout, stderr: stderr, say: say, killAfter: ownerKill, endAfter: ttl / 8}
-		code, err := p.run(l.Context())
+		defer waitAtMost(releaseWait, l.Release)
+		p := &program{command: command, stdin: stdin, stdout: stdout, stderr: stderr, say: say, killAfter: ownerKill}
+		// A quarter of the TTL is left when the lease ends. Half of that is a margin for late timers and clock drift.
+		p.lease, p.leaseGrace = l.Context(), ttl/8
+		code, err := p.run(ctx)
 		if l.Context().Err() != nil {
 			why := context.Cause(l.Context())
 			if errors.Is(why, nats.ErrUnknownOutcome) || errors.Is(why, nats.ErrUnavailable) {
@@ -98,6 +100,19 @@ func Lock(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io
 		}
 		return code, err
 	})
+}
+
+// acquire is [lock.Acquire], but returns soon after ctx ends even if the connection is blocked.
+func acquire(ctx context.Context, c *nats.Client, key string, ttl time.Duration) (*lock.Lock, error) {
+	var l *lock.Lock
+	var err error
+	if stoppable(ctx, releaseWait, cli.Failed, func() int {
+		l, err = lock.Acquire(ctx, c, key, ttl)
+		return cli.OK
+	}) != cli.OK {
+		return nil, ctx.Err()
+	}
+	return l, err
 }
 
 // whyWaiting says what a process waits for that has not got a lock yet.

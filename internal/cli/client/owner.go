@@ -21,7 +21,23 @@ type ownerFlags struct {
 const (
 	leastTTL  = time.Second      // shortest --ttl
 	ownerKill = 10 * time.Second // how long the program may take to end after SIGTERM
+
+	releaseWait = 3 * time.Second // limit for deleting the key on exit; otherwise it expires
 )
+
+// waitAtMost calls f, and abandons it after limit. Any call into nats.go can block for seconds on a dead connection,
+// whatever its context says, and must not delay an exit.
+func waitAtMost(limit time.Duration, f func()) {
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		f()
+	}()
+	select {
+	case <-done:
+	case <-time.After(limit):
+	}
+}
 
 // own connects, and calls do with a client and the time to live. Without a node, do has to wait for one. It returns the
 // exit code.
@@ -53,7 +69,7 @@ func (f *ownerFlags) own(ctx context.Context, name string, stderr io.Writer, do 
 	if err != nil {
 		return ended(name, err, stderr)
 	}
-	defer s.close()
+	defer waitAtMost(stopWait, s.close)
 	if f.Verbose {
 		say.line("connected to %s", s.where)
 	}

@@ -7,12 +7,12 @@ import (
 	"os"
 	"os/exec"
 	"os/signal"
-	"runtime"
 	"slices"
 	"syscall"
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/cli/child"
 	"github.com/watchcast/watchcast/internal/keyfile"
 )
 
@@ -29,8 +29,10 @@ type program struct {
 	stdout    io.Writer
 	stderr    io.Writer
 	say       *reporter
-	keys      *keySource    // nil if the environment has no keys
-	endAfter  time.Duration // how long the program may take to end when its context has ended; 0: no limit
+	keys      *keySource // nil if the environment has no keys
+
+	lease      context.Context // ends when the program's lock is lost; nil without a lock
+	leaseGrace time.Duration   // time between SIGTERM and SIGKILL after that
 }
 
 // variables returns the keys as variables.
@@ -53,108 +55,99 @@ func (p *program) tellOfPath() {
 	}
 }
 
-// run runs the program until it ends by itself, and returns its exit code.
+// run runs the program, restarting it when keys change, and returns its exit code.
 func (p *program) run(ctx context.Context) (code int, err error) {
-	// Linux ends the program when the thread that started it ends.
-	runtime.LockOSThread()
-	defer runtime.UnlockOSThread()
 	signals := make(chan os.Signal, 16)
-	for _, s := range passedOn {
+	for _, s := range child.Forwarded {
 		if !signal.Ignored(s) { // by nohup
 			signal.Notify(signals, s)
 		}
 	}
 	defer signal.Stop(signals)
-	if ctx.Err() != nil { // by a signal that has come before
+	o := child.Options{Grace: p.killAfter, OrphanGrace: p.killAfter}
+	if p.lease != nil {
+		o.OrphanGrace = min(p.killAfter, p.leaseGrace)
+	}
+	if ctx.Err() != nil || p.lease != nil && p.lease.Err() != nil {
 		return 0, fmt.Errorf("stopped before %s was started", p.command[0])
 	}
-	childEnded := inherited()
 	variables, err := p.variables()
-	for err == nil {
+	if err != nil {
+		return 0, err
+	}
+	for {
 		p.tellOfPath()
 		c := exec.Command(p.command[0], p.command[1:]...)
 		c.Stdin, c.Stdout, c.Stderr = p.stdin, p.stdout, p.stderr
 		c.Env = append(os.Environ(), variables...)
-		var child *process
-		if child, err = startProcess(c); err != nil {
+		job, err := child.Start(c, o)
+		if err != nil {
 			return 0, fmt.Errorf("%s cannot start: %w", p.command[0], err)
 		}
-		r := &runningProgram{program: p, process: child, variables: variables}
-		if code, again := r.attend(ctx, signals, childEnded); !again {
-			return code, nil
+		r := &runningProgram{program: p, job: job, variables: variables}
+		if r.attend(ctx, signals); !r.restart || r.last || job.Interrupted() || ctx.Err() != nil {
+			return job.ExitCode(), nil
 		}
 		variables = r.variables
 	}
-	return 0, err
 }
 
-// runningProgram is a program until it ends.
+// runningProgram is one run of a program.
 type runningProgram struct {
 	*program
-	*process
-	variables []string         // of the newest keys that it was told of
-	outdated  bool             // the keys cannot be its variables, which was said
-	restart   bool             // it was told to end because of a change
-	last      bool             // it was told to end for good
-	kill      <-chan time.Time // when to kill it
+	job       *child.Job
+	variables []string // from the latest keys that it was notified of
+	outdated  bool     // the keys cannot be turned into variables, which was reported
+	restart   bool     // it is being stopped because of a change
+	last      bool     // it is being stopped permanently
 }
 
-// attend passes on signals and tells the program of changes until it ends.
-func (r *runningProgram) attend(ctx context.Context, signals, childEnded <-chan os.Signal) (code int, again bool) {
+// attend forwards signals and key changes until the job has finished.
+func (r *runningProgram) attend(ctx context.Context, signals <-chan os.Signal) {
 	stop := ctx.Done()
-	var news <-chan struct{}
+	var news, lost <-chan struct{}
 	var unheard <-chan time.Time
 	if r.keys != nil && !r.once {
 		news = r.keys.news
 	}
+	if r.lease != nil {
+		lost = r.lease.Done()
+	}
 	for {
 		select {
-		case <-r.ended:
-			if r.restart || r.last {
-				r.endOthers()
-			}
-			return exitCode(r.ProcessState), r.restart && !r.last
-		case <-childEnded:
-			reapOthers(r.Process.Pid)
+		case <-r.job.Done():
+			return
 		case s := <-signals:
-			r.last = r.last || s == os.Interrupt || s == syscall.SIGTERM
-			if r.group || !fromTerminal(s) { // a terminal has sent it to the program, too
-				r.tell(s.(syscall.Signal))
+			if s == os.Interrupt || s == syscall.SIGTERM {
+				r.last = true
+				r.job.Interrupt(s.(syscall.Signal), r.killAfter)
+			} else {
+				r.job.Signal(s.(syscall.Signal))
 			}
-			// At a terminal Ctrl-C only interrupts some programs, such as a shell.
-			if s == syscall.SIGTERM || s == os.Interrupt && r.group {
-				r.limitEnd()
-			}
-		case <-stop: // mostly by a signal that arrives above, too, unless it has come before this program
+		case <-stop: // usually because of a signal, which also arrives above
 			stop, unheard = nil, time.After(signalDelay)
 		case <-unheard:
 			if !r.last {
 				r.last = true
-				r.tell(syscall.SIGTERM)
-				if r.endAfter > 0 {
-					r.kill = time.After(r.endAfter)
-				}
-				r.limitEnd()
+				r.job.Stop(r.killAfter)
+			}
+		case <-lost:
+			lost, r.last = nil, true
+			if r.job.Suspended() { // somebody else may have held the lock for a long time
+				r.job.Stop(0)
+			} else {
+				r.job.Stop(r.leaseGrace)
 			}
 		case <-news:
 			r.change()
-		case <-r.kill:
-			r.process.signal(syscall.SIGKILL)
 		}
-	}
-}
-
-// limitEnd makes attend kill a program that was told to end for good and does not.
-func (r *runningProgram) limitEnd() {
-	if r.kill == nil {
-		r.kill = time.After(r.killAfter)
 	}
 }
 
 // change restarts the program or sends the signal, if its variables have changed.
 func (r *runningProgram) change() {
 	variables, err := r.program.variables()
-	if err == nil && len(variables) == 0 && len(r.variables) > 0 && r.program.signal == 0 {
+	if err == nil && len(variables) == 0 && len(r.variables) > 0 && r.signal == 0 {
 		err = fmt.Errorf("no key matches %q any more", r.keys.pattern) // mostly somebody has deleted more than he wanted
 	}
 	if err != nil {
@@ -173,11 +166,11 @@ func (r *runningProgram) change() {
 	r.outdated = false
 	r.variables = variables
 	switch {
-	case r.program.signal != 0:
-		r.tell(r.program.signal)
+	case r.signal != 0:
+		r.job.Signal(r.signal)
 	case !r.restart:
 		r.say.line("restarting %s, because keys have changed", r.command[0])
-		r.restart, r.kill = true, time.After(r.killAfter)
-		r.tell(syscall.SIGTERM)
+		r.restart = true
+		r.job.Stop(r.killAfter)
 	}
 }

@@ -48,3 +48,31 @@ func endWithReader(out io.Writer) (stop func()) {
 		wg.Wait()
 	}
 }
+
+// surviving returns a writer to the same file that does not end the process when nobody reads the file
+// any more. Go ends a process that writes to a closed pipe only if that is its descriptor 1 or 2.
+func surviving(w io.Writer) io.Writer {
+	file, ok := w.(*os.File)
+	if !ok {
+		return w
+	}
+	fd, err := unix.FcntlInt(file.Fd(), unix.F_DUPFD_CLOEXEC, 3)
+	if err != nil {
+		return w
+	}
+	return os.NewFile(uintptr(fd), file.Name())
+}
+
+// unlessClosed returns w, or nil if it is a pipe that nobody reads any more. A command that writes to
+// that would end before it has done its work.
+func unlessClosed(w io.Writer) io.Writer {
+	file, ok := w.(*os.File)
+	if !ok {
+		return w
+	}
+	state := []unix.PollFd{{Fd: int32(file.Fd())}}
+	if n, err := unix.Poll(state, 0); err == nil && n > 0 && state[0].Revents&(unix.POLLERR|unix.POLLHUP) != 0 {
+		return nil
+	}
+	return w
+}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/cli"
+	"github.com/watchcast/watchcast/internal/cli/child"
 	"github.com/watchcast/watchcast/internal/keyfile"
 )
 
@@ -19,7 +20,7 @@ const runText = `Runs a program with the values of keys in its environment, and 
     watchcast run 'app.>' --once -- ./migrate        no restart
     watchcast run 'app.>' --once                     prints the variables
 
-The program starts when a node has answered, and keeps running while none does. It also keeps running, with the last values, when all keys are deleted. A key takes precedence over a variable of the same name. For a restart the program gets SIGTERM. Signals to this command go to the program. After SIGTERM it is killed if it has not ended after --kill-after. When it ends by itself, so does this command.
+The program starts when a node has answered, and keeps running while none does. It also keeps running, with the last values, when all keys are deleted. A key takes precedence over a variable of the same name. Signals to this command go to the program. To restart or stop it, the program and the processes that it has started get SIGTERM, and SIGKILL after --kill-after. When the program exits, its remaining processes are stopped in the same way, and this command exits.
 
 Exit codes: that of the program, or 128 and the number of the signal that has ended it; without a program 0 printed, 1 no node, refused by the server, or a key that cannot be a variable, 2 wrong use.`
 
@@ -59,7 +60,7 @@ func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	if code != cli.OK {
 		return code
 	}
-	defer p.keys.close()
+	defer waitAtMost(stopWait, p.keys.close)
 	if p.keys.state().Len() == 0 {
 		say.line("no key matches %q", f.Pattern)
 	}
@@ -91,7 +92,7 @@ func (f *runFlags) open(p *program) (err error) {
 	if f.Signal == "" {
 		return nil
 	}
-	if p.signal, err = signalNamed(f.Signal); err != nil {
+	if p.signal, err = child.ParseSignal(f.Signal); err != nil {
 		return wrong("--signal is %s; %w", f.Signal, err)
 	}
 	return nil

@@ -5,7 +5,6 @@ import (
 	"io"
 	"io/fs"
 	"os"
-	"runtime"
 	"strconv"
 	"strings"
 	"time"
@@ -100,9 +99,6 @@ func (f *syncFlags) run(ctx context.Context, command []string, stdout io.Writer,
 	}
 	defer keys.close()
 	s := &syncing{target: target, keys: keys, command: command, limit: f.CommandTimeout, stdout: stdout, say: say}
-	// Linux ends the command when the thread that started it ends.
-	runtime.LockOSThread()
-	defer runtime.UnlockOSThread()
 	if f.Once {
 		return s.once(ctx)
 	}

@@ -68,10 +68,8 @@ func (s *syncing) runDue(ctx context.Context) error {
 // follow does the same after each change, and again after an error, until ctx ends. It ends with an error only if the
 // flags are wrong for these keys from the beginning.
 func (s *syncing) follow(ctx context.Context) error {
-	childEnded := inherited()
 	retry, failed := firstRetry, false
 	for first := true; ; first = false {
-		reap()
 		var again <-chan time.Time
 		err := s.once(ctx)
 		if ctx.Err() != nil {
@@ -96,17 +94,12 @@ func (s *syncing) follow(ctx context.Context) error {
 			}
 			failed = false
 		}
-		for waiting := true; waiting; {
-			select {
-			case <-s.keys.news:
-				waiting, retry = false, firstRetry
-			case <-again:
-				waiting = false
-			case <-childEnded:
-				reap()
-			case <-ctx.Done():
-				return nil
-			}
+		select {
+		case <-s.keys.news:
+			retry = firstRetry
+		case <-again:
+		case <-ctx.Done():
+			return nil
 		}
 	}
 }
@@ -122,11 +115,7 @@ func (s *syncing) success() string {
 func (s *syncing) run(ctx context.Context) error {
 	c := exec.Command(s.command[0], s.command[1:]...)
 	c.Stdout, c.Stderr = unlessClosed(s.stdout), unlessClosed(s.say.w)
-	p, err := startProcess(c)
-	if err != nil {
-		return err
-	}
-	return p.wait(ctx, s.limit, hookSlow, func() bool {
+	return runHook(ctx, c, nil, s.limit, hookSlow, func() bool {
 		waits := len(s.keys.news) > 0
 		if waits {
 			s.say.line("%s still runs, and changed keys wait for it; --command-timeout would end it", s.command[0])

@@ -1,0 +1,237 @@
+package main
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/watchcast/watchcast/internal/testing/natstest"
+)
+
+// stubbornJob is a script whose child notes SIGTERM and keeps running. The script itself dies of SIGTERM.
+const stubbornJob = `sh -c 'trap "echo TERM >> out" TERM; echo $PPID. > job; while :; do sleep 0.05; done' 2>/dev/null; true`
+
+// jobOf waits until a job has written its process group and a dot to the file job, and returns the group.
+func jobOf(t *testing.T, dir string) (id int) {
+	t.Helper()
+	until(t, "the job starts", wrote(dir, "job", "."))
+	text, _ := os.ReadFile(filepath.Join(dir, "job"))
+	if _, err := fmt.Sscanf(string(text), "%d.", &id); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		if t.Failed() {
+			syscall.Kill(-id, syscall.SIGKILL)
+		}
+	})
+	return id
+}
+
+func gone(t *testing.T, job int) func() bool {
+	return func() bool { return len(running(t, group, job, false)) == 0 }
+}
+
+func paused(pid int) bool {
+	stat, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+	return strings.Contains(string(stat), ") T ")
+}
+
+// withAndWithoutTerminal runs a test in a session with a terminal, and in one without.
+func withAndWithoutTerminal(t *testing.T, test func(*testing.T, func(*exec.Cmd))) {
+	t.Run("terminal", func(t *testing.T) {
+		_, terminal := openTerminal(t)
+		test(t, func(cmd *exec.Cmd) {
+			cmd.Stdin, cmd.SysProcAttr = terminal, &syscall.SysProcAttr{Setsid: true, Setctty: true}
+		})
+	})
+	t.Run("no terminal", func(t *testing.T) {
+		test(t, func(cmd *exec.Cmd) { cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} })
+	})
+}
+
+// TestJobDiesWithItsSupervisor: after kill -9 of any command, the children of its script get SIGTERM and then SIGKILL.
+func TestJobDiesWithItsSupervisor(t *testing.T) {
+	t.Parallel()
+	url := startNode(t)
+	set(t, url, "first")
+	var jobs []int
+	for _, args := range []string{"lock jobs", "hold svc v", "run k", "sync k k.env", "watch k"} {
+		dir := t.TempDir()
+		p := startSelf(t, dir, nil, append(strings.Fields(args), "--server", url, "--", "sh", "-c", stubbornJob)...)
+		jobs = append(jobs, jobOf(t, dir))
+		until(t, "the watchdog runs", func() bool { return len(running(t, parent, p.Process.Pid, false)) == 2 })
+		p.Process.Kill()
+		until(t, args+": the script's child gets SIGTERM", wrote(dir, "out", "TERM"))
+	}
+	for _, job := range jobs {
+		until(t, "the job is killed", gone(t, job))
+	}
+}
+
+// TestLostLockKillsTheWholeJob: the children of a script are dead before the next holder starts, even if SIGTERM has
+// already given them a later deadline.
+func TestLostLockKillsTheWholeJob(t *testing.T) {
+	t.Parallel()
+	url := startNode(t)
+	withAndWithoutTerminal(t, func(t *testing.T, how func(*exec.Cmd)) {
+		for _, stopping := range []bool{false, true} {
+			dir, proxy := t.TempDir(), natstest.StartProxy(t, strings.TrimPrefix(url, "nats://"))
+			p := startSelf(t, dir, how, "lock", "jobs", "--ttl", "4s", "--server", proxy.URL(), "--", "sh", "-c", stubbornJob)
+			job := jobOf(t, dir)
+			if proxy.Refuse(); stopping {
+				p.Process.Signal(syscall.SIGTERM)
+			}
+			next := startOwner(t, t.TempDir(), url, "lock", "jobs", "true")
+			next.exits(0)
+			if !gone(t, job)() || !wrote(dir, "out", "TERM")() {
+				t.Fatalf("stopping: %v: the job outlived its lock, or got no SIGTERM", stopping)
+			}
+			p.Wait()
+		}
+	})
+}
+
+// TestLockCoversBackgroundProcesses: what a script leaves in its group is stopped before the lock is released. A daemon stays.
+func TestLockCoversBackgroundProcesses(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	p := startSelf(t, dir, nil, "lock", "jobs", "--server", startNode(t), "--", "sh", "-c", `
+		setsid sh -c 'touch daemon; until [ -e end ] || [ ! -e daemon ]; do sleep 0.05; done; echo alive > out' &
+		until [ -e daemon ]; do sleep 0.01; done
+		sleep 1000 & echo $$. > job`)
+	job := jobOf(t, dir)
+	if err := p.Wait(); err != nil || !gone(t, job)() {
+		t.Errorf("lock exited with %v and left %v", err, running(t, group, job, false))
+	}
+	if err := os.WriteFile(filepath.Join(dir, "end"), nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	until(t, "the daemon responds", wrote(dir, "out", "alive"))
+}
+
+// TestRestartWaitsForTheWholeJob: a server under a shell has all of --kill-after, and is gone before the next one starts.
+func TestRestartWaitsForTheWholeJob(t *testing.T) {
+	t.Parallel()
+	url := startNode(t)
+	withAndWithoutTerminal(t, func(t *testing.T, how func(*exec.Cmd)) {
+		p := startRun(t, url, `echo $K >> out; test $K = second || sh -c '
+			trap "sleep 5.5; echo drained >> out; exit" TERM
+			echo $PPID. > job; while :; do sleep 0.05; done'; true`, how, "--kill-after", "1m")
+		jobOf(t, p.dir)
+		set(t, url, "second")
+		p.wrote("first\ndrained\nsecond\n")
+		p.exits(0)
+	})
+}
+
+// TestJobControlSignalsAreForwarded: servers such as Gunicorn and Sidekiq use them as commands.
+func TestJobControlSignalsAreForwarded(t *testing.T) {
+	t.Parallel()
+	url := startNode(t)
+	withAndWithoutTerminal(t, func(t *testing.T, how func(*exec.Cmd)) {
+		p := startRun(t, url, `for s in TTIN TTOU TSTP; do trap "echo $s >> out" $s; done
+			sleep 1000 & echo started >> out; while :; do wait; done`, how)
+		p.wrote("started")
+		for name, s := range map[string]syscall.Signal{"TTIN": syscall.SIGTTIN, "TTOU": syscall.SIGTTOU, "TSTP": syscall.SIGTSTP} {
+			p.send(s)
+			p.wrote(name)
+		}
+		p.send(syscall.SIGTERM)
+		p.exits(128 + 15)
+	})
+}
+
+// atShell types a line into an interactive shell, in which $W is this binary. It returns a function that types more.
+func atShell(t *testing.T, url, dir, line string) (press func(string)) {
+	t.Helper()
+	keyboard, terminal := openTerminal(t)
+	self, err := os.Executable()
+	if err != nil {
+		t.Fatal(err)
+	}
+	shell := exec.Command("bash", "--norc", "--noediting", "-i")
+	shell.Dir, shell.Stdin, shell.Stdout, shell.Stderr = dir, terminal, terminal, terminal
+	shell.Env = slices.Concat(os.Environ(), []string{asProgram + "=1", "W=" + self, "WATCHCAST_SERVER=" + url, "XDG_CONFIG_HOME=" + dir, "HISTFILE="})
+	shell.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Setctty: true}
+	if err := shell.Start(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		for _, pid := range running(t, session, shell.Process.Pid, false) {
+			syscall.Kill(pid, syscall.SIGKILL)
+		}
+		shell.Wait()
+	})
+	press = func(keys string) {
+		if _, err := keyboard.WriteString(keys); err != nil {
+			t.Fatal(err)
+		}
+	}
+	press(line + "\n")
+	return press
+}
+
+// TestSuspendAndResume: Ctrl-Z pauses the job and returns to the shell, fg gives the job the terminal again, and Ctrl-C
+// ends it all.
+func TestSuspendAndResume(t *testing.T) {
+	t.Parallel()
+	url := startNode(t)
+	set(t, url, "first")
+	const script = ` -- sh -c 'echo $$. > job; read line < /dev/tty; echo $line >> out; exec sleep 1000'`
+	for name, line := range map[string]string{
+		"run":      `$W run k` + script,
+		"watch":    `$W watch k` + script,
+		"pipeline": `$W run k` + script + ` | cat`,
+	} {
+		t.Run(name, func(t *testing.T) {
+			dir := t.TempDir()
+			press := atShell(t, url, dir, line)
+			job := jobOf(t, dir)
+			press("typed\n")
+			until(t, "the job reads the terminal", wrote(dir, "out", "typed"))
+			press("\x1aecho prompt >> out\n")
+			until(t, "the shell has the terminal", wrote(dir, "out", "prompt"))
+			if !paused(job) {
+				t.Fatal("the job runs while its supervisor is suspended")
+			}
+			press("fg\n")
+			until(t, "the job resumes in the foreground", func() bool {
+				const foreground = 5 // field of /proc/PID/stat
+				return !paused(job) && slices.Contains(running(t, foreground, job, false), job)
+			})
+			press("\x03echo exited >> out\n")
+			until(t, "the shell has the terminal", wrote(dir, "out", "exited"))
+			until(t, "the job is gone", gone(t, job))
+		})
+	}
+}
+
+// TestTerminalIsTakenBack: a script can read the terminal after a job that had it.
+func TestTerminalIsTakenBack(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	press := atShell(t, startNode(t), dir, `sh -c '$W lock jobs -- true; echo asking > out; read line; echo "got $line" > out'`)
+	until(t, "the job has finished", wrote(dir, "out", "asking"))
+	press("it\n")
+	until(t, "the script reads the terminal", wrote(dir, "out", "got it"))
+}
+
+// TestSuspendedJobLosesItsLock: a job whose lease expired during Ctrl-Z is killed without running again.
+func TestSuspendedJobLosesItsLock(t *testing.T) {
+	t.Parallel()
+	url, dir := startNode(t), t.TempDir()
+	press := atShell(t, url, dir, `$W lock jobs --ttl 4s -- sh -c 'trap "echo ran > out" CONT TERM; sleep 1000 & echo $$. > job; wait'`)
+	job := jobOf(t, dir)
+	press("\x1a")
+	startOwner(t, dir, url, "lock", "jobs", "true").exits(0)
+	press("fg\n")
+	until(t, "the job is killed", gone(t, job))
+	if wrote(dir, "out", "ran")() {
+		t.Error("the job ran after somebody else had the lock")
+	}
+}

@@ -1,0 +1,177 @@
+//go:build unix
+
+package child
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"os/signal"
+	"strings"
+	"sync"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+)
+
+// Forwarded lists the signals that a caller should catch and pass on to its job. This package forwards the job control
+// signals itself.
+var Forwarded = []os.Signal{syscall.SIGHUP, syscall.SIGINT, syscall.SIGQUIT, syscall.SIGTERM, syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGWINCH}
+
+// ParseSignal returns the signal with a name such as HUP or sigusr1.
+func ParseSignal(name string) (syscall.Signal, error) {
+	if s := unix.SignalNum("SIG" + strings.TrimPrefix(strings.ToUpper(name), "SIG")); s != 0 {
+		return s, nil
+	}
+	return 0, errors.New("give a name such as HUP or USR1")
+}
+
+type platform struct {
+	pid           int  // of the command, and the ID of its process group
+	reaped        bool // the command itself has exited
+	wantsTerminal bool // it gets the terminal whenever this process is in the foreground
+	hasTerminal   bool
+}
+
+var (
+	jobs       = make(map[int]*Job) // unfinished jobs by PID
+	jobControl = make(chan os.Signal, 16)
+)
+
+// handleSignals starts the goroutine that follows the state of all jobs. It never stops, because Go cannot restore the
+// default action of a job control signal.
+var handleSignals = sync.OnceFunc(func() {
+	changed := make(chan os.Signal, 1)
+	signal.Notify(changed, syscall.SIGCHLD)
+	signal.Notify(jobControl, syscall.SIGTSTP, syscall.SIGTTIN, syscall.SIGTTOU, syscall.SIGCONT)
+	go func() {
+		for {
+			var s os.Signal
+			select {
+			case s = <-changed:
+			case s = <-jobControl:
+			}
+			mu.Lock()
+			if s == syscall.SIGCHLD {
+				reap()
+			} else {
+				forwardJobControl(s.(syscall.Signal))
+			}
+			mu.Unlock()
+		}
+	}()
+})
+
+func (j *Job) start() error {
+	handleSignals()
+	if err := startWatchdog(); err != nil {
+		return fmt.Errorf("starting its watchdog: %w", err)
+	}
+	attr := &syscall.SysProcAttr{Setpgid: true}
+	dieWithParent(attr)
+	if j.wantsTerminal = interactive(j.cmd); j.wantsTerminal && inForeground() {
+		attr.Foreground, attr.Ctty, j.hasTerminal = true, terminal(), true
+	}
+	j.cmd.SysProcAttr = attr
+	if err := j.cmd.Start(); err != nil {
+		j.takeTerminal() // exec can fail after the child has taken it
+		return err
+	}
+	j.pid = j.cmd.Process.Pid
+	jobs[j.pid] = j
+	updateWatchdog()
+	return nil
+}
+
+// release undoes start.
+func (j *Job) release() {
+	delete(jobs, j.pid)
+	updateWatchdog()
+	// As shells do, conclude from the exit code that the user pressed Ctrl-C, which was meant for our own group too.
+	j.interrupted = j.interrupted && j.hasTerminal
+	j.takeTerminal()
+	if j.interrupted {
+		syscall.Kill(0, syscall.SIGINT)
+	}
+}
+
+// flush waits for output that goes through a pipe, and frees the command's resources. The command is already reaped.
+func (j *Job) flush() { j.cmd.Wait() }
+
+// reap collects the state changes of commands. PID 1 of a container also inherits every orphan, and must reap those.
+func reap() {
+	if os.Getpid() == 1 {
+		collect(-1)
+		return
+	}
+	for pid, j := range jobs {
+		if !j.reaped {
+			collect(pid)
+		}
+	}
+}
+
+// collect handles the pending state changes of the child with a PID, or of all children for -1.
+func collect(which int) {
+	for {
+		var status syscall.WaitStatus
+		pid, err := syscall.Wait4(which, &status, syscall.WNOHANG|syscall.WUNTRACED, nil)
+		switch j := jobs[pid]; {
+		case err == syscall.EINTR:
+		case pid <= 0:
+			return
+		case j == nil: // an orphan
+		case status.Exited():
+			if j.code = status.ExitStatus(); j.code != 0 {
+				j.err = fmt.Errorf("exit status %d", j.code)
+			}
+			j.exit()
+		case status.Signaled():
+			j.code, j.err = 128+int(status.Signal()), fmt.Errorf("signal: %v", status.Signal())
+			j.exit()
+		default:
+			j.paused(status.StopSignal())
+		}
+	}
+}
+
+func (j *Job) exit() {
+	j.reaped = true
+	j.interrupted = j.code == 128+int(syscall.SIGINT) && j.deadline.IsZero()
+	close(j.exited)
+}
+
+// Signal sends s to the command alone, because servers use signals such as HUP to manage their own workers. Signals
+// that come from the terminal go to the whole job, as they would if it were in the foreground.
+func (j *Job) Signal(s syscall.Signal) {
+	mu.Lock()
+	defer mu.Unlock()
+	if (s == syscall.SIGQUIT || s == syscall.SIGWINCH) && inForeground() {
+		j.signalGroup(s)
+		return
+	}
+	j.signalCommand(s)
+}
+
+func (j *Job) signalCommand(s syscall.Signal) {
+	if !j.reaped {
+		syscall.Kill(j.pid, s)
+	}
+}
+
+func (j *Job) signalGroup(s syscall.Signal) {
+	if j.finished {
+		return
+	}
+	syscall.Kill(-j.pid, s)
+	if group, err := unix.Getpgid(j.pid); err == nil && group != j.pid { // the command has joined another group
+		j.signalCommand(s)
+	}
+}
+
+func (j *Job) wake() { j.signalGroup(syscall.SIGCONT) }
+
+// groupAlive reports whether any process of the job is still running.
+func (j *Job) groupAlive() bool {
+	return syscall.Kill(-j.pid, 0) != syscall.ESRCH && !onlyZombies(j.pid)
+}

@@ -1,0 +1,36 @@
+package child
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+)
+
+// TestUnreadInputDoesNotDelay: a job finishes while a background process still has most of a large input to read, and
+// that process then gets all of it.
+func TestUnreadInputDoesNotDelay(t *testing.T) {
+	dir := t.TempDir()
+	cmd := exec.Command("sh", "-c", `exec 3<&0; (until [ -e go ]; do sleep 0.01; done; wc -c <&3 > count) &`)
+	cmd.Dir = dir
+	job, err := Start(cmd, Options{KeepBackground: true, Input: make([]byte, 1_000_000)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	<-job.Done()
+	if err := os.WriteFile(filepath.Join(dir, "go"), nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for late := time.Now().Add(30 * time.Second); job.groupAlive(); time.Sleep(5 * time.Millisecond) {
+		if time.Now().After(late) {
+			syscall.Kill(-job.pid, syscall.SIGKILL)
+			t.Fatal("the background process does not finish")
+		}
+	}
+	if count, _ := os.ReadFile(filepath.Join(dir, "count")); job.Err() != nil || strings.TrimSpace(string(count)) != "1000000" {
+		t.Errorf("the job finished with %v, and %q bytes were read", job.Err(), count)
+	}
+}

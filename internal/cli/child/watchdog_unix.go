@@ -1,0 +1,125 @@
+//go:build unix
+
+package child
+
+import (
+	"encoding/json"
+	"io"
+	"os"
+	"os/exec"
+	"os/signal"
+	"sync"
+	"syscall"
+	"time"
+)
+
+// A killed process cannot clean up, so a watchdog does. It is a second copy of this binary, because the container image
+// has no shell. It reads the list of running jobs from a pipe, and stops them when the kernel closes the other end.
+
+// watchdogName is the watchdog's argv[0]. It omits the binary's name, so that killing the supervisor by name spares it.
+const watchdogName = "job-watchdog"
+
+// init takes over before main, so that every binary that can start a job can also be its watchdog.
+func init() {
+	if len(os.Args) == 1 && os.Args[0] == watchdogName {
+		signal.Ignore(syscall.SIGHUP, syscall.SIGINT, syscall.SIGTERM)
+		watchOver(os.Stdin)
+		os.Exit(0)
+	}
+}
+
+// guarded is what the watchdog knows about a job.
+type guarded struct {
+	Group    int
+	Grace    time.Duration
+	Deadline time.Time // zero unless the job is already stopping
+}
+
+// watchdog is the supervisor's end of the pipe, or nil if no watchdog is running.
+var watchdog *os.File
+
+func startWatchdog() error {
+	if watchdog != nil || os.Getpid() == 1 { // the kernel kills a whole container with its PID 1
+		return nil
+	}
+	self := "/proc/self/exe" // still works after an upgrade has replaced the file
+	if _, err := os.Stat(self); err != nil {
+		if self, err = os.Executable(); err != nil {
+			if self, err = exec.LookPath(os.Args[0]); err != nil {
+				return err
+			}
+		}
+	}
+	r, w, err := os.Pipe()
+	if err != nil {
+		return err
+	}
+	defer r.Close()
+	// In a session of its own, it receives neither the terminal's signals nor those sent to our group.
+	cmd := &exec.Cmd{Path: self, Args: []string{watchdogName}, Stdin: r, SysProcAttr: &syscall.SysProcAttr{Setsid: true}}
+	if err := cmd.Start(); err != nil {
+		w.Close()
+		return err
+	}
+	watchdog = w
+	go func() {
+		cmd.Wait()
+		time.Sleep(settle) // do not spin if it cannot run
+		mu.Lock()
+		defer mu.Unlock()
+		w.Close()
+		if watchdog = nil; len(jobs) > 0 && startWatchdog() == nil {
+			updateWatchdog()
+		}
+	}()
+	return nil
+}
+
+// updateWatchdog sends the current list of jobs.
+func updateWatchdog() {
+	if watchdog == nil {
+		return
+	}
+	var all []guarded
+	for _, j := range jobs {
+		all = append(all, guarded{j.pid, j.options.OrphanGrace, j.deadline})
+	}
+	watchdog.SetWriteDeadline(time.Now().Add(killWait)) // the pipe fills up if somebody has paused the watchdog
+	json.NewEncoder(watchdog).Encode(all)
+}
+
+// watchOver waits until the supervisor is gone, and stops the jobs that it listed last.
+func watchOver(supervisor io.Reader) {
+	var all []guarded
+	for lists := json.NewDecoder(supervisor); ; {
+		var next []guarded
+		if lists.Decode(&next) != nil {
+			break
+		}
+		all = next
+	}
+	var wg sync.WaitGroup
+	for _, g := range all {
+		wg.Go(g.stop)
+	}
+	wg.Wait()
+}
+
+func (g guarded) stop() {
+	grace := g.Grace
+	if g.Deadline.IsZero() {
+		syscall.Kill(-g.Group, syscall.SIGTERM)
+		syscall.Kill(-g.Group, syscall.SIGCONT)
+	} else {
+		grace = min(grace, time.Until(g.Deadline))
+	}
+	// Stop early once the group is empty, because its ID can then be reused.
+	for deadline := time.Now().Add(grace); syscall.Kill(-g.Group, 0) != syscall.ESRCH; {
+		left := time.Until(deadline)
+		if left <= 0 {
+			syscall.Kill(-g.Group, syscall.SIGKILL)
+			return
+		}
+		time.Sleep(min(left, settle))
+	}
+}

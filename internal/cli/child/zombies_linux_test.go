@@ -1,0 +1,32 @@
+package child
+
+import (
+	"os/exec"
+	"syscall"
+	"testing"
+	"time"
+)
+
+// TestOnlyZombies: a group whose processes have all exited counts as finished, even if nobody reaps them.
+func TestOnlyZombies(t *testing.T) {
+	t.Parallel()
+	c := exec.Command("sh", "-c", "read x")
+	c.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	in, err := c.StdinPipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := c.Start(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { c.Wait() })
+	if onlyZombies(c.Process.Pid) {
+		t.Error("a running process counts as a zombie")
+	}
+	in.Close()
+	for late := time.Now().Add(30 * time.Second); !onlyZombies(c.Process.Pid); time.Sleep(time.Millisecond) {
+		if time.Now().After(late) {
+			t.Fatal("a process that has ended does not count as a zombie")
+		}
+	}
+}
