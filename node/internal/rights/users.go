@@ -75,19 +75,26 @@ type login struct {
 	right    atomic.Pointer[[sha256.Size]byte] // hash of the password that bcrypt has accepted
 }
 
-// Accepts reports whether a password is right. bcrypt takes some ten milliseconds, so a password is checked with
-// it once, and one at a time: nobody can keep the node busy with wrong ones.
+// Accepts reports whether a password is correct. bcrypt is slow, so the correct password is checked only once, and
+// wrong ones are checked one at a time, which keeps them from occupying every core.
 func (l *login) Accepts(password string) bool {
 	shown := sha256.Sum256([]byte(password))
 	same := func(known [sha256.Size]byte) bool { return subtle.ConstantTimeCompare(known[:], shown[:]) == 1 }
 	if !Hashed(l.password) {
 		return same(sha256.Sum256([]byte(l.password)))
 	}
-	if right := l.right.Load(); right != nil && same(*right) {
+	cached := func() bool {
+		right := l.right.Load()
+		return right != nil && same(*right)
+	}
+	if cached() {
 		return true
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	if cached() { // checked by another request while this one waited
+		return true
+	}
 	if bcrypt.CompareHashAndPassword([]byte(l.password), []byte(password)) != nil {
 		return false
 	}
