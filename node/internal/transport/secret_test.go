@@ -151,8 +151,13 @@ func TestSecretCertificates(t *testing.T) {
 			t.Errorf("the certificate is not valid in %d: %v", year, err)
 		}
 	}
-	if bytes.Equal(a.cert.Certificate[0], b.cert.Certificate[0]) {
-		t.Error("two processes have the same certificate")
+	other, err := x509.ParseCertificate(a.cert.Certificate[0])
+	if err != nil {
+		t.Fatal(err)
+	}
+	// Certificates for one key would still differ in their serial numbers.
+	if bytes.Equal(leaf.RawSubjectPublicKeyInfo, other.RawSubjectPublicKeyInfo) {
+		t.Error("two processes have the same key")
 	}
 }
 
