@@ -54,6 +54,18 @@ func (c Config) Check() []error {
 	return wrong
 }
 
+// Warnings returns one line for each setting that is valid but grants more access than it appears to, such as a deny
+// rule in NATSConfig that another permission bypasses. [Start] logs the same warnings. Invalid settings are left to
+// [Config.Check].
+func (c Config) Warnings() (lines []string) {
+	c.defaults()
+	c.problems() // reads NATSConfig
+	for _, line := range c.clients.Warnings(c.Subjects) {
+		lines = append(lines, c.NATSConfig+": "+line)
+	}
+	return lines
+}
+
 // checkExpiry reports expired certificates that clients would refuse. Start itself refuses expired
 // certificates for other nodes.
 func (c *Config) checkExpiry(wrong *problems) {

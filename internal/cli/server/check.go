@@ -13,8 +13,8 @@ import (
 	"github.com/watchcast/watchcast/internal/cli"
 )
 
-// check is the node's command with --check. It reports all errors in the settings, one in each line,
-// and starts nothing.
+// check is the node's command with --check. It prints every error and warning about the configuration, one per
+// line, and starts nothing. Warnings do not affect the exit code.
 func check(name, text string, args []string, stdout, stderr io.Writer) int {
 	var wrong []string
 	s := settings{args: args}
@@ -36,8 +36,12 @@ func check(name, text string, args []string, stdout, stderr io.Writer) int {
 	for _, m := range f.misspelt {
 		wrong = append(wrong, fmt.Sprintf("no flag has the variable %s; do you mean %s?", m.Variable, m.Meant))
 	}
-	for _, err := range f.config(nil).Check() {
+	config := f.config(nil)
+	for _, err := range config.Check() {
 		wrong = append(wrong, explain(err))
+	}
+	for _, line := range config.Warnings() {
+		fmt.Fprintln(stderr, name+": warning:", line)
 	}
 	return say(wrong, name, stdout, stderr)
 }

@@ -113,6 +113,7 @@ func Start(ctx context.Context, o Options) (_ *Broker, err error) {
 	if b.Server != nil {
 		b.tasks.Go(func() { b.disconnectSlow(b.alive) })
 		if file := o.Embedded.File; file != nil {
+			file.logWarnings(o.Subjects, b.log)
 			b.tasks.Go(func() { b.followFile(b.alive, file) })
 		}
 		return b, nil

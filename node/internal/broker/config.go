@@ -103,6 +103,9 @@ func parseConfig(file string) (*Config, error) {
 	if err := checkSettings(o, settings["authorization"] != nil); err != nil {
 		return nil, err
 	}
+	if err := tighten(o, settings["authorization"]); err != nil {
+		return nil, err
+	}
 	if settings["websocket"] != nil {
 		if err := checkWebsocket(o); err != nil {
 			return nil, err
@@ -224,6 +227,8 @@ func checkSettings(o *server.Options, authorization bool) error {
 		return errors.New("authorization has a token, or a user and password outside of users; the node could not restrict such a client; list it in users")
 	case o.AuthCallout != nil:
 		return errors.New("authorization has auth_callout; leave it out, and list the users")
+	case len(o.Accounts) > 0: // refuseOtherSettings misses a block that is also used as a variable
+		return errors.New("it defines accounts, which the embedded NATS server does not support; list the users in authorization")
 	case o.ProxyRequired:
 		return errors.New("authorization has proxy_required; leave it out")
 	case authorization && len(o.Users)+len(o.Nkeys) == 0:
@@ -334,7 +339,7 @@ func serverOptions(c *Config, log *slog.Logger) *server.Options {
 		files := reload.New("TLS files for NATS", natsOptions(c).TLSConfig.Clone(), c.readTLS, log)
 		natsOptions(c).TLSConfig.GetConfigForClient = func(*tls.ClientHelloInfo) (*tls.Config, error) { return files.Get(), nil }
 	}
-	o := *natsOptions(c) // so that the Config keeps the users as the file has them
+	o := *natsOptions(c) // a copy, because the caller replaces the users
 	return &o
 }
 

@@ -33,8 +33,8 @@ func restrict(p *server.Permissions, s nats.Subjects) *server.Permissions {
 	return r
 }
 
-// bundlesFor returns the permissions for bundles that follow from those for their events: a user may receive a bundle who
-// may receive all events that can be in it.
+// bundlesFor derives the permissions for bundles from those for events. A subscription may receive a bundle only if it
+// may receive every event that can be in it.
 func bundlesFor(p *server.SubjectPermission, s nats.Subjects) (allow, deny []string) {
 	every := []string{s.AllBundles()}
 	bundles, events := strings.TrimSuffix(s.AllBundles(), ">"), strings.TrimSuffix(s.Events(">"), ">")
@@ -54,27 +54,37 @@ func bundlesFor(p *server.SubjectPermission, s nats.Subjects) (allow, deny []str
 			return nil, every // a wildcard in place of the root could allow more bundles than events
 		}
 	}
-	for _, subject := range p.Deny {
-		if strings.Contains(subject, " ") || !server.SubjectsCollide(subject, events+">") {
-			continue // a subscription without a queue group receives these events
-		}
-		keys, below := strings.CutPrefix(subject, events)
-		if !below || keys == ">" {
-			return nil, every
-		}
-		// Events with these keys can be in the bundles of each prefix. The wildcard is that of the watches: when an
-		// existing watch loses the right, the broker ends its subscription. Otherwise it would go on without bundles.
-		deny = append(deny, bundles+"*")
-		for i, c := range keys {
-			if c == '.' {
-				deny = append(deny, bundles+keys[:i]+".*")
-			}
-		}
-		if strings.HasSuffix(keys, ".>") {
-			deny = append(deny, bundles+keys)
+	for _, entry := range p.Deny {
+		subject, group, _ := strings.Cut(entry, " ")
+		for _, denied := range bundlesWith(subject, s) {
+			deny = append(deny, strings.TrimSpace(denied+" "+group))
 		}
 	}
 	return allow, deny
+}
+
+// bundlesWith returns patterns for all bundles that can contain an event whose subject matches the given pattern.
+func bundlesWith(subject string, s nats.Subjects) []string {
+	bundles, events := strings.TrimSuffix(s.AllBundles(), ">"), strings.TrimSuffix(s.Events(">"), ">")
+	if !server.SubjectsCollide(subject, events+">") {
+		return nil
+	}
+	keys, below := strings.CutPrefix(subject, events)
+	if !below || keys == ">" {
+		return []string{s.AllBundles()}
+	}
+	// The events can be in the bundles of each prefix. The patterns end with the same wildcard as the subscriptions of
+	// watches, so nats-server closes a subscription that loses the right, instead of silently dropping its bundles.
+	patterns := []string{bundles + "*"}
+	for i, c := range keys {
+		if c == '.' {
+			patterns = append(patterns, bundles+keys[:i]+".*")
+		}
+	}
+	if strings.HasSuffix(keys, ".>") {
+		patterns = append(patterns, bundles+keys)
+	}
+	return patterns
 }
 
 // setUsers gives a broker the operator's users, which it restricts, and the node's own. If the operator

@@ -78,6 +78,7 @@ func (f *follower) use(next *Config) error {
 			return err
 		}
 		f.started.http.Replace(logins(next), f.broker.options.Subjects)
+		next.logWarnings(f.broker.options.Subjects, f.broker.log)
 		f.log.Info("new users for NATS are in use", "file", next.file, "users", len(natsOptions(next).Users)+len(natsOptions(next).Nkeys))
 	}
 	f.seen = next

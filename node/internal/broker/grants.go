@@ -1,0 +1,138 @@
+package broker
+
+import (
+	"fmt"
+	"iter"
+	"log/slog"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/nats-io/nats-server/v2/server"
+
+	"github.com/watchcast/watchcast/internal/logging"
+	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/node/internal/rights"
+)
+
+// grants yields the name and the permissions of every user. For an NKey user the name is the key.
+func grants(o *server.Options) iter.Seq2[string, **server.Permissions] {
+	return func(yield func(string, **server.Permissions) bool) {
+		for _, u := range o.Users {
+			if !yield(u.Username, &u.Permissions) {
+				return
+			}
+		}
+		for _, u := range o.Nkeys {
+			if !yield(u.Nkey, &u.Permissions) {
+				return
+			}
+		}
+	}
+}
+
+// tighten rewrites the permissions in o so that they grant no more than the file appears to.
+func tighten(o *server.Options, authorization any) error {
+	empty := emptyLists(authorization)
+	for name, p := range grants(o) {
+		tight, err := rights.Tighten(*p)
+		if err != nil {
+			return fmt.Errorf("the user %q: %w", name, err)
+		}
+		if empty[name].publish {
+			tight.Publish = &server.SubjectPermission{Deny: []string{">"}}
+		}
+		if empty[name].subscribe {
+			tight.Subscribe = &server.SubjectPermission{Deny: []string{">"}}
+		}
+		*p = tight
+	}
+	return nil
+}
+
+// emptyAllow records which allow lists of a user are present but empty.
+type emptyAllow struct{ publish, subscribe bool }
+
+// emptyLists finds the empty allow lists in the authorization block, by user. nats-server parses an empty list as no
+// list, which allows everything, so only the raw settings show the difference. The aliases are those of nats-server.
+func emptyLists(authorization any) map[string]emptyAllow {
+	isEmpty := func(rule any) bool {
+		return slices.ContainsFunc(append(lookup(rule, "allow"), rule), func(v any) bool {
+			list, ok := v.([]any)
+			return ok && len(list) == 0
+		})
+	}
+	byUser := make(map[string]emptyAllow)
+	for _, users := range lookup(authorization, "users") {
+		list, _ := users.([]any)
+		for _, user := range list {
+			blocks := lookup(user, "permission", "permissions", "authorization")
+			if len(blocks) == 0 {
+				blocks = lookup(authorization, "default_permission", "default_permissions", "permissions")
+			}
+			var e emptyAllow
+			for _, block := range blocks {
+				e.publish = e.publish || slices.ContainsFunc(lookup(block, "pub", "publish", "import"), isEmpty)
+				e.subscribe = e.subscribe || slices.ContainsFunc(lookup(block, "sub", "subscribe", "export"), isEmpty)
+			}
+			name := "" // nats-server accepts a user who has only a password
+			for _, v := range lookup(user, "user", "username", "nkey") {
+				name, _ = v.(string)
+			}
+			byUser[name] = e
+		}
+	}
+	return byUser
+}
+
+// lookup returns the values that a block of settings has under any of the names, ignoring case.
+func lookup(block any, names ...string) (values []any) {
+	settings, _ := block.(map[string]any)
+	for key, value := range settings {
+		if slices.Contains(names, strings.ToLower(key)) {
+			values = append(values, value)
+		}
+	}
+	return values
+}
+
+// maxNamed is the number of users that one warning names. Any number of them can share default_permissions.
+const maxNamed = 3
+
+// Warnings returns one line for each permission in the file that does not mean what it appears to.
+func (c *Config) Warnings(s nats.Subjects) (lines []string) {
+	if c == nil {
+		return nil
+	}
+	empty, users := emptyLists(c.settings["authorization"]), make(map[string][]string)
+	for name, p := range grants(natsOptions(c)) {
+		found := rights.Audit(*p, s)
+		if empty[name] != (emptyAllow{}) {
+			found = append(found, `an empty allow list allows nothing here, but everything in a standalone nats-server; write {deny: ">"} instead`)
+		}
+		for _, line := range found {
+			if users[line] == nil {
+				lines = append(lines, line)
+			}
+			users[line] = append(users[line], strconv.Quote(name))
+		}
+	}
+	for i, line := range lines {
+		names := users[line]
+		who := "user " + names[0]
+		if len(names) > 1 {
+			who = "users " + strings.Join(names[:min(len(names), maxNamed)], ", ")
+		}
+		if len(names) > maxNamed {
+			who += fmt.Sprintf(" and %d more", len(names)-maxNamed)
+		}
+		lines[i] = who + ": " + line
+	}
+	return lines
+}
+
+func (c *Config) logWarnings(s nats.Subjects, log *slog.Logger) {
+	for _, line := range c.Warnings(s) {
+		logging.Unlimited(log).Warn(line, "file", c.file)
+	}
+}
