@@ -3,6 +3,7 @@ package kvapi
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net/http"
 	"slices"
 	"strconv"
@@ -22,12 +23,22 @@ type condition struct{ match, none *tags }
 type tags struct {
 	any       bool // the header is *
 	revisions []uint64
+	weak      string // a weak tag that was ignored because the comparison is strong; empty if there is none
 }
 
 // has reports whether a key at this revision matches one of the tags. Revision 0 stands for a key that
 // does not exist.
 func (t *tags) has(revision uint64) bool {
 	return revision != 0 && (t.any || slices.Contains(t.revisions, revision))
+}
+
+// failed returns the error for a request whose condition is false. If-Match never matches a weak tag, so the client
+// would retry forever if it were told only of a conflict. t is that header, and may be nil.
+func (t *tags) failed(conflict string) error {
+	if t != nil && t.weak != "" {
+		conflict = fmt.Sprintf("If-Match contains the weak ETag W/%s, which never matches; a proxy that compresses responses may have added the W/, so send If-Match: %[1]s instead (%s)", t.weak, conflict)
+	}
+	return &protocol.Error{Code: http.StatusPreconditionFailed, Description: conflict}
 }
 
 func (c condition) holds(revision uint64) bool {
@@ -86,7 +97,11 @@ func tagsOf(r *http.Request, header string, weakly bool) (*tags, error) {
 			return nil, bad("%s is %.100s; give the ETag of a value, such as %s, or *", header, text, etag(7))
 		}
 		revision, err := strconv.ParseUint(tag, 10, 64)
-		if err == nil && revision != 0 && (weakly || !weak) { // no value has any other tag
+		switch {
+		case err != nil || revision == 0: // no value has such a tag
+		case weak && !weakly:
+			t.weak = etag(revision)
+		default:
 			t.revisions = append(t.revisions, revision)
 		}
 	}

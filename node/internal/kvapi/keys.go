@@ -88,7 +88,7 @@ func (h *Handler) get(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("ETag", etag(e.Revision))
 		// http.ServeContent ignores an If-Match without a tag.
 		if match, err := tagsOf(r, "If-Match", false); err == nil && match != nil && !match.has(e.Revision) {
-			h.refuse(w, &protocol.Error{Code: http.StatusPreconditionFailed, Description: fmt.Sprintf("conflict: key %q is at revision %d", fanout.SubjectForm(r.PathValue("key")), e.Revision)})
+			h.refuse(w, match.failed(fmt.Sprintf("conflict: key %q is at revision %d", fanout.SubjectForm(r.PathValue("key")), e.Revision)))
 			return
 		}
 		if e.TTL != 0 {
@@ -147,7 +147,7 @@ func (h *Handler) write(w http.ResponseWriter, r *http.Request, o protocol.Opera
 	h.onLeader(w, r, o.Value, id, func(ctx context.Context) (err error) {
 		revision, err = write(ctx)
 		if conflict, ok := errors.AsType[*protocol.Error](err); ok && conflict.Code == protocol.CodeConflict {
-			return &protocol.Error{Code: http.StatusPreconditionFailed, Description: conflict.Description}
+			return c.match.failed(conflict.Description)
 		}
 		return err
 	}, func() { h.written(w, revision) })
