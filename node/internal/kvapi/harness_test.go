@@ -22,7 +22,8 @@ type changes struct {
 	ring     *fanout.Ring
 	registry *fanout.Registry
 	revision uint64
-	alone    atomic.Bool // there is no leader
+	last     atomic.Pointer[fanout.Event] // of put; the only entry of a snapshot
+	alone    atomic.Bool                  // there is no leader
 }
 
 func (c *changes) Watch(ctx context.Context, pattern string, o ...fanout.WatchOption) (*fanout.Watcher, error) {
@@ -37,8 +38,14 @@ func (c *changes) MaxBody() int                                  { return 64 << 
 
 func (c *changes) put(key, value string) {
 	c.revision++
-	c.ring.Push(&fanout.Event{Op: fanout.Put, Key: key, Value: []byte(value), Revision: c.revision})
+	c.last.Store(&fanout.Event{Op: fanout.Put, Key: key, Value: []byte(value), Revision: c.revision})
+	c.ring.Push(c.last.Load())
 	c.ring.Flush()
+}
+
+func (c *changes) snapshot(fanout.Filter) (fanout.Snapshot, error) {
+	e := c.last.Load()
+	return fanout.Snapshot{Revision: e.Revision, Next: func() (next *fanout.Event) { next, e = e, nil; return next }}, nil
 }
 
 // serve starts a Handler on in-process connections, so that tests can run in a synctest bubble.
@@ -48,18 +55,18 @@ func serve(t *testing.T, maxStreams int) (*changes, *Handler, *pipes) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	registry, err := fanout.NewRegistry(fanout.RegistryOptions{})
+	store := &changes{ring: ring}
+	store.registry, err = fanout.NewRegistry(fanout.RegistryOptions{Snapshot: store.snapshot})
 	if err != nil {
 		t.Fatal(err)
 	}
-	dispatcher, err := fanout.NewDispatcher(ring, registry, fanout.DispatcherOptions{Spin: -1})
+	dispatcher, err := fanout.NewDispatcher(ring, store.registry, fanout.DispatcherOptions{Spin: -1})
 	if err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
 	wg.Go(func() { dispatcher.Run(ctx) })
-	store := &changes{ring: ring, registry: registry}
 	forward := func(*http.Request) (*http.Response, error) { return nil, ErrElsewhere }
 	h := New(store, forward, maxStreams, ctx, slog.New(slog.DiscardHandler))
 	l := &pipes{conns: make(chan net.Conn), closed: make(chan struct{})}

@@ -48,6 +48,7 @@ type stream struct {
 	hides   func(string) bool // keys that the user may not watch; nil: none
 	text    *[]byte           // text that is not sent yet; nil: none
 	timer   *time.Timer
+	resumes bool      // the client is an EventSource, which reconnects with the last id whatever it has received since
 	synced  bool      // the current values are sent, and changes follow in the order of their revisions
 	anew    error     // errReset if a reset must be followed by the current values, otherwise nil
 	batch   uint64    // revision of a batch that may have more changes; 0: none
@@ -104,6 +105,7 @@ func (h *Handler) watch(w http.ResponseWriter, r *http.Request) {
 	}
 	s := &stream{streams: &h.streams, out: newStallWriter(w), store: h.store, began: began, cluster: cluster, hides: user.Hides(q.Get("match")), timer: time.NewTimer(keepAlive), spoke: time.Now()}
 	defer s.timer.Stop()
+	s.resumes = strings.Contains(r.Header.Get("Accept"), "text/event-stream")
 	if initial {
 		s.anew = errReset
 	}
@@ -133,7 +135,7 @@ func (h *Handler) watch(w http.ResponseWriter, r *http.Request) {
 			err = s.tellIfStale(0)
 		}
 		if err == nil && (compacted || foreign) {
-			err = s.event(resetEvent, 0, struct{}{})
+			err = s.reset()
 		}
 		if err == nil {
 			err = s.run(ctx, watcher, initial && (after == 0 || compacted))
@@ -200,13 +202,17 @@ func (s *stream) run(ctx context.Context, w *fanout.Watcher, initial bool) error
 	s.synced, s.batch = !initial, 0
 	if s.synced {
 		s.at(w.Start())
+	} else if s.resumes {
+		s.write(noPosition, "\n")
 	}
 	over := s.turn()
 	defer func() { over() }()
 	for {
 		e, ok := w.TryNext()
 		if !ok {
-			s.endBatch()
+			if w.Err() == nil { // a watcher that ends drops its buffer, perhaps with the rest of the batch
+				s.endBatch()
+			}
 			err := s.send()
 			over()
 			over = func() {}
@@ -237,7 +243,7 @@ func (s *stream) take(e *fanout.Event) error {
 	case s.hides != nil && e.Key != "" && s.hides(e.Key):
 		return nil
 	case e.Op == fanout.Reset:
-		return errors.Join(s.event(resetEvent, 0, struct{}{}), s.send(), s.anew)
+		return errors.Join(s.reset(), s.send(), s.anew)
 	case e.Op == fanout.Lagged:
 		return s.event(lostEvent, e.Revision, struct {
 			From uint64 `json:"from"`
@@ -271,6 +277,19 @@ func (s *stream) take(e *fanout.Event) error {
 		revision, s.batch = 0, e.Revision
 	}
 	return s.add(data, revision)
+}
+
+// noPosition is the id of an EventSource while it receives the current values. If it is disconnected before it has all
+// of them, it reconnects with this id, and the next stream starts with a reset. Other clients do not get it, because
+// they may take any id to mean that the values are complete.
+const noPosition = "id: 0\n"
+
+// reset adds the event that tells the client to discard what it has.
+func (s *stream) reset() error {
+	if s.resumes && s.anew != nil {
+		s.write(noPosition)
+	}
+	return s.event(resetEvent, 0, struct{}{})
 }
 
 // tellIfStale adds an event if changes may be missing, or may be missing no more, other than the client knows. The
