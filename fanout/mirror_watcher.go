@@ -41,7 +41,7 @@ func (m *MirrorWriter) follow(ctx context.Context, watch WatchFunc, pattern stri
 		// or when one of a later revision comes.
 		e, ok := w.TryNext()
 		if !ok {
-			if applied > 0 && complete {
+			if applied > 0 && complete && ctx.Err() == nil { // when ctx ends, the watcher may drop the rest of a batch
 				m.Commit(revision)
 				applied = 0
 			}
