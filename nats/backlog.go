@@ -30,6 +30,11 @@ func (b *backlog) full() bool { return b.len() >= b.maxItems || b.bytes >= b.max
 // roomy reports whether at least half of the queue is free.
 func (b *backlog) roomy() bool { return b.len() <= b.maxItems/2 && b.bytes <= b.maxBytes/2 }
 
+// all returns the queued updates, oldest first. The slice is valid until the queue changes.
+func (b *backlog) all() []Update { return b.items[b.head:] }
+
+func (b *backlog) clear() { b.items, b.head, b.bytes = nil, 0, 0 }
+
 func (b *backlog) push(u Update) {
 	if b.head > len(b.items)/2 && len(b.items) == cap(b.items) {
 		n := copy(b.items, b.items[b.head:])

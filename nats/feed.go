@@ -50,6 +50,19 @@ func (f *feed) lost() bool {
 	return true
 }
 
+// checkDropped reacts to messages that the client library has dropped. The caller must hold w.mu.
+func (w *Watch) checkDropped() {
+	if lost := w.bundles.lost(); !w.events.lost() && !lost {
+		return
+	}
+	w.stats.Losses++
+	if w.o.Raw {
+		w.notify(Update{Kind: Lost, Cause: "the client library had no room for an event"})
+	} else {
+		w.scheduleResync()
+	}
+}
+
 // A bundle has up to 256 changes, or 64 KiB. A watch with less room than for several bundles stays with the events.
 const (
 	leastPending      = 1024
@@ -66,6 +79,9 @@ func (w *Watch) chooseFeed(available bool) {
 	events, bundles, bundled := w.events, w.bundles, w.bundled
 	if available = available && !w.deaf; !available {
 		w.bundles, w.bundled, w.deaf = nil, false, false
+		if bundled {
+			w.gate.resubscribed()
+		}
 	} else if bundled {
 		w.events = nil
 		if events.lost() { // before the first bundle

@@ -85,6 +85,20 @@ func (t *keyTracker) applyEvent(e *fanout.Event) (isNew bool, lost *Range, befor
 	return true, lost, t.set(e.Key, keyState{revision: e.Revision, sum: t.sumOf(e.Value, e.Revision), list: k.list, alive: e.Op == fanout.Put})
 }
 
+// knows reports whether an event is a duplicate, or older than what a reply has shown.
+func (t *keyTracker) knows(e *fanout.Event) bool {
+	return e.Revision <= max(t.keys[e.Key].revision, t.floor)
+}
+
+// follows reports whether an event directly follows the last known change of its key.
+func (t *keyTracker) follows(e *fanout.Event) bool {
+	k := t.keys[e.Key]
+	if k.alive {
+		return e.PrevRevision == k.revision
+	}
+	return e.PrevRevision <= max(k.revision, t.floor)
+}
+
 // applyChange processes a change from the reply to a since request and reports whether it is
 // new.
 func (t *keyTracker) applyChange(c Change) (isNew bool, before keyState) {

@@ -3,16 +3,12 @@ package nats
 import (
 	"context"
 	"errors"
-	"time"
 
 	"github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/clusterid"
 )
-
-// batchTime is how long a mirror waits for the rest of a batch before it asks whether there is more.
-const batchTime = 20 * time.Millisecond
 
 // mirrorKeys is the maximum number of keys of a mirror.
 const mirrorKeys = 1 << 24
@@ -24,9 +20,18 @@ const mirrorKeys = 1 << 24
 // nodes belong to another cluster, the mirror takes its keys. But if that cluster lacks more than it has, the mirror
 // also keeps its own: perhaps a node was started with the wrong data directory.
 //
-// A change appears about a millisecond after its write was answered. If the pattern matches only a part of a batch, it
-// takes up to 25 ms, because the mirror has to find out that there is no more. If messages are lost, it may take
-// a second until the mirror notices, and the rest of a batch appears only then.
+// A change appears about a millisecond after its write is acknowledged. If the pattern matches only part of a batch, the
+// mirror cannot tell whether the rest was lost, so it asks a node first. That takes up to 100 ms.
+//
+// The mirror never shows part of a batch, and it moves from one state of the store to a later one. Whenever events may
+// be missing, it keeps its state until it has caught up: after a reconnect, while no beacon arrives, after a missed
+// beacon or a reset, and when an event does not follow the previous change of its key.
+//
+// One kind of loss cannot be detected immediately: all matching events of a revision are lost while the client stays
+// connected, as when a route between NATS servers breaks. The mirror then shows later revisions that change only other
+// keys, without the lost one. This lasts until one of the lost keys changes again or a beacon announces the loss,
+// usually within a second, and at most until the next verification; see [ClientOptions.Verify]. Likewise, writes
+// that directly follow a restore can appear on top of the old state until the beacon that announces the restore arrives.
 func (c *Client) Mirror(ctx context.Context, pattern string) (*fanout.Mirror, error) {
 	return newMirror(ctx, func(ctx context.Context, m *fanout.MirrorWriter) error {
 		w, err := c.watchSoon(ctx, m, pattern)
@@ -54,45 +59,45 @@ func (c *Client) watchSoon(ctx context.Context, m *fanout.MirrorWriter, pattern 
 	}
 }
 
-// mirrorFeed brings the updates of a watch into a mirror. It applies each at once, but lets readers see them only when
-// they are whole.
+// mirrorRoom is how many changes a mirror applies before it commits them, if more are waiting.
+const mirrorRoom = 256
+
+// mirrorFeed applies the updates of a watch to a mirror, and commits them where the watch marks a complete state; see
+// [gate].
 type mirrorFeed struct {
 	*fanout.MirrorWriter
 	watch    *Watch
-	revision uint64 // highest one that was applied
-	batch    int    // number of its changes that were applied, if there may be more; otherwise 0
-	answer   bool   // an answer is being applied
-	unseen   int    // number of changes, and of later revisions, that readers do not see yet
+	complete bool   // the applied changes add up to the store's state at revision
+	revision uint64 // valid while complete
+	unseen   int    // number of updates since the last commit
 }
 
-// mirrorRoom is how many changes readers see at once if more are waiting.
-const mirrorRoom = 256
-
 func (f *mirrorFeed) run(ctx context.Context) error {
-	f.answer = true // the initial state
 	for {
 		u, ok, err := f.watch.take()
-		if !ok && err == nil {
+		if !ok {
 			f.show()
-			u, err = f.next(ctx)
+		}
+		if !ok && err == nil {
+			u, err = f.watch.Next(ctx)
 		}
 		if err != nil {
 			return err
 		}
 		switch u.Kind {
 		case Changed:
-			f.change(u)
-		case answered:
-			f.answer = false
-			clusterid.Report(ctx, f.watch.answeredBy())
-			if f.batch > 0 && u.Revision >= f.revision {
-				f.batch = 0 // what was asked for includes the rest
+			if u.Asked {
+				f.show() // the rest of the reply may take a long time
 			}
-			f.revision = max(u.Revision, u.Range.To)
-			f.unseen++ // the new revision
-		case restarted:
-			f.batch, f.answer = 0, true // no rest comes, but an answer
+			f.Apply(u.Event)
+			f.complete, f.revision = u.Revision != 0, u.Revision
+			f.unseen++
+		case answered:
+			clusterid.Report(ctx, f.watch.answeredBy())
+			f.complete, f.revision = true, u.Revision
+			f.unseen++
 		case Stale:
+			f.show()
 			f.Stale(errors.New(u.Cause))
 		case Fresh:
 			f.show()
@@ -104,42 +109,9 @@ func (f *mirrorFeed) run(ctx context.Context) error {
 	}
 }
 
-// next waits for an update. If the rest of a batch does not come soon, it asks for it.
-func (f *mirrorFeed) next(ctx context.Context) (Update, error) {
-	for f.batch > 0 {
-		soon, cancel := context.WithTimeout(ctx, batchTime)
-		u, err := f.watch.Next(soon)
-		cancel()
-		if ctx.Err() != nil || !errors.Is(err, context.DeadlineExceeded) {
-			return u, err
-		}
-		f.watch.ask()
-	}
-	return f.watch.Next(ctx)
-}
-
-func (f *mirrorFeed) change(u Update) {
-	e := u.Event
-	if f.batch > 0 && e.Revision != f.revision && !u.Asked {
-		f.batch = 0 // a later event has come, so the pattern matches no more of the batch
-		f.show()
-	}
-	f.Apply(e)
-	f.unseen++
-	switch {
-	case u.Asked:
-		f.answer = true
-	case e.BatchSize > 1 && f.batch+1 < int(e.BatchSize):
-		f.batch++
-		f.revision = e.Revision
-	default:
-		f.batch, f.revision = 0, e.Revision
-	}
-}
-
-// show lets readers see what was applied, if it is whole.
+// show commits the applied changes if they add up to a complete state.
 func (f *mirrorFeed) show() {
-	if f.unseen > 0 && f.batch == 0 && !f.answer {
+	if f.unseen > 0 && f.complete {
 		f.Commit(f.revision)
 		f.unseen = 0
 	}

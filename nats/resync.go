@@ -32,7 +32,12 @@ type resyncTask struct {
 	floor  uint64
 	until  uint64 // of a verification: events after this revision may still be on their way; otherwise 0
 	newest uint64 // highest revision seen; a reply below it comes from another store
+
+	connection uint64 // number of the connection just before the request was sent
 }
+
+// inFlight reports whether the event of a change that a verification has found may still arrive.
+func (t resyncTask) inFlight(c Change) bool { return t.until > 0 && c.Revision > t.until }
 
 // nextTask returns the next resync, and whether it is due. Published and heard are the state of the
 // leaderMonitor. The caller must hold w.mu.
@@ -51,6 +56,7 @@ func (w *Watch) nextTask(now time.Time, published uint64, heard bool) (t resyncT
 	case w.o.Raw:
 	case heard && published <= w.keys.floor && len(w.keys.deleted) == 0 && !w.doubted:
 		w.verify = w.client.resyncs.nextVerification()
+		w.gate.verified()
 		return t, false // no need to verify: nothing was published since the last resync
 	case heard && len(w.keys.deleted) <= keptDeleted:
 		t.until = max(published, w.keys.floor)
@@ -120,12 +126,9 @@ func (w *Watch) finishResync(t resyncTask, revision uint64, healed int) {
 		w.settled = !w.overflowed
 		w.checkKeyLimit(revision)
 	}
-	if w.marks {
-		through := w.newest
-		if w.overflowed {
-			through = 0 // some of the events were dropped
-		}
-		w.push(Update{Kind: answered, Revision: revision, Range: Range{To: through}})
+	if w.gate != nil {
+		w.replied(t, revision)
+		defer w.admit() // after Fresh, which another catch-up would postpone
 	}
 	w.done, w.failure, w.late = t.wanted, nil, time.Time{}
 	if w.done != w.wanted {

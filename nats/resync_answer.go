@@ -28,6 +28,9 @@ func (w *Watch) beginAnswer(t resyncTask, revision uint64, cluster, heard string
 		w.restart()
 		return false
 	}
+	if w.gate != nil {
+		w.gate.replying = true
+	}
 	w.keys.existing = 0
 	if t.list {
 		w.keys.beginList(revision)
@@ -66,15 +69,18 @@ func (w *Watch) applyChange(t resyncTask, c Change, revision uint64) (isNew bool
 		return false, errFull
 	}
 	w.late = time.Now().Add(maxSilence)
+	if w.gate != nil {
+		w.keys.mustReach = max(w.keys.mustReach, revision) // a resumed list may continue at a later revision
+	}
 	var before keyState
 	switch {
 	case t.list && c.Op == fanout.Delete:
 		isNew, before = w.keys.applyUnlisted(c.Key, revision)
 	case t.list:
 		isNew, before = w.keys.applyListed(c, revision)
-	case t.until > 0 && c.Revision > t.until:
+	case t.inFlight(c) && w.gate == nil:
 		// Taking it now would skip the changes before it that are on their way, too. If its event is
-		// lost, the next verification finds that.
+		// lost, the next verification finds that. A mirror takes it, because it needs the complete state.
 	default:
 		isNew, before = w.keys.applyChange(c)
 	}

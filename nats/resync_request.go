@@ -114,6 +114,7 @@ func (r *resyncs) ask(ctx context.Context, group resyncGroup) error {
 		request.header = nats.Header{}
 	}
 	request.header[protocol.HeaderCluster] = []string{"?"}
+	connection := r.c.connection()
 	l, err := r.c.changes(ctx, request)
 	if err != nil {
 		return err
@@ -130,6 +131,7 @@ func (r *resyncs) ask(ctx context.Context, group resyncGroup) error {
 	l.resume.anyState = true
 	index := gsl.NewSublist[*part]()
 	for _, p := range group.parts {
+		p.task.connection = connection
 		p.over = !p.w.beginAnswer(p.task, l.revision, cmp.Or(l.cluster, heard), heard)
 		if err := index.Insert(fanout.PlainBlanks(p.w.pattern), p); err != nil {
 			return err // cannot happen, because the pattern was checked
@@ -168,7 +170,7 @@ func (p *part) take(ctx context.Context, c Change, revision uint64) {
 			isNew, err = p.w.applyChange(p.task, c, revision)
 		}
 	}
-	if isNew {
+	if isNew && (p.task.list || !p.task.inFlight(c)) {
 		p.healed++
 	}
 	if err == errFull {
@@ -202,7 +204,7 @@ func (p *part) finish(ctx context.Context, revision uint64) {
 	if p.over {
 		return
 	}
-	if p.task.until > 0 {
+	if p.task.until > 0 && p.w.gate == nil {
 		revision = min(revision, p.task.until)
 	}
 	p.w.finishResync(p.task, revision, p.healed)

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"strings"
 	"sync"
 	"time"
 
@@ -70,7 +71,7 @@ type Watch struct {
 	client  *Client
 	pattern string
 	o       WatchOptions
-	marks   bool // the consumer gets updates of the kind answered
+	gate    *gate // nil unless the consumer is a mirror
 
 	running context.Context // ends with the watch
 	cancel  context.CancelFunc
@@ -143,7 +144,7 @@ func (c *Client) Watch(ctx context.Context, pattern string, o WatchOptions) (*Wa
 	return interruptible(ctx, func() (*Watch, error) { return c.watch(ctx, pattern, o, false) }, (*Watch).Stop)
 }
 
-func (c *Client) watch(ctx context.Context, pattern string, o WatchOptions, marks bool) (*Watch, error) {
+func (c *Client) watch(ctx context.Context, pattern string, o WatchOptions, mirror bool) (*Watch, error) {
 	if err := fanout.CheckPattern(pattern); err != nil {
 		return nil, err
 	}
@@ -164,9 +165,12 @@ func (c *Client) watch(ctx context.Context, pattern string, o WatchOptions, mark
 	}
 	running, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	w := &Watch{
-		marks: marks, client: c, pattern: pattern, o: o, keys: newKeyTracker(o.Raw), running: running, cancel: cancel,
+		client: c, pattern: pattern, o: o, keys: newKeyTracker(o.Raw), running: running, cancel: cancel,
 		backlog: backlog{maxItems: o.MaxPending, maxBytes: o.MaxPendingBytes},
 		ended:   make(chan struct{}), room: make(chan struct{}, 1), ready: make(chan struct{}, 1),
+	}
+	if mirror {
+		w.gate = &gate{held: w.backlog, oneKey: !strings.ContainsAny(pattern, "*>")}
 	}
 	before := c.o.Conn.LastError()
 	err := c.listen()

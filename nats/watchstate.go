@@ -31,7 +31,7 @@ func (w *Watch) receive(m *nats.Msg) {
 		w.client.malformed(err)
 		return
 	}
-	w.mu.Lock()
+	w.lockForEvents()
 	defer w.mu.Unlock()
 	if !w.bundled {
 		w.handle(e)
@@ -51,7 +51,7 @@ func (w *Watch) receiveBundle(m *nats.Msg) {
 	if len(events) == 0 {
 		return
 	}
-	w.mu.Lock()
+	w.lockForEvents()
 	defer w.mu.Unlock()
 	if !w.bundled {
 		// Begin with a bundle whose changes come after what the events have shown, without a gap. Those of earlier
@@ -75,6 +75,9 @@ func (w *Watch) handle(e *fanout.Event) {
 		return
 	}
 	switch {
+	case w.gate != nil:
+		w.hold(e)
+		return
 	case w.backlog.full() && w.o.Raw:
 		w.lossUnreported = true
 		return
@@ -101,6 +104,11 @@ func (w *Watch) handle(e *fanout.Event) {
 		}
 	}
 	w.push(Update{Kind: Changed, Event: e})
+	w.keysChanged()
+}
+
+// keysChanged is called after events have been queued. The caller must hold w.mu.
+func (w *Watch) keysChanged() {
 	w.limitKeys()
 	if w.kept && time.Until(w.verify) > verifySoon {
 		w.verify = time.Now().Add(verifySoon) // the cluster may have enough keys now
@@ -292,9 +300,7 @@ func (w *Watch) restart() {
 		w.keys.restart()
 		w.listed = false
 	}
-	if w.marks {
-		w.push(Update{Kind: restarted})
-	}
+	w.gate.restart()
 	w.scheduleResync()
 }
 
@@ -310,14 +316,7 @@ func (w *Watch) check() (next time.Time) {
 	if heard {
 		w.silence = ""
 	}
-	if lost := w.bundles.lost(); w.events.lost() || lost {
-		w.stats.Losses++
-		if w.o.Raw {
-			w.notify(Update{Kind: Lost, Cause: "the client library had no room for an event"})
-		} else {
-			w.scheduleResync()
-		}
-	}
+	w.checkDropped()
 	if !w.verify.IsZero() && time.Now().After(w.verify) {
 		w.client.resyncs.add(w)
 	}

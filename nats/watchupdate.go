@@ -27,11 +27,8 @@ const (
 	// are not known. Cause tells how the loss was detected.
 	Lost
 
-	// answered comes after the changes of a reply, in a watch with marks. Revision is that of the reply, and
-	// Range.To that of the last event before it.
+	// answered follows the changes of a reply in a mirror's watch. They complete the state at Revision.
 	answered
-	// restarted comes in a watch with marks when the changes that follow are from another store.
-	restarted
 )
 
 // String returns the name of the kind in lower case.

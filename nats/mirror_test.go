@@ -1,0 +1,314 @@
+package nats
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/testing/natstest"
+)
+
+// mirrored is a store whose events the test publishes or drops, with a mirror's watch that the test reads itself.
+type mirrored struct {
+	*heardLeader
+	previous map[string]uint64   // revision of each key
+	history  []map[string]uint64 // previous, at each revision
+	applied  map[string]uint64   // what the watch has returned
+	shown    uint64              // last revision that the watch has marked as complete
+}
+
+func startMirrored(t *testing.T, o WatchOptions) *mirrored {
+	t.Helper()
+	m := &mirrored{heardLeader: startHeardLeader(t, time.Hour), previous: map[string]uint64{}, applied: map[string]uint64{}}
+	m.history = append(m.history, nil)
+	m.batch("a", "b", "c", "d")
+	var err error
+	if m.w, err = m.c.watch(m.ctx, ">", o, true); err != nil {
+		t.Fatal(err)
+	}
+	m.await()
+	m.send(m.batch("a")...) // the first event causes a catch-up
+	m.await()
+	m.idle()
+	return m
+}
+
+// batch changes keys in one revision, and returns the events without publishing them.
+func (m *mirrored) batch(keys ...string) (events []*fanout.Event) {
+	m.t.Helper()
+	revision := uint64(len(m.history))
+	var operations []Operation
+	for i, key := range keys {
+		operations = append(operations, Operation{Key: key})
+		events = append(events, &fanout.Event{Op: fanout.Put, Key: key, Revision: revision, PrevRevision: m.previous[key], Batch: uint32(i), BatchSize: uint32(len(keys))})
+		m.previous[key] = revision
+	}
+	if _, err := m.Backend.Batch(operations, "").Wait(); err != nil {
+		m.t.Fatal(err)
+	}
+	m.history = append(m.history, maps.Clone(m.previous))
+	return events
+}
+
+// send publishes events, and waits until the watch has received them.
+func (m *mirrored) send(events ...*fanout.Event) {
+	m.t.Helper()
+	want := m.w.Stats().Events + uint64(len(events))
+	m.publishAll(events)
+	natstest.Eventually(m.t, m.ctx, "the events arrive", func() bool { return m.w.Stats().Events >= want })
+}
+
+func (m *mirrored) publishAll(events []*fanout.Event) {
+	m.t.Helper()
+	for _, e := range events {
+		if err := m.Client.PublishMsg(m.c.o.Subjects.EncodeEvent(e)); err != nil {
+			m.t.Fatal(err)
+		}
+	}
+}
+
+// await reads updates up to the store's revision. Every state that is marked as complete must be the store's state at
+// that revision.
+func (m *mirrored) await() {
+	m.t.Helper()
+	for m.shown < uint64(len(m.history)-1) {
+		u := m.next()
+		if u.Kind == Changed {
+			m.applied[u.Event.Key] = u.Event.Revision
+		}
+		if u.Kind == answered || u.Kind == Changed && u.Revision != 0 {
+			if u.Revision < m.shown || !maps.Equal(m.applied, m.history[u.Revision]) {
+				m.t.Fatalf("after revision %d the mirror shows %v as revision %d; the store had %v", m.shown, m.applied, u.Revision, m.history[u.Revision])
+			}
+			m.shown = u.Revision
+		}
+	}
+}
+
+// idle waits until no catch-up is due.
+func (m *mirrored) idle() {
+	m.t.Helper()
+	natstest.Eventually(m.t, m.ctx, "the watch is idle", func() bool {
+		m.w.mu.Lock()
+		defer m.w.mu.Unlock()
+		return m.w.gateOpen() && !m.w.resyncing
+	})
+}
+
+// pauseReplies makes catch-ups wait until the returned function is called.
+func (m *mirrored) pauseReplies() (resume func()) {
+	m.Backend.Mu.Lock()
+	return m.Backend.Mu.Unlock
+}
+
+// TestMirrorShowsOnlyStatesOfTheStore loses events in each way that a watch can detect, and delivers later events before
+// the catch-up is answered.
+func TestMirrorShowsOnlyStatesOfTheStore(t *testing.T) {
+	t.Parallel()
+	for name, lose := range map[string]func(m *mirrored) (arriving []*fanout.Event){
+		"broken chain": func(m *mirrored) []*fanout.Event {
+			m.batch("a", "b")
+			return m.batch("c", "b")
+		},
+		"end of a batch": func(m *mirrored) []*fanout.Event {
+			return append(m.batch("a", "b")[:1], m.batch("c", "d")...)
+		},
+		"start of a batch": func(m *mirrored) []*fanout.Event {
+			return append(m.batch("a", "b")[1:], m.batch("c", "d")...)
+		},
+		"end of the last batch": func(m *mirrored) []*fanout.Event { return m.batch("a", "b")[:1] },
+		"duplicate within a batch": func(m *mirrored) []*fanout.Event {
+			first := m.batch("a", "b")[0]
+			return []*fanout.Event{first, first}
+		},
+		"silent leader": func(m *mirrored) []*fanout.Event {
+			m.batch("a", "b")
+			m.c.monitor.reportSilence("no beacon", false)
+			return m.batch("c", "d")
+		},
+		"reconnect that the monitor has not noticed": func(m *mirrored) []*fanout.Event {
+			m.c.remove(m.w) // the monitor no longer tells the watch anything
+			m.t.Cleanup(m.w.Stop)
+			m.batch("a", "b")
+			if err := m.c.o.Conn.ForceReconnect(); err != nil {
+				m.t.Fatal(err)
+			}
+			natstest.Eventually(m.t, m.ctx, "the client reconnects", func() bool { return m.c.connection() > 1 && m.c.o.Conn.IsConnected() })
+			natstest.Flush(m.t, m.ctx, m.c.o.Conn)
+			return m.batch("c", "d")
+		},
+		"dropped by the client library": func(m *mirrored) []*fanout.Event {
+			m.c.remove(m.w)
+			m.t.Cleanup(m.w.Stop)
+			m.c.o.Conn.SetErrorHandler(func(*nats.Conn, *nats.Subscription, error) {})
+			if err := m.w.events.SetPendingLimits(100, 500); err != nil {
+				m.t.Fatal(err)
+			}
+			large := m.batch("a")
+			large[0].Value = make([]byte, 1000)
+			m.publishAll(large)
+			return m.batch("c")
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			m := startMirrored(t, WatchOptions{})
+			arriving := lose(m)
+			func() {
+				defer m.pauseReplies()()
+				m.send(arriving...)
+			}()
+			m.await()
+		})
+	}
+}
+
+// TestMirrorHoldsEventsDuringCatchUp checks that events wait while a catch-up is pending, however many there are.
+func TestMirrorHoldsEventsDuringCatchUp(t *testing.T) {
+	t.Parallel()
+	const room = 16
+	m := startMirrored(t, WatchOptions{MaxPending: room})
+	m.batch("a", "b")
+	var later []*fanout.Event
+	for range 3 * room {
+		later = append(later, m.batch("c")...)
+	}
+	func() {
+		defer m.pauseReplies()()
+		m.w.resyncFor(resyncReason{cause: "a beacon is missing", loss: true})
+		for _, e := range later {
+			m.send(e)
+		}
+		m.w.mu.Lock()
+		defer m.w.mu.Unlock()
+		if n := m.w.gate.held.len(); n > room {
+			t.Errorf("%d events are held; the limit is %d", n, room)
+		}
+	}()
+	m.await()
+}
+
+// TestMirrorNeedsNoRequestsWithoutLoss checks that complete revisions, and their duplicates, pass the gate without a
+// catch-up.
+func TestMirrorNeedsNoRequestsWithoutLoss(t *testing.T) {
+	t.Parallel()
+	w := newTestWatch(t, 100)
+	w.gate = &gate{held: w.backlog}
+	task, _ := w.due()
+	w.beginAnswer(task, 1, "c", "")
+	w.finishResync(task, 1, 0)
+	w.taken()
+	w.mu.Lock()
+	for range 2 {
+		w.handle(&fanout.Event{Op: fanout.Put, Key: "a", Revision: 2, BatchSize: 2})
+		w.handle(&fanout.Event{Op: fanout.Put, Key: "b", Revision: 2, Batch: 1, BatchSize: 2})
+		w.handle(&fanout.Event{Op: fanout.Delete, Key: "a", Revision: 5, PrevRevision: 2})
+	}
+	if w.wanted != w.done {
+		t.Error("the watch catches up")
+	}
+	w.mu.Unlock()
+	wantTaken(t, w, "a", "b", "delete a")
+}
+
+// TestMirrorWaitsAfterResumedList checks that a list whose second part comes from a later state is not shown.
+func TestMirrorWaitsAfterResumedList(t *testing.T) {
+	t.Parallel()
+	w := newTestWatch(t, 100)
+	w.gate = &gate{held: w.backlog}
+	task, _ := w.due()
+	w.beginAnswer(task, 1, "c", "")
+	for revision, key := range []string{"a", "b"} {
+		if _, err := w.applyChange(task, putAt(key, uint64(revision+1)), uint64(revision+1)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	w.finishResync(task, 1, 0)
+	wantTaken(t, w, "a", "b", "synced")
+	if next, due := w.due(); !due || next.floor != 1 {
+		t.Errorf("the next task is %+v, due: %v; want the changes since revision 1", next, due)
+	}
+}
+
+// TestMirrorVerificationIsComplete checks that a verification also takes the changes whose events may still arrive. One
+// of them may have replaced part of a lost batch.
+func TestMirrorVerificationIsComplete(t *testing.T) {
+	t.Parallel()
+	m := startMirrored(t, WatchOptions{})
+	m.batch("a", "b")
+	m.batch("b", "c")
+	m.late = 1
+	m.await()
+}
+
+// TestMirrorKeepsTheSum moves money between accounts in batches, and drops a third of the events at random.
+func TestMirrorKeepsTheSum(t *testing.T) {
+	t.Parallel()
+	const accounts, total = 6, 600
+	l := startHeardLeader(t, time.Second)
+	random := rand.New(rand.NewPCG(1, 2))
+	money, previous := slices.Repeat([]byte{total / accounts}, accounts), make([]uint64, accounts)
+	write := func(changed ...int) (revision uint64) {
+		var operations []Operation
+		for _, i := range changed {
+			operations = append(operations, Operation{Key: fmt.Sprint("bank.", i), Value: []byte{money[i]}})
+		}
+		revision, err := l.Backend.Batch(operations, "").Wait()
+		for position, i := range changed {
+			o := operations[position]
+			e := &fanout.Event{Op: fanout.Put, Key: o.Key, Value: o.Value, Revision: revision, PrevRevision: previous[i], Batch: uint32(position), BatchSize: uint32(len(changed))}
+			if previous[i] = revision; err == nil && random.IntN(3) > 0 {
+				err = l.Client.PublishMsg(l.c.o.Subjects.EncodeEvent(e))
+			}
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		return revision
+	}
+	write(random.Perm(accounts)...)
+	m, err := l.c.Mirror(l.ctx, "bank.*")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer m.Close()
+	ctx, cancel := context.WithCancel(l.ctx)
+	defer cancel()
+	wrong := make(chan []string)
+	go func() {
+		var sums []string
+		for range m.Changes(ctx) {
+			state, sum := m.State(), 0
+			for e := range state.All() {
+				sum += int(e.Value[0])
+			}
+			if sum != total {
+				sums = append(sums, fmt.Sprintf("%d at revision %d", sum, state.Revision()))
+			}
+		}
+		wrong <- sums
+	}()
+	for i := range 100 {
+		pair := random.Perm(accounts)[:2]
+		money[pair[0]]--
+		money[pair[1]]++
+		if revision := write(pair...); i%5 == 4 {
+			l.beacon()
+			if err := m.Wait(l.ctx, revision); err != nil {
+				t.Error(err)
+			}
+		}
+	}
+	cancel()
+	if sums := <-wrong; len(sums) > 0 {
+		t.Errorf("the sum is always %d, but the mirror has shown %s", total, strings.Join(sums, ", "))
+	}
+}
