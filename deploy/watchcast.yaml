@@ -176,7 +176,7 @@ data: /var/lib/watchcast
 #max-data-bytes: BYTES
 
 # Size of the Raft log at which a snapshot replaces it; twice the size of the last snapshot if that
-# is more (134217728).
+# is more. The default is lower with less than 512 MiB of memory (134217728).
 #max-log-bytes: 134217728
 
 # Largest backup that can be restored (8589934592).
@@ -204,7 +204,8 @@ data: /var/lib/watchcast
 # Number of recent changes that the node keeps for watchers that are behind or resume (65536).
 #ring-events: 65536
 
-# Limit for these changes in bytes of keys and values (67108864).
+# Limit for these changes in bytes of keys and values. The default is lower with less than 512 MiB
+# of memory (67108864).
 #ring-bytes: 67108864
 
 # Largest number of in-process watchers (1048576).

@@ -184,7 +184,7 @@ type Config struct {
 	// Subjects has the roots of the NATS subjects. Default "watch" and "kv".
 	Subjects nats.Subjects
 	// Ring has the size of the ring between writes and their readers. Default 65,536 events and 64
-	// MiB.
+	// MiB, or an eighth of the available memory if that is less; see MaxDataBytes.
 	Ring fanout.RingOptions
 	// Watchers has the limits for in-process watchers. Default 1,048,576 watchers with a buffer of
 	// 4,096 events each. The node sets Snapshot itself.
@@ -209,7 +209,8 @@ type Config struct {
 	// of the newest snapshot is more, that counts instead. The limit bounds the time of a start
 	// after a crash, and the size of the log on disk. On disk there is more than the limit: the
 	// node also keeps half of MaxLogBytes or 128 entries from before the snapshot, and all entries
-	// that arrive while the next snapshot is written. 1 MiB or more. Default 128 MiB.
+	// that arrive while the next snapshot is written. 1 MiB or more. Default 128 MiB, or a quarter
+	// of the available memory if that is less.
 	MaxLogBytes int64
 	// MaxRestoreBytes is the largest backup that [Node.Restore] accepts. That much space is needed
 	// in DataDir, or in memory. Default 8 GiB.
@@ -286,12 +287,7 @@ func (c *Config) defaults() {
 	if c.ElectionTimeout == 0 {
 		c.ElectionTimeout = DefaultElectionTimeout
 	}
-	if c.MaxDataBytes == 0 {
-		c.MaxDataBytes = c.defaultMaxDataBytes(availableMemory())
-	}
-	if c.MaxLogBytes == 0 {
-		c.MaxLogBytes = DefaultMaxLogBytes
-	}
+	c.memoryDefaults(availableMemory())
 	if c.MaxRestoreBytes == 0 {
 		c.MaxRestoreBytes = 8 << 30
 	}

@@ -1,7 +1,6 @@
 package node
 
 import (
-	"cmp"
 	"fmt"
 	"math"
 	"runtime/debug"
@@ -23,17 +22,26 @@ const (
 	quotaAdvice = "delete keys, or raise --max-data-bytes (Config.MaxDataBytes) on every node"
 )
 
-// defaultMaxDataBytes returns the default of MaxDataBytes for a process with that much memory.
-func (c *Config) defaultMaxDataBytes(memory int64) int64 {
-	// A process too small for a full ring still gets a usable store.
-	usable := max(memory-baseMemory-cmp.Or(c.Ring.MaxBytes, fanout.DefaultMaxBytes), memory/4)
-	limit := usable / memoryPerDataByte
-	if c.InMemory {
-		limit /= 2 // the Raft log and the snapshots are also in memory
+// memoryDefaults sets the limits that are unset to fit a process with that much memory.
+func (c *Config) memoryDefaults(memory int64) {
+	if c.Ring.MaxBytes == 0 {
+		c.Ring.MaxBytes = wholeMiB(min(fanout.DefaultMaxBytes, memory/8))
 	}
-	const mib = 1 << 20
-	return max(limit/mib, 1) * mib
+	if c.MaxLogBytes == 0 { // a restart can hold the whole log in memory while it replays it
+		c.MaxLogBytes = wholeMiB(min(DefaultMaxLogBytes, memory/4))
+	}
+	if c.MaxDataBytes == 0 {
+		// Even an oversized ring leaves a usable store.
+		limit := max(memory-baseMemory-c.Ring.MaxBytes, memory/4) / memoryPerDataByte
+		if c.InMemory {
+			limit /= 2 // the Raft log and the snapshots are also in memory
+		}
+		c.MaxDataBytes = wholeMiB(limit)
+	}
 }
+
+// wholeMiB rounds down to a multiple of 1 MiB, and returns at least 1 MiB.
+func wholeMiB(bytes int64) int64 { return max(bytes>>20, 1) << 20 }
 
 // availableMemory returns the lowest of Go's memory limit, the cgroup's limit, the physical memory and
 // the address space. It changes none of them.

@@ -110,7 +110,7 @@ type flags struct {
 	Insecure        bool          `group:"Cluster" help:"Allow clients without credentials and unencrypted Raft and routes at addresses that other machines can reach. See --nats-config and --http-token-file."`
 
 	MaxDataBytes    int64 `placeholder:"BYTES" group:"Cluster" help:"Quota for the store: keys and values, plus 200 bytes per key. Writes that would grow the store beyond it are rejected. Use the same on every node (about a quarter of the available memory)."`
-	MaxLogBytes     int64 `placeholder:"BYTES" default:"134217728" group:"Cluster" help:"Size of the Raft log at which a snapshot replaces it; twice the size of the last snapshot if that is more (${default})."`
+	MaxLogBytes     int64 `placeholder:"BYTES" group:"Cluster" help:"Size of the Raft log at which a snapshot replaces it; twice the size of the last snapshot if that is more. The default is lower with less than 512 MiB of memory (134217728)."`
 	MaxRestoreBytes int64 `placeholder:"BYTES" default:"8589934592" group:"Cluster" help:"Largest backup that can be restored (${default})."`
 
 	FromBackup  string        `placeholder:"FILE" group:"Backups" help:"Found a cluster that has the keys of a backup from the beginning. Other nodes join it. Without effect if the node is already in a cluster."`
@@ -119,7 +119,7 @@ type flags struct {
 	BackupKeep  int           `placeholder:"N" default:"72" group:"Backups" help:"Number of backups to keep; the oldest are deleted (${default})."`
 
 	RingEvents       int           `placeholder:"N" default:"65536" group:"Watch" help:"Number of recent changes that the node keeps for watchers that are behind or resume (${default})."`
-	RingBytes        int64         `placeholder:"BYTES" default:"67108864" group:"Watch" help:"Limit for these changes in bytes of keys and values (${default})."`
+	RingBytes        int64         `placeholder:"BYTES" group:"Watch" help:"Limit for these changes in bytes of keys and values. The default is lower with less than 512 MiB of memory (67108864)."`
 	MaxWatchers      int           `placeholder:"N" default:"1048576" group:"Watch" help:"Largest number of in-process watchers (${default})."`
 	WatchBuffer      int           `placeholder:"N" default:"4096" group:"Watch" help:"Changes that are buffered for a slow in-process watcher, unless it sets its own number (${default})."`
 	ProgressInterval time.Duration `placeholder:"TIME" default:"1s" group:"Watch" help:"How often in-process watchers with the option WithProgress get a progress event (${default})."`

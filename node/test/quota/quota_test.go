@@ -198,17 +198,18 @@ func TestBackupAboveTheQuotaIsRestored(t *testing.T) {
 }
 
 // Not parallel: the memory limit belongs to the process.
-func TestDefaultQuotaFollowsTheMemoryLimit(t *testing.T) {
+func TestDefaultsFollowTheMemoryLimit(t *testing.T) {
 	const mib = 1 << 20
 	defer debug.SetMemoryLimit(debug.SetMemoryLimit(-1))
 	for _, c := range []struct {
-		memory, ring, want int64
-		inMemory           bool
+		memory, ring, want, log int64
+		inMemory                bool
 	}{
-		{memory: 512, want: 104},
-		{memory: 512, want: 52, inMemory: true},
-		{memory: 512, ring: 256, want: 56},
-		{memory: 64, want: 4},
+		{memory: 1024, want: 232, log: 128},
+		{memory: 1024, want: 116, log: 128, inMemory: true},
+		{memory: 512, ring: 256, want: 56, log: 128},
+		{memory: 512, ring: 512, want: 32, log: 128},
+		{memory: 128, want: 20, log: 32}, // with a ring of 16 MiB
 	} {
 		debug.SetMemoryLimit(c.memory * mib)
 		n := nodetest.Start(t, func(config *node.Config) {
@@ -217,8 +218,8 @@ func TestDefaultQuotaFollowsTheMemoryLimit(t *testing.T) {
 				config.InMemory, config.DataDir = false, t.TempDir()
 			}
 		})
-		if got := n.Status().Data.Limit; got != c.want*mib {
-			t.Errorf("%+v: the quota is %d bytes", c, got)
+		if s := n.Status(); s.Data.Limit != c.want*mib || s.Log.Limit != c.log*mib {
+			t.Errorf("%+v: the quota is %d bytes, and the limit of the log %d", c, s.Data.Limit, s.Log.Limit)
 		}
 		if debug.SetMemoryLimit(-1) != c.memory*mib {
 			t.Error("the node changed the memory limit of its process")
