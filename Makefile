@@ -63,7 +63,6 @@ test: ## the README's test command, with its long tests at full length
 # - three tests that copy 64 MiB, and one that hashes many passwords: with the race detector these take minutes, or
 #   longer than the test allows;
 # - long tests that use one goroutine, so there is no race to find.
-# Package node comes first, because it takes longest and often waits.
 ALONE    := watchcast$$|/internal/(cli/|(archive|jsonerr|keyfile|keytree|textfile)$$)
 TOO_LONG := TestLongestEntries|TestEntryBeyondTheLimit|TestNewUsersBesideHashes|TestNoNextSegment
 NO_RACE  := TestTreeOfAMillionKeys|TestTreeModel|TestTickScansNothing|TestFoundingProtocol|TestKeyIndexModel|TestKeyIndexOracle|TestGroupingModel|TestLogCacheModel|TestATombstoneOutlivesExactlyItsDeletes|TestOutlineOfManyKeys
@@ -72,7 +71,7 @@ race: export CGO_ENABLED := 1
 # A program with the race detector sleeps before it ends, by default for a second.
 race: export GORACE := suppressions=$(CURDIR)/tools/race.txt atexit_sleep_ms=50
 race: ## every test of what runs in one process, with the race detector
-	go test -race -parallel 6 -skip '^($(TOO_LONG)|$(NO_RACE))$$' -timeout 20m ./node $$($(TESTED) | grep -vE '$(ALONE)')
+	go test -race -parallel 4 -skip '^($(TOO_LONG)|$(NO_RACE))$$' -timeout 20m $$($(TESTED) | grep -vE '$(ALONE)')
 
 fuzz: ## every fuzz target, for $(FUZZ) each
 	@set -e; git grep -o '^func Fuzz[A-Za-z0-9]*' -- '*_test.go' | sed 's|/[^/]*:func | |' | while read -r p f; do \

@@ -44,9 +44,13 @@ func (n *Node) Remaining(entry fsm.Entry) (ttl time.Duration, expires bool) {
 	if entry.Expires == 0 {
 		return 0, false
 	}
-	now := n.machine.Time()
+	return max(0, entry.Expires-n.clusterTime()), true
+}
+
+// clusterTime returns the leader's clock, or on other nodes the time of the last applied command.
+func (n *Node) clusterTime() time.Duration {
 	if e, _ := n.currentTerm(); e != nil {
-		now = e.clock.now()
+		return e.clock.now()
 	}
-	return max(0, entry.Expires-now), true
+	return n.machine.Time()
 }

@@ -3,8 +3,11 @@ package node
 import (
 	"errors"
 	"io/fs"
+	"maps"
+	"os"
 	"path/filepath"
 	"reflect"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -12,6 +15,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/testing/freeport"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node/internal/errs/errstest"
 	"github.com/watchcast/watchcast/node/internal/inside"
@@ -94,7 +98,7 @@ func TestBadConfig(t *testing.T) {
 			if c.config.DataDir == "" && !c.config.InMemory {
 				c.config.DataDir = t.TempDir()
 			}
-			n, err := Start(bounded(t), c.config)
+			n, err := Start(wait.Bounded(t), c.config)
 			if err == nil {
 				stop(t, n)
 			}
@@ -120,7 +124,7 @@ func TestConfigErrorCause(t *testing.T) {
 	t.Parallel()
 	config := single(t)
 	config.HTTPTokenFile = filepath.Join(t.TempDir(), "absent")
-	_, err := Start(bounded(t), config)
+	_, err := Start(wait.Bounded(t), config)
 	bad, ok := errors.AsType[*ConfigError](err)
 	if !ok || !errors.Is(err, ErrConfig) || !errors.Is(err, fs.ErrNotExist) || !slices.Equal(bad.Fields, []string{"HTTPTokenFile"}) {
 		t.Errorf("start without the token's file: %v", err)
@@ -171,9 +175,95 @@ func TestNoBroker(t *testing.T) {
 	config.NATS = ""
 	for _, credentials := range []string{"user:secret", "secret", "user:secret%", "user:secret"} {
 		config.NATSURL = "nats://" + credentials + "@" + freeport.Address(t)
-		_, err := Start(bounded(t), config)
+		_, err := Start(wait.Bounded(t), config)
 		if err == nil || strings.Contains(err.Error(), "secret") || !strings.Contains(err.Error(), "connect to the broker at nats://127.0.0.1:") {
 			t.Errorf("start without a broker, as %s: %v", credentials, err)
+		}
+	}
+}
+
+const longSecret = "sixteen bytes..."
+
+// TestClusterDefaults: an id, the peers and a secret are enough for a cluster. Configurations that
+// version 704ce69 accepts have the same meaning as there.
+func TestClusterDefaults(t *testing.T) {
+	three := map[string]string{"n1": "10.0.0.1", "n2": "n2.example.com", "n3": "fd00::3"}
+	with := func(change func(*Config)) Config {
+		c := Config{ID: "n1", Peers: three, ClusterSecret: longSecret}
+		change(&c)
+		return c
+	}
+	for _, c := range []struct {
+		name         string
+		config       Config
+		raft, routes string
+		join         []string
+	}{
+		{"nothing else", with(func(*Config) {}), "10.0.0.1:7000", "10.0.0.1:6222", []string{"n2.example.com:6222", "[fd00::3]:6222"}},
+		{"listening everywhere", with(func(c *Config) { c.Raft = ":7000" }), ":7000", ":6222", []string{"n2.example.com:6222", "[fd00::3]:6222"}},
+		{"routes elsewhere", with(func(c *Config) { c.Routes = "10.0.0.1:1" }), "10.0.0.1:7000", "10.0.0.1:1", []string{"n2.example.com:6222", "[fd00::3]:6222"}},
+		{"routes of one", with(func(c *Config) { c.JoinRoutes = []string{"n2.example.com:1"} }), "10.0.0.1:7000", "10.0.0.1:6222", []string{"n2.example.com:1"}},
+		{"brokers of one's own", with(func(c *Config) { c.NATSURL = "nats://10.0.0.9" }), "10.0.0.1:7000", "", nil},
+		{"insecure", with(func(c *Config) { c.ClusterSecret, c.Insecure = "", true }), "10.0.0.1:7000", "10.0.0.1:6222", []string{"n2.example.com:6222", "[fd00::3]:6222"}},
+		{"joining", Config{Join: "http://10.0.0.1:8080", Raft: "10.0.0.4:7000", ClusterSecret: longSecret}, "10.0.0.4:7000", "10.0.0.4:6222", []string{"10.0.0.1:6222"}},
+
+		{"704ce69: alone", Config{}, "", "", nil},
+		{"704ce69: no routes", with(func(c *Config) { c.Raft, c.ClusterSecret, c.Insecure = "10.0.0.1:7000", "", true }), "10.0.0.1:7000", "", nil},
+		{"704ce69: routes that others join", with(func(c *Config) { c.Raft, c.Routes, c.Insecure = "10.0.0.1:7000", "10.0.0.1:6222", true }), "10.0.0.1:7000", "10.0.0.1:6222", nil},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			if err := c.config.check(); err != nil {
+				t.Fatal(err)
+			}
+			if c.config.Raft != c.raft || c.config.Routes != c.routes || !slices.Equal(c.config.JoinRoutes, c.join) {
+				t.Errorf("Raft %q, Routes %q, JoinRoutes %q; want %q, %q, %q", c.config.Raft, c.config.Routes, c.config.JoinRoutes, c.raft, c.routes, c.join)
+			}
+			if want := map[string]string{"n1": "10.0.0.1:7000", "n2": "n2.example.com:7000", "n3": "[fd00::3]:7000"}; len(c.config.Peers) > 0 && !maps.Equal(c.config.Peers, want) {
+				t.Errorf("Peers are %v; want %v", c.config.Peers, want)
+			}
+		})
+	}
+	if three["n1"] != "10.0.0.1" {
+		t.Error("the caller's Peers were changed")
+	}
+}
+
+// TestSecretFile: which contents of ClusterSecretFile a node takes, and the errors for the others.
+func TestSecretFile(t *testing.T) {
+	t.Parallel()
+	near, far := Config{Raft: "127.0.0.1:7000", Routes: "127.0.0.1:6222"}, Config{Raft: "10.0.0.1:7000"}
+	for _, c := range []struct {
+		name, text string
+		config     Config
+		secrets    []string
+		wrong      string // empty: none
+	}{
+		{"one", longSecret, far, []string{longSecret}, ""},
+		{"two, as Windows writes them", longSecret + "\r\n\r\n  with blanks in it\r\n", far, []string{longSecret, "with blanks in it"}, ""},
+		{"beside a comment", "# new since Monday\n" + longSecret, far, []string{longSecret}, ""},
+		{"short, on the loopback interface", "8 bytes!\n", near, []string{"8 bytes!"}, ""},
+		{"short", longSecret + "\n8 bytes!\n", far, nil, "secret 2 in .* has 8 bytes; give 16 or more"},
+		{"too short", "7 bytes", near, nil, "has 7 bytes; give 8 or more"},
+		{"none", "\n", far, nil, "has 0 secrets; give 1 to 4"},
+		{"another file", strings.Repeat(longSecret+"\n", 5), far, nil, "has 5 secrets; give 1 to 4"},
+	} {
+		c.config.ClusterSecretFile = filepath.Join(t.TempDir(), "secrets")
+		if err := os.WriteFile(c.config.ClusterSecretFile, []byte(c.text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		err := c.config.check()
+		if c.wrong != "" {
+			if err == nil || !regexp.MustCompile("^.*ClusterSecretFile: .*"+c.wrong).MatchString(err.Error()) {
+				t.Errorf("%s: %v; want %q", c.name, err, c.wrong)
+			}
+			continue
+		}
+		if secrets, again := c.config.secrets(); err != nil || again != nil || !slices.Equal(secrets, c.secrets) {
+			t.Errorf("%s: %q, %v, %v; want %q", c.name, secrets, err, again, c.secrets)
+		}
+		c.config.ClusterSecret = longSecret
+		if err := c.config.check(); err == nil || !strings.Contains(err.Error(), "exclude each other") {
+			t.Errorf("%s, with a secret besides: %v", c.name, err)
 		}
 	}
 }

@@ -59,3 +59,11 @@ func TestWireErrors(t *testing.T) {
 		t.Error("no error becomes one")
 	}
 }
+
+// TestServiceErrorRemoved: over NATS, the error of a removed node makes clients try another one.
+func TestServiceErrorRemoved(t *testing.T) {
+	err := serviceError(fmt.Errorf("get: %w", ErrRemoved))
+	if !errors.Is(err, &nats.Error{Code: nats.CodeUnavailable}) {
+		t.Errorf("%v; want code %d", err, nats.CodeUnavailable)
+	}
+}

@@ -1,6 +1,11 @@
 package node
 
-import "github.com/watchcast/watchcast/node/internal/inside"
+import (
+	"time"
+
+	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/node/internal/inside"
+)
 
 func init() {
 	inside.TuningOf = func(config any) *inside.Tuning { return &config.(*Config).tuning }
@@ -20,7 +25,32 @@ func (n *Node) parts() inside.Parts {
 		Members:     n.members,
 		Life:        n.life,
 		RestoreGate: &n.restore.gate,
-		Leads:       func() bool { term, _ := n.currentTerm(); return term != nil },
-		Unready:     n.unready,
+
+		MaxHTTPConns:     n.config.shares.http,
+		MaxHTTPWatches:   n.config.shares.streams(),
+		MaxRaftStrangers: n.config.shares.raft,
+
+		ServesStale: n.reads.recovery.answers,
+
+		Leads:     func() bool { term, _ := n.currentTerm(); return term != nil },
+		Unready:   n.unready,
+		Time:      n.clusterTime,
+		SetTime:   n.setClusterTime,
+		Linearize: n.linearize,
+		Await:     n.await,
+		Install:   n.install,
+
+		BackupsFailing: n.backups.failing,
+		BackupDue:      n.backups.due,
 	}
+}
+
+func (n *Node) setClusterTime(now time.Duration) error {
+	term, _ := n.currentTerm()
+	if term == nil {
+		return ErrNotLeader
+	}
+	term.clock.set(now)
+	_, err := n.apply(term, fsm.Command{Op: fsm.CommandExpire}).Wait()
+	return err
 }

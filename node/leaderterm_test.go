@@ -1,8 +1,15 @@
 package node
 
 import (
+	"errors"
+	"os"
 	"testing"
 	"time"
+
+	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/node/internal/datadir"
 )
 
 // TestOneLeaderTermATime: no leaderTerm starts while followLeadership has not read a change of leadership,
@@ -20,36 +27,57 @@ func TestOneLeaderTermATime(t *testing.T) {
 	n.leadership.mu.Lock() // the end of a leaderTerm needs this lock
 	n.consensus.Leaders <- false
 	n.consensus.Leaders <- true
-	eventually(t, "the end of a leaderTerm is held up", func() bool { return len(n.consensus.Leaders) == 1 })
+	wait.Eventually(t, "the end of a leaderTerm is held up", func() bool { return len(n.consensus.Leaders) == 1 })
 	if begins() {
 		t.Error("a leaderTerm begins in the term of the next one")
 	}
 	n.leadership.mu.Unlock()
-	eventually(t, "followLeadership has read the change", func() bool { return len(n.consensus.Leaders) == 0 })
+	wait.Eventually(t, "followLeadership has read the change", func() bool { return len(n.consensus.Leaders) == 0 })
 	put(t, n, "k", "v")
 	if !begins() {
 		t.Error("no leaderTerm starts when there is no unread change")
 	}
 }
 
-// TestRareHeartbeats: only a leader has a longer heartbeat timeout, which it uses for the time between heartbeats.
-// With the longer timeout a follower would replace a dead leader later.
-func TestRareHeartbeats(t *testing.T) {
+// TestStampOfAnotherTerm: a write with a time stamp of an earlier term of this leader is refused, and
+// does not change the cluster's time.
+func TestStampOfAnotherTerm(t *testing.T) {
 	t.Parallel()
-	nodes := clusterOf(t, 3)
-	for range 2 {
-		leader, others := split(t, nodes)
-		for _, n := range nodes {
-			want := n.config.ElectionTimeout
-			if n == leader {
-				want *= 2
-			}
-			eventually(t, n.ID()+" has its heartbeat timeout", func() bool {
-				return n.consensus.Raft.ReloadableConfig().HeartbeatTimeout.Round(time.Millisecond) == want
-			})
-		}
-		if err := leader.Transfer(bounded(t), others[0].ID()); err != nil {
-			t.Fatal(err)
-		}
+	n := lead(t, single(t))
+	e, _ := n.currentTerm()
+	older := &leaderTerm{node: n, term: e.term - 1}
+	older.clock.set(time.Hour)
+	if _, err := n.backend(older).Write(nats.Operation{Key: "k", TTL: time.Minute}, "").Wait(); !errors.Is(err, &nats.Error{Code: nats.CodeUnavailable}) {
+		t.Errorf("over NATS: %v", err)
+	}
+	if _, err := n.apply(older, fsm.Command{Op: fsm.CommandExpire}).Wait(); !errors.Is(err, ErrNotLeader) {
+		t.Errorf("in process: %v", err)
+	}
+	if now := n.machine.Time(); now >= time.Hour {
+		t.Errorf("the time is %v", now)
+	}
+}
+
+// TestRecordBeforeSnapshot: before a snapshot is complete, the record of published events is on the disk. The regular
+// writes of the record are not synced, so the file may be gone after a power failure.
+func TestRecordBeforeSnapshot(t *testing.T) {
+	t.Parallel()
+	n := lead(t, single(t))
+	revision := put(t, n, "k", "v")
+	wait.Eventually(t, "it is published, and the record written", func() bool {
+		var written datadir.Published
+		known, _ := n.publishing.Record.Get()
+		err := written.Load(n.dir.Published())
+		now, _ := written.Get()
+		return err == nil && known.Revision >= revision && now == known
+	})
+	if err := os.Remove(n.dir.Published()); err != nil {
+		t.Fatal(err)
+	}
+	if err := (consensusNode{n}).Recorded(revision, nil); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := os.Stat(n.dir.Published()); err != nil {
+		t.Errorf("the snapshot may be completed without the record: %v", err)
 	}
 }

@@ -1,23 +1,9 @@
-package node
+package node_test
 
 import (
-	"os"
 	"testing"
 
-	"go.uber.org/goleak"
-
-	"github.com/watchcast/watchcast/internal/testing/longtest"
+	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestMain fails if a closed node has left a goroutine running.
-func TestMain(m *testing.M) {
-	if file := os.Getenv(natsServerFile); file != "" {
-		if err := runNATSServer(file); err != nil {
-			os.Stderr.WriteString(err.Error() + "\n")
-			os.Exit(1)
-		}
-		return
-	}
-	longtest.AtOnce(9)
-	goleak.VerifyTestMain(m)
-}
+func TestMain(m *testing.M) { clustertest.Main(m) }

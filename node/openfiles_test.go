@@ -3,22 +3,9 @@ package node
 import (
 	"errors"
 	"fmt"
-	"io/fs"
 	"strings"
-	"syscall"
 	"testing"
-
-	"github.com/watchcast/watchcast/node/internal/datadir"
 )
-
-// TestNoFileLeft: if no open file is left for the log's next segment, the error advises to raise the
-// limit, not to check the disk.
-func TestNoFileLeft(t *testing.T) {
-	err := (&datadir.Dir{Path: "d"}).WriteFailed(&fs.PathError{Op: "open", Path: "d/raft/1.wal", Err: syscall.EMFILE})
-	if want := "too many open files; raise the limit of open files (ulimit -n)"; !errors.Is(err, ErrStorage) || !strings.Contains(err.Error(), want) {
-		t.Errorf("%v; want %q", err, want)
-	}
-}
 
 // TestSharesOfFiles: with each limit that a node accepts, the connections leave enough files for the
 // node itself.

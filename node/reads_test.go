@@ -3,24 +3,117 @@ package node
 import (
 	"context"
 	"errors"
-	"fmt"
-	"slices"
+	"sync"
 	"testing"
-	"time"
+	"testing/synctest"
 
 	natsgo "github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
+
+// TestReadGate: a proof of leadership counts for the reads that came before it started. Reads that come
+// during a proof share the next one, however many they are. If a proof fails, all its reads fail.
+func TestReadGate(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithCancel(t.Context())
+		begun, verdicts := make(chan struct{}), make(chan error)
+		gate := newReadGate(func() error {
+			begun <- struct{}{}
+			return <-verdicts
+		})
+		var running sync.WaitGroup
+		running.Go(func() { gate.run(ctx) })
+		wait := func(n int) chan error {
+			results := make(chan error, n)
+			for range n {
+				go func() { results <- gate.wait(ctx) }()
+			}
+			synctest.Wait()
+			return results
+		}
+
+		first := wait(1)
+		<-begun
+		second := wait(1000)
+		verdicts <- nil
+		synctest.Wait()
+		if len(first) != 1 || <-first != nil {
+			t.Fatal("the reader that came before the proof was not let through")
+		}
+		if len(second) != 0 {
+			t.Fatalf("%d readers were let through by a proof that began before they came", len(second))
+		}
+		<-begun
+		failure := errors.New("another leads")
+		verdicts <- failure
+		synctest.Wait()
+		if len(second) != 1000 {
+			t.Fatalf("%d of 1000 readers share the second proof", len(second))
+		}
+		for range 1000 {
+			if err := <-second; !errors.Is(err, failure) {
+				t.Fatalf("a reader got %v although the proof failed", err)
+			}
+		}
+
+		// If one reader gives up, the proof continues for the others.
+		hasty, giveUp := context.WithCancel(ctx)
+		gone := make(chan error, 1)
+		go func() { gone <- gate.wait(hasty) }()
+		<-begun
+		last := wait(1)
+		giveUp()
+		if err := <-gone; !errors.Is(err, context.Canceled) {
+			t.Fatalf("a reader that gave up got %v", err)
+		}
+		verdicts <- nil
+		<-begun
+		verdicts <- nil
+		if err := <-last; err != nil {
+			t.Fatalf("the next reader got %v", err)
+		}
+
+		cancel()
+		running.Wait()
+		if err := gate.wait(t.Context()); !errors.Is(err, ErrClosed) {
+			t.Fatalf("a reader after the end got %v", err)
+		}
+	})
+}
+
+// TestGetNeedsLeadership: if a node cannot prove that it leads, linearizable reads fail, by the Go API and
+// over NATS. They could be out of date.
+func TestGetNeedsLeadership(t *testing.T) {
+	n := lead(t, single(t))
+	put(t, n, "k", "v")
+	n.reads.mu.Lock()
+	n.reads.prove = func() error { return ErrNotLeader }
+	n.reads.mu.Unlock()
+	if e, err := n.Get(wait.Bounded(t), "k"); !errors.Is(err, ErrNotLeader) {
+		t.Errorf("get: %q, %v; want ErrNotLeader", e.Value, err)
+	}
+	conn := natstest.Connect(t, n.NATSURL())
+	var reply *natsgo.Msg
+	wait.Eventually(t, "the node replies", func() bool {
+		var err error
+		reply, err = conn.RequestWithContext(wait.Bounded(t), "kv.get.k", nil)
+		return err == nil
+	})
+	if code := reply.Header.Get("Nats-Service-Error-Code"); code != "503" {
+		t.Errorf("request: code %q and %q; want 503", code, reply.Data)
+	}
+}
 
 // TestReadBesideRestore: a restore starts after the node has proved its leadership and before the read.
 // The read fails, because only this node may have the restored state. A stale read succeeds.
 func TestReadBesideRestore(t *testing.T) {
 	t.Parallel()
-	ctx := bounded(t)
+	ctx := wait.Bounded(t)
 	n := lead(t, single(t))
 	put(t, n, "k", "v")
 	get := func() (int, error) {
@@ -57,110 +150,4 @@ func TestReadBesideRestore(t *testing.T) {
 		t.Errorf("stale read: %d, %v", v, err)
 	}
 	n.restore.gate.Open()
-}
-
-// TestList: a list has the keys that match a pattern at one revision, in the order of the keys,
-// whatever is written meanwhile.
-func TestList(t *testing.T) {
-	t.Parallel()
-	ctx := bounded(t)
-	n := lead(t, single(t))
-	for _, key := range []string{"app.b", "app.a", "app.a.deep", "other"} {
-		put(t, n, key, "old")
-	}
-	l, err := n.List(ctx, "app.>")
-	if err != nil {
-		t.Fatal(err)
-	}
-	if l.Revision != n.Revision() {
-		t.Errorf("the listing is of revision %d, the node at %d", l.Revision, n.Revision())
-	}
-	put(t, n, "app.a", "new")
-	put(t, n, "app.aa", "new")
-	var got []string
-	for e := range l.Entries() {
-		got = append(got, e.Key+" "+string(e.Value))
-	}
-	if want := []string{"app.a old", "app.a.deep old", "app.b old"}; !slices.Equal(got, want) {
-		t.Errorf("listed %q, want %q", got, want)
-	}
-	if _, err := n.List(ctx, "app.>.x"); !errors.Is(err, fanout.ErrBadPattern) {
-		t.Errorf("a bad pattern: %v", err)
-	}
-}
-
-// TestStaleReads: followers, and nodes without a leader, answer stale reads with their own state. A
-// read with a minimum revision waits for it until its deadline.
-func TestStaleReads(t *testing.T) {
-	t.Parallel()
-	ctx := bounded(t)
-	leader, others := split(t, clusterOf(t, 3))
-	follower := others[0]
-	revision := put(t, leader, "k", "v")
-	e, err := follower.Get(ctx, "k", Stale(revision))
-	if err != nil || string(e.Value) != "v" || e.Revision != revision {
-		t.Fatalf("a stale read with the write's revision: %+v, %v", e, err)
-	}
-	if _, err := follower.Get(ctx, "k"); !errors.Is(err, ErrNotLeader) {
-		t.Errorf("a read of a follower: %v; want ErrNotLeader", err)
-	}
-	l, err := follower.List(ctx, ">", Stale(revision))
-	if err != nil || l.Revision < revision {
-		t.Errorf("a stale listing is of revision %d, %v; want %d at least", l.Revision, err, revision)
-	}
-
-	// Over NATS, any node may answer.
-	conn := connect(t, follower.NATSURL())
-	message := natsgo.NewMsg("kv.stale.get.k")
-	message.Header.Set(protocol.HeaderMinRev, fmt.Sprint(revision))
-	reply, err := conn.RequestMsgWithContext(ctx, message)
-	if at, _ := revisionOf(reply); err != nil || at != revision || string(reply.Data) != "v" {
-		t.Errorf("a stale read over NATS: %+v, %v", reply, err)
-	}
-
-	waiting := make(chan error, 1)
-	go func() {
-		_, err := follower.Get(ctx, "later", Stale(revision+1))
-		waiting <- err
-	}()
-	put(t, leader, "later", "v")
-	if err := <-waiting; err != nil {
-		t.Errorf("a read that waits for the next revision: %v", err)
-	}
-
-	short, cancel := context.WithTimeout(ctx, 10*time.Millisecond)
-	defer cancel()
-	_, err = follower.Get(short, "k", Stale(1<<40))
-	if !errors.Is(err, ErrBehind) || !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("a revision that is never reached: %v; want ErrBehind", err)
-	}
-
-	stop(t, others[1])
-	stop(t, leader)
-	if e, err := follower.Get(ctx, "k", Stale(revision)); err != nil || string(e.Value) != "v" {
-		t.Errorf("a stale read without a majority: %+v, %v", e, err)
-	}
-	eventually(t, "the node that is left answers stale reads over NATS", func() bool {
-		// The broker may send the request to a node that has just stopped.
-		reply, err := conn.Request("kv.stale.get.k", nil, 100*time.Millisecond)
-		return err == nil && string(reply.Data) == "v"
-	})
-	if _, err := follower.Get(ctx, "missing", Stale(0)); !errors.Is(err, fsm.ErrNotFound) {
-		t.Errorf("a stale read of a missing key: %v", err)
-	}
-	closing := make(chan error, 1)
-	begun := make(chan struct{})
-	go func() {
-		close(begun)
-		_, err := follower.Get(context.Background(), "k", Stale(1<<40))
-		closing <- err
-	}()
-	<-begun
-	stop(t, follower)
-	if err := <-closing; !errors.Is(err, ErrClosed) {
-		t.Errorf("a stale read of a node that closes: %v; want ErrClosed", err)
-	}
-	if _, err := follower.Get(ctx, "k", Stale(0)); !errors.Is(err, ErrClosed) {
-		t.Errorf("a stale read of a closed node: %v; want ErrClosed", err)
-	}
 }

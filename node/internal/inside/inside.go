@@ -6,6 +6,7 @@
 package inside
 
 import (
+	"context"
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
@@ -49,8 +50,21 @@ type Parts struct {
 	Life        *lifecycle.Life
 	RestoreGate *consensus.Gate // closed while a restore holds back writes
 
-	Leads   func() bool   // reports whether the node is the leader and accepts writes
-	Unready func() string // returns why /readyz fails, or ""
+	// The node's shares of the limit of open files.
+	MaxHTTPConns, MaxHTTPWatches, MaxRaftStrangers int
+
+	ServesStale <-chan struct{} // closed once the node serves stale reads over NATS
+
+	Leads     func() bool                                                      // reports whether the node is the leader and accepts writes
+	Unready   func() string                                                    // returns why /readyz fails, or ""
+	Time      func() time.Duration                                             // returns the cluster's time
+	SetTime   func(time.Duration) error                                        // sets the cluster's time on the leader, and commits it
+	Linearize func(context.Context) error                                      // waits until the node has applied every acknowledged write
+	Await     func(ctx context.Context, revision uint64) error                 // waits as a stale read for this revision does
+	Install   func(b *fsm.Backup, revision uint64, settle time.Duration) error // the last step of a restore
+
+	BackupsFailing func(time.Time) bool
+	BackupDue      func() time.Time
 }
 
 var (

@@ -1,0 +1,45 @@
+package faultnet
+
+import (
+	"bufio"
+	"bytes"
+	"io"
+	"strconv"
+	"testing"
+)
+
+// NewLossyLink returns a link between a broker and its clients that loses events. It calls lose with the
+// subject of each event, one after the other, and drops those for which lose returns true.
+func NewLossyLink(t *testing.T, to string, lose func(subject string) bool) *Link {
+	t.Helper()
+	return NewLink(t, to, func(k *Link) { k.lose = lose })
+}
+
+// lossy returns a function that reads the next line from a broker, together with the payload if it is a
+// message. It skips lost events.
+func lossy(broker io.Reader, lose func(subject string) bool) func() ([]byte, error) {
+	from := bufio.NewReader(broker)
+	return func() ([]byte, error) {
+		for {
+			message, err := from.ReadBytes('\n')
+			if err != nil {
+				return nil, err
+			}
+			fields := bytes.Fields(message)
+			if len(fields) <= 3 || string(fields[0]) != "HMSG" && string(fields[0]) != "MSG" {
+				return message, nil
+			}
+			size, err := strconv.Atoi(string(fields[len(fields)-1]))
+			if err != nil {
+				return nil, err
+			}
+			body := make([]byte, size+len("\r\n"))
+			if _, err := io.ReadFull(from, body); err != nil {
+				return nil, err
+			}
+			if !lose(string(fields[1])) {
+				return append(message, body...), nil
+			}
+		}
+	}
+}

@@ -1,0 +1,85 @@
+package node
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/internal/testing/longtest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/node/internal/errs/errstest"
+	"github.com/watchcast/watchcast/node/internal/raftstore"
+)
+
+// The service limits batches by its own constant, which must be that of the state machine.
+var _ = [1]struct{}{}[nats.MaxOperations-fsm.MaxBatch]
+
+var _ raft.MonotonicLogStore = (*raftstore.CoveredLog)(nil)
+
+// TestLongestEntries: the longest put and the longest batch can be read after a restart. One byte more
+// is refused, by the Go API and over NATS, and changes nothing. Only the long test stores the batch.
+func TestLongestEntries(t *testing.T) {
+	t.Parallel()
+	config := single(t)
+	config.MaxPayload = 64 << 20
+	n := lead(t, config)
+	limit := config.MaxPayload - valueHeadroom
+	id := strings.Repeat("i", fsm.MaxRequestIDBytes)
+	longKey := strings.Repeat("k", fanout.MaxKeyBytes)
+	one := with(fsm.Command{Op: fsm.CommandPut, Key: longKey, Value: make([]byte, limit)}, []WriteOption{RequestID(id), IfRevision(1 << 63), TTL(fsm.MaxTTL)})
+	one.Stamp = fsm.Stamp{Term: 1 << 63, Time: 1 << 62}
+	buffer := make([]byte, 0, raftstore.MaxCommandBytes+1<<20) // for both commands, so that they are not copied as they grow
+	if size := len(one.Append(buffer)); size > raftstore.MaxCommandBytes {
+		t.Errorf("the longest put takes %d bytes; the limit is %d", size, raftstore.MaxCommandBytes)
+	}
+
+	// The values have the longest allowed length, and the keys take more than the rest of the 64 MiB.
+	ops := make([]nats.Operation, 16)
+	c := fsm.Command{Op: fsm.CommandBatch}
+	for i := range ops {
+		ops[i] = nats.Operation{Key: fmt.Sprintf("%02d%s", i, longKey[2:]), Value: make([]byte, limit/len(ops))}
+		c.Batch = append(c.Batch, commandOf(ops[i]))
+	}
+	over := len(c.Append(buffer)) - raftstore.MaxCommandBytes
+	if over <= 0 {
+		t.Fatalf("the batch is %d bytes too short to be refused", 1-over)
+	}
+	e, _ := n.currentTerm()
+	ops[0].Value = ops[0].Value[over-1:] // one byte above the limit
+	var batch []Op
+	for _, o := range ops {
+		batch = append(batch, OpPut(o.Key, o.Value))
+	}
+	_, err := n.Batch(wait.Bounded(t), batch)
+	errstest.OneLine(t, err, fsm.ErrValueTooLarge, fmt.Sprint(raftstore.MaxCommandBytes+1), fmt.Sprint(raftstore.MaxCommandBytes), "send several")
+	ops[0].Value = ops[0].Value[1:] // exactly the limit, without a request id
+	var coded *nats.Error
+	if _, err := n.backend(e).Batch(ops, id).Wait(); !errors.As(err, &coded) || coded.Code != nats.CodeTooLarge {
+		t.Errorf("a batch over NATS that is too long with its request id: %v; want code %d", err, nats.CodeTooLarge)
+	}
+	if keys := n.Status().Keys; keys != 0 {
+		t.Errorf("after refused batches there are %d keys; want none", keys)
+	}
+	if !longtest.On() {
+		return
+	}
+	all, err := n.backend(e).Batch(ops, "").Wait()
+	if err != nil {
+		t.Fatalf("the longest batch: %v", err)
+	}
+	stop(t, n)
+
+	n = lead(t, config)
+	for _, o := range ops {
+		if e, err := n.Get(wait.Bounded(t), o.Key); err != nil || e.Revision != all || len(e.Value) != len(o.Value) {
+			t.Errorf("after a restart %.2s… has %d bytes at revision %d, %v; want %d at %d", o.Key, len(e.Value), e.Revision, err, len(o.Value), all)
+		}
+	}
+	put(t, n, "after", "x")
+}

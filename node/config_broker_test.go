@@ -1,0 +1,103 @@
+package node_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats-server/v2/server"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/testing/faultnet"
+	"github.com/watchcast/watchcast/internal/testing/freeport"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats/protocol"
+	"github.com/watchcast/watchcast/nats/publisher"
+	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/internal/broker"
+	"github.com/watchcast/watchcast/node/internal/clustertest"
+)
+
+// bareBroker runs a broker with the settings of a node, except that it has no users, a lower limit for
+// waiting bytes, and a long ping interval for routes, so that a stalled route breaks late.
+func bareBroker(t *testing.T, id string, waiting int64, change func(*node.Config)) *server.Server {
+	t.Helper()
+	c := node.Config{ID: id, NATS: "127.0.0.1:0", Routes: freeport.Address(t), ClusterSecret: "long enough", Logger: wait.Logger(t), MaxPayload: 1 << 20}
+	change(&c)
+	settings := c.BrokerOptions()
+	o, err := broker.ServerOptions(&settings, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	o.Nkeys, o.NoAuthUser, o.NoLog = nil, "", true
+	o.MaxPending, o.WriteDeadline, o.Cluster.PingInterval = waiting, wait.Patience, wait.Patience
+	s, err := server.NewServer(o)
+	if err != nil {
+		t.Fatal(err)
+	}
+	go s.Start()
+	t.Cleanup(func() { s.Shutdown(); s.WaitForShutdown() })
+	if !s.ReadyForConnections(wait.Patience) {
+		t.Fatalf("the broker was not ready within %v", wait.Patience)
+	}
+	return s
+}
+
+// TestFullRoute: the route of the leader's broker is stalled until the limit for waiting bytes is
+// reached. The route does not break, and a subscriber at its other end receives everything that a
+// beacon reports as published.
+func TestFullRoute(t *testing.T) {
+	t.Parallel()
+	const waiting = 8 << 20
+	var linkBetween *faultnet.Link
+	far := bareBroker(t, "far", 128<<20, func(c *node.Config) { linkBetween = faultnet.NewLink(t, c.Routes) })
+	near := bareBroker(t, "near", waiting, func(c *node.Config) {
+		c.JoinRoutes, clustertest.Tuning(c).RoutesAdvertise = []string{linkBetween.Addr()}, clustertest.Nowhere
+	})
+	wait.Eventually(t, "there is a route", func() bool { return near.NumRoutes() == 1 && far.NumRoutes() == 1 })
+	conn := clustertest.Connect(t, far.ClientURL())
+	heard := clustertest.Subscribe(t, conn, ">")
+	wait.Eventually(t, "the leader's broker knows the subscription", func() bool { return near.GlobalAccount().SubscriptionInterest("watch.k") })
+
+	ring, err := fanout.NewRing(fanout.RingOptions{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	p, err := publisher.New(publisher.Options{
+		Conn: clustertest.Connect(t, "", append(publisher.ConnOptions(), protocol.InProcess(near))...),
+		Ring: ring, Subjects: heard.Subjects, Cluster: "c", Term: 1, Node: "near",
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	go p.Run(wait.Bounded(t))
+	inRoute := func() int {
+		z, err := near.Routez(nil)
+		if err != nil || len(z.Routes) != 1 {
+			t.Fatalf("the routes are %+v, %v", z, err)
+		}
+		return z.Routes[0].Pending
+	}
+	linkBetween.Hold(true, false)
+	last := uint64(0)
+	for last < 400 && inRoute() < waiting*7/8 {
+		for range 8 {
+			last++
+			ring.Push(&fanout.Event{Op: fanout.Put, Key: "k", Revision: last, PrevRevision: last - 1, Value: make([]byte, 64<<10), Time: time.Unix(0, 1)})
+		}
+		ring.Flush()
+		if err := p.WaitConfirmed(wait.Bounded(t), last); err != nil {
+			t.Fatal(err)
+		}
+	}
+	held := inRoute()
+	linkBetween.Hold(false, false)
+	came := 0
+	heard.Until("a beacon says that all is published", func(s *clustertest.Subscriber) bool {
+		came = len(s.Events)
+		return len(s.Beacons) > 0 && s.Beacons[len(s.Beacons)-1].Published >= last
+	})
+	if came != int(last) {
+		t.Errorf("of %d events, for which %d bytes waited at the route, %d have come; the client has connected again %d times", last, held, came, conn.Stats().Reconnects)
+	}
+	heard.NoResets()
+}

@@ -1,0 +1,167 @@
+package node_test
+
+import (
+	"crypto/x509"
+	"net"
+	"os"
+	"testing"
+	"time"
+
+	"github.com/watchcast/watchcast/internal/certs"
+	"github.com/watchcast/watchcast/internal/testing/freeport"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/internal/broker"
+	"github.com/watchcast/watchcast/node/internal/clustertest"
+	"github.com/watchcast/watchcast/node/internal/errs/errstest"
+)
+
+// TestWhenSecretEncrypts: the secret encrypts connections that other machines can reach. On the
+// loopback interface, with Insecure and with certificates of their own, nodes communicate as in version
+// 704ce69.
+func TestWhenSecretEncrypts(t *testing.T) {
+	files := clustertest.NewAuthority(t).Issue(func(c *x509.Certificate) { c.IPAddresses = []net.IP{{10, 0, 0, 1}} })
+	for _, c := range []struct {
+		name         string
+		config       node.Config
+		raft, routes bool
+	}{
+		{"beyond loopback", node.Config{Raft: "10.0.0.1:7000"}, true, true},
+		{"by name", node.Config{Raft: "n1.example.com:7000"}, true, true},
+		{"on every address", node.Config{Raft: ":7000"}, true, true},
+		{"on loopback", node.Config{Raft: "127.0.0.1:7000"}, false, false},
+		{"insecure", node.Config{Raft: "10.0.0.1:7000", Insecure: true}, false, false},
+		{"Raft on loopback", node.Config{Raft: "127.0.0.1:7000", Routes: "10.0.0.1:6222"}, false, true},
+		{"certificates for Raft", node.Config{Raft: "10.0.0.1:7000", RaftTLS: files}, false, true},
+		{"certificates for routes", node.Config{Raft: "10.0.0.1:7000", NATSConfig: clustertest.NATSConfigFile(t, "cluster { "+clustertest.TLSBlock(files, true)+" }")}, true, false},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			c.config.ClusterSecret = "sixteen bytes..."
+			if err := c.config.Validate(); err != nil {
+				t.Fatal(err)
+			}
+			if raft, routes := c.config.Secured("Raft"), c.config.Secured("Routes"); raft != c.raft || routes != c.routes {
+				t.Errorf("encrypts Raft: %v, routes: %v; want %v, %v", raft, routes, c.raft, c.routes)
+			}
+		})
+	}
+}
+
+// TestRaftTLSBadFiles: each error gets one line that names the file.
+func TestRaftTLSBadFiles(t *testing.T) {
+	ca, other := clustertest.NewAuthority(t), clustertest.NewAuthority(t)
+	good := ca.Issue()
+	garbage := good.CA + ".garbage"
+	if err := os.WriteFile(garbage, []byte("garbage"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	with := func(change func(*node.RaftTLS)) node.RaftTLS {
+		f := good
+		change(&f)
+		return f
+	}
+	foreign := other.Issue()
+	for _, c := range []struct {
+		name     string
+		files    node.RaftTLS
+		mentions []string
+	}{
+		{"key missing", with(func(f *node.RaftTLS) { f.Key = "" }), []string{"all three files, or none", good.Cert}},
+		{"certificate missing", with(func(f *node.RaftTLS) { f.Cert = "" }), []string{"all three files, or none"}},
+		{"CA missing", with(func(f *node.RaftTLS) { f.CA = "" }), []string{"all three files, or none"}},
+		{"no CA there", with(func(f *node.RaftTLS) { f.CA = "/nowhere/ca.pem" }), []string{"the CA", "/nowhere/ca.pem", "no such file"}},
+		{"no certificate there", with(func(f *node.RaftTLS) { f.Cert = "/nowhere/node.pem" }), []string{"/nowhere/node.pem", "no such file"}},
+		{"CA is garbage", with(func(f *node.RaftTLS) { f.CA = garbage }), []string{garbage, "no certificate in PEM"}},
+		{"certificate is garbage", with(func(f *node.RaftTLS) { f.Cert = garbage }), []string{garbage}},
+		{"key is garbage", with(func(f *node.RaftTLS) { f.Key = garbage }), []string{garbage}},
+		{"key of another certificate", with(func(f *node.RaftTLS) { f.Key = foreign.Key }), []string{good.Cert, foreign.Key}},
+		{"of another CA", with(func(f *node.RaftTLS) { f.CA = foreign.CA }), []string{good.Cert, "serverAuth", foreign.CA, "unknown authority"}},
+		{"expired", ca.Issue(func(c *x509.Certificate) { c.NotAfter = time.Now().Add(-time.Minute) }), []string{"expired"}},
+		{"for servers alone", ca.Issue(func(c *x509.Certificate) { c.ExtKeyUsage = c.ExtKeyUsage[:1] }), []string{"clientAuth"}},
+		{"for clients alone", ca.Issue(func(c *x509.Certificate) { c.ExtKeyUsage = c.ExtKeyUsage[1:] }), []string{"serverAuth"}},
+		{"for another address", ca.Issue(func(c *x509.Certificate) { c.IPAddresses = []net.IP{{10, 0, 0, 1}} }), []string{"does not cover 127.0.0.1:", "10.0.0.1"}},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			config := clustertest.Single(t)
+			config.Raft, config.RaftTLS = freeport.Address(t), c.files
+			config.Peers = map[string]string{node.DefaultID: config.Raft}
+			n, err := node.Start(wait.Bounded(t), config)
+			if err == nil {
+				clustertest.Stop(t, n)
+			}
+			errstest.OneLine(t, err, node.ErrConfig, append(c.mentions, "RaftTLS")...)
+		})
+	}
+	config := clustertest.Single(t)
+	config.RaftTLS = good
+	_, err := node.Start(wait.Bounded(t), config)
+	errstest.OneLine(t, err, node.ErrConfig, "RaftTLS needs Raft")
+
+	// With encryption, other machines may reach the address; without it, they may not.
+	open := node.Config{Raft: "10.0.0.1:7000", InMemory: true, RaftTLS: ca.Issue(func(c *x509.Certificate) { c.IPAddresses = []net.IP{{10, 0, 0, 1}} })}
+	if err := open.Validate(); err != nil {
+		t.Errorf("Raft for all, encrypted: %v", err)
+	}
+	open.NATS = "10.0.0.1:4222"
+	errstest.OneLine(t, open.Validate(), node.ErrConfig, "NATS", "Insecure")
+}
+
+// TestEveryCertificateExpires: the certificate that expires first counts, whatever it is for.
+func TestEveryCertificateExpires(t *testing.T) {
+	t.Parallel()
+	authority, first := clustertest.NewAuthority(t), time.Now().Add(10*time.Minute)
+	soon := authority.Issue(func(c *x509.Certificate) { c.NotAfter = first })
+	later := authority.Issue()
+	dir := t.TempDir()
+	cert, key, _ := certs.Files(dir)
+	for from, to := range map[string]string{soon.Cert: cert, soon.Key: key} {
+		if err := os.Link(from, to); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for name, c := range map[string]node.Config{
+		"Certs":   {Certs: dir, HTTPTLS: node.HTTPTLS{Cert: later.Cert, Key: later.Key}},
+		"RaftTLS": {RaftTLS: soon},
+		"HTTPTLS": {HTTPTLS: node.HTTPTLS{Cert: soon.Cert, Key: soon.Key}},
+		"NATSTLS": {NATSTLS: node.NATSTLS{Cert: soon.Cert, Key: soon.Key}, HTTPTLS: node.HTTPTLS{Cert: later.Cert, Key: later.Key}},
+	} {
+		if at := c.CertificateExpiry(); at != float64(first.Unix()) {
+			t.Errorf("%s: the first certificate expires at %d, and the node says %v", name, first.Unix(), at)
+		}
+	}
+}
+
+// TestAuthorityExpires: a certificate is of no use after its CA has expired.
+func TestAuthorityExpires(t *testing.T) {
+	t.Parallel()
+	authority := clustertest.NewAuthority(t)
+	end := authority.Cert.NotAfter
+	files := authority.Issue(func(c *x509.Certificate) { c.NotAfter = end.Add(time.Hour) })
+	for name, c := range map[string]node.Config{"RaftTLS": {RaftTLS: files}, "NATSTLS": {NATSTLS: node.NATSTLS{CA: files.CA}}} {
+		if at := c.CertificateExpiry(); at != float64(end.Unix()) {
+			t.Errorf("%s: the CA expires at %d, and the node says %v", name, end.Unix(), at)
+		}
+	}
+}
+
+// TestAuthorityOfBrokerExpires: each CA that the file of NATSConfig names counts, too.
+func TestAuthorityOfBrokerExpires(t *testing.T) {
+	t.Parallel()
+	authority := clustertest.NewAuthority(t)
+	end := authority.Cert.NotAfter
+	mutual := clustertest.TLSBlock(authority.Issue(func(c *x509.Certificate) { c.NotAfter = end.Add(time.Hour) }), true)
+	for name, text := range map[string]string{
+		"clients":  mutual,
+		"browsers": clustertest.OneUser + `websocket { listen: "` + freeport.Address(t) + `", ` + mutual + ` }`,
+		"brokers":  `cluster { ` + mutual + ` }`,
+	} {
+		clients, err := broker.ReadConfig(clustertest.NATSConfigFile(t, text))
+		if err != nil {
+			t.Fatal(name, err)
+		}
+		c := node.ConfigWithClients(clients)
+		if at := c.CertificateExpiry(); at != float64(end.Unix()) {
+			t.Errorf("%s: the CA expires at %d, and the node says %v", name, end.Unix(), at)
+		}
+	}
+}

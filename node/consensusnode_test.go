@@ -1,0 +1,56 @@
+package node_test
+
+import (
+	"errors"
+	"io"
+	"strconv"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/internal/clustertest"
+)
+
+// TestStrangerFromBefore: a node of another cluster has connected before this one knew its own cluster. The connection ends
+// when it does, so that the stranger cannot send it a log.
+func TestStrangerFromBefore(t *testing.T) {
+	t.Parallel()
+	c, _ := clustertest.Participant(t)
+	c.Port.Raft.Open()
+	other := clustertest.Stranger(t, "n2")
+	defer other.Close()
+	conn, err := other.Dial(raft.ServerAddress(c.Port.Raft.Addr().String()), wait.Patience)
+	if err != nil {
+		t.Fatal(err)
+	}
+	node.LearnCluster(c, "this one")
+	if err := conn.SetReadDeadline(time.Now().Add(wait.Patience)); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := conn.Read(make([]byte, 1)); !errors.Is(err, io.EOF) {
+		t.Errorf("the connection is still there: %v", err)
+	}
+}
+
+// TestStaleReadsOfAJoiner: a new member answers stale reads only when it has what the cluster had
+// committed when the node joined.
+func TestStaleReadsOfAJoiner(t *testing.T) {
+	t.Parallel()
+	leader := clustertest.StartSeed(t)
+	for i := range 1000 {
+		clustertest.Put(t, leader, "other."+strconv.Itoa(i), "")
+	}
+	clustertest.Put(t, leader, "k", "v")
+	config := clustertest.JoinConfig(t, leader, "n2")
+	config.Nonvoter = true
+	n := clustertest.Join(t, config)
+	if _, err := n.Get(wait.Bounded(t), "k", node.Stale(0)); err != nil {
+		t.Errorf("k: %v", err)
+	}
+	if n.HasRecoveredWith(clustertest.Inside(clustertest.StartReady(t, clustertest.SingleInMemory(t))).Machine) {
+		t.Error("it answers although its state machine has applied only the first commands")
+	}
+}

@@ -1,0 +1,29 @@
+package node
+
+import (
+	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/node/internal/broker"
+	"github.com/watchcast/watchcast/node/internal/consensus"
+	"github.com/watchcast/watchcast/node/internal/errs"
+	"github.com/watchcast/watchcast/node/internal/membership"
+)
+
+// For unit tests that need package clustertest. It imports this package, so they are in package node_test.
+
+func (c *Config) Validate() error               { return c.check() }
+func (c *Config) Secured(field errs.Field) bool { return c.secured(field) }
+func (c *Config) CertificateExpiry() float64    { return c.certificateExpiry() }
+func (c *Config) BrokerOptions() broker.Options { return c.brokerOptions(c.Logger, nil) }
+
+// ConfigWithClients returns a configuration with a parsed NATSConfig.
+func ConfigWithClients(clients *broker.Config) Config { return Config{clients: clients} }
+
+// LearnCluster does what a node with this participant does when it learns the ID of its cluster.
+func LearnCluster(p *consensus.Participant, cluster string) {
+	consensusNode{&Node{consensus: p, members: &membership.Members{Identity: p.Auth.Self}}}.Learn(cluster)
+}
+
+// HasRecoveredWith reports whether n would count as recovered if it had this state machine.
+func (n *Node) HasRecoveredWith(machine *fsm.FSM) bool {
+	return (&Node{config: n.config, consensus: n.consensus, machine: machine}).hasRecovered()
+}

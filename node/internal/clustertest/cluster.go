@@ -1,0 +1,193 @@
+package clustertest
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/testing/freeport"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/node"
+)
+
+// StartCluster starts nodes n1, n2, … of one cluster, whose brokers have routes, and waits until they have
+// a leader. adjust may change each configuration.
+func StartCluster(t testing.TB, size int, adjust ...func(*node.Config)) []*node.Node {
+	t.Helper()
+	var nodes []*node.Node
+	wait.Eventually(t, "the cluster's ports are free", func() bool {
+		nodes = TryStartCluster(t, size, adjust...)
+		return nodes != nil
+	})
+	for _, n := range nodes {
+		WaitReady(t, n)
+	}
+	wait.Eventually(t, "the nodes agree on a leader", func() bool {
+		for _, n := range nodes {
+			if n.Leader() == "" || n.Leader() != nodes[0].Leader() {
+				return false
+			}
+		}
+		return true
+	})
+	wait.Eventually(t, "the brokers have met", func() bool {
+		for _, n := range nodes {
+			if Inside(n).Broker.Server.NumRemotes() < size-1 {
+				return false
+			}
+		}
+		return true
+	})
+	return nodes
+}
+
+// TryStartCluster returns nil if another process has taken one of the free ports.
+func TryStartCluster(t testing.TB, size int, adjust ...func(*node.Config)) (nodes []*node.Node) {
+	t.Helper()
+	peers := make(map[string]string)
+	var routes []string
+	for i := range size {
+		peers[fmt.Sprintf("n%d", i+1)] = freeport.Address(t)
+		routes = append(routes, freeport.Address(t))
+	}
+	for i := range size {
+		c := Single(t)
+		c.ID = fmt.Sprintf("n%d", i+1)
+		c.Peers, c.Raft = peers, peers[c.ID]
+		c.ElectionTimeout, Tuning(&c).RoutePing = ElectionTimeout, routePing
+		c.Routes, c.JoinRoutes, c.ClusterSecret = routes[i], routes, "not a secret"
+		for _, f := range adjust {
+			f(&c)
+		}
+		n, err := node.Start(wait.Bounded(t), c)
+		if errors.Is(err, node.ErrListen) {
+			for _, n := range nodes {
+				Stop(t, n)
+			}
+			return nil
+		}
+		if err != nil {
+			t.Fatalf("start %s: %v", c.ID, err)
+		}
+		t.Cleanup(func() { Shutdown(t, n) })
+		nodes = append(nodes, n)
+	}
+	return nodes
+}
+
+// Split returns the leader and the others.
+func Split(t testing.TB, nodes []*node.Node) (leader *node.Node, others []*node.Node) {
+	t.Helper()
+	for _, n := range nodes {
+		if n.ID() == n.Leader() {
+			if leader != nil {
+				t.Fatalf("both %s and %s lead", leader.ID(), n.ID())
+			}
+			leader = n
+			continue
+		}
+		others = append(others, n)
+	}
+	if leader == nil {
+		t.Fatal("there is no leader")
+	}
+	return leader, others
+}
+
+// AwaitSubscriptions waits until a request at any broker reaches the leader, and its event reaches every subscriber.
+// Then the brokers know all subscriptions. It also consumes the events that the watchers received
+// meanwhile.
+func AwaitSubscriptions(t *testing.T, nodes []*node.Node, streams []*Subscriber, watchers []*fanout.Watcher) {
+	t.Helper()
+	var last uint64
+	for i, n := range nodes {
+		conn := Connect(t, n.NATSURL())
+		wait.Eventually(t, "a request at "+n.ID()+" reaches the leader, and its event every subscriber", func() bool {
+			reply, err := conn.RequestWithContext(wait.Bounded(t), "kv.put.meet", []byte(fmt.Sprint(i)))
+			if err != nil {
+				return false
+			}
+			revision, err := RevisionOf(reply)
+			if err != nil {
+				return false
+			}
+			last = revision
+			ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+			defer cancel()
+			return !slices.ContainsFunc(streams, func(s *Subscriber) bool { return !s.Hears(ctx, revision) })
+		})
+	}
+	for _, w := range watchers {
+		for Next(t, w).Revision != last {
+		}
+	}
+}
+
+// AwaitLeader waits until one of the nodes leads, and returns it. If there is no leader, it triggers an
+// election, because the election timeout in tests is long.
+func AwaitLeader(t *testing.T, nodes []*node.Node) *node.Node {
+	t.Helper()
+	var leader *node.Node
+	hasten := time.Now().Add(50 * time.Millisecond)
+	wait.Eventually(t, "one leads", func() bool {
+		for _, n := range nodes {
+			if Inside(n).Leads() {
+				leader = n
+			}
+		}
+		if leader == nil && time.Now().After(hasten) {
+			elect(nodes)
+			hasten = time.Now().Add(time.Second)
+		}
+		return leader != nil
+	})
+	return leader
+}
+
+// elect makes the node with the longest log stand for election if no node leads or stands. It sends the request
+// with which a leader hands leadership over.
+func elect(nodes []*node.Node) {
+	var next, other *node.Node
+	for _, n := range nodes {
+		switch {
+		case Inside(n).Life.Closing():
+		case Inside(n).Consensus.Raft.State() == raft.Leader || Inside(n).Consensus.Raft.State() == raft.Candidate:
+			return
+		case next == nil || Inside(n).Consensus.Raft.LastIndex() > Inside(next).Consensus.Raft.LastIndex():
+			next, other = n, next
+		default:
+			other = n
+		}
+	}
+	if other == nil {
+		return
+	}
+	for _, s := range Inside(other).Consensus.Configuration() {
+		if s.ID == RaftID(next) && s.Suffrage == raft.Voter {
+			header := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(RaftID(other)), Addr: []byte(Inside(other).Consensus.Address())}
+			// If this request is lost, the nodes elect a leader after the election timeout.
+			go Inside(other).Consensus.Transport.TimeoutNow(s.ID, s.Address, &raft.TimeoutNowRequest{RPCHeader: header}, new(raft.TimeoutNowResponse))
+		}
+	}
+}
+
+// BootstrapConfigs returns configurations for nodes n1, n2, … that found a cluster.
+func BootstrapConfigs(t *testing.T, size int) (configs []node.Config) {
+	t.Helper()
+	peers := make(map[string]string)
+	for _, id := range []string{"n1", "n2", "n3"}[:size] {
+		peers[id] = freeport.Address(t)
+	}
+	for _, id := range []string{"n1", "n2", "n3"}[:size] {
+		c := Single(t)
+		c.ID, c.Raft, c.Peers, c.ElectionTimeout = id, peers[id], peers, 2*time.Second // no test helper triggers their elections
+		configs = append(configs, c)
+	}
+	return configs
+}

@@ -1,0 +1,78 @@
+package clustertest
+
+import (
+	"math/rand/v2"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/watchcast/watchcast/internal/testing/longtest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/node"
+)
+
+// Attempts is how often a test sets up a race again if the machine was too slow for it.
+const Attempts = 5
+
+// ElectionTimeout is for clusters that must keep their leader although a busy machine has long pauses.
+// If they lose it, AwaitLeader triggers an election at once.
+const ElectionTimeout = 5 * time.Second
+
+// routePing keeps the routes between the brokers of a cluster although a busy machine answers pings late.
+const routePing = 5 * time.Second
+
+// ShortElectionTimeout is for clusters that must notice a lost majority soon.
+func ShortElectionTimeout(c *node.Config) { c.ElectionTimeout = 3 * time.Second }
+
+// QuickClose is for nodes that close while the others store nothing.
+func QuickClose(c *node.Config) { Tuning(c).ClosePatience = time.Second }
+
+// KeepDeadLeader is for tests that act as the other nodes of a cluster.
+func KeepDeadLeader(c *node.Config) { Tuning(c).KeepDeadLeader = true }
+
+// NoWaitForRecord makes snapshots not wait for the record of published events, which takes up to a beacon period.
+func NoWaitForRecord(c *node.Config) { Tuning(c).RecordPatience = time.Millisecond }
+
+// Single returns the configuration of a single node on free ports.
+func Single(t testing.TB) node.Config {
+	c := node.Config{DataDir: t.TempDir(), NATS: "127.0.0.1:0", HTTP: node.Off, Logger: wait.Logger(t)}
+	Tuning(&c).Listen = time.Millisecond
+	return c
+}
+
+// SingleInMemory is single without a disk, for tests with thousands of writes that do not depend on the
+// disk.
+func SingleInMemory(t *testing.T) node.Config {
+	c := Single(t)
+	InMemory(&c)
+	return c
+}
+
+// SingleWithHTTP returns the configuration of a single node with HTTP.
+func SingleWithHTTP(t *testing.T) node.Config {
+	c := Single(t)
+	c.HTTP = "127.0.0.1:0"
+	return c
+}
+
+// WithHTTP enables HTTP on the nodes of a cluster, so that others can join through it.
+func WithHTTP(c *node.Config) { c.HTTP = "127.0.0.1:0" }
+
+// InMemory makes nodes keep everything in memory. There a snapshot removes log entries at once, so a
+// node that lacks them gets the snapshot. On disk, entries stay until their segment is full.
+func InMemory(c *node.Config) { c.DataDir, c.InMemory = "", true }
+
+// OnDiskAndInMemory runs a test with nodes on disk, and with nodes in memory; with only one of these, chosen at random,
+// unless long tests run completely.
+func OnDiskAndInMemory(t *testing.T, test func(t *testing.T, adjust func(*node.Config))) {
+	kinds := []string{"on disk", "in memory"}
+	if rand.IntN(2) == 0 {
+		slices.Reverse(kinds)
+	}
+	for _, kind := range longtest.Some(1, kinds) {
+		t.Run(kind, func(t *testing.T) {
+			t.Parallel()
+			test(t, map[string]func(*node.Config){"on disk": func(*node.Config) {}, "in memory": InMemory}[kind])
+		})
+	}
+}

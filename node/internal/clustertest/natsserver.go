@@ -1,0 +1,148 @@
+package clustertest
+
+import (
+	"bytes"
+	"encoding/json"
+	"flag"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+
+	"github.com/nats-io/nats-server/v2/server"
+	natsgo "github.com/nats-io/nats.go"
+
+	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/node"
+)
+
+// natsServerFile is a variable that makes the test binary run nats-server with this configuration file.
+// The test binary contains nats-server already; to build another program would take seconds.
+const natsServerFile = "WATCHCAST_TEST_NATS_SERVER"
+
+// runNATSServer runs nats-server as its own main function does.
+func runNATSServer(file string) error {
+	o, err := server.ConfigureOptions(flag.NewFlagSet("nats-server", flag.ContinueOnError), []string{"-c", file}, nil, nil, nil)
+	if err != nil {
+		return err
+	}
+	s, err := server.NewServer(o)
+	if err != nil {
+		return err
+	}
+	s.ConfigureLogger()
+	if err := server.Run(s); err != nil {
+		return err
+	}
+	s.WaitForShutdown()
+	return nil
+}
+
+// NATSServers returns a function that starts nats-server in its own process, and waits until it listens
+// at addr.
+func NATSServers(t *testing.T) func(file, addr string) *NATSServer {
+	t.Helper()
+	program, err := os.Executable()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return func(file, addr string) *NATSServer {
+		t.Helper()
+		s := &NATSServer{cmd: exec.Command(program), Addr: addr}
+		s.cmd.Env = append(os.Environ(), natsServerFile+"="+file)
+		s.cmd.Dir = t.TempDir()
+		var said bytes.Buffer
+		s.cmd.Stdout, s.cmd.Stderr = &said, &said
+		if err := s.cmd.Start(); err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() {
+			s.Kill()
+			if t.Failed() {
+				t.Logf("%s said:\n%s", file, &said)
+			}
+		})
+		wait.Eventually(t, "nats-server listens at "+addr, func() bool {
+			conn, err := net.Dial("tcp", addr)
+			if err == nil {
+				conn.Close()
+			}
+			return err == nil
+		})
+		return s
+	}
+}
+
+// NATSServer is a broker in its own process.
+type NATSServer struct {
+	cmd  *exec.Cmd
+	Addr string
+	once sync.Once
+}
+
+// Kill kills the process.
+func (s *NATSServer) Kill() {
+	s.once.Do(func() {
+		s.cmd.Process.Signal(syscall.SIGKILL)
+		s.cmd.Wait()
+	})
+}
+
+// ExternalBroker starts a broker that outlives the nodes of a test, so a subscriber at it receives
+// everything that they publish.
+func ExternalBroker(t *testing.T) *natsgo.Conn {
+	t.Helper()
+	s, _ := natstest.Serve(t, &server.Options{})
+	return Connect(t, s.ClientURL())
+}
+
+// OnBroker returns the configuration of a single node that uses an external broker.
+func OnBroker(t *testing.T, conn *natsgo.Conn) node.Config {
+	c := Single(t)
+	c.NATS, c.NATSURL = "", conn.ConnectedUrl()
+	return c
+}
+
+func AsJSON(t *testing.T, v any) string {
+	t.Helper()
+	data, err := json.Marshal(v)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(data)
+}
+
+// SampleConfig writes a configuration from the documentation into a file, with the given replacements, so
+// that the tests run what is documented.
+func SampleConfig(t *testing.T, name string, replace ...string) string {
+	t.Helper()
+	page := "own-nats.md"
+	if name == "clients.conf" {
+		page = "security.md"
+	}
+	docs, err := os.ReadFile(filepath.Join("..", "..", "..", "docs", page))
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, text, ok := strings.Cut(string(docs), "```conf\n# "+name+"\n")
+	text, _, end := strings.Cut(text, "```\n")
+	if !ok || !end {
+		t.Fatalf("docs/%s has no %s", page, name)
+	}
+	for i := 0; i < len(replace); i += 2 {
+		if !strings.Contains(text, replace[i]) {
+			t.Fatalf("%s has no %q", name, replace[i])
+		}
+		text = strings.ReplaceAll(text, replace[i], replace[i+1])
+	}
+	file := filepath.Join(t.TempDir(), name)
+	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return file
+}

@@ -1,0 +1,151 @@
+package clustertest
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	natsgo "github.com/nats-io/nats.go"
+
+	"github.com/watchcast/watchcast/internal/testing/faultnet"
+	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/node"
+)
+
+// StartLinked starts a cluster of nodes n1, n2, … whose Raft traffic goes through links, and waits for a
+// leader. It returns the links by node id.
+func StartLinked(t *testing.T, size int, adjust ...func(*node.Config)) (nodes []*node.Node, links map[string]*faultnet.Link) {
+	t.Helper()
+	nodes = StartCluster(t, size, append([]func(*node.Config){WithHTTP, func(c *node.Config) {
+		if c.ID == "n1" { // a new cluster; all nodes share the map of peers
+			links = make(map[string]*faultnet.Link)
+			for id, addr := range c.Peers {
+				links[id] = faultnet.NewLink(t, addr, faultnet.Recording)
+				c.Peers[id] = links[id].Addr()
+			}
+		}
+		c.Raft, c.RaftAdvertise = links[c.ID].To, c.Peers[c.ID] // not reached in any other way
+	}}, adjust...)...)
+	return nodes, links
+}
+
+// Network is a cluster of three nodes with a link for each connection: for Raft between two nodes,
+// between two brokers, and between a broker and its clients.
+type Network struct {
+	t       *testing.T
+	Nodes   []*node.Node
+	Raft    map[string]*faultnet.Link // "n1-n2": connections from n1 to n2
+	Routes  map[string]*faultnet.Link // "n2-n1": the route that n2 dials to n1
+	Clients map[string]*faultnet.Link // clients of a node's broker
+}
+
+func StartNetwork(t *testing.T, adjust ...func(*node.Config)) *Network {
+	t.Helper()
+	w := &Network{t: t, Raft: make(map[string]*faultnet.Link), Routes: make(map[string]*faultnet.Link), Clients: make(map[string]*faultnet.Link)}
+	w.Nodes = StartCluster(t, 3, append([]func(*node.Config){LinkRoutes(t, w.Routes), func(c *node.Config) {
+		if c.ID == "n1" { // a new cluster
+			clear(w.Raft)
+		}
+		// Each node reaches the others through its own links.
+		own := map[string]string{c.ID: c.Raft}
+		for id, addr := range c.Peers {
+			if id != c.ID {
+				k := faultnet.NewLink(t, addr)
+				w.Raft[c.ID+"-"+id], own[id] = k, k.Addr()
+			}
+		}
+		c.Peers = own
+		// Long enough for pauses of the machine, short enough for quick elections.
+		c.ElectionTimeout = 1500 * time.Millisecond
+		// The nodes cannot agree on one address for each, so none may tell the leader its own.
+		Tuning(c).ChangeTimeout = time.Nanosecond
+	}}, adjust...)...)
+	for _, n := range w.Nodes {
+		w.Clients[n.ID()] = faultnet.NewLink(t, strings.TrimPrefix(n.NATSURL(), "nats://"))
+	}
+	return w
+}
+
+// Hop is a link as one of its two ends sees it.
+type Hop struct {
+	*faultnet.Link
+	Dialled bool // this end has dialled, not the other one
+}
+
+// Path is all links between two ends, as the first end sees them.
+type Path []Hop
+
+// RaftPath returns the path for Raft between two nodes.
+func (w *Network) RaftPath(from, to *node.Node) Path {
+	return Path{{w.Raft[from.ID()+"-"+to.ID()], true}, {w.Raft[to.ID()+"-"+from.ID()], false}}
+}
+
+// Apart returns the path for Raft between a node and all others.
+func (w *Network) Apart(from *node.Node) (p Path) {
+	for _, n := range w.Nodes {
+		if n != from {
+			p = append(p, w.RaftPath(from, n)...)
+		}
+	}
+	return p
+}
+
+// RoutePath returns the path between the brokers of two nodes.
+func (w *Network) RoutePath(from, to *node.Node) Path {
+	if k := w.Routes[from.ID()+"-"+to.ID()]; k != nil {
+		return Path{{k, true}}
+	}
+	return Path{{w.Routes[to.ID()+"-"+from.ID()], false}}
+}
+
+// ClientPath returns the path between a node's broker and its clients.
+func (w *Network) ClientPath(n *node.Node) Path { return Path{{w.Clients[n.ID()], false}} }
+
+// Hold holds what the first end sends (there), and what it receives (back).
+func (p Path) Hold(there, back bool) {
+	for _, h := range p {
+		if h.Dialled {
+			h.Link.Hold(there, back)
+		} else {
+			h.Link.Hold(back, there)
+		}
+	}
+}
+
+func (p Path) Each(do func(*faultnet.Link)) {
+	for _, h := range p {
+		do(h.Link)
+	}
+}
+
+func (p Path) Heal() { p.Each((*faultnet.Link).Heal) }
+
+// Nowhere is an address without a server. The brokers advertise it for routes, so that they can reach
+// each other only through the links.
+const Nowhere = "127.0.0.1:1"
+
+// LinkRoutes makes the brokers of a cluster connect through links. It adds the links to the map, as
+// "n2-n1" for the route that n2 dials to n1.
+func LinkRoutes(t *testing.T, links map[string]*faultnet.Link) func(*node.Config) {
+	return func(c *node.Config) {
+		var own int
+		fmt.Sscanf(c.ID, "n%d", &own)
+		if own == 1 { // a new cluster
+			clear(links)
+		}
+		all := c.JoinRoutes
+		c.JoinRoutes, Tuning(c).RoutesAdvertise, Tuning(c).RoutePing = nil, Nowhere, 0
+		for other := 1; other < own; other++ {
+			name := fmt.Sprintf("n%d-n%d", own, other)
+			links[name] = faultnet.NewLink(t, all[other-1])
+			c.JoinRoutes = append(c.JoinRoutes, links[name].Addr())
+		}
+	}
+}
+
+// LinkConn connects through a link, and does not learn other servers.
+func LinkConn(t *testing.T, k *faultnet.Link) *natsgo.Conn {
+	t.Helper()
+	return Connect(t, k.URL(), append(nats.ClientConn(), natsgo.IgnoreDiscoveredServers())...)
+}

@@ -1,0 +1,177 @@
+package clustertest
+
+import (
+	"fmt"
+	"io"
+	"net"
+	"testing"
+
+	"github.com/google/uuid"
+	"github.com/hashicorp/raft"
+
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/internal/consensus"
+	"github.com/watchcast/watchcast/node/internal/datadir"
+	"github.com/watchcast/watchcast/node/internal/raftstore"
+	"github.com/watchcast/watchcast/node/internal/transport"
+)
+
+// Impersonator sends Raft requests in the name of a node, over connections of its own. The node may be
+// stopped.
+type Impersonator struct {
+	t         *testing.T
+	Of        *node.Node
+	transport *raft.NetworkTransport
+	ID        string // node id in its requests
+}
+
+func Impersonate(t *testing.T, n *node.Node) Impersonator {
+	t.Helper()
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	layer := transport.NewLayer(listener, transport.LayerOptions{Auth: Inside(n).Consensus.Auth})
+	transport := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{Stream: layer, MaxPool: 1, Timeout: wait.Patience, Logger: consensus.RaftLogger(wait.Logger(t))})
+	t.Cleanup(func() { transport.Close() })
+	return Impersonator{t, n, transport, n.ID()}
+}
+
+func (g Impersonator) Header() raft.RPCHeader {
+	return raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(g.ID), Addr: []byte(Inside(g.Of).Consensus.Address())}
+}
+
+// Append sends n empty entries of a term, after the entry behind.
+func (g Impersonator) Append(to *node.Node, term uint64, behind raft.Log, n int) {
+	g.t.Helper()
+	request := &raft.AppendEntriesRequest{RPCHeader: g.Header(), Term: term, PrevLogEntry: behind.Index, PrevLogTerm: behind.Term}
+	for i := range n {
+		request.Entries = append(request.Entries, &raft.Log{Index: behind.Index + 1 + uint64(i), Term: term, Type: raft.LogNoop})
+	}
+	if !g.Send(to, request) {
+		g.t.Fatalf("%d entries after %d of term %d are refused", n, behind.Index, behind.Term)
+	}
+}
+
+// Heartbeat sends a heartbeat as the leader of the other node's current term, and reports whether that
+// accepts it.
+func (g Impersonator) Heartbeat(to *node.Node) (agreed bool) {
+	g.t.Helper()
+	return g.Send(to, &raft.AppendEntriesRequest{RPCHeader: g.Header(), Term: Inside(to).Consensus.Raft.CurrentTerm()})
+}
+
+func (g Impersonator) Send(to *node.Node, request *raft.AppendEntriesRequest) (agreed bool) {
+	g.t.Helper()
+	var answer raft.AppendEntriesResponse
+	if err := g.transport.AppendEntries(RaftID(to), Inside(to).Consensus.Address(), request, &answer); err != nil {
+		g.t.Fatal(err)
+	}
+	return answer.Success
+}
+
+// Install sends a snapshot.
+func (g Impersonator) Install(to *node.Node, term uint64, meta *raft.SnapshotMeta, data io.Reader) (answer raft.InstallSnapshotResponse, err error) {
+	err = g.transport.InstallSnapshot(RaftID(to), Inside(to).Consensus.Address(), &raft.InstallSnapshotRequest{
+		RPCHeader: g.Header(), SnapshotVersion: meta.Version, Term: term, Leader: []byte(Inside(g.Of).Consensus.Address()),
+		LastLogIndex: meta.Index, LastLogTerm: meta.Term, Size: meta.Size,
+		Configuration: raft.EncodeConfiguration(meta.Configuration), ConfigurationIndex: meta.ConfigurationIndex,
+	}, &answer, data)
+	return answer, err
+}
+
+// HandOver makes a node stand for election at once.
+func (g Impersonator) HandOver(to *node.Node) {
+	g.t.Helper()
+	var answer raft.TimeoutNowResponse
+	if err := g.transport.TimeoutNow(RaftID(to), Inside(to).Consensus.Address(), &raft.TimeoutNowRequest{RPCHeader: g.Header()}, &answer); err != nil {
+		g.t.Fatal(err)
+	}
+}
+
+// Votes reports whether a node grants its vote in a term to a candidate whose log ends with end.
+func (g Impersonator) Votes(who *node.Node, term uint64, end raft.Log) bool {
+	g.t.Helper()
+	var answer raft.RequestVoteResponse
+	request := &raft.RequestVoteRequest{RPCHeader: g.Header(), Term: term, LastLogIndex: end.Index, LastLogTerm: end.Term, LeadershipTransfer: true}
+	if err := g.transport.RequestVote(RaftID(who), Inside(who).Consensus.Address(), request, &answer); err != nil {
+		g.t.Fatal(err)
+	}
+	return answer.Granted
+}
+
+// Depose makes a leader or candidate a follower, once its log reaches the index entry. It asks the node for a
+// vote in the next term, which the node refuses. Otherwise a leader without a majority would lead until its
+// lease ends. The node needs the option simulated, because otherwise it would stand for election itself.
+func (g Impersonator) Depose(leader *node.Node, entry uint64) {
+	g.t.Helper()
+	wait.Eventually(g.t, fmt.Sprintf("%s has entry %d", leader.ID(), entry), func() bool { return Inside(leader).Consensus.Raft.LastIndex() >= entry })
+	if g.Votes(leader, Inside(leader).Consensus.Raft.CurrentTerm()+1, raft.Log{}) {
+		g.t.Errorf("%s votes for a node without a log", leader.ID())
+	}
+	// A node that closes while it still publishes waits for acknowledgements.
+	wait.Eventually(g.t, leader.ID()+" has noticed", func() bool { return !Inside(leader).Publishing.Active() })
+}
+
+// NewestSnapshot returns the newest snapshot of a node.
+func NewestSnapshot(t *testing.T, n *node.Node) (*raft.SnapshotMeta, io.ReadCloser) {
+	t.Helper()
+	list, err := Inside(n).Consensus.Store.Snapshots().List()
+	if err != nil || len(list) == 0 {
+		t.Fatalf("%d snapshots, %v", len(list), err)
+	}
+	meta, data, err := Inside(n).Consensus.Store.Snapshots().Open(list[0].ID)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { data.Close() })
+	return meta, data
+}
+
+// LastEntry returns index and term of the last entry in a node's log.
+func LastEntry(t *testing.T, n *node.Node) (l raft.Log) {
+	t.Helper()
+	index, err := Inside(n).Consensus.Store.Log.LastIndex()
+	if err == nil {
+		err = Inside(n).Consensus.Store.Log.GetLog(index, &l)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return raft.Log{Index: l.Index, Term: l.Term}
+}
+
+// Participant returns a Participant n0 whose Raft is not running, and the transport that Raft would get.
+func Participant(t *testing.T) (*consensus.Participant, raft.Transport) {
+	t.Helper()
+	store, err := raftstore.Open(nil, nil, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := consensus.New(store, consensus.Options{ID: "n0", Listen: "127.0.0.1:0", Strangers: 256, Auth: NewPeerAuthFor(t, "n0"), Logger: wait.Logger(t)})
+	transport, err := c.Listen(consensus.RaftLogger(wait.Logger(t)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { c.Stop() })
+	return c, transport
+}
+
+// NewPeerAuthFor returns the check of connections for a node with this id that has not connected to any
+// other node yet.
+func NewPeerAuthFor(t *testing.T, id string) *transport.PeerAuth {
+	t.Helper()
+	self := datadir.NewIdentityFile(datadir.Identity{Node: id, Directory: uuid.NewString()})
+	return transport.NewPeerAuth(self, transport.LeastRecent, wait.Logger(t), func(err error) { t.Errorf("%s stops: %v", id, err) }, func(string, bool) {})
+}
+
+// Stranger returns the Raft connections of a node of another cluster.
+func Stranger(t *testing.T, id string) *transport.Layer {
+	t.Helper()
+	self := datadir.NewIdentityFile(datadir.Identity{Node: id, Directory: "of another cluster " + id, Cluster: "another one"})
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return transport.NewLayer(l, transport.LayerOptions{Auth: transport.NewPeerAuth(self, transport.LeastRecent, wait.Logger(t), func(error) {}, func(string, bool) {})})
+}

@@ -1,0 +1,308 @@
+package access_test
+
+import (
+	"bufio"
+	"cmp"
+	"errors"
+	"fmt"
+	"net/http"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	natsgo "github.com/nats-io/nats.go"
+	"golang.org/x/crypto/bcrypt"
+
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats/protocol"
+	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/internal/broker"
+	"github.com/watchcast/watchcast/node/internal/clustertest"
+)
+
+// rightsFile has a user for each of the ways in which docs/security.md limits one.
+func rightsFile(t *testing.T) string {
+	t.Helper()
+	hash, err := bcrypt.GenerateFromPassword([]byte("secret"), bcrypt.MinCost)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return clustertest.NATSConfigFile(t, usersText(
+		fmt.Sprintf(`{user: admin, password: "%s"}`, hash),
+		`{user: prometheus, password: secret, permissions: {publish: ["kv.node.metrics", "kv.node.status"], subscribe: {deny: ">"}}}`,
+		`{user: reader, password: secret, permissions: {publish: {deny: ["kv.put.>", "kv.delete.>", "kv.batch", "kv.node.restore", "kv.node.members.>"]}, subscribe: {deny: "watch.secret.>"}}}`,
+		`{user: app, password: secret, permissions: {publish: ["kv.get.app.>", "kv.put.app.>", "kv.stale.get.shared.>", "kv.list.app"], subscribe: ["watch.app.>", "_INBOX.>"]}}`,
+		`{user: nobody, password: secret, permissions: {publish: {deny: ">"}, subscribe: {deny: ">"}}}`,
+	))
+}
+
+// TestRightsOverHTTP: a request over HTTP is allowed if the file of the broker's users allows it. A refusal names
+// the missing permission. Requests over NATS are decided in the same way.
+func TestRightsOverHTTP(t *testing.T) {
+	t.Parallel()
+	config := clustertest.SingleWithHTTP(t)
+	config.NATSConfig = rightsFile(t)
+	n := clustertest.StartReady(t, config)
+	clustertest.Put(t, n, "app.k", "v")
+	for _, c := range []struct{ user, request, needs string }{ // needs is "" if the request is allowed
+		{"prometheus", "GET /metrics", ""},
+		{"prometheus", "GET /v1/status", ""},
+		{"prometheus", "GET /", ""},
+		{"prometheus", "GET /v1/watchers", "publish on kv.node.watchers"},
+		{"prometheus", "GET /v1/members", "publish on kv.node.members"},
+		{"prometheus", "GET /v1/backup", "publish on kv.node.backup"},
+		{"prometheus", "GET /v1/kv/app.k", "publish on kv.get.app.k"},
+		{"prometheus", "GET /v1/kv", "publish on kv.list"},
+		{"reader", "GET /v1/kv/app.k", ""},
+		{"reader", "GET /v1/kv/app.k?stale", ""},
+		{"reader", "GET /v1/kv", ""},
+		{"reader", "GET /v1/tree", ""},
+		{"reader", "GET /v1/members", ""},
+		{"reader", "GET /v1/backup", ""},
+		{"reader", "HEAD /v1/watch?match=>&initial", ""},
+		{"reader", "HEAD /v1/watch?match=secret.>", "subscribe on watch.secret.>"},
+		{"reader", "PUT /v1/kv/app.k", "publish on kv.put.app.k"},
+		{"reader", "DELETE /v1/kv/app.k", "publish on kv.delete.app.k"},
+		{"reader", "POST /v1/batch", "publish on kv.put.app.k"},
+		{"reader", "PUT /v1/backup", "publish on kv.node.restore"},
+		{"reader", "POST /v1/members", "publish on kv.node.members.change"},
+		{"reader", "DELETE /v1/members/node-1", "publish on kv.node.members.change"},
+		{"reader", "POST /v1/members/node-1/demote", "publish on kv.node.members.change"},
+		{"app", "PUT /v1/kv/app.k", ""},
+		{"app", "GET /v1/kv/app.k", ""},
+		{"app", "GET /v1/kv/shared.k", "publish on kv.get.shared.k"},
+		{"app", "POST /v1/batch", ""}, // it may do each of the changes
+		{"app", "DELETE /v1/kv/app.k", "publish on kv.delete.app.k"},
+		{"app", "GET /v1/kv?match=app.>", ""},
+		{"app", "GET /v1/kv?match=app.*.color", ""},
+		{"app", "GET /v1/tree?match=app.menu.>", ""},
+		{"app", "GET /v1/tree?match=app.>&find=k", ""},
+		{"app", "GET /v1/tree?find=k", "publish on kv.list"},
+		{"app", "GET /v1/kv?match=apple.>", "publish on kv.list.apple"},
+		{"app", "GET /v1/kv?match=*.k", "publish on kv.list"},
+		{"app", "HEAD /v1/watch?match=app.>&initial", ""},
+		{"app", "HEAD /v1/watch?match=app.k", ""},
+		{"app", "HEAD /v1/watch?match=*.k", "subscribe on watch.*.k"},
+		{"app", "HEAD /v1/watch?match=>", "subscribe on watch.>"},
+		{"app", "GET /metrics", "publish on kv.node.metrics"},
+		{"admin", "GET /v1/backup", ""},
+		{"admin", "POST /v1/batch", ""},
+		{"admin", "DELETE /v1/kv/app.k", ""},
+		{"admin", "PUT /v1/kv/app.k", ""},
+	} {
+		method, path, _ := strings.Cut(c.request, " ")
+		got := clustertest.Do(t, method, n.HTTPURL()+path, `[{"op":"put","key":"app.k","value":"v"}]`, "Authorization", basic(c.user, "secret"))
+		want := cmp.Or(map[bool]int{c.needs != "": http.StatusForbidden}[true], http.StatusOK)
+		if got.Code != want || method != "HEAD" && !strings.Contains(got.Body, c.needs) {
+			t.Errorf("%s of %s: %d %.200s; want %d %s", c.request, c.user, got.Code, got.Body, want, c.needs)
+		}
+		action, subject, _ := strings.Cut(strings.Replace(c.needs, "subscribe", "subscription", 1), " on ")
+		if c.needs == "" {
+			continue
+		}
+		option, refused := clustertest.Refusals()
+		conn := clustertest.Connect(t, n.NATSURL(), natsgo.UserInfo(c.user, "secret"), option)
+		if action == "publish" {
+			conn.Publish(subject, nil)
+		} else {
+			conn.SubscribeSync(subject)
+		}
+		clustertest.WantRefusal(t, refused, action, subject)
+	}
+	// The stale read that the user may do, of a key that does not exist.
+	if got := clustertest.Do(t, "GET", n.HTTPURL()+"/v1/kv/shared.k?stale", "", "Authorization", basic("app", "secret")); got.Code != http.StatusNotFound {
+		t.Errorf("a stale read is answered with %d %s", got.Code, got.Body)
+	}
+	// The tree has only the branches that the user may list.
+	clustertest.Put(t, n, "other.k", "v")
+	if got := clustertest.Do(t, "GET", n.HTTPURL()+"/v1/tree", "", "Authorization", basic("app", "secret")); !strings.Contains(got.Body, `"keys":1,"entries":[{"match":"app.>","keys":1}]`) {
+		t.Errorf("the tree of app is %d %s", got.Code, got.Body)
+	}
+	for change, needs := range map[string]string{
+		`"op":"renew","key":"app.x","ttl":"1h"`:     "kv.renew.app.x",
+		`"op":"check","key":"other.k","if_rev":1`:   "kv.get.other.k",
+		`"op":"put","key":"other.k","value":"mine"`: "kv.put.other.k",
+	} {
+		body := `[{"op":"put","key":"app.k","value":"v"},{` + change + `}]`
+		if got := clustertest.Do(t, "POST", n.HTTPURL()+"/v1/batch", body, "Authorization", basic("app", "secret")); got.Code != http.StatusForbidden || !strings.Contains(got.Body, needs) {
+			t.Errorf("a batch with %s: %d %s; want %s", change, got.Code, got.Body, needs)
+		}
+	}
+	// Without any permission, only what says nothing about the cluster is left.
+	for _, path := range strings.Fields("/ /v1/openapi.yaml /healthz /readyz /v1/kv /v1/kv/app.k /v1/tree /v1/watch?match=app.k /v1/status /v1/watchers /v1/members /v1/backup /metrics") {
+		public := path == "/" || path == "/v1/openapi.yaml" || path == "/healthz" || path == "/readyz"
+		if got := clustertest.Do(t, "GET", n.HTTPURL()+path, "", "Authorization", basic("nobody", "secret")); (got.Code == http.StatusOK) != public || !public && got.Code != http.StatusForbidden {
+			t.Errorf("%s of a user without permissions: %d %.200s", path, got.Code, got.Body)
+		}
+	}
+}
+
+// TestWhoIsUser: a user needs the right password. A request that names no user is let in as before: with a token,
+// also as the password of a name that the file does not have, or on the loopback interface without one.
+func TestWhoIsUser(t *testing.T) {
+	t.Parallel()
+	const (
+		all   = http.StatusOK
+		none  = http.StatusUnauthorized
+		rules = http.StatusForbidden // those of the user
+	)
+	for name, c := range map[string]struct {
+		set  func(*node.Config)
+		want map[string]int // by Authorization
+	}{
+		"without tokens": {func(*node.Config) {}, map[string]int{"": all, "Bearer " + clustertest.TokenOne: all, basic("", "x"): all, basic("nobody", "secret"): rules, basic("nobody", "x"): none, basic("nobody", ""): none, basic("gone", "secret"): none}},
+		"with tokens": {func(c *node.Config) { c.HTTPTokenFile = clustertest.TokenFile(t, clustertest.TokenOne) },
+			map[string]int{"": none, "Bearer " + clustertest.TokenOne: all, basic("", clustertest.TokenOne): all, basic("gone", clustertest.TokenOne): all, basic("gone", "secret"): none, basic("nobody", clustertest.TokenOne): none, basic("nobody", "secret"): rules, basic("admin", "secret"): all}},
+		"users only": {func(c *node.Config) {
+			c.HTTPTokenFile, c.HTTPUsersOnly = clustertest.TokenFile(t, clustertest.TokenOne), true
+		},
+			map[string]int{"": none, "Bearer " + clustertest.TokenOne: none, basic("gone", clustertest.TokenOne): none, basic("nobody", "secret"): rules, basic("admin", "secret"): all}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			config := clustertest.SingleWithHTTP(t)
+			config.NATSConfig = rightsFile(t)
+			c.set(&config)
+			n := clustertest.StartReady(t, config)
+			for shown, want := range c.want {
+				if status, resp := showing(t, "GET", n.HTTPURL()+"/v1/status", shown); status != want || (want == none) != (resp.Header.Get("WWW-Authenticate") != "") {
+					t.Errorf("showing %q: %d, want %d", shown, status, want)
+				}
+			}
+		})
+	}
+}
+
+// TestWatchOfUser: a watch over HTTP shows only what its user may subscribe to, and ends when the user changes or is
+// gone. Other watches go on.
+func TestWatchOfUser(t *testing.T) {
+	t.Parallel()
+	config := clustertest.SingleWithHTTP(t)
+	config.NATSConfig = rightsFile(t)
+	n := clustertest.StartReady(t, config)
+	watch := func(user string) *bufio.Scanner {
+		req, err := http.NewRequestWithContext(wait.Bounded(t), "GET", n.HTTPURL()+"/v1/watch?match=>", nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		req.SetBasicAuth(user, "secret")
+		resp, err := http.DefaultClient.Do(req)
+		if err != nil || resp.StatusCode != http.StatusOK {
+			t.Fatal(resp, err)
+		}
+		t.Cleanup(func() { resp.Body.Close() })
+		return bufio.NewScanner(resp.Body)
+	}
+	next := func(lines *bufio.Scanner) string {
+		for lines.Scan() {
+			if text, ok := strings.CutPrefix(lines.Text(), "data: "); ok {
+				return text
+			}
+		}
+		return ""
+	}
+	reader, admin := watch("reader"), watch("admin")
+	clustertest.Put(t, n, "secret.k", "v")
+	clustertest.Put(t, n, "app.k", "v")
+	if got := next(reader); !strings.Contains(got, "app.k") {
+		t.Errorf("the first change for the reader is %s", got)
+	}
+	if got := next(admin); !strings.Contains(got, "secret.k") {
+		t.Errorf("the first change for the administrator is %s", got)
+	}
+	next(admin)
+	text, err := os.ReadFile(config.NATSConfig)
+	if err != nil {
+		t.Fatal(err)
+	}
+	admins, _, _ := strings.Cut(string(text), "{user: prometheus") // with the same hash
+	replace(t, config.NATSConfig, admins+"] }")
+	if got := next(reader); got != "" {
+		t.Errorf("the watch of a user who is gone has %s", got)
+	}
+	if status, _ := showing(t, "GET", n.HTTPURL()+"/v1/kv", basic("reader", "secret")); status != http.StatusUnauthorized {
+		t.Errorf("a user who is gone gets %d", status)
+	}
+	clustertest.Put(t, n, "last.k", "v")
+	if got := next(admin); !strings.Contains(got, "last.k") {
+		t.Errorf("the watch of a user who stays has %q", got)
+	}
+}
+
+// TestRightsAlike compares the decisions for HTTP with those of the broker, for permissions of all forms. There is one
+// difference: to nats-server the > of a subscription is a token, which the permission for a.* contains. It also checks
+// that users receive bundles of exactly those patterns of which they may receive all events.
+func TestRightsAlike(t *testing.T) {
+	t.Parallel()
+	permissions := []string{
+		`{publish: "kv.put.a.*", subscribe: "watch.a.*"}`,
+		`{publish: {deny: "kv.put.a.>"}, subscribe: {deny: "watch.a.>"}}`,
+		`{publish: {allow: "kv.>", deny: ["kv.put.a", "kv.put.*.b"]}, subscribe: {allow: ["watch.>"], deny: ["watch.a", "watch.*.b"]}}`,
+		`{publish: ">", subscribe: ["watch.> workers", "watch.* workers", "watch.b"]}`,
+		`{subscribe: {deny: ["watch.* workers"]}}`,
+		`{publish: [], subscribe: []}`,
+		`{subscribe: ["watch.a.>", "watch.b", "_watch.>"]}`,
+		`{subscribe: {deny: "watch.a.b.>"}}`,
+		`{subscribe: {allow: ">", deny: ["*.b.>"]}}`,
+		`{subscribe: ["*.a", "watch.b.>"]}`,
+		`{subscribe: ["*", "*.all"]}`,
+	}
+	var users []string
+	for i, p := range permissions {
+		users = append(users, fmt.Sprintf(`{user: u%d, password: secret, permissions: %s}`, i, p))
+	}
+	config := clustertest.Single(t)
+	config.NATSConfig = clustertest.NATSConfigFile(t, usersText(users...))
+	n := clustertest.StartReady(t, config)
+	clients, err := broker.ReadConfig(config.NATSConfig)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for i, p := range permissions {
+		name := fmt.Sprint("u", i)
+		user := clients.HTTPUsers(clustertest.ConfigOf(n).Subjects).Find(name)
+		refuses := func(act func(*natsgo.Conn)) bool {
+			conn := clustertest.Connect(t, n.NATSURL(), natsgo.UserInfo(name, "secret"), natsgo.ErrorHandler(func(*natsgo.Conn, *natsgo.Subscription, error) {}))
+			defer conn.Close()
+			act(conn)
+			if err := conn.FlushWithContext(wait.Bounded(t)); err != nil {
+				t.Fatal(err)
+			}
+			return conn.LastError() != nil
+		}
+		for _, form := range strings.Fields("a b a.b a.c a.b.c c.b > * a.> a.* *.b *.> b.*.c") {
+			if there := refuses(func(c *natsgo.Conn) { c.SubscribeSync("watch." + form) }); there != (user.Watch(form) != nil) && (i != 0 || form != "a.>") {
+				t.Errorf("%s: the broker refuses to subscribe on watch.%s: %v; over HTTP: %v", p, form, there, user.Watch(form))
+			}
+			if subject, ok := clustertest.ConfigOf(n).Subjects.Bundles(form); ok {
+				forbidden, hides := user.Watch(form) != nil, user.Hides(form)
+				for _, key := range []string{"a", "b", "a.b", "a.b.c", "b.a"} {
+					forbidden = forbidden || hides != nil && strings.HasPrefix(key, strings.TrimSuffix(form, ">")) && hides(key)
+				}
+				bundle, _ := clustertest.ConfigOf(n).Subjects.Bundle(form)
+				passes := false
+				refuses(func(c *natsgo.Conn) {
+					sub, err := c.SubscribeSync(subject)
+					own := clustertest.Inside(n).Broker.Publisher
+					if err = errors.Join(err, c.FlushWithContext(wait.Bounded(t)), own.Publish(bundle, nil), own.FlushWithContext(wait.Bounded(t)), c.FlushWithContext(wait.Bounded(t))); err != nil {
+						t.Fatal(err)
+					}
+					for m, err := sub.NextMsg(time.Nanosecond); err == nil; m, err = sub.NextMsg(time.Nanosecond) {
+						passes = passes || len(m.Data) == 0 // others have the events of keys that this test puts
+					}
+				})
+				if wild := strings.Contains(p, `"*`); passes == forbidden && (passes || !wild) { // with such a permission no bundle is allowed
+					t.Errorf("%s: the broker passes on a bundle of %s: %v; that some events are forbidden: %v", p, form, passes, forbidden)
+				}
+			}
+			if strings.ContainsAny(form, "*>") {
+				continue
+			}
+			here := user.Write(protocol.Operation{Key: form})
+			if there := refuses(func(c *natsgo.Conn) { c.Publish("kv.put."+form, nil) }); there != (here != nil) {
+				t.Errorf("%s: the broker refuses to publish on kv.put.%s: %v; over HTTP: %v", p, form, there, here)
+			}
+		}
+	}
+}

@@ -1,0 +1,255 @@
+package access_test
+
+import (
+	"fmt"
+	"log/slog"
+	"maps"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	natsgo "github.com/nats-io/nats.go"
+	"golang.org/x/crypto/bcrypt"
+
+	"github.com/watchcast/watchcast/internal/testing/freeport"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/internal/clustertest"
+)
+
+// replace renames a new file into the place of an old one.
+func replace(t *testing.T, file, text string) {
+	t.Helper()
+	if err := os.WriteFile(file+".new", []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.Rename(file+".new", file); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func usersText(users ...string) string {
+	return "authorization { users = [\n" + strings.Join(users, "\n") + "\n] }\n"
+}
+
+// admits reports whether the broker lets a client in.
+func admits(n *node.Node, options ...natsgo.Option) bool {
+	conn, err := natsgo.Connect(n.NATSURL(), options...)
+	if err == nil {
+		conn.Close()
+	}
+	return err == nil
+}
+
+// TestNewUsers: a node uses the users, passwords and permissions of a new file without a restart.
+// Clients whose user is gone or has another password are disconnected, all other connections stay.
+func TestNewUsers(t *testing.T) {
+	t.Parallel()
+	log := &clustertest.Log{}
+	config, other := clustertest.Single(t), clustertest.Single(t)
+	config.Logger = slog.New(slog.NewTextHandler(log, nil))
+	config.Routes, other.Routes, other.ID = freeport.Address(t), freeport.Address(t), "n2"
+	config.ClusterSecret, other.ClusterSecret = "long enough", "long enough"
+	other.JoinRoutes, other.Subjects = []string{config.Routes}, nats.Subjects{Watch: "others", KV: "theirs"}
+	config.NATSConfig = clustertest.NATSConfigFile(t, usersText(
+		`{user: stays, password: secret}`, `{user: goes, password: secret}`, `{user: changes, password: secret}`, `{user: shrinks, password: secret}`))
+	n := clustertest.StartReady(t, config)
+	clustertest.Start(t, other)
+	wait.Eventually(t, "there is a route", func() bool { return len(clustertest.Inside(n).Broker.Routes()) == 1 })
+
+	lost := make(chan string, 64)
+	client := func(user string, options ...natsgo.Option) *natsgo.Conn {
+		return clustertest.Connect(t, n.NATSURL(), append(options, natsgo.UserInfo(user, "secret"), natsgo.NoReconnect(),
+			natsgo.ClosedHandler(func(*natsgo.Conn) { lost <- user }))...)
+	}
+	option, refused := clustertest.Refusals()
+	stays, shrinks := client("stays"), client("shrinks", option)
+	client("goes")
+	client("changes")
+	everything, err := stays.SubscribeSync(">") // must not receive requests, also later
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := shrinks.SubscribeSync("watch.secret.>"); err != nil {
+		t.Fatal(err)
+	}
+	if err := shrinks.FlushWithContext(wait.Bounded(t)); err != nil {
+		t.Fatal(err)
+	}
+	own := func() string {
+		publisher, _ := clustertest.Inside(n).Broker.Publisher.GetClientID()
+		service, _ := clustertest.Inside(n).Broker.Service.GetClientID()
+		return fmt.Sprint(publisher, service)
+	}
+	routes, before := clustertest.Inside(n).Broker.Routes(), own()
+
+	replace(t, config.NATSConfig, `authorization { default_permissions: {publish: "kv.>", subscribe: ["watch.app.>", "_INBOX.>"]}
+		users = [ {user: stays, password: secret, permissions: {publish: ">", subscribe: ">"}}
+			{user: changes, password: other}, {user: shrinks, password: secret}, {user: new, password: secret} ] }`)
+	wait.Eventually(t, "the new user is let in", func() bool { return admits(n, natsgo.UserInfo("new", "secret")) })
+	gone := map[string]bool{<-lost: true, <-lost: true}
+	if !maps.Equal(gone, map[string]bool{"goes": true, "changes": true}) {
+		t.Errorf("disconnected were %v", gone)
+	}
+	clustertest.WantRefusal(t, refused, "subscription", "watch.secret.>")
+	for user, want := range map[string]bool{"goes": false, "changes": false, "stays": true} {
+		if admits(n, natsgo.UserInfo(user, "secret")) != want {
+			t.Errorf("%s is let in: %v, want %v", user, !want, want)
+		}
+	}
+	if !stays.IsConnected() || !shrinks.IsConnected() || own() != before || !maps.Equal(clustertest.Inside(n).Broker.Routes(), routes) {
+		t.Errorf("other connections have ended: routes %v, before %v; own %s, before %s", clustertest.Inside(n).Broker.Routes(), routes, own(), before)
+	}
+
+	// The restrictions of all clients hold for the new users, too.
+	if _, err := clustertest.RevisionOf(clustertest.Request(t, stays, "kv.put.app.k", []byte("v"))); err != nil {
+		t.Fatal(err)
+	}
+	for subject := ""; subject != "watch.app.k"; {
+		m, err := everything.NextMsgWithContext(wait.Bounded(t))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if subject = m.Subject; strings.HasPrefix(subject, "kv.") {
+			t.Errorf("a client that subscribes to everything received the request %s", subject)
+		}
+	}
+	option, refused = clustertest.Refusals()
+	if err := clustertest.Connect(t, n.NATSURL(), natsgo.UserInfo("new", "secret"), option).Publish("watch.k", nil); err != nil {
+		t.Fatal(err)
+	}
+	clustertest.WantRefusal(t, refused, "publish", "watch.k")
+
+	// A bad file changes nothing, and the log says so once.
+	for _, bad := range []struct{ text, reason string }{{clustertest.OneUser + "tsl {}", "tsl"}, {"", "has no users any more"}} {
+		replace(t, config.NATSConfig, bad.text)
+		wait.Eventually(t, "the log names the bad file", func() bool { return len(log.Lines(bad.reason)) == 1 })
+		if !admits(n, natsgo.UserInfo("new", "secret")) || !stays.IsConnected() {
+			t.Errorf("a file with %q has changed the users", bad.text)
+		}
+	}
+	replace(t, config.NATSConfig, usersText(`{user: last, password: secret}`)+`websocket { listen: "127.0.0.1:8443" }`)
+	wait.Eventually(t, "the next good file is used", func() bool { return admits(n, natsgo.UserInfo("last", "secret")) })
+	wait.Eventually(t, "the log names what needs a restart", func() bool { return len(log.Lines("settings=websocket")) == 1 })
+	if lines := log.Lines("cannot use the new users"); len(lines) != 2 {
+		t.Errorf("the log has %q; want a line for each bad file", lines)
+	}
+	good, err := os.ReadFile(config.NATSConfig)
+	if err != nil {
+		t.Fatal(err)
+	}
+	replace(t, config.NATSConfig, "rubbish {")
+	wait.Eventually(t, "the log names the bad file", func() bool { return len(log.Lines("cannot use the new users")) == 3 })
+	replace(t, config.NATSConfig, string(good))
+	wait.Eventually(t, "the log says that the file is good again", func() bool { return len(log.Lines("again as it was")) == 1 })
+}
+
+// TestFirstUsers: a file that had no users gets some. Clients without credentials are then refused.
+func TestFirstUsers(t *testing.T) {
+	t.Parallel()
+	config := clustertest.Single(t)
+	config.NATSConfig = clustertest.NATSConfigFile(t, "")
+	n := clustertest.StartReady(t, config)
+	closed := make(chan struct{})
+	clustertest.Connect(t, n.NATSURL(), natsgo.NoReconnect(), natsgo.ClosedHandler(func(*natsgo.Conn) { close(closed) }))
+	program, err := clustertest.Inside(n).Broker.ClientConn()
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(program.Close)
+	before, _ := program.GetClientID()
+	replace(t, config.NATSConfig, clustertest.OneUser)
+	<-closed
+	if admits(n) || !admits(n, natsgo.UserInfo("app", "secret")) {
+		t.Error("clients need no credentials")
+	}
+	if after, err := program.GetClientID(); after != before || !program.IsConnected() {
+		t.Errorf("the program that embeds the node was disconnected: %v", err)
+	}
+}
+
+// TestOneKeyIsForbidden: a watch of all keys gets its events in bundles. If its user may not receive the events of one key
+// any more, it goes on to follow the others.
+func TestOneKeyIsForbidden(t *testing.T) {
+	t.Parallel()
+	config := clustertest.SingleInMemory(t)
+	user := func(permissions string) string {
+		return usersText(`{user: u, password: secret, permissions: {publish: "kv.>", subscribe: {allow: ">"` + permissions + `}}}`)
+	}
+	config.NATSConfig = clustertest.NATSConfigFile(t, user(""))
+	n := clustertest.StartReady(t, config)
+	c := clustertest.ClientOn(t, clustertest.Connect(t, n.NATSURL(), append(nats.ClientConn(), natsgo.UserInfo("u", "secret"))...))
+	w, err := c.Watch(wait.Bounded(t), ">", nats.WatchOptions{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(w.Stop)
+	bundled := func() bool { return clustertest.Inside(n).Broker.Interest()("_watch_bundles.all") }
+	wait.Eventually(t, "the watch takes bundles", bundled)
+	events := func(often int) {
+		t.Helper()
+		for i := 0; i < often; {
+			clustertest.Put(t, n, "k", fmt.Sprint(i))
+			u, err := w.Next(wait.Bounded(t))
+			for err == nil && u.Kind != nats.Changed {
+				u, err = w.Next(wait.Bounded(t))
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+			if !u.Asked {
+				i++
+			}
+		}
+	}
+	events(10)
+	replace(t, config.NATSConfig, user(`, deny: "watch.secret"`))
+	wait.Eventually(t, "the watch takes events", func() bool { clustertest.Put(t, n, "k", "v"); return !bundled() })
+	events(10)
+}
+
+// TestNewUsersBesideHashes: while the broker takes new users, clients whose passwords are bcrypt hashes do not keep new
+// clients waiting. To check each of them again would take a quarter of a minute here.
+func TestNewUsersBesideHashes(t *testing.T) {
+	t.Parallel()
+	hash := func(password string, cost int) string {
+		h, err := bcrypt.GenerateFromPassword([]byte(password), cost)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return string(h)
+	}
+	config := clustertest.Single(t)
+	quick := fmt.Sprintf(`{user: a, password: "%s"}`, hash("secret", bcrypt.MinCost))
+	config.NATSConfig = clustertest.NATSConfigFile(t, usersText(quick))
+	n := clustertest.StartReady(t, config)
+	clients := make([]*natsgo.Conn, 200)
+	for i := range clients {
+		clients[i] = clustertest.Connect(t, n.NATSURL(), natsgo.UserInfo("a", "secret"), natsgo.NoReconnect())
+	}
+	// The same password with a hash that takes 70 ms or more: the clients stay.
+	slow := fmt.Sprintf(`{user: a, password: "%s"}`, hash("secret", 10))
+	replace(t, config.NATSConfig, usersText(slow, `{user: b, password: secret}`))
+	soon := func(user, password string) {
+		t.Helper()
+		begun := time.Now()
+		wait.Eventually(t, "the new user is let in", func() bool { return admits(n, natsgo.UserInfo(user, password)) })
+		if took := time.Since(begun); took > 5*time.Second {
+			t.Errorf("new clients waited for %v", took)
+		}
+	}
+	soon("b", "secret")
+	for _, c := range clients {
+		if !c.IsConnected() {
+			t.Fatal("a client was disconnected")
+		}
+	}
+	if !admits(n, natsgo.UserInfo("a", "secret")) || admits(n, natsgo.UserInfo("a", "other")) {
+		t.Error("the password with a hash is another one")
+	}
+	replace(t, config.NATSConfig, usersText(fmt.Sprintf(`{user: a, password: "%s"}`, hash("new", 10))))
+	soon("a", "new")
+	wait.Eventually(t, "clients with the old one are disconnected", func() bool { return clients[0].IsClosed() && clients[len(clients)-1].IsClosed() })
+}

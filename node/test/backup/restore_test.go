@@ -1,0 +1,307 @@
+package backup_test
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"math"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/internal/clustertest"
+	"github.com/watchcast/watchcast/node/internal/datadir"
+	"github.com/watchcast/watchcast/node/internal/errs/errstest"
+)
+
+// wantReset reads the events of a watcher up to the Reset of a restore.
+func wantReset(t *testing.T, w *fanout.Watcher, revision uint64) {
+	t.Helper()
+	for {
+		switch e := clustertest.Next(t, w); {
+		case e.Op == fanout.Reset && e.Revision == revision:
+			return
+		case e.Revision > revision:
+			t.Fatalf("received %+v; want a reset at %d before it", e, revision)
+		}
+	}
+}
+
+// sameState waits until the nodes have the same state, byte by byte.
+func sameState(t *testing.T, nodes []*node.Node) {
+	t.Helper()
+	wait.Eventually(t, "the nodes have the same state", func() bool {
+		first, _ := clustertest.BackupOf(t, nodes[0], node.Stale(0))
+		for _, n := range nodes[1:] {
+			if other, _ := clustertest.BackupOf(t, n, node.Stale(0)); !bytes.Equal(first, other) {
+				return false
+			}
+		}
+		return true
+	})
+}
+
+// TestRestore restores an older state of the same cluster, on a node with a disk and on one in memory.
+// Revisions still increase, all watchers are told to read again, and a restart does not repeat that.
+func TestRestore(t *testing.T) {
+	t.Parallel()
+	t.Run("on disk", func(t *testing.T) {
+		t.Parallel()
+		testRestore(t, clustertest.Single(t))
+	})
+	t.Run("in memory", func(t *testing.T) {
+		t.Parallel()
+		config := clustertest.Single(t)
+		config.DataDir, config.InMemory = "", true
+		testRestore(t, config)
+	})
+}
+
+func testRestore(t *testing.T, config node.Config) {
+	conn := clustertest.ExternalBroker(t)
+	config.NATS, config.NATSURL = "", conn.ConnectedUrl()
+	n := clustertest.StartReady(t, config)
+	kept := clustertest.Put(t, n, "kept", "then")
+	deleted := clustertest.Put(t, n, "deleted", "then")
+	backup, info := clustertest.BackupOf(t, n)
+	clustertest.Put(t, n, "kept", "now")
+	if _, err := n.Delete(wait.Bounded(t), "deleted"); err != nil {
+		t.Fatal(err)
+	}
+	before := clustertest.Put(t, n, "new", "now")
+	cluster, _ := clustertest.Inside(n).Machine.Cluster()
+	wait.Eventually(t, "what was before is published", func() bool { a, _ := clustertest.Inside(n).Publishing.Record.Get(); return a.Revision == before })
+	published := clustertest.Subscribe(t, conn, ">")
+	w := clustertest.Watch(t, n, ">")
+
+	r := clustertest.RestoreInto(t, n, backup)
+	if r.Backup != info || r.Cluster != cluster.ID || r.Revision <= before || n.Revision() != r.Revision {
+		t.Fatalf("restored %+v, and the node is at %d; it was at %d", r, n.Revision(), before)
+	}
+	wantReset(t, w, r.Revision)
+	clustertest.WantValue(t, n, "kept", "then", kept)
+	clustertest.WantValue(t, n, "deleted", "then", deleted)
+	if _, err := n.Get(wait.Bounded(t), "new"); !errors.Is(err, fsm.ErrNotFound) {
+		t.Errorf("a key that the backup does not have: %v", err)
+	}
+	if _, err := n.Get(wait.Bounded(t), "kept", node.Stale(before)); err != nil {
+		t.Errorf("a read that waits for a revision before the restore: %v", err)
+	}
+	after := clustertest.Put(t, n, "kept", "after")
+	if e := clustertest.Next(t, w); e.Revision != after || e.PrevRevision != kept || after <= r.Revision {
+		t.Errorf("after the restore comes %+v; want a put at %d, after %d", e, after, kept)
+	}
+	if got := published.Seen(after); len(got) != 1 || got[0].PrevRevision != kept {
+		t.Errorf("published is %+v; want the put alone", got)
+	}
+	lost := nats.Range{From: before + 1, To: r.Revision}
+	if got := published.Losses(); len(got) != 1 || got[0].Range != lost || got[0].Cluster != cluster.ID {
+		t.Errorf("resets %+v; want %+v", got, lost)
+	}
+	if config.InMemory {
+		return
+	}
+
+	clustertest.Stop(t, n)
+	if got := clustertest.ReadRecord(t, config); got.Cluster != cluster.ID || got.Revision != after {
+		t.Errorf("recorded %+v; want revision %d", got, after)
+	}
+	n = clustertest.Start(t, config)
+	w = clustertest.Watch(t, n, ">")
+	clustertest.WaitReady(t, n)
+	clustertest.WantValue(t, n, "deleted", "then", deleted)
+	last := clustertest.Put(t, n, "last", "")
+	if got := published.Seen(last); len(got) != 2 || len(published.Losses()) != 1 {
+		t.Errorf("after a restart there are %d events and resets %+v; want one more event", len(got), published.Losses())
+	}
+	if e := clustertest.Next(t, w); e.Revision != last {
+		t.Errorf("after a restart a watcher received %+v; want revision %d", e, last)
+	}
+}
+
+// TestRestoreElsewhere restores a backup in a new cluster. The new cluster keeps its own id and limit
+// for values, and continues above the backup's revisions.
+func TestRestoreElsewhere(t *testing.T) {
+	t.Parallel()
+	old := clustertest.StartReady(t, clustertest.Single(t))
+	for i := range 100 {
+		clustertest.Put(t, old, "k", fmt.Sprint(i))
+	}
+	kept := clustertest.Put(t, old, "kept", "v")
+	backup, info := clustertest.BackupOf(t, old)
+	clustertest.Stop(t, old)
+
+	config := clustertest.Single(t)
+	config.MaxPayload = 64 << 10
+	n := clustertest.StartReady(t, config)
+	cluster, _ := clustertest.Inside(n).Machine.Cluster()
+	r := clustertest.RestoreInto(t, n, backup)
+	if now, _ := clustertest.Inside(n).Machine.Cluster(); now != cluster || r.Cluster != cluster.ID || r.Backup.Cluster.ID == cluster.ID {
+		t.Errorf("the cluster was %+v, is %+v; restored %+v", cluster, now, r)
+	}
+	if r.Revision <= info.Revision {
+		t.Errorf("at revision %d; the backup was at %d", r.Revision, info.Revision)
+	}
+	clustertest.WantValue(t, n, "kept", "v", kept)
+	if _, err := n.Put(wait.Bounded(t), "k", make([]byte, cluster.MaxValueBytes+1)); !errors.Is(err, fsm.ErrValueTooLarge) {
+		t.Errorf("a value beyond the cluster's limit: %v", err)
+	}
+	clustertest.Put(t, n, "k", "after")
+	if again, _ := clustertest.BackupOf(t, n); bytes.Equal(again, backup) {
+		t.Error("a write changed nothing")
+	}
+}
+
+// TestRestoreRefused: a damaged backup, or a restore that is not possible here, gets one line and
+// changes nothing.
+func TestRestoreRefused(t *testing.T) {
+	t.Parallel()
+	large := clustertest.StartReady(t, clustertest.Single(t))
+	clustertest.Put(t, large, "large", strings.Repeat("v", 100<<10))
+	tooLarge, _ := clustertest.BackupOf(t, large)
+
+	config := clustertest.Single(t)
+	config.MaxPayload = 64 << 10
+	config.MaxRestoreBytes = 200 << 10
+	n := clustertest.StartReady(t, config)
+	clustertest.Put(t, n, "k", "v")
+	good, _ := clustertest.BackupOf(t, n)
+	clustertest.Put(t, n, "k", "w")
+	clustertest.Put(t, n, "filler", strings.Repeat("v", 50<<10))
+	before, _ := clustertest.BackupOf(t, n)
+	w := clustertest.Watch(t, n, ">")
+	with := func(change func(b []byte) []byte) io.Reader {
+		return bytes.NewReader(change(bytes.Clone(good)))
+	}
+	last := clustertest.Inside(n).Machine.Backup()
+	if err := last.MoveTo(last.Info().Cluster, 1<<62+1); err != nil {
+		t.Fatal(err)
+	}
+	var atTheEnd bytes.Buffer
+	if _, err := last.WriteTo(&atTheEnd); err != nil {
+		t.Fatal(err)
+	}
+	if !clustertest.Inside(n).RestoreGate.Enter() { // a write that does not end: what is refused does not wait for writes, nor hold them back
+		t.Fatal("a backup is being restored")
+	}
+	for _, c := range []struct {
+		name     string
+		in       io.Reader
+		want     error
+		mentions []string
+	}{
+		{"nothing", with(func([]byte) []byte { return nil }), fsm.ErrCorruptSnapshot, []string{"cut short"}},
+		{"cut short", with(func(b []byte) []byte { return b[:len(b)-1] }), fsm.ErrCorruptSnapshot, []string{"cut short"}},
+		{"a bit flipped", with(func(b []byte) []byte { b[len(b)-1] ^= 1; return b }), fsm.ErrCorruptSnapshot, []string{"checksum"}},
+		{"another program's", strings.NewReader("PK\x03\x04 and so on"), fsm.ErrCorruptSnapshot, []string{"not a snapshot of a watchcast store"}},
+		{"a later version", with(func(b []byte) []byte { b[8] = 99; return b }), fsm.ErrCorruptSnapshot, []string{"format 99"}},
+		{"something behind it", with(func(b []byte) []byte { return append(b, 0) }), fsm.ErrCorruptSnapshot, []string{"after the checksum"}},
+		{"no revisions left", &atTheEnd, fsm.ErrCorruptSnapshot, []string{"too few revisions"}},
+		{"a value too long for this cluster", bytes.NewReader(tooLarge), fsm.ErrValueTooLarge, []string{`"large"`, "102400 bytes", "61440"}},
+		{"too long", io.LimitReader(zeros{}, 1<<20), node.ErrBackupTooLarge, []string{"204800 bytes", "--max-restore-bytes"}},
+		{"a connection that breaks", io.MultiReader(bytes.NewReader(good[:20]), broken{}), clustertest.ErrBroken, []string{"receive the backup"}},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			_, err := n.Restore(wait.Bounded(t), c.in)
+			errstest.OneLine(t, err, c.want, c.mentions...)
+			if now, _ := clustertest.BackupOf(t, n); !bytes.Equal(now, before) {
+				t.Error("the state was changed")
+			}
+		})
+	}
+	ctx, cancel := context.WithCancel(wait.Bounded(t))
+	cancel()
+	if _, err := n.Restore(ctx, bytes.NewReader(good)); !errors.Is(err, context.Canceled) {
+		t.Errorf("restore without time: %v", err)
+	}
+	if left, err := datadir.Named(config.DataDir, datadir.SpoolPrefix, ""); err != nil || len(left) > 0 {
+		t.Errorf("files left: %v", left)
+	}
+	if e, ok := w.TryNext(); ok {
+		t.Errorf("a watcher received %+v", e)
+	}
+	clustertest.Inside(n).RestoreGate.Leave()
+	clustertest.RestoreInto(t, n, good)
+	clustertest.Stop(t, n)
+	if _, err := n.Restore(wait.Bounded(t), bytes.NewReader(good)); !errors.Is(err, node.ErrClosed) {
+		t.Errorf("restore on a closed node: %v", err)
+	}
+}
+
+// TestRestoreWithoutLimit: the highest possible MaxRestoreBytes works.
+func TestRestoreWithoutLimit(t *testing.T) {
+	t.Parallel()
+	config := clustertest.Single(t)
+	config.MaxRestoreBytes = math.MaxInt64
+	n := clustertest.StartReady(t, config)
+	clustertest.Put(t, n, "k", "v")
+	backup, info := clustertest.BackupOf(t, n)
+	r, err := n.Restore(wait.Bounded(t), bytes.NewReader(backup))
+	if err != nil || r.Backup != info {
+		t.Fatalf("restored %+v, %v; want %+v", r, err, info)
+	}
+}
+
+// TestSpoolLeftBehind: the next start removes files of a restore that a crash has left, and no other
+// files.
+func TestSpoolLeftBehind(t *testing.T) {
+	t.Parallel()
+	config := clustertest.Single(t)
+	left, operators := filepath.Join(config.DataDir, "restore-123.part"), filepath.Join(config.DataDir, "restore-me.backup")
+	for _, path := range []string{left, operators} {
+		if err := os.WriteFile(path, []byte("half of it"), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := os.MkdirAll(filepath.Join(config.DataDir, "restore-points", "monday"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	clustertest.Start(t, config)
+	if _, err := os.Stat(left); !os.IsNotExist(err) {
+		t.Errorf("it is still there: %v", err)
+	}
+	if _, err := os.Stat(operators); err != nil {
+		t.Errorf("a file that is not the node's was removed: %v", err)
+	}
+}
+
+type zeros struct{}
+
+func (zeros) Read(b []byte) (int, error) { clear(b); return len(b), nil }
+
+type broken struct{}
+
+func (broken) Read([]byte) (int, error) { return 0, clustertest.ErrBroken }
+
+// TestRestoreOneAtATime: a second restore is refused while the first one receives its backup.
+func TestRestoreOneAtATime(t *testing.T) {
+	t.Parallel()
+	n := clustertest.StartReady(t, clustertest.Single(t))
+	backup, _ := clustertest.BackupOf(t, n)
+	in, out := io.Pipe()
+	first := make(chan error, 1)
+	go func() {
+		_, err := n.Restore(wait.Bounded(t), in)
+		first <- err
+	}()
+	if _, err := out.Write(backup[:10]); err != nil { // returns once Restore has read this
+		t.Fatal(err)
+	}
+	if _, err := n.Restore(wait.Bounded(t), bytes.NewReader(backup)); !errors.Is(err, node.ErrRestoring) {
+		t.Errorf("a second restore: %v", err)
+	}
+	clustertest.Put(t, n, "k", "writes go on until the backup is there")
+	out.Write(backup[10:])
+	out.Close()
+	if err := wait.Within(t, "the first restore", func() error { return <-first }); err != nil {
+		t.Error(err)
+	}
+}

@@ -1,0 +1,114 @@
+package backup_test
+
+import (
+	"bytes"
+	"context"
+	"testing"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/testing/faultnet"
+	"github.com/watchcast/watchcast/internal/testing/longtest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/internal/clustertest"
+	"github.com/watchcast/watchcast/node/internal/consensus"
+)
+
+// TestRestoreBelowOldLeader: a leader that has lost its majority gets ahead of the others, which restore a backup
+// meanwhile. When it is connected again it follows the new leader, although the restored snapshot is below the end of its
+// log.
+func TestRestoreBelowOldLeader(t *testing.T) {
+	t.Parallel()
+	var cases longtest.Subtests
+	defer cases.Wait()
+	for name, alone := range map[string]func(t *testing.T, old *node.Node){
+		"with uncommitted entries": func(t *testing.T, old *node.Node) {
+			ctx, cancel := context.WithCancel(t.Context())
+			defer cancel()
+			last := clustertest.Inside(old).Consensus.Raft.LastIndex()
+			for range 50 { // only this node has these
+				go old.Put(ctx, "uncommitted", nil)
+			}
+			wait.Eventually(t, "it has more in its log", func() bool { return clustertest.Inside(old).Consensus.Raft.LastIndex() >= last+50 })
+		},
+		"with a restore of its own": func(t *testing.T, old *node.Node) { clustertest.RestoreAlone(t, old) },
+	} {
+		cases.Run(t, name, func(t *testing.T) {
+			clustertest.OnDiskAndInMemory(t, func(t *testing.T, adjust func(*node.Config)) { restoreBelow(t, adjust, alone) })
+		})
+	}
+}
+
+// restoreBelow disconnects a leader, and calls alone to put it ahead of the others. The others restore a backup. Then
+// it connects the old leader again, and checks that it follows.
+func restoreBelow(t *testing.T, adjust func(*node.Config), alone func(t *testing.T, old *node.Node)) {
+	w := clustertest.StartNetwork(t, adjust)
+	old, others := clustertest.Split(t, w.Nodes)
+	clustertest.Put(t, old, "k", "then")
+	backup, _ := clustertest.BackupOf(t, old)
+	clustertest.Put(t, old, "k", "now")
+	watcher := clustertest.Watch(t, old, "after")
+	w.Apart(old).Each(func(k *faultnet.Link) { k.Refuse(true) })
+	alone(t, old)
+	next := clustertest.AwaitLeader(t, others)
+	r, err := next.Restore(wait.Bounded(t), bytes.NewReader(backup))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if end := clustertest.Inside(old).Consensus.Raft.LastIndex(); end <= r.Revision+1 {
+		t.Fatalf("the old leader has entries up to %d, and the backup was restored at %d", end, r.Revision)
+	}
+	w.Apart(old).Heal()
+	clustertest.Put(t, next, "after", "v")
+	sameState(t, w.Nodes)
+	clustertest.WantEntry(t, old, "k", "then")
+	told(t, old, watcher, "after", "v")
+	watcher = clustertest.Watch(t, old, "again")
+	clustertest.Put(t, next, "again", "v")
+	told(t, old, watcher, "again", "v")
+}
+
+// TestFollowsAfterARestoreAlone: a leader lost its majority during a restore. The next leader has all
+// entries since the first, but the old one cannot accept them after its restored state. So the new
+// leader takes a snapshot and sends that.
+func TestFollowsAfterARestoreAlone(t *testing.T) {
+	t.Parallel()
+	clustertest.OnDiskAndInMemory(t, func(t *testing.T, adjust func(*node.Config)) {
+		w := clustertest.StartNetwork(t, adjust)
+		old, others := clustertest.Split(t, w.Nodes)
+		clustertest.Put(t, old, "k", "v")
+		watcher := clustertest.Watch(t, old, "after")
+		w.Apart(old).Each(func(k *faultnet.Link) { k.Refuse(true) })
+		clustertest.RestoreAlone(t, old)
+		next := clustertest.AwaitLeader(t, others)
+		clustertest.Put(t, next, "next", "v")
+		w.Apart(old).Heal()
+		sameState(t, w.Nodes)
+		for _, n := range others {
+			if n != next {
+				clustertest.Stop(t, n)
+			}
+		}
+		last := clustertest.Put(t, next, "after", "v") // needs the node that was behind for a majority
+		if e, err := old.Get(wait.Bounded(t), "after", node.Stale(last)); err != nil || string(e.Value) != "v" {
+			t.Errorf("it has %+v, %v", e, err)
+		}
+		told(t, old, watcher, "after", "v")
+		if trailing := clustertest.Inside(next).Consensus.Raft.ReloadableConfig().TrailingLogs; trailing < consensus.MinTrailing {
+			t.Errorf("the leader keeps only %d entries for nodes that lag from now on", trailing)
+		}
+	})
+}
+
+// told waits until a watcher receives the last value of a key, or a Reset after which the store has
+// that value.
+func told(t *testing.T, n *node.Node, w *fanout.Watcher, key, value string) {
+	t.Helper()
+	for {
+		e := clustertest.Next(t, w)
+		now, err := clustertest.Inside(n).Machine.Get(key)
+		if e.Op == fanout.Put && string(e.Value) == value || e.Op == fanout.Reset && err == nil && string(now.Value) == value {
+			return
+		}
+	}
+}

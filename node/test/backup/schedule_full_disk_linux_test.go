@@ -1,0 +1,58 @@
+package backup_test
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/watchcast/watchcast/internal/testing/smalldisk"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/node/internal/clustertest"
+)
+
+// TestBackupScheduleFullDisk: a node whose disk for backups is full or missing serves on, says what is wrong, and makes
+// backups again as soon as it can.
+func TestBackupScheduleFullDisk(t *testing.T) {
+	t.Parallel()
+	disk := smalldisk.New(t, 8*clustertest.MiB)
+	config := clustertest.Single(t)
+	everySecond(filepath.Join(disk.Dir, "backups"))(&config)
+	n := clustertest.StartReady(t, config)
+	wantFailure := func(text string) {
+		t.Helper()
+		wait.Eventually(t, "the status says: "+text, func() bool { return strings.Contains(n.Status().Backups.Error, text) })
+		if !clustertest.Inside(n).BackupsFailing(time.Now()) {
+			t.Error("the metric does not say that backups fail")
+		}
+	}
+	wantFailure("no such file or directory")
+	disk.Fill(clustertest.MiB)
+	if err := os.Mkdir(config.BackupDir, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	revisions := clustertest.PutLarge(t, n)
+	wantFailure("has 1 MB left, and a backup needs 4 MB; make room there")
+	clustertest.WantLarge(t, n, revisions)
+	disk.MakeRoom()
+	wait.Eventually(t, "there is a backup", func() bool { return len(backupsIn(t, config.BackupDir)) > 0 && n.Status().Backups.Error == "" })
+	if clustertest.Inside(n).BackupsFailing(time.Now()) {
+		t.Error("the metric says that backups fail")
+	}
+}
+
+// TestBackupScheduleSparesData: a backup never takes the room that the node needs on the disk of its data.
+func TestBackupScheduleSparesData(t *testing.T) {
+	t.Parallel()
+	config, disk := clustertest.OnDisk(t)
+	everySecond(disk.Dir)(&config)
+	n := clustertest.StartReady(t, config)
+	clustertest.Put(t, n, "k", "v")
+	wait.Eventually(t, "the status says why there is no backup", func() bool {
+		return strings.Contains(n.Status().Backups.Error, "with room for the log and snapshots of the node; make room there")
+	})
+	if all := backupsIn(t, disk.Dir); len(all) > 0 {
+		t.Errorf("there is %q", all)
+	}
+}

@@ -1,0 +1,82 @@
+package broker_test
+
+import (
+	"context"
+	"io"
+	"net"
+	"testing"
+	"time"
+
+	natsgo "github.com/nats-io/nats.go"
+
+	"github.com/watchcast/watchcast/internal/testing/freeport"
+	"github.com/watchcast/watchcast/internal/testing/longtest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/node/internal/clustertest"
+)
+
+// TestRoomForItself: the node loses a connection to its own broker, which is full, while refused
+// clients keep trying. The node gets its connection back, and serves.
+func TestRoomForItself(t *testing.T) {
+	t.Parallel()
+	c := clustertest.Single(t)
+	c.InMemory, c.DataDir, c.MaxClients = true, "", 20
+	n := clustertest.StartReady(t, c)
+	var clients []*natsgo.Conn
+	for range 3 * c.MaxClients / 2 {
+		clients = append(clients, clustertest.Connect(t, n.NATSURL(), natsgo.RetryOnFailedConnect(true), natsgo.MaxReconnects(-1),
+			natsgo.ReconnectWait(10*time.Millisecond), natsgo.ReconnectJitter(0, 0)))
+	}
+	full := func() bool { return clustertest.Inside(n).Broker.Server.NumClients() == c.MaxClients+2 } // + 2 for the node's own connections
+	wait.Eventually(t, "the broker is full", full)
+	for name, own := range map[string]*natsgo.Conn{"service": clustertest.Inside(n).Broker.Service, "publisher": clustertest.Inside(n).Broker.Publisher} {
+		id, err := own.GetClientID()
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := clustertest.Inside(n).Broker.Server.DisconnectClientByID(id); err != nil {
+			t.Fatal(err)
+		}
+		wait.Eventually(t, "the "+name+" is connected again", func() bool {
+			now, err := own.GetClientID()
+			return err == nil && now != id && own.IsConnected()
+		})
+	}
+	wait.Eventually(t, "the broker is full again", full)
+	wait.Eventually(t, "a client is served", func() bool {
+		for _, conn := range clients {
+			if reply, err := conn.Request("kv.put.k", []byte("v"), time.Second); err == nil && reply.Header.Get("Watch-Rev") != "" {
+				return true
+			}
+		}
+		return false
+	})
+	if s := n.Status().Clients; s.Limit != c.MaxClients || s.Connected > c.MaxClients {
+		t.Errorf("the status has %+v", s)
+	}
+}
+
+// TestRoomAtTheStart: a node starts although more clients than its broker accepts connect at once, as
+// after a restart.
+func TestRoomAtTheStart(t *testing.T) {
+	t.Parallel()
+	c := clustertest.Single(t)
+	c.InMemory, c.DataDir, c.MaxClients, c.NATS = true, "", 1, freeport.Address(t)
+	for range 4 {
+		go func() {
+			for t.Context().Err() == nil {
+				conn, err := net.Dial("tcp", c.NATS)
+				if err != nil {
+					continue
+				}
+				stop := context.AfterFunc(t.Context(), func() { conn.Close() })
+				io.Copy(io.Discard, conn)
+				stop()
+				conn.Close()
+			}
+		}()
+	}
+	for range longtest.Pick(5, 10) {
+		clustertest.Stop(t, clustertest.Start(t, c))
+	}
+}

@@ -1,0 +1,245 @@
+package broker_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/url"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats-server/v2/server"
+	natsgo "github.com/nats-io/nats.go"
+
+	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/internal/testing/freeport"
+	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/internal/clustertest"
+	"github.com/watchcast/watchcast/node/internal/errs/errstest"
+)
+
+// threeBrokers runs the broker configuration of docs/own-nats.md: a cluster of three nats-server
+// processes with users and TLS.
+func threeBrokers(t *testing.T) (brokers []*clustertest.NATSServer, files node.RaftTLS) {
+	t.Helper()
+	run := clustertest.NATSServers(t)
+	files = clustertest.NewAuthority(t).Issue()
+	var clients, routes []string
+	for range 3 {
+		clients, routes = append(clients, freeport.Address(t)), append(routes, freeport.Address(t))
+	}
+	for i := range 3 {
+		brokers = append(brokers, run(clustertest.SampleConfig(t, "broker.conf",
+			"server_name: b1", fmt.Sprintf("server_name: b%d", i+1),
+			"0.0.0.0:4222", clients[i], "0.0.0.0:6222", routes[i],
+			"b2:6222", routes[(i+1)%3], "b3:6222", routes[(i+2)%3],
+			"/etc/nats/server.pem", files.Cert, "/etc/nats/server.key", files.Key,
+		), clients[i]))
+	}
+	return brokers, files
+}
+
+// oneBroker starts a nats-server without users in this process.
+func oneBroker(t *testing.T, maxPayload int32, change ...func(*server.Options)) *server.Server {
+	t.Helper()
+	o := &server.Options{MaxPayload: maxPayload}
+	for _, c := range change {
+		c(o)
+	}
+	s, _ := natstest.Serve(t, o)
+	return s
+}
+
+// TestStartNeedsNoDeadline: with an external broker, a node starts with a context without a deadline.
+func TestStartNeedsNoDeadline(t *testing.T) {
+	t.Parallel()
+	c := clustertest.Single(t)
+	c.NATS, c.NATSURL = "", oneBroker(t, 0).ClientURL()
+	n, err := node.Start(context.Background(), c)
+	if err != nil {
+		t.Fatal(err)
+	}
+	clustertest.Stop(t, n)
+}
+
+// TestValuesFitTheBroker: a cluster that is founded at an external broker limits values to what that
+// broker accepts.
+func TestValuesFitTheBroker(t *testing.T) {
+	t.Parallel()
+	const takes = 64 << 10
+	c := clustertest.Single(t)
+	c.NATS, c.NATSURL = "", oneBroker(t, takes).ClientURL()
+	n := clustertest.StartReady(t, c)
+	if cluster, _ := clustertest.Inside(n).Machine.Cluster(); cluster.MaxValueBytes != takes-clustertest.ValueHeadroom {
+		t.Errorf("values may have %d bytes, and the broker takes messages of %d", cluster.MaxValueBytes, takes)
+	}
+	if _, err := n.Put(wait.Bounded(t), "k", make([]byte, takes)); !errors.Is(err, fsm.ErrValueTooLarge) {
+		t.Errorf("a value of %d bytes: %v", takes, err)
+	}
+}
+
+// as returns the URLs of brokers with the credentials of a user.
+func as(user, password string, brokers ...*clustertest.NATSServer) string {
+	var urls []string
+	for _, b := range brokers {
+		urls = append(urls, "tls://"+url.UserPassword(user, password).String()+"@"+b.Addr)
+	}
+	return strings.Join(urls, ",")
+}
+
+func onBrokers(t *testing.T, brokers []*clustertest.NATSServer, files node.RaftTLS) node.Config {
+	t.Helper()
+	c := clustertest.Single(t)
+	c.NATS = ""
+	c.NATSURL = as("service", "change-this-2", brokers...)
+	c.NATSPublisherURL = as("publisher", "change-this-1", brokers...)
+	c.NATSTLS.CA = files.CA
+	return c
+}
+
+// TestBrokersOfOnesOwn: with external brokers, clients have the usual restrictions, and a user for one
+// prefix can use only that. When the node's broker is killed, the node continues at another one, and a
+// subscriber at a third broker receives its events.
+func TestBrokersOfOnesOwn(t *testing.T) {
+	t.Parallel()
+	brokers, files := threeBrokers(t)
+	n := clustertest.StartReady(t, onBrokers(t, brokers, files))
+	ca := natsgo.RootCAs(files.CA)
+	t.Run("rules", func(t *testing.T) {
+		clustertest.WantClientRules(t, n, as("admin", "change-this-3", brokers[0]), ca)
+	})
+	t.Run("one prefix", func(t *testing.T) {
+		option, refused := clustertest.Refusals()
+		clustertest.WantOnlyApp(t, n, clustertest.Connect(t, as("app", "change-this-4", brokers[1]), ca, option, natsgo.CustomInboxPrefix("_INBOX_app")), refused)
+	})
+
+	publishes, serves := clustertest.Inside(n).Broker.Publisher.ConnectedAddr(), clustertest.Inside(n).Broker.Service.ConnectedAddr()
+	third := slices.IndexFunc(brokers, func(b *clustertest.NATSServer) bool { return b.Addr != publishes && b.Addr != serves })
+	conn := clustertest.Connect(t, as("admin", "change-this-3", brokers[third]), ca)
+	events := clustertest.Subscribe(t, conn, ">")
+	wait.Eventually(t, "the node's broker knows of the subscription", func() bool {
+		ctx, cancel := context.WithTimeout(wait.Bounded(t), time.Second)
+		defer cancel()
+		return events.Hears(ctx, clustertest.Put(t, n, "before", "x"))
+	})
+
+	killed := slices.IndexFunc(brokers, func(b *clustertest.NATSServer) bool { return b.Addr == publishes })
+	brokers[killed].Kill()
+	first := clustertest.Put(t, n, "after", "x")
+	events.Seen(first)
+	if clustertest.Inside(n).Broker.Publisher.ConnectedAddr() == publishes {
+		t.Errorf("the node is still connected to %s", publishes)
+	}
+	asked := func(key string) {
+		t.Helper()
+		var revision uint64
+		wait.Eventually(t, "a request is answered", func() bool { // a request to the killed broker may be lost
+			reply, err := conn.Request("kv.put."+key, []byte("x"), time.Second)
+			if err == nil {
+				revision, err = clustertest.RevisionOf(reply)
+			}
+			return err == nil
+		})
+		events.Seen(revision)
+	}
+	asked("two")
+	for i, b := range brokers {
+		if i != third {
+			b.Kill() // now no broker is left
+		}
+	}
+	wait.Eventually(t, "both connections are at the last broker", func() bool {
+		return clustertest.Inside(n).Broker.Publisher.ConnectedAddr() == brokers[third].Addr && clustertest.Inside(n).Broker.Service.ConnectedAddr() == brokers[third].Addr
+	})
+	asked("one")
+	events.NoResets()
+}
+
+// TestSharedUser: with one user for both connections, the node runs and logs a warning once. The test
+// shows that the warning is right: a client can forge an event with a reply subject.
+func TestSharedUser(t *testing.T) {
+	t.Parallel()
+	broker := clustertest.ExternalBroker(t)
+	log := &clustertest.Log{}
+	config := clustertest.OnBroker(t, broker)
+	config.Logger = slog.New(slog.NewTextHandler(log, nil))
+	n := clustertest.StartReady(t, config)
+	if said := log.Lines("forge"); len(said) != 1 || !strings.Contains(said[0], "--nats-publisher-") {
+		t.Errorf("the log says %q; want one line", said)
+	}
+	clustertest.Put(t, n, "k", "planted")
+	sub, err := broker.SubscribeSync("watch.victim")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := broker.PublishRequest("kv.get.k", "watch.victim", nil); err != nil {
+		t.Fatal(err)
+	}
+	if m, err := sub.NextMsgWithContext(wait.Bounded(t)); err != nil || string(m.Data) != "planted" {
+		t.Errorf("the forged event: %v, %v", m, err)
+	}
+}
+
+// TestRefusedLogin: if a broker refuses the credentials, the start fails with one line that names the
+// connection, without the password.
+func TestRefusedLogin(t *testing.T) {
+	t.Parallel()
+	addr := freeport.Address(t)
+	clustertest.NATSServers(t)(clustertest.NATSConfigFile(t, `listen: "`+addr+`", authorization { users: [ {user: known, password: good-secret} ] }`), addr)
+	good, bad, unknown := "nats://known:good-secret@"+addr, "nats://known:bad-secret@"+addr, "nats://unknown:good-secret@"+addr
+	for _, c := range []struct{ name, url, publisher, mentions string }{
+		{"service", bad, good, "node's service connection"},
+		{"publisher", good, bad, "node's publisher connection"},
+		{"both", unknown, "", "node's publisher connection"},
+		{"none", "nats://" + addr, "", "node's publisher connection"},
+		{"several URLs", bad + "," + unknown, "", "node's publisher connection"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			config := clustertest.Single(t)
+			config.NATS, config.NATSURL, config.NATSPublisherURL = "", c.url, c.publisher
+			n, err := node.Start(wait.Bounded(t), config)
+			if err == nil {
+				clustertest.Stop(t, n)
+				t.Fatal("it starts")
+			}
+			if text := err.Error(); strings.Contains(text, "secret") || strings.Contains(text, "\n") || !strings.Contains(text, addr) ||
+				!strings.Contains(text, "refuses the credentials") || !strings.Contains(text, c.mentions) {
+				t.Errorf("the error is %q", text)
+			}
+		})
+	}
+}
+
+// TestUserThatMayNotServe: a node does not start if its service user may not subscribe to requests. If
+// its publisher user may not publish, the node logs the subject.
+func TestUserThatMayNotServe(t *testing.T) {
+	t.Parallel()
+	addr := freeport.Address(t)
+	clustertest.NATSServers(t)(clustertest.NATSConfigFile(t, `listen: "`+addr+`", authorization { users: [
+		{user: service, password: s, permissions: {subscribe: ["kv.>", "_watch.>", "$SRV.>"]}}
+		{user: deaf, password: s, permissions: {subscribe: ["kv.get.>", "_watch.>", "$SRV.>"]}}
+		{user: dumb, password: s, permissions: {publish: ["watch.other.>", "_watch.>"]}}
+	] }`), addr)
+	config := clustertest.Single(t)
+	config.NATS, config.NATSURL = "", "nats://deaf:s@"+addr
+	n, err := node.Start(wait.Bounded(t), config)
+	if err == nil {
+		clustertest.Stop(t, n)
+	}
+	errstest.OneLine(t, err, node.ErrNotAllowed, addr, "service connection may not subscribe to all requests", "kv.>, _watch.> and $SRV.>", "kv.stale.get.")
+
+	log := &clustertest.Log{}
+	config.Logger = slog.New(slog.NewTextHandler(log, nil))
+	config.NATSURL, config.NATSPublisherURL = "nats://service:s@"+addr, "nats://dumb:s@"+addr
+	n = clustertest.StartReady(t, config)
+	clustertest.Put(t, n, "k", "v")
+	wait.Eventually(t, "the log says what is refused", func() bool {
+		said := log.Lines("the broker refuses what is published")
+		return len(said) > 0 && strings.Contains(said[0], "watch.k")
+	})
+}

@@ -1,0 +1,129 @@
+package broker_test
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats-server/v2/server"
+
+	"github.com/watchcast/watchcast/internal/testing/freeport"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/node/internal/clustertest"
+	"github.com/watchcast/watchcast/node/internal/lifecycle"
+)
+
+// brokerCluster starts a cluster of three external brokers in this process. again restarts one of them
+// at the same addresses.
+func brokerCluster(t *testing.T) (brokers []*server.Server, again func(i int)) {
+	t.Helper()
+	const size = 3
+	var clients, routes []*net.TCPAddr
+	for range size {
+		for _, addrs := range []*[]*net.TCPAddr{&clients, &routes} {
+			addr, err := net.ResolveTCPAddr("tcp", freeport.Address(t))
+			if err != nil {
+				t.Fatal(err)
+			}
+			*addrs = append(*addrs, addr)
+		}
+	}
+	brokers = make([]*server.Server, size)
+	again = func(i int) {
+		t.Helper()
+		brokers[i] = oneBroker(t, 0, func(o *server.Options) {
+			o.ServerName = "b" + strconv.Itoa(i)
+			o.Host, o.Port = clients[i].IP.String(), clients[i].Port
+			o.LameDuckDuration, o.LameDuckGracePeriod = 2*time.Second, 100*time.Millisecond
+			o.Cluster = server.ClusterOpts{Name: "brokers", Host: routes[i].IP.String(), Port: routes[i].Port}
+			for j, r := range routes {
+				if j != i {
+					o.Routes = append(o.Routes, &url.URL{Scheme: "nats-route", Host: r.String()})
+				}
+			}
+		})
+	}
+	for i := range brokers {
+		again(i)
+	}
+	return brokers, again
+}
+
+// TestLameDucks: external brokers are restarted one after the other, as in an update. In lame duck mode
+// each one first disconnects its clients, including the node's connections. No write is lost or takes
+// effect twice. Watches have everything in the end, and a raw watch reports each loss.
+func TestLameDucks(t *testing.T) {
+	t.Parallel()
+	brokers, again := brokerCluster(t)
+	var urls []string
+	for _, b := range brokers {
+		urls = append(urls, b.ClientURL())
+	}
+	from := func(i int) string { return strings.Join(slices.Concat(urls[i:], urls[:i]), ",") }
+	config := clustertest.Single(t)
+	config.NATS, config.NATSURL = "", from(0)
+	n := clustertest.StartReady(t, config)
+	var healing, raw []*clustertest.Mirror
+	for i := range brokers {
+		healing = append(healing, clustertest.MirrorOf(t, clustertest.NewClient(t, from(i)), ">", nats.WatchOptions{}))
+		raw = append(raw, clustertest.MirrorOf(t, clustertest.NewClient(t, from(i)), ">", nats.WatchOptions{Raw: true}))
+	}
+
+	ctx, cancel := context.WithCancel(context.Background())
+	var writers sync.WaitGroup
+	for i := range brokers {
+		c := clustertest.NewClient(t, from(i))
+		writers.Go(func() { // each writer has its own key
+			key, at := fmt.Sprintf("k.%d", i), uint64(0)
+			for count := 0; ctx.Err() == nil; count++ {
+				revision, err := c.CompareAndSet(context.Background(), key, at, fmt.Append(nil, count))
+				if err != nil {
+					t.Errorf("write %d of %s, which was at %d: %v", count, key, at, err)
+					return
+				}
+				at = revision
+				lifecycle.Pause(ctx, 2*time.Millisecond) // leaves processors to other tests
+			}
+		})
+	}
+	for i := range brokers {
+		brokers[i].LameDuckShutdown()
+		again(i)
+		wait.Eventually(t, "all brokers have met", func() bool {
+			for _, b := range brokers {
+				if b.NumRemotes() < len(brokers)-1 {
+					return false
+				}
+			}
+			return true
+		})
+	}
+	cancel()
+	writers.Wait()
+	for key := range clustertest.KeysOf(t, n, ">") {
+		clustertest.Put(t, n, key, "last")
+	}
+	want := clustertest.KeysOf(t, n, ">")
+	for _, m := range healing {
+		m.Equals("behind the last broker that went", want)
+	}
+	for _, m := range raw {
+		wait.Eventually(t, "a raw watch gave the last change of each key or reported its loss", func() bool {
+			for key, value := range want {
+				if !m.GaveOrLost(key, value) {
+					return false
+				}
+			}
+			return true
+		})
+		m.Chained()
+	}
+}

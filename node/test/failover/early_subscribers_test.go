@@ -1,0 +1,125 @@
+package failover_test
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	natsgo "github.com/nats-io/nats.go"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/internal/clustertest"
+)
+
+// oneAway returns a cluster of which one node is stopped, and its leader and the other node. The
+// stopped node dials the routes to the others.
+func oneAway(t *testing.T) (r *routedCluster, away, leader, other *node.Node) {
+	t.Helper()
+	r = newRoutedCluster(t)
+	away = r.nodes[2]
+	if r.leader == away {
+		if err := clustertest.Inside(away).Consensus.Raft.LeadershipTransfer().Error(); err != nil {
+			t.Fatal(err)
+		}
+	}
+	clustertest.Stop(t, away)
+	for _, n := range r.nodes[:2] {
+		clustertest.WaitReady(t, n)
+	}
+	leader, others := clustertest.Split(t, r.nodes[:2])
+	return r, away, leader, others[0]
+}
+
+// earlyClients are clients that connect to the broker of a node before that receives all events.
+type earlyClients struct {
+	t              *testing.T
+	watches, other *natsgo.Conn
+	bundles        *natsgo.Conn            // subscribes only to bundles of events
+	events         *clustertest.Subscriber // at watches
+	elsewhere      *clustertest.Subscriber // at the broker of another node
+}
+
+func connectEarly(t *testing.T, n, another *node.Node) *earlyClients {
+	soon := natsgo.ReconnectWait(10 * time.Millisecond)
+	c := &earlyClients{t: t, watches: clustertest.Connect(t, n.NATSURL(), soon), other: clustertest.Connect(t, n.NATSURL(), soon)}
+	c.bundles = clustertest.Connect(t, n.NATSURL(), soon)
+	subject, _ := clustertest.ConfigOf(n).Subjects.Bundles(">")
+	if _, err := c.bundles.SubscribeSync(subject); err != nil {
+		t.Fatal(err)
+	}
+	if err := c.bundles.FlushWithContext(wait.Bounded(t)); err != nil {
+		t.Fatal(err)
+	}
+	c.events, c.elsewhere = clustertest.Subscribe(t, c.watches, ">"), clustertest.Subscribe(t, clustertest.Connect(t, another.NATSURL()), ">")
+	return c
+}
+
+// told checks that the client which may have missed events is disconnected, and no other. Nobody else is told to
+// read again. Then it checks that later events arrive.
+func (c *earlyClients) told(leader *node.Node) {
+	c.t.Helper()
+	for _, conn := range []*natsgo.Conn{c.watches, c.bundles} {
+		wait.Eventually(c.t, "the client reconnects", func() bool { return conn.IsConnected() && conn.Stats().Reconnects > 0 })
+	}
+	first := clustertest.Put(c.t, leader, "later", "x")
+	wait.Eventually(c.t, "later events arrive", func() bool { // the first ones may come before the leader's broker knows the subscription
+		clustertest.Put(c.t, leader, "later", "x")
+		c.events.Lock()
+		defer c.events.Unlock()
+		return slices.ContainsFunc(c.events.Events, func(e *fanout.Event) bool { return e.Revision >= first })
+	})
+	c.elsewhere.NoResets()
+	if n := c.other.Stats().Reconnects; n > 0 {
+		c.t.Errorf("a client without a subscription to events was disconnected %d times", n)
+	}
+}
+
+// TestClientBeforeRoutes: a node restarts, and a client connects to its broker before that has routes
+// to the others. The client misses events that are published meanwhile, and learns it.
+func TestClientBeforeRoutes(t *testing.T) {
+	t.Parallel()
+	r, n, leader, _ := oneAway(t)
+	hold := func(held bool) {
+		for name, k := range r.links {
+			if strings.HasPrefix(name, n.ID()+"-") {
+				k.Hold(held, held)
+			}
+		}
+	}
+	hold(true)
+	again := clustertest.Start(t, clustertest.ConfigOf(n))
+	clients := connectEarly(t, again, leader)
+	last := clustertest.Put(t, leader, "passed", "x")
+	wait.Eventually(t, "it is published", func() bool { s := leader.Status(); return s.Publish != nil && s.Publish.Confirmed >= last })
+	hold(false)
+	clients.told(leader)
+}
+
+// TestClientBeforeTerm: a node restarts, and a client connects to its broker before the node has heard
+// from the leader, which then fails. The client has missed events of that leader. The next leader,
+// which had a route, does not publish them again. The client learns that it may have missed them.
+func TestClientBeforeTerm(t *testing.T) {
+	t.Parallel()
+	r, n, leader, next := oneAway(t)
+	k := r.links[n.ID()+"-"+leader.ID()]
+	k.Hold(true, true)
+	again := clustertest.Start(t, clustertest.ConfigOf(n))
+	wait.Eventually(t, "there is a route to the next leader", func() bool {
+		return clustertest.Inside(again).Publishing.SeesRoute(next.ID())
+	})
+	clients := connectEarly(t, again, next)
+	last := clustertest.Put(t, leader, "passed", "x")
+	wait.Eventually(t, "the next leader knows that this is safe", func() bool {
+		known, _ := clustertest.Inside(next).Publishing.Record.Get()
+		return known.Revision >= last
+	})
+	if clustertest.Inside(again).Publishing.HearsLeader() {
+		t.Fatal("the node has received a beacon of the leader already")
+	}
+	clustertest.Kill(t, leader, next)
+	clustertest.WaitReady(t, next)
+	clients.told(next)
+}

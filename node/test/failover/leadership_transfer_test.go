@@ -1,0 +1,287 @@
+package failover_test
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/watchcast/watchcast/internal/testing/faultnet"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/internal/clustertest"
+)
+
+// TestTransferBesideStalledFollowers: a leader is asked repeatedly to hand leadership over, while the
+// followers answer but cannot store anything. It reports that it cannot, and still accepts writes.
+func TestTransferBesideStalledFollowers(t *testing.T) {
+	t.Parallel()
+	nodes := clustertest.StartCluster(t, 3, clustertest.ShortElectionTimeout)
+	leader, others := clustertest.Split(t, nodes)
+	clustertest.Put(t, leader, "k", "v")
+	var free []func()
+	for _, n := range others {
+		disk := clustertest.Inside(n).Consensus.Store.Writing() // each write to the disk takes this lock
+		disk.Lock()
+		f := sync.OnceFunc(disk.Unlock)
+		t.Cleanup(f) // cleanups run in reverse order, so this comes before the nodes close
+		free = append(free, f)
+	}
+	answers := make(chan error, 3)
+	write := func(what string) {
+		t.Helper()
+		last := clustertest.Inside(leader).Consensus.Raft.LastIndex()
+		go func() {
+			_, err := leader.Put(wait.Bounded(t), "k", make([]byte, 1_000_000)) // followers have ten seconds to store it
+			answers <- err
+		}()
+		wait.Eventually(t, what+" is in the leader's log", func() bool { return clustertest.Inside(leader).Consensus.Raft.LastIndex() > last })
+	}
+	write("a write")
+	write("a second write") // Raft sends it, and then nothing more before the first one is answered
+	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+	defer cancel()
+	if err := wait.Within(t, "leave", func() error { return leader.Leave(ctx) }); !errors.Is(err, node.ErrNoTransfer) {
+		t.Errorf("leave: %v; want %v", err, node.ErrNoTransfer)
+	}
+	// Raft's own transfer gives its request to the goroutine that sends entries. That takes one request, a
+	// second one waits in a channel, and a third one would block, so that the leader refuses all writes.
+	for range 2 {
+		if err := wait.Within(t, "a transfer", func() error { return clustertest.Inside(leader).Consensus.TransferLeadership(ctx, "") }); !errors.Is(err, node.ErrNoTransfer) {
+			t.Errorf("a transfer: %v; want %v", err, node.ErrNoTransfer)
+		}
+	}
+	write("a write after the transfers")
+	for _, f := range free {
+		f()
+	}
+	for range cap(answers) {
+		if err := wait.Within(t, "a write", func() error { return <-answers }); err != nil {
+			t.Errorf("a write: %v", err)
+		}
+	}
+}
+
+// TestTransfersTakeTurns: several callers ask a leader to hand leadership over during writes. One
+// succeeds, and the others get the error that it no longer leads. No write has an unknown outcome.
+func TestTransfersTakeTurns(t *testing.T) {
+	t.Parallel()
+	nodes := clustertest.StartCluster(t, 3)
+	leader, _ := clustertest.Split(t, nodes)
+	term := clustertest.Inside(leader).Consensus.Raft.CurrentTerm()
+	var writers, callers sync.WaitGroup
+	begun := make(chan struct{}, 8)
+	for range cap(begun) {
+		writers.Go(func() {
+			for first := true; ; first = false {
+				_, err := leader.Put(wait.Bounded(t), "k", []byte("v"))
+				if errors.Is(err, node.ErrNotLeader) {
+					return
+				}
+				if err != nil {
+					t.Errorf("put: %v", err)
+					return
+				}
+				if first {
+					begun <- struct{}{}
+				}
+			}
+		})
+	}
+	for range cap(begun) {
+		wait.Within(t, "a put", func() struct{} { return <-begun })
+	}
+	results := make(chan error, 4)
+	for range cap(results) {
+		callers.Go(func() { results <- clustertest.Inside(leader).Consensus.TransferLeadership(wait.Bounded(t), "") })
+	}
+	wait.Within(t, "the transfers", func() struct{} { callers.Wait(); return struct{}{} })
+	wait.Within(t, "the writers", func() struct{} { writers.Wait(); return struct{}{} })
+	done := 0
+	for range cap(results) {
+		if err := <-results; err == nil {
+			done++
+		} else if !errors.Is(err, node.ErrNotLeader) {
+			t.Errorf("hand over: %v", err)
+		}
+	}
+	if done != 1 {
+		t.Errorf("%d transfers were made", done)
+	}
+	wait.Eventually(t, "another one leads in the next term", func() bool {
+		return slices.ContainsFunc(nodes, func(n *node.Node) bool { return n != leader && clustertest.Inside(n).Consensus.LeadsIn(term+1) })
+	})
+}
+
+// TestTransfer: each voter leads in turn, as asked, and a client's writes go on.
+func TestTransfer(t *testing.T) {
+	t.Parallel()
+	nodes := clustertest.StartCluster(t, 3, clustertest.ShortElectionTimeout)
+	leader, others := clustertest.Split(t, nodes)
+	c := clustertest.ClientOn(t, clustertest.Connect(t, leader.NATSURL(), nats.ClientConn()...))
+	old := leader
+	for _, next := range append(others, leader) {
+		if err := old.Transfer(wait.Bounded(t), next.ID()); err != nil {
+			t.Fatal(err)
+		}
+		if now := old.Leader(); now != next.ID() {
+			t.Fatalf("%s leads, not %s", now, next.ID())
+		}
+		if _, err := c.Put(wait.Bounded(t), "k", []byte(next.ID())); err != nil {
+			t.Error(err)
+		}
+		old = next
+	}
+	if err := leader.Transfer(wait.Bounded(t), ""); err != nil {
+		t.Fatal(err)
+	}
+	if now := leader.Leader(); now == leader.ID() {
+		t.Errorf("%s still leads", now)
+	}
+}
+
+// TestTransferDuringLastWrites: a voter has the whole log when a transfer begins, and lacks the entries that come until
+// writes are held back. The one that has them becomes the leader; the other would not be elected.
+func TestTransferDuringLastWrites(t *testing.T) {
+	t.Parallel()
+	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3, clustertest.QuickClose))
+	backup, _ := clustertest.BackupOf(t, leader)
+	behind, next := others[0], others[1]                     // of two that have everything, the first would lead
+	leave, ok := clustertest.Inside(leader).Consensus.Stay() // as a write that is under way
+	if !ok {
+		t.Fatal("the leader hands over already")
+	}
+	done := make(chan error, 1)
+	go func() { done <- clustertest.Inside(leader).Consensus.TransferLeadership(wait.Bounded(t), "") }()
+	wait.Eventually(t, "writes are held back", func() bool {
+		leave, ok := clustertest.Inside(leader).Consensus.Stay()
+		if ok {
+			leave()
+		}
+		return !ok
+	})
+	if _, err := leader.Restore(wait.Bounded(t), bytes.NewReader(backup)); !errors.Is(err, node.ErrNotLeader) {
+		t.Errorf("a backup is restored meanwhile: %v; want %v", err, node.ErrNotLeader)
+	}
+	disk := clustertest.Inside(behind).Consensus.Store.Writing() // each write to the disk takes this lock
+	disk.Lock()
+	works := sync.OnceFunc(disk.Unlock)
+	t.Cleanup(works)                                                       // cleanups run in reverse order, so this comes before the nodes close
+	if err := clustertest.Inside(leader).Consensus.Barrier(); err != nil { // adds an entry
+		t.Fatal(err)
+	}
+	leave()
+	if err := wait.Within(t, "the transfer", func() error { return <-done }); err != nil {
+		t.Error(err)
+	}
+	wait.Eventually(t, next.ID()+" leads", func() bool { return next.Leader() == next.ID() })
+}
+
+// TestTransferWithoutRoute: a node does not get leadership if its broker is cut off from that of the leader, because
+// clients of the others would get no answers.
+func TestTransferWithoutRoute(t *testing.T) {
+	t.Parallel()
+	w := clustertest.StartNetwork(t, clustertest.ShortElectionTimeout)
+	leader, others := clustertest.Split(t, w.Nodes)
+	cut := w.RoutePath(leader, others[0])
+	cut.Each(func(k *faultnet.Link) { k.Refuse(true); k.Cut() })
+	wait.Eventually(t, "the broker has lost the route", func() bool { return clustertest.Inside(leader).Broker.Routes()[others[0].ID()] == 0 })
+	if err := leader.Transfer(wait.Bounded(t), others[0].ID()); !errors.Is(err, node.ErrNoTransfer) || leader.Leader() != leader.ID() {
+		t.Errorf("%v, and %s leads; want %v", err, leader.Leader(), node.ErrNoTransfer)
+	}
+	if err := leader.Transfer(wait.Bounded(t), ""); err != nil || leader.Leader() != others[1].ID() {
+		t.Errorf("%v, and %s leads; want %s", err, leader.Leader(), others[1].ID())
+	}
+	cut.Heal()
+	wait.Eventually(t, "the route is back", func() bool { return clustertest.Inside(leader).Broker.Routes()[others[0].ID()] != 0 })
+	if err := others[1].Transfer(wait.Bounded(t), others[0].ID()); err != nil {
+		t.Error(err)
+	}
+}
+
+// TestTransferToSilentNode: a leader is asked to hand over to a voter that answers nothing. The error names that node.
+func TestTransferToSilentNode(t *testing.T) {
+	t.Parallel()
+	nodes, links := clustertest.StartLinked(t, 3, clustertest.ShortElectionTimeout)
+	leader, others := clustertest.Split(t, nodes)
+	silent := others[0].ID()
+	links[silent].Hold(true, true)
+	wait.Eventually(t, "the leader misses it", func() bool {
+		return !clustertest.Inside(leader).Consensus.Answers(raft.ServerID(silent), clustertest.Inside(leader).Consensus.Raft.CurrentTerm())
+	})
+	soon, cancel := context.WithTimeout(t.Context(), time.Second)
+	defer cancel()
+	err := leader.Transfer(soon, silent)
+	links[silent].Heal()
+	if !errors.Is(err, node.ErrUnreachable) || !strings.Contains(err.Error(), silent+" does not answer at ") {
+		t.Errorf("transfer: %v; want %v, and the node", err, node.ErrUnreachable)
+	}
+}
+
+// TestTransferThroughFollower: a follower has the leader try a transfer that fails. When the time is up, the follower
+// still gives the leader's reason, and does not say that the leader has not answered.
+func TestTransferThroughFollower(t *testing.T) {
+	t.Parallel()
+	w := &clustertest.Network{Routes: make(map[string]*faultnet.Link)}
+	soon := func(c *node.Config) { clustertest.Tuning(c).ChangeTimeout = 3 * time.Second }
+	nodes := clustertest.StartCluster(t, 3, clustertest.LinkRoutes(t, w.Routes), clustertest.ShortElectionTimeout, clustertest.WithHTTP, soon)
+	leader, others := clustertest.Split(t, nodes)
+	to, asked := others[0].ID(), others[1]
+	w.RoutePath(leader, others[0]).Each(func(k *faultnet.Link) { k.Refuse(true); k.Cut() })
+	wait.Eventually(t, "the broker has lost the route", func() bool { return clustertest.Inside(leader).Broker.Routes()[to] == 0 })
+	resp, body := clustertest.Fetch(t, http.MethodPost, asked.HTTPURL()+"/v1/members/"+to+"/lead")
+	if want := "the broker of " + to + " has no route"; resp.StatusCode != 503 || !strings.Contains(body, want) {
+		t.Errorf("%s %s; want 503 and %q", resp.Status, body, want)
+	}
+}
+
+// TestLeaderGoesWithinTransfer: a node becomes the target of a leadership transfer and then gets a
+// heartbeat of the old leader. The old leader fails, and the majority with it. Raft still names the old
+// leader, but the node reports that there is none.
+func TestLeaderGoesWithinTransfer(t *testing.T) {
+	t.Parallel()
+	nodes := clustertest.StartCluster(t, 2)
+	leader, others := clustertest.Split(t, nodes)
+	n := others[0]
+	clustertest.Put(t, leader, "k", "v")
+	own, from := clustertest.RaftID(leader), clustertest.Impersonate(t, leader)
+	clustertest.Stop(t, leader)
+	wait.Eventually(t, "the node that got leadership from the stopped leader has lost it", func() bool {
+		return !clustertest.Inside(n).Leads() && clustertest.Inside(n).Consensus.Raft.State() != raft.Leader
+	})
+	wait.Eventually(t, "Raft names a leader that is stopped", func() bool {
+		from.HandOver(n)
+		from.Heartbeat(n) // has no effect if the node is in the next term already
+		_, named := clustertest.Inside(n).Consensus.Raft.LeaderWithID()
+		return named == own && clustertest.Inside(n).Consensus.Raft.State() == raft.Candidate
+	})
+	if l := n.Leader(); l != "" {
+		t.Errorf("the leader is %q", l)
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
+	defer cancel()
+	if _, err := n.Put(ctx, "k", nil); !errors.Is(err, node.ErrNoLeader) {
+		t.Errorf("a write: %v; want %v", err, node.ErrNoLeader)
+	}
+}
+
+// TestStopHandsOver: when a leader has closed, another node is about to lead. The others do not wait
+// for the election timeout, which is six seconds here.
+func TestStopHandsOver(t *testing.T) {
+	t.Parallel()
+	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3, func(c *node.Config) { c.ElectionTimeout = 6 * time.Second }))
+	clustertest.Put(t, leader, "k", "v")
+	before := leader.Status().Term
+	clustertest.Stop(t, leader)
+	if after := max(others[0].Status().Term, others[1].Status().Term); after != before+1 {
+		t.Errorf("after the leader of term %d has closed, the others are in term %d; want one more", before, after)
+	}
+}

@@ -1,0 +1,241 @@
+package failover_test
+
+import (
+	"errors"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/watchcast/watchcast/internal/testing/faultnet"
+	"github.com/watchcast/watchcast/internal/testing/freeport"
+	"github.com/watchcast/watchcast/internal/testing/longtest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/internal/clustertest"
+)
+
+// cutOff disconnects the leader from the other voters.
+func cutOff(leader *node.Node, links map[string]*faultnet.Link) {
+	for id, k := range links {
+		if id != leader.ID() {
+			k.Hold(true, false)
+		}
+	}
+}
+
+// TestNonvotersProveNothing: a leader that has lost its voters answers no linearizable read, even if
+// non-voters follow it and Raft's VerifyLeader succeeds.
+func TestNonvotersProveNothing(t *testing.T) {
+	t.Parallel()
+	nodes, links := clustertest.StartLinked(t, 3, clustertest.ShortElectionTimeout)
+	leader, _ := clustertest.Split(t, nodes)
+	for _, id := range []string{"n4", "n5"} {
+		c := clustertest.JoinConfig(t, leader, id)
+		c.Nonvoter = true
+		clustertest.Join(t, c)
+		clustertest.AwaitMember(t, leader, id, false)
+	}
+	revision := clustertest.Put(t, leader, "k", "v")
+	clustertest.WantValue(t, leader, "k", "v", revision)
+
+	cutOff(leader, links)
+	if err := clustertest.Inside(leader).Consensus.Raft.VerifyLeader().Error(); err != nil {
+		t.Fatalf("Raft does not count non-voters any more (%v); acks may be simpler", err)
+	}
+	e, err := leader.Get(wait.Bounded(t), "k")
+	if !errors.Is(err, node.ErrNotLeader) {
+		t.Fatalf("a read without a majority: %q, %v; want %v", e.Value, err, node.ErrNotLeader)
+	}
+}
+
+// TestLateAnswersProveNothing: the network delays responses to heartbeats from before a read until
+// after it has started. They do not prove that the node leads at the time of the read, although Raft's
+// VerifyLeader accepts them.
+func TestLateAnswersProveNothing(t *testing.T) {
+	t.Parallel()
+	nodes, links := clustertest.StartLinked(t, 3, func(c *node.Config) { c.ElectionTimeout = 1500 * time.Millisecond }) // the read ends when the lease does
+	for ctx := wait.Bounded(t); ; {
+		if ctx.Err() != nil {
+			t.Fatal("on this machine no answer is late enough")
+		}
+		leader := clustertest.AwaitLeader(t, nodes)
+		verified, value, err := readWithLateAnswers(t, leader, links)
+		if !errors.Is(err, node.ErrNotLeader) {
+			t.Fatalf("a read with only old responses as proof: %q, %v; want %v", value, err, node.ErrNotLeader)
+		}
+		for _, k := range links {
+			k.Hold(false, false)
+		}
+		if verified == nil {
+			return
+		}
+		t.Logf("once more, because the lease ended before the answers came: %v", verified)
+	}
+}
+
+// readWithLateAnswers reads from a leader that is disconnected, and releases earlier responses once the
+// read has started. It also returns the result of Raft's VerifyLeader.
+func readWithLateAnswers(t *testing.T, leader *node.Node, links map[string]*faultnet.Link) (verified error, value string, err error) {
+	t.Helper()
+	var others []*faultnet.Link
+	for id, k := range links {
+		if id != leader.ID() {
+			others = append(others, k)
+		}
+	}
+	if revision, err := leader.Put(wait.Bounded(t), "k", []byte("v")); err == nil {
+		clustertest.WantValue(t, leader, "k", "v", revision)
+	}
+	leads := func() bool { return clustertest.Inside(leader).Consensus.Raft.State() == raft.Leader } // its lease may end in a pause of the machine
+	for _, k := range others {
+		k.Hold(false, true)
+	}
+	for _, k := range others {
+		// One connection is for heartbeats, the other for log entries.
+		wait.Eventually(t, "a heartbeat's answer is under way", func() bool { return k.AnswersHeld() >= 2 || !leads() })
+		k.Hold(true, true) // later requests never arrive
+	}
+	begun := func() uint64 {
+		a := clustertest.Inside(leader).Consensus.Heartbeats
+		a.Mu.Lock()
+		defer a.Mu.Unlock()
+		return a.Begun
+	}
+	before := begun()
+	read := make(chan error, 1)
+	go func() {
+		e, err := leader.Get(wait.Bounded(t), "k")
+		value = string(e.Value)
+		read <- err
+	}()
+	wait.Eventually(t, "the read is being proven", func() bool { return begun() > before || !leads() })
+	proof := clustertest.Inside(leader).Consensus.Raft.VerifyLeader()
+	for _, k := range others {
+		k.Hold(true, false)
+	}
+	verified = wait.Within(t, "Raft's own proof", proof.Error)
+	return verified, value, wait.Within(t, "the read", func() error { return <-read })
+}
+
+// TestReadsThroughPauses: a network that stalls for less than a lease delays reads, but they succeed.
+func TestReadsThroughPauses(t *testing.T) {
+	t.Parallel()
+	nodes, links := clustertest.StartLinked(t, 3)
+	leader, others := clustertest.Split(t, nodes)
+	revision := clustertest.Put(t, leader, "k", "v")
+	for range 5 {
+		for _, n := range others {
+			links[n.ID()].Hold(false, true)
+		}
+		read := make(chan error, 1)
+		go func() {
+			e, err := leader.Get(wait.Bounded(t), "k")
+			if err == nil && e.Revision != revision {
+				err = errors.New("another value")
+			}
+			read <- err
+		}()
+		for _, n := range others {
+			wait.Eventually(t, "an answer is under way", func() bool { return links[n.ID()].AnswersHeld() > 0 })
+		}
+		select {
+		case err := <-read:
+			t.Fatalf("answered without a majority: %v", err)
+		default:
+		}
+		for _, n := range others {
+			links[n.ID()].Hold(false, false)
+		}
+		if err := wait.Within(t, "the read", func() error { return <-read }); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+// TestRefusedHeartbeats: a node in a later term answers a heartbeat of an earlier term, but does not
+// accept it.
+func TestRefusedHeartbeats(t *testing.T) {
+	t.Parallel()
+	n := clustertest.StartSeed(t)
+	old, transport := clustertest.Participant(t)
+	var answer raft.AppendEntriesResponse
+	header := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte("n0"), Addr: []byte("n0")}
+	if err := transport.AppendEntries(clustertest.RaftID(n), clustertest.Inside(n).Consensus.Address(), &raft.AppendEntriesRequest{RPCHeader: header}, &answer); err != nil {
+		t.Fatal(err)
+	}
+	if answer.Term == 0 {
+		t.Fatalf("the heartbeat of term 0 was agreed to: %+v", answer)
+	}
+	if k, ok := old.Heartbeats.Of(clustertest.RaftID(n), 0); ok {
+		t.Errorf("counted as an acknowledgement: %+v", k)
+	}
+}
+
+// TestProofBesideRemoval: a read waits for a response of the only other voter, which is removed or demoted
+// meanwhile. The change waits for the read. Without a response both fail when the leader steps down, and
+// neither waits forever. When the other voter responds again, reads succeed.
+func TestProofBesideRemoval(t *testing.T) {
+	t.Parallel()
+	var cases longtest.Subtests
+	defer cases.Wait()
+	for name, change := range map[string]func(n *node.Node, other string) error{
+		"removed": func(n *node.Node, other string) error { return n.Remove(wait.Bounded(t), other) },
+		"demoted": func(n *node.Node, other string) error { return n.Demote(wait.Bounded(t), other) },
+	} {
+		cases.Run(t, name, func(t *testing.T) {
+			peers, routedCluster := make(map[string]string), make(map[string]*faultnet.Link)
+			var nodes []*node.Node
+			var configs []node.Config
+			for i := range 2 {
+				c := clustertest.Single(t)
+				c.ID, c.Raft = fmt.Sprint("n", i+1), freeport.Address(t)
+				c.ElectionTimeout = 4 * time.Second // the lease must outlast a heartbeat without a response, so that another one begins
+				routedCluster[c.ID] = faultnet.NewLink(t, c.Raft)
+				peers[c.ID] = routedCluster[c.ID].Addr()
+				configs = append(configs, c)
+			}
+			for _, c := range configs {
+				c.Peers = peers
+				nodes = append(nodes, clustertest.Start(t, c))
+			}
+			leader := clustertest.AwaitLeader(t, nodes)
+			clustertest.Put(t, leader, "k", "v")
+			other := nodes[0]
+			if other == leader {
+				other = nodes[1]
+			}
+			wait.Eventually(t, "nothing is under way", func() bool { return clustertest.Inside(leader).Consensus.Inflight.Count() == 0 })
+			routedCluster[other.ID()].Hold(true, true)
+			// Raft may accept the response to an earlier heartbeat for this read.
+			acks := clustertest.Inside(leader).Consensus.Heartbeats
+			begun := func() uint64 {
+				acks.Mu.Lock()
+				defer acks.Mu.Unlock()
+				return acks.Begun
+			}
+			before := begun()
+			wait.Eventually(t, "another heartbeat is begun", func() bool { return begun() > before })
+			read := make(chan error)
+			go func() {
+				_, err := leader.Get(wait.Bounded(t), "k")
+				read <- err
+			}()
+			wait.Eventually(t, "the read is under way", func() bool { return clustertest.Inside(leader).Consensus.Inflight.Count() > 0 })
+			if err := change(leader, other.ID()); !errors.Is(err, node.ErrNotLeader) {
+				t.Errorf("the change: %v; want %v", err, node.ErrNotLeader)
+			}
+			if err := wait.Within(t, "the read", func() error { return <-read }); !errors.Is(err, node.ErrNotLeader) {
+				t.Errorf("the read: %v; want %v", err, node.ErrNotLeader)
+			}
+			routedCluster[other.ID()].Heal()
+			wait.Eventually(t, "a read succeeds", func() bool {
+				leader = clustertest.AwaitLeader(t, nodes)
+				_, err := leader.Get(wait.Bounded(t), "k")
+				return err == nil
+			})
+			clustertest.Stop(t, leader)
+		})
+	}
+}

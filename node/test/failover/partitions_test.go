@@ -1,0 +1,160 @@
+package failover_test
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/raft"
+	natsgo "github.com/nats-io/nats.go"
+
+	"github.com/watchcast/watchcast/internal/testing/faultnet"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/internal/clustertest"
+)
+
+// TestIsolatedNode: the network fails between one node and the others, but not between that node and its clients.
+// Within three seconds a subscriber and a writer work again, through another node. A watch over HTTP ends, so that
+// its client can use another node, too.
+func TestIsolatedNode(t *testing.T) { // not parallel with other tests, because it measures time
+	for _, who := range []string{"leader", "follower"} {
+		t.Run(who, func(t *testing.T) {
+			t.Parallel()
+			const limit = 3 * time.Second
+			own := make(map[string]*faultnet.Link) // to each node, for all that have its address from itself
+			var w *clustertest.Network
+			var isolated *node.Node
+			// The members have the addresses at which their first leader reaches them. If another node leads by
+			// now, its way to them cannot be cut alone.
+			for first := false; !first; {
+				w = clustertest.StartNetwork(t, clustertest.WithHTTP, func(c *node.Config) {
+					c.ElectionTimeout = 500 * time.Millisecond
+					own[c.ID] = faultnet.NewLink(t, c.Raft)
+					c.RaftAdvertise = own[c.ID].Addr()
+					c.Peers[c.ID] = c.RaftAdvertise
+				})
+				isolated = clustertest.AwaitLeader(t, w.Nodes)
+				first = slices.ContainsFunc(clustertest.Inside(isolated).Consensus.Servers(), func(s raft.Server) bool { return string(s.Address) == own[isolated.ID()].Addr() })
+			}
+			others := slices.DeleteFunc(slices.Clone(w.Nodes), func(n *node.Node) bool { return n == isolated })
+			if who == "follower" {
+				isolated, others[0] = others[0], isolated
+			}
+			urls := strings.Join([]string{isolated.NATSURL(), others[0].NATSURL(), others[1].NATSURL()}, ",")
+			writer := clustertest.Connect(t, urls, natsgo.DontRandomize())
+			events := clustertest.Subscribe(t, clustertest.Connect(t, urls, natsgo.DontRandomize()), ">")
+			overHTTP := clustertest.WatchHTTP(t, isolated.HTTPURL()+"/v1/watch?match=a", "")
+			program, err := clustertest.Inside(isolated).Broker.ClientConn()
+			if err != nil {
+				t.Fatal(err)
+			}
+			t.Cleanup(program.Close)
+			// A subscriber misses events while it connects again, so there are writes until one reaches it.
+			write := func() {
+				t.Helper()
+				wait.Eventually(t, "a write succeeds, and its event reaches the subscriber", func() bool {
+					reply, err := writer.Request("kv.put.k", nil, limit/10)
+					if err != nil {
+						return false
+					}
+					revision, err := clustertest.RevisionOf(reply)
+					ctx, cancel := context.WithTimeout(t.Context(), limit/10)
+					defer cancel()
+					return err == nil && events.Hears(ctx, revision)
+				})
+			}
+			write()
+
+			cut := append(w.Apart(isolated), clustertest.Hop{Link: own[isolated.ID()]})
+			for _, n := range others {
+				cut = append(cut, w.RoutePath(isolated, n)...)
+			}
+			cut.Hold(true, true)
+			began := time.Now()
+			write()
+			if took := time.Since(began); took > limit {
+				t.Errorf("the clients worked again after %v; want %v at most", took, limit)
+			}
+			for ended := false; !ended; {
+				_, err, ok := overHTTP.Next()
+				if err != nil {
+					t.Fatalf("the watch over HTTP does not end: %v", err)
+				}
+				ended = !ok
+			}
+			clustertest.WatchHTTP(t, isolated.HTTPURL()+"/v1/watch?match=a", "") // a client without another node may come back
+			if program.Stats().Reconnects > 0 || !program.IsConnected() {
+				t.Error("the program that embeds the node was disconnected, although it has no other broker")
+			}
+			cut.Heal()
+		})
+	}
+}
+
+// TestWatchOverHTTPWithoutLeader: a node hears nothing from the others, but their brokers are connected. Clients of its
+// broker stay. Watches over HTTP end, so that their clients can use another node. Those that come back know that changes
+// may be missing, until the node has a leader again.
+func TestWatchOverHTTPWithoutLeader(t *testing.T) {
+	t.Parallel()
+	w := clustertest.StartNetwork(t, clustertest.WithHTTP, clustertest.ShortElectionTimeout)
+	leader := clustertest.AwaitLeader(t, w.Nodes)
+	deaf := w.Nodes[0]
+	if deaf == leader {
+		deaf = w.Nodes[1]
+	}
+	revision := clustertest.Put(t, leader, "other", "1")
+	wait.Eventually(t, "the node has data", func() bool { return deaf.Revision() >= revision })
+	subscriber := clustertest.Connect(t, deaf.NATSURL())
+	url := deaf.HTTPURL() + "/v1/watch?match=a&initial"
+	before := clustertest.WatchHTTP(t, url, "")
+	before.Wants("synced")
+	cut := w.Apart(deaf)
+	cut.Hold(true, true)
+	if _, err := leader.Put(t.Context(), "a", []byte("1")); err != nil {
+		t.Fatal(err)
+	}
+	for ended := false; !ended; {
+		_, err, ok := before.Next()
+		if err != nil {
+			t.Fatalf("the watch does not end: %v", err)
+		}
+		ended = !ok
+	}
+	after := clustertest.WatchHTTP(t, url, "")
+	after.Wants("stale", "synced")
+	cut.Heal()
+	after.Wants("put a 1", "fresh")
+	if subscriber.Stats().Reconnects > 0 {
+		t.Error("the subscriber was disconnected, although the broker has routes")
+	}
+}
+
+// TestBrokerWithoutRoutes: a node whose broker is refused by the others is not ready, although Raft reaches them: its
+// clients would get no answers.
+func TestBrokerWithoutRoutes(t *testing.T) {
+	t.Parallel()
+	var nodes []*node.Node
+	wait.Eventually(t, "the cluster's ports are free", func() bool {
+		nodes = clustertest.TryStartCluster(t, 3, func(c *node.Config) {
+			if c.ID == "n3" {
+				c.ClusterSecret = "another secret"
+			}
+		})
+		return nodes != nil
+	})
+	for _, n := range nodes {
+		clustertest.WaitReady(t, n)
+	}
+	wait.Eventually(t, "the node says that its broker has no route", func() bool { return strings.Contains(clustertest.Inside(nodes[2]).Unready(), "no route") })
+	if leader := nodes[0].Leader(); leader == "n3" {
+		if err := nodes[2].Transfer(wait.Bounded(t), "n1"); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, n := range nodes[:2] {
+		wait.Eventually(t, n.ID()+" is ready", func() bool { return clustertest.Inside(n).Unready() == "" })
+	}
+}

@@ -1,0 +1,251 @@
+package failover_test
+
+import (
+	"bytes"
+	"io"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/watchcast/watchcast/internal/testing/faultnet"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/internal/clustertest"
+	"github.com/watchcast/watchcast/node/internal/consensus"
+	"github.com/watchcast/watchcast/node/internal/raftstore"
+)
+
+// pipelineTo returns a pipeline to the node at an address, as Raft creates it.
+func pipelineTo(t *testing.T, id raft.ServerID, address string) (raft.AppendPipeline, func(previous uint64) error) {
+	t.Helper()
+	_, transport := clustertest.Participant(t)
+	p, err := transport.AppendEntriesPipeline(id, raft.ServerAddress(address))
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { p.Close() })
+	header := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte("n0"), Addr: []byte("n0")}
+	return p, func(previous uint64) error {
+		_, err := p.AppendEntries(&raft.AppendEntriesRequest{RPCHeader: header, PrevLogEntry: previous}, new(raft.AppendEntriesResponse))
+		return err
+	}
+}
+
+// TestPipelineWithoutReader: after a refusal Raft reads no more responses of a pipeline. That blocks
+// neither sending nor closing. Responses that are read are in order.
+func TestPipelineWithoutReader(t *testing.T) {
+	t.Parallel()
+	const sent = 50
+	n := clustertest.StartSeed(t)
+	p, send := pipelineTo(t, clustertest.RaftID(n), clustertest.ConfigOf(n).Raft)
+	for i := range uint64(sent) {
+		if err := wait.Within(t, "a request that the other refuses", func() error { return send(i) }); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for i := range uint64(sent) {
+		f := wait.Within(t, "an answer", func() raft.AppendFuture { return <-p.Consumer() })
+		if f.Request().PrevLogEntry != i || f.Response().Success || f.Response().Term == 0 {
+			t.Fatalf("answer %d is %+v to %+v", i, f.Response(), f.Request())
+		}
+	}
+	if err := wait.Within(t, "close", p.Close); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// TestPipelineBound: at most two requests are under way at a time. A third waits for the response to
+// the first.
+func TestPipelineBound(t *testing.T) {
+	t.Parallel()
+	n := clustertest.StartSeed(t)
+	k := faultnet.NewLink(t, clustertest.ConfigOf(n).Raft)
+	_, send := pipelineTo(t, clustertest.RaftID(n), k.Addr())
+	if err := wait.Within(t, "a first request", func() error { return send(0) }); err != nil {
+		t.Fatal(err)
+	}
+	k.Hold(false, true) // the response may be held, or have arrived already
+	sent := make(chan uint64, 3)
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		for i := range uint64(3) {
+			if send(i+1) != nil {
+				return
+			}
+			sent <- i
+		}
+	}()
+	wait.Eventually(t, "an answer is held", func() bool { return k.AnswersHeld() > 0 })
+	select {
+	case <-done:
+		t.Fatal("nothing waits for answers")
+	default:
+	}
+	if n := len(sent); n > 1 {
+		t.Errorf("%d more were sent beside the one that is not answered", n)
+	}
+	k.Hold(false, false)
+	wait.Within(t, "the rest", func() struct{} { <-done; return struct{}{} })
+	if len(sent) != 3 {
+		t.Errorf("%d of 3 were sent in the end", len(sent))
+	}
+}
+
+// TestPipelineStopsAtRefusal: when a follower refuses the first chunk of a request, the remaining
+// chunks are not sent.
+func TestPipelineStopsAtRefusal(t *testing.T) {
+	t.Parallel()
+	n := clustertest.StartSeed(t)
+	p, _ := pipelineTo(t, clustertest.RaftID(n), clustertest.ConfigOf(n).Raft)
+	request := &raft.AppendEntriesRequest{
+		RPCHeader:    raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte("n0"), Addr: []byte("n0")},
+		PrevLogEntry: 1 << 30,
+	}
+	for i := range uint64(8) {
+		request.Entries = append(request.Entries, &raft.Log{Index: 1<<30 + 1 + i, Term: 3, Data: make([]byte, raftstore.ChunkBytes)})
+	}
+	if err := wait.Within(t, "the request", func() error {
+		_, err := p.AppendEntries(request, new(raft.AppendEntriesResponse))
+		return err
+	}); err != nil {
+		t.Fatal(err)
+	}
+	if sent := len(request.Entries); sent > 2 { // two chunks may be under way
+		t.Errorf("%d chunks were sent", sent)
+	}
+}
+
+// TestCommitBehindWhatIsSent: a leader reports a commit index beyond the entries that it has sent. The
+// node has entries of an older term there, which are not committed.
+func TestCommitBehindWhatIsSent(t *testing.T) {
+	t.Parallel()
+	clustertest.OnDiskAndInMemory(t, func(t *testing.T, adjust func(*node.Config)) {
+		nodes := clustertest.StartCluster(t, 3, clustertest.KeepDeadLeader, adjust)
+		leader, others := clustertest.Split(t, nodes)
+		n := others[0]
+		clustertest.Put(t, leader, "k", "v")
+		end := clustertest.Inside(leader).Consensus.Raft.LastIndex()
+		wait.Eventually(t, "it has all", func() bool { return clustertest.Inside(n).Consensus.Raft.AppliedIndex() >= end })
+		clustertest.Stop(t, leader)
+		clustertest.Stop(t, others[1])
+		last, term := clustertest.LastEntry(t, n), clustertest.Inside(n).Consensus.Raft.CurrentTerm()
+		before, next := clustertest.Impersonate(t, leader), clustertest.Impersonate(t, others[1])
+		before.Append(n, term+1, last, 3)
+		if !next.Send(n, &raft.AppendEntriesRequest{RPCHeader: next.Header(), Term: term + 2, PrevLogEntry: last.Index, PrevLogTerm: last.Term, LeaderCommitIndex: last.Index + 1}) {
+			t.Fatal("the node refuses the request")
+		}
+		if got := clustertest.Inside(n).Consensus.Raft.CommitIndex(); got != last.Index {
+			t.Errorf("the commit index is %d; the node was sent entries up to %d", got, last.Index)
+		}
+	})
+}
+
+// TestEndThatIsGone: a node has received a restored backup from a leader without a majority, and then
+// an older snapshot from the next leader. Its log no longer has the old end, though a later leader has
+// entries there.
+func TestEndThatIsGone(t *testing.T) {
+	t.Parallel()
+	clustertest.OnDiskAndInMemory(t, func(t *testing.T, adjust func(*node.Config)) {
+		nodes := clustertest.StartCluster(t, 3, clustertest.KeepDeadLeader, adjust)
+		member, others := clustertest.Split(t, nodes)
+		clustertest.Put(t, member, "k", "v")
+		if err := clustertest.Inside(member).Consensus.Compact(consensus.MinTrailing); err != nil {
+			t.Fatal(err)
+		}
+		snapshot, in := clustertest.NewestSnapshot(t, member)
+		data, err := io.ReadAll(in)
+		if err != nil {
+			t.Fatal(err)
+		}
+		clustertest.Put(t, member, "k", "w")
+		last, term := clustertest.LastEntry(t, member), clustertest.Inside(member).Consensus.Raft.CurrentTerm()
+		for _, n := range others {
+			clustertest.Stop(t, n)
+		}
+		from := clustertest.Impersonate(t, others[0])
+		term++
+		from.Append(member, term, last, 3) // the node does not know yet that they are committed
+		last = raft.Log{Index: last.Index + 3, Term: term}
+		install := func(index, of uint64) {
+			t.Helper()
+			term++
+			meta := *snapshot
+			meta.Index, meta.Term = index, of
+			if answer, err := from.Install(member, term, &meta, bytes.NewReader(data)); err != nil || !answer.Success {
+				t.Fatalf("the snapshot at %d: %+v, %v", index, answer, err)
+			}
+		}
+		install(last.Index+1000, term+1)
+		install(snapshot.Index, snapshot.Term)
+		request := &raft.AppendEntriesRequest{RPCHeader: from.Header(), Term: term + 1, PrevLogEntry: last.Index, PrevLogTerm: last.Term, LeaderCommitIndex: last.Index}
+		if from.Send(member, request) {
+			t.Error("the node accepts a previous entry that its log does not have")
+		}
+		if got := clustertest.Inside(member).Consensus.Raft.AppliedIndex(); got != snapshot.Index {
+			t.Errorf("the node has applied entries up to %d; want %d, the snapshot", got, snapshot.Index)
+		}
+		from.Append(member, term+1, raft.Log{Index: snapshot.Index, Term: snapshot.Term}, 3)
+		install(snapshot.Index+3, term) // at the end of the log, but of another term
+		from.Append(member, term, raft.Log{Index: snapshot.Index + 3, Term: term - 1}, 3)
+	})
+}
+
+// TestFollowerComesBack: a follower that was away gets entries as soon as it answers again, however often the
+// leader has tried to reach it. Raft's own pause grows with each attempt.
+func TestFollowerComesBack(t *testing.T) {
+	t.Parallel()
+	nodes, links := clustertest.StartLinked(t, 3, func(c *node.Config) { c.ElectionTimeout = 3 * time.Second })
+	var took time.Duration
+	for range clustertest.Attempts { // a busy machine may be too slow, or elect another leader
+		for _, n := range nodes {
+			clustertest.WaitReady(t, n)
+		}
+		leader, others := clustertest.Split(t, nodes)
+		away := others[0]
+		failed, back := observe[raft.FailedHeartbeatObservation](t, leader), observe[raft.ResumedHeartbeatObservation](t, leader)
+		links[away.ID()].Refuse(true)
+		revision := clustertest.Put(t, leader, "k", "v")
+		leads := true
+		for i := 0; i < 10 && leads; i++ { // takes 3 s; Raft's pause has 2.5 s then
+			leads = failed()
+		}
+		links[away.ID()].Heal()
+		if !leads || !back() {
+			continue
+		}
+		answered := time.Now()
+		if _, err := away.Get(wait.Bounded(t), "k", node.Stale(revision)); err != nil {
+			t.Fatal(err)
+		}
+		if took = time.Since(answered); took <= time.Second {
+			return
+		}
+	}
+	t.Errorf("in none of %d attempts the follower got the next entry within a second after it had answered; the last one took %v", clustertest.Attempts, took)
+}
+
+// observe returns a function that waits until the Raft of a leader has observed something again. It returns false if the
+// node does not lead any more.
+func observe[T any](t *testing.T, leader *node.Node) (again func() bool) {
+	seen := make(chan raft.Observation, 100)
+	r := clustertest.Inside(leader).Consensus.Raft
+	observer := raft.NewObserver(seen, false, func(o *raft.Observation) bool {
+		_, ok := o.Data.(T)
+		return ok
+	})
+	r.RegisterObserver(observer)
+	t.Cleanup(func() { r.DeregisterObserver(observer) })
+	return func() (leads bool) {
+		t.Helper()
+		wait.Eventually(t, "the leader observes a heartbeat, or has lost its term", func() bool {
+			leads = r.State() == raft.Leader
+			return !leads || len(seen) > 0
+		})
+		if leads {
+			<-seen
+		}
+		return leads
+	}
+}

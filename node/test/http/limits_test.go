@@ -1,0 +1,177 @@
+package http_test
+
+import (
+	"bufio"
+	"crypto/tls"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/internal/clustertest"
+	"github.com/watchcast/watchcast/node/internal/transport"
+)
+
+// connectAndSend connects to an address and sends some bytes.
+func connectAndSend(t *testing.T, addr, says string) net.Conn {
+	t.Helper()
+	conn, err := net.Dial("tcp", addr)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { conn.Close() })
+	conn.Write([]byte(says)) // fails if the connection was refused
+	return conn
+}
+
+// TestUnknownConnectionsAreLimited: the number of connections that have not proved to be nodes is limited,
+// whatever they send. When they close, new ones are accepted. The node logs a refusal once.
+func TestUnknownConnectionsAreLimited(t *testing.T) {
+	t.Parallel()
+	var log clustertest.Log
+	c := clustertest.Single(t)
+	clustertest.Tuning(&c).OpenFiles = 128
+	c.ID, c.Raft, c.Logger = "n1", "127.0.0.1:0", slog.New(slog.NewTextHandler(&log, nil))
+	n := clustertest.StartReady(t, c)
+	port := clustertest.Inside(n).Consensus.Port
+	addr := port.Addr().String()
+	for _, says := range []string{"", "G", "GET /v1/identity HTTP/1.1\r\n", transport.HandshakeMagic, "\x07"} {
+		var strangers []net.Conn
+		wait.Eventually(t, "no more connections are accepted that send "+says, func() bool {
+			strangers = append(strangers, connectAndSend(t, addr, says))
+			return port.Strangers.Count() == int(port.Strangers.Most)
+		})
+		for _, conn := range strangers {
+			conn.Close()
+		}
+		wait.Eventually(t, "closed connections do not count that sent "+says, func() bool { return port.Strangers.Count() == 0 })
+	}
+	for range port.Strangers.Most + 1 {
+		connectAndSend(t, addr, "")
+	}
+	wait.Eventually(t, "the log says so", func() bool { return len(log.Lines("refused a connection: there are too many")) == 1 })
+}
+
+// TestNodesDoNotCount: connections between nodes do not count for this limit.
+func TestNodesDoNotCount(t *testing.T) {
+	t.Parallel()
+	for _, n := range clustertest.StartCluster(t, 3, clustertest.InMemory) {
+		wait.Eventually(t, "no unknown connection is left at "+n.ID(), func() bool { return clustertest.Inside(n).Consensus.Port.Strangers.Count() == 0 })
+	}
+}
+
+// TestFullWeb: above the limit of HTTP connections, requests get 503, with and without TLS. Health
+// checks still work.
+func TestFullWeb(t *testing.T) {
+	t.Parallel()
+	for _, name := range []string{"http", "https"} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c := clustertest.SingleWithHTTP(t)
+			clustertest.Tuning(&c).OpenFiles = 128
+			if name == "https" {
+				files := clustertest.NewAuthority(t).Issue()
+				c.HTTPTLS = node.HTTPTLS{Cert: files.Cert, Key: files.Key}
+			}
+			n := clustertest.StartReady(t, c)
+			most := clustertest.Inside(n).MaxHTTPConns
+			_, addr, _ := strings.Cut(n.HTTPURL(), "://")
+			encryption := &tls.Config{InsecureSkipVerify: true}
+			client := &http.Client{Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: encryption}}
+			var idle []net.Conn
+			for range most * 3 / 4 {
+				conn := connectAndSend(t, addr, "")
+				if name == "https" {
+					conn = tls.Client(conn, encryption)
+				}
+				if _, err := io.WriteString(conn, "GET /healthz HTTP/1.1\r\nHost: n1\r\n\r\n"); err != nil {
+					t.Fatal(err)
+				}
+				idle = append(idle, conn)
+			}
+			wait.Eventually(t, "they are in", func() bool { return clustertest.Inside(n).Web.Connections() == len(idle) })
+			get := func(path string) (*http.Response, string) {
+				t.Helper()
+				resp, err := client.Get(n.HTTPURL() + path)
+				if err != nil {
+					t.Fatal(err)
+				}
+				defer resp.Body.Close()
+				body, err := io.ReadAll(resp.Body)
+				if err != nil {
+					t.Error(err)
+				}
+				return resp, string(body)
+			}
+			if resp, body := get("/v1/status"); resp.StatusCode != http.StatusServiceUnavailable || !resp.Close || !strings.Contains(body, "too many connections") {
+				t.Errorf("%s %s", resp.Status, body)
+			}
+			for _, path := range []string{"/healthz", "/readyz"} {
+				if resp, body := get(path); resp.StatusCode != http.StatusOK || !resp.Close {
+					t.Errorf("%s: %s %s", path, resp.Status, body)
+				}
+			}
+			for _, conn := range idle {
+				conn.Close()
+			}
+			wait.Eventually(t, "there is room again", func() bool { resp, _ := get("/v1/status"); return resp.StatusCode == http.StatusOK })
+		})
+	}
+}
+
+// TestBodyThatDoesNotCome: a connection is closed if the client sends the headers of a request but not
+// its body, with and without a token.
+func TestBodyThatDoesNotCome(t *testing.T) {
+	t.Parallel()
+	c := clustertest.SingleWithHTTP(t)
+	c.HTTPTokenFile = clustertest.TokenFile(t, clustertest.TokenOne)
+	n := clustertest.StartReady(t, c)
+	conns := make(map[string]net.Conn)
+	for _, request := range []string{"POST /v1/members", "POST /v1/members/n2/promote", "DELETE /v1/members/n2", "GET /v1/status", "GET /healthz", "PUT /v1/nothing"} {
+		for _, shown := range []string{"", clustertest.TokenOne} {
+			conn, err := net.Dial("tcp", strings.TrimPrefix(n.HTTPURL(), "http://"))
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer conn.Close()
+			if err := conn.SetDeadline(time.Now().Add(wait.Patience)); err != nil {
+				t.Fatal(err)
+			}
+			if _, err := fmt.Fprintf(conn, "%s HTTP/1.1\r\nHost: n1\r\nAuthorization: Bearer %s\r\nContent-Type: application/json\r\nContent-Length: 20\r\n\r\n{", request, shown); err != nil {
+				t.Fatal(err)
+			}
+			conns[fmt.Sprint(request, ", token shown: ", shown != "")] = conn
+		}
+	}
+	for request, conn := range conns {
+		if said, err := io.ReadAll(conn); err != nil {
+			t.Errorf("%s: the connection stays: %v, after %q", request, err, said)
+		}
+	}
+}
+
+// TestSlowHeaders: a connection is closed if the client does not send the headers of its request.
+func TestSlowHeaders(t *testing.T) {
+	t.Parallel()
+	n := clustertest.StartReady(t, clustertest.SingleWithHTTP(t))
+	conn, err := net.Dial("tcp", strings.TrimPrefix(n.HTTPURL(), "http://"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	if err := conn.SetDeadline(time.Now().Add(wait.Patience)); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := io.WriteString(conn, "GET /v1/kv/k HTTP/1.1\r\nHost: local"); err != nil {
+		t.Fatal(err)
+	}
+	if said, err := io.ReadAll(bufio.NewReader(conn)); err != nil {
+		t.Errorf("the connection stays: %v, after %q", err, said)
+	}
+}

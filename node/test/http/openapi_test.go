@@ -1,0 +1,75 @@
+package http_test
+
+import (
+	"encoding/json"
+	"maps"
+	"net/http"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"go.yaml.in/yaml/v3"
+
+	"github.com/watchcast/watchcast/nats/protocol"
+	"github.com/watchcast/watchcast/node/internal/clustertest"
+)
+
+// TestOpenAPI: the node serves all paths in the description, and the description has all paths that the
+// node lists in its text page.
+func TestOpenAPI(t *testing.T) {
+	t.Parallel()
+	url := clustertest.StartReady(t, clustertest.SingleWithHTTP(t)).HTTPURL()
+	var described struct {
+		Paths map[string]map[string]yaml.Node `yaml:"paths"`
+	}
+	if err := yaml.Unmarshal([]byte(clustertest.Do(t, "GET", url+"/v1/openapi.yaml", "").Body), &described); err != nil {
+		t.Fatal(err)
+	}
+	for path, methods := range described.Paths {
+		for method := range methods {
+			if method == "parameters" || path == "/v1/watch" { // a watch does not end
+				continue
+			}
+			served := strings.NewReplacer("{key}", "k").Replace(path)
+			if method == "delete" {
+				clustertest.Do(t, "PUT", url+served, "v")
+			}
+			got := clustertest.Do(t, strings.ToUpper(method), url+served, `[{"op":"put","key":"k","value":""}]`)
+			if got.Code != http.StatusOK && !(method == "get" && path == "/v1/kv/{key}") {
+				t.Errorf("%s %s is described, and answered with %d %s", method, path, got.Code, got.Body)
+			}
+		}
+	}
+	known := slices.Collect(maps.Keys(described.Paths))
+	for _, path := range regexp.MustCompile(`(?m)^/[a-z0-9/]+`).FindAllString(clustertest.Do(t, "GET", url+"/", "").Body, -1) {
+		if path != "/v1/openapi" && !slices.Contains(known, path) {
+			t.Errorf("%s is served, and not described", path)
+		}
+	}
+}
+
+// TestOpenAPIOfBatches: the description has all fields of an operation.
+func TestOpenAPIOfBatches(t *testing.T) {
+	t.Parallel()
+	text := clustertest.Do(t, "GET", clustertest.StartReady(t, clustertest.SingleWithHTTP(t)).HTTPURL()+"/v1/openapi.yaml", "").Body
+	_, batch, _ := strings.Cut(text, "/v1/batch:")
+	batch, _, _ = strings.Cut(batch, "responses:")
+	condition := uint64(1)
+	for _, value := range []string{"text", "\xff\xfe"} {
+		sent, err := protocol.EncodeBatch([]protocol.Operation{{Key: "k", Value: []byte(value), IfRevision: &condition, TTL: time.Hour}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		var operations []map[string]any
+		if err := json.Unmarshal(sent, &operations); err != nil {
+			t.Fatal(err)
+		}
+		for field := range operations[0] {
+			if !strings.Contains(batch, " "+field+": {") {
+				t.Errorf("the field %s is not described", field)
+			}
+		}
+	}
+}

@@ -1,0 +1,231 @@
+package http_test
+
+import (
+	"encoding/json"
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/nats-io/nats-server/v2/server"
+	"github.com/prometheus/common/expfmt"
+	"github.com/prometheus/common/model"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/testing/freeport"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/internal/clustertest"
+)
+
+func TestPages(t *testing.T) {
+	t.Parallel()
+	n := clustertest.StartReady(t, clustertest.SingleWithHTTP(t))
+	for _, c := range []struct {
+		method, path string
+		code         int
+		mentions     string
+	}{
+		{"GET", "/", 200, "/v1/status"},
+		{"GET", "/healthz", 200, "ok"},
+		{"HEAD", "/healthz", 200, ""},
+		{"GET", "/readyz", 200, "ok"},
+		{"GET", "/v1/status", 200, `"leader"`},
+		{"GET", "/v1/members", 200, `"members"`},
+		{"GET", "/v1/watchers", 200, `"watchers"`},
+		{"GET", "/", 200, "/v1/members"},
+		{"GET", "/v1/identity", 404, ""},
+		{"GET", "/metrics", 200, "watchcast_revision"},
+		{"GET", "/nothing", 404, ""},
+		{"GET", "/healthz/deeper", 404, ""},
+		{"GET", "/v1", 404, ""},
+		{"POST", "/", 405, ""},
+		{"POST", "/healthz", 405, ""},
+		{"PUT", "/v1/status", 405, ""},
+		{"DELETE", "/metrics", 405, ""},
+	} {
+		resp, body := clustertest.Fetch(t, c.method, n.HTTPURL()+c.path)
+		if resp.StatusCode != c.code || !strings.Contains(body, c.mentions) {
+			t.Errorf("%s %s: %s %q; want %d with %q", c.method, c.path, resp.Status, body, c.code, c.mentions)
+		}
+	}
+}
+
+func TestStatus(t *testing.T) {
+	t.Parallel()
+	config := clustertest.SingleWithHTTP(t)
+	config.ID, config.Version = "n1", "1.2.3"
+	n := clustertest.StartReady(t, config)
+	stuck := clustertest.Watch(t, n, ">", fanout.WithBuffer(1))
+	conn := clustertest.Connect(t, n.NATSURL())
+	if _, err := conn.SubscribeSync("watch.a"); err != nil {
+		t.Fatal(err)
+	}
+	if err := conn.FlushWithContext(wait.Bounded(t)); err != nil {
+		t.Fatal(err)
+	}
+	clustertest.Put(t, n, "a", "x")
+	clustertest.Put(t, n, "b", "x")
+	revision, err := n.Delete(wait.Bounded(t), "a")
+	if err != nil {
+		t.Fatal(err)
+	}
+	wait.Eventually(t, "the events are published and dispatched", func() bool {
+		s := n.Status()
+		return s.Publish.Confirmed == revision && s.Events.Events == 3
+	})
+	resp, body := clustertest.Fetch(t, "GET", n.HTTPURL()+"/v1/status")
+	if got := resp.Header.Get("Content-Type"); got != "application/json" {
+		t.Errorf("content type is %q", got)
+	}
+	var s map[string]any
+	if err := json.Unmarshal([]byte(body), &s); err != nil {
+		t.Fatalf("%s: %v", body, err)
+	}
+	cluster, _ := clustertest.Inside(n).Machine.Cluster()
+	events, _ := s["events"].(map[string]any)
+	published, _ := s["published"].(map[string]any)
+	for _, c := range []struct {
+		name      string
+		got, want any
+	}{
+		{"id", s["id"], "n1"},
+		{"leader", s["leader"], "n1"},
+		{"version", s["version"], "1.2.3"},
+		{"cluster", s["cluster"], cluster.ID},
+		{"term", s["term"], float64(clustertest.Inside(n).Consensus.Raft.CurrentTerm())},
+		{"revision", s["revision"], float64(revision)},
+		{"keys", s["keys"], 1.0},
+		{"nats", s["nats"], n.NATSURL()},
+		{"events.watchers", events["watchers"], 1.0},
+		{"events.matched", events["matched"], 3.0},
+		{"events.dropped", events["dropped"], 2.0},
+		{"published.confirmed", published["confirmed"], float64(revision)},
+		{"published.events", published["events"], 2.0},
+		{"published.skipped", published["skipped"], 1.0},
+	} {
+		if c.got != c.want {
+			t.Errorf("%s is %v; want %v", c.name, c.got, c.want)
+		}
+	}
+
+	_, body = clustertest.Fetch(t, "GET", n.HTTPURL()+"/metrics")
+	parser := expfmt.NewTextParser(model.UTF8Validation)
+	families, err := parser.TextToMetricFamilies(strings.NewReader(body))
+	if err != nil {
+		t.Fatalf("metrics cannot be parsed: %v\n%s", err, body)
+	}
+	for name, want := range map[string]float64{
+		"leader": 1, "term": float64(clustertest.Inside(n).Consensus.Raft.CurrentTerm()), "revision": float64(revision), "keys": 1, "watchers": 1,
+		"dispatched_events_total": 3, "watcher_matched_total": 3, "watcher_dropped_total": 2, "dispatcher_gaps_total": 0,
+		"watcher_delivered_total": 0, "watcher_conflated_total": 0, "watcher_pending": 1, "watchers_cancelled_total": 0,
+		"published_revision": float64(revision),
+		"log_bytes":          float64(n.Status().Log.Weight), "log_limit_bytes": node.DefaultMaxLogBytes, "snapshot_bytes": 0,
+	} {
+		family := families["watchcast_"+name]
+		if family == nil || len(family.Metric) != 1 || family.GetHelp() == "" {
+			t.Errorf("watchcast_%s is not there: %v", name, family)
+			continue
+		}
+		m := family.Metric[0]
+		if got := m.GetGauge().GetValue() + m.GetCounter().GetValue(); got != want {
+			t.Errorf("watchcast_%s is %v; want %v", name, got, want)
+		}
+		if len(m.Label) != 1 || m.Label[0].GetName() != "node" || m.Label[0].GetValue() != "n1" {
+			t.Errorf("watchcast_%s has labels %v; want node n1", name, m.Label)
+		}
+		if counter := m.Counter != nil; counter != strings.HasSuffix(name, "_total") {
+			t.Errorf("watchcast_%s is a counter: %v", name, counter)
+		}
+	}
+	stuck.Stop()
+}
+
+// TestNotReady: a node without a majority is not ready.
+func TestNotReady(t *testing.T) {
+	t.Parallel()
+	config := clustertest.SingleWithHTTP(t)
+	config.Raft = freeport.Address(t)
+	config.Peers = map[string]string{node.DefaultID: config.Raft, "gone-1": freeport.Address(t), "gone-2": freeport.Address(t)}
+	n := clustertest.Start(t, config)
+	if resp, body := clustertest.Fetch(t, "GET", n.HTTPURL()+"/readyz"); resp.StatusCode != 503 || !strings.Contains(body, "not reached yet: gone-1, gone-2") {
+		t.Errorf("/readyz: %s %q; want 503", resp.Status, body)
+	}
+	if resp, body := clustertest.Fetch(t, "GET", n.HTTPURL()+"/healthz"); resp.StatusCode != 200 {
+		t.Errorf("/healthz: %s %q; want 200", resp.Status, body)
+	}
+	if resp, body := clustertest.Fetch(t, "GET", n.HTTPURL()+"/v1/status"); resp.StatusCode != 200 || !strings.Contains(body, `"leader": ""`) || strings.Contains(body, "published") {
+		t.Errorf("/v1/status: %s %q", resp.Status, body)
+	}
+	if resp, _ := clustertest.Fetch(t, "GET", n.HTTPURL()+"/metrics"); resp.StatusCode != 200 {
+		t.Errorf("/metrics: %s; want 200", resp.Status)
+	}
+}
+
+// TestReadyWhenUpToDate: a node that knows its leader, but also that it lacks changes, is not ready,
+// and reports its progress.
+func TestReadyWhenUpToDate(t *testing.T) {
+	t.Parallel()
+	n := clustertest.StartReady(t, clustertest.SingleWithHTTP(t))
+	revision := clustertest.Put(t, n, "k", "v")
+	wait.Eventually(t, "the change is announced", func() bool {
+		known, _ := clustertest.Inside(n).Publishing.Record.Get()
+		return known.Revision == revision
+	})
+	if resp, body := clustertest.Fetch(t, "GET", n.HTTPURL()+"/readyz"); resp.StatusCode != 200 {
+		t.Fatalf("/readyz: %s %q; want 200", resp.Status, body)
+	}
+	known, _ := clustertest.Inside(n).Publishing.Record.Get()
+	known.Revision += 1000 // as if a beacon had reported changes that the node lacks
+	clustertest.Inside(n).Publishing.Record.Note(known)
+	want := fmt.Sprintf("catching up with %s: revision %d of %d", n.ID(), revision, known.Revision)
+	if resp, body := clustertest.Fetch(t, "GET", n.HTTPURL()+"/readyz"); resp.StatusCode != 503 || !strings.Contains(body, want) {
+		t.Errorf("/readyz: %s %q; want 503 with %q", resp.Status, body, want)
+	}
+	if resp, _ := clustertest.Fetch(t, "GET", n.HTTPURL()+"/healthz"); resp.StatusCode != 200 {
+		t.Errorf("/healthz: %s; want 200", resp.Status)
+	}
+	known.Revision = revision // a lower revision is accepted only after Forget
+	clustertest.Inside(n).Publishing.Record.Forget()
+	clustertest.Inside(n).Publishing.Record.Note(known)
+	if resp, body := clustertest.Fetch(t, "GET", n.HTTPURL()+"/readyz"); resp.StatusCode != 200 {
+		t.Errorf("/readyz: %s %q; want 200", resp.Status, body)
+	}
+}
+
+// TestReadyNeedsTheBroker: a node whose external broker is stopped is not ready, because it cannot
+// serve.
+func TestReadyNeedsTheBroker(t *testing.T) {
+	t.Parallel()
+	broker, err := server.NewServer(&server.Options{Host: "127.0.0.1", Port: server.RANDOM_PORT, NoSigs: true, NoLog: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	broker.Start()
+	t.Cleanup(func() { broker.Shutdown(); broker.WaitForShutdown() })
+	config := clustertest.SingleWithHTTP(t)
+	config.NATS, config.NATSURL = "", broker.ClientURL()
+	n := clustertest.StartReady(t, config)
+	if resp, body := clustertest.Fetch(t, "GET", n.HTTPURL()+"/readyz"); resp.StatusCode != 200 {
+		t.Fatalf("/readyz: %s %q; want 200", resp.Status, body)
+	}
+	broker.Shutdown()
+	wait.Eventually(t, "the node notices", func() bool { return !clustertest.Inside(n).Broker.Service.IsConnected() })
+	if resp, body := clustertest.Fetch(t, "GET", n.HTTPURL()+"/readyz"); resp.StatusCode != 503 || !strings.Contains(body, "no connection to the broker at "+broker.ClientURL()) {
+		t.Errorf("/readyz: %s %q; want 503", resp.Status, body)
+	}
+}
+
+// TestTwoNodesInOneProcess: nodes in the same process share nothing, not even metrics.
+func TestTwoNodesInOneProcess(t *testing.T) {
+	t.Parallel()
+	a, b := clustertest.StartReady(t, clustertest.SingleWithHTTP(t)), clustertest.StartReady(t, clustertest.SingleWithHTTP(t))
+	clustertest.Put(t, a, "k", "v")
+	for n, want := range map[*node.Node]string{a: `watchcast_keys{node="node-1"} 1`, b: `watchcast_keys{node="node-1"} 0`} {
+		if _, body := clustertest.Fetch(t, "GET", n.HTTPURL()+"/metrics"); !strings.Contains(body, want) {
+			t.Errorf("metrics lack %q", want)
+		}
+	}
+	if a.Status().Cluster == b.Status().Cluster {
+		t.Errorf("two clusters have the id %s", fmt.Sprint(a.Status().Cluster))
+	}
+}

@@ -1,0 +1,283 @@
+package http_test
+
+import (
+	"bytes"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"runtime"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/testing/freeport"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/internal/clustertest"
+)
+
+// TestWatchOverHTTP: a watch returns the current values and then changes. After a disconnect it
+// continues at the last id, never within a batch.
+func TestWatchOverHTTP(t *testing.T) {
+	t.Parallel()
+	n := clustertest.StartReady(t, clustertest.SingleWithHTTP(t))
+	clustertest.Put(t, n, "a.1", "old")
+	url := n.HTTPURL() + "/v1/watch?match=a.>"
+	s := clustertest.WatchHTTP(t, url+"&initial", "")
+	s.Wants("put a.1 old", "synced")
+	clustertest.Put(t, n, "b", "of nobody")
+	clustertest.Put(t, n, "a.1", "new")
+	s.Wants("put a.1 new")
+	batch := func(keys ...string) {
+		var ops []node.Op
+		for _, key := range keys {
+			ops = append(ops, node.OpPut(key, []byte("x")))
+		}
+		if _, err := n.Batch(wait.Bounded(t), ops); err != nil {
+			t.Fatal(err)
+		}
+	}
+	at := s.ID
+	batch("a.2", "a.3", "c")
+	s.Wants("put a.2 x", "put a.3 x")
+	if s.ID != at {
+		t.Errorf("within a batch the id is %s; a client that reconnects with it would miss the rest", s.ID)
+	}
+	s.Stop()
+	if _, err := n.Delete(wait.Bounded(t), "a.2"); err != nil {
+		t.Fatal(err)
+	}
+	s = clustertest.WatchHTTP(t, url+"&initial", s.ID)
+	s.Wants("put a.2 x", "put a.3 x", "delete a.2")
+	clustertest.Put(t, n, "a.4", "y")
+	s.Wants("put a.4 y")
+
+	// A restore replaces the state: a watch with the current values starts again.
+	var backup bytes.Buffer
+	if _, err := n.Backup(wait.Bounded(t), &backup); err != nil {
+		t.Fatal(err)
+	}
+	clustertest.Put(t, n, "a.4", "z")
+	s.Wants("put a.4 z")
+	if _, err := n.Restore(wait.Bounded(t), &backup); err != nil {
+		t.Fatal(err)
+	}
+	s.Wants("reset", "put a.1 new", "put a.3 x", "put a.4 y", "synced")
+
+	for query, want := range map[string]string{
+		"": "match is missing", "?match=a&ini": "unknown parameter", "?match=a.>&initail": "unknown parameter", "?match=a>": "bad pattern", "?match=a&initial=maybe": "initial is",
+	} {
+		if got := clustertest.Do(t, "GET", n.HTTPURL()+"/v1/watch"+query, ""); got.Code != http.StatusBadRequest || !strings.Contains(got.Body, want) {
+			t.Errorf("%s: %+v, want %s", query, got, want)
+		}
+	}
+}
+
+// TestWatchOverHTTPEnds: a node that closes ends its streams without waiting for their clients.
+func TestWatchOverHTTPEnds(t *testing.T) {
+	t.Parallel()
+	n := clustertest.StartReady(t, clustertest.SingleWithHTTP(t))
+	resp, err := http.Get(n.HTTPURL() + "/v1/watch?match=a")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer resp.Body.Close()
+	go n.Close()
+	if _, err := io.ReadAll(resp.Body); err != nil {
+		t.Errorf("the stream was cut off: %v", err)
+	}
+}
+
+// TestWatchOfLostRevision: a client has a revision that the cluster does not have, for example because its data were
+// lost. It gets the present values, and not only changes after that revision.
+func TestWatchOfLostRevision(t *testing.T) {
+	t.Parallel()
+	nodes := clustertest.StartCluster(t, 3, clustertest.WithHTTP)
+	leader, others := clustertest.Split(t, nodes)
+	clustertest.Put(t, leader, "a", "1")
+	for _, n := range []*node.Node{leader, others[0]} {
+		clustertest.WatchHTTP(t, n.HTTPURL()+"/v1/watch?match=a&initial", "999999").Wants("reset", "put a 1")
+	}
+}
+
+// TestOldWatchOverHTTP: a client reconnects with an id that is older than the node's history. It
+// receives a reset and the current values.
+func TestOldWatchOverHTTP(t *testing.T) {
+	t.Parallel()
+	c := clustertest.SingleWithHTTP(t)
+	c.Ring = fanout.RingOptions{Slots: 16}
+	n := clustertest.StartReady(t, c)
+	s := clustertest.WatchHTTP(t, n.HTTPURL()+"/v1/watch?match=a&initial", "")
+	s.Wants("synced")
+	s.Stop()
+	for i := range 100 {
+		clustertest.Put(t, n, "a", fmt.Sprint(i))
+	}
+	s = clustertest.WatchHTTP(t, n.HTTPURL()+"/v1/watch?match=a&initial", s.ID)
+	s.Wants("reset", "put a 99", "synced")
+}
+
+// TestThousandsOfStreams: a node has thousands of watches over HTTP. An idle one takes little memory,
+// each receives changes at once, and other requests are still served.
+func TestThousandsOfStreams(t *testing.T) { // not parallel, because it measures memory
+	c := clustertest.SingleInMemory(t)
+	c.HTTP = "127.0.0.1:0"
+	n := clustertest.StartReady(t, c)
+	streams := min(2000, clustertest.Inside(n).MaxHTTPWatches)
+	inUse := func() int {
+		var m runtime.MemStats
+		runtime.GC()
+		runtime.ReadMemStats(&m)
+		return int(m.HeapAlloc + m.StackInuse)
+	}
+	before := inUse()
+	conns := make([]net.Conn, streams)
+	until := func(conn net.Conn, text string) {
+		t.Helper()
+		if err := conn.SetReadDeadline(time.Now().Add(wait.Patience)); err != nil {
+			t.Fatal(err)
+		}
+		var said []byte
+		for b := make([]byte, 1024); !strings.Contains(string(said), text); {
+			k, err := conn.Read(b)
+			if said = append(said, b[:k]...); err != nil {
+				t.Fatalf("%v, after %q; want %q", err, said, text)
+			}
+		}
+	}
+	for i := range conns {
+		var err error
+		if conns[i], err = net.Dial("tcp", strings.TrimPrefix(n.HTTPURL(), "http://")); err != nil {
+			t.Fatal(err)
+		}
+		defer conns[i].Close()
+		if _, err := io.WriteString(conns[i], "GET /v1/watch?match=a.> HTTP/1.1\r\nHost: localhost\r\n\r\n"); err != nil {
+			t.Fatal(err)
+		}
+		until(conns[i], "id: ")
+	}
+	if each := (inUse() - before) / streams; each > 48<<10 {
+		t.Errorf("an idle watch takes %d bytes", each)
+	}
+	for i := range 3 {
+		value := fmt.Sprint("value-", i)
+		if got := clustertest.Do(t, "PUT", n.HTTPURL()+"/v1/kv/a.b", value); got.Code != http.StatusOK {
+			t.Fatalf("a put beside them: %+v", got)
+		}
+		for _, conn := range conns {
+			until(conn, value)
+		}
+	}
+}
+
+// TestWatchOverHTTPGoesOnElsewhere: a client loses its watch because its node restarts or the leader
+// fails. It continues at any node with its last event id, and misses nothing.
+func TestWatchOverHTTPGoesOnElsewhere(t *testing.T) {
+	t.Parallel()
+	t.Run("restart", func(t *testing.T) {
+		t.Parallel()
+		c := clustertest.SingleWithHTTP(t)
+		c.HTTP = freeport.Address(t)
+		n := clustertest.StartReady(t, c)
+		s := clustertest.WatchHTTP(t, n.HTTPURL()+"/v1/watch?match=a", "")
+		clustertest.Put(t, n, "a", "1")
+		s.Wants("put a 1")
+		s.Stop()
+		clustertest.Put(t, n, "a", "2")
+		clustertest.Stop(t, n)
+		n = clustertest.StartReady(t, c)
+		clustertest.Put(t, n, "a", "3")
+		s = clustertest.WatchHTTP(t, n.HTTPURL()+"/v1/watch?match=a", s.ID)
+		s.Wants("put a 2", "put a 3")
+	})
+	t.Run("fail-over", func(t *testing.T) {
+		t.Parallel()
+		nodes := clustertest.StartCluster(t, 3, clustertest.WithHTTP)
+		leader, others := clustertest.Split(t, nodes)
+		s := clustertest.WatchHTTP(t, leader.HTTPURL()+"/v1/watch?match=a", "")
+		clustertest.Put(t, leader, "a", "1")
+		s.Wants("put a 1")
+		clustertest.Put(t, leader, "a", "2")
+		clustertest.Stop(t, leader)
+		s.Stop()
+		for i, n := range others {
+			value := fmt.Sprint(3 + i)
+			if got := clustertest.Do(t, "PUT", n.HTTPURL()+"/v1/kv/a", value); got.Code != http.StatusOK {
+				t.Fatalf("a put at %s: %+v", n.ID(), got)
+			}
+		}
+		for _, n := range others {
+			clustertest.WatchHTTP(t, n.HTTPURL()+"/v1/watch?match=a", s.ID).Wants("put a 2", "put a 3", "put a 4")
+		}
+	})
+	t.Run("another cluster", func(t *testing.T) {
+		t.Parallel()
+		old, n := clustertest.StartReady(t, clustertest.SingleWithHTTP(t)), clustertest.StartReady(t, clustertest.SingleWithHTTP(t))
+		s := clustertest.WatchHTTP(t, old.HTTPURL()+"/v1/watch?match=a", "")
+		for i := range 20 {
+			clustertest.Put(t, old, "a", fmt.Sprint(i))
+			s.Wants(fmt.Sprint("put a ", i))
+		}
+		clustertest.Put(t, n, "a", "other")
+		s = clustertest.WatchHTTP(t, n.HTTPURL()+"/v1/watch?match=a&initial", s.ID)
+		s.Wants("reset", "put a other", "synced")
+		clustertest.Put(t, n, "a", "new")
+		s.Wants("put a new")
+	})
+}
+
+// TestWatchOverHTTPOfARemovedNode: a removed node ends its watches, so that the clients use another
+// node, and refuses new ones.
+func TestWatchOverHTTPOfARemovedNode(t *testing.T) {
+	t.Parallel()
+	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3, clustertest.WithHTTP))
+	gone := others[0]
+	s := clustertest.WatchHTTP(t, gone.HTTPURL()+"/v1/watch?match=a", "")
+	clustertest.Put(t, leader, "a", "1")
+	s.Wants("put a 1")
+	if err := leader.Remove(wait.Bounded(t), gone.ID()); err != nil {
+		t.Fatal(err)
+	}
+	for {
+		e, err, ok := s.Next()
+		if err != nil {
+			t.Fatalf("the watch does not end: %v", err)
+		}
+		if !ok {
+			break
+		}
+		if e.Type != "" || e.Data != "" {
+			t.Errorf("it says %+v", e)
+		}
+	}
+	if got := clustertest.Do(t, "GET", gone.HTTPURL()+"/v1/watch?match=a", ""); got.Code != http.StatusServiceUnavailable || !strings.Contains(got.Body, "removed") {
+		t.Errorf("another watch: %+v", got)
+	}
+}
+
+// TestEventSourceComesBack: a watch of a browser that a node cannot take gets an empty stream, after which
+// an EventSource connects again. Other clients get 503.
+func TestEventSourceComesBack(t *testing.T) {
+	t.Parallel()
+	config := clustertest.SingleWithHTTP(t)
+	config.Watchers = fanout.RegistryOptions{MaxWatchers: 1}
+	n := clustertest.StartReady(t, config)
+	w, err := n.Watch(wait.Bounded(t), "k")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer w.Stop()
+	url := n.HTTPURL() + "/v1/watch?match=k"
+	if got := clustertest.Do(t, "GET", url, ""); got.Code != http.StatusServiceUnavailable {
+		t.Errorf("a client that is no browser: %+v", got)
+	}
+	got := clustertest.Do(t, "GET", url, "", "Accept", "text/event-stream")
+	if got.Code != http.StatusOK || got.Head.Get("Content-Type") != "text/event-stream" || !strings.HasPrefix(got.Body, ": ") || !strings.Contains(got.Body, "too many watchers") {
+		t.Errorf("an EventSource: %+v", got)
+	}
+	if got := clustertest.Do(t, "GET", n.HTTPURL()+"/v1/watch", "", "Accept", "text/event-stream"); got.Code != http.StatusBadRequest {
+		t.Errorf("a request that will never do: %+v", got)
+	}
+}

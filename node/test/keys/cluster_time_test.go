@@ -1,0 +1,158 @@
+package keys_test
+
+import (
+	"os"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/internal/clustertest"
+)
+
+// timed lets the cluster's time advance while a key has a TTL, and returns the time. Only a hand-over
+// writes it to the log here.
+func timed(t *testing.T, leader *node.Node) time.Duration {
+	t.Helper()
+	if _, err := leader.Put(wait.Bounded(t), "k", nil, node.TTL(time.Hour)); err != nil {
+		t.Fatal(err)
+	}
+	written := clustertest.Inside(leader).Machine.Time()
+	wait.Eventually(t, "some time has passed", func() bool { return clustertest.Inside(leader).Time() > written+50*time.Millisecond })
+	return clustertest.Inside(leader).Time()
+}
+
+func neverTicks(c *node.Config) { clustertest.Tuning(c).Tick = time.Hour }
+
+// TestTimeSurvivesCleanStop: a restart does not extend the TTL of a key.
+func TestTimeSurvivesCleanStop(t *testing.T) {
+	t.Parallel()
+	config := clustertest.Single(t)
+	neverTicks(&config)
+	n := clustertest.StartReady(t, config)
+	reached := timed(t, n)
+	clustertest.Stop(t, n)
+	n = clustertest.StartReady(t, config)
+	if now := clustertest.Inside(n).Machine.Time(); now < reached {
+		t.Errorf("the cluster's time is %v after the restart, and was %v before", now, reached)
+	}
+}
+
+// TestTimeSurvivesHandOver: a change of the leader does not extend the TTL of a key.
+func TestTimeSurvivesHandOver(t *testing.T) {
+	t.Parallel()
+	for name, handOver := range map[string]func(testing.TB, *node.Node){
+		"a leader stops": clustertest.Stop,
+		"a leader is demoted": func(t testing.TB, leader *node.Node) {
+			if err := leader.Demote(wait.Bounded(t), leader.ID()); err != nil {
+				t.Fatal(err)
+			}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3, neverTicks))
+			reached := timed(t, leader)
+			handOver(t, leader)
+			if now := clustertest.Inside(clustertest.AwaitLeader(t, others)).Machine.Time(); now < reached {
+				t.Errorf("the cluster's time is %v at the next leader, and was %v before", now, reached)
+			}
+		})
+	}
+}
+
+// TestTimeSurvivesCrash: a crash sets the cluster's time back by at most a second, because the log gets
+// the time once a second.
+func TestTimeSurvivesCrash(t *testing.T) {
+	t.Parallel()
+	config := clustertest.Single(t)
+	n := clustertest.StartReady(t, config)
+	if _, err := n.Put(wait.Bounded(t), "k", nil, node.TTL(time.Hour)); err != nil {
+		t.Fatal(err)
+	}
+	first := clustertest.Inside(n).Machine.Time()
+	wait.Eventually(t, "the log takes over the time", func() bool { return clustertest.Inside(n).Machine.Time() > first })
+	reached := clustertest.Inside(n).Machine.Time()
+	if late := reached - first; late > 5*time.Second { // allows for a busy machine
+		t.Errorf("that took %v; want a second", late)
+	}
+	config.DataDir = t.TempDir() // a copy, as after a crash
+	if err := os.CopyFS(config.DataDir, os.DirFS(clustertest.ConfigOf(n).DataDir)); err != nil {
+		t.Fatal(err)
+	}
+	n = clustertest.StartReady(t, config)
+	if now := clustertest.Inside(n).Machine.Time(); now < reached {
+		t.Errorf("the cluster's time is %v after the crash, and was %v before", now, reached)
+	}
+}
+
+// TestTick: while a key has a TTL, the leader writes the cluster's time to the log, so that the next
+// leader continues from there. Without such a key it writes nothing.
+func TestTick(t *testing.T) {
+	t.Parallel()
+	config := clustertest.Single(t)
+	clustertest.Tuning(&config).Tick = 20 * time.Millisecond
+	n := clustertest.StartReady(t, config)
+	before := clustertest.Put(t, n, "plain", "")
+	began := time.Now()
+	wait.Eventually(t, "some ticks have passed", func() bool { return time.Since(began) > 5*clustertest.Tuning(&config).Tick })
+	if n.Revision() != before {
+		t.Errorf("at revision %d after the last write, which was %d", n.Revision(), before)
+	}
+	if _, err := n.Put(wait.Bounded(t), "k", nil, node.TTL(time.Hour)); err != nil {
+		t.Fatal(err)
+	}
+	first := clustertest.Inside(n).Machine.Time()
+	wait.Eventually(t, "the cluster's time advances", func() bool { return clustertest.Inside(n).Machine.Time() > first+10*clustertest.Tuning(&config).Tick })
+	reached := clustertest.Inside(n).Machine.Time()
+	clustertest.Stop(t, n)
+	n = clustertest.StartReady(t, config)
+	if now := clustertest.Inside(n).Machine.Time(); now < reached {
+		t.Errorf("after a restart it is %v, before it was %v", now, reached)
+	}
+}
+
+// TestTimeIsHandedOver: a leader that hands leadership over, or closes, writes the cluster's time to the log. So no key lives
+// longer because the leader changes as planned.
+func TestTimeIsHandedOver(t *testing.T) {
+	t.Parallel()
+	nodes := clustertest.StartCluster(t, 3, func(c *node.Config) { clustertest.Tuning(c).Tick = time.Hour }) // otherwise a tick may write it
+	leader, _ := clustertest.Split(t, nodes)
+	if _, err := leader.Put(wait.Bounded(t), "k", nil, node.TTL(time.Hour)); err != nil {
+		t.Fatal(err)
+	}
+	transfer := func(n *node.Node) error { return n.Transfer(wait.Bounded(t), "") }
+	for i, leave := range []func(*node.Node) error{transfer, (*node.Node).Close} {
+		written := clustertest.Inside(leader).Machine.Time()
+		wait.Eventually(t, "time passes", func() bool { return clustertest.Inside(leader).Time() > written+20*time.Millisecond })
+		reached := clustertest.Inside(leader).Time()
+		if err := wait.Within(t, "the end of the term", func() error { return leave(leader) }); err != nil {
+			t.Fatal(err)
+		}
+		leader = clustertest.AwaitLeader(t, slices.DeleteFunc(slices.Clone(nodes), func(n *node.Node) bool { return n == leader }))
+		if now := clustertest.Inside(leader).Machine.Time(); now < reached {
+			t.Errorf("leader %d goes on from %v; it was %v", i+2, now, reached)
+		}
+	}
+}
+
+// TestClockGoesOn: a leader continues from the cluster's time, which may be far ahead of its own
+// monotonic clock.
+func TestClockGoesOn(t *testing.T) {
+	t.Parallel()
+	config := clustertest.Single(t)
+	n := clustertest.StartReady(t, config)
+	if err := clustertest.Inside(n).SetTime(time.Hour); err != nil {
+		t.Fatal(err)
+	}
+	clustertest.Stop(t, n)
+	n = clustertest.StartReady(t, config)
+	w := clustertest.Watch(t, n, ">", fanout.WithOps(fanout.Expire))
+	asked := time.Now()
+	if _, err := n.Put(wait.Bounded(t), "k", nil, node.TTL(50*time.Millisecond)); err != nil {
+		t.Fatal(err)
+	}
+	wantExpiry(t, w, "k", asked, 50*time.Millisecond)
+}

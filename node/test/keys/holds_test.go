@@ -1,0 +1,172 @@
+package keys_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/internal/testing/faultnet"
+	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/internal/clustertest"
+)
+
+// TestHeldKeys: held keys stay without an event, come back after an outage, and go with their owner. One that somebody
+// else has written is left alone.
+func TestHeldKeys(t *testing.T) {
+	t.Parallel()
+	const services, ttl = 100, 3 * time.Second
+	n := clustertest.StartReady(t, clustertest.Single(t))
+	c := clustertest.ClientOn(t, clustertest.Connect(t, n.NATSURL(), nats.ClientConn()...))
+	w, err := n.Watch(t.Context(), "svc.>")
+	if err != nil {
+		t.Fatal(err)
+	}
+	holding, end := context.WithCancel(t.Context())
+	defer end()
+	ended := make(chan error, services)
+	for i := range services {
+		go func() { ended <- c.Hold(holding, fmt.Sprintf("svc.%d", i), []byte("10.0.0.5:80"), ttl) }()
+	}
+	present := func(want int) func() bool { return func() bool { return n.Status().Keys == want } }
+	natstest.Eventually(t, natstest.Context(t), "all are registered", present(services))
+	for began := time.Now(); time.Since(began) < 2*ttl; {
+		<-time.After(ttl / 4)
+		if !present(services)() {
+			t.Fatalf("%d of %d services are registered", n.Status().Keys, services)
+		}
+	}
+	events := 0
+	for _, ok := w.TryNext(); ok; _, ok = w.TryNext() {
+		events++
+	}
+	if events != services {
+		t.Errorf("%d services made %d events", services, events)
+	}
+	if _, err := c.Delete(t.Context(), "svc.7"); err != nil {
+		t.Fatal(err)
+	}
+	natstest.Eventually(t, natstest.Context(t), "a key that was lost is back", present(services))
+	if _, err := c.Put(t.Context(), "svc.7", []byte("another one")); err != nil {
+		t.Fatal(err)
+	}
+	if err := natstest.Receive(t, natstest.Context(t), "the holder of a key that was taken over ends", ended); !errors.Is(err, nats.ErrConflict) {
+		t.Errorf("it ends with %v", err)
+	}
+	end()
+	for range services - 1 {
+		if err := <-ended; !errors.Is(err, context.Canceled) {
+			t.Errorf("Hold returns %v", err)
+		}
+	}
+	if keys := n.Status().Keys; keys != 1 {
+		t.Errorf("%d keys are left, want that of the other owner", keys)
+	}
+	go func() { ended <- c.Hold(t.Context(), "svc.8", nil, ttl) }()
+	natstest.Eventually(t, natstest.Context(t), "another one is registered", present(2))
+	c.Close()
+	if keys := n.Status().Keys; keys != 1 {
+		t.Errorf("%d keys are left when the client is closed", keys)
+	}
+	if err := <-ended; !errors.Is(err, nats.ErrClientClosed) {
+		t.Errorf("Hold returns %v", err)
+	}
+}
+
+// TestHoldThroughAnOutage: an outage that is shorter than the time to live makes no event.
+func TestHoldThroughAnOutage(t *testing.T) {
+	t.Parallel()
+	const ttl = 12 * time.Second
+	n := clustertest.StartReady(t, clustertest.Single(t))
+	k := faultnet.NewLink(t, strings.TrimPrefix(n.NATSURL(), "nats://"))
+	log := &clustertest.Log{}
+	c := clustertest.ClientOn(t, clustertest.LinkConn(t, k), func(o *nats.ClientOptions) {
+		o.Logger = slog.New(slog.NewTextHandler(log, nil))
+		o.Timeout = time.Second // the put may not be answered before the outage
+	})
+	go c.Hold(t.Context(), "svc.a", []byte("10.0.0.5:80"), ttl)
+	var registered fsm.Entry
+	wait.Eventually(t, "it is registered", func() (ok bool) {
+		var err error
+		registered, err = n.Get(wait.Bounded(t), "svc.a")
+		return err == nil
+	})
+	k.Refuse(true)
+	wait.Eventually(t, "it says that the key may be missing", func() bool { return len(log.Lines("no node answers, so a held key may be missing")) == 1 })
+	k.Refuse(false)
+	wait.Eventually(t, "it is renewed", func() bool {
+		e, err := n.Get(wait.Bounded(t), "svc.a")
+		if err != nil || e.Revision != registered.Revision {
+			t.Fatalf("after the outage the key is at revision %d, %v; want %d", e.Revision, err, registered.Revision)
+		}
+		left, _ := n.Remaining(e)
+		return left > ttl/4*3
+	})
+	wait.Eventually(t, "it says that nodes answer again", func() bool { return len(log.Lines("nodes answer again")) == 1 })
+}
+
+// TestHoldIsRefused: what can never be held is an error at once.
+func TestHoldIsRefused(t *testing.T) {
+	t.Parallel()
+	n := clustertest.StartReady(t, clustertest.Single(t))
+	clustertest.Put(t, n, "permanent", "of somebody else")
+	c := clustertest.ClientOn(t, clustertest.Connect(t, n.NATSURL(), nats.ClientConn()...))
+	for name, test := range map[string]struct {
+		key   string
+		value []byte
+		ttl   time.Duration
+		want  error
+	}{
+		"no ttl":     {"a", nil, 0, fanout.ErrBadOption},
+		"no key":     {"", nil, time.Minute, fanout.ErrBadKey},
+		"permanent":  {"permanent", nil, time.Minute, nats.ErrConflict},
+		"long value": {"a", make([]byte, 3<<20), time.Minute, nats.ErrTooLarge},
+	} {
+		if err := c.Hold(wait.Bounded(t), test.key, test.value, test.ttl); !errors.Is(err, test.want) {
+			t.Errorf("%s: %v, want %v", name, err, test.want)
+		}
+	}
+	if e, err := n.Get(wait.Bounded(t), "permanent"); err != nil || string(e.Value) != "of somebody else" {
+		t.Errorf("the key that does not expire is %q, %v", e.Value, err)
+	}
+}
+
+// TestListGoesOnAfterACut: a list whose connection breaks continues on the next one at once.
+func TestListGoesOnAfterACut(t *testing.T) { // not parallel, because it measures time
+	n := clustertest.StartReady(t, clustertest.Single(t))
+	const keys = 2000
+	for i := 0; i < keys; i += 100 {
+		var ops []node.Op
+		for j := range 100 {
+			ops = append(ops, node.OpPut(fmt.Sprintf("k.%06d", i+j), make([]byte, 2000)))
+		}
+		if _, err := n.Batch(wait.Bounded(t), ops); err != nil {
+			t.Fatal(err)
+		}
+	}
+	k := faultnet.NewLink(t, strings.TrimPrefix(n.NATSURL(), "nats://"))
+	l, err := clustertest.ClientOn(t, clustertest.LinkConn(t, k)).List(wait.Bounded(t), "k.*")
+	if err != nil {
+		t.Fatal(err)
+	}
+	began, count := time.Now(), 0
+	for _, err := range l.All() {
+		if err != nil {
+			t.Fatalf("after %d entries: %v", count, err)
+		}
+		if count++; count == keys/10 {
+			k.Cut()
+		}
+	}
+	if took := time.Since(began); count != keys || took > 5*time.Second {
+		t.Errorf("%d of %d entries came, within %v", count, keys, took)
+	}
+}

@@ -1,0 +1,202 @@
+package keys_test
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"slices"
+	"strconv"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/node/internal/clustertest"
+)
+
+// clientOfOne returns a client of a new node, and a context for its requests.
+func clientOfOne(t *testing.T) (context.Context, *nats.Client) {
+	t.Helper()
+	return wait.Bounded(t), clustertest.NewClient(t, clustertest.StartReady(t, clustertest.Single(t)).NATSURL())
+}
+
+// inTurn yields operations without an error.
+func inTurn(operations []nats.Operation) iter.Seq2[nats.Operation, error] {
+	return func(yield func(nats.Operation, error) bool) {
+		for _, o := range operations {
+			if !yield(o, nil) {
+				return
+			}
+		}
+	}
+}
+
+// valuesOf returns the values of all keys that match pattern.
+func valuesOf(ctx context.Context, t *testing.T, c *nats.Client, pattern string) map[string]string {
+	t.Helper()
+	list, err := c.List(ctx, pattern)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer list.Close()
+	found := make(map[string]string)
+	for e, err := range list.All() {
+		if err != nil {
+			t.Fatal(err)
+		}
+		found[e.Key] = string(e.Value)
+	}
+	return found
+}
+
+// TestImport: Import carries out operations of any number and length in their order.
+func TestImport(t *testing.T) {
+	t.Parallel()
+	ctx, c := clientOfOne(t)
+	var operations []nats.Operation
+	for i := range 300 {
+		operations = append(operations, nats.Operation{Key: fmt.Sprintf("a.%d", i), Value: []byte{0xff, byte(i)}})
+	}
+	long := bytes.Repeat([]byte{0xff}, 1000<<10) // would not fit a batch, in which it is base64
+	operations = append(operations,
+		nats.Operation{Key: "a.299", Value: []byte("later")}, nats.Operation{Key: "a.0", Value: []byte("later")}, nats.Operation{Key: "a.1", Delete: true}, nats.Operation{Key: "none", Delete: true},
+		nats.Operation{Key: "long", Value: long}, nats.Operation{Key: "long2", Value: long}, nats.Operation{Key: "a.2", Value: []byte("x"), TTL: time.Hour})
+	var steps []int
+	written, err := c.Import(ctx, inTurn(operations), func(n int) { steps = append(steps, n) })
+	if err != nil || written != len(operations) || !slices.IsSorted(steps) || len(steps) < 4 || steps[len(steps)-1] != written {
+		t.Fatalf("%d of %d operations, %v; progress %v", written, len(operations), err, steps)
+	}
+	found := valuesOf(ctx, t, c, ">")
+	if len(found) != 301 || found["a.0"] != "later" || found["a.299"] != "later" || found["a.298"] != "\xff\x2a" || found["long2"] != string(long) {
+		t.Errorf("there are %d keys; a.0 is %q", len(found), found["a.0"])
+	}
+	if e, err := c.Get(ctx, "a.2"); err != nil || e.TTL <= 59*time.Minute {
+		t.Errorf("a.2 lives %v, %v", e.TTL, err)
+	}
+}
+
+// TestImportStops: an import that fails says how many operations have taken effect, and these are the first ones.
+func TestImportStops(t *testing.T) {
+	t.Parallel()
+	ctx, c := clientOfOne(t)
+	present, err := c.Put(ctx, "taken", nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	none := uint64(0)
+	var operations []nats.Operation
+	for i := range 400 {
+		operations = append(operations, nats.Operation{Key: fmt.Sprintf("a.%03d", i)})
+	}
+	operations[200] = nats.Operation{Key: "taken", IfRevision: &none}
+	written, err := c.Import(ctx, inTurn(operations), nil)
+	conflict := (*nats.ConflictError)(nil)
+	if written != 200 || !errors.As(err, &conflict) || conflict.Revision != present {
+		t.Errorf("%d operations, %v; want 200 and a conflict with revision %d", written, err, present)
+	}
+	if found := valuesOf(ctx, t, c, "a.>"); len(found) != 200 {
+		t.Errorf("%d keys were written", len(found))
+	}
+	broken := errors.New("broken file")
+	written, err = c.Import(ctx, func(yield func(nats.Operation, error) bool) {
+		_ = yield(nats.Operation{Key: "b"}, nil) && yield(nats.Operation{}, broken)
+	}, nil)
+	if found := valuesOf(ctx, t, c, "b"); written != 0 || !errors.Is(err, broken) || len(found) != 0 {
+		t.Errorf("%d operations of a broken file, %v; found %v", written, err, found)
+	}
+}
+
+// TestDeleteAll: DeleteAll deletes the keys that match, and no others.
+func TestDeleteAll(t *testing.T) {
+	t.Parallel()
+	ctx, c := clientOfOne(t)
+	operations := []nats.Operation{{Key: "b.a"}, {Key: "a"}}
+	for i := range 300 {
+		operations = append(operations, nats.Operation{Key: fmt.Sprintf("a.%d", i)})
+	}
+	if _, err := c.Import(ctx, inTurn(operations), nil); err != nil {
+		t.Fatal(err)
+	}
+	for _, want := range []int{300, 0} {
+		if deleted, err := c.DeleteAll(ctx, "a.>"); err != nil || deleted != want {
+			t.Errorf("%d keys deleted, %v; want %d", deleted, err, want)
+		}
+	}
+	if left := valuesOf(ctx, t, c, ">"); len(left) != 2 {
+		t.Errorf("left are %v", left)
+	}
+}
+
+// TestUpdate: no change is lost that several clients make at once.
+func TestUpdate(t *testing.T) {
+	t.Parallel()
+	ctx, c := clientOfOne(t)
+	increment := func(old []byte) ([]byte, error) {
+		n := 0
+		if old != nil {
+			var err error
+			if n, err = strconv.Atoi(string(old)); err != nil {
+				return nil, err
+			}
+		}
+		return strconv.AppendInt(nil, int64(n+1), 10), nil
+	}
+	var clients sync.WaitGroup
+	for range 8 {
+		clients.Go(func() {
+			for range 10 {
+				if _, err := c.Update(ctx, "n", increment); err != nil {
+					t.Error(err)
+				}
+			}
+		})
+	}
+	clients.Wait()
+	if e, err := c.Get(ctx, "n"); err != nil || string(e.Value) != "80" {
+		t.Errorf("after 80 increments the value is %q, %v", e.Value, err)
+	}
+}
+
+// TestUpdateResults: nil stands for a key that does not exist, an equal value writes nothing, an error ends the
+// update, and a time to live goes on.
+func TestUpdateResults(t *testing.T) {
+	t.Parallel()
+	ctx, c := clientOfOne(t)
+	update := func(want, value []byte, fail error) (uint64, error) {
+		return c.Update(ctx, "k", func(old []byte) ([]byte, error) {
+			if !bytes.Equal(old, want) || (old == nil) != (want == nil) {
+				t.Errorf("old value is %#v, want %#v", old, want)
+			}
+			return value, fail
+		})
+	}
+	if revision, err := update(nil, nil, nil); revision != 0 || err != nil {
+		t.Errorf("nothing to delete: %d, %v", revision, err)
+	}
+	first, err := c.Put(ctx, "k", nil, nats.TTL(time.Hour))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if revision, err := update([]byte{}, []byte{}, nil); revision != first || err != nil {
+		t.Errorf("an equal value: %d, %v; want %d", revision, err, first)
+	}
+	if revision, err := update([]byte{}, []byte("v"), nil); revision <= first || err != nil {
+		t.Errorf("another value: %d, %v", revision, err)
+	}
+	if e, err := c.Get(ctx, "k"); err != nil || string(e.Value) != "v" || e.TTL < 59*time.Minute {
+		t.Errorf("got %+v, %v", e, err)
+	}
+	failed := errors.New("failed")
+	if _, err := update([]byte("v"), nil, failed); err != failed {
+		t.Errorf("error is %v, want the one of the function", err)
+	}
+	if _, err := update([]byte("v"), nil, nil); err != nil {
+		t.Errorf("delete: %v", err)
+	}
+	if _, err := c.Get(ctx, "k"); !errors.Is(err, nats.ErrNotFound) {
+		t.Errorf("after the delete: %v", err)
+	}
+}

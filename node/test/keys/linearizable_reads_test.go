@@ -1,0 +1,101 @@
+package keys_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	natsgo "github.com/nats-io/nats.go"
+
+	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats/protocol"
+	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/internal/clustertest"
+)
+
+// TestCurrentReadsAnywhere: every node answers a read that asks for the current state with every write
+// that was acknowledged before, although the leader does not get the read.
+func TestCurrentReadsAnywhere(t *testing.T) {
+	t.Parallel()
+	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3))
+	conns := []*natsgo.Conn{clustertest.Connect(t, others[0].NATSURL()), clustertest.Connect(t, others[1].NATSURL())}
+	for i := range 200 {
+		revision := clustertest.Put(t, leader, "app.k", fmt.Sprint(i))
+		m := natsgo.NewMsg("kv.stale.get.app.k")
+		m.Header.Set(protocol.HeaderMinRev, protocol.Current)
+		reply, err := conns[i%2].RequestMsgWithContext(wait.Bounded(t), m)
+		if err != nil || string(reply.Data) != fmt.Sprint(i) {
+			t.Fatalf("after put %d the other node answers %+v, %v", i, reply, err)
+		}
+		header := sinceHeader(revision - 1)
+		header[protocol.HeaderMinRev] = []string{protocol.Current}
+		l, err := listOver(t, conns[i%2], "kv.stale.since", "none.>\napp.k\napp.*", header)
+		if err != nil || l.revision < revision || len(l.entries) != 1 || l.entries[0].revision != revision || l.entries[0].value != fmt.Sprint(i) {
+			t.Fatalf("after put %d at revision %d the changes are %v at %d, %v", i, revision, l.strings(), l.revision, err)
+		}
+	}
+	begun := time.Now()
+	for range 5 {
+		if err := clustertest.Inside(others[0]).Linearize(wait.Bounded(t)); err != nil {
+			t.Error(err)
+		}
+	}
+	if took := time.Since(begun); took < 4*10*time.Millisecond { // at least 10 ms pass between two requests
+		t.Errorf("a node has asked the leader 5 times in %v", took)
+	}
+	if n := others[0]; n.Leader() != leader.ID() {
+		t.Fatalf("%s leads; the test needs followers", n.Leader())
+	}
+}
+
+// TestFollowersLearnAtOnce: watchers on a follower receive a change as soon as the leader has committed
+// it, even if there are no other writes. With Raft alone that would take at least 50 ms more.
+func TestFollowersLearnAtOnce(t *testing.T) {
+	t.Parallel()
+	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3))
+	var lags []time.Duration
+	for range 15 {
+		revision := clustertest.Put(t, leader, "k", "v")
+		answered := time.Now()
+		for _, n := range others {
+			if err := clustertest.Inside(n).Machine.Await(wait.Bounded(t), revision); err != nil {
+				t.Fatal(err)
+			}
+		}
+		lags = append(lags, time.Since(answered))
+	}
+	if slices.Min(lags) > 40*time.Millisecond { // a busy machine may delay some
+		t.Errorf("the followers are behind by %v", lags)
+	}
+}
+
+// TestReadHasWhatWasSeen: a linearizable read waits while the leader applies slowly. So it includes
+// each change that a watcher on a follower has received before.
+func TestReadHasWhatWasSeen(t *testing.T) {
+	t.Parallel()
+	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3))
+	release := clustertest.Inside(leader).Consensus.Compaction.Hold()
+	defer release()
+	for _, key := range []string{"first", "second"} { // the leader's state machine blocks after the first one
+		last := clustertest.Inside(leader).Consensus.Raft.LastIndex()
+		go leader.Put(context.Background(), key, nil)
+		wait.Eventually(t, "it is committed", func() bool { return clustertest.Inside(leader).Consensus.Raft.CommitIndex() > last })
+	}
+	wait.Eventually(t, "a follower has both", func() bool {
+		_, err := others[0].Get(wait.Bounded(t), "second", node.Stale(0))
+		return err == nil
+	})
+	hasty, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
+	defer cancel()
+	if _, err := leader.Get(hasty, "second"); !errors.Is(err, context.DeadlineExceeded) {
+		t.Errorf("a read while the state machine is behind: %v", err)
+	}
+	release()
+	if _, err := leader.Get(wait.Bounded(t), "second"); errors.Is(err, fsm.ErrNotFound) || err != nil {
+		t.Errorf("the next read: %v", err)
+	}
+}

@@ -1,0 +1,84 @@
+package keys_test
+
+import (
+	"errors"
+	"fmt"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/internal/clustertest"
+)
+
+// TestRenewedKeysMakeNoEvents: a key whose time to live is renewed stays, and its watchers receive nothing. Without
+// renewals it expires.
+func TestRenewedKeysMakeNoEvents(t *testing.T) {
+	t.Parallel()
+	nodes := clustertest.StartCluster(t, 3)
+	c := clustertest.ClientOn(t, clustertest.Connect(t, nodes[1].NATSURL(), nats.ClientConn()...))
+	w := clustertest.Watch(t, nodes[2], "svc.>")
+	const ttl = 3 * time.Second
+	revision, err := c.Put(wait.Bounded(t), "svc.a", []byte("10.0.0.5:80"), nats.TTL(ttl))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if e := clustertest.Next(t, w); e.Op != fanout.Put {
+		t.Fatalf("received %+v", e)
+	}
+	for began := time.Now(); time.Since(began) < 2*ttl; <-time.After(ttl / 8) {
+		if err := c.Renew(wait.Bounded(t), "svc.a", ttl, nats.IfRevision(revision)); err != nil {
+			t.Fatal(err)
+		}
+		if e, err := c.Get(wait.Bounded(t), "svc.a"); err != nil || e.Revision != revision {
+			t.Fatalf("after a renewal the key is at revision %d, %v; want %d", e.Revision, err, revision)
+		}
+	}
+	if e := clustertest.Next(t, w); e.Op != fanout.Expire || e.PrevRevision != revision {
+		t.Errorf("after the registration the watcher receives %+v", e)
+	}
+	if err := c.Renew(wait.Bounded(t), "svc.a", ttl); !errors.Is(err, nats.ErrNotFound) {
+		t.Errorf("renewing an expired key: %v", err)
+	}
+}
+
+// TestRenewalsShareEntries: many renewals at once take few entries of the log, and each program learns whether its own
+// key exists.
+func TestRenewalsShareEntries(t *testing.T) {
+	t.Parallel()
+	n := clustertest.StartReady(t, clustertest.Single(t))
+	c := clustertest.ClientOn(t, clustertest.Connect(t, n.NATSURL(), nats.ClientConn()...))
+	const keys = 300
+	for i := range keys {
+		if _, err := n.Put(wait.Bounded(t), fmt.Sprint("svc.", i), nil, node.TTL(time.Hour)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := n.Renew(wait.Bounded(t), "svc.0", time.Hour); err != nil { // moves the cluster to the format that renewals need
+		t.Fatal(err)
+	}
+	renew := func(missing int) {
+		t.Helper()
+		var all sync.WaitGroup
+		for i := range keys {
+			all.Go(func() {
+				if err := c.Renew(wait.Bounded(t), fmt.Sprint("svc.", i), time.Hour); errors.Is(err, nats.ErrNotFound) != (i == missing) || i != missing && err != nil {
+					t.Errorf("key %d: %v", i, err)
+				}
+			})
+		}
+		all.Wait()
+	}
+	before := n.Revision()
+	renew(-1)
+	if entries := n.Revision() - before; entries > keys/3 {
+		t.Errorf("%d renewals took %d entries", keys, entries)
+	}
+	if _, err := n.Delete(wait.Bounded(t), "svc.7"); err != nil {
+		t.Fatal(err)
+	}
+	renew(7)
+}

@@ -1,0 +1,384 @@
+package members_test
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"io"
+	"log/slog"
+	"maps"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/google/uuid"
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
+	"github.com/hashicorp/raft-wal"
+
+	"github.com/watchcast/watchcast/internal/testing/freeport"
+	"github.com/watchcast/watchcast/internal/testing/longtest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/internal/clustertest"
+	"github.com/watchcast/watchcast/node/internal/datadir"
+	"github.com/watchcast/watchcast/node/internal/errs/errstest"
+	"github.com/watchcast/watchcast/node/internal/raftstore"
+	"github.com/watchcast/watchcast/node/internal/transport"
+)
+
+// wantAddresses waits until all nodes have the members with the configured addresses and with their
+// current data directories. It also checks that the exported addresses do not have the directory.
+func wantAddresses(t *testing.T, nodes ...*node.Node) {
+	t.Helper()
+	for _, n := range nodes {
+		for _, m := range nodes {
+			want := transport.MemberAddress(clustertest.ConfigOf(m).Raft, clustertest.Inside(m).Members.Identity.Get().Directory)
+			wait.Eventually(t, n.ID()+" has "+m.ID()+" at "+string(want), func() bool { return clustertest.Inside(n).Members.AddressOf(m.ID()) == want })
+		}
+		for _, m := range n.Members() {
+			if strings.Contains(m.Raft, "/") || !transport.Dialable(m.Raft) {
+				t.Errorf("%s tells people that %s is at %s", n.ID(), m.ID, m.Raft)
+			}
+		}
+	}
+}
+
+// TestAllAddressesChanged: all nodes of a cluster restart with other addresses, which they get with
+// Peers. The cluster continues, and stores the new addresses.
+func TestAllAddressesChanged(t *testing.T) {
+	t.Parallel()
+	nodes := clustertest.StartCluster(t, 3)
+	revision := clustertest.Put(t, clustertest.AwaitLeader(t, nodes), "k", "v")
+	wantAddresses(t, nodes...)
+	peers := make(map[string]string)
+	for _, n := range nodes {
+		clustertest.Stop(t, n)
+		peers[n.ID()] = freeport.Address(t)
+	}
+	for i, n := range nodes {
+		config := clustertest.ConfigOf(n)
+		config.Raft, config.Peers = peers[n.ID()], peers
+		nodes[i] = clustertest.Start(t, config)
+	}
+	clustertest.WantValue(t, clustertest.AwaitLeader(t, nodes), "k", "v", revision)
+	wantAddresses(t, nodes...)
+}
+
+// bootstrapOld creates a data directory as version 704ce69 does when it founds a cluster: the addresses
+// in Raft's configuration have no data directory.
+func bootstrapOld(t *testing.T, c node.Config) {
+	t.Helper()
+	if c.ID == "" {
+		c.ID = node.DefaultID
+	}
+	members := raft.Configuration{Servers: []raft.Server{{ID: raft.ServerID(c.ID), Address: raft.ServerAddress(c.ID)}}}
+	if len(c.Peers) > 0 {
+		members.Servers = nil
+	}
+	for _, id := range slices.Sorted(maps.Keys(c.Peers)) {
+		members.Servers = append(members.Servers, raft.Server{ID: raft.ServerID(id), Address: raft.ServerAddress(c.Peers[id])})
+	}
+	conf := raft.DefaultConfig()
+	conf.LocalID = raft.ServerID(c.ID)
+	_, transport := raft.NewInmemTransport("")
+	withRaftLog(t, c, func(dir *datadir.Dir, log *wal.WAL) error {
+		err := raft.BootstrapCluster(conf, log, log, raft.NewDiscardSnapshotStore(), transport, members)
+		snapshots := os.MkdirAll(dir.Snapshots(), 0o750)
+		identity, _ := json.Marshal(datadir.Identity{Node: c.ID, Directory: uuid.NewString()})
+		return errors.Join(err, snapshots, os.WriteFile(dir.Identity(), identity, 0o640))
+	})
+}
+
+// withRaftLog calls f with the data directory and the Raft log of a node that does not run.
+func withRaftLog(t *testing.T, c node.Config, f func(*datadir.Dir, *wal.WAL) error) {
+	t.Helper()
+	dir, err := datadir.Open(c.DataDir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	log, err := raftstore.OpenLog(dir.Raft(), hclog.NewNullLogger(), func(error) {})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := errors.Join(f(dir, log), log.Close(), dir.Close()); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// TestMembersOfAnOlderVersion: members that version 704ce69 has added keep their votes. Once all nodes
+// run this version, the leader adds their data directories to their addresses. That causes no election.
+func TestMembersOfAnOlderVersion(t *testing.T) {
+	t.Parallel()
+	configs := clustertest.BootstrapConfigs(t, 3)
+	var nodes []*node.Node
+	for i, c := range configs {
+		bootstrapOld(t, c)
+		if i < 2 {
+			nodes = append(nodes, clustertest.Start(t, c))
+		}
+	}
+	leader := clustertest.AwaitLeader(t, nodes)
+	revision := clustertest.Put(t, leader, "k", "v")
+	if wrong := clustertest.Inside(leader).Members.WrongAddresses(wait.Bounded(t)); len(wrong) > 0 {
+		t.Errorf("the leader would change the addresses %v, although the data directory of one member is unknown", wrong)
+	}
+	nodes = append(nodes, clustertest.Start(t, configs[2]))
+	wantAddresses(t, nodes...)
+	clustertest.WantValue(t, clustertest.AwaitLeader(t, nodes), "k", "v", revision)
+}
+
+// TestOldDiskOfAReplacedNode: a node was removed, and has joined again with a new data directory. If it
+// is started with the old directory, it says so, and has no vote.
+func TestOldDiskOfAReplacedNode(t *testing.T) {
+	t.Parallel()
+	log := &clustertest.Log{}
+	nodes := clustertest.StartCluster(t, 3, clustertest.WithHTTP, func(c *node.Config) { c.Logger = slog.New(slog.NewTextHandler(log, nil)) })
+	leader, others := clustertest.Split(t, nodes)
+	replaced, other := others[0], others[1]
+	clustertest.Put(t, leader, "k", "old")
+	clustertest.Stop(t, replaced)
+	if err := leader.Remove(wait.Bounded(t), replaced.ID()); err != nil {
+		t.Fatal(err)
+	}
+	config := clustertest.ConfigOf(replaced)
+	config.DataDir, config.Peers, config.Join = t.TempDir(), nil, leader.HTTPURL()
+	anew := clustertest.Join(t, config)
+	clustertest.AwaitMember(t, leader, anew.ID(), true)
+	revision := clustertest.Put(t, leader, "k", "new")
+	clustertest.Stop(t, anew)
+	soon := clustertest.ConfigOf(replaced)
+	soon.ElectionTimeout = 500 * time.Millisecond // it asks the others after twice this time without a leader
+	misplaced := clustertest.Start(t, soon)
+	wait.Eventually(t, "it says that it has the wrong directory", func() bool {
+		return strings.Contains(clustertest.Inside(misplaced).Unready(), "joined with the data directory")
+	})
+	clustertest.Stop(t, misplaced)
+	clustertest.Stop(t, other)
+	clustertest.Stop(t, leader)
+
+	old := clustertest.Restart(t, replaced, clustertest.KeepDeadLeader)
+	leader = clustertest.Restart(t, leader, clustertest.KeepDeadLeader)
+	from := clustertest.Impersonate(t, anew)
+	from.HandOver(leader)
+	wait.Eventually(t, "the old disk is refused", func() bool { return len(log.Lines("runs on another data directory")) > 0 })
+	if leader.Leader() != "" || old.Leader() != "" {
+		t.Errorf("%q leads with the old disk's vote", leader.Leader())
+	}
+	clustertest.Stop(t, old)
+	from.Depose(leader, 0) // as a candidate it would ask again only after an election timeout
+	clustertest.WantValue(t, clustertest.AwaitLeader(t, []*node.Node{leader, clustertest.Restart(t, anew, clustertest.KeepDeadLeader)}), "k", "new", revision)
+}
+
+// TestIdentityFromTheLog: the identity file is lost, and the node restores it from the Raft log. The
+// member keeps its vote.
+func TestIdentityFromTheLog(t *testing.T) {
+	t.Parallel()
+	nodes := clustertest.StartCluster(t, 3)
+	leader, others := clustertest.Split(t, nodes)
+	revision := clustertest.Put(t, leader, "k", "v")
+	was := clustertest.Inside(others[0]).Members.Identity.Get()
+	clustertest.Stop(t, others[0])
+	clustertest.Stop(t, others[1])
+	if err := os.Remove(filepath.Join(clustertest.ConfigOf(others[0]).DataDir, "identity")); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := datadir.OpenIdentityFile(clustertest.Inside(others[0]).Dir.Identity(), others[0].ID()); err != nil { // as in a start that failed later
+		t.Fatal(err)
+	}
+	again := clustertest.Start(t, clustertest.ConfigOf(others[0]))
+	if now := clustertest.Inside(again).Members.Identity.Get(); now.Directory != was.Directory {
+		t.Errorf("its directory is %s; it was %s", now.Directory, was.Directory)
+	}
+	clustertest.WantValue(t, clustertest.AwaitLeader(t, []*node.Node{leader, again}), "k", "v", revision)
+}
+
+// TestNonvoterLosesItsDisk: a non-voter that lost its disk joins again by itself with an empty data
+// directory. That is safe because it has never voted.
+func TestNonvoterLosesItsDisk(t *testing.T) {
+	t.Parallel()
+	leader, _, config := takenIn(t)
+	config.DataDir = t.TempDir()
+	n := clustertest.Join(t, config)
+	revision := clustertest.Put(t, leader, "k", "again")
+	if _, err := n.Get(wait.Bounded(t), "k", node.Stale(revision)); err != nil {
+		t.Fatal(err)
+	}
+	wantAddresses(t, leader, n)
+}
+
+// TestOlderVersionDoesNotJoin: a node of version 704ce69 cannot dial members whose addresses have a
+// data directory. It is refused with the reason.
+func TestOlderVersionDoesNotJoin(t *testing.T) {
+	t.Parallel()
+	leader := clustertest.StartSeed(t)
+	old := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		io.WriteString(w, `{"id":"n2","cluster":"","founded":false,"max_payload":1048576}`)
+	}))
+	t.Cleanup(old.Close)
+	err := leader.AddNonvoter(wait.Bounded(t), "n2", old.Listener.Addr().String())
+	errstest.OneLine(t, err, node.ErrBadMember, "n2", "older version")
+	if members := leader.Members(); len(members) != 1 {
+		t.Errorf("the members are %v", members)
+	}
+}
+
+// TestOneNodeIsNoTwo: the addresses of two members lead to the same node, for example because it has
+// two names. The node has one vote, and its copy of an entry counts once. So two nodes of five are no
+// majority, and three are.
+func TestOneNodeIsNoTwo(t *testing.T) {
+	t.Parallel()
+	peers := make(map[string]string)
+	for _, id := range []string{"n1", "n2", "n4", "n5"} {
+		peers[id] = freeport.Address(t)
+	}
+	_, port, err := net.SplitHostPort(peers["n2"])
+	if err != nil {
+		t.Fatal(err)
+	}
+	peers["n3"] = net.JoinHostPort("localhost", port)
+	run := func(id string) *node.Node {
+		c := clustertest.Single(t)
+		c.ID, c.Raft, c.Peers, c.ElectionTimeout = id, peers[id], peers, 500*time.Millisecond
+		bootstrapOld(t, c) // founding needs a separate address for each node; an address may change later
+		return clustertest.Start(t, c)
+	}
+	n1, n2 := run("n1"), run("n2")
+	ctx, cancel := context.WithTimeout(wait.Bounded(t), 5*time.Second) // long enough for an election
+	defer cancel()
+	if err := n1.WaitReady(ctx); !errors.Is(err, node.ErrNoLeader) {
+		t.Fatalf("of two nodes of five, %q leads: %v; want %v", n1.Leader(), err, node.ErrNoLeader)
+	}
+	nodes := []*node.Node{n1, n2, run("n4")}
+	wait.Eventually(t, "three of five accept a write", func() bool { // on a busy machine they may elect another leader meanwhile
+		_, err := clustertest.AwaitLeader(t, nodes).Put(wait.Bounded(t), "k", nil)
+		return err == nil
+	})
+}
+
+// TestStartedElsewhere: a member restarts with another Raft address, before or after it became a voter,
+// and the leader finds it there. If the leader cannot reach the new address, the node reports which
+// address the leader has for it, and what to do.
+func TestStartedElsewhere(t *testing.T) {
+	t.Parallel()
+	var cases longtest.Subtests
+	defer cases.Wait()
+	for name, joins := range map[string]bool{"a member": false, "one that joins": true} {
+		cases.Run(t, name, func(t *testing.T) {
+			leader, n, config := takenIn(t)
+			if joins {
+				config.Nonvoter = false
+				if err := clustertest.Inside(n).Dir.NoteTakenIn(); err != nil {
+					t.Fatal(err)
+				}
+			}
+			log, before := &clustertest.Log{}, config.Raft
+			config.Raft, config.ElectionTimeout = freeport.Address(t), 250*time.Millisecond
+			config.Logger = slog.New(slog.NewTextHandler(log, nil))
+			nowhere := config
+			nowhere.RaftAdvertise = freeport.Address(t)
+			n = clustertest.Start(t, nowhere)
+			wait.Eventually(t, "it says where it is looked for", func() bool {
+				reason := clustertest.Inside(n).Unready()
+				return strings.Contains(reason, before) && strings.Contains(reason, nowhere.RaftAdvertise) && strings.Contains(reason, "remove it")
+			})
+			if lines := log.Lines("for this node, but it is at"); len(lines) != 1 || !strings.Contains(lines[0], before) {
+				t.Errorf("its log says %q", lines)
+			}
+			clustertest.Stop(t, n)
+
+			n = clustertest.Start(t, config)
+			wait.Eventually(t, "it is ready at its new address", func() bool { return clustertest.Inside(n).Unready() == "" })
+			wait.Eventually(t, "the leader has the new address", func() bool {
+				m, _ := clustertest.Inside(leader).Members.Member("n2")
+				return string(m.Address) == config.Raft
+			})
+			if joins {
+				clustertest.AwaitMember(t, leader, "n2", true)
+			}
+		})
+	}
+}
+
+// TestMovedBesideItsOldPeers: a node starts with another Raft, and Peers still have its old address. The leader
+// finds it at the new one. The node keeps that address when it leads, and at its next start.
+func TestMovedBesideItsOldPeers(t *testing.T) {
+	t.Parallel()
+	nodes := clustertest.StartCluster(t, 3, func(c *node.Config) { c.ElectionTimeout = time.Second })
+	wantAddresses(t, nodes...)
+	leader, others := clustertest.Split(t, nodes)
+	clustertest.Stop(t, others[0])
+	config := clustertest.ConfigOf(others[0])
+	config.Raft = freeport.Address(t)
+	moved := clustertest.Start(t, config)
+	nodes = []*node.Node{leader, others[1], moved}
+	clustertest.WaitReady(t, moved)
+	var revision uint64
+	wait.Eventually(t, "a leader takes a write", func() bool { // another node may lead by now
+		var err error
+		revision, err = clustertest.AwaitLeader(t, nodes).Put(wait.Bounded(t), "k", []byte("v"))
+		return err == nil
+	})
+	if _, err := moved.Get(wait.Bounded(t), "k", node.Stale(revision)); err != nil {
+		t.Fatal(err)
+	}
+	wantAddresses(t, nodes...)
+
+	wait.Eventually(t, "it leads", func() bool {
+		leader := clustertest.AwaitLeader(t, nodes)
+		return leader == moved || clustertest.Inside(leader).Consensus.Raft.LeadershipTransferToServer(clustertest.RaftID(moved), clustertest.Inside(moved).Members.AddressOf(moved.ID())).Error() == nil && moved.Leader() == moved.ID()
+	})
+	for _, n := range nodes[:2] {
+		wait.Eventually(t, n.ID()+" has the leader's new address", func() bool {
+			at, _ := clustertest.Inside(n).Consensus.Raft.LeaderWithID()
+			return string(at) == config.Raft
+		})
+	}
+	clustertest.Stop(t, moved)
+	moved = clustertest.Start(t, config)
+	if at := clustertest.Inside(moved).Consensus.Address(); string(at) != config.Raft {
+		t.Errorf("after a restart it is at %s; want %s", at, config.Raft)
+	}
+}
+
+// TestMovedNodeLeadsFirst: a node starts with another Raft address, and is elected before anybody notices. It leaves
+// leadership to a node that the others can reach, and they learn its new address.
+func TestMovedNodeLeadsFirst(t *testing.T) {
+	t.Parallel()
+	nodes := clustertest.StartCluster(t, 3)
+	for _, n := range nodes {
+		clustertest.Stop(t, n)
+	}
+	config := clustertest.ConfigOf(nodes[2])
+	config.Raft, config.ElectionTimeout = freeport.Address(t), 250*time.Millisecond
+	for i, n := range nodes[:2] { // they start no election until the moved node has been the leader
+		nodes[i] = clustertest.Restart(t, n, func(c *node.Config) { c.ElectionTimeout = wait.Patience })
+	}
+	nodes[2] = clustertest.Start(t, config)
+	wantAddresses(t, nodes...)
+}
+
+// TestInterruptionMovesNobody: a follower that hears nothing lets its leader look for it at another address only after
+// a second answer. After a short interruption heartbeats come before that, and its address is right.
+func TestInterruptionMovesNobody(t *testing.T) {
+	t.Parallel()
+	w := clustertest.StartNetwork(t, func(c *node.Config) { clustertest.Tuning(c).ChangeTimeout, c.ElectionTimeout = 0, 3*time.Second }) // long, so that this leader stays
+	leader, others := clustertest.Split(t, w.Nodes)
+	follower := others[0]
+	for _, n := range []*node.Node{leader, others[1]} { // the follower still reaches them
+		w.Raft[n.ID()+"-"+follower.ID()].Refuse(true)
+	}
+	wait.Eventually(t, "the follower has no leader", func() bool { return follower.Leader() == "" })
+	alone, before := time.Now(), clustertest.Inside(leader).Members.AddressOf(follower.ID())
+	wait.Eventually(t, "the leader has another address for it", func() bool { return clustertest.Inside(leader).Members.AddressOf(follower.ID()) != before })
+	// It asks first after two election timeouts, and again after one.
+	if took := time.Since(alone); took < 5*clustertest.ConfigOf(follower).ElectionTimeout/2 {
+		t.Errorf("that took %v; one answer was enough", took)
+	}
+}

@@ -1,0 +1,342 @@
+package members_test
+
+import (
+	"context"
+	"errors"
+	"io"
+	"maps"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+
+	"github.com/watchcast/watchcast/internal/testing/freeport"
+	"github.com/watchcast/watchcast/internal/testing/longtest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/internal/clustertest"
+	"github.com/watchcast/watchcast/node/internal/datadir"
+	"github.com/watchcast/watchcast/node/internal/errs/errstest"
+	"github.com/watchcast/watchcast/node/internal/raftstore"
+)
+
+// hearsRaft reports whether a node's Raft port accepts connections.
+func hearsRaft(n *node.Node) bool {
+	select {
+	case <-clustertest.Inside(n).Consensus.Port.Raft.Opened:
+		return true
+	default:
+		return false
+	}
+}
+
+// TestFoundingWaitsForAll: founders may start at any time. Until all have started, none takes part in
+// anything, and each reports which ones are missing.
+func TestFoundingWaitsForAll(t *testing.T) {
+	t.Parallel()
+	configs := clustertest.BootstrapConfigs(t, 3)
+	first := clustertest.Start(t, configs[0])
+	wait.Eventually(t, "it waits for both", func() bool { return strings.Contains(clustertest.Inside(first).Unready(), "not reached yet: n2, n3") })
+	second := clustertest.Start(t, configs[1])
+	for _, n := range []*node.Node{first, second} {
+		wait.Eventually(t, "it waits for the last one", func() bool { return strings.Contains(clustertest.Inside(n).Unready(), "not reached yet: n3 ") })
+		if hearsRaft(n) || len(n.Members()) > 0 {
+			t.Errorf("%s takes part already, with %v", n.ID(), n.Members())
+		}
+	}
+	nodes := []*node.Node{first, second, clustertest.Start(t, configs[2])}
+	clustertest.Put(t, clustertest.AwaitLeader(t, nodes), "k", "v")
+	for _, n := range nodes {
+		clustertest.WaitReady(t, n)
+		if got := clustertest.Inside(n).Members.Identity.Founders(); len(got) != 3 || !maps.Equal(got, clustertest.Inside(first).Members.Identity.Founders()) || clustertest.Inside(n).Members.ClusterID() != datadir.ClusterOfFounders(got) {
+			t.Errorf("%s has founded %s with %v", n.ID(), clustertest.Inside(n).Members.ClusterID(), got)
+		}
+	}
+}
+
+// TestFoundingWrongAddress: one founder has a wrong address for another one. All name the node to look at.
+func TestFoundingWrongAddress(t *testing.T) {
+	t.Parallel()
+	configs := clustertest.BootstrapConfigs(t, 3)
+	configs[0].Peers = maps.Clone(configs[0].Peers)
+	configs[0].Peers["n3"] = freeport.Address(t)
+	nodes := []*node.Node{clustertest.Start(t, configs[0]), clustertest.Start(t, configs[1]), clustertest.Start(t, configs[2])}
+	for i, reason := range []string{"not reached yet: n3 ", "; not yet: n1; ", "; not yet: n1; "} {
+		wait.Eventually(t, nodes[i].ID()+" says why it waits", func() bool { return strings.Contains(clustertest.Inside(nodes[i]).Unready(), reason) })
+	}
+}
+
+// TestFoundingTwice: a founder is started a second time, with another directory and another port. That process stops: the
+// other founders know only the first one.
+func TestFoundingTwice(t *testing.T) {
+	t.Parallel()
+	c := clustertest.BootstrapConfigs(t, 2)[0]
+	first := clustertest.Start(t, c)
+	c.Raft, c.DataDir = freeport.Address(t), t.TempDir()
+	second := clustertest.Start(t, c)
+	wait.Within(t, "the second process stops", func() struct{} { return <-second.Failed() })
+	errstest.OneLine(t, second.Err(), node.ErrSameID, "n1", clustertest.ConfigOf(first).Raft)
+	if err := first.Err(); err != nil {
+		t.Errorf("the first one has stopped, too: %v", err)
+	}
+}
+
+// TestFoundingCutShort: a node is killed during its first start, while it founds the cluster. It founds
+// the cluster at the next start, because it has not voted yet.
+func TestFoundingCutShort(t *testing.T) {
+	t.Parallel()
+	store := func(set func(*datadir.Dir) error) func(*datadir.Dir) error {
+		return func(dir *datadir.Dir) error {
+			log, err := raftstore.OpenLog(dir.Raft(), hclog.NewNullLogger(), func(error) {})
+			if err != nil {
+				return err
+			}
+			return errors.Join(log.SetUint64([]byte(raftstore.CurrentTerm), 1), log.Close(), set(dir))
+		}
+	}
+	nothing := func(*datadir.Dir) error { return nil }
+	var cases longtest.Subtests
+	defer cases.Wait()
+	for _, c := range []struct {
+		name string
+		cut  func(dir *datadir.Dir) error
+	}{
+		{"with nothing stored", nothing},
+		{"before there is room for entries", func(dir *datadir.Dir) error {
+			log, err := raftstore.OpenLog(dir.Raft(), hclog.NewNullLogger(), func(error) {})
+			if err != nil {
+				return err
+			}
+			segment := filepath.Join(dir.Path, filepath.FromSlash(clustertest.SegmentFile))
+			return errors.Join(log.Close(), os.Truncate(segment, 0))
+		}},
+		{"before the first entry", store(nothing)},
+	} {
+		cases.Run(t, c.name, func(t *testing.T) {
+			for _, size := range []int{1, 3} {
+				configs := clustertest.BootstrapConfigs(t, size)
+				founders := make(map[string]string)
+				for _, config := range configs {
+					i, err := datadir.OpenIdentityFile(filepath.Join(config.DataDir, "identity"), config.ID)
+					if err != nil {
+						t.Fatal(err)
+					}
+					founders[config.ID] = i.Get().Directory
+				}
+				cut := configs[0] // the other founders have recorded nothing yet
+				dir, err := datadir.Open(cut.DataDir)
+				if err != nil {
+					t.Fatal(err)
+				}
+				i, err := datadir.OpenIdentityFile(dir.Identity(), cut.ID)
+				if err := errors.Join(err, i.Found(founders), c.cut(dir), dir.Close()); err != nil {
+					t.Fatal(err)
+				}
+				var nodes []*node.Node
+				for _, config := range configs {
+					// The cut node stands for election before the others take part, and again after this time.
+					config.ElectionTimeout = time.Second
+					nodes = append(nodes, clustertest.Start(t, config))
+				}
+				leader := clustertest.AwaitLeader(t, nodes)
+				clustertest.WantValue(t, leader, "k", "v", clustertest.Put(t, leader, "k", "v"))
+				for _, n := range nodes {
+					clustertest.WaitReady(t, n)
+				}
+			}
+		})
+	}
+}
+
+// TestEmptiedFounder: a founder that lost its disk starts with its usual configuration. It takes no
+// part, and reports what to do. If it voted, a node without the latest entries could become leader, and
+// an acknowledged write would be lost.
+func TestEmptiedFounder(t *testing.T) {
+	t.Parallel()
+	nodes := clustertest.StartCluster(t, 3)
+	leader, others := clustertest.Split(t, nodes)
+	emptied, lags := others[0], others[1]
+	clustertest.Put(t, leader, "k", "old")
+	clustertest.Stop(t, lags)
+	revision := clustertest.Put(t, leader, "k", "new")
+	clustertest.Stop(t, emptied)
+	clustertest.Stop(t, leader)
+
+	config := clustertest.ConfigOf(emptied)
+	config.DataDir = t.TempDir()
+	emptied, lags = clustertest.Start(t, config), clustertest.Start(t, clustertest.ConfigOf(lags))
+	wait.Eventually(t, "it says why it waits", func() bool {
+		why := clustertest.Inside(emptied).Unready()
+		return strings.Contains(why, lags.ID()+" belongs to a cluster already") && strings.Contains(why, "watchcast remove "+emptied.ID())
+	})
+	if hearsRaft(emptied) {
+		t.Error("its Raft accepts connections")
+	}
+	leader = clustertest.Start(t, clustertest.ConfigOf(leader))
+	clustertest.WantValue(t, clustertest.AwaitLeader(t, []*node.Node{leader, lags}), "k", "new", revision)
+	if clustertest.Inside(emptied).Unready() == "" || len(emptied.Members()) > 0 {
+		t.Errorf("it is a member, with %v", emptied.Members())
+	}
+}
+
+// TestRefusedOutsideCluster: a node that belongs to no cluster, because it lost its disk or because the other
+// founders do not run, does not make clients over HTTP wait for a leader. They need another node. Its own program may
+// wait.
+func TestRefusedOutsideCluster(t *testing.T) {
+	t.Parallel()
+	emptied := func(t *testing.T) node.Config {
+		_, others := clustertest.Split(t, clustertest.StartCluster(t, 3, clustertest.WithHTTP))
+		clustertest.Stop(t, others[0])
+		c := clustertest.ConfigOf(others[0])
+		c.DataDir = t.TempDir()
+		return c
+	}
+	alone := func(t *testing.T) node.Config {
+		c := clustertest.BootstrapConfigs(t, 3)[0]
+		clustertest.WithHTTP(&c)
+		clustertest.Tuning(&c).ChangeTimeout = time.Second
+		return c
+	}
+	for why, config := range map[string]func(*testing.T) node.Config{
+		"data directory is empty": emptied, "not reached yet: n2, n3": alone,
+	} {
+		t.Run(why, func(t *testing.T) {
+			t.Parallel()
+			n := clustertest.Start(t, config(t))
+			waiting, cancel := context.WithCancel(wait.Bounded(t))
+			ready := make(chan error, 1)
+			go func() { ready <- n.WaitReady(waiting) }()
+			soon, stopAsking := context.WithTimeout(t.Context(), 5*time.Second) // a cluster's node waits for a leader for 10 s
+			defer stopAsking()
+			for _, c := range [][2]string{{"GET", "/v1/watch?match=k"}, {"PUT", "/v1/kv/k"}, {"GET", "/v1/kv/k"}, {"GET", "/v1/kv?match=%3E"},
+				{"GET", "/v1/kv/k?stale"}, {"GET", "/v1/backup"}, {"DELETE", "/v1/members/" + n.ID()}} {
+				r, err := http.NewRequestWithContext(soon, c[0], n.HTTPURL()+c[1], nil)
+				if err != nil {
+					t.Fatal(err)
+				}
+				answer, err := http.DefaultClient.Do(r)
+				if err != nil {
+					t.Fatalf("%s %s: %v", c[0], c[1], err)
+				}
+				body, err := io.ReadAll(answer.Body)
+				answer.Body.Close()
+				if err != nil || answer.StatusCode != 503 || !strings.Contains(string(body), why) {
+					t.Errorf("%s %s: %s %s, %v; want 503", c[0], c[1], answer.Status, body, err)
+				}
+			}
+			select {
+			case err := <-ready:
+				t.Errorf("WaitReady: %v", err)
+			default:
+			}
+			cancel()
+			if err := wait.Within(t, "WaitReady", func() error { return <-ready }); !errors.Is(err, node.ErrNoLeader) {
+				t.Errorf("WaitReady: %v; want %v", err, node.ErrNoLeader)
+			}
+		})
+	}
+}
+
+// TestLostRaftLog: a data directory that may have voted does not start without its Raft log, with or
+// without a snapshot. It is not changed, and starts again when the log is back.
+func TestLostRaftLog(t *testing.T) {
+	t.Parallel()
+	for _, name := range []string{"with a snapshot", "with a snapshot alone", "without one"} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			config := clustertest.Single(t)
+			n := clustertest.StartReady(t, config)
+			revision := clustertest.Put(t, n, "k", "v")
+			if name != "without one" {
+				clustertest.TakeSnapshot(t, n)
+			}
+			clustertest.Stop(t, n)
+			if name == "with a snapshot alone" {
+				if err := os.Remove(clustertest.Inside(n).Dir.Identity()); err != nil {
+					t.Fatal(err)
+				}
+			}
+			raft, elsewhere := filepath.Join(config.DataDir, "raft"), filepath.Join(t.TempDir(), "raft")
+			if err := os.Rename(raft, elsewhere); err != nil {
+				t.Fatal(err)
+			}
+			for range 2 {
+				_, err := node.Start(wait.Bounded(t), config)
+				errstest.OneLine(t, err, node.ErrCorrupt, raft, "is missing", "watchcast remove", "--join")
+			}
+			if name != "without one" {
+				if _, err := node.BackupDir(wait.Bounded(t), config.DataDir, t.TempDir(), io.Discard); err != nil {
+					t.Errorf("no backup of the snapshot that is left: %v", err)
+				}
+			}
+			if err := errors.Join(os.Remove(raft), os.Rename(elsewhere, raft)); err != nil { // the new directory is empty
+				t.Fatal(err)
+			}
+			clustertest.WantValue(t, clustertest.StartReady(t, config), "k", "v", revision)
+		})
+	}
+}
+
+// TestFoundersThatLeft: all founders have left a running cluster. If they start again with empty data
+// directories, they do not found a second cluster at the same brokers, because both clusters would
+// answer requests. The same holds for a single node.
+func TestFoundersThatLeft(t *testing.T) {
+	t.Parallel()
+	founder := clustertest.StartCluster(t, 1, clustertest.WithHTTP)[0]
+	config := clustertest.JoinConfig(t, founder, "n2")
+	successor := clustertest.Join(t, config)
+	clustertest.AwaitMember(t, founder, "n2", true)
+	revision := clustertest.Put(t, founder, "k", "v")
+	if err := founder.Leave(wait.Bounded(t)); err != nil {
+		t.Fatal(err)
+	}
+	clustertest.Stop(t, founder)
+	clustertest.WaitReady(t, successor)
+
+	again := clustertest.ConfigOf(founder)
+	again.DataDir, clustertest.Tuning(&again).Listen = t.TempDir(), 0
+	for name, peers := range map[string]map[string]string{"with its peers": again.Peers, "alone": nil} {
+		again.Peers = peers
+		n := clustertest.Start(t, again)
+		wait.Eventually(t, name+" it says that there is a cluster", func() bool {
+			return strings.Contains(clustertest.Inside(n).Unready(), "led by n2") && strings.Contains(clustertest.Inside(n).Unready(), "--join")
+		})
+		if len(n.Members()) > 0 {
+			t.Errorf("%s it has founded a cluster", name)
+		}
+		clustertest.Stop(t, n)
+	}
+	clustertest.WantValue(t, successor, "k", "v", revision)
+}
+
+// TestEmptyNodeAnswersNothing: a node runs beside its cluster without its data, perhaps because a disk is not mounted. It
+// does not tell clients of the other nodes, who allow stale reads, that there are no keys.
+func TestEmptyNodeAnswersNothing(t *testing.T) {
+	t.Parallel()
+	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3))
+	clustertest.Put(t, leader, "k", "1")
+	wait.Eventually(t, "the other follower has the key", func() bool { _, err := others[1].Get(wait.Bounded(t), "k", node.Stale(0)); return err == nil })
+	clustertest.Stop(t, others[0])
+	config := clustertest.ConfigOf(others[0])
+	config.DataDir = t.TempDir()
+	emptied := clustertest.Start(t, config)
+	wait.Eventually(t, "the brokers are connected, and the node waits", func() bool {
+		return clustertest.Inside(leader).Broker.Routes()[emptied.ID()] != 0 && strings.Contains(clustertest.Inside(emptied).Unready(), "this data directory is empty")
+	})
+	c := clustertest.ClientOn(t, clustertest.Connect(t, leader.NATSURL(), nats.ClientConn()...))
+	for range 50 { // any node may answer
+		if _, err := c.Get(wait.Bounded(t), "k", nats.StaleRead(0)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	soon, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+	defer cancel()
+	if _, err := emptied.Get(soon, "k", node.Stale(0)); !errors.Is(err, node.ErrBehind) {
+		t.Errorf("the node itself answers %v; want %v", err, node.ErrBehind)
+	}
+}

@@ -1,0 +1,154 @@
+package members_test
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/watchcast/watchcast/internal/testing/freeport"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/internal/clustertest"
+	"github.com/watchcast/watchcast/node/internal/datadir"
+)
+
+// TestIdentityIsKnownWithTheFirstWrite: the id of the cluster is on the disk before a write is
+// acknowledged.
+func TestIdentityIsKnownWithTheFirstWrite(t *testing.T) {
+	t.Parallel()
+	config := clustertest.Single(t)
+	n := clustertest.StartReady(t, config)
+	clustertest.Put(t, n, "k", "v")
+	data, err := os.ReadFile(filepath.Join(config.DataDir, "identity"))
+	if err != nil || !strings.Contains(string(data), n.Status().Cluster) {
+		t.Errorf("the record is %s, %v; the cluster is %s", data, err, n.Status().Cluster)
+	}
+}
+
+// TestFailedStartClaimsNothing: a node that could not start, for example because its id was wrong and so
+// were its ports, leaves the data directory to a node with another id.
+func TestFailedStartClaimsNothing(t *testing.T) {
+	t.Parallel()
+	running := clustertest.StartReady(t, clustertest.SingleWithHTTP(t))
+	config := clustertest.SingleWithHTTP(t)
+	config.ID, config.HTTP = "wrong", strings.TrimPrefix(running.HTTPURL(), "http://")
+	if _, err := node.Start(wait.Bounded(t), config); !errors.Is(err, node.ErrListen) {
+		t.Fatalf("a node starts with a port that is taken: %v", err)
+	}
+	config.ID, config.HTTP = "right", "127.0.0.1:0"
+	n := clustertest.StartReady(t, config)
+	clustertest.Put(t, n, "k", "v")
+	clustertest.Stop(t, n)
+	config.ID = "wrong"
+	if _, err := node.Start(wait.Bounded(t), config); !errors.Is(err, node.ErrDataDir) {
+		t.Errorf("another node starts with the directory of one that has run: %v", err)
+	}
+}
+
+// lateEnd is a log handler that blocks the node just before it shuts Raft down, until end is closed.
+type lateEnd struct {
+	io.Writer
+	end chan struct{}
+}
+
+func (l lateEnd) Write(b []byte) (int, error) {
+	if strings.Contains(string(b), "stopped by itself") {
+		<-l.end
+	}
+	return l.Writer.Write(b)
+}
+
+// TestNoWriteWithoutIdentity: if the id of the cluster cannot be recorded, no write is acknowledged,
+// even while Raft is still running.
+func TestNoWriteWithoutIdentity(t *testing.T) {
+	t.Parallel()
+	config := clustertest.Single(t)
+	dir := datadir.Dir{Path: config.DataDir}
+	bootstrapOld(t, config) // so the node learns the id from the log
+	i, err := datadir.OpenIdentityFile(dir.Identity(), node.DefaultID)
+	if err == nil {
+		err = i.Begin()
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	// A directory in the place of the new file makes the next write fail.
+	if err := os.Mkdir(dir.Identity()+".new", 0o750); err != nil {
+		t.Fatal(err)
+	}
+	log := lateEnd{t.Output(), make(chan struct{})}
+	config.Logger = slog.New(slog.NewTextHandler(log, nil))
+	n := clustertest.Start(t, config)
+	t.Cleanup(func() { close(log.end) })
+	wait.Within(t, "the failure", func() struct{} { return <-n.Failed() })
+	if err := n.Err(); !errors.Is(err, node.ErrStorage) {
+		t.Errorf("it stopped for %v; want %v", err, node.ErrStorage)
+	}
+	if revision, err := clustertest.RevisionOf(clustertest.Request(t, clustertest.Connect(t, n.NATSURL()), "kv.put.k", []byte("v"))); err == nil {
+		t.Errorf("a write is acknowledged at %d", revision)
+	}
+}
+
+// intrude connects a node of another cluster to the Raft port of n, with this id.
+func intrude(t *testing.T, n *node.Node, id string) {
+	t.Helper()
+	other := clustertest.Stranger(t, id)
+	defer other.Close()
+	if conn, err := other.Dial(raft.ServerAddress(clustertest.ConfigOf(n).Raft), wait.Patience); err == nil {
+		conn.Close()
+		t.Errorf("%s accepts %s, which belongs to another cluster", n.ID(), id)
+	}
+}
+
+// TestOtherClusterStopsNoNode: a node with a majority continues, whichever nodes of another cluster
+// connect to it. They may have the ids of its own members, even of the leader, or other ids.
+func TestOtherClusterStopsNoNode(t *testing.T) {
+	t.Parallel()
+	goOn := func(t *testing.T, nodes ...*node.Node) {
+		t.Helper()
+		for _, n := range nodes {
+			if err := n.Err(); err != nil {
+				t.Errorf("%s has stopped: %v", n.ID(), err)
+			}
+		}
+		clustertest.Put(t, clustertest.AwaitLeader(t, nodes), "k", "v")
+	}
+	t.Run("one node", func(t *testing.T) {
+		t.Parallel()
+		c := clustertest.Single(t)
+		c.Raft = freeport.Address(t)
+		n := clustertest.StartReady(t, c)
+		clustertest.Put(t, n, "k", "v")
+		intrude(t, n, "n2")
+		goOn(t, n)
+	})
+	for size := 3; size <= 5; size += 2 {
+		t.Run(fmt.Sprint(size, " nodes"), func(t *testing.T) {
+			t.Parallel()
+			nodes := clustertest.StartCluster(t, size, clustertest.InMemory)
+			leader, _ := clustertest.Split(t, nodes)
+			clustertest.Put(t, leader, "k", "v")
+			for _, n := range nodes { // until then the node belongs to no cluster
+				wait.Eventually(t, n.ID()+" knows its cluster", func() bool { return clustertest.Inside(n).Members.Identity.Get().Cluster != "" })
+			}
+			for _, n := range nodes {
+				for _, other := range nodes {
+					if other != n {
+						intrude(t, n, other.ID())
+					}
+				}
+				for i := range size {
+					intrude(t, n, fmt.Sprint("x", i))
+				}
+			}
+			goOn(t, nodes...)
+		})
+	}
+}

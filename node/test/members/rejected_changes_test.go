@@ -1,0 +1,403 @@
+package members_test
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/raft-wal"
+
+	"github.com/watchcast/watchcast/internal/testing/freeport"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/internal/clustertest"
+	"github.com/watchcast/watchcast/node/internal/consensus"
+	"github.com/watchcast/watchcast/node/internal/datadir"
+	"github.com/watchcast/watchcast/node/internal/errs/errstest"
+	"github.com/watchcast/watchcast/node/internal/membership"
+)
+
+// wantRefused checks that a change fails with the right error, and changes nothing.
+func wantRefused(t *testing.T, n *node.Node, change func() error, is error, mentions ...string) {
+	t.Helper()
+	before := clustertest.MemberNames(n)
+	err := wait.Within(t, "the change", change)
+	errstest.OneLine(t, err, is, mentions...)
+	if after := clustertest.MemberNames(n); !slices.Equal(before, after) {
+		t.Errorf("after %v the members are %v; they were %v", err, after, before)
+	}
+}
+
+// TestRefusedChanges: each invalid change of the membership gets its own error of one line, and changes
+// nothing.
+func TestRefusedChanges(t *testing.T) {
+	t.Parallel()
+	leader := clustertest.StartSeed(t)
+	n2 := clustertest.Join(t, clustertest.JoinConfig(t, leader, "n2"))
+	clustertest.AwaitMember(t, leader, "n2", true)
+	c := clustertest.JoinConfig(t, leader, "n3")
+	c.Nonvoter = true
+	n3 := clustertest.Join(t, c)
+	clustertest.AwaitMember(t, leader, "n3", false)
+	own, own2, own3 := clustertest.ConfigOf(leader).Raft, clustertest.ConfigOf(n2).Raft, clustertest.ConfigOf(n3).Raft
+
+	stranger := clustertest.StartReady(t, func() node.Config {
+		c := clustertest.SingleWithHTTP(t)
+		c.ID, c.Raft = "n9", freeport.Address(t)
+		return c
+	}())
+	mute, err := net.Listen("tcp", "127.0.0.1:0") // accepts connections, but never responds
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { mute.Close() })
+	other := httptest.NewServer(http.NotFoundHandler())
+	t.Cleanup(other.Close)
+	gone := freeport.Address(t)
+	ctx := wait.Bounded(t)
+	add := func(id, address string) func() error {
+		return func() error { return leader.AddNonvoter(ctx, id, address) }
+	}
+	for _, c := range []struct {
+		name     string
+		change   func() error
+		is       error
+		mentions []string
+	}{
+		{"id with a dot", add("a.b", gone), node.ErrBadMember, []string{`"a.b"`, "letters, digits"}},
+		{"no id", add("", gone), node.ErrBadMember, []string{`""`}},
+		{"address without a port", add("n4", "127.0.0.1"), node.ErrBadMember, []string{`"127.0.0.1"`, "host:port"}},
+		{"address of every host", add("n4", "0.0.0.0:7000"), node.ErrBadMember, []string{`"0.0.0.0:7000"`}},
+		{"address without a host", add("n4", ":7000"), node.ErrBadMember, []string{`":7000"`}},
+		{"any port", add("n4", "127.0.0.1:0"), node.ErrBadMember, []string{`"127.0.0.1:0"`}},
+		{"id of another address", add("n2", gone), node.ErrDuplicateMember, []string{"n2", own2, "another id"}},
+		{"address of another id", add("n4", own2), node.ErrDuplicateMember, []string{own2, "n2"}},
+		{"address of the leader", add("n4", own), node.ErrDuplicateMember, []string{own, "n1"}},
+		{"a voter", add("n2", own2), node.ErrDuplicateMember, []string{"n2", "voter", "remove it first"}},
+		{"the leader", add("n1", own), node.ErrDuplicateMember, []string{"n1", "voter"}},
+		{"no node there", add("n4", gone), node.ErrUnreachable, []string{"n4", gone, "refused", "is it running"}},
+		{"a server that does not respond", add("n4", mute.Addr().String()), node.ErrUnreachable, []string{"n4", mute.Addr().String()}},
+		{"another program", add("n4", other.Listener.Addr().String()), node.ErrUnreachable, []string{"n4", "404", "Watchcast node"}},
+		{"another id at the address", add("n4", clustertest.ConfigOf(stranger).Raft), node.ErrUnreachable, []string{"n4", "n9"}},
+		{"another cluster", add("n9", clustertest.ConfigOf(stranger).Raft), node.ErrOtherCluster, []string{"n9", stranger.Status().Cluster, leader.Status().Cluster, "new data directory"}},
+		{"voter with a bad address", func() error { return leader.AddVoter(ctx, "n4", gone) }, node.ErrUnreachable, []string{"n4"}},
+		{"promote an unknown id", func() error { return leader.Promote(ctx, "n4") }, node.ErrUnknownMember, []string{`"n4"`, "n1, n2, n3"}},
+		{"demote an unknown id", func() error { return leader.Demote(ctx, "n4") }, node.ErrUnknownMember, []string{`"n4"`}},
+		{"remove an unknown id", func() error { return leader.Remove(ctx, "n4") }, node.ErrUnknownMember, []string{`"n4"`}},
+		{"lead without a vote", func() error { return leader.Transfer(ctx, "n3") }, node.ErrBadMember, []string{"n3", "promote it first"}},
+		{"an unknown id leads", func() error { return leader.Transfer(ctx, "n4") }, node.ErrUnknownMember, []string{`"n4"`}},
+		{"on a follower", func() error { return n2.Remove(ctx, "n3") }, node.ErrNotLeader, []string{"n1"}},
+		{"on a non-voter", func() error { return n3.AddNonvoter(ctx, "n4", gone) }, node.ErrNotLeader, []string{"n1"}},
+		{"promote on a follower", func() error { return n2.Promote(ctx, "n3") }, node.ErrNotLeader, []string{"n1"}},
+	} {
+		t.Run(c.name, func(t *testing.T) { wantRefused(t, leader, c.change, c.is, c.mentions...) })
+	}
+
+	// To add an existing member again is no error, and changes nothing.
+	before := clustertest.MemberNames(leader)
+	for name, change := range map[string]func() error{
+		"non-voter": add("n3", own3),
+		"voter":     func() error { return leader.AddVoter(ctx, "n2", own2) },
+		"promote":   func() error { return leader.Promote(ctx, "n2") },
+		"demote":    func() error { return leader.Demote(ctx, "n3") },
+	} {
+		if err := change(); err != nil {
+			t.Errorf("%s again: %v", name, err)
+		}
+	}
+	if after := clustertest.MemberNames(leader); strings.Join(before, " ") != strings.Join(after, " ") {
+		t.Errorf("the members are %v; they were %v", after, before)
+	}
+
+	// One voter stops. The remaining ones must still be a majority.
+	clustertest.Stop(t, n2)
+	wait.Eventually(t, "the leader has noticed", func() bool { return !clustertest.Inside(leader).Leads() })
+	short, cancel := context.WithTimeout(ctx, 100*time.Millisecond)
+	defer cancel()
+	wantRefused(t, leader, func() error { return leader.Remove(short, "n3") }, node.ErrNoLeader)
+}
+
+// TestLastVoter: the only voter cannot be removed or demoted, even if there are non-voters.
+func TestLastVoter(t *testing.T) {
+	t.Parallel()
+	leader := clustertest.StartSeed(t)
+	c := clustertest.JoinConfig(t, leader, "n2")
+	c.Nonvoter = true
+	clustertest.Join(t, c)
+	clustertest.AwaitMember(t, leader, "n2", false)
+	for name, change := range map[string]func() error{
+		"remove": func() error { return leader.Remove(wait.Bounded(t), "n1") },
+		"demote": func() error { return leader.Demote(wait.Bounded(t), "n1") },
+		"leave":  func() error { return leader.Leave(wait.Bounded(t)) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			wantRefused(t, leader, change, node.ErrLastVoter, "n1", "promote another node first")
+		})
+	}
+	clustertest.Put(t, leader, "k", "goes on")
+}
+
+// TestNoQuorum: one of three voters is stopped. Another one cannot be removed, but the stopped one can.
+func TestNoQuorum(t *testing.T) {
+	t.Parallel()
+	nodes := clustertest.StartCluster(t, 3, clustertest.ShortElectionTimeout)
+	leader, others := clustertest.Split(t, nodes)
+	clustertest.Stop(t, others[0])
+	// The test sets the last heartbeat of the stopped node to long ago. The leader would notice only after an
+	// election timeout that the node does not answer.
+	clustertest.Inside(leader).Consensus.Heartbeats.Note(clustertest.RaftID(others[0]), consensus.Heartbeat{Term: clustertest.Inside(leader).Consensus.Raft.CurrentTerm(), Begun: 1 << 40})
+	// The leader waits for answers until an election timeout has passed, or the context ends. Removing the
+	// other node tests the first, and all other changes the second.
+	brief := func() context.Context {
+		ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
+		t.Cleanup(cancel)
+		return ctx
+	}
+	for name, change := range map[string]func() error{
+		"remove":           func() error { return leader.Remove(wait.Bounded(t), others[1].ID()) },
+		"demote":           func() error { return leader.Demote(brief(), others[1].ID()) },
+		"the leader":       func() error { return leader.Remove(brief(), leader.ID()) },
+		"the leader, asks": func() error { return leader.Leave(brief()) },
+	} {
+		t.Run(name, func(t *testing.T) { wantRefused(t, leader, change, node.ErrNoQuorum, "bring one back") })
+	}
+	if err := leader.Remove(wait.Bounded(t), others[0].ID()); err != nil {
+		t.Fatal(err)
+	}
+	clustertest.Put(t, leader, "k", "v")
+}
+
+// TestNotCaughtUp: a non-voter that does not answer, or lacks too many entries, is not promoted.
+func TestNotCaughtUp(t *testing.T) {
+	t.Parallel()
+	// The leader counts on an answer for one election timeout. It is the only voter, so it stays leader.
+	leader := clustertest.StartSeed(t, func(c *node.Config) { c.ElectionTimeout = 500 * time.Millisecond })
+	c := clustertest.JoinConfig(t, leader, "n2")
+	c.Nonvoter = true
+	n := clustertest.Join(t, c)
+	clustertest.Put(t, leader, "k", "v")
+	wait.Eventually(t, "n2 follows", func() bool { return n.Revision() == leader.Revision() })
+	term := clustertest.Inside(leader).Consensus.Raft.CurrentTerm()
+	clustertest.Stop(t, n)
+	wait.Eventually(t, "the leader has noticed", func() bool { return !clustertest.Inside(leader).Consensus.Answers("n2", term) })
+	promote := func() error { return leader.Promote(wait.Bounded(t), "n2") }
+	wantRefused(t, leader, promote, node.ErrNotCaughtUp, "n2", c.Raft, "is it running")
+
+	// A node that answers but is behind. The test sets its heartbeat, because on this machine a
+	// node catches up at once.
+	behind := consensus.Heartbeat{Term: term, Begun: 1 << 40, Heard: time.Now().Add(wait.Patience), LastIndex: 1}
+	clustertest.Inside(leader).Consensus.Heartbeats.Note("n2", behind)
+	writers := make(chan error, membership.PromoteLag)
+	for range membership.PromoteLag {
+		go func() {
+			_, err := leader.Put(wait.Bounded(t), "k", []byte("x"))
+			writers <- err
+		}()
+	}
+	for range membership.PromoteLag {
+		if err := <-writers; err != nil {
+			t.Fatal(err)
+		}
+	}
+	wantRefused(t, leader, promote, node.ErrNotCaughtUp, "n2", "up to 1 of")
+}
+
+// TestRefusedJoin: if a node cannot join, Start returns an error of one line, and the cluster is not
+// changed. With correct settings the same directory can be used.
+func TestRefusedJoin(t *testing.T) {
+	t.Parallel()
+	leader := clustertest.StartSeed(t)
+	n2 := clustertest.Join(t, clustertest.JoinConfig(t, leader, "n2"))
+	clustertest.AwaitMember(t, leader, "n2", true)
+	other := httptest.NewServer(http.NotFoundHandler())
+	t.Cleanup(other.Close)
+	clustertest.Put(t, leader, "k", "v")
+
+	for _, c := range []struct {
+		name     string
+		set      func(*node.Config)
+		is       error
+		mentions []string
+	}{
+		{"id of another", func(c *node.Config) { c.ID = "n2" }, node.ErrDuplicateMember, []string{"refused", "n2", clustertest.ConfigOf(n2).Raft}},
+		{"address of another", func(c *node.Config) { c.RaftAdvertise = clustertest.ConfigOf(n2).Raft }, node.ErrDuplicateMember, []string{"refused", clustertest.ConfigOf(n2).Raft, "n2"}},
+		{"address without a node", func(c *node.Config) { c.RaftAdvertise = freeport.Address(t) }, node.ErrUnreachable, []string{"refused", "n3", "is this its Raft address"}},
+		{"broker with short messages", func(c *node.Config) { c.MaxPayload = 64 << 10 }, node.ErrSmallPayload, []string{"refused", "65536", "1044480", "MaxPayload of 1048576"}},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			config := clustertest.JoinConfig(t, leader, "n3")
+			wrong := config
+			c.set(&wrong)
+			wantRefused(t, leader, func() error {
+				n, err := node.Start(wait.Bounded(t), wrong)
+				if err == nil {
+					clustertest.Stop(t, n)
+				}
+				return err
+			}, node.ErrJoin, append(c.mentions, leader.HTTPURL())...)
+			n, err := node.Start(wait.Bounded(t), wrong)
+			if !errors.Is(err, c.is) {
+				t.Errorf("start: %v, %v; want %v", n, err, c.is)
+			}
+			if _, err := os.Stat(filepath.Join(config.DataDir, "joining")); err == nil {
+				t.Error("the directory is still joining")
+			}
+			n = clustertest.Join(t, config)
+			clustertest.AwaitMember(t, leader, "n3", true)
+			if err := leader.Remove(wait.Bounded(t), "n3"); err != nil {
+				t.Fatal(err)
+			}
+			clustertest.Stop(t, n)
+		})
+	}
+
+	// If no node or another server answers at the URL, Start tries again until its context ends, and
+	// reports it.
+	for url, mention := range map[string]string{
+		"http://user:secret@" + freeport.Address(t): "refused",
+		other.URL: "404",
+	} {
+		t.Run(mention, func(t *testing.T) {
+			log := &clustertest.Log{}
+			config := clustertest.JoinConfig(t, leader, "n4")
+			config.Join, config.Logger = url, slog.New(slog.NewTextHandler(log, &slog.HandlerOptions{Level: slog.LevelDebug}))
+			ctx, cancel := context.WithCancel(wait.Bounded(t))
+			defer cancel()
+			started := make(chan error, 1)
+			go func() { _, err := node.Start(ctx, config); started <- err }()
+			wait.Eventually(t, "it has asked twice", func() bool { return len(log.Lines("not taken in yet")) >= 2 })
+			cancel()
+			err := wait.Within(t, "Start", func() error { return <-started })
+			errstest.OneLine(t, err, node.ErrJoin, mention, "is this its address")
+			if strings.Contains(err.Error(), "secret") {
+				t.Errorf("%v shows the password", err)
+			}
+		})
+	}
+}
+
+// TestJoinWithOtherData: a directory with data of another cluster is refused.
+func TestJoinWithOtherData(t *testing.T) {
+	t.Parallel()
+	leader := clustertest.StartSeed(t)
+	clustertest.Put(t, leader, "k", "v")
+
+	config := clustertest.SingleWithHTTP(t)
+	config.ID, config.Raft = "n2", freeport.Address(t)
+	loner := clustertest.StartReady(t, config)
+	cluster := loner.Status().Cluster
+	clustertest.Put(t, loner, "k", "of another cluster")
+	clustertest.Stop(t, loner)
+	config.Join = leader.HTTPURL()
+	wantRefused(t, leader, func() error { _, err := node.Start(wait.Bounded(t), config); return err },
+		node.ErrOtherCluster, config.DataDir, cluster, leader.Status().Cluster, "new DataDir")
+	config.Join = ""
+	loner = clustertest.StartReady(t, config) // its data were not changed
+	if e, err := loner.Get(wait.Bounded(t), "k"); err != nil || string(e.Value) != "of another cluster" {
+		t.Fatalf("get: %q, %v", e.Value, err)
+	}
+}
+
+// TestJoinFoundedElsewhere: a directory has data of another cluster, but does not say so clearly. After
+// a crash it has no record of published events; or it had started to join; or its cluster never had a
+// leader who wrote an id. In each case the node is refused, and neither cluster changes.
+func TestJoinFoundedElsewhere(t *testing.T) {
+	t.Parallel()
+	leader := clustertest.StartSeed(t)
+	revision := clustertest.Put(t, leader, "k", "v")
+	foreign := func(t *testing.T) node.Config {
+		c := clustertest.SingleWithHTTP(t)
+		c.ID, c.Raft = "n2", freeport.Address(t)
+		n := clustertest.StartReady(t, c)
+		clustertest.Put(t, n, "k", "of another cluster")
+		clustertest.Stop(t, n)
+		return c
+	}
+	for _, c := range []struct {
+		name     string
+		founded  func(t *testing.T) node.Config
+		mentions []string
+	}{
+		{"after a crash", func(t *testing.T) node.Config {
+			c := foreign(t)
+			if err := os.Remove(filepath.Join(c.DataDir, "announced")); err != nil {
+				t.Fatal(err)
+			}
+			return c
+		}, []string{leader.Status().Cluster, "new DataDir"}},
+		{"with a join begun", func(t *testing.T) node.Config {
+			c := foreign(t)
+			if err := os.WriteFile(filepath.Join(c.DataDir, "joining"), nil, 0o600); err != nil {
+				t.Fatal(err)
+			}
+			return c
+		}, []string{"n2", leader.Status().Cluster, "new data directory"}},
+		{"without a leader ever", func(t *testing.T) node.Config {
+			c := clustertest.SingleWithHTTP(t)
+			c.ID, c.Raft = "n2", freeport.Address(t)
+			c.Peers = map[string]string{"n2": c.Raft, "n8": freeport.Address(t)}
+			bootstrapOld(t, c)
+			clustertest.Stop(t, clustertest.Start(t, c))
+			c.Peers = nil
+			return c
+		}, []string{"an unnamed cluster", "n2 is not a member", "new DataDir"}},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			config := c.founded(t)
+			before := clustertest.ReadImage(t, filepath.Join(config.DataDir, "snapshots"))
+			who, err := os.ReadFile(filepath.Join(config.DataDir, "identity"))
+			if err != nil {
+				t.Fatal(err)
+			}
+			joins := config
+			joins.Join = leader.HTTPURL()
+			wantRefused(t, leader, func() error {
+				n, err := node.Start(wait.Bounded(t), joins)
+				if err == nil {
+					clustertest.Stop(t, n)
+				}
+				return err
+			}, node.ErrOtherCluster, append(c.mentions, leader.HTTPURL())...)
+			before.WantUnchanged(t, filepath.Join(config.DataDir, "snapshots"), "")
+			if now, err := os.ReadFile(filepath.Join(config.DataDir, "identity")); err != nil || string(now) != string(who) {
+				t.Errorf("the identity is %s, %v; it was %s", now, err, who)
+			}
+			clustertest.WantValue(t, leader, "k", "v", revision)
+			if !strings.Contains(c.name, "leader") {
+				n := clustertest.StartReady(t, config)
+				if e, err := n.Get(wait.Bounded(t), "k"); err != nil || string(e.Value) != "of another cluster" {
+					t.Errorf("its own data: %q, %v", e.Value, err)
+				}
+				clustertest.Stop(t, n)
+			}
+		})
+	}
+}
+
+// TestHalfJoined: a node that had started to join, and is restarted without Join, does not found its
+// own cluster.
+func TestHalfJoined(t *testing.T) {
+	t.Parallel()
+	config := clustertest.Single(t)
+	if err := os.WriteFile(filepath.Join(config.DataDir, "joining"), nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	_, err := node.Start(wait.Bounded(t), config)
+	errstest.OneLine(t, err, node.ErrDataDir, config.DataDir, "give Join (--join) again")
+
+	// It has also stored the term of the leader, but crashed before it received an entry.
+	withRaftLog(t, config, func(_ *datadir.Dir, log *wal.WAL) error {
+		return log.SetUint64([]byte("CurrentTerm"), 2)
+	})
+	_, err = node.Start(wait.Bounded(t), config)
+	errstest.OneLine(t, err, node.ErrDataDir, config.DataDir, "give Join (--join) again")
+}

@@ -1,0 +1,309 @@
+package members_test
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/internal/clustertest"
+)
+
+// wantRemoved waits until a node reports that it was removed. Then it is not ready, and refuses writes
+// and linearizable reads at once.
+func wantRemoved(t *testing.T, n *node.Node, key string) {
+	t.Helper()
+	wait.Eventually(t, n.ID()+" knows that it was removed", func() bool { return clustertest.Inside(n).Members.Removed.Load() })
+	if n.HTTPURL() != "" {
+		if resp, body := clustertest.Fetch(t, "GET", n.HTTPURL()+"/readyz"); resp.StatusCode != 503 || !strings.Contains(body, "removed from its cluster") {
+			t.Errorf("/readyz: %s %q; want 503", resp.Status, body)
+		}
+	}
+	if err := n.WaitReady(wait.Bounded(t)); !errors.Is(err, node.ErrRemoved) {
+		t.Errorf("WaitReady: %v; want %v", err, node.ErrRemoved)
+	}
+	if _, err := n.Put(wait.Bounded(t), key, nil); !errors.Is(err, node.ErrRemoved) {
+		t.Errorf("put: %v; want %v", err, node.ErrRemoved)
+	}
+	if n.HTTPURL() != "" {
+		soon, cancel := context.WithTimeout(t.Context(), 3*time.Second) // so that the client uses another node
+		defer cancel()
+		req, err := http.NewRequestWithContext(soon, "PUT", n.HTTPURL()+"/v1/kv/"+key, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if resp, err := http.DefaultClient.Do(req); err != nil {
+			t.Errorf("put over HTTP: %v", err)
+		} else if resp.Body.Close(); resp.StatusCode != http.StatusServiceUnavailable {
+			t.Errorf("put over HTTP: %s", resp.Status)
+		}
+	}
+	if _, err := n.Get(wait.Bounded(t), key); !errors.Is(err, node.ErrRemoved) {
+		t.Errorf("get: %v; want %v", err, node.ErrRemoved)
+	}
+}
+
+// wantData checks that a removed node still has its data. After a restart it may have less, because no
+// leader tells it which log entries are committed.
+func wantData(t *testing.T, n *node.Node, key string) {
+	t.Helper()
+	if _, err := n.Get(wait.Bounded(t), key, node.Stale(0)); err != nil {
+		t.Errorf("stale get: %v", err)
+	}
+}
+
+// TestRemoveFollower: a removed follower notices it, and does not disturb the others, also after a
+// restart. With an empty directory it can join again.
+func TestRemoveFollower(t *testing.T) {
+	t.Parallel()
+	nodes := clustertest.StartCluster(t, 3, clustertest.WithHTTP)
+	leader, others := clustertest.Split(t, nodes)
+	gone, rest := others[0], others[1]
+	revision := clustertest.Put(t, leader, "k", "v")
+	wait.Eventually(t, "it has the data", func() bool { return gone.Revision() >= revision })
+	term := leader.Status().Term
+	if err := leader.Remove(wait.Bounded(t), gone.ID()); err != nil {
+		t.Fatal(err)
+	}
+	clustertest.AwaitGone(t, rest, gone.ID())
+	wantRemoved(t, gone, "k")
+	wantData(t, gone, "k")
+	clustertest.Stop(t, gone)
+	gone = clustertest.Start(t, clustertest.ConfigOf(gone))
+	wantRemoved(t, gone, "k")
+	clustertest.Put(t, leader, "k", "goes on")
+	if now := leader.Status().Term; now != term {
+		t.Errorf("term %d was disturbed: it is %d", term, now)
+	}
+	if err := gone.Leave(wait.Bounded(t)); err != nil {
+		t.Errorf("leave once more: %v", err)
+	}
+	clustertest.Stop(t, gone)
+
+	config := clustertest.ConfigOf(gone)
+	config.DataDir, config.Peers, config.Join = t.TempDir(), nil, leader.HTTPURL()
+	clustertest.Join(t, config)
+	clustertest.AwaitMember(t, leader, gone.ID(), true)
+}
+
+// TestRemoveLeader: a leader that is removed hands leadership over first. There is no election timeout,
+// and no write is lost.
+func TestRemoveLeader(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		name   string
+		remove func(*testing.T, *node.Node) error
+	}{
+		{"remove", func(t *testing.T, n *node.Node) error { return n.Remove(wait.Bounded(t), n.ID()) }},
+		{"leave", func(t *testing.T, n *node.Node) error { return n.Leave(wait.Bounded(t)) }},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
+			nodes := clustertest.StartCluster(t, 3, clustertest.WithHTTP)
+			leader, others := clustertest.Split(t, nodes)
+			revision := clustertest.Put(t, leader, "k", "v")
+			term := leader.Status().Term
+			if err := wait.Within(t, c.name, func() error { return c.remove(t, leader) }); err != nil {
+				t.Fatal(err)
+			}
+			if !clustertest.Inside(leader).Members.Removed.Load() {
+				t.Error("it does not know at once that it was removed, though it was answered")
+			}
+			next := clustertest.AwaitLeader(t, others)
+			clustertest.WantValue(t, next, "k", "v", revision)
+			if now := next.Status().Term; now != term+1 {
+				t.Errorf("the term is %d after one hand-over from %d", now, term)
+			}
+			clustertest.AwaitGone(t, next, leader.ID())
+			wantRemoved(t, leader, "k")
+			wantData(t, leader, "k")
+			clustertest.Put(t, next, "k", "goes on")
+		})
+	}
+}
+
+// TestDemoteLeader: a leader that is demoted hands leadership over, and becomes a non-voter.
+func TestDemoteLeader(t *testing.T) {
+	t.Parallel()
+	nodes := clustertest.StartCluster(t, 3)
+	leader, others := clustertest.Split(t, nodes)
+	if err := wait.Within(t, "demote", func() error { return leader.Demote(wait.Bounded(t), leader.ID()) }); err != nil {
+		t.Fatal(err)
+	}
+	next := clustertest.AwaitLeader(t, others)
+	clustertest.AwaitMember(t, next, leader.ID(), false)
+	revision := clustertest.Put(t, next, "k", "v")
+	if _, err := leader.Get(wait.Bounded(t), "k", node.Stale(revision)); err != nil {
+		t.Fatal(err)
+	}
+	clustertest.WaitReady(t, leader)
+}
+
+// TestLeaveFromFollower: a follower leaves through the leader.
+func TestLeaveFromFollower(t *testing.T) {
+	t.Parallel()
+	nodes := clustertest.StartCluster(t, 3)
+	leader, others := clustertest.Split(t, nodes)
+	revision := clustertest.Put(t, leader, "k", "v")
+	wait.Eventually(t, "it has the data", func() bool { return others[0].Revision() >= revision })
+	if err := wait.Within(t, "leave", func() error { return others[0].Leave(wait.Bounded(t)) }); err != nil {
+		t.Fatal(err)
+	}
+	if !clustertest.Inside(others[0]).Members.Removed.Load() {
+		t.Error("it does not know at once that it has left")
+	}
+	clustertest.AwaitGone(t, leader, others[0].ID())
+	wantRemoved(t, others[0], "k")
+	wantData(t, others[0], "k")
+	if err := wait.Within(t, "leave again", func() error { return others[0].Leave(wait.Bounded(t)) }); err != nil {
+		t.Errorf("leave again: %v", err)
+	}
+}
+
+// TestLeaveAfterALostAnswer: the leader has removed the node, which does not know that. When it asks again, it has left.
+func TestLeaveAfterALostAnswer(t *testing.T) {
+	t.Parallel()
+	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3))
+	if err := leader.Remove(wait.Bounded(t), others[0].ID()); err != nil {
+		t.Fatal(err)
+	}
+	if err := wait.Within(t, "leave", func() error { return others[0].Leave(wait.Bounded(t)) }); err != nil {
+		t.Fatal(err)
+	}
+	if !clustertest.Inside(others[0]).Members.Removed.Load() {
+		t.Error("it does not know at once that it has left")
+	}
+}
+
+// TestRemovedWhileAway: a node is removed while it is stopped or disconnected. Afterwards it asks the
+// others, and shuts its Raft down. Until then it causes no election.
+func TestRemovedWhileAway(t *testing.T) {
+	t.Parallel()
+	nodes := clustertest.StartCluster(t, 3, clustertest.WithHTTP)
+	leader, others := clustertest.Split(t, nodes)
+	gone := others[0]
+	revision := clustertest.Put(t, leader, "k", "v")
+	wait.Eventually(t, "it has the data", func() bool { return gone.Revision() >= revision })
+	clustertest.Stop(t, gone)
+	leader = clustertest.AwaitLeader(t, []*node.Node{leader, others[1]})
+	if err := leader.Remove(wait.Bounded(t), gone.ID()); err != nil {
+		t.Fatal(err)
+	}
+	term := leader.Status().Term
+	config := clustertest.ConfigOf(gone)
+	config.ElectionTimeout = 250 * time.Millisecond // the node waits for multiples of this
+	gone = clustertest.Start(t, config)
+	wantRemoved(t, gone, "k")
+	if clustertest.Inside(gone).Consensus.Raft.State().String() != "Shutdown" {
+		t.Errorf("its Raft is %v", clustertest.Inside(gone).Consensus.Raft.State())
+	}
+	if now := leader.Status().Term; now != term {
+		t.Errorf("term %d was disturbed: it is %d", term, now)
+	}
+	clustertest.Put(t, leader, "k", "goes on")
+}
+
+// TestRefoundedDoesNotRemove: at the address and id of a member there is now a node of another cluster,
+// which was founded again with an empty directory. That does not count as a removal. The node continues
+// when the rest of its own cluster is back.
+func TestRefoundedDoesNotRemove(t *testing.T) {
+	t.Parallel()
+	nodes := clustertest.StartCluster(t, 3)
+	revision := clustertest.Put(t, clustertest.AwaitLeader(t, nodes), "k", "v")
+	for _, n := range nodes {
+		wait.Eventually(t, n.ID()+" has the data", func() bool { return n.Revision() >= revision })
+	}
+	for _, n := range nodes {
+		clustertest.Stop(t, n)
+	}
+	again := clustertest.Single(t)
+	again.ID, again.Raft = nodes[0].ID(), clustertest.ConfigOf(nodes[0]).Raft
+	clustertest.StartReady(t, again)
+	alone := clustertest.Start(t, clustertest.ConfigOf(nodes[1]))
+	if clustertest.Inside(alone).Members.LeaderDeniesMembership(wait.Bounded(t)) {
+		t.Error("the node accepts the leader of another cluster")
+	}
+	other := clustertest.Start(t, clustertest.ConfigOf(nodes[2]))
+	clustertest.WantValue(t, clustertest.AwaitLeader(t, []*node.Node{alone, other}), "k", "v", revision)
+	if clustertest.Inside(alone).Members.Removed.Load() || clustertest.Inside(other).Members.Removed.Load() {
+		t.Error("one says that it was removed")
+	}
+}
+
+// TestRemovedByItsOwnLog: a node that finds its removal in its own log need not ask others. Its Raft
+// keeps running, and if the removal is replaced in the log, the node is a member again.
+func TestRemovedByItsOwnLog(t *testing.T) {
+	t.Parallel()
+	nodes := clustertest.StartCluster(t, 3)
+	leader, others := clustertest.Split(t, nodes)
+	clustertest.Put(t, leader, "k", "v")
+	if err := clustertest.Inside(leader).Consensus.Raft.RemoveServer(clustertest.RaftID(leader), 0, 0).Error(); err != nil {
+		t.Fatal(err)
+	}
+	wantRemoved(t, leader, "k")
+	wantData(t, leader, "k")
+	wait.Eventually(t, "its Raft follows, and has not ended", func() bool { return clustertest.Inside(leader).Consensus.Raft.State() == raft.Follower })
+	clustertest.Put(t, clustertest.AwaitLeader(t, others), "k", "goes on")
+}
+
+// TestRemovedStays: once the leader has reported the removal, the node's own log cannot revoke it, even
+// while Raft is still shutting down.
+func TestRemovedStays(t *testing.T) {
+	t.Parallel()
+	n := clustertest.StartReady(t, clustertest.Single(t))
+	clustertest.Inside(n).Consensus.Inflight.Enter()
+	left := make(chan struct{})
+	go func() { clustertest.Inside(n).Members.Left(); close(left) }()
+	wait.Eventually(t, "it knows", func() bool { return clustertest.Inside(n).Members.Removed.Load() })
+	clustertest.Inside(n).Members.NoteRemoval()
+	if !clustertest.Inside(n).Members.Removed.Load() {
+		t.Error("the node counts itself as a member again")
+	}
+	clustertest.Inside(n).Consensus.Inflight.Leave()
+	<-left
+}
+
+// TestAddVoter: a removed node that is still running can be added again with its data. It catches up as
+// a non-voter, and becomes a voter. If two callers add it at the same time, one succeeds, and both get
+// a correct result.
+func TestAddVoter(t *testing.T) {
+	t.Parallel()
+	var leader, n *node.Node
+	// On a busy machine the log entry of its removal may not reach the node. Then the node asks the leader,
+	// and ends its Raft, so that it cannot be added without a restart.
+	for n == nil || slices.ContainsFunc(clustertest.Inside(n).Consensus.Configuration(), func(s raft.Server) bool { return s.ID == clustertest.RaftID(n) }) {
+		var others []*node.Node
+		leader, others = clustertest.Split(t, clustertest.StartCluster(t, 3, clustertest.WithHTTP))
+		n = others[0]
+		clustertest.Put(t, leader, "k", "before")
+		if err := leader.Remove(wait.Bounded(t), n.ID()); err != nil {
+			t.Fatal(err)
+		}
+		wantRemoved(t, n, "k")
+	}
+	clustertest.Put(t, leader, "k", "meanwhile")
+	added := make(chan error, 2)
+	for range 2 {
+		go func() { added <- leader.AddVoter(wait.Bounded(t), n.ID(), clustertest.ConfigOf(n).Raft) }()
+	}
+	for range 2 {
+		err := wait.Within(t, "adding", func() error { return <-added })
+		if err != nil && !errors.Is(err, node.ErrDuplicateMember) { // it is a voter already
+			t.Error(err)
+		}
+	}
+	clustertest.AwaitMember(t, n, n.ID(), true)
+	wait.Eventually(t, "it knows that it is back", func() bool { return !clustertest.Inside(n).Members.Removed.Load() })
+	clustertest.WaitReady(t, n)
+	revision := clustertest.Put(t, leader, "k", "after")
+	if _, err := n.Get(wait.Bounded(t), "k", node.Stale(revision)); err != nil {
+		t.Fatal(err)
+	}
+}

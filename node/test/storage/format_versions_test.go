@@ -1,0 +1,167 @@
+package storage_test
+
+import (
+	"bytes"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"hash/crc64"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/internal/testing/freeport"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/internal/clustertest"
+	"github.com/watchcast/watchcast/node/internal/datadir"
+	"github.com/watchcast/watchcast/node/internal/raftstore"
+)
+
+// TestNewFormatWithADeadNode: the first renewal needs a format of the log that all members know. A dead node has told that it
+// does.
+func TestNewFormatWithADeadNode(t *testing.T) {
+	t.Parallel()
+	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3))
+	wait.Eventually(t, "the leader has asked the other nodes", func() bool { return len(clustertest.Inside(leader).Dir.Routes()) == 2 })
+	clustertest.Stop(t, others[0])
+	if err := leader.Renew(wait.Bounded(t), "none", time.Minute); !errors.Is(err, fsm.ErrNotFound) {
+		t.Errorf("a renewal of a key that does not exist: %v", err)
+	}
+}
+
+// TestFormatAfterRestore: a restore does not take the cluster back to the format of an older backup, with which an older node
+// could join. A later format than the cluster's needs members that know it.
+func TestFormatAfterRestore(t *testing.T) {
+	t.Parallel()
+	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
+	clustertest.Put(t, n, "k", "v")
+	older, _ := clustertest.BackupOf(t, n)
+	if err := n.Renew(wait.Bounded(t), "none", time.Minute); !errors.Is(err, fsm.ErrNotFound) {
+		t.Fatal(err)
+	}
+	later, info := clustertest.BackupOf(t, n)
+	clustertest.RestoreInto(t, n, older)
+	if now := clustertest.Inside(n).Machine.Format(); now != info.Format || now == fsm.FirstFormat {
+		t.Errorf("after the restore the format is %d; it was %d", now, info.Format)
+	}
+
+	n = clustertest.StartSeed(t, clustertest.InMemory)
+	if err := clustertest.Inside(n).Consensus.Raft.AddNonvoter("n2", raft.ServerAddress(freeport.Address(t)), 0, 0).Error(); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := n.Restore(wait.Bounded(t), bytes.NewReader(later)); !errors.Is(err, node.ErrOldMember) {
+		t.Errorf("with a member that may be older: %v; want %v", err, node.ErrOldMember)
+	}
+}
+
+// withSum writes the checksum of a snapshot's state into Raft's metadata.
+func withSum(t *testing.T, path string, state []byte) []byte {
+	t.Helper()
+	file := filepath.Join(filepath.Dir(path), "meta.json")
+	var meta map[string]any
+	data, err := os.ReadFile(file)
+	if err == nil {
+		err = json.Unmarshal(data, &meta)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	meta["CRC"] = binary.BigEndian.AppendUint64(nil, crc64.Checksum(state, crc64.MakeTable(crc64.ECMA)))
+	if data, err = json.Marshal(meta); err == nil {
+		err = os.WriteFile(file, data, 0o600)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return state
+}
+
+// TestNewerData: data of a newer version are reported as such, with both formats, and not as damaged.
+// They are not changed.
+func TestNewerData(t *testing.T) {
+	t.Parallel()
+	config := clustertest.Single(t)
+	n := clustertest.StartReady(t, config)
+	clustertest.Put(t, n, "k", "v")
+	if err := clustertest.Inside(n).Consensus.Raft.Snapshot().Error(); err != nil {
+		t.Fatal(err)
+	}
+	clustertest.Stop(t, n)
+	states, err := filepath.Glob(filepath.Join(clustertest.Inside(n).Dir.Snapshots(), "*", raftstore.StateFile))
+	if err != nil || len(states) != 1 {
+		t.Fatalf("snapshots %q, %v", states, err)
+	}
+	for _, c := range []struct {
+		file    string
+		change  func(data []byte) []byte
+		refused bool
+		says    string
+	}{
+		{clustertest.Inside(n).Dir.Identity(), func(data []byte) []byte { return append([]byte(`{"format":3,`), data[1:]...) }, true,
+			"wrote the file identity: it has format 3, and this program knows format 1"},
+		{clustertest.Inside(n).Dir.Published(), func(data []byte) []byte { return append([]byte(`{"format":2,`), data[1:]...) }, false,
+			"wrote the file announced: it has format 2, and this program knows format 1"},
+		{states[0], func(data []byte) []byte { data[8] = fsm.Format + 1; return withSum(t, states[0], data) }, true,
+			"a newer version of this program wrote the snapshot: it has format 3, and this program knows format 2; use that version"},
+	} {
+		t.Run(filepath.Base(c.file), func(t *testing.T) {
+			whole, err := os.ReadFile(c.file)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer os.WriteFile(c.file, whole, 0o600)
+			if err := os.WriteFile(c.file, c.change([]byte(string(whole))), 0o600); err != nil {
+				t.Fatal(err)
+			}
+			if !c.refused { // a node can start without the record of published events
+				if err := new(datadir.Published).Load(c.file); !errors.Is(err, node.ErrNewer) || !strings.Contains(err.Error(), c.says) {
+					t.Errorf("%v; want %q", err, c.says)
+				}
+				return
+			}
+			before := clustertest.DirState(t, clustertest.Inside(n).Dir.Raft())
+			again, err := node.Start(wait.Bounded(t), config)
+			if err == nil {
+				clustertest.Stop(t, again)
+			}
+			if !errors.Is(err, node.ErrNewer) || !errors.Is(err, node.ErrCorrupt) || !strings.Contains(err.Error(), c.says) || strings.Contains(err.Error(), "corrupt") {
+				t.Errorf("%v; want %q", err, c.says)
+			}
+			for file, was := range clustertest.DirState(t, clustertest.Inside(n).Dir.Raft()) {
+				if strings.HasSuffix(file, ".wal") && was != before[file] {
+					t.Errorf("%s was changed", file)
+				}
+			}
+		})
+	}
+}
+
+// TestNewerCommand: a node stops when it receives a command that only a newer version understands. If
+// it skipped the command, its state would differ from that of the others.
+func TestNewerCommand(t *testing.T) {
+	t.Parallel()
+	config := clustertest.Single(t)
+	n := clustertest.StartReady(t, config)
+	clustertest.Put(t, n, "k", "v")
+	command := fsm.Command{Op: fsm.CommandPut, Key: "k", Value: []byte("new")}.Append(nil)
+	command[0] = 2
+	clustertest.Inside(n).Consensus.Raft.ApplyLog(raft.Log{Data: command}, 0)
+	wait.Within(t, "the node to stop by itself", func() struct{} { return <-n.Failed() })
+	const says = "a newer version of this program wrote the log entry: it has format 2, and this program knows format 1"
+	if err := n.Err(); !errors.Is(err, node.ErrNewer) || !strings.Contains(err.Error(), says) {
+		t.Errorf("%v; want %q", err, says)
+	}
+	if _, err := clustertest.Inside(n).Machine.Get("k"); err != nil {
+		t.Errorf("stale reads have ended: %v", err)
+	}
+	clustertest.Stop(t, n)
+	if _, err := node.BackupDir(wait.Bounded(t), config.DataDir, t.TempDir(), nil); !errors.Is(err, node.ErrNewer) {
+		t.Errorf("a backup without that command: %v", err)
+	}
+}

@@ -1,0 +1,291 @@
+package storage_test
+
+import (
+	"bytes"
+	"io"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/internal/clustertest"
+	"github.com/watchcast/watchcast/node/internal/consensus"
+	"github.com/watchcast/watchcast/node/internal/raftstore"
+)
+
+// divergedNode is a node that was leader and has restored a backup without a majority. The other nodes
+// are stopped, and one of them is simulated as the leader of the next term. It has an older snapshot.
+type divergedNode struct {
+	t        *testing.T
+	node     *node.Node
+	from     clustertest.Impersonator
+	other    clustertest.Impersonator
+	term     uint64 // term of the simulated leader
+	snapshot *raft.SnapshotMeta
+	data     []byte
+	revision uint64   // revision of the snapshot
+	before   raft.Log // last entry that the node had stored before the restore
+}
+
+func newDivergedNode(t *testing.T, adjust func(*node.Config)) *divergedNode {
+	t.Helper()
+	nodes := clustertest.StartCluster(t, 3, clustertest.KeepDeadLeader, clustertest.NoWaitForRecord, adjust)
+	n, others := clustertest.Split(t, nodes)
+	s := &divergedNode{t: t, node: n, from: clustertest.Impersonate(t, others[0]), other: clustertest.Impersonate(t, others[1]), revision: clustertest.Put(t, n, "k", "v")}
+	compact := func() {
+		t.Helper()
+		if err := clustertest.Inside(n).Consensus.Compact(consensus.MinTrailing); err != nil {
+			t.Fatal(err)
+		}
+	}
+	compact()
+	var in io.Reader
+	var err error
+	s.snapshot, in = clustertest.NewestSnapshot(t, n)
+	if s.data, err = io.ReadAll(in); err != nil {
+		t.Fatal(err)
+	}
+	for range raftstore.SnapshotsKept { // the node also takes newer snapshots of its own
+		clustertest.Put(t, n, "k", "w")
+		compact()
+	}
+	clustertest.Put(t, n, "k", "x")
+	s.before = clustertest.LastEntry(t, n)
+	clustertest.Stop(t, others[0])
+	clustertest.Stop(t, others[1])
+	clustertest.RestoreAlone(t, n, s.from)
+	s.term = clustertest.Inside(n).Consensus.Raft.CurrentTerm() + 1
+	return s
+}
+
+func (s *divergedNode) send() {
+	s.t.Helper()
+	if answer, err := s.from.Install(s.node, s.term, s.snapshot, bytes.NewReader(s.data)); err != nil || !answer.Success {
+		s.t.Fatalf("the snapshot: %+v, %v", answer, err)
+	}
+	if got := s.node.Revision(); got != s.revision {
+		s.t.Fatalf("the node is at revision %d; want %d", got, s.revision)
+	}
+}
+
+// follow sends n entries of a term after the entry behind, and returns the last of them.
+func (s *divergedNode) follow(behind raft.Log, term uint64, n int) (last raft.Log) {
+	s.t.Helper()
+	request := &raft.AppendEntriesRequest{RPCHeader: s.from.Header(), Term: s.term, PrevLogEntry: behind.Index, PrevLogTerm: behind.Term}
+	for range n {
+		behind = raft.Log{Index: behind.Index + 1, Term: term}
+		request.Entries = append(request.Entries, &raft.Log{Index: behind.Index, Term: term, Type: raft.LogNoop})
+	}
+	if !s.from.Send(s.node, request) {
+		s.t.Fatalf("%d entries after %d are refused", n, request.PrevLogEntry)
+	}
+	return behind
+}
+
+// end returns the entry at which the snapshot ends.
+func (s *divergedNode) end() raft.Log {
+	return raft.Log{Index: s.snapshot.Index, Term: s.snapshot.Term}
+}
+
+func (s *divergedNode) restart() {
+	s.t.Helper()
+	clustertest.Stop(s.t, s.node)
+	s.begin()
+}
+
+func (s *divergedNode) wantRevision(want uint64) {
+	s.t.Helper()
+	if got := s.node.Revision(); got != want {
+		s.t.Errorf("the node starts at revision %d; want %d", got, want)
+	}
+}
+
+// begin starts the stopped node.
+func (s *divergedNode) begin() {
+	s.t.Helper()
+	s.node = clustertest.Start(s.t, clustertest.ConfigOf(s.node))
+	s.from, s.other = clustertest.Impersonate(s.t, s.from.Of), clustertest.Impersonate(s.t, s.other.Of) // the old connections were closed
+}
+
+// TestOlderSnapshot: after a restore without a majority, a node follows a leader that sends an older snapshot.
+func TestOlderSnapshot(t *testing.T) {
+	t.Parallel()
+	for name, test := range map[string]func(*testing.T, *divergedNode){
+		"entries after it":          entriesAfterSnapshot,
+		"a commit index beyond it":  commitBeyondSnapshot,
+		"a vote for less":           noVoteForLess,
+		"the next leader's entries": nextLeaderAfterSnapshot,
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			clustertest.OnDiskAndInMemory(t, func(t *testing.T, adjust func(*node.Config)) { test(t, newDivergedNode(t, adjust)) })
+		})
+	}
+	for name, test := range map[string]func(*testing.T, *divergedNode){
+		"restarts":                crashesAroundSnapshot,
+		"a crash before removal":  crashBeforeRemoval,
+		"no log below a snapshot": noLogBelowSnapshot,
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			test(t, newDivergedNode(t, func(*node.Config) {}))
+		})
+	}
+}
+
+// entriesAfterSnapshot: the node accepts the snapshot, although it has newer ones, then a second one that is still
+// older than its former commit index, and entries after that. After a restart it has the entries that it has
+// acknowledged there.
+func entriesAfterSnapshot(t *testing.T, s *divergedNode) {
+	s.send()
+	s.snapshot.Index++
+	if committed := clustertest.Inside(s.node).Consensus.Raft.CommitIndex(); s.snapshot.Index > committed {
+		t.Fatalf("the snapshot is at index %d, above the commit index %d", s.snapshot.Index, committed)
+	}
+	s.send()
+	acknowledged := s.follow(s.end(), s.term, 3)
+	s.follow(acknowledged, s.term, 1)
+	if clustertest.ConfigOf(s.node).InMemory {
+		return
+	}
+	s.restart()
+	s.wantRevision(s.revision)
+	s.follow(acknowledged, s.term, 2)
+}
+
+// commitBeyondSnapshot: the leader reports a commit index beyond the entries that it has sent. The state machine gets
+// the committed entries only once they were sent.
+func commitBeyondSnapshot(t *testing.T, s *divergedNode) {
+	s.send()
+	above := clustertest.Inside(s.node).Consensus.Raft.CommitIndex() + 1 // higher than its own entries, because it has led
+	request := func(entries ...*raft.Log) {
+		t.Helper()
+		if !s.from.Send(s.node, &raft.AppendEntriesRequest{RPCHeader: s.from.Header(), Term: s.term, PrevLogEntry: s.end().Index, PrevLogTerm: s.end().Term, Entries: entries, LeaderCommitIndex: above}) {
+			t.Fatalf("%d entries after the snapshot are refused", len(entries))
+		}
+	}
+	request()
+	if got := clustertest.Inside(s.node).Consensus.Raft.AppliedIndex(); got != s.end().Index {
+		t.Errorf("the node has applied entries that it was not sent, up to %d", got)
+	}
+	var entries []*raft.Log
+	for index := s.end().Index + 1; index <= above; index++ {
+		entries = append(entries, &raft.Log{Index: index, Term: s.term, Type: raft.LogNoop})
+	}
+	request(entries...)
+	if got := clustertest.Inside(s.node).Consensus.Raft.AppliedIndex(); got != above {
+		t.Errorf("the node has applied entries up to %d; want %d", got, above)
+	}
+}
+
+// crashesAroundSnapshot: the node is restarted before the snapshot, before the first entry after it, and later.
+func crashesAroundSnapshot(t *testing.T, s *divergedNode) {
+	restored := s.node.Revision()
+	s.restart()
+	s.send()
+	s.restart()
+	s.wantRevision(restored)
+	s.send()
+	acknowledged := s.follow(s.end(), s.term, 3)
+	s.restart()
+	s.wantRevision(s.revision)
+	s.follow(acknowledged, s.term, 2)
+	if left, err := filepath.Glob(filepath.Join(clustertest.Inside(s.node).Dir.Snapshots(), "*")); err != nil || len(left) > raftstore.SnapshotsKept {
+		t.Errorf("it keeps %q, %v", left, err)
+	}
+}
+
+// noVoteForLess: the node has received an older snapshot and some of the entries after
+// it. Before its restore it had acknowledged more entries. So it grants no vote to a candidate that
+// lacks them, also after a restart. It votes again when it has everything that the new leader started
+// with.
+func noVoteForLess(t *testing.T, s *divergedNode) {
+	less := raft.Log{Index: s.before.Index - 1, Term: s.before.Term}
+	elections := s.term
+	wantNone := func(when string) {
+		t.Helper()
+		elections++
+		if s.other.Votes(s.node, elections, less) {
+			t.Errorf("%s: the node votes for a log without entry %d", when, s.before.Index)
+		}
+		s.term = elections + 1
+		elections++
+	}
+	s.send()
+	wantNone("with the snapshot")
+	last := s.follow(s.end(), s.snapshot.Term, 1)
+	wantNone("with one entry more")
+	if !clustertest.ConfigOf(s.node).InMemory {
+		s.restart()
+		wantNone("started again")
+		s.send()
+		wantNone("sent the snapshot again")
+		last = s.follow(s.end(), s.snapshot.Term, 1)
+	}
+	last = s.follow(last, s.snapshot.Term, int(s.before.Index-last.Index))
+	s.follow(last, s.term, 1)
+	if s.other.Votes(s.node, s.term+1, less) {
+		t.Errorf("it votes for a log that is older than its own")
+	}
+	if !s.other.Votes(s.node, s.term+2, raft.Log{Index: last.Index + 1, Term: s.term}) {
+		t.Error("it does not vote for a log like its own")
+	}
+}
+
+// crashBeforeRemoval: a received snapshot has superseded a newer one of the node's own. The log has
+// caught up with that, but the node crashes before it removes it. The node starts from its own snapshot,
+// and drops the log, which belongs to the received one.
+func crashBeforeRemoval(t *testing.T, s *divergedNode) {
+	restored := s.node.Revision()
+	superseded, _ := clustertest.NewestSnapshot(t, s.node)
+	aside := filepath.Join(t.TempDir(), superseded.ID)
+	path := filepath.Join(clustertest.Inside(s.node).Dir.Snapshots(), superseded.ID)
+	if err := os.CopyFS(aside, os.DirFS(path)); err != nil {
+		t.Fatal(err)
+	}
+	s.send()
+	s.follow(s.end(), s.term, int(superseded.Index-s.end().Index)+10)
+	if _, err := os.Stat(path); !os.IsNotExist(err) {
+		t.Fatalf("the superseded snapshot was not removed: %v", err)
+	}
+	clustertest.Stop(t, s.node)
+	if err := os.Rename(aside, path); err != nil {
+		t.Fatal(err)
+	}
+	s.begin()
+	s.wantRevision(restored)
+	if last, err := clustertest.Inside(s.node).Consensus.Store.Log.LastIndex(); err != nil || last > 0 {
+		t.Errorf("the log ends at %d, %v; want none", last, err)
+	}
+	s.send()
+	s.follow(s.end(), s.term, 1)
+}
+
+// noLogBelowSnapshot: the node has restored a backup without a majority, and was restarted. It
+// accepts no entries from the start of the log, because its state would then differ from the leader's.
+func noLogBelowSnapshot(t *testing.T, s *divergedNode) {
+	b, above, membership := clustertest.Inside(s.node).Machine.Backup(), clustertest.Inside(s.node).Consensus.Raft.LastIndex()+10, clustertest.Inside(s.node).Consensus.Raft.GetConfiguration()
+	cluster, _ := clustertest.Inside(s.node).Machine.Cluster()
+	clustertest.Stop(t, s.node)
+	// A snapshot of another restore that a crash has interrupted.
+	clustertest.StoreSnapshot(t, clustertest.ConfigOf(s.node), b, cluster, above, s.term-1, membership)
+	s.begin()
+	request := &raft.AppendEntriesRequest{RPCHeader: s.from.Header(), Term: s.term, Entries: []*raft.Log{{Index: 1, Term: s.term, Type: raft.LogNoop}}}
+	if s.from.Send(s.node, request) {
+		t.Error("the node accepts the first log entry, although it has the state of the backup")
+	}
+	s.send()
+	s.follow(s.end(), s.term, 1)
+}
+
+// nextLeaderAfterSnapshot: the log of a node starts directly after a snapshot that it has
+// received. Entries of the next leader replace all entries after it; the node needs no new snapshot.
+func nextLeaderAfterSnapshot(t *testing.T, s *divergedNode) {
+	s.snapshot.Index, s.snapshot.Term = clustertest.Inside(s.node).Consensus.Raft.LastIndex()+10, s.term
+	s.send()
+	s.follow(s.end(), s.term, 5)
+	s.term++
+	s.follow(s.end(), s.term, 1)
+}

@@ -1,0 +1,296 @@
+package watch_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	natsgo "github.com/nats-io/nats.go"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/internal/testing/faultnet"
+	"github.com/watchcast/watchcast/internal/testing/freeport"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/node/internal/clustertest"
+)
+
+// TestMirrorsShowWholeRevisions: while batches are written and the leader dies, no reader of a mirror ever sees a part
+// of a batch, whether the pattern matches all of it or not. In the end each mirror equals the store. This holds for
+// mirrors over NATS and in the program of a node.
+func TestMirrorsShowWholeRevisions(t *testing.T) {
+	t.Parallel()
+	nodes := clustertest.StartCluster(t, 3)
+	var urls []string
+	for _, n := range nodes {
+		urls = append(urls, n.NATSURL())
+	}
+	writer := clustertest.ClientOn(t, clustertest.Connect(t, strings.Join(urls, ","), nats.ClientConn()...))
+	leader := clustertest.AwaitLeader(t, nodes)
+	var mirrors []*fanout.Mirror
+	for i, n := range nodes {
+		sources := []fanout.Source{clustertest.ClientOn(t, clustertest.Connect(t, strings.Join(append(urls[i:], urls[:i]...), ","), append(nats.ClientConn(), natsgo.DontRandomize())...))}
+		if n != leader {
+			sources = append(sources, n)
+		}
+		for _, s := range sources {
+			m, err := s.Mirror(wait.Bounded(t), "app.>")
+			if err != nil {
+				t.Fatal(err)
+			}
+			t.Cleanup(m.Close)
+			mirrors = append(mirrors, m)
+		}
+	}
+
+	var over atomic.Bool
+	var looks atomic.Int64
+	var readers sync.WaitGroup
+	for i, m := range mirrors {
+		readers.Go(func() {
+			tick := time.NewTicker(50 * time.Microsecond)
+			defer tick.Stop()
+			for ; !over.Load(); <-tick.C {
+				s := m.State()
+				a, _ := s.Get("app.a")
+				b, _ := s.Get("app.b")
+				if looks.Add(1); string(a) != string(b) {
+					t.Errorf("mirror %d shows %s and %s at revision %d", i, a, b, s.Revision())
+					return
+				}
+			}
+		})
+	}
+	const batches = 300
+	var last string
+	for i := range batches {
+		last = fmt.Sprint(i)
+		operations := []nats.Operation{{Key: "app.a", Value: []byte(last)}, {Key: "other", Value: []byte(last)}, {Key: "app.b", Value: []byte(last)}}
+		if i%2 == 0 {
+			operations = append(operations[:1], operations[2:]...)
+		}
+		if _, err := writer.Batch(wait.Bounded(t), operations); err != nil {
+			t.Fatal(err)
+		}
+		if i == batches/2 {
+			go leader.Close()
+		}
+	}
+	for i, m := range mirrors {
+		wait.Eventually(t, fmt.Sprintf("mirror %d has the last batch", i), func() bool {
+			v, _ := m.Get("app.b")
+			return string(v) == last
+		})
+	}
+	over.Store(true)
+	readers.Wait()
+	t.Logf("%d looks at %d mirrors", looks.Load(), len(mirrors))
+}
+
+// TestMirrorIsCurrentSoon: a change is in the mirror soon after its write was answered, also the last batch of which the
+// pattern matches a part.
+func TestMirrorIsCurrentSoon(t *testing.T) {
+	t.Parallel()
+	n := clustertest.StartReady(t, clustertest.Single(t))
+	c := clustertest.ClientOn(t, clustertest.Connect(t, n.NATSURL(), nats.ClientConn()...))
+	m, err := c.Mirror(wait.Bounded(t), "app.*")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(m.Close)
+	began := time.Now()
+	for i := range 20 {
+		want := fmt.Sprint(i)
+		revision, err := c.Batch(wait.Bounded(t), []nats.Operation{{Key: "app.a", Value: []byte(want)}, {Key: "other"}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		for changes := range m.Changes(wait.Bounded(t)) {
+			if v, _ := m.Get("app.a"); string(v) == want {
+				if s := m.State(); len(changes) == 0 || s.Revision() < revision {
+					t.Errorf("the state is at revision %d after %d changes; want %d", s.Revision(), len(changes), revision)
+				}
+				break
+			}
+		}
+	}
+	if took := time.Since(began); took > 20*time.Second {
+		t.Errorf("20 changes took %v to appear", took)
+	}
+}
+
+// TestMirrorTellsThatItIsStale: without its node a mirror keeps its keys and says that they may be old. When the node is
+// back, it is current again, and has lost the keys that were deleted meanwhile.
+func TestMirrorTellsThatItIsStale(t *testing.T) {
+	t.Parallel()
+	n := clustertest.StartReady(t, clustertest.Single(t))
+	clustertest.Put(t, n, "app.a", "1")
+	clustertest.Put(t, n, "app.b", "1")
+	k := faultnet.NewLink(t, strings.TrimPrefix(n.NATSURL(), "nats://"))
+	m, err := clustertest.ClientOn(t, clustertest.LinkConn(t, k)).Mirror(wait.Bounded(t), "app.*")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(m.Close)
+	if m.Stale() != nil || m.State().Len() != 2 {
+		t.Fatalf("a new mirror has %d keys and is stale: %v", m.State().Len(), m.Stale())
+	}
+	k.Refuse(true)
+	k.Cut()
+	wait.Eventually(t, "the mirror says that it is stale", func() bool { return m.Stale() != nil })
+	if m.State().Len() != 2 {
+		t.Error("a stale mirror has lost keys")
+	}
+	if _, err := n.Delete(wait.Bounded(t), "app.a"); err != nil {
+		t.Fatal(err)
+	}
+	k.Refuse(false)
+	wait.Eventually(t, "the mirror is current", func() bool { return m.Stale() == nil })
+	if _, ok := m.Get("app.a"); ok || m.State().Len() != 1 {
+		t.Errorf("a key that was deleted meanwhile is in the mirror, which has %d keys", m.State().Len())
+	}
+	k.Refuse(true)
+	k.Cut()
+	if _, err := n.Delete(wait.Bounded(t), "app.b"); err != nil {
+		t.Fatal(err)
+	}
+	k.Refuse(false)
+	wait.Eventually(t, "the last key is gone", func() bool { return m.State().Len() == 0 && m.Stale() == nil })
+}
+
+// TestMirrorOfAnotherCluster: when a node comes back with another data directory and without keys, a mirror keeps what it
+// has, and says so. When the other cluster has more keys than it lacks, they replace those of the first one.
+func TestMirrorOfAnotherCluster(t *testing.T) {
+	t.Parallel()
+	config := clustertest.SingleInMemory(t)
+	config.NATS = freeport.Address(t)
+	n := clustertest.StartReady(t, config)
+	for i := range 10 {
+		clustertest.Put(t, n, fmt.Sprint("app.a", i%2), "1")
+	}
+	m, err := clustertest.ClientOn(t, clustertest.Connect(t, n.NATSURL(), nats.ClientConn()...)).Mirror(wait.Bounded(t), "app.*")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(m.Close)
+	beacons, err := clustertest.Connect(t, n.NATSURL()).SubscribeSync(clustertest.ConfigOf(n).Subjects.Beacon())
+	for range 3 { // after each of them the mirror looks whose keys it has
+		if err == nil {
+			_, err = beacons.NextMsgWithContext(wait.Bounded(t))
+		}
+	}
+	if err == nil {
+		err = n.Close()
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	n = clustertest.StartReady(t, config)
+	wait.Eventually(t, "the mirror notices the other cluster", func() bool {
+		return m.Stale() != nil && strings.Contains(m.Stale().Error(), "another cluster")
+	})
+	if v, _ := m.Get("app.a1"); string(v) != "1" {
+		t.Errorf("the value is %q now", v)
+	}
+	if err := m.Wait(wait.Bounded(t), clustertest.Put(t, n, "app.b", "2")); err != nil { // a revision that the first cluster has passed long before
+		t.Fatal(err)
+	}
+	if s := m.State(); s.Len() != 3 || s.Entry("app.b") == nil {
+		t.Errorf("after a write in the other cluster the mirror has %d keys; want its old ones and the new one", s.Len())
+	}
+	clustertest.Put(t, n, "app.c", "3")
+	wait.Eventually(t, "the mirror has the other cluster's keys", func() bool { return m.State().Len() == 2 && m.State().Entry("app.c") != nil && m.Stale() == nil })
+	for _, key := range []string{"app.b", "app.c"} {
+		if _, err := n.Delete(wait.Bounded(t), key); err != nil {
+			t.Fatal(err)
+		}
+	}
+	wait.Eventually(t, "the keys are deleted", func() bool { return m.State().Len() == 0 })
+}
+
+// TestMirrorLeavesWrongNode: a client is connected to a node that was started with the wrong data directory, and finds one
+// that has its keys.
+func TestMirrorLeavesWrongNode(t *testing.T) {
+	t.Parallel()
+	right, wrong := clustertest.Single(t), clustertest.SingleInMemory(t)
+	right.NATS, wrong.NATS = freeport.Address(t), freeport.Address(t)
+	n := clustertest.StartReady(t, right)
+	clustertest.Put(t, n, "app.a", "1")
+	stays := freeport.Address(t) // the address that the right node has later
+	conn := clustertest.Connect(t, "nats://"+right.NATS+",nats://"+wrong.NATS+",nats://"+stays, append(nats.ClientConn(), natsgo.DontRandomize())...)
+	m, err := clustertest.ClientOn(t, conn).Mirror(wait.Bounded(t), "app.*")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(m.Close)
+	clustertest.Stop(t, n)
+	clustertest.StartReady(t, wrong)
+	wait.Eventually(t, "the mirror notices the other cluster", func() bool {
+		return m.Stale() != nil && strings.Contains(m.Stale().Error(), "another cluster")
+	})
+	right.NATS = stays
+	clustertest.Put(t, clustertest.StartReady(t, right), "app.a", "2")
+	wait.Eventually(t, "the mirror has the right node's keys", func() bool {
+		v, _ := m.Get("app.a")
+		return string(v) == "2" && m.Stale() == nil
+	})
+}
+
+// TestMirrorWaitsForRefusedWrites: a mirror reaches the revision of a write that has changed nothing, in the program of a
+// node and over NATS.
+func TestMirrorWaitsForRefusedWrites(t *testing.T) {
+	t.Parallel()
+	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
+	clustertest.Put(t, n, "app.a", "1")
+	for name, source := range map[string]fanout.Source{"node": n, "client": clustertest.ClientOn(t, clustertest.Connect(t, n.NATSURL(), nats.ClientConn()...))} {
+		m, err := source.Mirror(wait.Bounded(t), "app.>")
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, err := n.CompareAndSet(wait.Bounded(t), "app.a", 0, nil); !errors.Is(err, fsm.ErrConflict) {
+			t.Fatal(err)
+		}
+		if err := m.Wait(wait.Bounded(t), n.Revision()); err != nil {
+			t.Errorf("%s: %v", name, err)
+		}
+		m.Close()
+	}
+}
+
+// TestMirrorBeforeTheNode: a mirror that is asked for before a node runs waits for it, for longer than a request may take.
+// If its context ends, the error tells what is missing.
+func TestMirrorBeforeTheNode(t *testing.T) {
+	t.Parallel()
+	config := clustertest.SingleInMemory(t)
+	config.NATS = freeport.Address(t)
+	conn := clustertest.Connect(t, "nats://"+config.NATS, append(nats.ClientConn(), natsgo.RetryOnFailedConnect(true))...)
+	c, err := nats.NewClient(nats.ClientOptions{Conn: conn, Timeout: 10 * time.Millisecond})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(c.Close)
+	soon, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+	defer cancel()
+	if _, err := c.Mirror(soon, ">"); !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "no connection to a broker") {
+		t.Errorf("without a node: %v", err)
+	}
+	var starting sync.WaitGroup
+	starting.Go(func() {
+		<-soon.Done()
+		clustertest.Put(t, clustertest.StartReady(t, config), "a", "1")
+	})
+	m, err := c.Mirror(wait.Bounded(t), ">")
+	starting.Wait()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if wait.Eventually(t, "the mirror has the key", func() bool { _, ok := m.Get("a"); return ok }); m.Stale() != nil {
+		t.Errorf("the mirror is stale: %v", m.Stale())
+	}
+}
