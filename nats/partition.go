@@ -97,7 +97,7 @@ func (c *Client) leavePartition() {
 		urls = append(urls, s.URL.String())
 	}
 	if conn.SetServerPool(urls) == nil { // fails only if the connection is closed
-		c.o.Logger.Warn("the NATS server has lost contact with most of its cluster; trying the other servers", "server", conn.ConnectedUrlRedacted())
+		c.o.Logger.Warn("leaving a NATS server that has lost contact with most of its cluster", "server", conn.ConnectedUrlRedacted())
 		conn.ForceReconnect()
 	}
 }

@@ -3,10 +3,14 @@ package lock
 import (
 	"context"
 	"errors"
+	"net"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	natsgo "github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/nats"
@@ -101,4 +105,48 @@ func TestLeaseEndsWhileARenewalHangs(t *testing.T) {
 			}
 		})
 	}
+}
+
+// blockingDialer makes one connection, whose writes block from the moment blocked is set until free is closed.
+type blockingDialer struct {
+	net.Conn
+	blocked atomic.Bool
+	free    chan struct{}
+}
+
+func (d *blockingDialer) Dial(network, address string) (_ net.Conn, err error) {
+	d.Conn, err = net.Dial(network, address)
+	return d, err
+}
+
+func (d *blockingDialer) Write(p []byte) (int, error) {
+	if d.blocked.Load() {
+		<-d.free
+	}
+	return d.Conn.Write(p)
+}
+
+// TestLockOnABlockedConnection checks that the lock is lost, and that Release returns, while nats.go is stuck in a write.
+func TestLockOnABlockedConnection(t *testing.T) {
+	t.Parallel()
+	n, ctx := nodetest.Start(t), natstest.Context(t)
+	d := &blockingDialer{free: make(chan struct{})}
+	c, err := nats.Dial(ctx, n.NATSURL(), natsgo.SetCustomDialer(d))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	defer close(d.free)
+	l, err := Acquire(ctx, c, "jobs", 2*time.Second)
+	if err != nil {
+		t.Fatal(err)
+	}
+	d.blocked.Store(true)
+	natstest.Receive(t, ctx, "the context ends", l.Context().Done())
+	if cause := context.Cause(l.Context()); !errors.Is(cause, ErrLost) {
+		t.Errorf("the cause is %v", cause)
+	}
+	released := make(chan struct{})
+	go func() { l.Release(); close(released) }()
+	natstest.Receive(t, ctx, "Release returns", released)
 }
