@@ -17,21 +17,21 @@ const module = "github.com/watchcast/watchcast/"
 // none of them the client.
 func TestImportsGoOneWay(t *testing.T) {
 	allowed := map[string][]string{ // a name that ends with a slash is for all packages below
-		"fanout":              {},
-		"fanout/fanouttest":   {"fanout"},
-		"fsm":                 {"fanout"},
-		"nats/protocol":       {"fanout", "internal/jsonerr", "internal/textfile"},
-		"nats/publisher":      {"fanout", "nats/protocol", "internal/jsonerr", "internal/textfile"},
-		"nats/service":        {"fanout", "nats/protocol", "internal/jsonerr", "internal/logging", "internal/textfile"},
-		"nats":                {"fanout", "nats/", "internal/jsonerr", "internal/logging", "internal/reload", "internal/textfile"},
-		"raftwatch":           {"fanout", "fsm", "nats/protocol", "nats/publisher", "nats/service", "internal/jsonerr", "internal/logging", "internal/textfile"},
-		"node":                {"fanout", "fsm", "nats", "nats/", "internal/archive", "internal/certs", "internal/jsonerr", "internal/logging", "internal/reload", "internal/textfile", "node/internal/"},
-		"internal/cli/server": {"fanout", "fsm", "nats", "nats/", "node", "node/internal/", "internal/"},
-		"cmd/node":            {"internal/", "fanout", "fsm", "nats", "nats/", "node", "node/internal/"},
-		"cmd/subscriber":      {"internal/", "fanout", "nats", "nats/"},
-		"internal/cli/client": {"fanout", "nats", "nats/", "internal/"},
-		"internal/archive":    {"fanout", "fsm"},
-		"internal/keyfile":    {"fanout", "internal/jsonerr", "internal/textfile"},
+		"fanout":               {},
+		"fanout/fanouttest":    {"fanout"},
+		"fsm":                  {"fanout"},
+		"nats/protocol":        {"fanout", "internal/jsonerr", "internal/textfile"},
+		"nats/publisher":       {"fanout", "nats/protocol", "internal/jsonerr", "internal/textfile"},
+		"nats/service":         {"fanout", "nats/protocol", "internal/jsonerr", "internal/logging", "internal/textfile"},
+		"nats":                 {"fanout", "nats/", "internal/jsonerr", "internal/logging", "internal/reload", "internal/textfile"},
+		"raftwatch":            {"fanout", "fsm", "nats/protocol", "nats/publisher", "nats/service", "internal/jsonerr", "internal/logging", "internal/textfile"},
+		"node":                 {"fanout", "fsm", "nats", "nats/", "internal/archive", "internal/certs", "internal/jsonerr", "internal/logging", "internal/reload", "internal/textfile", "node/internal/"},
+		"cmd/internal/server":  {"fanout", "fsm", "nats", "nats/", "node", "node/internal/", "internal/"},
+		"cmd/node":             {"internal/", "fanout", "fsm", "nats", "nats/", "node", "node/internal/"},
+		"cmd/subscriber":       {"internal/", "fanout", "nats", "nats/"},
+		"cmd/internal/client":  {"fanout", "nats", "nats/", "internal/"},
+		"internal/archive":     {"fanout", "fsm"},
+		"cmd/internal/keyfile": {"fanout", "internal/jsonerr", "internal/textfile"},
 	}
 	// What package node is made of, from the bottom up.
 	for pkg, may := range map[string][]string{

@@ -2,8 +2,8 @@
 package main
 
 import (
-	"github.com/watchcast/watchcast/internal/cli"
-	"github.com/watchcast/watchcast/internal/cli/server"
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/server"
 )
 
 func main() {

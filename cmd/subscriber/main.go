@@ -2,8 +2,8 @@
 package main
 
 import (
-	"github.com/watchcast/watchcast/internal/cli"
-	"github.com/watchcast/watchcast/internal/cli/client"
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/client"
 )
 
 func main() { cli.Main(client.Subscriber) }

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/watchcast/watchcast/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/cli"
 )
 
 // TestAdvice: for what people type who know other programs, the message names what to type instead.

@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/cli"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/nodetest"
 )

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/watchcast/watchcast/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/nodetest"
 )

@@ -10,7 +10,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/watchcast/watchcast/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/cli"
 )
 
 const completionText = `Usage: watchcast completion bash|zsh|fish

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/watchcast/watchcast/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/cli"
 )
 
 // TestCompletionInBash runs the script in bash, and completes lines as bash does when Tab is pressed.

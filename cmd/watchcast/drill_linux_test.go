@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/internal/archive"
-	"github.com/watchcast/watchcast/internal/cli"
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/nats"
 )

@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/nats/lock"
 	"github.com/watchcast/watchcast/node"

@@ -8,10 +8,9 @@ import (
 	"os"
 	"strings"
 
-	"github.com/watchcast/watchcast/internal/cli"
-	"github.com/watchcast/watchcast/internal/cli/client"
-	"github.com/watchcast/watchcast/internal/cli/server"
-	"github.com/watchcast/watchcast/internal/given"
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/client"
+	"github.com/watchcast/watchcast/cmd/internal/server"
 )
 
 const help = `Usage: watchcast COMMAND
@@ -80,7 +79,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	advice := "see watchcast --help"
 	meant, known := synonyms[name]
 	if !known {
-		meant = given.Closest(name, commands)
+		meant = cli.Closest(name, commands)
 	}
 	if meant != "" {
 		advice = "do you mean " + meant + "?"

@@ -11,7 +11,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/watchcast/watchcast/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 )
 

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/internal/testing/longtest"
 )
 

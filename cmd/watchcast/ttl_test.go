@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/watchcast/watchcast/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/cli"
 )
 
 // TestTTL: the command takes the same times to live as NATS and HTTP, and refuses 0, which would be for

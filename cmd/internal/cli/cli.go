@@ -1,0 +1,89 @@
+// Package cli has what all commands share: exit codes, the parsing of flags, and the handling of
+// signals.
+package cli
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"os"
+	"os/signal"
+	"strings"
+	"syscall"
+
+	"github.com/alecthomas/kong"
+)
+
+// Exit codes.
+const (
+	OK       = 0
+	Failed   = 1 // standard error has the reason
+	Usage    = 2 // wrong flags, environment or configuration file
+	NotFound = 3 // the key does not exist
+	Conflict = 4 // the key is not at the revision that the write requires
+)
+
+// Environment is the prefix of the environment variables for flags.
+const Environment = "WATCHCAST"
+
+// NodeSettings is the settings file of the node that the packages install.
+const NodeSettings = "/etc/watchcast/watchcast.yaml"
+
+// Parse fills flags, a pointer to a struct with kong's tags, from args and the environment. If done is
+// true, the command must end with the exit code code: either the user asked for help, or Parse has
+// printed an error.
+func Parse(flags any, name, description string, args []string, stdout, stderr io.Writer, options ...kong.Option) (parser *kong.Kong, code int, done bool) {
+	parser, code, done, err := Read(flags, name, description, args, stdout, stderr, options...)
+	if err != nil {
+		PrintUsageError(stderr, name, err)
+		return nil, Usage, true
+	}
+	return parser, code, done
+}
+
+// Read is [Parse], but returns an error instead of printing it.
+func Read(flags any, name, description string, args []string, stdout, stderr io.Writer, options ...kong.Option) (parser *kong.Kong, code int, done bool, err error) {
+	// The cluster secret is taken as it is, with any white space. All nodes must have the same one,
+	// and older versions do not trim it.
+	CleanEnvironment(Environment, "CLUSTER_SECRET")
+	parser, err = kong.New(flags, append(options,
+		kong.Name(name),
+		kong.Description(description),
+		kong.DefaultEnvars(Environment),
+		kong.Writers(stdout, stderr),
+		VerbatimStrings(),
+		DecimalIntegers(),
+		kong.Exit(func(c int) { code, done = c, true }),
+		kong.ConfigureHelp(kong.HelpOptions{Compact: true, WrapUpperBound: 100}),
+		kong.ValueFormatter(func(v *kong.Value) string { return v.Help }),
+	)...)
+	var parsed *kong.Context
+	if err == nil {
+		parsed, err = parser.Parse(args)
+	}
+	if done {
+		return nil, code, true, nil
+	}
+	if err == nil {
+		err = CheckFlags(parsed)
+	}
+	return parser, OK, false, err
+}
+
+// PrintUsageError prints an error about the flags of a command, on one line.
+func PrintUsageError(stderr io.Writer, name string, err error) {
+	fmt.Fprintf(stderr, "%s: %s; see %s --help\n", name, OneLine(err), name)
+}
+
+// OneLine returns the text of an error with its line breaks replaced by semicolons.
+func OneLine(err error) string {
+	return strings.Join(strings.FieldsFunc(err.Error(), func(r rune) bool { return r == '\n' }), "; ")
+}
+
+// Main runs a command and exits with its exit code. The first SIGINT or SIGTERM cancels ctx, a second
+// one ends the process.
+func Main(command func(ctx context.Context, args []string, stdout, stderr io.Writer) int) {
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	context.AfterFunc(ctx, stop)
+	os.Exit(command(ctx, os.Args[1:], os.Stdout, os.Stderr))
+}

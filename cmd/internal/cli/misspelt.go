@@ -1,0 +1,95 @@
+package cli
+
+import (
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/agnivade/levenshtein"
+	"github.com/alecthomas/kong"
+)
+
+// Environment variables that tell the command of a watch what has changed.
+const (
+	ChangedKey     = "WATCHCAST_KEY"
+	ChangedValue   = "WATCHCAST_VALUE"
+	ChangeOp       = "WATCHCAST_OP"
+	ChangeRevision = "WATCHCAST_REVISION"
+)
+
+// ChangeVariables are all of them.
+var ChangeVariables = []string{ChangedKey, ChangedValue, ChangeOp, ChangeRevision}
+
+// Misspelt is an environment variable that belongs to no flag, and the variable that was
+// probably meant.
+type Misspelt struct{ Variable, Meant string }
+
+// MisspeltIn returns the environment variables with the prefix that look like a misspelt
+// variable of a flag. It ignores variables that have the prefix for another reason: those of
+// other commands, which others lists without the prefix, those that describe a change, and those
+// that Kubernetes and Docker set for a service.
+//
+// The function closest decides which name was meant: [Closest], or [Typo] if others is not
+// complete.
+func MisspeltIn(prefix string, app *kong.Application, closest func(name string, names []string) string, others ...string) (found []Misspelt) {
+	prefix += "_"
+	names := slices.Clone(others)
+	for _, f := range app.Flags {
+		for _, env := range f.Envs {
+			names = append(names, strings.TrimPrefix(env, prefix))
+		}
+	}
+	for _, line := range os.Environ() {
+		variable, _, _ := strings.Cut(line, "=")
+		name, ours := strings.CutPrefix(variable, prefix)
+		if !ours || slices.Contains(names, name) || slices.Contains(ChangeVariables, variable) || service.MatchString(variable) {
+			continue
+		}
+		if meant := closest(name, names); meant != "" {
+			found = append(found, Misspelt{variable, prefix + meant})
+		}
+	}
+	return found
+}
+
+// service matches the variables that Kubernetes and Docker set for a service, such as
+// WATCHCAST_SERVICE_HOST, WATCHCAST_PORT and WATCHCAST_NATS_PORT_4222_TCP_ADDR.
+var service = regexp.MustCompile(`_SERVICE_(HOST|PORT(_.+)?)$|_PORT(_\d+_(TCP|UDP|SCTP)(_(PROTO|PORT|ADDR))?)?$`)
+
+// Typo returns the name in names that differs from name by a single letter, or "".
+func Typo(name string, names []string) string { return within(1, name, names) }
+
+// within returns the most similar name that differs by at most the given number of letters, or
+// "".
+func within(letters int, name string, names []string) (meant string) {
+	for _, n := range names {
+		d := levenshtein.ComputeDistance(strings.ToLower(n), strings.ToLower(name))
+		if d <= letters && (d < 2 || len(n) > 4) {
+			letters, meant = d-1, n
+		}
+	}
+	return meant
+}
+
+// Closest returns the name in names that was probably meant by name, or "". The two differ by at
+// most two letters, or one if the name is short. Or name contains all words of the other one, or
+// begins with it.
+func Closest(name string, names []string) (meant string) {
+	if meant := within(2, name, names); meant != "" {
+		return meant
+	}
+	words := wordsOf(name)
+	for _, n := range names {
+		allIn := !slices.ContainsFunc(wordsOf(n), func(w string) bool { return !slices.Contains(words, w) })
+		begins := len(n) >= 4 && strings.HasPrefix(strings.ToLower(name), strings.ToLower(n))
+		if len(n) > len(meant) && (allIn || begins) {
+			meant = n
+		}
+	}
+	return meant
+}
+
+func wordsOf(name string) []string {
+	return strings.FieldsFunc(strings.ToLower(name), func(r rune) bool { return r == '_' || r == '-' })
+}

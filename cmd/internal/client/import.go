@@ -1,0 +1,230 @@
+package client
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"iter"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/watchcast/watchcast/cmd/internal/keyfile"
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/nats"
+)
+
+const importText = `Sets the keys in a file, in a directory with a file for each key, or on standard input. Keys that have their value already are not written again.
+
+    watchcast import app.yaml --prefix app             db: {host: x} sets app.db.host
+    watchcast import app.yaml --prefix app --dry-run   only shows what would change
+    consul kv export app/ | watchcast import -         app/db/host sets app.db.host
+
+If an import fails half way, it says how much was written. Repeat it for the rest.
+
+Exit codes: 0 done, 1 failed, 2 wrong use or a file that cannot be read; then nothing was written.`
+
+type importFlags struct {
+	Prefix string `env:"-" placeholder:"KEY" help:"Put this key and a dot before each key of the file."`
+	DryRun bool   `name:"dry-run" short:"n" env:"-" help:"Write nothing; print a line for each key that would be set (+), changed (~) or deleted (-)."`
+	Delete bool   `env:"-" help:"Delete the keys below --prefix that the file does not contain, except the keys of locks."`
+	Format string `short:"f" placeholder:"FORMAT" env:"-" help:"json, yaml, env or properties (that of the file's name; json for standard input)."`
+	From   string `arg:"" name:"file" help:"File, directory, or - for standard input."`
+	request
+}
+
+// Import is the command watchcast import.
+func Import(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
+	const name = "watchcast import"
+	f := &importFlags{}
+	if code, done := parse(f, name, importText, dashedText, args, stdout, stderr); done {
+		return code
+	}
+	root, err := f.root()
+	var wanted map[string]keyfile.Entry
+	if err == nil {
+		wanted, err = f.wanted(ctx, root, stdin, newReporter(name, stderr))
+	}
+	if err != nil {
+		return ended(name, err, stderr)
+	}
+	return f.ask(ctx, name, stderr, func(c *nats.Client) error {
+		p := newProgress(stderr)
+		defer p.end()
+		below := ""
+		if f.Delete {
+			below = root
+		}
+		d, err := compare(ctx, c, wanted, below, p)
+		if err != nil {
+			return err
+		}
+		p.end()
+		d.Warn(newReporter(name, stderr).line)
+		if f.DryRun {
+			if len(d.Changes) == 0 {
+				fmt.Fprintf(stderr, "%s: nothing would change; %s unchanged\n", name, count(d.Unchanged, "key"))
+			}
+			return cannotPrint(d.Print(stdout))
+		}
+		written, err := c.Import(ctx, d.operations(), func(n int) { p.show("%d of %d changes written", n, len(d.Changes)) })
+		p.end()
+		if refused, coded := errors.AsType[*nats.Error](err); coded && written == 0 && errors.Is(err, nats.ErrTooLarge) {
+			refused.Description = fmt.Sprintf("%s: %s; nothing was written", fanout.SubjectForm(d.Changes[d.longest()].Key), refused.Description)
+		}
+		if err != nil {
+			return halfway(ctx, written, fmt.Sprintf("of %s written", count(len(d.Changes), "change")), err)
+		}
+		return cannotPrint(d.Summary(stdout, f.JSON))
+	})
+}
+
+// root returns the key of --prefix, which may also be given as app. and app.>, or "".
+func (f *importFlags) root() (string, error) {
+	switch {
+	case f.Delete && f.Prefix == "":
+		return "", wrong("--delete needs --prefix, below which it deletes keys")
+	case f.DryRun && f.JSON:
+		return "", wrong("--dry-run prints lines; leave out --json")
+	case f.Prefix == "":
+		return "", nil
+	}
+	return keyOf(strings.TrimSuffix(strings.TrimSuffix(f.Prefix, ">"), "."))
+}
+
+// wanted returns the entries of the file by key.
+func (f *importFlags) wanted(ctx context.Context, root string, stdin io.Reader, say *reporter) (map[string]keyfile.Entry, error) {
+	entries, err := readEntries(ctx, f.From, f.Format, stdin, say)
+	if err != nil {
+		return nil, err
+	}
+	if len(entries) == 0 && f.Delete {
+		return nil, wrong("%s has no keys, so all keys below %s would be deleted; if you want that: watchcast delete --all '%s.>'", f.From, f.Prefix, fanout.SubjectForm(root))
+	}
+	if root != "" {
+		root += "."
+	}
+	wanted := make(map[string]keyfile.Entry, len(entries))
+	for _, e := range entries {
+		e.Key = root + e.Key
+		if err := fanout.CheckKey(e.Key); err != nil {
+			return nil, wrong("%s: the key %.40q…: %s", f.From, e.Key, plain(err))
+		}
+		wanted[e.Key] = e
+	}
+	return wanted, nil
+}
+
+// readEntries reads a file, a directory, or standard input if path is a dash.
+func readEntries(ctx context.Context, path, flag string, stdin io.Reader, say *reporter) ([]keyfile.Entry, error) {
+	in, from := stdin, "standard input"
+	if path != "-" {
+		info, err := os.Stat(path)
+		if err == nil && info.IsDir() {
+			if flag != "" {
+				return nil, wrong("%s is a directory, with a file for each key; leave out --format", path)
+			}
+			entries, left, err := keyfile.ReadDir(path)
+			if err != nil {
+				return nil, wrong("%w", err)
+			}
+			left = slices.DeleteFunc(left, func(name string) bool { return strings.HasPrefix(name, ownPrefix) })
+			if len(left) > 0 {
+				say.line("left out what is hidden in %s: %s; for one of these files use: watchcast put KEY --file FILE", path, strings.Join(left, ", "))
+			}
+			return entries, nil
+		}
+		var file *os.File
+		if err == nil {
+			file, err = os.Open(path)
+		}
+		if err != nil {
+			return nil, wrong("%w", err)
+		}
+		defer file.Close()
+		in, from = file, path
+	}
+	format, err := formatOf(flag, false, path)
+	if err != nil {
+		return nil, wrong("%w, or give --format", err)
+	}
+	data, err := readAll(ctx, in, keyfile.MaxBytes+1)
+	switch {
+	case err != nil:
+		return nil, fmt.Errorf("cannot read %s: %w", from, err)
+	case len(data) > keyfile.MaxBytes:
+		return nil, wrong("%s has more than %d MiB; split it", from, keyfile.MaxBytes>>20)
+	}
+	entries, err := keyfile.Decode(format, data)
+	if err != nil && path == "-" && flag == "" {
+		return nil, wrong("%s: %w; if it is not JSON, give --format yaml, env or properties", from, err)
+	}
+	if err != nil {
+		return nil, wrong("%s: %w", from, err)
+	}
+	return entries, nil
+}
+
+// halfway returns the error of a command that has done only a part: n is how much, and what continues the text.
+func halfway(ctx context.Context, n int, what string, err error) error {
+	reason := plain(err)
+	switch refused, coded := errors.AsType[*nats.Error](err); {
+	case ctx.Err() != nil:
+		reason = "interrupted"
+	case n == 0:
+		return err
+	case coded:
+		reason = refused.Description
+	}
+	return interrupted{fmt.Errorf("%s; %d %s; repeat the command for the rest", reason, n, what)}
+}
+
+// interrupted is an error that also explains the end of the context.
+type interrupted struct{ error }
+
+// operations begins with the longest value. So if that is too long for the cluster, nothing is written.
+func (d *Differences) operations() iter.Seq2[nats.Operation, error] {
+	return func(yield func(nats.Operation, error) bool) {
+		longest := d.longest()
+		if longest >= 0 && !yield(d.Changes[longest].Operation, nil) {
+			return
+		}
+		for i, c := range d.Changes {
+			if i != longest && !yield(c.Operation, nil) {
+				return
+			}
+		}
+	}
+}
+
+// longest returns the index of the change with the longest value, or -1 if there are none.
+func (d *Differences) longest() int {
+	longest := -1
+	for i, c := range d.Changes {
+		if longest < 0 || len(c.Value) > len(d.Changes[longest].Value) {
+			longest = i
+		}
+	}
+	return longest
+}
+
+// Summary prints how many keys were written, deleted and left as they were.
+func (d *Differences) Summary(w io.Writer, asJSON bool) error {
+	deleted := 0
+	for _, c := range d.Changes {
+		if c.Delete {
+			deleted++
+		}
+	}
+	if asJSON {
+		return json.NewEncoder(w).Encode(struct {
+			Written   int `json:"written"`
+			Deleted   int `json:"deleted"`
+			Unchanged int `json:"unchanged"`
+		}{len(d.Changes) - deleted, deleted, d.Unchanged})
+	}
+	_, err := fmt.Fprintf(w, "%s written, %d deleted, %d unchanged\n", count(len(d.Changes)-deleted, "key"), deleted, d.Unchanged)
+	return err
+}

@@ -1,0 +1,195 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"math/rand/v2"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/internal/archive"
+	"github.com/watchcast/watchcast/internal/atomicfile"
+	"github.com/watchcast/watchcast/node"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+)
+
+const backupDescription = `Writes the whole state of a running cluster to FILE, at one revision, while writes go on. The node at --http must be the leader, unless you give --stale.
+
+FILE appears only when it is complete and checked. If this command is killed, it may leave a file next to FILE whose name ends in .part; delete that.
+
+    {} backup state.backup        from the node on this machine
+    {} restore state.backup       puts it back
+
+If most nodes are lost for good, the others cannot elect a leader. You can still back up all writes that one of them has stored. They may include writes that were never acknowledged to a client:
+
+    {} backup --stale state.backup        from such a node that is running
+    {} backup --data DIR state.backup     from one that is stopped; DIR is not changed
+
+--http can also be given in the environment, as WATCHCAST_HTTP.
+
+Exit codes: 0 written; 1 failed, with the reason on standard error; 2 wrong flags.`
+
+type backupFlags struct {
+	File      string `arg:"" placeholder:"FILE" help:"Where to write the backup."`
+	httpFlags `embed:""`
+	Stale     bool   `env:"-" help:"Back up what this node has, even if it is not the leader. It may lack the newest changes."`
+	Data      string `env:"-" placeholder:"DIR" help:"Back up the data directory of a stopped node."`
+	Force     bool   `env:"-" help:"Replace FILE if it exists."`
+}
+
+// Limits for a backup or restore that makes no progress.
+const (
+	connectWait = 5 * time.Second
+	stallWait   = time.Minute // for the next bytes, or for the node to begin
+)
+
+// backup is the command "backup".
+func (p Program) backup(ctx context.Context, args []string, stdout, stderr io.Writer) int {
+	f := &backupFlags{}
+	_, code, done := cli.Parse(f, p.of("backup"), p.text(backupDescription), args, stdout, stderr)
+	if done {
+		return code
+	}
+	info, size, err := f.run(ctx)
+	if err != nil {
+		fmt.Fprintln(stderr, p.of("backup")+":", strings.TrimPrefix(cli.OneLine(err), "node: "))
+		return cli.Failed
+	}
+	of := ""
+	if info.Term > 0 {
+		of = fmt.Sprintf("term %d, ", info.Term)
+	}
+	fmt.Fprintf(stdout, "%s: %srevision %d of cluster %s, %d keys, %d bytes\n", f.File, of, info.Revision, info.Cluster.ID, info.Keys, size)
+	return cli.OK
+}
+
+// Validate refuses flags that exclude each other.
+func (f *backupFlags) Validate() error {
+	if f.Data != "" && f.Stale {
+		return errors.New("--stale is for a running node and --data for a stopped one; give one of them")
+	}
+	return nil
+}
+
+func (f *backupFlags) run(ctx context.Context) (info node.DirBackup, size int64, err error) {
+	if err := f.free(); err != nil {
+		return info, 0, err
+	}
+	if f.Data != "" {
+		return f.fromDir(ctx)
+	}
+	path := "/v1/backup"
+	if f.Stale {
+		path += "?stale"
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	stall := time.AfterFunc(stallWait, func() { cancel(errStalled) })
+	defer stall.Stop()
+	resp, err := f.ask(ctx, http.MethodGet, path)
+	if err != nil {
+		return info, 0, causeOr(ctx, err)
+	}
+	defer resp.Body.Close()
+	if resp.StatusCode != http.StatusOK {
+		return info, 0, refusal(f.HTTP, resp)
+	}
+	term := resp.Header.Get("Watchcast-Term")
+	info.BackupInfo, size, err = f.write(func(out io.Writer) error {
+		n, err := io.Copy(out, &alarmReader{resp.Body, stall})
+		if err != nil {
+			return fmt.Errorf("the backup broke off after %d bytes: %w", n, err)
+		}
+		return nil
+	})
+	if err == nil && term != "" {
+		info.Term, err = strconv.ParseUint(term, 10, 64)
+	}
+	return info, size, causeOr(ctx, err)
+}
+
+// fromDir makes the backup from a data directory. It needs a temporary copy of that, next to FILE,
+// because there must be room for the backup there.
+func (f *backupFlags) fromDir(ctx context.Context) (info node.DirBackup, size int64, err error) {
+	_, size, err = f.write(func(out io.Writer) (err error) {
+		info, err = node.BackupDir(ctx, f.Data, filepath.Dir(f.File), out)
+		return err
+	})
+	return info, size, causeOr(ctx, err)
+}
+
+var errNoName = errors.New("the name of the file is empty; give one")
+
+// free returns an error if File must not be replaced: an existing file without --force, and always
+// anything but a regular file, such as a device or a link.
+func (f *backupFlags) free() error {
+	if f.File == "" {
+		return errNoName
+	}
+	info, err := os.Lstat(f.File)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return nil
+	case err != nil:
+		return err
+	case info.IsDir():
+		return fmt.Errorf("%s is a directory; give the name of a file in it", f.File)
+	case !info.Mode().IsRegular():
+		return fmt.Errorf("%s is not a regular file; give another name", f.File)
+	case !f.Force:
+		return fmt.Errorf("%s exists; give another name, or --force to replace it", f.File)
+	}
+	return nil
+}
+
+// write creates File with the backup that fill writes. The file gets its name only when it is complete,
+// synced and checked.
+func (f *backupFlags) write(fill func(io.Writer) error) (info fsm.BackupInfo, size int64, err error) {
+	dir := filepath.Dir(f.File)
+	part, err := atomicfile.Create(f.File, filepath.Join(dir, fmt.Sprintf(".%s.%d.part", filepath.Base(f.File), rand.Uint32())), 0o600)
+	if err != nil {
+		return info, 0, fmt.Errorf("cannot write to %s: %w", dir, err)
+	}
+	size, err = archive.Write(part, fill, func(in io.Reader) error {
+		if info, err = fsm.CheckBackup(in); err != nil {
+			return fmt.Errorf("the node sent no valid backup: %w", err)
+		}
+		return f.free() // another program may have created File meanwhile
+	})
+	return info, size, err
+}
+
+var errStalled = fmt.Errorf("the node sent nothing for %v; is it stuck or overloaded? see its log", stallWait)
+
+// causeOr returns the reason why ctx ended in place of err, which is only a consequence.
+func causeOr(ctx context.Context, err error) error {
+	switch cause := context.Cause(ctx); {
+	case err == nil || cause == nil:
+		return err
+	case errors.Is(cause, context.Canceled):
+		return errors.New("interrupted; nothing was written")
+	default:
+		return cause
+	}
+}
+
+// alarmReader resets a timer whenever bytes arrive.
+type alarmReader struct {
+	io.Reader
+	alarm *time.Timer
+}
+
+func (w *alarmReader) Read(b []byte) (int, error) {
+	n, err := w.Reader.Read(b)
+	w.alarm.Reset(stallWait)
+	return n, err
+}

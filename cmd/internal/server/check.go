@@ -1,0 +1,130 @@
+package server
+
+import (
+	"fmt"
+	"io"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/alecthomas/kong"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+)
+
+// check is the node's command with --check. It prints every error and warning about the configuration, one per
+// line, and starts nothing. Warnings do not affect the exit code.
+func check(name, text string, args []string, stdout, stderr io.Writer) int {
+	var wrong []string
+	s := settings{args: args}
+	f := &flags{}
+	for {
+		_, code, done, err := cli.Read(f, name, text, s.args, stdout, stderr, nodeOptions(s.load)...)
+		if done {
+			return code
+		}
+		if err == nil {
+			break
+		}
+		wrong = append(wrong, strings.Split(strings.TrimSpace(err.Error()), "\n")...)
+		if !s.without(err.Error()) {
+			return say(wrong, name, stdout, stderr)
+		}
+		f = &flags{}
+	}
+	for _, m := range f.misspelt {
+		wrong = append(wrong, fmt.Sprintf("no flag has the variable %s; do you mean %s?", m.Variable, m.Meant))
+	}
+	config := f.config(nil)
+	for _, err := range config.Check() {
+		wrong = append(wrong, explain(err))
+	}
+	for _, line := range config.Warnings() {
+		fmt.Fprintln(stderr, name+": warning:", line)
+	}
+	return say(wrong, name, stdout, stderr)
+}
+
+func say(wrong []string, name string, stdout, stderr io.Writer) int {
+	for _, line := range wrong {
+		fmt.Fprintln(stderr, name+":", line)
+	}
+	if len(wrong) > 0 {
+		return cli.Usage
+	}
+	fmt.Fprintln(stdout, "the settings are valid")
+	return cli.OK
+}
+
+// settings are the settings of a node. The parser stops at the first error. So check removes the wrong
+// setting and parses the rest again.
+type settings struct {
+	args    []string
+	dropped []string // flags to ignore in the file
+	lenient bool     // the errors in the file's keys were reported; ignore them
+}
+
+var (
+	flagIn     = regexp.MustCompile(`--([a-z][a-z-]*)`)
+	argumentIn = regexp.MustCompile(`^unexpected argument (\S+)`)
+)
+
+// without removes the setting that an error of the parser is about: from the command line if it is
+// there, otherwise from the environment, otherwise from the file. It reports whether it has removed
+// one.
+func (s *settings) without(message string) bool {
+	if strings.HasPrefix(message, "the file of --config has ") || strings.HasPrefix(message, "the file of --config sets ") {
+		s.lenient = true
+		return true
+	}
+	if m := argumentIn.FindStringSubmatch(message); m != nil {
+		return s.cut(func(arg string) bool { return arg == m[1] })
+	}
+	flag := "config" // errors without a flag are about the file
+	if m := flagIn.FindStringSubmatch(message); m != nil {
+		flag = m[1]
+	}
+	if s.cut(func(arg string) bool { return arg == "--"+flag || strings.HasPrefix(arg, "--"+flag+"=") }) {
+		return true
+	}
+	variable := cli.Environment + "_" + strings.ToUpper(strings.ReplaceAll(flag, "-", "_"))
+	if _, set := os.LookupEnv(variable); set {
+		return os.Unsetenv(variable) == nil
+	}
+	if flag == "config" || slices.Contains(s.dropped, flag) {
+		return false
+	}
+	s.dropped = append(s.dropped, flag)
+	return true
+}
+
+// cut removes the first argument for which is returns true, and its value if that is an argument of its
+// own.
+func (s *settings) cut(is func(arg string) bool) bool {
+	at := slices.IndexFunc(s.args, is)
+	if at < 0 {
+		return false
+	}
+	end := at + 1
+	if arg := s.args[at]; strings.HasPrefix(arg, "--") && !strings.Contains(arg, "=") && end < len(s.args) && !strings.HasPrefix(s.args[end], "--") {
+		end++
+	}
+	s.args = slices.Delete(slices.Clone(s.args), at, end)
+	return true
+}
+
+func (s *settings) load(r io.Reader) (kong.Resolver, error) {
+	resolver, err := loadConfig(r)
+	file, ok := resolver.(configFile)
+	if err != nil || !ok {
+		return nil, err
+	}
+	for _, flag := range s.dropped {
+		delete(file, flag)
+	}
+	if s.lenient {
+		return kong.ResolverFunc(file.Resolve), nil
+	}
+	return file, nil
+}

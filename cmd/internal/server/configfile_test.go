@@ -1,0 +1,110 @@
+package server
+
+import (
+	"log/slog"
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/node"
+)
+
+// settingsOf parses the flags of a node. It fails the test if they are refused.
+func settingsOf(t *testing.T, args ...string) *flags {
+	t.Helper()
+	var stdout, stderr strings.Builder
+	f, code, done := parseNode("node", nodeText, args, &stdout, &stderr)
+	if done {
+		t.Fatalf("%q: exit code %d: %s", args, code, &stderr)
+	}
+	return f
+}
+
+// inFile parses the settings in a file.
+func inFile(t *testing.T, text string) *flags {
+	t.Helper()
+	return settingsOf(t, "--config", textFile(t, "config.yaml", text))
+}
+
+// TestTextInFile: text in the file is used as it is written, also if YAML would read it as a number,
+// a date or a truth value.
+func TestTextInFile(t *testing.T) {
+	if f := inFile(t, "# only a remark\n"); f.ID != node.DefaultID {
+		t.Errorf("without settings the id is %q", f.ID)
+	}
+	f := inFile(t, "id: 012\ndata: 2026-11-29\ncluster-secret: 0123456789012345678\nhttp: 8081\nnats: 4333\nkv-root: yes\ndev: 1\nlog-level: WARN\n")
+	if f.ID != "012" || f.Data != "2026-11-29" || f.ClusterSecret != "0123456789012345678" || f.KVRoot != "yes" || !f.Dev || f.level() != slog.LevelWarn {
+		t.Errorf("read as %+v", f)
+	}
+	if c := f.config(nil); c.HTTP != "127.0.0.1:8081" || c.NATS != "127.0.0.1:4333" {
+		t.Errorf("HTTP is at %s, and NATS at %s", c.HTTP, c.NATS)
+	}
+}
+
+// TestNumbersInFile: whole numbers are decimal, as on the command line. Other forms that YAML has for
+// them keep their meaning.
+func TestNumbersInFile(t *testing.T) {
+	for text, want := range map[string]int{"0100": 100, `"0100"`: 100, "089": 89, "100": 100, "1_000": 1000, "1e3": 1000, "0x10": 16, "0o10": 8, "0": 0} {
+		if f := inFile(t, "max-clients: "+text); f.MaxClients != want {
+			t.Errorf("%s is read as %d, want %d", text, f.MaxClients, want)
+		}
+	}
+	if f := settingsOf(t, "--max-clients", "0100"); f.MaxClients != 100 {
+		t.Errorf("--max-clients 0100 is read as %d", f.MaxClients)
+	}
+	if f := inFile(t, "election-timeout: 300ms\nprogress-interval: 2000000000\n"); f.ElectionTimeout != 300*time.Millisecond || f.ProgressInterval != 2*time.Second {
+		t.Errorf("times are read as %v and %v", f.ElectionTimeout, f.ProgressInterval)
+	}
+}
+
+// TestListsInFile: lists and maps in the file can be YAML lists and maps, or text as on the command
+// line.
+func TestListsInFile(t *testing.T) {
+	for _, text := range []string{
+		"peers: {n1: 10.0.0.1, n2: 'fd00::2'}\njoin-routes: [\"a:1\", \"b:2\"]\nnats-url:\n- nats://c\n- nats://d\n",
+		"peers: n1=10.0.0.1,n2=fd00::2\njoin-routes: a:1,b:2\nnats-url: nats://c,nats://d\n",
+		"peers: n1=10.0.0.1, n2 = fd00::2,\njoin-routes: a:1, b:2\nnats-url: nats://c,nats://d\n",
+		"peers: ['n1=10.0.0.1', \"n2=fd00::2\"]\njoin-routes: a:1,b:2\nnats-url: nats://c,nats://d\n",
+		"peers:\n- n1: 10.0.0.1\n- n2: fd00::2\njoin-routes: a:1,b:2\nnats-url: nats://c,nats://d\n",
+	} {
+		f := inFile(t, text)
+		if !maps.Equal(f.Peers, peers{"n1": "10.0.0.1", "n2": "fd00::2"}) || !slices.Equal(f.config(nil).JoinRoutes, []string{"a:1", "b:2"}) || f.NATSURL != "nats://c,nats://d" {
+			t.Errorf("%s is read as %v, %q and %q", text, f.Peers, f.JoinRoutes, f.NATSURL)
+		}
+	}
+}
+
+// TestWrongFormInFile: a value that does not fit its setting gets one line, which says where it is and
+// what to write. The line has no secret.
+func TestWrongFormInFile(t *testing.T) {
+	t.Parallel()
+	for text, want := range map[string]string{
+		"raft-ca: [a]":                        "line 1 of the file of --config has a list or map; write raft-ca: FILE",
+		"id: n1\ncluster-secret: {hidden: 1}": "line 2 of the file of --config has a list or map; write cluster-secret: SECRET",
+		"nats-url: {hidden: nats://a}":        "line 1 of the file of --config has a list or map; write nats-url: URL,...",
+		"id:n1":                               "write each on a line of its own, such as id: n1, with a blank after the colon",
+		"- id: n1":                            "it is not a list of settings",
+		"id: n1\nhttp:\u00a08080\ndev: true":  "it has no-break spaces, as text from a web page does; replace them by blanks",
+		"id: n1\nid: n2":                      `line 2: mapping key "id" already defined at line 1`,
+		"peers: {n1: a, n1: b}":               `mapping key "n1" already defined at line 1`,
+		"peers: [n1=a, n1=b]":                 `the id "n1" is given twice, with a and b; give each node its own id`,
+		"peers: [10.0.0.1]":                   `"10.0.0.1" has no id; write it as ID=ADDRESS`,
+	} {
+		code, _, said := ended(t, "--dev", "--config", textFile(t, "config.yaml", text))
+		if code != cli.Usage || !strings.Contains(said, want) || strings.Count(said, "\n") != 1 || strings.Contains(said, "hidden") {
+			t.Errorf("%s: exit code %d, said %q; want %q", text, code, said, want)
+		}
+	}
+}
+
+// TestPeers: blanks around ids and addresses have no meaning, and neither has a comma at the end. The
+// flag can be given several times.
+func TestPeers(t *testing.T) {
+	f := settingsOf(t, "--peers", " n1 = a:1, n2=b ,", "--peers", "n3=c,n1=a:1")
+	if want := (peers{"n1": "a:1", "n2": "b", "n3": "c"}); !maps.Equal(f.Peers, want) {
+		t.Errorf("read as %v, want %v", f.Peers, want)
+	}
+}

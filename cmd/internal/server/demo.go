@@ -1,0 +1,150 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+	"time"
+
+	natsgo "github.com/nats-io/nats.go"
+	"github.com/nats-io/nuid"
+
+	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/nats/protocol"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+)
+
+const demoDescription = `Changes a few keys, demo.*, in a running cluster every second, as any NATS client could. It continues when a leader fails. A line on standard error says when a write is not acknowledged, and when writes succeed again.
+
+demo.count increases by one with each acknowledged write.
+
+Every flag can also be given in the environment (--server as WATCHCAST_SERVER).
+
+Exit codes: 0 stopped by a signal; 1 no connection; 2 wrong flags.`
+
+type demoFlags struct {
+	Server string `short:"s" placeholder:"URL,..." default:"nats://127.0.0.1:4222" help:"NATS servers (${default})."`
+	KVRoot string `name:"kv-root" placeholder:"SUBJECT" default:"kv" help:"Root of the request subjects, as in --kv-root of the nodes (${default})."`
+}
+
+// Validate refuses flags that would be wrong for every server.
+func (f *demoFlags) Validate() error {
+	if strings.Trim(f.Server, ", ") == "" {
+		return errors.New("--server is empty; give the URL of a server")
+	}
+	if err := (&nats.Subjects{KV: f.KVRoot}).Check(); err != nil {
+		return fmt.Errorf("--kv-root: %w", err)
+	}
+	return nil
+}
+
+const (
+	writeTimeout = time.Second            // limit for the response to one write
+	writeRetry   = 100 * time.Millisecond // pause before the same write is tried again
+	sameRequest  = 4 * time.Minute        // how long one request id is used: the cluster remembers ids for five minutes
+	serverPing   = time.Second            // with two outstanding pings, a dead server is noticed after 2 s
+)
+
+// demo is the command "demo": a writer for demonstrations, in its own process.
+func (p Program) demo(ctx context.Context, args []string, stdout, stderr io.Writer) int {
+	f := &demoFlags{}
+	if _, code, done := cli.Parse(f, p.of("demo"), demoDescription, args, stdout, stderr); done {
+		return code
+	}
+	say := func(format string, args ...any) { fmt.Fprintf(stderr, p.of("demo")+": "+format+"\n", args...) }
+	conn, err := natsgo.Connect(f.Server,
+		natsgo.Name("watchcast demo"),
+		natsgo.MaxReconnects(-1),
+		natsgo.PingInterval(serverPing),
+		natsgo.MaxPingsOutstanding(2),
+		natsgo.DisconnectErrHandler(func(_ *natsgo.Conn, err error) {
+			if err != nil {
+				say("disconnected: %v", err)
+			}
+		}),
+		natsgo.ReconnectHandler(func(c *natsgo.Conn) { say("reconnected to %s", c.ConnectedUrlRedacted()) }),
+	)
+	if err != nil {
+		err = nats.RedactError(f.Server, err)
+		say("cannot connect to %s: %v%s", nats.Redact(f.Server), err, hint(err))
+		return cli.Failed
+	}
+	defer conn.Close()
+	fmt.Fprintln(stdout, "Writing demo.time, demo.count and demo.color every second to", conn.ConnectedUrlRedacted())
+	writeDemo(ctx, remote{conn, f.KVRoot, say, sameRequest}.put)
+	return cli.OK
+}
+
+// hint returns advice about an error of connecting.
+func hint(err error) string {
+	switch {
+	case errors.Is(err, natsgo.ErrAuthorization), errors.Is(err, natsgo.ErrAuthExpired):
+		return "; give user and password in the URL of --server"
+	case strings.Contains(err.Error(), "certificate"):
+		return "; set SSL_CERT_FILE to the file with the server's CA, and check the host in --server"
+	}
+	return "; is a node running there?"
+}
+
+// remote writes keys over NATS.
+type remote struct {
+	conn *natsgo.Conn
+	root string // root of the request subjects
+	say  func(format string, args ...any)
+	same time.Duration // how long repeated attempts use the same request id
+}
+
+// put repeats a write until it is acknowledged or ctx ends. The attempts have the same request id, so
+// the write takes effect once. After r.same the cluster may have forgotten the id, and put uses a new
+// one.
+func (r remote) put(ctx context.Context, key, value string) {
+	m := natsgo.NewMsg(r.root + ".put." + key)
+	m.Data = []byte(value)
+	m.Header.Set(protocol.HeaderRequestID, nuid.Next())
+	began := time.Now()
+	for failed := false; ; failed = true {
+		err := r.try(ctx, m)
+		switch {
+		case ctx.Err() != nil:
+			return
+		case err == nil && failed:
+			r.say("writes succeed again")
+			return
+		case err == nil:
+			return
+		case !failed:
+			r.say("the write %s=%s is not acknowledged, trying again: %v", key, value, err)
+		}
+		if time.Since(began) > r.same {
+			r.say("the write %s=%s was not acknowledged within %v; trying with a new request id, so it may take effect twice", key, value, r.same)
+			m.Header.Set(protocol.HeaderRequestID, nuid.Next())
+			began = time.Now()
+		}
+		select {
+		case <-time.After(writeRetry):
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+func (r remote) try(ctx context.Context, m *natsgo.Msg) error {
+	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
+	defer cancel()
+	reply, err := r.conn.RequestMsgWithContext(ctx, m)
+	switch {
+	case errors.Is(err, natsgo.ErrNoResponders):
+		return errors.New("no leader; are a majority of the nodes up and connected?")
+	case errors.Is(err, context.DeadlineExceeded):
+		return fmt.Errorf("no answer within %v", writeTimeout)
+	case err != nil:
+		return err
+	}
+	if code := reply.Header.Get("Nats-Service-Error-Code"); code != "" {
+		return fmt.Errorf("%s: %s", code, reply.Header.Get("Nats-Service-Error"))
+	}
+	return nil
+}

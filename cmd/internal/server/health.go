@@ -1,0 +1,74 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"time"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+)
+
+const healthDescription = `Checks whether the node on this machine is ready: it knows a leader and is up to date. This is for health checks of containers, whose image has no other HTTP client.
+
+The command takes the address of the node from its environment or its settings file. So it needs no flags in the node's container or on its machine.
+
+Exit codes: 0 ready; 1 not ready or no answer, with the reason on standard error.`
+
+type healthFlags struct {
+	httpFlags `embed:""`
+	Timeout   time.Duration `env:"WATCHCAST_HEALTH_TIMEOUT" placeholder:"TIME" default:"3s" help:"How long to wait for the answer (${default})."`
+}
+
+// Validate refuses a --timeout that is not above 0.
+func (f *healthFlags) Validate() error { return checkTimeout(f.Timeout, "3s") }
+
+// health is the command "health". It returns cli.Failed for every error, also for wrong flags: Docker
+// reserves the other exit codes of a health check.
+func (p Program) health(ctx context.Context, args []string, stdout, stderr io.Writer) int {
+	f := &healthFlags{}
+	_, code, done := cli.Parse(f, p.of("health"), p.text(healthDescription), args, stdout, stderr)
+	if done {
+		return min(code, cli.Failed)
+	}
+	stopped := ctx
+	ctx, cancel := context.WithTimeout(ctx, f.Timeout)
+	defer cancel()
+	if err := askReady(ctx, f.httpFlags); err != nil {
+		switch {
+		case stopped.Err() != nil:
+			err = errors.New("interrupted")
+		case errors.Is(err, context.DeadlineExceeded):
+			err = fmt.Errorf("the node at %s did not answer within %v; is it starting, stuck or overloaded? see its log", f.HTTP, f.Timeout)
+		}
+		fmt.Fprintln(stderr, p.of("health")+":", cli.OneLine(err))
+		return cli.Failed
+	}
+	fmt.Fprintln(stdout, "ready")
+	return cli.OK
+}
+
+// askReady asks /readyz of a node. It returns nil if the node is ready.
+func askReady(ctx context.Context, f httpFlags) error {
+	addr := f.HTTP
+	resp, err := f.ask(ctx, http.MethodGet, readyPath)
+	if err != nil {
+		return err
+	}
+	defer resp.Body.Close()
+	body, err := io.ReadAll(io.LimitReader(resp.Body, shownReason))
+	if err != nil {
+		return fmt.Errorf("the response of %s broke off: %w", addr, err)
+	}
+	switch resp.StatusCode {
+	case http.StatusOK:
+		return nil
+	case http.StatusServiceUnavailable:
+		return fmt.Errorf("the node at %s is not ready: %s", addr, strings.TrimSpace(string(body)))
+	default:
+		return fmt.Errorf("%s responded to /readyz with %s; is this a Watchcast node's --http?", addr, resp.Status)
+	}
+}

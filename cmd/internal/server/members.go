@@ -1,0 +1,267 @@
+package server
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"github.com/watchcast/watchcast/node"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+)
+
+const membersDescription = `Lists the nodes of the cluster. HEARD is when a node last answered the leader, and LOG is the last index of its Raft log then. Without a leader these two are empty, and the list is what the node at --http knows. A last line, on standard error, has the number of voters.
+
+` + membersNotes
+
+const membersNotes = `The command takes the address of the node from its environment or its settings file, so it needs no flags on the node's machine. It works with any node, which forwards changes to the leader.
+
+Exit codes: 0 done; 1 refused or no answer, with the reason on standard error; 2 wrong flags.`
+
+// memberChanges are the commands that change the membership, each with its help text, HTTP method, the
+// end of its path, and the message for success.
+var memberChanges = map[string]struct{ description, method, verb, done string }{
+	"promote":  {"Makes a non-voter a voter. It must be running and have caught up.", http.MethodPost, "/promote", "is a voter now"},
+	"demote":   {"Makes a voter a non-voter, which still receives all data. A leader hands leadership over first.", http.MethodPost, "/demote", "has no vote now"},
+	"remove":   {"Removes a node from the cluster, even if it is not running. A leader hands leadership over first. If the node is running, it is no longer ready, and you can stop it. To have it back, add it and restart it, or start it with a new data directory and --join.", http.MethodDelete, "", "is no member now"},
+	"add":      {"Adds a running node that was removed, with its data, as a non-voter. A new node does not need this command: it joins with {} node --join.", http.MethodPost, "", "is a member now; promote gives it a vote once it has caught up"},
+	"transfer": {"Hands leadership over to the voter with this id, or to any other one. Use it before work on the leader's machine. Writes wait for less than a second, or are sent again by their client.", http.MethodPost, "/lead", "leads now"},
+	"leave":    {"Removes the node at --http from its cluster, as {} remove does. The node keeps running, and you can stop it.", http.MethodDelete, "", "is no member now"},
+}
+
+type membersFlags struct {
+	httpFlags `embed:""`
+	Timeout   time.Duration `env:"WATCHCAST_MEMBERS_TIMEOUT" placeholder:"TIME" default:"15s" help:"How long to wait for the answer (${default})."`
+}
+
+// Validate refuses a --timeout that is not above 0. Without an answer it would stay unknown whether a
+// change was made.
+func (f *membersFlags) Validate() error { return checkTimeout(f.Timeout, "15s") }
+
+type memberFlags struct {
+	membersFlags `embed:""`
+	ID           memberID `arg:"" env:"-" help:"Id of the node."`
+}
+
+type newMemberFlags struct {
+	memberFlags `embed:""`
+	Raft        string `arg:"" placeholder:"HOST:PORT" env:"-" help:"Raft address at which the other nodes reach it."`
+}
+
+type transferFlags struct {
+	membersFlags `embed:""`
+	ID           memberID `arg:"" optional:"" env:"-" help:"Id of the next leader."`
+}
+
+type memberID string
+
+// Validate refuses ids that cannot be the last part of a URL's path. The node itself refuses other ids
+// that are not members.
+func (id memberID) Validate() error {
+	if id == "" || id == "." || id == ".." {
+		return fmt.Errorf("%q is not the id of a node; members lists the ids", id)
+	}
+	return nil
+}
+
+// members is the command "members", or one of memberChanges.
+func (p Program) members(ctx context.Context, name string, args []string, stdout, stderr io.Writer) int {
+	full, description := p.of(name), membersDescription
+	if c, ok := memberChanges[name]; ok {
+		description = p.text(c.description) + "\n\n" + membersNotes
+	}
+	added := &newMemberFlags{}
+	f := &added.memberFlags
+	transfer := &transferFlags{}
+	var flags any = f
+	switch name {
+	case "members", "leave":
+		flags = &f.membersFlags
+	case "add":
+		flags = added
+	case "transfer":
+		flags = transfer
+	}
+	if _, code, done := cli.Parse(flags, full, description, args, stdout, stderr); done {
+		return code
+	}
+	if name == "transfer" {
+		f.membersFlags, f.ID = transfer.membersFlags, transfer.ID
+	}
+	stopped := ctx
+	ctx, cancel := context.WithTimeout(ctx, f.Timeout)
+	defer cancel()
+	err := func() error {
+		switch name {
+		case "members":
+			return listMembers(ctx, f.httpFlags, stdout, stderr)
+		case "leave":
+			var status struct {
+				ID string `json:"id"`
+			}
+			if err := askNode(ctx, http.MethodGet, f.httpFlags, "/v1/status", nil, &status); err != nil {
+				return err
+			}
+			f.ID = memberID(status.ID)
+		}
+		c, path, body := memberChanges[name], "/v1/members", any(nil)
+		if name == "add" {
+			body = map[string]string{"id": string(f.ID), "raft": added.Raft}
+		} else {
+			path = strings.TrimSuffix(path+"/"+url.PathEscape(string(f.ID)), "/") + c.verb
+		}
+		var now struct {
+			node.Membership
+			Restart bool `json:"restart"` // the added node takes part only after a restart
+		}
+		if err := askNode(ctx, c.method, f.httpFlags, path, body, &now); err != nil {
+			return err
+		}
+		if now.Restart {
+			c.done = "is a member now, but takes part only after a restart; restart it, then promote gives it a vote"
+		}
+		if f.ID == "" { // any voter was to lead
+			f.ID = memberID(now.Leader)
+		}
+		fmt.Fprintln(stdout, f.ID, c.done)
+		return nil
+	}()
+	if err != nil {
+		maybe := "; the change may have been made, see " + p.of("members")
+		if name == "members" {
+			maybe = ""
+		}
+		switch {
+		case stopped.Err() != nil:
+			err = errors.New("interrupted" + maybe)
+		case errors.Is(err, context.DeadlineExceeded):
+			err = fmt.Errorf("the node at %s did not answer within %v%s", f.HTTP, f.Timeout, maybe)
+		case errors.Is(err, errHungUp):
+			err = fmt.Errorf("%w%s", err, maybe)
+		}
+		fmt.Fprintf(stderr, "%s: %s\n", full, cli.OneLine(err))
+		return cli.Failed
+	}
+	return cli.OK
+}
+
+// askNode sends a request to a node. It sends body as JSON unless that is nil, and decodes the response
+// into answer unless that is nil.
+func askNode(ctx context.Context, method string, f httpFlags, path string, body, answer any) error {
+	addr := f.HTTP
+	var sent io.Reader
+	if body != nil {
+		text, err := json.Marshal(body)
+		if err != nil {
+			return err
+		}
+		sent = bytes.NewReader(text)
+	}
+	req, err := f.request(ctx, method, path, sent)
+	if err != nil {
+		return err
+	}
+	if body != nil {
+		req.Header.Set("Content-Type", "application/json")
+	}
+	resp, err := f.do(req)
+	if err != nil {
+		return err
+	}
+	defer resp.Body.Close()
+	data, err := io.ReadAll(io.LimitReader(resp.Body, 1<<20))
+	if err != nil {
+		return fmt.Errorf("the response of %s broke off: %w", addr, err)
+	}
+	if resp.StatusCode != http.StatusOK {
+		var failure struct {
+			Error string `json:"error"`
+		}
+		if json.Unmarshal(data, &failure) != nil || failure.Error == "" {
+			return fmt.Errorf("%s responded with %s; is this a Watchcast node's --http?", addr, resp.Status)
+		}
+		return errors.New(failure.Error)
+	}
+	if answer == nil {
+		return nil
+	}
+	if err := json.Unmarshal(data, answer); err != nil {
+		return fmt.Errorf("%s sent an unexpected response; is this a Watchcast node's --http?", addr)
+	}
+	return nil
+}
+
+// leaderWait is how long the leader may take to tell what it knows of the members.
+const leaderWait = 3 * time.Second
+
+// listed is a node's answer to a request for the members.
+type listed struct {
+	node.Membership
+	Removed bool `json:"removed"` // the node was removed, so its list may be out of date; older nodes do not tell
+}
+
+// membersFromLeader returns the members as the leader knows them. If no leader answers, it returns those that the node
+// knows.
+func membersFromLeader(ctx context.Context, f httpFlags) (m listed, err error) {
+	const path = "/v1/members"
+	soon, cancel := context.WithTimeout(ctx, leaderWait)
+	defer cancel()
+	if askNode(soon, http.MethodGet, f, path+"?leader", nil, &m) == nil {
+		return m, nil
+	}
+	m = listed{}
+	err = askNode(ctx, http.MethodGet, f, path, nil, &m)
+	return m, err
+}
+
+// listMembers prints a table to stdout. The line below it goes to stderr, because programs read the table.
+func listMembers(ctx context.Context, f httpFlags, stdout, stderr io.Writer) error {
+	m, err := membersFromLeader(ctx, f)
+	if err != nil {
+		return err
+	}
+	if m.Removed {
+		return fmt.Errorf("the node at %s was removed from its cluster, so it does not know the members; "+
+			"give the --http of another node", f.HTTP)
+	}
+	w := tabwriter.NewWriter(stdout, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(w, "ID\tRAFT\tROLE\tHEARD\tLOG")
+	voters, led := 0, false
+	for _, member := range m.Members {
+		led = led || member.Leader
+		if member.Voter {
+			voters++
+		}
+		role, heard, log := "voter", "", ""
+		switch {
+		case member.Leader:
+			role = "leader"
+		case !member.Voter:
+			role = "non-voter"
+		}
+		if c := member.Contact; c != nil {
+			heard, log = (time.Duration(c.AgoMS)*time.Millisecond).String()+" ago", fmt.Sprint(c.LastIndex)
+		}
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", member.ID, member.Raft, role, heard, log)
+	}
+	err = w.Flush()
+	if voters > 0 {
+		fmt.Fprintf(stderr, "Voters: %d. Writes need %d of them. The log has format %d.\n", voters, voters/2+1, max(m.Format, 1)) // older nodes do not tell
+	}
+	if !led { // perhaps the cluster has no leader, and perhaps this node has no cluster
+		why := "There is no leader, so writes fail; see that enough voters run and reach each other."
+		if unready := askReady(ctx, f); unready != nil {
+			why = cli.OneLine(unready)
+		}
+		fmt.Fprintln(stderr, why)
+	}
+	return err
+}

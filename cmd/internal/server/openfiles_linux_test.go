@@ -1,0 +1,235 @@
+package server
+
+import (
+	"bufio"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	natsgo "github.com/nats-io/nats.go"
+	"golang.org/x/sys/unix"
+
+	"github.com/watchcast/watchcast/node"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+)
+
+// withFiles starts a node with a limit of open files.
+func withFiles(t *testing.T, files int, args ...string) *process {
+	t.Helper()
+	return startAs(t, []string{"sh", "-c", fmt.Sprintf(`ulimit -n %d; exec "$0" "$@"`, files), os.Args[0]}, nil, args...)
+}
+
+// TestMoreClientsThanFiles: if more NATS and HTTP clients connect than the node may have open files,
+// the surplus is refused with a message. The node stays leader, starts new segments of its log, takes
+// snapshots, and is ready.
+func TestMoreClientsThanFiles(t *testing.T) {
+	t.Parallel()
+	const files = 256
+	p := withFiles(t, files, nodeArgs(t.TempDir(), "--raft", "127.0.0.1:0", "--max-log-bytes", "16777216")...)
+	p.ready()
+	writer := connect(t, p.url())
+	putKey(t, writer, "first", "v")
+	before := statusOf(t, p)
+
+	var guests []*natsgo.Conn
+	for range files {
+		conn, err := natsgo.Connect(p.url(), natsgo.NoReconnect())
+		if err == nil {
+			guests = append(guests, conn)
+			t.Cleanup(conn.Close)
+		} else if failed, ok := errors.AsType[net.Error](err); ok && failed.Timeout() {
+			t.Fatalf("after %d clients none was refused with a message: %v", len(guests), err)
+		}
+	}
+	// nats.go writes before it reads the refusal, and that write may fail first.
+	if said := saysFirst(t, strings.TrimPrefix(p.url(), "nats://")); !strings.Contains(said, "-ERR 'maximum connections exceeded'") {
+		t.Errorf("a refused client receives %q", said)
+	}
+	if len(guests) < files/4 || len(guests) > files*3/4 {
+		t.Errorf("%d of %d clients are accepted", len(guests), files)
+	}
+	var readers []net.Conn
+	for range files {
+		if conn := ask(t, p.httpAddr(), "/v1/status"); conn != nil {
+			readers = append(readers, conn)
+		}
+	}
+	if len(readers) < 8 || len(readers) > files/4 {
+		t.Errorf("%d of %d HTTP connections stay open", len(readers), files)
+	}
+
+	pushed := make(chan struct{})
+	var pushing sync.WaitGroup
+	pushing.Go(func() { // refused clients connect again
+		for {
+			select {
+			case <-pushed:
+				return
+			case <-time.After(5 * time.Millisecond):
+			}
+			if conn, err := natsgo.Connect(p.url(), natsgo.NoReconnect()); err == nil {
+				conn.Close()
+			}
+		}
+	})
+	for i := range 70 { // more than a segment
+		putKey(t, writer, fmt.Sprint("large.", i%10), strings.Repeat("v", 1_000_000))
+	}
+	close(pushed)
+	pushing.Wait()
+	if code, _, wrong := ended(t, "health", "--http", p.httpAddr()); code != cli.OK {
+		t.Errorf("the node is not ready: %q", wrong)
+	}
+	for _, conn := range readers {
+		conn.Close()
+	}
+	after := statusOf(t, p)
+	if after.Term != before.Term || after.Leader != before.Leader || after.Log.Snapshot == 0 {
+		t.Errorf("leader %s of term %d, snapshot of %d bytes; it led in term %d", after.Leader, after.Term, after.Log.Snapshot, before.Term)
+	}
+	if after.Clients.Limit != len(guests)+1 || after.Clients.Connected != after.Clients.Limit {
+		t.Errorf("the status has %+v; want %d and the writer", after.Clients, len(guests))
+	}
+	p.waitErr(`maximum connections exceeded`)
+	if lines := strings.Count(p.stderr.String(), "\n"); lines > 50 {
+		t.Errorf("the log has %d lines", lines)
+	}
+	for _, conn := range guests {
+		conn.Close()
+	}
+	putKey(t, connectSoon(t, p.url()), "last", "v")
+}
+
+// saysFirst connects without sending anything, and returns what the server sends until it closes the
+// connection.
+func saysFirst(t *testing.T, addr string) string {
+	t.Helper()
+	conn, err := net.Dial("tcp", addr)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	conn.SetDeadline(time.Now().Add(limit))
+	said, err := io.ReadAll(conn)
+	if err != nil {
+		t.Errorf("the connection is not closed: %v, after %q", err, said)
+	}
+	return string(said)
+}
+
+// ask sends a request on a new connection, and returns that if the server keeps it open.
+func ask(t *testing.T, addr, path string) net.Conn {
+	t.Helper()
+	conn, err := net.Dial("tcp", addr)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { conn.Close() })
+	conn.SetDeadline(time.Now().Add(limit))
+	fmt.Fprintf(conn, "GET %s HTTP/1.1\r\nHost: localhost\r\n\r\n", path)
+	resp, err := http.ReadResponse(bufio.NewReader(conn), nil)
+	if err != nil {
+		return nil // closed
+	}
+	defer resp.Body.Close()
+	if resp.Close {
+		if resp.StatusCode != http.StatusServiceUnavailable {
+			t.Errorf("%s, and the connection is closed", resp.Status)
+		}
+		return nil
+	}
+	if resp.StatusCode != http.StatusOK {
+		t.Errorf("GET %s: %s", path, resp.Status)
+	}
+	return conn
+}
+
+// statusOf returns the node's status, as soon as a connection is accepted.
+func statusOf(t *testing.T, p *process) (s node.Status) {
+	t.Helper()
+	for ctx := bounded(t); ; {
+		resp, err := http.Get("http://" + p.httpAddr() + "/v1/status")
+		if err == nil {
+			err = json.NewDecoder(resp.Body).Decode(&s)
+			resp.Body.Close()
+		}
+		if err == nil {
+			return s
+		}
+		select {
+		case <-time.After(5 * time.Millisecond):
+		case <-ctx.Done():
+			t.Fatal(err)
+		}
+	}
+}
+
+// TestTooFewFiles: a node whose limit of open files leaves no room for clients does not start, and says
+// in one line how many files it needs.
+func TestTooFewFiles(t *testing.T) {
+	t.Parallel()
+	p := withFiles(t, 60, nodeArgs(t.TempDir())...)
+	if code := p.exit(); code != cli.Failed {
+		t.Errorf("exit code %d, want %d", code, cli.Failed)
+	}
+	p.oneLine(`^node: too few open files: the process may open 60 files, but a node needs 128 or more; raise the limit \(ulimit -n`)
+	p = withFiles(t, 256, nodeArgs(t.TempDir(), "--max-clients", "250")...)
+	if code := p.exit(); code != cli.Usage {
+		t.Errorf("exit code %d, want %d", code, cli.Usage)
+	}
+	p.oneLine(`--max-clients is 250, .*\n$`)
+}
+
+// TestNoFileForAMoment: for a moment more connections are accepted than stay open, so the node has no
+// file for the next segment of its log. It waits for one and continues.
+func TestNoFileForAMoment(t *testing.T) {
+	t.Parallel()
+	p := startProcess(t, nil, nodeArgs(t.TempDir())...)
+	p.ready()
+	writer := connect(t, p.url())
+	before := statusOf(t, p)
+	var most unix.Rlimit
+	limitFiles := func(to, was *unix.Rlimit) {
+		t.Helper()
+		if err := unix.Prlimit(p.cmd.Process.Pid, unix.RLIMIT_NOFILE, to, was); err != nil {
+			t.Fatal(err)
+		}
+	}
+	limitFiles(nil, &most)
+	written := make(chan struct{})
+	for i := range 60 { // almost a segment
+		putKey(t, writer, fmt.Sprint("large.", i%10), strings.Repeat("v", 1_000_000))
+	}
+	limitFiles(&unix.Rlimit{Cur: 3, Max: most.Max}, nil)
+	go func() { // ends with the test
+		defer close(written)
+		for i := range 10 { // beyond the segment's end
+			for !writer.IsClosed() {
+				if _, err := tryPut(writer, fmt.Sprint("large.", i%10), strings.Repeat("v", 1_000_000)); err == nil {
+					break
+				}
+			}
+		}
+	}()
+	p.waitErr(`too many open files; the Raft log waits to create its next segment; raise the limit`)
+	limitFiles(&most, nil)
+	select {
+	case <-written:
+	case <-p.done:
+		t.Error("the node ended")
+	case <-time.After(limit):
+		t.Error("the node does not continue")
+	}
+	if after := statusOf(t, p); after.Term != before.Term {
+		t.Errorf("term %d, was %d", after.Term, before.Term)
+	}
+}

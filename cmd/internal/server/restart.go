@@ -1,0 +1,157 @@
+package server
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"os/exec"
+	"regexp"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+)
+
+const restartText = `Restarts the node on this machine when the other nodes of its cluster can do without it. The command after -- restarts it:
+
+    {} restart -- systemctl restart watchcast
+
+If several machines run this at the same time, their nodes restart one after the other. Each has to be ready before the next one ends.
+
+The command takes the address of the node from its environment or its settings file. While the node restarts, the key watchcast.restart exists.
+
+Exit codes: 0 the node has restarted and is ready; 1 no answer, or the command has failed; 2 wrong flags.`
+
+type restartFlags struct {
+	httpFlags `embed:""`
+	Command   []string `arg:"" env:"-" help:"Command that restarts the node, and returns when it has done so."`
+}
+
+// Validate refuses a missing command, before the node waits for its turn.
+func (f *restartFlags) Validate() error {
+	if len(f.Command) == 0 {
+		return errors.New("there is no command; put it after --, such as -- systemctl restart watchcast")
+	}
+	if _, err := exec.LookPath(f.Command[0]); err != nil {
+		return fmt.Errorf("the command after -- cannot run: %w", err)
+	}
+	return nil
+}
+
+// restart is the command "restart".
+func (p Program) restart(ctx context.Context, args []string, stdout, stderr io.Writer) int {
+	f := &restartFlags{}
+	if _, code, done := cli.Parse(f, p.of("restart"), p.text(restartText), args, stdout, stderr); done {
+		return code
+	}
+	say := func(err error) { fmt.Fprintln(stderr, p.of("restart")+":", cli.OneLine(err)) }
+	err := f.inTurn(ctx, say, func() error {
+		c := exec.Command(f.Command[0], f.Command[1:]...) // without ctx: a restart that has begun must end
+		c.Stdout, c.Stderr = stdout, stderr
+		if err := c.Run(); err != nil {
+			return fmt.Errorf("%s: %w", f.Command[0], err)
+		}
+		return nil
+	})
+	if err != nil {
+		if ctx.Err() != nil {
+			text := "interrupted"
+			if strings.HasSuffix(err.Error(), nodeDown) {
+				text += nodeDown
+			}
+			err = errors.New(text)
+		}
+		say(err)
+		return cli.Failed
+	}
+	fmt.Fprintln(stdout, "the node has restarted and is ready")
+	return cli.OK
+}
+
+// inTurn waits for the node's turn, calls restart, and waits until the node is ready.
+func (f httpFlags) inTurn(ctx context.Context, say func(error), restart func() error) error {
+	t := &turn{httpFlags: f, token: rand.Text()}
+	before := ""
+	err := repeat(ctx, time.Time{}, say, func(ctx context.Context) (err error) {
+		if err := t.take(ctx); err != nil {
+			return err
+		}
+		if before, err = f.started(ctx); err != nil {
+			t.release(ctx)
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	err = restart()
+	if ended := time.Now(); err == nil {
+		err = repeat(ctx, ended, say, func(ctx context.Context) error {
+			if err := askReady(ctx, f); errors.Is(err, errNeedsTLS) {
+				return nil // it has restarted with certificates, which this command does not have
+			} else if err != nil {
+				return notBack(err, time.Since(ended))
+			}
+			now, err := f.started(ctx)
+			switch same := now == before && now != ""; {
+			case err != nil, same && time.Since(ended) < endTime:
+				return notYet(fmt.Sprintf("the node at %s has not restarted yet", f.HTTP))
+			case same:
+				return errors.New("the command has ended, but the node has not restarted; give one that restarts it")
+			}
+			return nil
+		})
+	}
+	if err == nil {
+		t.release(ctx)
+		return nil
+	}
+	asked, cancel := context.WithTimeout(context.WithoutCancel(ctx), tryTime)
+	defer cancel()
+	if askReady(asked, f) == nil {
+		t.release(ctx)
+	} else { // it may be about to end, so it keeps its turn until the key expires
+		err = fmt.Errorf("%w%s", err, nodeDown)
+	}
+	return err
+}
+
+// notBack returns what to tell while a restarted node is not ready: a [notYet], unless there has been no process for so
+// long that none is to be expected.
+func notBack(err error, after time.Duration) error {
+	switch {
+	case !errors.Is(err, syscall.ECONNREFUSED):
+		return notYet(err.Error())
+	case after < turnTime:
+		return notYet("the node has not started yet; if that goes on, its log tells why: " + err.Error())
+	}
+	return fmt.Errorf("the node has not started within %v; its log tells why: %w", turnTime, err)
+}
+
+// endTime is how long a node may go on after the command that restarts it has ended.
+const endTime = 5 * time.Second
+
+const nodeDown = "; the node is down or not ready: see that it starts, because other nodes wait for that"
+
+var startTime = regexp.MustCompile(`(?m)^process_start_time_seconds (\S+)$`)
+
+// started returns when the process of the node has started, or "" if its system does not tell.
+func (f httpFlags) started(ctx context.Context) (string, error) {
+	resp, err := f.ask(ctx, http.MethodGet, "/metrics")
+	if err != nil {
+		return "", err
+	}
+	defer resp.Body.Close()
+	text, err := io.ReadAll(resp.Body)
+	if err != nil || resp.StatusCode != http.StatusOK {
+		return "", fmt.Errorf("%s responded to /metrics with %s", f.HTTP, resp.Status)
+	}
+	if found := startTime.FindSubmatch(text); found != nil {
+		return string(found[1]), nil
+	}
+	return "", nil
+}

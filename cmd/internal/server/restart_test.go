@@ -1,0 +1,228 @@
+package server
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/internal/testing/freeport"
+	"github.com/watchcast/watchcast/node"
+)
+
+// TestRestartAtOnce: three nodes are told to restart at the same moment, while a client writes. Each restarts, but
+// never two at a time, and no acknowledged write is lost. Two commands for the same node take turns, too.
+func TestRestartAtOnce(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 3, nil)
+	var web []string
+	for i, args := range c.args {
+		web = append(web, freeport.Address(t))
+		args[slices.Index(args, "--http")+1] = web[i]
+		c.nodes[i] = startProcess(t, c.env, args...)
+	}
+	for _, n := range c.nodes {
+		n.ready()
+	}
+	first, second := &turn{httpFlags: httpFlags{HTTP: web[0]}, token: "1"}, &turn{httpFlags: httpFlags{HTTP: web[0]}, token: "2"}
+	if err := first.take(bounded(t)); err != nil {
+		t.Fatal(err)
+	}
+	if err := second.take(bounded(t)); err == nil || !strings.Contains(err.Error(), "n1 restarts") {
+		t.Errorf("a second command for the same node: %v", err)
+	}
+	first.release(t.Context())
+	var commands sync.WaitGroup
+	var down atomic.Int32
+	begin, ended := make(chan int), make(chan struct{})
+	for i := range c.nodes {
+		commands.Go(func() {
+			say := func(err error) { t.Logf("n%d: %v", i+1, err) }
+			if err := (httpFlags{HTTP: web[i]}).inTurn(bounded(t), say, func() error {
+				if down.Add(1) > 1 {
+					t.Error("two nodes restart at the same time")
+				}
+				defer down.Add(-1)
+				begin <- i
+				<-ended
+				return nil
+			}); err != nil {
+				t.Errorf("n%d: %v", i+1, err)
+			}
+		})
+	}
+	acknowledged := make(map[string]uint64)
+	conn := c.connect()
+	for restarted := range c.nodes {
+		var i int
+		select {
+		case i = <-begin:
+		case <-bounded(t).Done():
+			t.Fatalf("%d nodes have restarted", restarted)
+		}
+		c.nodes[i].signal(syscall.SIGTERM)
+		c.nodes[i].exit()
+		for key, revision := range putSome(t, conn, fmt.Sprintf("while%d", restarted), 20) {
+			acknowledged[key] = revision
+		}
+		c.restart(i)
+		ended <- struct{}{}
+	}
+	commands.Wait()
+	c.wantAll(acknowledged)
+}
+
+// wobbly is the node n1 of three, as far as turns need it.
+type wobbly struct {
+	down, lost, silent bool // n3 goes down when n1 has its turn; the first answer to a write is lost; there are no metrics
+
+	mu     sync.Mutex
+	holder string // value of the key
+}
+
+func (n *wobbly) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	contact := &node.Contact{}
+	if n.holder != "" && n.down {
+		contact.AgoMS = time.Minute.Milliseconds()
+	}
+	switch body, _ := io.ReadAll(r.Body); {
+	case r.URL.Path == "/v1/status":
+		json.NewEncoder(w).Encode(node.Status{ID: "n1"})
+	case r.URL.Path == "/v1/members":
+		json.NewEncoder(w).Encode(node.Membership{Leader: "n2", Members: []node.Member{
+			{ID: "n1", Voter: true, Contact: &node.Contact{}}, {ID: "n2", Voter: true, Leader: true}, {ID: "n3", Voter: true, Contact: contact}}})
+	case r.URL.Path == "/metrics" && n.silent:
+		w.WriteHeader(http.StatusInternalServerError)
+	case r.Method == http.MethodDelete:
+		n.holder = ""
+	case r.Method == http.MethodGet:
+		w.Header().Set("ETag", `"7"`)
+		io.WriteString(w, n.holder)
+	case n.holder == "":
+		if n.holder = string(body); n.lost {
+			panic(http.ErrAbortHandler) // closes the connection without an answer
+		}
+		io.WriteString(w, `{"revision": 7}`)
+	case r.Header.Get("If-Match") == `"7"`:
+		io.WriteString(w, `{"revision": 8}`)
+	default:
+		w.WriteHeader(http.StatusPreconditionFailed)
+	}
+}
+
+// TestTurnOfAFailingCluster: a node does not keep its turn if another one has gone down since the first check, or if it does
+// not restart. If only the answer was lost that gave it its turn, it has it.
+func TestTurnOfAFailingCluster(t *testing.T) {
+	t.Parallel()
+	take := func(f httpFlags) error { return (&turn{httpFlags: f, token: "1"}).take(t.Context()) }
+	restart := func(f httpFlags) error {
+		return f.inTurn(t.Context(), func(error) {}, func() error { return errors.New("no restart") })
+	}
+	for _, c := range []struct {
+		name   string
+		node   *wobbly
+		do     func(httpFlags) error
+		want   string // the error
+		holder string
+	}{
+		{"n3 goes down", &wobbly{down: true}, take, "the cluster needs this node, because others are down or behind: n3", ""},
+		{"a lost answer", &wobbly{lost: true}, take, "<nil>", "n1 1"},
+		{"a command that fails", &wobbly{}, restart, "no restart", ""},
+		{"no metrics", &wobbly{silent: true}, restart, "responded to /metrics with 500", ""},
+	} {
+		s := httptest.NewServer(c.node)
+		t.Cleanup(s.Close)
+		err := c.do(httpFlags{HTTP: s.URL})
+		c.node.mu.Lock()
+		if !strings.Contains(fmt.Sprint(err), c.want) || c.node.holder != c.holder {
+			t.Errorf("%s: %v, and %q has the turn; want %s, and %q", c.name, err, c.node.holder, c.want, c.holder)
+		}
+		c.node.mu.Unlock()
+	}
+}
+
+// TestNotBack: a node whose process is missing for two minutes will not come back. One that answers may take longer.
+func TestNotBack(t *testing.T) {
+	refused, busy := fmt.Errorf("no answer: %w", syscall.ECONNREFUSED), errors.New("it is not ready")
+	for _, c := range []struct {
+		err   error
+		after time.Duration
+		waits bool
+	}{{refused, turnTime - 1, true}, {refused, turnTime, false}, {busy, time.Hour, true}} {
+		err := notBack(c.err, c.after)
+		if _, waits := errors.AsType[notYet](err); waits != c.waits {
+			t.Errorf("%v after %v: %v", c.err, c.after, err)
+		}
+	}
+}
+
+// TestMissed: whom a cluster needs before a node may restart.
+func TestMissed(t *testing.T) {
+	voter := func(id string, agoMS int64, last uint64) node.Member {
+		return node.Member{ID: id, Voter: true, Contact: &node.Contact{AgoMS: agoMS, LastIndex: last}}
+	}
+	self, leader := voter("self", 5, 9000), node.Member{ID: "l", Voter: true, Leader: true}
+	down, never, behind := voter("down", 5000, 9000), node.Member{ID: "never", Voter: true}, voter("behind", 5, 100)
+	for _, c := range []struct {
+		name    string
+		members []node.Member
+		missing string
+	}{
+		{"alone", []node.Member{{ID: "self", Voter: true, Leader: true}}, ""},
+		{"one of two", []node.Member{self, leader}, ""},
+		{"three that are well", []node.Member{self, leader, voter("b", 5, 8999)}, ""},
+		{"one of three is down", []node.Member{self, leader, down}, "down"},
+		{"one of three has not answered yet", []node.Member{self, leader, never}, "never"},
+		{"one of three is behind", []node.Member{self, leader, behind}, "behind"},
+		{"one of five is down", []node.Member{self, leader, down, voter("b", 5, 9000), voter("c", 5, 9000)}, ""},
+		{"two of five are down", []node.Member{self, leader, down, never, voter("c", 5, 9000)}, "down never"},
+		{"a non-voter restarts", []node.Member{{ID: "self"}, leader, voter("b", 5, 9000), down}, ""},
+	} {
+		if missing := strings.Join(missed(c.members, "self", 0), " "); missing != c.missing {
+			t.Errorf("%s: misses %q; want %q", c.name, missing, c.missing)
+		}
+	}
+}
+
+// TestRestartCommand: a node without others restarts without a key that watchers would see. Wrong use has one
+// line and an exit code.
+func TestRestartCommand(t *testing.T) {
+	t.Parallel()
+	n := startProcess(t, nil, nodeArgs(t.TempDir())...)
+	n.ready()
+	for _, c := range []struct {
+		args []string
+		code int
+		want string
+	}{
+		{nil, cli.Usage, "there is no command; put it after --"},
+		{[]string{"--", "nosuch"}, cli.Usage, "the command after -- cannot run"},
+		{[]string{"--http", freeport.Address(t), "--", "true"}, cli.Failed, "no node answers"},
+		{[]string{"--http", n.httpAddr(), "--", "false"}, cli.Failed, "false: exit status 1"},
+		{[]string{"--http", n.httpAddr(), "--", "true"}, cli.Failed, "the command has ended, but the node has not restarted"},
+	} {
+		code, _, said := call(t, append([]string{"restart"}, c.args...)...)
+		if code != c.code || strings.Count(said, "\n") != 1 || !strings.Contains(said, c.want) {
+			t.Errorf("restart %q: exit code %d, said %q; want %d, %q", c.args, code, said, c.code, c.want)
+		}
+	}
+	f := httpFlags{HTTP: n.httpAddr()}
+	f.inTurn(t.Context(), func(error) {}, func() error {
+		if err := (&turn{httpFlags: f}).send(t.Context(), http.MethodGet, turnPath, "", "", "", nil); err == nil {
+			t.Error("a node without others writes a key")
+		}
+		return errors.New("no restart")
+	})
+}

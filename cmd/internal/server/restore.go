@@ -1,0 +1,108 @@
+package server
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+
+	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/internal/jsonerr"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+)
+
+const restoreDescription = `Replaces the whole state of a running cluster with a backup, of this cluster or another one. The node at --http must be the leader. The cluster keeps its id and its limit for values. Its revisions continue to increase, and watchers are told to read everything again.
+
+With --only it puts back some keys that were deleted or changed, as ordinary changes: watchers see them, and all other keys stay as they are.
+
+To begin a new cluster with a backup, start its first node with --from-backup FILE instead.
+
+    {} backup state.backup                      makes a backup
+    {} restore state.backup                     replaces everything, through the node on this machine
+    {} restore --only 'app.>' -n state.backup   shows which keys would be put back
+    {} restore --only 'app.>' state.backup      puts them back
+
+--http can also be given in the environment, as WATCHCAST_HTTP.
+
+Exit codes: 0 restored; 1 failed, with the reason on standard error; 2 wrong flags; 3 no key in the backup matches --only.`
+
+type restoreFlags struct {
+	File      string `arg:"" placeholder:"FILE" help:"The backup."`
+	onlyFlags `embed:""`
+	httpFlags `embed:""`
+}
+
+// restored is the response of a node to a restore.
+type restored struct {
+	Cluster        string `json:"cluster"`
+	Revision       uint64 `json:"revision"`
+	Keys           int    `json:"keys"`
+	BackupCluster  string `json:"backup_cluster"`
+	BackupRevision uint64 `json:"backup_revision"`
+}
+
+// restore is the command "restore".
+func (p Program) restore(ctx context.Context, args []string, stdout, stderr io.Writer) int {
+	f := &restoreFlags{}
+	_, code, done := cli.Parse(f, p.of("restore"), p.text(restoreDescription), args, stdout, stderr)
+	if done {
+		return code
+	}
+	if f.Only != nil {
+		return f.part(ctx, p.of("restore"), stdout, stderr)
+	}
+	r, err := f.run(ctx)
+	if err != nil {
+		fmt.Fprintln(stderr, p.of("restore")+":", cli.OneLine(err))
+		return cli.Failed
+	}
+	fmt.Fprintf(stdout, "restored %d keys of cluster %s at revision %d into cluster %s, which is at revision %d now\n",
+		r.Keys, r.BackupCluster, r.BackupRevision, r.Cluster, r.Revision)
+	return cli.OK
+}
+
+func (f *restoreFlags) run(ctx context.Context) (r restored, err error) {
+	file, err := openBackup(f.File)
+	if err != nil {
+		return r, fmt.Errorf("cannot read the backup: %w", err)
+	}
+	defer file.Close()
+	// The node checks the backup, too. Checking it here saves sending a bad one.
+	if _, err := fsm.CheckBackup(file); err != nil {
+		return r, notRestorable(f.File, err)
+	}
+	size, err := file.Seek(0, io.SeekCurrent)
+	if err == nil {
+		_, err = file.Seek(0, io.SeekStart)
+	}
+	if err != nil {
+		return r, fmt.Errorf("cannot read the backup: %w", err)
+	}
+	req, err := f.request(ctx, http.MethodPut, "/v1/backup", file)
+	if err != nil {
+		return r, err
+	}
+	req.ContentLength = size
+	req.Header.Set("Content-Type", "application/octet-stream")
+	req.Header.Set("Expect", "100-continue") // a node that does not lead refuses before the backup is sent
+	resp, err := f.do(req)
+	if err != nil {
+		if ctx.Err() != nil {
+			err = errors.New("interrupted")
+		} else if !errors.Is(err, errHungUp) {
+			return r, err
+		}
+		return r, fmt.Errorf("%w; the backup may or may not have been restored, so restore it again", err)
+	}
+	defer resp.Body.Close()
+	if resp.StatusCode != http.StatusOK {
+		return r, refusal(f.HTTP, resp)
+	}
+	if err := json.NewDecoder(resp.Body).Decode(&r); err != nil {
+		return r, fmt.Errorf("the backup was restored, but the response of %s broke off: %w", f.HTTP, jsonerr.Plain(err))
+	}
+	return r, nil
+}

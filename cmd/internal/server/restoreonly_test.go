@@ -1,0 +1,117 @@
+package server
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/watchcast/watchcast/cmd/internal/client"
+	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/nodetest"
+)
+
+// TestRestoreOnlySpares: a key that somebody changes while others are put back keeps its new value.
+func TestRestoreOnlySpares(t *testing.T) {
+	t.Parallel()
+	n, ctx := nodetest.Start(t), t.Context()
+	var keys []string
+	for i := range 300 {
+		keys = append(keys, fmt.Sprint("app.", i))
+		if _, err := n.Put(ctx, keys[i], []byte("old")); err != nil {
+			t.Fatal(err)
+		}
+	}
+	f := &restoreFlags{File: filepath.Join(t.TempDir(), "state.backup"), httpFlags: httpFlags{HTTP: n.HTTPURL()}}
+	f.Only = new("app.>")
+	b := backupFlags{File: f.File, httpFlags: f.httpFlags}
+	if _, _, err := b.run(ctx); err != nil {
+		t.Fatal(err)
+	}
+	for _, key := range keys[1:] {
+		if _, err := n.Delete(ctx, key); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if _, err := n.Put(ctx, keys[0], []byte("changed")); err != nil {
+		t.Fatal(err)
+	}
+
+	wanted, over, err := f.wanted(time.Now())
+	if err != nil {
+		t.Fatal(err)
+	}
+	d, err := f.compare(ctx, wanted, over)
+	if err != nil || len(d.Changes) != len(keys) {
+		t.Fatalf("%d changes, %v; want %d", len(d.Changes), err, len(keys))
+	}
+	late := []string{keys[0], keys[7], keys[250]}
+	for _, key := range late {
+		if _, err := n.Put(ctx, key, []byte("new")); err != nil {
+			t.Fatal(err)
+		}
+	}
+	var said strings.Builder
+	if err := f.write(ctx, d, func(format string, args ...any) { fmt.Fprintf(&said, format, args...) }); err != nil {
+		t.Fatal(err)
+	}
+	if len(d.Changes) != len(keys)-len(late) || !strings.Contains(said.String(), "changed meanwhile: 3;") {
+		t.Errorf("%d changes were made, and it said %q", len(d.Changes), &said)
+	}
+	for _, key := range keys {
+		want := "old"
+		if slices.Contains(late, key) {
+			want = "new"
+		}
+		if e, err := n.Get(ctx, key); err != nil || string(e.Value) != want {
+			t.Errorf("%s is %q, %v; want %q", key, e.Value, err, want)
+		}
+	}
+}
+
+// TestRestoreOnlyTooLong: a value of the backup is too long for this cluster. The error names its key, and how many others
+// were put back.
+func TestRestoreOnlyTooLong(t *testing.T) {
+	t.Parallel()
+	n := nodetest.Start(t, func(c *node.Config) { c.MaxPayload = 64 << 10 })
+	f, d := &restoreFlags{httpFlags: httpFlags{HTTP: n.HTTPURL()}}, &client.Differences{}
+	for key, size := range []int{1, 1, 64 << 10, 1} {
+		d.Changes = append(d.Changes, client.Difference{Operation: nats.Operation{Key: fmt.Sprint("app.", key), Value: make([]byte, size)}})
+	}
+	err := f.write(t.Context(), d, t.Logf)
+	if err == nil || !strings.HasPrefix(err.Error(), "app.2: ") || !strings.Contains(err.Error(), "; 2 of 4 changes were made;") {
+		t.Errorf("the error is %v", err)
+	}
+}
+
+// TestRestoreOnlyKeepsExpired: --delete keeps a key that exists, if the backup has it with a time to live that is over.
+func TestRestoreOnlyKeepsExpired(t *testing.T) {
+	t.Parallel()
+	n := nodetest.Start(t)
+	for _, key := range []string{"expired", "later"} {
+		if _, err := n.Put(t.Context(), key, nil); err != nil {
+			t.Fatal(err)
+		}
+	}
+	f := &restoreFlags{httpFlags: httpFlags{HTTP: n.HTTPURL()}, onlyFlags: onlyFlags{Only: new(">"), Delete: true}}
+	d, err := f.compare(t.Context(), nil, map[string]bool{"expired": true})
+	if err != nil || len(d.Changes) != 1 || d.Changes[0].Key != "later" {
+		t.Errorf("it would change %+v, %v; want to delete later", d.Changes, err)
+	}
+}
+
+// TestAgeOfBackup: the name of a backup by schedule tells its age, whatever a copy has done to the time of the file.
+func TestAgeOfBackup(t *testing.T) {
+	t.Parallel()
+	file := filepath.Join(t.TempDir(), "watchcast-2026-12-21T09-00-00Z-6b3f1c2e-r1201.backup")
+	if err := os.WriteFile(file, nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if made, err := madeAt(file); err != nil || !made.Equal(time.Date(2026, 12, 21, 9, 0, 0, 0, time.UTC)) {
+		t.Errorf("it was made at %v, %v", made, err)
+	}
+}

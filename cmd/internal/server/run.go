@@ -1,0 +1,155 @@
+// Package server has the commands that run a node, and those that send requests to one over HTTP.
+package server
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"os"
+	"os/signal"
+	"slices"
+	"sync"
+	"syscall"
+
+	"github.com/KimMachineGun/automemlimit/memlimit"
+
+	"github.com/watchcast/watchcast/node"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+)
+
+// exitItself is the exit code of a node that has stopped by itself; see node.Node.Failed.
+const exitItself = 3
+
+// Node is the command node, with its subcommands. It returns the exit code.
+func Node(ctx context.Context, args []string, stdout, stderr io.Writer) int {
+	const program Program = "node"
+	// The subcommands are not known to kong, because it would leave out the node's flags in node
+	// --help.
+	if len(args) > 0 {
+		if command := program.Command(args[0]); command != nil {
+			return command(ctx, args[1:], stdout, stderr)
+		}
+	}
+	return run(ctx, string(program), nodeText, withNATS, args, stdout, stderr)
+}
+
+// Watchcast is the command "watchcast node". It returns the exit code.
+func Watchcast(ctx context.Context, args []string, stdout, stderr io.Writer) int {
+	return run(ctx, "watchcast node", watchcastText, withWatchcast, args, stdout, stderr)
+}
+
+// exitSettings is the exit code for wrong settings if the variable [supervised] is set. It is EX_CONFIG of
+// sysexits.h. The usual code, 2, is also that of a Go program that crashes, which a supervisor has to start again.
+const exitSettings = 78
+
+const supervised = cli.Environment + "_SUPERVISED"
+
+// run runs a node until ctx ends. name is the command's full name.
+func run(ctx context.Context, name, text string, how guide, args []string, stdout, stderr io.Writer) int {
+	code := runNode(ctx, name, text, how, args, stdout, stderr)
+	if code == cli.Usage && os.Getenv(supervised) != "" {
+		return exitSettings
+	}
+	return code
+}
+
+func runNode(ctx context.Context, name, text string, how guide, args []string, stdout, stderr io.Writer) int {
+	if slices.Contains(args, "--check") {
+		return check(name, text, args, stdout, stderr)
+	}
+	flags, code, done := parseNode(name, text, args, stdout, stderr)
+	if done {
+		return code
+	}
+	// A node whose log nobody reads any more must keep running. Without this, SIGPIPE would end the
+	// process at the next line of the log.
+	signal.Ignore(syscall.SIGPIPE)
+	log := slog.New(slog.NewTextHandler(stderr, &slog.HandlerOptions{Level: flags.level()}))
+	flags.warn(log)
+	limitMemory(log, memlimit.FromCgroup)
+	ctx, ended := handleHangups(ctx, log)
+	defer ended()
+	if err := serve(ctx, flags, log, stdout, how); err != nil {
+		fmt.Fprintln(stderr, name+":", explain(err))
+		switch {
+		case errors.Is(err, node.ErrConfig):
+			return cli.Usage
+		case errors.Is(err, node.ErrJoin): // checked first: a node that could not join has not run, whatever the reason
+			return cli.Failed
+		case errors.Is(err, node.ErrCorrupt):
+			return cli.Failed
+		case errors.Is(err, node.ErrNewer), errors.Is(err, node.ErrStorage), errors.Is(err, node.ErrOtherCluster), errors.Is(err, node.ErrSameID), errors.Is(err, node.ErrBroker):
+			return exitItself
+		}
+		return cli.Failed
+	}
+	return cli.OK
+}
+
+func serve(ctx context.Context, f *flags, log *slog.Logger, stdout io.Writer, how guide) (err error) {
+	n, err := node.Start(ctx, f.config(log))
+	if err != nil {
+		if ctx.Err() != nil {
+			return nil // stopped while starting
+		}
+		return err
+	}
+	defer func() {
+		closeErr := n.Close()
+		if failed := n.Err(); failed != nil {
+			err = failed // errors of Close are a consequence
+			return
+		}
+		err = errors.Join(err, closeErr)
+	}()
+	if err := notifySystemd(); err != nil {
+		log.Warn("systemd could not be told that the node has started", "error", err)
+	}
+	ctx, done := untilFailed(ctx, n)
+	defer done()
+	if !ready(ctx, n) {
+		return nil
+	}
+	greet(stdout, f, n, how)
+	if f.Demo {
+		writeDemo(ctx, embedded(n, log))
+	} else {
+		<-ctx.Done()
+	}
+	log.Info("stopping", "node", n.ID())
+	return nil
+}
+
+// untilFailed returns a context that also ends when the node stops by itself. done ends it, and waits
+// for the goroutine.
+func untilFailed(ctx context.Context, n *node.Node) (_ context.Context, done func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		defer cancel()
+		select {
+		case <-n.Failed():
+		case <-ctx.Done():
+		}
+	})
+	return ctx, func() {
+		cancel()
+		wg.Wait()
+	}
+}
+
+// ready waits until the node can serve. It returns false if ctx ends first. The node logs what it is
+// waiting for.
+func ready(ctx context.Context, n *node.Node) bool {
+	if n.WaitReady(ctx) == nil {
+		return true
+	}
+	// The process was told to stop, or the node has stopped by itself; both end ctx. Or the node
+	// was removed from its cluster, and has logged that. Then it keeps running for stale reads and
+	// backups.
+	<-ctx.Done()
+	return false
+}

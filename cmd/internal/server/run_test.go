@@ -1,0 +1,320 @@
+package server
+
+import (
+	"bufio"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/watchcast/watchcast/nats/protocol"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+)
+
+func TestHelpAndVersion(t *testing.T) {
+	t.Parallel()
+	help := startProcess(t, nil, "--help")
+	if code := help.exit(); code != cli.OK {
+		t.Fatalf("--help: exit code %d", code)
+	}
+	for _, want := range []string{"nats sub watch.mykey", "--nats-url", "--nats-config", "--nats-publisher-url", "--http-token-file", "--join-ca", "Exit codes", "127.0.0.1:4222", "node health", "node demo", "node backup", "node restore"} {
+		if !strings.Contains(help.stdout.String(), want) {
+			t.Errorf("--help does not mention %q", want)
+		}
+	}
+	version := startProcess(t, nil, "--version")
+	if code := version.exit(); code != cli.OK || !regexp.MustCompile(`^watchcast \d`).MatchString(version.stdout.String()) {
+		t.Fatalf("--version: exit code %d, printed %q", code, version.stdout)
+	}
+}
+
+// TestBadInput: each error gets one line that names it, and an exit code. Cases with environment variables
+// have a process of their own, which also shows that the process ends with the exit code.
+func TestBadInput(t *testing.T) {
+	t.Parallel()
+	busy, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { busy.Close() })
+	taken := busy.Addr().String()
+	file := filepath.Join(t.TempDir(), "file")
+	if err := os.WriteFile(file, nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	config := filepath.Join(t.TempDir(), "config.yaml")
+	if err := os.WriteFile(config, []byte("nats: [unclosed"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	misspelt := filepath.Join(t.TempDir(), "misspelt.yaml")
+	if err := os.WriteFile(misspelt, []byte("natz: 127.0.0.1:0\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	yaml := func(text string) string {
+		path := filepath.Join(t.TempDir(), "config.yaml")
+		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		return path
+	}
+	codePage, almost := yaml("# M\xfcller\nid: n1\n"), yaml("nats_url: nats://x\n")
+	documents, nested := yaml("id: n1\n---\nid: n2\n"), yaml("config: other.yaml\n")
+	dns := startNames(t)
+	for _, c := range []struct {
+		name string
+		env  []string
+		args []string
+		code int
+		want string
+	}{
+		{"name that does not resolve", []string{dns.env()}, []string{"--dev", "--nats", "n1.watchcast.test:0", "--http", "off", "--insecure"}, cli.Failed, `cannot listen on n1.watchcast.test:0 for NATS: the name n1.watchcast.test does not resolve on this machine; check`},
+		{"another machine's address", nil, []string{"--dev", "--nats", "192.0.2.7:0", "--http", "off", "--insecure"}, cli.Failed, `for NATS: this machine does not have that address; give one of its own`},
+		{"flag twice", nil, []string{"--id", "a", "--dev", "--id=b"}, cli.Usage, `^node: --id is given twice; give it once; see node --help\n$`},
+		{"setting that is almost one", nil, []string{"--dev", "--config", almost}, cli.Usage, `has "nats_url", which is not a flag; do you mean "nats-url"\?`},
+		{"two documents", nil, []string{"--dev", "--config", documents}, cli.Usage, `it has several YAML documents, but only one would be read`},
+		{"file that names a file", nil, []string{"--dev", "--config", nested}, cli.Usage, `the file of --config sets config; only one file is read`},
+		{"unknown flag", nil, []string{"--dev", "--natz", "x"}, cli.Usage, `unknown flag --natz`},
+		{"unexpected argument", nil, []string{"start", "--dev"}, cli.Usage, `start`},
+		{"nobody to join", nil, []string{"--dev", "--join", ""}, cli.Usage, `^node: --join is empty; give a value, or leave it out; see node --help\n$`},
+		{"no peers", nil, []string{"--dev", "--peers="}, cli.Usage, `^node: --peers is empty; give`},
+		{"no routes", nil, []string{"--dev", "--join-routes", ""}, cli.Usage, `^node: --join-routes is empty; give`},
+		{"not a number", nil, []string{"--dev", "--max-payload", "many"}, cli.Usage, `max-payload`},
+		{"number out of range", nil, []string{"--dev", "--max-payload", "5"}, cli.Usage, `^node: --max-payload is 5; give 65536 to`},
+		{"negative ring", nil, []string{"--dev", "--ring-events=-1"}, cli.Usage, `^node: --ring-events is -1; give 1 to`},
+		{"no buffer", nil, []string{"--dev", "--watch-buffer=-1"}, cli.Usage, `^node: --watch-buffer is -1; give 1 to`},
+		{"progress too often", nil, []string{"--dev", "--progress-interval", "1us"}, cli.Usage, `^node: --progress-interval is 1µs; give 1ms or more`},
+		{"unknown level", nil, []string{"--dev", "--log-level", "loud"}, cli.Usage, `log-level.*debug`},
+		{"malformed address", nil, []string{"--dev", "--nats", "nowhere"}, cli.Usage, `^node: --nats is "nowhere"; give host:port`},
+		{"HTTP for everyone", nil, []string{"--dev", "--http", "0.0.0.0:0", "--nats", "127.0.0.1:0"}, cli.Usage, `^node: --http is "0.0.0.0:0".*--http-token-file, or set --insecure\n$`},
+		{"address for everyone", nil, []string{"--dev", "--nats", "0.0.0.0:0"}, cli.Usage, `^node: --nats is "0.0.0.0:0", which others can reach.*--insecure\n$`},
+		{"bad id", nil, []string{"--dev", "--id", "a b"}, cli.Usage, `^node: --id is "a b"`},
+		{"directory in memory", nil, []string{"--dev", "--data", "d"}, cli.Usage, `^node: --dev and --data "d" exclude each other; give one\n$`},
+		{"name that is no text", nil, []string{"--dev", "--data", "d\xff"}, cli.Usage, `"d\\xff"`},
+		{"two brokers", nil, []string{"--dev", "--nats-url", "nats://x", "--nats", "127.0.0.1:0"}, cli.Usage, `^node: --nats-url uses`},
+		{"peers without self", nil, []string{"--dev", "--peers", "n9=127.0.0.1:1", "--raft", "127.0.0.1:0"}, cli.Usage, `--peers do not have this node, "node-1"`},
+		{"certificate without the rest", nil, []string{"--dev", "--raft-cert", file, "--raft", "127.0.0.1:0"}, cli.Usage, `--raft-cert, --raft-key, --raft-ca: Cert is ".*file", Key is "" and CA is ""; give all three files, or none`},
+		{"certificate that is none", nil, []string{"--dev", "--raft-cert", file, "--raft-key", file, "--raft-ca", file, "--raft", "127.0.0.1:0", "--nats", "127.0.0.1:0"}, cli.Usage, `--raft-ca: the CA: .*file contains no certificate in PEM format`},
+		{"no log at all", nil, []string{"--dev", "--max-log-bytes=1"}, cli.Usage, `--max-log-bytes is 1; give 1048576 or more`},
+		{"bad root", nil, []string{"--dev", "--watch-root", "a b"}, cli.Usage, `subject root "a b"; give tokens of letters and digits`},
+		{"no backup may come", nil, []string{"--dev", "--max-restore-bytes=-1"}, cli.Usage, `--max-restore-bytes is -1; give 1 or more`},
+		{"bad environment", []string{"WATCHCAST_MAX_PAYLOAD=many"}, nil, cli.Usage, `max-payload`},
+		{"missing file", nil, []string{"--dev", "--config", "/no/such/file"}, cli.Usage, `/no/such/file`},
+		{"malformed file", nil, []string{"--dev", "--config", config}, cli.Usage, `config\.yaml: .*yaml: line 1`},
+		{"file in a code page", nil, []string{"--dev", "--config", codePage}, cli.Usage, `it is not UTF-8 text; save it as UTF-8`},
+		{"misspelt setting in the file", nil, []string{"--dev", "--config", misspelt}, cli.Usage, `has "natz", which is not a flag`},
+		{"NATS port in use", nil, []string{"--dev", "--nats", taken, "--http", "off"}, cli.Failed, `cannot listen on ` + taken + ` for NATS: stop the program that uses the port`},
+		{"HTTP port in use", nil, []string{"--dev", "--nats", "127.0.0.1:0", "--http", taken}, cli.Failed, `cannot listen on ` + taken + ` for HTTP`},
+		{"directory is a file", nil, nodeArgs(file), cli.Failed, `data directory .*file.* give a path`},
+		{"directory below a file", nil, nodeArgs(filepath.Join(file, "below")), cli.Failed, `data directory .*below.* give a path`},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
+			var code int
+			var said string
+			if c.env == nil {
+				code, _, said = call(t, c.args...)
+			} else {
+				p := startProcess(t, c.env, c.args...)
+				code, said = p.exit(), p.stderr.String()
+			}
+			if code != c.code {
+				t.Errorf("exit code %d, want %d", code, c.code)
+			}
+			if strings.Count(said, "\n") != 1 || !strings.HasPrefix(said, "node: ") || !regexp.MustCompile(c.want).MatchString(said) {
+				t.Errorf("said %q; want one line that begins with node: and has %q", said, c.want)
+			}
+		})
+	}
+}
+
+// TestSettings: a flag takes precedence over the environment, and that over the file. An empty variable
+// counts as not set.
+func TestSettings(t *testing.T) {
+	t.Parallel()
+	file := filepath.Join(t.TempDir(), "config.yaml")
+	if err := os.WriteFile(file, []byte("\ufeffid: from-file\r\nhttp: \"off\"\ndev: true\nnats: 127.0.0.1:0\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct {
+		name string
+		env  []string
+		args []string
+		want string
+	}{
+		{"file", nil, nil, "from-file"},
+		{"empty environment", []string{"WATCHCAST_ID=", "WATCHCAST_MAX_PAYLOAD=", "WATCHCAST_JOIN="}, nil, "from-file"},
+		{"environment", []string{"WATCHCAST_ID=from-environment"}, nil, "from-environment"},
+		{"environment out of a file", []string{"WATCHCAST_ID=from-environment\r\n", "WATCHCAST_JOIN=\n"}, nil, "from-environment"},
+		{"flag", []string{"WATCHCAST_ID=from-environment"}, []string{"--id", "from-flag"}, "from-flag"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
+			p := startProcess(t, c.env, append([]string{"--config", file}, c.args...)...)
+			p.wait(`Watchcast ` + c.want + ` is ready, everything in memory`)
+			if strings.Contains(p.stdout.String(), "HTTP") {
+				t.Error("HTTP is on, though the file says off")
+			}
+			p.signal(syscall.SIGTERM)
+			if code := p.exit(); code != cli.OK {
+				t.Errorf("exit code %d", code)
+			}
+		})
+	}
+}
+
+// TestSecondProcess: only one process can use a directory. The second one is refused, and does not
+// disturb the first.
+func TestSecondProcess(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	first := startProcess(t, nil, nodeArgs(dir)...)
+	first.ready()
+	second := startProcess(t, nil, nodeArgs(dir)...)
+	if code := second.exit(); code != cli.Failed {
+		t.Errorf("exit code %d, want %d", code, cli.Failed)
+	}
+	if said := second.stderr.String(); !regexp.MustCompile(`^node: data directory .*another process is using it; stop that one.*\n$`).MatchString(said) {
+		t.Errorf("said %q", said)
+	}
+	reply, err := connect(t, first.url()).Request("kv.put.k", []byte("v"), limit)
+	if err != nil || reply.Header.Get(protocol.HeaderRev) == "" {
+		t.Fatalf("the first process does not go on: %v", err)
+	}
+}
+
+// TestStop: SIGINT and SIGTERM stop the node, which has its data after a restart.
+func TestStop(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	for _, s := range []os.Signal{os.Interrupt, syscall.SIGTERM} {
+		p := startProcess(t, nil, nodeArgs(dir)...)
+		conn := connect(t, p.url())
+		p.ready()
+		if _, err := conn.Request("kv.put."+s.String(), []byte("kept"), limit); err != nil {
+			t.Fatal(err)
+		}
+		p.signal(s)
+		if code := p.exit(); code != cli.OK {
+			t.Fatalf("%v: exit code %d", s, code)
+		}
+	}
+	p := startProcess(t, nil, nodeArgs(dir)...)
+	conn := connect(t, p.url())
+	p.ready()
+	for _, s := range []os.Signal{os.Interrupt, syscall.SIGTERM} {
+		got, err := conn.Request("kv.get."+s.String(), nil, limit)
+		if err != nil || string(got.Data) != "kept" {
+			t.Fatalf("%v: %v, %q", s, err, got.Data)
+		}
+	}
+}
+
+// TestNobodyReads: if the process that reads the node's log has ended, the node keeps running, and a
+// signal still stops it.
+func TestNobodyReads(t *testing.T) {
+	t.Parallel()
+	read, write, err := os.Pipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	cmd := exec.CommandContext(bounded(t), os.Args[0], nodeArgs(t.TempDir())...)
+	cmd.Env = append(os.Environ(), asNode+"=1")
+	cmd.Stdout, cmd.Stderr = write, write
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	write.Close()
+	for lines := bufio.NewScanner(read); ; {
+		if !lines.Scan() {
+			t.Fatalf("the node ended: %v", lines.Err())
+		}
+		if strings.HasPrefix(lines.Text(), "Ctrl-C stops") {
+			break
+		}
+	}
+	read.Close()
+	cmd.Process.Signal(syscall.SIGTERM) // the node writes a log line for it
+	if err := cmd.Wait(); err != nil {
+		t.Errorf("the node ended with %v; want exit code %d", err, cli.OK)
+	}
+}
+
+// TestHangup: SIGHUP does not end the node, which logs what it reloads by itself.
+func TestHangup(t *testing.T) {
+	t.Parallel()
+	p := startProcess(t, nil, nodeArgs(t.TempDir())...)
+	p.ready()
+	p.signal(syscall.SIGHUP)
+	p.waitErr(`nothing to reload: the node reloads certificates, keys and tokens by itself; other settings need a restart`)
+	putKey(t, connect(t, p.url()), "k", "v")
+	p.signal(syscall.SIGTERM)
+	if code := p.exit(); code != cli.OK {
+		t.Errorf("exit code %d", code)
+	}
+}
+
+// TestMisspeltVariable: the node warns about variables that are almost its own. It does not warn about
+// those of other commands, or those that Kubernetes sets for a service called watchcast.
+func TestMisspeltVariable(t *testing.T) {
+	t.Parallel()
+	p := startProcess(t, []string{
+		"WATCHCAST_DATADIR=/data", "WATCHCAST_NODE_ID=n1", "WATCHCAST_ELECTION_TIMEOT=1s",
+		"WATCHCAST_SERVICE_HOST=10.0.0.1", "WATCHCAST_SERVICE_PORT=4222", "WATCHCAST_SERVICE_PORT_NATS=4222", "WATCHCAST_PORT=tcp://10.0.0.1:4222",
+		"WATCHCAST_PORT_4222_TCP=tcp://10.0.0.1:4222", "WATCHCAST_PORT_4222_TCP_ADDR=10.0.0.1", "WATCHCAST_HTTP_PORT=tcp://10.0.0.1:8080", "WATCHCAST_RAFT_SERVICE_HOST=10.0.0.1",
+		"WATCHCAST_SERVER=nats://x", "WATCHCAST_USER=u", "WATCHCAST_PASSWORD=p", "WATCHCAST_CREDS=f", "WATCHCAST_NKEY=f", "WATCHCAST_TLSCERT=f", "WATCHCAST_TLSKEY=f", "WATCHCAST_TLSCA=f",
+		"WATCHCAST_INBOX_PREFIX=x", "WATCHCAST_STATE=1", "WATCHCAST_JSON=1", "WATCHCAST_STATS=1", "WATCHCAST_COUNT=1", "WATCHCAST_HTTP_CA=f", "WATCHCAST_HTTP_USER=u", "WATCHCAST_HTTP_PASSWORD=p", "WATCHCAST_HEALTH_TIMEOUT=1s", "WATCHCAST_MEMBERS_TIMEOUT=1s",
+	}, nodeArgs(t.TempDir())...)
+	p.ready()
+	var named []string
+	for _, match := range regexp.MustCompile(`variable=(\S+) meant=(\S+)`).FindAllStringSubmatch(p.stderr.String(), -1) {
+		named = append(named, match[1]+" "+match[2])
+	}
+	slices.Sort(named)
+	want := []string{"WATCHCAST_DATADIR WATCHCAST_DATA", "WATCHCAST_ELECTION_TIMEOT WATCHCAST_ELECTION_TIMEOUT", "WATCHCAST_NODE_ID WATCHCAST_ID"}
+	if !slices.Equal(named, want) {
+		t.Errorf("named %q; want %q", named, want)
+	}
+}
+
+// TestHTTPAddress: --http can be an address, a port or a URL, for the node and for the commands that
+// use it.
+func TestHTTPAddress(t *testing.T) {
+	for text, want := range map[string]string{
+		"127.0.0.1:8081":          "http://127.0.0.1:8081/",
+		":8081":                   "http://127.0.0.1:8081/",
+		"8081":                    "http://127.0.0.1:8081/",
+		"http://n1:8081":          "http://n1:8081/",
+		"http://n1":               "http://n1:80/",
+		"https://[fd00::1]:8081/": "https://[fd00::1]:8081/",
+	} {
+		if got, err := (httpFlags{HTTP: text}).url("/"); got != want || err != nil {
+			t.Errorf("%s is asked at %s, %v; want %s", text, got, err, want)
+		}
+		var stdout, stderr strings.Builder
+		f, _, done := parseNode("node", nodeText, []string{"--http", text, "--certs", "dir"}, &stdout, &stderr)
+		if done {
+			t.Fatal(&stderr)
+		}
+		_, host, _ := strings.Cut(strings.TrimSuffix(want, "/"), "://")
+		if text == ":8081" {
+			host = text // the node listens on all addresses
+		}
+		if got := f.config(nil).HTTP; got != host {
+			t.Errorf("with %s the node listens on %s, want %s", text, got, host)
+		}
+	}
+	for _, text := range []string{"n1", "http://", "ftp://n1:80", "http://n1/path", "70000"} {
+		if _, err := (httpFlags{HTTP: text}).url("/"); err == nil || !strings.Contains(err.Error(), "give the host:port") {
+			t.Errorf("%s: %v", text, err)
+		}
+	}
+	if _, said := command(t, nil, cli.Usage, "--dev", "--http", "https://127.0.0.1:0"); !strings.Contains(said, "there is no certificate; give --certs, or --http-tls-cert") {
+		t.Errorf("https without a certificate: said %q", said)
+	}
+}

@@ -1,0 +1,111 @@
+package server
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"github.com/dustin/go-humanize"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/node"
+)
+
+const statusText = `Prints the status of the node on this machine: its cluster and leader, its revision, how much of its quota is in use, and its addresses.
+
+The command takes the address of the node from its environment or its settings file, so it needs no flags on the node's machine.
+
+Exit codes: 0 done; 1 no answer, with the reason on standard error; 2 wrong flags.`
+
+type statusFlags struct {
+	membersFlags `embed:""`
+	JSON         bool `name:"json" env:"-" help:"Print the full status as JSON."`
+}
+
+// status is the command "status".
+func (p Program) status(ctx context.Context, args []string, stdout, stderr io.Writer) int {
+	f := &statusFlags{}
+	if _, code, done := cli.Parse(f, p.of("status"), statusText, args, stdout, stderr); done {
+		return code
+	}
+	asked, cancel := context.WithTimeout(ctx, f.Timeout)
+	defer cancel()
+	var whole json.RawMessage
+	var s node.Status
+	err := askNode(asked, http.MethodGet, f.httpFlags, "/v1/status", nil, &whole)
+	if err == nil {
+		err = json.Unmarshal(whole, &s)
+	}
+	switch {
+	case ctx.Err() != nil:
+		err = errors.New("interrupted")
+	case errors.Is(err, context.DeadlineExceeded):
+		err = fmt.Errorf("the node at %s did not answer within %v", f.HTTP, f.Timeout)
+	}
+	if err == nil && f.JSON {
+		_, err = fmt.Fprintln(stdout, strings.TrimSpace(string(whole)))
+	} else if err == nil {
+		err = printStatus(stdout, s)
+	}
+	if err != nil {
+		fmt.Fprintf(stderr, "%s: %s\n", p.of("status"), cli.OneLine(err))
+		return cli.Failed
+	}
+	return cli.OK
+}
+
+// backupText describes the newest backup by schedule, and what is wrong with the next one.
+func backupText(b *node.Backups) string {
+	text := "none"
+	if b.File != "" {
+		until := b.Saved.Add(-time.Second) // the time of a file is rounded up
+		text = fmt.Sprintf("%s, has every change until %s", b.File, until.UTC().Format(time.DateTime+" UTC"))
+	}
+	if b.Error != "" {
+		text += "; the next one fails: " + b.Error
+	}
+	return text
+}
+
+// dataText describes how much of the quota is in use.
+func dataText(d node.DataSize) string {
+	if d.Limit == 0 {
+		return "not reported by this version"
+	}
+	return fmt.Sprintf("%s of %s (%d%%)", humanize.IBytes(uint64(d.Bytes)), humanize.IBytes(uint64(d.Limit)), 100*d.Bytes/d.Limit)
+}
+
+func printStatus(stdout io.Writer, s node.Status) error {
+	leader := s.Leader
+	switch leader {
+	case "":
+		leader = "none"
+	case s.ID:
+		leader += " (this node)"
+	}
+	w := tabwriter.NewWriter(stdout, 0, 0, 2, ' ', 0)
+	for _, line := range [][2]any{
+		{"node", s.ID},
+		{"version", s.Version},
+		{"cluster", s.Cluster},
+		{"leader", leader},
+		{"revision", s.Revision},
+		{"keys", s.Keys},
+		{"data", dataText(s.Data)},
+		{"log format", s.Format},
+		{"NATS", s.NATS},
+		{"NATS clients", s.Clients.Connected},
+	} {
+		fmt.Fprintf(w, "%s\t%v\n", line[0], line[1])
+	}
+	if b := s.Backups; b != nil {
+		fmt.Fprintf(w, "newest backup\t%s\n", backupText(b))
+	}
+	return w.Flush()
+}

@@ -1,0 +1,38 @@
+package server
+
+import (
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/nodetest"
+)
+
+// TestStatusOfBackup: a backup was made in the last second before the time in its name. It lacks later changes of that
+// second, so status does not claim them.
+func TestStatusOfBackup(t *testing.T) {
+	b := &node.Backups{File: "x.backup", Saved: time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)}
+	if text := backupText(b); !strings.HasSuffix(text, "has every change until 2026-01-02 03:04:04 UTC") {
+		t.Errorf("the status is %q", text)
+	}
+}
+
+// TestPrintOntoAFullDisk: a command whose output is cut fails, so that no script goes on with a part of it.
+func TestPrintOntoAFullDisk(t *testing.T) {
+	t.Parallel()
+	n := nodetest.Start(t)
+	full, err := os.OpenFile(os.DevNull, os.O_RDONLY, 0) // refuses each write
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { full.Close() })
+	for _, args := range []string{"status", "status --json", "members"} {
+		words, said := strings.Fields(args+" --http "+n.HTTPURL()), &strings.Builder{}
+		if code := Program("node").Command(words[0])(t.Context(), words[1:], full, said); code != cli.Failed || !strings.Contains(said.String(), ": write "+os.DevNull) {
+			t.Errorf("%s: exit code %d, said %q", args, code, said)
+		}
+	}
+}
