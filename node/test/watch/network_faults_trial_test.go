@@ -175,6 +175,7 @@ type trial struct {
 	rng       *rand.Rand
 	audiences []*audience
 	load      *load
+	bank      *bank
 	settler   *nats.Client // can connect to any broker
 	acks      *natsgo.Subscription
 	writes    int       // number of writes of the trial itself, apart from the load
@@ -207,6 +208,11 @@ func newTrial(t *testing.T, seed uint64) *trial {
 	}
 	for _, a := range r.audiences {
 		a.begun()
+	}
+	r.bank = openBank(t, seed, r.settler)
+	for _, n := range w.Nodes {
+		r.bank.audit(n.ID(), n)
+		r.bank.audit(n.ID(), clustertest.ClientOn(t, clustertest.LinkConn(t, w.Clients[n.ID()])))
 	}
 	r.load = newLoad(t, seed, writers)
 	r.start = r.settle()
@@ -443,6 +449,7 @@ func (r *trial) unseen(last uint64, keys []string) (lacking []string) {
 func (r *trial) judge() {
 	r.t.Helper()
 	r.load.finish()
+	r.bank.close()
 	r.settle()
 	last := r.lastWrites()
 	began := time.Now()
@@ -456,7 +463,11 @@ func (r *trial) judge() {
 	want := clustertest.KeysOf(r.t, leader, ">")
 	for _, a := range r.audiences {
 		a.got(last, want)
+		if !a.gone {
+			r.bank.balanced(a.node.ID(), want)
+		}
 	}
+	r.t.Logf("checked the sum in %d states of mirrors", r.bank.audits.Load())
 	r.t.Logf("%d writes, up to revision %d; all equal after %v", r.load.count(), last, time.Since(began))
 
 	committed := r.audience(leader).within.all()
