@@ -62,8 +62,7 @@ func (b *buffer) pending() uint32 {
 	return 0
 }
 
-// countBytes starts to count the bytes in the queue. It is called before each delivery, when a queue
-// exists only if the consumer is behind, so a consumer that keeps up does not pay for the byte limit.
+// countBytes starts to count the bytes in the queue, unless they are counted already.
 func (b *buffer) countBytes() {
 	if q := b.queue; q != nil && q.bytes == 0 && b.policy != Conflate {
 		q.countBytes()

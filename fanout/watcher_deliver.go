@@ -23,7 +23,9 @@ func (w *watcher) deliver(events []*Event, gaps *gaps) (l losses) {
 	if w.extra != nil {
 		w.extra.progress = nil
 	}
-	w.buf.countBytes()
+	if w.buf.queue != nil { // only a consumer that is behind pays for the byte limit
+		w.buf.countBytes()
+	}
 	w.buf.reserve(len(events))
 	for len(events) > 0 && l.cancel == nil {
 		size := 1
