@@ -63,6 +63,9 @@ func (c Config) Warnings() (lines []string) {
 	for _, line := range c.clients.Warnings(c.Subjects) {
 		lines = append(lines, c.NATSConfig+": "+line)
 	}
+	if line := c.openRaftWarning(); line != "" {
+		lines = append(lines, line)
+	}
 	return lines
 }
 

@@ -89,9 +89,9 @@ type Config struct {
 	// Peers and Join if Raft or Routes is not set, and otherwise none.
 	JoinRoutes []string
 	// ClusterSecret is a text of 8 bytes or more, the same on every node of a cluster and known to
-	// nobody else. Routes requires it. The brokers use it as the password for routes. If Raft or
-	// Routes is not on the loopback interface, the secret also encrypts the traffic between the
-	// nodes, and only nodes that have it can take part. It must then have 16 bytes or more.
+	// nobody else. Routes requires it. The brokers use it as the password for routes, and a node
+	// with a different one cannot join. If Raft or Routes is not on the loopback interface, the
+	// secret also encrypts the traffic between the nodes, and must have 16 bytes or more.
 	// Certificates replace this encryption, and Insecure disables it.
 	ClusterSecret string
 	// ClusterSecretFile is a file with 1 to 4 secrets in place of ClusterSecret, one in each line; a line that
@@ -245,6 +245,8 @@ type Config struct {
 	raftTLS   *transport.TLS // set by [Node.secure]
 	routesTLS *tls.Config
 	sharedTLS *transport.TLS // of Certs or the cluster secrets; nil: not used
+
+	peerSecrets *transport.Secrets // set by [Node.secure] if Raft has no TLS
 }
 
 // defaults sets the fields that are empty to their defaults.

@@ -83,6 +83,18 @@ func (c *Config) checkSecret(wrong *problems) {
 	}
 }
 
+// plainRaft reports whether the node listens for other nodes without TLS.
+func (c *Config) plainRaft() bool { return c.Raft != "" && !c.RaftTLS.on() && !c.secured("Raft") }
+
+// openRaftWarning returns a warning if HTTP requires a login that the Raft address bypasses, otherwise "". Without TLS
+// that address serves peers that prove no secret; see [transport.Secrets].
+func (c *Config) openRaftWarning() string {
+	if !c.plainRaft() || !c.privateHTTP() {
+		return ""
+	}
+	return fmt.Sprintf("the Raft address %s has no TLS, so any process that reaches it can read and write keys without a login; use certificates (--certs) to prevent that", c.Raft)
+}
+
 // blankSecret reports white space at an end of ClusterSecret. It is part of the secret, because nodes of
 // older versions do not remove it. Usually it is the end of a line in the file that the secret is from.
 func (c *Config) blankSecret() error {

@@ -71,6 +71,14 @@ func (n *Node) secure() (err error) {
 	if err := c.blankSecret(); err != nil {
 		n.log.Warn("other nodes may refuse this one", "error", err)
 	}
+	if line := c.openRaftWarning(); line != "" {
+		n.log.Warn(line)
+	}
+	if c.plainRaft() {
+		if c.peerSecrets, err = transport.NewSecrets(c.secrets, n.log); err != nil {
+			return errs.BadConfig("%s: %w", errs.Field("ClusterSecretFile"), err)
+		}
+	}
 	raft, routes := c.secured("Raft"), c.secured("Routes")
 	if !raft && !routes {
 		return nil

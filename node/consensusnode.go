@@ -75,10 +75,12 @@ func (n consensusNode) Recorded(revision uint64, void <-chan struct{}) error {
 
 // newPeerAuth returns the check of which nodes may connect to this node's Raft.
 func (n *Node) newPeerAuth() *transport.PeerAuth {
-	return transport.NewPeerAuth(n.members.Identity, max(transport.LeastRecent, 3*n.config.ElectionTimeout), n.log, n.life.Fail, func(id string, last bool) {
+	auth := transport.NewPeerAuth(n.members.Identity, max(transport.LeastRecent, 3*n.config.ElectionTimeout), n.log, n.life.Fail, func(id string, last bool) {
 		if last {
 			n.publishing.NodeStopped(id)
 		}
 		n.consensus.ConnectionClosed(id)
 	})
+	auth.Secrets = n.config.peerSecrets
+	return auth
 }

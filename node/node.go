@@ -183,6 +183,7 @@ func (n *Node) openStores() (err error) {
 	})
 	n.life.OnClose("raft", n.consensus.Stop)
 	n.members.Dir, n.members.Consensus, n.members.Peers = n.dir, n.consensus, transport.NewClient(n.consensus.TLS)
+	n.members.Peers.Secrets = c.peerSecrets
 	// raftstore cannot tell a damaged end of the log from an entry that a crash has cut short, and
 	// drops both. On a single node the record proves damage: no other node can have published more
 	// than this log had.

@@ -31,7 +31,7 @@ func (n *Node) startPeers() {
 	})
 	n.members.RegisterHTTP(mux, n.members.CarryOut) // the other node has sent the request to the leader
 	s := &peerServer{server: &http.Server{
-		Handler:           httpapi.BodyInTime(n.withKeys(mux, nil)),
+		Handler:           httpapi.BodyInTime(n.config.peerSecrets.Guard(n.withKeys(mux, nil))),
 		IdleTimeout:       transport.PeerIdle,
 		ReadHeaderTimeout: 5 * time.Second,
 		ErrorLog:          slog.NewLogLogger(n.log.Handler(), slog.LevelDebug),

@@ -2,6 +2,7 @@ package membership
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -38,6 +39,9 @@ type Introduction struct {
 	Left bool `json:"left,omitempty"`
 	// Serves is set if the node's broker lets it answer requests and publish events.
 	Serves bool `json:"serves,omitempty"`
+	// ChecksSecret reports whether the node refuses peers with another cluster secret; see [transport.Secrets].
+	// Releases up to 0.3 do not send it.
+	ChecksSecret *bool `json:"checks_secret,omitempty"`
 }
 
 // Introduce returns the introduction of this node.
@@ -66,6 +70,8 @@ func (n *Members) Introduce() Introduction {
 		Joined:     directories,
 		Left:       n.hasLeft(),
 		Serves:     n.host.Serves(),
+
+		ChecksSecret: new(n.Consensus.Auth.Secrets.Any()),
 	}
 }
 
@@ -119,7 +125,9 @@ func (n *Members) checkCandidate(ctx context.Context, id, address string) (peer 
 	}
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	if err := n.Peers.Get(ctx, address, IdentityPath, &peer); err != nil {
+	if err := n.Peers.Get(ctx, address, IdentityPath, &peer); errors.Is(err, errs.ErrBadMember) {
+		return peer, fmt.Errorf("%w: %s at %s: %v", errs.ErrBadMember, id, address, err)
+	} else if err != nil {
 		return peer, fmt.Errorf("%w: %s at %s: %w; is it running there, and is this its Raft address as seen from %s?", errs.ErrUnreachable, id, address, err, n.options.ID)
 	}
 	cluster, _ := n.host.Cluster()
@@ -135,7 +143,20 @@ func (n *Members) checkCandidate(ctx context.Context, id, address string) (peer 
 	case peer.MaxPayload < int64(cluster.MaxValueBytes+n.options.Headroom):
 		return peer, fmt.Errorf("%w: values in this cluster have up to %d bytes, and the broker of %s takes messages of up to %d bytes; start that node with a MaxPayload of %d", errs.ErrSmallPayload, cluster.MaxValueBytes, id, peer.MaxPayload, cluster.MaxValueBytes+n.options.Headroom)
 	}
-	return peer, nil
+	return peer, n.checkSecret(peer)
+}
+
+// checkSecret rejects a candidate without a cluster secret if this node has one. A candidate with a different secret
+// has already refused to introduce itself.
+func (n *Members) checkSecret(peer Introduction) error {
+	switch {
+	case !n.Consensus.Auth.Secrets.Any():
+	case peer.ChecksSecret == nil:
+		n.log.Warn("cannot verify the cluster secret of a joining node, because it runs an older version; upgrade it", "member", peer.ID)
+	case !*peer.ChecksSecret:
+		return fmt.Errorf("%w: %s has no cluster secret; start it with the secret of this cluster", errs.ErrBadMember, peer.ID)
+	}
+	return nil
 }
 
 func orUnknown(cluster string) string {

@@ -25,6 +25,8 @@ type handshake struct {
 	// The first two releases do not send the fields below.
 	Run string `json:"run,omitempty"` // see [Process]
 	At  string `json:"at,omitempty"`  // address at which the sender listens; in a refusal, address of the other process
+
+	Proof string `json:"proof,omitempty"` // of the dialling node's cluster secrets; see [Secrets]
 }
 
 // refusal is why a node refuses a Raft connection from another one.
@@ -33,6 +35,7 @@ type refusal string
 const (
 	otherCluster refusal = "cluster" // the nodes belong to different clusters
 	sameID       refusal = "id"      // another process uses the id of the node that has dialled
+	otherSecret  refusal = "secret"  // the nodes have no cluster secret in common
 )
 
 const (
@@ -74,15 +77,18 @@ func (h *handshake) receive(r io.Reader) error {
 // configuration.
 func (a *PeerAuth) greetDialled(conn *streamConn, at raft.ServerAddress, timeout time.Duration) error {
 	return withTimeout(conn.Conn, timeout, func() error {
-		if err := (handshake{Identity: a.Self.Get(), Run: a.Run, At: conn.layer.listener.Addr().String()}).send(conn.Conn); err != nil {
+		if err := (handshake{Identity: a.Self.Get(), Run: a.Run, At: conn.layer.listener.Addr().String(), Proof: a.Secrets.proof()}).send(conn.Conn); err != nil {
 			return err
 		}
 		var peer handshake
 		if err := peer.receive(conn.Conn); err != nil {
 			return fmt.Errorf("no valid handshake from %s: %w", conn.RemoteAddr(), err)
 		}
-		if peer.Refused == sameID {
+		switch peer.Refused {
+		case sameID:
 			return a.failSameID(peer.Node, conn.RemoteAddr(), peer.At)
+		case otherSecret:
+			return errOtherSecret
 		}
 		return a.check(conn, peer, at)
 	})
@@ -94,6 +100,9 @@ func (a *PeerAuth) greetAccepted(conn *streamConn, timeout time.Duration) error 
 		var peer handshake
 		if err := peer.receive(conn.Conn); err != nil {
 			return err
+		}
+		if err := a.Secrets.check(peer.Proof, conn.RemoteAddr().String()); err != nil {
+			return errors.Join(err, handshake{Refused: otherSecret}.send(conn.Conn))
 		}
 		answer := handshake{Identity: a.Self.Get(), Run: a.Run}
 		answer.At = a.otherProcess(Process{peer.Identity, peer.Run, reached(peer.At, conn.RemoteAddr())})

@@ -17,8 +17,11 @@ import (
 // the cluster of a peer nor its process. For example, a node with the data of another cluster and a
 // higher term would replace all acknowledged data.
 type PeerAuth struct {
-	Self   *datadir.IdentityFile
-	Run    string // see [Process]
+	Self *datadir.IdentityFile
+	Run  string // see [Process]
+	// Secrets is nil if TLS authenticates the peers. Set it before the first connection.
+	Secrets *Secrets
+
 	log    *slog.Logger
 	fail   func(error)
 	closed func(id string, last bool) // see [NewPeerAuth]

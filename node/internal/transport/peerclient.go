@@ -24,6 +24,8 @@ const PeerIdle = 10 * time.Second
 
 // Client sends HTTP requests to the Raft addresses of other nodes.
 type Client struct {
+	Secrets *Secrets // proved with each request; set it before the first one
+
 	client *http.Client
 	pooled *http.Client // reuses connections
 
@@ -60,7 +62,7 @@ func NewClient(secure *TLS) *Client {
 	}
 	pooled := once.Clone()
 	pooled.DisableKeepAlives, pooled.MaxIdleConnsPerHost, pooled.IdleConnTimeout = false, 64, PeerIdle/2
-	c.client, c.pooled = &http.Client{Transport: once}, &http.Client{Transport: pooled}
+	c.client, c.pooled = &http.Client{Transport: proving{once, c}}, &http.Client{Transport: proving{pooled, c}}
 	return c
 }
 

@@ -132,7 +132,7 @@ func TestWatchOverHTTPWithoutLeader(t *testing.T) {
 	}
 }
 
-// TestBrokerWithoutRoutes: a node whose broker is refused by the others is not ready, although Raft reaches them: its
+// TestBrokerWithoutRoutes: a node whose NATS server has no route to the others is not ready, although Raft reaches them: its
 // clients would get no answers.
 func TestBrokerWithoutRoutes(t *testing.T) {
 	t.Parallel()
@@ -140,7 +140,7 @@ func TestBrokerWithoutRoutes(t *testing.T) {
 	wait.Eventually(t, "the cluster's ports are free", func() bool {
 		nodes = clustertest.TryStartCluster(t, 3, func(c *node.Config) {
 			if c.ID == "n3" {
-				c.ClusterSecret = "another secret"
+				c.Routes, c.JoinRoutes = "127.0.0.1:0", c.JoinRoutes[2:] // it dials nobody, and is not where the others dial it
 			}
 		})
 		return nodes != nil

@@ -1,0 +1,118 @@
+package transport
+
+import (
+	"crypto/hmac"
+	"crypto/rand"
+	"crypto/sha256"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"log/slog"
+	"net/http"
+	"strings"
+
+	"github.com/watchcast/watchcast/internal/reload"
+	"github.com/watchcast/watchcast/node/internal/errs"
+)
+
+// Secrets keeps nodes with different cluster secrets apart where TLS does not: on the loopback interface, and with
+// Insecure. The node that dials sends a proof of its secrets, and the other one refuses it unless they share one.
+// The listener reveals nothing about its own secrets.
+//
+// This stops a misconfigured node, not an attacker. A peer without a proof is accepted, because releases up to 0.3
+// send none, and because a running cluster may be given its first secret one node at a time.
+//
+// A nil *Secrets has no secrets.
+type Secrets struct {
+	current *reload.Value[[]string]
+	log     *slog.Logger
+}
+
+const proofHeader = "Watchcast-Secret-Proof"
+
+var errOtherSecret = errors.New("it has another cluster secret; start every node with the same one")
+
+// NewSecrets returns Secrets that call read for each connection. If that fails, the previous secrets stay in use.
+func NewSecrets(read func() ([]string, error), log *slog.Logger) (*Secrets, error) {
+	first, err := read()
+	return &Secrets{reload.New("cluster secrets", first, read, log), log}, err
+}
+
+func (s *Secrets) all() []string {
+	if s == nil {
+		return nil
+	}
+	return s.current.Read()
+}
+
+// Any reports whether there is a secret that peers must share.
+func (s *Secrets) Any() bool { return len(s.all()) > 0 }
+
+// proof returns a random salt and its MAC under each secret, separated by spaces, or "" without secrets.
+func (s *Secrets) proof() string {
+	secrets := s.all()
+	if len(secrets) == 0 {
+		return ""
+	}
+	fields := []string{rand.Text()}
+	for _, secret := range secrets {
+		fields = append(fields, mac(secret, fields[0]))
+	}
+	return strings.Join(fields, " ")
+}
+
+func mac(secret, salt string) string {
+	h := hmac.New(sha256.New, []byte(secret))
+	h.Write([]byte("watchcast peer " + salt))
+	return hex.EncodeToString(h.Sum(nil))
+}
+
+// check returns errOtherSecret, and logs it, if both nodes have secrets but none in common.
+func (s *Secrets) check(proof, remote string) error {
+	secrets := s.all()
+	if proof == "" || len(secrets) == 0 {
+		return nil
+	}
+	salt, macs, _ := strings.Cut(proof, " ")
+	for _, secret := range secrets {
+		want := []byte(mac(secret, salt))
+		for got := range strings.FieldsSeq(macs) {
+			if hmac.Equal([]byte(got), want) {
+				return nil
+			}
+		}
+	}
+	s.log.Warn("refused a connection to the Raft address: "+errOtherSecret.Error(), "remote", remote)
+	return errOtherSecret
+}
+
+// Guard rejects the HTTP requests of nodes with another secret. They get an error that wraps [errs.ErrBadMember].
+func (s *Secrets) Guard(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		err := s.check(r.Header.Get(proofHeader), r.RemoteAddr)
+		if err == nil {
+			next.ServeHTTP(w, r)
+			return
+		}
+		body, status := errs.ToHTTP(errs.ErrBadMember)
+		body.Text = err.Error()
+		w.Header().Set("Content-Type", "application/json")
+		w.WriteHeader(status)
+		_ = json.NewEncoder(w).Encode(body) // an error means that the peer is gone
+	})
+}
+
+// proving adds the proof of a client's secrets to each request.
+type proving struct {
+	*http.Transport
+	client *Client
+}
+
+// RoundTrip implements [http.RoundTripper].
+func (p proving) RoundTrip(r *http.Request) (*http.Response, error) {
+	if proof := p.client.Secrets.proof(); proof != "" {
+		r = r.Clone(r.Context())
+		r.Header.Set(proofHeader, proof)
+	}
+	return p.Transport.RoundTrip(r)
+}

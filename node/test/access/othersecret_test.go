@@ -1,0 +1,124 @@
+package access_test
+
+import (
+	"errors"
+	"log/slog"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/watchcast/watchcast/internal/testing/freeport"
+	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/nodetest"
+)
+
+const (
+	secretOld = "the old secret of the test"
+	secretNew = "the new secret of the test"
+)
+
+// secretConfig returns the configuration of a node on the loopback interface.
+func secretConfig(t *testing.T, id, secret string, log *natstest.LogBuffer) node.Config {
+	c := node.Config{
+		ID: id, DataDir: t.TempDir(), NATS: "127.0.0.1:0", HTTP: "127.0.0.1:0", Raft: freeport.Address(t),
+		ClusterSecret: secret, ElectionTimeout: time.Second, Logger: slog.New(slog.NewTextHandler(log, nil)),
+	}
+	if secret != "" {
+		c.Routes, c.JoinRoutes = freeport.Address(t), []string{freeport.Address(t)}
+	}
+	return c
+}
+
+func secretStart(t *testing.T, c node.Config) (*node.Node, error) {
+	n, err := node.Start(natstest.Context(t), c)
+	if err == nil {
+		t.Cleanup(func() { n.Close() })
+	}
+	return n, err
+}
+
+func TestJoinNeedsTheClusterSecret(t *testing.T) {
+	t.Parallel()
+	var log natstest.LogBuffer
+	first := secretConfig(t, "n1", secretOld, &log)
+	leader := nodetest.Start(t, func(c *node.Config) { *c = first })
+	for _, join := range []string{first.Raft, leader.HTTPURL()} {
+		for secret, want := range map[string]string{secretNew: "it has another cluster secret", "": "n2 has no cluster secret"} {
+			c := secretConfig(t, "n2", secret, &log)
+			c.Join = join
+			if _, err := secretStart(t, c); !errors.Is(err, node.ErrJoin) || !strings.Contains(err.Error(), want) {
+				t.Fatalf("joining at %s with the secret %q: %v; want %q", join, secret, err, want)
+			}
+		}
+	}
+	if members := leader.Members(); len(members) != 1 {
+		t.Errorf("members: %+v", members)
+	}
+	if strings.Contains(log.String(), "secret of the test") {
+		t.Error("the log contains a secret")
+	}
+}
+
+// TestMemberNeedsACommonSecret restarts a member with a new secret. It receives no data until the leader's file lists
+// that secret too, as during a rotation.
+func TestMemberNeedsACommonSecret(t *testing.T) {
+	t.Parallel()
+	var log natstest.LogBuffer
+	ctx := natstest.Context(t)
+	first, second := secretConfig(t, "n1", secretOld, &log), secretConfig(t, "n2", secretOld, &log)
+	first.ClusterSecret, first.ClusterSecretFile = "", filepath.Join(t.TempDir(), "secrets")
+	grantReplaceFile(t, first.ClusterSecretFile, secretOld)
+	leader := nodetest.Start(t, func(c *node.Config) { *c = first })
+	second.Join, second.JoinRoutes, second.Nonvoter = first.Raft, []string{first.Routes}, true
+	member, err := secretStart(t, second)
+	if err != nil {
+		t.Fatal(err)
+	}
+	natstest.Eventually(t, ctx, "the member has joined", func() bool { return strings.Contains(log.String(), "msg=joined") })
+	if err := member.Close(); err != nil {
+		t.Fatal(err)
+	}
+	revision, err := leader.Put(ctx, "private", []byte("v"))
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	second.ClusterSecret = secretNew
+	if member, err = secretStart(t, second); err != nil {
+		t.Fatal(err)
+	}
+	caughtUp := func() bool { return member.Status().Revision >= revision }
+	natstest.Eventually(t, ctx, "replication fails", func() bool {
+		if caughtUp() {
+			t.Fatal("a member with another secret received data")
+		}
+		for line := range strings.Lines(log.String()) {
+			if strings.Contains(line, "part=raft") && strings.Contains(line, "it has another cluster secret") {
+				return true
+			}
+		}
+		return false
+	})
+	grantReplaceFile(t, first.ClusterSecretFile, secretOld+"\n"+secretNew)
+	natstest.Eventually(t, ctx, "the member catches up", caughtUp)
+}
+
+func TestUnencryptedRaftBypassesLoginsWarning(t *testing.T) {
+	t.Parallel()
+	const warning = "without a login"
+	var log natstest.LogBuffer
+	c := secretConfig(t, "n1", secretOld, &log)
+	if got := c.Warnings(); got != nil {
+		t.Errorf("HTTP needs no login, but the warnings are %q", got)
+	}
+	c.HTTPTokenFile = filepath.Join(t.TempDir(), "token")
+	grantReplaceFile(t, c.HTTPTokenFile, "a-token-of-sixteen-bytes")
+	if got := c.Warnings(); len(got) != 1 || !strings.Contains(got[0], warning) {
+		t.Errorf("warnings %q", got)
+	}
+	if _, err := secretStart(t, c); err != nil || !strings.Contains(log.String(), warning) {
+		t.Errorf("start: %v; log:\n%s", err, &log)
+	}
+}
