@@ -31,7 +31,7 @@ func TestImportsGoOneWay(t *testing.T) {
 		"cmd/subscriber":       {"internal/", "fanout", "nats", "nats/"},
 		"cmd/internal/client":  {"fanout", "nats", "nats/", "internal/"},
 		"internal/archive":     {"fanout", "fsm"},
-		"cmd/internal/keyfile": {"fanout", "internal/jsonerr", "internal/textfile"},
+		"cmd/internal/keyfile": {"fanout", "cmd/internal/document", "internal/jsonerr", "internal/textfile"},
 	}
 	// What package node is made of, from the bottom up.
 	for pkg, may := range map[string][]string{

@@ -82,7 +82,7 @@ func TestManySettings(t *testing.T) {
 	put("empty", "", 0)
 	put("a b%41/ü", "x", 0)
 	put("session", "x", time.Hour)
-	for _, to := range []string{"all.env", "all.properties", "all.json", "all.yml", "dir/"} {
+	for _, to := range []string{"all.env", "all.properties", "all.json", "all.yml", "all.toml", "dir/"} {
 		if to == "all.json" {
 			put("bytes", "\x00\xff", time.Hour)
 		}
@@ -192,6 +192,39 @@ func TestDeleteLeavesLocksAlone(t *testing.T) {
 	}
 }
 
+// With --typed and --keep-case, sync and export write the file that was imported. Without them, import points to the flag.
+func TestFilesComeBackAsTheyWentIn(t *testing.T) {
+	t.Setenv("XDG_CONFIG_HOME", t.TempDir())
+	t.Setenv("NATS_URL", startNode(t))
+	for format, text := range map[string]string{
+		"yaml": "debug: false\nextra: {}\nhosts:\n  - a\nprometheus.io/scrape: \"true\"\nx: null\n",
+		"json": "{\n  \"/a%2Fb\": 1.10,\n  \"zip\": \"8080\"\n}\n",
+		"toml": "port = 1\n\n[db]\non = true\n",
+		"env":  "NO_PROXY=a\nTF_VAR_region=b\nno_proxy=c\n",
+	} {
+		in, out := file(t, "in."+format, text), filepath.Join(t.TempDir(), "out."+format)
+		if _, said := program(t, cli.OK, "import", in, "--prefix", format, "--typed"); said != "" {
+			t.Errorf("%s: import said %q", format, said)
+		}
+		program(t, cli.OK, "sync", format+".>", out, "--once", "--typed", "--keep-case")
+		exported, _ := program(t, cli.OK, "export", format+".>", "--format", format, "--typed", "--keep-case")
+		if synced, err := os.ReadFile(out); string(synced) != text || exported != text {
+			t.Errorf("%s\nwas synced as\n%s\nand exported as\n%s\n%v", text, synced, exported, err)
+		}
+		if _, said := program(t, cli.OK, "import", in, "--prefix", "untyped."+format); strings.Contains(said, "pass --typed") == (format == "env") {
+			t.Errorf("%s: without --typed, import said %q", format, said)
+		}
+	}
+	exported, _ := program(t, cli.OK, "export", "toml.>")
+	if _, said := program(t, cli.OK, "import", file(t, "saved.json", exported)); !strings.Contains(said, "--prefix") {
+		t.Errorf("importing an export at the root said %q", said)
+	}
+	program(t, cli.OK, "put", "env.password", `it's "x"`)
+	if _, said := program(t, cli.OK, "sync", "env.>", filepath.Join(t.TempDir(), ".env"), "--once", "--keep-case"); !strings.Contains(said, "the value of password is quoted for a shell") {
+		t.Errorf("sync said %q", said)
+	}
+}
+
 // TestImportNamesHiddenFiles: hidden files in a directory are left out and named, except those of watchcast sync.
 func TestImportNamesHiddenFiles(t *testing.T) {
 	t.Setenv("XDG_CONFIG_HOME", t.TempDir())
@@ -276,7 +309,9 @@ func TestWrongFiles(t *testing.T) {
 		{"export app.db.> " + dir + "/new.env", cli.Usage, "the value of host is not text"},
 		{"export app.db-* " + dir + "/new.env", cli.Usage, "only dots divide keys"},
 		{"export ap.> " + dir + "/new.env", cli.NotFound, "no key matches ap.>"},
-		{"export app.> --format toml", cli.Usage, "does not tell the format"},
+		{"export app.> --format ini", cli.Usage, "use json, yaml, toml, env or properties"},
+		{"import " + file(t, "a.ini", "[db]\n"), cli.Usage, "INI files are not supported; use json, yaml, toml, env or properties"},
+		{"import " + dir + " --typed", cli.Usage, "--typed needs a single file"},
 		{"delete app.>", cli.Usage, "for all keys that match, use: watchcast delete --all 'app.>'"},
 		{"delete --all app", cli.NotFound, "there is no key \"app\", but there are app.db-host, app.db.host; write 'app.>' for all below it"},
 		{"delete --all ap.>", cli.NotFound, "no key matches \"ap.>\""},

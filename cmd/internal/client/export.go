@@ -17,20 +17,33 @@ import (
 const exportText = `Writes the keys that match a pattern to a file, without the part of the key before the first wildcard. Only you may read a new file.
 
     watchcast export 'app.>'               JSON on standard output; app.db.host is {"db": {"host": …}}
-    watchcast export 'app.>' app.yaml      or .json, .env, .properties
+    watchcast export 'app.>' app.yaml      or .json, .toml, .env, .properties
     watchcast export 'app.>' conf/         a directory with a file for each key
     watchcast import app.yaml --prefix app           puts them back
 
 Exit codes: 0 done, 1 failed, 2 wrong use, 3 no key matches.`
 
 type exportFlags struct {
-	Format  string `short:"f" placeholder:"FORMAT" env:"-" help:"json, yaml, env or properties (that of the file's name, or json)."`
+	Format  string `short:"f" placeholder:"FORMAT" env:"-" help:"json, yaml, toml, env or properties (default: from the file name, or json)."`
 	Force   bool   `env:"-" help:"Replace an existing file, or the files of keys in a directory."`
 	Stale   bool   `help:"Read from any node, also while there is no leader."`
 	Pattern string `arg:"" help:"Keys to export; * and > are wildcards as in NATS subjects."`
 	To      string `arg:"" name:"file" optional:"" help:"File, or directory with a slash at the end (standard output)."`
+	outputFlags
 	request
 }
+
+// outputFlags choose how keys are written to a file.
+type outputFlags struct {
+	Typed    bool `env:"-" help:"Write values that are valid JSON as numbers, booleans, null, lists and maps. Use it for keys from import --typed."`
+	KeepCase bool `name:"keep-case" env:"-" help:"Do not convert the names in a .env file to upper case."`
+}
+
+func (f outputFlags) codec(format keyfile.Format) keyfile.Codec {
+	return keyfile.Codec{Format: format, Typed: f.Typed, KeepCase: f.KeepCase}
+}
+
+var errTypedDirectory = wrong("--typed needs a single file, because the files in a directory contain the values as they are; omit it")
 
 // Export is the command watchcast export.
 func Export(ctx context.Context, args []string, stdout, stderr io.Writer) int {
@@ -55,7 +68,7 @@ func Export(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		if err != nil {
 			return err
 		}
-		if err := f.write(stdout, format, entries); err != nil {
+		if err := f.write(stdout, newReporter(name, stderr), format, entries); err != nil {
 			return err
 		}
 		if f.To != "" {
@@ -80,6 +93,8 @@ func (f *exportFlags) format() (keyfile.Format, error) {
 		return "", err
 	case isDir && (f.Format != "" || f.JSON):
 		return "", fmt.Errorf("%s is a directory, with a file for each key; leave out the format, or give a file", f.To)
+	case isDir && f.Typed:
+		return "", errTypedDirectory
 	case isDir && !f.Force:
 		if files, err := os.ReadDir(f.To); err != nil && !errors.Is(err, fs.ErrNotExist) || len(files) > 0 {
 			return "", fmt.Errorf("%s is not empty; give another directory, or --force to replace the files of keys", f.To)
@@ -87,6 +102,8 @@ func (f *exportFlags) format() (keyfile.Format, error) {
 		return directory, nil
 	case isDir:
 		return directory, nil
+	case wrongFormat != nil && (f.Format != "" || errors.Is(wrongFormat, keyfile.ErrINI)):
+		return "", wrongFormat
 	case wrongFormat != nil:
 		return "", fmt.Errorf("%w, or a slash for a directory", wrongFormat)
 	case err != nil:
@@ -101,11 +118,9 @@ func (f *exportFlags) format() (keyfile.Format, error) {
 
 // formatOf returns the format that a flag names, or else the name of a file. The default is JSON.
 func formatOf(flag string, json bool, file string) (keyfile.Format, error) {
-	switch flag = strings.ToLower(flag); {
-	case flag == "yml":
-		return keyfile.YAML, nil
+	switch {
 	case flag != "":
-		return keyfile.FormatOf("." + strings.TrimPrefix(flag, "."))
+		return keyfile.ParseFormat(flag)
 	case json || file == "" || file == "-":
 		return keyfile.JSON, nil
 	}
@@ -136,13 +151,16 @@ func (f *exportFlags) read(ctx context.Context, c *nats.Client, p *progress) (en
 	return entries, list.Revision(), nil
 }
 
-func (f *exportFlags) write(stdout io.Writer, format keyfile.Format, entries []keyfile.Entry) error {
+func (f *exportFlags) write(stdout io.Writer, say *reporter, format keyfile.Format, entries []keyfile.Entry) error {
 	if format == directory {
 		return unusable(keyfile.WriteDir(f.To, entries))
 	}
-	data, err := keyfile.Encode(format, entries)
+	data, warnings, err := f.codec(format).Encode(entries)
 	if err != nil {
 		return unusable(err)
+	}
+	for _, warning := range warnings {
+		say.line("%s", warning)
 	}
 	if f.To == "" {
 		_, err = stdout.Write(data)

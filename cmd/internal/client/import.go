@@ -20,6 +20,7 @@ const importText = `Sets the keys in a file, in a directory with a file for each
 
     watchcast import app.yaml --prefix app             db: {host: x} sets app.db.host
     watchcast import app.yaml --prefix app --dry-run   only shows what would change
+    watchcast import app.yaml --prefix app --typed     keeps types, for sync --typed
     consul kv export app/ | watchcast import -         app/db/host sets app.db.host
 
 If an import fails half way, it says how much was written. Repeat it for the rest.
@@ -30,7 +31,8 @@ type importFlags struct {
 	Prefix string `env:"-" placeholder:"KEY" help:"Put this key and a dot before each key of the file."`
 	DryRun bool   `name:"dry-run" short:"n" env:"-" help:"Write nothing; print a line for each key that would be set (+), changed (~) or deleted (-)."`
 	Delete bool   `env:"-" help:"Delete the keys below --prefix that the file does not contain, except the keys of locks."`
-	Format string `short:"f" placeholder:"FORMAT" env:"-" help:"json, yaml, env or properties (that of the file's name; json for standard input)."`
+	Format string `short:"f" placeholder:"FORMAT" env:"-" help:"json, yaml, toml, env or properties (default: from the file name; json for standard input)."`
+	Typed  bool   `env:"-" help:"Preserve types, and names that contain dots, for sync --typed and export --typed."`
 	From   string `arg:"" name:"file" help:"File, directory, or - for standard input."`
 	request
 }
@@ -43,9 +45,14 @@ func Import(ctx context.Context, args []string, stdin io.Reader, stdout, stderr 
 		return code
 	}
 	root, err := f.root()
+	say := newReporter(name, stderr)
+	var file keyfile.File
 	var wanted map[string]keyfile.Entry
 	if err == nil {
-		wanted, err = f.wanted(ctx, root, stdin, newReporter(name, stderr))
+		file, err = f.read(ctx, stdin, say)
+	}
+	if err == nil {
+		wanted, err = f.wanted(root, file.Entries)
 	}
 	if err != nil {
 		return ended(name, err, stderr)
@@ -62,7 +69,7 @@ func Import(ctx context.Context, args []string, stdin io.Reader, stdout, stderr 
 			return err
 		}
 		p.end()
-		d.Warn(newReporter(name, stderr).line)
+		d.Warn(say.line)
 		if f.DryRun {
 			if len(d.Changes) == 0 {
 				fmt.Fprintf(stderr, "%s: nothing would change; %s unchanged\n", name, count(d.Unchanged, "key"))
@@ -77,8 +84,20 @@ func Import(ctx context.Context, args []string, stdin io.Reader, stdout, stderr 
 		if err != nil {
 			return halfway(ctx, written, fmt.Sprintf("of %s written", count(len(d.Changes), "change")), err)
 		}
+		f.advise(say, file, d)
 		return cannotPrint(d.Summary(stdout, f.JSON))
 	})
+}
+
+// advise points to the flags that an import may have needed. It is silent if nothing changed, as in a repeated import.
+func (f *importFlags) advise(say *reporter, file keyfile.File, d *Differences) {
+	if file.Lost != "" && len(d.Changes) > 0 {
+		say.line("%s; to preserve them, pass --typed to import, and to sync or export", file.Lost)
+	}
+	created := slices.IndexFunc(d.Changes, func(c Difference) bool { return !c.Exists })
+	if f.Prefix == "" && !file.Foreign && created >= 0 {
+		say.line("created keys without a prefix, such as %s; to restore the output of export 'app.>', pass --prefix app", fanout.SubjectForm(d.Changes[created].Key))
+	}
 }
 
 // root returns the key of --prefix, which may also be given as app. and app.>, or "".
@@ -95,11 +114,7 @@ func (f *importFlags) root() (string, error) {
 }
 
 // wanted returns the entries of the file by key.
-func (f *importFlags) wanted(ctx context.Context, root string, stdin io.Reader, say *reporter) (map[string]keyfile.Entry, error) {
-	entries, err := readEntries(ctx, f.From, f.Format, stdin, say)
-	if err != nil {
-		return nil, err
-	}
+func (f *importFlags) wanted(root string, entries []keyfile.Entry) (map[string]keyfile.Entry, error) {
 	if len(entries) == 0 && f.Delete {
 		return nil, wrong("%s has no keys, so all keys below %s would be deleted; if you want that: watchcast delete --all '%s.>'", f.From, f.Prefix, fanout.SubjectForm(root))
 	}
@@ -117,52 +132,70 @@ func (f *importFlags) wanted(ctx context.Context, root string, stdin io.Reader, 
 	return wanted, nil
 }
 
-// readEntries reads a file, a directory, or standard input if path is a dash.
-func readEntries(ctx context.Context, path, flag string, stdin io.Reader, say *reporter) ([]keyfile.Entry, error) {
+// read reads the file, the directory, or standard input.
+func (f *importFlags) read(ctx context.Context, stdin io.Reader, say *reporter) (file keyfile.File, err error) {
 	in, from := stdin, "standard input"
-	if path != "-" {
-		info, err := os.Stat(path)
-		if err == nil && info.IsDir() {
-			if flag != "" {
-				return nil, wrong("%s is a directory, with a file for each key; leave out --format", path)
-			}
-			entries, left, err := keyfile.ReadDir(path)
-			if err != nil {
-				return nil, wrong("%w", err)
-			}
-			left = slices.DeleteFunc(left, func(name string) bool { return strings.HasPrefix(name, ownPrefix) })
-			if len(left) > 0 {
-				say.line("left out what is hidden in %s: %s; for one of these files use: watchcast put KEY --file FILE", path, strings.Join(left, ", "))
-			}
-			return entries, nil
+	if f.From != "-" {
+		if info, err := os.Stat(f.From); err != nil {
+			return file, wrong("%w", err)
+		} else if info.IsDir() {
+			file.Entries, err = f.readDir(say)
+			return file, err
+		} else if info.Size() > keyfile.MaxBytes {
+			return file, fileTooLarge(f.From)
 		}
-		var file *os.File
-		if err == nil {
-			file, err = os.Open(path)
-		}
+		opened, err := os.Open(f.From)
 		if err != nil {
-			return nil, wrong("%w", err)
+			return file, wrong("%w", err)
 		}
-		defer file.Close()
-		in, from = file, path
+		defer opened.Close()
+		in, from = opened, f.From
 	}
-	format, err := formatOf(flag, false, path)
+	format, err := formatOf(f.Format, false, f.From)
+	if err != nil && f.Format == "" && !errors.Is(err, keyfile.ErrINI) {
+		err = fmt.Errorf("%w, or give --format", err)
+	}
 	if err != nil {
-		return nil, wrong("%w, or give --format", err)
+		return file, wrong("%w", err)
 	}
 	data, err := readAll(ctx, in, keyfile.MaxBytes+1)
 	switch {
 	case err != nil:
-		return nil, fmt.Errorf("cannot read %s: %w", from, err)
+		return file, fmt.Errorf("cannot read %s: %w", from, err)
 	case len(data) > keyfile.MaxBytes:
-		return nil, wrong("%s has more than %d MiB; split it", from, keyfile.MaxBytes>>20)
+		return file, fileTooLarge(from)
 	}
-	entries, err := keyfile.Decode(format, data)
-	if err != nil && path == "-" && flag == "" {
-		return nil, wrong("%s: %w; if it is not JSON, give --format yaml, env or properties", from, err)
+	file, err = keyfile.Codec{Format: format, Typed: f.Typed}.Decode(data)
+	if err != nil && f.From == "-" && f.Format == "" {
+		return file, wrong("%s: %w; if it is not JSON, give --format yaml, toml, env or properties", from, err)
 	}
 	if err != nil {
-		return nil, wrong("%s: %w", from, err)
+		return file, wrong("%s: %w", from, err)
+	}
+	for _, warning := range file.Warnings {
+		say.line("%s: %s", from, warning)
+	}
+	return file, nil
+}
+
+func fileTooLarge(name string) error {
+	return wrong("%s has more than %d MiB; split it", name, keyfile.MaxBytes>>20)
+}
+
+func (f *importFlags) readDir(say *reporter) ([]keyfile.Entry, error) {
+	if f.Format != "" {
+		return nil, wrong("%s is a directory, with a file for each key; leave out --format", f.From)
+	}
+	if f.Typed {
+		return nil, errTypedDirectory
+	}
+	entries, left, err := keyfile.ReadDir(f.From)
+	if err != nil {
+		return nil, wrong("%w", err)
+	}
+	left = slices.DeleteFunc(left, func(name string) bool { return strings.HasPrefix(name, ownPrefix) })
+	if len(left) > 0 {
+		say.line("left out what is hidden in %s: %s; for one of these files use: watchcast put KEY --file FILE", f.From, strings.Join(left, ", "))
 	}
 	return entries, nil
 }

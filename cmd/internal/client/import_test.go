@@ -18,9 +18,9 @@ func TestImportOfAnotherFormat(t *testing.T) {
 		code        int
 		want        string
 	}{
-		{"", "a: 1\n", cli.Usage, "if it is not JSON, give --format yaml, env or properties"},
-		{"", "{a: 1}\n", cli.Usage, "if it is not JSON, give --format yaml, env or properties"},
-		{"--format yaml", "a: 1\n", cli.OK, "1 key written"},
+		{"", "a: 1\n", cli.Usage, "if it is not JSON, give --format yaml, toml, env or properties"},
+		{"", "{a: 1}\n", cli.Usage, "if it is not JSON, give --format yaml, toml, env or properties"},
+		{"--format yaml --prefix app --typed", "a: 1\n", cli.OK, "1 key written"},
 	} {
 		var out bytes.Buffer
 		code := Import(t.Context(), strings.Fields("-s "+n.NATSURL()+" - "+c.flags), strings.NewReader(c.text), &out, &out)

@@ -5,9 +5,8 @@ import (
 	"net"
 	"os"
 
-	"go.yaml.in/yaml/v3"
-
 	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/document"
 	"github.com/watchcast/watchcast/internal/textfile"
 )
 
@@ -17,13 +16,14 @@ func nodeServer() string {
 	listens := os.Getenv(cli.Environment + "_NATS")
 	if listens == "" {
 		text, err := textfile.Read(cmp.Or(os.Getenv(cli.Environment+"_CONFIG"), cli.NodeSettings))
-		var settings struct {
-			NATS string `yaml:"nats"`
-		}
-		if err != nil || yaml.Unmarshal(text, &settings) != nil || settings.NATS == "" {
+		if err != nil {
 			return defaultServer
 		}
-		listens = settings.NATS
+		documents, err := document.ParseYAML(text)
+		if err != nil || len(documents) == 0 || documents[0].Member("nats").Text == "" {
+			return defaultServer
+		}
+		listens = documents[0].Member("nats").Text
 	}
 	host, port, err := net.SplitHostPort(listens)
 	if err != nil {

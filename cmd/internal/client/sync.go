@@ -17,10 +17,10 @@ import (
 const syncText = `Keeps files equal to the keys that match a pattern, and runs a command when they have changed.
 
     watchcast sync 'app.>' conf/ -- nginx -s reload   a file for each key: app.site.conf is conf/site.conf
-    watchcast sync 'app.>' app.env                    one file; also .json, .yaml and .properties
+    watchcast sync 'app.>' app.env                    one file; also .json, .yaml, .toml and .properties
     watchcast sync 'app.>' nginx.conf --template nginx.tmpl -- nginx -s reload
 
-In .json and .yaml files app.db.host is host below db, and all values are strings.
+In .json, .yaml and .toml files, app.db.host is the member host of db. All values are strings unless you pass --typed.
 
 A file is replaced as a whole, only if its content changes, and keeps its mode, owner, group and ACL. Lines that a single file had before are kept once, in .watchcast-old-NAME.saved next to it. While no node answers, or no key matches, the files stay as they are; --allow-empty lets them become empty. In a directory the files of deleted keys are deleted, and all other files stay. A list of its own files is in .watchcast-files there, and the id of their cluster in .watchcast-cluster. If another cluster answers at the start and lacks most of their keys, all files stay. To take its keys, stop sync, delete .watchcast-cluster, and start it again.
 
@@ -44,6 +44,7 @@ type syncFlags struct {
 	AllowEmpty     bool          `name:"allow-empty" help:"Also empty the file, or delete the last files of keys, when no key matches or a template gives no text."`
 	Pattern        string        `arg:"" help:"Keys; * and > are wildcards as in NATS subjects."`
 	Path           string        `arg:"" help:"Directory, with a slash at the end if it does not exist yet, or file."`
+	outputFlags
 	followFlags
 }
 
@@ -85,7 +86,7 @@ func Sync(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 }
 
 func (f *syncFlags) run(ctx context.Context, command []string, stdout io.Writer, say *reporter) error {
-	target, err := f.open(len(command) > 0)
+	target, err := f.open(len(command) > 0, say)
 	if err != nil {
 		return err
 	}
@@ -106,7 +107,7 @@ func (f *syncFlags) run(ctx context.Context, command []string, stdout io.Writer,
 }
 
 // open checks the flags and returns the files. A path is a directory if it is one or ends with a slash.
-func (f *syncFlags) open(marks bool) (syncTarget, error) {
+func (f *syncFlags) open(marks bool, say *reporter) (syncTarget, error) {
 	if err := f.check(f.Pattern); err != nil {
 		return nil, err
 	}
@@ -126,6 +127,10 @@ func (f *syncFlags) open(marks bool) (syncTarget, error) {
 		return nil, wrong("%s is a directory, but a template makes one file; give its path", f.Path)
 	case f.Template != "" && sameFile(f.Path, f.Template):
 		return nil, wrong("%s is the template itself; give the path of another file", f.Path)
+	case f.Typed && f.Template != "":
+		return nil, wrong("--typed does not apply to a template; use parseJSON in the template instead")
+	case f.Typed && directory:
+		return nil, errTypedDirectory
 	case directory:
 		d := &syncedDir{path: f.Path, pattern: f.Pattern, mode: fs.FileMode(mode), marks: marks, mayEmpty: f.AllowEmpty}
 		return d, d.check()
@@ -138,7 +143,7 @@ func (f *syncFlags) open(marks bool) (syncTarget, error) {
 		if format, err = keyfile.FormatOf(f.Path); err != nil {
 			err = wrong("%w, or with / for a directory, or give --template", err)
 		}
-		render = encoded(format, f.Pattern)
+		render = encoded(f.codec(format), f.Pattern, say)
 	}
 	if err != nil {
 		return nil, err

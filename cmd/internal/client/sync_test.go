@@ -314,7 +314,7 @@ func TestSyncWrongUse(t *testing.T) {
 		}
 	}
 	for _, c := range []struct{ args, want string }{
-		{"app.> conf", `"conf" does not tell the format; end it with .json, .yaml, .yml, .env or .properties, or with / for a directory`},
+		{"app.> conf", `cannot determine the format of "conf"; end the name with .json, .yaml, .yml, .toml, .env or .properties, or with / for a directory`},
 		{"app.> " + dir + "/none/conf/", "there is no directory " + dir + "/none; create it first"},
 		{"app.> " + dir + "/none/a.json", "there is no directory " + dir + "/none; create it first"},
 		{"app.> " + dir + "/file/", "is not a directory"},

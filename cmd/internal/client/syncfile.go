@@ -160,9 +160,20 @@ func (t *syncedFile) due() (bool, error) { return commandDue(t.dir, t.name) }
 
 func (t *syncedFile) done() error { return commandDone(t.dir, t.name) }
 
-// encoded returns a function that encodes keys in a format.
-func encoded(format keyfile.Format, pattern string) func(*fanout.State) ([]byte, error) {
-	return func(s *fanout.State) ([]byte, error) { return keyfile.Encode(format, entriesOf(pattern, s)) }
+// encoded returns a function that encodes keys. It prints a warning when it first applies, not at every change.
+func encoded(codec keyfile.Codec, pattern string, say *reporter) func(*fanout.State) ([]byte, error) {
+	var warned map[string]bool
+	return func(s *fanout.State) ([]byte, error) {
+		data, warnings, err := codec.Encode(entriesOf(pattern, s))
+		current := make(map[string]bool, len(warnings))
+		for _, warning := range warnings {
+			if current[warning] = true; !warned[warning] {
+				say.line("%s", warning)
+			}
+		}
+		warned = current
+		return data, err
+	}
 }
 
 func entriesOf(pattern string, s *fanout.State) []keyfile.Entry {

@@ -7,6 +7,12 @@ import (
 	"testing"
 )
 
+// Decode returns the entries of a file with default options.
+func Decode(f Format, data []byte) ([]Entry, error) {
+	file, err := Codec{Format: f}.Decode(data)
+	return file.Entries, err
+}
+
 func listed(entries []Entry) string {
 	var all []string
 	for _, e := range entries {
@@ -29,19 +35,19 @@ func TestFilesOfPeople(t *testing.T) {
 		{JSON, `{"app": {"db": {"host": "x", "port": 5432, "ratio": 1.10, "on": true, "none": null, "no": {}}}}`, "app.db.host=x|app.db.port=5432|app.db.ratio=1.10|app.db.on=true|app.db.none=|app.db.no={}"},
 		{JSON, `{"hosts": ["a", 1.10, null, {"b": [true]}]}`, `hosts=["a",1.10,null,{"b":[true]}]`},
 		{JSON, `{"s": {"$value": "x", "$ttl": 30}, "b": {"$base64": "/w=="}}`, "s=x 30s|b=\xff"},
-		{JSON, "{\n\"a\": 1,\n\"a\": 2}", `error: line 3: "a" is already set in line 2; leave one of them out`},
-		{JSON, "{\n\"a.b\": 1,\n\"a\": {\"b\": 2}}", `error: line 3: a.b is already set in line 2; leave one of them out`},
-		{JSON, "{\n\"a\": 1,\n}", "error: line 3: there is a comma before }; leave it out"},
-		{JSON, "{\n// hosts\n\"a\": 1}", "error: line 2: JSON has no comments; leave them out, or name the file .yaml"},
+		{JSON, "{\n\"a\": 1,\n\"a\": 2}", `error: line 3: "a" is already set in line 2; remove one of them`},
+		{JSON, "{\n\"a.b\": 1,\n\"a\": {\"b\": 2}}", `error: line 3: a.b is already set in line 2; remove one of them`},
+		{JSON, "{\n\"a\": 1,\n}", "a=1"},
+		{JSON, "{\n// hosts\n\"a\": 1}", "a=1"},
 		{JSON, "{\"a\": 0100}", "error: line 1: invalid character '1' after object key:value pair"},
 		{JSON, "{\"a\": 1", "error: line 1: unexpected end of JSON input"},
-		{JSON, `{"a": "\ud800"}`, `error: it has \ud800, which is half of a character; give bytes that are no text as {"$base64": …}`},
-		{JSON, " \n", "error: the file is empty; write {} if it is to have no keys"},
-		{JSON, "[1]", `error: it has no names; write {"name": "value"}`},
+		{JSON, `{"a": "\ud800"}`, `error: \ud800 is half of a surrogate pair; write binary data as {"$base64": …}`},
+		{JSON, " \n", "error: the file is empty; write {} if it should contain no keys"},
+		{JSON, "[1]", `error: the file is not a JSON object; write {"name": "value"}`},
 		{JSON, "[]", ""},
 		{JSON, `{"a": {"$ttl": "30s"}}`, "error: line 1: a needs either $value or $base64"},
-		{JSON, `{"a": {"$value": "1", "b": 1}}`, `error: line 1: "b" stands beside $value, $base64 or $ttl, which describe one value; leave it out`},
-		{JSON, `{"a": {"$value": "1", "$ttl": "soon"}}`, `error: line 1: $ttl of a is malformed; give a string, in base64, or a time to live such as 30s`},
+		{JSON, `{"a": {"$value": "1", "b": 1}}`, `error: line 1: "b" is next to $value, $base64 or $ttl, which describe a single value; remove it, or pass --typed`},
+		{JSON, `{"a": {"$value": "1", "$ttl": "soon"}}`, `error: line 1: $ttl of a is malformed; expected a string, base64, or a TTL such as 30s`},
 
 		{YAML, "app:\n  db: {host: x, port: 5432}\n  zip: 0100\n  v: 1.10\n  day: 2026-11-29\n  on: yes\n  none:\n  nil: ~\n8080: web # port\n", "app.db.host=x|app.db.port=5432|app.zip=0100|app.v=1.10|app.day=2026-11-29|app.on=yes|app.none=|app.nil=|8080=web"},
 		{YAML, "hosts:\n- a\n- 0100\n- 5\n", `hosts=["a","0100",5]`},
@@ -51,35 +57,35 @@ func TestFilesOfPeople(t *testing.T) {
 		{YAML, "{}\n", ""},
 		{YAML, "", ""},
 		{YAML, "# nothing\n", ""},
-		{YAML, "a: 1\nb: 2\na: 3\n", `error: line 3: "a" is already set in line 1; leave one of them out`},
-		{YAML, "a:1\n", "error: line 1: there is no name; write each value as name: value, with a blank after the colon"},
-		{YAML, "a: !vault x\n", "error: line 1: the tag !vault is not known; write the value without it"},
+		{YAML, "a: 1\nb: 2\na: 3\n", `error: line 3: "a" is already set in line 1; remove one of them`},
+		{YAML, "a:1\n", "error: line 1: the document is not a map; write name: value, with a space after the colon"},
+		{YAML, "a: !vault x\n", "error: line 1: the tag !vault is not supported; remove it, or put the value in quotes"},
 		{YAML, "a: &a [*a]\n", "error: line 1: *a contains itself"},
 		{YAML, "```yaml\na: 1\n```\n", "error: line 1: found character that cannot start any token"},
-		{YAML, "a:\n\tb: 1\n", "error: line 2: found character that cannot start any token; some lines begin with a tab; indent them with blanks"},
+		{YAML, "a:\n\tb: 1\n", "error: line 2: found character that cannot start any token; indent with spaces, not tabs"},
 
 		{Env, "# settings\nexport DB_HOST=db1 # the first\nNAME = Jane Doe\t\nCOLOR=#fff\nEMPTY=\nNONE= # nothing\nURL=http://h/#x?a=b\nPIN=0100\nWIN=C:\\new\n", `DB_HOST=db1|NAME=Jane Doe|COLOR=#fff|EMPTY=|NONE=|URL=http://h/#x?a=b|PIN=0100|WIN=C:\new`},
 		{Env, "A='it'\\''s' # x\nB=\"a\\n\\\"b\\\" \\$c $1 $\"\nD='two\nlines'\nE=\"\"\n", "A=it's|B=a\n\"b\" $c $1 $|D=two\nlines|E="},
-		{Env, "A='1\n2'\n\nA=3\n", "error: line 4: A is already set in line 1; leave one of them out"},
+		{Env, "A='1\n2'\n\nA=3\n", "error: line 4: A is already set in line 1; remove one of them"},
 		{Env, "A=1\nhello\n", `error: line 2: there is no = in "hello"; write NAME=value`},
 		{Env, "A B=1\n", `error: line 1: "A B" is not a name; write NAME=value`},
 		{Env, "A=1\nB='x\n", "error: line 2: B: the closing ' is missing"},
 		{Env, "B=\"x\" y\n", `error: line 1: B: " y" follows the closing quote; put the whole value in quotes`},
-		{Env, "URL=http://${HOST}/\n", "error: line 1: URL: the value refers to ${HOST}, which an import does not fill in; write it out, or put the value in single quotes"},
-		{Env, "A=\"$N app\"\n", "error: line 1: A: the value refers to $N, which an import does not fill in; write it out, or put the value in single quotes"},
-		{Env, "A=\"${N:-x} app\"\n", "error: line 1: A: the value refers to ${N:-x}, which an import does not fill in; write it out, or put the value in single quotes"},
-		{Env, "A=pa$word\n", "error: line 1: A: the value refers to $word, which an import does not fill in; write it out, or put the value in single quotes"},
+		{Env, "URL=http://${HOST}/\n", "error: line 1: URL: ${HOST} is not set earlier in the file; set it there, or put the value in single quotes"},
+		{Env, "A=\"$N app\"\n", "error: line 1: A: $N is not set earlier in the file; set it there, or put the value in single quotes"},
+		{Env, "A=\"${N:-x} app\"\n", "error: line 1: A: ${N:-x} is not set earlier in the file; set it there, or put the value in single quotes"},
+		{Env, "A=pa$word\n", "error: line 1: A: $word is not set earlier in the file; set it there, or put the value in single quotes"},
 		{Env, "A='$N app'\nB=\"\\$N \\\\\\$N\"\n", `A=$N app|B=$N \$N`},
-		{Env, "A=`date`\n", "error: line 1: A: the value refers to `date`, which an import does not fill in; write it out, or put the value in single quotes"},
-		{Env, "A=\"on `date` \\`\"\n", "error: line 1: A: the value refers to `date`, which an import does not fill in; write it out, or put the value in single quotes"},
-		{Env, "A=pa`word\n", "error: line 1: A: the value refers to `word, which an import does not fill in; write it out, or put the value in single quotes"},
-		{Env, "A=v$(date +%F)\n", "error: line 1: A: the value refers to $(date +%F), which an import does not fill in; write it out, or put the value in single quotes"},
+		{Env, "A=`date`\n", "error: line 1: A: import does not evaluate `date`; write out the value, or put it in single quotes"},
+		{Env, "A=\"on `date` \\`\"\n", "error: line 1: A: import does not evaluate `date`; write out the value, or put it in single quotes"},
+		{Env, "A=pa`word\n", "error: line 1: A: import does not evaluate `word; write out the value, or put it in single quotes"},
+		{Env, "A=v$(date +%F)\n", "error: line 1: A: import does not evaluate $(date +%F); write out the value, or put it in single quotes"},
 		{Env, "A='`date` $(date)' # `date`\nB=\"\\`\\$(date)\"\nC=1 # `date`\n", "A=`date` $(date)|B=`$(date)|C=1"},
 		{Env, "URL='http://${HOST}/'\n", "URL=http://${HOST}/"},
 		{Env, "# key: db.port\nDB_HOST=1\n", "DB_HOST=1"}, // someone has renamed the variable
 
 		{Properties, "# c\n! c\ndb.host = x\ndb.port:5432\nname  Jane \\\n   Doe\na\\ b=1\nu=\\u00e9\\uD83D\\uDE00\npath=C\\:\\\\x\nnone\n", `db.host=x|db.port=5432|name=Jane Doe|a b=1|u=é😀|path=C:\x|none=`},
-		{Properties, "a=1\n\na:2\n", "error: line 3: a is already set in line 1; leave one of them out"},
+		{Properties, "a=1\n\na:2\n", "error: line 3: a is already set in line 1; remove one of them"},
 		{Properties, "a=C:\\users\n", `error: line 1: \u needs four hex digits, and both halves of a character; write \\ for a backslash`},
 		{Properties, "=1\n", "error: line 1: a name is empty; give each value a name"},
 
@@ -124,7 +130,7 @@ func TestAliasesAreBounded(t *testing.T) {
 	for i := range 20 {
 		text += fmt.Sprintf("a%d: &a%d [%s]\n", i+1, i+1, strings.TrimSuffix(strings.Repeat(fmt.Sprintf("*a%d, ", i), 10), ", "))
 	}
-	if _, err := Decode(YAML, []byte(text)); err == nil || !strings.Contains(err.Error(), "the aliases stand for more than 64 MiB") {
+	if _, err := Decode(YAML, []byte(text)); err == nil || !strings.Contains(err.Error(), "the aliases expand to more than 64 MiB") {
 		t.Errorf("error is %v", err)
 	}
 }

@@ -4,122 +4,195 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
+	"unicode/utf8"
+
+	"github.com/watchcast/watchcast/cmd/internal/document"
+	"github.com/watchcast/watchcast/internal/textfile"
 )
 
-// decodeEnv reads a .env file. Where shells and libraries for such files differ, it takes the libraries'
-// side: a value without quotes is the rest of its line, up to a comment after a blank, and \n and \r in
-// double quotes are line ends. References such as $NAME and ${NAME}, and commands such as $(date) and `date`, are
-// errors, except in single quotes, because an import does not fill them in.
-func decodeEnv(data []byte, f *found) error {
-	comment := ""
-	for line, rest := 1, string(data); rest != ""; {
+// maxExpansion limits the bytes that references add to a .env file, because each line can double the previous one.
+const maxExpansion = 64 << 20
+
+// envReader reads the assignments of a .env file. Where shells and dotenv libraries differ, it follows the libraries: an
+// unquoted value is the rest of its line, up to a comment after a space, and \n and \r in double quotes are newlines.
+//
+// Outside single quotes, $NAME, ${NAME} and ${NAME:-default} refer to a name set earlier in the file. Other references
+// and commands are errors, so that the result never depends on the process that imports the file.
+type envReader struct {
+	values   map[string]string
+	expanded int
+	allCRLF  bool // every line ends with CRLF, except perhaps the last
+}
+
+func (d *decoder) env(data []byte) error {
+	r, comment, rest := &envReader{values: make(map[string]string)}, "", string(data)
+	if !strings.Contains(rest, "\n") {
+		rest = strings.ReplaceAll(rest, "\r", "\n")
+	}
+	r.allCRLF = strings.Count(rest, "\n") == strings.Count(rest, "\r\n")
+	for line := int32(1); rest != ""; {
+		rest = strings.TrimPrefix(rest, byteOrderMark)
 		first, after, _ := strings.Cut(rest, "\n")
 		if trimmed := strings.TrimSpace(first); trimmed == "" || trimmed[0] == '#' {
-			comment = trimmed
+			if comment = trimmed; strings.Contains(comment, "\r") {
+				return document.Errorf(line, "%w", errMixedNewlines)
+			}
 		} else {
-			e, left, err := envLine(first, rest)
+			e, left, err := r.assignment(first, rest)
 			if err != nil {
-				return at(line, "%v", err)
+				return document.Errorf(line, "%w", err)
 			}
-			if key, ttl := aboutNext(comment); key != "" {
-				if name, err := EnvName(key); err == nil && name == e.Key {
-					e.Key, e.TTL = key, ttl
-				}
+			if key, ttl := aboutNext(comment); key != "" && isEnvNameOf(e.Key, key) {
+				e.Key, e.TTL = key, ttl
 			}
-			if err := f.add(line, e); err != nil {
+			if err := d.addText(line, e); err != nil {
 				return err
 			}
 			comment, after = "", left
 		}
-		line += strings.Count(rest[:len(rest)-len(after)], "\n")
+		line += int32(strings.Count(rest[:len(rest)-len(after)], "\n"))
 		rest = after
 	}
 	return nil
 }
 
-// envLine reads the assignment at the start of text, whose first line is first. A value in quotes may have
-// several lines.
-func envLine(first, text string) (e Entry, rest string, err error) {
+// byteOrderMark starts a line in the middle of a file if files were concatenated.
+const byteOrderMark = "\ufeff"
+
+var errMixedNewlines = errors.New("a carriage return is in the middle of the line; save the file with one kind of line ending")
+
+// isEnvNameOf reports whether some codec writes key as name.
+func isEnvNameOf(name, key string) bool {
+	return slices.ContainsFunc([]Codec{{}, {KeepCase: true}, {Typed: true}, {Typed: true, KeepCase: true}}, func(c Codec) bool {
+		written, err := c.EnvName(key)
+		return err == nil && written == name
+	})
+}
+
+// assignment reads the assignment at the start of text, whose first line is first. A quoted value may span lines.
+func (r *envReader) assignment(first, text string) (e Entry, rest string, err error) {
 	name, _, ok := strings.Cut(first, "=")
-	if !ok {
+	if !ok && iniSection.MatchString(first) {
+		return e, "", iniError(first)
+	} else if !ok {
 		return e, "", fmt.Errorf("there is no = in %.40q; write NAME=value", first)
 	}
 	e.Key = strings.TrimSpace(export.ReplaceAllString(name, ""))
-	if e.Key == "" || strings.ContainsAny(e.Key, " \t\"'`") {
+	if err := textfile.CheckVisible(e.Key); err != nil {
+		return e, "", fmt.Errorf("a name %w", err)
+	}
+	if e.Key == "" || strings.ContainsAny(e.Key, " \t\r\"'`") || e.Key[0] == ';' || strings.HasPrefix(e.Key, "//") {
 		return e, "", fmt.Errorf("%.40q is not a name; write NAME=value", e.Key)
 	}
-	value, rest, err := envValue(text[len(name)+1:])
+	value, rest, err := r.value(text[len(name)+1:])
 	if err != nil {
 		return e, "", fmt.Errorf("%s: %w", e.Key, err)
 	}
-	e.Value = []byte(value)
+	e.Value, r.values[e.Key] = []byte(value), value
 	return e, rest, nil
 }
 
+const referencePattern = `\$(\{[A-Za-z_][^}\n]*\}?|\([^)\n]*\)?|[A-Za-z_]\w*)` + "|`[^`\n]*`?"
+
 var (
-	export     = regexp.MustCompile(`^\s*export\s+`)
-	envComment = regexp.MustCompile(`(^|[ \t])[ \t]*#.*`)
-	reference  = regexp.MustCompile(`\$(\{[A-Za-z_][^}\n]*\}?|\([^)\n]*\)?|[A-Za-z_]\w*)` + "|`[^`\n]*`?")
+	export            = regexp.MustCompile(`^\s*export\s+`)
+	envComment        = regexp.MustCompile(`(^|[ \t])[ \t]*#.*`)
+	reference         = regexp.MustCompile(referencePattern)
+	escapeOrReference = regexp.MustCompile(`(?s)\\.|` + referencePattern)
+	variable          = regexp.MustCompile(`^\$(?:(\w+)|\{([\w.]+)(?:(:?-)([^$\\` + "`" + `]*))?\})$`)
 )
 
-func envValue(s string) (value, rest string, err error) {
-	quoted := strings.TrimLeft(s, " \t")
-	if quoted != "" && strings.ContainsRune("'\"", rune(quoted[0])) {
-		return quotedValue(quoted)
+func (r *envReader) value(s string) (value, rest string, err error) {
+	trimmed := strings.TrimLeft(s, " \t")
+	first, _ := utf8.DecodeRuneInString(trimmed)
+	if first == '\'' || first == '"' {
+		return r.quotedValue(trimmed)
+	}
+	if err := textfile.CheckRune(first); err != nil {
+		return "", "", fmt.Errorf("it %w", err)
 	}
 	value, rest, _ = strings.Cut(s, "\n")
+	if value = strings.TrimRight(value, "\r"); strings.Contains(value, "\r") {
+		return "", "", errMixedNewlines
+	}
 	if !strings.HasPrefix(value, "#") { // NAME=#1 is a value
 		value = envComment.ReplaceAllString(value, "")
 	}
-	return strings.Trim(value, " \t\r"), rest, noReference(value)
-}
-
-func noReference(text string) error {
-	if name := reference.FindString(text); name != "" {
-		return fmt.Errorf("the value refers to %s, which an import does not fill in; write it out, or put the value in single quotes", name)
+	if value = strings.Trim(value, " \t"); strings.Contains(value, `\$`) && reference.MatchString(value) {
+		return "", "", errors.New(`readers disagree on \$ outside quotes; put the value in single quotes`)
 	}
-	return nil
+	value, err = r.expand(value, reference)
+	return value, rest, err
 }
 
-// quotedValue reads a value that begins with a quote. As in a shell, parts in different quotes may follow
-// each other, which is how single quotes are written there.
-func quotedValue(s string) (value, rest string, err error) {
-	var b strings.Builder
-	for s != "" {
-		switch s[0] {
-		case '\'':
-			text, after, closed := strings.Cut(s[1:], "'")
-			if !closed {
-				return "", "", errors.New("the closing ' is missing")
-			}
-			b.WriteString(text)
-			s = after
-			continue
-		case '"':
-			end := closing(s)
-			if end < 0 {
-				return "", "", errors.New(`the closing " is missing`)
-			}
-			inside := s[1:end]
-			if err := noReference(envEscape.ReplaceAllString(inside, " ")); err != nil {
-				return "", "", err
-			}
-			b.WriteString(envEscape.ReplaceAllStringFunc(inside, unescapeEnv))
-			s = s[end+1:]
-			continue
-		case '\\':
-			if len(s) > 1 && s[1] != '\n' {
-				b.WriteByte(s[1])
-				s = s[2:]
-				continue
-			}
+// expand replaces the references and escapes that pattern matches.
+func (r *envReader) expand(text string, pattern *regexp.Regexp) (expanded string, err error) {
+	expanded = pattern.ReplaceAllStringFunc(text, func(match string) (value string) {
+		if match[0] == '\\' {
+			return unescapeEnv(match)
 		}
-		break
+		if err == nil {
+			value, err = r.resolve(match)
+		}
+		return value
+	})
+	return expanded, err
+}
+
+func (r *envReader) resolve(ref string) (string, error) {
+	parts := variable.FindStringSubmatch(ref)
+	if parts == nil {
+		return "", fmt.Errorf("import does not evaluate %.60s; write out the value, or put it in single quotes", ref)
+	}
+	value, ok := r.values[parts[1]+parts[2]]
+	if !ok {
+		return "", fmt.Errorf("%.60s is not set earlier in the file; set it there, or put the value in single quotes", ref)
+	}
+	if value == "" && parts[3] == ":-" {
+		value = parts[4]
+	}
+	if r.expanded += len(value); r.expanded > maxExpansion {
+		return "", fmt.Errorf("the references expand to more than %d MiB; write out the values", maxExpansion>>20)
+	}
+	return value, nil
+}
+
+// quotedValue reads a value that starts with a quote. As in a shell, parts with different quotes may follow each other,
+// which is how a single quote is written there.
+func (r *envReader) quotedValue(s string) (value, rest string, err error) {
+	var parts []string // each starts with its opening quote or backslash
+	for len(s) > 0 && (s[0] == '\'' || s[0] == '"' || s[0] == '\\' && len(s) > 1 && s[1] != '\n' && s[1] != '\r') {
+		end, next := 2, 2
+		if s[0] != '\\' {
+			if end = closing(s); end < 0 {
+				return "", "", fmt.Errorf("the closing %c is missing", s[0])
+			}
+			next = end + 1
+		}
+		parts, s = append(parts, s[:end]), s[next:]
 	}
 	line, rest, _ := strings.Cut(s, "\n")
+	if strings.Contains(strings.TrimSpace(line), "\r") {
+		return "", "", errMixedNewlines
+	}
 	if strings.TrimSpace(envComment.ReplaceAllString(line, "")) != "" {
 		return "", "", fmt.Errorf("%.40q follows the closing quote; put the whole value in quotes", line)
+	}
+	// If the assignment ends with CRLF, so do the lines inside it. Otherwise a carriage return is part of the value.
+	var b strings.Builder
+	for _, part := range parts {
+		text := part[1:]
+		if strings.HasSuffix(line, "\r") || r.allCRLF {
+			text = strings.ReplaceAll(text, "\r\n", "\n")
+		}
+		if part[0] == '"' {
+			if text, err = r.expand(text, escapeOrReference); err != nil {
+				return "", "", err
+			}
+		}
+		b.WriteString(text)
 	}
 	return b.String(), rest, nil
 }
@@ -127,17 +200,15 @@ func quotedValue(s string) (value, rest string, err error) {
 // closing returns the index of the quote that closes the one at the start of s, or -1.
 func closing(s string) int {
 	for i := 1; i < len(s); i++ {
-		switch s[i] {
-		case '\\':
+		switch {
+		case s[i] == '\\' && s[0] == '"':
 			i++
-		case '"':
+		case s[i] == s[0]:
 			return i
 		}
 	}
 	return -1
 }
-
-var envEscape = regexp.MustCompile(`(?s)\\.`)
 
 func unescapeEnv(escape string) string {
 	switch escape[1] {
@@ -148,7 +219,7 @@ func unescapeEnv(escape string) string {
 	case 'r':
 		return "\r"
 	case '\n':
-		return "" // the line goes on
+		return "" // a line continuation
 	}
 	return escape
 }

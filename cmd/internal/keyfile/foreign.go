@@ -2,59 +2,70 @@ package keyfile
 
 import (
 	"encoding/base64"
+	"errors"
+	"slices"
+	"strconv"
 	"strings"
+
+	"github.com/watchcast/watchcast/cmd/internal/document"
 )
 
-// located is an entry with its line.
-type located struct {
-	Entry
-	line int
+// isConsulExport recognizes the output of "consul kv export".
+func isConsulExport(root document.Node) bool {
+	return root.Kind == document.List && !slices.ContainsFunc(root.Children, func(item document.Node) bool {
+		return item.Member("flags").Kind != document.Number
+	})
 }
 
-// foreign returns the entries of a file that "consul kv export" or "etcdctl get --prefix -w json" has
-// written. It returns false for any other file.
+// isEtcdExport recognizes the output of "etcdctl get -w json". An ordinary file may have header.cluster_id as well, but
+// not with only etcd's other names.
+func isEtcdExport(root document.Node) bool {
+	header, kvs := root.Member("header"), root.Member("kvs")
+	return header.Member("cluster_id").Kind != document.Null &&
+		(kvs.Kind == document.List || kvs.Kind == document.Null && header.Member("revision").Kind == document.Number) &&
+		hasOnly(root, "header", "kvs", "more", "count") && hasOnly(header, "cluster_id", "member_id", "revision", "raft_term")
+}
+
+func hasOnly(n document.Node, names ...string) bool {
+	return !slices.ContainsFunc(n.Children, func(m document.Node) bool { return !slices.Contains(names, m.Name) })
+}
+
+// foreign adds the entries of an export of Consul or etcd.
 //
-// Slashes in keys become dots, and one at the start is left out. Consul marks folders by empty keys that
-// end with a slash; these are no entries. Times to live are unknown: etcd shows only the number of a lease.
-func foreign(root node) (entries []located, ok bool, err error) {
-	items := root.items
-	if root.kind == object {
-		if root.member("header").member("cluster_id").kind == null {
-			return nil, false, nil
+// Slashes in keys become dots, except a leading one. Consul's folders, which are empty keys that end with a slash, are
+// omitted. TTLs are unknown, because etcd exports only the ID of a lease.
+func (d *decoder) foreign(root document.Node) error {
+	items, etcd := root.Children, root.Kind == document.Map
+	if etcd {
+		items = root.Member("kvs").Children
+		if count, _ := strconv.Atoi(root.Member("count").Text); count > len(items) || root.Member("more").Text == "true" {
+			return errors.New("the etcd export is incomplete; run etcdctl get again without --limit or --count-only")
 		}
-		items = root.member("kvs").items
+		if len(items) > 0 && !slices.ContainsFunc(items, func(item document.Node) bool { return item.Member("value").Text != "" }) {
+			d.warn(0, "every value in the etcd export is empty; if it was made with --keys-only, export and import it again")
+		}
 	}
 	for _, item := range items {
-		key, value := item.member("key"), item.member("value")
-		name := key.text
-		if root.kind == object {
+		key, value := item.Member("key"), item.Member("value")
+		name := key.Text
+		if etcd {
 			raw, err := base64.StdEncoding.DecodeString(name)
 			if err != nil {
-				return nil, false, at(key.line, "the key %.40q is not base64, as etcdctl writes it", name)
+				return document.Errorf(key.Line, "the key %.40q is not base64, as etcdctl writes it", name)
 			}
 			name = string(raw)
-		} else if item.member("flags").kind != literal {
-			return nil, false, nil
 		}
-		data, err := base64.StdEncoding.DecodeString(value.text)
+		data, err := base64.StdEncoding.DecodeString(value.Text)
 		if err != nil {
-			return nil, false, at(value.line, "the value of %.40q is not base64, as consul and etcdctl write it", name)
+			return document.Errorf(value.Line, "the value of %.40q is not base64, as consul and etcdctl write it", name)
 		}
 		if strings.HasSuffix(name, "/") && len(data) == 0 {
 			continue
 		}
 		name = strings.ReplaceAll(strings.TrimPrefix(name, "/"), "/", ".")
-		entries = append(entries, located{Entry{Key: name, Value: data}, key.line})
-	}
-	return entries, root.kind == object || root.kind == list && len(root.items) == len(items), nil
-}
-
-// member returns the value of a name in an object, or a null.
-func (n node) member(name string) node {
-	for _, m := range n.members {
-		if m.name == name {
-			return m.value
+		if err := d.add(key.Line, Entry{Key: name, Value: data}); err != nil {
+			return err
 		}
 	}
-	return node{}
+	return nil
 }

@@ -11,7 +11,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-var formats = []Format{JSON, YAML, Env, Properties}
+var formats = []Format{JSON, YAML, Env, Properties, TOML}
 
 // difficult are parts of values and keys that have a meaning in some format.
 var difficult = []string{"a", "Z", "0", "é", "😀", " ", "  ", "\t", "\n", "\r", "\r\n", "'", `"`, "`", `\`, `\n`, "$", "${A}", "$(x)", "#", " #", "=", ":", ": ", "-", "- ", "|", ">", "%", "%41", "%~",
@@ -44,12 +44,17 @@ func TestWhatIsWrittenIsReadAgain(t *testing.T) {
 			if err != nil {
 				if i := slices.IndexFunc(entries, func(e Entry) bool {
 					return bytes.ContainsAny(e.Value, "\x00") || !bytes.Equal(e.Value, bytes.ToValidUTF8(e.Value, nil))
-				}); i < 0 || format == JSON || format == YAML || !strings.Contains(err.Error(), "is not text") {
+				}); i < 0 || format != Env && format != Properties || !strings.Contains(err.Error(), "is not text") {
 					t.Fatalf("cannot be written: %v", err)
 				}
 				return
 			}
 			back, err := Decode(format, data)
+			if format == TOML { // sorts its names
+				for _, all := range [][]Entry{back, entries} {
+					slices.SortFunc(all, func(a, b Entry) int { return strings.Compare(a.Key, b.Key) })
+				}
+			}
 			if err != nil || !slices.EqualFunc(back, entries, same) {
 				t.Fatalf("%s\nis read as %q, %v", data, back, err)
 			}
@@ -58,7 +63,7 @@ func TestWhatIsWrittenIsReadAgain(t *testing.T) {
 }
 
 func TestFormatOf(t *testing.T) {
-	for name, want := range map[string]Format{"a.JSON": JSON, "a/b.yml": YAML, ".env": Env, "app.env": Env, ".env.local": Env, "a.properties": Properties, "env": "", "a.txt": ""} {
+	for name, want := range map[string]Format{"a.JSON": JSON, "a/b.yml": YAML, ".env": Env, "app.env": Env, ".env.local": Env, "a.properties": Properties, ".env.yaml": YAML, ".env.json": JSON, "a.toml": TOML, "a.jsonc": JSON, "a.ini": "", "env": "", "a.txt": ""} {
 		if format, err := FormatOf(name); format != want || (err == nil) != (want != "") {
 			t.Errorf("FormatOf(%q) = %q, %v, want %q", name, format, err, want)
 		}

@@ -55,15 +55,21 @@ func (n names) add(name, key string) error {
 	return nil
 }
 
-// EnvName returns the environment variable for a key: db.host is DB_HOST. Characters other than letters
-// and digits of ASCII become underscores, and an underscore comes before a digit at the start. A key
-// without a letter or digit is an error, because shells use the variable _ themselves.
-func EnvName(short string) (string, error) {
+// EnvName is [Codec.EnvName] with default options.
+func EnvName(short string) (string, error) { return Codec{}.EnvName(short) }
+
+// EnvName returns the environment variable for a key: db.host is DB_HOST, or db_host with KeepCase. Characters other than
+// ASCII letters and digits become underscores, and a leading digit gets one. A key without a letter or digit is an error,
+// because shells use the variable _ themselves.
+func (c Codec) EnvName(short string) (string, error) {
+	if c.Typed {
+		short = strings.ReplaceAll(short, escapedDot, ".")
+	}
 	name := strings.Map(func(r rune) rune {
 		switch {
-		case 'a' <= r && r <= 'z':
+		case 'a' <= r && r <= 'z' && !c.KeepCase:
 			return r - 'a' + 'A'
-		case 'A' <= r && r <= 'Z', '0' <= r && r <= '9':
+		case 'a' <= r && r <= 'z', 'A' <= r && r <= 'Z', '0' <= r && r <= '9':
 			return r
 		}
 		return '_'

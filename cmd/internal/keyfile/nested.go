@@ -3,20 +3,15 @@ package keyfile
 import (
 	"slices"
 	"strings"
-)
 
-// branch is a name in a nested file, with an entry or with the names below it.
-type branch struct {
-	name  string
-	entry Entry
-	below []branch // nil for an entry
-}
+	"github.com/watchcast/watchcast/cmd/internal/document"
+)
 
 // nested returns entries as a tree: db.host is host below db. It keeps their order.
 //
-// [found.object] joins the names again. So a key may keep its dots wherever a name below another one would have another
+// [decoder.members] joins the names again. So a key may keep its dots wherever a name below another one would have another
 // meaning: if db itself has a value, db.host stays db.host.
-func nested(entries []Entry) []branch {
+func nested(entries []Entry) []document.Node {
 	rest := make([]string, len(entries))
 	for i, e := range entries {
 		rest[i] = e.Key
@@ -28,7 +23,7 @@ func nested(entries []Entry) []branch {
 const deepest = 32
 
 // nestedBelow is nested for entries that have the names rest in an object, with as many levels below it.
-func nestedBelow(entries []Entry, rest []string, levels int) (all []branch) {
+func nestedBelow(entries []Entry, rest []string, levels int) (all []document.Node) {
 	taken := make(map[string]bool)
 	for _, name := range rest {
 		taken[name] = true
@@ -46,12 +41,14 @@ func nestedBelow(entries []Entry, rest []string, levels int) (all []branch) {
 		}
 		if len(below) > 0 && levels > 0 && !taken[name] && mayNest(name, below) {
 			taken[name] = true
-			all = append(all, branch{name: name, below: nestedBelow(entries[i:end], below, levels-1)})
+			all = append(all, document.Node{Name: nameOf(name), Kind: document.Map, Children: nestedBelow(entries[i:end], below, levels-1)})
 			i = end
 			continue
 		}
 		for end = max(end, i+1); i < end; i++ {
-			all = append(all, branch{name: rest[i], entry: entries[i]})
+			n := wrap(entries[i], stringNode("", string(entries[i].Value)))
+			n.Name = nameOf(rest[i])
+			all = append(all, n)
 		}
 	}
 	return all
@@ -61,7 +58,6 @@ func nestedBelow(entries []Entry, rest []string, levels int) (all []branch) {
 func mayNest(name string, below []string) bool {
 	return name != "" && !slices.ContainsFunc(below, func(key string) bool {
 		first, _, _ := strings.Cut(key, ".")
-		special := first == valueName || first == base64Name || first == ttlName
-		return key == "" || special || name == "header" && first == "cluster_id" // as etcdctl writes it; see foreign
+		return key == "" || isWrapperName(first) || name == "header" && first == "cluster_id" // see isEtcdExport
 	})
 }

@@ -7,6 +7,9 @@ import (
 	"strings"
 	"unicode/utf16"
 	"unicode/utf8"
+
+	"github.com/watchcast/watchcast/cmd/internal/document"
+	"github.com/watchcast/watchcast/internal/textfile"
 )
 
 // propertiesEntry returns the line of an entry as java.util.Properties reads it. It is ASCII, because some
@@ -26,7 +29,7 @@ func escapeProperty(text string, isName bool) string {
 	var b strings.Builder
 	for i, r := range text {
 		switch {
-		case r == '\\', r == ' ' && (isName || i == 0), isName && strings.ContainsRune("=:#!", r):
+		case r == '\\', r == ' ' && (isName || i == 0), isName && strings.ContainsRune("=:#!", r), isName && i == 0 && strings.ContainsRune(`{["<;`, r):
 			b.WriteByte('\\')
 			b.WriteRune(r)
 		case r == '\n':
@@ -46,15 +49,22 @@ func escapeProperty(text string, isName bool) string {
 	return b.String()
 }
 
-func decodeProperties(data []byte, f *found) error {
-	all := strings.Split(strings.ReplaceAll(string(data), "\r", "\n"), "\n")
-	comment := ""
+func (d *decoder) properties(data []byte) error {
+	all := strings.Split(newlines.Replace(string(data)), "\n")
+	comment, previous := "", ""
 	for i := 0; i < len(all); i++ {
-		line, text := i+1, strings.TrimLeft(all[i], " \t\f")
-		if text == "" || text[0] == '#' || text[0] == '!' {
-			comment = text
+		raw := strings.TrimPrefix(all[i], byteOrderMark)
+		line, text := int32(i+1), strings.TrimLeft(raw, " \t\f")
+		if trimmed := strings.TrimSpace(text); trimmed == "" || text[0] == '#' || text[0] == '!' {
+			if comment = text; len(raw) == len(text) && (trimmed == "#---" || trimmed == "!---") { // Spring's separator
+				d.document++
+			}
 			continue
 		}
+		if err := checkProperty(raw, previous); err != nil {
+			return document.Errorf(line, "%w", err)
+		}
+		previous = raw
 		var whole strings.Builder
 		for ; continued(text); text = strings.TrimLeft(all[i], " \t\f") {
 			whole.WriteString(text[:len(text)-1])
@@ -62,28 +72,37 @@ func decodeProperties(data []byte, f *found) error {
 				text = ""
 				break
 			}
+			first, _ := utf8.DecodeRuneInString(strings.TrimLeft(all[i], " \t\f"))
+			if err := textfile.CheckRune(first); err != nil {
+				return document.Errorf(i+1, "the indentation %w", err)
+			}
 		}
 		whole.WriteString(text)
 		name, value := splitProperty(whole.String())
+		if err := textfile.CheckVisible(name); err != nil {
+			return document.Errorf(line, "a name %w", err)
+		}
 		key, err := unescapeProperty(name)
 		if err != nil {
-			return at(line, "%v", err)
+			return document.Errorf(line, "%w", err)
 		}
 		e := Entry{Key: unescape(key)}
 		if value, err = unescapeProperty(value); err != nil {
-			return at(line, "%v", err)
+			return document.Errorf(line, "%w", err)
 		}
 		e.Value = []byte(value)
 		if key, ttl := aboutNext(comment); key == e.Key {
 			e.TTL = ttl
 		}
-		if err := f.add(line, e); err != nil {
+		if err := d.addText(line, e); err != nil {
 			return err
 		}
 		comment = ""
 	}
 	return nil
 }
+
+var newlines = strings.NewReplacer("\r\n", "\n", "\r", "\n")
 
 // continued reports whether a line ends with a backslash that is not escaped.
 func continued(line string) bool {

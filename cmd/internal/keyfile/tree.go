@@ -2,68 +2,52 @@ package keyfile
 
 import (
 	"encoding/base64"
-	"encoding/json"
+	"fmt"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
+	"unicode/utf8"
 
+	"github.com/watchcast/watchcast/cmd/internal/document"
 	"github.com/watchcast/watchcast/fanout"
 )
 
-// node is a value in a JSON or YAML file.
-type node struct {
-	line    int
-	kind    kind
-	text    string   // of a scalar
-	members []member // of an object
-	items   []node   // of a list
-}
-
-type member struct {
-	name  string
-	value node
-}
-
-type kind uint8
-
-const (
-	null    kind = iota
-	text         // a string
-	literal      // a number, boolean or date, as it is written
-	binary       // bytes that were written as base64
-	object
-	list
-)
-
-// Names in an object that stands for one value. The value of a key is written as such an object if it is
-// not text, or if it has a time to live.
+// The names in a wrapper, which is a map that stands for one value that is binary or has a TTL.
 const (
 	valueName  = "$value"
 	base64Name = "$base64"
 	ttlName    = "$ttl"
 )
 
-// object adds the entries of an object whose name is prefix, which ends with a dot or is empty.
-func (f *found) object(prefix string, n node) error {
+func isWrapperName(name string) bool {
+	return name == valueName || name == base64Name || name == ttlName
+}
+
+// members adds the entries of a map. prefix is its key followed by a dot, or empty.
+func (d *decoder) members(prefix string, n document.Node) error {
 	if len(prefix) > fanout.MaxKeyBytes {
-		return at(n.line, "the key %.40q… is too long; the limit is %d bytes", prefix, fanout.MaxKeyBytes)
+		return document.Errorf(n.Line, "the key %.40q… is too long; the limit is %d bytes", prefix, fanout.MaxKeyBytes)
 	}
-	for _, m := range n.members {
-		if m.name == "" {
-			return at(m.value.line, "a name is empty; give each value a name")
+	for _, m := range n.Children {
+		key := prefix + unescape(m.Name)
+		switch {
+		case d.Typed:
+			key = prefix + tokenOf(m.Name)
+			d.checkName(key, m)
+		case m.Name == "":
+			return emptyName(m.Line)
+		case d.lostName == "" && (strings.Contains(m.Name, ".") || nameOf(key[len(prefix):]) != m.Name):
+			d.lostName = fmt.Sprintf("names such as %.60q are split at dots or unescaped", m.Name)
 		}
-		key := prefix + unescape(m.name)
-		special := func(m member) bool { return m.name == valueName || m.name == base64Name || m.name == ttlName }
 		var err error
-		switch v := m.value; {
-		case v.kind == object && slices.ContainsFunc(v.members, special):
-			err = f.special(key, v)
-		case v.kind == object && len(v.members) > 0:
-			err = f.object(key+".", v)
-		case v.kind == list || v.kind == object:
-			err = f.add(v.line, Entry{Key: key, Value: appendJSON(nil, v)})
+		switch {
+		case d.isWrapper(m):
+			err = d.wrapper(key, m)
+		case m.Kind == document.Map && len(m.Children) > 0:
+			err = d.members(key+".", m)
 		default:
-			err = f.add(v.line, Entry{Key: key, Value: []byte(v.text)})
+			err = d.add(m.Line, Entry{Key: key, Value: d.value(key, m)})
 		}
 		if err != nil {
 			return err
@@ -72,31 +56,81 @@ func (f *found) object(prefix string, n node) error {
 	return nil
 }
 
-// special adds the entry of an object with names such as $value.
-func (f *found) special(key string, n node) error {
+// value returns the value to store for a node.
+func (d *decoder) value(key string, n document.Node) []byte {
+	if d.Typed {
+		return d.typedValue(key, n)
+	}
+	if d.lostType == "" && n.Kind != document.String && n.Kind != document.Binary && n.Kind != document.Time {
+		d.lostType = fmt.Sprintf("values such as that of %s become strings", fanout.SubjectForm(key))
+	}
+	if n.Kind >= document.Map {
+		return appendCompact(nil, n)
+	}
+	return []byte(n.Text)
+}
+
+// isWrapper reports whether n stands for one value. Other programs use $value as an ordinary name, so a typed file has
+// wrappers only in the shapes that [wrap] produces.
+func (d *decoder) isWrapper(n document.Node) bool {
+	if !slices.ContainsFunc(n.Children, func(m document.Node) bool { return isWrapperName(m.Name) }) {
+		return false
+	}
+	if !d.Typed {
+		return true
+	}
+	if _, ok := parseTTL(n.Member(ttlName).Text); ok && len(n.Children) == 2 {
+		return n.Children[0].Name == valueName || n.Children[1].Name == valueName || n.Member(base64Name).Kind == document.String
+	}
+	raw, err := base64.StdEncoding.DecodeString(n.Member(base64Name).Text)
+	return len(n.Children) == 1 && err == nil && !utf8.Valid(raw)
+}
+
+// wrapper adds the entry that a wrapper stands for.
+func (d *decoder) wrapper(key string, n document.Node) error {
 	e, values := Entry{Key: key}, 0
-	for _, m := range n.members {
-		ok := m.value.kind < object
-		switch m.name {
+	for _, m := range n.Children {
+		ok := m.Kind < document.Map
+		switch m.Name {
 		case valueName:
-			e.Value, values = []byte(m.value.text), values+1
+			if e.Value, values = []byte(m.Text), values+1; d.Typed {
+				e.Value, ok = d.typedValue(key, m), true
+			}
 		case base64Name:
 			var err error
-			e.Value, err = base64.StdEncoding.DecodeString(m.value.text)
+			e.Value, err = base64.StdEncoding.DecodeString(m.Text)
 			ok, values = ok && err == nil, values+1
 		case ttlName:
-			e.TTL, ok = parseTTL(m.value.text)
+			e.TTL, ok = parseTTL(m.Text)
 		default:
-			return at(m.value.line, "%q stands beside %s, %s or %s, which describe one value; leave it out", m.name, valueName, base64Name, ttlName)
+			return document.Errorf(m.Line, "%q is next to %s, %s or %s, which describe a single value; remove it, or pass --typed", m.Name, valueName, base64Name, ttlName)
 		}
 		if !ok {
-			return at(m.value.line, "%s of %s is malformed; give a string, in base64, or a time to live such as 30s", m.name, fanout.SubjectForm(key))
+			return document.Errorf(m.Line, "%s of %s is malformed; expected a string, base64, or a TTL such as 30s", m.Name, fanout.SubjectForm(key))
 		}
 	}
 	if values != 1 {
-		return at(n.line, "%s needs either %s or %s", fanout.SubjectForm(key), valueName, base64Name)
+		return document.Errorf(n.Line, "%s needs either %s or %s", fanout.SubjectForm(key), valueName, base64Name)
 	}
-	return f.add(n.line, e)
+	return d.add(n.Line, e)
+}
+
+// wrap returns the node to write for an entry: value itself, or a wrapper.
+func wrap(e Entry, value document.Node) document.Node {
+	if value.Name = valueName; !utf8.Valid(e.Value) {
+		value = stringNode(base64Name, base64.StdEncoding.EncodeToString(e.Value))
+	} else if e.TTL == 0 {
+		return value
+	}
+	wrapper := document.Node{Kind: document.Map, Children: []document.Node{value}}
+	if e.TTL != 0 {
+		wrapper.Children = append(wrapper.Children, stringNode(ttlName, e.TTL.String()))
+	}
+	return wrapper
+}
+
+func stringNode(name, text string) document.Node {
+	return document.Node{Name: name, Kind: document.String, Text: text}
 }
 
 // parseTTL parses a duration, or a number of seconds.
@@ -106,49 +140,4 @@ func parseTTL(text string) (time.Duration, bool) {
 	}
 	ttl, err := time.ParseDuration(text)
 	return ttl, err == nil && ttl > 0
-}
-
-// appendJSON appends a value as JSON without blanks. Numbers stay as they are written, or become strings
-// if JSON does not know the notation.
-func appendJSON(data []byte, n node) []byte {
-	switch n.kind {
-	case null:
-		return append(data, "null"...)
-	case literal:
-		if json.Valid([]byte(n.text)) {
-			return append(data, n.text...)
-		}
-	case binary:
-		return append(data, quote(base64.StdEncoding.EncodeToString([]byte(n.text)))...)
-	case object:
-		data = append(data, '{')
-		for i, m := range n.members {
-			if i > 0 {
-				data = append(data, ',')
-			}
-			data = appendJSON(append(append(data, quote(m.name)...), ':'), m.value)
-		}
-		return append(data, '}')
-	case list:
-		data = append(data, '[')
-		for i, item := range n.items {
-			if i > 0 {
-				data = append(data, ',')
-			}
-			data = appendJSON(data, item)
-		}
-		return append(data, ']')
-	}
-	return append(data, quote(n.text)...)
-}
-
-// lines are the lines of the names in an object. The names must differ.
-type lines map[string]int
-
-func (l lines) add(name string, line int) error {
-	if first, twice := l[name]; twice {
-		return at(line, "%s is already set in line %d; leave one of them out", quote(name), first)
-	}
-	l[name] = line
-	return nil
 }

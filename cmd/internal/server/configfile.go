@@ -1,7 +1,6 @@
 package server
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"io"
@@ -9,21 +8,25 @@ import (
 	"os"
 	"reflect"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/alecthomas/kong"
-	"go.yaml.in/yaml/v3"
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/document"
 	"github.com/watchcast/watchcast/internal/textfile"
 )
 
 // configFile holds the values of a YAML file by flag. The environment takes precedence over the file.
 // kong alone would do it the other way.
-type configFile map[string]yaml.Node
+type configFile map[string]document.Node
+
+// maxConfigBytes keeps a wrong path, such as that of a backup or a device, from being read completely.
+const maxConfigBytes = 1 << 20
 
 func loadConfig(r io.Reader) (_ kong.Resolver, err error) {
-	data, err := io.ReadAll(r)
+	data, err := io.ReadAll(io.LimitReader(r, maxConfigBytes+1))
 	if err != nil {
 		return nil, err
 	}
@@ -32,27 +35,26 @@ func loadConfig(r io.Reader) (_ kong.Resolver, err error) {
 			err = fmt.Errorf("%s: %w", file.Name(), err)
 		}
 	}()
+	if len(data) > maxConfigBytes {
+		return nil, fmt.Errorf("it is larger than %d MiB; check that this is the config file", maxConfigBytes>>20)
+	}
 	if data, err = textfile.Decode(data); err != nil {
 		return nil, err
 	}
-	documents := yaml.NewDecoder(bytes.NewReader(data))
-	var document yaml.Node
-	if err := documents.Decode(&document); errors.Is(err, io.EOF) {
-		return configFile{}, nil
-	} else if err != nil && bytes.ContainsRune(data, '\u00a0') {
-		return nil, fmt.Errorf("%w; it has no-break spaces, as text from a web page does; replace them by blanks", err)
-	} else if err != nil {
+	documents, err := document.ParseYAML(data)
+	switch {
+	case err != nil:
 		return nil, err
-	}
-	if root := document.Content[0]; root.Kind != yaml.MappingNode && root.ShortTag() != "!!null" {
+	case len(documents) == 0:
+		return configFile{}, nil
+	case len(documents) > 1:
+		return nil, errors.New("it has several YAML documents, but only one would be read; remove the line ---")
+	case documents[0].Kind != document.Map:
 		return nil, errors.New("it is not a list of settings; write each on a line of its own, such as id: n1, with a blank after the colon")
 	}
-	var values configFile
-	if err := document.Decode(&values); err != nil {
-		return nil, misfit(err)
-	}
-	if err := documents.Decode(new(any)); !errors.Is(err, io.EOF) {
-		return nil, errors.New("it has several YAML documents, but only one would be read; remove the line ---")
+	values := make(configFile)
+	for _, m := range documents[0].Children {
+		values[m.Name] = m
 	}
 	return values, nil
 }
@@ -88,43 +90,39 @@ func (c configFile) Resolve(_ *kong.Context, _ *kong.Path, flag *kong.Flag) (any
 		}
 	}
 	value, ok := c[flag.Name]
-	if !ok || value.ShortTag() == "!!null" {
+	if !ok || value.Kind == document.Null {
 		return nil, nil
 	}
-	switch flag.Target.Kind() {
-	case reflect.String, reflect.Slice, reflect.Map, reflect.Bool:
-		all, err := texts(&value, flag)
-		return strings.Join(all, ","), err
+	kind := flag.Target.Kind()
+	if kind != reflect.String && kind != reflect.Slice && kind != reflect.Map && kind != reflect.Bool && value.Kind == document.Number {
+		value.Text = cli.Decimal(value.Text)
+		if literal, ok := value.Literal(); ok {
+			if whole, err := strconv.ParseInt(literal, 10, 64); err == nil {
+				return whole, nil
+			}
+			return strconv.ParseFloat(literal, 64)
+		}
 	}
-	value.Value = cli.Decimal(value.Value)
-	var number any
-	err := value.Decode(&number)
-	return number, err
+	all, err := texts(value, flag)
+	return strings.Join(all, ","), err
 }
 
-// texts returns a value as it is written, because YAML would read 012 as a number and 2026-11-29 as a
-// date. Lists and maps become the items that the flag has on the command line.
-func texts(value *yaml.Node, flag *kong.Flag) (all []string, err error) {
+// texts returns a value as it is spelled, because YAML would read 012 as a number and 2026-11-29 as a date. Lists and
+// maps become the items that the flag has on the command line.
+func texts(value document.Node, flag *kong.Flag) (all []string, err error) {
 	kind := flag.Target.Kind()
-	isList := kind != reflect.String || strings.HasSuffix(flag.PlaceHolder, ",...")
+	isList := kind == reflect.Slice || kind == reflect.Map || kind == reflect.Bool || strings.HasSuffix(flag.PlaceHolder, ",...")
+	isNested := func(n document.Node) bool { return n.Kind >= document.Map }
 	switch {
-	case value.Kind == yaml.AliasNode:
-		return texts(value.Alias, flag)
-	case value.Kind == yaml.ScalarNode:
-		var text string
-		err := value.Decode(&text)
-		return []string{text}, err
-	case value.Kind == yaml.MappingNode && kind == reflect.Map:
-		var entries map[string]string
-		if err := value.Decode(&entries); err != nil {
-			return nil, misfit(err)
-		}
-		for _, key := range slices.Sorted(maps.Keys(entries)) {
-			all = append(all, key+"="+entries[key])
+	case !isNested(value):
+		return []string{value.Text}, nil
+	case value.Kind == document.Map && kind == reflect.Map && !slices.ContainsFunc(value.Children, isNested):
+		for _, m := range value.Children {
+			all = append(all, m.Name+"="+m.Text)
 		}
 		return all, nil
-	case value.Kind == yaml.SequenceNode && isList:
-		for _, item := range value.Content {
+	case value.Kind == document.List && isList:
+		for _, item := range value.Children {
 			more, err := texts(item, flag)
 			if err != nil {
 				return nil, err
@@ -134,12 +132,4 @@ func texts(value *yaml.Node, flag *kong.Flag) (all []string, err error) {
 		return all, nil
 	}
 	return nil, fmt.Errorf("line %d of the file of --config has a list or map; write %s: %s", value.Line, flag.Name, flag.PlaceHolder)
-}
-
-// misfit returns an error of the YAML decoder as one line. It names the lines of the file.
-func misfit(err error) error {
-	if several, ok := errors.AsType[*yaml.TypeError](err); ok {
-		return errors.New(strings.Join(several.Errors, "; "))
-	}
-	return err
 }

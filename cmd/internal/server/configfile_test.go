@@ -1,6 +1,7 @@
 package server
 
 import (
+	"fmt"
 	"log/slog"
 	"maps"
 	"slices"
@@ -81,21 +82,29 @@ func TestListsInFile(t *testing.T) {
 // what to write. The line has no secret.
 func TestWrongFormInFile(t *testing.T) {
 	t.Parallel()
+	multiplying := "nats-url:\n- &a0 x\n"
+	for i := range 30 {
+		multiplying += fmt.Sprintf("- &a%d [*a%d, *a%[2]d]\n", i+1, i)
+	}
 	for text, want := range map[string]string{
 		"raft-ca: [a]":                        "line 1 of the file of --config has a list or map; write raft-ca: FILE",
 		"id: n1\ncluster-secret: {hidden: 1}": "line 2 of the file of --config has a list or map; write cluster-secret: SECRET",
 		"nats-url: {hidden: nats://a}":        "line 1 of the file of --config has a list or map; write nats-url: URL,...",
 		"id:n1":                               "write each on a line of its own, such as id: n1, with a blank after the colon",
 		"- id: n1":                            "it is not a list of settings",
-		"id: n1\nhttp:\u00a08080\ndev: true":  "it has no-break spaces, as text from a web page does; replace them by blanks",
-		"id: n1\nid: n2":                      `line 2: mapping key "id" already defined at line 1`,
-		"peers: {n1: a, n1: b}":               `mapping key "n1" already defined at line 1`,
+		"id: n1\nhttp:\u00a08080\ndev: true":  "it contains no-break spaces",
+		"id: n1\nid: n2":                      `line 2: "id" is already set in line 1`,
+		"peers: {n1: a, n1: b}":               `"n1" is already set in line 1`,
 		"peers: [n1=a, n1=b]":                 `the id "n1" is given twice, with a and b; give each node its own id`,
+		"nats-url: &a [*a]":                   "*a contains itself",
+		multiplying:                           "the aliases expand to more than 64 MiB",
+		strings.Repeat("#\n", maxConfigBytes): "it is larger than 1 MiB",
+		"http: [::1]:8080":                    "put it in quotes",
 		"peers: [10.0.0.1]":                   `"10.0.0.1" has no id; write it as ID=ADDRESS`,
 	} {
 		code, _, said := ended(t, "--dev", "--config", textFile(t, "config.yaml", text))
 		if code != cli.Usage || !strings.Contains(said, want) || strings.Count(said, "\n") != 1 || strings.Contains(said, "hidden") {
-			t.Errorf("%s: exit code %d, said %q; want %q", text, code, said, want)
+			t.Errorf("%.80s: exit code %d, said %q; want %q", text, code, said, want)
 		}
 	}
 }

@@ -105,7 +105,7 @@ func TestBadInput(t *testing.T) {
 		{"no backup may come", nil, []string{"--dev", "--max-restore-bytes=-1"}, cli.Usage, `--max-restore-bytes is -1; give 1 or more`},
 		{"bad environment", []string{"WATCHCAST_MAX_PAYLOAD=many"}, nil, cli.Usage, `max-payload`},
 		{"missing file", nil, []string{"--dev", "--config", "/no/such/file"}, cli.Usage, `/no/such/file`},
-		{"malformed file", nil, []string{"--dev", "--config", config}, cli.Usage, `config\.yaml: .*yaml: line 1`},
+		{"malformed file", nil, []string{"--dev", "--config", config}, cli.Usage, `config\.yaml: line \d: `},
 		{"file in a code page", nil, []string{"--dev", "--config", codePage}, cli.Usage, `it is not UTF-8 text; save it as UTF-8`},
 		{"misspelt setting in the file", nil, []string{"--dev", "--config", misspelt}, cli.Usage, `has "natz", which is not a flag`},
 		{"NATS port in use", nil, []string{"--dev", "--nats", taken, "--http", "off"}, cli.Failed, `cannot listen on ` + taken + ` for NATS: stop the program that uses the port`},

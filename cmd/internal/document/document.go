@@ -1,0 +1,130 @@
+// Package document parses JSON, YAML and TOML that users provide into one kind of tree.
+//
+// It is the only reader of these formats for imports and config files, and it bounds what a small or mistaken file can
+// cost: the number of values, the size of lists, and what aliases expand to. Scalars keep their spelling, so 0100 and
+// 1.10 survive. An error is one line, with the line number and, for common mistakes, advice. It never quotes a value,
+// which may be a secret.
+package document
+
+import (
+	"encoding/json"
+	"fmt"
+	"math"
+	"math/big"
+	"strconv"
+	"strings"
+)
+
+// Kind is the type of a value.
+type Kind uint8
+
+// The kinds before Map are scalars.
+const (
+	Null Kind = iota
+	String
+	Number
+	Bool
+	Time
+	Binary
+	Map
+	List
+)
+
+// Node is a value. The zero Node is null.
+type Node struct {
+	Name     string // in the parent map
+	Text     string // of a scalar: a string's content, decoded bytes, or the spelling of any other
+	Children []Node // members of a map, whose names are unique, or items of a list
+	Line     int32  // 0 if unknown
+	Kind     Kind
+	Plain    bool // an unquoted YAML scalar, whose type depends on the parser
+	NameKind Kind // Number, Bool or Time if YAML does not read the name as a string
+}
+
+// Member returns the member of a map, or null if there is none.
+func (n Node) Member(name string) Node {
+	for _, m := range n.Children {
+		if m.Name == name && n.Kind == Map {
+			return m
+		}
+	}
+	return Node{}
+}
+
+// Literal returns a number or boolean in JSON's notation: 31 for 0x1F, true for True. It returns false for other kinds,
+// and for infinity and NaN.
+func (n Node) Literal() (string, bool) {
+	switch {
+	case n.Kind == Bool:
+		text := strings.ToLower(n.Text)
+		return text, text == "true" || text == "false"
+	case n.Kind != Number:
+		return "", false
+	case json.Valid([]byte(n.Text)):
+		return n.Text, true
+	}
+	digits := strings.ReplaceAll(n.Text, "_", "")
+	if i, ok := new(big.Int).SetString(digits, 0); ok {
+		return i.String(), true
+	}
+	f, err := strconv.ParseFloat(digits, 64)
+	return formatFloat(f), err == nil && !math.IsInf(f, 0) && !math.IsNaN(f)
+}
+
+// formatFloat always includes a decimal point, without which YAML 1.1 reads an integer or a string.
+func formatFloat(f float64) string {
+	mantissa, exponent, scientific := strings.Cut(strconv.FormatFloat(f, 'g', -1, 64), "e")
+	if a := math.Abs(f); 1e-6 <= a && a < 1e21 {
+		mantissa, scientific = strconv.FormatFloat(f, 'f', -1, 64), false
+	}
+	if !strings.Contains(mantissa, ".") {
+		mantissa += ".0"
+	}
+	if scientific {
+		return mantissa + "e" + exponent
+	}
+	return mantissa
+}
+
+// Errorf returns an error about a line of a file, or about the whole file if line is 0.
+func Errorf[L int | int32](line L, format string, args ...any) error {
+	if line == 0 {
+		return fmt.Errorf(format, args...)
+	}
+	return fmt.Errorf("line %d: %w", line, fmt.Errorf(format, args...))
+}
+
+// A parsed value takes about 100 times the memory of its shortest spelling, so a limit on the file size is not enough.
+const (
+	// MaxValues is the maximum number of values in a file.
+	MaxValues = 5_000_000
+	// maxListed is the maximum number of values inside lists. A list is stored as one value, so more cannot be useful.
+	maxListed = 1_000_000
+)
+
+// budget counts the values of a file.
+type budget struct{ values, listed int }
+
+func (b *budget) spend(line int32, inList bool) error {
+	if b.values++; inList {
+		b.listed++
+	}
+	switch {
+	case b.listed > maxListed:
+		return Errorf(line, "the lists contain more than %d values, but a list is stored as a single value; use a map, or split the file", maxListed)
+	case b.values > MaxValues:
+		return Errorf(line, "the file contains more than %d values; split it", MaxValues)
+	}
+	return nil
+}
+
+// nameSet contains the line of each name in a map.
+type nameSet map[string]int32
+
+func (s nameSet) add(name string, line int32) error {
+	if first, twice := s[name]; twice {
+		return Errorf(line, "%.100q is already set in line %d; remove one of them", name, first)
+	}
+	s[name] = line
+	return nil
+}

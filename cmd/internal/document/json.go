@@ -1,0 +1,175 @@
+package document
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"strconv"
+
+	"github.com/watchcast/watchcast/internal/jsonerr"
+	"github.com/watchcast/watchcast/internal/textfile"
+)
+
+// ParseJSON parses JSON. It accepts // and /* */ comments and trailing commas, as in tsconfig.json.
+func ParseJSON(data []byte) (Node, error) {
+	if !json.Valid(data) {
+		data = standardize(data)
+		if len(bytes.TrimSpace(data)) == 0 {
+			return Node{}, errors.New("the file is empty; write {} if it should contain no keys")
+		}
+		if err := json.Unmarshal(data, new(json.RawMessage)); err != nil {
+			return Node{}, jsonSyntaxError(data, err)
+		}
+	}
+	if half := jsonerr.HalfCharacter(data); half != "" {
+		return Node{}, fmt.Errorf(`%s is half of a surrogate pair; write binary data as {"$base64": …}`, half)
+	}
+	r := &jsonReader{data: data, decoder: json.NewDecoder(bytes.NewReader(data)), line: 1}
+	r.decoder.UseNumber()
+	return r.value("", 0, false)
+}
+
+// standardize replaces comments and trailing commas with spaces, so that positions stay the same.
+func standardize(data []byte) []byte {
+	data = bytes.Clone(data)
+	comma, last := -1, byte(0) // the comma after a value, if nothing has followed it; the last significant byte
+	for i := 0; i < len(data); i++ {
+		c, rest, comment := data[i], data[i:], 0
+		switch {
+		case c == ' ' || c == '\t' || c == '\r' || c == '\n':
+			continue
+		case bytes.HasPrefix(rest, []byte("//")):
+			if comment = bytes.IndexAny(rest, "\r\n"); comment < 0 {
+				comment = len(rest)
+			}
+		case bytes.HasPrefix(rest, []byte("/*")):
+			end := bytes.Index(rest[2:], []byte("*/"))
+			if end < 0 {
+				return data
+			}
+			comment = end + 4
+		case c == '"':
+			i = closingQuote(data, i)
+		case (c == '}' || c == ']') && comma >= 0:
+			data[comma] = ' '
+		}
+		if comment > 0 {
+			for j := range comment {
+				if rest[j] != '\n' {
+					rest[j] = ' '
+				}
+			}
+			i += comment - 1
+			continue
+		}
+		if comma = -1; c == ',' && last != '[' && last != '{' {
+			comma = i
+		}
+		last = c
+	}
+	return data
+}
+
+// closingQuote returns the index of the quote that closes the one at start, or len(data).
+func closingQuote(data []byte, start int) int {
+	for i := start + 1; i < len(data); i++ {
+		if data[i] == data[start] {
+			return i
+		}
+		if data[i] == '\\' && data[start] == '"' {
+			i++
+		}
+	}
+	return len(data)
+}
+
+func jsonSyntaxError(data []byte, err error) error {
+	syntax, ok := errors.AsType[*json.SyntaxError](err)
+	if !ok {
+		return jsonerr.Plain(err)
+	}
+	offset := min(max(int(syntax.Offset)-1, 0), len(data))
+	line, found := 1+bytes.Count(data[:offset], []byte("\n")), data[offset:min(offset+4, len(data))]
+	switch err := textfile.CheckVisible(string(found)); {
+	case err != nil:
+		return Errorf(line, "it %w", err)
+	case bytes.HasPrefix(found, []byte("#")):
+		return Errorf(line, "# does not start a comment in JSON; use //")
+	case bytes.HasPrefix(found, []byte("/*")):
+		return Errorf(line, "the comment has no closing */")
+	case bytes.HasPrefix(found, []byte("'")) || bytes.HasPrefix(found, []byte("“")):
+		return Errorf(line, `JSON strings need straight double quotes (")`)
+	}
+	return Errorf(line, "%w", jsonerr.Plain(err))
+}
+
+// jsonReader reads valid JSON.
+type jsonReader struct {
+	data    []byte
+	decoder *json.Decoder
+	line    int32
+	counted int64 // bytes of data whose newlines are counted
+	budget
+}
+
+func (r *jsonReader) token() (json.Token, error) {
+	token, err := r.decoder.Token()
+	end := r.decoder.InputOffset()
+	r.line += int32(bytes.Count(r.data[r.counted:end], []byte("\n")))
+	r.counted = end
+	return token, jsonerr.Plain(err)
+}
+
+func (r *jsonReader) value(name string, depth int, inList bool) (Node, error) {
+	token, err := r.token()
+	if err == nil {
+		err = r.spend(r.line, inList)
+	}
+	n := Node{Name: name, Line: r.line}
+	if err != nil {
+		return n, err
+	}
+	switch t := token.(type) {
+	case string:
+		n.Kind, n.Text = String, t
+	case json.Number:
+		n.Kind, n.Text = Number, t.String()
+	case bool:
+		n.Kind, n.Text = Bool, strconv.FormatBool(t)
+	case json.Delim:
+		if n.Kind = List; t == '{' {
+			n.Kind = Map
+		}
+		err = r.children(&n, depth, inList)
+	}
+	return n, err
+}
+
+func (r *jsonReader) children(n *Node, depth int, inList bool) error {
+	// Consul and etcd export their keys as a list of records, which counts each record rather than each field.
+	records := n.Kind == List && (depth == 0 || depth == 1 && n.Name == "kvs")
+	seen := make(nameSet)
+	for r.decoder.More() {
+		name := ""
+		if n.Kind == Map {
+			token, err := r.token()
+			if name, _ = token.(string); err == nil {
+				err = seen.add(name, r.line)
+			}
+			if err != nil {
+				return err
+			}
+		}
+		if records {
+			r.listed++
+		}
+		child, err := r.value(name, depth+1, inList || n.Kind == List && !records)
+		if err != nil {
+			return err
+		}
+		n.Children = append(n.Children, child)
+	}
+	_, err := r.token()
+	return err
+}

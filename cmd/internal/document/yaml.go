@@ -1,0 +1,199 @@
+package document
+
+import (
+	"bytes"
+	"encoding/base64"
+	"encoding/json"
+	"errors"
+	"io"
+	"slices"
+	"strings"
+
+	"go.yaml.in/yaml/v4"
+
+	"github.com/watchcast/watchcast/internal/textfile"
+)
+
+// ParseYAML returns the documents of a YAML stream, with aliases and merge keys expanded. It omits empty documents.
+func ParseYAML(data []byte) (documents []Node, err error) {
+	// JSON with comments is often valid YAML as well, in which the comments are parts of names and values.
+	if text := bytes.TrimSpace(data); len(text) > 0 && (text[0] == '{' || text[0] == '/') && json.Valid(standardize(data)) {
+		root, err := ParseJSON(data)
+		return []Node{root}, err
+	}
+	if err := countYAML(data); err != nil {
+		return nil, err
+	}
+	decoder := yaml.NewDecoder(bytes.NewReader(data))
+	r := yamlReader{room: aliasRoom}
+	for {
+		var document yaml.Node
+		if err := decoder.Decode(&document); errors.Is(err, io.EOF) {
+			return documents, nil
+		} else if err != nil {
+			return nil, yamlSyntaxError(data, err)
+		}
+		root, err := r.node(document.Content[0], false)
+		if err != nil {
+			return nil, err
+		}
+		if root.Kind != Null {
+			documents = append(documents, root)
+		}
+	}
+}
+
+// aliasRoom limits the bytes that aliases may add, because a few lines of them can exhaust any memory.
+const aliasRoom = 64 << 20
+
+// yamlReader converts the parser's nodes.
+type yamlReader struct {
+	room    int
+	aliases []*yaml.Node // anchors that are being expanded
+}
+
+// node converts y, which is inside brackets or braces if flow is set.
+func (r *yamlReader) node(y *yaml.Node, flow bool) (n Node, err error) {
+	if len(r.aliases) > 0 {
+		if err := r.expand(y); err != nil {
+			return n, err
+		}
+	}
+	n.Line, flow = int32(y.Line), flow || y.Style&yaml.FlowStyle != 0
+	switch y.Kind {
+	case yaml.AliasNode:
+		if slices.Contains(r.aliases, y.Alias) {
+			return n, Errorf(y.Line, "*%s contains itself", y.Value)
+		}
+		r.aliases = append(r.aliases, y.Alias)
+		n, err = r.node(y.Alias, false)
+		r.aliases = r.aliases[:len(r.aliases)-1]
+		n.Line = int32(y.Line)
+	case yaml.SequenceNode:
+		n.Kind, n.Children = List, make([]Node, len(y.Content))
+		for i := 0; i < len(y.Content) && err == nil; i++ {
+			n.Children[i], err = r.node(y.Content[i], flow)
+		}
+	case yaml.MappingNode:
+		n.Kind = Map
+		n.Children, err = r.members(y, flow)
+	default:
+		return yamlScalar(y, flow)
+	}
+	return n, err
+}
+
+// expand accounts for a node that an alias repeats.
+func (r *yamlReader) expand(y *yaml.Node) error {
+	if r.room -= 64 + len(y.Value); r.room < 0 {
+		return Errorf(y.Line, "the aliases expand to more than %d MiB; write the values out", aliasRoom>>20)
+	}
+	return nil
+}
+
+var yamlKinds = map[string]Kind{
+	"!!null": Null, "!!str": String, "!!merge": String, "!!int": Number, "!!float": Number, "!!bool": Bool, "!!timestamp": Time, "!!binary": Binary,
+}
+
+func yamlScalar(y *yaml.Node, flow bool) (Node, error) {
+	kind, known := yamlKinds[y.ShortTag()]
+	n := Node{Line: int32(y.Line), Kind: kind, Text: y.Value, Plain: y.Style == 0}
+	switch {
+	case !known:
+		return n, Errorf(y.Line, "the tag %s is not supported; remove it, or put the value in quotes", y.ShortTag())
+	case kind == Null:
+		n.Text = ""
+	case kind == Binary:
+		raw, err := base64.StdEncoding.DecodeString(strings.Join(strings.Fields(y.Value), ""))
+		if err != nil {
+			return n, Errorf(y.Line, "the value after !!binary is not base64")
+		}
+		n.Text = string(raw)
+	case n.Plain:
+		return n, checkPlain(y, flow)
+	}
+	return n, nil
+}
+
+// checkPlain rejects unquoted text that YAML accepts, but that was meant as syntax.
+func checkPlain(y *yaml.Node, flow bool) error {
+	if flow && (strings.HasPrefix(y.Value, "// ") || strings.Contains(y.Value, " //") || strings.Contains(y.Value, "/* ")) {
+		return slashCommentError(y)
+	}
+	// A no-break space is a mistake where YAML expects a space: as indentation, or after a colon or a dash.
+	afterColon := false
+	for i, r := range y.Value {
+		if err := textfile.CheckRune(r); err != nil && (i == 0 || afterColon) {
+			return Errorf(y.Line, "it %w", err)
+		}
+		afterColon = r == ':' || i == 0 && r == '-'
+	}
+	return nil
+}
+
+func slashCommentError(y *yaml.Node) error {
+	return Errorf(y.Line, "// and /* do not start a comment in YAML; use #, or put the text in quotes")
+}
+
+// members returns the members of a mapping. Those merged by << come last, unless the mapping overrides them.
+func (r *yamlReader) members(y *yaml.Node, flow bool) ([]Node, error) {
+	all, seen := make([]Node, 0, len(y.Content)/2), make(nameSet)
+	var merged []Node
+	for pair := range slices.Chunk(y.Content, 2) {
+		value, err := r.node(pair[1], flow)
+		if err != nil {
+			return nil, err
+		}
+		if pair[0].ShortTag() == "!!merge" {
+			sources := []Node{value}
+			if value.Kind == List {
+				sources = value.Children
+			}
+			for _, source := range sources {
+				if source.Kind != Map {
+					return nil, Errorf(pair[0].Line, "<< needs a map or a list of maps")
+				}
+				merged = append(merged, source.Children...)
+			}
+			continue
+		}
+		if value.Name, value.NameKind, err = r.name(pair[0], flow); err == nil {
+			err = seen.add(value.Name, int32(pair[0].Line))
+		}
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, value)
+	}
+	for _, m := range merged {
+		if seen.add(m.Name, m.Line) == nil {
+			all = append(all, m)
+		}
+	}
+	return all, nil
+}
+
+func (r *yamlReader) name(y *yaml.Node, flow bool) (name string, kind Kind, err error) {
+	repeated := len(r.aliases) > 0 || y.Kind == yaml.AliasNode
+	if y.Kind == yaml.AliasNode {
+		y = y.Alias
+	}
+	if repeated {
+		if err := r.expand(y); err != nil {
+			return "", 0, err
+		}
+	}
+	name, kind = y.Value, yamlKinds[y.ShortTag()]
+	switch {
+	case y.Kind != yaml.ScalarNode:
+		return "", 0, Errorf(y.Line, "a list or map is used as a name; put text with brackets or braces, such as {{ x }}, in quotes")
+	case y.Style != 0:
+	case strings.HasPrefix(name, "//") && (flow || strings.ContainsAny(name, ` "`)) || strings.HasPrefix(name, "/* "):
+		err = slashCommentError(y)
+	default:
+		if err = textfile.CheckVisible(name); err != nil {
+			err = Errorf(y.Line, "a name %w", err)
+		}
+	}
+	return name, kind, err
+}

@@ -1,0 +1,105 @@
+package keyfile
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+)
+
+// A file that could be misread gives the right keys, or an error that names the cause.
+func TestNoSilentMisreads(t *testing.T) {
+	const etcd = `{"header":{"cluster_id":1,"revision":4},"kvs":[{"key":"YQ==","value":"MQ=="}],`
+	const commented = "// settings\n{\n  \"url\": \"http://x/*\", /* a\n b */\n  //\"password\": \"old\",\n  \"port\": 5432, // usual\n}\n"
+	doubling := "A0=xxxxxxxxxxxxxxxx\n"
+	for i := range 40 {
+		doubling += fmt.Sprintf("A%d=${A%d}${A%[2]d}\n", i+1, i)
+	}
+	for _, c := range []struct {
+		format     Format
+		text, want string // the entries, or a part of the error after "error: "
+	}{
+		{JSON, commented, "url=http://x/*|port=5432"},
+		{YAML, commented, "url=http://x/*|port=5432"},
+		{YAML, "{host: db1, // the first\n port: 1}", "error: do not start a comment in YAML"},
+		{YAML, "a: 1\n// old: 2\n", "error: line 2: // and /* do not start a comment"},
+		{YAML, "//registry.example.org/x: 1\n/*: 2\n", "//registry.example.org/x=1|/*=2"},
+		{JSON, "{,}", "error: invalid character ','"},
+
+		{YAML, "port: 1\n---\nspring.config.activate.on-profile: dev\nreset: true\n", "error: line 3: the file has one document per Spring profile"},
+		{YAML, "spring: {profiles: dev}\nreset: true\n---\nport: 1\n", "error: one document per Spring profile"},
+		{Properties, "port=1\n#---\nreset=true\nspring.config.activate.on-profile=dev\n", "error: one document per Spring profile"},
+		{YAML, "port: 1\n---\nport: 2\n", "error: line 3: port is also set in line 1, in another document"},
+		{YAML, "---\nspring.config.activate.on-profile: dev\n---\n", "spring.config.activate.on-profile=dev"},
+		{Properties, "spring.profiles.active=dev\n#---\nb=1\n", "spring.profiles.active=dev|b=1"},
+
+		{Properties, "{\n  \"a\": \"1\"\n}\n", "error: line 1: this looks like JSON"},
+		{Properties, `{"a":"b=c"}`, "error: looks like JSON"},
+		{Properties, "a=1\n[db]\nhost = x\n", `error: line 2: "[db]" is a section header`},
+		{Properties, "; note\na=1\n", "error: only # and ! start a comment"},
+		{Properties, "db:\n  host: x\n", "error: line 2: this looks like YAML"},
+		{Properties, "<?xml version=\"1.0\"?>\n", "error: looks like XML"},
+		{Properties, "export A=1\n", "error: looks like a .env file"},
+		{Properties, "[0]=a\nlist[1]=b\n  c: d\nexport = 1\n", "[0]=a|list[1]=b|c=d|export=1"},
+		{Env, "[db]\nhost=x\n", "error: INI files are not supported; use json, yaml, toml, env or properties"},
+
+		{JSON, etcd + `"more":true,"count":3}`, "error: the etcd export is incomplete"},
+		{JSON, etcd + `"count":3}`, "error: the etcd export is incomplete"},
+		{JSON, etcd + `"count":1}`, "a=1"},
+		{JSON, `{"header": {"cluster_id": 7}, "port": 1}`, "header.cluster_id=7|port=1"},
+		{JSON, `{"header": {"cluster_id": "eu"}}`, "header.cluster_id=eu"},
+
+		{Properties, "a=1\\\r\n  2\nb=3\\\r  4\r\n", "a=12|b=34"},
+		{Env, "A=1\nB='x\r\ny'\r\nC=2\n", "A=1|B=x\ny|C=2"},
+		{Env, "A=1\rB=2\nC=3\n", "error: one kind of line ending"},
+
+		{YAML, "db:\n\u00a0\u00a0host: x\n", "error: line 2: a name contains no-break spaces"},
+		{YAML, "db:\n  host:\u00a0x\n", "error: line 2: it contains no-break spaces"},
+		{YAML, "a: 1\n\ufeffb: 2\n", "error: line 2: a name contains a byte order mark"},
+		{YAML, "a: 10\u00a0km\n", "a=10\u00a0km"},
+		{JSON, "{\n\u00a0\"a\": 1}", "error: line 2: it contains no-break spaces"},
+		{Properties, "\u00a0\u00a0a=1\n", "error: a name contains no-break spaces"},
+		{Properties, "a=1\n\ufeff# c\n\ufeffb=2\n", "a=1|b=2"},
+		{Env, "A=1\n\ufeffB=2\n", "A=1|B=2"},
+		{Env, "A\u200b=1\n", "error: the invisible character U+200B"},
+
+		{Env, "APP=Shop\nE=\nA=\"${APP} \\$APP\"\nB=$APP/x\nC='$APP'\nD=${E:-d}${E-d}\n", "APP=Shop|E=|A=Shop $APP|B=Shop/x|C=$APP|D=d"},
+		{Env, "A='$B'\nC=$A\n", "A=$B|C=$B"},
+		{Env, "A=$PATH\n", "error: $PATH is not set earlier in the file"},
+		{Env, "A=1\nB=${A:-$(id)}\n", "error: import does not evaluate"},
+		{Env, doubling, "error: the references expand to more than 64 MiB"},
+
+		{Properties, "name=M\xfcller \x80\n", "name=Müller €"},
+		{Properties, "a=é\nb=M\xfcller\n", "error: line 2: it is not UTF-8"},
+
+		{TOML, "day = 2026-11-29\nratio = 2.0\n[db]\nhost = 'x'\n[[web]]\nport = 0x50\n", `day=2026-11-29|db.host=x|ratio=2.0|web=[{"port":80}]`},
+		{TOML, "a = 1\nb = x\n", "error: line 2: "},
+	} {
+		entries, err := Decode(c.format, []byte(c.text))
+		if part, fails := strings.CutPrefix(c.want, "error: "); fails && (err == nil || !strings.Contains(err.Error(), part)) || !fails && (err != nil || listed(entries) != c.want) {
+			t.Errorf("%s %.200q:\n got %q, %v\nwant %q", c.format, c.text, listed(entries), err, c.want)
+		}
+	}
+}
+
+func TestKeepCase(t *testing.T) {
+	const text = "NO_PROXY=a\nTF_VAR_region=b\n# key: db.host\ndb_host=c\nno_proxy=d\n"
+	entries, err := Decode(Env, []byte(text))
+	if err != nil || entries[2].Key != "db.host" {
+		t.Fatal(entries, err)
+	}
+	if data, _, err := (Codec{Format: Env, KeepCase: true}).Encode(entries); err != nil || string(data) != text {
+		t.Errorf("got %q, %v", data, err)
+	}
+}
+
+func TestEnvWarnsOfValuesThatReadersDisagreeOn(t *testing.T) {
+	for value, reader := range map[string]string{
+		"it's": "", `say "$5" # \n`: "", "a\nb": "",
+		`it's "x"`: "node", "it's $5": "node", "a\r\nb": "node", "${HOME}": "python", `\\server`: "python",
+	} {
+		_, warnings, err := Codec{Format: Env}.Encode([]Entry{{Key: "db.password", Value: []byte(value)}})
+		if got := strings.Join(warnings, ""); err != nil || (got == "") != (reader == "") || got != "" && !(strings.Contains(got, reader) && strings.Contains(got, "db.password")) {
+			t.Errorf("%q: got %q, %v; want a warning about %q", value, got, err, reader)
+		}
+	}
+}
