@@ -28,15 +28,51 @@ func pages(t *testing.T) (all []string) {
 	return all
 }
 
-// TestLinks: every link within the documentation leads to a page, and to a heading, that is there.
-func TestLinks(t *testing.T) {
-	read := func(page string) string {
-		text, err := os.ReadFile(page)
-		if err != nil {
-			t.Fatal(err)
-		}
-		return codeBlock.ReplaceAllString(string(text), "")
+func readFile(t *testing.T, path string) string {
+	t.Helper()
+	text, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
 	}
+	return string(text)
+}
+
+// TestIndexes checks that the index of the manual, and that of the ADRs, links to every page in its directory.
+func TestIndexes(t *testing.T) {
+	for _, page := range pages(t) {
+		dir, name := filepath.Split(page)
+		if dir != "" && name != "README.md" && !strings.Contains(readFile(t, dir+"README.md"), "]("+name+")") {
+			t.Errorf("%sREADME.md does not link to %s", dir, name)
+		}
+	}
+}
+
+var pageInCode = regexp.MustCompile(`\bdocs/[\w/-]+\.md\b`)
+
+// TestPagesNamedInCode checks that the pages which comments, messages and build files refer to exist.
+func TestPagesNamedInCode(t *testing.T) {
+	err := filepath.WalkDir(".", func(path string, _ fs.DirEntry, err error) error {
+		if ext := filepath.Ext(path); err != nil || ext != ".go" && ext != ".yaml" && path != "Makefile" {
+			return err
+		}
+		if strings.HasPrefix(path, "bin"+string(filepath.Separator)) { // holds the sources of earlier releases
+			return nil
+		}
+		for _, page := range pageInCode.FindAllString(readFile(t, path), -1) {
+			if _, err := os.Stat(page); err != nil {
+				t.Errorf("%s refers to %s, which does not exist", path, page)
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// TestLinks checks that every link within the documentation leads to an existing file and heading.
+func TestLinks(t *testing.T) {
+	read := func(page string) string { return codeBlock.ReplaceAllString(readFile(t, page), "") }
 	for _, page := range pages(t) {
 		for _, l := range link.FindAllStringSubmatch(read(page), -1) {
 			to, anchor := filepath.Join(filepath.Dir(page), l[1]), l[2]
@@ -65,12 +101,13 @@ func TestLinks(t *testing.T) {
 var (
 	testName = regexp.MustCompile(`\bTest[A-Z]\w*`)
 	testFunc = regexp.MustCompile(`(?m)^func (Test[A-Z]\w*)\(`)
+	testList = regexp.MustCompile("`([\\w/]+)` ((?:Test\\w+(?:, )?)+)") // a directory, and tests in it
 	goFile   = regexp.MustCompile("`([\\w./-]+/[\\w.-]+\\.go)`")
 )
 
 // TestNames: the tests and Go files that the documentation names exist.
 func TestNames(t *testing.T) {
-	tests := make(map[string]bool)
+	tests := make(map[string]bool) // by name, and by "directory name"
 	err := filepath.WalkDir(".", func(path string, _ fs.DirEntry, err error) error {
 		if err != nil || !strings.HasSuffix(path, "_test.go") {
 			return err
@@ -78,6 +115,7 @@ func TestNames(t *testing.T) {
 		code, err := os.ReadFile(path)
 		for _, test := range testFunc.FindAllStringSubmatch(string(code), -1) {
 			tests[test[1]] = true
+			tests[filepath.ToSlash(filepath.Dir(path))+" "+test[1]] = true
 		}
 		return err
 	})
@@ -92,6 +130,13 @@ func TestNames(t *testing.T) {
 		for _, test := range testName.FindAllString(string(text), -1) {
 			if !tests[test] {
 				t.Errorf("%s names %s, which does not exist", page, test)
+			}
+		}
+		for _, list := range testList.FindAllStringSubmatch(string(text), -1) {
+			for _, test := range testName.FindAllString(list[2], -1) {
+				if tests[test] && !tests[list[1]+" "+test] {
+					t.Errorf("%s places %s in %s, but it is in another directory", page, test, list[1])
+				}
 			}
 		}
 		for _, file := range goFile.FindAllStringSubmatch(string(text), -1) {

@@ -1,71 +1,111 @@
 package watchcast_test
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"strconv"
 	"strings"
 	"testing"
+	"time"
 
-	// The packages that snippets use. So go test has compiled them before this test does, instead of both at the same time.
-	_ "github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/nodetest"
+
+	// Imported so that go test compiles them before TestSnippets does, instead of both at the same time.
+	_ "github.com/watchcast/watchcast/nats/lock"
 	_ "github.com/watchcast/watchcast/raftwatch"
 )
 
-var (
-	snippet = regexp.MustCompile("(?ms)^ *```go\n(.*?)^ *```$")
+// goBlock matches a Go block and, if one follows it, the text block with its output.
+var goBlock = regexp.MustCompile("(?ms)^ *```go\n(.*?)^ *```\n(?:\n```text\n(.*?)^```$)?")
 
-	// unfinished are errors that a snippet may have: it is a part of a function.
-	unfinished = regexp.MustCompile(`declared and not used|imported and not used|imported as .* and not used`)
-)
+// snippet is a Go program in the documentation.
+type snippet struct{ page, code, output string }
 
-// TestSnippets: the Go code in the documentation compiles.
+// TestSnippets runs each Go program in the documentation against a new node, and compares what it prints with the page.
 func TestSnippets(t *testing.T) {
-	var code strings.Builder
-	code.WriteString("package snippets\n\nimport (\n\t\"context\"\n\t\"errors\"\n\t\"fmt\"\n\t\"time\"\n\n")
-	for _, name := range []string{"fanout", "fsm", "nats", "node", "raftwatch"} {
-		fmt.Fprintf(&code, "\t\"github.com/watchcast/watchcast/%s\"\n", name)
-	}
-	code.WriteString(")\n")
-	found := 0
+	var snippets []snippet
 	for _, page := range pages(t) {
-		text, err := os.ReadFile(page)
-		if err != nil {
-			t.Fatal(err)
-		}
-		for _, s := range snippet.FindAllStringSubmatch(string(text), -1) {
-			found++
-			fmt.Fprintf(&code, "\n// %s\nfunc _(ctx context.Context) error {\n%s\nreturn nil\n}\n", page, s[1])
+		for _, block := range goBlock.FindAllStringSubmatch(readFile(t, page), -1) {
+			if !strings.HasPrefix(block[1], "package main\n") || block[2] == "" {
+				t.Fatalf("%s: a Go block must be a complete program, followed by a text block with its output:\n%s", page, block[1])
+			}
+			snippets = append(snippets, snippet{page, block[1], block[2]})
 		}
 	}
-	if found < 2 {
-		t.Fatalf("the documentation has %d snippets; are they still found?", found)
+	if len(snippets) < 5 {
+		t.Fatalf("found only %d Go blocks; has their markup changed?", len(snippets))
 	}
-	dir := t.TempDir()
-	file, overlay := filepath.Join(dir, "snippets.go"), filepath.Join(dir, "overlay.json")
-	root, err := os.Getwd()
-	if err != nil {
-		t.Fatal(err)
+	binary := buildSnippets(t, snippets)
+	for i, s := range snippets {
+		t.Run(filepath.Base(s.page), func(t *testing.T) {
+			t.Parallel()
+			url := nodetest.Start(t).NATSURL()
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			defer cancel()
+			cmd := exec.CommandContext(ctx, binary, strconv.Itoa(i))
+			cmd.Dir, cmd.Env, cmd.Stderr = t.TempDir(), append(os.Environ(), "NATS_URL="+url), t.Output()
+			stdout, err := cmd.StdoutPipe()
+			if err != nil {
+				t.Fatal(err)
+			}
+			if err := cmd.Start(); err != nil {
+				t.Fatal(err)
+			}
+			got, err := io.ReadAll(io.LimitReader(stdout, int64(len(s.output))))
+			cancel() // most of the programs watch until they are killed
+			cmd.Wait()
+			if err != nil || string(got) != s.output {
+				t.Errorf("the program prints %q (%v); the page shows %q", got, err, s.output)
+			}
+		})
 	}
-	replaced, err := json.Marshal(map[string]any{"Replace": map[string]string{filepath.Join(root, "snippets", "snippets.go"): file}})
-	if err != nil {
-		t.Fatal(err)
+}
+
+// buildSnippets returns a binary that runs the snippet whose index is its argument. Linking a binary for each snippet
+// would take seconds apiece.
+func buildSnippets(t *testing.T, snippets []snippet) string {
+	files := make(map[string]string)
+	var header, mains strings.Builder
+	for i, s := range snippets {
+		files[fmt.Sprintf("s%d/snippet.go", i)] = strings.NewReplacer(
+			"package main", `package snippet; import snippetenv "os"`,
+			"func main()", "func Main()",
+			`"nats://127.0.0.1:4222"`, `snippetenv.Getenv("NATS_URL")`,
+		).Replace(s.code) + "var _ = snippetenv.Getenv\n"
+		fmt.Fprintf(&header, "import s%d \"github.com/watchcast/watchcast/snippets/s%[1]d\"\n", i)
+		fmt.Fprintf(&mains, "\"%d\": s%[1]d.Main, ", i)
 	}
-	for path, data := range map[string][]byte{file: []byte(code.String()), overlay: replaced} {
+	files["main.go"] = fmt.Sprintf("package main\nimport \"os\"\n%sfunc main() { map[string]func(){%s}[os.Args[1]]() }\n", &header, &mains)
+
+	// An overlay places the files in this module without writing to the source tree.
+	dir, replace := t.TempDir(), make(map[string]string)
+	write := func(name string, data []byte) string {
+		path := filepath.Join(dir, strings.ReplaceAll(name, "/", "-"))
 		if err := os.WriteFile(path, data, 0o600); err != nil {
 			t.Fatal(err)
 		}
+		return path
 	}
-	out, err := exec.CommandContext(t.Context(), "go", "build", "-overlay", overlay, "-gcflags=-e", "./snippets").CombinedOutput()
-	for line := range strings.Lines(string(out)) {
-		if !strings.HasPrefix(line, "#") && !unfinished.MatchString(line) {
-			t.Errorf("%s%s", line, &code)
+	for name, code := range files {
+		replace[filepath.Join("snippets", name)] = write(name, []byte(code))
+	}
+	overlay, err := json.Marshal(map[string]any{"Replace": replace})
+	if err != nil {
+		t.Fatal(err)
+	}
+	binary := filepath.Join(dir, "snippets.exe")
+	build := exec.CommandContext(t.Context(), "go", "build", "-overlay", write("overlay.json", overlay), "-ldflags=-s -w", "-o", binary, "./snippets")
+	if out, err := build.CombinedOutput(); err != nil {
+		for i, s := range snippets {
+			t.Logf("s%d is in %s", i, s.page)
 		}
+		t.Fatalf("%v\n%s", err, out)
 	}
-	if err != nil && len(out) == 0 {
-		t.Error(err)
-	}
+	return binary
 }

@@ -1,4 +1,4 @@
-# Alert rules for Prometheus. Each cluster needs its own Prometheus job. docs/metrics.md explains each alert,
+# Alert rules for Prometheus. Each cluster needs its own Prometheus job. docs/monitoring.md explains each alert,
 # and runbook_url leads to what to do.
 groups:
   - name: watchcast
@@ -9,7 +9,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }}: no node leads, and writes fail"
-          runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/running.md#is-a-node-well
+          runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/troubleshooting.md#quorum-is-lost
 
       - alert: WatchcastNodeGone
         # Prometheus has "up" for as long as its configuration has the node.
@@ -18,14 +18,14 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The node at {{ $labels.instance }} does not answer"
-          runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/running.md#faults
+          runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/troubleshooting.md#a-node-exits-or-does-not-start
 
       - alert: WatchcastNodeRestarts
         expr: changes(process_start_time_seconds[15m]) > 2 and on (job, instance) last_over_time(watchcast_ready[15m])
         labels: {severity: warning}
         annotations:
           summary: "The node at {{ $labels.instance }} has restarted {{ $value }} times in 15 minutes"
-          runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/running.md#faults
+          runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/troubleshooting.md#a-node-exits-or-does-not-start
 
       - alert: WatchcastNodeNotReady
         expr: watchcast_ready == 0
@@ -33,7 +33,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.node }} is not ready"
-          runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/running.md#is-a-node-well
+          runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/troubleshooting.md#a-node-is-not-ready
 
       - alert: WatchcastEvenVoters
         expr: max by (job) (watchcast_voters unless watchcast_leader == 0) % 2 == 0
@@ -41,7 +41,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }} has an even number of voters; did a node that was replaced get its vote?"
-          runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/cluster.md#growing-and-shrinking-a-cluster
+          runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/cluster.md#membership-commands
 
       - alert: WatchcastFollowerBehind
         expr: watchcast_follower_lag_entries > 10000
@@ -49,28 +49,28 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.follower }} is {{ $value }} log entries behind {{ $labels.node }}"
-          runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/running.md#the-node-goes-on
+          runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/troubleshooting.md#unreachable-or-lagging-followers
 
       - alert: WatchcastEventsLost
         expr: increase(watchcast_resets_total[10m]) > 0
         labels: {severity: warning}
         annotations:
           summary: "NATS subscribers may have lost changes; {{ $labels.node }} has announced which"
-          runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/running.md#the-node-goes-on
+          runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/troubleshooting.md#lost-events
 
       - alert: WatchcastWatchersLoseChanges
         expr: increase(watchcast_dispatcher_gaps_total[10m]) > 0 or increase(watchcast_watcher_dropped_total[10m]) > 0
         labels: {severity: warning}
         annotations:
           summary: "In-process watchers of {{ $labels.node }} lose changes"
-          runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/metrics.md#alerts
+          runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/in-process.md#buffer-size
 
       - alert: WatchcastSlowClients
         expr: increase(watchcast_slow_clients_total[10m]) > 0
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.node }} has disconnected slow NATS clients"
-          runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/running.md#the-node-goes-on
+          runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/troubleshooting.md#slow-clients
 
       - alert: WatchcastClientsNearLimit
         expr: watchcast_clients > 0.9 * watchcast_clients_limit
@@ -78,7 +78,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.node }} has {{ $value }} NATS clients, and will soon refuse more"
-          runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/running.md#open-files
+          runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/limits.md#open-files
 
       - alert: WatchcastDiskSlow
         expr: histogram_quantile(0.99, rate(watchcast_log_write_seconds_bucket[5m])) > 0.25
@@ -86,7 +86,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The disk of {{ $labels.node }} takes {{ $value | humanizeDuration }} to store log entries"
-          runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/metrics.md#alerts
+          runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/monitoring.md#disk
 
       - alert: WatchcastDiskAlmostFull
         expr: watchcast_disk_free_bytes < watchcast_log_limit_bytes + 2 * watchcast_snapshot_bytes
@@ -94,7 +94,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The disk of {{ $labels.node }} has {{ $value | humanize1024 }}B left, and the node stops when it is full"
-          runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/running.md#disk
+          runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/monitoring.md#disk
 
       - alert: WatchcastStoreAlmostFull
         expr: watchcast_data_bytes / watchcast_data_limit_bytes >= 0.8
@@ -102,7 +102,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The store uses {{ $value | humanizePercentage }} of the quota of {{ $labels.node }}; at 100%, writes that grow it are rejected"
-          runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/metrics.md#alerts
+          runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/troubleshooting.md#the-store-is-full
 
       - alert: WatchcastLogGrows
         expr: watchcast_log_bytes > 2 * watchcast_log_limit_bytes
@@ -110,14 +110,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The Raft log of {{ $labels.node }} grows and may fill the disk, because no snapshot replaces it"
-          runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/running.md#disk
+          runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/monitoring.md#disk
 
       - alert: WatchcastSnapshotDamaged
         expr: watchcast_damaged_snapshots_total > 0
         labels: {severity: critical}
         annotations:
           summary: "The disk of {{ $labels.node }} has damaged a snapshot"
-          runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/running.md#the-node-goes-on
+          runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/troubleshooting.md#corrupt-snapshots
 
       - alert: WatchcastBackupFails
         expr: watchcast_backup_failing == 1
@@ -125,11 +125,11 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.node }} makes no backups"
-          runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/backup.md#backups-by-schedule
+          runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/backup.md#schedule-backups
 
       - alert: WatchcastCertificateExpires
         expr: watchcast_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels: {severity: warning}
         annotations:
           summary: "A certificate of {{ $labels.node }} expires in {{ $value | humanizeDuration }}"
-          runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/security.md#encryption-between-the-nodes
+          runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/security.md#renew-certificates

@@ -33,16 +33,16 @@ func TestTokens(t *testing.T) {
 	ran[len(ran)-1].waitFor(`(?m)^watchcast_`)
 }
 
-// TestOwnBrokers types the sessions of docs/own-nats.md, at three brokers with the configuration that the page has.
+// TestOwnBrokers types the sessions of docs/external-nats.md, at three brokers with the configuration that the page has.
 func TestOwnBrokers(t *testing.T) {
-	page := readPage(t, "docs/own-nats.md")
+	page := readPage(t, "docs/external-nats.md")
 	names := []string{"b1", "b2", "b3"}
 	network := furnish(t, loopback(105), names...)
 	here := strings.NewReplacer("@b1", "@"+network+"1", "@b2", "@"+network+"2", "@b3", "@"+network+"3")
 
 	conf := configuration(t, page, "broker.conf")
 	conf = strings.Replace(conf, "accounts {\n", "accounts {\n"+configuration(t, page, "history.conf"), 1)
-	conf += mustMatch(t, "own-nats.md", page, "`(jetstream {.*})`")[1] + "\n"
+	conf += mustMatch(t, "external-nats.md", page, "`(jetstream {.*})`")[1] + "\n"
 	var brokers []*process
 	for i, name := range names {
 		own := strings.NewReplacer("b1", name, name, "b1").Replace(conf) // its routes lead to the other two

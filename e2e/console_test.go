@@ -3,8 +3,11 @@
 package e2e
 
 import (
+	"os"
+	"path/filepath"
 	"regexp"
 	"strings"
+	"testing"
 )
 
 // The parts of a session that a page shows.
@@ -14,6 +17,16 @@ var (
 	remark  = regexp.MustCompile(`(?m)  +# .*$`)
 	number  = regexp.MustCompile(`[0-9a-f]*[0-9][0-9a-f]*`)
 )
+
+// readPage returns a file, given its path from the root of the repository.
+func readPage(t *testing.T, name string) string {
+	t.Helper()
+	text, err := os.ReadFile(filepath.Join("..", name))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(text)
+}
 
 // cutCommand returns the command of a step, and what it prints. The command goes on after a backslash and in quotes.
 func cutCommand(step string) (command, printed string) {

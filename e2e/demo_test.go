@@ -13,30 +13,31 @@ import (
 )
 
 var (
-	// leads matches where a session shows which node leads. Only sessions with the demo show that.
+	// leads matches where a session shows which node leads.
 	leads = regexp.MustCompile(`(?m)"leader": "(n\d)"|^(n\d) .* leader$`)
 
 	columns = regexp.MustCompile(`  +`)
 )
 
-// TestDemoSessions types the sessions of docs/cluster.md that need the demo, and compares what is printed. Numbers may
-// be others, and another node may lead. It also checks what the remarks beside the commands promise.
+// TestDemoSessions types the sessions of the documentation that need the demo, and compares their output. Numbers and
+// the leader may differ. It also checks what the comments next to the commands promise.
 func TestDemoSessions(t *testing.T) {
-	page, err := os.ReadFile("../docs/cluster.md")
-	if err != nil {
-		t.Fatal(err)
+	var text string
+	for _, page := range []string{"docs/cluster.md", "README.md", "docs/demo.md"} { // the last one removes the demo
+		text += readPage(t, page)
 	}
 	c := startCluster(t)
 	c.demoRuns()
 	c.env = append(c.env, "COMPOSE_PROJECT_NAME="+project, "PATH="+bin+":"+os.Getenv("PATH"), "XDG_CONFIG_HOME="+t.TempDir())
 	promises := c.promises()
 	typed := 0
-	for _, s := range session.FindAllStringSubmatch(string(page), -1) {
-		shown := leads.FindStringSubmatch(s[1])
-		if shown == nil {
+	for _, s := range session.FindAllStringSubmatch(text, -1) {
+		inPage, leader := "n2", c.leader(c.nodes).name
+		if shown := leads.FindStringSubmatch(s[1]); shown != nil {
+			inPage = shown[1] + shown[2]
+		} else if !strings.Contains(s[1], "docker compose") {
 			continue
 		}
-		inPage, leader := shown[1]+shown[2], c.leader(c.nodes).name
 		for _, step := range prompt.Split(s[1], -1)[1:] {
 			command, printed := cutCommand(step)
 			typed++
@@ -47,8 +48,14 @@ func TestDemoSessions(t *testing.T) {
 				delete(promises, said)
 			}
 		}
+		if strings.Contains(s[1], "compose kill") && !strings.Contains(s[1], "compose start") {
+			c.typed("docker compose start n1 n2 n3")
+			for _, m := range c.nodes {
+				c.awaitReady(m)
+			}
+		}
 	}
-	if typed < 9 {
+	if typed < 12 {
 		t.Errorf("the page has %d commands for the demo; are they still found?", typed)
 	}
 	for said := range promises {
@@ -96,25 +103,25 @@ func (c *cluster) shows(command, printed, inPage, leader string) (typed string) 
 // promises returns checks of what the page says beside commands. Each gets the command, which was typed.
 func (c *cluster) promises() map[string]func(command string) {
 	return map[string]func(string){
-		"both subscribers show it": func(string) {
+		"both subscribers print it": func(string) {
 			for _, s := range []string{"subscriber-1", "subscriber-2"} {
 				c.eventually(s+" shows mykey", func() bool {
 					return strings.Contains(c.must(c.docker("logs", c.container(s))), "mykey")
 				})
 			}
 		},
-		"goes on within a second or two": func(string) {
+		"changes keep arriving": func(string) {
 			since := time.Now().Format(time.RFC3339Nano)
 			c.eventually("subscriber-1 shows further changes", func() bool {
 				return strings.Contains(c.must(c.docker("logs", "--since", since, c.container("subscriber-1"))), "demo.count")
 			})
 		},
-		"healthy again": func(command string) {
+		"all nodes are healthy again": func(command string) {
 			c.eventually("all nodes are healthy", func() bool {
 				return strings.Count(c.typed(command), "(healthy)") == len(c.nodes)
 			})
 		},
-		"and n2, n3: nothing is lost": func(command string) {
+		"then n2 and n3: no data is lost": func(command string) {
 			restarted := command[strings.LastIndex(command, " ")+1:]
 			for _, m := range c.nodes {
 				if m.name != restarted {
@@ -128,11 +135,11 @@ func (c *cluster) promises() map[string]func(command string) {
 				mustMatch(c.t, "mykey at "+m.name, m.nats("req", "kv.get.mykey", ""), "hello")
 			}
 		},
-		"containers, network and data": func(string) {
+		"removes containers, network and data": func(string) {
 			label := "label=com.docker.compose.project=" + project
 			for _, left := range [][]string{{"ps", "--all"}, {"network", "ls"}, {"volume", "ls"}} {
 				if out := c.must(c.docker(append(left, "--quiet", "--filter", label)...)); out != "" {
-					c.t.Errorf("make demo-down leaves what docker %s shows: %s", strings.Join(left, " "), out)
+					c.t.Errorf("docker compose down leaves what docker %s shows: %s", strings.Join(left, " "), out)
 				}
 			}
 		},

@@ -8,9 +8,9 @@ import (
 	"testing"
 )
 
-// TestHealthWithoutNode types the session of docs/running.md.
+// TestHealthWithoutNode types the session of docs/troubleshooting.md.
 func TestHealthWithoutNode(t *testing.T) {
-	page := readPage(t, "docs/running.md")
+	page := readPage(t, "docs/troubleshooting.md")
 	host := furnish(t, loopback(106)) + "1"
 	t.Setenv("WATCHCAST_HTTP", host+":8080")
 	command, printed := cutCommand(prompt.Split(sessionWith(t, page, "watchcast health"), -1)[1])

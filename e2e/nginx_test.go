@@ -14,7 +14,7 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 )
 
-// TestNginx types the session of README that configures nginx. An nginx of the test's own has its files in a directory
+// TestNginx types the session of docs/recipes.md that configures nginx. An nginx of the test's own has its files in a directory
 // instead of /etc/nginx.
 func TestNginx(t *testing.T) {
 	const program = "/usr/sbin/nginx"
@@ -25,7 +25,7 @@ func TestNginx(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	page, dir := readPage(t, "README.md"), t.TempDir()
+	page, dir := readPage(t, "docs/recipes.md"), t.TempDir()
 	conf := filepath.Join(dir, "conf.d") + "/"
 	for path, text := range map[string]string{
 		"nginx.conf": "daemon off; pid nginx.pid; error_log stderr notice; events {} http { access_log off; client_body_temp_path tmp; proxy_temp_path tmp; fastcgi_temp_path tmp; uwsgi_temp_path tmp; scgi_temp_path tmp; include conf.d/*.conf; }",
@@ -85,6 +85,6 @@ func TestNginx(t *testing.T) {
 		}
 	}
 	if typed != 4 {
-		t.Errorf("typed %d commands; want the four of README", typed)
+		t.Errorf("typed %d commands; want the four of the recipe", typed)
 	}
 }

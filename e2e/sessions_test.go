@@ -14,25 +14,26 @@ import (
 
 var (
 	// local are the commands that TestSessions types.
-	local = regexp.MustCompile(`^(watchcast (put|get|delete|list|watch|import|export|backup|restore) [^-]|curl .*localhost:8080|nats (sub|req) )`)
+	local = regexp.MustCompile(`^(watchcast (put|get|delete|list|watch|import|export|backup|restore|lock|hold) [^-]|` +
+		`watchcast (sync|run) .*--once|cat |curl .*localhost:8080|nats (sub|req) )`)
 
 	// clustered are the commands that TestClusterSessions types, on clusterPages.
 	clustered    = regexp.MustCompile(`^watchcast (certs|node) .*10\.0\.0\.|^openssl rand -hex 24$|^export WATCHCAST_CLUSTER_SECRET=`)
-	clusterPages = []string{"README.md", "docs/cluster.md", "docs/security.md"}
+	clusterPages = []string{"docs/cluster.md", "docs/security.md"}
 
 	// elsewhere are other tests, with what they type: a page and the beginning of a command. Some need containers,
 	// which have other build tags.
 	elsewhere = map[string]string{
-		"TestNginx":                 `README.md: (watchcast node$|watchcast sync 'nginx|watchcast put nginx|curl localhost:8081$)`,
+		"TestNginx":                 `docs/recipes.md: (watchcast node$|watchcast sync 'nginx|watchcast put nginx|curl localhost:8081$)`,
 		"TestUsers":                 `docs/security.md: (watchcast node --nats-config|nats -s tls:)`,
 		"TestTokens":                `docs/security.md: (sh -c .*openssl rand .* > http.token|watchcast node --http |curl --cacert)`,
-		"TestOwnBrokers":            `docs/own-nats.md: (export WATCHCAST_NATS_|watchcast node --nats-tlsca|nats --user history .* stream add)`,
-		"TestHealthWithoutNode":     `docs/running.md: watchcast health$`,
+		"TestOwnBrokers":            `docs/external-nats.md: (export WATCHCAST_NATS_|watchcast node --nats-tlsca|nats --user history .* stream add)`,
+		"TestHealthWithoutNode":     `docs/troubleshooting.md: watchcast health$`,
 		"TestBackupWithoutMajority": `docs/backup.md: watchcast backup --stale`,
 		"TestDeletedPrefix":         `docs/backup.md: (ls backups|watchcast list .* --backup|watchcast restore --only)`,
 		"TestClusterOnOneMachine":   `docs/cluster.md: for i in 1 2 3; do `,
-		"TestDemoSessions":          `docs/cluster.md: (docker compose|make demo-down|watchcast members|nats -s nats://127|curl -s 127)`,
-		"TestPackage":               `docs/(packages.md: (apt install|systemctl enable|watchcast health$)|cluster.md: watchcast restart -- )`,
+		"TestDemoSessions":          `(README.md: docker compose|docs/cluster.md: watchcast members|docs/demo.md: (docker compose|nats -s nats://127|curl -s 127))`,
+		"TestPackage":               `docs/(install.md: (apt install|systemctl enable|watchcast health$)|upgrading.md: watchcast restart -- )`,
 	}
 
 	// endless are commands that print what comes until they are interrupted.
@@ -130,14 +131,25 @@ func typeSessions(t *testing.T, sessions []string) {
 				}
 			}
 			if !endless.MatchString(command) {
-				if code := p.exit(); code != 0 {
-					t.Errorf("%s: exit code %d", command, code)
+				want := 0
+				if strings.HasPrefix(printed, "watchcast put: conflict") {
+					want = 4
+				}
+				if code := p.exit(); code != want {
+					t.Errorf("%s: exit code %d, want %d", command, code, want)
 				}
 				check()
 				continue
 			}
 			if strings.HasPrefix(command, "watchcast watch") {
 				p.waitFor("changes follow")
+			}
+			if key, ok := strings.CutPrefix(command, "nats sub watch."); ok {
+				// The nats command does not report when the server has its subscription.
+				eventually(t, command+" is subscribed", func() bool {
+					n.nats("req", "kv.put."+key, "are-you-there")
+					return strings.Contains(p.output(), "are-you-there")
+				})
 			}
 			if strings.Contains(command, "&initial") { // it prints the present values, so they have to stay until then
 				p.waitFor("event: synced")
@@ -150,7 +162,7 @@ func typeSessions(t *testing.T, sessions []string) {
 	}
 }
 
-// TestClusterSessions types the commands of README and the documentation that make a cluster, each as on its own
+// TestClusterSessions types the commands of the documentation that make a cluster, each as on its own
 // machine: loopback addresses stand for those of the machines.
 func TestClusterSessions(t *testing.T) {
 	for i, page := range clusterPages {
@@ -249,15 +261,6 @@ func pages(t *testing.T) []string {
 		found[i] = strings.TrimPrefix(found[i], "../")
 	}
 	return append(found, "README.md")
-}
-
-func readPage(t *testing.T, name string) string {
-	t.Helper()
-	text, err := os.ReadFile(filepath.Join("..", name))
-	if err != nil {
-		t.Fatal(err)
-	}
-	return string(text)
 }
 
 // loopback returns the beginning of the addresses that stand for those of the machines. Each test has another number.

@@ -8,6 +8,6 @@ import (
 )
 
 func TestDocumentedNumbers(t *testing.T) {
-	clients := documented.Open(t, "../docs/clients.md")
-	clients.Says("30 s", DefaultVerify, 30*time.Second)
+	limits := documented.Open(t, "../docs/limits.md")
+	limits.Says("verifications | 30 s", DefaultVerify, 30*time.Second)
 }

@@ -40,7 +40,7 @@
 // function with [Machine.CheckChanges].
 //
 // In a cluster of brokers, a broken route between two of them can lose events without a reset. A
-// self-healing client notices this at its next verification. docs/delivery.md has all limits.
+// self-healing client notices this at its next verification. docs/guarantees.md has all limits.
 //
 // Raft does not tell a state machine the index of a snapshot. So restored keys count as changed
 // just below the next entry, or at the revision at which the node becomes leader. A client that

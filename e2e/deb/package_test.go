@@ -18,16 +18,16 @@ const listening = `awk 'FNR > 1 && $4 == "0A" {print $2}' /proc/net/tcp /proc/ne
 // loopback has the addresses on which the node listens by default: 127.0.0.1, ports 4222 and 8080.
 const loopback = "0100007F:107E 0100007F:1F90"
 
-// session matches the session of docs/packages.md, with the package, its commands, and what the last one prints.
+// session matches the session of docs/install.md, with the package, its commands, and what the last one prints.
 var session = regexp.MustCompile("(?s)```console\n\\$ (apt install (\\S+))\n\\$ (systemctl .*?)\n\\$ (watchcast .*?)\n(.*?)\n```")
 
-// restart matches the session of docs/cluster.md that restarts a node in its turn.
+// restart matches the session of docs/upgrading.md that restarts a node in its turn.
 var restart = regexp.MustCompile("\\$ (watchcast restart .*)\n(.*)\n")
 
 // TestPackage installs, starts, upgrades and removes the package. The steps build on each other.
-// The first ones are those of docs/packages.md.
+// The first ones are those of docs/install.md.
 func TestPackage(t *testing.T) {
-	page, err := os.ReadFile("../../docs/packages.md")
+	page, err := os.ReadFile("../../docs/install.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -84,7 +84,7 @@ func TestPackage(t *testing.T) {
 	m.must("grep -q '^log-level: debug' /etc/watchcast/watchcast.yaml")
 
 	// An operator restarts the node in the same way.
-	if page, err = os.ReadFile("../../docs/cluster.md"); err != nil {
+	if page, err = os.ReadFile("../../docs/upgrading.md"); err != nil {
 		t.Fatal(err)
 	}
 	if typed = restart.FindStringSubmatch(string(page)); typed == nil {

@@ -159,7 +159,7 @@ var (
 )
 
 // TestAlertsLeadToAdvice: each alert has the address of a section in docs/ that exists. It is the one that the alert's
-// row in docs/metrics.md links, or that table itself.
+// row in docs/monitoring.md links, or that table itself.
 func TestAlertsLeadToAdvice(t *testing.T) {
 	read := func(page string) string {
 		text, err := os.ReadFile("../../docs/" + page)
@@ -181,9 +181,9 @@ func TestAlertsLeadToAdvice(t *testing.T) {
 		if !slices.Contains(sections, to[2]) {
 			t.Errorf("%s leads to %s#%s, which does not exist", rule.Alert, to[1], to[2])
 		}
-		row := regexp.MustCompile("(?m)^\\| `" + rule.Alert + "` .*$").FindString(read("metrics.md"))
-		if link := to[1] + "#" + to[2]; link != "metrics.md#alerts" && !strings.Contains(row, "("+link+")") {
-			t.Errorf("%s leads to %s, but its row in docs/metrics.md does not", rule.Alert, link)
+		row := regexp.MustCompile("(?m)^\\| `" + rule.Alert + "` .*$").FindString(read("monitoring.md"))
+		if link := to[1] + "#" + to[2]; link != "monitoring.md#alerts" && !strings.Contains(row, "("+link+")") {
+			t.Errorf("%s leads to %s, but its row in docs/monitoring.md does not", rule.Alert, link)
 		}
 	}
 }
@@ -209,7 +209,7 @@ func panels(t *testing.T) []panel {
 }
 
 // TestMonitoring: Prometheus accepts the rules. Every metric and label in the rules and the dashboard
-// exists, and docs/metrics.md describes each alert.
+// exists, and docs/monitoring.md describes each alert.
 func TestMonitoring(t *testing.T) {
 	there := measured(t)
 
@@ -218,12 +218,12 @@ func TestMonitoring(t *testing.T) {
 		alerts = append(alerts, rule.Alert)
 		there.check(t, rule.Alert, rule.Expr, placeholders(`\$labels\.(\w+)`, rule.Annotations["summary"]))
 	}
-	page, err := os.ReadFile("../../docs/metrics.md")
+	page, err := os.ReadFile("../../docs/monitoring.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	if told := placeholders("(?m)^\\| `(Watchcast\\w+)` \\|", string(page)); !slices.Equal(alerts, told) {
-		t.Errorf("the alerts are %q, but docs/metrics.md describes %q", alerts, told)
+		t.Errorf("the alerts are %q, but docs/monitoring.md describes %q", alerts, told)
 	}
 
 	for _, panel := range panels(t) {

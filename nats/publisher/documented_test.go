@@ -9,6 +9,6 @@ import (
 
 func TestDocumentedNumbers(t *testing.T) {
 	page := documented.Open(t, "../../docs/protocol.md")
-	page.Says("was heard within 3 s", AckPatience, 3*time.Second)
-	page.Says("1.5 s at most", MeetPatience, 1500*time.Millisecond)
+	page.Says("has responded within 3 s", AckPatience, 3*time.Second)
+	page.Says("wait up to 1.5 s", MeetPatience, 1500*time.Millisecond)
 }

@@ -7,7 +7,7 @@ import (
 )
 
 func TestDocumentedNumbers(t *testing.T) {
-	running := documented.Open(t, "../../../docs/running.md")
-	running.Says("16 MiB for a second, or 32 MiB at once", slowPending, 16<<20)
-	running.Says("16 MiB for a second, or 32 MiB at once", maxClientPending, 32<<20)
+	limits := documented.Open(t, "../../../docs/limits.md")
+	limits.Says("16 MiB for one second, or 32 MiB at any time", slowPending, 16<<20)
+	limits.Says("16 MiB for one second, or 32 MiB at any time", maxClientPending, 32<<20)
 }

@@ -121,7 +121,7 @@ func AsJSON(t *testing.T, v any) string {
 // that the tests run what is documented.
 func SampleConfig(t *testing.T, name string, replace ...string) string {
 	t.Helper()
-	page := "own-nats.md"
+	page := "external-nats.md"
 	if name == "clients.conf" {
 		page = "security.md"
 	}

@@ -147,13 +147,81 @@ paths:
       responses:
         "200": {description: "The members. With removed: true this node was removed, and does not know them", content: {application/json: {schema: {type: object}}}}
         default: {$ref: "#/components/responses/error"}
+    post:
+      summary: Add a node as a member, such as one that was removed
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [id, raft]
+              properties:
+                id: {type: string}
+                raft: {type: string, example: "n4:7000", description: The node's Raft address}
+      responses:
+        "200": {$ref: "#/components/responses/members"}
+        default: {$ref: "#/components/responses/error"}
+  /v1/members/{id}:
+    parameters: [{$ref: "#/components/parameters/member"}]
+    delete:
+      summary: Remove a member
+      responses:
+        "200": {$ref: "#/components/responses/members"}
+        default: {$ref: "#/components/responses/error"}
+  /v1/members/{id}/promote:
+    parameters: [{$ref: "#/components/parameters/member"}]
+    post:
+      summary: Make a non-voter a voter
+      responses:
+        "200": {$ref: "#/components/responses/members"}
+        default: {$ref: "#/components/responses/error"}
+  /v1/members/{id}/demote:
+    parameters: [{$ref: "#/components/parameters/member"}]
+    post:
+      summary: Make a voter a non-voter
+      responses:
+        "200": {$ref: "#/components/responses/members"}
+        default: {$ref: "#/components/responses/error"}
+  /v1/members/{id}/lead:
+    parameters: [{$ref: "#/components/parameters/member"}]
+    post:
+      summary: Transfer leadership to this member
+      responses:
+        "200": {$ref: "#/components/responses/members"}
+        default: {$ref: "#/components/responses/error"}
+  /v1/members/lead:
+    post:
+      summary: Transfer leadership to any other voter
+      responses:
+        "200": {$ref: "#/components/responses/members"}
+        default: {$ref: "#/components/responses/error"}
   /v1/backup:
     get:
       summary: Back up the whole state, at one revision; only the leader does without stale
-      parameters: [{$ref: "#/components/parameters/stale"}]
+      parameters:
+        - {$ref: "#/components/parameters/stale"}
+        - {name: min_revision, in: query, schema: {type: integer}, description: "With stale: wait until the node has applied this revision"}
       responses:
         "200": {description: A backup, content: {application/octet-stream: {}}}
-        default: {$ref: "#/components/responses/error"}
+        default: {description: The reason for the failure, content: {text/plain: {}}}
+    put:
+      summary: Replace the whole state with a backup; only the leader accepts this
+      requestBody: {required: true, content: {application/octet-stream: {}}}
+      responses:
+        "200":
+          description: The backup was restored
+          content:
+            application/json:
+              schema:
+                type: object
+                properties:
+                  cluster: {type: string}
+                  revision: {type: integer}
+                  keys: {type: integer}
+                  backup_cluster: {type: string}
+                  backup_revision: {type: integer}
+        default: {description: The reason for the failure, content: {text/plain: {}}}
   /healthz:
     get:
       summary: Whether the process runs
@@ -179,7 +247,11 @@ components:
     ifMatch: {name: If-Match, in: header, schema: {type: string}, example: '"5"', description: "Only if the key is at this revision, or one of several; *: only if it exists. Otherwise the response is 412"}
     ifNoneMatch: {name: If-None-Match, in: header, schema: {type: string}, example: "*", description: "Only if the key is at none of these revisions; *: only if it does not exist. Otherwise the response is 412"}
     id: {name: Idempotency-Key, in: header, schema: {type: string, maxLength: 64}, description: "Of several requests with the same id only the first takes effect; the others get its response"}
+    member: {name: id, in: path, required: true, schema: {type: string}, description: The member's node ID}
   responses:
+    members:
+      description: "The members after the change. With restart: true, the added node must be restarted"
+      content: {application/json: {schema: {type: object}}}
     written:
       description: The change is on the disks of a majority
       headers: {ETag: {schema: {type: string}}}

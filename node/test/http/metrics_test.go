@@ -16,12 +16,12 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestMetricsAreDocumented: docs/metrics.md has exactly the existing metrics.
+// TestMetricsAreDocumented: docs/monitoring.md has exactly the existing metrics.
 func TestMetricsAreDocumented(t *testing.T) {
 	t.Parallel()
 	leader, _ := clustertest.Split(t, clustertest.StartCluster(t, 2, clustertest.WithHTTP, func(c *node.Config) { c.DetailedMetrics = true }))
 	_, body := clustertest.Fetch(t, "GET", leader.HTTPURL()+"/metrics")
-	page, err := os.ReadFile("../../../docs/metrics.md")
+	page, err := os.ReadFile("../../../docs/monitoring.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -43,13 +43,13 @@ func TestMetricsAreDocumented(t *testing.T) {
 	}
 }
 
-// TestStatusIsDocumented: docs/metrics.md has exactly the fields of /v1/status of a leader that keeps backups.
+// TestStatusIsDocumented: docs/monitoring.md has exactly the fields of /v1/status of a leader that keeps backups.
 func TestStatusIsDocumented(t *testing.T) {
 	t.Parallel()
 	config := clustertest.SingleWithHTTP(t)
 	config.BackupDir = t.TempDir()
 	_, body := clustertest.Fetch(t, "GET", clustertest.StartReady(t, config).HTTPURL()+"/v1/status")
-	page, err := os.ReadFile("../../../docs/metrics.md")
+	page, err := os.ReadFile("../../../docs/monitoring.md")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -27,20 +27,38 @@ func TestOpenAPI(t *testing.T) {
 	if err := yaml.Unmarshal([]byte(clustertest.Do(t, "GET", url+"/v1/openapi.yaml", "").Body), &described); err != nil {
 		t.Fatal(err)
 	}
+	// These operations cannot succeed with the request below, but each error comes from the operation's own handler.
+	rejected := map[string]string{
+		"post /v1/members":              "bad_member",
+		"delete /v1/members/{id}":       "unknown_member",
+		"post /v1/members/{id}/promote": "unknown_member",
+		"post /v1/members/{id}/demote":  "unknown_member",
+		"post /v1/members/{id}/lead":    "unknown_member",
+		"post /v1/members/lead":         "voter",
+		"put /v1/backup":                "snapshot",
+	}
 	for path, methods := range described.Paths {
 		for method := range methods {
 			if method == "parameters" || path == "/v1/watch" { // a watch does not end
 				continue
 			}
-			served := strings.NewReplacer("{key}", "k").Replace(path)
+			served := strings.NewReplacer("{key}", "k", "{id}", "nobody").Replace(path)
 			if method == "delete" {
 				clustertest.Do(t, "PUT", url+served, "v")
 			}
 			got := clustertest.Do(t, strings.ToUpper(method), url+served, `[{"op":"put","key":"k","value":""}]`)
-			if got.Code != http.StatusOK && !(method == "get" && path == "/v1/kv/{key}") {
+			if want, ok := rejected[method+" "+path]; ok {
+				delete(rejected, method+" "+path)
+				if got.Code < 400 || got.Code == http.StatusMethodNotAllowed || !strings.Contains(got.Body, want) {
+					t.Errorf("%s %s returns %d %s; want an error with %q", method, path, got.Code, got.Body, want)
+				}
+			} else if got.Code != http.StatusOK && !(method == "get" && path == "/v1/kv/{key}") {
 				t.Errorf("%s %s is described, and answered with %d %s", method, path, got.Code, got.Body)
 			}
 		}
+	}
+	for operation := range rejected {
+		t.Errorf("%s is served, and not described", operation)
 	}
 	known := slices.Collect(maps.Keys(described.Paths))
 	for _, path := range regexp.MustCompile(`(?m)^/[a-z0-9/]+`).FindAllString(clustertest.Do(t, "GET", url+"/", "").Body, -1) {
