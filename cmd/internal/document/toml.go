@@ -1,6 +1,7 @@
 package document
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"maps"
@@ -23,6 +24,8 @@ func ParseTOML(data []byte) (Node, error) {
 	if len(data) > MaxTOMLBytes {
 		return Node{}, fmt.Errorf("a TOML file is limited to %d MiB; split it, or use JSON", MaxTOMLBytes>>20)
 	}
+	// TOML lets a multi-line string keep CRLF, but a value must not depend on the editor that saved the file.
+	data = bytes.ReplaceAll(data, []byte("\r\n"), []byte("\n"))
 	root := map[string]any{}
 	err := toml.Unmarshal(data, &root)
 	if err == nil {

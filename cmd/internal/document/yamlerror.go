@@ -33,7 +33,7 @@ func yamlSyntaxError(data []byte, err error) error {
 	if strings.Contains(message, "unknown anchor") { // the name may be a password that starts with *
 		message = "* refers to an unknown anchor"
 	}
-	return Errorf(line, "%s%s", message, yamlAdvice(message, lineOf(data, line), lineOf(data, start)))
+	return Errorf(line, "%s%s", message, yamlAdvice(message, lineOf(data, line-1), lineOf(data, line), lineOf(data, start)))
 }
 
 var (
@@ -42,8 +42,8 @@ var (
 	needsQuotes = regexp.MustCompile(`^\s*(- +|(- +)?[^:]+: +)([*&!|>@%,\[{` + "`" + `]|- |[^"'#]*:( |$))`)
 )
 
-func yamlAdvice(message, line, start string) string {
-	switch err := textfile.CheckVisible(start + line); {
+func yamlAdvice(message, previous, line, start string) string {
+	switch err := textfile.CheckVisible(start + previous + line); {
 	case err != nil:
 		return "; it " + err.Error()
 	case tabIndent.MatchString(line):

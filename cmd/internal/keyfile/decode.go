@@ -33,6 +33,9 @@ func (c Codec) Decode(data []byte) (File, error) {
 	if err != nil {
 		return File{}, err
 	}
+	if bytes.HasPrefix(bytes.TrimSpace(text), []byte("```")) {
+		return File{}, errors.New("the file starts with a Markdown code fence; remove the lines with ```")
+	}
 	switch c.Format {
 	case JSON:
 		err = d.json(text)

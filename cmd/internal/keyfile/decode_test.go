@@ -61,7 +61,7 @@ func TestFilesOfPeople(t *testing.T) {
 		{YAML, "a:1\n", "error: line 1: the document is not a map; write name: value, with a space after the colon"},
 		{YAML, "a: !vault x\n", "error: line 1: the tag !vault is not supported; remove it, or put the value in quotes"},
 		{YAML, "a: &a [*a]\n", "error: line 1: *a contains itself"},
-		{YAML, "```yaml\na: 1\n```\n", "error: line 1: found character that cannot start any token"},
+		{YAML, "```yaml\na: 1\n```\n", "error: the file starts with a Markdown code fence; remove the lines with ```"},
 		{YAML, "a:\n\tb: 1\n", "error: line 2: found character that cannot start any token; indent with spaces, not tabs"},
 
 		{Env, "# settings\nexport DB_HOST=db1 # the first\nNAME = Jane Doe\t\nCOLOR=#fff\nEMPTY=\nNONE= # nothing\nURL=http://h/#x?a=b\nPIN=0100\nWIN=C:\\new\n", `DB_HOST=db1|NAME=Jane Doe|COLOR=#fff|EMPTY=|NONE=|URL=http://h/#x?a=b|PIN=0100|WIN=C:\new`},

@@ -72,11 +72,28 @@ func TestNoSilentMisreads(t *testing.T) {
 		{Properties, "a=é\nb=M\xfcller\n", "error: line 2: it is not UTF-8"},
 
 		{TOML, "day = 2026-11-29\nratio = 2.0\n[db]\nhost = 'x'\n[[web]]\nport = 0x50\n", `day=2026-11-29|db.host=x|ratio=2.0|web=[{"port":80}]`},
+		{TOML, "a = '''\r\nx\r\ny'''\r\n", "a=x\ny"},
+		{YAML, "a:\u00a01\nb: 2\n", "error: no-break spaces"},
 		{TOML, "a = 1\nb = x\n", "error: line 2: "},
 	} {
 		entries, err := Decode(c.format, []byte(c.text))
 		if part, fails := strings.CutPrefix(c.want, "error: "); fails && (err == nil || !strings.Contains(err.Error(), part)) || !fails && (err != nil || listed(entries) != c.want) {
 			t.Errorf("%s %.200q:\n got %q, %v\nwant %q", c.format, c.text, listed(entries), err, c.want)
+		}
+	}
+}
+
+func TestAmbiguousFilesAreReported(t *testing.T) {
+	for _, c := range []struct {
+		format     Format
+		text, want string
+	}{
+		{Properties, "a=1\nb=M\xfcller\n", "line 2: the file is not UTF-8, so it is read as Latin-1"},
+		{Properties, "a=\"x\"\nb=\"y\"\n", `line 1: "a" keeps its quotes`},
+		{JSON, `{"header":{"cluster_id":1},"kvs":[{"key":"YQ=="}]}`, "--keys-only"},
+	} {
+		if file, err := (Codec{Format: c.format}).Decode([]byte(c.text)); err != nil || len(file.Warnings) != 1 || !strings.Contains(file.Warnings[0], c.want) {
+			t.Errorf("%q: got %q, %v; want %q", c.text, file.Warnings, err, c.want)
 		}
 	}
 }

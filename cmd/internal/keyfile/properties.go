@@ -29,7 +29,7 @@ func escapeProperty(text string, isName bool) string {
 	var b strings.Builder
 	for i, r := range text {
 		switch {
-		case r == '\\', r == ' ' && (isName || i == 0), isName && strings.ContainsRune("=:#!", r), isName && i == 0 && strings.ContainsRune(`{["<;`, r):
+		case r == '\\', r == ' ' && (isName || i == 0), isName && strings.ContainsRune("=:#!", r), isName && i == 0 && strings.ContainsRune("{[\"<;`", r):
 			b.WriteByte('\\')
 			b.WriteRune(r)
 		case r == '\n':
@@ -90,7 +90,9 @@ func (d *decoder) properties(data []byte) error {
 		if value, err = unescapeProperty(value); err != nil {
 			return document.Errorf(line, "%w", err)
 		}
-		e.Value = []byte(value)
+		if e.Value = []byte(value); len(value) > 1 && value[0] == '"' && strings.IndexByte(value[1:], '"') == len(value)-2 {
+			d.warn(line, "%.60q keeps its quotes, which are part of the value in a .properties file", key)
+		}
 		if key, ttl := aboutNext(comment); key == e.Key {
 			e.TTL = ttl
 		}
