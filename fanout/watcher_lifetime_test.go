@@ -9,6 +9,8 @@ import (
 	"weak"
 
 	"pgregory.net/rapid"
+
+	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
 // waitEmpty waits until no watcher is registered. It is for watchers that end in goroutines of the
@@ -90,12 +92,10 @@ func TestAwaitedWatcherStays(t *testing.T) {
 // awaitCollection runs the garbage collector until only that many watchers are left, and once more.
 func (h *harness) awaitCollection(t *testing.T, left int) {
 	t.Helper()
-	for end := time.Now().Add(patience); h.registry.Len() > left; runtime.Gosched() {
-		if time.Now().After(end) {
-			t.Fatalf("%d watchers are registered, want %d", h.registry.Len(), left)
-		}
+	wait.Eventually(t, "unreachable watchers are collected", func() bool {
 		runtime.GC()
-	}
+		return h.registry.Len() <= left
+	})
 	runtime.GC()
 	if n := h.registry.Len(); n != left {
 		t.Fatalf("%d watchers are registered, want %d: one was taken from its consumer", n, left)

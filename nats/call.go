@@ -232,7 +232,7 @@ func isNetworkError(err error) bool {
 // backOff waits before the next attempt. It returns false if ctx has ended.
 func (a *attempts) backOff(ctx context.Context) bool {
 	a.pause = min(max(2*a.pause, firstPause), longPause)
-	wait(ctx, a.pause/2+rand.N(a.pause)/2)
+	sleep(ctx, a.pause/2+rand.N(a.pause)/2)
 	return ctx.Err() == nil
 }
 

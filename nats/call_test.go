@@ -15,6 +15,7 @@ import (
 	"github.com/nats-io/nats.go/micro"
 
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -165,7 +166,7 @@ func TestRequestOutlivesALeader(t *testing.T) {
 	}
 	natstest.Flush(t, ctx, c.o.Conn)
 	lead(1)
-	natstest.Eventually(t, ctx, "the client hears the first leader", func() bool { return c.monitor.term.Load() == 1 })
+	wait.Eventually(t, "the client hears the first leader", func() bool { return c.monitor.term.Load() == 1 })
 	l, err := c.List(ctx, "app.>", AnyNode())
 	if err != nil {
 		t.Fatal(err)

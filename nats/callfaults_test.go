@@ -11,7 +11,9 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/micro"
 
+	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats/internal/kvtest"
 )
 
@@ -133,7 +135,7 @@ func TestFailedWriteIsNotSentLater(t *testing.T) {
 	t.Parallel()
 	ctx := natstest.Context(t)
 	broker, _ := natstest.StartBroker(t)
-	p := natstest.StartProxy(t, broker.Addr().String())
+	p := faultnet.NewLink(t, broker.Addr().String())
 	conn := natstest.Dial(t, p.URL(), ClientConn()...)
 	c, err := NewClient(ClientOptions{Conn: conn, Timeout: 100 * time.Millisecond})
 	if err != nil {
@@ -147,12 +149,12 @@ func TestFailedWriteIsNotSentLater(t *testing.T) {
 	}
 	natstest.Flush(t, ctx, watcher)
 	p.Refuse()
-	natstest.Eventually(t, ctx, "the client is disconnected", func() bool { return !conn.IsConnected() })
+	wait.Eventually(t, "the client is disconnected", func() bool { return !conn.IsConnected() })
 	if _, err := c.Put(context.Background(), "late", nil); !errors.Is(err, &Error{Code: CodeUnavailable}) {
 		t.Errorf("a put without a connection: %v", err)
 	}
 	p.Allow()
-	natstest.Eventually(t, ctx, "the client has reconnected", conn.IsConnected)
+	wait.Eventually(t, "the client has reconnected", conn.IsConnected)
 	natstest.Flush(t, ctx, conn)
 	if err := watcher.Publish("kv.put.end", nil); err != nil {
 		t.Fatal(err)

@@ -11,7 +11,9 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats/internal/kvtest"
 )
 
@@ -32,7 +34,7 @@ func TestDial(t *testing.T) {
 		t.Errorf("get: %q, %v", e.Value, err)
 	}
 	c.Close()
-	natstest.Eventually(t, ctx, "the client's connection is closed", func() bool { return kv.Broker.NumClients() == before })
+	wait.Eventually(t, "the client's connection is closed", func() bool { return kv.Broker.NumClients() == before })
 	if _, err := c.Watch(ctx, "k", WatchOptions{}); !errors.Is(err, ErrClientClosed) {
 		t.Errorf("a closed client watches: %v", err)
 	}
@@ -47,9 +49,9 @@ func TestDialFails(t *testing.T) {
 	t.Parallel()
 	ctx := natstest.Context(t)
 	broker, stop := natstest.StartBroker(t)
-	silent := natstest.StartProxy(t, broker.Addr().String())
-	silent.Stall(natstest.ToClient)
-	defer silent.Resume(natstest.ToClient)
+	silent := faultnet.NewLink(t, broker.Addr().String())
+	silent.Stall(faultnet.ToClient)
+	defer silent.Resume(faultnet.ToClient)
 	brief, cancel := context.WithCancelCause(ctx)
 	enough := errors.New("enough")
 	cancel(enough)

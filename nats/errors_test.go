@@ -12,8 +12,10 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/longtest"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats/internal/kvtest"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
@@ -290,13 +292,13 @@ func TestNoConnection(t *testing.T) {
 	} {
 		cases.Run(t, name, func(t *testing.T) {
 			ctx, k := natstest.Context(t), kvtest.Start(t, kvtest.NewBackend())
-			p := natstest.StartProxy(t, k.Broker.Addr().String())
+			p := faultnet.NewLink(t, k.Broker.Addr().String())
 			if name == "never been one" {
 				p.Refuse()
 			}
 			c := clientOf(t, natstest.Dial(t, p.URL(), append(ClientConn(), options...)...))
 			p.Refuse()
-			natstest.Eventually(t, ctx, "the client is disconnected", func() bool { return !c.o.Conn.IsConnected() })
+			wait.Eventually(t, "the client is disconnected", func() bool { return !c.o.Conn.IsConnected() })
 			if name == "a full buffer" {
 				if err := c.o.Conn.Publish("something", nil); err != nil {
 					t.Fatal(err)
@@ -365,17 +367,17 @@ func TestCloseEndsWhatWaits(t *testing.T) {
 	t.Parallel()
 	ctx := natstest.Context(t)
 	broker, _ := natstest.StartBroker(t)
-	proxy := natstest.StartProxy(t, broker.Addr().String())
+	proxy := faultnet.NewLink(t, broker.Addr().String())
 	c, err := Dial(ctx, proxy.URL())
 	if err != nil {
 		t.Fatal(err)
 	}
-	proxy.Stall(natstest.ToClient)
+	proxy.Stall(faultnet.ToClient)
 	ended := make(chan error, 2)
 	go func() { _, err := c.Mirror(ctx, "a"); ended <- err }()
-	natstest.Eventually(t, ctx, "the mirror subscribes", func() bool { return c.o.Conn.NumSubscriptions() > 1 })
+	wait.Eventually(t, "the mirror subscribes", func() bool { return c.o.Conn.NumSubscriptions() > 1 })
 	go func() { _, err := c.Get(ctx, "a"); ended <- err }()
-	natstest.Eventually(t, ctx, "the read has begun", func() bool { return len(c.permissionCheck) > 0 })
+	wait.Eventually(t, "the read has begun", func() bool { return len(c.permissionCheck) > 0 })
 	c.Close()
 	for range 2 {
 		if err := natstest.Receive(t, ctx, "Mirror and Get return", ended); !errors.Is(err, ErrClientClosed) {

@@ -7,6 +7,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/nats/service"
 )
@@ -39,7 +40,7 @@ func subscriptionAfterDroppedWrite(t *testing.T, options []nats.Option) {
 	o.CustomDialer, o.Url = whole, broker.ClientURL()
 	ctx := natstest.Context(t)
 	var conn *nats.Conn
-	natstest.Eventually(t, ctx, "the client is connected", func() bool { // on a busy machine a write takes longer
+	wait.Eventually(t, "the client is connected", func() bool { // on a busy machine a write takes longer
 		var err error
 		conn, err = o.Connect()
 		return err == nil
@@ -53,7 +54,7 @@ func subscriptionAfterDroppedWrite(t *testing.T, options []nats.Option) {
 	}
 	natstest.Receive(t, ctx, "the write with the subscription is blocked", c.Stuck)
 	other := natstest.Dial(t, broker.ClientURL())
-	natstest.Eventually(t, ctx, "the subscription receives messages", func() bool {
+	wait.Eventually(t, "the subscription receives messages", func() bool {
 		if err := other.Publish("news", nil); err != nil {
 			t.Fatal(err)
 		}

@@ -11,6 +11,7 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/testing/longtest"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -84,7 +85,7 @@ func TestBundleOvertakesEvents(t *testing.T) {
 	l.beacon()
 	l.watch()
 	l.until(Synced)
-	natstest.Eventually(t, l.ctx, "the watch subscribes to bundles", func() bool {
+	wait.Eventually(t, "the watch subscribes to bundles", func() bool {
 		l.beacon()
 		return l.Broker.GlobalAccount().SubscriptionInterest("_watch_bundles.all")
 	})
@@ -94,7 +95,7 @@ func TestBundleOvertakesEvents(t *testing.T) {
 		l.bundles = n >= early // before that, the leader does not know of the new subscription
 		l.publish("k")
 	}
-	natstest.Eventually(t, l.ctx, "a bundle has arrived", func() bool {
+	wait.Eventually(t, "a bundle has arrived", func() bool {
 		n, err := l.w.bundles.Delivered()
 		return err == nil && n > 0
 	})

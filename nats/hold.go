@@ -44,7 +44,7 @@ func (c *Client) Hold(ctx context.Context, key string, value []byte, ttl time.Du
 	h := holder{client: c, key: key, value: value, ttl: ttl}
 	err = h.begin(ctx)
 	for err == nil {
-		if wait(ctx, ttl/4+rand.N(ttl/12+1)); ctx.Err() != nil {
+		if sleep(ctx, ttl/4+rand.N(ttl/12+1)); ctx.Err() != nil {
 			break
 		}
 		err = h.renew(ctx)
@@ -97,7 +97,7 @@ func (h *holder) put(ctx context.Context, o ...WriteOption) error {
 			return err
 		}
 		h.noteOutage(true)
-		wait(ctx, longPause)
+		sleep(ctx, longPause)
 	}
 }
 
@@ -168,7 +168,7 @@ func (h *holder) awaitLeader(ctx context.Context) {
 		if !outage {
 			return
 		}
-		wait(ctx, longPause)
+		sleep(ctx, longPause)
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -45,7 +46,7 @@ func TestHoldEndsBetweenTwoPuts(t *testing.T) {
 	defer end()
 	ended := make(chan error, 1)
 	go func() { ended <- c.Hold(holding, "a", nil, time.Minute) }()
-	natstest.Eventually(t, ctx, "the first put has failed", func() bool { return strings.Contains(log.String(), "no node answers") })
+	wait.Eventually(t, "the first put has failed", func() bool { return strings.Contains(log.String(), "no node answers") })
 	answers.Store(true)
 	end()
 	if err := natstest.Receive(t, ctx, "Hold ends", ended); !errors.Is(err, context.Canceled) {

@@ -11,6 +11,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats/internal/kvtest"
 )
 
@@ -74,7 +75,7 @@ func TestCallsReturnWhileTheConnectionIsBlocked(t *testing.T) {
 	}
 
 	free()
-	natstest.Eventually(t, k.Ctx, "the abandoned watches end", func() bool {
+	wait.Eventually(t, "the abandoned watches end", func() bool {
 		watches := 0
 		c.each(func(*Watch) { watches++ })
 		return watches == 0
@@ -93,7 +94,7 @@ func TestAbandonedWriteHasUnknownOutcome(t *testing.T) {
 	t.Parallel()
 	k := kvtest.Start(t, kvtest.NewBackend())
 	c, held, free := blockableClient(t, k)
-	natstest.Eventually(t, k.Ctx, "the connection is idle", func() bool { return c.probes.Load() == 0 && c.o.Conn.Flush() == nil })
+	wait.Eventually(t, "the connection is idle", func() bool { return c.probes.Load() == 0 && c.o.Conn.Flush() == nil })
 	want := strings.Repeat("x", 2*nats.DefaultWriteBufSize) // written by the goroutine that publishes it
 	value, returned := []byte(want), make(chan error, 1)
 	ctx, cancel := context.WithCancel(k.Ctx)
@@ -107,7 +108,7 @@ func TestAbandonedWriteHasUnknownOutcome(t *testing.T) {
 	}
 	clear(value)
 	free()
-	natstest.Eventually(t, k.Ctx, "the original value is stored", func() bool {
+	wait.Eventually(t, "the original value is stored", func() bool {
 		e, _ := c.Get(k.Ctx, "k")
 		return string(e.Value) == want
 	})

@@ -7,7 +7,9 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -87,7 +89,7 @@ func TestReconnectBeforeTheMonitorRuns(t *testing.T) {
 	t.Parallel()
 	ctx := natstest.Context(t)
 	broker, _ := natstest.StartBroker(t)
-	proxy := natstest.StartProxy(t, broker.Addr().String())
+	proxy := faultnet.NewLink(t, broker.Addr().String())
 	w := newTestWatch(t, 100)
 	w.o.Raw = true
 	w.client.o.Conn = natstest.Dial(t, proxy.URL(), ClientConn()...)
@@ -97,12 +99,12 @@ func TestReconnectBeforeTheMonitorRuns(t *testing.T) {
 		t.Fatal(err)
 	}
 	proxy.Cut()
-	natstest.Eventually(t, ctx, "the client has reconnected", func() bool { return w.client.o.Conn.Stats().Reconnects == 1 })
+	wait.Eventually(t, "the client has reconnected", func() bool { return w.client.o.Conn.Stats().Reconnects == 1 })
 	running, cancel := context.WithCancel(ctx)
 	monitor.cancel = cancel
 	monitor.wg.Go(func() { monitor.watchConnection(running) })
 	t.Cleanup(monitor.stop)
-	natstest.Eventually(t, ctx, "the loss is reported", func() bool { return w.Stats().Losses == 1 })
+	wait.Eventually(t, "the loss is reported", func() bool { return w.Stats().Losses == 1 })
 	if u, ok, err := w.take(); !ok || u.Kind != Lost || u.Cause != "the connection was lost" {
 		t.Errorf("the first update is %+v, %v", u, err)
 	}

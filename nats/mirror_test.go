@@ -14,6 +14,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
 // mirrored is a store whose events the test publishes or drops, with a mirror's watch that the test reads itself.
@@ -63,7 +64,7 @@ func (m *mirrored) send(events ...*fanout.Event) {
 	m.t.Helper()
 	want := m.w.Stats().Events + uint64(len(events))
 	m.publishAll(events)
-	natstest.Eventually(m.t, m.ctx, "the events arrive", func() bool { return m.w.Stats().Events >= want })
+	wait.Eventually(m.t, "the events arrive", func() bool { return m.w.Stats().Events >= want })
 }
 
 func (m *mirrored) publishAll(events []*fanout.Event) {
@@ -96,7 +97,7 @@ func (m *mirrored) await() {
 // idle waits until no catch-up is due.
 func (m *mirrored) idle() {
 	m.t.Helper()
-	natstest.Eventually(m.t, m.ctx, "the watch is idle", func() bool {
+	wait.Eventually(m.t, "the watch is idle", func() bool {
 		m.w.mu.Lock()
 		defer m.w.mu.Unlock()
 		return m.w.gateOpen() && !m.w.resyncing
@@ -141,7 +142,7 @@ func TestMirrorShowsOnlyStatesOfTheStore(t *testing.T) {
 			if err := m.c.o.Conn.ForceReconnect(); err != nil {
 				m.t.Fatal(err)
 			}
-			natstest.Eventually(m.t, m.ctx, "the client reconnects", func() bool { return m.c.connection() > 1 && m.c.o.Conn.IsConnected() })
+			wait.Eventually(m.t, "the client reconnects", func() bool { return m.c.connection() > 1 && m.c.o.Conn.IsConnected() })
 			natstest.Flush(m.t, m.ctx, m.c.o.Conn)
 			return m.batch("c", "d")
 		},

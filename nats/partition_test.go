@@ -10,7 +10,9 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
 
+	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats/internal/kvtest"
 )
 
@@ -24,14 +26,14 @@ func partitionedClient(t *testing.T, k *kvtest.KV) (c *Client, partition func())
 	for range 2 {
 		other, _ := natstest.StartBroker(t, clustered, func(o *server.Options) {
 			o.Routes = server.RoutesFromStr("nats://" + given.ClusterAddr().String())
-			o.ClientAdvertise = strings.TrimPrefix(natstest.StartProxy(t, k.Broker.Addr().String()).URL(), "nats://")
+			o.ClientAdvertise = strings.TrimPrefix(faultnet.NewLink(t, k.Broker.Addr().String()).URL(), "nats://")
 		})
 		others = append(others, other)
 	}
 	conn := natstest.Dial(t, given.ClientURL(), ClientConn()...)
-	natstest.Eventually(t, k.Ctx, "the other servers are discovered", func() bool { return len(conn.DiscoveredServers()) == 2 })
+	wait.Eventually(t, "the other servers are discovered", func() bool { return len(conn.DiscoveredServers()) == 2 })
 	c = clientOn(t, conn)
-	natstest.Eventually(t, k.Ctx, "the client remembers them", func() bool {
+	wait.Eventually(t, "the client remembers them", func() bool {
 		c.servers.mu.Lock()
 		defer c.servers.mu.Unlock()
 		return len(c.servers.byHost) == 3
@@ -61,7 +63,7 @@ func TestClientLeavesPartitionedServer(t *testing.T) {
 			t.Fatal(err)
 		}
 		partition()
-		natstest.Eventually(t, k.Ctx, "the client moves", func() bool { return c.o.Conn.ConnectedServerId() == k.Broker.ID() })
+		wait.Eventually(t, "the client moves", func() bool { return c.o.Conn.ConnectedServerId() == k.Broker.ID() })
 	})
 }
 

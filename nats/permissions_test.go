@@ -19,6 +19,7 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/testing/longtest"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats/internal/kvtest"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
@@ -212,7 +213,7 @@ func TestRefusedConnectionIsOneLoss(t *testing.T) {
 	}
 	letIn("another")
 	// The leaderMonitor observes the connection meanwhile, at each attempt and each tick.
-	natstest.Eventually(t, ctx, "the client has tried to connect many times", func() bool { return conn.Stats().Reconnects > 20 })
+	wait.Eventually(t, "the client has tried to connect many times", func() bool { return conn.Stats().Reconnects > 20 })
 	if n := w.Stats().Losses; n > 1 {
 		t.Errorf("%d losses were counted while disconnected", n)
 	}
@@ -231,7 +232,7 @@ func TestRefusedConnectionIsOneLoss(t *testing.T) {
 			}
 		}
 	}
-	natstest.Eventually(t, ctx, "the loss is counted", func() bool { return w.Stats().Losses > 0 })
+	wait.Eventually(t, "the loss is counted", func() bool { return w.Stats().Losses > 0 })
 }
 
 // forUser starts a broker with a user who has only the given permissions, and another one who
@@ -269,7 +270,7 @@ func TestClientPermissions(t *testing.T) {
 	if u, err := w.Next(ctx); err != nil || u.Kind != Changed || u.Event.Revision != 5 {
 		t.Errorf("the first update is %+v, %v", u, err)
 	}
-	natstest.Eventually(t, ctx, "the watch has requested the leader's revision", func() bool { return w.Stats().CatchUps > 0 })
+	wait.Eventually(t, "the watch has requested the leader's revision", func() bool { return w.Stats().CatchUps > 0 })
 	if err := w.Err(); err != nil {
 		t.Errorf("the watch has ended: %v", err)
 	}
@@ -301,7 +302,7 @@ func TestWatchWithoutInboxPermission(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	natstest.Eventually(t, ctx, "the watch has requested the leader's revision", func() bool { return raw.Stats().CatchUps > 0 })
+	wait.Eventually(t, "the watch has requested the leader's revision", func() bool { return raw.Stats().CatchUps > 0 })
 	if err := raw.Err(); err != nil {
 		t.Errorf("the raw watch has ended: %v", err)
 	}
@@ -318,7 +319,7 @@ func TestPublishAndSubscribePermissions(t *testing.T) {
 	if err := conn.Publish("watch.k", nil); err != nil {
 		t.Fatal(err)
 	}
-	natstest.Eventually(t, ctx, "the publish is refused", refused)
+	wait.Eventually(t, "the publish is refused", refused)
 	if _, err := c.Watch(ctx, "k", WatchOptions{Raw: true}); err != nil {
 		t.Errorf("a watch with permission: %v", err)
 	}
@@ -328,7 +329,7 @@ func TestPublishAndSubscribePermissions(t *testing.T) {
 	if _, err := conn.SubscribeSync("kv.get.k"); err != nil {
 		t.Fatal(err)
 	}
-	natstest.Eventually(t, ctx, "the subscription is refused", refused)
+	wait.Eventually(t, "the subscription is refused", refused)
 	asked := 0
 	if _, err := all.Subscribe("kv.get.k", func(m *nats.Msg) {
 		if asked++; asked > 1 { // do not answer the first request

@@ -7,7 +7,9 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats/internal/kvtest"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
@@ -17,10 +19,10 @@ import (
 func TestWriterLeavesVanishedMachine(t *testing.T) {
 	t.Parallel()
 	k := kvtest.Start(t, kvtest.NewBackend())
-	proxies := make(map[string]*natstest.Proxy)
+	proxies := make(map[string]*faultnet.Link)
 	var urls string
 	for range 2 {
-		p := natstest.StartProxy(t, k.Broker.Addr().String())
+		p := faultnet.NewLink(t, k.Broker.Addr().String())
 		proxies[p.URL()], urls = p, urls+","+p.URL()
 	}
 	conn := natstest.Dial(t, urls[1:], append(ClientConn(), nats.IgnoreDiscoveredServers())...)
@@ -33,8 +35,8 @@ func TestWriterLeavesVanishedMachine(t *testing.T) {
 	}
 	put()
 	vanished := proxies[conn.ConnectedUrl()]
-	vanished.Stall(natstest.ToBroker)
-	vanished.Stall(natstest.ToClient)
+	vanished.Stall(faultnet.ToServer)
+	vanished.Stall(faultnet.ToClient)
 	began := time.Now()
 	put()
 	if took := time.Since(began); took > 3*time.Second {
@@ -49,11 +51,11 @@ func TestWriterLeavesVanishedMachine(t *testing.T) {
 // frozenClient returns a client with two addresses for the same server, and a function that freezes the one in use.
 func frozenClient(t *testing.T, target string) (c *Client, freeze func()) {
 	t.Helper()
-	first, second := natstest.StartProxy(t, target), natstest.StartProxy(t, target)
+	first, second := faultnet.NewLink(t, target), faultnet.NewLink(t, target)
 	options := append(ClientConn(), nats.DontRandomize(), nats.IgnoreDiscoveredServers(), nats.PingInterval(time.Hour))
 	return clientOn(t, natstest.Dial(t, first.URL()+","+second.URL(), options...)), func() {
-		first.Stall(natstest.ToBroker)
-		first.Stall(natstest.ToClient)
+		first.Stall(faultnet.ToServer)
+		first.Stall(faultnet.ToClient)
 	}
 }
 
@@ -66,7 +68,7 @@ func TestShortDeadlinesLeaveFrozenServer(t *testing.T) {
 			k := kvtest.Start(t, kvtest.NewBackend())
 			c, freeze := frozenClient(t, k.Broker.Addr().String())
 			freeze()
-			natstest.Eventually(t, k.Ctx, "a put succeeds", func() bool {
+			wait.Eventually(t, "a put succeeds", func() bool {
 				ctx, cancel := context.WithTimeout(k.Ctx, timeout)
 				defer cancel()
 				return errorOf(c.Put(ctx, "k", nil)) == nil

@@ -122,7 +122,7 @@ func (r *resyncs) resync(ctx context.Context, turns chan struct{}, watches []*Wa
 		pause = failedPause
 		r.c.o.Logger.Debug("cannot resync yet", "watches", len(watches), "pattern", watches[0].pattern, "error", err)
 	}
-	wait(ctx, pause/2+rand.N(pause))
+	sleep(ctx, pause/2+rand.N(pause))
 	for _, w := range watches {
 		w.resynced(err)
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats/internal/kvtest"
 	"github.com/watchcast/watchcast/nats/service"
 )
@@ -94,7 +95,7 @@ func TestUnansweredWatchesDelayNoOthers(t *testing.T) {
 	for range 2 * maxLists {
 		watch("bad.*")
 	}
-	natstest.Eventually(t, ctx, "the watches without an answer take all turns", func() bool { return len(c.resyncs.lists) == maxLists })
+	wait.Eventually(t, "the watches without an answer take all turns", func() bool { return len(c.resyncs.lists) == maxLists })
 	good := watch("good.*")
 	for u, err := good.Next(ctx); u.Kind != Synced; u, err = good.Next(ctx) {
 		if err != nil {
@@ -120,7 +121,7 @@ func TestRawWatchAsksTheLeader(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	natstest.Eventually(t, l.ctx, "the watch has its answer", func() bool { return w.Stats().CatchUps > 0 })
+	wait.Eventually(t, "the watch has its answer", func() bool { return w.Stats().CatchUps > 0 })
 	if err := l.Client.Flush(); err != nil {
 		t.Fatal(err)
 	}

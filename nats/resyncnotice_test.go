@@ -10,6 +10,7 @@ import (
 
 	"github.com/watchcast/watchcast/internal/testing/longtest"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -106,7 +107,7 @@ func TestRawWatchBeginsAfterALoss(t *testing.T) {
 	if err := conn.Publish(l.c.o.Subjects.Beacon(), beacon); err != nil {
 		t.Fatal(err)
 	}
-	natstest.Eventually(t, l.ctx, "the watch hears of the loss", func() bool {
+	wait.Eventually(t, "the watch hears of the loss", func() bool {
 		l.w.mu.Lock()
 		defer l.w.mu.Unlock()
 		return l.w.wanted > 1

@@ -15,6 +15,7 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
 // forgetful is like changesOf, but reports only changes of the keys a and b.
@@ -56,7 +57,7 @@ func TestForgottenChanges(t *testing.T) {
 	if err := n.raft.Load().Snapshot().Error(); err != nil {
 		t.Fatal(err)
 	}
-	natstest.Eventually(t, c.ctx, "the log has an error that names the key", func() bool {
+	wait.Eventually(t, "the log has an error that names the key", func() bool {
 		return strings.Contains(log.String(), "level=ERROR") && strings.Contains(log.String(), "service.c")
 	})
 }

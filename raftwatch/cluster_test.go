@@ -18,6 +18,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
 // cluster is a service registry under Raft, with in-memory transports.
@@ -222,7 +223,7 @@ func (n *node) leads() bool {
 // leader waits for a leader among the given nodes, by default all.
 func (c *cluster) leader(among ...*node) (leader *node) {
 	c.t.Helper()
-	natstest.Eventually(c.t, c.ctx, "a node leads", func() bool {
+	wait.Eventually(c.t, "a node leads", func() bool {
 		leader = c.leading(among)
 		return leader != nil
 	})
@@ -243,7 +244,7 @@ func (c *cluster) leading(among []*node) *node {
 // apply applies an entry at the leader among the given nodes, and returns its index.
 func (c *cluster) apply(words string, among ...*node) (index uint64) {
 	c.t.Helper()
-	natstest.Eventually(c.t, c.ctx, "an entry is applied", func() (ok bool) {
+	wait.Eventually(c.t, "an entry is applied", func() (ok bool) {
 		index, ok = c.propose(words, among)
 		return ok
 	})
@@ -314,13 +315,13 @@ func (c *cluster) load(seed uint64, among ...*node) (stop func()) {
 func (c *cluster) waitForWrites(more int) {
 	c.t.Helper()
 	before := c.history.len()
-	natstest.Eventually(c.t, c.ctx, "more entries are applied", func() bool { return c.history.len() >= before+more })
+	wait.Eventually(c.t, "more entries are applied", func() bool { return c.history.len() >= before+more })
 }
 
 // waitForBeacons waits until every running node knows how far events were published.
 func (c *cluster) waitForBeacons() {
 	c.t.Helper()
-	natstest.Eventually(c.t, c.ctx, "every node has received a beacon", func() bool {
+	wait.Eventually(c.t, "every node has received a beacon", func() bool {
 		return !slices.ContainsFunc(c.nodes, func(n *node) bool { return n.raft.Load() != nil && n.machine.published.get() == nil })
 	})
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
@@ -91,7 +92,7 @@ func (l *listener) complete() []protocol.Range {
 			t.Logf("revision %d has not come; resets: %v", missing, l.resets)
 		}
 	}()
-	natstest.Eventually(t, l.cluster.ctx, "every change has come", func() bool {
+	wait.Eventually(t, "every change has come", func() bool {
 		committed := l.cluster.history.all()
 		l.mu.Lock()
 		defer l.mu.Unlock()
@@ -182,7 +183,7 @@ func (m *mirror) follow() {
 func (m *mirror) equals(n *node) {
 	t := m.cluster.t
 	t.Helper()
-	natstest.Eventually(t, m.cluster.ctx, "the client has the state", func() bool {
+	wait.Eventually(t, "the client has the state", func() bool {
 		m.mu.Lock()
 		defer m.mu.Unlock()
 		return !m.stale && maps.Equal(m.addresses, n.services.state())

@@ -15,6 +15,7 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
 // newMachine returns a machine around a services state machine. The test applies the entries.
@@ -248,7 +249,7 @@ func TestMachineMirror(t *testing.T) {
 	t.Cleanup(mirror.Close)
 	wantKeys := func(want string) {
 		t.Helper()
-		natstest.Eventually(t, natstest.Context(t), "the mirror has "+want, func() bool {
+		wait.Eventually(t, "the mirror has "+want, func() bool {
 			var got []string
 			for e := range mirror.State().All() {
 				got = append(got, fmt.Sprintf("%s=%s", e.Key, e.Value))

@@ -7,6 +7,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/nats/publisher"
 )
@@ -33,7 +34,7 @@ func TestFollowersHearOfProgress(t *testing.T) {
 	reaches := func(want uint64) {
 		t.Helper()
 		var got uint64
-		natstest.Eventually(t, c.ctx, "the follower hears of progress", func() bool {
+		wait.Eventually(t, "the follower hears of progress", func() bool {
 			announce(5, want)
 			at := follower.machine.published.get()
 			if at != nil {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats"
 )
 
@@ -67,7 +68,7 @@ func TestEventsOnly(t *testing.T) {
 			changes++
 		}
 	}
-	natstest.Eventually(t, c.ctx, "a watch of the state ends", func() bool {
+	wait.Eventually(t, "a watch of the state ends", func() bool {
 		m.mu.Lock()
 		defer m.mu.Unlock()
 		return m.err != nil

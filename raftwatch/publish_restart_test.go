@@ -10,6 +10,7 @@ import (
 	wal "github.com/hashicorp/raft-wal"
 
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
 // TestRollingRestart: nodes are restarted one after the other, each when all nodes have received a
@@ -70,7 +71,7 @@ func TestRestartOfAll(t *testing.T) {
 		n.stop()
 	}
 	c.start()
-	natstest.Eventually(t, c.ctx, "what was before is announced as lost", func() bool {
+	wait.Eventually(t, "what was before is announced as lost", func() bool {
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		return l.covered(1) && l.covered(last)
@@ -107,13 +108,13 @@ func (n *node) onDisk(dir string) {
 // waitFor waits until the node has applied the entry at index.
 func (n *node) waitFor(index uint64) {
 	n.cluster.t.Helper()
-	natstest.Eventually(n.cluster.t, n.cluster.ctx, string(n.id)+" has applied an entry", func() bool { return n.machine.index.revision() >= index })
+	wait.Eventually(n.cluster.t, string(n.id)+" has applied an entry", func() bool { return n.machine.index.revision() >= index })
 }
 
 // takeOver makes the node leader in place of one of the others.
 func (n *node) takeOver(others ...*node) {
 	n.cluster.t.Helper()
-	natstest.Eventually(n.cluster.t, n.cluster.ctx, string(n.id)+" leads", func() bool {
+	wait.Eventually(n.cluster.t, string(n.id)+" leads", func() bool {
 		if leader := n.cluster.leading(others); leader != nil {
 			leader.raft.Load().LeadershipTransferToServer(n.id, n.address).Error() // repeated until it works
 		}

@@ -11,8 +11,10 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 	natsgo "github.com/nats-io/nats.go"
 
+	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
 // TestKilledLeaders: leaders are killed while others write. A plain subscriber receives every
@@ -84,7 +86,7 @@ func TestUnpublishedInASnapshot(t *testing.T) {
 	broker, _ := natstest.StartBroker(t)
 	c := newCluster(t, 3, broker.ClientURL())
 	leader, next := c.makeFirstLeader(), c.nodes[1]
-	link := natstest.StartProxy(t, broker.Addr().String())
+	link := faultnet.NewLink(t, broker.Addr().String())
 	leader.url = link.URL()
 	c.start()
 	c.waitForBeacons()
@@ -95,7 +97,7 @@ func TestUnpublishedInASnapshot(t *testing.T) {
 	for _, words := range []string{"a=1", "b=1", "c=1", "-b"} {
 		last = c.apply(words, leader)
 	}
-	natstest.Eventually(t, c.ctx, "the next leader knows how far events were published", func() bool { return *next.machine.published.get() >= last })
+	wait.Eventually(t, "the next leader knows how far events were published", func() bool { return *next.machine.published.get() >= last })
 	link.Refuse()
 	for _, words := range []string{"d=1", "a=2"} {
 		last = c.apply(words, leader)
@@ -104,7 +106,7 @@ func TestUnpublishedInASnapshot(t *testing.T) {
 		t.Fatal(err)
 	}
 	next.connect()
-	natstest.Eventually(t, c.ctx, "the snapshot was restored", func() bool { return next.machine.index.restored() > 0 })
+	wait.Eventually(t, "the snapshot was restored", func() bool { return next.machine.index.restored() > 0 })
 	next.takeOver(leader)
 	leader.isolate()
 	l.complete()
@@ -145,7 +147,7 @@ func TestOperatorRestores(t *testing.T) {
 		t.Fatalf("the restored state is %v", state)
 	}
 	m.equals(leader)
-	natstest.Eventually(t, c.ctx, "a reset has come", func() bool {
+	wait.Eventually(t, "a reset has come", func() bool {
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		return l.covered(last + 1)
@@ -206,7 +208,7 @@ func TestBrokerComesAndGoes(t *testing.T) {
 		return stop
 	}
 	c := newCluster(t, 2, url)
-	c.nodes[1].url = natstest.StartProxy(t, url[len("nats://"):]).URL() // where connections are accepted, and end
+	c.nodes[1].url = faultnet.NewLink(t, url[len("nats://"):]).URL() // where connections are accepted, and end
 	c.start()
 	c.apply("a=1")
 	stop := start()
@@ -226,12 +228,12 @@ func TestStopWithoutBroker(t *testing.T) {
 	broker, _ := natstest.StartBroker(t)
 	c := newCluster(t, 1, broker.ClientURL())
 	n := c.nodes[0]
-	link := natstest.StartProxy(t, broker.Addr().String())
+	link := faultnet.NewLink(t, broker.Addr().String())
 	n.url = link.URL()
 	c.start()
 	last := c.apply("a=1")
 	// A subscriber may have the event before the node knows that the broker has it.
-	natstest.Eventually(t, c.ctx, "the broker has confirmed the change", func() bool {
+	wait.Eventually(t, "the broker has confirmed the change", func() bool {
 		published := n.machine.published.get()
 		return published != nil && *published >= last
 	})
@@ -254,7 +256,7 @@ func TestPublishEnds(t *testing.T) {
 	broker, _ := natstest.StartBroker(t)
 	c := newCluster(t, 1, broker.ClientURL())
 	n := c.nodes[0]
-	link := natstest.StartProxy(t, broker.Addr().String())
+	link := faultnet.NewLink(t, broker.Addr().String())
 	n.url = link.URL()
 	c.start()
 	c.waitForBeacons()

@@ -10,6 +10,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
 // awaitReplay calls AwaitReplay, which has to return before the test's context ends.
@@ -102,7 +103,7 @@ func TestAwaitReplayOfReplacedEntries(t *testing.T) {
 	for range 10 {
 		old.raft.Load().Apply([]byte("a=2"), 0) // never answered
 	}
-	natstest.Eventually(t, c.ctx, "the entries are in the log", func() bool { return old.raft.Load().LastIndex() >= last+10 })
+	wait.Eventually(t, "the entries are in the log", func() bool { return old.raft.Load().LastIndex() >= last+10 })
 	old.stop()
 	for _, n := range c.nodes[1:] { // they wait a minute before an election
 		n.stop()

@@ -14,8 +14,10 @@ import (
 	natsgo "github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/longtest"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/nodetest"
@@ -46,9 +48,9 @@ func TestFencedWrites(t *testing.T) {
 	defer stop()
 	var writers atomic.Int32 // holders that have written
 	var working sync.WaitGroup
-	var faults []*natstest.Proxy
+	var faults []*faultnet.Link
 	for i := range contenders {
-		proxy := natstest.StartProxy(t, strings.TrimPrefix(urls[i%len(urls)], "nats://"))
+		proxy := faultnet.NewLink(t, strings.TrimPrefix(urls[i%len(urls)], "nats://"))
 		faults = append(faults, proxy)
 		other := urls[(i+1)%len(urls)]
 		conn := natstest.Dial(t, proxy.URL()+","+other, append(nats.ClientConn(), natsgo.DontRandomize(), natsgo.IgnoreDiscoveredServers())...)
@@ -104,7 +106,7 @@ func TestFencedWrites(t *testing.T) {
 	})
 	<-time.After(longtest.Pick(2*time.Second, 20*time.Second))
 	ctx := natstest.Context(t)
-	natstest.Eventually(t, ctx, "several holders have written", func() bool { return writers.Load() > 1 }) // a busy machine takes longer
+	wait.Eventually(t, "several holders have written", func() bool { return writers.Load() > 1 }) // a busy machine takes longer
 	stop()
 	working.Wait()
 	last, err := observer.Put(ctx, "report", []byte("end"))

@@ -11,7 +11,9 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node/nodetest"
 )
@@ -62,7 +64,7 @@ func TestOneAtATime(t *testing.T) {
 				t.Error(err)
 			}
 		})
-		natstest.Eventually(t, ctx, "the next contender waits", func() bool {
+		wait.Eventually(t, "the next contender waits", func() bool {
 			list, err := clients[0].List(ctx, Pattern("jobs"))
 			if err != nil {
 				t.Fatal(err)
@@ -96,7 +98,7 @@ func TestLostLock(t *testing.T) {
 	t.Parallel()
 	n := nodetest.Start(t)
 	ctx := natstest.Context(t)
-	proxy := natstest.StartProxy(t, strings.TrimPrefix(n.NATSURL(), "nats://"))
+	proxy := faultnet.NewLink(t, strings.TrimPrefix(n.NATSURL(), "nats://"))
 	cut, other := clientOf(t, proxy.URL()), clientOf(t, n.NATSURL())
 	l, err := Campaign(ctx, cut, "leader", []byte("first"), time.Second)
 	if err != nil {
@@ -126,7 +128,7 @@ func TestLostLock(t *testing.T) {
 	if _, err := other.Batch(ctx, []nats.Operation{{Key: "a"}, next.Held()}); err != nil {
 		t.Errorf("a write under the present lock: %v", err)
 	}
-	natstest.Eventually(t, ctx, "everybody sees the new leader", func() bool {
+	wait.Eventually(t, "everybody sees the new leader", func() bool {
 		who, _ := Leader(m.State())
 		return string(who) == "second"
 	})
@@ -142,7 +144,7 @@ func TestTimeToEnd(t *testing.T) {
 	const ttl = time.Second
 	var left []time.Duration
 	for range 5 {
-		proxy := natstest.StartProxy(t, strings.TrimPrefix(n.NATSURL(), "nats://"))
+		proxy := faultnet.NewLink(t, strings.TrimPrefix(n.NATSURL(), "nats://"))
 		l, err := Acquire(ctx, clientOf(t, proxy.URL()), "jobs", ttl)
 		if err != nil {
 			t.Fatal(err)
@@ -190,7 +192,7 @@ func TestStandby(t *testing.T) {
 	t.Parallel()
 	n := nodetest.Start(t)
 	ctx := natstest.Context(t)
-	proxy := natstest.StartProxy(t, strings.TrimPrefix(n.NATSURL(), "nats://"))
+	proxy := faultnet.NewLink(t, strings.TrimPrefix(n.NATSURL(), "nats://"))
 	c := clientOf(t, n.NATSURL())
 	conn := natstest.Dial(t, proxy.URL(), nats.ClientConn()...)
 	standby, err := nats.NewClient(nats.ClientOptions{Conn: conn, Timeout: 300 * time.Millisecond}) // shorter than the outage
@@ -228,11 +230,11 @@ func TestStandby(t *testing.T) {
 		got <- l
 	}()
 	// Those of answers, of beacons, of its own key, and of the one before.
-	natstest.Eventually(t, ctx, "the standby waits", func() bool { return conn.NumSubscriptions() == 4 })
+	wait.Eventually(t, "the standby waits", func() bool { return conn.NumSubscriptions() == 4 })
 	proxy.Refuse()
-	natstest.Eventually(t, ctx, "its key expires", contending(1))
+	wait.Eventually(t, "its key expires", contending(1))
 	proxy.Allow()
-	natstest.Eventually(t, ctx, "the standby waits again", contending(2))
+	wait.Eventually(t, "the standby waits again", contending(2))
 	l.Release()
 	next := natstest.Receive(t, ctx, "the standby has the lock", got)
 	stop()

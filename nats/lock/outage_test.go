@@ -12,7 +12,9 @@ import (
 
 	natsgo "github.com/nats-io/nats.go"
 
+	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node/nodetest"
 )
@@ -22,7 +24,7 @@ import (
 func TestLockAfterAnOutage(t *testing.T) {
 	t.Parallel()
 	n, ctx := nodetest.Start(t), natstest.Context(t)
-	proxy := natstest.StartProxy(t, strings.TrimPrefix(n.NATSURL(), "nats://"))
+	proxy := faultnet.NewLink(t, strings.TrimPrefix(n.NATSURL(), "nats://"))
 	cut, observer := clientOf(t, proxy.URL()), clientOf(t, n.NATSURL())
 	proxy.Refuse()
 	const ttl = 2 * time.Second
@@ -34,12 +36,12 @@ func TestLockAfterAnOutage(t *testing.T) {
 		}
 		got <- l
 	}()
-	natstest.Eventually(t, ctx, "it waits for longer than the time to live", func() bool { return time.Since(began) > ttl })
+	wait.Eventually(t, "it waits for longer than the time to live", func() bool { return time.Since(began) > ttl })
 	proxy.Allow()
 	l := natstest.Receive(t, ctx, "it has the lock", got)
 	defer l.Release()
 	left := ttl
-	natstest.Eventually(t, ctx, "the lock is renewed", func() bool {
+	wait.Eventually(t, "the lock is renewed", func() bool {
 		if l.Context().Err() != nil {
 			t.Fatalf("the lock has ended: %v", context.Cause(l.Context()))
 		}

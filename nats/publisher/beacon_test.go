@@ -8,8 +8,10 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
 
+	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/longtest"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -82,19 +84,19 @@ func TestBeaconsAcrossConnections(t *testing.T) {
 	t.Parallel()
 	var cases longtest.Subtests
 	defer cases.Wait()
-	for name, lose := range map[string]natstest.Direction{"the messages arrive": natstest.ToClient, "the messages are lost": natstest.ToBroker} {
+	for name, lose := range map[string]faultnet.Direction{"the messages arrive": faultnet.ToClient, "the messages are lost": faultnet.ToServer} {
 		cases.Run(t, name, func(t *testing.T) {
 			b := newBridge(t, bridgeOptions{}).run()
 			b.push(10)
 			b.waitConfirmed(10)
-			natstest.Eventually(t, b.ctx, "a beacon is confirmed", func() bool { return b.publisher.confirmedSeq.Load() > 0 })
+			wait.Eventually(t, "a beacon is confirmed", func() bool { return b.publisher.confirmedSeq.Load() > 0 })
 			b.proxy.Stall(lose)
 			b.push(100)
 			b.waitPublished()
 			said := b.publisher.sentSeq.Load()
-			natstest.Eventually(t, b.ctx, "beacons are passed to the connection", func() bool { return b.publisher.sentSeq.Load() >= said+2 })
+			wait.Eventually(t, "beacons are passed to the connection", func() bool { return b.publisher.sentSeq.Load() >= said+2 })
 			said = b.publisher.sentSeq.Load()
-			if lose == natstest.ToClient {
+			if lose == faultnet.ToClient {
 				b.listener.until(b.ctx, "beacons arrive", func() bool { return len(b.listener.beacons) >= int(said) })
 				if last := b.listener.beacons[said-1]; last.After != said-1 || last.Published != 10 || last.Sent != 110 {
 					t.Errorf("while the broker does not answer, beacon %d is %+v", said, last)

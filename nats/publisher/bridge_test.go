@@ -13,7 +13,9 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -24,7 +26,7 @@ type bridge struct {
 	ctx        context.Context
 	broker     *server.Server
 	stopBroker func()
-	proxy      *natstest.Proxy
+	proxy      *faultnet.Link
 	ring       *fanout.Ring
 	conn       *nats.Conn
 	publisher  *Publisher
@@ -82,7 +84,7 @@ func newBridge(t testing.TB, o bridgeOptions) *bridge {
 		}
 		b.conn = natstest.Dial(t, "", append(append(options, protocol.InProcess(pipes)), o.conn...)...)
 	} else {
-		b.proxy = natstest.StartProxy(t, b.broker.Addr().String())
+		b.proxy = faultnet.NewLink(t, b.broker.Addr().String())
 		b.conn = natstest.Dial(t, b.proxy.URL(), append(options, o.conn...)...)
 	}
 	b.publisher, err = New(Options{
@@ -155,7 +157,7 @@ func (b *bridge) waitConfirmed(revision uint64) {
 // waitPublished waits until everything was passed to the connection.
 func (b *bridge) waitPublished() {
 	b.t.Helper()
-	natstest.Eventually(b.t, b.ctx, "everything is passed to the connection", func() bool {
+	wait.Eventually(b.t, "everything is passed to the connection", func() bool {
 		return b.publisher.published.Load() == b.revision
 	})
 }
@@ -189,7 +191,7 @@ func (b *bridge) wantConfirmedGrew(last uint64) {
 		defer b.mu.Unlock()
 		return slices.Clone(b.confirmed)
 	}
-	natstest.Eventually(b.t, b.ctx, "Safe is called with the last revision", func() bool {
+	wait.Eventually(b.t, "Safe is called with the last revision", func() bool {
 		list := revisions()
 		return len(list) > 0 && list[len(list)-1] == last
 	})

@@ -11,6 +11,7 @@ import (
 
 	"github.com/watchcast/watchcast/internal/testing/longtest"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -45,7 +46,7 @@ func TestPublisherDroppedWrites(t *testing.T) {
 				c := d.Conn()
 				c.StickNext()
 				b.push(1 + i%3*200)
-				natstest.Eventually(t, b.ctx, "a write is blocked", func() bool {
+				wait.Eventually(t, "a write is blocked", func() bool {
 					if d.Conn() != c { // on a busy machine, another write may have taken too long
 						c = d.Conn()
 						c.StickNext()
@@ -85,7 +86,7 @@ func TestPublisherWithoutPermission(t *testing.T) {
 	for range 60 {
 		b.push(1)
 	}
-	natstest.Eventually(t, b.ctx, "the publisher has tried several times", func() bool { return b.conn.Stats().Reconnects > 3 })
+	wait.Eventually(t, "the publisher has tried several times", func() bool { return b.conn.Stats().Reconnects > 3 })
 	if got := b.publisher.Confirmed(); got >= 50 {
 		t.Fatalf("event 50 was refused, but revision %d is confirmed", got)
 	}

@@ -8,7 +8,9 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -28,7 +30,7 @@ func TestPublisherDrain(t *testing.T) {
 			t.Fatalf("%d beacons, but none calls revision %d published", n, b.revision)
 		}
 	}
-	b.proxy.Stall(natstest.ToClient)
+	b.proxy.Stall(faultnet.ToClient)
 	b.push(1)
 	ctx, cancel := context.WithTimeoutCause(b.ctx, 10*time.Millisecond, errOwnerStopped)
 	defer cancel()
@@ -47,7 +49,7 @@ func TestPublisherGivesUpSilentBroker(t *testing.T) {
 	b.run()
 	given := func(n uint64) {
 		t.Helper()
-		natstest.Eventually(t, b.ctx, "the connection is replaced", func() bool { return b.conn.Stats().Reconnects >= n })
+		wait.Eventually(t, "the connection is replaced", func() bool { return b.conn.Stats().Reconnects >= n })
 	}
 	given(1)
 	b.push(10)
@@ -55,7 +57,7 @@ func TestPublisherGivesUpSilentBroker(t *testing.T) {
 	if got := b.publisher.Confirmed(); got != 0 {
 		t.Fatalf("without an answer revision %d is confirmed", got)
 	}
-	b.proxy.Resume(natstest.ToClient)
+	b.proxy.Resume(faultnet.ToClient)
 	b.waitConfirmed(10)
 	b.listener.untilCovered(b.ctx, 10)
 }
@@ -64,13 +66,13 @@ func TestPublisherEndsWhileStalled(t *testing.T) {
 	b := newBridge(t, bridgeOptions{conn: []nats.Option{nats.FlusherTimeout(300 * time.Millisecond), nats.Timeout(300 * time.Millisecond)}}).run()
 	b.push(10)
 	b.waitConfirmed(10)
-	b.proxy.Stall(natstest.ToBroker)
+	b.proxy.Stall(faultnet.ToServer)
 	value := make([]byte, 256<<10)
 	for range 150 { // more data than fits into the buffers, so that a write blocks
 		b.ring.Push(b.event(value))
 	}
 	b.ring.Flush()
-	natstest.Eventually(t, b.ctx, "a write is blocked", func() bool { return natstest.GoroutineIn("protocol.failStopConn.Write") })
+	wait.Eventually(t, "a write is blocked", func() bool { return natstest.GoroutineIn("protocol.failStopConn.Write") })
 	b.cancel(errOwnerStopped)
 	natstest.Receive(t, b.ctx, "Run returns although the broker is stalled", b.ended)
 	if !errors.Is(b.err, errOwnerStopped) {
@@ -85,9 +87,9 @@ func TestPublisherLeavesTheConnection(t *testing.T) {
 	b := newBridge(t, bridgeOptions{}).run()
 	b.push(1)
 	b.waitConfirmed(1)
-	b.proxy.Stall(natstest.ToClient)
+	b.proxy.Stall(faultnet.ToClient)
 	b.push(1)
-	natstest.Eventually(b.t, b.ctx, "it waits for an answer", func() bool { return natstest.GoroutineIn("publisher.(*session).ping") })
+	wait.Eventually(b.t, "it waits for an answer", func() bool { return natstest.GoroutineIn("publisher.(*session).ping") })
 	b.cancel(errOwnerStopped)
 	natstest.Receive(t, b.ctx, "Run returns", b.ended)
 	if !b.conn.IsConnected() || b.conn.Stats().Reconnects > 0 {

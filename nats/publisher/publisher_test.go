@@ -11,8 +11,10 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -74,7 +76,7 @@ func TestPublisherConfirmsWhatTheBrokerAnswered(t *testing.T) {
 	b.push(10)
 	b.waitConfirmed(10)
 
-	b.proxy.Stall(natstest.ToClient) // events still arrive at the broker, but its answers do not come back
+	b.proxy.Stall(faultnet.ToClient) // events still arrive at the broker, but its answers do not come back
 	b.push(5000)
 	b.listener.untilCovered(b.ctx, 5010)
 	if got := b.publisher.Confirmed(); got != 10 {
@@ -94,7 +96,7 @@ func TestPublisherConfirmsWhatTheBrokerAnswered(t *testing.T) {
 		t.Errorf("WaitConfirmed with a confirmed revision: %v", err)
 	}
 
-	b.proxy.Resume(natstest.ToClient)
+	b.proxy.Resume(faultnet.ToClient)
 	b.waitConfirmed(5010)
 	b.wantConfirmedGrew(5010)
 }
@@ -107,7 +109,7 @@ func TestPublisherStalledBrokerDelaysNoWrite(t *testing.T) {
 	b.push(10)
 	b.waitConfirmed(10)
 
-	b.proxy.Stall(natstest.ToBroker)
+	b.proxy.Stall(faultnet.ToServer)
 	b.push(100)
 	b.waitPublished()
 	// More data than sockets and buffers can hold.
@@ -119,7 +121,7 @@ func TestPublisherStalledBrokerDelaysNoWrite(t *testing.T) {
 	if got := b.publisher.Confirmed(); got != 10 {
 		t.Fatalf("the broker received nothing, but revision %d is confirmed, want 10", got)
 	}
-	b.proxy.Resume(natstest.ToBroker)
+	b.proxy.Resume(faultnet.ToServer)
 	b.waitConfirmed(b.revision)
 	b.listener.untilCovered(b.ctx, b.revision)
 }
@@ -128,9 +130,9 @@ func TestPublisherStalledBrokerDelaysNoWrite(t *testing.T) {
 // after the last confirmed event is published again, and that nothing is missing.
 func TestPublisherContinuesAfterConfirmed(t *testing.T) {
 	t.Parallel()
-	for name, lose := range map[string]natstest.Direction{
-		"events are lost":  natstest.ToBroker,
-		"answers are lost": natstest.ToClient,
+	for name, lose := range map[string]faultnet.Direction{
+		"events are lost":  faultnet.ToServer,
+		"answers are lost": faultnet.ToClient,
 	} {
 		t.Run(name, func(t *testing.T) {
 			b := newBridge(t, bridgeOptions{}).run()
@@ -139,7 +141,7 @@ func TestPublisherContinuesAfterConfirmed(t *testing.T) {
 			b.proxy.Stall(lose)
 			b.push(1000)
 			b.waitPublished()
-			if lose == natstest.ToClient {
+			if lose == faultnet.ToClient {
 				b.listener.untilCovered(b.ctx, 2000)
 			} else {
 				b.listener.settle(b.ctx)
@@ -149,7 +151,7 @@ func TestPublisherContinuesAfterConfirmed(t *testing.T) {
 
 			b.proxy.Refuse()
 			b.proxy.Resume(lose)
-			natstest.Eventually(t, b.ctx, "the publisher has noticed the lost connection", b.publisher.Interrupted)
+			wait.Eventually(t, "the publisher has noticed the lost connection", b.publisher.Interrupted)
 			b.proxy.Allow()
 			b.push(1000)
 			b.waitConfirmed(3000)
@@ -197,7 +199,7 @@ func TestPublisherAnnouncesWhatTheRingLost(t *testing.T) {
 	b.push(slots)
 	b.waitConfirmed(slots)
 	b.proxy.Refuse()
-	natstest.Eventually(t, b.ctx, "the client has noticed the lost connection", func() bool { return !b.conn.IsConnected() })
+	wait.Eventually(t, "the client has noticed the lost connection", func() bool { return !b.conn.IsConnected() })
 	b.push(1000)
 	b.proxy.Allow()
 	b.waitConfirmed(1000 + slots)
@@ -240,7 +242,7 @@ func TestPublisherAnnouncesLostUntilConfirmed(t *testing.T) {
 			b.proxy.Cut()
 		}
 	}
-	b.proxy.Resume(natstest.ToClient)
+	b.proxy.Resume(faultnet.ToClient)
 	b.waitConfirmed(60)
 	b.wantConfirmedGrew(60)
 	b.proxy.Cut()
@@ -277,7 +279,7 @@ func TestPublisherConnBuffersNothing(t *testing.T) {
 	t.Parallel()
 	b := newBridge(t, bridgeOptions{})
 	b.proxy.Refuse()
-	natstest.Eventually(t, b.ctx, "the client has noticed the lost connection", func() bool { return !b.conn.IsConnected() })
+	wait.Eventually(t, "the client has noticed the lost connection", func() bool { return !b.conn.IsConnected() })
 	if err := b.conn.Publish("watch.a", nil); !errors.Is(err, nats.ErrReconnectBufExceeded) {
 		t.Errorf("error is %v, want ErrReconnectBufExceeded", err)
 	}
@@ -293,7 +295,7 @@ func TestPublisherProvesOneConnection(t *testing.T) {
 		t.Fatal(err)
 	}
 	b.proxy.Cut()
-	natstest.Eventually(t, b.ctx, "the connection was replaced", func() bool { return b.conn.Stats().Reconnects == 1 && b.conn.IsConnected() })
+	wait.Eventually(t, "the connection was replaced", func() bool { return b.conn.Stats().Reconnects == 1 && b.conn.IsConnected() })
 	if err := s.ping(b.ctx); !errors.Is(err, errDisconnected) {
 		t.Errorf("error is %v, want errDisconnected", err)
 	}
@@ -352,7 +354,7 @@ func TestPublisherBrokerRestart(t *testing.T) {
 	b.stopBroker()
 	b.push(100)
 	natstest.StartBroker(t, at)
-	natstest.Eventually(t, b.ctx, "the listener has reconnected", func() bool {
+	wait.Eventually(t, "the listener has reconnected", func() bool {
 		return b.listener.conn.Stats().Reconnects > 0 && b.listener.conn.IsConnected()
 	})
 	natstest.Flush(t, b.ctx, b.listener.conn)

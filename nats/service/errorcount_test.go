@@ -10,6 +10,7 @@ import (
 	"github.com/nats-io/nats.go/micro"
 
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats/internal/kvtest"
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/nats/service"
@@ -62,7 +63,7 @@ func TestStatisticsCountErrors(t *testing.T) {
 		"get": "2 400", "delete": "1 404", "put": "1 409", "batch": "1 404", "stale-get": "1 404",
 		"list": "1 503", "list-within": "1 503", "since": "1 410", "since-within": "1 410",
 	}
-	natstest.Eventually(t, ctx, "each error is counted once, and the last one is shown", func() bool {
+	wait.Eventually(t, "each error is counted once, and the last one is shown", func() bool {
 		for _, name := range []string{"watchcast", "watchcast-replica"} {
 			for _, e := range natstest.ServiceStats(t, ctx, client, name).Endpoints {
 				code, _, _ := strings.Cut(e.LastError, ":")

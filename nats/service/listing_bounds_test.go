@@ -7,6 +7,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats/internal/kvtest"
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/nats/service"
@@ -39,7 +40,7 @@ func TestListingsAreBounded(t *testing.T) {
 	if failure := open[0].All(); failure != nil {
 		t.Fatal(failure)
 	}
-	natstest.Eventually(t, k.Ctx, "the place of the list is free", func() bool { return k.Service.OpenListings() < service.MaxListings })
+	wait.Eventually(t, "the place of the list is free", func() bool { return k.Service.OpenListings() < service.MaxListings })
 	if failure := k.Ask("kv.list", "", nil).All(); failure != nil {
 		t.Error(failure)
 	}
@@ -125,7 +126,7 @@ func tooLate(k *kvtest.KV, s stopping, subject string) (refused int) {
 		defer close(stopped)
 		s.Stop()
 	}()
-	natstest.Eventually(k.T, k.Ctx, "the service is stopping", s.Left)
+	wait.Eventually(k.T, "the service is stopping", s.Left)
 	release()
 	natstest.Receive(k.T, k.Ctx, "Stop returns", stopped)
 	for _, reader := range asked {

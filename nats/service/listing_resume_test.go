@@ -7,7 +7,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats/internal/kvtest"
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/nats/service"
@@ -66,5 +66,5 @@ func TestEnough(t *testing.T) {
 	if err := k.Client.Publish(first.Reply, []byte("enough")); err != nil {
 		t.Fatal(err)
 	}
-	natstest.Eventually(t, k.Ctx, "the place of the list is free", func() bool { return k.Service.OpenListings() == 0 })
+	wait.Eventually(t, "the place of the list is free", func() bool { return k.Service.OpenListings() == 0 })
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats/internal/kvtest"
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/nats/service"
@@ -163,7 +164,7 @@ func TestUnacknowledgedChunks(t *testing.T) {
 		if chunks != c.chunks || failure == nil || failure.Code != protocol.CodeUnavailable || !strings.Contains(failure.Description, "chunk 1 was not acknowledged within 100ms") {
 			t.Errorf("%+v: %d chunks with %d bytes, then %v", c, chunks, bytes, failure)
 		}
-		natstest.Eventually(t, k.Ctx, "the place of the list is free", func() bool { return k.Service.OpenListings() == 0 })
+		wait.Eventually(t, "the place of the list is free", func() bool { return k.Service.OpenListings() == 0 })
 	}
 }
 
@@ -220,7 +221,7 @@ func TestListingsShareAProof(t *testing.T) {
 	later := []*kvtest.ListReader{k.Ask("kv.list", "", nil), k.Ask("kv.since", "", since("0")), k.Ask("kv.since", "", nil)}
 	r := k.Inbox(1)
 	k.Send(r, 0, "kv.get.a", "")
-	natstest.Eventually(t, k.Ctx, "the other reads wait", func() bool { return k.Service.WaitingReads() == 4 })
+	wait.Eventually(t, "the other reads wait", func() bool { return k.Service.WaitingReads() == 4 })
 	backend.Write(protocol.Operation{Key: "a", Value: []byte("v")}, "")
 	backend.Proof <- nil
 	if failure := first.All(); failure != nil {

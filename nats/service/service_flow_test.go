@@ -7,6 +7,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats/internal/kvtest"
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/nats/service"
@@ -131,7 +132,7 @@ func TestServiceSharesProofs(t *testing.T) {
 	for i := range sharing {
 		k.Send(r, i+1, "kv.get.a", "")
 	}
-	natstest.Eventually(t, k.Ctx, "the others wait", func() bool { return k.Service.WaitingReads() == sharing })
+	wait.Eventually(t, "the others wait", func() bool { return k.Service.WaitingReads() == sharing })
 	backend.Proof <- nil
 	if i, got := k.Next(r); i != 0 || got.Value != "old" {
 		t.Fatalf("request %d is answered by the first proof with %+v", i, got)

@@ -8,6 +8,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats/internal/kvtest"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
@@ -23,13 +24,13 @@ func TestServiceStopAnswersWrites(t *testing.T) {
 	for i := range n {
 		k.Send(r, i, "kv.put.a", "v")
 	}
-	natstest.Eventually(t, k.Ctx, "all writes were proposed", func() bool { writes, _ := backend.Count(); return writes == n })
+	wait.Eventually(t, "all writes were proposed", func() bool { writes, _ := backend.Count(); return writes == n })
 	stopped := make(chan struct{})
 	go func() {
 		defer close(stopped)
 		k.Service.Stop()
 	}()
-	natstest.Eventually(t, k.Ctx, "clients get an error that there are no responders", func() bool {
+	wait.Eventually(t, "clients get an error that there are no responders", func() bool {
 		_, err := k.Client.RequestWithContext(k.Ctx, "kv.get.a", nil)
 		return errors.Is(err, nats.ErrNoResponders)
 	})
@@ -68,7 +69,7 @@ func stopWithWaitingReads(t *testing.T) {
 	for i := 1; i < n; i++ {
 		k.Send(r, i, "kv.get.a", "")
 	}
-	natstest.Eventually(t, k.Ctx, "the others wait", func() bool { return k.Service.WaitingReads() == n-1 })
+	wait.Eventually(t, "the others wait", func() bool { return k.Service.WaitingReads() == n-1 })
 	k.Service.Stop()
 	for want := range n {
 		if i, got := k.Next(r); i != want || got.Code != protocol.CodeUnavailable {
@@ -101,7 +102,7 @@ func TestServiceStopRefusesReads(t *testing.T) {
 		defer close(stopped)
 		k.Service.Stop()
 	}()
-	natstest.Eventually(t, k.Ctx, "the service is stopping", func() bool { return k.Service.Left() })
+	wait.Eventually(t, "the service is stopping", func() bool { return k.Service.Left() })
 	release()
 	natstest.Receive(t, k.Ctx, "Stop returns", stopped)
 	answered := make(map[int]bool)
@@ -137,7 +138,7 @@ func TestServiceStopRefusesWaitingWrites(t *testing.T) {
 		defer close(stopped)
 		k.Service.Stop()
 	}()
-	natstest.Eventually(t, k.Ctx, "the service is stopping", func() bool { return k.Service.Left() })
+	wait.Eventually(t, "the service is stopping", func() bool { return k.Service.Left() })
 	close(backend.Propose)
 	natstest.Receive(t, k.Ctx, "Stop returns", stopped)
 	proposed, _ := backend.Count()

@@ -15,6 +15,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats/internal/kvtest"
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/nats/service"
@@ -249,14 +250,14 @@ func TestServiceIsAMicroService(t *testing.T) {
 	if want := []string{"batch kv.batch", "put kv.put.>", "delete kv.delete.>", "renew kv.renew.>", "get kv.get.>", "list kv.list", "list-within kv.list.>", "since kv.since", "since-within kv.since.>"}; !slices.Equal(endpoints, want) {
 		t.Errorf("the endpoints are %q, want %q", endpoints, want)
 	}
-	natstest.Eventually(t, k.Ctx, "the statistics count both requests and the error", func() bool {
+	wait.Eventually(t, "the statistics count both requests and the error", func() bool {
 		var stats micro.Stats
 		ask("STATS", &stats)
 		put := stats.Endpoints[1]
 		return put.NumRequests == 2 && put.NumErrors == 1 && strings.HasPrefix(put.LastError, "400:")
 	})
 	k.Service.Stop()
-	natstest.Eventually(t, k.Ctx, "the service is no longer found", func() bool {
+	wait.Eventually(t, "the service is no longer found", func() bool {
 		ctx, cancel := context.WithCancel(k.Ctx)
 		defer cancel()
 		_, err := k.Client.RequestWithContext(ctx, "$SRV.PING.watchcast", nil)

@@ -124,7 +124,7 @@ func TestLinkOfOneDirection(t *testing.T) {
 		if _, err := c.Write([]byte("x")); err != nil {
 			t.Fatal(err)
 		}
-		wait.Eventually(t, "the answer is held back", func() bool { return k.AnswersHeld() == 1 })
+		wait.Eventually(t, "the answer is held back", func() bool { return k.Held(ToClient) == 1 })
 		if healed {
 			k.Heal()
 		} else {
@@ -149,7 +149,11 @@ func TestLinkRefuses(t *testing.T) {
 		return n == 1
 	}
 	for _, refused := range []bool{true, false} {
-		k.Refuse(refused)
+		if refused {
+			k.Refuse()
+		} else {
+			k.Allow()
+		}
 		if passes() == refused {
 			t.Errorf("after refuse(%v), connections work: %v", refused, refused)
 		}

@@ -8,17 +8,17 @@ import (
 	"testing"
 )
 
-// NewLossyLink returns a link between a broker and its clients that loses events. It calls lose with the
-// subject of each event, one after the other, and drops those for which lose returns true.
-func NewLossyLink(t *testing.T, to string, lose func(subject string) bool) *Link {
+// NewLossyLink returns a link between a NATS server and its clients that loses messages. It calls lose with the
+// subject of each message, one at a time, and drops those for which lose returns true.
+func NewLossyLink(t testing.TB, to string, lose func(subject string) bool) *Link {
 	t.Helper()
 	return NewLink(t, to, func(k *Link) { k.lose = lose })
 }
 
-// lossy returns a function that reads the next line from a broker, together with the payload if it is a
+// lossy returns a function that reads the next line from a NATS server, together with the payload if it is a
 // message. It skips lost events.
-func lossy(broker io.Reader, lose func(subject string) bool) func() ([]byte, error) {
-	from := bufio.NewReader(broker)
+func lossy(server io.Reader, lose func(subject string) bool) func() ([]byte, error) {
+	from := bufio.NewReader(server)
 	return func() ([]byte, error) {
 		for {
 			message, err := from.ReadBytes('\n')

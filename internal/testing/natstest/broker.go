@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go"
+
+	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
 // Patience limits every wait in a test. It is long, because it is only reached if the test
@@ -27,19 +29,10 @@ func Context(t testing.TB) context.Context {
 	return ctx
 }
 
-// Eventually waits until holds returns true. If that takes too long, the test fails with a
-// message that begins with what.
-func Eventually(t testing.TB, ctx context.Context, what string, holds func() bool) {
+// Eventually is [wait.Eventually].
+func Eventually(t testing.TB, _ context.Context, what string, holds func() bool) {
 	t.Helper()
-	tick := time.NewTicker(time.Millisecond)
-	defer tick.Stop()
-	for !holds() {
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			t.Fatalf("%s: %v", what, context.Cause(ctx))
-		}
-	}
+	wait.Eventually(t, what, holds)
 }
 
 // Receive returns the next value from a channel. If none comes, the test fails with a message

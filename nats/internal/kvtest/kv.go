@@ -18,6 +18,7 @@ import (
 	"github.com/nats-io/nats.go/micro"
 
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/nats/service"
 )
@@ -77,7 +78,7 @@ func (k *KV) Restart() {
 func (k *KV) WaitInterrupted() {
 	k.T.Helper()
 	k.errors++
-	natstest.Eventually(k.T, k.Ctx, "the list is interrupted", func() bool {
+	wait.Eventually(k.T, "the list is interrupted", func() bool {
 		m, err := k.Client.RequestWithContext(k.Ctx, "$SRV.STATS.watchcast", nil)
 		if err != nil {
 			k.T.Fatal(err)

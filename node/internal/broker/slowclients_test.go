@@ -10,6 +10,7 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
 // TestLookThatWasHeldUp: one check that took long does not delay the next one, but regularly expensive
@@ -37,31 +38,19 @@ func slowServer(t *testing.T, maxPayload int) *Broker {
 	if err != nil {
 		t.Fatal(err)
 	}
-	settings.Nkeys, settings.NoAuthUser, settings.NoLog, settings.WriteDeadline = nil, "", true, patience
+	settings.Nkeys, settings.NoAuthUser, settings.NoLog, settings.WriteDeadline = nil, "", true, wait.Patience
 	s, err := server.NewServer(settings)
 	if err != nil {
 		t.Fatal(err)
 	}
 	go s.Start()
 	t.Cleanup(func() { s.Shutdown(); s.WaitForShutdown() })
-	if !s.ReadyForConnections(patience) {
-		t.Fatalf("the broker was not ready within %v", patience)
+	if !s.ReadyForConnections(wait.Patience) {
+		t.Fatalf("the broker was not ready within %v", wait.Patience)
 	}
 	return &Broker{
 		Server: s, Publisher: natstest.Connect(t, s.ClientURL()), Service: natstest.Connect(t, s.ClientURL()),
 		options: o, log: o.Logger,
-	}
-}
-
-const patience = 30 * time.Second
-
-// eventually polls a condition that nothing signals.
-func eventually(t *testing.T, what string, condition func() bool) {
-	t.Helper()
-	for deadline := time.Now().Add(patience); !condition(); time.Sleep(5 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("not within %v: %s", patience, what)
-		}
 	}
 }
 
@@ -102,12 +91,12 @@ func TestClientBehindIsCutOff(t *testing.T) {
 		if err := conn.Publish("watch.k", make([]byte, 256<<10)); err != nil {
 			t.Fatal(err)
 		}
-		if err := conn.FlushTimeout(patience); err != nil {
+		if err := conn.FlushTimeout(wait.Patience); err != nil {
 			t.Fatal(err)
 		}
 	}
 	late := waitingFor(t, b, slowPending)
-	eventually(t, "it is cut off", func() bool { return len(connections(t, b, server.ConnClosed)) > 0 })
+	wait.Eventually(t, "it is cut off", func() bool { return len(connections(t, b, server.ConnClosed)) > 0 })
 	if took := time.Since(began); took < slowTime {
 		t.Errorf("it was cut off after %v; want %v", took, slowTime)
 	}
@@ -127,7 +116,7 @@ func TestLongMessageCutsOffNobody(t *testing.T) {
 	if err := natstest.Connect(t, b.Server.ClientURL()).Publish("watch.long", make([]byte, longest)); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "it waits", func() bool { return len(waitingFor(t, b, slowPending)) == 1 })
+	wait.Eventually(t, "it waits", func() bool { return len(waitingFor(t, b, slowPending)) == 1 })
 	late, _ := limits(longest)
 	if slow := clientsWith(b, late); len(slow) > 0 {
 		t.Errorf("a client that is sent %d bytes is cut off for %d that wait", longest, slow[0].Pending)

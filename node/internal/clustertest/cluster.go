@@ -47,8 +47,9 @@ func StartCluster(t testing.TB, size int, adjust ...func(*node.Config)) []*node.
 	return nodes
 }
 
-// TryStartCluster returns nil if another process has taken one of the free ports.
-func TryStartCluster(t testing.TB, size int, adjust ...func(*node.Config)) (nodes []*node.Node) {
+// ClusterConfigs returns the configurations of nodes n1, n2, … that bootstrap a cluster, with routes
+// between their NATS servers. adjust may change each configuration.
+func ClusterConfigs(t testing.TB, size int, adjust ...func(*node.Config)) (configs []node.Config) {
 	t.Helper()
 	peers := make(map[string]string)
 	var routes []string
@@ -65,6 +66,15 @@ func TryStartCluster(t testing.TB, size int, adjust ...func(*node.Config)) (node
 		for _, f := range adjust {
 			f(&c)
 		}
+		configs = append(configs, c)
+	}
+	return configs
+}
+
+// TryStartCluster starts the nodes without waiting for a leader. It returns nil if another process has taken one of the free ports.
+func TryStartCluster(t testing.TB, size int, adjust ...func(*node.Config)) (nodes []*node.Node) {
+	t.Helper()
+	for _, c := range ClusterConfigs(t, size, adjust...) {
 		n, err := node.Start(wait.Bounded(t), c)
 		if errors.Is(err, node.ErrListen) {
 			for _, n := range nodes {
@@ -177,17 +187,11 @@ func elect(nodes []*node.Node) {
 	}
 }
 
-// BootstrapConfigs returns configurations for nodes n1, n2, … that found a cluster.
-func BootstrapConfigs(t *testing.T, size int) (configs []node.Config) {
+// BootstrapConfigs returns configurations without routes, for tests that start the nodes one by one.
+func BootstrapConfigs(t *testing.T, size int) []node.Config {
 	t.Helper()
-	peers := make(map[string]string)
-	for _, id := range []string{"n1", "n2", "n3"}[:size] {
-		peers[id] = freeport.Address(t)
-	}
-	for _, id := range []string{"n1", "n2", "n3"}[:size] {
-		c := Single(t)
-		c.ID, c.Raft, c.Peers, c.ElectionTimeout = id, peers[id], peers, 2*time.Second // no test helper triggers their elections
-		configs = append(configs, c)
-	}
-	return configs
+	return ClusterConfigs(t, size, func(c *node.Config) {
+		c.Routes, c.JoinRoutes, c.ClusterSecret = "", nil, ""
+		c.ElectionTimeout = 2 * time.Second // no helper triggers their elections
+	})
 }

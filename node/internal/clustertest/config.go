@@ -40,7 +40,7 @@ func Single(t testing.TB) node.Config {
 	return c
 }
 
-// SingleInMemory is single without a disk, for tests with thousands of writes that do not depend on the
+// SingleInMemory is [Single] without a disk, for tests with thousands of writes that do not depend on the
 // disk.
 func SingleInMemory(t *testing.T) node.Config {
 	c := Single(t)

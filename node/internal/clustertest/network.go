@@ -40,22 +40,11 @@ type Network struct {
 	Clients map[string]*faultnet.Link // clients of a node's broker
 }
 
+// StartNetwork starts the cluster and waits for a leader.
 func StartNetwork(t *testing.T, adjust ...func(*node.Config)) *Network {
 	t.Helper()
 	w := &Network{t: t, Raft: make(map[string]*faultnet.Link), Routes: make(map[string]*faultnet.Link), Clients: make(map[string]*faultnet.Link)}
-	w.Nodes = StartCluster(t, 3, append([]func(*node.Config){LinkRoutes(t, w.Routes), func(c *node.Config) {
-		if c.ID == "n1" { // a new cluster
-			clear(w.Raft)
-		}
-		// Each node reaches the others through its own links.
-		own := map[string]string{c.ID: c.Raft}
-		for id, addr := range c.Peers {
-			if id != c.ID {
-				k := faultnet.NewLink(t, addr)
-				w.Raft[c.ID+"-"+id], own[id] = k, k.Addr()
-			}
-		}
-		c.Peers = own
+	w.Nodes = StartCluster(t, 3, append([]func(*node.Config){LinkRoutes(t, w.Routes), LinkRaft(t, w.Raft), func(c *node.Config) {
 		// Long enough for pauses of the machine, short enough for quick elections.
 		c.ElectionTimeout = 1500 * time.Millisecond
 		// The nodes cannot agree on one address for each, so none may tell the leader its own.
@@ -124,6 +113,24 @@ func (p Path) Heal() { p.Each((*faultnet.Link).Heal) }
 // Nowhere is an address without a server. The brokers advertise it for routes, so that they can reach
 // each other only through the links.
 const Nowhere = "127.0.0.1:1"
+
+// LinkRaft makes each node of a cluster reach the others through links of its own. It adds the links to
+// the map, as "n1-n2" for the connections that n1 dials to n2.
+func LinkRaft(t *testing.T, links map[string]*faultnet.Link) func(*node.Config) {
+	return func(c *node.Config) {
+		if c.ID == "n1" { // a new cluster
+			clear(links)
+		}
+		own := map[string]string{c.ID: c.Raft}
+		for id, addr := range c.Peers {
+			if id != c.ID {
+				k := faultnet.NewLink(t, addr)
+				links[c.ID+"-"+id], own[id] = k, k.Addr()
+			}
+		}
+		c.Peers = own
+	}
+}
 
 // LinkRoutes makes the brokers of a cluster connect through links. It adds the links to the map, as
 // "n2-n1" for the route that n2 dials to n1.

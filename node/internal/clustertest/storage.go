@@ -17,7 +17,6 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/watchcast/watchcast/fsm"
-	"github.com/watchcast/watchcast/internal/testing/smalldisk"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/datadir"
@@ -219,15 +218,6 @@ func DirState(t *testing.T, dir string) map[string]string {
 		t.Fatal(err)
 	}
 	return state
-}
-
-// OnDisk returns the configuration of a node with its data on a small disk.
-func OnDisk(t *testing.T) (node.Config, *smalldisk.Disk) {
-	t.Helper()
-	disk := smalldisk.New(t, 160*MiB) // a bit more than two segments of the log
-	c := Single(t)
-	c.DataDir = filepath.Join(disk.Dir, "data")
-	return c, disk
 }
 
 // DirNames returns the names in a directory.

@@ -12,6 +12,7 @@ import (
 	natsgo "github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/nodetest"
 )
@@ -130,7 +131,7 @@ func TestEmptyListsGrantNothing(t *testing.T) {
 
 	reload := func(permissions string, n int) {
 		g.permit(permissions)
-		natstest.Eventually(t, natstest.Context(t), "the file is reloaded", func() bool { return strings.Count(g.log.String(), "new users for NATS") == n })
+		wait.Eventually(t, "the file is reloaded", func() bool { return strings.Count(g.log.String(), "new users for NATS") == n })
 	}
 	reload(`{publish: ">", subscribe: ">"}`, 1)
 	if !g.mayPublish("kv.put.k") {

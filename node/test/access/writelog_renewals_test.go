@@ -10,6 +10,7 @@ import (
 	natsgo "github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/nodetest"
@@ -32,7 +33,7 @@ func TestWriteLogOmitsRenewals(t *testing.T) {
 	}
 	resp.Body.Close()
 	var logged string
-	natstest.Eventually(t, ctx, "both puts are logged", func() bool {
+	wait.Eventually(t, "both puts are logged", func() bool {
 		text, _ := os.ReadFile(file)
 		logged = string(text)
 		return strings.Count(logged, `"op":"put"`) == 2

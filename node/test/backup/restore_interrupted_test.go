@@ -30,13 +30,13 @@ func TestRestoreReachesLaggingNode(t *testing.T) {
 		t.Fatal(err)
 	}
 	w := clustertest.Watch(t, behind, ">")
-	links[behind.ID()].Refuse(true)
+	links[behind.ID()].Refuse()
 	r := clustertest.RestoreInto(t, leader, backup)
 	after := clustertest.Put(t, leader, "after", "v")
 	if e, ok := w.TryNext(); ok || behind.Revision() != seen {
 		t.Fatalf("the disconnected node is at %d and received %+v", behind.Revision(), e)
 	}
-	links[behind.ID()].Refuse(false)
+	links[behind.ID()].Allow()
 	wantReset(t, w, r.Revision)
 	if e := clustertest.Next(t, w); e.Revision != after {
 		t.Errorf("then came %+v; want revision %d", e, after)
@@ -87,7 +87,7 @@ func TestRestoreNeedsMajority(t *testing.T) {
 	backup, _ := clustertest.BackupOf(t, leader)
 	last := clustertest.Put(t, leader, "k", "now")
 	for _, n := range others {
-		links[n.ID()].Refuse(true)
+		links[n.ID()].Refuse()
 	}
 	if _, err := leader.Restore(wait.Bounded(t), bytes.NewReader(backup)); !errors.Is(err, node.ErrNotLeader) {
 		t.Errorf("restore without a majority: %v; want %v", err, node.ErrNotLeader)
@@ -116,7 +116,7 @@ func TestRestoreInterrupted(t *testing.T) {
 	backup, _ := clustertest.BackupOf(t, leader)
 	last := clustertest.Put(t, leader, "kept", "now")
 	for _, n := range others {
-		links[n.ID()].Refuse(true)
+		links[n.ID()].Refuse()
 	}
 	// Skips the barrier, which would notice that the others are gone.
 	b, err := fsm.ReadBackup(bytes.NewReader(backup))
@@ -136,7 +136,7 @@ func TestRestoreInterrupted(t *testing.T) {
 		t.Fatalf("it is at revision %d; want %d", leader.Revision(), last+1)
 	}
 	for _, n := range others {
-		links[n.ID()].Refuse(false)
+		links[n.ID()].Allow()
 	}
 	dropConnections(nodes)
 	clustertest.AwaitLeader(t, nodes)
@@ -168,7 +168,7 @@ func TestRestoreOutlivesLossOfLeadership(t *testing.T) {
 	last := clustertest.Put(t, leader, "kept", "now")
 	behind := others[0]
 	clustertest.Stop(t, others[1]) // so that no node can lead without the restored state
-	links[behind.ID()].Refuse(true)
+	links[behind.ID()].Refuse()
 	cluster, _ := clustertest.Inside(leader).Machine.Cluster()
 	if err := b.MoveTo(cluster, last+10); err != nil {
 		t.Fatal(err)
@@ -179,7 +179,7 @@ func TestRestoreOutlivesLossOfLeadership(t *testing.T) {
 	wait.Eventually(t, "the leader has restored it, and lost leadership", func() bool {
 		return leader.Revision() == last+10 && leader.Leader() == ""
 	})
-	links[behind.ID()].Refuse(false)
+	links[behind.ID()].Allow()
 	dropConnections([]*node.Node{leader, behind})
 	clustertest.AwaitLeader(t, []*node.Node{leader, behind})
 	if err := wait.Within(t, "the restore", func() error { return <-done }); err != nil {

@@ -45,7 +45,7 @@ func TestBackupScheduleFullDisk(t *testing.T) {
 // TestBackupScheduleSparesData: a backup never takes the room that the node needs on the disk of its data.
 func TestBackupScheduleSparesData(t *testing.T) {
 	t.Parallel()
-	config, disk := clustertest.OnDisk(t)
+	config, disk := clustertest.OnSmallDisk(t)
 	everySecond(disk.Dir)(&config)
 	n := clustertest.StartReady(t, config)
 	clustertest.Put(t, n, "k", "v")

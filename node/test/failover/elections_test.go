@@ -183,7 +183,7 @@ func TestHangingLeaderOverHTTP(t *testing.T) {
 			answers <- 0
 		}()
 	}
-	wait.Eventually(t, "the leader's answers are held", func() bool { return to[hanging.ID()].AnswersHeld() >= len(methods) })
+	wait.Eventually(t, "the leader's answers are held", func() bool { return to[hanging.ID()].Held(faultnet.ToClient) >= len(methods) })
 	transferred := make(chan error, 1)
 	go func() { transferred <- hanging.Transfer(wait.Bounded(t), others[1].ID()) }()
 	for range methods {

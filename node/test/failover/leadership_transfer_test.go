@@ -192,7 +192,7 @@ func TestTransferWithoutRoute(t *testing.T) {
 	w := clustertest.StartNetwork(t, clustertest.ShortElectionTimeout)
 	leader, others := clustertest.Split(t, w.Nodes)
 	cut := w.RoutePath(leader, others[0])
-	cut.Each(func(k *faultnet.Link) { k.Refuse(true); k.Cut() })
+	cut.Each((*faultnet.Link).Refuse)
 	wait.Eventually(t, "the broker has lost the route", func() bool { return clustertest.Inside(leader).Broker.Routes()[others[0].ID()] == 0 })
 	if err := leader.Transfer(wait.Bounded(t), others[0].ID()); !errors.Is(err, node.ErrNoTransfer) || leader.Leader() != leader.ID() {
 		t.Errorf("%v, and %s leads; want %v", err, leader.Leader(), node.ErrNoTransfer)
@@ -235,7 +235,7 @@ func TestTransferThroughFollower(t *testing.T) {
 	nodes := clustertest.StartCluster(t, 3, clustertest.LinkRoutes(t, w.Routes), clustertest.ShortElectionTimeout, clustertest.WithHTTP, soon)
 	leader, others := clustertest.Split(t, nodes)
 	to, asked := others[0].ID(), others[1]
-	w.RoutePath(leader, others[0]).Each(func(k *faultnet.Link) { k.Refuse(true); k.Cut() })
+	w.RoutePath(leader, others[0]).Each((*faultnet.Link).Refuse)
 	wait.Eventually(t, "the broker has lost the route", func() bool { return clustertest.Inside(leader).Broker.Routes()[to] == 0 })
 	resp, body := clustertest.Fetch(t, http.MethodPost, asked.HTTPURL()+"/v1/members/"+to+"/lead")
 	if want := "the broker of " + to + " has no route"; resp.StatusCode != 503 || !strings.Contains(body, want) {

@@ -173,7 +173,7 @@ func TestNewLeaderWaitsForRoutes(t *testing.T) {
 	t.Parallel()
 	r := newRoutedCluster(t)
 	k, _ := r.linkBetween(r.near, r.far)
-	k.Refuse(true)
+	k.Refuse()
 	wait.Eventually(t, "there is no route", func() bool { return r.between() == [2]uint64{} })
 	went := time.Now()
 	r.crash(r.near)
@@ -183,7 +183,7 @@ func TestNewLeaderWaitsForRoutes(t *testing.T) {
 	if waited := time.Since(went); waited < publisher.MeetPatience {
 		t.Errorf("the first event came after %v; want no less than %v without a route", waited, publisher.MeetPatience)
 	}
-	k.Refuse(false)
+	k.Allow()
 	r.heard[r.far].UntilLost("a reset of what could not come", last, last)
 	r.finish()
 	r.wantNothingMissed()

@@ -94,7 +94,7 @@ func readWithLateAnswers(t *testing.T, leader *node.Node, links map[string]*faul
 	}
 	for _, k := range others {
 		// One connection is for heartbeats, the other for log entries.
-		wait.Eventually(t, "a heartbeat's answer is under way", func() bool { return k.AnswersHeld() >= 2 || !leads() })
+		wait.Eventually(t, "a heartbeat's answer is under way", func() bool { return k.Held(faultnet.ToClient) >= 2 || !leads() })
 		k.Hold(true, true) // later requests never arrive
 	}
 	begun := func() uint64 {
@@ -138,7 +138,7 @@ func TestReadsThroughPauses(t *testing.T) {
 			read <- err
 		}()
 		for _, n := range others {
-			wait.Eventually(t, "an answer is under way", func() bool { return links[n.ID()].AnswersHeld() > 0 })
+			wait.Eventually(t, "an answer is under way", func() bool { return links[n.ID()].Held(faultnet.ToClient) > 0 })
 		}
 		select {
 		case err := <-read:

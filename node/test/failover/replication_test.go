@@ -77,7 +77,7 @@ func TestPipelineBound(t *testing.T) {
 			sent <- i
 		}
 	}()
-	wait.Eventually(t, "an answer is held", func() bool { return k.AnswersHeld() > 0 })
+	wait.Eventually(t, "an answer is held", func() bool { return k.Held(faultnet.ToClient) > 0 })
 	select {
 	case <-done:
 		t.Fatal("nothing waits for answers")
@@ -205,7 +205,7 @@ func TestFollowerComesBack(t *testing.T) {
 		leader, others := clustertest.Split(t, nodes)
 		away := others[0]
 		failed, back := observe[raft.FailedHeartbeatObservation](t, leader), observe[raft.ResumedHeartbeatObservation](t, leader)
-		links[away.ID()].Refuse(true)
+		links[away.ID()].Refuse()
 		revision := clustertest.Put(t, leader, "k", "v")
 		leads := true
 		for i := 0; i < 10 && leads; i++ { // takes 3 s; Raft's pause has 2.5 s then

@@ -247,11 +247,11 @@ func TestCloseBesideSnapshot(t *testing.T) {
 			backup, _ := clustertest.BackupOf(t, leader)
 			behind := others[0]
 			way := links[behind.ID()]
-			way.Refuse(true)
+			way.Refuse()
 			clustertest.RestoreInto(t, leader, backup)
 			way.Slow(slow, slow)
 			before := way.Sent()
-			way.Refuse(false)
+			way.Allow()
 			wait.Eventually(t, "some of the snapshot has come", func() bool { return way.Sent() > before+sent })
 			way.Hold(true, false)
 			clustertest.Stop(t, closes(leader, behind))

@@ -37,7 +37,7 @@ func TestHeldKeys(t *testing.T) {
 		go func() { ended <- c.Hold(holding, fmt.Sprintf("svc.%d", i), []byte("10.0.0.5:80"), ttl) }()
 	}
 	present := func(want int) func() bool { return func() bool { return n.Status().Keys == want } }
-	natstest.Eventually(t, natstest.Context(t), "all are registered", present(services))
+	wait.Eventually(t, "all are registered", present(services))
 	for began := time.Now(); time.Since(began) < 2*ttl; {
 		<-time.After(ttl / 4)
 		if !present(services)() {
@@ -54,7 +54,7 @@ func TestHeldKeys(t *testing.T) {
 	if _, err := c.Delete(t.Context(), "svc.7"); err != nil {
 		t.Fatal(err)
 	}
-	natstest.Eventually(t, natstest.Context(t), "a key that was lost is back", present(services))
+	wait.Eventually(t, "a key that was lost is back", present(services))
 	if _, err := c.Put(t.Context(), "svc.7", []byte("another one")); err != nil {
 		t.Fatal(err)
 	}
@@ -71,7 +71,7 @@ func TestHeldKeys(t *testing.T) {
 		t.Errorf("%d keys are left, want that of the other owner", keys)
 	}
 	go func() { ended <- c.Hold(t.Context(), "svc.8", nil, ttl) }()
-	natstest.Eventually(t, natstest.Context(t), "another one is registered", present(2))
+	wait.Eventually(t, "another one is registered", present(2))
 	c.Close()
 	if keys := n.Status().Keys; keys != 1 {
 		t.Errorf("%d keys are left when the client is closed", keys)
@@ -99,9 +99,9 @@ func TestHoldThroughAnOutage(t *testing.T) {
 		registered, err = n.Get(wait.Bounded(t), "svc.a")
 		return err == nil
 	})
-	k.Refuse(true)
+	k.Refuse()
 	wait.Eventually(t, "it says that the key may be missing", func() bool { return len(log.Lines("no node answers, so a held key may be missing")) == 1 })
-	k.Refuse(false)
+	k.Allow()
 	wait.Eventually(t, "it is renewed", func() bool {
 		e, err := n.Get(wait.Bounded(t), "svc.a")
 		if err != nil || e.Revision != registered.Revision {

@@ -8,6 +8,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
 // api is one of the two APIs of the nodes. do returns false if the request has certainly changed and
@@ -140,7 +142,7 @@ func (l *load) readAll(ctx context.Context, id int, a api) {
 	for _, key := range l.history.keys() {
 		for ok := false; !ok; {
 			if _, ok = l.request(ctx, id, a, input{operation: get, key: key}); ctx.Err() != nil {
-				l.t.Fatalf("%s cannot be read within %v of the last fault", key, patience)
+				l.t.Fatalf("%s cannot be read within %v of the last fault", key, wait.Patience)
 			}
 		}
 	}

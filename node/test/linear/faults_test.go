@@ -12,7 +12,7 @@ import (
 type faults struct {
 	t       *testing.T
 	cluster cluster
-	net     *network
+	net     network
 	rng     *rand.Rand
 	counts  map[string]int
 }

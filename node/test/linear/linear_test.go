@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/internal/testing/longtest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
 var (
@@ -17,7 +18,7 @@ var (
 )
 
 // torture runs clients while faults come and go, then reads all keys, and checks the history.
-func torture(t *testing.T, c cluster, net *network, clients, readers []api, last api) {
+func torture(t *testing.T, c cluster, net network, clients, readers []api, last api) {
 	t.Helper()
 	seed := *chosen
 	if seed == 0 {
@@ -35,7 +36,7 @@ func torture(t *testing.T, c cluster, net *network, clients, readers []api, last
 	for i, a := range readers {
 		wg.Go(func() { l.reader(ctx, len(clients)+i, seed, a) })
 	}
-	eventually(t, "the clients get on", func() bool { return l.done.Load() > 100 })
+	wait.Eventually(t, "the clients get on", func() bool { return l.done.Load() > 100 })
 
 	f := &faults{t: t, cluster: c, net: net, rng: rand.New(rand.NewPCG(seed, 0))}
 	breaking, stop := context.WithTimeout(ctx, *duration)
@@ -44,10 +45,10 @@ func torture(t *testing.T, c cluster, net *network, clients, readers []api, last
 	t.Logf("faults: %s", f)
 
 	mended := l.done.Load()
-	eventually(t, "the clients get on again", func() bool { return l.done.Load() > mended+100 })
+	wait.Eventually(t, "the clients get on again", func() bool { return l.done.Load() > mended+100 })
 	cancel()
 	wg.Wait()
-	reading, enough := context.WithTimeout(context.Background(), patience)
+	reading, enough := context.WithTimeout(context.Background(), wait.Patience)
 	defer enough()
 	l.readAll(reading, len(clients)+len(readers), last)
 	l.history.mustHold(t)

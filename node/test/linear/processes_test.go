@@ -17,6 +17,7 @@ import (
 	natsgo "github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/internal/testing/longtest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
 )
 
@@ -67,7 +68,7 @@ func beNode(config string) int {
 type apart struct {
 	t         *testing.T
 	configs   []node.Config
-	net       *network
+	net       network
 	processes [size]*exec.Cmd // nil while the node is killed
 	asks      *natsgo.Conn
 }
@@ -163,7 +164,7 @@ func (a *apart) kill(i int) {
 }
 
 func (a *apart) restart(i int) {
-	eventually(a.t, id(i)+" starts again", func() bool { return a.start(i) })
+	wait.Eventually(a.t, id(i)+" starts again", func() bool { return a.start(i) })
 }
 
 func (a *apart) pause(i int) bool {

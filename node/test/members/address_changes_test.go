@@ -372,7 +372,7 @@ func TestInterruptionMovesNobody(t *testing.T) {
 	leader, others := clustertest.Split(t, w.Nodes)
 	follower := others[0]
 	for _, n := range []*node.Node{leader, others[1]} { // the follower still reaches them
-		w.Raft[n.ID()+"-"+follower.ID()].Refuse(true)
+		w.Raft[n.ID()+"-"+follower.ID()].Refuse()
 	}
 	wait.Eventually(t, "the follower has no leader", func() bool { return follower.Leader() == "" })
 	alone, before := time.Now(), clustertest.Inside(leader).Members.AddressOf(follower.ID())

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
@@ -85,10 +86,10 @@ func TestUncommittedRemovalWhileJoining(t *testing.T) {
 	asked.Hold(true, false)
 	n := clustertest.Join(t, clustertest.JoinConfig(t, leader, "n4"))
 	wait.Eventually(t, "it asks for its vote", func() bool {
-		return asked.RequestsHeld() > 0
+		return asked.Held(faultnet.ToServer) > 0
 	})
 	for _, other := range others {
-		links[other.ID()].Refuse(true)
+		links[other.ID()].Refuse()
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()

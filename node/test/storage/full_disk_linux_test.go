@@ -39,7 +39,7 @@ func wantFree(t *testing.T, disk *smalldisk.Disk, bytes int64) {
 // node continues. With free space the next snapshot succeeds.
 func TestSnapshotOnFullDisk(t *testing.T) {
 	t.Parallel()
-	c, disk := clustertest.OnDisk(t)
+	c, disk := clustertest.OnSmallDisk(t)
 	n := clustertest.StartReady(t, c)
 	revisions := clustertest.PutLarge(t, n)
 	clustertest.KeepNoLog(t, n)
@@ -151,7 +151,7 @@ func (c complaining) Close() error { return errors.Join(c.SnapshotSink.Close(), 
 // and the node continues.
 func TestRestoreOnFullDisk(t *testing.T) {
 	t.Parallel()
-	c, disk := clustertest.OnDisk(t)
+	c, disk := clustertest.OnSmallDisk(t)
 	n := clustertest.StartReady(t, c)
 	revisions := clustertest.PutLarge(t, n)
 	backup, _ := clustertest.BackupOf(t, n)
@@ -179,7 +179,7 @@ func TestRestoreOnFullDisk(t *testing.T) {
 // by itself and reports it. With free space it has the state of the backup.
 func TestLogOfRestoreOnFullDisk(t *testing.T) {
 	t.Parallel()
-	c, disk := clustertest.OnDisk(t)
+	c, disk := clustertest.OnSmallDisk(t)
 	n := clustertest.StartReady(t, c)
 	revisions := clustertest.PutLarge(t, n)
 	backup, _ := clustertest.BackupOf(t, n)
@@ -211,7 +211,7 @@ func TestLogOfRestoreOnFullDisk(t *testing.T) {
 func TestRecordOnFullDisk(t *testing.T) {
 	t.Parallel()
 	log := &clustertest.Log{}
-	c, disk := clustertest.OnDisk(t)
+	c, disk := clustertest.OnSmallDisk(t)
 	c.Logger = slog.New(slog.NewTextHandler(log, nil))
 	n, err := node.Start(wait.Bounded(t), c)
 	if err != nil {

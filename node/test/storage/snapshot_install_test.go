@@ -64,14 +64,14 @@ func TestSnapshotSentTwice(t *testing.T) {
 	nodes, links := clustertest.StartLinked(t, 3)
 	leader, others := clustertest.Split(t, nodes)
 	node := others[0]
-	links[node.ID()].Refuse(true)
+	links[node.ID()].Refuse()
 	clustertest.Put(t, leader, "k", "what it is behind")
 	if err := clustertest.Inside(leader).Consensus.Compact(consensus.MinTrailing); err != nil {
 		t.Fatal(err)
 	}
 	clustertest.Stop(t, leader)
 	clustertest.Stop(t, others[1])
-	links[node.ID()].Refuse(false)
+	links[node.ID()].Allow()
 	term := clustertest.Inside(node).Consensus.Raft.CurrentTerm() + 1
 	w := clustertest.Watch(t, node, ">")
 	send := func() {

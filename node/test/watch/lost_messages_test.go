@@ -254,7 +254,7 @@ func TestClientWriteOnAConnectionGivenUp(t *testing.T) {
 	done := make(chan error, 1)
 	go func() { _, err := c.Put(ctx, "a", nil); done <- err }()
 	wait.Eventually(t, "the write has gone out", func() bool { return k.Saw("kv.put.a") })
-	k.Refuse(true)
+	k.Refuse()
 	if err := conn.ForceReconnect(); err != nil {
 		t.Fatal(err)
 	}

@@ -141,7 +141,7 @@ func TestMirrorTellsThatItIsStale(t *testing.T) {
 	if m.Stale() != nil || m.State().Len() != 2 {
 		t.Fatalf("a new mirror has %d keys and is stale: %v", m.State().Len(), m.Stale())
 	}
-	k.Refuse(true)
+	k.Refuse()
 	k.Cut()
 	wait.Eventually(t, "the mirror says that it is stale", func() bool { return m.Stale() != nil })
 	if m.State().Len() != 2 {
@@ -150,17 +150,17 @@ func TestMirrorTellsThatItIsStale(t *testing.T) {
 	if _, err := n.Delete(wait.Bounded(t), "app.a"); err != nil {
 		t.Fatal(err)
 	}
-	k.Refuse(false)
+	k.Allow()
 	wait.Eventually(t, "the mirror is current", func() bool { return m.Stale() == nil })
 	if _, ok := m.Get("app.a"); ok || m.State().Len() != 1 {
 		t.Errorf("a key that was deleted meanwhile is in the mirror, which has %d keys", m.State().Len())
 	}
-	k.Refuse(true)
+	k.Refuse()
 	k.Cut()
 	if _, err := n.Delete(wait.Bounded(t), "app.b"); err != nil {
 		t.Fatal(err)
 	}
-	k.Refuse(false)
+	k.Allow()
 	wait.Eventually(t, "the last key is gone", func() bool { return m.State().Len() == 0 && m.Stale() == nil })
 }
 

@@ -34,7 +34,7 @@ func kindsOfFault() []fault {
 	none := func(clustertest.Path) {}
 	return []fault{
 		{"cut", cut, none, false, valueSize},
-		{"away", func(p clustertest.Path) { p.Each(func(k *faultnet.Link) { k.Refuse(true) }) }, none, true, valueSize},
+		{"away", func(p clustertest.Path) { p.Each((*faultnet.Link).Refuse) }, none, true, valueSize},
 		{"delay", func(p clustertest.Path) { p.Each(func(k *faultnet.Link) { k.Delay(delay, delay) }) }, none, false, valueSize},
 		{"stalled there", func(p clustertest.Path) { p.Hold(true, false) }, none, true, valueSize},
 		{"stalled back", func(p clustertest.Path) { p.Hold(false, true) }, none, false, valueSize},

@@ -92,10 +92,10 @@ func TestClientWatchReconnects(t *testing.T) {
 	clustertest.Put(t, n, "a", "1")
 	verified(t, n, m)
 	lose.Store(true)
-	k.Refuse(true)
+	k.Refuse()
 	missed := clustertest.Put(t, n, "a", "2")
 	wait.Eventually(t, "the change is published", func() bool { return n.Status().Publish.Confirmed >= missed })
-	k.Refuse(false)
+	k.Allow()
 	m.Equals("after the reconnect", clustertest.KeysOf(t, n, ">"))
 }
 

@@ -36,12 +36,12 @@ func TestLargeValuesOverSlowLink(t *testing.T) {
 		wg.Wait()
 	}
 	away := links[others[0].ID()]
-	away.Refuse(true)
+	away.Refuse()
 	putAll("away")
 	for _, n := range others {
 		links[n.ID()].Slow(rate, 0)
 	}
-	away.Refuse(false)
+	away.Allow()
 	putAll("slow")
 	last := putAnywhere(t, nodes, "small", nil)
 	for _, n := range nodes {

@@ -8,14 +8,16 @@ import (
 	"testing"
 	"time"
 
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
 // here is a cluster in this process.
 type here struct {
 	t       *testing.T
 	configs []node.Config
-	net     *network
+	net     network
 
 	mu    sync.Mutex
 	nodes [size]*node.Node // nil while the node is killed
@@ -28,7 +30,7 @@ func startHere(t *testing.T) *here {
 	h.configs, h.net = configs(t)
 	t.Cleanup(func() {
 		for _, n := range h.running() {
-			within(t, "close "+n.ID(), n.Close)
+			clustertest.Stop(t, n)
 		}
 	})
 	for i := range size {
@@ -89,11 +91,11 @@ func (h *here) kill(i int) {
 	n := h.nodes[i]
 	h.nodes[i] = nil
 	h.mu.Unlock()
-	within(h.t, "close "+n.ID(), n.Close)
+	clustertest.Stop(h.t, n)
 }
 
 func (h *here) restart(i int) {
-	eventually(h.t, "the ports of "+id(i)+" are free again", func() bool {
+	wait.Eventually(h.t, "the ports of "+id(i)+" are free again", func() bool {
 		err := h.start(i)
 		if err != nil && !errors.Is(err, node.ErrListen) {
 			h.t.Fatalf("start %s again: %v", id(i), err)
@@ -110,7 +112,7 @@ func (h *here) resume(int)     {}
 func TestLinearizable(t *testing.T) {
 	t.Parallel()
 	var h *here
-	eventually(t, "the cluster's ports are free", func() bool {
+	wait.Eventually(t, "the cluster's ports are free", func() bool {
 		h = startHere(t)
 		return h != nil
 	})

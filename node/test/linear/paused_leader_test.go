@@ -9,6 +9,7 @@ import (
 
 	natsgo "github.com/nats-io/nats.go"
 
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -25,14 +26,14 @@ func TestPausedLeader(t *testing.T) {
 	t.Parallel()
 	a := startProcesses(t)
 	for round := range pausedRounds {
-		ctx, cancel := context.WithTimeout(t.Context(), patience)
+		ctx, cancel := context.WithTimeout(t.Context(), wait.Patience)
 		defer cancel()
 		var leader int
-		eventually(t, "there is a leader", func() bool { leader = a.leader(); return leader >= 0 })
+		wait.Eventually(t, "there is a leader", func() bool { leader = a.leader(); return leader >= 0 })
 		asker := newNATSClient(t, electionTimeout, a.url(leader)) // a request may be lost with a route
 		write := func(c *natsClient, value string) (revision uint64) {
 			t.Helper()
-			eventually(t, value+" is written", func() bool {
+			wait.Eventually(t, value+" is written", func() bool {
 				out, ok := c.do(ctx, input{operation: put, key: "k", value: value})
 				revision = out.revision
 				return ok && out.result == done
@@ -58,7 +59,7 @@ func TestPausedLeader(t *testing.T) {
 		if err := asker.conn.FlushWithContext(ctx); err != nil { // the broker has the requests now
 			t.Fatal(err)
 		}
-		eventually(t, "reads at the broker of the paused node reach the new leader", func() bool {
+		wait.Eventually(t, "reads at the broker of the paused node reach the new leader", func() bool {
 			out, ok := asker.do(ctx, input{operation: get, key: "k"})
 			return ok && out.revision >= revision
 		})
@@ -79,7 +80,7 @@ func (a *apart) url(i int) string { return "nats://" + a.configs[i].NATS }
 func startProcesses(t *testing.T) *apart {
 	t.Helper()
 	var a *apart
-	eventually(t, "the cluster starts", func() bool {
+	wait.Eventually(t, "the cluster starts", func() bool {
 		a = startApart(t)
 		return a != nil
 	})
@@ -87,10 +88,10 @@ func startProcesses(t *testing.T) *apart {
 	for i := range urls {
 		urls[i] = a.url(i)
 	}
-	a.asks = newNATSClient(t, patience, urls...).conn
+	a.asks = newNATSClient(t, wait.Patience, urls...).conn
 	for i := range size {
 		conn := newNATSClient(t, time.Second, a.url(i)).conn
-		eventually(t, "the broker of "+id(i)+" reaches the leader", func() bool {
+		wait.Eventually(t, "the broker of "+id(i)+" reaches the leader", func() bool {
 			_, err := conn.Request("kv.get.none", nil, time.Second)
 			return err == nil
 		})
