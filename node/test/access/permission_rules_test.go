@@ -14,7 +14,7 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
-	"github.com/watchcast/watchcast/node/nodetest"
+	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
 // grantNode is a node with the users "admin" and "u". The test sets the permissions of the second.
@@ -28,9 +28,9 @@ type grantNode struct {
 func grantStart(t *testing.T, permissions string) *grantNode {
 	g := &grantNode{t: t, file: filepath.Join(t.TempDir(), "users.conf")}
 	g.permit(permissions)
-	g.Node = nodetest.Start(t, func(c *node.Config) {
-		c.NATSConfig, c.Logger = g.file, slog.New(slog.NewTextHandler(&g.log, nil))
-	})
+	c := clustertest.SingleWithHTTP(t)
+	c.NATSConfig, c.Logger = g.file, slog.New(slog.NewTextHandler(&g.log, nil))
+	g.Node = clustertest.StartReady(t, c)
 	return g
 }
 

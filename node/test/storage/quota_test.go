@@ -1,39 +1,41 @@
-// Package quota_test checks Config.MaxDataBytes on running nodes.
-package quota_test
+package storage_test
 
 import (
 	"bytes"
-	"context"
 	"errors"
 	"fmt"
-	"io"
-	"net/http"
 	"runtime/debug"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node"
-	"github.com/watchcast/watchcast/node/nodetest"
+	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
 // keySize is what one key of these tests counts: 3 bytes of key, its value and 200 bytes.
 const keySize = 1000
 
-var value = make([]byte, keySize-200-3)
+var quotaValue = make([]byte, keySize-200-3)
 
-func key(i int) string { return fmt.Sprintf("k%02d", i) }
+func quotaKey(i int) string { return fmt.Sprintf("k%02d", i) }
 
 func roomFor(keys int64) func(*node.Config) {
 	return func(c *node.Config) { c.MaxDataBytes = keys * keySize }
 }
 
-func bounded(t *testing.T) context.Context {
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	t.Cleanup(cancel)
-	return ctx
+// startInMemory starts a single node with HTTP and without a disk, unless adjust changes that.
+func startInMemory(t *testing.T, adjust ...func(*node.Config)) *node.Node {
+	t.Helper()
+	c := clustertest.SingleInMemory(t)
+	clustertest.WithHTTP(&c)
+	for _, f := range adjust {
+		f(&c)
+	}
+	return clustertest.StartReady(t, c)
 }
 
 func clientOf(t *testing.T, n *node.Node) *nats.Client {
@@ -51,7 +53,7 @@ func fill(t *testing.T, n *node.Node, keys int) {
 	t.Helper()
 	client := clientOf(t, n)
 	for i := range keys {
-		if _, err := client.Put(bounded(t), key(i), value); err != nil {
+		if _, err := client.Put(wait.Bounded(t), quotaKey(i), quotaValue); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -64,67 +66,49 @@ func wantFull(t *testing.T, what string, err error) {
 	}
 }
 
-func request(t *testing.T, method, url, body string) (int, string) {
-	t.Helper()
-	req, err := http.NewRequestWithContext(bounded(t), method, url, strings.NewReader(body))
-	if err != nil {
-		t.Fatal(err)
-	}
-	resp, err := http.DefaultClient.Do(req)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer resp.Body.Close()
-	text, err := io.ReadAll(resp.Body)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return resp.StatusCode, string(text)
-}
-
 func TestEveryNodeRejectsGrowthWith507(t *testing.T) {
 	t.Parallel()
-	nodes := nodetest.Cluster(t, 3, roomFor(2))
+	nodes := clustertest.StartCluster(t, 3, clustertest.InMemory, clustertest.WithHTTP, roomFor(2))
 	fill(t, nodes[0], 2)
 	for _, n := range nodes {
-		_, err := clientOf(t, n).Put(bounded(t), "new", nil)
+		_, err := clientOf(t, n).Put(wait.Bounded(t), "new", nil)
 		wantFull(t, "over NATS", err)
 		if !errors.Is(err, &nats.Error{Code: nats.CodeQuotaExceeded}) {
 			t.Errorf("over NATS: %v; want code 507", err)
 		}
-		status, body := request(t, "PUT", n.HTTPURL()+"/v1/kv/new", "x")
-		if status != 507 || !strings.Contains(body, `"quota_exceeded"`) || !strings.Contains(body, "2000 of 2000 bytes") {
-			t.Errorf("over HTTP: %d %s", status, body)
+		resp := clustertest.Do(t, "PUT", n.HTTPURL()+"/v1/kv/new", "x")
+		if resp.Code != 507 || !strings.Contains(resp.Body, `"quota_exceeded"`) || !strings.Contains(resp.Body, "2000 of 2000 bytes") {
+			t.Errorf("over HTTP: %d %s", resp.Code, resp.Body)
 		}
 	}
 }
 
 func TestFullStoreServesEverythingButGrowth(t *testing.T) {
 	t.Parallel()
-	n, ctx := nodetest.Start(t, roomFor(3)), bounded(t)
+	n, ctx := startInMemory(t, roomFor(3)), wait.Bounded(t)
 	fill(t, n, 3)
 	before := n.Revision()
 	_, err := n.Put(ctx, "new", nil)
 	wantFull(t, "a put", err)
-	_, err = n.Batch(ctx, []node.Op{node.OpPut(key(0), nil), node.OpPut(key(3), value)})
+	_, err = n.Batch(ctx, []node.Op{node.OpPut(quotaKey(0), nil), node.OpPut(quotaKey(3), quotaValue)})
 	wantFull(t, "a batch", err)
 	if !errors.Is(err, node.ErrQuotaExceeded) || n.Revision() != before {
 		t.Errorf("%v, and the revision went from %d to %d", err, before, n.Revision())
 	}
 
-	w, err := n.WatchKey(ctx, key(0))
+	w, err := n.WatchKey(ctx, quotaKey(0))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer w.Stop()
 	client := clientOf(t, n)
-	_, overwrite := client.Put(ctx, key(0), value, nats.TTL(time.Hour))
-	renew := client.Renew(ctx, key(0), time.Hour)
-	_, get := client.Get(ctx, key(0))
+	_, overwrite := client.Put(ctx, quotaKey(0), quotaValue, nats.TTL(time.Hour))
+	renew := client.Renew(ctx, quotaKey(0), time.Hour)
+	_, get := client.Get(ctx, quotaKey(0))
 	_, watch := w.Next(ctx)
-	_, rename := n.Batch(ctx, []node.Op{node.OpPut(key(3), value), node.OpDelete(key(1))})
-	_, remove := client.Delete(ctx, key(2))
-	_, refill := client.Put(ctx, key(4), value)
+	_, rename := n.Batch(ctx, []node.Op{node.OpPut(quotaKey(3), quotaValue), node.OpDelete(quotaKey(1))})
+	_, remove := client.Delete(ctx, quotaKey(2))
+	_, refill := client.Put(ctx, quotaKey(4), quotaValue)
 	if err := errors.Join(overwrite, renew, get, watch, rename, remove, refill); err != nil {
 		t.Error(err)
 	}
@@ -132,17 +116,17 @@ func TestFullStoreServesEverythingButGrowth(t *testing.T) {
 
 func TestConcurrentWritersFillTheQuotaExactly(t *testing.T) {
 	t.Parallel()
-	n, ctx := nodetest.Start(t, roomFor(10), func(c *node.Config) { c.InMemory, c.DataDir = false, t.TempDir() }), bounded(t)
+	n, ctx := startInMemory(t, roomFor(10), func(c *node.Config) { c.InMemory, c.DataDir = false, t.TempDir() }), wait.Bounded(t)
 	for i := range 20 { // failed writes return their share
-		if _, err := n.Put(ctx, key(i), value, node.IfRevision(1)); !errors.Is(err, nats.ErrConflict) {
+		if _, err := n.Put(ctx, quotaKey(i), quotaValue, node.IfRevision(1)); !errors.Is(err, nats.ErrConflict) {
 			t.Fatal(err)
 		}
 	}
 	var writers sync.WaitGroup
 	for i := range 100 {
 		writers.Go(func() {
-			if _, err := n.Put(ctx, key(i), value); err != nil {
-				wantFull(t, key(i), err)
+			if _, err := n.Put(ctx, quotaKey(i), quotaValue); err != nil {
+				wantFull(t, quotaKey(i), err)
 			}
 		})
 	}
@@ -155,17 +139,17 @@ func TestConcurrentWritersFillTheQuotaExactly(t *testing.T) {
 // wantOverfull checks a node that holds 5 keys and has room for 2.
 func wantOverfull(t *testing.T, n *node.Node) {
 	t.Helper()
-	ctx := bounded(t)
+	ctx := wait.Bounded(t)
 	_, err := n.Put(ctx, "new", nil)
 	wantFull(t, "a put", err)
-	_, metrics := request(t, "GET", n.HTTPURL()+"/metrics", "")
+	_, metrics := clustertest.Fetch(t, "GET", n.HTTPURL()+"/metrics")
 	for _, line := range []string{`watchcast_data_bytes{node="node-1"} 5000`, `watchcast_data_limit_bytes{node="node-1"} 2000`} {
 		if !strings.Contains(metrics, line+"\n") {
 			t.Errorf("/metrics lacks %s", line)
 		}
 	}
-	_, shrink := n.Put(ctx, key(0), nil)
-	_, remove := n.Delete(ctx, key(1))
+	_, shrink := n.Put(ctx, quotaKey(0), nil)
+	_, remove := n.Delete(ctx, quotaKey(1))
 	if err := errors.Join(shrink, remove); err != nil {
 		t.Error(err)
 	}
@@ -175,23 +159,23 @@ func TestDataAboveTheQuotaOpens(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	onDisk := func(c *node.Config) { c.InMemory, c.DataDir = false, dir }
-	n := nodetest.Start(t, onDisk)
+	n := startInMemory(t, onDisk)
 	fill(t, n, 5)
 	if err := n.Close(); err != nil {
 		t.Fatal(err)
 	}
-	wantOverfull(t, nodetest.Start(t, onDisk, roomFor(2)))
+	wantOverfull(t, startInMemory(t, onDisk, roomFor(2)))
 }
 
 func TestBackupAboveTheQuotaIsRestored(t *testing.T) {
 	t.Parallel()
-	from, into := nodetest.Start(t), nodetest.Start(t, roomFor(2))
+	from, into := startInMemory(t), startInMemory(t, roomFor(2))
 	fill(t, from, 5)
 	var backup bytes.Buffer
-	if _, err := from.Backup(bounded(t), &backup); err != nil {
+	if _, err := from.Backup(wait.Bounded(t), &backup); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := into.Restore(bounded(t), &backup); err != nil {
+	if _, err := into.Restore(wait.Bounded(t), &backup); err != nil {
 		t.Fatal(err)
 	}
 	wantOverfull(t, into)
@@ -212,7 +196,7 @@ func TestDefaultsFollowTheMemoryLimit(t *testing.T) {
 		{memory: 128, want: 20, log: 32}, // with a ring of 16 MiB
 	} {
 		debug.SetMemoryLimit(c.memory * mib)
-		n := nodetest.Start(t, func(config *node.Config) {
+		n := startInMemory(t, func(config *node.Config) {
 			config.Ring.MaxBytes = c.ring * mib
 			if !c.inMemory {
 				config.InMemory, config.DataDir = false, t.TempDir()
@@ -229,7 +213,7 @@ func TestDefaultsFollowTheMemoryLimit(t *testing.T) {
 
 func TestNegativeQuotaIsRejected(t *testing.T) {
 	t.Parallel()
-	n, err := node.Start(bounded(t), node.Config{InMemory: true, NATS: "127.0.0.1:0", HTTP: node.Off, MaxDataBytes: -1})
+	n, err := node.Start(wait.Bounded(t), node.Config{InMemory: true, NATS: "127.0.0.1:0", HTTP: node.Off, MaxDataBytes: -1})
 	defer n.Close()
 	if !errors.Is(err, node.ErrConfig) || !strings.Contains(err.Error(), "MaxDataBytes is -1") {
 		t.Errorf("got %v", err)
