@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/internal/archive"
+	"github.com/watchcast/watchcast/node/internal/backups"
 	"github.com/watchcast/watchcast/node/internal/consensus"
 	"github.com/watchcast/watchcast/node/internal/lifecycle"
 )
@@ -95,7 +97,7 @@ func (n *Node) stored(ctx context.Context) (*fsm.Backup, uint64, error) {
 func (n *Node) writeBackup(ctx context.Context, b *fsm.Backup, out io.Writer) error {
 	ctx, cancel := n.untilClose(ctx)
 	defer cancel()
-	_, err := b.WriteTo(&untilWriter{ctx, out})
+	_, err := b.WriteTo(lifecycle.Writer(ctx, out))
 	return err
 }
 
@@ -107,28 +109,53 @@ func (n *Node) untilClose(ctx context.Context) (context.Context, func()) {
 	return ctx, func() { stop(); cancel(nil) }
 }
 
-// untilWriter is a writer that fails once ctx has ended.
-type untilWriter struct {
-	ctx context.Context
-	out io.Writer
+// Backups is what the node knows about the backups in Config.BackupDir. Another node may have made them.
+type Backups struct {
+	File  string    `json:"file"`            // name of the newest backup; empty: there is none
+	Time  time.Time `json:"time,omitzero"`   // when it was made
+	Saved time.Time `json:"saved,omitzero"`  // when it was last known to have every change
+	Error string    `json:"error,omitempty"` // why the last attempt has failed
 }
 
-func (w *untilWriter) Write(b []byte) (int, error) {
-	if w.ctx.Err() != nil {
-		return 0, context.Cause(w.ctx)
+// startBackups takes scheduled backups until the node closes, if it has a directory for them.
+func (n *Node) startBackups() {
+	c := &n.config
+	if c.BackupDir == "" {
+		return
 	}
-	return w.out.Write(b)
+	n.backups = backups.New(backupsNode{n}, n.machine, backups.Options{
+		Dir:    archive.Dir{Path: c.BackupDir, Node: c.ID},
+		Every:  c.BackupEvery,
+		Keep:   c.BackupKeep,
+		Logger: n.log,
+	})
+	n.life.Spawn("backups", n.backups.Run)
 }
 
-// untilReader is a reader that fails once ctx has ended.
-type untilReader struct {
-	ctx context.Context
-	in  io.Reader
-}
+// backupsNode implements [backups.Node].
+type backupsNode struct{ *Node }
 
-func (r *untilReader) Read(b []byte) (int, error) {
-	if r.ctx.Err() != nil {
-		return 0, context.Cause(r.ctx)
+func (n backupsNode) Linearize(ctx context.Context) error { return n.linearize(ctx) }
+
+func (n backupsNode) MemberIDs() (ids []string) {
+	for _, server := range n.servers() {
+		ids = append(ids, string(server.ID))
 	}
-	return r.in.Read(b)
+	return ids
+}
+
+func (n backupsNode) Capture() (*fsm.Backup, error) {
+	return settled(n.Node, func() (*fsm.Backup, error) { return n.machine.Backup(), nil })
+}
+
+func (n backupsNode) WriteBackup(ctx context.Context, b *fsm.Backup, out io.Writer) error {
+	return n.writeBackup(ctx, b, out)
+}
+
+func (n backupsNode) Reserve() (dir string, bytes int64) {
+	if n.dir == nil {
+		return "", 0
+	}
+	_, limit, snapshot := n.consensus.Compaction.LogSize()
+	return n.dir.Path, limit + 2*snapshot
 }

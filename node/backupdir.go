@@ -15,6 +15,7 @@ import (
 	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/node/internal/datadir"
 	"github.com/watchcast/watchcast/node/internal/errs"
+	"github.com/watchcast/watchcast/node/internal/lifecycle"
 	"github.com/watchcast/watchcast/node/internal/raftstore"
 )
 
@@ -67,7 +68,7 @@ func BackupDir(ctx context.Context, dir, scratch string, out io.Writer) (info Di
 	if info.Cluster.ID == "" {
 		return info, fmt.Errorf("%w %s: it has no state; has its node ever been a member of a cluster?", errs.ErrDataDir, dir)
 	}
-	_, err = b.WriteTo(&untilWriter{ctx, out})
+	_, err = b.WriteTo(lifecycle.Writer(ctx, out))
 	return info, err
 }
 

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/internal/textfile"
+	"github.com/watchcast/watchcast/node/internal/backups"
 	"github.com/watchcast/watchcast/node/internal/datadir"
 	"github.com/watchcast/watchcast/node/internal/errs"
 	"github.com/watchcast/watchcast/node/internal/transport"
@@ -45,7 +46,7 @@ func (c Config) Check() []error {
 	}
 	if c.BackupDir != "" {
 		if err := datadir.CheckExisting(c.BackupDir); err != nil {
-			wrong.add("%s: %w", errs.Field("BackupDir"), backupError(c.BackupDir, err))
+			wrong.add("%s: %w", errs.Field("BackupDir"), backups.DirError(c.BackupDir, err))
 		}
 	}
 	for i, err := range wrong {

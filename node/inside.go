@@ -23,6 +23,7 @@ func (n *Node) parts() inside.Parts {
 		Web:         n.web,
 		Publishing:  n.publishing,
 		Members:     n.members,
+		Backups:     n.backups,
 		Life:        n.life,
 		RestoreGate: &n.restore.gate,
 
@@ -39,9 +40,6 @@ func (n *Node) parts() inside.Parts {
 		Linearize: n.linearize,
 		Await:     n.await,
 		Install:   n.install,
-
-		BackupsFailing: n.backups.failing,
-		BackupDue:      n.backups.due,
 	}
 }
 

@@ -6,6 +6,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/node/internal/datadir"
 	"github.com/watchcast/watchcast/node/internal/transport"
 )
 
@@ -52,7 +54,7 @@ func newMetrics(n *Node) *metrics {
 	add(gauge, "snapshot_bytes", "Size of the newest snapshot; 0 if there is none.", func(s Status) float64 { return float64(s.Log.Snapshot) })
 	add(counter, "damaged_snapshots_total", "Snapshots that were found damaged on the disk.", func(s Status) float64 { return float64(s.Log.Damaged) })
 	add(gauge, "disk_free_bytes", "Bytes that the node can still write to the disk of its data directory; +Inf if it has none, or the system does not tell.", func(Status) float64 {
-		if free, err := freeSpace(n.config.DataDir); err == nil && !n.config.InMemory {
+		if free, err := datadir.FreeSpace(n.config.DataDir); err == nil && !n.config.InMemory {
 			return free
 		}
 		return math.Inf(1)
@@ -68,7 +70,7 @@ func newMetrics(n *Node) *metrics {
 		return float64(s.Backups.Saved.Unix())
 	})
 	add(gauge, "backup_failing", "1 if the last backup has failed or is overdue.", func(Status) float64 {
-		if n.backups.failing(time.Now()) {
+		if n.backups.Failing(time.Now()) {
 			return 1
 		}
 		return 0
@@ -125,4 +127,54 @@ func (m *metrics) Collect(ch chan<- prometheus.Metric) {
 	for follower, lag := range m.node.consensus.Lag() {
 		ch <- prometheus.MustNewConstMetric(m.lag, prometheus.GaugeValue, float64(lag), follower)
 	}
+}
+
+// dispatchMetrics are the histograms of Config.DetailedMetrics.
+type dispatchMetrics struct {
+	events, offers, took, age prometheus.Histogram
+}
+
+func newDispatchMetrics(id string) *dispatchMetrics {
+	histogram := func(name, help string, first float64, buckets int) prometheus.Histogram {
+		return prometheus.NewHistogram(prometheus.HistogramOpts{
+			Name:        "watchcast_dispatch_" + name,
+			Help:        help,
+			ConstLabels: prometheus.Labels{"node": id},
+			Buckets:     prometheus.ExponentialBuckets(first, 4, buckets),
+		})
+	}
+	return &dispatchMetrics{
+		events: histogram("read_events", "Events delivered from one read of the ring.", 1, 7),
+		offers: histogram("read_offers", "Events offered to in-process watchers from one read of the ring, counted once for each watcher.", 1, 11),
+		took:   histogram("read_seconds", "Time to deliver the events of one read of the ring.", 1e-6, 11),
+		age:    histogram("age_seconds", "Time from the leader's append to delivery, of the oldest event in a read; it compares the clocks of two nodes.", 16e-6, 11),
+	}
+}
+
+// observe is called in the dispatcher's goroutine, once for each read of the ring.
+func (m *dispatchMetrics) observe(d fanout.Delivery) {
+	m.events.Observe(float64(d.Events))
+	m.offers.Observe(float64(d.Offers))
+	m.took.Observe(d.Took.Seconds())
+	if d.Age > 0 {
+		m.age.Observe(d.Age.Seconds())
+	}
+}
+
+// Describe implements [prometheus.Collector].
+func (m *dispatchMetrics) Describe(ch chan<- *prometheus.Desc) {
+	for _, h := range m.all() {
+		h.Describe(ch)
+	}
+}
+
+// Collect implements [prometheus.Collector].
+func (m *dispatchMetrics) Collect(ch chan<- prometheus.Metric) {
+	for _, h := range m.all() {
+		h.Collect(ch)
+	}
+}
+
+func (m *dispatchMetrics) all() []prometheus.Histogram {
+	return []prometheus.Histogram{m.events, m.offers, m.took, m.age}
 }

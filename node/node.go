@@ -16,6 +16,7 @@ import (
 	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/internal/logging"
 	"github.com/watchcast/watchcast/nats/service"
+	"github.com/watchcast/watchcast/node/internal/backups"
 	"github.com/watchcast/watchcast/node/internal/broker"
 	"github.com/watchcast/watchcast/node/internal/consensus"
 	"github.com/watchcast/watchcast/node/internal/datadir"
@@ -51,8 +52,8 @@ type Node struct {
 	stale       atomic.Bool    // the node may lack changes; see noteStale
 	upgrading   consensus.Turn // held by who raises the format of the log
 	renewals    renewals
-	writes      *writelog.Log // nil without Config.WriteLog
-	backups     *schedule     // nil without Config.BackupDir
+	writes      *writelog.Log     // nil without Config.WriteLog
+	backups     *backups.Schedule // nil without Config.BackupDir
 
 	members *membership.Members
 	life    *lifecycle.Life

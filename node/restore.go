@@ -66,7 +66,7 @@ func (n *Node) Restore(ctx context.Context, in io.Reader) (Restored, error) {
 func (n *Node) receive(ctx context.Context, in io.Reader) (b *fsm.Backup, err error) {
 	ctx, cancel := n.untilClose(ctx)
 	defer cancel()
-	s, err := n.dir.Receive(&untilReader{ctx, in}, n.config.MaxRestoreBytes)
+	s, err := n.dir.Receive(lifecycle.Reader(ctx, in), n.config.MaxRestoreBytes)
 	if err != nil {
 		return nil, err
 	}
@@ -76,7 +76,7 @@ func (n *Node) receive(ctx context.Context, in io.Reader) (b *fsm.Backup, err er
 
 // readBackup reads a backup that is to be restored.
 func readBackup(ctx context.Context, in io.Reader) (*fsm.Backup, error) {
-	b, err := fsm.ReadBackup(&untilReader{ctx, in})
+	b, err := fsm.ReadBackup(lifecycle.Reader(ctx, in))
 	if err != nil {
 		return nil, err
 	}

@@ -74,7 +74,7 @@ func (n *Node) Status() Status {
 		NATS:     n.NATSURL(),
 		Events:   n.registry.Stats(),
 		Slow:     n.broker.SlowClients(),
-		Backups:  n.backups.status(),
+		Backups:  (*Backups)(n.backups.Status()),
 	}
 	s.Clients.Connected, s.Clients.Limit = n.broker.Clients()
 	s.Log.Weight, s.Log.Limit, s.Log.Snapshot = n.consensus.Compaction.LogSize()

@@ -11,6 +11,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/node/internal/backups"
 	"github.com/watchcast/watchcast/node/internal/broker"
 	"github.com/watchcast/watchcast/node/internal/consensus"
 	"github.com/watchcast/watchcast/node/internal/datadir"
@@ -47,6 +48,7 @@ type Parts struct {
 	Web         *httpapi.Server // nil if HTTP is off
 	Publishing  *publishing.Publishing
 	Members     *membership.Members
+	Backups     *backups.Schedule // nil without Config.BackupDir
 	Life        *lifecycle.Life
 	RestoreGate *consensus.Gate // closed while a restore holds back writes
 
@@ -62,9 +64,6 @@ type Parts struct {
 	Linearize func(context.Context) error                                      // waits until the node has applied every acknowledged write
 	Await     func(ctx context.Context, revision uint64) error                 // waits as a stale read for this revision does
 	Install   func(b *fsm.Backup, revision uint64, settle time.Duration) error // the last step of a restore
-
-	BackupsFailing func(time.Time) bool
-	BackupDue      func() time.Time
 }
 
 var (

@@ -3,7 +3,6 @@ package access_test
 import (
 	"log/slog"
 	"net/http"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -35,17 +34,7 @@ func grantStart(t *testing.T, permissions string) *grantNode {
 }
 
 func (g *grantNode) permit(permissions string) {
-	grantReplaceFile(g.t, g.file, `authorization { users = [{user: admin, password: p}, {user: u, password: p, permissions: `+permissions+`}] }`)
-}
-
-func grantReplaceFile(t *testing.T, file, text string) {
-	t.Helper()
-	if err := os.WriteFile(file+".new", []byte(text), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.Rename(file+".new", file); err != nil {
-		t.Fatal(err)
-	}
+	replace(g.t, g.file, `authorization { users = [{user: admin, password: p}, {user: u, password: p, permissions: `+permissions+`}] }`)
 }
 
 func (g *grantNode) connect(user string) *natsgo.Conn {

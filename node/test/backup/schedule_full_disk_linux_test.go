@@ -23,7 +23,7 @@ func TestBackupScheduleFullDisk(t *testing.T) {
 	wantFailure := func(text string) {
 		t.Helper()
 		wait.Eventually(t, "the status says: "+text, func() bool { return strings.Contains(n.Status().Backups.Error, text) })
-		if !clustertest.Inside(n).BackupsFailing(time.Now()) {
+		if !clustertest.Inside(n).Backups.Failing(time.Now()) {
 			t.Error("the metric does not say that backups fail")
 		}
 	}
@@ -37,7 +37,7 @@ func TestBackupScheduleFullDisk(t *testing.T) {
 	clustertest.WantLarge(t, n, revisions)
 	disk.MakeRoom()
 	wait.Eventually(t, "there is a backup", func() bool { return len(backupsIn(t, config.BackupDir)) > 0 && n.Status().Backups.Error == "" })
-	if clustertest.Inside(n).BackupsFailing(time.Now()) {
+	if clustertest.Inside(n).Backups.Failing(time.Now()) {
 		t.Error("the metric says that backups fail")
 	}
 }

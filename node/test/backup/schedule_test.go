@@ -75,7 +75,7 @@ func TestBackupSchedule(t *testing.T) {
 
 	saved := n.Status().Backups.Saved
 	wait.Eventually(t, "two more periods are over", func() bool { return n.Status().Backups.Saved.After(saved.Add(2 * time.Second)) })
-	if s := n.Status().Backups; s.File != first || s.Error != "" || clustertest.Inside(n).BackupsFailing(time.Now()) {
+	if s := n.Status().Backups; s.File != first || s.Error != "" || clustertest.Inside(n).Backups.Failing(time.Now()) {
 		t.Errorf("without a change the status is %+v; want the file %s", s, first)
 	}
 
@@ -156,7 +156,7 @@ func TestBackupScheduleAfterRestart(t *testing.T) {
 
 	n = clustertest.StartReady(t, config)
 	wait.Eventually(t, "the node knows the backup", func() bool { return n.Status().Backups.File == first.Name() })
-	if due := clustertest.Inside(n).BackupDue(); !due.Equal(first.Time.Add(time.Hour)) {
+	if due := clustertest.Inside(n).Backups.Due(); !due.Equal(first.Time.Add(time.Hour)) {
 		t.Errorf("the next backup is due at %v; the last one is from %v", due, first.Time)
 	}
 	clustertest.Stop(t, n)

@@ -1,4 +1,4 @@
-package node
+package backups
 
 import (
 	"context"
@@ -13,7 +13,7 @@ import (
 func TestBackupScheduleHungDisk(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s := &schedule{node: &Node{log: slog.New(slog.DiscardHandler), config: Config{BackupEvery: time.Hour}}, began: time.Now()}
+		s := New(nil, nil, Options{Every: time.Hour, Logger: slog.New(slog.DiscardHandler)})
 		ctx, cancel := context.WithCancel(t.Context())
 		moves, ended := make(chan struct{}), make(chan struct{})
 		go func() {
@@ -21,13 +21,13 @@ func TestBackupScheduleHungDisk(t *testing.T) {
 			close(ended)
 		}()
 		time.Sleep(time.Hour - 1)
-		if s.failing(time.Now()) {
+		if s.Failing(time.Now()) {
 			t.Error("it counts as hung before a period is over")
 		}
 		time.Sleep(time.Nanosecond)
 		synctest.Wait()
-		if !s.failing(time.Now()) || !strings.Contains(s.status().Error, "check whether its disk hangs") {
-			t.Errorf("after a period the status is %+v", s.status())
+		if !s.Failing(time.Now()) || !strings.Contains(s.Status().Error, "check whether its disk hangs") {
+			t.Errorf("after a period the status is %+v", s.Status())
 		}
 		cancel()
 		<-ended

@@ -69,7 +69,7 @@ func TestMemberNeedsACommonSecret(t *testing.T) {
 	ctx := natstest.Context(t)
 	first, second := secretConfig(t, "n1", secretOld, &log), secretConfig(t, "n2", secretOld, &log)
 	first.ClusterSecret, first.ClusterSecretFile = "", filepath.Join(t.TempDir(), "secrets")
-	grantReplaceFile(t, first.ClusterSecretFile, secretOld)
+	replace(t, first.ClusterSecretFile, secretOld)
 	leader := nodetest.Start(t, func(c *node.Config) { *c = first })
 	second.Join, second.JoinRoutes, second.Nonvoter = first.Raft, []string{first.Routes}, true
 	member, err := secretStart(t, second)
@@ -101,7 +101,7 @@ func TestMemberNeedsACommonSecret(t *testing.T) {
 		}
 		return false
 	})
-	grantReplaceFile(t, first.ClusterSecretFile, secretOld+"\n"+secretNew)
+	replace(t, first.ClusterSecretFile, secretOld+"\n"+secretNew)
 	natstest.Eventually(t, ctx, "the member catches up", caughtUp)
 }
 
@@ -114,7 +114,7 @@ func TestUnencryptedRaftBypassesLoginsWarning(t *testing.T) {
 		t.Errorf("HTTP needs no login, but the warnings are %q", got)
 	}
 	c.HTTPTokenFile = filepath.Join(t.TempDir(), "token")
-	grantReplaceFile(t, c.HTTPTokenFile, "a-token-of-sixteen-bytes")
+	replace(t, c.HTTPTokenFile, "a-token-of-sixteen-bytes")
 	if got := c.Warnings(); len(got) != 1 || !strings.Contains(got[0], warning) {
 		t.Errorf("warnings %q", got)
 	}

@@ -1,0 +1,304 @@
+// Package backups takes a node's scheduled backups and deletes old ones.
+//
+// Each node with a backup directory makes sure that it holds a recent backup, so nodes with their own
+// directories keep a copy each. Nodes that share a directory take turns: the first one takes the
+// backup, and the others find it. The leader comes last, because it is the busiest.
+package backups
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"path/filepath"
+	"sync"
+	"time"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/internal/archive"
+	"github.com/watchcast/watchcast/node/internal/lifecycle"
+)
+
+const (
+	catchUpLimit = 10 * time.Second // limit for catching up with the leader
+	retryPause   = time.Minute      // longest pause after a failure; also the least time that a backup is allowed
+	emptyPause   = time.Second      // pause before the next look at a new cluster without keys
+	turnPause    = 10 * time.Second // longest pause between the turns of two nodes
+	hungPatience = time.Second      // how long Run waits for a hung disk once its context is done
+)
+
+// Node is what a schedule needs from its node.
+type Node interface {
+	ID() string
+	Leader() string
+	MemberIDs() []string
+	WaitReady(context.Context) error
+	// Linearize waits until the node has applied every write that was acknowledged before the call.
+	Linearize(context.Context) error
+	// Capture returns the current state. It fails during a restore.
+	Capture() (*fsm.Backup, error)
+	// WriteBackup writes b to out, and stops early if the node closes.
+	WriteBackup(ctx context.Context, b *fsm.Backup, out io.Writer) error
+	// Reserve returns the data directory, or "", and the free space that its log and snapshots need.
+	Reserve() (dir string, bytes int64)
+}
+
+// Options configures a [Schedule].
+type Options struct {
+	Dir    archive.Dir
+	Every  time.Duration // time between two backups
+	Keep   int           // number of backups to keep
+	Logger *slog.Logger
+}
+
+// Status describes the backups in the directory. Its fields are documented at node.Backups.
+type Status struct {
+	File  string
+	Time  time.Time
+	Saved time.Time
+	Error string
+}
+
+// Schedule takes backups of a node. Any goroutine may call its methods.
+type Schedule struct {
+	node    Node
+	machine *fsm.FSM
+	options Options
+	began   time.Time
+
+	mu    sync.Mutex
+	state Status
+}
+
+// New returns a schedule for a node and its state machine. It does nothing until [Schedule.Run].
+func New(node Node, machine *fsm.FSM, o Options) *Schedule {
+	return &Schedule{node: node, machine: machine, options: o, began: time.Now()}
+}
+
+// Run takes backups until ctx is done.
+func (s *Schedule) Run(ctx context.Context) {
+	s.node.WaitReady(ctx) // after an error the first round tells the reason
+	for ctx.Err() == nil {
+		next, err := s.attempt(ctx, s.round)
+		if ctx.Err() != nil {
+			return
+		}
+		s.report(err)
+		if err != nil {
+			next = time.Now().Add(min(s.options.Every, retryPause))
+		}
+		lifecycle.Pause(ctx, time.Until(next))
+	}
+}
+
+// attempt calls round. If the disk hangs, it reports that, and does not wait for the disk once ctx has ended.
+func (s *Schedule) attempt(ctx context.Context, round func(context.Context) (time.Time, error)) (next time.Time, err error) {
+	type result struct {
+		next time.Time
+		err  error
+	}
+	ended := make(chan result, 1)
+	go func() {
+		next, err := round(ctx)
+		ended <- result{next, err}
+	}()
+	limit := max(s.options.Every, retryPause)
+	for late := time.After(limit); ctx.Err() == nil; {
+		select {
+		case r := <-ended:
+			return r.next, r.err
+		case <-late:
+			s.report(fmt.Errorf("a backup in %s takes longer than %v; check whether its disk hangs", s.options.Dir.Path, limit))
+		case <-ctx.Done():
+		}
+	}
+	select {
+	case <-ended:
+	case <-time.After(hungPatience):
+		s.options.Logger.Warn("left an unfinished backup, because its disk hangs", "directory", s.options.Dir.Path)
+	}
+	return next, ctx.Err()
+}
+
+// round makes a backup if one is due, and returns when to look again.
+func (s *Schedule) round(ctx context.Context) (next time.Time, err error) {
+	if err := s.catchUp(ctx); err != nil { // a node that has just joined does not know its cluster yet
+		return next, err
+	}
+	cluster, _ := s.machine.Cluster()
+	end := time.Now().Add(s.options.Every)
+	last, old, err := s.look(cluster.ID, end)
+	if turn := s.turn(); err == nil && turn > 0 && !time.Now().Before(s.Due()) {
+		lifecycle.Pause(ctx, turn)
+		last, old, err = s.look(cluster.ID, end)
+	}
+	if err != nil {
+		return next, DirError(s.options.Dir.Path, err)
+	}
+	if err = s.options.Dir.Remove(old); err != nil { // which is no reason to make no new backup
+		err = DirError(s.options.Dir.Path, err)
+	}
+	if next = s.Due(); time.Now().Before(next) {
+		return next, err
+	}
+	if err := s.catchUp(ctx); err != nil {
+		return next, err
+	}
+	b, err := s.node.Capture()
+	if err != nil {
+		return next, err
+	}
+	now := time.Now()
+	if s.has(last, now) {
+		return s.Due(), nil
+	}
+	if last.Revision == 0 && b.Info().Keys == 0 { // perhaps the keys of an older cluster are about to be restored
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.state.Saved = now
+		return now.Add(emptyPause), nil
+	}
+	if err := s.checkRoom(ctx, b); err != nil {
+		return next, err
+	}
+	made := archive.New(b.Info(), now)
+	err = s.options.Dir.Add(made, func(out io.Writer) error { return s.node.WriteBackup(ctx, b, out) }, func(in io.Reader) error {
+		if _, err := io.Copy(io.Discard, fsm.Checked(lifecycle.Reader(ctx, in))); err != nil {
+			return err
+		}
+		if newest, _, err := s.look(cluster.ID, end); err != nil || newest != last {
+			return errors.Join(errNotFirst, err)
+		}
+		return nil
+	})
+	if err != nil && !errors.Is(err, errNotFirst) {
+		return next, DirError(s.options.Dir.Path, err)
+	}
+	if err == nil {
+		s.options.Logger.Info("made a backup", "file", filepath.Join(s.options.Dir.Path, made.Name()), "keys", b.Info().Keys)
+	}
+	return time.Now(), nil // the next round finds the new backup
+}
+
+var errNotFirst = errors.New("another node has made a backup meanwhile")
+
+// look returns the newest backup, and those to remove: the ones beyond Options.Keep, and second backups of a
+// state, which two nodes make if both have found none at the same moment.
+func (s *Schedule) look(cluster string, end time.Time) (last archive.Backup, old []archive.Backup, err error) {
+	all, err := s.options.Dir.List(cluster, end)
+	if err != nil {
+		return last, nil, err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(all) == 0 {
+		s.state = Status{Saved: s.state.Saved, Error: s.state.Error}
+		return last, nil, nil
+	}
+	var kept []archive.Backup
+	for _, b := range all {
+		if len(kept) > 0 && kept[len(kept)-1].Revision == b.Revision {
+			old = append(old, b)
+		} else {
+			kept = append(kept, b)
+		}
+	}
+	last = kept[len(kept)-1]
+	if name := last.Name(); name != s.state.File {
+		s.state = Status{File: name, Time: last.Time, Saved: last.Time, Error: s.state.Error}
+	}
+	return last, append(old, kept[:max(0, len(kept)-s.options.Keep)]...), nil
+}
+
+// Due returns when the next backup is due.
+func (s *Schedule) Due() time.Time {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.state.File == "" {
+		return time.Time{}
+	}
+	return s.state.Saved.Add(s.options.Every)
+}
+
+// turn returns how long this node leaves a backup that is due to the nodes before it.
+func (s *Schedule) turn() time.Duration {
+	id, leader, before := s.node.ID(), s.node.Leader(), 0
+	for _, other := range s.node.MemberIDs() {
+		if other != id && other != leader && (other < id || leader == id) {
+			before++
+		}
+	}
+	return time.Duration(before) * min(s.options.Every/10, turnPause)
+}
+
+// catchUp waits until the state has every write that was acknowledged before the call, whichever node leads.
+func (s *Schedule) catchUp(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, catchUpLimit)
+	defer cancel()
+	if err := s.node.Linearize(ctx); err != nil {
+		return fmt.Errorf("the state of this node may not be current: %w; watchcast backup --stale saves it as it is", err)
+	}
+	return nil
+}
+
+// has reports whether no key has changed since the newest backup. now is when the state was current.
+func (s *Schedule) has(last archive.Backup, now time.Time) bool {
+	everything, err := fanout.PatternFilter(">")
+	if err != nil || last.Revision == 0 {
+		return false
+	}
+	changes, err := s.machine.Since(everything, last.Revision)
+	if err != nil {
+		return false
+	}
+	for range changes.All() {
+		return false
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.state.Saved = now
+	return true
+}
+
+// report records the result of an attempt. It logs the first of several failures.
+func (s *Schedule) report(err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	failed := s.state.Error != ""
+	s.state.Error = ""
+	switch {
+	case err != nil:
+		s.state.Error = err.Error()
+		if !failed {
+			s.options.Logger.Warn("no backup was made, trying again", "error", err)
+		}
+	case failed:
+		s.options.Logger.Info("backups are made again", "directory", s.options.Dir.Path)
+	}
+}
+
+// Status returns what the node knows about its backups, or nil if it makes none.
+func (s *Schedule) Status() *Status {
+	if s == nil {
+		return nil
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	state := s.state
+	return &state
+}
+
+// Failing reports whether the last attempt has failed, or whether there was none for two periods.
+func (s *Schedule) Failing(now time.Time) bool {
+	if s == nil {
+		return false
+	}
+	state := s.Status()
+	saved := state.Saved
+	if saved.Before(s.began) {
+		saved = s.began
+	}
+	return state.Error != "" || now.Sub(saved) > 2*s.options.Every+retryPause
+}

@@ -1,0 +1,36 @@
+package lifecycle
+
+import (
+	"context"
+	"io"
+)
+
+// Reader returns a reader that fails with the cause of ctx once ctx is done.
+func Reader(ctx context.Context, in io.Reader) io.Reader { return &reader{ctx, in} }
+
+// Writer returns a writer that fails with the cause of ctx once ctx is done.
+func Writer(ctx context.Context, out io.Writer) io.Writer { return &writer{ctx, out} }
+
+type reader struct {
+	ctx context.Context
+	in  io.Reader
+}
+
+func (r *reader) Read(b []byte) (int, error) {
+	if r.ctx.Err() != nil {
+		return 0, context.Cause(r.ctx)
+	}
+	return r.in.Read(b)
+}
+
+type writer struct {
+	ctx context.Context
+	out io.Writer
+}
+
+func (w *writer) Write(b []byte) (int, error) {
+	if w.ctx.Err() != nil {
+		return 0, context.Cause(w.ctx)
+	}
+	return w.out.Write(b)
+}
