@@ -1,6 +1,7 @@
 package fanout
 
 import (
+	"context"
 	"errors"
 	"testing"
 	"testing/synctest"
@@ -228,17 +229,16 @@ func TestProgressBesideALongSpin(t *testing.T) {
 		t.Fatal(err)
 	}
 	h := &harness{ring: ring, registry: newTestRegistry(t, RegistryOptions{})}
-	h.newDispatcher(t, DispatcherOptions{Spin: time.Second, ProgressInterval: 5 * time.Millisecond})
+	h.newDispatcher(t, DispatcherOptions{ProgressInterval: 5 * time.Millisecond})
+	h.dispatcher.cursor.spin = time.Hour // longer than MaxSpin, so that only a tick can end it
 	h.run(t)
 	w := h.watchKey(t, "a", WithProgress())
 	h.put("b")
-	begun := time.Now()
+	ctx, cancel := context.WithTimeoutCause(t.Context(), patience, errors.New("the tick was not noticed"))
+	defer cancel()
 	for range 10 {
-		if _, err := w.Next(t.Context()); err != nil {
+		if _, err := w.Next(ctx); err != nil {
 			t.Fatal(err)
 		}
-	}
-	if took := time.Since(begun); took > 5*time.Second {
-		t.Errorf("ten times took %v", took)
 	}
 }

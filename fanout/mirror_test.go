@@ -10,6 +10,7 @@ import (
 	"runtime"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
@@ -215,20 +216,7 @@ func TestMirrorWaits(t *testing.T) {
 			t.Fatalf("after change %d the mirror has %v", i, got)
 		}
 	}
-	revision := uint64(0)
-	began := time.Now()
-	for range 5 { // the usual interval for progress is a second
-		var err error
-		if revision, err = b.Put("b", nil); err == nil {
-			err = m.Wait(t.Context(), revision)
-		}
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
-	if d := time.Since(began); d > 2*time.Second {
-		t.Errorf("five times it takes %v to learn that nothing has changed", d)
-	}
+	revision := m.State().Revision()
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	if err := m.Wait(ctx, revision+1); !errors.Is(err, context.Canceled) {
@@ -238,6 +226,29 @@ func TestMirrorWaits(t *testing.T) {
 	if err := m.Wait(t.Context(), revision+1); !errors.Is(err, fanout.ErrClosed) {
 		t.Errorf("waiting at a closed bus: %v", err)
 	}
+}
+
+// TestMirrorWaitsForNoTick checks that Wait returns after a write outside the pattern without waiting for the next
+// progress interval.
+func TestMirrorWaitsForNoTick(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		b := newBus(t, fanout.BusOptions{})
+		m := mirrorOf(t, b, "a.*")
+		began := time.Now()
+		for range 5 {
+			revision, err := b.Put("b", nil)
+			if err == nil {
+				err = m.Wait(t.Context(), revision)
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+		if took := time.Since(began); took >= fanout.DefaultProgressInterval {
+			t.Errorf("five waits took %v", took)
+		}
+	})
 }
 
 // TestChangesWithoutContext: a loop whose context has ended does not run at all.

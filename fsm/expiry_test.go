@@ -228,20 +228,23 @@ func ticking(t tester, keys int) (tick func()) {
 	}
 }
 
+// fastest returns the shortest time of many calls. Load on the machine does not affect it, as long as one call
+// runs without being preempted.
+func fastest(f func()) time.Duration {
+	least := time.Duration(math.MaxInt64)
+	for range 200 {
+		begun := time.Now()
+		f()
+		least = min(least, time.Since(begun))
+	}
+	return least
+}
+
 // TestTickScansNothing: an expire command takes about as long with three hundred times as many
 // keys. If it visited each key, it would take hundreds of times as long.
 func TestTickScansNothing(t *testing.T) {
 	few, many := ticking(t, 1000), ticking(t, 300_000)
-	least := func(tick func()) time.Duration {
-		least := time.Duration(math.MaxInt64)
-		for range 200 {
-			begun := time.Now()
-			tick()
-			least = min(least, time.Since(begun))
-		}
-		return least
-	}
-	if one, other := least(few), least(many); other > 20*one {
+	if one, other := fastest(few), fastest(many); other > 20*one {
 		t.Errorf("a tick takes %v with 1,000 keys and %v with 300,000", one, other)
 	}
 }

@@ -68,46 +68,41 @@ func TestOutlineModel(t *testing.T) {
 	})
 }
 
-// TestOutlineOfManyKeys: neither the copy of the keys, during which no command can be applied, nor a page of
-// branches takes longer when there are many keys. The limits leave room for a busy machine: an idle one needs a
-// hundredth.
+// TestOutlineOfManyKeys checks that neither the copy of the keys, which blocks commands, nor a page of branches
+// visits every key. If one did, it would take hundreds of times as long with 2,000 times as many keys.
 func TestOutlineOfManyKeys(t *testing.T) {
-	const regions, services, keys = 100, 100, 20
-	m := New(Options{})
-	for region := range regions {
-		for service := range services {
+	const regions = 100
+	measure := func(keys int) (copying, paging time.Duration) {
+		m := New(Options{})
+		for region := range regions {
 			for key := range keys {
-				m.store.entries.set(&Entry{Key: fmt.Sprintf("region-%02d.service-%02d.key-%02d", region, service, key), Revision: 1})
+				m.store.entries.set(&Entry{Key: fmt.Sprintf("region-%02d.service-%02d.key-%02d", region, key/20, key%20), Revision: 1})
 			}
 		}
-	}
-	fastest := func(what string, limit time.Duration, f func()) {
-		t.Helper()
-		best := time.Hour
-		for range 20 {
-			begun := time.Now()
-			f()
-			best = min(best, time.Since(begun))
-		}
-		t.Logf("%s takes %v", what, best)
-		if best > limit {
-			t.Errorf("%s takes %v; the limit is %v", what, best, limit)
-		}
-	}
-	var o Outline
-	fastest("the copy", 100*time.Microsecond, func() { o = m.Outline() })
-	fastest("a page of branches", 50*time.Millisecond, func() {
-		found := 0
-		for b := range o.Branches("", "") {
-			if found++; b.Keys != services*keys {
-				t.Fatalf("%s has %d keys, want %d", b.Prefix, b.Keys, services*keys)
+		var o Outline
+		copying = fastest(func() { o = m.Outline() })
+		paging = fastest(func() {
+			found := 0
+			for b := range o.Branches("", "") {
+				if found++; b.Keys != keys {
+					t.Fatalf("%s has %d keys, want %d", b.Prefix, b.Keys, keys)
+				}
 			}
+			if found != regions {
+				t.Fatalf("%d branches, want %d", found, regions)
+			}
+		})
+		if n := o.Len(""); n != regions*keys {
+			t.Errorf("there are %d keys, want %d", n, regions*keys)
 		}
-		if found != regions {
-			t.Fatalf("%d branches, want %d", found, regions)
-		}
-	})
-	if n := o.Len(""); n != regions*services*keys {
-		t.Errorf("there are %d keys", n)
+		return copying, paging
+	}
+	copyFew, pageFew := measure(1)
+	copyMany, pageMany := measure(2000)
+	if copyMany > 20*copyFew {
+		t.Errorf("the copy takes %v with 100 keys and %v with 200,000", copyFew, copyMany)
+	}
+	if pageMany > 20*pageFew {
+		t.Errorf("a page takes %v with 100 keys and %v with 200,000", pageFew, pageMany)
 	}
 }

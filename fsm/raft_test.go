@@ -48,7 +48,8 @@ func startRaftOn(t *testing.T, transport raft.Transport, machine raft.FSM, log *
 	return r
 }
 
-// joinRaft starts a server that knows only the other servers in its log.
+// joinRaft starts a server that knows only the other servers in its log. Use several servers only inside
+// synctest.Test: in real time, a slow disk makes requests between them time out.
 func joinRaft(t *testing.T, id raft.ServerID, transport raft.Transport, machine raft.FSM, log *raft.InmemStore, files raft.SnapshotStore) *raft.Raft {
 	t.Helper()
 	r, err := raft.NewRaft(testConfig(id), machine, log, log, files, transport)

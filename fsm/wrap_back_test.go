@@ -9,6 +9,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
@@ -42,41 +43,43 @@ func snapshotFiles(t *testing.T) raft.SnapshotStore {
 // TestWrapSnapshotTwice: Raft sends a snapshot again if the answer was lost. Then the second Reset
 // has the revision of the next entry, and watchers still learn of that entry.
 func TestWrapSnapshotTwice(t *testing.T) {
-	_, there := raft.NewInmemTransport("")
-	here, transport := raft.NewInmemTransport("")
-	there.Connect(here, transport)
-	transport.Connect(there.LocalAddr(), there)
-	network := &lossyTransport{InmemTransport: there}
-	leader := startRaftOn(t, network, newLedger(), raft.NewInmemStore(), snapshotFiles(t))
+	synctest.Test(t, func(t *testing.T) {
+		_, there := raft.NewInmemTransport("")
+		here, transport := raft.NewInmemTransport("")
+		there.Connect(here, transport)
+		transport.Connect(there.LocalAddr(), there)
+		network := &lossyTransport{InmemTransport: there}
+		leader := startRaftOn(t, network, newLedger(), raft.NewInmemStore(), snapshotFiles(t))
 
-	inner := newLedger()
-	f, ring := wrapLedger(t, inner, postings)
-	w := watchAll(t, ring, 0)
-	joinRaft(t, "n2", transport, f, raft.NewInmemStore(), snapshotFiles(t))
-	if err := leader.AddNonvoter("n2", here, 0, 0).Error(); err != nil {
-		t.Fatal(err)
-	}
-	_, seen := apply(t, leader, "a=1")
-	wantLines(t, next(t, w, 1), fmt.Sprintf(`%d put a=1 was "" of 0`, seen))
+		inner := newLedger()
+		f, ring := wrapLedger(t, inner, postings)
+		w := watchAll(t, ring, 0)
+		joinRaft(t, "n2", transport, f, raft.NewInmemStore(), snapshotFiles(t))
+		if err := leader.AddNonvoter("n2", here, 0, 0).Error(); err != nil {
+			t.Fatal(err)
+		}
+		_, seen := apply(t, leader, "a=1")
+		wantLines(t, next(t, w, 1), fmt.Sprintf(`%d put a=1 was "" of 0`, seen))
 
-	there.Disconnect(here)
-	apply(t, leader, "a=2")
-	if err := leader.Snapshot().Error(); err != nil {
-		t.Fatal(err)
-	}
-	there.Connect(here, transport)
-	nextUntil(t, w, fmt.Sprintf(`%d reset`, seen+2))
-	if !network.lost.Load() {
-		t.Fatal("no answer was lost")
-	}
-	apply(t, leader, "a=3") // at the revision seen+2
-	nextUntil(t, w, fmt.Sprintf(`%d reset`, seen+3))
-	if values := inner.state(); values["a"] != "3" {
-		t.Errorf("a is %q when the reset is received", values["a"])
-	}
-	// Entries that change nothing also take indexes, so the log catches up.
-	_, last := apply(t, leader, "", "a=4")
-	wantLines(t, next(t, w, 1), fmt.Sprintf(`%d put a=4 was "3" of 0`, last))
+		there.Disconnect(here)
+		apply(t, leader, "a=2")
+		if err := leader.Snapshot().Error(); err != nil {
+			t.Fatal(err)
+		}
+		there.Connect(here, transport)
+		nextUntil(t, w, fmt.Sprintf(`%d reset`, seen+2))
+		if !network.lost.Load() {
+			t.Fatal("no answer was lost")
+		}
+		apply(t, leader, "a=3") // at the revision seen+2
+		nextUntil(t, w, fmt.Sprintf(`%d reset`, seen+3))
+		if values := inner.state(); values["a"] != "3" {
+			t.Errorf("a is %q when the reset is received", values["a"])
+		}
+		// Entries that change nothing also take indexes, so the log catches up.
+		_, last := apply(t, leader, "", "a=4")
+		wantLines(t, next(t, w, 1), fmt.Sprintf(`%d put a=4 was "3" of 0`, last))
+	})
 }
 
 // nextUntil receives Resets and Lagged events up to the given Reset.
@@ -150,42 +153,44 @@ func TestWrapGoesBackUnderRaft(t *testing.T) {
 		"batching": {&batches{ledger: newLedger()}, `8 reset`, []string{`11 reset`, `12 put b=2 was "1" of 0`}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			_, there := raft.NewInmemTransport("")
-			here, transport := raft.NewInmemTransport("")
-			there.Connect(here, transport)
-			transport.Connect(there.LocalAddr(), there)
-			var log bytes.Buffer
-			ring := newRing(t)
-			f, err := Wrap(c.inner, postings, WrapOptions{Ring: ring, Logger: slog.New(slog.NewTextHandler(&log, nil))})
-			if err != nil {
-				t.Fatal(err)
-			}
-			w := watchAll(t, ring, 0)
-			r := joinRaft(t, "n2", transport, f, raft.NewInmemStore(), snapshotFiles(t))
-			leader := fakeLeader{t, there, here}
+			synctest.Test(t, func(t *testing.T) {
+				_, there := raft.NewInmemTransport("")
+				here, transport := raft.NewInmemTransport("")
+				there.Connect(here, transport)
+				transport.Connect(there.LocalAddr(), there)
+				var log bytes.Buffer
+				ring := newRing(t)
+				f, err := Wrap(c.inner, postings, WrapOptions{Ring: ring, Logger: slog.New(slog.NewTextHandler(&log, nil))})
+				if err != nil {
+					t.Fatal(err)
+				}
+				w := watchAll(t, ring, 0)
+				r := joinRaft(t, "n2", transport, f, raft.NewInmemStore(), snapshotFiles(t))
+				leader := fakeLeader{t, there, here}
 
-			leader.install(2, `{"a":"2"}`)
-			leader.commit(2, "a=3", "a=4", "a=5", "a=6")
-			nextUntil(t, w, `1 reset`)
-			wantLines(t, next(t, w, 4), `3 put a=3 was "2" of 0`,
-				`4 put a=4 was "3" of 3`, `5 put a=5 was "4" of 4`, `6 put a=6 was "5" of 5`)
-			leader.install(4, `{"a":"4"}`)
-			nextUntil(t, w, `7 reset`)
-			leader.commit(6, "a=7") // 5 and 6 are applied again
-			nextUntil(t, w, c.again)
-			if s := stateOf(t, f); s != `{"a":"7"}`+"\n" {
-				t.Errorf("when the last reset is received, the state is %s", s)
-			}
-			leader.commit(7, "", "nonsense", "", "b=1") // 8 to 11
-			wantLines(t, next(t, w, 1), c.ahead[0])
-			leader.commit(11, "b=2")
-			wantLines(t, next(t, w, 1), c.ahead[1])
-			if err := r.Shutdown().Error(); err != nil {
-				t.Fatal(err)
-			}
-			if n := strings.Count(log.String(), "\n"); n != 1 || !strings.Contains(log.String(), "an old snapshot was restored") {
-				t.Errorf("logged:\n%s", &log)
-			}
+				leader.install(2, `{"a":"2"}`)
+				leader.commit(2, "a=3", "a=4", "a=5", "a=6")
+				nextUntil(t, w, `1 reset`)
+				wantLines(t, next(t, w, 4), `3 put a=3 was "2" of 0`,
+					`4 put a=4 was "3" of 3`, `5 put a=5 was "4" of 4`, `6 put a=6 was "5" of 5`)
+				leader.install(4, `{"a":"4"}`)
+				nextUntil(t, w, `7 reset`)
+				leader.commit(6, "a=7") // 5 and 6 are applied again
+				nextUntil(t, w, c.again)
+				if s := stateOf(t, f); s != `{"a":"7"}`+"\n" {
+					t.Errorf("when the last reset is received, the state is %s", s)
+				}
+				leader.commit(7, "", "nonsense", "", "b=1") // 8 to 11
+				wantLines(t, next(t, w, 1), c.ahead[0])
+				leader.commit(11, "b=2")
+				wantLines(t, next(t, w, 1), c.ahead[1])
+				if err := r.Shutdown().Error(); err != nil {
+					t.Fatal(err)
+				}
+				if n := strings.Count(log.String(), "\n"); n != 1 || !strings.Contains(log.String(), "an old snapshot was restored") {
+					t.Errorf("logged:\n%s", &log)
+				}
+			})
 		})
 	}
 }
@@ -194,31 +199,33 @@ func TestWrapGoesBackUnderRaft(t *testing.T) {
 // lower one of Dispatcher.Revision and AppliedIndex is right for DispatcherOptions.After, and
 // watchers miss no change after the restart.
 func TestWrapRestartWhereItWentBack(t *testing.T) {
-	_, there := raft.NewInmemTransport("")
-	here, transport := raft.NewInmemTransport("")
-	there.Connect(here, transport)
-	leader := fakeLeader{t, there, here}
-	log, files := raft.NewInmemStore(), snapshotFiles(t)
+	synctest.Test(t, func(t *testing.T) {
+		_, there := raft.NewInmemTransport("")
+		here, transport := raft.NewInmemTransport("")
+		there.Connect(here, transport)
+		leader := fakeLeader{t, there, here}
+		log, files := raft.NewInmemStore(), snapshotFiles(t)
 
-	f, ring := wrapLedger(t, newLedger(), postings)
-	w := watchAll(t, ring, 0)
-	r := joinRaft(t, "n2", transport, f, log, files)
-	leader.install(2, `{"a":"2"}`)
-	nextUntil(t, w, `1 reset`)
-	leader.commit(2, "a=3", "a=4")
-	wantLines(t, next(t, w, 2), `3 put a=3 was "2" of 0`, `4 put a=4 was "3" of 3`)
-	leader.install(4, `{"a":"4"}`)
-	nextUntil(t, w, `5 reset`)
-	if err := r.Shutdown().Error(); err != nil {
-		t.Fatal(err)
-	}
-	after := min(ring.Revision(), r.AppliedIndex())
+		f, ring := wrapLedger(t, newLedger(), postings)
+		w := watchAll(t, ring, 0)
+		r := joinRaft(t, "n2", transport, f, log, files)
+		leader.install(2, `{"a":"2"}`)
+		nextUntil(t, w, `1 reset`)
+		leader.commit(2, "a=3", "a=4")
+		wantLines(t, next(t, w, 2), `3 put a=3 was "2" of 0`, `4 put a=4 was "3" of 3`)
+		leader.install(4, `{"a":"4"}`)
+		nextUntil(t, w, `5 reset`)
+		if err := r.Shutdown().Error(); err != nil {
+			t.Fatal(err)
+		}
+		after := min(ring.Revision(), r.AppliedIndex())
 
-	f, ring = wrapLedger(t, newLedger(), postings)
-	w = watchAll(t, ring, after)
-	joinRaft(t, "n2", transport, f, log, files)
-	leader.commit(4, "a=5")
-	wantLines(t, next(t, w, 1), `5 put a=5 was "4" of 0`)
+		f, ring = wrapLedger(t, newLedger(), postings)
+		w = watchAll(t, ring, after)
+		joinRaft(t, "n2", transport, f, log, files)
+		leader.commit(4, "a=5")
+		wantLines(t, next(t, w, 1), `5 put a=5 was "4" of 0`)
+	})
 }
 
 // TestWrapGoesBack: after a rollback, watchers get one Reset for each batch that changes something,

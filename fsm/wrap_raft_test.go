@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"github.com/hashicorp/raft"
 )
@@ -135,32 +136,34 @@ func TestWrapRestoreUnderRaft(t *testing.T) {
 // TestWrapSnapshotFromLeader: a follower that was away too long gets a snapshot instead of the log.
 // Its watchers receive a Reset at once, even if no event follows.
 func TestWrapSnapshotFromLeader(t *testing.T) {
-	_, there := raft.NewInmemTransport("")
-	here, transport := raft.NewInmemTransport("")
-	there.Connect(here, transport)
-	transport.Connect(there.LocalAddr(), there)
-	leader := startRaftOn(t, there, newLedger(), raft.NewInmemStore(), raft.NewInmemSnapshotStore())
+	synctest.Test(t, func(t *testing.T) {
+		_, there := raft.NewInmemTransport("")
+		here, transport := raft.NewInmemTransport("")
+		there.Connect(here, transport)
+		transport.Connect(there.LocalAddr(), there)
+		leader := startRaftOn(t, there, newLedger(), raft.NewInmemStore(), raft.NewInmemSnapshotStore())
 
-	inner := newLedger()
-	f, ring := wrapLedger(t, inner, postings)
-	w := watchAll(t, ring, 0)
-	joinRaft(t, "n2", transport, f, raft.NewInmemStore(), raft.NewInmemSnapshotStore())
-	if err := leader.AddNonvoter("n2", here, 0, 0).Error(); err != nil {
-		t.Fatal(err)
-	}
-	_, seen := apply(t, leader, "a=1")
-	wantLines(t, next(t, w, 1), fmt.Sprintf(`%d put a=1 was "" of 0`, seen))
+		inner := newLedger()
+		f, ring := wrapLedger(t, inner, postings)
+		w := watchAll(t, ring, 0)
+		joinRaft(t, "n2", transport, f, raft.NewInmemStore(), raft.NewInmemSnapshotStore())
+		if err := leader.AddNonvoter("n2", here, 0, 0).Error(); err != nil {
+			t.Fatal(err)
+		}
+		_, seen := apply(t, leader, "a=1")
+		wantLines(t, next(t, w, 1), fmt.Sprintf(`%d put a=1 was "" of 0`, seen))
 
-	there.Disconnect(here)
-	apply(t, leader, "a=2", "a=3", "a=4", "a=5")
-	if err := leader.Snapshot().Error(); err != nil {
-		t.Fatal(err)
-	}
-	there.Connect(here, transport)
-	wantLines(t, next(t, w, 1), fmt.Sprintf(`%d reset`, seen+1))
-	if values := inner.state(); values["a"] != "5" {
-		t.Errorf("a is %q when the reset is received", values["a"])
-	}
-	_, last := apply(t, leader, "a=6")
-	wantLines(t, next(t, w, 1), fmt.Sprintf(`%d put a=6 was "5" of 0`, last))
+		there.Disconnect(here)
+		apply(t, leader, "a=2", "a=3", "a=4", "a=5")
+		if err := leader.Snapshot().Error(); err != nil {
+			t.Fatal(err)
+		}
+		there.Connect(here, transport)
+		wantLines(t, next(t, w, 1), fmt.Sprintf(`%d reset`, seen+1))
+		if values := inner.state(); values["a"] != "5" {
+			t.Errorf("a is %q when the reset is received", values["a"])
+		}
+		_, last := apply(t, leader, "a=6")
+		wantLines(t, next(t, w, 1), fmt.Sprintf(`%d put a=6 was "5" of 0`, last))
+	})
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node/internal/raftstore"
 	"github.com/watchcast/watchcast/node/internal/transport"
 )
@@ -102,7 +103,7 @@ func TestRequestAfterShutdown(t *testing.T) {
 	}
 	select {
 	case <-ended:
-	case <-time.After(10 * time.Second):
+	case <-time.After(wait.Patience):
 		t.Error("a request still waits for Raft")
 	}
 }

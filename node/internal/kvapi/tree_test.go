@@ -183,41 +183,48 @@ func TestTreeRefuses(t *testing.T) {
 
 var long = strings.Repeat("x", 1025)
 
-// TestTreeOfAMillionKeys: a page takes less than 50 ms, however many keys there are and wherever it is. A search
-// that finds nothing returns in time, and reaches the end when it is continued. The short test has a fifth of the keys.
+// TestTreeOfAMillionKeys checks that a page does not visit every key below it, and that a search stops at its deadline
+// and reaches the end when it is continued. The short test uses a fifth of the keys.
 func TestTreeOfAMillionKeys(t *testing.T) {
-	m, h := newTree(t)
-	all := longtest.Pick(200_000, 1_000_000)
-	keys := make([]string, all)
-	for i := range keys {
-		keys[i] = fmt.Sprintf("region-%d.service-%02d.key-%03d", i/(all/10), i%(all/10)/(all/1000), i%(all/1000))
+	tree := func(all int) (*machine, http.Handler) {
+		m, h := newTree(t)
+		keys := make([]string, all)
+		for i := range keys {
+			keys[i] = fmt.Sprintf("region-%d.service-%02d.key-%03d", i/(all/10), i%(all/10)/(all/1000), i%(all/1000))
+		}
+		m.set(t, keys...)
+		return m, h
 	}
-	m.set(t, keys...)
-	// The fastest of several, because other programs may use the processors at times.
-	within := func(what string, limit time.Duration, ask func()) {
-		t.Helper()
+	// The fastest of many requests does not depend on the machine's load.
+	fastest := func(h http.Handler, match string, keys int) time.Duration {
 		best := time.Hour
-		for range 10 {
+		for range 100 {
 			begun := time.Now()
-			ask()
+			page, _ := browse(t, h, url.Values{"match": {match}, "limit": {"1"}})
 			best = min(best, time.Since(begun))
+			if page.Keys != keys {
+				t.Fatalf("%s has %d keys, want %d", match, page.Keys, keys)
+			}
 		}
-		t.Logf("%s: %v", what, best)
-		if best > limit {
-			t.Errorf("%s takes %v; the limit is %v", what, best, limit)
+		return best
+	}
+	const few = 1000
+	all := longtest.Pick(200_000, 1_000_000)
+	_, small := tree(few)
+	m, h := tree(all)
+	for match, part := range map[string]int{">": 1, "region-7.>": 10, "region-7.service-50.>": 1000} {
+		if one, other := fastest(small, match, few/part), fastest(h, match, all/part); other > 10*one {
+			t.Errorf("a page of %s takes %v with %d keys and %v with %d", match, one, few, other, all)
 		}
 	}
-	for match, count := range map[string]int{">": all, "region-7.>": all / 10, "region-7.service-50.>": all / 1000} {
-		within(match, 50*time.Millisecond, func() {
-			if page, _ := browse(t, h, url.Values{"match": {match}, "limit": {"1000"}}); page.Keys != count {
-				t.Fatalf("%s has %d keys, want %d", match, page.Keys, count)
-			}
-		})
+
+	var late treePage
+	late.search(m.state.Outline(), treeQuery{find: "nothing", limit: defaultBranches}, time.Now().Add(-time.Second))
+	if !strings.HasPrefix(late.Next, "region-0.") {
+		t.Errorf("a search past its deadline stopped at %q, want a key of the first region", late.Next)
 	}
 	none := url.Values{"find": {"nothing"}}
-	within("a search", 2*searchTime, func() { browse(t, h, none) })
-	requests := 0
-	for more := true; more; requests++ {
+	for more := true; more; {
 		page, names := browse(t, h, none)
 		if len(names) != 0 {
 			t.Fatalf("found %v", names)
@@ -225,5 +232,4 @@ func TestTreeOfAMillionKeys(t *testing.T) {
 		none.Set("after", page.Next)
 		more = page.Next != ""
 	}
-	t.Logf("a search of everything: %d requests", requests)
 }

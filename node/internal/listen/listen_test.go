@@ -5,6 +5,7 @@ import (
 	"net"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
@@ -26,12 +27,15 @@ func TestAddressHeldByChild(t *testing.T) {
 		l.Close()
 		t.Fatal("the descriptor does not hold the address")
 	}
-	time.AfterFunc(10*time.Millisecond, func() { held.Close() })
-	if l, err = TCP(addr); err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-	if _, err := TCP(addr); !errors.Is(err, syscall.EADDRINUSE) {
-		t.Errorf("at an address in use: %v", err)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		time.AfterFunc(patience/2, func() { held.Close() })
+		l, err := TCP(addr)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer l.Close()
+		if _, err := TCP(addr); !errors.Is(err, syscall.EADDRINUSE) {
+			t.Errorf("at an address in use: %v", err)
+		}
+	})
 }
