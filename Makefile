@@ -63,7 +63,7 @@ test: ## the README's test command, with its long tests at full length
 # - three tests that copy 64 MiB, and one that hashes many passwords: with the race detector these take minutes, or
 #   longer than the test allows;
 # - long tests that use one goroutine, so there is no race to find.
-ALONE    := watchcast$$|/internal/(cli/|(archive|jsonerr|keyfile|keytree|textfile)$$)
+ALONE    := watchcast$$|/cmd/(test$$|internal/)|/internal/(archive|jsonerr|keytree|textfile)$$
 TOO_LONG := TestLongestEntries|TestEntryBeyondTheLimit|TestNewUsersBesideHashes|TestNoNextSegment
 NO_RACE  := TestTreeOfAMillionKeys|TestTreeModel|TestTickScansNothing|TestFoundingProtocol|TestKeyIndexModel|TestKeyIndexOracle|TestGroupingModel|TestLogCacheModel|TestATombstoneOutlivesExactlyItsDeletes|TestOutlineOfManyKeys
 TESTED   := go list -f '{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}}{{end}}' ./...

@@ -4,6 +4,7 @@ package watchcast_test
 import (
 	"fmt"
 	"os/exec"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -12,57 +13,63 @@ import (
 
 const module = "github.com/watchcast/watchcast/"
 
-// TestImportsGoOneWay holds the direction of imports: package fanout imports none of ours, fsm and nats import
-// fanout, node composes them, and the commands only wire. Below nats, publisher and service import protocol, and
-// none of them the client.
+// layers lists the packages from the bottom up. A package may import only packages of earlier lines. The helpers directly
+// under internal/ that are not listed form the lowest layer, and may import each other.
+var layers = []string{
+	// The library.
+	"fanout",
+	"fsm nats/protocol",
+	"nats/publisher nats/service internal/archive",
+	"nats",
+	"nats/lock",
+
+	// The node.
+	"node/internal/errs node/internal/listen node/internal/page node/internal/rights node/internal/writelog",
+	"node/internal/datadir node/internal/httpapi node/internal/kvapi node/internal/lifecycle",
+	"node/internal/backups node/internal/broker node/internal/raftstore node/internal/transport",
+	"node/internal/consensus node/internal/publishing",
+	"node/internal/membership",
+	"node/internal/inside",
+	"node raftwatch",
+
+	// The commands.
+	"cmd/internal/child cmd/internal/cli cmd/internal/document",
+	"cmd/internal/keyfile",
+	"cmd/internal/connect",
+	"cmd/internal/follow cmd/internal/hook",
+	"cmd/internal/filesync cmd/internal/keys cmd/internal/run cmd/internal/watch",
+	"cmd/internal/server",
+	"cmd/node cmd/subscriber cmd/watchcast",
+}
+
+// testSupport matches the packages that exist for tests. They may import anything, and no other package may import them.
+var testSupport = regexp.MustCompile(`^e2e\b|test$|(^|/)(test|testing)/`)
+
+// TestImportsGoOneWay checks every import between our packages against layers.
 func TestImportsGoOneWay(t *testing.T) {
-	allowed := map[string][]string{ // a name that ends with a slash is for all packages below
-		"fanout":               {},
-		"fanout/fanouttest":    {"fanout"},
-		"fsm":                  {"fanout"},
-		"nats/protocol":        {"fanout", "internal/jsonerr", "internal/textfile"},
-		"nats/publisher":       {"fanout", "nats/protocol", "internal/jsonerr", "internal/textfile"},
-		"nats/service":         {"fanout", "nats/protocol", "internal/jsonerr", "internal/logging", "internal/textfile"},
-		"nats":                 {"fanout", "nats/", "internal/jsonerr", "internal/logging", "internal/reload", "internal/textfile"},
-		"raftwatch":            {"fanout", "fsm", "nats/protocol", "nats/publisher", "nats/service", "internal/jsonerr", "internal/logging", "internal/textfile"},
-		"node":                 {"fanout", "fsm", "nats", "nats/", "internal/archive", "internal/certs", "internal/jsonerr", "internal/logging", "internal/reload", "internal/textfile", "node/internal/"},
-		"cmd/internal/server":  {"fanout", "fsm", "nats", "nats/", "node", "node/internal/", "internal/"},
-		"cmd/node":             {"internal/", "fanout", "fsm", "nats", "nats/", "node", "node/internal/"},
-		"cmd/subscriber":       {"internal/", "fanout", "nats", "nats/"},
-		"cmd/internal/client":  {"fanout", "nats", "nats/", "internal/"},
-		"internal/archive":     {"fanout", "fsm"},
-		"cmd/internal/keyfile": {"fanout", "cmd/internal/document", "internal/jsonerr", "internal/textfile"},
+	all, err := imports()
+	if err != nil {
+		t.Fatal(err)
 	}
-	// What package node is made of, from the bottom up.
-	for pkg, may := range map[string][]string{
-		"node/internal/errs":       {},
-		"node/internal/rights":     {"fanout", "nats/protocol", "internal/jsonerr", "internal/textfile"},
-		"node/internal/lifecycle":  {"node/internal/errs"},
-		"node/internal/datadir":    {"fanout", "fsm", "internal/jsonerr", "node/internal/errs"},
-		"node/internal/raftstore":  {"fanout", "fsm", "internal/jsonerr", "node/internal/datadir", "node/internal/errs"},
-		"node/internal/kvapi":      {"fanout", "fsm", "nats/protocol", "nats/service", "internal/jsonerr", "internal/logging", "internal/textfile", "node/internal/rights"},
-		"node/internal/page":       {},
-		"node/internal/writelog":   {},
-		"node/internal/httpapi":    {"fanout", "fsm", "nats/protocol", "internal/jsonerr", "internal/reload", "internal/textfile", "node/internal/errs", "node/internal/page", "node/internal/rights"},
-		"node/internal/broker":     {"fanout", "nats", "nats/", "internal/jsonerr", "internal/logging", "internal/reload", "internal/textfile", "node/internal/errs", "node/internal/lifecycle", "node/internal/rights"},
-		"node/internal/publishing": {"fanout", "fsm", "nats", "nats/", "internal/jsonerr", "internal/logging", "internal/reload", "internal/textfile", "node/internal/broker", "node/internal/datadir", "node/internal/errs", "node/internal/lifecycle", "node/internal/rights"},
-		"node/internal/transport":  {"fanout", "fsm", "internal/certs", "internal/jsonerr", "internal/reload", "internal/textfile", "node/internal/datadir", "node/internal/errs"},
-		"node/internal/consensus":  {"fanout", "fsm", "internal/certs", "internal/jsonerr", "internal/logging", "internal/reload", "internal/textfile", "node/internal/datadir", "node/internal/errs", "node/internal/raftstore", "node/internal/transport"},
-		"node/internal/membership": {"fanout", "fsm", "nats/protocol", "internal/certs", "internal/jsonerr", "internal/logging", "internal/reload", "internal/textfile", "node/internal/consensus", "node/internal/datadir", "node/internal/errs", "node/internal/httpapi", "node/internal/lifecycle", "node/internal/page", "node/internal/raftstore", "node/internal/rights", "node/internal/transport"},
-	} {
-		allowed[pkg] = may
+	layer := func(pkg string) int {
+		return slices.IndexFunc(layers, func(line string) bool { return slices.Contains(strings.Fields(line), pkg) })
 	}
-	for pkg, may := range allowed {
-		for _, dep := range deps(t, pkg) {
-			own, ok := strings.CutPrefix(dep, module)
-			switch own {
-			case "internal/atomicfile", "internal/kverr", "internal/keytree", "node/internal/listen", "internal/clusterid": // small parts that all may share
-				continue
-			}
-			if ok && own != pkg && !slices.ContainsFunc(may, func(name string) bool {
-				return own == name || strings.HasSuffix(name, "/") && strings.HasPrefix(own, name)
-			}) {
-				t.Errorf("%s imports %s; it may import %v", pkg, own, may)
+	for path, imported := range all {
+		pkg, ours := strings.CutPrefix(path, module)
+		if !ours || testSupport.MatchString(pkg) {
+			continue
+		}
+		if layer(pkg) < 0 && !strings.HasPrefix(pkg, "internal/") {
+			t.Errorf("%s is in no layer; add it to layers", pkg)
+			continue
+		}
+		for _, path := range imported {
+			switch dep, ours := strings.CutPrefix(path, module); {
+			case !ours:
+			case testSupport.MatchString(dep):
+				t.Errorf("%s imports %s, which is only for tests", pkg, dep)
+			case layer(dep) >= 0 && layer(dep) >= layer(pkg):
+				t.Errorf("%s imports %s, which is not in a lower layer", pkg, dep)
 			}
 		}
 	}
@@ -81,6 +88,9 @@ func TestHeavyDependencies(t *testing.T) {
 		"nats":           {broker, raft},
 		"raftwatch":      {broker},
 		"cmd/subscriber": {broker, raft},
+	}
+	for _, name := range []string{"filesync", "keys", "run", "watch"} {
+		banned["cmd/internal/"+name] = []string{broker, raft}
 	}
 	for pkg, list := range banned {
 		for _, dep := range deps(t, pkg) {

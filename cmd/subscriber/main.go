@@ -3,7 +3,7 @@ package main
 
 import (
 	"github.com/watchcast/watchcast/cmd/internal/cli"
-	"github.com/watchcast/watchcast/cmd/internal/client"
+	"github.com/watchcast/watchcast/cmd/internal/watch"
 )
 
-func main() { cli.Main(client.Subscriber) }
+func main() { cli.Main(watch.Subscriber) }

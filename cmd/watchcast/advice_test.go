@@ -14,7 +14,7 @@ func TestAdvice(t *testing.T) {
 	t.Setenv("NATS_URL", startNode(t))
 	typed := func(args ...string) (code int, out, said string) {
 		var stdout, stderr bytes.Buffer
-		code = run(t.Context(), args, &stdout, &stderr)
+		code = dispatch(t.Context(), args, &stdout, &stderr)
 		return code, stdout.String(), stderr.String()
 	}
 	for _, key := range []string{"app.color", "app.db.host", "app.name", "app.size"} {

@@ -20,7 +20,7 @@ func TestCertsForClients(t *testing.T) {
 	typed := func(code int, args string) (out, said string) {
 		t.Helper()
 		var stdout, stderr bytes.Buffer
-		if got := run(t.Context(), strings.Fields(args), &stdout, &stderr); got != code {
+		if got := dispatch(t.Context(), strings.Fields(args), &stdout, &stderr); got != code {
 			t.Fatalf("%s: exit code %d, want %d: %s", args, got, code, &stderr)
 		}
 		return stdout.String(), stderr.String()

@@ -28,7 +28,7 @@ func watchRuns(t *testing.T, url, dir, command string, how func(*exec.Cmd)) *exe
 func set(t *testing.T, url, value string) {
 	t.Helper()
 	var stderr bytes.Buffer
-	if code := run(t.Context(), []string{"put", "k", value, "--server", url}, &bytes.Buffer{}, &stderr); code != cli.OK {
+	if code := dispatch(t.Context(), []string{"put", "k", value, "--server", url}, &bytes.Buffer{}, &stderr); code != cli.OK {
 		t.Fatalf("put: exit code %d: %s", code, &stderr)
 	}
 }

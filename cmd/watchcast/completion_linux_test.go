@@ -77,7 +77,7 @@ func TestCompletionBadInput(t *testing.T) {
 	t.Parallel()
 	for _, args := range [][]string{{"completion"}, {"completion", "tcsh"}, {"completion", "bash", "zsh"}} {
 		var stdout, stderr bytes.Buffer
-		code := run(t.Context(), args, &stdout, &stderr)
+		code := dispatch(t.Context(), args, &stdout, &stderr)
 		if code != cli.Usage || stdout.Len() > 0 || !strings.Contains(stderr.String(), "give one of bash, zsh and fish") {
 			t.Errorf("%q: exit code %d, printed %q, said %q", args, code, &stdout, &stderr)
 		}

@@ -40,7 +40,7 @@ func drill(t *testing.T) (nodes []drilled) {
 	}
 	for _, n := range nodes {
 		until(t, n.id+" is ready", func() bool {
-			return run(t.Context(), []string{"health", "--http", n.http}, &bytes.Buffer{}, &bytes.Buffer{}) == cli.OK
+			return dispatch(t.Context(), []string{"health", "--http", n.http}, &bytes.Buffer{}, &bytes.Buffer{}) == cli.OK
 		})
 	}
 	return nodes

@@ -26,7 +26,7 @@ func program(t *testing.T, want int, args ...string) (stdout, stderr string) {
 	var out, said bytes.Buffer
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	if code := run(ctx, args, &out, &said); code != want || code != cli.OK && strings.Count(said.String(), "\n") != 1 {
+	if code := dispatch(ctx, args, &out, &said); code != want || code != cli.OK && strings.Count(said.String(), "\n") != 1 {
 		t.Fatalf("watchcast %q: exit code %d, want %d; said %q", args, code, want, &said)
 	}
 	return out.String(), said.String()
@@ -259,7 +259,7 @@ func TestImportGoesOn(t *testing.T) {
 	ready, watching := io.Pipe()
 	var watch sync.WaitGroup
 	watch.Go(func() {
-		run(t.Context(), []string{"watch", "k00500", "--count", "1"}, io.Discard, watching)
+		dispatch(t.Context(), []string{"watch", "k00500", "--count", "1"}, io.Discard, watching)
 		interrupt()
 	})
 	defer watch.Wait()
@@ -269,7 +269,7 @@ func TestImportGoesOn(t *testing.T) {
 	ready.Close()
 	path := file(t, "b.env", text)
 	var out, stderr bytes.Buffer
-	code := run(ctx, []string{"import", path}, &out, &stderr)
+	code := dispatch(ctx, []string{"import", path}, &out, &stderr)
 	var written int
 	if _, err := fmt.Sscanf(stderr.String(), "watchcast import: interrupted; %d of 20000 changes written; repeat", &written); code != cli.Failed || err != nil || written < 256 {
 		t.Fatalf("interrupted: exit code %d, %d written, %v: %s", code, written, err, &stderr)

@@ -9,8 +9,11 @@ import (
 	"strings"
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
-	"github.com/watchcast/watchcast/cmd/internal/client"
+	"github.com/watchcast/watchcast/cmd/internal/filesync"
+	"github.com/watchcast/watchcast/cmd/internal/keys"
+	"github.com/watchcast/watchcast/cmd/internal/run"
 	"github.com/watchcast/watchcast/cmd/internal/server"
+	"github.com/watchcast/watchcast/cmd/internal/watch"
 )
 
 const help = `Usage: watchcast COMMAND
@@ -49,10 +52,10 @@ Shell
 See watchcast COMMAND --help for the flags, and watchcast --version for the version.
 `
 
-func main() { cli.Main(run) }
+func main() { cli.Main(dispatch) }
 
-// run is the program. It returns the exit code.
-func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
+// dispatch runs the command that args name, and returns the exit code.
+func dispatch(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	name := ""
 	if len(args) > 0 {
 		name, args = args[0], args[1:]
@@ -107,7 +110,7 @@ func reading(command func(ctx context.Context, args []string, stdin io.Reader, s
 }
 
 // fromBackups returns a command that can also read backups.
-func fromBackups(command func(ctx context.Context, args []string, read client.ReadBackup, stdout, stderr io.Writer) int) server.Command {
+func fromBackups(command func(ctx context.Context, args []string, read keys.ReadBackup, stdout, stderr io.Writer) int) server.Command {
 	return func(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		return command(ctx, args, server.BackupKeys, stdout, stderr)
 	}
@@ -118,27 +121,27 @@ func commandOf(name string) server.Command {
 	case "node":
 		return server.Watchcast
 	case "put":
-		return reading(client.Put)
+		return reading(keys.Put)
 	case "import":
-		return reading(client.Import)
+		return reading(keys.Import)
 	case "export":
-		return client.Export
+		return keys.Export
 	case "get":
-		return fromBackups(client.Get)
+		return fromBackups(keys.Get)
 	case "delete":
-		return client.Delete
+		return keys.Delete
 	case "list":
-		return fromBackups(client.List)
+		return fromBackups(keys.List)
 	case "watch":
-		return client.Watch
+		return watch.Watch
 	case "sync":
-		return client.Sync
+		return filesync.Sync
 	case "run":
-		return reading(client.Run)
+		return reading(run.Run)
 	case "hold":
-		return reading(client.Hold)
+		return reading(run.Hold)
 	case "lock":
-		return reading(client.Lock)
+		return reading(run.Lock)
 	case "completion":
 		return completion
 	}

@@ -63,7 +63,7 @@ func TestSession(t *testing.T) {
 			var stdout, stderr bytes.Buffer
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
-			if code := run(ctx, strings.Fields(c.args), &stdout, &stderr); code != c.code {
+			if code := dispatch(ctx, strings.Fields(c.args), &stdout, &stderr); code != c.code {
 				t.Errorf("exit code %d, want %d", code, c.code)
 			}
 			if !regexp.MustCompile(c.out).MatchString(stdout.String()) || c.out == "" && stdout.Len() > 0 {
@@ -124,7 +124,7 @@ func TestContext(t *testing.T) {
 		{"get k --context nowhere --server " + url, cli.Usage, `exclude each other`},
 	} {
 		var stdout, stderr bytes.Buffer
-		if code := run(t.Context(), strings.Fields(c.args), &stdout, &stderr); code != c.code || !regexp.MustCompile(c.said).MatchString(stderr.String()) {
+		if code := dispatch(t.Context(), strings.Fields(c.args), &stdout, &stderr); code != c.code || !regexp.MustCompile(c.said).MatchString(stderr.String()) {
 			t.Errorf("%s: exit code %d, said %q; want %d, %s", c.args, code, &stderr, c.code, c.said)
 		}
 	}
@@ -133,7 +133,7 @@ func TestContext(t *testing.T) {
 		{"WATCHCAST_SERVER", "nats://127.0.0.1:1", "--context=here"},
 	} {
 		t.Setenv(c.variable, c.value)
-		if code := run(t.Context(), []string{"get", "k", c.flag}, io.Discard, t.Output()); code != cli.OK {
+		if code := dispatch(t.Context(), []string{"get", "k", c.flag}, io.Discard, t.Output()); code != cli.OK {
 			t.Errorf("with %s and %s the exit code is %d", c.variable, c.flag, code)
 		}
 		os.Unsetenv(c.variable)

@@ -32,7 +32,7 @@ func TestMain(m *testing.M) {
 // an error message.
 func TestWatchEndsWithItsReader(t *testing.T) {
 	url := startNode(t)
-	if code := run(t.Context(), []string{"put", "k", "v", "--server", url}, &bytes.Buffer{}, &bytes.Buffer{}); code != cli.OK {
+	if code := dispatch(t.Context(), []string{"put", "k", "v", "--server", url}, &bytes.Buffer{}, &bytes.Buffer{}); code != cli.OK {
 		t.Fatalf("put: exit code %d", code)
 	}
 	for _, args := range [][]string{{"watch", "k"}, {"watch", "k", "--json"}} {
@@ -66,7 +66,7 @@ func TestWatchEndsWithItsReader(t *testing.T) {
 // TestWatchOntoAFullDisk: if the output fails, the watch ends with one line.
 func TestWatchOntoAFullDisk(t *testing.T) {
 	url := startNode(t)
-	if code := run(t.Context(), []string{"put", "k", "v", "--server", url}, &bytes.Buffer{}, &bytes.Buffer{}); code != cli.OK {
+	if code := dispatch(t.Context(), []string{"put", "k", "v", "--server", url}, &bytes.Buffer{}, &bytes.Buffer{}); code != cli.OK {
 		t.Fatalf("put: exit code %d", code)
 	}
 	full, err := os.OpenFile("/dev/full", os.O_WRONLY, 0)
@@ -75,7 +75,7 @@ func TestWatchOntoAFullDisk(t *testing.T) {
 	}
 	defer full.Close()
 	var stderr bytes.Buffer
-	code := run(t.Context(), []string{"watch", "k", "--server", url}, full, &stderr)
+	code := dispatch(t.Context(), []string{"watch", "k", "--server", url}, full, &stderr)
 	if want := "watchcast watch: cannot print: write /dev/full: no space left on device\n"; code != cli.Failed || !strings.HasSuffix(stderr.String(), want) {
 		t.Errorf("exit code %d, said %q; want %d, %q", code, &stderr, cli.Failed, want)
 	}

@@ -201,3 +201,6 @@ func (a aboutKey) entry(name string) (e Entry, err error) {
 	}
 	return e, err
 }
+
+// SideFilePrefix starts the names of the files that sync keeps next to the files of keys.
+const SideFilePrefix = ".watchcast-"

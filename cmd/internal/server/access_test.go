@@ -89,7 +89,7 @@ func TestUsers(t *testing.T) {
 	n := startProcess(t, nil, "--dev", "--http", "off", "--nats", "0.0.0.0:0", "--nats-config", textFile(t, "users.conf", oneUser))
 	addr := strings.Replace(strings.TrimPrefix(n.url(), "nats://"), "0.0.0.0", "127.0.0.1", 1)
 	n.ready()
-	reply, err := connect(t, "nats://app:secret@"+addr).Request("kv.put.k", []byte("v"), limit)
+	reply, err := dial(t, "nats://app:secret@"+addr).Request("kv.put.k", []byte("v"), limit)
 	if err != nil || reply.Header.Get("Watch-Rev") == "" {
 		t.Fatalf("the user is not served: %v", err)
 	}

@@ -74,7 +74,7 @@ func (p *tap) cut() {
 func TestBackupCutOff(t *testing.T) {
 	t.Parallel()
 	n := startProcess(t, nil, nodeArgs(t.TempDir())...)
-	conn := connect(t, n.url())
+	conn := dial(t, n.url())
 	n.ready()
 	for i := range 8 {
 		putKey(t, conn, fmt.Sprint(i), strings.Repeat("v", 1<<20-8<<10))

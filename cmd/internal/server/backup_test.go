@@ -71,7 +71,7 @@ func TestBackupAndRestore(t *testing.T) {
 	dir := t.TempDir()
 	file := filepath.Join(dir, "state.backup")
 	old := startProcess(t, nil, nodeArgs(t.TempDir())...)
-	conn := connect(t, old.url())
+	conn := dial(t, old.url())
 	old.ready()
 	var revision string
 	for i := range 50 {
@@ -108,7 +108,7 @@ func TestBackupAndRestore(t *testing.T) {
 
 	args := nodeArgs(t.TempDir())
 	fresh := startProcess(t, nil, args...)
-	conn = connect(t, fresh.url())
+	conn = dial(t, fresh.url())
 	fresh.ready()
 	w := newWitness(t, conn)
 	putKey(t, conn, "not.in.backup", "")
@@ -135,7 +135,7 @@ func TestBackupAndRestore(t *testing.T) {
 	fresh.kill()
 
 	again := startProcess(t, nil, args...)
-	conn = connect(t, again.url())
+	conn = dial(t, again.url())
 	again.ready()
 	wantKey(t, conn, "k.49", strings.Repeat("v", 4900), revision)
 	wantKey(t, conn, "after", "v", after)
@@ -154,7 +154,7 @@ func TestLastSurvivor(t *testing.T) {
 	for _, p := range c.nodes {
 		p.ready()
 	}
-	conn := c.connect()
+	conn := c.dial()
 	written := putSome(t, conn, "k", 3)
 	c.wantAll(written) // returns when n1 has stored them, too
 	for _, p := range c.nodes {
@@ -181,7 +181,7 @@ func TestLastSurvivor(t *testing.T) {
 	if code, _, wrong := call(t, "restore", file, "--http", fresh.httpAddr()); code != cli.OK {
 		t.Fatalf("restore: exit code %d, said %q", code, wrong)
 	}
-	conn = connect(t, fresh.url())
+	conn = dial(t, fresh.url())
 	for i := range 3 {
 		key := fmt.Sprint("k.", i)
 		if reply, err := conn.Request("kv.get."+key, nil, limit); err != nil || string(reply.Data) != key {
@@ -195,7 +195,7 @@ func TestBackupBadInput(t *testing.T) {
 	t.Parallel()
 	dir, broken := t.TempDir(), t.TempDir()
 	n := startProcess(t, nil, nodeArgs(t.TempDir())...)
-	conn := connect(t, n.url())
+	conn := dial(t, n.url())
 	n.ready()
 	addr := n.httpAddr()
 	revision := putKey(t, conn, "k", "v")

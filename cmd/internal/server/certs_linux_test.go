@@ -188,7 +188,7 @@ func TestCertsCluster(t *testing.T) {
 		n.ready()
 	}
 	for i, host := range hosts {
-		putSome(t, connect(t, "nats://"+host+":4222"), fmt.Sprint("k", i), 1)
+		putSome(t, dial(t, "nats://"+host+":4222"), fmt.Sprint("k", i), 1)
 	}
 	resp, err := http.Get("http://" + hosts[0] + ":7000/v1/members")
 	if err == nil {
@@ -215,5 +215,5 @@ func TestCertsCluster(t *testing.T) {
 	nodes[2].kill()
 	start(2, theirs).waitErr(`unknown authority`)
 	nodes[0].waitErr(`refused a connection to the Raft address`)
-	putSome(t, connect(t, "nats://"+hosts[0]+":4222"), "others-go-on", 1)
+	putSome(t, dial(t, "nats://"+hosts[0]+":4222"), "others-go-on", 1)
 }

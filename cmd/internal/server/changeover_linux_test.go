@@ -97,7 +97,7 @@ func (c *changeover) acknowledged(key string, revision uint64) {
 // step checks that events reach the clients of all nodes.
 func (c *changeover) step(name string) {
 	c.t.Helper()
-	conn := c.connect()
+	conn := c.dial()
 	for i, sub := range c.heard {
 		for n, end := 0, time.Now().Add(limit); ; n++ { // a client that was disconnected misses events
 			prefix := fmt.Sprintf("step.%s.%d.%d", name, i, n)

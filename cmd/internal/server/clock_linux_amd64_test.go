@@ -110,7 +110,7 @@ func TestWallClockJumps(t *testing.T) {
 	}
 	leader := c.leader()
 	others := []int{(leader + 1) % 3, (leader + 2) % 3}
-	conn := connect(t, "nats://"+c.nats[others[0]])
+	conn := dial(t, "nats://"+c.nats[others[0]])
 	events, err := conn.SubscribeSync("watch.>")
 	if err != nil {
 		t.Fatal(err)

@@ -73,8 +73,8 @@ func newCluster(t *testing.T, size int, host func(i int) string, env ...string) 
 	return c
 }
 
-// connect returns a connection that uses any running broker, and reconnects.
-func (c *processes) connect() *natsgo.Conn {
+// dial returns a connection that uses any running broker, and reconnects.
+func (c *processes) dial() *natsgo.Conn {
 	c.t.Helper()
 	var urls []string
 	for _, addr := range c.nats {
@@ -86,7 +86,7 @@ func (c *processes) connect() *natsgo.Conn {
 // leader returns the index of the leader.
 func (c *processes) leader() int {
 	c.t.Helper()
-	conn := c.connect()
+	conn := c.dial()
 	for end := time.Now().Add(limit); time.Now().Before(end); {
 		reply, err := conn.Request("$SRV.PING.watchcast", nil, 200*time.Millisecond)
 		if err != nil {
@@ -118,7 +118,7 @@ func (c *processes) wantAll(acknowledged map[string]uint64) {
 			}
 		}
 	}))
-	conn := c.connect()
+	conn := c.dial()
 	for key, revision := range acknowledged {
 		m := natsgo.NewMsg("kv.stale.get." + key)
 		m.Header.Set(protocol.HeaderMinRev, fmt.Sprint(last))

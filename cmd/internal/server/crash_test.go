@@ -169,10 +169,10 @@ func testCrash(t *testing.T, size int, flags []string) {
 	dir, addr := t.TempDir(), freeport.Address(t) // the restarted node uses the same address
 	first := startProcess(t, nil, with(nodeArgs(dir, flags...), "--nats", addr)...)
 	url := first.url()
-	before := newWitness(t, connect(t, url))
+	before := newWitness(t, dial(t, url))
 
 	first.ready()
-	recordable := putSome(t, connect(t, url), "recorded", 100)["recorded.99"]
+	recordable := putSome(t, dial(t, url), "recorded", 100)["recorded.99"]
 	if !poll(limit, func() bool { return announcedRevision(t, dir) >= recordable }) {
 		t.Fatalf("no record of revision %d", recordable)
 	}
@@ -268,7 +268,7 @@ func TestCrashWithoutRecord(t *testing.T) {
 		cases.Run(t, name, func(t *testing.T) {
 			dir := t.TempDir()
 			first := startProcess(t, nil, nodeArgs(dir)...)
-			reply, err := connect(t, first.url()).Request("kv.put.k", []byte("v"), limit)
+			reply, err := dial(t, first.url()).Request("kv.put.k", []byte("v"), limit)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -285,7 +285,7 @@ func TestCrashWithoutRecord(t *testing.T) {
 			}
 
 			second := startProcess(t, nil, nodeArgs(dir)...)
-			conn := connect(t, second.url())
+			conn := dial(t, second.url())
 			w := newWitness(t, conn)
 			second.ready()
 			if reply, err = conn.Request("kv.put.k", []byte("w"), limit); err != nil {
@@ -309,7 +309,7 @@ func TestCrashWithoutRecord(t *testing.T) {
 				t.Fatalf("exit code %d", code)
 			}
 			third := startProcess(t, nil, nodeArgs(dir)...)
-			conn = connect(t, third.url())
+			conn = dial(t, third.url())
 			third.ready()
 			if again := resetOfBeacon(t, conn); again != nil {
 				t.Errorf("reset %v again", again)
@@ -324,7 +324,7 @@ func TestLogEndsBelowRecord(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	first := startProcess(t, nil, nodeArgs(dir)...)
-	if _, err := connect(t, first.url()).Request("kv.put.k", []byte("v"), limit); err != nil {
+	if _, err := dial(t, first.url()).Request("kv.put.k", []byte("v"), limit); err != nil {
 		t.Fatal(err)
 	}
 	first.signal(os.Interrupt)

@@ -18,7 +18,7 @@ func TestDamagedSnapshot(t *testing.T) {
 	args := nodeArgs(dir, "--max-log-bytes", "1048576")
 	p := startProcess(t, nil, args...)
 	p.ready()
-	conn := connect(t, p.url())
+	conn := dial(t, p.url())
 	value := strings.Repeat("x", 4<<10)
 	var revision string
 	for newest, older := newestSnapshot(t, dir); newest == "" || older == ""; newest, older = newestSnapshot(t, dir) {
@@ -50,7 +50,7 @@ func TestDamagedSnapshot(t *testing.T) {
 	flip()
 	p = startProcess(t, nil, args...)
 	p.ready()
-	wantKey(t, connect(t, p.url()), "k", value, revision)
+	wantKey(t, dial(t, p.url()), "k", value, revision)
 }
 
 // newestSnapshot returns the names of the two newest snapshots in a data directory, or "".

@@ -22,7 +22,7 @@ func TestDemoWriteTakesAnotherID(t *testing.T) {
 	// This service stands for a leader that gives no result until a request with another id comes.
 	ids := make(map[string]int)
 	first := ""
-	_, err := connect(t, broker.ClientURL()).Subscribe("kv.put.demo.count", func(m *natsgo.Msg) {
+	_, err := dial(t, broker.ClientURL()).Subscribe("kv.put.demo.count", func(m *natsgo.Msg) {
 		id := m.Header.Get(protocol.HeaderRequestID)
 		if ids[id]++; first == "" {
 			first = id
@@ -41,7 +41,7 @@ func TestDemoWriteTakesAnotherID(t *testing.T) {
 	say := func(format string, args ...any) { said = append(said, fmt.Sprintf(format, args...)) }
 	ctx, cancel := context.WithTimeout(bounded(t), 20*time.Second)
 	defer cancel()
-	remote{connect(t, broker.ClientURL()), "kv", say, 3 * writeRetry}.put(ctx, "demo.count", "7")
+	remote{dial(t, broker.ClientURL()), "kv", say, 3 * writeRetry}.put(ctx, "demo.count", "7")
 	if len(ids) != 2 || ids[first] < 2 {
 		t.Errorf("ids were %v; want the first one several times, and then another", ids)
 	}

@@ -39,7 +39,7 @@ func nextCount(t *testing.T, w *witness) int {
 func TestDemo(t *testing.T) {
 	t.Parallel()
 	p := startProcess(t, nil, "--dev", "--demo", "--nats", "127.0.0.1:0", "--http", "off")
-	w := newWitness(t, connect(t, p.url()))
+	w := newWitness(t, dial(t, p.url()))
 	counts := make(map[string]bool)
 	for ctx := bounded(t); len(counts) < 2; {
 		select {
@@ -61,7 +61,7 @@ func TestDemoCommand(t *testing.T) {
 	args := []string{"--data", dir, "--nats", addr, "--http", "off"}
 	first := startProcess(t, nil, args...)
 	first.ready()
-	w := newWitness(t, connect(t, "nats://"+addr))
+	w := newWitness(t, dial(t, "nats://"+addr))
 	writer := startProcess(t, nil, "demo", "--server", "nats://"+addr)
 	writer.wait(`Writing demo\.time, demo\.count and demo\.color every second to nats://` + regexp.QuoteMeta(addr))
 	last := nextCount(t, w)
@@ -92,7 +92,7 @@ func TestSubjectRoots(t *testing.T) {
 	t.Parallel()
 	p := startProcess(t, []string{"WATCHCAST_KV_ROOT=team.kv"}, "--dev", "--watch-root", "team.watch", "--nats", "127.0.0.1:0", "--http", "off")
 	p.wait(`nats sub -s \S+ team\.watch\.mykey\s+nats req -s \S+ team\.kv\.put\.mykey hello`)
-	events, err := connect(t, p.url()).SubscribeSync("team.watch.demo.count")
+	events, err := dial(t, p.url()).SubscribeSync("team.watch.demo.count")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -56,7 +56,7 @@ func TestDiskFull(t *testing.T) {
 
 	again := startProcess(t, nil, nodeArgs(dir)...)
 	again.ready()
-	wantValues(t, connect(t, again.url()), acknowledged, size)
+	wantValues(t, dial(t, again.url()), acknowledged, size)
 }
 
 // fill puts values until one is not acknowledged, and returns the revisions of the others.
@@ -105,7 +105,7 @@ func TestNoRoomToStart(t *testing.T) {
 	dir := t.TempDir()
 	first := startProcess(t, nil, nodeArgs(dir)...)
 	first.ready()
-	if _, err := connect(t, first.url()).Request("kv.put.k", []byte("v"), limit); err != nil {
+	if _, err := dial(t, first.url()).Request("kv.put.k", []byte("v"), limit); err != nil {
 		t.Fatal(err)
 	}
 	first.signal(os.Interrupt)
@@ -124,7 +124,7 @@ func TestNoRoomToStart(t *testing.T) {
 
 	second := startProcess(t, nil, nodeArgs(dir)...)
 	second.ready()
-	got, err := connect(t, second.url()).Request("kv.get.k", nil, limit)
+	got, err := dial(t, second.url()).Request("kv.get.k", nil, limit)
 	if err != nil || string(got.Data) != "v" {
 		t.Fatalf("what was written before: %v, %v", got, err)
 	}
@@ -136,7 +136,7 @@ func TestFullDiskOfOneNode(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, nil)
 	leader := c.leader()
-	conn := c.connect()
+	conn := c.dial()
 	acknowledged := putSome(t, conn, "before", 20)
 	c.nodes[leader].limitFiles(segmentUsed(t, c.dirs[leader]))
 	maps.Copy(acknowledged, putSome(t, conn, "during", 20))
@@ -172,7 +172,7 @@ func segmentUsed(t *testing.T, dir string) uint64 {
 func TestVoteDoesNotFit(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, nil)
-	acknowledged := putSome(t, c.connect(), "k", 20)
+	acknowledged := putSome(t, c.dial(), "k", 20)
 	leader := c.leader()
 	other := (leader + 1) % 3
 	c.nodes[other].limitFiles(1)

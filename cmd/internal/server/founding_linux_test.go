@@ -66,7 +66,7 @@ func TestShortCommand(t *testing.T) {
 			}
 			// A write through a follower's broker also uses the routes.
 			for i, host := range hosts {
-				putSome(t, connect(t, "nats://"+host+":4222"), fmt.Sprint("k", i), 1)
+				putSome(t, dial(t, "nats://"+host+":4222"), fmt.Sprint("k", i), 1)
 			}
 			resp, err := http.Get("http://" + hosts[0] + ":7000/v1/members")
 			if err == nil {
@@ -87,7 +87,7 @@ func TestShortCommand(t *testing.T) {
 			if _, said := command(t, nil, cli.Failed, "health", "--http", hosts[2]+":8080"); !strings.Contains(said, "no leader") {
 				t.Errorf("a node with another secret is ready: %q", said)
 			}
-			putSome(t, connect(t, "nats://"+hosts[0]+":4222"), "others-go-on", 1)
+			putSome(t, dial(t, "nats://"+hosts[0]+":4222"), "others-go-on", 1)
 			stranger.kill()
 			start(2, secret).ready()
 			for _, n := range append(nodes[:], stranger) {
@@ -135,8 +135,8 @@ func TestShortJoin(t *testing.T) {
 			}
 			startProcess(t, env[0], "--id", "n1", "--peers", "n1="+first, "--dev", "--nats", hosts[0]+":4222", "--http", url).ready()
 			startProcess(t, env[1], onMachine(hosts[1], "--id", "n2", "--raft", hosts[1], "--join", join, "--dev")...).ready()
-			putSome(t, connect(t, "nats://"+hosts[1]+":4222"), "k", 1) // uses the routes, because n1 leads
-			if !c.http && !certified {                                 // join through a follower
+			putSome(t, dial(t, "nats://"+hosts[1]+":4222"), "k", 1) // uses the routes, because n1 leads
+			if !c.http && !certified {                              // join through a follower
 				startProcess(t, env[1], onMachine(hosts[2], "--id", "n3", "--raft", hosts[2], "--join", hosts[1], "--dev")...).ready()
 			}
 		})

@@ -58,7 +58,7 @@ func TestOtherClustersDirectory(t *testing.T) {
 	for _, p := range c.nodes {
 		p.ready()
 	}
-	acknowledged := putSome(t, c.connect(), "own", 20)
+	acknowledged := putSome(t, c.dial(), "own", 20)
 	const wrong = 2
 	turnedAway := func(p *process) {
 		t.Helper()
@@ -75,7 +75,7 @@ func TestOtherClustersDirectory(t *testing.T) {
 	if said := c.nodes[0].stderr.String() + c.nodes[1].stderr.String(); !strings.Contains(said, "refused a node of another cluster; start it with the data directory that belongs here") || !strings.Contains(said, "peer=n3") {
 		t.Errorf("the others do not log the refused node:\n%s", said)
 	}
-	for key, revision := range putSome(t, c.connect(), "later", 20) {
+	for key, revision := range putSome(t, c.dial(), "later", 20) {
 		acknowledged[key] = revision
 	}
 
@@ -92,11 +92,11 @@ func TestOtherClustersDirectory(t *testing.T) {
 		c.nodes[i].ready()
 	}
 	c.restart(wrong)
-	for key, revision := range putSome(t, c.connect(), "last", 20) {
+	for key, revision := range putSome(t, c.dial(), "last", 20) {
 		acknowledged[key] = revision
 	}
 	c.wantAll(acknowledged)
-	conn := c.connect()
+	conn := c.dial()
 	for key := range foreign {
 		if reply, err := conn.Request("kv.get."+key, nil, limit); err != nil || reply.Header.Get("Nats-Service-Error-Code") != "404" {
 			t.Fatalf("%s, of the other cluster, is here: %+v, %v", key, reply, err)
@@ -109,7 +109,7 @@ func TestOtherClustersDirectory(t *testing.T) {
 func TestSameID(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, nil)
-	acknowledged := putSome(t, c.connect(), "before", 20)
+	acknowledged := putSome(t, c.dial(), "before", 20)
 	args := c.args[2]
 	for _, flag := range []string{"--data", "--nats", "--raft", "--routes"} {
 		value := t.TempDir()
@@ -126,7 +126,7 @@ func TestSameID(t *testing.T) {
 
 	c.nodes[2].kill()
 	c.restart(2)
-	for key, revision := range putSome(t, c.connect(), "after", 20) {
+	for key, revision := range putSome(t, c.dial(), "after", 20) {
 		acknowledged[key] = revision
 	}
 	c.wantAll(acknowledged)
@@ -138,7 +138,7 @@ func TestSameID(t *testing.T) {
 func TestCopyBesideTheOriginal(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, nil)
-	acknowledged := putSome(t, c.connect(), "before", 20)
+	acknowledged := putSome(t, c.dial(), "before", 20)
 	i := c.leader()
 	address := func(args []string) string { return args[slices.Index(args, "--raft")+1] }
 	cloned := filepath.Join(t.TempDir(), "clone")
@@ -172,11 +172,11 @@ func TestCopyBesideTheOriginal(t *testing.T) {
 		if time.Now().After(end) {
 			t.Fatal("the cluster does not take the address of the copy")
 		}
-		putSome(t, c.connect(), "meanwhile", 1)
+		putSome(t, c.dial(), "meanwhile", 1)
 	}
 	refused(startProcess(t, c.env, original...), args)
 	c.nodes[i].waitErr(`another process runs on a copy of this node's data directory.* address=` + address(original))
-	for key, revision := range putSome(t, c.connect(), "after", 20) {
+	for key, revision := range putSome(t, c.dial(), "after", 20) {
 		acknowledged[key] = revision
 	}
 	c.wantAll(acknowledged)
@@ -207,13 +207,13 @@ func TestJoinWithOtherClustersDirectory(t *testing.T) {
 	args := func(dir, id string) []string { return nodeArgs(dir, "--id", id, "--raft", freeport.Address(t)) }
 	member := startProcess(t, nil, args(t.TempDir(), "n1")...)
 	member.ready()
-	conn := connect(t, member.url())
+	conn := dial(t, member.url())
 	revision := putKey(t, conn, "k", "v")
 
 	own := args(dir, "n2")
 	loner := startProcess(t, nil, own...)
 	loner.ready()
-	theirs := putKey(t, connect(t, loner.url()), "k", "of another cluster")
+	theirs := putKey(t, dial(t, loner.url()), "k", "of another cluster")
 	loner.kill()
 	if err := os.RemoveAll(filepath.Join(dir, "announced")); err != nil { // as after an earlier crash
 		t.Fatal(err)
@@ -230,5 +230,5 @@ func TestJoinWithOtherClustersDirectory(t *testing.T) {
 	}
 	again := startProcess(t, nil, own...)
 	again.ready()
-	wantKey(t, connect(t, again.url()), "k", "of another cluster", theirs)
+	wantKey(t, dial(t, again.url()), "k", "of another cluster", theirs)
 }

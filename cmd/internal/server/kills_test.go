@@ -305,7 +305,7 @@ func TestKilledLeaders(t *testing.T) {
 	}
 	all := strings.Join(urls, ",")
 	newClient := func() *nats.Client {
-		client, err := nats.NewClient(nats.ClientOptions{Conn: c.connect(), Timeout: limit})
+		client, err := nats.NewClient(nats.ClientOptions{Conn: c.dial(), Timeout: limit})
 		if err != nil {
 			t.Fatal(err)
 		}

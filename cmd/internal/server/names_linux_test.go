@@ -42,7 +42,7 @@ func TestNameDoesNotResolve(t *testing.T) {
 	c.nodes[late] = startProcess(t, c.env, c.args[late]...)
 	leader := c.leader()
 	c.nodes[leader].waitFor(c.nodes[leader].stderr, name+`.*no such host`)
-	acknowledged := putSome(t, c.connect(), "before", 50)
+	acknowledged := putSome(t, c.dial(), "before", 50)
 	complaints := 0
 	for line := range strings.Lines(c.nodes[0].stderr.String() + c.nodes[1].stderr.String()) {
 		if strings.Contains(line, name) && strings.Contains(line, "no such host") {
@@ -55,7 +55,7 @@ func TestNameDoesNotResolve(t *testing.T) {
 
 	dns.set(name, [4]byte{127, 0, 0, 1})
 	c.nodes[late].ready()
-	for key, revision := range putSome(t, c.connect(), "after", 20) {
+	for key, revision := range putSome(t, c.dial(), "after", 20) {
 		acknowledged[key] = revision
 	}
 	c.wantAll(acknowledged)
@@ -70,7 +70,7 @@ func TestNameDoesNotResolve(t *testing.T) {
 	c.args[late] = with(c.args[late], "--raft", net.JoinHostPort("127.0.0.2", port))
 	dns.set(name, [4]byte{127, 0, 0, 2})
 	c.restart(late)
-	for key, revision := range putSome(t, c.connect(), "moved", 20) {
+	for key, revision := range putSome(t, c.dial(), "moved", 20) {
 		acknowledged[key] = revision
 	}
 	c.wantAll(acknowledged)

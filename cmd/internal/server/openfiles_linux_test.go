@@ -36,7 +36,7 @@ func TestMoreClientsThanFiles(t *testing.T) {
 	const files = 256
 	p := withFiles(t, files, nodeArgs(t.TempDir(), "--raft", "127.0.0.1:0", "--max-log-bytes", "16777216")...)
 	p.ready()
-	writer := connect(t, p.url())
+	writer := dial(t, p.url())
 	putKey(t, writer, "first", "v")
 	before := statusOf(t, p)
 
@@ -195,7 +195,7 @@ func TestNoFileForAMoment(t *testing.T) {
 	t.Parallel()
 	p := startProcess(t, nil, nodeArgs(t.TempDir())...)
 	p.ready()
-	writer := connect(t, p.url())
+	writer := dial(t, p.url())
 	before := statusOf(t, p)
 	var most unix.Rlimit
 	limitFiles := func(to, was *unix.Rlimit) {

@@ -69,7 +69,7 @@ func TestForbiddenDirectory(t *testing.T) {
 	dir := filepath.Join(publicDir(t), "data")
 	first := startAsNobody(t, nodeArgs(dir)...)
 	first.ready()
-	if _, err := connect(t, first.url()).Request("kv.put.k", []byte("v"), limit); err != nil {
+	if _, err := dial(t, first.url()).Request("kv.put.k", []byte("v"), limit); err != nil {
 		t.Fatal(err)
 	}
 	first.signal(os.Interrupt)
@@ -99,7 +99,7 @@ func TestForbiddenDirectory(t *testing.T) {
 	}
 	second := startAsNobody(t, nodeArgs(dir)...)
 	second.ready()
-	got, err := connect(t, second.url()).Request("kv.get.k", nil, limit)
+	got, err := dial(t, second.url()).Request("kv.get.k", nil, limit)
 	if err != nil || string(got.Data) != "v" {
 		t.Fatalf("what was written before: %v, %v", got, err)
 	}

@@ -227,7 +227,7 @@ func (p *process) kill() {
 	<-p.done
 }
 
-func connect(t *testing.T, url string) *natsgo.Conn {
+func dial(t *testing.T, url string) *natsgo.Conn {
 	t.Helper()
 	return natstest.Connect(t, url)
 }

@@ -62,7 +62,7 @@ func TestRestartAtOnce(t *testing.T) {
 		})
 	}
 	acknowledged := make(map[string]uint64)
-	conn := c.connect()
+	conn := c.dial()
 	for restarted := range c.nodes {
 		var i int
 		select {

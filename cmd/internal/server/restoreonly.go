@@ -16,7 +16,8 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
-	"github.com/watchcast/watchcast/cmd/internal/client"
+	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/cmd/internal/keys"
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/archive"
 	"github.com/watchcast/watchcast/nats"
@@ -41,7 +42,7 @@ func (f *onlyFlags) Validate() error {
 	case f.Only == nil:
 		return nil
 	}
-	return client.CheckPattern(*f.Only)
+	return connect.CheckPattern(*f.Only)
 }
 
 // part is the command "restore" with --only.
@@ -52,7 +53,7 @@ func (f *restoreFlags) part(ctx context.Context, name string, stdout, stderr io.
 		say("no key in %s matches %s; nothing was changed", f.File, *f.Only)
 		return cli.NotFound
 	}
-	var d *client.Differences
+	var d *keys.Differences
 	if err == nil {
 		d, err = f.compare(ctx, wanted, over)
 	}
@@ -86,13 +87,13 @@ func (f *restoreFlags) wanted(now time.Time) (wanted map[string]nats.Change, ove
 	if err != nil {
 		return nil, nil, fmt.Errorf("cannot read the backup: %w", err)
 	}
-	keys, err := BackupKeys(f.File, *f.Only)
+	saved, err := BackupKeys(f.File, *f.Only)
 	if err != nil {
 		return nil, nil, err
 	}
 	age := max(0, now.Sub(made))
 	wanted, over = make(map[string]nats.Change), make(map[string]bool)
-	for e := range keys {
+	for e := range saved {
 		if e.TTL != 0 {
 			if e.TTL = (e.TTL - age).Truncate(time.Millisecond); e.TTL <= 0 {
 				over[e.Key] = true
@@ -118,12 +119,12 @@ func madeAt(file string) (time.Time, error) {
 
 // compare returns the changes that put the wanted keys back. Each is to be made only if nobody has changed the key
 // since.
-func (f *restoreFlags) compare(ctx context.Context, wanted map[string]nats.Change, over map[string]bool) (*client.Differences, error) {
-	d, present := &client.Differences{}, make(map[string]bool)
+func (f *restoreFlags) compare(ctx context.Context, wanted map[string]nats.Change, over map[string]bool) (*keys.Differences, error) {
+	d, present := &keys.Differences{}, make(map[string]bool)
 	err := f.list(ctx, *f.Only, func(now nats.Change) {
 		old, known := wanted[now.Key]
 		present[now.Key] = true
-		change := client.Difference{Operation: nats.Operation{Key: now.Key, IfRevision: &now.Revision}, Exists: true, Old: now.Value}
+		change := keys.Difference{Operation: nats.Operation{Key: now.Key, IfRevision: &now.Revision}, Exists: true, Old: now.Value}
 		switch {
 		case known && (f.Missing || bytes.Equal(old.Value, now.Value) && (old.TTL == 0) == (now.TTL == 0)):
 			d.Unchanged++
@@ -132,7 +133,7 @@ func (f *restoreFlags) compare(ctx context.Context, wanted map[string]nats.Chang
 			change.Value, change.TTL = old.Value, old.TTL
 		case over[now.Key] || !f.Delete:
 			return
-		case client.IsLockKey(now):
+		case keys.IsLockKey(now):
 			d.Locks++
 			return
 		default:
@@ -143,10 +144,10 @@ func (f *restoreFlags) compare(ctx context.Context, wanted map[string]nats.Chang
 	})
 	for key, old := range wanted {
 		if !present[key] {
-			d.Changes = append(d.Changes, client.Difference{Operation: nats.Operation{Key: key, Value: old.Value, TTL: old.TTL, IfRevision: new(uint64)}})
+			d.Changes = append(d.Changes, keys.Difference{Operation: nats.Operation{Key: key, Value: old.Value, TTL: old.TTL, IfRevision: new(uint64)}})
 		}
 	}
-	slices.SortFunc(d.Changes, func(a, b client.Difference) int { return cmp.Compare(a.Key, b.Key) })
+	slices.SortFunc(d.Changes, func(a, b keys.Difference) int { return cmp.Compare(a.Key, b.Key) })
 	return d, err
 }
 
@@ -196,7 +197,7 @@ func (f *restoreFlags) list(ctx context.Context, pattern string, do func(nats.Ch
 const batchBytes = 256 << 10
 
 // write makes the changes, and removes those from d that it has not made, because somebody has changed the key since.
-func (f *restoreFlags) write(ctx context.Context, d *client.Differences, say func(string, ...any)) error {
+func (f *restoreFlags) write(ctx context.Context, d *keys.Differences, say func(string, ...any)) error {
 	late, made := make(map[string]bool), 0
 	for rest := d.Changes; len(rest) > 0; {
 		var batch []nats.Operation
@@ -218,7 +219,7 @@ func (f *restoreFlags) write(ctx context.Context, d *client.Differences, say fun
 	}
 	if len(late) > 0 {
 		say("keys left as they are, because they were changed meanwhile: %d; repeat the command to put them back, too", len(late))
-		d.Changes = slices.DeleteFunc(d.Changes, func(c client.Difference) bool { return late[c.Key] })
+		d.Changes = slices.DeleteFunc(d.Changes, func(c keys.Difference) bool { return late[c.Key] })
 	}
 	return nil
 }

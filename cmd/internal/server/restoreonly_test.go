@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/watchcast/watchcast/cmd/internal/client"
+	"github.com/watchcast/watchcast/cmd/internal/keys"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/nodetest"
@@ -78,9 +78,9 @@ func TestRestoreOnlySpares(t *testing.T) {
 func TestRestoreOnlyTooLong(t *testing.T) {
 	t.Parallel()
 	n := nodetest.Start(t, func(c *node.Config) { c.MaxPayload = 64 << 10 })
-	f, d := &restoreFlags{httpFlags: httpFlags{HTTP: n.HTTPURL()}}, &client.Differences{}
+	f, d := &restoreFlags{httpFlags: httpFlags{HTTP: n.HTTPURL()}}, &keys.Differences{}
 	for key, size := range []int{1, 1, 64 << 10, 1} {
-		d.Changes = append(d.Changes, client.Difference{Operation: nats.Operation{Key: fmt.Sprint("app.", key), Value: make([]byte, size)}})
+		d.Changes = append(d.Changes, keys.Difference{Operation: nats.Operation{Key: fmt.Sprint("app.", key), Value: make([]byte, size)}})
 	}
 	err := f.write(t.Context(), d, t.Logf)
 	if err == nil || !strings.HasPrefix(err.Error(), "app.2: ") || !strings.Contains(err.Error(), "; 2 of 4 changes were made;") {

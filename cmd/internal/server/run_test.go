@@ -182,7 +182,7 @@ func TestSecondProcess(t *testing.T) {
 	if said := second.stderr.String(); !regexp.MustCompile(`^node: data directory .*another process is using it; stop that one.*\n$`).MatchString(said) {
 		t.Errorf("said %q", said)
 	}
-	reply, err := connect(t, first.url()).Request("kv.put.k", []byte("v"), limit)
+	reply, err := dial(t, first.url()).Request("kv.put.k", []byte("v"), limit)
 	if err != nil || reply.Header.Get(protocol.HeaderRev) == "" {
 		t.Fatalf("the first process does not go on: %v", err)
 	}
@@ -194,7 +194,7 @@ func TestStop(t *testing.T) {
 	dir := t.TempDir()
 	for _, s := range []os.Signal{os.Interrupt, syscall.SIGTERM} {
 		p := startProcess(t, nil, nodeArgs(dir)...)
-		conn := connect(t, p.url())
+		conn := dial(t, p.url())
 		p.ready()
 		if _, err := conn.Request("kv.put."+s.String(), []byte("kept"), limit); err != nil {
 			t.Fatal(err)
@@ -205,7 +205,7 @@ func TestStop(t *testing.T) {
 		}
 	}
 	p := startProcess(t, nil, nodeArgs(dir)...)
-	conn := connect(t, p.url())
+	conn := dial(t, p.url())
 	p.ready()
 	for _, s := range []os.Signal{os.Interrupt, syscall.SIGTERM} {
 		got, err := conn.Request("kv.get."+s.String(), nil, limit)
@@ -252,7 +252,7 @@ func TestHangup(t *testing.T) {
 	p.ready()
 	p.signal(syscall.SIGHUP)
 	p.waitErr(`nothing to reload: the node reloads certificates, keys and tokens by itself; other settings need a restart`)
-	putKey(t, connect(t, p.url()), "k", "v")
+	putKey(t, dial(t, p.url()), "k", "v")
 	p.signal(syscall.SIGTERM)
 	if code := p.exit(); code != cli.OK {
 		t.Errorf("exit code %d", code)

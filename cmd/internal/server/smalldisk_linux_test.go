@@ -50,8 +50,8 @@ func TestSmallDisk(t *testing.T) {
 	disk.MakeRoom()
 	again := startProcess(t, nil, nodeArgs(dir)...)
 	again.ready()
-	wantValues(t, connect(t, again.url()), acknowledged, size)
-	putSome(t, connect(t, again.url()), "after", 5)
+	wantValues(t, dial(t, again.url()), acknowledged, size)
+	putSome(t, dial(t, again.url()), "after", 5)
 }
 
 // segmentOf returns the path of the log's only segment.
@@ -70,7 +70,7 @@ func TestBackupOnFullDisk(t *testing.T) {
 	t.Parallel()
 	data := t.TempDir()
 	n := startProcess(t, nil, nodeArgs(data)...)
-	conn := connect(t, n.url())
+	conn := dial(t, n.url())
 	n.ready()
 	putKey(t, conn, "small", "v")
 	disk := smalldisk.New(t, 4*mib)

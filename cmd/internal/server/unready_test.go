@@ -21,7 +21,7 @@ func TestStoppedBeforeReady(t *testing.T) {
 	args := nodeArgs(dir)
 	old := startProcess(t, nil, args...)
 	old.ready()
-	putKey(t, connect(t, old.url()), "k", "v")
+	putKey(t, dial(t, old.url()), "k", "v")
 	old.signal(syscall.SIGTERM)
 	old.exit()
 

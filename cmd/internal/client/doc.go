@@ -1,2 +1,0 @@
-// Package client has the commands that connect to a cluster over NATS.
-package client

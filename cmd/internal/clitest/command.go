@@ -1,0 +1,105 @@
+package clitest
+
+import (
+	"bytes"
+	"context"
+	"io"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+)
+
+// ReadingCommand is a command that has a standard input.
+type ReadingCommand func(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int
+
+// StartReading is [Start] for a command that has a standard input.
+func StartReading(t *testing.T, command ReadingCommand, stdin io.Reader, url string, args ...string) *Command {
+	t.Helper()
+	return Start(t, func(ctx context.Context, args []string, stdout, stderr io.Writer) int {
+		return command(ctx, args, stdin, stdout, stderr)
+	}, url, args...)
+}
+
+// Timeout bounds each wait. It only matters when a test fails.
+const Timeout = 30 * time.Second
+
+// Buffer is a buffer that is safe for concurrent use.
+type Buffer struct {
+	mu sync.Mutex
+	b  bytes.Buffer
+}
+
+func (b *Buffer) Write(p []byte) (int, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.b.Write(p)
+}
+
+func (b *Buffer) String() string {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.b.String()
+}
+
+// Command is a command that runs in the test process.
+type Command struct {
+	t      *testing.T
+	Stdout *Buffer
+	Stderr *Buffer
+	code   chan int
+	Cancel context.CancelFunc
+}
+
+// Start runs a command against the server at url, until it exits or the test ends.
+func Start(t *testing.T, command func(context.Context, []string, io.Writer, io.Writer) int, url string, args ...string) *Command {
+	t.Helper()
+	ctx, cancel := context.WithCancel(t.Context())
+	s := &Command{t: t, Stdout: &Buffer{}, Stderr: &Buffer{}, code: make(chan int, 1), Cancel: cancel}
+	go func() { s.code <- command(ctx, append([]string{"-s", url}, args...), s.Stdout, s.Stderr) }()
+	t.Cleanup(cancel)
+	return s
+}
+
+// Stop cancels the command and expects it to exit successfully.
+func (s *Command) Stop() {
+	s.t.Helper()
+	s.Cancel()
+	if code := s.Wait(); code != cli.OK {
+		s.t.Errorf("exit code %d: %s", code, s.Stderr)
+	}
+}
+
+// Wait waits for the command to exit, and returns its exit code.
+func (s *Command) Wait() int {
+	s.t.Helper()
+	select {
+	case code := <-s.code:
+		return code
+	case <-time.After(Timeout):
+		s.t.Fatalf("did not exit within %v: %s", Timeout, s.Stderr)
+		return 0
+	}
+}
+
+// Await waits until a condition holds.
+func (s *Command) Await(what string, holds func() bool) {
+	s.t.Helper()
+	tick, late := time.NewTicker(5*time.Millisecond), time.After(Timeout)
+	defer tick.Stop()
+	for !holds() {
+		select {
+		case <-tick.C:
+		case <-late:
+			s.t.Fatalf("not within %v: %s; on standard error: %s", Timeout, what, s.Stderr)
+		}
+	}
+}
+
+// AwaitStderr waits until standard error contains text.
+func (s *Command) AwaitStderr(text string) {
+	s.t.Helper()
+	s.Await("it says "+text, func() bool { return strings.Contains(s.Stderr.String(), text) })
+}

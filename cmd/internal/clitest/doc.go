@@ -1,0 +1,2 @@
+// Package clitest runs commands against real nodes in tests.
+package clitest

@@ -1,0 +1,191 @@
+package connect
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	natsgo "github.com/nats-io/nats.go"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/certs"
+	"github.com/watchcast/watchcast/internal/reload"
+	"github.com/watchcast/watchcast/nats"
+)
+
+// DefaultServer is the URL of a local node with the default configuration.
+const DefaultServer = "nats://127.0.0.1:4222"
+
+const defaultInbox = "_INBOX"
+
+// ServerFlags has the flags for the connection to the servers. They have the same names as in the nats
+// command.
+type ServerFlags struct {
+	Server      string `short:"s" placeholder:"URL,..." default:"${server}" help:"NATS servers (${servers})."`
+	User        string `placeholder:"NAME" help:"User name, or a token if there is no password."`
+	Password    string `placeholder:"TEXT" help:"Password; better in WATCHCAST_PASSWORD, where other users do not see it."`
+	Creds       string `placeholder:"FILE" help:"User credentials."`
+	Nkey        string `placeholder:"FILE" help:"Seed of a user NKey."`
+	TLSCert     string `name:"tlscert" placeholder:"FILE" help:"TLS certificate, with --tlskey."`
+	TLSKey      string `name:"tlskey" placeholder:"FILE" help:"TLS private key."`
+	TLSCA       string `name:"tlsca" placeholder:"FILE" help:"TLS certificate authorities, instead of the system's."`
+	Certs       string `name:"certs" env:"-" placeholder:"DIR" help:"Directory made by watchcast certs, instead of these three files."`
+	InboxPrefix string `name:"inbox-prefix" placeholder:"SUBJECT" default:"_INBOX" help:"Prefix of the subjects for replies, if the user may only use its own (${default})."`
+
+	RetryConnect   bool          `kong:"-"` // wait for a server that is not running yet
+	ConnectTimeout time.Duration `kong:"-"` // for one connection attempt; 0 selects the default
+}
+
+// check refuses flags that exclude each other, missing files, and an inbox prefix that cannot work.
+func (c *ServerFlags) check(subjects nats.Subjects) error {
+	if c.Certs != "" {
+		cert, key, ca := certs.Files(c.Certs)
+		c.TLSCert, c.TLSKey, c.TLSCA = cmp.Or(c.TLSCert, cert), cmp.Or(c.TLSKey, key), cmp.Or(c.TLSCA, ca)
+	}
+	switch {
+	case strings.Trim(c.Server, ", ") == "":
+		return errors.New("--server is empty; give the URL of a server")
+	case c.Password != "" && c.User == "":
+		return errors.New("--password needs --user")
+	case (c.TLSCert == "") != (c.TLSKey == ""):
+		return errors.New("--tlscert and --tlskey need each other")
+	case c.Creds != "" && c.Nkey != "":
+		return errors.New("--creds and --nkey exclude each other; give one")
+	}
+	for _, f := range []struct{ flag, path string }{
+		{"--creds", c.Creds}, {"--nkey", c.Nkey}, {"--tlscert", c.TLSCert}, {"--tlskey", c.TLSKey}, {"--tlsca", c.TLSCA},
+	} {
+		if f.path == "" {
+			continue
+		}
+		if _, err := os.Stat(f.path); err != nil {
+			return fmt.Errorf("%s: %w", f.flag, err)
+		}
+	}
+	if c.Creds != "" {
+		if err := nats.CheckCreds(c.Creds); err != nil {
+			return fmt.Errorf("--creds: %w", err)
+		}
+	}
+	return c.checkInbox(subjects)
+}
+
+// checkInbox refuses an inbox prefix that is no subject: nats.go would send nothing, or the broker
+// would close the connection. It also refuses the subjects that belong to the nodes.
+func (c *ServerFlags) checkInbox(subjects nats.Subjects) error {
+	if _, err := fanout.ParseSubjectForm(c.InboxPrefix); err != nil {
+		return fmt.Errorf("--inbox-prefix is %q; give tokens of letters and digits separated by dots, such as _INBOX", c.InboxPrefix)
+	}
+	for _, theirs := range slices.Concat(subjects.PublishedByNodes(), subjects.AnsweredByNodes()) {
+		if strings.HasPrefix(c.InboxPrefix+".", strings.TrimSuffix(theirs, ">")) {
+			return fmt.Errorf("--inbox-prefix is %q, but only nodes may use %s; give another, such as _INBOX", c.InboxPrefix, theirs)
+		}
+	}
+	return nil
+}
+
+func (c *ServerFlags) options(reporter *Reporter) ([]natsgo.Option, error) {
+	options := append(nats.ClientConn(), natsgo.Name("watchcast "+reporter.name), natsgo.CustomInboxPrefix(c.InboxPrefix))
+	switch {
+	case c.Password != "":
+		options = append(options, natsgo.UserInfo(c.User, c.Password))
+	case c.User != "":
+		options = append(options, natsgo.Token(c.User))
+	}
+	if c.Creds != "" {
+		options = append(options, reload.Creds(c.Creds))
+	}
+	if c.Nkey != "" {
+		nkey, err := reload.NKey(c.Nkey)
+		if err != nil {
+			return nil, fmt.Errorf("--nkey: %s holds no seed of a user: %w", c.Nkey, err)
+		}
+		options = append(options, nkey)
+	}
+	if c.TLSCert != "" || c.TLSCA != "" {
+		options = append(options, reload.TLS(c.TLSCert, c.TLSKey, c.TLSCA))
+	}
+	return options, nil
+}
+
+// attemptTimeout returns how long an attempt to connect to one server may take. It is shorter if another server may answer
+// instead of one that hangs.
+func (c *ServerFlags) attemptTimeout() time.Duration {
+	usual := 5 * time.Second
+	if strings.Contains(c.Server, ",") {
+		usual = 2 * time.Second
+	}
+	if c.ConnectTimeout <= 0 { // one below 0 is refused later
+		return usual
+	}
+	return min(usual, c.ConnectTimeout)
+}
+
+// connect returns a connection that reconnects without a limit.
+func (c *ServerFlags) connect(reporter *Reporter) (*natsgo.Conn, error) {
+	options, err := c.options(reporter)
+	if err != nil {
+		return nil, UsageErrorf("%s", ErrorText(err))
+	}
+	options = append(options,
+		natsgo.RetryOnFailedConnect(c.RetryConnect),
+		natsgo.Timeout(c.attemptTimeout()),
+		natsgo.DisconnectErrHandler(func(_ *natsgo.Conn, err error) {
+			if err != nil {
+				reporter.Printf("disconnected: %v", err)
+			}
+		}),
+		natsgo.ReconnectHandler(func(conn *natsgo.Conn) {
+			reporter.ClearWarning()
+			reporter.Printf("reconnected to %s", conn.ConnectedUrlRedacted())
+		}),
+		natsgo.ErrorHandler(func(_ *natsgo.Conn, _ *natsgo.Subscription, err error) {
+			// A watch reports what a slow consumer has lost, and a request returns that it was refused, unless the client has
+			// asked another node.
+			refused := errors.Is(err, natsgo.ErrPermissionViolation) && strings.Contains(err.Error(), "Publish to ")
+			if !refused && !errors.Is(err, natsgo.ErrSlowConsumer) {
+				reporter.WarnOnce(err.Error())
+			}
+		}),
+	)
+	conn, err := natsgo.Connect(c.Server, options...)
+	if err != nil {
+		err = nats.RedactError(c.Server, err)
+		return nil, fmt.Errorf("cannot connect to %s: %w%s", nats.Redact(c.Server), err, c.hint(err))
+	}
+	return conn, nil
+}
+
+// hint returns advice about an error of connecting.
+func (c *ServerFlags) hint(err error) string {
+	if errors.Is(err, natsgo.ErrAuthorization) && (c.User+c.Creds+c.Nkey != "" || strings.Contains(c.Server, "@")) {
+		return "; it has no such user, or another password or key; a node without --nats-config has no users, so give none there"
+	}
+	if advice := rejectionAdvice(err); advice != "" {
+		return advice
+	}
+	silent, ok := errors.AsType[*net.OpError](err)
+	if ok && silent.Op == "read" && silent.Timeout() || errors.Is(err, io.EOF) { // a server of HTTP waits for a request, then hangs up
+		return "; something listens there, but it is no NATS server, or it is stuck; is that the port of the node's --nats, by default 4222?"
+	}
+	return "; is a node running there?"
+}
+
+// rejectionAdvice returns advice if the error means that a server is there, but refuses this client. Otherwise it returns "".
+func rejectionAdvice(err error) string {
+	switch {
+	case errors.Is(err, natsgo.ErrSecureConnWanted):
+		return "; there is no TLS there: leave out --certs, --tlsca and --tlscert"
+	case errors.Is(err, natsgo.ErrAuthorization), errors.Is(err, natsgo.ErrAuthExpired):
+		return "; give --user and --password, --creds or --nkey"
+	case strings.Contains(err.Error(), "certificate"), strings.Contains(err.Error(), "tls:"):
+		return "; see --certs, or --tlsca, --tlscert and --tlskey"
+	}
+	return ""
+}

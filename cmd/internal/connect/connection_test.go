@@ -1,0 +1,50 @@
+package connect
+
+import (
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"time"
+
+	natsgo "github.com/nats-io/nats.go"
+
+	"github.com/watchcast/watchcast/nats"
+)
+
+// TestPatienceWithServers: a server that hangs does not use up the time in which others would answer.
+func TestPatienceWithServers(t *testing.T) {
+	for _, c := range []struct {
+		servers     string
+		limit, want time.Duration
+	}{
+		{"a", 0, 5 * time.Second},
+		{"a", time.Second, time.Second},
+		{"a,b,c", 0, 2 * time.Second},
+		{"a,b,c", 10 * time.Second, 2 * time.Second},
+		{"a,b,c", time.Second, time.Second}, // not less for each of many servers: one that is far away needs some time
+	} {
+		if got := (&ServerFlags{Server: c.servers, ConnectTimeout: c.limit}).attemptTimeout(); got != c.want {
+			t.Errorf("with %s and %v an attempt takes %v; want %v", c.servers, c.limit, got, c.want)
+		}
+	}
+}
+
+// TestAnotherServersPort: an HTTP server waits for a request, as a NATS client waits for the server. So a node's HTTP
+// port, given as its NATS port, only looks silent.
+func TestAnotherServersPort(t *testing.T) {
+	t.Parallel()
+	web := httptest.NewServer(http.NotFoundHandler())
+	t.Cleanup(web.Close)
+	at := web.Listener.Addr().String()
+	_, err := natsgo.Connect(at, natsgo.Timeout(500*time.Millisecond)) // long enough for a busy machine to connect
+	if err == nil {
+		t.Fatal("connected to an HTTP server")
+	}
+	for _, err := range []error{err, io.EOF} { // some servers hang up first
+		if got := new(ServerFlags).hint(nats.RedactError(at, err)); !strings.Contains(got, "it is no NATS server") {
+			t.Errorf("the advice for %v is %q", err, got)
+		}
+	}
+}

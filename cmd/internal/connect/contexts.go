@@ -1,0 +1,168 @@
+package connect
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/internal/jsonerr"
+	"github.com/watchcast/watchcast/internal/textfile"
+)
+
+// ContextFlags has the flags for the connection, and for the context of the nats command that may replace
+// them.
+type ContextFlags struct {
+	Context string `placeholder:"NAME" help:"Context of the nats command to take the servers and credentials from (the selected one)."`
+	Verbose bool   `short:"v" help:"Print the server's URL on standard error."`
+	ServerFlags
+}
+
+// contextFile has the fields of a context file of the nats command that concern the connection.
+type contextFile struct {
+	URL         string `json:"url"`
+	User        string `json:"user"`
+	Password    string `json:"password"`
+	Token       string `json:"token"`
+	Creds       string `json:"creds"`
+	NKey        string `json:"nkey"`
+	Cert        string `json:"cert"`
+	Key         string `json:"key"`
+	CA          string `json:"ca"`
+	InboxPrefix string `json:"inbox_prefix"`
+
+	NSC         string `json:"nsc"`
+	UserJWT     string `json:"user_jwt"`
+	UserSeed    string `json:"user_seed"`
+	SOCKS       string `json:"socks_proxy"`
+	TLSFirst    bool   `json:"tls_first"`
+	WindowsCert string `json:"windows_cert_store"`
+}
+
+// Locate sets the servers if neither a flag nor its variable does. It takes the first of: NATS_URL, the
+// context given by name, the selected context, and the node on this machine.
+func (c *ContextFlags) Locate() error {
+	name := c.Context
+	if c.Server != "" && name != "" { // a flag counts more than a variable
+		switch server, context := isVariable("SERVER", c.Server), isVariable("CONTEXT", name); {
+		case server == context:
+			return errors.New("--server and --context exclude each other; give one")
+		case server:
+			c.Server = ""
+		case context:
+			name = ""
+		}
+	}
+	if c.Server == "" && name == "" {
+		c.Server = strings.TrimSpace(os.Getenv("NATS_URL"))
+	}
+	if c.Server != "" {
+		return nil
+	}
+	c.Server = localNodeURL()
+	home, err := contextDir()
+	if name == "" && err == nil {
+		name = selectedContext(home)
+	}
+	if name == "" {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	if name != filepath.Base(name) {
+		return fmt.Errorf("--context is %q, which is not a name; nats context ls lists the contexts", name)
+	}
+	return c.read(filepath.Join(home, "context", name+".json"), name)
+}
+
+// isVariable reports whether the variable for a flag has this value, so that it is probably from there.
+func isVariable(flag, value string) bool { return os.Getenv(cli.Environment+"_"+flag) == value }
+
+// contextDir returns the directory of the nats command's contexts.
+func contextDir() (string, error) {
+	if home := os.Getenv("XDG_CONFIG_HOME"); home != "" {
+		return filepath.Join(home, "nats"), nil
+	}
+	home, err := os.UserHomeDir()
+	return filepath.Join(home, ".config", "nats"), err
+}
+
+// selectedContext returns the name of the selected context, or "".
+func selectedContext(home string) string {
+	if name := os.Getenv("NATS_CONTEXT"); name != "" {
+		return name
+	}
+	name, err := textfile.Read(filepath.Join(home, "context.txt"))
+	if err != nil {
+		return ""
+	}
+	return strings.TrimSpace(string(name))
+}
+
+// read sets the flags that were not given from a context.
+func (c *ContextFlags) read(path, name string) error {
+	data, err := textfile.Read(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("the nats command has no context %q; nats context ls lists the contexts", name)
+	}
+	if err != nil {
+		return fmt.Errorf("the context %q of the nats command: %w", name, err)
+	}
+	var f contextFile
+	if err := json.Unmarshal(data, &f); err != nil {
+		return fmt.Errorf("the context %q of the nats command, %s, is not valid JSON: %w", name, path, jsonerr.Plain(err))
+	}
+	if f.NSC != "" || f.UserJWT != "" || f.UserSeed != "" || f.SOCKS != "" || f.TLSFirst || f.WindowsCert != "" {
+		return fmt.Errorf("the context %q of the nats command has nsc, a JWT, a SOCKS proxy, TLS first or a certificate store, which this command cannot use; give --server, and --creds or --nkey", name)
+	}
+	if f.User == "" && f.Token != "" {
+		f.User = f.Token
+	}
+	if c.User != "" || c.Creds != "" || c.Nkey != "" { // do not mix credentials of the flags and the context
+		f.User, f.Password, f.Creds, f.NKey = "", "", "", ""
+	}
+	if c.TLSCert != "" || c.TLSKey != "" {
+		f.Cert, f.Key = "", ""
+	}
+	for _, s := range []struct {
+		flag *string
+		text string
+		file bool
+	}{
+		{&c.User, f.User, false}, {&c.Password, f.Password, false}, {&c.Creds, f.Creds, true}, {&c.Nkey, f.NKey, true},
+		{&c.TLSCert, f.Cert, true}, {&c.TLSKey, f.Key, true}, {&c.TLSCA, f.CA, true},
+	} {
+		if scheme, _, found := strings.Cut(s.text, "://"); found && scheme != "file" || strings.HasPrefix(s.text, "data:") {
+			return fmt.Errorf("the context %q of the nats command takes a secret from %s, which this command does not support; give --server, and --creds or --nkey", name, scheme)
+		}
+		if *s.flag != "" {
+			continue
+		}
+		if *s.flag = s.text; s.file {
+			*s.flag = expand(strings.TrimPrefix(s.text, "file://"))
+		}
+	}
+	if f.URL != "" {
+		c.Server = f.URL
+	}
+	if f.InboxPrefix != "" && c.InboxPrefix == defaultInbox {
+		c.InboxPrefix = f.InboxPrefix
+	}
+	return nil
+}
+
+// expand expands variables and a leading ~ in a path, as the nats command does.
+func expand(path string) string {
+	path = os.ExpandEnv(path)
+	if rest, ok := strings.CutPrefix(path, "~/"); ok {
+		if home, err := os.UserHomeDir(); err == nil {
+			return filepath.Join(home, rest)
+		}
+	}
+	return path
+}

@@ -1,0 +1,30 @@
+package connect
+
+import (
+	"fmt"
+	"reflect"
+	"strconv"
+	"time"
+
+	"github.com/alecthomas/kong"
+)
+
+// durationMapper returns the parser option for times such as 250ms. A number alone is seconds, as for --ttl.
+func durationMapper() kong.Option {
+	return kong.TypeMapper(reflect.TypeFor[time.Duration](), kong.MapperFunc(func(ctx *kong.DecodeContext, target reflect.Value) error {
+		var text string
+		if err := ctx.Scan.PopValueInto("time", &text); err != nil {
+			return err
+		}
+		unit := ""
+		if _, err := strconv.ParseFloat(text, 64); err == nil {
+			unit = "s"
+		}
+		d, err := time.ParseDuration(text + unit)
+		if err != nil {
+			return fmt.Errorf("%q is not a time; give one such as 250ms, or a number of seconds", text)
+		}
+		target.SetInt(int64(d))
+		return nil
+	}))
+}

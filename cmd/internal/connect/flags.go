@@ -1,0 +1,74 @@
+package connect
+
+import (
+	"fmt"
+	"io"
+	"os/exec"
+	"slices"
+	"strings"
+
+	"github.com/alecthomas/kong"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/nats"
+)
+
+// CommandAdvice is the advice for words that are no flag or argument.
+const CommandAdvice = "put -- before a command"
+
+// CutCommand returns the arguments before --, and the command after it, if there is one.
+func CutCommand(args []string) (flags, command []string, err error) {
+	i := slices.Index(args, "--")
+	if i < 0 {
+		return args, nil, nil
+	}
+	flags, command = args[:i], args[i+1:]
+	if len(command) == 0 {
+		return nil, nil, UsageErrorf("there is no command after --")
+	}
+	if _, err := exec.LookPath(command[0]); err != nil {
+		return nil, nil, UsageErrorf("the command after -- cannot run: %w", err)
+	}
+	return flags, command, nil
+}
+
+// ParseFlags parses the flags of a client command of watchcast. dashes is the advice for arguments that begin
+// with a dash, and are no flag of the command.
+func ParseFlags(f any, name, text, dashes string, args []string, stdout, stderr io.Writer) (code int, done bool) {
+	parser, code, done, err := cli.Read(f, name, text, args, stdout, stderr, kong.Vars{
+		"server": "", "servers": "$NATS_URL, the context of the nats command, or the node on this machine",
+		"keys": fmt.Sprint(nats.DefaultMaxKeys),
+	}, durationMapper())
+	switch {
+	case err != nil:
+		switch text := err.Error(); {
+		case strings.HasPrefix(text, "unknown flag"):
+			if !strings.HasPrefix(text, "unknown flag --") {
+				text, _, _ = strings.Cut(text, ",") // a single letter is like every other one, so the parser suggests them all
+			}
+			err = fmt.Errorf("%s; %s", text, dashes)
+		case strings.HasPrefix(text, "unexpected argument"):
+			advice := "put quotes around text that has blanks or wildcards"
+			if dashes == CommandAdvice {
+				advice = dashes + ", and quotes around text that has blanks or wildcards"
+			}
+			err = fmt.Errorf("%w; %s", err, advice)
+		}
+		cli.PrintUsageError(stderr, name, err)
+		return cli.Usage, true
+	case !done:
+		WarnMisspelled(name, parser, stderr)
+	}
+	return code, done
+}
+
+// KeyAdvice is the advice for commands whose arguments are a key and a value.
+const KeyAdvice = "if it is a key or a value, put -- before it, after all flags"
+
+// WarnMisspelled warns about environment variables whose names are almost those of a flag.
+func WarnMisspelled(name string, parser *kong.Kong, stderr io.Writer) {
+	// Only typos: the variables of a node may be set, too.
+	for _, m := range cli.MisspeltIn(cli.Environment, parser.Model, cli.Typo) {
+		fmt.Fprintf(stderr, "%s: no flag has the variable %s; do you mean %s?\n", name, m.Variable, m.Meant)
+	}
+}

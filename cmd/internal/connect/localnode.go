@@ -1,0 +1,36 @@
+package connect
+
+import (
+	"cmp"
+	"net"
+	"os"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/document"
+	"github.com/watchcast/watchcast/internal/textfile"
+)
+
+// localNodeURL returns the URL of the node on this machine, from its environment or its settings file. Without either it
+// is that of a node with default settings.
+func localNodeURL() string {
+	listens := os.Getenv(cli.Environment + "_NATS")
+	if listens == "" {
+		text, err := textfile.Read(cmp.Or(os.Getenv(cli.Environment+"_CONFIG"), cli.NodeSettings))
+		if err != nil {
+			return DefaultServer
+		}
+		documents, err := document.ParseYAML(text)
+		if err != nil || len(documents) == 0 || documents[0].Member("nats").Text == "" {
+			return DefaultServer
+		}
+		listens = documents[0].Member("nats").Text
+	}
+	host, port, err := net.SplitHostPort(listens)
+	if err != nil {
+		port = listens // a port alone
+	}
+	if ip := net.ParseIP(host); host == "" || ip != nil && ip.IsUnspecified() {
+		host = "127.0.0.1"
+	}
+	return "nats://" + net.JoinHostPort(host, port)
+}

@@ -1,0 +1,80 @@
+package connect
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/nats"
+)
+
+// ParseKey decodes a key that is escaped as in a subject.
+func ParseKey(form string) (string, error) { return ParseKeyOrSuggest(form, "watchcast list") }
+
+// ParseKeyOrSuggest is [ParseKey]. If form is a pattern, the error names the command for all keys that match.
+func ParseKeyOrSuggest(form, command string) (string, error) {
+	key, err := fanout.ParseSubjectForm(form)
+	if err == nil {
+		return key, nil
+	}
+	pattern := form
+	if strings.HasSuffix(form, ".") {
+		pattern += ">"
+	}
+	if strings.ContainsAny(pattern, "*>") {
+		if err = CheckPattern(pattern); err == nil {
+			err = fmt.Errorf("%q is not one key; for all keys that match, use: %s '%s'", form, command, pattern)
+		}
+	}
+	return "", UsageErrorf("%s", ErrorText(err))
+}
+
+// CheckPattern is [fanout.CheckPattern], with advice for people who expect wildcards as in file names.
+func CheckPattern(pattern string) error {
+	err := fanout.CheckPattern(pattern)
+	switch {
+	case err == nil:
+		return nil
+	case strings.HasSuffix(pattern, ".") && fanout.CheckPattern(pattern+">") == nil:
+		return fmt.Errorf("%q ends with a dot; for all keys below it, write '%s>'", pattern, pattern)
+	case slices.ContainsFunc(strings.Split(pattern, "."), func(token string) bool { return len(token) > 1 && strings.ContainsAny(token, "*>") }):
+		return fmt.Errorf("%q: only dots divide keys, and * and > match whole tokens between them, as in 'app.*' and 'app.>'", pattern)
+	}
+	return err
+}
+
+// IsKey reports whether a valid pattern is a single key.
+func IsKey(pattern string) bool { return !strings.ContainsAny(pattern, "*>") }
+
+// DescribeChildren returns a text about the keys below a key that does not exist. It is empty if there are none.
+func DescribeChildren(ctx context.Context, c *nats.Client, key string, o []nats.ReadOption) string {
+	pattern := key + ".>"
+	list, err := c.List(ctx, pattern, o...)
+	if err != nil {
+		return "" // this is only advice
+	}
+	defer list.Close()
+	const named = 3
+	var keys []string
+	others := ""
+	for e, err := range list.All() {
+		if err != nil {
+			return ""
+		}
+		if len(keys) == named {
+			others = " and others"
+			break
+		}
+		keys = append(keys, fanout.SubjectForm(e.Key))
+	}
+	if len(keys) == 0 {
+		return ""
+	}
+	are := "are"
+	if len(keys) == 1 {
+		are = "is"
+	}
+	return fmt.Sprintf(", but there %s %s%s; write '%s' for all below it", are, strings.Join(keys, ", "), others, pattern)
+}

@@ -1,0 +1,109 @@
+package connect
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"log/slog"
+	"sync"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/nats"
+)
+
+// Reporter prints messages on standard error. Any goroutine may use it.
+type Reporter struct {
+	name        string // name of the command
+	mu          sync.Mutex
+	Output      io.Writer
+	spoke       bool   // a message was printed since the last draw
+	lastWarning string // suppressed until ClearWarning is called
+}
+
+// NewReporter returns a reporter that prefixes each line with the name of the command.
+func NewReporter(name string, w io.Writer) *Reporter { return &Reporter{name: name, Output: w} }
+
+// Printf prints one line.
+func (s *Reporter) Printf(format string, args ...any) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	fmt.Fprintf(s.Output, s.name+": "+format+"\n", args...)
+	s.spoke = true
+}
+
+// WarnOnce prints an error, unless it is the same as the last one. A client whose credentials are
+// refused gets the same error at each reconnect.
+func (s *Reporter) WarnOnce(text string) {
+	s.mu.Lock()
+	again := s.lastWarning == text
+	s.lastWarning = text
+	s.mu.Unlock()
+	if !again {
+		s.Printf("%s", text)
+	}
+}
+
+// ClearWarning forgets the last warning, so that it is printed again if it recurs.
+func (s *Reporter) ClearWarning() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.lastWarning = ""
+}
+
+// Draw calls do while no message can be printed. spoke tells whether one was printed since the last
+// draw, so that the cursor is no longer where that left it.
+func (s *Reporter) Draw(do func(spoke bool) error) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	spoke := s.spoke
+	s.spoke = false
+	return do(spoke)
+}
+
+// Enabled, Handle, WithAttrs and WithGroup make a reporter a [slog.Handler], which prints warnings for people:
+// with the values of the attributes, but without their names.
+
+func (s *Reporter) Enabled(_ context.Context, level slog.Level) bool { return level >= slog.LevelWarn }
+
+func (s *Reporter) Handle(_ context.Context, r slog.Record) error {
+	text := r.Message
+	r.Attrs(func(a slog.Attr) bool {
+		text += ": " + a.Value.String()
+		return true
+	})
+	s.Printf("%s", text)
+	return nil
+}
+
+func (s *Reporter) WithAttrs([]slog.Attr) slog.Handler { return s }
+
+func (s *Reporter) WithGroup(string) slog.Handler { return s }
+
+// PrintUpdate prints a change of a watch's state.
+func (s *Reporter) PrintUpdate(u nats.Update) {
+	switch u.Kind {
+	case nats.Synced:
+		s.Printf("at revision %d; changes follow", u.Revision)
+	case nats.Stale:
+		s.Printf("may be out of date: %s", u.Cause)
+	case nats.Fresh:
+		if u.Revision == 0 { // a raw watch knows no revision
+			s.Printf("receiving published changes again")
+			return
+		}
+		s.Printf("up to date again, at revision %d", u.Revision)
+	case nats.Lost:
+		s.Printf("%s: %s", describeLoss(u), u.Cause)
+	}
+}
+
+func describeLoss(u nats.Update) string {
+	text := "changes may have been missed"
+	if u.Key != "" {
+		text = "changes of " + fanout.SubjectForm(u.Key) + " were missed"
+	}
+	if u.Range == (nats.Range{}) {
+		return text
+	}
+	return fmt.Sprintf("%s from revision %d to %d", text, u.Range.From, u.Range.To)
+}

@@ -1,0 +1,55 @@
+package filesync
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"strings"
+
+	"github.com/watchcast/watchcast/cmd/internal/follow"
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/atomicfile"
+)
+
+// A directory also has the id of the cluster that its files are from. Without it, a sync that starts while only a node
+// with the wrong data directory answers would delete the files of all keys that this node lacks.
+
+// readCluster returns the id, which is empty if the directory has none.
+func readCluster(f *atomicfile.Dir) (string, error) {
+	data, err := f.ReadFile(ownCluster)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return "", fmt.Errorf("cannot read %s: %w", f.Path(ownCluster), cause(err))
+	}
+	return strings.TrimSpace(string(data)), nil
+}
+
+// accepts returns an error from [follow.KeptErrorf] if the files are from another cluster, and this one lacks more of their keys than it has.
+func (d *syncedDir) accepts(s *fanout.State, cluster string) error {
+	f, err := atomicfile.Lock(d.path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err != nil {
+		return fmt.Errorf("cannot open %s: %w", d.path, cause(err))
+	}
+	defer f.Close()
+	former, err := readCluster(f)
+	if err != nil || former == "" || cluster == "" || former == cluster {
+		return err
+	}
+	own, err := d.list(f)
+	if err != nil {
+		return err
+	}
+	_, names, err := d.files(s)
+	if err != nil {
+		return err
+	}
+	lacks := len(without(own, names))
+	if lacks <= len(own)-lacks {
+		return nil
+	}
+	return follow.KeptErrorf("the files in %s are from another cluster, and this one lacks %d of their %d keys, "+
+		"so all stay as they are; look whether a node was started with the wrong data directory, "+
+		"or delete %s to take the keys of this cluster", d.path, lacks, len(own), f.Path(ownCluster))
+}

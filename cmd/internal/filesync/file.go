@@ -1,0 +1,174 @@
+package filesync
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/cmd/internal/follow"
+	"github.com/watchcast/watchcast/cmd/internal/keyfile"
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/atomicfile"
+)
+
+// syncedFile is a single file that is made of all keys.
+type syncedFile struct {
+	dir, name string // a link was followed, so that it stays
+	mode      fs.FileMode
+	marks     bool // mark that the command is due before the file changes
+	render    func(*fanout.State) ([]byte, error)
+	pattern   string
+	mayEmpty  bool // replace the file also if no key matches, or it would have no text
+	template  bool // render may have text without keys, so it may make a new file
+	own       bool // this process has written the file, or found it equal
+}
+
+func noKeys(pattern, path string) error {
+	return follow.KeptErrorf("no key matches %q, so %s stays as it is; correct the pattern, look whether this cluster has its keys, or give --allow-empty", pattern, path)
+}
+
+// newSyncedFile refuses a path that cannot be written.
+func newSyncedFile(path string, t syncedFile) (*syncedFile, error) {
+	if isOpenFile(path) {
+		return nil, connect.UsageErrorf("%s is not a regular file; give another name", path)
+	}
+	if file, err := filepath.EvalSymlinks(path); err == nil {
+		path = file
+	}
+	info, err := os.Stat(path)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		err = parentExists(path)
+	case err == nil && !info.Mode().IsRegular():
+		err = connect.UsageErrorf("%s is not a regular file; give another name", path)
+	case err != nil:
+		err = connect.UsageErrorf("%w", err)
+	}
+	t.dir, t.name = filepath.Dir(path), filepath.Base(path)
+	return &t, err
+}
+
+// isOpenFile reports whether a path stands for a file that a process has open, as /dev/stdout does. To replace that
+// file would take from it what others write there.
+func isOpenFile(path string) bool {
+	for range 40 { // as many links as Linux follows
+		dir, _ := filepath.EvalSymlinks(filepath.Dir(path)) // if this fails, so does Readlink
+		if strings.HasPrefix(dir, "/proc/") || dir == "/dev/fd" {
+			return true
+		}
+		link, err := os.Readlink(path)
+		if err != nil {
+			return false
+		}
+		if path = link; !filepath.IsAbs(link) {
+			path = filepath.Join(dir, link)
+		}
+	}
+	return false
+}
+
+func sameFile(a, b string) bool {
+	one, err := os.Stat(a)
+	other, missing := os.Stat(b)
+	return err == nil && missing == nil && os.SameFile(one, other)
+}
+
+func (t *syncedFile) write(ctx context.Context, s *fanout.State, _ string) (done string, err error) {
+	data, err := t.render(s)
+	if err != nil {
+		return "", err
+	}
+	f, err := atomicfile.Lock(t.dir)
+	if err != nil {
+		return "", fmt.Errorf("cannot open %s: %w", t.dir, cause(err))
+	}
+	defer f.Close()
+	f.Sweep()
+	if err := renameLegacySideFiles(f, t.name); err != nil {
+		return "", err
+	}
+	if l, err := readList(f); err != nil {
+		return "", err
+	} else if slices.Contains(l.Files, t.name) {
+		return "", connect.UsageErrorf("%s is the file of a key, which another watchcast sync writes; give another name", f.Path(t.name))
+	}
+	c := atomicfile.File{Name: t.name, Data: data, Mode: t.mode}
+	if f.Contains(c) {
+		t.own = true
+		return "", nil
+	}
+	info, err := f.Lstat(t.name)
+	filled := err == nil && info.Size() > 0
+	switch {
+	case t.mayEmpty:
+	case s.Len() == 0 && (filled || !t.template):
+		return "", noKeys(t.pattern, f.Path(t.name))
+	case filled && len(bytes.TrimSpace(data)) == 0:
+		return "", follow.KeptErrorf("the template gives no text, so %s stays as it is; correct the template, or give --allow-empty", f.Path(t.name))
+	}
+	if t.marks {
+		if err := markDue(f, t.name); err != nil {
+			return "", err
+		}
+	}
+	done = f.Path(t.name) + " written"
+	if old, err := f.ReadFile(t.name); err == nil && !t.own && !f.Exists(backupName(t.name)) && hasOtherLines(old, data) {
+		if err := f.Replace(ctx, []atomicfile.File{{Name: backupName(t.name), Data: old, Mode: 0o600}}); err != nil {
+			return "", err
+		}
+		done += " (its old text is now in " + f.Path(backupName(t.name)) + ")"
+	}
+	if err := f.Replace(ctx, []atomicfile.File{c}); err != nil {
+		return "", err
+	}
+	t.own = true
+	return done, nil
+}
+
+// hasOtherLines reports whether a file has lines that the new text lacks, so that somebody may have written them by
+// hand. Lines that differ only after = or : are mostly those of a key with a new value.
+func hasOtherLines(old, text []byte) bool {
+	name := func(line []byte) string {
+		if end := bytes.IndexAny(line, "=:"); end >= 0 {
+			line = line[:end]
+		}
+		return string(bytes.Trim(line, " \t\r\n,"))
+	}
+	known := map[string]bool{"": true}
+	for line := range bytes.Lines(text) {
+		known[name(line)] = true
+	}
+	for line := range bytes.Lines(old) {
+		if !known[name(line)] {
+			return true
+		}
+	}
+	return false
+}
+
+func (t *syncedFile) due() (bool, error) { return commandDue(t.dir, t.name) }
+
+func (t *syncedFile) done() error { return commandDone(t.dir, t.name) }
+
+// encoded returns a function that encodes keys. It prints a warning when it first applies, not at every change.
+func encoded(codec keyfile.Codec, pattern string, reporter *connect.Reporter) func(*fanout.State) ([]byte, error) {
+	var warned map[string]bool
+	return func(s *fanout.State) ([]byte, error) {
+		data, warnings, err := codec.Encode(follow.Entries(pattern, s))
+		current := make(map[string]bool, len(warnings))
+		for _, warning := range warnings {
+			if current[warning] = true; !warned[warning] {
+				reporter.Printf("%s", warning)
+			}
+		}
+		warned = current
+		return data, err
+	}
+}

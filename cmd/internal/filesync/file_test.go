@@ -1,0 +1,110 @@
+package filesync
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/clitest"
+)
+
+// TestSyncKeepsOldText: what somebody has written into a single file by hand is kept beside it, and stays there. What
+// sync has written itself, also before a restart, is replaced when values change.
+func TestSyncKeepsOldText(t *testing.T) {
+	t.Parallel()
+	n, dir := clitest.StartNode(t), t.TempDir()
+	const mine = "# my settings\nDB_HOST=localhost\nDEBUG=1\n"
+	file, kept := filepath.Join(dir, "app.env"), filepath.Join(dir, backupName("app.env"))
+	clitest.WriteFile(t, file, mine)
+	clitest.Put(t, n, "app.db.host", "1")
+	if _, said := syncOnce(t, n, "app.>", file); !strings.Contains(said, file+" written (its old text is now in "+kept+")") || strings.Count(said, "\n") != 1 {
+		t.Errorf("it said %q", said)
+	}
+	info, err := os.Stat(kept)
+	if err != nil || info.Mode() != 0o600 || clitest.ReadFile(kept) != mine || !strings.Contains(clitest.ReadFile(file), "DB_HOST=1\n") {
+		t.Errorf("the old text is %v, %v, %q; the file has %q", info, err, clitest.ReadFile(kept), clitest.ReadFile(file))
+	}
+	clitest.Put(t, n, "app.other", "1")
+	mustSync(t, n, "app.>", file)
+	clitest.Delete(t, n, "app.other")
+	mustSync(t, n, "app.>", file)
+	if clitest.ReadFile(kept) != mine {
+		t.Errorf("later the old text is %q", clitest.ReadFile(kept))
+	}
+
+	for _, name := range []string{"own.env", "own.json", "own.yaml", "own.properties"} {
+		for _, value := range []string{"a b", "it's"} {
+			clitest.Put(t, n, "app.db.host", value)
+			mustSync(t, n, "app.>", filepath.Join(dir, name))
+		}
+	}
+	s := startSync(t, n.NATSURL(), "app.>", filepath.Join(dir, "own.env"))
+	clitest.Put(t, n, "app.late", "1")
+	s.Await("the new key", func() bool { return strings.Contains(clitest.ReadFile(filepath.Join(dir, "own.env")), "LATE=1\n") })
+	clitest.Delete(t, n, "app.late")
+	s.Await("the key is gone", func() bool { return !strings.Contains(clitest.ReadFile(filepath.Join(dir, "own.env")), "LATE=1\n") })
+	s.Stop()
+	if all, err := filepath.Glob(filepath.Join(dir, oldPrefix+"own*")); err != nil || len(all) > 0 {
+		t.Errorf("the old text of sync itself is kept: %v, %v", all, err)
+	}
+}
+
+// TestSyncStopsItsCommand: a command that sync has ended runs again at the next start, though it may exit with 0.
+func TestSyncStopsItsCommand(t *testing.T) {
+	t.Parallel()
+	n, dir := clitest.StartNode(t), t.TempDir()
+	clitest.Put(t, n, "app.a", "1")
+	s := startSync(t, n.NATSURL(), "app.>", dir+"/app.env", "--", "sh", "-c", `trap "exit 0" TERM; echo begins > "$0"; while :; do sleep 0.1; done`, dir+"/out")
+	s.Await("the command runs", func() bool { return clitest.ReadFile(dir+"/out") == "begins\n" })
+	s.Stop()
+	mustSync(t, n, "app.>", dir+"/app.env", "--", "sh", "-c", `echo again > "$0"`, dir+"/out")
+	if got := clitest.ReadFile(dir + "/out"); got != "again\n" {
+		t.Errorf("the command has not run again: %q", got)
+	}
+}
+
+// TestSyncCommandWithoutKeys: a command that has failed runs again, also if all keys are gone meanwhile and the file stays.
+func TestSyncCommandWithoutKeys(t *testing.T) {
+	t.Parallel()
+	n, dir := clitest.StartNode(t), t.TempDir()
+	clitest.Put(t, n, "app.a", "1")
+	if code, said := syncOnce(t, n, "app.>", dir+"/app.env", "--", "false"); code != cli.Failed {
+		t.Fatalf("exit code %d, said %q", code, said)
+	}
+	clitest.Delete(t, n, "app.a")
+	if code, said := syncOnce(t, n, "app.>", dir+"/app.env", "--", "touch", dir+"/ran"); code != cli.Failed || !strings.Contains(said, "stays as it is") {
+		t.Errorf("exit code %d, said %q", code, said)
+	}
+	if _, err := os.Stat(dir + "/ran"); err != nil {
+		t.Errorf("the command has not run: %v", err)
+	}
+}
+
+// No side file matches *.env, before, while or after the command runs. That includes those of version 0.3, whose saved
+// text is kept and whose pending command still runs.
+func TestSyncSideFilesMatchNoGlob(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	clitest.Put(t, n, "app.a", "1")
+	for name, files := range map[string]map[string]string{
+		"new":      {"app.env": "MINE=1\n"},
+		"upgraded": {"app.env": "", ".watchcast-old-app.env": "MINE=1\n", ".watchcast-due-app.env": ""},
+	} {
+		dir, during := t.TempDir(), filepath.Join(t.TempDir(), "during")
+		for file, content := range files {
+			if file == "app.env" && content == "" { // already current, so only the old mark can run the command
+				current := filepath.Join(t.TempDir(), file)
+				mustSync(t, n, "app.>", current)
+				content = clitest.ReadFile(current)
+			}
+			clitest.WriteFile(t, filepath.Join(dir, file), content)
+		}
+		mustSync(t, n, "app.>", dir+"/app.env", "--", "sh", "-c", `ls -A "$0" | grep '[.]env$' > "$1"`, dir, during)
+		after, _ := filepath.Glob(dir + "/*.env")
+		if saved := clitest.ReadFile(filepath.Join(dir, backupName("app.env"))); clitest.ReadFile(during) != "app.env\n" || len(after) != 1 || saved != "MINE=1\n" {
+			t.Errorf("%s: *.env matched %q during the command and %q after it; the saved text is %q", name, clitest.ReadFile(during), after, saved)
+		}
+	}
+}

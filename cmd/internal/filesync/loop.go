@@ -1,0 +1,126 @@
+package filesync
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"os/exec"
+	"time"
+
+	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/cmd/internal/follow"
+	"github.com/watchcast/watchcast/cmd/internal/hook"
+)
+
+// firstRetry is the initial delay after a failed write or command.
+const firstRetry = 250 * time.Millisecond
+
+// syncLoop writes files and runs the command.
+type syncLoop struct {
+	target   syncTarget
+	keys     *follow.Source
+	command  []string
+	limit    time.Duration // time for one run of the command; 0: no limit
+	stdout   io.Writer
+	reporter *connect.Reporter
+	empty    bool // it has said that no key matches
+}
+
+// once makes the files equal to the keys, and runs the command if they have changed.
+func (s *syncLoop) once(ctx context.Context) error {
+	state, cluster := s.keys.State(), s.keys.Cluster()
+	did, err := s.target.write(ctx, state, cluster)
+	if follow.IsKept(err) { // the command may be due because of an earlier change
+		if failed := s.runDue(ctx); failed != nil {
+			return failed
+		}
+	}
+	if err != nil {
+		return err
+	}
+	if did != "" {
+		s.reporter.Printf("%s, at revision %d", did, state.Revision())
+	}
+	if state.Len() == 0 && !s.empty {
+		s.reporter.Printf("no key matches %q", s.keys.Pattern)
+	}
+	s.empty = state.Len() == 0
+	return s.runDue(ctx)
+}
+
+// runDue runs the command if files have changed since it has last succeeded.
+func (s *syncLoop) runDue(ctx context.Context) error {
+	if len(s.command) == 0 {
+		return nil
+	}
+	due, err := s.target.due()
+	if err != nil || !due {
+		return err
+	}
+	if err := s.run(ctx); err != nil {
+		return fmt.Errorf("%s failed: %w", s.command[0], err)
+	}
+	if ctx.Err() != nil { // the command was ended, so it runs again after the next start
+		return context.Cause(ctx)
+	}
+	return s.target.done()
+}
+
+// follow does the same after each change, and again after an error, until ctx ends. It ends with an error only if the
+// flags are wrong for these keys from the beginning.
+func (s *syncLoop) follow(ctx context.Context) error {
+	retry, failed := firstRetry, false
+	for first := true; ; first = false {
+		var again <-chan time.Time
+		err := s.once(ctx)
+		if ctx.Err() != nil {
+			return nil
+		}
+		if connect.IsUsageError(err) && first {
+			return err
+		}
+		if follow.IsKept(err) {
+			s.reporter.WarnOnce(err.Error())
+			retry = firstRetry
+		} else if err != nil {
+			s.reporter.WarnOnce(fmt.Sprintf("%v; trying again", err))
+			failed = true
+			again = time.After(retry)
+			retry = min(2*retry, follow.MaxRetryDelay)
+		} else {
+			retry = firstRetry
+			s.reporter.ClearWarning()
+			if failed {
+				s.reporter.Printf("%s", s.success())
+			}
+			failed = false
+		}
+		select {
+		case <-s.keys.Changed:
+			retry = firstRetry
+		case <-again:
+		case <-ctx.Done():
+			return nil
+		}
+	}
+}
+
+// success tells what holds after an error.
+func (s *syncLoop) success() string {
+	if len(s.command) == 0 {
+		return "the files are equal to the keys again"
+	}
+	return "the files are equal to the keys again, and " + s.command[0] + " has succeeded"
+}
+
+func (s *syncLoop) run(ctx context.Context) error {
+	c := exec.Command(s.command[0], s.command[1:]...)
+	c.Stdout, c.Stderr = connect.UnlessClosed(s.stdout), connect.UnlessClosed(s.reporter.Output)
+	return hook.Run(ctx, c, nil, s.limit, hook.SlowAfter, func() bool {
+		waits := len(s.keys.Changed) > 0
+		if waits {
+			s.reporter.Printf("%s still runs, and changed keys wait for it; --command-timeout would end it", s.command[0])
+		}
+		return waits
+	})
+}

@@ -1,0 +1,281 @@
+package filesync
+
+import (
+	"bytes"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/clitest"
+	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/node"
+)
+
+func startSync(t *testing.T, url string, args ...string) *clitest.Command {
+	t.Helper()
+	return clitest.Start(t, Sync, url, args...)
+}
+
+// syncOnce runs watchcast sync --once, and returns its exit code and what it said.
+func syncOnce(t *testing.T, n *node.Node, args ...string) (code int, said string) {
+	t.Helper()
+	var stderr bytes.Buffer
+	code = Sync(t.Context(), append([]string{"-s", n.NATSURL(), "--once"}, args...), io.Discard, &stderr)
+	return code, stderr.String()
+}
+
+func mustSync(t *testing.T, n *node.Node, args ...string) {
+	t.Helper()
+	if code, said := syncOnce(t, n, args...); code != cli.OK {
+		t.Fatalf("exit code %d: %s", code, said)
+	}
+}
+
+// TestSyncReplacesWhole: a file is replaced by another one, which has its mode, and only if the content changes. A link
+// stays. New files are for their owner only.
+func TestSyncReplacesWhole(t *testing.T) {
+	t.Parallel()
+	n, dir := clitest.StartNode(t), t.TempDir()
+	file, link := filepath.Join(dir, "app.env"), filepath.Join(dir, "link.env")
+	stat := func() fs.FileInfo {
+		t.Helper()
+		info, err := os.Stat(file)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return info
+	}
+	clitest.Put(t, n, "app.db.host", "it's $HOME")
+	mustSync(t, n, "app.>", file)
+	first := stat()
+	if first.Mode() != 0o600 || !strings.Contains(clitest.ReadFile(file), `DB_HOST="it's \$HOME"`) {
+		t.Errorf("the new file has mode %v and %s", first.Mode(), clitest.ReadFile(file))
+	}
+	if err := os.Chmod(file, 0o640); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.Symlink(file, link); err != nil {
+		t.Fatal(err)
+	}
+	clitest.Put(t, n, "app.db.host", "it's $HOME") // the same again
+	mustSync(t, n, "app.>", link)
+	if !os.SameFile(first, stat()) {
+		t.Error("the file was replaced without a change")
+	}
+	old, err := os.Open(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer old.Close()
+	clitest.Put(t, n, "app.db.host", "new")
+	mustSync(t, n, "app.>", link)
+	if was, err := io.ReadAll(old); err != nil || !strings.Contains(string(was), "HOME") {
+		t.Errorf("a program that reads the old file gets %q, %v", was, err)
+	}
+	if info, err := os.Lstat(link); err != nil || info.Mode()&fs.ModeSymlink == 0 || stat().Mode() != 0o640 || !strings.Contains(clitest.ReadFile(file), "DB_HOST=new\n") {
+		t.Errorf("the link is %v, %v; the file has mode %v and %s", info, err, stat().Mode(), clitest.ReadFile(file))
+	}
+	mustSync(t, n, "app.>", "--mode", "644", filepath.Join(dir, "app.json"))
+	if info, err := os.Stat(filepath.Join(dir, "app.json")); err != nil || info.Mode() != 0o644 {
+		t.Errorf("with --mode the file is %v, %v", info, err)
+	}
+}
+
+// TestSyncRunsOnceForAll: 10,000 keys that change at once cause one run of the command, which sees all of them.
+func TestSyncRunsOnceForAll(t *testing.T) {
+	t.Parallel()
+	const keys, batch = 10_000, 100
+	n, dir := clitest.StartNode(t), t.TempDir()
+	proxy := natstest.StartProxy(t, strings.TrimPrefix(n.NATSURL(), "nats://"))
+	clitest.Put(t, n, "app.k", "first")
+	file, runs := filepath.Join(dir, "app.properties"), filepath.Join(dir, "runs")
+	s := startSync(t, proxy.URL(), "app.>", file, "--", "sh", "-c", `grep -c = "$0" >> "$1"`, file, runs)
+	s.Await("the first run", func() bool { return clitest.ReadFile(runs) == "1\n" })
+	proxy.Refuse() // so that all come at once, however long the disk takes to write them
+	for i := 0; i < keys; i += batch {
+		var all []node.Op
+		for k := range batch {
+			all = append(all, node.OpPut(fmt.Sprint("app.", i+k), []byte("v")))
+		}
+		if _, err := n.Batch(t.Context(), all); err != nil {
+			t.Fatal(err)
+		}
+	}
+	proxy.Allow()
+	s.Await("the second run", func() bool { return strings.Count(clitest.ReadFile(runs), "\n") > 1 })
+	s.Stop()
+	if got := clitest.ReadFile(runs); got != "1\n10001\n" {
+		t.Errorf("the runs have seen %q keys", got)
+	}
+}
+
+// TestSyncCommandAgain: a command that fails runs again until it succeeds, also after a restart, though the files are
+// equal then.
+func TestSyncCommandAgain(t *testing.T) {
+	t.Parallel()
+	n, dir := clitest.StartNode(t), t.TempDir()
+	clitest.Put(t, n, "app.a", "1")
+	for _, path := range []string{dir + "/conf/", dir + "/app.json"} {
+		ok, runs := path[:len(path)-1]+".ok", path[:len(path)-1]+".runs"
+		args := []string{"app.>", path, "--", "sh", "-c", `echo run >> "$0"; test -e "$1"`, runs, ok}
+		if code, said := syncOnce(t, n, args...); code != cli.Failed || !strings.Contains(said, "sh failed: exit status 1") {
+			t.Errorf("exit code %d, said %q", code, said)
+		}
+		s := startSync(t, n.NATSURL(), args...)
+		s.Await("another two runs", func() bool { return strings.Count(clitest.ReadFile(runs), "run") > 2 })
+		clitest.WriteFile(t, ok, "")
+		s.Await("the command has succeeded", func() bool {
+			for _, mark := range []string{dir + "/conf/" + dueMark, dir + "/" + markName("app.json")} {
+				if _, err := os.Stat(mark); err == nil {
+					return false
+				}
+			}
+			return true
+		})
+		s.AwaitStderr("the files are equal to the keys again, and sh has succeeded\n")
+		clitest.Put(t, n, "app.a", path)
+		s.Await("a run after a change", func() bool { return strings.Count(s.Stderr.String(), "written") > 0 })
+		s.Stop()
+		if said := s.Stderr.String(); strings.Count(said, "has succeeded") != 1 {
+			t.Errorf("it said %s", said)
+		}
+		mustSync(t, n, args...)
+		before := clitest.ReadFile(runs)
+		mustSync(t, n, args...)
+		if clitest.ReadFile(runs) != before {
+			t.Error("the command runs without a change")
+		}
+	}
+}
+
+// TestSyncWithoutNode: while no node answers, the files stay, and a sync that has started meanwhile works when one does.
+func TestSyncWithoutNode(t *testing.T) {
+	t.Parallel()
+	n, dir := clitest.StartNode(t), t.TempDir()
+	proxy := natstest.StartProxy(t, strings.TrimPrefix(n.NATSURL(), "nats://"))
+	clitest.Put(t, n, "app.a", "1")
+	mustSync(t, n, "app.>", dir)
+	proxy.Refuse()
+	var stderr bytes.Buffer
+	if code := Sync(t.Context(), []string{"-s", proxy.URL(), "--wait", "50ms", "app.>", dir}, io.Discard, &stderr); code != cli.Failed || !strings.Contains(stderr.String(), "no node has answered within 50ms") {
+		t.Errorf("exit code %d, said %q", code, &stderr)
+	}
+	s := startSync(t, proxy.URL(), "app.>", dir)
+	s.AwaitStderr("waiting for a node")
+	if got := files(t, dir); got != "a=1 " {
+		t.Errorf("without a node the directory has %s", got)
+	}
+	clitest.Put(t, n, "app.b", "2")
+	clitest.Delete(t, n, "app.a")
+	proxy.Allow()
+	s.Await("the changes", func() bool { return files(t, dir) == "b=2 " })
+	s.Stop()
+}
+
+// TestSyncSameName: two keys with one name are an error that names both, and the old file stays until one is gone.
+func TestSyncSameName(t *testing.T) {
+	t.Parallel()
+	n, file := clitest.StartNode(t), filepath.Join(t.TempDir(), "app.env")
+	clitest.Put(t, n, "app.db.host", "1")
+	s := startSync(t, n.NATSURL(), "app.>", file)
+	s.Await("the file", func() bool { return strings.Contains(clitest.ReadFile(file), "DB_HOST=1\n") })
+	clitest.Put(t, n, "app.db-host", "2")
+	s.AwaitStderr("the keys db-host and db.host have the same name, DB_HOST")
+	if !strings.Contains(clitest.ReadFile(file), "DB_HOST=1\n") {
+		t.Errorf("the file has %s", clitest.ReadFile(file))
+	}
+	clitest.Delete(t, n, "app.db.host")
+	s.Await("the other key", func() bool { return strings.Contains(clitest.ReadFile(file), "DB_HOST=2\n") })
+	s.Stop()
+}
+
+// TestSyncWrongUse: flags that cannot work are refused before anything is written or a node is asked.
+func TestSyncWrongUse(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	clitest.WriteFile(t, dir+"/bad.tmpl", "a\n{{ kex \"a\" }}")
+	clitest.WriteFile(t, dir+"/good.tmpl", "a")
+	clitest.WriteFile(t, dir+"/file", "a")
+	log, err := os.Create(dir + "/deploy.log")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer log.Close()
+	for link, file := range map[string]string{"/link.tmpl": "good.tmpl", "/log": "log2", "/log2": fmt.Sprint("/dev/fd/", log.Fd())} {
+		if err := os.Symlink(file, dir+link); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, c := range []struct{ args, want string }{
+		{"app.> conf", `cannot determine the format of "conf"; end the name with .json, .yaml, .yml, .toml, .env or .properties, or with / for a directory`},
+		{"app.> " + dir + "/none/conf/", "there is no directory " + dir + "/none; create it first"},
+		{"app.> " + dir + "/none/a.json", "there is no directory " + dir + "/none; create it first"},
+		{"app.> " + dir + "/file/", "is not a directory"},
+		{"app.> " + dir + " --template " + dir + "/good.tmpl", "a template makes one file"},
+		{"app.> " + dir + "/a --template " + dir + "/none.tmpl", "none.tmpl: no such file"},
+		{"app.> " + dir + "/a --template " + dir + "/bad.tmpl", `bad.tmpl:2: function "kex" not defined`},
+		{"app.> " + dir + "/good.tmpl --template " + dir + "/good.tmpl", "good.tmpl is the template itself; give the path of another file"},
+		{"app.> " + dir + "/link.tmpl --template " + dir + "/good.tmpl", "link.tmpl is the template itself"},
+		{fmt.Sprint("app.> /dev/fd/", log.Fd(), " --template ", dir, "/good.tmpl"), "is not a regular file; give another name"},
+		{"app.> " + dir + "/log --template " + dir + "/good.tmpl", "/log is not a regular file; give another name"},
+		{"app.> /dev/null --template " + dir + "/good.tmpl", "/dev/null is not a regular file; give another name"},
+		{"app. " + dir, `write 'app.>'`},
+		{"app.> a.json --mode 0999", "--mode is 0999"},
+		{"app.> a.json --wait=-1s", "--wait is -1s"},
+		{"app.> conf/ nginx", "put -- before a command"},
+		{"app.> conf/ --", "there is no command after --"},
+	} {
+		var stderr bytes.Buffer
+		code := Sync(t.Context(), append([]string{"-s", "nats://127.0.0.1:1"}, strings.Fields(c.args)...), io.Discard, &stderr)
+		if code != cli.Usage || !strings.Contains(stderr.String(), c.want) || strings.Count(stderr.String(), "\n") != 1 {
+			t.Errorf("%s: exit code %d, said %q; want %s", c.args, code, &stderr, c.want)
+		}
+	}
+}
+
+// TestSyncEmptiesNothing: when no key matches, as after a misspelt pattern, or a template gives no text, files stay, and the
+// command does not run. With --allow-empty they become empty.
+func TestSyncEmptiesNothing(t *testing.T) {
+	t.Parallel()
+	n, dir := clitest.StartNode(t), t.TempDir()
+	file, conf, ran := dir+"/prod.env", dir+"/conf/", dir+"/ran"
+	clitest.WriteFile(t, dir+"/none.tmpl", `{{ range keys "b.*" }}{{ .Value }}{{ end }}`+"\n")
+	clitest.WriteFile(t, file, "OLD=1\n")
+	clitest.Put(t, n, "app.a", "1")
+	mustSync(t, n, "app.>", conf)
+	reload := []string{"--", "touch", ran}
+	for _, c := range []struct{ args, want string }{
+		{"ap.> " + file, `no key matches "ap.>", so ` + file + " stays as it is; correct the pattern, look whether this cluster has its keys, or give --allow-empty\n"},
+		{"ap.> " + file + " --template " + dir + "/none.tmpl", `no key matches "ap.>", so `},
+		{"app.> " + file + " --template " + dir + "/none.tmpl", "the template gives no text, so " + file + " stays as it is"},
+		{"ap.> " + dir + "/new.json", `no key matches "ap.>", so `},
+		{"ap.> " + dir + "/new/", `no key matches "ap.>", so `},
+	} {
+		if code, said := syncOnce(t, n, append(strings.Fields(c.args), reload...)...); code != cli.Failed || !strings.Contains(said, c.want) || strings.Count(said, "\n") != 1 {
+			t.Errorf("%s: exit code %d, said %q; want %s", c.args, code, said, c.want)
+		}
+	}
+	if made, err := filepath.Glob(dir + "/new*"); err != nil || len(made) > 0 {
+		t.Errorf("a pattern without keys has made %v, %v", made, err)
+	}
+	s := startSync(t, n.NATSURL(), "app.>", conf)
+	clitest.Delete(t, n, "app.a")
+	s.AwaitStderr(`no key matches "app.>", so ` + conf + " stays as it is")
+	if clitest.ReadFile(file) != "OLD=1\n" || files(t, conf) != "a=1 " || clitest.ReadFile(ran) == "" {
+		t.Errorf("the file has %q, the directory %s, the command %q", clitest.ReadFile(file), files(t, conf), clitest.ReadFile(ran))
+	}
+	clitest.Put(t, n, "app.b", "2")
+	s.Await("the next key", func() bool { return files(t, conf) == "b=2 " })
+	s.Stop()
+	clitest.Delete(t, n, "app.b")
+	mustSync(t, n, "app.>", conf, "--allow-empty")
+	mustSync(t, n, "app.>", file, "--allow-empty")
+	if clitest.ReadFile(file) != "" || files(t, conf) != "" {
+		t.Errorf("with --allow-empty the file has %q, the directory %s", clitest.ReadFile(file), files(t, conf))
+	}
+}

@@ -1,0 +1,64 @@
+package filesync
+
+import (
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/clitest"
+)
+
+// TestTemplate: each function of a template.
+func TestTemplate(t *testing.T) {
+	t.Parallel()
+	n, dir := clitest.StartNode(t), t.TempDir()
+	for key, value := range map[string]string{
+		"app.db.host": "localhost", "app.servers.a": "10.0.0.1", "app.servers.b": "10.0.0.2", "app.servers.b.weight": "5",
+		"app.title": `say "<hi>"`, "app.limits": `{"size": 1234567890123456789, "names": ["x"]}`, "app.list": "a,b",
+	} {
+		clitest.Put(t, n, key, value)
+	}
+	path := filepath.Join(dir, "out")
+	for template, want := range map[string]string{
+		`{{ key "db.host" }}:{{ key "db.port" "5432" }}`:                                             "localhost:5432",
+		`{{ range keys "servers.*" }}{{ .Key }} {{ .Name }} {{ .Value }};{{ end }}`:                  "servers.a a 10.0.0.1;servers.b b 10.0.0.2;",
+		`{{ json (key "title") }}`:                                                                   `"say \"<hi>\""`,
+		`{{ with parseJSON (key "limits") }}{{ .size }}{{ range .names }} {{ . }}{{ end }}{{ end }}`: "1234567890123456789 x",
+		`{{ range split "," (key "list") }}[{{ . }}]{{ end }}`:                                       "[a][b]",
+	} {
+		clitest.WriteFile(t, dir+"/tmpl", template)
+		mustSync(t, n, "app.>", path, "--template", dir+"/tmpl")
+		if got := clitest.ReadFile(path); got != want {
+			t.Errorf("%s gives %s; want %s", template, got, want)
+		}
+	}
+}
+
+// TestTemplateFails: a template that fails leaves the old file, and says where it fails. It succeeds when the key is there.
+func TestTemplateFails(t *testing.T) {
+	t.Parallel()
+	n, dir := clitest.StartNode(t), t.TempDir()
+	clitest.Put(t, n, "app.text", "not JSON")
+	path, template := filepath.Join(dir, "out"), filepath.Join(dir, "my.tmpl")
+	clitest.WriteFile(t, path, "old")
+	for line, want := range map[string]string{
+		`{{ key "late" }}`:                    `there is no key "late" below app.>; create it, or give a default: {{ key "late" "text" }}`,
+		`{{ parseJSON (key "text") }}`:        "not valid JSON",
+		`{{ (parseJSON "{}").port }}`:         `no entry for key "port"`,
+		`{{ range keys "a*" }}{{ end }}`:      "match whole tokens",
+		`{{ range keys "late" }}{{end}}{{ .x`: "unclosed action",
+	} {
+		clitest.WriteFile(t, template, "first line\n"+line)
+		code, said := syncOnce(t, n, "app.>", path, "--template", template)
+		if code == cli.OK || !strings.Contains(said, "my.tmpl:2") || !strings.Contains(said, want) || strings.Count(said, "\n") != 1 || clitest.ReadFile(path) != "old" {
+			t.Errorf("%s: exit code %d, said %q, and the file has %q; want %q, old", line, code, said, clitest.ReadFile(path), want)
+		}
+	}
+	clitest.WriteFile(t, template, `{{ key "late" }}`)
+	s := startSync(t, n.NATSURL(), "app.>", path, "--template", template)
+	s.AwaitStderr(`there is no key "late"`)
+	clitest.Put(t, n, "app.late", "new")
+	s.Await("the file", func() bool { return clitest.ReadFile(path) == "new" })
+	s.Stop()
+}

@@ -1,0 +1,3 @@
+// Package follow keeps a local copy of the keys that match a pattern, for sync and run. It waits for a node at startup,
+// coalesces bursts of changes, and keeps the last known keys while no node is reachable.
+package follow

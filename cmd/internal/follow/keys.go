@@ -1,0 +1,28 @@
+package follow
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/watchcast/watchcast/cmd/internal/keyfile"
+	"github.com/watchcast/watchcast/fanout"
+)
+
+type keptError struct{ error }
+
+// KeptErrorf returns an error that means that the caller keeps what it has, because the new keys would empty it, or come
+// from another cluster that lacks most of it. The usual causes are a misspelled pattern, an accidental deletion, and a node
+// with the wrong data directory.
+func KeptErrorf(format string, args ...any) error { return keptError{fmt.Errorf(format, args...)} }
+
+// IsKept reports whether err comes from [KeptErrorf].
+func IsKept(err error) bool { return errors.As(err, new(keptError)) }
+
+// Entries returns the keys in s, without the part of pattern before its first wildcard.
+func Entries(pattern string, s *fanout.State) []keyfile.Entry {
+	all := make([]keyfile.Entry, 0, s.Len())
+	for e := range s.All() {
+		all = append(all, keyfile.Entry{Key: keyfile.Short(pattern, e.Key), Value: e.Value})
+	}
+	return all
+}

@@ -1,0 +1,276 @@
+package follow
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/clusterid"
+	"github.com/watchcast/watchcast/nats"
+)
+
+const (
+	retryDelay    = 250 * time.Millisecond // pause before the next attempt while no node answers
+	rejectedDelay = 10 * retryDelay        // the same if one answers, but refuses or has the wrong data
+	slowStart     = 3 * time.Second        // after this time a line says that the keys are still missing
+	staleCheck    = time.Second            // time between checks whether the keys may be out of date
+	maxSettles    = 12                     // changes that go on are waited for at most this many times --settle
+)
+
+// Flags are the flags of commands that work with all keys of a pattern together.
+type Flags struct {
+	Once   bool          `help:"Do it once, with the present values, and do not follow changes."`
+	Wait   time.Duration `placeholder:"TIME" help:"How long to wait at the start for a node that answers (no limit; with --once 10s)."`
+	Settle time.Duration `placeholder:"TIME" default:"250ms" help:"After a change wait until none has come for this time, at most 12 times as long (${default})."`
+	connect.SubjectFlags
+	connect.ContextFlags
+}
+
+// Check validates the flags and the pattern, and fills in defaults.
+func (f *Flags) Check(pattern string) error {
+	switch {
+	case f.Wait < 0:
+		return connect.UsageErrorf("--wait is %v; give a time above 0", f.Wait)
+	case f.Settle < 0:
+		return connect.UsageErrorf("--settle is %v; give a time above 0", f.Settle)
+	}
+	if f.Once && f.Wait == 0 {
+		f.Wait = 10 * time.Second
+	}
+	if err := connect.CheckPattern(pattern); err != nil {
+		return connect.UsageErrorf("%s", connect.ErrorText(err))
+	}
+	if err := f.Locate(); err != nil {
+		return connect.UsageErrorf("%w", err)
+	}
+	return nil
+}
+
+// Source has the keys that match a pattern, and keeps them current. While no node answers, it keeps what it has.
+type Source struct {
+	Pattern  string
+	accepts  func(s *fanout.State, cluster string) error // refuses to begin with the keys of a cluster; may be nil
+	reporter *connect.Reporter
+	session  *connect.Session
+	Changed  chan struct{} // one slot: keys have changed, and then nothing for a while
+
+	mirror atomic.Pointer[mirror]
+	keys   atomic.Pointer[fanout.State]
+	cancel context.CancelFunc
+	wg     sync.WaitGroup
+}
+
+// mirror is a mirror with the id of the cluster that its keys are from.
+type mirror struct {
+	*fanout.Mirror
+	cluster atomic.Pointer[string] // that has answered first; empty if unknown
+	moved   atomic.Bool            // another cluster has answered; set before its keys are shown
+}
+
+// state returns the keys, or nil if another cluster may have changed them.
+func (m *mirror) state() *fanout.State {
+	s := m.State()
+	if m.moved.Load() {
+		return nil
+	}
+	return s
+}
+
+// Open returns the keys that match pattern when it has all of them. It tries until --wait is over, unless the server
+// refuses this client. While accepts returns an error from [KeptErrorf], it looks for a node of the right cluster.
+func (f *Flags) Open(
+	ctx context.Context, pattern string, accepts func(*fanout.State, string) error, reporter *connect.Reporter,
+) (*Source, error) {
+	start, cancel := context.WithCancel(ctx)
+	if f.Wait > 0 {
+		start, cancel = context.WithTimeout(ctx, f.Wait)
+	}
+	defer cancel()
+	k := &Source{Pattern: pattern, accepts: accepts, reporter: reporter, Changed: make(chan struct{}, 1)}
+	slow := time.AfterFunc(slowStart, func() { reporter.WarnOnce("waiting for a node that answers") })
+	defer slow.Stop()
+	stay := rejectedDelay
+	for {
+		m, err := f.try(start, k)
+		if err == nil {
+			k.follow(ctx, m, f.Settle)
+			return k, nil
+		}
+		kept := IsKept(err)
+		if ctx.Err() != nil || !kept && connect.IsPermanent(err) {
+			k.disconnect()
+			return nil, err
+		}
+		if kept {
+			slow.Stop()
+			reporter.WarnOnce(err.Error())
+			stay = k.leave(start, stay)
+		} else if start.Err() == nil {
+			reporter.WarnOnce(fmt.Sprintf("waiting for a node: %v", err))
+			sleep(start, retryDelay)
+		}
+		if start.Err() != nil {
+			k.disconnect()
+			if kept { // a line has said why
+				return nil, fmt.Errorf("no node of the right cluster has answered within %v, the limit of --wait", f.Wait)
+			}
+			return nil, fmt.Errorf("no node has answered within %v, the limit of --wait: %w", f.Wait, err)
+		}
+	}
+}
+
+// leave waits, and then connects to another server if there are several. It returns how long to stay there.
+func (k *Source) leave(ctx context.Context, stay time.Duration) time.Duration {
+	sleep(ctx, stay)
+	if conn := k.session.Conn; ctx.Err() == nil && len(conn.Servers()) > 1 {
+		stay = min(2*stay, MaxRetryDelay)
+		conn.ForceReconnect() // fails only if the connection is closed
+	}
+	return stay
+}
+
+func (f *Flags) try(ctx context.Context, k *Source) (*mirror, error) {
+	if k.session == nil {
+		s, err := connect.Open(f.ServerFlags, f.SubjectFlags, k.reporter, nats.ClientOptions{Logger: slog.New(k.reporter)})
+		if err != nil {
+			return nil, err
+		}
+		k.session = s
+		if f.Verbose {
+			k.reporter.Printf("connected to %s", s.URL)
+		}
+	}
+	return k.begin(ctx)
+}
+
+// begin returns a mirror, unless accepts refuses its keys.
+func (k *Source) begin(ctx context.Context) (_ *mirror, err error) {
+	m := &mirror{}
+	ctx = clusterid.WithCallback(ctx, func(cluster string) {
+		if !m.cluster.CompareAndSwap(nil, &cluster) && k.accepts != nil && *m.cluster.Load() != "" && *m.cluster.Load() != cluster {
+			m.moved.Store(true)
+		}
+	})
+	if m.Mirror, err = k.session.Mirror(ctx, k.Pattern); err != nil {
+		return nil, err
+	}
+	if k.accepts != nil {
+		if err := k.accepts(m.State(), *m.cluster.Load()); err != nil {
+			m.Close()
+			return nil, err
+		}
+	}
+	return m, nil
+}
+
+// follow tells news about changes of the mirror. If the mirror ends, because the server refuses it, it gets another one.
+func (k *Source) follow(ctx context.Context, m *mirror, quiet time.Duration) {
+	ctx, k.cancel = context.WithCancel(ctx)
+	k.mirror.Store(m)
+	k.keys.Store(m.State())
+	changed := make(chan struct{}, 1)
+	k.wg.Go(func() {
+		settle(ctx, changed, quiet, func() {
+			m := k.mirror.Load()
+			if s := m.state(); s != nil {
+				k.keys.Store(s)
+				connect.Notify(k.Changed)
+			} else {
+				m.Close() // another one begins, if accepts does not refuse the cluster
+			}
+		})
+	})
+	k.wg.Go(func() { k.reportStale(ctx) })
+	k.wg.Go(func() {
+		for {
+			for range m.Changes(ctx) {
+				connect.Notify(changed)
+			}
+			why, stay, told := m.Err(), rejectedDelay, false
+			m.Close()
+			for m = nil; m == nil; {
+				if ctx.Err() != nil {
+					return
+				}
+				if !errors.Is(why, fanout.ErrClosed) { // closed, because another cluster has answered
+					k.reporter.WarnOnce(fmt.Sprintf("changes do not arrive: %v; trying again", why))
+					told = true
+				}
+				if IsKept(why) {
+					stay = k.leave(ctx, stay)
+				} else {
+					sleep(ctx, rejectedDelay)
+				}
+				m, why = k.begin(ctx)
+			}
+			k.mirror.Store(m)
+			connect.Notify(changed)
+			if told {
+				k.reporter.ClearWarning()
+				k.reporter.Printf("changes arrive again")
+			}
+		}
+	})
+}
+
+// reportStale says when the keys may be out of date, and when they are current again.
+func (k *Source) reportStale(ctx context.Context) {
+	tick := time.NewTicker(staleCheck)
+	defer tick.Stop()
+	for stale := ""; ; {
+		select {
+		case <-tick.C:
+		case <-ctx.Done():
+			return
+		}
+		m := k.mirror.Load()
+		if m.Err() != nil {
+			continue // follow reports it
+		}
+		switch err := m.Stale(); {
+		case err != nil && err.Error() != stale:
+			stale = err.Error()
+			k.reporter.Printf("may be out of date: %s", stale)
+		case err == nil && stale != "":
+			k.reporter.Printf("up to date again, at revision %d", m.State().Revision())
+			stale = ""
+		}
+	}
+}
+
+// State returns the keys as of the latest notification on Changed.
+func (k *Source) State() *fanout.State { return k.keys.Load() }
+
+// Cluster returns the id of the cluster that the keys are from, or an empty text if no node has named it.
+func (k *Source) Cluster() string { return *k.mirror.Load().cluster.Load() }
+
+// Close stops following the keys and disconnects.
+func (k *Source) Close() {
+	k.cancel()
+	k.wg.Wait()
+	k.mirror.Load().Close()
+	k.disconnect()
+}
+
+func (k *Source) disconnect() {
+	if k.session != nil {
+		k.session.Close()
+	}
+}
+
+// sleep waits for a time, or until ctx ends.
+func sleep(ctx context.Context, d time.Duration) {
+	select {
+	case <-time.After(d):
+	case <-ctx.Done():
+	}
+}
+
+// MaxRetryDelay caps the exponential backoff between retries.
+const MaxRetryDelay = 30 * time.Second

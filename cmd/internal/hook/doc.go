@@ -1,0 +1,2 @@
+// Package hook runs the command that watch and sync start after a change.
+package hook

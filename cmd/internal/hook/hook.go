@@ -1,0 +1,70 @@
+package hook
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"os/signal"
+	"syscall"
+	"time"
+
+	"github.com/watchcast/watchcast/cmd/internal/child"
+	"github.com/watchcast/watchcast/cmd/internal/connect"
+)
+
+// GracePeriod is the time between SIGTERM and SIGKILL for a command of watch or sync.
+const GracePeriod = 5 * time.Second
+
+// Run runs a command of watch or sync, and stops it when ctx ends or after limit, unless that is 0. While the command
+// runs, it calls remark at each interval until that returns true. Such a command often starts a server, so what it leaves
+// in the background keeps running.
+func Run(ctx context.Context, c *exec.Cmd, input []byte, limit, interval time.Duration, remark func() bool) error {
+	job, err := child.Start(c, child.Options{Grace: GracePeriod, OrphanGrace: GracePeriod, KeepBackground: true, Input: input})
+	if err != nil {
+		return err
+	}
+	// Neither deadline may wait for remark, which blocks if nobody reads standard error.
+	limited, cancel := context.WithCancel(ctx)
+	defer cancel()
+	if limit > 0 {
+		defer time.AfterFunc(limit, cancel).Stop()
+	}
+	defer context.AfterFunc(limited, func() { stop(job) })()
+	slow := time.NewTicker(interval)
+	defer slow.Stop()
+	for {
+		select {
+		case <-slow.C:
+			if limited.Err() != nil || remark() {
+				slow.Stop()
+			}
+		case <-job.Done():
+			if job.Interrupted() { // let the SIGINT arrive before the next command starts
+				select {
+				case <-ctx.Done():
+				case <-time.After(connect.StopTimeout):
+				}
+			}
+			if limited.Err() != nil && ctx.Err() == nil {
+				return fmt.Errorf("ended after %v, the --command-timeout", limit)
+			}
+			return job.Err()
+		}
+	}
+}
+
+// stop stops a job. Another signal to this process kills it immediately.
+func stop(job *child.Job) {
+	impatient, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+	job.Stop(GracePeriod)
+	select {
+	case <-impatient.Done():
+		job.Stop(0)
+	case <-job.Done():
+	}
+}
+
+// SlowAfter is how long a command may run before we report that changes are waiting for it.
+const SlowAfter = 10 * time.Second

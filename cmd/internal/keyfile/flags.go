@@ -1,0 +1,19 @@
+package keyfile
+
+import (
+	"errors"
+)
+
+// OutputFlags choose how keys are written to a file.
+type OutputFlags struct {
+	Typed    bool `env:"-" help:"Write values that are valid JSON as numbers, booleans, null, lists and maps. Use it for keys from import --typed."`
+	KeepCase bool `name:"keep-case" env:"-" help:"Do not convert the names in a .env file to upper case."`
+}
+
+// Codec returns the codec for a format with these flags.
+func (f OutputFlags) Codec(format Format) Codec {
+	return Codec{Format: format, Typed: f.Typed, KeepCase: f.KeepCase}
+}
+
+// ErrTypedDirectory rejects --typed for a directory.
+var ErrTypedDirectory = errors.New("--typed needs a single file, because the files in a directory contain the values as they are; omit it")

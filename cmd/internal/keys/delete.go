@@ -1,0 +1,78 @@
+package keys
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+
+	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/nats"
+)
+
+const deleteText = `Deletes a key, and prints the revision of the change.
+
+    watchcast delete app.color
+    watchcast delete --all 'app.>'           all keys that begin with app.; prints how many
+
+Exit codes: 0 done, 1 failed, 2 wrong use, 3 no such key or none that matches, 4 the key is not at the revision of --if-rev.`
+
+type deleteFlags struct {
+	ifRevision
+	All bool   `env:"-" help:"Delete all keys that match a pattern."`
+	Key string `arg:"" help:"Key, as in a subject, or a pattern with --all."`
+	request
+}
+
+// Delete is the command watchcast delete.
+func Delete(ctx context.Context, args []string, stdout, stderr io.Writer) int {
+	const name = "watchcast delete"
+	f := &deleteFlags{}
+	if code, done := connect.ParseFlags(f, name, deleteText, connect.KeyAdvice, args, stdout, stderr); done {
+		return code
+	}
+	if f.All {
+		return f.all(ctx, name, stdout, stderr)
+	}
+	key, err := connect.ParseKeyOrSuggest(f.Key, "watchcast delete --all")
+	if err != nil {
+		return connect.ExitCode(name, err, stderr)
+	}
+	return f.send(ctx, name, stderr, func(c *nats.Client) error {
+		revision, err := c.Delete(ctx, key, f.options()...)
+		if err != nil {
+			return err
+		}
+		return printWritten(stdout, f.JSON, key, revision)
+	})
+}
+
+func (f *deleteFlags) all(ctx context.Context, name string, stdout, stderr io.Writer) int {
+	err := connect.CheckPattern(f.Key)
+	if err == nil && f.IfRev != nil {
+		err = errors.New("--if-rev is for one key; leave it or --all out")
+	}
+	if err != nil {
+		return connect.ExitCode(name, connect.UsageErrorf("%s", connect.ErrorText(err)), stderr)
+	}
+	return f.send(ctx, name, stderr, func(c *nats.Client) error {
+		deleted, err := c.DeleteAll(ctx, f.Key)
+		if err != nil {
+			return partialFailure(ctx, deleted, "deleted", err)
+		}
+		if f.JSON {
+			err = json.NewEncoder(stdout).Encode(map[string]int{"deleted": deleted})
+		} else {
+			_, err = fmt.Fprintln(stdout, deleted)
+		}
+		if err != nil || deleted > 0 {
+			return connect.PrintError(err)
+		}
+		none := fmt.Sprintf("no key matches %q", f.Key)
+		if connect.IsKey(f.Key) {
+			none = fmt.Sprintf("there is no key %q%s", f.Key, connect.DescribeChildren(ctx, c, f.Key, nil))
+		}
+		return &nats.Error{Code: nats.CodeNotFound, Description: none}
+	})
+}

@@ -1,0 +1,146 @@
+package keys
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/cmd/internal/keyfile"
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/nats"
+)
+
+// Differences are the changes that make keys equal to a file.
+type Differences struct {
+	Changes   []Difference
+	Unchanged int      // keys that are equal already
+	Locks     int      // keys of locks that were left alone
+	Expiring  []string // deleted keys that have a TTL
+}
+
+// Difference is the change of a key.
+type Difference struct {
+	nats.Operation
+	Exists bool
+	Old    []byte // value, if the key exists
+}
+
+// compare compares the keys of the store with the wanted ones. A wanted key with a time to live is always
+// written, because its time begins again.
+//
+// Keys below the key root that are not wanted are deleted, unless root is empty. The keys of locks are left alone.
+func compare(ctx context.Context, c *nats.Client, wanted map[string]keyfile.Entry, root string, p *progress) (*Differences, error) {
+	d, pattern := &Differences{}, commonPattern(wanted)
+	if root != "" {
+		pattern = fanout.SubjectForm(root) + ".>"
+	}
+	if len(wanted) == 0 {
+		return d, nil
+	}
+	list, err := c.List(ctx, pattern)
+	if err != nil {
+		return nil, err
+	}
+	defer list.Close()
+	present, read := make(map[string]bool, len(wanted)), 0
+	for old, err := range list.All() {
+		if err != nil {
+			return nil, err
+		}
+		read++
+		p.show("%d keys compared", read)
+		e, ok := wanted[old.Key]
+		present[old.Key] = ok
+		switch {
+		case ok && e.TTL == 0 && old.TTL == 0 && bytes.Equal(e.Value, old.Value):
+			d.Unchanged++
+		case IsLockKey(old) && (ok && bytes.Equal(e.Value, old.Value) || !ok && root != ""):
+			d.Locks++ // rewriting the key, as the import of an export would, also takes the lock from its holder
+		case ok:
+			d.Changes = append(d.Changes, Difference{putOf(e), true, old.Value})
+		case root != "":
+			d.Delete(old, nil)
+		}
+	}
+	for key, e := range wanted {
+		if !present[key] {
+			d.Changes = append(d.Changes, Difference{Operation: putOf(e)})
+		}
+	}
+	slices.SortFunc(d.Changes, func(a, b Difference) int { return cmp.Compare(a.Key, b.Key) })
+	return d, nil
+}
+
+// IsLockKey reports whether c is the key of a lock's holder or of a waiter: NAME.lock.ID, with a TTL.
+func IsLockKey(c nats.Change) bool {
+	parent := c.Key[:max(strings.LastIndexByte(c.Key, '.'), 0)]
+	return c.TTL != 0 && strings.HasSuffix(parent, ".lock")
+}
+
+// Delete adds the deletion of a key, optionally on the condition that it still has a revision.
+func (d *Differences) Delete(old nats.Change, ifRevision *uint64) {
+	d.Changes = append(d.Changes, Difference{nats.Operation{Key: old.Key, Delete: true, IfRevision: ifRevision}, true, old.Value})
+	if old.TTL != 0 {
+		d.Expiring = append(d.Expiring, old.Key)
+	}
+}
+
+// Warn reports the affected keys that probably belong to running processes.
+func (d *Differences) Warn(printf func(format string, args ...any)) {
+	if d.Locks > 0 {
+		printf("skipping %s held by locks", count(d.Locks, "key"))
+	}
+	for _, key := range d.Expiring {
+		printf("--delete includes %s, which has a TTL and may belong to a running process", fanout.SubjectForm(key))
+	}
+}
+
+func putOf(e keyfile.Entry) nats.Operation {
+	return nats.Operation{Key: e.Key, Value: e.Value, TTL: e.TTL}
+}
+
+// commonPattern returns a pattern that matches all keys, and few others.
+func commonPattern(wanted map[string]keyfile.Entry) string {
+	var shared []string // tokens at the start of all keys, but never all tokens of one
+	for key := range wanted {
+		tokens := strings.Split(fanout.SubjectForm(key), ".")
+		tokens = tokens[:len(tokens)-1]
+		if shared == nil {
+			shared = tokens
+		}
+		n := 0
+		for n < min(len(shared), len(tokens)) && shared[n] == tokens[n] {
+			n++
+		}
+		shared = shared[:n]
+	}
+	return strings.Join(append(slices.Clone(shared), ">"), ".")
+}
+
+// Print prints a line for each change: + for a new key, ~ for another value, - for a deleted key.
+func (d *Differences) Print(w io.Writer) error {
+	for _, c := range d.Changes {
+		mark, text := "+", connect.FormatValue(c.Value)
+		switch {
+		case c.Delete:
+			mark, text = "-", connect.FormatValue(c.Old)
+		case c.Exists:
+			mark = "~"
+			if !bytes.Equal(c.Old, c.Value) {
+				text = connect.FormatValue(c.Old) + " → " + text
+			}
+		}
+		if c.TTL != 0 {
+			text += fmt.Sprintf("  (for %v)", c.TTL)
+		}
+		if _, err := fmt.Fprintf(w, "%s %s  %s\n", mark, fanout.SubjectForm(c.Key), text); err != nil {
+			return err
+		}
+	}
+	return nil
+}

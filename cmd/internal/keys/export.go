@@ -1,0 +1,176 @@
+package keys
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"strings"
+
+	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/cmd/internal/keyfile"
+	"github.com/watchcast/watchcast/internal/atomicfile"
+	"github.com/watchcast/watchcast/nats"
+)
+
+const exportText = `Writes the keys that match a pattern to a file, without the part of the key before the first wildcard. Only you may read a new file.
+
+    watchcast export 'app.>'               JSON on standard output; app.db.host is {"db": {"host": …}}
+    watchcast export 'app.>' app.yaml      or .json, .toml, .env, .properties
+    watchcast export 'app.>' conf/         a directory with a file for each key
+    watchcast import app.yaml --prefix app           puts them back
+
+Exit codes: 0 done, 1 failed, 2 wrong use, 3 no key matches.`
+
+type exportFlags struct {
+	Format  string `short:"f" placeholder:"FORMAT" env:"-" help:"json, yaml, toml, env or properties (default: from the file name, or json)."`
+	Force   bool   `env:"-" help:"Replace an existing file, or the files of keys in a directory."`
+	Stale   bool   `help:"Read from any node, also while there is no leader."`
+	Pattern string `arg:"" help:"Keys to export; * and > are wildcards as in NATS subjects."`
+	To      string `arg:"" name:"file" optional:"" help:"File, or directory with a slash at the end (standard output)."`
+	keyfile.OutputFlags
+	request
+}
+
+// Export is the command watchcast export.
+func Export(ctx context.Context, args []string, stdout, stderr io.Writer) int {
+	const name = "watchcast export"
+	f := &exportFlags{}
+	if code, done := connect.ParseFlags(f, name, exportText, connect.KeyAdvice, args, stdout, stderr); done {
+		return code
+	}
+	if f.To == "-" { // as for import
+		f.To = ""
+	}
+	err := connect.CheckPattern(f.Pattern)
+	var format keyfile.Format
+	if err == nil {
+		format, err = f.format()
+	}
+	if err != nil {
+		return connect.ExitCode(name, connect.UsageErrorf("%s", connect.ErrorText(err)), stderr)
+	}
+	return f.send(ctx, name, stderr, func(c *nats.Client) error {
+		entries, revision, err := f.read(ctx, c, newProgress(stderr))
+		if err != nil {
+			return err
+		}
+		if err := f.write(stdout, connect.NewReporter(name, stderr), format, entries); err != nil {
+			return err
+		}
+		if f.To != "" {
+			fmt.Fprintf(stderr, "%s: wrote %s of revision %d to %s\n", name, count(len(entries), "key"), revision, f.To)
+		}
+		return nil
+	})
+}
+
+// directory is the format of a directory.
+const directory keyfile.Format = "directory"
+
+// format returns the format to write, and refuses a file that must not be replaced.
+func (f *exportFlags) format() (keyfile.Format, error) {
+	info, err := os.Lstat(f.To)
+	isDir := err == nil && info.IsDir() || strings.HasSuffix(f.To, "/") || strings.HasSuffix(f.To, string(os.PathSeparator))
+	format, wrongFormat := formatOf(f.Format, f.JSON, f.To)
+	switch {
+	case f.To == "":
+		return format, wrongFormat
+	case err != nil && !errors.Is(err, fs.ErrNotExist):
+		return "", err
+	case isDir && (f.Format != "" || f.JSON):
+		return "", fmt.Errorf("%s is a directory, with a file for each key; leave out the format, or give a file", f.To)
+	case isDir && f.Typed:
+		return "", keyfile.ErrTypedDirectory
+	case isDir && !f.Force:
+		if files, err := os.ReadDir(f.To); err != nil && !errors.Is(err, fs.ErrNotExist) || len(files) > 0 {
+			return "", fmt.Errorf("%s is not empty; give another directory, or --force to replace the files of keys", f.To)
+		}
+		return directory, nil
+	case isDir:
+		return directory, nil
+	case wrongFormat != nil && (f.Format != "" || errors.Is(wrongFormat, keyfile.ErrINI)):
+		return "", wrongFormat
+	case wrongFormat != nil:
+		return "", fmt.Errorf("%w, or a slash for a directory", wrongFormat)
+	case err != nil:
+		return format, nil
+	case !info.Mode().IsRegular():
+		return "", fmt.Errorf("%s is not a regular file; give another name", f.To)
+	case !f.Force:
+		return "", fmt.Errorf("%s exists; give another name, or --force to replace it", f.To)
+	}
+	return format, nil
+}
+
+// formatOf returns the format that a flag names, or else the name of a file. The default is JSON.
+func formatOf(flag string, json bool, file string) (keyfile.Format, error) {
+	switch {
+	case flag != "":
+		return keyfile.ParseFormat(flag)
+	case json || file == "" || file == "-":
+		return keyfile.JSON, nil
+	}
+	return keyfile.FormatOf(file)
+}
+
+func (f *exportFlags) read(ctx context.Context, c *nats.Client, p *progress) (entries []keyfile.Entry, revision uint64, err error) {
+	list, err := c.List(ctx, f.Pattern, readOptions(f.Stale)...)
+	if err != nil {
+		return nil, 0, err
+	}
+	defer list.Close()
+	defer p.end()
+	size := 0
+	for e, err := range list.All() {
+		if err != nil {
+			return nil, 0, err
+		}
+		if size += len(e.Key) + len(e.Value); size > keyfile.MaxBytes {
+			return nil, 0, connect.UsageErrorf("the keys that match %s have more than %d MiB; export them in parts, or see watchcast backup", f.Pattern, keyfile.MaxBytes>>20)
+		}
+		entries = append(entries, keyfile.Entry{Key: keyfile.Short(f.Pattern, e.Key), Value: e.Value, TTL: e.TTL})
+		p.show("%d keys read", len(entries))
+	}
+	if len(entries) == 0 {
+		return nil, 0, &nats.Error{Code: nats.CodeNotFound, Description: fmt.Sprintf("no key matches %s; nothing was written", f.Pattern)}
+	}
+	return entries, list.Revision(), nil
+}
+
+func (f *exportFlags) write(stdout io.Writer, reporter *connect.Reporter, format keyfile.Format, entries []keyfile.Entry) error {
+	if format == directory {
+		return asUsageError(keyfile.WriteDir(f.To, entries))
+	}
+	data, warnings, err := f.Codec(format).Encode(entries)
+	if err != nil {
+		return asUsageError(err)
+	}
+	for _, warning := range warnings {
+		reporter.Printf("%s", warning)
+	}
+	if f.To == "" {
+		_, err = stdout.Write(data)
+		return connect.PrintError(err)
+	}
+	return atomicfile.WriteFile(f.To, data, 0o600) // values may be secret
+}
+
+// asUsageError returns an error of package keyfile as one about the command's arguments, unless it comes from the
+// system.
+func asUsageError(err error) error {
+	if err == nil || errors.As(err, new(*fs.PathError)) || errors.As(err, new(*os.LinkError)) {
+		return err
+	}
+	return connect.UsageErrorf("%w", err)
+}
+
+// count returns a number with its noun.
+func count(n int, noun string) string {
+	if n != 1 {
+		noun += "s"
+	}
+	return fmt.Sprintf("%d %s", n, noun)
+}

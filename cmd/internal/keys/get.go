@@ -1,0 +1,66 @@
+package keys
+
+import (
+	"context"
+	"io"
+	"os"
+
+	"golang.org/x/term"
+
+	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/nats"
+)
+
+const getText = `Prints the value of a key, and nothing else.
+
+    color=$(watchcast get app.color)
+    watchcast get app.logo > logo.png
+    watchcast get --backup state.backup app.color     from a backup; no node is asked` + codes
+
+type getFlags struct {
+	Stale  bool    `help:"Read from any node, also while there is no leader. Without this a read includes every write that was acknowledged before it."`
+	Backup *string `env:"-" placeholder:"FILE" help:"Read from a backup instead."`
+	Key    string  `arg:"" help:"Key, as in a subject."`
+	request
+}
+
+func readOptions(stale bool) (all []nats.ReadOption) {
+	if stale {
+		all = append(all, nats.StaleRead(0))
+	}
+	return all
+}
+
+// Get is the command watchcast get.
+func Get(ctx context.Context, args []string, read ReadBackup, stdout, stderr io.Writer) int {
+	const name = "watchcast get"
+	f := &getFlags{}
+	if code, done := connect.ParseFlags(f, name, getText, connect.KeyAdvice, args, stdout, stderr); done {
+		return code
+	}
+	key, err := connect.ParseKey(f.Key)
+	if err != nil {
+		return connect.ExitCode(name, err, stderr)
+	}
+	if f.Backup != nil {
+		return f.fromBackup(ctx, name, key, read, stdout, stderr)
+	}
+	return f.send(ctx, name, stderr, func(c *nats.Client) error {
+		e, err := c.Get(ctx, key, readOptions(f.Stale)...)
+		if err != nil {
+			return err
+		}
+		return f.print(stdout, key, e)
+	})
+}
+
+func (f *getFlags) print(w io.Writer, key string, e nats.Entry) error {
+	if f.JSON {
+		return connect.PrintError(printEntry(w, key, e.Value, e.Revision, e.TTL))
+	}
+	if file, ok := w.(*os.File); ok && term.IsTerminal(int(file.Fd())) && len(e.Value) > 0 && e.Value[len(e.Value)-1] != '\n' {
+		e.Value = append(e.Value, '\n') // so that the shell's prompt begins on a new line
+	}
+	_, err := w.Write(e.Value)
+	return connect.PrintError(err)
+}

@@ -1,0 +1,264 @@
+package keys
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"iter"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/cmd/internal/keyfile"
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/nats"
+)
+
+const importText = `Sets the keys in a file, in a directory with a file for each key, or on standard input. Keys that have their value already are not written again.
+
+    watchcast import app.yaml --prefix app             db: {host: x} sets app.db.host
+    watchcast import app.yaml --prefix app --dry-run   only shows what would change
+    watchcast import app.yaml --prefix app --typed     keeps types, for sync --typed
+    consul kv export app/ | watchcast import -         app/db/host sets app.db.host
+
+If an import fails half way, it says how much was written. Repeat it for the rest.
+
+Exit codes: 0 done, 1 failed, 2 wrong use or a file that cannot be read; then nothing was written.`
+
+type importFlags struct {
+	Prefix string `env:"-" placeholder:"KEY" help:"Put this key and a dot before each key of the file."`
+	DryRun bool   `name:"dry-run" short:"n" env:"-" help:"Write nothing; print a line for each key that would be set (+), changed (~) or deleted (-)."`
+	Delete bool   `env:"-" help:"Delete the keys below --prefix that the file does not contain, except the keys of locks."`
+	Format string `short:"f" placeholder:"FORMAT" env:"-" help:"json, yaml, toml, env or properties (default: from the file name; json for standard input)."`
+	Typed  bool   `env:"-" help:"Preserve types, and names that contain dots, for sync --typed and export --typed."`
+	From   string `arg:"" name:"file" help:"File, directory, or - for standard input."`
+	request
+}
+
+// Import is the command watchcast import.
+func Import(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
+	const name = "watchcast import"
+	f := &importFlags{}
+	if code, done := connect.ParseFlags(f, name, importText, connect.KeyAdvice, args, stdout, stderr); done {
+		return code
+	}
+	root, err := f.root()
+	reporter := connect.NewReporter(name, stderr)
+	var file keyfile.File
+	var wanted map[string]keyfile.Entry
+	if err == nil {
+		file, err = f.read(ctx, stdin, reporter)
+	}
+	if err == nil {
+		wanted, err = f.wanted(root, file.Entries)
+	}
+	if err != nil {
+		return connect.ExitCode(name, err, stderr)
+	}
+	return f.send(ctx, name, stderr, func(c *nats.Client) error {
+		p := newProgress(stderr)
+		defer p.end()
+		below := ""
+		if f.Delete {
+			below = root
+		}
+		d, err := compare(ctx, c, wanted, below, p)
+		if err != nil {
+			return err
+		}
+		p.end()
+		d.Warn(reporter.Printf)
+		if f.DryRun {
+			if len(d.Changes) == 0 {
+				fmt.Fprintf(stderr, "%s: nothing would change; %s unchanged\n", name, count(d.Unchanged, "key"))
+			}
+			return connect.PrintError(d.Print(stdout))
+		}
+		written, err := c.Import(ctx, d.operations(), func(n int) { p.show("%d of %d changes written", n, len(d.Changes)) })
+		p.end()
+		if refused, coded := errors.AsType[*nats.Error](err); coded && written == 0 && errors.Is(err, nats.ErrTooLarge) {
+			refused.Description = fmt.Sprintf("%s: %s; nothing was written", fanout.SubjectForm(d.Changes[d.longest()].Key), refused.Description)
+		}
+		if err != nil {
+			return partialFailure(ctx, written, fmt.Sprintf("of %s written", count(len(d.Changes), "change")), err)
+		}
+		f.advise(reporter, file, d)
+		return connect.PrintError(d.Summary(stdout, f.JSON))
+	})
+}
+
+// advise points to the flags that an import may have needed. It is silent if nothing changed, as in a repeated import.
+func (f *importFlags) advise(reporter *connect.Reporter, file keyfile.File, d *Differences) {
+	if file.Lost != "" && len(d.Changes) > 0 {
+		reporter.Printf("%s; to preserve them, pass --typed to import, and to sync or export", file.Lost)
+	}
+	created := slices.IndexFunc(d.Changes, func(c Difference) bool { return !c.Exists })
+	if f.Prefix == "" && !file.Foreign && created >= 0 {
+		reporter.Printf("created keys without a prefix, such as %s; to restore the output of export 'app.>', pass --prefix app", fanout.SubjectForm(d.Changes[created].Key))
+	}
+}
+
+// root returns the key of --prefix, which may also be given as app. and app.>, or "".
+func (f *importFlags) root() (string, error) {
+	switch {
+	case f.Delete && f.Prefix == "":
+		return "", connect.UsageErrorf("--delete needs --prefix, below which it deletes keys")
+	case f.DryRun && f.JSON:
+		return "", connect.UsageErrorf("--dry-run prints lines; leave out --json")
+	case f.Prefix == "":
+		return "", nil
+	}
+	return connect.ParseKey(strings.TrimSuffix(strings.TrimSuffix(f.Prefix, ">"), "."))
+}
+
+// wanted returns the entries of the file by key.
+func (f *importFlags) wanted(root string, entries []keyfile.Entry) (map[string]keyfile.Entry, error) {
+	if len(entries) == 0 && f.Delete {
+		return nil, connect.UsageErrorf("%s has no keys, so all keys below %s would be deleted; if you want that: watchcast delete --all '%s.>'", f.From, f.Prefix, fanout.SubjectForm(root))
+	}
+	if root != "" {
+		root += "."
+	}
+	wanted := make(map[string]keyfile.Entry, len(entries))
+	for _, e := range entries {
+		e.Key = root + e.Key
+		if err := fanout.CheckKey(e.Key); err != nil {
+			return nil, connect.UsageErrorf("%s: the key %.40q…: %s", f.From, e.Key, connect.ErrorText(err))
+		}
+		wanted[e.Key] = e
+	}
+	return wanted, nil
+}
+
+// read reads the file, the directory, or standard input.
+func (f *importFlags) read(ctx context.Context, stdin io.Reader, reporter *connect.Reporter) (file keyfile.File, err error) {
+	in, from := stdin, "standard input"
+	if f.From != "-" {
+		if info, err := os.Stat(f.From); err != nil {
+			return file, connect.UsageErrorf("%w", err)
+		} else if info.IsDir() {
+			file.Entries, err = f.readDir(reporter)
+			return file, err
+		} else if info.Size() > keyfile.MaxBytes {
+			return file, fileTooLarge(f.From)
+		}
+		opened, err := os.Open(f.From)
+		if err != nil {
+			return file, connect.UsageErrorf("%w", err)
+		}
+		defer opened.Close()
+		in, from = opened, f.From
+	}
+	format, err := formatOf(f.Format, false, f.From)
+	if err != nil && f.Format == "" && !errors.Is(err, keyfile.ErrINI) {
+		err = fmt.Errorf("%w, or give --format", err)
+	}
+	if err != nil {
+		return file, connect.UsageErrorf("%w", err)
+	}
+	data, err := readAll(ctx, in, keyfile.MaxBytes+1)
+	switch {
+	case err != nil:
+		return file, fmt.Errorf("cannot read %s: %w", from, err)
+	case len(data) > keyfile.MaxBytes:
+		return file, fileTooLarge(from)
+	}
+	file, err = keyfile.Codec{Format: format, Typed: f.Typed}.Decode(data)
+	if err != nil && f.From == "-" && f.Format == "" {
+		return file, connect.UsageErrorf("%s: %w; if it is not JSON, give --format yaml, toml, env or properties", from, err)
+	}
+	if err != nil {
+		return file, connect.UsageErrorf("%s: %w", from, err)
+	}
+	for _, warning := range file.Warnings {
+		reporter.Printf("%s: %s", from, warning)
+	}
+	return file, nil
+}
+
+func fileTooLarge(name string) error {
+	return connect.UsageErrorf("%s has more than %d MiB; split it", name, keyfile.MaxBytes>>20)
+}
+
+func (f *importFlags) readDir(reporter *connect.Reporter) ([]keyfile.Entry, error) {
+	if f.Format != "" {
+		return nil, connect.UsageErrorf("%s is a directory, with a file for each key; leave out --format", f.From)
+	}
+	if f.Typed {
+		return nil, connect.UsageErrorf("%w", keyfile.ErrTypedDirectory)
+	}
+	entries, left, err := keyfile.ReadDir(f.From)
+	if err != nil {
+		return nil, connect.UsageErrorf("%w", err)
+	}
+	left = slices.DeleteFunc(left, func(name string) bool { return strings.HasPrefix(name, keyfile.SideFilePrefix) })
+	if len(left) > 0 {
+		reporter.Printf("left out what is hidden in %s: %s; for one of these files use: watchcast put KEY --file FILE", f.From, strings.Join(left, ", "))
+	}
+	return entries, nil
+}
+
+// partialFailure returns the error of a command that has done only a part: n is how much, and what continues the text.
+func partialFailure(ctx context.Context, n int, what string, err error) error {
+	reason := connect.ErrorText(err)
+	switch refused, coded := errors.AsType[*nats.Error](err); {
+	case ctx.Err() != nil:
+		reason = "interrupted"
+	case n == 0:
+		return err
+	case coded:
+		reason = refused.Description
+	}
+	return partialError{fmt.Errorf("%s; %d %s; repeat the command for the rest", reason, n, what)}
+}
+
+// partialError is an error that also explains the end of the context.
+type partialError struct{ error }
+
+// operations begins with the longest value. So if that is too long for the cluster, nothing is written.
+func (d *Differences) operations() iter.Seq2[nats.Operation, error] {
+	return func(yield func(nats.Operation, error) bool) {
+		longest := d.longest()
+		if longest >= 0 && !yield(d.Changes[longest].Operation, nil) {
+			return
+		}
+		for i, c := range d.Changes {
+			if i != longest && !yield(c.Operation, nil) {
+				return
+			}
+		}
+	}
+}
+
+// longest returns the index of the change with the longest value, or -1 if there are none.
+func (d *Differences) longest() int {
+	longest := -1
+	for i, c := range d.Changes {
+		if longest < 0 || len(c.Value) > len(d.Changes[longest].Value) {
+			longest = i
+		}
+	}
+	return longest
+}
+
+// Summary prints how many keys were written, deleted and left as they were.
+func (d *Differences) Summary(w io.Writer, asJSON bool) error {
+	deleted := 0
+	for _, c := range d.Changes {
+		if c.Delete {
+			deleted++
+		}
+	}
+	if asJSON {
+		return json.NewEncoder(w).Encode(struct {
+			Written   int `json:"written"`
+			Deleted   int `json:"deleted"`
+			Unchanged int `json:"unchanged"`
+		}{len(d.Changes) - deleted, deleted, d.Unchanged})
+	}
+	_, err := fmt.Fprintf(w, "%s written, %d deleted, %d unchanged\n", count(len(d.Changes)-deleted, "key"), deleted, d.Unchanged)
+	return err
+}

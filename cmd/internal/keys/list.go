@@ -1,0 +1,105 @@
+package keys
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"time"
+	"unicode/utf8"
+
+	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/nats"
+)
+
+const listText = `Prints the keys that match a pattern, with their values, in their order and at one revision.
+
+    watchcast list                all keys
+    watchcast list 'app.>'        keys that begin with app.
+    watchcast list --keys 'app.*.color'
+    watchcast list --backup state.backup 'app.>'     from a backup; no node is asked
+
+Exit codes: 0 done, 1 failed, 2 wrong use.`
+
+type listFlags struct {
+	Keys    bool    `help:"Print only the keys."`
+	Stale   bool    `help:"Read from any node, also while there is no leader."`
+	Backup  *string `env:"-" placeholder:"FILE" help:"List the keys in a backup instead."`
+	Pattern string  `arg:"" optional:"" default:">" help:"Keys to list; * and > are wildcards as in NATS subjects (all)."`
+	request
+}
+
+// List is the command watchcast list.
+func List(ctx context.Context, args []string, read ReadBackup, stdout, stderr io.Writer) int {
+	const name = "watchcast list"
+	f := &listFlags{}
+	if code, done := connect.ParseFlags(f, name, listText, connect.KeyAdvice, args, stdout, stderr); done {
+		return code
+	}
+	if err := connect.CheckPattern(f.Pattern); err != nil {
+		return connect.ExitCode(name, connect.UsageErrorf("%s", connect.ErrorText(err)), stderr)
+	}
+	if f.Keys && f.JSON {
+		return connect.ExitCode(name, connect.UsageErrorf("--json always prints the values; leave out --keys"), stderr)
+	}
+	if f.Backup != nil {
+		return f.fromBackup(ctx, name, read, stdout, stderr)
+	}
+	return f.send(ctx, name, stderr, func(c *nats.Client) error {
+		list, err := c.List(ctx, f.Pattern, readOptions(f.Stale)...)
+		if err != nil {
+			return err
+		}
+		defer list.Close()
+		empty := true
+		for e, err := range list.All() {
+			if err != nil {
+				return err
+			}
+			if err := f.print(stdout, e); err != nil {
+				return connect.PrintError(err)
+			}
+			empty = false
+		}
+		if empty && connect.IsKey(f.Pattern) {
+			fmt.Fprintf(stderr, "%s: there is no key %q%s\n", name, f.Pattern, connect.DescribeChildren(ctx, c, f.Pattern, readOptions(f.Stale)))
+		}
+		return nil
+	})
+}
+
+func (f *listFlags) print(w io.Writer, e nats.Change) error {
+	var err error
+	switch {
+	case f.JSON:
+		return printEntry(w, e.Key, e.Value, e.Revision, e.TTL)
+	case f.Keys:
+		_, err = fmt.Fprintln(w, fanout.SubjectForm(e.Key))
+	default:
+		_, err = fmt.Fprintf(w, "%s  %s\n", fanout.SubjectForm(e.Key), connect.FormatValue(e.Value))
+	}
+	return err
+}
+
+// printEntry prints a key with its value as a JSON object.
+func printEntry(w io.Writer, key string, value []byte, revision uint64, ttl time.Duration) error {
+	o := struct {
+		Key         string  `json:"key"`
+		Value       *string `json:"value,omitempty"`        // if it is valid UTF-8
+		ValueBase64 []byte  `json:"value_base64,omitempty"` // otherwise
+		Revision    uint64  `json:"revision"`
+		TTL         string  `json:"ttl,omitempty"` // remaining time to live
+	}{Key: fanout.SubjectForm(key), Revision: revision}
+	if text := string(value); utf8.ValidString(text) {
+		o.Value = &text
+	} else {
+		o.ValueBase64 = value
+	}
+	if ttl != 0 {
+		o.TTL = ttl.String()
+	}
+	encoder := json.NewEncoder(w)
+	encoder.SetEscapeHTML(false)
+	return encoder.Encode(o)
+}

@@ -1,0 +1,27 @@
+package keys
+
+import (
+	"bytes"
+	"testing"
+)
+
+// TestProgress: on a terminal long work has one line, which disappears; elsewhere it prints nothing.
+func TestProgress(t *testing.T) {
+	var out bytes.Buffer
+	p := &progress{w: &out}
+	p.show("%d keys", 1)
+	p.show("%d keys", 2) // too soon for the reader's eyes
+	p.end()
+	p.end()
+	if want := "\r1 keys\x1b[K\r\x1b[K"; out.String() != want {
+		t.Errorf("printed %q, want %q", &out, want)
+	}
+	out.Reset()
+	p = newProgress(&out)
+	p.next = p.next.Add(-2 * firstProgress)
+	p.show("%d keys", 1)
+	p.end()
+	if out.Len() > 0 {
+		t.Errorf("without a terminal: %q", &out)
+	}
+}

@@ -1,0 +1,113 @@
+package keys
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+
+	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/nats/protocol"
+)
+
+const putText = `Sets a key to a value, and prints the revision of the change.
+
+    watchcast put app.color blue
+    watchcast put app.config --file config.json
+    date | watchcast put app.time -          the value is all of standard input
+    watchcast put app.color red --if-rev 5   only if the key is still at revision 5
+    watchcast put lock.db me --if-rev 0 --ttl 30s` + codes
+
+type putFlags struct {
+	ifRevision
+	TTL   string  `name:"ttl" placeholder:"TIME" help:"Time to live of the key, such as 30s (no limit)."`
+	File  string  `short:"f" placeholder:"FILE" help:"Take the value from this file."`
+	Key   string  `arg:"" help:"Key, as in a subject."`
+	Value *string `arg:"" optional:"" help:"Value; - takes it from standard input."`
+	request
+}
+
+// Put is the command watchcast put.
+func Put(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
+	const name = "watchcast put"
+	f := &putFlags{}
+	if code, done := connect.ParseFlags(f, name, putText, connect.KeyAdvice, args, stdout, stderr); done {
+		return code
+	}
+	options := f.options()
+	key, err := connect.ParseKey(f.Key)
+	if err == nil && f.TTL != "" {
+		ttl, ok := protocol.ParseTTL(f.TTL)
+		if !ok {
+			err = connect.UsageErrorf("--ttl is %s; give one %s", f.TTL, protocol.TTLForm)
+		}
+		options = append(options, nats.TTL(ttl))
+	}
+	var value []byte
+	if err == nil {
+		value, err = f.value(ctx, stdin)
+	}
+	if err != nil {
+		return connect.ExitCode(name, err, stderr)
+	}
+	return f.send(ctx, name, stderr, func(c *nats.Client) error {
+		revision, err := c.Put(ctx, key, value, options...)
+		if err != nil {
+			return err
+		}
+		return printWritten(stdout, f.JSON, key, revision)
+	})
+}
+
+// maxValueBytes is above the limit of every cluster, and bounds the memory for reading a value.
+const maxValueBytes = 64 << 20
+
+func (f *putFlags) value(ctx context.Context, stdin io.Reader) ([]byte, error) {
+	switch {
+	case f.Value == nil && f.File == "":
+		return nil, connect.UsageErrorf("give a value, or - for standard input, or --file")
+	case f.Value != nil && f.File != "":
+		return nil, connect.UsageErrorf("there is a value, %q, and --file; give only one of them", connect.FormatValue([]byte(*f.Value)))
+	case f.Value != nil && *f.Value != "-":
+		return []byte(*f.Value), nil
+	}
+	in, from := stdin, "standard input"
+	if f.File != "" {
+		file, err := os.Open(f.File)
+		if err != nil {
+			return nil, connect.UsageErrorf("--file: %w", err)
+		}
+		defer file.Close()
+		in, from = file, f.File
+	}
+	value, err := readAll(ctx, in, maxValueBytes+1)
+	switch {
+	case err != nil:
+		return nil, fmt.Errorf("cannot read the value: %w", err)
+	case len(value) > maxValueBytes:
+		return nil, connect.UsageErrorf("%s has more than the %d MiB that a value may have", from, maxValueBytes>>20)
+	}
+	return value, nil
+}
+
+// readAll reads up to most bytes. If ctx ends first, it leaves the reader alone, which may be a terminal, or the pipe of
+// a program that writes nothing.
+func readAll(ctx context.Context, in io.Reader, most int64) ([]byte, error) {
+	type result struct {
+		data []byte
+		err  error
+	}
+	read := make(chan result, 1)
+	go func() {
+		data, err := io.ReadAll(io.LimitReader(in, most))
+		read <- result{data, err}
+	}()
+	select {
+	case r := <-read:
+		return r.data, r.err
+	case <-ctx.Done():
+		return nil, errors.New("interrupted")
+	}
+}

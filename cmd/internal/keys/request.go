@@ -1,0 +1,93 @@
+package keys
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"time"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/nats"
+)
+
+const codes = `
+
+Exit codes: 0 done, 1 failed, 2 wrong use, 3 no such key, 4 the key is not at the revision of --if-rev.`
+
+// request has the flags of every command that sends one request.
+type request struct {
+	JSON    bool          `name:"json" help:"Print JSON."`
+	Timeout time.Duration `placeholder:"TIME" default:"10s" help:"Limit for the whole request, with retries while there is no leader (${default})."`
+	connect.SubjectFlags
+	connect.ContextFlags
+}
+
+// ifRevision is the condition of a write.
+type ifRevision struct {
+	IfRev *uint64 `name:"if-rev" placeholder:"REVISION" help:"Only if the key is at this revision; 0: only if it does not exist."`
+}
+
+func (c ifRevision) options() (all []nats.WriteOption) {
+	if c.IfRev != nil {
+		all = append(all, nats.IfRevision(*c.IfRev))
+	}
+	return all
+}
+
+// send connects, calls do with a client, reports an error, and returns the exit code.
+func (r *request) send(ctx context.Context, name string, stderr io.Writer, do func(*nats.Client) error) int {
+	return connect.Interruptible(ctx, connect.StopTimeout, cli.Failed, func() int {
+		err := r.try(name, stderr, do)
+		refused, ok := errors.AsType[*nats.Error](err)
+		switch {
+		case ctx.Err() != nil && !errors.As(err, new(partialError)):
+			fmt.Fprintf(stderr, "%s: stopped before there was an answer\n", name)
+			return cli.Failed
+		case !ok:
+			return connect.ExitCode(name, err, stderr)
+		}
+		fmt.Fprintf(stderr, "%s: %s\n", name, refused.Description)
+		switch refused.Code {
+		case nats.CodeNotFound:
+			return cli.NotFound
+		case nats.CodeConflict:
+			return cli.Conflict
+		case nats.CodeBadRequest, nats.CodeTooLarge:
+			return cli.Usage
+		}
+		return cli.Failed
+	})
+}
+
+func (r *request) try(name string, stderr io.Writer, do func(*nats.Client) error) error {
+	if err := r.Locate(); err != nil {
+		return connect.UsageErrorf("%w", err)
+	}
+	reporter := connect.NewReporter(name, stderr)
+	r.ConnectTimeout = r.Timeout
+	client, err := connect.Open(r.ServerFlags, r.SubjectFlags, reporter, nats.ClientOptions{Timeout: r.Timeout})
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+	if r.Verbose {
+		reporter.Printf("connected to %s", client.URL)
+	}
+	return do(client.Client)
+}
+
+// printWritten prints the result of a write.
+func printWritten(stdout io.Writer, asJSON bool, key string, revision uint64) error {
+	if asJSON {
+		return connect.PrintError(json.NewEncoder(stdout).Encode(struct {
+			Key      string `json:"key"`
+			Revision uint64 `json:"revision"`
+		}{fanout.SubjectForm(key), revision}))
+	}
+	_, err := fmt.Fprintln(stdout, revision)
+	return connect.PrintError(err)
+}

@@ -1,0 +1,33 @@
+package keys
+
+import (
+	"io"
+	"net"
+	"strings"
+	"testing"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/clitest"
+)
+
+// TestStopWhileReading: a signal ends put and import while their standard input has no end yet.
+func TestStopWhileReading(t *testing.T) {
+	t.Parallel()
+	mute, err := net.Listen("tcp", "127.0.0.1:0") // a command that does not end would ask this server, and no other
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { mute.Close() })
+	for args, run := range map[string]clitest.ReadingCommand{"-": Import, "k -": Put} {
+		stdin, in := io.Pipe()
+		t.Cleanup(func() { in.Close() })
+		s := clitest.StartReading(t, run, stdin, "nats://"+mute.Addr().String(), strings.Fields(args)...)
+		if _, err := in.Write([]byte("{")); err != nil { // returns when the command has read it
+			t.Fatal(err)
+		}
+		s.Cancel()
+		if code := s.Wait(); code != cli.Failed || !strings.HasSuffix(s.Stderr.String(), ": interrupted\n") {
+			t.Errorf("exit code %d, said %q", code, s.Stderr)
+		}
+	}
+}

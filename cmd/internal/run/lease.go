@@ -1,0 +1,68 @@
+package run
+
+import (
+	"context"
+	"io"
+	"log/slog"
+	"time"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/nats/protocol"
+)
+
+// leaseFlags are the flags of commands that own something in the store while a program runs.
+type leaseFlags struct {
+	TTL string `name:"ttl" placeholder:"TIME" default:"15s" help:"Time after which the store gives up this process if it is not heard (${default}); 1s or more."`
+	connect.SubjectFlags
+	connect.ContextFlags
+}
+
+const (
+	minTTL      = time.Second      // shortest --ttl
+	killTimeout = 10 * time.Second // how long the program may take to end after SIGTERM
+
+	releaseWait = 3 * time.Second // limit for deleting the key on exit; otherwise it expires
+)
+
+// withClient connects, and calls do with a client and the time to live. Without a node, do has to wait for one. It returns the
+// exit code.
+func (f *leaseFlags) withClient(ctx context.Context, name string, stderr io.Writer, do func(*connect.Reporter, *nats.Client, time.Duration) (int, error)) int {
+	ttl, ok := protocol.ParseTTL(f.TTL)
+	err := error(nil)
+	if !ok || ttl < minTTL {
+		err = connect.UsageErrorf("--ttl is %s; give a time of 1s or more", f.TTL)
+	} else if located := f.Locate(); located != nil {
+		err = connect.UsageErrorf("%w", located)
+	}
+	if err != nil {
+		return connect.ExitCode(name, err, stderr)
+	}
+	reporter := connect.NewReporter(name, connect.WithoutSIGPIPE(stderr))
+	var s *connect.Session
+	if code := connect.Interruptible(ctx, connect.StopTimeout, cli.Failed, func() int {
+		s, err = connect.Open(f.ServerFlags, f.SubjectFlags, reporter, nats.ClientOptions{Logger: slog.New(reporter)})
+		if err != nil && !connect.IsPermanent(err) {
+			reporter.Printf("%v; trying again", err)
+			f.RetryConnect = true
+			s, err = connect.Open(f.ServerFlags, f.SubjectFlags, reporter, nats.ClientOptions{Logger: slog.New(reporter)})
+		}
+		return cli.OK
+	}); code != cli.OK {
+		reporter.Printf("stopped before a node has answered")
+		return code
+	}
+	if err != nil {
+		return connect.ExitCode(name, err, stderr)
+	}
+	defer connect.WaitAtMost(connect.StopTimeout, s.Close)
+	if f.Verbose {
+		reporter.Printf("connected to %s", s.URL)
+	}
+	code, err := do(reporter, s.Client, ttl)
+	if err != nil {
+		return connect.ExitCode(name, err, stderr)
+	}
+	return code
+}

@@ -1,0 +1,178 @@
+package run
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"os/signal"
+	"slices"
+	"syscall"
+	"time"
+
+	"github.com/watchcast/watchcast/cmd/internal/child"
+	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/cmd/internal/follow"
+	"github.com/watchcast/watchcast/cmd/internal/keyfile"
+	"github.com/watchcast/watchcast/fanout"
+)
+
+// signalDelay is how much later a signal may reach this package than the context that it ends.
+const signalDelay = 100 * time.Millisecond
+
+// program runs a program with keys in its environment.
+type program struct {
+	command   []string
+	signal    syscall.Signal // sent after a change, instead of a restart; 0: restart
+	killAfter time.Duration  // how long the program may take to end before a restart, or after SIGTERM
+	once      bool           // ignore changes
+	stdin     io.Reader
+	stdout    io.Writer
+	stderr    io.Writer
+	reporter  *connect.Reporter
+	keys      *follow.Source // nil if the environment has no keys
+
+	lease      context.Context // ends when the program's lock is lost; nil without a lock
+	leaseGrace time.Duration   // time between SIGTERM and SIGKILL after that
+}
+
+// variables returns the keys as variables.
+func (p *program) variables() ([]string, error) {
+	if p.keys == nil {
+		return nil, nil
+	}
+	return environment(p.keys.Pattern, p.keys.State())
+}
+
+// warnAboutPath warns of a key that is PATH for the program, which may then not find the programs that it starts.
+func (p *program) warnAboutPath() {
+	if p.keys == nil {
+		return
+	}
+	for e := range p.keys.State().All() {
+		if name, _ := keyfile.EnvName(keyfile.Short(p.keys.Pattern, e.Key)); name == "PATH" {
+			p.reporter.Printf("the key %s replaces PATH, in which %s looks for programs; if that is not meant, give the key another name", fanout.SubjectForm(e.Key), p.command[0])
+		}
+	}
+}
+
+// run runs the program, restarting it when keys change, and returns its exit code.
+func (p *program) run(ctx context.Context) (code int, err error) {
+	signals := make(chan os.Signal, 16)
+	for _, s := range child.Forwarded {
+		if !signal.Ignored(s) { // by nohup
+			signal.Notify(signals, s)
+		}
+	}
+	defer signal.Stop(signals)
+	o := child.Options{Grace: p.killAfter, OrphanGrace: p.killAfter}
+	if p.lease != nil {
+		o.OrphanGrace = min(p.killAfter, p.leaseGrace)
+	}
+	if ctx.Err() != nil || p.lease != nil && p.lease.Err() != nil {
+		return 0, fmt.Errorf("stopped before %s was started", p.command[0])
+	}
+	variables, err := p.variables()
+	if err != nil {
+		return 0, err
+	}
+	for {
+		p.warnAboutPath()
+		c := exec.Command(p.command[0], p.command[1:]...)
+		c.Stdin, c.Stdout, c.Stderr = p.stdin, p.stdout, p.stderr
+		c.Env = append(os.Environ(), variables...)
+		job, err := child.Start(c, o)
+		if err != nil {
+			return 0, fmt.Errorf("%s cannot start: %w", p.command[0], err)
+		}
+		r := &runningProgram{program: p, job: job, variables: variables}
+		if r.supervise(ctx, signals); !r.restart || r.last || job.Interrupted() || ctx.Err() != nil {
+			return job.ExitCode(), nil
+		}
+		variables = r.variables
+	}
+}
+
+// runningProgram is one run of a program.
+type runningProgram struct {
+	*program
+	job       *child.Job
+	variables []string // from the latest keys that it was notified of
+	outdated  bool     // the keys cannot be turned into variables, which was reported
+	restart   bool     // it is being stopped because of a change
+	last      bool     // it is being stopped permanently
+}
+
+// supervise forwards signals and key changes until the job has finished.
+func (r *runningProgram) supervise(ctx context.Context, signals <-chan os.Signal) {
+	stop := ctx.Done()
+	var news, lost <-chan struct{}
+	var unheard <-chan time.Time
+	if r.keys != nil && !r.once {
+		news = r.keys.Changed
+	}
+	if r.lease != nil {
+		lost = r.lease.Done()
+	}
+	for {
+		select {
+		case <-r.job.Done():
+			return
+		case s := <-signals:
+			if s == os.Interrupt || s == syscall.SIGTERM {
+				r.last = true
+				r.job.Interrupt(s.(syscall.Signal), r.killAfter)
+			} else {
+				r.job.Signal(s.(syscall.Signal))
+			}
+		case <-stop: // usually because of a signal, which also arrives above
+			stop, unheard = nil, time.After(signalDelay)
+		case <-unheard:
+			if !r.last {
+				r.last = true
+				r.job.Stop(r.killAfter)
+			}
+		case <-lost:
+			lost, r.last = nil, true
+			if r.job.Suspended() { // somebody else may have held the lock for a long time
+				r.job.Stop(0)
+			} else {
+				r.job.Stop(r.leaseGrace)
+			}
+		case <-news:
+			r.change()
+		}
+	}
+}
+
+// change restarts the program or sends the signal, if its variables have changed.
+func (r *runningProgram) change() {
+	variables, err := r.program.variables()
+	if err == nil && len(variables) == 0 && len(r.variables) > 0 && r.signal == 0 {
+		err = fmt.Errorf("no key matches %q any more", r.keys.Pattern) // mostly somebody has deleted more than he wanted
+	}
+	if err != nil {
+		r.reporter.WarnOnce(fmt.Sprintf("%v; %s keeps what it has", err, r.command[0]))
+		r.outdated = true
+		return
+	}
+	r.reporter.ClearWarning()
+	if r.last || slices.Equal(variables, r.variables) {
+		if r.outdated {
+			r.reporter.Printf("%s has the values of the keys again", r.command[0])
+		}
+		r.outdated = false
+		return
+	}
+	r.outdated = false
+	r.variables = variables
+	switch {
+	case r.signal != 0:
+		r.job.Signal(r.signal)
+	case !r.restart:
+		r.reporter.Printf("restarting %s, because keys have changed", r.command[0])
+		r.restart = true
+		r.job.Stop(r.killAfter)
+	}
+}

@@ -1,0 +1,133 @@
+package run
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"io"
+	"time"
+
+	"github.com/watchcast/watchcast/cmd/internal/child"
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/cmd/internal/follow"
+	"github.com/watchcast/watchcast/cmd/internal/keyfile"
+	"github.com/watchcast/watchcast/fanout"
+)
+
+const runText = `Runs a program with the values of keys in its environment, and restarts it when they change.
+
+    watchcast run 'app.>' -- ./server                app.db.host is DB_HOST
+    watchcast run 'app.>' --signal HUP -- ./server   a signal instead of a restart; the environment stays as it was
+    watchcast run 'app.>' --once -- ./migrate        no restart
+    watchcast run 'app.>' --once                     prints the variables
+
+The program starts when a node has answered, and keeps running while none does. It also keeps running, with the last values, when all keys are deleted. A key takes precedence over a variable of the same name. Signals to this command go to the program. To restart or stop it, the program and the processes that it has started get SIGTERM, and SIGKILL after --kill-after. When the program exits, its remaining processes are stopped in the same way, and this command exits.
+
+Exit codes: that of the program, or 128 and the number of the signal that has ended it; without a program 0 printed, 1 no node, refused by the server, or a key that cannot be a variable, 2 wrong use.`
+
+type runFlags struct {
+	Signal    string        `placeholder:"NAME" help:"Send this signal, such as HUP, instead of a restart."`
+	KillAfter time.Duration `name:"kill-after" placeholder:"TIME" default:"10s" help:"How long the program may take to end after SIGTERM, before it is killed (${default})."`
+	Pattern   string        `arg:"" help:"Keys; * and > are wildcards as in NATS subjects."`
+	follow.Flags
+}
+
+// Run is the command watchcast run. It returns the exit code of the program.
+func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
+	const name = "watchcast run"
+	args, command, err := connect.CutCommand(args)
+	if err != nil {
+		return connect.ExitCode(name, err, stderr)
+	}
+	f := &runFlags{}
+	if code, done := connect.ParseFlags(f, name, runText, connect.CommandAdvice, args, stdout, stderr); done {
+		return code
+	}
+	reporter := connect.NewReporter(name, connect.WithoutSIGPIPE(stderr))
+	p := &program{command: command, killAfter: f.KillAfter, once: f.Once, stdin: stdin, stdout: stdout, stderr: stderr, reporter: reporter}
+	if err := f.open(p); err != nil {
+		return connect.ExitCode(name, err, stderr)
+	}
+	code := connect.Interruptible(ctx, connect.StopTimeout, cli.Failed, func() int {
+		if p.keys, err = f.Open(ctx, f.Pattern, nil, reporter); err != nil && ctx.Err() == nil {
+			return connect.ExitCode(name, err, stderr)
+		}
+		return cli.OK
+	})
+	if ctx.Err() != nil {
+		reporter.Printf("stopped before a node has answered")
+		return cli.Failed
+	}
+	if code != cli.OK {
+		return code
+	}
+	defer connect.WaitAtMost(connect.StopTimeout, p.keys.Close)
+	if p.keys.State().Len() == 0 {
+		reporter.Printf("no key matches %q", f.Pattern)
+	}
+	if len(command) == 0 {
+		data, err := keyfile.Encode(keyfile.Env, follow.Entries(f.Pattern, p.keys.State()))
+		if err == nil {
+			_, err = stdout.Write(data)
+			err = connect.PrintError(err)
+		}
+		return connect.ExitCode(name, err, stderr)
+	}
+	if code, err = p.run(ctx); err != nil {
+		return connect.ExitCode(name, err, stderr)
+	}
+	return code
+}
+
+// open checks the flags.
+func (f *runFlags) open(p *program) (err error) {
+	if err := f.Check(f.Pattern); err != nil {
+		return err
+	}
+	if f.KillAfter < 0 {
+		return connect.UsageErrorf("--kill-after is %v; give a time above 0", f.KillAfter)
+	}
+	if len(p.command) == 0 && !f.Once {
+		return connect.UsageErrorf("there is no program; put it after --, or give --once to print the variables")
+	}
+	if f.Signal == "" {
+		return nil
+	}
+	if p.signal, err = child.ParseSignal(f.Signal); err != nil {
+		return connect.UsageErrorf("--signal is %s; %w", f.Signal, err)
+	}
+	return nil
+}
+
+// maxEnvironmentBytes limits the size of all variables together, in bytes. By default Linux allows 2 MiB with the arguments.
+const maxEnvironmentBytes = 1 << 20
+
+// environment returns the keys as variables.
+func environment(pattern string, s *fanout.State) ([]string, error) {
+	var all []string
+	keys, size := make(map[string]string, s.Len()), 0
+	for e := range s.All() {
+		key := fanout.SubjectForm(e.Key)
+		name, err := keyfile.EnvName(keyfile.Short(pattern, e.Key))
+		if err != nil {
+			return nil, err
+		}
+		if other, taken := keys[name]; taken {
+			return nil, &keyfile.SameNameError{Name: name, Keys: [2]string{other, e.Key}}
+		}
+		keys[name] = e.Key
+		if bytes.IndexByte(e.Value, 0) >= 0 {
+			return nil, fmt.Errorf("the value of %s has a NUL byte, which a variable cannot have; use watchcast sync", key)
+		}
+		if len(e.Value) > child.MaxVariableBytes {
+			return nil, fmt.Errorf("the value of %s has %d bytes, and a variable %d at most; use watchcast sync", key, len(e.Value), child.MaxVariableBytes)
+		}
+		variable := name + "=" + string(e.Value)
+		if size += len(variable) + 1; size > maxEnvironmentBytes {
+			return nil, fmt.Errorf("the values are longer than the %d bytes that fit into an environment; use watchcast sync", maxEnvironmentBytes)
+		}
+		all = append(all, variable)
+	}
+	return all, nil
+}

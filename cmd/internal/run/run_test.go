@@ -1,0 +1,77 @@
+package run
+
+import (
+	"bytes"
+	"strings"
+	"testing"
+
+	"github.com/watchcast/watchcast/cmd/internal/child"
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/clitest"
+)
+
+// TestRunRefuses: what cannot work is one line, and the program does not start.
+func TestRunRefuses(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	clitest.Put(t, n, "same.db.host", "1")
+	clitest.Put(t, n, "same.db-host", "2")
+	clitest.Put(t, n, "nul.a", "x\x00y")
+	clitest.Put(t, n, "long.a", strings.Repeat("x", child.MaxVariableBytes+1))
+	for i := range 11 {
+		clitest.Put(t, n, "many."+string(rune('a'+i)), strings.Repeat("x", child.MaxVariableBytes))
+	}
+	clitest.Put(t, n, "sign.+", "1")
+	for _, c := range []struct {
+		args string
+		code int
+		want string
+	}{
+		{"same.> -- echo started", cli.Failed, "the keys same.db-host and same.db.host have the same name, DB_HOST"},
+		{"nul.> -- echo started", cli.Failed, "the value of nul.a has a NUL byte"},
+		{"long.> -- echo started", cli.Failed, "the value of long.a has 102401 bytes"},
+		{"many.> -- echo started", cli.Failed, "longer than the 1048576 bytes that fit"},
+		{"sign.> -- echo started", cli.Failed, `the key "+" has no letter or digit`},
+		{"same.>", cli.Usage, "there is no program; put it after --"},
+		{"same.> --", cli.Usage, "there is no command after --"},
+		{"same.> -- ./none", cli.Usage, "the command after -- cannot run"},
+		{"same.> --signal NONE -- echo started", cli.Usage, "--signal is NONE; give a name such as HUP"},
+		{"same. -- echo started", cli.Usage, "write 'same.>'"},
+		{"same.> --wait 10ms -s nats://127.0.0.1:1 -- echo started", cli.Failed, "no node has answered within 10ms"},
+	} {
+		var stdout, stderr bytes.Buffer
+		args := strings.Fields(c.args)
+		if !strings.Contains(c.args, "-s ") {
+			args = append([]string{"-s", n.NATSURL()}, args...)
+		}
+		code := Run(t.Context(), args, nil, &stdout, &stderr)
+		if code != c.code || stdout.Len() > 0 || !strings.Contains(stderr.String(), c.want) {
+			t.Errorf("%s: exit code %d, printed %q, said %q; want %d, %s", c.args, code, &stdout, &stderr, c.code, c.want)
+		}
+	}
+}
+
+// TestRunPrints: without a program, --once prints the variables as a .env file.
+func TestRunPrints(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	clitest.Put(t, n, "app.db.host", "a b")
+	var stdout, stderr bytes.Buffer
+	code := Run(t.Context(), []string{"-s", n.NATSURL(), "--once", "app.>"}, nil, &stdout, &stderr)
+	if code != cli.OK || !strings.HasSuffix(stdout.String(), "DB_HOST='a b'\n") {
+		t.Errorf("exit code %d, printed %q, said %q", code, &stdout, &stderr)
+	}
+}
+
+// TestRunTellsOfPath: a key that replaces PATH takes precedence, but not without a word.
+func TestRunTellsOfPath(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	clitest.Put(t, n, "app.path", "/none")
+	clitest.Put(t, n, "app.db.path", "/data")
+	var stdout, stderr bytes.Buffer
+	code := Run(t.Context(), []string{"-s", n.NATSURL(), "app.>", "--", "sh", "-c", "echo $PATH $DB_PATH"}, nil, &stdout, &stderr)
+	if code != cli.OK || stdout.String() != "/none /data\n" || !strings.Contains(stderr.String(), "the key app.path replaces PATH") || strings.Count(stderr.String(), "\n") != 1 {
+		t.Errorf("exit code %d, printed %q, said %q", code, &stdout, &stderr)
+	}
+}

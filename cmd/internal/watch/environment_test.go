@@ -1,0 +1,24 @@
+package watch
+
+import (
+	"io"
+	"strings"
+	"testing"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+)
+
+// TestMisspeltVariable: a variable with one wrong letter causes a warning. The variables of a node,
+// which may be in the same environment, do not, and neither do those that describe a change to a command.
+func TestMisspeltVariable(t *testing.T) {
+	for name := range strings.FieldsSeq("SERVR ID DATA DEV DEMO HTTP HTTP_TOKEN_FILE HTTP_TLS_CERT HTTP_TLS_KEY NATS NATS_CONFIG MAX_PAYLOAD MAX_CLIENTS " +
+		"NATS_URL NATS_CREDS NATS_NKEY NATS_TLSCERT NATS_TLSKEY NATS_TLSCA PEERS RAFT RAFT_ADVERTISE JOIN JOIN_CA NONVOTER RAFT_CERT RAFT_KEY RAFT_CA " +
+		"ROUTES JOIN_ROUTES CLUSTER_SECRET ELECTION_TIMEOUT INSECURE MAX_LOG_BYTES RING_EVENTS MAX_WATCHERS WATCH_BUFFER LOG_LEVEL SERVICE_HOST PORT KEY VALUE OP REVISION") {
+		t.Setenv("WATCHCAST_"+name, "x")
+	}
+	var said strings.Builder
+	_, code, done := parseSubscriber([]string{"mykey"}, io.Discard, &said)
+	if want := "subscriber: no flag has the variable WATCHCAST_SERVR; do you mean WATCHCAST_SERVER?\n"; done || code != cli.OK || said.String() != want {
+		t.Errorf("exit code %d, said %q; want %q", code, said.String(), want)
+	}
+}

@@ -1,0 +1,111 @@
+package watch
+
+import (
+	"context"
+	"io"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/clitest"
+	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/fanout"
+)
+
+// TestHookGetsTheNewest: a command that cannot keep up gets the newest change of each key, in the order
+// in which the keys first changed.
+func TestHookGetsTheNewest(t *testing.T) {
+	out, stdout := io.Pipe() // a command blocks until its output is read
+	h := newHookQueue([]string{"sh", "-c", `printf "$WATCHCAST_KEY$WATCHCAST_REVISION$WATCHCAST_OP "`}, 0, stdout, connect.NewReporter("watch", io.Discard))
+	h.start(t.Context())
+	read := func(want string) {
+		t.Helper()
+		got := make([]byte, len(want))
+		if _, err := io.ReadFull(out, got); err != nil || string(got) != want {
+			t.Fatalf("the command has printed %q, %v; want %q", got, err, want)
+		}
+	}
+	add := func(op fanout.Op, key string, revision uint64) {
+		if err := h.add(&fanout.Event{Op: op, Key: key, Revision: revision}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	add(fanout.Put, "a", 1)
+	read("a") // the command is running now
+	add(fanout.Put, "b", 2)
+	add(fanout.Put, "c", 3)
+	add(fanout.Put, "b", 4)
+	add(fanout.Delete, "b", 5)
+	read("1put b5delete c3put ")
+	h.finish()
+}
+
+// TestHookCannotRun: a command that does not exist is refused at once, not at the first change.
+func TestHookCannotRun(t *testing.T) {
+	var said strings.Builder
+	code := Watch(t.Context(), []string{"k", "--", "./no-such-command"}, io.Discard, &said)
+	if code != cli.Usage || !strings.Contains(said.String(), "./no-such-command") {
+		t.Errorf("exit code %d, %q", code, said.String())
+	}
+}
+
+// hookWith returns a hook for which the keys a, b, … with revisions from 1 wait.
+func hookWith(t *testing.T, keys int, command string, limit time.Duration, stdout io.Writer) (*hookQueue, *clitest.Buffer) {
+	t.Helper()
+	stderr := &clitest.Buffer{}
+	h := newHookQueue([]string{"sh", "-c", command}, limit, stdout, connect.NewReporter("watch", stderr))
+	for i := range keys {
+		if err := h.add(&fanout.Event{Key: string(rune('a' + i)), Op: fanout.Put, Revision: uint64(i + 1)}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return h, stderr
+}
+
+// TestHangingCommand: a line says that others wait for a command, and the time limit ends it, so that
+// they have their turn.
+func TestHangingCommand(t *testing.T) {
+	t.Parallel()
+	h, stderr := hookWith(t, 2, `sleep 1000; true`, 200*time.Millisecond, io.Discard)
+	h.slow = time.Millisecond
+	h.start(t.Context())
+	h.finish()
+	want := "watch: sh still runs for a, and a changed key waits for it; --command-timeout would end it\n" +
+		"watch: sh failed for a at revision 1: ended after 200ms, the --command-timeout\n" +
+		"watch: sh failed for b at revision 2: ended after 200ms, the --command-timeout\n"
+	if stderr.String() != want {
+		t.Errorf("said %q; want %q", stderr, want)
+	}
+}
+
+// TestStopSaysWhatWaited: a watch that is stopped says for which changes its command has not run to the
+// end, and how to go on. A command that ends well after SIGTERM may have left out its work, too.
+func TestStopSaysWhatWaited(t *testing.T) {
+	t.Parallel()
+	for _, command := range []string{`echo; exec sleep 1000`, `exec 2>/dev/null; trap "exit 0" TERM; echo; while :; do sleep 0.1; done`} {
+		out, stdout := io.Pipe()
+		h, stderr := hookWith(t, 5, command, 0, stdout)
+		ctx, stop := context.WithCancel(t.Context())
+		h.start(ctx)
+		if _, err := out.Read(make([]byte, 1)); err != nil { // the command is running now
+			t.Fatal(err)
+		}
+		stop()
+		h.finish()
+		if want := "watch: stopped before sh was done with a, b, c and 2 more; --from 1 begins there\n"; stderr.String() != want {
+			t.Errorf("%s: said %q; want %q", command, stderr, want)
+		}
+	}
+}
+
+// TestCommandOfAnInnerWatch: a command has nothing of the change for which the watch itself was run.
+func TestCommandOfAnInnerWatch(t *testing.T) {
+	t.Setenv("WATCHCAST_VALUE", "of the outer watch")
+	h := newHookQueue([]string{"env"}, 0, io.Discard, connect.NewReporter("watch", io.Discard))
+	for _, line := range h.commandFor(&fanout.Event{Key: "k", Value: []byte("a\x00b")}).Env {
+		if strings.HasPrefix(line, "WATCHCAST_VALUE=") {
+			t.Errorf("the environment has %s, but the value cannot be a variable", line)
+		}
+	}
+}

@@ -1,0 +1,141 @@
+package watch
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"time"
+
+	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/nats/protocol"
+)
+
+// watchLoop is a running watch that prints changes, or runs a command for each.
+type watchLoop struct {
+	name string
+	connect.ServerFlags
+	connect.SubjectFlags
+	patterns []string
+	raw      bool // do not repair losses
+	json     bool
+	stats    bool // print statistics instead of changes
+	count    int  // stop after this many changes; 0: never
+	maxKeys  int
+	news     bool          // leave out the current values
+	from     uint64        // begin with the changes since this revision; 0: with the current values
+	verbose  bool          // print the URL of the server
+	command  []string      // run for each change, instead of printing it
+	limit    time.Duration // time for one run of the command; 0: no limit
+}
+
+func (w *watchLoop) check() error {
+	if w.count < 0 {
+		return fmt.Errorf("--count is %d; give a positive number", w.count)
+	}
+	if w.maxKeys < 1 {
+		return fmt.Errorf("--max-keys is %d; give a positive number", w.maxKeys)
+	}
+	if w.json && w.stats {
+		return errors.New("--json and --stats exclude each other; give one")
+	}
+	if w.news && w.from != 0 {
+		return errors.New("--new and --from exclude each other; give one")
+	}
+	if len(w.command) > 0 && (w.json || w.stats) {
+		return errors.New("a command after -- excludes --json and --stats; give one of them")
+	}
+	if w.limit < 0 {
+		return fmt.Errorf("--command-timeout is %v; give a time above 0", w.limit)
+	}
+	for _, pattern := range w.patterns {
+		if err := connect.CheckPattern(pattern); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// run watches until ctx ends or count changes were printed.
+func (w *watchLoop) run(ctx context.Context, stdout, stderr io.Writer) error {
+	if err := w.check(); err != nil {
+		return connect.UsageErrorf("%s", connect.ErrorText(err))
+	}
+	if len(w.command) == 0 {
+		defer connect.ExitWithReader(stdout)()
+	}
+	reporter := connect.NewReporter(w.name, stderr)
+	client, err := connect.Open(w.ServerFlags, w.SubjectFlags, reporter, nats.ClientOptions{Logger: slog.New(reporter)})
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+	if w.verbose {
+		reporter.Printf("connected to %s", client.URL)
+	}
+	since, err := w.since(ctx, client.Client)
+	if err != nil {
+		return err
+	}
+	s, err := startWatches(ctx, client.Client, w.patterns, since, nats.WatchOptions{Raw: w.raw, MaxKeys: w.maxKeys, KeepKeys: true})
+	if err != nil {
+		return w.advise(err)
+	}
+	defer s.stop()
+	out, all := newOutput(ctx, w, stdout, reporter, s), newStatus(len(w.patterns))
+	for printed := 0; w.count == 0 || printed < w.count; {
+		u, err := s.next(ctx, out.tick())
+		switch {
+		case err != nil:
+			return errors.Join(w.advise(err), out.end())
+		case u.Kind == nats.Changed:
+			printed++
+			err = out.change(u.Update)
+		case u.Kind == 0: // tick
+			err = out.printStats()
+		case u.Kind == nats.Synced && w.raw: // a raw watch has no current values, so there is nothing to report
+		case all.record(u):
+			out.note(u.Update)
+			reporter.PrintUpdate(u.Update)
+		}
+		if err != nil {
+			return connect.PrintError(err)
+		}
+		if pattern := w.patterns[u.watch]; u.Kind == nats.Synced && !w.raw && connect.IsKey(pattern) && s.watches[u.watch].Stats().Keys == 0 {
+			// To watch a key before it is set is fine, but people also expect this to be a directory.
+			if text := connect.DescribeChildren(ctx, client.Client, pattern, nil); text != "" {
+				reporter.Printf("there is no key %q%s", pattern, text)
+			}
+		}
+	}
+	return connect.PrintError(out.end())
+}
+
+// since returns the revision after which changes are wanted, or nil to begin with the current values.
+func (w *watchLoop) since(ctx context.Context, client *nats.Client) (*uint64, error) {
+	if w.from != 0 {
+		before := w.from - 1
+		return &before, nil
+	}
+	if !w.news {
+		return nil, nil
+	}
+	at, err := client.Revision(ctx)
+	return &at, err
+}
+
+// advise adds to an error which flag would help.
+func (w *watchLoop) advise(err error) error {
+	gone, _ := errors.AsType[*protocol.GoneError](err)
+	switch {
+	case gone != nil:
+		return fmt.Errorf("--from %d is too long ago; give %d or more, or leave it out to begin with the present values", w.from, gone.Oldest+1)
+	case errors.Is(err, nats.ErrTooManyKeys):
+		return fmt.Errorf("more than %d keys match a pattern; raise --max-keys (each key takes about 200 bytes of memory), or watch fewer keys", w.maxKeys)
+	case errors.Is(err, nats.ErrInboxForbidden):
+		return fmt.Errorf("%w; see --inbox-prefix", err)
+	}
+	return err
+}

@@ -1,0 +1,13 @@
+package watch
+
+import (
+	"os"
+	"testing"
+
+	"github.com/watchcast/watchcast/internal/testing/longtest"
+)
+
+func TestMain(m *testing.M) {
+	longtest.AtOnce(8)
+	os.Exit(m.Run())
+}

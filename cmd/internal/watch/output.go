@@ -1,0 +1,74 @@
+package watch
+
+import (
+	"context"
+	"io"
+	"os"
+	"time"
+
+	"golang.org/x/term"
+
+	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/nats"
+)
+
+// output prints changes, prints statistics about them, or runs a command for each.
+type output struct {
+	print func(*fanout.Event) error
+	hook  *hookQueue // nil without a command
+	meter *meter     // nil without --stats
+	clock *time.Ticker
+}
+
+func newOutput(ctx context.Context, f *watchLoop, w io.Writer, reporter *connect.Reporter, s *watchSet) *output {
+	if f.stats {
+		file, ok := w.(*os.File)
+		return &output{meter: newMeter(w, reporter, s, ok && term.IsTerminal(int(file.Fd()))), clock: time.NewTicker(time.Second)}
+	}
+	if len(f.command) > 0 {
+		h := newHookQueue(f.command, f.limit, w, reporter)
+		h.start(ctx)
+		return &output{print: h.add, hook: h}
+	}
+	if f.json {
+		return &output{print: objects(w)}
+	}
+	return &output{print: lines(w)}
+}
+
+// tick returns the channel that tells when to print statistics, or nil without --stats.
+func (o *output) tick() <-chan time.Time {
+	if o.clock == nil {
+		return nil
+	}
+	return o.clock.C
+}
+
+func (o *output) change(u nats.Update) error {
+	if o.meter != nil {
+		o.meter.change(u)
+		return nil
+	}
+	return o.print(u.Event)
+}
+
+// note records a change of a watch's state.
+func (o *output) note(u nats.Update) {
+	if o.meter != nil {
+		o.meter.note(u)
+	}
+}
+
+func (o *output) printStats() error { return o.meter.print() }
+
+func (o *output) end() error {
+	if o.hook != nil {
+		o.hook.finish()
+	}
+	if o.meter == nil {
+		return nil
+	}
+	o.clock.Stop()
+	return o.meter.print()
+}

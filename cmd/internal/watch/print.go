@@ -1,0 +1,71 @@
+package watch
+
+import (
+	"encoding/json"
+	"fmt"
+	"io"
+	"time"
+	"unicode/utf8"
+
+	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/fanout"
+)
+
+// lines returns a function that prints an event for people: time, operation, key, revision, value.
+func lines(w io.Writer) func(*fanout.Event) error {
+	return func(e *fanout.Event) error {
+		value := ""
+		if e.Op == fanout.Put {
+			value = "  " + connect.FormatValue(e.Value)
+		}
+		_, err := fmt.Fprintf(w, "%s  %-6s  %s  rev %d%s\n",
+			clock(e.Time), e.Op, fanout.SubjectForm(e.Key), e.Revision, value)
+		return err
+	}
+}
+
+// clock formats the time of day. An event for a deletion that was only noticed later has no time.
+func clock(t time.Time) string {
+	if t.IsZero() {
+		return "-           "
+	}
+	return t.Local().Format("15:04:05.000")
+}
+
+// object is an event as JSON.
+type object struct {
+	Key          string    `json:"key"` // escaped as in a subject
+	Op           string    `json:"op"`
+	Value        *string   `json:"value,omitempty"`        // of a put, if it is valid UTF-8
+	ValueBase64  []byte    `json:"value_base64,omitempty"` // of a put, otherwise
+	Revision     uint64    `json:"revision"`
+	PrevRevision uint64    `json:"prev_revision"`
+	Time         time.Time `json:"time,omitzero"`   // missing for a deletion that was only noticed later
+	Batch        string    `json:"batch,omitempty"` // i/n for change i of n in a batch
+}
+
+// objects returns a function that prints an event for programs, as one line of JSON.
+func objects(w io.Writer) func(*fanout.Event) error {
+	encoder := json.NewEncoder(w)
+	encoder.SetEscapeHTML(false)
+	return func(e *fanout.Event) error {
+		o := object{
+			Key:          fanout.SubjectForm(e.Key),
+			Op:           e.Op.String(),
+			Revision:     e.Revision,
+			PrevRevision: e.PrevRevision,
+			Time:         e.Time,
+		}
+		if e.Op == fanout.Put {
+			if text := string(e.Value); utf8.ValidString(text) {
+				o.Value = &text
+			} else {
+				o.ValueBase64 = e.Value
+			}
+		}
+		if e.BatchSize > 1 {
+			o.Batch = fmt.Sprintf("%d/%d", e.Batch, e.BatchSize)
+		}
+		return encoder.Encode(o)
+	}
+}
