@@ -41,7 +41,7 @@ func (c *processes) stopAll() {
 func TestOtherClustersDirectory(t *testing.T) {
 	t.Parallel()
 	other := startCluster(t, 3, nil)
-	foreign := putSome(t, other.connect(), "foreign", 100)
+	foreign := putSome(t, other.dial(), "foreign", 100)
 	i := other.leader()
 	other.nodes[i].kill()
 	other.leader() // in a higher term
