@@ -8,6 +8,7 @@ require (
 	github.com/agnivade/levenshtein v1.2.1
 	github.com/alecthomas/kong v1.17.0
 	github.com/anishathalye/porcupine v1.3.1
+	github.com/aymanbagabas/go-udiff v0.4.2
 	github.com/cornelk/hashmap v1.0.8
 	github.com/dustin/go-humanize v1.1.0
 	github.com/gofrs/flock v0.13.1
