@@ -14,8 +14,8 @@
 // and each watches only the key before its own. A renewal leaves the revision as it is. Clients of other languages can do
 // the same with three requests: docs/protocol.md describes them.
 //
-// Everybody who waits gets the lock at last. For a job that runs once a night, let the first one write a key with the date,
-// in a batch with [Lock.Held], and the others look for it.
+// Every waiter eventually gets the lock; [TryAcquire] does not wait. For a job that runs once per night, have the holder
+// write a key with the date, in a batch with [Lock.Held], and have later holders check it.
 //
 // # Fencing
 //
@@ -23,6 +23,8 @@
 // refuse its writes. [Lock.Held] is a condition for a [nats.Client.Batch], which fails if the lock was lost:
 //
 //	client.Batch(ctx, []nats.Operation{{Key: "report", Value: v}, l.Held()})
+//
+// To fence writes to another system, send [Lock.Revision] with them, and have it reject revisions below the highest it has seen.
 package lock
 
 import (
@@ -44,6 +46,9 @@ import (
 // ErrLost is the cause with which the context of a lock ends if the lock was lost: because no node has answered in time,
 // or because somebody has deleted its key.
 var ErrLost = errors.New("lock: the lock is lost")
+
+// ErrHeld is returned by [TryAcquire] if another process holds the lock or is ahead in the queue.
+var ErrHeld = errors.New("held by another process")
 
 // Lock is a lock that this program holds. Any goroutine may call its methods.
 type Lock struct {
@@ -70,6 +75,17 @@ func Acquire(ctx context.Context, client *nats.Client, name string, ttl time.Dur
 
 // Campaign is Acquire for an election: value tells the others who leads, for example by an address. See [Leader].
 func Campaign(ctx context.Context, client *nats.Client, name string, value []byte, ttl time.Duration) (*Lock, error) {
+	return acquire(ctx, client, name, value, ttl, true)
+}
+
+// TryAcquire takes the lock if it is free, and otherwise fails with [ErrHeld] without waiting for the holder. Of several
+// simultaneous calls for a free lock, one succeeds. Like [Acquire], it waits for a node until ctx ends. The value, which
+// may be nil, identifies the holder; see [Leader].
+func TryAcquire(ctx context.Context, client *nats.Client, name string, value []byte, ttl time.Duration) (*Lock, error) {
+	return acquire(ctx, client, name, value, ttl, false)
+}
+
+func acquire(ctx context.Context, client *nats.Client, name string, value []byte, ttl time.Duration, wait bool) (*Lock, error) {
 	switch err := fanout.CheckKey(name); {
 	case ctx == nil || client == nil:
 		return nil, fmt.Errorf("%w: a lock needs a context and a client", fanout.ErrBadOption)
@@ -81,7 +97,7 @@ func Campaign(ctx context.Context, client *nats.Client, name string, value []byt
 	for {
 		l, err := enter(ctx, client, name, value, ttl)
 		if err == nil {
-			err = l.awaitTurn(ctx, name)
+			err = l.awaitTurn(ctx, name, wait)
 		}
 		switch {
 		case err == nil:
@@ -142,6 +158,12 @@ func (l *Lock) lease() time.Duration { return l.ttl / 4 * 3 }
 // Context ends when the lock is released or lost. If no node answers, that is a quarter of ttl before another program can
 // hold the lock. If somebody deletes the key of the lock, the context ends about when the next one gets it.
 func (l *Lock) Context() context.Context { return l.ctx }
+
+// Key returns the key that represents this holder in the store.
+func (l *Lock) Key() string { return l.key }
+
+// Revision returns the revision of [Lock.Key]. It is higher for each later holder, so it can serve as a fencing token.
+func (l *Lock) Revision() uint64 { return l.revision }
 
 // Held returns the condition that this program holds the lock, as an operation for a [nats.Client.Batch].
 func (l *Lock) Held() nats.Operation {
@@ -205,8 +227,8 @@ func (l *Lock) watch() {
 	}
 }
 
-// awaitTurn waits until no key of an earlier contender is left, or ctx ends.
-func (l *Lock) awaitTurn(ctx context.Context, name string) error {
+// awaitTurn waits until no key of an earlier contender is left, or ctx ends. Unless wait is set, it returns ErrHeld instead.
+func (l *Lock) awaitTurn(ctx context.Context, name string, wait bool) error {
 	waiting, stop := context.WithCancelCause(l.ctx)
 	defer stop(nil)
 	defer context.AfterFunc(ctx, func() { stop(context.Cause(ctx)) })()
@@ -214,6 +236,9 @@ func (l *Lock) awaitTurn(ctx context.Context, name string) error {
 		before, err := l.predecessor(waiting, name)
 		if err == nil && before == "" {
 			return context.Cause(waiting)
+		}
+		if err == nil && !wait {
+			return ErrHeld
 		}
 		if err == nil {
 			err = l.awaitEnd(waiting, before)
