@@ -7,6 +7,9 @@ import (
 	"os"
 )
 
+// OwnerOf returns nil, because this system has no user IDs.
+func OwnerOf(fs.FileInfo) *Owner { return nil }
+
 func copyAccess(file *os.File, _ string, old fs.FileInfo) error { return file.Chmod(old.Mode().Perm()) }
 
 func lock(*os.File) bool { return false }

@@ -12,6 +12,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// OwnerOf returns the owner of a file, or nil on systems without user IDs.
+func OwnerOf(info fs.FileInfo) *Owner {
+	stat := info.Sys().(*syscall.Stat_t)
+	return &Owner{int(stat.Uid), int(stat.Gid)}
+}
+
 // copyAccess gives file the owner, group, ACL and mode of the file at path. The mode comes last: until then nobody else
 // can open the file.
 func copyAccess(file *os.File, path string, old fs.FileInfo) error {

@@ -12,9 +12,19 @@ import (
 
 // File is the new content of a file in a directory.
 type File struct {
-	Name string
-	Data []byte
-	Mode fs.FileMode // of a new file, regardless of the umask
+	Name  string
+	Data  []byte
+	Mode  fs.FileMode // of a new file, regardless of the umask
+	Owner *Owner      // if not nil, it also replaces the owner of an existing file
+}
+
+// Owner is a user and a group. An ID of -1 leaves that one unchanged.
+type Owner struct{ UID, GID int }
+
+// matches reports whether a file has this owner. Every file matches nil.
+func (o *Owner) matches(info fs.FileInfo) bool {
+	actual := OwnerOf(info)
+	return o == nil || actual == nil || (o.UID < 0 || o.UID == actual.UID) && (o.GID < 0 || o.GID == actual.GID)
 }
 
 // parallelWrites is the number of files written concurrently, because each waits for its own fsync.
@@ -66,6 +76,11 @@ func stage(path, temp string, f File) (*Pending, error) {
 	}
 	if _, err = p.Write(f.Data); err == nil && !p.replaces {
 		err = p.Chmod(f.Mode)
+	}
+	if err == nil && f.Owner != nil {
+		if err := p.Chown(f.Owner.UID, f.Owner.GID); err != nil {
+			return p, pathError("set the owner of", path, err)
+		}
 	}
 	return p, p.finish(err)
 }

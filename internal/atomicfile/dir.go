@@ -51,10 +51,10 @@ func (d *Dir) Exists(name string) bool {
 	return err == nil
 }
 
-// Contains reports whether f is a regular file with exactly its content.
+// Contains reports whether f is a regular file with exactly its content, and its owner if it specifies one.
 func (d *Dir) Contains(f File) bool {
 	info, err := d.Lstat(f.Name)
-	if err != nil || !info.Mode().IsRegular() || info.Size() != int64(len(f.Data)) {
+	if err != nil || !info.Mode().IsRegular() || info.Size() != int64(len(f.Data)) || !f.Owner.matches(info) {
 		return false
 	}
 	data, err := d.ReadFile(f.Name)
