@@ -128,12 +128,15 @@ func TestAnswerOutlivesTheTime(t *testing.T) {
 	}
 	natstest.Flush(t, natstest.Context(t), node)
 	c := clientOn(t, natstest.Dial(t, broker.ClientURL(), ClientConn()...))
-	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-	defer cancel()
-	_, err := c.Get(ctx, "a", StaleRead(9))
-	if !errors.Is(err, context.DeadlineExceeded) || !errors.Is(err, ErrUnavailable) || !strings.Contains(err.Error(), "not there yet") {
-		t.Errorf("the error is %v", err)
-	}
+	wait.Retry(t, func() error { // the deadline may pass before the first reply
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		_, err := c.Get(ctx, "a", StaleRead(9))
+		if !errors.Is(err, context.DeadlineExceeded) || !errors.Is(err, ErrUnavailable) || !strings.Contains(err.Error(), "not there yet") {
+			return fmt.Errorf("the error is %v", err)
+		}
+		return nil
+	})
 }
 
 // TestRequestOutlivesALeader: a broker may send a request to a node that has just died. As soon as there is another

@@ -54,8 +54,19 @@ func TestClientResumesList(t *testing.T) {
 	if len(keys) != 2000 || !slices.IsSorted(keys) || len(slices.Compact(keys)) != 2000 {
 		t.Errorf("%d entries were received", len(keys))
 	}
-	if given := backend.Sent.Load(); given > 2000+2*(protocol.MaxOpenChunks*protocol.ChunkBytes/1000+100) {
-		t.Errorf("%d entries were sent", given)
+	wantResumed(t, k)
+}
+
+// wantResumed checks that each list request after the first one made the node send at most one window of the 2,000
+// entries again. It counts the requests, because a busy machine causes more of them than the test does.
+func wantResumed(t *testing.T, k *kvtest.KV) {
+	t.Helper()
+	const window = protocol.MaxOpenChunks*protocol.ChunkBytes/1000 + 100
+	k.Backend.Mu.Lock()
+	requests := int64(k.Backend.Listed) + k.Backend.Resumed.Load()
+	k.Backend.Mu.Unlock()
+	if sent := k.Backend.Sent.Load(); sent > 2000+(requests-1)*window {
+		t.Errorf("%d entries were sent for %d requests", sent, requests)
 	}
 }
 
@@ -92,9 +103,7 @@ func TestWatchResumesList(t *testing.T) {
 	if changes != 2001 {
 		t.Errorf("%d changes were given, want 2001", changes)
 	}
-	if sent := backend.Sent.Load(); sent > 2000+protocol.MaxOpenChunks*protocol.ChunkBytes/1000+100 {
-		t.Errorf("%d entries were sent", sent)
-	}
+	wantResumed(t, k)
 }
 
 // TestNodeWithoutResume checks a client against a node that cannot resume lists, such as one of

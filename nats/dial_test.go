@@ -85,20 +85,21 @@ func TestRequestWithoutLeader(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	ctx, cancel := context.WithTimeout(natstest.Context(t), 100*time.Millisecond)
-	defer cancel()
-	if _, err := c.Get(ctx, "k"); !errors.Is(err, ErrUnavailable) || errors.Is(err, ErrNotFound) {
-		t.Errorf("the error is %v; want ErrUnavailable", err)
-	}
-	for all := natstest.Context(t); all.Err() == nil; {
-		ctx, cancel := context.WithTimeout(all, 100*time.Millisecond)
-		_, err = c.Put(ctx, "k", nil)
-		cancel()
-		if !errors.Is(err, ErrUnknownOutcome) { // otherwise the time ended just after an attempt had been sent
-			break
+	// The deadline may pass before an attempt is sent, or before the server reports that there are no responders.
+	wait.Eventually(t, "a get fails with ErrUnavailable", func() bool {
+		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+		defer cancel()
+		_, err := c.Get(ctx, "k")
+		if err == nil || errors.Is(err, ErrNotFound) {
+			t.Fatalf("the error is %v; want ErrUnavailable", err)
 		}
-	}
-	if want := "no node answers kv.put.k; see that enough of them run, and that this broker has a route to them; nothing has changed"; !errors.Is(err, ErrUnavailable) || !strings.Contains(err.Error(), want) {
-		t.Errorf("the error is %v; want ErrUnavailable with %q", err, want)
-	}
+		return errors.Is(err, ErrUnavailable)
+	})
+	const want = "no node answers kv.put.k; see that enough of them run, and that this broker has a route to them; nothing has changed"
+	wait.Eventually(t, "a put fails with ErrUnavailable and the text: "+want, func() bool {
+		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+		defer cancel()
+		_, err := c.Put(ctx, "k", nil)
+		return errors.Is(err, ErrUnavailable) && strings.Contains(err.Error(), want)
+	})
 }

@@ -40,7 +40,7 @@ func subscriptionAfterDroppedWrite(t *testing.T, options []nats.Option) {
 	o.CustomDialer, o.Url = whole, broker.ClientURL()
 	ctx := natstest.Context(t)
 	var conn *nats.Conn
-	wait.Eventually(t, "the client is connected", func() bool { // on a busy machine a write takes longer
+	wait.Eventually(t, "the client is connected", func() bool { // the handshake may time out on a busy machine
 		var err error
 		conn, err = o.Connect()
 		return err == nil

@@ -83,20 +83,25 @@ func newCluster(t *testing.T, size int, url string) *cluster {
 	return c
 }
 
+// timeouts sets Raft's heartbeat timeout, election timeout and leader lease.
+func timeouts(d time.Duration) func(*raft.Config) {
+	return func(conf *raft.Config) {
+		conf.HeartbeatTimeout, conf.ElectionTimeout, conf.LeaderLeaseTimeout = d, d, d
+	}
+}
+
 // makeFirstLeader makes the first node the leader. It stays leader until it is isolated or
 // transfers the leadership, even on a busy machine.
 func (c *cluster) makeFirstLeader() (leader *node) {
-	timeouts := func(d time.Duration) func(*raft.Config) {
-		return func(conf *raft.Config) {
-			conf.HeartbeatTimeout, conf.ElectionTimeout, conf.LeaderLeaseTimeout = d, d, d
-		}
-	}
 	for _, n := range c.nodes {
 		n.changed = timeouts(time.Minute)
 	}
-	c.nodes[0].changed = timeouts(500 * time.Millisecond)
+	c.nodes[0].changed = timeouts(patientTimeout)
 	return c.nodes[0]
 }
+
+// patientTimeout outlasts the pauses of a busy machine and its disk.
+const patientTimeout = 5 * time.Second
 
 // startCluster returns a running cluster with its own broker.
 func startCluster(t *testing.T, size int) *cluster {
@@ -107,17 +112,25 @@ func startCluster(t *testing.T, size int) *cluster {
 	return c
 }
 
+// start starts all nodes, and makes the first one stand for election without waiting for its timeout.
 func (c *cluster) start() {
 	c.t.Helper()
 	for _, n := range c.nodes {
 		n.start()
+	}
+	first := c.nodes[0]
+	_, transport := raft.NewInmemTransport("")
+	transport.Connect(first.address, first.transport)
+	request := &raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}}
+	if err := transport.TimeoutNow(first.id, first.address, request, new(raft.TimeoutNowResponse)); err != nil {
+		c.t.Logf("the first election waits for a timeout: %v", err)
 	}
 }
 
 func (n *node) config() *raft.Config {
 	conf := raft.DefaultConfig()
 	conf.LocalID = n.id
-	conf.HeartbeatTimeout, conf.ElectionTimeout, conf.LeaderLeaseTimeout = 200*time.Millisecond, 200*time.Millisecond, 100*time.Millisecond
+	timeouts(time.Second)(conf)
 	conf.CommitTimeout = 5 * time.Millisecond
 	conf.TrailingLogs = 2
 	conf.SnapshotThreshold = 1 << 30 // snapshots are taken only by the tests

@@ -99,7 +99,7 @@ func (n *node) onDisk(dir string) {
 		n.stop()
 		store.Close()
 	})
-	n.store = store
+	n.store, n.changed = store, timeouts(patientTimeout)
 	if n.snapshots, err = raft.NewFileSnapshotStore(dir, 2, io.Discard); err != nil {
 		t.Fatal(err)
 	}

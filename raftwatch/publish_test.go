@@ -4,10 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
+	"strings"
 	"testing"
 	"time"
 
-	"github.com/hashicorp/raft"
 	"github.com/nats-io/nats-server/v2/server"
 	natsgo "github.com/nats-io/nats.go"
 
@@ -45,9 +46,7 @@ func TestOldLeader(t *testing.T) {
 	broker, _ := natstest.StartBroker(t)
 	c := newCluster(t, 3, broker.ClientURL())
 	old, others := c.nodes[0], c.nodes[1:]
-	old.changed = func(conf *raft.Config) {
-		conf.HeartbeatTimeout, conf.ElectionTimeout, conf.LeaderLeaseTimeout = time.Minute, time.Minute, time.Minute
-	}
+	old.changed = timeouts(time.Minute)
 	c.start()
 	c.waitForBeacons()
 	old.takeOver(others...)
@@ -230,6 +229,8 @@ func TestStopWithoutBroker(t *testing.T) {
 	n := c.nodes[0]
 	link := faultnet.NewLink(t, broker.Addr().String())
 	n.url = link.URL()
+	log := new(natstest.LogBuffer)
+	n.machineOptions = func(o *Options) { o.Logger = slog.New(slog.NewTextHandler(log, nil)) }
 	c.start()
 	last := c.apply("a=1")
 	// A subscriber may have the event before the node knows that the broker has it.
@@ -238,13 +239,12 @@ func TestStopWithoutBroker(t *testing.T) {
 		return published != nil && *published >= last
 	})
 	link.Refuse()
-	began := time.Now()
 	n.cancel()
 	if err := natstest.Receive(t, c.ctx, "Publish ends", n.published); !errors.Is(err, context.Canceled) {
 		t.Errorf("Publish returns %v", err)
 	}
-	if took := time.Since(began); took >= DrainTime {
-		t.Errorf("Publish ended after %v", took)
+	if strings.Contains(log.String(), "stopped before everything was published") {
+		t.Errorf("Publish waited until DrainTime had passed:\n%s", log)
 	}
 	n.published <- nil // for the node's stop, which waits for a result
 }

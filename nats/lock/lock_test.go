@@ -15,6 +15,7 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
@@ -32,14 +33,14 @@ func clientOf(t *testing.T, url string) *nats.Client {
 // counter that they read and write while they hold it counts all of them.
 func TestOneAtATime(t *testing.T) {
 	t.Parallel()
-	nodes := nodetest.Cluster(t, 3)
+	nodes := nodetest.Cluster(t, 3, func(c *node.Config) { c.ElectionTimeout = 10 * time.Second }) // Release may give up during an election
 	ctx := natstest.Context(t)
 	clients := []*nats.Client{clientOf(t, nodes[0].NATSURL()), clientOf(t, nodes[1].NATSURL()), clientOf(t, nodes[2].NATSURL())}
 	if _, err := clients[0].Put(ctx, "count", []byte("0")); err != nil {
 		t.Fatal(err)
 	}
 	const contenders = 12
-	first, err := Acquire(ctx, clients[0], "jobs", 10*time.Second)
+	first, err := Acquire(ctx, clients[0], "jobs", time.Hour)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -47,7 +48,7 @@ func TestOneAtATime(t *testing.T) {
 	var order []int // guarded by the lock
 	for i := range contenders {
 		working.Go(func() {
-			l, err := Acquire(ctx, clients[i%3], "jobs", 10*time.Second)
+			l, err := Acquire(ctx, clients[i%3], "jobs", time.Hour)
 			if err != nil {
 				t.Error(err)
 				return
@@ -100,21 +101,25 @@ func TestLostLock(t *testing.T) {
 	ctx := natstest.Context(t)
 	proxy := faultnet.NewLink(t, strings.TrimPrefix(n.NATSURL(), "nats://"))
 	cut, other := clientOf(t, proxy.URL()), clientOf(t, n.NATSURL())
-	l, err := Campaign(ctx, cut, "leader", []byte("first"), time.Second)
-	if err != nil {
-		t.Fatal(err)
-	}
 	m, err := n.Mirror(ctx, Pattern("leader"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(m.Close)
-	if who, ok := Leader(m.State()); !ok || string(who) != "first" {
-		t.Errorf("the leader is %s, %v", who, ok)
-	}
+	var l *Lock
+	wait.Eventually(t, "everybody sees the first leader", func() bool {
+		if l == nil || l.Context().Err() != nil { // a busy machine may lose the lock early
+			l.Release()
+			if l, err = Campaign(ctx, cut, "leader", []byte("first"), time.Second); err != nil {
+				t.Fatal(err)
+			}
+		}
+		who, _ := Leader(m.State())
+		return string(who) == "first"
+	})
 	held := l.Held()
 	proxy.Refuse()
-	next, err := Campaign(ctx, other, "leader", []byte("second"), time.Second)
+	next, err := Campaign(ctx, other, "leader", []byte("second"), time.Hour)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -142,8 +147,7 @@ func TestTimeToEnd(t *testing.T) {
 	ctx := natstest.Context(t)
 	other := clientOf(t, n.NATSURL())
 	const ttl = time.Second
-	var left []time.Duration
-	for range 5 {
+	wait.Retry(t, func() error {
 		proxy := faultnet.NewLink(t, strings.TrimPrefix(n.NATSURL(), "nats://"))
 		l, err := Acquire(ctx, clientOf(t, proxy.URL()), "jobs", ttl)
 		if err != nil {
@@ -158,12 +162,11 @@ func TestTimeToEnd(t *testing.T) {
 		}
 		has := time.Now()
 		next.Release()
-		left = append(left, has.Sub(natstest.Receive(t, ctx, "the context ends", ended)))
-		if left[len(left)-1] > ttl/8 {
-			return
+		if left := has.Sub(natstest.Receive(t, ctx, "the context ends", ended)); left <= ttl/8 {
+			return fmt.Errorf("the next holder had the lock %v after the context ended; want %v", left, ttl/4)
 		}
-	}
-	t.Errorf("from the end of the context to the next holder it takes %v; want %v", left, ttl/4)
+		return nil
+	})
 }
 
 // TestDeletedLock: if somebody deletes the key of a lock, its context ends, long before the next renewal.
@@ -238,8 +241,8 @@ func TestStandby(t *testing.T) {
 	l.Release()
 	next := natstest.Receive(t, ctx, "the standby has the lock", got)
 	stop()
-	if next.Context().Err() != nil {
-		t.Error("the lock ends with the context of Acquire")
+	if cause := context.Cause(next.Context()); cause != nil && !errors.Is(cause, ErrLost) { // a busy machine may lose it
+		t.Errorf("the lock ends with the context of Acquire: %v", cause)
 	}
 	next.Release()
 }

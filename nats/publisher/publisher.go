@@ -112,6 +112,7 @@ func ConnOptions() []nats.Option {
 type Publisher struct {
 	o             Options
 	answerTimeout time.Duration // confirmTimeout, except in tests
+	beaconPeriod  time.Duration // protocol.BeaconPeriod, except in tests
 	waitTimeout   time.Duration // MeetPatience, except in tests
 	began         time.Time     // when publishing in this term began
 	pace          pace
@@ -170,7 +171,7 @@ func New(o Options) (*Publisher, error) {
 	if o.Acks == nil {
 		o.Acks = cmp.Or(o.Audience, NewAckTracker(o.Node))
 	}
-	p := &Publisher{o: o, began: time.Now(), nodesReached: o.Lives == nil, answerTimeout: confirmTimeout, waitTimeout: MeetPatience, lost: o.Lost, progress: make(chan struct{}), urgent: make(chan struct{}, 1), resetRequests: make(chan protocol.Range, maxResetRequests)}
+	p := &Publisher{o: o, began: time.Now(), nodesReached: o.Lives == nil, answerTimeout: confirmTimeout, beaconPeriod: protocol.BeaconPeriod, waitTimeout: MeetPatience, lost: o.Lost, progress: make(chan struct{}), urgent: make(chan struct{}, 1), resetRequests: make(chan protocol.Range, maxResetRequests)}
 	p.resets.Store(new(resets))
 	start := o.After
 	if o.Lost != nil {

@@ -3,6 +3,7 @@ package publisher
 import (
 	"context"
 	"errors"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -63,7 +64,11 @@ func TestPublisherGivesUpSilentBroker(t *testing.T) {
 }
 
 func TestPublisherEndsWhileStalled(t *testing.T) {
-	b := newBridge(t, bridgeOptions{conn: []nats.Option{nats.FlusherTimeout(300 * time.Millisecond), nats.Timeout(300 * time.Millisecond)}}).run()
+	var disconnected atomic.Bool
+	b := newBridge(t, bridgeOptions{conn: []nats.Option{
+		nats.FlusherTimeout(300 * time.Millisecond), nats.Timeout(300 * time.Millisecond),
+		nats.DisconnectErrHandler(func(*nats.Conn, error) { disconnected.Store(true) }),
+	}}).run()
 	b.push(10)
 	b.waitConfirmed(10)
 	b.proxy.Stall(faultnet.ToServer)
@@ -72,7 +77,9 @@ func TestPublisherEndsWhileStalled(t *testing.T) {
 		b.ring.Push(b.event(value))
 	}
 	b.ring.Flush()
-	wait.Eventually(t, "a write is blocked", func() bool { return natstest.GoroutineIn("protocol.failStopConn.Write") })
+	wait.Eventually(t, "a write is blocked", func() bool { // or has timed out between two polls
+		return natstest.GoroutineIn("protocol.failStopConn.Write") || disconnected.Load()
+	})
 	b.cancel(errOwnerStopped)
 	natstest.Receive(t, b.ctx, "Run returns although the broker is stalled", b.ended)
 	if !errors.Is(b.err, errOwnerStopped) {

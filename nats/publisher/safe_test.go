@@ -159,8 +159,9 @@ func TestPublisherWaitsForRunningNodes(t *testing.T) {
 // another route, because it can acknowledge events only after a beacon has named that route.
 func TestPublisherNamesRoutesAtOnce(t *testing.T) {
 	t.Parallel()
-	began := time.Now()
-	b := newLeaderBridge(t, 0).run()
+	b := newLeaderBridge(t, 0)
+	b.publisher.beaconPeriod = time.Hour
+	b.run()
 	for seq := uint64(1); seq <= 20; seq++ {
 		k := ackOf("b", seq, 0)
 		k.Routes = map[string]uint64{testNode: 100 + seq, "c": 1}
@@ -169,9 +170,6 @@ func TestPublisherNamesRoutesAtOnce(t *testing.T) {
 			n := len(b.listener.beacons)
 			return n > 0 && b.listener.beacons[n-1].Routes["b"] == 100+seq
 		})
-	}
-	if took := time.Since(began); took > 10*protocol.BeaconPeriod {
-		t.Errorf("20 beacons took %v; with one each %v they were not sent at once", took, protocol.BeaconPeriod)
 	}
 }
 

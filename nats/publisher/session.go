@@ -265,7 +265,7 @@ func (s *session) ping(ctx context.Context) error {
 // dead broker is noticed even if there are no events.
 func (s *session) publishBeacons(ctx context.Context) error {
 	p := s.p
-	tick := time.NewTicker(protocol.BeaconPeriod)
+	tick := time.NewTicker(p.beaconPeriod)
 	defer tick.Stop()
 	select {
 	case <-s.begun:

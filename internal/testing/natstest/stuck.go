@@ -20,11 +20,13 @@ type stuckConn struct {
 	deadline time.Time
 }
 
+// SetWriteDeadline applies only to the write that is stuck. Tests use short deadlines, which other writes would miss on a
+// busy machine.
 func (c *stuckConn) SetWriteDeadline(at time.Time) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.deadline = at
-	return c.Conn.SetWriteDeadline(at)
+	return nil
 }
 
 func (c *stuckConn) Write(p []byte) (int, error) {

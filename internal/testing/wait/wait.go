@@ -3,6 +3,7 @@ package wait
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 	"testing"
 	"time"
@@ -53,4 +54,31 @@ func Eventually(t testing.TB, what string, condition func() bool) {
 		time.Sleep(pause)
 		deadline = deadline.Add(time.Since(began) - pause)
 	}
+}
+
+// Retry is for checks that a busy machine can fail by chance, because they depend on a real timer: a lease that has to be
+// renewed, or a fast path that has to beat a timeout. It fails the test if attempt returns an error five times in a row.
+// Broken code must make every attempt fail. Prefer testing/synctest or an injected clock where possible.
+func Retry(t testing.TB, attempt func() error) {
+	t.Helper()
+	const attempts = 5
+	for i := range attempts {
+		err := attempt()
+		if err == nil {
+			return
+		}
+		t.Logf("attempt %d: %v", i+1, err)
+	}
+	t.Fatalf("all %d attempts failed", attempts)
+}
+
+// Faster uses [Retry] to check that something takes less than limit. attempt returns how long it took.
+func Faster(t testing.TB, what string, limit time.Duration, attempt func() time.Duration) {
+	t.Helper()
+	Retry(t, func() error {
+		if took := attempt(); took >= limit {
+			return fmt.Errorf("%s took %v, want less than %v", what, took, limit)
+		}
+		return nil
+	})
 }

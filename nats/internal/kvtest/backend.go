@@ -29,6 +29,7 @@ type Backend struct {
 	Oldest   uint64        // lowest revision that Since accepts
 	Listed   int           // number of calls of List and Since
 	NoResume bool          // lists cannot be resumed
+	Resumed  atomic.Int64  // number of lists that were resumed after a key
 	Sent     atomic.Int64  // number of entries that were read from lists
 }
 

@@ -62,6 +62,7 @@ func (b *Backend) listing(filter fanout.Filter, since uint64) (service.Listing, 
 	l := service.Listing{Revision: b.Newest, Next: from(filter, 0)}
 	if since == 0 && !b.NoResume {
 		l.After = func(filter fanout.Filter, key string) func() (protocol.Change, bool) {
+			b.Resumed.Add(1)
 			i, found := slices.BinarySearch(keys, key)
 			if found {
 				i++
