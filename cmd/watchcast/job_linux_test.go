@@ -10,7 +10,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/faultnet"
 )
 
 // stubbornJob is a script whose child notes SIGTERM and keeps running. The script itself dies of SIGTERM.
@@ -80,7 +80,7 @@ func TestLostLockKillsTheWholeJob(t *testing.T) {
 	url := startNode(t)
 	withAndWithoutTerminal(t, func(t *testing.T, how func(*exec.Cmd)) {
 		for _, stopping := range []bool{false, true} {
-			dir, proxy := t.TempDir(), natstest.StartProxy(t, strings.TrimPrefix(url, "nats://"))
+			dir, proxy := t.TempDir(), faultnet.NewLink(t, strings.TrimPrefix(url, "nats://"))
 			p := startSelf(t, dir, how, "lock", "jobs", "--ttl", "4s", "--server", proxy.URL(), "--", "sh", "-c", stubbornJob)
 			job := jobOf(t, dir)
 			if proxy.Refuse(); stopping {

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/nats"
@@ -181,7 +182,7 @@ func TestHoldSaysThatItIsRefused(t *testing.T) {
 func TestLostLockEndsProgram(t *testing.T) {
 	t.Parallel()
 	url, dir := startNode(t), t.TempDir()
-	proxy := natstest.StartProxy(t, strings.TrimPrefix(url, "nats://"))
+	proxy := faultnet.NewLink(t, strings.TrimPrefix(url, "nats://"))
 	p := startOwner(t, dir, proxy.URL(), "lock", "jobs", `trap 'echo told >> out' TERM; echo $$ > pid; echo begins >> out; while :; do sleep 0.1; done`)
 	p.wrote("begins")
 	proxy.Refuse()
@@ -195,7 +196,7 @@ func TestLostLockEndsProgram(t *testing.T) {
 // tells that.
 func TestLostLockIsNoSuccess(t *testing.T) {
 	t.Parallel()
-	proxy := natstest.StartProxy(t, strings.TrimPrefix(startNode(t), "nats://"))
+	proxy := faultnet.NewLink(t, strings.TrimPrefix(startNode(t), "nats://"))
 	p := startOwner(t, t.TempDir(), proxy.URL(), "lock", "jobs", `trap 'exit 0' TERM; echo begins >> out; while :; do sleep 0.1; done`)
 	p.wrote("begins")
 	proxy.Refuse()

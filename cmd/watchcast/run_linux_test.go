@@ -12,7 +12,7 @@ import (
 	"testing"
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
-	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/faultnet"
 )
 
 // runner is a running watchcast run of the key k, with a shell command in dir.
@@ -225,7 +225,7 @@ func TestRunAsFirstProcess(t *testing.T) {
 func TestRunWithoutNode(t *testing.T) {
 	t.Parallel()
 	url := startNode(t)
-	proxy := natstest.StartProxy(t, strings.TrimPrefix(url, "nats://"))
+	proxy := faultnet.NewLink(t, strings.TrimPrefix(url, "nats://"))
 	set(t, url, "first")
 	p := startRun(t, proxy.URL(), `trap 'echo "end of $K" >> out; exit 0' TERM; echo "$K" >> out; while :; do sleep 0.01; done`, nil)
 	p.wrote("first\n")

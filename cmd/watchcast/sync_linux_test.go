@@ -9,8 +9,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/freeport"
-	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/nodetest"
 )
@@ -27,7 +27,7 @@ func TestSyncThroughFaults(t *testing.T) {
 	start := func() *node.Node {
 		return nodetest.Start(t, func(c *node.Config) { c.InMemory, c.DataDir, c.NATS = false, filepath.Join(home, "node"), address })
 	}
-	n, proxy := start(), natstest.StartProxy(t, address)
+	n, proxy := start(), faultnet.NewLink(t, address)
 	dir, seen := filepath.Join(home, "conf"), filepath.Join(home, "seen")
 	begin := func() *exec.Cmd {
 		return startSelf(t, home, saying(t, nil), "sync", "app.>", dir+"/", "--server", proxy.URL(), "--settle", "0s", "--", "sh", "-c", `cat "$0"/* > "$1.new"; mv "$1.new" "$1"`, dir, seen)

@@ -85,7 +85,7 @@ func TestPublisherEndsWhileStalled(t *testing.T) {
 	if !errors.Is(b.err, errOwnerStopped) {
 		t.Errorf("Run returned %v, want the cause of its context", b.err)
 	}
-	natstest.WantNoGoroutineIn(t, b.ctx, "publisher.(*Publisher)", "publisher.(*session)")
+	natstest.WantNoGoroutineIn(t, "publisher.(*Publisher)", "publisher.(*session)")
 }
 
 // TestPublisherLeavesTheConnection checks that a publisher that ends while the broker still has to answer does not close the

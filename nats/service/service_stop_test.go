@@ -46,7 +46,7 @@ func TestServiceStopAnswersWrites(t *testing.T) {
 		}
 	}
 	natstest.Receive(t, k.Ctx, "Stop returns", stopped)
-	natstest.WantNoGoroutineIn(t, k.Ctx, "service.(*Service)")
+	natstest.WantNoGoroutineIn(t, "service.(*Service)")
 }
 
 // TestServiceStopAnswersReads checks that reads that wait for a proof of leadership are refused
@@ -79,7 +79,7 @@ func stopWithWaitingReads(t *testing.T) {
 	if log := k.Log.String(); strings.Contains(log, "request failed") {
 		t.Errorf("stopping the service was logged as a failure:\n%s", log)
 	}
-	natstest.WantNoGoroutineIn(t, k.Ctx, "service.(*Service)")
+	natstest.WantNoGoroutineIn(t, "service.(*Service)")
 }
 
 // TestServiceStopRefusesReads checks the same for reads that have arrived but were not

@@ -12,7 +12,7 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
-	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/node"
 )
 
@@ -91,7 +91,7 @@ func TestSyncRunsOnceForAll(t *testing.T) {
 	t.Parallel()
 	const keys, batch = 10_000, 100
 	n, dir := clitest.StartNode(t), t.TempDir()
-	proxy := natstest.StartProxy(t, strings.TrimPrefix(n.NATSURL(), "nats://"))
+	proxy := faultnet.NewLink(t, strings.TrimPrefix(n.NATSURL(), "nats://"))
 	clitest.Put(t, n, "app.k", "first")
 	file, runs := filepath.Join(dir, "app.properties"), filepath.Join(dir, "runs")
 	s := startSync(t, proxy.URL(), "app.>", file, "--", "sh", "-c", `grep -c = "$0" >> "$1"`, file, runs)
@@ -157,7 +157,7 @@ func TestSyncCommandAgain(t *testing.T) {
 func TestSyncWithoutNode(t *testing.T) {
 	t.Parallel()
 	n, dir := clitest.StartNode(t), t.TempDir()
-	proxy := natstest.StartProxy(t, strings.TrimPrefix(n.NATSURL(), "nats://"))
+	proxy := faultnet.NewLink(t, strings.TrimPrefix(n.NATSURL(), "nats://"))
 	clitest.Put(t, n, "app.a", "1")
 	mustSync(t, n, "app.>", dir)
 	proxy.Refuse()

@@ -29,12 +29,6 @@ func Context(t testing.TB) context.Context {
 	return ctx
 }
 
-// Eventually is [wait.Eventually].
-func Eventually(t testing.TB, _ context.Context, what string, holds func() bool) {
-	t.Helper()
-	wait.Eventually(t, what, holds)
-}
-
 // Receive returns the next value from a channel. If none comes, the test fails with a message
 // that begins with what.
 func Receive[T any](t testing.TB, ctx context.Context, what string, from <-chan T) T {
@@ -78,7 +72,7 @@ func GoroutineIn(functions ...string) bool {
 }
 
 // WantNoGoroutineIn waits until no goroutine is in any of the functions.
-func WantNoGoroutineIn(t testing.TB, ctx context.Context, functions ...string) {
+func WantNoGoroutineIn(t testing.TB, functions ...string) {
 	t.Helper()
-	Eventually(t, ctx, fmt.Sprintf("no goroutine is left in %v", functions), func() bool { return !GoroutineIn(functions...) })
+	wait.Eventually(t, fmt.Sprintf("no goroutine is left in %v", functions), func() bool { return !GoroutineIn(functions...) })
 }

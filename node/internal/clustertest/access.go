@@ -34,6 +34,7 @@ func Refusals() (natsgo.Option, <-chan error) {
 	return natsgo.ErrorHandler(func(_ *natsgo.Conn, _ *natsgo.Subscription, err error) { refused <- err }), refused
 }
 
+// WantRefusal waits for a permission error from [Refusals] about this action and subject.
 func WantRefusal(t *testing.T, refused <-chan error, action, subject string) {
 	t.Helper()
 	select {
@@ -47,6 +48,7 @@ func WantRefusal(t *testing.T, refused <-chan error, action, subject string) {
 	}
 }
 
+// Receive returns the next message.
 func Receive(t *testing.T, messages <-chan *natsgo.Msg) *natsgo.Msg {
 	t.Helper()
 	select {
@@ -170,6 +172,7 @@ func wantForgesNothing(t *testing.T, n *node.Node, conn *natsgo.Conn, everything
 	}
 }
 
+// WriteTemp writes a file in a new temporary directory, and returns its path.
 func WriteTemp(t *testing.T, name string, data []byte) string {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), name)
@@ -242,6 +245,7 @@ const (
 	TokenTwo = "the-second-token-of-two"
 )
 
+// TokenFile writes a file for Config.HTTPTokenFile, and returns its path.
 func TokenFile(t *testing.T, text string) string {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "tokens")

@@ -25,6 +25,7 @@ type Authority struct {
 	PEM  []byte
 }
 
+// NewAuthority generates a CA.
 func NewAuthority(t *testing.T) *Authority {
 	t.Helper()
 	a := &Authority{t: t, key: newKey(t)}

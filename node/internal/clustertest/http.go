@@ -16,6 +16,7 @@ import (
 	"github.com/watchcast/watchcast/node"
 )
 
+// Fetch sends a request without a body, and returns the response and its body.
 func Fetch(t *testing.T, method, url string) (*http.Response, string) {
 	t.Helper()
 	req, err := http.NewRequestWithContext(wait.Bounded(t), method, url, nil)
@@ -35,14 +36,15 @@ func Fetch(t *testing.T, method, url string) (*http.Response, string) {
 	return resp, string(body)
 }
 
-// Asked is the response to a request for keys.
-type Asked struct {
+// Response is an HTTP response whose body has been read.
+type Response struct {
 	Code int
 	Head http.Header
 	Body string
 }
 
-func Do(t *testing.T, method, url, body string, headers ...string) Asked {
+// Do sends a request on a new connection. headers are pairs of name and value.
+func Do(t *testing.T, method, url, body string, headers ...string) Response {
 	t.Helper()
 	req, err := http.NewRequestWithContext(wait.Bounded(t), method, url, strings.NewReader(body))
 	if err != nil {
@@ -63,9 +65,10 @@ func Do(t *testing.T, method, url, body string, headers ...string) Asked {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return Asked{resp.StatusCode, resp.Header, string(data)}
+	return Response{resp.StatusCode, resp.Header, string(data)}
 }
 
+// EventStream is a watch over HTTP.
 type EventStream struct {
 	t    *testing.T
 	Next func() (sse.Event, error, bool)
@@ -73,6 +76,7 @@ type EventStream struct {
 	Stop func()
 }
 
+// WatchHTTP starts a watch over HTTP. It resumes after lastID unless that is empty.
 func WatchHTTP(t *testing.T, url, lastID string) *EventStream {
 	t.Helper()
 	ctx, cancel := context.WithCancel(wait.Bounded(t))

@@ -11,6 +11,7 @@ import (
 	"github.com/watchcast/watchcast/node"
 )
 
+// FilterOf parses a pattern.
 func FilterOf(t *testing.T, pattern string) fanout.Filter {
 	t.Helper()
 	f, err := fanout.PatternFilter(pattern)
@@ -20,6 +21,7 @@ func FilterOf(t *testing.T, pattern string) fanout.Filter {
 	return f
 }
 
+// Put writes a key in-process, and returns the revision.
 func Put(t *testing.T, n *node.Node, key, value string) uint64 {
 	t.Helper()
 	revision, err := n.Put(wait.Bounded(t), key, []byte(value))
@@ -29,6 +31,7 @@ func Put(t *testing.T, n *node.Node, key, value string) uint64 {
 	return revision
 }
 
+// WantValue checks the value and revision of a key with a linearizable read.
 func WantValue(t *testing.T, n *node.Node, key, value string, revision uint64) {
 	t.Helper()
 	e, err := n.Get(wait.Bounded(t), key)
@@ -37,6 +40,7 @@ func WantValue(t *testing.T, n *node.Node, key, value string, revision uint64) {
 	}
 }
 
+// Watch starts an in-process watcher that stops when the test ends.
 func Watch(t *testing.T, n *node.Node, pattern string, opts ...fanout.WatchOption) *fanout.Watcher {
 	t.Helper()
 	w, err := n.Watch(context.Background(), pattern, opts...)
@@ -47,6 +51,7 @@ func Watch(t *testing.T, n *node.Node, pattern string, opts ...fanout.WatchOptio
 	return w
 }
 
+// Next returns the next event of a watcher.
 func Next(t *testing.T, w *fanout.Watcher) *fanout.Event {
 	t.Helper()
 	e, err := w.Next(wait.Bounded(t))
@@ -56,6 +61,7 @@ func Next(t *testing.T, w *fanout.Watcher) *fanout.Event {
 	return e
 }
 
+// WantEntry checks the value of a key in this node's own state, with a stale read.
 func WantEntry(t *testing.T, n *node.Node, key, value string) {
 	t.Helper()
 	if e, err := n.Get(wait.Bounded(t), key, node.Stale(0)); err != nil || string(e.Value) != value {

@@ -123,6 +123,7 @@ type Mirror struct {
 	Err      error
 }
 
+// MirrorOf starts a self-healing watch and follows it.
 func MirrorOf(t *testing.T, c *nats.Client, pattern string, o nats.WatchOptions) *Mirror {
 	t.Helper()
 	m := NewMirror(t, c, pattern, o)
@@ -130,6 +131,7 @@ func MirrorOf(t *testing.T, c *nats.Client, pattern string, o nats.WatchOptions)
 	return m
 }
 
+// NewMirror starts a self-healing watch, but reads nothing until [Mirror.Follow].
 func NewMirror(t *testing.T, c *nats.Client, pattern string, o nats.WatchOptions) *Mirror {
 	t.Helper()
 	w, err := c.Watch(context.Background(), pattern, o)
@@ -139,6 +141,7 @@ func NewMirror(t *testing.T, c *nats.Client, pattern string, o nats.WatchOptions
 	return &Mirror{t: t, Watch: w, Stopped: make(chan struct{}), values: make(map[string]string), revision: make(map[string]uint64)}
 }
 
+// Follow applies the updates of the watch in a goroutine, until the watch or the test ends.
 func (m *Mirror) Follow() {
 	go func() {
 		defer close(m.Stopped)

@@ -68,6 +68,7 @@ func ClientOn(t *testing.T, conn *natsgo.Conn, change ...func(*nats.ClientOption
 	return c
 }
 
+// WantCode checks that err has this error code.
 func WantCode(t *testing.T, what string, err error, code nats.Code) {
 	t.Helper()
 	if !errors.Is(err, &nats.Error{Code: code}) {

@@ -47,6 +47,7 @@ func StartReady(t *testing.T, c node.Config) *node.Node {
 	return n
 }
 
+// WaitReady waits until the node knows a leader.
 func WaitReady(t testing.TB, n *node.Node) {
 	t.Helper()
 	if err := n.WaitReady(wait.Bounded(t)); err != nil {
@@ -54,6 +55,7 @@ func WaitReady(t testing.TB, n *node.Node) {
 	}
 }
 
+// Stop closes a node cleanly. A leader transfers its leadership first.
 func Stop(t testing.TB, n *node.Node) {
 	t.Helper()
 	if err := wait.Within(t, "Close", n.Close); err != nil {

@@ -26,6 +26,7 @@ type Impersonator struct {
 	ID        string // node id in its requests
 }
 
+// Impersonate returns an [Impersonator] of n.
 func Impersonate(t *testing.T, n *node.Node) Impersonator {
 	t.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")

@@ -47,6 +47,7 @@ func StoreSnapshot(t *testing.T, config node.Config, b *fsm.Backup, cluster fsm.
 	}
 }
 
+// BackupOf takes a backup in memory.
 func BackupOf(t *testing.T, n *node.Node, opts ...node.ReadOption) ([]byte, fsm.BackupInfo) {
 	t.Helper()
 	var out bytes.Buffer
@@ -57,6 +58,7 @@ func BackupOf(t *testing.T, n *node.Node, opts ...node.ReadOption) ([]byte, fsm.
 	return out.Bytes(), info
 }
 
+// RestoreInto restores a backup through the leader n.
 func RestoreInto(t *testing.T, n *node.Node, backup []byte) node.Restored {
 	t.Helper()
 	r, err := n.Restore(wait.Bounded(t), bytes.NewReader(backup))
@@ -92,6 +94,7 @@ const (
 	SegmentFile = "raft/00000000000000000001-0000000000000000.wal"
 )
 
+// Image is the content of a data directory, by file name.
 type Image map[string][]byte
 
 // readSegment returns the content of a file without the zeros at its end. A segment of the log has 64 MiB,
@@ -233,6 +236,7 @@ func DirNames(t *testing.T, dir string) (names []string) {
 	return names
 }
 
+// TakeSnapshot makes the node take a Raft snapshot now.
 func TakeSnapshot(t *testing.T, n *node.Node) {
 	t.Helper()
 	if err := Inside(n).Consensus.Raft.Snapshot().Error(); err != nil {
@@ -250,6 +254,7 @@ func KeepNoLog(t *testing.T, n *node.Node) {
 	}
 }
 
+// ReadRecord returns the record of published events in the data directory of c.
 func ReadRecord(t *testing.T, c node.Config) datadir.Position {
 	t.Helper()
 	data, err := os.ReadFile(filepath.Join(c.DataDir, "announced"))
@@ -263,6 +268,7 @@ func ReadRecord(t *testing.T, c node.Config) datadir.Position {
 	return a
 }
 
+// SetRecord overwrites the record of published events in the data directory of c.
 func SetRecord(t *testing.T, c node.Config, content string) {
 	t.Helper()
 	if err := os.WriteFile(filepath.Join(c.DataDir, "announced"), []byte(content), 0o640); err != nil {

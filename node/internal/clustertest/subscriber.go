@@ -159,6 +159,7 @@ func (s *Subscriber) Losses() []protocol.Reset {
 	return slices.Clone(s.Resets)
 }
 
+// NoResets fails the test if a loss was announced.
 func (s *Subscriber) NoResets() {
 	s.t.Helper()
 	if lost := s.Losses(); len(lost) > 0 {

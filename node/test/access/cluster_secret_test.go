@@ -10,8 +10,9 @@ import (
 
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
-	"github.com/watchcast/watchcast/node/nodetest"
+	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
 const (
@@ -43,7 +44,7 @@ func TestJoinNeedsTheClusterSecret(t *testing.T) {
 	t.Parallel()
 	var log natstest.LogBuffer
 	first := secretConfig(t, "n1", secretOld, &log)
-	leader := nodetest.Start(t, func(c *node.Config) { *c = first })
+	leader := clustertest.StartReady(t, first)
 	for _, join := range []string{first.Raft, leader.HTTPURL()} {
 		for secret, want := range map[string]string{secretNew: "it has another cluster secret", "": "n2 has no cluster secret"} {
 			c := secretConfig(t, "n2", secret, &log)
@@ -70,13 +71,13 @@ func TestMemberNeedsACommonSecret(t *testing.T) {
 	first, second := secretConfig(t, "n1", secretOld, &log), secretConfig(t, "n2", secretOld, &log)
 	first.ClusterSecret, first.ClusterSecretFile = "", filepath.Join(t.TempDir(), "secrets")
 	replace(t, first.ClusterSecretFile, secretOld)
-	leader := nodetest.Start(t, func(c *node.Config) { *c = first })
+	leader := clustertest.StartReady(t, first)
 	second.Join, second.JoinRoutes, second.Nonvoter = first.Raft, []string{first.Routes}, true
 	member, err := secretStart(t, second)
 	if err != nil {
 		t.Fatal(err)
 	}
-	natstest.Eventually(t, ctx, "the member has joined", func() bool { return strings.Contains(log.String(), "msg=joined") })
+	wait.Eventually(t, "the member has joined", func() bool { return strings.Contains(log.String(), "msg=joined") })
 	if err := member.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -90,7 +91,7 @@ func TestMemberNeedsACommonSecret(t *testing.T) {
 		t.Fatal(err)
 	}
 	caughtUp := func() bool { return member.Status().Revision >= revision }
-	natstest.Eventually(t, ctx, "replication fails", func() bool {
+	wait.Eventually(t, "replication fails", func() bool {
 		if caughtUp() {
 			t.Fatal("a member with another secret received data")
 		}
@@ -102,7 +103,7 @@ func TestMemberNeedsACommonSecret(t *testing.T) {
 		return false
 	})
 	replace(t, first.ClusterSecretFile, secretOld+"\n"+secretNew)
-	natstest.Eventually(t, ctx, "the member catches up", caughtUp)
+	wait.Eventually(t, "the member catches up", caughtUp)
 }
 
 func TestUnencryptedRaftBypassesLoginsWarning(t *testing.T) {

@@ -9,6 +9,7 @@ import (
 
 	natsgo "github.com/nats-io/nats.go"
 
+	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
@@ -30,7 +31,9 @@ func TestPausedLeader(t *testing.T) {
 		defer cancel()
 		var leader int
 		wait.Eventually(t, "there is a leader", func() bool { leader = a.leader(); return leader >= 0 })
-		asker := newNATSClient(t, electionTimeout, a.url(leader)) // a request may be lost with a route
+		// Without the frequent pings of newNATSClient, this connection outlasts a long pause. Requests have a
+		// short limit, because one may be lost with a route.
+		asker := &natsClient{t, natstest.Connect(t, a.url(leader)), electionTimeout}
 		write := func(c *natsClient, value string) (revision uint64) {
 			t.Helper()
 			wait.Eventually(t, value+" is written", func() bool {
