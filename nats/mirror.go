@@ -87,6 +87,7 @@ func (f *mirrorFeed) run(ctx context.Context) error {
 		switch u.Kind {
 		case Changed:
 			if u.Asked {
+				clusterid.ReportProgress(ctx)
 				f.show() // the rest of the reply may take a long time
 			}
 			f.Apply(u.Event)

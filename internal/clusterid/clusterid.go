@@ -1,5 +1,5 @@
-// Package clusterid lets the commands learn which cluster a mirror's keys came from. It is internal
-// because an application that keeps a mirror in memory does not need the ID.
+// Package clusterid lets the commands learn which cluster a mirror's keys came from, and that they are still
+// arriving. It is internal because an application that keeps a mirror in memory needs neither.
 package clusterid
 
 import "context"
@@ -16,5 +16,19 @@ func WithCallback(ctx context.Context, report func(cluster string)) context.Cont
 func Report(ctx context.Context, cluster string) {
 	if report, ok := ctx.Value(callbackKey{}).(func(string)); ok {
 		report(cluster)
+	}
+}
+
+type progressKey struct{}
+
+// WithProgress returns a context for nats.Client.Mirror. The mirror calls report for each key in a node's reply.
+func WithProgress(ctx context.Context, report func()) context.Context {
+	return context.WithValue(ctx, progressKey{}, report)
+}
+
+// ReportProgress calls the function passed to [WithProgress], if any.
+func ReportProgress(ctx context.Context) {
+	if report, ok := ctx.Value(progressKey{}).(func()); ok {
+		report()
 	}
 }

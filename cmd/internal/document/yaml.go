@@ -8,6 +8,7 @@ import (
 	"io"
 	"slices"
 	"strings"
+	"unicode/utf8"
 
 	"go.yaml.in/yaml/v4"
 
@@ -190,10 +191,13 @@ func (r *yamlReader) name(y *yaml.Node, flow bool) (name string, kind Kind, err 
 	case y.Style != 0:
 	case strings.HasPrefix(name, "//") && (flow || strings.ContainsAny(name, ` "`)) || strings.HasPrefix(name, "/* "):
 		err = slashCommentError(y)
-	default:
-		if err = textfile.CheckVisible(name); err != nil {
-			err = Errorf(y.Line, "a name %w", err)
+	default: // between words, a no-break space may be intended
+		first, _ := utf8.DecodeRuneInString(name)
+		last, _ := utf8.DecodeLastRuneInString(name)
+		if err := textfile.CheckVisible(string([]rune{first, last})); err != nil {
+			return "", 0, Errorf(y.Line, "a name %w", err)
 		}
+		err = checkPlain(y, false)
 	}
 	return name, kind, err
 }

@@ -41,11 +41,7 @@ func (d *syncedDir) accepts(s *fanout.State, cluster string) error {
 	if err != nil {
 		return err
 	}
-	_, names, err := d.files(s)
-	if err != nil {
-		return err
-	}
-	lacks := len(without(own, names))
+	lacks := len(without(own, d.names(s)))
 	if lacks <= len(own)-lacks {
 		return nil
 	}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -26,6 +27,7 @@ type syncedDir struct {
 	mode     fs.FileMode // of new files
 	marks    bool        // mark that the command is due before files change
 	mayEmpty bool        // delete also the last files
+	index    *dirIndex   // nil before the first write, and after an error
 }
 
 // fileList is the content of the list. It has every file that belongs to a key, also one that is not written yet.
@@ -91,35 +93,28 @@ func (d *syncedDir) list(f *atomicfile.Dir) (map[string]bool, error) {
 	return own, err
 }
 
-// setList writes the list and, if it is known, the id of the cluster.
-func (d *syncedDir) setList(ctx context.Context, f *atomicfile.Dir, names []string, cluster string) error {
-	data, err := jsonText(fileList{d.pattern, names}, " ")
-	if err != nil {
-		return err
-	}
-	all := []atomicfile.File{{Name: ownFiles, Data: data, Mode: 0o600}}
-	if cluster != "" {
-		all = append(all, atomicfile.File{Name: ownCluster, Data: []byte(cluster + "\n"), Mode: 0o600})
-	}
-	if all = slices.DeleteFunc(all, f.Contains); len(all) == 0 {
-		return nil
-	}
-	return f.Replace(ctx, all)
+// setList writes the list, with the files of all keys and gone.
+func (d *syncedDir) setList(ctx context.Context, f *atomicfile.Dir, index *dirIndex, gone []string) error {
+	return replaceIfChanged(ctx, f, ownFiles, index.encodeList(d.pattern, gone))
 }
 
-// files returns the keys, and the name of the file of each.
-func (d *syncedDir) files(s *fanout.State) (events []*fanout.Event, names []string, err error) {
-	events = make([]*fanout.Event, 0, s.Len())
-	keys := make([]string, 0, s.Len())
+func replaceIfChanged(ctx context.Context, f *atomicfile.Dir, name string, data []byte) error {
+	if file := (atomicfile.File{Name: name, Data: data, Mode: 0o600}); !f.Contains(file) {
+		return f.Replace(ctx, []atomicfile.File{file})
+	}
+	return nil
+}
+
+// names returns the file names of all keys.
+func (d *syncedDir) names(s *fanout.State) (names []string) {
 	for e := range s.All() {
-		events, keys = append(events, e), append(keys, keyfile.Short(d.pattern, e.Key))
+		names = append(names, keyfile.FileName(keyfile.Short(d.pattern, e.Key)))
 	}
-	names, err = keyfile.FileNames(d.path, keys)
-	return events, names, err
+	return names
 }
 
-// write makes the files equal to the keys, and tells what it has done. If it returns an error that is a reason to change
-// keys or files, it has changed nothing.
+// write makes the files match the keys, and describes what it did. If the error is one that the user must fix in the
+// keys or files, nothing has changed.
 func (d *syncedDir) write(ctx context.Context, s *fanout.State, cluster string) (done string, err error) {
 	if s.Len() == 0 && !d.mayEmpty {
 		return "", noKeys(d.pattern, d.path)
@@ -132,28 +127,49 @@ func (d *syncedDir) write(ctx context.Context, s *fanout.State, cluster string) 
 		return "", fmt.Errorf("cannot open %s: %w", d.path, cause(err))
 	}
 	defer f.Close()
-	f.Sweep()
-	own, err := d.list(f)
+
+	index := d.index
+	d.index = nil // after an error, the next attempt compares every file
+	list, _ := f.Lstat(ownFiles)
+	fresh := !index.current(list)
+	var listed map[string]bool // only for a fresh index
+	if fresh {
+		f.Sweep()
+		if listed, err = d.list(f); err != nil {
+			return "", err
+		}
+		index = &dirIndex{byFold: make(map[string]string, s.Len())}
+	}
+	delta := index.advance(d.pattern, s)
+	if fresh {
+		delta.gone = without(listed, d.names(s))
+	}
+	changed, err := d.changed(f, delta, listed)
 	if err != nil {
 		return "", err
 	}
-	events, names, err := d.files(s)
-	if err != nil {
-		return "", err
+	// A file is listed before it exists and until it is removed, so a killed process leaves none unaccounted for.
+	if fresh || len(delta.added) > 0 {
+		err = d.setList(ctx, f, index, delta.gone)
 	}
-	gone := without(own, names)
-	changed, err := d.changed(f, own, gone, names, events)
-	if err != nil {
-		return "", err
+	if err == nil && cluster != "" {
+		err = replaceIfChanged(ctx, f, ownCluster, []byte(cluster+"\n"))
 	}
-	if len(changed) == 0 && len(gone) == 0 {
-		return "", d.setList(ctx, f, slices.Sorted(slices.Values(names)), cluster)
+	if err == nil && len(changed)+len(delta.gone) > 0 {
+		done, err = d.apply(ctx, f, changed, delta.gone)
 	}
-	// Files are in the list before they exist, and until they are removed. So a killed process leaves none that nobody
-	// knows.
-	if err := d.setList(ctx, f, slices.Sorted(slices.Values(slices.Concat(names, gone))), cluster); err != nil {
-		return "", err
+	if err == nil && len(delta.gone) > 0 {
+		err = d.setList(ctx, f, index, nil)
 	}
+	if err == nil {
+		if index.list, err = f.Lstat(ownFiles); err == nil {
+			d.index = index
+		}
+	}
+	return done, err
+}
+
+func (d *syncedDir) apply(ctx context.Context, f *atomicfile.Dir, changed []atomicfile.File, gone []string) (done string, err error) {
 	if d.marks {
 		if err := markDue(f, ""); err != nil {
 			return "", err
@@ -162,29 +178,34 @@ func (d *syncedDir) write(ctx context.Context, s *fanout.State, cluster string) 
 	if err := f.Replace(ctx, changed, gone...); err != nil {
 		return "", err
 	}
-	done = fmt.Sprintf("%s: %d written, %d deleted", d.path, len(changed), len(gone))
-	return done, d.setList(ctx, f, slices.Sorted(slices.Values(names)), cluster)
+	return fmt.Sprintf("%s: %d written, %d deleted", d.path, len(changed), len(gone)), nil
 }
 
-// changed returns the files that differ from their keys, also because somebody has edited or removed them. A file that is
-// there, and is not in the list, must have the value already. Otherwise somebody would lose it.
-func (d *syncedDir) changed(f *atomicfile.Dir, own map[string]bool, gone, names []string, events []*fanout.Event) (all []atomicfile.File, err error) {
-	before := make(map[string]string, len(gone))
-	for _, name := range gone {
+// changed returns the files in delta that differ from their keys. If the file of an added key exists and is not listed, it
+// belongs to someone else and must already contain the value.
+func (d *syncedDir) changed(f *atomicfile.Dir, delta delta, listed map[string]bool) (all []atomicfile.File, err error) {
+	var folded []string
+	for _, key := range slices.Sorted(maps.Keys(delta.folded)) {
+		folded = append(folded, keyfile.Short(d.pattern, key))
+	}
+	if err := keyfile.CheckFileNames(d.path, folded); err != nil {
+		return nil, err
+	}
+	before := make(map[string]string, len(delta.gone))
+	for _, name := range delta.gone {
 		before[strings.ToLower(name)] = name
 	}
-	for i, name := range names {
-		e := events[i]
-		c := atomicfile.File{Name: name, Data: e.Value, Mode: d.mode}
-		old, renamed := before[strings.ToLower(name)]
+	for i, k := range slices.Concat(delta.added, delta.existing) {
+		file := atomicfile.File{Name: k.name, Data: k.event.Value, Mode: d.mode}
+		old, renamed := before[strings.ToLower(k.name)]
 		switch {
-		case renamed && sameFile(f.Path(old), f.Path(name)): // the file system ignores case, so the file will be gone
-		case f.Contains(c):
+		case renamed && sameFile(f.Path(old), f.Path(k.name)): // the file system ignores case, so the file will be deleted
+		case f.Contains(file):
 			continue
-		case !own[name] && f.Exists(name):
-			return nil, connect.UsageErrorf("%s is there already and differs from the key %s; move the file away, or put its text into the key", f.Path(name), fanout.SubjectForm(e.Key))
+		case i < len(delta.added) && !listed[k.name] && f.Exists(k.name):
+			return nil, connect.UsageErrorf("%s is there already and differs from the key %s; move the file away, or put its text into the key", f.Path(k.name), fanout.SubjectForm(k.event.Key))
 		}
-		all = append(all, c)
+		all = append(all, file)
 	}
 	return all, nil
 }

@@ -90,7 +90,9 @@ func (t *syncedFile) write(ctx context.Context, s *fanout.State, _ string) (done
 		return "", fmt.Errorf("cannot open %s: %w", t.dir, cause(err))
 	}
 	defer f.Close()
-	f.Sweep()
+	if !t.own {
+		f.Sweep()
+	}
 	if err := renameLegacySideFiles(f, t.name); err != nil {
 		return "", err
 	}

@@ -26,7 +26,7 @@ const (
 // Flags are the flags of commands that work with all keys of a pattern together.
 type Flags struct {
 	Once   bool          `help:"Do it once, with the present values, and do not follow changes."`
-	Wait   time.Duration `placeholder:"TIME" help:"How long to wait at the start for a node that answers (no limit; with --once 10s)."`
+	Wait   time.Duration `placeholder:"TIME" help:"How long to wait at the start for a node to respond (default: no limit, or 10s with --once). Loading the keys may take longer."`
 	Settle time.Duration `placeholder:"TIME" default:"250ms" help:"After a change wait until none has come for this time, at most 12 times as long (${default})."`
 	connect.SubjectFlags
 	connect.ContextFlags
@@ -60,10 +60,11 @@ type Source struct {
 	session  *connect.Session
 	Changed  chan struct{} // one slot: keys have changed, and then nothing for a while
 
-	mirror atomic.Pointer[mirror]
-	keys   atomic.Pointer[fanout.State]
-	cancel context.CancelFunc
-	wg     sync.WaitGroup
+	mirror   atomic.Pointer[mirror]
+	keys     atomic.Pointer[fanout.State]
+	arriving atomic.Bool // the mirror has received keys that it requested; see whileLoading
+	cancel   context.CancelFunc
+	wg       sync.WaitGroup
 }
 
 // mirror is a mirror with the id of the cluster that its keys are from.
@@ -93,11 +94,21 @@ func (f *Flags) Open(
 	}
 	defer cancel()
 	k := &Source{Pattern: pattern, accepts: accepts, reporter: reporter, Changed: make(chan struct{}, 1)}
-	slow := time.AfterFunc(slowStart, func() { reporter.WarnOnce("waiting for a node that answers") })
+	slow := time.AfterFunc(slowStart, func() {
+		if !k.arriving.Load() {
+			reporter.WarnOnce("waiting for a node that answers")
+		}
+	})
 	defer slow.Stop()
 	stay := rejectedDelay
 	for {
-		m, err := f.try(start, k)
+		k.arriving.Store(false)
+		attempt, end := whileLoading(ctx, start, &k.arriving)
+		m, err := f.try(attempt, k)
+		if end(); err != nil && errors.Is(context.Cause(attempt), errStalled) {
+			k.disconnect()
+			return nil, errStalled
+		}
 		if err == nil {
 			k.follow(ctx, m, f.Settle)
 			return k, nil
@@ -157,6 +168,7 @@ func (k *Source) begin(ctx context.Context) (_ *mirror, err error) {
 			m.moved.Store(true)
 		}
 	})
+	ctx = clusterid.WithProgress(ctx, func() { k.arriving.Store(true) })
 	if m.Mirror, err = k.session.Mirror(ctx, k.Pattern); err != nil {
 		return nil, err
 	}

@@ -7,6 +7,12 @@ import (
 	"testing"
 )
 
+// Encode returns a file with default options.
+func Encode(f Format, entries []Entry) ([]byte, error) {
+	data, _, err := Codec{Format: f}.Encode(entries)
+	return data, err
+}
+
 // Decode returns the entries of a file with default options.
 func Decode(f Format, data []byte) ([]Entry, error) {
 	file, err := Codec{Format: f}.Decode(data)

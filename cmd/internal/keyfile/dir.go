@@ -82,17 +82,15 @@ func WriteDir(dir string, entries []Entry) error {
 	return atomicfile.Replace(context.Background(), dir, all, gone, atomicfile.RandomTemp)
 }
 
-// FileNames returns the [FileName] of each key. If two keys would share a file in dir, the error is a
-// [*SameNameError].
-func FileNames(dir string, keys []string) ([]string, error) {
-	files, all := make(names, len(keys)), make([]string, len(keys))
-	for i, key := range keys {
-		all[i] = FileName(key)
-		if err := files.add(all[i], key); err != nil {
-			return nil, err
+// CheckFileNames returns a [*SameNameError] if two keys would share a file in dir.
+func CheckFileNames(dir string, keys []string) error {
+	files := make(names, len(keys))
+	for _, key := range keys {
+		if err := files.add(FileName(key), key); err != nil {
+			return err
 		}
 	}
-	return all, files.differInCase(dir)
+	return files.differInCase(dir)
 }
 
 func hidden(name string) bool { return strings.HasPrefix(name, ".") }

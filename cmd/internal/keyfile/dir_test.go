@@ -54,8 +54,8 @@ func TestFileSystemWithoutCase(t *testing.T) {
 	if files, err := os.ReadDir(dir); err != nil || len(files) > 0 {
 		t.Errorf("%v was written, %v", files, err)
 	}
-	if names, err := FileNames(dir, []string{"host", "Host"}); err == nil {
-		t.Errorf("the names are %q", names)
+	if err := CheckFileNames(dir, []string{"host", "Host"}); err == nil {
+		t.Error("the names were accepted")
 	}
 }
 

@@ -136,9 +136,3 @@ func (c Codec) encodeLines(entries []Entry) (data []byte, warnings []string, err
 	}
 	return data, warnings, nil
 }
-
-// Encode is [Codec.Encode] with default options.
-func Encode(f Format, entries []Entry) ([]byte, error) {
-	data, _, err := Codec{Format: f}.Encode(entries)
-	return data, err
-}

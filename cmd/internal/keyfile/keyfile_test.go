@@ -30,7 +30,7 @@ func anyEntries() *rapid.Generator[[]Entry] {
 			TTL:   time.Duration(rapid.SampledFrom([]int64{0, 0, 1, 30e9, 1500e6}).Draw(t, "ttl")),
 		}
 	})
-	return rapid.SliceOfNDistinct(entry, 0, 6, func(e Entry) string { name, _ := EnvName(e.Key); return name })
+	return rapid.SliceOfNDistinct(entry, 0, 6, func(e Entry) string { name, _ := (Codec{}).EnvName(e.Key); return name })
 }
 
 func same(a, b Entry) bool { return a.Key == b.Key && a.TTL == b.TTL && bytes.Equal(a.Value, b.Value) }

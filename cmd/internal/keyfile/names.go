@@ -55,9 +55,6 @@ func (n names) add(name, key string) error {
 	return nil
 }
 
-// EnvName is [Codec.EnvName] with default options.
-func EnvName(short string) (string, error) { return Codec{}.EnvName(short) }
-
 // EnvName returns the environment variable for a key: db.host is DB_HOST, or db_host with KeepCase. Characters other than
 // ASCII letters and digits become underscores, and a leading digit gets one. A key without a letter or digit is an error,
 // because shells use the variable _ themselves.

@@ -32,6 +32,7 @@ type program struct {
 	stderr    io.Writer
 	reporter  *connect.Reporter
 	keys      *follow.Source // nil if the environment has no keys
+	codec     keyfile.Codec  // names the variables
 
 	lease      context.Context // ends when the program's lock is lost; nil without a lock
 	leaseGrace time.Duration   // time between SIGTERM and SIGKILL after that
@@ -42,7 +43,7 @@ func (p *program) variables() ([]string, error) {
 	if p.keys == nil {
 		return nil, nil
 	}
-	return environment(p.keys.Pattern, p.keys.State())
+	return environment(p.codec, p.keys.Pattern, p.keys.State())
 }
 
 // warnAboutPath warns of a key that is PATH for the program, which may then not find the programs that it starts.
@@ -51,7 +52,7 @@ func (p *program) warnAboutPath() {
 		return
 	}
 	for e := range p.keys.State().All() {
-		if name, _ := keyfile.EnvName(keyfile.Short(p.keys.Pattern, e.Key)); name == "PATH" {
+		if name, _ := p.codec.EnvName(keyfile.Short(p.keys.Pattern, e.Key)); name == "PATH" {
 			p.reporter.Printf("the key %s replaces PATH, in which %s looks for programs; if that is not meant, give the key another name", fanout.SubjectForm(e.Key), p.command[0])
 		}
 	}

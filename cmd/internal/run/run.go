@@ -29,6 +29,7 @@ Exit codes: that of the program, or 128 and the number of the signal that has en
 type runFlags struct {
 	Signal    string        `placeholder:"NAME" help:"Send this signal, such as HUP, instead of a restart."`
 	KillAfter time.Duration `name:"kill-after" placeholder:"TIME" default:"10s" help:"How long the program may take to end after SIGTERM, before it is killed (${default})."`
+	KeepCase  bool          `name:"keep-case" env:"-" help:"Do not convert the names of variables to upper case."`
 	Pattern   string        `arg:"" help:"Keys; * and > are wildcards as in NATS subjects."`
 	follow.Flags
 }
@@ -45,7 +46,7 @@ func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 		return code
 	}
 	reporter := connect.NewReporter(name, connect.WithoutSIGPIPE(stderr))
-	p := &program{command: command, killAfter: f.KillAfter, once: f.Once, stdin: stdin, stdout: stdout, stderr: stderr, reporter: reporter}
+	p := &program{command: command, killAfter: f.KillAfter, once: f.Once, codec: keyfile.Codec{Format: keyfile.Env, KeepCase: f.KeepCase}, stdin: stdin, stdout: stdout, stderr: stderr, reporter: reporter}
 	if err := f.open(p); err != nil {
 		return connect.ExitCode(name, err, stderr)
 	}
@@ -67,7 +68,10 @@ func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 		reporter.Printf("no key matches %q", f.Pattern)
 	}
 	if len(command) == 0 {
-		data, err := keyfile.Encode(keyfile.Env, follow.Entries(f.Pattern, p.keys.State()))
+		data, warnings, err := p.codec.Encode(follow.Entries(f.Pattern, p.keys.State()))
+		for _, warning := range warnings {
+			reporter.Printf("%s", warning)
+		}
 		if err == nil {
 			_, err = stdout.Write(data)
 			err = connect.PrintError(err)
@@ -104,12 +108,12 @@ func (f *runFlags) open(p *program) (err error) {
 const maxEnvironmentBytes = 1 << 20
 
 // environment returns the keys as variables.
-func environment(pattern string, s *fanout.State) ([]string, error) {
+func environment(codec keyfile.Codec, pattern string, s *fanout.State) ([]string, error) {
 	var all []string
 	keys, size := make(map[string]string, s.Len()), 0
 	for e := range s.All() {
 		key := fanout.SubjectForm(e.Key)
-		name, err := keyfile.EnvName(keyfile.Short(pattern, e.Key))
+		name, err := codec.EnvName(keyfile.Short(pattern, e.Key))
 		if err != nil {
 			return nil, err
 		}

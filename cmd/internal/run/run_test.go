@@ -75,3 +75,17 @@ func TestRunTellsOfPath(t *testing.T) {
 		t.Errorf("exit code %d, printed %q, said %q", code, &stdout, &stderr)
 	}
 }
+
+func TestRunKeepsCase(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	clitest.Put(t, n, "app.no_proxy", "a")
+	clitest.Put(t, n, "app.NO_PROXY", "b")
+	for want, command := range map[string][]string{"a b\n": {"--", "sh", "-c", "echo $no_proxy $NO_PROXY"}, "NO_PROXY=b\nno_proxy=a\n": nil} {
+		var out clitest.Buffer
+		code := Run(t.Context(), append([]string{"-s", n.NATSURL(), "app.>", "--once", "--keep-case"}, command...), nil, &out, &out)
+		if code != cli.OK || out.String() != want {
+			t.Errorf("%q: exit code %d, printed %q; want %q", command, code, &out, want)
+		}
+	}
+}
