@@ -21,6 +21,9 @@ const (
 	Usage    = 2 // wrong flags, environment or configuration file
 	NotFound = 3 // the key does not exist
 	Conflict = 4 // the key is not at the revision that the write requires
+
+	Differs  = 5  // a dry run with --exit-code found changes
+	LockHeld = 75 // EX_TEMPFAIL of sysexits.h; a low code would be mistaken for the job's own
 )
 
 // Environment is the prefix of the environment variables for flags.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"sync"
 	"time"
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
@@ -12,18 +13,25 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-const holdText = `Keeps a key in the store for as long as a program runs, such as the address of a service.
+const holdText = `Keeps a key in the store while a program runs, such as the address of a service.
 
     watchcast hold svc.web.1 10.0.0.5:80 -- ./server
+    watchcast hold svc.web.1 10.0.0.5:80 --check http://10.0.0.5/health --drain 5s -- ./server
     watchcast hold svc.web.1 10.0.0.5:80                until Ctrl-C
 
-When the program ends, the key goes at once, and if this machine dies, after --ttl. After an outage the key comes back. If somebody else writes it, or if it exists and does not expire, it comes back when that is deleted or has expired. Watchers of the key hear of it when it comes and when it goes, not in between. Signals go to the program. SIGTERM also goes to the processes that it has started, followed by SIGKILL after 10 s. Those that outlive the program are stopped in the same way.
+The key is deleted when the program exits, and expires after --ttl if this host dies. It is restored after an outage. If another client writes the key, or it exists without a TTL, hold waits until it is gone. Watchers are not notified of renewals.
 
-Exit codes: that of the program, or 128 and the number of the signal that has ended it; 1 no node or refused by the server, 2 wrong use.`
+With --check, the key exists only while the check passes: an HTTP status of 200 to 399, an accepted TCP connection, or a command's exit code 0.
+
+On SIGTERM or SIGINT, hold deletes the key, waits for --drain, and then passes the signal to the program and the processes that it has started, followed by SIGKILL after 10 s. A second signal skips the wait. Other signals go to the program immediately.
+
+Exit codes: the program's, or 128 plus the number of the signal that killed it; 1 no node or rejected by the server; 2 usage error.`
 
 type holdFlags struct {
 	Key   string `arg:"" help:"Key, as in a subject."`
 	Value string `arg:"" help:"Value."`
+	healthFlags
+	Drain time.Duration `placeholder:"TIME" help:"On SIGTERM, wait this long between deleting the key and stopping the program (0s)."`
 	leaseFlags
 }
 
@@ -42,40 +50,70 @@ func Hold(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io
 	if err != nil {
 		return connect.ExitCode(name, err, stderr)
 	}
+	check, err := f.healthCheck()
+	if err == nil && f.Drain < 0 {
+		err = connect.UsageErrorf("--drain is %v; pass a time of 0 or more", f.Drain)
+	}
+	if err != nil {
+		return connect.ExitCode(name, err, stderr)
+	}
 	if len(command) == 0 { // a program gets that signal itself
 		var stop context.CancelFunc
 		ctx, stop = connect.CancelOnHangup(ctx)
 		defer stop()
 	}
 	return f.withClient(ctx, name, stderr, func(reporter *connect.Reporter, c *nats.Client, ttl time.Duration) (int, error) {
-		refused := make(chan error, 1)
-		return runWhileHolding(ctx, func(ctx context.Context) {
-			err := error(nil)
-			for err == nil && ctx.Err() == nil {
-				if err = c.Hold(ctx, key, []byte(f.Value), ttl); errors.Is(err, nats.ErrConflict) {
-					reporter.Printf("somebody else has changed %s; this process holds it again when it is gone", f.Key)
-					err = awaitGone(ctx, c, key)
-				}
-			}
-			if ctx.Err() == nil {
-				if len(command) > 0 {
-					reporter.Printf("%s is not held: %v", f.Key, connect.ErrorText(err))
-				}
-				refused <- err
-			}
-		}, func() (int, error) {
-			if len(command) == 0 {
+		rejected := make(chan error, 1)
+		hold := func(ctx context.Context) {
+			switch err := f.hold(ctx, c, key, ttl, reporter); {
+			case ctx.Err() != nil:
+			case len(command) > 0:
+				reporter.Printf("%s is not held: %v", f.Key, connect.ErrorText(err))
+			default:
 				select {
-				case err := <-refused:
-					return 0, err
-				case <-ctx.Done():
-					return cli.OK, nil
+				case rejected <- err:
+				default:
 				}
 			}
-			p := &program{command: command, stdin: stdin, stdout: stdout, stderr: stderr, reporter: reporter, killAfter: killTimeout}
-			return p.run(ctx)
+		}
+		stop := background(context.WithoutCancel(ctx), func(ctx context.Context) {
+			if check == nil {
+				hold(ctx)
+			} else {
+				check.whilePassing(ctx, f.Key, reporter, hold)
+			}
 		})
+		release := sync.OnceFunc(func() { connect.WaitAtMost(releaseWait, stop) })
+		defer release()
+		drain := func() {
+			if release(); f.Drain > 0 {
+				go reporter.Printf("released %s; draining for %v", f.Key, f.Drain) // a full pipe must not delay the stop
+				time.Sleep(f.Drain)
+			}
+		}
+		if len(command) > 0 {
+			p := &program{command: command, stdin: stdin, stdout: stdout, stderr: stderr, reporter: reporter, killAfter: killTimeout, beforeStop: drain}
+			return p.run(ctx)
+		}
+		select {
+		case err := <-rejected:
+			return 0, err
+		case <-ctx.Done():
+			drain()
+			return cli.OK, nil
+		}
 	})
+}
+
+// hold keeps the key in the store until ctx ends or the server rejects it.
+func (f *holdFlags) hold(ctx context.Context, c *nats.Client, key string, ttl time.Duration, reporter *connect.Reporter) (err error) {
+	for err == nil && ctx.Err() == nil {
+		if err = c.Hold(ctx, key, []byte(f.Value), ttl); errors.Is(err, nats.ErrConflict) {
+			reporter.Printf("somebody else has changed %s; this process holds it again when it is gone", f.Key)
+			err = awaitGone(ctx, c, key)
+		}
+	}
+	return err
 }
 
 // awaitGone waits until a key does not exist.
@@ -93,13 +131,16 @@ func awaitGone(ctx context.Context, c *nats.Client, key string) error {
 	return m.Err()
 }
 
-// runWhileHolding calls run, and meanwhile hold, which has to end when its context does.
-func runWhileHolding(ctx context.Context, hold func(context.Context), run func() (int, error)) (code int, err error) {
-	ctx, end := context.WithCancel(context.WithoutCancel(ctx))
-	held := make(chan struct{})
-	go func() { defer close(held); hold(ctx) }()
-	code, err = run()
-	end()
-	connect.WaitAtMost(releaseWait, func() { <-held })
-	return code, err
+// background runs f in a goroutine. The function that it returns cancels f's context and waits for f.
+func background(ctx context.Context, f func(context.Context)) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		f(ctx)
+	}()
+	return func() {
+		cancel()
+		<-done
+	}
 }

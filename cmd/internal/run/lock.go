@@ -1,33 +1,41 @@
 package run
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
+	"os"
 	"time"
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/nats/lock"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-const lockText = `Runs a program while this process holds a lock, so that it runs on one machine at a time.
+const lockText = `Runs a program while holding a lock, so that it runs on one host at a time.
 
     watchcast lock jobs.nightly -- ./report.sh
-    watchcast lock jobs.nightly --ttl 1m -- ./report.sh
+    watchcast lock jobs.nightly --wait 0 -- ./report.sh    skip it if the lock is held
 
-Those who wait get the lock in the order in which they came. Their keys are below the name: choose one outside the patterns that watchcast run and sync follow. If this process cannot reach the nodes for half to three quarters of --ttl, the program and the processes that it has started get SIGTERM, and are killed before another one gets the lock. Then this command ends, too. Signals go to the program, which is killed if it runs 10 s after SIGTERM. Processes that outlive the program are stopped before the lock is released.
+Waiters get the lock in order of arrival. Their keys are under the lock's name, so choose one outside the patterns that watchcast run and sync follow. Each value identifies a process and its host. For fencing, the program gets the holder's key in WATCHCAST_LOCK_KEY, and its revision, which is higher for each later holder, in WATCHCAST_LOCK_REVISION.
 
-Exit codes: that of the program, or 128 and the number of the signal that has ended it; 1 no node, refused by the server, or the lock was lost; 2 wrong use.`
+If no node is reachable for half to three quarters of --ttl, the program and the processes that it has started get SIGTERM, and are killed before the next holder starts. Signals go to the program, which is killed 10 s after SIGTERM. Processes that outlive the program are stopped before the lock is released.
+
+Exit codes: the program's, or 128 plus the number of the signal that killed it; 1 no node, rejected by the server, timed out, or the lock was lost; 2 usage error; 75 the lock is held, with --wait 0.`
 
 type lockFlags struct {
-	Name string `arg:"" help:"Name of the lock, as in a subject; it uses the keys below this one."`
-	Wait string `name:"wait" placeholder:"TIME" help:"Give up if the lock is not free after this time, for example because no node answers; by default it waits for as long as it takes."`
+	Name string `arg:"" help:"Name of the lock, as in a subject; it uses the keys under this one."`
+	Wait string `name:"wait" placeholder:"TIME" help:"Give up if the lock is not acquired within this time (no limit); 0: give up immediately if it is held."`
 	leaseFlags
 }
+
+// tryTimeout is how long --wait 0 waits for a node. It covers an election.
+const tryTimeout = 10 * time.Second
 
 // Lock is the command watchcast lock. It returns the exit code of the program.
 func Lock(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
@@ -48,8 +56,12 @@ func Lock(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io
 		return connect.ExitCode(name, err, stderr)
 	}
 	patience, ok := protocol.ParseTTL(f.Wait)
-	if f.Wait != "" && !ok {
-		return connect.ExitCode(name, connect.UsageErrorf("--wait is %s; give a time such as 30s", f.Wait), stderr)
+	zero, err := time.ParseDuration(f.Wait)
+	try := err == nil && zero == 0
+	if try {
+		patience = tryTimeout
+	} else if f.Wait != "" && !ok {
+		return connect.ExitCode(name, connect.UsageErrorf("--wait is %s; pass 0 or a time such as 30s", f.Wait), stderr)
 	}
 	return f.withClient(ctx, name, stderr, func(reporter *connect.Reporter, c *nats.Client, ttl time.Duration) (int, error) {
 		inLine, heard := connect.CancelOnHangup(ctx) // later the program gets that signal
@@ -60,16 +72,23 @@ func Lock(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io
 			getting, stop = context.WithTimeout(getting, patience)
 		}
 		waiting := time.AfterFunc(time.Second, func() {
-			if why := whyWaiting(getting, c, key, f.Name); getting.Err() == nil {
+			if why := whyWaiting(getting, c, key, f.Name); getting.Err() == nil && !try {
 				reporter.Printf("%s", why)
 			}
 		})
-		l, err := acquire(getting, c, key, ttl)
+		l, err := acquire(getting, c, key, ttl, try)
 		late := err != nil && getting.Err() != nil
 		waiting.Stop()
 		stop()
 		stopped := inLine.Err() != nil
 		heard()
+		if errors.Is(err, lock.ErrHeld) {
+			reporter.Printf("%s is held by %s", f.Name, holder(ctx, c, key))
+			return cli.LockHeld, nil
+		}
+		if late && !stopped && try {
+			return 0, fmt.Errorf("cannot tell whether %s is free: no node replied within %v", f.Name, tryTimeout)
+		}
 		if late && !stopped {
 			reporter.Printf("%s was not free within %s", f.Name, f.Wait)
 			return cli.Failed, nil
@@ -86,6 +105,7 @@ func Lock(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io
 		}
 		defer connect.WaitAtMost(releaseWait, l.Release)
 		p := &program{command: command, stdin: stdin, stdout: stdout, stderr: stderr, reporter: reporter, killAfter: killTimeout}
+		p.env = []string{"WATCHCAST_LOCK_KEY=" + fanout.SubjectForm(l.Key()), fmt.Sprint("WATCHCAST_LOCK_REVISION=", l.Revision())}
 		// A quarter of the TTL is left when the lease ends. Half of that is a margin for late timers and clock drift.
 		p.lease, p.leaseGrace = l.Context(), ttl/8
 		code, err := p.run(ctx)
@@ -103,17 +123,39 @@ func Lock(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io
 	})
 }
 
-// acquire is [lock.Acquire], but returns soon after ctx ends even if the connection is blocked.
-func acquire(ctx context.Context, c *nats.Client, key string, ttl time.Duration) (*lock.Lock, error) {
+// acquire takes the lock in the name of this process. It returns soon after ctx ends even if the connection is blocked.
+func acquire(ctx context.Context, c *nats.Client, key string, ttl time.Duration, try bool) (*lock.Lock, error) {
+	take := lock.Campaign
+	if try {
+		take = lock.TryAcquire
+	}
+	host, _ := os.Hostname()
+	value := fmt.Appendf(nil, "pid %d on %s", os.Getpid(), cmp.Or(host, "an unknown host"))
 	var l *lock.Lock
 	var err error
 	if connect.Interruptible(ctx, releaseWait, cli.Failed, func() int {
-		l, err = lock.Acquire(ctx, c, key, ttl)
+		l, err = take(ctx, c, key, value, ttl)
 		return cli.OK
 	}) != cli.OK {
 		return nil, ctx.Err()
 	}
 	return l, err
+}
+
+// holder describes the process that holds a lock.
+func holder(ctx context.Context, c *nats.Client, key string) string {
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+	defer cancel()
+	var first nats.Change
+	if list, err := c.List(ctx, lock.Pattern(key)); err == nil {
+		defer list.Close()
+		for e, err := range list.All() {
+			if err == nil && (first.Revision == 0 || e.Revision < first.Revision) {
+				first = e
+			}
+		}
+	}
+	return cmp.Or(connect.FormatValue(first.Value), "another process")
 }
 
 // whyWaiting says what a process waits for that has not got a lock yet.

@@ -34,6 +34,9 @@ type program struct {
 	keys      *follow.Source // nil if the environment has no keys
 	codec     keyfile.Codec  // names the variables
 
+	env        []string // additional variables
+	beforeStop func()   // if not nil, a request to stop reaches the program only when this has returned
+
 	lease      context.Context // ends when the program's lock is lost; nil without a lock
 	leaseGrace time.Duration   // time between SIGTERM and SIGKILL after that
 }
@@ -82,7 +85,7 @@ func (p *program) run(ctx context.Context) (code int, err error) {
 		p.warnAboutPath()
 		c := exec.Command(p.command[0], p.command[1:]...)
 		c.Stdin, c.Stdout, c.Stderr = p.stdin, p.stdout, p.stderr
-		c.Env = append(os.Environ(), variables...)
+		c.Env = slices.Concat(os.Environ(), p.env, variables)
 		job, err := child.Start(c, o)
 		if err != nil {
 			return 0, fmt.Errorf("%s cannot start: %w", p.command[0], err)
@@ -108,7 +111,8 @@ type runningProgram struct {
 // supervise forwards signals and key changes until the job has finished.
 func (r *runningProgram) supervise(ctx context.Context, signals <-chan os.Signal) {
 	stop := ctx.Done()
-	var news, lost <-chan struct{}
+	var news, lost, ready <-chan struct{}
+	var pending syscall.Signal // delivered when ready is closed; 0 if only ctx has ended
 	var unheard <-chan time.Time
 	if r.keys != nil && !r.once {
 		news = r.keys.Changed
@@ -121,17 +125,27 @@ func (r *runningProgram) supervise(ctx context.Context, signals <-chan os.Signal
 		case <-r.job.Done():
 			return
 		case s := <-signals:
-			if s == os.Interrupt || s == syscall.SIGTERM {
-				r.last = true
-				r.job.Interrupt(s.(syscall.Signal), r.killAfter)
-			} else {
-				r.job.Signal(s.(syscall.Signal))
+			switch s := s.(syscall.Signal); {
+			case s != syscall.SIGINT && s != syscall.SIGTERM:
+				r.job.Signal(s)
+			case !r.last:
+				pending, ready = s, r.prepareStop()
+			case ready != nil && pending == 0: // the signal that ended ctx
+				pending = s
+			default:
+				ready = nil
+				r.job.Interrupt(s, r.killAfter)
 			}
 		case <-stop: // usually because of a signal, which also arrives above
 			stop, unheard = nil, time.After(signalDelay)
 		case <-unheard:
 			if !r.last {
-				r.last = true
+				ready = r.prepareStop()
+			}
+		case <-ready:
+			if ready = nil; pending != 0 {
+				r.job.Interrupt(pending, r.killAfter)
+			} else {
 				r.job.Stop(r.killAfter)
 			}
 		case <-lost:
@@ -145,6 +159,21 @@ func (r *runningProgram) supervise(ctx context.Context, signals <-chan os.Signal
 			r.change()
 		}
 	}
+}
+
+// prepareStop rules out further restarts, and returns a channel that is closed when the program may be stopped.
+func (r *runningProgram) prepareStop() <-chan struct{} {
+	r.last = true
+	ready := make(chan struct{})
+	if r.beforeStop == nil {
+		close(ready)
+		return ready
+	}
+	go func() {
+		defer close(ready)
+		r.beforeStop()
+	}()
+	return ready
 }
 
 // change restarts the program or sends the signal, if its variables have changed.

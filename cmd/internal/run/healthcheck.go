@@ -1,0 +1,156 @@
+package run
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"net/url"
+	"regexp"
+	"strings"
+	"time"
+
+	"github.com/watchcast/watchcast/cmd/internal/child"
+	"github.com/watchcast/watchcast/cmd/internal/connect"
+)
+
+// healthFlags are the flags of hold's health check.
+type healthFlags struct {
+	Check         string        `env:"-" placeholder:"CHECK" help:"Hold the key only while this check passes: an http://, https:// or tcp:// address, or a shell command."`
+	CheckInterval time.Duration `name:"check-interval" placeholder:"TIME" default:"1s" help:"Time between checks (${default})."`
+	CheckTimeout  time.Duration `name:"check-timeout" placeholder:"TIME" default:"5s" help:"Fail a check that takes longer than this (${default})."`
+}
+
+// healthCheck repeatedly tests whether a server is serving.
+type healthCheck struct {
+	probe             func(context.Context) error
+	interval, timeout time.Duration
+}
+
+var (
+	urlScheme   = regexp.MustCompile(`^[a-zA-Z][a-zA-Z0-9+.-]*://`)
+	bareAddress = regexp.MustCompile(`^[\w.\[\]:-]*:\d+(/\S*)?$`)
+)
+
+// healthCheck validates the flags. It returns nil without --check.
+func (f *healthFlags) healthCheck() (*healthCheck, error) {
+	h := &healthCheck{interval: f.CheckInterval, timeout: f.CheckTimeout}
+	switch {
+	case f.CheckInterval <= 0:
+		return nil, connect.UsageErrorf("--check-interval is %v; pass a time above 0", f.CheckInterval)
+	case f.CheckTimeout <= 0:
+		return nil, connect.UsageErrorf("--check-timeout is %v; pass a time above 0", f.CheckTimeout)
+	case f.Check == "":
+		return nil, nil
+	case strings.TrimSpace(f.Check) == "":
+		return nil, connect.UsageErrorf("--check is blank; pass an address or a command")
+	case bareAddress.MatchString(f.Check):
+		return nil, connect.UsageErrorf("--check is %q; put http:// or tcp:// before an address", f.Check)
+	case !urlScheme.MatchString(f.Check):
+		h.probe = func(ctx context.Context) error { return probeCommand(ctx, f.Check) }
+		return h, nil
+	}
+	switch u, err := url.Parse(f.Check); {
+	case err != nil:
+	case u.Scheme == "tcp" && u.Port() != "" && strings.Trim(u.Path, "/") == "":
+		h.probe = func(ctx context.Context) error { return probeTCP(ctx, u.Host) }
+	case (u.Scheme == "http" || u.Scheme == "https") && u.Host != "":
+		h.probe = func(ctx context.Context) error { return probeHTTP(ctx, f.Check) }
+	}
+	if h.probe == nil {
+		return nil, connect.UsageErrorf("--check is not a valid address; pass one such as http://localhost:8000/health or tcp://localhost:5432")
+	}
+	return h, nil
+}
+
+// whilePassing runs hold whenever the check passes, and cancels it when the check fails. It returns when ctx ends and hold
+// has returned.
+func (h *healthCheck) whilePassing(ctx context.Context, key string, reporter *connect.Reporter, hold func(context.Context)) {
+	var release func() // nil while the check fails
+	for first := true; ctx.Err() == nil; first = false {
+		switch err := h.run(ctx); {
+		case ctx.Err() != nil:
+		case err == nil && release == nil:
+			release = background(ctx, hold)
+			reporter.Printf("the check passes; registering %s", key)
+		case err != nil && release != nil:
+			release()
+			release = nil
+			reporter.Printf("the check failed, so %s is removed: %v", key, err)
+		case err != nil && first:
+			reporter.Printf("waiting for the check to pass before registering %s: %v", key, err)
+		}
+		select {
+		case <-time.After(h.interval):
+		case <-ctx.Done():
+		}
+	}
+	if release != nil {
+		release()
+	}
+}
+
+func (h *healthCheck) run(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, h.timeout)
+	defer cancel()
+	err := h.probe(ctx)
+	if err != nil && ctx.Err() != nil {
+		return fmt.Errorf("no result within %v, the --check-timeout", h.timeout)
+	}
+	return err
+}
+
+func probeTCP(ctx context.Context, address string) error {
+	conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
+	if err != nil {
+		return err
+	}
+	return conn.Close()
+}
+
+// probeClient tests the server itself, so it uses no proxy and follows no redirect. It reuses no connection, because a
+// server that has stopped accepting new ones may still serve the old ones.
+var probeClient = &http.Client{
+	Transport:     &http.Transport{DisableKeepAlives: true},
+	CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
+}
+
+func probeHTTP(ctx context.Context, address string) error {
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, address, nil)
+	if err != nil {
+		return err
+	}
+	response, err := probeClient.Do(request)
+	if err != nil {
+		return errors.Unwrap(err) // without the URL, which may contain a token
+	}
+	response.Body.Close()
+	if response.StatusCode < http.StatusOK || response.StatusCode >= http.StatusBadRequest {
+		return fmt.Errorf("HTTP status %d", response.StatusCode)
+	}
+	return nil
+}
+
+func probeCommand(ctx context.Context, line string) error {
+	c, output := child.Shell(line), new(outputHead)
+	c.Stdout, c.Stderr = output, output
+	job, err := child.Start(c, child.Options{})
+	if err != nil {
+		return err
+	}
+	defer context.AfterFunc(ctx, func() { job.Stop(0) })()
+	<-job.Done()
+	if text := strings.TrimSpace(string(*output)); job.Err() != nil && text != "" {
+		return fmt.Errorf("%w: %s", job.Err(), connect.FormatValue([]byte(text)))
+	}
+	return job.Err()
+}
+
+// outputHead keeps the start of a command's output, and discards the rest.
+type outputHead []byte
+
+func (h *outputHead) Write(p []byte) (int, error) {
+	*h = append(*h, p[:min(len(p), connect.MaxShownBytes-len(*h))]...)
+	return len(p), nil
+}
