@@ -4,12 +4,9 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"fmt"
-	"io"
 	"slices"
 	"strings"
 
-	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/cmd/internal/keyfile"
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/nats"
@@ -21,6 +18,9 @@ type Differences struct {
 	Unchanged int      // keys that are equal already
 	Locks     int      // keys of locks that were left alone
 	Expiring  []string // deleted keys that have a TTL
+
+	pattern  string // of the keys that were compared
+	revision uint64 // of the store when they were
 }
 
 // Difference is the change of a key.
@@ -28,6 +28,8 @@ type Difference struct {
 	nats.Operation
 	Exists bool
 	Old    []byte // value, if the key exists
+
+	oldRevision uint64 // 0 if the key does not exist
 }
 
 // compare compares the keys of the store with the wanted ones. A wanted key with a time to live is always
@@ -47,6 +49,7 @@ func compare(ctx context.Context, c *nats.Client, wanted map[string]keyfile.Entr
 		return nil, err
 	}
 	defer list.Close()
+	d.pattern, d.revision = pattern, list.Revision()
 	present, read := make(map[string]bool, len(wanted)), 0
 	for old, err := range list.All() {
 		if err != nil {
@@ -62,7 +65,7 @@ func compare(ctx context.Context, c *nats.Client, wanted map[string]keyfile.Entr
 		case IsLockKey(old) && (ok && bytes.Equal(e.Value, old.Value) || !ok && root != ""):
 			d.Locks++ // rewriting the key, as the import of an export would, also takes the lock from its holder
 		case ok:
-			d.Changes = append(d.Changes, Difference{putOf(e), true, old.Value})
+			d.Changes = append(d.Changes, Difference{putOf(e), true, old.Value, old.Revision})
 		case root != "":
 			d.Delete(old, nil)
 		}
@@ -84,7 +87,7 @@ func IsLockKey(c nats.Change) bool {
 
 // Delete adds the deletion of a key, optionally on the condition that it still has a revision.
 func (d *Differences) Delete(old nats.Change, ifRevision *uint64) {
-	d.Changes = append(d.Changes, Difference{nats.Operation{Key: old.Key, Delete: true, IfRevision: ifRevision}, true, old.Value})
+	d.Changes = append(d.Changes, Difference{nats.Operation{Key: old.Key, Delete: true, IfRevision: ifRevision}, true, old.Value, old.Revision})
 	if old.TTL != 0 {
 		d.Expiring = append(d.Expiring, old.Key)
 	}
@@ -120,27 +123,4 @@ func commonPattern(wanted map[string]keyfile.Entry) string {
 		shared = shared[:n]
 	}
 	return strings.Join(append(slices.Clone(shared), ">"), ".")
-}
-
-// Print prints a line for each change: + for a new key, ~ for another value, - for a deleted key.
-func (d *Differences) Print(w io.Writer) error {
-	for _, c := range d.Changes {
-		mark, text := "+", connect.FormatValue(c.Value)
-		switch {
-		case c.Delete:
-			mark, text = "-", connect.FormatValue(c.Old)
-		case c.Exists:
-			mark = "~"
-			if !bytes.Equal(c.Old, c.Value) {
-				text = connect.FormatValue(c.Old) + " → " + text
-			}
-		}
-		if c.TTL != 0 {
-			text += fmt.Sprintf("  (for %v)", c.TTL)
-		}
-		if _, err := fmt.Fprintf(w, "%s %s  %s\n", mark, fanout.SubjectForm(c.Key), text); err != nil {
-			return err
-		}
-	}
-	return nil
 }

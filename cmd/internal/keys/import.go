@@ -10,7 +10,9 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync/atomic"
 
+	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/cmd/internal/keyfile"
 	"github.com/watchcast/watchcast/fanout"
@@ -20,21 +22,24 @@ import (
 const importText = `Sets the keys in a file, in a directory with a file for each key, or on standard input. Keys that have their value already are not written again.
 
     watchcast import app.yaml --prefix app             db: {host: x} sets app.db.host
-    watchcast import app.yaml --prefix app --dry-run   only shows what would change
+    watchcast import app.yaml --prefix app --dry-run   shows the plan and its revision
+    watchcast import app.yaml --prefix app --if-rev=41 applies the plan of revision 41
     watchcast import app.yaml --prefix app --typed     keeps types, for sync --typed
     consul kv export app/ | watchcast import -         app/db/host sets app.db.host
 
 If an import fails half way, it says how much was written. Repeat it for the rest.
 
-Exit codes: 0 done, 1 failed, 2 wrong use or a file that cannot be read; then nothing was written.`
+Exit codes: 0 done, 1 failed, 2 wrong use or a file that cannot be read; then nothing was written; 4 keys have changed since --if-rev; 5 a dry run with --exit-code found changes.`
 
 type importFlags struct {
-	Prefix string `env:"-" placeholder:"KEY" help:"Put this key and a dot before each key of the file."`
-	DryRun bool   `name:"dry-run" short:"n" env:"-" help:"Write nothing; print a line for each key that would be set (+), changed (~) or deleted (-)."`
-	Delete bool   `env:"-" help:"Delete the keys below --prefix that the file does not contain, except the keys of locks."`
-	Format string `short:"f" placeholder:"FORMAT" env:"-" help:"json, yaml, toml, env or properties (default: from the file name; json for standard input)."`
-	Typed  bool   `env:"-" help:"Preserve types, and names that contain dots, for sync --typed and export --typed."`
-	From   string `arg:"" name:"file" help:"File, directory, or - for standard input."`
+	Prefix   string  `env:"-" placeholder:"KEY" help:"Put this key and a dot before each key of the file."`
+	DryRun   bool    `name:"dry-run" short:"n" env:"-" help:"Write nothing; print each key that would be set (+), changed (~) or deleted (-), with a diff of long values."`
+	ExitCode bool    `name:"exit-code" env:"-" help:"With --dry-run, exit with code 5 if anything would change."`
+	IfRev    *uint64 `name:"if-rev" env:"-" placeholder:"REVISION" help:"Write nothing if a key that the import would touch has changed since this revision, which --dry-run prints."`
+	Delete   bool    `env:"-" help:"Delete the keys below --prefix that the file does not contain, except the keys of locks."`
+	Format   string  `short:"f" placeholder:"FORMAT" env:"-" help:"json, yaml, toml, env or properties (default: from the file name; json for standard input)."`
+	Typed    bool    `env:"-" help:"Preserve types, and names that contain dots, for sync --typed and export --typed."`
+	From     string  `arg:"" name:"file" help:"File, directory, or - for standard input."`
 	request
 }
 
@@ -58,7 +63,8 @@ func Import(ctx context.Context, args []string, stdin io.Reader, stdout, stderr 
 	if err != nil {
 		return connect.ExitCode(name, err, stderr)
 	}
-	return f.send(ctx, name, stderr, func(c *nats.Client) error {
+	var differs atomic.Bool
+	code := f.send(ctx, name, stderr, func(c *nats.Client) error {
 		p := newProgress(stderr)
 		defer p.end()
 		below := ""
@@ -71,14 +77,20 @@ func Import(ctx context.Context, args []string, stdin io.Reader, stdout, stderr 
 		}
 		p.end()
 		d.Warn(reporter.Printf)
-		if f.DryRun {
-			if len(d.Changes) == 0 {
-				fmt.Fprintf(stderr, "%s: nothing would change; %s unchanged\n", name, count(d.Unchanged, "key"))
+		if f.IfRev != nil {
+			if err := d.requireUnchanged(ctx, c, *f.IfRev); err != nil {
+				return err
 			}
-			return connect.PrintError(d.Print(stdout))
+		}
+		if f.DryRun {
+			differs.Store(len(d.Changes) > 0)
+			return connect.PrintError(f.printPlan(d, stdout, reporter))
 		}
 		written, err := c.Import(ctx, d.operations(), func(n int) { p.show("%d of %d changes written", n, len(d.Changes)) })
 		p.end()
+		if errors.Is(err, nats.ErrConflict) {
+			return lateConflict(err, written, len(d.Changes))
+		}
 		if refused, coded := errors.AsType[*nats.Error](err); coded && written == 0 && errors.Is(err, nats.ErrTooLarge) {
 			refused.Description = fmt.Sprintf("%s: %s; nothing was written", fanout.SubjectForm(d.Changes[d.longest()].Key), refused.Description)
 		}
@@ -88,6 +100,26 @@ func Import(ctx context.Context, args []string, stdin io.Reader, stdout, stderr 
 		f.advise(reporter, file, d)
 		return connect.PrintError(d.Summary(stdout, f.JSON))
 	})
+	if code == cli.OK && f.ExitCode && differs.Load() {
+		return cli.Differs
+	}
+	return code
+}
+
+// printPlan prints the result of a dry run.
+func (f *importFlags) printPlan(d *Differences, stdout io.Writer, reporter *connect.Reporter) error {
+	if f.JSON {
+		return d.printJSON(stdout)
+	}
+	if len(d.Changes) == 0 {
+		reporter.Printf("nothing would change; %s unchanged", count(d.Unchanged, "key"))
+		return nil
+	}
+	if err := d.Print(stdout); err != nil {
+		return err
+	}
+	reporter.Printf("%s planned at revision %d; apply with --if-rev %[2]d", count(len(d.Changes), "change"), d.revision)
+	return nil
 }
 
 // advise points to the flags that an import may have needed. It is silent if nothing changed, as in a repeated import.
@@ -106,8 +138,8 @@ func (f *importFlags) root() (string, error) {
 	switch {
 	case f.Delete && f.Prefix == "":
 		return "", connect.UsageErrorf("--delete needs --prefix, below which it deletes keys")
-	case f.DryRun && f.JSON:
-		return "", connect.UsageErrorf("--dry-run prints lines; leave out --json")
+	case f.ExitCode && !f.DryRun:
+		return "", connect.UsageErrorf("--exit-code needs --dry-run")
 	case f.Prefix == "":
 		return "", nil
 	}

@@ -1,0 +1,165 @@
+package keys
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"unicode/utf8"
+
+	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/cmd/internal/linediff"
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/nats"
+)
+
+// Print prints each change: + for a new key, ~ for a different value, - for a deleted key. A value that one line cannot
+// show in full is followed by an indented diff.
+func (d *Differences) Print(w io.Writer) error {
+	for _, c := range d.Changes {
+		mark, text, diff := "+", "  "+connect.FormatValue(c.Value), ""
+		switch {
+		case c.Delete:
+			mark, text = "-", "  "+connect.FormatValue(c.Old)
+		case c.Exists:
+			mark = "~"
+			if !bytes.Equal(c.Old, c.Value) {
+				text = "  " + connect.FormatValue(c.Old) + " →" + text[1:]
+			}
+		}
+		if c.needsDiff() {
+			diff = strings.TrimSuffix(linediff.Unified("", "", c.Old, c.Value), "\n")
+			text, diff = "", "    "+strings.ReplaceAll(diff, "\n", "\n    ")+"\n"
+		}
+		if c.TTL != 0 {
+			text += fmt.Sprintf("  (for %v)", c.TTL)
+		}
+		if _, err := fmt.Fprintf(w, "%s %s%s\n%s", mark, fanout.SubjectForm(c.Key), text, diff); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (c Difference) needsDiff() bool {
+	multiline := func(value []byte) bool { return bytes.Contains(bytes.TrimSuffix(value, []byte("\n")), []byte("\n")) }
+	return !c.Delete && !bytes.Equal(c.Old, c.Value) &&
+		(max(len(c.Old), len(c.Value)) > connect.MaxShownBytes || c.Exists && (multiline(c.Old) || multiline(c.Value)))
+}
+
+// plannedChange is a change in the JSON form of a plan. Binary values are in the fields for base64.
+type plannedChange struct {
+	Key       string  `json:"key"`
+	Action    string  `json:"action"`
+	Old       *string `json:"old,omitempty"`
+	OldBase64 []byte  `json:"old_base64,omitempty"`
+	Value     *string `json:"value,omitempty"`
+	Base64    []byte  `json:"base64,omitempty"`
+	TTL       string  `json:"ttl,omitempty"`
+}
+
+// printJSON prints the plan as one JSON object, with complete values.
+func (d *Differences) printJSON(w io.Writer) error {
+	encode := func(value []byte) (*string, []byte) {
+		if utf8.Valid(value) {
+			return new(string(value)), nil
+		}
+		return nil, value
+	}
+	changes := make([]plannedChange, len(d.Changes))
+	for i, c := range d.Changes {
+		p := plannedChange{Key: fanout.SubjectForm(c.Key), Action: "create"}
+		if c.Exists {
+			p.Action = "update"
+			p.Old, p.OldBase64 = encode(c.Old)
+		}
+		if c.Delete {
+			p.Action = "delete"
+		} else {
+			p.Value, p.Base64 = encode(c.Value)
+		}
+		if c.TTL != 0 {
+			p.TTL = c.TTL.String()
+		}
+		changes[i] = p
+	}
+	encoder := json.NewEncoder(w)
+	encoder.SetEscapeHTML(false)
+	return encoder.Encode(struct {
+		Revision  uint64          `json:"revision"`
+		Changes   []plannedChange `json:"changes"`
+		Unchanged int             `json:"unchanged"`
+	}{d.revision, changes, d.Unchanged})
+}
+
+// requireUnchanged fails if any key that d would touch was written or deleted after a revision. Otherwise it makes each
+// change conditional, which also protects writes that happen from now on.
+func (d *Differences) requireUnchanged(ctx context.Context, c *nats.Client, since uint64) error {
+	if len(d.Changes) == 0 {
+		return nil
+	}
+	if since > d.revision {
+		return planConflict("--if-rev is %d, but the cluster is only at revision %d", since, d.revision)
+	}
+	var changed []string
+	absent := make(map[string]bool)
+	for i := range d.Changes {
+		change := &d.Changes[i]
+		change.IfRevision = new(change.oldRevision)
+		if !change.Exists {
+			absent[change.Key] = true
+		} else if change.oldRevision > since {
+			changed = append(changed, fmt.Sprintf("%s (revision %d)", fanout.SubjectForm(change.Key), change.oldRevision))
+		}
+	}
+	recent, err := changedSince(ctx, c, d.pattern, since, absent)
+	changed = append(changed, recent...)
+	switch {
+	case len(changed) > 0:
+		slices.Sort(changed)
+		n := len(changed)
+		const shown = 20
+		if n > shown {
+			changed = append(changed[:shown], fmt.Sprintf("and %d more", n-shown))
+		}
+		return planConflict("%s changed since revision %d: %s", count(n, "key"), since, strings.Join(changed, ", "))
+	case errors.Is(err, nats.ErrGone):
+		return planConflict("revision %d is too old to tell whether a key that the import would create was deleted since", since)
+	}
+	return err
+}
+
+// changedSince describes the changes of some keys after a revision. A list cannot show that a key was deleted.
+func changedSince(ctx context.Context, c *nats.Client, pattern string, revision uint64, keys map[string]bool) (found []string, err error) {
+	if len(keys) == 0 {
+		return nil, nil
+	}
+	changes, err := c.Since(ctx, pattern, revision)
+	if err != nil {
+		return nil, err
+	}
+	defer changes.Close()
+	for change, err := range changes.All() {
+		if err != nil {
+			return nil, err
+		}
+		if keys[change.Key] {
+			found = append(found, fmt.Sprintf("%s (%v at revision %d)", fanout.SubjectForm(change.Key), change.Op, change.Revision))
+		}
+	}
+	return found, nil
+}
+
+func planConflict(format string, args ...any) error {
+	return &nats.Error{Code: nats.CodeConflict, Description: fmt.Sprintf(format, args...) + "; nothing was written; review a new --dry-run"}
+}
+
+// lateConflict is the error for a key that changed during an import with --if-rev.
+func lateConflict(err error, written, total int) error {
+	return &nats.Error{Code: nats.CodeConflict, Description: fmt.Sprintf("a key changed during the import: %s; %d of %s written; review a new --dry-run",
+		connect.ErrorText(err), written, count(total, "change"))}
+}

@@ -1,0 +1,111 @@
+package keys
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/clitest"
+	"github.com/watchcast/watchcast/cmd/internal/keyfile"
+	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/node"
+)
+
+// importJSON imports a JSON document under the prefix app, and expects an exit code.
+func importJSON(t *testing.T, n *node.Node, want int, document string, flags ...string) (stdout, stderr string) {
+	t.Helper()
+	c := clitest.StartReading(t, Import, strings.NewReader(document), n.NATSURL(), append(flags, "--prefix", "app", "-")...)
+	if code := c.Wait(); code != want {
+		t.Fatalf("import %v: exit code %d, want %d: %s", flags, code, want, c.Stderr)
+	}
+	return c.Stdout.String(), c.Stderr.String()
+}
+
+func TestPlanShowsTheChangedLine(t *testing.T) {
+	t.Parallel()
+	n, filler := clitest.StartNode(t), strings.Repeat("same\n", 100)
+	clitest.Put(t, n, "app.site", filler+"return\n")
+	out, _ := importJSON(t, n, cli.OK, fmt.Sprintf(`{"site": %q, "new": %q}`, filler+"retrun\n", filler+"last\n"), "--dry-run")
+	if !strings.HasSuffix(out, "    +last\n~ app.site\n    @@ -98,4 +98,4 @@\n     same\n     same\n     same\n    -return\n    +retrun\n") {
+		t.Errorf("the plan is:\n%s", out)
+	}
+}
+
+func TestPlanForPrograms(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	clitest.Put(t, n, "app.a", "\xff")
+	clitest.Put(t, n, "app.b", "old")
+	const document = `{"a": "", "c": "<new>"}`
+	out, _ := importJSON(t, n, cli.Differs, document, "--dry-run", "--json", "--exit-code", "--delete")
+	var plan struct {
+		Revision uint64
+		Changes  json.RawMessage
+	}
+	const want = `[{"key":"app.a","action":"update","old_base64":"/w==","value":""},{"key":"app.b","action":"delete","old":"old"},{"key":"app.c","action":"create","value":"<new>"}]`
+	if err := json.Unmarshal([]byte(out), &plan); err != nil || string(plan.Changes) != want {
+		t.Fatalf("the plan is %s: %v", out, err)
+	}
+	importJSON(t, n, cli.OK, document, "--delete", "--if-rev", fmt.Sprint(plan.Revision))
+	importJSON(t, n, cli.OK, document, "--dry-run", "--exit-code", "--delete")
+	importJSON(t, n, cli.Usage, document, "--exit-code")
+}
+
+// Each kind of change after the dry run is reported, unless the import would not touch that key.
+func TestImportKeepsHotfixes(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	importJSON(t, n, cli.OK, `{"planned": "1", "edited": "1", "equal": "1", "deleted": "1"}`)
+	const document = `{"planned": "2", "edited": "2", "equal": "1", "deleted": "1", "created": "2", "fresh": "2"}`
+	plan := func() string {
+		_, said := importJSON(t, n, cli.OK, document, "--dry-run", "--delete")
+		return regexp.MustCompile(`--if-rev (\d+)`).FindStringSubmatch(said)[1]
+	}
+	revision := plan()
+	for _, key := range []string{"edited", "equal", "created", "extra"} {
+		clitest.Put(t, n, "app."+key, "hotfix")
+	}
+	clitest.Delete(t, n, "app.deleted")
+	_, said := importJSON(t, n, cli.Conflict, document, "--delete", "--if-rev", revision)
+	if got := strings.Join(regexp.MustCompile(`app\.\w+`).FindAllString(said, -1), " "); got != "app.created app.deleted app.edited app.equal app.extra" {
+		t.Errorf("it reported: %s", said)
+	}
+	if e, err := n.Get(t.Context(), "app.planned"); err != nil || string(e.Value) != "1" {
+		t.Errorf("a rejected import wrote %q, %v", e.Value, err)
+	}
+	importJSON(t, n, cli.Conflict, document, "--if-rev", "1000000")
+
+	revision = plan()
+	clitest.Put(t, n, "app.untouched", "hotfix")
+	if out, _ := importJSON(t, n, cli.OK, document, "--if-rev", revision); !strings.HasPrefix(out, "6 keys written") {
+		t.Errorf("the import printed %s", out)
+	}
+}
+
+func TestImportKeepsAWriteAfterItsComparison(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	c, err := nats.Dial(t.Context(), n.NATSURL())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	for _, state := range []string{"absent", "present"} {
+		d, err := compare(t.Context(), c, map[string]keyfile.Entry{"app.a": {Key: "app.a", Value: []byte("planned")}}, "", newProgress(io.Discard))
+		if err == nil {
+			err = d.requireUnchanged(t.Context(), c, d.revision)
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		clitest.Put(t, n, "app.a", "hotfix")
+		if _, err := c.Import(t.Context(), d.operations(), nil); !errors.Is(err, nats.ErrConflict) {
+			t.Errorf("the key was %s: got %v; want a conflict", state, err)
+		}
+	}
+}
