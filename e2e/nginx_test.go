@@ -9,7 +9,6 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 )
@@ -67,15 +66,10 @@ func TestNginx(t *testing.T) {
 			case strings.HasPrefix(command, "watchcast sync"):
 				start(t, "bash", "-c", "exec "+moved).waitFor("no key matches")
 			case strings.HasPrefix(command, "curl"):
-				for late := time.Now().Add(patience); ; { // a person types more slowly than nginx reloads
+				eventually(t, moved+" prints "+printed, func() bool { // a person types more slowly than nginx reloads
 					out, err := exec.Command("bash", "-c", moved).Output()
-					if err == nil && string(out) == printed {
-						break
-					}
-					if time.Now().After(late) {
-						t.Fatalf("%s prints %q, %v; want %q", moved, out, err, printed)
-					}
-				}
+					return err == nil && string(out) == printed
+				})
 			default:
 				if p := start(t, "bash", "-c", "exec "+moved); p.exit() != 0 {
 					t.Fatalf("%s: %s", moved, p.output())

@@ -15,6 +15,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
 func mustMatch(t *testing.T, what, text, pattern string) []string {
@@ -27,7 +29,7 @@ func mustMatch(t *testing.T, what, text, pattern string) []string {
 }
 
 // patience bounds each wait. All should take milliseconds.
-const patience = 30 * time.Second
+const patience = wait.Patience
 
 // bin is the directory of the binaries.
 var bin = os.Getenv("PROGRAMS")
@@ -141,19 +143,7 @@ func (p *process) stop() int {
 	return p.exit()
 }
 
-// eventually polls a condition that nothing signals.
-func eventually(t *testing.T, what string, condition func() bool) {
-	t.Helper()
-	tick := time.NewTicker(50 * time.Millisecond)
-	defer tick.Stop()
-	for deadline := time.After(patience); !condition(); {
-		select {
-		case <-tick.C:
-		case <-deadline:
-			t.Fatalf("not within %v: %s", patience, what)
-		}
-	}
-}
+var eventually = wait.Eventually
 
 // natsCLI returns the path of the nats command.
 func natsCLI() string { return os.Getenv("NATS_CLI") }

@@ -2,10 +2,13 @@ package main
 
 import (
 	"bytes"
+	"os"
 	"strings"
 	"testing"
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/clitest"
+	"github.com/watchcast/watchcast/cmd/internal/watch"
 )
 
 // TestAdvice: for what people type who know other programs, the message names what to type instead.
@@ -50,13 +53,9 @@ func TestAdvice(t *testing.T) {
 			t.Errorf("%s: exit code %d, said %q; want %d, %q", c.args, code, said, c.code, c.want)
 		}
 	}
-	// The change of app.color may end the command before it knows that there is no key app.
-	const advice = `there is no key "app", but there are app.color`
-	for tries, said := 0, ""; !strings.Contains(said, advice); tries++ {
-		if _, _, said = typed("watch", "app", "app.color", "--count", "1"); tries == 100 {
-			t.Fatalf("watch app says %q; want %q", said, advice)
-		}
-	}
+	w := clitest.Start(t, watch.Watch, os.Getenv("NATS_URL"), "app", "app.color")
+	w.AwaitStderr(`there is no key "app", but there are app.color`)
+	w.Stop()
 	if code, _, said := typed("put", "--ttl", "1h", "--", "-k", "-5"); code != cli.OK {
 		t.Errorf("what the advice says does not work: %s", said)
 	}

@@ -77,8 +77,9 @@ func TestRestoreOnly(t *testing.T) {
 	put("app.gone", "2")
 	put("app.kept", "3")
 	put("app.raw", "\xff")
+	began := time.Now()
 	put("app.hour", "4", node.TTL(time.Hour))
-	put("app.minute", "5", node.TTL(time.Minute))
+	put("app.minutes", "5", node.TTL(20*time.Minute))
 	put("others", "6")
 	file := filepath.Join(t.TempDir(), "state.backup")
 	program(t, cli.OK, "backup", file, "--http", leader.HTTPURL())
@@ -87,7 +88,7 @@ func TestRestoreOnly(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	for _, key := range []string{"app.gone", "app.raw", "app.hour", "app.minute"} {
+	for _, key := range []string{"app.gone", "app.raw", "app.hour", "app.minutes"} {
 		if _, err := leader.Delete(ctx, key); err != nil {
 			t.Fatal(err)
 		}
@@ -134,7 +135,7 @@ func TestRestoreOnly(t *testing.T) {
 		}
 	}
 	e, err := leader.Get(ctx, "app.hour")
-	if ttl, _ := leader.Remaining(e); err != nil || ttl > 30*time.Minute || ttl < 28*time.Minute {
+	if ttl, _ := leader.Remaining(e); err != nil || ttl > 30*time.Minute || ttl < 29*time.Minute-time.Since(began) {
 		t.Errorf("app.hour has %v to live, %v; want the half hour that was left", ttl, err)
 	}
 	restore("0 keys written, 0 deleted, 5 unchanged\n")

@@ -10,11 +10,10 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
-
-	"golang.org/x/sys/unix"
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/clitest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
 // watchRuns starts a watch of the key k, in its own process, that runs a shell command in dir at each
@@ -30,20 +29,6 @@ func set(t *testing.T, url, value string) {
 	var stderr bytes.Buffer
 	if code := dispatch(t.Context(), []string{"put", "k", value, "--server", url}, &bytes.Buffer{}, &stderr); code != cli.OK {
 		t.Fatalf("put: exit code %d: %s", code, &stderr)
-	}
-}
-
-// until waits until a condition holds.
-func until(t *testing.T, what string, holds func() bool) {
-	t.Helper()
-	tick, late := time.NewTicker(5*time.Millisecond), time.After(30*time.Second)
-	defer tick.Stop()
-	for !holds() {
-		select {
-		case <-tick.C:
-		case <-late:
-			t.Fatalf("not within 30 s: %s", what)
-		}
 	}
 }
 
@@ -97,7 +82,7 @@ func TestCommandEndsWithItsWatch(t *testing.T) {
 				(trap '' TERM; exec sleep 1000) &
 				echo $$. > pid
 				while :; do wait; done`, nil)
-			until(t, "the command runs", wrote(dir, "pid", "."))
+			wait.Eventually(t, "the command runs", wrote(dir, "pid", "."))
 			text, err := os.ReadFile(filepath.Join(dir, "pid"))
 			if err != nil {
 				t.Fatal(err)
@@ -130,12 +115,12 @@ func TestWatchAsFirstProcess(t *testing.T) {
 		}
 	})
 	children := func() []int { return running(t, parent, watch.Process.Pid, true) }
-	until(t, "the command has ended", func() bool { return wrote(dir, "out", "left")() && len(children()) == 1 })
+	wait.Eventually(t, "the command has ended", func() bool { return wrote(dir, "out", "left")() && len(children()) == 1 })
 	left := children()[0]
 	if err := syscall.Kill(left, syscall.SIGTERM); err != nil {
 		t.Fatal(err)
 	}
-	until(t, "the process that was left behind is reaped", func() bool { return len(children()) == 0 })
+	wait.Eventually(t, "the process that was left behind is reaped", func() bool { return len(children()) == 0 })
 }
 
 // TestWatchWithoutItsLog: when nobody reads its output any more, the watch goes on, and so do its
@@ -148,49 +133,26 @@ func TestWatchWithoutItsLog(t *testing.T) {
 	}
 	watchRuns(t, url, dir, `echo printed; echo "$WATCHCAST_VALUE" >> out; exit 1`, func(cmd *exec.Cmd) { cmd.Stdout, cmd.Stderr = w, w })
 	w.Close()
-	until(t, "the command runs", wrote(dir, "out", "first"))
+	wait.Eventually(t, "the command runs", wrote(dir, "out", "first"))
 	r.Close()
 	for _, value := range []string{"second", "third"} {
 		set(t, url, value)
-		until(t, "the command runs for the value "+value, wrote(dir, "out", value))
+		wait.Eventually(t, "the command runs for the value "+value, wrote(dir, "out", value))
 	}
-}
-
-// openTerminal returns both ends of a new terminal.
-func openTerminal(t *testing.T) (keyboard, terminal *os.File) {
-	t.Helper()
-	keyboard, err := os.OpenFile("/dev/ptmx", os.O_RDWR, 0)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { keyboard.Close() })
-	if err := unix.IoctlSetPointerInt(int(keyboard.Fd()), unix.TIOCSPTLCK, 0); err != nil {
-		t.Fatal(err)
-	}
-	number, err := unix.IoctlGetInt(int(keyboard.Fd()), unix.TIOCGPTN)
-	if err != nil {
-		t.Fatal(err)
-	}
-	terminal, err = os.OpenFile(fmt.Sprintf("/dev/pts/%d", number), os.O_RDWR|unix.O_NOCTTY, 0)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { terminal.Close() })
-	return keyboard, terminal
 }
 
 // TestCommandAsksAtTheTerminal: a command of a watch in the foreground of a terminal can ask for
 // something there, as sudo does, and Ctrl-C ends both.
 func TestCommandAsksAtTheTerminal(t *testing.T) {
 	url, dir := startNode(t), t.TempDir()
-	keyboard, terminal := openTerminal(t)
+	keyboard, terminal := clitest.OpenTerminal(t)
 	watch := watchRuns(t, url, dir, `read answer < /dev/tty; echo "$answer" > out; exec sleep 1000`, func(cmd *exec.Cmd) {
 		cmd.Stdin, cmd.SysProcAttr = terminal, &syscall.SysProcAttr{Setsid: true, Setctty: true}
 	})
 	if _, err := keyboard.WriteString("secret\n"); err != nil {
 		t.Fatal(err)
 	}
-	until(t, "the command has the answer", wrote(dir, "out", "secret"))
+	wait.Eventually(t, "the command has the answer", wrote(dir, "out", "secret"))
 	if _, err := keyboard.WriteString("\x03"); err != nil {
 		t.Fatal(err)
 	}

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/clitest"
 )
 
 // TestCompletionInBash runs the script in bash, and completes lines as bash does when Tab is pressed.
@@ -51,7 +52,7 @@ func TestCompletionInBash(t *testing.T) {
 			echo "${COMPREPLY[@]}"`, "bash")
 		bash.Args = append(bash.Args, words...)
 		bash.Dir = dir
-		bash.Env = append(os.Environ(), asProgram+"=1", "PATH="+dir+":"+os.Getenv("PATH"))
+		bash.Env = append(os.Environ(), clitest.AsProgram, "PATH="+dir+":"+os.Getenv("PATH"))
 		out, err := bash.CombinedOutput()
 		if got := strings.TrimSuffix(string(out), "\n"); err != nil || got != c.want {
 			t.Errorf("%q is completed with %q, %v; want %q", c.line, got, err, c.want)

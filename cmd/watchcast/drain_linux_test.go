@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
 // SIGTERM removes the key and leaves the program running. A second signal ends the drain.
@@ -19,9 +20,9 @@ func TestHoldDrainsOnSIGTERM(t *testing.T) {
 	p := startOwner(t, t.TempDir(), url, "hold", "svc.web", "here", "--drain", "1h",
 		`trap 'exit 7' TERM; trap 'echo alive >> out' USR1; echo started > out; while :; do sleep 0.1; done`)
 	p.wrote("started")
-	until(t, "the key exists", registered)
+	wait.Eventually(t, "the key exists", registered)
 	p.send(syscall.SIGTERM)
-	until(t, "the key is gone", func() bool { return !registered() })
+	wait.Eventually(t, "the key is gone", func() bool { return !registered() })
 	p.send(syscall.SIGUSR1)
 	p.wrote("alive")
 	p.send(syscall.SIGTERM)

@@ -5,41 +5,37 @@ import (
 	"encoding/json"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/clitest"
 	"github.com/watchcast/watchcast/internal/archive"
 	"github.com/watchcast/watchcast/internal/testing/freeport"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats"
 )
 
 // drilled is a node in its own process, which makes a backup every second.
 type drilled struct {
-	*exec.Cmd
+	*clitest.Process
 	id, nats, http, backups string
 }
 
 func drill(t *testing.T) (nodes []drilled) {
 	t.Helper()
-	var peers, routes []string
-	for i := range 3 {
-		peers = append(peers, fmt.Sprintf("n%d=%s", i+1, freeport.Address(t)))
-		routes = append(routes, freeport.Address(t))
-	}
-	for i := range peers {
-		n := drilled{id: fmt.Sprint("n", i+1), nats: freeport.Address(t), http: freeport.Address(t), backups: t.TempDir()}
-		n.Cmd = startSelf(t, t.TempDir(), saying(t, func(c *exec.Cmd) { c.Env = append(c.Env, "WATCHCAST_CLUSTER_SECRET=not a secret") }),
-			"node", "--id", n.id, "--peers", strings.Join(peers, ","), "--nats", n.nats, "--http", n.http,
-			"--routes", routes[i], "--join-routes", strings.Join(routes, ","), "--election-timeout", "1s", "--log-level", "error",
-			"--backup-dir", n.backups, "--backup-every", "1s")
+	c := clitest.NewCluster(t, 3, nil)
+	for i, args := range c.Args {
+		n := drilled{id: fmt.Sprint("n", i+1), nats: c.NATS[i], http: freeport.Address(t), backups: t.TempDir()}
+		args[slices.Index(args, "--http")+1] = n.http
+		n.Process = clitest.StartProcess(t, c.Env, slices.Concat([]string{"node", "--backup-dir", n.backups, "--backup-every", "1s"}, args)...)
 		nodes = append(nodes, n)
 	}
 	for _, n := range nodes {
-		until(t, n.id+" is ready", func() bool {
+		wait.Eventually(t, n.id+" is ready", func() bool {
 			return dispatch(t.Context(), []string{"health", "--http", n.http}, &bytes.Buffer{}, &bytes.Buffer{}) == cli.OK
 		})
 	}
@@ -67,10 +63,10 @@ func TestSomebodyDeletedAPrefix(t *testing.T) {
 	t.Parallel()
 	nodes := drill(t)
 	var status struct{ Leader string }
-	text, _ := program(t, cli.OK, "status", "--json", "--http", nodes[0].http)
-	if err := json.Unmarshal([]byte(text), &status); err != nil {
-		t.Fatal(err)
-	}
+	wait.Eventually(t, "n1 knows the leader", func() bool {
+		text, _ := program(t, cli.OK, "status", "--json", "--http", nodes[0].http)
+		return json.Unmarshal([]byte(text), &status) == nil && status.Leader != ""
+	})
 	var leader drilled
 	var others []drilled
 	for _, n := range nodes {
@@ -85,7 +81,7 @@ func TestSomebodyDeletedAPrefix(t *testing.T) {
 		program(t, cli.OK, "put", key, value, "--server", servers)
 	}
 	settings, _ := program(t, cli.OK, "list", "app.>", "--server", servers)
-	until(t, "every node has a backup of the keys", func() bool {
+	wait.Eventually(t, "every node has a backup of the keys", func() bool {
 		for _, n := range nodes {
 			file := n.before(t, time.Now())
 			if file == "" {
@@ -98,9 +94,7 @@ func TestSomebodyDeletedAPrefix(t *testing.T) {
 		return true
 	})
 
-	if err := leader.Process.Kill(); err != nil {
-		t.Fatal(err)
-	}
+	leader.Kill()
 	c, err := nats.Dial(t.Context(), "nats://"+strings.ReplaceAll(servers, ",", ",nats://"))
 	if err != nil {
 		t.Fatal(err)
@@ -129,7 +123,7 @@ func TestSomebodyDeletedAPrefix(t *testing.T) {
 
 	deleted := time.Now()
 	program(t, cli.OK, "delete", "--all", "app.>", "--server", servers)
-	until(t, "there is a backup without the keys, too", func() bool { return others[0].before(t, time.Now()) != others[0].before(t, deleted) })
+	wait.Eventually(t, "there is a backup without the keys, too", func() bool { return others[0].before(t, time.Now()) != others[0].before(t, deleted) })
 	file := others[0].before(t, deleted)
 	if out, _ := program(t, cli.OK, "restore", "--only", "app.>", "--dry-run", file, "--http", others[1].http); strings.Count(out, "+ app.") != 3 {
 		t.Errorf("the preview is %q", out)
@@ -142,7 +136,7 @@ func TestSomebodyDeletedAPrefix(t *testing.T) {
 	}
 	close(stop)
 	last := <-wrote
-	until(t, "the watch has everything", func() bool {
+	wait.Eventually(t, "the watch has everything", func() bool {
 		order, _ := watched.Get("orders.last")
 		color, _ := watched.Get("app.color")
 		return string(order) == last && string(color) == "blue"

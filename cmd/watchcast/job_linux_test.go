@@ -10,7 +10,9 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/watchcast/watchcast/cmd/internal/clitest"
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
 // stubbornJob is a script whose child notes SIGTERM and keeps running. The script itself dies of SIGTERM.
@@ -19,7 +21,7 @@ const stubbornJob = `sh -c 'trap "echo TERM >> out" TERM; echo $PPID. > job; whi
 // jobOf waits until a job has written its process group and a dot to the file job, and returns the group.
 func jobOf(t *testing.T, dir string) (id int) {
 	t.Helper()
-	until(t, "the job starts", wrote(dir, "job", "."))
+	wait.Eventually(t, "the job starts", wrote(dir, "job", "."))
 	text, _ := os.ReadFile(filepath.Join(dir, "job"))
 	if _, err := fmt.Sscanf(string(text), "%d.", &id); err != nil {
 		t.Fatal(err)
@@ -44,7 +46,7 @@ func paused(pid int) bool {
 // withAndWithoutTerminal runs a test in a session with a terminal, and in one without.
 func withAndWithoutTerminal(t *testing.T, test func(*testing.T, func(*exec.Cmd))) {
 	t.Run("terminal", func(t *testing.T) {
-		_, terminal := openTerminal(t)
+		_, terminal := clitest.OpenTerminal(t)
 		test(t, func(cmd *exec.Cmd) {
 			cmd.Stdin, cmd.SysProcAttr = terminal, &syscall.SysProcAttr{Setsid: true, Setctty: true}
 		})
@@ -64,12 +66,12 @@ func TestJobDiesWithItsSupervisor(t *testing.T) {
 		dir := t.TempDir()
 		p := startSelf(t, dir, nil, append(strings.Fields(args), "--server", url, "--", "sh", "-c", stubbornJob)...)
 		jobs = append(jobs, jobOf(t, dir))
-		until(t, "the watchdog runs", func() bool { return len(running(t, parent, p.Process.Pid, false)) == 2 })
+		wait.Eventually(t, "the watchdog runs", func() bool { return len(running(t, parent, p.Process.Pid, false)) == 2 })
 		p.Process.Kill()
-		until(t, args+": the script's child gets SIGTERM", wrote(dir, "out", "TERM"))
+		wait.Eventually(t, args+": the script's child gets SIGTERM", wrote(dir, "out", "TERM"))
 	}
 	for _, job := range jobs {
-		until(t, "the job is killed", gone(t, job))
+		wait.Eventually(t, "the job is killed", gone(t, job))
 	}
 }
 
@@ -77,11 +79,12 @@ func TestJobDiesWithItsSupervisor(t *testing.T) {
 // already given them a later deadline.
 func TestLostLockKillsTheWholeJob(t *testing.T) {
 	t.Parallel()
-	url := startNode(t)
 	withAndWithoutTerminal(t, func(t *testing.T, how func(*exec.Cmd)) {
+		t.Parallel()
+		url := startNode(t)
 		for _, stopping := range []bool{false, true} {
 			dir, proxy := t.TempDir(), faultnet.NewLink(t, strings.TrimPrefix(url, "nats://"))
-			p := startSelf(t, dir, how, "lock", "jobs", "--ttl", "4s", "--server", proxy.URL(), "--", "sh", "-c", stubbornJob)
+			p := startSelf(t, dir, how, "lock", "jobs", shortTTL, "--server", proxy.URL(), "--", "sh", "-c", stubbornJob)
 			job := jobOf(t, dir)
 			if proxy.Refuse(); stopping {
 				p.Process.Signal(syscall.SIGTERM)
@@ -111,7 +114,7 @@ func TestLockCoversBackgroundProcesses(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, "end"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	until(t, "the daemon responds", wrote(dir, "out", "alive"))
+	wait.Eventually(t, "the daemon responds", wrote(dir, "out", "alive"))
 }
 
 // TestRestartWaitsForTheWholeJob: a server under a shell has all of --kill-after, and is gone before the next one starts.
@@ -149,14 +152,14 @@ func TestJobControlSignalsAreForwarded(t *testing.T) {
 // atShell types a line into an interactive shell, in which $W is this binary. It returns a function that types more.
 func atShell(t *testing.T, url, dir, line string) (press func(string)) {
 	t.Helper()
-	keyboard, terminal := openTerminal(t)
+	keyboard, terminal := clitest.OpenTerminal(t)
 	self, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)
 	}
 	shell := exec.Command("bash", "--norc", "--noediting", "-i")
 	shell.Dir, shell.Stdin, shell.Stdout, shell.Stderr = dir, terminal, terminal, terminal
-	shell.Env = slices.Concat(os.Environ(), []string{asProgram + "=1", "W=" + self, "WATCHCAST_SERVER=" + url, "XDG_CONFIG_HOME=" + dir, "HISTFILE="})
+	shell.Env = slices.Concat(os.Environ(), []string{clitest.AsProgram, "W=" + self, "WATCHCAST_SERVER=" + url, "XDG_CONFIG_HOME=" + dir, "HISTFILE="})
 	shell.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Setctty: true}
 	if err := shell.Start(); err != nil {
 		t.Fatal(err)
@@ -193,20 +196,20 @@ func TestSuspendAndResume(t *testing.T) {
 			press := atShell(t, url, dir, line)
 			job := jobOf(t, dir)
 			press("typed\n")
-			until(t, "the job reads the terminal", wrote(dir, "out", "typed"))
+			wait.Eventually(t, "the job reads the terminal", wrote(dir, "out", "typed"))
 			press("\x1aecho prompt >> out\n")
-			until(t, "the shell has the terminal", wrote(dir, "out", "prompt"))
+			wait.Eventually(t, "the shell has the terminal", wrote(dir, "out", "prompt"))
 			if !paused(job) {
 				t.Fatal("the job runs while its supervisor is suspended")
 			}
 			press("fg\n")
-			until(t, "the job resumes in the foreground", func() bool {
+			wait.Eventually(t, "the job resumes in the foreground", func() bool {
 				const foreground = 5 // field of /proc/PID/stat
 				return !paused(job) && slices.Contains(running(t, foreground, job, false), job)
 			})
 			press("\x03echo exited >> out\n")
-			until(t, "the shell has the terminal", wrote(dir, "out", "exited"))
-			until(t, "the job is gone", gone(t, job))
+			wait.Eventually(t, "the shell has the terminal", wrote(dir, "out", "exited"))
+			wait.Eventually(t, "the job is gone", gone(t, job))
 		})
 	}
 }
@@ -216,21 +219,21 @@ func TestTerminalIsTakenBack(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	press := atShell(t, startNode(t), dir, `sh -c '$W lock jobs -- true; echo asking > out; read line; echo "got $line" > out'`)
-	until(t, "the job has finished", wrote(dir, "out", "asking"))
+	wait.Eventually(t, "the job has finished", wrote(dir, "out", "asking"))
 	press("it\n")
-	until(t, "the script reads the terminal", wrote(dir, "out", "got it"))
+	wait.Eventually(t, "the script reads the terminal", wrote(dir, "out", "got it"))
 }
 
 // TestSuspendedJobLosesItsLock: a job whose lease expired during Ctrl-Z is killed without running again.
 func TestSuspendedJobLosesItsLock(t *testing.T) {
 	t.Parallel()
 	url, dir := startNode(t), t.TempDir()
-	press := atShell(t, url, dir, `$W lock jobs --ttl 4s -- sh -c 'trap "echo ran > out" CONT TERM; sleep 1000 & echo $$. > job; wait'`)
+	press := atShell(t, url, dir, `$W lock jobs `+shortTTL+` -- sh -c 'trap "echo ran > out" CONT TERM; sleep 1000 & echo $$. > job; wait'`)
 	job := jobOf(t, dir)
 	press("\x1a")
 	startOwner(t, dir, url, "lock", "jobs", "true").exits(0)
 	press("fg\n")
-	until(t, "the job is killed", gone(t, job))
+	wait.Eventually(t, "the job is killed", gone(t, job))
 	if wrote(dir, "out", "ran")() {
 		t.Error("the job ran after somebody else had the lock")
 	}

@@ -1,19 +1,19 @@
 package main
 
 import (
-	"bufio"
 	"bytes"
 	"context"
 	"fmt"
-	"io"
 	"os"
 	"path/filepath"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/clitest"
+	"github.com/watchcast/watchcast/internal/testing/faultnet"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/nats/lock"
 	"github.com/watchcast/watchcast/node"
@@ -32,27 +32,17 @@ func program(t *testing.T, want int, args ...string) (stdout, stderr string) {
 	return out.String(), said.String()
 }
 
-func file(t *testing.T, name, text string) string {
-	t.Helper()
-	path := filepath.Join(t.TempDir(), name)
-	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	return path
-}
-
 // onDisk makes a node keep its data on disk.
 func onDisk(t *testing.T) func(*node.Config) {
 	return func(c *node.Config) { c.InMemory, c.DataDir = false, t.TempDir() }
 }
 
-// TestManySettings: 2,000 settings are imported within 2 s. What is exported in any format and imported
+// TestManySettings: 2,000 settings are imported in a few batches. What is exported in any format and imported
 // elsewhere is equal, with bytes that are no text and times to live.
 func TestManySettings(t *testing.T) {
 	t.Setenv("XDG_CONFIG_HOME", t.TempDir())
 	t.Setenv("NATS_URL", nodetest.Start(t, onDisk(t)).NATSURL())
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
+	ctx := t.Context()
 	c, err := nats.Dial(ctx, os.Getenv("NATS_URL"))
 	if err != nil {
 		t.Fatal(err)
@@ -63,11 +53,10 @@ func TestManySettings(t *testing.T) {
 	for i := range 2000 {
 		fmt.Fprintf(&yaml, "service%d:\n  url: http://s%d.example.com/?a=%d#x\n", i, i, i)
 	}
-	path := file(t, "many.yaml", yaml.String())
-	began := time.Now()
+	path := clitest.TempFile(t, "many.yaml", yaml.String())
 	out, _ := program(t, cli.OK, "import", path, "--prefix", "app")
-	if took := time.Since(began); took > 2*time.Second || out != "2000 keys written, 0 deleted, 0 unchanged\n" {
-		t.Errorf("%q after %v", out, took)
+	if revision, err := c.Revision(ctx); err != nil || revision > 50 || out != "2000 keys written, 0 deleted, 0 unchanged\n" {
+		t.Errorf("printed %q; the revision is %d, %v", out, revision, err)
 	}
 	if out, _ := program(t, cli.OK, "import", path, "--prefix", "app"); out != "0 keys written, 0 deleted, 2000 unchanged\n" {
 		t.Errorf("again: %q", out)
@@ -90,6 +79,7 @@ func TestManySettings(t *testing.T) {
 		if strings.HasSuffix(to, "/") {
 			path += "/"
 		}
+		began := time.Now()
 		program(t, cli.OK, "export", "app.>", path)
 		program(t, cli.OK, "import", path, "--prefix", "copy")
 		want, got := entries(ctx, t, c, "app."), entries(ctx, t, c, "copy.")
@@ -97,7 +87,7 @@ func TestManySettings(t *testing.T) {
 			t.Errorf("%s has %d keys, want %d", to, len(got), len(want))
 		}
 		for key, e := range want {
-			if same := got[key]; !bytes.Equal(same.Value, e.Value) || (same.TTL-e.TTL).Abs() > time.Minute {
+			if same := got[key]; !bytes.Equal(same.Value, e.Value) || (same.TTL-e.TTL).Abs() > time.Since(began)+time.Minute {
 				t.Errorf("%s: %s is %+v, want %+v", to, key, same, e)
 			}
 		}
@@ -133,7 +123,7 @@ func TestImportShowsDifferences(t *testing.T) {
 		program(t, cli.OK, "put", "app."+key, "1")
 	}
 	program(t, cli.OK, "put", "apple", "1")
-	path := file(t, "app.env", "same=1\nother=2\nnew='a\nb'\n")
+	path := clitest.TempFile(t, "app.env", "same=1\nother=2\nnew='a\nb'\n")
 	const kept = "+ app.new  \"a\\nb\"\n~ app.other  1 → 2\n"
 	if out, _ := program(t, cli.OK, "import", path, "--prefix", "app", "--dry-run"); out != kept {
 		t.Errorf("without --delete:\n%s", out)
@@ -176,7 +166,7 @@ func TestDeleteLeavesLocksAlone(t *testing.T) {
 	defer held.Release()
 	program(t, cli.OK, "export", "app.>", exported)
 	for _, args := range [][]string{
-		{"import", file(t, "a.yaml", "a: 1\n"), "--prefix", "app", "--delete"},
+		{"import", clitest.TempFile(t, "a.yaml", "a: 1\n"), "--prefix", "app", "--delete"},
 		{"import", exported, "--prefix", "app", "--delete"},
 		{"restore", backup, "--only", "app.>", "--delete", "--http", n.HTTPURL()},
 	} {
@@ -202,7 +192,7 @@ func TestFilesComeBackAsTheyWentIn(t *testing.T) {
 		"toml": "port = 1\n\n[db]\non = true\n",
 		"env":  "NO_PROXY=a\nTF_VAR_region=b\nno_proxy=c\n",
 	} {
-		in, out := file(t, "in."+format, text), filepath.Join(t.TempDir(), "out."+format)
+		in, out := clitest.TempFile(t, "in."+format, text), filepath.Join(t.TempDir(), "out."+format)
 		if _, said := program(t, cli.OK, "import", in, "--prefix", format, "--typed"); said != "" {
 			t.Errorf("%s: import said %q", format, said)
 		}
@@ -216,7 +206,7 @@ func TestFilesComeBackAsTheyWentIn(t *testing.T) {
 		}
 	}
 	exported, _ := program(t, cli.OK, "export", "toml.>")
-	if _, said := program(t, cli.OK, "import", file(t, "saved.json", exported)); !strings.Contains(said, "--prefix") {
+	if _, said := program(t, cli.OK, "import", clitest.TempFile(t, "saved.json", exported)); !strings.Contains(said, "--prefix") {
 		t.Errorf("importing an export at the root said %q", said)
 	}
 	program(t, cli.OK, "put", "env.password", `it's "x"`)
@@ -230,7 +220,7 @@ func TestImportNamesHiddenFiles(t *testing.T) {
 	t.Setenv("XDG_CONFIG_HOME", t.TempDir())
 	t.Setenv("NATS_URL", startNode(t))
 	program(t, cli.OK, "put", "app.index", "1")
-	dir := filepath.Dir(file(t, ".htaccess", "Deny from all"))
+	dir := filepath.Dir(clitest.TempFile(t, ".htaccess", "Deny from all"))
 	program(t, cli.OK, "sync", "app.>", dir, "--once")
 	out, said := program(t, cli.OK, "import", dir, "--prefix", "copy")
 	if want := "watchcast import: left out what is hidden in " + dir + ": .htaccess; "; out != "1 key written, 0 deleted, 0 unchanged\n" || !strings.HasPrefix(said, want) || strings.Count(said, "\n") != 1 {
@@ -249,27 +239,23 @@ func TestImportGoesOn(t *testing.T) {
 	}
 	text := lines.String()
 	tooLong := strings.Replace(text, "k00200=", "k00200="+strings.Repeat("x", 2<<20), 1)
-	_, said := program(t, cli.Usage, "import", file(t, "a.env", tooLong))
+	_, said := program(t, cli.Usage, "import", clitest.TempFile(t, "a.env", tooLong))
 	if !strings.HasPrefix(said, "watchcast import: k00200: ") || !strings.HasSuffix(said, "; nothing was written\n") {
 		t.Errorf("after a value that is too long: %q", said)
 	}
 
 	ctx, interrupt := context.WithCancel(t.Context())
 	defer interrupt()
-	ready, watching := io.Pipe()
-	var watch sync.WaitGroup
-	watch.Go(func() {
-		dispatch(t.Context(), []string{"watch", "k00500", "--count", "1"}, io.Discard, watching)
-		interrupt()
-	})
-	defer watch.Wait()
-	if line, err := bufio.NewReader(ready).ReadString('\n'); !strings.Contains(line, "changes follow") {
-		t.Fatalf("the watch says %q, %v", line, err)
-	}
-	ready.Close()
-	path := file(t, "b.env", text)
+	// The link stalls in the middle, so the import cannot finish before it is interrupted.
+	link := faultnet.NewLink(t, strings.TrimPrefix(os.Getenv("NATS_URL"), "nats://"))
+	link.StallAfter(faultnet.ToServer, 100_000)
+	path := clitest.TempFile(t, "b.env", text)
 	var out, stderr bytes.Buffer
-	code := dispatch(ctx, []string{"import", path}, &out, &stderr)
+	exited := make(chan int, 1)
+	go func() { exited <- dispatch(ctx, []string{"import", path, "--server", link.URL()}, &out, &stderr) }()
+	wait.Eventually(t, "the import stalls", func() bool { return link.Held(faultnet.ToServer) > 0 })
+	interrupt()
+	code := <-exited
 	var written int
 	if _, err := fmt.Sscanf(stderr.String(), "watchcast import: interrupted; %d of 20000 changes written; repeat", &written); code != cli.Failed || err != nil || written < 256 {
 		t.Fatalf("interrupted: exit code %d, %d written, %v: %s", code, written, err, &stderr)
@@ -287,15 +273,15 @@ func TestWrongFiles(t *testing.T) {
 	t.Setenv("NATS_URL", startNode(t))
 	program(t, cli.OK, "put", "app.db.host", "\x00")
 	program(t, cli.OK, "put", "app.db-host", "x")
-	empty, good := file(t, "empty.yaml", ""), file(t, "good.yaml", "a: 1\n")
+	empty, good := clitest.TempFile(t, "empty.yaml", ""), clitest.TempFile(t, "good.yaml", "a: 1\n")
 	dir := filepath.Dir(good)
 	for _, c := range []struct {
 		args string
 		code int
 		said string
 	}{
-		{"import " + file(t, "a.json", "{\n,}") + " --prefix app", cli.Usage, "a.json: line 2: "},
-		{"import " + file(t, "a.txt", "a=1") + " --prefix app", cli.Usage, "or give --format"},
+		{"import " + clitest.TempFile(t, "a.json", "{\n,}") + " --prefix app", cli.Usage, "a.json: line 2: "},
+		{"import " + clitest.TempFile(t, "a.txt", "a=1") + " --prefix app", cli.Usage, "or give --format"},
 		{"import none.json", cli.Usage, "no such file"},
 		{"import " + good + " --delete", cli.Usage, "--delete needs --prefix"},
 		{"import " + empty + " --delete --prefix app", cli.Usage, "all keys below app would be deleted"},
@@ -310,7 +296,7 @@ func TestWrongFiles(t *testing.T) {
 		{"export app.db-* " + dir + "/new.env", cli.Usage, "only dots divide keys"},
 		{"export ap.> " + dir + "/new.env", cli.NotFound, "no key matches ap.>"},
 		{"export app.> --format ini", cli.Usage, "use json, yaml, toml, env or properties"},
-		{"import " + file(t, "a.ini", "[db]\n"), cli.Usage, "INI files are not supported; use json, yaml, toml, env or properties"},
+		{"import " + clitest.TempFile(t, "a.ini", "[db]\n"), cli.Usage, "INI files are not supported; use json, yaml, toml, env or properties"},
 		{"import " + dir + " --typed", cli.Usage, "--typed needs a single file"},
 		{"delete app.>", cli.Usage, "for all keys that match, use: watchcast delete --all 'app.>'"},
 		{"delete --all app", cli.NotFound, "there is no key \"app\", but there are app.db-host, app.db.host; write 'app.>' for all below it"},

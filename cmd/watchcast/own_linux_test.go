@@ -15,18 +15,23 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/nats/lock"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
-// startOwner starts watchcast hold or lock with a shell command.
+// shortTTL is for tests in which a lease has to be renewed or to expire. A program that loses its lock has an eighth of it
+// to handle SIGTERM.
+const shortTTL = "--ttl=10s"
+
+// startOwner starts watchcast hold or lock with a shell command. Unless args set a TTL, it is too long to run out.
 func startOwner(t *testing.T, dir, url string, args ...string) *runner {
 	t.Helper()
 	last := len(args) - 1
-	args = slices.Concat(args[:last], []string{"--server", url, "--ttl", "4s", "--", "sh", "-c"}, args[last:])
-	return &runner{startSelf(t, dir, saying(t, nil), args...), t, dir}
+	args = slices.Concat(args[:last], []string{"--server", url, "--", "sh", "-c"}, args[last:])
+	return &runner{startSelf(t, dir, saying(t, func(cmd *exec.Cmd) { cmd.Env = append(cmd.Env, "WATCHCAST_TTL=1h") }), args...), t, dir}
 }
 
 func dial(t *testing.T, url string) *nats.Client {
@@ -49,7 +54,7 @@ func TestHold(t *testing.T) {
 		return string(e.Value)
 	}
 	p := startOwner(t, t.TempDir(), url, "hold", "svc.web", "10.0.0.5:80", `trap 'exit 7' TERM; echo begins > out; while :; do sleep 0.1; done`)
-	until(t, "the key exists", func() bool { return value() == "10.0.0.5:80" })
+	wait.Eventually(t, "the key exists", func() bool { return value() == "10.0.0.5:80" })
 	p.wrote("begins")
 	p.send(syscall.SIGTERM)
 	p.exits(7)
@@ -65,7 +70,7 @@ func TestHoldWithoutProgram(t *testing.T) {
 	c, ctx := dial(t, url), natstest.Context(t)
 	for _, s := range []syscall.Signal{syscall.SIGINT, syscall.SIGHUP} {
 		p := &runner{startSelf(t, t.TempDir(), saying(t, nil), "hold", "svc.web", "10.0.0.5:80", "--server", url), t, ""}
-		until(t, "the key exists", func() bool { _, err := c.Get(ctx, "svc.web"); return err == nil })
+		wait.Eventually(t, "the key exists", func() bool { _, err := c.Get(ctx, "svc.web"); return err == nil })
 		p.send(s)
 		p.exits(cli.OK)
 		if _, err := c.Get(ctx, "svc.web"); !errors.Is(err, nats.ErrNotFound) {
@@ -85,7 +90,7 @@ func TestHoldGoesOn(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { said.Close() })
-	p := &runner{startSelf(t, dir, func(cmd *exec.Cmd) { cmd.Stderr = said }, "hold", "svc.web", "10.0.0.5:80", "--server", url, "--ttl", "1s", "--", "sh", "-c", `echo begins > out; while :; do sleep 0.1; done`), t, dir}
+	p := &runner{startSelf(t, dir, func(cmd *exec.Cmd) { cmd.Stderr = said }, "hold", "svc.web", "10.0.0.5:80", "--server", url, shortTTL, "--", "sh", "-c", `echo begins > out; while :; do sleep 0.1; done`), t, dir}
 	p.wrote("begins")
 	nodetest.Start(t, func(c *node.Config) { c.NATS = at })
 	c, ctx := dial(t, url), natstest.Context(t)
@@ -93,18 +98,18 @@ func TestHoldGoesOn(t *testing.T) {
 		e, err := c.Get(ctx, "svc.web")
 		return err == nil && string(e.Value) == "10.0.0.5:80"
 	}
-	until(t, "the key exists", held)
+	wait.Eventually(t, "the key exists", held)
 	if _, err := c.Put(ctx, "svc.web", []byte("somebody else")); err != nil {
 		t.Fatal(err)
 	}
-	until(t, "the program notices", func() bool {
+	wait.Eventually(t, "the program notices", func() bool {
 		text, err := os.ReadFile(said.Name())
 		return err == nil && strings.Contains(string(text), "somebody else has changed svc.web")
 	})
 	if _, err := c.Delete(ctx, "svc.web"); err != nil {
 		t.Fatal(err)
 	}
-	until(t, "the key exists again", held)
+	wait.Eventually(t, "the key exists again", held)
 }
 
 // TestLock: the programs of several processes run one after the other, and each runs.
@@ -129,7 +134,7 @@ func TestLockSaysThatItWaits(t *testing.T) {
 	t.Parallel()
 	url := startNode(t)
 	c := dial(t, url)
-	held, err := lock.Acquire(natstest.Context(t), c, "jobs", 10*time.Second)
+	held, err := lock.Acquire(natstest.Context(t), c, "jobs", time.Hour)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -140,7 +145,7 @@ func TestLockSaysThatItWaits(t *testing.T) {
 	}
 	t.Cleanup(func() { file.Close() })
 	p := &runner{startSelf(t, t.TempDir(), func(cmd *exec.Cmd) { cmd.Stderr = file }, "lock", "jobs", "--server", url, "--", "true"), t, t.TempDir()}
-	until(t, "it says that it waits", func() bool {
+	wait.Eventually(t, "it says that it waits", func() bool {
 		text, err := os.ReadFile(said)
 		return err == nil && string(text) == "watchcast lock: waiting for the lock jobs\n"
 	})
@@ -149,7 +154,7 @@ func TestLockSaysThatItWaits(t *testing.T) {
 	p.send(syscall.SIGHUP)
 	p.exits(cli.Failed)
 	held.Release()
-	next, err := lock.Acquire(natstest.Context(t), c, "jobs", 10*time.Second)
+	next, err := lock.Acquire(natstest.Context(t), c, "jobs", time.Hour)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -167,7 +172,7 @@ func TestHoldSaysThatItIsRefused(t *testing.T) {
 	}
 	t.Cleanup(func() { said.Close() })
 	p := &runner{startSelf(t, dir, func(cmd *exec.Cmd) { cmd.Stderr = said }, "hold", "svc.web", strings.Repeat("x", 70_000), "--server", n.NATSURL(), "--", "sh", "-c", "while ! [ -e end ]; do sleep 0.1; done"), t, dir}
-	until(t, "it says that the key is not held", func() bool {
+	wait.Eventually(t, "it says that the key is not held", func() bool {
 		text, err := os.ReadFile(said.Name())
 		return err == nil && strings.Contains(string(text), "svc.web is not held: ")
 	})
@@ -183,7 +188,7 @@ func TestLostLockEndsProgram(t *testing.T) {
 	t.Parallel()
 	url, dir := startNode(t), t.TempDir()
 	proxy := faultnet.NewLink(t, strings.TrimPrefix(url, "nats://"))
-	p := startOwner(t, dir, proxy.URL(), "lock", "jobs", `trap 'echo told >> out' TERM; echo $$ > pid; echo begins >> out; while :; do sleep 0.1; done`)
+	p := startOwner(t, dir, proxy.URL(), "lock", "jobs", shortTTL, `trap 'echo told >> out' TERM; echo $$ > pid; echo begins >> out; while :; do sleep 1000 & wait; done`)
 	p.wrote("begins")
 	proxy.Refuse()
 	next := startOwner(t, dir, url, "lock", "jobs", `! kill -0 $(cat pid)`)
@@ -197,7 +202,7 @@ func TestLostLockEndsProgram(t *testing.T) {
 func TestLostLockIsNoSuccess(t *testing.T) {
 	t.Parallel()
 	proxy := faultnet.NewLink(t, strings.TrimPrefix(startNode(t), "nats://"))
-	p := startOwner(t, t.TempDir(), proxy.URL(), "lock", "jobs", `trap 'exit 0' TERM; echo begins >> out; while :; do sleep 0.1; done`)
+	p := startOwner(t, t.TempDir(), proxy.URL(), "lock", "jobs", shortTTL, `trap 'exit 0' TERM; echo begins >> out; while :; do sleep 1000 & wait; done`)
 	p.wrote("begins")
 	proxy.Refuse()
 	p.exits(cli.Failed)

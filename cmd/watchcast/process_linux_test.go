@@ -4,24 +4,30 @@ import (
 	"os"
 	"os/exec"
 	"testing"
+
+	"github.com/watchcast/watchcast/cmd/internal/clitest"
+	"github.com/watchcast/watchcast/internal/testing/longtest"
 )
+
+func TestMain(m *testing.M) {
+	if os.Getenv(asCounter) != "" {
+		countSignals()
+	}
+	clitest.RunAsProgram(main)
+	longtest.AtOnce(8)
+	os.Exit(m.Run())
+}
 
 // startSelf starts this program in dir, in its own process, which the test ends. How may change the command before.
 func startSelf(t *testing.T, dir string, how func(*exec.Cmd), args ...string) *exec.Cmd {
 	t.Helper()
 	cmd := exec.Command("/proc/self/exe", args...)
 	cmd.Dir = dir
-	cmd.Env = append(os.Environ(), asProgram+"=1", "XDG_CONFIG_HOME="+dir)
+	cmd.Env = append(os.Environ(), "XDG_CONFIG_HOME="+dir)
 	if how != nil {
 		how(cmd)
 	}
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		cmd.Process.Kill()
-		cmd.Wait()
-	})
+	clitest.Spawn(t, cmd)
 	return cmd
 }
 

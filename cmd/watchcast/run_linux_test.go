@@ -12,7 +12,9 @@ import (
 	"testing"
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/clitest"
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
 // runner is a running watchcast run of the key k, with a shell command in dir.
@@ -34,7 +36,7 @@ func startRun(t *testing.T, url, command string, how func(*exec.Cmd), flags ...s
 // wrote waits until the program has written a text to the file out.
 func (p *runner) wrote(text string) {
 	p.t.Helper()
-	until(p.t, fmt.Sprintf("the program writes %q", text), wrote(p.dir, "out", text))
+	wait.Eventually(p.t, fmt.Sprintf("the program writes %q", text), wrote(p.dir, "out", text))
 }
 
 func (p *runner) send(s syscall.Signal) {
@@ -171,7 +173,7 @@ func countSignals() {
 // end some programs at once.
 func TestRunAtTheTerminal(t *testing.T) {
 	url := startNode(t)
-	keyboard, terminal := openTerminal(t)
+	keyboard, terminal := clitest.OpenTerminal(t)
 	self, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)
@@ -209,13 +211,13 @@ func TestRunAsFirstProcess(t *testing.T) {
 	})
 	p.wrote("left")
 	children := func() []int { return running(t, parent, p.Process.Pid, true) }
-	until(t, "it has the process that was left behind", func() bool { return len(children()) == 2 })
+	wait.Eventually(t, "it has the process that was left behind", func() bool { return len(children()) == 2 })
 	for _, child := range children() {
 		if name, err := os.ReadFile(fmt.Sprintf("/proc/%d/comm", child)); err == nil && string(name) == "sleep\n" {
 			syscall.Kill(child, syscall.SIGTERM)
 		}
 	}
-	until(t, "it reaps that", func() bool { return len(children()) == 1 })
+	wait.Eventually(t, "it reaps that", func() bool { return len(children()) == 1 })
 	p.send(syscall.SIGTERM)
 	p.exits(5)
 }
@@ -251,9 +253,9 @@ func TestRunKeepsTheLastValues(t *testing.T) {
 	}, "--settle", "0s")
 	p.wrote("first\n")
 	program(t, cli.OK, "delete", "k", "--server", url)
-	until(t, "it says that it keeps running", wrote(p.dir, "said", `no key matches "k" any more; sh keeps what it has`))
+	wait.Eventually(t, "it says that it keeps running", wrote(p.dir, "said", `no key matches "k" any more; sh keeps what it has`))
 	set(t, url, "first")
-	until(t, "it says that all is well again", wrote(p.dir, "said", "sh has the values of the keys again"))
+	wait.Eventually(t, "it says that all is well again", wrote(p.dir, "said", "sh has the values of the keys again"))
 	p.send(syscall.SIGTERM)
 	p.exits(128 + 15)
 }

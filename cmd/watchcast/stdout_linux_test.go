@@ -8,25 +8,11 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
-	"github.com/watchcast/watchcast/internal/testing/longtest"
+	"github.com/watchcast/watchcast/cmd/internal/clitest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 )
-
-// asProgram makes the test binary run as watchcast.
-const asProgram = "TEST_AS_WATCHCAST"
-
-func TestMain(m *testing.M) {
-	if os.Getenv(asCounter) != "" {
-		countSignals()
-	}
-	if os.Getenv(asProgram) != "" {
-		main()
-	}
-	longtest.AtOnce(8)
-	os.Exit(m.Run())
-}
 
 // TestWatchEndsWithItsReader: watch | head -1 ends when head does, without another change and without
 // an error message.
@@ -43,7 +29,7 @@ func TestWatchEndsWithItsReader(t *testing.T) {
 			}
 			var stderr bytes.Buffer
 			cmd := exec.CommandContext(t.Context(), os.Args[0], append(args, "--server", url)...)
-			cmd.Env = append(os.Environ(), asProgram+"=1", "XDG_CONFIG_HOME="+t.TempDir())
+			cmd.Env = append(os.Environ(), clitest.AsProgram, "XDG_CONFIG_HOME="+t.TempDir())
 			cmd.Stdout, cmd.Stderr = w, &stderr
 			if err := cmd.Start(); err != nil {
 				t.Fatal(err)
@@ -53,9 +39,7 @@ func TestWatchEndsWithItsReader(t *testing.T) {
 				t.Errorf("printed %q, %v", line, err)
 			}
 			r.Close()
-			late := time.AfterFunc(30*time.Second, func() { cmd.Process.Kill() })
-			defer late.Stop()
-			cmd.Wait() // ProcessState has the result
+			wait.Within(t, "the watch", cmd.Wait) // ProcessState has the result
 			if status := cmd.ProcessState.Sys().(syscall.WaitStatus); status.Signal() != syscall.SIGPIPE || strings.Contains(stderr.String(), "print") {
 				t.Errorf("it ended with %v, and said %q; want SIGPIPE, and nothing about it", cmd.ProcessState, &stderr)
 			}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/freeport"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/nodetest"
 )
@@ -60,7 +61,7 @@ func TestSyncThroughFaults(t *testing.T) {
 	}
 	for round := range 8 {
 		cmd := begin()
-		until(t, "the files are equal to the keys", func() bool { return maps.Equal(files(), keys) })
+		wait.Eventually(t, "the files are equal to the keys", func() bool { return maps.Equal(files(), keys) })
 		for i := range 60 {
 			change(100*round + i)
 			if i == 20 && round%2 == 1 {
@@ -81,8 +82,8 @@ func TestSyncThroughFaults(t *testing.T) {
 		change(100*round + 99)
 	}
 	begin()
-	until(t, "the files are equal to the keys", func() bool { return maps.Equal(files(), keys) })
-	until(t, "the command has seen them", func() bool {
+	wait.Eventually(t, "the files are equal to the keys", func() bool { return maps.Equal(files(), keys) })
+	wait.Eventually(t, "the command has seen them", func() bool {
 		data, err := os.ReadFile(seen)
 		for _, value := range keys {
 			if err != nil || !strings.Contains(string(data), value) {

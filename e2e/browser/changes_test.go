@@ -12,6 +12,7 @@ import (
 	"github.com/chromedp/cdproto/page"
 	"github.com/chromedp/chromedp"
 
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
 )
 
@@ -119,15 +120,7 @@ func TestPageThatSleeps(t *testing.T) {
 	if _, err := chromedp.Call(ctx, page.SetWebLifecycleState, page.SetWebLifecycleStateParams{State: page.SetWebLifecycleStateStateFrozen}); err != nil {
 		t.Fatal(err)
 	}
-	tick := time.NewTicker(20 * time.Millisecond)
-	defer tick.Stop()
-	for end := time.After(30 * time.Second); n.Status().Events.Watchers > 0; {
-		select {
-		case <-tick.C:
-		case <-end:
-			t.Fatal("a hidden tab keeps its watch")
-		}
-	}
+	wait.Eventually(t, "the hidden tab closes its watch", func() bool { return n.Status().Events.Watchers == 0 })
 	show("meanwhile")
 	if _, err := chromedp.Call(ctx, page.SetWebLifecycleState, page.SetWebLifecycleStateParams{State: page.SetWebLifecycleStateStateActive}); err != nil {
 		t.Fatal(err)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/chromedp/chromedp"
 
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/nodetest"
 )
@@ -75,15 +76,16 @@ func ask[T any](t *testing.T, ctx context.Context, expression string) T {
 // await waits until a JavaScript expression in the page is true.
 func await(t *testing.T, ctx context.Context, what, expression string) {
 	t.Helper()
-	tick := time.NewTicker(20 * time.Millisecond)
-	defer tick.Stop()
-	for end := time.After(30 * time.Second); !ask[bool](t, ctx, "Boolean("+expression+")"); {
-		select {
-		case <-tick.C:
-		case <-end:
-			t.Fatalf("not within 30 s: %s; the page says:\n%s", what, ask[string](t, ctx, "document.body.innerText"))
+	holds := false
+	defer func() {
+		if !holds {
+			t.Logf("the page shows:\n%s", ask[string](t, ctx, "document.body.innerText"))
 		}
-	}
+	}()
+	wait.Eventually(t, what, func() bool {
+		holds = ask[bool](t, ctx, "Boolean("+expression+")")
+		return holds
+	})
 }
 
 // quote returns a text as JavaScript.

@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
 // patience bounds each step.
@@ -78,17 +80,17 @@ func (m machine) says(command, want string) {
 // eventually repeats a command until it succeeds.
 func (m machine) eventually(what, command string) {
 	m.t.Helper()
-	for end := time.After(patience); ; {
-		out, err := m.try(command)
-		if err == nil {
-			return
+	var out string
+	var err error
+	defer func() {
+		if err != nil {
+			m.t.Logf("%s: %v: %s", command, err, out)
 		}
-		select {
-		case <-time.After(50 * time.Millisecond):
-		case <-end:
-			m.t.Fatalf("not within %v: %s; %s: %v: %s", patience, what, command, err, out)
-		}
-	}
+	}()
+	wait.Eventually(m.t, what, func() bool {
+		out, err = m.try(command)
+		return err == nil
+	})
 }
 
 // copy copies a file to the machine, where commands find it under this name.

@@ -21,6 +21,7 @@ import (
 	"github.com/prometheus/prometheus/promql/parser"
 
 	"github.com/watchcast/watchcast/internal/testing/freeport"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
 // metrics has the labels of each metric.
@@ -65,7 +66,8 @@ func measured(t *testing.T) metrics {
 	t.Helper()
 	urls := cluster(t)
 	client := http.Client{Timeout: 10 * time.Second}
-	for end := time.Now().Add(time.Minute); time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
+	var found metrics
+	wait.Eventually(t, "a node is the leader", func() bool {
 		for _, url := range urls {
 			resp, err := client.Get(url)
 			if err != nil { // it does not listen yet
@@ -77,12 +79,13 @@ func measured(t *testing.T) metrics {
 				t.Fatal(err)
 			}
 			if leads.Match(text) {
-				return labelsOf(string(text))
+				found = labelsOf(string(text))
+				return true
 			}
 		}
-	}
-	t.Fatal("no node leads")
-	return nil
+		return false
+	})
+	return found
 }
 
 func labelsOf(text string) metrics {

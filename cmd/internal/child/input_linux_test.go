@@ -5,9 +5,9 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
-	"syscall"
 	"testing"
-	"time"
+
+	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
 // TestUnreadInputDoesNotDelay: a job finishes while a background process still has most of a large input to read, and
@@ -24,12 +24,7 @@ func TestUnreadInputDoesNotDelay(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, "go"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	for late := time.Now().Add(30 * time.Second); job.groupAlive(); time.Sleep(5 * time.Millisecond) {
-		if time.Now().After(late) {
-			syscall.Kill(-job.pid, syscall.SIGKILL)
-			t.Fatal("the background process does not finish")
-		}
-	}
+	wait.Eventually(t, "the background process finishes", func() bool { return !job.groupAlive() })
 	if count, _ := os.ReadFile(filepath.Join(dir, "count")); job.Err() != nil || strings.TrimSpace(string(count)) != "1000000" {
 		t.Errorf("the job finished with %v, and %q bytes were read", job.Err(), count)
 	}

@@ -4,7 +4,8 @@ import (
 	"os/exec"
 	"syscall"
 	"testing"
-	"time"
+
+	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
 // TestOnlyZombies: a group whose processes have all exited counts as finished, even if nobody reaps them.
@@ -24,9 +25,5 @@ func TestOnlyZombies(t *testing.T) {
 		t.Error("a running process counts as a zombie")
 	}
 	in.Close()
-	for late := time.Now().Add(30 * time.Second); !onlyZombies(c.Process.Pid); time.Sleep(time.Millisecond) {
-		if time.Now().After(late) {
-			t.Fatal("a process that has ended does not count as a zombie")
-		}
-	}
+	wait.Eventually(t, "a process that has exited counts as a zombie", func() bool { return onlyZombies(c.Process.Pid) })
 }

@@ -1,15 +1,14 @@
 package clitest
 
 import (
-	"bytes"
 	"context"
 	"io"
 	"strings"
-	"sync"
 	"testing"
-	"time"
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
 // ReadingCommand is a command that has a standard input.
@@ -24,25 +23,10 @@ func StartReading(t *testing.T, command ReadingCommand, stdin io.Reader, url str
 }
 
 // Timeout bounds each wait. It only matters when a test fails.
-const Timeout = 30 * time.Second
+const Timeout = wait.Patience
 
 // Buffer is a buffer that is safe for concurrent use.
-type Buffer struct {
-	mu sync.Mutex
-	b  bytes.Buffer
-}
-
-func (b *Buffer) Write(p []byte) (int, error) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.b.Write(p)
-}
-
-func (b *Buffer) String() string {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.b.String()
-}
+type Buffer = natstest.LogBuffer
 
 // Command is a command that runs in the test process.
 type Command struct {
@@ -59,7 +43,12 @@ func Start(t *testing.T, command func(context.Context, []string, io.Writer, io.W
 	ctx, cancel := context.WithCancel(t.Context())
 	s := &Command{t: t, Stdout: &Buffer{}, Stderr: &Buffer{}, code: make(chan int, 1), Cancel: cancel}
 	go func() { s.code <- command(ctx, append([]string{"-s", url}, args...), s.Stdout, s.Stderr) }()
-	t.Cleanup(cancel)
+	t.Cleanup(func() {
+		cancel()
+		if t.Failed() {
+			t.Logf("%q printed on standard error:\n%s", args, s.Stderr)
+		}
+	})
 	return s
 }
 
@@ -75,27 +64,13 @@ func (s *Command) Stop() {
 // Wait waits for the command to exit, and returns its exit code.
 func (s *Command) Wait() int {
 	s.t.Helper()
-	select {
-	case code := <-s.code:
-		return code
-	case <-time.After(Timeout):
-		s.t.Fatalf("did not exit within %v: %s", Timeout, s.Stderr)
-		return 0
-	}
+	return wait.Within(s.t, "the command", func() int { return <-s.code })
 }
 
 // Await waits until a condition holds.
 func (s *Command) Await(what string, holds func() bool) {
 	s.t.Helper()
-	tick, late := time.NewTicker(5*time.Millisecond), time.After(Timeout)
-	defer tick.Stop()
-	for !holds() {
-		select {
-		case <-tick.C:
-		case <-late:
-			s.t.Fatalf("not within %v: %s; on standard error: %s", Timeout, what, s.Stderr)
-		}
-	}
+	wait.Eventually(s.t, what, holds)
 }
 
 // AwaitStderr waits until standard error contains text.

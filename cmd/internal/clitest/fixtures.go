@@ -3,6 +3,7 @@ package clitest
 import (
 	"context"
 	"os"
+	"path/filepath"
 	"testing"
 
 	"github.com/watchcast/watchcast/node"
@@ -48,4 +49,14 @@ func ReadFile(path string) string {
 		return err.Error()
 	}
 	return string(data)
+}
+
+// TempFile writes a file in a temporary directory, and returns its path.
+func TempFile(t *testing.T, name, text string) string {
+	t.Helper()
+	file := filepath.Join(t.TempDir(), name)
+	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return file
 }

@@ -2,6 +2,7 @@ package connect
 
 import (
 	"io"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -38,7 +39,7 @@ func TestAnotherServersPort(t *testing.T) {
 	web := httptest.NewServer(http.NotFoundHandler())
 	t.Cleanup(web.Close)
 	at := web.Listener.Addr().String()
-	_, err := natsgo.Connect(at, natsgo.Timeout(500*time.Millisecond)) // long enough for a busy machine to connect
+	_, err := natsgo.Connect(at, natsgo.Timeout(50*time.Millisecond), natsgo.SetCustomDialer(new(net.Dialer))) // only the greeting can time out
 	if err == nil {
 		t.Fatal("connected to an HTTP server")
 	}

@@ -5,11 +5,13 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 	"github.com/watchcast/watchcast/cmd/internal/watch"
 	"github.com/watchcast/watchcast/internal/testing/freeport"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/nodetest"
 )
@@ -120,10 +122,15 @@ func TestSyncStartsAtAnotherCluster(t *testing.T) {
 	clitest.Put(t, n, "app.d", "2")
 	s := startSync(t, n.NATSURL(), "app.>", dir, "--settle", "10ms")
 	s.AwaitStderr("are from another cluster, and this one lacks 2 of their 3 keys, so all stay as they are")
-	code, said := syncOnce(t, n, "app.>", dir, "--wait", "1s")
-	if code != cli.Failed || !strings.Contains(said, "no node of the right cluster has answered within 1s") {
-		t.Errorf("with --once: exit code %d, said %q", code, said)
-	}
+	limit := 250 * time.Millisecond
+	wait.Eventually(t, "--once gives up because of the cluster", func() bool {
+		limit *= 2 // until it is long enough for this machine to get a reply
+		code, said := syncOnce(t, n, "app.>", dir, "--wait", limit.String())
+		if code != cli.Failed {
+			t.Fatalf("with --once: exit code %d, said %q", code, said)
+		}
+		return strings.Contains(said, "no node of the right cluster has answered within "+limit.String())
+	})
 	if got := files(t, dir); got != "a=1 b=1 c=1 " {
 		t.Errorf("the directory has %s", got)
 	}

@@ -3,10 +3,13 @@ package keys
 import (
 	"bytes"
 	"testing"
+	"testing/synctest"
 )
 
 // TestProgress: on a terminal long work has one line, which disappears; elsewhere it prints nothing.
-func TestProgress(t *testing.T) {
+func TestProgress(t *testing.T) { synctest.Test(t, testProgress) }
+
+func testProgress(t *testing.T) {
 	var out bytes.Buffer
 	p := &progress{w: &out}
 	p.show("%d keys", 1)

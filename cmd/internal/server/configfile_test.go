@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/clitest"
 	"github.com/watchcast/watchcast/node"
 )
 
@@ -27,7 +28,7 @@ func settingsOf(t *testing.T, args ...string) *flags {
 // inFile parses the settings in a file.
 func inFile(t *testing.T, text string) *flags {
 	t.Helper()
-	return settingsOf(t, "--config", textFile(t, "config.yaml", text))
+	return settingsOf(t, "--config", clitest.TempFile(t, "config.yaml", text))
 }
 
 // TestTextInFile: text in the file is used as it is written, also if YAML would read it as a number,
@@ -102,7 +103,7 @@ func TestWrongFormInFile(t *testing.T) {
 		"http: [::1]:8080":                    "put it in quotes",
 		"peers: [10.0.0.1]":                   `"10.0.0.1" has no id; write it as ID=ADDRESS`,
 	} {
-		code, _, said := ended(t, "--dev", "--config", textFile(t, "config.yaml", text))
+		code, _, said := clitest.Run(t, "--dev", "--config", clitest.TempFile(t, "config.yaml", text))
 		if code != cli.Usage || !strings.Contains(said, want) || strings.Count(said, "\n") != 1 || strings.Contains(said, "hidden") {
 			t.Errorf("%.80s: exit code %d, said %q; want %q", text, code, said, want)
 		}

@@ -1,7 +1,6 @@
 package server
 
 import (
-	"context"
 	"fmt"
 	"strings"
 	"testing"
@@ -10,7 +9,9 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 	natsgo "github.com/nats-io/nats.go"
 
+	"github.com/watchcast/watchcast/cmd/internal/clitest"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -19,33 +20,31 @@ import (
 func TestDemoWriteTakesAnotherID(t *testing.T) {
 	t.Parallel()
 	broker, _ := natstest.Serve(t, &server.Options{})
-	// This service stands for a leader that gives no result until a request with another id comes.
-	ids := make(map[string]int)
-	first := ""
-	_, err := dial(t, broker.ClientURL()).Subscribe("kv.put.demo.count", func(m *natsgo.Msg) {
-		id := m.Header.Get(protocol.HeaderRequestID)
-		if ids[id]++; first == "" {
-			first = id
+	for name, same := range map[string]time.Duration{"remembered": time.Hour, "forgotten": time.Nanosecond} {
+		// This subscriber stands for a leader that fails the first two attempts.
+		conn, ids := clitest.Dial(t, broker.ClientURL()), make(chan string, 100)
+		_, err := conn.Subscribe(name+".put.demo.count", func(m *natsgo.Msg) {
+			reply := natsgo.NewMsg(m.Reply)
+			if ids <- m.Header.Get(protocol.HeaderRequestID); len(ids) <= 2 {
+				reply.Header.Set("Nats-Service-Error-Code", "504")
+				reply.Header.Set("Nats-Service-Error", "unknown outcome")
+			}
+			m.RespondMsg(reply)
+		})
+		if err != nil {
+			t.Fatal(err)
 		}
-		reply := natsgo.NewMsg(m.Reply)
-		if id == first {
-			reply.Header.Set("Nats-Service-Error-Code", "504")
-			reply.Header.Set("Nats-Service-Error", "unknown outcome")
+		var said strings.Builder
+		say := func(format string, args ...any) { fmt.Fprintf(&said, format+"\n", args...) }
+		remote{conn, name, say, same}.put(wait.Bounded(t), "demo.count", "7")
+
+		if len(ids) < 3 || !strings.HasSuffix(said.String(), "writes succeed again\n") {
+			t.Fatalf("%s: %d attempts, said %q", name, len(ids), &said)
 		}
-		m.RespondMsg(reply)
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	var said []string
-	say := func(format string, args ...any) { said = append(said, fmt.Sprintf(format, args...)) }
-	ctx, cancel := context.WithTimeout(bounded(t), 20*time.Second)
-	defer cancel()
-	remote{dial(t, broker.ClientURL()), "kv", say, 3 * writeRetry}.put(ctx, "demo.count", "7")
-	if len(ids) != 2 || ids[first] < 2 {
-		t.Errorf("ids were %v; want the first one several times, and then another", ids)
-	}
-	if len(said) != 3 || !strings.Contains(said[1], "demo.count=7 was not acknowledged within 300ms") || !strings.Contains(said[1], "twice") {
-		t.Errorf("said %q", said)
+		first, second := <-ids, <-ids
+		warned := strings.Contains(said.String(), "demo.count=7 was not acknowledged within "+same.String()) && strings.Contains(said.String(), "twice")
+		if want := name == "forgotten"; (first != second) != want || warned != want {
+			t.Errorf("%s: the request IDs are %s and %s, and it said %q", name, first, second, &said)
+		}
 	}
 }

@@ -9,9 +9,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/watchcast/watchcast/node"
-
 	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/node"
 )
 
 // TestFieldsHaveFlags: fieldFlags has existing flags for each field of node.Config, except those

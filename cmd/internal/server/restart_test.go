@@ -16,7 +16,9 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/clitest"
 	"github.com/watchcast/watchcast/internal/testing/freeport"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
 )
 
@@ -24,31 +26,29 @@ import (
 // never two at a time, and no acknowledged write is lost. Two commands for the same node take turns, too.
 func TestRestartAtOnce(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 3, nil)
+	c := clitest.NewCluster(t, 3, nil)
 	var web []string
-	for i, args := range c.args {
+	for i, args := range c.Args {
 		web = append(web, freeport.Address(t))
 		args[slices.Index(args, "--http")+1] = web[i]
-		c.nodes[i] = startProcess(t, c.env, args...)
+		c.Nodes[i] = clitest.StartProcess(t, c.Env, args...)
 	}
-	for _, n := range c.nodes {
-		n.ready()
+	for _, n := range c.Nodes {
+		n.AwaitReady()
 	}
 	first, second := &turn{httpFlags: httpFlags{HTTP: web[0]}, token: "1"}, &turn{httpFlags: httpFlags{HTTP: web[0]}, token: "2"}
-	if err := first.take(bounded(t)); err != nil {
-		t.Fatal(err)
-	}
-	if err := second.take(bounded(t)); err == nil || !strings.Contains(err.Error(), "n1 restarts") {
+	wait.Eventually(t, "all nodes are current, and n1 gets its turn", func() bool { return first.take(t.Context()) == nil })
+	if err := second.take(wait.Bounded(t)); err == nil || !strings.Contains(err.Error(), "n1 restarts") {
 		t.Errorf("a second command for the same node: %v", err)
 	}
 	first.release(t.Context())
 	var commands sync.WaitGroup
 	var down atomic.Int32
 	begin, ended := make(chan int), make(chan struct{})
-	for i := range c.nodes {
+	for i := range c.Nodes {
 		commands.Go(func() {
 			say := func(err error) { t.Logf("n%d: %v", i+1, err) }
-			if err := (httpFlags{HTTP: web[i]}).inTurn(bounded(t), say, func() error {
+			if err := (httpFlags{HTTP: web[i]}).inTurn(t.Context(), say, func() error {
 				if down.Add(1) > 1 {
 					t.Error("two nodes restart at the same time")
 				}
@@ -62,24 +62,24 @@ func TestRestartAtOnce(t *testing.T) {
 		})
 	}
 	acknowledged := make(map[string]uint64)
-	conn := c.dial()
-	for restarted := range c.nodes {
+	conn := c.Dial()
+	for restarted := range c.Nodes {
 		var i int
 		select {
 		case i = <-begin:
-		case <-bounded(t).Done():
+		case <-wait.Bounded(t).Done():
 			t.Fatalf("%d nodes have restarted", restarted)
 		}
-		c.nodes[i].signal(syscall.SIGTERM)
-		c.nodes[i].exit()
-		for key, revision := range putSome(t, conn, fmt.Sprintf("while%d", restarted), 20) {
+		c.Nodes[i].Signal(syscall.SIGTERM)
+		c.Nodes[i].Wait()
+		for key, revision := range clitest.PutSome(t, conn, fmt.Sprintf("while%d", restarted), 20) {
 			acknowledged[key] = revision
 		}
-		c.restart(i)
+		c.Restart(i)
 		ended <- struct{}{}
 	}
 	commands.Wait()
-	c.wantAll(acknowledged)
+	c.WantAll(acknowledged)
 }
 
 // wobbly is the node n1 of three, as far as turns need it.
@@ -200,8 +200,8 @@ func TestMissed(t *testing.T) {
 // line and an exit code.
 func TestRestartCommand(t *testing.T) {
 	t.Parallel()
-	n := startProcess(t, nil, nodeArgs(t.TempDir())...)
-	n.ready()
+	n := clitest.StartProcess(t, nil, clitest.NodeArgs(t.TempDir())...)
+	n.AwaitReady()
 	for _, c := range []struct {
 		args []string
 		code int
@@ -210,15 +210,15 @@ func TestRestartCommand(t *testing.T) {
 		{nil, cli.Usage, "there is no command; put it after --"},
 		{[]string{"--", "nosuch"}, cli.Usage, "the command after -- cannot run"},
 		{[]string{"--http", freeport.Address(t), "--", "true"}, cli.Failed, "no node answers"},
-		{[]string{"--http", n.httpAddr(), "--", "false"}, cli.Failed, "false: exit status 1"},
-		{[]string{"--http", n.httpAddr(), "--", "true"}, cli.Failed, "the command has ended, but the node has not restarted"},
+		{[]string{"--http", n.HTTPAddr(), "--", "false"}, cli.Failed, "false: exit status 1"},
+		{[]string{"--http", n.HTTPAddr(), "--", "true"}, cli.Failed, "the command has ended, but the node has not restarted"},
 	} {
-		code, _, said := call(t, append([]string{"restart"}, c.args...)...)
+		code, _, said := clitest.Run(t, append([]string{"restart"}, c.args...)...)
 		if code != c.code || strings.Count(said, "\n") != 1 || !strings.Contains(said, c.want) {
 			t.Errorf("restart %q: exit code %d, said %q; want %d, %q", c.args, code, said, c.code, c.want)
 		}
 	}
-	f := httpFlags{HTTP: n.httpAddr()}
+	f := httpFlags{HTTP: n.HTTPAddr()}
 	f.inTurn(t.Context(), func(error) {}, func() error {
 		if err := (&turn{httpFlags: f}).send(t.Context(), http.MethodGet, turnPath, "", "", "", nil); err == nil {
 			t.Error("a node without others writes a key")

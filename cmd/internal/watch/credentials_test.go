@@ -5,7 +5,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
 	natsgo "github.com/nats-io/nats.go"
@@ -13,6 +12,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/nodetest"
 )
@@ -27,29 +27,17 @@ func TestRefusedIsSaidOnce(t *testing.T) {
 	}
 	broker, end := begin("p")
 	s := startSubscriber(t, "-s", "nats://u:p@"+broker.Addr().String(), "k")
-	await := func(what string, holds func() bool) {
-		t.Helper()
-		tick, deadline := time.NewTicker(5*time.Millisecond), time.After(clitest.Timeout)
-		defer tick.Stop()
-		for !holds() {
-			select {
-			case <-tick.C:
-			case <-deadline:
-				t.Fatalf("%s: not within %v; on standard error: %s", what, clitest.Timeout, s.stderr)
-			}
-		}
-	}
 	s.saysEventually("may be out of date") // the watch has begun, and there is no leader
 	for turn := 1; turn <= 2; turn++ {
 		end()
 		broker, end = begin("another")
-		await("it tries", func() bool {
+		wait.Eventually(t, "it tries", func() bool {
 			v, err := broker.Varz(nil)
 			return err == nil && v.TotalConnections > 3
 		})
 		end()
 		_, end = begin("p")
-		await("the subscriber reconnects", func() bool { return strings.Count(s.stderr.String(), "reconnected") == turn })
+		wait.Eventually(t, "the subscriber reconnects", func() bool { return strings.Count(s.stderr.String(), "reconnected") == turn })
 		if n := strings.Count(s.stderr.String(), natsgo.ErrAuthorization.Error()); n != turn {
 			t.Errorf("turn %d: it was said %d times:\n%s", turn, n, s.stderr)
 		}

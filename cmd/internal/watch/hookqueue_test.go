@@ -11,6 +11,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
 // TestHookGetsTheNewest: a command that cannot keep up gets the newest change of each key, in the order
@@ -67,12 +68,21 @@ func hookWith(t *testing.T, keys int, command string, limit time.Duration, stdou
 // they have their turn.
 func TestHangingCommand(t *testing.T) {
 	t.Parallel()
-	h, stderr := hookWith(t, 2, `sleep 1000; true`, 200*time.Millisecond, io.Discard)
+	h, stderr := hookWith(t, 2, `sleep 1000; true`, 0, io.Discard)
 	h.slow = time.Millisecond
+	ctx, stop := context.WithCancel(t.Context())
+	h.start(ctx)
+	wait.Eventually(t, "it reports the waiting key", func() bool {
+		return stderr.String() == "watch: sh still runs for a, and a changed key waits for it; --command-timeout would end it\n"
+	})
+	stop()
+	h.finish()
+
+	h, stderr = hookWith(t, 2, `sleep 1000; true`, 200*time.Millisecond, io.Discard)
+	h.slow = time.Hour
 	h.start(t.Context())
 	h.finish()
-	want := "watch: sh still runs for a, and a changed key waits for it; --command-timeout would end it\n" +
-		"watch: sh failed for a at revision 1: ended after 200ms, the --command-timeout\n" +
+	want := "watch: sh failed for a at revision 1: ended after 200ms, the --command-timeout\n" +
 		"watch: sh failed for b at revision 2: ended after 200ms, the --command-timeout\n"
 	if stderr.String() != want {
 		t.Errorf("said %q; want %q", stderr, want)

@@ -16,6 +16,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats"
 )
 
@@ -77,15 +78,7 @@ func TestStats(t *testing.T) {
 	s.saysEventually("subscriber: at revision ")
 	clitest.Put(t, n, "a", "2")
 	want := regexp.MustCompile(`^changes 2 rate \d+/s delay p50 \S+ p99 \S+ max \S+ losses 0 healed 0 catch-ups \d+ keys 1 waiting 0 fresh$`)
-	for end := time.Now().Add(clitest.Timeout); ; {
-		line := s.line()
-		if want.MatchString(line) {
-			break
-		}
-		if time.Now().After(end) {
-			t.Fatalf("printed %q; want %v", line, want)
-		}
-	}
+	wait.Eventually(t, "it prints "+want.String(), func() bool { return want.MatchString(s.line()) })
 	s.cancel()
 	if code := s.exit(); code != cli.OK {
 		t.Errorf("exit code %d: %s", code, s.stderr)

@@ -20,6 +20,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats"
 )
 
@@ -59,6 +60,11 @@ func startSubscriber(t *testing.T, args ...string) *subscriber {
 	ctx, cancel := context.WithCancel(t.Context())
 	s := &subscriber{t: t, lines: make(chan string, 1024), stderr: &clitest.Buffer{}, code: make(chan int, 1), cancel: cancel}
 	go func() { s.code <- Subscriber(ctx, args, lineWriter{s.lines}, s.stderr) }()
+	t.Cleanup(func() {
+		if t.Failed() {
+			t.Logf("standard error:\n%s", s.stderr)
+		}
+	})
 	return s
 }
 
@@ -225,15 +231,7 @@ func TestLossIsSaid(t *testing.T) {
 // saysEventually waits until standard error contains want.
 func (s *subscriber) saysEventually(want string) {
 	s.t.Helper()
-	tick := time.NewTicker(time.Millisecond)
-	defer tick.Stop()
-	for end := time.After(clitest.Timeout); !strings.Contains(s.stderr.String(), want); {
-		select {
-		case <-tick.C:
-		case <-end:
-			s.t.Fatalf("standard error is %q; want %q in it", s.stderr, want)
-		}
-	}
+	wait.Eventually(s.t, "standard error has "+want, func() bool { return strings.Contains(s.stderr.String(), want) })
 }
 
 func TestBadInput(t *testing.T) {

@@ -43,6 +43,7 @@ type flow struct {
 	Direction
 	round   int       // the link's round when the connection was accepted
 	free    time.Time // when the rate limit allows the next piece
+	passed  int64     // bytes forwarded so far
 	greeted bool      // the PONG that ends a NATS handshake has passed
 }
 
@@ -110,6 +111,7 @@ func (k *Link) pass(to net.Conn, p piece, f *flow) bool {
 	if _, err := to.Write(p.data); err != nil {
 		return false
 	}
+	f.passed += int64(len(p.data))
 	began := f.free
 	return k.until(f, func(w way) time.Time {
 		if w.rate == 0 {
@@ -127,7 +129,7 @@ func (k *Link) until(f *flow, due func(way) time.Time) bool {
 	for {
 		k.mu.Lock()
 		gone, w, changed := k.closed || k.round != f.round, k.ways[f.Direction], k.changed
-		held := w.held || w.muted && f.greeted
+		held := w.held || w.muted && f.greeted || w.limit > 0 && f.passed >= w.limit
 		if !gone && held {
 			k.held[f.Direction]++
 		}

@@ -42,6 +42,7 @@ type way struct {
 	held  bool
 	muted bool          // held, but only on connections that have completed the NATS handshake
 	delay time.Duration // delay of each byte
+	limit int64         // bytes after which each connection is held; 0: no limit
 	rate  int           // bytes per second for each connection; 0: no limit
 }
 
@@ -88,6 +89,9 @@ func (k *Link) set(change func()) {
 
 // Stall stops forwarding in one direction, also on new connections.
 func (k *Link) Stall(d Direction) { k.set(func() { k.ways[d].held = true }) }
+
+// StallAfter stalls one direction of each connection once about n bytes have passed, until [Link.Heal].
+func (k *Link) StallAfter(d Direction, n int64) { k.set(func() { k.ways[d].limit = n }) }
 
 // Mute stalls what a NATS server sends, except that new connections can complete their handshake.
 func (k *Link) Mute() { k.set(func() { k.ways[ToClient].muted = true }) }

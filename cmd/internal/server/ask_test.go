@@ -1,0 +1,85 @@
+package server
+
+import (
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/clitest"
+)
+
+// TestRedirectGetsNoToken: a server that sends a command elsewhere gets its token, but the other one does not.
+func TestRedirectGetsNoToken(t *testing.T) {
+	t.Parallel()
+	elsewhere := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		t.Errorf("it was asked, with the header %q", r.Header.Get("Authorization"))
+	}))
+	t.Cleanup(elsewhere.Close)
+	s := httptest.NewServer(http.RedirectHandler(elsewhere.URL, http.StatusTemporaryRedirect))
+	t.Cleanup(s.Close)
+	f := httpFlags{HTTP: s.URL, TokenFile: clitest.TempFile(t, "token", "a-token-of-more-than-16-bytes")}
+	if err := askNode(t.Context(), http.MethodGet, f, "/v1/status", nil, nil); err == nil || !strings.Contains(err.Error(), "307 Temporary Redirect; is this a Watchcast node") {
+		t.Errorf("the error is %v", err)
+	}
+}
+
+// TestNearby: an address that stands for all addresses becomes a loopback address.
+func TestNearby(t *testing.T) {
+	for listen, want := range map[string]string{
+		"": "127.0.0.1", "0.0.0.0": "127.0.0.1", "::": "127.0.0.1",
+		"127.0.0.2": "127.0.0.2", "::1": "::1", "n1": "n1", "192.0.2.7": "192.0.2.7",
+	} {
+		if got := dialHost(listen); got != want {
+			t.Errorf("nearby(%q) is %q, want %q", listen, got, want)
+		}
+	}
+	for listen, want := range map[string]string{
+		"nats://0.0.0.0:4222":     "nats://127.0.0.1:4222",
+		"http://[::]:8080":        "http://127.0.0.1:8080",
+		"nats://a:4222,nats://b":  "nats://a:4222,nats://b",
+		"nats://broker.test:4222": "nats://broker.test:4222",
+	} {
+		if got := reachable(listen); got != want {
+			t.Errorf("reachable(%q) is %q, want %q", listen, got, want)
+		}
+	}
+}
+
+// TestHTTPAddress: --http can be an address, a port or a URL, for the node and for the commands that
+// use it.
+func TestHTTPAddress(t *testing.T) {
+	for text, want := range map[string]string{
+		"127.0.0.1:8081":          "http://127.0.0.1:8081/",
+		":8081":                   "http://127.0.0.1:8081/",
+		"8081":                    "http://127.0.0.1:8081/",
+		"http://n1:8081":          "http://n1:8081/",
+		"http://n1":               "http://n1:80/",
+		"https://[fd00::1]:8081/": "https://[fd00::1]:8081/",
+	} {
+		if got, err := (httpFlags{HTTP: text}).url("/"); got != want || err != nil {
+			t.Errorf("%s is asked at %s, %v; want %s", text, got, err, want)
+		}
+		var stdout, stderr strings.Builder
+		f, _, done := parseNode("node", nodeText, []string{"--http", text, "--certs", "dir"}, &stdout, &stderr)
+		if done {
+			t.Fatal(&stderr)
+		}
+		_, host, _ := strings.Cut(strings.TrimSuffix(want, "/"), "://")
+		if text == ":8081" {
+			host = text // the node listens on all addresses
+		}
+		if got := f.config(nil).HTTP; got != host {
+			t.Errorf("with %s the node listens on %s, want %s", text, got, host)
+		}
+	}
+	for _, text := range []string{"n1", "http://", "ftp://n1:80", "http://n1/path", "70000"} {
+		if _, err := (httpFlags{HTTP: text}).url("/"); err == nil || !strings.Contains(err.Error(), "give the host:port") {
+			t.Errorf("%s: %v", text, err)
+		}
+	}
+	if _, said := clitest.MustRun(t, nil, cli.Usage, "--dev", "--http", "https://127.0.0.1:0"); !strings.Contains(said, "there is no certificate; give --certs, or --http-tls-cert") {
+		t.Errorf("https without a certificate: said %q", said)
+	}
+}

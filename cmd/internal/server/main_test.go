@@ -1,0 +1,16 @@
+package server
+
+import (
+	"os"
+	"testing"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/clitest"
+	"github.com/watchcast/watchcast/internal/testing/longtest"
+)
+
+func TestMain(m *testing.M) {
+	clitest.RunAsProgram(func() { cli.Main(Node) })
+	longtest.AtOnce(4)
+	os.Exit(m.Run())
+}

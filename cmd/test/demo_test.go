@@ -1,0 +1,151 @@
+package test
+
+import (
+	"crypto/tls"
+	"regexp"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/nats-io/nats-server/v2/server"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/clitest"
+	"github.com/watchcast/watchcast/internal/testing/freeport"
+	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+)
+
+// nextCount returns the next value of demo.count that w receives.
+func nextCount(t *testing.T, w *witness) int {
+	t.Helper()
+	for ctx := wait.Bounded(t); ; {
+		select {
+		case m := <-w.messages:
+			if m.Subject != "watch.demo.count" {
+				continue
+			}
+			count, err := strconv.Atoi(string(m.Data))
+			if err != nil {
+				t.Fatal(err)
+			}
+			return count
+		case <-ctx.Done():
+			t.Fatal("demo.count does not change")
+		}
+	}
+}
+
+func TestDemo(t *testing.T) {
+	t.Parallel()
+	p := clitest.StartProcess(t, nil, "--dev", "--demo", "--nats", "127.0.0.1:0", "--http", "off")
+	w := newWitness(t, clitest.Dial(t, p.NATSURL()))
+	counts := make(map[string]bool)
+	for ctx := wait.Bounded(t); len(counts) < 2; {
+		select {
+		case m := <-w.messages:
+			if m.Subject == "watch.demo.count" {
+				counts[string(m.Data)] = true
+			}
+		case <-ctx.Done():
+			t.Fatalf("demo.count had only the values %v", counts)
+		}
+	}
+}
+
+// TestDemoCommand: the command in its own process continues after a restart of the node, reports the
+// interruption, and ends on a signal.
+func TestDemoCommand(t *testing.T) {
+	t.Parallel()
+	dir, addr := t.TempDir(), freeport.Address(t)
+	args := []string{"--data", dir, "--nats", addr, "--http", "off"}
+	first := clitest.StartProcess(t, nil, args...)
+	first.AwaitReady()
+	w := newWitness(t, clitest.Dial(t, "nats://"+addr))
+	writer := clitest.StartProcess(t, nil, "demo", "--server", "nats://"+addr)
+	writer.AwaitStdout(`Writing demo\.time, demo\.count and demo\.color every second to nats://` + regexp.QuoteMeta(addr))
+	last := nextCount(t, w)
+	first.Kill()
+
+	second := clitest.StartProcess(t, nil, args...)
+	second.AwaitReady()
+	w = newWitness(t, clitest.ConnectSoon(t, "nats://"+addr))
+	next := nextCount(t, w)
+	for next <= last { // may have been published before the crash, and again after it
+		next = nextCount(t, w)
+	}
+	if following := nextCount(t, w); following != next && following != next+1 {
+		t.Errorf("demo.count goes from %d to %d", next, following)
+	}
+	writer.Signal(syscall.SIGTERM)
+	if code := writer.Wait(); code != cli.OK {
+		t.Errorf("exit code %d", code)
+	}
+	if said := writer.Stderr.String(); !strings.Contains(said, "node demo: disconnected") || !strings.Contains(said, "node demo: reconnected to nats://"+addr) {
+		t.Errorf("said %q", said)
+	}
+}
+
+// TestSubjectRoots: a node with other subject roots prints them at the start, and clients with the same
+// roots reach it.
+func TestSubjectRoots(t *testing.T) {
+	t.Parallel()
+	p := clitest.StartProcess(t, []string{"WATCHCAST_KV_ROOT=team.kv"}, "--dev", "--watch-root", "team.watch", "--nats", "127.0.0.1:0", "--http", "off")
+	p.AwaitStdout(`nats sub -s \S+ team\.watch\.mykey\s+nats req -s \S+ team\.kv\.put\.mykey hello`)
+	events, err := clitest.Dial(t, p.NATSURL()).SubscribeSync("team.watch.demo.count")
+	if err != nil {
+		t.Fatal(err)
+	}
+	clitest.StartProcess(t, nil, "demo", "--server", p.NATSURL(), "--kv-root", "team.kv")
+	if _, err := events.NextMsgWithContext(wait.Bounded(t)); err != nil {
+		t.Error(err)
+	}
+	if _, said := clitest.MustRun(t, nil, cli.Usage, "demo", "--kv-root", "a b"); !strings.HasPrefix(said, `node demo: --kv-root: `) || !strings.Contains(said, `"a b"`) {
+		t.Errorf("said %q", said)
+	}
+}
+
+// TestDemoCommandWithoutNode: the command ends with one line of advice, which has no password, even if
+// the URL is malformed.
+func TestDemoCommandWithoutNode(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		server, want string
+		code         int
+	}{
+		{"nats://user:secret@" + freeport.Address(t), `cannot connect to nats://127\.0\.0\.1:\d+: .*; is a node running there\?`, cli.Failed},
+		{"nats://user:secret@127.0.0.1:4222:bad", `cannot connect to nats://127\.0\.0\.1:4222:bad: invalid port ":bad" after host; is a node running there\?`, cli.Failed},
+		{"", `--server is empty; give the URL of a server; see node demo --help`, cli.Usage},
+	} {
+		if _, said := clitest.MustRun(t, nil, c.code, "demo", "-s", c.server); !regexp.MustCompile(`^node demo: `+c.want+`\n$`).MatchString(said) || strings.Contains(said, "secret") {
+			t.Errorf("%q: said %q", c.server, said)
+		}
+	}
+}
+
+// TestDemoCommandRefused: if a node refuses the credentials or its certificate is not trusted, the line
+// says so.
+func TestDemoCommandRefused(t *testing.T) {
+	t.Parallel()
+	files := certificates(t)
+	file := func(i int) string { _, path, _ := strings.Cut(files[i], "="); return path }
+	pair, err := tls.LoadX509KeyPair(file(0), file(1))
+	if err != nil {
+		t.Fatal(err)
+	}
+	broker, _ := natstest.Serve(t, &server.Options{Username: "user", Password: "right", TLSConfig: &tls.Config{Certificates: []tls.Certificate{pair}}, TLSTimeout: 5})
+	url := "tls://user:wrong@" + broker.Addr().String()
+	for _, c := range []struct {
+		env  []string
+		want string
+	}{
+		{nil, `tls: .*certificate.*; set SSL_CERT_FILE to the file with the server's CA`},
+		{[]string{"SSL_CERT_FILE=" + file(2)}, `Authorization Violation; give user and password in the URL of --server\n$`},
+	} {
+		_, said := clitest.MustRun(t, c.env, cli.Failed, "demo", "-s", url)
+		if !regexp.MustCompile(c.want).MatchString(said) || strings.Count(said, "\n") != 1 || strings.Contains(said, "wrong") {
+			t.Errorf("said %q; want %q", said, c.want)
+		}
+	}
+}

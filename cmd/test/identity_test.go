@@ -1,0 +1,239 @@
+package test
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/clitest"
+	"github.com/watchcast/watchcast/internal/testing/freeport"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats/protocol"
+)
+
+// withFlag returns arguments with another value for a flag.
+func withFlag(args []string, flag, value string) []string {
+	args = slices.Clone(args)
+	args[slices.Index(args, flag)+1] = value
+	return args
+}
+
+// TestOtherClustersDirectory starts a node with the data directory of the node with the same id in
+// another cluster. That has a longer log and a higher term, so Raft alone would replace the data of all
+// others. The node is refused, says why, and ends, and the others continue. With its own directory it
+// takes part again.
+func TestOtherClustersDirectory(t *testing.T) {
+	t.Parallel()
+	other := clitest.StartCluster(t, 3, nil)
+	foreign := clitest.PutSome(t, other.Dial(), "foreign", 100)
+	i := other.Leader()
+	other.Nodes[i].Kill()
+	other.Leader() // in a higher term
+	other.Restart(i)
+	other.StopAll()
+
+	// The same names and addresses.
+	c := &clitest.Cluster{T: t, Env: other.Env, NATS: other.NATS, Nodes: make([]*clitest.Process, 3)}
+	for i := range 3 {
+		c.Dirs = append(c.Dirs, t.TempDir())
+		c.Args = append(c.Args, withFlag(other.Args[i], "--data", c.Dirs[i]))
+		c.Nodes[i] = clitest.StartProcess(t, c.Env, c.Args[i]...)
+	}
+	for _, p := range c.Nodes {
+		p.AwaitReady()
+	}
+	acknowledged := clitest.PutSome(t, c.Dial(), "own", 20)
+	const wrong = 2
+	turnedAway := func(p *clitest.Process) {
+		t.Helper()
+		if code := p.Wait(); code != exitFailed {
+			t.Errorf("exit code %d, want %d", code, exitFailed)
+		}
+		p.WantErrorLine(`^node: data of another cluster: this node belongs to cluster [0-9a-f-]{36}, but its member n[12] to cluster [0-9a-f-]{36}; keep this directory, and start n3 with its directory of that cluster, or with a new one\n$`)
+	}
+
+	c.Nodes[wrong].Signal(os.Interrupt)
+	c.Nodes[wrong].Wait()
+	intruder := clitest.StartProcess(t, c.Env, other.Args[wrong]...)
+	turnedAway(intruder)
+	if said := c.Nodes[0].Stderr.String() + c.Nodes[1].Stderr.String(); !strings.Contains(said, "refused a node of another cluster; start it with the data directory that belongs here") || !strings.Contains(said, "peer=n3") {
+		t.Errorf("the others do not log the refused node:\n%s", said)
+	}
+	for key, revision := range clitest.PutSome(t, c.Dial(), "later", 20) {
+		acknowledged[key] = revision
+	}
+
+	// All start at once, so that the foreign node stands for election, too.
+	for _, i := range []int{0, 1} {
+		c.Nodes[i].Kill()
+	}
+	intruder = clitest.StartProcess(t, c.Env, other.Args[wrong]...)
+	for _, i := range []int{0, 1} {
+		c.Nodes[i] = clitest.StartProcess(t, c.Env, c.Args[i]...)
+	}
+	turnedAway(intruder)
+	for _, i := range []int{0, 1} {
+		c.Nodes[i].AwaitReady()
+	}
+	c.Restart(wrong)
+	for key, revision := range clitest.PutSome(t, c.Dial(), "last", 20) {
+		acknowledged[key] = revision
+	}
+	c.WantAll(acknowledged)
+	conn := c.Dial()
+	for key := range foreign {
+		if reply, err := conn.Request("kv.get."+key, nil, wait.Patience); err != nil || reply.Header.Get("Nats-Service-Error-Code") != "404" {
+			t.Fatalf("%s, of the other cluster, is here: %+v, %v", key, reply, err)
+		}
+	}
+}
+
+// TestSameID starts a second process with the id of a running node, with its own directory and
+// addresses. It is refused, and the cluster continues, even while the first process is stopped.
+func TestSameID(t *testing.T) {
+	t.Parallel()
+	c := clitest.StartCluster(t, 3, nil)
+	acknowledged := clitest.PutSome(t, c.Dial(), "before", 20)
+	args := c.Args[2]
+	for _, flag := range []string{"--data", "--nats", "--raft", "--routes"} {
+		value := t.TempDir()
+		if flag != "--data" {
+			value = freeport.Address(t)
+		}
+		args = withFlag(args, flag, value)
+	}
+	second := clitest.StartProcess(t, c.Env, args...)
+	if code := second.Wait(); code != exitFailed {
+		t.Errorf("exit code %d, want %d", code, exitFailed)
+	}
+	second.WantErrorLine(`^node: another process takes part under this ID, n3, at 127\.0\.0\.1:\d+; stop one of the two, or give it an ID of its own\n$`)
+
+	c.Nodes[2].Kill()
+	c.Restart(2)
+	for key, revision := range clitest.PutSome(t, c.Dial(), "after", 20) {
+		acknowledged[key] = revision
+	}
+	c.WantAll(acknowledged)
+}
+
+// TestCopyBesideTheOriginal starts a copy of the leader's data directory at other addresses, as after somebody has
+// cloned its machine. The copy is refused, and never leads. Both say where the other one is. When the original is
+// gone, the copy takes its place, and then it is the original that is refused.
+func TestCopyBesideTheOriginal(t *testing.T) {
+	t.Parallel()
+	c := clitest.StartCluster(t, 3, nil)
+	acknowledged := clitest.PutSome(t, c.Dial(), "before", 20)
+	i := c.Leader()
+	address := func(args []string) string { return args[slices.Index(args, "--raft")+1] }
+	cloned := filepath.Join(t.TempDir(), "clone")
+	if err := os.CopyFS(cloned, os.DirFS(c.Dirs[i])); err != nil {
+		t.Fatal(err)
+	}
+	original, args := c.Args[i], withFlag(c.Args[i], "--data", cloned)
+	for _, flag := range []string{"--nats", "--raft", "--routes"} {
+		args = withFlag(args, flag, freeport.Address(t))
+	}
+	refused := func(p *clitest.Process, member []string) {
+		t.Helper()
+		if code := p.Wait(); code != exitFailed {
+			t.Errorf("exit code %d, want %d", code, exitFailed)
+		}
+		p.WantErrorLine(fmt.Sprintf(`^node: another process takes part under this ID, n%d, at %s, and one of the two data directories is a copy of the other, as n\d at \S+ reports; stop one of the two; .*\n$`, i+1, address(member)))
+	}
+
+	second := clitest.StartProcess(t, c.Env, args...)
+	refused(second, original)
+	c.Nodes[i].AwaitStderr(`another process runs on a copy of this node's data directory.* address=` + address(args))
+	if strings.Contains(second.Stderr.String(), "msg=leading") {
+		t.Error("the copy has led")
+	}
+
+	c.Nodes[i].Kill()
+	c.Args[i], c.NATS[i] = args, args[slices.Index(args, "--nats")+1]
+	c.Restart(i)
+	wait.Eventually(t, "the cluster adopts the address of the copy", func() bool {
+		return slices.ContainsFunc(c.Nodes, func(p *clitest.Process) bool { return strings.Contains(p.Stderr.String(), "moved to "+address(args)) })
+	})
+	refused(clitest.StartProcess(t, c.Env, original...), args)
+	c.Nodes[i].AwaitStderr(`another process runs on a copy of this node's data directory.* address=` + address(original))
+	for key, revision := range clitest.PutSome(t, c.Dial(), "after", 20) {
+		acknowledged[key] = revision
+	}
+	c.WantAll(acknowledged)
+}
+
+// TestDirectoryOfAnotherNode: a node refuses the data directory of another node. With it, one directory
+// could vote twice.
+func TestDirectoryOfAnotherNode(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	first := clitest.StartProcess(t, nil, clitest.NodeArgs(dir, "--id", "n1")...)
+	first.AwaitReady()
+	first.Signal(os.Interrupt)
+	first.Wait()
+	second := clitest.StartProcess(t, nil, clitest.NodeArgs(dir, "--id", "n2")...)
+	if code := second.Wait(); code != cli.Failed {
+		t.Errorf("exit code %d, want %d", code, cli.Failed)
+	}
+	second.WantErrorLine(`says that this directory belongs to node "n1", not "n2"; give it that ID, or give "n2" a directory of its own`)
+	clitest.StartProcess(t, nil, clitest.NodeArgs(dir, "--id", "n1")...).AwaitReady()
+}
+
+// TestJoinWithOtherClustersDirectory: a node is to join, but its directory has a cluster that it
+// founded alone before it crashed. It is refused with one line, and neither cluster changes.
+func TestJoinWithOtherClustersDirectory(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	args := func(dir, id string) []string { return clitest.NodeArgs(dir, "--id", id, "--raft", freeport.Address(t)) }
+	member := clitest.StartProcess(t, nil, args(t.TempDir(), "n1")...)
+	member.AwaitReady()
+	conn := clitest.Dial(t, member.NATSURL())
+	revision := putKey(t, conn, "k", "v")
+
+	own := args(dir, "n2")
+	loner := clitest.StartProcess(t, nil, own...)
+	loner.AwaitReady()
+	theirs := putKey(t, clitest.Dial(t, loner.NATSURL()), "k", "of another cluster")
+	loner.Kill()
+	if err := os.RemoveAll(filepath.Join(dir, "announced")); err != nil { // as after an earlier crash
+		t.Fatal(err)
+	}
+	p := clitest.StartProcess(t, nil, append(own, "--join", "http://"+member.HTTPAddr())...)
+	if code := p.Wait(); code != cli.Failed {
+		t.Errorf("exit code %d, want %d", code, cli.Failed)
+	}
+	p.WantErrorLine(`^node: cannot join http://\S+: node: data of another cluster: .* has data of cluster [0-9a-f-]{36}, and the cluster to join is [0-9a-f-]{36}; give a new DataDir \(--data\) to join it, or leave out Join \(--join\)\n$`)
+
+	wantKey(t, conn, "k", "v", revision)
+	if code, said, wrong := clitest.Run(t, "members", "--http", member.HTTPAddr()); code != cli.OK || strings.Contains(said, "n2") {
+		t.Errorf("members: exit code %d, %q %q; want n1 alone", code, said, wrong)
+	}
+	again := clitest.StartProcess(t, nil, own...)
+	again.AwaitReady()
+	wantKey(t, clitest.Dial(t, again.NATSURL()), "k", "of another cluster", theirs)
+}
+
+// TestSecondProcess: only one process can use a directory. The second one is refused, and does not
+// disturb the first.
+func TestSecondProcess(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	first := clitest.StartProcess(t, nil, clitest.NodeArgs(dir)...)
+	first.AwaitReady()
+	second := clitest.StartProcess(t, nil, clitest.NodeArgs(dir)...)
+	if code := second.Wait(); code != cli.Failed {
+		t.Errorf("exit code %d, want %d", code, cli.Failed)
+	}
+	if said := second.Stderr.String(); !regexp.MustCompile(`^node: data directory .*another process is using it; stop that one.*\n$`).MatchString(said) {
+		t.Errorf("said %q", said)
+	}
+	reply, err := clitest.Dial(t, first.NATSURL()).Request("kv.put.k", []byte("v"), wait.Patience)
+	if err != nil || reply.Header.Get(protocol.HeaderRev) == "" {
+		t.Fatalf("the first process does not go on: %v", err)
+	}
+}

@@ -1,0 +1,35 @@
+package test
+
+import (
+	"bytes"
+	"os"
+	"testing"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/clitest"
+	"github.com/watchcast/watchcast/cmd/internal/server"
+	"github.com/watchcast/watchcast/internal/testing/longtest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+)
+
+func TestMain(m *testing.M) {
+	clitest.RunAsProgram(func() {
+		useTestDNS()
+		cli.Main(server.Node)
+	})
+	os.Setenv("WATCHCAST_HEALTH_TIMEOUT", wait.Patience.String()) // the default is too short for a busy machine
+	longtest.AtOnce(4)
+	os.Exit(m.Run())
+}
+
+// exitFailed is the exit code of a node that has shut down because it cannot continue.
+const exitFailed = 3
+
+// call runs a command in the process of the test, and returns its exit code and output. That costs much
+// less than a process for it. A command that needs environment variables or signals needs the process.
+func call(t *testing.T, args ...string) (code int, stdout, stderr string) {
+	t.Helper()
+	var out, errs bytes.Buffer
+	code = server.Node(wait.Bounded(t), args, &out, &errs)
+	return code, out.String(), errs.String()
+}

@@ -1,0 +1,71 @@
+package test
+
+import (
+	"net"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"testing"
+	"time"
+
+	"github.com/watchcast/watchcast/cmd/internal/clitest"
+	"github.com/watchcast/watchcast/internal/testing/freeport"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+)
+
+// TestSupervisorIsTold: a node tells systemd that it has started, even while it waits for the other
+// founders. systemd may start those after it.
+func TestSupervisorIsTold(t *testing.T) {
+	t.Parallel()
+	dir, err := os.MkdirTemp("", "notify") // the path of a socket must be short
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { os.RemoveAll(dir) })
+	socket := filepath.Join(dir, "s")
+	systemd, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: socket, Net: "unixgram"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { systemd.Close() })
+	n1, n2 := freeport.Address(t), freeport.Address(t)
+	p := clitest.StartProcess(t, []string{"NOTIFY_SOCKET=" + socket}, clitest.NodeArgs(t.TempDir(), "--id=n1", "--raft="+n1, "--peers=n1="+n1+",n2="+n2)...)
+	if err := systemd.SetReadDeadline(time.Now().Add(wait.Patience)); err != nil {
+		t.Fatal(err)
+	}
+	said := make([]byte, 100)
+	n, err := systemd.Read(said)
+	if err != nil || string(said[:n]) != "READY=1" {
+		t.Fatalf("systemd received %q, %v", said[:n], err)
+	}
+	if out := p.Stdout.String(); out != "" {
+		t.Fatalf("the node has a leader without the other founder: %s", out)
+	}
+}
+
+// TestServiceTellsCrashFromSettings: the unit does not start a node with wrong settings again, but one that has
+// crashed. Go programs crash with exit code 2.
+func TestServiceTellsCrashFromSettings(t *testing.T) {
+	t.Parallel()
+	unit, err := os.ReadFile("../../deploy/watchcast.service")
+	if err != nil {
+		t.Fatal(err)
+	}
+	setting := func(name string) string {
+		found := regexp.MustCompile("(?m)^" + name + "=(.*)$").FindSubmatch(unit)
+		if found == nil {
+			t.Fatalf("the unit has no %s", name)
+		}
+		return string(found[1])
+	}
+	ends := setting("RestartPreventExitStatus")
+	for _, args := range [][]string{{"--natz=x"}, {"--dev", "--nats=nowhere"}} {
+		if code := clitest.StartProcess(t, []string{setting("Environment")}, args...).Wait(); strconv.Itoa(code) != ends || code == 2 {
+			t.Errorf("%s: exit code %d; the unit has %s", args, code, ends)
+		}
+		if code := clitest.StartProcess(t, nil, args...).Wait(); code != 2 {
+			t.Errorf("%s: exit code %d without the unit", args, code)
+		}
+	}
+}
