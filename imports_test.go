@@ -33,7 +33,7 @@ var layers = []string{
 	"node raftwatch",
 
 	// The commands.
-	"cmd/internal/child cmd/internal/cli cmd/internal/document",
+	"cmd/internal/child cmd/internal/cli cmd/internal/document cmd/internal/linediff",
 	"cmd/internal/keyfile",
 	"cmd/internal/connect",
 	"cmd/internal/follow cmd/internal/hook",

@@ -38,7 +38,8 @@ func (s *store) apply(l *raft.Log, events []*fanout.Event) ([]*fanout.Event, Res
 		}
 	}
 	before := len(events)
-	events, err = s.command(&c, events, moment{l.Index, stamp(l.AppendedAt)})
+	events, err = s.command(&c, events, moment{l.Index, stamp(l.AppendedAt), c.Author.intern()})
+	s.history.evict()
 	r := Result{Revision: l.Index, Err: err}
 	if len(events) == before+1 {
 		r.PrevRevision = events[before].PrevRevision
@@ -71,6 +72,8 @@ func (s *store) command(c *Command, events []*fanout.Event, at moment) ([]*fanou
 	case CommandInit:
 		if !s.initialized() {
 			s.cluster = c.Cluster
+			s.upgrade(c.Needs())
+			s.history.limits = c.History
 		}
 		return events, nil
 	case CommandExpire:
@@ -82,7 +85,11 @@ func (s *store) command(c *Command, events []*fanout.Event, at moment) ([]*fanou
 	if err := s.checkFormat(c); err != nil {
 		return events, err
 	}
-	if err := c.Check(s.cluster); err != nil {
+	if c.Op == CommandHistory {
+		s.history.setLimits(c.History, at.revision, &s.entries.tree)
+		return events, nil
+	}
+	if err := c.checkOperation(s.cluster); err != nil {
 		return events, err
 	}
 	if c.Op == CommandBatch {

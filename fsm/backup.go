@@ -131,6 +131,23 @@ func (b *Backup) Upgrade(format int) {
 	b.state = &upgraded
 }
 
+// HistoryLimits returns the limits of the history in the backup.
+func (b *Backup) HistoryLimits() HistoryLimits { return b.state.history.limits }
+
+// SetHistoryLimits applies the limits of the cluster that restores the backup, and drops the versions that
+// exceed them. If the backup has no history, a new one begins at its revision.
+func (b *Backup) SetHistoryLimits(limits HistoryLimits) error {
+	if err := limits.Check(); err != nil || limits == b.HistoryLimits() {
+		return err
+	}
+	limited := *b.state
+	h := limited.history.rebuild()
+	h.setLimits(limits, limited.revision, &limited.entries.tree)
+	limited.history, limited.format = h.copy(), max(limited.format, HistoryFormat)
+	b.state = &limited
+	return nil
+}
+
 // countingWriter counts the bytes written.
 type countingWriter struct {
 	out io.Writer

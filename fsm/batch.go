@@ -46,6 +46,8 @@ func parseBatch(data []byte) (batch []Command, err error) {
 		switch err := c.parseMessage(message); {
 		case err != nil:
 			return nil, fmt.Errorf("command %d of the batch: %w", len(batch), err)
+		case c.Author.Name != "":
+			return nil, fmt.Errorf("command %d of the batch has its own author", len(batch))
 		case !c.Op.inBatch():
 			return nil, fmt.Errorf("command %d of the batch: operation %d is not allowed in a batch", len(batch), c.Op)
 		}

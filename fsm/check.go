@@ -8,9 +8,18 @@ import (
 )
 
 // Check returns an error if an operation on a key or a batch would be refused in any state. It wraps
-// [fanout.ErrBadKey], [ErrBadBatch], [ErrBadTTL], [ErrBadRequestID] or [ErrValueTooLarge]. The
+// [fanout.ErrBadKey], [ErrBadBatch], [ErrBadTTL], [ErrBadRequestID], [ErrBadAuthor] or [ErrValueTooLarge]. The
 // stamp is not checked. Replicas make the same checks when they apply the command.
 func (c Command) Check(cluster Cluster) error {
+	if err := c.Author.check(); err != nil {
+		return err
+	}
+	return c.checkOperation(cluster)
+}
+
+// checkOperation is Check without the author's characters. Which ones are printable depends on the Go
+// version, so replicas must not decide by it.
+func (c *Command) checkOperation(cluster Cluster) error {
 	if n := len(c.RequestID); n > MaxRequestIDBytes {
 		return fmt.Errorf("%w: it has %d bytes; give 1 to %d", ErrBadRequestID, n, MaxRequestIDBytes)
 	}
@@ -40,6 +49,9 @@ func (c Command) checkPart() error {
 	if c.TTL != 0 && !c.Op.has(fieldTTL) {
 		return fmt.Errorf("%w: only a put or a renewal can have one", ErrBadTTL)
 	}
+	if c.Purge && c.Op != CommandDelete {
+		return fmt.Errorf("%w: only a delete can purge", fanout.ErrBadOption)
+	}
 	if c.TTL == 0 && c.Op == CommandRenew {
 		return fmt.Errorf("%w: a renewal needs one", ErrBadTTL)
 	}
@@ -50,6 +62,8 @@ func (c Command) checkBatch(cluster Cluster) error {
 	switch n := len(c.Batch); {
 	case n == 0 || n > MaxBatch:
 		return fmt.Errorf("%w: it has %d operations; give 1 to %d", ErrBadBatch, n, MaxBatch)
+	case c.Purge:
+		return fmt.Errorf("%w: a batch as a whole cannot purge; set that on its deletes", ErrBadBatch)
 	case c.IfRevision != nil || c.TTL != 0:
 		return fmt.Errorf("%w: a batch as a whole has no condition or time to live; give them to its operations", ErrBadBatch)
 	}
@@ -64,6 +78,9 @@ func (c Command) checkBatch(cluster Cluster) error {
 		}
 		if part.RequestID != "" {
 			return fmt.Errorf("%w: the operation on key %q has a request id; give it to the batch", ErrBadBatch, part.Key)
+		}
+		if part.Author.Name != "" {
+			return fmt.Errorf("%w: the operation on key %q has an author; set it on the batch", ErrBadBatch, part.Key)
 		}
 		if _, twice := keys[part.Key]; twice {
 			return fmt.Errorf("%w: key %q occurs twice; give each key once", ErrBadBatch, part.Key)

@@ -32,6 +32,9 @@ const (
 	CommandRenew CommandOp = 7
 	// CommandCheck is a condition on a key that a batch does not write. It needs [RenewFormat].
 	CommandCheck CommandOp = 8
+	// CommandHistory sets the limits of the history, or turns it off and drops all versions. It makes no
+	// event, and needs [HistoryFormat].
+	CommandHistory CommandOp = 9
 )
 
 // Limits of the fields of [Cluster].
@@ -88,6 +91,14 @@ type Command struct {
 	// Batch holds the operations of a batch, 1 to MaxBatch, with different keys. Their
 	// conditions apply to the state before the batch.
 	Batch []Command
+	// Author is recorded in the history for a put, delete or batch. In a batch, only the batch itself has
+	// one. It needs [HistoryFormat].
+	Author Author
+	// Purge makes a delete also drop the key's history. It then succeeds for a key that is already deleted
+	// but still has versions. It needs [HistoryFormat].
+	Purge bool
+	// History holds the limits of a CommandHistory. In an init it starts the cluster in [HistoryFormat].
+	History HistoryLimits
 }
 
 // The encoding: one byte with the version, then a message in the protobuf wire format with these
@@ -107,12 +118,22 @@ const (
 	fieldTTL        protowire.Number = 10 // varint, nanoseconds, not 0
 	fieldRequestID  protowire.Number = 11 // bytes, not empty
 	fieldFormat     protowire.Number = 12 // varint
+	fieldAuthor     protowire.Number = 13 // bytes, not empty
+	fieldVerified   protowire.Number = 14 // varint, 1: with 13
+	fieldPurge      protowire.Number = 15 // varint, 1
+	fieldVersions   protowire.Number = 16 // varint, not 0: of the history's limits
+	fieldMaxBytes   protowire.Number = 17 // varint, not 0: with 16
 
-	lastField = fieldFormat
+	lastField = fieldMaxBytes
 )
 
 // stamped are the fields of a command that may have a stamp and a request id.
 var stamped = setOf(fieldTerm, fieldTime, fieldRequestID)
+
+var (
+	authored      = setOf(fieldAuthor, fieldVerified)
+	historyFields = setOf(fieldVersions, fieldMaxBytes)
+)
 
 // commandFields lists the fields of each operation, and the [Format] that a cluster needs for it. Those with a key may be
 // in a batch.
@@ -120,14 +141,15 @@ var commandFields = [...]struct {
 	required, optional fieldSet
 	format             int
 }{
-	CommandInit:    {setOf(fieldOp, fieldClusterID, fieldMaxValue), 0, FirstFormat},
-	CommandPut:     {setOf(fieldOp, fieldKey, fieldValue), setOf(fieldIfRevision, fieldTTL) | stamped, FirstFormat},
-	CommandDelete:  {setOf(fieldOp, fieldKey), setOf(fieldIfRevision) | stamped, FirstFormat},
-	CommandBatch:   {setOf(fieldOp, fieldBatch), stamped, FirstFormat},
+	CommandInit:    {setOf(fieldOp, fieldClusterID, fieldMaxValue), historyFields, FirstFormat},
+	CommandPut:     {setOf(fieldOp, fieldKey, fieldValue), setOf(fieldIfRevision, fieldTTL) | stamped | authored, FirstFormat},
+	CommandDelete:  {setOf(fieldOp, fieldKey), setOf(fieldIfRevision, fieldPurge) | stamped | authored, FirstFormat},
+	CommandBatch:   {setOf(fieldOp, fieldBatch), stamped | authored, FirstFormat},
 	CommandExpire:  {setOf(fieldOp, fieldTerm, fieldTime), 0, FirstFormat},
 	CommandUpgrade: {setOf(fieldOp, fieldFormat), 0, FirstFormat},
 	CommandRenew:   {setOf(fieldOp, fieldKey, fieldTTL), setOf(fieldIfRevision) | stamped, RenewFormat},
 	CommandCheck:   {setOf(fieldOp, fieldKey, fieldIfRevision), 0, RenewFormat},
+	CommandHistory: {setOf(fieldOp), historyFields, HistoryFormat},
 }
 
 // has reports whether commands with this operation can have a field.
@@ -156,6 +178,9 @@ func (c *Command) encodedSize() int {
 	}
 	if c.TTL != 0 {
 		n += sizeUint(fieldTTL, uint64(c.TTL))
+	}
+	if c.Author.Name != "" {
+		n += sizeBytes(fieldAuthor, len(c.Author.Name)) + sizeUint(fieldVerified, 1)
 	}
 	if len(c.Batch) > 0 {
 		n += sizeBytes(fieldBatch, batchSize(c.Batch))
@@ -199,6 +224,14 @@ func (c Command) appendMessage(dst []byte) []byte {
 	}
 	if c.Op.has(fieldFormat) {
 		dst = appendUint(dst, fieldFormat, uint64(c.Format))
+	}
+	if c.Op.has(fieldAuthor) {
+		dst = c.Author.append(dst, fieldAuthor)
+	}
+	dst = appendFlag(dst, fieldPurge, c.Purge && c.Op.has(fieldPurge))
+	if c.Op.has(fieldVersions) {
+		dst = appendUnless0(dst, fieldVersions, uint64(c.History.Versions))
+		dst = appendUnless0(dst, fieldMaxBytes, uint64(c.History.MaxBytes))
 	}
 	return dst
 }
@@ -246,6 +279,7 @@ func (c *Command) parseVersion(data []byte) error {
 func (c *Command) parseMessage(data []byte) error {
 	var (
 		op, revision, limit, format uint64
+		versions, maxBytes          uint64
 		id, batch                   []byte
 		err                         error
 	)
@@ -276,6 +310,16 @@ func (c *Command) parseMessage(data []byte) error {
 			c.RequestID = string(f.bytes())
 		case fieldFormat:
 			format = f.uint()
+		case fieldAuthor:
+			c.Author.Name = string(f.bytes())
+		case fieldVerified:
+			c.Author.Verified = f.flag()
+		case fieldPurge:
+			c.Purge = f.flag()
+		case fieldVersions:
+			versions = f.notZero()
+		case fieldMaxBytes:
+			maxBytes = f.notZero()
 		default:
 			f.skip()
 		}
@@ -298,6 +342,12 @@ func (c *Command) parseMessage(data []byte) error {
 	}
 	if f.seen.has(fieldIfRevision) {
 		c.IfRevision = new(revision)
+	}
+	if err := c.Author.checkEncoding(f.seen, fieldAuthor); err != nil {
+		return err
+	}
+	if c.History, err = newHistoryLimits(versions, maxBytes); err != nil {
+		return err
 	}
 	switch c.Op {
 	case CommandInit:

@@ -34,6 +34,11 @@
 // Replicas with the same state write the same snapshot, byte for byte. Limits that decide whether a
 // command is refused are constants of the program or of the cluster, never options of a node.
 //
+// # History
+//
+// With [HistoryLimits] set, the store keeps the replaced values of keys without a TTL, and who changed them.
+// See [FSM.History] and [FSM.GetAt]. Versions are part of the state, so they are in snapshots and backups.
+//
 // # Failure
 //
 // A command that cannot be carried out changes nothing and returns an error in its [Result], the

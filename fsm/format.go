@@ -2,17 +2,20 @@ package fsm
 
 import "fmt"
 
-// Formats of the log and of snapshots. A cluster begins with [FirstFormat]. CommandUpgrade moves it to a later
-// one, and nothing moves it back. A program that does not know a format stops when it meets one of its entries or
+// Formats of the log and of snapshots. A cluster begins with [FirstFormat], or with [HistoryFormat] if its
+// CommandInit enables history. CommandUpgrade moves it to a later one, and nothing moves it back.
+// A program that does not know a format stops when it meets one of its entries or
 // snapshots. So a leader proposes the upgrade only when all members know the format, and before that no command
 // which needs it. Until then, every member can be replaced by the older program.
 const (
 	FirstFormat = 1 // of releases 704ce69 and 979dd27
 	// RenewFormat adds CommandRenew and CommandCheck.
 	RenewFormat = 2
+	// HistoryFormat adds CommandHistory, authors and purges, and versions in snapshots.
+	HistoryFormat = 3
 
 	// Format is the latest format that this program knows.
-	Format = RenewFormat
+	Format = HistoryFormat
 )
 
 // Needs returns the format in which a cluster must be for the command.
@@ -20,6 +23,9 @@ func (c Command) Needs() int {
 	format := FirstFormat
 	if int(c.Op) < len(commandFields) {
 		format = max(format, commandFields[c.Op].format)
+	}
+	if c.Author.Name != "" || c.Purge || c.History.Enabled() {
+		format = max(format, HistoryFormat)
 	}
 	for _, part := range c.Batch {
 		format = max(format, part.Needs())

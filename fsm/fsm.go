@@ -39,6 +39,8 @@ type FSM struct {
 
 	cluster atomic.Pointer[Cluster] // copy of store.cluster; nil before Init
 
+	historyLimits atomic.Pointer[HistoryLimits] // copy of store.history.limits; nil until history is first enabled
+
 	replaced atomic.Uint64 // result of Replaced
 	size     atomic.Int64  // copy of store.size
 
@@ -121,6 +123,14 @@ func (f *FSM) noteCluster() {
 	f.cluster.Store(c)
 }
 
+// noteSize updates the copies that [FSM.Size] and [FSM.HistoryLimits] return. The caller holds mu.
+func (f *FSM) noteSize() {
+	f.size.Store(f.store.size())
+	if limits := f.store.history.limits; limits != f.HistoryLimits() {
+		f.historyLimits.Store(new(limits))
+	}
+}
+
 // Apply applies one log entry as [FSM.ApplyBatch] does.
 func (f *FSM) Apply(l *raft.Log) any {
 	return f.ApplyBatch([]*raft.Log{l})[0]
@@ -162,7 +172,7 @@ func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 	if f.cluster.Load() == nil {
 		f.noteCluster()
 	}
-	f.size.Store(f.store.size())
+	f.noteSize()
 	f.mu.Unlock()
 	f.replaced.Add(replaced)
 	switch {
@@ -215,6 +225,7 @@ func (f *FSM) Snapshot() (raft.FSMSnapshot, error) {
 		tombstones: f.store.tombstones.clone(),
 		requests:   f.store.requests.clone(),
 		floor:      f.store.floor,
+		history:    f.store.history.copy(),
 	}, nil
 }
 
@@ -236,7 +247,7 @@ func (f *FSM) Restore(r io.ReadCloser) error {
 	f.lock()
 	before := f.store.revision
 	f.store = s
-	f.size.Store(s.size())
+	f.noteSize()
 	f.noteCluster()
 	f.mu.Unlock()
 	if f.ring != nil {

@@ -14,6 +14,9 @@ var ErrQuotaExceeded = kverr.New("fsm: the store is full", kverr.ErrQuotaExceede
 // rejects a command or a snapshot for its size, so replicas with different limits cannot diverge, and
 // existing data always loads.
 //
+// The history counts with its whole budget, whether or not it is full. Replacing or deleting a value, which
+// moves it to the history, therefore never needs room, and a delete frees room immediately.
+//
 // Writes in flight may fail or commit in any order, so each of their keys counts with the largest size
 // that it can reach. Any goroutine may use a Quota.
 type Quota struct {
@@ -55,7 +58,7 @@ func (q *Quota) Reserve(c Command) (Reservation, error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	// Far from the limit there is no need to lock the store and look up what c replaces.
-	if q.fsm.Size()+q.reserved+total > q.limit {
+	if q.fsm.Size()+q.fsm.HistoryLimits().MaxBytes+q.reserved+total > q.limit {
 		if err := q.check(&c); err != nil {
 			return Reservation{}, err
 		}
@@ -90,16 +93,20 @@ func (q *Quota) check(c *Command) error {
 	if growth <= 0 {
 		return nil
 	}
-	used := s.size()
+	used := s.entries.bytes + s.history.limits.MaxBytes
 	if used+growth <= q.limit {
 		for key, k := range q.inFlight {
 			used += max(0, k.size-s.keySize(key))
 		}
 	}
-	if used+growth > q.limit {
-		return fmt.Errorf("%w: %d of %d bytes are in use, and the write needs %d more", ErrQuotaExceeded, used, q.limit, growth)
+	if used+growth <= q.limit {
+		return nil
 	}
-	return nil
+	err := fmt.Errorf("%w: %d of %d bytes are in use, and the write needs %d more", ErrQuotaExceeded, used, q.limit, growth)
+	if budget := s.history.limits.MaxBytes; budget > 0 {
+		return fmt.Errorf("%w (%d are reserved for history)", err, budget)
+	}
+	return err
 }
 
 // Release ends the reservation. Call it once, after the command has been applied or has failed. It does

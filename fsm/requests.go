@@ -28,9 +28,10 @@ type request struct {
 	Result
 }
 
-// checksum returns a checksum of the command without its stamp, to recognize a repeated request.
+// checksum returns a checksum of the command without its stamp and author, to recognize a retry, which
+// may come from another process.
 func (c Command) checksum() uint32 {
-	c.Stamp = Stamp{}
+	c.Stamp, c.Author = Stamp{}, Author{}
 	return crc32.Checksum(c.Append(nil), castagnoli)
 }
 

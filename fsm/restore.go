@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/authorname"
 )
 
 // readSnapshot reads and checks a whole snapshot. The error wraps [ErrCorruptSnapshot], or is that
@@ -31,6 +32,7 @@ func (r *snapshotReader) readAll() (*store, error) {
 	newer, isNewer := errors.AsType[*NewerError](err)
 	switch {
 	case err == nil:
+		r.store.history = r.history.rebuild()
 		return r.store, nil
 	case isNewer:
 		return nil, newer
@@ -58,6 +60,10 @@ type snapshotReader struct {
 	lastTomb  tombstone        // the last tombstone
 	tombCount uint64
 	lastReq   *request // the last request
+
+	history       historyCopy
+	lastVersioned string // key of the last version
+	versionCount  uint64
 }
 
 // recordOverhead is the maximum size of a record without its keys, values and ids.
@@ -81,6 +87,8 @@ func (r *snapshotReader) read() error {
 			err = r.tombstone(f)
 		case recordRequest:
 			err = r.request(f)
+		case recordVersion:
+			err = r.version(f)
 		case recordTrailer:
 			err = r.trailer(f)
 		}
@@ -125,7 +133,7 @@ func (r *snapshotReader) record() error {
 	switch {
 	case typ != protowire.BytesType || n != protowire.SizeTag(kind) || m != protowire.SizeVarint(size):
 		return errors.New("no record begins here")
-	case r.kind == 0 && kind != recordHeader, r.kind > 0 && kind < max(r.kind, recordEntry), kind > recordTrailer:
+	case r.kind == 0 && kind != recordHeader, r.kind > 0 && slices.Index(recordOrder, kind) < max(slices.Index(recordOrder, r.kind), 1):
 		return fmt.Errorf("a record of kind %d cannot follow one of kind %d", kind, r.kind)
 	}
 	if limit := r.limit(kind); size > limit {
@@ -153,9 +161,11 @@ func (r *snapshotReader) headError(n int, end error) error {
 func (r *snapshotReader) limit(kind protowire.Number) uint64 {
 	switch kind {
 	case recordHeader:
-		return recordOverhead + MaxClusterIDBytes
+		return 2*recordOverhead + MaxClusterIDBytes
 	case recordEntry:
-		return recordOverhead + fanout.MaxKeyBytes + uint64(r.store.cluster.MaxValueBytes)
+		return recordOverhead + fanout.MaxKeyBytes + authorname.MaxBytes + uint64(r.store.cluster.MaxValueBytes)
+	case recordVersion: // it may come from the backup of a cluster with a higher limit for values
+		return recordOverhead + fanout.MaxKeyBytes + authorname.MaxBytes + MaxValueLimit
 	case recordTombstone:
 		return recordOverhead + fanout.MaxKeyBytes
 	case recordRequest:
@@ -192,9 +202,9 @@ func (r *snapshotReader) readBytes(n int) ([]byte, error) {
 
 func (r *snapshotReader) header(f *fields) error {
 	var (
-		id    []byte
-		limit uint64
-		s     = r.store
+		id                        []byte
+		limit, versions, maxBytes uint64
+		s                         = r.store
 	)
 	for f.next() {
 		switch f.num {
@@ -210,6 +220,12 @@ func (r *snapshotReader) header(f *fields) error {
 			s.time = time.Duration(f.notZero())
 		case headerFloor:
 			s.floor = f.uint()
+		case headerVersions:
+			versions = f.notZero()
+		case headerMaxBytes:
+			maxBytes = f.notZero()
+		case headerHistoryFloor:
+			r.history.floor = f.notZero()
 		default:
 			f.unknown()
 		}
@@ -220,10 +236,18 @@ func (r *snapshotReader) header(f *fields) error {
 		required |= cluster
 		optional |= setOf(headerTime)
 	}
+	if f.seen&cluster != 0 && f.seen.has(headerVersions) && s.format >= HistoryFormat {
+		optional |= setOf(headerVersions, headerMaxBytes, headerHistoryFloor)
+	}
 	err := f.finish(required, optional)
+	if err == nil {
+		r.history.limits, err = newHistoryLimits(versions, maxBytes)
+	}
 	switch {
 	case err != nil:
 		return err
+	case r.history.floor > s.revision:
+		return fmt.Errorf("its history begins at revision %d, after its own, %d", r.history.floor, s.revision)
 	case !f.seen.has(headerFloor):
 		s.floor = s.revision
 	case s.floor >= s.revision:
@@ -238,53 +262,6 @@ func (r *snapshotReader) header(f *fields) error {
 	case s.tombstones.deletes > 0:
 		return errNoCluster
 	}
-	return nil
-}
-
-func (r *snapshotReader) entry(f *fields) error {
-	var (
-		e   Entry
-		key []byte
-		val []byte
-	)
-	for f.next() {
-		switch f.num {
-		case entryKey:
-			key = f.bytes()
-		case entryValue:
-			val = f.bytes()
-		case entryRevision:
-			e.Revision = f.uint()
-		case entryTime:
-			e.Time = time.Unix(0, int64(f.fixed())).UTC()
-		case entryExpires:
-			e.Expires = time.Duration(f.notZero())
-		default:
-			f.unknown()
-		}
-	}
-	if err := f.finish(setOf(entryKey, entryValue, entryRevision), setOf(entryTime, entryExpires)); err != nil {
-		return err
-	}
-	e.Key = string(key)
-	if err := r.checkChange(e.Key, e.Revision); err != nil {
-		return err
-	}
-	switch limit := r.store.cluster.MaxValueBytes; {
-	case len(val) > limit:
-		return fmt.Errorf("a value has %d bytes; the limit is %d", len(val), limit)
-	case e.Key <= r.lastKey:
-		return fmt.Errorf("key %q follows %q", e.Key, r.lastKey)
-	case e.Expires < 0 || e.Expires > r.store.time+MaxTTL:
-		return fmt.Errorf("key %q expires at %d ns; the time of the snapshot is %d ns", e.Key, uint64(e.Expires), r.store.time)
-	}
-	if !r.keysOnly {
-		e.Value = make([]byte, len(val))
-		copy(e.Value, val)
-	}
-	r.lastKey = e.Key
-	r.store.entries.set(&e)
-	r.store.deadlines.move(e.Key, 0, e.Expires)
 	return nil
 }
 
@@ -336,7 +313,7 @@ func (r *snapshotReader) checkChange(key string, revision uint64) error {
 }
 
 func (r *snapshotReader) trailer(f *fields) error {
-	var entries, tombstones, requests uint64
+	var entries, tombstones, requests, versions uint64
 	for f.next() {
 		switch f.num {
 		case trailerEntries:
@@ -345,12 +322,17 @@ func (r *snapshotReader) trailer(f *fields) error {
 			tombstones = f.uint()
 		case trailerRequests:
 			requests = f.uint()
+		case trailerVersions:
+			versions = f.notZero()
 		default:
 			f.unknown()
 		}
 	}
-	if err := f.finish(setOf(trailerEntries, trailerTombstones, trailerRequests), 0); err != nil {
+	if err := f.finish(setOf(trailerEntries, trailerTombstones, trailerRequests), setOf(trailerVersions)); err != nil {
 		return err
+	}
+	if versions != r.versionCount {
+		return fmt.Errorf("it counts %d versions; there are %d", versions, r.versionCount)
 	}
 	haveEntries, haveRequests := uint64(r.store.entries.Len()), uint64(len(r.store.requests.list))
 	if entries != haveEntries || tombstones != r.tombCount || requests != haveRequests {

@@ -20,7 +20,7 @@ func (e *Entry) size() int64 {
 }
 
 // size returns the size of the store in bytes.
-func (s *store) size() int64 { return s.entries.bytes }
+func (s *store) size() int64 { return s.entries.bytes + s.history.bytes }
 
 // keySize returns what key counts toward the size of the store, or 0 if it does not exist.
 func (s *store) keySize(key string) int64 { return s.entries.Get(key).size() }
@@ -41,6 +41,6 @@ func (c *Command) keySizes(yield func(key string, size int64) bool) {
 	}
 }
 
-// Size returns the size of the store in bytes: its keys and values, plus 200 bytes per key. It is the
-// same on all replicas at the same revision. Any goroutine may call it; it never blocks.
+// Size returns the size of the store in bytes: its keys and values and their versions in the history, plus
+// 200 bytes for each. It is the same on all replicas at the same revision. Any goroutine may call it; it never blocks.
 func (f *FSM) Size() int64 { return f.size.Load() }

@@ -20,6 +20,7 @@ import (
 //	2  entry      message  each key that exists, keys ascending
 //	3  tombstone  message  each that is kept, sequence numbers ascending
 //	4  request    message  each that is kept, revisions ascending
+//	7  version    message  each in the history, keys and then revisions ascending
 //	5  trailer    message  once
 //	6  checksum   fixed32  once: CRC-32C of every byte before its value
 //
@@ -32,11 +33,20 @@ import (
 //	           5 time varint          of the cluster, nanoseconds; absent if 0
 //	           6 floor varint         lowest revision since which changes are
 //	                                  known; absent if it is the revision
+//	           7 versions varint      limit per key; absent if history is off
+//	           8 max bytes varint     limit of the history; with 7
+//	           9 history floor varint absent if 0
 //	entry      1 key bytes
 //	           2 value bytes
 //	           3 revision varint
 //	           4 time sfixed64        nanoseconds since 1970; absent if unknown
 //	           5 expires varint       time of the cluster; absent if it does not
+//	           6 author bytes         absent if unknown
+//	           7 verified varint      1 or absent
+//	version    1 to 4, 6, 7           as in an entry
+//	           8 kind varint          VersionKind; absent for a put
+//	           9 added varint         revision at which it entered the history
+//	           10 truncated varint    1 in the first version of a key that lost earlier ones
 //	tombstone  1 key bytes
 //	           2 revision varint
 //	           3 sequence varint      counts deletes, from 0
@@ -50,13 +60,14 @@ import (
 //	trailer    1 entries varint       how many
 //	           2 tombstones varint    how many
 //	           3 requests varint      how many
+//	           4 versions varint      how many; absent if 0
 //
 // Equal states give equal bytes, because the order is fixed and every value has one encoding.
 //
 // Early versions of the program wrote no floor. This is read correctly: no changes before the
 // snapshot are known.
 //
-// The version is the [Format] of the cluster. The later ones have the same records.
+// The version is the [Format] of the cluster. Authors and everything about history need [HistoryFormat].
 const snapshotMagic = "WCASTFSM"
 
 const (
@@ -66,19 +77,25 @@ const (
 	recordRequest   protowire.Number = 4
 	recordTrailer   protowire.Number = 5
 	recordChecksum  protowire.Number = 6
+	recordVersion   protowire.Number = 7
 
-	headerRevision  protowire.Number = 1
-	headerDeletes   protowire.Number = 2
-	headerClusterID protowire.Number = 3
-	headerMaxValue  protowire.Number = 4
-	headerTime      protowire.Number = 5
-	headerFloor     protowire.Number = 6
+	headerRevision     protowire.Number = 1
+	headerDeletes      protowire.Number = 2
+	headerClusterID    protowire.Number = 3
+	headerMaxValue     protowire.Number = 4
+	headerTime         protowire.Number = 5
+	headerFloor        protowire.Number = 6
+	headerVersions     protowire.Number = 7
+	headerMaxBytes     protowire.Number = 8
+	headerHistoryFloor protowire.Number = 9
 
 	entryKey      protowire.Number = 1
 	entryValue    protowire.Number = 2
 	entryRevision protowire.Number = 3
 	entryTime     protowire.Number = 4
 	entryExpires  protowire.Number = 5
+	entryAuthor   protowire.Number = 6
+	entryVerified protowire.Number = 7
 
 	tombstoneKey      protowire.Number = 1
 	tombstoneRevision protowire.Number = 2
@@ -87,7 +104,11 @@ const (
 	trailerEntries    protowire.Number = 1
 	trailerTombstones protowire.Number = 2
 	trailerRequests   protowire.Number = 3
+	trailerVersions   protowire.Number = 4
 )
+
+// recordOrder lists the kinds of records before the checksum, in the order in which they appear.
+var recordOrder = []protowire.Number{recordHeader, recordEntry, recordTombstone, recordRequest, recordVersion, recordTrailer}
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
@@ -105,6 +126,7 @@ type snapshot struct {
 	tombstones tombstoneRing
 	requests   []*request
 	floor      uint64
+	history    historyCopy
 }
 
 // Persist writes the snapshot to the sink and closes it. If there is an error, it cancels the sink.
@@ -141,10 +163,12 @@ func (s *snapshot) write(out io.Writer) error {
 	for _, q := range s.requests {
 		w.record(recordRequest, q.appendRecord)
 	}
+	versions := s.history.write(w)
 	w.record(recordTrailer, func(dst []byte) []byte {
 		dst = appendUint(dst, trailerEntries, uint64(s.entries.Len()))
 		dst = appendUint(dst, trailerTombstones, kept)
-		return appendUint(dst, trailerRequests, uint64(len(s.requests)))
+		dst = appendUint(dst, trailerRequests, uint64(len(s.requests)))
+		return appendUnless0(dst, trailerVersions, versions)
 	})
 	return w.finish()
 }
@@ -157,10 +181,12 @@ func (s *snapshot) appendHeader(dst []byte) []byte {
 		dst = appendUint(dst, headerMaxValue, uint64(s.cluster.MaxValueBytes))
 		dst = appendUnless0(dst, headerTime, uint64(s.time))
 	}
-	if s.floor == s.revision {
-		return dst
+	if s.floor != s.revision {
+		dst = appendUint(dst, headerFloor, s.floor)
 	}
-	return appendUint(dst, headerFloor, s.floor)
+	dst = appendUnless0(dst, headerVersions, uint64(s.history.limits.Versions))
+	dst = appendUnless0(dst, headerMaxBytes, uint64(s.history.limits.MaxBytes))
+	return appendUnless0(dst, headerHistoryFloor, s.history.floor)
 }
 
 func (e *Entry) appendRecord(dst []byte) []byte {
@@ -170,7 +196,8 @@ func (e *Entry) appendRecord(dst []byte) []byte {
 	if !e.Time.IsZero() {
 		dst = appendFixed(dst, entryTime, uint64(e.Time.UnixNano()))
 	}
-	return appendUnless0(dst, entryExpires, uint64(e.Expires))
+	dst = appendUnless0(dst, entryExpires, uint64(e.Expires))
+	return e.author.value().append(dst, entryAuthor)
 }
 
 func (t *tombstone) appendRecord(dst []byte) []byte {

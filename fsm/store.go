@@ -17,6 +17,7 @@ type store struct {
 	deadlines  deadlines // of the entries with a time to live
 	tombstones tombstones
 	requests   requests
+	history    history
 
 	// floor is the lowest revision since which all changes are known: the revision of the last
 	// delete that was forgotten, or of the last backup that was restored.
@@ -39,10 +40,11 @@ func newStore(keep limits) *store {
 
 func (s *store) initialized() bool { return s.cluster.ID != "" }
 
-// moment is the position in the log at which a change is made.
+// moment is the position in the log at which a change is made, and who made it.
 type moment struct {
 	revision uint64
 	time     time.Time
+	author   authorRef
 }
 
 // allows returns an error if the present state does not allow the operation.
@@ -51,7 +53,8 @@ func (s *store) allows(c *Command) error {
 		return nil // no need to look up the key
 	}
 	old := s.entries.Get(c.Key)
-	if (c.Op == CommandDelete || c.Op == CommandRenew) && old == nil {
+	purgesVersions := c.Purge && s.history.trails.Get(c.Key).versions != nil
+	if (c.Op == CommandDelete || c.Op == CommandRenew) && old == nil && !purgesVersions {
 		return &NotFoundError{Key: c.Key}
 	}
 	return c.check(old)
@@ -63,9 +66,14 @@ func (s *store) change(c *Command, events []*fanout.Event, at moment) []*fanout.
 	case CommandPut:
 		return append(events, s.put(c, at))
 	case CommandDelete:
-		return append(events, s.remove(fanout.Delete, c.Key, at))
+		if !c.Purge || s.entries.Get(c.Key) != nil {
+			events = append(events, s.remove(fanout.Delete, c.Key, at))
+		}
+		if c.Purge {
+			s.history.purge(c.Key, at)
+		}
 	case CommandRenew:
-		s.renew(c)
+		s.renew(c, at)
 	case CommandCheck: // its condition was all
 	default:
 		panic(fmt.Sprintf("fsm: operation %d on a key is not implemented", c.Op)) // or replicas would go on without the change
@@ -74,8 +82,10 @@ func (s *store) change(c *Command, events []*fanout.Event, at moment) []*fanout.
 }
 
 // renew sets the time to live of a key anew. Others may be reading the entry, so it is replaced.
-func (s *store) renew(c *Command) {
-	e := new(*s.entries.Get(c.Key))
+func (s *store) renew(c *Command, at moment) {
+	old := s.entries.Get(c.Key)
+	s.history.recordEnd(old, VersionTTL, at)
+	e := new(*old)
 	before := e.Expires
 	e.Expires = s.time + c.TTL
 	s.entries.set(e)
@@ -88,12 +98,13 @@ func (s *store) put(c *Command, at moment) *fanout.Event {
 	// write into it.
 	value := make([]byte, len(c.Value))
 	copy(value, c.Value)
-	entry := &Entry{Key: c.Key, Value: value, Revision: at.revision, Time: at.time}
+	entry := &Entry{Key: c.Key, Value: value, Revision: at.revision, Time: at.time, author: at.author}
 	if c.TTL != 0 {
 		entry.Expires = s.time + c.TTL
 	}
 	var expired time.Duration // deadline of the old entry
 	old := s.entries.set(entry)
+	s.history.recordPut(old, entry)
 	e := &fanout.Event{Op: fanout.Put, Key: entry.Key, Value: value, Revision: at.revision, Time: at.time}
 	if old != nil {
 		e.PrevValue, e.PrevRevision, expired = old.Value, old.Revision, old.Expires
@@ -107,6 +118,7 @@ func (s *store) put(c *Command, at moment) *fanout.Event {
 // remove removes an existing key. op is the kind of the event.
 func (s *store) remove(op fanout.Op, key string, at moment) *fanout.Event {
 	old := s.entries.Delete(key)
+	s.history.recordEnd(old, VersionDelete, at)
 	e := &fanout.Event{
 		Op: op, Key: old.Key, PrevValue: old.Value,
 		Revision: at.revision, PrevRevision: old.Revision, Time: at.time,

@@ -21,6 +21,8 @@ type Entry struct {
 	// Expires is the time of the cluster ([FSM.Time]) at which the key expires, or 0 if it does not
 	// expire.
 	Expires time.Duration
+
+	author authorRef
 }
 
 // Clone returns the entry with a copy of its value, which the caller may modify.

@@ -40,6 +40,14 @@ func appendUnless0(dst []byte, num protowire.Number, v uint64) []byte {
 	return appendUint(dst, num, v)
 }
 
+// appendFlag appends a boolean field, which is absent if it is false.
+func appendFlag(dst []byte, num protowire.Number, set bool) []byte {
+	if !set {
+		return dst
+	}
+	return appendUint(dst, num, 1)
+}
+
 func appendFixed32(dst []byte, num protowire.Number, v uint32) []byte {
 	return protowire.AppendFixed32(protowire.AppendTag(dst, num, protowire.Fixed32Type), v)
 }
@@ -151,6 +159,14 @@ func (f *fields) notZero() uint64 {
 		f.err = fmt.Errorf("field %d is 0; it must be absent then", f.num)
 	}
 	return v
+}
+
+// flag reads a field that appendFlag wrote.
+func (f *fields) flag() bool {
+	if v := f.uint(); v != 1 && f.err == nil {
+		f.err = fmt.Errorf("field %d is %d; it must be 1 or absent", f.num, v)
+	}
+	return true
 }
 
 // bytes returns a part of the message, not a copy.

@@ -14,6 +14,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/authorname"
 )
 
 // Defaults of [ClientOptions].
@@ -45,6 +46,9 @@ type ClientOptions struct {
 	// wrong with the options of Conn, and outages in which a key of [Client.Hold] may be missing.
 	// Default: nothing is logged.
 	Logger *slog.Logger
+	// Author is sent with each write, for the history and the write log. It is at most 128 bytes of
+	// printable UTF-8. Default: the connection's user name, or else login@host.
+	Author string
 }
 
 // ClientConn returns the options that the connection of a [Client] needs. With them the
@@ -141,6 +145,12 @@ func NewClient(o ClientOptions) (*Client, error) {
 	}
 	if o.Verify < time.Second {
 		return nil, fmt.Errorf("%w: ClientOptions.Verify is %v; give 1s or more", fanout.ErrBadOption, o.Verify)
+	}
+	if o.Author == "" {
+		o.Author = defaultAuthor(&o.Conn.Opts)
+	}
+	if err := authorname.Check(o.Author); err != nil {
+		return nil, fmt.Errorf("%w: ClientOptions.Author: %v", fanout.ErrBadOption, err)
 	}
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)

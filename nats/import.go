@@ -90,6 +90,9 @@ func (c *Client) importOne(ctx context.Context, o Operation) (err error) {
 	if o.IfRevision != nil {
 		options = append(options, IfRevision(*o.IfRevision))
 	}
+	if o.Purge {
+		options = append(options, Purge())
+	}
 	switch {
 	case o.Kind != OpWrite:
 		_, err = c.Batch(ctx, []Operation{o})

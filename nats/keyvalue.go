@@ -16,13 +16,14 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-// WriteOption is an option for a write: [IfRevision], [TTL] or [RequestID].
+// WriteOption is an option for a write: [IfRevision], [TTL], [Purge] or [RequestID].
 type WriteOption func(*writeOptions)
 
 type writeOptions struct {
 	ifRevision *uint64
 	ttl        time.Duration
 	id         string
+	purge      bool
 }
 
 // IfRevision makes a write conditional: the key must be at this revision, or must not exist if
@@ -72,7 +73,8 @@ func (c *Client) Put(ctx context.Context, key string, value []byte, opts ...Writ
 // Delete removes key and returns the revision of the change. It fails with [ErrNotFound] if the
 // key does not exist.
 func (c *Client) Delete(ctx context.Context, key string, opts ...WriteOption) (revision uint64, err error) {
-	return c.write(ctx, "delete", key, nil, opts)
+	revision, err = c.write(ctx, "delete", key, nil, opts)
+	return revision, explainOldNode(err, protocol.HeaderPurge)
 }
 
 // Renew sets the time to live of an existing key anew. The key keeps its revision, and watchers receive nothing. The only
@@ -113,6 +115,9 @@ func (c *Client) Batch(ctx context.Context, operations []Operation, opts ...Writ
 	if o.ifRevision != nil || o.ttl != 0 {
 		return 0, &Error{Code: CodeBadRequest, Description: "a batch has no condition and no time to live of its own; give them to its operations"}
 	}
+	if o.purge {
+		return 0, &Error{Code: CodeBadRequest, Description: "a batch as a whole cannot purge; set Purge in its deletes"}
+	}
 	for _, one := range operations {
 		if err := checkKey(one.Key); err != nil {
 			return 0, err
@@ -136,12 +141,15 @@ func (c *Client) propose(ctx context.Context, m *nats.Msg, o writeOptions) (uint
 	if o.id == "" {
 		o.id = nuid.Next()
 	}
-	m.Header = nats.Header{protocol.HeaderRequestID: {inHeader(o.id)}}
+	m.Header = nats.Header{protocol.HeaderRequestID: {inHeader(o.id)}, protocol.HeaderAuthor: {c.o.Author}}
 	if o.ifRevision != nil {
 		m.Header[protocol.HeaderIfRev] = []string{strconv.FormatUint(*o.ifRevision, 10)}
 	}
 	if o.ttl != 0 {
 		m.Header[protocol.HeaderTTL] = []string{o.ttl.String()}
+	}
+	if o.purge {
+		m.Header[protocol.HeaderPurge] = []string{"true"}
 	}
 	reply, err := c.call(ctx, m, attempts{writes: true})
 	if err != nil {

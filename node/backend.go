@@ -35,6 +35,7 @@ func (b backend) propose(c fsm.Command) service.Pending {
 	if err := b.node.checkCommand(c); err != nil {
 		return coded{pending{err: err}}
 	}
+	c = b.node.withoutUnusedHistory(c)
 	if b.node.lacks(c) {
 		return later(func() (uint64, error) {
 			if err := b.node.upgrade(b.term.over, b.term, c.Needs()); err != nil {

@@ -135,8 +135,10 @@ func serviceError(err error) error {
 func serviceCode(err error) protocol.Code {
 	switch {
 	case errors.Is(err, fsm.ErrBadBatch), errors.Is(err, fsm.ErrBadTTL), errors.Is(err, fsm.ErrBadRequestID), errors.Is(err, fsm.ErrRequestReused),
-		errors.Is(err, fsm.ErrCorruptSnapshot):
+		errors.Is(err, fsm.ErrCorruptSnapshot), errors.Is(err, fsm.ErrBadAuthor), errors.Is(err, fsm.ErrBadHistoryLimits), errors.Is(err, fsm.ErrFutureRevision):
 		return protocol.CodeBadRequest
+	case errors.Is(err, fsm.ErrNoHistory):
+		return protocol.CodeGone
 	case errors.Is(err, fsm.ErrNotFound):
 		return protocol.CodeNotFound
 	case errors.Is(err, fsm.ErrConflict):

@@ -52,13 +52,16 @@ func (c *Config) canBeginFrom() error {
 
 // beginFrom makes the keys of a backup the first state of a new cluster, which this node leads. Requests and watches are
 // not answered yet, so nobody sees the cluster without them. The node stops if that is not possible.
-func (n *Node) beginFrom(ctx context.Context, path string, cluster fsm.Cluster) error {
+func (n *Node) beginFrom(ctx context.Context, path string, cluster fsm.Cluster, history fsm.HistoryLimits) error {
 	file, err := os.Open(path)
 	if err == nil {
 		defer file.Close()
 		var b *fsm.Backup
 		if b, err = readBackup(ctx, file); err == nil {
-			_, err = n.replace(ctx, b, cluster)
+			if b.Info().Format >= fsm.HistoryFormat { // the backup records what the operator chose
+				history = b.HistoryLimits()
+			}
+			_, err = n.replace(ctx, b, cluster, func() fsm.HistoryLimits { return history })
 		}
 	}
 	if err != nil {

@@ -66,13 +66,14 @@ var commands = map[string]fsm.CommandOp{
 }
 
 func commandOf(o protocol.Operation) fsm.Command {
-	return fsm.Command{Op: commands[o.Name()], Key: o.Key, Value: o.Value, IfRevision: o.IfRevision, TTL: o.TTL}
+	return fsm.Command{Op: commands[o.Name()], Key: o.Key, Value: o.Value, IfRevision: o.IfRevision, TTL: o.TTL, Purge: o.Purge, Author: fsm.Author(o.Author)}
 }
 
 func batchOf(operations []protocol.Operation, requestID string) fsm.Command {
 	c := fsm.Command{Op: fsm.CommandBatch, RequestID: requestID, Batch: make([]fsm.Command, len(operations))}
 	for i, o := range operations {
 		c.Batch[i] = commandOf(o)
+		c.Author, c.Batch[i].Author = c.Batch[i].Author, fsm.Author{}
 	}
 	return c
 }
@@ -106,6 +107,7 @@ func (n *Node) write(ctx context.Context, c fsm.Command) (uint64, error) {
 	if err := n.checkCommand(c); err != nil {
 		return 0, err
 	}
+	c = n.withoutUnusedHistory(c)
 	if n.lacks(c) {
 		if err := n.upgrade(ctx, e, c.Needs()); err != nil {
 			return 0, err
@@ -177,6 +179,9 @@ func (n *Node) lead(ctx context.Context) (*leaderTerm, error) {
 
 // checkCommand refuses a command that the state machine would refuse, so that it takes no log entry.
 func (n *Node) checkCommand(c fsm.Command) error {
+	if c.Op == fsm.CommandHistory {
+		return c.History.Check()
+	}
 	cluster, ok := n.machine.Cluster()
 	if !ok {
 		cluster.MaxValueBytes = fsm.MaxValueLimit

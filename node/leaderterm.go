@@ -191,12 +191,13 @@ func (e *leaderTerm) initCluster(ctx context.Context) (fsm.Cluster, error) {
 		ID:            cmp.Or(n.members.Identity.Get().Cluster, uuid.NewString()),
 		MaxValueBytes: int(takes) - valueHeadroom,
 	}
+	history := n.initialHistoryLimits(ctx)
 	if n.config.FromBackup != "" {
-		if err := n.beginFrom(ctx, n.config.FromBackup, cluster); err != nil {
+		if err := n.beginFrom(ctx, n.config.FromBackup, cluster, history); err != nil {
 			return fsm.Cluster{}, err
 		}
 		e.clock.set(n.machine.Time())
-	} else if _, err := n.apply(e, fsm.Command{Op: fsm.CommandInit, Cluster: cluster}).Wait(); err != nil {
+	} else if _, err := n.apply(e, fsm.Command{Op: fsm.CommandInit, Cluster: cluster, History: history}).Wait(); err != nil {
 		return fsm.Cluster{}, fmt.Errorf("set up the cluster: %w", err)
 	}
 	e.founded = true

@@ -31,7 +31,7 @@ const lastRestorable = 1 << 62
 
 // Restore replaces the state of the whole cluster with a backup that it reads from in. The backup may
 // be from another cluster. Restore returns when a majority of the nodes has the new state. The cluster
-// keeps its id and its limit for values. Watchers in all nodes receive a Reset event, and NATS clients
+// keeps its id, its limit for values and its history settings. Watchers in all nodes receive a Reset event, and NATS clients
 // a message on _watch.reset. A backup larger than Config.MaxDataBytes is restored in full, and the
 // store then cannot grow.
 //
@@ -59,7 +59,7 @@ func (n *Node) Restore(ctx context.Context, in io.Reader) (Restored, error) {
 		return Restored{}, err
 	}
 	into, _ := n.machine.Cluster() // a leader always has it
-	return n.replace(ctx, b, into)
+	return n.replace(ctx, b, into, n.machine.HistoryLimits)
 }
 
 // receive reads and checks a backup.
@@ -87,7 +87,7 @@ func readBackup(ctx context.Context, in io.Reader) (*fsm.Backup, error) {
 }
 
 // replace makes the state of a backup the state of the cluster into.
-func (n *Node) replace(ctx context.Context, b *fsm.Backup, into fsm.Cluster) (Restored, error) {
+func (n *Node) replace(ctx context.Context, b *fsm.Backup, into fsm.Cluster, history func() fsm.HistoryLimits) (Restored, error) {
 	r := Restored{Backup: b.Info(), Cluster: into.ID}
 	if err := b.MoveTo(into, r.Backup.Revision); err != nil {
 		return Restored{}, err
@@ -122,6 +122,9 @@ func (n *Node) replace(ctx context.Context, b *fsm.Backup, into fsm.Cluster) (Re
 		return Restored{}, err
 	}
 	b.Upgrade(n.machine.Format())
+	if err := b.SetHistoryLimits(history()); err != nil { // read only now that no other write can change them
+		return Restored{}, err
+	}
 	if err := n.install(b, r.Revision, settleTime); err != nil {
 		return Restored{}, err
 	}

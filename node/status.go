@@ -9,19 +9,20 @@ import (
 
 // Status is the status of a node. It is the body of /v1/status.
 type Status struct {
-	ID       string       `json:"id"`
-	Version  string       `json:"version"`
-	Cluster  string       `json:"cluster"`  // id of the cluster; empty before its first leader
-	Leader   string       `json:"leader"`   // id of the leader; empty: none
-	Term     uint64       `json:"term"`     // Raft's
-	Revision uint64       `json:"revision"` // revision of the last command that this node has applied
-	Keys     int          `json:"keys"`
-	Data     DataSize     `json:"data"`
-	Format   int          `json:"format"` // of the log; a node whose program knows only lower ones cannot join
-	NATS     string       `json:"nats"`   // URL for clients
-	Events   fanout.Stats `json:"events"` // counters of the in-process watchers
-	Log      LogSize      `json:"log"`
-	Clients  Clients      `json:"clients"`
+	ID       string        `json:"id"`
+	Version  string        `json:"version"`
+	Cluster  string        `json:"cluster"`  // id of the cluster; empty before its first leader
+	Leader   string        `json:"leader"`   // id of the leader; empty: none
+	Term     uint64        `json:"term"`     // Raft's
+	Revision uint64        `json:"revision"` // revision of the last command that this node has applied
+	Keys     int           `json:"keys"`
+	Data     DataSize      `json:"data"`
+	History  HistoryStatus `json:"history"`
+	Format   int           `json:"format"` // of the log; a node whose program knows only lower ones cannot join
+	NATS     string        `json:"nats"`   // URL for clients
+	Events   fanout.Stats  `json:"events"` // counters of the in-process watchers
+	Log      LogSize       `json:"log"`
+	Clients  Clients       `json:"clients"`
 	// How often the node or its broker has disconnected a slow client; see docs/monitoring.md.
 	Slow    uint64     `json:"slow_clients"`
 	Publish *Published `json:"published,omitempty"` // only on the leader
@@ -70,6 +71,7 @@ func (n *Node) Status() Status {
 		Revision: n.machine.Revision(),
 		Keys:     n.machine.Len(),
 		Data:     DataSize{Bytes: n.machine.Size(), Limit: n.config.MaxDataBytes},
+		History:  n.historyStatus(),
 		Format:   n.machine.Format(),
 		NATS:     n.NATSURL(),
 		Events:   n.registry.Stats(),

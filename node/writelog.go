@@ -55,6 +55,7 @@ func (n *Node) logChanges(line writelog.Line, changes []protocol.Operation) {
 			continue
 		}
 		line.Op, line.Key = o.Name(), fanout.SubjectForm(o.Key)
+		line.Author, line.Verified, line.Purge = o.Author.Name, o.Author.Verified, o.Purge
 		n.writes.Add(line)
 	}
 }

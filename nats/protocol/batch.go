@@ -24,6 +24,7 @@ type wireOperation struct {
 	Base64 []byte  `json:"base64,omitempty"` // the value of a put, if it is not text
 	IfRev  *uint64 `json:"if_rev,omitempty"` // like the header Kv-If-Rev
 	TTL    *string `json:"ttl,omitempty"`    // of a put, like the header Kv-TTL
+	Purge  bool    `json:"purge,omitempty"`  // of a delete, like the header Kv-Purge
 }
 
 const batchExample = `[{"op":"put","key":"a","value":"1"},{"op":"delete","key":"b","if_rev":7}]`
@@ -52,7 +53,7 @@ func EncodeBatch(operations []Operation) ([]byte, error) {
 
 // wire returns the operation as it is sent. [wireOperation.decode] is the inverse.
 func (o Operation) wire() wireOperation {
-	w := wireOperation{Op: o.Name(), Key: fanout.SubjectForm(o.Key), IfRev: o.IfRevision}
+	w := wireOperation{Op: o.Name(), Key: fanout.SubjectForm(o.Key), IfRev: o.IfRevision, Purge: o.Purge}
 	switch {
 	case !o.HasValue():
 	case shorterAsText(o.Value):
@@ -162,8 +163,11 @@ func (w wireOperation) decode() (Operation, error) {
 	if twice || !f.value.allows(w.Value != nil || w.Base64 != nil) || !f.ttl.allows(w.TTL != nil) || !f.ifRev.allows(w.IfRev != nil) {
 		return Operation{}, &Error{CodeBadRequest, f.usage}
 	}
+	if w.Purge && !f.kind.Delete {
+		return Operation{}, &Error{CodeBadRequest, "only a delete can purge; remove the field purge"}
+	}
 	o := f.kind
-	o.Key, o.Value, o.IfRevision = key, w.Base64, w.IfRev
+	o.Key, o.Value, o.IfRevision, o.Purge = key, w.Base64, w.IfRev, w.Purge
 	if w.Value != nil {
 		o.Value = []byte(*w.Value)
 	}

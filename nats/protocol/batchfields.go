@@ -10,7 +10,7 @@ import (
 )
 
 // fields are the JSON field names of a [wireOperation].
-var fields = []string{"op", "key", "value", "base64", "if_rev", "ttl"}
+var fields = []string{"op", "key", "value", "base64", "if_rev", "ttl", "purge"}
 
 // checkFields refuses a batch in which an operation has the same field twice, or a field name in
 // the wrong case. encoding/json accepts both and uses the last value, so a condition (if_rev)

@@ -24,12 +24,16 @@ type Operation struct {
 	IfRevision *uint64       // revision that the key must have, 0 if it must not exist; nil for no condition
 	TTL        time.Duration // time to live of a put or renewal; 0 if the key does not expire
 	Kind       OperationKind // the zero value is a put or a delete
+	Purge      bool          // a delete also drops the key's history
+	// Author is set by the node that receives the request, and is the same for all operations of a batch.
+	// Clients send [HeaderAuthor] instead.
+	Author Author
 }
 
 // forms has all operations. What requests and batches accept follows from it.
 var forms = []form{
 	{"put", Operation{}, []string{HeaderIfRev, HeaderRequestID, HeaderTTL}, must, may, may, "a put has one value; give it as value, or as base64"},
-	{"delete", Operation{Delete: true}, []string{HeaderIfRev, HeaderRequestID}, never, never, may, "a delete has no value and no ttl; leave them out"},
+	{"delete", Operation{Delete: true}, []string{HeaderIfRev, HeaderRequestID, HeaderPurge}, never, never, may, "a delete has no value and no ttl; leave them out"},
 	{"renew", Operation{Kind: OpRenew}, []string{HeaderIfRev, HeaderRequestID, HeaderTTL}, never, must, may, "a renew has a ttl and no value"},
 	{"check", Operation{Kind: OpCheck}, nil, never, never, must, "a check has if_rev, no value and no ttl; 0 is the revision of a key that does not exist"},
 }

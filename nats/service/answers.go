@@ -73,12 +73,7 @@ func (s *Service) answerReads(ctx context.Context) {
 				s.fail(r.caller, err)
 				continue
 			}
-			e, err := s.backend.Get(r.key)
-			if err != nil {
-				s.fail(r.caller, err)
-				continue
-			}
-			s.answer(r.caller, e)
+			s.serveLookup(r.caller, s.backend, r.get)
 		}
 		clear(batch)
 	}

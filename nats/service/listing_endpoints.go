@@ -17,12 +17,13 @@ const everyKey = ">"
 // listingRequest is a list or since request.
 type listingRequest struct {
 	caller
-	filter fanout.Filter
-	list   bool    // a list request, not a since request
-	since  *uint64 // revision of a since request; nil if the client asks only for the revision of the state
-	least  minimum // state that a replica needs before it answers
-	after  string  // of a resumed list: the last key that the client has received
-	at     uint64  // of a resumed list: its revision
+	filter  fanout.Filter
+	list    bool    // a list request, not a since request
+	since   *uint64 // revision of a since request; nil if the client asks only for the revision of the state
+	history bool    // of a since request: answer from the history
+	least   minimum // state that a replica needs before it answers
+	after   string  // of a resumed list: the last key that the client has received
+	at      uint64  // of a resumed list: its revision
 }
 
 // parseListing parses a list request, or a since request if list is false. Known are the headers
@@ -35,13 +36,16 @@ func (r *responder) parseListing(req micro.Request, op string, list bool, known 
 	if list {
 		known = append(known, protocol.HeaderAfter, protocol.HeaderAt)
 	} else {
-		known = append(known, protocol.HeaderSince)
+		known = append(known, protocol.HeaderSince, protocol.HeaderHistory)
 	}
 	h, err := headersOf(req, known...)
 	if err != nil {
 		return q, err
 	}
 	if q.since, err = h.revision(protocol.HeaderSince, "that of the state which you have"); err != nil {
+		return q, err
+	}
+	if q.history, err = h.flag(protocol.HeaderHistory); err != nil {
 		return q, err
 	}
 	if q.least, err = h.minimum(); err != nil {
@@ -107,6 +111,8 @@ func (q *listingRequest) open(b Lister, l *listings) (Listing, error) {
 	case q.revisionOnly():
 		revision, err := b.Stands()
 		return Listing{Revision: revision, Next: func() (protocol.Change, bool) { return protocol.Change{}, false }}, err
+	case q.history:
+		return historySince(b, q.filter, *q.since)
 	}
 	return b.Since(q.filter, *q.since)
 }
@@ -134,7 +140,7 @@ func (s *Service) listing(req micro.Request, op string, list bool) {
 		}
 	}
 	select {
-	case s.reads <- read{q.caller, "", &q}:
+	case s.reads <- read{caller: q.caller, listing: &q}:
 	default:
 		s.releasePlace(&q)
 		s.refuse(req, s.tooManyReads())

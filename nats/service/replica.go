@@ -118,7 +118,12 @@ func (r *Replica) get(req micro.Request) {
 		r.refuse(req, err)
 		return
 	}
-	h, err := headersOf(req, protocol.HeaderMinRev)
+	h, err := headersOf(req, protocol.HeaderMinRev, protocol.HeaderAtRev, protocol.HeaderHistory)
+	if err != nil {
+		r.refuse(req, err)
+		return
+	}
+	q, err := h.lookup(key)
 	if err != nil {
 		r.refuse(req, err)
 		return
@@ -135,7 +140,7 @@ func (r *Replica) get(req micro.Request) {
 		return
 	}
 	if r.has(least) {
-		r.read(callerOf(req), key)
+		r.serveLookup(callerOf(req), r.backend, q)
 		return
 	}
 	if err := r.admitWaiting(); err != nil {
@@ -145,7 +150,7 @@ func (r *Replica) get(req micro.Request) {
 	c := callerOf(req)
 	r.wg.Go(func() {
 		defer func() { <-r.places }()
-		r.await(c, key, least)
+		r.await(c, q, least)
 	})
 }
 
@@ -161,12 +166,12 @@ func (r *Replica) admitWaiting() error {
 
 var errLeaving = &protocol.Error{Code: protocol.CodeUnavailable, Description: "this node is shutting down; retry"}
 
-func (r *Replica) await(c caller, key string, least minimum) {
+func (r *Replica) await(c caller, q lookup, least minimum) {
 	if err := r.awaitState(r.ctx, least); err != nil {
 		r.fail(c, err)
 		return
 	}
-	r.read(c, key)
+	r.serveLookup(c, r.backend, q)
 }
 
 // has reports whether the state is known to be as current as a request needs.
@@ -197,13 +202,4 @@ func (r *Replica) awaitState(ctx context.Context, least minimum) error {
 		return &protocol.Error{Code: protocol.CodeUnavailable, Description: late}
 	}
 	return err
-}
-
-func (r *Replica) read(c caller, key string) {
-	e, err := r.backend.Get(key)
-	if err != nil {
-		r.fail(c, err)
-		return
-	}
-	r.answer(c, e)
 }

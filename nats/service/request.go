@@ -35,6 +35,9 @@ func headersOf(req micro.Request, known ...string) (headers, error) {
 			h[known[i]] = append(h[known[i]], values...)
 			continue
 		}
+		if name == protocol.HeaderAuthor { // most writes have it, and the check below allocates
+			continue
+		}
 		if err := checkUnknownHeader(name, known); err != nil {
 			return nil, err
 		}
@@ -63,6 +66,23 @@ func (h headers) revision(name, hint string) (revision *uint64, err error) {
 	return revision, err
 }
 
+// flag reports whether a header is present. Its only valid value is "true".
+func (h headers) flag(name string) (bool, error) {
+	err := h.read(name, "value, true", func(value string) bool { return value == "true" })
+	return h[name] != nil, err
+}
+
+// authorOf returns the author that a request claims.
+func authorOf(req micro.Request) (protocol.Author, error) {
+	var values []string
+	for name, more := range req.Headers() {
+		if strings.EqualFold(name, protocol.HeaderAuthor) {
+			values = append(values, more...)
+		}
+	}
+	return protocol.ParseAuthor(values)
+}
+
 // minimum is the state that a stale read needs, from the header Kv-Min-Rev.
 type minimum struct {
 	revision uint64
@@ -84,6 +104,9 @@ func (h headers) minimum() (m minimum, err error) {
 // adds key and value.
 func (h headers) operation() (o protocol.Operation, err error) {
 	if o.IfRevision, err = h.revision(protocol.HeaderIfRev, "0 for a key that must not exist"); err != nil {
+		return protocol.Operation{}, err
+	}
+	if o.Purge, err = h.flag(protocol.HeaderPurge); err != nil {
 		return protocol.Operation{}, err
 	}
 	err = h.read(protocol.HeaderTTL, protocol.TTLForm, func(value string) (ok bool) {

@@ -54,7 +54,7 @@ type write struct {
 
 type read struct {
 	caller
-	key     string          // of a get request
+	get     lookup          // of a get request
 	listing *listingRequest // of a list or since request; nil for a get request
 }
 
@@ -148,7 +148,7 @@ func (s *Service) write(req micro.Request, o protocol.Operation, known []string)
 		s.refuse(req, err)
 		return
 	}
-	o.Key, o.IfRevision, o.TTL = key, more.IfRevision, more.TTL
+	o.Key, o.IfRevision, o.TTL, o.Purge, o.Author = key, more.IfRevision, more.TTL, more.Purge, more.Author
 	if o.HasValue() {
 		o.Value = req.Data()
 	}
@@ -170,10 +170,18 @@ func (s *Service) batch(req micro.Request) {
 		s.refuse(req, err)
 		return
 	}
+	author, err := authorOf(req)
+	if err != nil {
+		s.refuse(req, err)
+		return
+	}
 	operations, err := protocol.DecodeBatch(req.Data())
 	if err != nil {
 		s.refuse(req, err)
 		return
+	}
+	for i := range operations {
+		operations[i].Author = author
 	}
 	s.propose(req, operations, func() Pending { return s.backend.Batch(operations, id) })
 }
@@ -184,6 +192,9 @@ func parseWrite(req micro.Request, known []string) (o protocol.Operation, id str
 		return protocol.Operation{}, "", err
 	}
 	if o, err = h.operation(); err != nil {
+		return protocol.Operation{}, "", err
+	}
+	if o.Author, err = authorOf(req); err != nil {
 		return protocol.Operation{}, "", err
 	}
 	id, err = h.requestID()
@@ -218,8 +229,13 @@ func (s *Service) propose(req micro.Request, changes []protocol.Operation, propo
 
 func (s *Service) get(req micro.Request) {
 	key, err := s.key(req, "get")
+	var h headers
 	if err == nil {
-		_, err = headersOf(req)
+		h, err = headersOf(req, getHeaders...)
+	}
+	var q lookup
+	if err == nil {
+		q, err = h.lookup(key)
 	}
 	if err != nil {
 		s.refuse(req, err)
@@ -232,7 +248,7 @@ func (s *Service) get(req micro.Request) {
 		return
 	}
 	select {
-	case s.reads <- read{callerOf(req), key, nil}:
+	case s.reads <- read{callerOf(req), q, nil}:
 	default:
 		s.refuse(req, s.tooManyReads())
 	}

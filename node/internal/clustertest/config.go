@@ -76,3 +76,6 @@ func OnDiskAndInMemory(t *testing.T, test func(t *testing.T, adjust func(*node.C
 		})
 	}
 }
+
+// FirstFormat bootstraps a cluster without history, in the state in which an upgrade from the first release leaves it.
+func FirstFormat(c *node.Config) { Tuning(c).FirstFormat = true }

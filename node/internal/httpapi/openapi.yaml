@@ -29,6 +29,7 @@ paths:
     get:
       summary: Read a key
       parameters:
+        - {name: rev, in: query, schema: {type: integer}, description: "Return the value that the key had at this revision. The response is 404 if it did not exist then, and 410 if the history no longer reaches back that far"}
         - {$ref: "#/components/parameters/stale"}
         - {name: If-None-Match, in: header, schema: {type: string}, description: "ETag that the client has; if it is still current, the response is 304"}
       responses:
@@ -47,6 +48,7 @@ paths:
         - {$ref: "#/components/parameters/ifMatch"}
         - {$ref: "#/components/parameters/ifNoneMatch"}
         - {$ref: "#/components/parameters/id"}
+        - {$ref: "#/components/parameters/author"}
       requestBody: {description: The value, content: {"*/*": {}}}
       responses:
         "200": {$ref: "#/components/responses/written"}
@@ -54,11 +56,44 @@ paths:
     delete:
       summary: Delete a key
       parameters:
+        - {name: purge, in: query, allowEmptyValue: true, schema: {type: boolean}, description: "Also drop the key's history, even if the key is already deleted"}
+        - {$ref: "#/components/parameters/author"}
         - {$ref: "#/components/parameters/ifMatch"}
         - {$ref: "#/components/parameters/ifNoneMatch"}
         - {$ref: "#/components/parameters/id"}
       responses:
         "200": {$ref: "#/components/responses/written"}
+        default: {$ref: "#/components/responses/error"}
+  /v1/history/{key}:
+    parameters:
+      - {name: key, in: path, required: true, schema: {type: string}, example: app.color}
+    get:
+      summary: List the versions of a key, newest first
+      parameters: [{$ref: "#/components/parameters/stale"}]
+      responses:
+        "200":
+          description: The versions. The response is 404 if there are none, and 410 if history is off or the key has only had a TTL
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [key, versions]
+                properties:
+                  key: {type: string}
+                  versions: {type: array, items: {$ref: "#/components/schemas/Version"}}
+        default: {$ref: "#/components/responses/error"}
+  /v1/retention:
+    get:
+      summary: Show the history settings of the cluster
+      responses:
+        "200": {description: The settings, content: {application/json: {schema: {$ref: "#/components/schemas/Retention"}}}}
+        default: {$ref: "#/components/responses/error"}
+    put:
+      summary: Turn history on or off, or change its limits
+      description: Turning it on ends rollbacks to versions without history. Turning it off drops all past versions.
+      requestBody: {content: {application/json: {schema: {$ref: "#/components/schemas/Retention"}}}}
+      responses:
+        "200": {description: The new settings, content: {application/json: {schema: {$ref: "#/components/schemas/Retention"}}}}
         default: {$ref: "#/components/responses/error"}
   /v1/tree:
     get:
@@ -86,7 +121,7 @@ paths:
   /v1/batch:
     post:
       summary: Make several changes, all or none
-      parameters: [{$ref: "#/components/parameters/id"}]
+      parameters: [{$ref: "#/components/parameters/id"}, {$ref: "#/components/parameters/author"}]
       requestBody:
         content:
           application/json:
@@ -102,6 +137,7 @@ paths:
                   key: {type: string}
                   value: {type: string}
                   base64: {type: string, description: "The value, if it is not valid UTF-8"}
+                  purge: {type: boolean, description: "In a delete: also drop the key's history"}
                   if_rev: {type: integer, description: "Only if the key is at this revision; 0: only if it does not exist"}
                   ttl: {type: string, example: 30s, description: Time to live of a put or renewal}
       responses:
@@ -244,6 +280,7 @@ components:
     password: {type: http, scheme: basic, description: "A user of --nats-config, or a token as the password of any other name"}
   parameters:
     stale: {name: stale, in: query, allowEmptyValue: true, schema: {type: boolean}, description: "Read what this node has, also while there is no leader"}
+    author: {name: Watch-Author, in: header, schema: {type: string, maxLength: 128}, description: "Author for the history and the write log. For an authenticated user, the user's name is recorded instead"}
     ifMatch: {name: If-Match, in: header, schema: {type: string}, example: '"5"', description: "Only if the key is at this revision, or one of several; *: only if it exists. Otherwise the response is 412"}
     ifNoneMatch: {name: If-None-Match, in: header, schema: {type: string}, example: "*", description: "Only if the key is at none of these revisions; *: only if it does not exist. Otherwise the response is 412"}
     id: {name: Idempotency-Key, in: header, schema: {type: string, maxLength: 64}, description: "Of several requests with the same id only the first takes effect; the others get its response"}
@@ -274,6 +311,26 @@ components:
         revision: {type: integer}
         time: {type: string, format: date-time}
         ttl: {type: string}
+    Version:
+      type: object
+      required: [op, revision, size]
+      properties:
+        op: {enum: [put, delete, purge, ttl], description: "ttl: the key was given a TTL, and such values are not kept"}
+        revision: {type: integer}
+        time: {type: string, format: date-time}
+        author: {type: string}
+        verified: {type: boolean, description: A node authenticated the author}
+        size: {type: integer, description: Bytes of the value}
+        value: {type: string, description: "Omitted once the values exceed 64 KiB in total; read those with ?rev="}
+        base64: {type: string, description: "The value, if it is not valid UTF-8"}
+    Retention:
+      type: object
+      required: [enabled]
+      properties:
+        enabled: {type: boolean}
+        versions: {type: integer, maximum: 100, description: "Versions kept per key, at least 2; 0 keeps the current limit"}
+        max_bytes: {type: integer, description: "Budget for all past versions; 0 keeps the current limit"}
+        bytes: {type: integer, readOnly: true, description: Size of all past versions}
     Branch:
       description: A key, or the number of keys below a token
       type: object

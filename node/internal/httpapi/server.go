@@ -185,6 +185,8 @@ func (s *Server) Serve(metrics prometheus.Gatherer, add func(*http.ServeMux) htt
 			"/           in a browser: a page to browse and change keys, with changes, members and rates\n"+
 			"/v1/kv      GET all keys; /v1/kv/KEY: GET, PUT, DELETE one\n"+
 			"/v1/tree    the keys as a tree, with counts, JSON\n"+
+			"/v1/history/KEY  the versions of a key, JSON\n"+
+			"/v1/retention    GET or PUT the history settings, JSON\n"+
 			"/v1/batch   POST several changes; all are made, or none\n"+
 			"/v1/watch   ?match=PATTERN  changes as server-sent events\n"+
 			"/v1/status  status of this node, JSON\n"+

@@ -35,6 +35,7 @@ type Tuning struct {
 	ReplacePeriod   time.Duration // default: consensus.ReplacePeriod
 	SnapshotStall   time.Duration // default: transport.SnapshotStall
 	ChangeTimeout   time.Duration // default: membership.ChangeTimeout
+	FirstFormat     bool          // bootstrap the cluster in the format of the first release, without history
 }
 
 // Parts holds the components of a started node.

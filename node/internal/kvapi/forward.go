@@ -43,6 +43,7 @@ func (h *Handler) forwardToLeader(ctx context.Context, w http.ResponseWriter, r 
 	for _, name := range []string{"Authorization", "Connection", "Cookie", "Origin", "Sec-Fetch-Site"} {
 		on.Header.Del(name)
 	}
+	h.forwardAuthor(r, on.Header)
 	if requestID != "" {
 		on.Header.Set(requestIDHeader, requestID)
 	}

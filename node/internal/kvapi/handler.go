@@ -31,6 +31,9 @@ const (
 	BatchPath = "/v1/batch"
 	WatchPath = "/v1/watch"
 	TreePath  = "/v1/tree"
+
+	HistoryPath   = "/v1/history"
+	RetentionPath = "/v1/retention"
 )
 
 const (
@@ -52,6 +55,11 @@ type Store interface {
 	List(ctx context.Context, filter fanout.Filter, stale bool) (service.Listing, error)
 	// Outline returns the keys as a tree. It is as recent as a List.
 	Outline(ctx context.Context, stale bool) (fsm.Outline, error)
+	// Historian returns the history. It is as recent as a List.
+	Historian(ctx context.Context, stale bool) (service.Historian, error)
+	// Retention returns the history settings, and SetRetention changes them and returns the result.
+	Retention(ctx context.Context) (Retention, error)
+	SetRetention(ctx context.Context, r Retention) (Retention, error)
 	// Watch registers a watcher at this node.
 	Watch(ctx context.Context, pattern string, opts ...fanout.WatchOption) (*fanout.Watcher, error)
 	// Ahead reports whether the cluster has no such revision yet. It does not know that without a leader.
@@ -99,6 +107,9 @@ func New(store Store, forward Forward, maxStreams int, closing context.Context, 
 		KVPath + "/": {http.MethodGet: h.get, http.MethodHead: h.get, http.MethodPut: h.put, http.MethodDelete: h.delete},
 		BatchPath:    {http.MethodPost: h.batch},
 		TreePath:     {http.MethodGet: h.tree, http.MethodHead: h.tree},
+
+		HistoryPath + "/": {http.MethodGet: h.history, http.MethodHead: h.history},
+		RetentionPath:     {http.MethodGet: h.retention, http.MethodPut: h.setRetention},
 	}
 	if forward != nil {
 		h.routes[WatchPath] = methods{http.MethodGet: h.watch, http.MethodHead: h.watch}
@@ -108,8 +119,18 @@ func New(store Store, forward Forward, maxStreams int, closing context.Context, 
 
 // Serves reports whether a Handler serves the path of a request.
 func Serves(r *http.Request) bool {
-	path := r.URL.EscapedPath()
-	return path == KVPath || path == BatchPath || path == WatchPath || path == TreePath || strings.HasPrefix(path, KVPath+"/")
+	path, _, ofKey := cutKey(r.URL.EscapedPath())
+	return ofKey || path == KVPath || path == BatchPath || path == WatchPath || path == TreePath || path == RetentionPath
+}
+
+// cutKey splits a path that ends with a key into its route and the escaped key. It returns other paths unchanged.
+func cutKey(path string) (route, form string, ofKey bool) {
+	for _, route := range []string{KVPath + "/", HistoryPath + "/"} {
+		if form, ok := strings.CutPrefix(path, route); ok {
+			return route, form, true
+		}
+	}
+	return path, "", false
 }
 
 func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -120,11 +141,7 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Cache-Control", "no-store")
 	defer lingerFor(w, r)
 	// http.ServeMux would not do: it would clean the path of a key such as a/../b.
-	path := r.URL.EscapedPath()
-	form, ofKey := strings.CutPrefix(path, KVPath+"/")
-	if ofKey {
-		path = KVPath + "/"
-	}
+	path, form, ofKey := cutKey(r.URL.EscapedPath())
 	route := h.routes[path]
 	serve := route[r.Method]
 	if serve == nil {

@@ -68,7 +68,11 @@ func only(r *http.Request, names ...string) (url.Values, error) {
 }
 
 func (h *Handler) get(w http.ResponseWriter, r *http.Request) {
-	q, err := only(r, "stale")
+	q, err := only(r, "rev", "stale")
+	var at *uint64
+	if err == nil {
+		at, err = revisionOf(q)
+	}
 	var stale bool
 	if err == nil {
 		stale, err = flagOf(q, "stale")
@@ -82,7 +86,7 @@ func (h *Handler) get(w http.ResponseWriter, r *http.Request) {
 	}
 	var e protocol.Entry
 	h.onLeader(w, r, nil, "", func(ctx context.Context) (err error) {
-		e, err = h.store.Get(ctx, r.PathValue("key"), stale)
+		e, err = h.getAt(ctx, r.PathValue("key"), at, stale)
 		return err
 	}, func() {
 		w.Header().Set("ETag", etag(e.Revision))
@@ -113,8 +117,12 @@ func (h *Handler) put(w http.ResponseWriter, r *http.Request) {
 }
 
 func (h *Handler) delete(w http.ResponseWriter, r *http.Request) {
-	_, err := only(r)
-	h.write(w, r, protocol.Operation{Key: r.PathValue("key"), Delete: true}, err)
+	q, err := only(r, "purge")
+	o := protocol.Operation{Key: r.PathValue("key"), Delete: true}
+	if err == nil {
+		o.Purge, err = flagOf(q, "purge")
+	}
+	h.write(w, r, o, err)
 }
 
 // write completes an operation with the headers and body of the request, and carries it out. If err is
@@ -125,6 +133,9 @@ func (h *Handler) write(w http.ResponseWriter, r *http.Request, o protocol.Opera
 	}
 	if err == nil {
 		err = checkNATSHeaders(r)
+	}
+	if err == nil {
+		o.Author, err = h.authorOf(r)
 	}
 	var c condition
 	if err == nil {
@@ -157,7 +168,7 @@ func (h *Handler) write(w http.ResponseWriter, r *http.Request, o protocol.Opera
 // checkNATSHeaders refuses headers that have an effect only over NATS. If they were ignored, a key
 // could live for ever, or replace a newer value.
 func checkNATSHeaders(r *http.Request) error {
-	for header, instead := range map[string]string{protocol.HeaderTTL: "?ttl=30s", protocol.HeaderIfRev: "If-Match"} {
+	for header, instead := range map[string]string{protocol.HeaderTTL: "?ttl=30s", protocol.HeaderIfRev: "If-Match", protocol.HeaderPurge: "?purge"} {
 		if r.Header.Get(header) != "" {
 			return bad("the header %s is for requests over NATS; give %s", header, instead)
 		}
@@ -178,9 +189,16 @@ func (h *Handler) batch(w http.ResponseWriter, r *http.Request) {
 	if err == nil {
 		err = rights.Of(r.Context()).Batch(operations)
 	}
+	var author protocol.Author
+	if err == nil {
+		author, err = h.authorOf(r)
+	}
 	if err != nil {
 		h.refuse(w, err)
 		return
+	}
+	for i := range operations {
+		operations[i].Author = author
 	}
 	id := idOf(r)
 	var revision uint64

@@ -12,6 +12,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/node/internal/datadir"
 	"github.com/watchcast/watchcast/node/internal/errs"
 	"github.com/watchcast/watchcast/node/internal/lifecycle"
@@ -179,6 +180,9 @@ func (n *Members) askFounders(ctx context.Context) (answers map[string]Introduct
 				return
 			}
 			answers[id] = peer
+			if peer.ID == id { // the first leader needs it even if this member is down by then
+				n.formats.Store(raft.ServerID(id), max(peer.Format, fsm.FirstFormat))
+			}
 		})
 	}
 	wg.Wait()

@@ -19,8 +19,11 @@ type Line struct {
 	User     string    `json:"user,omitempty"`    // who has logged in over HTTP
 	Address  string    `json:"address,omitempty"` // of the client, over HTTP
 	Reply    string    `json:"reply,omitempty"`   // subject for the answer, over NATS
+	Author   string    `json:"author,omitempty"`  // the client's claim, unless Verified
+	Verified bool      `json:"verified,omitempty"`
 	Op       string    `json:"op"`
-	Key      string    `json:"key,omitempty"` // its subject form; empty after a restore, which replaces all keys
+	Key      string    `json:"key,omitempty"`   // its subject form; empty after a restore, which replaces all keys
+	Purge    bool      `json:"purge,omitempty"` // the delete also dropped the key's history
 	Revision uint64    `json:"revision"`
 }
 

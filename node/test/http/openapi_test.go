@@ -35,6 +35,7 @@ func TestOpenAPI(t *testing.T) {
 		"post /v1/members/{id}/demote":  "unknown_member",
 		"post /v1/members/{id}/lead":    "unknown_member",
 		"post /v1/members/lead":         "voter",
+		"put /v1/retention":             "enabled",
 		"put /v1/backup":                "snapshot",
 	}
 	for path, methods := range described.Paths {
@@ -43,16 +44,14 @@ func TestOpenAPI(t *testing.T) {
 				continue
 			}
 			served := strings.NewReplacer("{key}", "k", "{id}", "nobody").Replace(path)
-			if method == "delete" {
-				clustertest.Do(t, "PUT", url+served, "v")
-			}
+			clustertest.Do(t, "PUT", url+"/v1/kv/k", "v")
 			got := clustertest.Do(t, strings.ToUpper(method), url+served, `[{"op":"put","key":"k","value":""}]`)
 			if want, ok := rejected[method+" "+path]; ok {
 				delete(rejected, method+" "+path)
 				if got.Code < 400 || got.Code == http.StatusMethodNotAllowed || !strings.Contains(got.Body, want) {
 					t.Errorf("%s %s returns %d %s; want an error with %q", method, path, got.Code, got.Body, want)
 				}
-			} else if got.Code != http.StatusOK && !(method == "get" && path == "/v1/kv/{key}") {
+			} else if got.Code != http.StatusOK {
 				t.Errorf("%s %s is described, and answered with %d %s", method, path, got.Code, got.Body)
 			}
 		}
@@ -62,7 +61,7 @@ func TestOpenAPI(t *testing.T) {
 	}
 	known := slices.Collect(maps.Keys(described.Paths))
 	for _, path := range regexp.MustCompile(`(?m)^/[a-z0-9/]+`).FindAllString(clustertest.Do(t, "GET", url+"/", "").Body, -1) {
-		if path != "/v1/openapi" && !slices.Contains(known, path) {
+		if path != "/v1/openapi" && !slices.Contains(known, path) && !slices.Contains(known, path+"{key}") {
 			t.Errorf("%s is served, and not described", path)
 		}
 	}

@@ -39,7 +39,7 @@ func follow(t *testing.T, n *node.Node) (until func(what string, ok func(node.Me
 // once, and again after every lasting change.
 func TestWatchMembers(t *testing.T) {
 	t.Parallel()
-	nodes := clustertest.StartCluster(t, 3, clustertest.WithHTTP)
+	nodes := clustertest.StartCluster(t, 3, clustertest.FirstFormat, clustertest.WithHTTP)
 	leader, others := clustertest.Split(t, nodes)
 	type watching struct {
 		on    *node.Node
@@ -59,10 +59,10 @@ func TestWatchMembers(t *testing.T) {
 			w.until(what+" on "+w.on.ID(), ok)
 		}
 	}
-	if err := leader.Renew(wait.Bounded(t), "none", time.Minute); !errors.Is(err, fsm.ErrNotFound) { // it needs the latest format
+	if err := leader.Renew(wait.Bounded(t), "none", time.Minute); !errors.Is(err, fsm.ErrNotFound) { // it needs a later format
 		t.Fatal(err)
 	}
-	everywhere("the format after the upgrade", func(m node.Membership) bool { return m.Format == fsm.Format })
+	everywhere("the format after the upgrade", func(m node.Membership) bool { return m.Format == fsm.RenewFormat })
 	has := func(id string, voter bool) func(node.Membership) bool {
 		return func(m node.Membership) bool {
 			return slices.ContainsFunc(m.Members, func(m node.Member) bool { return m.ID == id && m.Voter == voter })

@@ -27,7 +27,7 @@ import (
 // does.
 func TestNewFormatWithADeadNode(t *testing.T) {
 	t.Parallel()
-	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3))
+	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3, clustertest.FirstFormat))
 	wait.Eventually(t, "the leader has asked the other nodes", func() bool { return len(clustertest.Inside(leader).Dir.Routes()) == 2 })
 	clustertest.Stop(t, others[0])
 	if err := leader.Renew(wait.Bounded(t), "none", time.Minute); !errors.Is(err, fsm.ErrNotFound) {
@@ -39,7 +39,9 @@ func TestNewFormatWithADeadNode(t *testing.T) {
 // could join. A later format than the cluster's needs members that know it.
 func TestFormatAfterRestore(t *testing.T) {
 	t.Parallel()
-	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
+	config := clustertest.SingleInMemory(t)
+	clustertest.FirstFormat(&config)
+	n := clustertest.StartReady(t, config)
 	clustertest.Put(t, n, "k", "v")
 	older, _ := clustertest.BackupOf(t, n)
 	if err := n.Renew(wait.Bounded(t), "none", time.Minute); !errors.Is(err, fsm.ErrNotFound) {
@@ -51,7 +53,7 @@ func TestFormatAfterRestore(t *testing.T) {
 		t.Errorf("after the restore the format is %d; it was %d", now, info.Format)
 	}
 
-	n = clustertest.StartSeed(t, clustertest.InMemory)
+	n = clustertest.StartSeed(t, clustertest.InMemory, clustertest.FirstFormat)
 	if err := clustertest.Inside(n).Consensus.Raft.AddNonvoter("n2", raft.ServerAddress(freeport.Address(t)), 0, 0).Error(); err != nil {
 		t.Fatal(err)
 	}
@@ -108,7 +110,7 @@ func TestNewerData(t *testing.T) {
 		{clustertest.Inside(n).Dir.Published(), func(data []byte) []byte { return append([]byte(`{"format":2,`), data[1:]...) }, false,
 			"wrote the file announced: it has format 2, and this program knows format 1"},
 		{states[0], func(data []byte) []byte { data[8] = fsm.Format + 1; return withSum(t, states[0], data) }, true,
-			"a newer version of this program wrote the snapshot: it has format 3, and this program knows format 2; use that version"},
+			"a newer version of this program wrote the snapshot: it has format 4, and this program knows format 3; use that version"},
 	} {
 		t.Run(filepath.Base(c.file), func(t *testing.T) {
 			whole, err := os.ReadFile(c.file)

@@ -24,7 +24,10 @@ var quotaValue = make([]byte, keySize-200-3)
 func quotaKey(i int) string { return fmt.Sprintf("k%02d", i) }
 
 func roomFor(keys int64) func(*node.Config) {
-	return func(c *node.Config) { c.MaxDataBytes = keys * keySize }
+	return func(c *node.Config) {
+		c.MaxDataBytes = keys * keySize
+		clustertest.FirstFormat(c) // history would reserve a share of the quota
+	}
 }
 
 // startInMemory starts a single node with HTTP and without a disk, unless adjust changes that.

@@ -1,0 +1,252 @@
+package fsm
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+
+	"pgregory.net/rapid"
+)
+
+func setHistory(versions int, maxBytes int64) Command {
+	return Command{Op: CommandHistory, History: HistoryLimits{versions, maxBytes}}
+}
+
+func purge(key string) Command { return Command{Op: CommandDelete, Key: key, Purge: true} }
+
+func (c Command) by(name string) Command {
+	c.Author.Name = name
+	return c
+}
+
+func withHistory(t tester, versions int, maxBytes int64) *machine {
+	t.Helper()
+	m := newMachine(t, 64)
+	m.must(t, Command{Op: CommandInit, Cluster: testCluster, History: HistoryLimits{versions, maxBytes}})
+	return m
+}
+
+func (m *machine) must(t tester, commands ...Command) (revision uint64) {
+	t.Helper()
+	for _, c := range commands {
+		if r := m.do(c); r.Err != nil {
+			t.Fatalf("%+v: %v", c, r.Err)
+		}
+	}
+	return m.last
+}
+
+// wantHistory compares the versions of key, each written as revision:kind:value:author.
+func wantHistory(t *testing.T, f *FSM, key, want string) {
+	t.Helper()
+	versions, err := f.History(key)
+	var got []string
+	for _, v := range versions {
+		got = append(got, strings.TrimRight(fmt.Sprintf("%d:%v:%s:%s", v.Revision, v.Kind, v.Value, v.Author.Name), ":"))
+		if !v.Time.Equal(timeAt(v.Revision)) {
+			t.Errorf("revision %d has the time %v", v.Revision, v.Time)
+		}
+	}
+	if strings.Join(got, " ") != want {
+		t.Errorf("history of %s: %q, %v; want %q", key, got, err, want)
+	}
+}
+
+func wantGone(t *testing.T, f *FSM, key string, revision uint64, text string) {
+	t.Helper()
+	if e, err := f.GetAt(key, revision); !errors.Is(err, ErrNoHistory) || !strings.Contains(err.Error(), text) {
+		t.Errorf("%s at %d: %q, %v; want an error with %q", key, revision, e.Value, err, text)
+	}
+}
+
+func TestHistoryKeepsTheLastVersionsOfEachKey(t *testing.T) {
+	m := withHistory(t, 3, 1<<20)
+	m.must(t, put("cold", "a").by("ann"), batchOf(del("cold"), put("hot", "0")).by("bob"), put("cold", "b"))
+	for i := range 20 {
+		m.must(t, put("hot", fmt.Sprint(i)))
+	}
+	wantHistory(t, m.FSM, "cold", "4:put:b 3:delete::bob 2:put:a:ann")
+	wantHistory(t, m.FSM, "hot", "24:put:19 23:put:18 22:put:17")
+	wantGone(t, m.FSM, "hot", 21, "oldest version is at revision 22")
+	if _, err := m.GetAt("hot", 25); !errors.Is(err, ErrFutureRevision) {
+		t.Errorf("a future revision: %v", err)
+	}
+	m.must(t, setHistory(2, 1<<20))
+	wantHistory(t, m.FSM, "cold", "4:put:b 3:delete::bob")
+}
+
+func TestHistoryBudgetEvictsTheOldestFirst(t *testing.T) {
+	size := entrySize("a", []byte("1"))
+	m := withHistory(t, 10, 2*size)
+	m.must(t, put("a", "1"), put("b", "1"), put("c", "1"), put("b", "2"), put("a", "2"), put("c", "2"))
+	wantHistory(t, m.FSM, "b", "5:put:2")
+	wantHistory(t, m.FSM, "a", "6:put:2 2:put:1")
+	wantGone(t, m.FSM, "b", 4, "complete only from revision 5")
+	if m.HistorySize() != 2*size || m.Size() != 5*size {
+		t.Errorf("the history has %d bytes and the store %d; one version has %d", m.HistorySize(), m.Size(), size)
+	}
+}
+
+func TestKeysWithTTLHaveNoHistory(t *testing.T) {
+	m := withHistory(t, 10, 1<<20)
+	m.must(t, put("lease", "1").ttl(5).when(0), put("lease", "2").ttl(5).when(0))
+	if _, err := m.History("lease"); !errors.Is(err, ErrNoHistory) || m.HistorySize() != 0 {
+		t.Errorf("%v, with %d bytes of history", err, m.HistorySize())
+	}
+	// A TTL that was set by mistake can be undone.
+	m.must(t, put("a", "kept"), put("a", "x").ttl(5).when(0), put("b", "kept"), renew("b", 5).when(0), expire().when(5))
+	wantHistory(t, m.FSM, "a", "5:ttl 4:put:kept")
+	wantHistory(t, m.FSM, "b", "7:ttl 6:put:kept")
+	wantHistory(t, m.FSM, "lease", "")
+	wantGone(t, m.FSM, "a", 5, "had a TTL")
+}
+
+func TestPurgeAndOffRemoveValuesFromSnapshots(t *testing.T) {
+	for name, c := range map[string]struct {
+		commands []Command
+		events   int
+	}{
+		"purge":              {[]Command{purge("k")}, 1},
+		"purge after delete": {[]Command{del("k"), purge("k")}, 1},
+		"purge in a batch":   {[]Command{batchOf(purge("k"))}, 1},
+		"off":                {[]Command{del("k"), setHistory(0, 0)}, 1},
+	} {
+		m := withHistory(t, 10, 1<<20)
+		m.must(t, put("k", "secret1"), put("k", "secret2"))
+		m.must(t, c.commands...)
+		if bytes.Contains(snapshotOf(t, m.FSM), []byte("secret")) || len(m.events()) != 2+c.events {
+			t.Errorf("%s: %d events, and the snapshot is %q", name, len(m.events()), snapshotOf(t, m.FSM))
+		}
+		wantGone(t, m.FSM, "k", 2, map[bool]string{true: "history is off", false: "purged"}[name == "off"])
+		if r := m.do(purge("other")); !errors.Is(r.Err, ErrNotFound) {
+			t.Errorf("%s: purging an unknown key: %v", name, r.Err)
+		}
+	}
+}
+
+func TestHistoryNeedsFormat3(t *testing.T) {
+	m := newInitialized(t)
+	m.must(t, Command{Op: CommandUpgrade, Format: RenewFormat}, put("k", "1"), put("k", "2"))
+	for _, c := range []Command{put("k", "3").by("ann"), batchOf(purge("k")), setHistory(10, 1000)} {
+		if r := m.do(c); !errors.Is(r.Err, ErrOldFormat) {
+			t.Errorf("%+v: %v", c, r.Err)
+		}
+	}
+	m.must(t, Command{Op: CommandInit, Cluster: testCluster, History: HistoryLimits{10, 1000}})
+	if m.Format() != RenewFormat || m.HistoryLimits().Enabled() {
+		t.Fatal("a second init enabled history")
+	}
+	m.must(t, Command{Op: CommandUpgrade, Format: HistoryFormat}, setHistory(10, 1000), put("k", "3"))
+	wantHistory(t, m.FSM, "k", "11:put:3 4:put:2")
+	wantGone(t, m.FSM, "k", 3, "complete only from revision 10")
+}
+
+func TestRetryByAnotherAuthorIsTheSameRequest(t *testing.T) {
+	m := withHistory(t, 10, 1000)
+	first := m.do(put("k", "v").id("r").when(0).by("ann"))
+	if again := m.do(put("k", "v").id("r").when(0).by("bob")); again != first {
+		t.Errorf("%+v, then %+v", first, again)
+	}
+}
+
+func TestQuotaReservesTheHistoryBudget(t *testing.T) {
+	size := entrySize("a", []byte("1"))
+	m := withHistory(t, 10, 2*size)
+	q := NewQuota(m.FSM, 4*size)
+	for i, step := range []struct {
+		c    Command
+		full bool
+	}{{put("a", "1"), false}, {put("b", "1"), false}, {put("c", "1"), true}, {put("a", "2"), false}, {del("b"), false}, {put("c", "1"), false}} {
+		r, err := q.Reserve(step.c)
+		if errors.Is(err, ErrQuotaExceeded) != step.full {
+			t.Fatalf("step %d: %v", i, err)
+		}
+		if err == nil {
+			m.must(t, step.c)
+		}
+		if r.Release(); m.Size() > 4*size {
+			t.Fatalf("step %d: the store has %d bytes", i, m.Size())
+		}
+	}
+}
+
+func TestBackupTakesTheLimitsOfTheCluster(t *testing.T) {
+	m := withHistory(t, 10, 1<<20)
+	m.must(t, put("k", "1"), put("k", "2"), put("k", "3"))
+	for limits, want := range map[HistoryLimits]string{{10, 1 << 20}: "4:put:3 3:put:2 2:put:1", {2, 1000}: "4:put:3 3:put:2", {10, 1}: "4:put:3", {}: ""} {
+		b, into := m.Backup(), newMachine(t, 64)
+		var file bytes.Buffer
+		err := b.SetHistoryLimits(limits)
+		_, written := b.WriteTo(&file)
+		if err := errors.Join(err, written, restore(into.FSM, file.Bytes())); err != nil || into.HistoryLimits() != limits {
+			t.Fatalf("%+v: %v, %+v", limits, err, into.HistoryLimits())
+		}
+		wantHistory(t, into.FSM, "k", want)
+	}
+	wantHistory(t, m.FSM, "k", "4:put:3 3:put:2 2:put:1")
+}
+
+// TestHistoryMatchesEveryPastState compares the history with a record of all states. It may have dropped a
+// version, but it never reports a wrong one or hides a changed key. A replica that is restored from snapshots
+// along the way stays identical.
+func TestHistoryMatchesEveryPastState(t *testing.T) {
+	keys, all := []string{"a", "b", "c", "d"}, filterOf(t, ">")
+	rapid.Check(t, func(t *rapid.T) {
+		m, replica := withHistory(t, 3, 1500), withHistory(t, 3, 1500)
+		states := []map[string]string{{}, {}} // by revision, without keys that have a TTL
+		operation := func(key string) Command {
+			value := fmt.Sprint(m.last)
+			return rapid.SampledFrom([]Command{put(key, value), put(key, value), put(key, value), del(key), purge(key), put(key, value).ttl(5), renew(key, 5)}).Draw(t, "op")
+		}
+		for range rapid.IntRange(1, 60).Draw(t, "steps") {
+			order := rapid.Permutation(keys).Draw(t, "keys")
+			c := operation(order[0])
+			switch rapid.IntRange(0, 12).Draw(t, "kind") {
+			case 0:
+				c = rapid.SampledFrom([]Command{setHistory(0, 0), setHistory(2, 700), setHistory(3, 1500), setHistory(5, 1<<20)}).Draw(t, "limits")
+			case 1, 2, 3:
+				c = batchOf(c, put(order[1], "x"), put(order[2], "y"))
+			case 4, 5:
+				if err := restore(replica.FSM, snapshotOf(t, replica.FSM)); err != nil {
+					t.Fatal(err)
+				}
+			}
+			if c.Author = (Author{order[1], order[2] == "a"}); c.NeedsStamp() {
+				c = c.when(0)
+			}
+			m.do(c)
+			replica.do(c)
+			state := make(map[string]string)
+			for e := range m.List(all).Entries() {
+				if e.Expires == 0 {
+					state[e.Key] = fmt.Sprintf("%s@%d", e.Value, e.Revision)
+				}
+			}
+			states = append(states, state)
+			if m.HistorySize() > m.HistoryLimits().MaxBytes || m.Size() != replica.Size() || !bytes.Equal(snapshotOf(t, m.FSM), snapshotOf(t, replica.FSM)) {
+				t.Fatalf("revision %d: the history has %d bytes, and that of the replica %d", m.last, m.HistorySize(), replica.HistorySize())
+			}
+		}
+		for revision, state := range states {
+			changes, sinceErr := m.HistorySince(all, uint64(revision))
+			changed := make(map[string]int)
+			for c := range changes.All() {
+				changed[c.Key]++
+			}
+			for _, key := range keys {
+				e, err := m.GetAt(key, uint64(revision))
+				if got := fmt.Sprintf("%s@%d", e.Value, e.Revision); err == nil && got != state[key] || errors.Is(err, ErrNotFound) && state[key] != "" {
+					t.Fatalf("%s at %d: %s, %v; it was %q", key, revision, got, err, state[key])
+				}
+				now, _ := m.Get(key)
+				if changed[key] > 1 || sinceErr == nil && state[key] != states[m.last][key] && changed[key] == 0 && now.Expires == 0 {
+					t.Fatalf("%s changed since %d, and the changes are %v", key, revision, slices.Sorted(maps.Keys(changed)))
+				}
+			}
+		}
+	})
+}

@@ -1,0 +1,31 @@
+package nats
+
+import (
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/nats-io/nats.go"
+)
+
+func TestDefaultAuthorIsTheUserButNeverASecret(t *testing.T) {
+	host, err := os.Hostname()
+	if err != nil || !strings.HasSuffix(localAuthor(), "@"+host) {
+		t.Fatalf("the local author is %q on the host %q: %v", localAuthor(), host, err)
+	}
+	for _, c := range []struct {
+		options nats.Options
+		want    string
+	}{
+		{nats.Options{User: "bob", Password: "s3cr3t"}, "bob"},
+		{nats.Options{Servers: []string{"bob:s3cr3t@host:4222"}}, "bob"},
+		{nats.Options{Servers: []string{"nats://s3cr3t@host:4222"}}, localAuthor()},
+		{nats.Options{Token: "s3cr3t"}, localAuthor()},
+		{nats.Options{User: "a\n" + strings.Repeat("€", 50)}, "a?" + strings.Repeat("€", 42)},
+		{nats.Options{User: strings.Repeat("€", 50)}, strings.Repeat("€", 42)},
+	} {
+		if got := defaultAuthor(&c.options); got != c.want {
+			t.Errorf("got %q; want %q", got, c.want)
+		}
+	}
+}

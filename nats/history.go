@@ -1,0 +1,93 @@
+package nats
+
+import (
+	"context"
+	"errors"
+	"strconv"
+	"strings"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/watchcast/watchcast/nats/protocol"
+)
+
+type (
+	// Version is one change of a key in its history: its Kind, Value, Revision, Time and Author.
+	Version = protocol.Version
+	// VersionKind is the kind of change that produced a [Version].
+	VersionKind = protocol.VersionKind
+	// Author identifies who made a change. Its Name is only the client's claim unless Verified is set.
+	Author = protocol.Author
+)
+
+// Kinds of a [Version].
+const (
+	VersionPut    = protocol.VersionPut    // set a value without a TTL
+	VersionDelete = protocol.VersionDelete // deleted the key
+	VersionPurge  = protocol.VersionPurge  // deleted the key and all its earlier versions
+	VersionTTL    = protocol.VersionTTL    // gave the key a TTL; such values are not kept
+)
+
+// Purge makes a delete also drop the key's history. It then succeeds for a key that is already deleted but
+// still has versions. The values remain in the Raft log, snapshots and backups until those are replaced.
+func Purge() WriteOption { return func(o *writeOptions) { o.purge = true } }
+
+// History returns the versions of key, newest first, including the current one. It needs the same permission
+// as [Client.Get]. The error is [ErrNotFound] if there are none, and [ErrGone] if history is off or the key has
+// only had a TTL.
+func (c *Client) History(ctx context.Context, key string, opts ...ReadOption) ([]Version, error) {
+	reply, err := c.getWith(ctx, key, protocol.HeaderHistory, "true", opts)
+	if err != nil {
+		return nil, err
+	}
+	versions, err := protocol.DecodeHistory(reply.Data)
+	if err != nil {
+		return nil, err
+	}
+	for i, v := range versions {
+		if v.Kind != VersionPut || v.Value != nil {
+			continue
+		}
+		e, err := c.GetAt(ctx, key, v.Revision, opts...) // the value was too large for the reply
+		if errors.Is(err, ErrGone) && i > 0 {
+			return versions[:i], nil // dropped in the meantime, and so were all older ones
+		}
+		if err != nil {
+			return nil, err
+		}
+		versions[i].Value = e.Value
+	}
+	return versions, nil
+}
+
+// GetAt returns the value that key had at a revision of the store, with the revision of the put that wrote it.
+// It needs the same permission as [Client.Get]. The error is [ErrNotFound] if the key did not exist then, and
+// [ErrGone] if the history no longer reaches back that far, is off, or the key had a TTL.
+func (c *Client) GetAt(ctx context.Context, key string, revision uint64, opts ...ReadOption) (Entry, error) {
+	reply, err := c.getWith(ctx, key, protocol.HeaderAtRev, strconv.FormatUint(revision, 10), opts)
+	if err != nil {
+		return Entry{}, err
+	}
+	written, err := protocol.AnswerRevision(reply)
+	return Entry{Value: append([]byte{}, reply.Data...), Revision: written}, err
+}
+
+// getWith sends a get request with one of the headers for the history.
+func (c *Client) getWith(ctx context.Context, key, name, value string, opts []ReadOption) (*nats.Msg, error) {
+	if err := checkKey(key); err != nil {
+		return nil, err
+	}
+	o := with[readOptions](opts)
+	op, header := o.on("get")
+	header.Set(name, value)
+	reply, err := c.call(ctx, &nats.Msg{Subject: c.o.Subjects.Request(op, key), Header: header}, attempts{any: o.any})
+	return reply, explainOldNode(err, name)
+}
+
+// explainOldNode replaces the error with which a node without history rejects a header.
+func explainOldNode(err error, header string) error {
+	if e, ok := errors.AsType[*Error](err); ok && e.Code == CodeBadRequest && strings.HasPrefix(e.Description, "header "+strconv.Quote(header)+" is not") {
+		return &Error{Code: CodeOldMember, Description: "the node runs an older version, which has no history; upgrade all nodes"}
+	}
+	return err
+}

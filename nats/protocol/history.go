@@ -1,0 +1,128 @@
+package protocol
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"time"
+	"unicode/utf8"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/authorname"
+)
+
+// Headers for the history. They extend existing requests instead of adding subjects, so the permission to
+// read or delete a key also covers its history. Older nodes reject those that start with Kv-.
+const (
+	// HeaderHistory is "true" in a get request for the versions of the key; see [EncodeHistory]. In a since
+	// request it selects the changes that the history knows, which excludes keys with a TTL.
+	HeaderHistory = "Kv-History"
+	// HeaderAtRev in a get request asks for the value that the key had at this revision.
+	HeaderAtRev = "Kv-At-Rev"
+	// HeaderPurge is "true" in a delete request that also drops the key's history.
+	HeaderPurge = "Kv-Purge"
+	// HeaderAuthor names the author of a write, over NATS and HTTP. Older nodes ignore it.
+	HeaderAuthor = "Watch-Author"
+)
+
+// Author identifies who made a change. The zero Author means that nobody was named.
+type Author struct {
+	// Name is at most 128 bytes of printable UTF-8.
+	Name string
+	// Verified means that a node authenticated the name. Otherwise it is only the client's claim.
+	Verified bool
+}
+
+// ParseAuthor returns the author that a client claims in the values of [HeaderAuthor]. The error is an [*Error].
+func ParseAuthor(values []string) (Author, error) {
+	switch len(values) {
+	case 0:
+		return Author{}, nil
+	case 1:
+		if err := authorname.Check(values[0]); err != nil {
+			return Author{}, &Error{CodeBadRequest, fmt.Sprintf("header %s: %v", HeaderAuthor, err)}
+		}
+		return Author{Name: values[0]}, nil
+	}
+	return Author{}, &Error{CodeBadRequest, fmt.Sprintf("header %s appears %d times; send it once", HeaderAuthor, len(values))}
+}
+
+// VersionKind is the kind of change that produced a [Version].
+type VersionKind string
+
+// Kinds of versions. Only a put has a value.
+const (
+	VersionPut    VersionKind = "put"
+	VersionDelete VersionKind = "delete"
+	VersionPurge  VersionKind = "purge" // deleted the key and all its earlier versions
+	VersionTTL    VersionKind = "ttl"   // gave the key a TTL; neither its values nor its expiry are recorded from then on
+)
+
+// Version is one change of a key.
+type Version struct {
+	Kind     VersionKind
+	Value    []byte // nil unless Kind is VersionPut
+	Revision uint64
+	Time     time.Time // when the leader appended the change to its log, in UTC
+	Author   Author
+}
+
+// InlineBytes is the total size of the values that the reply to a history request includes.
+const InlineBytes = 64 << 10
+
+type wireHistory struct {
+	Key      string        `json:"key"` // in its subject form
+	Versions []wireVersion `json:"versions"`
+}
+
+type wireVersion struct {
+	Op       VersionKind `json:"op"`
+	Revision uint64      `json:"revision"`
+	Time     time.Time   `json:"time,omitzero"`
+	Author   string      `json:"author,omitempty"`
+	Verified bool        `json:"verified,omitempty"`
+	Size     int         `json:"size"`
+	Value    *string     `json:"value,omitempty"`
+	Base64   []byte      `json:"base64,omitempty"` // the value, if it is not valid UTF-8
+}
+
+// EncodeHistory returns the JSON reply to a history request, over NATS and HTTP. It includes values up to a
+// total of inline bytes. The others have only a size, and the client fetches them by revision.
+func EncodeHistory(key string, versions []Version, inline int) ([]byte, error) {
+	wire := wireHistory{Key: fanout.SubjectForm(key), Versions: make([]wireVersion, len(versions))}
+	for i, v := range versions {
+		w := wireVersion{Op: v.Kind, Revision: v.Revision, Time: v.Time, Author: v.Author.Name, Verified: v.Author.Verified, Size: len(v.Value)}
+		if v.Kind == VersionPut && w.Size <= inline {
+			inline -= w.Size
+			if utf8.Valid(v.Value) {
+				w.Value = new(string(v.Value))
+			} else {
+				w.Base64 = v.Value
+			}
+		}
+		wire.Versions[i] = w
+	}
+	var data bytes.Buffer
+	e := json.NewEncoder(&data)
+	e.SetEscapeHTML(false)
+	if err := e.Encode(wire); err != nil {
+		return nil, fmt.Errorf("nats: encode the history: %w", err)
+	}
+	return data.Bytes(), nil
+}
+
+// DecodeHistory is the inverse of [EncodeHistory]. A put whose value was omitted has a nil Value.
+func DecodeHistory(data []byte) ([]Version, error) {
+	var wire wireHistory
+	if err := json.Unmarshal(data, &wire); err != nil {
+		return nil, fmt.Errorf("nats: malformed history: %w", err)
+	}
+	versions := make([]Version, len(wire.Versions))
+	for i, w := range wire.Versions {
+		versions[i] = Version{Kind: w.Op, Value: w.Base64, Revision: w.Revision, Time: w.Time, Author: Author{w.Author, w.Verified}}
+		if w.Value != nil {
+			versions[i].Value = append([]byte{}, *w.Value...)
+		}
+	}
+	return versions, nil
+}

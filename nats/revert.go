@@ -1,0 +1,178 @@
+package nats
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/nats/protocol"
+)
+
+// Reversion is the write that returns one key to an earlier state. An [Entry] with revision 0 stands for a
+// key that does not exist.
+type Reversion struct {
+	Key     string
+	Current Entry // the write is conditional on this revision
+	Target  Entry
+}
+
+func (r Reversion) changes() bool {
+	return (r.Current.Revision == 0) != (r.Target.Revision == 0) || r.Current.TTL != 0 || !bytes.Equal(r.Current.Value, r.Target.Value)
+}
+
+// MissingVersionsError is the error of [Client.PlanRevert] if the history no longer holds the state of some
+// keys. It matches [ErrGone].
+type MissingVersionsError struct {
+	Revision uint64
+	Keys     []string // sorted
+}
+
+func (e *MissingVersionsError) Error() string {
+	const named = 20
+	var names []string
+	for _, key := range e.Keys[:min(len(e.Keys), named)] {
+		names = append(names, fanout.SubjectForm(key))
+	}
+	list := strings.Join(names, ", ")
+	if more := len(e.Keys) - named; more > 0 {
+		list += fmt.Sprintf(" and %d more", more)
+	}
+	return fmt.Sprintf("nats: the history no longer holds the state at revision %d of %s; choose a later revision or a narrower pattern", e.Revision, list)
+}
+
+// Unwrap returns [ErrGone].
+func (e *MissingVersionsError) Unwrap() error { return ErrGone }
+
+// PlanUndo returns the write that undoes the last change of key, or none if that change kept the value. If it
+// created the key, the write is a delete. Nothing changes until the plan is passed to [Client.Revert]. The
+// errors are those of [Client.History] and [Client.GetAt].
+func (c *Client) PlanUndo(ctx context.Context, key string) ([]Reversion, error) {
+	current, err := orAbsent(c.Get(ctx, key))
+	if err != nil {
+		return nil, err
+	}
+	last := current.Revision
+	if last == 0 || current.TTL != 0 {
+		versions, err := c.History(ctx, key)
+		if err != nil || len(versions) == 0 {
+			return nil, err
+		}
+		last = versions[0].Revision
+	}
+	return c.planKey(ctx, key, current, last-1)
+}
+
+// PlanRevert returns the writes that return the keys matching pattern to their state at a revision, in key
+// order: changed and deleted keys are restored, and keys created since are deleted. Keys that have only had
+// a TTL are left alone. Nothing changes until the plan is passed to [Client.Revert].
+//
+// If a needed version is gone, the error matches [ErrGone]; for a pattern with wildcards it is usually a
+// [*MissingVersionsError]. A single key needs the permission of [Client.Get], and a pattern also that of
+// [Client.Since].
+func (c *Client) PlanRevert(ctx context.Context, pattern string, revision uint64) ([]Reversion, error) {
+	if key, err := fanout.ParseSubjectForm(pattern); err == nil {
+		current, err := orAbsent(c.Get(ctx, key))
+		if err != nil {
+			return nil, err
+		}
+		return c.planKey(ctx, key, current, revision)
+	}
+	changed, err := c.changedInHistory(ctx, pattern, revision)
+	if err != nil {
+		return nil, err
+	}
+	var plan []Reversion
+	missing := &MissingVersionsError{Revision: revision}
+	for _, r := range changed {
+		step, err := c.planKey(ctx, r.Key, r.Current, revision)
+		if errors.Is(err, ErrGone) {
+			missing.Keys = append(missing.Keys, r.Key)
+		} else if err != nil {
+			return nil, err
+		}
+		plan = append(plan, step...)
+	}
+	if missing.Keys != nil {
+		return nil, missing
+	}
+	return plan, nil
+}
+
+// changedInHistory returns the current state of the matching keys that changed after revision, in key order.
+func (c *Client) changedInHistory(ctx context.Context, pattern string, revision uint64) (changed []Reversion, err error) {
+	header := sinceHeader(revision)
+	header.Set(protocol.HeaderHistory, "true")
+	changes, err := c.read(ctx, "since", pattern, header, nil)
+	if err != nil {
+		return nil, explainOldNode(err, protocol.HeaderHistory)
+	}
+	for change, err := range changes.All() {
+		if err != nil {
+			return nil, err
+		}
+		r := Reversion{Key: change.Key}
+		if change.Op == fanout.Put {
+			r.Current = Entry{Value: change.Value, Revision: change.Revision, TTL: change.TTL}
+		}
+		changed = append(changed, r)
+	}
+	slices.SortFunc(changed, func(a, b Reversion) int { return strings.Compare(a.Key, b.Key) })
+	return changed, nil
+}
+
+func (c *Client) planKey(ctx context.Context, key string, current Entry, revision uint64) ([]Reversion, error) {
+	target, err := orAbsent(c.GetAt(ctx, key, revision))
+	if r := (Reversion{key, current, target}); err == nil && r.changes() {
+		return []Reversion{r}, nil
+	}
+	return nil, err
+}
+
+// orAbsent turns [ErrNotFound] into the zero Entry.
+func orAbsent(e Entry, err error) (Entry, error) {
+	if errors.Is(err, ErrNotFound) {
+		return Entry{}, nil
+	}
+	return e, err
+}
+
+// Revert applies a plan as ordinary conditional writes, and returns how many keys it changed. If a key has
+// changed since the plan was made, the error is [ErrConflict], or [ErrNotFound] if it was deleted.
+//
+// A plan that fits one [Client.Batch] is atomic. A larger one is written in several batches, and key by key if
+// the user may not send batches. After an error the first written steps have then taken effect; plan again to
+// continue.
+func (c *Client) Revert(ctx context.Context, plan []Reversion) (written int, err error) {
+	operations := make([]Operation, len(plan))
+	for i, r := range plan {
+		operations[i] = Operation{Key: r.Key, Value: r.Target.Value, Delete: r.Target.Revision == 0, IfRevision: new(r.Current.Revision)}
+	}
+	for size := MaxOperations; written < len(plan); {
+		batch := operations[written:min(written+size, len(plan))]
+		switch o := batch[0]; {
+		case len(batch) > 1:
+			_, err = c.Batch(ctx, batch)
+		case o.Delete:
+			_, err = c.Delete(ctx, o.Key, IfRevision(*o.IfRevision))
+		default:
+			_, err = c.Put(ctx, o.Key, o.Value, IfRevision(*o.IfRevision))
+		}
+		switch {
+		case err == nil:
+			written += len(batch)
+		case len(batch) == 1 || errors.Is(err, ErrUnknownOutcome):
+			return written, err
+		case errors.Is(err, ErrTooLarge):
+			size = len(batch) / 2
+		case errors.Is(err, ErrRequestForbidden):
+			size = 1
+		default:
+			return written, err
+		}
+	}
+	return written, nil
+}

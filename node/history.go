@@ -1,0 +1,143 @@
+package node
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/fsm"
+)
+
+// historyShare is the default history budget as a fraction of the quota, up to [fsm.DefaultHistoryBytes].
+const historyShare = 16
+
+// Author names who makes a write, for the history. The name is at most 128 bytes of printable UTF-8. In a
+// batch it is an option of the batch, not of its operations.
+func Author(name string) WriteOption {
+	return func(c *fsm.Command) { c.Author = fsm.Author{Name: name} }
+}
+
+// Purge makes a delete also drop the key's history. It then succeeds for a key that is already deleted but
+// still has versions. The values remain in the Raft log, snapshots and backups until those are replaced.
+func Purge() WriteOption { return func(c *fsm.Command) { c.Purge = true } }
+
+// History returns the versions of key, newest first, including the current one. The error wraps
+// [fsm.ErrNotFound] if there are none, and [fsm.ErrNoHistory] if history is off or the key has only had a TTL.
+// It blocks and copies like [Node.Get]. To revert keys, use [Node.Client].
+func (n *Node) History(ctx context.Context, key string, opts ...ReadOption) ([]fsm.Version, error) {
+	if err := fanout.CheckKey(key); err != nil {
+		return nil, err
+	}
+	return read(ctx, n, opts, func() ([]fsm.Version, error) {
+		versions, err := n.machine.History(key)
+		for i := range versions {
+			versions[i].Value = bytes.Clone(versions[i].Value)
+		}
+		return versions, err
+	})
+}
+
+// GetAt returns the entry that key had at a revision; [fsm.FSM.GetAt] lists the errors. It blocks and copies
+// like [Node.Get].
+func (n *Node) GetAt(ctx context.Context, key string, revision uint64, opts ...ReadOption) (fsm.Entry, error) {
+	if err := fanout.CheckKey(key); err != nil {
+		return fsm.Entry{}, err
+	}
+	return read(ctx, n, opts, func() (fsm.Entry, error) {
+		e, err := n.machine.GetAt(key, revision)
+		return e.Clone(), err
+	})
+}
+
+// HistoryStatus describes the history of the cluster, as far as a node has applied the log.
+type HistoryStatus struct {
+	Enabled  bool  `json:"enabled"`
+	Versions int   `json:"versions"`  // kept per key
+	MaxBytes int64 `json:"max_bytes"` // the budget, which is reserved in the quota
+	Bytes    int64 `json:"bytes"`
+}
+
+func (n *Node) historyStatus() HistoryStatus {
+	limits := n.machine.HistoryLimits()
+	return HistoryStatus{Enabled: limits.Enabled(), Versions: limits.Versions, MaxBytes: limits.MaxBytes, Bytes: n.machine.HistorySize()}
+}
+
+// EnableHistory turns history on for the whole cluster, or changes its limits. A zero limit keeps its current
+// value, or gets the default if history is off. The budget may be at most half of Config.MaxDataBytes.
+//
+// The first call moves the cluster to [fsm.HistoryFormat], after which older versions can no longer join or be
+// rolled back to. It fails with [ErrOldMember] until all members support that format. Otherwise it works like
+// [Node.Put].
+func (n *Node) EnableHistory(ctx context.Context, limits fsm.HistoryLimits) error {
+	if _, err := n.lead(ctx); err != nil {
+		return err
+	}
+	if most := n.config.MaxDataBytes / 2; limits.MaxBytes > most {
+		return fmt.Errorf("%w: a budget of %d bytes is more than half of the quota; use at most %d, or raise --max-data-bytes", fsm.ErrBadHistoryLimits, limits.MaxBytes, most)
+	}
+	current := n.machine.HistoryLimits()
+	if !current.Enabled() {
+		current = n.defaultHistoryLimits()
+	}
+	if limits.Versions == 0 {
+		limits.Versions = current.Versions
+	}
+	if limits.MaxBytes == 0 {
+		limits.MaxBytes = current.MaxBytes
+	}
+	return n.setHistoryLimits(ctx, limits)
+}
+
+// DisableHistory turns history off for the whole cluster and drops all past versions. The format of the log
+// does not change. It works like [Node.Put].
+func (n *Node) DisableHistory(ctx context.Context) error {
+	if _, err := n.lead(ctx); err != nil || n.machine.Format() < fsm.HistoryFormat {
+		return err
+	}
+	return n.setHistoryLimits(ctx, fsm.HistoryLimits{})
+}
+
+func (n *Node) setHistoryLimits(ctx context.Context, limits fsm.HistoryLimits) error {
+	_, err := n.write(ctx, fsm.Command{Op: fsm.CommandHistory, History: limits})
+	if err == nil {
+		n.log.Info("changed the history settings", "enabled", limits.Enabled(), "versions", limits.Versions, "max_bytes", limits.MaxBytes)
+	}
+	return err
+}
+
+func (n *Node) defaultHistoryLimits() fsm.HistoryLimits {
+	return fsm.HistoryLimits{Versions: fsm.DefaultHistoryVersions, MaxBytes: min(fsm.DefaultHistoryBytes, max(1, n.config.MaxDataBytes/historyShare))}
+}
+
+// initialHistoryLimits returns the limits of a new cluster. History starts off if an initial member may be
+// unable to read its format.
+func (n *Node) initialHistoryLimits(ctx context.Context) fsm.HistoryLimits {
+	if n.config.tuning.FirstFormat {
+		return fsm.HistoryLimits{}
+	}
+	if err := n.members.AllKnow(ctx, fsm.HistoryFormat); err != nil {
+		n.log.Warn("the new cluster starts without history; once all nodes support it, run: watchcast retention on", "reason", err)
+		return fsm.HistoryLimits{}
+	}
+	return n.defaultHistoryLimits()
+}
+
+// withoutUnusedHistory removes the fields of a write that have no effect while history is off. They would
+// otherwise raise the format of the log, which only an operator may decide.
+func (n *Node) withoutUnusedHistory(c fsm.Command) fsm.Command {
+	if c.Op == fsm.CommandRenew { // renewals are combined into batches, which have a single author
+		c.Author = fsm.Author{}
+	}
+	if n.machine.HistoryLimits().Enabled() {
+		return c
+	}
+	c.Author = fsm.Author{}
+	if c.Op != fsm.CommandHistory && c.Needs() == fsm.HistoryFormat && n.machine.Format() < fsm.HistoryFormat {
+		c.Purge = false
+		for i := range c.Batch {
+			c.Batch[i].Purge = false
+		}
+	}
+	return c
+}

@@ -1,0 +1,160 @@
+package kvapi
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"net/http"
+	"net/url"
+	"strconv"
+
+	"github.com/watchcast/watchcast/internal/authorname"
+	"github.com/watchcast/watchcast/internal/jsonerr"
+	"github.com/watchcast/watchcast/nats/protocol"
+	"github.com/watchcast/watchcast/node/internal/rights"
+)
+
+// Retention is the body of requests and responses at [RetentionPath].
+type Retention struct {
+	Enabled  bool  `json:"enabled"`
+	Versions int   `json:"versions"`  // in a request, 0 keeps the current limit
+	MaxBytes int64 `json:"max_bytes"` // likewise
+	Bytes    int64 `json:"bytes"`     // ignored in a request
+}
+
+// verifiedHeader tells the leader that the forwarding node authenticated the author. It is ignored in
+// requests from clients.
+const verifiedHeader = "Watch-Author-Verified"
+
+// authorOf returns the author of a write: the authenticated user if there is one, and otherwise the
+// client's claim.
+func (h *Handler) authorOf(r *http.Request) (protocol.Author, error) {
+	if user := rights.Of(r.Context()); user != nil && user.Name != "" {
+		return protocol.Author{Name: authorname.Clean(user.Name), Verified: true}, nil
+	}
+	author, err := protocol.ParseAuthor(r.Header.Values(protocol.HeaderAuthor))
+	author.Verified = h.forward == nil && author.Name != "" && r.Header.Get(verifiedHeader) == "true"
+	return author, err
+}
+
+// forwardAuthor replaces what the client sent about the author with what this node concluded.
+func (h *Handler) forwardAuthor(r *http.Request, forwarded http.Header) {
+	forwarded.Del(verifiedHeader)
+	if author, _ := h.authorOf(r); author.Verified { // a write with a bad claim was already rejected
+		forwarded.Set(protocol.HeaderAuthor, author.Name)
+		forwarded.Set(verifiedHeader, "true")
+	}
+}
+
+// revisionOf returns the parameter rev, or nil if it is absent.
+func revisionOf(q url.Values) (*uint64, error) {
+	if !q.Has("rev") {
+		return nil, nil
+	}
+	revision, err := strconv.ParseUint(q.Get("rev"), 10, 64)
+	if err != nil {
+		return nil, bad("rev is %.40q; pass a revision, such as 41", q.Get("rev"))
+	}
+	return &revision, nil
+}
+
+// getAt reads a key at a revision, or its current value if revision is nil.
+func (h *Handler) getAt(ctx context.Context, key string, revision *uint64, stale bool) (protocol.Entry, error) {
+	if revision == nil {
+		return h.store.Get(ctx, key, stale)
+	}
+	past, err := h.store.Historian(ctx, stale)
+	if err != nil {
+		return protocol.Entry{}, err
+	}
+	return past.GetAt(key, *revision)
+}
+
+func (h *Handler) history(w http.ResponseWriter, r *http.Request) {
+	key := r.PathValue("key")
+	q, err := only(r, "stale")
+	var stale bool
+	if err == nil {
+		stale, err = flagOf(q, "stale")
+	}
+	if err == nil {
+		err = rights.Of(r.Context()).Get(key, stale)
+	}
+	if err != nil {
+		h.refuse(w, err)
+		return
+	}
+	var body []byte
+	h.onLeader(w, r, nil, "", func(ctx context.Context) error {
+		past, err := h.store.Historian(ctx, stale)
+		if err != nil {
+			return err
+		}
+		versions, err := past.History(key)
+		if err == nil {
+			body, err = protocol.EncodeHistory(key, versions, protocol.InlineBytes)
+		}
+		return err
+	}, func() { h.answer(w, http.StatusOK, json.RawMessage(body)) })
+}
+
+func (h *Handler) retention(w http.ResponseWriter, r *http.Request) {
+	_, err := only(r)
+	if err == nil {
+		err = rights.Of(r.Context()).Do(rights.Status)
+	}
+	if err != nil {
+		h.refuse(w, err)
+		return
+	}
+	var now Retention
+	h.onLeader(w, r, nil, "", func(ctx context.Context) (err error) {
+		now, err = h.store.Retention(ctx)
+		return err
+	}, func() { h.answer(w, http.StatusOK, now) })
+}
+
+// setRetention needs the permission to restore a backup, which can already discard the history and raise the
+// format. A new permission would be granted unnoticed by rules that allow kv.> with exceptions.
+func (h *Handler) setRetention(w http.ResponseWriter, r *http.Request) {
+	_, err := only(r)
+	if err == nil {
+		err = rights.Of(r.Context()).Do(rights.Restore)
+	}
+	var body []byte
+	if err == nil {
+		body, err = h.read(w, r)
+	}
+	var wanted, now Retention
+	if err == nil {
+		wanted, err = decodeRetention(body)
+	}
+	if err != nil {
+		h.refuse(w, err)
+		return
+	}
+	h.onLeader(w, r, body, idOf(r), func(ctx context.Context) (err error) {
+		now, err = h.store.SetRetention(ctx, wanted)
+		return err
+	}, func() { h.answer(w, http.StatusOK, now) })
+}
+
+func decodeRetention(body []byte) (Retention, error) {
+	const example = `send {"enabled":true,"versions":10} or {"enabled":false}`
+	var wanted struct {
+		Retention
+		Enabled *bool `json:"enabled"` // required, because false discards the history
+	}
+	d := json.NewDecoder(bytes.NewReader(body))
+	d.DisallowUnknownFields()
+	switch err := d.Decode(&wanted); {
+	case err != nil:
+		return Retention{}, bad("the body cannot be parsed: %v; %s", jsonerr.Plain(err), example)
+	case wanted.Enabled == nil || d.More():
+		return Retention{}, bad("the body must be one object with the field enabled; %s", example)
+	case !*wanted.Enabled && (wanted.Versions != 0 || wanted.MaxBytes != 0):
+		return Retention{}, bad("limits apply only while history is on; %s", example)
+	}
+	wanted.Retention.Enabled = *wanted.Enabled
+	return wanted.Retention, nil
+}

@@ -1,0 +1,114 @@
+package history_test
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/internal/clustertest"
+)
+
+func wantKeys(t *testing.T, n *node.Node, want map[string]string) {
+	t.Helper()
+	if got := clustertest.KeysOf(t, n, ">"); !maps.Equal(got, want) {
+		t.Errorf("the keys are %.20q; want %.20q", got, want)
+	}
+}
+
+func TestUndoReversesEachKindOfChange(t *testing.T) {
+	t.Parallel()
+	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
+	ctx, c := wait.Bounded(t), clientOf(t, n, "ann")
+	for _, key := range []string{"changed", "deleted", "leased", "created"} {
+		clustertest.Put(t, n, key, "good")
+	}
+	clustertest.Put(t, n, "changed", "bad")
+	must(c.Delete(ctx, "deleted"))(t)
+	must(c.Put(ctx, "leased", []byte("good"), nats.TTL(time.Hour)))(t)
+	for _, key := range []string{"changed", "deleted", "leased", "created"} {
+		if written := must(c.Revert(ctx, must(c.PlanUndo(ctx, key))(t)))(t); written != 1 {
+			t.Errorf("%s: %d writes", key, written)
+		}
+	}
+	wantKeys(t, n, map[string]string{"changed": "good", "deleted": "good", "leased": "good"})
+	if e := must(c.Get(ctx, "leased"))(t); e.TTL != 0 {
+		t.Errorf("the key still has a TTL of %v", e.TTL)
+	}
+	if _, err := c.PlanUndo(ctx, "unknown"); !errors.Is(err, nats.ErrNotFound) {
+		t.Errorf("an unknown key: %v", err)
+	}
+}
+
+func TestRevertOfAPrefixIsConditionalAndAtomic(t *testing.T) {
+	t.Parallel()
+	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
+	ctx, c := wait.Bounded(t), clientOf(t, n, "ann")
+	var good uint64
+	for _, key := range []string{"app.changed", "app.deleted", "app.same", "other"} {
+		good = clustertest.Put(t, n, key, "good")
+	}
+	for _, key := range []string{"app.changed", "app.created", "other"} {
+		clustertest.Put(t, n, key, "bad")
+	}
+	clustertest.Put(t, n, "app.same", "good")
+	must(c.Delete(ctx, "app.deleted"))(t)
+	must(c.Put(ctx, "app.held", []byte("up"), nats.TTL(time.Hour)))(t)
+	must(c.Put(ctx, "app.released", nil, nats.TTL(time.Hour)))(t)
+	must(c.Delete(ctx, "app.released"))(t)
+
+	plan := must(c.PlanRevert(ctx, "app.>", good))(t)
+	clustertest.Put(t, n, "app.deleted", "hotfix")
+	before := clustertest.KeysOf(t, n, ">")
+	if written, err := c.Revert(ctx, plan); written != 0 || !errors.Is(err, nats.ErrConflict) {
+		t.Errorf("after a hotfix: %d writes, %v", written, err)
+	}
+	wantKeys(t, n, before)
+	if written := must(c.Revert(ctx, must(c.PlanRevert(ctx, "app.>", good))(t)))(t); written != 3 {
+		t.Errorf("%d writes; want 3", written)
+	}
+	wantKeys(t, n, map[string]string{"app.changed": "good", "app.deleted": "good", "app.same": "good", "app.held": "up", "other": "bad"})
+}
+
+func TestRevertNamesMissingVersions(t *testing.T) {
+	t.Parallel()
+	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
+	ctx, c := wait.Bounded(t), clientOf(t, n, "ann")
+	var good uint64
+	for _, key := range []string{"fine", "hot", "purged"} {
+		good = clustertest.Put(t, n, key, "good")
+	}
+	clustertest.Put(t, n, "fine", "bad")
+	for i := range 10 {
+		clustertest.Put(t, n, "hot", fmt.Sprint(i))
+	}
+	must(c.Delete(ctx, "purged", nats.Purge()))(t)
+	plan, err := c.PlanRevert(ctx, ">", good)
+	missing, ok := errors.AsType[*nats.MissingVersionsError](err)
+	if plan != nil || !ok || !errors.Is(err, nats.ErrGone) || !slices.Equal(missing.Keys, []string{"hot", "purged"}) {
+		t.Errorf("%+v, %v", plan, err)
+	}
+}
+
+func TestRevertLargerThanABatch(t *testing.T) {
+	t.Parallel()
+	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
+	ctx, c := wait.Bounded(t), clientOf(t, n, "ann")
+	want, good := make(map[string]string), uint64(0)
+	for i := range nats.MaxOperations + 10 {
+		key, value := fmt.Sprintf("k.%03d", i), fmt.Sprint(i)
+		if i < 2 {
+			value = strings.Repeat(value, 600_000)
+		}
+		want[key], good = value, clustertest.Put(t, n, key, value)
+	}
+	must(c.DeleteAll(ctx, ">"))(t)
+	must(c.Revert(ctx, must(c.PlanRevert(ctx, "k.*", good))(t)))(t)
+	wantKeys(t, n, want)
+}
