@@ -28,6 +28,7 @@ type Flags struct {
 	Once   bool          `help:"Do it once, with the present values, and do not follow changes."`
 	Wait   time.Duration `placeholder:"TIME" help:"How long to wait at the start for a node to respond (default: no limit, or 10s with --once). Loading the keys may take longer."`
 	Settle time.Duration `placeholder:"TIME" default:"250ms" help:"After a change wait until none has come for this time, at most 12 times as long (${default})."`
+	Splay  time.Duration `placeholder:"TIME" help:"Delay each change by a random time up to this, so that hosts do not all act simultaneously (0s)."`
 	connect.SubjectFlags
 	connect.ContextFlags
 }
@@ -37,6 +38,8 @@ func (f *Flags) Check(pattern string) error {
 	switch {
 	case f.Wait < 0:
 		return connect.UsageErrorf("--wait is %v; give a time above 0", f.Wait)
+	case f.Splay < 0:
+		return connect.UsageErrorf("--splay is %v; pass a time of 0 or more", f.Splay)
 	case f.Settle < 0:
 		return connect.UsageErrorf("--settle is %v; give a time above 0", f.Settle)
 	}
@@ -110,7 +113,7 @@ func (f *Flags) Open(
 			return nil, errStalled
 		}
 		if err == nil {
-			k.follow(ctx, m, f.Settle)
+			k.follow(ctx, m, f.Settle, f.Splay)
 			return k, nil
 		}
 		kept := IsKept(err)
@@ -182,13 +185,13 @@ func (k *Source) begin(ctx context.Context) (_ *mirror, err error) {
 }
 
 // follow tells news about changes of the mirror. If the mirror ends, because the server refuses it, it gets another one.
-func (k *Source) follow(ctx context.Context, m *mirror, quiet time.Duration) {
+func (k *Source) follow(ctx context.Context, m *mirror, quiet, splay time.Duration) {
 	ctx, k.cancel = context.WithCancel(ctx)
 	k.mirror.Store(m)
 	k.keys.Store(m.State())
 	changed := make(chan struct{}, 1)
 	k.wg.Go(func() {
-		settle(ctx, changed, quiet, func() {
+		settle(ctx, changed, quiet, splayed(ctx, splay, func() {
 			m := k.mirror.Load()
 			if s := m.state(); s != nil {
 				k.keys.Store(s)
@@ -196,7 +199,7 @@ func (k *Source) follow(ctx context.Context, m *mirror, quiet time.Duration) {
 			} else {
 				m.Close() // another one begins, if accepts does not refuse the cluster
 			}
-		})
+		}))
 	})
 	k.wg.Go(func() { k.reportStale(ctx) })
 	k.wg.Go(func() {
