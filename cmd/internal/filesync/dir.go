@@ -24,10 +24,12 @@ import (
 type syncedDir struct {
 	path     string
 	pattern  string
-	mode     fs.FileMode // of new files
-	marks    bool        // mark that the command is due before files change
-	mayEmpty bool        // delete also the last files
-	index    *dirIndex   // nil before the first write, and after an error
+	mode     fs.FileMode       // of new files
+	marks    bool              // mark that the command is due before files change
+	mayEmpty bool              // delete also the last files
+	owner    *atomicfile.Owner // nil without --owner
+	checker  *checker          // nil without --check
+	index    *dirIndex         // nil before the first write, and after an error
 }
 
 // fileList is the content of the list. It has every file that belongs to a key, also one that is not written yet.
@@ -119,7 +121,7 @@ func (d *syncedDir) write(ctx context.Context, s *fanout.State, cluster string) 
 	if s.Len() == 0 && !d.mayEmpty {
 		return "", noKeys(d.pattern, d.path)
 	}
-	if err := os.Mkdir(d.path, d.mode|d.mode>>2&0o111); err != nil && !errors.Is(err, fs.ErrExist) {
+	if err := d.create(); err != nil {
 		return "", fmt.Errorf("cannot create %s: %w", d.path, cause(err))
 	}
 	f, err := atomicfile.Lock(d.path)
@@ -169,13 +171,28 @@ func (d *syncedDir) write(ctx context.Context, s *fanout.State, cluster string) 
 	return done, err
 }
 
-func (d *syncedDir) apply(ctx context.Context, f *atomicfile.Dir, changed []atomicfile.File, gone []string) (done string, err error) {
-	if d.marks {
-		if err := markDue(f, ""); err != nil {
-			return "", err
+// create creates the directory unless it exists.
+func (d *syncedDir) create() error {
+	err := os.Mkdir(d.path, d.mode|d.mode>>2&0o111)
+	if errors.Is(err, fs.ErrExist) {
+		return nil
+	}
+	if err == nil && d.owner != nil {
+		if err = os.Lchown(d.path, d.owner.UID, d.owner.GID); err != nil {
+			os.Remove(d.path) // or the next attempt would leave it with the wrong owner
 		}
 	}
-	if err := f.Replace(ctx, changed, gone...); err != nil {
+	return err
+}
+
+func (d *syncedDir) apply(ctx context.Context, f *atomicfile.Dir, changed []atomicfile.File, gone []string) (done string, err error) {
+	if d.checker != nil { // the file of a rejected key is listed, but was never accepted
+		gone = slices.DeleteFunc(slices.Clone(gone), func(name string) bool { return !f.Exists(name) })
+		if len(changed)+len(gone) == 0 {
+			return "", nil
+		}
+	}
+	if err := d.checker.apply(ctx, f, update{write: changed, gone: gone, marks: d.marks}); err != nil {
 		return "", err
 	}
 	return fmt.Sprintf("%s: %d written, %d deleted", d.path, len(changed), len(gone)), nil
@@ -196,7 +213,7 @@ func (d *syncedDir) changed(f *atomicfile.Dir, delta delta, listed map[string]bo
 		before[strings.ToLower(name)] = name
 	}
 	for i, k := range slices.Concat(delta.added, delta.existing) {
-		file := atomicfile.File{Name: k.name, Data: k.event.Value, Mode: d.mode}
+		file := atomicfile.File{Name: k.name, Data: k.event.Value, Mode: d.mode, Owner: d.owner}
 		old, renamed := before[strings.ToLower(k.name)]
 		switch {
 		case renamed && sameFile(f.Path(old), f.Path(k.name)): // the file system ignores case, so the file will be deleted
@@ -223,6 +240,8 @@ func without(own map[string]bool, names []string) (gone []string) {
 	}
 	return gone
 }
+
+func (d *syncedDir) restore() error { return undoInterrupted(d.path, "") }
 
 func (d *syncedDir) due() (bool, error) { return commandDue(d.path, "") }
 

@@ -22,7 +22,9 @@ import (
 type syncedFile struct {
 	dir, name string // a link was followed, so that it stays
 	mode      fs.FileMode
-	marks     bool // mark that the command is due before the file changes
+	owner     *atomicfile.Owner // nil without --owner
+	checker   *checker          // nil without --check
+	marks     bool              // mark that the command is due before the file changes
 	render    func(*fanout.State) ([]byte, error)
 	pattern   string
 	mayEmpty  bool // replace the file also if no key matches, or it would have no text
@@ -101,7 +103,7 @@ func (t *syncedFile) write(ctx context.Context, s *fanout.State, _ string) (done
 	} else if slices.Contains(l.Files, t.name) {
 		return "", connect.UsageErrorf("%s is the file of a key, which another watchcast sync writes; give another name", f.Path(t.name))
 	}
-	c := atomicfile.File{Name: t.name, Data: data, Mode: t.mode}
+	c := atomicfile.File{Name: t.name, Data: data, Mode: t.mode, Owner: t.owner}
 	if f.Contains(c) {
 		t.own = true
 		return "", nil
@@ -115,11 +117,6 @@ func (t *syncedFile) write(ctx context.Context, s *fanout.State, _ string) (done
 	case filled && len(bytes.TrimSpace(data)) == 0:
 		return "", follow.KeptErrorf("the template gives no text, so %s stays as it is; correct the template, or give --allow-empty", f.Path(t.name))
 	}
-	if t.marks {
-		if err := markDue(f, t.name); err != nil {
-			return "", err
-		}
-	}
 	done = f.Path(t.name) + " written"
 	if old, err := f.ReadFile(t.name); err == nil && !t.own && !f.Exists(backupName(t.name)) && hasOtherLines(old, data) {
 		if err := f.Replace(ctx, []atomicfile.File{{Name: backupName(t.name), Data: old, Mode: 0o600}}); err != nil {
@@ -127,7 +124,7 @@ func (t *syncedFile) write(ctx context.Context, s *fanout.State, _ string) (done
 		}
 		done += " (its old text is now in " + f.Path(backupName(t.name)) + ")"
 	}
-	if err := f.Replace(ctx, []atomicfile.File{c}); err != nil {
+	if err := t.checker.apply(ctx, f, update{file: t.name, write: []atomicfile.File{c}, marks: t.marks}); err != nil {
 		return "", err
 	}
 	t.own = true
@@ -154,6 +151,8 @@ func hasOtherLines(old, text []byte) bool {
 	}
 	return false
 }
+
+func (t *syncedFile) restore() error { return undoInterrupted(t.dir, t.name) }
 
 func (t *syncedFile) due() (bool, error) { return commandDue(t.dir, t.name) }
 

@@ -10,6 +10,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/cmd/internal/follow"
 	"github.com/watchcast/watchcast/cmd/internal/hook"
+	"github.com/watchcast/watchcast/fanout"
 )
 
 // firstRetry is the initial delay after a failed write or command.
@@ -23,21 +24,34 @@ type syncLoop struct {
 	limit    time.Duration // time for one run of the command; 0: no limit
 	stdout   io.Writer
 	reporter *connect.Reporter
-	empty    bool // it has said that no key matches
+	path     string
+	template chan struct{} // signals an edited template
+	good     *fanout.State // the last state that was written; nil before
+	empty    bool          // it has said that no key matches
 }
 
 // once makes the files equal to the keys, and runs the command if they have changed.
 func (s *syncLoop) once(ctx context.Context) error {
 	state, cluster := s.keys.State(), s.keys.Cluster()
+	if err := s.target.restore(); err != nil {
+		return err
+	}
 	did, err := s.target.write(ctx, state, cluster)
-	if follow.IsKept(err) { // the command may be due because of an earlier change
+	if isRejected(err) {
+		err = rejectedError{fmt.Errorf("rejected revision %d and kept %s as it was: %w; %s", state.Revision(), s.path, err, suspects(s.good, state))}
+	}
+	if follow.IsKept(err) || isRejected(err) { // the command may be due because of an earlier change
 		if failed := s.runDue(ctx); failed != nil {
+			if isRejected(err) {
+				return fmt.Errorf("%v; %w", err, failed) // not %w, so that the command is retried soon
+			}
 			return failed
 		}
 	}
 	if err != nil {
 		return err
 	}
+	s.good = state
 	if did != "" {
 		s.reporter.Printf("%s, at revision %d", did, state.Revision())
 	}
@@ -82,6 +96,9 @@ func (s *syncLoop) follow(ctx context.Context) error {
 		if follow.IsKept(err) {
 			s.reporter.WarnOnce(err.Error())
 			retry = firstRetry
+		} else if isRejected(err) {
+			s.reporter.WarnOnce(err.Error())
+			failed, again = true, time.After(recheckDelay)
 		} else if err != nil {
 			s.reporter.WarnOnce(fmt.Sprintf("%v; trying again", err))
 			failed = true
@@ -97,6 +114,8 @@ func (s *syncLoop) follow(ctx context.Context) error {
 		}
 		select {
 		case <-s.keys.Changed:
+			retry = firstRetry
+		case <-s.template:
 			retry = firstRetry
 		case <-again:
 		case <-ctx.Done():

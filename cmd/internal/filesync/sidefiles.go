@@ -15,22 +15,26 @@ import (
 // The side files of sync. They cannot collide with the file of a key, whose name never starts with a dot. None ends with
 // the name of a synced file, because programs that read *.json often read hidden files as well.
 const (
-	ownFiles   = keyfile.SideFilePrefix + "files"   // in a directory: the files that belong to keys
-	ownCluster = keyfile.SideFilePrefix + "cluster" // in a directory: the ID of the cluster that they came from
-	dueMark    = keyfile.SideFilePrefix + "due"     // files have changed, and the command has not succeeded since
-	oldPrefix  = keyfile.SideFilePrefix + "old-"
+	ownFiles     = keyfile.SideFilePrefix + "files"    // in a directory: the files that belong to keys
+	ownCluster   = keyfile.SideFilePrefix + "cluster"  // in a directory: the ID of the cluster that they came from
+	dueMark      = keyfile.SideFilePrefix + "due"      // files have changed, and the command has not succeeded since
+	undoFile     = keyfile.SideFilePrefix + "undo"     // the last good files, while unchecked ones are in place
+	rejectedMark = keyfile.SideFilePrefix + "rejected" // the digest of the last update that failed the check
+	oldPrefix    = keyfile.SideFilePrefix + "old-"
 )
 
 // backupName returns the name of the file that keeps what a single file contained before sync first replaced it.
 func backupName(file string) string { return oldPrefix + file + ".saved" }
 
-// markName returns the name of the due mark of a single file, or of a directory if file is empty.
-func markName(file string) string {
+// sideName returns the name of a side file of a single file, or of a directory if file is empty.
+func sideName(kind, file string) string {
 	if file == "" {
-		return dueMark
+		return kind
 	}
-	return dueMark + "-" + file + ".mark"
+	return kind + "-" + file + ".mark"
 }
+
+func markName(file string) string { return sideName(dueMark, file) }
 
 // renameLegacySideFiles renames the side files that versions up to 0.3 created for a single file, which ended with its name.
 func renameLegacySideFiles(dir *atomicfile.Dir, file string) error {

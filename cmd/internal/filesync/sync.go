@@ -7,6 +7,7 @@ import (
 	"os"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
@@ -22,14 +23,18 @@ const syncText = `Keeps files equal to the keys that match a pattern, and runs a
     watchcast sync 'app.>' conf/ -- nginx -s reload   a file for each key: app.site.conf is conf/site.conf
     watchcast sync 'app.>' app.env                    one file; also .json, .yaml, .toml and .properties
     watchcast sync 'app.>' nginx.conf --template nginx.tmpl -- nginx -s reload
+    watchcast sync 'app.>' conf/ --check 'nginx -t' -- nginx -s reload
+    watchcast sync 'app.>' app.json --check './validate {}'
 
 In .json, .yaml and .toml files, app.db.host is the member host of db. All values are strings unless you pass --typed.
 
 A file is replaced as a whole, only if its content changes, and keeps its mode, owner, group and ACL. Lines that a single file had before are kept once, in .watchcast-old-NAME.saved next to it. While no node answers, or no key matches, the files stay as they are; --allow-empty lets them become empty. In a directory the files of deleted keys are deleted, and all other files stay. A list of its own files is in .watchcast-files there, and the id of their cluster in .watchcast-cluster. If another cluster answers at the start and lacks most of their keys, all files stay. To take its keys, stop sync, delete .watchcast-cluster, and start it again.
 
+--check validates new files. If it fails, the last good files stay, and the command does not run. {} stands for the path of a temporary copy; without {}, the new files are in place during the check, and are rolled back if it fails.
+
 The command runs once for all files that have changed together, and again until it succeeds, also after a restart. When sync is stopped, the command gets SIGTERM, and is killed if it has not ended after 5 s.
 
-A template is one of Go's text/template. The names of keys are without what the pattern has before its first wildcard:
+Templates use Go's text/template, and are reloaded when edited. Key names omit the part of the pattern before its first wildcard:
 
     {{ key "db.host" }}              the value; an error if there is no such key
     {{ key "db.port" "5432" }}       the same with a default
@@ -37,13 +42,19 @@ A template is one of Go's text/template. The names of keys are without what the 
     {{ json (key "title") }}         as JSON, so in quotes
     {{ (parseJSON (key "db")).host }}
     {{ range split "," (key "hosts") }}
+    {{ keys "servers.*" | join "," }}
+    {{ env "ZONE" | default "a" | replace "-" "_" }}
+    {{ key "db" | parseJSON | toYAML | indent 2 }}
+    {{ key "cert" | base64Decode }}
 
 Exit codes: 0 stopped, or done with --once; 1 no node, refused by the server, or failed with --once; 2 wrong use.`
 
 type syncFlags struct {
 	Template       string        `placeholder:"FILE" help:"Fill in this template."`
 	Mode           string        `placeholder:"MODE" default:"0600" help:"Mode of new files, such as 0644 if other users may read the values (${default})."`
-	CommandTimeout time.Duration `name:"command-timeout" placeholder:"TIME" help:"End the command if one run takes longer, with SIGTERM, and 5 s later with SIGKILL (no limit)."`
+	Owner          string        `placeholder:"USER[:GROUP]" help:"Owner of the files, by name or ID; :GROUP sets only the group."`
+	CheckCommand   string        `name:"check" env:"-" placeholder:"COMMAND" help:"Validate new files with this shell command, and keep the last good ones if it fails."`
+	CommandTimeout time.Duration `name:"command-timeout" placeholder:"TIME" help:"End the command if one run takes longer, with SIGTERM, and 5 s later with SIGKILL (no limit; 30s for --check)."`
 	AllowEmpty     bool          `name:"allow-empty" help:"Also empty the file, or delete the last files of keys, when no key matches or a template gives no text."`
 	Pattern        string        `arg:"" help:"Keys; * and > are wildcards as in NATS subjects."`
 	Path           string        `arg:"" help:"Directory, with a slash at the end if it does not exist yet, or file."`
@@ -56,6 +67,8 @@ type syncTarget interface {
 	// write changes the files, and tells what it has done; nothing if they are equal. If it would empty them, it returns a
 	// [follow.KeptErrorf] error.
 	write(ctx context.Context, s *fanout.State, cluster string) (did string, err error)
+	// restore brings back the last good files if a check was interrupted.
+	restore() error
 	// due reports whether files have changed since done was called.
 	due() (bool, error)
 	done() error
@@ -69,6 +82,7 @@ func Sync(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	if err != nil {
 		return connect.ExitCode(name, err, stderr)
 	}
+	parent := ctx
 	ctx, stop := connect.CancelOnHangup(ctx)
 	defer stop()
 	f := &syncFlags{}
@@ -80,8 +94,12 @@ func Sync(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		stopped = cli.Failed
 	}
 	return connect.Interruptible(ctx, connect.StopTimeout+hook.GracePeriod, stopped, func() int {
-		err := f.run(ctx, command, stdout, connect.NewReporter(name, stderr))
+		reporter := connect.NewReporter(name, stderr)
+		err := f.run(ctx, command, stdout, reporter)
 		if ctx.Err() != nil {
+			if parent.Err() == nil {
+				reporter.Printf("exiting on SIGHUP; sync reloads an edited template without a signal")
+			}
 			return stopped
 		}
 		return connect.ExitCode(name, err, stderr)
@@ -89,8 +107,15 @@ func Sync(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 }
 
 func (f *syncFlags) run(ctx context.Context, command []string, stdout io.Writer, reporter *connect.Reporter) error {
-	target, err := f.open(len(command) > 0, reporter)
+	checker, err := f.newChecker(stdout, reporter.Output)
 	if err != nil {
+		return err
+	}
+	target, template, err := f.open(len(command) > 0, checker, reporter)
+	if err != nil {
+		return err
+	}
+	if err := target.restore(); err != nil { // without waiting for a node
 		return err
 	}
 	var accepts func(*fanout.State, string) error
@@ -102,45 +127,58 @@ func (f *syncFlags) run(ctx context.Context, command []string, stdout io.Writer,
 		return err
 	}
 	defer keys.Close()
-	s := &syncLoop{target: target, keys: keys, command: command, limit: f.CommandTimeout, stdout: stdout, reporter: reporter}
+	s := &syncLoop{target: target, keys: keys, command: command, limit: f.CommandTimeout, stdout: stdout, reporter: reporter, path: f.Path}
 	if f.Once {
 		return s.once(ctx)
+	}
+	if template != nil {
+		s.template = make(chan struct{}, 1)
+		ctx, stop := context.WithCancel(ctx)
+		var watching sync.WaitGroup
+		watching.Go(func() { template.watch(ctx, s.template, reporter) })
+		defer watching.Wait()
+		defer stop()
 	}
 	return s.follow(ctx)
 }
 
-// open checks the flags and returns the files. A path is a directory if it is one or ends with a slash.
-func (f *syncFlags) open(marks bool, reporter *connect.Reporter) (syncTarget, error) {
+// open checks the flags and returns the files, and the template if there is one. A path is a directory if it is one or ends with a slash.
+func (f *syncFlags) open(marks bool, checker *checker, reporter *connect.Reporter) (_ syncTarget, template *templateFile, _ error) {
 	if err := f.Check(f.Pattern); err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	if f.CommandTimeout < 0 {
-		return nil, connect.UsageErrorf("--command-timeout is %v; give a time above 0", f.CommandTimeout)
+		return nil, nil, connect.UsageErrorf("--command-timeout is %v; give a time above 0", f.CommandTimeout)
 	}
 	mode, err := strconv.ParseUint(f.Mode, 8, 32)
 	if err != nil || mode > 0o777 || mode&0o600 != 0o600 {
-		return nil, connect.UsageErrorf("--mode is %s; give one such as 0600 or 0644, with which the owner can read and write", f.Mode)
+		return nil, nil, connect.UsageErrorf("--mode is %s; give one such as 0600 or 0644, with which the owner can read and write", f.Mode)
+	}
+	owner, err := parseOwner(f.Owner)
+	if err != nil {
+		return nil, nil, err
 	}
 	info, err := os.Stat(f.Path)
 	directory := err == nil && info.IsDir() || strings.HasSuffix(f.Path, "/") || strings.HasSuffix(f.Path, string(os.PathSeparator))
 	switch {
 	case f.Path == "":
-		return nil, connect.UsageErrorf("the path is empty; give a directory or a file")
+		return nil, nil, connect.UsageErrorf("the path is empty; give a directory or a file")
 	case directory && f.Template != "":
-		return nil, connect.UsageErrorf("%s is a directory, but a template makes one file; give its path", f.Path)
+		return nil, nil, connect.UsageErrorf("%s is a directory, but a template makes one file; give its path", f.Path)
 	case f.Template != "" && sameFile(f.Path, f.Template):
-		return nil, connect.UsageErrorf("%s is the template itself; give the path of another file", f.Path)
+		return nil, nil, connect.UsageErrorf("%s is the template itself; give the path of another file", f.Path)
 	case f.Typed && f.Template != "":
-		return nil, connect.UsageErrorf("--typed does not apply to a template; use parseJSON in the template instead")
+		return nil, nil, connect.UsageErrorf("--typed does not apply to a template; use parseJSON in the template instead")
 	case f.Typed && directory:
-		return nil, connect.UsageErrorf("%w", keyfile.ErrTypedDirectory)
+		return nil, nil, connect.UsageErrorf("%w", keyfile.ErrTypedDirectory)
 	case directory:
-		d := &syncedDir{path: f.Path, pattern: f.Pattern, mode: fs.FileMode(mode), marks: marks, mayEmpty: f.AllowEmpty}
-		return d, d.check()
+		d := &syncedDir{path: f.Path, pattern: f.Pattern, mode: fs.FileMode(mode), owner: owner, checker: checker, marks: marks, mayEmpty: f.AllowEmpty}
+		return d, nil, d.check()
 	}
 	var render func(*fanout.State) ([]byte, error)
 	if f.Template != "" {
-		render, err = templated(f.Template, f.Pattern)
+		template, err = openTemplate(f.Template, f.Pattern)
+		render = template.render
 	} else {
 		var format keyfile.Format
 		if format, err = keyfile.FormatOf(f.Path); err != nil {
@@ -149,7 +187,8 @@ func (f *syncFlags) open(marks bool, reporter *connect.Reporter) (syncTarget, er
 		render = encoded(f.Codec(format), f.Pattern, reporter)
 	}
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
-	return newSyncedFile(f.Path, syncedFile{mode: fs.FileMode(mode), marks: marks, mayEmpty: f.AllowEmpty, pattern: f.Pattern, template: f.Template != "", render: render})
+	file, err := newSyncedFile(f.Path, syncedFile{mode: fs.FileMode(mode), owner: owner, checker: checker, marks: marks, mayEmpty: f.AllowEmpty, pattern: f.Pattern, template: f.Template != "", render: render})
+	return file, template, err
 }

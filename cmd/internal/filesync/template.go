@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"os"
 	"strings"
 	"text/template"
 
@@ -13,7 +12,6 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/keyfile"
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/jsonerr"
-	"github.com/watchcast/watchcast/internal/textfile"
 )
 
 // maxFileBytes limits what a template writes, in bytes.
@@ -77,7 +75,6 @@ func templateFunctions(pattern string, s *fanout.State) template.FuncMap {
 			}
 			return v, nil
 		},
-		"split": func(separator, text string) []string { return strings.Split(text, separator) },
 	}
 }
 
@@ -91,43 +88,15 @@ func jsonText(v any, indent string) ([]byte, error) {
 	return b.Bytes(), err
 }
 
-// templated returns a function that fills in a template.
-func templated(path, pattern string) (func(*fanout.State) ([]byte, error), error) {
-	text, err := os.ReadFile(path)
-	if err == nil {
-		text, err = textfile.Decode(text)
-	}
-	if err != nil {
-		return nil, connect.UsageErrorf("--template: %w", err)
-	}
-	t, err := template.New(path).Option("missingkey=error").Funcs(templateFunctions(pattern, new(fanout.State))).Parse(string(text))
-	if err != nil {
-		return nil, connect.UsageErrorf("--template: %s", templateError(err))
-	}
-	return func(s *fanout.State) ([]byte, error) {
-		var out limitedBuffer
-		if err := t.Funcs(templateFunctions(pattern, s)).Execute(&out, nil); err != nil {
-			return nil, errors.New(templateError(err))
-		}
-		return out.Bytes(), nil
-	}, nil
-}
-
-// templateError returns the text of an error with file and line in front.
-func templateError(err error) string {
-	text := strings.TrimPrefix(err.Error(), "template: ")
-	if strings.HasSuffix(text, `function "default" not defined`) {
-		text += `; write {{ key "name" "default" }}`
-	}
-	return text
-}
+// templateError returns an error that starts with the file and line.
+func templateError(err error) error { return errors.New(strings.TrimPrefix(err.Error(), "template: ")) }
 
 // limitedBuffer refuses more than longestFile bytes.
 type limitedBuffer struct{ bytes.Buffer }
 
 func (b *limitedBuffer) Write(p []byte) (int, error) {
 	if b.Len()+len(p) > maxFileBytes {
-		return 0, fmt.Errorf("the file would have more than %d MiB", maxFileBytes>>20)
+		return 0, errTooLarge
 	}
 	return b.Buffer.Write(p)
 }

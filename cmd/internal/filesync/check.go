@@ -1,0 +1,246 @@
+package filesync
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/watchcast/watchcast/cmd/internal/child"
+	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/cmd/internal/hook"
+	"github.com/watchcast/watchcast/cmd/internal/keyfile"
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/atomicfile"
+)
+
+const (
+	// pathPlaceholder in --check stands for a copy of the target that contains the new files.
+	pathPlaceholder = "{}"
+	// checkTimeout applies without --command-timeout, because unchecked files may be in place while the check runs.
+	checkTimeout = 30 * time.Second
+	// recheckDelay is how long a rejection stands. The cause may lie outside the files, such as a failed DNS lookup.
+	recheckDelay = time.Minute
+)
+
+// update is a set of changes to the files in one directory.
+type update struct {
+	file  string // name of the target if it is a single file, otherwise empty
+	write []atomicfile.File
+	gone  []string
+	marks bool // the reload command must run afterwards
+}
+
+// accept is called before the update becomes permanent.
+func (u update) accept(dir *atomicfile.Dir) error {
+	if !u.marks {
+		return nil
+	}
+	return markDue(dir, u.file)
+}
+
+// rejectedError means that the check failed, and the previous files are in place.
+type rejectedError struct{ error }
+
+func isRejected(err error) bool { return errors.As(err, new(rejectedError)) }
+
+// checker applies updates that pass the --check command. A nil checker applies every update.
+type checker struct {
+	command        string
+	timeout        time.Duration
+	stdout, stderr io.Writer
+	recheckAt      time.Time // until then, the last rejected update is not checked again
+}
+
+// newChecker returns nil without --check.
+func (f *syncFlags) newChecker(stdout, stderr io.Writer) (*checker, error) {
+	switch {
+	case f.CheckCommand == "":
+		return nil, nil
+	case strings.TrimSpace(f.CheckCommand) == "":
+		return nil, connect.UsageErrorf("--check is blank; pass a command such as 'nginx -t'")
+	}
+	c := &checker{command: f.CheckCommand, timeout: cmp.Or(f.CommandTimeout, checkTimeout), stdout: stdout, stderr: stderr}
+	if !f.Once {
+		// At boot the server starts together with sync, and must not find files in place that are known to be broken.
+		c.recheckAt = time.Now().Add(recheckDelay)
+	}
+	return c, nil
+}
+
+// apply makes an update if it passes the check.
+func (c *checker) apply(ctx context.Context, dir *atomicfile.Dir, u update) error {
+	replace := func() error {
+		if err := u.accept(dir); err != nil {
+			return err
+		}
+		return dir.Replace(ctx, u.write, u.gone...)
+	}
+	if c == nil {
+		return replace()
+	}
+	mark := atomicfile.File{Name: sideName(rejectedMark, u.file), Data: c.digest(u), Mode: 0o600}
+	if time.Now().Before(c.recheckAt) && dir.Contains(mark) {
+		return rejectedError{errors.New("the check rejected the same files earlier")}
+	}
+	var err error
+	if !strings.Contains(c.command, pathPlaceholder) {
+		err = c.checkInPlace(ctx, dir, u)
+	} else if err = c.checkCopy(ctx, dir, u); err == nil {
+		err = replace()
+	}
+	// The mark only saves a check, so failing to update it is harmless.
+	if isRejected(err) {
+		c.recheckAt = time.Now().Add(recheckDelay)
+		dir.Replace(ctx, []atomicfile.File{mark})
+	} else if err == nil {
+		dir.Remove(mark.Name)
+	}
+	return err
+}
+
+// digest identifies an update and the command that checks it.
+func (c *checker) digest(u update) []byte {
+	parts := slices.Clone(u.gone)
+	for _, f := range u.write {
+		parts = append(parts, fmt.Sprintf("%s/%x", f.Name, sha256.Sum256(f.Data)))
+	}
+	slices.Sort(parts)
+	return fmt.Appendf(nil, "%x\n", sha256.Sum256(fmt.Appendf(nil, "%q %q", c.command, parts)))
+}
+
+// checkInPlace serves checks that read the live files. The update is permanent once the undo file is removed.
+func (c *checker) checkInPlace(ctx context.Context, dir *atomicfile.Dir, u update) error {
+	if err := saveUndo(ctx, dir, u); err != nil {
+		return err
+	}
+	err := dir.Replace(ctx, u.write, u.gone...)
+	if err == nil {
+		err = c.run(ctx, c.command)
+	}
+	if err == nil {
+		err = u.accept(dir)
+	}
+	if err == nil {
+		return dir.Replace(context.WithoutCancel(ctx), nil, sideName(undoFile, u.file))
+	}
+	return cmp.Or(undo(dir, u.file), err)
+}
+
+// checkCopy runs the check on a private copy of the directory, so that the live files never have unchecked content.
+func (c *checker) checkCopy(ctx context.Context, dir *atomicfile.Dir, u update) error {
+	temp, err := os.MkdirTemp("", "watchcast-check-")
+	if err == nil {
+		defer os.RemoveAll(temp)
+		err = stage(temp, dir, u)
+	}
+	if err != nil {
+		return fmt.Errorf("cannot copy the files for --check: %w", err)
+	}
+	path := shellQuote(filepath.Join(temp, u.file))
+	return c.run(ctx, strings.NewReplacer(`"{}"`, path, `'{}'`, path, pathPlaceholder, path).Replace(c.command))
+}
+
+// stage fills temp with what dir would contain after the update. The neighbors of a single file, and subdirectories, are
+// only linked, which is enough for relative includes.
+func stage(temp string, dir *atomicfile.Dir, u update) error {
+	skip := make(map[string]bool)
+	for _, name := range u.gone {
+		skip[name] = true
+	}
+	for _, f := range u.write {
+		skip[f.Name] = true
+		if err := os.WriteFile(filepath.Join(temp, f.Name), f.Data, 0o600); err != nil {
+			return err
+		}
+	}
+	live, err := filepath.Abs(dir.Name())
+	if err != nil {
+		return err
+	}
+	entries, err := os.ReadDir(live)
+	if err != nil {
+		return err
+	}
+	for _, e := range entries {
+		if skip[e.Name()] || strings.HasPrefix(e.Name(), keyfile.SideFilePrefix) {
+			continue
+		}
+		to := filepath.Join(temp, e.Name())
+		if u.file == "" && e.Type().IsRegular() {
+			if data, err := dir.ReadFile(e.Name()); err == nil {
+				if err := os.WriteFile(to, data, 0o600); err != nil {
+					return err
+				}
+				continue
+			}
+		}
+		if err := os.Symlink(filepath.Join(live, e.Name()), to); err != nil && runtime.GOOS != "windows" { // which needs a privilege
+			return err
+		}
+	}
+	return nil
+}
+
+// shellQuote quotes a path if it needs that. Without quotes, a simple command needs no shell.
+func shellQuote(path string) string {
+	if runtime.GOOS == "windows" || !strings.ContainsAny(path, " \t\n\"#$&'()*;<>?[\\]`{|}~") {
+		return path
+	}
+	return "'" + strings.ReplaceAll(path, "'", `'\''`) + "'"
+}
+
+func (c *checker) run(ctx context.Context, line string) error {
+	cmd := child.Shell(line)
+	cmd.Stdout, cmd.Stderr = connect.UnlessClosed(c.stdout), connect.UnlessClosed(c.stderr)
+	err := hook.Run(ctx, cmd, nil, c.timeout, hook.SlowAfter, func() bool { return true })
+	switch {
+	case ctx.Err() != nil: // even exit code 0 proves nothing after SIGTERM
+		return context.Cause(ctx)
+	case err != nil:
+		return rejectedError{fmt.Errorf("the check failed: %w", err)}
+	}
+	return nil
+}
+
+// suspects lists the keys that differ from the last good state, newest first. Without such a state, as after a restart,
+// it lists the newest keys.
+func suspects(good, rejected *fanout.State) string {
+	const shown = 10
+	label := "changed keys: "
+	if good == nil {
+		label, good = "newest keys: ", new(fanout.State)
+	}
+	var changed []*fanout.Event
+	for e := range rejected.All() {
+		if old, ok := good.Get(e.Key); !ok || !bytes.Equal(old, e.Value) {
+			changed = append(changed, e)
+		}
+	}
+	slices.SortStableFunc(changed, func(a, b *fanout.Event) int { return cmp.Compare(b.Revision, a.Revision) })
+	var names []string
+	for _, e := range changed {
+		names = append(names, fmt.Sprintf("%s (revision %d)", fanout.SubjectForm(e.Key), e.Revision))
+	}
+	for e := range good.All() {
+		if _, ok := rejected.Get(e.Key); !ok {
+			names = append(names, fanout.SubjectForm(e.Key)+" (deleted)")
+		}
+	}
+	switch {
+	case len(names) == 0:
+		return "no key has changed"
+	case len(names) > shown:
+		names = append(names[:shown], fmt.Sprintf("and %d more", len(names)-shown))
+	}
+	return label + strings.Join(names, ", ")
+}

@@ -1,0 +1,145 @@
+//go:build unix
+
+package filesync
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/clitest"
+	"github.com/watchcast/watchcast/internal/atomicfile"
+)
+
+// A rejected update leaves no trace: changed and deleted files are back with their modes, new ones are gone, and the
+// command does not run. A restart does not put the rejected files in place again.
+func TestCheckKeepsTheLastGoodFiles(t *testing.T) {
+	t.Parallel()
+	for _, checked := range []string{"conf", "{}"} {
+		n, root := clitest.StartNode(t), t.TempDir()
+		dir, log := filepath.Join(root, "conf"), filepath.Join(root, "log")
+		args := []string{"app.>", dir + "/", "--settle", "0", "--check", fmt.Sprintf("cd '%s'; echo check >> log; ! grep -rq typo %s", root, checked),
+			"--", "sh", "-c", `echo reload >> "$0"`, log}
+		clitest.Put(t, n, "app.a", "1")
+		clitest.Put(t, n, "app.b", "2")
+		clitest.Put(t, n, "app.same", "3")
+		mustSync(t, n, args...)
+		if err := os.Chmod(dir+"/b", 0o640); err != nil {
+			t.Fatal(err)
+		}
+		s := startSync(t, n.NATSURL(), args...)
+		clitest.Put(t, n, "app.same", "4")
+		s.Await("the second reload", func() bool {
+			due, _ := commandDue(dir, "")
+			return strings.Count(clitest.ReadFile(log), "reload") == 2 && !due
+		})
+
+		clitest.Put(t, n, "app.a", "typo")
+		clitest.Delete(t, n, "app.b")
+		clitest.Put(t, n, "app.new", "5")
+		a, _ := n.Get(t.Context(), "app.a")
+		last, _ := n.Get(t.Context(), "app.new")
+		s.AwaitStderr(fmt.Sprintf("rejected revision %d and kept %s/ as it was: the check failed: exit status 1; changed keys: app.new (revision %[1]d), app.a (revision %[3]d), app.b (deleted)\n", last.Revision, dir, a.Revision))
+		s.Stop()
+		before := clitest.ReadFile(log)
+		s = startSync(t, n.NATSURL(), args...)
+		s.AwaitStderr("rejected the same files earlier; newest keys: app.new")
+		info, err := os.Stat(dir + "/b")
+		if got := files(t, dir); got != "a=1 b=2 same=4 " || err != nil || info.Mode().Perm() != 0o640 {
+			t.Fatalf("%s: the files are %s; b: %v, %v", checked, got, info, err)
+		}
+		if got := clitest.ReadFile(log); got != before || strings.Count(got, "reload") != 2 {
+			t.Errorf("%s: the commands that ran:\n%s", checked, got)
+		}
+
+		clitest.Put(t, n, "app.a", "fixed")
+		s.AwaitStderr("equal to the keys again")
+		if got := files(t, dir); got != "a=fixed new=5 same=4 " || !strings.HasSuffix(clitest.ReadFile(log), "check\nreload\n") {
+			t.Errorf("%s: after the fix the files are %s, and the log is %q", checked, got, clitest.ReadFile(log))
+		}
+		s.Stop()
+	}
+}
+
+// With {}, the live file is untouched during the check, and the copy has the same name and neighbors.
+func TestCheckOfACopy(t *testing.T) {
+	n, dir, temp := clitest.StartNode(t), t.TempDir(), filepath.Join(t.TempDir(), "it's $odd")
+	if err := os.Mkdir(temp, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	t.Setenv("TMPDIR", temp)
+	t.Chdir(dir)
+	clitest.Put(t, n, "app.a", "new")
+	clitest.WriteFile(t, "app.properties", "a=old\n")
+	clitest.WriteFile(t, "included", "neighbor\n")
+	code, said := syncOnce(t, n, "app.>", "app.properties", "--check", `{ basename {}; cat "{}" "$(dirname {})/included" app.properties; } > seen; false`)
+	if got := clitest.ReadFile("seen"); code != cli.Failed || got != "app.properties\na=new\nneighbor\na=old\n" || clitest.ReadFile("app.properties") != "a=old\n" {
+		t.Errorf("exit code %d: %s; the check saw %q", code, said, got)
+	}
+	if left, _ := os.ReadDir(temp); len(left) > 0 {
+		t.Errorf("left behind: %v", left)
+	}
+}
+
+// A check that hangs, or is stopped together with sync, has not passed.
+func TestUnfinishedCheckRollsBack(t *testing.T) {
+	t.Parallel()
+	n, path := clitest.StartNode(t), filepath.Join(t.TempDir(), "app.properties")
+	clitest.Put(t, n, "app.a", "new")
+	clitest.WriteFile(t, path, "a=old\n")
+	s := startSync(t, n.NATSURL(), "app.>", path, "--check", "trap 'exit 0' TERM; echo checking >&2; while :; do sleep 0.1; done")
+	s.AwaitStderr("checking")
+	if s.Stop(); clitest.ReadFile(path) != "a=old\n" {
+		t.Errorf("after a stop the file contains %q", clitest.ReadFile(path))
+	}
+	if code, said := syncOnce(t, n, "app.>", path, "--check", "sleep 1000", "--command-timeout", "50ms"); code != cli.Failed || clitest.ReadFile(path) != "a=old\n" {
+		t.Errorf("after a timeout: exit code %d: %s; the file contains %q", code, said, clitest.ReadFile(path))
+	}
+}
+
+func TestUndoStaysInItsDirectory(t *testing.T) {
+	t.Parallel()
+	n, root := clitest.StartNode(t), t.TempDir()
+	clitest.Put(t, n, "app.a", "1")
+	mustSync(t, n, "app.>", root+"/conf/")
+	clitest.WriteFile(t, root+"/outside", "kept")
+	clitest.WriteFile(t, root+"/conf/"+undoFile, `{"remove": ["../outside"]}`)
+	if code, said := syncOnce(t, n, "app.>", root+"/conf/"); code != cli.Failed || !strings.Contains(said, "corrupt") || clitest.ReadFile(root+"/outside") != "kept" {
+		t.Errorf("exit code %d: %s", code, said)
+	}
+}
+
+func TestSyncOwner(t *testing.T) {
+	t.Parallel()
+	n, dir := clitest.StartNode(t), filepath.Join(t.TempDir(), "conf")+"/"
+	clitest.Put(t, n, "app.a", "1")
+	for _, bad := range []string{"no-such-user", ":no-such-group", ":", "-5"} {
+		if code, said := syncOnce(t, n, "app.>", dir, "--owner="+bad); code != cli.Usage {
+			t.Errorf("--owner %s: exit code %d: %s", bad, code, said)
+		}
+	}
+	if os.Geteuid() != 0 {
+		if code, said := syncOnce(t, n, "app.>", dir, "--owner", "root"); code != cli.Failed || !strings.Contains(said, "not permitted") {
+			t.Errorf("without the privilege: exit code %d: %s", code, said)
+		}
+		return
+	}
+	owners := func() (all string) {
+		for _, path := range []string{dir, dir + "a"} {
+			info, err := os.Stat(path)
+			if err != nil {
+				t.Fatal(err)
+			}
+			all += fmt.Sprint(*atomicfile.OwnerOf(info))
+		}
+		return all
+	}
+	for _, step := range [][2]string{{"12:34", "{12 34}{12 34}"}, {":56", "{12 34}{12 56}"}, {"root", "{12 34}{0 56}"}} {
+		if mustSync(t, n, "app.>", dir, "--owner", step[0]); owners() != step[1] {
+			t.Errorf("--owner %s: the directory and the file have %s; want %s", step[0], owners(), step[1])
+		}
+	}
+}

@@ -1,0 +1,94 @@
+package filesync
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"github.com/watchcast/watchcast/internal/atomicfile"
+)
+
+// undoRecord reverses an update. It is on disk for as long as unchecked files are in place, so that the last good files
+// survive a crash. It is one encoded file, because a check that reads a directory recursively would also find plain copies.
+type undoRecord struct {
+	Restore []atomicfile.File `json:"restore"`
+	Remove  []string          `json:"remove"`
+}
+
+func saveUndo(ctx context.Context, dir *atomicfile.Dir, u update) error {
+	var r undoRecord
+	names := slices.Clone(u.gone)
+	for _, f := range u.write {
+		names = append(names, f.Name)
+	}
+	for _, name := range names {
+		info, err := dir.Lstat(name)
+		if errors.Is(err, fs.ErrNotExist) {
+			r.Remove = append(r.Remove, name)
+			continue
+		}
+		var data []byte
+		if err == nil && !info.Mode().IsRegular() {
+			err = errors.New("it is not a regular file; move it away")
+		} else if err == nil {
+			data, err = dir.ReadFile(name)
+		}
+		if err != nil {
+			return fmt.Errorf("cannot save %s before the check: %w", dir.Path(name), cause(err))
+		}
+		r.Restore = append(r.Restore, atomicfile.File{Name: name, Data: data, Mode: info.Mode().Perm(), Owner: assignable(atomicfile.OwnerOf(info))})
+	}
+	data, err := json.Marshal(r)
+	if err != nil {
+		return err
+	}
+	return dir.Replace(ctx, []atomicfile.File{{Name: sideName(undoFile, u.file), Data: data, Mode: 0o600}})
+}
+
+// undo restores the last good files of a target, if unchecked ones are in place.
+func undo(dir *atomicfile.Dir, file string) error {
+	name := sideName(undoFile, file)
+	data, err := dir.ReadFile(name)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	var r undoRecord
+	if err == nil && (json.Unmarshal(data, &r) != nil || !r.valid()) {
+		err = errors.New("it is corrupt; check the files by hand, and delete it")
+	}
+	if err == nil {
+		err = dir.Replace(context.Background(), r.Restore, r.Remove...)
+	}
+	if err == nil {
+		err = dir.Replace(context.Background(), nil, name)
+	}
+	if err != nil {
+		return fmt.Errorf("cannot restore the last good files from %s: %w", dir.Path(name), err)
+	}
+	return nil
+}
+
+// valid reports whether the record only affects plain files in its own directory.
+func (r undoRecord) valid() bool {
+	outside := func(name string) bool { return name != filepath.Base(name) || !filepath.IsLocal(name) }
+	return !slices.ContainsFunc(r.Remove, outside) &&
+		!slices.ContainsFunc(r.Restore, func(f atomicfile.File) bool { return outside(f.Name) || f.Mode != f.Mode.Perm() })
+}
+
+// undoInterrupted is [undo] for a check that was interrupted by a crash, or whose rollback failed.
+func undoInterrupted(path, file string) error {
+	if _, err := os.Lstat(filepath.Join(path, sideName(undoFile, file))); err != nil {
+		return nil // the write that follows reports an unusable directory
+	}
+	dir, err := atomicfile.Lock(path)
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	return undo(dir, file)
+}
