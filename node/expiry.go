@@ -78,8 +78,9 @@ func (e *leaderTerm) handOverTime() {
 // A restore sets it to the time of the backup. No write can get an old time then, because the restore
 // has closed the gate for writes.
 type clock struct {
-	since atomic.Pointer[reading]
-	moved chan struct{} // signalled by set; capacity 1
+	since   atomic.Pointer[reading]
+	moved   chan struct{} // signalled by set; capacity 1
+	stopped bool          // only set changes the time; for tests
 }
 
 // reading is a value of the cluster's time, and when it was read.
@@ -98,6 +99,9 @@ func (c *clock) set(now time.Duration) {
 
 func (c *clock) now() time.Duration {
 	r := c.since.Load()
+	if c.stopped {
+		return r.time
+	}
 	return r.time + time.Since(r.at)
 }
 

@@ -65,7 +65,7 @@ func (n *Node) followLeadership(ctx context.Context) {
 
 func (n *Node) beginTerm(ctx context.Context) *leaderTerm {
 	ctx, cancel := context.WithCancel(ctx)
-	e := &leaderTerm{node: n, clock: clock{moved: make(chan struct{}, 1)}, cancel: cancel, over: ctx, done: make(chan struct{})}
+	e := &leaderTerm{node: n, clock: clock{moved: make(chan struct{}, 1), stopped: n.config.tuning.StoppedClock}, cancel: cancel, over: ctx, done: make(chan struct{})}
 	go func() {
 		defer close(e.done)
 		defer cancel()

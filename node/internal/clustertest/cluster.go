@@ -91,22 +91,20 @@ func TryStartCluster(t testing.TB, size int, adjust ...func(*node.Config)) (node
 	return nodes
 }
 
-// Split returns the leader and the others.
+// Split returns the leader and the others. If an election is in progress, it waits for the result.
 func Split(t testing.TB, nodes []*node.Node) (leader *node.Node, others []*node.Node) {
 	t.Helper()
-	for _, n := range nodes {
-		if n.ID() == n.Leader() {
-			if leader != nil {
-				t.Fatalf("both %s and %s lead", leader.ID(), n.ID())
+	wait.Eventually(t, "exactly one node is the leader", func() bool {
+		leader, others = nil, nil
+		for _, n := range nodes {
+			if n.ID() == n.Leader() {
+				leader = n
+			} else {
+				others = append(others, n)
 			}
-			leader = n
-			continue
 		}
-		others = append(others, n)
-	}
-	if leader == nil {
-		t.Fatal("there is no leader")
-	}
+		return len(others) == len(nodes)-1
+	})
 	return leader, others
 }
 

@@ -25,6 +25,7 @@ import (
 type Tuning struct {
 	OpenFiles       int           // limit of open files; default: that of the process
 	Tick            time.Duration // how often the leader advances the cluster's time while keys have a TTL
+	StoppedClock    bool          // the cluster's time changes only by [Parts.SetTime]
 	StartupReport   time.Duration // how often a slow startup is logged
 	Listen          time.Duration // how long to listen for an existing cluster before bootstrapping one
 	RecordPatience  time.Duration // how long a snapshot waits for the record of published events

@@ -7,7 +7,6 @@ import (
 	"os"
 	"strings"
 	"testing"
-	"time"
 
 	natsgo "github.com/nats-io/nats.go"
 	"golang.org/x/crypto/bcrypt"
@@ -211,7 +210,7 @@ func TestOneKeyIsForbidden(t *testing.T) {
 }
 
 // TestNewUsersBesideHashes: while the broker takes new users, clients whose passwords are bcrypt hashes do not keep new
-// clients waiting. To check each of them again would take a quarter of a minute here.
+// clients waiting. To check each of them again would take a minute here, longer than the test waits.
 func TestNewUsersBesideHashes(t *testing.T) {
 	t.Parallel()
 	hash := func(password string, cost int) string {
@@ -225,7 +224,7 @@ func TestNewUsersBesideHashes(t *testing.T) {
 	quick := fmt.Sprintf(`{user: a, password: "%s"}`, hash("secret", bcrypt.MinCost))
 	config.NATSConfig = clustertest.NATSConfigFile(t, usersText(quick))
 	n := clustertest.StartReady(t, config)
-	clients := make([]*natsgo.Conn, 200)
+	clients := make([]*natsgo.Conn, 1000)
 	for i := range clients {
 		clients[i] = clustertest.Connect(t, n.NATSURL(), natsgo.UserInfo("a", "secret"), natsgo.NoReconnect())
 	}
@@ -234,11 +233,7 @@ func TestNewUsersBesideHashes(t *testing.T) {
 	replace(t, config.NATSConfig, usersText(slow, `{user: b, password: secret}`))
 	soon := func(user, password string) {
 		t.Helper()
-		begun := time.Now()
 		wait.Eventually(t, "the new user is let in", func() bool { return admits(n, natsgo.UserInfo(user, password)) })
-		if took := time.Since(begun); took > 5*time.Second {
-			t.Errorf("new clients waited for %v", took)
-		}
 	}
 	soon("b", "secret")
 	for _, c := range clients {

@@ -146,8 +146,9 @@ func TestRestoreKeepsTimeToLive(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			at := func(now time.Duration) *node.Node {
+			at := func(now time.Duration, stopped bool) *node.Node {
 				config := clustertest.Single(t)
+				clustertest.Tuning(&config).StoppedClock = stopped
 				clustertest.Tuning(&config).Tick = time.Hour // a tick would hide an error of the restore
 				n := clustertest.StartReady(t, config)
 				if now > 0 {
@@ -157,7 +158,7 @@ func TestRestoreKeepsTimeToLive(t *testing.T) {
 				}
 				return n
 			}
-			from, into := at(c.from), at(c.into)
+			from, into := at(c.from, true), at(c.into, false) // the key must not expire before the backup
 			if _, err := from.Put(wait.Bounded(t), "k", nil, node.TTL(ttl)); err != nil {
 				t.Fatal(err)
 			}

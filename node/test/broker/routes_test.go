@@ -115,9 +115,7 @@ func TestLeaderHearsAgainSoon(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.Single(t))
 	conn := clustertest.Connect(t, n.NATSURL())
-	const tries = 5 // the test machine may pause, too
-	var took time.Duration
-	for range tries {
+	wait.Faster(t, "the reconnect", natsgo.DefaultReconnectWait/2, func() time.Duration {
 		id, err := clustertest.Inside(n).Broker.Service.GetClientID()
 		if err != nil {
 			t.Fatal(err)
@@ -131,9 +129,6 @@ func TestLeaderHearsAgainSoon(t *testing.T) {
 			_, err := conn.Request("kv.get.k", nil, time.Second)
 			return err == nil && clustertest.Inside(n).Broker.Service.Stats().Reconnects > before
 		})
-		if took = time.Since(began); took < natsgo.DefaultReconnectWait/2 {
-			return
-		}
-	}
-	t.Errorf("it took %v, and no less %d times", took, tries)
+		return time.Since(began)
+	})
 }

@@ -152,18 +152,13 @@ func TestDeadNodeHoldsUpNothing(t *testing.T) {
 	t.Parallel()
 	// The leader would wait at least this long: AckPatience since the node's last acknowledgement.
 	const waiting = publisher.AckPatience - protocol.BeaconPeriod
-	var took []time.Duration
-	for range 5 { // a busy machine may take longer, but not each time
+	wait.Faster(t, "the advance of the safe revision", waiting, func() time.Duration {
 		r := newRoutedCluster(t)
 		clustertest.Kill(t, r.far, nil)
 		went := time.Now()
 		r.settle()
-		took = append(took, time.Since(went))
-		if took[len(took)-1] < waiting {
-			return
-		}
-	}
-	t.Errorf("it took %v until what was written was safe, want less than %v", took, waiting)
+		return time.Since(went)
+	})
 }
 
 // TestNewLeaderWaitsForRoutes: a new leader has no route to a live node yet. It waits for the route

@@ -23,75 +23,81 @@ func TestIsolatedNode(t *testing.T) { // not parallel with other tests, because 
 	for _, who := range []string{"leader", "follower"} {
 		t.Run(who, func(t *testing.T) {
 			t.Parallel()
-			const limit = 3 * time.Second
-			own := make(map[string]*faultnet.Link) // to each node, for all that have its address from itself
-			var w *clustertest.Network
-			var isolated *node.Node
-			// The members have the addresses at which their first leader reaches them. If another node leads by
-			// now, its way to them cannot be cut alone.
-			for first := false; !first; {
-				w = clustertest.StartNetwork(t, clustertest.WithHTTP, func(c *node.Config) {
-					c.ElectionTimeout = 500 * time.Millisecond
-					own[c.ID] = faultnet.NewLink(t, c.Raft)
-					c.RaftAdvertise = own[c.ID].Addr()
-					c.Peers[c.ID] = c.RaftAdvertise
-				})
-				isolated = clustertest.AwaitLeader(t, w.Nodes)
-				first = slices.ContainsFunc(clustertest.Inside(isolated).Consensus.Servers(), func(s raft.Server) bool { return string(s.Address) == own[isolated.ID()].Addr() })
-			}
-			others := slices.DeleteFunc(slices.Clone(w.Nodes), func(n *node.Node) bool { return n == isolated })
-			if who == "follower" {
-				isolated, others[0] = others[0], isolated
-			}
-			urls := strings.Join([]string{isolated.NATSURL(), others[0].NATSURL(), others[1].NATSURL()}, ",")
-			writer := clustertest.Connect(t, urls, natsgo.DontRandomize())
-			events := clustertest.Subscribe(t, clustertest.Connect(t, urls, natsgo.DontRandomize()), ">")
-			overHTTP := clustertest.WatchHTTP(t, isolated.HTTPURL()+"/v1/watch?match=a", "")
-			program, err := clustertest.Inside(isolated).Broker.ClientConn()
-			if err != nil {
-				t.Fatal(err)
-			}
-			t.Cleanup(program.Close)
-			// A subscriber misses events while it connects again, so there are writes until one reaches it.
-			write := func() {
-				t.Helper()
-				wait.Eventually(t, "a write succeeds, and its event reaches the subscriber", func() bool {
-					reply, err := writer.Request("kv.put.k", nil, limit/10)
-					if err != nil {
-						return false
-					}
-					revision, err := clustertest.RevisionOf(reply)
-					ctx, cancel := context.WithTimeout(t.Context(), limit/10)
-					defer cancel()
-					return err == nil && events.Hears(ctx, revision)
-				})
-			}
-			write()
-
-			cut := append(w.Apart(isolated), clustertest.Hop{Link: own[isolated.ID()]})
-			for _, n := range others {
-				cut = append(cut, w.RoutePath(isolated, n)...)
-			}
-			cut.Hold(true, true)
-			began := time.Now()
-			write()
-			if took := time.Since(began); took > limit {
-				t.Errorf("the clients worked again after %v; want %v at most", took, limit)
-			}
-			for ended := false; !ended; {
-				_, err, ok := overHTTP.Next()
-				if err != nil {
-					t.Fatalf("the watch over HTTP does not end: %v", err)
-				}
-				ended = !ok
-			}
-			clustertest.WatchHTTP(t, isolated.HTTPURL()+"/v1/watch?match=a", "") // a client without another node may come back
-			if program.Stats().Reconnects > 0 || !program.IsConnected() {
-				t.Error("the program that embeds the node was disconnected, although it has no other broker")
-			}
-			cut.Heal()
+			wait.Faster(t, "the clients' move to another node", 3*time.Second, func() (took time.Duration) {
+				t.Run("attempt", func(t *testing.T) { took = isolate(t, who) }) // a subtest, so that its nodes stop
+				return took
+			})
 		})
 	}
+}
+
+// isolate partitions the leader or a follower of a new cluster, and returns how long that node's clients were out of service.
+func isolate(t *testing.T, who string) (took time.Duration) {
+	own := make(map[string]*faultnet.Link) // to each node, for all that have its address from itself
+	var w *clustertest.Network
+	var isolated *node.Node
+	// The members have the addresses at which their first leader reaches them. If another node leads by
+	// now, its way to them cannot be cut alone.
+	for first := false; !first; {
+		w = clustertest.StartNetwork(t, clustertest.WithHTTP, clustertest.InMemory, func(c *node.Config) {
+			c.ElectionTimeout = 500 * time.Millisecond
+			own[c.ID] = faultnet.NewLink(t, c.Raft)
+			c.RaftAdvertise = own[c.ID].Addr()
+			c.Peers[c.ID] = c.RaftAdvertise
+		})
+		isolated = clustertest.AwaitLeader(t, w.Nodes)
+		first = slices.ContainsFunc(clustertest.Inside(isolated).Consensus.Servers(), func(s raft.Server) bool { return string(s.Address) == own[isolated.ID()].Addr() })
+	}
+	others := slices.DeleteFunc(slices.Clone(w.Nodes), func(n *node.Node) bool { return n == isolated })
+	if who == "follower" {
+		isolated, others[0] = others[0], isolated
+	}
+	urls := strings.Join([]string{isolated.NATSURL(), others[0].NATSURL(), others[1].NATSURL()}, ",")
+	writer := clustertest.Connect(t, urls, natsgo.DontRandomize())
+	events := clustertest.Subscribe(t, clustertest.Connect(t, urls, natsgo.DontRandomize()), ">")
+	overHTTP := clustertest.WatchHTTP(t, isolated.HTTPURL()+"/v1/watch?match=a", "")
+	program, err := clustertest.Inside(isolated).Broker.ClientConn()
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(program.Close)
+	// A subscriber misses events while it connects again, so there are writes until one reaches it.
+	write := func() {
+		t.Helper()
+		wait.Eventually(t, "a write succeeds, and its event reaches the subscriber", func() bool {
+			reply, err := writer.Request("kv.put.k", nil, 300*time.Millisecond)
+			if err != nil {
+				return false
+			}
+			revision, err := clustertest.RevisionOf(reply)
+			ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
+			defer cancel()
+			return err == nil && events.Hears(ctx, revision)
+		})
+	}
+	write()
+
+	cut := append(w.Apart(isolated), clustertest.Hop{Link: own[isolated.ID()]})
+	for _, n := range others {
+		cut = append(cut, w.RoutePath(isolated, n)...)
+	}
+	cut.Hold(true, true)
+	began := time.Now()
+	write()
+	took = time.Since(began)
+	for ended := false; !ended; {
+		_, err, ok := overHTTP.Next()
+		if err != nil {
+			t.Fatalf("the watch over HTTP does not end: %v", err)
+		}
+		ended = !ok
+	}
+	clustertest.WatchHTTP(t, isolated.HTTPURL()+"/v1/watch?match=a", "") // a client without another node may come back
+	if program.Stats().Reconnects > 0 || !program.IsConnected() {
+		t.Error("the program that embeds the node was disconnected, although it has no other broker")
+	}
+	cut.Heal()
+	return took
 }
 
 // TestWatchOverHTTPWithoutLeader: a node hears nothing from the others, but their brokers are connected. Clients of its

@@ -112,19 +112,18 @@ func TestMajorityLost(t *testing.T) {
 	}
 }
 
-// hastyPut writes with a short deadline, and fails the test if Put takes longer.
+// hastyPut writes with a short deadline. Without a leader, it is that deadline that must end the write.
 func hastyPut(t *testing.T, n *node.Node) error {
 	t.Helper()
-	const deadline, late = 300 * time.Millisecond, 5 * time.Second // allows for pauses of the test machine
-	ctx, cancel := context.WithTimeout(context.Background(), deadline)
+	late := errors.New("the caller's deadline")
+	ctx, cancel := context.WithTimeoutCause(t.Context(), 300*time.Millisecond, late)
 	defer cancel()
-	begun := time.Now()
 	err := wait.Within(t, "a write with a deadline", func() error {
 		_, err := n.Put(ctx, "hasty", nil)
 		return err
 	})
-	if took := time.Since(begun); took > deadline+late {
-		t.Errorf("a write with a deadline of %v took %v", deadline, took)
+	if errors.Is(err, node.ErrNoLeader) && !errors.Is(err, late) {
+		t.Errorf("a write without a leader: %v; want it to end with its deadline", err)
 	}
 	return err
 }

@@ -72,12 +72,15 @@ func TestTimeSurvivesCrash(t *testing.T) {
 	if _, err := n.Put(wait.Bounded(t), "k", nil, node.TTL(time.Hour)); err != nil {
 		t.Fatal(err)
 	}
-	first := clustertest.Inside(n).Machine.Time()
-	wait.Eventually(t, "the log takes over the time", func() bool { return clustertest.Inside(n).Machine.Time() > first })
 	reached := clustertest.Inside(n).Machine.Time()
-	if late := reached - first; late > 5*time.Second { // allows for a busy machine
-		t.Errorf("that took %v; want a second", late)
-	}
+	wait.Faster(t, "a tick", 2*time.Second, func() time.Duration {
+		before := reached
+		wait.Eventually(t, "the time is written to the log", func() bool {
+			reached = clustertest.Inside(n).Machine.Time()
+			return reached > before
+		})
+		return reached - before
+	})
 	config.DataDir = t.TempDir() // a copy, as after a crash
 	if err := os.CopyFS(config.DataDir, os.DirFS(clustertest.ConfigOf(n).DataDir)); err != nil {
 		t.Fatal(err)

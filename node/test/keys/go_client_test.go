@@ -182,8 +182,10 @@ func TestClientGivesUp(t *testing.T) {
 	if err := deaf.Flush(); err != nil {
 		t.Fatal(err)
 	}
-	_, err := c.Put(context.Background(), "k", nil)
-	clustertest.WantCode(t, "put that somebody has received", err, nats.CodeUnknown)
+	wait.Eventually(t, "a put that somebody has received fails with an unknown outcome", func() bool {
+		_, err := c.Put(context.Background(), "k", nil) // the timeout may end before it is sent
+		return errors.Is(err, &nats.Error{Code: nats.CodeUnknown})
+	})
 	canceled, stop := context.WithCancelCause(context.Background())
 	cause := errors.New("enough")
 	stop(cause)

@@ -15,16 +15,26 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
+
+// startForHolds starts a node on which keys expire only when the test advances the time. It has no disk, because
+// Hold waits only briefly for each reply.
+func startForHolds(t *testing.T) *node.Node {
+	t.Helper()
+	config := clustertest.SingleInMemory(t)
+	clustertest.StoppedClock(&config)
+	return clustertest.StartReady(t, config)
+}
 
 // TestHeldKeys: held keys stay without an event, come back after an outage, and go with their owner. One that somebody
 // else has written is left alone.
 func TestHeldKeys(t *testing.T) {
 	t.Parallel()
 	const services, ttl = 100, 3 * time.Second
-	n := clustertest.StartReady(t, clustertest.Single(t))
+	n := startForHolds(t)
 	c := clustertest.ClientOn(t, clustertest.Connect(t, n.NATSURL(), nats.ClientConn()...))
 	w, err := n.Watch(t.Context(), "svc.>")
 	if err != nil {
@@ -38,10 +48,17 @@ func TestHeldKeys(t *testing.T) {
 	}
 	present := func(want int) func() bool { return func() bool { return n.Status().Keys == want } }
 	wait.Eventually(t, "all are registered", present(services))
-	for began := time.Now(); time.Since(began) < 2*ttl; {
-		<-time.After(ttl / 4)
-		if !present(services)() {
-			t.Fatalf("%d of %d services are registered", n.Status().Keys, services)
+	for range 3 {
+		clustertest.Advance(t, n, ttl*2/3)
+		for i := range services {
+			wait.Eventually(t, "each key is renewed", func() bool {
+				e, err := n.Get(wait.Bounded(t), fmt.Sprintf("svc.%d", i))
+				if err != nil {
+					t.Fatal(err)
+				}
+				left, _ := n.Remaining(e)
+				return left == ttl
+			})
 		}
 	}
 	events := 0
@@ -85,7 +102,7 @@ func TestHeldKeys(t *testing.T) {
 func TestHoldThroughAnOutage(t *testing.T) {
 	t.Parallel()
 	const ttl = 12 * time.Second
-	n := clustertest.StartReady(t, clustertest.Single(t))
+	n := startForHolds(t)
 	k := faultnet.NewLink(t, strings.TrimPrefix(n.NATSURL(), "nats://"))
 	log := &clustertest.Log{}
 	c := clustertest.ClientOn(t, clustertest.LinkConn(t, k), func(o *nats.ClientOptions) {
@@ -101,6 +118,7 @@ func TestHoldThroughAnOutage(t *testing.T) {
 	})
 	k.Refuse()
 	wait.Eventually(t, "it says that the key may be missing", func() bool { return len(log.Lines("no node answers, so a held key may be missing")) == 1 })
+	clustertest.Advance(t, n, ttl/2)
 	k.Allow()
 	wait.Eventually(t, "it is renewed", func() bool {
 		e, err := n.Get(wait.Bounded(t), "svc.a")
@@ -108,7 +126,7 @@ func TestHoldThroughAnOutage(t *testing.T) {
 			t.Fatalf("after the outage the key is at revision %d, %v; want %d", e.Revision, err, registered.Revision)
 		}
 		left, _ := n.Remaining(e)
-		return left > ttl/4*3
+		return left == ttl
 	})
 	wait.Eventually(t, "it says that nodes answer again", func() bool { return len(log.Lines("nodes answer again")) == 1 })
 }
@@ -139,8 +157,10 @@ func TestHoldIsRefused(t *testing.T) {
 	}
 }
 
-// TestListGoesOnAfterACut: a list whose connection breaks continues on the next one at once.
-func TestListGoesOnAfterACut(t *testing.T) { // not parallel, because it measures time
+// TestListGoesOnAfterACut: a list whose connection breaks continues on the next one, without waiting
+// until the next chunk is overdue.
+func TestListGoesOnAfterACut(t *testing.T) {
+	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.Single(t))
 	const keys = 2000
 	for i := 0; i < keys; i += 100 {
@@ -153,20 +173,24 @@ func TestListGoesOnAfterACut(t *testing.T) { // not parallel, because it measure
 		}
 	}
 	k := faultnet.NewLink(t, strings.TrimPrefix(n.NATSURL(), "nats://"))
-	l, err := clustertest.ClientOn(t, clustertest.LinkConn(t, k)).List(wait.Bounded(t), "k.*")
-	if err != nil {
-		t.Fatal(err)
-	}
-	began, count := time.Now(), 0
-	for _, err := range l.All() {
+	c := clustertest.ClientOn(t, clustertest.LinkConn(t, k))
+	wait.Faster(t, "the list", protocol.AckTime, func() time.Duration {
+		l, err := c.List(wait.Bounded(t), "k.*")
 		if err != nil {
-			t.Fatalf("after %d entries: %v", count, err)
+			t.Fatal(err)
 		}
-		if count++; count == keys/10 {
-			k.Cut()
+		began, count := time.Now(), 0
+		for _, err := range l.All() {
+			if err != nil {
+				t.Fatalf("after %d entries: %v", count, err)
+			}
+			if count++; count == keys/10 {
+				k.Cut()
+			}
 		}
-	}
-	if took := time.Since(began); count != keys || took > 5*time.Second {
-		t.Errorf("%d of %d entries came, within %v", count, keys, took)
-	}
+		if count != keys {
+			t.Fatalf("%d of %d entries came", count, keys)
+		}
+		return time.Since(began)
+	})
 }

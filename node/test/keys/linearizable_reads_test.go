@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"testing"
 	"time"
 
@@ -56,21 +55,17 @@ func TestCurrentReadsAnywhere(t *testing.T) {
 // it, even if there are no other writes. With Raft alone that would take at least 50 ms more.
 func TestFollowersLearnAtOnce(t *testing.T) {
 	t.Parallel()
-	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3))
-	var lags []time.Duration
-	for range 15 {
+	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3, clustertest.InMemory))
+	wait.Eventually(t, "the followers apply a write within 40 ms of its start", func() bool { // a busy machine delays most
+		began := time.Now()
 		revision := clustertest.Put(t, leader, "k", "v")
-		answered := time.Now()
 		for _, n := range others {
 			if err := clustertest.Inside(n).Machine.Await(wait.Bounded(t), revision); err != nil {
 				t.Fatal(err)
 			}
 		}
-		lags = append(lags, time.Since(answered))
-	}
-	if slices.Min(lags) > 40*time.Millisecond { // a busy machine may delay some
-		t.Errorf("the followers are behind by %v", lags)
-	}
+		return time.Since(began) < 40*time.Millisecond
+	})
 }
 
 // TestReadHasWhatWasSeen: a linearizable read waits while the leader applies slowly. So it includes

@@ -245,12 +245,20 @@ func TestRecoveryWithAnEndThatWasReplaced(t *testing.T) {
 	for _, n := range others {
 		clustertest.Stop(t, n)
 	}
-	for range 10 {
-		ctx, cancel := context.WithTimeout(wait.Bounded(t), 10*time.Millisecond)
-		if _, err := leader.Put(ctx, "alone", nil); err == nil {
+	const uncommitted = 10
+	last := clustertest.Inside(leader).Consensus.Raft.LastIndex()
+	ctx, giveUp := context.WithCancel(t.Context())
+	defer giveUp()
+	results := make(chan error, uncommitted)
+	for range uncommitted {
+		go func() { results <- second(leader.Put(ctx, "alone", nil)) }()
+	}
+	wait.Eventually(t, "the writes are in the log", func() bool { return clustertest.Inside(leader).Consensus.Raft.LastIndex() >= last+uncommitted })
+	giveUp()
+	for range uncommitted {
+		if <-results == nil {
 			t.Fatal("a leader without followers has committed a write")
 		}
-		cancel()
 	}
 	alone := clustertest.ConfigOf(leader)
 	clustertest.Stop(t, leader)

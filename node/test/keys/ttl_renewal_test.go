@@ -18,10 +18,10 @@ import (
 // renewals it expires.
 func TestRenewedKeysMakeNoEvents(t *testing.T) {
 	t.Parallel()
-	nodes := clustertest.StartCluster(t, 3)
-	c := clustertest.ClientOn(t, clustertest.Connect(t, nodes[1].NATSURL(), nats.ClientConn()...))
-	w := clustertest.Watch(t, nodes[2], "svc.>")
-	const ttl = 3 * time.Second
+	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3))
+	c := clustertest.ClientOn(t, clustertest.Connect(t, others[0].NATSURL(), nats.ClientConn()...))
+	w := clustertest.Watch(t, others[1], "svc.>")
+	const ttl = time.Hour
 	revision, err := c.Put(wait.Bounded(t), "svc.a", []byte("10.0.0.5:80"), nats.TTL(ttl))
 	if err != nil {
 		t.Fatal(err)
@@ -29,7 +29,8 @@ func TestRenewedKeysMakeNoEvents(t *testing.T) {
 	if e := clustertest.Next(t, w); e.Op != fanout.Put {
 		t.Fatalf("received %+v", e)
 	}
-	for began := time.Now(); time.Since(began) < 2*ttl; <-time.After(ttl / 8) {
+	for range 4 {
+		clustertest.Advance(t, leader, ttl/2)
 		if err := c.Renew(wait.Bounded(t), "svc.a", ttl, nats.IfRevision(revision)); err != nil {
 			t.Fatal(err)
 		}
@@ -37,6 +38,7 @@ func TestRenewedKeysMakeNoEvents(t *testing.T) {
 			t.Fatalf("after a renewal the key is at revision %d, %v; want %d", e.Revision, err, revision)
 		}
 	}
+	clustertest.Advance(t, leader, ttl)
 	if e := clustertest.Next(t, w); e.Op != fanout.Expire || e.PrevRevision != revision {
 		t.Errorf("after the registration the watcher receives %+v", e)
 	}

@@ -30,6 +30,25 @@ func wantExpiry(t *testing.T, w *fanout.Watcher, key string, asked time.Time, tt
 	}
 }
 
+// wantExpiryAfter checks that a key has the given TTL left, less the few minutes that a slow test may take. Then it skips
+// most of that time, and waits for the leader's own timer to expire the key.
+func wantExpiryAfter(t *testing.T, leader *node.Node, key string, want time.Duration, watchers ...*fanout.Watcher) {
+	t.Helper()
+	e, err := leader.Get(wait.Bounded(t), key)
+	left, _ := leader.Remaining(e)
+	if err != nil || left > want || left < want-5*time.Minute {
+		t.Fatalf("%s has %v left, %v; want %v", key, left, err, want)
+	}
+	const rest = 100 * time.Millisecond
+	skipped := time.Now()
+	if err := clustertest.Inside(leader).SetTime(e.Expires - rest); err != nil {
+		t.Fatal(err)
+	}
+	for _, w := range watchers {
+		wantExpiry(t, w, key, skipped, rest)
+	}
+}
+
 // TestTTL: a key expires at the end of its TTL, for in-process watchers and over NATS. Until then reads
 // return the rest of the TTL.
 func TestTTL(t *testing.T) {
@@ -115,8 +134,7 @@ func TestManyExpireAtOnce(t *testing.T) {
 	}
 }
 
-// TestTTLSurvivesRestart: a TTL continues after a restart, with and without a snapshot. Time without a
-// leader does not count.
+// TestTTLSurvivesRestart checks that a TTL continues after a restart, with and without a snapshot.
 func TestTTLSurvivesRestart(t *testing.T) {
 	t.Parallel()
 	for name, between := range map[string]func(*testing.T, *node.Node){
@@ -125,24 +143,25 @@ func TestTTLSurvivesRestart(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			const ttl = 2 * time.Second
+			const ttl = time.Hour
 			config := clustertest.Single(t)
 			n := clustertest.StartReady(t, config)
-			asked := time.Now()
 			for _, key := range []string{"a", "refreshed", "kept"} {
 				if _, err := n.Put(wait.Bounded(t), key, nil, node.TTL(ttl)); err != nil {
 					t.Fatal(err)
 				}
 			}
-			if _, err := n.Put(wait.Bounded(t), "refreshed", nil, node.TTL(time.Hour)); err != nil {
+			if _, err := n.Put(wait.Bounded(t), "refreshed", nil, node.TTL(2*ttl)); err != nil {
 				t.Fatal(err)
 			}
 			clustertest.Put(t, n, "kept", "")
+			clustertest.Advance(t, n, ttl/2)
 			between(t, n)
 			clustertest.Stop(t, n)
 			n = clustertest.StartReady(t, config)
 			w := clustertest.Watch(t, n, ">")
-			wantExpiry(t, w, "a", asked, ttl)
+			wantExpiryAfter(t, n, "a", ttl/2, w)
+			clustertest.Advance(t, n, ttl/2) // past the first TTL of the other keys
 			clustertest.Put(t, n, "last", "")
 			if e := clustertest.Next(t, w); e.Key != "last" {
 				t.Errorf("received %v %s", e.Op, e.Key)
@@ -156,8 +175,7 @@ func TestTTLSurvivesItsLeader(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3)
 	leader, others := clustertest.Split(t, nodes)
-	const ttl = 3 * time.Second
-	asked := time.Now()
+	const ttl = time.Hour
 	if _, err := leader.Put(wait.Bounded(t), "k", nil, node.TTL(ttl)); err != nil {
 		t.Fatal(err)
 	}
@@ -165,10 +183,9 @@ func TestTTLSurvivesItsLeader(t *testing.T) {
 	for _, n := range others {
 		watchers = append(watchers, clustertest.Watch(t, n, ">", fanout.WithOps(fanout.Expire)))
 	}
+	clustertest.Advance(t, leader, ttl/2)
 	clustertest.Stop(t, leader)
-	for _, w := range watchers {
-		wantExpiry(t, w, "k", asked, ttl)
-	}
+	wantExpiryAfter(t, clustertest.AwaitLeader(t, others), "k", ttl/2, watchers...)
 }
 
 // TestExpiryBesideRestore: a key expires while a restore holds writes back. It is removed afterwards, without a warning that

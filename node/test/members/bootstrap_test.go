@@ -5,7 +5,6 @@ import (
 	"errors"
 	"io"
 	"maps"
-	"net/http"
 	"os"
 	"path/filepath"
 	"strings"
@@ -143,8 +142,12 @@ func TestFoundingCutShort(t *testing.T) {
 					config.ElectionTimeout = time.Second
 					nodes = append(nodes, clustertest.Start(t, config))
 				}
-				leader := clustertest.AwaitLeader(t, nodes)
-				clustertest.WantValue(t, leader, "k", "v", clustertest.Put(t, leader, "k", "v"))
+				wait.Eventually(t, "a write can be read back", func() bool { // on a slow disk the leader may change
+					leader := clustertest.AwaitLeader(t, nodes)
+					revision, putErr := leader.Put(wait.Bounded(t), "k", []byte("v"))
+					e, getErr := leader.Get(wait.Bounded(t), "k")
+					return putErr == nil && getErr == nil && e.Revision == revision && string(e.Value) == "v"
+				})
 				for _, n := range nodes {
 					clustertest.WaitReady(t, n)
 				}
@@ -211,23 +214,9 @@ func TestRefusedOutsideCluster(t *testing.T) {
 			waiting, cancel := context.WithCancel(wait.Bounded(t))
 			ready := make(chan error, 1)
 			go func() { ready <- n.WaitReady(waiting) }()
-			soon, stopAsking := context.WithTimeout(t.Context(), 5*time.Second) // a cluster's node waits for a leader for 10 s
-			defer stopAsking()
 			for _, c := range [][2]string{{"GET", "/v1/watch?match=k"}, {"PUT", "/v1/kv/k"}, {"GET", "/v1/kv/k"}, {"GET", "/v1/kv?match=%3E"},
 				{"GET", "/v1/kv/k?stale"}, {"GET", "/v1/backup"}, {"DELETE", "/v1/members/" + n.ID()}} {
-				r, err := http.NewRequestWithContext(soon, c[0], n.HTTPURL()+c[1], nil)
-				if err != nil {
-					t.Fatal(err)
-				}
-				answer, err := http.DefaultClient.Do(r)
-				if err != nil {
-					t.Fatalf("%s %s: %v", c[0], c[1], err)
-				}
-				body, err := io.ReadAll(answer.Body)
-				answer.Body.Close()
-				if err != nil || answer.StatusCode != 503 || !strings.Contains(string(body), why) {
-					t.Errorf("%s %s: %s %s, %v; want 503", c[0], c[1], answer.Status, body, err)
-				}
+				wantUnavailable(t, n, c[0], c[1], why)
 			}
 			select {
 			case err := <-ready:

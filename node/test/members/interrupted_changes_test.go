@@ -13,6 +13,20 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
+// abandonRemoval removes a member on a leader that cannot commit, and gives up once the removal is in the leader's log.
+func abandonRemoval(t *testing.T, leader *node.Node, id string) {
+	t.Helper()
+	ctx, giveUp := context.WithCancel(t.Context())
+	defer giveUp()
+	result := make(chan error, 1)
+	go func() { result <- leader.Remove(ctx, id) }()
+	clustertest.AwaitGone(t, leader, id)
+	giveUp()
+	if err := wait.Within(t, "Remove", func() error { return <-result }); !errors.Is(err, node.ErrUnknownOutcome) {
+		t.Fatalf("remove without a quorum: %v; want %v", err, node.ErrUnknownOutcome)
+	}
+}
+
 // TestUncommittedRemoval: the disk of the only other voter hangs, so the removal of a node is in the leader's log and not
 // committed. The node hears nothing more from the leader, and asks it. It must not learn of the removal yet, and end its
 // Raft: the next leader may not have the removal, and need this node for a majority.
@@ -24,11 +38,7 @@ func TestUncommittedRemoval(t *testing.T) {
 	disk.Lock()
 	works := sync.OnceFunc(disk.Unlock)
 	t.Cleanup(works) // cleanups run in reverse order, so this comes before the nodes close
-	soon, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
-	defer cancel()
-	if err := leader.Remove(soon, n.ID()); !errors.Is(err, node.ErrUnknownOutcome) {
-		t.Fatalf("remove: %v; want %v", err, node.ErrUnknownOutcome)
-	}
+	abandonRemoval(t, leader, n.ID())
 	asking, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 	defer cancel()
 	if clustertest.Inside(n).Members.LeaderDeniesMembership(asking) {
@@ -91,11 +101,7 @@ func TestUncommittedRemovalWhileJoining(t *testing.T) {
 	for _, other := range others {
 		links[other.ID()].Refuse()
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
-	defer cancel()
-	if err := leader.Remove(ctx, "n4"); !errors.Is(err, node.ErrUnknownOutcome) {
-		t.Fatalf("remove without a majority: %v; want %v", err, node.ErrUnknownOutcome)
-	}
+	abandonRemoval(t, leader, "n4")
 	asked.Heal()
 	wait.Eventually(t, "the leader is lost", func() bool { return !clustertest.Inside(leader).Leads() })
 	clustertest.Stop(t, leader)

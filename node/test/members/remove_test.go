@@ -1,7 +1,6 @@
 package members_test
 
 import (
-	"context"
 	"errors"
 	"net/http"
 	"slices"
@@ -15,6 +14,19 @@ import (
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
+
+// wantUnavailable checks that a node rejects an HTTP request with 503 and the reason. It must not first wait 10 s for a leader,
+// because the client needs another node.
+func wantUnavailable(t *testing.T, n *node.Node, method, path, reason string) {
+	t.Helper()
+	wait.Faster(t, method+" "+path, 5*time.Second, func() time.Duration {
+		began := time.Now()
+		if resp, body := clustertest.Fetch(t, method, n.HTTPURL()+path); resp.StatusCode != http.StatusServiceUnavailable || !strings.Contains(body, reason) {
+			t.Errorf("%s %s: %s %s; want 503 and %q", method, path, resp.Status, body, reason)
+		}
+		return time.Since(began)
+	})
+}
 
 // wantRemoved waits until a node reports that it was removed. Then it is not ready, and refuses writes
 // and linearizable reads at once.
@@ -33,17 +45,7 @@ func wantRemoved(t *testing.T, n *node.Node, key string) {
 		t.Errorf("put: %v; want %v", err, node.ErrRemoved)
 	}
 	if n.HTTPURL() != "" {
-		soon, cancel := context.WithTimeout(t.Context(), 3*time.Second) // so that the client uses another node
-		defer cancel()
-		req, err := http.NewRequestWithContext(soon, "PUT", n.HTTPURL()+"/v1/kv/"+key, nil)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if resp, err := http.DefaultClient.Do(req); err != nil {
-			t.Errorf("put over HTTP: %v", err)
-		} else if resp.Body.Close(); resp.StatusCode != http.StatusServiceUnavailable {
-			t.Errorf("put over HTTP: %s", resp.Status)
-		}
+		wantUnavailable(t, n, "PUT", "/v1/kv/"+key, "removed")
 	}
 	if _, err := n.Get(wait.Bounded(t), key); !errors.Is(err, node.ErrRemoved) {
 		t.Errorf("get: %v; want %v", err, node.ErrRemoved)

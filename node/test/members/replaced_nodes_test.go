@@ -133,13 +133,15 @@ func TestReplacedNode(t *testing.T) {
 // come back with their old data, they stop themselves, and take no write before that.
 func TestGivenUpCluster(t *testing.T) {
 	t.Parallel()
-	old := clustertest.StartCluster(t, 3, func(c *node.Config) { c.ElectionTimeout = 500 * time.Millisecond })
+	old := clustertest.StartCluster(t, 3)
 	leader, _ := clustertest.Split(t, old)
 	clustertest.Put(t, leader, "k", "v")
 	for _, n := range old {
 		clustertest.Stop(t, n)
 	}
+	hasty := func(c *node.Config) { c.ElectionTimeout = 500 * time.Millisecond }
 	c := clustertest.ConfigOf(old[0])
+	hasty(&c)
 	c.DataDir, c.Peers = t.TempDir(), map[string]string{c.ID: c.Raft}
 	replacement := clustertest.StartReady(t, c)
 	beacons, err := clustertest.Connect(t, replacement.NATSURL()).SubscribeSync(c.Subjects.Beacon())
@@ -149,7 +151,7 @@ func TestGivenUpCluster(t *testing.T) {
 	for _, back := range [][]*node.Node{old[1:2], old[1:]} { // one comes first
 		var nodes []*node.Node
 		for _, n := range back {
-			nodes = append(nodes, clustertest.Restart(t, n, func(c *node.Config) { clustertest.Tuning(c).Listen = 0 })) // the default
+			nodes = append(nodes, clustertest.Restart(t, n, hasty, func(c *node.Config) { clustertest.Tuning(c).Listen = 0 })) // the default
 		}
 		wait.Eventually(t, "the lost nodes stop themselves", func() bool {
 			for _, n := range nodes {

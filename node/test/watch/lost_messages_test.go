@@ -15,6 +15,7 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
@@ -96,10 +97,7 @@ func TestClientWatchLosesTheLast(t *testing.T) {
 	p := faultnet.NewLossyLink(t, strings.TrimPrefix(n.NATSURL(), "nats://"), func(subject string) bool {
 		return lose.Load() && hasEvents(subject)
 	})
-	const (
-		interval = time.Second
-		atMost   = interval + interval/5 + 5*time.Second // includes the reply, on a busy machine
-	)
+	const interval = time.Second
 	c := clustertest.NewClient(t, p.URL(), func(o *nats.ClientOptions) { o.Verify = interval })
 	m := clustertest.MirrorOf(t, c, ">", nats.WatchOptions{})
 	clustertest.Put(t, n, "a", "1")
@@ -108,17 +106,18 @@ func TestClientWatchLosesTheLast(t *testing.T) {
 	wait.Eventually(t, "the watch has begun", func() bool { return m.Told(nats.Synced) == 1 })
 	// The first verification comes soon, and is skipped if nothing was published.
 	clustertest.Put(t, n, "c", "1")
-	wait.Eventually(t, "there was a verification", func() bool { return m.Watch.Stats().CatchUps == 2 })
+	wait.Eventually(t, "there was a verification", func() bool { return m.Watch.Stats().CatchUps >= 2 })
 	lose.Store(true)
-	clustertest.Put(t, n, "a", "2")
 	if _, err := n.Delete(wait.Bounded(t), "b"); err != nil {
 		t.Fatal(err)
 	}
-	begun := time.Now()
-	m.Equals("behind the losses", map[string]string{"a": "2", "c": "1"})
-	if took := time.Since(begun); took > atMost {
-		t.Errorf("it took %v, with a verification each %v", took, interval)
-	}
+	wait.Faster(t, "the repair", 3*interval+protocol.BeaconPeriod, func() time.Duration {
+		value := fmt.Sprint(n.Revision())
+		clustertest.Put(t, n, "a", value)
+		begun := time.Now()
+		m.Equals("behind the losses", map[string]string{"a": value, "c": "1"})
+		return time.Since(begun)
+	})
 }
 
 // TestClientWatchGap: an event names a previous revision that the watch has not received. The watch
@@ -249,7 +248,7 @@ func TestClientWriteOnAConnectionGivenUp(t *testing.T) {
 		t.Fatal(err)
 	}
 	k.Hold(false, true)
-	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	done := make(chan error, 1)
 	go func() { _, err := c.Put(ctx, "a", nil); done <- err }()
@@ -258,6 +257,7 @@ func TestClientWriteOnAConnectionGivenUp(t *testing.T) {
 	if err := conn.ForceReconnect(); err != nil {
 		t.Fatal(err)
 	}
+	time.AfterFunc(time.Second, cancel) // after further attempts, which cannot be sent
 	clustertest.WantCode(t, "the write", wait.Within(t, "Put", func() error { return <-done }), nats.CodeUnknown)
 }
 

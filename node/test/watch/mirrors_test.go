@@ -93,18 +93,17 @@ func TestMirrorsShowWholeRevisions(t *testing.T) {
 	t.Logf("%d looks at %d mirrors", looks.Load(), len(mirrors))
 }
 
-// TestMirrorIsCurrentSoon: a change is in the mirror soon after its write was answered, also the last batch of which the
-// pattern matches a part.
+// TestMirrorIsCurrentSoon: a change reaches the mirror without a later write or a verification, even a batch of which
+// the pattern matches only a part.
 func TestMirrorIsCurrentSoon(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.Single(t))
-	c := clustertest.ClientOn(t, clustertest.Connect(t, n.NATSURL(), nats.ClientConn()...))
+	c := clustertest.ClientOn(t, clustertest.Connect(t, n.NATSURL(), nats.ClientConn()...), func(o *nats.ClientOptions) { o.Verify = time.Hour })
 	m, err := c.Mirror(wait.Bounded(t), "app.*")
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(m.Close)
-	began := time.Now()
 	for i := range 20 {
 		want := fmt.Sprint(i)
 		revision, err := c.Batch(wait.Bounded(t), []nats.Operation{{Key: "app.a", Value: []byte(want)}, {Key: "other"}})
@@ -119,9 +118,9 @@ func TestMirrorIsCurrentSoon(t *testing.T) {
 				break
 			}
 		}
-	}
-	if took := time.Since(began); took > 20*time.Second {
-		t.Errorf("20 changes took %v to appear", took)
+		if v, _ := m.Get("app.a"); string(v) != want {
+			t.Fatalf("the mirror has %q, want %q", v, want)
+		}
 	}
 }
 
@@ -270,19 +269,20 @@ func TestMirrorBeforeTheNode(t *testing.T) {
 	config := clustertest.SingleInMemory(t)
 	config.NATS = freeport.Address(t)
 	conn := clustertest.Connect(t, "nats://"+config.NATS, append(nats.ClientConn(), natsgo.RetryOnFailedConnect(true))...)
-	c, err := nats.NewClient(nats.ClientOptions{Conn: conn, Timeout: 10 * time.Millisecond})
+	const timeout = 250 * time.Millisecond
+	c, err := nats.NewClient(nats.ClientOptions{Conn: conn, Timeout: timeout})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(c.Close)
-	soon, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+	soon, cancel := context.WithTimeout(t.Context(), 4*timeout)
 	defer cancel()
 	if _, err := c.Mirror(soon, ">"); !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "no connection to a broker") {
 		t.Errorf("without a node: %v", err)
 	}
 	var starting sync.WaitGroup
 	starting.Go(func() {
-		<-soon.Done()
+		<-time.After(2 * timeout)
 		clustertest.Put(t, clustertest.StartReady(t, config), "a", "1")
 	})
 	m, err := c.Mirror(wait.Bounded(t), ">")
@@ -290,7 +290,5 @@ func TestMirrorBeforeTheNode(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if wait.Eventually(t, "the mirror has the key", func() bool { _, ok := m.Get("a"); return ok }); m.Stale() != nil {
-		t.Errorf("the mirror is stale: %v", m.Stale())
-	}
+	wait.Eventually(t, "the mirror has the key and is current", func() bool { _, ok := m.Get("a"); return ok && m.Stale() == nil })
 }

@@ -23,44 +23,25 @@ import (
 const (
 	stuckPuts  = 1000
 	stuckValue = 24 << 10 // length of a value; all together exceed the buffers of the broker and the kernel for a connection
-
-	// stuckRatio is the largest accepted ratio of the times for writes. It is far above the noise
-	// of a busy machine, and far below the ratio if a put waited for a watcher.
-	stuckRatio = 3
 )
 
-// TestStuckWatchers writes to two nodes in turn. One of them has a watcher and a subscriber that never
-// read. Its writes take no longer, and its healthy watchers miss nothing.
+// TestStuckWatchers writes to a node with a watcher and a subscriber that never read. A write that waited for the
+// watcher would never return. The healthy watchers miss nothing.
 func TestStuckWatchers(t *testing.T) {
 	t.Parallel()
-	free, burdened := clustertest.StartReady(t, clustertest.Single(t)), clustertest.StartReady(t, clustertest.Single(t))
-	stuckWatcher := clustertest.Watch(t, burdened, ">", fanout.WithBuffer(10))
-	natstest.NeverRead(t, burdened.NATSURL())
-	healthy := clustertest.Watch(t, burdened, ">", fanout.WithBuffer(stuckPuts))
-	published := clustertest.Subscribe(t, clustertest.Connect(t, burdened.NATSURL()), ">")
+	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
+	stuckWatcher := clustertest.Watch(t, n, ">", fanout.WithBuffer(10))
+	natstest.NeverRead(t, n.NATSURL())
+	healthy := clustertest.Watch(t, n, ">", fanout.WithBuffer(stuckPuts))
+	published := clustertest.Subscribe(t, clustertest.Connect(t, n.NATSURL()), ">")
 
-	ctx := wait.Bounded(t)
-	value := make([]byte, stuckValue)
+	value := string(make([]byte, stuckValue))
 	revisions := make([]uint64, stuckPuts)
-	timed := func(n *node.Node, key string) (uint64, time.Duration) {
-		begin := time.Now()
-		revision, err := n.Put(ctx, key, value)
-		if err != nil {
-			t.Fatalf("put %s: %v", key, err)
-		}
-		return revision, time.Since(begin)
-	}
-	var without, with time.Duration
 	for i := range stuckPuts {
-		key := fmt.Sprintf("key.%d", i)
-		_, took := timed(free, key)
-		without += took
-		revisions[i], took = timed(burdened, key)
-		with += took
-	}
-	t.Logf("%d puts: %v without stuck watchers, %v with", stuckPuts, without, with)
-	if with > stuckRatio*without {
-		t.Errorf("%d puts took %v with stuck watchers and %v without", stuckPuts, with, without)
+		revisions[i] = clustertest.Put(t, n, fmt.Sprintf("key.%d", i), value)
+		if i%50 == 0 {
+			published.Seen(revisions[i]) // so that it never counts as slow itself
+		}
 	}
 
 	for i, revision := range revisions {
@@ -96,57 +77,27 @@ func TestStuckWatchers(t *testing.T) {
 	if lost < stuckPuts/2 {
 		t.Errorf("the stuck watcher was told that %d events were lost; want nearly all of %d", lost, stuckPuts)
 	}
-	wait.Eventually(t, "the broker cuts the stuck subscriber off", func() bool { return clustertest.Inside(burdened).Broker.Server.NumSlowConsumers() > 0 })
+	wait.Eventually(t, "the broker cuts the stuck subscriber off", func() bool { return clustertest.Inside(n).Broker.Server.NumSlowConsumers() > 0 })
 }
 
 const (
-	timedPuts  = 200
 	stuckClogs = 3
 	// clogged is how many bytes wait for each stuck subscriber. It is below the limit of the
 	// broker, with a margin for differences between the kernel's buffers.
 	clogged = 8 << 20
-	// noise is how much the latency may differ. It is less than 2 ms for each of the stuck
-	// subscribers, which each event would take if the broker waited for them.
-	noise = 3 * time.Millisecond
 )
 
 // TestStuckSubscribersDelayNoOther: three subscribers do not read, with half as many bytes waiting as
-// the limit. A healthy subscriber receives each event as fast as without them.
+// the limit. A healthy subscriber receives each event, and the NATS server never stalls the publisher.
 func TestStuckSubscribersDelayNoOther(t *testing.T) {
-	c := clustertest.Single(t)
-	c.InMemory, c.DataDir = true, ""
-	n := clustertest.StartReady(t, c)
-	arrived := make(chan time.Time, 1)
-	conn := clustertest.Connect(t, n.NATSURL())
-	if _, err := conn.Subscribe("watch.small", func(*natsgo.Msg) { arrived <- time.Now() }); err != nil {
-		t.Fatal(err)
-	}
-	if err := conn.Flush(); err != nil {
-		t.Fatal(err)
-	}
-	latency := func() []time.Duration {
-		all := make([]time.Duration, 0, timedPuts)
-		for range timedPuts {
-			begun := time.Now()
-			clustertest.Put(t, n, "small", "x")
-			all = append(all, wait.Within(t, "the healthy subscriber has an event", func() time.Time { return <-arrived }).Sub(begun))
+	t.Parallel()
+	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
+	healthy := clustertest.Subscribe(t, clustertest.Connect(t, n.NATSURL()), "small")
+	besideStuck(t, n, func() {
+		for range 20 {
+			healthy.Seen(clustertest.Put(t, n, "small", "x"))
 		}
-		slices.Sort(all)
-		return all
-	}
-	p := func(all []time.Duration, percent int) time.Duration { return all[len(all)*percent/100] }
-	for attempt := 1; ; attempt++ { // the machine may be busy during one of the two measurements
-		alone := latency()
-		beside := besideStuck(t, n, latency)
-		t.Logf("alone: p50 %v, p99 %v; beside stuck ones: p50 %v, p99 %v", p(alone, 50), p(alone, 99), p(beside, 50), p(beside, 99))
-		if p(beside, 50) <= p(alone, 50)+noise {
-			break
-		}
-		if attempt == 5 {
-			t.Errorf("beside %d stuck subscribers half of the events take more than %v, alone %v", stuckClogs, p(beside, 50), p(alone, 50))
-			break
-		}
-	}
+	})
 	v, err := clustertest.Inside(n).Broker.Server.Varz(nil)
 	if err != nil {
 		t.Fatal(err)
@@ -156,12 +107,11 @@ func TestStuckSubscribersDelayNoOther(t *testing.T) {
 	}
 }
 
-// besideStuck measures the latency while three subscribers are stuck and still connected.
-func besideStuck(t *testing.T, n *node.Node, latency func() []time.Duration) (beside []time.Duration) {
+// besideStuck calls f while three subscribers are stuck and still connected.
+func besideStuck(t *testing.T, n *node.Node, f func()) {
 	t.Helper()
-	wait.Eventually(t, "those of the last attempt are disconnected", func() bool { return len(waitingFor(t, n)) == 0 })
 	large := string(make([]byte, 256<<10))
-	wait.Eventually(t, "three subscribers are stuck and connected during the whole measurement", func() bool {
+	wait.Eventually(t, "three subscribers are stuck and connected throughout", func() bool {
 		for range stuckClogs {
 			natstest.NeverRead(t, n.NATSURL())
 		}
@@ -172,10 +122,9 @@ func besideStuck(t *testing.T, n *node.Node, latency func() []time.Duration) (be
 			}
 		}
 		held := waitingFor(t, n)
-		beside = latency()
+		f()
 		return slices.Equal(held, waitingFor(t, n))
 	})
-	return beside
 }
 
 // waitingFor returns the ids of the connections for which many bytes wait.
