@@ -109,7 +109,7 @@ func TestClient(t *testing.T) {
 // TestClientLists: lists, and changes since a revision, with more keys than fit in a chunk.
 func TestClientLists(t *testing.T) {
 	t.Parallel()
-	n := clustertest.StartReady(t, clustertest.Single(t))
+	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
 	c := clustertest.NewClient(t, n.NATSURL())
 	ctx := wait.Bounded(t)
 	const keys = 300

@@ -196,8 +196,8 @@ func TestDamagedSnapshotsArePaced(t *testing.T) {
 	n := clustertest.StartReady(t, c)
 	clustertest.Put(t, n, "k", "v")
 	clustertest.TakeSnapshot(t, n)
-	var replaced [2]time.Time
-	for i := range replaced {
+	began := time.Now()
+	for range 2 {
 		dir := newestDir(t, n)
 		if err := flip(filepath.Join(dir, raftstore.StateFile)); err != nil {
 			t.Fatal(err)
@@ -206,9 +206,8 @@ func TestDamagedSnapshotsArePaced(t *testing.T) {
 			t.Fatalf("error is %v; want that it is damaged", err)
 		}
 		wait.Eventually(t, "another one takes its place", func() bool { return newestDir(t, n) != dir })
-		replaced[i] = time.Now()
 	}
-	if got := replaced[1].Sub(replaced[0]); got < clustertest.Tuning(&c).ReplacePeriod/2 {
+	if got := time.Since(began); got < clustertest.Tuning(&c).ReplacePeriod {
 		t.Errorf("two were replaced within %v; want %v between them", got, clustertest.Tuning(&c).ReplacePeriod)
 	}
 	if got := n.Status().Log.Damaged; got != 2 {

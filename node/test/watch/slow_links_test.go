@@ -166,7 +166,7 @@ func TestClientWatchOfLongValues(t *testing.T) {
 func TestClientPutsALongValueOnce(t *testing.T) {
 	t.Parallel()
 	const size, rate = 600 << 10, 100 << 10 // takes 6 s
-	n := clustertest.StartReady(t, clustertest.Single(t))
+	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
 	k := faultnet.NewLink(t, strings.TrimPrefix(n.NATSURL(), "nats://"), faultnet.Recording)
 	conn := clustertest.LinkConn(t, k)
 	c := clustertest.ClientOn(t, conn)
