@@ -18,7 +18,7 @@ VCS := $(if $(shell git rev-parse HEAD 2>/dev/null),auto,false)
 
 .DELETE_ON_ERROR:
 .PRECIOUS: $(CURDIR)/bin/released/%/names
-.PHONY: $(BESIDE:%=%/test) help build check tests format lint test race fuzz torture modules cli released natscli nats-server engine image compose-image release debian package-test demo demo-down e2e containers drill bench clean
+.PHONY: $(BESIDE:%=%/test) help build check tests format lint test race fuzz torture modules cli clients clients-lint released natscli nats-server engine image compose-image release debian package-test demo demo-down e2e containers drill bench clean
 
 BUILD := go build -buildvcs=$(VCS) -ldflags='-s -w'
 
@@ -34,12 +34,14 @@ check: format build ## what CI runs
 	nice -n 19 $(MAKE) lint & lint=$$!; $(MAKE) tests; tests=$$?; wait $$lint && exit $$tests
 
 # - modules, cli, released and containers mostly wait.
+# - clients starts many processes, and its locks must be renewed in time.
 # - drill runs alone, because it allows no write to wait for a second.
 # - fuzz is not needed, because go test already runs the seeds of all fuzz tests.
 tests:
 	$(MAKE) package-test
 	$(MAKE) test race
 	$(MAKE) --jobs=5 --output-sync=recurse containers modules cli released
+	$(MAKE) clients
 	$(MAKE) drill
 
 format: ## fails if a file is not formatted
@@ -50,7 +52,7 @@ format: ## fails if a file is not formatted
 lint: export GOGC := 400
 lint: ## staticcheck and go vet for all modules, and the types for a 32-bit processor
 	go build -C tools -o $(BIN)/ ./lint ./check32
-	for m in $(MODULES); do (cd $$m && $(BIN)/lint -tags cli,docker,released,deb ./...) || exit 1; done
+	for m in $(MODULES); do (cd $$m && $(BIN)/lint -tags cli,clients,docker,released,deb ./...) || exit 1; done
 	$(BIN)/check32 ./...
 
 test: export WATCHCAST_TEST_LONG := 1
@@ -97,6 +99,17 @@ nats-server: # the version in go.mod; same flags as in build, so that most of it
 
 cli: build natscli nats-server ## the binaries, driven from outside with the real nats command
 	PROGRAMS=$(BIN) NATS_CLI=$(BIN)/nats go test -count=1 -tags cli -v ./e2e
+
+clients: build clients-lint ## the Python and JavaScript clients: linters, tests, and scenarios shared with the Go client
+	PROGRAMS=$(BIN) go test -count=1 -tags clients -parallel 6 ./clients/test
+
+# Debian's tools need Debian's Python and module path, whichever python3 and node come first in PATH.
+# After a change to the JavaScript API, `tsc -p clients/javascript` updates the declarations.
+clients-lint:
+	cd clients && /usr/bin/python3 -m flake8
+	cd clients && /usr/bin/python3 -m mypy --strict --cache-dir $(BIN)/mypy python/watchcast test/testdata/*.py
+	cd clients && NODE_PATH=/usr/share/nodejs eslint --format unix --ext .js,.mjs .
+	rm -rf $(BIN)/types && tsc -p clients/javascript --outDir $(BIN)/types && diff -ru clients/javascript/types $(BIN)/types
 
 # The released versions. This one must stay compatible with them: see e2e/released_test.go.
 RELEASED := 704ce69 979dd27 31491a2

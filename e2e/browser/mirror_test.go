@@ -12,11 +12,10 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
-// TestMirrorInAPage: a page of another site uses the mirror in examples/javascript, which returns after its
-// connection has ended.
+// TestMirrorInAPage: a cross-origin page uses the JavaScript client. Its mirror and its lock outlast a restart of the node.
 func TestMirrorInAPage(t *testing.T) {
 	_, ctx := open(t)
-	site := httptest.NewServer(http.FileServer(http.Dir("../../examples/javascript")))
+	site := httptest.NewServer(http.FileServer(http.Dir("../../clients/javascript/src")))
 	t.Cleanup(site.Close)
 	dir := t.TempDir()
 	address := "127.0.0.1:0"
@@ -36,11 +35,24 @@ func TestMirrorInAPage(t *testing.T) {
 	put("on")
 	do(t, ctx, chromedp.Navigate(site.URL))
 	if got := ask[string](t, ctx, fmt.Sprintf(`(async () => {
-		const { Mirror } = await import("/watchcast.mjs");
+		const { Mirror } = await import("/index.js");
 		window.flags = await Mirror.open(%q, "flags.>");
 		return flags.get("flags.sale");
 	})()`, n.HTTPURL())); got != "on" {
 		t.Errorf("the page has %q", got)
+	}
+	if got, want := ask[string](t, ctx, fmt.Sprintf(`(async () => {
+		const { Client } = await import("/index.js");
+		window.client = new Client(%q, { typed: true });
+		window.lock = await client.lock("job", { ttl: 600_000 });
+		await client.batch([{ op: "put", key: "app.port", value: 8080, ttl: 600_000 }, lock.fence()]);
+		const { revision, value, ttl } = await client.get("app.port");
+		await client.compareAndSet("app.port", revision, value + 1);
+		const conflict = await client.compareAndSet("app.port", revision, 0).catch(error => error.name);
+		const list = await client.list("app.>");
+		return JSON.stringify([ttl > 0, conflict, list[0].value, list.revision > revision]);
+	})()`, n.HTTPURL())), `[true,"Conflict",8081,true]`; got != want {
+		t.Errorf("the client returned %s; want %s", got, want)
 	}
 	address = n.HTTPURL()[len("http://"):]
 	if err := n.Close(); err != nil {
@@ -48,5 +60,9 @@ func TestMirrorInAPage(t *testing.T) {
 	}
 	n = start()
 	put("off")
-	await(t, ctx, "the page has the change", `flags.get("flags.sale") === "off" && flags.stale === ""`)
+	await(t, ctx, "the page has the change", `flags.get("flags.sale") === "off" && flags.stale === "" && lock.held`)
+	if _, err := n.Delete(ctx, ask[string](t, ctx, "lock.key")); err != nil {
+		t.Fatal(err)
+	}
+	await(t, ctx, "the page has lost its lock", `lock.signal.reason?.name === "LockLost"`)
 }

@@ -2,7 +2,7 @@
 // The arguments are the URL of a node, and the milliseconds until the mirror must be complete.
 
 import { createInterface } from "node:readline";
-import { Mirror } from "../javascript/watchcast.mjs";
+import { Mirror } from "../../javascript/src/index.js";
 
 const mirror = await Mirror.open(process.argv[2], "app.>", { timeout: Number(process.argv[3]) });
 

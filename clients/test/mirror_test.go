@@ -1,4 +1,6 @@
-package examples
+//go:build clients
+
+package clients_test
 
 import (
 	"bytes"
@@ -20,11 +22,11 @@ import (
 // TestMirror: a mirror begins with the keys that exist, and follows each change, whatever bytes are in keys and
 // values.
 func TestMirror(t *testing.T) {
-	each(t, func(t *testing.T, mirror string) {
+	each(t, func(t *testing.T, l language) {
 		n := nodetest.Start(t)
 		put(t, n, "app.color", "blue")
 		put(t, n, "other", "1")
-		p := start(t, nil, mirror, n.HTTPURL(), "app.>")
+		p := start(t, nil, l.mirror(), n.HTTPURL(), "app.>")
 		want := state{"app.color": "blue"}
 		p.expect(want)
 		for _, change := range []struct {
@@ -65,9 +67,9 @@ func TestMirror(t *testing.T) {
 
 // TestMirrorTakesWholeBatches: nobody sees a part of a batch, even if it arrives in many pieces.
 func TestMirrorTakesWholeBatches(t *testing.T) {
-	each(t, func(t *testing.T, mirror string) {
+	each(t, func(t *testing.T, l language) {
 		n := nodetest.Start(t)
-		p := start(t, nil, mirror, n.HTTPURL(), "app.>")
+		p := start(t, nil, l.mirror(), n.HTTPURL(), "app.>")
 		want := state{}
 		p.expect(want)
 		var ops []node.Op
@@ -86,11 +88,11 @@ func TestMirrorTakesWholeBatches(t *testing.T) {
 
 // TestMirrorReturns: a mirror that was disconnected continues after its last event, at another node.
 func TestMirrorReturns(t *testing.T) {
-	each(t, func(t *testing.T, mirror string) {
+	each(t, func(t *testing.T, l language) {
 		n := nodetest.Start(t)
 		batch(t, n, node.OpPut("app.a", nil), node.OpPut("app.b", nil))
 		first, second := newGate(t, n), newGate(t, n)
-		p := start(t, nil, mirror, first.URL+","+second.URL, "app.>")
+		p := start(t, nil, l.mirror(), first.URL+","+second.URL, "app.>")
 		p.expect(state{"app.a": "", "app.b": ""})
 		second.cut()
 		first.cut()
@@ -105,13 +107,13 @@ func TestMirrorReturns(t *testing.T) {
 
 // TestMirrorOfRestartedNode: a mirror comes back to a node that was restarted.
 func TestMirrorOfRestartedNode(t *testing.T) {
-	each(t, func(t *testing.T, mirror string) {
+	each(t, func(t *testing.T, l language) {
 		dir := t.TempDir()
 		onDisk := func(c *node.Config) { c.InMemory, c.DataDir = false, dir }
 		n := nodetest.Start(t, onDisk)
 		put(t, n, "app.a", "1")
 		g := newGate(t, n)
-		p := start(t, nil, mirror, g.URL, "app.>")
+		p := start(t, nil, l.mirror(), g.URL, "app.>")
 		p.expect(state{"app.a": "1"})
 		if err := n.Close(); err != nil {
 			t.Fatal(err)
@@ -126,7 +128,7 @@ func TestMirrorOfRestartedNode(t *testing.T) {
 // TestMirrorOfReplacedState: a mirror becomes equal to the new state, without a step in between, when it was away
 // for too long, and when a backup is restored.
 func TestMirrorOfReplacedState(t *testing.T) {
-	each(t, func(t *testing.T, mirror string) {
+	each(t, func(t *testing.T, l language) {
 		n := nodetest.Start(t, func(c *node.Config) { c.Ring = fanout.RingOptions{Slots: 16} })
 		batch(t, n, node.OpPut("app.a", nil), node.OpPut("app.b", nil))
 		var backup bytes.Buffer
@@ -134,7 +136,7 @@ func TestMirrorOfReplacedState(t *testing.T) {
 			t.Fatal(err)
 		}
 		g := newGate(t, n)
-		p := start(t, nil, mirror, g.URL, "app.>")
+		p := start(t, nil, l.mirror(), g.URL, "app.>")
 		p.expect(state{"app.a": "", "app.b": ""})
 		g.cut()
 		batch(t, n, node.OpPut("app.c", nil), node.OpDelete("app.b"))
@@ -156,13 +158,13 @@ func TestMirrorOfReplacedState(t *testing.T) {
 // mirror keeps what it has, also when somebody writes a new key there. The keys of a new cluster replace those of a lost
 // one when it has most of them.
 func TestMirrorOfAnotherCluster(t *testing.T) {
-	each(t, func(t *testing.T, mirror string) {
+	each(t, func(t *testing.T, l language) {
 		n, other := nodetest.Start(t), nodetest.Start(t)
 		put(t, n, "app.a", "1")
 		put(t, n, "app.b", "1")
 		put(t, other, "app.c", "1")
 		g := newGate(t, n)
-		p := start(t, nil, mirror, g.URL, "app.>")
+		p := start(t, nil, l.mirror(), g.URL, "app.>")
 		p.expect(state{"app.a": "1", "app.b": "1"})
 		g.cut()
 		g.open(t, other)
@@ -177,12 +179,12 @@ func TestMirrorOfAnotherCluster(t *testing.T) {
 // TestMirrorLeavesNodeWithoutLeader: a node without a leader may lack changes, so a mirror takes what it has, and uses
 // another node.
 func TestMirrorLeavesNodeWithoutLeader(t *testing.T) {
-	each(t, func(t *testing.T, mirror string) {
+	each(t, func(t *testing.T, l language) {
 		n := nodetest.Start(t)
 		leaderless, other := newGate(t, n), newGate(t, n)
 		leaderless.before = "event: stale\ndata: {\"error\":\"no leader\"}\n\n"
 		put(t, n, "app.a", "1")
-		p := start(t, nil, mirror, leaderless.URL+","+other.URL, "app.>")
+		p := start(t, nil, l.mirror(), leaderless.URL+","+other.URL, "app.>")
 		p.expect(state{"app.a": "1"})
 		other.await(t)
 		leaderless.flow.Lock()
@@ -194,10 +196,10 @@ func TestMirrorLeavesNodeWithoutLeader(t *testing.T) {
 
 // TestMirrorWithoutLeader: while the only node that a mirror knows has no leader, the mirror says so.
 func TestMirrorWithoutLeader(t *testing.T) {
-	each(t, func(t *testing.T, mirror string) {
+	each(t, func(t *testing.T, l language) {
 		nodes := nodetest.Cluster(t, 3)
 		put(t, nodes[0], "app.a", "1")
-		p := start(t, nil, "testdata/ask"+filepath.Ext(mirror), nodes[0].HTTPURL(), "60000")
+		p := start(t, nil, l.script("ask"), nodes[0].HTTPURL(), "60000")
 		ask(t, p, "", "1 at ")
 		for _, n := range nodes[1:] {
 			if err := n.Close(); err != nil {
@@ -210,11 +212,11 @@ func TestMirrorWithoutLeader(t *testing.T) {
 
 // TestSlowMirror: a mirror on a slow connection, which has lost changes, reads everything again.
 func TestSlowMirror(t *testing.T) {
-	each(t, func(t *testing.T, mirror string) {
+	each(t, func(t *testing.T, l language) {
 		n := nodetest.Start(t)
 		put(t, n, "app.gone", "")
 		g := newGate(t, n)
-		p := start(t, nil, mirror, g.URL, "app.>")
+		p := start(t, nil, l.mirror(), g.URL, "app.>")
 		p.expect(state{"app.gone": ""})
 		g.flow.Lock()
 		if _, err := n.Delete(t.Context(), "app.gone"); err != nil {
@@ -242,19 +244,11 @@ func TestSlowMirror(t *testing.T) {
 
 // TestMirrorOfSilentNode: a mirror looks for another connection if nothing arrives on the one that it has.
 func TestMirrorOfSilentNode(t *testing.T) {
-	each(t, func(t *testing.T, mirror string) {
-		code, err := os.ReadFile(mirror)
-		if err != nil {
-			t.Fatal(err)
-		}
-		impatient := filepath.Join(t.TempDir(), filepath.Base(mirror))
-		short := strings.NewReplacer(`get("Watch-Silence", SILENCE)`, `get("", 0.5)`, `get("Watch-Silence") || silence`, `get("none") || 0.5`).Replace(string(code))
-		if err := os.WriteFile(impatient, []byte(short), 0o600); err != nil {
-			t.Fatal(err)
-		}
+	each(t, func(t *testing.T, l language) {
 		n := nodetest.Start(t)
 		silent, other := newGate(t, n), newGate(t, n)
-		p := start(t, nil, impatient, silent.URL+","+other.URL, "app.>")
+		silent.silence = "0.5"
+		p := start(t, nil, l.mirror(), silent.URL+","+other.URL, "app.>")
 		p.expect(state{})
 		silent.flow.Lock()
 		defer silent.flow.Unlock()
@@ -277,11 +271,11 @@ func ask(t *testing.T, p *program, command, want string) {
 // TestMirrorSaysHowCurrentItIs: a program reads the state from memory, with its revision and the reason why it may
 // be out of date, and closes the mirror.
 func TestMirrorSaysHowCurrentItIs(t *testing.T) {
-	each(t, func(t *testing.T, mirror string) {
+	each(t, func(t *testing.T, l language) {
 		n := nodetest.Start(t)
 		put(t, n, "app.a", "1")
 		g := newGate(t, n)
-		p := start(t, nil, "testdata/ask"+filepath.Ext(mirror), g.URL, "60000")
+		p := start(t, nil, l.script("ask"), g.URL, "60000")
 		ask(t, p, "", fmt.Sprintf("1 at %d, current", n.Revision()))
 		g.cut()
 		put(t, n, "app.a", "2")
@@ -307,10 +301,10 @@ func TestMirrorSaysHowCurrentItIs(t *testing.T) {
 
 // TestMirrorWithoutNode: a program that waits in vain for a complete mirror gets an error with the reason.
 func TestMirrorWithoutNode(t *testing.T) {
-	each(t, func(t *testing.T, mirror string) {
+	each(t, func(t *testing.T, l language) {
 		g := newGate(t, nodetest.Start(t))
 		g.cut()
-		p := start(t, nil, "testdata/ask"+filepath.Ext(mirror), g.URL, "1000")
+		p := start(t, nil, l.script("ask"), g.URL, "1000")
 		want := "app.> is not complete after "
 		if err := p.cmd.Wait(); err == nil || !strings.Contains(p.stderr.String(), want) || !strings.Contains(p.stderr.String(), "s: "+g.URL+": 503 the gate is closed") {
 			t.Errorf("%v; on standard error:\n%s", err, &p.stderr)
@@ -321,7 +315,7 @@ func TestMirrorWithoutNode(t *testing.T) {
 // TestMirrorWithToken: a mirror shows its token, and checks the certificate of the node. If the node refuses it, it
 // says why.
 func TestMirrorWithToken(t *testing.T) {
-	each(t, func(t *testing.T, mirror string) {
+	each(t, func(t *testing.T, l language) {
 		dir := t.TempDir()
 		save := func(name string, text []byte) string {
 			t.Helper()
@@ -338,8 +332,8 @@ func TestMirrorWithToken(t *testing.T) {
 			c.HTTPTokenFile = token
 		})
 		trust := []string{"SSL_CERT_FILE=" + ca, "NODE_EXTRA_CA_CERTS=" + ca}
-		start(t, append(trust, "WATCHCAST_HTTP_TOKEN_FILE="+token), mirror, n.HTTPURL(), "app.>").expect(state{})
-		p := start(t, trust, mirror, n.HTTPURL(), "app.>")
+		start(t, append(trust, "WATCHCAST_HTTP_TOKEN_FILE="+token), l.mirror(), n.HTTPURL(), "app.>").expect(state{})
+		p := start(t, trust, l.mirror(), n.HTTPURL(), "app.>")
 		if err := p.cmd.Wait(); err == nil || !strings.Contains(p.stderr.String(), ": 401 ") {
 			t.Errorf("without a token: %v; on standard error:\n%s", err, &p.stderr)
 		}
@@ -348,7 +342,7 @@ func TestMirrorWithToken(t *testing.T) {
 
 // TestMirrorOfUser: a mirror logs in as a user of the cluster, who needs no more rights than to read its keys.
 func TestMirrorOfUser(t *testing.T) {
-	each(t, func(t *testing.T, mirror string) {
+	each(t, func(t *testing.T, l language) {
 		users := filepath.Join(t.TempDir(), "users.conf")
 		text := `authorization { users = [{ user: "shop", password: "geheim: ü", permissions: { publish: ["kv.list.app", "kv.list.app.>"], subscribe: "watch.app.>" } }] }`
 		if err := os.WriteFile(users, []byte(text), 0o600); err != nil {
@@ -357,7 +351,7 @@ func TestMirrorOfUser(t *testing.T) {
 		n := nodetest.Start(t, func(c *node.Config) { c.NATSConfig = users })
 		put(t, n, "app.a", "1")
 		env := []string{"WATCHCAST_HTTP_USER=shop", "WATCHCAST_HTTP_PASSWORD=geheim: ü"}
-		start(t, env, mirror, n.HTTPURL(), "app.>").expect(state{"app.a": "1"})
+		start(t, env, l.mirror(), n.HTTPURL(), "app.>").expect(state{"app.a": "1"})
 	})
 }
 
@@ -365,7 +359,7 @@ func TestMirrorOfUser(t *testing.T) {
 func TestBusyLoop(t *testing.T) {
 	t.Parallel()
 	n := nodetest.Start(t)
-	p := start(t, nil, "testdata/busy.mjs", n.HTTPURL())
+	p := start(t, nil, javascript.script("busy"), n.HTTPURL())
 	p.line()
 	const puts = 500
 	for i := range puts {

@@ -1,5 +1,5 @@
 // Works for 5 ms after each change, without a pause, until app.n is "last". Then it prints how often it has worked.
-import { Mirror } from "../javascript/watchcast.mjs";
+import { Mirror } from "../../javascript/src/index.js";
 
 const mirror = await Mirror.open(process.argv[2], "app.>");
 console.log("ready");

@@ -1,4 +1,6 @@
-package examples
+//go:build clients
+
+package clients_test
 
 import (
 	"fmt"
@@ -18,7 +20,7 @@ func TestMirrorWithHeaders(t *testing.T) {
 		fmt.Fprint(w, "id: 1-5f0c2a91\n\n")
 	}))
 	t.Cleanup(server.Close)
-	if said := start(t, nil, "testdata/options.mjs", server.URL).line(); said != "done" {
+	if said := start(t, nil, javascript.script("options"), server.URL).line(); said != "done" {
 		t.Errorf("printed %q", said)
 	}
 }

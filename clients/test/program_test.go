@@ -1,5 +1,6 @@
-// Package examples tests the mirrors in Python and JavaScript.
-package examples
+//go:build clients
+
+package clients_test
 
 import (
 	"bufio"
@@ -13,8 +14,8 @@ import (
 	"net/url"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"reflect"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -25,18 +26,41 @@ import (
 	"github.com/watchcast/watchcast/node"
 )
 
+// language is the language of a client.
+type language string
+
 const (
-	python     = "python/watchcast.py"
-	javascript = "javascript/watchcast.mjs"
+	golang     language = "go"
+	python     language = "python"
+	javascript language = "javascript"
 )
 
-// each runs a test with each mirror. It needs Debian's packages python3 and nodejs.
-func each(t *testing.T, test func(t *testing.T, mirror string)) {
+// debianPython is the interpreter for which Debian's packages, such as pip and setuptools, are installed.
+const debianPython = "/usr/bin/python3"
+
+// script returns the command that runs a program in testdata.
+func (l language) script(name string) []string {
+	if l == python {
+		return []string{debianPython, "testdata/" + name + ".py"}
+	}
+	return []string{"node", "testdata/" + name + ".mjs"}
+}
+
+// mirror returns the command that prints a mirror at each change.
+func (l language) mirror() []string {
+	if l == python {
+		return []string{debianPython, "-m", "watchcast"}
+	}
+	return []string{"node", "../javascript/bin/mirror.js"}
+}
+
+// each runs a test in Python and in JavaScript.
+func each(t *testing.T, test func(t *testing.T, l language)) {
 	t.Parallel()
-	for _, mirror := range []string{python, javascript} {
-		t.Run(strings.TrimPrefix(filepath.Ext(mirror), "."), func(t *testing.T) {
+	for _, l := range []language{python, javascript} {
+		t.Run(string(l), func(t *testing.T) {
 			t.Parallel()
-			test(t, mirror)
+			test(t, l)
 		})
 	}
 }
@@ -50,12 +74,11 @@ type program struct {
 	stderr bytes.Buffer
 }
 
-func start(t *testing.T, env []string, file string, args ...string) *program {
+func start(t *testing.T, env []string, command []string, args ...string) *program {
 	t.Helper()
-	interpreter := map[string]string{".py": "python3", ".mjs": "node"}[filepath.Ext(file)]
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute) // the tests take some seconds
-	p := &program{t: t, cmd: exec.CommandContext(ctx, interpreter, append([]string{file}, args...)...)}
-	p.cmd.Env = append(os.Environ(), "PYTHONDONTWRITEBYTECODE=1", "PYTHONPATH=python")
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute) // ends every wait for output
+	p := &program{t: t, cmd: exec.CommandContext(ctx, command[0], slices.Concat(command[1:], args)...)}
+	p.cmd.Env = append(os.Environ(), "PYTHONDONTWRITEBYTECODE=1", "PYTHONPATH=../python")
 	p.cmd.Env = append(p.cmd.Env, env...)
 	p.cmd.Stderr = &p.stderr
 	p.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
@@ -74,6 +97,9 @@ func start(t *testing.T, env []string, file string, args ...string) *program {
 	t.Cleanup(func() {
 		cancel()
 		_ = p.cmd.Wait()
+		if t.Failed() && p.stderr.Len() > 0 {
+			t.Logf("%v printed:\n%s", p.cmd.Args, &p.stderr)
+		}
 	})
 	return p
 }
@@ -82,9 +108,7 @@ func (p *program) line() string {
 	p.t.Helper()
 	line, err := p.stdout.ReadString('\n')
 	if err != nil {
-		p.cmd.Process.Kill()
-		p.cmd.Wait()
-		p.t.Fatalf("%v after %q; on standard error:\n%s", err, line, &p.stderr)
+		p.t.Fatalf("%v: %v after %q", p.cmd.Args, err, line)
 	}
 	return strings.TrimSuffix(line, "\n")
 }
@@ -117,6 +141,7 @@ type gate struct {
 	came     chan struct{}           // the same, one by one, as far as there is room
 	flow     sync.RWMutex            // locked: nothing arrives
 	before   string                  // comes before what the node sends
+	silence  string                  // replaces the header Watch-Silence
 }
 
 func newGate(t *testing.T, n *node.Node) *gate {
@@ -127,6 +152,9 @@ func newGate(t *testing.T, n *node.Node) *gate {
 		ModifyResponse: func(r *http.Response) error {
 			g.position.Store(r.Request.Header.Get("Last-Event-ID"))
 			g.watches.Add(1)
+			if g.silence != "" {
+				r.Header.Set("Watch-Silence", g.silence)
+			}
 			select {
 			case g.came <- struct{}{}:
 			default:

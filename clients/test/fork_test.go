@@ -1,4 +1,6 @@
-package examples
+//go:build clients
+
+package clients_test
 
 import (
 	"testing"
@@ -11,7 +13,7 @@ func TestMirrorAfterAFork(t *testing.T) {
 	t.Parallel()
 	n := nodetest.Start(t)
 	put(t, n, "app.a", "1")
-	p := start(t, nil, "testdata/forked.py", n.HTTPURL())
+	p := start(t, nil, python.script("forked"), n.HTTPURL())
 	for _, value := range []string{"1", "end"} {
 		put(t, n, "app.a", value)
 		for waiting := map[string]bool{"parent " + value: true, "child " + value: true}; len(waiting) > 0; {

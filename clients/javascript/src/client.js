@@ -1,0 +1,65 @@
+// The entry point of the package.
+
+import { encode } from "./encoding.js";
+import { Hold, Lock } from "./lease.js";
+import { Mirror } from "./mirror.js";
+import { Nodes } from "./nodes.js";
+import { Store, defaultPatience, rejectUnknown } from "./store.js";
+
+const maxTimeout = 240_000; // nodes deduplicate retries for five minutes
+const defaultTTL = 15_000;
+
+/** Reads, writes, mirrors and locks keys. It connects on first use, and needs no closing. */
+export class Client extends Store {
+  #nodes;
+  #typed;
+  #timeout;
+
+  /**
+   * @param {string | string[]} [urls] of all nodes, for failover
+   * @param {import("./nodes.js").Options} options
+   */
+  constructor(urls = "http://127.0.0.1:8080", { timeout = 30_000, typed = false, ...options } = {}) {
+    if (!(timeout && timeout > 0 && timeout <= maxTimeout)) {
+      throw new RangeError(`the timeout is ${timeout} ms; pass more than 0 and at most ${maxTimeout}`);
+    }
+    const nodes = new Nodes(urls, options);
+    super(nodes, typed, { timeout, patience: defaultPatience });
+    this.#nodes = nodes;
+    this.#typed = typed;
+    this.#timeout = timeout;
+  }
+
+  /** Returns a live copy of the keys that match a pattern, once it is complete. */
+  mirror(match = ">") {
+    return Mirror.open(this.#nodes, match, { timeout: this.#timeout, typed: this.#typed });
+  }
+
+  /**
+   * Puts a key and keeps it until it is released. If this process dies, the key expires after ttl.
+   *
+   * A key that is deleted, or expires during an outage, is put again. If another client overwrites it, the hold ends
+   * with Conflict. An existing key is replaced only if it has a TTL.
+   * @param {string} key
+   * @param {unknown} value
+   * @param {{ttl?: number}} options
+   */
+  async hold(key, value, { ttl = defaultTTL, ...unknown } = {}) {
+    rejectUnknown(unknown);
+    return Hold.start(this.#nodes, key, encode(value, this.#typed), { ttl, timeout: this.#timeout });
+  }
+
+  /**
+   * Waits for a lock, also through outages. Contenders acquire it in order of arrival. If this process dies, the lock
+   * is free after ttl.
+   * @param {string} name
+   * @param {object} options
+   * @param {number} [options.ttl]
+   * @param {AbortSignal} [options.signal] ends the wait, for example AbortSignal.timeout(5000)
+   * @param {unknown} [options.value] is stored in the contender's key, for example an address in an election
+   */
+  async lock(name, { ttl = defaultTTL, signal, value = "", ...unknown } = {}) {
+    rejectUnknown(unknown);
+    return Lock.acquire(this.#nodes, name, encode(value, this.#typed), { ttl, signal });
+  }
+}

@@ -1,0 +1,104 @@
+// Keys, values and durations as the HTTP API represents them.
+// In a key, a byte that is not UTF-8 is half a surrogate pair: 0xFF is "\udcff".
+
+/** @typedef {string | Uint8Array} Stored A value as it is stored: a string, or bytes if it may not be UTF-8. */
+
+const lenient = new TextDecoder("utf-8", { ignoreBOM: true });
+const strict = new TextDecoder("utf-8", { ignoreBOM: true, fatal: true });
+
+/** @type {Record<string, number>} */
+const milliseconds = { h: 3_600_000, m: 60_000, s: 1000, ms: 1 };
+
+/**
+ * Escapes a key for a batch or a pattern.
+ * @param {string} key
+ */
+export function subjectForm(key) {
+  if (typeof key !== "string") throw new TypeError(`the key is ${key}; pass a string`);
+  return key
+    .replace(/[\p{Cc} %*>]/gu, c => (c === "*" ? "%2A" : encodeURIComponent(c)))
+    .replace(/[\udc80-\udcff]/gu, c => "%" + (c.charCodeAt(0) - 0xdc00).toString(16).toUpperCase())
+    .replace(/^\.|\.\.|\.$/g, dots => dots.slice(0, -1) + "%2E");
+}
+
+/**
+ * Escapes a key for a URL.
+ * @param {string} key
+ */
+export function pathForm(key) {
+  if (key === "." || key === "..") throw new TypeError(`fetch removes the key "${key}" from a URL; use batch or list`);
+  return encodeURIComponent(subjectForm(key)).replaceAll("%25", "%");
+}
+
+/**
+ * Returns the key of a list entry or event.
+ * @param {{key: string}} line
+ */
+export function keyOf({ key }) {
+  return key.replace(/%C2%[89AB].|%../g, part => {
+    try {
+      return decodeURIComponent(part);
+    } catch { // not UTF-8
+      return String.fromCharCode(0xdc00 + parseInt(part.slice(1), 16));
+    }
+  });
+}
+
+/**
+ * Returns the value of a list entry or event, or undefined for a deletion.
+ * @param {{value?: string, base64?: string}} line
+ * @returns {Stored | undefined}
+ */
+export function storedOf({ value, base64 }) {
+  return base64 === undefined ? value : Uint8Array.from(atob(base64), c => c.charCodeAt(0));
+}
+
+/** @param {Stored} stored */
+export function toBytes(stored) {
+  return typeof stored === "string" ? new TextEncoder().encode(stored) : stored;
+}
+
+/** @param {Stored} stored */
+export function toBase64(stored) {
+  return btoa(Array.from(toBytes(stored), byte => String.fromCharCode(byte)).join(""));
+}
+
+/**
+ * Returns a stored value as a string or, if typed and valid JSON, as that JSON.
+ * @param {Stored} stored
+ * @param {boolean} typed
+ * @returns {any}
+ */
+export function decode(stored, typed) {
+  try {
+    if (typed) return JSON.parse(typeof stored === "string" ? stored : strict.decode(stored));
+  } catch { /* a string */ }
+  return typeof stored === "string" ? stored : lenient.decode(stored);
+}
+
+/**
+ * Is the inverse of decode. Bytes are stored as they are.
+ * @param {unknown} value
+ * @param {boolean} typed
+ * @returns {Stored}
+ */
+export function encode(value, typed) {
+  if (value instanceof Uint8Array) return value;
+  if (typeof value === "string" && (!typed || decode(value, true) === value)) return value;
+  if (!typed) throw new TypeError(`the value is of type ${typeof value}; pass a string or Uint8Array, or set typed: true`);
+  const json = JSON.stringify(value, (_, part) => {
+    if (typeof part === "number" && !Number.isFinite(part)) throw new TypeError(`JSON cannot represent ${part}`);
+    return part;
+  });
+  if (json === undefined) throw new TypeError(`JSON cannot represent a value of type ${typeof value}`);
+  return json;
+}
+
+/**
+ * Converts a duration such as 1m30.5s to milliseconds.
+ * @param {string | null | undefined} text
+ */
+export function parseDuration(text) {
+  if (!text) return undefined;
+  return [...text.matchAll(/([\d.]+)([^\d.]+)/g)].reduce((sum, [, n, unit]) => sum + Number(n) * (milliseconds[unit] ?? 0), 0);
+}

@@ -1,0 +1,69 @@
+// An error class for each outcome. A failed write has changed nothing, except after UnknownOutcome.
+
+/** Base class of all outcomes. */
+export class WatchcastError extends Error {
+  name = this.constructor.name;
+  /** The HTTP status, or 0 if no response caused the error. */
+  status = 0;
+}
+
+/** A key, pattern or operation is malformed. */
+export class BadRequest extends WatchcastError {}
+/** The node does not accept the token or password. */
+export class Unauthorized extends WatchcastError {}
+/** The user lacks a permission. */
+export class Forbidden extends WatchcastError {}
+/** The key does not exist. */
+export class NotFound extends WatchcastError {}
+/** A key is not at the required revision. */
+export class Conflict extends WatchcastError {}
+/** A key, value or batch exceeds its limit. */
+export class TooLarge extends WatchcastError {}
+/** The store is full. */
+export class QuotaExceeded extends WatchcastError {}
+/** No node served the request in time. */
+export class Unavailable extends WatchcastError {}
+/** No node confirmed the write in time, but it may have been applied, or still be. */
+export class UnknownOutcome extends WatchcastError {}
+/** The lock was not renewed in time, or its key was deleted. */
+export class LockLost extends WatchcastError {}
+
+/** @type {Record<number, typeof WatchcastError>} */
+const byStatus = {
+  400: BadRequest, 401: Unauthorized, 403: Forbidden, 409: Conflict, 412: Conflict, 413: TooLarge, 414: TooLarge,
+  429: Unavailable, 431: TooLarge, 502: UnknownOutcome, 503: Unavailable, 504: UnknownOutcome, 507: QuotaExceeded,
+};
+
+/**
+ * Returns the error for a response from a node, or from a proxy in front of it.
+ * @param {string} url
+ * @param {number} status
+ * @param {string} body
+ */
+export function fromResponse(url, status, body) {
+  let text;
+  try {
+    text = JSON.parse(body).error;
+  } catch { /* not from a node */ }
+  const Kind = status === 404 && text ? NotFound : byStatus[status] ?? WatchcastError; // a proxy's 404 is not about the key
+  return Object.assign(new Kind(`${url}: ${status} ${text ?? body.slice(0, 1000).trim()}`), { status });
+}
+
+/**
+ * Reports whether the same request may succeed later.
+ * @param {unknown} error
+ */
+export function isTransient(error) {
+  return error instanceof Unavailable || error instanceof UnknownOutcome;
+}
+
+/**
+ * Explains a failed attempt at a node. Node.js hides the reason of a failed fetch in its cause.
+ * @param {string} url
+ * @param {any} error
+ * @returns {string}
+ */
+export function describe(url, error) {
+  if (error instanceof WatchcastError) return error.message;
+  return `${url}: ${error.cause?.message || error.cause?.code || error.message}`;
+}

@@ -1,0 +1,15 @@
+export function subjectForm(key: string): string;
+export function pathForm(key: string): string;
+export function keyOf({ key }: {
+    key: string;
+}): string;
+export function storedOf({ value, base64 }: {
+    value?: string;
+    base64?: string;
+}): Stored | undefined;
+export function toBytes(stored: Stored): Uint8Array;
+export function toBase64(stored: Stored): string;
+export function decode(stored: Stored, typed: boolean): any;
+export function encode(value: unknown, typed: boolean): Stored;
+export function parseDuration(text: string | null | undefined): number | undefined;
+export type Stored = string | Uint8Array;

@@ -1,0 +1,28 @@
+export function fromResponse(url: string, status: number, body: string): WatchcastError & {
+    status: number;
+};
+export function isTransient(error: unknown): boolean;
+export function describe(url: string, error: any): string;
+export class WatchcastError extends Error {
+    status: number;
+}
+export class BadRequest extends WatchcastError {
+}
+export class Unauthorized extends WatchcastError {
+}
+export class Forbidden extends WatchcastError {
+}
+export class NotFound extends WatchcastError {
+}
+export class Conflict extends WatchcastError {
+}
+export class TooLarge extends WatchcastError {
+}
+export class QuotaExceeded extends WatchcastError {
+}
+export class Unavailable extends WatchcastError {
+}
+export class UnknownOutcome extends WatchcastError {
+}
+export class LockLost extends WatchcastError {
+}

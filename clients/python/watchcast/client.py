@@ -1,0 +1,62 @@
+"""The entry point of the package."""
+
+from __future__ import annotations
+
+import ssl
+from collections.abc import Iterable
+from typing import Any
+
+from .encoding import encode
+from .lease import Hold, Lock, OnLost
+from .mirror import Mirror
+from .nodes import Nodes
+from .store import Store
+
+MAX_TIMEOUT = 240  # nodes deduplicate retries for five minutes
+
+
+class Client(Store):
+    """Reads, writes, mirrors and locks keys. It connects on first use, and needs no closing."""
+
+    def __init__(
+        self,
+        urls: str | Iterable[str] = "http://127.0.0.1:8080",
+        *,
+        token: str | None = None,
+        user: str | None = None,
+        password: str = "",
+        tls: ssl.SSLContext | None = None,
+        timeout: float = 30.0,
+        typed: bool = False,
+    ) -> None:
+        """Pass the URLs of all nodes for failover, and a token or a user and password if the nodes require one.
+
+        tls is for a custom CA or a client certificate. timeout limits each request, with its retries. With typed, a
+        value that is valid JSON means that JSON, and any other value is a string.
+        """
+        if not 0 < timeout <= MAX_TIMEOUT:
+            raise ValueError(f"the timeout is {timeout} s; pass more than 0 and at most {MAX_TIMEOUT}")
+        super().__init__(Nodes(urls, token, user, password, tls), typed, timeout)
+
+    def mirror(self, match: str = ">") -> Mirror:
+        """Returns a live copy of the keys that match a pattern, once it is complete."""
+        return Mirror(self._nodes, match, timeout=self._timeout, typed=self._typed)
+
+    def hold(self, key: str, value: Any, *, ttl: float = 15.0, on_lost: OnLost | None = None) -> Hold:
+        """Puts a key and keeps it until it is released. If this process dies, the key expires after ttl.
+
+        A key that is deleted, or expires during an outage, is put again. If another client overwrites it, the hold
+        ends and calls on_lost with Conflict. An existing key is replaced only if it has a TTL.
+        """
+        return Hold(self._nodes, key, encode(value, self._typed), ttl, self._timeout, on_lost)
+
+    def lock(
+        self, name: str, *, ttl: float = 15.0, timeout: float | None = None, value: Any = b"",
+        on_lost: OnLost | None = None,
+    ) -> Lock:
+        """Waits for a lock, also through outages. Contenders acquire it in order of arrival.
+
+        Raises TimeoutError after timeout; 0 tries once. If this process dies, the lock is free after ttl. value is
+        stored in the contender's key, for example an address in an election. on_lost runs in another thread.
+        """
+        return Lock._acquire(self._nodes, name, encode(value, self._typed), ttl, timeout, on_lost)

@@ -1,0 +1,91 @@
+"""Keys, values and durations as the HTTP API represents them.
+
+Bytes that are not UTF-8 appear in strings as they do in os.environ: text.encode(errors="surrogateescape") returns them.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+import re
+from typing import Any
+from urllib.parse import unquote
+
+_EMPTY_TOKEN = re.compile(r"^\.|\.\.|\.\Z")
+_RESERVED = re.compile("[\x00-\x20\x7f-\x9f%*>\udc80-\udcff]")
+_SECONDS = {"h": 3600, "m": 60, "s": 1, "ms": 1e-3, "µs": 1e-6, "ns": 1e-9}
+
+
+def subject_form(key: str) -> str:
+    """Escapes a key for a batch or a pattern."""
+    escaped = _RESERVED.sub(lambda m: "".join(f"%{b:02X}" for b in m[0].encode(errors="surrogateescape")), key)
+    return _EMPTY_TOKEN.sub(lambda m: m[0][:-1] + "%2E", escaped)
+
+
+def key_of(line: dict[str, Any]) -> str:
+    """Returns the key of a list entry or event."""
+    return unquote(line["key"], errors="surrogateescape")
+
+
+def bytes_of(line: dict[str, Any]) -> bytes | None:
+    """Returns the value of a list entry or event, or None for a deletion."""
+    if "base64" in line:
+        return base64.b64decode(line["base64"])
+    return line["value"].encode() if "value" in line else None
+
+
+def value_fields(data: bytes) -> dict[str, str]:
+    """Is the inverse of bytes_of."""
+    try:
+        return {"value": data.decode()}
+    except UnicodeDecodeError:
+        return {"base64": base64.b64encode(data).decode()}
+
+
+def decode(data: bytes, typed: bool) -> Any:
+    """Returns a stored value as a string or, if typed and valid JSON, as that JSON."""
+    if typed:
+        try:
+            return _parse_json(data)
+        except (ValueError, RecursionError):
+            pass
+    return data.decode(errors="surrogateescape")
+
+
+def encode(value: Any, typed: bool) -> bytes:
+    """Is the inverse of decode. Bytes are stored as they are."""
+    if isinstance(value, (bytes, bytearray, memoryview)):
+        return bytes(value)
+    if isinstance(value, str):
+        data = value.encode(errors="surrogateescape")
+        if not typed or not _is_json(data):
+            return data
+    elif not typed:
+        raise TypeError(f"the value is of type {type(value).__name__}; pass str or bytes, or use Client(typed=True)")
+    return json.dumps(value, ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode()
+
+
+def _parse_json(data: bytes) -> Any:
+    def reject(constant: str) -> None:  # Python's parser accepts NaN and Infinity
+        raise ValueError(f"{constant} is not JSON")
+
+    return json.loads(data.decode(), parse_constant=reject)
+
+
+def _is_json(data: bytes) -> bool:
+    try:
+        _parse_json(data)
+    except (ValueError, RecursionError):
+        return False
+    return True
+
+
+def format_duration(seconds: float) -> str:
+    return f"{seconds:.3f}s"
+
+
+def parse_duration(text: str | None) -> float | None:
+    """Converts a duration such as 1m30.5s to seconds."""
+    if not text:
+        return None
+    return sum(float(number) * _SECONDS.get(unit, 0) for number, unit in re.findall(r"([\d.]+)([^\d.]+)", text))

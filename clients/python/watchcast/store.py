@@ -1,0 +1,154 @@
+"""Reads and writes."""
+
+from __future__ import annotations
+
+import json
+import secrets
+from collections.abc import Iterable
+from dataclasses import dataclass
+from http.client import HTTPMessage
+from typing import Any, Union
+from urllib.parse import quote, urlencode
+
+from .encoding import bytes_of, decode, encode, format_duration, key_of, parse_duration, subject_form, value_fields
+from .nodes import Nodes
+
+PATIENCE = 2.0  # how long a node may be silent before a request moves to the next
+
+
+@dataclass(frozen=True)
+class Entry:
+    """A key with its value."""
+
+    key: str
+    value: Any
+    data: bytes
+    """The value as it is stored."""
+    revision: int
+    ttl: float | None = None
+    """The time until the key expires."""
+
+
+class Listing(list[Entry]):
+    """Entries in key order, all read at one revision."""
+
+    revision = 0
+
+
+@dataclass(frozen=True)
+class Put:
+    """Sets a key in a batch."""
+
+    key: str
+    value: Any
+    ttl: float | None = None
+    if_revision: int | None = None
+
+
+@dataclass(frozen=True)
+class Delete:
+    """Deletes a key in a batch."""
+
+    key: str
+    if_revision: int | None = None
+
+
+@dataclass(frozen=True)
+class Renew:
+    """Restarts the TTL of a key in a batch. The key keeps its revision, and watchers receive no event."""
+
+    key: str
+    ttl: float
+    if_revision: int | None = None
+
+
+@dataclass(frozen=True)
+class Check:
+    """Makes a batch depend on the revision of a key that it does not change."""
+
+    key: str
+    if_revision: int
+
+
+Operation = Union[Put, Delete, Renew, Check]
+
+
+class Store:
+    """The keys of a cluster.
+
+    A read sees every write that was acknowledged before it. A write returns its revision, and is applied at most once
+    however often it is retried. With if_revision it raises Conflict unless the key is at that revision; 0 means that
+    the key must not exist. Pass request_id to retry a write yourself after UnknownOutcome, within five minutes.
+    """
+
+    def __init__(self, nodes: Nodes, typed: bool, timeout: float, patience: float = PATIENCE) -> None:
+        self._nodes, self._typed, self._timeout, self._patience = nodes, typed, timeout, patience
+
+    def get(self, key: str) -> Entry:
+        """Returns a key, or raises NotFound."""
+        headers, data = self._read(_path(key))
+        revision = int(headers["ETag"].strip('W/"'))  # a proxy that compresses adds W/
+        return Entry(key, decode(data, self._typed), data, revision, parse_duration(headers["Kv-Ttl"]))
+
+    def list(self, match: str = ">") -> Listing:
+        """Returns the keys that match a pattern."""
+        headers, body = self._read("/v1/kv?" + urlencode({"match": match}))
+        listing = Listing()
+        listing.revision = int(headers["Watch-Revision"])
+        for line in map(json.loads, body.splitlines()):
+            data, ttl = bytes_of(line) or b"", parse_duration(line.get("ttl"))
+            listing.append(Entry(key_of(line), decode(data, self._typed), data, line["revision"], ttl))
+        return listing
+
+    def put(
+        self, key: str, value: Any, *, ttl: float | None = None, if_revision: int | None = None,
+        request_id: str | None = None,
+    ) -> int:
+        """Sets a key, which expires after ttl if there is one."""
+        path = _path(key) + ("" if ttl is None else "?ttl=" + format_duration(ttl))
+        return self._write("PUT", path, encode(value, self._typed), if_revision, request_id)
+
+    def compare_and_set(self, key: str, revision: int, value: Any, *, ttl: float | None = None) -> int:
+        """Sets a key if it is still at a revision."""
+        if not isinstance(revision, int):
+            raise TypeError(f"the revision is {revision!r}; pass the revision of an entry, or 0 for a new key")
+        return self.put(key, value, ttl=ttl, if_revision=revision)
+
+    def delete(self, key: str, *, if_revision: int | None = None, request_id: str | None = None) -> int:
+        """Deletes a key, or raises NotFound."""
+        return self._write("DELETE", _path(key), None, if_revision, request_id)
+
+    def batch(self, operations: Iterable[Operation], *, request_id: str | None = None) -> int:
+        """Applies up to 128 operations on different keys atomically."""
+        body = json.dumps([self._fields(o) for o in operations], ensure_ascii=False).encode()
+        return self._write("POST", "/v1/batch", body, None, request_id)
+
+    def _fields(self, operation: Operation) -> dict[str, Any]:
+        fields: dict[str, Any] = {"op": type(operation).__name__.lower(), "key": subject_form(operation.key)}
+        if isinstance(operation, Put):
+            fields |= value_fields(encode(operation.value, self._typed))
+        if isinstance(operation, (Put, Renew)) and operation.ttl is not None:
+            fields["ttl"] = format_duration(operation.ttl)
+        if operation.if_revision is not None:
+            fields["if_rev"] = operation.if_revision
+        return fields
+
+    def _read(self, path: str) -> tuple[HTTPMessage, bytes]:
+        return self._nodes.request("GET", path, {}, None, self._timeout, self._patience)
+
+    def _write(self, method: str, path: str, body: bytes | None, revision: int | None, request_id: str | None) -> int:
+        headers = {"Idempotency-Key": request_id or unique_id()}
+        if revision == 0:
+            headers["If-None-Match"] = "*"
+        elif revision is not None:
+            headers["If-Match"] = f'"{revision:d}"'
+        _, response = self._nodes.request(method, path, headers, body, self._timeout, self._patience)
+        return int(json.loads(response)["revision"])
+
+
+def unique_id() -> str:
+    return secrets.token_hex(12)
+
+
+def _path(key: str) -> str:
+    return "/v1/kv/" + quote(key, safe="", errors="surrogateescape")

@@ -1,0 +1,113 @@
+//go:build clients
+
+package clients_test
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/watchcast/watchcast/internal/testing/freeport"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+)
+
+// member is a node in its own process.
+type member struct {
+	*program
+	http, nats string
+}
+
+// cluster lists the nodes, with the one that was the leader at startup first.
+type cluster []member
+
+// watchcast returns the command that runs the watchcast binary.
+func watchcast(t *testing.T) []string {
+	if os.Getenv("PROGRAMS") == "" {
+		t.Fatal("PROGRAMS is not set; run make clients")
+	}
+	return []string{filepath.Join(os.Getenv("PROGRAMS"), "watchcast")}
+}
+
+func startCluster(t *testing.T, size int, flags ...string) (c cluster) {
+	var peers, routes []string
+	for i := range size {
+		peers, routes = append(peers, fmt.Sprintf("n%d=%s", i, freeport.Address(t))), append(routes, freeport.Address(t))
+	}
+	for i := range size {
+		m := member{http: freeport.Address(t), nats: freeport.Address(t)}
+		args := []string{"node", "--id", fmt.Sprint("n", i), "--data", t.TempDir(), "--http", m.http, "--nats", m.nats}
+		var env []string
+		if size > 1 { // the timeout avoids needless elections on a busy machine
+			args = append(args, "--peers", strings.Join(peers, ","), "--election-timeout", "1s",
+				"--routes", routes[i], "--join-routes", strings.Join(routes, ","))
+			env = []string{"WATCHCAST_CLUSTER_SECRET=the-secret-of-this-test"}
+		}
+		m.program = start(t, env, watchcast(t), append(args, flags...)...)
+		c = append(c, m)
+	}
+	for _, m := range c {
+		wait.Eventually(t, "the node is ready", func() bool { return m.get("/readyz", nil) })
+	}
+	leader := c.leader(t)
+	c[0], c[leader] = c[leader], c[0]
+	return c
+}
+
+// leader returns the index of the current leader.
+func (c cluster) leader(t *testing.T) (i int) {
+	wait.Eventually(t, "there is a leader", func() bool {
+		i = slices.IndexFunc(c, func(m member) bool {
+			var status struct{ ID, Leader string }
+			return m.get("/v1/status", &status) && status.Leader == status.ID
+		})
+		return i >= 0
+	})
+	return i
+}
+
+// get reports whether a request succeeds, and decodes the response unless into is nil.
+func (m member) get(path string, into any) bool {
+	response, err := (&http.Client{Timeout: 5 * time.Second}).Get("http://" + m.http + path)
+	if err != nil {
+		return false
+	}
+	defer response.Body.Close()
+	return response.StatusCode == http.StatusOK && (into == nil || json.NewDecoder(response.Body).Decode(into) == nil)
+}
+
+// connect starts a driver that uses the nodes in their order.
+func (c cluster) connect(t *testing.T, l language) *driver {
+	var urls []string
+	for _, m := range c {
+		if l == golang {
+			urls = append(urls, "nats://"+m.nats)
+		} else {
+			urls = append(urls, "http://"+m.http)
+		}
+	}
+	return startDriver(t, l, nil, urls...)
+}
+
+// connectAll starts a driver for each language.
+func (c cluster) connectAll(t *testing.T) []*driver {
+	return []*driver{c.connect(t, golang), c.connect(t, python), c.connect(t, javascript)}
+}
+
+// run runs a command in a directory, and fails the test unless it succeeds.
+func run(t *testing.T, dir string, command []string, args ...string) string {
+	t.Helper()
+	cmd := exec.CommandContext(t.Context(), command[0], slices.Concat(command[1:], args)...)
+	cmd.Dir = dir
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		t.Fatalf("%v: %v\n%s", cmd.Args, err, out)
+	}
+	return string(out)
+}

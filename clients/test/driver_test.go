@@ -1,0 +1,120 @@
+//go:build clients
+
+package clients_test
+
+import (
+	"encoding/json"
+	"fmt"
+	"maps"
+	"os"
+	"syscall"
+	"testing"
+)
+
+// driver is a process that uses one client as the test commands. A command is a line such as ["put", "key", "value"],
+// and its reply a line with "result" or "error". Times are in seconds.
+//
+//	connect URLS OPTIONS
+//	get KEY, entries PATTERN, put KEY VALUE [TTL], cas KEY REVISION VALUE, delete KEY
+//	batch VALUES [LOCK]  null deletes a key; LOCK fences the batch
+//	mirror PATTERN, next  next waits for a change, and returns the state
+//	hold KEY VALUE TTL, lock NAME TTL [TIMEOUT], held NAME, release NAME
+//	lost NAME  waits until a hold or lock has ended, and fails with the reason
+type driver struct {
+	*program
+	language language
+}
+
+type (
+	options map[string]any
+	values  map[string]string
+	entry   struct {
+		Key      string
+		Value    string
+		Revision uint64
+		TTL      float64
+	}
+	reply struct {
+		Result  json.RawMessage `json:"result"`
+		Error   string          `json:"error"`
+		Message string          `json:"message"`
+	}
+)
+
+func startDriver(t *testing.T, l language, o options, urls ...string) *driver {
+	t.Helper()
+	d := &driver{language: l}
+	if l == golang {
+		d.program = start(t, []string{asDriver + "=1"}, os.Args[:1])
+	} else {
+		d.program = start(t, nil, l.script("driver"))
+	}
+	if o == nil {
+		o = options{}
+	}
+	d.do("connect", urls, o)
+	return d
+}
+
+// send starts a command without waiting for its reply.
+func (d *driver) send(command ...any) {
+	d.t.Helper()
+	if err := json.NewEncoder(d.stdin).Encode(command); err != nil {
+		d.t.Fatalf("%s: %v", d.language, err)
+	}
+}
+
+func (d *driver) receive() (r reply) {
+	d.t.Helper()
+	if line := d.line(); json.Unmarshal([]byte(line), &r) != nil {
+		d.t.Fatalf("%s printed %q", d.language, line)
+	}
+	return r
+}
+
+// succeeded returns the result of the command that was sent last.
+func (d *driver) succeeded() json.RawMessage {
+	d.t.Helper()
+	r := d.receive()
+	if r.Error != "" {
+		d.t.Fatalf("%s: %s: %s", d.language, r.Error, r.Message)
+	}
+	return r.Result
+}
+
+func (d *driver) do(command ...any) json.RawMessage {
+	d.t.Helper()
+	d.send(command...)
+	return d.succeeded()
+}
+
+// fails checks that a command fails with an error of the given name.
+func (d *driver) fails(want string, command ...any) {
+	d.t.Helper()
+	d.send(command...)
+	if r := d.receive(); r.Error != want {
+		d.t.Fatalf("%s: %.100s returned %s %s %s; want %s", d.language, fmt.Sprint(command), r.Result, r.Error, r.Message, want)
+	}
+}
+
+func result[T any](d *driver, command ...any) (v T) {
+	d.t.Helper()
+	if raw := d.do(command...); json.Unmarshal(raw, &v) != nil {
+		d.t.Fatalf("%s: %v returned %s; want %T", d.language, command, raw, v)
+	}
+	return v
+}
+
+// awaitState waits until the driver's mirror shows a state.
+func (d *driver) awaitState(want values) {
+	d.t.Helper()
+	for !maps.Equal(result[values](d, "next"), want) {
+	}
+}
+
+func (p *program) signal(s syscall.Signal) {
+	p.t.Helper()
+	if err := p.cmd.Process.Signal(s); err != nil {
+		p.t.Fatal(err)
+	}
+}

@@ -1,0 +1,169 @@
+//go:build clients
+
+package clients_test
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"iter"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	natsgo "github.com/nats-io/nats.go"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/nats/lock"
+)
+
+// asDriver is the environment variable that turns the test binary into the driver of the Go client.
+const asDriver = "WATCHCAST_TEST_DRIVER"
+
+func TestMain(m *testing.M) {
+	if os.Getenv(asDriver) == "" {
+		os.Exit(m.Run())
+	}
+	d := goDriver{locks: map[string]*lock.Lock{}, holds: map[string]goHold{}}
+	for in := json.NewDecoder(os.Stdin); ; {
+		var command []any
+		if in.Decode(&command) != nil {
+			return
+		}
+		var r reply
+		if v, err := d.execute(context.Background(), command[0].(string), command[1:]); err != nil {
+			r.Error, r.Message = errorName(err), err.Error()
+		} else {
+			r.Result, _ = json.Marshal(v)
+		}
+		json.NewEncoder(os.Stdout).Encode(r)
+	}
+}
+
+// errorName returns the name that the other clients use for an error.
+func errorName(err error) string {
+	for name, is := range map[string]error{
+		"NotFound": nats.ErrNotFound, "Conflict": nats.ErrConflict, "TooLarge": nats.ErrTooLarge,
+		"QuotaExceeded": nats.ErrQuotaExceeded, "TimeoutError": context.DeadlineExceeded,
+	} {
+		if errors.Is(err, is) && !errors.Is(err, lock.ErrLost) {
+			return name
+		}
+	}
+	if errors.Is(err, lock.ErrLost) {
+		return "LockLost"
+	}
+	return "Error"
+}
+
+type goDriver struct {
+	client *nats.Client
+	mirror *fanout.Mirror
+	change func() ([]*fanout.Event, bool)
+	locks  map[string]*lock.Lock
+	holds  map[string]goHold
+}
+
+type goHold struct {
+	stop  context.CancelFunc
+	ended chan error
+}
+
+func (d *goDriver) execute(ctx context.Context, command string, args []any) (_ any, err error) {
+	text := func(i int) string { return args[i].(string) }
+	duration := func(i int) time.Duration { return time.Duration(args[i].(float64) * float64(time.Second)) }
+	switch command {
+	case "connect":
+		var urls []string
+		for _, url := range args[0].([]any) {
+			urls = append(urls, url.(string))
+		}
+		d.client, err = nats.Dial(ctx, strings.Join(urls, ","), natsgo.DontRandomize())
+	case "get":
+		e, err := d.client.Get(ctx, text(0))
+		return entry{text(0), string(e.Value), e.Revision, e.TTL.Seconds()}, err
+	case "entries":
+		return d.entries(ctx, text(0))
+	case "put":
+		if len(args) > 2 {
+			return d.client.Put(ctx, text(0), []byte(text(1)), nats.TTL(duration(2)))
+		}
+		return d.client.Put(ctx, text(0), []byte(text(1)))
+	case "cas":
+		return d.client.CompareAndSet(ctx, text(0), uint64(args[1].(float64)), []byte(text(2)))
+	case "delete":
+		return d.client.Delete(ctx, text(0))
+	case "batch":
+		var operations []nats.Operation
+		for key, value := range args[0].(map[string]any) {
+			s, put := value.(string)
+			operations = append(operations, nats.Operation{Key: key, Delete: !put})
+			if put {
+				operations[len(operations)-1].Value = []byte(s)
+			}
+		}
+		if len(args) > 1 {
+			operations = append(operations, d.locks[text(1)].Held())
+		}
+		return d.client.Batch(ctx, operations)
+	case "mirror":
+		if d.mirror, err = d.client.Mirror(ctx, text(0)); err == nil {
+			d.change, _ = iter.Pull(d.mirror.Changes(ctx))
+		}
+	case "next":
+		d.change()
+		state := values{}
+		for e := range d.mirror.State().All() {
+			state[e.Key] = string(e.Value)
+		}
+		return state, nil
+	case "hold":
+		ctx, stop := context.WithCancel(ctx)
+		h := goHold{stop, make(chan error, 1)}
+		d.holds[text(0)] = h
+		go func() { h.ended <- d.client.Hold(ctx, text(0), []byte(text(1)), duration(2)) }()
+	case "lock":
+		if len(args) > 2 {
+			var cancel context.CancelFunc
+			ctx, cancel = context.WithTimeout(ctx, duration(2))
+			defer cancel()
+		}
+		if d.locks[text(0)], err = lock.Acquire(ctx, d.client, text(0), duration(1)); err == nil {
+			return d.locks[text(0)].Held().Key, nil
+		}
+	case "held":
+		return d.locks[text(0)].Context().Err() == nil, nil
+	case "lost":
+		if h, ok := d.holds[text(0)]; ok {
+			return nil, <-h.ended
+		}
+		<-d.locks[text(0)].Context().Done()
+		err = context.Cause(d.locks[text(0)].Context())
+	case "release":
+		if h, ok := d.holds[text(0)]; ok {
+			h.stop()
+			<-h.ended
+		}
+		d.locks[text(0)].Release()
+	default:
+		err = errors.New("unknown command " + command)
+	}
+	return nil, err
+}
+
+func (d *goDriver) entries(ctx context.Context, pattern string) (values, error) {
+	list, err := d.client.List(ctx, pattern)
+	if err != nil {
+		return nil, err
+	}
+	all := values{}
+	for e, err := range list.All() {
+		if err != nil {
+			return nil, err
+		}
+		all[e.Key] = string(e.Value)
+	}
+	return all, nil
+}

@@ -1,0 +1,98 @@
+//go:build clients
+
+package clients_test
+
+import (
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/watchcast/watchcast/node/nodetest"
+)
+
+// repository returns a new git repository with the files from which the packages are installed.
+func repository(t *testing.T) string {
+	dir := t.TempDir()
+	run(t, "../..", []string{"cp", "-r", "--parents", "package.json", "go.mod", "clients", dir})
+	git := []string{"git", "-c", "user.name=test", "-c", "user.email=test@example.com", "-c", "commit.gpgsign=false"}
+	run(t, dir, git, "init")
+	run(t, dir, git, "add", ".")
+	run(t, dir, git, "commit", "-m", "Clients")
+	return dir
+}
+
+// checkExample runs the first example of a manual page in a directory where the package is installed.
+func checkExample(t *testing.T, l language, dir, file string, interpreter ...string) {
+	page, err := os.ReadFile("../../docs/" + string(l) + ".md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	block := regexp.MustCompile("(?ms)^```" + string(l) + "\n(.*?)^```$").FindSubmatch(page)
+	if block == nil || strings.Count(string(block[1]), "\n") > 10 {
+		t.Fatalf("the first example is missing, or longer than ten lines: %q", block)
+	}
+	n := nodetest.Start(t)
+	put(t, n, "app.workers", "4")
+	code := strings.ReplaceAll(string(block[1]), "http://localhost:8080", n.HTTPURL())
+	if err := os.WriteFile(filepath.Join(dir, file), []byte(code), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if out := run(t, dir, interpreter, file); out != "5\n" {
+		t.Errorf("the example printed %q; want 5", out)
+	}
+	if e, err := n.Get(t.Context(), "report.status"); err != nil || string(e.Value) != `{"done":true}` {
+		t.Errorf("the example wrote %q, %v", e.Value, err)
+	}
+}
+
+// TestInstallPython: the package installs from a wheel and from a git URL, and runs the example in the manual.
+func TestInstallPython(t *testing.T) {
+	t.Parallel()
+	for name, source := range map[string]func(t *testing.T, repository string) string{
+		"git": func(_ *testing.T, repository string) string {
+			return "git+file://" + repository + "#subdirectory=clients/python"
+		},
+		"wheel": func(t *testing.T, repository string) string {
+			run(t, repository, []string{debianPython, "-m", "build", "--no-isolation", "--outdir", "dist", "clients/python"})
+			wheels, _ := filepath.Glob(filepath.Join(repository, "dist", "*.whl"))
+			return strings.Join(wheels, " ")
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			dir := t.TempDir()
+			run(t, dir, []string{debianPython, "-m", "pip", "install", "--no-index", "--no-cache-dir", "--no-build-isolation", "--target", "."},
+				source(t, repository(t)))
+			if _, err := os.Stat(filepath.Join(dir, "watchcast", "py.typed")); err != nil {
+				t.Errorf("type checkers would ignore the package: %v", err)
+			}
+			checkExample(t, python, dir, "example.py", debianPython, "-S") // without site-packages
+		})
+	}
+}
+
+// TestInstallJavaScript: the package installs from a tarball and from a git URL, and runs the example in the manual.
+// TypeScript finds its declarations.
+func TestInstallJavaScript(t *testing.T) {
+	t.Parallel()
+	for name, source := range map[string]func(t *testing.T, repository string, npm []string) string{
+		"git": func(_ *testing.T, repository string, _ []string) string { return "git+file://" + repository },
+		"tarball": func(t *testing.T, repository string, npm []string) string {
+			return filepath.Join(repository, strings.TrimSpace(run(t, repository, npm, "pack", "--silent", "./clients/javascript")))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			dir := t.TempDir()
+			npm := []string{"npm", "--offline", "--no-audit", "--no-fund", "--no-update-notifier", "--cache", t.TempDir()}
+			run(t, dir, npm, "install", "--prefix", dir, source(t, repository(t), npm))
+			checkExample(t, javascript, dir, "example.mjs", "node")
+			run(t, dir, strings.Fields("tsc --noEmit --checkJs --strict --target es2022 --module node16 --skipDefaultLibCheck example.mjs"))
+			if _, err := os.Stat(filepath.Join(dir, "node_modules", ".bin", "watchcast-mirror")); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+}

@@ -1,0 +1,223 @@
+//go:build clients
+
+package clients_test
+
+import (
+	"encoding/json"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
+	"os"
+	"path/filepath"
+	"reflect"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/watchcast/watchcast/internal/testing/freeport"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/nodetest"
+)
+
+// intercept returns the URL of a server that passes each request to handle, along with a proxy to the node.
+func intercept(t *testing.T, n *node.Node, handle func(http.ResponseWriter, *http.Request, http.Handler)) string {
+	to, err := url.Parse(n.HTTPURL())
+	if err != nil {
+		t.Fatal(err)
+	}
+	proxy := httputil.NewSingleHostReverseProxy(to)
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { handle(w, r, proxy) }))
+	t.Cleanup(func() {
+		server.CloseClientConnections()
+		server.Close()
+	})
+	return server.URL
+}
+
+// TestTypedValues: valid JSON means that JSON, anything else is a string, and a string is quoted only where necessary.
+func TestTypedValues(t *testing.T) {
+	each(t, func(t *testing.T, l language) {
+		n := nodetest.Start(t)
+		typed, plain := startDriver(t, l, options{"typed": true}, n.HTTPURL()), startDriver(t, l, nil, n.HTTPURL())
+		typed.do("mirror", "k")
+		typed.do("next")
+		for _, c := range []struct {
+			value  any
+			stored string
+		}{
+			{8080.0, `8080`}, {"8080", `"8080"`}, {"db1", `db1`}, {false, `false`}, {"false", `"false"`}, {nil, `null`},
+			{"", ``}, {0.5, `0.5`}, {"NaN", `NaN`}, {"-Infinity", `-Infinity`}, {"007", `007`}, {" 1\n", `" 1\n"`},
+			{`"é"`, `"\"é\""`}, {"\ufeff1", "\ufeff1"}, {"[1,]", `[1,]`}, {"\"a\nb\"", "\"a\nb\""},
+			{[]any{1.0, "é", map[string]any{"a": nil}}, `[1,"é",{"a":null}]`}, {map[string]any{}, `{}`},
+		} {
+			typed.do("put", "k", c.value)
+			if e := result[entry](plain, "get", "k"); e.Value != c.stored {
+				t.Errorf("%#v is stored as %q; want %q", c.value, e.Value, c.stored)
+			}
+			for how, got := range map[string]any{
+				"get": result[state](typed, "get", "k")["value"], "list": result[state](typed, "entries", "k")["k"],
+				"mirror": result[state](typed, "next")["k"],
+			} {
+				if !reflect.DeepEqual(got, c.value) {
+					t.Errorf("%s returns %#v for %q; want %#v", how, got, c.stored, c.value)
+				}
+			}
+		}
+		plain.fails("TypeError", "put", "k", 8080)
+		plain.fails("TypeError", "cas", "k", nil, "unconditional")
+	})
+}
+
+// TestKeyThatIsNotUTF8: a key from a list can be used in every other request.
+func TestKeyThatIsNotUTF8(t *testing.T) {
+	each(t, func(t *testing.T, l language) {
+		n := nodetest.Start(t)
+		d := startDriver(t, l, nil, n.HTTPURL())
+		d.do("batch", json.RawMessage(`{"a\udcff😀": "1"}`))
+		if _, err := n.Get(t.Context(), "a\xff😀"); err != nil {
+			t.Fatal(err)
+		}
+		if list := string(d.do("entries", ">")); !strings.Contains(list, `"a\udcff`) {
+			t.Errorf("the list is %s", list)
+		}
+		d.do("delete", json.RawMessage(`"a\udcff😀"`))
+	})
+}
+
+// TestLostResponse: a write whose response is lost is retried at the next node, and applied once.
+func TestLostResponse(t *testing.T) {
+	each(t, func(t *testing.T, l language) {
+		n := nodetest.Start(t)
+		lossy := intercept(t, n, func(_ http.ResponseWriter, r *http.Request, node http.Handler) {
+			node.ServeHTTP(httptest.NewRecorder(), r)
+			panic(http.ErrAbortHandler)
+		})
+		for _, command := range [][]any{{"cas", "a", 0, "1"}, {"delete", "a"}, {"batch", values{"b": "1"}}} {
+			before := n.Revision()
+			if revision := result[uint64](startDriver(t, l, nil, lossy, n.HTTPURL()), command...); revision != before+1 {
+				t.Errorf("%v has the revision %d; want %d", command, revision, before+1)
+			}
+		}
+	})
+}
+
+// TestFailedRequests: the error tells whether a write may have been applied.
+func TestFailedRequests(t *testing.T) {
+	each(t, func(t *testing.T, l language) {
+		n := nodetest.Start(t)
+		impatient := options{"timeout": 2}
+		startDriver(t, l, impatient, "http://"+freeport.Address(t)).fails("Unavailable", "put", "a", "1")
+
+		done := t.Context().Done()
+		silent := startDriver(t, l, impatient, intercept(t, n, func(http.ResponseWriter, *http.Request, http.Handler) { <-done }))
+		silent.fails("UnknownOutcome", "put", "a", "1")
+		silent.fails("Unavailable", "get", "a")
+
+		misrouted := intercept(t, n, func(w http.ResponseWriter, r *http.Request, _ http.Handler) { http.NotFound(w, r) })
+		startDriver(t, l, nil, misrouted).fails(map[language]string{python: "Error", javascript: "WatchcastError"}[l], "get", "a")
+
+		d := startDriver(t, l, nil, n.HTTPURL())
+		d.fails("BadRequest", "entries", "a.>.b")
+		d.fails("BadRequest", "mirror", "a.>.b")
+		d.fails("BadRequest", "put", "a", "1", 0)
+		d.do("put", "a", "permanent")
+		d.fails("Conflict", "hold", "a", "1", longTTL)
+	})
+}
+
+// TestUserRights: a user who is limited to a prefix can lock and fence there, and gets an error elsewhere.
+func TestUserRights(t *testing.T) {
+	each(t, func(t *testing.T, l language) {
+		users := filepath.Join(t.TempDir(), "users.conf")
+		text := `authorization { users = [{ user: shop, password: "geheim: ü", permissions: { publish: "kv.*.shop.>", subscribe: "watch.shop.>" } }] }`
+		if err := os.WriteFile(users, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		n := nodetest.Start(t, func(c *node.Config) { c.NATSConfig = users })
+		d := startDriver(t, l, options{"user": "shop", "password": "geheim: ü"}, n.HTTPURL())
+		d.do("lock", "shop.job", longTTL)
+		d.do("batch", values{"shop.report": "1"}, "shop.job")
+		d.fails("Forbidden", "put", "other", "1")
+		d.fails("Forbidden", "lock", "other", longTTL)
+		d.fails("Forbidden", "mirror", "other")
+		startDriver(t, l, options{"user": "shop", "password": "wrong"}, n.HTTPURL()).fails("Unauthorized", "get", "shop.report")
+	})
+}
+
+// TestWaiterWatches: a contender lists the queue when it joins and when its predecessor leaves, and never in between.
+func TestWaiterWatches(t *testing.T) {
+	each(t, func(t *testing.T, l language) {
+		n := nodetest.Start(t)
+		var lists, renewals atomic.Int64
+		d := startDriver(t, l, nil, intercept(t, n, func(w http.ResponseWriter, r *http.Request, node http.Handler) {
+			switch r.URL.Path {
+			case "/v1/kv":
+				lists.Add(1)
+			case "/v1/batch":
+				renewals.Add(1)
+			}
+			node.ServeHTTP(w, r)
+		}))
+		put(t, n, "job.lock.holder", "")
+		d.send("lock", "job", 16)
+		wait.Eventually(t, "the contender has renewed its key twice", func() bool { return renewals.Load() > 2 })
+		if _, err := n.Delete(t.Context(), "job.lock.holder"); err != nil {
+			t.Fatal(err)
+		}
+		if d.succeeded(); lists.Load() > 4 { // allows for retries on a busy machine
+			t.Errorf("the contender listed the queue %d times; want 2", lists.Load())
+		}
+	})
+}
+
+// TestLeaseEndsByTimer: a lock is lost on time even if a renewal neither completes nor times out.
+func TestLeaseEndsByTimer(t *testing.T) {
+	each(t, func(t *testing.T, l language) {
+		n := nodetest.Start(t)
+		var stalled atomic.Bool
+		done := t.Context().Done()
+		d := startDriver(t, l, nil, intercept(t, n, func(w http.ResponseWriter, r *http.Request, node http.Handler) {
+			if r.URL.Path == "/v1/watch" { // so that the holder cannot see its key expire
+				<-done
+			} else if !stalled.Load() {
+				node.ServeHTTP(w, r)
+			} else {
+				trickle(w, r)
+			}
+		}))
+		d.do("lock", "job", 3)
+		stalled.Store(true)
+		d.fails("LockLost", "lost", "job")
+	})
+}
+
+// trickle sends a response that never ends.
+func trickle(w http.ResponseWriter, r *http.Request) {
+	for tick := time.Tick(20 * time.Millisecond); r.Context().Err() == nil; <-tick {
+		w.Write([]byte(" "))
+		http.NewResponseController(w).Flush()
+	}
+}
+
+// TestLockOnLaggingNode: a watch on a node that has not yet applied the holder's key does not end the lock.
+func TestLockOnLaggingNode(t *testing.T) {
+	each(t, func(t *testing.T, l language) {
+		n := nodetest.Start(t)
+		var watches atomic.Int64
+		d := startDriver(t, l, nil, intercept(t, n, func(w http.ResponseWriter, r *http.Request, node http.Handler) {
+			if r.URL.Path == "/v1/watch" && watches.Add(1) == 1 {
+				w.Write([]byte("event: synced\ndata: {}\nid: 1-5f0c2a91\n\n"))
+				return
+			}
+			node.ServeHTTP(w, r)
+		}))
+		d.do("lock", "job", longTTL)
+		wait.Eventually(t, "the holder has resumed its watch", func() bool { return watches.Load() > 1 })
+		if !result[bool](d, "held", "job") {
+			t.Error("the lock is lost")
+		}
+	})
+}

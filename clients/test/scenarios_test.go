@@ -1,0 +1,364 @@
+//go:build clients
+
+package clients_test
+
+import (
+	"fmt"
+	"maps"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+
+	"github.com/watchcast/watchcast/internal/testing/wait"
+)
+
+// longTTL is for keys that must not expire during a test.
+const longTTL = 600
+
+// TestScenarios runs each scenario against the Go, Python and JavaScript clients together, with a process for each node
+// and each client.
+func TestScenarios(t *testing.T) {
+	t.Parallel()
+	for _, s := range []struct {
+		name  string
+		nodes int
+		run   func(*testing.T, cluster, []*driver)
+	}{
+		{"leader frozen", 3, leaderFrozen},
+		{"leader killed", 3, leaderKilled},
+		{"lock contended", 3, lockContended},
+		{"sums over batches", 3, sumsOverBatches},
+		{"restore", 3, restore},
+		{"reads and writes", 1, readsAndWrites},
+		{"lock queue", 1, lockQueue},
+		{"lock key deleted", 1, lockKeyDeleted},
+		{"lock holder paused", 1, lockHolderPaused},
+		{"cluster frozen", 1, clusterFrozen},
+		{"held keys", 1, heldKeys},
+	} {
+		t.Run(s.name, func(t *testing.T) {
+			t.Parallel()
+			c := startCluster(t, s.nodes, "--max-data-bytes", "500000")
+			s.run(t, c, c.connectAll(t))
+		})
+	}
+}
+
+// key returns a key that only this driver writes.
+func (d *driver) key(prefix string) string { return prefix + "." + string(d.language) }
+
+// increment adds one to a counter with compare-and-set, and fails on a conflict.
+func (d *driver) increment(key string) {
+	d.t.Helper()
+	e := result[entry](d, "get", key)
+	n, _ := strconv.Atoi(e.Value)
+	d.do("cas", key, e.Revision, strconv.Itoa(n+1))
+}
+
+// awaitKeys waits until a number of keys match a pattern.
+func (d *driver) awaitKeys(pattern string, n int) {
+	d.t.Helper()
+	wait.Eventually(d.t, fmt.Sprintf("%d keys match %s", n, pattern), func() bool {
+		return len(result[values](d, "entries", pattern)) == n
+	})
+}
+
+// together runs f for all drivers concurrently.
+func together(t *testing.T, drivers []*driver, f func(*driver)) {
+	var running sync.WaitGroup
+	for _, d := range drivers {
+		running.Go(func() { f(d) })
+	}
+	if running.Wait(); t.Failed() {
+		t.FailNow()
+	}
+}
+
+// leaderFrozen: clients leave a frozen node in time to keep their locks, places in a queue and held keys.
+func leaderFrozen(t *testing.T, c cluster, drivers []*driver) {
+	const ttl = 20
+	waiters := c.connectAll(t)
+	held := map[*driver]uint64{}
+	for i, d := range drivers {
+		d.do("mirror", "app.>")
+		d.do("hold", d.key("svc"), "up", ttl)
+		d.do("lock", d.key("job"), ttl)
+		waiters[i].send("lock", d.key("job"), ttl)
+		d.awaitKeys(d.key("job")+".lock.*", 2)
+		d.awaitKeys(d.key("svc"), 1)
+		held[d] = result[entry](d, "get", d.key("svc")).Revision
+	}
+	observer := c[1:].connect(t, python)
+	contenders := result[values](observer, "entries", "job.>")
+	c[0].signal(syscall.SIGSTOP)
+
+	observer.do("put", "app.clock", "", ttl) // expires after every key that was not renewed since the freeze
+	observer.do("mirror", "app.>")
+	observer.awaitState(values{})
+	observer.do("put", "app.a", "1")
+	if now := result[values](observer, "entries", "job.>"); !maps.Equal(now, contenders) {
+		t.Errorf("the contenders are %v; want %v", now, contenders)
+	}
+	for i, d := range drivers {
+		if !result[bool](d, "held", d.key("job")) {
+			t.Errorf("%s lost its lock", d.language)
+		}
+		if e := result[entry](d, "get", d.key("svc")); e.Revision != held[d] {
+			t.Errorf("%s put its held key again", d.language)
+		}
+		d.awaitState(values{"app.a": "1"})
+		d.do("release", d.key("job"))
+		waiters[i].succeeded()
+	}
+}
+
+// leaderKilled: each write is applied exactly once, and mirrors and locks continue.
+func leaderKilled(t *testing.T, c cluster, drivers []*driver) {
+	const writes = 40
+	want := values{}
+	for _, d := range drivers {
+		d.do("mirror", "count.>")
+		d.do("lock", d.key("job"), longTTL)
+		d.do("put", d.key("count"), "0")
+		want[d.key("count")] = strconv.Itoa(writes)
+	}
+	kill := sync.OnceFunc(func() { c[0].signal(syscall.SIGKILL) })
+	together(t, drivers, func(d *driver) {
+		for i := range writes {
+			if i == writes/2 {
+				kill()
+			}
+			d.increment(d.key("count")) // a retry that is applied twice would conflict
+		}
+	})
+	for _, d := range drivers {
+		d.awaitState(want)
+		d.do("batch", values{"fenced": ""}, d.key("job"))
+	}
+}
+
+// lockContended: the clients and the command line exclude each other.
+func lockContended(t *testing.T, c cluster, drivers []*driver) {
+	const rounds = 15
+	drivers[0].do("put", "count", "0")
+	cli := start(t, nil, watchcast(t), "lock", "job", "--ttl", "10m", "--server", c[0].nats, "--", "sh", "-c", "echo held; read _")
+	cli.line()
+	for _, d := range drivers {
+		d.fails("TimeoutError", "lock", "job", longTTL, 0.2)
+	}
+	fmt.Fprintln(cli.stdin)
+	together(t, drivers, func(d *driver) {
+		for range rounds {
+			d.do("lock", "job", longTTL)
+			d.increment("count") // conflicts if there are two holders
+			d.do("release", "job")
+		}
+	})
+	if e := result[entry](drivers[0], "get", "count"); e.Value != strconv.Itoa(3*rounds) {
+		t.Errorf("the count is %s; want %d", e.Value, 3*rounds)
+	}
+	drivers[0].awaitKeys("job.>", 0)
+}
+
+// sumsOverBatches: no mirror or list shows part of a batch, even when its node is killed.
+func sumsOverBatches(t *testing.T, c cluster, readers []*driver) {
+	const accounts, batches = 20, 90
+	transfer := func(n int) values {
+		v := values{"sum.0": strconv.Itoa(-n * (accounts - 1))}
+		for i := 1; i < accounts; i++ {
+			v[fmt.Sprint("sum.", i)] = strings.Repeat("0", 2000) + strconv.Itoa(n) // so that a batch spans several reads
+		}
+		return v
+	}
+	writers := c.connectAll(t)
+	writers[0].do("batch", transfer(0))
+	for _, d := range readers {
+		d.do("mirror", "sum.>")
+	}
+	together(t, append(readers, writers[0]), func(d *driver) {
+		if d == writers[0] {
+			for n := 1; n <= batches; n++ {
+				if writers[n%3].do("batch", transfer(n)); n == batches/2 {
+					c[0].signal(syscall.SIGKILL)
+				}
+			}
+			return
+		}
+		for last := 0; last != batches; {
+			mirrored, listed := result[values](d, "next"), result[values](d, "entries", "sum.>")
+			n, _ := strconv.Atoi(mirrored["sum.1"])
+			m, _ := strconv.Atoi(listed["sum.1"])
+			if !maps.Equal(mirrored, transfer(n)) || !maps.Equal(listed, transfer(m)) || n < last || m < n {
+				t.Errorf("%s: after batch %d, the mirror shows %d and the list %d, or parts of others", d.language, last, n, m)
+				return
+			}
+			last = n
+		}
+	})
+}
+
+// restore: mirrors go straight to the restored state, and a lock that is not in the backup is lost.
+func restore(t *testing.T, c cluster, drivers []*driver) {
+	before, after := values{"app.a": "1", "app.b": "1"}, values{"app.a": "2", "app.c": "2"}
+	backup := filepath.Join(t.TempDir(), "backup")
+	drivers[0].do("batch", before)
+	run(t, ".", watchcast(t), "backup", backup, "--http", c[c.leader(t)].http)
+	drivers[0].do("batch", map[string]any{"app.a": "2", "app.b": nil, "app.c": "2"})
+	for _, d := range drivers {
+		d.do("lock", d.key("job"), longTTL)
+		d.do("mirror", "app.>")
+		d.awaitState(after)
+	}
+	run(t, ".", watchcast(t), "restore", backup, "--http", c[c.leader(t)].http)
+	for _, d := range drivers {
+		if got := result[values](d, "next"); !maps.Equal(got, before) {
+			t.Errorf("%s shows %v; want %v", d.language, got, before)
+		}
+		d.fails("LockLost", "lost", d.key("job"))
+	}
+}
+
+// readsAndWrites: all clients agree on keys, values and errors.
+func readsAndWrites(t *testing.T, _ cluster, drivers []*driver) {
+	odd := values{}
+	for _, key := range []string{"a b/../c?#%20", "*", ">.x", ".a", "a.", "a..b", "a...b", "...", "Größe\u00a0\u009b😀", "\n\x00'", "__proto__"} {
+		odd[key] = "\ufeff" + key
+	}
+	for i, d := range drivers {
+		other := drivers[(i+1)%3]
+		d.do("batch", odd)
+		if got := result[values](other, "entries", ">"); !maps.Equal(got, odd) {
+			t.Errorf("%s lists %q after a batch from %s", other.language, got, d.language)
+		}
+		for key, value := range odd {
+			if e := result[entry](d, "get", key); e.Value != value || e.TTL != 0 {
+				t.Errorf("%s: %q is %+v", d.language, key, e)
+			}
+			d.do("delete", key)
+		}
+
+		revision := result[uint64](d, "cas", "k", 0, "")
+		d.fails("Conflict", "cas", "k", 0, "x")
+		d.fails("Conflict", "cas", "k", revision+1, "x")
+		d.fails("NotFound", "batch", map[string]any{"k": "x", "missing": nil})
+		d.fails("TooLarge", "put", strings.Repeat("k", 1025), "x")
+		d.fails("QuotaExceeded", "put", "k", strings.Repeat("x", 600_000))
+		if e := result[entry](other, "get", "k"); e != (entry{Key: "k", Revision: revision}) {
+			t.Errorf("%s: a failed write left %+v", d.language, e)
+		}
+		d.do("put", "k", "x", 7200)
+		if e := result[entry](d, "get", "k"); e.TTL < 7000 || e.TTL > 7201 {
+			t.Errorf("%s: the TTL is %v s; want about 7200", d.language, e.TTL)
+		}
+		d.do("delete", "k")
+		d.fails("NotFound", "get", "k")
+		d.fails("NotFound", "delete", "k")
+	}
+}
+
+// lockQueue: contenders acquire a lock in order of arrival, whatever is in its name, and one that leaves the queue
+// lets nobody overtake the holder.
+func lockQueue(t *testing.T, c cluster, drivers []*driver) {
+	const name, pattern = "odd *.", "odd%20%2A.%2Elock.*"
+	holder := c.connect(t, golang)
+	holder.do("lock", name, longTTL)
+	holder.do("put", name+".lock.leaving", "")
+	queue := []*driver{drivers[1], drivers[2], drivers[0]}
+	for i, d := range queue {
+		d.send("lock", name, longTTL)
+		holder.awaitKeys(pattern, 3+i)
+	}
+	holder.do("delete", name+".lock.leaving")
+	for _, d := range queue {
+		d.send("cas", "turn."+string(d.language), 0, "") // runs as soon as the driver has the lock
+		before := result[uint64](holder, "put", "turn", "")
+		holder.do("release", name)
+		if key := d.succeeded(); !regexp.MustCompile(`^"odd \*\.\.lock\.\w+"$`).Match(key) {
+			t.Errorf("%s uses the key %s", d.language, key)
+		}
+		if revision, _ := strconv.ParseUint(string(d.succeeded()), 10, 64); revision < before {
+			t.Errorf("%s acquired the lock before %s released it", d.language, holder.language)
+		}
+		holder = d
+	}
+}
+
+// lockKeyDeleted: a holder is notified by a watch, long before its next renewal, and fencing rejects its writes.
+func lockKeyDeleted(t *testing.T, _ cluster, drivers []*driver) {
+	for i, d := range drivers {
+		key := result[string](d, "lock", "job", longTTL)
+		d.do("batch", values{"report": "in time"}, "job")
+		drivers[(i+1)%3].do("delete", key)
+		d.fails("LockLost", "lost", "job")
+		d.fails("Conflict", "batch", values{"report": "too late"}, "job")
+	}
+}
+
+// lockHolderPaused: the lock of a paused process passes to the next, and the old holder cannot write under it.
+func lockHolderPaused(t *testing.T, c cluster, drivers []*driver) {
+	for _, d := range drivers {
+		d.do("lock", d.key("job"), 3)
+		d.signal(syscall.SIGSTOP)
+	}
+	for i, next := range c.connectAll(t) {
+		d := drivers[(i+1)%3]
+		next.do("lock", d.key("job"), longTTL)
+		d.send("held", d.key("job"))
+		d.signal(syscall.SIGCONT)
+		if held := d.succeeded(); string(held) != "false" && d.language != golang { // a context cannot read the clock
+			t.Errorf("%s still claims the lock", d.language)
+		}
+		d.fails("Conflict", "batch", values{"report": ""}, d.key("job"))
+		d.fails("LockLost", "lost", d.key("job"))
+	}
+}
+
+// clusterFrozen: a holder learns of its loss although no node responds, and a contender outlasts the outage.
+func clusterFrozen(t *testing.T, c cluster, drivers []*driver) {
+	for _, d := range drivers {
+		d.do("lock", d.key("job"), 3)
+	}
+	c[0].signal(syscall.SIGSTOP)
+	for _, d := range drivers {
+		d.fails("LockLost", "lost", d.key("job"))
+		d.send("lock", d.key("job"), longTTL)
+	}
+	c[0].signal(syscall.SIGCONT)
+	for _, d := range drivers {
+		d.succeeded()
+	}
+}
+
+// heldKeys: a held key returns after a deletion, yields to another writer, and goes with its holder.
+func heldKeys(t *testing.T, c cluster, drivers []*driver) {
+	others := map[language]*driver{}
+	for _, d := range drivers {
+		others[d.language] = c.connect(t, python)
+	}
+	together(t, drivers, func(d *driver) {
+		other, key := others[d.language], d.key("svc")
+		other.do("put", key, "from an earlier run", longTTL)
+		other.do("mirror", key)
+		d.do("hold", key, "up", 4)
+		other.awaitState(values{key: "up"})
+		other.do("delete", key)
+		other.awaitKeys(key, 1)
+		other.do("put", key, "taken")
+		d.fails("Conflict", "lost", key)
+		other.do("delete", key)
+
+		d.do("hold", key, "up", longTTL)
+		other.awaitKeys(key, 1)
+		d.do("release", key)
+		other.fails("NotFound", "get", key)
+
+		d.do("hold", key, "up", 2)
+		other.awaitKeys(key, 1)
+		d.signal(syscall.SIGKILL)
+		other.awaitKeys(key, 0)
+	})
+}

@@ -1,0 +1,58 @@
+// Executes one command for each line of JSON on standard input. See driver_test.go.
+
+import { once } from "node:events";
+import { createInterface } from "node:readline";
+import { Client } from "../../javascript/src/index.js";
+
+let client, mirror, changes;
+const leases = new Map();
+const ms = seconds => (seconds === undefined ? undefined : 1000 * seconds);
+
+const commands = {
+  connect(urls, { timeout, ...options }) {
+    client = new Client(urls, { timeout: ms(timeout), ...options });
+  },
+  async get(name) {
+    const { key, value, revision, ttl } = await client.get(name);
+    return { key, value, revision, ttl: ttl && ttl / 1000 };
+  },
+  entries: async match => Object.fromEntries((await client.list(match)).map(({ key, value }) => [key, value])),
+  put: (key, value, ttl) => client.put(key, value, { ttl: ms(ttl) }),
+  cas: (key, revision, value) => client.compareAndSet(key, revision, value),
+  delete: key => client.delete(key),
+  batch(values, fence) {
+    const operations = Object.entries(values).map(([key, value]) => ({ op: value === null ? "delete" : "put", key, value }));
+    return client.batch(fence ? [...operations, leases.get(fence).fence()] : operations);
+  },
+  async mirror(match) {
+    mirror = await client.mirror(match);
+    changes = mirror.changes();
+  },
+  async next() {
+    await changes.next();
+    return Object.fromEntries(mirror.state());
+  },
+  async hold(key, value, ttl) {
+    leases.set(key, await client.hold(key, value, { ttl: ms(ttl) }));
+  },
+  async lock(name, ttl, timeout) {
+    leases.set(name, await client.lock(name, { ttl: ms(ttl), signal: timeout && AbortSignal.timeout(ms(timeout)) }));
+    return leases.get(name).key;
+  },
+  held: name => leases.get(name).held,
+  async lost(name) {
+    const { signal } = leases.get(name);
+    if (!signal.aborted) await once(signal, "abort");
+    throw signal.reason;
+  },
+  release: name => leases.get(name).release(),
+};
+
+for await (const line of createInterface({ input: process.stdin })) {
+  const [command, ...args] = JSON.parse(line);
+  try {
+    console.log(JSON.stringify({ result: await commands[command](...args) ?? null }));
+  } catch (error) {
+    console.log(JSON.stringify({ error: error.name, message: error.message }));
+  }
+}
