@@ -27,6 +27,7 @@ A replicated key-value store whose every change reaches all watchers at once.
 
 Keys
   put, get, delete, list, watch
+  history, revert                 list past versions of a key, and undo changes
   sync                            keep files equal to keys, and run a command when they change
   run                             run a program with keys in its environment
   hold                            keep a key for as long as a program runs
@@ -44,6 +45,7 @@ A running node or cluster
   transfer                        hand leadership over to another node
   restart                         restart this node when the others can do without it
   backup, restore                 save all keys to a file, and put all or some of them back
+  retention                       show or change how much history the cluster keeps
   demo                            change a few keys every second
 
 Shell
@@ -92,12 +94,13 @@ func dispatch(ctx context.Context, args []string, stdout, stderr io.Writer) int 
 }
 
 // commands are the names that [commandOf] accepts.
-var commands = strings.Fields("node put get delete list watch sync run hold lock import export status health members add promote demote remove leave transfer restart backup restore demo certs completion")
+var commands = strings.Fields("node put get delete list history revert watch sync run hold lock import export status health members add promote demote remove leave transfer restart backup restore retention demo certs completion")
 
 // synonyms are names that other programs have for these commands.
 var synonyms = map[string]string{
 	"set": "put", "write": "put", "read": "get", "cat": "get", "ls": "list", "keys": "list",
 	"del": "delete", "rm": "delete", "unset": "delete", "sub": "watch", "subscribe": "watch",
+	"log": "history", "undo": "revert", "rollback": "revert",
 	"load": "import", "dump": "export",
 	"serve": "node", "server": "node", "start": "node",
 }
@@ -132,6 +135,10 @@ func commandOf(name string) server.Command {
 		return keys.Delete
 	case "list":
 		return fromBackups(keys.List)
+	case "history":
+		return keys.History
+	case "revert":
+		return keys.Revert
 	case "watch":
 		return watch.Watch
 	case "sync":

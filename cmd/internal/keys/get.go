@@ -15,10 +15,12 @@ const getText = `Prints the value of a key, and nothing else.
 
     color=$(watchcast get app.color)
     watchcast get app.logo > logo.png
+    watchcast get app.color --rev 41                  its value at revision 41
     watchcast get --backup state.backup app.color     from a backup; no node is asked` + codes
 
 type getFlags struct {
 	Stale  bool    `help:"Read from any node, also while there is no leader. Without this a read includes every write that was acknowledged before it."`
+	Rev    *uint64 `env:"-" placeholder:"REVISION" help:"Read the value that the key had at this revision, from its history."`
 	Backup *string `env:"-" placeholder:"FILE" help:"Read from a backup instead."`
 	Key    string  `arg:"" help:"Key, as in a subject."`
 	request
@@ -39,6 +41,9 @@ func Get(ctx context.Context, args []string, read ReadBackup, stdout, stderr io.
 		return code
 	}
 	key, err := connect.ParseKey(f.Key)
+	if err == nil && f.Rev != nil && f.Backup != nil {
+		err = connect.UsageErrorf("--rev reads the cluster's history; omit it or --backup")
+	}
 	if err != nil {
 		return connect.ExitCode(name, err, stderr)
 	}
@@ -46,12 +51,19 @@ func Get(ctx context.Context, args []string, read ReadBackup, stdout, stderr io.
 		return f.fromBackup(ctx, name, key, read, stdout, stderr)
 	}
 	return f.send(ctx, name, stderr, func(c *nats.Client) error {
-		e, err := c.Get(ctx, key, readOptions(f.Stale)...)
+		e, err := f.read(ctx, c, key)
 		if err != nil {
 			return err
 		}
 		return f.print(stdout, key, e)
 	})
+}
+
+func (f *getFlags) read(ctx context.Context, c *nats.Client, key string) (nats.Entry, error) {
+	if f.Rev != nil {
+		return c.GetAt(ctx, key, *f.Rev, readOptions(f.Stale)...)
+	}
+	return c.Get(ctx, key, readOptions(f.Stale)...)
 }
 
 func (f *getFlags) print(w io.Writer, key string, e nats.Entry) error {

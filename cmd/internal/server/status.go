@@ -98,6 +98,7 @@ func printStatus(stdout io.Writer, s node.Status) error {
 		{"revision", s.Revision},
 		{"keys", s.Keys},
 		{"data", dataText(s.Data)},
+		{"history", historyText(s.History)},
 		{"log format", s.Format},
 		{"NATS", s.NATS},
 		{"NATS clients", s.Clients.Connected},

@@ -1,0 +1,76 @@
+package keys
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/clitest"
+	"github.com/watchcast/watchcast/node"
+)
+
+// TestFindAndUndoAMistake runs the history commands as one session, so each step sees the writes before it.
+func TestFindAndUndoAMistake(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	put := func(key, value string) uint64 {
+		revision, err := n.Put(t.Context(), key, []byte(value), node.Author("ann"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		return revision
+	}
+	put("app.gone", "kept")
+	good := put("app.conf", "listen 80;\nreturn 200;\n")
+	put("app.conf", "listen 80;\nretrun 200;\n")
+	put("app.new", "\x1b[2J")
+	clitest.Delete(t, n, "app.gone")
+
+	commands := map[string]func(context.Context, []string, io.Writer, io.Writer) int{
+		"history": History, "revert": Revert, "delete": Delete,
+		"get": func(ctx context.Context, args []string, stdout, stderr io.Writer) int {
+			return Get(ctx, args, nil, stdout, stderr)
+		},
+	}
+	for _, step := range []struct {
+		line string
+		code int
+		want string // a regular expression
+	}{
+		{"history app.gone", cli.OK, `^REVISION +TIME +CHANGE +AUTHOR +VERIFIED +VALUE\n\d+ +20\S+Z +delete +- +no +-\n\d+ +\S+ +put +ann +no +kept\n$`},
+		{"history app.new", cli.OK, `"\\x1b\[2J"\n$`},
+		{"history app.conf --diff", cli.OK, `^revision \d+, \S+, put, claimed author: ann\n@@.*\n listen 80;\n-return 200;\n\+retrun 200;\n\nrevision GOOD,`},
+		{"history app.gone --json", cli.OK, `^{"key":"app.gone","op":"delete",.*"verified":false}\n{.*"author":"ann","verified":false,"value":"kept"}\n$`},
+		{"history app.none", cli.NotFound, `no key`},
+		{"history app.>", cli.Usage, `not one key`},
+		{"get app.conf --rev GOOD", cli.OK, `^listen 80;\nreturn 200;\n$`},
+		{"get app.new --rev GOOD", cli.NotFound, `did not exist at revision GOOD`},
+		{"get app.new --rev 9999", cli.Usage, `in the future`},
+		{"get app.new --rev GOOD --backup file", cli.Usage, `--backup`},
+		{"revert app.>", cli.Usage, `needs --to`},
+		{"revert app.> --to GOOD --dry-run", cli.OK, `(?s)^would restore app.conf from revision GOOD\n.*-retrun 200;\n\+return 200;\nwould restore app.gone .*would delete app.new\n`},
+		{"get app.conf", cli.OK, `retrun`},
+		{"revert app.conf", cli.OK, `^restored app.conf from revision GOOD\n$`},
+		{"history app.conf", cli.OK, `VALUE\n\d+ +\S+ +put +\S+@\S+ +no +"listen 80;\\nreturn`},
+		{"revert app.> --to GOOD --json", cli.OK, `^{"key":"app.gone","op":"put","if_rev":0,"from_revision":\d+,"value":"kept"}\n{"key":"app.new","op":"delete","if_rev":\d+}\n$`},
+		{"revert app.> --to GOOD", cli.OK, `nothing to change`},
+		{"delete app.> --all --purge", cli.Usage, `--purge is for one key`},
+		{"delete app.gone --purge", cli.OK, `^\d+\n$`},
+		{"delete app.conf", cli.OK, `^\d+\n$`},
+		{"revert app.> --to GOOD", cli.Failed, `nothing was changed: .* revision GOOD of app.gone;`},
+		{"get app.conf", cli.NotFound, `no key`},
+		{"revert app.gone", cli.Failed, `was purged`},
+	} {
+		fill := strings.NewReplacer("GOOD", fmt.Sprint(good)).Replace
+		args := strings.Fields(fill(step.line))
+		var out strings.Builder
+		code := commands[args[0]](t.Context(), append(args[1:], "-s", n.NATSURL()), &out, &out)
+		if code != step.code || !regexp.MustCompile(fill(step.want)).MatchString(out.String()) {
+			t.Errorf("%s: exit code %d, printed:\n%s\nwant %d and %s", step.line, code, &out, step.code, step.want)
+		}
+	}
+}
