@@ -8,6 +8,7 @@ import { sure } from "./dialog.js";
 import { current, edited, fill, reset, settle } from "./editor.js";
 import { address, path, place, plain, subjectForm } from "./names.js";
 import { refresh } from "./tree.js";
+import { chooseVersion } from "./versions.js";
 
 const none = { key: "", revision: 0, bytes: new Uint8Array(), ttl: 0 };
 let entry = none; // what was read or written last; at revision 0 the key does not exist
@@ -133,6 +134,7 @@ export function tell() {
   }
   $("hint").hidden = facts.length > 0;
   $("delete").hidden = !exists;
+  $("history").hidden = !entry.key || chosen() !== entry.key || !path(entry.key); // a deleted key has versions too
   $("download").hidden = !exists || !path(entry.key);
   $("download").href = path(entry.key);
   $("download").download = plain(entry.key);
@@ -250,6 +252,20 @@ async function remove() {
   }
 }
 
+async function revert() {
+  const seen = theirs ?? entry, { key } = entry; // the diff is against this state, so the write depends on it
+  const version = await here(chooseVersion(seen));
+  if (!version || !await mayLeave()) return;
+  try {
+    await change({ op: "put", key, if_rev: seen.revision, ...toJSON(version.bytes) });
+    show(await get(key), false);
+    say(`Reverted to revision ${count(version.revision)}.`);
+  } catch (e) {
+    if (e.status !== 409) { fail(e); return; }
+    await conflict(key, "Nothing was reverted: the key has changed in the meantime.").catch(fail);
+  }
+}
+
 $("form").onsubmit = async e => {
   e.preventDefault();
   const key = chosen();
@@ -264,6 +280,7 @@ $("put").onclick = async () => {
   mine.saving = false;
 };
 $("delete").onclick = remove;
+$("history").onclick = revert;
 $("reset").onclick = () => { reset(); $("ttl").value = entry.ttlText ?? ""; say(""); tell(); };
 $("key").oninput = tell;
 addEventListener("beforeunload", e => { if (changed()) e.preventDefault(); });

@@ -1,0 +1,45 @@
+// Line diffs of values.
+
+const maxCells = 1e6; // of the table for the longest common subsequence; larger changes are shown as one block
+const context = 3; // unchanged lines around a change
+
+// diff returns the lines of a unified diff as [sign, line]. The sign is "-", "+", " ", or "…" for omitted lines.
+export function diff(before, after) {
+  const a = before === "" ? [] : before.split("\n"), b = after === "" ? [] : after.split("\n");
+  let first = 0, last = 0;
+  while (first < a.length && a[first] === b[first]) first++;
+  while (last < Math.min(a.length, b.length) - first && a.at(-1 - last) === b.at(-1 - last)) last++;
+  const middle = align(a.slice(first, a.length - last), b.slice(first, b.length - last));
+  return shorten([...signed(" ", a.slice(0, first)), ...middle, ...signed(" ", a.slice(a.length - last))]);
+}
+
+const signed = (sign, lines) => lines.map(line => [sign, line]);
+
+function align(a, b) {
+  if (a.length * b.length > maxCells) return [...signed("-", a), ...signed("+", b)];
+  // common[i * width + j] is the length of the longest common subsequence of a[i:] and b[j:].
+  const width = b.length + 1, common = new Uint16Array((a.length + 1) * width);
+  for (let i = a.length - 1; i >= 0; i--) {
+    for (let j = b.length - 1; j >= 0; j--) {
+      const at = i * width + j;
+      common[at] = a[i] === b[j] ? common[at + width + 1] + 1 : Math.max(common[at + width], common[at + 1]);
+    }
+  }
+  const lines = [];
+  for (let i = 0, j = 0; i < a.length || j < b.length;) {
+    if (a[i] === b[j]) { lines.push([" ", a[i++]]); j++; }
+    else if (j === b.length || i < a.length && common[(i + 1) * width + j] >= common[i * width + j + 1]) lines.push(["-", a[i++]]);
+    else lines.push(["+", b[j++]]);
+  }
+  return lines;
+}
+
+// shorten replaces each run of unchanged lines that is far from a change with one "…".
+function shorten(lines) {
+  const shown = [];
+  lines.forEach((line, i) => {
+    if (lines.slice(Math.max(0, i - context), i + context + 1).some(([sign]) => sign !== " ")) shown.push(line);
+    else if (shown.at(-1)?.[0] !== "…") shown.push(["…", ""]);
+  });
+  return shown;
+}

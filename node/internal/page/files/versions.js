@@ -1,0 +1,99 @@
+// The history of a key: a dialog that lists its versions, compares one with the current value, and offers to revert to it.
+
+import { $, ask, count, json, make, size } from "./ask.js";
+import { fromJSON, same, textOf } from "./bytes.js";
+import { diff } from "./diff.js";
+import { path, plain } from "./names.js";
+
+const maxLines = 2000; // of a diff
+const changes = { delete: "deleted", purge: "purged", ttl: "given a TTL" };
+
+let session = null; // the open dialog: { entry, done, selected, target }
+
+// chooseVersion shows the history of an entry's key. It returns the version to revert to, as { revision, bytes }, or null.
+export function chooseVersion(entry) {
+  session?.done(null);
+  $("versions-key").textContent = plain(entry.key);
+  $("versions-list").replaceChildren();
+  clear("Loading…");
+  $("versions").showModal();
+  return new Promise(done => load(session = { entry, done }));
+}
+
+function clear(note) {
+  $("versions-note").textContent = note;
+  $("versions-diff").replaceChildren();
+  $("revert").disabled = true;
+}
+
+async function load(mine) {
+  try {
+    const { versions } = await json(path(mine.entry.key).replace("v1/kv/", "v1/history/"));
+    if (mine !== session) return;
+    const rows = versions.map(version => rowOf(mine, version));
+    $("versions-list").replaceChildren(...rows);
+    const previous = versions.findIndex(v => v.op === "put" && v.revision !== mine.entry.revision);
+    if (previous < 0) clear("There is no earlier value to revert to.");
+    else await select(mine, versions[previous], rows[previous]);
+  } catch (e) {
+    if (mine === session) clear(e.status === 404 ? "This key has no versions." : e.message);
+  }
+}
+
+function rowOf(mine, version) {
+  const isValue = version.op === "put";
+  const button = make("button", { type: "button", class: "quiet", "aria-pressed": "false", disabled: isValue ? undefined : "" }, count(version.revision));
+  const row = make("tr", {},
+    make("td", {}, button),
+    make("td", {}, new Date(version.time).toLocaleString("en-GB")),
+    make("td", { class: "author" }, version.author ?? "–"),
+    make("td", {}, version.verified ? "yes" : "no"),
+    make("td", {}, isValue ? size(version.size) + (version.revision === mine.entry.revision ? ", current" : "") : changes[version.op]));
+  if (isValue) row.onclick = () => select(mine, version, row);
+  return row;
+}
+
+async function valueOf(key, version) {
+  if ("value" in version || "base64" in version) return fromJSON(version);
+  return new Uint8Array(await (await ask(path(key) + "?rev=" + version.revision)).arrayBuffer()); // too large for the list
+}
+
+async function select(mine, version, row) {
+  mine.selected = version;
+  for (const button of $("versions-list").querySelectorAll("button")) button.setAttribute("aria-pressed", row.contains(button));
+  clear("Loading…");
+  const outdated = () => mine !== session || mine.selected !== version;
+  try {
+    const bytes = await valueOf(mine.entry.key, version);
+    if (outdated()) return;
+    mine.target = { revision: version.revision, bytes };
+    compare(mine.entry, mine.target);
+  } catch (e) {
+    if (!outdated()) clear(e.message);
+  }
+}
+
+function compare(entry, target) {
+  const name = "revision " + count(target.revision);
+  if (entry.revision && !entry.ttl && same(entry.bytes, target.bytes)) { clear(`The value of ${name} is the current one.`); return; }
+  const before = textOf(entry.bytes), after = textOf(target.bytes);
+  if (typeof before === "string" && typeof after === "string") {
+    const lines = diff(before, after);
+    clear(`Reverting to ${name} makes these changes${lines.length > maxLines ? ` (the first ${count(maxLines)} lines)` : ""}:`);
+    $("versions-diff").append(...lines.slice(0, maxLines).map(([sign, line]) => make({ "-": "del", "+": "ins" }[sign] ?? "span", {}, sign + line + "\n")));
+  } else {
+    clear(`Reverting to ${name} replaces ${size(entry.bytes.length)} with ${size(target.bytes.length)}. Binary values have no diff.`);
+  }
+  $("revert").disabled = false;
+}
+
+function end(result) {
+  session?.done(result);
+  session = null;
+  $("versions").close();
+}
+
+$("revert").onclick = () => end(session.target);
+$("versions-close").onclick = () => end(null);
+// The browser sends this event some time after the dialog has closed. By then it may be open again.
+$("versions").onclose = () => { if (!$("versions").open) end(null); };
