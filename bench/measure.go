@@ -19,6 +19,7 @@ var measures = []*measure{
 	watcherMemory,
 	putsEmbedded,
 	putOverhead,
+	historyCost,
 	peersThree,
 	peersOne,
 	startSnapshot,
