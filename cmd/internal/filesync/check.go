@@ -59,6 +59,7 @@ type checker struct {
 	timeout        time.Duration
 	stdout, stderr io.Writer
 	recheckAt      time.Time // until then, the last rejected update is not checked again
+	rejection      error     // why it was rejected
 }
 
 // newChecker returns nil without --check.
@@ -72,7 +73,7 @@ func (f *syncFlags) newChecker(stdout, stderr io.Writer) (*checker, error) {
 	c := &checker{command: f.CheckCommand, timeout: cmp.Or(f.CommandTimeout, checkTimeout), stdout: stdout, stderr: stderr}
 	if !f.Once {
 		// At boot the server starts together with sync, and must not find files in place that are known to be broken.
-		c.recheckAt = time.Now().Add(recheckDelay)
+		c.recheckAt, c.rejection = time.Now().Add(recheckDelay), rejectedError{errors.New("the check rejected the same files earlier")}
 	}
 	return c, nil
 }
@@ -90,7 +91,7 @@ func (c *checker) apply(ctx context.Context, dir *atomicfile.Dir, u update) erro
 	}
 	mark := atomicfile.File{Name: sideName(rejectedMark, u.file), Data: c.digest(u), Mode: 0o600}
 	if time.Now().Before(c.recheckAt) && dir.Contains(mark) {
-		return rejectedError{errors.New("the check rejected the same files earlier")}
+		return c.rejection
 	}
 	var err error
 	if !strings.Contains(c.command, pathPlaceholder) {
@@ -100,7 +101,7 @@ func (c *checker) apply(ctx context.Context, dir *atomicfile.Dir, u update) erro
 	}
 	// The mark only saves a check, so failing to update it is harmless.
 	if isRejected(err) {
-		c.recheckAt = time.Now().Add(recheckDelay)
+		c.recheckAt, c.rejection = time.Now().Add(recheckDelay), err
 		dir.Replace(ctx, []atomicfile.File{mark})
 	} else if err == nil {
 		dir.Remove(mark.Name)
@@ -237,6 +238,8 @@ func suspects(good, rejected *fanout.State) string {
 		}
 	}
 	switch {
+	case len(names) == 0 && rejected.Len() == 0:
+		return "there are no keys"
 	case len(names) == 0:
 		return "no key has changed"
 	case len(names) > shown:

@@ -58,7 +58,7 @@ type plannedChange struct {
 	Old       *string `json:"old,omitempty"`
 	OldBase64 []byte  `json:"old_base64,omitempty"`
 	Value     *string `json:"value,omitempty"`
-	Base64    []byte  `json:"base64,omitempty"`
+	Base64    []byte  `json:"value_base64,omitempty"`
 	TTL       string  `json:"ttl,omitempty"`
 }
 
