@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
 // If sync is killed during a check, its next start restores the last good file, even without a node.
@@ -17,11 +18,11 @@ func TestSyncRecoversFromACrashDuringACheck(t *testing.T) {
 	set(t, url, "unchecked")
 	clitest.WriteFile(t, filepath.Join(dir, "k.env"), "K=good\n")
 	p := startSelf(t, dir, nil, "sync", "k", "k.env", "--server", url, "--check", "cp k.env seen; exec sleep 1000")
-	until(t, "the check reads the new file", wrote(dir, "seen", "K=unchecked"))
+	wait.Eventually(t, "the check reads the new file", wrote(dir, "seen", "K=unchecked"))
 	p.Process.Kill()
 	p.Wait()
 	startSelf(t, dir, nil, "sync", "k", "k.env", "--server", url, "--kv-root", "unserved")
-	until(t, "the good file is back", wrote(dir, "k.env", "K=good"))
+	wait.Eventually(t, "the good file is back", wrote(dir, "k.env", "K=good"))
 }
 
 func TestSyncReportsSIGHUP(t *testing.T) {
@@ -29,7 +30,7 @@ func TestSyncReportsSIGHUP(t *testing.T) {
 	url, dir, stderr := startNode(t), t.TempDir(), new(clitest.Buffer)
 	set(t, url, "first")
 	p := &runner{startSelf(t, dir, func(c *exec.Cmd) { c.Stderr = stderr }, "sync", "k", "k.env", "--server", url), t, dir}
-	until(t, "the file exists", wrote(dir, "k.env", "K=first"))
+	wait.Eventually(t, "the file exists", wrote(dir, "k.env", "K=first"))
 	p.send(syscall.SIGHUP)
 	if p.exits(0); !strings.Contains(stderr.String(), "exiting on SIGHUP") {
 		t.Errorf("sync printed: %s", stderr)
