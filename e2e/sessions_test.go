@@ -24,7 +24,7 @@ var (
 	// elsewhere are other tests, with what they type: a page and the beginning of a command. Some need containers,
 	// which have other build tags.
 	elsewhere = map[string]string{
-		"TestNginx":                 `docs/recipes.md: (watchcast node$|watchcast sync 'nginx|watchcast put nginx|curl localhost:8081$)`,
+		"TestNginx":                 `docs/recipes.md: (watchcast node$|watchcast sync 'nginx|watchcast (put|history|revert) nginx|curl localhost:8081$)`,
 		"TestUsers":                 `docs/security.md: (watchcast node --nats-config|nats -s tls:)`,
 		"TestTokens":                `docs/security.md: (sh -c .*openssl rand .* > http.token|watchcast node --http |curl --cacert)`,
 		"TestOwnBrokers":            `docs/external-nats.md: (export WATCHCAST_NATS_|watchcast node --nats-tlsca|nats --user history .* stream add)`,
@@ -132,8 +132,11 @@ func typeSessions(t *testing.T, sessions []string) {
 			}
 			if !endless.MatchString(command) {
 				want := 0
-				if strings.HasPrefix(printed, "watchcast put: conflict") {
+				switch {
+				case strings.HasPrefix(printed, "watchcast put: conflict"), strings.Contains(printed, "changed since revision"):
 					want = 4
+				case strings.HasPrefix(printed, "watchcast sync: rejected"):
+					want = 1
 				}
 				if code := p.exit(); code != want {
 					t.Errorf("%s: exit code %d, want %d", command, code, want)
