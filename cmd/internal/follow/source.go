@@ -175,12 +175,18 @@ func (k *Source) begin(ctx context.Context) (_ *mirror, err error) {
 	if m.Mirror, err = k.session.Mirror(ctx, k.Pattern); err != nil {
 		return nil, err
 	}
-	if k.accepts != nil {
-		if err := k.accepts(m.State(), *m.cluster.Load()); err != nil {
-			m.Close()
-			return nil, err
-		}
+	// The mirror may move on to another cluster at any time, so only the state that was checked here may be used.
+	s := m.state()
+	if s == nil {
+		err = errors.New("another cluster replied while the keys were loading")
+	} else if k.accepts != nil {
+		err = k.accepts(s, *m.cluster.Load())
 	}
+	if err != nil {
+		m.Close()
+		return nil, err
+	}
+	k.keys.CompareAndSwap(nil, s) // later mirrors replace the keys together with a notification
 	return m, nil
 }
 
@@ -188,7 +194,6 @@ func (k *Source) begin(ctx context.Context) (_ *mirror, err error) {
 func (k *Source) follow(ctx context.Context, m *mirror, quiet, splay time.Duration) {
 	ctx, k.cancel = context.WithCancel(ctx)
 	k.mirror.Store(m)
-	k.keys.Store(m.State())
 	changed := make(chan struct{}, 1)
 	k.wg.Go(func() {
 		settle(ctx, changed, quiet, splayed(ctx, splay, func() {

@@ -1,0 +1,123 @@
+package follow
+
+import (
+	"io"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"github.com/watchcast/watchcast/cmd/internal/clitest"
+	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/testing/faultnet"
+	"github.com/watchcast/watchcast/internal/testing/freeport"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/nodetest"
+)
+
+// swappable is a node with the key app.ours, which can be replaced at the same address by a node of another cluster.
+type swappable struct {
+	*node.Node
+	t       *testing.T
+	address string
+}
+
+func startSwappable(t *testing.T) *swappable {
+	s := &swappable{t: t, address: freeport.Address(t)}
+	s.start()
+	clitest.Put(t, s.Node, "app.ours", "1")
+	return s
+}
+
+func (s *swappable) start() {
+	s.Node = nodetest.Start(s.t, func(c *node.Config) { c.NATS = s.address })
+}
+
+func (s *swappable) swap() {
+	if err := s.Close(); err != nil {
+		s.t.Fatal(err)
+	}
+	s.start()
+}
+
+// flagsFor returns the flags for following the keys at url without delay.
+func flagsFor(t *testing.T, url string) *Flags {
+	f := new(Flags)
+	if _, done := connect.ParseFlags(f, "test", "", "", []string{"--server", url, "--settle=0"}, io.Discard, t.Output()); done {
+		t.Fatal("the flags were rejected")
+	}
+	return f
+}
+
+// TestClusterChangesDuringStartup: if another cluster replies between the check of the initial keys and their first use, the
+// source still starts with the keys that were checked.
+func TestClusterChangesDuringStartup(t *testing.T) {
+	t.Parallel()
+	n := startSwappable(t)
+	f := flagsFor(t, n.NATSURL())
+	k := &Source{Pattern: "app.>", accepts: acceptOnce(), reporter: connect.NewReporter("test", io.Discard), Changed: make(chan struct{}, 1)}
+	m, err := f.try(t.Context(), k)
+	if err != nil {
+		t.Fatal(err)
+	}
+	n.swap()
+	clitest.Put(t, n.Node, "app.theirs", "1")
+	wait.Eventually(t, "the mirror has the other cluster's key", func() bool { _, ok := m.Get("app.theirs"); return ok })
+	k.follow(t.Context(), m, 0, 0)
+	defer k.Close()
+	if _, ok := k.State().Get("app.theirs"); ok {
+		t.Error("the source starts with a key of the other cluster")
+	}
+}
+
+// TestEventsOfAnotherClusterAreNotShown: events carry no cluster ID. After a reconnect they may arrive before any reply or
+// beacon that would reveal another cluster, and must not reach the keys.
+func TestEventsOfAnotherClusterAreNotShown(t *testing.T) {
+	t.Parallel()
+	n := startSwappable(t)
+	var onlyEvents atomic.Bool
+	var events atomic.Int32
+	link := faultnet.NewLossyLink(t, n.address, func(subject string) bool {
+		if subject == "watch.app.theirs" {
+			events.Add(1)
+			return false
+		}
+		return onlyEvents.Load()
+	})
+	stderr := new(clitest.Buffer)
+	k, err := flagsFor(t, link.URL()).Open(t.Context(), "app.>", acceptOnce(), connect.NewReporter("test", stderr))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer k.Close()
+	onlyEvents.Store(true)
+	n.swap()
+	// Each put creates the key, so that no event refers to a change that was missed.
+	wait.Eventually(t, "events of the other cluster arrive", func() bool {
+		clitest.Put(t, n.Node, "app.theirs", "1")
+		if events.Load() > 20 {
+			return true
+		}
+		clitest.Delete(t, n.Node, "app.theirs")
+		return false
+	})
+	onlyEvents.Store(false)
+	wait.Eventually(t, "the other cluster is rejected", func() bool { return strings.Contains(stderr.String(), "wrong cluster") })
+	if _, ok := k.State().Get("app.theirs"); ok {
+		t.Error("the source has a key of the other cluster")
+	}
+}
+
+// acceptOnce returns a check that accepts only the first cluster.
+func acceptOnce() func(*fanout.State, string) error {
+	var once sync.Once
+	var first string
+	return func(_ *fanout.State, cluster string) error {
+		if once.Do(func() { first = cluster }); cluster != first {
+			return KeptErrorf("wrong cluster")
+		}
+		return nil
+	}
+}
