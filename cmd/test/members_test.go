@@ -102,7 +102,7 @@ func TestAddRemovedWhileStopped(t *testing.T) {
 		}
 	}
 	second := clitest.StartProcess(t, nil, args...)
-	second.AwaitReady()
+	second.AwaitStderr("msg=joined") // with an empty log it would join again after the restart
 	stop(second)
 	clitest.MustRun(t, nil, cli.OK, "remove", "n2", "--http", addr)
 	second = clitest.StartProcess(t, nil, args...)

@@ -104,10 +104,13 @@ func TestEventsOfAnotherClusterAreNotShown(t *testing.T) {
 		return false
 	})
 	onlyEvents.Store(false)
-	wait.Eventually(t, "the other cluster is rejected", func() bool { return strings.Contains(stderr.String(), "wrong cluster") })
-	if _, ok := k.State().Get("app.theirs"); ok {
-		t.Error("the source has a key of the other cluster")
-	}
+	wait.Eventually(t, "the other cluster is rejected", func() bool {
+		rejected := strings.Contains(stderr.String(), "wrong cluster")
+		if _, ok := k.State().Get("app.theirs"); ok {
+			t.Fatal("the source has a key of the other cluster")
+		}
+		return rejected
+	})
 }
 
 // acceptOnce returns a check that accepts only the first cluster.

@@ -16,7 +16,7 @@ func TestMembersAtRemovedNode(t *testing.T) {
 	first := clitest.StartProcess(t, nil, clitest.MemberArgs(t, "n1")...)
 	first.AwaitReady()
 	second := clitest.StartProcess(t, nil, clitest.MemberArgs(t, "n2", "--join", "http://"+first.HTTPAddr(), "--nonvoter")...)
-	second.AwaitReady()
+	second.AwaitStderr("msg=joined")
 	clitest.MustRun(t, nil, cli.OK, "leave", "--http", second.HTTPAddr())
 	out, said := clitest.MustRun(t, nil, cli.Failed, "members", "--http", second.HTTPAddr())
 	want := "node members: the node at " + second.HTTPAddr() + " was removed from its cluster, so it does not know " +
