@@ -46,11 +46,11 @@ func TestDrill(t *testing.T) {
 
 	c.secrets(founders, "the first secret of the drill", "another secret of the drill")
 	for _, id := range founders {
-		c.awaitLog(id, `the cluster secrets have changed.* secrets=2`)
+		c.awaitLog(id, `reloaded the cluster secrets.* secrets=2`)
 	}
 	c.secrets(founders, "another secret of the drill")
 	for _, id := range founders {
-		c.awaitLog(id, `the cluster secrets have changed.* secrets=1`)
+		c.awaitLog(id, `reloaded the cluster secrets.* secrets=1`)
 	}
 	did("changed the secret")
 

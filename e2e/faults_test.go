@@ -55,9 +55,9 @@ func TestDeletedPrefix(t *testing.T) {
 		return p
 	}
 	typed(`watchcast put app.size 7`)
-	n.waitFor(`made a backup.*keys=1`)
+	n.waitFor(`took a backup.*keys=1`)
 	typed(`watchcast put app.color blue`)
-	made := n.waitFor(`made a backup.*(T\d\d-\d\d-\d\dZ).*keys=2`)[1]
+	made := n.waitFor(`took a backup.*(T\d\d-\d\d-\d\dZ).*keys=2`)[1]
 	typed(`watchcast delete --all 'app.>'`)
 	typed(`watchcast put app.size 9`)
 	for _, step := range prompt.Split(sessionWith(t, page, "restore --only"), -1)[1:] {

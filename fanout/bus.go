@@ -42,7 +42,7 @@ type BusOptions struct {
 // NewBus returns an empty, running bus. The error wraps [ErrBadOption].
 func NewBus(o BusOptions) (*Bus, error) {
 	if o.Registry.Snapshot != nil {
-		return nil, badOption("BusOptions.Registry.Snapshot", "is set, but a Bus provides its own snapshots; leave it out")
+		return nil, badOption("BusOptions.Registry.Snapshot", "is set, but a Bus provides its own snapshots; leave it unset")
 	}
 	b := &Bus{ended: make(chan struct{})}
 	o.Registry.Snapshot = b.state
@@ -90,7 +90,7 @@ func (b *Bus) Put(key string, value []byte) (revision uint64, err error) {
 // error wraps [ErrBadKey], [ErrBadOption] or [ErrClosed], and nothing is changed then.
 func (b *Bus) PutAll(values map[string][]byte) (revision uint64, err error) {
 	if len(values) == 0 {
-		return 0, badOption("PutAll", "gets no keys; give one or more")
+		return 0, badOption("PutAll", "has no keys; pass at least one")
 	}
 	keys := slices.Sorted(maps.Keys(values))
 	for _, key := range keys {
@@ -179,7 +179,7 @@ func (b *Bus) check(key string) error {
 	return CheckKey(key)
 }
 
-var errZeroBus = fmt.Errorf("%w: the Bus is a zero value; make it with NewBus", ErrBadOption)
+var errZeroBus = fmt.Errorf("%w: the Bus is a zero value; create it with NewBus", ErrBadOption)
 
 // Get returns a copy of the last [Put] event of key, with its value and revision. If the key does
 // not exist, the error wraps [ErrNotFound].

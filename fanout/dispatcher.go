@@ -51,14 +51,14 @@ func NewDispatcher(ring *Ring, registry *Registry, o DispatcherOptions) (*Dispat
 		return nil, err
 	}
 	if o.After > 0 && ring.hasFront.Load() {
-		return nil, badOption("DispatcherOptions.After", "is %d, but the revisions of a Front start from 1 in each process; leave it out", o.After)
+		return nil, badOption("DispatcherOptions.After", "is %d, but the revisions of a Front start from 1 in each process; leave it unset", o.After)
 	}
 	d := &Dispatcher{ring: ring, registry: registry, options: o, cursor: ring.Cursor(o.After), keys: grouping{hash: registry.keys.hash, mayHave: registry.keys.mayHave}}
 	d.feed = &feed{ring: ring, after: o.After, dispatcher: d}
 	d.cursor.skipWakeup = d.feed.skipWakeup
 	if !registry.feed.CompareAndSwap(nil, d.feed) {
 		d.cursor.Close()
-		return nil, fmt.Errorf("%w: the registry already has a dispatcher; make another registry", ErrBadOption)
+		return nil, fmt.Errorf("%w: the registry already has a dispatcher; create another registry", ErrBadOption)
 	}
 	d.likelyAwaited = d.predictor.waits
 	d.cursor.spin = o.Spin
@@ -76,7 +76,7 @@ func (d *Dispatcher) Run(ctx context.Context) error {
 		return fmt.Errorf("%w: the context is nil", ErrBadOption)
 	}
 	if d.registry == nil {
-		return fmt.Errorf("%w: the Dispatcher is a zero value; make it with NewDispatcher", ErrBadOption)
+		return fmt.Errorf("%w: the Dispatcher is a zero value; create it with NewDispatcher", ErrBadOption)
 	}
 	if !d.started.CompareAndSwap(false, true) {
 		return fmt.Errorf("%w: Run may be called only once", ErrClosed)

@@ -212,7 +212,7 @@ func ExampleWithPolicy_cancel() {
 	// Output:
 	// 1 app.color=0
 	// 2 app.color=1
-	// fanout: lagged: events from revision 3 on were lost; read the state and watch again
+	// fanout: lagged: events starting at revision 3 were lost; read the state and watch again
 }
 
 // A watcher that was away continues where it was.

@@ -45,11 +45,11 @@ func NewFront(ring *Ring) (*Front, error) {
 	case ring == nil:
 		return nil, fmt.Errorf("%w: a front needs a ring", ErrBadOption)
 	case ring.next > 0:
-		return nil, fmt.Errorf("%w: the ring already has events; give the front a new ring", ErrBadOption)
+		return nil, fmt.Errorf("%w: the ring already has events; use a new ring for the front", ErrBadOption)
 	case ring.replicated.Load():
-		return nil, fmt.Errorf("%w: the ring already has a producer, which called Ring.Replicated; give the front a new ring", ErrBadOption)
+		return nil, fmt.Errorf("%w: the ring already has a producer, which called Ring.Replicated; use a new ring for the front", ErrBadOption)
 	case ring.highestStart() > 0:
-		return nil, fmt.Errorf("%w: a reader of the ring begins above revision %d (DispatcherOptions.After or Ring.Cursor), but the revisions of a Front start from 1 in each process; give 0", ErrBadOption, ring.highestStart())
+		return nil, fmt.Errorf("%w: a reader of the ring starts after revision %d (DispatcherOptions.After or Ring.Cursor), but the revisions of a Front start from 1 in each process; use 0", ErrBadOption, ring.highestStart())
 	case !ring.hasFront.CompareAndSwap(false, true):
 		return nil, fmt.Errorf("%w: the ring already has a front; use that one, with another producer", ErrBadOption)
 	}

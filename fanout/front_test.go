@@ -90,7 +90,7 @@ func TestNewFrontRefuses(t *testing.T) {
 	late := &harness{ring: newTestRing(t, 4), registry: newTestRegistry(t, RegistryOptions{})}
 	late.newDispatcher(t, DispatcherOptions{After: 7})
 	_, err = NewFront(late.ring)
-	wantBadOption(t, err, "DispatcherOptions.After", "above revision 7")
+	wantBadOption(t, err, "DispatcherOptions.After", "starts after revision 7")
 }
 
 func TestFrontNumbersItsProducers(t *testing.T) {
@@ -115,15 +115,15 @@ func TestFrontRefusesThePast(t *testing.T) {
 	p := newTestProducer(t, newTestFront(t, h.ring))
 	p.put(7)
 	_, err := h.registry.Watch(t.Context(), ">", FromRevision(1))
-	wantBadOption(t, err, "FromRevision", "Front", "leave it out")
+	wantBadOption(t, err, "FromRevision", "Front", "leave it unset")
 	_, err = h.registry.WatchKey(t.Context(), "k", WithInitial())
-	wantBadOption(t, err, "WithInitial", "Front", "leave it out")
+	wantBadOption(t, err, "WithInitial", "Front", "leave it unset")
 	h.wantLen(t, 0)
 	if w := h.watch(t, ">"); w.Start() != 1 {
 		t.Errorf("Start is %d, want 1", w.Start())
 	}
 	_, err = NewDispatcher(h.ring, newTestRegistry(t, RegistryOptions{}), DispatcherOptions{After: 1})
-	wantBadOption(t, err, "After", "Front", "leave it out")
+	wantBadOption(t, err, "After", "Front", "leave it unset")
 }
 
 // TestFrontWatched: events reach watchers with the revisions of the front.

@@ -40,7 +40,7 @@ const everyKey = ">"
 func (x *patternIndex) add(w *watcher) {
 	if w.filter != everyKey {
 		if err := x.matcher.Insert(w.filter, w); err != nil {
-			panic(fmt.Sprintf("fanout: bug: the matcher refuses the valid pattern %q: %v", w.filter, err))
+			panic(fmt.Sprintf("fanout: bug: the matcher rejects the valid pattern %q: %v", w.filter, err))
 		}
 		x.count.Add(1)
 		return

@@ -16,9 +16,9 @@ const MaxKeyBytes = 1024
 func CheckKey(key string) error {
 	switch {
 	case key == "":
-		return fmt.Errorf("%w: it is empty; give a key of 1 to %d bytes", ErrBadKey, MaxKeyBytes)
+		return fmt.Errorf("%w: it is empty; use a key of 1 to %d bytes", ErrBadKey, MaxKeyBytes)
 	case len(key) > MaxKeyBytes:
-		return fmt.Errorf("%w: it has %d bytes; the limit is %d", ErrKeyTooLong, len(key), MaxKeyBytes)
+		return fmt.Errorf("%w: it is %d bytes; the limit is %d", ErrKeyTooLong, len(key), MaxKeyBytes)
 	}
 	return nil
 }

@@ -45,7 +45,7 @@ func (o *RegistryOptions) check() error {
 	case o.MaxWatchers == 0:
 		o.MaxWatchers = DefaultMaxWatchers
 	case o.MaxWatchers < 0:
-		return badOption("RegistryOptions.MaxWatchers", "is %d; give a positive number, or 0 for %d", o.MaxWatchers, DefaultMaxWatchers)
+		return badOption("RegistryOptions.MaxWatchers", "is %d; use a positive number, or 0 for %d", o.MaxWatchers, DefaultMaxWatchers)
 	}
 	if o.Buffer == 0 {
 		o.Buffer = usualBuffer
@@ -55,7 +55,7 @@ func (o *RegistryOptions) check() error {
 
 func checkBuffer(name string, n int) error {
 	if n < 1 || n > MaxBuffer {
-		return badOption(name, "is %d; give 1 to %d events", n, MaxBuffer)
+		return badOption(name, "is %d; use 1 to %d events", n, MaxBuffer)
 	}
 	return nil
 }
@@ -77,13 +77,13 @@ type watchOptions struct {
 // check refuses conflicting options and sets defaults.
 func (o *watchOptions) check(buffer int) error {
 	if o.policy == Conflate && o.buffer != 0 {
-		return fmt.Errorf("%w: WithBuffer conflicts with WithPolicy(Conflate), which holds one change for each key; leave one out", ErrBadOption)
+		return fmt.Errorf("%w: WithBuffer conflicts with WithPolicy(Conflate), which holds one change per key; use only one of them", ErrBadOption)
 	}
 	if o.policy == Conflate && o.bufferBytes != 0 {
-		return fmt.Errorf("%w: WithBufferBytes conflicts with WithPolicy(Conflate), which holds one change for each key; leave one out", ErrBadOption)
+		return fmt.Errorf("%w: WithBufferBytes conflicts with WithPolicy(Conflate), which holds one change per key; use only one of them", ErrBadOption)
 	}
 	if o.initial && o.resume {
-		return fmt.Errorf("%w: FromRevision (history) conflicts with WithInitial (present state); leave one out", ErrBadOption)
+		return fmt.Errorf("%w: FromRevision (history) conflicts with WithInitial (current state); use only one of them", ErrBadOption)
 	}
 	if o.buffer == 0 {
 		o.buffer = buffer
@@ -126,7 +126,7 @@ func WithBufferBytes(bytes int64) WatchOption {
 	return func(o *watchOptions) error {
 		o.bufferBytes = bytes
 		if bytes < MinBufferBytes || bytes > MaxBufferBytes {
-			return badOption("WithBufferBytes", "is %d; give %d to %d bytes", bytes, MinBufferBytes, int64(MaxBufferBytes))
+			return badOption("WithBufferBytes", "is %d; use %d to %d bytes", bytes, MinBufferBytes, int64(MaxBufferBytes))
 		}
 		return nil
 	}
@@ -136,7 +136,7 @@ func WithBufferBytes(bytes int64) WatchOption {
 func WithPolicy(p Policy) WatchOption {
 	return func(o *watchOptions) error {
 		if p > Cancel {
-			return fmt.Errorf("%w: WithPolicy is %v; give DropNewest, DropOldest, Conflate or Cancel", ErrBadOption, p)
+			return fmt.Errorf("%w: WithPolicy is %v; use DropNewest, DropOldest, Conflate or Cancel", ErrBadOption, p)
 		}
 		o.policy = p
 		return nil
@@ -188,12 +188,12 @@ func WithInitial() WatchOption {
 func WithOps(ops ...Op) WatchOption {
 	return func(o *watchOptions) error {
 		if len(ops) == 0 {
-			return fmt.Errorf("%w: WithOps is empty; give one or more of Put, Delete, Expire", ErrBadOption)
+			return fmt.Errorf("%w: WithOps is empty; use one or more of Put, Delete, Expire", ErrBadOption)
 		}
 		o.ops = 0
 		for _, op := range ops {
 			if op < Put || op > Expire {
-				return fmt.Errorf("%w: WithOps has %v; give one or more of Put, Delete, Expire", ErrBadOption, op)
+				return fmt.Errorf("%w: WithOps contains %v; use one or more of Put, Delete, Expire", ErrBadOption, op)
 			}
 			o.ops |= 1 << op
 		}
@@ -287,13 +287,13 @@ func (o *DispatcherOptions) check() error {
 	case o.Spin == 0:
 		o.Spin = DefaultSpin
 	case o.Spin > MaxSpin:
-		return badOption("DispatcherOptions.Spin", "is %v; give at most %v", o.Spin, MaxSpin)
+		return badOption("DispatcherOptions.Spin", "is %v; use at most %v", o.Spin, MaxSpin)
 	}
 	switch {
 	case o.ProgressInterval == 0:
 		o.ProgressInterval = DefaultProgressInterval
 	case o.ProgressInterval < MinProgressInterval:
-		return badOption("DispatcherOptions.ProgressInterval", "is %v; give %v or more, or 0 for %v", o.ProgressInterval, MinProgressInterval, DefaultProgressInterval)
+		return badOption("DispatcherOptions.ProgressInterval", "is %v; use %v or more, or 0 for %v", o.ProgressInterval, MinProgressInterval, DefaultProgressInterval)
 	}
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)

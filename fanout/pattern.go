@@ -20,16 +20,16 @@ const maxPatternBytes = 3 * MaxKeyBytes
 func CheckPattern(pattern string) error {
 	pattern = PlainBlanks(pattern)
 	if pattern == "" {
-		return fmt.Errorf("%w: it is empty; write > for every key", ErrBadPattern)
+		return fmt.Errorf("%w: it is empty; use > to match every key", ErrBadPattern)
 	}
 	if len(pattern) > maxPatternBytes {
-		return fmt.Errorf("%w: it has %d bytes; the limit is %d", ErrBadPattern, len(pattern), maxPatternBytes)
+		return fmt.Errorf("%w: it is %d bytes; the limit is %d", ErrBadPattern, len(pattern), maxPatternBytes)
 	}
 	if literal(pattern) {
 		if _, err := ParseSubjectForm(pattern); err != nil {
 			text := strings.TrimPrefix(err.Error(), ErrBadKey.Error()+": ")
 			if CheckPattern(pattern+">") == nil { // it ends with a dot
-				text += fmt.Sprintf(", or %q for all keys below", pattern+">")
+				text += fmt.Sprintf(", or %q for all keys under that prefix", pattern+">")
 			}
 			return fmt.Errorf("%w: %s", ErrBadPattern, text)
 		}
@@ -56,7 +56,7 @@ func CheckPattern(pattern string) error {
 		}
 	}
 	if shortest := shortestMatch(pattern); shortest > MaxKeyBytes {
-		return fmt.Errorf("%w: no key can match it: a match has at least %d bytes, and the limit is %d", ErrBadPattern, shortest, MaxKeyBytes)
+		return fmt.Errorf("%w: no key can match it: a match is at least %d bytes, and the limit is %d", ErrBadPattern, shortest, MaxKeyBytes)
 	}
 	return nil
 }

@@ -60,7 +60,7 @@ func newPatternFilter(pattern string) Filter {
 	}
 	f.matcher = gsl.NewSimpleSublist()
 	if err := f.matcher.Insert(pattern, struct{}{}); err != nil {
-		panic(fmt.Sprintf("fanout: bug: the matcher refuses the valid pattern %q: %v", pattern, err))
+		panic(fmt.Sprintf("fanout: bug: the matcher rejects the valid pattern %q: %v", pattern, err))
 	}
 	return f
 }
@@ -94,7 +94,7 @@ func UnionFilter(patterns ...string) (Filter, error) {
 	}
 	switch len(all.several.filters) {
 	case 0:
-		return Filter{}, fmt.Errorf("%w: there is no pattern", ErrBadPattern)
+		return Filter{}, fmt.Errorf("%w: no pattern was given", ErrBadPattern)
 	case 1:
 		return all.several.filters[0], nil
 	}
@@ -107,7 +107,7 @@ func (s *several) add(f Filter, matcher keyMatcher) {
 		subject = SubjectForm(f.text)
 	}
 	if err := matcher.Insert(subject, struct{}{}); err != nil {
-		panic(fmt.Sprintf("fanout: bug: the matcher refuses the valid pattern %q: %v", subject, err))
+		panic(fmt.Sprintf("fanout: bug: the matcher rejects the valid pattern %q: %v", subject, err))
 	}
 	if len(s.filters) == 0 {
 		s.prefix = prefix

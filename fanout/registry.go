@@ -127,7 +127,7 @@ func (r *Registry) register(ctx context.Context, w *watcher, opts []WatchOption)
 	r.closeMu.RLock()
 	defer r.closeMu.RUnlock()
 	if r.closed {
-		return nil, fmt.Errorf("%w: the dispatcher has ended", ErrClosed)
+		return nil, fmt.Errorf("%w: the dispatcher has stopped", ErrClosed)
 	}
 	if !r.admit() {
 		return nil, fmt.Errorf("%w: the limit is %d; raise RegistryOptions.MaxWatchers or stop some watchers", ErrTooManyWatchers, r.options.MaxWatchers)
@@ -157,7 +157,7 @@ func (r *Registry) register(ctx context.Context, w *watcher, opts []WatchOption)
 	return handle, nil
 }
 
-var errZeroRegistry = fmt.Errorf("%w: the Registry is a zero value; make it with NewRegistry", ErrBadOption)
+var errZeroRegistry = fmt.Errorf("%w: the Registry is a zero value; create it with NewRegistry", ErrBadOption)
 
 // admit adds one to count, unless MaxWatchers is reached.
 func (r *Registry) admit() bool {
@@ -199,7 +199,7 @@ func (w *watcher) prepareReplay(r *Registry, o *watchOptions) error {
 		return fmt.Errorf("%w: FromRevision and WithInitial need a dispatcher; call NewDispatcher before Watch", ErrBadOption)
 	}
 	if f.ring.hasFront.Load() {
-		return fmt.Errorf("%w: %s does not work with a Front, whose revisions start from 1 in each process; leave it out, and read the state after Watch has returned", ErrBadOption, o.startOption())
+		return fmt.Errorf("%w: %s does not work with a Front, whose revisions start from 1 in each process; omit it and read the state after Watch has returned", ErrBadOption, o.startOption())
 	}
 	c := &replay{filter: w.asFilter(), buf: make([]*Event, 0, replayBatch)}
 	if o.resume {

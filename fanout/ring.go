@@ -144,13 +144,13 @@ func NewRing(o RingOptions) (*Ring, error) {
 	case o.Slots == 0:
 		o.Slots = DefaultSlots
 	case o.Slots < 0 || o.Slots > MaxSlots:
-		return nil, badOption("RingOptions.Slots", "is %d; give 1 to %d, or 0 for %d", o.Slots, MaxSlots, DefaultSlots)
+		return nil, badOption("RingOptions.Slots", "is %d; use 1 to %d, or 0 for %d", o.Slots, MaxSlots, DefaultSlots)
 	}
 	switch {
 	case o.MaxBytes == 0:
 		o.MaxBytes = DefaultMaxBytes
 	case o.MaxBytes < 0:
-		return nil, badOption("RingOptions.MaxBytes", "is %d; give a positive number of bytes, or 0 for %d", o.MaxBytes, DefaultMaxBytes)
+		return nil, badOption("RingOptions.MaxBytes", "is %d; use a positive number of bytes, or 0 for %d", o.MaxBytes, DefaultMaxBytes)
 	}
 	r := new(Ring)
 	r.setUp(o)

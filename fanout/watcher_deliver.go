@@ -61,5 +61,5 @@ func (w *watcher) deliver(events []*Event, gaps *gaps) (l losses) {
 
 // laggedFrom returns the error with which the policy Cancel ends a watcher.
 func laggedFrom(from uint64) error {
-	return fmt.Errorf("%w: events from revision %d on were lost; read the state and watch again", ErrLagged, from)
+	return fmt.Errorf("%w: events starting at revision %d were lost; read the state and watch again", ErrLagged, from)
 }

@@ -51,7 +51,7 @@ func (o *RegistryOptions) snapshot(f Filter) (s Snapshot, err error) {
 
 // errGoroutineEnded ends a watcher if a function of its snapshot ends the goroutine in which it was
 // called, by [runtime.Goexit] or by FailNow of a test.
-var errGoroutineEnded = fmt.Errorf("%w: one of its functions ended the goroutine of the consumer (runtime.Goexit)", ErrSnapshot)
+var errGoroutineEnded = fmt.Errorf("%w: one of its functions terminated the consumer's goroutine (runtime.Goexit)", ErrSnapshot)
 
 // catchPanic calls a function of the owner and returns its panic as an error. It may run in a
 // goroutine that has nothing to do with the owner, such as that of Chan, of an ending context or of

@@ -60,7 +60,7 @@ func (s *store) begin(c *Command, l *raft.Log) error {
 		return nil
 	}
 	if c.Stamp.Term != l.Term {
-		return fmt.Errorf("%w: the stamp has term %d, the log entry term %d; propose the command again", ErrStaleStamp, c.Stamp.Term, l.Term)
+		return fmt.Errorf("%w: the stamp has term %d, but the log entry has term %d; propose the command again", ErrStaleStamp, c.Stamp.Term, l.Term)
 	}
 	s.time = max(s.time, c.Stamp.Time)
 	s.requests.expire(s.time)

@@ -234,7 +234,7 @@ func TestRefusedCommandsAreLoggedSparingly(t *testing.T) {
 		m.Apply(logOfData(2*i+1, []byte("garbage")))
 		m.Apply(logOf(2*i+2, del("missing"))) // is understood
 	}
-	if n := strings.Count(out.String(), "refused a command"); n != 7 { // 1, 2, 4, … 64
+	if n := strings.Count(out.String(), "rejected a command"); n != 7 { // 1, 2, 4, … 64
 		t.Errorf("%d lines for 100 refused commands:\n%s", n, out.String())
 	}
 }

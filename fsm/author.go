@@ -42,7 +42,7 @@ func (a Author) checkEncoding(seen fieldSet, first protowire.Number) error {
 	case a.Name == "" && seen&setOf(first, first+1) != 0:
 		return errors.New("its author has no name")
 	case len(a.Name) > authorname.MaxBytes:
-		return fmt.Errorf("its author has %d bytes; the limit is %d", len(a.Name), authorname.MaxBytes)
+		return fmt.Errorf("its author is %d bytes; the limit is %d", len(a.Name), authorname.MaxBytes)
 	}
 	return nil
 }

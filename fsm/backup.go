@@ -53,7 +53,7 @@ func readBackup(in io.Reader, keep limits) (*Backup, error) {
 // with a stamp would be refused.
 func checkTime(s *store) error {
 	if s.time > maxTime/2 {
-		return fmt.Errorf("%w: its cluster time is %d ns, close to the maximum, so commands would soon be refused", ErrCorruptSnapshot, s.time)
+		return fmt.Errorf("%w: its cluster time is %d ns, close to the maximum, so commands would soon be rejected", ErrCorruptSnapshot, s.time)
 	}
 	return nil
 }
@@ -114,7 +114,7 @@ func (b *Backup) MoveTo(cluster Cluster, revision uint64) error {
 	}
 	for e := range b.state.entries.all {
 		if limit := cluster.MaxValueBytes; len(e.Value) > limit {
-			return fmt.Errorf("%w: the value of key %q in the backup has %d bytes; the limit of this cluster is %d", ErrValueTooLarge, e.Key, len(e.Value), limit)
+			return fmt.Errorf("%w: the value of key %q in the backup is %d bytes; this cluster's limit is %d", ErrValueTooLarge, e.Key, len(e.Value), limit)
 		}
 	}
 	moved := *b.state

@@ -21,19 +21,19 @@ func (c Command) Check(cluster Cluster) error {
 // version, so replicas must not decide by it.
 func (c *Command) checkOperation(cluster Cluster) error {
 	if n := len(c.RequestID); n > MaxRequestIDBytes {
-		return fmt.Errorf("%w: it has %d bytes; give 1 to %d", ErrBadRequestID, n, MaxRequestIDBytes)
+		return fmt.Errorf("%w: it is %d bytes; use 1 to %d", ErrBadRequestID, n, MaxRequestIDBytes)
 	}
 	if c.Op == CommandBatch {
 		return c.checkBatch(cluster)
 	}
 	if c.Op == CommandCheck {
-		return fmt.Errorf("%w: a check belongs into a batch", ErrBadBatch)
+		return fmt.Errorf("%w: a check is allowed only in a batch", ErrBadBatch)
 	}
 	if err := c.checkPart(); err != nil {
 		return err
 	}
 	if limit := cluster.MaxValueBytes; len(c.Value) > limit {
-		return fmt.Errorf("%w: it has %d bytes; the limit of this cluster is %d", ErrValueTooLarge, len(c.Value), limit)
+		return fmt.Errorf("%w: it is %d bytes; this cluster's limit is %d", ErrValueTooLarge, len(c.Value), limit)
 	}
 	return nil
 }
@@ -44,7 +44,7 @@ func (c Command) checkPart() error {
 		return err
 	}
 	if c.TTL < 0 || c.TTL > MaxTTL {
-		return fmt.Errorf("%w: it is %v; give up to %v", ErrBadTTL, c.TTL, time.Duration(MaxTTL))
+		return fmt.Errorf("%w: it is %v; the maximum is %v", ErrBadTTL, c.TTL, time.Duration(MaxTTL))
 	}
 	if c.TTL != 0 && !c.Op.has(fieldTTL) {
 		return fmt.Errorf("%w: only a put or a renewal can have one", ErrBadTTL)
@@ -61,11 +61,11 @@ func (c Command) checkPart() error {
 func (c Command) checkBatch(cluster Cluster) error {
 	switch n := len(c.Batch); {
 	case n == 0 || n > MaxBatch:
-		return fmt.Errorf("%w: it has %d operations; give 1 to %d", ErrBadBatch, n, MaxBatch)
+		return fmt.Errorf("%w: it has %d operations; use 1 to %d", ErrBadBatch, n, MaxBatch)
 	case c.Purge:
 		return fmt.Errorf("%w: a batch as a whole cannot purge; set that on its deletes", ErrBadBatch)
 	case c.IfRevision != nil || c.TTL != 0:
-		return fmt.Errorf("%w: a batch as a whole has no condition or time to live; give them to its operations", ErrBadBatch)
+		return fmt.Errorf("%w: a batch cannot have a condition or TTL; set them on its operations", ErrBadBatch)
 	}
 	keys := make(map[string]struct{}, len(c.Batch))
 	bytes := 0
@@ -77,19 +77,19 @@ func (c Command) checkBatch(cluster Cluster) error {
 			return err
 		}
 		if part.RequestID != "" {
-			return fmt.Errorf("%w: the operation on key %q has a request id; give it to the batch", ErrBadBatch, part.Key)
+			return fmt.Errorf("%w: the operation on key %q has a request ID; set it on the batch", ErrBadBatch, part.Key)
 		}
 		if part.Author.Name != "" {
 			return fmt.Errorf("%w: the operation on key %q has an author; set it on the batch", ErrBadBatch, part.Key)
 		}
 		if _, twice := keys[part.Key]; twice {
-			return fmt.Errorf("%w: key %q occurs twice; give each key once", ErrBadBatch, part.Key)
+			return fmt.Errorf("%w: key %q occurs twice; each key may appear only once", ErrBadBatch, part.Key)
 		}
 		keys[part.Key] = struct{}{}
 		bytes += len(part.Value)
 	}
 	if limit := cluster.MaxValueBytes; bytes > limit {
-		return fmt.Errorf("%w: the values of the batch have %d bytes together; the limit of this cluster is %d", ErrValueTooLarge, bytes, limit)
+		return fmt.Errorf("%w: the values in the batch total %d bytes; this cluster's limit is %d", ErrValueTooLarge, bytes, limit)
 	}
 	return nil
 }

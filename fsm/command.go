@@ -56,9 +56,9 @@ type Cluster struct {
 func newCluster(id []byte, maxValueBytes uint64) (Cluster, error) {
 	switch {
 	case len(id) == 0 || len(id) > MaxClusterIDBytes:
-		return Cluster{}, fmt.Errorf("the cluster's id has %d bytes; give 1 to %d", len(id), MaxClusterIDBytes)
+		return Cluster{}, fmt.Errorf("the cluster ID is %d bytes; it must be 1 to %d", len(id), MaxClusterIDBytes)
 	case maxValueBytes == 0 || maxValueBytes > MaxValueLimit:
-		return Cluster{}, fmt.Errorf("the maximum length of a value is %d bytes; give 1 to %d", maxValueBytes, MaxValueLimit)
+		return Cluster{}, fmt.Errorf("the maximum value size is %d bytes; it must be 1 to %d", maxValueBytes, MaxValueLimit)
 	}
 	return Cluster{ID: string(id), MaxValueBytes: int(maxValueBytes)}, nil
 }
@@ -271,7 +271,7 @@ func (c *Command) parseVersion(data []byte) error {
 		return newerFormat("log entry", data[0], commandVersion, ErrBadCommand)
 	}
 	if data[0] != commandVersion {
-		return fmt.Errorf("its version is %d; this program knows %d", data[0], commandVersion)
+		return fmt.Errorf("its version is %d; this binary supports %d", data[0], commandVersion)
 	}
 	return c.parseMessage(data[1:])
 }

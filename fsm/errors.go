@@ -21,17 +21,17 @@ var (
 	// and fields that only single commands or only whole batches may have.
 	ErrBadBatch = errors.New("fsm: bad batch")
 	// ErrBadTTL refuses a time to live below 0 or above MaxTTL.
-	ErrBadTTL = errors.New("fsm: bad time to live")
+	ErrBadTTL = errors.New("fsm: bad TTL")
 	// ErrBadRequestID refuses a request id that is longer than MaxRequestIDBytes.
-	ErrBadRequestID = errors.New("fsm: bad request id")
+	ErrBadRequestID = errors.New("fsm: bad request ID")
 	// ErrRequestReused refuses a request id that an earlier, different command had.
-	ErrRequestReused = errors.New("fsm: request id was used for another request")
+	ErrRequestReused = errors.New("fsm: request ID was used for another request")
 	// ErrOldFormat refuses a command that the cluster does not have before an upgrade of its format; see
 	// [Format].
-	ErrOldFormat = errors.New("fsm: the command needs a later format")
+	ErrOldFormat = errors.New("fsm: the command needs a newer format")
 	// ErrStaleStamp refuses a command whose stamp is from another term than its log entry. The
 	// clock of that term's leader is no longer valid, so the command must be proposed again.
-	ErrStaleStamp = errors.New("fsm: stamp of another term")
+	ErrStaleStamp = errors.New("fsm: stamp from another term")
 	// ErrBadCommand refuses data that is not a command, or has a version, operation or field that
 	// this program does not know.
 	ErrBadCommand = errors.New("fsm: bad command")

@@ -39,7 +39,7 @@ func parseFormat(n uint64) (int, error) {
 	case n > Format && n < maxPlausible:
 		return 0, newerFormat("log entry", byte(n), Format, ErrBadCommand)
 	case n <= FirstFormat || n > Format:
-		return 0, fmt.Errorf("its format is %d; give %d to %d", n, FirstFormat+1, Format)
+		return 0, fmt.Errorf("its format is %d; it must be %d to %d", n, FirstFormat+1, Format)
 	}
 	return int(n), nil
 }

@@ -202,7 +202,7 @@ func (f *FSM) reportRefused(responses []any) {
 			continue
 		}
 		if f.refused++; bits.OnesCount64(f.refused) == 1 {
-			f.logger.Error("refused a command that this program does not understand",
+			f.logger.Error("rejected a command that this version does not support",
 				"revision", r.Revision, "refused", f.refused, "error", r.Err)
 		}
 	}

@@ -19,7 +19,7 @@ type NewerError struct {
 }
 
 func (e *NewerError) Error() string {
-	return fmt.Sprintf("fsm: a newer version of this program wrote the %s: it has %s, and this program knows %s; use that version", e.What, e.Has, e.Knows)
+	return fmt.Sprintf("fsm: a newer version of watchcast wrote the %s: it has %s, and this binary supports %s; use the newer version", e.What, e.Has, e.Knows)
 }
 
 // Unwrap returns the error for data that cannot be read.
@@ -59,7 +59,7 @@ func checkMagic(b []byte) error {
 	case b[version] > Format:
 		return newerFormat("snapshot", b[version], Format, ErrCorruptSnapshot)
 	case b[version] < FirstFormat:
-		return fmt.Errorf("its format has version %d; this program knows versions %d to %d", b[version], FirstFormat, Format)
+		return fmt.Errorf("its format version is %d; this binary supports versions %d to %d", b[version], FirstFormat, Format)
 	}
 	return nil
 }

@@ -70,7 +70,7 @@ func newRequests(keep int) requests {
 // commands are equal, and an error otherwise. revision is that of the later command.
 func (q *request) resultFor(c Command, revision uint64) Result {
 	if q.sum != c.checksum() {
-		return Result{Revision: revision, Err: fmt.Errorf("%w, at revision %d: %q; give each request an id of its own", ErrRequestReused, q.Revision, q.id)}
+		return Result{Revision: revision, Err: fmt.Errorf("%w, at revision %d: %q; use a unique ID for each request", ErrRequestReused, q.Revision, q.id)}
 	}
 	return q.Result
 }

@@ -93,7 +93,7 @@ func (r *snapshotReader) checkRequest(q *request) error {
 	case !r.store.initialized():
 		return errNoCluster
 	case q.id == "" || len(q.id) > MaxRequestIDBytes:
-		return fmt.Errorf("the id of a request has %d bytes; it must have 1 to %d", len(q.id), MaxRequestIDBytes)
+		return fmt.Errorf("a request ID is %d bytes; it must be 1 to %d", len(q.id), MaxRequestIDBytes)
 	case twice:
 		return fmt.Errorf("request %q occurs twice", q.id)
 	case len(all.list) == all.keep:

@@ -105,7 +105,7 @@ func (r *snapshotReader) magic() error {
 	case r.failed != nil:
 		return err
 	case err != nil:
-		return errors.New("it is cut short, or is not a snapshot of a watchcast store")
+		return errors.New("it is truncated, or is not a snapshot of a watchcast store")
 	}
 	if err := checkMagic(b); err != nil {
 		return err
@@ -132,7 +132,7 @@ func (r *snapshotReader) record() error {
 	}
 	switch {
 	case typ != protowire.BytesType || n != protowire.SizeTag(kind) || m != protowire.SizeVarint(size):
-		return errors.New("no record begins here")
+		return errors.New("no record starts here")
 	case r.kind == 0 && kind != recordHeader, r.kind > 0 && slices.Index(recordOrder, kind) < max(slices.Index(recordOrder, r.kind), 1):
 		return fmt.Errorf("a record of kind %d cannot follow one of kind %d", kind, r.kind)
 	}
@@ -175,7 +175,7 @@ func (r *snapshotReader) limit(kind protowire.Number) uint64 {
 }
 
 var (
-	errCutShort  = errors.New("it is cut short")
+	errCutShort  = errors.New("it is truncated")
 	errNoCluster = errors.New("a cluster that is not initialized has no keys")
 )
 
@@ -247,7 +247,7 @@ func (r *snapshotReader) header(f *fields) error {
 	case err != nil:
 		return err
 	case r.history.floor > s.revision:
-		return fmt.Errorf("its history begins at revision %d, after its own, %d", r.history.floor, s.revision)
+		return fmt.Errorf("its history starts at revision %d, after its own revision, %d", r.history.floor, s.revision)
 	case !f.seen.has(headerFloor):
 		s.floor = s.revision
 	case s.floor >= s.revision:
@@ -358,13 +358,13 @@ func (r *snapshotReader) checksum() error {
 		return err
 	}
 	if have, _ := protowire.ConsumeFixed32(b); have != want {
-		return fmt.Errorf("its checksum is %08x, but that of its content is %08x", have, want)
+		return fmt.Errorf("its checksum is %08x, but its content hashes to %08x", have, want)
 	}
 	switch _, err := r.in.ReadByte(); err {
 	case io.EOF:
 		return nil
 	case nil:
-		return errors.New("there is more data after the checksum")
+		return errors.New("unexpected data after the checksum")
 	default:
 		r.failed = err
 		return err

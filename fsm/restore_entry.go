@@ -70,7 +70,7 @@ func (r *snapshotReader) entry(f *fields) error {
 	}
 	switch limit := r.store.cluster.MaxValueBytes; {
 	case len(record.value) > limit:
-		return fmt.Errorf("a value has %d bytes; the limit is %d", len(record.value), limit)
+		return fmt.Errorf("a value is %d bytes; the limit is %d", len(record.value), limit)
 	case e.Key <= r.lastKey:
 		return fmt.Errorf("key %q follows %q", e.Key, r.lastKey)
 	case e.Expires < 0 || e.Expires > r.store.time+MaxTTL:

@@ -47,7 +47,7 @@ func (w *rollback) affects(logs []*raft.Log) bool {
 func (w *rollback) nextReset(logs []*raft.Log, log *slog.Logger) (reset uint64) {
 	if !w.logged {
 		w.logged = true
-		log.Warn("an old snapshot was restored, so watches in this process get a reset for each change until the log has caught up; restart the node to end that",
+		log.Warn("an old snapshot was restored, so watches in this process get a reset for each change until the log has caught up; restart the node to stop the resets",
 			"revision", logs[0].Index, "shown", w.at)
 	}
 	w.at = max(w.at+1, logs[len(logs)-1].Index)

@@ -22,11 +22,11 @@ type GoneError struct {
 }
 
 func (e *GoneError) Error() string {
-	why := "too long ago"
+	why := "too old"
 	if e.Since > e.Revision {
-		why = fmt.Sprintf("above that of the state, %d", e.Revision)
+		why = fmt.Sprintf("ahead of the current revision, %d", e.Revision)
 	}
-	return fmt.Sprintf("%v: revision %d is %s; the oldest revision to ask from is %d; list the keys instead", ErrGone, e.Since, why, e.Oldest)
+	return fmt.Sprintf("%v: revision %d is %s; the oldest revision available is %d; list the keys instead", ErrGone, e.Since, why, e.Oldest)
 }
 
 // Unwrap returns [ErrGone].

@@ -44,7 +44,7 @@ func (r *checkedReader) end() error {
 		return fmt.Errorf("%w: it ends before a checksum", ErrCorruptSnapshot)
 	}
 	if have := binary.LittleEndian.Uint32(r.tail); have != r.sum {
-		return fmt.Errorf("%w: its checksum is %08x, but that of its content is %08x", ErrCorruptSnapshot, have, r.sum)
+		return fmt.Errorf("%w: its checksum is %08x, but its content hashes to %08x", ErrCorruptSnapshot, have, r.sum)
 	}
 	return io.EOF
 }

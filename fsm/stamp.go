@@ -39,9 +39,9 @@ func (c *Command) checkTimes(seen fieldSet) error {
 	case c.Stamp.Time < 0 || c.Stamp.Time > maxTime:
 		return fmt.Errorf("the time of its stamp is %d ns; the maximum is %d", uint64(c.Stamp.Time), maxTime)
 	case seen.has(fieldTTL) && (c.TTL <= 0 || c.TTL > MaxTTL):
-		return fmt.Errorf("its time to live is %d ns; give 1 to %d", uint64(c.TTL), MaxTTL)
+		return fmt.Errorf("its TTL is %d ns; it must be 1 to %d", uint64(c.TTL), MaxTTL)
 	case seen.has(fieldRequestID) && (c.RequestID == "" || len(c.RequestID) > MaxRequestIDBytes):
-		return fmt.Errorf("its request id has %d bytes; give 1 to %d", len(c.RequestID), MaxRequestIDBytes)
+		return fmt.Errorf("its request ID is %d bytes; it must be 1 to %d", len(c.RequestID), MaxRequestIDBytes)
 	}
 	return nil
 }
@@ -58,7 +58,7 @@ func (c *Command) checkStamp() error {
 	}
 	for _, part := range c.Batch {
 		if part.Stamp.Term != 0 || part.RequestID != "" {
-			return errors.New("stamp and request id belong to a batch, not to a part of it")
+			return errors.New("stamp and request ID belong to a batch, not to its operations")
 		}
 	}
 	return nil

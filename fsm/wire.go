@@ -73,7 +73,7 @@ func sizeBytes(num protowire.Number, n int) int {
 
 var (
 	errWireType   = errors.New("it has the wrong type")
-	errNotMinimal = errors.New("a number is written longer than needed")
+	errNotMinimal = errors.New("a number is not minimally encoded")
 )
 
 // fields decodes a message in the protobuf wire format, and accepts only the canonical form: fields
@@ -156,7 +156,7 @@ func (f *fields) fixed32() uint32 {
 func (f *fields) notZero() uint64 {
 	v := f.uint()
 	if v == 0 && f.err == nil {
-		f.err = fmt.Errorf("field %d is 0; it must be absent then", f.num)
+		f.err = fmt.Errorf("field %d is 0; a zero field must be omitted", f.num)
 	}
 	return v
 }

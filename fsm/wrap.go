@@ -131,9 +131,9 @@ func Wrap(inner raft.FSM, changes func(entry *raft.Log, result any) []Change, o 
 	case inner == nil || changes == nil || o.Ring == nil:
 		return nil, fmt.Errorf("%w: Wrap needs a state machine, a function that returns its changes, and WrapOptions.Ring", fanout.ErrBadOption)
 	case o.Ring.Revision() > 0:
-		return nil, fmt.Errorf("%w: WrapOptions.Ring already has events, whose entries Raft may apply again; give Wrap a new ring", fanout.ErrBadOption)
+		return nil, fmt.Errorf("%w: WrapOptions.Ring already has events, whose entries Raft may apply again; pass a new ring to Wrap", fanout.ErrBadOption)
 	case !o.Ring.Replicated():
-		return nil, fmt.Errorf("%w: WrapOptions.Ring already has a producer; give each state machine its own ring", fanout.ErrBadOption)
+		return nil, fmt.Errorf("%w: WrapOptions.Ring already has a producer; use a separate ring for each state machine", fanout.ErrBadOption)
 	}
 	return wrap(inner, newAnnouncer(changes, o, keptRevisions)), nil
 }

@@ -145,7 +145,7 @@ func check(changes []Change) error {
 	for i := range changes {
 		c := &changes[i]
 		if c.Op < fanout.Put || c.Op > fanout.Expire {
-			return fmt.Errorf("the change of key %q has %v; give Put, Delete or Expire", c.Key, c.Op)
+			return fmt.Errorf("the change of key %q has operation %v; use Put, Delete or Expire", c.Key, c.Op)
 		}
 		if err := fanout.CheckKey(c.Key); err != nil {
 			return err
@@ -164,7 +164,7 @@ func checkOnce(changes []Change) error {
 		seen[changes[i].Key] = struct{}{}
 	}
 	if n := len(changes) - len(seen); n > 0 {
-		return fmt.Errorf("%d of the %d changes of one entry have a key that occurs before; give one change for each key", n, len(changes))
+		return fmt.Errorf("%d of the %d changes in one entry repeat an earlier key; return one change per key", n, len(changes))
 	}
 	return nil
 }

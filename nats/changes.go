@@ -170,7 +170,7 @@ func (l *Changes) Close() {
 	}
 }
 
-var errRestLost error = &Error{Code: CodeUnavailable, Description: "a part of the reply was lost; retry"}
+var errRestLost error = &Error{Code: CodeUnavailable, Description: "part of the reply was lost; retry"}
 
 // chunk returns the next chunk. The caller has to call acknowledge when it has processed the
 // entries.

@@ -22,7 +22,7 @@ type resumePoint struct {
 	anyState bool
 }
 
-var errNoResume = errors.New("nats: the answer cannot be resumed")
+var errNoResume = errors.New("nats: the reply cannot be resumed")
 
 // resumeAfter resumes a list that was interrupted by an error: it requests the entries after the last key that was
 // processed. It fails if the error is permanent, or if no chunk was processed since the list was last resumed. Nodes

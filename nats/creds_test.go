@@ -26,10 +26,10 @@ func TestCheckCreds(t *testing.T) {
 	dir := t.TempDir()
 	for name, c := range map[string]struct{ content, says string }{
 		"good":    {token + key(nkeys.CreateUser), ""},
-		"nothing": {"", `/nothing does not contain the JWT and key of a user`},
-		"text":    {"hello", `/text does not contain the JWT and key of a user`},
-		"half":    {token, `/half does not contain the JWT and key of a user`},
-		"account": {token + key(nkeys.CreateAccount), `/account does not contain the JWT and key of a user`},
+		"nothing": {"", `/nothing does not contain a user JWT and key`},
+		"text":    {"hello", `/text does not contain a user JWT and key`},
+		"half":    {token, `/half does not contain a user JWT and key`},
+		"account": {token + key(nkeys.CreateAccount), `/account does not contain a user JWT and key`},
 	} {
 		path := filepath.Join(dir, name)
 		if err := os.WriteFile(path, []byte(c.content), 0o600); err != nil {

@@ -36,7 +36,7 @@ func Dial(ctx context.Context, url string, options ...nats.Option) (*Client, err
 		if errors.Is(err, nats.ErrNoServers) {
 			err = fmt.Errorf("%w; is a node running there?", err)
 		} else if strings.HasPrefix(url, "http") {
-			err = fmt.Errorf("%w; give the node's address for NATS, not for HTTP", err)
+			err = fmt.Errorf("%w; use the node's NATS address, not its HTTP address", err)
 		}
 		return nil, fmt.Errorf("nats: cannot connect to %s: %w", Redact(url), err)
 	}

@@ -60,7 +60,7 @@ func TestDialFails(t *testing.T) {
 	}
 	web := httptest.NewServer(http.NotFoundHandler())
 	defer web.Close()
-	if _, err := Dial(ctx, web.URL); err == nil || !strings.Contains(err.Error(), "for NATS, not for HTTP") {
+	if _, err := Dial(ctx, web.URL); err == nil || !strings.Contains(err.Error(), "NATS address, not its HTTP address") {
 		t.Errorf("the address for HTTP: %v", err)
 	}
 	at := broker.Addr().String()

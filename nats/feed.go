@@ -57,7 +57,7 @@ func (w *Watch) checkDropped() {
 	}
 	w.stats.Losses++
 	if w.o.Raw {
-		w.notify(Update{Kind: Lost, Cause: "the client library had no room for an event"})
+		w.notify(Update{Kind: Lost, Cause: "the client library dropped an event because its buffer was full"})
 	} else {
 		w.scheduleResync()
 	}
@@ -100,7 +100,7 @@ func (w *Watch) chooseFeed(available bool) {
 			return // there is another attempt after the next beacon
 		}
 		if events == nil || bundled {
-			w.resyncFor(resyncReason{cause: "there are no bundles any more", loss: true})
+			w.resyncFor(resyncReason{cause: "bundles are no longer available", loss: true})
 		}
 	}
 }

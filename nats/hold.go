@@ -34,7 +34,7 @@ func (c *Client) Hold(ctx context.Context, key string, value []byte, ttl time.Du
 		return err
 	}
 	if ttl < leastHold {
-		return fmt.Errorf("%w: the time to live is %v; give %v or more", fanout.ErrBadOption, ttl, leastHold)
+		return fmt.Errorf("%w: the TTL is %v; use %v or more", fanout.ErrBadOption, ttl, leastHold)
 	}
 	ctx, done, err := c.holding(ctx)
 	if err != nil {
@@ -111,9 +111,9 @@ func (h *holder) noteOutage(outage bool) {
 	switch {
 	case outage == h.outage:
 	case outage:
-		h.client.o.Logger.Warn("no node answers, so a held key may be missing", "key", h.key)
+		h.client.o.Logger.Warn("no node responds, so a held key may be missing", "key", h.key)
 	default:
-		h.client.o.Logger.Warn("nodes answer again; the held key stays, or comes back", "key", h.key)
+		h.client.o.Logger.Warn("nodes are responding again; the held key is kept or recreated", "key", h.key)
 	}
 	h.outage = outage
 }
@@ -133,7 +133,7 @@ func (h *holder) renew(ctx context.Context) error {
 		return h.put(ctx, IfRevision(0))
 	case errors.Is(err, ErrRequestForbidden) && !h.puts:
 		h.puts = true
-		h.client.o.Logger.Warn("the held key is put again and again, and watchers receive that", "key", h.key, "reason", err)
+		h.client.o.Logger.Warn("the held key is rewritten repeatedly, and watchers receive each put", "key", h.key, "reason", err)
 	}
 	err = h.put(ctx, IfRevision(h.revision))
 	if errors.Is(err, ErrConflict) { // it may have expired meanwhile

@@ -46,7 +46,7 @@ func TestHoldEndsBetweenTwoPuts(t *testing.T) {
 	defer end()
 	ended := make(chan error, 1)
 	go func() { ended <- c.Hold(holding, "a", nil, time.Minute) }()
-	wait.Eventually(t, "the first put has failed", func() bool { return strings.Contains(log.String(), "no node answers") })
+	wait.Eventually(t, "the first put has failed", func() bool { return strings.Contains(log.String(), "no node responds") })
 	answers.Store(true)
 	end()
 	if err := natstest.Receive(t, ctx, "Hold ends", ended); !errors.Is(err, context.Canceled) {

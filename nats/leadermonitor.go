@@ -96,7 +96,7 @@ func (l *leaderMonitor) receiveBeacon(m *nats.Msg) {
 	switch {
 	case replaced:
 		if b.Cluster != before {
-			l.c.o.Logger.Warn("the nodes belong to another cluster now", "cluster", b.Cluster)
+			l.c.o.Logger.Warn("the nodes now belong to another cluster", "cluster", b.Cluster)
 		}
 		l.c.each(func(w *Watch) { w.storeReplaced(before, b.Cluster) })
 	case reason.cause != "":
@@ -153,7 +153,7 @@ func (l *leaderMonitor) observe(b protocol.Beacon, now time.Time) (d resyncReaso
 	// interrupted connection or a beacon that was ignored, a restored store may count its beacons as
 	// if it continued the old one.
 	if l.silent && l.unsure && d.cause == "" {
-		d = resyncReason{cause: "beacons arrive again"}
+		d = resyncReason{cause: "beacons have resumed"}
 	}
 	l.silent, l.unsure = false, false
 	return d, false
@@ -184,7 +184,7 @@ func (l *leaderMonitor) watchConnection(ctx context.Context) {
 		// Check IsConnected first: Reconnects also counts connections on which the login has
 		// failed.
 		if !conn.IsConnected() {
-			l.reportSilence("there is no connection", true)
+			l.reportSilence("not connected", true)
 		} else if n := conn.Stats().Reconnects; n != connections {
 			connections = n
 			l.mu.Lock()
@@ -235,7 +235,7 @@ func (l *leaderMonitor) checkWatches(ctx context.Context) {
 			}
 		})
 		if !time.Now().Before(silent) {
-			l.reportSilence("no beacon arrives from the leader", false)
+			l.reportSilence("no beacons from the leader", false)
 		}
 		wake(l.look)
 		timer.Reset(max(time.Until(next), leastTick))

@@ -41,8 +41,8 @@ func TestLeaderMonitor(t *testing.T) {
 		{name: "the store was restored from earlier files", after: restoredAfter, change: func(b *protocol.Beacon) { b.Term = 2 }, replaced: true, heard: true},
 		{name: "a reset", change: func(b *protocol.Beacon) { b.Seq, b.After = 8, 7; b.Resets++ }, cause: "the leader may not have published everything", heard: true},
 		{name: "the next one after a silence", silent: true, change: func(b *protocol.Beacon) { b.Seq, b.After = 8, 7 }, heard: true},
-		{name: "the next one after a silence and an interrupted connection", silent: true, lost: true, change: func(b *protocol.Beacon) { b.Seq, b.After = 8, 7 }, cause: "beacons arrive again", heard: true},
-		{name: "the next one after a silence and an ignored beacon", silent: true, ignored: true, change: func(b *protocol.Beacon) { b.Seq, b.After = 8, 7 }, cause: "beacons arrive again", heard: true},
+		{name: "the next one after a silence and an interrupted connection", silent: true, lost: true, change: func(b *protocol.Beacon) { b.Seq, b.After = 8, 7 }, cause: "beacons have resumed", heard: true},
+		{name: "the next one after a silence and an ignored beacon", silent: true, ignored: true, change: func(b *protocol.Beacon) { b.Seq, b.After = 8, 7 }, cause: "beacons have resumed", heard: true},
 		{name: "another cluster at the same time", change: func(b *protocol.Beacon) { b.Cluster, b.Term = "d", 1 }},
 		{name: "another cluster in its place", after: maxSilence, change: func(b *protocol.Beacon) { b.Cluster, b.Term = "d", 1 }, replaced: true, heard: true},
 	} {

@@ -49,7 +49,7 @@ func (c *Client) Mirror(ctx context.Context, pattern string) (*fanout.Mirror, er
 func (c *Client) watchSoon(ctx context.Context, m *fanout.MirrorWriter, pattern string) (*Watch, error) {
 	for {
 		if c.o.Conn != nil && !c.o.Conn.IsConnected() {
-			m.Stale(errors.New("nats: there is no connection to a broker"))
+			m.Stale(errors.New("nats: not connected to a NATS server"))
 		}
 		w, err := c.watch(ctx, pattern, WatchOptions{MaxKeys: mirrorKeys, KeepKeys: true}, true)
 		if late := errors.Is(err, nats.ErrConnectionReconnecting) || errors.Is(err, context.DeadlineExceeded); !late || ctx.Err() != nil {

@@ -64,5 +64,5 @@ func RedactError(urls string, err error) error {
 			return same.Err
 		}
 	}
-	return errors.New("user and password are not encoded as in a URL; write %40 for @, %2F for /, %2C for a comma, %25 for %, and so on")
+	return errors.New("user and password are not URL-encoded; write %40 for @, %2F for /, %2C for a comma, %25 for %, and so on")
 }

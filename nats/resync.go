@@ -21,7 +21,7 @@ const (
 
 // errVoid ends a resync whose reply can no longer be used, because the store was replaced, deleted
 // keys were forgotten, or the watch has ended.
-var errVoid = errors.New("nats: the reply is void")
+var errVoid = errors.New("nats: the reply is no longer valid")
 
 // resyncTask describes a resync that is due.
 type resyncTask struct {

@@ -16,9 +16,9 @@ import (
 // Answers that no watch can use. It asks again.
 var (
 	// The leader of the known cluster sends beacons, so both use the same subjects.
-	errIntruder = errors.New("nats: another cluster has answered, which has the same subjects")
+	errIntruder = errors.New("nats: another cluster with the same subjects replied")
 	// Only the next beacon can tell which cluster this is.
-	errUnnamed = errors.New("nats: a node of an older version has answered, and its leader is not heard yet")
+	errUnnamed = errors.New("nats: a node running an older version replied, and no beacon from its leader has arrived yet")
 )
 
 // part is the part that a watch has in a shared request.

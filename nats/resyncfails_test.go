@@ -121,7 +121,7 @@ func TestIntruder(t *testing.T) {
 	l.answersAs.Store("intruder")
 	l.write(Operation{Key: "k"})
 	l.w.ask()
-	if u := l.next(); u.Kind != Stale || !strings.Contains(u.Cause, "another cluster has answered") {
+	if u := l.next(); u.Kind != Stale || !strings.Contains(u.Cause, "another cluster with the same subjects replied") {
 		t.Errorf("the watch returns %+v", u)
 	}
 	l.answersAs.Store("c")

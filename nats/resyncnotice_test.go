@@ -61,7 +61,7 @@ func unansweredResync(t *testing.T, o WatchOptions, fresh uint64) {
 	if l.w, err = l.c.Watch(l.ctx, ">", o); err != nil {
 		t.Fatal(err)
 	}
-	if u := l.next(); u.Kind != Stale || !strings.Contains(u.Cause, `no answer to requests under "silent"`) {
+	if u := l.next(); u.Kind != Stale || !strings.Contains(u.Cause, `no reply to requests under "silent"`) {
 		t.Fatalf("without an answer the update is %+v", u)
 	}
 	speaks.Store(true)

@@ -210,7 +210,7 @@ func (o *WatchOptions) check() error {
 		{"MaxPendingBytes", &o.MaxPendingBytes, DefaultMaxPendingBytes},
 	} {
 		if *f.value < 0 {
-			return fmt.Errorf("%w: WatchOptions.%s is %d; give 1 or more, or 0 for %d", fanout.ErrBadOption, f.name, *f.value, f.def)
+			return fmt.Errorf("%w: WatchOptions.%s is %d; use 1 or more, or 0 for %d", fanout.ErrBadOption, f.name, *f.value, f.def)
 		}
 		if *f.value == 0 {
 			*f.value = f.def

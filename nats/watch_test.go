@@ -194,7 +194,7 @@ func TestBeaconDuringSilenceReport(t *testing.T) {
 	p.mu.Unlock()
 	d, _ := p.observe(protocol.Beacon{Cluster: "c", Term: 1, Seq: 2, After: 1}, now)
 	w.resyncFor(d)
-	w.leaderSilent("no beacon arrives from the leader")
+	w.leaderSilent("no beacons from the leader")
 	w.check()
 	task, due := w.due()
 	if !due {

@@ -295,7 +295,7 @@ func (w *Watch) restart() {
 	w.round++
 	if w.o.Raw {
 		w.keys = newKeyTracker(true)
-		w.notify(Update{Kind: Lost, Cause: "the store was replaced, or restored from earlier files"})
+		w.notify(Update{Kind: Lost, Cause: "the store was replaced, or restored from older files"})
 	} else {
 		w.keys.restart()
 		w.listed = false
@@ -326,7 +326,7 @@ func (w *Watch) check() (next time.Time) {
 		}
 		why := w.failure
 		if why == nil {
-			why = fmt.Errorf("no answer to requests under %q for %v", w.client.o.Subjects.KV, maxSilence)
+			why = fmt.Errorf("no reply to requests under %q for %v", w.client.o.Subjects.KV, maxSilence)
 		}
 		w.notify(Update{Kind: Stale, Cause: "cannot resync: " + why.Error()})
 	}
@@ -351,7 +351,7 @@ func (w *Watch) notifyState() {
 	case w.refused != "":
 		w.notify(Update{Kind: Stale, Cause: w.refused})
 	case w.kept:
-		w.notify(Update{Kind: Stale, Cause: "the nodes belong to another cluster, which lacks many of the keys; they are kept"})
+		w.notify(Update{Kind: Stale, Cause: "the nodes belong to another cluster that lacks many of the keys; keeping the keys"})
 	case w.overflowed:
 		w.notify(Update{Kind: Stale, Cause: "the consumer was too slow"})
 	case w.stale && (w.settled || w.o.Raw) && w.done == w.wanted:

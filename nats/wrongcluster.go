@@ -41,7 +41,7 @@ func (c *wrongCluster) leave(client *Client) {
 		kept = kept || w.kept
 	})
 	if conn := client.o.Conn; c.due(time.Now(), kept) && len(conn.Servers()) > 1 {
-		client.o.Logger.Warn("trying another server, to find the cluster that has the keys; leaving", "server", conn.ConnectedUrlRedacted())
+		client.o.Logger.Warn("disconnecting to look for the cluster that has the keys on another server", "server", conn.ConnectedUrlRedacted())
 		conn.ForceReconnect() // fails only if the connection is closed
 	}
 }

@@ -55,7 +55,7 @@ func BackupDir(ctx context.Context, dir, scratch string, out io.Writer) (info Di
 		switch {
 		case err == nil, errors.Is(err, fs.ErrNotExist):
 		case datadir.IsFull(err):
-			return info, fmt.Errorf("node: %s has no room for a copy of %s: %w", filepath.Dir(work), part, err)
+			return info, fmt.Errorf("node: %s does not have enough space for a copy of %s: %w", filepath.Dir(work), part, err)
 		default:
 			return info, fmt.Errorf("node: copy %s: %w", part, err)
 		}

@@ -77,34 +77,34 @@ var semanticVersion = regexp.MustCompile(`^(0|[1-9]\d*)\.(0|[1-9]\d*)\.(0|[1-9]\
 
 func (c *Config) checkIdentity(wrong *problems) {
 	if !membership.ValidID(c.ID) {
-		wrong.add("%s is %q; give up to 64 letters, digits, dashes and underscores", errs.Field("ID"), c.ID)
+		wrong.add("%s is %q; use up to 64 letters, digits, dashes and underscores", errs.Field("ID"), c.ID)
 	}
 	if !semanticVersion.MatchString(c.Version) {
-		wrong.add("%s is %q; give a semantic version, such as 1.2.3", errs.Field("Version"), c.Version)
+		wrong.add("%s is %q; use a semantic version, such as 1.2.3", errs.Field("Version"), c.Version)
 	}
 	if c.InMemory && c.DataDir != "" {
-		wrong.add("%s and %s %q exclude each other; give one", errs.Field("InMemory"), errs.Field("DataDir"), c.DataDir)
+		wrong.add("%s and %s %q are mutually exclusive", errs.Field("InMemory"), errs.Field("DataDir"), c.DataDir)
 	}
 	if c.ElectionTimeout < 50*time.Millisecond || c.ElectionTimeout > time.Minute {
-		wrong.add("%s is %v; give 50ms to 1m", errs.Field("ElectionTimeout"), c.ElectionTimeout)
+		wrong.add("%s is %v; use 50ms to 1m", errs.Field("ElectionTimeout"), c.ElectionTimeout)
 	}
 	if c.MaxLogBytes < consensus.MinLogBytes {
-		wrong.add("%s is %d; give %d or more", errs.Field("MaxLogBytes"), c.MaxLogBytes, consensus.MinLogBytes)
+		wrong.add("%s is %d; use %d or more", errs.Field("MaxLogBytes"), c.MaxLogBytes, consensus.MinLogBytes)
 	}
 	if c.MaxDataBytes < 0 {
 		wrong.add("%s is %d; pass a positive number of bytes, or 0 to derive it from the available memory", errs.Field("MaxDataBytes"), c.MaxDataBytes)
 	}
 	if c.MaxRestoreBytes < 1 {
-		wrong.add("%s is %d; give 1 or more", errs.Field("MaxRestoreBytes"), c.MaxRestoreBytes)
+		wrong.add("%s is %d; use 1 or more", errs.Field("MaxRestoreBytes"), c.MaxRestoreBytes)
 	}
 	if c.BackupEvery < time.Second {
-		wrong.add("%s is %v; give 1s or more", errs.Field("BackupEvery"), c.BackupEvery)
+		wrong.add("%s is %v; use 1s or more", errs.Field("BackupEvery"), c.BackupEvery)
 	}
 	if c.BackupKeep < 1 {
-		wrong.add("%s is %d; give 1 or more", errs.Field("BackupKeep"), c.BackupKeep)
+		wrong.add("%s is %d; use 1 or more", errs.Field("BackupKeep"), c.BackupKeep)
 	}
 	if _, ok := c.Peers[c.ID]; !ok && len(c.Peers) > 0 {
-		wrong.add("%s do not have this node, %q; list every node that founds the cluster, with its Raft address", errs.Field("Peers"), c.ID)
+		wrong.add("%s do not include this node, %q; list every initial member of the cluster with its Raft address", errs.Field("Peers"), c.ID)
 	}
 }
 
@@ -131,14 +131,14 @@ func (c *Config) checkAddresses(wrong *problems) {
 		host, _, err := transport.SplitAddress(a.value)
 		switch {
 		case err != nil:
-			wrong.add("%s is %q; give host:port", a.field, a.value)
+			wrong.add("%s is %q; use host:port", a.field, a.value)
 		case c.Insecure || loopback(host):
 		case a.field == "NATS" && !c.clients.HasUsers():
-			wrong.add("%s is %q, which others can reach, and clients need no credentials; give a loopback address, %s with users, or set %s", a.field, a.value, errs.Field("NATSConfig"), errs.Field("Insecure"))
+			wrong.add("%s is %q, which other hosts can reach, and clients need no credentials; use a loopback address, list users in %s, or set %s", a.field, a.value, errs.Field("NATSConfig"), errs.Field("Insecure"))
 		case a.field == "NATSConfig" && !c.clients.HasUsers():
-			wrong.add("%s has a websocket at %q, which others can reach, and clients need no credentials; give it a loopback address, or list users, or set %s", a.field, a.value, errs.Field("Insecure"))
+			wrong.add("%s has a websocket at %q, which other hosts can reach, and clients need no credentials; use a loopback address, list users, or set %s", a.field, a.value, errs.Field("Insecure"))
 		case a.field == "HTTP" && !c.privateHTTP():
-			wrong.add("%s is %q, which others can reach, and clients need no token; give a loopback address, %s, or set %s", a.field, a.value, errs.Field("HTTPTokenFile"), errs.Field("Insecure"))
+			wrong.add("%s is %q, which other hosts can reach, and clients need no token; use a loopback address, set %s, or set %s", a.field, a.value, errs.Field("HTTPTokenFile"), errs.Field("Insecure"))
 		}
 	}
 	taken := make(map[string]string) // ids by address
@@ -147,18 +147,18 @@ func (c *Config) checkAddresses(wrong *problems) {
 		taken[c.Peers[id]] = id
 		_, port, err := transport.SplitAddress(c.Peers[id])
 		if !membership.ValidID(id) {
-			wrong.add("%s have the node %q; give ids of up to 64 letters, digits, dashes and underscores", errs.Field("Peers"), id)
+			wrong.add("%s include the node %q; use IDs of up to 64 letters, digits, dashes and underscores", errs.Field("Peers"), id)
 		} else if err != nil {
-			wrong.add("%s have %q for %q; give host:port", errs.Field("Peers"), c.Peers[id], id)
+			wrong.add("%s specify %q for %q; use host:port", errs.Field("Peers"), c.Peers[id], id)
 		} else if port == 0 && len(c.Peers) > 1 {
-			wrong.add("%s have %q for %q, but with port 0 the other nodes cannot know the port; give each node a fixed port", errs.Field("Peers"), c.Peers[id], id)
+			wrong.add("%s specify %q for %q, but with port 0 the other nodes cannot know the port; use a fixed port for each node", errs.Field("Peers"), c.Peers[id], id)
 		} else if twice {
-			wrong.add("%s have %q for both %q and %q; give each node its own address", errs.Field("Peers"), c.Peers[id], other, id)
+			wrong.add("%s specify %q for both %q and %q; each node needs its own address", errs.Field("Peers"), c.Peers[id], other, id)
 		}
 	}
 	for _, addr := range c.JoinRoutes {
 		if _, _, err := transport.SplitAddress(addr); err != nil {
-			wrong.add("%s has %q; give host:port", errs.Field("JoinRoutes"), addr)
+			wrong.add("%s contains %q; use host:port", errs.Field("JoinRoutes"), addr)
 		}
 	}
 }

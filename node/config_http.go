@@ -27,7 +27,7 @@ func (c *Config) checkHTTP(wrong *problems) {
 	if c.HTTPTLS != (HTTPTLS{}) {
 		wrong.note(c.httpTLS().Check())
 		if c.HTTP == Off {
-			wrong.add("%s is for %s, which is off; give an address, or leave it out", errs.Field("HTTPTLS"), errs.Field("HTTP"))
+			wrong.add("%s applies to %s, which is disabled; set an address, or omit it", errs.Field("HTTPTLS"), errs.Field("HTTP"))
 		}
 	}
 	for _, origin := range c.HTTPOrigins {
@@ -36,7 +36,7 @@ func (c *Config) checkHTTP(wrong *problems) {
 		}
 	}
 	if c.HTTPUsersOnly && !c.clients.HTTPUsers(c.Subjects).Any() {
-		wrong.add("%s needs users with passwords; list them in the file of %s", errs.Field("HTTPUsersOnly"), errs.Field("NATSConfig"))
+		wrong.add("%s needs users with passwords; list them in the %s file", errs.Field("HTTPUsersOnly"), errs.Field("NATSConfig"))
 	}
 	if _, err := os.Stat(filepath.Dir(c.WriteLog)); err != nil {
 		wrong.add("%s: %w", errs.Field("WriteLog"), err)

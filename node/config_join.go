@@ -13,25 +13,25 @@ import (
 // cluster's configuration, so other nodes must be able to dial it, also after a restart.
 func (c *Config) checkJoin(wrong *problems) {
 	if c.RaftAdvertise != "" && !transport.Dialable(c.RaftAdvertise) {
-		wrong.add("%s is %q; give the host:port at which the other nodes reach this one", errs.Field("RaftAdvertise"), c.RaftAdvertise)
+		wrong.add("%s is %q; use the host:port at which the other nodes reach this one", errs.Field("RaftAdvertise"), c.RaftAdvertise)
 	}
 	if c.RaftAdvertise != "" && c.Raft == "" {
-		wrong.add("%s needs %s, the address on which this node listens for the others", errs.Field("RaftAdvertise"), errs.Field("Raft"))
+		wrong.add("%s needs %s, the address on which this node listens for other nodes", errs.Field("RaftAdvertise"), errs.Field("Raft"))
 	}
 	if own, ok := c.Peers[c.ID]; ok && c.RaftAdvertise != "" && c.RaftAdvertise != own {
-		wrong.add("%s is %q, and %s have %q for this node; give one", errs.Field("RaftAdvertise"), c.RaftAdvertise, errs.Field("Peers"), own)
+		wrong.add("%s is %q, but %s specify %q for this node; use one address", errs.Field("RaftAdvertise"), c.RaftAdvertise, errs.Field("Peers"), own)
 	}
 	if c.Join == "" {
 		if c.JoinCA != "" {
-			wrong.add("%s is for a node that joins a running cluster; give %s, or leave it out", errs.Field("JoinCA"), errs.Field("Join"))
+			wrong.add("%s applies only to a node that joins a running cluster; set %s, or omit it", errs.Field("JoinCA"), errs.Field("Join"))
 		}
 		if c.Nonvoter {
-			wrong.add("%s is for a node that joins a running cluster; give %s, or leave it out", errs.Field("Nonvoter"), errs.Field("Join"))
+			wrong.add("%s applies only to a node that joins a running cluster; set %s, or omit it", errs.Field("Nonvoter"), errs.Field("Join"))
 		}
 		return
 	}
 	if u, err := url.Parse(c.Join); err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" || strings.Trim(u.Path, "/") != "" || u.RawQuery != "" {
-		wrong.add("%s is %q; give the address of a node, such as 10.0.0.1, or its HTTP URL, such as http://127.0.0.1:8080", errs.Field("Join"), c.Join)
+		wrong.add("%s is %q; use the address of a node, such as 10.0.0.1, or its HTTP URL, such as http://127.0.0.1:8080", errs.Field("Join"), c.Join)
 	}
 	if c.JoinCA != "" {
 		if _, err := textfile.CertPool(c.JoinCA); err != nil {
@@ -39,14 +39,14 @@ func (c *Config) checkJoin(wrong *problems) {
 		}
 	}
 	if len(c.Peers) > 0 {
-		wrong.add("%s and %s exclude each other: a node either joins a running cluster or founds a new one", errs.Field("Join"), errs.Field("Peers"))
+		wrong.add("%s and %s are mutually exclusive: a node either joins a running cluster or bootstraps a new one", errs.Field("Join"), errs.Field("Peers"))
 	}
 	if _, port, err := transport.SplitAddress(c.Raft); c.Raft == "" {
-		wrong.add("%s needs %s, the address on which this node listens for the others", errs.Field("Join"), errs.Field("Raft"))
+		wrong.add("%s needs %s, the address on which this node listens for other nodes", errs.Field("Join"), errs.Field("Raft"))
 	} else if err == nil && port == 0 && c.RaftAdvertise == "" {
-		wrong.add("%s needs a fixed address at which the others reach this node, but %s is %q, whose port changes at each start; give a port, or %s", errs.Field("Join"), errs.Field("Raft"), c.Raft, errs.Field("RaftAdvertise"))
+		wrong.add("%s needs a fixed address at which other nodes reach this node, but %s is %q, whose port changes on every start; set a port, or %s", errs.Field("Join"), errs.Field("Raft"), c.Raft, errs.Field("RaftAdvertise"))
 	} else if err == nil && !transport.Dialable(c.raftAdvertise()) {
-		wrong.add("%s needs an address at which the others reach this node, but %s is %q; give %s, or a %s with host and port", errs.Field("Join"), errs.Field("Raft"), c.Raft, errs.Field("RaftAdvertise"), errs.Field("Raft"))
+		wrong.add("%s needs an address at which other nodes reach this node, but %s is %q; set %s, or a %s with host and port", errs.Field("Join"), errs.Field("Raft"), c.Raft, errs.Field("RaftAdvertise"), errs.Field("Raft"))
 	}
 }
 

@@ -46,12 +46,12 @@ func (c *Config) secrets() (all []string, err error) {
 			continue
 		}
 		if len(secret) < least {
-			return nil, fmt.Errorf("secret %d in %s has %d bytes; give %d or more", len(all)+1, c.ClusterSecretFile, len(secret), least)
+			return nil, fmt.Errorf("secret %d in %s is %d bytes; use at least %d", len(all)+1, c.ClusterSecretFile, len(secret), least)
 		}
 		all = append(all, secret)
 	}
 	if len(all) > maxSecrets || len(all) == 0 && c.Certs == "" {
-		return nil, fmt.Errorf("%s has %d secrets; give 1 to %d, one a line", c.ClusterSecretFile, len(all), maxSecrets)
+		return nil, fmt.Errorf("%s contains %d secrets; list 1 to %d, one per line", c.ClusterSecretFile, len(all), maxSecrets)
 	}
 	return all, nil
 }
@@ -63,13 +63,13 @@ func (c *Config) checkSecret(wrong *problems) {
 			wrong.add("%s: %w", errs.Field("ClusterSecretFile"), err)
 		}
 		if c.ClusterSecret != "" {
-			wrong.add("%s and %s exclude each other; put the secret into the file, and leave out the other one", errs.Field("ClusterSecret"), errs.Field("ClusterSecretFile"))
+			wrong.add("%s and %s are mutually exclusive; put the secret in the file and omit the other option", errs.Field("ClusterSecret"), errs.Field("ClusterSecretFile"))
 		}
 		return
 	}
 	for _, field := range []errs.Field{"Raft", "Routes"} {
 		if c.Certs == "" && c.secured(field) && len(c.ClusterSecret) < secureSecret {
-			wrong.add("%s is %q, which others can reach, and %s has %d bytes; give every node the same secret of %d or more, or %s, or set %s",
+			wrong.add("%s is %q, which other hosts can reach, and %s is %d bytes; use the same secret of at least %d bytes on every node, use %s, or set %s",
 				field, c.addressOf(field), errs.Field("ClusterSecret"), len(c.ClusterSecret), secureSecret, errs.Field("Certs"), errs.Field("Insecure"))
 			return
 		}
@@ -77,9 +77,9 @@ func (c *Config) checkSecret(wrong *problems) {
 	switch {
 	case c.ClusterSecret == "" && (c.Insecure || c.Certs != ""):
 	case c.Routes != "" && len(c.ClusterSecret) < plainSecret:
-		wrong.add("%s has %d bytes; brokers that form routes need the same secret of %d or more", errs.Field("ClusterSecret"), len(c.ClusterSecret), plainSecret)
+		wrong.add("%s is %d bytes; NATS servers that form routes need the same secret of at least %d bytes", errs.Field("ClusterSecret"), len(c.ClusterSecret), plainSecret)
 	case c.Routes == "" && c.Raft == "" && c.ClusterSecret != "" && c.Join == "":
-		wrong.add("%s is for the connections between nodes, and this one has none; give %s, the address this node listens on for the others, or leave it out", errs.Field("ClusterSecret"), errs.Field("Raft"))
+		wrong.add("%s applies to connections between nodes, and this node has none; set %s, the address this node listens on for other nodes, or omit it", errs.Field("ClusterSecret"), errs.Field("Raft"))
 	}
 }
 
@@ -92,7 +92,7 @@ func (c *Config) openRaftWarning() string {
 	if !c.plainRaft() || !c.privateHTTP() {
 		return ""
 	}
-	return fmt.Sprintf("the Raft address %s has no TLS, so any process that reaches it can read and write keys without a login; use certificates (--certs) to prevent that", c.Raft)
+	return fmt.Sprintf("the Raft address %s has no TLS, so any process that reaches it can read and write keys without authenticating; use certificates (--certs) to prevent that", c.Raft)
 }
 
 // blankSecret reports white space at an end of ClusterSecret. It is part of the secret, because nodes of
@@ -101,7 +101,7 @@ func (c *Config) blankSecret() error {
 	if strings.TrimSpace(c.ClusterSecret) == c.ClusterSecret {
 		return nil
 	}
-	return errs.BadConfig("%s has a blank or line end before or after its text, which counts: a node without it is refused; remove it on every node, or keep it on every node", errs.Field("ClusterSecret"))
+	return errs.BadConfig("%s has leading or trailing whitespace, which is part of the secret, so a node without it is rejected; remove it on every node, or keep it on every node", errs.Field("ClusterSecret"))
 }
 
 // followSecrets logs changes of ClusterSecretFile, so that the operator sees when each node has them. It also
@@ -112,7 +112,7 @@ func (n *Node) followSecrets(ctx context.Context) {
 	for lifecycle.Pause(ctx, reload.Period); ctx.Err() == nil; lifecycle.Pause(ctx, reload.Period) {
 		now, err := n.config.secrets()
 		if err != nil {
-			n.log.Error("cannot use the new cluster secrets; the previous ones stay in use", "error", err)
+			n.log.Error("cannot use the new cluster secrets; keeping the previous ones", "error", err)
 			continue
 		}
 		if slices.Equal(now, known) {
@@ -122,6 +122,6 @@ func (n *Node) followSecrets(ctx context.Context) {
 		if n.config.sharedTLS != nil {
 			n.config.sharedTLS.Reload()
 		}
-		n.log.Info("the cluster secrets have changed", "file", n.config.ClusterSecretFile, "secrets", len(now))
+		n.log.Info("reloaded the cluster secrets", "file", n.config.ClusterSecretFile, "secrets", len(now))
 	}
 }

@@ -34,11 +34,11 @@ func TestBadConfig(t *testing.T) {
 		{"id too long", Config{ID: strings.Repeat("x", 65)}, []string{"ID", "64"}},
 		{"id not ASCII", Config{ID: "nöde"}, []string{"ID", `"nöde"`}},
 		{"version with a letter before it", Config{Version: "v1.2.3"}, []string{"Version", `"v1.2.3"`, "such as 1.2.3"}},
-		{"memory and a directory", Config{InMemory: true, DataDir: "here"}, []string{"InMemory", "DataDir", `"here"`, "give one"}},
-		{"peers without this node", Config{Raft: "127.0.0.1:7000", Peers: map[string]string{"other": "127.0.0.1:7001"}}, []string{"Peers", `"node-1"`, "list every node that founds the cluster"}},
+		{"memory and a directory", Config{InMemory: true, DataDir: "here"}, []string{"InMemory", "DataDir", `"here"`, "mutually exclusive"}},
+		{"peers without this node", Config{Raft: "127.0.0.1:7000", Peers: map[string]string{"other": "127.0.0.1:7001"}}, []string{"Peers", `"node-1"`, "list every initial member of the cluster"}},
 		{"election timeout", Config{ElectionTimeout: time.Millisecond}, []string{"ElectionTimeout", "1ms", "50ms"}},
 		{"peers without a secret", Config{Peers: peers}, []string{"ClusterSecret", "0 bytes", "8 or more"}},
-		{"peers that others reach without a secret", Config{Peers: map[string]string{DefaultID: "10.0.0.1"}}, []string{"Raft", `"10.0.0.1:7000"`, "others can reach", "ClusterSecret", "0 bytes", "16 or more", "Insecure"}},
+		{"peers that others reach without a secret", Config{Peers: map[string]string{DefaultID: "10.0.0.1"}}, []string{"Raft", `"10.0.0.1:7000"`, "other hosts can reach", "ClusterSecret", "0 bytes", "at least 16", "Insecure"}},
 		{"peers that others reach with a short secret", Config{Peers: map[string]string{DefaultID: "10.0.0.1"}, ClusterSecret: "fifteen bytes.."}, []string{"Raft", `"10.0.0.1:7000"`, "ClusterSecret", "15 bytes", "16 or more"}},
 		{"peer that is no address", Config{Raft: "127.0.0.1:7000", Peers: map[string]string{DefaultID: "http://127.0.0.1"}}, []string{"Peers", `"node-1"`, `"http://127.0.0.1"`, "host:port"}},
 		{"join what is no address", Config{Join: "10.0.0.1, 10.0.0.2", Raft: "127.0.0.1:7000"}, []string{"Join", "10.0.0.1, 10.0.0.2", "such as 10.0.0.1", "http://127.0.0.1:8080"}},
@@ -51,28 +51,28 @@ func TestBadConfig(t *testing.T) {
 		{"peer with a port alone", Config{Raft: "127.0.0.1:7000", Peers: map[string]string{DefaultID: "127.0.0.1:7000", "b": "7001"}}, []string{"Peers", `"7001"`, "host:port"}},
 		{"Raft with a port alone", Config{Raft: "7000"}, []string{"Raft", `"7000"`, "host:port"}},
 		{"join and found", Config{Join: "http://127.0.0.1:8080", Raft: "127.0.0.1:7000", Peers: peers}, []string{"Join", "Peers", "exclude"}},
-		{"join on any port", Config{Join: "http://127.0.0.1:8080", Raft: "127.0.0.1:0"}, []string{"Join", `"127.0.0.1:0"`, "port changes at each start", "RaftAdvertise"}},
+		{"join on any port", Config{Join: "http://127.0.0.1:8080", Raft: "127.0.0.1:0"}, []string{"Join", `"127.0.0.1:0"`, "port changes on every start", "RaftAdvertise"}},
 		{"peers on any port", Config{Raft: "127.0.0.1:0", Peers: map[string]string{DefaultID: "127.0.0.1:0", "b": "127.0.0.1:7001"}}, []string{"Peers", `"127.0.0.1:0"`, `"node-1"`, "with port 0 the other nodes cannot know the port"}},
 		{"join on every address", Config{Join: "http://127.0.0.1:8080", Raft: ":7000", Insecure: true}, []string{"Join", `":7000"`, "RaftAdvertise"}},
 		{"non-voter of nothing", Config{Nonvoter: true}, []string{"Nonvoter", "Join"}},
 		{"advertised without Raft", Config{RaftAdvertise: "127.0.0.1:7000"}, []string{"RaftAdvertise", "Raft"}},
 		{"advertised everywhere", Config{Raft: "127.0.0.1:7000", RaftAdvertise: "0.0.0.0:7000"}, []string{"RaftAdvertise", `"0.0.0.0:7000"`, "host:port"}},
-		{"advertised twice", Config{Raft: "127.0.0.1:7000", RaftAdvertise: "127.0.0.1:7009", Peers: peers}, []string{"RaftAdvertise", "127.0.0.1:7009", "127.0.0.1:7000", "give one"}},
+		{"advertised twice", Config{Raft: "127.0.0.1:7000", RaftAdvertise: "127.0.0.1:7009", Peers: peers}, []string{"RaftAdvertise", "127.0.0.1:7009", "127.0.0.1:7000", "use one address"}},
 		{"payload too small", Config{MaxPayload: 1000}, []string{"MaxPayload", "1000", "65536", "67108864"}},
 		{"payload too large", Config{MaxPayload: 65 << 20}, []string{"MaxPayload", "68157440", "67108864"}},
 		{"payload negative", Config{MaxPayload: -1}, []string{"MaxPayload", "-1"}},
 		{"clients negative", Config{MaxClients: -1}, []string{"MaxClients", "-1", "1 or more"}},
-		{"more clients than files", Config{MaxClients: 200, tuning: inside.Tuning{OpenFiles: 256}}, []string{"MaxClients", "200", "256", "128", "give less", "ulimit -n"}},
-		{"clients of an external broker", Config{NATSURL: "nats://127.0.0.1:4222", MaxClients: 5}, []string{"MaxClients", "NATSURL", "leave it out"}},
+		{"more clients than files", Config{MaxClients: 200, tuning: inside.Tuning{OpenFiles: 256}}, []string{"MaxClients", "200", "256", "128", "lower it", "ulimit -n"}},
+		{"clients of an external broker", Config{NATSURL: "nats://127.0.0.1:4222", MaxClients: 5}, []string{"MaxClients", "NATSURL", "omit it"}},
 		{"two brokers", Config{NATSURL: "nats://127.0.0.1:4222", NATS: "127.0.0.1:4223"}, []string{"NATSURL", "leave out", "NATS"}},
-		{"external brokers of no URL", Config{NATSURL: ", ,"}, []string{"NATSURL", `", ,"`, "give the URL of a broker"}},
-		{"a publisher at no URL", Config{NATSURL: "nats://127.0.0.1:4222", NATSPublisherURL: ","}, []string{"NATSPublisherURL", `","`, "give the URL of a broker"}},
+		{"external brokers of no URL", Config{NATSURL: ", ,"}, []string{"NATSURL", `", ,"`, "use a NATS URL"}},
+		{"a publisher at no URL", Config{NATSURL: "nats://127.0.0.1:4222", NATSPublisherURL: ","}, []string{"NATSPublisherURL", `","`, "use a NATS URL"}},
 		{"external broker and routes", Config{NATSURL: "nats://127.0.0.1:4222", Routes: "127.0.0.1:6222", ClusterSecret: "long enough"}, []string{"NATSURL", "Routes"}},
 		{"external broker and joined routes", Config{NATSURL: "nats://127.0.0.1:4222", JoinRoutes: []string{"127.0.0.1:6222"}}, []string{"NATSURL", "JoinRoutes"}},
 		{"joined routes only", Config{JoinRoutes: []string{"127.0.0.1:6222"}}, []string{"JoinRoutes", "Routes", "the address"}},
 		{"routes without a secret", Config{Routes: "127.0.0.1:6222"}, []string{"ClusterSecret", "0 bytes", "8 or more"}},
 		{"a secret without routes", Config{ClusterSecret: "long enough"}, []string{"ClusterSecret", "give Raft"}},
-		{"a secret for an external broker", Config{NATSURL: "nats://127.0.0.1:4222", ClusterSecret: "long enough"}, []string{"ClusterSecret", "Raft", "leave it out"}},
+		{"a secret for an external broker", Config{NATSURL: "nats://127.0.0.1:4222", ClusterSecret: "long enough"}, []string{"ClusterSecret", "Raft", "omit it"}},
 		{"routes with a short secret", Config{Routes: "127.0.0.1:6222", ClusterSecret: "secret!"}, []string{"ClusterSecret", "7 bytes", "8 or more"}},
 		{"joined route without a port", Config{Routes: "127.0.0.1:6222", ClusterSecret: "long enough", JoinRoutes: []string{"there"}}, []string{"JoinRoutes", `"there"`, "host:port"}},
 		{"NATS without a port", Config{NATS: "127.0.0.1"}, []string{"NATS", `"127.0.0.1"`, "host:port"}},
@@ -176,7 +176,7 @@ func TestNoBroker(t *testing.T) {
 	for _, credentials := range []string{"user:secret", "secret", "user:secret%", "user:secret"} {
 		config.NATSURL = "nats://" + credentials + "@" + freeport.Address(t)
 		_, err := Start(wait.Bounded(t), config)
-		if err == nil || strings.Contains(err.Error(), "secret") || !strings.Contains(err.Error(), "connect to the broker at nats://127.0.0.1:") {
+		if err == nil || strings.Contains(err.Error(), "secret") || !strings.Contains(err.Error(), "connect to the NATS server at nats://127.0.0.1:") {
 			t.Errorf("start without a broker, as %s: %v", credentials, err)
 		}
 	}
@@ -242,10 +242,10 @@ func TestSecretFile(t *testing.T) {
 		{"two, as Windows writes them", longSecret + "\r\n\r\n  with blanks in it\r\n", far, []string{longSecret, "with blanks in it"}, ""},
 		{"beside a comment", "# new since Monday\n" + longSecret, far, []string{longSecret}, ""},
 		{"short, on the loopback interface", "8 bytes!\n", near, []string{"8 bytes!"}, ""},
-		{"short", longSecret + "\n8 bytes!\n", far, nil, "secret 2 in .* has 8 bytes; give 16 or more"},
-		{"too short", "7 bytes", near, nil, "has 7 bytes; give 8 or more"},
-		{"none", "\n", far, nil, "has 0 secrets; give 1 to 4"},
-		{"another file", strings.Repeat(longSecret+"\n", 5), far, nil, "has 5 secrets; give 1 to 4"},
+		{"short", longSecret + "\n8 bytes!\n", far, nil, "secret 2 in .* is 8 bytes; use at least 16"},
+		{"too short", "7 bytes", near, nil, "is 7 bytes; use at least 8"},
+		{"none", "\n", far, nil, "contains 0 secrets; list 1 to 4"},
+		{"another file", strings.Repeat(longSecret+"\n", 5), far, nil, "contains 5 secrets; list 1 to 4"},
 	} {
 		c.config.ClusterSecretFile = filepath.Join(t.TempDir(), "secrets")
 		if err := os.WriteFile(c.config.ClusterSecretFile, []byte(c.text), 0o600); err != nil {
@@ -262,7 +262,7 @@ func TestSecretFile(t *testing.T) {
 			t.Errorf("%s: %q, %v, %v; want %q", c.name, secrets, err, again, c.secrets)
 		}
 		c.config.ClusterSecret = longSecret
-		if err := c.config.check(); err == nil || !strings.Contains(err.Error(), "exclude each other") {
+		if err := c.config.check(); err == nil || !strings.Contains(err.Error(), "are mutually exclusive") {
 			t.Errorf("%s, with a secret besides: %v", c.name, err)
 		}
 	}

@@ -33,9 +33,9 @@ func (c *Config) checkTLS(wrong *problems) {
 	switch f := c.RaftTLS; {
 	case !f.on():
 	case f.Cert == "" || f.Key == "" || f.CA == "":
-		wrong.add("%s: Cert is %q, Key is %q and CA is %q; give all three files, or none", errs.Field("RaftTLS"), f.Cert, f.Key, f.CA)
+		wrong.add("%s: Cert is %q, Key is %q and CA is %q; set all three files or none", errs.Field("RaftTLS"), f.Cert, f.Key, f.CA)
 	case c.Raft == "":
-		wrong.add("%s needs %s, the address this node listens on for the others", errs.Field("RaftTLS"), errs.Field("Raft"))
+		wrong.add("%s needs %s, the address this node listens on for other nodes", errs.Field("RaftTLS"), errs.Field("Raft"))
 	default:
 		if _, err := transport.NewTLS(transport.TLSFiles(f), c.raftAdvertise(), c.Logger); err != nil {
 			wrong.add("%s: %w", errs.Field("RaftTLS"), err)
@@ -69,7 +69,7 @@ func (n *Node) secure() (err error) {
 		}
 	}
 	if err := c.blankSecret(); err != nil {
-		n.log.Warn("other nodes may refuse this one", "error", err)
+		n.log.Warn("other nodes may reject this one", "error", err)
 	}
 	if line := c.openRaftWarning(); line != "" {
 		n.log.Warn(line)
@@ -89,7 +89,7 @@ func (n *Node) secure() (err error) {
 	}
 	shared, err := transport.SharedTLS(c.Certs, secrets, n.log)
 	if err != nil {
-		return fmt.Errorf("node: set up the encryption between the nodes: %w", err)
+		return fmt.Errorf("node: set up encryption between nodes: %w", err)
 	}
 	if raft {
 		c.raftTLS = shared

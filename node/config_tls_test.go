@@ -66,9 +66,9 @@ func TestRaftTLSBadFiles(t *testing.T) {
 		files    node.RaftTLS
 		mentions []string
 	}{
-		{"key missing", with(func(f *node.RaftTLS) { f.Key = "" }), []string{"all three files, or none", good.Cert}},
-		{"certificate missing", with(func(f *node.RaftTLS) { f.Cert = "" }), []string{"all three files, or none"}},
-		{"CA missing", with(func(f *node.RaftTLS) { f.CA = "" }), []string{"all three files, or none"}},
+		{"key missing", with(func(f *node.RaftTLS) { f.Key = "" }), []string{"all three files or none", good.Cert}},
+		{"certificate missing", with(func(f *node.RaftTLS) { f.Cert = "" }), []string{"all three files or none"}},
+		{"CA missing", with(func(f *node.RaftTLS) { f.CA = "" }), []string{"all three files or none"}},
 		{"no CA there", with(func(f *node.RaftTLS) { f.CA = "/nowhere/ca.pem" }), []string{"the CA", "/nowhere/ca.pem", "no such file"}},
 		{"no certificate there", with(func(f *node.RaftTLS) { f.Cert = "/nowhere/node.pem" }), []string{"/nowhere/node.pem", "no such file"}},
 		{"CA is garbage", with(func(f *node.RaftTLS) { f.CA = garbage }), []string{garbage, "no certificate in PEM"}},

@@ -17,7 +17,7 @@ type consensusNode struct{ *Node }
 // before this node serves as a leader, so it will propose no write.
 func (n consensusNode) Learn(cluster string) {
 	if err := n.members.Identity.Learn(cluster); err != nil {
-		n.life.Fail(n.dir.WriteFailed(fmt.Errorf("record the id of the cluster: %w", err)))
+		n.life.Fail(n.dir.WriteFailed(fmt.Errorf("record the cluster ID: %w", err)))
 		return
 	}
 	if layer := n.consensus.Layer; layer != nil {

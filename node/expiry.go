@@ -38,7 +38,7 @@ func (e *leaderTerm) expire(ctx context.Context) {
 				if errors.Is(err, errs.ErrRestoring) {
 					lifecycle.Pause(ctx, restoringRetry)
 				} else if err != nil && ctx.Err() == nil {
-					n.log.Warn("expired keys could not be removed, trying again", "error", err)
+					n.log.Warn("cannot remove expired keys; retrying", "error", err)
 					lifecycle.Pause(ctx, expireRetry)
 				}
 				continue
@@ -68,7 +68,7 @@ func (e *leaderTerm) handOverTime() {
 		return
 	}
 	if err := e.recordTime(); err != nil {
-		e.node.log.Debug("the cluster's time was not recorded", "error", err)
+		e.node.log.Debug("cannot record the cluster time", "error", err)
 	}
 }
 

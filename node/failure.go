@@ -25,9 +25,9 @@ func (n *Node) obeyFailure(ctx context.Context) {
 	case <-ctx.Done():
 		return
 	}
-	n.log.Error("stopped by itself", "error", n.life.Err())
+	n.log.Error("the node shut down after a failure", "error", n.life.Err())
 	if err := n.consensus.Shutdown(); err != nil {
-		n.log.Error("shut down Raft", "error", err)
+		n.log.Error("cannot shut down Raft", "error", err)
 	}
 }
 
@@ -48,7 +48,7 @@ func (n *Node) limitClose() (stop func() bool) {
 		patience += settleTime
 	}
 	return time.AfterFunc(patience, func() {
-		n.log.Warn("gave up writes that the other nodes do not store", "after", patience, "ending", n.life.Ending())
+		n.log.Warn("abandoned writes that the other nodes have not stored", "after", patience, "ending", n.life.Ending())
 		n.consensus.LoseOthers()
 	}).Stop
 }

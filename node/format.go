@@ -29,6 +29,6 @@ func (n *Node) upgrade(ctx context.Context, e *leaderTerm, format int) error {
 	if _, err := n.apply(e, fsm.Command{Op: fsm.CommandUpgrade, Format: format}).Wait(); err != nil {
 		return err
 	}
-	n.log.Info("the cluster has a later format of the log; nodes of older versions cannot join any more", "format", format)
+	n.log.Info("the cluster's log format was upgraded; nodes running older versions can no longer join", "format", format)
 	return nil
 }

@@ -15,7 +15,7 @@ func (n *Node) checkFromBackup() error {
 	case n.config.FromBackup == "":
 		return nil
 	case n.hasState():
-		n.log.Info("the data directory has a cluster already, so FromBackup (--from-backup) has no effect", "data", n.config.DataDir)
+		n.log.Info("the data directory already contains a cluster, so FromBackup (--from-backup) has no effect", "data", n.config.DataDir)
 		return nil
 	}
 	return n.config.canBeginFrom()
@@ -36,7 +36,7 @@ func (n *Node) hasState() bool {
 // canBeginFrom returns the reason why no cluster can be founded with FromBackup, or nil.
 func (c *Config) canBeginFrom() error {
 	if c.Join != "" || len(c.Peers) > 1 {
-		return errs.BadConfig("%s is for the first node of a new cluster; start it with %s instead of %s and %s, and let the others join",
+		return errs.BadConfig("%s applies only to the first node of a new cluster; start it with %s instead of %s and %s, and let the others join",
 			errs.Field("FromBackup"), errs.Field("Raft"), errs.Field("Peers"), errs.Field("Join"))
 	}
 	file, err := os.Open(c.FromBackup)
@@ -65,7 +65,7 @@ func (n *Node) beginFrom(ctx context.Context, path string, cluster fsm.Cluster, 
 		}
 	}
 	if err != nil {
-		err = fmt.Errorf("found a cluster from the backup %s: %w", path, err)
+		err = fmt.Errorf("bootstrap a cluster from the backup %s: %w", path, err)
 		if ctx.Err() == nil {
 			n.life.Fail(err)
 		}

@@ -69,7 +69,7 @@ func (n *Node) sendClientsAway(ctx context.Context) {
 		n.noteStale(ctx, now.Sub(ledAt))
 		n.httpWatches.due(now, led, n.stale.Load)
 		if routed && n.natsClients.due(now, led, n.isolated) {
-			n.log.Warn("disconnected the clients, because this node reaches no majority of the nodes; they come back if no other node answers",
+			n.log.Warn("disconnected the clients because this node cannot reach a quorum; they reconnect if no other node responds",
 				"clients", n.broker.DisconnectClients())
 		}
 	}

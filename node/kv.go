@@ -165,7 +165,7 @@ func (n *Node) lead(ctx context.Context) (*leaderTerm, error) {
 			return e, nil
 		}
 		if id := n.Leader(); id != "" && id != n.config.ID {
-			return nil, fmt.Errorf("%w: %s; ask that node", ErrNotLeader, id)
+			return nil, fmt.Errorf("%w: %s; send the request to that node", ErrNotLeader, id)
 		}
 		select {
 		case <-changed:

@@ -91,7 +91,7 @@ func (n *Node) transferLeadership() error {
 	ctx, cancel := context.WithTimeout(context.Background(), consensus.TransferTime)
 	defer cancel()
 	if err := n.consensus.TransferLeadership(ctx, ""); err != nil {
-		n.log.Warn("leadership was not handed over; the other nodes will elect a leader after an election timeout", "error", err)
+		n.log.Warn("leadership transfer failed; the other nodes will elect a leader after an election timeout", "error", err)
 	}
 	return nil
 }
@@ -116,10 +116,10 @@ func (e *leaderTerm) leaveIfRefused(ctx context.Context) {
 		if to == "" {
 			continue
 		}
-		n.log.Warn("this leader cannot serve clients over NATS, so another node takes over", "leader", to, "reason", why)
+		n.log.Warn("this leader cannot serve clients over NATS, so it is transferring leadership", "leader", to, "reason", why)
 		e.handOverTime()
 		if err := n.consensus.TransferLeadership(ctx, to); err != nil && ctx.Err() == nil {
-			n.log.Warn("leadership was not handed over; trying again", "error", err)
+			n.log.Warn("leadership transfer failed; retrying", "error", err)
 		}
 	}
 }

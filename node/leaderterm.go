@@ -71,7 +71,7 @@ func (n *Node) beginTerm(ctx context.Context) *leaderTerm {
 		defer cancel()
 		for ctx.Err() == nil {
 			if err := e.run(ctx); err != nil && ctx.Err() == nil {
-				n.log.Error("cannot lead, trying again", "term", e.term, "error", err)
+				n.log.Error("cannot serve as the leader; retrying", "term", e.term, "error", err)
 				lifecycle.Pause(ctx, leadRetry)
 			}
 		}
@@ -122,7 +122,7 @@ func (e *leaderTerm) run(ctx context.Context) error {
 		return nil
 	}
 	if takes := n.broker.Service.MaxPayload(); takes < int64(cluster.MaxValueBytes+valueHeadroom) {
-		n.log.Warn("values may be longer than the broker accepts; such changes will not be published; raise its max_payload",
+		n.log.Warn("values may be larger than the NATS server accepts; such changes will not be published; raise its max_payload",
 			"max_payload", takes, "longest_value", cluster.MaxValueBytes)
 	}
 	n.publishing.RecordBeginning(e.term, begin)
@@ -162,7 +162,7 @@ func (e *leaderTerm) run(ctx context.Context) error {
 	}
 	n.leadership.set(e)
 	if e.founded {
-		n.log.Info("founded a new cluster", "cluster", cluster.ID, "data", n.config.DataDir)
+		n.log.Info("bootstrapped a new cluster", "cluster", cluster.ID, "data", n.config.DataDir)
 	}
 	n.log.Info("leading", "term", e.term, "revision", n.machine.Revision())
 	<-ctx.Done()
@@ -184,7 +184,7 @@ func (e *leaderTerm) initCluster(ctx context.Context) (fsm.Cluster, error) {
 	}
 	takes := min(int64(n.config.MaxPayload), n.broker.Service.MaxPayload())
 	if takes <= valueHeadroom {
-		return fsm.Cluster{}, fmt.Errorf("%w: the broker accepts messages of %d bytes; set its max_payload above %d, better to 1048576", errs.ErrSmallPayload, takes, valueHeadroom)
+		return fsm.Cluster{}, fmt.Errorf("%w: the NATS server accepts messages of %d bytes; set its max_payload above %d, preferably to 1048576", errs.ErrSmallPayload, takes, valueHeadroom)
 	}
 	cluster := fsm.Cluster{
 		// The id is unknown if version 704ce69 has founded the cluster.

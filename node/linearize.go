@@ -48,7 +48,7 @@ func (n *Node) catchUpWithLeader() error {
 	answer.Body.Close()
 	revision, err := strconv.ParseUint(answer.Header.Get(kvapi.RevisionHeader), 10, 64)
 	if err != nil {
-		return fmt.Errorf("%w: it answers %s", errs.ErrNotLeader, answer.Status)
+		return fmt.Errorf("%w: it responded with %s", errs.ErrNotLeader, answer.Status)
 	}
 	return n.await(ctx, revision)
 }

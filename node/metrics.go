@@ -26,7 +26,7 @@ type metric struct {
 
 func newMetrics(n *Node) *metrics {
 	labels := prometheus.Labels{"node": n.config.ID}
-	m := &metrics{node: n, lag: prometheus.NewDesc("watchcast_follower_lag_entries", "Entries of the Raft log that another member has not stored yet; only on the leader.", []string{"follower"}, labels)}
+	m := &metrics{node: n, lag: prometheus.NewDesc("watchcast_follower_lag_entries", "Raft log entries that another member has not stored yet; reported only by the leader.", []string{"follower"}, labels)}
 	add := func(kind prometheus.ValueType, name, help string, value func(Status) float64) {
 		m.items = append(m.items, metric{prometheus.NewDesc("watchcast_"+name, help, nil, labels), kind, value})
 	}
@@ -37,30 +37,30 @@ func newMetrics(n *Node) *metrics {
 		}
 		return 0
 	})
-	add(gauge, "ready", "1 while /readyz answers 200.", func(Status) float64 {
+	add(gauge, "ready", "1 while /readyz returns 200.", func(Status) float64 {
 		if n.unready() == "" {
 			return 1
 		}
 		return 0
 	})
-	add(gauge, "voters", "Members with a vote, as far as this node knows.", func(Status) float64 { return float64(transport.Voters(n.servers())) })
+	add(gauge, "voters", "Voting members known to this node.", func(Status) float64 { return float64(transport.Voters(n.servers())) })
 	add(gauge, "term", "Raft term.", func(s Status) float64 { return float64(s.Term) })
 	add(gauge, "revision", "Revision of the last applied command.", func(s Status) float64 { return float64(s.Revision) })
-	add(gauge, "keys", "Keys that exist.", func(s Status) float64 { return float64(s.Keys) })
+	add(gauge, "keys", "Keys in the store.", func(s Status) float64 { return float64(s.Keys) })
 	add(gauge, "data_bytes", "Size of the store, as counted toward the quota.", func(s Status) float64 { return float64(s.Data.Bytes) })
 	add(gauge, "data_limit_bytes", "Quota of this node (--max-data-bytes); as the leader it rejects writes that would grow the store beyond it.", func(s Status) float64 { return float64(s.Data.Limit) })
-	add(gauge, "log_bytes", "Bytes of Raft log after the newest snapshot, which a start applies again.", func(s Status) float64 { return float64(s.Log.Weight) })
+	add(gauge, "log_bytes", "Bytes of Raft log after the latest snapshot, which are replayed at startup.", func(s Status) float64 { return float64(s.Log.Weight) })
 	add(gauge, "log_limit_bytes", "Bytes of Raft log at which the node takes the next snapshot.", func(s Status) float64 { return float64(s.Log.Limit) })
-	add(gauge, "snapshot_bytes", "Size of the newest snapshot; 0 if there is none.", func(s Status) float64 { return float64(s.Log.Snapshot) })
-	add(counter, "damaged_snapshots_total", "Snapshots that were found damaged on the disk.", func(s Status) float64 { return float64(s.Log.Damaged) })
-	add(gauge, "disk_free_bytes", "Bytes that the node can still write to the disk of its data directory; +Inf if it has none, or the system does not tell.", func(Status) float64 {
+	add(gauge, "snapshot_bytes", "Size of the latest snapshot; 0 if there is none.", func(s Status) float64 { return float64(s.Log.Snapshot) })
+	add(counter, "damaged_snapshots_total", "Corrupt snapshots found on disk.", func(s Status) float64 { return float64(s.Log.Damaged) })
+	add(gauge, "disk_free_bytes", "Free bytes on the disk of the node's data directory; +Inf if it has none, or the system does not report them.", func(Status) float64 {
 		if free, err := datadir.FreeSpace(n.config.DataDir); err == nil && !n.config.InMemory {
 			return free
 		}
 		return math.Inf(1)
 	})
-	add(gauge, "certificate_expiry_timestamp_seconds", "When the first certificate of the node expires, or the CA of one, in seconds since 1970; +Inf if it has none from a file.", func(Status) float64 { return n.config.certificateExpiry() })
-	add(gauge, "backup_timestamp_seconds", "When the newest backup of the node was last known to have every change, in seconds since 1970; 0 if there is none, +Inf without --backup-dir.", func(s Status) float64 {
+	add(gauge, "certificate_expiry_timestamp_seconds", "Earliest expiry of the node's certificates and their CAs, as a Unix timestamp; +Inf if none was loaded from a file.", func(Status) float64 { return n.config.certificateExpiry() })
+	add(gauge, "backup_timestamp_seconds", "When the node's latest backup was last known to contain every change, as a Unix timestamp; 0 if there is none, +Inf without --backup-dir.", func(s Status) float64 {
 		switch {
 		case s.Backups == nil:
 			return math.Inf(1)
@@ -69,7 +69,7 @@ func newMetrics(n *Node) *metrics {
 		}
 		return float64(s.Backups.Saved.Unix())
 	})
-	add(gauge, "backup_failing", "1 if the last backup has failed or is overdue.", func(Status) float64 {
+	add(gauge, "backup_failing", "1 if the last backup failed or is overdue.", func(Status) float64 {
 		if n.backups.Failing(time.Now()) {
 			return 1
 		}
@@ -78,30 +78,30 @@ func newMetrics(n *Node) *metrics {
 	add(gauge, "watchers", "In-process watchers.", func(s Status) float64 { return float64(s.Events.Watchers) })
 	add(counter, "dispatched_events_total", "Events read by the dispatcher; it skips most events that have no watcher.", func(s Status) float64 { return float64(s.Events.Events) })
 	add(counter, "watcher_matched_total", "Events offered to in-process watchers.", func(s Status) float64 { return float64(s.Events.Matched) })
-	add(counter, "watcher_delivered_total", "Of the matched events, those received by their watchers.", func(s Status) float64 { return float64(s.Events.Delivered) })
-	add(counter, "watcher_conflated_total", "Of the matched events, those replaced by a newer one of the same key before they were received.", func(s Status) float64 { return float64(s.Events.Conflated) })
+	add(counter, "watcher_delivered_total", "Matched events that their watchers received.", func(s Status) float64 { return float64(s.Events.Delivered) })
+	add(counter, "watcher_conflated_total", "Matched events that were replaced by a newer event for the same key before delivery.", func(s Status) float64 { return float64(s.Events.Conflated) })
 	add(gauge, "watcher_pending", "Events waiting in buffers of in-process watchers.", func(s Status) float64 { return float64(s.Events.Pending) })
-	add(counter, "watchers_cancelled_total", "In-process watchers that ended because they lagged.", func(s Status) float64 { return float64(s.Events.Cancelled) })
+	add(counter, "watchers_cancelled_total", "In-process watchers that were canceled because they lagged.", func(s Status) float64 { return float64(s.Events.Cancelled) })
 	add(counter, "watcher_dropped_total", "Events lost to full buffers of in-process watchers.", func(s Status) float64 { return float64(s.Events.Dropped) })
 	add(counter, "dispatcher_gaps_total", "Ranges the dispatcher lost for every in-process watcher.", func(s Status) float64 { return float64(s.Events.Gaps) })
-	add(gauge, "clients", "NATS clients of the embedded broker.", func(s Status) float64 { return float64(s.Clients.Connected) })
-	add(gauge, "clients_limit", "Largest number of NATS clients; more are refused.", func(s Status) float64 { return float64(s.Clients.Limit) })
+	add(gauge, "clients", "Clients connected to the embedded NATS server.", func(s Status) float64 { return float64(s.Clients.Connected) })
+	add(gauge, "clients_limit", "Maximum number of NATS clients; further connections are refused.", func(s Status) float64 { return float64(s.Clients.Limit) })
 	add(gauge, "http_connections", "Open HTTP connections.", func(Status) float64 { return float64(n.web.Connections()) })
-	add(gauge, "http_connections_limit", "Largest number of HTTP connections; near it, only health checks are answered.", func(Status) float64 { return float64(n.config.shares.http) })
-	add(counter, "slow_clients_total", "Slow NATS clients that the node or its broker disconnected; both may count the same one.", func(s Status) float64 { return float64(s.Slow) })
-	add(gauge, "published_revision", "Revision up to which the broker has every event; 0 if the node does not lead.", func(s Status) float64 {
+	add(gauge, "http_connections_limit", "Maximum number of HTTP connections; near the limit, only health checks are served.", func(Status) float64 { return float64(n.config.shares.http) })
+	add(counter, "slow_clients_total", "Slow NATS clients that the node or its NATS server disconnected; both may count the same one.", func(s Status) float64 { return float64(s.Slow) })
+	add(gauge, "published_revision", "Revision up to which the NATS server has every event; 0 if the node is not the leader.", func(s Status) float64 {
 		if s.Publish == nil {
 			return 0
 		}
 		return float64(s.Publish.Confirmed)
 	})
-	add(gauge, "safe_revision", "Revision up to which the broker of every live node heard within 3 s has every event; 0 if the node does not lead.", func(s Status) float64 {
+	add(gauge, "safe_revision", "Revision up to which the NATS server of every live node seen in the last 3 s has every event; 0 if the node is not the leader.", func(s Status) float64 {
 		if s.Publish == nil {
 			return 0
 		}
 		return float64(s.Publish.Safe)
 	})
-	add(counter, "resets_total", "Losses announced on _watch.reset in this term; 0 if the node does not lead.", func(s Status) float64 {
+	add(counter, "resets_total", "Losses announced on _watch.reset in this term; 0 if the node is not the leader.", func(s Status) float64 {
 		if s.Publish == nil {
 			return 0
 		}
@@ -147,7 +147,7 @@ func newDispatchMetrics(id string) *dispatchMetrics {
 		events: histogram("read_events", "Events delivered from one read of the ring.", 1, 7),
 		offers: histogram("read_offers", "Events offered to in-process watchers from one read of the ring, counted once for each watcher.", 1, 11),
 		took:   histogram("read_seconds", "Time to deliver the events of one read of the ring.", 1e-6, 11),
-		age:    histogram("age_seconds", "Time from the leader's append to delivery, of the oldest event in a read; it compares the clocks of two nodes.", 16e-6, 11),
+		age:    histogram("age_seconds", "Time from the leader's append to delivery for the oldest event in a read; it compares the clocks of two nodes.", 16e-6, 11),
 	}
 }
 

@@ -42,7 +42,7 @@ func (c *Config) share(files int) (fileShares, error) {
 		segments = int(max(0, min(c.MaxLogBytes/2/segmentBytes*3, math.MaxInt32/4)-ownSegments))
 	}
 	if need := leastFiles + 2*segments; files < need {
-		return fileShares{}, fmt.Errorf("%w: the process may open %d files, but a node needs %d or more; raise the limit (ulimit -n, LimitNOFILE of systemd); each client takes one file", errs.ErrOpenFiles, files, need)
+		return fileShares{}, fmt.Errorf("%w: the process may open %d files, but a node needs %d or more; raise the limit (ulimit -n, or systemd's LimitNOFILE); each client uses one file", errs.ErrOpenFiles, files, need)
 	}
 	s := fileShares{http: min(maxStrangers, files/fileShare), raft: min(maxStrangers, files/fileShare)}
 	rest := files - s.http - s.raft - max(ownFiles, files/fileShare) - segments
@@ -56,10 +56,10 @@ func (c *Config) share(files int) (fileShares, error) {
 // checkFiles sets the shares of open files, and checks MaxClients.
 func (c *Config) checkFiles() error {
 	if c.MaxClients < 0 {
-		return errs.BadConfig("%s is %d; give 1 or more", errs.Field("MaxClients"), c.MaxClients)
+		return errs.BadConfig("%s is %d; use 1 or more", errs.Field("MaxClients"), c.MaxClients)
 	}
 	if c.MaxClients > 0 && c.NATSURL != "" {
-		return errs.BadConfig("%s is for the embedded broker, and %s uses an existing one; leave it out", errs.Field("MaxClients"), errs.Field("NATSURL"))
+		return errs.BadConfig("%s applies only to the embedded NATS server, and %s selects external NATS; omit it", errs.Field("MaxClients"), errs.Field("NATSURL"))
 	}
 	files := c.tuning.OpenFiles
 	if files == 0 {
@@ -70,7 +70,7 @@ func (c *Config) checkFiles() error {
 		return err
 	}
 	if c.MaxClients > c.shares.clients {
-		return errs.BadConfig("%s is %d, and with %d open files there is room for %d; give less, or raise the limit (ulimit -n, LimitNOFILE of systemd)", errs.Field("MaxClients"), c.MaxClients, files, c.shares.clients)
+		return errs.BadConfig("%s is %d, but %d open files allow only %d; lower it, or raise the limit (ulimit -n, or systemd's LimitNOFILE)", errs.Field("MaxClients"), c.MaxClients, files, c.shares.clients)
 	}
 	if c.MaxClients > 0 {
 		c.shares.clients = c.MaxClients

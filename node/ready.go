@@ -8,7 +8,7 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
-const noLeader = "no leader; are a majority of the nodes up and connected?"
+const noLeader = "no leader; is a quorum of the nodes up and connected?"
 
 // unready returns one line that says why the node cannot serve, or "" if it can. For that, all its
 // parts must run, its broker must accept events and let it receive requests, and it must know a leader.
@@ -31,15 +31,15 @@ func (n *Node) unready() string {
 	case n.members.Removed.Load():
 		return errs.Text(ErrRemoved)
 	case n.Err() != nil:
-		return "the node has stopped by itself: " + errs.Text(n.Err())
+		return "the node shut down after a failure: " + errs.Text(n.Err())
 	case waiting != nil:
 		return *waiting
 	case n.members.Joining.Load() && len(n.servers()) == 0:
-		return "joining a cluster, and not a member yet"
+		return "joining a cluster; not a member yet"
 	case leader == "" && misplaced != nil:
 		return "no leader: " + *misplaced
 	case leader == "" && n.config.raftElsewhere() != "":
-		return fmt.Sprintf("%s This one listens at %s, and --peers has %s for it", noLeader, n.config.Raft, n.config.Peers[n.config.ID])
+		return fmt.Sprintf("%s This node listens on %s, but --peers lists %s for it", noLeader, n.config.Raft, n.config.Peers[n.config.ID])
 	case leader == "":
 		return noLeader
 	case leader == n.config.ID && e == nil && applied < n.consensus.Store.Last:
@@ -55,13 +55,13 @@ func (n *Node) unready() string {
 	case n.broker.Unready() != "":
 		return n.broker.Unready()
 	case !n.unrouted() && n.cutOff(leader):
-		return "the broker of this node has no route to those of the others, so its clients get no answers and no events; see its log for the reason, such as another cluster secret"
+		return "this node's NATS server has no route to the other nodes' servers, so its clients get no replies or events; see its log for the reason, such as a different cluster secret"
 	}
 	switch {
 	case n.publishing.Interrupted():
-		return fmt.Sprintf("events are not published: the broker at %s refuses them or does not answer; see the log of this node", n.NATSURL())
+		return fmt.Sprintf("events are not published: the NATS server at %s rejects them or does not respond; see this node's log", n.NATSURL())
 	case n.publishing.Unheard():
-		return "events may reach nobody: this node does not hear its own; see that the users of its two connections are in the same account, and that the brokers have routes to each other"
+		return "events may reach no one: this node does not receive its own; check that the users of its two connections are in the same account, and that the NATS servers have routes to each other"
 	}
 	return ""
 }

@@ -91,7 +91,7 @@ func (n *Node) recovering() error {
 	last := n.consensus.Store.Last
 	text := fmt.Sprintf("it has applied %d of %d log entries since it started", min(n.consensus.Raft.AppliedIndex(), last), last)
 	if n.Leader() == "" {
-		text += ", and has no leader; if a majority of the nodes is lost for good, watchcast backup --stale still saves what this node has stored"
+		text += ", and has no leader; if quorum is permanently lost, watchcast backup --stale still saves what this node has stored"
 	}
 	return fmt.Errorf("%w: %s", errs.ErrBehind, text)
 }

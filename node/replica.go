@@ -30,7 +30,7 @@ func (n *Node) startReplica() error {
 		for ctx.Err() == nil {
 			r, err := n.newReplica()
 			if err != nil {
-				n.log.Warn("cannot answer stale reads over NATS, trying again", "error", err)
+				n.log.Warn("cannot serve stale reads over NATS; retrying", "error", err)
 				lifecycle.Pause(ctx, leadRetry)
 				continue
 			}

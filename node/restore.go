@@ -102,12 +102,12 @@ func (n *Node) replace(ctx context.Context, b *fsm.Backup, into fsm.Cluster, his
 	}
 	defer n.life.Done()
 	if err := n.restore.gate.Close(ctx); err != nil {
-		return Restored{}, fmt.Errorf("%w: writes under way did not end in time: %w", ErrBusy, err)
+		return Restored{}, fmt.Errorf("%w: in-flight writes did not complete in time: %w", ErrBusy, err)
 	}
 	defer n.restore.gate.Open()
 	leave, ok := n.consensus.Stay()
 	if !ok {
-		return Restored{}, fmt.Errorf("%w: this node is handing leadership over", ErrNotLeader)
+		return Restored{}, fmt.Errorf("%w: this node is transferring leadership", ErrNotLeader)
 	}
 	defer leave()
 	// The barrier answers all earlier proposals. It also proves that there is a majority, before
@@ -161,10 +161,10 @@ func (n *Node) install(b *fsm.Backup, revision uint64, settle time.Duration) err
 	defer cancel()
 	for !n.consensus.MajorityHolds(revision + 1) {
 		if ctx.Err() != nil {
-			return fmt.Errorf("%w: the backup is restored on this node, but maybe not on the others; restore it again: %w", ErrUnknownOutcome, err)
+			return fmt.Errorf("%w: the backup is restored on this node, but possibly not on the others; restore it again: %w", ErrUnknownOutcome, err)
 		}
 		if failed := n.Err(); failed != nil {
-			return fmt.Errorf("%w: the backup is restored on this node, but maybe not on the others; restore it again: %w", ErrUnknownOutcome, failed)
+			return fmt.Errorf("%w: the backup is restored on this node, but possibly not on the others; restore it again: %w", ErrUnknownOutcome, failed)
 		}
 		lifecycle.Pause(ctx, consensus.LeaderPoll)
 	}

@@ -26,7 +26,7 @@ func (n *Node) warnSecretFiles() {
 	log := logging.Unlimited(n.log) // there may be several
 	for _, file := range n.config.secretFiles() {
 		if mode := saferMode(file); mode != "" {
-			log.Warn("other users of this machine can read or change a secret file; run chmod "+mode+" on it", "file", file)
+			log.Warn("other users on this host can read or change a secret file; run chmod "+mode+" on it", "file", file)
 		}
 	}
 }

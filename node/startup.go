@@ -54,7 +54,7 @@ func (n *Node) reportStartup(ctx context.Context) {
 		case state == said && time.Since(at) < startupRepeat:
 			continue
 		case state == noLeader:
-			n.log.Warn("waiting for a leader; are a majority of the nodes up and connected?")
+			n.log.Warn("waiting for a leader; is a quorum of the nodes up and connected?")
 			said, at = state, time.Now()
 		default:
 			n.log.Info("not ready yet", "state", state)

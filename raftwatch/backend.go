@@ -18,7 +18,7 @@ type backend struct {
 }
 
 var (
-	errWrite = &protocol.Error{Code: protocol.CodeBadRequest, Description: "these keys are read-only over NATS; use the API of the application to change them"}
+	errWrite = &protocol.Error{Code: protocol.CodeBadRequest, Description: "these keys are read-only over NATS; use the application's API to change them"}
 	// A self-healing watch ends with this error. Otherwise it would wait for ever for the state.
 	errNoState = &protocol.Error{Code: protocol.CodeBadRequest, Description: "this application has no state to read over NATS, only events; subscribe to them, or set raftwatch.Options.State in the application"}
 )
@@ -37,7 +37,7 @@ func (b backend) Batch([]protocol.Operation, string) service.Pending { return re
 // answers to heartbeats that were sent before the call.
 func (b backend) Linearize(ctx context.Context) error {
 	if err := barrier(ctx, b.raft, 1); err != nil {
-		return &protocol.Error{Code: protocol.CodeUnavailable, Description: fmt.Sprintf("this node is not the leader, or cannot prove it: %v; send the request again", err)}
+		return &protocol.Error{Code: protocol.CodeUnavailable, Description: fmt.Sprintf("this node is not the leader, or cannot confirm that it is: %v; retry", err)}
 	}
 	return nil
 }

@@ -80,7 +80,7 @@ func (c comparison) err() error {
 		case exists && r.op != fanout.Put:
 			add(key, "was created")
 		case exists && !bytes.Equal(value, r.value):
-			add(key, "has another value")
+			add(key, "has a different value")
 		}
 	}
 	for _, key := range slices.Sorted(maps.Keys(state)) {
@@ -94,7 +94,7 @@ func (c comparison) err() error {
 	if wrong > maxNamed {
 		named = append(named, "and so on")
 	}
-	return fmt.Errorf("raftwatch: Options.Changes has not reported changes of %d keys that Options.State shows: %s. Watchers and clients have an old state of these keys; return every change from Options.Changes, and test that with Machine.CheckChanges", wrong, strings.Join(named, ", "))
+	return fmt.Errorf("raftwatch: Options.Changes has not reported changes of %d keys that Options.State shows: %s. Watchers and clients have stale values for these keys; return every change from Options.Changes, and test that with Machine.CheckChanges", wrong, strings.Join(named, ", "))
 }
 
 // checkShare limits the time that checks take in Raft's apply goroutine, to one part in checkShare.
@@ -129,7 +129,7 @@ func (m *Machine) check(ctx context.Context) {
 		select {
 		case c := <-m.checks:
 			if err := c.err(); err != nil {
-				m.logger.Error("watches are not complete", "error", err)
+				m.logger.Error("watches are incomplete", "error", err)
 			}
 		case <-ctx.Done():
 			return

@@ -49,7 +49,7 @@ func TestForgottenChanges(t *testing.T) {
 	forget = true
 	c.apply("a=2 -b -c d=2 e=2 f=2")
 	err := n.machine.CheckChanges()
-	for _, want := range []string{"4 keys", `"service.c" was deleted`, `"service.d" has another value`, `"service.e" was created`, `"service.f" was created`} {
+	for _, want := range []string{"4 keys", `"service.c" was deleted`, `"service.d" has a different value`, `"service.e" was created`, `"service.f" was created`} {
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("CheckChanges returns %v; want it to have %s", err, want)
 		}

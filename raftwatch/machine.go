@@ -104,7 +104,7 @@ func New(inner raft.FSM, o Options) (*Machine, error) {
 	return m, nil
 }
 
-var errZeroMachine = fmt.Errorf("%w: the Machine is a zero value; make it with raftwatch.New", fanout.ErrBadOption)
+var errZeroMachine = fmt.Errorf("%w: the Machine is a zero value; create it with raftwatch.New", fanout.ErrBadOption)
 
 // FSM returns the state machine for [raft.NewRaft]. To Raft it behaves like the one that was passed
 // to New; see [fsm.Wrap]. If Raft gets that one instead, watchers receive nothing. If

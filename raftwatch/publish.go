@@ -45,13 +45,13 @@ func (o *PublishOptions) check(ctx context.Context, r *raft.Raft, url string) er
 	case ctx == nil:
 		return fmt.Errorf("%w: the context is nil", fanout.ErrBadOption)
 	case r == nil:
-		return fmt.Errorf("%w: Publish needs the Raft that raft.NewRaft has returned; it is nil", fanout.ErrBadOption)
+		return fmt.Errorf("%w: Publish needs the Raft that raft.NewRaft returned; it is nil", fanout.ErrBadOption)
 	case o.Cluster == "":
-		return fmt.Errorf("%w: PublishOptions.Cluster is empty; give a name, the same on all nodes", fanout.ErrBadOption)
+		return fmt.Errorf("%w: PublishOptions.Cluster is empty; set the same name on all nodes", fanout.ErrBadOption)
 	case o.Node == "":
-		return fmt.Errorf("%w: PublishOptions.Node is empty; give the LocalID of the raft.Config", fanout.ErrBadOption)
+		return fmt.Errorf("%w: PublishOptions.Node is empty; use the LocalID of the raft.Config", fanout.ErrBadOption)
 	}
-	if err := checkURL("the URL of the brokers", url); err != nil {
+	if err := checkURL("the NATS URL", url); err != nil {
 		return err
 	}
 	if o.PublisherURL != "" {
@@ -94,7 +94,7 @@ func (m *Machine) publish(ctx context.Context, r *raft.Raft, url string, o Publi
 		return err
 	}
 	if !m.publishing.CompareAndSwap(false, true) {
-		return fmt.Errorf("%w: Publish is running already; call it once on each node", fanout.ErrBadOption)
+		return fmt.Errorf("%w: Publish is already running; call it once on each node", fanout.ErrBadOption)
 	}
 	defer m.publishing.Store(false)
 	p := &publishing{
@@ -149,7 +149,7 @@ func (p *publishing) follow(ctx context.Context) error {
 			current = p.lead(ctx, number, ended)
 		}
 		if p.raft.State() == raft.Shutdown {
-			return fmt.Errorf("raftwatch: publishing has ended: %w", raft.ErrRaftShutdown)
+			return fmt.Errorf("raftwatch: publishing has stopped: %w", raft.ErrRaftShutdown)
 		}
 		select {
 		case <-changed:
@@ -184,5 +184,5 @@ func (p *publishing) filterObservation(o *raft.Observation) bool {
 }
 
 func closedForGood(conn *nats.Conn) error {
-	return fmt.Errorf("raftwatch: publishing has ended: %w", errors.Join(nats.ErrConnectionClosed, conn.LastError()))
+	return fmt.Errorf("raftwatch: publishing has stopped: %w", errors.Join(nats.ErrConnectionClosed, conn.LastError()))
 }

@@ -65,7 +65,7 @@ func (p *publishing) receiveBeacon(m *nats.Msg) {
 		return
 	}
 	if b.Cluster != p.o.Cluster {
-		p.logger.Error("another cluster uses the same subjects at these brokers, so their events are mixed; give one of the clusters other PublishOptions.Subjects", "cluster", b.Cluster, "leader", b.Node)
+		p.logger.Error("another cluster uses the same subjects on these NATS servers, so their events are mixed; use different PublishOptions.Subjects for one of the clusters", "cluster", b.Cluster, "leader", b.Node)
 		return
 	}
 	p.machine.published.update(b.Term, b.Safe)

@@ -34,7 +34,7 @@ func checkURL(name, urls string) error {
 			return fmt.Errorf("%w: %s is malformed; write nats://host:4222, or nats://user:password@host:4222 with %%40 for @ in a password, %%2F for / and so on", fanout.ErrBadOption, name)
 		}
 		if !slices.Contains([]string{"nats", "tls", "ws", "wss"}, u.Scheme) || u.Hostname() == "" {
-			return fmt.Errorf("%w: %s has %s; write nats://host:4222", fanout.ErrBadOption, name, u.Redacted())
+			return fmt.Errorf("%w: %s contains %s; write nats://host:4222", fanout.ErrBadOption, name, u.Redacted())
 		}
 		servers++
 	}
@@ -96,11 +96,11 @@ func (p *publishing) dial(url, name string, owners, own []nats.Option) (*nats.Co
 	}
 	conn, err := nats.Connect(url, options...)
 	if err != nil && !refused(err) {
-		p.logger.Warn("cannot connect to the brokers yet, trying again", "connection", name, "error", err)
+		p.logger.Warn("cannot connect to NATS yet; retrying", "connection", name, "error", err)
 		conn, err = nats.Connect(url, append(options, nats.RetryOnFailedConnect(true))...)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("raftwatch: the %s cannot connect to the brokers: %w", name, err)
+		return nil, fmt.Errorf("raftwatch: the %s cannot connect to NATS: %w", name, err)
 	}
 	return conn, nil
 }

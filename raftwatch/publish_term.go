@@ -68,7 +68,7 @@ func (t *term) run(ctx, publishCtx context.Context) error {
 		return nil
 	}
 	if _, id := t.raft.LeaderWithID(); id != "" && id != t.o.Node && t.leading() {
-		return fmt.Errorf("%w: PublishOptions.Node is %q, but the LocalID in Raft is %q; give that", fanout.ErrBadOption, t.o.Node, id)
+		return fmt.Errorf("%w: PublishOptions.Node is %q, but the LocalID in Raft is %q; use the LocalID", fanout.ErrBadOption, t.o.Node, id)
 	}
 	m := t.machine
 	o := publisher.Options{
@@ -184,7 +184,7 @@ func (t *term) answer(ctx context.Context) {
 			s.Stop()
 			return
 		}
-		t.logger.Warn("cannot answer requests over NATS yet, trying again", "error", err)
+		t.logger.Warn("cannot serve requests over NATS yet; retrying", "error", err)
 		pause(ctx, retryPause)
 	}
 }

@@ -25,7 +25,7 @@ const replayPause = 10 * time.Millisecond
 // [fanout.ErrBadOption].
 func (m *Machine) AwaitReplay(ctx context.Context, r *raft.Raft, logs raft.LogStore) error {
 	if ctx == nil || r == nil || logs == nil {
-		return fmt.Errorf("%w: AwaitReplay needs a context, the Raft that raft.NewRaft has returned, and its log store", fanout.ErrBadOption)
+		return fmt.Errorf("%w: AwaitReplay needs a context, the Raft that raft.NewRaft returned, and its log store", fanout.ErrBadOption)
 	}
 	if err := m.checkFSM(); err != nil {
 		return err

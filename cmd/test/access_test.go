@@ -32,23 +32,23 @@ func TestBadAccess(t *testing.T) {
 		want string
 	}{
 		{"no file", []string{"--nats-config", "/no/such/file"}, cli.Usage, `--nats-config /no/such/file: `},
-		{"a setting that is a flag", []string{"--nats-config", port}, cli.Usage, `--nats-config .*port.conf: it has "port"; leave it out, and give NATS \(--nats\)$`},
+		{"a setting that is a flag", []string{"--nats-config", port}, cli.Usage, `--nats-config .*port.conf: it sets "port"; remove it and use NATS \(--nats\)$`},
 		{"users for brokers of one's own", []string{"--nats-config", users, "--nats-url", "nats://127.0.0.1:1"}, cli.Usage, `leave out --nats, --nats-config`},
-		{"HTTP for everyone, with users for NATS", []string{"--nats-config", users, "--nats", "0.0.0.0:0", "--http", "0.0.0.0:0"}, cli.Usage, `--http is "0.0.0.0:0", which others can reach, and clients need no token; give a loopback address, --http-token-file, or set --insecure`},
-		{"routes for everyone", []string{"--nats-config", users, "--routes", "0.0.0.0:0", "--cluster-secret", "long enough"}, cli.Usage, `--routes is "0.0.0.0:0", which others can reach, and --cluster-secret \(or WATCHCAST_CLUSTER_SECRET\) has 11 bytes; give every node the same secret of 16 or more, or --certs, or set --insecure`},
-		{"credentials of nobody", []string{"--nats-creds", rubbish}, cli.Usage, `give --nats-url, or leave them out`},
-		{"CA of nobody", []string{"--nats-tlsca", rubbish}, cli.Usage, `give --nats-url, or leave them out`},
-		{"publisher of nobody", []string{"--nats-publisher-url", "nats://127.0.0.1:1"}, cli.Usage, `give --nats-url, or leave them out`},
-		{"no credentials in it", []string{"--nats-url", "nats://127.0.0.1:1", "--nats-creds", rubbish}, cli.Usage, `--nats-nkey: the credentials: .*rubbish does not contain the JWT and key of a user`},
+		{"HTTP for everyone, with users for NATS", []string{"--nats-config", users, "--nats", "0.0.0.0:0", "--http", "0.0.0.0:0"}, cli.Usage, `--http is "0.0.0.0:0", which other hosts can reach, and clients need no token; use a loopback address, set --http-token-file, or set --insecure`},
+		{"routes for everyone", []string{"--nats-config", users, "--routes", "0.0.0.0:0", "--cluster-secret", "long enough"}, cli.Usage, `--routes is "0.0.0.0:0", which other hosts can reach, and --cluster-secret \(or WATCHCAST_CLUSTER_SECRET\) is 11 bytes; use the same secret of at least 16 bytes on every node, use --certs, or set --insecure`},
+		{"credentials of nobody", []string{"--nats-creds", rubbish}, cli.Usage, `set --nats-url, or omit them`},
+		{"CA of nobody", []string{"--nats-tlsca", rubbish}, cli.Usage, `set --nats-url, or omit them`},
+		{"publisher of nobody", []string{"--nats-publisher-url", "nats://127.0.0.1:1"}, cli.Usage, `set --nats-url, or omit them`},
+		{"no credentials in it", []string{"--nats-url", "nats://127.0.0.1:1", "--nats-creds", rubbish}, cli.Usage, `--nats-nkey: the credentials: .*rubbish does not contain a user JWT and key`},
 		{"no credentials file", []string{"--nats-url", "nats://127.0.0.1:1", "--nats-publisher-creds", "/no/such/file"}, cli.Usage, `--nats-publisher-nkey: the credentials: open /no/such/file`},
-		{"no seed in it", []string{"--nats-url", "nats://127.0.0.1:1", "--nats-publisher-nkey", rubbish}, cli.Usage, `--nats-publisher-nkey: the NKey: .*rubbish holds no seed`},
-		{"two files", []string{"--nats-url", "nats://127.0.0.1:1", "--nats-creds", rubbish, "--nats-nkey", rubbish}, cli.Usage, `--nats-nkey: it has Creds .* and NKey .*; give one`},
-		{"password and file", []string{"--nats-url", "nats://a:hidden@127.0.0.1:1", "--nats-nkey", seedFile(t)}, cli.Usage, `--nats-nkey and the URL nats://127.0.0.1:1 both have credentials; give one`},
-		{"certificate without key", []string{"--nats-url", "nats://127.0.0.1:1", "--nats-tlscert", rubbish}, cli.Usage, `--nats-tlsca: it has Cert .* and Key ""; give both`},
+		{"no seed in it", []string{"--nats-url", "nats://127.0.0.1:1", "--nats-publisher-nkey", rubbish}, cli.Usage, `--nats-publisher-nkey: the NKey: .*rubbish contains no user seed`},
+		{"two files", []string{"--nats-url", "nats://127.0.0.1:1", "--nats-creds", rubbish, "--nats-nkey", rubbish}, cli.Usage, `--nats-nkey: it sets both Creds .* and NKey .*; use only one`},
+		{"password and file", []string{"--nats-url", "nats://a:hidden@127.0.0.1:1", "--nats-nkey", seedFile(t)}, cli.Usage, `--nats-nkey and the URL nats://127.0.0.1:1 both contain credentials; use only one`},
+		{"certificate without key", []string{"--nats-url", "nats://127.0.0.1:1", "--nats-tlscert", rubbish}, cli.Usage, `--nats-tlsca: it sets Cert .* and Key ""; set both`},
 		{"CA that is none", []string{"--nats-url", "nats://127.0.0.1:1", "--nats-tlsca", rubbish}, cli.Usage, `--nats-tlsca: the CA: .*rubbish`},
-		{"no broker there", []string{"--nats-url", "nats://" + freeport.Address(t)}, cli.Failed, `connect to the broker at nats://127.0.0.1:\d+: nats: no servers available for connection; is a broker running there\?`},
+		{"no broker there", []string{"--nats-url", "nats://" + freeport.Address(t)}, cli.Failed, `connect to the NATS server at nats://127.0.0.1:\d+: nats: no servers available for connection; is a NATS server running there\?`},
 		{"token file", []string{"--http-token-file", "/no/such/file"}, cli.Usage, `--http-token-file: open /no/such/file`},
-		{"token too short", []string{"--http-token-file", rubbish}, cli.Usage, `--http-token-file: token 1 in .*rubbish has 7 bytes; give 16 or more`},
+		{"token too short", []string{"--http-token-file", rubbish}, cli.Usage, `--http-token-file: token 1 in .*rubbish is 7 bytes; use at least 16`},
 		{"HTTP certificate that is none", []string{"--http-tls-cert", rubbish, "--http-tls-key", rubbish}, cli.Usage, `--http-tls-key: certificate .*rubbish`},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -91,7 +91,7 @@ func TestUsers(t *testing.T) {
 			if code := p.Wait(); code != cli.Failed {
 				t.Errorf("exit code %d, want %d", code, cli.Failed)
 			}
-			p.WantErrorLine(`connect to the broker at nats://` + addr + `: the broker refuses the credentials of the node's publisher connection`)
+			p.WantErrorLine(`connect to the NATS server at nats://` + addr + `: the NATS server rejects the credentials of the node's publisher connection`)
 			if strings.Contains(p.Stderr.String(), "hidden") {
 				t.Error("the message has the password")
 			}

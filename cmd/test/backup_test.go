@@ -241,11 +241,11 @@ func TestBackupBadInput(t *testing.T) {
 		{"restore: no name", []string{"restore", "", "--http", addr}, cli.Failed, `the name of the file is empty; give one`},
 		{"restore: pipe", []string{"restore", pipe, "--http", addr}, cli.Failed, `pipe is not a regular file; write the backup to a file first`},
 		{"restore: nobody there", []string{"restore", good, "--http", freeport.Address(t)}, cli.Failed, `no node answers`},
-		{"restore: empty", []string{"restore", bad("empty", nil), "--http", addr}, cli.Failed, `empty: fsm: corrupt snapshot: .*cut short`},
-		{"restore: cut short", []string{"restore", bad("cut", whole[:len(whole)-1]), "--http", addr}, cli.Failed, `cut short`},
+		{"restore: empty", []string{"restore", bad("empty", nil), "--http", addr}, cli.Failed, `empty: fsm: corrupt snapshot: .*truncated`},
+		{"restore: cut short", []string{"restore", bad("cut", whole[:len(whole)-1]), "--http", addr}, cli.Failed, `truncated`},
 		{"restore: flipped", []string{"restore", bad("flipped", flipped), "--http", addr}, cli.Failed, `corrupt snapshot`},
 		{"restore: foreign", []string{"restore", bad("foreign", []byte("PK\x03\x04 something else")), "--http", addr}, cli.Failed, `it is not a snapshot of a watchcast store`},
-		{"restore: later version", []string{"restore", bad("later", later), "--http", addr}, cli.Failed, `later: a newer version of this program wrote the snapshot: it has format 99, and this program knows format 2; use that version`},
+		{"restore: later version", []string{"restore", bad("later", later), "--http", addr}, cli.Failed, `later: a newer version of watchcast wrote the snapshot: it has format 99, and this binary supports format 2; use the newer version`},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			code, _, said := call(t, c.args...)

@@ -82,9 +82,9 @@ func TestShortCommand(t *testing.T) {
 			}
 			nodes[2].Kill()
 			stranger := start(2, secret+"\r") // from a file of Windows
-			stranger.AwaitStderr(`ClusterSecret has a blank or line end before or after its text`)
-			stranger.AwaitStderr(`it has another cluster secret`)
-			nodes[0].AwaitStderr(`refused a connection to the Raft address: it has another cluster secret, or is no node`)
+			stranger.AwaitStderr(`ClusterSecret has leading or trailing whitespace`)
+			stranger.AwaitStderr(`it has a different cluster secret`)
+			nodes[0].AwaitStderr(`refused a connection to the Raft address: it has a different cluster secret, or is not a node`)
 			if _, said := clitest.MustRun(t, nil, cli.Failed, "health", "--http", hosts[2]+":8080"); !strings.Contains(said, "no leader") {
 				t.Errorf("a node with another secret is ready: %q", said)
 			}

@@ -78,7 +78,7 @@ func TestCertsCommand(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if _, said := clitest.MustRun(t, nil, cli.Failed, "certs", dir, "--peers", "n4=10.0.0.4"); !strings.Contains(said, "has nodes, but not their CA; put its ca.pem and ca.key back") {
+	if _, said := clitest.MustRun(t, nil, cli.Failed, "certs", dir, "--peers", "n4=10.0.0.4"); !strings.Contains(said, "contains node certificates but not their CA; restore its ca.pem and ca.key") {
 		t.Errorf("without the CA: said %q", said)
 	}
 	wantFiles(t, dir, "n1", "n2", "n3")

@@ -46,7 +46,7 @@ func TestDamagedSnapshot(t *testing.T) {
 		if code := p.Wait(); code != cli.Failed {
 			t.Errorf("exit code %d, want %d", code, cli.Failed)
 		}
-		p.WantErrorLine(`^node: corrupt data: .*nothing was changed; keep ` + dir + `; .*snapshot is damaged: ` + newest)
+		p.WantErrorLine(`^node: corrupt data: .*nothing was changed; keep ` + dir + `; .*snapshot is corrupt: ` + newest)
 	}
 	flip()
 	p = clitest.StartProcess(t, nil, args...)

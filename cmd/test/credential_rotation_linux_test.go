@@ -164,7 +164,7 @@ func changeSecret(t *testing.T) {
 	c.restart("file", []int{0}, c.secret)
 	c.write(before+"\n"+after+"\n", allThree)
 	for _, n := range c.Nodes {
-		n.AwaitStderr(`the cluster secrets have changed.* secrets=2`)
+		n.AwaitStderr(`reloaded the cluster secrets.* secrets=2`)
 	}
 	c.write(after, []int{0})
 	c.restart("first", []int{0}, c.secret) // the others have both secrets
@@ -172,7 +172,7 @@ func changeSecret(t *testing.T) {
 	c.restart("second", []int{1}, c.secret)
 	c.Nodes[2].Kill()
 	old := clitest.StartProcess(t, c.Env, append(c.Args[2], "--cluster-secret", before)...)
-	old.AwaitStderr("it has another cluster secret")
+	old.AwaitStderr("it has a different cluster secret")
 	old.Kill()
 	c.Nodes[2] = clitest.StartProcess(t, c.Env, append(c.Args[2], c.secret(2)...)...)
 	c.Nodes[2].AwaitReady()

@@ -37,7 +37,7 @@ func TestDiskFull(t *testing.T) {
 	if code := p.Wait(); code != exitFailed {
 		t.Errorf("exit code %d, want %d", code, exitFailed)
 	}
-	p.WantErrorLine(`cannot write to the data directory ` + regexp.QuoteMeta(dir) + `: append to the Raft log: .*file too large; make room there, or lift the limit, then start the node again: no acknowledged write is lost`)
+	p.WantErrorLine(`cannot write to the data directory ` + regexp.QuoteMeta(dir) + `: append to the Raft log: .*file too large; free up disk space, or raise the limit, then restart the node; no acknowledged write is lost`)
 	if strings.Contains(p.Stderr.String(), "goroutine ") {
 		t.Error("it panicked")
 	}
@@ -108,7 +108,7 @@ func TestNoRoomToStart(t *testing.T) {
 	if code := p.Wait(); code != cli.Failed {
 		t.Errorf("exit code %d, want %d", code, cli.Failed)
 	}
-	p.WantErrorLine(`data directory ` + regexp.QuoteMeta(dir) + `: .* cannot be written; make room there, or lift the limit: .*file too large`)
+	p.WantErrorLine(`data directory ` + regexp.QuoteMeta(dir) + `: .* cannot be written; free up disk space, or raise the limit: .*file too large`)
 
 	second := clitest.StartProcess(t, nil, clitest.NodeArgs(dir)...)
 	second.AwaitReady()
@@ -169,7 +169,7 @@ func TestVoteDoesNotFit(t *testing.T) {
 		t.Errorf("exit code %d, want %d", code, exitFailed)
 	}
 	// On a busy machine the node may still lack the last entry, and fail to store that.
-	c.Nodes[other].WantErrorLine(`cannot write to the data directory .*: (store Raft's (term|vote)|append to the Raft log): .*file too large; make room there`)
+	c.Nodes[other].WantErrorLine(`cannot write to the data directory .*: (store Raft's (term|vote)|append to the Raft log): .*file too large; free up space`)
 	c.Restart(leader)
 	c.Restart(other)
 	c.WantAll(acknowledged)

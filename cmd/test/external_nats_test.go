@@ -69,5 +69,5 @@ func TestBrokerClosesForGood(t *testing.T) {
 	if code := n.Wait(); code != exitFailed {
 		t.Errorf("exit code %d, want %d", code, exitFailed)
 	}
-	n.WantErrorLine(`^node: the broker has closed the node's connection for good, as service: nats: maximum control line exceeded; correct this at the broker, then start the node again: no acknowledged write is lost\n$`)
+	n.WantErrorLine(`^node: the NATS server permanently closed the node's connection, as service: nats: maximum control line exceeded; fix this on the NATS server, then restart the node; no acknowledged write is lost\n$`)
 }

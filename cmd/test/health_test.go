@@ -56,8 +56,8 @@ func TestNotHealthy(t *testing.T) {
 	waiting := freeport.Address(t)
 	clitest.StartProcess(t, nil, "--dev", "--nats", "127.0.0.1:0", "--raft", "127.0.0.1:0", "--http", waiting,
 		"--peers", "node-1=127.0.0.1:1,gone=127.0.0.1:2,gone-too=127.0.0.1:3")
-	awaitUnready(t, waiting, "waiting to found")
-	if _, said := clitest.MustRun(t, nil, cli.OK, "members", "--http", waiting); !strings.Contains(said, "is not ready: waiting to found") || strings.Contains(said, "Voters") {
+	awaitUnready(t, waiting, "waiting to bootstrap")
+	if _, said := clitest.MustRun(t, nil, cli.OK, "members", "--http", waiting); !strings.Contains(said, "is not ready: waiting to bootstrap") || strings.Contains(said, "Voters") {
 		t.Errorf("members of no cluster: said %q; want why there is none", said)
 	}
 
@@ -74,7 +74,7 @@ func TestNotHealthy(t *testing.T) {
 		args []string
 		want string
 	}{
-		{"no leader", []string{"--http", waiting}, `the node at ` + waiting + ` is not ready: waiting to found the cluster until all of --peers run; not reached yet: gone, gone-too`},
+		{"no leader", []string{"--http", waiting}, `the node at ` + waiting + ` is not ready: waiting to bootstrap the cluster until all --peers are running; not reached yet: gone, gone-too`},
 		{"nobody there", []string{"--http", freeport.Address(t)}, `no node answers at 127\.0\.0\.1:\d+: .*refused; is it running`},
 		{"another server", []string{"--http", stranger.Listener.Addr().String()}, `responded to /readyz with 404 Not Found; is this a Watchcast node`},
 		{"no answer", []string{"--http", mute.Addr().String(), "--timeout", "50ms"}, `did not answer within 50ms; is it starting, stuck`},

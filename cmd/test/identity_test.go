@@ -54,14 +54,14 @@ func TestOtherClustersDirectory(t *testing.T) {
 		if code := p.Wait(); code != exitFailed {
 			t.Errorf("exit code %d, want %d", code, exitFailed)
 		}
-		p.WantErrorLine(`^node: data of another cluster: this node belongs to cluster [0-9a-f-]{36}, but its member n[12] to cluster [0-9a-f-]{36}; keep this directory, and start n3 with its directory of that cluster, or with a new one\n$`)
+		p.WantErrorLine(`^node: data from another cluster: this node belongs to cluster [0-9a-f-]{36}, but its member n[12] to cluster [0-9a-f-]{36}; keep this directory, and start n3 with its directory for that cluster, or with a new one\n$`)
 	}
 
 	c.Nodes[wrong].Signal(os.Interrupt)
 	c.Nodes[wrong].Wait()
 	intruder := clitest.StartProcess(t, c.Env, other.Args[wrong]...)
 	turnedAway(intruder)
-	if said := c.Nodes[0].Stderr.String() + c.Nodes[1].Stderr.String(); !strings.Contains(said, "refused a node of another cluster; start it with the data directory that belongs here") || !strings.Contains(said, "peer=n3") {
+	if said := c.Nodes[0].Stderr.String() + c.Nodes[1].Stderr.String(); !strings.Contains(said, "rejected a node from another cluster; start it with its data directory for this cluster") || !strings.Contains(said, "peer=n3") {
 		t.Errorf("the others do not log the refused node:\n%s", said)
 	}
 	for key, revision := range clitest.PutSome(t, c.Dial(), "later", 20) {
@@ -111,7 +111,7 @@ func TestSameID(t *testing.T) {
 	if code := second.Wait(); code != exitFailed {
 		t.Errorf("exit code %d, want %d", code, exitFailed)
 	}
-	second.WantErrorLine(`^node: another process takes part under this ID, n3, at 127\.0\.0\.1:\d+; stop one of the two, or give it an ID of its own\n$`)
+	second.WantErrorLine(`^node: another process is using this node ID, n3, at 127\.0\.0\.1:\d+; stop one of the two, or assign it a unique ID\n$`)
 
 	c.Nodes[2].Kill()
 	c.Restart(2)
@@ -143,12 +143,12 @@ func TestCopyBesideTheOriginal(t *testing.T) {
 		if code := p.Wait(); code != exitFailed {
 			t.Errorf("exit code %d, want %d", code, exitFailed)
 		}
-		p.WantErrorLine(fmt.Sprintf(`^node: another process takes part under this ID, n%d, at %s, and one of the two data directories is a copy of the other, as n\d at \S+ reports; stop one of the two; .*\n$`, i+1, address(member)))
+		p.WantErrorLine(fmt.Sprintf(`^node: another process is using this node ID, n%d, at %s, and one of the two data directories is a copy of the other, as n\d at \S+ reports; stop one of the two; .*\n$`, i+1, address(member)))
 	}
 
 	second := clitest.StartProcess(t, c.Env, args...)
 	refused(second, original)
-	c.Nodes[i].AwaitStderr(`another process runs on a copy of this node's data directory.* address=` + address(args))
+	c.Nodes[i].AwaitStderr(`rejected another process that is running on a copy of this node's data directory.* address=` + address(args))
 	if strings.Contains(second.Stderr.String(), "msg=leading") {
 		t.Error("the copy has led")
 	}
@@ -160,7 +160,7 @@ func TestCopyBesideTheOriginal(t *testing.T) {
 		return slices.ContainsFunc(c.Nodes, func(p *clitest.Process) bool { return strings.Contains(p.Stderr.String(), "moved to "+address(args)) })
 	})
 	refused(clitest.StartProcess(t, c.Env, original...), args)
-	c.Nodes[i].AwaitStderr(`another process runs on a copy of this node's data directory.* address=` + address(original))
+	c.Nodes[i].AwaitStderr(`rejected another process that is running on a copy of this node's data directory.* address=` + address(original))
 	for key, revision := range clitest.PutSome(t, c.Dial(), "after", 20) {
 		acknowledged[key] = revision
 	}
@@ -180,7 +180,7 @@ func TestDirectoryOfAnotherNode(t *testing.T) {
 	if code := second.Wait(); code != cli.Failed {
 		t.Errorf("exit code %d, want %d", code, cli.Failed)
 	}
-	second.WantErrorLine(`says that this directory belongs to node "n1", not "n2"; give it that ID, or give "n2" a directory of its own`)
+	second.WantErrorLine(`this directory belongs to node "n1", not "n2"; use that ID, or use a separate directory for "n2"`)
 	clitest.StartProcess(t, nil, clitest.NodeArgs(dir, "--id", "n1")...).AwaitReady()
 }
 
@@ -207,7 +207,7 @@ func TestJoinWithOtherClustersDirectory(t *testing.T) {
 	if code := p.Wait(); code != cli.Failed {
 		t.Errorf("exit code %d, want %d", code, cli.Failed)
 	}
-	p.WantErrorLine(`^node: cannot join http://\S+: node: data of another cluster: .* has data of cluster [0-9a-f-]{36}, and the cluster to join is [0-9a-f-]{36}; give a new DataDir \(--data\) to join it, or leave out Join \(--join\)\n$`)
+	p.WantErrorLine(`^node: cannot join http://\S+: node: data from another cluster: .* has data from cluster [0-9a-f-]{36}, and the cluster to join is [0-9a-f-]{36}; use a new DataDir \(--data\) to join it, or omit Join \(--join\)\n$`)
 
 	wantKey(t, conn, "k", "v", revision)
 	if code, said, wrong := clitest.Run(t, "members", "--http", member.HTTPAddr()); code != cli.OK || strings.Contains(said, "n2") {
@@ -229,7 +229,7 @@ func TestSecondProcess(t *testing.T) {
 	if code := second.Wait(); code != cli.Failed {
 		t.Errorf("exit code %d, want %d", code, cli.Failed)
 	}
-	if said := second.Stderr.String(); !regexp.MustCompile(`^node: data directory .*another process is using it; stop that one.*\n$`).MatchString(said) {
+	if said := second.Stderr.String(); !regexp.MustCompile(`^node: data directory .*another process is using it; stop that process.*\n$`).MatchString(said) {
 		t.Errorf("said %q", said)
 	}
 	reply, err := clitest.Dial(t, first.NATSURL()).Request("kv.put.k", []byte("v"), wait.Patience)

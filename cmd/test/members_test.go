@@ -136,10 +136,10 @@ func TestMembersCommandsRefused(t *testing.T) {
 		want string
 	}{
 		{"unknown member", cli.Failed, []string{"remove", "n9", "--http", addr}, `node remove: no such member: "n9"; the cluster has n1`},
-		{"add nobody", cli.Failed, []string{"add", "n9", freeport.Address(t), "--http", addr}, `node add: not reached by the leader: n9`},
+		{"add nobody", cli.Failed, []string{"add", "n9", freeport.Address(t), "--http", addr}, `node add: unreachable from the leader: n9`},
 		{"add without an address", cli.Usage, []string{"add", "n9", "--http", addr}, `node add: .*<raft>.*; see node add --help`},
 		{"promote unknown", cli.Failed, []string{"promote", "n9", "--http", addr}, `node promote: no such member`},
-		{"last voter", cli.Failed, []string{"leave", "--http", addr}, `node leave: the last voter: without n1 the cluster would end`},
+		{"last voter", cli.Failed, []string{"leave", "--http", addr}, `node leave: the last voter: without n1 the cluster would have no voters`},
 		{"no id", cli.Usage, []string{"remove", "--http", addr}, `node remove: .*<id>.*; see node remove --help`},
 		{"an empty id", cli.Usage, []string{"promote", "", "--http", addr}, `node promote: <id>: "" is not the id of a node; members lists the ids; see node promote --help`},
 		{"a dot", cli.Usage, []string{"remove", ".", "--http", addr}, `node remove: <id>: "\." is not the id of a node`},
@@ -153,9 +153,9 @@ func TestMembersCommandsRefused(t *testing.T) {
 		{"nobody there", cli.Failed, []string{"members", "--http", freeport.Address(t)}, `node members: no node answers at .*refused; is it running`},
 		{"another server", cli.Failed, []string{"members", "--http", there}, `node members: .* responded with 404 Not Found; is this a Watchcast node`},
 		{"no HTTP", cli.Failed, []string{"members", "--http", "off"}, `node members: --http is off`},
-		{"join nowhere", cli.Usage, []string{"--dev", "--join", "here or there", "--raft", "127.0.0.1:1"}, `node: --join is "http://here or there"; give the address of a node`},
+		{"join nowhere", cli.Usage, []string{"--dev", "--join", "here or there", "--raft", "127.0.0.1:1"}, `node: --join is "http://here or there"; use the address of a node`},
 		{"join without Raft", cli.Usage, []string{"--dev", "--join", "http://" + addr}, `node: --join needs --raft`},
-		{"a taken id", cli.Failed, clitest.MemberArgs(t, "n1", "--join", "http://"+addr), `node: cannot join http://` + addr + `: refused: taken by a member: n1 is at`},
+		{"a taken id", cli.Failed, clitest.MemberArgs(t, "n1", "--join", "http://"+addr), `node: cannot join http://` + addr + `: rejected: already used by a member: n1 is at`},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			code, _, said := call(t, c.args...)

@@ -55,7 +55,7 @@ func TestStoppedBeforeReady(t *testing.T) {
 	if code := p.Wait(); code != exitFailed {
 		t.Errorf("exit code %d, want %d", code, exitFailed)
 	}
-	p.WantErrorLine(`^node: data directory .*: a newer version of this program wrote the log entry: it has format 9, and this program knows format 1; use that version\n$`)
+	p.WantErrorLine(`^node: data directory .*: a newer version of watchcast wrote the log entry: it has format 9, and this binary supports format 1; use the newer version\n$`)
 	if said := p.Stderr.String(); strings.Count(said, "\n") > 5 || strings.Contains(said, "waiting for a leader") {
 		t.Errorf("said %q; want a few lines", said)
 	}

@@ -215,7 +215,7 @@ func TestNoFileForAMoment(t *testing.T) {
 			}
 		}
 	}()
-	p.AwaitStderr(`too many open files; the Raft log waits to create its next segment; raise the limit`)
+	p.AwaitStderr(`too many open files; the Raft log is waiting to create its next segment; raise the open-file limit`)
 	limitFiles(&most, nil)
 	wait.Within(t, "the writer", func() struct{} { return <-written })
 	if after := statusOf(t, p); after.Term != before.Term {

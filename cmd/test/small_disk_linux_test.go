@@ -35,7 +35,7 @@ func TestSmallDisk(t *testing.T) {
 	if code := p.Wait(); code != exitFailed {
 		t.Errorf("exit code %d, want %d", code, exitFailed)
 	}
-	p.WantErrorLine(`cannot write to the data directory ` + regexp.QuoteMeta(dir) + `: append to the Raft log: .*no space left on device; make room there, or lift the limit, then start the node again: no acknowledged write is lost`)
+	p.WantErrorLine(`cannot write to the data directory ` + regexp.QuoteMeta(dir) + `: append to the Raft log: .*no space left on device; free up disk space, or raise the limit, then restart the node; no acknowledged write is lost`)
 	if strings.Contains(p.Stderr.String(), "goroutine ") {
 		t.Error("it panicked")
 	}
@@ -45,7 +45,7 @@ func TestSmallDisk(t *testing.T) {
 	if code := full.Wait(); code != cli.Failed {
 		t.Errorf("without room: exit code %d, want %d", code, cli.Failed)
 	}
-	full.WantErrorLine(`data directory ` + regexp.QuoteMeta(dir) + `: .* cannot be written.*; make room there, or lift the limit: [^;]*no space left on device\n$`)
+	full.WantErrorLine(`data directory ` + regexp.QuoteMeta(dir) + `: .* cannot be written.*; free up disk space, or raise the limit: [^;]*no space left on device\n$`)
 
 	disk.MakeRoom()
 	again := clitest.StartProcess(t, nil, clitest.NodeArgs(dir)...)
@@ -111,7 +111,7 @@ func TestBackupOnFullDisk(t *testing.T) {
 	}
 	n.Kill()
 	code, _, wrong := clitest.Run(t, "backup", "--force", file, "--data", data) // the copy of its log needs 64 MiB
-	if code != cli.Failed || !strings.HasPrefix(wrong, "node backup: "+disk.Dir+" has no room for a copy of "+data) || strings.Count(wrong, "\n") != 1 {
+	if code != cli.Failed || !strings.HasPrefix(wrong, "node backup: "+disk.Dir+" does not have enough space for a copy of "+data) || strings.Count(wrong, "\n") != 1 {
 		t.Errorf("of a stopped node: exit code %d, said %q", code, wrong)
 	}
 	wantFiles(t, disk.Dir, "state.backup")

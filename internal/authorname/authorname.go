@@ -16,7 +16,7 @@ const MaxBytes = 128
 func Check(name string) error {
 	switch {
 	case len(name) > MaxBytes:
-		return fmt.Errorf("the author has %d bytes; use at most %d", len(name), MaxBytes)
+		return fmt.Errorf("the author is %d bytes; use at most %d", len(name), MaxBytes)
 	case !utf8.ValidString(name) || strings.ContainsFunc(name, func(r rune) bool { return !unicode.IsPrint(r) }):
 		return fmt.Errorf("the author %+q is not printable UTF-8; remove control characters", name)
 	}

@@ -34,7 +34,7 @@ func OpenAuthority(dir string) (*Authority, error) {
 	if err == nil {
 		signer, ok := pair.PrivateKey.(crypto.Signer)
 		if !ok || !pair.Leaf.IsCA {
-			return nil, fmt.Errorf("%s is not the certificate of a CA", certFile)
+			return nil, fmt.Errorf("%s is not a CA certificate", certFile)
 		}
 		return &Authority{pair.Leaf, signer}, nil
 	}
@@ -44,7 +44,7 @@ func OpenAuthority(dir string) (*Authority, error) {
 		}
 	}
 	if nodes, _ := filepath.Glob(filepath.Join(dir, "*", "node.pem")); len(nodes) > 0 { // fails only for a bad pattern
-		return nil, fmt.Errorf("%s has nodes, but not their CA; put its ca.pem and ca.key back there, or give another directory", dir)
+		return nil, fmt.Errorf("%s contains node certificates but not their CA; restore its ca.pem and ca.key, or use another directory", dir)
 	}
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return nil, err

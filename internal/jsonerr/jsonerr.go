@@ -22,7 +22,7 @@ func Plain(err error) error {
 	case errors.Is(err, io.EOF):
 		return plain{"it is empty", err}
 	case errors.Is(err, io.ErrUnexpectedEOF):
-		return plain{"it ends too early", err}
+		return plain{"unexpected end of input", err}
 	case strings.HasPrefix(err.Error(), "json: "):
 		return plain{strings.TrimPrefix(err.Error(), "json: "), err}
 	}
@@ -70,14 +70,14 @@ func wanted(t reflect.Type) string {
 	case reflect.Bool:
 		return "true or false"
 	case reflect.Uint, reflect.Uint8, reflect.Uint16, reflect.Uint32, reflect.Uint64:
-		return "a whole number from 0"
+		return "a non-negative integer"
 	case reflect.Int, reflect.Int8, reflect.Int16, reflect.Int32, reflect.Int64:
-		return "a whole number"
+		return "an integer"
 	case reflect.Float32, reflect.Float64:
 		return "a number"
 	case reflect.Slice:
 		if t.Elem().Kind() == reflect.Uint8 {
-			return "a string of base64"
+			return "a base64 string"
 		}
 		return "an array"
 	case reflect.Array:

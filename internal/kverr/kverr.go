@@ -8,9 +8,9 @@ import "errors"
 var (
 	ErrNotFound    = errors.New("watchcast: the key does not exist")
 	ErrConflict    = errors.New("watchcast: the key is not at the revision that the write requires")
-	ErrGone        = errors.New("watchcast: the changes since that revision are not known any more")
-	ErrTooLarge    = errors.New("watchcast: the key or value is too long")
-	ErrUnavailable = errors.New("watchcast: no leader has answered")
+	ErrGone        = errors.New("watchcast: the changes since that revision are no longer known")
+	ErrTooLarge    = errors.New("watchcast: the key or value is too large")
+	ErrUnavailable = errors.New("watchcast: no leader responded")
 	ErrUnknown     = errors.New("watchcast: the write may or may not have taken effect")
 
 	ErrQuotaExceeded = errors.New("watchcast: the store is full")

@@ -38,7 +38,7 @@ func CheckCreds(path string) error {
 		_, err = nkeys.ParseDecoratedUserNKey(text)
 	}
 	if err != nil {
-		return fmt.Errorf("%s does not contain the JWT and key of a user, as nsc writes them", path)
+		return fmt.Errorf("%s does not contain a user JWT and key, as nsc writes them", path)
 	}
 	return nil
 }
@@ -82,7 +82,7 @@ func publicKey(path string) (string, error) {
 	defer pair.Wipe()
 	public, err := pair.PublicKey()
 	if err == nil && !nkeys.IsValidPublicUserKey(public) {
-		err = errors.New("it is not the key of a user")
+		err = errors.New("it is not a user key")
 	}
 	return public, err
 }

@@ -55,9 +55,9 @@ func (v *Value[T]) Read() T {
 	last := v.last
 	v.mu.Unlock()
 	if err != nil {
-		v.log.Error("cannot use the new "+v.name+"; the previous ones stay in use", "error", err)
+		v.log.Error("cannot use the new "+v.name+"; keeping the previous ones", "error", err)
 	} else if now := certificate(next); before != nil && now != nil && !now.Equal(before) {
-		v.log.Info("the new "+v.name+" are in use", "expires", now.NotAfter)
+		v.log.Info("reloaded the "+v.name+"", "expires", now.NotAfter)
 	}
 	return last
 }

@@ -52,7 +52,7 @@ func read(path string) ([]byte, error) {
 	defer f.Close()
 	data, err := io.ReadAll(io.LimitReader(f, longest+1))
 	if err == nil && len(data) > longest {
-		err = fmt.Errorf("%s has more than %d bytes; is it the right file?", path, longest)
+		err = fmt.Errorf("%s is larger than %d bytes; is it the right file?", path, longest)
 	}
 	return data, err
 }

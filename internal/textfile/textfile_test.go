@@ -135,7 +135,7 @@ func TestLockedKey(t *testing.T) {
 		"-----BEGIN RSA PRIVATE KEY-----\nProc-Type: 4,ENCRYPTED\nDEK-Info: AES-256-CBC,00\n\nAAAA\n-----END RSA PRIVATE KEY-----\n",
 	} {
 		key := write(t, []byte(text))
-		if _, err := KeyPair(cert, key); err == nil || !strings.Contains(err.Error(), "the key in "+key+" has a passphrase") {
+		if _, err := KeyPair(cert, key); err == nil || !strings.Contains(err.Error(), "the key in "+key+" is protected by a passphrase") {
 			t.Errorf("%s: %v", text, err)
 		}
 	}

@@ -22,7 +22,7 @@ func KeyPair(cert, key string) (tls.Certificate, error) {
 	}
 	pair, err := tls.X509KeyPair(certPEM, keyPEM)
 	if err != nil && locked(keyPEM) {
-		return pair, fmt.Errorf("the key in %s has a passphrase, which nobody could type at a restart; save it without one: openssl pkey -in %s -out NEW", key, key)
+		return pair, fmt.Errorf("the key in %s is protected by a passphrase, which cannot be entered on restart; save it without one: openssl pkey -in %s -out NEW", key, key)
 	}
 	return pair, err
 }
@@ -74,7 +74,7 @@ func CertPool(path string) (*x509.CertPool, error) {
 func CheckDates(pair tls.Certificate) error {
 	switch now, leaf := time.Now(), pair.Leaf; {
 	case now.After(leaf.NotAfter):
-		return fmt.Errorf("the certificate of %s has expired on %s", leaf.Subject, leaf.NotAfter.UTC().Format(time.DateTime))
+		return fmt.Errorf("the certificate of %s expired on %s", leaf.Subject, leaf.NotAfter.UTC().Format(time.DateTime))
 	case now.Before(leaf.NotBefore):
 		return fmt.Errorf("the certificate of %s is not valid before %s", leaf.Subject, leaf.NotBefore.UTC().Format(time.DateTime))
 	}

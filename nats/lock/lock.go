@@ -90,7 +90,7 @@ func acquire(ctx context.Context, client *nats.Client, name string, value []byte
 	case ctx == nil || client == nil:
 		return nil, fmt.Errorf("%w: a lock needs a context and a client", fanout.ErrBadOption)
 	case ttl < time.Second:
-		return nil, fmt.Errorf("%w: the time to live of a lock is %v; give 1s or more", fanout.ErrBadOption, ttl)
+		return nil, fmt.Errorf("%w: the lock's TTL is %v; use 1s or more", fanout.ErrBadOption, ttl)
 	case err != nil:
 		return nil, err
 	}

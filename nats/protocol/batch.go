@@ -95,14 +95,14 @@ func DecodeBatch(data []byte) ([]Operation, error) {
 	data, err := textfile.Decode(data) // editors save files with a byte order mark
 	if err != nil {
 		// encoding/json replaces bytes that are not UTF-8 without an error.
-		return nil, &Error{CodeBadRequest, "the batch is not UTF-8; encode it as UTF-8, and give a value that is not text as base64"}
+		return nil, &Error{CodeBadRequest, "the batch is not UTF-8; encode it as UTF-8, and send binary values as base64"}
 	}
 	wire, err := decodeOperations(data)
 	if err != nil {
 		return nil, err
 	}
 	if half := jsonerr.HalfCharacter(data); half != "" {
-		return nil, &Error{CodeBadRequest, fmt.Sprintf("the batch has %s, which is half of a character; give a value that is not text as base64, and write other bytes of a key as %%FF, for example", half)}
+		return nil, &Error{CodeBadRequest, fmt.Sprintf("the batch contains %s, an unpaired surrogate; send binary values as base64, and write other bytes of a key as %%FF, for example", half)}
 	}
 	operations := make([]Operation, len(wire))
 	for i, w := range wire {
@@ -129,7 +129,7 @@ func decodeOperations(data []byte) (wire []wireOperation, err error) {
 	}
 	for d.More() {
 		if len(wire) == MaxOperations {
-			return nil, &Error{CodeBadRequest, fmt.Sprintf("the batch has more than %d operations; send several", MaxOperations)}
+			return nil, &Error{CodeBadRequest, fmt.Sprintf("the batch has more than %d operations; split it", MaxOperations)}
 		}
 		var o wireOperation
 		if err := d.Decode(&o); err != nil {
@@ -141,13 +141,13 @@ func decodeOperations(data []byte) (wire []wireOperation, err error) {
 		return nil, badBatch("the batch cannot be parsed: %v", jsonerr.Plain(err))
 	}
 	if _, err := d.Token(); !errors.Is(err, io.EOF) {
-		return nil, badBatch("there is more data after the batch")
+		return nil, badBatch("unexpected data after the batch")
 	}
 	return wire, nil
 }
 
 func badBatch(format string, args ...any) *Error {
-	return &Error{CodeBadRequest, fmt.Sprintf(format, args...) + "; give " + batchExample}
+	return &Error{CodeBadRequest, fmt.Sprintf(format, args...) + "; send " + batchExample}
 }
 
 func (w wireOperation) decode() (Operation, error) {
@@ -157,7 +157,7 @@ func (w wireOperation) decode() (Operation, error) {
 	}
 	i := slices.IndexFunc(forms, func(f form) bool { return f.name == strings.ToLower(w.Op) })
 	if i < 0 {
-		return Operation{}, &Error{CodeBadRequest, fmt.Sprintf("op is %.20q; give put, delete, renew or check", w.Op)}
+		return Operation{}, &Error{CodeBadRequest, fmt.Sprintf("op is %.20q; use put, delete, renew or check", w.Op)}
 	}
 	f, twice := &forms[i], w.Value != nil && w.Base64 != nil
 	if twice || !f.value.allows(w.Value != nil || w.Base64 != nil) || !f.ttl.allows(w.TTL != nil) || !f.ifRev.allows(w.IfRev != nil) {
@@ -174,7 +174,7 @@ func (w wireOperation) decode() (Operation, error) {
 	if w.TTL != nil {
 		ttl, ok := ParseTTL(*w.TTL)
 		if !ok {
-			return Operation{}, &Error{CodeBadRequest, fmt.Sprintf("ttl is %.40q; give one %s", *w.TTL, TTLForm)}
+			return Operation{}, &Error{CodeBadRequest, fmt.Sprintf("ttl is %.40q; use a %s", *w.TTL, TTLForm)}
 		}
 		o.TTL = ttl
 	}

@@ -29,9 +29,9 @@ func checkFields(data []byte) error {
 			name, _ := token.(string)
 			switch {
 			case !slices.Contains(fields, name):
-				return &Error{CodeBadRequest, fmt.Sprintf("operation %d of the batch has the field %q, which does not exist; write %s", operation, name, meant(name))}
+				return &Error{CodeBadRequest, fmt.Sprintf("operation %d of the batch has the unknown field %q; write %s", operation, name, meant(name))}
 			case slices.Contains(seen, name):
-				return &Error{CodeBadRequest, fmt.Sprintf("operation %d of the batch has the field %q twice; give it once", operation, name)}
+				return &Error{CodeBadRequest, fmt.Sprintf("operation %d of the batch has the field %q twice; specify it once", operation, name)}
 			}
 			seen = append(seen, name)
 			var value json.RawMessage

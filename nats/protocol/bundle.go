@@ -118,7 +118,7 @@ func (r *reader) event() *fanout.Event {
 	return e
 }
 
-var errCutOff = errors.New("it is cut off, or has a number that is too high")
+var errCutOff = errors.New("it is truncated, or a number is out of range")
 
 func (r *reader) number(most uint64) uint64 {
 	v, n := binary.Uvarint(r.rest)

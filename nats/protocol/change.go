@@ -84,7 +84,7 @@ const maxLine = 3*fanout.MaxKeyBytes + 256
 func parseChange(data []byte) (c Change, rest []byte, err error) {
 	line, _, found := bytes.Cut(data[:min(len(data), maxLine)], []byte{'\n'})
 	if !found {
-		return Change{}, nil, errors.New("its first line has no line feed")
+		return Change{}, nil, errors.New("its first line has no newline")
 	}
 	rest = data[len(line)+1:]
 	length, err := c.parseLine(line)
@@ -92,10 +92,10 @@ func parseChange(data []byte) (c Change, rest []byte, err error) {
 		return Change{}, nil, err
 	}
 	if length >= uint64(len(rest)) {
-		return Change{}, nil, fmt.Errorf("its value should have %d bytes and a line feed; %d bytes are left", length, len(rest))
+		return Change{}, nil, fmt.Errorf("its value should be %d bytes plus a newline; %d bytes are left", length, len(rest))
 	}
 	if rest[length] != '\n' {
-		return Change{}, nil, fmt.Errorf("no line feed follows the %d bytes of its value", length)
+		return Change{}, nil, fmt.Errorf("no newline follows the %d bytes of its value", length)
 	}
 	if c.Op == fanout.Put {
 		c.Value = append(make([]byte, 0, length), rest[:length]...)
@@ -126,7 +126,7 @@ func (c *Change) parseLine(line []byte) (length uint64, err error) {
 	if string(fields[3]) != "-" {
 		c.TTL, err = time.ParseDuration(string(fields[3]))
 		if err != nil || c.TTL <= 0 || c.Op != fanout.Put || c.TTL.String() != string(fields[3]) {
-			return 0, badField("time to live", fields[3])
+			return 0, badField("TTL", fields[3])
 		}
 	}
 	if length, err = parseDecimal(fields[4]); err != nil || length > 0 && c.Op != fanout.Put {

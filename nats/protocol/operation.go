@@ -32,10 +32,10 @@ type Operation struct {
 
 // forms has all operations. What requests and batches accept follows from it.
 var forms = []form{
-	{"put", Operation{}, []string{HeaderIfRev, HeaderRequestID, HeaderTTL}, must, may, may, "a put has one value; give it as value, or as base64"},
-	{"delete", Operation{Delete: true}, []string{HeaderIfRev, HeaderRequestID, HeaderPurge}, never, never, may, "a delete has no value and no ttl; leave them out"},
-	{"renew", Operation{Kind: OpRenew}, []string{HeaderIfRev, HeaderRequestID, HeaderTTL}, never, must, may, "a renew has a ttl and no value"},
-	{"check", Operation{Kind: OpCheck}, nil, never, never, must, "a check has if_rev, no value and no ttl; 0 is the revision of a key that does not exist"},
+	{"put", Operation{}, []string{HeaderIfRev, HeaderRequestID, HeaderTTL}, must, may, may, "a put takes one value; set either value or base64"},
+	{"delete", Operation{Delete: true}, []string{HeaderIfRev, HeaderRequestID, HeaderPurge}, never, never, may, "a delete takes no value or ttl; omit them"},
+	{"renew", Operation{Kind: OpRenew}, []string{HeaderIfRev, HeaderRequestID, HeaderTTL}, never, must, may, "a renew takes a ttl and no value"},
+	{"check", Operation{Kind: OpCheck}, nil, never, never, must, "a check takes if_rev, and no value or ttl; use revision 0 for a key that must not exist"},
 }
 
 // form says how an operation is written in requests and batches.

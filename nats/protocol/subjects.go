@@ -36,12 +36,12 @@ func (s *Subjects) Check() error {
 	s.Watch, s.KV = s.watchRoot(), s.kvRoot()
 	for _, root := range []string{s.Watch, s.KV} {
 		if _, err := fanout.ParseSubjectForm(root); err != nil || strings.HasPrefix(root, "$") || strings.HasPrefix(root, "_") {
-			return fmt.Errorf("%w: subject root %q; give tokens of letters and digits separated by dots, such as %q", fanout.ErrBadOption, root, DefaultWatchRoot)
+			return fmt.Errorf("%w: subject root %q; use tokens of letters and digits separated by dots, such as %q", fanout.ErrBadOption, root, DefaultWatchRoot)
 		}
 	}
 	for _, root := range []string{s.Watch, s.KV} {
 		if len(root) > maxRootBytes {
-			return fmt.Errorf("%w: a subject root has %d bytes; the limit is %d", fanout.ErrBadOption, len(root), maxRootBytes)
+			return fmt.Errorf("%w: a subject root is %d bytes; the limit is %d", fanout.ErrBadOption, len(root), maxRootBytes)
 		}
 	}
 	if under(s.Watch, "INBOX") || under(s.Watch, "GR_") {

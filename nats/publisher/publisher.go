@@ -163,7 +163,7 @@ func New(o Options) (*Publisher, error) {
 		return nil, err
 	}
 	if l := o.Lost; l != nil && (l.From == 0 || l.From > l.To || l.To > o.After) {
-		return nil, fmt.Errorf("%w: PublisherOptions.Lost is %d..%d; give a range within 1..After, which is %d", fanout.ErrBadOption, l.From, l.To, o.After)
+		return nil, fmt.Errorf("%w: PublisherOptions.Lost is %d..%d; use a range within 1..After, which is %d", fanout.ErrBadOption, l.From, l.To, o.After)
 	}
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
@@ -261,7 +261,7 @@ func (p *Publisher) Run(ctx context.Context) error {
 			next = nil
 		}
 		if p.o.Conn.IsClosed() {
-			return fmt.Errorf("nats: publishing has ended: %w", errors.Join(nats.ErrConnectionClosed, p.o.Conn.LastError()))
+			return fmt.Errorf("nats: publishing has stopped: %w", errors.Join(nats.ErrConnectionClosed, p.o.Conn.LastError()))
 		}
 		select {
 		case <-ctx.Done():
@@ -272,7 +272,7 @@ func (p *Publisher) Run(ctx context.Context) error {
 	}
 }
 
-var errDisconnected = errors.New("nats: the connection to the broker was lost")
+var errDisconnected = errors.New("nats: the connection to the NATS server was lost")
 
 // session publishes on one connection until that is lost or something fails.
 func (p *Publisher) session(ctx context.Context, status <-chan nats.Status) error {
@@ -300,7 +300,7 @@ func (p *Publisher) session(ctx context.Context, status <-chan nats.Status) erro
 // confirm records that the broker has everything up to revision and all beacons up to seq.
 func (p *Publisher) confirm(revision, seq uint64) {
 	if p.interrupted.Swap(false) {
-		p.o.Logger.Info("publishing continues", "confirmed", revision)
+		p.o.Logger.Info("publishing resumed", "confirmed", revision)
 	}
 	p.confirmedSeq.Store(seq)
 	if revision == p.confirmed.Load() {

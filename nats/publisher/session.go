@@ -104,7 +104,7 @@ func (s *session) waitForNodes(ctx context.Context) error {
 		err := p.wait(attempt, func() bool { return len(p.o.Acks.unreached(p.o.Lives)) == 0 })
 		cancel()
 		if err == errUnreached && time.Since(p.waitingSince) > p.waitTimeout {
-			p.o.Logger.Warn("publishing begins although running nodes do not receive it", "nodes", p.o.Acks.unreached(p.o.Lives), "waited", p.waitTimeout)
+			p.o.Logger.Warn("starting to publish, although some running nodes do not receive the events", "nodes", p.o.Acks.unreached(p.o.Lives), "waited", p.waitTimeout)
 			err = nil
 		}
 		if err != errUnreached {
@@ -119,7 +119,7 @@ func (s *session) waitForNodes(ctx context.Context) error {
 }
 
 // errUnreached ends an attempt in waitForNodes.
-var errUnreached = errors.New("nats: a running node does not answer")
+var errUnreached = errors.New("nats: a running node is not responding")
 
 // noteSent records that events up to revision are about to be passed to the connection.
 func (s *session) noteSent(revision uint64) {
@@ -169,7 +169,7 @@ func (s *session) publish(e *fanout.Event) error {
 // tooLarge announces changes as lost whose message is too large for the broker, because its maximum payload is lower
 // than the cluster's. The changes are committed.
 func (s *session) tooLarge(subject string, changes protocol.Range) error {
-	s.p.o.Logger.Warn("event is too large for the broker", "subject", subject, "revision", changes.To)
+	s.p.o.Logger.Warn("event is too large for the NATS server", "subject", subject, "revision", changes.To)
 	return s.reset(changes)
 }
 
@@ -243,7 +243,7 @@ func (s *session) ping(ctx context.Context) error {
 	flush, cancel := context.WithTimeout(ctx, s.p.answerTimeout)
 	defer cancel()
 	if err := conn.FlushWithContext(flush); err != nil {
-		return fmt.Errorf("nats: the broker does not answer: %w", err)
+		return fmt.Errorf("nats: the NATS server is not responding: %w", err)
 	}
 	if !s.alive() {
 		return errDisconnected
@@ -254,7 +254,7 @@ func (s *session) ping(ctx context.Context) error {
 		if errors.Is(err, nats.ErrPermissionViolation) && strings.Contains(err.Error(), strconv.Quote(s.p.o.Subjects.Progress())) {
 			s.p.noProgress.Store(true)
 		}
-		return fmt.Errorf("nats: the broker refuses what is published: %w", err)
+		return fmt.Errorf("nats: the NATS server rejects published messages: %w", err)
 	}
 	return nil
 }

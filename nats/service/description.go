@@ -50,7 +50,7 @@ func toError(err error) *protocol.Error {
 		e = coded
 	}
 	if e.Description == "" {
-		return &protocol.Error{Code: e.Code, Description: "no details are known"}
+		return &protocol.Error{Code: e.Code, Description: "no details available"}
 	}
 	return e
 }

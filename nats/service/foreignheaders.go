@@ -29,16 +29,16 @@ func checkUnknownHeader(name string, known []string) error {
 		if !hasPrefixFold(name, s.prefix) {
 			continue
 		}
-		advice := "leave it out"
+		advice := "omit it"
 		if slices.Contains(known, s.here) {
-			advice = "give " + s.here
+			advice = "use " + s.here
 		}
 		return &protocol.Error{Code: protocol.CodeBadRequest, Description: fmt.Sprintf("header %q is for JetStream and has no effect here; %s", name, advice)}
 	}
 	if !looksLikeOurs(name) {
 		return nil
 	}
-	advice := "leave it out"
+	advice := "omit it"
 	if len(known) > 0 {
 		advice = "it accepts " + strings.Join(known, ", ")
 	}

@@ -17,16 +17,16 @@ func TestForeignHeaders(t *testing.T) {
 	t.Parallel()
 	k := kvtest.Start(t, kvtest.NewBackend())
 	for name, says := range map[string]string{
-		"Nats-TTL":                            "give Kv-TTL",
-		"nats-ttl":                            "give Kv-TTL",
-		"Nats-Expected-Last-Subject-Sequence": "give Kv-If-Rev",
-		"Nats-Expected-Last-Sequence":         "give Kv-If-Rev",
-		"Nats-Expected-Last-Msg-Id":           "give Kv-If-Rev",
-		"Nats-Expected-Stream":                "give Kv-If-Rev",
-		"Nats-Rollup":                         "leave it out",
-		"Nats-Incr":                           "leave it out",
-		"Nats-Schedule":                       "leave it out",
-		"Nats-Batch-Id":                       "leave it out",
+		"Nats-TTL":                            "use Kv-TTL",
+		"nats-ttl":                            "use Kv-TTL",
+		"Nats-Expected-Last-Subject-Sequence": "use Kv-If-Rev",
+		"Nats-Expected-Last-Sequence":         "use Kv-If-Rev",
+		"Nats-Expected-Last-Msg-Id":           "use Kv-If-Rev",
+		"Nats-Expected-Stream":                "use Kv-If-Rev",
+		"Nats-Rollup":                         "omit it",
+		"Nats-Incr":                           "omit it",
+		"Nats-Schedule":                       "omit it",
+		"Nats-Batch-Id":                       "omit it",
 		"KV-Operation":                        "it accepts Kv-If-Rev, Kv-Request-Id, Kv-TTL",
 		"Kv-If-Revision":                      "it accepts Kv-If-Rev, Kv-Request-Id, Kv-TTL",
 		"Kv-Tll":                              "it accepts",
@@ -40,7 +40,7 @@ func TestForeignHeaders(t *testing.T) {
 			t.Errorf("%s: %+v, want 400 that says %s", name, got, says)
 		}
 	}
-	if got := k.Request("kv.get.a", "", nats.Header{"Nats-TTL": {"1s"}}); got.Code != protocol.CodeBadRequest || !strings.Contains(got.Text, "leave it out") {
+	if got := k.Request("kv.get.a", "", nats.Header{"Nats-TTL": {"1s"}}); got.Code != protocol.CodeBadRequest || !strings.Contains(got.Text, "omit it") {
 		t.Errorf("get: %+v", got)
 	}
 	if calls := k.Backend.Writes(); len(calls) != 0 {

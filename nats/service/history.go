@@ -41,7 +41,7 @@ func (h headers) lookup(key string) (q lookup, err error) {
 		return q, err
 	}
 	if q.history, err = h.flag(protocol.HeaderHistory); err == nil && q.history && q.at != nil {
-		err = &protocol.Error{Code: protocol.CodeBadRequest, Description: fmt.Sprintf("headers %s and %s exclude each other; send one", protocol.HeaderAtRev, protocol.HeaderHistory)}
+		err = &protocol.Error{Code: protocol.CodeBadRequest, Description: fmt.Sprintf("headers %s and %s are mutually exclusive", protocol.HeaderAtRev, protocol.HeaderHistory)}
 	}
 	return q, err
 }
@@ -82,7 +82,7 @@ func (r *responder) sendHistory(c caller, past Historian, key string) error {
 	// JSON takes up to 6 bytes for one, and half of the message is left for the other fields.
 	data, err := protocol.EncodeHistory(key, versions, int(min(protocol.InlineBytes, r.conn.MaxPayload()/12)))
 	if err == nil && errors.Is(r.send(c, nil, data), nats.ErrMaxPayload) {
-		return &protocol.Error{Code: protocol.CodeTooLarge, Description: fmt.Sprintf("the history has %d bytes, more than this NATS server accepts; read it over HTTP", len(data))}
+		return &protocol.Error{Code: protocol.CodeTooLarge, Description: fmt.Sprintf("the history is %d bytes, more than this NATS server accepts; read it over HTTP", len(data))}
 	}
 	return err
 }

@@ -129,7 +129,7 @@ func (reply *listing) send(data []byte) error {
 	reply.bytes += len(data)
 	switch err := reply.owner.conn.PublishMsg(m); {
 	case errors.Is(err, nats.ErrMaxPayload):
-		return &protocol.Error{Code: protocol.CodeTooLarge, Description: fmt.Sprintf("an entry has %d bytes, more than this broker accepts", len(data))}
+		return &protocol.Error{Code: protocol.CodeTooLarge, Description: fmt.Sprintf("an entry is %d bytes, more than this NATS server accepts", len(data))}
 	case err != nil:
 		return &protocol.Error{Code: protocol.CodeUnavailable, Description: fmt.Sprintf("chunk %d could not be sent; retry", n)}
 	}

@@ -31,7 +31,7 @@ type listingRequest struct {
 func (r *responder) parseListing(req micro.Request, op string, list bool, known ...string) (q listingRequest, err error) {
 	q = listingRequest{caller: callerOf(req), list: list}
 	if q.reply == "" {
-		return q, &protocol.Error{Code: protocol.CodeBadRequest, Description: "there is no reply subject; give one"}
+		return q, &protocol.Error{Code: protocol.CodeBadRequest, Description: "the request has no reply subject; set one"}
 	}
 	if list {
 		known = append(known, protocol.HeaderAfter, protocol.HeaderAt)
@@ -42,7 +42,7 @@ func (r *responder) parseListing(req micro.Request, op string, list bool, known 
 	if err != nil {
 		return q, err
 	}
-	if q.since, err = h.revision(protocol.HeaderSince, "that of the state which you have"); err != nil {
+	if q.since, err = h.revision(protocol.HeaderSince, "that of the state you already have"); err != nil {
 		return q, err
 	}
 	if q.history, err = h.flag(protocol.HeaderHistory); err != nil {
@@ -67,7 +67,7 @@ func patternsInScope(scope, payload string) (fanout.Filter, error) {
 	}
 	for i, pattern := range patterns {
 		if pattern == "" && len(patterns) > 1 {
-			return fanout.Filter{}, &protocol.Error{Code: protocol.CodeBadRequest, Description: fmt.Sprintf("line %d of the patterns is empty; write > for every key", i+1)}
+			return fanout.Filter{}, &protocol.Error{Code: protocol.CodeBadRequest, Description: fmt.Sprintf("line %d of the patterns is empty; use > to match every key", i+1)}
 		}
 		var err error
 		if patterns[i], err = patternInScope(scope, pattern); err != nil {
@@ -94,7 +94,7 @@ func patternInScope(scope, pattern string) (string, error) {
 	}
 	pattern = cmp.Or(pattern, scope+"."+everyKey)
 	if pattern != scope && !strings.HasPrefix(pattern, scope+".") {
-		return "", &protocol.Error{Code: protocol.CodeBadRequest, Description: fmt.Sprintf("the pattern is %.100q, but the subject allows only %s and keys below it", pattern, scope)}
+		return "", &protocol.Error{Code: protocol.CodeBadRequest, Description: fmt.Sprintf("the pattern is %.100q, but the subject allows only %s and the keys under it", pattern, scope)}
 	}
 	return pattern, nil
 }

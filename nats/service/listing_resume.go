@@ -10,7 +10,7 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-var errEnough = errors.New("nats: the client has enough")
+var errEnough = errors.New("nats: the client needs no more entries")
 
 // keptState is the state of an interrupted list.
 type keptState struct {
@@ -61,7 +61,7 @@ func (l *listings) resume(b Lister, q *listingRequest) (Listing, error) {
 		}
 	}
 	if state.After == nil {
-		return Listing{}, &protocol.Error{Code: protocol.CodeBadRequest, Description: "this list cannot be resumed; leave out " + protocol.HeaderAfter}
+		return Listing{}, &protocol.Error{Code: protocol.CodeBadRequest, Description: "this list cannot be resumed; omit " + protocol.HeaderAfter}
 	}
 	state.Next = state.After(q.filter, q.after)
 	return state, nil
@@ -88,7 +88,7 @@ func (l *listings) keptAt(revision uint64) Listing {
 // resumePoint returns the last key that the client has received and the revision of the
 // interrupted list. Without the headers for that it returns an empty key.
 func (h headers) resumePoint() (after string, at uint64, err error) {
-	err = h.read(protocol.HeaderAfter, "key, percent-encoded, the last one that you received", func(value string) bool {
+	err = h.read(protocol.HeaderAfter, "percent-encoded key, the last one you received", func(value string) bool {
 		var err error
 		after, err = url.PathUnescape(value)
 		return err == nil && fanout.CheckKey(after) == nil
@@ -96,12 +96,12 @@ func (h headers) resumePoint() (after string, at uint64, err error) {
 	if err != nil {
 		return "", 0, err
 	}
-	revision, err := h.revision(protocol.HeaderAt, "that of the list which you resume")
+	revision, err := h.revision(protocol.HeaderAt, "that of the list you are resuming")
 	if revision != nil {
 		at = *revision
 	}
 	if err == nil && revision != nil && after == "" {
-		err = &protocol.Error{Code: protocol.CodeBadRequest, Description: "there is " + protocol.HeaderAt + " without " + protocol.HeaderAfter + "; give both, or none"}
+		err = &protocol.Error{Code: protocol.CodeBadRequest, Description: "" + protocol.HeaderAt + " is set without " + protocol.HeaderAfter + "; set both or neither"}
 	}
 	return after, at, err
 }

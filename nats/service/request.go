@@ -23,7 +23,7 @@ type headers map[string][]string
 // client may rely on: otherwise a condition could be ignored.
 func headersOf(req micro.Request, known ...string) (headers, error) {
 	if brokenHeaders(req) {
-		return nil, &protocol.Error{Code: protocol.CodeBadRequest, Description: "the headers cannot be parsed; write each as a line with a name, a colon, a blank and a value"}
+		return nil, &protocol.Error{Code: protocol.CodeBadRequest, Description: "the headers cannot be parsed; write one per line as a name, a colon, a space and a value"}
 	}
 	var h headers
 	for name, values := range req.Headers() {
@@ -52,7 +52,7 @@ func (h headers) read(name, want string, parse func(value string) bool) error {
 	if len(values) == 0 || len(values) == 1 && parse(values[0]) {
 		return nil
 	}
-	return &protocol.Error{Code: protocol.CodeBadRequest, Description: fmt.Sprintf("header %s is %q; give one %s", name, strings.Join(values, ", "), want)}
+	return &protocol.Error{Code: protocol.CodeBadRequest, Description: fmt.Sprintf("header %s is %q; send one %s", name, strings.Join(values, ", "), want)}
 }
 
 // revision returns the revision in a header, or nil if the header is missing. Hint describes the
@@ -118,7 +118,7 @@ func (h headers) operation() (o protocol.Operation, err error) {
 
 // requestID returns the request id, or "" if there is none. The backend checks its length.
 func (h headers) requestID() (id string, err error) {
-	err = h.read(protocol.HeaderRequestID, "id, the same one when you retry the request", func(value string) bool {
+	err = h.read(protocol.HeaderRequestID, "ID, and reuse it when you retry the request", func(value string) bool {
 		id = value
 		return value != ""
 	})

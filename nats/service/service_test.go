@@ -186,8 +186,8 @@ func TestServicePassesOnErrors(t *testing.T) {
 		{&protocol.Error{Code: protocol.CodeConflict, Description: "two\r\nlines: x"}, kvtest.Answer{Code: protocol.CodeConflict, Text: "two  lines: x"}},
 		{errors.New("disk on fire"), kvtest.Answer{Code: protocol.CodeInternal, Text: "disk on fire"}},
 		// Clients recognize an error by its description, so there must be one.
-		{&protocol.Error{Code: protocol.CodeConflict}, kvtest.Answer{Code: protocol.CodeConflict, Text: "no details are known"}},
-		{errors.New(""), kvtest.Answer{Code: protocol.CodeInternal, Text: "no details are known"}},
+		{&protocol.Error{Code: protocol.CodeConflict}, kvtest.Answer{Code: protocol.CodeConflict, Text: "no details available"}},
+		{errors.New(""), kvtest.Answer{Code: protocol.CodeInternal, Text: "no details available"}},
 	} {
 		backend.Mu.Lock()
 		backend.Refuse = c.err

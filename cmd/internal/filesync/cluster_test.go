@@ -64,8 +64,8 @@ func TestAnotherClusterDeletesNothing(t *testing.T) {
 
 	n = begin(second)
 	for _, c := range []*clitest.Command{s, w} {
-		c.AwaitStderr("the nodes belong to another cluster now")
-		c.AwaitStderr("which lacks many of the keys")
+		c.AwaitStderr("the nodes now belong to another cluster")
+		c.AwaitStderr("that lacks many of the keys")
 	}
 	clitest.Put(t, n, "app.c", "by hand")
 	w.Await("the new key", func() bool { return strings.Contains(w.Stdout.String(), "put app.c\n") })

@@ -44,7 +44,7 @@ func TestExplained(t *testing.T) {
 		t.Errorf("another error: %q", got)
 	}
 	_, err := node.Start(t.Context(), node.Config{InMemory: true, DataDir: "ID"})
-	if got, want := explain(fmt.Errorf("start: %w", err)), `--dev and --data "ID" exclude each other; give one`; got != want {
+	if got, want := explain(fmt.Errorf("start: %w", err)), `--dev and --data "ID" are mutually exclusive`; got != want {
 		t.Errorf("%q; want %q, of: %v", got, want, err)
 	}
 }

@@ -255,7 +255,7 @@ func TestBadInput(t *testing.T) {
 		{"a file that is not there", []string{"--creds", "none.creds", "k"}, cli.Usage, `--creds: stat none.creds: no such file`},
 		{"a seed that is none", []string{"--nkey", "doc.go", "k"}, cli.Usage, `--nkey: `},
 		{"a seed in a directory", []string{"--nkey", ".", "k"}, cli.Usage, `--nkey: \. holds no seed of a user: .*is a directory`},
-		{"credentials that are none", []string{"--creds", "doc.go", "k"}, cli.Usage, `--creds: doc\.go does not contain the JWT and key of a user`},
+		{"credentials that are none", []string{"--creds", "doc.go", "k"}, cli.Usage, `--creds: doc\.go does not contain a user JWT and key`},
 		{"credentials in a directory", []string{"--creds", ".", "k"}, cli.Usage, `--creds: read \.: is a directory`},
 		{"two identities", []string{"--nkey", "doc.go", "--creds", "doc.go", "k"}, cli.Usage, `--creds and --nkey exclude each other`},
 		{"a password of nobody", []string{"--password", "x", "k"}, cli.Usage, `--password needs --user`},

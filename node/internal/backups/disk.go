@@ -22,10 +22,10 @@ func (s *Schedule) checkRoom(ctx context.Context, b *fsm.Backup) error {
 	}
 	needs, of := float64(size), ""
 	if dir, reserve := s.node.Reserve(); dir != "" && datadir.SameDisk(s.options.Dir.Path, dir) {
-		needs, of = needs+float64(reserve), ", with room for the log and snapshots of the node"
+		needs, of = needs+float64(reserve), ", including room for the node's log and snapshots"
 	}
 	if free < needs {
-		return fmt.Errorf("the disk of %s has %s left, and a backup needs %s%s; make room there, or keep fewer backups",
+		return fmt.Errorf("the disk of %s has %s free, but a backup needs %s%s; free up space, or keep fewer backups",
 			s.options.Dir.Path, shownSize(free), shownSize(needs), of)
 	}
 	return nil

@@ -110,14 +110,14 @@ func (s *Schedule) attempt(ctx context.Context, round func(context.Context) (tim
 		case r := <-ended:
 			return r.next, r.err
 		case <-late:
-			s.report(fmt.Errorf("a backup in %s takes longer than %v; check whether its disk hangs", s.options.Dir.Path, limit))
+			s.report(fmt.Errorf("a backup in %s is taking longer than %v; check whether its disk is hung", s.options.Dir.Path, limit))
 		case <-ctx.Done():
 		}
 	}
 	select {
 	case <-ended:
 	case <-time.After(hungPatience):
-		s.options.Logger.Warn("left an unfinished backup, because its disk hangs", "directory", s.options.Dir.Path)
+		s.options.Logger.Warn("abandoned an unfinished backup because its disk is hung", "directory", s.options.Dir.Path)
 	}
 	return next, ctx.Err()
 }
@@ -177,12 +177,12 @@ func (s *Schedule) round(ctx context.Context) (next time.Time, err error) {
 		return next, DirError(s.options.Dir.Path, err)
 	}
 	if err == nil {
-		s.options.Logger.Info("made a backup", "file", filepath.Join(s.options.Dir.Path, made.Name()), "keys", b.Info().Keys)
+		s.options.Logger.Info("took a backup", "file", filepath.Join(s.options.Dir.Path, made.Name()), "keys", b.Info().Keys)
 	}
 	return time.Now(), nil // the next round finds the new backup
 }
 
-var errNotFirst = errors.New("another node has made a backup meanwhile")
+var errNotFirst = errors.New("another node has already taken a backup")
 
 // look returns the newest backup, and those to remove: the ones beyond Options.Keep, and second backups of a
 // state, which two nodes make if both have found none at the same moment.
@@ -238,7 +238,7 @@ func (s *Schedule) catchUp(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, catchUpLimit)
 	defer cancel()
 	if err := s.node.Linearize(ctx); err != nil {
-		return fmt.Errorf("the state of this node may not be current: %w; watchcast backup --stale saves it as it is", err)
+		return fmt.Errorf("the state of this node may not be current: %w; watchcast backup --stale saves it anyway", err)
 	}
 	return nil
 }
@@ -272,10 +272,10 @@ func (s *Schedule) report(err error) {
 	case err != nil:
 		s.state.Error = err.Error()
 		if !failed {
-			s.options.Logger.Warn("no backup was made, trying again", "error", err)
+			s.options.Logger.Warn("backup failed; retrying", "error", err)
 		}
 	case failed:
-		s.options.Logger.Info("backups are made again", "directory", s.options.Dir.Path)
+		s.options.Logger.Info("backups are succeeding again", "directory", s.options.Dir.Path)
 	}
 }
 

@@ -26,7 +26,7 @@ func TestBackupScheduleHungDisk(t *testing.T) {
 		}
 		time.Sleep(time.Nanosecond)
 		synctest.Wait()
-		if !s.Failing(time.Now()) || !strings.Contains(s.Status().Error, "check whether its disk hangs") {
+		if !s.Failing(time.Now()) || !strings.Contains(s.Status().Error, "check whether its disk is hung") {
 			t.Errorf("after a period the status is %+v", s.Status())
 		}
 		cancel()

@@ -168,11 +168,11 @@ func (b *Broker) tryServer() error {
 	for _, user := range []string{publisherUser, serviceUser, anonymousUser} {
 		key, err := nkeys.CreateUser()
 		if err != nil {
-			return fmt.Errorf("node: make a key for the broker: %w", err)
+			return fmt.Errorf("node: generate a key for the NATS server: %w", err)
 		}
 		b.keys[user] = key
 		if b.public[user], err = key.PublicKey(); err != nil {
-			return fmt.Errorf("node: make a key for the broker: %w", err)
+			return fmt.Errorf("node: generate a key for the NATS server: %w", err)
 		}
 	}
 	o, err := ServerOptions(&b.options, b.public)
@@ -181,7 +181,7 @@ func (b *Broker) tryServer() error {
 	}
 	s, err := server.NewServer(o)
 	if err != nil {
-		return fmt.Errorf("node: set up the broker: %w", err)
+		return fmt.Errorf("node: set up the NATS server: %w", err)
 	}
 	fatal := make(chan string, 1)
 	s.SetLoggerV2(logger{
@@ -208,14 +208,14 @@ func (b *Broker) ready(fatal <-chan string) error {
 		ok := b.Server.ReadyForConnections(startPoll)
 		select {
 		case text := <-fatal:
-			return fmt.Errorf("%w: broker: %s", errs.ErrListen, text)
+			return fmt.Errorf("%w: NATS server: %s", errs.ErrListen, text)
 		default:
 		}
 		if ok {
 			return nil
 		}
 	}
-	return fmt.Errorf("node: the broker was not ready within %v", startTime)
+	return fmt.Errorf("node: the NATS server was not ready within %v", startTime)
 }
 
 // Connect returns a connection as one of the users: all users of an embedded broker, publisherUser and
@@ -232,7 +232,7 @@ func (b *Broker) Connect(user string, options ...natsgo.Option) (*natsgo.Conn, e
 		natsgo.MaxReconnects(-1),
 		natsgo.SkipSubjectValidation(), // package protocol builds all subjects
 		natsgo.ErrorHandler(func(_ *natsgo.Conn, _ *natsgo.Subscription, err error) {
-			log.Warn("broker connection", "error", err)
+			log.Warn("NATS connection error", "error", err)
 		}),
 		natsgo.NoCallbacksAfterClientClose(),
 		natsgo.ClosedHandler(func(conn *natsgo.Conn) { b.closed(user, conn) }),
@@ -245,11 +245,11 @@ func (b *Broker) Connect(user string, options ...natsgo.Option) (*natsgo.Conn, e
 	if err != nil {
 		err = nats.RedactError(target, err)
 		if refusedLogin(err) {
-			err = fmt.Errorf("the broker refuses the credentials of the node's %s connection; check that the broker has this user, with this password or key: %w", user, err)
+			err = fmt.Errorf("the NATS server rejects the credentials of the node's %s connection; check that the NATS server has this user, with this password or key: %w", user, err)
 		} else if errors.Is(err, natsgo.ErrNoServers) {
-			err = fmt.Errorf("%w; is a broker running there?", err)
+			err = fmt.Errorf("%w; is a NATS server running there?", err)
 		}
-		return nil, fmt.Errorf("node: connect to the broker at %s: %w", nats.Redact(target), err)
+		return nil, fmt.Errorf("node: connect to the NATS server at %s: %w", nats.Redact(target), err)
 	}
 	return conn, nil
 }
@@ -258,7 +258,7 @@ func (b *Broker) Connect(user string, options ...natsgo.Option) (*natsgo.Conn, e
 // the permissions of a client without credentials.
 func (b *Broker) ClientConn() (*natsgo.Conn, error) {
 	if b.Server == nil {
-		return nil, errs.BadConfig("with %s the node has no broker of its own; connect to yours with nats.Dial", errs.Field("NATSURL"))
+		return nil, errs.BadConfig("with %s the node has no embedded NATS server; connect to the external one with nats.Dial", errs.Field("NATSURL"))
 	}
 	target, login, err := b.reach(anonymousUser)
 	if err != nil {
@@ -266,7 +266,7 @@ func (b *Broker) ClientConn() (*natsgo.Conn, error) {
 	}
 	conn, err := natsgo.Connect(target, slices.Concat(nats.ClientConn(), login, []natsgo.Option{natsgo.Name("watchcast " + b.options.ID + " program")})...)
 	if err != nil {
-		return nil, fmt.Errorf("node: connect to the broker in this process: %w", err)
+		return nil, fmt.Errorf("node: connect to the in-process NATS server: %w", err)
 	}
 	forget := context.AfterFunc(b.alive, conn.Close) // otherwise it would try to reconnect for good
 	conn.SetClosedHandler(func(*natsgo.Conn) { forget() })
@@ -282,7 +282,7 @@ func (b *Broker) closed(user string, conn *natsgo.Conn) {
 	if cause == nil {
 		cause = natsgo.ErrConnectionClosed
 	}
-	b.options.Failed(fmt.Errorf("%w, as %s: %w; correct this at the broker, then start the node again: no acknowledged write is lost", errs.ErrBroker, user, cause))
+	b.options.Failed(fmt.Errorf("%w, as %s: %w; fix this on the NATS server, then restart the node; no acknowledged write is lost", errs.ErrBroker, user, cause))
 }
 
 // reach returns the address for a connection of one of the users, and its options.
@@ -293,7 +293,7 @@ func (b *Broker) reach(user string) (target string, options []natsgo.Option, err
 	key := b.keys[user]
 	public, err := key.PublicKey()
 	if err != nil {
-		return "", nil, fmt.Errorf("node: key of the broker's user %s: %w", user, err)
+		return "", nil, fmt.Errorf("node: key of NATS user %s: %w", user, err)
 	}
 	// Not the URL for clients: it may ask for TLS, which a connection within the process does not
 	// need.

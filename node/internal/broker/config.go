@@ -48,8 +48,8 @@ var replacedBy = map[string]string{
 	"port":         "NATS (--nats)",
 	"server_name":  "ID (--id)",
 	"max_payload":  "MaxPayload (--max-payload)",
-	"no_auth_user": "no users, for clients without credentials",
-	"cluster":      "Routes, JoinRoutes and ClusterSecret (--routes, --join-routes, --cluster-secret); only tls is taken from cluster",
+	"no_auth_user": "no users to allow clients without credentials",
+	"cluster":      "Routes, JoinRoutes and ClusterSecret (--routes, --join-routes, --cluster-secret); only tls is read from cluster",
 }
 
 // ReadConfig reads the file. The error wraps [errs.ErrConfig], has one line, and names the setting that
@@ -94,9 +94,9 @@ func parseConfig(file string) (*Config, error) {
 	o, err := options()
 	if err != nil {
 		if text := err.Error(); strings.Contains(text, "failed to parse private key") {
-			err = fmt.Errorf("%w; the broker needs the key without a passphrase", err)
+			err = fmt.Errorf("%w; the NATS server needs the key without a passphrase", err)
 		} else if strings.Contains(text, "PEM data") || strings.Contains(text, "failed to parse") {
-			err = fmt.Errorf("%w; the broker needs certificates and keys saved as UTF-8 without a byte order mark", err)
+			err = fmt.Errorf("%w; the NATS server needs certificates and keys saved as UTF-8 without a byte order mark", err)
 		}
 		return nil, err
 	}
@@ -151,13 +151,13 @@ func refuseOtherSettings(tree map[string]any) error {
 		switch name := strings.ToLower(key); {
 		case name == "authorization" || name == "tls" || name == "websocket":
 			if key != name {
-				return fmt.Errorf("it has %q; write %s", key, name)
+				return fmt.Errorf("it sets %q; write %s", key, name)
 			}
 		case name == "cluster" && onlyTLS(value):
 		case replacedBy[name] != "":
-			return fmt.Errorf("it has %q; leave it out, and give %s", key, replacedBy[name])
+			return fmt.Errorf("it sets %q; remove it and use %s", key, replacedBy[name])
 		case !variable:
-			return fmt.Errorf("it has %q; leave it out: the embedded broker takes only authorization, tls, websocket and cluster.tls. To set more, run a broker of your own, and give its URL as NATSURL (--nats-url)", key)
+			return fmt.Errorf("it sets %q; remove it: the embedded NATS server accepts only authorization, tls, websocket and cluster.tls. For other options, run an external NATS server and pass its URL as NATSURL (--nats-url)", key)
 		}
 	}
 	return nil
@@ -224,22 +224,22 @@ func onlyTLS(cluster any) bool {
 func checkSettings(o *server.Options, authorization bool) error {
 	switch {
 	case o.Authorization != "" || o.Username != "" || o.Password != "":
-		return errors.New("authorization has a token, or a user and password outside of users; the node could not restrict such a client; list it in users")
+		return errors.New("authorization has a token, or a user and password outside of users; the node cannot restrict such a client; list it in users")
 	case o.AuthCallout != nil:
-		return errors.New("authorization has auth_callout; leave it out, and list the users")
+		return errors.New("authorization sets auth_callout; remove it and list the users")
 	case len(o.Accounts) > 0: // refuseOtherSettings misses a block that is also used as a variable
 		return errors.New("it defines accounts, which the embedded NATS server does not support; list the users in authorization")
 	case o.ProxyRequired:
-		return errors.New("authorization has proxy_required; leave it out")
+		return errors.New("authorization sets proxy_required; remove it")
 	case authorization && len(o.Users)+len(o.Nkeys) == 0:
-		return errors.New("authorization has no users; list them, or leave it out for clients without credentials")
+		return errors.New("authorization has no users; list them, or remove it to allow clients without credentials")
 	case o.TLSHandshakeFirst:
-		return errors.New("tls has handshake_first, which the node's own connections do not support; leave it out")
+		return errors.New("tls sets handshake_first, which the node's own connections do not support; remove it")
 	}
 	for _, u := range o.Users {
 		// With verify_and_map the certificate is the credential.
 		if u.Password == "" && !o.TLSMap {
-			return fmt.Errorf("the user %q has no password; give one", u.Username)
+			return fmt.Errorf("the user %q has no password; set one", u.Username)
 		}
 		if !utf8.ValidString(u.Password) { // clients send UTF-8, so no client could log in
 			return fmt.Errorf("the password of the user %q is not UTF-8 text; save the file as UTF-8", u.Username)
@@ -261,11 +261,11 @@ func checkUser(name string, p *server.Permissions, proxied bool) error {
 	case !utf8.ValidString(name):
 		return fmt.Errorf("the name of the user %q is not UTF-8 text; save the file as UTF-8", name)
 	case proxied:
-		return fmt.Errorf("the user %q has proxy_required; leave it out", name)
+		return fmt.Errorf("the user %q sets proxy_required; remove it", name)
 	case p != nil && p.Response != nil:
 		// allow_responses overrides denied subjects. The user could send a request to itself,
 		// with the subject of an event as the reply subject.
-		return fmt.Errorf("the user %q has allow_responses, which would let it publish events as answers; leave it out, and allow it to publish to the inboxes that it answers", name)
+		return fmt.Errorf("the user %q sets allow_responses, which would let it publish events as replies; remove it, and allow the user to publish to the inboxes it replies to", name)
 	}
 	return nil
 }
@@ -333,10 +333,10 @@ func serverOptions(c *Config, log *slog.Logger) *server.Options {
 		return &server.Options{}
 	}
 	if !c.HasUsers() && natsOptions(c).TLSConfig == nil && !c.SecuresRoutes() && c.Websocket() == "" {
-		log.Warn("the file of --nats-config has no settings, so NATS clients need no credentials", "file", c.file)
+		log.Warn("the --nats-config file configures nothing, so NATS clients need no credentials", "file", c.file)
 	}
 	if natsOptions(c).TLSConfig != nil {
-		files := reload.New("TLS files for NATS", natsOptions(c).TLSConfig.Clone(), c.readTLS, log)
+		files := reload.New("NATS TLS files", natsOptions(c).TLSConfig.Clone(), c.readTLS, log)
 		natsOptions(c).TLSConfig.GetConfigForClient = func(*tls.ClientHelloInfo) (*tls.Config, error) { return files.Get(), nil }
 	}
 	o := *natsOptions(c) // a copy, because the caller replaces the users
@@ -346,7 +346,7 @@ func serverOptions(c *Config, log *slog.Logger) *server.Options {
 func (c *Config) readTLS() (*tls.Config, error) {
 	now, err := ReadConfig(c.file)
 	if err == nil && natsOptions(now).TLSConfig == nil {
-		err = fmt.Errorf("%s has no tls section any more", c.file)
+		err = fmt.Errorf("%s no longer has a tls section", c.file)
 	}
 	if err != nil {
 		return nil, err

@@ -35,7 +35,7 @@ func disconnect(b *Broker, condition func(*server.ConnInfo) bool) (count int) {
 	}
 	z, err := natsServer(b).Connz(&server.ConnzOptions{Sort: server.ByCid, Subscriptions: true, Limit: b.Server.NumClients() + 1})
 	if err != nil {
-		b.log.Error("list the clients of the broker", "error", err)
+		b.log.Error("cannot list the clients of the NATS server", "error", err)
 		return 0
 	}
 	own := b.ownConnections()

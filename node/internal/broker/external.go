@@ -51,7 +51,7 @@ func (t TLS) on() bool { return t != TLS{} }
 func (e *External) Check() error {
 	if e.URL == "" {
 		if e.Login.on() || e.PublisherLogin.on() || e.PublisherURL != "" || e.TLS.on() {
-			return errs.BadConfig("%s, %s, %s and %s are for brokers of your own; give %s, or leave them out", errs.Field("NATSLogin"), errs.Field("NATSPublisherURL"), errs.Field("NATSPublisherLogin"), errs.Field("NATSTLS"), errs.Field("NATSURL"))
+			return errs.BadConfig("%s, %s, %s and %s apply only to external NATS; set %s, or omit them", errs.Field("NATSLogin"), errs.Field("NATSPublisherURL"), errs.Field("NATSPublisherLogin"), errs.Field("NATSTLS"), errs.Field("NATSURL"))
 		}
 		return nil
 	}
@@ -61,7 +61,7 @@ func (e *External) Check() error {
 		urls  string
 	}{{"NATSURL", e.URL}, {"NATSPublisherURL", e.PublisherURL}} {
 		if u.urls != "" && strings.Trim(u.urls, ", ") == "" {
-			return errs.BadConfig("%s is %q; give the URL of a broker, or several separated by commas", u.field, u.urls)
+			return errs.BadConfig("%s is %q; use a NATS URL, or several separated by commas", u.field, u.urls)
 		}
 	}
 	for _, l := range []struct {
@@ -73,7 +73,7 @@ func (e *External) Check() error {
 			return errs.BadConfig("%s: %w", l.field, err)
 		}
 		if l.login.on() && strings.Contains(l.urls, "@") {
-			return errs.BadConfig("%s and the URL %s both have credentials; give one", l.field, nats.Redact(l.urls))
+			return errs.BadConfig("%s and the URL %s both contain credentials; use only one", l.field, nats.Redact(l.urls))
 		}
 	}
 	if err := e.TLS.check(); err != nil {
@@ -85,14 +85,14 @@ func (e *External) Check() error {
 func (l Login) check() error {
 	switch {
 	case l.Creds != "" && l.NKey != "":
-		return fmt.Errorf("it has Creds %s and NKey %s; give one", l.Creds, l.NKey)
+		return fmt.Errorf("it sets both Creds %s and NKey %s; use only one", l.Creds, l.NKey)
 	case l.Creds != "":
 		if err := reload.CheckCreds(l.Creds); err != nil {
 			return fmt.Errorf("the credentials: %w", err)
 		}
 	case l.NKey != "":
 		if _, err := reload.NKey(l.NKey); err != nil {
-			return fmt.Errorf("the NKey: %s holds no seed of a user: %w", l.NKey, err)
+			return fmt.Errorf("the NKey: %s contains no user seed: %w", l.NKey, err)
 		}
 	}
 	return nil
@@ -100,7 +100,7 @@ func (l Login) check() error {
 
 func (t TLS) check() error {
 	if (t.Cert == "") != (t.Key == "") {
-		return fmt.Errorf("it has Cert %q and Key %q; give both, or none", t.Cert, t.Key)
+		return fmt.Errorf("it sets Cert %q and Key %q; set both or neither", t.Cert, t.Key)
 	}
 	if t.Cert != "" {
 		if _, err := textfile.KeyPair(t.Cert, t.Key); err != nil {
@@ -179,8 +179,8 @@ func withoutCredentials(urls string) string {
 // warnShared warns if both connections are of one user.
 func (e *External) warnShared(log *slog.Logger) {
 	if !e.ownPublisher() {
-		log.Warn("one user publishes events and answers requests, so any client that may send requests can have the node publish a forged event, by a request with that subject for the reply; " +
-			"give the publisher a user of its own with --nats-publisher-url, --nats-publisher-creds or --nats-publisher-nkey")
+		log.Warn("the same user publishes events and replies to requests, so any client that may send requests can forge an event by using its subject as the reply subject; " +
+			"use a separate user for the publisher with --nats-publisher-url, --nats-publisher-creds or --nats-publisher-nkey")
 	}
 }
 
@@ -206,7 +206,7 @@ func (b *Broker) checkServicePermissions(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, startTime) // FlushWithContext needs a deadline, and ctx may have none
 	defer cancel()
 	if err := conn.FlushWithContext(ctx); err != nil {
-		return fmt.Errorf("node: the broker at %s does not answer: %w", b.URL(), err)
+		return fmt.Errorf("node: the NATS server at %s is not responding: %w", b.URL(), err)
 	}
 	if err := conn.LastError(); errors.Is(err, natsgo.ErrPermissionViolation) {
 		return fmt.Errorf("%w: at %s the user of the node's %s connection may not subscribe to all requests and beacons; %s: %w",

@@ -34,7 +34,7 @@ func (b *Broker) disconnectNewest(clients int) {
 			_ = b.Server.DisconnectClientByID(c.Cid) // an error means that the client is gone already
 		}
 	}
-	b.log.Warn("disconnected clients, because the broker is full and the node needs a connection of its own", "clients", len(last.Conns))
+	b.log.Warn("disconnected clients because the NATS server is at its connection limit and the node needs a connection", "clients", len(last.Conns))
 }
 
 // Clients returns the number of clients that the embedded broker has, and the limit.

@@ -27,7 +27,7 @@ func spell(b *Broker, users []*server.User) {
 	}
 	z, err := natsServer(b).Connz(&server.ConnzOptions{Username: true, Limit: b.Server.NumClients() + 1})
 	if err != nil {
-		b.log.Error("list the clients of the broker", "error", err)
+		b.log.Error("cannot list the clients of the NATS server", "error", err)
 		return
 	}
 	wrong := make(map[[2]string]bool) // by user and password

@@ -43,7 +43,7 @@ func (f *follower) look() {
 	}
 	if err == nil {
 		if f.refused != "" && next == nil {
-			f.log.Info("the file of --nats-config is again as it was; its users are in use", "file", f.seen.file)
+			f.log.Info("the --nats-config file was reverted; its users are in use", "file", f.seen.file)
 		}
 		f.refused = ""
 		return
@@ -51,7 +51,7 @@ func (f *follower) look() {
 	text, _ := os.ReadFile(f.seen.file) // after another wrong edit the operator looks for a new line
 	if reason := oneLine(err); reason+string(text) != f.refused {
 		f.refused = reason + string(text)
-		f.log.Error("cannot use the new users for NATS; the previous ones stay in use", "file", f.seen.file, "error", reason)
+		f.log.Error("cannot use the new NATS users; keeping the previous ones", "file", f.seen.file, "error", reason)
 	}
 }
 
@@ -68,10 +68,10 @@ func (f *follower) use(next *Config) error {
 	// Without users, or with a certificate for a password, the broker would need settings that it only takes
 	// when it starts.
 	if f.seen.HasUsers() && !next.HasUsers() {
-		return errors.New("it has no users any more; list them, or restart the node to let in clients without credentials")
+		return errors.New("it no longer lists any users; list them, or restart the node to allow clients without credentials")
 	}
 	if natsOptions(next).TLSMap != natsOptions(f.started).TLSMap {
-		return errors.New("verify_and_map of tls has changed; restart the node to use it, and the new users")
+		return errors.New("tls.verify_and_map has changed; restart the node to apply it and the new users")
 	}
 	if !reflect.DeepEqual(next.settings["authorization"], f.seen.settings["authorization"]) {
 		if err := f.broker.replaceUsers(next); err != nil {
@@ -79,13 +79,13 @@ func (f *follower) use(next *Config) error {
 		}
 		f.started.http.Replace(logins(next), f.broker.options.Subjects)
 		next.logWarnings(f.broker.options.Subjects, f.broker.log)
-		f.log.Info("new users for NATS are in use", "file", next.file, "users", len(natsOptions(next).Users)+len(natsOptions(next).Nkeys))
+		f.log.Info("reloaded the NATS users", "file", next.file, "users", len(natsOptions(next).Users)+len(natsOptions(next).Nkeys))
 	}
 	f.seen = next
 	if late := strings.Join(next.needRestart(f.started), ", "); late != f.late {
 		f.late = late
 		if late != "" {
-			f.log.Warn("the file of --nats-config has new settings that are used after a restart", "file", next.file, "settings", late)
+			f.log.Warn("the --nats-config file has changes that take effect after a restart", "file", next.file, "settings", late)
 		}
 	}
 	return nil

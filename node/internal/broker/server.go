@@ -122,7 +122,7 @@ func address(addr string) (host string, port int, err error) {
 		port, err = strconv.Atoi(text)
 	}
 	if err != nil {
-		return "", 0, fmt.Errorf("node: address of the broker: %w", err)
+		return "", 0, fmt.Errorf("node: address of the NATS server: %w", err)
 	}
 	if port == 0 {
 		port = server.RANDOM_PORT

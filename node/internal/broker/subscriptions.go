@@ -93,9 +93,9 @@ func (b *Broker) Unready() string {
 		switch {
 		case c.conn.IsConnected():
 		case refusedLogin(c.conn.LastError()):
-			return fmt.Sprintf("the broker at %s refuses the credentials of the node's %s connection; check that it has this user, with this password or key", b.URL(), c.user)
+			return fmt.Sprintf("the NATS server at %s rejects the credentials of the node's %s connection; check that it has this user, with this password or key", b.URL(), c.user)
 		default:
-			return "no connection to the broker at " + b.URL() + "; is it running?"
+			return "no connection to the NATS server at " + b.URL() + "; is it running?"
 		}
 	}
 	if subject, needed := b.refused.missing(); needed {
@@ -106,9 +106,9 @@ func (b *Broker) Unready() string {
 
 func (b *Broker) refuses(subject string) string {
 	if subject == anySubject {
-		return fmt.Sprintf("the broker at %s allows the node's connection too few subscriptions; raise max_subscriptions, and restart the broker", b.URL())
+		return fmt.Sprintf("the NATS server at %s allows the node's connection too few subscriptions; raise max_subscriptions, and restart the server", b.URL())
 	}
-	return fmt.Sprintf("the broker at %s refuses the node's subscription to %s; %s", b.URL(), subject, b.allowSubscriptions())
+	return fmt.Sprintf("the NATS server at %s rejects the node's subscription to %s; %s", b.URL(), subject, b.allowSubscriptions())
 }
 
 func (b *Broker) allowSubscriptions() string {
@@ -135,7 +135,7 @@ func (b *Broker) retrySubscriptions(ctx context.Context) {
 			}
 			times++
 		} else if times > 0 && b.Service.IsConnected() {
-			b.log.Info("the broker allows the node's subscriptions again")
+			b.log.Info("the NATS server allows the node's subscriptions again")
 			times = 0
 		}
 		// There is no point in trying again after max_subscriptions: only a restart of the

@@ -187,7 +187,7 @@ func (n *Participant) RunCompaction(ctx context.Context) {
 		}
 		err := n.Compact(n.Compaction.trailing())
 		if err != nil && n.Compaction.Over() == nil && n.Compaction.isDue() {
-			n.log.Warn("cannot take a snapshot, so the Raft log keeps growing; trying again when it has grown by the same amount", "error", err)
+			n.log.Warn("cannot take a snapshot, so the Raft log keeps growing; retrying when it has grown by the same amount", "error", err)
 		}
 	}
 }
@@ -216,9 +216,9 @@ func (n *Participant) sendSnapshot() {
 	switch {
 	case n.Compaction.Over() != nil:
 	case err != nil:
-		n.log.Warn("cannot take a snapshot for another node, which has restored a backup without a majority and cannot follow until then; trying again", "error", err)
+		n.log.Warn("cannot take a snapshot for another node, which has restored a backup without a quorum and cannot follow until then; retrying", "error", err)
 	case again:
-		n.log.Info("took a snapshot for another node, which has restored a backup without a majority")
+		n.log.Info("took a snapshot for another node, which has restored a backup without a quorum")
 	}
 }
 
@@ -249,7 +249,7 @@ type measuredSnapshot struct {
 }
 
 // ErrReplaced means that a snapshot was given up, because another state has replaced its state.
-var ErrReplaced = errors.New("node: the state was replaced while a snapshot of it was taken")
+var ErrReplaced = errors.New("node: the state was replaced while it was being snapshotted")
 
 // Persist implements [raft.FSMSnapshot].
 func (s *measuredSnapshot) Persist(sink raft.SnapshotSink) error {

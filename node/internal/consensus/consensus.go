@@ -145,11 +145,11 @@ func (n *Participant) Start(ctx context.Context, dir *datadir.Dir, state *fsm.FS
 	n.Joining = c.Join && (!founded || dir.Joining())
 	if n.Store.Last == 0 && !c.Join { // it may have stored a term, but it has received nothing yet
 		if dir.Joining() {
-			return fmt.Errorf("%w %s: this node was about to join a cluster; give Join (--join) again, or delete %s to found a new cluster", errs.ErrDataDir, dir.Path, dir.JoinFile())
+			return fmt.Errorf("%w %s: this node was about to join a cluster; pass Join (--join) again, or delete %s to bootstrap a new cluster", errs.ErrDataDir, dir.Path, dir.JoinFile())
 		}
 	}
 	if founded && n.Store.Last == 0 && !n.Joining {
-		return dir.Unreadable("the Raft log", errors.New("it is empty, although this node has taken part in a cluster"))
+		return dir.Unreadable("the Raft log", errors.New("it is empty, although this node has been a member of a cluster"))
 	}
 	leading := &leader{self: conf.LocalID}
 	n.Store.Lead(leading, func(took time.Duration) { n.Metrics.stored.Observe(took.Seconds()) })
@@ -229,7 +229,7 @@ func (n *Participant) Found(founders map[string]string) error {
 	}
 	defer n.Inflight.Leave()
 	if err := n.Raft.BootstrapCluster(conf).Error(); err != nil {
-		return fmt.Errorf("node: found the cluster: %w", err)
+		return fmt.Errorf("node: bootstrap the cluster: %w", err)
 	}
 	if err := n.TakePart(); err != nil || !isFirstCandidate(founders, n.options.ID) {
 		return err
@@ -288,7 +288,7 @@ func (n *Participant) foundingMembers(founders map[string]string) (conf raft.Con
 	for _, id := range slices.Sorted(maps.Keys(founders)) {
 		hostPort, ok := c.Peers[id]
 		if !ok && id != c.ID {
-			return conf, errs.BadConfig("%s do not name %q, but this node has begun to found a cluster with it; give the same nodes as before", errs.Field("Peers"), id)
+			return conf, errs.BadConfig("%s do not include %q, but this node has already started to bootstrap a cluster with it; list the same nodes as before", errs.Field("Peers"), id)
 		}
 		s := raft.Server{ID: raft.ServerID(id), Address: n.Address()}
 		if ok {

@@ -27,7 +27,7 @@ func (n *Participant) replaceDamaged(r *replacement) {
 	}
 	if id != r.id {
 		r.id = id
-		n.log.Error("the newest snapshot is damaged; taking a new one; check the disk", "error", damage)
+		n.log.Error("the latest snapshot is corrupt; taking a new one; check the disk", "error", damage)
 	}
 	if wait := n.options.ReplacePeriod - time.Since(r.last); wait > 0 && !r.last.IsZero() {
 		r.again = time.After(wait)
@@ -43,7 +43,7 @@ func (n *Participant) replaceDamaged(r *replacement) {
 		return
 	}
 	if err != nil && n.Compaction.Over() == nil {
-		n.log.Warn("cannot replace the damaged snapshot yet; trying again", "error", err)
+		n.log.Warn("cannot replace the corrupt snapshot yet; retrying", "error", err)
 	}
 	r.again = time.After(replacePause)
 }

@@ -42,7 +42,7 @@ func (n *Participant) ReplaceDeadLeaders(ctx context.Context) {
 		select {
 		case id := <-n.closed:
 			if address, ok := n.succeeds(id); ok && n.ended(ctx, id, address) {
-				n.log.Warn("the leader's process has ended", "leader", id)
+				n.log.Warn("the leader's process exited", "leader", id)
 				n.standForElection()
 			}
 		case <-ctx.Done():

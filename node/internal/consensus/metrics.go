@@ -23,8 +23,8 @@ func newMetrics(id string) Metrics {
 		})
 	}
 	return Metrics{
-		write:       histogram("write", "Time of a write on the leader, from its proposal to Raft until its result.", 100e-6, 17),
-		replication: histogram("write_replication", "Part of a write from its place in the log until a majority has stored it and it is about to be applied.", 100e-6, 17),
+		write:       histogram("write", "Duration of a write on the leader, from its Raft proposal to its result.", 100e-6, 17),
+		replication: histogram("write_replication", "Time from appending a write to the log until a quorum has stored it and it is about to be applied.", 100e-6, 17),
 		stored:      histogram("log_write", "Time to write entries to the Raft log on this node's disk.", 50e-6, 18),
 		applied:     histogram("apply", "Time to apply the entries that were committed together.", 5e-6, 20),
 	}

@@ -19,7 +19,7 @@ func (n *Participant) Elsewhere() raft.ServerAddress {
 
 // Move changes the address of this node, after the leader has reached it there.
 func (n *Participant) Move(to raft.ServerAddress) {
-	n.log.Info("the other nodes reach this one at another address than before", "address", string(to), "before", string(n.Address()))
+	n.log.Info("the other nodes reach this one at a new address", "address", string(to), "before", string(n.Address()))
 	n.address.Store(&to)
 }
 

@@ -14,6 +14,6 @@ func (n *Participant) SetPace(leads bool) {
 	}
 	conf.ElectionTimeout = conf.HeartbeatTimeout // must not be lower
 	if err := n.Raft.ReloadConfig(conf); err != nil {
-		n.log.Error("the time between heartbeats was not changed", "error", err)
+		n.log.Error("cannot change the heartbeat interval", "error", err)
 	}
 }

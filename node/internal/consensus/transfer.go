@@ -39,7 +39,7 @@ func (n *Participant) HasOtherVoter() bool {
 // stalls. The node then refuses all writes whenever it leads again.
 func (n *Participant) TransferLeadership(ctx context.Context, to string) error {
 	if !n.transfers.turn.Take(ctx) {
-		return fmt.Errorf("%w: another transfer is under way: %w", errs.ErrNoTransfer, context.Cause(ctx))
+		return fmt.Errorf("%w: another transfer is in progress: %w", errs.ErrNoTransfer, context.Cause(ctx))
 	}
 	defer n.transfers.turn.End()
 	r := n.Raft
@@ -52,7 +52,7 @@ func (n *Participant) TransferLeadership(ctx context.Context, to string) error {
 	ctx, cancel = context.WithTimeout(ctx, 2*n.options.ElectionTimeout)
 	defer cancel()
 	if err := n.transfers.gate.Close(ctx); err != nil {
-		return fmt.Errorf("%w: writes under way were not answered in time: %w", errs.ErrNoTransfer, err)
+		return fmt.Errorf("%w: in-flight writes did not complete in time: %w", errs.ErrNoTransfer, err)
 	}
 	defer n.transfers.gate.Open()
 	next, err := n.successor(ctx, to, term, r.LastIndex())
@@ -81,9 +81,9 @@ func (n *Participant) successor(ctx context.Context, to string, term, last uint6
 			return voters[i], nil
 		}
 		if ctx.Err() != nil {
-			lacking := "no other voter has stored the newest changes; check that one runs, and check its disk and network"
+			lacking := "no other voter has stored the latest changes; check that one is running, and check its disk and network"
 			if to != "" {
-				lacking = to + " has not stored the newest changes; check that it runs, and check its disk and network"
+				lacking = to + " has not stored the latest changes; check that it is running, and check its disk and network"
 			}
 			return raft.Server{}, fmt.Errorf("%w: %s: %w", errs.ErrNoTransfer, lacking, context.Cause(ctx))
 		}

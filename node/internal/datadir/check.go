@@ -40,7 +40,7 @@ func Check(path, node string) error {
 		err = writable(there)
 	}
 	if err != nil {
-		return fmt.Errorf("%w %s: cannot be written to; check its owner and permissions: %s: %w", errs.ErrDataDir, path, there, err)
+		return fmt.Errorf("%w %s: not writable; check its owner and permissions: %s: %w", errs.ErrDataDir, path, there, err)
 	}
 	if _, err := readIdentity((&Dir{Path: path}).Identity(), node); !errors.Is(err, fs.ErrNotExist) {
 		return err

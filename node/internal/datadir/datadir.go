@@ -41,24 +41,24 @@ func Open(path string) (*Dir, error) {
 		return nil, fmt.Errorf("%w %s: %s: %w", errs.ErrDataDir, path, what, err)
 	}
 	if err := os.MkdirAll(path, 0o750); err != nil {
-		return fail("cannot be created; give a path that this user may write to", err)
+		return fail("cannot be created; use a path that this user may write to", err)
 	}
 	d := &Dir{Path: path, lock: flock.New(filepath.Join(path, "LOCK"))}
 	locked, err := d.lock.TryLock()
 	switch {
 	case err != nil:
-		return fail("cannot be written to; check its owner and permissions", err)
+		return fail("not writable; check its owner and permissions", err)
 	case !locked:
-		return nil, fmt.Errorf("%w %s: another process is using it; stop that one, or give this node a directory of its own", errs.ErrDataDir, path)
+		return nil, fmt.Errorf("%w %s: another process is using it; stop that process, or use a separate directory for this node", errs.ErrDataDir, path)
 	}
 	if err := errors.Join(os.MkdirAll(d.Raft(), 0o750), d.dropSpools()); err != nil {
 		d.Close()
-		return fail("cannot be written to; check its owner and permissions", err)
+		return fail("not writable; check its owner and permissions", err)
 	}
 	// Files that exist may be writable although no new ones can be created.
 	if err := Probe(path); err != nil {
 		d.Close()
-		return fail("cannot be written to; "+Remedy(err), err)
+		return fail("not writable; "+Remedy(err), err)
 	}
 	return d, nil
 }
@@ -103,7 +103,7 @@ func (d *Dir) CheckBegun(i *IdentityFile) error {
 // startAnew tells an operator how to replace a data directory that cannot be used. It does not suggest
 // to delete the directory, which may hold the only copy of the data. Nor does it suggest to restore an
 // older copy of the directory: that would vote and has forgotten what it acknowledged.
-const startAnew = "if the cluster has other members, remove this one (watchcast remove) and start it with a new directory and --join; otherwise start it with a new directory and restore a backup (watchcast restore); watchcast backup --data may still be able to make one from this directory"
+const startAnew = "if the cluster has other members, remove this one (watchcast remove) and start it with a new directory and --join; otherwise start it with a new directory and restore a backup (watchcast restore); watchcast backup --data may still be able to create one from this directory"
 
 // Close unlocks the directory.
 func (d *Dir) Close() error { return d.lock.Close() }

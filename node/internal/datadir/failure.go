@@ -19,7 +19,7 @@ func (d *Dir) Unreadable(what string, err error) error {
 		return fmt.Errorf("%w %s: %s cannot be opened; %s: %w", errs.ErrDataDir, d.Path, what, Remedy(err), err)
 	}
 	if d.copied {
-		return fmt.Errorf("%w: %s cannot be read; take the directory of another node, or the newest backup: %w", errs.ErrCorrupt, what, err)
+		return fmt.Errorf("%w: %s cannot be read; use another node's directory, or the latest backup: %w", errs.ErrCorrupt, what, err)
 	}
 	return fmt.Errorf("%w: %s cannot be read; nothing was changed; keep %s; %s: %w", errs.ErrCorrupt, what, d.Path, startAnew, err)
 }
@@ -30,5 +30,5 @@ func (d *Dir) WriteFailed(err error) error {
 	if d == nil {
 		return fmt.Errorf("%w: %w", errs.ErrStorage, err)
 	}
-	return fmt.Errorf("%w %s: %w; %s, then start the node again: no acknowledged write is lost", errs.ErrStorage, d.Path, err, Remedy(err))
+	return fmt.Errorf("%w %s: %w; %s, then restart the node; no acknowledged write is lost", errs.ErrStorage, d.Path, err, Remedy(err))
 }

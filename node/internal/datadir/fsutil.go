@@ -70,11 +70,11 @@ func RemoveAll(paths []string) (err error) {
 func Remedy(err error) string {
 	switch {
 	case IsFull(err):
-		return "make room there, or lift the limit"
+		return "free up disk space, or raise the limit"
 	case isReadOnly(err):
 		return "check the mount, its owner and permissions"
 	case IsNoFileLeft(err):
-		return "raise the limit of open files (ulimit -n), of which each client takes one"
+		return "raise the open-file limit (ulimit -n); each client uses one file"
 	}
 	return "check the disk for errors"
 }

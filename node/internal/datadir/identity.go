@@ -77,10 +77,10 @@ func readIdentity(path, node string) (f identityContent, err error) {
 		return f, err
 	}
 	if err := json.Unmarshal(data, &f); err != nil || f.Node == "" || f.Directory == "" {
-		return f, fmt.Errorf("%w: %s does not say which node this directory belongs to; if it belongs to %s, delete this one file: the node restores it from its Raft log", errs.ErrCorrupt, path, node)
+		return f, fmt.Errorf("%w: %s does not identify which node this directory belongs to; if it belongs to %s, delete this one file: the node restores it from its Raft log", errs.ErrCorrupt, path, node)
 	}
 	if f.Node != node {
-		return f, fmt.Errorf("%w: %s says that this directory belongs to node %q, not %q; give it that ID, or give %q a directory of its own", errs.ErrDataDir, path, f.Node, node, node)
+		return f, fmt.Errorf("%w: according to %s, this directory belongs to node %q, not %q; use that ID, or use a separate directory for %q", errs.ErrDataDir, path, f.Node, node, node)
 	}
 	if f.Founders == nil && f.Cluster != "" {
 		f.Begun = true // version 704ce69 does not write Begun, but it learns the cluster only from its log

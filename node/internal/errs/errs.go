@@ -17,16 +17,16 @@ import (
 
 // Outcomes of reads and writes.
 var (
-	ErrNoLeader       = kverr.New("node: the cluster has no leader; are a majority of its nodes up and connected?", kverr.ErrUnavailable)
-	ErrNotLeader      = kverr.New("node: another node leads", kverr.ErrUnavailable)
-	ErrUnknownOutcome = kverr.New("node: unknown outcome; read to know", kverr.ErrUnknown)
+	ErrNoLeader       = kverr.New("node: the cluster has no leader; is a quorum of its nodes up and connected?", kverr.ErrUnavailable)
+	ErrNotLeader      = kverr.New("node: another node is the leader", kverr.ErrUnavailable)
+	ErrUnknownOutcome = kverr.New("node: unknown outcome; read the key to find out", kverr.ErrUnknown)
 	ErrBehind         = kverr.New("node: this node is behind", kverr.ErrUnavailable)
 	ErrOldMember      = errors.New("node: a member of the cluster runs an older version")
-	ErrBusy           = errors.New("node: too many requests are under way")
-	ErrRestoring      = kverr.New("node: a backup is being restored; repeat it in a moment", kverr.ErrUnavailable)
+	ErrBusy           = errors.New("node: too many requests in flight")
+	ErrRestoring      = kverr.New("node: a backup is being restored; retry shortly", kverr.ErrUnavailable)
 	ErrBackupTooLarge = errors.New("node: backup too large")
 	ErrClosed         = errors.New("node: closed")
-	ErrUnauthorized   = errors.New("node: not authorized; give a user with the password, a token as a bearer token or a password, or a certificate of the cluster, as the node requires")
+	ErrUnauthorized   = errors.New("node: not authorized; authenticate with a user and password, a token (as a bearer token or password), or a cluster certificate, as the node requires")
 )
 
 // Reasons why a node does not start, or stops by itself.
@@ -37,24 +37,24 @@ var (
 	ErrNewer      = errors.New("node: written by a newer version")
 	ErrStorage    = errors.New("node: cannot write to the data directory")
 	ErrListen     = errors.New("node: cannot listen")
-	ErrBroker     = errors.New("node: the broker has closed the node's connection for good")
-	ErrNotAllowed = errors.New("node: the broker does not allow it")
-	ErrSameID     = errors.New("node: another process takes part under this ID")
+	ErrBroker     = errors.New("node: the NATS server permanently closed the node's connection")
+	ErrNotAllowed = errors.New("node: denied by the NATS server")
+	ErrSameID     = errors.New("node: another process is using this node ID")
 )
 
 // Outcomes of changes of the membership.
 var (
 	ErrBadMember       = errors.New("node: bad member")
 	ErrUnknownMember   = errors.New("node: no such member")
-	ErrDuplicateMember = errors.New("node: taken by a member")
+	ErrDuplicateMember = errors.New("node: already used by a member")
 	ErrLastVoter       = errors.New("node: the last voter")
-	ErrNoQuorum        = errors.New("node: would leave no majority")
-	ErrNoTransfer      = errors.New("node: leadership was not handed over")
-	ErrUnreachable     = errors.New("node: not reached by the leader")
-	ErrOtherCluster    = errors.New("node: data of another cluster")
+	ErrNoQuorum        = errors.New("node: would lose quorum")
+	ErrNoTransfer      = errors.New("node: leadership transfer failed")
+	ErrUnreachable     = errors.New("node: unreachable from the leader")
+	ErrOtherCluster    = errors.New("node: data from another cluster")
 	ErrSmallPayload    = errors.New("node: maximum payload too small")
 	ErrNotCaughtUp     = errors.New("node: not caught up")
-	ErrRemoved         = errors.New("node: this node was removed from its cluster; stop it; to have it back, add it (watchcast add) and restart it, or start it with a new data directory and Join (--join)")
+	ErrRemoved         = errors.New("node: this node was removed from its cluster; stop it; to rejoin, add it (watchcast add) and restart it, or start it with a new data directory and Join (--join)")
 	ErrJoin            = errors.New("node: cannot join")
 )
 
@@ -95,5 +95,5 @@ func Text(err error) string {
 
 // BackupTooLarge returns the error for a backup of more than limit bytes.
 func BackupTooLarge(limit int64) error {
-	return fmt.Errorf("%w: it has more than %d bytes; raise the limit (MaxRestoreBytes, --max-restore-bytes)", ErrBackupTooLarge, limit)
+	return fmt.Errorf("%w: it is larger than %d bytes; raise the limit (MaxRestoreBytes, --max-restore-bytes)", ErrBackupTooLarge, limit)
 }

@@ -37,11 +37,11 @@ func readTokens(file string) (first string, all tokens, err error) {
 	}
 	lines := strings.Fields(string(data))
 	if len(data) > maxTokenFile || len(lines) == 0 || len(lines) > maxTokens {
-		return "", nil, fmt.Errorf("%s has %d tokens; give 1 to %d, one a line, in %d bytes at most", file, len(lines), maxTokens, maxTokenFile)
+		return "", nil, fmt.Errorf("%s contains %d tokens; list 1 to %d, one per line, in at most %d bytes", file, len(lines), maxTokens, maxTokenFile)
 	}
 	for i, token := range lines {
 		if len(token) < minToken {
-			return "", nil, fmt.Errorf("token %d in %s has %d bytes; give %d or more without spaces", i+1, file, len(token), minToken)
+			return "", nil, fmt.Errorf("token %d in %s is %d bytes; use at least %d, without spaces", i+1, file, len(token), minToken)
 		}
 		all = append(all, sha256.Sum256([]byte(token)))
 	}
@@ -114,7 +114,7 @@ func (s *Server) knownTokens() (func() tokens, error) {
 		return all, err
 	}
 	first, err := read()
-	return reload.New("tokens for HTTP", first, read, s.options.Logger).Get, err
+	return reload.New("HTTP tokens", first, read, s.options.Logger).Get, err
 }
 
 // certified reports whether the request came with a certificate of the CA for clients.

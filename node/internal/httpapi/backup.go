@@ -22,7 +22,7 @@ const (
 
 // errBackupStart is the cause when a backup does not begin within backupStart: there is no leader, or
 // the node does not reach the revision that was requested.
-var errBackupStart = fmt.Errorf("the backup did not begin within %v; try again, or ask another node; if no majority comes back, --stale saves what a node has: %w", backupStart, context.DeadlineExceeded)
+var errBackupStart = fmt.Errorf("the backup did not start within %v; retry, or try another node; if quorum is permanently lost, --stale saves a node's local state: %w", backupStart, context.DeadlineExceeded)
 
 // Headers of a backup over HTTP.
 const (
@@ -71,7 +71,7 @@ func (s *Server) backup(w http.ResponseWriter, r *http.Request) {
 	}
 	control := http.NewResponseController(w)
 	if err := s.backend.WriteBackup(r.Context(), b, &stallWriter{w, control}); err != nil {
-		s.options.Logger.Warn("a backup was cut short", "remote", r.RemoteAddr, "error", err)
+		s.options.Logger.Warn("a backup was interrupted", "remote", r.RemoteAddr, "error", err)
 		panic(http.ErrAbortHandler) // closes the connection, so that the client does not take this for the end of the backup
 	}
 }
@@ -81,32 +81,32 @@ func (s *Server) backup(w http.ResponseWriter, r *http.Request) {
 func backupOptions(r *http.Request) (stale bool, minRevision uint64, err error) {
 	query, err := url.ParseQuery(r.URL.RawQuery)
 	if err != nil {
-		return false, 0, fmt.Errorf("the parameters are malformed: %w; there are stale and min_revision, as in ?stale&min_revision=7", err)
+		return false, 0, fmt.Errorf("the parameters are malformed: %w; the supported ones are stale and min_revision, as in ?stale&min_revision=7", err)
 	}
 	for name, values := range query {
 		if name != "stale" && name != "min_revision" {
-			return false, 0, fmt.Errorf("unknown parameter %q; there are stale and min_revision", name)
+			return false, 0, fmt.Errorf("unknown parameter %q; the supported ones are stale and min_revision", name)
 		}
 		if len(values) > 1 {
-			return false, 0, fmt.Errorf("%s is given %d times; give it once", name, len(values))
+			return false, 0, fmt.Errorf("%s appears %d times; pass it once", name, len(values))
 		}
 	}
 	stale = query.Has("stale")
 	if text := query.Get("stale"); text != "" {
 		if stale, err = strconv.ParseBool(text); err != nil {
-			return false, 0, fmt.Errorf("stale is %q; give true or false, or nothing for true", text)
+			return false, 0, fmt.Errorf("stale is %q; use true or false, or no value for true", text)
 		}
 	}
 	if !stale {
 		if query.Has("min_revision") {
-			return false, 0, errors.New("min_revision is for stale backups; add stale")
+			return false, 0, errors.New("min_revision applies only to stale backups; add stale")
 		}
 		return false, 0, nil
 	}
 	if query.Has("min_revision") {
 		text := query.Get("min_revision")
 		if minRevision, err = strconv.ParseUint(text, 10, 64); err != nil {
-			return false, 0, fmt.Errorf("min_revision is %q; give a revision", text)
+			return false, 0, fmt.Errorf("min_revision is %q; use a revision", text)
 		}
 	}
 	return true, minRevision, nil
@@ -128,7 +128,7 @@ func (s *Server) restore(w http.ResponseWriter, r *http.Request) {
 	}
 	restored, err := s.backend.Restore(r.Context(), &deadlineReader{r.Body, http.NewResponseController(w)})
 	if err != nil {
-		s.options.Logger.Warn("a backup was not restored", "remote", r.RemoteAddr, "error", err)
+		s.options.Logger.Warn("cannot restore a backup", "remote", r.RemoteAddr, "error", err)
 		s.fail(w, err)
 		return
 	}

@@ -18,7 +18,7 @@ func (s *Server) requireLocalName(next http.Handler) http.Handler {
 			next.ServeHTTP(w, r)
 			return
 		}
-		WriteJSON(w, http.StatusForbidden, errs.Body{Code: "forbidden", Text: "use this node's IP address or localhost; other host names are accepted only if the node requires a token, or if its --http-origins has them"})
+		WriteJSON(w, http.StatusForbidden, errs.Body{Code: "forbidden", Text: "use this node's IP address or localhost; other host names are accepted only if the node requires a token, or if --http-origins lists them"})
 	})
 }
 

@@ -21,7 +21,7 @@ type limit struct {
 func Requests(most int) int { return most - min((most+3)/4, 64) }
 
 func (l *limit) refused(conn net.Conn) {
-	l.log.Warn("refused a connection: there are too many", "address", conn.RemoteAddr().String(), "limit", l.most)
+	l.log.Warn("refused a connection: too many are open", "address", conn.RemoteAddr().String(), "limit", l.most)
 }
 
 // limitedListener accepts connections up to a limit.
@@ -83,7 +83,7 @@ func (l *limit) refuseLate(next http.Handler) http.Handler {
 			return
 		}
 		l.refused(conn)
-		http.Error(w, "too many connections; close some, or repeat later", http.StatusServiceUnavailable)
+		http.Error(w, "too many connections; close some, or retry later", http.StatusServiceUnavailable)
 	})
 }
 

@@ -14,12 +14,12 @@ import (
 // then.
 func CheckOrigin(origin string) error {
 	if strings.Contains(origin, "*") {
-		return fmt.Errorf("%q has a wildcard, which matches no page; give the origin of each site in full, such as https://a.example.com,https://b.example.com", origin)
+		return fmt.Errorf("%q has a wildcard, which matches no origin; list each origin in full, such as https://a.example.com,https://b.example.com", origin)
 	}
 	u, err := url.Parse(origin)
 	if err != nil || u.Scheme == "" || u.Host == "" || origin != strings.ToLower(u.Scheme+"://"+u.Host) ||
 		u.Scheme == "http" && u.Port() == "80" || u.Scheme == "https" && u.Port() == "443" {
-		return fmt.Errorf("%q is not the origin of a page; give scheme and host in lower case, and a port only if it is not the usual one, such as https://app.example.com", origin)
+		return fmt.Errorf("%q is not a valid origin; write the scheme and host in lower case, and a port only if it is not the default, such as https://app.example.com", origin)
 	}
 	return nil
 }
@@ -51,7 +51,7 @@ func (s *Server) forPages(next http.Handler) http.Handler {
 			}
 		case writes.Check(r) != nil:
 			s.tellOfPage(origin)
-			WriteJSON(w, http.StatusForbidden, errs.Body{Code: "forbidden", Text: fmt.Sprintf("pages of %.100s may not write to this node; if that is a proxy before the node, or a site that you trust, start the node with --http-origins %.100[1]s", origin)})
+			WriteJSON(w, http.StatusForbidden, errs.Body{Code: "forbidden", Text: fmt.Sprintf("cross-origin writes from %.100s are not allowed; if that is a proxy in front of the node, or a site that you trust, start the node with --http-origins %.100[1]s", origin)})
 			return
 		case origin != "" && strings.HasSuffix(r.Header.Get("Sec-Fetch-Site"), "-site"): // cross-site or same-site
 			s.tellOfPage(origin)
@@ -62,7 +62,7 @@ func (s *Server) forPages(next http.Handler) http.Handler {
 
 // tellOfPage logs that a page may not use keys. Its author sees only that the browser has blocked a request.
 func (s *Server) tellOfPage(origin string) {
-	s.options.Logger.With("origin", fmt.Sprintf("%.100s", origin)).Warn("a page of another site asked for keys, and its browser gets none; if you trust the site, start the node with its origin in --http-origins")
+	s.options.Logger.With("origin", fmt.Sprintf("%.100s", origin)).Warn("the browser will block a cross-origin request for keys; if you trust the site, add its origin to --http-origins")
 }
 
 // ofOrigin reports whether a host name is that of an allowed origin. Then it belongs to a site that may

@@ -59,7 +59,7 @@ func permit(u *rights.User, pattern string) error {
 	case path == "/v1/backup":
 		return u.Do(rights.Restore)
 	}
-	return &protocol.Error{Code: http.StatusForbidden, Description: "this is not for users of --nats-config"}
+	return &protocol.Error{Code: http.StatusForbidden, Description: "this endpoint is not available to --nats-config users"}
 }
 
 // statusOnly keeps the status of a response, and drops the rest.

@@ -182,19 +182,19 @@ func (s *Server) Serve(metrics prometheus.Gatherer, add func(*http.ServeMux) htt
 	mux := http.NewServeMux()
 	page.Route(mux, func(w http.ResponseWriter, _ *http.Request) {
 		fmt.Fprint(w, "Watchcast node "+s.options.ID+"\n\n"+
-			"/           in a browser: a page to browse and change keys, with changes, members and rates\n"+
+			"/           in a browser: the web UI, to browse and edit keys and see changes, members and rates\n"+
 			"/v1/kv      GET all keys; /v1/kv/KEY: GET, PUT, DELETE one\n"+
 			"/v1/tree    the keys as a tree, with counts, JSON\n"+
 			"/v1/history/KEY  the versions of a key, JSON\n"+
 			"/v1/retention    GET or PUT the history settings, JSON\n"+
-			"/v1/batch   POST several changes; all are made, or none\n"+
+			"/v1/batch   POST several changes; applied atomically\n"+
 			"/v1/watch   ?match=PATTERN  changes as server-sent events\n"+
 			"/v1/status  status of this node, JSON\n"+
 			"/v1/watchers slow watchers, JSON\n"+
 			"/v1/members members of the cluster, JSON\n"+
 			"/v1/backup  GET a backup of the state, PUT one to restore it\n"+
-			"/v1/openapi.yaml  description of all this, OpenAPI\n"+
-			"/healthz    200 while the process runs\n"+
+			"/v1/openapi.yaml  OpenAPI description of this API\n"+
+			"/healthz    200 while the process is running\n"+
 			"/readyz     200 while this node can serve, otherwise 503 and the reason\n"+
 			"/metrics    Prometheus\n")
 	})

@@ -57,7 +57,7 @@ func (f TLS) Check() error {
 		return nil
 	}
 	if f.Cert == "" || f.Key == "" {
-		return errs.BadConfig("%s: Cert is %q and Key is %q; give both, or none", errs.Field("HTTPTLS"), f.Cert, f.Key)
+		return errs.BadConfig("%s: Cert is %q and Key is %q; set both or neither", errs.Field("HTTPTLS"), f.Cert, f.Key)
 	}
 	if _, err := f.read(); err != nil {
 		return errs.BadConfig("%s: %w", errs.Field("HTTPTLS"), err)
@@ -71,7 +71,7 @@ func (f TLS) listener(l net.Listener, log *slog.Logger) (net.Listener, error) {
 	if err != nil {
 		return l, errs.BadConfig("%s: %w", errs.Field("HTTPTLS"), err)
 	}
-	files := reload.New("TLS files for HTTP", first, f.readAgain, log)
+	files := reload.New("HTTP TLS files", first, f.readAgain, log)
 	return tls.NewListener(l, &tls.Config{
 		MinVersion:         tls.VersionTLS12,
 		GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { return files.Get(), nil },

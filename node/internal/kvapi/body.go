@@ -33,9 +33,9 @@ func (h *Handler) admit(r *http.Request) (leave func(), err error) {
 	case size > limit:
 		return nil, tooLong(limit)
 	case encoding != "" && encoding != "identity":
-		return nil, &protocol.Error{Code: http.StatusUnsupportedMediaType, Description: fmt.Sprintf("the body has Content-Encoding: %.40s, which is not decoded; send the value without an encoding", encoding)}
+		return nil, &protocol.Error{Code: http.StatusUnsupportedMediaType, Description: fmt.Sprintf("the body has Content-Encoding: %.40s, which is not supported; send the value without an encoding", encoding)}
 	case r.Header.Get("Content-Range") != "":
-		return nil, bad("a value can only be replaced as a whole; leave out Content-Range")
+		return nil, bad("a value can only be replaced as a whole; omit Content-Range")
 	case size < 0: // the length is unknown
 		size = limit
 	}
@@ -45,13 +45,13 @@ func (h *Handler) admit(r *http.Request) (leave func(), err error) {
 	leave = func() { h.bodies.held.Add(-size) }
 	if h.bodies.held.Add(size) > allBodies {
 		leave()
-		return nil, &protocol.Error{Code: protocol.CodeBusy, Description: "too many requests with long bodies are under way; try again later"}
+		return nil, &protocol.Error{Code: protocol.CodeBusy, Description: "too many requests with large bodies are in flight; retry later"}
 	}
 	return leave, nil
 }
 
 func tooLong(limit int64) error {
-	return &protocol.Error{Code: protocol.CodeTooLarge, Description: fmt.Sprintf("the body has more than %d bytes", limit)}
+	return &protocol.Error{Code: protocol.CodeTooLarge, Description: fmt.Sprintf("the body is larger than %d bytes", limit)}
 }
 
 // read returns the body of a request.

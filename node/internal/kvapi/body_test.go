@@ -32,11 +32,11 @@ func TestLongBodiesAreBounded(t *testing.T) {
 		}
 		synctest.Wait()
 		long := strings.Repeat("v", shortBody+1)
-		if said := put(strings.NewReader(long)); !strings.Contains(said, "too many requests with long bodies") {
+		if said := put(strings.NewReader(long)); !strings.Contains(said, "too many requests with large bodies") {
 			t.Errorf("one more: %s", said)
 		}
 		for range ends { // those that are refused take no room
-			if said := put(io.MultiReader(strings.NewReader(long))); !strings.Contains(said, "too many requests with long bodies") {
+			if said := put(io.MultiReader(strings.NewReader(long))); !strings.Contains(said, "too many requests with large bodies") {
 				t.Errorf("one of unknown length: %s", said)
 			}
 		}

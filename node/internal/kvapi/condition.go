@@ -94,7 +94,7 @@ func tagsOf(r *http.Request, header string, weakly bool) (*tags, error) {
 			ok = !weak && (err == nil || tag == "*")
 		}
 		if !ok {
-			return nil, bad("%s is %.100s; give the ETag of a value, such as %s, or *", header, text, etag(7))
+			return nil, bad("%s is %.100s; use the ETag of a value, such as %s, or *", header, text, etag(7))
 		}
 		revision, err := strconv.ParseUint(tag, 10, 64)
 		switch {
@@ -109,7 +109,7 @@ func tagsOf(r *http.Request, header string, weakly bool) (*tags, error) {
 }
 
 // ErrReused is returned by [Store.Write] if an earlier, different write had the same request id.
-var ErrReused = errors.New("kvapi: the request id was used for another write")
+var ErrReused = errors.New("kvapi: the request ID was used for another write")
 
 // errEarlier is the outcome of a write whose earlier attempt read another revision of the key. That
 // attempt may have been made at a leader that failed before it could answer.

@@ -20,7 +20,7 @@ type Forward func(*http.Request) (*http.Response, error)
 const requestIDHeader = "Idempotency-Key"
 
 // errNoAnswer is the outcome of a write that was sent to the leader and not answered.
-var errNoAnswer error = &protocol.Error{Code: protocol.CodeUnknown, Description: "the leader has not answered, and may have made the change; read to find out"}
+var errNoAnswer error = &protocol.Error{Code: protocol.CodeUnknown, Description: "the leader did not respond and may have applied the change; read the key to find out"}
 
 // forwardToLeader forwards the request to the leader, and copies the response. ctx limits the time until
 // the response begins. A long one may take longer, as long as it makes progress.

@@ -77,7 +77,7 @@ type Store interface {
 }
 
 // ErrElsewhere is returned for a request that only the leader can answer, by a node that does not lead.
-var ErrElsewhere = errors.New("another node leads")
+var ErrElsewhere = errors.New("another node is the leader")
 
 // Handler serves requests for keys.
 type Handler struct {
@@ -206,7 +206,7 @@ func (h *Handler) answer(w http.ResponseWriter, status int, body any) {
 	encoder := json.NewEncoder(newStallWriter(w))
 	encoder.SetEscapeHTML(false)
 	if err := encoder.Encode(body); err != nil {
-		h.log.Debug("a response was not sent", "error", err)
+		h.log.Debug("cannot send a response", "error", err)
 	}
 }
 
@@ -232,7 +232,7 @@ func (h *Handler) report(w http.ResponseWriter, r *http.Request, changes []proto
 func (h *Handler) onLeader(w http.ResponseWriter, r *http.Request, body []byte, requestID string, do func(context.Context) error, answer func()) {
 	ctx, cancel := context.WithTimeout(r.Context(), patience)
 	defer cancel()
-	var refused error = &protocol.Error{Code: protocol.CodeUnavailable, Description: fmt.Sprintf("no leader has answered within %v; are a majority of the nodes up and connected?", patience)}
+	var refused error = &protocol.Error{Code: protocol.CodeUnavailable, Description: fmt.Sprintf("no leader responded within %v; is a quorum of the nodes up and connected?", patience)}
 	for {
 		err := do(ctx)
 		if errors.Is(err, ErrElsewhere) && h.forward != nil {

@@ -38,7 +38,7 @@ func flagOf(q url.Values, name string) (bool, error) {
 	}
 	on, err := strconv.ParseBool(q.Get(name))
 	if err != nil {
-		return false, bad("%s is %q; leave it out, or give true", name, q.Get(name))
+		return false, bad("%s is %q; omit it, or set it to true", name, q.Get(name))
 	}
 	return on, nil
 }
@@ -57,11 +57,11 @@ func only(r *http.Request, names ...string) (url.Values, error) {
 		}
 		switch {
 		case !known && len(names) == 0:
-			return nil, bad("unknown parameter %q; there are none here", name)
+			return nil, bad("unknown parameter %q; this endpoint accepts none", name)
 		case !known:
-			return nil, bad("unknown parameter %q; the parameters here are %s", name, strings.Join(names, ", "))
+			return nil, bad("unknown parameter %q; this endpoint accepts %s", name, strings.Join(names, ", "))
 		case len(values) > 1:
-			return nil, bad("the parameter %s is given twice; give it once", name)
+			return nil, bad("the parameter %s appears twice; pass it once", name)
 		}
 	}
 	return q, nil
@@ -110,7 +110,7 @@ func (h *Handler) put(w http.ResponseWriter, r *http.Request) {
 	if err == nil && q.Has("ttl") {
 		var ok bool
 		if o.TTL, ok = protocol.ParseTTL(q.Get("ttl")); !ok {
-			err = bad("ttl is %.40q; give one %s", q.Get("ttl"), protocol.TTLForm)
+			err = bad("ttl is %.40q; use a %s", q.Get("ttl"), protocol.TTLForm)
 		}
 	}
 	h.write(w, r, o, err)
@@ -170,7 +170,7 @@ func (h *Handler) write(w http.ResponseWriter, r *http.Request, o protocol.Opera
 func checkNATSHeaders(r *http.Request) error {
 	for header, instead := range map[string]string{protocol.HeaderTTL: "?ttl=30s", protocol.HeaderIfRev: "If-Match", protocol.HeaderPurge: "?purge"} {
 		if r.Header.Get(header) != "" {
-			return bad("the header %s is for requests over NATS; give %s", header, instead)
+			return bad("the header %s applies only to requests over NATS; use %s", header, instead)
 		}
 	}
 	return nil

@@ -170,7 +170,7 @@ func TestTreeRefuses(t *testing.T) {
 		"limit=1001":      "give a number",
 		"stale=maybe":     "stale is",
 		"under=app":       "unknown parameter",
-		"limit=1&limit=2": "given twice",
+		"limit=1&limit=2": "appears twice",
 		"find=" + long:    "no key has more than 1024",
 	} {
 		w := httptest.NewRecorder()

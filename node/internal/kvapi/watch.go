@@ -62,7 +62,7 @@ type stream struct {
 func (h *Handler) watch(w http.ResponseWriter, r *http.Request) {
 	q, err := only(r, "match", "initial")
 	if err == nil && !q.Has("match") {
-		err = bad("the parameter match is missing; give a key, as in match=app.color, or a pattern, as in match=app.>")
+		err = bad("the parameter match is missing; pass a key, as in match=app.color, or a pattern, as in match=app.>")
 	}
 	var initial bool
 	if err == nil {
@@ -95,7 +95,7 @@ func (h *Handler) watch(w http.ResponseWriter, r *http.Request) {
 		after, foreign = 0, true
 	}
 	if err == nil && !h.streams.enter() {
-		err = &protocol.Error{Code: protocol.CodeUnavailable, Description: fmt.Sprintf("this node has reached its limit of %d watches over HTTP; use another node, or raise the limit of open files", h.streams.most)}
+		err = &protocol.Error{Code: protocol.CodeUnavailable, Description: fmt.Sprintf("this node has reached its limit of %d HTTP watches; use another node, or raise the open-file limit", h.streams.most)}
 	} else if err == nil {
 		defer h.streams.leave()
 	}
@@ -142,7 +142,7 @@ func (h *Handler) watch(w http.ResponseWriter, r *http.Request) {
 		}
 		watcher.Stop()
 		if errors.Is(err, os.ErrDeadlineExceeded) {
-			h.log.Warn("disconnected a watch over HTTP, because its client does not read; it can continue where it was when it reconnects",
+			h.log.Warn("disconnected an HTTP watch because its client is not reading; it can resume when it reconnects",
 				"address", r.RemoteAddr, "match", q.Get("match"), "after", stallTime)
 		}
 		if !errors.Is(err, errReset) {
@@ -169,7 +169,7 @@ func positionOf(id, cluster string) (after uint64, foreign bool, err error) {
 	}
 	text, of, named := strings.Cut(id, "-")
 	if after, err = strconv.ParseUint(text, 10, 64); err != nil || after == never {
-		return 0, false, bad("Last-Event-ID is %.100q; give the id of an event, or a revision", id)
+		return 0, false, bad("Last-Event-ID is %.100q; send an event ID or a revision", id)
 	}
 	if named && of != cluster[:min(shownCluster, len(cluster))] {
 		return 0, true, nil
@@ -195,7 +195,7 @@ func (h *Handler) follow(ctx context.Context, pattern string, initial bool, afte
 }
 
 // errReset ends a watcher when a restored backup has replaced the state.
-var errReset = errors.New("another state was restored")
+var errReset = errors.New("a different state was restored")
 
 // run sends the events of a watcher until the watcher ends or the client disconnects.
 func (s *stream) run(ctx context.Context, w *fanout.Watcher, initial bool) error {

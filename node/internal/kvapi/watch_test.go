@@ -188,7 +188,7 @@ func TestStreamLimit(t *testing.T) {
 			said, _ := io.ReadAll(conn) // an accepted watch does not end: then ReadAll fails at the deadline
 			return string(said)
 		}
-		if said := ask(); !strings.HasPrefix(said, "HTTP/1.1 503 ") || !strings.Contains(said, "has reached its limit of 1 watches over HTTP; use another node") {
+		if said := ask(); !strings.HasPrefix(said, "HTTP/1.1 503 ") || !strings.Contains(said, "has reached its limit of 1 HTTP watches; use another node") {
 			t.Errorf("one too many: %s", said)
 		}
 		store.put("a", "x")

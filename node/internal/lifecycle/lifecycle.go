@@ -102,7 +102,7 @@ func (l *Life) Close(begin func() (end func() bool)) error {
 	for i := len(l.parts) - 1; i >= 0; i-- {
 		l.ending.Store(l.parts[i].name)
 		if err := l.parts[i].end(); err != nil {
-			failed = append(failed, fmt.Errorf("node: end %s: %w", l.parts[i].name, err))
+			failed = append(failed, fmt.Errorf("node: stop %s: %w", l.parts[i].name, err))
 		}
 	}
 	l.parts = nil

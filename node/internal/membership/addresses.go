@@ -40,7 +40,7 @@ func (n *Members) keepAddresses(ctx context.Context) {
 		}
 		cancel()
 		if err != nil {
-			n.log.Debug("an address in Raft's configuration is not corrected yet", "error", err)
+			n.log.Debug("cannot update an address in the Raft configuration yet", "error", err)
 		}
 	}
 }
@@ -140,14 +140,14 @@ func (n *Members) FindOther(ctx context.Context, p transport.Process) string {
 		return ""
 	}
 	if err := n.Peers.Get(ctx, at, IdentityPath+"?copy="+url.QueryEscape(p.At), nil); err != nil {
-		n.log.Debug("a member was not told of a copy of its data directory", "member", p.Node, "error", err)
+		n.log.Debug("cannot notify a member that a copy of its data directory is in use", "member", p.Node, "error", err)
 	}
 	return at
 }
 
 // NoteCopy logs that another node has refused a process on a copy of this node's data directory.
 func (n *Members) NoteCopy(at string) {
-	n.log.Warn("another process runs on a copy of this node's data directory, and is refused; stop one of the two", "address", at)
+	n.log.Warn("rejected another process that is running on a copy of this node's data directory; stop one of the two", "address", at)
 }
 
 // setAddress changes the address of a member. Raft's AddNonvoter leaves a voter its vote.
@@ -207,7 +207,7 @@ func (n *Members) hasOtherAddress() bool {
 func (n *Members) tellAddress(ctx context.Context, hostPort string, address raft.ServerAddress) error {
 	self := newMember{ID: n.options.ID, Raft: string(address)}
 	if err := n.Peers.Call(ctx, hostPort, http.MethodPost, membersPath, self, nil); err != nil {
-		return fmt.Errorf("tell the leader at %s that this node is at %s: %w", hostPort, self.Raft, err)
+		return fmt.Errorf("notify the leader at %s that this node is at %s: %w", hostPort, self.Raft, err)
 	}
 	return nil
 }
@@ -231,7 +231,7 @@ func (n *Members) checkExpectedAddress(ctx context.Context, at, leader string) {
 			n.Misplaced.Store(nil)
 			return
 		}
-		n.log.Debug("the leader does not take the new address yet", "error", err)
+		n.log.Debug("the leader has not accepted the new address yet", "error", err)
 	}
 	if at == string(own) {
 		n.Misplaced.Store(nil)
@@ -247,12 +247,12 @@ func (n *Members) checkExpectedDirectory(directory string) bool {
 	if directory == "" || directory == own {
 		return false
 	}
-	n.misplaced(fmt.Sprintf("this node joined with the data directory that has %s in its file identity, and now runs on one with %s; start it with the first, or %s", directory, own, joinAgain))
+	n.misplaced(fmt.Sprintf("this node joined with the data directory that has %s in its identity file, and now runs on one with %s; start it with the original, or %s", directory, own, joinAgain))
 	return true
 }
 
 // joinAgain is what an operator can always do with a node that the others do not accept.
-const joinAgain = "remove it and let it join again with a new data directory"
+const joinAgain = "remove it and let it rejoin with a new data directory"
 
 func (n *Members) misplaced(why string) {
 	n.log.Warn(why)

@@ -89,10 +89,10 @@ func (n *Members) ClusterID() string {
 
 func checkMember(id, address string) error {
 	if !ValidID(id) {
-		return fmt.Errorf("%w: the id is %q; give up to 64 letters, digits, dashes and underscores", errs.ErrBadMember, id)
+		return fmt.Errorf("%w: the ID is %q; use up to 64 letters, digits, dashes and underscores", errs.ErrBadMember, id)
 	}
 	if !transport.Dialable(address) {
-		return fmt.Errorf("%w: the Raft address of %s is %q; give the host:port at which the other nodes reach it", errs.ErrBadMember, id, address)
+		return fmt.Errorf("%w: the Raft address of %s is %q; use the host:port at which the other nodes reach it", errs.ErrBadMember, id, address)
 	}
 	return nil
 }
@@ -106,9 +106,9 @@ func (n *Members) checkTaken(id, address string) (known bool, err error) {
 		case string(s.ID) == id && string(s.Address) == address:
 			return true, nil
 		case string(s.ID) == id:
-			return false, fmt.Errorf("%w: %s is at %s; choose another id, or remove that node first", errs.ErrDuplicateMember, id, s.Address)
+			return false, fmt.Errorf("%w: %s is at %s; choose another ID, or remove that node first", errs.ErrDuplicateMember, id, s.Address)
 		case string(s.Address) == address:
-			return false, fmt.Errorf("%w: %s is the address of %s; give the node one of its own, or remove %s first", errs.ErrDuplicateMember, address, s.ID, s.ID)
+			return false, fmt.Errorf("%w: %s is the address of %s; use a different address, or remove %s first", errs.ErrDuplicateMember, address, s.ID, s.ID)
 		}
 	}
 	return false, nil
@@ -133,15 +133,15 @@ func (n *Members) checkCandidate(ctx context.Context, id, address string) (peer 
 	cluster, _ := n.host.Cluster()
 	switch {
 	case peer.ID != id:
-		return peer, fmt.Errorf("%w: the node at %[3]s is %[4]s, not %[2]s; give the Raft address of %[2]s", errs.ErrUnreachable, id, address, peer.ID)
+		return peer, fmt.Errorf("%w: the node at %[3]s is %[4]s, not %[2]s; pass the Raft address of %[2]s", errs.ErrUnreachable, id, address, peer.ID)
 	case peer.Cluster == "" && peer.Founded, peer.Cluster != "" && peer.Cluster != cluster.ID:
-		return peer, fmt.Errorf("%w: %s has data of cluster %s, and this is cluster %s; start it with a new data directory", errs.ErrOtherCluster, id, orUnknown(peer.Cluster), cluster.ID)
+		return peer, fmt.Errorf("%w: %s has data from cluster %s, and this is cluster %s; start it with a new data directory", errs.ErrOtherCluster, id, orUnknown(peer.Cluster), cluster.ID)
 	case n.host.Format() > max(peer.Format, fsm.FirstFormat):
-		return peer, fmt.Errorf("%w: %s runs an older version than this cluster, and could not read its log; start it with the version of the others", errs.ErrBadMember, id)
+		return peer, fmt.Errorf("%w: %s runs an older version than this cluster, and cannot read its log; start it with the same version as the other nodes", errs.ErrBadMember, id)
 	case peer.Founding != nil:
-		return peer, fmt.Errorf("%w: %s waits to found a cluster of its own; start it with --raft and --join instead of --peers", errs.ErrOtherCluster, id)
+		return peer, fmt.Errorf("%w: %s is waiting to bootstrap its own cluster; start it with --raft and --join instead of --peers", errs.ErrOtherCluster, id)
 	case peer.MaxPayload < int64(cluster.MaxValueBytes+n.options.Headroom):
-		return peer, fmt.Errorf("%w: values in this cluster have up to %d bytes, and the broker of %s takes messages of up to %d bytes; start that node with a MaxPayload of %d", errs.ErrSmallPayload, cluster.MaxValueBytes, id, peer.MaxPayload, cluster.MaxValueBytes+n.options.Headroom)
+		return peer, fmt.Errorf("%w: values in this cluster can be up to %d bytes, and the NATS server of %s accepts messages of up to %d bytes; start that node with a MaxPayload of %d", errs.ErrSmallPayload, cluster.MaxValueBytes, id, peer.MaxPayload, cluster.MaxValueBytes+n.options.Headroom)
 	}
 	return peer, n.checkSecret(peer)
 }

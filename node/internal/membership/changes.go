@@ -31,7 +31,7 @@ func (n *Members) addNonvoter(ctx context.Context, id, address string) error {
 		return err
 	}
 	if known && n.Votes(id) {
-		return fmt.Errorf("%w: %s is a voter there; if its data are gone, remove it first, then let it join with a new data directory", errs.ErrDuplicateMember, id)
+		return fmt.Errorf("%w: %s is a voter there; if its data is lost, remove it first, then let it join with a new data directory", errs.ErrDuplicateMember, id)
 	}
 	peer, err := n.checkCandidate(ctx, id, address)
 	if err != nil {
@@ -50,10 +50,10 @@ func (n *Members) addNonvoter(ctx context.Context, id, address string) error {
 	directory := ""
 	if n.directoriesNamed() {
 		if directory = peer.Directory; directory == "" {
-			return fmt.Errorf("%w: %s runs an older version than this cluster; start it with the version of the others", errs.ErrBadMember, id)
+			return fmt.Errorf("%w: %s runs an older version than this cluster; start it with the same version as the other nodes", errs.ErrBadMember, id)
 		}
 	}
-	return n.configure(ctx, "added, without a vote", id, func(timeout time.Duration) raft.IndexFuture {
+	return n.configure(ctx, "added as a non-voter", id, func(timeout time.Duration) raft.IndexFuture {
 		return n.Consensus.Raft.AddNonvoter(raft.ServerID(id), transport.MemberAddress(address, directory), 0, timeout)
 	})
 }
@@ -178,7 +178,7 @@ func (n *Members) whileLeading(ctx context.Context, change func(leadership) erro
 		return err
 	}
 	if !n.changes.Take(ctx) {
-		return fmt.Errorf("%w: another change of the membership is under way: %w", errs.ErrBusy, context.Cause(ctx))
+		return fmt.Errorf("%w: another membership change is in progress: %w", errs.ErrBusy, context.Cause(ctx))
 	}
 	defer n.changes.End()
 	o, err := n.settled(ctx)
@@ -191,7 +191,7 @@ func (n *Members) whileLeading(ctx context.Context, change func(leadership) erro
 // settled waits until this node leads, and a majority has stored the members that it has.
 func (n *Members) settled(ctx context.Context) (leadership, error) {
 	if !n.unanswered.Take(ctx) {
-		return leadership{}, fmt.Errorf("%w: an earlier change of the membership is not stored by a majority yet: %w", errs.ErrBusy, context.Cause(ctx))
+		return leadership{}, fmt.Errorf("%w: an earlier membership change is not committed yet: %w", errs.ErrBusy, context.Cause(ctx))
 	}
 	n.unanswered.End()
 	term, over, err := n.host.Lead(ctx)
@@ -242,7 +242,7 @@ func (n *Members) configure(ctx context.Context, what, id string, start func(tim
 // disks.
 func (n *Members) warnOfTwo(voters int) {
 	if voters == 2 {
-		logging.Unlimited(n.log).Warn("the cluster has two voters: while either is down there is no leader, and writes fail; a third one allows for the loss of one")
+		logging.Unlimited(n.log).Warn("the cluster has two voters: while either is down there is no leader, and writes fail; add a third to tolerate one failure")
 	}
 }
 

@@ -25,7 +25,7 @@ func (n *Members) followRoutes(ctx context.Context) {
 		_, changed := n.Roster.Get()
 		if found := n.askRoutes(ctx, recorded); len(found) > 0 && !maps.Equal(found, recorded) {
 			if err := n.Dir.RecordRoutes(found); err != nil {
-				n.log.Warn("the addresses of the other brokers are not recorded", "error", err)
+				n.log.Warn("cannot record the addresses of the other NATS servers", "error", err)
 			} else {
 				recorded = found
 			}
@@ -45,7 +45,7 @@ func (n *Members) meet(ctx context.Context, s raft.Server) (peer Introduction, e
 		return peer, err
 	}
 	if peer.ID != string(s.ID) {
-		return peer, fmt.Errorf("%s has another node: %s", s.Address, peer.ID)
+		return peer, fmt.Errorf("%s is a different node: %s", s.Address, peer.ID)
 	}
 	n.formats.Store(s.ID, max(peer.Format, fsm.FirstFormat))
 	return peer, nil

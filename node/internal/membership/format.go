@@ -19,10 +19,10 @@ func (n *Members) AllKnow(ctx context.Context, format int) error {
 		_, err := n.meet(ctx, s)
 		known, ok := n.formats.Load(s.ID)
 		if !ok {
-			return fmt.Errorf("%w: this needs a version that all nodes have, and %s does not tell its own: %w; start it, or remove it from the cluster", errs.ErrOldMember, s.ID, err)
+			return fmt.Errorf("%w: every node must support this, and %s did not report its version: %w; start it, or remove it from the cluster", errs.ErrOldMember, s.ID, err)
 		}
 		if known.(int) < format {
-			return fmt.Errorf("%w: %s runs an older version, which does not know this; upgrade all nodes", errs.ErrOldMember, s.ID)
+			return fmt.Errorf("%w: %s runs an older version, which does not support this; upgrade all nodes", errs.ErrOldMember, s.ID)
 		}
 	}
 	return nil

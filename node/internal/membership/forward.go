@@ -101,7 +101,7 @@ func (n *Members) askOnce(ctx context.Context, c change) error {
 	method, path, body := c.call()
 	err = n.Peers.Call(ctx, string(address), method, path, body, nil)
 	if remote := (*errs.Remote)(nil); err != nil && !errors.As(err, &remote) {
-		return fmt.Errorf("%w: no answer from the leader, %s at %s: %w", errs.ErrUnknownOutcome, id, address, err)
+		return fmt.Errorf("%w: no response from the leader, %s at %s: %w", errs.ErrUnknownOutcome, id, address, err)
 	}
 	return err
 }

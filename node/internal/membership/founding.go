@@ -54,7 +54,7 @@ func (f Founding) Decide(self datadir.Identity, answers map[string]Introduction,
 			return wait("the node at the address of %s is %s; correct the addresses in --peers", id, peer.ID)
 		case peer.Founders[self.Node] == self.Directory:
 			if noted != nil && !maps.Equal(noted, peer.Founders) {
-				return wait("%s and another node have founded different clusters with this data directory; one of the two runs on an old copy of its data directory", id)
+				return wait("%s and another node have bootstrapped different clusters with this data directory; one of the two is running on an old copy of its data directory", id)
 			}
 			noted = peer.Founders
 			continue
@@ -76,7 +76,7 @@ func (f Founding) Decide(self datadir.Identity, answers map[string]Introduction,
 			if peer.Members != nil && !slices.Contains(peer.Members, self.Node) {
 				return wait("this data directory is empty, and %[1]s belongs to a cluster that does not have %[2]s as a member; to add %[2]s to that cluster, start it with --raft and --join instead of --peers", id, self.Node)
 			}
-			return wait("this data directory is empty, and %s belongs to a cluster already; if %s has its data elsewhere, such as on a disk that is not mounted, start it with them; if they are lost, run watchcast remove %s on %s, then start this node with --raft and --join instead of --peers", id, self.Node, self.Node, id)
+			return wait("this data directory is empty, and %s already belongs to a cluster; if %s has its data elsewhere, such as on a disk that is not mounted, start it with that data; if the data is lost, run watchcast remove %s on %s, then start this node with --raft and --join instead of --peers", id, self.Node, self.Node, id)
 		case peer.Founding == nil:
 			return wait("%s was started with --join, and this node with --peers; start both with the same flag", id)
 		case !slices.Equal(peer.Founding.Peers, f.Peers):
@@ -85,13 +85,13 @@ func (f Founding) Decide(self datadir.Identity, answers map[string]Introduction,
 	}
 	switch {
 	case len(silent) > 0:
-		return decision{Why: fmt.Sprintf("waiting to found the cluster until all of --peers run; not reached yet: %s (%s: %v)", strings.Join(silent, ", "), silent[0], failed[silent[0]])}
+		return decision{Why: fmt.Sprintf("waiting to bootstrap the cluster until all --peers are running; not reached yet: %s (%s: %v)", strings.Join(silent, ", "), silent[0], failed[silent[0]])}
 	case agreed && maps.Equal(all, f.Directories):
 		return decision{Founders: all}
 	case len(waiting) > 0:
-		return decision{Propose: all, Why: fmt.Sprintf("waiting to found the cluster until each node reaches all of --peers; not yet: %s; see the log there for what is not reached", strings.Join(waiting, ", "))}
+		return decision{Propose: all, Why: fmt.Sprintf("waiting to bootstrap the cluster until every node can reach all --peers; still waiting for: %s; their logs show which peers they cannot reach", strings.Join(waiting, ", "))}
 	}
-	return decision{Propose: all, Why: "founding the cluster"}
+	return decision{Propose: all, Why: "bootstrapping the cluster"}
 }
 
 const (
@@ -113,7 +113,7 @@ func (n *Members) found(ctx context.Context) {
 			return
 		}
 		if own := answers[n.options.ID]; own.ID == n.options.ID && own.Directory != n.Identity.Get().Directory {
-			n.life.Fail(fmt.Errorf("%w, %s, at %s; stop one of the two, or give it an ID of its own", errs.ErrSameID, own.ID, n.options.Peers[own.ID]))
+			n.life.Fail(fmt.Errorf("%w, %s, at %s; stop one of the two, or assign it a unique ID", errs.ErrSameID, own.ID, n.options.Peers[own.ID]))
 			return
 		}
 		if d.Founders != nil {
@@ -121,7 +121,7 @@ func (n *Members) found(ctx context.Context) {
 			return
 		}
 		if leader := n.OtherLeader.Load(); d.Propose != nil && leader != nil {
-			d = decision{Help: true, Why: fmt.Sprintf("this data directory is empty, and another cluster, led by %s, uses the same subjects at these brokers; if this node is a member with its data elsewhere, such as on a disk that is not mounted, start it with them; to add it, start it with --join; to found a new cluster, give it other subjects (--watch-root and --kv-root)", *leader)}
+			d = decision{Help: true, Why: fmt.Sprintf("this data directory is empty, and another cluster, led by %s, uses the same subjects on these NATS servers; if this node is a member with its data elsewhere, such as on a disk that is not mounted, start it with that data; to add it, start it with --join; to bootstrap a new cluster, use different subjects (--watch-root and --kv-root)", *leader)}
 		}
 		n.Founding.Store(&Founding{said.Peers, d.Propose})
 		if before := n.Waiting.Swap(&d.Why); before == nil || *before != d.Why {

@@ -93,7 +93,7 @@ func TestFoundingNamesWhoWaits(t *testing.T) {
 		"n2, n3": {"n2": n2, "n3": n3},
 	} {
 		d := Founding{Peers: peers}.Decide(datadir.Identity{Node: "n1", Directory: "d1"}, answers, nil)
-		if want := "until each node reaches all of --peers; not yet: " + list + "; see the log there"; !strings.Contains(d.Why, want) {
+		if want := "until every node can reach all --peers; still waiting for: " + list + "; their logs show which peers they cannot reach"; !strings.Contains(d.Why, want) {
 			t.Errorf("it says %q; want %q in it", d.Why, want)
 		}
 	}

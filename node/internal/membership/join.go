@@ -53,7 +53,7 @@ func (n *Members) Join(ctx context.Context) error {
 	if err := n.Dir.BeginJoin(); err != nil {
 		return err
 	}
-	began, joining := time.Now(), "joining a cluster, and not a member yet"
+	began, joining := time.Now(), "joining a cluster; not a member yet"
 	n.Waiting.Store(&joining)
 	n.refuseAfter(n.options.ChangeTimeout)
 	ctx, cancel := context.WithTimeout(ctx, JoinTime)
@@ -70,9 +70,9 @@ func (n *Members) Join(ctx context.Context) error {
 		last = err
 		if !errs.Retryable(err) && !errors.Is(err, errUnanswered) {
 			err = errors.Join(err, n.forgetJoin())
-			return fmt.Errorf("%w %s: refused: %w", errs.ErrJoin, redactURL(join), err)
+			return fmt.Errorf("%w %s: rejected: %w", errs.ErrJoin, redactURL(join), err)
 		}
-		n.log.Debug("not taken in yet", "error", err)
+		n.log.Debug("not admitted to the cluster yet", "error", err)
 		why := joining + ": " + errs.Text(err)
 		n.Waiting.Store(&why)
 		lifecycle.Pause(ctx, joinRetry)
@@ -81,7 +81,7 @@ func (n *Members) Join(ctx context.Context) error {
 		}
 	}
 	n.Waiting.Store(nil)
-	n.log.Info("taken in by the cluster", "join", redactURL(join))
+	n.log.Info("admitted to the cluster", "join", redactURL(join))
 	if err := n.Dir.NoteTakenIn(); err != nil {
 		return err
 	}
@@ -112,7 +112,7 @@ func (n *Members) forgetJoin() error {
 }
 
 // errUnanswered is reported if there was no HTTP answer from the node at Options.Join.
-var errUnanswered = errors.New("no answer; is a node of the cluster running there, is this its address, and does this node have what the cluster requires, such as certificates?")
+var errUnanswered = errors.New("no response; is a node of the cluster running there, is this its address, and does this node have what the cluster requires, such as certificates?")
 
 // askIn sends one request to become a member.
 func (n *Members) askIn(ctx context.Context, client *http.Client, join string) error {
@@ -120,7 +120,7 @@ func (n *Members) askIn(ctx context.Context, client *http.Client, join string) e
 	defer cancel()
 	err := transport.Call(ctx, client, http.MethodPost, join+membersPath, newMember{ID: n.options.ID, Raft: string(n.Consensus.Address())}, nil)
 	if errors.Is(err, errs.ErrUnauthorized) {
-		return fmt.Errorf("%w; give the file with its token as HTTPTokenFile (--http-token-file)", err)
+		return fmt.Errorf("%w; pass its token file as HTTPTokenFile (--http-token-file)", err)
 	}
 	if remote := (*errs.Remote)(nil); err == nil || errors.As(err, &remote) {
 		return err
@@ -143,7 +143,7 @@ func (n *Members) finishJoin(ctx context.Context) {
 		if removed || n.hasOwnMembership() && (n.options.Nonvoter || n.askForVote(ctx)) {
 			n.Joining.Store(false)
 			if err := n.Dir.EndJoin(); err != nil {
-				n.log.Warn("the end of the join was not recorded; the next start repeats it, which does no harm", "error", err)
+				n.log.Warn("cannot record that the join completed; the next start repeats it, which is harmless", "error", err)
 			}
 			if !removed {
 				n.log.Info("joined", "voter", !n.options.Nonvoter)
@@ -177,7 +177,7 @@ func (n *Members) askForVote(ctx context.Context) bool {
 	// watchRemoval finds out about a committed one, and asks twice.
 	case errors.Is(err, errs.ErrNotCaughtUp) || errors.Is(err, errs.ErrRemoved) || errors.Is(err, errs.ErrUnknownMember) || errs.Retryable(err):
 	default:
-		n.log.Warn("not promoted to voter, asking again", "error", err)
+		n.log.Warn("not promoted to voter yet; retrying", "error", err)
 		lifecycle.Pause(ctx, joinRetry)
 	}
 	return false
@@ -198,7 +198,7 @@ func (n *Members) checkCluster(ctx context.Context, client *http.Client, join st
 	if err := transport.Call(ctx, client, http.MethodGet, join+"/v1/status", nil, &there); err != nil || there.Cluster == "" || there.Cluster == own {
 		return nil
 	}
-	return fmt.Errorf("%w %s: %w: %s has data of cluster %s, and the cluster to join is %s; give a new DataDir (--data) to join it, or leave out Join (--join)",
+	return fmt.Errorf("%w %s: %w: %s has data from cluster %s, and the cluster to join is %s; use a new DataDir (--data) to join it, or omit Join (--join)",
 		errs.ErrJoin, redactURL(join), errs.ErrOtherCluster, n.options.DataDir, own, there.Cluster)
 }
 
@@ -210,7 +210,7 @@ func (n *Members) checkMembership(ctx context.Context, client *http.Client, join
 	if err != nil || there.Leader == "" || slices.ContainsFunc(there.Members, func(m Member) bool { return m.ID == n.options.ID }) {
 		return nil
 	}
-	return fmt.Errorf("%w %s: %w: %s has data of an unnamed cluster, and %s is not a member of the one to join; give a new DataDir (--data) to join it, or leave out Join (--join)",
+	return fmt.Errorf("%w %s: %w: %s has data from an unnamed cluster, and %s is not a member of the one to join; use a new DataDir (--data) to join it, or omit Join (--join)",
 		errs.ErrJoin, redactURL(join), errs.ErrOtherCluster, n.options.DataDir, n.options.ID)
 }
 

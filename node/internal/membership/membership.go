@@ -98,7 +98,7 @@ func (n *Members) Start() {
 	n.Joining.Store(n.Consensus.Joining)
 	if n.Consensus.Founding {
 		n.Founding.Store(&Founding{Peers: slices.Sorted(maps.Keys(n.options.Peers))})
-		listening := "founding the cluster"
+		listening := "bootstrapping the cluster"
 		n.Waiting.Store(&listening)
 		n.life.Spawn("founding", n.found)
 	}

@@ -23,7 +23,7 @@ func (n *Members) Outside() error {
 	if why == nil || from == nil || time.Now().Before(*from) {
 		return nil
 	}
-	return kverr.New("node: this node belongs to no cluster yet: "+*why, errs.ErrNoLeader)
+	return kverr.New("node: this node does not belong to a cluster yet: "+*why, errs.ErrNoLeader)
 }
 
 // AwaitCluster waits while this node is about to found or join its cluster, and returns the error of

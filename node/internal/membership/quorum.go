@@ -23,7 +23,7 @@ const PromoteLag = 1024
 func (n *Members) checkCaughtUp(ctx context.Context, o leadership, s raft.Server) error {
 	err := n.awaitHeartbeats(ctx, o, func() bool { return n.Consensus.Answers(s.ID, o.term) })
 	if errors.Is(err, errSilent) {
-		return fmt.Errorf("%w: %s does not answer at %s; is it running? If it was removed and added again, restart it",
+		return fmt.Errorf("%w: %s does not respond at %s; is it running? If it was removed and added again, restart it",
 			errs.ErrNotCaughtUp, s.ID, s.Address)
 	}
 	if err != nil {
@@ -44,18 +44,18 @@ func (n *Members) checkWithout(ctx context.Context, o leadership, id string) err
 	}
 	left := slices.DeleteFunc(slices.Clone(n.servers()), func(s raft.Server) bool { return string(s.ID) == id })
 	if !slices.ContainsFunc(left, func(s raft.Server) bool { return s.Suffrage == raft.Voter }) {
-		return fmt.Errorf("%w: without %s the cluster would end; add or promote another node first", errs.ErrLastVoter, id)
+		return fmt.Errorf("%w: without %s the cluster would have no voters; add or promote another node first", errs.ErrLastVoter, id)
 	}
 	err := n.awaitHeartbeats(ctx, o, func() bool {
 		return consensus.Majority(left, func(voter raft.ServerID) bool { return n.Consensus.Answers(voter, o.term) })
 	})
 	if errors.Is(err, errSilent) {
-		return fmt.Errorf("%w: too few of the voters other than %s answer; bring one back, or remove one that is gone for good first", errs.ErrNoQuorum, id)
+		return fmt.Errorf("%w: too few of the voters other than %s are responding; first restart one, or remove one that is permanently lost", errs.ErrNoQuorum, id)
 	}
 	return err
 }
 
-var errSilent = errors.New("no heartbeat was answered in time")
+var errSilent = errors.New("no heartbeat was acknowledged in time")
 
 // awaitHeartbeats waits until ok returns true, and calls it again after each answer to a heartbeat.
 // After an election timeout it fails with errSilent. It has to wait because a new member, or any member

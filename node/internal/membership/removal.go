@@ -38,7 +38,7 @@ func (n *Members) Left() {
 	n.setRemoved(true)
 	n.removalMu.Unlock()
 	if err := n.Consensus.Shutdown(); err != nil {
-		n.log.Warn("Raft was not ended", "error", err)
+		n.log.Warn("cannot shut down Raft", "error", err)
 	}
 }
 

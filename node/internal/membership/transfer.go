@@ -24,16 +24,16 @@ func (n *Members) Transfer(ctx context.Context, id string) error {
 				return n.unknown(id)
 			}
 			if !n.Votes(id) {
-				return fmt.Errorf("%w: %s is a non-voter, which cannot lead; promote it first", errs.ErrBadMember, id)
+				return fmt.Errorf("%w: %s is a non-voter, which cannot become the leader; promote it first", errs.ErrBadMember, id)
 			}
 			if err := n.checkAnswers(ctx, o, id); err != nil {
 				return err
 			}
 			if !n.Consensus.RouteTo(id) {
-				return fmt.Errorf("%w: clients here would get no answers, because the broker of %s has no route to this one; the log of %[2]s has the reason", errs.ErrNoTransfer, id)
+				return fmt.Errorf("%w: clients here would get no replies, because the NATS server of %s has no route to this one; the log of %[2]s shows why", errs.ErrNoTransfer, id)
 			}
 		} else if !n.Consensus.HasOtherVoter() {
-			return fmt.Errorf("%w: there is no other node that could lead", errs.ErrLastVoter)
+			return fmt.Errorf("%w: no other node can become the leader", errs.ErrLastVoter)
 		}
 		if err := n.handOver(ctx, o, id); err != nil {
 			return err
@@ -48,7 +48,7 @@ func (n *Members) checkAnswers(ctx context.Context, o leadership, id string) err
 	err := n.awaitHeartbeats(ctx, o, func() bool { return n.Consensus.Answers(raft.ServerID(id), o.term) })
 	if errors.Is(err, errSilent) {
 		at, _ := transport.CutAddress(n.AddressOf(id))
-		return fmt.Errorf("%w: %s does not answer at %s, so it cannot lead; check that it runs and is not paused, "+
+		return fmt.Errorf("%w: %s does not respond at %s, so it cannot become the leader; check that it is running and not paused, "+
 			"or transfer to another voter", errs.ErrUnreachable, id, at)
 	}
 	return err

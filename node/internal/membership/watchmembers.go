@@ -101,5 +101,5 @@ func (n *Members) followMembers(ctx context.Context) {
 // warnOfRoutes logs what it means that this node's broker has no routes to those of the other nodes.
 // That is allowed: all clients may use the leader's broker, or watch in process.
 func (n *Members) warnOfRoutes() {
-	n.log.Warn("this node's NATS broker is not connected to those of the other nodes: while another node leads, its subscribers receive no changes and its clients cannot write; give every node --routes, --join-routes and the same --cluster-secret")
+	n.log.Warn("this node's NATS server is not connected to the other nodes' servers: while another node is the leader, its subscribers receive no changes and its clients cannot write; set --routes, --join-routes and the same --cluster-secret on every node")
 }

@@ -111,14 +111,14 @@ func (n *Members) RegisterHTTP(mux *http.ServeMux, apply func(context.Context, c
 
 func (n *Members) readNewMember(w http.ResponseWriter, r *http.Request) (newMember, error) {
 	if kind, _, err := mime.ParseMediaType(r.Header.Get("Content-Type")); err != nil || kind != "application/json" {
-		return newMember{}, fmt.Errorf(`%w: give the header Content-Type: application/json, and {"id":…,"raft":"HOST:PORT"}`, errs.ErrBadMember)
+		return newMember{}, fmt.Errorf(`%w: send the header Content-Type: application/json, and {"id":…,"raft":"HOST:PORT"}`, errs.ErrBadMember)
 	}
 	decoder := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxNewMember))
 	decoder.DisallowUnknownFields()
 	var m newMember
 	err := decoder.Decode(&m)
 	if err == nil && decoder.More() {
-		err = errors.New("there is more after the object")
+		err = errors.New("unexpected data after the object")
 	}
 	if err != nil {
 		return newMember{}, fmt.Errorf(`%w: the body is not {"id":…,"raft":"HOST:PORT"}: %w`, errs.ErrBadMember, jsonerr.Plain(err))

@@ -104,7 +104,7 @@ func (p *Publishing) Start(b *broker.Broker, c Cluster) error {
 		subjects.Reset():    p.receiveReset,
 	} {
 		if _, err := b.Service.Subscribe(subject, receive); err != nil {
-			return fmt.Errorf("node: listen to %s: %w", subject, err)
+			return fmt.Errorf("node: subscribe to %s: %w", subject, err)
 		}
 	}
 	if b.Server != nil && !b.Alone() {
@@ -181,7 +181,7 @@ func (p *Publishing) receiveBeacon(m *natsgo.Msg) {
 		p.cluster.Foreign(b.Node)
 		return
 	case cluster.ID != b.Cluster:
-		p.log.Error("another cluster has the same subjects at these brokers: the events of both mix, and both may carry out each request; give one of them other subjects (--watch-root and --kv-root), or other brokers; if one was given up because it had lost its majority, stop its nodes", "cluster", b.Cluster, "leader", b.Node)
+		p.log.Error("another cluster uses the same subjects on these NATS servers: their events are mixed, and both may apply each request; move one of them to different subjects (--watch-root and --kv-root) or NATS servers; if one was abandoned after losing quorum, stop its nodes", "cluster", b.Cluster, "leader", b.Node)
 		return
 	}
 	p.heard.Store(new(time.Now()))

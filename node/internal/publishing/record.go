@@ -24,7 +24,7 @@ func (r *Record) load() {
 		return
 	}
 	if err := r.Load(r.path); err != nil {
-		r.log.Warn("the record of published events cannot be read; watchers will be told to read again", "error", err)
+		r.log.Warn("cannot read the record of published events; watchers will be notified to resync", "error", err)
 	}
 }
 
@@ -43,7 +43,7 @@ func (r *Record) Write() {
 		return
 	}
 	if err := r.Save(r.path, false); err != nil {
-		r.log.Warn("the record of published events was not written; after a crash more events than necessary will be published again", "error", err)
+		r.log.Warn("cannot write the record of published events; after a crash, more events than necessary will be republished", "error", err)
 	}
 }
 

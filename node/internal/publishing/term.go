@@ -96,7 +96,7 @@ func (t *Term) Drain(ctx context.Context) {
 	defer cancel()
 	target := t.ring.Revision()
 	if err := t.Publisher.Drain(ctx, target); err != nil {
-		t.log.Warn("stopped before all events had reached every node; the next leader publishes the rest again",
+		t.log.Warn("stopped before all events had reached every node; the next leader republishes the rest",
 			"confirmed", t.Confirmed(), "safe", t.Safe(), "revision", target)
 	}
 }

@@ -35,7 +35,7 @@ type knownSnapshots struct {
 }
 
 // ErrDamaged is reported for a snapshot that cannot be read.
-var ErrDamaged = errors.New("snapshot is damaged")
+var ErrDamaged = errors.New("snapshot is corrupt")
 
 // snapshotContents stores snapshots: [fileSnapshots] or [memSnapshots].
 type snapshotContents interface {
@@ -124,7 +124,7 @@ func (k *knownSnapshots) open(id string) (*raft.SnapshotMeta, io.ReadCloser, err
 	if m.ID != id || !matchesName(id, m) ||
 		m.ConfigurationIndex != was.ConfigurationIndex || !slices.Equal(m.Configuration.Servers, was.Configuration.Servers) {
 		in.Close() // an error does not matter after reading
-		return nil, nil, errors.New("its metadata have changed")
+		return nil, nil, errors.New("its metadata has changed")
 	}
 	return m, in, nil
 }

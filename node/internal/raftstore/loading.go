@@ -25,7 +25,7 @@ type loading struct {
 }
 
 // ErrStartStopped is returned if the context of a start has ended.
-var ErrStartStopped = errors.New("node: the start was stopped")
+var ErrStartStopped = errors.New("node: startup was interrupted")
 
 // GetLog implements [raft.LogStore].
 func (l *loading) GetLog(index uint64, entry *raft.Log) error {

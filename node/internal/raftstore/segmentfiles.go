@@ -32,11 +32,11 @@ const (
 func (f *segmentFiles) Create(dir, name string, size uint64) (types.WritableFile, error) {
 	file, err := f.VFS.Create(dir, name, size)
 	for end := time.Now().Add(filePatience); datadir.IsNoFileLeft(err) && time.Now().Before(end); file, err = f.VFS.Create(dir, name, size) {
-		f.logger.Error("too many open files; the Raft log waits to create its next segment; "+datadir.Remedy(err), "error", err)
+		f.logger.Error("too many open files; the Raft log is waiting to create its next segment; "+datadir.Remedy(err), "error", err)
 		time.Sleep(filePause)
 	}
 	if err != nil {
-		f.failed(fmt.Errorf("make its next segment, %s of %d bytes: %w", name, size, err))
+		f.failed(fmt.Errorf("create its next segment, %s of %d bytes: %w", name, size, err))
 	}
 	f.opened = file
 	return file, err

@@ -184,7 +184,7 @@ func (u *User) Changed() context.Context {
 }
 
 func (u *User) lacks(action, subject string) error {
-	return &protocol.Error{Code: http.StatusForbidden, Description: fmt.Sprintf("the user %q has no permission to %s on %s; add it in the file of --nats-config", u.Name, action, subject)}
+	return &protocol.Error{Code: http.StatusForbidden, Description: fmt.Sprintf("the user %q has no permission to %s on %s; add it in the --nats-config file", u.Name, action, subject)}
 }
 
 // permits decides as nats-server does: without a list of allowed subjects all are, and denied ones never.

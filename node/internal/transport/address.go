@@ -46,7 +46,7 @@ func HostPorts(members []raft.Server) []raft.Server {
 func SplitAddress(addr string) (host string, port int, err error) {
 	host, p, err := net.SplitHostPort(addr)
 	if err == nil && strings.ContainsAny(host, " \t\r\n") {
-		err = &net.AddrError{Err: "blank in host", Addr: addr}
+		err = &net.AddrError{Err: "space in host", Addr: addr}
 	}
 	if err != nil {
 		return "", 0, err

@@ -26,7 +26,7 @@ func (l *ConnLimit) Enter(conn net.Conn) bool {
 		return true
 	}
 	l.Leave()
-	l.log.Warn("refused a connection: there are too many", "address", conn.RemoteAddr().String(), "limit", l.Most)
+	l.log.Warn("refused a connection: too many are open", "address", conn.RemoteAddr().String(), "limit", l.Most)
 	return false
 }
 

@@ -96,7 +96,7 @@ func (a *PeerAuth) check(conn *streamConn, shown handshake, at raft.ServerAddres
 	}
 	a.mu.Unlock()
 	if refuse {
-		a.log.With("peer", peer.Node).Warn("refused a second process with the id of a node; stop it, or give it an id of its own",
+		a.log.With("peer", peer.Node).Warn("rejected a second process with the same node ID; stop it, or assign it a unique ID",
 			"address", conn.RemoteAddr().String())
 		return fmt.Errorf("%w: %s", errs.ErrSameID, peer.Node)
 	}

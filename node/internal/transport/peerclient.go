@@ -119,7 +119,7 @@ func Call(ctx context.Context, client *http.Client, method, address string, body
 	defer resp.Body.Close()
 	data, err := io.ReadAll(io.LimitReader(resp.Body, maxMembersBody))
 	if err != nil {
-		return fmt.Errorf("the response broke off: %w", err)
+		return fmt.Errorf("the response was interrupted: %w", err)
 	}
 	if resp.StatusCode != http.StatusOK {
 		var failure errs.Body

@@ -30,7 +30,7 @@ type Secrets struct {
 
 const proofHeader = "Watchcast-Secret-Proof"
 
-var errOtherSecret = errors.New("it has another cluster secret; start every node with the same one")
+var errOtherSecret = errors.New("it has a different cluster secret; start every node with the same one")
 
 // NewSecrets returns Secrets that call read for each connection. If that fails, the previous secrets stay in use.
 func NewSecrets(read func() ([]string, error), log *slog.Logger) (*Secrets, error) {

@@ -37,7 +37,7 @@ func (a *PeerAuth) refuseOtherCluster(conn *streamConn, peer, self datadir.Ident
 		counts = counts || id == peer.Node
 	}
 	a.mu.Unlock()
-	a.log.With("peer", peer.Node).Warn("refused a node of another cluster; start it with the data directory that belongs here, or with a new one",
+	a.log.With("peer", peer.Node).Warn("rejected a node from another cluster; start it with its data directory for this cluster, or with a new one",
 		"address", conn.RemoteAddr().String(), "cluster", peer.Cluster, "own_cluster", self.Cluster)
 	if !counts || hasLeader || members-foreign >= members/2+1 {
 		return fmt.Errorf("%w: %s belongs to cluster %s", errs.ErrOtherCluster, peer.Node, peer.Cluster)
@@ -48,7 +48,7 @@ func (a *PeerAuth) refuseOtherCluster(conn *streamConn, peer, self datadir.Ident
 }
 
 func wrongDirectory(self datadir.Identity, member, cluster string) error {
-	return fmt.Errorf("%w: this node belongs to cluster %s, but its member %s to cluster %s; keep this directory, and start %s with its directory of that cluster, or with a new one",
+	return fmt.Errorf("%w: this node belongs to cluster %s, but its member %s to cluster %s; keep this directory, and start %s with its directory for that cluster, or with a new one",
 		errs.ErrOtherCluster, self.Cluster, member, cluster, self.Node)
 }
 
@@ -69,7 +69,7 @@ func (a *PeerAuth) LeftFor(cluster string) error {
 // requests to an address, not to an id. It would count this node's vote, and the entries that it
 // stores, for the other member as well.
 func (a *PeerAuth) refuseOtherNode(member raft.ServerID, at raft.ServerAddress, peer datadir.Identity) error {
-	a.log.With("member", string(member)).Warn("another node is found at the address of a member, and is refused there; check where the address leads, or remove the member and let it join with the right address",
+	a.log.With("member", string(member)).Warn("rejected a different node found at a member's address; check where the address points, or remove the member and let it rejoin with the right address",
 		"address", string(at), "found", peer.Node)
 	return fmt.Errorf("%s was found at %s, the address of %s", peer.Node, at, member)
 }
@@ -78,15 +78,15 @@ func (a *PeerAuth) refuseOtherNode(member raft.ServerID, at raft.ServerAddress, 
 // it joined. Its vote belongs to that directory: another one does not have the votes and entries
 // that the member has promised to keep.
 func (a *PeerAuth) refuseOtherDirectory(peer datadir.Identity, directory string) error {
-	a.log.With("member", peer.Node).Warn("a member runs on another data directory than the one that it joined with, and is refused; start it with that one, or remove the member and let it join again",
+	a.log.With("member", peer.Node).Warn("rejected a member that is running on a different data directory than it joined with; start it with the original, or remove the member and let it rejoin",
 		"directory", peer.Directory, "expected", directory)
-	return fmt.Errorf("%s runs on data directory %s instead of %s", peer.Node, peer.Directory, directory)
+	return fmt.Errorf("%s is running on data directory %s instead of %s", peer.Node, peer.Directory, directory)
 }
 
 // refuseCopy refuses a process at the address from. It has the data directory of a member that runs elsewhere, or
 // rather a copy. It would vote and acknowledge entries in the name of the member, which knows nothing of that.
 func (a *PeerAuth) refuseCopy(peer handshake, from, member string) error {
-	a.log.With("peer", peer.Node).Warn("refused a process that runs on a copy of a member's data directory, beside the member; stop one of the two",
+	a.log.With("peer", peer.Node).Warn("rejected a process that is running on a copy of a running member's data directory; stop one of the two",
 		"address", from, "member", member)
 	return fmt.Errorf("%w: %s at %s, and at %s", errs.ErrSameID, peer.Node, from, member)
 }
@@ -95,12 +95,12 @@ func (a *PeerAuth) refuseCopy(peer handshake, from, member string) error {
 // that process has the same data directory, and runs there.
 func (a *PeerAuth) failSameID(by string, at net.Addr, other string) error {
 	if other != "" {
-		err := fmt.Errorf("%w, %s, at %s, and one of the two data directories is a copy of the other, as %s at %v reports; stop one of the two; a new node needs an ID of its own and an empty directory",
+		err := fmt.Errorf("%w, %s, at %s, and one of the two data directories is a copy of the other, as %s at %v reports; stop one of the two; a new node needs a unique ID and an empty directory",
 			errs.ErrSameID, a.Self.Get().Node, other, by, at)
 		a.fail(err)
 		return err
 	}
-	err := fmt.Errorf("%w, %s, as %s at %v reports; stop one of the two, or give it an ID of its own", errs.ErrSameID, a.Self.Get().Node, by, at)
+	err := fmt.Errorf("%w, %s, as %s at %v reports; stop one of the two, or assign it a unique ID", errs.ErrSameID, a.Self.Get().Node, by, at)
 	a.fail(err)
 	return err
 }

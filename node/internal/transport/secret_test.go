@@ -115,7 +115,7 @@ func TestSecretTLS(t *testing.T) {
 	if log.Len() > 0 {
 		t.Errorf("logged %q", &log)
 	}
-	if err := exchange(t, ours, as(other)); err == nil || !strings.Contains(err.Error(), "it has another cluster secret") {
+	if err := exchange(t, ours, as(other)); err == nil || !strings.Contains(err.Error(), "it has a different cluster secret") {
 		t.Errorf("connecting from a node with another secret: %v; want the reason", err)
 	}
 	trusting := other.dialling("") // accepts any server certificate

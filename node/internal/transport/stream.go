@@ -154,7 +154,7 @@ func (s *Layer) Close() error {
 	return errors.Join(ended...)
 }
 
-var errHungUp = errors.New("node: connections between nodes were closed for good")
+var errHungUp = errors.New("node: connections between nodes were permanently closed")
 
 // HangUp closes all connections, and refuses new ones. Without this, a shutdown of Raft would wait
 // for snapshots that are being transferred: up to two seconds for each 256 KiB that this node

@@ -122,11 +122,11 @@ func NewTLS(files TLSFiles, advertise string, log *slog.Logger) (*TLS, error) {
 			return nil, fmt.Errorf("certificate %s does not cover %s, the address at which other nodes dial this one; issue a certificate that does: %w", files.Cert, advertise, err)
 		}
 	}
-	return newTLS(reload.New("TLS files for Raft", c, files.read, log), log), nil
+	return newTLS(reload.New("Raft TLS files", c, files.read, log), log), nil
 }
 
 func newTLS(files *reload.Value[*credentials], log *slog.Logger) *TLS {
-	return &TLS{files: files, HandshakeTimeout: handshakeTimeout, log: log, noTLS: "it does not speak TLS; give every node the same --raft-ca and a certificate from that CA"}
+	return &TLS{files: files, HandshakeTimeout: handshakeTimeout, log: log, noTLS: "it does not speak TLS; use the same --raft-ca, and a certificate from that CA, on every node"}
 }
 
 // FixedTLS uses a certificate without checking it. Tests use it for peers that must be refused.

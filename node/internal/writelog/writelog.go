@@ -129,7 +129,7 @@ func (l *Log) append(line Line) {
 	if lines, err := l.write(text.Bytes()); err != nil {
 		count -= int64(lines)
 		l.lost.Add(count)
-		l.log.Error("cannot write who has changed keys; these lines are lost", "file", l.path, "lines", count, "error", err)
+		l.log.Error("cannot append to the write log; these entries are lost", "file", l.path, "lines", count, "error", err)
 	}
 }
 

@@ -88,7 +88,7 @@ func TestBrokenFiles(t *testing.T) {
 		set   func(c *node.Config, f node.RaftTLS)
 		shown func(t *testing.T, n *node.Node, client node.RaftTLS, config *tls.Config) (*x509.Certificate, error)
 	}{
-		{"Raft", "cannot use the new TLS files for Raft", true, func(c *node.Config, f node.RaftTLS) {
+		{"Raft", "cannot use the new Raft TLS files", true, func(c *node.Config, f node.RaftTLS) {
 			c.Raft, c.RaftTLS = freeport.Address(t), f
 			c.Peers = map[string]string{node.DefaultID: c.Raft}
 		}, func(t *testing.T, n *node.Node, client node.RaftTLS, config *tls.Config) (*x509.Certificate, error) {
@@ -97,12 +97,12 @@ func TestBrokenFiles(t *testing.T) {
 			}
 			return peerOf(clustertest.ConfigOf(n).Raft, config)
 		}},
-		{"HTTP", "cannot use the new TLS files for HTTP", false, func(c *node.Config, f node.RaftTLS) {
+		{"HTTP", "cannot use the new HTTP TLS files", false, func(c *node.Config, f node.RaftTLS) {
 			c.HTTP, c.HTTPTLS = freeport.Address(t), node.HTTPTLS{Cert: f.Cert, Key: f.Key}
 		}, func(t *testing.T, n *node.Node, client node.RaftTLS, config *tls.Config) (*x509.Certificate, error) {
 			return peerOf(clustertest.ConfigOf(n).HTTP, config)
 		}},
-		{"NATS", "cannot use the new TLS files for NATS", true, func(c *node.Config, f node.RaftTLS) {
+		{"NATS", "cannot use the new NATS TLS files", true, func(c *node.Config, f node.RaftTLS) {
 			c.NATSConfig = clustertest.NATSConfigFile(t, clustertest.OneUser+clustertest.TLSBlock(f, true))
 		}, func(t *testing.T, n *node.Node, client node.RaftTLS, config *tls.Config) (*x509.Certificate, error) {
 			conn, err := natsgo.Connect(n.NATSURL(), natsgo.UserInfo("app", "secret"), natsgo.Secure(config), natsgo.Timeout(wait.Patience))
@@ -174,8 +174,8 @@ func TestBrokenFiles(t *testing.T) {
 				}
 				ca.Into(files)
 				wait.Eventually(t, "good files count again", func() bool { return shown() != first })
-				if use := strings.TrimPrefix(c.said, "cannot use ") + " are in use"; len(log.Lines(use)) != 1 {
-					t.Errorf("the log has %q; want one line with %q", log.Lines("in use"), use)
+				if use := "reloaded the " + strings.TrimPrefix(c.said, "cannot use the new "); len(log.Lines(use)) != 1 {
+					t.Errorf("the log has %q; want one line with %q", log.Lines("reloaded"), use)
 				}
 				clustertest.Put(t, n, "k", "the node goes on")
 			})

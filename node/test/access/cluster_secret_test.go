@@ -46,7 +46,7 @@ func TestJoinNeedsTheClusterSecret(t *testing.T) {
 	first := secretConfig(t, "n1", secretOld, &log)
 	leader := clustertest.StartReady(t, first)
 	for _, join := range []string{first.Raft, leader.HTTPURL()} {
-		for secret, want := range map[string]string{secretNew: "it has another cluster secret", "": "n2 has no cluster secret"} {
+		for secret, want := range map[string]string{secretNew: "it has a different cluster secret", "": "n2 has no cluster secret"} {
 			c := secretConfig(t, "n2", secret, &log)
 			c.Join = join
 			if _, err := secretStart(t, c); !errors.Is(err, node.ErrJoin) || !strings.Contains(err.Error(), want) {
@@ -96,7 +96,7 @@ func TestMemberNeedsACommonSecret(t *testing.T) {
 			t.Fatal("a member with another secret received data")
 		}
 		for line := range strings.Lines(log.String()) {
-			if strings.Contains(line, "part=raft") && strings.Contains(line, "it has another cluster secret") {
+			if strings.Contains(line, "part=raft") && strings.Contains(line, "it has a different cluster secret") {
 				return true
 			}
 		}
@@ -108,7 +108,7 @@ func TestMemberNeedsACommonSecret(t *testing.T) {
 
 func TestUnencryptedRaftBypassesLoginsWarning(t *testing.T) {
 	t.Parallel()
-	const warning = "without a login"
+	const warning = "without authenticating"
 	var log natstest.LogBuffer
 	c := secretConfig(t, "n1", secretOld, &log)
 	if got := c.Warnings(); got != nil {

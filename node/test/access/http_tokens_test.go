@@ -101,7 +101,7 @@ func TestNewToken(t *testing.T) {
 		if status := with(clustertest.TokenTwo); status != 200 {
 			t.Fatalf("without a file, the token that was read gets %d", status)
 		}
-		return len(log.Lines("cannot use the new tokens for HTTP")) > 0
+		return len(log.Lines("cannot use the new HTTP tokens")) > 0
 	})
 }
 
@@ -137,10 +137,10 @@ func TestBadHTTP(t *testing.T) {
 		}, []string{"HTTP", `"0.0.0.0:0"`, "HTTPTokenFile"}},
 		{"beyond loopback for HTTP only", func(c *node.Config) {
 			c.NATS, c.HTTPTokenFile = "0.0.0.0:0", clustertest.TokenFile(t, clustertest.TokenOne)
-		}, []string{"NATS", `"0.0.0.0:0"`, "no credentials", "NATSConfig with users"}},
+		}, []string{"NATS", `"0.0.0.0:0"`, "no credentials", "list users in NATSConfig"}},
 		{"beyond loopback by TLS for NATS only", func(c *node.Config) {
 			c.NATS, c.NATSConfig = "0.0.0.0:0", clustertest.NATSConfigFile(t, clustertest.TLSBlock(files, true))
-		}, []string{"NATS", "no credentials", "NATSConfig with users"}},
+		}, []string{"NATS", "no credentials", "list users in NATSConfig"}},
 		{"CA without a URL to join", func(c *node.Config) { c.JoinCA = files.CA }, []string{"JoinCA", "Join"}},
 		{"CA that is none", func(c *node.Config) {
 			c.Raft, c.Join, c.JoinCA = "127.0.0.1:7000", "https://127.0.0.1:8080", files.Key
@@ -176,10 +176,10 @@ func TestJoinWithToken(t *testing.T) {
 		ca, token string
 		mentions  []string
 	}{
-		{"no token", files.CA, "", []string{"refused", "token", "HTTPTokenFile"}},
-		{"another token", files.CA, clustertest.TokenFile(t, clustertest.TokenTwo), []string{"refused", "token", "HTTPTokenFile"}},
-		{"no CA", "", config.HTTPTokenFile, []string{"refused", "certificate", "JoinCA"}},
-		{"another CA", clustertest.NewAuthority(t).Issue().CA, config.HTTPTokenFile, []string{"refused", "certificate", "JoinCA"}},
+		{"no token", files.CA, "", []string{"rejected", "token", "HTTPTokenFile"}},
+		{"another token", files.CA, clustertest.TokenFile(t, clustertest.TokenTwo), []string{"rejected", "token", "HTTPTokenFile"}},
+		{"no CA", "", config.HTTPTokenFile, []string{"rejected", "certificate", "JoinCA"}},
+		{"another CA", clustertest.NewAuthority(t).Issue().CA, config.HTTPTokenFile, []string{"rejected", "certificate", "JoinCA"}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			config := clustertest.JoinConfig(t, leader, "n2")

@@ -50,7 +50,7 @@ func TestNATSConfigRefused(t *testing.T) {
 		{"bad subject", `authorization { users = [ {user: app, password: secret, permissions: {publish: "a..b"}} ] }`, []string{`"a..b"`}},
 		{"websocket without a port", clustertest.OneUser + `websocket { no_tls: true }`, []string{"websocket has no port", "listen"}},
 		{"websocket for every page", `websocket { listen: "127.0.0.1:8443" }`, []string{"websocket", "allowed_origins", "users"}},
-		{"websocket with a user of its own", `websocket { listen: "127.0.0.1:8443", authorization { user: a, password: b } }`, []string{"websocket has credentials of its own"}},
+		{"websocket with a user of its own", `websocket { listen: "127.0.0.1:8443", authorization { user: a, password: b } }`, []string{"websocket sets its own"}},
 		{"websocket with a cookie", clustertest.OneUser + `websocket { listen: "127.0.0.1:8443", user_cookie: a }`, []string{"cookie for credentials"}},
 		{"no certificate", clustertest.OneUser + `tls { cert_file: "absent.pem", key_file: "absent.key" }`, []string{"absent.pem"}},
 	} {
@@ -68,7 +68,7 @@ func TestNATSConfigRefused(t *testing.T) {
 		config := clustertest.Single(t)
 		config.NATSConfig = clustertest.NATSConfigFile(t, `websocket { port: 8443, allowed_origins: ["http://localhost"] }`)
 		_, err := node.Start(wait.Bounded(t), config)
-		errstest.OneLine(t, err, node.ErrConfig, `"0.0.0.0:8443"`, "others can reach", "users", "Insecure")
+		errstest.OneLine(t, err, node.ErrConfig, `"0.0.0.0:8443"`, "other hosts can reach", "users", "Insecure")
 	})
 	t.Run("no file", func(t *testing.T) {
 		config := clustertest.Single(t)
@@ -120,5 +120,5 @@ func TestLockedBrokerKey(t *testing.T) {
 	config := clustertest.Single(t)
 	config.NATSConfig = clustertest.NATSConfigFile(t, clustertest.TLSBlock(files, false))
 	_, err := node.Start(wait.Bounded(t), config)
-	errstest.OneLine(t, err, node.ErrConfig, "the broker needs the key without a passphrase")
+	errstest.OneLine(t, err, node.ErrConfig, "the NATS server needs the key without a passphrase")
 }

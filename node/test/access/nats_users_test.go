@@ -173,7 +173,7 @@ func TestNewCertificate(t *testing.T) {
 		if number := shown(); number != 2 {
 			t.Fatalf("the certificate is number %d", number)
 		}
-		return len(log.Lines("cannot use the new TLS files for NATS")) > 0
+		return len(log.Lines("cannot use the new NATS TLS files")) > 0
 	})
 }
 

@@ -120,7 +120,7 @@ func TestEmptyListsGrantNothing(t *testing.T) {
 
 	reload := func(permissions string, n int) {
 		g.permit(permissions)
-		wait.Eventually(t, "the file is reloaded", func() bool { return strings.Count(g.log.String(), "new users for NATS") == n })
+		wait.Eventually(t, "the file is reloaded", func() bool { return strings.Count(g.log.String(), "reloaded the NATS users") == n })
 	}
 	reload(`{publish: ">", subscribe: ">"}`, 1)
 	if !g.mayPublish("kv.put.k") {

@@ -122,7 +122,7 @@ func TestNewUsers(t *testing.T) {
 	clustertest.WantRefusal(t, refused, "publish", "watch.k")
 
 	// A bad file changes nothing, and the log says so once.
-	for _, bad := range []struct{ text, reason string }{{clustertest.OneUser + "tsl {}", "tsl"}, {"", "has no users any more"}} {
+	for _, bad := range []struct{ text, reason string }{{clustertest.OneUser + "tsl {}", "tsl"}, {"", "no longer lists any users"}} {
 		replace(t, config.NATSConfig, bad.text)
 		wait.Eventually(t, "the log names the bad file", func() bool { return len(log.Lines(bad.reason)) == 1 })
 		if !admits(n, natsgo.UserInfo("new", "secret")) || !stays.IsConnected() {
@@ -132,7 +132,7 @@ func TestNewUsers(t *testing.T) {
 	replace(t, config.NATSConfig, usersText(`{user: last, password: secret}`)+`websocket { listen: "127.0.0.1:8443" }`)
 	wait.Eventually(t, "the next good file is used", func() bool { return admits(n, natsgo.UserInfo("last", "secret")) })
 	wait.Eventually(t, "the log names what needs a restart", func() bool { return len(log.Lines("settings=websocket")) == 1 })
-	if lines := log.Lines("cannot use the new users"); len(lines) != 2 {
+	if lines := log.Lines("cannot use the new NATS users"); len(lines) != 2 {
 		t.Errorf("the log has %q; want a line for each bad file", lines)
 	}
 	good, err := os.ReadFile(config.NATSConfig)
@@ -140,9 +140,9 @@ func TestNewUsers(t *testing.T) {
 		t.Fatal(err)
 	}
 	replace(t, config.NATSConfig, "rubbish {")
-	wait.Eventually(t, "the log names the bad file", func() bool { return len(log.Lines("cannot use the new users")) == 3 })
+	wait.Eventually(t, "the log names the bad file", func() bool { return len(log.Lines("cannot use the new NATS users")) == 3 })
 	replace(t, config.NATSConfig, string(good))
-	wait.Eventually(t, "the log says that the file is good again", func() bool { return len(log.Lines("again as it was")) == 1 })
+	wait.Eventually(t, "the log says that the file is good again", func() bool { return len(log.Lines("was reverted")) == 1 })
 }
 
 // TestFirstUsers: a file that had no users gets some. Clients without credentials are then refused.

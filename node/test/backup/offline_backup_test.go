@@ -80,7 +80,7 @@ func TestBackupDirRefused(t *testing.T) {
 		{"in use", wait.Bounded(t), clustertest.ConfigOf(running).DataDir, node.ErrDataDir, "a node is using it; stop that node first"},
 		{"not a node's", wait.Bounded(t), empty, node.ErrDataDir, "not the data directory of a node"},
 		{"not there", wait.Bounded(t), filepath.Join(empty, "nowhere"), node.ErrDataDir, "not the data directory of a node"},
-		{"damaged", wait.Bounded(t), clustertest.ConfigOf(damaged).DataDir, node.ErrCorrupt, "the Raft log in " + clustertest.Inside(damaged).Dir.Raft() + " cannot be read; take the directory of another node, or the newest backup"},
+		{"damaged", wait.Bounded(t), clustertest.ConfigOf(damaged).DataDir, node.ErrCorrupt, "the Raft log in " + clustertest.Inside(damaged).Dir.Raft() + " cannot be read; use another node's directory, or the latest backup"},
 		{"interrupted", ended, clustertest.ConfigOf(damaged).DataDir, errStopTest, ""},
 	} {
 		t.Run(c.name, func(t *testing.T) {

@@ -99,9 +99,9 @@ func TestBackupOverHTTPRefused(t *testing.T) {
 		{"revision without stale", "GET", url + "?min_revision=1", nil, 400, `add stale`},
 		{"neither stale nor not", "GET", url + "?stale=perhaps", nil, 400, `stale is "perhaps"`},
 		{"revision where it is not to be stale", "GET", url + "?stale=false&min_revision=1", nil, 400, `add stale`},
-		{"cut short", "PUT", url, whole[:len(whole)-1], 400, "cut short"},
+		{"truncated", "PUT", url, whole[:len(whole)-1], 400, "truncated"},
 		{"another program's", "PUT", url, []byte("hello, hello"), 400, "not a snapshot"},
-		{"too long", "PUT", url, make([]byte, 2<<10), 413, "more than 1024 bytes"},
+		{"too long", "PUT", url, make([]byte, 2<<10), 413, "larger than 1024 bytes"},
 		{"another method", "POST", url, whole, 405, "the method POST is not supported here"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -149,7 +149,7 @@ func TestBackupOverHTTPNotLeader(t *testing.T) {
 		func() (*http.Response, string) { return clustertest.Fetch(t, "GET", url+"?stale=false") },
 		func() (*http.Response, string) { return httpPut(t, url, bytes.NewReader(want)) },
 	} {
-		if resp, said := answer(); resp.StatusCode != 503 || said != "another node leads: "+leader.ID()+"; ask that node\n" {
+		if resp, said := answer(); resp.StatusCode != 503 || said != "another node is the leader: "+leader.ID()+"; send the request to that node\n" {
 			t.Errorf("%s %q", resp.Status, said)
 		}
 	}

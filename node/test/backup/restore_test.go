@@ -198,8 +198,8 @@ func TestRestoreRefused(t *testing.T) {
 		want     error
 		mentions []string
 	}{
-		{"nothing", with(func([]byte) []byte { return nil }), fsm.ErrCorruptSnapshot, []string{"cut short"}},
-		{"cut short", with(func(b []byte) []byte { return b[:len(b)-1] }), fsm.ErrCorruptSnapshot, []string{"cut short"}},
+		{"nothing", with(func([]byte) []byte { return nil }), fsm.ErrCorruptSnapshot, []string{"truncated"}},
+		{"truncated", with(func(b []byte) []byte { return b[:len(b)-1] }), fsm.ErrCorruptSnapshot, []string{"truncated"}},
 		{"a bit flipped", with(func(b []byte) []byte { b[len(b)-1] ^= 1; return b }), fsm.ErrCorruptSnapshot, []string{"checksum"}},
 		{"another program's", strings.NewReader("PK\x03\x04 and so on"), fsm.ErrCorruptSnapshot, []string{"not a snapshot of a watchcast store"}},
 		{"a later version", with(func(b []byte) []byte { b[8] = 99; return b }), fsm.ErrCorruptSnapshot, []string{"format 99"}},

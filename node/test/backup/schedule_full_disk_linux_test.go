@@ -33,7 +33,7 @@ func TestBackupScheduleFullDisk(t *testing.T) {
 		t.Fatal(err)
 	}
 	revisions := clustertest.PutLarge(t, n)
-	wantFailure("has 1 MB left, and a backup needs 4 MB; make room there")
+	wantFailure("has 1 MB free, but a backup needs 4 MB; free up space")
 	clustertest.WantLarge(t, n, revisions)
 	disk.MakeRoom()
 	wait.Eventually(t, "there is a backup", func() bool { return len(backupsIn(t, config.BackupDir)) > 0 && n.Status().Backups.Error == "" })
@@ -50,7 +50,7 @@ func TestBackupScheduleSparesData(t *testing.T) {
 	n := clustertest.StartReady(t, config)
 	clustertest.Put(t, n, "k", "v")
 	wait.Eventually(t, "the status says why there is no backup", func() bool {
-		return strings.Contains(n.Status().Backups.Error, "with room for the log and snapshots of the node; make room there")
+		return strings.Contains(n.Status().Backups.Error, "including room for the node's log and snapshots; free up space")
 	})
 	if all := backupsIn(t, disk.Dir); len(all) > 0 {
 		t.Errorf("there is %q", all)

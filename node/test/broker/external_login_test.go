@@ -66,7 +66,7 @@ func TestKeysAndCertificate(t *testing.T) {
 	if n, err := node.Start(wait.Bounded(t), config); err == nil {
 		clustertest.Stop(t, n)
 		t.Error("the node starts without the certificate that the broker wants")
-	} else if strings.Contains(err.Error(), "\n") || !strings.Contains(err.Error(), "connect to the broker at tls://"+addr) {
+	} else if strings.Contains(err.Error(), "\n") || !strings.Contains(err.Error(), "connect to the NATS server at tls://"+addr) {
 		t.Errorf("without a certificate: %v", err)
 	}
 }
@@ -164,7 +164,7 @@ func TestCredentials(t *testing.T) {
 	if n, err := node.Start(wait.Bounded(t), config); err == nil {
 		clustertest.Stop(t, n)
 		t.Error("a user without a valid signature is accepted")
-	} else if !strings.Contains(err.Error(), "refuses the credentials of the node's service connection") || strings.Contains(err.Error(), "\n") {
+	} else if !strings.Contains(err.Error(), "NATS server rejects the credentials of the node's service connection") || strings.Contains(err.Error(), "\n") {
 		t.Errorf("a user without a valid signature: %v", err)
 	}
 }
@@ -196,7 +196,7 @@ func TestConnectionClosedForGood(t *testing.T) {
 			return false
 		}
 	})
-	errstest.OneLine(t, n.Err(), node.ErrBroker, "as service", "maximum control line exceeded", "start the node again")
+	errstest.OneLine(t, n.Err(), node.ErrBroker, "as service", "maximum control line exceeded", "restart the node")
 	if client.IsClosed() {
 		t.Error("the client that has asked is cut off, too")
 	}

@@ -81,7 +81,7 @@ func TestReloadedPermissions(t *testing.T) {
 				before := len(log.Lines(text))
 				return func() bool { return len(log.Lines(text)) > before }
 			}
-			complained, relieved := said("cannot serve: the broker at"), said("allows the node's subscriptions again")
+			complained, relieved := said("cannot serve: the NATS server at"), said("allows the node's subscriptions again")
 			reload(users(c.allowed))
 			wait.Eventually(t, "the node is not ready", func() bool { return strings.Contains(clustertest.Inside(n).Unready(), c.reason) })
 			wait.Eventually(t, "the log says so", complained)
@@ -276,7 +276,7 @@ func TestRefusedLeaderHandsOver(t *testing.T) {
 		return err == nil
 	})
 	wait.Eventually(t, "the node says why it does not serve", func() bool {
-		return strings.Contains(clustertest.Inside(leader).Unready(), "refuses the credentials of the node's ")
+		return strings.Contains(clustertest.Inside(leader).Unready(), "NATS server rejects the credentials of the node's ")
 	})
 }
 

@@ -208,7 +208,7 @@ func TestRefusedLogin(t *testing.T) {
 				t.Fatal("it starts")
 			}
 			if text := err.Error(); strings.Contains(text, "secret") || strings.Contains(text, "\n") || !strings.Contains(text, addr) ||
-				!strings.Contains(text, "refuses the credentials") || !strings.Contains(text, c.mentions) {
+				!strings.Contains(text, "NATS server rejects the credentials") || !strings.Contains(text, c.mentions) {
 				t.Errorf("the error is %q", text)
 			}
 		})
@@ -239,7 +239,7 @@ func TestUserThatMayNotServe(t *testing.T) {
 	n = clustertest.StartReady(t, config)
 	clustertest.Put(t, n, "k", "v")
 	wait.Eventually(t, "the log says what is refused", func() bool {
-		said := log.Lines("the broker refuses what is published")
+		said := log.Lines("the NATS server rejects published")
 		return len(said) > 0 && strings.Contains(said[0], "watch.k")
 	})
 }

@@ -80,7 +80,7 @@ func TestWithoutRoutes(t *testing.T) {
 	}
 	wait.Eventually(t, "both know the leader", func() bool { return nodes[0].Leader() != "" && nodes[0].Leader() == nodes[1].Leader() })
 	for id, log := range logs {
-		wait.Eventually(t, id+" says that its broker is alone", func() bool { return len(log.Lines("broker is not connected")) > 0 })
+		wait.Eventually(t, id+" says that its broker is alone", func() bool { return len(log.Lines("server is not connected")) > 0 })
 	}
 	leader, others := clustertest.Split(t, nodes)
 	client := func(n *node.Node) *nats.Client {
@@ -103,7 +103,7 @@ func TestWithoutRoutes(t *testing.T) {
 		return err != nil && strings.Contains(err.Error(), "has a route to them")
 	})
 	for id, log := range logs {
-		if n := len(log.Lines("broker is not connected")); n != 1 {
+		if n := len(log.Lines("server is not connected")); n != 1 {
 			t.Errorf("%s says it %d times", id, n)
 		}
 	}

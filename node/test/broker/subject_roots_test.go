@@ -25,7 +25,7 @@ func TestClustersAtOneBroker(t *testing.T) {
 		c.Logger = slog.New(slog.NewTextHandler(log, nil))
 		return clustertest.StartReady(t, c), log
 	}
-	const mixed = "another cluster has the same subjects"
+	const mixed = "another cluster uses the same subjects"
 	first, firstLog := founded(nats.Subjects{})
 	own, ownLog := founded(nats.Subjects{Watch: "other.watch", KV: "other.kv"})
 

@@ -221,7 +221,7 @@ func TestTransferToSilentNode(t *testing.T) {
 	defer cancel()
 	err := leader.Transfer(soon, silent)
 	links[silent].Heal()
-	if !errors.Is(err, node.ErrUnreachable) || !strings.Contains(err.Error(), silent+" does not answer at ") {
+	if !errors.Is(err, node.ErrUnreachable) || !strings.Contains(err.Error(), silent+" does not respond at ") {
 		t.Errorf("transfer: %v; want %v, and the node", err, node.ErrUnreachable)
 	}
 }
@@ -238,7 +238,7 @@ func TestTransferThroughFollower(t *testing.T) {
 	w.RoutePath(leader, others[0]).Each((*faultnet.Link).Refuse)
 	wait.Eventually(t, "the broker has lost the route", func() bool { return clustertest.Inside(leader).Broker.Routes()[to] == 0 })
 	resp, body := clustertest.Fetch(t, http.MethodPost, asked.HTTPURL()+"/v1/members/"+to+"/lead")
-	if want := "the broker of " + to + " has no route"; resp.StatusCode != 503 || !strings.Contains(body, want) {
+	if want := "the NATS server of " + to + " has no route"; resp.StatusCode != 503 || !strings.Contains(body, want) {
 		t.Errorf("%s %s; want 503 and %q", resp.Status, body, want)
 	}
 }

@@ -34,14 +34,14 @@ func TestKeysOverHTTP(t *testing.T) {
 		{"HEAD", "/v1/kv/app.color", "", nil, 200, `^$`},
 		{"GET", "/v1/kv/none", "", nil, 404, `"code":"not_found","error":".*no key`},
 		{"PUT", "/v1/kv/app.color", "red", []string{"If-Match", tag}, 200, `revision`},
-		{"PUT", "/v1/kv/app.color", "x", []string{"Kv-Ttl", "30s"}, 400, `Kv-TTL is for requests over NATS; give \?ttl=30s`},
+		{"PUT", "/v1/kv/app.color", "x", []string{"Kv-Ttl", "30s"}, 400, `Kv-TTL applies only to requests over NATS; use \?ttl=30s`},
 		{"PUT", "/v1/kv/app.color", "x", []string{"Content-Encoding", "gzip"}, 415, `the body has Content-Encoding: gzip`},
 		{"PUT", "/v1/kv/app.color", "x", []string{"Content-Range", "bytes 0-0/2"}, 400, `replaced as a whole`},
 		{"PUT", "/v1/kv/a%2F..%2Fb%20c%FF", "\x00\xff", nil, 200, `revision`},
 		{"GET", "/v1/kv/a/../b%20c%FF", "", nil, 200, `^\x00.$`},
 		{"PUT", "/v1/kv/short?ttl=1h", "lived", nil, 200, `revision`},
-		{"PUT", "/v1/kv/short?ttl=soon", "", nil, 400, `ttl is \\"soon\\"; give one time to live above 0, such as 30s`},
-		{"PUT", "/v1/kv/short?tl=1h", "", nil, 400, `unknown parameter \\"tl\\"; the parameters here are ttl`},
+		{"PUT", "/v1/kv/short?ttl=soon", "", nil, 400, `ttl is \\"soon\\"; use a time to live above 0, such as 30s`},
+		{"PUT", "/v1/kv/short?tl=1h", "", nil, 400, `unknown parameter \\"tl\\"; this endpoint accepts ttl`},
 		{"POST", "/v1/batch", `[{"op":"put","key":"b.1","value":"1"},{"op":"put","key":"b.2","value":"2"}]`, nil, 200, `revision`},
 		{"POST", "/v1/batch", `[{"op":"put"}]`, nil, 400, `bad_request`},
 		{"POST", "/v1/batch", `[{"op":"put","key":"b.1","value":"","iff_rev":1}]`, nil, 400, `iff_rev`},
@@ -55,7 +55,7 @@ func TestKeysOverHTTP(t *testing.T) {
 		{"PUT", "/v1/kv/", "", nil, 400, `key`},
 		{"PUT", "/v1/kv/" + strings.Repeat("k", 2000), "", nil, 413, `too_large`},
 		{"PUT", "/v1/kv/long", strings.Repeat("v", 2<<20), nil, 413, `too_large`},
-		{"PUT", "/v1/kv/longer", strings.Repeat("v", 8<<20), nil, 413, `the body has more than`},
+		{"PUT", "/v1/kv/longer", strings.Repeat("v", 8<<20), nil, 413, `the body is larger than`},
 	} {
 		got := clustertest.Do(t, c.method, url+c.path, c.body, c.headers...)
 		if got.Code != c.code || !regexp.MustCompile(c.want).MatchString(got.Body) {

@@ -55,7 +55,7 @@ func TestUnknownConnectionsAreLimited(t *testing.T) {
 	for range port.Strangers.Most + 1 {
 		connectAndSend(t, addr, "")
 	}
-	wait.Eventually(t, "the log says so", func() bool { return len(log.Lines("refused a connection: there are too many")) == 1 })
+	wait.Eventually(t, "the log says so", func() bool { return len(log.Lines("refused a connection: too many are open")) == 1 })
 }
 
 // TestNodesDoNotCount: connections between nodes do not count for this limit.

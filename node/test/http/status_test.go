@@ -210,7 +210,7 @@ func TestReadyNeedsTheBroker(t *testing.T) {
 	}
 	broker.Shutdown()
 	wait.Eventually(t, "the node notices", func() bool { return !clustertest.Inside(n).Broker.Service.IsConnected() })
-	if resp, body := clustertest.Fetch(t, "GET", n.HTTPURL()+"/readyz"); resp.StatusCode != 503 || !strings.Contains(body, "no connection to the broker at "+broker.ClientURL()) {
+	if resp, body := clustertest.Fetch(t, "GET", n.HTTPURL()+"/readyz"); resp.StatusCode != 503 || !strings.Contains(body, "no connection to the NATS server at "+broker.ClientURL()) {
 		t.Errorf("/readyz: %s %q; want 503", resp.Status, body)
 	}
 }

@@ -117,7 +117,7 @@ func TestHoldThroughAnOutage(t *testing.T) {
 		return err == nil
 	})
 	k.Refuse()
-	wait.Eventually(t, "it says that the key may be missing", func() bool { return len(log.Lines("no node answers, so a held key may be missing")) == 1 })
+	wait.Eventually(t, "it says that the key may be missing", func() bool { return len(log.Lines("no node responds, so a held key may be missing")) == 1 })
 	clustertest.Advance(t, n, ttl/2)
 	k.Allow()
 	wait.Eventually(t, "it is renewed", func() bool {
@@ -128,7 +128,7 @@ func TestHoldThroughAnOutage(t *testing.T) {
 		left, _ := n.Remaining(e)
 		return left == ttl
 	})
-	wait.Eventually(t, "it says that nodes answer again", func() bool { return len(log.Lines("nodes answer again")) == 1 })
+	wait.Eventually(t, "it says that nodes are responding again", func() bool { return len(log.Lines("nodes are responding again")) == 1 })
 }
 
 // TestHoldIsRefused: what can never be held is an error at once.

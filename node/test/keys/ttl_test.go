@@ -210,7 +210,7 @@ func TestExpiryBesideRestore(t *testing.T) {
 	clustertest.Inside(n).RestoreGate.Open()
 	wantExpiry(t, w, "k", asked, ttl)
 	clustertest.Stop(t, n)
-	if said := log.String(); strings.Contains(said, "could not be removed") {
+	if said := log.String(); strings.Contains(said, "cannot remove expired keys") {
 		t.Error(said)
 	}
 }

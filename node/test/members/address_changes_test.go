@@ -167,7 +167,7 @@ func TestOldDiskOfAReplacedNode(t *testing.T) {
 	leader = clustertest.Restart(t, leader, clustertest.KeepDeadLeader)
 	from := clustertest.Impersonate(t, anew)
 	from.HandOver(leader)
-	wait.Eventually(t, "the old disk is refused", func() bool { return len(log.Lines("runs on another data directory")) > 0 })
+	wait.Eventually(t, "the old disk is refused", func() bool { return len(log.Lines("running on a different data directory")) > 0 })
 	if leader.Leader() != "" || old.Leader() != "" {
 		t.Errorf("%q leads with the old disk's vote", leader.Leader())
 	}

@@ -65,7 +65,7 @@ func TestFoundingWrongAddress(t *testing.T) {
 	configs[0].Peers = maps.Clone(configs[0].Peers)
 	configs[0].Peers["n3"] = freeport.Address(t)
 	nodes := []*node.Node{clustertest.Start(t, configs[0]), clustertest.Start(t, configs[1]), clustertest.Start(t, configs[2])}
-	for i, reason := range []string{"not reached yet: n3 ", "; not yet: n1; ", "; not yet: n1; "} {
+	for i, reason := range []string{"not reached yet: n3 ", "; still waiting for: n1; ", "; still waiting for: n1; "} {
 		wait.Eventually(t, nodes[i].ID()+" says why it waits", func() bool { return strings.Contains(clustertest.Inside(nodes[i]).Unready(), reason) })
 	}
 }
@@ -175,7 +175,7 @@ func TestEmptiedFounder(t *testing.T) {
 	emptied, lags = clustertest.Start(t, config), clustertest.Start(t, clustertest.ConfigOf(lags))
 	wait.Eventually(t, "it says why it waits", func() bool {
 		why := clustertest.Inside(emptied).Unready()
-		return strings.Contains(why, lags.ID()+" belongs to a cluster already") && strings.Contains(why, "watchcast remove "+emptied.ID())
+		return strings.Contains(why, lags.ID()+" already belongs to a cluster") && strings.Contains(why, "watchcast remove "+emptied.ID())
 	})
 	if hearsRaft(emptied) {
 		t.Error("its Raft accepts connections")

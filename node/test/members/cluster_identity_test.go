@@ -59,7 +59,7 @@ type lateEnd struct {
 }
 
 func (l lateEnd) Write(b []byte) (int, error) {
-	if strings.Contains(string(b), "stopped by itself") {
+	if strings.Contains(string(b), "the node shut down after a failure") {
 		<-l.end
 	}
 	return l.Writer.Write(b)

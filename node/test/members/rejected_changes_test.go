@@ -79,7 +79,7 @@ func TestRefusedChanges(t *testing.T) {
 		{"address of every host", add("n4", "0.0.0.0:7000"), node.ErrBadMember, []string{`"0.0.0.0:7000"`}},
 		{"address without a host", add("n4", ":7000"), node.ErrBadMember, []string{`":7000"`}},
 		{"any port", add("n4", "127.0.0.1:0"), node.ErrBadMember, []string{`"127.0.0.1:0"`}},
-		{"id of another address", add("n2", gone), node.ErrDuplicateMember, []string{"n2", own2, "another id"}},
+		{"id of another address", add("n2", gone), node.ErrDuplicateMember, []string{"n2", own2, "another ID"}},
 		{"address of another id", add("n4", own2), node.ErrDuplicateMember, []string{own2, "n2"}},
 		{"address of the leader", add("n4", own), node.ErrDuplicateMember, []string{own, "n1"}},
 		{"a voter", add("n2", own2), node.ErrDuplicateMember, []string{"n2", "voter", "remove it first"}},
@@ -168,7 +168,7 @@ func TestNoQuorum(t *testing.T) {
 		"the leader":       func() error { return leader.Remove(brief(), leader.ID()) },
 		"the leader, asks": func() error { return leader.Leave(brief()) },
 	} {
-		t.Run(name, func(t *testing.T) { wantRefused(t, leader, change, node.ErrNoQuorum, "bring one back") })
+		t.Run(name, func(t *testing.T) { wantRefused(t, leader, change, node.ErrNoQuorum, "first restart one") })
 	}
 	if err := leader.Remove(wait.Bounded(t), others[0].ID()); err != nil {
 		t.Fatal(err)
@@ -228,10 +228,10 @@ func TestRefusedJoin(t *testing.T) {
 		is       error
 		mentions []string
 	}{
-		{"id of another", func(c *node.Config) { c.ID = "n2" }, node.ErrDuplicateMember, []string{"refused", "n2", clustertest.ConfigOf(n2).Raft}},
-		{"address of another", func(c *node.Config) { c.RaftAdvertise = clustertest.ConfigOf(n2).Raft }, node.ErrDuplicateMember, []string{"refused", clustertest.ConfigOf(n2).Raft, "n2"}},
-		{"address without a node", func(c *node.Config) { c.RaftAdvertise = freeport.Address(t) }, node.ErrUnreachable, []string{"refused", "n3", "is this its Raft address"}},
-		{"broker with short messages", func(c *node.Config) { c.MaxPayload = 64 << 10 }, node.ErrSmallPayload, []string{"refused", "65536", "1044480", "MaxPayload of 1048576"}},
+		{"id of another", func(c *node.Config) { c.ID = "n2" }, node.ErrDuplicateMember, []string{"rejected", "n2", clustertest.ConfigOf(n2).Raft}},
+		{"address of another", func(c *node.Config) { c.RaftAdvertise = clustertest.ConfigOf(n2).Raft }, node.ErrDuplicateMember, []string{"rejected", clustertest.ConfigOf(n2).Raft, "n2"}},
+		{"address without a node", func(c *node.Config) { c.RaftAdvertise = freeport.Address(t) }, node.ErrUnreachable, []string{"rejected", "n3", "is this its Raft address"}},
+		{"broker with short messages", func(c *node.Config) { c.MaxPayload = 64 << 10 }, node.ErrSmallPayload, []string{"rejected", "65536", "1044480", "MaxPayload of 1048576"}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			config := clustertest.JoinConfig(t, leader, "n3")
@@ -274,7 +274,7 @@ func TestRefusedJoin(t *testing.T) {
 			defer cancel()
 			started := make(chan error, 1)
 			go func() { _, err := node.Start(ctx, config); started <- err }()
-			wait.Eventually(t, "it has asked twice", func() bool { return len(log.Lines("not taken in yet")) >= 2 })
+			wait.Eventually(t, "it has asked twice", func() bool { return len(log.Lines("not admitted to the cluster yet")) >= 2 })
 			cancel()
 			err := wait.Within(t, "Start", func() error { return <-started })
 			errstest.OneLine(t, err, node.ErrJoin, mention, "is this its address")
@@ -392,12 +392,12 @@ func TestHalfJoined(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, err := node.Start(wait.Bounded(t), config)
-	errstest.OneLine(t, err, node.ErrDataDir, config.DataDir, "give Join (--join) again")
+	errstest.OneLine(t, err, node.ErrDataDir, config.DataDir, "pass Join (--join) again")
 
 	// It has also stored the term of the leader, but crashed before it received an entry.
 	withRaftLog(t, config, func(_ *datadir.Dir, log *wal.WAL) error {
 		return log.SetUint64([]byte("CurrentTerm"), 2)
 	})
 	_, err = node.Start(wait.Bounded(t), config)
-	errstest.OneLine(t, err, node.ErrDataDir, config.DataDir, "give Join (--join) again")
+	errstest.OneLine(t, err, node.ErrDataDir, config.DataDir, "pass Join (--join) again")
 }

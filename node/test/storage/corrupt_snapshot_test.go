@@ -131,7 +131,7 @@ func TestDamagedSnapshotOfALeader(t *testing.T) {
 			if got := leader.Status().Log.Damaged; got != 1 {
 				t.Errorf("%d damaged snapshots are counted; want 1", got)
 			}
-			if got := log.Lines("snapshot is damaged"); len(got) != 1 {
+			if got := log.Lines("snapshot is corrupt"); len(got) != 1 {
 				t.Errorf("%q tell of it; want one line", got)
 			}
 			config := clustertest.ConfigOf(leader)
@@ -158,7 +158,7 @@ func TestDamagedSnapshotIsTriedAgain(t *testing.T) {
 		t.Fatal(err)
 	}
 	again := clustertest.Start(t, clustertest.ConfigOf(down))
-	wait.Eventually(t, "the leader says that it cannot", func() bool { return len(log.Lines("cannot replace the damaged snapshot")) > 0 })
+	wait.Eventually(t, "the leader says that it cannot", func() bool { return len(log.Lines("cannot replace the corrupt snapshot")) > 0 })
 	last := clustertest.Put(t, leader, "k", "v")
 	if again.Revision() >= last {
 		t.Error("the other node has all already")
@@ -182,7 +182,7 @@ func TestDamagedSnapshotIsTriedAgain(t *testing.T) {
 		t.Fatal(err)
 	}
 	wait.Eventually(t, "the node that was away has caught up", func() bool { return again.Revision() >= last })
-	if got := log.Lines("snapshot is damaged"); len(got) != 1 {
+	if got := log.Lines("snapshot is corrupt"); len(got) != 1 {
 		t.Errorf("%q tell of it; want one line", got)
 	}
 }
@@ -252,7 +252,7 @@ func TestStartFromOlderSnapshot(t *testing.T) {
 				}
 				return raftstore.CheckSnapshot(clustertest.Inside(n).Consensus.Store.Snapshots(), list[0].ID) == nil
 			})
-			if got := log.Lines("snapshot is damaged"); len(got) != 1 {
+			if got := log.Lines("snapshot is corrupt"); len(got) != 1 {
 				t.Errorf("%q tell of it; want one line", got)
 			}
 			clustertest.Stop(t, n)

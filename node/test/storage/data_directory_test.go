@@ -160,7 +160,7 @@ func TestNoNextSegment(t *testing.T) {
 	case <-wait.Bounded(t).Done():
 		t.Fatal("the node keeps running")
 	}
-	errstest.OneLine(t, n.Err(), node.ErrStorage, config.DataDir, "append to the Raft log: make its next segment", "file exists", "start the node again")
+	errstest.OneLine(t, n.Err(), node.ErrStorage, config.DataDir, "append to the Raft log: create its next segment", "file exists", "restart the node")
 	if _, err := n.Put(wait.Bounded(t), "k", nil); !errors.Is(err, node.ErrStorage) {
 		t.Errorf("a write to the node that has stopped: %v; want %v", err, node.ErrStorage)
 	}
@@ -170,7 +170,7 @@ func TestNoNextSegment(t *testing.T) {
 	if e, err := n.Get(wait.Bounded(t), "k0", node.Stale(0)); err != nil || e.Revision != acknowledged["k0"] {
 		t.Errorf("a stale read of it: revision %d, %v; want %d", e.Revision, err, acknowledged["k0"])
 	}
-	if reason := clustertest.Inside(n).Unready(); !strings.Contains(reason, "stopped by itself: cannot write to the data directory") {
+	if reason := clustertest.Inside(n).Unready(); !strings.Contains(reason, "the node shut down after a failure: cannot write to the data directory") {
 		t.Errorf("it is not ready because %q", reason)
 	}
 	if err := w.Err(); err != nil {

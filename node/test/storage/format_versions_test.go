@@ -106,11 +106,11 @@ func TestNewerData(t *testing.T) {
 		says    string
 	}{
 		{clustertest.Inside(n).Dir.Identity(), func(data []byte) []byte { return append([]byte(`{"format":3,`), data[1:]...) }, true,
-			"wrote the file identity: it has format 3, and this program knows format 1"},
+			"wrote the file identity: it has format 3, and this binary supports format 1"},
 		{clustertest.Inside(n).Dir.Published(), func(data []byte) []byte { return append([]byte(`{"format":2,`), data[1:]...) }, false,
-			"wrote the file announced: it has format 2, and this program knows format 1"},
+			"wrote the file announced: it has format 2, and this binary supports format 1"},
 		{states[0], func(data []byte) []byte { data[8] = fsm.Format + 1; return withSum(t, states[0], data) }, true,
-			"a newer version of this program wrote the snapshot: it has format 4, and this program knows format 3; use that version"},
+			"a newer version of watchcast wrote the snapshot: it has format 4, and this binary supports format 3; use the newer version"},
 	} {
 		t.Run(filepath.Base(c.file), func(t *testing.T) {
 			whole, err := os.ReadFile(c.file)
@@ -155,7 +155,7 @@ func TestNewerCommand(t *testing.T) {
 	command[0] = 2
 	clustertest.Inside(n).Consensus.Raft.ApplyLog(raft.Log{Data: command}, 0)
 	wait.Within(t, "the node to stop by itself", func() struct{} { return <-n.Failed() })
-	const says = "a newer version of this program wrote the log entry: it has format 2, and this program knows format 1"
+	const says = "a newer version of watchcast wrote the log entry: it has format 2, and this binary supports format 1"
 	if err := n.Err(); !errors.Is(err, node.ErrNewer) || !strings.Contains(err.Error(), says) {
 		t.Errorf("%v; want %q", err, says)
 	}

@@ -63,7 +63,7 @@ func TestAddressOfAnotherMachine(t *testing.T) {
 // limit, not to check the disk.
 func TestNoFileLeft(t *testing.T) {
 	err := (&datadir.Dir{Path: "d"}).WriteFailed(&fs.PathError{Op: "open", Path: "d/raft/1.wal", Err: syscall.EMFILE})
-	if want := "too many open files; raise the limit of open files (ulimit -n)"; !errors.Is(err, node.ErrStorage) || !strings.Contains(err.Error(), want) {
+	if want := "too many open files; raise the open-file limit (ulimit -n)"; !errors.Is(err, node.ErrStorage) || !strings.Contains(err.Error(), want) {
 		t.Errorf("%v; want %q", err, want)
 	}
 }

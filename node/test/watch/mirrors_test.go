@@ -277,7 +277,7 @@ func TestMirrorBeforeTheNode(t *testing.T) {
 	t.Cleanup(c.Close)
 	soon, cancel := context.WithTimeout(t.Context(), 4*timeout)
 	defer cancel()
-	if _, err := c.Mirror(soon, ">"); !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "no connection to a broker") {
+	if _, err := c.Mirror(soon, ">"); !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "not connected to a NATS server") {
 		t.Errorf("without a node: %v", err)
 	}
 	var starting sync.WaitGroup

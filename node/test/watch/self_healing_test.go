@@ -106,7 +106,7 @@ func TestClientWatchSlow(t *testing.T) {
 	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
 	m := clustertest.NewMirror(t, clustertest.NewClient(t, n.NATSURL()), ">", nats.WatchOptions{MaxPending: 50})
 	churn(t, n, 1000, 100)
-	wait.Eventually(t, "all events arrived, or the client library had no room for some", func() bool {
+	wait.Eventually(t, "all events arrived, or the client library dropped some", func() bool {
 		s := m.Watch.Stats()
 		return s.Events >= 500 || s.Losses > 0
 	})
@@ -304,7 +304,7 @@ func TestClientWatchPutBack(t *testing.T) {
 			wait.Eventually(t, "the raw watch tells that it knows nothing any more", func() bool {
 				raw.Lock()
 				defer raw.Unlock()
-				return slices.Contains(raw.Causes, "the store was replaced, or restored from earlier files")
+				return slices.Contains(raw.Causes, "the store was replaced, or restored from older files")
 			})
 			clustertest.Put(t, n, "later", "x")
 			m.Equals("later", clustertest.KeysOf(t, n, ">"))
