@@ -9,219 +9,219 @@
 
 ### Node
 
-# Id of this node in its cluster, the same at every start (node-1).
+# ID of this node in its cluster. It must not change between restarts (default: node-1).
 #id: node-1
 
-# Directory for the Raft log and snapshots (./watchcast-data).
+# Directory for the Raft log and snapshots (default: ./watchcast-data).
 data: /var/lib/watchcast
 
 # Keep everything in memory.
 #dev: false
 
-# Also change a few keys every second.
+# Update a few demo keys every second.
 #demo: false
 
-# Address for HTTP: keys, status, health and metrics. off disables it; a port alone means 127.0.0.1
-# (127.0.0.1:8080).
+# Listen address for the HTTP API, health checks and metrics. A bare port means 127.0.0.1, and off
+# disables HTTP (default: 127.0.0.1:8080).
 #http: 127.0.0.1:8080
 
-# File with tokens for HTTP, one in each line. Requests need one of them, as a bearer token or a
-# password, except /healthz and /readyz.
+# File of HTTP tokens, one per line. All requests except /healthz and /readyz must send one, as a
+# bearer token or a password.
 #http-token-file: FILE
 
-# HTTP requests need a user of --nats-config, except /healthz and /readyz. Tokens and certificates
-# are then not enough.
+# Require a user from --nats-config for HTTP requests. Tokens and certificates no longer suffice;
+# /healthz and /readyz stay open.
 #http-users-only: false
 
-# Certificate (PEM) for HTTP, which then uses TLS; needs --http-tls-key.
+# Serve HTTPS with this certificate (PEM). Requires --http-tls-key.
 #http-tls-cert: FILE
 
-# Private key of --http-tls-cert.
+# Private key for --http-tls-cert.
 #http-tls-key: FILE
 
-# File to which the node appends who has changed which key, a line of JSON for each. It can be
-# renamed at any time, as logrotate does.
+# Append a JSON line to this file for each write, recording who changed which key. The file can be
+# rotated by renaming it.
 #write-log: FILE
 
-# Other sites whose pages may read, watch and write keys over HTTP, such as https://app.example.com.
-# A proxy before the node is such a site.
-#http-origins: URL,...
+# Origins allowed to read, watch and write keys from a browser (CORS). Use the form
+# https://app.example.com, and include any reverse proxy in front of the node.
+#http-origins: URL
 
 
-### Broker
+### Embedded NATS server
 
-# Address for NATS clients; a port alone means 127.0.0.1 (127.0.0.1:4222).
+# Listen address for NATS clients. A bare port means 127.0.0.1 (default: 127.0.0.1:4222).
 #nats: 127.0.0.1:4222
 
-# Users and certificates of the embedded broker: the sections authorization, tls and websocket of a
-# nats-server configuration file. With users, clients need credentials. Users can also log in over
-# HTTP. A changed file is used within a second. Use the same file on every node.
+# Users and certificates for the embedded NATS server. The file holds the authorization, tls and
+# websocket sections of a nats-server config. If it defines users, clients must authenticate; users
+# can also log in over HTTP. Changes apply within a second. Use the same file on every node.
 #nats-config: FILE
 
-# Longest message that the embedded broker accepts. The longest value of a new cluster is 4 KiB
-# shorter (1048576).
+# Maximum message size of the embedded NATS server. A new cluster limits values to 4 KiB less
+# (default: 1048576).
 #max-payload: 1048576
 
-# Largest number of NATS clients of the embedded broker; more are refused (65536, or fewer if the
-# limit of open files requires it).
-#max-clients: N
+# Maximum number of clients of the embedded NATS server. A low open-file limit reduces the default
+# (default: 65536).
+#max-clients: 65536
 
 
-### NATS of your own
+### External NATS
 
-# Use an existing NATS cluster instead of the embedded broker. The URLs may have a user and
+# Use these external NATS servers instead of the embedded one. The URLs may include a user and
 # password.
 #nats-url: URL,...
 
-# Credentials file for --nats-url, instead of user and password.
+# Credentials file for --nats-url, instead of a user and password.
 #nats-creds: FILE
 
-# File with the seed of an NKey for --nats-url, instead of user and password.
+# NKey seed file for --nats-url, instead of a user and password.
 #nats-nkey: FILE
 
-# The same brokers, with the user and password of the connection that publishes events. Use a
-# separate user for it: the user that answers requests should not be allowed to publish events.
+# The same servers, with the user and password for publishing events. Use a separate user: the one
+# that serves requests should not be allowed to publish events.
 #nats-publisher-url: URL,...
 
-# Credentials file of the connection that publishes events.
+# Credentials file for the connection that publishes events.
 #nats-publisher-creds: FILE
 
-# File with the seed of the NKey of the connection that publishes events.
+# NKey seed file for the connection that publishes events.
 #nats-publisher-nkey: FILE
 
-# Client certificate (PEM) for the brokers, if they require one.
+# Client certificate (PEM), if the NATS servers require one.
 #nats-tlscert: FILE
 
-# Private key of --nats-tlscert.
+# Private key for --nats-tlscert.
 #nats-tlskey: FILE
 
-# CA of the brokers' certificates, if the system does not trust it.
+# CA of the NATS servers' certificates, if the system does not trust it.
 #nats-tlsca: FILE
 
 
 ### Subjects
 
-# Root of the event subjects (watch). Clusters that share brokers need different roots, both of
-# events and of requests. Use the same on every node and for clients.
+# Root of the event subjects. Use the same value on every node and client. Clusters that share NATS
+# servers must differ in both roots (default: watch).
 #watch-root: watch
 
-# Root of the request subjects (kv).
+# Root of the request subjects (default: kv).
 #kv-root: kv
 
 
 ### Cluster
 
-# The nodes that found the cluster, including this one, and their Raft addresses (port 7000 by
-# default). With --cluster-secret that is all that a cluster needs.
+# IDs and Raft addresses of the initial members, including this node. The default port is 7000. This
+# and --cluster-secret are all that a cluster needs.
 #peers: ID=HOST:PORT,...
 
-# Address for the Raft traffic of the other nodes (this node's address in --peers).
+# Listen address for Raft (default: this node's address in --peers).
 #raft: HOST:PORT
 
-# Address at which the other nodes reach --raft, if it differs from that.
+# Address at which other nodes reach this node's Raft port, if it differs from --raft.
 #raft-advertise: HOST:PORT
 
-# Join a running cluster, if the data directory is empty: Raft address (port 7000 by default) or
-# HTTP URL of one of its nodes. Needs --raft. With a URL, the node sends the first token of
-# --http-token-file.
+# Join a running cluster through this member, if the data directory is empty. Pass its Raft address
+# (default port 7000) or HTTP URL. Requires --raft. With a URL, the node authenticates with the
+# first token in --http-token-file.
 #join: HOST:PORT
 
-# CA of the certificate at --join, if that is an https URL and the system does not trust the CA.
+# CA for an https URL in --join, if the system does not trust it.
 #join-ca: FILE
 
-# Join as a permanent non-voter: the node has all data, but does not count for a majority.
+# Join as a permanent non-voter, which replicates all data but does not count toward quorum.
 #nonvoter: false
 
-# Directory of this node made by watchcast certs. Raft, routes and HTTP then use TLS, and nodes need
-# a certificate of the same CA.
+# This node's directory from watchcast certs. Enables TLS for Raft, routes and HTTP, and requires
+# other nodes to present a certificate from the same CA.
 #certs: DIR
 
-# Certificate (PEM) of this node for the Raft traffic, which then uses TLS. Needs --raft-key and
-# --raft-ca, on every node.
+# Use TLS for Raft, with this node certificate (PEM). Requires --raft-key and --raft-ca, on every
+# node.
 #raft-cert: FILE
 
-# Private key of --raft-cert.
+# Private key for --raft-cert.
 #raft-key: FILE
 
-# CA of the certificates of all nodes. It must not be used for anything else.
+# CA of all node certificates. Do not use it for anything else.
 #raft-ca: FILE
 
-# Address for the brokers of the other nodes (port 6222 at the host of --raft, with --cluster-secret
-# or --certs).
+# Listen address for NATS routes from other nodes. The default applies with --cluster-secret or
+# --certs (default: port 6222 on the --raft host).
 #routes: HOST:PORT
 
-# Addresses of the other nodes' --routes (port 6222 at the hosts of --peers or --join, if --routes
-# or --raft is not given).
+# The other nodes' --routes addresses. The default applies unless both --routes and --raft are set
+# (default: port 6222 on the --peers or --join hosts).
 #join-routes: HOST:PORT
 
-# The same text on every node of a cluster. Only nodes that have it can take part. If other machines
-# can reach Raft and routes, it also encrypts them, and needs 16 bytes or more. Set it in the
-# environment rather than on the command line, which other users can see.
+# Shared secret that every member must know. On non-loopback addresses it also encrypts Raft and
+# routes, and must be at least 16 bytes. Set it in the environment, because other users can see the
+# command line.
 #cluster-secret: SECRET
 
-# File with the secret, instead of --cluster-secret. It may have several, one a line, while a
-# running cluster goes from one to another. Changes apply without a restart.
+# Read the secret from this file instead of --cluster-secret. To rotate it, list several, one per
+# line. Changes apply without a restart.
 #cluster-secret-file: FILE
 
-# Time without a leader before an election (250ms). Use more if the network or the machines have
-# longer pauses.
+# How long to go without a leader before starting an election. Raise it if the network or the hosts
+# pause for longer (default: 250ms).
 #election-timeout: 250ms
 
-# Allow clients without credentials and unencrypted Raft and routes at addresses that other machines
-# can reach. See --nats-config and --http-token-file.
+# Allow unauthenticated clients and unencrypted Raft and routes on non-loopback addresses. See
+# --nats-config and --http-token-file.
 #insecure: false
 
-# Quota for the store: keys and values, plus 200 bytes per key. Writes that would grow the store
-# beyond it are rejected. Use the same on every node (about a quarter of the available memory).
+# Storage quota for keys and values, plus 200 bytes per key. Writes that would exceed it are
+# rejected. Use the same value on every node (default: about a quarter of available memory).
 #max-data-bytes: BYTES
 
-# Size of the Raft log at which a snapshot replaces it; twice the size of the last snapshot if that
-# is more. The default is lower with less than 512 MiB of memory (134217728).
+# Raft log size that triggers a snapshot. Twice the size of the last snapshot applies if that is
+# larger. The default is lower on hosts with less than 512 MiB of memory (default: 134217728).
 #max-log-bytes: 134217728
 
-# Largest backup that can be restored (8589934592).
+# Maximum size of a backup that can be restored (default: 8589934592).
 #max-restore-bytes: 8589934592
 
 
 ### Backups
 
-# Found a cluster that has the keys of a backup from the beginning. Other nodes join it. Without
-# effect if the node is already in a cluster.
+# Bootstrap a new cluster from this backup. Other nodes then join it. Ignored if the node already
+# belongs to a cluster.
 #from-backup: FILE
 
-# Existing directory in which the node keeps backups. Nodes may share one, and then take turns.
+# Write scheduled backups to this existing directory. Nodes that share a directory take turns.
 #backup-dir: DIR
 
-# Time between two backups; there is none while no key changes (1h).
+# Interval between backups. A backup is skipped if no key has changed (default: 1h).
 #backup-every: 1h
 
-# Number of backups to keep; the oldest are deleted (72).
+# Number of backups to keep; the oldest are deleted (default: 72).
 #backup-keep: 72
 
 
 ### Watch
 
-# Number of recent changes that the node keeps for watchers that are behind or resume (65536).
+# Number of recent changes kept for watchers that lag or resume (default: 65536).
 #ring-events: 65536
 
-# Limit for these changes in bytes of keys and values. The default is lower with less than 512 MiB
-# of memory (67108864).
+# Maximum bytes of keys and values in those recent changes. The default is lower on hosts with less
+# than 512 MiB of memory (default: 67108864).
 #ring-bytes: 67108864
 
-# Largest number of in-process watchers (1048576).
+# Maximum number of in-process watchers (default: 1048576).
 #max-watchers: 1048576
 
-# Changes that are buffered for a slow in-process watcher, unless it sets its own number (4096).
+# Number of changes buffered per in-process watcher, unless it sets its own size (default: 4096).
 #watch-buffer: 4096
 
-# How often in-process watchers with the option WithProgress get a progress event (1s).
+# Interval between progress events for in-process watchers that use WithProgress (default: 1s).
 #progress-interval: 1s
 
-# Add histograms of the delivery to in-process watchers to /metrics.
+# Add histograms of in-process delivery to /metrics.
 #detailed-metrics: false
 
 
 ### Log
 
-# Lowest level to log on standard error: debug,info,warn,error (info).
+# Minimum level to log to standard error: debug,info,warn,error (default: info).
 #log-level: info

@@ -136,15 +136,15 @@ func TestAskWithToken(t *testing.T) {
 		args       []string
 		want       string
 	}{
-		{"no token", addr, []string{"--http-tls-cert", path(0)}, `requires a valid token; give its --http-token-file`},
+		{"no token", addr, []string{"--http-tls-cert", path(0)}, `requires a valid token; pass its --http-token-file`},
 		{"wrong token", addr, []string{"--http-tls-cert", path(0), "--http-token-file", clitest.TempFile(t, "other", token+"x")}, `requires a valid token`},
-		{"no TLS", addr, []string{"--http-token-file", tokens}, `requires TLS; give the node's --http-tls-cert, its --http-ca`},
-		{"another certificate", addr, []string{"--http-token-file", tokens, "--http-tls-cert", strange}, `its certificate is not that of --http-tls-cert`},
+		{"no TLS", addr, []string{"--http-token-file", tokens}, `requires TLS; pass the node's --http-tls-cert, its --http-ca`},
+		{"another certificate", addr, []string{"--http-token-file", tokens, "--http-tls-cert", strange}, `its certificate does not match --http-tls-cert`},
 		{"another CA", addr, []string{"--http-token-file", tokens, "--http-ca", strange}, `is not trusted: .*unknown authority.*see --http-ca`},
 		{"certificate that is none", addr, []string{"--http-tls-cert", tokens}, `--http-tls-cert: .*tokens contains no certificate`},
 		{"CA that is none", addr, []string{"--http-ca", tokens}, `--http-ca: .*tokens contains no certificate`},
 		{"no token file", addr, []string{"--http-tls-cert", path(0), "--http-token-file", "/no/such/file"}, `--http-token-file: open /no/such/file`},
-		{"TLS with who has none", plain.HTTPAddr(), []string{"--http-tls-cert", path(0), "--http-token-file", tokens}, `does not use TLS; leave out --http-ca and --http-tls-cert`},
+		{"TLS with who has none", plain.HTTPAddr(), []string{"--http-tls-cert", path(0), "--http-token-file", tokens}, `does not use TLS; omit --http-ca and --http-tls-cert`},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			for _, name := range []string{"members", "backup"} {

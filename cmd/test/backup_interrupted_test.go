@@ -41,7 +41,7 @@ func TestBackupCutOff(t *testing.T) {
 	t.Run("connection", func(t *testing.T) {
 		p, via, dir := begin(t)
 		via.Cut()
-		if code, said := p.Wait(), p.Stderr.String(); code != cli.Failed || !regexp.MustCompile(`^node backup: the backup broke off after \d+ bytes: .*\n$`).MatchString(said) {
+		if code, said := p.Wait(), p.Stderr.String(); code != cli.Failed || !regexp.MustCompile(`^node backup: the backup was interrupted after \d+ bytes: .*\n$`).MatchString(said) {
 			t.Errorf("exit code %d, said %q", code, said)
 		}
 		wantFiles(t, dir)

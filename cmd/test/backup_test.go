@@ -83,7 +83,7 @@ func TestBackupAndRestore(t *testing.T) {
 
 	// It replaces an existing file only with --force.
 	putKey(t, conn, "k.0", "later")
-	if code, _, wrong := clitest.Run(t, "backup", file, "--http", old.HTTPAddr()); code != cli.Failed || wrong != "node backup: "+file+" exists; give another name, or --force to replace it\n" {
+	if code, _, wrong := clitest.Run(t, "backup", file, "--http", old.HTTPAddr()); code != cli.Failed || wrong != "node backup: "+file+" exists; pass another name, or --force to replace it\n" {
 		t.Errorf("exit code %d, said %q", code, wrong)
 	}
 	if now, err := os.ReadFile(file); err != nil || !bytes.Equal(now, first) {
@@ -226,21 +226,21 @@ func TestBackupBadInput(t *testing.T) {
 	}{
 		{"no file", []string{"backup"}, cli.Usage, `expected "<file>"; see node backup --help`},
 		{"unknown flag", []string{"backup", out, "--fresh"}, cli.Usage, `unknown flag --fresh`},
-		{"nobody there", []string{"backup", out, "--http", freeport.Address(t)}, cli.Failed, `no node answers at 127\.0\.0\.1:\d+: .*refused; is it running`},
-		{"running and stopped", []string{"backup", out, "--stale", "--data", dir}, cli.Usage, `--stale is for a running node and --data for a stopped one; give one of them`},
+		{"nobody there", []string{"backup", out, "--http", freeport.Address(t)}, cli.Failed, `cannot reach a node at 127\.0\.0\.1:\d+: .*refused; is it running`},
+		{"running and stopped", []string{"backup", out, "--stale", "--data", dir}, cli.Usage, `--stale is for a running node and --data for a stopped one; pass only one`},
 		{"no data directory", []string{"backup", out, "--data", dir}, cli.Failed, `backup: data directory .*: not the data directory of a node`},
 		{"off", []string{"backup", out, "--http", "off"}, cli.Failed, `--http is off`},
 		{"no directory", []string{"backup", filepath.Join(dir, "nowhere", "out"), "--http", addr}, cli.Failed, `cannot write to .*nowhere`},
 		{"another server", []string{"backup", out, "--http", strings.TrimPrefix(n.NATSURL(), "nats://")}, cli.Failed, `does not speak HTTP; is this a Watchcast node's --http`},
 
-		{"bytes that changed on the way", []string{"backup", out, "--http", liar.Listener.Addr().String()}, cli.Failed, `the node sent no valid backup: fsm: corrupt snapshot`},
+		{"bytes that changed on the way", []string{"backup", out, "--http", liar.Listener.Addr().String()}, cli.Failed, `the node sent an invalid backup: fsm: corrupt snapshot`},
 
 		{"restore: no file", []string{"restore"}, cli.Usage, `expected "<file>"`},
 		{"restore: file that is not there", []string{"restore", out, "--http", addr}, cli.Failed, `cannot read the backup: .*no such file`},
 		{"restore: directory", []string{"restore", dir, "--http", addr}, cli.Failed, `is a directory`},
-		{"restore: no name", []string{"restore", "", "--http", addr}, cli.Failed, `the name of the file is empty; give one`},
+		{"restore: no name", []string{"restore", "", "--http", addr}, cli.Failed, `the file name is empty; pass a path`},
 		{"restore: pipe", []string{"restore", pipe, "--http", addr}, cli.Failed, `pipe is not a regular file; write the backup to a file first`},
-		{"restore: nobody there", []string{"restore", good, "--http", freeport.Address(t)}, cli.Failed, `no node answers`},
+		{"restore: nobody there", []string{"restore", good, "--http", freeport.Address(t)}, cli.Failed, `cannot reach a node`},
 		{"restore: empty", []string{"restore", bad("empty", nil), "--http", addr}, cli.Failed, `empty: fsm: corrupt snapshot: .*truncated`},
 		{"restore: cut short", []string{"restore", bad("cut", whole[:len(whole)-1]), "--http", addr}, cli.Failed, `truncated`},
 		{"restore: flipped", []string{"restore", bad("flipped", flipped), "--http", addr}, cli.Failed, `corrupt snapshot`},
@@ -274,9 +274,9 @@ func TestBackupReplacesOnlyFiles(t *testing.T) {
 	}
 	t.Cleanup(func() { l.Close() })
 	for _, c := range []struct{ name, file, want string }{
-		{"socket", socket, `socket is not a regular file; give another name`},
-		{"directory", dir, `is a directory; give the name of a file in it`},
-		{"no name", "", `the name of the file is empty`},
+		{"socket", socket, `socket is not a regular file; pass another name`},
+		{"directory", dir, `is a directory; pass the name of a file in it`},
+		{"no name", "", `the file name is empty`},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			code, _, said := clitest.Run(t, "backup", "--force", c.file, "--http", n.HTTPAddr())
@@ -308,7 +308,7 @@ func TestBackupBesideANewFile(t *testing.T) {
 	}))
 	t.Cleanup(meanwhile.Close)
 	code, _, said := clitest.Run(t, "backup", file, "--http", meanwhile.Listener.Addr().String())
-	if code != cli.Failed || said != "node backup: "+file+" exists; give another name, or --force to replace it\n" {
+	if code != cli.Failed || said != "node backup: "+file+" exists; pass another name, or --force to replace it\n" {
 		t.Errorf("exit code %d, said %q", code, said)
 	}
 	if now, err := os.ReadFile(file); err != nil || string(now) != "another" {

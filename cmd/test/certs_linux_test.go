@@ -23,7 +23,7 @@ func TestCertsCommand(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "certs")
 	out, _ := clitest.MustRun(t, nil, cli.OK, "certs", dir, "--peers", "n1=10.0.0.1:7000,n2=n2.example.com")
-	if !regexp.MustCompile(`n1  made, for n1 at 10\.0\.0\.1\n.*n2  made, for n2 at n2\.example\.com\n`).MatchString(out) {
+	if !regexp.MustCompile(`n1  created, for n1 at 10\.0\.0\.1\n.*n2  created, for n2 at n2\.example\.com\n`).MatchString(out) {
 		t.Errorf("printed %q", out)
 	}
 	files := map[string]os.FileMode{"ca.key": 0o600, "ca.pem": 0o644, "n1/node.key": 0o600, "n1/node.pem": 0o644, "n1/ca.pem": 0o644, "n2/node.key": 0o600}
@@ -51,7 +51,7 @@ func TestCertsCommand(t *testing.T) {
 		}
 	}
 	out, _ = clitest.MustRun(t, nil, cli.OK, "certs", dir, "--peers", "n1=10.0.0.1,n3=10.0.0.3")
-	if !strings.Contains(out, "n1  was there already") || !strings.Contains(out, "n3  made") {
+	if !strings.Contains(out, "n1  already exists") || !strings.Contains(out, "n3  created") {
 		t.Errorf("printed %q", out)
 	}
 	unchanged()
@@ -61,8 +61,8 @@ func TestCertsCommand(t *testing.T) {
 		want        string
 	}{
 		{"another address", "n1=10.0.0.9,n4=10.0.0.4", cli.Failed, `certs/n1 exists, but its certificate is not for n1 at 10\.0\.0\.9; add --renew`},
-		{"no node", "a.b=10.0.0.4", cli.Usage, `the node "a\.b"; give up to 64 letters`},
-		{"no host", "n4=:7000", cli.Usage, `":7000" for n4; give the host name`},
+		{"no node", "a.b=10.0.0.4", cli.Usage, `invalid node ID "a\.b"; use up to 64 letters`},
+		{"no host", "n4=:7000", cli.Usage, `":7000" for n4; pass the host name`},
 	} {
 		_, said := clitest.MustRun(t, nil, c.code, "certs", dir, "--peers", c.peers)
 		if strings.Count(said, "\n") != 1 || !regexp.MustCompile(c.want).MatchString(said) {
@@ -155,7 +155,7 @@ func TestRenewCommand(t *testing.T) {
 
 	empty := t.TempDir()
 	for _, args := range [][]string{{"certs", empty, "--renew"}, {"certs", empty, "--renew", "--peers", "n1=10.0.0.1"}} {
-		if _, said := clitest.MustRun(t, nil, cli.Failed, args...); strings.Count(said, "\n") != 1 || !strings.Contains(said, " has no ") {
+		if _, said := clitest.MustRun(t, nil, cli.Failed, args...); strings.Count(said, "\n") != 1 || !regexp.MustCompile(` (has|contains) no `).MatchString(said) {
 			t.Errorf("%v: said %q", args, said)
 		}
 	}
@@ -206,7 +206,7 @@ func TestCertsCluster(t *testing.T) {
 	}
 	ca := filepath.Join(ours, "ca.pem")
 	clitest.MustRun(t, env, cli.OK, "health", "--http", "https://n1.certs.test:8080", "--http-ca", ca)
-	if _, said := clitest.MustRun(t, env, cli.Failed, "status", "--http", "https://n1.certs.test:8080", "--http-ca", ca); !strings.Contains(said, "requires a valid token; give its --http-token-file, or its --certs") {
+	if _, said := clitest.MustRun(t, env, cli.Failed, "status", "--http", "https://n1.certs.test:8080", "--http-ca", ca); !strings.Contains(said, "requires a valid token; pass its --http-token-file, or its --certs") {
 		t.Errorf("without a certificate: said %q", said)
 	}
 	if code, _, said := call(t, "status", other, "--http", hosts[0]+":8080"); code != cli.Failed || !strings.Contains(said, "is not trusted") {

@@ -60,8 +60,8 @@ func TestCheck(t *testing.T) {
 			[]string{"--natz", "x", "--max-clients", "few", "--config", config, "--data", of, "--id", "n 2", "--nats", "192.0.2.7:4222", "--log-level=loud", "--http", "localhost", "--insecure"},
 			[]string{
 				`unknown flag --natz`, `--max-clients: .*few`, `--max-payload: .*many`, `--ring-events: .*many`, `--log-level must be`,
-				`has "natz", which is not a flag; do you mean "nats"`, `has "idd", which is not a flag; do you mean "id"`,
-				`no flag has the variable WATCHCAST_NODE_ID; do you mean WATCHCAST_ID`, `--id is "n 2"`, `--http is "localhost"`, `--kv-root`,
+				`contains "natz", which is not a flag; did you mean "nats"`, `contains "idd", which is not a flag; did you mean "id"`,
+				`unknown environment variable WATCHCAST_NODE_ID; did you mean WATCHCAST_ID`, `--id is "n 2"`, `--http is "localhost"`, `--kv-root`,
 				`192\.0\.2\.7:4222 for NATS: this host does not have that address`, `this directory belongs to node "n1", not "n 2"`,
 			}},
 		{"a cluster without a secret", nil, []string{"--dev", "--id", "n1", "--peers", "n1=127.0.0.1,n2=127.0.0.2"}, []string{`--cluster-secret \(or WATCHCAST_CLUSTER_SECRET\) is 0 bytes; `}},
@@ -80,7 +80,7 @@ func TestCheck(t *testing.T) {
 				code = cli.Usage
 			}
 			out, said := clitest.MustRun(t, c.env, code, append([]string{"--check"}, c.args...)...)
-			if (out == "the settings are valid\n") != (code == cli.OK) {
+			if (out == "the configuration is valid\n") != (code == cli.OK) {
 				t.Errorf("printed %q", out)
 			}
 			lines := strings.Split(strings.TrimSuffix(said, "\n"), "\n")
@@ -134,7 +134,7 @@ func TestCheckPrintsWarnings(t *testing.T) {
 	t.Parallel()
 	users := clitest.TempFile(t, "users.conf", `authorization { users = [{user: viewer, password: secret, permissions: {subscribe: "watch.app.>"}}] }`)
 	out, said := clitest.MustRun(t, nil, cli.OK, "--check", "--dev", "--nats-config", users)
-	if want := "node: warning: " + users + `: user "viewer": permissions has no publish rule`; out != "the settings are valid\n" || !strings.HasPrefix(said, want) || strings.Count(said, "\n") != 1 {
+	if want := "node: warning: " + users + `: user "viewer": permissions has no publish rule`; out != "the configuration is valid\n" || !strings.HasPrefix(said, want) || strings.Count(said, "\n") != 1 {
 		t.Errorf("stdout %q, stderr %q; want one line that starts with %q", out, said, want)
 	}
 }

@@ -35,7 +35,7 @@ func TestCommandsReadNodeSettings(t *testing.T) {
 		"a flag":     {"health", "--http", "127.0.0.1:1"},
 		"a variable": {"health"},
 	} {
-		if _, said := clitest.MustRun(t, append(beside, "WATCHCAST_HTTP=127.0.0.1:1"), cli.Failed, args...); !strings.Contains(said, "no node answers at 127.0.0.1:1") {
+		if _, said := clitest.MustRun(t, append(beside, "WATCHCAST_HTTP=127.0.0.1:1"), cli.Failed, args...); !strings.Contains(said, "cannot reach a node at 127.0.0.1:1") {
 			t.Errorf("with %s it says %q", name, said)
 		}
 	}

@@ -116,7 +116,7 @@ func TestDemoCommandWithoutNode(t *testing.T) {
 	}{
 		{"nats://user:secret@" + freeport.Address(t), `cannot connect to nats://127\.0\.0\.1:\d+: .*; is a node running there\?`, cli.Failed},
 		{"nats://user:secret@127.0.0.1:4222:bad", `cannot connect to nats://127\.0\.0\.1:4222:bad: invalid port ":bad" after host; is a node running there\?`, cli.Failed},
-		{"", `--server is empty; give the URL of a server; see node demo --help`, cli.Usage},
+		{"", `--server is empty; pass the URL of a server; see node demo --help`, cli.Usage},
 	} {
 		if _, said := clitest.MustRun(t, nil, c.code, "demo", "-s", c.server); !regexp.MustCompile(`^node demo: `+c.want+`\n$`).MatchString(said) || strings.Contains(said, "secret") {
 			t.Errorf("%q: said %q", c.server, said)
@@ -141,7 +141,7 @@ func TestDemoCommandRefused(t *testing.T) {
 		want string
 	}{
 		{nil, `tls: .*certificate.*; set SSL_CERT_FILE to the file with the server's CA`},
-		{[]string{"SSL_CERT_FILE=" + file(2)}, `Authorization Violation; give user and password in the URL of --server\n$`},
+		{[]string{"SSL_CERT_FILE=" + file(2)}, `Authorization Violation; put the user and password in the --server URL\n$`},
 	} {
 		_, said := clitest.MustRun(t, c.env, cli.Failed, "demo", "-s", url)
 		if !regexp.MustCompile(c.want).MatchString(said) || strings.Count(said, "\n") != 1 || strings.Contains(said, "wrong") {

@@ -75,16 +75,16 @@ func TestNotHealthy(t *testing.T) {
 		want string
 	}{
 		{"no leader", []string{"--http", waiting}, `the node at ` + waiting + ` is not ready: waiting to bootstrap the cluster until all --peers are running; not reached yet: gone, gone-too`},
-		{"nobody there", []string{"--http", freeport.Address(t)}, `no node answers at 127\.0\.0\.1:\d+: .*refused; is it running`},
+		{"nobody there", []string{"--http", freeport.Address(t)}, `cannot reach a node at 127\.0\.0\.1:\d+: .*refused; is it running`},
 		{"another server", []string{"--http", stranger.Listener.Addr().String()}, `responded to /readyz with 404 Not Found; is this a Watchcast node`},
-		{"no answer", []string{"--http", mute.Addr().String(), "--timeout", "50ms"}, `did not answer within 50ms; is it starting, stuck`},
+		{"no answer", []string{"--http", mute.Addr().String(), "--timeout", "50ms"}, `did not respond within 50ms; is it starting, stuck`},
 		{"off", []string{"--http", "off"}, `--http is off, so the node accepts no requests`},
 		{"any port", []string{"--http", "127.0.0.1:0"}, `--http is "127.0.0.1:0"; give the host:port`},
 		{"no port", []string{"--http", "localhost"}, `--http is "localhost"; give the host:port`},
 		{"malformed host", []string{"--http", "a b:1"}, `--http is "a b:1"; give the host:port`},
 		{"unknown flag", []string{"--htp", "x"}, `unknown flag --htp.*; see node health --help`},
 		{"malformed time", []string{"--timeout", "long"}, `--timeout`},
-		{"no time", []string{"--timeout", "0s"}, `--timeout is 0s; give a time above 0, such as 3s; see node health --help`},
+		{"no time", []string{"--timeout", "0s"}, `--timeout is 0s; pass a positive duration, such as 3s; see node health --help`},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()

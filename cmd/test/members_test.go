@@ -44,7 +44,7 @@ func TestMembersCommands(t *testing.T) {
 	third.AwaitReady()
 	awaitMembers(t, addr, `^ID +RAFT +ROLE +HEARD +LOG\nn1 +127\.0\.0\.1:\d+ +leader *\nn2 +127\.0\.0\.1:\d+ +voter +\d+(ms|s) ago +\d+\nn3 +127\.0\.0\.1:\d+ +non-voter +\S+ ago +\d+\n$`)
 	awaitMembers(t, third.HTTPAddr(), `(?m)^n1 .* leader *$\n^n2 .* voter +\S+ ago +\d+$\n^n3 .* non-voter +\S+ ago +\d+$`)
-	if _, said := clitest.MustRun(t, nil, cli.OK, "members", "--http", addr); said != "Voters: 2. Writes need 2 of them. The log has format 1.\n" {
+	if _, said := clitest.MustRun(t, nil, cli.OK, "members", "--http", addr); said != "Voters: 2. Quorum: 2. Log format: 1.\n" {
 		t.Errorf("node members said %q", said)
 	}
 
@@ -52,12 +52,12 @@ func TestMembersCommands(t *testing.T) {
 		args []string
 		want string
 	}{
-		{[]string{"promote", "n3", "--http", third.HTTPAddr()}, "n3 is a voter now\n"},
-		{[]string{"demote", "--http", addr, "n3"}, "n3 has no vote now\n"},
-		{[]string{"transfer", "--http", third.HTTPAddr()}, "n2 leads now\n"},
-		{[]string{"transfer", "--http", addr, "n1"}, "n1 leads now\n"},
-		{[]string{"transfer", "--http", third.HTTPAddr(), "n1"}, "n1 leads now\n"},
-		{[]string{"remove", "n3", "--http", second.HTTPAddr()}, "n3 is no member now\n"},
+		{[]string{"promote", "n3", "--http", third.HTTPAddr()}, "n3 is now a voter\n"},
+		{[]string{"demote", "--http", addr, "n3"}, "n3 is now a non-voter\n"},
+		{[]string{"transfer", "--http", third.HTTPAddr()}, "n2 is now the leader\n"},
+		{[]string{"transfer", "--http", addr, "n1"}, "n1 is now the leader\n"},
+		{[]string{"transfer", "--http", third.HTTPAddr(), "n1"}, "n1 is now the leader\n"},
+		{[]string{"remove", "n3", "--http", second.HTTPAddr()}, "n3 is no longer a member\n"},
 	} {
 		if out, _ := clitest.MustRun(t, nil, cli.OK, c.args...); out != c.want {
 			t.Errorf("node %v printed %q, want %q", c.args, out, c.want)
@@ -68,11 +68,11 @@ func TestMembersCommands(t *testing.T) {
 		t.Errorf("node health said %q", said)
 	}
 	raft := third.Cmd.Args[slices.Index(third.Cmd.Args, "--raft")+1]
-	if out, _ := clitest.MustRun(t, nil, cli.OK, "add", "n3", raft, "--http", addr); !strings.HasPrefix(out, "n3 is a member now") {
+	if out, _ := clitest.MustRun(t, nil, cli.OK, "add", "n3", raft, "--http", addr); !strings.HasPrefix(out, "n3 is now a member") {
 		t.Errorf("node add printed %q", out)
 	}
 	awaitMembers(t, third.HTTPAddr(), `(?m)^n3 .* non-voter`)
-	if out, _ := clitest.MustRun(t, nil, cli.OK, "remove", "n3", "--http", addr); out != "n3 is no member now\n" {
+	if out, _ := clitest.MustRun(t, nil, cli.OK, "remove", "n3", "--http", addr); out != "n3 is no longer a member\n" {
 		t.Errorf("node remove printed %q", out)
 	}
 	third.Signal(syscall.SIGTERM)
@@ -80,7 +80,7 @@ func TestMembersCommands(t *testing.T) {
 		t.Errorf("a removed node ends with exit code %d", code)
 	}
 	// The leader leaves. The environment variable has its address, as on the node's machine.
-	if out, _ := clitest.MustRun(t, []string{"WATCHCAST_HTTP=" + addr}, cli.OK, "leave"); out != "n1 is no member now\n" {
+	if out, _ := clitest.MustRun(t, []string{"WATCHCAST_HTTP=" + addr}, cli.OK, "leave"); out != "n1 is no longer a member\n" {
 		t.Errorf("node leave printed %q", out)
 	}
 	awaitMembers(t, second.HTTPAddr(), `^ID.*\nn2 .* leader *\n$`)
@@ -141,16 +141,16 @@ func TestMembersCommandsRefused(t *testing.T) {
 		{"promote unknown", cli.Failed, []string{"promote", "n9", "--http", addr}, `node promote: no such member`},
 		{"last voter", cli.Failed, []string{"leave", "--http", addr}, `node leave: the last voter: without n1 the cluster would have no voters`},
 		{"no id", cli.Usage, []string{"remove", "--http", addr}, `node remove: .*<id>.*; see node remove --help`},
-		{"an empty id", cli.Usage, []string{"promote", "", "--http", addr}, `node promote: <id>: "" is not the id of a node; members lists the ids; see node promote --help`},
-		{"a dot", cli.Usage, []string{"remove", ".", "--http", addr}, `node remove: <id>: "\." is not the id of a node`},
-		{"two dots", cli.Usage, []string{"remove", "..", "--http", addr}, `node remove: <id>: "\.\." is not the id of a node`},
-		{"an empty id of a leader", cli.Usage, []string{"transfer", "", "--http", addr}, `node transfer: .*: "" is not the id of a node`},
+		{"an empty id", cli.Usage, []string{"promote", "", "--http", addr}, `node promote: <id>: "" is not a node ID; members lists the IDs; see node promote --help`},
+		{"a dot", cli.Usage, []string{"remove", ".", "--http", addr}, `node remove: <id>: "\." is not a node ID`},
+		{"two dots", cli.Usage, []string{"remove", "..", "--http", addr}, `node remove: <id>: "\.\." is not a node ID`},
+		{"an empty id of a leader", cli.Usage, []string{"transfer", "", "--http", addr}, `node transfer: .*: "" is not a node ID`},
 		{"a dot of several", cli.Failed, []string{"remove", "n1/..", "--http", addr}, `node remove: .*no such member`},
 		{"an id too many", cli.Usage, []string{"members", "n1", "--http", addr}, `node members: unexpected argument n1`},
 		{"unknown flag", cli.Usage, []string{"demote", "--htp", addr, "n1"}, `node demote: unknown flag --htp`},
-		{"no time", cli.Usage, []string{"members", "--timeout=-5s", "--http", addr}, `node members: --timeout is -5s; give a time above 0, such as 15s`},
+		{"no time", cli.Usage, []string{"members", "--timeout=-5s", "--http", addr}, `node members: --timeout is -5s; pass a positive duration, such as 15s`},
 		{"no time for a change", cli.Usage, []string{"remove", "n1", "--timeout=0s", "--http", addr}, `node remove: .*--timeout is 0s; give a time above 0`},
-		{"nobody there", cli.Failed, []string{"members", "--http", freeport.Address(t)}, `node members: no node answers at .*refused; is it running`},
+		{"nobody there", cli.Failed, []string{"members", "--http", freeport.Address(t)}, `node members: cannot reach a node at .*refused; is it running`},
 		{"another server", cli.Failed, []string{"members", "--http", there}, `node members: .* responded with 404 Not Found; is this a Watchcast node`},
 		{"no HTTP", cli.Failed, []string{"members", "--http", "off"}, `node members: --http is off`},
 		{"join nowhere", cli.Usage, []string{"--dev", "--join", "here or there", "--raft", "127.0.0.1:1"}, `node: --join is "http://here or there"; use the address of a node`},
@@ -198,7 +198,7 @@ func TestMembersCommandsInterrupted(t *testing.T) {
 		conn.Close()
 	}
 	_, said := clitest.MustRun(t, nil, cli.Failed, "members", "--http", mute.Addr().String(), "--timeout", "50ms")
-	if want := "node members: the node at " + mute.Addr().String() + " did not answer within 50ms\n"; said != want {
+	if want := "node members: the node at " + mute.Addr().String() + " did not respond within 50ms\n"; said != want {
 		t.Errorf("said %q; want %q", said, want)
 	}
 }
@@ -218,7 +218,7 @@ func TestNodeHangsUp(t *testing.T) {
 	} {
 		words := strings.Fields(args)
 		_, said := clitest.MustRun(t, nil, cli.Failed, append(words, "--http", s.URL)...)
-		if want = "node " + words[0] + ": the node at " + s.URL + " hung up before it answered; has it ended? see its log" + want + "\n"; said != want {
+		if want = "node " + words[0] + ": the node at " + s.URL + " hung up before it responded; has it exited? see its log" + want + "\n"; said != want {
 			t.Errorf("said %q; want %q", said, want)
 		}
 	}

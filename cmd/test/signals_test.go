@@ -76,7 +76,7 @@ func TestHangup(t *testing.T) {
 	p := clitest.StartProcess(t, nil, clitest.NodeArgs(t.TempDir())...)
 	p.AwaitReady()
 	p.Signal(syscall.SIGHUP)
-	p.AwaitStderr(`nothing to reload: the node reloads certificates, keys and tokens by itself; other settings need a restart`)
+	p.AwaitStderr(`nothing to reload: the node reloads certificates, keys and tokens automatically; other options require a restart`)
 	putKey(t, clitest.Dial(t, p.NATSURL()), "k", "v")
 	p.Signal(syscall.SIGTERM)
 	if code := p.Wait(); code != cli.OK {

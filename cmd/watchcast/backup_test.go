@@ -46,7 +46,7 @@ func TestReadBackup(t *testing.T) {
 			t.Errorf("%s printed %q and said %q", args, out, said)
 		}
 	}
-	if _, said := program(t, cli.Failed, append([]string{"list", "--backup", ""}, nowhere...)...); !strings.Contains(said, "the name of the file is empty") {
+	if _, said := program(t, cli.Failed, append([]string{"list", "--backup", ""}, nowhere...)...); !strings.Contains(said, "the file name is empty") {
 		t.Errorf("without a name: %q", said)
 	}
 }
@@ -103,7 +103,7 @@ func TestRestoreOnly(t *testing.T) {
 		if _, after, ok := strings.Cut(out, ")\n"); ok {
 			shown += "\n" + after
 		}
-		if shown != want || !strings.Contains(said, "time to live is over: 1\n") {
+		if shown != want || !strings.Contains(said, "TTL has expired: 1\n") {
 			t.Errorf("%q printed %q and said %q; want %q", flags, out, said, want)
 		}
 	}
@@ -140,7 +140,7 @@ func TestRestoreOnly(t *testing.T) {
 	}
 	restore("0 keys written, 0 deleted, 5 unchanged\n")
 	restore("0 keys written, 1 deleted, 5 unchanged\n", "--delete")
-	for only, want := range map[string]string{"": "bad pattern", "app.": "for all keys below it, write 'app.>'", "none.>": "no key in"} {
+	for only, want := range map[string]string{"": "bad pattern", "app.": "for all keys under it, write 'app.>'", "none.>": "no key in"} {
 		code := cli.Usage
 		if only == "none.>" {
 			code = cli.NotFound

@@ -15,7 +15,7 @@ import (
 
 const completionText = `Usage: watchcast completion bash|zsh|fish
 
-Prints a script with which a shell completes commands and flags of watchcast.
+Prints a shell completion script for watchcast's commands and flags.
 
   source <(watchcast completion bash)       in ~/.bashrc
   source <(watchcast completion zsh)        in ~/.zshrc, after compinit
@@ -53,7 +53,7 @@ func completion(ctx context.Context, args []string, stdout, stderr io.Writer) in
 		fmt.Fprint(stdout, completionText)
 		return cli.OK
 	}
-	fmt.Fprintln(stderr, "watchcast completion: give one of bash, zsh and fish; see watchcast completion --help")
+	fmt.Fprintln(stderr, "watchcast completion: pass bash, zsh or fish; see watchcast completion --help")
 	return cli.Usage
 }
 

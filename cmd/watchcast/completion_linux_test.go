@@ -79,7 +79,7 @@ func TestCompletionBadInput(t *testing.T) {
 	for _, args := range [][]string{{"completion"}, {"completion", "tcsh"}, {"completion", "bash", "zsh"}} {
 		var stdout, stderr bytes.Buffer
 		code := dispatch(t.Context(), args, &stdout, &stderr)
-		if code != cli.Usage || stdout.Len() > 0 || !strings.Contains(stderr.String(), "give one of bash, zsh and fish") {
+		if code != cli.Usage || stdout.Len() > 0 || !strings.Contains(stderr.String(), "pass bash, zsh or fish") {
 			t.Errorf("%q: exit code %d, printed %q, said %q", args, code, &stdout, &stderr)
 		}
 	}

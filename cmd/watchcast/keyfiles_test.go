@@ -223,7 +223,7 @@ func TestImportNamesHiddenFiles(t *testing.T) {
 	dir := filepath.Dir(clitest.TempFile(t, ".htaccess", "Deny from all"))
 	program(t, cli.OK, "sync", "app.>", dir, "--once")
 	out, said := program(t, cli.OK, "import", dir, "--prefix", "copy")
-	if want := "watchcast import: left out what is hidden in " + dir + ": .htaccess; "; out != "1 key written, 0 deleted, 0 unchanged\n" || !strings.HasPrefix(said, want) || strings.Count(said, "\n") != 1 {
+	if want := "watchcast import: skipped hidden files in " + dir + ": .htaccess; "; out != "1 key written, 0 deleted, 0 unchanged\n" || !strings.HasPrefix(said, want) || strings.Count(said, "\n") != 1 {
 		t.Errorf("printed %q, said %q", out, said)
 	}
 }
@@ -281,27 +281,27 @@ func TestWrongFiles(t *testing.T) {
 		said string
 	}{
 		{"import " + clitest.TempFile(t, "a.json", "{\n,}") + " --prefix app", cli.Usage, "a.json: line 2: "},
-		{"import " + clitest.TempFile(t, "a.txt", "a=1") + " --prefix app", cli.Usage, "or give --format"},
+		{"import " + clitest.TempFile(t, "a.txt", "a=1") + " --prefix app", cli.Usage, "or pass --format"},
 		{"import none.json", cli.Usage, "no such file"},
 		{"import " + good + " --delete", cli.Usage, "--delete needs --prefix"},
 		{"import " + empty + " --delete --prefix app", cli.Usage, "all keys below app would be deleted"},
-		{"import " + good + " --prefix a.*", cli.Usage, "is not one key"},
+		{"import " + good + " --prefix a.*", cli.Usage, "is not a single key"},
 		{"import " + good + " --prefix " + strings.Repeat("x", 1023), cli.Usage, "the limit is 1024"},
 		{"import " + good + " --server nats://127.0.0.1:1", cli.Failed, "is a node running there"},
-		{"export app.> " + good, cli.Usage, "good.yaml exists; give another name, or --force"},
-		{"export app.> " + dir, cli.Usage, "is not empty; give another directory, or --force"},
-		{"export --force app.> " + dir, cli.Usage, "good.yaml would stay beside the keys"},
+		{"export app.> " + good, cli.Usage, "good.yaml exists; pass another name, or --force"},
+		{"export app.> " + dir, cli.Usage, "is not empty; pass another directory, or --force"},
+		{"export --force app.> " + dir, cli.Usage, "good.yaml would remain among the exported keys"},
 		{"export app.> " + dir + "/new", cli.Usage, "or a slash for a directory"},
 		{"export app.db.> " + dir + "/new.env", cli.Usage, "the value of host is not text"},
-		{"export app.db-* " + dir + "/new.env", cli.Usage, "only dots divide keys"},
+		{"export app.db-* " + dir + "/new.env", cli.Usage, "only dots separate tokens"},
 		{"export ap.> " + dir + "/new.env", cli.NotFound, "no key matches ap.>"},
 		{"export app.> --format ini", cli.Usage, "use json, yaml, toml, env or properties"},
 		{"import " + clitest.TempFile(t, "a.ini", "[db]\n"), cli.Usage, "INI files are not supported; use json, yaml, toml, env or properties"},
 		{"import " + dir + " --typed", cli.Usage, "--typed needs a single file"},
-		{"delete app.>", cli.Usage, "for all keys that match, use: watchcast delete --all 'app.>'"},
-		{"delete --all app", cli.NotFound, "there is no key \"app\", but there are app.db-host, app.db.host; write 'app.>' for all below it"},
+		{"delete app.>", cli.Usage, "for all matching keys, use: watchcast delete --all 'app.>'"},
+		{"delete --all app", cli.NotFound, "there is no key \"app\", but there are app.db-host, app.db.host; write 'app.>' for all keys under it"},
 		{"delete --all ap.>", cli.NotFound, "no key matches \"ap.>\""},
-		{"delete --all app.> --if-rev 1", cli.Usage, "--if-rev is for one key"},
+		{"delete --all app.> --if-rev 1", cli.Usage, "--if-rev applies to a single key"},
 	} {
 		if _, said := program(t, c.code, strings.Fields(c.args)...); !strings.Contains(said, c.said) {
 			t.Errorf("%s: said %q, want %q", c.args, said, c.said)

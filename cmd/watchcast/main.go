@@ -18,38 +18,38 @@ import (
 
 const help = `Usage: watchcast COMMAND
 
-A replicated key-value store whose every change reaches all watchers at once.
+A replicated key-value store that fans out every change to its watchers.
 
-  watchcast node                  run a node: data in ./watchcast-data
-  watchcast watch mykey           print the value, and each change of it
+  watchcast node                  run a node, with data in ./watchcast-data
+  watchcast watch mykey           print the value, and each change to it
   watchcast put mykey hello       change it
   watchcast get mykey             read it
 
 Keys
   put, get, delete, list, watch
   history, revert                 list past versions of a key, and undo changes
-  sync                            keep files equal to keys, and run a command when they change
+  sync                            keep files in sync with keys, and run a command when they change
   run                             run a program with keys in its environment
   hold                            keep a key for as long as a program runs
-  lock                            run a program on one machine at a time
-  import, export                  files with many keys
+  lock                            run a program on one host at a time
+  import, export                  load keys from a file, or write them to one
 
-Certificates for the nodes of a cluster
-  certs
+Setup
+  certs                           generate certificates for a cluster
 
-A running node or cluster
-  status, health                  the state of the node on this machine
-  members                         the nodes of its cluster
+Administration
+  status, health                  show the state of the local node
+  members                         list the cluster's members
   add, promote, demote, remove, leave
-                                  change the members of the cluster
-  transfer                        hand leadership over to another node
-  restart                         restart this node when the others can do without it
-  backup, restore                 save all keys to a file, and put all or some of them back
+                                  change cluster membership
+  transfer                        transfer leadership to another node
+  restart                         restart this node once the cluster can spare it
+  backup, restore                 save all keys to a file, and restore all or some of them
   retention                       show or change how much history the cluster keeps
   demo                            change a few keys every second
 
 Shell
-  completion                      completion of commands and flags
+  completion                      print a shell completion script
 
 See watchcast COMMAND --help for the flags, and watchcast --version for the version.
 `
@@ -87,9 +87,9 @@ func dispatch(ctx context.Context, args []string, stdout, stderr io.Writer) int 
 		meant = cli.Closest(name, commands)
 	}
 	if meant != "" {
-		advice = "do you mean " + meant + "?"
+		advice = "did you mean " + meant + "?"
 	}
-	fmt.Fprintf(stderr, "watchcast: there is no command %q; %s\n", name, advice)
+	fmt.Fprintf(stderr, "watchcast: unknown command %q; %s\n", name, advice)
 	return cli.Usage
 }
 

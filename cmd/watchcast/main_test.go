@@ -41,7 +41,7 @@ func TestSession(t *testing.T) {
 		{"put file --file " + value, cli.OK, `^\d+\n$`, ``},
 		{"get file", cli.OK, "^a\x00b\n$", ``},
 		{"list", cli.OK, `^file  "a\\x00b\\n"\nmykey  hello\nnew  value\n$`, ``},
-		{"list --keys n*", cli.Usage, ``, `only dots divide keys, and \* and > match whole tokens`},
+		{"list --keys n*", cli.Usage, ``, `only dots separate tokens, and \* and > match whole tokens`},
 		{"list --keys new", cli.OK, `^new\n$`, ``},
 		{"watch mykey new --count 2", cli.OK, `(?s)^(.*put +(mykey  rev \d+  hello|new  rev \d+  value)\n){2}$`, ``},
 		{"watch > --from 1 --count 3 --json", cli.OK, `^({"key".*}\n){3}$`, ``},
@@ -51,11 +51,11 @@ func TestSession(t *testing.T) {
 		{"delete new", cli.NotFound, ``, `no key "new"`},
 		{"get new", cli.NotFound, ``, `no key "new"`},
 		{"get a..b", cli.Usage, ``, `is not the subject .*; see watchcast get --help`},
-		{"put mykey", cli.Usage, ``, `give a value, or - for standard input, or --file`},
+		{"put mykey", cli.Usage, ``, `pass a value, - for standard input, or --file`},
 		{"put mykey x --ttl=-1s", cli.Usage, ``, `--ttl is -1s`},
 		{"get mykey --context none", cli.Usage, ``, `has no context "none"`},
 		{"get mykey --server nats://127.0.0.1:1", cli.Failed, ``, `cannot connect to nats://127.0.0.1:1: .*is a node running there`},
-		{"gett mykey", cli.Usage, ``, `there is no command "gett"; do you mean get\?`},
+		{"gett mykey", cli.Usage, ``, `there is no command "gett"; did you mean get\?`},
 		{"--version", cli.OK, `^watchcast \d+\.`, ``},
 		{"help put", cli.OK, `^Usage: watchcast put`, ``},
 	} {
@@ -117,11 +117,11 @@ func TestContext(t *testing.T) {
 	}{
 		{"put k v -v", cli.OK, "connected to " + regexp.QuoteMeta(url)},
 		{"get k -v --context wide", cli.OK, "connected to " + regexp.QuoteMeta(url)},
-		{"get k --context op", cli.Usage, `takes a secret from op`},
+		{"get k --context op", cli.Usage, `reads a secret from op`},
 		{"get k --context broken", cli.Usage, `broken.json, is not valid JSON`},
 		{"get k --context ../here", cli.Usage, `is not a name`},
 		{"get k --context nowhere", cli.Failed, `cannot connect to nats://127.0.0.1:1`},
-		{"get k --context nowhere --server " + url, cli.Usage, `exclude each other`},
+		{"get k --context nowhere --server " + url, cli.Usage, `are mutually exclusive`},
 	} {
 		var stdout, stderr bytes.Buffer
 		if code := dispatch(t.Context(), strings.Fields(c.args), &stdout, &stderr); code != c.code || !regexp.MustCompile(c.said).MatchString(stderr.String()) {

@@ -99,12 +99,12 @@ func TestHoldGoesOn(t *testing.T) {
 		return err == nil && string(e.Value) == "10.0.0.5:80"
 	}
 	wait.Eventually(t, "the key exists", held)
-	if _, err := c.Put(ctx, "svc.web", []byte("somebody else")); err != nil {
+	if _, err := c.Put(ctx, "svc.web", []byte("another client")); err != nil {
 		t.Fatal(err)
 	}
 	wait.Eventually(t, "the program notices", func() bool {
 		text, err := os.ReadFile(said.Name())
-		return err == nil && strings.Contains(string(text), "somebody else has changed svc.web")
+		return err == nil && strings.Contains(string(text), "another client changed svc.web")
 	})
 	if _, err := c.Delete(ctx, "svc.web"); err != nil {
 		t.Fatal(err)

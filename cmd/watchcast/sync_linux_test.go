@@ -61,7 +61,7 @@ func TestSyncThroughFaults(t *testing.T) {
 	}
 	for round := range 8 {
 		cmd := begin()
-		wait.Eventually(t, "the files are equal to the keys", func() bool { return maps.Equal(files(), keys) })
+		wait.Eventually(t, "the files match the keys", func() bool { return maps.Equal(files(), keys) })
 		for i := range 60 {
 			change(100*round + i)
 			if i == 20 && round%2 == 1 {
@@ -82,7 +82,7 @@ func TestSyncThroughFaults(t *testing.T) {
 		change(100*round + 99)
 	}
 	begin()
-	wait.Eventually(t, "the files are equal to the keys", func() bool { return maps.Equal(files(), keys) })
+	wait.Eventually(t, "the files match the keys", func() bool { return maps.Equal(files(), keys) })
 	wait.Eventually(t, "the command has seen them", func() bool {
 		data, err := os.ReadFile(seen)
 		for _, value := range keys {

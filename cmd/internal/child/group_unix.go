@@ -23,7 +23,7 @@ func ParseSignal(name string) (syscall.Signal, error) {
 	if s := unix.SignalNum("SIG" + strings.TrimPrefix(strings.ToUpper(name), "SIG")); s != 0 {
 		return s, nil
 	}
-	return 0, errors.New("give a name such as HUP or USR1")
+	return 0, errors.New("pass a name such as HUP or USR1")
 }
 
 type platform struct {

@@ -13,7 +13,7 @@ var Forwarded = []os.Signal{os.Interrupt}
 
 // ParseSignal always fails on this system.
 func ParseSignal(string) (syscall.Signal, error) {
-	return 0, errors.New("this system has no signals; leave it out for a restart")
+	return 0, errors.New("this system does not support signals; omit it to restart instead")
 }
 
 type platform struct{}

@@ -42,9 +42,9 @@ func CheckFlags(ctx *kong.Context) error {
 		f := p.Flag
 		switch {
 		case empty(f.Target):
-			return fmt.Errorf("--%s is empty; give a value, or leave it out", f.Name)
+			return fmt.Errorf("--%s is empty; pass a value, or omit the flag", f.Name)
 		case seen[f.Name] && !f.IsCumulative() && !f.IsBool():
-			return fmt.Errorf("--%s is given twice; give it once", f.Name)
+			return fmt.Errorf("--%s is repeated; pass it once", f.Name)
 		}
 		seen[f.Name] = true
 	}

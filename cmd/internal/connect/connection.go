@@ -27,16 +27,16 @@ const defaultInbox = "_INBOX"
 // ServerFlags has the flags for the connection to the servers. They have the same names as in the nats
 // command.
 type ServerFlags struct {
-	Server      string `short:"s" placeholder:"URL,..." default:"${server}" help:"NATS servers (${servers})."`
+	Server      string `short:"s" placeholder:"URL,..." default:"${server}" help:"NATS server URLs (default: ${servers})."`
 	User        string `placeholder:"NAME" help:"User name, or a token if there is no password."`
-	Password    string `placeholder:"TEXT" help:"Password; better in WATCHCAST_PASSWORD, where other users do not see it."`
-	Creds       string `placeholder:"FILE" help:"User credentials."`
-	Nkey        string `placeholder:"FILE" help:"Seed of a user NKey."`
-	TLSCert     string `name:"tlscert" placeholder:"FILE" help:"TLS certificate, with --tlskey."`
-	TLSKey      string `name:"tlskey" placeholder:"FILE" help:"TLS private key."`
-	TLSCA       string `name:"tlsca" placeholder:"FILE" help:"TLS certificate authorities, instead of the system's."`
-	Certs       string `name:"certs" env:"-" placeholder:"DIR" help:"Directory made by watchcast certs, instead of these three files."`
-	InboxPrefix string `name:"inbox-prefix" placeholder:"SUBJECT" default:"_INBOX" help:"Prefix of the subjects for replies, if the user may only use its own (${default})."`
+	Password    string `placeholder:"TEXT" help:"Password. Prefer WATCHCAST_PASSWORD, which other users cannot see."`
+	Creds       string `placeholder:"FILE" help:"NATS credentials file."`
+	Nkey        string `placeholder:"FILE" help:"NKey seed file."`
+	TLSCert     string `name:"tlscert" placeholder:"FILE" help:"Client certificate. Requires --tlskey."`
+	TLSKey      string `name:"tlskey" placeholder:"FILE" help:"Private key for --tlscert."`
+	TLSCA       string `name:"tlsca" placeholder:"FILE" help:"CA certificates to trust instead of the system's."`
+	Certs       string `name:"certs" env:"-" placeholder:"DIR" help:"Directory from watchcast certs, instead of --tlscert, --tlskey and --tlsca."`
+	InboxPrefix string `name:"inbox-prefix" placeholder:"SUBJECT" default:"_INBOX" help:"Prefix of reply subjects, for users restricted to their own inbox (default: ${default})."`
 
 	RetryConnect   bool          `kong:"-"` // wait for a server that is not running yet
 	ConnectTimeout time.Duration `kong:"-"` // for one connection attempt; 0 selects the default
@@ -50,13 +50,13 @@ func (c *ServerFlags) check(subjects nats.Subjects) error {
 	}
 	switch {
 	case strings.Trim(c.Server, ", ") == "":
-		return errors.New("--server is empty; give the URL of a server")
+		return errors.New("--server is empty; pass the URL of a server")
 	case c.Password != "" && c.User == "":
 		return errors.New("--password needs --user")
 	case (c.TLSCert == "") != (c.TLSKey == ""):
-		return errors.New("--tlscert and --tlskey need each other")
+		return errors.New("--tlscert and --tlskey must be used together")
 	case c.Creds != "" && c.Nkey != "":
-		return errors.New("--creds and --nkey exclude each other; give one")
+		return errors.New("--creds and --nkey are mutually exclusive; pass only one")
 	}
 	for _, f := range []struct{ flag, path string }{
 		{"--creds", c.Creds}, {"--nkey", c.Nkey}, {"--tlscert", c.TLSCert}, {"--tlskey", c.TLSKey}, {"--tlsca", c.TLSCA},
@@ -80,11 +80,11 @@ func (c *ServerFlags) check(subjects nats.Subjects) error {
 // would close the connection. It also refuses the subjects that belong to the nodes.
 func (c *ServerFlags) checkInbox(subjects nats.Subjects) error {
 	if _, err := fanout.ParseSubjectForm(c.InboxPrefix); err != nil {
-		return fmt.Errorf("--inbox-prefix is %q; give tokens of letters and digits separated by dots, such as _INBOX", c.InboxPrefix)
+		return fmt.Errorf("--inbox-prefix is %q; use tokens of letters and digits separated by dots, such as _INBOX", c.InboxPrefix)
 	}
 	for _, theirs := range slices.Concat(subjects.PublishedByNodes(), subjects.AnsweredByNodes()) {
 		if strings.HasPrefix(c.InboxPrefix+".", strings.TrimSuffix(theirs, ">")) {
-			return fmt.Errorf("--inbox-prefix is %q, but only nodes may use %s; give another, such as _INBOX", c.InboxPrefix, theirs)
+			return fmt.Errorf("--inbox-prefix is %q, but only nodes may use %s; pass another, such as _INBOX", c.InboxPrefix, theirs)
 		}
 	}
 	return nil
@@ -104,7 +104,7 @@ func (c *ServerFlags) options(reporter *Reporter) ([]natsgo.Option, error) {
 	if c.Nkey != "" {
 		nkey, err := reload.NKey(c.Nkey)
 		if err != nil {
-			return nil, fmt.Errorf("--nkey: %s holds no seed of a user: %w", c.Nkey, err)
+			return nil, fmt.Errorf("--nkey: %s does not contain a user seed: %w", c.Nkey, err)
 		}
 		options = append(options, nkey)
 	}
@@ -165,14 +165,14 @@ func (c *ServerFlags) connect(reporter *Reporter) (*natsgo.Conn, error) {
 // hint returns advice about an error of connecting.
 func (c *ServerFlags) hint(err error) string {
 	if errors.Is(err, natsgo.ErrAuthorization) && (c.User+c.Creds+c.Nkey != "" || strings.Contains(c.Server, "@")) {
-		return "; it has no such user, or another password or key; a node without --nats-config has no users, so give none there"
+		return "; the user is unknown, or the password or key is wrong; a node without --nats-config has no users, so omit the credentials there"
 	}
 	if advice := rejectionAdvice(err); advice != "" {
 		return advice
 	}
 	silent, ok := errors.AsType[*net.OpError](err)
 	if ok && silent.Op == "read" && silent.Timeout() || errors.Is(err, io.EOF) { // a server of HTTP waits for a request, then hangs up
-		return "; something listens there, but it is no NATS server, or it is stuck; is that the port of the node's --nats, by default 4222?"
+		return "; something is listening there, but it is not a NATS server, or it is stuck; is that the node's --nats port (4222 by default)?"
 	}
 	return "; is a node running there?"
 }
@@ -181,9 +181,9 @@ func (c *ServerFlags) hint(err error) string {
 func rejectionAdvice(err error) string {
 	switch {
 	case errors.Is(err, natsgo.ErrSecureConnWanted):
-		return "; there is no TLS there: leave out --certs, --tlsca and --tlscert"
+		return "; the server does not use TLS: omit --certs, --tlsca and --tlscert"
 	case errors.Is(err, natsgo.ErrAuthorization), errors.Is(err, natsgo.ErrAuthExpired):
-		return "; give --user and --password, --creds or --nkey"
+		return "; pass --user and --password, --creds or --nkey"
 	case strings.Contains(err.Error(), "certificate"), strings.Contains(err.Error(), "tls:"):
 		return "; see --certs, or --tlsca, --tlscert and --tlskey"
 	}

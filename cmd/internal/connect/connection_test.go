@@ -44,7 +44,7 @@ func TestAnotherServersPort(t *testing.T) {
 		t.Fatal("connected to an HTTP server")
 	}
 	for _, err := range []error{err, io.EOF} { // some servers hang up first
-		if got := new(ServerFlags).hint(nats.RedactError(at, err)); !strings.Contains(got, "it is no NATS server") {
+		if got := new(ServerFlags).hint(nats.RedactError(at, err)); !strings.Contains(got, "it is not a NATS server") {
 			t.Errorf("the advice for %v is %q", err, got)
 		}
 	}

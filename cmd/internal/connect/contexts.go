@@ -17,7 +17,7 @@ import (
 // ContextFlags has the flags for the connection, and for the context of the nats command that may replace
 // them.
 type ContextFlags struct {
-	Context string `placeholder:"NAME" help:"Context of the nats command to take the servers and credentials from (the selected one)."`
+	Context string `placeholder:"NAME" help:"Read the servers and credentials from this nats CLI context (default: the selected context)."`
 	Verbose bool   `short:"v" help:"Print the server's URL on standard error."`
 	ServerFlags
 }
@@ -50,7 +50,7 @@ func (c *ContextFlags) Locate() error {
 	if c.Server != "" && name != "" { // a flag counts more than a variable
 		switch server, context := isVariable("SERVER", c.Server), isVariable("CONTEXT", name); {
 		case server == context:
-			return errors.New("--server and --context exclude each other; give one")
+			return errors.New("--server and --context are mutually exclusive; pass only one")
 		case server:
 			c.Server = ""
 		case context:
@@ -108,17 +108,17 @@ func selectedContext(home string) string {
 func (c *ContextFlags) read(path, name string) error {
 	data, err := textfile.Read(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("the nats command has no context %q; nats context ls lists the contexts", name)
+		return fmt.Errorf("the nats CLI has no context %q; nats context ls lists the contexts", name)
 	}
 	if err != nil {
-		return fmt.Errorf("the context %q of the nats command: %w", name, err)
+		return fmt.Errorf("the nats CLI context %q: %w", name, err)
 	}
 	var f contextFile
 	if err := json.Unmarshal(data, &f); err != nil {
-		return fmt.Errorf("the context %q of the nats command, %s, is not valid JSON: %w", name, path, jsonerr.Plain(err))
+		return fmt.Errorf("the nats CLI context %q, %s, is not valid JSON: %w", name, path, jsonerr.Plain(err))
 	}
 	if f.NSC != "" || f.UserJWT != "" || f.UserSeed != "" || f.SOCKS != "" || f.TLSFirst || f.WindowsCert != "" {
-		return fmt.Errorf("the context %q of the nats command has nsc, a JWT, a SOCKS proxy, TLS first or a certificate store, which this command cannot use; give --server, and --creds or --nkey", name)
+		return fmt.Errorf("the nats CLI context %q uses nsc, a JWT, a SOCKS proxy, TLS first or a certificate store, which this command does not support; pass --server, and --creds or --nkey", name)
 	}
 	if f.User == "" && f.Token != "" {
 		f.User = f.Token
@@ -138,7 +138,7 @@ func (c *ContextFlags) read(path, name string) error {
 		{&c.TLSCert, f.Cert, true}, {&c.TLSKey, f.Key, true}, {&c.TLSCA, f.CA, true},
 	} {
 		if scheme, _, found := strings.Cut(s.text, "://"); found && scheme != "file" || strings.HasPrefix(s.text, "data:") {
-			return fmt.Errorf("the context %q of the nats command takes a secret from %s, which this command does not support; give --server, and --creds or --nkey", name, scheme)
+			return fmt.Errorf("the nats CLI context %q reads a secret from %s, which this command does not support; pass --server, and --creds or --nkey", name, scheme)
 		}
 		if *s.flag != "" {
 			continue

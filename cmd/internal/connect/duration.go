@@ -22,7 +22,7 @@ func durationMapper() kong.Option {
 		}
 		d, err := time.ParseDuration(text + unit)
 		if err != nil {
-			return fmt.Errorf("%q is not a time; give one such as 250ms, or a number of seconds", text)
+			return fmt.Errorf("%q is not a duration; pass one such as 250ms, or a number of seconds", text)
 		}
 		target.SetInt(int64(d))
 		return nil

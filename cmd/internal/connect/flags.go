@@ -36,7 +36,7 @@ func CutCommand(args []string) (flags, command []string, err error) {
 // with a dash, and are no flag of the command.
 func ParseFlags(f any, name, text, dashes string, args []string, stdout, stderr io.Writer) (code int, done bool) {
 	parser, code, done, err := cli.Read(f, name, text, args, stdout, stderr, kong.Vars{
-		"server": "", "servers": "$NATS_URL, the context of the nats command, or the node on this machine",
+		"server": "", "servers": "$NATS_URL, the nats CLI context, or the local node",
 		"keys": fmt.Sprint(nats.DefaultMaxKeys),
 	}, durationMapper())
 	switch {
@@ -48,9 +48,9 @@ func ParseFlags(f any, name, text, dashes string, args []string, stdout, stderr 
 			}
 			err = fmt.Errorf("%s; %s", text, dashes)
 		case strings.HasPrefix(text, "unexpected argument"):
-			advice := "put quotes around text that has blanks or wildcards"
+			advice := "quote arguments that contain spaces or wildcards"
 			if dashes == CommandAdvice {
-				advice = dashes + ", and quotes around text that has blanks or wildcards"
+				advice = dashes + ", and quote arguments that contain spaces or wildcards"
 			}
 			err = fmt.Errorf("%w; %s", err, advice)
 		}
@@ -69,6 +69,6 @@ const KeyAdvice = "if it is a key or a value, put -- before it, after all flags"
 func WarnMisspelled(name string, parser *kong.Kong, stderr io.Writer) {
 	// Only typos: the variables of a node may be set, too.
 	for _, m := range cli.MisspeltIn(cli.Environment, parser.Model, cli.Typo) {
-		fmt.Fprintf(stderr, "%s: no flag has the variable %s; do you mean %s?\n", name, m.Variable, m.Meant)
+		fmt.Fprintf(stderr, "%s: unknown environment variable %s; did you mean %s?\n", name, m.Variable, m.Meant)
 	}
 }

@@ -25,7 +25,7 @@ func ParseKeyOrSuggest(form, command string) (string, error) {
 	}
 	if strings.ContainsAny(pattern, "*>") {
 		if err = CheckPattern(pattern); err == nil {
-			err = fmt.Errorf("%q is not one key; for all keys that match, use: %s '%s'", form, command, pattern)
+			err = fmt.Errorf("%q is not a single key; for all matching keys, use: %s '%s'", form, command, pattern)
 		}
 	}
 	return "", UsageErrorf("%s", ErrorText(err))
@@ -38,9 +38,9 @@ func CheckPattern(pattern string) error {
 	case err == nil:
 		return nil
 	case strings.HasSuffix(pattern, ".") && fanout.CheckPattern(pattern+">") == nil:
-		return fmt.Errorf("%q ends with a dot; for all keys below it, write '%s>'", pattern, pattern)
+		return fmt.Errorf("%q ends with a dot; for all keys under it, write '%s>'", pattern, pattern)
 	case slices.ContainsFunc(strings.Split(pattern, "."), func(token string) bool { return len(token) > 1 && strings.ContainsAny(token, "*>") }):
-		return fmt.Errorf("%q: only dots divide keys, and * and > match whole tokens between them, as in 'app.*' and 'app.>'", pattern)
+		return fmt.Errorf("%q: only dots separate tokens, and * and > match whole tokens, as in 'app.*' and 'app.>'", pattern)
 	}
 	return err
 }
@@ -76,5 +76,5 @@ func DescribeChildren(ctx context.Context, c *nats.Client, key string, o []nats.
 	if len(keys) == 1 {
 		are = "is"
 	}
-	return fmt.Sprintf(", but there %s %s%s; write '%s' for all below it", are, strings.Join(keys, ", "), others, pattern)
+	return fmt.Sprintf(", but there %s %s%s; write '%s' for all keys under it", are, strings.Join(keys, ", "), others, pattern)
 }

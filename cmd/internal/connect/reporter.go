@@ -100,7 +100,7 @@ func (s *Reporter) PrintUpdate(u nats.Update) {
 func describeLoss(u nats.Update) string {
 	text := "changes may have been missed"
 	if u.Key != "" {
-		text = "changes of " + fanout.SubjectForm(u.Key) + " were missed"
+		text = "changes to " + fanout.SubjectForm(u.Key) + " were missed"
 	}
 	if u.Range == (nats.Range{}) {
 		return text

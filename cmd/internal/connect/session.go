@@ -10,8 +10,8 @@ import (
 
 // SubjectFlags are the flags for the roots of the nodes' subjects.
 type SubjectFlags struct {
-	WatchRoot string `placeholder:"SUBJECT" default:"watch" help:"Root of the event subjects (${default})."`
-	KVRoot    string `name:"kv-root" placeholder:"SUBJECT" default:"kv" help:"Root of the request subjects (${default})."`
+	WatchRoot string `placeholder:"SUBJECT" default:"watch" help:"Root of the event subjects (default: ${default})."`
+	KVRoot    string `name:"kv-root" placeholder:"SUBJECT" default:"kv" help:"Root of the request subjects (default: ${default})."`
 }
 
 func (s SubjectFlags) roots() nats.Subjects { return nats.Subjects{Watch: s.WatchRoot, KV: s.KVRoot} }

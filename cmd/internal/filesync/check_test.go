@@ -56,7 +56,7 @@ func TestCheckKeepsTheLastGoodFiles(t *testing.T) {
 		}
 
 		clitest.Put(t, n, "app.a", "fixed")
-		s.AwaitStderr("equal to the keys again")
+		s.AwaitStderr("match the keys again")
 		if got := files(t, dir); got != "a=fixed new=5 same=4 " || !strings.HasSuffix(clitest.ReadFile(log), "check\nreload\n") {
 			t.Errorf("%s: after the fix the files are %s, and the log is %q", checked, got, clitest.ReadFile(log))
 		}

@@ -45,7 +45,5 @@ func (d *syncedDir) accepts(s *fanout.State, cluster string) error {
 	if lacks <= len(own)-lacks {
 		return nil
 	}
-	return follow.KeptErrorf("the files in %s are from another cluster, and this one lacks %d of their %d keys, "+
-		"so all stay as they are; look whether a node was started with the wrong data directory, "+
-		"or delete %s to take the keys of this cluster", d.path, lacks, len(own), f.Path(ownCluster))
+	return follow.KeptErrorf("the files in %s are from another cluster, and this one lacks %d of their %d keys, so they were left unchanged; check whether a node was started with the wrong data directory, or delete %s to adopt this cluster's keys", d.path, lacks, len(own), f.Path(ownCluster))
 }

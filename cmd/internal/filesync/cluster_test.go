@@ -121,7 +121,7 @@ func TestSyncStartsAtAnotherCluster(t *testing.T) {
 	clitest.Put(t, n, "app.c", "2")
 	clitest.Put(t, n, "app.d", "2")
 	s := startSync(t, n.NATSURL(), "app.>", dir, "--settle", "10ms")
-	s.AwaitStderr("are from another cluster, and this one lacks 2 of their 3 keys, so all stay as they are")
+	s.AwaitStderr("are from another cluster, and this one lacks 2 of their 3 keys, so they were left unchanged")
 	limit := 250 * time.Millisecond
 	wait.Eventually(t, "--once gives up because of the cluster", func() bool {
 		limit *= 2 // until it is long enough for this machine to get a reply
@@ -183,7 +183,7 @@ func TestSyncKeepsFilesOfItsCluster(t *testing.T) {
 	for _, key := range []string{"app.f1", "app.f2", "app.f3"} {
 		clitest.Put(t, n, key, "2")
 	}
-	s.AwaitStderr("are from another cluster, and this one lacks 2 of their 2 keys, so all stay as they are")
+	s.AwaitStderr("are from another cluster, and this one lacks 2 of their 2 keys, so they were left unchanged")
 	if got := files(t, dir); got != "a=1 b=1 " {
 		t.Errorf("the directory has %s", got)
 	}

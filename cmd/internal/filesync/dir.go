@@ -45,7 +45,7 @@ func (d *syncedDir) check() error {
 		return parentExists(d.path)
 	}
 	if err != nil {
-		return connect.UsageErrorf("%s is not a directory that can be used: %w", d.path, cause(err))
+		return connect.UsageErrorf("%s is not a usable directory: %w", d.path, cause(err))
 	}
 	defer f.Close()
 	if _, err = d.list(f); err == nil {
@@ -76,7 +76,7 @@ func readList(f *atomicfile.Dir) (l fileList, err error) {
 	}
 	for _, name := range l.Files {
 		if name != filepath.Base(name) || strings.HasPrefix(name, ".") {
-			return l, connect.UsageErrorf("%s names %q, which is no file of a key; delete the directory, or use another one", f.Path(ownFiles), name)
+			return l, connect.UsageErrorf("%s lists %q, which is not a key's file; delete the directory, or use another one", f.Path(ownFiles), name)
 		}
 	}
 	return l, nil
@@ -86,7 +86,7 @@ func readList(f *atomicfile.Dir) (l fileList, err error) {
 func (d *syncedDir) list(f *atomicfile.Dir) (map[string]bool, error) {
 	l, err := readList(f)
 	if err == nil && l.Pattern != "" && l.Pattern != d.pattern {
-		err = connect.UsageErrorf("%s has the keys of %q; use another directory, or delete this one first", d.path, l.Pattern)
+		err = connect.UsageErrorf("%s holds the keys of %q; use another directory, or delete this one first", d.path, l.Pattern)
 	}
 	own := make(map[string]bool, len(l.Files))
 	for _, name := range l.Files {
@@ -220,7 +220,7 @@ func (d *syncedDir) changed(f *atomicfile.Dir, delta delta, listed map[string]bo
 		case f.Contains(file):
 			continue
 		case i < len(delta.added) && !listed[k.name] && f.Exists(k.name):
-			return nil, connect.UsageErrorf("%s is there already and differs from the key %s; move the file away, or put its text into the key", f.Path(k.name), fanout.SubjectForm(k.event.Key))
+			return nil, connect.UsageErrorf("%s already exists and differs from the key %s; move the file away, or store its content in the key", f.Path(k.name), fanout.SubjectForm(k.event.Key))
 		}
 		all = append(all, file)
 	}

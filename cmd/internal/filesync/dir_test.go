@@ -84,7 +84,7 @@ func TestSyncKeepsForeignFiles(t *testing.T) {
 	clitest.Put(t, n, "app.a", "1")
 	clitest.Put(t, n, "app.b", "2")
 	code, said := syncOnce(t, n, "app.>", dir)
-	if code != cli.Usage || !strings.Contains(said, filepath.Join(dir, "b")+" is there already and differs from the key app.b") {
+	if code != cli.Usage || !strings.Contains(said, filepath.Join(dir, "b")+" already exists and differs from the key app.b") {
 		t.Errorf("exit code %d, said %q", code, said)
 	}
 	if got := files(t, dir); got != "b=mine " {
@@ -97,12 +97,12 @@ func TestSyncKeepsForeignFiles(t *testing.T) {
 	if got := files(t, dir); got != "a=1 b=3 " {
 		t.Errorf("the directory has %s", got)
 	}
-	if code, said := syncOnce(t, n, ">", dir); code != cli.Usage || !strings.Contains(said, `has the keys of "app.>"`) {
+	if code, said := syncOnce(t, n, ">", dir); code != cli.Usage || !strings.Contains(said, `holds the keys of "app.>"`) {
 		t.Errorf("with another pattern: exit code %d, said %q", code, said)
 	}
 	clitest.Put(t, n, "app.c.json", "4")
 	mustSync(t, n, "app.>", dir)
-	if code, said := syncOnce(t, n, ">", filepath.Join(dir, "c.json")); code != cli.Usage || !strings.Contains(said, "c.json is the file of a key") {
+	if code, said := syncOnce(t, n, ">", filepath.Join(dir, "c.json")); code != cli.Usage || !strings.Contains(said, "c.json is a key's file") {
 		t.Errorf("for the file of a key: exit code %d, said %q", code, said)
 	}
 }

@@ -33,13 +33,13 @@ type syncedFile struct {
 }
 
 func noKeys(pattern, path string) error {
-	return follow.KeptErrorf("no key matches %q, so %s stays as it is; correct the pattern, look whether this cluster has its keys, or give --allow-empty", pattern, path)
+	return follow.KeptErrorf("no key matches %q, so %s is left unchanged; correct the pattern, check that this is the right cluster, or pass --allow-empty", pattern, path)
 }
 
 // newSyncedFile refuses a path that cannot be written.
 func newSyncedFile(path string, t syncedFile) (*syncedFile, error) {
 	if isOpenFile(path) {
-		return nil, connect.UsageErrorf("%s is not a regular file; give another name", path)
+		return nil, connect.UsageErrorf("%s is not a regular file; pass another name", path)
 	}
 	if file, err := filepath.EvalSymlinks(path); err == nil {
 		path = file
@@ -49,7 +49,7 @@ func newSyncedFile(path string, t syncedFile) (*syncedFile, error) {
 	case errors.Is(err, fs.ErrNotExist):
 		err = parentExists(path)
 	case err == nil && !info.Mode().IsRegular():
-		err = connect.UsageErrorf("%s is not a regular file; give another name", path)
+		err = connect.UsageErrorf("%s is not a regular file; pass another name", path)
 	case err != nil:
 		err = connect.UsageErrorf("%w", err)
 	}
@@ -101,7 +101,7 @@ func (t *syncedFile) write(ctx context.Context, s *fanout.State, _ string) (done
 	if l, err := readList(f); err != nil {
 		return "", err
 	} else if slices.Contains(l.Files, t.name) {
-		return "", connect.UsageErrorf("%s is the file of a key, which another watchcast sync writes; give another name", f.Path(t.name))
+		return "", connect.UsageErrorf("%s is a key's file that another watchcast sync writes; pass another name", f.Path(t.name))
 	}
 	c := atomicfile.File{Name: t.name, Data: data, Mode: t.mode, Owner: t.owner}
 	if f.Contains(c) {
@@ -115,14 +115,14 @@ func (t *syncedFile) write(ctx context.Context, s *fanout.State, _ string) (done
 	case s.Len() == 0 && (filled || !t.template):
 		return "", noKeys(t.pattern, f.Path(t.name))
 	case filled && len(bytes.TrimSpace(data)) == 0:
-		return "", follow.KeptErrorf("the template gives no text, so %s stays as it is; correct the template, or give --allow-empty", f.Path(t.name))
+		return "", follow.KeptErrorf("the template produced no output, so %s is left unchanged; correct the template, or pass --allow-empty", f.Path(t.name))
 	}
 	done = f.Path(t.name) + " written"
 	if old, err := f.ReadFile(t.name); err == nil && !t.own && !f.Exists(backupName(t.name)) && hasOtherLines(old, data) {
 		if err := f.Replace(ctx, []atomicfile.File{{Name: backupName(t.name), Data: old, Mode: 0o600}}); err != nil {
 			return "", err
 		}
-		done += " (its old text is now in " + f.Path(backupName(t.name)) + ")"
+		done += " (its previous content is now in " + f.Path(backupName(t.name)) + ")"
 	}
 	if err := t.checker.apply(ctx, f, update{file: t.name, write: []atomicfile.File{c}, marks: t.marks}); err != nil {
 		return "", err

@@ -19,7 +19,7 @@ func TestSyncKeepsOldText(t *testing.T) {
 	file, kept := filepath.Join(dir, "app.env"), filepath.Join(dir, backupName("app.env"))
 	clitest.WriteFile(t, file, mine)
 	clitest.Put(t, n, "app.db.host", "1")
-	if _, said := syncOnce(t, n, "app.>", file); !strings.Contains(said, file+" written (its old text is now in "+kept+")") || strings.Count(said, "\n") != 1 {
+	if _, said := syncOnce(t, n, "app.>", file); !strings.Contains(said, file+" written (its previous content is now in "+kept+")") || strings.Count(said, "\n") != 1 {
 		t.Errorf("it said %q", said)
 	}
 	info, err := os.Stat(kept)
@@ -74,7 +74,7 @@ func TestSyncCommandWithoutKeys(t *testing.T) {
 		t.Fatalf("exit code %d, said %q", code, said)
 	}
 	clitest.Delete(t, n, "app.a")
-	if code, said := syncOnce(t, n, "app.>", dir+"/app.env", "--", "touch", dir+"/ran"); code != cli.Failed || !strings.Contains(said, "stays as it is") {
+	if code, said := syncOnce(t, n, "app.>", dir+"/app.env", "--", "touch", dir+"/ran"); code != cli.Failed || !strings.Contains(said, "is left unchanged") {
 		t.Errorf("exit code %d, said %q", code, said)
 	}
 	if _, err := os.Stat(dir + "/ran"); err != nil {

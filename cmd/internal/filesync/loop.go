@@ -100,7 +100,7 @@ func (s *syncLoop) follow(ctx context.Context) error {
 			s.reporter.WarnOnce(err.Error())
 			failed, again = true, time.After(recheckDelay)
 		} else if err != nil {
-			s.reporter.WarnOnce(fmt.Sprintf("%v; trying again", err))
+			s.reporter.WarnOnce(fmt.Sprintf("%v; retrying", err))
 			failed = true
 			again = time.After(retry)
 			retry = min(2*retry, follow.MaxRetryDelay)
@@ -127,9 +127,9 @@ func (s *syncLoop) follow(ctx context.Context) error {
 // success tells what holds after an error.
 func (s *syncLoop) success() string {
 	if len(s.command) == 0 {
-		return "the files are equal to the keys again"
+		return "the files match the keys again"
 	}
-	return "the files are equal to the keys again, and " + s.command[0] + " has succeeded"
+	return "the files match the keys again, and " + s.command[0] + " succeeded"
 }
 
 func (s *syncLoop) run(ctx context.Context) error {
@@ -138,7 +138,7 @@ func (s *syncLoop) run(ctx context.Context) error {
 	return hook.Run(ctx, c, nil, s.limit, hook.SlowAfter, func() bool {
 		waits := len(s.keys.Changed) > 0
 		if waits {
-			s.reporter.Printf("%s still runs, and changed keys wait for it; --command-timeout would end it", s.command[0])
+			s.reporter.Printf("%s is still running, and changed keys are waiting for it; set --command-timeout to limit it", s.command[0])
 		}
 		return waits
 	})

@@ -18,28 +18,30 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 )
 
-const syncText = `Keeps files equal to the keys that match a pattern, and runs a command when they have changed.
+const syncText = `Keeps files in sync with the keys that match a pattern, and runs a command when they change.
 
-    watchcast sync 'app.>' conf/ -- nginx -s reload   a file for each key: app.site.conf is conf/site.conf
+    watchcast sync 'app.>' conf/ -- nginx -s reload   one file per key: app.site.conf is conf/site.conf
     watchcast sync 'app.>' app.env                    one file; also .json, .yaml, .toml and .properties
     watchcast sync 'app.>' nginx.conf --template nginx.tmpl -- nginx -s reload
     watchcast sync 'app.>' conf/ --check 'nginx -t' -- nginx -s reload
     watchcast sync 'app.>' app.json --check './validate {}'
 
-In .json, .yaml and .toml files, app.db.host is the member host of db. All values are strings unless you pass --typed.
+In .json, .yaml and .toml files, app.db.host is the field host of db. All values are strings unless you pass --typed.
 
-A file is replaced as a whole, only if its content changes, and keeps its mode, owner, group and ACL. Lines that a single file had before are kept once, in .watchcast-old-NAME.saved next to it. While no node answers, or no key matches, the files stay as they are; --allow-empty lets them become empty. In a directory the files of deleted keys are deleted, and all other files stay. A list of its own files is in .watchcast-files there, and the id of their cluster in .watchcast-cluster. If another cluster answers at the start and lacks most of their keys, all files stay. To take its keys, stop sync, delete .watchcast-cluster, and start it again.
+A file is replaced atomically, only when its content changes, and keeps its mode, owner, group and ACL. If a single file had other content before the first sync, it is saved as .watchcast-old-NAME.saved. Files are left unchanged while no node is reachable or no key matches; --allow-empty lets them become empty.
+
+In a directory, sync removes the files of deleted keys and leaves unrelated files alone. It lists its own files in .watchcast-files, and records the cluster ID in .watchcast-cluster. If it starts against another cluster that lacks most of the keys, it changes nothing. To adopt that cluster's keys, stop sync, delete .watchcast-cluster, and start it again.
 
 --check validates new files. If it fails, the last good files stay, and the command does not run. {} stands for the path of a temporary copy; without {}, the new files are in place during the check, and are rolled back if it fails.
 
-The command runs once for all files that have changed together, and again until it succeeds, also after a restart. When sync is stopped, the command gets SIGTERM, and is killed if it has not ended after 5 s.
+The command runs once per batch of changes, and is retried until it succeeds, even across restarts. When sync is stopped, the command gets SIGTERM, followed by SIGKILL after 5 s.
 
 Templates use Go's text/template, and are reloaded when edited. Key names omit the part of the pattern before its first wildcard:
 
     {{ key "db.host" }}              the value; an error if there is no such key
     {{ key "db.port" "5432" }}       the same with a default
-    {{ range keys "servers.*" }}     each has .Key (servers.a), .Name (a) and .Value
-    {{ json (key "title") }}         as JSON, so in quotes
+    {{ range keys "servers.*" }}     each item has .Key (servers.a), .Name (a) and .Value
+    {{ json (key "title") }}         JSON-encoded, with quotes
     {{ (parseJSON (key "db")).host }}
     {{ range split "," (key "hosts") }}
     {{ keys "servers.*" | join "," }}
@@ -47,17 +49,17 @@ Templates use Go's text/template, and are reloaded when edited. Key names omit t
     {{ key "db" | parseJSON | toYAML | indent 2 }}
     {{ key "cert" | base64Decode }}
 
-Exit codes: 0 stopped, or done with --once; 1 no node, refused by the server, or failed with --once; 2 wrong use.`
+Exit codes: 0 stopped, or done with --once; 1 no node, rejected by the server, or failed with --once; 2 usage error.`
 
 type syncFlags struct {
-	Template       string        `placeholder:"FILE" help:"Fill in this template."`
-	Mode           string        `placeholder:"MODE" default:"0600" help:"Mode of new files, such as 0644 if other users may read the values (${default})."`
+	Template       string        `placeholder:"FILE" help:"Render this Go template."`
+	Mode           string        `placeholder:"MODE" default:"0600" help:"Mode of new files, such as 0644 to let other users read them (default: ${default})."`
 	Owner          string        `placeholder:"USER[:GROUP]" help:"Owner of the files, by name or ID; :GROUP sets only the group."`
 	CheckCommand   string        `name:"check" env:"-" placeholder:"COMMAND" help:"Validate new files with this shell command, and keep the last good ones if it fails."`
-	CommandTimeout time.Duration `name:"command-timeout" placeholder:"TIME" help:"End the command if one run takes longer, with SIGTERM, and 5 s later with SIGKILL (no limit; 30s for --check)."`
-	AllowEmpty     bool          `name:"allow-empty" help:"Also empty the file, or delete the last files of keys, when no key matches or a template gives no text."`
-	Pattern        string        `arg:"" help:"Keys; * and > are wildcards as in NATS subjects."`
-	Path           string        `arg:"" help:"Directory, with a slash at the end if it does not exist yet, or file."`
+	CommandTimeout time.Duration `name:"command-timeout" placeholder:"TIME" help:"Stop a command that runs longer than this, with SIGTERM and then SIGKILL after 5 s (default: no limit; 30s for --check)."`
+	AllowEmpty     bool          `name:"allow-empty" help:"Empty the file, or delete the last key files, when no key matches or the template produces no output."`
+	Pattern        string        `arg:"" help:"Key pattern; * and > are NATS wildcards."`
+	Path           string        `arg:"" help:"File or directory. Add a trailing slash for a directory that does not exist yet."`
 	keyfile.OutputFlags
 	follow.Flags
 }
@@ -148,11 +150,11 @@ func (f *syncFlags) open(marks bool, checker *checker, reporter *connect.Reporte
 		return nil, nil, err
 	}
 	if f.CommandTimeout < 0 {
-		return nil, nil, connect.UsageErrorf("--command-timeout is %v; give a time above 0", f.CommandTimeout)
+		return nil, nil, connect.UsageErrorf("--command-timeout is %v; pass a positive duration", f.CommandTimeout)
 	}
 	mode, err := strconv.ParseUint(f.Mode, 8, 32)
 	if err != nil || mode > 0o777 || mode&0o600 != 0o600 {
-		return nil, nil, connect.UsageErrorf("--mode is %s; give one such as 0600 or 0644, with which the owner can read and write", f.Mode)
+		return nil, nil, connect.UsageErrorf("--mode is %s; pass one such as 0600 or 0644 that lets the owner read and write", f.Mode)
 	}
 	owner, err := parseOwner(f.Owner)
 	if err != nil {
@@ -162,11 +164,11 @@ func (f *syncFlags) open(marks bool, checker *checker, reporter *connect.Reporte
 	directory := err == nil && info.IsDir() || strings.HasSuffix(f.Path, "/") || strings.HasSuffix(f.Path, string(os.PathSeparator))
 	switch {
 	case f.Path == "":
-		return nil, nil, connect.UsageErrorf("the path is empty; give a directory or a file")
+		return nil, nil, connect.UsageErrorf("the path is empty; pass a directory or a file")
 	case directory && f.Template != "":
-		return nil, nil, connect.UsageErrorf("%s is a directory, but a template makes one file; give its path", f.Path)
+		return nil, nil, connect.UsageErrorf("%s is a directory, but a template renders one file; pass its path", f.Path)
 	case f.Template != "" && sameFile(f.Path, f.Template):
-		return nil, nil, connect.UsageErrorf("%s is the template itself; give the path of another file", f.Path)
+		return nil, nil, connect.UsageErrorf("%s is the template itself; pass the path of another file", f.Path)
 	case f.Typed && f.Template != "":
 		return nil, nil, connect.UsageErrorf("--typed does not apply to a template; use parseJSON in the template instead")
 	case f.Typed && directory:
@@ -182,7 +184,7 @@ func (f *syncFlags) open(marks bool, checker *checker, reporter *connect.Reporte
 	} else {
 		var format keyfile.Format
 		if format, err = keyfile.FormatOf(f.Path); err != nil {
-			err = connect.UsageErrorf("%w, or with / for a directory, or give --template", err)
+			err = connect.UsageErrorf("%w, or with / for a directory, or pass --template", err)
 		}
 		render = encoded(f.Codec(format), f.Pattern, reporter)
 	}

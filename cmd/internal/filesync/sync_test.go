@@ -137,11 +137,11 @@ func TestSyncCommandAgain(t *testing.T) {
 			}
 			return true
 		})
-		s.AwaitStderr("the files are equal to the keys again, and sh has succeeded\n")
+		s.AwaitStderr("the files match the keys again, and sh succeeded\n")
 		clitest.Put(t, n, "app.a", path)
 		s.Await("a run after a change", func() bool { return strings.Count(s.Stderr.String(), "written") > 0 })
 		s.Stop()
-		if said := s.Stderr.String(); strings.Count(said, "has succeeded") != 1 {
+		if said := s.Stderr.String(); strings.Count(said, "succeeded") != 1 {
 			t.Errorf("it said %s", said)
 		}
 		mustSync(t, n, args...)
@@ -215,15 +215,15 @@ func TestSyncWrongUse(t *testing.T) {
 		{"app.> conf", `cannot determine the format of "conf"; end the name with .json, .yaml, .yml, .toml, .env or .properties, or with / for a directory`},
 		{"app.> " + dir + "/none/conf/", "there is no directory " + dir + "/none; create it first"},
 		{"app.> " + dir + "/none/a.json", "there is no directory " + dir + "/none; create it first"},
-		{"app.> " + dir + "/file/", "is not a directory"},
-		{"app.> " + dir + " --template " + dir + "/good.tmpl", "a template makes one file"},
+		{"app.> " + dir + "/file/", "is not a usable directory"},
+		{"app.> " + dir + " --template " + dir + "/good.tmpl", "a template renders one file"},
 		{"app.> " + dir + "/a --template " + dir + "/none.tmpl", "none.tmpl: no such file"},
 		{"app.> " + dir + "/a --template " + dir + "/bad.tmpl", `bad.tmpl:2: function "kex" not defined`},
-		{"app.> " + dir + "/good.tmpl --template " + dir + "/good.tmpl", "good.tmpl is the template itself; give the path of another file"},
+		{"app.> " + dir + "/good.tmpl --template " + dir + "/good.tmpl", "good.tmpl is the template itself; pass the path of another file"},
 		{"app.> " + dir + "/link.tmpl --template " + dir + "/good.tmpl", "link.tmpl is the template itself"},
-		{fmt.Sprint("app.> /dev/fd/", log.Fd(), " --template ", dir, "/good.tmpl"), "is not a regular file; give another name"},
-		{"app.> " + dir + "/log --template " + dir + "/good.tmpl", "/log is not a regular file; give another name"},
-		{"app.> /dev/null --template " + dir + "/good.tmpl", "/dev/null is not a regular file; give another name"},
+		{fmt.Sprint("app.> /dev/fd/", log.Fd(), " --template ", dir, "/good.tmpl"), "is not a regular file; pass another name"},
+		{"app.> " + dir + "/log --template " + dir + "/good.tmpl", "/log is not a regular file; pass another name"},
+		{"app.> /dev/null --template " + dir + "/good.tmpl", "/dev/null is not a regular file; pass another name"},
 		{"app. " + dir, `write 'app.>'`},
 		{"app.> a.json --mode 0999", "--mode is 0999"},
 		{"app.> a.json --wait=-1s", "--wait is -1s"},
@@ -250,9 +250,9 @@ func TestSyncEmptiesNothing(t *testing.T) {
 	mustSync(t, n, "app.>", conf)
 	reload := []string{"--", "touch", ran}
 	for _, c := range []struct{ args, want string }{
-		{"ap.> " + file, `no key matches "ap.>", so ` + file + " stays as it is; correct the pattern, look whether this cluster has its keys, or give --allow-empty\n"},
+		{"ap.> " + file, `no key matches "ap.>", so ` + file + " is left unchanged; correct the pattern, check that this is the right cluster, or pass --allow-empty\n"},
 		{"ap.> " + file + " --template " + dir + "/none.tmpl", `no key matches "ap.>", so `},
-		{"app.> " + file + " --template " + dir + "/none.tmpl", "the template gives no text, so " + file + " stays as it is"},
+		{"app.> " + file + " --template " + dir + "/none.tmpl", "the template produced no output, so " + file + " is left unchanged"},
 		{"ap.> " + dir + "/new.json", `no key matches "ap.>", so `},
 		{"ap.> " + dir + "/new/", `no key matches "ap.>", so `},
 	} {
@@ -265,7 +265,7 @@ func TestSyncEmptiesNothing(t *testing.T) {
 	}
 	s := startSync(t, n.NATSURL(), "app.>", conf)
 	clitest.Delete(t, n, "app.a")
-	s.AwaitStderr(`no key matches "app.>", so ` + conf + " stays as it is")
+	s.AwaitStderr(`no key matches "app.>", so ` + conf + " is left unchanged")
 	if clitest.ReadFile(file) != "OLD=1\n" || files(t, conf) != "a=1 " || clitest.ReadFile(ran) == "" {
 		t.Errorf("the file has %q, the directory %s, the command %q", clitest.ReadFile(file), files(t, conf), clitest.ReadFile(ran))
 	}

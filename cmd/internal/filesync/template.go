@@ -42,7 +42,7 @@ func templateFunctions(pattern string, s *fanout.State) template.FuncMap {
 			case len(or) == 1:
 				return or[0], nil
 			}
-			return "", fmt.Errorf("there is no key %q below %s; create it, or give a default: {{ key %q %q }}", key, pattern, key, "text")
+			return "", fmt.Errorf("there is no key %q under %s; create it, or pass a default: {{ key %q %q }}", key, pattern, key, "text")
 		},
 		"keys": func(matching string) (found []templateKey, err error) {
 			if err := connect.CheckPattern(matching); err != nil {

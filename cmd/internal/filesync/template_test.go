@@ -43,7 +43,7 @@ func TestTemplateFails(t *testing.T) {
 	path, template := filepath.Join(dir, "out"), filepath.Join(dir, "my.tmpl")
 	clitest.WriteFile(t, path, "old")
 	for line, want := range map[string]string{
-		`{{ key "late" }}`:                    `there is no key "late" below app.>; create it, or give a default: {{ key "late" "text" }}`,
+		`{{ key "late" }}`:                    `there is no key "late" under app.>; create it, or pass a default: {{ key "late" "text" }}`,
 		`{{ parseJSON (key "text") }}`:        "not valid JSON",
 		`{{ (parseJSON "{}").port }}`:         `no entry for key "port"`,
 		`{{ range keys "a*" }}{{ end }}`:      "match whole tokens",

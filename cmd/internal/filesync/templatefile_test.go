@@ -52,7 +52,7 @@ func TestTemplateTextFunctions(t *testing.T) {
 		`{{ base64Decode "a b" }}`:    "not valid base64",
 		`{{ join "," "a" }}`:          "not a list",
 		`{{ indent -1 "a" }}`:         "cannot indent",
-		`{{ indent 2000000000 "a" }}`: "more than 256 MiB",
+		`{{ indent 2000000000 "a" }}`: "larger than 256 MiB",
 	} {
 		clitest.WriteFile(t, dir+"/tmpl", template)
 		if code, said := syncOnce(t, n, "app.>", dir+"/out", "--template", dir+"/tmpl"); code != cli.Failed || !strings.Contains(said, want) {

@@ -25,7 +25,7 @@ var textFunctions = template.FuncMap{
 	"toYAML":       toYAML,
 }
 
-var errTooLarge = fmt.Errorf("the file would have more than %d MiB", maxFileBytes>>20)
+var errTooLarge = fmt.Errorf("the file would be larger than %d MiB", maxFileBytes>>20)
 
 // orDefault returns fallback if value is null or empty. False and 0 are values.
 func orDefault(fallback, value any) any {

@@ -47,7 +47,7 @@ func Run(ctx context.Context, c *exec.Cmd, input []byte, limit, interval time.Du
 				}
 			}
 			if limited.Err() != nil && ctx.Err() == nil {
-				return fmt.Errorf("ended after %v, the --command-timeout", limit)
+				return fmt.Errorf("terminated after %v, the --command-timeout", limit)
 			}
 			return job.Err()
 		}

@@ -140,7 +140,7 @@ func (d *decoder) add(line int32, e Entry) error {
 	case e.Key == "":
 		return emptyName(line)
 	case len(e.Key) > fanout.MaxKeyBytes:
-		return document.Errorf(line, "the key %.40q… has %d bytes; the limit is %d", e.Key, len(e.Key), fanout.MaxKeyBytes)
+		return document.Errorf(line, "the key %.40q… is %d bytes long; the limit is %d", e.Key, len(e.Key), fanout.MaxKeyBytes)
 	case d.size > 2*MaxBytes || len(d.Entries) == document.MaxValues:
 		return document.Errorf(line, "the file expands to more than %d keys or %d MiB; split it", document.MaxValues, 2*MaxBytes>>20)
 	case d.profile != "" && len(d.Entries) > 0 && d.seen[d.Entries[0].Key].document != d.document:

@@ -61,7 +61,7 @@ func WriteDir(dir string, entries []Entry) error {
 	}
 	for _, file := range present {
 		if name := file.Name(); !hidden(name) && files[name] == "" {
-			return fmt.Errorf("%s would stay beside the keys; delete it, or give another directory", filepath.Join(dir, name))
+			return fmt.Errorf("%s would remain among the exported keys; delete it, or pass another directory", filepath.Join(dir, name))
 		}
 	}
 	if err := files.differInCase(dir); err != nil {
@@ -151,9 +151,9 @@ func ReadDir(dir string) (entries []Entry, left []string, err error) {
 		case err != nil:
 			return nil, nil, err
 		case !info.Mode().IsRegular():
-			return nil, nil, fmt.Errorf("%s is not a regular file; a key is a file directly in the directory", path)
+			return nil, nil, fmt.Errorf("%s is not a regular file; each key must be a file directly in the directory", path)
 		case info.Size() > room:
-			return nil, nil, fmt.Errorf("the files in %s have more than %d MiB; is it the right directory?", dir, MaxBytes>>20)
+			return nil, nil, fmt.Errorf("the files in %s total more than %d MiB; is it the right directory?", dir, MaxBytes>>20)
 		}
 		room -= info.Size()
 		e, err := about[name].entry(name)
@@ -194,7 +194,7 @@ func (a aboutKey) entry(name string) (e Entry, err error) {
 	}
 	if ok := true; err == nil && a.TTL != "" {
 		if e.TTL, ok = parseTTL(a.TTL); !ok {
-			err = fmt.Errorf("its time to live in %s is %q; give one such as 30s", aboutFile, a.TTL)
+			err = fmt.Errorf("its TTL in %s is %q; use a duration such as 30s", aboutFile, a.TTL)
 		}
 	}
 	return e, err

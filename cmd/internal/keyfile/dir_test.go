@@ -34,7 +34,7 @@ func TestDirectory(t *testing.T) {
 	if err != nil || string(value) != "a\r\n" {
 		t.Errorf("nginx.conf has %q, %v", value, err)
 	}
-	if err := WriteDir(dir, entries[:1]); err == nil || !strings.Contains(err.Error(), "would stay beside the keys") {
+	if err := WriteDir(dir, entries[:1]); err == nil || !strings.Contains(err.Error(), "would remain among the exported keys") {
 		t.Errorf("files of other keys are left: %v", err)
 	}
 	if back, _, err := ReadDir(dir); err != nil || len(back) != len(entries) {

@@ -49,7 +49,7 @@ func unsafe(r rune) bool { return strings.ContainsRune(`/\<>:"|?*`, r) || !unico
 func KeyOfFile(name string) (string, error) {
 	switch {
 	case name == "" || strings.HasPrefix(name, "."):
-		return "", fmt.Errorf("the file name %q is hidden, and no key; write a dot at the start as %%2E", name)
+		return "", fmt.Errorf("the file name %q is hidden, so it is not a key; write a leading dot as %%2E", name)
 	case strings.Contains(name, shortened):
 		return "", fmt.Errorf("the file name %q is the short form of a longer key", name)
 	}

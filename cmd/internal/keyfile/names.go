@@ -41,7 +41,7 @@ type SameNameError struct {
 }
 
 func (e *SameNameError) Error() string {
-	return fmt.Sprintf("the keys %s and %s have the same name, %s; leave one of them out, or rename it", fanout.SubjectForm(e.Keys[0]), fanout.SubjectForm(e.Keys[1]), e.Name)
+	return fmt.Sprintf("the keys %s and %s have the same name, %s; omit or rename one of them", fanout.SubjectForm(e.Keys[0]), fanout.SubjectForm(e.Keys[1]), e.Name)
 }
 
 // names are names that must differ, and their keys.
@@ -73,7 +73,7 @@ func (c Codec) EnvName(short string) (string, error) {
 	}, short)
 	switch {
 	case strings.Trim(name, "_") == "":
-		return "", fmt.Errorf("the key %q has no letter or digit of ASCII for the name of a variable; rename it", short)
+		return "", fmt.Errorf("the key %q contains no ASCII letter or digit to form a variable name; rename it", short)
 	case name[0] <= '9':
 		name = "_" + name
 	}

@@ -14,18 +14,18 @@ import (
 const deleteText = `Deletes a key, and prints the revision of the change.
 
     watchcast delete app.color
-    watchcast delete --all 'app.>'           all keys that begin with app.; prints how many
+    watchcast delete --all 'app.>'           all keys under app.; prints the count
     watchcast delete --purge app.password    also drop its history
 
 A purged value remains in the Raft log and snapshots until they are replaced, and in existing backups, so rotate a leaked secret anyway.
 
-Exit codes: 0 done, 1 failed, 2 wrong use, 3 no such key or none that matches, 4 the key is not at the revision of --if-rev.`
+Exit codes: 0 done; 1 failed; 2 usage error; 3 no such key, or no key matches; 4 the key is not at the revision of --if-rev.`
 
 type deleteFlags struct {
 	ifRevision
 	All   bool   `env:"-" help:"Delete all keys that match a pattern."`
 	Purge bool   `env:"-" help:"Also drop the key's history, even if the key is already deleted."`
-	Key   string `arg:"" help:"Key, as in a subject, or a pattern with --all."`
+	Key   string `arg:"" help:"Key, or a pattern with --all."`
 	request
 }
 
@@ -59,10 +59,10 @@ func Delete(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 func (f *deleteFlags) all(ctx context.Context, name string, stdout, stderr io.Writer) int {
 	err := connect.CheckPattern(f.Key)
 	if err == nil && f.IfRev != nil {
-		err = errors.New("--if-rev is for one key; leave it or --all out")
+		err = errors.New("--if-rev applies to a single key; omit either it or --all")
 	}
 	if err == nil && f.Purge {
-		err = errors.New("--purge is for one key; purge each key, or drop the history of all keys with watchcast retention off")
+		err = errors.New("--purge applies to a single key; purge each key, or drop the history of all keys with watchcast retention off")
 	}
 	if err != nil {
 		return connect.ExitCode(name, connect.UsageErrorf("%s", connect.ErrorText(err)), stderr)

@@ -15,21 +15,21 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-const exportText = `Writes the keys that match a pattern to a file, without the part of the key before the first wildcard. Only you may read a new file.
+const exportText = `Writes the keys that match a pattern to a file. Names omit the part of the pattern before its first wildcard. New files are readable only by you.
 
     watchcast export 'app.>'               JSON on standard output; app.db.host is {"db": {"host": …}}
     watchcast export 'app.>' app.yaml      or .json, .toml, .env, .properties
-    watchcast export 'app.>' conf/         a directory with a file for each key
-    watchcast import app.yaml --prefix app           puts them back
+    watchcast export 'app.>' conf/         a directory with one file per key
+    watchcast import app.yaml --prefix app           restores them
 
-Exit codes: 0 done, 1 failed, 2 wrong use, 3 no key matches.`
+Exit codes: 0 done; 1 failed; 2 usage error; 3 no key matches.`
 
 type exportFlags struct {
 	Format  string `short:"f" placeholder:"FORMAT" env:"-" help:"json, yaml, toml, env or properties (default: from the file name, or json)."`
-	Force   bool   `env:"-" help:"Replace an existing file, or the files of keys in a directory."`
-	Stale   bool   `help:"Read from any node, also while there is no leader."`
-	Pattern string `arg:"" help:"Keys to export; * and > are wildcards as in NATS subjects."`
-	To      string `arg:"" name:"file" optional:"" help:"File, or directory with a slash at the end (standard output)."`
+	Force   bool   `env:"-" help:"Overwrite an existing file, or the key files in a directory."`
+	Stale   bool   `help:"Read from any node, even while there is no leader."`
+	Pattern string `arg:"" help:"Keys to export; * and > are NATS wildcards."`
+	To      string `arg:"" name:"file" optional:"" help:"File, or directory with a trailing slash (default: standard output)."`
 	keyfile.OutputFlags
 	request
 }
@@ -81,12 +81,12 @@ func (f *exportFlags) format() (keyfile.Format, error) {
 	case err != nil && !errors.Is(err, fs.ErrNotExist):
 		return "", err
 	case isDir && (f.Format != "" || f.JSON):
-		return "", fmt.Errorf("%s is a directory, with a file for each key; leave out the format, or give a file", f.To)
+		return "", fmt.Errorf("%s is a directory, with one file per key; omit the format, or pass a file", f.To)
 	case isDir && f.Typed:
 		return "", keyfile.ErrTypedDirectory
 	case isDir && !f.Force:
 		if files, err := os.ReadDir(f.To); err != nil && !errors.Is(err, fs.ErrNotExist) || len(files) > 0 {
-			return "", fmt.Errorf("%s is not empty; give another directory, or --force to replace the files of keys", f.To)
+			return "", fmt.Errorf("%s is not empty; pass another directory, or --force to overwrite the key files", f.To)
 		}
 		return directory, nil
 	case isDir:
@@ -98,9 +98,9 @@ func (f *exportFlags) format() (keyfile.Format, error) {
 	case err != nil:
 		return format, nil
 	case !info.Mode().IsRegular():
-		return "", fmt.Errorf("%s is not a regular file; give another name", f.To)
+		return "", fmt.Errorf("%s is not a regular file; pass another name", f.To)
 	case !f.Force:
-		return "", fmt.Errorf("%s exists; give another name, or --force to replace it", f.To)
+		return "", fmt.Errorf("%s exists; pass another name, or --force to replace it", f.To)
 	}
 	return format, nil
 }
@@ -129,7 +129,7 @@ func (f *exportFlags) read(ctx context.Context, c *nats.Client, p *progress) (en
 			return nil, 0, err
 		}
 		if size += len(e.Key) + len(e.Value); size > keyfile.MaxBytes {
-			return nil, 0, connect.UsageErrorf("the keys that match %s have more than %d MiB; export them in parts, or see watchcast backup", f.Pattern, keyfile.MaxBytes>>20)
+			return nil, 0, connect.UsageErrorf("the keys that match %s total more than %d MiB; export them in parts, or see watchcast backup", f.Pattern, keyfile.MaxBytes>>20)
 		}
 		entries = append(entries, keyfile.Entry{Key: keyfile.Short(f.Pattern, e.Key), Value: e.Value, TTL: e.TTL})
 		p.show("%d keys read", len(entries))

@@ -16,13 +16,15 @@ const getText = `Prints the value of a key, and nothing else.
     color=$(watchcast get app.color)
     watchcast get app.logo > logo.png
     watchcast get app.color --rev 41                  its value at revision 41
-    watchcast get --backup state.backup app.color     from a backup; no node is asked` + codes
+    watchcast get --backup state.backup app.color     from a backup; needs no node
+
+Exit codes: 0 done; 1 failed; 2 usage error; 3 no such key.`
 
 type getFlags struct {
-	Stale  bool    `help:"Read from any node, also while there is no leader. Without this a read includes every write that was acknowledged before it."`
+	Stale  bool    `help:"Read from any node, even while there is no leader. By default, a read reflects every acknowledged write."`
 	Rev    *uint64 `env:"-" placeholder:"REVISION" help:"Read the value that the key had at this revision, from its history."`
 	Backup *string `env:"-" placeholder:"FILE" help:"Read from a backup instead."`
-	Key    string  `arg:"" help:"Key, as in a subject."`
+	Key    string  `arg:"" help:"Key, in NATS subject form."`
 	request
 }
 

@@ -24,12 +24,12 @@ const historyText = `Prints the last versions of a key, newest first: revision, 
 
 The author is the client's claim, unless it is marked as verified. Keys with a TTL have no history.
 
-Exit codes: 0 done, 1 failed or history is off, 2 wrong use, 3 the key has no versions.`
+Exit codes: 0 done; 1 failed or history is off; 2 usage error; 3 the key has no versions.`
 
 type historyFlags struct {
 	Diff  bool   `env:"-" help:"Print each change as a diff against the version before it."`
 	Stale bool   `help:"Read from any node, even while there is no leader."`
-	Key   string `arg:"" help:"Key, as in a subject."`
+	Key   string `arg:"" help:"Key, in NATS subject form."`
 	request
 }
 

@@ -19,7 +19,7 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-const importText = `Sets the keys in a file, in a directory with a file for each key, or on standard input. Keys that have their value already are not written again.
+const importText = `Imports keys from a file, from a directory with one file per key, or from standard input. Unchanged keys are not rewritten.
 
     watchcast import app.yaml --prefix app             db: {host: x} sets app.db.host
     watchcast import app.yaml --prefix app --dry-run   shows the plan and its revision
@@ -27,16 +27,16 @@ const importText = `Sets the keys in a file, in a directory with a file for each
     watchcast import app.yaml --prefix app --typed     keeps types, for sync --typed
     consul kv export app/ | watchcast import -         app/db/host sets app.db.host
 
-If an import fails half way, it says how much was written. Repeat it for the rest.
+If an import fails partway, it reports how much was written. Rerun it to write the rest.
 
-Exit codes: 0 done, 1 failed, 2 wrong use or a file that cannot be read; then nothing was written; 4 keys have changed since --if-rev; 5 a dry run with --exit-code found changes.`
+Exit codes: 0 done; 1 failed; 2 usage error or unreadable file, and nothing was written; 4 keys have changed since --if-rev; 5 a dry run with --exit-code found changes.`
 
 type importFlags struct {
-	Prefix   string  `env:"-" placeholder:"KEY" help:"Put this key and a dot before each key of the file."`
+	Prefix   string  `env:"-" placeholder:"KEY" help:"Prepend this prefix and a dot to each key in the file."`
 	DryRun   bool    `name:"dry-run" short:"n" env:"-" help:"Write nothing; print each key that would be set (+), changed (~) or deleted (-), with a diff of long values."`
 	ExitCode bool    `name:"exit-code" env:"-" help:"With --dry-run, exit with code 5 if anything would change."`
 	IfRev    *uint64 `name:"if-rev" env:"-" placeholder:"REVISION" help:"Write nothing if a key that the import would touch has changed since this revision, which --dry-run prints."`
-	Delete   bool    `env:"-" help:"Delete the keys below --prefix that the file does not contain, except the keys of locks."`
+	Delete   bool    `env:"-" help:"Delete the keys under --prefix that the file does not contain, except lock keys."`
 	Format   string  `short:"f" placeholder:"FORMAT" env:"-" help:"json, yaml, toml, env or properties (default: from the file name; json for standard input)."`
 	Typed    bool    `env:"-" help:"Preserve types, and names that contain dots, for sync --typed and export --typed."`
 	From     string  `arg:"" name:"file" help:"File, directory, or - for standard input."`
@@ -137,7 +137,7 @@ func (f *importFlags) advise(reporter *connect.Reporter, file keyfile.File, d *D
 func (f *importFlags) root() (string, error) {
 	switch {
 	case f.Delete && f.Prefix == "":
-		return "", connect.UsageErrorf("--delete needs --prefix, below which it deletes keys")
+		return "", connect.UsageErrorf("--delete needs --prefix, which limits the keys it deletes")
 	case f.ExitCode && !f.DryRun:
 		return "", connect.UsageErrorf("--exit-code needs --dry-run")
 	case f.Prefix == "":
@@ -149,7 +149,7 @@ func (f *importFlags) root() (string, error) {
 // wanted returns the entries of the file by key.
 func (f *importFlags) wanted(root string, entries []keyfile.Entry) (map[string]keyfile.Entry, error) {
 	if len(entries) == 0 && f.Delete {
-		return nil, connect.UsageErrorf("%s has no keys, so all keys below %s would be deleted; if you want that: watchcast delete --all '%s.>'", f.From, f.Prefix, fanout.SubjectForm(root))
+		return nil, connect.UsageErrorf("%s contains no keys, so all keys under %s would be deleted; to do that, run: watchcast delete --all '%s.>'", f.From, f.Prefix, fanout.SubjectForm(root))
 	}
 	if root != "" {
 		root += "."
@@ -186,7 +186,7 @@ func (f *importFlags) read(ctx context.Context, stdin io.Reader, reporter *conne
 	}
 	format, err := formatOf(f.Format, false, f.From)
 	if err != nil && f.Format == "" && !errors.Is(err, keyfile.ErrINI) {
-		err = fmt.Errorf("%w, or give --format", err)
+		err = fmt.Errorf("%w, or pass --format", err)
 	}
 	if err != nil {
 		return file, connect.UsageErrorf("%w", err)
@@ -212,12 +212,12 @@ func (f *importFlags) read(ctx context.Context, stdin io.Reader, reporter *conne
 }
 
 func fileTooLarge(name string) error {
-	return connect.UsageErrorf("%s has more than %d MiB; split it", name, keyfile.MaxBytes>>20)
+	return connect.UsageErrorf("%s is larger than %d MiB; split it", name, keyfile.MaxBytes>>20)
 }
 
 func (f *importFlags) readDir(reporter *connect.Reporter) ([]keyfile.Entry, error) {
 	if f.Format != "" {
-		return nil, connect.UsageErrorf("%s is a directory, with a file for each key; leave out --format", f.From)
+		return nil, connect.UsageErrorf("%s is a directory, with one file per key; omit --format", f.From)
 	}
 	if f.Typed {
 		return nil, connect.UsageErrorf("%w", keyfile.ErrTypedDirectory)
@@ -228,7 +228,7 @@ func (f *importFlags) readDir(reporter *connect.Reporter) ([]keyfile.Entry, erro
 	}
 	left = slices.DeleteFunc(left, func(name string) bool { return strings.HasPrefix(name, keyfile.SideFilePrefix) })
 	if len(left) > 0 {
-		reporter.Printf("left out what is hidden in %s: %s; for one of these files use: watchcast put KEY --file FILE", f.From, strings.Join(left, ", "))
+		reporter.Printf("skipped hidden files in %s: %s; to store one of them, use: watchcast put KEY --file FILE", f.From, strings.Join(left, ", "))
 	}
 	return entries, nil
 }
@@ -244,7 +244,7 @@ func partialFailure(ctx context.Context, n int, what string, err error) error {
 	case coded:
 		reason = refused.Description
 	}
-	return partialError{fmt.Errorf("%s; %d %s; repeat the command for the rest", reason, n, what)}
+	return partialError{fmt.Errorf("%s; %d %s; rerun the command for the rest", reason, n, what)}
 }
 
 // partialError is an error that also explains the end of the context.

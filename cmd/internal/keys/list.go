@@ -13,20 +13,20 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-const listText = `Prints the keys that match a pattern, with their values, in their order and at one revision.
+const listText = `Prints the keys that match a pattern and their values, in key order and at a single revision.
 
     watchcast list                all keys
     watchcast list 'app.>'        keys that begin with app.
     watchcast list --keys 'app.*.color'
-    watchcast list --backup state.backup 'app.>'     from a backup; no node is asked
+    watchcast list --backup state.backup 'app.>'     from a backup; needs no node
 
-Exit codes: 0 done, 1 failed, 2 wrong use.`
+Exit codes: 0 done; 1 failed; 2 usage error.`
 
 type listFlags struct {
 	Keys    bool    `help:"Print only the keys."`
-	Stale   bool    `help:"Read from any node, also while there is no leader."`
+	Stale   bool    `help:"Read from any node, even while there is no leader."`
 	Backup  *string `env:"-" placeholder:"FILE" help:"List the keys in a backup instead."`
-	Pattern string  `arg:"" optional:"" default:">" help:"Keys to list; * and > are wildcards as in NATS subjects (all)."`
+	Pattern string  `arg:"" optional:"" default:">" help:"Keys to list; * and > are NATS wildcards (default: all keys)."`
 	request
 }
 
@@ -41,7 +41,7 @@ func List(ctx context.Context, args []string, read ReadBackup, stdout, stderr io
 		return connect.ExitCode(name, connect.UsageErrorf("%s", connect.ErrorText(err)), stderr)
 	}
 	if f.Keys && f.JSON {
-		return connect.ExitCode(name, connect.UsageErrorf("--json always prints the values; leave out --keys"), stderr)
+		return connect.ExitCode(name, connect.UsageErrorf("--json always prints the values; omit --keys"), stderr)
 	}
 	if f.Backup != nil {
 		return f.fromBackup(ctx, name, read, stdout, stderr)

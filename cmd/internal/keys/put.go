@@ -16,16 +16,18 @@ const putText = `Sets a key to a value, and prints the revision of the change.
 
     watchcast put app.color blue
     watchcast put app.config --file config.json
-    date | watchcast put app.time -          the value is all of standard input
+    date | watchcast put app.time -          read the value from standard input
     watchcast put app.color red --if-rev 5   only if the key is still at revision 5
-    watchcast put lock.db me --if-rev 0 --ttl 30s` + codes
+    watchcast put lock.db me --if-rev 0 --ttl 30s
+
+Exit codes: 0 done; 1 failed; 2 usage error, or the value is too large; 4 the key is not at the revision of --if-rev.`
 
 type putFlags struct {
 	ifRevision
-	TTL   string  `name:"ttl" placeholder:"TIME" help:"Time to live of the key, such as 30s (no limit)."`
-	File  string  `short:"f" placeholder:"FILE" help:"Take the value from this file."`
-	Key   string  `arg:"" help:"Key, as in a subject."`
-	Value *string `arg:"" optional:"" help:"Value; - takes it from standard input."`
+	TTL   string  `name:"ttl" placeholder:"TIME" help:"Expire the key after this long, such as 30s (default: never)."`
+	File  string  `short:"f" placeholder:"FILE" help:"Read the value from this file."`
+	Key   string  `arg:"" help:"Key, in NATS subject form."`
+	Value *string `arg:"" optional:"" help:"Value, or - to read it from standard input."`
 	request
 }
 
@@ -41,7 +43,7 @@ func Put(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	if err == nil && f.TTL != "" {
 		ttl, ok := protocol.ParseTTL(f.TTL)
 		if !ok {
-			err = connect.UsageErrorf("--ttl is %s; give one %s", f.TTL, protocol.TTLForm)
+			err = connect.UsageErrorf("--ttl is %s; pass one %s", f.TTL, protocol.TTLForm)
 		}
 		options = append(options, nats.TTL(ttl))
 	}
@@ -67,9 +69,9 @@ const maxValueBytes = 64 << 20
 func (f *putFlags) value(ctx context.Context, stdin io.Reader) ([]byte, error) {
 	switch {
 	case f.Value == nil && f.File == "":
-		return nil, connect.UsageErrorf("give a value, or - for standard input, or --file")
+		return nil, connect.UsageErrorf("pass a value, - for standard input, or --file")
 	case f.Value != nil && f.File != "":
-		return nil, connect.UsageErrorf("there is a value, %q, and --file; give only one of them", connect.FormatValue([]byte(*f.Value)))
+		return nil, connect.UsageErrorf("both a value, %q, and --file were passed; pass only one", connect.FormatValue([]byte(*f.Value)))
 	case f.Value != nil && *f.Value != "-":
 		return []byte(*f.Value), nil
 	}
@@ -87,7 +89,7 @@ func (f *putFlags) value(ctx context.Context, stdin io.Reader) ([]byte, error) {
 	case err != nil:
 		return nil, fmt.Errorf("cannot read the value: %w", err)
 	case len(value) > maxValueBytes:
-		return nil, connect.UsageErrorf("%s has more than the %d MiB that a value may have", from, maxValueBytes>>20)
+		return nil, connect.UsageErrorf("%s is larger than the %d MiB limit for a value", from, maxValueBytes>>20)
 	}
 	return value, nil
 }

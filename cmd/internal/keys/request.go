@@ -14,21 +14,17 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-const codes = `
-
-Exit codes: 0 done, 1 failed, 2 wrong use, 3 no such key, 4 the key is not at the revision of --if-rev.`
-
 // request has the flags of every command that sends one request.
 type request struct {
 	JSON    bool          `name:"json" help:"Print JSON."`
-	Timeout time.Duration `placeholder:"TIME" default:"10s" help:"Limit for the whole request, with retries while there is no leader (${default})."`
+	Timeout time.Duration `placeholder:"TIME" default:"10s" help:"Timeout for the whole request, including retries while there is no leader (default: ${default})."`
 	connect.SubjectFlags
 	connect.ContextFlags
 }
 
 // ifRevision is the condition of a write.
 type ifRevision struct {
-	IfRev *uint64 `name:"if-rev" placeholder:"REVISION" help:"Only if the key is at this revision; 0: only if it does not exist."`
+	IfRev *uint64 `name:"if-rev" placeholder:"REVISION" help:"Write only if the key is at this revision; 0 means only if it does not exist."`
 }
 
 func (c ifRevision) options() (all []nats.WriteOption) {
@@ -45,7 +41,7 @@ func (r *request) send(ctx context.Context, name string, stderr io.Writer, do fu
 		refused, ok := errors.AsType[*nats.Error](err)
 		switch {
 		case ctx.Err() != nil && !errors.As(err, new(partialError)):
-			fmt.Fprintf(stderr, "%s: stopped before there was an answer\n", name)
+			fmt.Fprintf(stderr, "%s: interrupted before a reply arrived\n", name)
 			return cli.Failed
 		case !ok:
 			return connect.ExitCode(name, err, stderr)

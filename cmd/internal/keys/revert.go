@@ -22,12 +22,12 @@ const revertText = `Returns a key to its previous value, or all keys that match 
 
 Keys that did not exist then are deleted. Keys that have only had a TTL are left alone. A revert is an ordinary conditional write, so watchers receive it, and it can be reverted in turn. If a needed version is gone, nothing is changed.
 
-Exit codes: 0 done, 1 failed or a version is gone, 2 wrong use, 3 no such key, 4 a key changed during the revert.`
+Exit codes: 0 done; 1 failed or a version is gone; 2 usage error; 3 no such key; 4 a key changed during the revert.`
 
 type revertFlags struct {
 	To     *uint64 `env:"-" placeholder:"REVISION" help:"Return to the state at this revision. Required for a pattern."`
 	DryRun bool    `env:"-" help:"Print the changes as a diff instead of making them."`
-	Key    string  `arg:"" help:"Key, as in a subject, or a pattern."`
+	Key    string  `arg:"" help:"Key or pattern."`
 	request
 }
 

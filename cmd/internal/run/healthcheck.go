@@ -18,8 +18,8 @@ import (
 // healthFlags are the flags of hold's health check.
 type healthFlags struct {
 	Check         string        `env:"-" placeholder:"CHECK" help:"Hold the key only while this check passes: an http://, https:// or tcp:// address, or a shell command."`
-	CheckInterval time.Duration `name:"check-interval" placeholder:"TIME" default:"1s" help:"Time between checks (${default})."`
-	CheckTimeout  time.Duration `name:"check-timeout" placeholder:"TIME" default:"5s" help:"Fail a check that takes longer than this (${default})."`
+	CheckInterval time.Duration `name:"check-interval" placeholder:"TIME" default:"1s" help:"Time between checks (default: ${default})."`
+	CheckTimeout  time.Duration `name:"check-timeout" placeholder:"TIME" default:"5s" help:"Fail a check that takes longer than this (default: ${default})."`
 }
 
 // healthCheck repeatedly tests whether a server is serving.
@@ -38,9 +38,9 @@ func (f *healthFlags) healthCheck() (*healthCheck, error) {
 	h := &healthCheck{interval: f.CheckInterval, timeout: f.CheckTimeout}
 	switch {
 	case f.CheckInterval <= 0:
-		return nil, connect.UsageErrorf("--check-interval is %v; pass a time above 0", f.CheckInterval)
+		return nil, connect.UsageErrorf("--check-interval is %v; pass a positive duration", f.CheckInterval)
 	case f.CheckTimeout <= 0:
-		return nil, connect.UsageErrorf("--check-timeout is %v; pass a time above 0", f.CheckTimeout)
+		return nil, connect.UsageErrorf("--check-timeout is %v; pass a positive duration", f.CheckTimeout)
 	case f.Check == "":
 		return nil, nil
 	case strings.TrimSpace(f.Check) == "":

@@ -28,10 +28,10 @@ On SIGTERM or SIGINT, hold deletes the key, waits for --drain, and then passes t
 Exit codes: the program's, or 128 plus the number of the signal that killed it; 1 no node or rejected by the server; 2 usage error.`
 
 type holdFlags struct {
-	Key   string `arg:"" help:"Key, as in a subject."`
+	Key   string `arg:"" help:"Key, in NATS subject form."`
 	Value string `arg:"" help:"Value."`
 	healthFlags
-	Drain time.Duration `placeholder:"TIME" help:"On SIGTERM, wait this long between deleting the key and stopping the program (0s)."`
+	Drain time.Duration `placeholder:"TIME" help:"On SIGTERM, wait this long between deleting the key and stopping the program (default: 0s)."`
 	leaseFlags
 }
 
@@ -52,7 +52,7 @@ func Hold(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io
 	}
 	check, err := f.healthCheck()
 	if err == nil && f.Drain < 0 {
-		err = connect.UsageErrorf("--drain is %v; pass a time of 0 or more", f.Drain)
+		err = connect.UsageErrorf("--drain is %v; pass a duration of 0 or more", f.Drain)
 	}
 	if err != nil {
 		return connect.ExitCode(name, err, stderr)
@@ -109,7 +109,7 @@ func Hold(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io
 func (f *holdFlags) hold(ctx context.Context, c *nats.Client, key string, ttl time.Duration, reporter *connect.Reporter) (err error) {
 	for err == nil && ctx.Err() == nil {
 		if err = c.Hold(ctx, key, []byte(f.Value), ttl); errors.Is(err, nats.ErrConflict) {
-			reporter.Printf("somebody else has changed %s; this process holds it again when it is gone", f.Key)
+			reporter.Printf("another client changed %s; this process will hold it again once it is gone", f.Key)
 			err = awaitGone(ctx, c, key)
 		}
 	}

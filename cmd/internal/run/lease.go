@@ -14,7 +14,7 @@ import (
 
 // leaseFlags are the flags of commands that own something in the store while a program runs.
 type leaseFlags struct {
-	TTL string `name:"ttl" placeholder:"TIME" default:"15s" help:"Time after which the store gives up this process if it is not heard (${default}); 1s or more."`
+	TTL string `name:"ttl" placeholder:"TIME" default:"15s" help:"Release the key or lock if this process has not renewed it for this long; at least 1s (default: ${default})."`
 	connect.SubjectFlags
 	connect.ContextFlags
 }
@@ -32,7 +32,7 @@ func (f *leaseFlags) withClient(ctx context.Context, name string, stderr io.Writ
 	ttl, ok := protocol.ParseTTL(f.TTL)
 	err := error(nil)
 	if !ok || ttl < minTTL {
-		err = connect.UsageErrorf("--ttl is %s; give a time of 1s or more", f.TTL)
+		err = connect.UsageErrorf("--ttl is %s; pass a duration of 1s or more", f.TTL)
 	} else if located := f.Locate(); located != nil {
 		err = connect.UsageErrorf("%w", located)
 	}
@@ -44,13 +44,13 @@ func (f *leaseFlags) withClient(ctx context.Context, name string, stderr io.Writ
 	if code := connect.Interruptible(ctx, connect.StopTimeout, cli.Failed, func() int {
 		s, err = connect.Open(f.ServerFlags, f.SubjectFlags, reporter, nats.ClientOptions{Logger: slog.New(reporter)})
 		if err != nil && !connect.IsPermanent(err) {
-			reporter.Printf("%v; trying again", err)
+			reporter.Printf("%v; retrying", err)
 			f.RetryConnect = true
 			s, err = connect.Open(f.ServerFlags, f.SubjectFlags, reporter, nats.ClientOptions{Logger: slog.New(reporter)})
 		}
 		return cli.OK
 	}); code != cli.OK {
-		reporter.Printf("stopped before a node has answered")
+		reporter.Printf("stopped before a node replied")
 		return code
 	}
 	if err != nil {

@@ -29,8 +29,8 @@ If no node is reachable for half to three quarters of --ttl, the program and the
 Exit codes: the program's, or 128 plus the number of the signal that killed it; 1 no node, rejected by the server, timed out, or the lock was lost; 2 usage error; 75 the lock is held, with --wait 0.`
 
 type lockFlags struct {
-	Name string `arg:"" help:"Name of the lock, as in a subject; it uses the keys under this one."`
-	Wait string `name:"wait" placeholder:"TIME" help:"Give up if the lock is not acquired within this time (no limit); 0: give up immediately if it is held."`
+	Name string `arg:"" help:"Lock name, in NATS subject form. The lock uses the keys under it."`
+	Wait string `name:"wait" placeholder:"TIME" help:"Give up if the lock is not acquired within this time; 0 gives up immediately if it is held (default: no limit)."`
 	leaseFlags
 }
 
@@ -61,7 +61,7 @@ func Lock(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io
 	if try {
 		patience = tryTimeout
 	} else if f.Wait != "" && !ok {
-		return connect.ExitCode(name, connect.UsageErrorf("--wait is %s; pass 0 or a time such as 30s", f.Wait), stderr)
+		return connect.ExitCode(name, connect.UsageErrorf("--wait is %s; pass 0 or a duration such as 30s", f.Wait), stderr)
 	}
 	return f.withClient(ctx, name, stderr, func(reporter *connect.Reporter, c *nats.Client, ttl time.Duration) (int, error) {
 		inLine, heard := connect.CancelOnHangup(ctx) // later the program gets that signal
@@ -90,14 +90,14 @@ func Lock(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io
 			return 0, fmt.Errorf("cannot tell whether %s is free: no node replied within %v", f.Name, tryTimeout)
 		}
 		if late && !stopped {
-			reporter.Printf("%s was not free within %s", f.Name, f.Wait)
+			reporter.Printf("%s was not acquired within %s", f.Name, f.Wait)
 			return cli.Failed, nil
 		}
 		if stopped {
 			if err == nil {
 				connect.WaitAtMost(releaseWait, l.Release)
 			}
-			reporter.Printf("stopped before the lock was free")
+			reporter.Printf("stopped before the lock was acquired")
 			return cli.Failed, nil
 		}
 		if err != nil {
@@ -112,7 +112,7 @@ func Lock(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io
 		if l.Context().Err() != nil {
 			why := context.Cause(l.Context())
 			if errors.Is(why, nats.ErrUnknownOutcome) || errors.Is(why, nats.ErrUnavailable) {
-				why = errors.New("no node has answered for too long")
+				why = errors.New("no node has replied for too long")
 			}
 			reporter.Printf("the lock was lost: %v", why)
 			if code == cli.OK { // it has not finished its work, though it ended well after SIGTERM
@@ -164,7 +164,7 @@ func whyWaiting(ctx context.Context, c *nats.Client, key, name string) string {
 	defer cancel()
 	list, err := c.List(ctx, lock.Pattern(key))
 	if err != nil {
-		return fmt.Sprintf("waiting for a node that answers, to take the lock %s: %v", name, connect.ErrorText(err))
+		return fmt.Sprintf("waiting for a node to reply, to acquire the lock %s: %v", name, connect.ErrorText(err))
 	}
 	list.Close()
 	return "waiting for the lock " + name

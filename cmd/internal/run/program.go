@@ -56,7 +56,7 @@ func (p *program) warnAboutPath() {
 	}
 	for e := range p.keys.State().All() {
 		if name, _ := p.codec.EnvName(keyfile.Short(p.keys.Pattern, e.Key)); name == "PATH" {
-			p.reporter.Printf("the key %s replaces PATH, in which %s looks for programs; if that is not meant, give the key another name", fanout.SubjectForm(e.Key), p.command[0])
+			p.reporter.Printf("the key %s replaces PATH, in which %s looks for programs; if that is unintended, rename the key", fanout.SubjectForm(e.Key), p.command[0])
 		}
 	}
 }
@@ -183,14 +183,14 @@ func (r *runningProgram) change() {
 		err = fmt.Errorf("no key matches %q any more", r.keys.Pattern) // mostly somebody has deleted more than he wanted
 	}
 	if err != nil {
-		r.reporter.WarnOnce(fmt.Sprintf("%v; %s keeps what it has", err, r.command[0]))
+		r.reporter.WarnOnce(fmt.Sprintf("%v; %s keeps its current values", err, r.command[0]))
 		r.outdated = true
 		return
 	}
 	r.reporter.ClearWarning()
 	if r.last || slices.Equal(variables, r.variables) {
 		if r.outdated {
-			r.reporter.Printf("%s has the values of the keys again", r.command[0])
+			r.reporter.Printf("%s is up to date with the keys again", r.command[0])
 		}
 		r.outdated = false
 		return
@@ -201,7 +201,7 @@ func (r *runningProgram) change() {
 	case r.signal != 0:
 		r.job.Signal(r.signal)
 	case !r.restart:
-		r.reporter.Printf("restarting %s, because keys have changed", r.command[0])
+		r.reporter.Printf("restarting %s because keys have changed", r.command[0])
 		r.restart = true
 		r.job.Stop(r.killAfter)
 	}

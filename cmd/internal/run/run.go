@@ -18,19 +18,19 @@ import (
 const runText = `Runs a program with the values of keys in its environment, and restarts it when they change.
 
     watchcast run 'app.>' -- ./server                app.db.host is DB_HOST
-    watchcast run 'app.>' --signal HUP -- ./server   a signal instead of a restart; the environment stays as it was
+    watchcast run 'app.>' --signal HUP -- ./server   a signal instead of a restart; the environment is unchanged
     watchcast run 'app.>' --once -- ./migrate        no restart
     watchcast run 'app.>' --once                     prints the variables
 
-The program starts when a node has answered, and keeps running while none does. It also keeps running, with the last values, when all keys are deleted. A key takes precedence over a variable of the same name. Signals to this command go to the program. To restart or stop it, the program and the processes that it has started get SIGTERM, and SIGKILL after --kill-after. When the program exits, its remaining processes are stopped in the same way, and this command exits.
+The program starts once a node has replied, and keeps running if no node is reachable. It also keeps running, with the last values, when all keys are deleted. A key takes precedence over a variable of the same name. Signals to this command go to the program. To restart or stop it, the program and the processes that it has started get SIGTERM, and SIGKILL after --kill-after. When the program exits, its remaining processes are stopped in the same way, and this command exits.
 
-Exit codes: that of the program, or 128 and the number of the signal that has ended it; without a program 0 printed, 1 no node, refused by the server, or a key that cannot be a variable, 2 wrong use.`
+Exit codes: the program's, or 128 plus the number of the signal that killed it; 0 variables printed; 1 no node, rejected by the server, or a key that cannot be a variable; 2 usage error.`
 
 type runFlags struct {
-	Signal    string        `placeholder:"NAME" help:"Send this signal, such as HUP, instead of a restart."`
-	KillAfter time.Duration `name:"kill-after" placeholder:"TIME" default:"10s" help:"How long the program may take to end after SIGTERM, before it is killed (${default})."`
+	Signal    string        `placeholder:"NAME" help:"Send this signal, such as HUP, instead of restarting the program."`
+	KillAfter time.Duration `name:"kill-after" placeholder:"TIME" default:"10s" help:"How long the program may take to exit after SIGTERM before it is killed (default: ${default})."`
 	KeepCase  bool          `name:"keep-case" env:"-" help:"Do not convert the names of variables to upper case."`
-	Pattern   string        `arg:"" help:"Keys; * and > are wildcards as in NATS subjects."`
+	Pattern   string        `arg:"" help:"Key pattern; * and > are NATS wildcards."`
 	follow.Flags
 }
 
@@ -57,7 +57,7 @@ func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 		return cli.OK
 	})
 	if ctx.Err() != nil {
-		reporter.Printf("stopped before a node has answered")
+		reporter.Printf("stopped before a node replied")
 		return cli.Failed
 	}
 	if code != cli.OK {
@@ -90,10 +90,10 @@ func (f *runFlags) open(p *program) (err error) {
 		return err
 	}
 	if f.KillAfter < 0 {
-		return connect.UsageErrorf("--kill-after is %v; give a time above 0", f.KillAfter)
+		return connect.UsageErrorf("--kill-after is %v; pass a positive duration", f.KillAfter)
 	}
 	if len(p.command) == 0 && !f.Once {
-		return connect.UsageErrorf("there is no program; put it after --, or give --once to print the variables")
+		return connect.UsageErrorf("there is no program; put it after --, or pass --once to print the variables")
 	}
 	if f.Signal == "" {
 		return nil
@@ -122,14 +122,14 @@ func environment(codec keyfile.Codec, pattern string, s *fanout.State) ([]string
 		}
 		keys[name] = e.Key
 		if bytes.IndexByte(e.Value, 0) >= 0 {
-			return nil, fmt.Errorf("the value of %s has a NUL byte, which a variable cannot have; use watchcast sync", key)
+			return nil, fmt.Errorf("the value of %s contains a NUL byte, which a variable cannot hold; use watchcast sync", key)
 		}
 		if len(e.Value) > child.MaxVariableBytes {
-			return nil, fmt.Errorf("the value of %s has %d bytes, and a variable %d at most; use watchcast sync", key, len(e.Value), child.MaxVariableBytes)
+			return nil, fmt.Errorf("the value of %s is %d bytes, but a variable holds at most %d; use watchcast sync", key, len(e.Value), child.MaxVariableBytes)
 		}
 		variable := name + "=" + string(e.Value)
 		if size += len(variable) + 1; size > maxEnvironmentBytes {
-			return nil, fmt.Errorf("the values are longer than the %d bytes that fit into an environment; use watchcast sync", maxEnvironmentBytes)
+			return nil, fmt.Errorf("the values exceed the %d bytes that fit in an environment; use watchcast sync", maxEnvironmentBytes)
 		}
 		all = append(all, variable)
 	}

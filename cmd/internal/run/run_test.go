@@ -28,14 +28,14 @@ func TestRunRefuses(t *testing.T) {
 		want string
 	}{
 		{"same.> -- echo started", cli.Failed, "the keys same.db-host and same.db.host have the same name, DB_HOST"},
-		{"nul.> -- echo started", cli.Failed, "the value of nul.a has a NUL byte"},
-		{"long.> -- echo started", cli.Failed, "the value of long.a has 102401 bytes"},
-		{"many.> -- echo started", cli.Failed, "longer than the 1048576 bytes that fit"},
-		{"sign.> -- echo started", cli.Failed, `the key "+" has no letter or digit`},
+		{"nul.> -- echo started", cli.Failed, "the value of nul.a contains a NUL byte"},
+		{"long.> -- echo started", cli.Failed, "the value of long.a is 102401 bytes"},
+		{"many.> -- echo started", cli.Failed, "exceed the 1048576 bytes that fit"},
+		{"sign.> -- echo started", cli.Failed, `the key "+" contains no ASCII letter or digit`},
 		{"same.>", cli.Usage, "there is no program; put it after --"},
 		{"same.> --", cli.Usage, "there is no command after --"},
 		{"same.> -- ./none", cli.Usage, "the command after -- cannot run"},
-		{"same.> --signal NONE -- echo started", cli.Usage, "--signal is NONE; give a name such as HUP"},
+		{"same.> --signal NONE -- echo started", cli.Usage, "--signal is NONE; pass a name such as HUP"},
 		{"same. -- echo started", cli.Usage, "write 'same.>'"},
 		{"same.> --wait 10ms -s nats://127.0.0.1:1 -- echo started", cli.Failed, "no node has answered within 10ms"},
 	} {

@@ -29,7 +29,7 @@ func TestStopOwnerWhileConnecting(t *testing.T) {
 	hold.Cancel()
 	lock.Cancel()
 	for name, s := range map[string]*clitest.Command{"hold": hold, "lock": lock} {
-		if code, want := s.Wait(), "watchcast "+name+": stopped before a node has answered\n"; code != cli.Failed || s.Stderr.String() != want {
+		if code, want := s.Wait(), "watchcast "+name+": stopped before a node replied\n"; code != cli.Failed || s.Stderr.String() != want {
 			t.Errorf("exit code %d, said %q; want %d, %q", code, s.Stderr, cli.Failed, want)
 		}
 	}

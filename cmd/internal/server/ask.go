@@ -26,20 +26,20 @@ const shownReason = 1 << 10 // bytes of a response that are shown
 // httpFlags are the flags for requests to a node over HTTP. They have the same environment variables as
 // the node's own flags.
 type httpFlags struct {
-	Config    nodeSettings `placeholder:"FILE" default:"/etc/watchcast/watchcast.yaml" help:"Settings file of the node, which has the values of the flags below unless they are given (${default}, if it exists)."`
-	HTTP      string       `name:"http" placeholder:"HOST:PORT" default:"127.0.0.1:8080" help:"HTTP address or URL of the node, as in the node's own --http (${default})."`
-	Certs     string       `name:"certs" placeholder:"DIR" help:"Directory with certificates of the cluster, as in the node's own --certs. Uses TLS, with a client certificate."`
-	TokenFile string       `name:"http-token-file" placeholder:"FILE" help:"File with the token for the node, as in the node's own --http-token-file."`
-	User      string       `env:"WATCHCAST_HTTP_USER" placeholder:"NAME" help:"User in the file of the node's --nats-config, instead of a token."`
-	Password  string       `env:"WATCHCAST_HTTP_PASSWORD" placeholder:"TEXT" help:"Password of --user; better in WATCHCAST_HTTP_PASSWORD, where other users do not see it."`
-	Cert      string       `name:"http-tls-cert" placeholder:"FILE" help:"Certificate of the node, as in the node's own --http-tls-cert. Uses TLS, and accepts no other certificate."`
-	CA        string       `name:"http-ca" placeholder:"FILE" help:"CA of the node's certificate, which must have the host of --http. Uses TLS."`
+	Config    nodeSettings `placeholder:"FILE" default:"/etc/watchcast/watchcast.yaml" help:"Node config file, which supplies defaults for the flags below (default: ${default}, if it exists)."`
+	HTTP      string       `name:"http" placeholder:"HOST:PORT" default:"127.0.0.1:8080" help:"HTTP address or URL of the node (default: ${default})."`
+	Certs     string       `name:"certs" placeholder:"DIR" help:"The node's --certs directory. Enables TLS with a client certificate."`
+	TokenFile string       `name:"http-token-file" placeholder:"FILE" help:"File containing the token, such as the node's --http-token-file."`
+	User      string       `env:"WATCHCAST_HTTP_USER" placeholder:"NAME" help:"Authenticate as this user of the node's --nats-config, instead of with a token."`
+	Password  string       `env:"WATCHCAST_HTTP_PASSWORD" placeholder:"TEXT" help:"Password for --user. Prefer WATCHCAST_HTTP_PASSWORD, which other users cannot see."`
+	Cert      string       `name:"http-tls-cert" placeholder:"FILE" help:"The node's --http-tls-cert. Enables TLS and accepts only this certificate."`
+	CA        string       `name:"http-ca" placeholder:"FILE" help:"CA of the node's certificate, which must be valid for the host in --http. Enables TLS."`
 }
 
 // checkTimeout refuses a --timeout that is not above 0. such is an example for the message.
 func checkTimeout(t time.Duration, such string) error {
 	if t <= 0 {
-		return fmt.Errorf("--timeout is %v; give a time above 0, such as %s", t, such)
+		return fmt.Errorf("--timeout is %v; pass a positive duration, such as %s", t, such)
 	}
 	return nil
 }
@@ -47,12 +47,12 @@ func checkTimeout(t time.Duration, such string) error {
 // url returns the URL of a path at the node, for requests from this machine.
 func (f httpFlags) url(path string) (string, error) {
 	if f.HTTP == node.Off {
-		return "", errors.New("--http is off, so the node accepts no requests; let it serve HTTP, on a loopback address if other machines should not reach it")
+		return "", errors.New("--http is off, so the node accepts no requests; enable HTTP, on a loopback address to keep other hosts out")
 	}
 	address, encrypted := httpAddress(f.HTTP)
 	host, port, err := net.SplitHostPort(address)
 	if n, bad := strconv.ParseUint(port, 10, 16); err != nil || bad != nil || n == 0 {
-		return "", fmt.Errorf("--http is %q; give the host:port of the node's --http", f.HTTP)
+		return "", fmt.Errorf("--http is %q; pass the host:port of the node's --http", f.HTTP)
 	}
 	scheme := "http://"
 	if encrypted || f.Cert != "" || f.CA != "" || f.Certs != "" {
@@ -71,11 +71,11 @@ func (f httpFlags) request(ctx context.Context, method, path string, body io.Rea
 	}
 	req, err := http.NewRequestWithContext(ctx, method, url, body)
 	if err != nil {
-		return nil, fmt.Errorf("--http is %q; give the host:port of the node's --http", f.HTTP)
+		return nil, fmt.Errorf("--http is %q; pass the host:port of the node's --http", f.HTTP)
 	}
 	switch {
 	case (f.User == "") != (f.Password == "") && path != readyPath:
-		return nil, errors.New("--user and --password (WATCHCAST_HTTP_USER and WATCHCAST_HTTP_PASSWORD) need each other")
+		return nil, errors.New("--user and --password (WATCHCAST_HTTP_USER and WATCHCAST_HTTP_PASSWORD) must be used together")
 	case f.User != "":
 		req.SetBasicAuth(f.User, f.Password)
 	case f.TokenFile != "" && path != readyPath: // which needs no token, and the user may not be allowed to read the file
@@ -102,14 +102,14 @@ func (f httpFlags) do(req *http.Request) (*http.Response, error) {
 	case http.StatusUnauthorized:
 		resp.Body.Close()
 		if f.User != "" {
-			return nil, fmt.Errorf("the node at %s does not know the user %s with this password; see its --nats-config", f.HTTP, f.User)
+			return nil, fmt.Errorf("the node at %s rejected the user %s or its password; see its --nats-config", f.HTTP, f.User)
 		}
-		return nil, fmt.Errorf("the node at %s requires a valid token; give its --http-token-file, or its --certs, or --user and --password", f.HTTP)
+		return nil, fmt.Errorf("the node at %s requires a valid token; pass its --http-token-file, or its --certs, or --user and --password", f.HTTP)
 	case http.StatusBadRequest: // net/http's response to a request without TLS
 		start := bufio.NewReader(resp.Body)
 		if said, _ := start.Peek(len(wantsTLS)); string(said) == wantsTLS {
 			resp.Body.Close()
-			return nil, fmt.Errorf("the server at %s %w; give the node's --http-tls-cert, its --http-ca, or its --certs", f.HTTP, errNeedsTLS)
+			return nil, fmt.Errorf("the server at %s %w; pass the node's --http-tls-cert, its --http-ca, or its --certs", f.HTTP, errNeedsTLS)
 		}
 		resp.Body = struct {
 			io.Reader
@@ -121,7 +121,7 @@ func (f httpFlags) do(req *http.Request) (*http.Response, error) {
 
 var (
 	errNeedsTLS = errors.New("requires TLS")
-	errHungUp   = errors.New("hung up before it answered") // it may have done what it was asked
+	errHungUp   = errors.New("hung up before it responded") // it may have done what it was asked
 )
 
 const wantsTLS = "Client sent an HTTP request to an HTTPS server."
@@ -160,13 +160,13 @@ func explainNoAnswer(addr string, err error) error {
 	case untrusted:
 		return fmt.Errorf("the certificate of the server at %s is not trusted: %w; see --http-ca, --http-tls-cert and --certs", addr, strange.Err)
 	case err != nil && strings.Contains(err.Error(), "server gave HTTP response to HTTPS client"): // there is no error value for this
-		return fmt.Errorf("the server at %s does not use TLS; leave out --http-ca and --http-tls-cert, or --certs", addr)
+		return fmt.Errorf("the server at %s does not use TLS; omit --http-ca and --http-tls-cert, or --certs", addr)
 	case errors.Is(err, errOtherCertificate):
 		return fmt.Errorf("the server at %s is not the node: %w; see --http-ca and --http-tls-cert", addr, asked.Err)
 	case errors.As(err, &op) && op.Op == "dial" && !op.Timeout():
-		return fmt.Errorf("no node answers at %s: %w; is it running, and is this its --http?", addr, op.Err)
+		return fmt.Errorf("cannot reach a node at %s: %w; is it running, and is this its --http?", addr, op.Err)
 	case errors.Is(err, io.EOF), errors.Is(err, syscall.ECONNRESET):
-		return fmt.Errorf("the node at %s %w; has it ended? see its log", addr, errHungUp)
+		return fmt.Errorf("the node at %s %w; has it exited? see its log", addr, errHungUp)
 	case ok && op == nil && !asked.Timeout() && !errors.Is(err, context.Canceled):
 		return fmt.Errorf("the server at %s does not speak HTTP; is this a Watchcast node's --http?", addr)
 	}
@@ -178,7 +178,7 @@ func refusal(addr string, resp *http.Response) error {
 	body, err := io.ReadAll(io.LimitReader(resp.Body, shownReason))
 	switch reason := strings.TrimSpace(string(body)); {
 	case err != nil:
-		return fmt.Errorf("the response of %s broke off: %w", addr, err)
+		return fmt.Errorf("the response from %s was interrupted: %w", addr, err)
 	case resp.StatusCode == http.StatusNotFound || reason == "":
 		return fmt.Errorf("%s responded with %s; is this a Watchcast node's --http?", addr, resp.Status)
 	default:
@@ -186,7 +186,7 @@ func refusal(addr string, resp *http.Response) error {
 		if json.Unmarshal(body, &coded) == nil {
 			reason = cmp.Or(coded.Error, reason)
 		}
-		return fmt.Errorf("the node at %s refuses: %s", addr, reason)
+		return fmt.Errorf("the node at %s rejected the request: %s", addr, reason)
 	}
 }
 

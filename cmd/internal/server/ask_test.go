@@ -75,11 +75,11 @@ func TestHTTPAddress(t *testing.T) {
 		}
 	}
 	for _, text := range []string{"n1", "http://", "ftp://n1:80", "http://n1/path", "70000"} {
-		if _, err := (httpFlags{HTTP: text}).url("/"); err == nil || !strings.Contains(err.Error(), "give the host:port") {
+		if _, err := (httpFlags{HTTP: text}).url("/"); err == nil || !strings.Contains(err.Error(), "pass the host:port") {
 			t.Errorf("%s: %v", text, err)
 		}
 	}
-	if _, said := clitest.MustRun(t, nil, cli.Usage, "--dev", "--http", "https://127.0.0.1:0"); !strings.Contains(said, "there is no certificate; give --certs, or --http-tls-cert") {
+	if _, said := clitest.MustRun(t, nil, cli.Usage, "--dev", "--http", "https://127.0.0.1:0"); !strings.Contains(said, "there is no certificate; pass --certs, or --http-tls-cert") {
 		t.Errorf("https without a certificate: said %q", said)
 	}
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/watchcast/watchcast/internal/textfile"
 )
 
-var errOtherCertificate = errors.New("its certificate is not that of --http-tls-cert")
+var errOtherCertificate = errors.New("its certificate does not match --http-tls-cert")
 
 // tlsConfig returns the TLS configuration for requests to the node, or nil for requests without TLS.
 func (f httpFlags) tlsConfig() (*tls.Config, error) {

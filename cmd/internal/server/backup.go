@@ -22,26 +22,26 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 )
 
-const backupDescription = `Writes the whole state of a running cluster to FILE, at one revision, while writes go on. The node at --http must be the leader, unless you give --stale.
+const backupDescription = `Saves a consistent snapshot of a running cluster to FILE, without blocking writes. The node at --http must be the leader, unless you pass --stale.
 
-FILE appears only when it is complete and checked. If this command is killed, it may leave a file next to FILE whose name ends in .part; delete that.
+FILE appears only once it is complete and verified. If this command is killed, it may leave a .part file next to FILE, which you can delete.
 
-    {} backup state.backup        from the node on this machine
-    {} restore state.backup       puts it back
+    {} backup state.backup        back up the local node
+    {} restore state.backup       restore the backup
 
-If most nodes are lost for good, the others cannot elect a leader. You can still back up all writes that one of them has stored. They may include writes that were never acknowledged to a client:
+If quorum is permanently lost, the surviving nodes cannot elect a leader. You can still back up everything that one of them has stored, which may include writes that were never acknowledged to a client:
 
-    {} backup --stale state.backup        from such a node that is running
-    {} backup --data DIR state.backup     from one that is stopped; DIR is not changed
+    {} backup --stale state.backup        from a running node
+    {} backup --data DIR state.backup     from a stopped node; DIR is not modified
 
---http can also be given in the environment, as WATCHCAST_HTTP.
+--http can also be set with WATCHCAST_HTTP.
 
-Exit codes: 0 written; 1 failed, with the reason on standard error; 2 wrong flags.`
+Exit codes: 0 written; 1 failed; 2 usage error.`
 
 type backupFlags struct {
 	File      string `arg:"" placeholder:"FILE" help:"Where to write the backup."`
 	httpFlags `embed:""`
-	Stale     bool   `env:"-" help:"Back up what this node has, even if it is not the leader. It may lack the newest changes."`
+	Stale     bool   `env:"-" help:"Back up this node's state even if it is not the leader. Recent changes may be missing."`
 	Data      string `env:"-" placeholder:"DIR" help:"Back up the data directory of a stopped node."`
 	Force     bool   `env:"-" help:"Replace FILE if it exists."`
 }
@@ -75,7 +75,7 @@ func (p Program) backup(ctx context.Context, args []string, stdout, stderr io.Wr
 // Validate refuses flags that exclude each other.
 func (f *backupFlags) Validate() error {
 	if f.Data != "" && f.Stale {
-		return errors.New("--stale is for a running node and --data for a stopped one; give one of them")
+		return errors.New("--stale is for a running node and --data for a stopped one; pass only one")
 	}
 	return nil
 }
@@ -107,7 +107,7 @@ func (f *backupFlags) run(ctx context.Context) (info node.DirBackup, size int64,
 	info.BackupInfo, size, err = f.write(func(out io.Writer) error {
 		n, err := io.Copy(out, &alarmReader{resp.Body, stall})
 		if err != nil {
-			return fmt.Errorf("the backup broke off after %d bytes: %w", n, err)
+			return fmt.Errorf("the backup was interrupted after %d bytes: %w", n, err)
 		}
 		return nil
 	})
@@ -127,7 +127,7 @@ func (f *backupFlags) fromDir(ctx context.Context) (info node.DirBackup, size in
 	return info, size, causeOr(ctx, err)
 }
 
-var errNoName = errors.New("the name of the file is empty; give one")
+var errNoName = errors.New("the file name is empty; pass a path")
 
 // free returns an error if File must not be replaced: an existing file without --force, and always
 // anything but a regular file, such as a device or a link.
@@ -142,11 +142,11 @@ func (f *backupFlags) free() error {
 	case err != nil:
 		return err
 	case info.IsDir():
-		return fmt.Errorf("%s is a directory; give the name of a file in it", f.File)
+		return fmt.Errorf("%s is a directory; pass the name of a file in it", f.File)
 	case !info.Mode().IsRegular():
-		return fmt.Errorf("%s is not a regular file; give another name", f.File)
+		return fmt.Errorf("%s is not a regular file; pass another name", f.File)
 	case !f.Force:
-		return fmt.Errorf("%s exists; give another name, or --force to replace it", f.File)
+		return fmt.Errorf("%s exists; pass another name, or --force to replace it", f.File)
 	}
 	return nil
 }
@@ -161,7 +161,7 @@ func (f *backupFlags) write(fill func(io.Writer) error) (info fsm.BackupInfo, si
 	}
 	size, err = archive.Write(part, fill, func(in io.Reader) error {
 		if info, err = fsm.CheckBackup(in); err != nil {
-			return fmt.Errorf("the node sent no valid backup: %w", err)
+			return fmt.Errorf("the node sent an invalid backup: %w", err)
 		}
 		return f.free() // another program may have created File meanwhile
 	})

@@ -63,7 +63,7 @@ func TestRestoreAsksFirst(t *testing.T) {
 		}
 	}()
 	_, err = (&restoreFlags{File: file, httpFlags: httpFlags{HTTP: l.Addr().String()}}).run(t.Context())
-	if n, ok := <-sent; err == nil || !strings.Contains(err.Error(), "refuses: not leader") || n > 0 || !ok {
+	if n, ok := <-sent; err == nil || !strings.Contains(err.Error(), "rejected the request: not leader") || n > 0 || !ok {
 		t.Errorf("%d bytes of the backup were sent, and the error is %v", n, err)
 	}
 }

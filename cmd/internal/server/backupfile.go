@@ -22,7 +22,7 @@ func openBackup(name string) (*os.File, error) {
 	case err != nil:
 		return nil, err
 	case info.IsDir():
-		return nil, fmt.Errorf("%s is a directory; give the name of a file in it", name)
+		return nil, fmt.Errorf("%s is a directory; pass the name of a file in it", name)
 	case !info.Mode().IsRegular():
 		return nil, fmt.Errorf("%s is not a regular file; write the backup to a file first", name)
 	}

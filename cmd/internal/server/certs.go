@@ -19,42 +19,42 @@ import (
 	"github.com/watchcast/watchcast/internal/certs"
 )
 
-const certsText = `Makes certificates for the nodes of a cluster. DIR gets a CA, unless it has one, and a directory for each node, named after it. Copy this directory to the node, and start the node with --certs.
+const certsText = `Generates certificates for the nodes of a cluster. Creates a CA in DIR if there is none, and a subdirectory for each node. Copy each subdirectory to its node, and start the node with --certs.
 
     {} certs certs --peers n1=10.0.0.1,n2=10.0.0.2,n3=10.0.0.3
     {} node --certs n1 --id n1 --peers n1=10.0.0.1,n2=10.0.0.2,n3=10.0.0.3
 
-For a new node, run this again with the new one. Existing files are not changed.
+To add a node, run the command again with that node in --peers. Existing files are not changed.
 
-With --renew, the nodes get new certificates in place of the old ones, for another ten years. Without --peers these are all nodes in DIR, with the addresses that they have. Copy the three files in the directory of each node to the node, one node after the other. No restart is needed.
+--renew replaces the certificates with new ones that are valid for ten years. Without --peers, it renews every node in DIR and keeps its addresses. Copy each node's three files to it, one node at a time. No restart is needed.
 
     {} certs certs --renew
     {} certs certs --renew --peers n2=10.0.0.9
 
-Keep ca.key on a machine without a node: anyone who has it can make certificates for nodes.
+Keep ca.key on a host that runs no node: anyone who has it can issue node certificates.
 
-Exit codes: 0 done; 1 failed, with the reason on standard error; 2 wrong flags.`
+Exit codes: 0 done; 1 failed; 2 usage error.`
 
 // nodeID matches the ids that a node accepts. They are valid names of directories on every system.
 var nodeID = regexp.MustCompile(`^[A-Za-z0-9_-]{1,64}$`)
 
 type certsFlags struct {
-	Dir   string `arg:"" env:"-" help:"Directory for the CA and the directories of the nodes."`
-	Peers peers  `placeholder:"ID=HOST,..." help:"The nodes and their addresses, as in --peers of the nodes."`
-	Renew bool   `env:"-" help:"Replace the certificates of the nodes, and that of the CA."`
+	Dir   string `arg:"" env:"-" help:"Directory for the CA and the per-node subdirectories."`
+	Peers peers  `placeholder:"ID=HOST,..." help:"Node IDs and addresses, in the format of the nodes' --peers."`
+	Renew bool   `env:"-" help:"Replace the node certificates and the CA certificate."`
 }
 
 // Validate refuses ids and addresses with which a node would not start.
 func (f *certsFlags) Validate() error {
 	if len(f.Peers) == 0 && !f.Renew {
-		return errors.New("--peers is missing; give the nodes, such as --peers n1=10.0.0.1,n2=10.0.0.2")
+		return errors.New("--peers is missing; list the nodes, such as --peers n1=10.0.0.1,n2=10.0.0.2")
 	}
 	for id, address := range f.Peers {
 		if !nodeID.MatchString(id) {
-			return fmt.Errorf("--peers has the node %q; give up to 64 letters, digits, dashes and underscores", id)
+			return fmt.Errorf("--peers contains the invalid node ID %q; use up to 64 letters, digits, dashes and underscores", id)
 		}
 		if host := hostOf(address); host == "" || strings.ContainsAny(host, "/ ,") {
-			return fmt.Errorf("--peers has %q for %s; give the host name or IP address at which the other nodes reach it", address, id)
+			return fmt.Errorf("--peers specifies %q for %s; pass the host name or IP address at which the other nodes reach it", address, id)
 		}
 	}
 	return nil
@@ -119,13 +119,13 @@ func (f *certsFlags) write(stdout io.Writer) error {
 		return err
 	}
 	for _, id := range ids {
-		dir, what, write := filepath.Join(f.Dir, id), "was there already", ca.RenewNode
+		dir, what, write := filepath.Join(f.Dir, id), "already exists", ca.RenewNode
 		if slices.Contains(missing, id) {
-			what, write = "made", ca.WriteNode
+			what, write = "created", ca.WriteNode
 		} else if f.Renew {
 			what = "renewed"
 		}
-		if what != "was there already" {
+		if what != "already exists" {
 			if err := write(dir, id, append([]string{hostOf(f.Peers[id])}, local...)...); err != nil {
 				return err
 			}
@@ -134,11 +134,10 @@ func (f *certsFlags) write(stdout io.Writer) error {
 	}
 	key := filepath.Join(f.Dir, "ca.key")
 	if f.Renew {
-		fmt.Fprintf(stdout, "\nCopy the files of each directory to its node, in place of the old ones. No restart is needed.\n"+
-			"The certificates and the CA are valid until %s. Give the new ca.pem to clients, too, before the old one ends.\n", ca.Cert.NotAfter.Format(time.DateOnly))
+		fmt.Fprintf(stdout, "\nCopy the files in each directory to its node, replacing the old ones. No restart is needed.\nThe certificates and the CA are valid until %s. Also give clients the new ca.pem before the old one expires.\n", ca.Cert.NotAfter.Format(time.DateOnly))
 		return nil
 	}
-	fmt.Fprintf(stdout, "\nCopy each directory to its node, and start the node with --certs. Keep %s on a machine without a node.\n", key)
+	fmt.Fprintf(stdout, "\nCopy each directory to its node, and start the node with --certs. Keep %s on a host that runs no node.\n", key)
 	return nil
 }
 
@@ -166,11 +165,11 @@ func (f *certsFlags) findPeers() error {
 		case len(names) == 2 && len(addresses) == 3:
 			f.Peers[filepath.Base(dir)] = addresses[0].String()
 		default:
-			return fmt.Errorf("the certificate in %s was not made by this command; give its address in --peers", dir)
+			return fmt.Errorf("the certificate in %s was not generated by this command; pass its address in --peers", dir)
 		}
 	}
 	if len(f.Peers) == 0 {
-		return fmt.Errorf("%s has no directories of nodes; give --peers", f.Dir)
+		return fmt.Errorf("%s contains no node directories; pass --peers", f.Dir)
 	}
 	return nil
 }

@@ -34,7 +34,7 @@ func check(name, text string, args []string, stdout, stderr io.Writer) int {
 		f = &flags{}
 	}
 	for _, m := range f.misspelt {
-		wrong = append(wrong, fmt.Sprintf("no flag has the variable %s; do you mean %s?", m.Variable, m.Meant))
+		wrong = append(wrong, fmt.Sprintf("unknown environment variable %s; did you mean %s?", m.Variable, m.Meant))
 	}
 	config := f.config(nil)
 	for _, err := range config.Check() {
@@ -53,7 +53,7 @@ func say(wrong []string, name string, stdout, stderr io.Writer) int {
 	if len(wrong) > 0 {
 		return cli.Usage
 	}
-	fmt.Fprintln(stdout, "the settings are valid")
+	fmt.Fprintln(stdout, "the configuration is valid")
 	return cli.OK
 }
 
@@ -74,7 +74,7 @@ var (
 // there, otherwise from the environment, otherwise from the file. It reports whether it has removed
 // one.
 func (s *settings) without(message string) bool {
-	if strings.HasPrefix(message, "the file of --config has ") || strings.HasPrefix(message, "the file of --config sets ") {
+	if strings.HasPrefix(message, "the --config file contains ") || strings.HasPrefix(message, "the --config file sets ") {
 		s.lenient = true
 		return true
 	}

@@ -48,9 +48,9 @@ func loadConfig(r io.Reader) (_ kong.Resolver, err error) {
 	case len(documents) == 0:
 		return configFile{}, nil
 	case len(documents) > 1:
-		return nil, errors.New("it has several YAML documents, but only one would be read; remove the line ---")
+		return nil, errors.New("it contains several YAML documents, but only one would be read; remove the --- line")
 	case documents[0].Kind != document.Map:
-		return nil, errors.New("it is not a list of settings; write each on a line of its own, such as id: n1, with a blank after the colon")
+		return nil, errors.New("it is not a map of options; write one per line, such as id: n1, with a space after the colon")
 	}
 	values := make(configFile)
 	for _, m := range documents[0].Children {
@@ -71,12 +71,12 @@ func (c configFile) Validate(app *kong.Application) error {
 	for _, key := range slices.Sorted(maps.Keys(c)) {
 		switch meant := cli.Closest(key, names); {
 		case key == "config":
-			wrong = append(wrong, errors.New("the file of --config sets config; only one file is read"))
+			wrong = append(wrong, errors.New("the --config file sets config; only one file is read"))
 		case slices.Contains(names, key):
 		case meant != "":
-			wrong = append(wrong, fmt.Errorf("the file of --config has %q, which is not a flag; do you mean %q?", key, meant))
+			wrong = append(wrong, fmt.Errorf("the --config file contains %q, which is not a flag; did you mean %q?", key, meant))
 		default:
-			wrong = append(wrong, fmt.Errorf("the file of --config has %q, which is not a flag", key))
+			wrong = append(wrong, fmt.Errorf("the --config file contains %q, which is not a flag", key))
 		}
 	}
 	return errors.Join(wrong...)
@@ -131,5 +131,5 @@ func texts(value document.Node, flag *kong.Flag) (all []string, err error) {
 		}
 		return all, nil
 	}
-	return nil, fmt.Errorf("line %d of the file of --config has a list or map; write %s: %s", value.Line, flag.Name, flag.PlaceHolder)
+	return nil, fmt.Errorf("line %d of the --config file contains a list or map; write %s: %s", value.Line, flag.Name, flag.PlaceHolder)
 }

@@ -88,20 +88,20 @@ func TestWrongFormInFile(t *testing.T) {
 		multiplying += fmt.Sprintf("- &a%d [*a%d, *a%[2]d]\n", i+1, i)
 	}
 	for text, want := range map[string]string{
-		"raft-ca: [a]":                        "line 1 of the file of --config has a list or map; write raft-ca: FILE",
-		"id: n1\ncluster-secret: {hidden: 1}": "line 2 of the file of --config has a list or map; write cluster-secret: SECRET",
-		"nats-url: {hidden: nats://a}":        "line 1 of the file of --config has a list or map; write nats-url: URL,...",
-		"id:n1":                               "write each on a line of its own, such as id: n1, with a blank after the colon",
-		"- id: n1":                            "it is not a list of settings",
+		"raft-ca: [a]":                        "line 1 of the --config file contains a list or map; write raft-ca: FILE",
+		"id: n1\ncluster-secret: {hidden: 1}": "line 2 of the --config file contains a list or map; write cluster-secret: SECRET",
+		"nats-url: {hidden: nats://a}":        "line 1 of the --config file contains a list or map; write nats-url: URL,...",
+		"id:n1":                               "write one per line, such as id: n1, with a space after the colon",
+		"- id: n1":                            "it is not a map of options",
 		"id: n1\nhttp:\u00a08080\ndev: true":  "it contains no-break spaces",
 		"id: n1\nid: n2":                      `line 2: "id" is already set in line 1`,
 		"peers: {n1: a, n1: b}":               `"n1" is already set in line 1`,
-		"peers: [n1=a, n1=b]":                 `the id "n1" is given twice, with a and b; give each node its own id`,
+		"peers: [n1=a, n1=b]":                 `the ID "n1" appears twice, with a and b; give each node its own ID`,
 		"nats-url: &a [*a]":                   "*a contains itself",
 		multiplying:                           "the aliases expand to more than 64 MiB",
 		strings.Repeat("#\n", maxConfigBytes): "it is larger than 1 MiB",
 		"http: [::1]:8080":                    "put it in quotes",
-		"peers: [10.0.0.1]":                   `"10.0.0.1" has no id; write it as ID=ADDRESS`,
+		"peers: [10.0.0.1]":                   `"10.0.0.1" has no ID; write it as ID=ADDRESS`,
 	} {
 		code, _, said := clitest.Run(t, "--dev", "--config", clitest.TempFile(t, "config.yaml", text))
 		if code != cli.Usage || !strings.Contains(said, want) || strings.Count(said, "\n") != 1 || strings.Contains(said, "hidden") {

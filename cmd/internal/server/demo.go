@@ -17,23 +17,23 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 )
 
-const demoDescription = `Changes a few keys, demo.*, in a running cluster every second, as any NATS client could. It continues when a leader fails. A line on standard error says when a write is not acknowledged, and when writes succeed again.
+const demoDescription = `Updates a few demo.* keys every second, as a plain NATS client. It keeps running through a failover, and reports on standard error when writes fail and when they succeed again.
 
 demo.count increases by one with each acknowledged write.
 
-Every flag can also be given in the environment (--server as WATCHCAST_SERVER).
+Every flag can also be set in the environment (--server as WATCHCAST_SERVER).
 
-Exit codes: 0 stopped by a signal; 1 no connection; 2 wrong flags.`
+Exit codes: 0 stopped by a signal; 1 no connection; 2 usage error.`
 
 type demoFlags struct {
-	Server string `short:"s" placeholder:"URL,..." default:"nats://127.0.0.1:4222" help:"NATS servers (${default})."`
-	KVRoot string `name:"kv-root" placeholder:"SUBJECT" default:"kv" help:"Root of the request subjects, as in --kv-root of the nodes (${default})."`
+	Server string `short:"s" placeholder:"URL,..." default:"nats://127.0.0.1:4222" help:"NATS servers (default: ${default})."`
+	KVRoot string `name:"kv-root" placeholder:"SUBJECT" default:"kv" help:"Root of the request subjects; must match the nodes' --kv-root (default: ${default})."`
 }
 
 // Validate refuses flags that would be wrong for every server.
 func (f *demoFlags) Validate() error {
 	if strings.Trim(f.Server, ", ") == "" {
-		return errors.New("--server is empty; give the URL of a server")
+		return errors.New("--server is empty; pass the URL of a server")
 	}
 	if err := (&nats.Subjects{KV: f.KVRoot}).Check(); err != nil {
 		return fmt.Errorf("--kv-root: %w", err)
@@ -82,7 +82,7 @@ func (p Program) demo(ctx context.Context, args []string, stdout, stderr io.Writ
 func hint(err error) string {
 	switch {
 	case errors.Is(err, natsgo.ErrAuthorization), errors.Is(err, natsgo.ErrAuthExpired):
-		return "; give user and password in the URL of --server"
+		return "; put the user and password in the --server URL"
 	case strings.Contains(err.Error(), "certificate"):
 		return "; set SSL_CERT_FILE to the file with the server's CA, and check the host in --server"
 	}
@@ -116,10 +116,10 @@ func (r remote) put(ctx context.Context, key, value string) {
 		case err == nil:
 			return
 		case !failed:
-			r.say("the write %s=%s is not acknowledged, trying again: %v", key, value, err)
+			r.say("the write %s=%s was not acknowledged, retrying: %v", key, value, err)
 		}
 		if time.Since(began) > r.same {
-			r.say("the write %s=%s was not acknowledged within %v; trying with a new request id, so it may take effect twice", key, value, r.same)
+			r.say("the write %s=%s was not acknowledged within %v; retrying with a new request ID, so it may take effect twice", key, value, r.same)
 			m.Header.Set(protocol.HeaderRequestID, nuid.Next())
 			began = time.Now()
 		}
@@ -137,9 +137,9 @@ func (r remote) try(ctx context.Context, m *natsgo.Msg) error {
 	reply, err := r.conn.RequestMsgWithContext(ctx, m)
 	switch {
 	case errors.Is(err, natsgo.ErrNoResponders):
-		return errors.New("no leader; are a majority of the nodes up and connected?")
+		return errors.New("no leader; is a quorum of nodes up and connected?")
 	case errors.Is(err, context.DeadlineExceeded):
-		return fmt.Errorf("no answer within %v", writeTimeout)
+		return fmt.Errorf("no reply within %v", writeTimeout)
 	case err != nil:
 		return err
 	}

@@ -17,114 +17,114 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 )
 
-const watchcastText = `Runs a node of a Watchcast cluster.
+const watchcastText = `Runs a Watchcast node.
 
-Without flags: a single node, data in ./watchcast-data, NATS on 127.0.0.1:4222, HTTP on 127.0.0.1:8080.
+Without flags, it starts a single node with data in ./watchcast-data, NATS on 127.0.0.1:4222 and HTTP on 127.0.0.1:8080.
 
-    watchcast watch mykey           print each change of mykey
+    watchcast watch mykey           print each change to mykey
     watchcast put mykey hello       change it
 
-To start a cluster, run this on each of three machines, with its own id. WATCHCAST_CLUSTER_SECRET must be the same random text of 16 bytes or more on all of them:
+To bootstrap a cluster, run this on three hosts, each with its own --id. Set WATCHCAST_CLUSTER_SECRET to the same random string of at least 16 bytes on all of them:
 
     watchcast node --id n1 --peers n1=10.0.0.1,n2=10.0.0.2,n3=10.0.0.3
 
 ` + settingsText
 
-const nodeText = `Runs a Watchcast node: a replicated key-value store whose every change is published on NATS.
+const nodeText = `Runs a Watchcast node: a replicated key-value store that publishes every change on NATS.
 
-Without flags: a single node, data in ./watchcast-data, NATS on 127.0.0.1:4222, HTTP on 127.0.0.1:8080.
+Without flags, it starts a single node with data in ./watchcast-data, NATS on 127.0.0.1:4222 and HTTP on 127.0.0.1:8080.
 
-    nats sub watch.mykey            print each change of mykey
+    nats sub watch.mykey            print each change to mykey
     nats req kv.put.mykey hello     change it
     nats req kv.get.mykey ''        read it
 
-    node health                     check whether the node on this machine is ready
+    node health                     check whether the local node is ready
     node demo                       change a few keys every second
     node members                    list the nodes of a cluster
         node add, promote, demote, remove, leave
-                                        change the members of the cluster
-    node transfer [ID]              hand leadership over
-    node backup FILE                write the state of a running cluster to a file
-    node restore FILE               replace the state of a running cluster with such a file
+                                        change cluster membership
+    node transfer [ID]              transfer leadership
+    node backup FILE                back up a running cluster
+    node restore FILE               restore a backup into a running cluster
 
 ` + settingsText
 
 // settingsText is the part of the help that both names of the command share.
-const settingsText = `Every flag can also be set in the environment (--nats-url as WATCHCAST_NATS_URL), or by its name in the file of --config. The command line takes precedence over the environment, and that over the file. An empty variable counts as not set.
+const settingsText = `Every flag can also be set in the environment (--nats-url as WATCHCAST_NATS_URL), or by name in the --config file. Flags override variables, and variables override the file. An empty variable counts as unset.
 
-Exit codes: 0 stopped by a signal; 1 could not start or stop; 2 wrong flags; 3 stopped by itself, for example because its disk failed, or because another process has the same id. Standard error has the reason, and what to do.`
+Exit codes: 0 stopped by a signal; 1 could not start or stop; 2 usage error; 3 shut down after a fatal error, such as a disk failure or another process with the same ID.`
 
 type flags struct {
-	Config  kong.ConfigFlag  `placeholder:"FILE" help:"YAML file with flags."`
+	Config  kong.ConfigFlag  `placeholder:"FILE" help:"YAML config file, with flag names as keys."`
 	Version kong.VersionFlag `env:"-" help:"Print the version."`
-	Check   bool             `env:"-" help:"Report all errors in the flags, the environment and the file of --config, in the files that they name, and in the hosts of the node's own addresses. Start nothing."`
+	Check   bool             `env:"-" help:"Validate the flags, the environment, the --config file, the files they refer to and the node's own addresses, then exit."`
 
-	ID        string `placeholder:"NAME" default:"node-1" group:"Node" help:"Id of this node in its cluster, the same at every start (${default})."`
-	Data      string `placeholder:"DIR" group:"Node" help:"Directory for the Raft log and snapshots (./watchcast-data)."`
+	ID        string `placeholder:"NAME" default:"node-1" group:"Node" help:"ID of this node in its cluster. It must not change between restarts (default: ${default})."`
+	Data      string `placeholder:"DIR" group:"Node" help:"Directory for the Raft log and snapshots (default: ./watchcast-data)."`
 	Dev       bool   `group:"Node" help:"Keep everything in memory."`
-	Demo      bool   `group:"Node" help:"Also change a few keys every second."`
-	HTTP      string `name:"http" placeholder:"HOST:PORT" default:"127.0.0.1:8080" group:"Node" help:"Address for HTTP: keys, status, health and metrics. off disables it; a port alone means 127.0.0.1 (${default})."`
-	HTTPToken string `name:"http-token-file" placeholder:"FILE" group:"Node" help:"File with tokens for HTTP, one in each line. Requests need one of them, as a bearer token or a password, except /healthz and /readyz."`
-	HTTPUsers bool   `name:"http-users-only" group:"Node" help:"HTTP requests need a user of --nats-config, except /healthz and /readyz. Tokens and certificates are then not enough."`
-	HTTPCert  string `name:"http-tls-cert" placeholder:"FILE" group:"Node" help:"Certificate (PEM) for HTTP, which then uses TLS; needs --http-tls-key."`
-	HTTPKey   string `name:"http-tls-key" placeholder:"FILE" group:"Node" help:"Private key of --http-tls-cert."`
+	Demo      bool   `group:"Node" help:"Update a few demo keys every second."`
+	HTTP      string `name:"http" placeholder:"HOST:PORT" default:"127.0.0.1:8080" group:"Node" help:"Listen address for the HTTP API, health checks and metrics. A bare port means 127.0.0.1, and off disables HTTP (default: ${default})."`
+	HTTPToken string `name:"http-token-file" placeholder:"FILE" group:"Node" help:"File of HTTP tokens, one per line. All requests except /healthz and /readyz must send one, as a bearer token or a password."`
+	HTTPUsers bool   `name:"http-users-only" group:"Node" help:"Require a user from --nats-config for HTTP requests. Tokens and certificates no longer suffice; /healthz and /readyz stay open."`
+	HTTPCert  string `name:"http-tls-cert" placeholder:"FILE" group:"Node" help:"Serve HTTPS with this certificate (PEM). Requires --http-tls-key."`
+	HTTPKey   string `name:"http-tls-key" placeholder:"FILE" group:"Node" help:"Private key for --http-tls-cert."`
 
-	WriteLog string `placeholder:"FILE" group:"Node" help:"File to which the node appends who has changed which key, a line of JSON for each. It can be renamed at any time, as logrotate does."`
+	WriteLog string `placeholder:"FILE" group:"Node" help:"Append a JSON line to this file for each write, recording who changed which key. The file can be rotated by renaming it."`
 
-	HTTPOrigins []string `name:"http-origins" placeholder:"URL,..." group:"Node" help:"Other sites whose pages may read, watch and write keys over HTTP, such as https://app.example.com. A proxy before the node is such a site."`
+	HTTPOrigins []string `name:"http-origins" placeholder:"URL" group:"Node" help:"Origins allowed to read, watch and write keys from a browser (CORS). Use the form https://app.example.com, and include any reverse proxy in front of the node."`
 
-	NATS       string `name:"nats" placeholder:"HOST:PORT" group:"Broker" help:"Address for NATS clients; a port alone means 127.0.0.1 (127.0.0.1:4222)."`
-	NATSConfig string `name:"nats-config" placeholder:"FILE" group:"Broker" help:"Users and certificates of the embedded broker: the sections authorization, tls and websocket of a nats-server configuration file. With users, clients need credentials. Users can also log in over HTTP. A changed file is used within a second. Use the same file on every node."`
-	MaxPayload int    `placeholder:"BYTES" default:"1048576" group:"Broker" help:"Longest message that the embedded broker accepts. The longest value of a new cluster is 4 KiB shorter (${default})."`
-	MaxClients int    `placeholder:"N" group:"Broker" help:"Largest number of NATS clients of the embedded broker; more are refused (65536, or fewer if the limit of open files requires it)."`
+	NATS       string `name:"nats" placeholder:"HOST:PORT" group:"Embedded NATS server" help:"Listen address for NATS clients. A bare port means 127.0.0.1 (default: 127.0.0.1:4222)."`
+	NATSConfig string `name:"nats-config" placeholder:"FILE" group:"Embedded NATS server" help:"Users and certificates for the embedded NATS server. The file holds the authorization, tls and websocket sections of a nats-server config. If it defines users, clients must authenticate; users can also log in over HTTP. Changes apply within a second. Use the same file on every node."`
+	MaxPayload int    `placeholder:"BYTES" default:"1048576" group:"Embedded NATS server" help:"Maximum message size of the embedded NATS server. A new cluster limits values to 4 KiB less (default: ${default})."`
+	MaxClients int    `placeholder:"N" group:"Embedded NATS server" help:"Maximum number of clients of the embedded NATS server. A low open-file limit reduces the default (default: 65536)."`
 
-	NATSURL            string `name:"nats-url" placeholder:"URL,..." group:"NATS of your own" help:"Use an existing NATS cluster instead of the embedded broker. The URLs may have a user and password."`
-	NATSCreds          string `name:"nats-creds" placeholder:"FILE" group:"NATS of your own" help:"Credentials file for --nats-url, instead of user and password."`
-	NATSNKey           string `name:"nats-nkey" placeholder:"FILE" group:"NATS of your own" help:"File with the seed of an NKey for --nats-url, instead of user and password."`
-	NATSPublisherURL   string `name:"nats-publisher-url" placeholder:"URL,..." group:"NATS of your own" help:"The same brokers, with the user and password of the connection that publishes events. Use a separate user for it: the user that answers requests should not be allowed to publish events."`
-	NATSPublisherCreds string `name:"nats-publisher-creds" placeholder:"FILE" group:"NATS of your own" help:"Credentials file of the connection that publishes events."`
-	NATSPublisherNKey  string `name:"nats-publisher-nkey" placeholder:"FILE" group:"NATS of your own" help:"File with the seed of the NKey of the connection that publishes events."`
-	NATSTLSCert        string `name:"nats-tlscert" placeholder:"FILE" group:"NATS of your own" help:"Client certificate (PEM) for the brokers, if they require one."`
-	NATSTLSKey         string `name:"nats-tlskey" placeholder:"FILE" group:"NATS of your own" help:"Private key of --nats-tlscert."`
-	NATSTLSCA          string `name:"nats-tlsca" placeholder:"FILE" group:"NATS of your own" help:"CA of the brokers' certificates, if the system does not trust it."`
+	NATSURL            string `name:"nats-url" placeholder:"URL,..." group:"External NATS" help:"Use these external NATS servers instead of the embedded one. The URLs may include a user and password."`
+	NATSCreds          string `name:"nats-creds" placeholder:"FILE" group:"External NATS" help:"Credentials file for --nats-url, instead of a user and password."`
+	NATSNKey           string `name:"nats-nkey" placeholder:"FILE" group:"External NATS" help:"NKey seed file for --nats-url, instead of a user and password."`
+	NATSPublisherURL   string `name:"nats-publisher-url" placeholder:"URL,..." group:"External NATS" help:"The same servers, with the user and password for publishing events. Use a separate user: the one that serves requests should not be allowed to publish events."`
+	NATSPublisherCreds string `name:"nats-publisher-creds" placeholder:"FILE" group:"External NATS" help:"Credentials file for the connection that publishes events."`
+	NATSPublisherNKey  string `name:"nats-publisher-nkey" placeholder:"FILE" group:"External NATS" help:"NKey seed file for the connection that publishes events."`
+	NATSTLSCert        string `name:"nats-tlscert" placeholder:"FILE" group:"External NATS" help:"Client certificate (PEM), if the NATS servers require one."`
+	NATSTLSKey         string `name:"nats-tlskey" placeholder:"FILE" group:"External NATS" help:"Private key for --nats-tlscert."`
+	NATSTLSCA          string `name:"nats-tlsca" placeholder:"FILE" group:"External NATS" help:"CA of the NATS servers' certificates, if the system does not trust it."`
 
-	WatchRoot string `placeholder:"SUBJECT" default:"watch" group:"Subjects" help:"Root of the event subjects (${default}). Clusters that share brokers need different roots, both of events and of requests. Use the same on every node and for clients."`
-	KVRoot    string `name:"kv-root" placeholder:"SUBJECT" default:"kv" group:"Subjects" help:"Root of the request subjects (${default})."`
+	WatchRoot string `placeholder:"SUBJECT" default:"watch" group:"Subjects" help:"Root of the event subjects. Use the same value on every node and client. Clusters that share NATS servers must differ in both roots (default: ${default})."`
+	KVRoot    string `name:"kv-root" placeholder:"SUBJECT" default:"kv" group:"Subjects" help:"Root of the request subjects (default: ${default})."`
 
-	Peers           peers         `placeholder:"ID=HOST:PORT,..." group:"Cluster" help:"The nodes that found the cluster, including this one, and their Raft addresses (port 7000 by default). With --cluster-secret that is all that a cluster needs."`
-	Raft            string        `placeholder:"HOST:PORT" group:"Cluster" help:"Address for the Raft traffic of the other nodes (this node's address in --peers)."`
-	RaftAdvertise   string        `placeholder:"HOST:PORT" group:"Cluster" help:"Address at which the other nodes reach --raft, if it differs from that."`
-	Join            string        `placeholder:"HOST:PORT" group:"Cluster" help:"Join a running cluster, if the data directory is empty: Raft address (port 7000 by default) or HTTP URL of one of its nodes. Needs --raft. With a URL, the node sends the first token of --http-token-file."`
-	JoinCA          string        `name:"join-ca" placeholder:"FILE" group:"Cluster" help:"CA of the certificate at --join, if that is an https URL and the system does not trust the CA."`
-	Nonvoter        bool          `group:"Cluster" help:"Join as a permanent non-voter: the node has all data, but does not count for a majority."`
-	Certs           string        `placeholder:"DIR" group:"Cluster" help:"Directory of this node made by watchcast certs. Raft, routes and HTTP then use TLS, and nodes need a certificate of the same CA."`
-	RaftCert        string        `placeholder:"FILE" group:"Cluster" help:"Certificate (PEM) of this node for the Raft traffic, which then uses TLS. Needs --raft-key and --raft-ca, on every node."`
-	RaftKey         string        `placeholder:"FILE" group:"Cluster" help:"Private key of --raft-cert."`
-	RaftCA          string        `name:"raft-ca" placeholder:"FILE" group:"Cluster" help:"CA of the certificates of all nodes. It must not be used for anything else."`
-	Routes          string        `placeholder:"HOST:PORT" group:"Cluster" help:"Address for the brokers of the other nodes (port 6222 at the host of --raft, with --cluster-secret or --certs)."`
-	JoinRoutes      []string      `placeholder:"HOST:PORT" group:"Cluster" help:"Addresses of the other nodes' --routes (port 6222 at the hosts of --peers or --join, if --routes or --raft is not given)."`
-	ClusterSecret   string        `placeholder:"SECRET" group:"Cluster" help:"The same text on every node of a cluster. Only nodes that have it can take part. If other machines can reach Raft and routes, it also encrypts them, and needs 16 bytes or more. Set it in the environment rather than on the command line, which other users can see."`
-	SecretFile      string        `name:"cluster-secret-file" placeholder:"FILE" group:"Cluster" help:"File with the secret, instead of --cluster-secret. It may have several, one a line, while a running cluster goes from one to another. Changes apply without a restart."`
-	ElectionTimeout time.Duration `placeholder:"TIME" default:"250ms" group:"Cluster" help:"Time without a leader before an election (${default}). Use more if the network or the machines have longer pauses."`
-	Insecure        bool          `group:"Cluster" help:"Allow clients without credentials and unencrypted Raft and routes at addresses that other machines can reach. See --nats-config and --http-token-file."`
+	Peers           peers         `placeholder:"ID=HOST:PORT,..." group:"Cluster" help:"IDs and Raft addresses of the initial members, including this node. The default port is 7000. This and --cluster-secret are all that a cluster needs."`
+	Raft            string        `placeholder:"HOST:PORT" group:"Cluster" help:"Listen address for Raft (default: this node's address in --peers)."`
+	RaftAdvertise   string        `placeholder:"HOST:PORT" group:"Cluster" help:"Address at which other nodes reach this node's Raft port, if it differs from --raft."`
+	Join            string        `placeholder:"HOST:PORT" group:"Cluster" help:"Join a running cluster through this member, if the data directory is empty. Pass its Raft address (default port 7000) or HTTP URL. Requires --raft. With a URL, the node authenticates with the first token in --http-token-file."`
+	JoinCA          string        `name:"join-ca" placeholder:"FILE" group:"Cluster" help:"CA for an https URL in --join, if the system does not trust it."`
+	Nonvoter        bool          `group:"Cluster" help:"Join as a permanent non-voter, which replicates all data but does not count toward quorum."`
+	Certs           string        `placeholder:"DIR" group:"Cluster" help:"This node's directory from watchcast certs. Enables TLS for Raft, routes and HTTP, and requires other nodes to present a certificate from the same CA."`
+	RaftCert        string        `placeholder:"FILE" group:"Cluster" help:"Use TLS for Raft, with this node certificate (PEM). Requires --raft-key and --raft-ca, on every node."`
+	RaftKey         string        `placeholder:"FILE" group:"Cluster" help:"Private key for --raft-cert."`
+	RaftCA          string        `name:"raft-ca" placeholder:"FILE" group:"Cluster" help:"CA of all node certificates. Do not use it for anything else."`
+	Routes          string        `placeholder:"HOST:PORT" group:"Cluster" help:"Listen address for NATS routes from other nodes. The default applies with --cluster-secret or --certs (default: port 6222 on the --raft host)."`
+	JoinRoutes      []string      `placeholder:"HOST:PORT" group:"Cluster" help:"The other nodes' --routes addresses. The default applies unless both --routes and --raft are set (default: port 6222 on the --peers or --join hosts)."`
+	ClusterSecret   string        `placeholder:"SECRET" group:"Cluster" help:"Shared secret that every member must know. On non-loopback addresses it also encrypts Raft and routes, and must be at least 16 bytes. Set it in the environment, because other users can see the command line."`
+	SecretFile      string        `name:"cluster-secret-file" placeholder:"FILE" group:"Cluster" help:"Read the secret from this file instead of --cluster-secret. To rotate it, list several, one per line. Changes apply without a restart."`
+	ElectionTimeout time.Duration `placeholder:"TIME" default:"250ms" group:"Cluster" help:"How long to go without a leader before starting an election. Raise it if the network or the hosts pause for longer (default: ${default})."`
+	Insecure        bool          `group:"Cluster" help:"Allow unauthenticated clients and unencrypted Raft and routes on non-loopback addresses. See --nats-config and --http-token-file."`
 
-	MaxDataBytes    int64 `placeholder:"BYTES" group:"Cluster" help:"Quota for the store: keys and values, plus 200 bytes per key. Writes that would grow the store beyond it are rejected. Use the same on every node (about a quarter of the available memory)."`
-	MaxLogBytes     int64 `placeholder:"BYTES" group:"Cluster" help:"Size of the Raft log at which a snapshot replaces it; twice the size of the last snapshot if that is more. The default is lower with less than 512 MiB of memory (134217728)."`
-	MaxRestoreBytes int64 `placeholder:"BYTES" default:"8589934592" group:"Cluster" help:"Largest backup that can be restored (${default})."`
+	MaxDataBytes    int64 `placeholder:"BYTES" group:"Cluster" help:"Storage quota for keys and values, plus 200 bytes per key. Writes that would exceed it are rejected. Use the same value on every node (default: about a quarter of available memory)."`
+	MaxLogBytes     int64 `placeholder:"BYTES" group:"Cluster" help:"Raft log size that triggers a snapshot. Twice the size of the last snapshot applies if that is larger. The default is lower on hosts with less than 512 MiB of memory (default: 134217728)."`
+	MaxRestoreBytes int64 `placeholder:"BYTES" default:"8589934592" group:"Cluster" help:"Maximum size of a backup that can be restored (default: ${default})."`
 
-	FromBackup  string        `placeholder:"FILE" group:"Backups" help:"Found a cluster that has the keys of a backup from the beginning. Other nodes join it. Without effect if the node is already in a cluster."`
-	BackupDir   string        `placeholder:"DIR" group:"Backups" help:"Existing directory in which the node keeps backups. Nodes may share one, and then take turns."`
-	BackupEvery time.Duration `placeholder:"TIME" default:"1h" group:"Backups" help:"Time between two backups; there is none while no key changes (${default})."`
-	BackupKeep  int           `placeholder:"N" default:"72" group:"Backups" help:"Number of backups to keep; the oldest are deleted (${default})."`
+	FromBackup  string        `placeholder:"FILE" group:"Backups" help:"Bootstrap a new cluster from this backup. Other nodes then join it. Ignored if the node already belongs to a cluster."`
+	BackupDir   string        `placeholder:"DIR" group:"Backups" help:"Write scheduled backups to this existing directory. Nodes that share a directory take turns."`
+	BackupEvery time.Duration `placeholder:"TIME" default:"1h" group:"Backups" help:"Interval between backups. A backup is skipped if no key has changed (default: ${default})."`
+	BackupKeep  int           `placeholder:"N" default:"72" group:"Backups" help:"Number of backups to keep; the oldest are deleted (default: ${default})."`
 
-	RingEvents       int           `placeholder:"N" default:"65536" group:"Watch" help:"Number of recent changes that the node keeps for watchers that are behind or resume (${default})."`
-	RingBytes        int64         `placeholder:"BYTES" group:"Watch" help:"Limit for these changes in bytes of keys and values. The default is lower with less than 512 MiB of memory (67108864)."`
-	MaxWatchers      int           `placeholder:"N" default:"1048576" group:"Watch" help:"Largest number of in-process watchers (${default})."`
-	WatchBuffer      int           `placeholder:"N" default:"4096" group:"Watch" help:"Changes that are buffered for a slow in-process watcher, unless it sets its own number (${default})."`
-	ProgressInterval time.Duration `placeholder:"TIME" default:"1s" group:"Watch" help:"How often in-process watchers with the option WithProgress get a progress event (${default})."`
-	DetailedMetrics  bool          `group:"Watch" help:"Add histograms of the delivery to in-process watchers to /metrics."`
+	RingEvents       int           `placeholder:"N" default:"65536" group:"Watch" help:"Number of recent changes kept for watchers that lag or resume (default: ${default})."`
+	RingBytes        int64         `placeholder:"BYTES" group:"Watch" help:"Maximum bytes of keys and values in those recent changes. The default is lower on hosts with less than 512 MiB of memory (default: 67108864)."`
+	MaxWatchers      int           `placeholder:"N" default:"1048576" group:"Watch" help:"Maximum number of in-process watchers (default: ${default})."`
+	WatchBuffer      int           `placeholder:"N" default:"4096" group:"Watch" help:"Number of changes buffered per in-process watcher, unless it sets its own size (default: ${default})."`
+	ProgressInterval time.Duration `placeholder:"TIME" default:"1s" group:"Watch" help:"Interval between progress events for in-process watchers that use WithProgress (default: ${default})."`
+	DetailedMetrics  bool          `group:"Watch" help:"Add histograms of in-process delivery to /metrics."`
 
-	LogLevel logLevel `enum:"debug,info,warn,error" default:"info" placeholder:"LEVEL" help:"Lowest level to log on standard error: ${enum} (${default})."`
+	LogLevel logLevel `enum:"debug,info,warn,error" default:"info" placeholder:"LEVEL" help:"Minimum level to log to standard error: ${enum} (default: ${default})."`
 
 	misspelt []cli.Misspelt // environment variables
 }
@@ -141,7 +141,7 @@ func (f *flags) AfterApply(app *kong.Kong) error {
 // Validate refuses flags that do not fit together. kong calls it after parsing.
 func (f *flags) Validate() error {
 	if _, encrypted := httpAddress(f.HTTP); encrypted && f.HTTPCert == "" && f.Certs == "" {
-		return fmt.Errorf("--http is %s, and there is no certificate; give --certs, or --http-tls-cert and --http-tls-key", f.HTTP)
+		return fmt.Errorf("--http is %s, but there is no certificate; pass --certs, or --http-tls-cert and --http-tls-key", f.HTTP)
 	}
 	return nil
 }
@@ -149,7 +149,7 @@ func (f *flags) Validate() error {
 // warn logs misspelt environment variables.
 func (f *flags) warn(log *slog.Logger) {
 	for _, m := range f.misspelt {
-		log.Warn("no flag has this environment variable", "variable", m.Variable, "meant", m.Meant)
+		log.Warn("unknown environment variable", "variable", m.Variable, "meant", m.Meant)
 	}
 }
 

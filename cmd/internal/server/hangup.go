@@ -31,7 +31,7 @@ func handleHangups(ctx context.Context, log *slog.Logger) (_ context.Context, do
 				cancel()
 				return
 			}
-			log.Info("nothing to reload: the node reloads certificates, keys and tokens by itself; other settings need a restart", "signal", "SIGHUP")
+			log.Info("nothing to reload: the node reloads certificates, keys and tokens automatically; other options require a restart", "signal", "SIGHUP")
 		}
 	})
 	return ctx, func() {

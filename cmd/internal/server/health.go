@@ -12,15 +12,15 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 )
 
-const healthDescription = `Checks whether the node on this machine is ready: it knows a leader and is up to date. This is for health checks of containers, whose image has no other HTTP client.
+const healthDescription = `Checks whether the local node is ready: it has a leader and is up to date. Use it as a container health check, since the image contains no other HTTP client.
 
-The command takes the address of the node from its environment or its settings file. So it needs no flags in the node's container or on its machine.
+The node's address comes from the environment or the config file, so no flags are needed in the node's container or on its host.
 
-Exit codes: 0 ready; 1 not ready or no answer, with the reason on standard error.`
+Exit codes: 0 ready; 1 not ready, no response, or usage error.`
 
 type healthFlags struct {
 	httpFlags `embed:""`
-	Timeout   time.Duration `env:"WATCHCAST_HEALTH_TIMEOUT" placeholder:"TIME" default:"3s" help:"How long to wait for the answer (${default})."`
+	Timeout   time.Duration `env:"WATCHCAST_HEALTH_TIMEOUT" placeholder:"TIME" default:"3s" help:"How long to wait for a response (default: ${default})."`
 }
 
 // Validate refuses a --timeout that is not above 0.
@@ -42,7 +42,7 @@ func (p Program) health(ctx context.Context, args []string, stdout, stderr io.Wr
 		case stopped.Err() != nil:
 			err = errors.New("interrupted")
 		case errors.Is(err, context.DeadlineExceeded):
-			err = fmt.Errorf("the node at %s did not answer within %v; is it starting, stuck or overloaded? see its log", f.HTTP, f.Timeout)
+			err = fmt.Errorf("the node at %s did not respond within %v; is it starting, stuck or overloaded? see its log", f.HTTP, f.Timeout)
 		}
 		fmt.Fprintln(stderr, p.of("health")+":", cli.OneLine(err))
 		return cli.Failed
@@ -61,7 +61,7 @@ func askReady(ctx context.Context, f httpFlags) error {
 	defer resp.Body.Close()
 	body, err := io.ReadAll(io.LimitReader(resp.Body, shownReason))
 	if err != nil {
-		return fmt.Errorf("the response of %s broke off: %w", addr, err)
+		return fmt.Errorf("the response from %s was interrupted: %w", addr, err)
 	}
 	switch resp.StatusCode {
 	case http.StatusOK:

@@ -18,28 +18,28 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 )
 
-const membersDescription = `Lists the nodes of the cluster. HEARD is when a node last answered the leader, and LOG is the last index of its Raft log then. Without a leader these two are empty, and the list is what the node at --http knows. A last line, on standard error, has the number of voters.
+const membersDescription = `Lists the members of the cluster. HEARD is when a node last responded to the leader, and LOG is its last Raft log index at that time. Without a leader, both are empty and the list is the view of the node at --http. The number of voters goes to standard error.
 
 ` + membersNotes
 
-const membersNotes = `The command takes the address of the node from its environment or its settings file, so it needs no flags on the node's machine. It works with any node, which forwards changes to the leader.
+const membersNotes = `The node's address comes from the environment or the config file, so no flags are needed on the node's host. Any node will do, because followers forward changes to the leader.
 
-Exit codes: 0 done; 1 refused or no answer, with the reason on standard error; 2 wrong flags.`
+Exit codes: 0 done; 1 rejected or no response; 2 usage error.`
 
 // memberChanges are the commands that change the membership, each with its help text, HTTP method, the
 // end of its path, and the message for success.
 var memberChanges = map[string]struct{ description, method, verb, done string }{
-	"promote":  {"Makes a non-voter a voter. It must be running and have caught up.", http.MethodPost, "/promote", "is a voter now"},
-	"demote":   {"Makes a voter a non-voter, which still receives all data. A leader hands leadership over first.", http.MethodPost, "/demote", "has no vote now"},
-	"remove":   {"Removes a node from the cluster, even if it is not running. A leader hands leadership over first. If the node is running, it is no longer ready, and you can stop it. To have it back, add it and restart it, or start it with a new data directory and --join.", http.MethodDelete, "", "is no member now"},
-	"add":      {"Adds a running node that was removed, with its data, as a non-voter. A new node does not need this command: it joins with {} node --join.", http.MethodPost, "", "is a member now; promote gives it a vote once it has caught up"},
-	"transfer": {"Hands leadership over to the voter with this id, or to any other one. Use it before work on the leader's machine. Writes wait for less than a second, or are sent again by their client.", http.MethodPost, "/lead", "leads now"},
-	"leave":    {"Removes the node at --http from its cluster, as {} remove does. The node keeps running, and you can stop it.", http.MethodDelete, "", "is no member now"},
+	"promote":  {"Promotes a non-voter to a voter. It must be running and caught up.", http.MethodPost, "/promote", "is now a voter"},
+	"demote":   {"Demotes a voter to a non-voter, which still replicates all data. A leader transfers leadership first.", http.MethodPost, "/demote", "is now a non-voter"},
+	"remove":   {"Removes a node from the cluster, even if it is down. A leader transfers leadership first. A removed node reports that it is not ready, and you can stop it. To bring it back, add it and restart it, or start it with a new data directory and --join.", http.MethodDelete, "", "is no longer a member"},
+	"add":      {"Adds a removed node back as a non-voter, keeping its data. The node must be running. A new node joins with {} node --join instead.", http.MethodPost, "", "is now a member; promote it once it has caught up"},
+	"transfer": {"Transfers leadership to the voter with this ID, or to any other voter. Use it before maintenance on the leader's host. Writes pause for less than a second, or are retried by their client.", http.MethodPost, "/lead", "is now the leader"},
+	"leave":    {"Removes the node at --http from its cluster, as {} remove does. The node keeps running, and you can stop it.", http.MethodDelete, "", "is no longer a member"},
 }
 
 type membersFlags struct {
 	httpFlags `embed:""`
-	Timeout   time.Duration `env:"WATCHCAST_MEMBERS_TIMEOUT" placeholder:"TIME" default:"15s" help:"How long to wait for the answer (${default})."`
+	Timeout   time.Duration `env:"WATCHCAST_MEMBERS_TIMEOUT" placeholder:"TIME" default:"15s" help:"How long to wait for a response (default: ${default})."`
 }
 
 // Validate refuses a --timeout that is not above 0. Without an answer it would stay unknown whether a
@@ -48,7 +48,7 @@ func (f *membersFlags) Validate() error { return checkTimeout(f.Timeout, "15s") 
 
 type memberFlags struct {
 	membersFlags `embed:""`
-	ID           memberID `arg:"" env:"-" help:"Id of the node."`
+	ID           memberID `arg:"" env:"-" help:"Node ID."`
 }
 
 type newMemberFlags struct {
@@ -58,7 +58,7 @@ type newMemberFlags struct {
 
 type transferFlags struct {
 	membersFlags `embed:""`
-	ID           memberID `arg:"" optional:"" env:"-" help:"Id of the next leader."`
+	ID           memberID `arg:"" optional:"" env:"-" help:"ID of the new leader."`
 }
 
 type memberID string
@@ -67,7 +67,7 @@ type memberID string
 // that are not members.
 func (id memberID) Validate() error {
 	if id == "" || id == "." || id == ".." {
-		return fmt.Errorf("%q is not the id of a node; members lists the ids", id)
+		return fmt.Errorf("%q is not a node ID; members lists the IDs", id)
 	}
 	return nil
 }
@@ -126,7 +126,7 @@ func (p Program) members(ctx context.Context, name string, args []string, stdout
 			return err
 		}
 		if now.Restart {
-			c.done = "is a member now, but takes part only after a restart; restart it, then promote gives it a vote"
+			c.done = "is now a member, but takes part only after a restart; restart it, then promote it"
 		}
 		if f.ID == "" { // any voter was to lead
 			f.ID = memberID(now.Leader)
@@ -143,7 +143,7 @@ func (p Program) members(ctx context.Context, name string, args []string, stdout
 		case stopped.Err() != nil:
 			err = errors.New("interrupted" + maybe)
 		case errors.Is(err, context.DeadlineExceeded):
-			err = fmt.Errorf("the node at %s did not answer within %v%s", f.HTTP, f.Timeout, maybe)
+			err = fmt.Errorf("the node at %s did not respond within %v%s", f.HTTP, f.Timeout, maybe)
 		case errors.Is(err, errHungUp):
 			err = fmt.Errorf("%w%s", err, maybe)
 		}
@@ -179,7 +179,7 @@ func askNode(ctx context.Context, method string, f httpFlags, path string, body,
 	defer resp.Body.Close()
 	data, err := io.ReadAll(io.LimitReader(resp.Body, 1<<20))
 	if err != nil {
-		return fmt.Errorf("the response of %s broke off: %w", addr, err)
+		return fmt.Errorf("the response from %s was interrupted: %w", addr, err)
 	}
 	if resp.StatusCode != http.StatusOK {
 		var failure struct {
@@ -229,8 +229,7 @@ func listMembers(ctx context.Context, f httpFlags, stdout, stderr io.Writer) err
 		return err
 	}
 	if m.Removed {
-		return fmt.Errorf("the node at %s was removed from its cluster, so it does not know the members; "+
-			"give the --http of another node", f.HTTP)
+		return fmt.Errorf("the node at %s was removed from its cluster, so it cannot list the members; pass the --http of another node", f.HTTP)
 	}
 	w := tabwriter.NewWriter(stdout, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "ID\tRAFT\tROLE\tHEARD\tLOG")
@@ -254,10 +253,10 @@ func listMembers(ctx context.Context, f httpFlags, stdout, stderr io.Writer) err
 	}
 	err = w.Flush()
 	if voters > 0 {
-		fmt.Fprintf(stderr, "Voters: %d. Writes need %d of them. The log has format %d.\n", voters, voters/2+1, max(m.Format, 1)) // older nodes do not tell
+		fmt.Fprintf(stderr, "Voters: %d. Quorum: %d. Log format: %d.\n", voters, voters/2+1, max(m.Format, 1)) // older nodes do not tell
 	}
 	if !led { // perhaps the cluster has no leader, and perhaps this node has no cluster
-		why := "There is no leader, so writes fail; see that enough voters run and reach each other."
+		why := "There is no leader, so writes fail; check that a quorum of voters is running and connected."
 		if unready := askReady(ctx, f); unready != nil {
 			why = cli.OneLine(unready)
 		}

@@ -19,8 +19,8 @@ func TestMembersAtRemovedNode(t *testing.T) {
 	second.AwaitStderr("msg=joined")
 	clitest.MustRun(t, nil, cli.OK, "leave", "--http", second.HTTPAddr())
 	out, said := clitest.MustRun(t, nil, cli.Failed, "members", "--http", second.HTTPAddr())
-	want := "node members: the node at " + second.HTTPAddr() + " was removed from its cluster, so it does not know " +
-		"the members; give the --http of another node\n"
+	want := "node members: the node at " + second.HTTPAddr() + " was removed from its cluster, so it cannot list " +
+		"the members; pass the --http of another node\n"
 	if out != "" || said != want {
 		t.Errorf("node members printed %q and said %q; want %q", out, said, want)
 	}

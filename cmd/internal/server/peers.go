@@ -26,10 +26,10 @@ func (p *peers) Decode(ctx *kong.DecodeContext) error {
 		}
 		id, address, ok := strings.Cut(item, "=")
 		if id, address = strings.TrimSpace(id), strings.TrimSpace(address); !ok {
-			return fmt.Errorf("%q has no id; write it as ID=ADDRESS, such as n1=10.0.0.1", item)
+			return fmt.Errorf("%q has no ID; write it as ID=ADDRESS, such as n1=10.0.0.1", item)
 		}
 		if other, twice := (*p)[id]; twice && other != address {
-			return fmt.Errorf("the id %q is given twice, with %s and %s; give each node its own id", id, other, address)
+			return fmt.Errorf("the ID %q appears twice, with %s and %s; give each node its own ID", id, other, address)
 		}
 		(*p)[id] = address
 	}

@@ -25,7 +25,7 @@ func repeat(ctx context.Context, said time.Time, say func(error), try func(conte
 		err := try(trying)
 		cancel()
 		if errors.Is(err, context.DeadlineExceeded) {
-			err = notYet("the node does not answer")
+			err = notYet("the node does not respond")
 		}
 		if _, wait := errors.AsType[notYet](err); !wait {
 			return err

@@ -16,19 +16,19 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 )
 
-const restartText = `Restarts the node on this machine when the other nodes of its cluster can do without it. The command after -- restarts it:
+const restartText = `Restarts the local node once the rest of the cluster can spare it. The command after -- performs the restart:
 
     {} restart -- systemctl restart watchcast
 
-If several machines run this at the same time, their nodes restart one after the other. Each has to be ready before the next one ends.
+Run it on several hosts simultaneously for a rolling restart: each node must be ready before the next one stops.
 
-The command takes the address of the node from its environment or its settings file. While the node restarts, the key watchcast.restart exists.
+The node's address comes from the environment or the config file. The key watchcast.restart exists during the restart.
 
-Exit codes: 0 the node has restarted and is ready; 1 no answer, or the command has failed; 2 wrong flags.`
+Exit codes: 0 the node has restarted and is ready; 1 no response, or the command failed; 2 usage error.`
 
 type restartFlags struct {
 	httpFlags `embed:""`
-	Command   []string `arg:"" env:"-" help:"Command that restarts the node, and returns when it has done so."`
+	Command   []string `arg:"" env:"-" help:"Command that restarts the node and then exits."`
 }
 
 // Validate refuses a missing command, before the node waits for its turn.
@@ -101,7 +101,7 @@ func (f httpFlags) inTurn(ctx context.Context, say func(error), restart func() e
 			case err != nil, same && time.Since(ended) < endTime:
 				return notYet(fmt.Sprintf("the node at %s has not restarted yet", f.HTTP))
 			case same:
-				return errors.New("the command has ended, but the node has not restarted; give one that restarts it")
+				return errors.New("the command exited, but the node has not restarted; pass one that restarts it")
 			}
 			return nil
 		})
@@ -127,15 +127,15 @@ func notBack(err error, after time.Duration) error {
 	case !errors.Is(err, syscall.ECONNREFUSED):
 		return notYet(err.Error())
 	case after < turnTime:
-		return notYet("the node has not started yet; if that goes on, its log tells why: " + err.Error())
+		return notYet("the node has not started yet; if this persists, check its log: " + err.Error())
 	}
-	return fmt.Errorf("the node has not started within %v; its log tells why: %w", turnTime, err)
+	return fmt.Errorf("the node has not started within %v; check its log: %w", turnTime, err)
 }
 
 // endTime is how long a node may go on after the command that restarts it has ended.
 const endTime = 5 * time.Second
 
-const nodeDown = "; the node is down or not ready: see that it starts, because other nodes wait for that"
+const nodeDown = "; the node is down or not ready: make sure that it starts, because other nodes are waiting for it"
 
 var startTime = regexp.MustCompile(`(?m)^process_start_time_seconds (\S+)$`)
 

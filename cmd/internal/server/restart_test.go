@@ -137,7 +137,7 @@ func TestTurnOfAFailingCluster(t *testing.T) {
 		want   string // the error
 		holder string
 	}{
-		{"n3 goes down", &wobbly{down: true}, take, "the cluster needs this node, because others are down or behind: n3", ""},
+		{"n3 goes down", &wobbly{down: true}, take, "the cluster needs this node because others are down or behind: n3", ""},
 		{"a lost answer", &wobbly{lost: true}, take, "<nil>", "n1 1"},
 		{"a command that fails", &wobbly{}, restart, "no restart", ""},
 		{"no metrics", &wobbly{silent: true}, restart, "responded to /metrics with 500", ""},
@@ -209,9 +209,9 @@ func TestRestartCommand(t *testing.T) {
 	}{
 		{nil, cli.Usage, "there is no command; put it after --"},
 		{[]string{"--", "nosuch"}, cli.Usage, "the command after -- cannot run"},
-		{[]string{"--http", freeport.Address(t), "--", "true"}, cli.Failed, "no node answers"},
+		{[]string{"--http", freeport.Address(t), "--", "true"}, cli.Failed, "cannot reach a node"},
 		{[]string{"--http", n.HTTPAddr(), "--", "false"}, cli.Failed, "false: exit status 1"},
-		{[]string{"--http", n.HTTPAddr(), "--", "true"}, cli.Failed, "the command has ended, but the node has not restarted"},
+		{[]string{"--http", n.HTTPAddr(), "--", "true"}, cli.Failed, "the command exited, but the node has not restarted"},
 	} {
 		code, _, said := clitest.Run(t, append([]string{"restart"}, c.args...)...)
 		if code != c.code || strings.Count(said, "\n") != 1 || !strings.Contains(said, c.want) {

@@ -14,23 +14,23 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 )
 
-const restoreDescription = `Replaces the whole state of a running cluster with a backup, of this cluster or another one. The node at --http must be the leader. The cluster keeps its id and its limit for values. Its revisions continue to increase, and watchers are told to read everything again.
+const restoreDescription = `Replaces the entire state of a running cluster with a backup of this or another cluster. The node at --http must be the leader. The cluster keeps its ID and its value size limit. Revisions keep increasing, and watchers are notified that they must resync.
 
-With --only it puts back some keys that were deleted or changed, as ordinary changes: watchers see them, and all other keys stay as they are.
+With --only, it restores just the matching keys, as ordinary writes. Watchers see the changes, and other keys are untouched.
 
-To begin a new cluster with a backup, start its first node with --from-backup FILE instead.
+To bootstrap a new cluster from a backup, start its first node with --from-backup FILE instead.
 
-    {} backup state.backup                      makes a backup
-    {} restore state.backup                     replaces everything, through the node on this machine
-    {} restore --only 'app.>' -n state.backup   shows which keys would be put back
-    {} restore --only 'app.>' state.backup      puts them back
+    {} backup state.backup                      take a backup
+    {} restore state.backup                     replace everything, through the local node
+    {} restore --only 'app.>' -n state.backup   show which keys would be restored
+    {} restore --only 'app.>' state.backup      restore them
 
---http can also be given in the environment, as WATCHCAST_HTTP.
+--http can also be set with WATCHCAST_HTTP.
 
-Exit codes: 0 restored; 1 failed, with the reason on standard error; 2 wrong flags; 3 no key in the backup matches --only.`
+Exit codes: 0 restored; 1 failed; 2 usage error; 3 no key in the backup matches --only.`
 
 type restoreFlags struct {
-	File      string `arg:"" placeholder:"FILE" help:"The backup."`
+	File      string `arg:"" placeholder:"FILE" help:"Backup file."`
 	onlyFlags `embed:""`
 	httpFlags `embed:""`
 }
@@ -102,7 +102,7 @@ func (f *restoreFlags) run(ctx context.Context) (r restored, err error) {
 		return r, refusal(f.HTTP, resp)
 	}
 	if err := json.NewDecoder(resp.Body).Decode(&r); err != nil {
-		return r, fmt.Errorf("the backup was restored, but the response of %s broke off: %w", f.HTTP, jsonerr.Plain(err))
+		return r, fmt.Errorf("the backup was restored, but the response from %s was interrupted: %w", f.HTTP, jsonerr.Plain(err))
 	}
 	return r, nil
 }

@@ -26,19 +26,19 @@ import (
 
 // onlyFlags are for a restore of some keys.
 type onlyFlags struct {
-	Only    *string `env:"-" placeholder:"PATTERN" help:"Put back only the keys that match, as ordinary changes; * and > are wildcards as in NATS subjects. Any node can do that."`
+	Only    *string `env:"-" placeholder:"PATTERN" help:"Restore only the matching keys, as ordinary writes through any node. * and > are NATS wildcards."`
 	DryRun  bool    `name:"dry-run" short:"n" env:"-" help:"With --only: write nothing; print a line for each key that would be set (+), changed (~) or deleted (-)."`
-	Missing bool    `env:"-" help:"With --only: leave keys that exist as they are."`
-	Delete  bool    `env:"-" help:"With --only: also delete the keys that match and are not in the backup."`
+	Missing bool    `env:"-" help:"With --only: do not overwrite existing keys."`
+	Delete  bool    `env:"-" help:"With --only: also delete matching keys that are not in the backup."`
 }
 
 // Validate refuses flags that do not fit together.
 func (f *onlyFlags) Validate() error {
 	switch {
 	case f.Only == nil && (f.DryRun || f.Missing || f.Delete):
-		return errors.New("--dry-run, --missing and --delete need --only, such as --only 'app.>'; --only '>' --delete --dry-run shows all that differs")
+		return errors.New("--dry-run, --missing and --delete need --only, such as --only 'app.>'; --only '>' --delete --dry-run shows all differences")
 	case f.Missing && f.Delete:
-		return errors.New("--missing leaves keys that exist, and --delete deletes some; give one of them")
+		return errors.New("--missing and --delete are mutually exclusive; pass only one")
 	case f.Only == nil:
 		return nil
 	}
@@ -62,7 +62,7 @@ func (f *restoreFlags) part(ctx context.Context, name string, stdout, stderr io.
 		return cli.Failed
 	}
 	if len(over) > 0 {
-		say("keys left out, because their time to live is over: %d", len(over))
+		say("keys skipped because their TTL has expired: %d", len(over))
 	}
 	d.Warn(say)
 	if f.DryRun {
@@ -183,7 +183,7 @@ func (f *restoreFlags) list(ctx context.Context, pattern string, do func(nats.Ch
 			c.Key, err = fanout.ParseSubjectForm(line.Key)
 		}
 		if err != nil {
-			return causeOr(ctx, fmt.Errorf("the list of keys from %s broke off: %w", f.HTTP, err))
+			return causeOr(ctx, fmt.Errorf("the key listing from %s was interrupted: %w", f.HTTP, err))
 		}
 		if line.Value != nil {
 			c.Value = []byte(*line.Value)
@@ -214,11 +214,11 @@ func (f *restoreFlags) write(ctx context.Context, d *keys.Differences, say func(
 			if ctx.Err() != nil {
 				err = errors.New("interrupted")
 			}
-			return fmt.Errorf("%w; %d of %d changes were made; repeat the command for the rest", err, made, len(d.Changes))
+			return fmt.Errorf("%w; %d of %d changes were made; rerun the command for the rest", err, made, len(d.Changes))
 		}
 	}
 	if len(late) > 0 {
-		say("keys left as they are, because they were changed meanwhile: %d; repeat the command to put them back, too", len(late))
+		say("keys skipped because they changed during the restore: %d; rerun the command to restore them as well", len(late))
 		d.Changes = slices.DeleteFunc(d.Changes, func(c keys.Difference) bool { return late[c.Key] })
 	}
 	return nil
@@ -266,7 +266,7 @@ func (f *restoreFlags) refusedKeys(resp *http.Response) (code string, err error)
 	var said struct{ Code, Error string }
 	body, err := io.ReadAll(io.LimitReader(resp.Body, shownReason))
 	if err == nil && json.Unmarshal(body, &said) == nil && said.Error != "" {
-		return said.Code, fmt.Errorf("the node at %s refuses: %s", f.HTTP, said.Error)
+		return said.Code, fmt.Errorf("the node at %s rejected the request: %s", f.HTTP, said.Error)
 	}
 	resp.Body = io.NopCloser(bytes.NewReader(body))
 	return "", refusal(f.HTTP, resp)

@@ -59,7 +59,7 @@ func TestRestoreOnlySpares(t *testing.T) {
 	if err := f.write(ctx, d, func(format string, args ...any) { fmt.Fprintf(&said, format, args...) }); err != nil {
 		t.Fatal(err)
 	}
-	if len(d.Changes) != len(keys)-len(late) || !strings.Contains(said.String(), "changed meanwhile: 3;") {
+	if len(d.Changes) != len(keys)-len(late) || !strings.Contains(said.String(), "changed during the restore: 3;") {
 		t.Errorf("%d changes were made, and it said %q", len(d.Changes), &said)
 	}
 	for _, key := range keys {

@@ -16,19 +16,19 @@ import (
 
 const retentionText = `Shows or changes how much history the cluster keeps.
 
-    {} retention                     show the settings
+    {} retention                     show the limits
     {} retention on                  keep past versions of keys
     {} retention on --versions 20    change a limit
     {} retention off                 stop, and drop all past versions
 
-New clusters start with history on. In an upgraded cluster, turning it on needs every node to support it, and permanently ends rollbacks to versions without history.
+New clusters start with history on. In an upgraded cluster, turning it on requires every node to support it, and permanently ends rollbacks to versions without history.
 
-Exit codes: 0 done; 1 failed, with the reason on standard error; 2 wrong flags.`
+Exit codes: 0 done; 1 failed; 2 usage error.`
 
 type retentionFlags struct {
 	State        string `arg:"" optional:"" name:"on|off" help:"Turn history on or off."`
-	Versions     *int   `env:"-" placeholder:"N" help:"Versions to keep per key, including the current one: 2 to 100 (10 at first)."`
-	MaxBytes     *int64 `env:"-" placeholder:"BYTES" help:"Budget for all past versions, reserved in the quota (at first 64 MiB, or 1/16 of the quota if that is less)."`
+	Versions     *int   `env:"-" placeholder:"N" help:"Versions to keep per key, including the current one: 2 to 100 (initially 10)."`
+	MaxBytes     *int64 `env:"-" placeholder:"BYTES" help:"Budget for all past versions, reserved in the quota (initially 64 MiB, or 1/16 of the quota if that is less)."`
 	JSON         bool   `name:"json" env:"-" help:"Print JSON."`
 	membersFlags `embed:""`
 }
@@ -36,7 +36,7 @@ type retentionFlags struct {
 func (f *retentionFlags) Validate() error {
 	switch {
 	case f.State != "" && f.State != "on" && f.State != "off":
-		return fmt.Errorf("the argument is %q; pass on or off, or nothing to show the settings", f.State)
+		return fmt.Errorf("the argument is %q; pass on or off, or nothing to show the limits", f.State)
 	case f.State != "on" && (f.Versions != nil || f.MaxBytes != nil):
 		return errors.New("--versions and --max-bytes need the argument on")
 	case f.Versions != nil && *f.Versions <= 0, f.MaxBytes != nil && *f.MaxBytes <= 0:

@@ -106,7 +106,7 @@ func serve(ctx context.Context, f *flags, log *slog.Logger, stdout io.Writer, ho
 		err = errors.Join(err, closeErr)
 	}()
 	if err := notifySystemd(); err != nil {
-		log.Warn("systemd could not be told that the node has started", "error", err)
+		log.Warn("cannot notify systemd that the node has started", "error", err)
 	}
 	ctx, done := untilFailed(ctx, n)
 	defer done()

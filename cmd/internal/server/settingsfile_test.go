@@ -81,7 +81,7 @@ func settingsFile(t *testing.T) string {
 // example returns a value of a flag for the file: its default, which may only be in the help, or its
 // placeholder.
 func example(f *kong.Flag) string {
-	said := regexp.MustCompile(`\((\S+)\)\.$`).FindStringSubmatch(f.Help)
+	said := regexp.MustCompile(`\(default: (\S+)\)\.$`).FindStringSubmatch(f.Help)
 	switch {
 	case f.IsBool():
 		return "false"

@@ -17,11 +17,11 @@ import (
 	"github.com/watchcast/watchcast/node"
 )
 
-const statusText = `Prints the status of the node on this machine: its cluster and leader, its revision, how much of its quota is in use, and its addresses.
+const statusText = `Prints the status of the local node: its cluster and leader, revision, quota usage and addresses.
 
-The command takes the address of the node from its environment or its settings file, so it needs no flags on the node's machine.
+The node's address comes from the environment or the config file, so no flags are needed on the node's host.
 
-Exit codes: 0 done; 1 no answer, with the reason on standard error; 2 wrong flags.`
+Exit codes: 0 done; 1 no response; 2 usage error.`
 
 type statusFlags struct {
 	membersFlags `embed:""`
@@ -46,7 +46,7 @@ func (p Program) status(ctx context.Context, args []string, stdout, stderr io.Wr
 	case ctx.Err() != nil:
 		err = errors.New("interrupted")
 	case errors.Is(err, context.DeadlineExceeded):
-		err = fmt.Errorf("the node at %s did not answer within %v", f.HTTP, f.Timeout)
+		err = fmt.Errorf("the node at %s did not respond within %v", f.HTTP, f.Timeout)
 	}
 	if err == nil && f.JSON {
 		_, err = fmt.Fprintln(stdout, strings.TrimSpace(string(whole)))
@@ -65,10 +65,10 @@ func backupText(b *node.Backups) string {
 	text := "none"
 	if b.File != "" {
 		until := b.Saved.Add(-time.Second) // the time of a file is rounded up
-		text = fmt.Sprintf("%s, has every change until %s", b.File, until.UTC().Format(time.DateTime+" UTC"))
+		text = fmt.Sprintf("%s, includes every change until %s", b.File, until.UTC().Format(time.DateTime+" UTC"))
 	}
 	if b.Error != "" {
-		text += "; the next one fails: " + b.Error
+		text += "; backups are failing: " + b.Error
 	}
 	return text
 }

@@ -15,7 +15,7 @@ import (
 // second, so status does not claim them.
 func TestStatusOfBackup(t *testing.T) {
 	b := &node.Backups{File: "x.backup", Saved: time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)}
-	if text := backupText(b); !strings.HasSuffix(text, "has every change until 2026-01-02 03:04:04 UTC") {
+	if text := backupText(b); !strings.HasSuffix(text, "includes every change until 2026-01-02 03:04:04 UTC") {
 		t.Errorf("the status is %q", text)
 	}
 }

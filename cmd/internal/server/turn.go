@@ -106,7 +106,7 @@ func (t *turn) spared(ctx context.Context) (id string, alone bool, err error) {
 		return "", false, err
 	}
 	if missing := missed(all.Members, self.ID, self.Revision); len(missing) > 0 {
-		return "", false, notYet("the cluster needs this node, because others are down or behind: " + strings.Join(missing, ", "))
+		return "", false, notYet("the cluster needs this node because others are down or behind: " + strings.Join(missing, ", "))
 	}
 	return self.ID, len(all.Members) == 1, nil
 }

@@ -18,7 +18,7 @@ func TestMisspeltVariable(t *testing.T) {
 	}
 	var said strings.Builder
 	_, code, done := parseSubscriber([]string{"mykey"}, io.Discard, &said)
-	if want := "subscriber: no flag has the variable WATCHCAST_SERVR; do you mean WATCHCAST_SERVER?\n"; done || code != cli.OK || said.String() != want {
+	if want := "subscriber: unknown environment variable WATCHCAST_SERVR; did you mean WATCHCAST_SERVER?\n"; done || code != cli.OK || said.String() != want {
 		t.Errorf("exit code %d, said %q; want %q", code, said.String(), want)
 	}
 }

@@ -127,7 +127,7 @@ func (h *hookQueue) run(ctx context.Context, e *fanout.Event) error {
 	return hook.Run(ctx, h.commandFor(e), e.Value, h.limit, h.slow, func() bool {
 		n := h.waits()
 		if n > 0 {
-			h.reporter.Printf("%s still runs for %s, and %s for it; --command-timeout would end it", h.command[0], fanout.SubjectForm(e.Key), waitFor(n))
+			h.reporter.Printf("%s is still running for %s, and %s for it; set --command-timeout to limit it", h.command[0], fanout.SubjectForm(e.Key), waitFor(n))
 		}
 		return n > 0
 	})
@@ -161,9 +161,9 @@ func (h *hookQueue) waits() int {
 
 func waitFor(keys int) string {
 	if keys == 1 {
-		return "a changed key waits"
+		return "a changed key is waiting"
 	}
-	return fmt.Sprintf("%d changed keys wait", keys)
+	return fmt.Sprintf("%d changed keys are waiting", keys)
 }
 
 // dropped says for which changes the command has not run when the watch is stopped. Its run for the
@@ -195,5 +195,5 @@ func (h *hookQueue) dropped(ended *fanout.Event) {
 	if more := len(all) - named; more > 0 {
 		others = fmt.Sprintf(" and %d more", more)
 	}
-	h.reporter.Printf("stopped before %s was done with %s%s; --from %d begins there", h.command[0], strings.Join(keys, ", "), others, from)
+	h.reporter.Printf("stopped before %s was done with %s%s; --from %d resumes there", h.command[0], strings.Join(keys, ", "), others, from)
 }

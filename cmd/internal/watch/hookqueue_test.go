@@ -73,7 +73,7 @@ func TestHangingCommand(t *testing.T) {
 	ctx, stop := context.WithCancel(t.Context())
 	h.start(ctx)
 	wait.Eventually(t, "it reports the waiting key", func() bool {
-		return stderr.String() == "watch: sh still runs for a, and a changed key waits for it; --command-timeout would end it\n"
+		return stderr.String() == "watch: sh is still running for a, and a changed key is waiting for it; set --command-timeout to limit it\n"
 	})
 	stop()
 	h.finish()
@@ -82,8 +82,8 @@ func TestHangingCommand(t *testing.T) {
 	h.slow = time.Hour
 	h.start(t.Context())
 	h.finish()
-	want := "watch: sh failed for a at revision 1: ended after 200ms, the --command-timeout\n" +
-		"watch: sh failed for b at revision 2: ended after 200ms, the --command-timeout\n"
+	want := "watch: sh failed for a at revision 1: terminated after 200ms, the --command-timeout\n" +
+		"watch: sh failed for b at revision 2: terminated after 200ms, the --command-timeout\n"
 	if stderr.String() != want {
 		t.Errorf("said %q; want %q", stderr, want)
 	}
@@ -103,7 +103,7 @@ func TestStopSaysWhatWaited(t *testing.T) {
 		}
 		stop()
 		h.finish()
-		if want := "watch: stopped before sh was done with a, b, c and 2 more; --from 1 begins there\n"; stderr.String() != want {
+		if want := "watch: stopped before sh was done with a, b, c and 2 more; --from 1 resumes there\n"; stderr.String() != want {
 			t.Errorf("%s: said %q; want %q", command, stderr, want)
 		}
 	}

@@ -78,8 +78,8 @@ func (m *meter) print() error {
 		rows := []string{
 			fmt.Sprintf("changes   %d, %.0f/s", m.total, rate),
 			fmt.Sprintf("delay     p50 %s, p99 %s, max %s", at(50), at(99), at(100)),
-			fmt.Sprintf("losses    %d found, %d changes made up for, %d catch-ups", s.Losses, s.Healed, s.CatchUps),
-			fmt.Sprintf("keys      %d, %d updates wait, %s", s.Keys, s.Pending, state),
+			fmt.Sprintf("losses    %d found, %d changes recovered, %d catch-ups", s.Losses, s.Healed, s.CatchUps),
+			fmt.Sprintf("keys      %d, %d updates pending, %s", s.Keys, s.Pending, state),
 		}
 		err = m.reporter.Draw(func(spoke bool) error { return m.draw(rows, spoke) })
 	} else {

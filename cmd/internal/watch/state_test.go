@@ -103,7 +103,7 @@ func TestMeter(t *testing.T) {
 	if err := m.print(); err != nil {
 		t.Fatal(err)
 	}
-	for _, want := range []string{"changes   101, 50/s\n", "p50 50.", "p99 99.", "max 100.", "0 updates wait, stale\n"} {
+	for _, want := range []string{"changes   101, 50/s\n", "p50 50.", "p99 99.", "max 100.", "0 updates pending, stale\n"} {
 		if !strings.Contains(out.String(), want) {
 			t.Errorf("printed %q; want %q in it", out.String(), want)
 		}
@@ -130,7 +130,7 @@ func TestCredentials(t *testing.T) {
 
 	var stderr bytes.Buffer
 	code := Subscriber(t.Context(), []string{"-s", url, "k"}, io.Discard, &stderr)
-	if said := stderr.String(); code != cli.Failed || strings.Count(said, "\n") != 1 || !strings.Contains(said, "Authorization Violation; give --user") {
+	if said := stderr.String(); code != cli.Failed || strings.Count(said, "\n") != 1 || !strings.Contains(said, "Authorization Violation; pass --user") {
 		t.Errorf("exit code %d, said %q", code, said)
 	}
 }

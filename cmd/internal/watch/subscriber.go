@@ -12,27 +12,27 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-const subscriberText = `Prints the changes of all keys that match one of the patterns, as they are published.
+const subscriberText = `Prints changes to all keys that match one of the patterns, as they are published.
 
     subscriber mykey            one key
     subscriber 'app.*.color'    * is one token
     subscriber 'app.>' other    > is one or more tokens at the end
     subscriber --state 'app.>'  the current values first, then the changes; repairs losses
 
-Changes can be lost on the way, or while the program is not connected. Without --state they are not printed; a line on standard error reports each loss, at the latest with the next change of the key. With --state the program reads again what it has lost, and prints the newest value. This takes seconds, or half a minute if only the last change of a key was lost. A line on standard error says when the output may be out of date.
+Changes can be lost in transit or while disconnected. Without --state they are not printed, but each loss is reported on standard error, at the latest when the key next changes. With --state, the subscriber rereads the affected keys and prints their latest values. This takes seconds, or half a minute if only the last change to a key was lost. A warning on standard error shows when the output may be out of date.
 
-Every flag can also be given in the environment (--server as WATCHCAST_SERVER).
+Every flag can also be set in the environment (--server as WATCHCAST_SERVER).
 
-Exit codes: 0 stopped, or --count reached; 1 no connection, refused by the server, or cannot print; 2 wrong flags.`
+Exit codes: 0 stopped, or --count reached; 1 no connection, rejected by the server, or cannot print; 2 usage error.`
 
 type subscriberFlags struct {
-	State   bool `help:"Begin with the current values, and repair losses."`
-	JSON    bool `name:"json" help:"Print one JSON object a line."`
-	Stats   bool `help:"Print rate, delay, losses and catch-ups once a second instead of the changes. The delay is the difference between the leader's clock and the clock of this machine."`
+	State   bool `help:"Start with the current values, and recover lost changes."`
+	JSON    bool `name:"json" help:"Print one JSON object per line."`
+	Stats   bool `help:"Print rate, delay, losses and catch-ups every second instead of the changes. The delay is measured between the leader's clock and this host's."`
 	Count   int  `placeholder:"N" help:"Stop after N changes."`
-	MaxKeys int  `placeholder:"N" default:"${keys}" help:"Largest number of existing keys for each pattern; with more the program ends. Each takes about 200 bytes of memory, and for moments twice that (${keys})."`
+	MaxKeys int  `placeholder:"N" default:"${keys}" help:"Exit if a pattern matches more than this many keys. Each takes about 200 bytes of memory, briefly twice that (default: ${keys})."`
 	connect.SubjectFlags
-	Patterns []string `arg:"" name:"pattern" help:"Keys to watch; * and > are wildcards as in NATS subjects."`
+	Patterns []string `arg:"" name:"pattern" help:"Keys to watch; * and > are NATS wildcards."`
 
 	connect.ServerFlags
 }

@@ -20,21 +20,21 @@ const watchText = `Prints the current values of all keys that match one of the p
     watchcast watch 'app.>' --new         > is one or more tokens at the end; only new changes
     watchcast watch app.config -- ./reload.sh
 
-Changes that are lost on the way are repaired: the program reads the key again and prints its newest value. This takes seconds, or half a minute if only the last change of a key was lost. A line on standard error says when the output may be out of date.
+The watch is self-healing: if a change is lost in transit, it rereads the key and prints its latest value. This takes seconds, or half a minute if only the last change to a key was lost. A warning on standard error shows when the output may be out of date.
 
-A command after -- runs for each change, one at a time. If a key changes several times meanwhile, the command gets only the newest change. When the watch is stopped, the command gets SIGTERM, and is killed if it has not ended after 5 s. It has WATCHCAST_KEY, WATCHCAST_OP (put, delete or expire), WATCHCAST_REVISION and, if the value has up to 100 KiB without NUL bytes, WATCHCAST_VALUE in its environment, and the value on standard input.
+A command after -- runs for each change, one at a time. If a key changes several times during a run, the command gets only the latest change. When the watch is stopped, the command gets SIGTERM, followed by SIGKILL after 5 s. It receives the value on standard input, and WATCHCAST_KEY, WATCHCAST_OP (put, delete or expire) and WATCHCAST_REVISION in its environment. WATCHCAST_VALUE is also set if the value is at most 100 KiB and contains no NUL bytes.
 
-Exit codes: 0 stopped, or --count reached; 1 no connection, refused by the server, or cannot print; 2 wrong use.`
+Exit codes: 0 stopped, or --count reached; 1 no connection, rejected by the server, or cannot print; 2 usage error.`
 
 type watchFlags struct {
-	New            bool          `help:"Leave out the current values."`
-	From           uint64        `placeholder:"REVISION" help:"Begin with the newest change of each key that has changed at this revision or later, instead of the current values."`
-	JSON           bool          `name:"json" help:"Print one JSON object a line."`
-	Stats          bool          `help:"Print rate, delay, losses and catch-ups once a second instead of the changes."`
+	New            bool          `help:"Skip the current values, and print only new changes."`
+	From           uint64        `placeholder:"REVISION" help:"Instead of the current values, start with the latest change to each key that changed at or after this revision."`
+	JSON           bool          `name:"json" help:"Print one JSON object per line."`
+	Stats          bool          `help:"Print rate, delay, losses and catch-ups every second instead of the changes."`
 	Count          int           `placeholder:"N" help:"Stop after N changes."`
-	CommandTimeout time.Duration `name:"command-timeout" placeholder:"TIME" help:"End the command if one run takes longer, with SIGTERM, and 5 s later with SIGKILL (no limit)."`
-	MaxKeys        int           `placeholder:"N" default:"${keys}" help:"Largest number of existing keys for each pattern, at about 200 bytes of memory each; with more the program ends (${keys})."`
-	Patterns       []string      `arg:"" name:"pattern" help:"Keys to watch; * and > are wildcards as in NATS subjects."`
+	CommandTimeout time.Duration `name:"command-timeout" placeholder:"TIME" help:"Stop a command that runs longer than this, with SIGTERM and then SIGKILL after 5 s (default: no limit)."`
+	MaxKeys        int           `placeholder:"N" default:"${keys}" help:"Exit if a pattern matches more than this many keys. Each takes about 200 bytes of memory (default: ${keys})."`
+	Patterns       []string      `arg:"" name:"pattern" help:"Keys to watch; * and > are NATS wildcards."`
 	connect.SubjectFlags
 	connect.ContextFlags
 }
