@@ -1,5 +1,5 @@
 # Alert rules for Prometheus. Each cluster needs its own Prometheus job. docs/monitoring.md explains each alert,
-# and runbook_url leads to what to do.
+# and runbook_url links to the remedy.
 groups:
   - name: watchcast
     rules:
@@ -8,16 +8,16 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: no node leads, and writes fail"
+          summary: "{{ $labels.job }}: there is no leader, so writes fail"
           runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/troubleshooting.md#quorum-is-lost
 
       - alert: WatchcastNodeGone
-        # Prometheus has "up" for as long as its configuration has the node.
+        # Prometheus reports "up" for as long as the node is a scrape target.
         expr: up == 0 and on (job, instance) last_over_time(watchcast_ready[30d])
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "The node at {{ $labels.instance }} does not answer"
+          summary: "The node at {{ $labels.instance }} is not responding"
           runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/troubleshooting.md#a-node-exits-or-does-not-start
 
       - alert: WatchcastNodeRestarts
@@ -40,7 +40,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }} has an even number of voters; did a node that was replaced get its vote?"
+          summary: "{{ $labels.job }} has an even number of voters; was a replacement node promoted?"
           runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/cluster.md#membership-commands
 
       - alert: WatchcastFollowerBehind
@@ -55,14 +55,14 @@ groups:
         expr: increase(watchcast_resets_total[10m]) > 0
         labels: {severity: warning}
         annotations:
-          summary: "NATS subscribers may have lost changes; {{ $labels.node }} has announced which"
+          summary: "NATS subscribers may have lost changes; {{ $labels.node }} has announced the affected revisions"
           runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/troubleshooting.md#lost-events
 
       - alert: WatchcastWatchersLoseChanges
         expr: increase(watchcast_dispatcher_gaps_total[10m]) > 0 or increase(watchcast_watcher_dropped_total[10m]) > 0
         labels: {severity: warning}
         annotations:
-          summary: "In-process watchers of {{ $labels.node }} lose changes"
+          summary: "In-process watchers on {{ $labels.node }} are losing changes"
           runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/in-process.md#buffer-size
 
       - alert: WatchcastSlowClients
@@ -77,7 +77,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.node }} has {{ $value }} NATS clients, and will soon refuse more"
+          summary: "{{ $labels.node }} has {{ $value }} NATS clients and is close to its limit"
           runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/limits.md#open-files
 
       - alert: WatchcastDiskSlow
@@ -93,7 +93,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "The disk of {{ $labels.node }} has {{ $value | humanize1024 }}B left, and the node stops when it is full"
+          summary: "The disk of {{ $labels.node }} has {{ $value | humanize1024 }}B free; the node shuts down when it is full"
           runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/monitoring.md#disk
 
       - alert: WatchcastStoreAlmostFull
@@ -109,14 +109,14 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The Raft log of {{ $labels.node }} grows and may fill the disk, because no snapshot replaces it"
+          summary: "The Raft log of {{ $labels.node }} is not being compacted and may fill the disk"
           runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/monitoring.md#disk
 
       - alert: WatchcastSnapshotDamaged
         expr: watchcast_damaged_snapshots_total > 0
         labels: {severity: critical}
         annotations:
-          summary: "The disk of {{ $labels.node }} has damaged a snapshot"
+          summary: "{{ $labels.node }} found a corrupt snapshot on its disk"
           runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/troubleshooting.md#corrupt-snapshots
 
       - alert: WatchcastBackupFails
@@ -124,7 +124,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.node }} makes no backups"
+          summary: "Backups are failing on {{ $labels.node }}"
           runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/backup.md#schedule-backups
 
       - alert: WatchcastCertificateExpires

@@ -30,7 +30,7 @@ func TestBatchIsAllOrNothing(t *testing.T) {
 		{"a conflict at the end", []Command{put("new", ""), put("a", "").at(99)}, ErrConflict, `"a"`},
 		{"a conflict at the start", []Command{put("a", "").at(0), put("new", "")}, ErrConflict, `"a"`},
 		{"a bad key", []Command{put("new", ""), put("", "")}, fanout.ErrBadKey, ""},
-		{"values too large together", []Command{put("new", half), put("b", half+"x")}, ErrValueTooLarge, "together"},
+		{"values too large together", []Command{put("new", half), put("b", half+"x")}, ErrValueTooLarge, "total"},
 		{"more than can be read", append(many, put("one more", "")), ErrBadCommand, "128"},
 	}
 	for _, c := range cases {

@@ -62,7 +62,7 @@ func TestRevertRestoresADeletedKeyButKeepsAHotfix(t *testing.T) {
 		t.Fatal(err)
 	}
 	visit(t, ctx, "#keys/k")
-	answers(t, ctx, "no such key")
+	answers(t, ctx, "key does not exist")
 	do(t, ctx, chromedp.Click("#history"))
 	awaitDiff(t, ctx, "+good\n")
 	do(t, ctx, chromedp.Click("#revert"))

@@ -26,8 +26,8 @@ func TestPageKeepsWhatWasNotEdited(t *testing.T) {
 	for _, c := range []struct{ key, value, shown, edit, want string }{
 		{"text", "a\nb\n", "a\nb\n", "a\nc\n", "a\nc\n"},
 		{"crlf", "a\r\nb\r\n", "a\nb\n", "a\nc\n", "a\r\nc\r\n"},
-		{"mixed", "a\r\nb\n", "a\nb\n", "a\nc\n", "several kinds of line ends"},
-		{"cr", "a\rb", "a\nb", "a\nc", "several kinds of line ends"},
+		{"mixed", "a\r\nb\n", "a\nb\n", "a\nc\n", "mixed line endings"},
+		{"cr", "a\rb", "a\nb", "a\nc", "mixed line endings"},
 		{"bom", "\ufeffa", "\ufeffa", "\ufeffb", "\ufeffb"},
 		{"png", "\x89PNG\r\n\x1a\n\x00", "89 50 4e 47 0d 0a 1a 0a 00", "89 50 4e 47 0d 0a 1a 0a 01", "\x89PNG\r\n\x1a\n\x01"},
 		{"empty", "", "", "a\n", "a\n"},
@@ -128,7 +128,7 @@ func TestCreateAndDelete(t *testing.T) {
 		do(t, ctx, chromedp.Click("#put"))
 	}
 	create("taken", "mine")
-	answers(t, ctx, "exists already")
+	answers(t, ctx, "already exists")
 	if e, err := n.Get(ctx, "taken"); err != nil || string(e.Value) != "theirs" {
 		t.Errorf("the value is %q, %v", e.Value, err)
 	}

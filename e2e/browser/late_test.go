@@ -106,7 +106,7 @@ func TestExpiredWhileEdited(t *testing.T) {
 	if _, err := n.Delete(ctx, "k"); err != nil {
 		t.Fatal(err)
 	}
-	await(t, ctx, "the page knows", `document.querySelector("#put").textContent === "Create it again"`)
+	await(t, ctx, "the page knows", `document.querySelector("#put").textContent === "Recreate"`)
 	do(t, ctx, chromedp.Click("#put"))
 	answers(t, ctx, "Created at revision")
 	if e, err := n.Get(ctx, "k"); err != nil || string(e.Value) != "mine" {

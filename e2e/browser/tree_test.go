@@ -49,7 +49,7 @@ func TestTreeSearch(t *testing.T) {
 		}
 	}
 	fill(t, ctx, "#find", "color")
-	await(t, ctx, "it finds keys", rows+` === "1app.color|1app.menu.Color" && document.querySelector("#found").textContent.startsWith("2 keys have")`)
+	await(t, ctx, "it finds keys", rows+` === "1app.color|1app.menu.Color" && document.querySelector("#found").textContent.startsWith("2 keys contain")`)
 	fill(t, ctx, "#find", "")
 	await(t, ctx, "the tree comes back", rows+` === "1app2|1other"`)
 }

@@ -110,7 +110,7 @@ func TestPackage(t *testing.T) {
 	m.says(listening, "")
 	m.must("journalctl --unit=watchcast | grep -q 'watchcast.service: Deactivated successfully'")
 	m.must("test -e /etc/watchcast/watchcast.yaml && test ! -e /usr/bin/watchcast")
-	if out := m.must("yes | apt purge watchcast"); !strings.Contains(out, "the data in /var/lib/watchcast stay") {
+	if out := m.must("yes | apt purge watchcast"); !strings.Contains(out, "the data in /var/lib/watchcast was kept") {
 		t.Errorf("a purge does not say that the data stay: %s", out)
 	}
 	m.must("test ! -e /etc/watchcast && test -d /var/lib/watchcast/raft")

@@ -32,7 +32,7 @@ func TestPlain(t *testing.T) {
 		`{"vote":"yes"}`:         "vote is a string, but should be true or false",
 		`{"share":"1"}`:          "share is a string, but should be a number",
 		`{"inner":[]}`:           "inner is an array, but should be an object",
-		`{"inner":{"port":300}}`: "inner.port is the number 300, but should be a non-negative integer",
+		`{"inner":{"port":300}}`: "inner.port is the number 300, but should be an integer",
 		`{"inners":{}}`:          "inners is an object, but should be an array",
 		`[]`:                     "it is an array, but should be an object",
 		`{"name":1}`:             `unknown field "name"`,

@@ -1,12 +1,12 @@
 openapi: 3.1.0
 info:
   title: Watchcast
-  summary: A replicated key-value store whose every change reaches all watchers at once
+  summary: A replicated key-value store that fans out every change to its watchers
   description: >-
-    Each node takes each request, and forwards it to the leader where necessary. Keys are written as in a
-    NATS subject, and so are patterns: * matches one token, > matches one or more tokens at the end. A request
-    that names a user of --nats-config needs the permissions that the user has over NATS, otherwise the response
-    is 403.
+    Any node accepts requests and forwards them to the leader when necessary. Keys and patterns use NATS
+    subject syntax: * matches one token, > matches one or more tokens at the end. A request
+    that authenticates as a --nats-config user is subject to that user's NATS permissions, and gets 403 if they
+    deny it.
   version: "1"
   license: {name: Apache 2.0, identifier: Apache-2.0}
 security: [{}, {bearer: []}, {password: []}]
@@ -15,11 +15,11 @@ paths:
     get:
       summary: List keys with their values, at one revision
       parameters:
-        - {name: match, in: query, schema: {type: string, default: ">"}, description: Pattern of the keys}
+        - {name: match, in: query, schema: {type: string, default: ">"}, description: Key pattern}
         - {$ref: "#/components/parameters/stale"}
       responses:
         "200":
-          description: One JSON object for each key, a line each, in the order of the keys
+          description: One JSON object per line, sorted by key
           headers: {Watch-Revision: {schema: {type: integer}}}
           content: {application/jsonl: {schema: {$ref: "#/components/schemas/Key"}}}
         default: {$ref: "#/components/responses/error"}
@@ -31,20 +31,20 @@ paths:
       parameters:
         - {name: rev, in: query, schema: {type: integer}, description: "Return the value that the key had at this revision. The response is 404 if it did not exist then, and 410 if the history no longer reaches back that far"}
         - {$ref: "#/components/parameters/stale"}
-        - {name: If-None-Match, in: header, schema: {type: string}, description: "ETag that the client has; if it is still current, the response is 304"}
+        - {name: If-None-Match, in: header, schema: {type: string}, description: "ETag of the client's cached value; if it is still current, the response is 304"}
       responses:
         "200":
           description: The value
           headers:
             ETag: {schema: {type: string}, description: Revision of the last change}
-            Kv-Ttl: {schema: {type: string}, description: Rest of the key's time to live}
+            Kv-Ttl: {schema: {type: string}, description: The key's remaining TTL}
           content: {application/octet-stream: {}}
         "304": {description: The key has not changed}
         default: {$ref: "#/components/responses/error"}
     put:
       summary: Set a key
       parameters:
-        - {name: ttl, in: query, schema: {type: string}, example: 30s, description: Time to live of the key}
+        - {name: ttl, in: query, schema: {type: string}, example: 30s, description: TTL of the key}
         - {$ref: "#/components/parameters/ifMatch"}
         - {$ref: "#/components/parameters/ifNoneMatch"}
         - {$ref: "#/components/parameters/id"}
@@ -84,24 +84,24 @@ paths:
         default: {$ref: "#/components/responses/error"}
   /v1/retention:
     get:
-      summary: Show the history settings of the cluster
+      summary: Get the cluster's history settings
       responses:
         "200": {description: The settings, content: {application/json: {schema: {$ref: "#/components/schemas/Retention"}}}}
         default: {$ref: "#/components/responses/error"}
     put:
       summary: Turn history on or off, or change its limits
-      description: Turning it on ends rollbacks to versions without history. Turning it off drops all past versions.
+      description: Turning it on prevents downgrading to versions without history. Turning it off drops all past versions.
       requestBody: {content: {application/json: {schema: {$ref: "#/components/schemas/Retention"}}}}
       responses:
         "200": {description: The new settings, content: {application/json: {schema: {$ref: "#/components/schemas/Retention"}}}}
         default: {$ref: "#/components/responses/error"}
   /v1/tree:
     get:
-      summary: Browse the keys as a tree, or search in their names
+      summary: Browse the keys as a tree, or search their names
       parameters:
-        - {name: match, in: query, schema: {type: string, default: ">"}, description: "Where to look: > for all keys, or the first tokens and >, as in app.>"}
-        - {name: find, in: query, schema: {type: string}, description: "Return the keys that have this text in their name, in upper or lower case, instead of the branches"}
-        - {name: after, in: query, schema: {type: string}, description: "Continue after this: next of the page before"}
+        - {name: match, in: query, schema: {type: string, default: ">"}, description: "Scope: > for all keys, or a prefix followed by >, as in app.>"}
+        - {name: find, in: query, schema: {type: string}, description: "Return the keys whose names contain this string, ignoring case, instead of branches"}
+        - {name: after, in: query, schema: {type: string}, description: "Pagination cursor: the next field of the previous page"}
         - {name: limit, in: query, schema: {type: integer, minimum: 1, maximum: 1000, default: 100}, description: Maximum number of entries}
         - {$ref: "#/components/parameters/stale"}
       responses:
@@ -115,12 +115,12 @@ paths:
                 properties:
                   revision: {type: integer}
                   keys: {type: integer, description: Number of keys that match}
-                  next: {type: string, description: "There may be more: give this as after. A search that takes long stops here even without a find"}
+                  next: {type: string, description: "Set if there may be more entries; pass it as after. A slow search may stop here without a match"}
                   entries: {type: array, items: {$ref: "#/components/schemas/Branch"}}
         default: {$ref: "#/components/responses/error"}
   /v1/batch:
     post:
-      summary: Make several changes, all or none
+      summary: Apply several changes atomically
       parameters: [{$ref: "#/components/parameters/id"}, {$ref: "#/components/parameters/author"}]
       requestBody:
         content:
@@ -139,7 +139,7 @@ paths:
                   base64: {type: string, description: "The value, if it is not valid UTF-8"}
                   purge: {type: boolean, description: "In a delete: also drop the key's history"}
                   if_rev: {type: integer, description: "Only if the key is at this revision; 0: only if it does not exist"}
-                  ttl: {type: string, example: 30s, description: Time to live of a put or renewal}
+                  ttl: {type: string, example: 30s, description: TTL for a put or renewal}
       responses:
         "200": {$ref: "#/components/responses/written"}
         default: {$ref: "#/components/responses/error"}
@@ -147,9 +147,9 @@ paths:
     get:
       summary: Watch keys, as server-sent events
       parameters:
-        - {name: match, in: query, required: true, schema: {type: string}, description: Pattern of the keys}
-        - {name: initial, in: query, allowEmptyValue: true, schema: {type: boolean}, description: Begin with the current values}
-        - {name: Last-Event-ID, in: header, schema: {type: string}, description: "Continue after this event, or this revision. If changes since then may be missing, and after 0, the stream begins with reset"}
+        - {name: match, in: query, required: true, schema: {type: string}, description: Key pattern}
+        - {name: initial, in: query, allowEmptyValue: true, schema: {type: boolean}, description: Start with the current values}
+        - {name: Last-Event-ID, in: header, schema: {type: string}, description: "Resume after this event or revision. The stream starts with reset if changes since then may be missing, or if the value is 0"}
       responses:
         "200":
           description: An event without a name is a change; the others are synced, lost, reset, stale and fresh
@@ -163,10 +163,10 @@ paths:
         default: {$ref: "#/components/responses/error"}
   /v1/watchers:
     get:
-      summary: Slow watchers, the slowest first
+      summary: Slow watchers, slowest first
       responses:
         "200":
-          description: Slow watchers in the process and over HTTP, and slow clients of the embedded NATS server
+          description: Slow in-process and HTTP watchers, and slow clients of the embedded NATS server
           content:
             application/json:
               schema:
@@ -177,11 +177,11 @@ paths:
         default: {$ref: "#/components/responses/error"}
   /v1/members:
     get:
-      summary: Members of the cluster, as this node knows them
+      summary: Members of the cluster, as seen by this node
       parameters:
-        - {name: leader, in: query, allowEmptyValue: true, schema: {type: boolean}, description: "As the leader knows them, with its contact to each"}
+        - {name: leader, in: query, allowEmptyValue: true, schema: {type: boolean}, description: "Return the leader's view, including its last contact with each member"}
       responses:
-        "200": {description: "The members. With removed: true this node was removed, and does not know them", content: {application/json: {schema: {type: object}}}}
+        "200": {description: "The members. If removed is true, this node was removed and cannot list them", content: {application/json: {schema: {type: object}}}}
         default: {$ref: "#/components/responses/error"}
     post:
       summary: Add a node as a member, such as one that was removed
@@ -208,14 +208,14 @@ paths:
   /v1/members/{id}/promote:
     parameters: [{$ref: "#/components/parameters/member"}]
     post:
-      summary: Make a non-voter a voter
+      summary: Promote a non-voter to voter
       responses:
         "200": {$ref: "#/components/responses/members"}
         default: {$ref: "#/components/responses/error"}
   /v1/members/{id}/demote:
     parameters: [{$ref: "#/components/parameters/member"}]
     post:
-      summary: Make a voter a non-voter
+      summary: Demote a voter to non-voter
       responses:
         "200": {$ref: "#/components/responses/members"}
         default: {$ref: "#/components/responses/error"}
@@ -234,7 +234,7 @@ paths:
         default: {$ref: "#/components/responses/error"}
   /v1/backup:
     get:
-      summary: Back up the whole state, at one revision; only the leader does without stale
+      summary: Back up the whole state at one revision; without stale, only the leader accepts this
       parameters:
         - {$ref: "#/components/parameters/stale"}
         - {name: min_revision, in: query, schema: {type: integer}, description: "With stale: wait until the node has applied this revision"}
@@ -260,14 +260,14 @@ paths:
         default: {description: The reason for the failure, content: {text/plain: {}}}
   /healthz:
     get:
-      summary: Whether the process runs
+      summary: Whether the process is running
       security: [{}]
-      responses: {"200": {description: It runs}}
+      responses: {"200": {description: The process is running}}
   /readyz:
     get:
       summary: Whether the node can serve requests
       security: [{}]
-      responses: {"200": {description: It can}, "503": {description: The reason why it cannot}}
+      responses: {"200": {description: The node is ready}, "503": {description: Why the node is not ready}}
   /metrics:
     get:
       summary: Metrics for Prometheus
@@ -276,21 +276,21 @@ paths:
         default: {$ref: "#/components/responses/error"}
 components:
   securitySchemes:
-    bearer: {type: http, scheme: bearer, description: A token of --http-token-file}
-    password: {type: http, scheme: basic, description: "A user of --nats-config, or a token as the password of any other name"}
+    bearer: {type: http, scheme: bearer, description: A token from --http-token-file}
+    password: {type: http, scheme: basic, description: "A --nats-config user, or any other user name with a token as the password"}
   parameters:
-    stale: {name: stale, in: query, allowEmptyValue: true, schema: {type: boolean}, description: "Read what this node has, also while there is no leader"}
+    stale: {name: stale, in: query, allowEmptyValue: true, schema: {type: boolean}, description: "Read this node's local state, even without a leader"}
     author: {name: Watch-Author, in: header, schema: {type: string, maxLength: 128}, description: "Author for the history and the write log. For an authenticated user, the user's name is recorded instead"}
     ifMatch: {name: If-Match, in: header, schema: {type: string}, example: '"5"', description: "Only if the key is at this revision, or one of several; *: only if it exists. Otherwise the response is 412"}
     ifNoneMatch: {name: If-None-Match, in: header, schema: {type: string}, example: "*", description: "Only if the key is at none of these revisions; *: only if it does not exist. Otherwise the response is 412"}
-    id: {name: Idempotency-Key, in: header, schema: {type: string, maxLength: 64}, description: "Of several requests with the same id only the first takes effect; the others get its response"}
+    id: {name: Idempotency-Key, in: header, schema: {type: string, maxLength: 64}, description: "Only the first request with this ID takes effect; retries get the same response"}
     member: {name: id, in: path, required: true, schema: {type: string}, description: The member's node ID}
   responses:
     members:
       description: "The members after the change. With restart: true, the added node must be restarted"
       content: {application/json: {schema: {type: object}}}
     written:
-      description: The change is on the disks of a majority
+      description: A quorum has stored the change on disk
       headers: {ETag: {schema: {type: string}}}
       content:
         application/json:
@@ -320,7 +320,7 @@ components:
         time: {type: string, format: date-time}
         author: {type: string}
         verified: {type: boolean, description: A node authenticated the author}
-        size: {type: integer, description: Bytes of the value}
+        size: {type: integer, description: Size of the value in bytes}
         value: {type: string, description: "Omitted once the values exceed 64 KiB in total; read those with ?rev="}
         base64: {type: string, description: "The value, if it is not valid UTF-8"}
     Retention:
@@ -332,16 +332,16 @@ components:
         max_bytes: {type: integer, description: "Budget for all past versions; 0 keeps the current limit"}
         bytes: {type: integer, readOnly: true, description: Size of all past versions}
     Branch:
-      description: A key, or the number of keys below a token
+      description: A key, or the number of keys under a prefix
       type: object
       properties:
-        match: {type: string, description: "Pattern of the keys below a token, as in app.>"}
+        match: {type: string, description: "Pattern of the keys under a prefix, as in app.>"}
         keys: {type: integer, description: Number of keys that match}
-        key: {type: string, description: "A key; then the fields below are its own"}
+        key: {type: string, description: "A key, which the following fields describe"}
         revision: {type: integer}
         time: {type: string, format: date-time}
-        size: {type: integer, description: Bytes of the value}
-        preview: {type: string, description: "The beginning of the value, if it is text"}
+        size: {type: integer, description: Size of the value in bytes}
+        preview: {type: string, description: "The start of the value, if it is text"}
     Change:
       allOf:
         - {$ref: "#/components/schemas/Key"}

@@ -13,9 +13,9 @@ export async function ask(path, init) {
     body = await answer.text();
   } catch (e) {
     if (init?.signal?.aborted) throw e;
-    throw Object.assign(new Error("No answer. Is the node running?"), { status: 0 });
+    throw Object.assign(new Error("No response. Is the node running?"), { status: 0 });
   }
-  let why = "The node answers with status " + answer.status;
+  let why = "The node responded with status " + answer.status;
   try { why = JSON.parse(body).error; } catch { /* it is not from the node */ }
   throw Object.assign(new Error(why), { status: answer.status });
 }

@@ -35,7 +35,7 @@ const text = {
   show: textOf,
   read(edited, before) {
     const ends = lineEnds(textOf(before) ?? "");
-    if (!ends) throw new Error("The value has several kinds of line ends, which an edit as text would change. Edit it as hex.");
+    if (!ends) throw new Error("The value has mixed line endings, which editing it as text would change. Edit it as hex.");
     return encode(edited.replaceAll("\n", ends));
   },
 };
@@ -105,8 +105,8 @@ const hex = {
   read(edited) {
     const digits = edited.replace(/\s+/g, "");
     const wrong = /[^0-9a-f]/i.exec(digits);
-    if (wrong) throw new Error(`“${wrong[0]}” is no hexadecimal digit. Use 0 to 9 and a to f.`);
-    if (digits.length % 2) throw new Error("A byte has two hexadecimal digits, and one digit is left over.");
+    if (wrong) throw new Error(`“${wrong[0]}” is not a hexadecimal digit. Use 0 to 9 and a to f.`);
+    if (digits.length % 2) throw new Error("Each byte needs two hexadecimal digits; one digit is left over.");
     return Uint8Array.from({ length: digits.length / 2 }, (_, i) => parseInt(digits.substr(2 * i, 2), 16));
   },
 };

@@ -21,7 +21,7 @@ function rate(name, value) {
   const [area, edge] = $(name + "-line").children;
   area.setAttribute("points", `0,20 ${path} ${points},20`);
   edge.setAttribute("points", path);
-  $(name + "-top").textContent = "most " + count(Math.round(Math.max(...line)));
+  $(name + "-top").textContent = "peak " + count(Math.round(Math.max(...line)));
 }
 
 const percentFull = s => Math.floor(100 * s.data.bytes / s.data.limit);
@@ -70,7 +70,7 @@ function members(m) {
 
 function health(s) {
   if (!s.leader) return ["bad", "no leader"];
-  const role = s.leader === s.id ? "leads" : "leader is " + s.leader;
+  const role = s.leader === s.id ? "this node is the leader" : "leader is " + s.leader;
   if (!down.length && percentFull(s) >= 80) return ["wait", `${role}, store is ${percentFull(s)}% full`];
   return down.length ? ["wait", `${role}, ${down.join(", ")} ${down.length > 1 ? "are" : "is"} down`] : ["good", role];
 }
@@ -79,7 +79,7 @@ function health(s) {
 // node than its status, so the page asks only every few seconds.
 function slow(s) {
   const rows = [
-    ...s.watchers.map(w => row({}, w.filter, "in this node or over HTTP", count(w.dropped), count(w.pending) + " changes")),
+    ...s.watchers.map(w => row({}, w.filter, "in-process or HTTP", count(w.dropped), count(w.pending) + " changes")),
     ...s.clients.map(c => row({}, c.name || "–", "NATS, " + c.address, "", size(c.waiting_bytes))),
   ];
   $("slow-watchers").replaceChildren(...rows);
@@ -106,14 +106,14 @@ async function withoutStatus(e, reached) {
   try {
     reached((await json("v1/tree?stale=true&limit=1")).revision);
   } catch { /* the tree says why */ }
-  return ["good", "connected, without the state of the node"];
+  return ["good", "connected, node status unavailable"];
 }
 
 // look shows the state of the node once a second. It calls reached with the node's revision.
 export async function look(reached) {
   for (;;) {
     await seen();
-    let state = ["bad", "connection lost, trying again"];
+    let state = ["bad", "connection lost, reconnecting"];
     try {
       const s = await json("v1/status", { signal: AbortSignal.timeout(5000) });
       figures(s);

@@ -39,7 +39,7 @@ function offer(value) {
   for (const button of $("forms").children) {
     const fits = forms[button.value].fits(value);
     button.disabled = !fits;
-    button.title = fits ? "" : button.value === "json" ? "The value is no JSON object or list" : "The value is no text";
+    button.title = fits ? "" : button.value === "json" ? "The value is not a JSON object or array" : "The value is not text";
   }
 }
 
@@ -76,7 +76,7 @@ $("forms").onclick = e => {
   if (!as || as === form) return;
   try {
     bytes = current();
-    if (!forms[as].fits(bytes)) throw new Error("What you have typed cannot be shown that way.");
+    if (!forms[as].fits(bytes)) throw new Error("Your input cannot be shown in that format.");
     display(as);
     $("answer").textContent = "";
   } catch (error) {

@@ -92,7 +92,7 @@ export async function read(key) {
   try {
     const e = await get(key);
     show(e);
-    say(e.revision ? "" : "There is no such key. Create it, if you like.", "wait");
+    say(e.revision ? "" : "This key does not exist. You can create it.", "wait");
   } catch (e) {
     if (key !== entry.key) show(none); // not another key's value below this name
     setKey(key);
@@ -123,8 +123,8 @@ export function tell() {
     facts.push(["Revision", count(entry.revision)], ["Changed", ago(entry.time)], ["Size", size(entry.bytes.length)]);
     if (entry.ttl) facts.push(["Expires in", span(left(entry))]);
     const text = textOf(entry.bytes);
-    if (text?.startsWith("\ufeff")) facts.push(["Begins with", "byte order mark"]);
-    if (text?.includes("\r\n")) facts.push(["Line ends", "CRLF"]);
+    if (text?.startsWith("\ufeff")) facts.push(["Starts with", "byte order mark"]);
+    if (text?.includes("\r\n")) facts.push(["Line endings", "CRLF"]);
   }
   const looks = JSON.stringify(facts);
   if ($("facts").dataset.looks !== looks) {
@@ -138,7 +138,7 @@ export function tell() {
   $("download").hidden = !exists || !path(entry.key);
   $("download").href = path(entry.key);
   $("download").download = plain(entry.key);
-  $("put").textContent = theirs ? theirs.revision ? "Save yours" : "Create it again" : exists ? "Save" : "Create";
+  $("put").textContent = theirs ? theirs.revision ? "Save yours" : "Recreate" : exists ? "Save" : "Create";
   $("read").hidden = !$("key").value || chosen() === entry.key;
 }
 
@@ -158,12 +158,12 @@ function compare() {
   $("theirs").hidden = !theirs;
   if (!theirs) return;
   const exists = theirs.revision > 0;
-  $("theirs-title").textContent = exists ? "Somebody else has changed this key" : "Somebody else has deleted this key, or it has expired";
+  $("theirs-title").textContent = exists ? "Someone else changed this key" : "Someone else deleted this key, or it expired";
   $("theirs-facts").textContent = exists ? `at revision ${count(theirs.revision)}, ${ago(theirs.time)}` : "";
   $("theirs-value").hidden = !exists;
   const form = forms.json.fits(theirs.bytes) ? forms.json : forms.text.fits(theirs.bytes) ? forms.text : forms.hex;
   if (exists) $("theirs-value").replaceChildren(...lines(form.show(theirs.bytes), $("value").value));
-  $("take").textContent = exists ? "Take theirs" : "Let it go";
+  $("take").textContent = exists ? "Use theirs" : "Discard yours";
   tell();
 }
 
@@ -197,7 +197,7 @@ export async function follow(revision) {
     compare();
   } else if (chosen() === key) { // otherwise a person has typed the name of a copy
     show(e);
-    say(e.revision ? `Somebody else changed it at ${new Date(e.time).toLocaleTimeString("en-GB")}.` : "The key was deleted, or has expired.", "wait");
+    say(e.revision ? `Someone else changed it at ${new Date(e.time).toLocaleTimeString("en-GB")}.` : "The key was deleted, or has expired.", "wait");
   }
 }
 
@@ -211,7 +211,7 @@ async function change(operation) {
 
 async function put() {
   const key = chosen();
-  if (!key) { say("Give the key a name.", "bad"); $("key").focus(); return; }
+  if (!key) { say("Enter a key name.", "bad"); $("key").focus(); return; }
   const known = key === entry.key;
   const at = known ? (theirs ?? entry).revision : 0;
   try {
@@ -232,7 +232,7 @@ async function put() {
     if (place().what !== key) history.pushState(null, "", address("keys", key));
   } catch (e) {
     if (e.status !== 409) { fail(e); return; }
-    await conflict(key, known ? "Nothing was changed. Decide which value stays." : "Nothing was changed: the key exists already.").catch(fail);
+    await conflict(key, known ? "Nothing was changed. Choose which value to keep." : "Nothing was changed: the key already exists.").catch(fail);
     entry = { ...entry, key };
     tell();
   }
@@ -248,7 +248,7 @@ async function remove() {
     history.replaceState(null, "", address("keys"));
   } catch (e) {
     if (e.status !== 409 && e.status !== 404) { fail(e); return; }
-    await conflict(key, `Nothing was deleted: the key is not at revision ${count(revision)} any more.`).catch(fail);
+    await conflict(key, `Nothing was deleted: the key is no longer at revision ${count(revision)}.`).catch(fail);
   }
 }
 

@@ -113,7 +113,7 @@ function tell() {
   let text = keys === undefined ? "" : keys ? count(keys) + (keys === 1 ? " key" : " keys") : "No keys yet. Create the first one.";
   if (found) {
     const n = found.entries.length;
-    text = `${count(n)}${found.next ? "+" : ""} ${n === 1 ? "key has" : "keys have"} “${found.text}”`;
+    text = `${count(n)}${found.next ? "+" : ""} ${n === 1 ? "key contains" : "keys contain"} “${found.text}”`;
     if (found.busy) text = n ? text + ", searching…" : "Searching…";
   }
   delete $("found").dataset.state;
