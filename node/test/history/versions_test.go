@@ -50,7 +50,7 @@ func wantVersions(t *testing.T, c *nats.Client, key, want string, opts ...nats.R
 	}
 }
 
-func wantResponse(t *testing.T, got clustertest.Asked, status int, text string) {
+func wantResponse(t *testing.T, got clustertest.Response, status int, text string) {
 	t.Helper()
 	if got.Code != status || !strings.Contains(got.Body, text) {
 		t.Errorf("got %d %s; want %d with %q", got.Code, got.Body, status, text)
