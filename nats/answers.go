@@ -17,7 +17,7 @@ type answers struct {
 	before  error              // the connection's last error before that
 	subject string             // of the subscription
 	last    uint64             // number of the last request
-	open    map[string]*answer // by answer.subject
+	open    map[string]*answer // by answer.id
 	ended   chan struct{}      // closed by end, when the connection is closed
 	end     func()
 	closing bool // the subscription ends with the last open request
@@ -27,7 +27,7 @@ type answers struct {
 // own for the answer. Only one goroutine uses an answer.
 type answer struct {
 	all      *answers
-	subject  string // beginning of the subjects of its attempts
+	id       string // start of the last token in the reply subjects of its attempts
 	messages chan *nats.Msg
 	attempts uint64
 	sent     string // subject of the last attempt
@@ -46,8 +46,8 @@ func (a *answers) expect(conn *nats.Conn) (*answer, error) {
 		}
 	}
 	a.last++
-	o := &answer{all: a, subject: strings.TrimSuffix(a.subject, "*") + strconv.FormatUint(a.last, 36) + "-", messages: make(chan *nats.Msg, chunkRoom)}
-	a.open[o.subject] = o
+	o := &answer{all: a, id: strconv.FormatUint(a.last, 36) + "-", messages: make(chan *nats.Msg, chunkRoom)}
+	a.open[o.id] = o
 	return o, nil
 }
 
@@ -69,6 +69,22 @@ func (a *answers) subscribe(conn *nats.Conn) error {
 	return nil
 }
 
+// inbox returns the subject of the subscription.
+func (a *answers) inbox() string {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.subject
+}
+
+// moveTo changes the subject of the subscription. Open requests use it from their next attempt on.
+func (a *answers) moveTo(conn *nats.Conn, subject string) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.subject = subject; a.sub != nil {
+		a.subscribe(conn) // fails only if the connection is closed
+	}
+}
+
 // renew subscribes again. It is for a request without an answer: the broker may have ended the subscription
 // because its configuration forbade it, and does not renew it when it allows it again.
 func (a *answers) renew(c *Client) {
@@ -83,7 +99,8 @@ func (a *answers) renew(c *Client) {
 func (a *answers) receive(m *nats.Msg) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if o := a.open[m.Subject[:strings.LastIndexByte(m.Subject, '-')+1]]; o != nil {
+	token := m.Subject[strings.LastIndexByte(m.Subject, '.')+1:]
+	if o := a.open[token[:strings.IndexByte(token, '-')+1]]; o != nil {
 		select {
 		case o.messages <- m:
 		default:
@@ -109,7 +126,7 @@ func (a *answers) endIfDone() {
 func (o *answer) send(conn *nats.Conn, request *nats.Msg) error {
 	m := *request
 	o.attempts++
-	o.sent = o.subject + strconv.FormatUint(o.attempts, 36)
+	o.sent = strings.TrimSuffix(o.all.inbox(), "*") + o.id + strconv.FormatUint(o.attempts, 36)
 	m.Reply = o.sent
 	if err := conn.PublishMsg(&m); err != nil {
 		return sendError(conn, &m, err)
@@ -121,6 +138,6 @@ func (o *answer) send(conn *nats.Conn, request *nats.Msg) error {
 func (o *answer) drop() {
 	o.all.mu.Lock()
 	defer o.all.mu.Unlock()
-	delete(o.all.open, o.subject)
+	delete(o.all.open, o.id)
 	o.all.endIfDone()
 }

@@ -40,13 +40,14 @@ type attempts struct {
 	subject   string
 	connError error // the connection's last error before the request
 	writes    bool
-	any       bool          // any node may answer; see toAnyNode
-	leader    bool          // but the next attempt goes to the leader
-	time      time.Duration // limit for the current attempt
-	pause     time.Duration // before the next attempt
-	last      error         // why the last attempt failed
-	sent      bool          // an attempt that failed may have been carried out
-	sending   *atomic.Bool  // set before the first attempt is handed to the connection; see request
+	batch     *batchSubjects // nil unless the request is a batch
+	any       bool           // any node may answer; see toAnyNode
+	leader    bool           // but the next attempt goes to the leader
+	time      time.Duration  // limit for the current attempt
+	pause     time.Duration  // before the next attempt
+	last      error          // why the last attempt failed
+	sent      bool           // an attempt that failed may have been carried out
+	sending   *atomic.Bool   // set before the first attempt is handed to the connection; see request
 }
 
 // exchange sends a request until it is answered or ctx ends. It returns the first message of the reply, and
@@ -82,7 +83,7 @@ func (c *Client) exchange(ctx context.Context, a *attempts, m *nats.Msg) (o *ans
 				err = sendError(c.o.Conn, m, err)
 			}
 		}
-		msg := m
+		msg := a.batch.address(m)
 		if a.any && !a.leader {
 			msg = c.toAnyNode(m)
 		}
@@ -98,7 +99,7 @@ func (c *Client) exchange(ctx context.Context, a *attempts, m *nats.Msg) (o *ans
 				return o, first, nil
 			}
 		}
-		if !a.leaderInstead(err) && !a.mayRetry(err) {
+		if !a.leaderInstead(err) && !a.batch.switchAfter(err) && !a.mayRetry(err) {
 			return o, nil, a.failure(ctx)
 		}
 		if !errors.Is(err, &Error{Code: CodeBusy}) {

@@ -109,6 +109,7 @@ type Client struct {
 	resyncs         *resyncs
 	usualRead       usualTime   // of answers to reads
 	usualWrite      usualTime   // of answers to writes
+	unscopedBatches atomic.Bool // the last batch needed the unscoped subject; see batchSubjects
 	inboxAllowed    atomic.Bool // the user may receive answers, according to the last check
 
 	closing context.Context // ends when Close is called

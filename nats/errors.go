@@ -41,7 +41,7 @@ var (
 	// ErrRequestForbidden: the user may not publish the request, for example on kv.put.<key>.
 	ErrRequestForbidden = fmt.Errorf("nats: the user may not publish the request: %w", nats.ErrPermissionViolation)
 	// ErrInboxForbidden: the user may not subscribe to the inbox of the connection, where
-	// answers arrive. The option [nats.CustomInboxPrefix] sets another inbox.
+	// replies arrive, nor to its private one ([protocol.PrivateInbox]). [nats.CustomInboxPrefix] sets another.
 	ErrInboxForbidden = fmt.Errorf("nats: the user may not subscribe to its inbox: %w", nats.ErrPermissionViolation)
 	// ErrAckForbidden: the user may not publish on kv.ack.>. That is necessary for lists longer
 	// than 8 chunks or 1 MiB.

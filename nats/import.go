@@ -14,7 +14,8 @@ const importBytes = 256 << 10
 
 // Import carries out any number of operations. It collects them in batches and sends one after the other, so
 // a watcher sees many at the same revision, but not all. An operation on the same key as an earlier one takes
-// effect after that one. Deleting a key that does not exist is no error.
+// effect after that one. Deleting a key that does not exist is no error. If the user may not send a batch,
+// its keys are written one at a time.
 //
 // Import stops at the first error, which may come from operations. The first written operations have taken
 // effect then, and no later one, unless the error matches [ErrUnknownOutcome]: then some that follow may have,
@@ -72,6 +73,14 @@ func (c *Client) importBatch(ctx context.Context, batch []Operation) (written in
 	_, err = c.Batch(ctx, batch)
 	switch {
 	case err == nil:
+		return len(batch), nil
+	case errors.Is(err, ErrRequestForbidden) && !errors.Is(err, ErrUnknownOutcome):
+		// The user may have no right to batches, or this one may span several of the user's prefixes.
+		for i, o := range batch {
+			if err := c.importOne(ctx, o); err != nil {
+				return i, err
+			}
+		}
 		return len(batch), nil
 	case !errors.Is(err, ErrTooLarge) && !errors.Is(err, ErrNotFound) && !errors.Is(err, ErrConflict):
 		return 0, err

@@ -33,7 +33,7 @@ func TestImportOfOneRenewal(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got, want := natstest.Receive(t, ctx, "the request arrives", requests), "kv.batch "+string(batch); got != want {
+		if got, want := natstest.Receive(t, ctx, "the request arrives", requests), "kv.batch.k "+string(batch); got != want {
 			t.Errorf("%s was sent as %q; want %q", o.Name(), got, want)
 		}
 	}

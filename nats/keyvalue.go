@@ -23,6 +23,7 @@ type writeOptions struct {
 	ifRevision *uint64
 	ttl        time.Duration
 	id         string
+	batch      *batchSubjects // set by Client.Batch
 	purge      bool
 }
 
@@ -110,6 +111,8 @@ const (
 //
 // The values together may be as long as a single value, if they are text with few characters
 // that JSON escapes. Other bytes are sent as base64, which takes a third more.
+//
+// A user who may write only some prefixes must keep all keys of a batch, including those of checks, under one of them.
 func (c *Client) Batch(ctx context.Context, operations []Operation, opts ...WriteOption) (revision uint64, err error) {
 	o := with[writeOptions](opts)
 	if o.ifRevision != nil || o.ttl != 0 {
@@ -127,7 +130,9 @@ func (c *Client) Batch(ctx context.Context, operations []Operation, opts ...Writ
 	if err != nil {
 		return 0, err
 	}
-	return c.propose(ctx, &nats.Msg{Subject: c.o.Subjects.KV + ".batch", Data: data}, o)
+	o.batch = c.batchSubjects(protocol.BatchScope(operations))
+	revision, err = c.propose(ctx, &nats.Msg{Subject: o.batch.next, Data: data}, o)
+	return revision, c.finishBatch(o.batch, err)
 }
 
 func (c *Client) write(ctx context.Context, op, key string, value []byte, opts []WriteOption) (uint64, error) {
@@ -151,7 +156,7 @@ func (c *Client) propose(ctx context.Context, m *nats.Msg, o writeOptions) (uint
 	if o.purge {
 		m.Header[protocol.HeaderPurge] = []string{"true"}
 	}
-	reply, err := c.call(ctx, m, attempts{writes: true})
+	reply, err := c.call(ctx, m, attempts{writes: true, batch: o.batch})
 	if err != nil {
 		return 0, err
 	}

@@ -2,6 +2,7 @@ package nats
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/nats-io/nats.go"
@@ -40,9 +41,9 @@ func (c *Client) ready(ctx context.Context) error {
 	if c.inboxAllowed.Load() {
 		return nil
 	}
-	denied, err := c.askBroker(ctx, toSubscribe, c.answers.subject)
-	if denied {
-		return inboxForbidden(c.answers.subject)
+	err := c.findInbox(ctx)
+	if errors.Is(err, ErrInboxForbidden) {
+		return err
 	}
 	c.inboxAllowed.Store(err == nil)
 	return c.cannotSend(ctx)

@@ -34,7 +34,7 @@ func (t *revokedSubs) check(ctx context.Context, c *Client) {
 	if last := c.o.Conn.LastError(); last != t.last {
 		t.last = last
 		if subject := refusedSubscription(last); subject != "" { // the client library knows only the last one of several
-			t.bundles = true
+			t.bundles = t.bundles || !isInbox(subject) // see findInbox
 			t.examine(ctx, c, subject)
 		}
 	}

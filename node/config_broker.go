@@ -78,7 +78,7 @@ func (c *Config) checkBroker(wrong *problems) {
 	wrong.note(external.Check())
 	if c.NATSConfig != "" {
 		var err error
-		c.clients, err = broker.ReadConfig(c.NATSConfig)
+		c.clients, err = broker.ReadConfig(c.NATSConfig, c.Subjects)
 		wrong.note(err)
 		if c.clients.SecuresRoutes() && c.Routes == "" {
 			wrong.add("%s has tls for cluster, which needs %s, the address on which this node's broker listens for the others", errs.Field("NATSConfig"), errs.Field("Routes"))

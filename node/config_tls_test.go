@@ -10,6 +10,7 @@ import (
 	"github.com/watchcast/watchcast/internal/certs"
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/broker"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
@@ -155,7 +156,7 @@ func TestAuthorityOfBrokerExpires(t *testing.T) {
 		"browsers": clustertest.OneUser + `websocket { listen: "` + freeport.Address(t) + `", ` + mutual + ` }`,
 		"brokers":  `cluster { ` + mutual + ` }`,
 	} {
-		clients, err := broker.ReadConfig(clustertest.NATSConfigFile(t, text))
+		clients, err := broker.ReadConfig(clustertest.NATSConfigFile(t, text), nats.Subjects{})
 		if err != nil {
 			t.Fatal(name, err)
 		}

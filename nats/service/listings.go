@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go"
-	"github.com/nats-io/nats.go/micro"
 
 	"github.com/watchcast/watchcast/nats/protocol"
 )
@@ -67,18 +66,6 @@ func (l *listings) subscribe() error {
 		return fmt.Errorf("nats: subscribe to acknowledgements: %w", err)
 	}
 	l.extra = append(l.extra, sub)
-	return nil
-}
-
-// endpoint adds an endpoint for an operation such as stale.list. It subscribes to the
-// operation's subject and to the subjects below, which end with a scope.
-func (l *listings) endpoint(op string, handle micro.HandlerFunc) error {
-	name, subject := strings.ReplaceAll(op, ".", "-"), l.subjects.KV+"."+op
-	for _, e := range []struct{ name, subject string }{{name, subject}, {name + "-within", subject + ".>"}} {
-		if err := l.micro.AddEndpoint(e.name, l.answerable(handle), micro.WithEndpointSubject(e.subject)); err != nil {
-			return fmt.Errorf("nats: start endpoint %s: %w", e.name, err)
-		}
-	}
 	return nil
 }
 

@@ -90,10 +90,10 @@ func (r *Replica) subscribe() (err error) {
 	if err := r.keyEndpoint(staleGet, micro.DefaultQueueGroup, r.get); err != nil {
 		return err
 	}
-	if err := r.listings.endpoint("stale.list", r.list); err != nil {
+	if err := r.scopedEndpoint("stale.list", r.list); err != nil {
 		return err
 	}
-	if err := r.listings.endpoint("stale.since", r.since); err != nil {
+	if err := r.scopedEndpoint("stale.since", r.since); err != nil {
 		return err
 	}
 	return r.conn.Flush()

@@ -152,6 +152,18 @@ func (r *responder) keyEndpoint(op, group string, handle micro.HandlerFunc) erro
 	return nil
 }
 
+// scopedEndpoint adds endpoints for an operation whose keys are in the payload, such as stale.list: one for the
+// operation's subject, and one for the subjects under it, which end with a scope.
+func (r *responder) scopedEndpoint(op string, handle micro.HandlerFunc) error {
+	name, subject := strings.ReplaceAll(op, ".", "-"), r.subjects.KV+"."+op
+	for _, e := range []struct{ name, subject string }{{name, subject}, {name + "-within", subject + ".>"}} {
+		if err := r.micro.AddEndpoint(e.name, r.answerable(handle), micro.WithEndpointSubject(e.subject)); err != nil {
+			return fmt.Errorf("nats: start endpoint %s: %w", e.name, err)
+		}
+	}
+	return nil
+}
+
 // noKey refuses a request whose subject ends before the key.
 func (r *responder) noKey(m *nats.Msg) {
 	if c := (caller{subject: m.Subject, reply: m.Reply}); r.replyFits(c) {

@@ -102,9 +102,8 @@ func (s *Service) subscribe() (err error) {
 	if err := s.listings.subscribe(); err != nil {
 		return err
 	}
-	batch := s.subjects.KV + ".batch"
-	if err := s.micro.AddEndpoint("batch", s.answerable(s.batch), micro.WithEndpointSubject(batch)); err != nil {
-		return fmt.Errorf("nats: start endpoint batch: %w", err)
+	if err := s.scopedEndpoint("batch", s.batch); err != nil {
+		return err
 	}
 	for o, headers := range protocol.Writes {
 		if err := s.keyEndpoint(o.Name(), "", func(req micro.Request) { s.write(req, o, headers) }); err != nil {
@@ -114,10 +113,10 @@ func (s *Service) subscribe() (err error) {
 	if err := s.keyEndpoint("get", "", s.get); err != nil {
 		return err
 	}
-	if err := s.listings.endpoint("list", s.list); err != nil {
+	if err := s.scopedEndpoint("list", s.list); err != nil {
 		return err
 	}
-	if err := s.listings.endpoint("since", s.since); err != nil {
+	if err := s.scopedEndpoint("since", s.since); err != nil {
 		return err
 	}
 	// When Start returns, the broker must know the subscriptions.
@@ -176,6 +175,9 @@ func (s *Service) batch(req micro.Request) {
 		return
 	}
 	operations, err := protocol.DecodeBatch(req.Data())
+	if err == nil {
+		err = s.subjects.CheckBatchScope(req.Subject(), operations)
+	}
 	if err != nil {
 		s.refuse(req, err)
 		return

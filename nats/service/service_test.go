@@ -247,13 +247,13 @@ func TestServiceIsAMicroService(t *testing.T) {
 		}
 		endpoints = append(endpoints, e.Name+" "+e.Subject)
 	}
-	if want := []string{"batch kv.batch", "put kv.put.>", "delete kv.delete.>", "renew kv.renew.>", "get kv.get.>", "list kv.list", "list-within kv.list.>", "since kv.since", "since-within kv.since.>"}; !slices.Equal(endpoints, want) {
+	if want := []string{"batch kv.batch", "batch-within kv.batch.>", "put kv.put.>", "delete kv.delete.>", "renew kv.renew.>", "get kv.get.>", "list kv.list", "list-within kv.list.>", "since kv.since", "since-within kv.since.>"}; !slices.Equal(endpoints, want) {
 		t.Errorf("the endpoints are %q, want %q", endpoints, want)
 	}
 	wait.Eventually(t, "the statistics count both requests and the error", func() bool {
 		var stats micro.Stats
 		ask("STATS", &stats)
-		put := stats.Endpoints[1]
+		put := stats.Endpoints[2]
 		return put.NumRequests == 2 && put.NumErrors == 1 && strings.HasPrefix(put.LastError, "400:")
 	})
 	k.Service.Stop()

@@ -149,6 +149,8 @@ func (c *ServerFlags) connect(reporter *Reporter) (*natsgo.Conn, error) {
 			// A watch reports what a slow consumer has lost, and a request returns that it was refused, unless the client has
 			// asked another node.
 			refused := errors.Is(err, natsgo.ErrPermissionViolation) && strings.Contains(err.Error(), "Publish to ")
+			// The client also probes the default inbox before it uses the private one, and a request fails if it has neither.
+			refused = refused || errors.Is(err, natsgo.ErrPermissionViolation) && strings.Contains(err.Error(), `Subscription to "`+defaultInbox)
 			if !refused && !errors.Is(err, natsgo.ErrSlowConsumer) {
 				reporter.WarnOnce(err.Error())
 			}

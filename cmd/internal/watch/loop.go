@@ -123,7 +123,16 @@ func (w *watchLoop) since(ctx context.Context, client *nats.Client) (*uint64, er
 		return nil, nil
 	}
 	at, err := client.Revision(ctx)
-	return &at, err
+	if !errors.Is(err, nats.ErrRequestForbidden) {
+		return &at, err
+	}
+	// A user who is limited to some prefixes learns the revision from a list within them.
+	list, err := client.List(ctx, w.patterns[0])
+	if err != nil {
+		return nil, err
+	}
+	defer list.Close()
+	return new(list.Revision()), nil
 }
 
 // advise adds to an error which flag would help.

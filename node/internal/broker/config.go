@@ -28,6 +28,7 @@ import (
 // other setting is refused, because the node would ignore it.
 type Config struct {
 	file     string
+	subjects nats.Subjects  // that the permissions in options refer to
 	text     []byte         // of the file, without those that it includes
 	options  any            // *server.Options, only with the settings in use; see natsOptions
 	settings map[string]any // the same, as the file has them
@@ -52,10 +53,10 @@ var replacedBy = map[string]string{
 	"cluster":      "Routes, JoinRoutes and ClusterSecret (--routes, --join-routes, --cluster-secret); only tls is read from cluster",
 }
 
-// ReadConfig reads the file. The error wraps [errs.ErrConfig], has one line, and names the setting that
-// is wrong.
-func ReadConfig(file string) (*Config, error) {
-	c, err := parseConfig(file)
+// ReadConfig reads the file, and expands the keys of its users into permissions for the subjects s. The error wraps
+// [errs.ErrConfig], is one line, and identifies the invalid setting.
+func ReadConfig(file string, s nats.Subjects) (*Config, error) {
+	c, err := parseConfig(file, s)
 	if err != nil {
 		return nil, errs.BadConfig("%s %s: %s", errs.Field("NATSConfig"), file, oneLine(err))
 	}
@@ -67,7 +68,7 @@ func oneLine(err error) string {
 	return strings.Join(strings.FieldsFunc(err.Error(), func(r rune) bool { return r == '\n' }), "; ")
 }
 
-func parseConfig(file string) (*Config, error) {
+func parseConfig(file string, s nats.Subjects) (*Config, error) {
 	info, err := os.Stat(file)
 	if err != nil {
 		return nil, err
@@ -91,8 +92,8 @@ func parseConfig(file string) (*Config, error) {
 		return nil, err
 	}
 	settings := plain(parsed).(map[string]any)
-	o, err := options()
-	if err != nil {
+	o := &server.Options{}
+	if err := withoutKeysErrors(options(o), parsed); err != nil {
 		if text := err.Error(); strings.Contains(text, "failed to parse private key") {
 			err = fmt.Errorf("%w; the NATS server needs the key without a passphrase", err)
 		} else if strings.Contains(text, "PEM data") || strings.Contains(text, "failed to parse") {
@@ -103,7 +104,10 @@ func parseConfig(file string) (*Config, error) {
 	if err := checkSettings(o, settings["authorization"] != nil); err != nil {
 		return nil, err
 	}
-	if err := tighten(o, settings["authorization"]); err != nil {
+	if err := expandKeys(o, settings["authorization"], s); err != nil {
+		return nil, err
+	}
+	if err := tighten(o, settings["authorization"], s); err != nil {
 		return nil, err
 	}
 	if settings["websocket"] != nil {
@@ -111,34 +115,27 @@ func parseConfig(file string) (*Config, error) {
 			return nil, err
 		}
 	}
-	return &Config{file: file, text: data, options: o, settings: settings}, nil
+	return &Config{file: file, subjects: s, text: data, options: o, settings: settings}, nil
 }
 
 // configReaders returns two functions of nats-server that parse the file: into a tree of settings, and
 // into options. nats-server does not accept a byte order mark, so for a file with one they parse the
 // decoded text.
-func configReaders(file string, data []byte) (tree func() (map[string]any, error), options func() (*server.Options, error), err error) {
+func configReaders(file string, data []byte) (tree func() (map[string]any, error), options func(*server.Options) error, err error) {
 	decoded, err := textfile.Decode(data)
 	if err != nil && bytes.IndexByte(data, 0) >= 0 { // probably UTF-16 without a byte order mark
 		return nil, nil, err
 	}
 	if err != nil || len(decoded) == len(data) { // comments may be in any encoding; checkUser checks the rest
 		return func() (map[string]any, error) { return conf.ParseFileWithChecks(file) },
-			func() (*server.Options, error) { return server.ProcessConfigFile(file) }, nil
+			func(o *server.Options) error { return o.ProcessConfigFile(file) }, nil
 	}
 	text := string(decoded)
 	if includes.MatchString(text) { // nats-server would resolve them in the working directory
 		return nil, nil, errors.New("a file with a byte order mark cannot include another; save it as UTF-8 without a byte order mark")
 	}
 	return func() (map[string]any, error) { return conf.ParseWithChecks(text) },
-		func() (*server.Options, error) {
-			o := &server.Options{}
-			err := o.ProcessConfigString(text)
-			if e, ok := err.(interface{ Errors() []error }); ok && len(e.Errors()) == 0 { // only warnings
-				err = nil
-			}
-			return o, err
-		}, nil
+		func(o *server.Options) error { return o.ProcessConfigString(text) }, nil
 }
 
 var includes = regexp.MustCompile(`(?m)^\s*include\s`)
@@ -344,7 +341,7 @@ func serverOptions(c *Config, log *slog.Logger) *server.Options {
 }
 
 func (c *Config) readTLS() (*tls.Config, error) {
-	now, err := ReadConfig(c.file)
+	now, err := ReadConfig(c.file, c.subjects)
 	if err == nil && natsOptions(now).TLSConfig == nil {
 		err = fmt.Errorf("%s no longer has a tls section", c.file)
 	}

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"unicode/utf16"
 
+	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
@@ -28,7 +29,7 @@ func TestConfigTaken(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(filepath.Dir(file), "users.conf"), []byte(users), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	c, err := ReadConfig(file)
+	c, err := ReadConfig(file, nats.Subjects{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -50,7 +51,7 @@ func TestConfigAsSaved(t *testing.T) {
 	for how, saved := range map[string]string{
 		"byte order mark": "\ufeff" + text, "UTF-16": string(wide), "Windows": windows, "a remark in a code page": "# M\xfcller\n" + text,
 	} {
-		c, err := ReadConfig(configFile(t, saved))
+		c, err := ReadConfig(configFile(t, saved), nats.Subjects{})
 		if err != nil {
 			t.Errorf("%s: %v", how, err)
 		} else if u := natsOptions(c).Users; len(u) != 1 || u[0].Username != "app" || u[0].Password != "s€cret" {
@@ -62,7 +63,7 @@ func TestConfigAsSaved(t *testing.T) {
 		"UTF-16 without a mark":     {string(wide[2:]), "save it as UTF-8"},
 		"a mark before an include":  {"\ufeffauthorization {\n include \"users.conf\"\n}", "save it as UTF-8 without a byte order mark"},
 	} {
-		if _, err := ReadConfig(configFile(t, c.saved)); !errors.Is(err, errs.ErrConfig) || !strings.Contains(err.Error(), c.says) {
+		if _, err := ReadConfig(configFile(t, c.saved), nats.Subjects{}); !errors.Is(err, errs.ErrConfig) || !strings.Contains(err.Error(), c.says) {
 			t.Errorf("%s: %v; want %q", how, err, c.says)
 		}
 	}

@@ -32,10 +32,10 @@ func grants(o *server.Options) iter.Seq2[string, **server.Permissions] {
 }
 
 // tighten rewrites the permissions in o so that they grant no more than the file appears to.
-func tighten(o *server.Options, authorization any) error {
+func tighten(o *server.Options, authorization any, s nats.Subjects) error {
 	empty := emptyLists(authorization)
 	for name, p := range grants(o) {
-		tight, err := rights.Tighten(*p)
+		tight, err := rights.Tighten(*p, s)
 		if err != nil {
 			return fmt.Errorf("the user %q: %w", name, err)
 		}
@@ -63,26 +63,49 @@ func emptyLists(authorization any) map[string]emptyAllow {
 		})
 	}
 	byUser := make(map[string]emptyAllow)
-	for _, users := range lookup(authorization, "users") {
-		list, _ := users.([]any)
-		for _, user := range list {
-			blocks := lookup(user, "permission", "permissions", "authorization")
-			if len(blocks) == 0 {
-				blocks = lookup(authorization, "default_permission", "default_permissions", "permissions")
-			}
-			var e emptyAllow
-			for _, block := range blocks {
-				e.publish = e.publish || slices.ContainsFunc(lookup(block, "pub", "publish", "import"), isEmpty)
-				e.subscribe = e.subscribe || slices.ContainsFunc(lookup(block, "sub", "subscribe", "export"), isEmpty)
-			}
-			name := "" // nats-server accepts a user who has only a password
-			for _, v := range lookup(user, "user", "username", "nkey") {
-				name, _ = v.(string)
-			}
-			byUser[name] = e
+	for _, user := range userBlocks(authorization) {
+		if len(lookup(user, "keys")) > 0 {
+			continue // its allow lists are derived, and never empty
 		}
+		blocks := ownPermissions(user)
+		if len(blocks) == 0 {
+			blocks = lookup(authorization, "default_permission", "default_permissions", "permissions")
+		}
+		var e emptyAllow
+		for _, block := range blocks {
+			e.publish = e.publish || slices.ContainsFunc(lookup(block, "pub", "publish", "import"), isEmpty)
+			e.subscribe = e.subscribe || slices.ContainsFunc(lookup(block, "sub", "subscribe", "export"), isEmpty)
+		}
+		byUser[userName(user)] = e
 	}
 	return byUser
+}
+
+// userBlocks returns the entries of users in the authorization block, which may be [plain] or as parsed.
+func userBlocks(authorization any) (blocks []map[string]any) {
+	authorization, _ = unwrap(authorization)
+	for _, users := range lookup(authorization, "users") {
+		users, _ = unwrap(users)
+		list, _ := users.([]any)
+		for _, user := range list {
+			user, _ = unwrap(user)
+			if block, ok := user.(map[string]any); ok {
+				blocks = append(blocks, block)
+			}
+		}
+	}
+	return blocks
+}
+
+func userName(user map[string]any) (name string) {
+	for _, v := range lookup(user, "user", "username", "nkey") {
+		name, _ = v.(string)
+	}
+	return name
+}
+
+func ownPermissions(user map[string]any) []any {
+	return lookup(user, "permission", "permissions", "authorization")
 }
 
 // lookup returns the values that a block of settings has under any of the names, ignoring case.

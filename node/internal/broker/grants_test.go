@@ -30,7 +30,7 @@ func TestEmptyListAllowsNothing(t *testing.T) {
 		`authorization { permissions: {subscribe: []}, users = [{nkey: ` + nkey + `}] }`:                              {subscribe: true},
 		`authorization { default_permissions: {pub: []}, users = [{user: u, password: p, permissions: {pub: "a"}}] }`: {},
 	} {
-		c, err := ReadConfig(configFile(t, text))
+		c, err := ReadConfig(configFile(t, text), nats.Subjects{})
 		if err != nil {
 			t.Fatalf("%s: %v", text, err)
 		}
@@ -70,7 +70,7 @@ func TestPermissionWarnings(t *testing.T) {
 		`{publish: {deny: "kv.put.100%"}, subscribe: ">"}`:                                "matches no key",
 		`{publish: "kv.get.app.>", subscribe: ["watch.app.>", "_INBOX.>"]}`:               "exposes the replies to other users",
 	} {
-		c, err := ReadConfig(configFile(t, oneUserWith(permissions)))
+		c, err := ReadConfig(configFile(t, oneUserWith(permissions)), nats.Subjects{})
 		if err != nil {
 			t.Fatalf("%s: %v", permissions, err)
 		}
@@ -87,7 +87,7 @@ func TestSharedWarningIsOneLine(t *testing.T) {
 	for _, name := range strings.Fields("a b c d e") {
 		text += "{user: " + name + ", password: p}\n"
 	}
-	c, err := ReadConfig(configFile(t, text+"] }"))
+	c, err := ReadConfig(configFile(t, text+"] }"), nats.Subjects{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -102,7 +102,7 @@ func TestUnenforceableFilesAreRejected(t *testing.T) {
 		oneUserWith(`{publish: {deny: "kv.put.a` + strings.Repeat("\u00a0", 9) + `"}}`): "too much non-ASCII white space",
 		"accounts: [A]\n" + oneUserWith(`{subscribe: $accounts}`):                       "it defines accounts",
 	} {
-		if _, err := ReadConfig(configFile(t, text)); !errors.Is(err, errs.ErrConfig) || !strings.Contains(err.Error(), want) {
+		if _, err := ReadConfig(configFile(t, text), nats.Subjects{}); !errors.Is(err, errs.ErrConfig) || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v, want %q", text, err, want)
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"regexp"
 	"strings"
 
 	"github.com/watchcast/watchcast/internal/logging"
@@ -38,8 +39,9 @@ const routeFailed = "Error trying to connect to route"
 // something. It is logged as a warning, too.
 const connectionLost = "Error flushing: "
 
-// nats-server logs a refused subscription as an error. To bundles it is ordinary: clients try it, and get events instead.
-const refusedSubscription, bundleSubjects = "Subscription Violation", "_bundles."
+// expectedRefusal matches the rejected subscriptions that nats-server logs as errors although clients have a fallback:
+// events instead of bundles, and the private inbox instead of the default one.
+var expectedRefusal = regexp.MustCompile(`Subscription Violation.*(_bundles\.|"_INBOX\.\w+\.\*")`)
 
 func (l logger) write(level slog.Level, format string, v []any) {
 	// The broker writes the client's address in front of " - ". The rest is the same for all
@@ -49,7 +51,7 @@ func (l logger) write(level slog.Level, format string, v []any) {
 		level = slog.LevelWarn
 	}
 	text := fmt.Sprintf(format, v...)
-	if strings.Contains(text, refusedSubscription) && strings.Contains(text, bundleSubjects) {
+	if expectedRefusal.MatchString(text) {
 		level = slog.LevelDebug
 	}
 	l.log.Log(logging.Kind(context.Background(), kind), level, text)

@@ -61,7 +61,7 @@ func (c *Config) changed() (*Config, error) {
 	if err == nil && bytes.Equal(text, c.text) && !bytes.Contains(text, []byte("include")) {
 		return nil, nil
 	}
-	return parseConfig(c.file)
+	return parseConfig(c.file, c.subjects)
 }
 
 func (f *follower) use(next *Config) error {

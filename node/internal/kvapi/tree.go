@@ -3,6 +3,7 @@ package kvapi
 import (
 	"cmp"
 	"context"
+	"iter"
 	"net/http"
 	"net/url"
 	"strconv"
@@ -115,10 +116,10 @@ func startOf(q url.Values) (string, error) {
 // tree responds with a page of the keys as a tree, or of those whose name has a text.
 func (h *Handler) tree(w http.ResponseWriter, r *http.Request) {
 	q, err := treeQueryOf(r)
-	var listed []string // what the user may see of the tree; nil: everything
+	var listed []string // the scopes that the user may see; nil: everything
 	if err == nil {
 		user, match := rights.Of(r.Context()), cmp.Or(r.URL.Query().Get("match"), ">")
-		if err = user.List(match, q.stale); err != nil && q.find == "" {
+		if err = user.List(match, q.stale); err != nil {
 			listed = user.Listed(match, q.stale)
 		}
 	}
@@ -132,16 +133,18 @@ func (h *Handler) tree(w http.ResponseWriter, r *http.Request) {
 		return err
 	}, func() {
 		page := treePage{Revision: all.Revision, Entries: []branch{}}
-		if listed != nil {
-			page.browseOnly(all, q, listed)
-			h.answer(w, http.StatusOK, page)
-			return
-		}
+		entries, deadline := all.Entries(q.prefix, q.start), time.Now().Add(searchTime)
 		page.Keys = all.Len(q.prefix)
-		if q.find == "" {
+		if listed != nil {
+			entries, page.Keys = entriesIn(all, listed, q.start), countIn(all, listed)
+		}
+		switch {
+		case q.find != "":
+			page.search(entries, q, deadline)
+		case listed != nil:
+			page.browseOnly(all, q, listed)
+		default:
 			page.browse(all, q)
-		} else {
-			page.search(all, q, time.Now().Add(searchTime))
 		}
 		h.answer(w, http.StatusOK, page)
 	})
@@ -163,31 +166,11 @@ func (p *treePage) browse(all fsm.Outline, q treeQuery) {
 	}
 }
 
-// browseOnly adds the branches directly below the prefix that lead to some patterns, and counts only the keys of these.
-// The patterns are in order. They are from the permissions of a user, so they are few, and there is no next page.
-func (p *treePage) browseOnly(all fsm.Outline, q treeQuery, patterns []string) {
-	depth := strings.Count(q.prefix, ".") + 1
-	for _, pattern := range patterns {
-		filter, err := fanout.PatternFilter(pattern)
-		keys := all.Len(filter.Prefix())
-		if err != nil || keys == 0 || q.start != "" {
-			continue
-		}
-		match := strings.Join(strings.SplitN(pattern, ".", depth+1)[:depth], ".") + ".>"
-		if last := len(p.Entries) - 1; last >= 0 && p.Entries[last].Match == match {
-			p.Entries[last].Keys += keys
-		} else {
-			p.Entries = append(p.Entries, branch{Match: match, Keys: keys})
-		}
-		p.Keys += keys
-	}
-}
-
 // search adds the keys that have the text, as far as it gets until the deadline.
-func (p *treePage) search(all fsm.Outline, q treeQuery, deadline time.Time) {
+func (p *treePage) search(entries iter.Seq[*fsm.Entry], q treeQuery, deadline time.Time) {
 	const stride = 256 // keys between two looks at the clock
 	seen := 0
-	for e := range all.Entries(q.prefix, q.start) {
+	for e := range entries {
 		if strings.Contains(strings.ToLower(e.Key), q.find) {
 			p.Entries = append(p.Entries, branchOf(e))
 		}

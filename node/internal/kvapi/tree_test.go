@@ -219,7 +219,7 @@ func TestTreeOfAMillionKeys(t *testing.T) {
 	}
 
 	var late treePage
-	late.search(m.state.Outline(), treeQuery{find: "nothing", limit: defaultBranches}, time.Now().Add(-time.Second))
+	late.search(m.state.Outline().Entries("", ""), treeQuery{find: "nothing", limit: defaultBranches}, time.Now().Add(-time.Second))
 	if !strings.HasPrefix(late.Next, "region-0.") {
 		t.Errorf("a search past its deadline stopped at %q, want a key of the first region", late.Next)
 	}

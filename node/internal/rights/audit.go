@@ -53,7 +53,11 @@ func (a *audit) checkPublish(p *server.SubjectPermission) {
 		switch op, pattern, _ := strings.Cut(request, "."); {
 		case pattern == "" || !a.matchesKeys(denied, pattern):
 		case op == "put" || op == "delete":
-			a.bypassed(denied, "change", a.granted("batch", Restore))
+			ways := a.granted(Restore)
+			if a.scoped("batch", sampleKey(pattern)) == nil {
+				ways = slices.Insert(ways, 0, a.subjects.Batch(""))
+			}
+			a.bypassed(denied, "change", ways)
 		case op == "get" || op == "list" || op == "since":
 			a.checkHidden(denied, pattern)
 		}
@@ -83,7 +87,7 @@ func (a *audit) checkSubscribe(p *server.SubjectPermission) {
 	}
 	readsAll := a.List(">", true) == nil || a.Watch(">") == nil && a.Hides(">") == nil
 	if !readsAll && permits(p, "_INBOX.*.*") {
-		a.warn(`subscribing to "_INBOX.>" exposes the replies to other users, with the values that they read; allow only an inbox prefix of this user's own, and pass it to clients (--inbox-prefix)`)
+		a.warn(`subscribing to "_INBOX.>" exposes the replies to other users, with the values that they read; allow only the user's private inbox, _INBOX_<name>.>, or use keys`)
 	}
 }
 

@@ -3,6 +3,7 @@
 package rights
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net/http"
@@ -54,9 +55,10 @@ func (u *User) Write(o protocol.Operation) error {
 	return u.request(o.Name(), o.Key)
 }
 
-// Batch decides about several changes: the permission for batches is enough, or that for each change.
+// Batch decides about several changes. The user needs the permission for batches in a scope that contains them all, or
+// the permission for each change.
 func (u *User) Batch(changes []protocol.Operation) error {
-	if u.Do("batch") == nil {
+	if u.scoped("batch", protocol.BatchScope(changes)) == nil {
 		return nil
 	}
 	for _, o := range changes {
@@ -90,28 +92,29 @@ func (u *User) List(pattern string, stale bool) error {
 	return err
 }
 
-// Listed returns the patterns below a pattern such as app.> that a user may list who may not list all of it, as far as
-// the file names them. None contains another.
-func (u *User) Listed(pattern string, stale bool) (patterns []string) {
+// Listed returns the scopes under a pattern such as app.> that the permissions explicitly allow the user to list. They are
+// sorted, and none contains another.
+func (u *User) Listed(pattern string, stale bool) (scopes []string) {
 	if u == nil || u.may == nil || u.may.Publish == nil {
 		return nil
 	}
-	var scopes []string
+	var all []string
 	for _, allowed := range u.may.Publish.Allow {
 		for _, op := range []string{".list.", ".stale.list."} {
 			scope, ok := strings.CutPrefix(allowed, u.subjects.KV+op)
-			if ok && strings.HasPrefix(scope, strings.TrimSuffix(pattern, ">")) && fanout.CheckPattern(scope+".>") == nil && u.List(scope+".>", stale) == nil {
-				scopes = append(scopes, scope)
+			scope = fanout.PlainBlanks(scope)
+			if ok && strings.HasPrefix(scope, strings.TrimSuffix(fanout.PlainBlanks(pattern), ">")) && scope != allKeys && checkPrefix(scope) == nil && u.List(scope+".>", stale) == nil {
+				all = append(all, scope)
 			}
 		}
 	}
-	slices.Sort(scopes) // so that one that contains another comes first
-	for _, scope := range scopes {
-		if !within(scope+".>", patterns) {
-			patterns = append(patterns, scope+".>")
+	slices.Sort(all) // so that one that contains another comes first
+	for _, scope := range all {
+		if !slices.ContainsFunc(scopes, func(outer string) bool { return strings.HasPrefix(scope+".", outer+".") }) {
+			scopes = append(scopes, scope)
 		}
 	}
-	return patterns
+	return scopes
 }
 
 // Since decides about reading past changes of the keys that match a pattern.
@@ -127,13 +130,13 @@ func either(stale bool, decide func(op string) error, op string) error {
 	return err
 }
 
-// scoped decides about a list or since request for a pattern. Over NATS such a request can have any scope that
+// scoped decides about a list, since or batch request for a pattern. Over NATS such a request can have any scope that
 // contains the pattern, so one that the user may use is enough.
 func (u *User) scoped(op, pattern string) error {
 	if u == nil {
 		return nil
 	}
-	tokens := strings.Split(fanout.PlainBlanks(pattern), ".")
+	tokens := strings.Split(fanout.PlainBlanks(cmp.Or(pattern, ">")), ".")
 	if wild := slices.IndexFunc(tokens, func(token string) bool { return token == "*" || token == ">" }); wild >= 0 {
 		tokens = tokens[:wild]
 	}

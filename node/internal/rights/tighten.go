@@ -8,6 +8,7 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/nats/protocol"
 )
 
 // maxSpellings bounds the subjects that one denied subject expands to.
@@ -15,7 +16,7 @@ const maxSpellings = 256
 
 // Tighten returns a copy of p that nats-server enforces the way p reads. NATS and HTTP both use the result.
 // [Audit] reports the gaps that cannot be closed.
-func Tighten(p *server.Permissions) (*server.Permissions, error) {
+func Tighten(p *server.Permissions, subjects protocol.Subjects) (*server.Permissions, error) {
 	if p == nil {
 		return nil, nil
 	}
@@ -29,6 +30,9 @@ func Tighten(p *server.Permissions) (*server.Permissions, error) {
 			}
 			tight.Publish.Deny = append(tight.Publish.Deny, all...)
 		}
+		if batch := subjects.Batch(""); !grantsBatches(p.Publish, batch) {
+			tight.Publish.Deny = append(tight.Publish.Deny, batch+".>")
+		}
 	}
 	if p.Subscribe != nil {
 		s := &server.SubjectPermission{Allow: eventSpelling(p.Subscribe.Allow), Deny: eventSpelling(p.Subscribe.Deny)}
@@ -40,6 +44,12 @@ func Tighten(p *server.Permissions) (*server.Permissions, error) {
 		tight.Subscribe = s
 	}
 	return &tight, nil
+}
+
+// grantsBatches reports whether p allows unscoped batches, or explicitly allows scoped ones. A wildcard such as kv.> with
+// kv.batch denied must not grant scoped batches, because they would bypass the deny rules for single writes.
+func grantsBatches(p *server.SubjectPermission, batch string) bool {
+	return permits(p, batch) || slices.ContainsFunc(p.Allow, func(subject string) bool { return strings.HasPrefix(subject, batch+".") })
 }
 
 // spellings returns every way to write a request subject, or nil if there are more than maxSpellings. A node accepts

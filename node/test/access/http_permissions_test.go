@@ -78,7 +78,7 @@ func TestRightsOverHTTP(t *testing.T) {
 		{"app", "GET /v1/kv?match=app.*.color", ""},
 		{"app", "GET /v1/tree?match=app.menu.>", ""},
 		{"app", "GET /v1/tree?match=app.>&find=k", ""},
-		{"app", "GET /v1/tree?find=k", "publish on kv.list"},
+		{"app", "GET /v1/tree?find=k", ""},
 		{"app", "GET /v1/kv?match=apple.>", "publish on kv.list.apple"},
 		{"app", "GET /v1/kv?match=*.k", "publish on kv.list"},
 		{"app", "HEAD /v1/watch?match=app.>&initial", ""},
@@ -255,7 +255,7 @@ func TestRightsAlike(t *testing.T) {
 	config := clustertest.Single(t)
 	config.NATSConfig = clustertest.NATSConfigFile(t, usersText(users...))
 	n := clustertest.StartReady(t, config)
-	clients, err := broker.ReadConfig(config.NATSConfig)
+	clients, err := broker.ReadConfig(config.NATSConfig, config.Subjects)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -1,0 +1,200 @@
+package access_test
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	natsgo "github.com/nats-io/nats.go"
+	"github.com/nats-io/nkeys"
+
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/nats/lock"
+	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/internal/clustertest"
+)
+
+const shopUser = `{user: shop, password: p, keys: {write: ["shop", "team.a"], read: ["flags", "svc.db"]}}`
+
+func startWithUsers(t *testing.T, users ...string) (*node.Node, *clustertest.Log) {
+	log := &clustertest.Log{}
+	c := clustertest.SingleWithHTTP(t)
+	clustertest.InMemory(&c)
+	c.NATSConfig = clustertest.NATSConfigFile(t, strings.Replace(usersText(users...), "{", "{ timeout: 30,", 1))
+	c.Logger = slog.New(slog.NewTextHandler(log, nil))
+	return clustertest.StartReady(t, c), log
+}
+
+func clientAs(t *testing.T, n *node.Node, user string) *nats.Client {
+	return clustertest.ClientOn(t, clustertest.Connect(t, n.NATSURL(), append(nats.ClientConn(), natsgo.UserInfo(user, "p"))...))
+}
+
+func importKeys(t *testing.T, c *nats.Client, keys ...string) (int, error) {
+	return c.Import(wait.Bounded(t), func(yield func(nats.Operation, error) bool) {
+		for _, key := range keys {
+			if !yield(nats.Operation{Key: key, Value: []byte("imported")}, nil) {
+				return
+			}
+		}
+	}, nil)
+}
+
+// TestOneLineUser: a user with keys can use the whole client within its prefixes, without options and without a
+// complaint about permissions in the node's log.
+func TestOneLineUser(t *testing.T) {
+	t.Parallel()
+	n, log := startWithUsers(t, shopUser)
+	ctx, c := wait.Bounded(t), clientAs(t, n, "shop")
+	clustertest.Put(t, n, "flags.dark", "on")
+	clustertest.MirrorOf(t, c, "flags.>", nats.WatchOptions{}).Equals("of the readable prefix", map[string]string{"flags.dark": "on"})
+
+	l, err := lock.Acquire(ctx, c, "shop.jobs", time.Minute)
+	if err != nil {
+		t.Fatal(err)
+	}
+	fenced := []nats.Operation{{Key: "shop", Value: []byte("v")}, l.Held()}
+	if _, err := c.Batch(ctx, fenced); err != nil {
+		t.Errorf("a fenced write: %v", err)
+	}
+	l.Release()
+	if _, err := c.Batch(ctx, fenced); !errors.Is(err, nats.ErrConflict) {
+		t.Errorf("a fenced write without the lock: %v", err)
+	}
+	if written, err := importKeys(t, c, "shop.a", "shop.b"); written != 2 || err != nil {
+		t.Fatalf("import: %d, %v", written, err)
+	}
+	a, err := c.Get(ctx, "shop.a")
+	if err != nil {
+		t.Fatal(err)
+	}
+	clustertest.WantValue(t, n, "shop.b", "imported", a.Revision) // one batch
+	if versions, err := c.History(ctx, "shop.a"); err != nil || len(versions) != 1 {
+		t.Errorf("history: %v, %v", versions, err)
+	}
+	for _, complaint := range []string{"Violation", `user \"shop\"`} {
+		if lines := log.Lines(complaint); lines != nil {
+			t.Errorf("the node logged %q", lines)
+		}
+	}
+	if written, err := importKeys(t, c, "shop.c", "team.a.c", "flags.c"); written != 2 || !errors.Is(err, nats.ErrRequestForbidden) {
+		t.Errorf("an import across prefixes, of which the last is read-only: %d, %v", written, err)
+	}
+}
+
+// TestWritesStayInScope tries to change keys outside the writable prefixes, by every route.
+func TestWritesStayInScope(t *testing.T) {
+	t.Parallel()
+	n, _ := startWithUsers(t, shopUser, `{user: nobatch, password: p, permissions: {publish: {allow: "kv.>", deny: ["kv.batch", "kv.put.>"]}, subscribe: ">"}}`)
+	ctx, c := wait.Bounded(t), clientAs(t, n, "shop")
+	conn := clustertest.Connect(t, n.NATSURL(), natsgo.UserInfo("shop", "p"), natsgo.CustomInboxPrefix("_INBOX_shop"))
+	for _, form := range []string{"flags.dark", "shopping", "shop%2E", "team"} {
+		key := strings.ReplaceAll(form, "%2E", ".")
+		revision := clustertest.Put(t, n, key, "kept")
+		for _, op := range []string{`"put","value":"x"`, `"delete"`, `"renew","ttl":"1s"`, `"check","if_rev":1`} {
+			batch := fmt.Sprintf(`[{"op":"put","key":"shop.a","value":"x"},{"key":%q,"op":%s}]`, form, op)
+			if _, err := clustertest.RevisionOf(clustertest.Request(t, conn, "kv.batch.shop", []byte(batch))); err == nil || !strings.Contains(err.Error(), "allows only shop") {
+				t.Errorf("%s: %v", batch, err)
+			}
+			readable := form == "flags.dark" && strings.Contains(op, "check")
+			if got := clustertest.Do(t, "POST", n.HTTPURL()+"/v1/batch", batch, "Authorization", basic("shop", "p")); got.Code != http.StatusForbidden && !readable {
+				t.Errorf("%s over HTTP: %d", batch, got.Code)
+			}
+		}
+		if _, err := c.Put(ctx, key, nil); !errors.Is(err, nats.ErrRequestForbidden) {
+			t.Errorf("put %s: %v", key, err)
+		}
+		if _, err := c.Batch(ctx, []nats.Operation{{Key: key, Delete: true}}); !errors.Is(err, nats.ErrRequestForbidden) {
+			t.Errorf("a batch for %s: %v", key, err)
+		}
+		clustertest.WantValue(t, n, key, "kept", revision)
+	}
+	if _, err := clientAs(t, n, "nobatch").Batch(ctx, []nats.Operation{{Key: "shop.a"}}); !errors.Is(err, nats.ErrRequestForbidden) {
+		t.Errorf("denying kv.batch leaves scoped batches open: %v", err)
+	}
+	if keys := clustertest.KeysOf(t, n, "shop.>"); len(keys) > 0 {
+		t.Errorf("a rejected batch wrote %v", keys)
+	}
+}
+
+func TestImportWithoutBatchPermission(t *testing.T) {
+	t.Parallel()
+	n, _ := startWithUsers(t, `{user: app, password: p, permissions: {publish: "kv.put.app.>", subscribe: "_INBOX_app.>"}}`)
+	if written, err := importKeys(t, clientAs(t, n, "app"), "app.a", "app.b"); written != 2 || err != nil {
+		t.Errorf("import: %d, %v", written, err)
+	}
+	clustertest.WantEntry(t, n, "app.b", "imported")
+}
+
+func TestClientFindsPrivateInbox(t *testing.T) {
+	t.Parallel()
+	pair, err := nkeys.CreateUser()
+	if err != nil {
+		t.Fatal(err)
+	}
+	public, err := pair.PublicKey()
+	if err != nil {
+		t.Fatal(err)
+	}
+	n, _ := startWithUsers(t, shopUser, `{user: "ann.b@example.com >", password: p, keys: {write: ">"}}`, `{nkey: `+public+`, keys: {write: shop}}`)
+	for name, conn := range map[string]*natsgo.Conn{
+		"URL":      clustertest.Connect(t, strings.Replace(n.NATSURL(), "://", "://shop:p@", 1)),
+		"callback": clustertest.Connect(t, n.NATSURL(), natsgo.UserInfoHandler(func() (string, string) { return "shop", "p" })),
+		"odd name": clustertest.Connect(t, n.NATSURL(), natsgo.UserInfo("ann.b@example.com >", "p")),
+		"NKey":     clustertest.Connect(t, n.NATSURL(), natsgo.Nkey(public, pair.Sign)),
+	} {
+		if _, err := clustertest.ClientOn(t, conn).Put(wait.Bounded(t), "shop.k", nil); err != nil {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}
+
+// TestClientSurvivesSwitchToKeys: a running client moves to the private inbox when its user is rewritten with keys.
+func TestClientSurvivesSwitchToKeys(t *testing.T) {
+	t.Parallel()
+	n, log := startWithUsers(t, `{user: shop, password: p}`)
+	ctx, c := wait.Bounded(t), clientAs(t, n, "shop")
+	if _, err := c.Put(ctx, "other", nil); err != nil {
+		t.Fatal(err)
+	}
+	replace(t, clustertest.ConfigOf(n).NATSConfig, usersText(shopUser))
+	wait.Eventually(t, "the file is reloaded", func() bool { return log.Lines("new users for NATS") != nil })
+	if _, err := c.Put(ctx, "shop.k", nil); err != nil {
+		t.Error(err)
+	}
+	if _, err := c.Put(ctx, "other", nil); !errors.Is(err, nats.ErrRequestForbidden) {
+		t.Errorf("a key outside the new prefixes: %v", err)
+	}
+}
+
+// TestTreeOfScopedUser: the web UI's tree and search show exactly the readable keys.
+func TestTreeOfScopedUser(t *testing.T) {
+	t.Parallel()
+	n, _ := startWithUsers(t, shopUser)
+	for _, key := range []string{"shop", "shop-x", "shop.a", "svc.db", "svc.web", "team.a.x", "team.b.x"} {
+		clustertest.Put(t, n, key, "")
+	}
+	for query, want := range map[string]string{
+		"":                          "4: shop shop.>=1 svc.>=1 team.>=1",
+		"match=svc.>":               "1: svc.db",
+		"match=team.>":              "1: team.a.>=1",
+		"find=s":                    "4: shop shop.a svc.db",
+		"find=s&limit=1":            "4: shop",
+		"find=s&limit=1&after=shop": "4: shop.a",
+	} {
+		page := treeOf(t, clustertest.Do(t, "GET", n.HTTPURL()+"/v1/tree?"+query, "", "Authorization", basic("shop", "p")).Body)
+		got := fmt.Sprint(page.Keys, ":")
+		for _, e := range page.Entries {
+			if got += " " + e.Key; e.Match != "" {
+				got += fmt.Sprint(e.Match, "=", e.Keys)
+			}
+		}
+		if got != want {
+			t.Errorf("%s: %q, want %q", query, got, want)
+		}
+	}
+}
