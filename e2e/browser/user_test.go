@@ -37,6 +37,7 @@ func TestPageOfUser(t *testing.T) {
 	if value := ask[string](t, ctx, `document.querySelector("#value").value`); value != "" {
 		t.Errorf("as the value of a key that it could not read the page shows %q", value)
 	}
+	await(t, ctx, "the changes start with the user's branch", `document.querySelector("#match").value === "app.>"`)
 	ask[any](t, ctx, `location.hash = "#changes/>"`)
 	await(t, ctx, "the page names the permission for changes", `document.querySelector("#told").innerText.includes("no permission")`)
 	ask[any](t, ctx, `location.hash = "#cluster"`)

@@ -1,7 +1,7 @@
 // Changes as they happen. They may arrive faster than a person can read. So the page keeps only the newest ones, and
 // draws them a few times a second.
 
-import { $, ask, count, make, pause, seen } from "./ask.js";
+import { $, ask, count, json, make, pause, seen } from "./ask.js";
 import { address, plain } from "./names.js";
 
 const shown = 200; // rows
@@ -117,8 +117,15 @@ async function follow(answer, position) {
   }
 }
 
-// watch shows the present values of a pattern, and then its changes, until it is called again.
-export async function watch(wanted) {
+// firstBranch returns the pattern of the first branch under match that the user can see, if there is one.
+async function firstBranch(match) {
+  const tree = await json("v1/tree?" + new URLSearchParams({ stale: true, match })).catch(() => null);
+  return tree?.entries.find(entry => entry.match)?.match;
+}
+
+// watch shows the current values of a pattern, and then its changes, until it is called again. With narrow, a user who
+// may not watch the whole pattern gets the first permitted branch of it.
+export async function watch(wanted, narrow) {
   if (wanted === pattern) return;
   pattern = wanted;
   stop?.abort();
@@ -142,6 +149,8 @@ export async function watch(wanted) {
       });
       await follow(await ask("v1/watch?match=" + encodeURIComponent(pattern), { signal, headers: { "Last-Event-ID": position.at } }), position);
     } catch (e) {
+      const branch = e.status === 403 && narrow && await firstBranch(wanted);
+      if (branch && !mine.signal.aborted) return watch(branch, true);
       if (e.status === 400 || e.status === 403) { tell(e.message, true); return; }
     } finally {
       document.removeEventListener("visibilitychange", hide);

@@ -61,7 +61,7 @@ addEventListener("keydown", e => {
 
 addEventListener("hashchange", route);
 route();
-if (place().view !== "changes" || !place().what) watch(">");
+if (place().view !== "changes" || !place().what) watch(">", true);
 look(revision => {
   connected();
   tell();
