@@ -115,9 +115,9 @@ func TestFrontRefusesThePast(t *testing.T) {
 	p := newTestProducer(t, newTestFront(t, h.ring))
 	p.put(7)
 	_, err := h.registry.Watch(t.Context(), ">", FromRevision(1))
-	wantBadOption(t, err, "FromRevision", "Front", "leave it unset")
+	wantBadOption(t, err, "FromRevision", "Front", "omit it")
 	_, err = h.registry.WatchKey(t.Context(), "k", WithInitial())
-	wantBadOption(t, err, "WithInitial", "Front", "leave it unset")
+	wantBadOption(t, err, "WithInitial", "Front", "omit it")
 	h.wantLen(t, 0)
 	if w := h.watch(t, ">"); w.Start() != 1 {
 		t.Errorf("Start is %d, want 1", w.Start())

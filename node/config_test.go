@@ -50,7 +50,7 @@ func TestBadConfig(t *testing.T) {
 		{"peer with a blank in its address", Config{Raft: "127.0.0.1:7000", Peers: map[string]string{DefaultID: "127.0.0.1:7000", "b": " 127.0.0.1:7001"}}, []string{"Peers", `" 127.0.0.1:7001"`, "host:port"}},
 		{"peer with a port alone", Config{Raft: "127.0.0.1:7000", Peers: map[string]string{DefaultID: "127.0.0.1:7000", "b": "7001"}}, []string{"Peers", `"7001"`, "host:port"}},
 		{"Raft with a port alone", Config{Raft: "7000"}, []string{"Raft", `"7000"`, "host:port"}},
-		{"join and found", Config{Join: "http://127.0.0.1:8080", Raft: "127.0.0.1:7000", Peers: peers}, []string{"Join", "Peers", "exclude"}},
+		{"join and found", Config{Join: "http://127.0.0.1:8080", Raft: "127.0.0.1:7000", Peers: peers}, []string{"Join", "Peers", "mutually exclusive"}},
 		{"join on any port", Config{Join: "http://127.0.0.1:8080", Raft: "127.0.0.1:0"}, []string{"Join", `"127.0.0.1:0"`, "port changes on every start", "RaftAdvertise"}},
 		{"peers on any port", Config{Raft: "127.0.0.1:0", Peers: map[string]string{DefaultID: "127.0.0.1:0", "b": "127.0.0.1:7001"}}, []string{"Peers", `"127.0.0.1:0"`, `"node-1"`, "with port 0 the other nodes cannot know the port"}},
 		{"join on every address", Config{Join: "http://127.0.0.1:8080", Raft: ":7000", Insecure: true}, []string{"Join", `":7000"`, "RaftAdvertise"}},
