@@ -15,11 +15,12 @@ import (
 	"github.com/watchcast/watchcast/internal/kverr"
 )
 
-// Bus is a set of keys inside one program, such as its settings, with any number of watchers. Any
-// goroutine may write, and no watcher delays a write. A Bus consists of a [Ring], a [Registry] and
-// a running [Dispatcher], and gives their guarantees. Call Close when it is no longer needed.
+// Bus is an in-process key-value store with any number of watchers, for example for an application's
+// configuration. Any goroutine may write, and no watcher delays a write. A Bus combines a [Ring], a
+// [Registry] and a running [Dispatcher], and provides their guarantees. Call Close when it is no longer
+// needed.
 //
-// Revisions count the changes, from 1. Each Bus has its own.
+// Each Bus numbers its revisions from 1.
 type Bus struct {
 	registry *Registry
 	end      context.CancelFunc // ends the dispatcher
@@ -67,8 +68,8 @@ func NewBus(o BusOptions) (*Bus, error) {
 	return b, nil
 }
 
-// Close stops the bus. Each watcher ends after the changes that were made before. Afterwards the
-// bus accepts no changes, but can still be read. Close may be called more than once.
+// Close stops the bus. Watchers receive all earlier changes and then close. A closed bus rejects writes but
+// can still be read. Close is idempotent.
 func (b *Bus) Close() {
 	if b == nil || b.registry == nil {
 		return
@@ -86,8 +87,8 @@ func (b *Bus) Put(key string, value []byte) (revision uint64, err error) {
 	return b.change(&Event{Op: Put, Key: key, Value: copied(value)}, nil)
 }
 
-// PutAll sets several keys at one revision, which it returns. Watchers and mirrors receive all or none of the changes. The
-// error wraps [ErrBadKey], [ErrBadOption] or [ErrClosed], and nothing is changed then.
+// PutAll sets several keys at one revision, which it returns. Watchers and mirrors receive all or none of the
+// changes. The error wraps [ErrBadKey], [ErrBadOption] or [ErrClosed], in which case nothing changes.
 func (b *Bus) PutAll(values map[string][]byte) (revision uint64, err error) {
 	if len(values) == 0 {
 		return 0, badOption("PutAll", "has no keys; pass at least one")
@@ -198,8 +199,8 @@ func (b *Bus) Get(key string) (*Event, error) {
 	return &e, nil
 }
 
-// Watch registers a watcher of all keys that match pattern; see [Registry.Watch]. With
-// [WithInitial] the watcher receives the present values first.
+// Watch registers a watcher of all keys that match pattern; see [Registry.Watch]. With [WithInitial] the
+// watcher receives the current values first.
 func (b *Bus) Watch(ctx context.Context, pattern string, opts ...WatchOption) (*Watcher, error) {
 	if b.registry == nil {
 		return nil, errZeroBus

@@ -84,12 +84,11 @@ func (r *Ring) search(after uint64) (pos uint64, lost bool) {
 // Last returns the highest revision that the cursor has read or reported as lost.
 func (c *Cursor) Last() uint64 { return c.last }
 
-// Poll appends the events that can be read now to buf and returns it. It never blocks. Events come
-// in order, each once, and a revision is always complete. Where events were lost, a [Lagged] event
-// has their range.
+// Poll appends the available events to buf and returns it. It never blocks. Events come in order, each once,
+// and a revision is always complete. Where events were lost, a [Lagged] event gives their range.
 //
-// Poll stops when buf is full. It exceeds the capacity only to complete a revision, and reads
-// nothing into a buf that is full already. It allocates only for that and for Lagged events.
+// Poll stops when buf is full. It exceeds the capacity only to complete a revision, and reads nothing into a
+// buf that is already full. It allocates only to grow buf and for Lagged events.
 func (c *Cursor) Poll(buf []*Event) []*Event {
 	buf = c.poll(buf)
 	c.leave()
@@ -301,8 +300,8 @@ func (c *Cursor) skip(revision uint64) bool {
 	return true
 }
 
-// Close removes the cursor from the ring's list. The writer goes through this list whenever it has to
-// wake a reader, so an unused cursor that is not closed costs it time.
+// Close removes the cursor from the ring. The writer scans all cursors whenever it wakes a reader, so an
+// abandoned cursor slows it down.
 func (c *Cursor) Close() {
 	if c.registered {
 		c.registered = false

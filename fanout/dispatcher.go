@@ -8,8 +8,8 @@ import (
 	"sync/atomic"
 )
 
-// Dispatcher moves events from a [Ring] to the watchers of a [Registry]. The owner starts its
-// goroutine (go d.Run(ctx)) and waits for its end. A Dispatcher never waits for a consumer.
+// Dispatcher moves events from a [Ring] to the watchers of a [Registry]. The owner starts its goroutine (go
+// d.Run(ctx)) and waits for it to return. A Dispatcher never waits for a consumer.
 type Dispatcher struct {
 	ring      *Ring
 	registry  *Registry
@@ -68,9 +68,9 @@ func NewDispatcher(ring *Ring, registry *Registry, o DispatcherOptions) (*Dispat
 	return d, nil
 }
 
-// Run delivers events until ctx ends, and returns the cause of ctx. Then every watcher ends with
-// [ErrClosed]; consumers can still take what is buffered. Run may be called once: a second call
-// fails with [ErrClosed], and a call without a context with [ErrBadOption].
+// Run delivers events until ctx ends, and returns the cause of ctx. Every watcher then closes with
+// [ErrClosed], although consumers can still drain their buffers. Run may be called once: a second call fails
+// with [ErrClosed], and a call without a context with [ErrBadOption].
 func (d *Dispatcher) Run(ctx context.Context) error {
 	if ctx == nil {
 		return fmt.Errorf("%w: the context is nil", ErrBadOption)
@@ -147,9 +147,9 @@ func (d *Dispatcher) absorbKicks(ctx context.Context) {
 	}
 }
 
-// Revision returns the revision up to which every event was delivered to the watchers' buffers, or
-// reported as lost. Events of unwatched keys count as delivered. The difference to [Ring.Revision]
-// shows how far the dispatcher is behind. Any goroutine may call it.
+// Revision returns the revision up to which every event was delivered to the watchers' buffers, or reported
+// as lost. Events of unwatched keys count as delivered. Subtract it from [Ring.Revision] to get the
+// dispatcher's lag. Any goroutine may call it.
 func (d *Dispatcher) Revision() uint64 {
 	return max(d.delivered.Load(), d.feed.skipped.Load())
 }

@@ -58,7 +58,7 @@ func (l *lossReport) write(d *Dispatcher) {
 // Delivery describes one read of the ring and its delivery, for DispatcherOptions.Observe.
 type Delivery struct {
 	Events    int           // events read, including control events
-	Offers    int           // deliveries to watchers; some watchers get the read in several
+	Offers    int           // deliveries to watchers; a watcher may need several for one read
 	Dropped   uint64        // events lost to full buffers
 	Took      time.Duration // time to look up the watchers and deliver the events
 	Age       time.Duration // age of the oldest event after the delivery, by its Time; 0 if it has none

@@ -7,35 +7,34 @@ import (
 	"github.com/watchcast/watchcast/internal/kverr"
 )
 
-// Errors to compare with [errors.Is]. Every error of this package wraps one of them or a
-// [*CompactedError], or is an error of the caller: the cause of a context, or what
-// RegistryOptions.Snapshot returned.
+// Errors to compare with [errors.Is]. Every error of this package wraps one of them or a [*CompactedError],
+// or originates with the caller: the cause of a context, or what RegistryOptions.Snapshot returned.
 var (
 	// ErrNotFound means that a key of a [Bus] does not exist. It is the same as in package nats.
 	ErrNotFound = kverr.ErrNotFound
 	// ErrConflict means that a key of a [Bus] does not have the revision that
 	// [Bus.CompareAndSet] requires. It is the same as in package nats.
 	ErrConflict = kverr.ErrConflict
-	// ErrClosed ends a watcher that was stopped, or whose dispatcher ended.
+	// ErrClosed means that a watcher or its dispatcher was stopped.
 	ErrClosed = errors.New("fanout: closed")
-	// ErrLagged ends a watcher with the policy [Cancel] that lost events.
+	// ErrLagged means that a watcher with the policy [Cancel] lost events.
 	ErrLagged = errors.New("fanout: lagged")
-	// ErrSnapshot ends a watcher if a function of its [Snapshot] panicked. It refuses a watch if
-	// RegistryOptions.Snapshot panicked. It wraps a [*PanicError].
+	// ErrSnapshot means that RegistryOptions.Snapshot or a function of a watcher's [Snapshot] panicked. It
+	// wraps a [*PanicError].
 	ErrSnapshot = errors.New("fanout: the snapshot failed")
 	// ErrWithinSnapshot is returned by [Watcher.Next] if a function of a [Snapshot] calls it and it
 	// would have to wait for a snapshot that is being read, usually the same one.
 	ErrWithinSnapshot = errors.New("fanout: called within a snapshot")
-	// ErrTooManyWatchers refuses a watch beyond RegistryOptions.MaxWatchers.
+	// ErrTooManyWatchers means that a watch would exceed RegistryOptions.MaxWatchers.
 	ErrTooManyWatchers = errors.New("fanout: too many watchers")
-	// ErrBadKey refuses a key that is empty or too long.
+	// ErrBadKey means that a key is empty or too long.
 	ErrBadKey = errors.New("fanout: bad key")
-	// ErrKeyTooLong refuses a key of more than [MaxKeyBytes]. It wraps ErrBadKey.
+	// ErrKeyTooLong means that a key exceeds [MaxKeyBytes]. It wraps ErrBadKey.
 	ErrKeyTooLong = kverr.New(ErrBadKey.Error()+": too long", errors.Join(ErrBadKey, kverr.ErrTooLarge))
-	// ErrBadPattern refuses a malformed pattern.
+	// ErrBadPattern means that a pattern is malformed.
 	ErrBadPattern = errors.New("fanout: bad pattern")
-	// ErrBadOption refuses an option that is out of range or conflicts with another. The text names
-	// the option.
+	// ErrBadOption means that an option is out of range or conflicts with another. The message identifies the
+	// option.
 	ErrBadOption = errors.New("fanout: bad option")
 )
 
@@ -62,10 +61,10 @@ type PanicError struct {
 
 func (e *PanicError) Error() string { return fmt.Sprintf("panic: %v", e.Value) }
 
-// CompactedError refuses a watch from a revision ([FromRevision]) if the ring has evicted events
-// that the watch would need. Read the state and watch from its revision, or use [WithInitial].
+// CompactedError is returned for [FromRevision] if the ring has evicted events that the watch needs. Read the
+// current state and watch from its revision, or use [WithInitial].
 type CompactedError struct {
-	Revision uint64 // the revision that was asked for
+	Revision uint64 // the requested revision
 	Oldest   uint64 // the lowest revision that a watch can start from
 }
 

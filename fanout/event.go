@@ -12,18 +12,17 @@ type Op uint8
 const (
 	Put    Op = iota + 1 // the key has a new value
 	Delete               // the key was deleted
-	Expire               // the key's time to live ran out
+	Expire               // the key's TTL expired
 )
 
 // Control events. They have no key.
 const (
-	// Lagged reports lost events: every matching change with a revision from PrevRevision to
-	// Revision, both included. It comes in place of the lost events. All of these changes were
-	// applied before the event can be received, so a read made afterwards includes them.
+	// Lagged replaces lost events: every matching change from PrevRevision to Revision, inclusive. All of
+	// those changes are applied before the event can be received, so a subsequent read includes them.
 	Lagged Op = iota + 101
-	// Reset reports that the whole state was replaced, for example by a snapshot, and is now the
-	// state at Revision. Changes up to Revision may not have been reported one by one. If Source is
-	// set, only the state of that producer was replaced, by one at SourceRevision.
+	// Reset reports that the whole state was replaced, for example by a snapshot, and is now the state at
+	// Revision. Changes up to Revision may not have been reported individually. If Source is set, only the
+	// state of that producer was replaced, by one at SourceRevision.
 	Reset
 	// Progress reports that every matching event up to Revision was received, or reported as lost.
 	Progress
@@ -72,21 +71,21 @@ type Event struct {
 	// PrevValue is the value before the change; nil if the key did not exist, or if the producer does
 	// not know the value.
 	PrevValue []byte
-	// Revision is the index of the change in the Raft log: the same on every node, and higher for
-	// later changes. A [Bus] and a [Front] count changes themselves, from 1. Such a revision is valid
-	// only in this process.
+	// Revision is the index of the change in the Raft log: the same on every node, and higher for later
+	// changes. A [Bus] and a [Front] number their own changes from 1. Such a revision is valid only in this
+	// process.
 	Revision uint64
-	// PrevRevision is the revision of the key's previous change, which may be a delete. 0 means
-	// that none is known: the key is new, or its last delete was long ago and is forgotten.
+	// PrevRevision is the revision of the key's previous change, which may be a delete. 0 means that none is
+	// known: the key is new, or its last delete is too old to be remembered.
 	//
 	// In a Lagged event, PrevRevision is the first lost revision.
 	//
-	// In a Reset event it is usually 0. After a restore whose revision was unknown at first, a
-	// second Reset with the right revision follows; its PrevRevision is the revision of the first
-	// one. Watchers that know the restored state do not receive the second.
+	// In a Reset event it is usually 0. After a restore whose revision was unknown at first, a second Reset
+	// with the right revision follows; its PrevRevision is the revision of the first one. Watchers that know
+	// the restored state do not receive the second.
 	//
-	// With a [Front], PrevRevision is a revision of the producer, except in a Lagged event. So
-	// compare it with SourceRevision.
+	// With a [Front], PrevRevision is a revision of the producer, except in a Lagged event, so compare it
+	// with SourceRevision.
 	PrevRevision uint64
 	// SourceRevision is the revision that the producer gave the event before a [Front] numbered it:
 	// the index in the log of its Raft group. It is 0 without a front.
@@ -109,7 +108,7 @@ type Event struct {
 	step uint32
 }
 
-// Control reports whether the event is a control event instead of a change of a key.
+// Control reports whether the event is a control event rather than a key change.
 func (e *Event) Control() bool { return e.Op >= Lagged }
 
 // resetsAll reports whether the event replaces the state of all keys: a Reset, but not one of a

@@ -9,24 +9,23 @@ import (
 // MaxProducers is the maximum number of producers of a [Front].
 const MaxProducers = 1<<16 - 1
 
-// Front lets several producers publish to one [Ring]. It is for a program with several Raft groups,
-// each with its own apply goroutine, that has one registry and one dispatcher for all.
+// Front lets several producers publish to one [Ring]. It is for an application with several Raft groups, each
+// with its own apply goroutine, that has one registry and one dispatcher for all.
 //
-// Watchers receive the events of a producer in the order in which it pushed them, and batches
-// whole. A producer never waits for a watcher or the dispatcher. It may wait for another producer
-// while that one moves its events into the ring, which takes some nanoseconds for each event.
+// Watchers receive the events of a producer in the order in which it pushed them, and batches whole. A
+// producer never waits for a watcher or the dispatcher. It may wait for another producer while that one moves
+// its events into the ring, which takes a few nanoseconds per event.
 //
-// All watchers see the events of different producers in the same order. The front counts the
-// revisions of all producers from 1, and [Event.Revision] is this count. The guarantees of the
-// package hold for it. But it depends on timing in this process, so it means nothing after a
-// restart or on another node. Therefore a registry whose ring has a front refuses [FromRevision] and
-// [WithInitial].
+// All watchers see the events of different producers in the same order. The front counts the revisions of all
+// producers from 1, and [Event.Revision] is this count. The guarantees of the package hold for it. But it
+// depends on timing in this process, so it means nothing after a restart or on another node. Therefore a
+// registry whose ring has a front rejects [FromRevision] and [WithInitial].
 //
-// [Event.SourceRevision] is the producer's own revision. PrevRevision refers to it, within the
-// events of one [Event.Source].
+// [Event.SourceRevision] is the producer's own revision. PrevRevision refers to it, within the events of one
+// [Event.Source].
 //
-// Deprecated: Give each state machine its own [Ring], or use a [Bus] for keys that several
-// goroutines write. A Front keeps working, but its watchers cannot resume or read initial values.
+// Deprecated: Give each state machine its own [Ring], or use a [Bus] for keys that several goroutines write.
+// A Front keeps working, but its watchers cannot resume or read initial values.
 type Front struct {
 	producers atomic.Uint32
 
@@ -56,9 +55,9 @@ func NewFront(ring *Ring) (*Front, error) {
 	return &Front{ring: ring}, nil
 }
 
-// Producer returns a new producer. Use one for each goroutine that makes changes. Producers are
-// numbered from 1, as in [Event.Source], and a number is never reused. The error wraps
-// [ErrBadOption] if there are [MaxProducers] already. Any goroutine may call it.
+// Producer returns a new producer. Use one for each goroutine that makes changes. Producers are numbered from
+// 1, as in [Event.Source], and a number is never reused. The error wraps [ErrBadOption] if there are already
+// [MaxProducers]. Any goroutine may call it.
 func (f *Front) Producer() (*Producer, error) {
 	for {
 		n := f.producers.Load()

@@ -7,9 +7,8 @@ import (
 	"unicode/utf8"
 )
 
-// MaxKeyBytes is the maximum length of a key in bytes. With this limit an escaped key with its
-// prefix fits the control line of a NATS server with default settings (4,096 bytes), beside a reply
-// subject.
+// MaxKeyBytes is the maximum length of a key in bytes. It lets an escaped key, its prefix and a reply subject
+// fit in a NATS server's default control line of 4,096 bytes.
 const MaxKeyBytes = 1024
 
 // CheckKey returns an error that wraps [ErrBadKey] if key is empty or longer than [MaxKeyBytes].
@@ -41,9 +40,9 @@ func CheckKey(key string) error {
 
 const upperHex = "0123456789ABCDEF"
 
-// SubjectForm returns the subject that stands for key in NATS. A key that is a valid subject is
-// returned unchanged, without an allocation; otherwise some bytes are percent-encoded.
-// [ParseSubjectForm] is the inverse.
+// SubjectForm returns the subject that represents key in NATS. A key that is a valid subject is returned
+// unchanged, without an allocation; otherwise some bytes are percent-encoded. [ParseSubjectForm] is the
+// inverse.
 func SubjectForm(key string) string {
 	i := firstEscape(key)
 	if i < 0 {
@@ -109,9 +108,9 @@ func plainBytes(key string, i, tokenStart int) int {
 	return size
 }
 
-// ParseSubjectForm returns the key whose subject form is s, with or without [EscapeBlanks]. It
-// accepts no other spelling, so that each key has one subject. The error wraps [ErrBadKey] and says
-// how the key is written.
+// ParseSubjectForm returns the key whose subject form is s, with or without [EscapeBlanks]. It accepts no
+// other spelling, so that each key has one subject. The error wraps [ErrBadKey] and shows the correct
+// spelling.
 func ParseSubjectForm(s string) (string, error) {
 	s = PlainBlanks(s)
 	key := s
@@ -192,8 +191,7 @@ var escapeBlanks, plainBlanks = func() (escape, plain *strings.Replacer) {
 	return strings.NewReplacer(there...), strings.NewReplacer(back...)
 }()
 
-// EscapeBlanks returns a subject form or a pattern with white space beyond ASCII percent-encoded,
-// as it is sent to NATS.
+// EscapeBlanks percent-encodes non-ASCII whitespace in a subject form or pattern, as it is sent to NATS.
 func EscapeBlanks(form string) string {
 	for i := range len(form) {
 		if form[i] >= utf8.RuneSelf {
@@ -203,7 +201,7 @@ func EscapeBlanks(form string) string {
 	return form
 }
 
-// PlainBlanks reverts [EscapeBlanks].
+// PlainBlanks is the inverse of [EscapeBlanks].
 func PlainBlanks(form string) string {
 	if strings.IndexByte(form, '%') < 0 {
 		return form

@@ -9,9 +9,9 @@ import (
 	"time"
 )
 
-// Mirror is a copy of the keys that match a pattern. It is in memory and keeps itself current. It changes by
-// whole revisions, so a reader never sees a part of a batch. Any goroutine may call its methods. Readers take no
-// lock and delay nobody.
+// Mirror is an in-memory copy of the keys that match a pattern, kept up to date automatically. It changes by
+// whole revisions, so a reader never sees part of a batch. Any goroutine may call its methods. Readers take
+// no lock and never block updates.
 //
 // Get one from a [Source], and call Close when it is no longer needed.
 type Mirror struct {
@@ -28,19 +28,20 @@ type Mirror struct {
 	err       error // why the mirror has ended; set before ended is closed
 }
 
-// Source is a store whose keys can be mirrored: a [Bus], a client of a cluster (nats.Client), a node in the same
-// program (node.Node), or a state machine of your own (raftwatch.Machine). Code that takes a Source can be tested
+// Source is a store whose keys can be mirrored: a [Bus], a client of a cluster (nats.Client), an embedded
+// node (node.Node), or your own state machine (raftwatch.Machine). Code that takes a Source can be tested
 // with a Bus.
 type Source interface {
-	// Mirror returns a mirror of the keys that match pattern; see [CheckPattern]. It returns when the mirror is
-	// complete. The context limits only the time until then.
+	// Mirror returns a mirror of the keys that match pattern; see [CheckPattern]. It returns once the initial
+	// keys are loaded. The context limits only that wait.
 	Mirror(ctx context.Context, pattern string) (*Mirror, error)
 }
 
-// NewMirror returns a mirror that feed keeps current, when feed has called Commit for the first time. It is for
-// packages that make a [Source]. The context limits only the time until then.
+// NewMirror returns a mirror that feed keeps up to date, once feed has called Commit for the first time. The
+// context limits only that wait. NewMirror is for packages that implement a [Source].
 //
-// Feed runs until the mirror ends, and then has to return. If it returns before, the mirror ends with its error.
+// Feed must run until the mirror closes, and then return. If it returns earlier, the mirror closes with its
+// error.
 func NewMirror(ctx context.Context, feed func(context.Context, *MirrorWriter) error) (*Mirror, error) {
 	if ctx == nil {
 		return nil, fmt.Errorf("%w: the context is nil", ErrBadOption)
@@ -75,8 +76,8 @@ func NewMirror(ctx context.Context, feed func(context.Context, *MirrorWriter) er
 // Get returns a copy of the value of key, or false if there is none.
 func (m *Mirror) Get(key string) (value []byte, ok bool) { return m.State().Get(key) }
 
-// State returns the keys at one revision. It does not change any more, so use it for several reads that belong
-// together.
+// State returns an immutable view of the keys at one revision. Use it for reads that must be consistent with
+// each other.
 func (m *Mirror) State() *State {
 	if s := m.state.Load(); s != nil {
 		return s
@@ -87,10 +88,10 @@ func (m *Mirror) State() *State {
 // refreshTime is how long [Mirror.Wait] waits before it asks for the present revision.
 const refreshTime = 20 * time.Millisecond
 
-// Wait waits until the mirror has every change up to a revision, such as that of a write. After a
-// write that the pattern does not match, this takes some 20 ms. If the mirror is stale, Wait does not rely on the
-// revision that it has, which may be that of another cluster, and waits until the mirror has heard from the present one.
-// The error is the cause of ctx, or that of [Mirror.Err].
+// Wait blocks until the mirror includes every change up to a revision, such as one returned by a write. If
+// the pattern does not match that write, this takes about 20 ms. A stale mirror's revision may come from
+// another cluster, so Wait then also waits for a reply from the current one. The error is the cause of ctx,
+// or [Mirror.Err].
 func (m *Mirror) Wait(ctx context.Context, revision uint64) error {
 	if ctx == nil || m.end == nil {
 		return fmt.Errorf("%w: Wait needs a context, and a mirror of a Source", ErrBadOption)
@@ -124,8 +125,8 @@ func (m *Mirror) Wait(ctx context.Context, revision uint64) error {
 	}
 }
 
-// Stale returns nil if the mirror is current, and otherwise why later changes may be missing. The mirror becomes
-// current again by itself, unless it has ended.
+// Stale returns nil if the mirror is up to date, and otherwise the reason that changes may be missing. The
+// mirror catches up automatically unless it is closed.
 func (m *Mirror) Stale() error {
 	if err := m.Err(); err != nil {
 		return err
@@ -136,15 +137,15 @@ func (m *Mirror) Stale() error {
 	return nil
 }
 
-// Err returns nil until the mirror has ended, and then the reason: [ErrClosed] after Close, or what has ended its
-// source. What the mirror had remains readable.
+// Err returns nil while the mirror is running, [ErrClosed] after Close, or the error that stopped its source.
+// The last state remains readable.
 func (m *Mirror) Err() error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.err
 }
 
-// Close ends the mirror. It may be called more than once.
+// Close stops the mirror. It is idempotent.
 func (m *Mirror) Close() {
 	if m == nil || m.end == nil {
 		return
@@ -153,13 +154,12 @@ func (m *Mirror) Close() {
 	<-m.ended
 }
 
-// Changes returns an iterator that yields all keys first, even if there are none, and then what has changed,
-// whole revisions at a time. If the loop takes long, it gets the changes of several revisions together, and of
-// each key only the last one. So it misses nothing and delays nobody, and the last event of each key is what the
-// mirror has at that time or had a moment before. Each element has at most one event of a key, in the order of
-// revisions. Do not modify the events; see [Event].
+// Changes returns an iterator that first yields all keys, even if there are none, and then the changes, in
+// whole revisions. A slow loop receives several revisions at a time, with only the last change to each key,
+// so it always converges on the mirror's state and never blocks updates. Each element is in revision order
+// and contains at most one event per key. Do not modify the events; see [Event].
 //
-// The loop ends when ctx or the mirror ends. Every loop has its own changes.
+// The loop ends when ctx is done or the mirror closes. Concurrent loops are independent.
 func (m *Mirror) Changes(ctx context.Context) iter.Seq[[]*Event] {
 	if ctx == nil {
 		ctx = context.Background()

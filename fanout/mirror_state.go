@@ -6,7 +6,7 @@ import (
 	"github.com/watchcast/watchcast/internal/keytree"
 )
 
-// State is what a [Mirror] has at one revision. It never changes. Any goroutine may use it.
+// State is the content of a [Mirror] at one revision. It is immutable and safe for concurrent use.
 type State struct {
 	revision uint64
 	entries  *keytree.Tree[*Event] // nil if there are none; nobody changes it
@@ -29,8 +29,8 @@ func (s *State) Entry(key string) *Event {
 	return s.entries.Get(key)
 }
 
-// All returns the keys in their order, each as the [Put] event of its last change. Do not modify the events; see
-// [Event].
+// All returns the keys in sorted order, each as the [Put] event of its last change. Do not modify the events;
+// see [Event].
 func (s *State) All() iter.Seq[*Event] {
 	return func(yield func(*Event) bool) {
 		if s.entries == nil {
@@ -52,5 +52,5 @@ func (s *State) Len() int {
 	return s.entries.Len()
 }
 
-// Revision returns the revision up to which the state has every change.
+// Revision returns the revision up to which the state includes every change.
 func (s *State) Revision() uint64 { return s.revision }

@@ -8,11 +8,11 @@ import (
 // mirrorRoom is how many changes a mirror takes at most before readers see them, if more are waiting.
 const mirrorRoom = 256
 
-// WatchFunc is the type of [Registry.Watch], and of all methods like it.
+// WatchFunc is the type of [Registry.Watch], and of similar methods.
 type WatchFunc func(ctx context.Context, pattern string, opts ...WatchOption) (*Watcher, error)
 
-// MirrorOf returns a mirror that follows the watchers of watch, which have to support [WithInitial]. It is for
-// packages that make a [Source]. The context limits only the time until the mirror is complete.
+// MirrorOf returns a mirror fed by watchers from watch, which must support [WithInitial]. It is for packages
+// that implement a [Source]. The context limits only the wait for the initial keys.
 func MirrorOf(ctx context.Context, watch WatchFunc, pattern string) (*Mirror, error) {
 	return NewMirror(ctx, func(ctx context.Context, m *MirrorWriter) error {
 		for {

@@ -6,8 +6,8 @@ import (
 	"github.com/watchcast/watchcast/internal/keytree"
 )
 
-// MirrorWriter changes a [Mirror]. Readers see what was applied when Commit is called, all at once. Only the
-// goroutine of the feed may use it.
+// MirrorWriter updates a [Mirror]. Commit makes the applied changes visible atomically. Only the feed's
+// goroutine may use it.
 type MirrorWriter struct {
 	mirror   *Mirror
 	entries  keytree.Tree[*Event]
@@ -17,7 +17,7 @@ type MirrorWriter struct {
 	begun    bool
 }
 
-// Apply makes a change: a [Put], [Delete] or [Expire].
+// Apply stages a [Put], [Delete] or [Expire].
 func (w *MirrorWriter) Apply(e *Event) {
 	if e.Op == Put {
 		w.entries.Set(e.Key, e.Revision, e)
@@ -29,7 +29,7 @@ func (w *MirrorWriter) Apply(e *Event) {
 	}
 }
 
-// Restart removes all keys. So those that are not applied again before the next Commit are gone.
+// Restart removes all keys, so the next Commit shows only those that are applied again.
 func (w *MirrorWriter) Restart() {
 	if w.before == nil {
 		w.before = w.mirror.State().entries
@@ -40,7 +40,7 @@ func (w *MirrorWriter) Restart() {
 	w.entries = keytree.Tree[*Event]{}
 }
 
-// Commit shows readers what was applied, which has every change up to a revision.
+// Commit publishes the applied changes, which must include every change up to the given revision.
 func (w *MirrorWriter) Commit(revision uint64) {
 	if w.before != nil {
 		w.changes = difference(w.before, &w.entries, revision)
@@ -69,10 +69,11 @@ func (w *MirrorWriter) Commit(revision uint64) {
 	}
 }
 
-// OnWait sets what any goroutine calls when it waits for a later revision. It should lead to a Commit soon.
+// OnWait sets a function to call, from any goroutine, when a reader waits for a later revision. It should
+// trigger a Commit soon.
 func (w *MirrorWriter) OnWait(ask func()) { w.mirror.refresh.Store(&ask) }
 
-// Stale tells readers why changes may be missing; nil if the mirror is current.
+// Stale records why changes may be missing, or nil if the mirror is up to date.
 func (w *MirrorWriter) Stale(why error) {
 	if why == nil {
 		w.mirror.stale.Store(nil)

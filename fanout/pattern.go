@@ -10,13 +10,13 @@ import (
 // escaped.
 const maxPatternBytes = 3 * MaxKeyBytes
 
-// CheckPattern returns an error that wraps [ErrBadPattern] if pattern is not valid. A pattern is a
-// NATS subject that may have wildcards: * matches one token, and > at the end matches one or more.
-// It matches the subject forms of keys (see [SubjectForm]), so a pattern without wildcards is the
-// subject form of one key. White space beyond ASCII may be escaped ([EscapeBlanks]).
+// CheckPattern returns an error that wraps [ErrBadPattern] if pattern is not valid. A pattern is a NATS
+// subject that may have wildcards: * matches one token, and > at the end matches one or more. It matches the
+// subject forms of keys (see [SubjectForm]), so a pattern without wildcards is the subject form of one key.
+// Non-ASCII whitespace may be escaped ([EscapeBlanks]).
 //
-// A pattern that no key can match is refused as well: every match would be longer than
-// [MaxKeyBytes], or the pattern has an escaped dot where subject forms have a plain one.
+// A pattern that no key can match is also rejected: every match would be longer than [MaxKeyBytes], or the
+// pattern has an escaped dot where subject forms have a plain one.
 func CheckPattern(pattern string) error {
 	pattern = PlainBlanks(pattern)
 	if pattern == "" {

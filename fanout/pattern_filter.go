@@ -118,8 +118,8 @@ func (s *several) add(f Filter, matcher keyMatcher) {
 	s.filters = append(s.filters, f)
 }
 
-// Each returns filters for one pattern each, which together match the same keys. Only patterns with
-// wildcards may match a key that another one matches, too.
+// Each splits the filter into single-pattern filters that together match the same keys. Only patterns with
+// wildcards can overlap.
 func (f Filter) Each() []Filter {
 	if f.several != nil {
 		return f.several.filters
@@ -130,9 +130,8 @@ func (f Filter) Each() []Filter {
 // Key returns the key if the filter matches a single one.
 func (f Filter) Key() (string, bool) { return f.text, !f.pattern && f.text != "" }
 
-// Prefix returns a prefix that every matching key has. For a single key it is the key itself. For a
-// pattern it consists of the tokens before the first wildcard, with the dot after them; it may be
-// empty.
+// Prefix returns a prefix shared by all matching keys. For a single key it is the key itself. For a pattern
+// it consists of the tokens before the first wildcard, with the dot after them; it may be empty.
 func (f Filter) Prefix() string {
 	switch {
 	case !f.pattern:

@@ -51,15 +51,14 @@ func NewRegistry(o RegistryOptions) (*Registry, error) {
 	}, nil
 }
 
-// WatchKey registers a watcher of one key. key is the key itself, not its subject form. From the
-// moment that WatchKey returns, the watcher receives every change of the key above [Watcher.Start],
-// or a [Lagged] event in its place. When ctx ends the watcher ends too and drops what it has
-// buffered. Any goroutine may call WatchKey. It never waits, except for RegistryOptions.Snapshot
-// ([WithInitial]).
+// WatchKey registers a watcher of one key. key is the key itself, not its subject form. From the moment that
+// WatchKey returns, the watcher receives every change of the key above [Watcher.Start], or a [Lagged] event
+// in its place. When ctx is done, the watcher closes and drops its buffer. Any goroutine may call WatchKey.
+// It never waits, except for RegistryOptions.Snapshot ([WithInitial]).
 //
-// The error wraps [ErrBadKey], [ErrBadOption], [ErrTooManyWatchers] or [ErrClosed], or is the cause
-// of ctx. With [FromRevision] it may be a [*CompactedError]. With [WithInitial] it may wrap
-// [ErrSnapshot], or be the error of RegistryOptions.Snapshot.
+// The error wraps [ErrBadKey], [ErrBadOption], [ErrTooManyWatchers] or [ErrClosed], or is the cause of ctx.
+// With [FromRevision] it may be a [*CompactedError]. With [WithInitial] it may wrap [ErrSnapshot], or be the
+// error of RegistryOptions.Snapshot.
 func (r *Registry) WatchKey(ctx context.Context, key string, opts ...WatchOption) (*Watcher, error) {
 	if err := CheckKey(key); err != nil {
 		return nil, err
@@ -67,9 +66,8 @@ func (r *Registry) WatchKey(ctx context.Context, key string, opts ...WatchOption
 	return r.register(ctx, &watcher{registry: r, filter: strings.Clone(key)}, opts)
 }
 
-// Watch registers a watcher of all keys that match pattern, for example "app.color", "app.*",
-// "app.>" or ">"; see [CheckPattern]. Apart from that it is like [Registry.WatchKey]. The error may
-// also wrap [ErrBadPattern].
+// Watch registers a watcher of all keys that match pattern, for example "app.color", "app.*", "app.>" or ">";
+// see [CheckPattern]. It otherwise behaves like [Registry.WatchKey]. The error may also wrap [ErrBadPattern].
 func (r *Registry) Watch(ctx context.Context, pattern string, opts ...WatchOption) (*Watcher, error) {
 	pattern = PlainBlanks(pattern)
 	if err := CheckPattern(pattern); err != nil {

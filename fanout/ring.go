@@ -193,14 +193,14 @@ func (r *Ring) setUpDefaults() {
 	}
 }
 
-// Push stages e. Readers see it after the next [Ring.Flush]. Only the producer goroutine may call
-// it. Revisions must grow, the events of a batch must come one after another, and each event must
-// be pushed only once. Push never blocks. It allocates only to replace an oversized batch (see
-// below), or a block in which a reader is stuck.
+// Push stages e. Readers see it after the next [Ring.Flush]. Only the producer goroutine may call it.
+// Revisions must increase, the events of a batch must be consecutive, and each event must be pushed only
+// once. Push never blocks. It allocates only to replace an oversized batch (see below), or a block in which a
+// reader is stuck.
 //
-// A nil event is ignored, also as a part of a batch. A producer that cannot report a change pushes
-// a [Lagged] event instead, whose range begins above the previous revision. A batch with more
-// events than the ring has slots cannot be kept; readers receive a Lagged event for its revision.
+// A nil event is ignored, even within a batch. A producer that cannot report a change pushes a [Lagged] event
+// instead, whose range starts above the previous revision. A batch with more events than the ring has slots
+// cannot be kept; readers receive a Lagged event for its revision.
 func (r *Ring) Push(e *Event) {
 	if e == nil {
 		return
@@ -255,9 +255,9 @@ func (r *Ring) Flush() {
 	r.flushed, r.flushedRevision = r.next, r.last
 }
 
-// Quiet tells that the changes of the state have gone on to a revision without an event, for example because a log
-// entry was refused. [Progress] events then have this revision. Call it after Flush. Only the producer goroutine may
-// call it.
+// Quiet records that the state has advanced to a revision without an event, for example because a log entry
+// was rejected. [Progress] events then carry this revision. Call it after Flush. Only the producer goroutine
+// may call it.
 func (r *Ring) Quiet(revision uint64) {
 	if revision > r.last {
 		r.quiet.Store(revision)
@@ -278,13 +278,12 @@ func (r *Ring) Reset(revision uint64) {
 	r.Flush()
 }
 
-// Replicated tells the ring that its revisions are those of a replicated log. Such revisions
-// continue after a restart, and another replica may have higher ones already. So a watch may wait
-// for a revision that is still to come. In any other ring, a watch from a future revision begins
-// with a [Reset]; see [FromRevision].
+// Replicated declares that the ring's revisions come from a replicated log. Such revisions continue after a
+// restart, and another replica may be ahead, so a watch may wait for a future revision. In any other ring, a
+// watch from a future revision starts with a [Reset]; see [FromRevision].
 //
-// The producer calls Replicated once, before there is any watcher. It returns false if the ring
-// already has a producer: one that called Replicated, or a [Front].
+// The producer calls Replicated once, before there is any watcher. It returns false if the ring already has a
+// producer: one that called Replicated, or a [Front].
 func (r *Ring) Replicated() bool {
 	return !r.hasFront.Load() && r.replicated.CompareAndSwap(false, true)
 }

@@ -6,21 +6,20 @@ import (
 	"sync/atomic"
 )
 
-// Stats holds counts since the registry was made. Matched is the sum of Delivered, Conflated,
-// Dropped, Pending and Discarded. The counts of the watchers are read one after the other, so under
-// load the sum may be off by a few events.
+// Stats holds counters since the registry was created. Matched is the sum of Delivered, Conflated, Dropped,
+// Pending and Discarded. Watchers are read one at a time, so under load the sum may be off by a few events.
 type Stats struct {
-	Watchers  int    `json:"watchers"`  // present number
+	Watchers  int    `json:"watchers"`  // current number
 	Events    uint64 `json:"events"`    // read from the ring, including control events, without most unwatched ones
 	Matched   uint64 `json:"matched"`   // one for each watcher that an event matched
 	Delivered uint64 `json:"delivered"` // of Matched: received by consumers
 	Conflated uint64 `json:"conflated"` // of Matched: replaced by a newer change of the key before they were received
 	Dropped   uint64 `json:"dropped"`   // of Matched: lost to a full buffer
 	Pending   uint64 `json:"pending"`   // of Matched: waiting in buffers
-	Discarded uint64 `json:"discarded"` // of Matched: still waiting when their watcher ended
-	Cancelled uint64 `json:"cancelled"` // watchers ended by the policy Cancel
+	Discarded uint64 `json:"discarded"` // of Matched: still pending when their watcher closed
+	Cancelled uint64 `json:"cancelled"` // watchers closed by the policy Cancel
 	Gaps      uint64 `json:"gaps"`      // ranges of revisions that all watchers lost, because the ring wrapped around
-	Lost      uint64 `json:"lost"`      // revisions in these ranges: an upper bound of the events lost
+	Lost      uint64 `json:"lost"`      // revisions in these ranges: an upper bound on the events lost
 }
 
 // WatcherStats holds the counts of one watcher. Matched is the sum of Delivered, Conflated, Dropped
@@ -78,8 +77,8 @@ func (w *watcher) stats() WatcherStats {
 	return s
 }
 
-// Stats returns the current counts. Any goroutine may call it. It locks one watcher after the
-// other, each for some tens of nanoseconds.
+// Stats returns the current counts. Any goroutine may call it. It locks one watcher at a time, each for tens
+// of nanoseconds.
 func (r *Registry) Stats() Stats {
 	past := &r.stats.retired
 	s := Stats{
@@ -108,8 +107,8 @@ func (r *Registry) Stats() Stats {
 	return s
 }
 
-// Slowest returns up to n watchers: those that dropped most events first, and among equals those
-// with most events waiting. Any goroutine may call it. It visits and sorts all watchers.
+// Slowest returns up to n watchers: ordered by dropped events and then by pending events, highest first. Any
+// goroutine may call it. It visits and sorts all watchers.
 func (r *Registry) Slowest(n int) []WatcherStats {
 	if n <= 0 {
 		return nil

@@ -17,13 +17,13 @@ type adapter struct {
 	finished bool // the goroutine sends no further event; guarded by the watcher's mutex
 }
 
-// Chan returns a channel of the events, which must not be modified; see [Event]. It is closed when the watcher has ended; then see Err.
-// Every call returns the same channel.
+// Chan returns a channel of the events, which must not be modified; see [Event]. It is closed when the
+// watcher has closed; then see Err. Every call returns the same channel.
 //
-// The first call starts a goroutine, which takes events from the buffer one at a time and ends when
-// the watcher does. [Watcher.Stop] waits for it, unless the watcher's [Snapshot] is being read. The
-// goroutine keeps the watcher alive, so end it by Stop or by its context. Next, TryNext and Ready
-// need no goroutine and cost less.
+// The first call starts a goroutine, which takes events from the buffer one at a time and exits when the
+// watcher closes. [Watcher.Stop] waits for it, unless the watcher's [Snapshot] is being read. The goroutine
+// keeps the watcher alive, so call Stop or cancel its context. Next, TryNext and Ready need no goroutine and
+// cost less.
 func (w *Watcher) Chan() <-chan *Event {
 	inner := w.watcher()
 	inner.mu.Lock()

@@ -7,22 +7,21 @@ import (
 	"strings"
 )
 
-// Snapshot is the state at one revision, for watchers that begin with it ([WithInitial]).
+// Snapshot is the state at one revision, for watchers that start with it ([WithInitial]).
 //
-// Its functions may call any method of the watcher and the registry. But they cannot receive from
-// the watcher that reads them: [Watcher.Next] returns [ErrWithinSnapshot], a loop over
-// [Watcher.Events] ends, and a receive from [Watcher.Chan] blocks for ever. If one of the functions
-// panics, the watcher ends with [ErrSnapshot]. The panic does not reach the consumer.
+// Its functions may call any method of the watcher and the registry. However, they cannot receive from the
+// watcher that reads them: [Watcher.Next] returns [ErrWithinSnapshot], a loop over [Watcher.Events] ends, and
+// a receive from [Watcher.Chan] blocks forever. If one of the functions panics, the watcher closes with
+// [ErrSnapshot]. The panic does not reach the consumer.
 type Snapshot struct {
 	// Revision is the revision of the state, which includes all changes up to it and none above.
 	Revision uint64
-	// Next returns one entry after the other, each as the [Put] event of its last change, and then
-	// nil. It is called in the consumer's goroutine, or in that of [Watcher.Chan], when the
-	// consumer receives. There is only one call at a time, and none after Close. A slow Next delays
-	// only the consumers of this watcher.
+	// Next returns one entry at a time, each as the [Put] event of its last change, and then nil. It is
+	// called in the consumer's goroutine, or in that of [Watcher.Chan], when the consumer receives. There is
+	// only one call at a time, and none after Close. A slow Next delays only the consumers of this watcher.
 	Next func() *Event
-	// Close releases the state. It may be nil. It is called once: after the last entry, or when the
-	// watcher ends before. If Next is running at that time, Close is called when Next has returned.
+	// Close releases the state. It may be nil. It is called once: after the last entry, or when the watcher
+	// closes earlier. If Next is running at that time, Close is called when Next has returned.
 	Close func()
 }
 

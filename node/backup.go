@@ -13,19 +13,17 @@ import (
 	"github.com/watchcast/watchcast/node/internal/lifecycle"
 )
 
-// Backup writes the whole state at one revision to out, and returns a description of it. Writes
-// continue meanwhile. The format is that of the snapshots, with a checksum at the end;
-// [fsm.CheckBackup] checks whether a backup is complete. The node needs memory for one entry, and for
-// old values of keys that change before the backup is written.
+// Backup writes the whole store at one revision to out, and returns a description of it. It does not block
+// writes. The format is that of a snapshot, with a trailing checksum that [fsm.CheckBackup] verifies. It
+// needs memory for one entry, plus the old values of keys that change while it runs.
 //
-// By default Backup is linearizable, like a read: it has every write that returned before the call, and
-// on a node that does not lead it fails with [ErrNotLeader]. With [Stale] it has the state of this
-// node. If that has had no leader for some seconds, the backup has everything that the node has stored,
-// as with [BackupDir].
+// By default Backup is linearizable: it includes every write that returned before the call, and fails with
+// [ErrNotLeader] on a follower. With [Stale] it contains this node's state. If the node has had no leader for
+// a few seconds, that includes everything in its log, as with [BackupDir].
 //
-// Backup blocks for as long as its [ReadOption] says, and while out blocks. It checks ctx between two
-// writes to out, which have up to 64 KiB each, or one longer value. If ctx has ended, the error is its
-// cause; if the node has closed, it is [ErrClosed]. An incomplete backup cannot be restored.
+// Backup blocks as its [ReadOption] describes, and while out blocks. It checks ctx between writes to out,
+// each of which is at most 64 KiB or one larger value. The error is the cause of ctx, or [ErrClosed] if the
+// node has closed. An incomplete backup cannot be restored.
 func (n *Node) Backup(ctx context.Context, out io.Writer, opts ...ReadOption) (fsm.BackupInfo, error) {
 	b, _, err := n.capture(ctx, opts)
 	if err != nil {
@@ -109,12 +107,12 @@ func (n *Node) untilClose(ctx context.Context) (context.Context, func()) {
 	return ctx, func() { stop(); cancel(nil) }
 }
 
-// Backups is what the node knows about the backups in Config.BackupDir. Another node may have made them.
+// Backups describes the backups in Config.BackupDir, which another node may have taken.
 type Backups struct {
-	File  string    `json:"file"`            // name of the newest backup; empty: there is none
-	Time  time.Time `json:"time,omitzero"`   // when it was made
-	Saved time.Time `json:"saved,omitzero"`  // when it was last known to have every change
-	Error string    `json:"error,omitempty"` // why the last attempt has failed
+	File  string    `json:"file"`            // name of the newest backup; empty if there is none
+	Time  time.Time `json:"time,omitzero"`   // when it was taken
+	Saved time.Time `json:"saved,omitzero"`  // when it was last known to include every change
+	Error string    `json:"error,omitempty"` // why the last attempt failed
 }
 
 // startBackups takes scheduled backups until the node closes, if it has a directory for them.

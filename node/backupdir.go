@@ -22,23 +22,22 @@ import (
 // DirBackup describes a backup of a data directory.
 type DirBackup struct {
 	fsm.BackupInfo
-	// Term is the term of the last log entry in the backup. If several nodes are left, take the
-	// backup with the highest term and, among those, the highest revision. It has every
-	// acknowledged write that any of these nodes has.
+	// Term is the term of the last log entry in the backup. If several nodes survive, use the backup with the
+	// highest term and, among those, the highest revision. It contains every acknowledged write that any of
+	// them stored.
 	Term uint64
 }
 
-// BackupDir writes the state in the data directory of a stopped node, as [Node.Backup] does for a
-// running one. It is for the last nodes of a cluster that has lost its majority for good. Such a node
-// serves nothing after a restart, because it cannot know which entries at the end of its log are
-// committed.
+// BackupDir writes the state in the data directory of a stopped node, as [Node.Backup] does for a running
+// one. It is for the last nodes of a cluster that has permanently lost its quorum. Such a node serves nothing
+// after a restart, because it cannot know which entries at the end of its log are committed.
 //
-// The backup has every entry of the log. That includes all acknowledged writes that this node has
-// stored. It may also include some writes at the end whose outcome was never reported to a client.
+// The backup includes every log entry, and therefore all acknowledged writes that this node has stored. It
+// may also include some writes at the end whose outcome was never reported to a client.
 //
-// BackupDir does not change the directory. It reads a copy of the log and the snapshots, which it makes
-// in scratch ([os.TempDir] if that is empty) and removes. The error wraps [ErrDataDir] if a node is
-// using the directory or if there is none, or [ErrCorrupt], or it is the cause of ctx.
+// BackupDir does not change the directory. It reads a copy of the log and the snapshots, which it creates in
+// scratch ([os.TempDir] if that is empty) and then removes. The error wraps [ErrDataDir] if a node is using
+// the directory or if there is none, or [ErrCorrupt], or it is the cause of ctx.
 func BackupDir(ctx context.Context, dir, scratch string, out io.Writer) (info DirBackup, err error) {
 	d, err := datadir.OpenStopped(dir)
 	if err != nil {

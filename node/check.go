@@ -15,12 +15,11 @@ import (
 	"github.com/watchcast/watchcast/node/internal/transport"
 )
 
-// Check returns everything that is wrong with a configuration on this machine, as errors of one line
-// each. It reports what [Start] refuses with [ErrConfig]. It also reports addresses that this machine
-// does not have, a data directory that cannot be used or belongs to another node, a directory for
-// backups that cannot be used, expired certificates, and a ClusterSecret with white space at an end.
-// Check starts nothing and changes nothing. It does not report ports that are in use, because the node
-// may be running.
+// Check returns everything that is wrong with the configuration on this host, as one-line errors. Besides
+// what [Start] rejects with [ErrConfig], it reports addresses that this host does not have, an unusable
+// backup directory, a data directory that is unusable or belongs to another node, expired certificates, and
+// leading or trailing whitespace in ClusterSecret. It starts and changes nothing. It ignores ports in use,
+// because the node may be running.
 func (c Config) Check() []error {
 	c.defaults()
 	wrong := c.problems()

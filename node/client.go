@@ -2,11 +2,11 @@ package node
 
 import "github.com/watchcast/watchcast/nats"
 
-// Client returns a client of the cluster, like [nats.Dial] in another process. It works on every node,
-// whether that leads or not, and continues when the leader changes. Its connection stays within the
-// process. Close the client before the node: afterwards its requests fail with [nats.ErrConnectionClosed].
+// Client returns a client of the cluster, like [nats.Dial] in another process. It works on every node, leader
+// or not, and keeps working across leader changes. Its connection stays within the process. Close the client
+// before the node: afterwards its requests fail with [nats.ErrConnectionClosed].
 //
-// With [Config.NATSURL] there is no embedded broker, and the error wraps [ErrConfig]: use [nats.Dial].
+// With [Config.NATSURL] there is no embedded NATS server, and the error wraps [ErrConfig]: use [nats.Dial].
 func (n *Node) Client() (*nats.Client, error) {
 	if n.life.Closing() {
 		return nil, ErrClosed

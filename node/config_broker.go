@@ -10,19 +10,18 @@ import (
 	"github.com/watchcast/watchcast/node/internal/transport"
 )
 
-// NATSLogin has the node's credentials for the brokers of [Config.NATSURL], if the URL has none. Set
-// one of the two files. It is read again for each connection.
+// NATSLogin holds the node's credentials for [Config.NATSURL], if the URL contains none. Set one of the two
+// files. It is reread for each connection.
 type NATSLogin struct {
 	Creds string // file with a user's JWT and its seed, as nsc writes it
 	NKey  string // file with the seed of a user's NKey
 }
 
-// NATSTLS has PEM files for connections to the brokers of [Config.NATSURL]. They are read again for
-// each connection.
+// NATSTLS holds PEM files for connections to [Config.NATSURL]. They are reread for each connection.
 type NATSTLS struct {
-	Cert string // client certificate of the node, if the brokers require one
+	Cert string // the node's client certificate, if the servers require one
 	Key  string // private key of the certificate
-	CA   string // CA of the brokers' certificates; empty: those that the system trusts
+	CA   string // CA of the servers' certificates; empty for the system's roots
 }
 
 // brokerOptions returns the options for package broker.

@@ -9,16 +9,16 @@ import (
 	"github.com/watchcast/watchcast/node/internal/httpapi"
 )
 
-// HTTPTLS has PEM files for HTTP. The node reloads them while it runs, at most once a second, so a
-// certificate can be replaced without a restart. If they cannot be read, the node logs that and keeps
-// the last ones.
+// HTTPTLS holds PEM files for HTTP. The node reloads them while it runs, at most once per second, so a
+// certificate can be replaced without a restart. If they cannot be read, the node logs that and keeps the
+// previous ones.
 type HTTPTLS struct {
 	Cert string // certificate, followed by its intermediate certificates
 	Key  string // private key of the certificate
 }
 
-// ReadHTTPToken returns the first token in a file like [Config.HTTPTokenFile]. A client can send it to
-// a node that has the same file. The error says what is wrong with the file.
+// ReadHTTPToken returns the first token in a file like [Config.HTTPTokenFile]. A client can send it to a node
+// that uses the same file. The error says what is wrong with the file.
 func ReadHTTPToken(file string) (string, error) {
 	return httpapi.ReadToken(file)
 }

@@ -7,14 +7,13 @@ import (
 	"github.com/watchcast/watchcast/node/internal/transport"
 )
 
-// RaftTLS has PEM files that encrypt the Raft traffic between the nodes with TLS 1.3. Both ends of a
-// connection check the other's certificate. The files are read again for each connection, so a
-// certificate can be replaced without a restart. If they cannot be read, the node logs that and keeps
-// the last ones.
+// RaftTLS holds PEM files that encrypt the Raft traffic between the nodes with TLS 1.3. Both ends of a
+// connection check the other's certificate. The files are reread for each connection, so a certificate can be
+// replaced without a restart. If they cannot be read, the node logs that and keeps the previous ones.
 //
-// Anything that has a client certificate of the CA counts as a node, so the CA should be used only for
-// this cluster. A node's certificate must also have the host of the address in Peers, as a DNS name or
-// IP address.
+// Anything with a client certificate from the CA counts as a node, so the CA should be used only for this
+// cluster. A node's certificate must also include the host of its address in Peers, as a DNS name or IP
+// address.
 type RaftTLS struct {
 	Cert string // certificate of this node, followed by its intermediate certificates
 	Key  string // private key of the certificate

@@ -1,6 +1,6 @@
-// Package node runs a complete Watchcast node within a program: Raft with its log on disk, the
-// key-value state machine, in-process watchers, a NATS broker with the key-value service, and HTTP. The
-// program cmd/node adds only flags.
+// Package node runs a complete Watchcast node inside an application: Raft with its log on disk, the key-value
+// state machine, in-process watchers, a NATS server with the key-value service, and HTTP. The binary cmd/node
+// adds only flags.
 //
 //	n, err := node.Start(ctx, node.Config{})
 //	defer n.Close()
@@ -13,25 +13,25 @@
 //
 // # Guarantees
 //
-//   - A write that returned without an error is on the disks of a majority. Every
-//     watcher of its key receives it in the order of revisions, or is told of the loss.
-//   - [Node.Get] on the leader is linearizable: it sees every write that returned
-//     before the call, on any node.
-//   - [Node.Backup] has the state at one revision. [Node.Restore] makes it the state of
-//     the whole cluster, at a revision above all earlier ones.
-//   - A restart does not publish events again. After a crash, events that were published
-//     in the last one or two seconds may be published again. If the leader fails, a
-//     subscriber at another broker receives every event, or is told which it may miss.
+//   - A write that returned without an error is on the disks of a quorum. Every watcher of its key receives
+//     it in revision order, or is notified of the loss.
+//   - [Node.Get] on the leader is linearizable: it sees every write that returned before the call, on any
+//     node.
+//   - [Node.Backup] contains the state at one revision. [Node.Restore] makes it the state of the whole
+//     cluster, at a revision above all earlier ones.
+//   - A restart does not publish events again. After a crash, events that were published in the last one or
+//     two seconds may be published again. If the leader fails, a subscriber on another NATS server receives
+//     every event, or is notified of those that it may have missed.
 //
 // # Goroutines
 //
-// [Start] starts the node's goroutines; [Node.Close] stops them and waits for them. Most belong to the
-// parts of the node: Raft, the broker, the two connections to it, HTTP, the dispatcher and the
-// publisher. The others follow leadership and the membership, answer linearizable reads, write the
-// record of published events, take snapshots, and disconnect slow clients.
+// [Start] starts the node's goroutines; [Node.Close] stops them and waits for them. Most belong to the parts
+// of the node: Raft, the NATS server, the two connections to it, HTTP, the dispatcher and the publisher. The
+// others follow leadership and the membership, serve linearizable reads, write the record of published
+// events, take snapshots, and disconnect slow clients.
 //
 // # Failure
 //
-// A node stops by itself if it cannot write its log, if it belongs to another cluster, if another
-// process has the same id, or if it has lost the connection to its broker for good: see [Node.Failed].
+// A node shuts down if it cannot write its log, if it belongs to another cluster, if another process has the
+// same ID, or if it permanently loses its NATS connection; see [Node.Failed].
 package node

@@ -16,23 +16,23 @@ import (
 var (
 	// ErrNoLeader means that the cluster had no leader until the deadline. Nothing was changed.
 	ErrNoLeader = errs.ErrNoLeader
-	// ErrNotLeader means that another node leads, or has taken over meanwhile. Nothing was changed.
+	// ErrNotLeader means that another node is the leader, or has just become it. Nothing was changed.
 	ErrNotLeader = errs.ErrNotLeader
-	// ErrUnknownOutcome means that the write may or may not have taken effect, or may still do so.
-	// Leadership was lost or the deadline passed while it was under way. Read to find out.
+	// ErrUnknownOutcome means that the write may or may not have taken effect, or may still do so. Leadership
+	// was lost or the deadline passed while it was in flight. Read to find out.
 	ErrUnknownOutcome = errs.ErrUnknownOutcome
 	// ErrBehind means that the node has not applied the revision that a stale read requires within
 	// the deadline.
 	ErrBehind = errs.ErrBehind
-	// ErrOldMember refuses what not all nodes of the cluster know. Upgrade them. Nothing was changed.
+	// ErrOldMember means that some nodes of the cluster do not support the operation. Upgrade them. Nothing
+	// was changed.
 	ErrOldMember = errs.ErrOldMember
-	// ErrBusy means that too many requests are under way. Nothing was changed.
+	// ErrBusy means that too many requests are in flight. Nothing was changed.
 	ErrBusy = errs.ErrBusy
 	// ErrQuotaExceeded means that the write would grow the store beyond Config.MaxDataBytes. Nothing
 	// was changed. Delete keys or raise the limit.
 	ErrQuotaExceeded = fsm.ErrQuotaExceeded
-	// ErrRestoring means that a backup is being restored. Nothing was changed; try again after some
-	// seconds.
+	// ErrRestoring means that a backup is being restored. Nothing was changed; retry in a few seconds.
 	ErrRestoring = errs.ErrRestoring
 	// ErrBackupTooLarge means that a backup is larger than Config.MaxRestoreBytes. Nothing was
 	// changed.
@@ -44,41 +44,38 @@ var (
 	ErrUnauthorized = errs.ErrUnauthorized
 )
 
-// Errors for which a node does not start, or stops by itself; see [Node.Failed]. [Start] also returns
+// Errors that prevent a node from starting, or shut it down; see [Node.Failed]. [Start] also returns
 // [ErrConfig] and [ErrJoin].
 var (
-	// ErrOpenFiles means that the process may not open as many files as a node needs. The text has
-	// the number.
+	// ErrOpenFiles means that the open-file limit is too low for a node. The message gives the minimum.
 	ErrOpenFiles = errs.ErrOpenFiles
-	// ErrDataDir means that the data directory cannot be used. The text says why, and what to do.
+	// ErrDataDir means that the data directory cannot be used. The message gives the cause and the remedy.
 	ErrDataDir = errs.ErrDataDir
-	// ErrCorrupt means that data on the disk cannot be read. The text says which, and what to do.
+	// ErrCorrupt means that data on the disk cannot be read. The message identifies it and gives the remedy.
 	ErrCorrupt = errs.ErrCorrupt
-	// ErrNewer means that a newer version of this program wrote the data directory, or a command
-	// from the leader, and that this version cannot read it. The text names both formats. Nothing
-	// is damaged: start the newer version. If [Start] returns it, the error also wraps
-	// [ErrCorrupt].
+	// ErrNewer means that a newer version of Watchcast wrote the data directory, or a command from the
+	// leader, and that this version cannot read it. The message gives both formats. Nothing is corrupt: start
+	// the newer version. If [Start] returns it, the error also wraps [ErrCorrupt].
 	ErrNewer = errs.ErrNewer
-	// ErrStorage means that the node could not write its log, and has stopped by itself. The text
-	// says why, and what to do. No acknowledged write is lost. The outcome of writes that were
-	// under way is unknown.
+	// ErrStorage means that the node shut down because it could not write its log. The message gives the
+	// cause and the remedy. No acknowledged write is lost, but the outcome of writes in flight is unknown.
 	ErrStorage = errs.ErrStorage
-	// ErrListen means that the node cannot listen on an address. The text names the field, and says
-	// what to do.
+	// ErrListen means that the node cannot listen on an address. The message identifies the field and gives
+	// the remedy.
 	ErrListen = errs.ErrListen
-	// ErrBroker means that the node has stopped by itself because the broker has closed its
-	// connection for good. The text says why.
+	// ErrBroker means that the node shut down because the NATS server closed its connection permanently. The
+	// message gives the cause.
 	ErrBroker = errs.ErrBroker
-	// ErrNotAllowed means that a broker of [Config.NATSURL] refuses a permission that the node
-	// needs. The text names the subject.
+	// ErrNotAllowed means that the server at [Config.NATSURL] denies a permission that the node needs. The
+	// message identifies the subject.
 	ErrNotAllowed = errs.ErrNotAllowed
-	// ErrSameID means that the node has stopped by itself because another process, with another
-	// data directory, takes part in the cluster with the same ID.
+	// ErrSameID means that the node shut down because another process, with another data directory, is using
+	// its ID in the cluster.
 	ErrSameID = errs.ErrSameID
 )
 
-// Errors of changes of the membership. They may also return [ErrNotLeader], [ErrNoLeader],
-// [ErrUnknownOutcome], [ErrBusy] and [ErrClosed]. With the errors below nothing was changed.
+// Errors of membership changes, which may also return [ErrNotLeader], [ErrNoLeader], [ErrUnknownOutcome],
+// [ErrBusy] and [ErrClosed]. After the errors below, nothing was changed.
 var (
 	// ErrBadMember means that an id or an address is malformed.
 	ErrBadMember = errs.ErrBadMember
@@ -88,27 +85,26 @@ var (
 	ErrDuplicateMember = errs.ErrDuplicateMember
 	// ErrLastVoter means that the cluster would have no voter left.
 	ErrLastVoter = errs.ErrLastVoter
-	// ErrNoQuorum means that, of the voters that would be left, too few answer for a majority.
+	// ErrNoQuorum means that too few of the remaining voters respond to form a quorum.
 	ErrNoQuorum = errs.ErrNoQuorum
-	// ErrNoTransfer means that the leader could not hand leadership over in time.
+	// ErrNoTransfer means that the leader could not transfer leadership in time.
 	ErrNoTransfer = errs.ErrNoTransfer
-	// ErrUnreachable means that the leader does not reach the node at its Raft address, or reaches
-	// another node there.
+	// ErrUnreachable means that the leader cannot reach the node at its Raft address, or reaches another node
+	// there.
 	ErrUnreachable = errs.ErrUnreachable
-	// ErrOtherCluster means that a node has the data of another cluster. A node that is to be added
-	// is refused with it. A running node stops by itself with it if so many of its peers belong to
-	// another cluster that no majority is left. No data were exchanged with them.
+	// ErrOtherCluster means that a node holds another cluster's data, so it cannot be added. A running node
+	// shuts down with this error if so many of its peers belong to another cluster that no quorum is left. No
+	// data was exchanged with them.
 	ErrOtherCluster = errs.ErrOtherCluster
-	// ErrSmallPayload means that the node's broker does not accept messages as long as the
-	// cluster's longest value requires.
+	// ErrSmallPayload means that the node's NATS server does not accept messages large enough for the
+	// cluster's largest value.
 	ErrSmallPayload = errs.ErrSmallPayload
-	// ErrNotCaughtUp means that a non-voter lacks too much of the log to become a voter.
+	// ErrNotCaughtUp means that a non-voter is too far behind to become a voter.
 	ErrNotCaughtUp = errs.ErrNotCaughtUp
-	// ErrRemoved means that this node was removed from its cluster. Its reads and writes return it,
-	// too.
+	// ErrRemoved means that this node was removed from its cluster. Its reads and writes also return it.
 	ErrRemoved = errs.ErrRemoved
-	// ErrJoin means that the node could not join: no cluster accepted it in time, or it was
-	// refused. The text says why, and what to do.
+	// ErrJoin means that the node could not join: no cluster accepted it in time, or it was rejected. The
+	// message gives the cause and the remedy.
 	ErrJoin = errs.ErrJoin
 )
 
@@ -154,16 +150,15 @@ func serviceCode(err error) protocol.Code {
 	return protocol.Code(status)
 }
 
-// ErrConfig is wrapped by each [*ConfigError]. The text of the error names the wrong field and its
-// value, and what to do.
+// ErrConfig is wrapped by each [*ConfigError]. The message gives the invalid field, its value and the remedy.
 var ErrConfig = errs.ErrConfig
 
-// ConfigError reports which fields of a [Config] are wrong or exclude each other. It wraps [ErrConfig],
-// and the error that caused it if there is one, for example of the file system.
+// ConfigError reports which fields of a [Config] are invalid or conflict. It wraps [ErrConfig], and the
+// underlying error if there is one, such as a file system error.
 type ConfigError struct {
-	// Fields are the names of the fields, in the order in which the text mentions them, such as
-	// "Peers". For the options of package fanout in Ring, Watchers and ProgressInterval they have
-	// the names of that package, such as "RingOptions.Slots".
+	// Fields are the names of the fields, in the order in which the message mentions them, such as "Peers".
+	// For the options of package fanout in Ring, Watchers and ProgressInterval they are that package's names,
+	// such as "RingOptions.Slots".
 	Fields []string
 
 	err error
@@ -171,7 +166,7 @@ type ConfigError struct {
 
 func (e *ConfigError) Error() string { return e.err.Error() }
 
-// Text returns what is wrong with other names for the fields, for example those of a program's flags.
+// Text returns the message with other names for the fields, such as those of command-line flags.
 func (e *ConfigError) Text(name func(field string) string) string {
 	bad, _ := errors.AsType[*errs.ConfigError](e.err)
 	return bad.Text(name)

@@ -105,10 +105,9 @@ func (c *clock) now() time.Duration {
 	return r.time + time.Since(r.at)
 }
 
-// Remaining returns how long an entry that was read from this node still exists. expires is false if it
-// has no TTL. 0 means that it is about to expire. On the leader the value is exact. Other nodes know
-// the cluster's time only from the last command that they have applied, so their value may be up to a
-// second too long.
+// Remaining returns the remaining TTL of an entry that was read from this node. expires is false if it has no
+// TTL. 0 means that it is about to expire. On the leader the value is exact. Other nodes know the cluster's
+// time only from the last command that they have applied, so their value may be up to a second too long.
 func (n *Node) Remaining(entry fsm.Entry) (ttl time.Duration, expires bool) {
 	if entry.Expires == 0 {
 		return 0, false

@@ -8,14 +8,14 @@ import (
 	"github.com/watchcast/watchcast/node/internal/publishing"
 )
 
-// Failed returns a channel that is closed when the node has stopped by itself, because it could lose
-// data or could not serve requests; [Node.Err] returns the reason. The node takes no part in the
-// cluster any more. Writes and linearizable reads fail with the same error, while stale reads and
-// watchers still work. Call [Node.Close], correct the cause, and call [Start] again.
+// Failed returns a channel that is closed when the node has shut down because it could lose data or could not
+// serve requests; [Node.Err] returns the reason. The node no longer participates in the cluster. Writes and
+// linearizable reads fail with the same error, while stale reads and watchers still work. Call [Node.Close],
+// correct the cause, and call [Start] again.
 func (n *Node) Failed() <-chan struct{} { return n.life.Failed() }
 
-// Err returns the error with which the node has stopped by itself, or nil. It wraps [ErrStorage],
-// [ErrOtherCluster], [ErrSameID], [ErrBroker] or [ErrNewer], and says on one line what to do.
+// Err returns the error that shut the node down, or nil. It wraps [ErrStorage], [ErrOtherCluster],
+// [ErrSameID], [ErrBroker] or [ErrNewer], and its one-line message gives the remedy.
 func (n *Node) Err() error { return n.life.Err() }
 
 // obeyFailure shuts Raft down when the node has failed.

@@ -12,13 +12,13 @@ import (
 	"github.com/watchcast/watchcast/node/internal/raftstore"
 )
 
-// Put sets key to value, and returns the revision of the change. It blocks until the change is on the
-// disks of a majority and applied. While there is no leader it waits for one. On a node that does not
-// lead it fails with [ErrNotLeader], and if the store is full with [ErrQuotaExceeded].
+// Put sets key to value, and returns the revision of the change. It blocks until the change is on the disks
+// of a quorum and applied. While there is no leader it waits for one. On a follower it fails with
+// [ErrNotLeader], and if the store is full with [ErrQuotaExceeded].
 //
-// After [ErrUnknownOutcome] the change may have been made; after any other error it was not. One of them
-// is [ErrRestoring], after which the write can be repeated in a moment. If ctx ended before the change
-// began, the error is the cause of ctx. The node copies value, so the caller may use the slice again.
+// After [ErrUnknownOutcome] the change may have been made; after any other error it was not. After
+// [ErrRestoring], retry in a moment. If ctx ended before the write started, the error is the cause of ctx.
+// The node copies value, so the caller may reuse the slice.
 func (n *Node) Put(ctx context.Context, key string, value []byte, opts ...WriteOption) (revision uint64, err error) {
 	return n.write(ctx, OpPut(key, value, opts...).command)
 }
@@ -48,14 +48,14 @@ func OpDelete(key string, opts ...WriteOption) Op {
 	return Op{with(fsm.Command{Op: fsm.CommandDelete, Key: key}, opts)}
 }
 
-// OpRenew returns an operation that sets the time to live of an existing key anew. The key keeps its revision, and
-// watchers receive nothing. It works when all nodes of the cluster know it; before, the error is [ErrOldMember].
+// OpRenew returns an operation that resets the TTL of an existing key. The key keeps its revision, and
+// watchers receive nothing. It fails with [ErrOldMember] until all nodes support it.
 func OpRenew(key string, ttl time.Duration, opts ...WriteOption) Op {
 	return Op{with(fsm.Command{Op: fsm.CommandRenew, Key: key, TTL: ttl}, opts)}
 }
 
-// OpCheck returns an operation that changes nothing, but lets the batch fail if key is not at a revision; 0 means that it
-// must not exist. See [OpRenew] about older nodes.
+// OpCheck returns an operation that changes nothing, but fails the batch if key is not at a revision; 0 means
+// that it must not exist. See [OpRenew] about older nodes.
 func OpCheck(key string, at uint64) Op {
 	return Op{fsm.Command{Op: fsm.CommandCheck, Key: key, IfRevision: &at}}
 }
@@ -78,19 +78,19 @@ func batchOf(operations []protocol.Operation, requestID string) fsm.Command {
 	return c
 }
 
-// Renew sets the time to live of an existing key anew; see [OpRenew].
+// Renew resets the TTL of an existing key; see [OpRenew].
 func (n *Node) Renew(ctx context.Context, key string, ttl time.Duration, opts ...WriteOption) error {
 	_, err := n.write(ctx, OpRenew(key, ttl, opts...).command)
 	return err
 }
 
-// Batch makes all changes at one revision, which it returns, or none. It takes 1 to [fsm.MaxBatch]
-// operations, each for another key. Their values together may have at most the length of one value. The
+// Batch applies all operations atomically, and returns their revision. It takes 1 to [fsm.MaxBatch]
+// operations, each on a different key. The size limit for one value applies to all their values together. The
 // whole batch may take at most 64 MiB in the Raft log. Otherwise the error is [fsm.ErrValueTooLarge].
 //
-// Conditions refer to the state before the batch. An error names the key whose operation failed.
-// [RequestID] is an option of the batch; the other options belong to the operations. Otherwise Batch
-// works like [Node.Put].
+// Conditions refer to the state before the batch. An error identifies the key whose operation failed.
+// [RequestID] is an option of the batch; the other options belong to the operations. Otherwise Batch works
+// like [Node.Put].
 func (n *Node) Batch(ctx context.Context, ops []Op, opts ...WriteOption) (revision uint64, err error) {
 	c := fsm.Command{Op: fsm.CommandBatch, Batch: make([]fsm.Command, len(ops))}
 	for i, op := range ops {
@@ -256,7 +256,7 @@ func (p pending) Wait() (revision uint64, err error) {
 	return r.Revision, r.Err
 }
 
-// WriteOption changes a write.
+// WriteOption configures a write.
 type WriteOption func(*fsm.Command)
 
 func with(c fsm.Command, opts []WriteOption) fsm.Command {
@@ -289,11 +289,10 @@ func TTL(ttl time.Duration) WriteOption {
 	return func(c *fsm.Command) { c.TTL = ttl }
 }
 
-// RequestID makes it safe to repeat a write, for example after [ErrUnknownOutcome]. Only the first
-// write with an id takes effect; the others return its result, which may be an error. The id has 1 to
-// [fsm.MaxRequestIDBytes] bytes. If it is used for a different write, that fails with
-// [fsm.ErrRequestReused]. The cluster remembers an id for [fsm.RequestLifetime], and for at least
-// 131,071 later ids.
+// RequestID makes a write idempotent, so that it can be retried, for example after [ErrUnknownOutcome]. Only
+// the first write with an ID takes effect; retries return its result, which may be an error. The ID is 1 to
+// [fsm.MaxRequestIDBytes] bytes long. Reusing it for a different write fails with [fsm.ErrRequestReused]. The
+// cluster remembers an ID for [fsm.RequestLifetime], and for at least 131,071 later IDs.
 func RequestID(id string) WriteOption {
 	return func(c *fsm.Command) { c.RequestID = id }
 }

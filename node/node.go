@@ -59,23 +59,22 @@ type Node struct {
 	life    *lifecycle.Life
 }
 
-// Start starts a node. It returns when all parts of the node run: the broker accepts clients, and the
-// node takes part in the cluster, or waits for the other nodes in [Config.Peers] to found one. Start
-// does not wait for a leader; [Node.WaitReady], reads and writes do.
+// Start starts a node. It returns once all components are running: the NATS server accepts clients, and the
+// node is participating in its cluster or waiting to bootstrap one with [Config.Peers]. Start does not wait
+// for a leader; [Node.WaitReady], reads and writes do.
 //
-// With [Config.Join] and an empty data directory, Start returns when the node is a member of the
-// cluster. It tries for 30 s if no node answers there or there is no leader. At first the node is a
-// non-voter; it becomes a voter by itself when it has caught up. If the node has data of that cluster,
-// Join has no effect.
+// With [Config.Join] and an empty data directory, Start returns when the node is a member of the cluster. It
+// retries for 30 s if no node responds there or there is no leader. The node joins as a non-voter, and is
+// promoted automatically once it has caught up. If the node has data of that cluster, Join has no effect.
 //
-// ctx applies only to the start. The node runs until [Node.Close]. It may also stop by itself; see
+// ctx applies only to startup. The node runs until [Node.Close]. It may also shut down on a failure; see
 // [Node.Failed].
 //
 // The error wraps [ErrConfig], [ErrOpenFiles], [ErrDataDir], [ErrCorrupt], [ErrNewer], [ErrListen],
-// [ErrNotAllowed] or [ErrJoin], or the cause of ctx. If a broker of NATSURL cannot be reached or
-// refuses the credentials, it wraps the error of package nats.go, such as ErrNoServers or
-// ErrAuthorization. Before Start returns an error it stops all parts again. If the node leads already,
-// that takes as long as [Node.Close].
+// [ErrNotAllowed] or [ErrJoin], or the cause of ctx. If the server at NATSURL is unreachable or rejects the
+// credentials, it wraps the error of package nats.go, such as ErrNoServers or ErrAuthorization. Before Start
+// returns an error it stops all components. If the node is already the leader, that takes as long as
+// [Node.Close].
 func Start(ctx context.Context, c Config) (_ *Node, err error) {
 	if ctx == nil {
 		return nil, errNoContext
@@ -284,13 +283,13 @@ func (n *Node) startConsensus(ctx context.Context) error {
 	return nil
 }
 
-// Close stops the node. It answers the writes that are under way, publishes all committed changes,
-// hands leadership over, writes the record of published events, and stops all goroutines.
+// Close stops the node. It completes the writes in flight, publishes all committed changes, transfers
+// leadership, writes the record of published events, and stops all goroutines.
 //
-// Close takes a few seconds at most, and somewhat more than ten if the other nodes answer but cannot
-// store anything. If a write is under way and the other nodes are down or cannot store it, Close takes
-// up to [Config.ElectionTimeout] more, because the node notices only then that it has lost leadership.
-// Close also waits while this node's own disk hangs, and while the state machine has much to apply.
+// Close takes a few seconds at most, and somewhat more than ten if the other nodes respond but cannot store
+// anything. If a write is in flight and the other nodes are down or cannot store it, Close takes up to
+// [Config.ElectionTimeout] more, because the node notices only then that it has lost leadership. Close also
+// waits while this node's own disk hangs, and while the state machine has a backlog.
 //
 // Close may be called more than once, and on a nil Node, which [Start] returns with an error.
 func (n *Node) Close() error {
@@ -300,8 +299,8 @@ func (n *Node) Close() error {
 	return n.life.Close(n.limitClose)
 }
 
-// WaitReady waits until the node can serve: it leads, or it knows the leader. The error is the cause of
-// ctx, [ErrClosed], [ErrRemoved], or the error of [Node.Err].
+// WaitReady waits until the node can serve: it is the leader or knows who is. The error is the cause of ctx,
+// [ErrClosed], [ErrRemoved], or the error of [Node.Err].
 func (n *Node) WaitReady(ctx context.Context) error {
 	_, err := n.lead(ctx)
 	if errors.Is(err, ErrNotLeader) {
@@ -310,10 +309,10 @@ func (n *Node) WaitReady(ctx context.Context) error {
 	return err
 }
 
-// Watch registers an in-process watcher for all keys that match pattern; see [fanout.Registry.Watch].
-// It works on every node, whether that leads or not. With [fanout.WithInitial] on a node that has just
-// started, it waits until the node has applied again what it had applied before; without a leader it
-// fails with [ErrBehind] after some seconds. After [Node.Close] it fails with [ErrClosed].
+// Watch registers an in-process watcher for all keys that match pattern; see [fanout.Registry.Watch]. It
+// works on every node, leader or not. With [fanout.WithInitial] on a node that has just started, it waits
+// until the node has replayed its log; without a leader it fails with [ErrBehind] after a few seconds. After
+// [Node.Close] it fails with [ErrClosed].
 //
 // Do not modify the events or their values: watchers share them with each other and with the store of the
 // node.
@@ -327,8 +326,8 @@ func (n *Node) WatchKey(ctx context.Context, key string, opts ...fanout.WatchOpt
 	return n.watch(ctx, func() (*fanout.Watcher, error) { return n.registry.WatchKey(ctx, key, opts...) })
 }
 
-// Mirror implements [fanout.Source]. The mirror follows the state of this node. If the node has no connection to the
-// others, it does not notice; that of a [Node.Client] does.
+// Mirror implements [fanout.Source]. The mirror follows the state of this node. It does not notice if the
+// node is partitioned, whereas a mirror from [Node.Client] does.
 func (n *Node) Mirror(ctx context.Context, pattern string) (*fanout.Mirror, error) {
 	return fanout.MirrorOf(ctx, n.Watch, pattern)
 }
@@ -341,17 +340,17 @@ func (n *Node) Leader() string {
 	return n.consensus.Leader()
 }
 
-// Revision returns the revision of the last command that this node has applied. That includes commands
-// that were refused, such as a write whose condition was not met.
+// Revision returns the revision of the last command that this node has applied. That includes commands that
+// were rejected, such as a write whose condition was not met.
 func (n *Node) Revision() uint64 { return n.machine.Revision() }
 
 // NATSURL returns the URL for NATS clients, without credentials.
 func (n *Node) NATSURL() string { return n.broker.URL() }
 
-// RoutesAddr returns the address on which the broker listens for other brokers, or "".
+// RoutesAddr returns the address on which the embedded NATS server accepts routes, or "".
 func (n *Node) RoutesAddr() string { return n.broker.RoutesAddr() }
 
-// HTTPURL returns the URL of the node's HTTP, or "" if HTTP is off.
+// HTTPURL returns the URL of the node's HTTP server, or "" if HTTP is off.
 func (n *Node) HTTPURL() string {
 	if n.web == nil {
 		return ""

@@ -11,9 +11,9 @@ import (
 	"github.com/watchcast/watchcast/nats/service"
 )
 
-// ReadOption sets how current a read must be. By default a read is linearizable: it sees every write
-// that returned before the call. For that the leader asks a majority whether it still leads; reads at
-// the same time share this request. On a node that does not lead, the read fails with [ErrNotLeader].
+// ReadOption sets how current a read must be. By default a read is linearizable: it sees every write that
+// returned before the call. To ensure that, the leader confirms its leadership with a quorum; concurrent
+// reads share one confirmation. On a follower, the read fails with [ErrNotLeader].
 type ReadOption func(*readOptions)
 
 type readOptions struct {
@@ -21,18 +21,17 @@ type readOptions struct {
 	min   uint64
 }
 
-// Stale makes a read return the state of this node, whether or not it leads or has a leader. The read
-// waits until the node has applied revision min. If ctx ends before that, it fails with [ErrBehind].
-// With the revision that a write has returned, a read sees that write.
+// Stale makes a read return the state of this node, even if it is a follower or has no leader. The read waits
+// until the node has applied revision min. If ctx ends before that, it fails with [ErrBehind]. Pass the
+// revision that a write returned to read that write.
 //
-// After a start, a node first applies again what it had applied before, so that a read never returns an
-// older state than the node had. This needs a leader; if there is none for some seconds, the read fails
-// with [ErrBehind].
+// After a start, a node first replays its log, so that a read never returns an older state than the node had.
+// This needs a leader; if there is none for a few seconds, the read fails with [ErrBehind].
 func Stale(min uint64) ReadOption {
 	return func(o *readOptions) { o.stale, o.min = true, min }
 }
 
-// Get returns the entry of key, or [fsm.ErrNotFound]. Its [ReadOption] says how long it may block. The
+// Get returns the entry of key, or [fsm.ErrNotFound]. Its [ReadOption] determines how long it may block. The
 // value is a copy, which the caller may modify.
 func (n *Node) Get(ctx context.Context, key string, opts ...ReadOption) (fsm.Entry, error) {
 	if err := fanout.CheckKey(key); err != nil {
@@ -45,7 +44,7 @@ func (n *Node) Get(ctx context.Context, key string, opts ...ReadOption) (fsm.Ent
 }
 
 // List returns the entries whose keys match pattern at one revision, which is in the result; see
-// [fanout.CheckPattern]. Its [ReadOption] says how long it may block; the number of entries does not
+// [fanout.CheckPattern]. Its [ReadOption] determines how long it may block; the number of entries does not
 // matter. Values are copied while the result is read, so the caller may modify them. The error may wrap
 // [fanout.ErrBadPattern].
 func (n *Node) List(ctx context.Context, pattern string, opts ...ReadOption) (fsm.Listing, error) {
@@ -57,12 +56,12 @@ func (n *Node) List(ctx context.Context, pattern string, opts ...ReadOption) (fs
 }
 
 // Since returns what has changed after revision, among the keys that match pattern; see
-// [fanout.CheckPattern]. Each key is in the result once, with its current value or as deleted. The
-// result also has the revision to use for the next call. Since blocks and copies like [Node.List].
+// [fanout.CheckPattern]. Each key is in the result once, with its current value or as deleted. The result
+// also contains the revision to use for the next call. Since blocks and copies like [Node.List].
 //
 // If the node does not have the history since revision, the error is a [*fsm.GoneError], which wraps
-// [fsm.ErrGone]; use [Node.List] then. A replica that has not reached revision returns the same error;
-// use [Stale] with the revision to wait for it.
+// [fsm.ErrGone]; use [Node.List] then. A replica that has not reached revision returns the same error; use
+// [Stale] with the revision to wait for it.
 func (n *Node) Since(ctx context.Context, pattern string, revision uint64, opts ...ReadOption) (fsm.Changes, error) {
 	filter, err := fanout.PatternFilter(pattern)
 	if err != nil {

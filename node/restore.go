@@ -29,23 +29,22 @@ type Restored struct {
 // few for later writes.
 const lastRestorable = 1 << 62
 
-// Restore replaces the state of the whole cluster with a backup that it reads from in. The backup may
-// be from another cluster. Restore returns when a majority of the nodes has the new state. The cluster
-// keeps its id, its limit for values and its history settings. Watchers in all nodes receive a Reset event, and NATS clients
-// a message on _watch.reset. A backup larger than Config.MaxDataBytes is restored in full, and the
-// store then cannot grow.
+// Restore replaces the state of the whole cluster with a backup that it reads from in. The backup may be from
+// another cluster. Restore returns when a quorum has the new state. The cluster keeps its id, its limit for
+// values and its history settings. Watchers in all nodes receive a Reset event, and NATS clients a message on
+// _watch.reset. A backup larger than Config.MaxDataBytes is restored in full, and the store then cannot grow.
 //
-// Restore works only on the leader, and otherwise fails with [ErrNotLeader]. It blocks while in blocks,
-// and while there is no leader. Only one Restore can run at a time. It reads and checks the whole
-// backup before it changes anything. The error is [fsm.ErrCorruptSnapshot] for a damaged backup,
-// [fsm.ErrValueTooLarge] if a value is too long for this cluster, and [ErrBackupTooLarge] if the backup
-// is too large. After that, writes and linearizable reads fail with [ErrRestoring] until the end, and
-// Restore does not stop when ctx ends.
+// Restore works only on the leader, and otherwise fails with [ErrNotLeader]. It blocks while in blocks, and
+// while there is no leader. Only one Restore can run at a time. It reads and checks the whole backup before
+// it changes anything. The error is [fsm.ErrCorruptSnapshot] for a corrupt backup, [fsm.ErrValueTooLarge] if
+// a value is too large for this cluster, and [ErrBackupTooLarge] if the backup is too large. After that,
+// writes and linearizable reads fail with [ErrRestoring] until the end, and Restore does not stop when ctx
+// ends.
 //
-// If the node loses leadership during this time, Restore waits until a majority has the backup: for
-// half a minute, and longer for a large backup. If that fails, or the node closes, the error is
-// [ErrUnknownOutcome], and the nodes may have different states. Call Restore again on the leader, which
-// makes them equal. After any other error nothing was changed.
+// If the node loses leadership during this time, Restore waits until a quorum has the backup: for half a
+// minute, and longer for a large backup. If that fails, or the node closes, the error is [ErrUnknownOutcome],
+// and the nodes may have different states. Call Restore again on the leader, to make them converge. After any
+// other error nothing was changed.
 func (n *Node) Restore(ctx context.Context, in io.Reader) (Restored, error) {
 	if _, err := n.lead(ctx); err != nil {
 		return Restored{}, err

@@ -11,19 +11,19 @@ import (
 type Status struct {
 	ID       string        `json:"id"`
 	Version  string        `json:"version"`
-	Cluster  string        `json:"cluster"`  // id of the cluster; empty before its first leader
-	Leader   string        `json:"leader"`   // id of the leader; empty: none
-	Term     uint64        `json:"term"`     // Raft's
+	Cluster  string        `json:"cluster"`  // ID of the cluster; empty before its first leader
+	Leader   string        `json:"leader"`   // ID of the leader; empty if there is none
+	Term     uint64        `json:"term"`     // Raft term
 	Revision uint64        `json:"revision"` // revision of the last command that this node has applied
 	Keys     int           `json:"keys"`
 	Data     DataSize      `json:"data"`
 	History  HistoryStatus `json:"history"`
-	Format   int           `json:"format"` // of the log; a node whose program knows only lower ones cannot join
+	Format   int           `json:"format"` // log format; a node that supports only older ones cannot join
 	NATS     string        `json:"nats"`   // URL for clients
 	Events   fanout.Stats  `json:"events"` // counters of the in-process watchers
 	Log      LogSize       `json:"log"`
 	Clients  Clients       `json:"clients"`
-	// How often the node or its broker has disconnected a slow client; see docs/monitoring.md.
+	// How often the node or its NATS server has disconnected a slow client; see docs/monitoring.md.
 	Slow    uint64     `json:"slow_clients"`
 	Publish *Published `json:"published,omitempty"` // only on the leader
 	Backups *Backups   `json:"backups,omitempty"`   // only with Config.BackupDir
@@ -35,27 +35,27 @@ type DataSize struct {
 	Limit int64 `json:"limit"` // Config.MaxDataBytes of this node; the leader's limit is the one enforced
 }
 
-// Clients are the NATS clients of the embedded broker.
+// Clients are the NATS clients of the embedded NATS server.
 type Clients struct {
 	Connected int `json:"connected"`
-	Limit     int `json:"limit"` // largest number of clients; 0 without an embedded broker
+	Limit     int `json:"limit"` // maximum number of clients; 0 with external NATS
 }
 
-// LogSize has sizes of the Raft log and its snapshots, in bytes. On disk the log may take more; see
+// LogSize holds the sizes of the Raft log and its snapshots, in bytes. On disk the log may take more; see
 // Config.MaxLogBytes.
 type LogSize struct {
-	Weight   int64  `json:"weight"`   // log after the newest snapshot, which a start applies again
+	Weight   int64  `json:"weight"`   // log after the newest snapshot, which is replayed at startup
 	Limit    int64  `json:"limit"`    // Weight at which the node takes the next snapshot
 	Snapshot int64  `json:"snapshot"` // size of the newest snapshot; 0: none
-	Damaged  uint64 `json:"damaged"`  // damaged snapshots found since the start
+	Damaged  uint64 `json:"damaged"`  // corrupt snapshots found since startup
 }
 
-// Published says what a leader has published.
+// Published reports what the leader has published.
 type Published struct {
-	Confirmed uint64 `json:"confirmed"` // the leader's broker has all events up to this revision
-	Safe      uint64 `json:"safe"`      // the broker of every live node heard within 3 s has them up to this one
+	Confirmed uint64 `json:"confirmed"` // the leader's NATS server has all events up to this revision
+	Safe      uint64 `json:"safe"`      // so does the server of every node that responded in the last 3 s
 	Resets    uint64 `json:"resets"`    // losses announced in this term
-	Events    uint64 `json:"events"`    // events published in this term, including repeated ones
+	Events    uint64 `json:"events"`    // events published in this term, including duplicates
 	Skipped   uint64 `json:"skipped"`   // events not published, because they had no subscriber
 }
 
