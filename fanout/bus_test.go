@@ -20,6 +20,27 @@ func ExampleBus() {
 	if err != nil {
 		panic(err)
 	}
+	w, err := b.Watch(context.Background(), "log.>")
+	if err != nil {
+		panic(err)
+	}
+	b.Put("log.level", []byte("debug"))
+	b.Delete("log.level")
+	b.Close() // so that the loop ends
+	for e := range w.Events() {
+		fmt.Println(e)
+	}
+	// Output:
+	// put log.level="debug" at revision 1
+	// delete log.level at revision 2
+}
+
+// A Progress event separates the initial values from the changes that follow.
+func ExampleWithInitial() {
+	b, err := fanout.NewBus(fanout.BusOptions{})
+	if err != nil {
+		panic(err)
+	}
 	b.Put("log.level", []byte("info"))
 	w, err := b.Watch(context.Background(), "log.>", fanout.WithInitial())
 	if err != nil {

@@ -1,8 +1,10 @@
 package fanout
 
 import (
+	"fmt"
 	"strconv"
 	"time"
+	"unicode/utf8"
 )
 
 // Op is the kind of an [Event]: a change of a key, or a control event.
@@ -106,6 +108,28 @@ type Event struct {
 	// the first event. Push sets it. Its four bytes fit into the padding of the struct. Distances
 	// that do not fit are capped, which only makes the event before look closer.
 	step uint32
+}
+
+// String describes the event for logs, for example as
+//
+//	put app.color="blue" at revision 5
+//
+// It shows at most 64 characters of the value. The format may change, so do not parse it.
+func (e Event) String() string {
+	const shown = 64
+	switch e.Op {
+	case Put:
+		more := ""
+		if utf8.RuneCount(e.Value) > shown {
+			more = fmt.Sprintf("… (%d bytes)", len(e.Value))
+		}
+		return fmt.Sprintf("put %s=%.*q%s at revision %d", SubjectForm(e.Key), shown, e.Value, more, e.Revision)
+	case Delete, Expire:
+		return fmt.Sprintf("%s %s at revision %d", e.Op, SubjectForm(e.Key), e.Revision)
+	case Lagged:
+		return fmt.Sprintf("lagged: lost revisions %d to %d", e.PrevRevision, e.Revision)
+	}
+	return fmt.Sprintf("%s at revision %d", e.Op, e.Revision)
 }
 
 // Control reports whether the event is a control event rather than a key change.

@@ -1,6 +1,8 @@
 package fanout
 
 import (
+	"fmt"
+	"strings"
 	"testing"
 	"unsafe"
 )
@@ -31,5 +33,20 @@ func TestOpNames(t *testing.T) {
 func TestEventSize(t *testing.T) {
 	if size := unsafe.Sizeof(Event{}); size != 128 {
 		t.Errorf("an Event takes %d bytes, want 128", size)
+	}
+}
+
+func TestEventString(t *testing.T) {
+	for want, e := range map[string]Event{
+		`put app.color="blue" at revision 5`:                                 {Op: Put, Key: "app.color", Value: []byte("blue"), Revision: 5},
+		`put a%0Ab="x\n\xff" at revision 5`:                                  {Op: Put, Key: "a\nb", Value: []byte("x\n\xff"), Revision: 5},
+		`put k="` + strings.Repeat("é", 64) + `"… (200 bytes) at revision 5`: {Op: Put, Key: "k", Value: []byte(strings.Repeat("é", 100)), Revision: 5},
+		"expire k at revision 6":                                             {Op: Expire, Key: "k", Revision: 6},
+		"lagged: lost revisions 3 to 7":                                      {Op: Lagged, PrevRevision: 3, Revision: 7},
+		"progress at revision 8":                                             {Op: Progress, Revision: 8},
+	} {
+		if got := fmt.Sprint(&e); got != want {
+			t.Errorf("got %s, want %s", got, want)
+		}
 	}
 }
