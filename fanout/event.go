@@ -62,9 +62,9 @@ func ParseOp(s string) (Op, bool) {
 
 // Event is a committed change of a key, or a control event.
 //
-// All receivers share one Event, and its values are usually those in the store. So neither the Event
-// nor the bytes of Value and PrevValue may be modified after it was passed to [Ring.Push]. A consumer
-// that wants to modify a value copies it first ([bytes.Clone]).
+// All receivers share one Event, and its values are usually those in the store, so neither the Event nor the
+// bytes of Value and PrevValue may be modified after it was passed to [Ring.Push]. A consumer that wants to
+// modify a value copies it first ([bytes.Clone]).
 type Event struct {
 	// Key is the key that changed, any non-empty byte string. It is empty in control events.
 	Key string

@@ -88,12 +88,12 @@ type Producer struct {
 // maxKept is the largest capacity that a producer keeps for its next events.
 const maxKept = 1024
 
-// Push stages e. Readers see it after the next [Producer.Flush]. e.Revision is the producer's own
-// revision. As with [Ring.Push], the events of a batch come one after another, each event is pushed
-// once, and a nil event is ignored.
+// Push stages e. Readers see it after the next [Producer.Flush]. e.Revision is the producer's own revision.
+// As with [Ring.Push], the events of a batch come consecutively, each event is pushed once, and a nil event
+// is ignored.
 //
-// The front sets Source, SourceRevision and, at any later time, Revision. So do not read these
-// fields after Push.
+// The front sets Source, SourceRevision and, at any later time, Revision, so do not read these fields after
+// Push.
 func (p *Producer) Push(e *Event) {
 	if e == nil {
 		return

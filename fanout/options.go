@@ -198,11 +198,10 @@ func WithOps(ops ...Op) WatchOption {
 	}
 }
 
-// WithProgress adds [Progress] events. Such an event says that the watcher has received every
-// matching event up to its revision, or a [Lagged] event in its place. It comes every
-// DispatcherOptions.ProgressInterval when no other event is waiting, even if there were no changes.
-// So the consumer knows that the watch works and how current it is. It can later resume after that
-// revision.
+// WithProgress adds [Progress] events. Such an event says that the watcher has received every matching event
+// up to its revision, or a [Lagged] event in its place. It comes every DispatcherOptions.ProgressInterval
+// when no other event is waiting, even if there were no changes, so the consumer knows that the watch works
+// and how current it is. It can later resume after that revision.
 func WithProgress() WatchOption {
 	return func(o *watchOptions) error {
 		o.progress = true

@@ -9,15 +9,15 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 )
 
-// Result is the outcome of one command. It is the Response of the future that raft.Apply returns,
-// by value. A command that repeats an earlier request gets the Result of that request.
+// Result is the outcome of one command. It is the Response of the future that raft.Apply returns, by value. A
+// retry gets the Result of the original request.
 type Result struct {
 	// Revision is the log index of the command, even if the command failed.
 	Revision uint64
 	// PrevRevision is the revision of the key's previous change, which may be a delete. It is 0 if
 	// none is remembered, if the command failed, or if it changed several keys.
 	PrevRevision uint64
-	// Err says why the command changed nothing. It is nil if the command was carried out.
+	// Err says why the command changed nothing. It is nil if the command was applied.
 	Err error
 }
 

@@ -5,8 +5,8 @@ import (
 	"sync/atomic"
 )
 
-// Await returns when a command with that revision or a later one has been applied. If ctx ends
-// before, it returns the cause of ctx. Any goroutine may call it.
+// Await returns when a command with that revision or a later one has been applied. If ctx ends first, it
+// returns the cause of ctx. Any goroutine may call it.
 func (f *FSM) Await(ctx context.Context, revision uint64) error {
 	for {
 		next := f.applied.wait()

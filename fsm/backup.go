@@ -22,13 +22,13 @@ type BackupInfo struct {
 	Revision uint64
 	// Keys is the number of keys.
 	Keys int
-	// Format is that of the cluster; see [Format].
+	// Format is the cluster's log format; see [Format].
 	Format int
 }
 
-// Backup captures the present state. Any goroutine may call it. It waits for the batch that is
-// being applied, and delays the next one while it copies up to 200,000 pointers. While the Backup
-// is in use, entries that are replaced or deleted meanwhile stay in memory.
+// Backup captures the current state. Any goroutine may call it. It waits for the batch that is being applied,
+// and delays the next one while it copies up to 200,000 pointers. While the Backup is in use, entries that
+// are replaced or deleted in the meantime stay in memory.
 func (f *FSM) Backup() *Backup {
 	s, _ := f.Snapshot() // Snapshot never returns an error
 	return &Backup{s.(*snapshot)}
@@ -84,7 +84,7 @@ func (b *Backup) List(filter fanout.Filter) Listing {
 	return Listing{Revision: b.state.revision, state: b.state.entries}.After(filter, "")
 }
 
-// Remaining returns how long an entry still had to live when the backup was made, or 0 if it has no TTL.
+// Remaining returns an entry's remaining TTL when the backup was taken, or 0 if it has no TTL.
 func (b *Backup) Remaining(e Entry) time.Duration {
 	if e.Expires == 0 {
 		return 0
@@ -103,11 +103,10 @@ func (b *Backup) WriteTo(out io.Writer) (int64, error) {
 	return c.n, nil
 }
 
-// MoveTo changes the cluster and the revision of the backup, so that it can be restored into
-// another cluster, or later into the same one. revision must not be below its present one. Keys
-// keep the revisions of their last changes. After the restore, [FSM.Since] refuses revisions below
-// this one. The error wraps [ErrValueTooLarge] if a value exceeds the limit of that cluster; then
-// the backup is unchanged.
+// MoveTo changes the cluster and the revision of the backup, so that it can be restored into another cluster,
+// or later into the same one. revision must not be below its current one. Keys keep the revisions of their
+// last changes. After the restore, [FSM.Since] rejects revisions below this one. The error wraps
+// [ErrValueTooLarge] if a value exceeds the limit of that cluster; then the backup is unchanged.
 func (b *Backup) MoveTo(cluster Cluster, revision uint64) error {
 	if own := b.state.revision; revision < own {
 		return fmt.Errorf("fsm: a backup at revision %d cannot be moved to the lower revision %d", own, revision)
@@ -124,7 +123,7 @@ func (b *Backup) MoveTo(cluster Cluster, revision uint64) error {
 	return nil
 }
 
-// Upgrade moves the backup to a later format, that of the cluster which restores it.
+// Upgrade moves the backup to the later format of the cluster that restores it.
 func (b *Backup) Upgrade(format int) {
 	upgraded := *b.state
 	upgraded.format = max(upgraded.format, format)

@@ -7,9 +7,9 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 )
 
-// Check returns an error if an operation on a key or a batch would be refused in any state. It wraps
-// [fanout.ErrBadKey], [ErrBadBatch], [ErrBadTTL], [ErrBadRequestID], [ErrBadAuthor] or [ErrValueTooLarge]. The
-// stamp is not checked. Replicas make the same checks when they apply the command.
+// Check returns an error if an operation on a key or a batch would be rejected in any state. It wraps
+// [fanout.ErrBadKey], [ErrBadBatch], [ErrBadTTL], [ErrBadRequestID], [ErrBadAuthor] or [ErrValueTooLarge].
+// The stamp is not checked. Replicas make the same checks when they apply the command.
 func (c Command) Check(cluster Cluster) error {
 	if err := c.Author.check(); err != nil {
 		return err

@@ -12,27 +12,27 @@ import (
 type CommandOp uint8
 
 const (
-	// CommandInit sets the constants of the cluster. Only the first one counts. A second one
-	// changes nothing and is no error, because two leaders may both propose it. It makes no event.
+	// CommandInit sets the constants of the cluster. Only the first one counts. A second one changes nothing
+	// and is not an error, because two leaders may both propose it. It produces no event.
 	CommandInit CommandOp = 1
 	// CommandPut sets the value of a key.
 	CommandPut CommandOp = 2
 	// CommandDelete removes a key. It fails with [ErrNotFound] if the key does not exist.
 	CommandDelete CommandOp = 3
-	// CommandBatch carries out puts and deletes of different keys: all of them or none.
+	// CommandBatch applies puts and deletes of different keys atomically.
 	CommandBatch CommandOp = 4
-	// CommandExpire advances the cluster's time to its Stamp and removes keys whose time to live
-	// has passed. It removes at most MaxBatch keys, those with the earliest deadlines first, and
-	// keys with the same deadline in the order of their names. There may be none.
+	// CommandExpire advances the cluster's time to its Stamp and removes keys whose TTL has passed. It
+	// removes at most MaxBatch keys, those with the earliest deadlines first, and keys with the same deadline
+	// in the order of their names. There may be none.
 	CommandExpire CommandOp = 5
-	// CommandUpgrade moves the cluster to a later [Format]. It makes no event.
+	// CommandUpgrade moves the cluster to a later [Format]. It produces no event.
 	CommandUpgrade CommandOp = 6
-	// CommandRenew sets the time to live of an existing key anew. It makes no event, and the key keeps its
-	// revision. It needs [RenewFormat].
+	// CommandRenew resets the TTL of an existing key. It produces no event, and the key keeps its revision.
+	// It needs [RenewFormat].
 	CommandRenew CommandOp = 7
 	// CommandCheck is a condition on a key that a batch does not write. It needs [RenewFormat].
 	CommandCheck CommandOp = 8
-	// CommandHistory sets the limits of the history, or turns it off and drops all versions. It makes no
+	// CommandHistory sets the limits of the history, or turns it off and drops all versions. It produces no
 	// event, and needs [HistoryFormat].
 	CommandHistory CommandOp = 9
 )
@@ -40,8 +40,7 @@ const (
 // Limits of the fields of [Cluster].
 const (
 	MaxClusterIDBytes = 256
-	// MaxValueLimit is the highest possible Cluster.MaxValueBytes. Raft sends a log entry in one
-	// piece, and so does NATS a message.
+	// MaxValueLimit is the highest possible Cluster.MaxValueBytes. Neither Raft nor NATS splits a message.
 	MaxValueLimit = 64 << 20
 )
 
@@ -73,20 +72,19 @@ type Command struct {
 	// IfRevision makes a put, delete or renewal conditional: the key must have this revision, or not
 	// exist if it is 0. nil means no condition. A check must have one.
 	IfRevision *uint64
-	// TTL is the time to live of the key of a put or renewal, from 1 ns to MaxTTL. 0 means that the key
-	// does not expire, and is possible only for a put. A TTL requires a Stamp.
+	// TTL is the TTL of the key of a put or renewal, from 1 ns to MaxTTL. 0 means that the key does not
+	// expire, and is possible only for a put. A TTL requires a Stamp.
 	TTL time.Duration
 	// Stamp is when the leader proposed the command. It is required for an expire and for commands
 	// with a TTL or a RequestID. In a batch, only the batch itself has one. Other commands must
 	// have none.
 	Stamp Stamp
-	// RequestID makes it safe to repeat a put, delete or batch. Of all commands with the same id
-	// only the first is carried out, and the others get its result. Empty means no id. It has at
-	// most MaxRequestIDBytes bytes.
+	// RequestID makes a put, delete or batch idempotent. Of all commands with the same ID only the first is
+	// applied, and the others get its result. Empty means no ID. It has at most MaxRequestIDBytes bytes.
 	RequestID string
 	// Cluster is the content of an init.
 	Cluster Cluster
-	// Format is that of an upgrade, from 2 to [Format].
+	// Format is the target of an upgrade, from 2 to [Format].
 	Format int
 	// Batch holds the operations of a batch, 1 to MaxBatch, with different keys. Their
 	// conditions apply to the state before the batch.
@@ -159,8 +157,8 @@ func (op CommandOp) has(field protowire.Number) bool {
 
 func (op CommandOp) inBatch() bool { return op.has(fieldKey) }
 
-// Append appends the encoded command to dst and returns the result. It leaves out fields that do
-// not belong to the operation. It does not check the command; replicas do when they apply it.
+// Append appends the encoded command to dst and returns the result. It omits fields that do not belong to the
+// operation. It does not check the command; replicas do when they apply it.
 func (c Command) Append(dst []byte) []byte {
 	if dst == nil {
 		dst = make([]byte, 0, c.encodedSize())

@@ -15,37 +15,36 @@ var (
 	// ErrConflict means that the key does not have the revision that Command.IfRevision requires.
 	// The error is a [*ConflictError].
 	ErrConflict = kverr.New("fsm: conflict", kverr.ErrConflict)
-	// ErrValueTooLarge refuses a value of more than Cluster.MaxValueBytes.
+	// ErrValueTooLarge rejects a value of more than Cluster.MaxValueBytes.
 	ErrValueTooLarge = kverr.New("fsm: value too large", kverr.ErrTooLarge)
-	// ErrBadBatch refuses a batch without operations or with too many, one that has a key twice,
-	// and fields that only single commands or only whole batches may have.
+	// ErrBadBatch rejects a batch without operations or with too many, one that has a key twice, and fields
+	// that only single commands or only whole batches may have.
 	ErrBadBatch = errors.New("fsm: bad batch")
-	// ErrBadTTL refuses a time to live below 0 or above MaxTTL.
+	// ErrBadTTL rejects a TTL below 0 or above MaxTTL.
 	ErrBadTTL = errors.New("fsm: bad TTL")
-	// ErrBadRequestID refuses a request id that is longer than MaxRequestIDBytes.
+	// ErrBadRequestID rejects a request ID that is longer than MaxRequestIDBytes.
 	ErrBadRequestID = errors.New("fsm: bad request ID")
-	// ErrRequestReused refuses a request id that an earlier, different command had.
+	// ErrRequestReused rejects a request ID that an earlier, different command had.
 	ErrRequestReused = errors.New("fsm: request ID was used for another request")
-	// ErrOldFormat refuses a command that the cluster does not have before an upgrade of its format; see
+	// ErrOldFormat rejects a command that the cluster does not have before an upgrade of its format; see
 	// [Format].
 	ErrOldFormat = errors.New("fsm: the command needs a newer format")
-	// ErrStaleStamp refuses a command whose stamp is from another term than its log entry. The
-	// clock of that term's leader is no longer valid, so the command must be proposed again.
+	// ErrStaleStamp rejects a command whose stamp is from another term than its log entry. The clock of that
+	// term's leader is no longer valid, so the command must be proposed again.
 	ErrStaleStamp = errors.New("fsm: stamp from another term")
-	// ErrBadCommand refuses data that is not a command, or has a version, operation or field that
-	// this program does not know.
+	// ErrBadCommand rejects data that is not a command, or has a version, operation or field that this
+	// version does not support.
 	ErrBadCommand = errors.New("fsm: bad command")
-	// ErrCorruptSnapshot refuses a snapshot that is damaged or incomplete, or has an unknown
-	// format.
+	// ErrCorruptSnapshot rejects a snapshot that is corrupt or incomplete, or has an unknown format.
 	ErrCorruptSnapshot = errors.New("fsm: corrupt snapshot")
-	// ErrNotInitialized refuses a change before the cluster's Init command.
+	// ErrNotInitialized rejects a change before the cluster's Init command.
 	ErrNotInitialized = errors.New("fsm: cluster is not initialized")
 )
 
 // ConflictError is the [ErrConflict] of a key.
 type ConflictError struct {
 	Key string
-	// Revision is the key's present revision, or 0 if it does not exist.
+	// Revision is the key's current revision, or 0 if it does not exist.
 	Revision uint64
 }
 

@@ -3,18 +3,18 @@ package fsm
 import "fmt"
 
 // Formats of the log and of snapshots. A cluster begins with [FirstFormat], or with [HistoryFormat] if its
-// CommandInit enables history. CommandUpgrade moves it to a later one, and nothing moves it back.
-// A program that does not know a format stops when it meets one of its entries or
-// snapshots. So a leader proposes the upgrade only when all members know the format, and before that no command
-// which needs it. Until then, every member can be replaced by the older program.
+// CommandInit enables history. CommandUpgrade moves it to a later one, and nothing moves it back. A node that
+// does not support a format stops when it encounters one of its entries or snapshots, so a leader proposes
+// the upgrade, and any command that needs it, only once all members support it. Until then, every member can
+// be rolled back.
 const (
-	FirstFormat = 1 // of releases 704ce69 and 979dd27
+	FirstFormat = 1 // of releases 0.1 and 0.2
 	// RenewFormat adds CommandRenew and CommandCheck.
 	RenewFormat = 2
 	// HistoryFormat adds CommandHistory, authors and purges, and versions in snapshots.
 	HistoryFormat = 3
 
-	// Format is the latest format that this program knows.
+	// Format is the latest format that this version supports.
 	Format = HistoryFormat
 )
 

@@ -18,12 +18,12 @@ type Options struct {
 	// Ring receives the events. The FSM must be its only producer. nil means that there are no
 	// events.
 	Ring *fanout.Ring
-	// Logger receives what an operator should know. nil means no log.
+	// Logger receives messages for operators. nil disables logging.
 	Logger *slog.Logger
 }
 
-// FSM is the state machine, a [raft.BatchingFSM]. Make one with [New]. The zero FSM works, without
-// a ring. The package comment says which goroutine may call which method.
+// FSM is the state machine, a [raft.BatchingFSM]. Create one with [New]. The zero FSM works, without a ring.
+// The package comment says which goroutine may call which method.
 type FSM struct {
 	ring   *fanout.Ring
 	logger *slog.Logger
@@ -229,13 +229,13 @@ func (f *FSM) Snapshot() (raft.FSMSnapshot, error) {
 	}, nil
 }
 
-// Restore replaces the state by that of a snapshot and publishes a [fanout.Reset] event at its
-// revision. If that revision is not above the last one in the ring, the Reset gets the next higher
-// revision instead, and so does each further batch until the log has caught up.
+// Restore replaces the state with a snapshot and publishes a [fanout.Reset] event at its revision. If that
+// revision is not above the last one in the ring, the Reset gets the next higher revision instead, and so
+// does each further batch until the log has caught up.
 //
-// Readers see the old state until the new one is complete. If there is an error, the old state
-// stays. The error wraps [ErrCorruptSnapshot], or is that of the reader. Raft closes the reader.
-// Only Raft's apply goroutine may call Restore.
+// Readers see the old state until the new one is complete. If there is an error, the old state stays. The
+// error wraps [ErrCorruptSnapshot], or is that of the reader. Raft closes the reader. Only Raft's apply
+// goroutine may call Restore.
 func (f *FSM) Restore(r io.ReadCloser) error {
 	f.lock() // initializes limits of a zero FSM
 	keep := f.limits

@@ -7,13 +7,13 @@ import (
 	"strings"
 )
 
-// NewerError means that a newer version of this program has written the data. It is not damaged,
-// but this version cannot read it. The error also wraps [ErrCorruptSnapshot] for a snapshot or
-// backup, and [ErrBadCommand] for a command.
+// NewerError means that a newer version of Watchcast wrote the data. It is not corrupt, but this version
+// cannot read it. The error also wraps [ErrCorruptSnapshot] for a snapshot or backup, and [ErrBadCommand] for
+// a command.
 type NewerError struct {
 	What  string // kind of data, such as "snapshot"
 	Has   string // the unknown part, such as "format 2"
-	Knows string // what this version knows instead, such as "format 1"
+	Knows string // what this version supports instead, such as "format 1"
 
 	kind error
 }

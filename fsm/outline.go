@@ -24,7 +24,7 @@ type Branch struct {
 	Entry Entry
 }
 
-// Outline returns the present keys. Any goroutine may call it. It waits only for the batch that is being
+// Outline returns the current keys. Any goroutine may call it. It waits only for the batch that is being
 // applied, whatever the number of keys.
 func (f *FSM) Outline() Outline {
 	f.lock() // locks for writing to copy; see Snapshot
@@ -32,8 +32,8 @@ func (f *FSM) Outline() Outline {
 	return Outline{f.store.revision, f.store.entries.copy()}
 }
 
-// Len returns the number of keys below a prefix, which is "" or that of a [Branch]. The time that it takes
-// hardly depends on the number.
+// Len returns the number of keys under a prefix, which is "" or that of a [Branch]. Its cost is nearly
+// independent of that number.
 func (o Outline) Len(prefix string) int {
 	if prefix == "" {
 		return o.keys.Len()
@@ -41,8 +41,9 @@ func (o Outline) Len(prefix string) int {
 	return o.keys.Rank(endOf(prefix)) - o.keys.Rank(first(prefix))
 }
 
-// Branches yields what comes directly below a prefix, which is "" or that of a [Branch], from the key start on,
-// in the order of the first keys. Each branch takes a microsecond or so, whatever the number of its keys.
+// Branches yields the direct children of a prefix, which is "" or that of a [Branch], beginning at the key
+// start, in the order of the first keys. Each branch takes a microsecond or so, whatever the number of its
+// keys.
 func (o Outline) Branches(prefix, start string) iter.Seq[Branch] {
 	return func(yield func(Branch) bool) {
 		for {
@@ -63,8 +64,8 @@ func (o Outline) Branches(prefix, start string) iter.Seq[Branch] {
 	}
 }
 
-// Entries yields the entries below a prefix, which is "" or that of a [Branch], from the key start on, in the
-// order of the keys. Their values are shared with the store.
+// Entries yields the entries under a prefix, which is "" or that of a [Branch], beginning at the key start,
+// in key order. Their values are shared with the store.
 func (o Outline) Entries(prefix, start string) iter.Seq[*Entry] {
 	return func(yield func(*Entry) bool) {
 		for _, e := range o.keys.All(prefix, max(start, first(prefix)), 0) {

@@ -9,10 +9,10 @@ import (
 )
 
 const (
-	// MaxRequestIDBytes is the maximum length of a request id.
+	// MaxRequestIDBytes is the maximum length of a request ID.
 	MaxRequestIDBytes = 64
-	// RequestLifetime is how long the result of a command with a request id is kept, by the
-	// cluster's time. The oldest results are dropped earlier if there are more than 131,072.
+	// RequestLifetime is how long the result of a command with a request ID is kept, by the cluster's time.
+	// The oldest results are dropped earlier if there are more than 131,072.
 	RequestLifetime = 5 * time.Minute
 
 	// keptRequests is the maximum number of results that are kept. All replicas need the same

@@ -14,7 +14,7 @@ var ErrGone = kverr.New("fsm: changes are not known", kverr.ErrGone)
 // GoneError is the [ErrGone] of a revision. List the keys instead, and use the revision of the list
 // from then on.
 type GoneError struct {
-	// Since is the revision that was asked for.
+	// Since is the requested revision.
 	Since uint64
 	// Oldest is the lowest revision for which changes are known. Revision is that of the state,
 	// which is the highest.

@@ -9,22 +9,22 @@ import (
 
 // Limits of the times in a [Command].
 const (
-	// MaxTTL is the longest time to live: ten years.
+	// MaxTTL is the longest TTL: ten years.
 	MaxTTL = 10 * 365 * 24 * time.Hour
 
 	// maxTime is the highest time of a stamp. MaxTTL added to it does not overflow.
 	maxTime = 1<<63 - 1 - MaxTTL
 )
 
-// Stamp says when the leader proposed a command, by the clock of the cluster. This clock shows how
-// long the cluster has had a leader. Only differences between its times mean something.
+// Stamp records when the leader proposed a command, by the clock of the cluster. This clock shows how long
+// the cluster has had a leader. Only differences between its times are meaningful.
 //
-// When its term begins, a leader applies all earlier commands and takes the time of the state
-// ([FSM.Time]). From then on it adds what its monotonic clock has counted. So the time stands still
-// without a leader, and no key expires early.
+// When its term begins, a leader applies all earlier commands and takes the time of the state ([FSM.Time]).
+// From then on it adds what its monotonic clock has counted, so the clock stops without a leader, and no key
+// expires early.
 type Stamp struct {
-	// Term is the term of the leader. If the command's log entry has another term, the command is
-	// refused ([ErrStaleStamp]), because another leader's clock is valid by then.
+	// Term is the term of the leader. If the command's log entry has another term, the command is rejected
+	// ([ErrStaleStamp]), because another leader's clock is valid by then.
 	Term uint64
 	// Time is the time of the cluster's clock. It is not negative.
 	Time time.Duration

@@ -23,8 +23,8 @@ func (l Listing) Clone() Listing {
 	return l
 }
 
-// Entries returns an iterator over the entries in the order of their keys. A second loop continues
-// where the first one stopped. One goroutine at a time may use it.
+// Entries returns an iterator over the entries in key order. A second loop continues where the first one
+// stopped. One goroutine at a time may use it.
 func (l Listing) Entries() iter.Seq[Entry] {
 	return func(yield func(Entry) bool) {
 		if l.next == nil {
@@ -42,10 +42,10 @@ func (l Listing) Entries() iter.Seq[Entry] {
 	}
 }
 
-// List returns the present entries that filter matches. Any goroutine may call it. It waits only
-// for the batch that is being applied, whatever the number of entries, because these are looked up
-// while the listing is read. Reading goes through all keys with the filter's prefix. A Listing
-// keeps its state in memory, but holds no lock.
+// List returns the current entries that filter matches. Any goroutine may call it. It waits only for the
+// batch that is being applied, whatever the number of entries, because these are looked up while the listing
+// is read. Reading goes through all keys with the filter's prefix. A Listing keeps its state in memory, but
+// holds no lock.
 func (f *FSM) List(filter fanout.Filter) Listing {
 	if key, one := filter.Key(); one {
 		return f.listOf(key)
@@ -99,14 +99,13 @@ func (f *FSM) listOf(key string) Listing {
 	return l
 }
 
-// Replaced returns the total size in bytes of all entries that were replaced or deleted so far. The
-// increase since a [Listing] was made is what the listing keeps in memory beside the present state;
-// listings made later share it. Any goroutine may call it.
+// Replaced returns the total size in bytes of all entries that were replaced or deleted so far. The increase
+// since a [Listing] was created is what the listing retains in addition to the current state; later listings
+// share it. Any goroutine may call it.
 func (f *FSM) Replaced() uint64 { return f.replaced.Load() }
 
-// State returns the present state as RegistryOptions.Snapshot of package fanout needs it, for
-// watches that begin with it. Each entry is the Put event of its last change, without the previous
-// value.
+// State returns the current state as RegistryOptions.Snapshot of package fanout needs it, for watches that
+// begin with it. Each entry is the Put event of its last change, without the previous value.
 func (f *FSM) State(filter fanout.Filter) (fanout.Snapshot, error) {
 	l := f.List(filter)
 	return fanout.Snapshot{Revision: l.Revision, Next: func() *fanout.Event {

@@ -10,12 +10,11 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-// AnyNode lets any node answer, so that many readers are no load for the leader.
-// The read sees every write that was acknowledged before, like one that the leader answers. But it does not
-// tell the remaining time to live.
+// AnyNode lets any node serve the read, which takes load off the leader. The read still sees every previously
+// acknowledged write, but it does not return the remaining TTL.
 //
-// If no node answers such a request, the leader gets it. That is so if the user may not publish it
-// (kv.stale.get.<key>, kv.stale.list.<scope> and so on), and with nodes of releases 704ce69 and 979dd27.
+// If no node replies, the request goes to the leader. That happens if the user may not publish it
+// (kv.stale.get.<key>, kv.stale.list.<scope> and so on), and with nodes of releases 0.1 and 0.2.
 func AnyNode() ReadOption { return func(o *readOptions) { o.any = true } }
 
 // toAnyNode returns the form of a read that any node answers.

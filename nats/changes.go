@@ -76,9 +76,9 @@ func (c *Client) read(ctx context.Context, op, pattern string, header nats.Heade
 	return c.changes(ctx, listRequest{op: op, patterns: []string{pattern}, header: header, any: o.any})
 }
 
-// Revision returns the revision of the store. All changes up to now have this revision or a lower
-// one. It also grows without a change, for example when a write is refused. Revision asks the
-// leader, unless [StaleRead] is given.
+// Revision returns the revision of the store. All changes up to now have this revision or a lower one. It
+// also increases without a change, for example when a write is rejected. Revision asks the leader, unless
+// [StaleRead] is passed.
 func (c *Client) Revision(ctx context.Context, opts ...ReadOption) (uint64, error) {
 	l, err := c.read(ctx, "since", ">", nats.Header{}, opts)
 	if err != nil {

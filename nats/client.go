@@ -25,44 +25,40 @@ const (
 
 // ClientOptions configures a [Client]. Conn is required.
 type ClientOptions struct {
-	// Conn is a connection to any broker of the cluster, made with [ClientConn]. The caller
-	// closes it after the client, unless CloseConn is set. A connection with other options works,
-	// but a write may take effect twice if it was buffered while there was no connection. The
-	// Logger gets a warning then.
+	// Conn is a connection to any NATS server of the cluster, created with [ClientConn]. The caller closes it
+	// after the client, unless CloseConn is set. A connection with other options works, but a write may take
+	// effect twice if it was buffered while there was no connection. The Logger gets a warning then.
 	Conn *nats.Conn
-	// CloseConn makes [Client.Close] close Conn, too.
+	// CloseConn makes [Client.Close] also close Conn.
 	CloseConn bool
 	// Subjects are the roots that the nodes use. Default "watch" and "kv".
 	Subjects Subjects
-	// Timeout applies to requests whose context has no deadline. The maximum is 4 minutes,
-	// because nodes do not remember request ids for much longer: a write that is sent again
-	// could take effect twice. Default 10 s.
+	// Timeout applies to requests whose context has no deadline. The maximum is 4 minutes, because nodes do
+	// not remember request IDs for much longer: a later retry could take effect twice. Default 10 s.
 	Timeout time.Duration
-	// Verify is the interval at which a [Watch] asks the leader whether it has missed a change.
-	// It does not ask if nothing was published meanwhile. The minimum is 1 s. Default 30 s.
+	// Verify is the interval at which a [Watch] asks the leader whether it has missed a change. It does not
+	// ask if nothing has been published since the last check. The minimum is 1 s. Default 30 s.
 	Verify time.Duration
-	// Logger gets the reasons for which watches ask the leader for changes, at level debug. At
-	// level warn it gets malformed messages on the nodes' subjects, at most one a minute, what is
-	// wrong with the options of Conn, and outages in which a key of [Client.Hold] may be missing.
-	// Default: nothing is logged.
+	// Logger receives, at debug level, the reasons why watches request changes. At warn level it receives
+	// malformed messages on the nodes' subjects (at most one per minute), problems with the options of Conn,
+	// and outages during which a key of [Client.Hold] may be missing. By default nothing is logged.
 	Logger *slog.Logger
 	// Author is sent with each write, for the history and the write log. It is at most 128 bytes of
 	// printable UTF-8. Default: the connection's user name, or else login@host.
 	Author string
 }
 
-// ClientConn returns the options that the connection of a [Client] needs. With them the
-// connection
+// ClientConn returns the options that the connection of a [Client] needs. With them the connection
 //
 //   - reconnects without a limit, after a random pause;
-//   - does not give up a slow link that is busy with a long message;
+//   - keeps a slow link that is busy with a large message;
 //   - closes itself when a write fails, because the write may have been a subscription;
-//   - refuses requests while it is disconnected. Buffered requests would be sent when their
-//     callers no longer wait, and a write could take effect twice.
+//   - rejects requests while it is disconnected. Buffered requests would be sent when their callers have
+//     given up, and a write could take effect twice.
 //
-// The dialer is one of these options. If you replace it ([nats.SetCustomDialer]), long values may not get
-// through a slow link. A client that waits for an answer, or has a [Watch], notices within seconds that a broker
-// has disappeared; a connection without either takes a minute.
+// The dialer is one of these options. If you replace it ([nats.SetCustomDialer]), large values may not get
+// through a slow link. A client that waits for a reply, or has a [Watch], notices within seconds that a NATS
+// server has disappeared; a connection without either takes a minute.
 func ClientConn() []nats.Option {
 	return []nats.Option{
 		overSlowLinks,
@@ -89,11 +85,10 @@ func quiet(o *nats.Options) error {
 
 // Client reads, writes and watches keys over NATS. Any goroutine may call its methods.
 //
-// The client sends a request again until it is answered or its context ends, also across a
-// change of leaders, but for four minutes at most. Writes have a request id, so that each takes
-// effect only once. If a node refuses a request, the error is an [*Error] with a code. The errors
-// match [ErrNotFound], [ErrConflict] and the others, of which [ErrUnknownOutcome] tells that a
-// write may have taken effect.
+// The client retries a request, across leader changes, until it gets a reply or its context ends, for at most
+// four minutes. Writes carry a request ID, so that each takes effect only once. If a node rejects a request,
+// the error is an [*Error] with a code. The errors match [ErrNotFound], [ErrConflict] and the others, of
+// which only [ErrUnknownOutcome] means that a write may have taken effect.
 //
 // A request returns within about 100 ms of the end of its context, even if the connection is blocked.
 type Client struct {
@@ -181,9 +176,9 @@ func (c *Client) check(ctx context.Context) error {
 	return nil
 }
 
-// Close ends all watches and mirrors of the client and all calls of [Client.Hold], and waits for them. Requests in progress
-// continue until they are answered or the connection is closed. Close may be called more than
-// once.
+// Close stops all watches and mirrors of the client and all calls of [Client.Hold], and waits for them.
+// Requests in flight continue until they get a reply or the connection is closed. Close may be called more
+// than once.
 func (c *Client) Close() {
 	if c == nil || c.o.Conn == nil {
 		return

@@ -77,7 +77,7 @@ func DecodeReset(m *nats.Msg) (Reset, error) { return protocol.DecodeReset(m) }
 // Deprecated: use [protocol.KeyError].
 func KeyError(err error) *Error { return protocol.KeyError(err) }
 
-// InProcess returns the option that connects to a broker in the same process.
+// InProcess returns the option that connects to a NATS server in the same process.
 //
 // Deprecated: use [protocol.InProcess].
 func InProcess(broker nats.InProcessConnProvider) nats.Option { return protocol.InProcess(broker) }

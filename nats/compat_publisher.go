@@ -23,12 +23,12 @@ type Publisher = publisher.Publisher
 // Deprecated: use [publisher.Options].
 type PublisherOptions = publisher.Options
 
-// Audience records what a node knows about the brokers of the other nodes.
+// Audience records what a node knows about the NATS servers of the other nodes.
 //
 // Deprecated: use [publisher.AckTracker].
 type Audience = publisher.AckTracker
 
-// Hearing determines which events have reached a node's own broker.
+// Hearing determines which events have reached a node's own NATS server.
 //
 // Deprecated: use [publisher.BeaconTracker].
 type Hearing = publisher.BeaconTracker

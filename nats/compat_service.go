@@ -15,7 +15,7 @@ const (
 	AwaitTime   = service.AwaitTime
 )
 
-// Service answers requests while its node leads.
+// Service serves requests while its node is the leader.
 //
 // Deprecated: use [service.Service].
 type Service = service.Service
@@ -45,7 +45,7 @@ type Listing = service.Listing
 // Deprecated: use [service.Pending].
 type Pending = service.Pending
 
-// Replica answers stale reads on every node.
+// Replica serves stale reads on every node.
 //
 // Deprecated: use [service.Replica].
 type Replica = service.Replica

@@ -11,15 +11,15 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 )
 
-// Dial connects to one of the brokers that url lists, separated by commas, and returns a client
-// with default options. Options for the connection, such as [nats.UserCredentials], are applied
-// after those of [ClientConn]. If the connection is lost, it is made again. [Client.Close]
-// closes it. For other options of the client use [NewClient].
+// Dial connects to one of the NATS servers that url lists, separated by commas, and returns a client with
+// default options. Options for the connection, such as [nats.UserCredentials], are applied after those of
+// [ClientConn]. It reconnects automatically. [Client.Close] closes it. For other options of the client use
+// [NewClient].
 //
-// Without a node Dial fails at once. With the option nats.RetryOnFailedConnect(true) of package nats.go it succeeds, and
-// requests and mirrors wait for a node.
+// If no node is running, Dial fails immediately. With the option nats.RetryOnFailedConnect(true) of package
+// nats.go it succeeds, and requests and mirrors wait for a node.
 //
-// The context limits only the time until the connection is made.
+// The context limits only the initial connection attempt.
 func Dial(ctx context.Context, url string, options ...nats.Option) (*Client, error) {
 	if ctx == nil {
 		return nil, fmt.Errorf("%w: the context is nil", fanout.ErrBadOption)

@@ -17,21 +17,21 @@ var (
 	ErrNotFound    = kverr.ErrNotFound    // the key does not exist
 	ErrConflict    = kverr.ErrConflict    // the key is not at the revision given with [IfRevision]
 	ErrGone        = kverr.ErrGone        // the changes since a revision are no longer known; use [Client.List]
-	ErrTooLarge    = kverr.ErrTooLarge    // the key, the value or all values of a batch are too long
-	ErrUnavailable = kverr.ErrUnavailable // no leader has answered; try again later
-	// ErrUnknownOutcome: the write may have taken effect, or may still do so. Read the key to
-	// find out, or send the write again with the same [RequestID].
+	ErrTooLarge    = kverr.ErrTooLarge    // the key, the value or a batch's values are too large
+	ErrUnavailable = kverr.ErrUnavailable // no leader replied; retry later
+	// ErrUnknownOutcome: the write may have taken effect, or may still do so. Read the key to find out, or
+	// retry the write with the same [RequestID].
 	ErrUnknownOutcome = kverr.ErrUnknown
 	// ErrQuotaExceeded: the write would grow the store beyond the leader's --max-data-bytes, and
 	// changed nothing. Delete keys or raise the limit. The client does not retry it.
 	ErrQuotaExceeded = kverr.ErrQuotaExceeded
 )
 
-// ErrNotSent matches the error of a request that did not reach a broker, so that nothing was
-// changed. The same error also matches the reason: the cause of the context's end, or an error
-// of the client library. That is [nats.ErrConnectionClosed], [nats.ErrConnectionDraining],
-// [nats.ErrMaxPayload], or [nats.ErrConnectionReconnecting] while there is no connection. For a
-// key that no node accepts it is [fanout.ErrBadKey], as for a [fanout.Bus].
+// ErrNotSent matches the error of a request that did not reach a NATS server, so that nothing was changed.
+// The same error also matches the reason: the cause of the context's end, or an error of the client library.
+// That is [nats.ErrConnectionClosed], [nats.ErrConnectionDraining], [nats.ErrMaxPayload], or
+// [nats.ErrConnectionReconnecting] while there is no connection. For a key that no node accepts it is
+// [fanout.ErrBadKey], as for a [fanout.Bus].
 var ErrNotSent = errors.New("nats: nothing was sent")
 
 // Permissions that the user of the connection may lack. Each of these errors wraps

@@ -16,19 +16,20 @@ import (
 // leastHold is the shortest time to live of a key that is held.
 const leastHold = time.Second
 
-// Hold keeps a key in the store until ctx ends: the address of a running service, for example. It blocks until then, so
-// call it in a goroutine. If the program dies, the key expires after ttl, which is 1 s or more.
+// Hold keeps a key, such as the address of a running service, in the store until ctx ends. It blocks until
+// then, so call it in a goroutine. If the process dies, the key expires after ttl, which must be at least 1
+// s.
 //
-// Hold puts the key, also if it exists with a time to live, perhaps from an earlier run of the program. Then it renews
-// the time to live, three times in each ttl, which watchers do not notice. If the key is gone, for example because an
-// outage was longer than ttl, Hold puts it back. When ctx ends, or the client is closed, it deletes the key, and returns
-// the reason. [Client.Close] waits for that. Without an answer of a node it takes up to 2 s.
+// Hold puts the key even if it already exists with a TTL, perhaps from an earlier run. It then renews it
+// three times per ttl, which watchers do not notice. If the key is gone, for example after an outage longer
+// than ttl, Hold restores it. When ctx ends or the client is closed, it deletes the key and returns the
+// reason. That takes up to 2 s if no node replies, and [Client.Close] waits for it.
 //
-// If somebody else writes the key meanwhile, or if it exists and does not expire, Hold leaves it alone and returns
-// [ErrConflict]. Any other error means that the store refuses the key, or that the client is closed.
+// If another client writes the key, or if it exists without a TTL, Hold leaves it alone and returns
+// [ErrConflict]. Any other error means that the store rejected the key, or that the client is closed.
 //
-// In clusters with nodes of releases 704ce69 and 979dd27, Hold puts the key again instead of renewing it. Watchers
-// receive that.
+// In clusters with nodes of releases 0.1 and 0.2, Hold puts the key again instead of renewing it, which
+// watchers do see.
 func (c *Client) Hold(ctx context.Context, key string, value []byte, ttl time.Duration) error {
 	if err := c.check(ctx); err != nil {
 		return err

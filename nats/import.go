@@ -12,17 +12,17 @@ import (
 // importBytes limits the keys and values of a batch of [Client.Import]. Longer values are written alone.
 const importBytes = 256 << 10
 
-// Import carries out any number of operations. It collects them in batches and sends one after the other, so
-// a watcher sees many at the same revision, but not all. An operation on the same key as an earlier one takes
-// effect after that one. Deleting a key that does not exist is no error. If the user may not send a batch,
-// its keys are written one at a time.
+// Import applies any number of operations. It sends them in batches, one at a time, so a watcher sees many at
+// the same revision, but not all. An operation on the same key as an earlier one takes effect after that one.
+// Deleting a key that does not exist is not an error. If the user may not send a batch, its keys are written
+// one at a time.
 //
 // Import stops at the first error, which may come from operations. The first written operations have taken
-// effect then, and no later one, unless the error matches [ErrUnknownOutcome]: then some that follow may have,
-// too. Putting the same values again does no harm, so an import can simply be repeated.
+// effect then, and no later one, unless the error matches [ErrUnknownOutcome]: then some that follow may also
+// have. Putting the same values again does no harm, so an import can simply be retried.
 //
 // If progress is not nil, it is called after each batch with the number of operations that have taken effect.
-// Without a deadline in ctx, each batch has the time of [ClientOptions].Timeout.
+// Without a deadline in ctx, each batch is limited by [ClientOptions].Timeout.
 func (c *Client) Import(ctx context.Context, operations iter.Seq2[Operation, error], progress func(written int)) (written int, err error) {
 	if err := c.check(ctx); err != nil {
 		return 0, err

@@ -33,17 +33,16 @@ func IfRevision(revision uint64) WriteOption {
 	return func(o *writeOptions) { o.ifRevision = &revision }
 }
 
-// TTL sets the time to live of a put. The default, 0, means that the key does not expire.
+// TTL sets the TTL of a put. The default, 0, means that the key does not expire.
 func TTL(ttl time.Duration) WriteOption { return func(o *writeOptions) { o.ttl = ttl } }
 
-// RequestID sets the id of a write, of 1 to 64 bytes. If several writes with the same id are
-// sent within five minutes, only the first takes effect, and the others get its result. By
-// default each write has a new id. Set one to be able to send the same write again from another
-// process.
+// RequestID sets the ID of a write, of 1 to 64 bytes. If several writes with the same ID are sent within five
+// minutes, only the first takes effect, and the others get its result. By default each write has a new ID.
+// Set one to be able to retry the write from another process.
 func RequestID(id string) WriteOption { return func(o *writeOptions) { o.id = id } }
 
-// ReadOption is an option for a read: [StaleRead] or [AnyNode]. Without it the leader answers, and a read
-// sees every write that was acknowledged before.
+// ReadOption is an option for a read: [StaleRead] or [AnyNode]. Without it the leader serves the read, and a
+// read sees every write that was acknowledged before.
 type ReadOption func(*readOptions)
 
 type readOptions struct {
@@ -52,8 +51,8 @@ type readOptions struct {
 	min   uint64
 }
 
-// StaleRead lets any node answer from its local state, even without a leader. If min is not 0,
-// the node first waits until its state has reached that revision, for up to 2 s.
+// StaleRead lets any node serve the read from its local state, even without a leader. If min is not 0, the
+// node first waits until its state has reached that revision, for up to 2 s.
 func StaleRead(min uint64) ReadOption { return func(o *readOptions) { o.stale, o.min = true, min } }
 
 func with[T any, F ~func(*T)](opts []F) (o T) {
@@ -65,8 +64,8 @@ func with[T any, F ~func(*T)](opts []F) (o T) {
 	return o
 }
 
-// Put sets key to value and returns the revision of the change. It returns when a majority of
-// the nodes has stored the change on disk.
+// Put sets key to value and returns the revision of the change. It returns when a quorum has stored the
+// change on disk.
 func (c *Client) Put(ctx context.Context, key string, value []byte, opts ...WriteOption) (revision uint64, err error) {
 	return c.write(ctx, "put", key, value, opts)
 }
@@ -78,11 +77,11 @@ func (c *Client) Delete(ctx context.Context, key string, opts ...WriteOption) (r
 	return revision, explainOldNode(err, protocol.HeaderPurge)
 }
 
-// Renew sets the time to live of an existing key anew. The key keeps its revision, and watchers receive nothing. The only
-// option is [IfRevision]. The error is [ErrNotFound] if the key does not exist, perhaps because it has expired, and
-// has [CodeOldMember] until all nodes of the cluster know this request.
+// Renew resets the TTL of an existing key. The key keeps its revision, and watchers receive nothing. The only
+// option is [IfRevision]. The error is [ErrNotFound] if the key does not exist, perhaps because it has
+// expired, and has [CodeOldMember] until all nodes of the cluster support this request.
 //
-// Several keys at once are a [Client.Batch] of operations of the kind [OpRenew].
+// To renew several keys together, use a [Client.Batch] of [OpRenew] operations.
 func (c *Client) Renew(ctx context.Context, key string, ttl time.Duration, opts ...WriteOption) error {
 	_, err := c.write(ctx, "renew", key, nil, append(opts[:len(opts):len(opts)], TTL(ttl)))
 	if errors.Is(err, nats.ErrNoResponders) && ctx.Err() == nil {
@@ -101,18 +100,19 @@ func (c *Client) CompareAndSet(ctx context.Context, key string, at uint64, value
 // Kinds of an [Operation].
 const (
 	OpWrite = protocol.OpWrite // a put, or a delete if Delete is true
-	OpRenew = protocol.OpRenew // sets the TTL of an existing key anew, without a new revision and without an event
-	OpCheck = protocol.OpCheck // changes nothing, but lets the batch fail if the key is not at IfRevision
+	OpRenew = protocol.OpRenew // resets the TTL of an existing key, without a new revision or an event
+	OpCheck = protocol.OpCheck // changes nothing, but fails the batch if the key is not at IfRevision
 )
 
-// Batch carries out either all operations or none, and returns the revision that their changes
-// share. A batch has 1 to 128 operations, each on another key. The only option is [RequestID];
-// conditions and times to live are fields of the operations.
+// Batch applies all operations atomically, and returns the revision that their changes share. A batch has 1
+// to 128 operations, each on a different key. The only option is [RequestID]; conditions and TTLs are fields
+// of the operations.
 //
-// The values together may be as long as a single value, if they are text with few characters
-// that JSON escapes. Other bytes are sent as base64, which takes a third more.
+// The values together may be as large as a single value, if they are text with few characters that JSON
+// escapes. Other bytes are sent as base64, which is a third larger.
 //
-// A user who may write only some prefixes must keep all keys of a batch, including those of checks, under one of them.
+// A user who may write only some prefixes must keep all keys of a batch, including those of checks, under one
+// of them.
 func (c *Client) Batch(ctx context.Context, operations []Operation, opts ...WriteOption) (revision uint64, err error) {
 	o := with[writeOptions](opts)
 	if o.ifRevision != nil || o.ttl != 0 {

@@ -13,25 +13,28 @@ import (
 // mirrorKeys is the maximum number of keys of a mirror.
 const mirrorKeys = 1 << 24
 
-// Mirror returns a copy of the keys that match pattern, which keeps itself current with a [Watch]. It returns when
-// the copy is complete, and waits for a node if necessary. The context limits only the time until then.
+// Mirror returns a copy of the keys that match pattern, kept up to date by a [Watch]. It returns when the
+// copy is complete, and waits for a node if necessary. The context limits only that wait.
 //
-// The mirror survives what a Watch survives. Meanwhile [fanout.Mirror.Stale] tells why it may not be current. If the
-// nodes belong to another cluster, the mirror takes its keys. But if that cluster lacks more than it has, the mirror
-// also keeps its own: perhaps a node was started with the wrong data directory.
+// The mirror survives what a Watch survives. During an outage, [fanout.Mirror.Stale] reports why it may be
+// out of date. If the nodes belong to another cluster, the mirror adopts its keys. If that cluster lacks most
+// of them, however, the mirror also keeps its own, because a node may have been started with the wrong data
+// directory.
 //
-// A change appears about a millisecond after its write is acknowledged. If the pattern matches only part of a batch, the
-// mirror cannot tell whether the rest was lost, so it asks a node first. That takes up to 100 ms.
+// A change appears about a millisecond after its write is acknowledged. If the pattern matches only part of a
+// batch, the mirror cannot tell whether the rest was lost, so it asks a node first. That takes up to 100 ms.
 //
-// The mirror never shows part of a batch, and it moves from one state of the store to a later one. Whenever events may
-// be missing, it keeps its state until it has caught up: after a reconnect, while no beacon arrives, after a missed
-// beacon or a reset, and when an event does not follow the previous change of its key.
+// The mirror never shows part of a batch, and it moves from one state of the store to a later one. Whenever
+// events may be missing, it keeps its state until it has caught up: after a reconnect, while no beacon
+// arrives, after a missed beacon or a reset, and when an event does not follow the previous change of its
+// key.
 //
-// One kind of loss cannot be detected immediately: all matching events of a revision are lost while the client stays
-// connected, as when a route between NATS servers breaks. The mirror then shows later revisions that change only other
-// keys, without the lost one. This lasts until one of the lost keys changes again or a beacon announces the loss,
-// usually within a second, and at most until the next verification; see [ClientOptions.Verify]. Likewise, writes
-// that directly follow a restore can appear on top of the old state until the beacon that announces the restore arrives.
+// One kind of loss cannot be detected immediately: all matching events of a revision are lost while the
+// client stays connected, as when a route between NATS servers breaks. The mirror then shows later revisions
+// that change only other keys, without the lost one. This lasts until one of the lost keys changes again or a
+// beacon announces the loss, usually within a second, and at most until the next verification; see
+// [ClientOptions.Verify]. Likewise, writes that directly follow a restore can appear on top of the old state
+// until the beacon that announces the restore arrives.
 func (c *Client) Mirror(ctx context.Context, pattern string) (*fanout.Mirror, error) {
 	return newMirror(ctx, func(ctx context.Context, m *fanout.MirrorWriter) error {
 		w, err := c.watchSoon(ctx, m, pattern)

@@ -6,12 +6,10 @@ import "github.com/watchcast/watchcast/nats/protocol"
 type (
 	// Subjects are the roots of the subjects that the nodes use. The fields are Watch and KV.
 	Subjects = protocol.Subjects
-	// Entry is the result of [Client.Get]: the Value of a key, its Revision, and its remaining
-	// time to live, TTL.
+	// Entry is the result of [Client.Get]: the Value of a key, its Revision, and its remaining TTL, TTL.
 	Entry = protocol.Entry
-	// Operation is one operation of a [Client.Batch]: a put of Value at Key, or a delete of Key
-	// if Delete is true. IfRevision is its condition, and TTL the time to live. Other operations
-	// have a Kind.
+	// Operation is one operation of a [Client.Batch]: a put of Value at Key, or a delete of Key if Delete is
+	// true. IfRevision is its condition, and TTL the TTL. Other operations have a Kind.
 	Operation = protocol.Operation
 	// OperationKind is the kind of an [Operation]: OpWrite, OpRenew or OpCheck.
 	OperationKind = protocol.OperationKind
@@ -20,13 +18,12 @@ type (
 	Change = protocol.Change
 	// Range is a range of revisions. From and To are included.
 	Range = protocol.Range
-	// Error is the error of a request that a node has refused. Code tells the reason, and
-	// Description what to do.
+	// Error is the error of a request that a node has rejected. Code gives the reason, and Description what
+	// to do.
 	Error = protocol.Error
-	// ConflictError is the error of a write whose condition is false. It matches [ErrConflict], and
-	// unwraps to an [Error]. Revision is the key's present revision, or 0 if it does not exist; after a
-	// batch it is that of the first key whose condition is false. Nodes of older releases send only the
-	// Error.
+	// ConflictError is the error of a write whose condition is false. It matches [ErrConflict], and unwraps
+	// to an [Error]. Revision is the key's current revision, or 0 if it does not exist; after a batch it is
+	// that of the first key whose condition is false. Nodes of older releases send only the Error.
 	ConflictError = protocol.ConflictError
 	// Code is the reason of an [Error].
 	Code = protocol.Code
@@ -39,11 +36,11 @@ const (
 	CodeNotFound    = protocol.CodeNotFound    // the key does not exist
 	CodeConflict    = protocol.CodeConflict    // the key is not at the revision given with [IfRevision]
 	CodeGone        = protocol.CodeGone        // the changes since a revision are no longer known; use [Client.List]
-	CodeTooLarge    = protocol.CodeTooLarge    // the key or value is too long
-	CodeBusy        = protocol.CodeBusy        // too many requests are in progress; retry later
+	CodeTooLarge    = protocol.CodeTooLarge    // the key or value is too large
+	CodeBusy        = protocol.CodeBusy        // too many requests are in flight; retry later
 	CodeInternal    = protocol.CodeInternal    // a defect; the node's log has details
 	CodeOldMember   = protocol.CodeOldMember   // a node of the cluster runs an older version; upgrade all nodes
-	CodeUnavailable = protocol.CodeUnavailable // no leader has answered
+	CodeUnavailable = protocol.CodeUnavailable // no leader replied
 	CodeUnknown     = protocol.CodeUnknown     // it is not known whether the write has taken effect; read the key to find out
 
 	CodeQuotaExceeded = protocol.CodeQuotaExceeded // the store is full; see [ErrQuotaExceeded]

@@ -11,18 +11,18 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 )
 
-// Update changes the value of key depending on what it is. It reads the key, calls change with the value, and
-// writes the result if the key has not changed meanwhile; otherwise it begins again, so change may be called
-// several times. It returns the revision of the change.
+// Update performs a read-modify-write of key, and returns the revision of the change. It reads the key, calls
+// change with the value, and writes the result unless the key has changed in the meantime. In that case it
+// starts over, so change may be called several times.
 //
-// old is nil if the key does not exist, and the same holds for the result: nil deletes the key. For an empty
-// value, return []byte{}. If change returns the value that the key has, nothing is written, and revision is
-// that of the last change, or 0 if the key does not exist. If change returns an error, Update returns it.
+// old is nil if the key does not exist, and a nil result deletes the key; return []byte{} for an empty value.
+// If change returns the current value, nothing is written, and revision is that of the last change, or 0 if
+// the key does not exist. If change returns an error, Update returns it.
 //
-// All of this takes the time of ctx, or [ClientOptions.Timeout], at most, with the calls of change. If others have
-// changed the key each time, the error is [ErrConflict].
+// The whole operation, including the calls of change, is limited by ctx or [ClientOptions.Timeout]. If every
+// attempt loses to another writer, the error is [ErrConflict].
 //
-// A key with a time to live keeps what is left of it.
+// A key with a TTL keeps its remaining TTL.
 func (c *Client) Update(ctx context.Context, key string, change func(old []byte) ([]byte, error)) (revision uint64, err error) {
 	if err := c.check(ctx); err != nil {
 		return 0, err

@@ -32,41 +32,38 @@ type WatchOptions struct {
 	// Raw makes the watch return events as they arrive, without the initial state. It does not
 	// recover from losses, but reports them as [Lost].
 	Raw bool
-	// MaxKeys limits how many existing keys may match the pattern. The watch remembers each of
-	// them, with about 200 bytes. With more keys it ends with [ErrTooManyKeys], after the leader
-	// has confirmed their number; until then it may remember a few times as many. A raw watch ends
-	// at once.
+	// MaxKeys limits how many existing keys may match the pattern. The watch remembers each of them, in about
+	// 200 bytes. With more keys it ends with [ErrTooManyKeys], after the leader has confirmed their number;
+	// until then it may remember a few times as many. A raw watch closes immediately.
 	//
-	// In addition, a watch remembers up to 131,072 deleted keys, or as many as MaxKeys leaves
-	// room for. Default 1,048,576.
+	// In addition, a watch remembers up to 131,072 deleted keys, or as many as MaxKeys leaves room for.
+	// Default 1,048,576.
 	MaxKeys int
-	// MaxPending and MaxPendingBytes limit the updates that wait for the consumer, by number and
-	// by size, keys and values included. As many bytes again may wait in the client library. Default
-	// 65,536 updates and 64 MiB.
+	// MaxPending and MaxPendingBytes limit the consumer's backlog, by count and by size, keys and values
+	// included. The client library may buffer the same number of bytes again. Default 65,536 updates and 64
+	// MiB.
 	MaxPending      int
 	MaxPendingBytes int
-	// KeepKeys is for a consumer that cannot undo what it does when keys disappear. If the nodes come back as
-	// another cluster, perhaps one was started with the wrong data directory. So while that cluster lacks more
-	// keys than it has, the watch does not return their deletion, and is [Stale]. Without KeepKeys it
-	// returns the deletion of every key that the other cluster lacks. It has no effect on a raw watch.
+	// KeepKeys is for a consumer that cannot undo what it does when keys disappear. If the cluster ID
+	// changes, a node may have been started with the wrong data directory, so while the new cluster lacks
+	// most of the keys, the watch withholds their deletion, and is [Stale]. Without KeepKeys it returns the
+	// deletion of every key that the other cluster lacks. It has no effect on a raw watch.
 	KeepKeys bool
 }
 
 // ErrTooManyKeys ends a watch with more existing keys than [WatchOptions] allows.
 var ErrTooManyKeys = fmt.Errorf("nats: the watch has more keys than WatchOptions.MaxKeys, by default %d; raise it, or watch fewer keys", DefaultMaxKeys)
 
-// Watch follows the keys that match a pattern. It returns their state at the beginning, and then
-// every change.
+// Watch follows the keys that match a pattern. It returns their initial state, and then every change.
 //
-// If events are lost, for whatever reason, the watch detects that and returns the difference to
-// the current state. So a consumer that applies all updates ends up with the same state as the
-// store. Changes that were overwritten meanwhile may be missing. If a deletion can be concluded
-// only from the absence of the key, its event has no time, and its revision is that of the state
-// without the key.
+// If events are lost, for whatever reason, the watch detects that and returns the difference to the current
+// state, so a consumer that applies all updates ends up with the same state as the store. Changes that were
+// overwritten in the meantime may be missing. If a deletion can be inferred only from the absence of the key,
+// its event has no time, and its revision is that of the state without the key.
 //
-// The consumer takes updates with [Watch.Next]. A slow consumer delays neither the broker
-// nor other watches. If too many updates wait for it, it gets these, then [Stale], and then the
-// difference to the current state. So it gets every key, however fast others change.
+// The consumer receives updates with [Watch.Next]. A slow consumer delays neither the NATS server nor other
+// watches. If its backlog overflows, it gets the backlog, then [Stale], and then the difference to the
+// current state, so it gets every key, however fast others change.
 type Watch struct {
 	client  *Client
 	pattern string
@@ -123,23 +120,23 @@ type Watch struct {
 // WatchStats counts what a watch has done.
 type WatchStats struct {
 	Events   uint64 // published changes that arrived
-	Repeats  uint64 // those of them that were known already
+	Repeats  uint64 // duplicates among them
 	Losses   uint64 // how often changes were found to be missing, or probably missing
 	Healed   uint64 // changes that did not arrive as events and were requested, without the initial state
 	CatchUps uint64 // resyncs, including verifications
-	Keys     int    // keys that the watch remembers at present, including deleted ones
-	Pending  int    // updates that wait for the consumer at present
+	Keys     int    // keys that the watch currently remembers, including deleted ones
+	Pending  int    // updates in the consumer's backlog
 }
 
-// Watch starts a [Watch] for the keys that match pattern; see [fanout.CheckPattern]. It returns
-// when the broker has the subscription. It does not wait for a leader: the watch returns the
-// initial state when there is one. The watch ends with [Watch.Stop], with ctx, or with an error.
+// Watch starts a [Watch] for the keys that match pattern; see [fanout.CheckPattern]. It returns when the NATS
+// server has the subscription. It does not wait for a leader: the watch returns the initial state when there
+// is one. The watch ends with [Watch.Stop], with ctx, or with an error.
 //
-// The error wraps [fanout.ErrBadPattern], [fanout.ErrBadOption] or [ErrClientClosed], or comes
-// from the connection. It is [nats.ErrPermissionViolation] if the user may not subscribe to the
-// events or to beacons, and [nats.ErrMaxSubscriptionsExceeded] if the broker allows
-// no more subscriptions on this connection. The latter is returned only once, because the broker
-// does not name the subscription, and the client library keeps its last error.
+// The error wraps [fanout.ErrBadPattern], [fanout.ErrBadOption] or [ErrClientClosed], or comes from the
+// connection. It is [nats.ErrPermissionViolation] if the user may not subscribe to the events or to beacons,
+// and [nats.ErrMaxSubscriptionsExceeded] if the NATS server allows no more subscriptions on this connection.
+// The latter is returned only once, because the NATS server does not identify the subscription, and the
+// client library keeps its last error.
 func (c *Client) Watch(ctx context.Context, pattern string, o WatchOptions) (*Watch, error) {
 	return interruptible(ctx, func() (*Watch, error) { return c.watch(ctx, pattern, o, false) }, (*Watch).Stop)
 }
@@ -293,8 +290,8 @@ func (w *Watch) take() (u Update, ok bool, err error) {
 	return u, ok, nil
 }
 
-// Updates yields updates, whose events must not be modified, until the watch ends, and then those that are still queued. After that
-// [Watch.Err] tells the reason for the end.
+// Updates yields updates, whose events must not be modified, until the watch ends, and then those that are
+// still queued. After that [Watch.Err] returns the reason.
 func (w *Watch) Updates() iter.Seq[Update] {
 	return func(yield func(Update) bool) {
 		for {

@@ -16,15 +16,15 @@ const (
 	// Synced comes once, after the initial state. Revision is that of the state. A raw watch
 	// returns no initial state; it reports losses from Synced on.
 	Synced
-	// Stale: the changes returned so far may be out of date, until Fresh follows. Cause tells
-	// the reason, for example that there is no leader, or that the consumer was too slow.
+	// Stale: the changes returned so far may be out of date, until Fresh follows. Cause gives the reason, for
+	// example that there is no leader, or that the consumer was too slow.
 	Stale
 	// Fresh ends Stale: all changes up to Revision were returned. A raw watch does not return
 	// missed changes; for it Fresh only means that new changes arrive again, and Revision is 0.
 	Fresh
-	// Lost is returned only by raw watches: changes were lost. Key is the key, or empty if any
-	// key may be affected. Range contains the revisions of the lost changes, or is zero if they
-	// are not known. Cause tells how the loss was detected.
+	// Lost is returned only by raw watches: changes were lost. Key is the key, or empty if any key may be
+	// affected. Range contains the revisions of the lost changes, or is zero if they are not known. Cause
+	// describes how the loss was detected.
 	Lost
 
 	// answered follows the changes of a reply in a mirror's watch. They complete the state at Revision.
@@ -48,7 +48,7 @@ func (k UpdateKind) String() string {
 	return fmt.Sprintf("kind(%d)", uint8(k))
 }
 
-// Update is a change of a key, or tells something about the watch itself.
+// Update is a change of a key, or a notice about the watch itself.
 type Update struct {
 	Kind     UpdateKind
 	Event    *fanout.Event // of Changed; do not modify it or its value, which other watches may share

@@ -77,11 +77,11 @@ var (
 // Errors of membership changes, which may also return [ErrNotLeader], [ErrNoLeader], [ErrUnknownOutcome],
 // [ErrBusy] and [ErrClosed]. After the errors below, nothing was changed.
 var (
-	// ErrBadMember means that an id or an address is malformed.
+	// ErrBadMember means that an ID or an address is malformed.
 	ErrBadMember = errs.ErrBadMember
-	// ErrUnknownMember means that no member has this id.
+	// ErrUnknownMember means that no member has this ID.
 	ErrUnknownMember = errs.ErrUnknownMember
-	// ErrDuplicateMember means that another member has this id or this address.
+	// ErrDuplicateMember means that another member has this ID or this address.
 	ErrDuplicateMember = errs.ErrDuplicateMember
 	// ErrLastVoter means that the cluster would have no voter left.
 	ErrLastVoter = errs.ErrLastVoter

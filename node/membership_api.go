@@ -12,7 +12,7 @@ import (
 )
 
 // AddNonvoter adds the node at a Raft address to the cluster as a non-voter. It receives all data, but does
-// not count toward a quorum. The node must be running and have this id. It must be new, or have data of this
+// not count toward a quorum. The node must be running and have this ID. It must be new, or have data of this
 // cluster.
 //
 // Membership changes work only on the leader, and otherwise fail with [ErrNotLeader]. They block until a
@@ -53,9 +53,9 @@ func (n *Node) Transfer(ctx context.Context, id string) error { return n.members
 // [Node.Close]. If the node has already left, Leave returns nil.
 func (n *Node) Leave(ctx context.Context) error { return n.members.Leave(ctx) }
 
-// Members returns the members of the cluster, sorted by id, from this node's Raft log. It may include a
-// change that is not committed yet. While a node is joining, the list may be empty. Members works on
-// every node and does not block.
+// Members returns the members of the cluster, sorted by ID, from this node's Raft log. It may include a
+// change that is not committed yet. While a node is joining, the list may be empty. Members works on every
+// node and does not block.
 func (n *Node) Members() []Member { return membersOf(n.members.Members()) }
 
 // WatchMembers returns a sequence with the members and the leader. It yields the current membership

@@ -332,10 +332,10 @@ func (n *Node) Mirror(ctx context.Context, pattern string) (*fanout.Mirror, erro
 	return fanout.MirrorOf(ctx, n.Watch, pattern)
 }
 
-// ID returns the node's id.
+// ID returns the node's ID.
 func (n *Node) ID() string { return n.config.ID }
 
-// Leader returns the id of the leader that this node knows, or "".
+// Leader returns the ID of the leader that this node knows, or "".
 func (n *Node) Leader() string {
 	return n.consensus.Leader()
 }

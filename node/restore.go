@@ -18,7 +18,7 @@ import (
 type Restored struct {
 	// Backup describes the backup.
 	Backup fsm.BackupInfo
-	// Cluster is the id of the cluster that has the restored keys. It is not the one in Backup.
+	// Cluster is the ID of the cluster that has the restored keys. It is not the one in Backup.
 	Cluster string
 	// Revision is the revision of the cluster after the restore. It is above all earlier ones, of
 	// the cluster and of the backup. The keys keep the revisions that they have in the backup.
@@ -30,7 +30,7 @@ type Restored struct {
 const lastRestorable = 1 << 62
 
 // Restore replaces the state of the whole cluster with a backup that it reads from in. The backup may be from
-// another cluster. Restore returns when a quorum has the new state. The cluster keeps its id, its limit for
+// another cluster. Restore returns when a quorum has the new state. The cluster keeps its ID, its limit for
 // values and its history settings. Watchers in all nodes receive a Reset event, and NATS clients a message on
 // _watch.reset. A backup larger than Config.MaxDataBytes is restored in full, and the store then cannot grow.
 //

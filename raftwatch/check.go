@@ -15,12 +15,12 @@ import (
 	"github.com/watchcast/watchcast/internal/keytree"
 )
 
-// CheckChanges compares Options.State with the changes that Options.Changes has returned. The error
-// names keys of which a change is missing. Call it at the end of a test that applies every kind of
-// entry, when all of them have been applied.
+// CheckChanges compares Options.State with the changes that Options.Changes has returned. The error lists
+// keys with a missing change. Call it at the end of a test that applies every kind of entry, when all of them
+// have been applied.
 //
-// The same check runs when Raft takes a snapshot, and logs an error. It cannot repair the keys:
-// each node takes its snapshots at another time, so the nodes would have different revisions.
+// The same check runs when Raft takes a snapshot, and logs an error. It cannot repair the keys: each node
+// takes its snapshots at different times, so the nodes would have different revisions.
 func (m *Machine) CheckChanges() error {
 	if m.index == nil {
 		return errZeroMachine

@@ -1,5 +1,4 @@
-// Package raftwatch adds watches to any program with a state machine under hashicorp/raft, both in
-// its own process and over NATS.
+// Package raftwatch adds watches to any hashicorp/raft state machine, both in-process and over NATS.
 //
 //	m, err := raftwatch.New(inner, raftwatch.Options{Changes: changes, State: inner.All})
 //	defer m.Close()
@@ -8,64 +7,60 @@
 //	err = m.AwaitReplay(ctx, r, logs)
 //	w, err := m.Watch(ctx, "service.>", fanout.WithInitial())
 //
-// Here inner is the program's own [raft.FSM]. The function changes returns the keys that a log
-// entry has changed, and inner.All returns all existing keys. Every node makes the same calls.
-// Publish blocks until ctx ends, so an error before that is a fault, such as a wrong option. Then
-// [Machine.Watch] works on each node, and any NATS client can subscribe to watch.service.>.
-// [Client.Watch] of package nats also delivers the present state, and repairs losses.
-// docs/protocol.md describes the messages. The program writes as before, with [raft.Raft.Apply].
-// Requests to write over NATS are refused.
+// Here inner is the application's own [raft.FSM]. The function changes returns the keys that a log entry has
+// changed, and inner.All returns all existing keys. Every node makes the same calls. Publish blocks until ctx
+// ends, so an error before that is a fault, such as a wrong option. Then [Machine.Watch] works on each node,
+// and any NATS client can subscribe to watch.service.>. [Client.Watch] of package nats also delivers the
+// current state, and repairs losses. docs/protocol.md describes the messages. The application writes as
+// before, with [raft.Raft.Apply]. Requests to write over NATS are rejected.
 //
 // # Order
 //
-// The revision of a change is the index of its log entry, the same on every node. A watcher
-// receives the changes in this order, each once, and after the state machine has made the change.
-// It receives the changes of an entry together. Over NATS the changes of a key come in order. When
-// the leader changes, some may come again: ignore changes that are not above the key's last
-// revision.
+// The revision of a change is the index of its log entry, the same on every node. A watcher receives the
+// changes in this order, each once, and after the state machine has made the change. It receives the changes
+// of an entry together. Over NATS the changes of a key come in order. When the leader changes, some may be
+// duplicated: ignore changes that are not above the key's last revision.
 //
 // # Loss
 //
-// Every loss is reported. In the process, a watcher receives [fanout.Lagged] if it was too slow,
-// and [fanout.Reset] after Raft has restored a snapshot. Over NATS, a new leader continues where
-// the last one stopped, according to the last beacon that it has received. If changes may not have
-// been published, it announces their range of revisions on _watch.reset:
+// Every loss is reported. In-process, a watcher receives [fanout.Lagged] if it was too slow, and
+// [fanout.Reset] after Raft has restored a snapshot. Over NATS, a new leader continues where the last one
+// stopped, according to the last beacon that it has received. If changes may not have been published, it
+// announces their range of revisions on _watch.reset:
 //
 //   - changes that this leader has only from a snapshot, if the last leader had not published them;
-//   - everything, if the node has received no beacon since its start, for example because all nodes
-//     were restarted.
+//   - everything, if the node has received no beacon since its start, for example because all nodes were
+//     restarted.
 //
-// A change that Options.Changes leaves out is a loss, too. Raftwatch compares its keys with
-// Options.State when Raft takes a snapshot, and logs an error that names the keys. Test your
-// function with [Machine.CheckChanges].
+// A change that Options.Changes omits is a loss, too. Raftwatch compares its keys with Options.State when
+// Raft takes a snapshot, and logs an error that lists the keys. Test your function with
+// [Machine.CheckChanges].
 //
-// In a cluster of brokers, a broken route between two of them can lose events without a reset. A
-// self-healing client notices this at its next verification. docs/guarantees.md has all limits.
+// In a cluster of NATS servers, a broken route between two of them can lose events without a reset. A
+// self-healing client notices this at its next verification. docs/guarantees.md lists all limits.
 //
-// Raft does not tell a state machine the index of a snapshot. So restored keys count as changed
-// just below the next entry, or at the revision at which the node becomes leader. A client that
-// asks for the changes since an earlier revision gets an error, and has to list the keys instead.
-// The next change of a restored key has that revision as its previous one.
+// Raft does not tell a state machine the index of a snapshot, so restored keys count as changed just below
+// the next entry, or at the revision at which the node becomes leader. A client that asks for the changes
+// since an earlier revision gets an error, and has to list the keys instead. The next change of a restored
+// key has that revision as its previous one.
 //
-// After a start Raft applies the log entries after the last snapshot again. A watcher that exists
-// by then receives these changes again, and one that begins with the state gets an old state. So
-// call [Machine.AwaitReplay] before [Machine.Watch], on any node.
+// After a start Raft replays the log entries after the last snapshot. A watcher that exists by then receives
+// these changes again, and one that begins with the state gets an old state, so call [Machine.AwaitReplay]
+// before [Machine.Watch], on any node.
 //
 // # Reading
 //
-// A list, and the first state of a watcher, is the state at one revision. It is read from a copy
-// that shares all values, and does not delay Apply. Over NATS the leader answers. Before that it
-// appends a barrier to the log, one for all requests that are waiting. So the answer includes every
-// write that was acknowledged before the request.
+// A list, and the first state of a watcher, is the state at one revision. It is read from a copy that shares
+// all values, and does not delay Apply. Over NATS the leader replies, after appending one barrier to the log
+// for all pending requests, so the reply includes every write that was acknowledged before the request.
 //
 // # Goroutines
 //
 // [New] starts a goroutine that delivers to watchers and one that checks Options.Changes, until
-// [Machine.Close]. [Machine.Publish] blocks. It has the goroutines of its two NATS connections, and
-// while the node leads some more to publish and to answer requests. It waits for all of them,
-// except for one that waits for Raft. Options.Changes and Options.State are called in Raft's apply
-// goroutine. Apart from them only [fsm.Wrap] runs there, and it never waits for watchers or
-// brokers.
+// [Machine.Close]. [Machine.Publish] blocks. It has the goroutines of its two NATS connections, and on the
+// leader a few more that publish and serve requests. It waits for all of them, except for one that waits for
+// Raft. Options.Changes and Options.State are called in Raft's apply goroutine. Apart from them only
+// [fsm.Wrap] runs there, and it never waits for watchers or NATS servers.
 //
 // [Client.Watch]: https://pkg.go.dev/github.com/watchcast/watchcast/nats#Client.Watch
 package raftwatch

@@ -18,32 +18,32 @@ import (
 
 // Options configures a [Machine]. Changes is required.
 type Options struct {
-	// Changes returns the changes of a log entry, given the entry and what Apply returned for it.
-	// It returns nothing for an entry that was refused. Raft's apply goroutine calls it, so it must
-	// not block. If it leaves out a change, watchers and clients keep the old state of the key;
-	// [Machine.CheckChanges] finds such keys in a test.
+	// Changes returns the changes of a log entry, given the entry and what Apply returned for it. It returns
+	// nothing for an entry that was rejected. Raft's apply goroutine calls it, so it must not block. If it
+	// omits a change, watchers and clients keep the old state of the key; [Machine.CheckChanges] finds such
+	// keys in a test.
 	//
-	// The keys, values and previous values are not copied, so do not modify them afterwards. If an
-	// entry changes a key several times, only the last change counts. An invalid key
-	// ([fanout.CheckKey]) is ignored and logged. If Changes panics, or returns an invalid Op,
-	// watchers receive [fanout.Lagged] in place of the events.
+	// The keys, values and previous values are not copied, so do not modify them afterwards. If an entry
+	// changes a key several times, only the last change counts. An invalid key ([fanout.CheckKey]) is ignored
+	// and logged. If Changes panics, or returns an invalid Op, watchers receive [fanout.Lagged] in place of
+	// the events.
 	Changes func(entry *raft.Log, result any) []fsm.Change
-	// State returns all existing keys with their values, in the same form as Changes. It is called
-	// by New, and in Raft's apply goroutine after a snapshot was restored, for each entry for which
-	// Changes has failed, and for some of the snapshots that Raft takes, to check Changes.
+	// State returns all existing keys with their values, in the same form as Changes. It is called by New,
+	// and in Raft's apply goroutine after a snapshot was restored, for each entry for which Changes has
+	// failed, and for some of the snapshots that Raft takes, to check Changes.
 	//
-	// Without State there are only events: [fanout.WithInitial] is refused, and so are lists over
-	// NATS. Then PrevRevision is known only for the last 65,536 changes since the last restored
-	// snapshot. Where it is 0, a subscriber that has seen the key assumes a loss.
+	// Without State there are only events: [fanout.WithInitial] is rejected, and so are lists over NATS. Then
+	// PrevRevision is known only for the last 65,536 changes since the last restored snapshot. Where it is 0,
+	// a subscriber that has seen the key assumes a loss.
 	State func() iter.Seq2[string, []byte]
 	// Ring sets the size of the history of changes, which is also the queue for watchers and for
 	// NATS.
 	Ring fanout.RingOptions
-	// Logger receives what an operator should know. Default: no log.
+	// Logger receives messages for operators. By default nothing is logged.
 	Logger *slog.Logger
 }
 
-// Machine is a state machine with watches. Make it with [New]. Any goroutine may call its methods.
+// Machine is a state machine with watches. Create it with [New]. Any goroutine may call its methods.
 type Machine struct {
 	changes  func(*raft.Log, any) []fsm.Change
 	logger   *slog.Logger // result of logging.Limit
@@ -122,10 +122,9 @@ func (m *Machine) checkFSM() error {
 	return nil
 }
 
-// Watch returns a watcher of all keys that match pattern; see [fanout.Registry.Watch]. It works on
-// every node, not only on the leader. With [fanout.WithInitial] it begins with the present state.
-// Watchers share the events, and the values with Options.Changes and Options.State: do not modify
-// them.
+// Watch returns a watcher of all keys that match pattern; see [fanout.Registry.Watch]. It works on every
+// node, not only on the leader. With [fanout.WithInitial] it begins with the current state. Watchers share
+// the events, and the values with Options.Changes and Options.State: do not modify them.
 func (m *Machine) Watch(ctx context.Context, pattern string, options ...fanout.WatchOption) (*fanout.Watcher, error) {
 	if m.registry == nil {
 		return nil, errZeroMachine
@@ -141,9 +140,9 @@ func (m *Machine) WatchKey(ctx context.Context, key string, options ...fanout.Wa
 	return m.registry.WatchKey(ctx, key, options...)
 }
 
-// Mirror implements [fanout.Source]. It needs Options.State. [fanout.Mirror.Wait] takes the index of an entry that was
-// applied, from [raft.ApplyFuture], but not [raft.Raft.AppliedIndex]: that may be the index of an entry of Raft itself, such
-// as a barrier, of which no state machine hears.
+// Mirror implements [fanout.Source]. It needs Options.State. [fanout.Mirror.Wait] takes the index of an entry
+// that was applied, from [raft.ApplyFuture], but not [raft.Raft.AppliedIndex]: that may be the index of an
+// entry of Raft itself, such as a barrier, which never reaches the state machine.
 func (m *Machine) Mirror(ctx context.Context, pattern string) (*fanout.Mirror, error) {
 	return fanout.MirrorOf(ctx, m.Watch, pattern)
 }
@@ -156,8 +155,8 @@ func (m *Machine) Stats() fanout.Stats {
 	return m.registry.Stats()
 }
 
-// Close ends all watchers with [fanout.ErrClosed], and waits for the goroutines that New has
-// started. The state machine continues to work. End [Machine.Publish] before.
+// Close ends all watchers with [fanout.ErrClosed], and waits for the goroutines that New has started. The
+// state machine continues to work. Stop [Machine.Publish] first.
 func (m *Machine) Close() {
 	if m == nil || m.cancel == nil {
 		return

@@ -62,22 +62,22 @@ func (o *PublishOptions) check(ctx context.Context, r *raft.Raft, url string) er
 	return o.Subjects.Check()
 }
 
-// Publish publishes the changes on watch.<key> while this node is the leader. With Options.State it
-// also answers requests on kv.get, kv.list and kv.since. Call it on every node, for as long as Raft
-// runs. Nodes that are not the leader keep track of how far the leader has published, and continue
-// from there when they become leader.
+// Publish publishes the changes on watch.<key> while this node is the leader. With Options.State it also
+// serves requests on kv.get, kv.list and kv.since. Call it on every node, for as long as Raft runs. Nodes
+// that are not the leader keep track of how far the leader has published, and continue from there when they
+// become leader.
 //
-// url has one or more brokers, separated by commas. They may be unavailable at any time, even at
-// the start.
+// url lists one or more NATS servers, separated by commas. They may be unavailable at any time, even at the
+// start.
 //
-// Publish blocks until ctx ends and returns the cause of ctx. If this node is the leader at that
-// time, it first publishes what has been committed, which takes at most [DrainTime]. So end ctx and
-// wait for Publish before you shut down Raft.
+// Publish blocks until ctx ends and returns the cause of ctx. If this node is the leader at that time, it
+// first publishes what has been committed, which takes at most [DrainTime], so end ctx and wait for Publish
+// before you shut down Raft.
 //
-// Publish returns earlier if an option is wrong ([fanout.ErrBadOption]), if the first connection
-// fails, for example because the login is refused, if a connection is closed for good
-// ([nats.ErrConnectionClosed]) and if Raft is shut down ([raft.ErrRaftShutdown]). It may then be
-// called again. Options.Logger gets these errors, too.
+// Publish returns earlier if an option is wrong ([fanout.ErrBadOption]), if the first connection fails, for
+// example because the login is rejected, if a connection is closed permanently ([nats.ErrConnectionClosed])
+// and if Raft is shut down ([raft.ErrRaftShutdown]). It may then be called again. Options.Logger also
+// receives these errors.
 func (m *Machine) Publish(ctx context.Context, r *raft.Raft, url string, o PublishOptions) error {
 	err := m.publish(ctx, r, url, o)
 	if ctx == nil || ctx.Err() == nil {

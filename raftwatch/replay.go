@@ -15,14 +15,13 @@ import (
 // replayPause is the time between two looks at how far the log was applied.
 const replayPause = 10 * time.Millisecond
 
-// AwaitReplay returns when the state machine has applied the log entries that this node has at the
-// time of the call. After a restart Raft applies the entries after the last snapshot again, as soon
-// as there is a leader. So call it on any node after [raft.NewRaft], with the same log store. A
-// watcher that starts afterwards does not receive these changes again, and [fanout.WithInitial]
-// includes them. Changes that the other nodes have made while this one was down are new to it.
+// AwaitReplay returns when the state machine has applied the log entries that this node has at the time of
+// the call. After a restart Raft replays the entries after the last snapshot as soon as there is a leader, so
+// call it on any node after [raft.NewRaft], with the same log store. A watcher that starts afterwards does
+// not receive these changes again, and [fanout.WithInitial] includes them. Changes that the other nodes have
+// made while this one was down are new to it.
 //
-// The error is the cause of ctx, [raft.ErrRaftShutdown], an error of logs, or wraps
-// [fanout.ErrBadOption].
+// The error is the cause of ctx, [raft.ErrRaftShutdown], an error of logs, or wraps [fanout.ErrBadOption].
 func (m *Machine) AwaitReplay(ctx context.Context, r *raft.Raft, logs raft.LogStore) error {
 	if ctx == nil || r == nil || logs == nil {
 		return fmt.Errorf("%w: AwaitReplay needs a context, the Raft that raft.NewRaft returned, and its log store", fanout.ErrBadOption)

@@ -11,7 +11,7 @@ type Verdict uint8
 
 const (
 	Fresh  Verdict = iota + 1 // the key's next change after the last one seen
-	Repeat                    // seen before, or older than the last one seen; ignore it
+	Repeat                    // a duplicate, or older than the last one seen; ignore it
 	Gap                       // new, but changes before it were lost
 )
 

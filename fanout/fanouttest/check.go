@@ -8,9 +8,9 @@ type TB interface {
 	Errorf(format string, args ...any)
 }
 
-// Check makes all checks and reports those that fail. through is the revision up to which the
-// receiver should have everything; see [Receiver.ReliableOrFlagged]. If the watcher was drained,
-// use [Log.Last]. If it was stopped before, use [Receiver.Through].
+// Check runs all checks and reports those that fail. through is the revision up to which the receiver should
+// have everything; see [Receiver.ReliableOrFlagged]. If the watcher was drained, use [Log.Last]. If it was
+// stopped before, use [Receiver.Through].
 func (r *Receiver) Check(t TB, through uint64) {
 	t.Helper()
 	for _, err := range r.checks(through) {
@@ -20,8 +20,7 @@ func (r *Receiver) Check(t TB, through uint64) {
 	}
 }
 
-// Verify makes all checks and returns the errors of those that fail, joined, or nil. See
-// [Receiver.Check].
+// Verify runs all checks and returns the errors of those that fail, joined, or nil. See [Receiver.Check].
 func (r *Receiver) Verify(through uint64) error {
 	return errors.Join(r.checks(through)...)
 }

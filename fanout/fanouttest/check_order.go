@@ -2,14 +2,14 @@ package fanouttest
 
 import "github.com/watchcast/watchcast/fanout"
 
-// Ordered checks the order of events. Changes must come in the order of their revisions and above
-// the start. A Lagged event must come after all events below its range and before those above.
-// Reset and Progress must come after all events up to their revision. An initial state must end
-// with a Progress event at the start. The error wraps [ErrOrder].
+// Ordered checks the order of events. Changes must come in revision order and above the start. A Lagged event
+// must come after all events below its range and before those above. Reset and Progress must come after all
+// events up to their revision. An initial state must end with a Progress event at the start. The error wraps
+// [ErrOrder].
 //
-// With [AtLeastOnce] nothing is checked, because the receiver itself restores the order of each key
-// by ignoring repeats. With [Healing] repeats are already removed, and the revisions of each key
-// must grow.
+// With [AtLeastOnce] nothing is checked, because the receiver itself restores the order of each key by
+// ignoring duplicates. With [Healing] duplicates are already removed, and the revisions of each key must
+// grow.
 func (r *Receiver) Ordered() error {
 	if r.healing {
 		return r.history().keysOrdered()

@@ -38,9 +38,9 @@ func NewLog(options ...LogOption) *Log {
 	return l
 }
 
-// Commit records changes before they are pushed. Revisions must grow, and the events of a batch
-// must come one after another, in one or several calls. The events are copied. Invalid ones are
-// recorded as well, and [Log.Err] reports them.
+// Commit records changes before they are pushed. Revisions must increase, and the events of a batch must come
+// consecutively, in one or several calls. The events are copied. Invalid ones are recorded as well, and
+// [Log.Err] reports them.
 func (l *Log) Commit(events ...*fanout.Event) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -41,21 +41,20 @@ func AtLeastOnce() ReceiverOption {
 	return func(r *Receiver) { r.atLeastOnce = true }
 }
 
-// Unmarked is for a plain subscriber, which gets no Lagged events. It can only use a [Chain], which
-// does not show the loss of a key's last change. So [Receiver.Verify] does not check that every
-// loss is reported, or that the receiver has the committed state. It includes [AtLeastOnce].
+// Unmarked is for a plain subscriber, which gets no Lagged events. It can only use a [Chain], which does not
+// show the loss of a key's last change, so [Receiver.Verify] does not check that every loss is reported, or
+// that the receiver has the committed state. It includes [AtLeastOnce].
 func Unmarked() ReceiverOption {
 	return func(r *Receiver) { r.atLeastOnce, r.unmarked = true, true }
 }
 
-// Healing is for a watch that repairs its losses, like that of the NATS client. It begins with
-// nothing. It receives the state and then changes. After a loss it asks for the difference
-// ([Receiver.Answer]).
+// Healing is for a self-healing watch, like that of the NATS client. It begins with nothing. It receives the
+// state and then changes. After a loss it asks for the difference ([Receiver.Answer]).
 //
-// So it may miss a change if there is a later one of the key, and it reports no losses. But a
-// Progress event means that the events so far lead to the committed state at its revision. At the
-// end they must lead to the last committed state. Each key's events are in the order of revisions,
-// without repeats. PrevValue is not transmitted.
+// So it may miss a change if there is a later one of the key, and it reports no losses. But a Progress event
+// means that the events so far lead to the committed state at its revision. At the end they must lead to the
+// last committed state. Each key's events are in revision order, without duplicates. PrevValue is not
+// transmitted.
 //
 // The receiver must start at 0, and the state of the log must not be replaced.
 func Healing() ReceiverOption {

@@ -1,30 +1,32 @@
-// Package lock has locks and elections between programs that use the same cluster.
+// Package lock provides distributed locks and leader election.
 //
 //	l, err := lock.Acquire(ctx, client, "jobs.nightly", 10*time.Second)
 //	if err != nil { … }
 //	defer l.Release() // before Client.Close
 //	running, stop := context.WithCancel(l.Context()) // ends when the lock is lost
-//	defer context.AfterFunc(ctx, stop)()             // and when the program has to end
+//	defer context.AfterFunc(ctx, stop)()             // and when the process shuts down
 //	err = work(running)
 //
 // # How it works
 //
-// Each contender has a key of its own below the name of the lock and "lock", such as jobs.nightly.lock.x7, which expires
-// if it dies. The lowest revision among these keys holds the lock. So contenders get it in the order in which they came,
-// and each watches only the key before its own. A renewal leaves the revision as it is. Clients of other languages can do
-// the same with three requests: docs/protocol.md describes them.
+// Each contender creates a key NAME.lock.<random>, such as jobs.nightly.lock.x7, which expires if the
+// contender dies. The key with the lowest revision holds the lock, so contenders get it in arrival order, and
+// each watches only the key before its own. A renewal leaves the revision as it is. Clients in other
+// languages can do the same with three requests: docs/protocol.md describes them.
 //
-// Every waiter eventually gets the lock; [TryAcquire] does not wait. For a job that runs once per night, have the holder
-// write a key with the date, in a batch with [Lock.Held], and have later holders check it.
+// Every waiter eventually gets the lock; [TryAcquire] does not wait. For a job that runs once per night, have
+// the holder write a key with the date, in a batch with [Lock.Held], and have later holders check it.
 //
 // # Fencing
 //
-// No lock can stop a program that was paused: it may go on for a moment after another one has the lock. So let the store
-// refuse its writes. [Lock.Held] is a condition for a [nats.Client.Batch], which fails if the lock was lost:
+// No lock can stop a paused process, which may keep running for a moment after another one gets the lock, so
+// have the store reject its writes. [Lock.Held] is a condition for a [nats.Client.Batch], which fails if the
+// lock was lost:
 //
 //	client.Batch(ctx, []nats.Operation{{Key: "report", Value: v}, l.Held()})
 //
-// To fence writes to another system, send [Lock.Revision] with them, and have it reject revisions below the highest it has seen.
+// To fence writes to another system, send [Lock.Revision] with them, and have it reject revisions below the
+// highest it has seen.
 package lock
 
 import (
@@ -43,14 +45,14 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-// ErrLost is the cause with which the context of a lock ends if the lock was lost: because no node has answered in time,
-// or because somebody has deleted its key.
+// ErrLost is the cause of a lock's context if the lock was lost, because no node replied in time or its key
+// was deleted.
 var ErrLost = errors.New("lock: the lock is lost")
 
 // ErrHeld is returned by [TryAcquire] if another process holds the lock or is ahead in the queue.
 var ErrHeld = errors.New("held by another process")
 
-// Lock is a lock that this program holds. Any goroutine may call its methods.
+// Lock is a lock that this process holds. Any goroutine may call its methods.
 type Lock struct {
 	client   *nats.Client
 	key      string
@@ -61,19 +63,19 @@ type Lock struct {
 	renewing sync.WaitGroup
 }
 
-// Acquire waits until the lock with the given name is free, and takes it. Those who wait get it in the order in which
-// they came. Without a node it waits for one. If the program dies, the lock is free after ttl, which is 1 s or more. The
-// context limits only the time until this program has the lock. Then it has the lock until [Lock.Release], or until the
-// lock is lost. End the context of an Acquire that still waits before [nats.Client.Close], or the next one has to wait for
-// up to ttl.
+// Acquire waits until the named lock is free, and takes it. Waiters get the lock in arrival order. If no node
+// is reachable, Acquire waits for one. If the process dies, the lock is released after ttl, which must be at
+// least 1 s. The context limits only the wait; the lock is then held until [Lock.Release], or until it is
+// lost. Cancel a pending Acquire before [nats.Client.Close], or the next waiter may be delayed by up to ttl.
 //
-// The name is a key. Acquire needs rights to put, renew, delete, list and watch the keys below it, and a cluster whose
-// nodes all know [nats.Client.Renew].
+// The name is a key. Acquire needs permission to put, renew, delete, list and watch the keys under it, and
+// all nodes must support [nats.Client.Renew].
 func Acquire(ctx context.Context, client *nats.Client, name string, ttl time.Duration) (*Lock, error) {
 	return Campaign(ctx, client, name, nil, ttl)
 }
 
-// Campaign is Acquire for an election: value tells the others who leads, for example by an address. See [Leader].
+// Campaign is Acquire for leader election: value identifies the leader to the others, for example by its
+// address. See [Leader].
 func Campaign(ctx context.Context, client *nats.Client, name string, value []byte, ttl time.Duration) (*Lock, error) {
 	return acquire(ctx, client, name, value, ttl, true)
 }
@@ -155,8 +157,9 @@ func Pattern(name string) string {
 // another program has the lock.
 func (l *Lock) lease() time.Duration { return l.ttl / 4 * 3 }
 
-// Context ends when the lock is released or lost. If no node answers, that is a quarter of ttl before another program can
-// hold the lock. If somebody deletes the key of the lock, the context ends about when the next one gets it.
+// Context is canceled when the lock is released or lost. If no node replies, that happens a quarter of ttl
+// before another process can hold the lock. If the lock's key is deleted, it happens at about the time that
+// the next waiter gets the lock.
 func (l *Lock) Context() context.Context { return l.ctx }
 
 // Key returns the key that represents this holder in the store.
@@ -165,13 +168,14 @@ func (l *Lock) Key() string { return l.key }
 // Revision returns the revision of [Lock.Key]. It is higher for each later holder, so it can serve as a fencing token.
 func (l *Lock) Revision() uint64 { return l.revision }
 
-// Held returns the condition that this program holds the lock, as an operation for a [nats.Client.Batch].
+// Held returns the condition that this process holds the lock, as an operation for a [nats.Client.Batch].
 func (l *Lock) Held() nats.Operation {
 	return nats.Operation{Kind: nats.OpCheck, Key: l.key, IfRevision: &l.revision}
 }
 
-// Release ends the context and gives the lock to the next one. If no node answers within 2 s, the lock is free when its time
-// to live has passed. Release may be called more than once, and on the nil Lock that comes with an error.
+// Release cancels the context and passes the lock to the next waiter. If no node replies within 2 s, the lock
+// is released when its TTL expires. Release may be called more than once, and on the nil Lock that comes with
+// an error.
 func (l *Lock) Release() {
 	if l == nil || l.end == nil {
 		return
@@ -297,8 +301,8 @@ func (l *Lock) predecessor(ctx context.Context, name string) (before string, err
 	return before, nil
 }
 
-// Leader returns the value of who holds a lock, from a mirror of its contenders. It returns false if nobody holds the lock.
-// If [fanout.Mirror.Stale] is not nil, another one may lead by now.
+// Leader returns the lock holder's value, from a mirror of its contenders. It returns false if nobody holds
+// the lock. If [fanout.Mirror.Stale] is not nil, the leader may have changed.
 //
 //	m, err := client.Mirror(ctx, lock.Pattern("scheduler"))
 //	for range m.Changes(ctx) {

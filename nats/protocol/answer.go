@@ -13,11 +13,11 @@ import (
 type Entry struct {
 	Value    []byte
 	Revision uint64        // of the key's last change
-	TTL      time.Duration // remaining time to live; 0 if the key does not expire or the time is not known
+	TTL      time.Duration // remaining TTL; 0 if the key does not expire or the time is not known
 }
 
-// AnswerError returns the error that the answer to a request contains, or nil: an [*Error], a [*ConflictError],
-// a [*GoneError], or [nats.ErrNoResponders].
+// AnswerError returns the error that the reply to a request contains, or nil: an [*Error], a
+// [*ConflictError], a [*GoneError], or [nats.ErrNoResponders].
 func AnswerError(m *nats.Msg) error {
 	if len(m.Data) == 0 && m.Header.Get("Status") == "503" {
 		return nats.ErrNoResponders
@@ -40,7 +40,7 @@ func AnswerError(m *nats.Msg) error {
 	return &Error{Code: Code(code), Description: description}
 }
 
-// AnswerRevision returns the revision in the answer to a request.
+// AnswerRevision returns the revision in the reply to a request.
 func AnswerRevision(m *nats.Msg) (uint64, error) {
 	revision, err := strconv.ParseUint(m.Header.Get(HeaderRev), 10, 64)
 	if err != nil {

@@ -10,7 +10,7 @@ import (
 	"github.com/watchcast/watchcast/internal/jsonerr"
 )
 
-// The leader publishes a beacon once in BeaconPeriod, and after every BeaconEvents events.
+// The leader publishes a beacon every BeaconPeriod, and after every BeaconEvents events.
 const (
 	BeaconPeriod = time.Second
 	BeaconEvents = 4096
@@ -22,17 +22,16 @@ type Range struct {
 	To   uint64 `json:"to"`
 }
 
-// Beacon is the JSON message that the leader publishes regularly on _watch.beacon. It tells
-// subscribers how far the events have been published, so that they can notice lost ones.
+// Beacon is the JSON message that the leader publishes regularly on _watch.beacon. It tells subscribers how
+// far the events have been published, so that they can notice lost ones.
 //
-// Beacons and events are sent on the same connection. A beacon comes after the events that it
-// calls published, and the first beacon on a connection comes before the events on it. If the
-// publisher lost its connection while a beacon was on its way, that beacon may arrive after
-// later ones.
+// Beacons and events are sent on the same connection. A beacon comes after the events that it reports as
+// published, and the first beacon on a connection comes before the events on it. If the publisher lost its
+// connection while a beacon was on its way, that beacon may arrive after later ones.
 type Beacon struct {
-	Cluster string `json:"cluster"` // id of the cluster
+	Cluster string `json:"cluster"` // ID of the cluster
 	Term    uint64 `json:"term"`    // Raft term of the leader; ignore a beacon with a lower term than one received before
-	Node    string `json:"node"`    // id of the leader
+	Node    string `json:"node"`    // ID of the leader
 	Age     uint64 `json:"age"`     // milliseconds since the leader began to publish in this term, rounded down
 	Seq     uint64 `json:"seq"`     // number of the beacon; it grows within a term, by more than 1 after a lost connection
 	// After is the Seq of the previous beacon, 0 if this one is the first of its term. A
@@ -40,8 +39,8 @@ type Beacon struct {
 	// between.
 	After     uint64 `json:"after"`
 	Published uint64 `json:"published"` // every event up to this revision was published before this beacon
-	// Safe is the revision up to which every event has reached the brokers of all running nodes
-	// that have acknowledged a beacon within the last 3 s.
+	// Safe is the revision up to which every event has reached the NATS servers of all running nodes that
+	// have acknowledged a beacon within the last 3 s.
 	Safe   uint64 `json:"safe"`
 	Resets uint64 `json:"resets"`          // number of resets that were published in this term
 	Reset  *Range `json:"reset,omitempty"` // range of the last of these resets
@@ -52,8 +51,8 @@ type Beacon struct {
 	// leader publishes every event above Sent, perhaps a second time, after it has learned of
 	// the routes in Routes.
 	Sent uint64 `json:"sent"`
-	// Routes maps the id of a node to the number of its route to the leader's broker, as the
-	// node reported it last in [Ack.Routes].
+	// Routes maps the ID of a node to the number of its route to the leader's NATS server, as the node
+	// reported it last in [Ack.Routes].
 	Routes map[string]uint64 `json:"routes,omitempty"`
 }
 

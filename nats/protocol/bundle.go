@@ -18,12 +18,13 @@ import (
 // bundles can contain an event.
 const maxBundlePrefix = 4
 
-// Bundles returns the subject to subscribe to for the events of all keys that match a pattern in bundles: several events
-// in one message, without headers. Only ">" and patterns such as "app.>" have bundles; for others ok is false.
+// Bundles returns the subject to subscribe to for the events of all keys that match a pattern in bundles:
+// several events in one message, without headers. Only ">" and patterns such as "app.>" have bundles; for
+// others ok is false.
 //
-// The subject ends with a wildcard, as the nodes' permissions do for users who may receive only some of the events. So the
-// broker refuses the subscription, also one that exists. If only the subject of [Subjects.Bundle] were forbidden, it would
-// drop the bundles without a word.
+// The subject ends with a wildcard, as the nodes' permissions do for users who may receive only some of the
+// events, so the NATS server rejects the subscription, or revokes an existing one. If only the subject of
+// [Subjects.Bundle] were forbidden, it would silently drop the bundles.
 func (s Subjects) Bundles(pattern string) (subject string, ok bool) {
 	return s.bundles(pattern, "*")
 }
@@ -41,8 +42,8 @@ func (s Subjects) bundles(pattern, last string) (subject string, ok bool) {
 	return strings.TrimSuffix(s.AllBundles(), ">") + fanout.EscapeBlanks(prefix) + last, true
 }
 
-// AllBundles returns the pattern of the subjects of all bundles. They are not below "_watch", because users may be allowed
-// to subscribe there who may not read all keys.
+// AllBundles returns the pattern of the subjects of all bundles. They are not under "_watch", because users
+// who may not read all keys can be allowed to subscribe there.
 func (s Subjects) AllBundles() string { return "_" + s.watchRoot() + "_bundles.>" }
 
 // AppendEvent appends an event to a bundle. It must be a change of a key, not a control event.

@@ -11,24 +11,24 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 )
 
-// Change is an entry in the reply to a list or since request. In a list it is a key with its
-// value; in the reply to a since request it is the newest change of a key. On the wire an entry
-// is a line, the value, and a line feed:
+// Change is an entry in the reply to a list or since request. In a list it is a key with its value; in the
+// reply to a since request it is the newest change of a key. On the wire an entry is a line, the value, and a
+// line feed:
 //
 //	put <revision> <time> <ttl> <length> <key>
 //	delete <revision> <time> - 0 <key>
 //	expire <revision> <time> - 0 <key>
 //
-// The key is in its subject form, which contains no white space. The length is that of the value
-// in bytes. Each change has exactly one encoding.
+// The key is in its subject form, which contains no whitespace. The length is that of the value in bytes.
+// Each change has exactly one encoding.
 type Change struct {
-	Op       fanout.Op // Put, Delete or Expire; an expiry that is long ago is reported as Delete
+	Op       fanout.Op // Put, Delete or Expire; an old expiry is reported as Delete
 	Key      string
 	Value    []byte    // of a Put, never nil; nil for other operations
 	Revision uint64    // of the change; never 0
 	Time     time.Time // when the leader appended the change to its log, in UTC; zero if not known, "-" on the wire
-	// TTL is the remaining time to live of a Put. It is 0, and "-" on the wire, if the key does
-	// not expire or the time is not known.
+	// TTL is the remaining TTL of a Put. It is 0, and "-" on the wire, if the key does not expire or the time
+	// is not known.
 	TTL time.Duration
 }
 

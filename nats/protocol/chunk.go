@@ -28,7 +28,7 @@ type Chunk struct {
 	Revision uint64 // revision of the state that the reply shows, the same in all its chunks: [HeaderRev]
 	Number   uint64 // position in the reply, from 1: [HeaderChunk]
 	Last     bool   // whether this is the last chunk: [HeaderLast]
-	Cluster  string // id of the cluster, or empty: [HeaderCluster]
+	Cluster  string // ID of the cluster, or empty: [HeaderCluster]
 }
 
 // Header returns c as NATS headers.

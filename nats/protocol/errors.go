@@ -11,20 +11,20 @@ import (
 	"github.com/watchcast/watchcast/internal/kverr"
 )
 
-// Code tells why a request failed. Over NATS it is the value of the header
-// Nats-Service-Error-Code, over HTTP the status.
+// Code identifies why a request failed. Over NATS it is the value of the header Nats-Service-Error-Code, over
+// HTTP the status.
 type Code int
 
-// Codes of failed requests. A request that failed has changed nothing, with two exceptions:
-// after CodeUnknown the write may have taken effect, and after CodeUnavailable, too, because the
-// next leader may have received the same request.
+// Codes of failed requests. A request that failed has changed nothing, with two exceptions. After CodeUnknown
+// the write may have taken effect, and likewise after CodeUnavailable, because the next leader may have
+// received the same request.
 const (
 	CodeBadRequest  Code = 400 // malformed key, header or value; do not retry
 	CodeNotFound    Code = 404 // the key does not exist
 	CodeConflict    Code = 409 // the key is not at the revision in Kv-If-Rev
 	CodeGone        Code = 410 // the changes since Kv-Since are no longer known; request a list
-	CodeTooLarge    Code = 413 // the key or value is too long
-	CodeBusy        Code = 429 // too many requests are in progress; retry later
+	CodeTooLarge    Code = 413 // the key or value is too large
+	CodeBusy        Code = 429 // too many requests are in flight; retry later
 	CodeInternal    Code = 500 // a defect; the node's log has details
 	CodeOldMember   Code = 501 // a member of the cluster runs an older version; upgrade all nodes
 	CodeUnavailable Code = 503 // this node is not the leader, or there is none; retry
@@ -103,8 +103,8 @@ func (e *GoneError) Unwrap() error { return &Error{CodeGone, e.Description} }
 // ConflictError is the error of a write whose condition is false, with [CodeConflict].
 type ConflictError struct {
 	Description string // as in an [Error]
-	// Revision is the key's present revision, or 0 if it does not exist: [HeaderPresentRev]. After a
-	// batch it is that of the first key whose condition is false.
+	// Revision is the key's current revision, or 0 if it does not exist: [HeaderPresentRev]. After a batch it
+	// is that of the first key whose condition is false.
 	Revision uint64
 }
 

@@ -19,9 +19,9 @@ const (
 	HeaderTime  = "Watch-Time"  // time of the change, RFC 3339 with nanoseconds, UTC
 	HeaderBatch = "Watch-Batch" // position in an atomic batch: i/n, i from 0
 
-	// HeaderMsgID is <revision>.<position in the batch>. A change that is published again has
-	// the same id, so a JetStream stream that captures the events stores the change once.
-	// [Subjects.DecodeEvent] ignores this header.
+	// HeaderMsgID is <revision>.<position in the batch>. A change that is published again has the same ID, so
+	// a JetStream stream that captures the events stores the change once. [Subjects.DecodeEvent] ignores this
+	// header.
 	HeaderMsgID = nats.MsgIdHdr // Nats-Msg-Id
 )
 

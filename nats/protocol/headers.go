@@ -10,23 +10,22 @@ const (
 	// HeaderIfRev makes a write conditional: the key must have this revision; 0 means that the
 	// key must not exist.
 	HeaderIfRev = "Kv-If-Rev"
-	// HeaderTTL is the time to live of a put: a duration such as 30s, 1h30m or 250ms, or a
-	// number of seconds. In the reply to a get it is the remaining time to live.
+	// HeaderTTL is the TTL of a put: a duration such as 30s, 1h30m or 250ms, or a number of seconds. In the
+	// reply to a get it is the remaining TTL.
 	HeaderTTL = "Kv-TTL"
-	// HeaderRequestID makes it safe to retry a write: of all requests with the same id only the
-	// first takes effect, and the others get its answer.
+	// HeaderRequestID makes it safe to retry a write: of all requests with the same ID only the first takes
+	// effect, and the others get its reply.
 	HeaderRequestID = "Kv-Request-Id"
-	// HeaderMinRev is the revision that a node must have applied before it answers a stale read,
-	// or [Current].
+	// HeaderMinRev is the revision that a node must have applied before it serves a stale read, or [Current].
 	HeaderMinRev = "Kv-Min-Rev"
-	// HeaderPresentRev comes with [CodeConflict]: the present revision of the key, or 0 if it does not
-	// exist. Nodes of releases 704ce69 and 979dd27 do not send it.
+	// HeaderPresentRev comes with [CodeConflict]: the current revision of the key, or 0 if it does not exist.
+	// Nodes of releases 0.1 and 0.2 do not send it.
 	HeaderPresentRev = "Kv-Present-Rev"
 )
 
-// Current as the value of [HeaderMinRev] asks for a state that includes every write that was
-// acknowledged before the request. The node learns from the leader which revision that is. Nodes of
-// releases 704ce69 and 979dd27 refuse it with [CodeBadRequest].
+// Current as the value of [HeaderMinRev] asks for a state that includes every write that was acknowledged
+// before the request. The node learns from the leader which revision that is. Nodes of releases 0.1 and 0.2
+// reject it with [CodeBadRequest].
 const Current = "current"
 
 // Headers of list and since requests and of their replies. Each chunk of a reply also has
@@ -41,13 +40,13 @@ const (
 	HeaderLast = "Kv-Last"
 	// HeaderOldest comes with [CodeGone]: the lowest revision that Kv-Since may have.
 	HeaderOldest = "Kv-Oldest"
-	// HeaderCluster in a request, with any value, asks for the id of the cluster, which the first chunk then
-	// has in the same header. Revisions of different clusters cannot be compared. Older nodes ignore it, which
-	// they would not do if its name began with Kv-.
+	// HeaderCluster in a request, with any value, asks for the ID of the cluster, which the first chunk then
+	// has in the same header. Revisions of different clusters cannot be compared. Older nodes ignore it,
+	// which they would not do if its name began with Kv-.
 	HeaderCluster = "Watch-Cluster"
 )
 
-// MaxPatterns is the maximum number of patterns in the payload of a list or since request, one a line.
+// MaxPatterns is the maximum number of patterns in the payload of a list or since request, one per line.
 const MaxPatterns = 1024
 
 // Headers that resume an interrupted list.

@@ -5,12 +5,12 @@ import "time"
 // OperationKind is the kind of an [Operation].
 type OperationKind uint8
 
-// Kinds of operations. Clusters with nodes of releases 704ce69 and 979dd27 know only the first one, and refuse the others
-// with [CodeOldMember] or [CodeBadRequest].
+// Kinds of operations. Clusters with nodes of releases 0.1 and 0.2 support only the first, and reject the
+// others with [CodeOldMember] or [CodeBadRequest].
 const (
 	// OpWrite is a put, or a delete if Operation.Delete is set.
 	OpWrite OperationKind = iota
-	// OpRenew sets the time to live of an existing key anew. The key keeps its revision, and there is no event.
+	// OpRenew resets the TTL of an existing key. The key keeps its revision, and there is no event.
 	OpRenew
 	// OpCheck changes nothing. The batch fails if the key is not at Operation.IfRevision.
 	OpCheck
@@ -22,7 +22,7 @@ type Operation struct {
 	Key        string
 	Value      []byte        // of a put; the backend may keep the slice
 	IfRevision *uint64       // revision that the key must have, 0 if it must not exist; nil for no condition
-	TTL        time.Duration // time to live of a put or renewal; 0 if the key does not expire
+	TTL        time.Duration // TTL of a put or renewal; 0 if the key does not expire
 	Kind       OperationKind // the zero value is a put or a delete
 	Purge      bool          // a delete also drops the key's history
 	// Author is set by the node that receives the request, and is the same for all operations of a batch.

@@ -64,8 +64,7 @@ func under(subject, root string) bool {
 	return subject == root || strings.HasPrefix(subject, root+".")
 }
 
-// Event returns the subject of a key's events: watch.<subject form>, with blanks
-// percent-encoded.
+// Event returns the subject of a key's events: watch.<subject form>, with whitespace percent-encoded.
 func (s Subjects) Event(key string) string {
 	return s.watchRoot() + "." + fanout.EscapeBlanks(fanout.SubjectForm(key))
 }
@@ -97,8 +96,8 @@ func (s Subjects) Ack() string { return "_" + s.watchRoot() + ".ack" }
 // Reset returns the subject on which the leader publishes a [Reset].
 func (s Subjects) Reset() string { return "_" + s.watchRoot() + ".reset" }
 
-// Request returns the subject of a request for a key: kv.put.<subject form>, for example. Blanks
-// beyond ASCII are not percent-encoded, because older nodes would refuse that.
+// Request returns the subject of a request for a key: kv.put.<subject form>, for example. Non-ASCII
+// whitespace is not percent-encoded, because older nodes would reject that.
 func (s Subjects) Request(op, key string) string {
 	return s.kvRoot() + "." + op + "." + fanout.SubjectForm(key)
 }
@@ -109,8 +108,8 @@ func (s Subjects) PublishedByNodes() []string {
 	return []string{s.watchRoot() + ".>", "_" + s.watchRoot() + ".>", s.AllBundles()}
 }
 
-// AnsweredByNodes returns the subjects to which only nodes may subscribe. A client with that
-// permission could read requests, or answer them in place of the leader.
+// AnsweredByNodes returns the subjects to which only nodes may subscribe. A client with that permission could
+// read requests, or reply to them in place of the leader.
 func (s Subjects) AnsweredByNodes() []string {
 	return []string{s.kvRoot() + ".>"}
 }

@@ -18,13 +18,11 @@ const (
 	LostPause = 2 * time.Second
 )
 
-// AckTracker records what a node knows about the brokers of the other nodes from their
-// acknowledgements: always which routes they have to its own broker, and, while the node leads,
-// up to which revision they have received its events. It ignores nodes that are not members of
-// the cluster.
+// AckTracker records what a node knows about the NATS servers of the other nodes from their acknowledgements:
+// always which routes they have to its own NATS server, and, while the node is the leader, up to which
+// revision they have received its events. It ignores nodes that are not members of the cluster.
 //
-// Any goroutine may call its methods. They do not block, do not read the clock and start no
-// goroutines.
+// Any goroutine may call its methods. They do not block, do not read the clock and start no goroutines.
 type AckTracker struct {
 	node string
 
@@ -72,9 +70,9 @@ func (a *AckTracker) SetMembers(ids []string) {
 	a.members = members
 }
 
-// NodeStopped reports that the process of a member seems to have ended. The leader no longer
-// waits for that node until it acknowledges something again. If the process is alive after all
-// and has missed events that were called safe meanwhile, its [BeaconTracker] detects the loss.
+// NodeStopped reports that the process of a member seems to have ended. The leader no longer waits for that
+// node until it acknowledges something again. If the process is alive after all and has missed events that
+// were called safe in the meantime, its [BeaconTracker] detects the loss.
 func (a *AckTracker) NodeStopped(node string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -100,14 +98,13 @@ func (a *AckTracker) beginTerm(term, from uint64, now time.Time) {
 	}
 }
 
-// Ack processes an acknowledgement while the node does not lead. The caller must have checked
-// that it comes from the same cluster.
+// Ack processes an acknowledgement while the node is a follower. The caller must have checked that it comes
+// from the same cluster.
 func (a *AckTracker) Ack(k protocol.Ack, now time.Time) { a.receive(k, 0, now) }
 
-// ReceivedByAll returns the revision up to which every event has reached the brokers of all
-// members, if all of them have acknowledged a beacon of this term. A node that does not lead learns
-// that from it before the leader's next beacon says so. If the leader dies meanwhile, the next one
-// has less to publish again.
+// ReceivedByAll returns the revision up to which every event has reached the NATS servers of all members, if
+// all of them have acknowledged a beacon of this term. A follower thus learns it before the leader's next
+// beacon, so if the leader dies in between, its successor has less to republish.
 func (a *AckTracker) ReceivedByAll(term uint64) (revision uint64, ok bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -18,9 +18,9 @@ import (
 )
 
 const (
-	// MeetPatience is the maximum time for which the first event of a term waits until all
-	// running nodes receive beacons. It is a little longer than two brokers need to connect
-	// after they have dialled each other at the same moment and closed each other's connection.
+	// MeetPatience is the maximum time for which the first event of a term waits until all running nodes
+	// receive beacons. It is a little longer than two NATS servers need to connect after they have dialled
+	// each other at the same moment and closed each other's connection.
 	MeetPatience = 1500 * time.Millisecond
 
 	confirmTimeout   = 10 * time.Second // for the answer to a ping
@@ -33,14 +33,14 @@ const (
 
 // Options configures a [Publisher]. Conn and Ring are required.
 type Options struct {
-	// Conn is a connection that only the publisher uses, made with [ConnOptions].
+	// Conn is a connection that only the publisher uses, created with [ConnOptions].
 	Conn *nats.Conn
 	// Ring holds the events to publish.
 	Ring *fanout.Ring
 	// Subjects are the roots that all nodes use. Default "watch" and "kv".
 	Subjects protocol.Subjects
-	// Cluster is the id of the cluster, Term the Raft term, and Node the id of the node that
-	// leads. They are part of beacons and resets.
+	// Cluster is the ID of the cluster, Term the Raft term, and Node the ID of the leader. They are part of
+	// beacons and resets.
 	Cluster string
 	Term    uint64
 	Node    string
@@ -53,13 +53,13 @@ type Options struct {
 	// ([Publisher.Beacons]). The numbering continues after it, because subscribers ignore
 	// numbers that they have seen. Default 0.
 	Beacons uint64
-	// Interest, if not nil, reports whether the broker of Conn knows of a subscription that
-	// matches a subject. Events without one are skipped, because the broker would drop them.
-	// Default: all events are published.
+	// Interest, if not nil, reports whether the NATS server of Conn knows of a subscription that matches a
+	// subject. Events without one are skipped, because the NATS server would drop them. Default: all events
+	// are published.
 	Interest func(subject string) bool
 	// Bundles makes the publisher also publish the events in bundles, for watches of many keys; see
-	// [protocol.Subjects.Bundles]. It needs Interest, and brokers that give permissions for bundles
-	// as for their events. It pauses while a node says that its broker does not ([protocol.Ack]).
+	// [protocol.Subjects.Bundles]. It needs Interest, and NATS servers that apply the permissions for events
+	// to their bundles. It pauses while a node reports that its NATS server does not ([protocol.Ack]).
 	Bundles bool
 	// Acks is the node's AckTracker, in which this publisher begins a term. Default: one without
 	// other nodes.
@@ -68,10 +68,9 @@ type Options struct {
 	//
 	// Deprecated: use Acks.
 	Audience *AckTracker
-	// Lives, if not nil, reports whether a node is running, from another source than the
-	// brokers, such as Raft. The first event of the term waits until beacons have reached all
-	// running nodes, but at most for [MeetPatience]. The function must not block. Default: the
-	// first event does not wait.
+	// Lives, if not nil, reports whether a node is running, from a source other than NATS, such as Raft. The
+	// first event of the term waits until beacons have reached all running nodes, but at most for
+	// [MeetPatience]. The function must not block. Default: the first event does not wait.
 	Lives func(node string) bool
 	// Safe, if not nil, is called each time the safe revision has grown ([Publisher.Safe]).
 	// Calls are never concurrent. The function must not block.
@@ -81,16 +80,15 @@ type Options struct {
 	Logger *slog.Logger
 }
 
-// ConnOptions returns the options that the connection of a [Publisher] needs. With them the
-// connection
+// ConnOptions returns the options that the connection of a [Publisher] needs. With them the connection
 //
 //   - reconnects without a limit;
-//   - refuses messages while it is disconnected, because the client library would send buffered
-//     ones out of order;
-//   - gives up a broker within seconds if it accepts no data or does not answer pings;
+//   - rejects messages while it is disconnected, because the client library would send buffered ones out of
+//     order;
+//   - abandons a NATS server within seconds if it accepts no data or does not reply to pings;
 //   - closes itself when a write fails ([protocol.FailStop]).
 //
-// For a broker in the same process, add [protocol.InProcess].
+// For a NATS server in the same process, add [protocol.InProcess].
 func ConnOptions() []nats.Option {
 	return []nats.Option{
 		protocol.FailStop(),
@@ -103,12 +101,12 @@ func ConnOptions() []nats.Option {
 	}
 }
 
-// Publisher publishes the events of a ring in order. One goroutine publishes, and another one
-// sends pings: when the broker has answered a ping, everything that was published before it on
-// the same connection is confirmed.
+// Publisher publishes the events of a ring in order. One goroutine publishes, and another one sends pings:
+// when the NATS server has replied to a ping, everything that was published before it on the same connection
+// is confirmed.
 //
-// A session is what happens on one connection. When the connection is lost, the next session
-// begins after the last confirmed event.
+// A session is what happens on one connection. When the connection is lost, the next session begins after the
+// last confirmed event.
 type Publisher struct {
 	o             Options
 	answerTimeout time.Duration // confirmTimeout, except in tests
@@ -203,18 +201,18 @@ func (p *Publisher) Events() uint64 { return p.events.Load() }
 // again.
 func (p *Publisher) Skipped() uint64 { return p.skipped.Load() }
 
-// Confirmed returns the revision up to which the broker has everything.
+// Confirmed returns the revision up to which the NATS server has everything.
 func (p *Publisher) Confirmed() uint64 { return p.confirmed.Load() }
 
-// Interrupted reports whether publishing has failed and has not succeeded since, because the
-// broker does not answer or refuses the messages.
+// Interrupted reports whether publishing has failed and has not succeeded since, because the NATS server does
+// not respond or rejects the messages.
 func (p *Publisher) Interrupted() bool { return p.interrupted.Load() }
 
 // Resets returns how many resets were published.
 func (p *Publisher) Resets() uint64 { return p.resets.Load().count }
 
-// WaitConfirmed waits until the broker has everything up to revision. If ctx ends first, it
-// returns the cause of ctx.
+// WaitConfirmed waits until the NATS server has everything up to revision. If ctx ends first, it returns the
+// cause of ctx.
 func (p *Publisher) WaitConfirmed(ctx context.Context, revision uint64) error {
 	return p.wait(ctx, func() bool { return p.confirmed.Load() >= revision })
 }
@@ -240,9 +238,9 @@ func (p *Publisher) wait(ctx context.Context, holds func() bool) error {
 	}
 }
 
-// Run publishes until ctx ends, and returns the cause of ctx. If the connection is closed for
-// good before that, Run returns an error that wraps [nats.ErrConnectionClosed]. It waits for the
-// goroutines that it starts. Call it only once.
+// Run publishes until ctx ends, and returns the cause of ctx. If the connection is closed permanently before
+// that, Run returns an error that wraps [nats.ErrConnectionClosed]. It waits for the goroutines that it
+// starts. Call it only once.
 func (p *Publisher) Run(ctx context.Context) error {
 	status := p.o.Conn.StatusChanged(nats.CONNECTED, nats.RECONNECTING, nats.CLOSED)
 	defer p.o.Conn.RemoveStatusListener(status)

@@ -8,14 +8,14 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-// Safe returns the revision up to which every event has reached the brokers of all nodes. Nodes
-// that have stopped, or sent no acknowledgement within [AckPatience], are not considered. The
-// revision never decreases.
+// Safe returns the revision up to which every event has reached the NATS servers of all nodes. Nodes that
+// have stopped, or sent no acknowledgement within [AckPatience], are not considered. The revision never
+// decreases.
 func (p *Publisher) Safe() uint64 { return p.safe.Load() }
 
-// Acknowledge processes the acknowledgement of any node, including this one. The caller must
-// have checked that it comes from the same cluster. Acknowledge does not wait for the broker,
-// and may be called before and after Run.
+// Acknowledge processes the acknowledgement of any node, including this one. The caller must have checked
+// that it comes from the same cluster. Acknowledge does not wait for the NATS server, and may be called
+// before and after Run.
 func (p *Publisher) Acknowledge(k protocol.Ack) {
 	lost, news := p.o.Acks.receive(k, p.confirmed.Load(), time.Now())
 	p.signalProgress()
@@ -83,12 +83,12 @@ func (p *Publisher) beacon(seq uint64) protocol.Beacon {
 	return b
 }
 
-// Drain waits until everything up to revision is safe and all nodes have learned that from a
-// last beacon. Then the next leader does not publish these events again. A node that does not
-// answer delays Drain by at most [AckPatience].
+// Drain waits until everything up to revision is safe and all nodes have learned that from a last beacon.
+// Then the next leader does not publish these events again. A node that does not respond delays Drain by at
+// most [AckPatience].
 //
-// Call it while Run runs, with a context that has a deadline. The error is the cause of ctx or
-// an error of the connection.
+// Call it while Run runs, with a context that has a deadline. The error is the cause of ctx or an error of
+// the connection.
 func (p *Publisher) Drain(ctx context.Context, revision uint64) error {
 	if err := p.WaitConfirmed(ctx, revision); err != nil {
 		return err

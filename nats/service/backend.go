@@ -7,12 +7,12 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-// Backend is the store that a [Service] reads and writes. Its errors should be of type
-// [*protocol.Error]; any other error is answered with CodeInternal.
+// Backend is the store that a [Service] reads and writes. Its errors should be of type [*protocol.Error]; any
+// other error is reported as CodeInternal.
 type Backend interface {
-	// Write proposes a put or a delete and returns without waiting for the result. Writes take
-	// effect in the order of the calls. If several writes have the same request id, only the
-	// first one takes effect, and all get its result. The id is empty if there is none.
+	// Write proposes a put or a delete and returns without waiting for the result. Writes take effect in the
+	// order of the calls. If several writes have the same request ID, only the first one takes effect, and
+	// all get its result. The id is empty if there is none.
 	Write(o protocol.Operation, requestID string) Pending
 	// Batch is like Write for several operations: either all of them take effect, or none.
 	Batch(operations []protocol.Operation, requestID string) Pending
@@ -24,16 +24,16 @@ type Backend interface {
 	Lister
 }
 
-// Linearizer is what a [ReplicaBackend] implements if it can answer requests with
-// [protocol.Current]. Others are refused.
+// Linearizer is what a [ReplicaBackend] implements if it can serve requests with [protocol.Current]. Others
+// are rejected.
 type Linearizer interface {
 	// Linearize waits until the state includes every write that was acknowledged before the call,
 	// at any node.
 	Linearize(ctx context.Context) error
 }
 
-// Lister reads many keys from the local state, as it is at the time of the call. For its errors
-// the same holds as for those of a [Backend].
+// Lister reads many keys from the local state, as it is at the time of the call. Its errors are handled like
+// a [Backend]'s.
 type Lister interface {
 	// Stands returns the revision of the state.
 	Stands() (revision uint64, err error)
@@ -72,8 +72,8 @@ type Pending interface {
 	Wait() (revision uint64, err error)
 }
 
-// Delayed is implemented by a [Pending] that is proposed by Wait. The [Service] calls that at once, in a goroutine for each,
-// and answers the writes after it without waiting for it.
+// Delayed is implemented by a [Pending] that is proposed by Wait. The [Service] calls Wait immediately, in a
+// separate goroutine, and replies to later writes without waiting for it.
 type Delayed interface {
 	Pending
 	Delayed()

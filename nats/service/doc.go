@@ -1,22 +1,20 @@
-// Package service answers requests for keys over NATS. The leader runs a [Service], which reads
-// and writes. Every node runs a [Replica], which answers stale reads. They access the store
-// through the interfaces [Backend] and [ReplicaBackend], which package node implements.
+// Package service serves key-value requests over NATS. The leader runs a [Service], which reads and writes.
+// Every node runs a [Replica], which serves stale reads. They access the store through the interfaces
+// [Backend] and [ReplicaBackend], which package node implements.
 //
 // # Order and loss
 //
-// Requests from one client to one endpoint reach the backend in the order in which they were
-// sent. No request has to wait until the backend has finished an earlier one. Each request that
-// arrives gets exactly one answer, an error if the service stops first. Requests and answers
-// that the network loses are not sent again by this package. Clients retry, and add an id to
-// writes so that each takes effect only once.
+// Requests from one client to one endpoint reach the backend in the order in which they were sent. No request
+// has to wait until the backend has finished an earlier one. Each request that arrives gets exactly one
+// reply, an error if the service stops first. This package does not resend requests or replies that the
+// network loses. Clients retry, and add an ID to writes so that each takes effect only once.
 //
-// A list is sent in chunks, as fast as the client acknowledges them. All chunks show the state
-// at one revision. An interrupted list can be resumed after the last key that the client
-// received.
+// A list is sent in chunks, as fast as the client acknowledges them. All chunks show the state at one
+// revision. An interrupted list can be resumed after the last key that the client received.
 //
 // # Goroutines
 //
-// A Service has one goroutine for writes, one for reads, and one for each open list, up to
-// [MaxListings]. A Replica has one for each open list, too, and one for each read that waits for
-// a revision, up to [MaxAwaiting]. Stop waits for all of them.
+// A Service has one goroutine for writes, one for reads, and one for each open list, up to [MaxListings]. A
+// Replica also has one for each open list, and one for each read that waits for a revision, up to
+// [MaxAwaiting]. Stop waits for all of them.
 package service

@@ -15,11 +15,10 @@ const (
 	longestRest = 250 * time.Millisecond
 )
 
-// Pace limits the processor time that lists take in a process, so that the node can still act as
-// the leader however many lists are open. Only one list at a time encodes a chunk, in the order
-// of arrival. If several are waiting, pauses make up half of the time, because the broker and
-// the garbage collector need about as much processor time for each chunk again. Make one with
-// [NewPace].
+// Pace limits the CPU time that lists take in a process, so that the node can still act as the leader however
+// many lists are open. Only one list at a time encodes a chunk, in the order of arrival. If several are
+// waiting, pauses make up half of the time, because the NATS server and the garbage collector need about as
+// much CPU time for each chunk again. Create one with [NewPace].
 type Pace struct {
 	turn    chan time.Duration // mutex whose value is the work since the last pause
 	waiting atomic.Int32       // lists that encode a chunk or wait for their turn

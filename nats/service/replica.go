@@ -19,8 +19,8 @@ const (
 	AwaitTime   = 2 * time.Second // how long a read waits for its revision before it gets CodeUnavailable
 )
 
-// ReplicaBackend is the local state of a node, which may lag behind the leader's. Its errors
-// should be of type [*protocol.Error]; any other error is answered with CodeInternal.
+// ReplicaBackend is the local state of a node, which may lag behind the leader's. Its errors should be of
+// type [*protocol.Error]; any other error is reported as CodeInternal.
 type ReplicaBackend interface {
 	// Revision returns the revision up to which the state includes all changes.
 	Revision() uint64
@@ -31,14 +31,12 @@ type ReplicaBackend interface {
 	Lister
 }
 
-// Replica answers stale reads. Every node runs one from its start to its end, whether it leads
-// or not. All replicas are in one queue group, so any of them may receive a request, and
-// requests are answered even without a leader. A request that was sent to a node that crashes is
-// lost.
+// Replica serves stale reads. Every node, leader or not, runs one for its whole lifetime. All replicas are in
+// one queue group, so any of them may receive a request, and requests are served even without a leader. A
+// request that was sent to a node that crashes is lost.
 //
-// A get is answered on the goroutine of its subscription. If it has to wait for a revision, it
-// gets a goroutine of its own until then. So does each list. The number of these goroutines is
-// limited.
+// A get is served on the goroutine of its subscription. If it has to wait for a revision, it gets its own
+// goroutine until then, so does each list. The number of these goroutines is limited.
 type Replica struct {
 	responder
 	backend ReplicaBackend
@@ -53,8 +51,8 @@ type Replica struct {
 	stopped bool
 }
 
-// StartReplica subscribes to stale reads and answers them until [Replica.Stop] is called. The
-// error wraps [fanout.ErrBadOption] or comes from the connection.
+// StartReplica subscribes to stale reads and serves them until [Replica.Stop] is called. The error wraps
+// [fanout.ErrBadOption] or comes from the connection.
 func StartReplica(b ReplicaBackend, o Options) (*Replica, error) {
 	if b == nil {
 		return nil, fmt.Errorf("%w: a replica needs a backend", fanout.ErrBadOption)

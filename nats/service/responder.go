@@ -18,22 +18,21 @@ import (
 
 // Options configures a [Service] or a [Replica]. Conn is required.
 type Options struct {
-	Conn     *nats.Conn        // made with [ConnOptions]
+	Conn     *nats.Conn        // created with [ConnOptions]
 	Subjects protocol.Subjects // roots that all nodes use; default "watch" and "kv"
 	Version  string            // semantic version that "nats micro" shows
-	Metadata map[string]string // shown by "nats micro", too
-	// Cluster returns the id of the cluster, for clients that ask for it. Default: they are not told.
+	Metadata map[string]string // also shown by "nats micro"
+	// Cluster returns the ID of the cluster, for clients that ask for it. By default it is omitted.
 	Cluster func() string
-	// Logger gets problems that cannot be reported in an answer. Default: nothing is logged.
+	// Logger gets problems that cannot be reported in a reply. Default: nothing is logged.
 	Logger *slog.Logger
-	// Pace limits the processor time for lists. All services of a process should share one.
-	// Default: a new one.
+	// Pace limits the CPU time for lists. All services of a process should share one. Default: a new one.
 	Pace *Pace
 	// AckTime is how long a client may take to acknowledge the next chunk of a list. Default
 	// [protocol.AckTime].
 	AckTime time.Duration
-	// Changed is called after each write that a [Service] has carried out, with the subject for its answer. It
-	// must not block. Default: none.
+	// Changed is called after each write that a [Service] has applied, with its reply subject. It must not
+	// block. Default: none.
 	Changed func(reply string, changes []protocol.Operation, revision uint64)
 }
 

@@ -14,20 +14,20 @@ import (
 
 // Limits of a [Service].
 const (
-	MaxWrites = 4096 // writes that may be in progress at a time; further ones get CodeBusy
+	MaxWrites = 4096 // writes that may be in flight at a time; further ones get CodeBusy
 	MaxReads  = 4096 // the same for reads
 
 	writers = 16 // upper bound for the goroutines that call propose: one for each endpoint that writes
 )
 
-// Service answers requests while its node leads. A node starts a new Service in each term that
-// it leads. The Service is not in a queue group: a broker that has not yet noticed the end of an
-// old leader could choose it, and the request would be lost.
+// Service serves requests while its node is the leader. A node starts a new Service in each term that it
+// leads. The Service is not in a queue group: a NATS server that has not yet noticed that an old leader is
+// gone could choose it, and the request would be lost.
 //
-// Handlers run on the goroutine of their subscription, so requests from one client to one
-// endpoint reach the backend in order. Handlers never wait for the backend. One goroutine waits
-// for the results of writes and answers them. Another one answers reads, with one proof of
-// leadership for all that have arrived. Each list is sent by a goroutine of its own.
+// Handlers run on the goroutine of their subscription, so requests from one client to one endpoint reach the
+// backend in order. Handlers never wait for the backend. One goroutine waits for the results of writes and
+// replies. Another serves reads, with one leadership check for all that have arrived. Each list is sent by
+// its own goroutine.
 type Service struct {
 	responder
 	backend Backend
@@ -58,7 +58,7 @@ type read struct {
 	listing *listingRequest // of a list or since request; nil for a get request
 }
 
-// Start subscribes to requests and answers them until [Service.Stop] is called. The error wraps
+// Start subscribes to requests and serves them until [Service.Stop] is called. The error wraps
 // [fanout.ErrBadOption] or comes from the connection.
 func Start(b Backend, o Options) (*Service, error) {
 	if b == nil {

@@ -1,6 +1,6 @@
-// Package nodetest starts nodes for the tests of programs that use them. The nodes keep their data in
-// memory, use free ports of the loopback interface, are ready when the function returns, and are closed
-// at the end of the test.
+// Package nodetest starts nodes for the tests of applications that use them. The nodes keep their data in
+// memory, use free ports of the loopback interface, are ready when the function returns, and are closed at
+// the end of the test.
 //
 //	n := nodetest.Start(t)            // one node
 //	nodes := nodetest.Cluster(t, 3)   // three nodes with a leader
@@ -25,8 +25,7 @@ import (
 // machine.
 const patience = 30 * time.Second
 
-// Start starts a single node and waits until it is ready. The functions adjust may change its
-// configuration.
+// Start starts a single node and waits until it is ready. The adjust functions may change its configuration.
 func Start(t testing.TB, adjust ...func(*node.Config)) *node.Node {
 	t.Helper()
 	n, err := start(t, config(t, adjust))
@@ -37,8 +36,8 @@ func Start(t testing.TB, adjust ...func(*node.Config)) *node.Node {
 	return n
 }
 
-// Cluster starts a cluster of nodes n1, n2, …, whose brokers have routes to each other, and waits until
-// all are ready. The functions adjust may change the configuration of each node.
+// Cluster starts a cluster of nodes n1, n2, …, whose NATS servers have routes to each other, and waits until
+// all are ready. The adjust functions may change the configuration of each node.
 func Cluster(t testing.TB, size int, adjust ...func(*node.Config)) []*node.Node {
 	t.Helper()
 	for end := time.Now().Add(patience); ; {
