@@ -255,7 +255,7 @@ func (a *attempts) failure(ctx context.Context) error {
 
 // unknownOutcome returns the error of a write that may have taken effect.
 func (a *attempts) unknownOutcome(cause error, tooLong bool) error {
-	e := &Error{Code: CodeUnknown, Description: fmt.Sprintf("no answer to %s; it may have taken effect; read the key to find out", a.subject)}
+	e := &Error{Code: CodeUnknown, Description: fmt.Sprintf("no reply to %s; it may have taken effect; read the key to find out", a.subject)}
 	reason := a.last
 	if last, ok := errors.AsType[*unsent](a.last); ok { // this attempt was not sent, but an earlier one was
 		reason = last.why
@@ -271,9 +271,9 @@ func (a *attempts) unknownOutcome(cause error, tooLong bool) error {
 
 // unavailable returns the error of a request without any effect whose time is over.
 func (a *attempts) unavailable(cause error, coded *Error) error {
-	e := &Error{Code: CodeUnavailable, Description: fmt.Sprintf("no answer to %s in time; is there a leader?", a.subject)}
+	e := &Error{Code: CodeUnavailable, Description: fmt.Sprintf("no reply to %s in time; is there a leader?", a.subject)}
 	if errors.Is(a.last, nats.ErrNoResponders) {
-		e.Description = fmt.Sprintf("no node answers %s; see that enough of them run, and that this broker has a route to them", a.subject)
+		e.Description = fmt.Sprintf("no node replies to %s; check that a quorum is running and that this NATS server has a route to the nodes", a.subject)
 	}
 	if a.writes {
 		e.Description += "; nothing has changed"
@@ -286,7 +286,7 @@ func (a *attempts) unavailable(cause error, coded *Error) error {
 	case last != nil:
 		e.Description = a.subject + " was not sent"
 		if errors.Is(last, nats.ErrConnectionReconnecting) {
-			e.Description += "; there is no connection to a broker"
+			e.Description += "; not connected to a NATS server"
 		}
 		return &unsent{fmt.Errorf("%w: %w", e, cause), last.why}
 	}

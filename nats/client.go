@@ -125,7 +125,7 @@ var ErrClientClosed = errors.New("nats: the client is closed")
 // [fanout.ErrBadOption].
 func NewClient(o ClientOptions) (*Client, error) {
 	if o.Conn == nil {
-		return nil, fmt.Errorf("%w: ClientOptions.Conn is nil; give the connection that nats.Connect has returned without an error", fanout.ErrBadOption)
+		return nil, fmt.Errorf("%w: ClientOptions.Conn is nil; pass the connection from a successful nats.Connect", fanout.ErrBadOption)
 	}
 	if err := o.Subjects.Check(); err != nil {
 		return nil, err
@@ -137,10 +137,10 @@ func NewClient(o ClientOptions) (*Client, error) {
 		o.Verify = DefaultVerify
 	}
 	if o.Timeout < 0 || o.Timeout > maxRetry {
-		return nil, fmt.Errorf("%w: ClientOptions.Timeout is %v; give a duration above 0, %v at most", fanout.ErrBadOption, o.Timeout, maxRetry)
+		return nil, fmt.Errorf("%w: ClientOptions.Timeout is %v; use a positive duration of at most %v", fanout.ErrBadOption, o.Timeout, maxRetry)
 	}
 	if o.Verify < time.Second {
-		return nil, fmt.Errorf("%w: ClientOptions.Verify is %v; give 1s or more", fanout.ErrBadOption, o.Verify)
+		return nil, fmt.Errorf("%w: ClientOptions.Verify is %v; use 1s or more", fanout.ErrBadOption, o.Verify)
 	}
 	if o.Author == "" {
 		o.Author = defaultAuthor(&o.Conn.Opts)
@@ -155,7 +155,7 @@ func NewClient(o ClientOptions) (*Client, error) {
 		o.Logger.Warn("the connection buffers requests while it is disconnected, so a write could take effect twice; add the options of ClientConn to nats.Connect")
 	}
 	if o.Conn.Opts.MaxReconnect >= 0 {
-		o.Logger.Warn("the connection closes for good after some attempts to reconnect; add the options of ClientConn to nats.Connect", "attempts", o.Conn.Opts.MaxReconnect)
+		o.Logger.Warn("the connection closes permanently after a limited number of reconnect attempts; add the options of ClientConn to nats.Connect", "attempts", o.Conn.Opts.MaxReconnect)
 	}
 	c := &Client{o: o, watches: make(map[*Watch]struct{}), permissionCheck: make(chan struct{}, 1)}
 	c.answers.subject = o.Conn.NewInbox() + ".*"
@@ -171,7 +171,7 @@ func (c *Client) check(ctx context.Context) error {
 	case ctx == nil:
 		return fmt.Errorf("%w: the context is nil", fanout.ErrBadOption)
 	case c.o.Conn == nil:
-		return fmt.Errorf("%w: the Client is a zero value; make it with NewClient", fanout.ErrBadOption)
+		return fmt.Errorf("%w: the Client is a zero value; create it with NewClient", fanout.ErrBadOption)
 	}
 	return nil
 }

@@ -26,8 +26,8 @@ func TestClientOptions(t *testing.T) {
 		says []string // parts of the error; none if the options are valid
 	}{
 		{ClientOptions{}, []string{"ClientOptions.Conn"}},
-		{ClientOptions{Conn: conn, Timeout: -1}, []string{"ClientOptions.Timeout", "-1ns", "above 0"}},
-		{ClientOptions{Conn: conn, Timeout: maxRetry + 1}, []string{"ClientOptions.Timeout", "4m0.000000001s", "4m0s at most"}},
+		{ClientOptions{Conn: conn, Timeout: -1}, []string{"ClientOptions.Timeout", "-1ns", "positive duration"}},
+		{ClientOptions{Conn: conn, Timeout: maxRetry + 1}, []string{"ClientOptions.Timeout", "4m0.000000001s", "at most 4m0s"}},
 		{ClientOptions{Conn: conn, Timeout: maxRetry}, nil},
 		{ClientOptions{Conn: conn, Verify: time.Second - 1}, []string{"ClientOptions.Verify", "999.999999ms", "1s or more"}},
 		{ClientOptions{Conn: conn}, nil},
@@ -58,7 +58,7 @@ func TestConnectionOptions(t *testing.T) {
 		warnings []string
 	}{
 		"with ClientConn":    {ClientConn(), nil},
-		"without ClientConn": {[]nats.Option{nats.MaxReconnects(60)}, []string{"take effect twice", "closes for good"}},
+		"without ClientConn": {[]nats.Option{nats.MaxReconnects(60)}, []string{"take effect twice", "closes permanently"}},
 	} {
 		var log bytes.Buffer
 		client, err := NewClient(ClientOptions{Conn: natstest.Dial(t, broker.ClientURL(), c.options...), Logger: slog.New(slog.NewTextHandler(&log, nil))})

@@ -95,7 +95,7 @@ func TestRequestWithoutLeader(t *testing.T) {
 		}
 		return errors.Is(err, ErrUnavailable)
 	})
-	const want = "no node answers kv.put.k; see that enough of them run, and that this broker has a route to them; nothing has changed"
+	const want = "no node replies to kv.put.k; check that a quorum is running and that this NATS server has a route to the nodes; nothing has changed"
 	wait.Eventually(t, "a put fails with ErrUnavailable and the text: "+want, func() bool {
 		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 		defer cancel()

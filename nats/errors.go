@@ -75,7 +75,7 @@ func checkKey(key string) error {
 func sendError(conn *nats.Conn, m *nats.Msg, err error) error {
 	switch {
 	case errors.Is(err, nats.ErrMaxPayload):
-		return &unsent{&Error{Code: CodeTooLarge, Description: fmt.Sprintf("the request has %d bytes and its headers; the broker accepts %d", len(m.Data), conn.MaxPayload())}, err}
+		return &unsent{&Error{Code: CodeTooLarge, Description: fmt.Sprintf("the request is %d bytes plus headers; the NATS server accepts %d", len(m.Data), conn.MaxPayload())}, err}
 	case errors.Is(err, nats.ErrConnectionDraining), errors.Is(err, nats.ErrReconnectBufExceeded):
 		return notSent(err)
 	}
@@ -98,9 +98,9 @@ func requestForbidden(subject string) error {
 }
 
 func inboxForbidden(inbox string) error {
-	return &forbidden{fmt.Sprintf("this user may not receive answers on %s; give the connection an inbox prefix that the user may subscribe to", inbox), ErrInboxForbidden}
+	return &forbidden{fmt.Sprintf("this user may not receive replies on %s; connect with an inbox prefix that the user may subscribe to", inbox), ErrInboxForbidden}
 }
 
 func ackForbidden(subjects Subjects) error {
-	return &forbidden{fmt.Sprintf("this user may not publish on %s.ack.>, which a long list needs", subjects.KV), ErrAckForbidden}
+	return &forbidden{fmt.Sprintf("this user may not publish on %s.ack.>, which a large list needs", subjects.KV), ErrAckForbidden}
 }

@@ -116,7 +116,7 @@ const (
 func (c *Client) Batch(ctx context.Context, operations []Operation, opts ...WriteOption) (revision uint64, err error) {
 	o := with[writeOptions](opts)
 	if o.ifRevision != nil || o.ttl != 0 {
-		return 0, &Error{Code: CodeBadRequest, Description: "a batch has no condition and no time to live of its own; give them to its operations"}
+		return 0, &Error{Code: CodeBadRequest, Description: "a batch cannot have a condition or TTL; set them on its operations"}
 	}
 	if o.purge {
 		return 0, &Error{Code: CodeBadRequest, Description: "a batch as a whole cannot purge; set Purge in its deletes"}

@@ -49,7 +49,7 @@ func (t *revokedSubs) check(ctx context.Context, c *Client) {
 	}
 	t.next, t.pause = time.Now().Add(t.pause), min(2*t.pause, max(c.o.Verify, protocol.BeaconPeriod))
 	c.each(func(w *Watch) {
-		w.resyncFor(resyncReason{cause: "the broker refuses a subscription"})
+		w.resyncFor(resyncReason{cause: "the NATS server rejected a subscription"})
 	})
 }
 
@@ -86,9 +86,9 @@ func (t *revokedSubs) examine(ctx context.Context, c *Client, subject string) {
 	}
 	c.each(func(w *Watch) {
 		if subject := c.o.Subjects.Events(w.pattern); slices.Contains(refused, subject) {
-			w.refuse("the broker refuses the subscription to " + subject)
+			w.refuse("the NATS server rejected the subscription to " + subject)
 		}
-		w.resyncFor(resyncReason{cause: "the broker has ended a subscription", loss: true})
+		w.resyncFor(resyncReason{cause: "the NATS server terminated a subscription", loss: true})
 	})
 }
 

@@ -57,7 +57,7 @@ func TestLongestEntries(t *testing.T) {
 		batch = append(batch, OpPut(o.Key, o.Value))
 	}
 	_, err := n.Batch(wait.Bounded(t), batch)
-	errstest.OneLine(t, err, fsm.ErrValueTooLarge, fmt.Sprint(raftstore.MaxCommandBytes+1), fmt.Sprint(raftstore.MaxCommandBytes), "split it")
+	errstest.OneLine(t, err, fsm.ErrValueTooLarge, fmt.Sprint(raftstore.MaxCommandBytes+1), fmt.Sprint(raftstore.MaxCommandBytes), "send several")
 	ops[0].Value = ops[0].Value[1:] // exactly the limit, without a request id
 	var coded *nats.Error
 	if _, err := n.backend(e).Batch(ops, id).Wait(); !errors.As(err, &coded) || coded.Code != nats.CodeTooLarge {

@@ -68,10 +68,10 @@ func (c *Config) external() broker.External {
 
 func (c *Config) checkBroker(wrong *problems) {
 	if c.MaxPayload < 64<<10 || c.MaxPayload > 64<<20 {
-		wrong.add("%s is %d; give %d to %d bytes", errs.Field("MaxPayload"), c.MaxPayload, 64<<10, 64<<20)
+		wrong.add("%s is %d; use %d to %d bytes", errs.Field("MaxPayload"), c.MaxPayload, 64<<10, 64<<20)
 	}
 	if c.NATSURL != "" && (c.NATS != "" || c.NATSConfig != "" || c.Routes != "" || len(c.JoinRoutes) > 0) {
-		wrong.add("%s uses an existing broker; leave out %s, %s, %s and %s, which are for the embedded broker", errs.Field("NATSURL"), errs.Field("NATS"), errs.Field("NATSConfig"), errs.Field("Routes"), errs.Field("JoinRoutes"))
+		wrong.add("%s selects external NATS; omit %s, %s, %s and %s, which apply only to the embedded NATS server", errs.Field("NATSURL"), errs.Field("NATS"), errs.Field("NATSConfig"), errs.Field("Routes"), errs.Field("JoinRoutes"))
 	}
 	external := c.external()
 	wrong.note(external.Check())
@@ -80,10 +80,10 @@ func (c *Config) checkBroker(wrong *problems) {
 		c.clients, err = broker.ReadConfig(c.NATSConfig, c.Subjects)
 		wrong.note(err)
 		if c.clients.SecuresRoutes() && c.Routes == "" {
-			wrong.add("%s has tls for cluster, which needs %s, the address on which this node's broker listens for the others", errs.Field("NATSConfig"), errs.Field("Routes"))
+			wrong.add("%s sets cluster.tls, which needs %s, the address on which this node's NATS server listens for routes", errs.Field("NATSConfig"), errs.Field("Routes"))
 		}
 	}
 	if len(c.JoinRoutes) > 0 && c.Routes == "" {
-		wrong.add("%s need %s, the address on which this node's broker listens for the others", errs.Field("JoinRoutes"), errs.Field("Routes"))
+		wrong.add("%s need %s, the address on which this node's NATS server listens for routes", errs.Field("JoinRoutes"), errs.Field("Routes"))
 	}
 }

@@ -73,7 +73,7 @@ func TestBusyPage(t *testing.T) {
 	})
 	defer writer.Wait()
 	defer stop()
-	await(t, ctx, "it says that there are more than it shows", `document.querySelector("#told").textContent.includes("more than fit here")`)
+	await(t, ctx, "it says that there are more than it shows", `document.querySelector("#told").textContent.includes("more not shown")`)
 	before := n.Status().Events.Delivered
 	begun := time.Now()
 	slowest := ask[float64](t, ctx, `new Promise(done => {

@@ -75,9 +75,9 @@ func (r *Replica) subscribe() (err error) {
 	r.micro, err = micro.AddService(r.conn, micro.Config{
 		Name:         "watchcast-replica",
 		Version:      r.version,
-		Description:  "Reads of what one node of the key-value store has, leader or not",
+		Description:  "Reads from the local state of one node of the key-value store, leader or not",
 		Metadata:     r.metadata,
-		ErrorHandler: r.cannotReceive("replica cannot receive"),
+		ErrorHandler: r.cannotReceive("replica cannot receive requests"),
 	})
 	if err != nil {
 		return fmt.Errorf("nats: start the replica: %w", err)
@@ -181,15 +181,15 @@ func (r *Replica) has(least minimum) bool {
 func (r *Replica) awaitState(ctx context.Context, least minimum) error {
 	ctx, cancel := context.WithTimeout(ctx, AwaitTime)
 	defer cancel()
-	late := fmt.Sprintf("this node has not reached revision %d within %v; retry, another node may have", least.revision, AwaitTime)
+	late := fmt.Sprintf("this node has not reached revision %d within %v; retry, as another node may have reached it", least.revision, AwaitTime)
 	var err error
 	if !least.current {
 		err = r.backend.Await(ctx, least.revision)
 	} else if b, ok := r.backend.(Linearizer); ok {
-		late = fmt.Sprintf("this node did not learn within %v which revision is current; retry", AwaitTime)
+		late = fmt.Sprintf("this node could not determine the current revision within %v; retry", AwaitTime)
 		err = b.Linearize(ctx)
 	} else {
-		err = &protocol.Error{Code: protocol.CodeBadRequest, Description: fmt.Sprintf("header %s is %q; give a revision here", protocol.HeaderMinRev, protocol.Current)}
+		err = &protocol.Error{Code: protocol.CodeBadRequest, Description: fmt.Sprintf("header %s is %q; it must be a revision", protocol.HeaderMinRev, protocol.Current)}
 	}
 	switch {
 	case err == nil:

@@ -92,7 +92,7 @@ func (r *responder) replyFits(c caller) bool {
 	if len(c.reply) <= maxReplyBytes {
 		return true
 	}
-	r.limited.Warn("request is ignored", "subject", c.subject, "error", fmt.Sprintf("its reply subject has %d bytes; the limit is %d", len(c.reply), maxReplyBytes))
+	r.limited.Warn("ignored a request", "subject", c.subject, "error", fmt.Sprintf("its reply subject is %d bytes; the limit is %d", len(c.reply), maxReplyBytes))
 	return false
 }
 
@@ -105,7 +105,7 @@ func (r *responder) unsubscribe() {
 	}
 	for _, sub := range r.extra {
 		if err := sub.Unsubscribe(); err != nil {
-			r.logger.Debug("subscription had already ended", "error", err)
+			r.logger.Debug("subscription had already closed", "error", err)
 		}
 	}
 }
@@ -176,7 +176,7 @@ func (r *responder) answer(c caller, e protocol.Entry) {
 		header[protocol.HeaderTTL] = []string{shownTTL(e.TTL).String()}
 	}
 	if errors.Is(r.send(c, header, e.Value), nats.ErrMaxPayload) {
-		r.fail(c, &protocol.Error{Code: protocol.CodeTooLarge, Description: fmt.Sprintf("the value has %d bytes, more than this broker accepts", len(e.Value))})
+		r.fail(c, &protocol.Error{Code: protocol.CodeTooLarge, Description: fmt.Sprintf("the value is %d bytes, more than this NATS server accepts", len(e.Value))})
 	}
 }
 

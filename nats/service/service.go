@@ -94,7 +94,7 @@ func (s *Service) subscribe() (err error) {
 		Description:        "Replicated key-value store whose changes are published on " + s.subjects.Watch + ".<key>",
 		Metadata:           s.metadata,
 		QueueGroupDisabled: true,
-		ErrorHandler:       s.cannotReceive("service cannot receive"),
+		ErrorHandler:       s.cannotReceive("service cannot receive requests"),
 	})
 	if err != nil {
 		return fmt.Errorf("nats: start the service: %w", err)

@@ -64,12 +64,12 @@ func treeQueryOf(r *http.Request) (t treeQuery, err error) {
 		return t, err
 	}
 	if t.find = strings.ToLower(q.Get("find")); len(t.find) > fanout.MaxKeyBytes {
-		return t, bad("find has %d bytes, and no key has more than %d", len(t.find), fanout.MaxKeyBytes)
+		return t, bad("find is %d bytes, but no key is longer than %d", len(t.find), fanout.MaxKeyBytes)
 	}
 	t.limit = defaultBranches
 	if q.Has("limit") {
 		if t.limit, err = strconv.Atoi(q.Get("limit")); err != nil || t.limit < 1 || t.limit > mostBranches {
-			return t, bad("limit is %.40q; give a number from 1 to %d", q.Get("limit"), mostBranches)
+			return t, bad("limit is %.40q; use a number from 1 to %d", q.Get("limit"), mostBranches)
 		}
 	}
 	t.stale, err = flagOf(q, "stale")
@@ -87,7 +87,7 @@ func prefixOf(q url.Values, name string) (string, error) {
 		return "", bad("%s: %v", name, err)
 	}
 	if _, one := filter.Key(); one || strings.Contains(pattern, "*") {
-		return "", bad("%s is %.100q; give > for all keys, or the first tokens and >, as in app.>", name, pattern)
+		return "", bad("%s is %.100q; use > for all keys, or a prefix followed by >, as in app.>", name, pattern)
 	}
 	return filter.Prefix(), nil
 }

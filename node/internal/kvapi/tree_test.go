@@ -160,18 +160,18 @@ func TestTreeSearch(t *testing.T) {
 func TestTreeRefuses(t *testing.T) {
 	_, h := newTree(t)
 	for query, want := range map[string]string{
-		"match=app":       `match is \"app\"; give > for all keys`,
-		"match=*.>":       `match is \"*.>\"; give > for all keys`,
+		"match=app":       `match is \"app\"; use > for all keys`,
+		"match=*.>":       `match is \"*.>\"; use > for all keys`,
 		"match=":          "match: ",
 		"match=a>":        "match: ",
 		"after=a..b":      `write \"a.%2Eb\"`,
 		"after=*.>":       `after is \"*.>\"`,
-		"limit=0":         `limit is \"0\"; give a number from 1 to 1000`,
-		"limit=1001":      "give a number",
+		"limit=0":         `limit is \"0\"; use a number from 1 to 1000`,
+		"limit=1001":      "use a number",
 		"stale=maybe":     "stale is",
 		"under=app":       "unknown parameter",
 		"limit=1&limit=2": "appears twice",
-		"find=" + long:    "no key has more than 1024",
+		"find=" + long:    "no key is longer than 1024",
 	} {
 		w := httptest.NewRecorder()
 		h.ServeHTTP(w, httptest.NewRequest("GET", TreePath+"?"+query, nil))

@@ -31,7 +31,7 @@ func TestClose(t *testing.T) {
 		}
 		close(goOn)
 		for range 2 {
-			if err := <-results; err == nil || !strings.Contains(err.Error(), "end log: disk full") {
+			if err := <-results; err == nil || !strings.Contains(err.Error(), "stop log: disk full") {
 				t.Errorf("Close: %v", err)
 			}
 		}

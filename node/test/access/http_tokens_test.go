@@ -120,7 +120,7 @@ func TestBadHTTP(t *testing.T) {
 		{"no token", func(c *node.Config) { c.HTTPTokenFile = clustertest.TokenFile(t, " \n") }, []string{"HTTPTokenFile", "0 tokens", "1 to 16"}},
 		{"short token", func(c *node.Config) {
 			c.HTTPTokenFile = clustertest.TokenFile(t, clustertest.TokenOne+"\nfifteen-bytes-1\n")
-		}, []string{"HTTPTokenFile", "token 2", "15 bytes", "16 or more"}},
+		}, []string{"HTTPTokenFile", "token 2", "15 bytes", "at least 16"}},
 		{"too many tokens", func(c *node.Config) {
 			c.HTTPTokenFile = clustertest.TokenFile(t, strings.Repeat(clustertest.TokenOne+"\n", 17))
 		}, []string{"17 tokens"}},

@@ -86,7 +86,7 @@ func TestNATSConfigRefused(t *testing.T) {
 		config := clustertest.Single(t)
 		config.NATS, config.NATSURL, config.NATSConfig = "", "nats://"+freeport.Address(t), clustertest.NATSConfigFile(t, clustertest.OneUser)
 		_, err := node.Start(wait.Bounded(t), config)
-		errstest.OneLine(t, err, node.ErrConfig, "NATSURL", "leave out", "NATSConfig")
+		errstest.OneLine(t, err, node.ErrConfig, "NATSURL", "omit", "NATSConfig")
 	})
 	t.Run("certificates for routes that are not", func(t *testing.T) {
 		files := clustertest.NewAuthority(t).Issue()

@@ -100,7 +100,7 @@ func TestWithoutRoutes(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 		defer cancel()
 		_, err := alone.Put(ctx, "k", []byte("v"))
-		return err != nil && strings.Contains(err.Error(), "has a route to them")
+		return err != nil && strings.Contains(err.Error(), "has a route to the nodes")
 	})
 	for id, log := range logs {
 		if n := len(log.Lines("server is not connected")); n != 1 {

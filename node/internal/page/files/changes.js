@@ -16,7 +16,7 @@ function row(c) {
   const value = c.value !== undefined ? c.value.slice(0, longest) : c.base64 ? "binary" : "";
   return make("tr", { "data-op": c.op },
     make("td", { class: "time", title: time?.toLocaleString("en-GB") ?? "" }, time?.toLocaleTimeString("en-GB") ?? ""),
-    make("td", { class: "op" }, c.op === "present" ? "is there" : c.op),
+    make("td", { class: "op" }, c.op === "present" ? "present" : c.op),
     make("td", { class: "key" }, key),
     make("td", { class: "revision" }, count(c.revision)),
     make("td", { class: "value" }, value));
@@ -34,7 +34,7 @@ function draw() {
   else if (all.length) none.has ||= "present";
   list.prepend(...rows);
   while (list.rows.length > shown) list.deleteRow(-1);
-  if (skipped) tell(count(skipped) + " more than fit here.");
+  if (skipped) tell(count(skipped) + " more not shown.");
 }
 
 function tell(text, bad) {
@@ -84,7 +84,7 @@ async function present(signal) {
   if (more) list.abort();
   found.length = Math.min(found.length, shown);
   for (const e of found.sort((a, b) => a.revision - b.revision)) keep(JSON.stringify({ ...e, op: "present" }));
-  $("began").textContent = more ? `Begins with ${count(found.length)} of the keys that match.` : "";
+  $("began").textContent = more ? `Starting with ${count(found.length)} of the matching keys.` : "";
   schedule();
   return answer.headers.get("Watch-Revision");
 }
@@ -96,8 +96,8 @@ function take(event) {
     else if (line.startsWith("id: ")) at = line.slice(4);
     else if (line.startsWith("event: ")) name = line.slice(7);
   }
-  if (name === "lost") tell("There were more changes than this page can take.");
-  else if (name === "reset") tell("The state was replaced, or this page was away for too long.");
+  if (name === "lost") tell("Changes arrived too fast, and some were dropped.");
+  else if (name === "reset") tell("The state was replaced, or this tab was disconnected for too long.");
   else if (name === "stale") tell("This node has no leader, so changes may be missing.");
   else if (name === "fresh") tell("This node has a leader again, and nothing is missing.");
   else if (data && !name) keep(data);
@@ -169,6 +169,6 @@ $("filter").onsubmit = e => {
 $("pause").onclick = () => {
   paused = !paused;
   $("pause").setAttribute("aria-pressed", paused);
-  $("pause").textContent = paused ? "Go on" : "Pause";
+  $("pause").textContent = paused ? "Resume" : "Pause";
   if (!paused) draw();
 };
