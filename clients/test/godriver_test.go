@@ -131,8 +131,9 @@ func (d *goDriver) execute(ctx context.Context, command string, args []any) (_ a
 			defer cancel()
 		}
 		if d.locks[text(0)], err = lock.Acquire(ctx, d.client, text(0), duration(1)); err == nil {
-			return d.locks[text(0)].Held().Key, nil
+			return d.locks[text(0)].Key(), nil
 		}
+		err = errors.Join(err, ctx.Err())
 	case "held":
 		return d.locks[text(0)].Context().Err() == nil, nil
 	case "lost":

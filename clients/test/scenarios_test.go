@@ -343,7 +343,7 @@ func heldKeys(t *testing.T, c cluster, drivers []*driver) {
 		other, key := others[d.language], d.key("svc")
 		other.do("put", key, "from an earlier run", longTTL)
 		other.do("mirror", key)
-		d.do("hold", key, "up", 4)
+		d.do("hold", key, "up", 8)
 		other.awaitState(values{key: "up"})
 		other.do("delete", key)
 		other.awaitKeys(key, 1)
