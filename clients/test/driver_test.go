@@ -9,6 +9,7 @@ import (
 	"os"
 	"syscall"
 	"testing"
+	"time"
 )
 
 // driver is a process that uses one client as the test commands. A command is a line such as ["put", "key", "value"],
@@ -16,6 +17,7 @@ import (
 //
 //	connect URLS OPTIONS
 //	get KEY, entries PATTERN, put KEY VALUE [TTL], cas KEY REVISION VALUE, delete KEY
+//	history KEY, purge KEY
 //	batch VALUES [LOCK]  null deletes a key; LOCK fences the batch
 //	mirror PATTERN, next  next waits for a change, and returns the state
 //	hold KEY VALUE TTL, lock NAME TTL [TIMEOUT], held NAME, release NAME
@@ -33,6 +35,11 @@ type (
 		Value    string
 		Revision uint64
 		TTL      float64
+	}
+	version struct {
+		Op, Value, Author string
+		Revision          uint64
+		Time              time.Time
 	}
 	reply struct {
 		Result  json.RawMessage `json:"result"`

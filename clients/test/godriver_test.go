@@ -46,7 +46,7 @@ func TestMain(m *testing.M) {
 func errorName(err error) string {
 	for name, is := range map[string]error{
 		"NotFound": nats.ErrNotFound, "Conflict": nats.ErrConflict, "TooLarge": nats.ErrTooLarge,
-		"QuotaExceeded": nats.ErrQuotaExceeded, "TimeoutError": context.DeadlineExceeded,
+		"QuotaExceeded": nats.ErrQuotaExceeded, "Gone": nats.ErrGone, "TimeoutError": context.DeadlineExceeded,
 	} {
 		if errors.Is(err, is) && !errors.Is(err, lock.ErrLost) {
 			return name
@@ -84,6 +84,15 @@ func (d *goDriver) execute(ctx context.Context, command string, args []any) (_ a
 	case "get":
 		e, err := d.client.Get(ctx, text(0))
 		return entry{text(0), string(e.Value), e.Revision, e.TTL.Seconds()}, err
+	case "history":
+		history, err := d.client.History(ctx, text(0))
+		var versions []version
+		for _, v := range history {
+			versions = append(versions, version{string(v.Kind), string(v.Value), v.Author.Name, v.Revision, v.Time})
+		}
+		return versions, err
+	case "purge":
+		return d.client.Delete(ctx, text(0), nats.Purge())
 	case "entries":
 		return d.entries(ctx, text(0))
 	case "put":

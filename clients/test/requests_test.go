@@ -87,6 +87,18 @@ func TestKeyThatIsNotUTF8(t *testing.T) {
 	})
 }
 
+// TestAuthor: a custom author reaches the history unchanged.
+func TestAuthor(t *testing.T) {
+	each(t, func(t *testing.T, l language) {
+		const author = "Zoë 李"
+		d := startDriver(t, l, options{"author": author}, nodetest.Start(t).HTTPURL())
+		d.do("batch", values{"a": "1"})
+		if got := result[[]version](d, "history", "a"); got[0].Author != author {
+			t.Errorf("the author is %q; want %q", got[0].Author, author)
+		}
+	})
+}
+
 // TestLostResponse: a write whose response is lost is retried at the next node, and applied once.
 func TestLostResponse(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
@@ -126,6 +138,14 @@ func TestFailedRequests(t *testing.T) {
 		d.do("put", "a", "permanent")
 		d.fails("Conflict", "hold", "a", "1", longTTL)
 	})
+}
+
+func TestPythonExceptions(t *testing.T) {
+	t.Parallel()
+	p := start(t, nil, python.script("exceptions"), nodetest.Start(t).HTTPURL(), "http://"+freeport.Address(t))
+	if err := p.cmd.Wait(); err != nil {
+		t.Error(err)
+	}
 }
 
 // TestUserRights: a user who is limited to a prefix can lock and fence there, and gets an error elsewhere.

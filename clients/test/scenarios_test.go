@@ -5,8 +5,10 @@ package clients_test
 import (
 	"fmt"
 	"maps"
+	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -34,6 +36,7 @@ func TestScenarios(t *testing.T) {
 		{"sums over batches", 3, sumsOverBatches},
 		{"restore", 3, restore},
 		{"reads and writes", 1, readsAndWrites},
+		{"history", 1, history},
 		{"lock queue", 1, lockQueue},
 		{"lock key deleted", 1, lockKeyDeleted},
 		{"lock holder paused", 1, lockHolderPaused},
@@ -257,6 +260,42 @@ func readsAndWrites(t *testing.T, _ cluster, drivers []*driver) {
 		d.do("delete", "k")
 		d.fails("NotFound", "get", "k")
 		d.fails("NotFound", "delete", "k")
+	}
+}
+
+// history: each client sees every version with its author, including values that are too large for one response.
+func history(t *testing.T, _ cluster, drivers []*driver) {
+	host, err := os.Hostname()
+	if err != nil {
+		t.Fatal(err)
+	}
+	var want []version
+	for _, d := range drivers {
+		for _, value := range []string{strings.Repeat(string(d.language), 8000), ""} {
+			want = append(want, version{Op: "put", Value: value, Revision: result[uint64](d, "put", "a/b c", value)})
+		}
+		want = append(want, version{Op: "delete", Revision: result[uint64](d, "delete", "a/b c")})
+	}
+	slices.Reverse(want)
+	inGo := result[[]version](drivers[0], "history", "a/b c")
+	for _, d := range drivers {
+		got := result[[]version](d, "history", "a/b c")
+		if !slices.EqualFunc(got, want, func(a, b version) bool { return a.Op == b.Op && a.Value == b.Value && a.Revision == b.Revision }) {
+			t.Fatalf("%s returns %.20v; want %.20v", d.language, got, want)
+		}
+		for i, v := range got {
+			if !strings.HasSuffix(v.Author, host) || v.Time.UnixMilli() != inGo[i].Time.UnixMilli() {
+				t.Errorf("%s: revision %d is from %q at %v; want %s at %v", d.language, v.Revision, v.Author, v.Time, host, inGo[i].Time)
+			}
+		}
+		d.fails("NotFound", "history", "missing")
+		d.do("put", "session", "", longTTL)
+		d.fails("Gone", "history", "session")
+		d.do("put", "secret", "1")
+		d.do("purge", "secret")
+		if got := result[[]version](d, "history", "secret"); len(got) != 1 || got[0].Op != "purge" {
+			t.Errorf("%s: the history after a purge is %v", d.language, got)
+		}
 	}
 }
 

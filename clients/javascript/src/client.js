@@ -19,11 +19,11 @@ export class Client extends Store {
    * @param {string | string[]} [urls] of all nodes, for failover
    * @param {import("./nodes.js").Options} options
    */
-  constructor(urls = "http://127.0.0.1:8080", { timeout = 30_000, typed = false, ...options } = {}) {
+  constructor(urls = "http://127.0.0.1:8080", { timeout = 30_000, typed = false, author = localAuthor(), ...options } = {}) {
     if (!(timeout && timeout > 0 && timeout <= maxTimeout)) {
       throw new RangeError(`the timeout is ${timeout} ms; pass more than 0 and at most ${maxTimeout}`);
     }
-    const nodes = new Nodes(urls, options);
+    const nodes = new Nodes(urls, { author, ...options });
     super(nodes, typed, { timeout, patience: defaultPatience });
     this.#nodes = nodes;
     this.#typed = typed;
@@ -62,4 +62,12 @@ export class Client extends Store {
     rejectUnknown(unknown);
     return Lock.acquire(this.#nodes, name, encode(value, this.#typed), { ttl, signal });
   }
+}
+
+/** Returns login@host, or "" in a browser and before Node.js 20.16. An import of node:os would upset bundlers. */
+function localAuthor() {
+  const { process } = /** @type {any} */ (globalThis);
+  const host = process?.getBuiltinModule?.("node:os").hostname();
+  const parts = host ? [process.env.USER ?? process.env.USERNAME, host] : [];
+  return parts.filter(Boolean).join("@").replace(/\p{C}/gu, "").slice(0, 100);
 }

@@ -58,9 +58,17 @@ export function toBytes(stored) {
   return typeof stored === "string" ? new TextEncoder().encode(stored) : stored;
 }
 
+/**
+ * Returns a string with a character for each byte, as btoa and headers require.
+ * @param {Stored} stored
+ */
+export function toBinary(stored) {
+  return Array.from(toBytes(stored), byte => String.fromCharCode(byte)).join("");
+}
+
 /** @param {Stored} stored */
 export function toBase64(stored) {
-  return btoa(Array.from(toBytes(stored), byte => String.fromCharCode(byte)).join(""));
+  return btoa(toBinary(stored));
 }
 
 /**

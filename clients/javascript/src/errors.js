@@ -17,6 +17,8 @@ export class Forbidden extends WatchcastError {}
 export class NotFound extends WatchcastError {}
 /** A key is not at the required revision. */
 export class Conflict extends WatchcastError {}
+/** History is off, or does not reach back that far. */
+export class Gone extends WatchcastError {}
 /** A key, value or batch exceeds its limit. */
 export class TooLarge extends WatchcastError {}
 /** The store is full. */
@@ -30,8 +32,9 @@ export class LockLost extends WatchcastError {}
 
 /** @type {Record<number, typeof WatchcastError>} */
 const byStatus = {
-  400: BadRequest, 401: Unauthorized, 403: Forbidden, 409: Conflict, 412: Conflict, 413: TooLarge, 414: TooLarge,
-  429: Unavailable, 431: TooLarge, 502: UnknownOutcome, 503: Unavailable, 504: UnknownOutcome, 507: QuotaExceeded,
+  400: BadRequest, 401: Unauthorized, 403: Forbidden, 409: Conflict, 410: Gone, 412: Conflict,
+  413: TooLarge, 414: TooLarge, 431: TooLarge, 507: QuotaExceeded,
+  429: Unavailable, 503: Unavailable, 502: UnknownOutcome, 504: UnknownOutcome,
 };
 
 /**

@@ -2,7 +2,7 @@
 
 export { Client } from "./client.js";
 export {
-  BadRequest, Conflict, Forbidden, LockLost, NotFound, QuotaExceeded, TooLarge, Unauthorized, Unavailable,
+  BadRequest, Conflict, Forbidden, Gone, LockLost, NotFound, QuotaExceeded, TooLarge, Unauthorized, Unavailable,
   UnknownOutcome, WatchcastError,
 } from "./errors.js";
 export { Hold, Lock } from "./lease.js";
@@ -11,3 +11,4 @@ export { Mirror } from "./mirror.js";
 /** @typedef {import("./nodes.js").Options} Options */
 /** @typedef {import("./store.js").Entry} Entry */
 /** @typedef {import("./store.js").Operation} Operation */
+/** @typedef {import("./store.js").Version} Version */

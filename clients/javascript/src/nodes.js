@@ -1,6 +1,6 @@
 // Connections to the nodes of a cluster: credentials, failover and retries.
 
-import { toBase64 } from "./encoding.js";
+import { toBase64, toBinary } from "./encoding.js";
 import { Unavailable, UnknownOutcome, describe, fromResponse, isTransient } from "./errors.js";
 
 /**
@@ -10,6 +10,7 @@ import { Unavailable, UnknownOutcome, describe, fromResponse, isTransient } from
  * @property {string} [password]
  * @property {number | null} [timeout] limits each request, with its retries; 30,000 by default
  * @property {boolean} [typed] a value that is valid JSON means that JSON, and any other value is a string
+ * @property {string} [author] appears in the history unless a user is logged in; login@host by default in Node.js
  */
 
 /** @typedef {OwnOptions & RequestInit} Options Other options, such as credentials and headers, are passed to fetch. */
@@ -33,7 +34,7 @@ export class Nodes {
    * @param {string | string[]} urls
    * @param {Options} options
    */
-  constructor(urls, { token, user, password = "", ...init }) {
+  constructor(urls, { token, user, password = "", author, ...init }) {
     this.urls = [...new Set([urls].flat().map(url => String(url).replace(/\/+$/, "")))];
     if (this.urls.length === 0) throw new TypeError("the list of URLs is empty; pass one such as http://127.0.0.1:8080");
     for (const url of this.urls) {
@@ -46,6 +47,12 @@ export class Nodes {
     const headers = new Headers(init.headers);
     if (token) headers.set("Authorization", `Bearer ${token.trim()}`);
     else if (user) headers.set("Authorization", `Basic ${toBase64(`${user}:${password}`)}`);
+    if (author) {
+      if (/\p{C}/u.test(author) || toBinary(author).length > 128) {
+        throw new TypeError(`the author is ${JSON.stringify(author)}; pass up to 128 bytes of printable text`);
+      }
+      headers.set("Watch-Author", toBinary(author));
+    }
     this.#init = { ...init, headers };
   }
 

@@ -1,6 +1,7 @@
 // Reads and writes.
 
 import { decode, encode, keyOf, parseDuration, pathForm, storedOf, subjectForm, toBase64, toBytes } from "./encoding.js";
+import { Gone, NotFound } from "./errors.js";
 
 /**
  * @typedef {object} Entry
@@ -9,6 +10,18 @@ import { decode, encode, keyOf, parseDuration, pathForm, storedOf, subjectForm, 
  * @property {Uint8Array} bytes the value as it is stored
  * @property {number} revision
  * @property {number} [ttl] the time until the key expires
+ */
+
+/**
+ * A change in the history of a key.
+ * @typedef {object} Version
+ * @property {"put" | "delete" | "purge" | "ttl"} op
+ * @property {any} value undefined unless op is "put"
+ * @property {Uint8Array} [bytes]
+ * @property {number} revision
+ * @property {Date} [time]
+ * @property {string} author
+ * @property {boolean} verified a node authenticated the author; otherwise it is only the client's claim
  */
 
 /**
@@ -46,14 +59,39 @@ export class Store {
   }
 
   /**
-   * Returns a key, or throws NotFound.
+   * Returns a key, now or as it was at a revision, or throws NotFound.
    * @param {string} key
+   * @param {{revision?: number}} options
    * @returns {Promise<Entry>}
    */
-  async get(key) {
-    const { headers, body } = await this.#nodes.request(`/v1/kv/${pathForm(key)}`, {}, this.#limits);
+  async get(key, { revision: at, ...unknown } = {}) {
+    rejectUnknown(unknown);
+    const query = at === undefined ? "" : `?rev=${checkRevision(at)}`;
+    const { headers, body } = await this.#nodes.request(`/v1/kv/${pathForm(key)}${query}`, {}, this.#limits);
     const revision = Number(headers.get("ETag")?.replace(/\D/g, ""));
     return { key, value: decode(body, this.#typed), bytes: body, revision, ttl: parseDuration(headers.get("Kv-Ttl")) };
+  }
+
+  /**
+   * Returns the versions of a key, newest first. Throws NotFound if there are none, or Gone if none are kept.
+   * @param {string} key
+   * @returns {Promise<Version[]>}
+   */
+  async history(key) {
+    const { body } = await this.#nodes.request(`/v1/history/${pathForm(key)}`, {}, this.#limits);
+    const versions = [];
+    for (const { op, revision, time, author = "", verified = false, ...rest } of parseLines(body)[0].versions) {
+      let stored = storedOf(rest);
+      try {
+        if (op === "put") stored ??= (await this.get(key, { revision })).bytes; // the response omits large values
+      } catch (error) {
+        if (error instanceof Gone || error instanceof NotFound) break; // dropped since, and so are all older versions
+        throw error;
+      }
+      const [value, bytes] = stored === undefined ? [] : [decode(stored, this.#typed), toBytes(stored)];
+      versions.push({ op, value, bytes, revision, time: time && new Date(time), author, verified });
+    }
+    return versions;
   }
 
   /**
@@ -93,12 +131,12 @@ export class Store {
   }
 
   /**
-   * Deletes a key, or throws NotFound.
+   * Deletes a key, or throws NotFound. With purge it also drops the history.
    * @param {string} key
-   * @param {{ifRevision?: number, requestId?: string}} options
+   * @param {{ifRevision?: number, purge?: boolean, requestId?: string}} options
    */
-  async delete(key, options = {}) {
-    return this.#write("DELETE", `/v1/kv/${pathForm(key)}`, undefined, options);
+  async delete(key, { purge, ...options } = {}) {
+    return this.#write("DELETE", `/v1/kv/${pathForm(key)}${purge ? "?purge" : ""}`, undefined, options);
   }
 
   /**

@@ -1,5 +1,5 @@
 export class Client extends Store {
-    constructor(urls?: string | string[] | undefined, { timeout, typed, ...options }?: import("./nodes.js").Options);
+    constructor(urls?: string | string[] | undefined, { timeout, typed, author, ...options }?: import("./nodes.js").Options);
     mirror(match?: string): Promise<Mirror>;
     hold(key: string, value: unknown, { ttl, ...unknown }?: {
         ttl?: number;

@@ -16,6 +16,8 @@ export class NotFound extends WatchcastError {
 }
 export class Conflict extends WatchcastError {
 }
+export class Gone extends WatchcastError {
+}
 export class TooLarge extends WatchcastError {
 }
 export class QuotaExceeded extends WatchcastError {

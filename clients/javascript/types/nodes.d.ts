@@ -1,7 +1,7 @@
 export function sleep(time: number, signal?: AbortSignal | undefined): Promise<void>;
 export function jitter(pause: number): number;
 export class Nodes {
-    constructor(urls: string | string[], { token, user, password, ...init }: Options);
+    constructor(urls: string | string[], { token, user, password, author, ...init }: Options);
     urls: string[];
     current: string;
     leave(url: string): void;
@@ -26,6 +26,7 @@ export type OwnOptions = {
     password?: string | undefined;
     timeout?: number | null | undefined;
     typed?: boolean | undefined;
+    author?: string | undefined;
 };
 export type Options = OwnOptions & RequestInit;
 export type Limits = {

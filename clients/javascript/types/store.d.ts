@@ -3,7 +3,10 @@ export function rejectUnknown(options: object): void;
 export const defaultPatience: 2000;
 export class Store {
     constructor(nodes: import("./nodes.js").Nodes, typed: boolean, limits: import("./nodes.js").Limits);
-    get(key: string): Promise<Entry>;
+    get(key: string, { revision: at, ...unknown }?: {
+        revision?: number | undefined;
+    }): Promise<Entry>;
+    history(key: string): Promise<Version[]>;
     list(match?: string): Promise<Entry[] & {
         revision: number;
     }>;
@@ -15,8 +18,9 @@ export class Store {
     compareAndSet(key: string, revision: number, value: unknown, options?: {
         ttl?: number;
     }): Promise<number>;
-    delete(key: string, options?: {
+    delete(key: string, { purge, ...options }?: {
         ifRevision?: number;
+        purge?: boolean;
         requestId?: string;
     }): Promise<number>;
     batch(operations: Operation[], { requestId, ...unknown }?: {
@@ -30,6 +34,15 @@ export type Entry = {
     bytes: Uint8Array;
     revision: number;
     ttl?: number | undefined;
+};
+export type Version = {
+    op: "put" | "delete" | "purge" | "ttl";
+    value: any;
+    bytes?: Uint8Array | undefined;
+    revision: number;
+    time?: Date | undefined;
+    author: string;
+    verified: boolean;
 };
 export type Operation = {
     op: "put";

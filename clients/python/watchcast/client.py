@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import getpass
+import socket
 import ssl
 from collections.abc import Iterable
 from typing import Any
@@ -13,6 +15,7 @@ from .nodes import Nodes
 from .store import Store
 
 MAX_TIMEOUT = 240  # nodes deduplicate retries for five minutes
+MAX_AUTHOR = 128  # bytes
 
 
 class Client(Store):
@@ -28,15 +31,21 @@ class Client(Store):
         tls: ssl.SSLContext | None = None,
         timeout: float = 30.0,
         typed: bool = False,
+        author: str | None = None,
     ) -> None:
         """Pass the URLs of all nodes for failover, and a token or a user and password if the nodes require one.
 
         tls is for a custom CA or a client certificate. timeout limits each request, with its retries. With typed, a
-        value that is valid JSON means that JSON, and any other value is a string.
+        value that is valid JSON means that JSON, and any other value is a string. author appears in the history
+        unless a user is logged in, and is login@host by default.
         """
         if not 0 < timeout <= MAX_TIMEOUT:
             raise ValueError(f"the timeout is {timeout} s; pass more than 0 and at most {MAX_TIMEOUT}")
         super().__init__(Nodes(urls, token, user, password, tls), typed, timeout)
+        if author := _local_author() if author is None else author:
+            if not author.isprintable() or len(author.encode()) > MAX_AUTHOR:
+                raise ValueError(f"the author is {author!r}; pass up to {MAX_AUTHOR} bytes of printable text")
+            self._nodes.headers["Watch-Author"] = author.encode().decode("latin-1")  # http.client sends Latin-1
 
     def mirror(self, match: str = ">") -> Mirror:
         """Returns a live copy of the keys that match a pattern, once it is complete."""
@@ -60,3 +69,11 @@ class Client(Store):
         stored in the contender's key, for example an address in an election. on_lost runs in another thread.
         """
         return Lock._acquire(self._nodes, name, encode(value, self._typed), ttl, timeout, on_lost)
+
+
+def _local_author() -> str:
+    try:
+        author = f"{getpass.getuser()}@{socket.gethostname()}"
+    except (KeyError, OSError, ImportError):  # the user has no name, as in many containers
+        author = socket.gethostname()
+    return "".join(filter(str.isprintable, author)).encode()[:MAX_AUTHOR].decode(errors="ignore")

@@ -8,6 +8,7 @@ from __future__ import annotations
 import base64
 import json
 import re
+from datetime import datetime, timezone
 from typing import Any
 from urllib.parse import unquote
 
@@ -89,3 +90,11 @@ def parse_duration(text: str | None) -> float | None:
     if not text:
         return None
     return sum(float(number) * _SECONDS.get(unit, 0) for number, unit in re.findall(r"([\d.]+)([^\d.]+)", text))
+
+
+def parse_time(text: str | None) -> datetime | None:
+    """Converts a time in UTC, which has more digits than fromisoformat accepts before Python 3.11."""
+    if not text:
+        return None
+    seconds, _, fraction = text.rstrip("Z").partition(".")
+    return datetime.fromisoformat(f"{seconds}.{fraction:0<6.6}").replace(tzinfo=timezone.utc)

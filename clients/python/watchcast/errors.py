@@ -32,6 +32,10 @@ class Conflict(Error):
     """A key is not at the required revision."""
 
 
+class Gone(Error):
+    """History is off, or does not reach back that far."""
+
+
 class TooLarge(Error):
     """A key, value or batch exceeds its limit."""
 
@@ -53,8 +57,9 @@ class LockLost(Error):
 
 
 _BY_STATUS: dict[int, type[Error]] = {
-    400: BadRequest, 401: Unauthorized, 403: Forbidden, 409: Conflict, 412: Conflict, 413: TooLarge, 414: TooLarge,
-    429: Unavailable, 431: TooLarge, 502: UnknownOutcome, 503: Unavailable, 504: UnknownOutcome, 507: QuotaExceeded,
+    400: BadRequest, 401: Unauthorized, 403: Forbidden, 409: Conflict, 410: Gone, 412: Conflict,
+    413: TooLarge, 414: TooLarge, 431: TooLarge, 507: QuotaExceeded,
+    429: Unavailable, 503: Unavailable, 502: UnknownOutcome, 504: UnknownOutcome,
 }
 
 

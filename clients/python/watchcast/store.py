@@ -6,11 +6,15 @@ import json
 import secrets
 from collections.abc import Iterable
 from dataclasses import dataclass
+from datetime import datetime
 from http.client import HTTPMessage
-from typing import Any, Union
+from typing import Any, Literal, Union
 from urllib.parse import quote, urlencode
 
-from .encoding import bytes_of, decode, encode, format_duration, key_of, parse_duration, subject_form, value_fields
+from .encoding import (
+    bytes_of, decode, encode, format_duration, key_of, parse_duration, parse_time, subject_form, value_fields,
+)
+from .errors import Gone, NotFound
 from .nodes import Nodes
 
 PATIENCE = 2.0  # how long a node may be silent before a request moves to the next
@@ -33,6 +37,21 @@ class Listing(list[Entry]):
     """Entries in key order, all read at one revision."""
 
     revision = 0
+
+
+@dataclass(frozen=True)
+class Version:
+    """A change in the history of a key."""
+
+    op: Literal["put", "delete", "purge", "ttl"]
+    value: Any
+    """None unless op is put."""
+    data: bytes | None
+    revision: int
+    time: datetime | None
+    author: str
+    verified: bool
+    """A node authenticated the author. Otherwise it is only the client's claim."""
 
 
 @dataclass(frozen=True)
@@ -84,11 +103,25 @@ class Store:
     def __init__(self, nodes: Nodes, typed: bool, timeout: float, patience: float = PATIENCE) -> None:
         self._nodes, self._typed, self._timeout, self._patience = nodes, typed, timeout, patience
 
-    def get(self, key: str) -> Entry:
-        """Returns a key, or raises NotFound."""
-        headers, data = self._read(_path(key))
+    def get(self, key: str, *, revision: int | None = None) -> Entry:
+        """Returns a key, now or as it was at a revision, or raises NotFound."""
+        headers, data = self._read(_path(key) + ("" if revision is None else f"?rev={revision:d}"))
         revision = int(headers["ETag"].strip('W/"'))  # a proxy that compresses adds W/
         return Entry(key, decode(data, self._typed), data, revision, parse_duration(headers["Kv-Ttl"]))
+
+    def history(self, key: str) -> list[Version]:
+        """Returns the versions of a key, newest first. Raises NotFound if there are none, or Gone if none are kept."""
+        versions = []
+        for v in json.loads(self._read(_path(key, "history"))[1])["versions"]:
+            data = bytes_of(v)
+            if v["op"] == "put" and data is None:  # the response omits large values
+                try:
+                    data = self.get(key, revision=v["revision"]).data
+                except (Gone, NotFound):  # dropped in the meantime, and so are all older versions
+                    break
+            value, time = None if data is None else decode(data, self._typed), parse_time(v.get("time"))
+            versions.append(Version(v["op"], value, data, v["revision"], time, v.get("author", ""), "verified" in v))
+        return versions
 
     def list(self, match: str = ">") -> Listing:
         """Returns the keys that match a pattern."""
@@ -114,9 +147,11 @@ class Store:
             raise TypeError(f"the revision is {revision!r}; pass the revision of an entry, or 0 for a new key")
         return self.put(key, value, ttl=ttl, if_revision=revision)
 
-    def delete(self, key: str, *, if_revision: int | None = None, request_id: str | None = None) -> int:
-        """Deletes a key, or raises NotFound."""
-        return self._write("DELETE", _path(key), None, if_revision, request_id)
+    def delete(
+        self, key: str, *, if_revision: int | None = None, purge: bool = False, request_id: str | None = None,
+    ) -> int:
+        """Deletes a key, or raises NotFound. With purge it also drops the history."""
+        return self._write("DELETE", _path(key) + ("?purge" if purge else ""), None, if_revision, request_id)
 
     def batch(self, operations: Iterable[Operation], *, request_id: str | None = None) -> int:
         """Applies up to 128 operations on different keys atomically."""
@@ -150,5 +185,5 @@ def unique_id() -> str:
     return secrets.token_hex(12)
 
 
-def _path(key: str) -> str:
-    return "/v1/kv/" + quote(key, safe="", errors="surrogateescape")
+def _path(key: str, resource: str = "kv") -> str:
+    return f"/v1/{resource}/" + quote(key, safe="", errors="surrogateescape")

@@ -16,6 +16,8 @@ const commands = {
     const { key, value, revision, ttl } = await client.get(name);
     return { key, value, revision, ttl: ttl && ttl / 1000 };
   },
+  history: async key => (await client.history(key)).map(version => ({ ...version, bytes: undefined })),
+  purge: key => client.delete(key, { purge: true }),
   entries: async match => Object.fromEntries((await client.list(match)).map(({ key, value }) => [key, value])),
   put: (key, value, ttl) => client.put(key, value, { ttl: ms(ttl) }),
   cas: (key, revision, value) => client.compareAndSet(key, revision, value),

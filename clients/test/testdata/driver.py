@@ -25,6 +25,16 @@ class Driver:
         entry = self.client.get(key)
         return {"key": entry.key, "value": entry.value, "revision": entry.revision, "ttl": entry.ttl}
 
+    def history(self, key: str) -> list[dict[str, Any]]:
+        return [
+            {"op": v.op, "value": v.value, "revision": v.revision, "author": v.author,
+             "time": v.time and v.time.isoformat()}
+            for v in self.client.history(key)
+        ]
+
+    def purge(self, key: str) -> int:
+        return self.client.delete(key, purge=True)
+
     def entries(self, match: str) -> dict[str, Any]:
         return {entry.key: entry.value for entry in self.client.list(match)}
 
