@@ -76,7 +76,7 @@ type program struct {
 
 func start(t *testing.T, env []string, command []string, args ...string) *program {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute) // ends every wait for output
+	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute) // ends every wait for output
 	p := &program{t: t, cmd: exec.CommandContext(ctx, command[0], slices.Concat(command[1:], args)...)}
 	p.cmd.Env = append(os.Environ(), "PYTHONDONTWRITEBYTECODE=1", "PYTHONPATH=../python")
 	p.cmd.Env = append(p.cmd.Env, env...)

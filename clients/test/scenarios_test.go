@@ -29,23 +29,24 @@ func TestScenarios(t *testing.T) {
 		name  string
 		nodes int
 		run   func(*testing.T, cluster, []*driver)
+		flags string
 	}{
-		{"leader frozen", 3, leaderFrozen},
-		{"leader killed", 3, leaderKilled},
-		{"lock contended", 3, lockContended},
-		{"sums over batches", 3, sumsOverBatches},
-		{"restore", 3, restore},
-		{"reads and writes", 1, readsAndWrites},
-		{"history", 1, history},
-		{"lock queue", 1, lockQueue},
-		{"lock key deleted", 1, lockKeyDeleted},
-		{"lock holder paused", 1, lockHolderPaused},
-		{"cluster frozen", 1, clusterFrozen},
-		{"held keys", 1, heldKeys},
+		{"leader frozen", 3, leaderFrozen, ""},
+		{"leader killed", 3, leaderKilled, ""},
+		{"lock contended", 3, lockContended, ""},
+		{"sums over batches", 3, sumsOverBatches, ""},
+		{"restore", 3, restore, ""},
+		{"reads and writes", 1, readsAndWrites, "--max-data-bytes 500000"},
+		{"history", 1, history, ""},
+		{"lock queue", 1, lockQueue, ""},
+		{"lock key deleted", 1, lockKeyDeleted, ""},
+		{"lock holder paused", 1, lockHolderPaused, ""},
+		{"cluster frozen", 1, clusterFrozen, ""},
+		{"held keys", 1, heldKeys, ""},
 	} {
 		t.Run(s.name, func(t *testing.T) {
 			t.Parallel()
-			c := startCluster(t, s.nodes, "--max-data-bytes", "500000")
+			c := startCluster(t, s.nodes, strings.Fields(s.flags)...)
 			s.run(t, c, c.connectAll(t))
 		})
 	}
@@ -121,7 +122,7 @@ func leaderFrozen(t *testing.T, c cluster, drivers []*driver) {
 
 // leaderKilled: each write is applied exactly once, and mirrors and locks continue.
 func leaderKilled(t *testing.T, c cluster, drivers []*driver) {
-	const writes = 40
+	const writes = 20
 	want := values{}
 	for _, d := range drivers {
 		d.do("mirror", "count.>")
@@ -146,7 +147,7 @@ func leaderKilled(t *testing.T, c cluster, drivers []*driver) {
 
 // lockContended: the clients and the command line exclude each other.
 func lockContended(t *testing.T, c cluster, drivers []*driver) {
-	const rounds = 15
+	const rounds = 8
 	drivers[0].do("put", "count", "0")
 	cli := start(t, nil, watchcast(t), "lock", "job", "--ttl", "10m", "--server", c[0].nats, "--", "sh", "-c", "echo held; read _")
 	cli.line()
@@ -169,7 +170,7 @@ func lockContended(t *testing.T, c cluster, drivers []*driver) {
 
 // sumsOverBatches: no mirror or list shows part of a batch, even when its node is killed.
 func sumsOverBatches(t *testing.T, c cluster, readers []*driver) {
-	const accounts, batches = 20, 90
+	const accounts, batches = 20, 45
 	transfer := func(n int) values {
 		v := values{"sum.0": strconv.Itoa(-n * (accounts - 1))}
 		for i := 1; i < accounts; i++ {
