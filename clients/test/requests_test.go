@@ -152,7 +152,7 @@ func TestPythonExceptions(t *testing.T) {
 func TestUserRights(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		users := filepath.Join(t.TempDir(), "users.conf")
-		text := `authorization { users = [{ user: shop, password: "geheim: ü", permissions: { publish: "kv.*.shop.>", subscribe: "watch.shop.>" } }] }`
+		text := `authorization { users = [{ user: shop, password: "geheim: ü", keys: { write: ["shop"] } }] }`
 		if err := os.WriteFile(users, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
