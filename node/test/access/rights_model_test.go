@@ -124,7 +124,7 @@ func randomUser(r *rand.Rand, i int) *modelUser {
 	if r.IntN(5) == 0 {
 		u.publish.allow = nil
 	}
-	u.subscribe.deny = several(2, func() string { return pick("watch.", "watch.", "*.") + prefix() + pick("", ".>", ".*") })
+	u.subscribe.deny = several(3, func() string { return pick("watch.", "watch.", "*.") + prefix() + pick("", ".>", ".>", ".*") })
 	inbox := "_INBOX_" + u.name + ".>"
 	switch r.IntN(4) {
 	case 0:

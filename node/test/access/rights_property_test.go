@@ -2,6 +2,7 @@ package access_test
 
 import (
 	"bufio"
+	"context"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -35,25 +36,26 @@ func TestNoRouteLeaksKeys(t *testing.T) {
 			var readers []*reader
 			for i := range 12 {
 				u := randomUser(r, i)
-				readers, entries = append(readers, &reader{modelUser: u, t: t, seen: make(map[string][]string)}), append(entries, u.String())
+				readers, entries = append(readers, &reader{modelUser: u, t: t, streams: make(map[*http.Response]string), seen: make(map[string][]string)}), append(entries, u.String())
 			}
 			n, _ := startWithUsers(t, entries...)
 			start := clustertest.Put(t, n, "start", "")
 			for _, u := range readers {
 				u.subscribeToAll(n)
+				u.watchAll(n, "HTTP live watch", "")
 			}
 			last := writeModelKeys(t, n)
 			for _, u := range readers {
 				u.checkSubscriptions()
-				u.resumeAll(n, start)
+				u.watchAll(n, "HTTP resumed watch", fmt.Sprint(start))
 			}
 			for _, u := range readers {
 				u.requestAll(n, start, last)
 				u.fetchAll(n, last)
 			}
 			for _, u := range readers {
-				for path, resp := range u.resumed {
-					u.received("HTTP resumed watch", path, readStream(resp, last), watchRight)
+				for resp, route := range u.streams {
+					u.received(route, resp.Request.URL.RawQuery, u.readStream(resp, last), watchRight)
 				}
 				if u.hasKeys { // with permissions, a user can be allowed into the inboxes of others
 					u.checkSubscriptions()
@@ -99,7 +101,7 @@ type reader struct {
 	t        *testing.T
 	listener *natsgo.Conn
 	messages chan *natsgo.Msg
-	resumed  map[string]*http.Response // watches by path
+	streams  map[*http.Response]string // open watches, with their routes
 	seen     map[string][]string       // keys by route
 }
 
@@ -117,6 +119,7 @@ func (u *reader) received(route, request, text string, rights ...right) {
 	}
 }
 
+// checkComplete omits live HTTP watches, which can be idle before the keys are written.
 func (u *reader) checkComplete() {
 	for _, route := range []string{"events", "get", "history", "old value", "list", "since", "history since",
 		"HTTP get", "HTTP history", "HTTP old value", "HTTP list", "HTTP search", "HTTP watch", "HTTP resumed watch", "bundles"} {
@@ -247,22 +250,20 @@ func (u *reader) fetchAll(n *node.Node, last uint64) {
 	}
 	for _, pattern := range patterns() {
 		path := "/v1/watch?match=" + url.QueryEscape(pattern)
-		u.received("HTTP watch", path, readStream(u.open(n, path+"&initial", ""), last), watchRight)
+		u.received("HTTP watch", path, u.readStream(u.open(n, path+"&initial", ""), last), watchRight)
 	}
 }
 
-// resumeAll opens watches that replay the changes after start. They are read last, because a stream reports its position
-// only after some seconds of silence.
-func (u *reader) resumeAll(n *node.Node, start uint64) {
-	u.resumed = make(map[string]*http.Response)
+// watchAll opens a watch for each pattern. The streams are read last, because it takes them some seconds to
+// report that they are idle.
+func (u *reader) watchAll(n *node.Node, route, lastID string) {
 	for _, pattern := range patterns() {
-		path := "/v1/watch?match=" + url.QueryEscape(pattern)
-		u.resumed[path] = u.open(n, path, fmt.Sprint(start))
+		u.streams[u.open(n, "/v1/watch?match="+url.QueryEscape(pattern), lastID)] = route
 	}
 }
 
 func (u *reader) open(n *node.Node, path, lastID string) *http.Response {
-	r, err := http.NewRequestWithContext(wait.Bounded(u.t), "GET", n.HTTPURL()+path, nil)
+	r, err := http.NewRequestWithContext(u.t.Context(), "GET", n.HTTPURL()+path, nil)
 	if err != nil {
 		u.t.Fatal(err)
 	}
@@ -286,15 +287,21 @@ func (u *reader) fetch(n *node.Node, route, path string, rights ...right) string
 	return string(body)
 }
 
-// readStream returns what a watch sends until it has reached the revision last, or has to start over.
-func readStream(resp *http.Response, last uint64) (text string) {
+// readStream returns what a watch sends until it reaches the revision last, has to start over, or sends the comment
+// that keeps an idle stream alive.
+func (u *reader) readStream(resp *http.Response, last uint64) (text string) {
 	defer resp.Body.Close()
-	for lines := bufio.NewScanner(resp.Body); lines.Scan() && lines.Text() != "event: reset"; {
+	defer context.AfterFunc(wait.Bounded(u.t), func() { resp.Body.Close() })()
+	lines := bufio.NewScanner(resp.Body)
+	for lines.Scan() && lines.Text() != "event: reset" && !strings.HasPrefix(lines.Text(), ":") {
 		text += lines.Text() + "\n"
 		id, _, _ := strings.Cut(strings.TrimPrefix(lines.Text(), "id: "), "-")
 		if revision, err := strconv.ParseUint(id, 10, 64); err == nil && revision >= last {
 			break
 		}
+	}
+	if err := lines.Err(); err != nil {
+		u.t.Fatalf("%s: %v", resp.Request.URL, err)
 	}
 	return text
 }
