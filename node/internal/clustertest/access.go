@@ -209,7 +209,7 @@ func WantOnlyApp(t *testing.T, n *node.Node, app *natsgo.Conn, refused <-chan er
 			t.Errorf("%s: %v", subject, err)
 		}
 	}
-	for _, subject := range []string{"kv.get.other.k", "kv.put.other.k", "kv.get.app", "kv.stale.get.other.k", "kv.batch", "kv.list", "kv.since", "kv.list.other", "kv.stale.list", "kv.stale.since.other", "watch.app.color", "_watch.beacon", "_INBOX_app.x"} {
+	for _, subject := range []string{"kv.get.other.k", "kv.put.other.k", "kv.get.apps", "kv.batch.other", "kv.stale.get.other.k", "kv.batch", "kv.list", "kv.since", "kv.list.other", "kv.stale.list", "kv.stale.since.other", "watch.app.color", "_watch.beacon", "_INBOX_app.x"} {
 		if err := app.PublishRequest(subject, "_INBOX_app.x", []byte("of app")); err != nil {
 			t.Fatal(err)
 		}
