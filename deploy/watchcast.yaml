@@ -1,10 +1,10 @@
-# Settings of the node that watchcast.service runs. Each is a flag of "watchcast node". A line that
-# begins with # has no effect; it shows the default, or the form of the value. After a change:
+# Configuration of the node that watchcast.service runs. Each key is a flag of "watchcast node".
+# Commented-out lines show the default, or the form of the value. To apply a change:
 #
 #     systemctl restart watchcast
 #
-# Secrets can stay out of this file, which every user can read: /etc/watchcast/environment, if it
-# exists, has variables for the service, such as WATCHCAST_CLUSTER_SECRET=...
+# Every user can read this file. Keep secrets in /etc/watchcast/environment instead, as variables
+# such as WATCHCAST_CLUSTER_SECRET=...
 
 
 ### Node
@@ -45,7 +45,7 @@ data: /var/lib/watchcast
 
 # Origins allowed to read, watch and write keys from a browser (CORS). Use the form
 # https://app.example.com, and include any reverse proxy in front of the node.
-#http-origins: URL
+#http-origins: URL,...
 
 
 ### Embedded NATS server
@@ -152,7 +152,7 @@ data: /var/lib/watchcast
 
 # The other nodes' --routes addresses. The default applies unless both --routes and --raft are set
 # (default: port 6222 on the --peers or --join hosts).
-#join-routes: HOST:PORT
+#join-routes: HOST:PORT,...
 
 # Shared secret that every member must know. On non-loopback addresses it also encrypts Raft and
 # routes, and must be at least 16 bytes. Set it in the environment, because other users can see the
@@ -221,7 +221,7 @@ data: /var/lib/watchcast
 #detailed-metrics: false
 
 
-### Log
+### Logging
 
 # Minimum level to log to standard error: debug,info,warn,error (default: info).
 #log-level: info

@@ -1,12 +1,10 @@
 package main
 
 import (
-	"bytes"
 	"context"
 	"embed"
 	"fmt"
 	"io"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -57,9 +55,6 @@ func completion(ctx context.Context, args []string, stdout, stderr io.Writer) in
 	return cli.Usage
 }
 
-// helpFlag matches a flag in the help of a command. The descriptions are further to the right.
-var helpFlag = regexp.MustCompile(`(?m)^  (?:-\w, |    )?(--[a-z-]+)`)
-
 // candidates returns the candidates for the last word. For a file or a key there are none.
 func candidates(ctx context.Context, words []string) []string {
 	if len(words) < 2 {
@@ -78,11 +73,15 @@ func candidates(ctx context.Context, words []string) []string {
 	if command == nil {
 		return nil
 	}
-	var help bytes.Buffer
-	command(ctx, []string{"--help"}, &help, io.Discard)
+	app := cli.Describe(ctx, command)
+	if app == nil {
+		return nil
+	}
 	var flags []string
-	for _, match := range helpFlag.FindAllStringSubmatch(help.String(), -1) {
-		flags = append(flags, match[1])
+	for _, f := range app.Flags {
+		if !f.Hidden {
+			flags = append(flags, "--"+f.Name)
+		}
 	}
 	return flags
 }

@@ -62,6 +62,9 @@ func Read(flags any, name, description string, args []string, stdout, stderr io.
 	)...)
 	var parsed *kong.Context
 	if err == nil {
+		if recorder, ok := stdout.(*modelRecorder); ok {
+			recorder.model = parser.Model
+		}
 		parsed, err = parser.Parse(args)
 	}
 	if done {

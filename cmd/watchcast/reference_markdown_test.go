@@ -1,0 +1,131 @@
+package main
+
+import (
+	"fmt"
+	"regexp"
+	"strings"
+)
+
+// exitCodes starts the last paragraph of a command's help. Semicolons separate the codes.
+const exitCodes = "Exit codes: "
+
+// page builds the Markdown of a generated reference.
+type page struct{ strings.Builder }
+
+func (p *page) heading(level int, title string) {
+	fmt.Fprintf(p, "\n%s %s\n", strings.Repeat("#", level), title)
+}
+
+func (p *page) paragraph(text string) { fmt.Fprintf(p, "\n%s\n", wrap(text, "", "", 120)) }
+
+func (p *page) codeBlock(text string) { fmt.Fprintf(p, "\n```text\n%s\n```\n", text) }
+
+func (p *page) header(titles ...string) {
+	fmt.Fprintf(p, "\n| %s |\n|%s\n", strings.Join(titles, " | "), strings.Repeat("---|", len(titles)))
+}
+
+func (p *page) row(cells ...string) {
+	for _, cell := range cells {
+		fmt.Fprintf(p, "| %s ", strings.ReplaceAll(cell, "|", `\|`))
+	}
+	p.WriteString("|\n")
+}
+
+// helpText renders the description of a command, in which examples are indented.
+func (p *page) helpText(text string) {
+	for block := range strings.SplitSeq(strings.TrimSpace(text), "\n\n") {
+		if indent := block[:len(block)-len(strings.TrimLeft(block, " "))]; indent != "" {
+			p.codeBlock(strings.ReplaceAll(block[len(indent):], "\n"+indent, "\n"))
+		} else {
+			p.paragraph(escape(block))
+		}
+	}
+}
+
+// options renders a table with the first sentence of each flag's help, and lists the other sentences after it.
+func (p *page) options(options []option, withKeys bool) {
+	if len(options) == 0 {
+		return
+	}
+	if withKeys {
+		p.header("Flag", "Variable", "Config key", "Default", "Description")
+	} else {
+		p.header("Flag", "Variable", "Default", "Description")
+	}
+	notes := ""
+	for _, o := range options {
+		cells := []string{code(o.usage), code(o.variable)}
+		if withKeys {
+			cells = append(cells, code(o.name))
+		}
+		fallback := code(o.fallback)
+		if strings.Contains(o.fallback, " ") {
+			fallback = escape(o.fallback)
+		}
+		summary, rest := firstSentence(o.help)
+		p.row(append(cells, fallback, escape(summary))...)
+		if rest != "" {
+			notes += wrap(code("--"+o.name)+": "+escape(rest), "- ", "  ", 120) + "\n"
+		}
+	}
+	if notes != "" {
+		p.WriteString("\n" + notes)
+	}
+}
+
+var exitCode = regexp.MustCompile(`^(\d+) (.*)`)
+
+func (p *page) exitCodes(list string) {
+	if list == "" {
+		return
+	}
+	p.header("Exit code", "Meaning")
+	for item := range strings.SplitSeq(strings.TrimSuffix(list, "."), "; ") {
+		if m := exitCode.FindStringSubmatch(item); m != nil {
+			p.row(m[1], escape(m[2]))
+		} else {
+			p.row("any", escape(item))
+		}
+	}
+}
+
+var sentenceEnd = regexp.MustCompile(`\.\s`)
+
+func firstSentence(text string) (first, rest string) {
+	if at := sentenceEnd.FindStringIndex(text); at != nil {
+		return text[:at[0]+1], text[at[1]:]
+	}
+	return text, ""
+}
+
+// literal matches the parts of a help text that must be code in Markdown: flags, variables, URLs and wildcards.
+var literal = regexp.MustCompile(`--(?:[a-z][a-z-]*)?|\$?\b[A-Z]+_[A-Z_]+|\b[a-z]+://(?:[\w.]*\w)?|(?:\w+\.)*[*>]|\{\}`)
+
+func escape(text string) string { return literal.ReplaceAllStringFunc(text, code) }
+
+func code(text string) string {
+	if text == "" {
+		return ""
+	}
+	return "`" + text + "`"
+}
+
+func link(heading string) string {
+	return fmt.Sprintf("[%s](#%s)", heading, strings.ToLower(strings.ReplaceAll(heading, " ", "-")))
+}
+
+// wrap breaks text into lines of at most width bytes. The first line starts with first, and the others with next.
+func wrap(text, first, next string, width int) string {
+	var lines []string
+	for word := range strings.FieldsSeq(text) {
+		switch last := len(lines) - 1; {
+		case last < 0:
+			lines = append(lines, first+word)
+		case len(lines[last])+1+len(word) > width:
+			lines = append(lines, next+word)
+		default:
+			lines[last] += " " + word
+		}
+	}
+	return strings.Join(lines, "\n")
+}
