@@ -149,7 +149,7 @@ func TestMembersCommandsRefused(t *testing.T) {
 		{"an id too many", cli.Usage, []string{"members", "n1", "--http", addr}, `node members: unexpected argument n1`},
 		{"unknown flag", cli.Usage, []string{"demote", "--htp", addr, "n1"}, `node demote: unknown flag --htp`},
 		{"no time", cli.Usage, []string{"members", "--timeout=-5s", "--http", addr}, `node members: --timeout is -5s; pass a positive duration, such as 15s`},
-		{"no time for a change", cli.Usage, []string{"remove", "n1", "--timeout=0s", "--http", addr}, `node remove: .*--timeout is 0s; give a time above 0`},
+		{"no time for a change", cli.Usage, []string{"remove", "n1", "--timeout=0s", "--http", addr}, `node remove: .*--timeout is 0s; pass a positive duration`},
 		{"nobody there", cli.Failed, []string{"members", "--http", freeport.Address(t)}, `node members: cannot reach a node at .*refused; is it running`},
 		{"another server", cli.Failed, []string{"members", "--http", there}, `node members: .* responded with 404 Not Found; is this a Watchcast node`},
 		{"no HTTP", cli.Failed, []string{"members", "--http", "off"}, `node members: --http is off`},

@@ -129,7 +129,7 @@ func TestSyncStartsAtAnotherCluster(t *testing.T) {
 		if code != cli.Failed {
 			t.Fatalf("with --once: exit code %d, said %q", code, said)
 		}
-		return strings.Contains(said, "no node of the right cluster has answered within "+limit.String())
+		return strings.Contains(said, "no node of the expected cluster replied within "+limit.String())
 	})
 	if got := files(t, dir); got != "a=1 b=1 c=1 " {
 		t.Errorf("the directory has %s", got)

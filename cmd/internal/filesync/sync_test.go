@@ -162,7 +162,7 @@ func TestSyncWithoutNode(t *testing.T) {
 	mustSync(t, n, "app.>", dir)
 	proxy.Refuse()
 	var stderr bytes.Buffer
-	if code := Sync(t.Context(), []string{"-s", proxy.URL(), "--wait", "50ms", "app.>", dir}, io.Discard, &stderr); code != cli.Failed || !strings.Contains(stderr.String(), "no node has answered within 50ms") {
+	if code := Sync(t.Context(), []string{"-s", proxy.URL(), "--wait", "50ms", "app.>", dir}, io.Discard, &stderr); code != cli.Failed || !strings.Contains(stderr.String(), "no node replied within 50ms") {
 		t.Errorf("exit code %d, said %q", code, &stderr)
 	}
 	s := startSync(t, proxy.URL(), "app.>", dir)

@@ -25,10 +25,10 @@ const (
 
 // Flags are the flags of commands that work with all keys of a pattern together.
 type Flags struct {
-	Once   bool          `help:"Do it once, with the present values, and do not follow changes."`
+	Once   bool          `help:"Use the current values once, and do not follow changes."`
 	Wait   time.Duration `placeholder:"TIME" help:"How long to wait at the start for a node to respond (default: no limit, or 10s with --once). Loading the keys may take longer."`
-	Settle time.Duration `placeholder:"TIME" default:"250ms" help:"After a change wait until none has come for this time, at most 12 times as long (${default})."`
-	Splay  time.Duration `placeholder:"TIME" help:"Delay each change by a random time up to this, so that hosts do not all act simultaneously (0s)."`
+	Settle time.Duration `placeholder:"TIME" default:"250ms" help:"Wait until no change has arrived for this long, but at most 12 times this long (default: ${default})."`
+	Splay  time.Duration `placeholder:"TIME" help:"Delay each change by a random time up to this, so that hosts do not all act simultaneously (default: 0s)."`
 	connect.SubjectFlags
 	connect.ContextFlags
 }
@@ -37,11 +37,11 @@ type Flags struct {
 func (f *Flags) Check(pattern string) error {
 	switch {
 	case f.Wait < 0:
-		return connect.UsageErrorf("--wait is %v; give a time above 0", f.Wait)
+		return connect.UsageErrorf("--wait is %v; pass a positive duration", f.Wait)
 	case f.Splay < 0:
-		return connect.UsageErrorf("--splay is %v; pass a time of 0 or more", f.Splay)
+		return connect.UsageErrorf("--splay is %v; pass a duration of 0 or more", f.Splay)
 	case f.Settle < 0:
-		return connect.UsageErrorf("--settle is %v; give a time above 0", f.Settle)
+		return connect.UsageErrorf("--settle is %v; pass a positive duration", f.Settle)
 	}
 	if f.Once && f.Wait == 0 {
 		f.Wait = 10 * time.Second
@@ -99,7 +99,7 @@ func (f *Flags) Open(
 	k := &Source{Pattern: pattern, accepts: accepts, reporter: reporter, Changed: make(chan struct{}, 1)}
 	slow := time.AfterFunc(slowStart, func() {
 		if !k.arriving.Load() {
-			reporter.WarnOnce("waiting for a node that answers")
+			reporter.WarnOnce("waiting for a node to reply")
 		}
 	})
 	defer slow.Stop()
@@ -132,9 +132,9 @@ func (f *Flags) Open(
 		if start.Err() != nil {
 			k.disconnect()
 			if kept { // a line has said why
-				return nil, fmt.Errorf("no node of the right cluster has answered within %v, the limit of --wait", f.Wait)
+				return nil, fmt.Errorf("no node of the expected cluster replied within %v, the --wait limit", f.Wait)
 			}
-			return nil, fmt.Errorf("no node has answered within %v, the limit of --wait: %w", f.Wait, err)
+			return nil, fmt.Errorf("no node replied within %v, the --wait limit: %w", f.Wait, err)
 		}
 	}
 }
@@ -219,7 +219,7 @@ func (k *Source) follow(ctx context.Context, m *mirror, quiet, splay time.Durati
 					return
 				}
 				if !errors.Is(why, fanout.ErrClosed) { // closed, because another cluster has answered
-					k.reporter.WarnOnce(fmt.Sprintf("changes do not arrive: %v; trying again", why))
+					k.reporter.WarnOnce(fmt.Sprintf("not receiving changes: %v; retrying", why))
 					told = true
 				}
 				if IsKept(why) {
@@ -233,7 +233,7 @@ func (k *Source) follow(ctx context.Context, m *mirror, quiet, splay time.Durati
 			connect.Notify(changed)
 			if told {
 				k.reporter.ClearWarning()
-				k.reporter.Printf("changes arrive again")
+				k.reporter.Printf("receiving changes again")
 			}
 		}
 	})

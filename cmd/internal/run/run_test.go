@@ -37,7 +37,7 @@ func TestRunRefuses(t *testing.T) {
 		{"same.> -- ./none", cli.Usage, "the command after -- cannot run"},
 		{"same.> --signal NONE -- echo started", cli.Usage, "--signal is NONE; pass a name such as HUP"},
 		{"same. -- echo started", cli.Usage, "write 'same.>'"},
-		{"same.> --wait 10ms -s nats://127.0.0.1:1 -- echo started", cli.Failed, "no node has answered within 10ms"},
+		{"same.> --wait 10ms -s nats://127.0.0.1:1 -- echo started", cli.Failed, "no node replied within 10ms"},
 	} {
 		var stdout, stderr bytes.Buffer
 		args := strings.Fields(c.args)
