@@ -169,7 +169,7 @@ func TestVoteDoesNotFit(t *testing.T) {
 		t.Errorf("exit code %d, want %d", code, exitFailed)
 	}
 	// On a busy machine the node may still lack the last entry, and fail to store that.
-	c.Nodes[other].WantErrorLine(`cannot write to the data directory .*: (store Raft's (term|vote)|append to the Raft log): .*file too large; free up space`)
+	c.Nodes[other].WantErrorLine(`cannot write to the data directory .*: (store Raft's (term|vote)|append to the Raft log): .*file too large; free up disk space`)
 	c.Restart(leader)
 	c.Restart(other)
 	c.WantAll(acknowledged)

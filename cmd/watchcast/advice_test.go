@@ -30,7 +30,7 @@ func TestAdvice(t *testing.T) {
 		code int
 		want string
 	}{
-		{"set|a|b", cli.Usage, `there is no command "set"; did you mean put?`},
+		{"set|a|b", cli.Usage, `unknown command "set"; did you mean put?`},
 		{"ls", cli.Usage, `did you mean list?`},
 		{"del|a", cli.Usage, `did you mean delete?`},
 		{"get|app.>", cli.Usage, `"app.>" is not a single key; for all matching keys, use: watchcast list 'app.>'`},

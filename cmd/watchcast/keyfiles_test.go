@@ -257,7 +257,7 @@ func TestImportGoesOn(t *testing.T) {
 	interrupt()
 	code := <-exited
 	var written int
-	if _, err := fmt.Sscanf(stderr.String(), "watchcast import: interrupted; %d of 20000 changes written; repeat", &written); code != cli.Failed || err != nil || written < 256 {
+	if _, err := fmt.Sscanf(stderr.String(), "watchcast import: interrupted; %d of 20000 changes written; rerun", &written); code != cli.Failed || err != nil || written < 256 {
 		t.Fatalf("interrupted: exit code %d, %d written, %v: %s", code, written, err, &stderr)
 	}
 	again, _ := program(t, cli.OK, "import", path)
@@ -284,7 +284,7 @@ func TestWrongFiles(t *testing.T) {
 		{"import " + clitest.TempFile(t, "a.txt", "a=1") + " --prefix app", cli.Usage, "or pass --format"},
 		{"import none.json", cli.Usage, "no such file"},
 		{"import " + good + " --delete", cli.Usage, "--delete needs --prefix"},
-		{"import " + empty + " --delete --prefix app", cli.Usage, "all keys below app would be deleted"},
+		{"import " + empty + " --delete --prefix app", cli.Usage, "all keys under app would be deleted"},
 		{"import " + good + " --prefix a.*", cli.Usage, "is not a single key"},
 		{"import " + good + " --prefix " + strings.Repeat("x", 1023), cli.Usage, "the limit is 1024"},
 		{"import " + good + " --server nats://127.0.0.1:1", cli.Failed, "is a node running there"},

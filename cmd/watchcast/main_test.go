@@ -55,7 +55,7 @@ func TestSession(t *testing.T) {
 		{"put mykey x --ttl=-1s", cli.Usage, ``, `--ttl is -1s`},
 		{"get mykey --context none", cli.Usage, ``, `has no context "none"`},
 		{"get mykey --server nats://127.0.0.1:1", cli.Failed, ``, `cannot connect to nats://127.0.0.1:1: .*is a node running there`},
-		{"gett mykey", cli.Usage, ``, `there is no command "gett"; did you mean get\?`},
+		{"gett mykey", cli.Usage, ``, `unknown command "gett"; did you mean get\?`},
 		{"--version", cli.OK, `^watchcast \d+\.`, ``},
 		{"help put", cli.OK, `^Usage: watchcast put`, ``},
 	} {

@@ -33,22 +33,22 @@ type watchLoop struct {
 
 func (w *watchLoop) check() error {
 	if w.count < 0 {
-		return fmt.Errorf("--count is %d; give a positive number", w.count)
+		return fmt.Errorf("--count is %d; pass a positive number", w.count)
 	}
 	if w.maxKeys < 1 {
-		return fmt.Errorf("--max-keys is %d; give a positive number", w.maxKeys)
+		return fmt.Errorf("--max-keys is %d; pass a positive number", w.maxKeys)
 	}
 	if w.json && w.stats {
-		return errors.New("--json and --stats exclude each other; give one")
+		return errors.New("--json and --stats are mutually exclusive; pass only one")
 	}
 	if w.news && w.from != 0 {
-		return errors.New("--new and --from exclude each other; give one")
+		return errors.New("--new and --from are mutually exclusive; pass only one")
 	}
 	if len(w.command) > 0 && (w.json || w.stats) {
-		return errors.New("a command after -- excludes --json and --stats; give one of them")
+		return errors.New("a command after -- cannot be combined with --json or --stats; pass only one")
 	}
 	if w.limit < 0 {
-		return fmt.Errorf("--command-timeout is %v; give a time above 0", w.limit)
+		return fmt.Errorf("--command-timeout is %v; pass a positive duration", w.limit)
 	}
 	for _, pattern := range w.patterns {
 		if err := connect.CheckPattern(pattern); err != nil {
@@ -140,7 +140,7 @@ func (w *watchLoop) advise(err error) error {
 	gone, _ := errors.AsType[*protocol.GoneError](err)
 	switch {
 	case gone != nil:
-		return fmt.Errorf("--from %d is too long ago; give %d or more, or leave it out to begin with the present values", w.from, gone.Oldest+1)
+		return fmt.Errorf("--from %d is too old; pass %d or later, or omit it to start with the current values", w.from, gone.Oldest+1)
 	case errors.Is(err, nats.ErrTooManyKeys):
 		return fmt.Errorf("more than %d keys match a pattern; raise --max-keys (each key takes about 200 bytes of memory), or watch fewer keys", w.maxKeys)
 	case errors.Is(err, nats.ErrInboxForbidden):
