@@ -77,9 +77,12 @@ func TestMigrationToHistory(t *testing.T) {
 	now.mustPut("app.color", "rde")
 	now.stop()
 
-	tooOld := start(t, released(t, "node"), "--data", dir, "--nats", "127.0.0.1:0", "--http", "127.0.0.1:0")
-	if code := tooOld.exit(); code == 0 {
-		t.Errorf("the release accepts format 3:\n%s", tooOld.output())
+	if !releaseIs("704ce69") { // 0.1 skips log entries that it does not understand instead of stopping
+		tooOld := start(t, released(t, "node"), "--data", dir, "--nats", "127.0.0.1:0", "--http", "127.0.0.1:0")
+		if code := tooOld.exit(); code == 0 {
+			t.Error("the release accepts format 3")
+		}
+		mustMatch(t, "the released node", tooOld.output(), `newer version`)
 	}
 	now = startNode(t, dir)
 	now.wantHistory("app.color", "rde", "red")
