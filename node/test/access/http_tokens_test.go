@@ -130,7 +130,7 @@ func TestBadHTTP(t *testing.T) {
 		{"origin with a wildcard", func(c *node.Config) { c.HTTPOrigins = []string{"http://*.example.com"} }, []string{"HTTPOrigins", `"http://*.example.com" has a wildcard`, "in full"}},
 		{"certificate without key", func(c *node.Config) { c.HTTPTLS.Cert = files.Cert }, []string{"HTTPTLS", files.Cert, "both"}},
 		{"key of another", func(c *node.Config) { c.HTTPTLS = node.HTTPTLS{Cert: files.Cert, Key: other.Key} }, []string{"HTTPTLS", files.Cert, other.Key}},
-		{"TLS of nothing", func(c *node.Config) { c.HTTP, c.HTTPTLS = node.Off, node.HTTPTLS{Cert: files.Cert, Key: files.Key} }, []string{"HTTPTLS", "off"}},
+		{"TLS of nothing", func(c *node.Config) { c.HTTP, c.HTTPTLS = node.Off, node.HTTPTLS{Cert: files.Cert, Key: files.Key} }, []string{"HTTPTLS", "disabled"}},
 		{"beyond loopback by TLS only", func(c *node.Config) { c.HTTP, c.HTTPTLS = "0.0.0.0:0", node.HTTPTLS{Cert: files.Cert, Key: files.Key} }, []string{`"0.0.0.0:0"`, "no token", "HTTPTokenFile", "Insecure"}},
 		{"beyond loopback for NATS only", func(c *node.Config) {
 			c.HTTP, c.NATSConfig = "0.0.0.0:0", clustertest.NATSConfigFile(t, clustertest.OneUser)

@@ -162,7 +162,7 @@ func TestClientSurvivesSwitchToKeys(t *testing.T) {
 		t.Fatal(err)
 	}
 	replace(t, clustertest.ConfigOf(n).NATSConfig, usersText(shopUser))
-	wait.Eventually(t, "the file is reloaded", func() bool { return log.Lines("new users for NATS") != nil })
+	wait.Eventually(t, "the file is reloaded", func() bool { return log.Lines("reloaded the NATS users") != nil })
 	if _, err := c.Put(ctx, "shop.k", nil); err != nil {
 		t.Error(err)
 	}

@@ -235,7 +235,7 @@ func TestRaftTLSNewFiles(t *testing.T) {
 		t.Fatal(err)
 	}
 	want("with a bad certificate", true, false)
-	if lines := log.Lines("cannot use the new TLS files"); len(lines) != 1 || !strings.Contains(lines[0], files.Cert) {
+	if lines := log.Lines("cannot use the new Raft TLS files"); len(lines) != 1 || !strings.Contains(lines[0], files.Cert) {
 		t.Errorf("logged %q; want one line that names %s", lines, files.Cert)
 	}
 	after.Into(files)
