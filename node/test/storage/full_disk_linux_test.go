@@ -191,7 +191,7 @@ func TestLogOfRestoreOnFullDisk(t *testing.T) {
 		t.Errorf("it took %v", took)
 	}
 	errstest.OneLine(t, err, node.ErrUnknownOutcome, "restore it again", "no space left on device")
-	errstest.OneLine(t, n.Err(), node.ErrStorage, c.DataDir, "no space left on device", "free up space")
+	errstest.OneLine(t, n.Err(), node.ErrStorage, c.DataDir, "no space left on device", "free up disk space")
 	disk.MakeRoom()
 	clustertest.Stop(t, n)
 	n = clustertest.StartReady(t, c)
