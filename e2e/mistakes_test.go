@@ -128,7 +128,7 @@ func TestNoRequestFails(t *testing.T) {
 
 	mustMatch(t, "history", succeed(t, "watchcast", "history", "nginx.site.conf"), `(?m)^`+revision+` .*@.*proxy_psas.*\n.*proxy_pass`)
 	succeed(t, "watchcast", "revert", "nginx.site.conf")
-	sites.waitFor("equal to the keys again")
+	sites.waitFor("match the keys again")
 	if file, err := os.ReadFile("conf.d/site.conf"); string(file) != good || strings.TrimSpace(succeed(t, "watchcast", "get", "nginx.site.conf")) != good {
 		t.Errorf("after the revert the file is %q, %v", file, err)
 	}

@@ -90,5 +90,5 @@ func TestNginx(t *testing.T) {
 	if typed != 8 {
 		t.Errorf("typed %d commands; want the eight of the recipe", typed)
 	}
-	syncer.waitFor("equal to the keys again")
+	syncer.waitFor("match the keys again")
 }
