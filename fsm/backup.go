@@ -147,6 +147,14 @@ func (b *Backup) SetHistoryLimits(limits HistoryLimits) error {
 	return nil
 }
 
+// DropHistory removes the history and the authors, and moves the backup to a format before [HistoryFormat].
+// The snapshots of those formats differ only in their number.
+func (b *Backup) DropHistory(format int) {
+	plain := *b.state
+	plain.history, plain.format = historyCopy{}, min(max(format, FirstFormat), HistoryFormat-1)
+	b.state = &plain
+}
+
 // countingWriter counts the bytes written.
 type countingWriter struct {
 	out io.Writer

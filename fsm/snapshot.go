@@ -150,6 +150,10 @@ func (s *snapshot) write(out io.Writer) error {
 	w.magic(s.format)
 	w.record(recordHeader, s.appendHeader)
 	for e := range s.entries.all {
+		if s.format < HistoryFormat && e.author != (authorRef{}) { // see Backup.DropHistory
+			e = new(*e)
+			e.author = authorRef{}
+		}
 		w.record(recordEntry, e.appendRecord)
 		if w.err != nil {
 			return w.err

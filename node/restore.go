@@ -91,6 +91,10 @@ func (n *Node) replace(ctx context.Context, b *fsm.Backup, into fsm.Cluster, his
 	if err := b.MoveTo(into, r.Backup.Revision); err != nil {
 		return Restored{}, err
 	}
+	// Only an operator moves an existing cluster to the history format, because that rules out a rollback.
+	if _, exists := n.machine.Cluster(); exists && r.Backup.Format >= fsm.HistoryFormat && n.machine.Format() < fsm.HistoryFormat {
+		b.DropHistory(n.machine.Format())
+	}
 	if format := b.Info().Format; format > n.machine.Format() {
 		if err := n.members.AllKnow(ctx, format); err != nil {
 			return Restored{}, err
