@@ -85,6 +85,10 @@ type trail struct {
 	truncated bool // the per-key limit or a purge dropped earlier versions
 }
 
+func (t trail) endsWithTTL() bool {
+	return len(t.versions) > 0 && t.versions[len(t.versions)-1].kind == VersionTTL
+}
+
 // history holds the past versions of keys that have no TTL. The caller must lock it.
 type history struct {
 	limits HistoryLimits
@@ -104,7 +108,7 @@ func (h *history) recordPut(old, e *Entry) {
 	case !h.limits.Enabled():
 	case e.Expires == 0 && old.permanent():
 		h.extend(e.Key, 1, &version{entry: old, added: e.Revision})
-	case e.Expires == 0 && old != nil && h.trails.Get(e.Key).versions == nil:
+	case e.Expires == 0 && old != nil && !h.trails.Get(e.Key).endsWithTTL():
 		// Without a marker the key would seem not to have existed before.
 		h.extend(e.Key, 1, &version{entry: &Entry{Key: e.Key, Revision: old.Revision, Time: old.Time, author: old.author}, kind: VersionTTL, added: e.Revision})
 	case e.Expires == 0:

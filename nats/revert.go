@@ -61,6 +61,9 @@ func (c *Client) PlanUndo(ctx context.Context, key string) ([]Reversion, error) 
 		if err != nil || len(versions) == 0 {
 			return nil, err
 		}
+		if current.TTL != 0 && versions[0].Kind != VersionTTL { // the history ends before the key was created again
+			return nil, &Error{Code: CodeGone, Description: fmt.Sprintf("key %q was created with a TTL, so its last change is not in the history; delete it, or revert to a revision", key)}
+		}
 		last = versions[0].Revision
 	}
 	return c.planKey(ctx, key, current, last-1)

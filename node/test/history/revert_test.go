@@ -112,3 +112,21 @@ func TestRevertLargerThanABatch(t *testing.T) {
 	must(c.Revert(ctx, must(c.PlanRevert(ctx, "k.*", good))(t)))(t)
 	wantKeys(t, n, want)
 }
+
+// The history of these keys ends with a delete, but their last change is a later one that involves a TTL.
+func TestUndoDoesNotSkipAChangeWithTTL(t *testing.T) {
+	t.Parallel()
+	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
+	ctx, c := wait.Bounded(t), clientOf(t, n, "ann")
+	for _, key := range []string{"held", "pinned"} {
+		clustertest.Put(t, n, key, "long gone")
+		must(c.Delete(ctx, key))(t)
+		must(c.Put(ctx, key, []byte("up"), nats.TTL(time.Hour)))(t)
+	}
+	clustertest.Put(t, n, "pinned", "permanent")
+	for _, key := range []string{"held", "pinned"} {
+		if plan, err := c.PlanUndo(ctx, key); !errors.Is(err, nats.ErrGone) {
+			t.Errorf("%s: %+v, %v; want %v", key, plan, err, nats.ErrGone)
+		}
+	}
+}
