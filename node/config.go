@@ -82,8 +82,8 @@ type Config struct {
 	// set. Otherwise there are no routes, so in a cluster only the leader's NATS clients can write and
 	// receive changes, and the node logs a warning.
 	Routes string
-	// JoinRoutes are the Routes addresses of other nodes. The default is port 6222 on the hosts in Peers and
-	// Join if Raft or Routes is not set, and otherwise none.
+	// JoinRoutes are the Routes addresses of other nodes. The default is port 6222 on the hosts in Peers,
+	// Join and AutoJoin if Raft or Routes is not set, and otherwise none.
 	JoinRoutes []string
 	// ClusterSecret is a secret of at least 8 bytes that all nodes of a cluster share. Routes requires it.
 	// The NATS servers use it as the route password, and a node with a different secret cannot join. If Raft
@@ -130,6 +130,12 @@ type Config struct {
 	// its HTTP URL. If the data directory is empty, this node joins that cluster; see [Start]. Join requires
 	// Raft, and conflicts with Peers. Default: none.
 	Join string
+	// AutoJoin lets every node keep the same configuration for life, as in a Kubernetes StatefulSet. It lists Raft
+	// addresses (the port may be omitted if it is 7000) whose hosts together resolve to all nodes. A node with an empty
+	// data directory joins the cluster that it finds there or at Peers, in the background and without a time limit. If
+	// its ID still has a vote, it waits until that member is removed. It bootstraps a cluster only if it is listed in
+	// Peers, every node responds, and none has data. AutoJoin excludes Join and FromBackup. Default: none.
+	AutoJoin []string
 	// JoinCA is a file with the CA of the certificate at Join, if that is an https URL. Default:
 	// the CAs that the system trusts.
 	JoinCA string

@@ -103,7 +103,7 @@ func (c *Config) checkIdentity(wrong *problems) {
 	if c.BackupKeep < 1 {
 		wrong.add("%s is %d; use 1 or more", errs.Field("BackupKeep"), c.BackupKeep)
 	}
-	if _, ok := c.Peers[c.ID]; !ok && len(c.Peers) > 0 {
+	if _, ok := c.Peers[c.ID]; !ok && len(c.Peers) > 0 && len(c.AutoJoin) == 0 {
 		wrong.add("%s do not include this node, %q; list every initial member of the cluster with its Raft address", errs.Field("Peers"), c.ID)
 	}
 }

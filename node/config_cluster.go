@@ -25,6 +25,10 @@ func (c *Config) clusterDefaults() {
 	if c.Join != "" && !strings.Contains(c.Join, "://") {
 		c.Join, c.joinRaft = "http://"+withPort(c.Join, DefaultRaftPort), true
 	}
+	c.AutoJoin = slices.Clone(c.AutoJoin)
+	for i, address := range c.AutoJoin {
+		c.AutoJoin[i] = withPort(address, DefaultRaftPort)
+	}
 	if c.Raft != "" {
 		c.Raft = withPort(c.Raft, DefaultRaftPort)
 	}
@@ -59,6 +63,9 @@ func (c *Config) otherRoutes() (routes []string) {
 	}
 	if u, err := url.Parse(c.Join); err == nil && u.Hostname() != "" {
 		routes = append(routes, withPort(u.Hostname(), DefaultRoutesPort))
+	}
+	for _, address := range c.AutoJoin {
+		routes = append(routes, routesBeside(address))
 	}
 	return routes
 }

@@ -21,6 +21,10 @@ func (c *Config) checkJoin(wrong *problems) {
 	if own, ok := c.Peers[c.ID]; ok && c.RaftAdvertise != "" && c.RaftAdvertise != own {
 		wrong.add("%s is %q, but %s specify %q for this node; use one address", errs.Field("RaftAdvertise"), c.RaftAdvertise, errs.Field("Peers"), own)
 	}
+	if len(c.AutoJoin) > 0 {
+		c.checkAutoJoin(wrong)
+		return
+	}
 	if c.Join == "" {
 		if c.JoinCA != "" {
 			wrong.add("%s applies only to a node that joins a running cluster; set %s, or omit it", errs.Field("JoinCA"), errs.Field("Join"))
@@ -41,12 +45,45 @@ func (c *Config) checkJoin(wrong *problems) {
 	if len(c.Peers) > 0 {
 		wrong.add("%s and %s are mutually exclusive: a node either joins a running cluster or bootstraps a new one", errs.Field("Join"), errs.Field("Peers"))
 	}
+	c.checkJoinAddress(wrong, "Join")
+}
+
+// checkAutoJoin is checkJoin for AutoJoin.
+func (c *Config) checkAutoJoin(wrong *problems) {
+	const option = errs.Field("AutoJoin")
+	for _, address := range c.AutoJoin {
+		if !transport.Dialable(address) {
+			wrong.add("%s contains %q; pass a DNS name that resolves to all nodes, or their Raft addresses", option, address)
+		}
+	}
+	for _, other := range []struct {
+		field errs.Field
+		value string
+	}{{"Join", c.Join}, {"JoinCA", c.JoinCA}, {"FromBackup", c.FromBackup}} {
+		if other.value != "" {
+			wrong.add("%s and %s are mutually exclusive; remove one of them", option, other.field)
+		}
+	}
+	if c.Nonvoter && !c.joinsOnly() {
+		wrong.add("%s is set, but %s list %q as an initial member, which votes; remove one of them", errs.Field("Nonvoter"), errs.Field("Peers"), c.ID)
+	}
+	c.checkJoinAddress(wrong, option)
+}
+
+// joinsOnly reports whether this node may never bootstrap a cluster.
+func (c *Config) joinsOnly() bool {
+	_, initial := c.Peers[c.ID]
+	return c.Join != "" || len(c.AutoJoin) > 0 && !initial
+}
+
+// checkJoinAddress checks that the cluster can dial this node once it has joined because of option.
+func (c *Config) checkJoinAddress(wrong *problems, option errs.Field) {
 	if _, port, err := transport.SplitAddress(c.Raft); c.Raft == "" {
-		wrong.add("%s needs %s, the address on which this node listens for other nodes", errs.Field("Join"), errs.Field("Raft"))
+		wrong.add("%s needs %s, the address on which this node listens for other nodes", option, errs.Field("Raft"))
 	} else if err == nil && port == 0 && c.RaftAdvertise == "" {
-		wrong.add("%s needs a fixed address at which other nodes reach this node, but %s is %q, whose port changes on every start; set a port, or %s", errs.Field("Join"), errs.Field("Raft"), c.Raft, errs.Field("RaftAdvertise"))
+		wrong.add("%s needs a fixed address at which other nodes reach this node, but %s is %q, whose port changes on every start; set a port, or %s", option, errs.Field("Raft"), c.Raft, errs.Field("RaftAdvertise"))
 	} else if err == nil && !transport.Dialable(c.raftAdvertise()) {
-		wrong.add("%s needs an address at which other nodes reach this node, but %s is %q; set %s, or a %s with host and port", errs.Field("Join"), errs.Field("Raft"), c.Raft, errs.Field("RaftAdvertise"), errs.Field("Raft"))
+		wrong.add("%s needs an address at which other nodes reach this node, but %s is %q; set %s, or a %s with host and port", option, errs.Field("Raft"), c.Raft, errs.Field("RaftAdvertise"), errs.Field("Raft"))
 	}
 }
 

@@ -68,7 +68,7 @@ func (b bearer) RoundTrip(r *http.Request) (*http.Response, error) {
 
 // joinClient returns an HTTP client for the node at Config.Join, for its Raft address or its HTTP URL.
 func (n *Node) joinClient() (*http.Client, error) {
-	if n.config.joinRaft {
+	if n.config.joinRaft || len(n.config.AutoJoin) > 0 {
 		return &http.Client{Transport: throughRaft{n.members.Peers}}, nil
 	}
 	return n.config.joinClient()

@@ -60,7 +60,7 @@ func (n *Node) hasRecovered() bool {
 	}
 	r := n.consensus.Raft
 	owed := min(n.consensus.Store.Last, r.LastIndex())
-	if n.consensus.Joining { // a node that joins must also have what was committed when the leader first contacted it
+	if n.consensus.Joining || n.members.Accepted() { // a node that joins must also have what was committed when the leader first contacted it
 		told := n.consensus.FirstCommit()
 		if told == 0 {
 			return false

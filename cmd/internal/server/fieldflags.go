@@ -31,6 +31,7 @@ var fieldFlags = map[string]string{
 	"Certs":              "--certs",
 	"RaftTLS":            "--raft-cert, --raft-key, --raft-ca",
 	"Join":               "--join",
+	"AutoJoin":           "--auto-join",
 	"JoinCA":             "--join-ca",
 	"Nonvoter":           "--nonvoter",
 	"Routes":             "--routes",

@@ -95,6 +95,7 @@ type flags struct {
 	Raft            string        `placeholder:"HOST:PORT" group:"Cluster" help:"Listen address for Raft (default: this node's address in --peers)."`
 	RaftAdvertise   string        `placeholder:"HOST:PORT" group:"Cluster" help:"Address at which other nodes reach this node's Raft port, if it differs from --raft."`
 	Join            string        `placeholder:"HOST:PORT" group:"Cluster" help:"Join a running cluster through this member, if the data directory is empty. Pass its Raft address (default port 7000) or HTTP URL. Requires --raft. With a URL, the node authenticates with the first token in --http-token-file."`
+	AutoJoin        []string      `placeholder:"HOST:PORT" group:"Cluster" help:"DNS name that resolves to all nodes, for flags that never change, as in Kubernetes. The default port is 7000. An empty node joins the cluster that it finds there. It bootstraps one only if it is listed in --peers and every node is reachable and empty."`
 	JoinCA          string        `name:"join-ca" placeholder:"FILE" group:"Cluster" help:"CA for an https URL in --join, if the system does not trust it."`
 	Nonvoter        bool          `group:"Cluster" help:"Join as a permanent non-voter, which replicates all data but does not count toward quorum."`
 	Certs           string        `placeholder:"DIR" group:"Cluster" help:"This node's directory from watchcast certs. Enables TLS for Raft, routes and HTTP, and requires other nodes to present a certificate from the same CA."`
@@ -102,7 +103,7 @@ type flags struct {
 	RaftKey         string        `placeholder:"FILE" group:"Cluster" help:"Private key for --raft-cert."`
 	RaftCA          string        `name:"raft-ca" placeholder:"FILE" group:"Cluster" help:"CA of all node certificates. Do not use it for anything else."`
 	Routes          string        `placeholder:"HOST:PORT" group:"Cluster" help:"Listen address for NATS routes from other nodes. The default applies with --cluster-secret or --certs (default: port 6222 on the --raft host)."`
-	JoinRoutes      []string      `placeholder:"HOST:PORT" group:"Cluster" help:"The other nodes' --routes addresses. The default applies unless both --routes and --raft are set (default: port 6222 on the --peers or --join hosts)."`
+	JoinRoutes      []string      `placeholder:"HOST:PORT" group:"Cluster" help:"The other nodes' --routes addresses. The default applies unless both --routes and --raft are set (default: port 6222 on the --peers, --join or --auto-join hosts)."`
 	ClusterSecret   string        `placeholder:"SECRET" group:"Cluster" help:"Shared secret that every member must know. On non-loopback addresses it also encrypts Raft and routes, and must be at least 16 bytes. Set it in the environment, because other users can see the command line."`
 	SecretFile      string        `name:"cluster-secret-file" placeholder:"FILE" group:"Cluster" help:"Read the secret from this file instead of --cluster-secret. To rotate it, list several, one per line. Changes apply without a restart."`
 	ElectionTimeout time.Duration `placeholder:"TIME" default:"250ms" group:"Cluster" help:"How long to go without a leader before starting an election. Raise it if the network or the hosts pause for longer (default: ${default})."`
@@ -187,6 +188,7 @@ func (f *flags) config(log *slog.Logger) node.Config {
 		Peers:           f.Peers,
 		RaftAdvertise:   f.RaftAdvertise,
 		Join:            f.Join,
+		AutoJoin:        strings.Fields(strings.Join(f.AutoJoin, " ")),
 		JoinCA:          f.JoinCA,
 		Nonvoter:        f.Nonvoter,
 		HTTP:            http,

@@ -116,6 +116,16 @@ func (n *Members) found(ctx context.Context) {
 			n.life.Fail(fmt.Errorf("%w, %s, at %s; stop one of the two, or assign it a unique ID", errs.ErrSameID, own.ID, n.options.Peers[own.ID]))
 			return
 		}
+		if len(n.options.AutoJoin) > 0 {
+			s := n.survey(ctx)
+			if s.mustJoin(n.Identity.Get()) {
+				n.autoJoin(ctx)
+				return
+			}
+			if why := s.obstacle(); d.Propose != nil && why != "" {
+				d = decision{Why: why}
+			}
+		}
 		if d.Founders != nil {
 			n.beginCluster(d.Founders)
 			return

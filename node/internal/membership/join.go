@@ -31,6 +31,9 @@ const (
 // member without a vote. Sending it all data and promoting it may take long, so finishJoin does the
 // rest in the background.
 func (n *Members) Join(ctx context.Context) error {
+	if len(n.options.AutoJoin) > 0 {
+		return n.resumeAutoJoin()
+	}
 	if n.options.Join == "" {
 		return nil
 	}

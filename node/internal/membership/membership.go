@@ -29,6 +29,7 @@ type Options struct {
 	DataDir         string
 	Peers           map[string]string // Raft addresses of the founders, by node id
 	Join            string            // HTTP URL of a node of the cluster to join; empty: none
+	AutoJoin        []string          // Raft addresses whose hosts resolve to all nodes; see autoJoin
 	JoinClient      func() (*http.Client, error)
 	Nonvoter        bool // stay a non-voter after the join
 	ElectionTimeout time.Duration
