@@ -1,6 +1,6 @@
 # CI runs `make check`. The other targets are parts of it or tools for developers.
 
-BESIDE  := bench examples e2e/browser e2e/monitoring tools
+BESIDE  := bench examples e2e/browser e2e/kubernetes e2e/monitoring tools
 MODULES := . $(BESIDE)
 # A number of runs, not a duration: with a duration, a fuzz target sometimes fails because the time is up.
 FUZZ    := 100000x
@@ -18,7 +18,7 @@ VCS := $(if $(shell git rev-parse HEAD 2>/dev/null),auto,false)
 
 .DELETE_ON_ERROR:
 .PRECIOUS: $(CURDIR)/bin/released/%/names
-.PHONY: $(BESIDE:%=%/test) help build check tests format lint test race fuzz torture modules cli clients clients-lint released natscli nats-server engine image compose-image release debian package-test demo demo-down e2e containers drill bench clean
+.PHONY: $(BESIDE:%=%/test) help build check tests format lint test race fuzz torture modules cli clients clients-lint released natscli nats-server engine image compose-image release debian package-test demo demo-down e2e containers drill kubernetes bench clean
 
 BUILD := go build -buildvcs=$(VCS) -ldflags='-s -w'
 
@@ -42,6 +42,7 @@ tests:
 	$(MAKE) test race
 	$(MAKE) --jobs=5 --output-sync=recurse containers modules cli released
 	$(MAKE) clients
+	$(MAKE) kubernetes
 	$(MAKE) drill
 
 format: ## fails if a file is not formatted
@@ -178,7 +179,7 @@ demo: image ## three nodes, a writer and two subscribers in containers; shows wh
 demo-down: ## removes the demo's containers, network and data
 	$(COMPOSE) down --volumes --remove-orphans
 
-e2e: containers drill ## nodes in containers
+e2e: containers drill kubernetes ## nodes in containers
 
 containers: WHICH := -skip '^TestDrill$$'
 containers: compose-image build natscli ## the demo driven from outside: a killed leader, a cut network, restarts
@@ -187,6 +188,9 @@ containers: compose-image build natscli ## the demo driven from outside: a kille
 drill: WHICH := -run '^TestDrill$$'
 drill: image natscli ## what an operator does in a year, in a minute
 	$(E2E)
+
+kubernetes: image ## the containers of deploy/kubernetes in Docker: new addresses, a lost volume, a fourth pod
+	cd e2e/kubernetes && go test -count=1 -tags docker -timeout 8m -v .
 
 E2E = PROGRAMS=$(BIN) NATS_CLI=$(BIN)/nats COMPOSE="$(COMPOSE)" go test -count=1 -tags docker -timeout 8m $(WHICH) -v ./e2e
 

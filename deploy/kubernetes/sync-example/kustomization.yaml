@@ -1,0 +1,16 @@
+# An application that reads its configuration from files. See docs/kubernetes.md.
+apiVersion: kustomize.config.k8s.io/v1beta1
+kind: Kustomization
+
+resources:
+  - deployment.yaml
+
+secretGenerator:
+  - name: app-watchcast
+    files:
+      - secrets/password
+
+images:
+  - name: watchcast
+    newName: registry.example.com/watchcast
+    newTag: latest
