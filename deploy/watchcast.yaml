@@ -126,6 +126,11 @@ data: /var/lib/watchcast
 # first token in --http-token-file.
 #join: HOST:PORT
 
+# DNS name that resolves to all nodes, for flags that never change, as in Kubernetes. The default
+# port is 7000. An empty node joins the cluster that it finds there. It bootstraps one only if it is
+# listed in --peers and every node is reachable and empty.
+#auto-join: HOST:PORT,...
+
 # CA for an https URL in --join, if the system does not trust it.
 #join-ca: FILE
 
@@ -151,7 +156,7 @@ data: /var/lib/watchcast
 #routes: HOST:PORT
 
 # The other nodes' --routes addresses. The default applies unless both --routes and --raft are set
-# (default: port 6222 on the --peers or --join hosts).
+# (default: port 6222 on the --peers, --join or --auto-join hosts).
 #join-routes: HOST:PORT,...
 
 # Shared secret that every member must know. On non-loopback addresses it also encrypts Raft and
