@@ -60,6 +60,8 @@ func (n *Node) beginFrom(ctx context.Context, path string, cluster fsm.Cluster, 
 		if b, err = readBackup(ctx, file); err == nil {
 			if b.Info().Format >= fsm.HistoryFormat { // the backup records what the operator chose
 				history = b.HistoryLimits()
+				// The quota reserves the whole budget, so that of a larger node could leave no room for writes.
+				history.MaxBytes = min(history.MaxBytes, max(1, n.config.MaxDataBytes/2))
 			}
 			_, err = n.replace(ctx, b, cluster, func() fsm.HistoryLimits { return history })
 		}

@@ -28,3 +28,17 @@ func TestRestoreDoesNotRaiseTheFormatForHistory(t *testing.T) {
 		t.Errorf("the cluster has format %d after restoring a backup of format %d", format, restored.Backup.Format)
 	}
 }
+
+func TestBootstrapFromBackupFitsTheHistoryIntoTheQuota(t *testing.T) {
+	t.Parallel()
+	const quota = 1 << 20
+	source := clustertest.StartReady(t, clustertest.SingleInMemory(t))
+	if err := source.EnableHistory(wait.Bounded(t), fsm.HistoryLimits{MaxBytes: 2 * quota}); err != nil {
+		t.Fatal(err)
+	}
+	backup, _ := clustertest.BackupOf(t, source)
+
+	config := clustertest.SingleInMemory(t)
+	config.MaxDataBytes, config.FromBackup = quota, clustertest.WriteTemp(t, "backup", backup)
+	clustertest.Put(t, clustertest.StartReady(t, config), "k", "v")
+}
