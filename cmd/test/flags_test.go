@@ -93,7 +93,7 @@ func TestBadInput(t *testing.T) {
 		{"bad id", nil, []string{"--dev", "--id", "a b"}, cli.Usage, `^node: --id is "a b"`},
 		{"directory in memory", nil, []string{"--dev", "--data", "d"}, cli.Usage, `^node: --dev and --data "d" are mutually exclusive\n$`},
 		{"name that is no text", nil, []string{"--dev", "--data", "d\xff"}, cli.Usage, `"d\\xff"`},
-		{"two brokers", nil, []string{"--dev", "--nats-url", "nats://x", "--nats", "127.0.0.1:0"}, cli.Usage, `^node: --nats-url uses`},
+		{"two brokers", nil, []string{"--dev", "--nats-url", "nats://x", "--nats", "127.0.0.1:0"}, cli.Usage, `^node: --nats-url selects external NATS`},
 		{"peers without self", nil, []string{"--dev", "--peers", "n9=127.0.0.1:1", "--raft", "127.0.0.1:0"}, cli.Usage, `--peers do not include this node, "node-1"`},
 		{"certificate without the rest", nil, []string{"--dev", "--raft-cert", file, "--raft", "127.0.0.1:0"}, cli.Usage, `--raft-cert, --raft-key, --raft-ca: Cert is ".*file", Key is "" and CA is ""; set all three files or none`},
 		{"certificate that is none", nil, []string{"--dev", "--raft-cert", file, "--raft-key", file, "--raft-ca", file, "--raft", "127.0.0.1:0", "--nats", "127.0.0.1:0"}, cli.Usage, `--raft-ca: the CA: .*file contains no certificate in PEM format`},

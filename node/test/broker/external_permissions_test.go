@@ -276,7 +276,7 @@ func TestRefusedLeaderHandsOver(t *testing.T) {
 		return err == nil
 	})
 	wait.Eventually(t, "the node says why it does not serve", func() bool {
-		return strings.Contains(clustertest.Inside(leader).Unready(), "NATS server rejects the credentials of the node's ")
+		return strings.Contains(clustertest.Inside(leader).Unready(), "rejects the credentials of the node's ")
 	})
 }
 

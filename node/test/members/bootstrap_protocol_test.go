@@ -181,9 +181,9 @@ func TestFoundingReasons(t *testing.T) {
 		want   []string
 	}{
 		{"another node there", membership.Introduction{ID: "n3"}, []string{"n2", "is n3", "--peers"}},
-		{"a member of a cluster", membership.Introduction{ID: "n2", Cluster: "c", Founded: true, Directory: "n2"}, []string{"empty", "n2 belongs to a cluster", "watchcast remove n1", "--join"}},
+		{"a member of a cluster", membership.Introduction{ID: "n2", Cluster: "c", Founded: true, Directory: "n2"}, []string{"empty", "n2 already belongs to a cluster", "watchcast remove n1", "--join"}},
 		{"a cluster without this node", membership.Introduction{ID: "n2", Cluster: "c", Members: []string{"n2", "n3"}}, []string{"n2 belongs to a cluster", "does not have n1 as a member", "--join"}},
-		{"a founder that lost this disk", membership.Introduction{ID: "n2", Cluster: "c", Directory: "n2", Founders: map[string]string{"n1": "lost"}}, []string{"empty", "n2 belongs to a cluster"}},
+		{"a founder that lost this disk", membership.Introduction{ID: "n2", Cluster: "c", Directory: "n2", Founders: map[string]string{"n1": "lost"}}, []string{"empty", "n2 already belongs to a cluster"}},
 		{"one that joins", membership.Introduction{ID: "n2", Directory: "n2"}, []string{"n2", "--join"}},
 		{"other peers", waits("n2", "n1", "n2"), []string{"n2", "for n1, n2,", "n1, n2, n3"}},
 		{"one is away", waits("n2", peers...), []string{"not reached yet: n3 (n3: refused)"}},
