@@ -10,6 +10,7 @@ import (
 	"io"
 	"net/http"
 	"net/netip"
+	"os/exec"
 	"strings"
 	"testing"
 	"time"
@@ -23,7 +24,7 @@ const token = "the-token-of-this-test"
 var secretFiles = map[string]string{
 	"cluster-secret": "the-cluster-secret-of-this-test\n",
 	"http-token":     token + "\n",
-	"users.conf":     `authorization { users = [{user: app, password: "the-password"}] }` + "\n",
+	"users.conf":     `authorization { users = [{user: app, password: "the-password", keys: {write: [app]}}] }` + "\n",
 	"password":       "the-password",
 }
 
@@ -39,7 +40,7 @@ func TestLifecycle(t *testing.T) {
 	s.awaitUnready("watchcast-1", 2, 0)
 	s.create(1)
 	s.awaitReady(0, 1, 2)
-	s.put("app.greeting", "hello")
+	s.awaitResponse(0, "PUT", "/v1/kv/app.greeting", "hello", "")
 	cluster := s.clusterID(0)
 	intact := func(greeting string, pods ...int) {
 		t.Helper()
@@ -76,7 +77,9 @@ func TestLifecycle(t *testing.T) {
 	s.delete(0, 1, 2)
 	s.create(1, 2, 0)
 	intact("hello", 0, 1, 2)
-	s.put("app.greeting", "bonjour")
+	s.eventually(func() error { // as in docs/kubernetes.md
+		return exec.Command("docker", "exec", s.container(0), "/watchcast", "put", "app.greeting", "bonjour", "--user", "app", "--password", secretFiles["password"]).Run()
+	})
 	s.eventually(func() error { return s.checkGreeting(app, sidecar, "bonjour") })
 
 	step("a pod loses its volume")
@@ -99,6 +102,7 @@ func TestLifecycle(t *testing.T) {
 	}
 	s.create(0, 1, 2)
 	s.awaitUnready("until every node in --auto-join responds, in case one of them has data; "+s.ips[3].String(), 0, 1, 2)
+	step("the fourth pod responds again")
 	s.docker("unpause", s.container(3))
 	s.awaitUnready("waiting to join the cluster of watchcast-3", 0, 1, 2)
 	step("done")
@@ -171,11 +175,6 @@ func (s *statefulSet) awaitUnready(reason string, pods ...int) {
 		s.awaitProbe(i, s.node.ReadinessProbe, http.StatusServiceUnavailable, reason)
 		s.awaitProbe(i, s.node.LivenessProbe, http.StatusOK, "")
 	}
-}
-
-func (s *statefulSet) put(key, value string) {
-	s.t.Helper()
-	s.awaitResponse(0, "PUT", "/v1/kv/"+key, value, "")
 }
 
 func (s *statefulSet) clusterID(i int) string {
