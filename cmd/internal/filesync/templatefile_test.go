@@ -41,6 +41,7 @@ func TestTemplateTextFunctions(t *testing.T) {
 		`{{ keys "s.*" | join "," }} {{ split "," "a,b" | join "+" }} {{ (key "db" | parseJSON).ports | join "/" }}`: "x,y a+b 1/2.50",
 		`{{ key "cert" | base64Decode }} {{ base64Decode "Pz8_Pg" }}`:                                                "???> ???>",
 		`{{ key "db" | parseJSON | toYAML | indent 1 }}`:                                                             " answer: \"no\"\n id: 12345678901234567890\n ports:\n   - 1\n   - 2.50\n tls: false\n zip: \"0800\"",
+		`{{ printf "%0100d b" 0 | replace "0" "a" | toYAML }}`:                                                       strings.Repeat("a", 100) + " b",
 		`{{ indent 2 "a\n\nb\n" }}`: "  a\n\n  b\n",
 	} {
 		clitest.WriteFile(t, dir+"/tmpl", template)

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"text/template"
 
-	"go.yaml.in/yaml/v3"
+	"go.yaml.in/yaml/v4"
 )
 
 // textFunctions are the template functions that do not read keys. As in Helm, the value comes last, so that it can be piped.
@@ -98,11 +98,9 @@ func base64Decode(text string) (string, error) {
 
 // toYAML returns a value as YAML, without a final newline.
 func toYAML(v any) (string, error) {
-	var out strings.Builder
-	encoder := yaml.NewEncoder(&out)
-	encoder.SetIndent(2)
-	err := errors.Join(encoder.Encode(withYAMLNumbers(v)), encoder.Close())
-	return strings.TrimSuffix(out.String(), "\n"), err
+	const unlimited = -1
+	out, err := yaml.Dump(withYAMLNumbers(v), yaml.WithV3Defaults(), yaml.WithIndent(2), yaml.WithLineWidth(unlimited))
+	return strings.TrimSuffix(string(out), "\n"), err
 }
 
 // withYAMLNumbers returns a copy of a result of parseJSON whose numbers are not encoded as strings.
