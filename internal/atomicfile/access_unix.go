@@ -12,6 +12,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+const posixACL = "system.posix_acl_access"
+
 // OwnerOf returns the owner of a file, or nil on systems without user IDs.
 func OwnerOf(info fs.FileInfo) *Owner {
 	stat := info.Sys().(*syscall.Stat_t)
@@ -22,10 +24,14 @@ func OwnerOf(info fs.FileInfo) *Owner {
 // can open the file.
 func copyAccess(file *os.File, path string, old fs.FileInfo) error {
 	mode := old.Mode().Perm()
-	if err := copyOwner(file, old.Sys().(*syscall.Stat_t), mode, hasACL(path)); err != nil {
+	acl, err := readACL(path)
+	if err != nil {
 		return err
 	}
-	if err := copyACL(file, path); err != nil {
+	if err := copyOwner(file, old.Sys().(*syscall.Stat_t), mode, acl[posixACL] != nil); err != nil {
+		return err
+	}
+	if err := setACL(file, acl); err != nil {
 		return err
 	}
 	return file.Chmod(mode)

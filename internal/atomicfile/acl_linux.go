@@ -9,24 +9,26 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-const posixACL = "system.posix_acl_access"
+var aclAttributes = []string{"security.selinux", "system.nfs4_acl", posixACL}
 
-func hasACL(path string) bool {
-	size, err := unix.Lgetxattr(path, posixACL, nil)
-	return err == nil && size > 0
+// readACL returns the extended attributes that control access to a file.
+func readACL(path string) (acl ACL, err error) {
+	acl = make(ACL)
+	for _, name := range aclAttributes {
+		if acl[name], err = attribute(func(buf []byte) (int, error) { return unix.Lgetxattr(path, name, buf) }); err != nil {
+			return nil, fmt.Errorf("cannot read its attribute %s: %w", name, err)
+		}
+	}
+	return acl, nil
 }
 
-// copyACL copies the extended attributes that control access. If the old file has no ACL, it removes the one that the
-// new file inherited from the directory's default ACL, which could admit more users.
-func copyACL(file *os.File, path string) error {
+// setACL sets a result of readACL. If the old file had no ACL, it removes the one that the new file inherited from the
+// directory's default ACL, which could admit more users.
+func setACL(file *os.File, acl ACL) error {
 	fd := int(file.Fd())
-	for _, name := range []string{"security.selinux", "system.nfs4_acl", posixACL} {
-		want, err := attribute(func(buf []byte) (int, error) { return unix.Lgetxattr(path, name, buf) })
-		if err != nil {
-			return fmt.Errorf("cannot read its attribute %s: %w", name, err)
-		}
+	for _, name := range aclAttributes {
 		got, err := attribute(func(buf []byte) (int, error) { return unix.Fgetxattr(fd, name, buf) })
-		switch {
+		switch want := acl[name]; {
 		case err != nil || bytes.Equal(got, want):
 		case want != nil:
 			err = unix.Fsetxattr(fd, name, want, 0)

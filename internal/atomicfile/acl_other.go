@@ -1,9 +1,9 @@
-//go:build unix && !linux
+//go:build !linux
 
 package atomicfile
 
 import "os"
 
-func hasACL(string) bool { return false }
+func readACL(string) (ACL, error) { return nil, nil }
 
-func copyACL(*os.File, string) error { return nil }
+func setACL(*os.File, ACL) error { return nil }

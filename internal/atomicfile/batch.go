@@ -16,7 +16,11 @@ type File struct {
 	Data  []byte
 	Mode  fs.FileMode // of a new file, regardless of the umask
 	Owner *Owner      // if not nil, it also replaces the owner of an existing file
+	ACL   ACL         // of a new file; if nil, it inherits the directory's default ACL
 }
+
+// ACL holds the extended attributes that control access to a file. See [Dir.Save].
+type ACL map[string][]byte
 
 // Owner is a user and a group. An ID of -1 leaves that one unchanged.
 type Owner struct{ UID, GID int }
@@ -70,17 +74,23 @@ func Replace(ctx context.Context, dir string, files []File, gone []string, temp 
 
 // stage writes, syncs and closes the temporary file for f.
 func stage(path, temp string, f File) (*Pending, error) {
-	p, err := Create(path, temp, f.Mode)
+	p, err := Create(path, temp, 0o600) // private until it has its group and ACL
 	if err != nil {
 		return nil, err
 	}
-	if _, err = p.Write(f.Data); err == nil && !p.replaces {
-		err = p.Chmod(f.Mode)
-	}
-	if err == nil && f.Owner != nil {
+	if f.Owner != nil {
 		if err := p.Chown(f.Owner.UID, f.Owner.GID); err != nil {
 			return p, pathError("set the owner of", path, err)
 		}
+	}
+	if !p.replaces && f.ACL != nil {
+		err = setACL(p.File, f.ACL)
+	}
+	if !p.replaces && err == nil {
+		err = p.Chmod(f.Mode)
+	}
+	if err == nil {
+		_, err = p.Write(f.Data)
 	}
 	return p, p.finish(err)
 }

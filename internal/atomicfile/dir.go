@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"crypto/rand"
+	"errors"
 	"os"
 	"path/filepath"
 	"strings"
@@ -59,6 +60,22 @@ func (d *Dir) Contains(f File) bool {
 	}
 	data, err := d.ReadFile(f.Name)
 	return err == nil && bytes.Equal(data, f.Data)
+}
+
+// Save returns what [Dir.Replace] needs to recreate a regular file with the same access.
+func (d *Dir) Save(name string) (f File, err error) {
+	info, err := d.Lstat(name)
+	if err != nil {
+		return f, err
+	}
+	if !info.Mode().IsRegular() {
+		return f, errors.New("it is not a regular file; move it away")
+	}
+	f = File{Name: name, Mode: info.Mode().Perm(), Owner: OwnerOf(info)}
+	if f.ACL, err = readACL(d.Path(name)); err == nil {
+		f.Data, err = d.ReadFile(name)
+	}
+	return f, err
 }
 
 // Replace is like the function [Replace], with temporary files that [Dir.Sweep] recognizes.

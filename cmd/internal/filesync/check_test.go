@@ -143,3 +143,37 @@ func TestSyncOwner(t *testing.T) {
 		}
 	}
 }
+
+func TestUndoOfASingleFileLeavesItsNeighbors(t *testing.T) {
+	t.Parallel()
+	n, dir := clitest.StartNode(t), t.TempDir()
+	clitest.Put(t, n, "app.a", "1")
+	clitest.WriteFile(t, dir+"/neighbor", "kept")
+	clitest.WriteFile(t, dir+"/"+sideName(undoFile, "app.env"), `{"remove": ["neighbor"]}`)
+	if code, said := syncOnce(t, n, "app.>", dir+"/app.env"); code != cli.Failed || clitest.ReadFile(dir+"/neighbor") != "kept" {
+		t.Errorf("exit code %d: %s", code, said)
+	}
+}
+
+// Somebody writes by hand the file whose key was rejected. Sync neither overwrites nor deletes it.
+func TestRejectedKeyOwnsNoFile(t *testing.T) {
+	t.Parallel()
+	for _, synced := range []bool{false, true} {
+		n, dir := clitest.StartNode(t), t.TempDir()
+		if clitest.Put(t, n, "app.a", "1"); synced {
+			mustSync(t, n, "app.>", dir)
+		}
+		clitest.Put(t, n, "app.extra", "typo")
+		if code, said := syncOnce(t, n, "app.>", dir, "--check", "false"); code != cli.Failed {
+			t.Fatalf("exit code %d: %s", code, said)
+		}
+		clitest.WriteFile(t, dir+"/extra", "mine")
+		if code, said := syncOnce(t, n, "app.>", dir, "--check", "true"); code != cli.Usage || !strings.Contains(said, "already exists") {
+			t.Errorf("exit code %d: %s", code, said)
+		}
+		clitest.Delete(t, n, "app.extra")
+		if mustSync(t, n, "app.>", dir, "--check", "true"); files(t, dir) != "a=1 extra=mine " {
+			t.Errorf("the files are %s", files(t, dir))
+		}
+	}
+}

@@ -100,6 +100,14 @@ func (d *syncedDir) setList(ctx context.Context, f *atomicfile.Dir, index *dirIn
 	return replaceIfChanged(ctx, f, ownFiles, index.encodeList(d.pattern, gone))
 }
 
+// restoreList puts back an earlier content of the list, which is nil if there was no list.
+func restoreList(ctx context.Context, f *atomicfile.Dir, data []byte) error {
+	if data == nil {
+		return f.Replace(ctx, nil, ownFiles)
+	}
+	return replaceIfChanged(ctx, f, ownFiles, data)
+}
+
 func replaceIfChanged(ctx context.Context, f *atomicfile.Dir, name string, data []byte) error {
 	if file := (atomicfile.File{Name: name, Data: data, Mode: 0o600}); !f.Contains(file) {
 		return f.Replace(ctx, []atomicfile.File{file})
@@ -151,7 +159,13 @@ func (d *syncedDir) write(ctx context.Context, s *fanout.State, cluster string) 
 		return "", err
 	}
 	// A file is listed before it exists and until it is removed, so a killed process leaves none unaccounted for.
+	var previousList []byte
 	if fresh || len(delta.added) > 0 {
+		if d.checker != nil {
+			if previousList, err = f.ReadFile(ownFiles); err != nil && !errors.Is(err, fs.ErrNotExist) {
+				return "", fmt.Errorf("cannot read %s: %w", f.Path(ownFiles), cause(err))
+			}
+		}
 		err = d.setList(ctx, f, index, delta.gone)
 	}
 	if err == nil && cluster != "" {
@@ -159,6 +173,11 @@ func (d *syncedDir) write(ctx context.Context, s *fanout.State, cluster string) 
 	}
 	if err == nil && len(changed)+len(delta.gone) > 0 {
 		done, err = d.apply(ctx, f, changed, delta.gone)
+	}
+	if isRejected(err) && (fresh || len(delta.added) > 0) { // a file that somebody creates under a rejected name is theirs
+		if failed := restoreList(ctx, f, previousList); failed != nil {
+			return "", failed
+		}
 	}
 	if err == nil && len(delta.gone) > 0 {
 		err = d.setList(ctx, f, index, nil)
@@ -186,12 +205,6 @@ func (d *syncedDir) create() error {
 }
 
 func (d *syncedDir) apply(ctx context.Context, f *atomicfile.Dir, changed []atomicfile.File, gone []string) (done string, err error) {
-	if d.checker != nil { // the file of a rejected key is listed, but was never accepted
-		gone = slices.DeleteFunc(slices.Clone(gone), func(name string) bool { return !f.Exists(name) })
-		if len(changed)+len(gone) == 0 {
-			return "", nil
-		}
-	}
 	if err := d.checker.apply(ctx, f, update{write: changed, gone: gone, marks: d.marks}); err != nil {
 		return "", err
 	}

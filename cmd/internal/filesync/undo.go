@@ -27,21 +27,16 @@ func saveUndo(ctx context.Context, dir *atomicfile.Dir, u update) error {
 		names = append(names, f.Name)
 	}
 	for _, name := range names {
-		info, err := dir.Lstat(name)
+		f, err := dir.Save(name)
 		if errors.Is(err, fs.ErrNotExist) {
 			r.Remove = append(r.Remove, name)
 			continue
 		}
-		var data []byte
-		if err == nil && !info.Mode().IsRegular() {
-			err = errors.New("it is not a regular file; move it away")
-		} else if err == nil {
-			data, err = dir.ReadFile(name)
-		}
 		if err != nil {
 			return fmt.Errorf("cannot save %s before the check: %w", dir.Path(name), cause(err))
 		}
-		r.Restore = append(r.Restore, atomicfile.File{Name: name, Data: data, Mode: info.Mode().Perm(), Owner: assignable(atomicfile.OwnerOf(info))})
+		f.Owner = assignable(f.Owner)
+		r.Restore = append(r.Restore, f)
 	}
 	data, err := json.Marshal(r)
 	if err != nil {
@@ -58,7 +53,7 @@ func undo(dir *atomicfile.Dir, file string) error {
 		return nil
 	}
 	var r undoRecord
-	if err == nil && (json.Unmarshal(data, &r) != nil || !r.valid()) {
+	if err == nil && (json.Unmarshal(data, &r) != nil || !r.valid(file)) {
 		err = errors.New("it is corrupt; check the files by hand, and delete it")
 	}
 	if err == nil {
@@ -73,9 +68,11 @@ func undo(dir *atomicfile.Dir, file string) error {
 	return nil
 }
 
-// valid reports whether the record only affects plain files in its own directory.
-func (r undoRecord) valid() bool {
-	outside := func(name string) bool { return name != filepath.Base(name) || !filepath.IsLocal(name) }
+// valid reports whether the record only affects plain files of its own target.
+func (r undoRecord) valid(file string) bool {
+	outside := func(name string) bool {
+		return name != filepath.Base(name) || !filepath.IsLocal(name) || file != "" && name != file
+	}
 	return !slices.ContainsFunc(r.Remove, outside) &&
 		!slices.ContainsFunc(r.Restore, func(f atomicfile.File) bool { return outside(f.Name) || f.Mode != f.Mode.Perm() })
 }

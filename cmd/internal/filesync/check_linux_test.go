@@ -1,0 +1,44 @@
+package filesync
+
+import (
+	"bytes"
+	"encoding/binary"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/clitest"
+)
+
+// A deleted file that a rollback recreates has its own ACL again, and does not inherit the directory's. Without its ACL,
+// the mask would become the permissions of its group.
+func TestRollbackRestoresACL(t *testing.T) {
+	t.Parallel()
+	const access, none = "system.posix_acl_access", 1<<32 - 1
+	acl := binary.LittleEndian.AppendUint32(nil, 2) // u::rw,u:UID:r,g::-,m::r,o::-
+	for _, e := range [][3]uint32{{1, 6, none}, {2, 4, uint32(unix.Getuid())}, {4, 0, none}, {16, 4, none}, {32, 0, none}} {
+		acl = binary.LittleEndian.AppendUint32(binary.LittleEndian.AppendUint32(acl, e[0]|e[1]<<16), e[2])
+	}
+	for _, c := range []struct {
+		path, attribute string
+		want            []byte
+	}{{"/secret", access, acl}, {"", "system.posix_acl_default", nil}} {
+		n, dir := clitest.StartNode(t), t.TempDir()
+		clitest.Put(t, n, "app.a", "1")
+		clitest.Put(t, n, "app.secret", "2")
+		mustSync(t, n, "app.>", dir, "--mode", "0640")
+		if err := unix.Setxattr(dir+c.path, c.attribute, acl, 0); err != nil {
+			t.Fatal(err)
+		}
+		clitest.Delete(t, n, "app.secret")
+		if code, said := syncOnce(t, n, "app.>", dir, "--check", "false"); code != cli.Failed || files(t, dir) != "a=1 secret=2 " {
+			t.Fatalf("exit code %d: %s; the files are %s", code, said, files(t, dir))
+		}
+		got := make([]byte, 256)
+		size, _ := unix.Getxattr(dir+"/secret", access, got)
+		if got = got[:max(size, 0)]; !bytes.Equal(got, c.want) {
+			t.Errorf("with %s, the ACL is %x; want %x", c.attribute, got, c.want)
+		}
+	}
+}
