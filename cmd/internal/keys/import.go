@@ -83,6 +83,7 @@ func Import(ctx context.Context, args []string, stdin io.Reader, stdout, stderr 
 			}
 		}
 		if f.DryRun {
+			f.advise(reporter, file, d)
 			differs.Store(len(d.Changes) > 0)
 			return connect.PrintError(f.printPlan(d, stdout, reporter))
 		}
@@ -122,14 +123,15 @@ func (f *importFlags) printPlan(d *Differences, stdout io.Writer, reporter *conn
 	return nil
 }
 
-// advise points to the flags that an import may have needed. It is silent if nothing changed, as in a repeated import.
+// advise points to the flags that an import may need. It is silent if nothing changes, as in a repeated import.
+// A missing prefix cannot be an error, because an exported file looks like one that is meant for the root.
 func (f *importFlags) advise(reporter *connect.Reporter, file keyfile.File, d *Differences) {
 	if file.Lost != "" && len(d.Changes) > 0 {
 		reporter.Printf("%s; to preserve them, pass --typed to import, and to sync or export", file.Lost)
 	}
 	created := slices.IndexFunc(d.Changes, func(c Difference) bool { return !c.Exists })
 	if f.Prefix == "" && !file.Foreign && created >= 0 {
-		reporter.Printf("created keys without a prefix, such as %s; to restore the output of export 'app.>', pass --prefix app", fanout.SubjectForm(d.Changes[created].Key))
+		reporter.Printf("keys such as %s are new and have no prefix; to restore the output of export 'app.>', pass --prefix app", fanout.SubjectForm(d.Changes[created].Key))
 	}
 }
 

@@ -9,7 +9,6 @@ import (
 	"io"
 	"slices"
 	"strings"
-	"unicode/utf8"
 
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/cmd/internal/linediff"
@@ -57,30 +56,24 @@ type plannedChange struct {
 	Action    string  `json:"action"`
 	Old       *string `json:"old,omitempty"`
 	OldBase64 []byte  `json:"old_base64,omitempty"`
-	Value     *string `json:"value,omitempty"`
-	Base64    []byte  `json:"value_base64,omitempty"`
-	TTL       string  `json:"ttl,omitempty"`
+	jsonValue
+	TTL string `json:"ttl,omitempty"`
 }
 
 // printJSON prints the plan as one JSON object, with complete values.
 func (d *Differences) printJSON(w io.Writer) error {
-	encode := func(value []byte) (*string, []byte) {
-		if utf8.Valid(value) {
-			return new(string(value)), nil
-		}
-		return nil, value
-	}
 	changes := make([]plannedChange, len(d.Changes))
 	for i, c := range d.Changes {
 		p := plannedChange{Key: fanout.SubjectForm(c.Key), Action: "create"}
 		if c.Exists {
 			p.Action = "update"
-			p.Old, p.OldBase64 = encode(c.Old)
+			old := jsonValueOf(c.Old)
+			p.Old, p.OldBase64 = old.Value, old.ValueBase64
 		}
 		if c.Delete {
 			p.Action = "delete"
 		} else {
-			p.Value, p.Base64 = encode(c.Value)
+			p.jsonValue = jsonValueOf(c.Value)
 		}
 		if c.TTL != 0 {
 			p.TTL = c.TTL.String()
