@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"io"
+	"regexp"
 	"slices"
 	"strings"
 	"unicode/utf8"
@@ -116,9 +117,12 @@ func yamlScalar(y *yaml.Node, flow bool) (Node, error) {
 	return n, nil
 }
 
+// slashComment matches the start of a // or /* comment, but not a URL or a glob such as /tmp/*.
+var slashComment = regexp.MustCompile(`^// | //|(^| )/\* |/\* .* \*/`)
+
 // checkPlain rejects unquoted text that YAML accepts, but that was meant as syntax.
 func checkPlain(y *yaml.Node, flow bool) error {
-	if flow && (strings.HasPrefix(y.Value, "// ") || strings.Contains(y.Value, " //") || strings.Contains(y.Value, "/* ")) {
+	if flow && slashComment.MatchString(y.Value) {
 		return slashCommentError(y)
 	}
 	// A no-break space is a mistake where YAML expects a space: as indentation, or after a colon or a dash.
