@@ -70,7 +70,7 @@ func (p *program) run(ctx context.Context) (code int, err error) {
 		}
 	}
 	defer signal.Stop(signals)
-	o := child.Options{Grace: p.killAfter, OrphanGrace: p.killAfter}
+	o := child.Options{Grace: p.killAfter, OrphanGrace: p.killAfter, KeepBackground: p.once} // a start script may leave a server
 	if p.lease != nil {
 		o.OrphanGrace = min(p.killAfter, p.leaseGrace)
 	}

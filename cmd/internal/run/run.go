@@ -22,7 +22,7 @@ const runText = `Runs a program with the values of keys in its environment, and 
     watchcast run 'app.>' --once -- ./migrate        no restart
     watchcast run 'app.>' --once                     prints the variables
 
-The program starts once a node has replied, and keeps running if no node is reachable. It also keeps running, with the last values, when all keys are deleted. A key takes precedence over a variable of the same name. Signals to this command go to the program. To restart or stop it, the program and the processes that it has started get SIGTERM, and SIGKILL after --kill-after. When the program exits, its remaining processes are stopped in the same way, and this command exits.
+The program starts once a node has replied, and keeps running if no node is reachable. It also keeps running, with the last values, when all keys are deleted. A key takes precedence over a variable of the same name. Signals to this command go to the program. To restart or stop it, the program and the processes that it has started get SIGTERM, and SIGKILL after --kill-after. When the program exits, so does this command. Without --once, it first stops the remaining processes.
 
 Exit codes: the program's, or 128 plus the number of the signal that killed it; 0 variables printed; 1 no node, rejected by the server, or a key that cannot be a variable; 2 usage error.`
 
