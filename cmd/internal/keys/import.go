@@ -83,7 +83,9 @@ func Import(ctx context.Context, args []string, stdin io.Reader, stdout, stderr 
 			}
 		}
 		if f.DryRun {
-			f.advise(reporter, file, d)
+			if isTerminal(stderr) {
+				f.advise(reporter, file, d)
+			}
 			differs.Store(len(d.Changes) > 0)
 			return connect.PrintError(f.printPlan(d, stdout, reporter))
 		}
@@ -107,7 +109,8 @@ func Import(ctx context.Context, args []string, stdin io.Reader, stdout, stderr 
 	return code
 }
 
-// printPlan prints the result of a dry run.
+// printPlan prints the result of a dry run. Scripts capture both streams, so unless a person is watching, a first import,
+// which finds none of its keys, prints only the plan.
 func (f *importFlags) printPlan(d *Differences, stdout io.Writer, reporter *connect.Reporter) error {
 	if f.JSON {
 		return d.printJSON(stdout)
@@ -119,7 +122,9 @@ func (f *importFlags) printPlan(d *Differences, stdout io.Writer, reporter *conn
 	if err := d.Print(stdout); err != nil {
 		return err
 	}
-	reporter.Printf("%s planned at revision %d; apply with --if-rev %[2]d", count(len(d.Changes), "change"), d.revision)
+	if isTerminal(reporter.Output) || d.Unchanged > 0 || slices.ContainsFunc(d.Changes, func(c Difference) bool { return c.Exists }) {
+		reporter.Printf("%s planned at revision %d; apply with --if-rev %[2]d", count(len(d.Changes), "change"), d.revision)
+	}
 	return nil
 }
 

@@ -2,7 +2,6 @@ package keys
 
 import (
 	"bytes"
-	"io"
 	"os"
 	"strings"
 	"testing"
@@ -43,18 +42,6 @@ func TestExportToStandardOutput(t *testing.T) {
 		code := Export(t.Context(), strings.Fields("-s "+n.NATSURL()+" app.>"+to), &out, &said)
 		if want := "{\n  \"a\": \"1\"\n}\n"; code != cli.OK || out.String() != want || said.Len() > 0 {
 			t.Errorf("export%s: exit code %d, printed %q, said %q; want %q", to, code, &out, &said, want)
-		}
-	}
-}
-
-func TestImportAdvisesInADryRunToo(t *testing.T) {
-	t.Parallel()
-	n := clitest.StartNode(t)
-	for _, flags := range []string{"--dry-run", ""} {
-		var said clitest.Buffer
-		code := Import(t.Context(), strings.Fields("-s "+n.NATSURL()+" - "+flags), strings.NewReader(`{"db": {"port": 1}}`), io.Discard, &said)
-		if text := said.String(); code != cli.OK || !strings.Contains(text, "pass --prefix app") || !strings.Contains(text, "pass --typed") {
-			t.Errorf("import %s: exit code %d: %s", flags, code, text)
 		}
 	}
 }

@@ -21,8 +21,13 @@ type progress struct {
 	shown bool
 }
 
+func isTerminal(w io.Writer) bool {
+	file, ok := w.(*os.File)
+	return ok && term.IsTerminal(int(file.Fd()))
+}
+
 func newProgress(w io.Writer) *progress {
-	if file, ok := w.(*os.File); !ok || !term.IsTerminal(int(file.Fd())) {
+	if !isTerminal(w) {
 		w = nil
 	}
 	return &progress{w: w, next: time.Now().Add(firstProgress)}

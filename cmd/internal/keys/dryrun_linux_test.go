@@ -1,0 +1,52 @@
+package keys
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/clitest"
+)
+
+// The dry run of a first import prints only the plan for a script. At a terminal it adds advice and the revision.
+func TestDryRunAdvisesAtATerminal(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	dryRun := func(out io.Writer) {
+		if code := Import(t.Context(), []string{"-s", n.NATSURL(), "-n", "-"}, strings.NewReader(`{"port": 1}`), out, out); code != cli.OK {
+			t.Errorf("exit code %d", code)
+		}
+	}
+	var captured clitest.Buffer
+	if dryRun(&captured); captured.String() != "+ port  1\n" {
+		t.Errorf("a script gets %q", &captured)
+	}
+
+	screen, err := os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer screen.Close()
+	number, err := unix.IoctlGetUint32(int(screen.Fd()), unix.TIOCGPTN)
+	if err := errors.Join(err, unix.IoctlSetPointerInt(int(screen.Fd()), unix.TIOCSPTLCK, 0)); err != nil {
+		t.Fatal(err)
+	}
+	terminal, err := os.OpenFile(fmt.Sprint("/dev/pts/", number), os.O_RDWR|unix.O_NOCTTY, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	dryRun(terminal)
+	terminal.Close()
+	shown, _ := io.ReadAll(screen) // ends with EIO
+	for _, want := range []string{"pass --prefix app", "pass --typed", "--if-rev"} {
+		if !strings.Contains(string(shown), want) {
+			t.Errorf("the terminal shows %q; want %q", shown, want)
+		}
+	}
+}
