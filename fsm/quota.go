@@ -32,6 +32,7 @@ type Quota struct {
 type keyInFlight struct {
 	writes int
 	size   int64 // the largest size that any of them gives the key
+	traded bool  // one is in a batch that was admitted because it shrinks some keys to grow others
 }
 
 // NewQuota returns a quota of limit bytes for f.
@@ -57,39 +58,49 @@ func (q *Quota) Reserve(c Command) (Reservation, error) {
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
+	trades := false
 	// Far from the limit there is no need to lock the store and look up what c replaces.
 	if q.fsm.Size()+q.fsm.HistoryLimits().MaxBytes+q.reserved+total > q.limit {
-		if err := q.check(&c); err != nil {
+		q.fsm.mu.RLock()
+		defer q.fsm.mu.RUnlock()
+		s := q.fsm.read()
+		if _, retry := s.requests.byID[c.RequestID]; retry {
+			return Reservation{}, nil // it gets the result of the first attempt, and changes nothing
+		}
+		grown, freed := q.change(s, &c)
+		if err := q.admit(s, grown-freed); err != nil {
 			return Reservation{}, err
 		}
+		trades = grown > 0 && freed > 0
 	}
 	r := Reservation{quota: q}
 	for key, size := range c.keySizes {
 		k := q.inFlight[key]
 		q.reserved += max(0, size-k.size)
-		q.inFlight[key] = keyInFlight{k.writes + 1, max(size, k.size)}
+		q.inFlight[key] = keyInFlight{k.writes + 1, max(size, k.size), k.traded || trades}
 		r.keys = append(r.keys, key)
 	}
 	return r, nil
 }
 
-// check returns an error if c may grow the store beyond the limit. The caller holds mu.
-func (q *Quota) check(c *Command) error {
-	q.fsm.mu.RLock()
-	defer q.fsm.mu.RUnlock()
-	s := q.fsm.read()
-	if _, retry := s.requests.byID[c.RequestID]; retry {
-		return nil // it gets the result of the first attempt, which may have succeeded
-	}
-	var growth int64
+// change returns the most bytes that c can add to keys, and the bytes that it frees in other keys.
+func (q *Quota) change(s *store, c *Command) (grown, freed int64) {
 	for key, size := range c.keySizes {
-		if k, ok := q.inFlight[key]; ok {
-			// Shrinking this key earns nothing: another write may be counting on the same bytes.
-			growth += max(0, size-max(k.size, s.keySize(key)))
-		} else {
-			growth += size - s.keySize(key)
+		switch k, ok := q.inFlight[key]; {
+		case !ok:
+			grown += max(0, size-s.keySize(key))
+			freed += max(0, s.keySize(key)-size)
+		case k.traded: // whether the key's bytes are paid for depends on the outcome of that batch
+			grown += size
+		default: // shrinking the key frees nothing, because another write may be counting on the same bytes
+			grown += max(0, size-max(k.size, s.keySize(key)))
 		}
 	}
+	return grown, freed
+}
+
+// admit returns an error if the store has no room for growth in addition to the writes in flight.
+func (q *Quota) admit(s *store, growth int64) error {
 	if growth <= 0 {
 		return nil
 	}

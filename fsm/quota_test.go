@@ -157,3 +157,17 @@ func TestQuotaCreditsFreedBytesOnce(t *testing.T) {
 		t.Errorf("the second batch: %v; want %v", err, ErrQuotaExceeded)
 	}
 }
+
+// A batch that deletes one key to make room for another must not share that room with a put of the first key.
+func TestFreedBytesAreSpentOnce(t *testing.T) {
+	m := newMachine(t, 8)
+	m.init()
+	m.do(putBytes("a", 4))
+	q := NewQuota(m.FSM, m.Size())
+	if _, err := q.Reserve(batchOf(del("a"), putBytes("b", 4))); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := q.Reserve(putBytes("a", 4)); !errors.Is(err, ErrQuotaExceeded) {
+		t.Errorf("got %v, want ErrQuotaExceeded", err)
+	}
+}
