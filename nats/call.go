@@ -261,6 +261,8 @@ func (a *attempts) unknownOutcome(cause error, tooLong bool) error {
 		reason = last.why
 	}
 	switch {
+	case cause != nil && reason == nil:
+		return fmt.Errorf("%w: %w", e, cause)
 	case cause != nil:
 		return fmt.Errorf("%w (last: %w): %w", e, reason, cause)
 	case tooLong: // for the current broker
@@ -282,6 +284,8 @@ func (a *attempts) unavailable(cause error, coded *Error) error {
 	switch {
 	case coded != nil:
 		e.Description = coded.Description
+		return fmt.Errorf("%w: %w", e, cause)
+	case a.last == nil:
 		return fmt.Errorf("%w: %w", e, cause)
 	case last != nil:
 		e.Description = a.subject + " was not sent"

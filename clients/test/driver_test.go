@@ -100,7 +100,7 @@ func (d *driver) fails(want string, command ...any) {
 	d.t.Helper()
 	d.send(command...)
 	if r := d.receive(); r.Error != want {
-		d.t.Fatalf("%s: %.100s returned %s %s %s; want %s", d.language, fmt.Sprint(command), r.Result, r.Error, r.Message, want)
+		d.t.Fatalf("%s: %.100s returned %s %s %s; want %s", d.language, fmt.Sprintf("%v", command), r.Result, r.Error, r.Message, want)
 	}
 }
 

@@ -217,7 +217,9 @@ func TestDefaultsFollowTheMemoryLimit(t *testing.T) {
 func TestNegativeQuotaIsRejected(t *testing.T) {
 	t.Parallel()
 	n, err := node.Start(wait.Bounded(t), node.Config{InMemory: true, NATS: "127.0.0.1:0", HTTP: node.Off, MaxDataBytes: -1})
-	defer n.Close()
+	if err == nil {
+		n.Close()
+	}
 	if !errors.Is(err, node.ErrConfig) || !strings.Contains(err.Error(), "MaxDataBytes is -1") {
 		t.Errorf("got %v", err)
 	}
