@@ -160,5 +160,6 @@ func (l *Log) write(text []byte) (lines int, err error) {
 	}
 	n, err := l.file.Write(text)
 	l.cut = n > 0 && text[n-1] != '\n'
-	return bytes.Count(text[:n], []byte("\n")), err
+	// A line that lacks only its newline counts as written, because the next write completes it.
+	return bytes.Count(text[:min(n+1, len(text))], []byte("\n")), err
 }
