@@ -31,6 +31,7 @@ var (
 		"TestHealthWithoutNode":     `docs/troubleshooting.md: watchcast health$`,
 		"TestBackupWithoutMajority": `docs/backup.md: watchcast backup --stale`,
 		"TestDeletedPrefix":         `docs/backup.md: (ls backups|watchcast list .* --backup|watchcast restore --only)`,
+		"TestHistorySessions":       `docs/history.md: watchcast (history|get|revert|retention|delete --purge)\b`,
 		"TestClusterOnOneMachine":   `docs/cluster.md: for i in 1 2 3; do `,
 		"TestDemoSessions":          `(README.md: docker compose|docs/cluster.md: watchcast members|docs/demo.md: (docker compose|nats -s nats://127|curl -s 127))`,
 		"TestPackage":               `docs/(install.md: (apt install|systemctl enable|watchcast health$)|upgrading.md: watchcast restart -- )`,

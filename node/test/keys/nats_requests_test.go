@@ -86,7 +86,7 @@ func TestService(t *testing.T) {
 	if err := json.Unmarshal(reply.Data, &info); err != nil {
 		t.Fatal(err)
 	}
-	if len(info.Endpoints) != 9 || info.Metadata["node"] != node.DefaultID || info.Metadata["cluster"] == "" {
+	if len(info.Endpoints) != 10 || info.Metadata["node"] != node.DefaultID || info.Metadata["cluster"] == "" {
 		t.Errorf("the service shows itself as %s", reply.Data)
 	}
 }
