@@ -31,7 +31,7 @@ func TestRecoveryEndsWithTheRead(t *testing.T) {
 	t.Parallel()
 	n := lead(t, inMemoryAlone(t))
 	put(t, n, "k", "v")
-	restarted := &Node{config: n.config, consensus: n.consensus, machine: n.machine}
+	restarted := &Node{config: n.config, consensus: n.consensus, machine: n.machine, members: n.members}
 	restarted.reads.recovery.over = make(chan struct{})
 	if err := restarted.recovering(); err != nil {
 		t.Errorf("a read is refused: %v", err)
