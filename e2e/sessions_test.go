@@ -182,7 +182,7 @@ func TestClusterSessions(t *testing.T) {
 					if !clustered.MatchString(command) {
 						continue
 					}
-					command = strings.ReplaceAll(command, "10.0.0.", network)
+					command = strings.NewReplacer("10.0.0.", network, "nodes.example.com", network+"1").Replace(command)
 					switch word, _, _ := strings.Cut(command, " "); {
 					case word == "openssl":
 						p := start(t, "bash", "-c", command)
