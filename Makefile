@@ -118,7 +118,8 @@ WAS      := $(BIN)/released
 MODULE   := github.com/watchcast/watchcast
 # Differences that apidiff reports by mistake: it regards an alias to a type of another package as a change.
 # Package nats has many such aliases. nats/released_names_test.go checks its names instead.
-MOVED    := ^- \./nats\..*: changed from |^- \./node\.Config\.Subjects: changed from .*/nats\.Subjects to .*/nats/protocol\.Subjects$$
+# node/linear, now node/test/linear, contained only tests and exported nothing.
+MOVED    := ^- \./nats\..*: changed from |^- \./node\.Config\.Subjects: changed from .*/nats\.Subjects to .*/nats/protocol\.Subjects$$|^- package $(MODULE)/node/linear: removed$$
 
 $(BIN)/apidiff:
 	go build -modfile=tools/go.mod -o $@ golang.org/x/exp/cmd/apidiff
