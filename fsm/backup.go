@@ -22,7 +22,7 @@ type BackupInfo struct {
 	Revision uint64
 	// Keys is the number of keys.
 	Keys int
-	// Format is the cluster's log format; see [Format].
+	// Format is the cluster's log format; see [LatestFormat].
 	Format int
 }
 

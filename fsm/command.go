@@ -25,7 +25,7 @@ const (
 	// removes at most MaxBatch keys, those with the earliest deadlines first, and keys with the same deadline
 	// in the order of their names. There may be none.
 	CommandExpire CommandOp = 5
-	// CommandUpgrade moves the cluster to a later [Format]. It produces no event.
+	// CommandUpgrade moves the cluster to a later format; see [LatestFormat]. It produces no event.
 	CommandUpgrade CommandOp = 6
 	// CommandRenew resets the TTL of an existing key. It produces no event, and the key keeps its revision.
 	// It needs [RenewFormat].
@@ -84,7 +84,7 @@ type Command struct {
 	RequestID string
 	// Cluster is the content of an init.
 	Cluster Cluster
-	// Format is the target of an upgrade, from 2 to [Format].
+	// Format is the target of an upgrade, from 2 to [LatestFormat].
 	Format int
 	// Batch holds the operations of a batch, 1 to MaxBatch, with different keys. Their
 	// conditions apply to the state before the batch.
@@ -133,7 +133,7 @@ var (
 	historyFields = setOf(fieldVersions, fieldMaxBytes)
 )
 
-// commandFields lists the fields of each operation, and the [Format] that a cluster needs for it. Those with a key may be
+// commandFields lists the fields of each operation, and the format that a cluster needs for it. Those with a key may be
 // in a batch.
 var commandFields = [...]struct {
 	required, optional fieldSet

@@ -57,7 +57,7 @@ func drawLog(t *rapid.T) []*raft.Log {
 	if rapid.IntRange(0, 9).Draw(t, "init") > 0 {
 		first := []*raft.Log{{Data: Command{Op: CommandInit, Cluster: testCluster}.Append(nil)}}
 		if rapid.IntRange(0, 4).Draw(t, "upgrade") > 0 {
-			first = append(first, &raft.Log{Data: Command{Op: CommandUpgrade, Format: Format}.Append(nil)})
+			first = append(first, &raft.Log{Data: Command{Op: CommandUpgrade, Format: LatestFormat}.Append(nil)})
 		}
 		log = append(first, log...)
 	}

@@ -27,7 +27,7 @@ var (
 	// ErrRequestReused rejects a request ID that an earlier, different command had.
 	ErrRequestReused = errors.New("fsm: request ID was used for another request")
 	// ErrOldFormat rejects a command that the cluster does not have before an upgrade of its format; see
-	// [Format].
+	// [LatestFormat].
 	ErrOldFormat = errors.New("fsm: the command needs a newer format")
 	// ErrStaleStamp rejects a command whose stamp is from another term than its log entry. The clock of that
 	// term's leader is no longer valid, so the command must be proposed again.

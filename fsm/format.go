@@ -14,8 +14,14 @@ const (
 	// HistoryFormat adds CommandHistory, authors and purges, and versions in snapshots.
 	HistoryFormat = 3
 
-	// Format is the latest format that this version supports.
-	Format = HistoryFormat
+	// LatestFormat is the latest format that this version supports. It increases with new releases.
+	LatestFormat = HistoryFormat
+
+	// Format is the latest format of release 0.3. It keeps its value, so that recompiling an application
+	// that proposes it does not end that application's option to roll back.
+	//
+	// Deprecated: use [LatestFormat], or the name of a specific format.
+	Format = RenewFormat
 )
 
 // Needs returns the format in which a cluster must be for the command.
@@ -36,10 +42,10 @@ func (c Command) Needs() int {
 // parseFormat returns the format of an upgrade.
 func parseFormat(n uint64) (int, error) {
 	switch {
-	case n > Format && n < maxPlausible:
-		return 0, newerFormat("log entry", byte(n), Format, ErrBadCommand)
-	case n <= FirstFormat || n > Format:
-		return 0, fmt.Errorf("its format is %d; it must be %d to %d", n, FirstFormat+1, Format)
+	case n > LatestFormat && n < maxPlausible:
+		return 0, newerFormat("log entry", byte(n), LatestFormat, ErrBadCommand)
+	case n <= FirstFormat || n > LatestFormat:
+		return 0, fmt.Errorf("its format is %d; it must be %d to %d", n, FirstFormat+1, LatestFormat)
 	}
 	return int(n), nil
 }

@@ -129,7 +129,7 @@ func TestFormat(t *testing.T) {
 func upgraded(t tester) *machine {
 	t.Helper()
 	m := newInitialized(t)
-	if r := m.do(Command{Op: CommandUpgrade, Format: Format}); r.Err != nil {
+	if r := m.do(Command{Op: CommandUpgrade, Format: LatestFormat}); r.Err != nil {
 		t.Fatal(r.Err)
 	}
 	return m

@@ -56,10 +56,10 @@ func checkMagic(b []byte) error {
 			}
 		}
 		return errors.New("it is not a snapshot of a watchcast store")
-	case b[version] > Format:
-		return newerFormat("snapshot", b[version], Format, ErrCorruptSnapshot)
+	case b[version] > LatestFormat:
+		return newerFormat("snapshot", b[version], LatestFormat, ErrCorruptSnapshot)
 	case b[version] < FirstFormat:
-		return fmt.Errorf("its format version is %d; this binary supports versions %d to %d", b[version], FirstFormat, Format)
+		return fmt.Errorf("its format version is %d; this binary supports versions %d to %d", b[version], FirstFormat, LatestFormat)
 	}
 	return nil
 }

@@ -19,7 +19,7 @@ func TestNewerCommand(t *testing.T) {
 		"format":                {later(func(b []byte) []byte { b[0] = 2; return b }), "format 2"},
 		"operation":             {later(func(b []byte) []byte { b[2] = byte(len(commandFields)); return b }), fmt.Sprint("operation ", len(commandFields))},
 		"field":                 {later(func(b []byte) []byte { return appendUint(b, lastField+1, 1) }), fmt.Sprint("field ", lastField+1)},
-		"format of the cluster": {Command{Op: CommandUpgrade, Format: Format + 1}.Append(nil), fmt.Sprint("format ", Format+1)},
+		"format of the cluster": {Command{Op: CommandUpgrade, Format: LatestFormat + 1}.Append(nil), fmt.Sprint("format ", LatestFormat+1)},
 		"flipped format":        {later(func(b []byte) []byte { b[0] ^= 0xff; return b }), ""},
 		"flipped op":            {later(func(b []byte) []byte { b[2] ^= 0xff; return b }), ""},
 		"flipped tag":           {later(func(b []byte) []byte { b[3] ^= 0xff; return b }), ""},

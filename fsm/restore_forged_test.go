@@ -15,7 +15,7 @@ import (
 func forged(fill func(*snapshotWriter)) []byte {
 	var out bytes.Buffer
 	w := newSnapshotWriter(&out)
-	w.magic(Format)
+	w.magic(LatestFormat)
 	fill(w)
 	if err := w.finish(); err != nil {
 		panic(err)

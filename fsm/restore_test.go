@@ -82,9 +82,9 @@ func TestRestoreTellsAReadErrorFromDamage(t *testing.T) {
 
 func TestRestoreNamesAnotherVersion(t *testing.T) {
 	snapshot := snapshotOf(t, smallMachine(t).FSM)
-	snapshot[len(snapshotMagic)] = Format + 1
+	snapshot[len(snapshotMagic)] = LatestFormat + 1
 	err := restore(smallMachine(t).FSM, snapshot)
-	if !errors.Is(err, ErrCorruptSnapshot) || !strings.Contains(err.Error(), fmt.Sprint("it has format ", Format+1)) {
+	if !errors.Is(err, ErrCorruptSnapshot) || !strings.Contains(err.Error(), fmt.Sprint("it has format ", LatestFormat+1)) {
 		t.Errorf("error is %v", err)
 	}
 }
@@ -93,7 +93,7 @@ func TestRestoreNamesAnotherVersion(t *testing.T) {
 func TestRestoreAllocatesForWhatIsThere(t *testing.T) {
 	var out bytes.Buffer
 	w := newSnapshotWriter(&out)
-	w.magic(Format)
+	w.magic(LatestFormat)
 	w.record(recordHeader, (&snapshot{revision: 1, cluster: Cluster{ID: "x", MaxValueBytes: MaxValueLimit}}).appendHeader)
 	w.write(protowire.AppendVarint(protowire.AppendTag(nil, recordEntry, protowire.BytesType), MaxValueLimit))
 	if err := w.out.Flush(); err != nil {

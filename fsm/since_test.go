@@ -127,7 +127,7 @@ func TestSinceModel(t *testing.T) {
 		}
 		f, last := fresh(), uint64(2)
 		f.Apply(logOf(1, Command{Op: CommandInit, Cluster: testCluster}))
-		f.Apply(logOf(last, Command{Op: CommandUpgrade, Format: Format}))
+		f.Apply(logOf(last, Command{Op: CommandUpgrade, Format: LatestFormat}))
 		want := &model{keep: keep, alive: map[string]Entry{}}
 		history := &past{keep: keep, states: map[uint64]map[string]Entry{0: {}, last: {}}}
 		rt.Repeat(map[string]func(*rapid.T){
@@ -345,7 +345,7 @@ func TestChangesStay(t *testing.T) {
 func TestFloorOfAnOlderSnapshot(t *testing.T) {
 	var out bytes.Buffer
 	w := newSnapshotWriter(&out)
-	w.magic(Format)
+	w.magic(LatestFormat)
 	w.record(recordHeader, func(dst []byte) []byte {
 		dst = appendUint(dst, headerRevision, 9)
 		dst = appendUint(dst, headerDeletes, 0)

@@ -67,7 +67,7 @@ import (
 // Early versions of the program wrote no floor. This is read correctly: no changes before the
 // snapshot are known.
 //
-// The version is the [Format] of the cluster. Authors and everything about history need [HistoryFormat].
+// The version is the format of the cluster. Authors and everything about history need [HistoryFormat].
 const snapshotMagic = "WCASTFSM"
 
 const (

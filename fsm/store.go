@@ -12,7 +12,7 @@ type store struct {
 	revision   uint64        // of the last command
 	time       time.Duration // highest time of all stamps
 	cluster    Cluster       // zero before Init
-	format     int           // see [Format]
+	format     int           // see [LatestFormat]
 	entries    entries
 	deadlines  deadlines // of the entries with a time to live
 	tombstones tombstones

@@ -249,7 +249,7 @@ func TestStoreAgainstAModel(t *testing.T) {
 		keep := rapid.IntRange(1, 5).Draw(rt, "keep")
 		m := newMachine(t, keep)
 		m.init()
-		m.do(Command{Op: CommandUpgrade, Format: Format})
+		m.do(Command{Op: CommandUpgrade, Format: LatestFormat})
 		want := &model{keep: keep, alive: map[string]Entry{}}
 		var events []*fanout.Event
 		rt.Repeat(map[string]func(*rapid.T){

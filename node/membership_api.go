@@ -95,7 +95,7 @@ type Membership struct {
 	Leader  string   `json:"leader"` // ID of the leader; empty if there is none
 	Term    uint64   `json:"term"`   // Raft term
 	Members []Member `json:"members"`
-	Format  int      `json:"format"` // log format; see [fsm.Format]
+	Format  int      `json:"format"` // log format; see [fsm.LatestFormat]
 }
 
 func membersOf(all []membership.Member) []Member {

@@ -27,7 +27,7 @@ type Introduction struct {
 	Members  []string          `json:"members,omitempty"` // ids of the members that the node knows
 	Routes   string            `json:"routes,omitempty"`  // where other brokers reach the node's; empty: they cannot
 
-	// Format is the latest format of the log that the program knows; see [fsm.Format]. The first two releases do
+	// Format is the latest format of the log that the program knows; see [fsm.LatestFormat]. The first two releases do
 	// not send it.
 	Format int `json:"format,omitempty"`
 	// Run tells this process from others on copies of the same data directory; see [transport.Process].
@@ -65,7 +65,7 @@ func (n *Members) Introduce() Introduction {
 		Founders:   n.Identity.Founders(),
 		Members:    ids,
 		Routes:     n.host.RoutesAddress(),
-		Format:     fsm.Format,
+		Format:     fsm.LatestFormat,
 		Run:        n.Consensus.Auth.Run,
 		Joined:     directories,
 		Left:       n.hasLeft(),

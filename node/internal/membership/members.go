@@ -45,7 +45,7 @@ type Membership struct {
 	Leader  string   `json:"leader"` // node id; empty for none
 	Term    uint64   `json:"term"`   // Raft's
 	Members []Member `json:"members"`
-	Format  int      `json:"format"` // of the log; see [fsm.Format]
+	Format  int      `json:"format"` // of the log; see [fsm.LatestFormat]
 }
 
 func (m Membership) equal(other Membership) bool {

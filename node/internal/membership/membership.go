@@ -47,7 +47,7 @@ type Host interface {
 	// HandOverTime writes the cluster's time to the log, so that the next leader continues from it.
 	HandOverTime()
 	Cluster() (fsm.Cluster, bool)
-	Format() int              // of the cluster's log; see [fsm.Format]
+	Format() int              // of the cluster's log; see [fsm.LatestFormat]
 	PublishedCluster() string // id of the cluster whose events this node has recorded as published; empty: none
 	MaxPayload() int64        // maximum payload of the node's broker, in bytes
 	WhyEnded() error          // the reason for which Raft has shut down, or is about to
