@@ -12,12 +12,13 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/nats/lock"
 )
 
-// TestLeaseOfReleasedNode: a released node does not know renewals. A key can be held there, without a warning. A lock
-// cannot, and its error tells why.
+// TestLeaseOfReleasedNode: a key can be held at a released node, without a warning. Before 0.3, nodes do not support
+// renewals, so the key is put repeatedly, and a lock fails with an error that explains why.
 func TestLeaseOfReleasedNode(t *testing.T) {
 	t.Parallel()
 	n := startProgram(t, released(t, "node"), t.TempDir())
@@ -33,8 +34,12 @@ func TestLeaseOfReleasedNode(t *testing.T) {
 	defer w.Stop()
 	var holding sync.WaitGroup
 	holding.Go(func() { client.Hold(t.Context(), "held", nil, time.Second) })
-	for puts := 0; puts < 3; {
-		u, err := w.Next(t.Context())
+	wantPuts, wantLock := 3, error(&nats.Error{Code: nats.CodeOldMember})
+	if releaseIs("31491a2") {
+		wantPuts, wantLock = 1, nil
+	}
+	for puts := 0; puts < wantPuts; {
+		u, err := w.Next(wait.Bounded(t))
 		if err != nil || u.Kind == nats.Changed && u.Event.Op != fanout.Put {
 			t.Fatalf("%+v, %v", u, err)
 		}
@@ -42,9 +47,11 @@ func TestLeaseOfReleasedNode(t *testing.T) {
 			puts++
 		}
 	}
-	if _, err := lock.Acquire(t.Context(), client, "job", time.Second); !errors.Is(err, &nats.Error{Code: nats.CodeOldMember}) {
-		t.Errorf("a lock: %v", err)
+	l, err := lock.Acquire(wait.Bounded(t), client, "job", time.Minute)
+	if !errors.Is(err, wantLock) {
+		t.Errorf("a lock: %v; want %v", err, wantLock)
 	}
+	l.Release()
 	client.Close()
 	holding.Wait()
 	if said.Len() > 0 {
