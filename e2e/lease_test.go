@@ -47,7 +47,7 @@ func TestLeaseOfReleasedNode(t *testing.T) {
 			puts++
 		}
 	}
-	l, err := lock.Acquire(wait.Bounded(t), client, "job", time.Minute)
+	l, err := lock.Acquire(t.Context(), client, "job", time.Second)
 	if !errors.Is(err, wantLock) {
 		t.Errorf("a lock: %v; want %v", err, wantLock)
 	}

@@ -102,7 +102,7 @@ func TestPackage(t *testing.T) {
 		t.Errorf("a node with wrong settings starts: %s", out)
 	}
 	m.says("systemctl show -P ActiveState -P ExecMainStatus -P NRestarts watchcast", "0\n78\nfailed")
-	m.must(`journalctl --unit=watchcast | grep -q 'has "natz", which is not a flag'`)
+	m.must(`journalctl --unit=watchcast | grep -q 'contains "natz", which is not a flag'`)
 	m.must("sed -i /natz/d /etc/watchcast/watchcast.yaml && systemctl restart watchcast")
 
 	// Removing the package stops the node. A purge removes the settings, but never the data.
