@@ -28,10 +28,11 @@ func TestHoldEndsBetweenTwoPuts(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(c.Close)
-	var answers atomic.Bool
+	var answers, received atomic.Bool
 	deleted := make(chan string, 1)
 	if _, err := node.Subscribe("kv.>", func(m *nats.Msg) {
 		if !answers.Load() {
+			received.Store(true)
 			return
 		}
 		if m.Subject == "kv.delete.a" {
@@ -46,7 +47,9 @@ func TestHoldEndsBetweenTwoPuts(t *testing.T) {
 	defer end()
 	ended := make(chan error, 1)
 	go func() { ended <- c.Hold(holding, "a", nil, time.Minute) }()
-	wait.Eventually(t, "the first put has failed", func() bool { return strings.Contains(log.String(), "no node responds") })
+	wait.Eventually(t, "a put was sent and has failed", func() bool { // on a busy host, the first may time out unsent
+		return received.Load() && strings.Contains(log.String(), "no node responds")
+	})
 	answers.Store(true)
 	end()
 	if err := natstest.Receive(t, ctx, "Hold ends", ended); !errors.Is(err, context.Canceled) {
