@@ -18,10 +18,10 @@ import (
 // renewals it expires.
 func TestRenewedKeysMakeNoEvents(t *testing.T) {
 	t.Parallel()
-	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3))
+	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3, clustertest.StoppedClock))
 	c := clustertest.ClientOn(t, clustertest.Connect(t, others[0].NATSURL(), nats.ClientConn()...))
 	w := clustertest.Watch(t, others[1], "svc.>")
-	const ttl = time.Hour
+	const ttl = time.Minute // the test must stay within fsm.RequestLifetime, or a late retry of the put applies again
 	revision, err := c.Put(wait.Bounded(t), "svc.a", []byte("10.0.0.5:80"), nats.TTL(ttl))
 	if err != nil {
 		t.Fatal(err)
