@@ -79,10 +79,11 @@ type version struct {
 	older, newer *version
 }
 
-// trail is the history of one key, oldest first, without its current value. It is never modified in place.
+// trail is the history of one key, oldest first, without its current value.
 type trail struct {
 	versions  []*version
-	truncated bool // the per-key limit or a purge dropped earlier versions
+	truncated bool   // the per-key limit or a purge dropped earlier versions
+	copies    uint64 // history.copies when versions was allocated; if that has changed, a copy shares the slice
 }
 
 func (t trail) endsWithTTL() bool {
@@ -92,8 +93,9 @@ func (t trail) endsWithTTL() bool {
 // history holds the past versions of keys that have no TTL. The caller must lock it.
 type history struct {
 	limits HistoryLimits
-	trails tree[trail] // the revision of an item is that of its last addition
+	trails tree[trail] // an item's revision is that of its last addition, but may lag while the key has a permanent value
 	bytes  int64
+	copies uint64 // number of calls of copy
 
 	// floor is the revision from which the history is complete, except in truncated trails: where it was
 	// enabled, or the last one whose versions were evicted for the byte budget.
@@ -135,7 +137,7 @@ func (h *history) purge(key string, at moment) {
 	}
 	v := marker(key, VersionPurge, at)
 	h.link(v)
-	h.set(key, trail{[]*version{v}, true})
+	h.set(key, trail{versions: []*version{v}, truncated: true})
 }
 
 func marker(key string, kind VersionKind, at moment) *version {
@@ -159,14 +161,22 @@ func (h *history) extend(key string, live int, added ...*version) {
 	for _, v := range added {
 		h.link(v)
 	}
-	h.set(key, trail{slices.Concat(t.versions[excess:], added), t.truncated || excess > 0})
+	if live == 1 && t.truncated && excess == len(added) && t.copies == h.copies {
+		// A hot key's full trail rotates in place, which saves an allocation and a second search.
+		kept := copy(t.versions, t.versions[excess:])
+		copy(t.versions[kept:], added)
+		return
+	}
+	h.set(key, trail{versions: slices.Concat(t.versions[excess:], added), truncated: t.truncated || excess > 0})
 }
 
+// set stores a trail whose slice no copy shares.
 func (h *history) set(key string, t trail) {
 	if len(t.versions) == 0 {
 		h.trails.Delete(key)
 		return
 	}
+	t.copies = h.copies
 	h.trails.Set(key, t.versions[len(t.versions)-1].added, t)
 }
 
@@ -240,7 +250,10 @@ type historyCopy struct {
 }
 
 // copy needs the lock for writing; see [keytree.Tree].
-func (h *history) copy() historyCopy { return historyCopy{h.limits, h.trails.Copy(), h.floor} }
+func (h *history) copy() historyCopy {
+	h.copies++
+	return historyCopy{h.limits, h.trails.Copy(), h.floor}
+}
 
 // rebuild returns a history with the same versions and an eviction queue of its own.
 func (c historyCopy) rebuild() history {
@@ -251,7 +264,7 @@ func (c historyCopy) rebuild() history {
 		for i, v := range t.versions {
 			own[i] = &version{entry: v.entry, kind: v.kind, added: v.added}
 		}
-		h.set(key, trail{own, t.truncated})
+		h.set(key, trail{versions: own, truncated: t.truncated})
 		queue = append(queue, own...)
 	}
 	slices.SortFunc(queue, func(a, b *version) int { return cmp.Compare(a.added, b.added) })

@@ -146,7 +146,7 @@ func (f *FSM) HistorySince(filter fanout.Filter, revision uint64) (Changes, erro
 	if oldest := min(floor, s.floor); revision < oldest {
 		return Changes{}, fmt.Errorf("%w: the keys deleted since revision %d are no longer known; the oldest revision to return to is %d", ErrNoHistory, revision, oldest)
 	}
-	entries, trails, deleted := s.entries.copy(), s.history.trails.Copy(), s.tombstones.byKey.Copy()
+	entries, trails, deleted := s.entries.copy(), s.history.copy().trails, s.tombstones.byKey.Copy()
 	prefix, steps := filter.Prefix(), endless
 	live, past, forgotten := entries.From(prefix, "", revision+1), trails.From(prefix, "", revision+1), deleted.From(prefix, "", revision+1)
 	return Changes{s.revision, func() (KeyChange, bool) {

@@ -250,3 +250,22 @@ func TestHistoryMatchesEveryPastState(t *testing.T) {
 		}
 	})
 }
+
+// A full trail is updated in place, which must not show in a backup that was captured before.
+func TestBackupKeepsItsVersions(t *testing.T) {
+	m := newMachine(t, 8)
+	m.init()
+	m.must(t, Command{Op: CommandUpgrade, Format: HistoryFormat}, setHistory(3, 1<<20))
+	for i := range 6 {
+		m.must(t, put("k", fmt.Sprint(i)))
+	}
+	backup := m.Backup()
+	var before, after bytes.Buffer
+	if _, err := backup.WriteTo(&before); err != nil {
+		t.Fatal(err)
+	}
+	m.must(t, put("k", "later"), put("k", "last"))
+	if _, err := backup.WriteTo(&after); err != nil || !bytes.Equal(before.Bytes(), after.Bytes()) {
+		t.Errorf("later puts changed the backup (error: %v)", err)
+	}
+}
