@@ -79,19 +79,6 @@ func block(ctx context.Context) (wait, stop func()) {
 	}, tick.Stop
 }
 
-// stay waits without giving up the processor. Like a ticker, it does not make up for a late
-// event.
-func stay(context.Context) (wait, stop func()) {
-	due := time.Now()
-	return func() {
-		due = due.Add(eventPeriod)
-		if now := time.Now(); due.Before(now) {
-			due = now
-		}
-		stayUntil(due)
-	}, func() {}
-}
-
 const latencyKey = "key"
 
 // latency sends n events to one watcher and returns the latency of each, in µs.
