@@ -36,9 +36,10 @@ func StartCluster(t testing.TB, size int, adjust ...func(*node.Config)) []*node.
 		}
 		return true
 	})
-	wait.Eventually(t, "the brokers have met", func() bool {
+	// A node's first beacon may disconnect its subscribers, which then move to another node.
+	wait.Eventually(t, "the brokers are connected and pass on beacons", func() bool {
 		for _, n := range nodes {
-			if Inside(n).Broker.Server.NumRemotes() < size-1 {
+			if Inside(n).Broker.Server.NumRemotes() < size-1 || !Inside(n).Publishing.HearsLeader() {
 				return false
 			}
 		}

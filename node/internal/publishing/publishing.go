@@ -142,7 +142,11 @@ func (p *Publishing) PublishedRevision() uint64 {
 }
 
 // HearsLeader reports whether a beacon of the current leader has arrived.
-func (p *Publishing) HearsLeader() bool { return p.received.Known() }
+func (p *Publishing) HearsLeader() bool {
+	p.beaconMu.Lock() // the first beacon counts only after it has disconnected early subscribers
+	defer p.beaconMu.Unlock()
+	return p.received.Known()
+}
 
 // Active reports whether the node publishes, as only the leader does. It is for tests.
 func (p *Publishing) Active() bool { return p.current.Load() != nil }

@@ -6,6 +6,8 @@ import (
 	"testing"
 	"time"
 
+	natsgo "github.com/nats-io/nats.go"
+
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats/protocol"
@@ -43,7 +45,7 @@ func newRoutedCluster(t *testing.T) *routedCluster {
 	r.far, r.near = others[0], others[1]
 	var streams []*clustertest.Subscriber
 	for _, n := range []*node.Node{r.far, r.near} {
-		r.heard[n] = clustertest.Subscribe(t, clustertest.Connect(t, n.NATSURL()), ">")
+		r.heard[n] = clustertest.Subscribe(t, clustertest.Connect(t, n.NATSURL(), natsgo.IgnoreDiscoveredServers()), ">")
 		streams = append(streams, r.heard[n])
 	}
 	clustertest.AwaitSubscriptions(t, r.nodes, streams, nil)
@@ -168,7 +170,7 @@ func (r *routedCluster) formed() {
 }
 
 // missed returns the acknowledged changes that a subscriber has neither received nor been told of as
-// lost, and those that it was only told of.
+// lost, and those that it was only told of. The caller must lock s.
 func (r *routedCluster) missed(s *clustertest.Subscriber) (missed, told []uint64) {
 	seen := make(map[uint64]string)
 	for _, e := range s.Events {
@@ -187,6 +189,14 @@ func (r *routedCluster) missed(s *clustertest.Subscriber) (missed, told []uint64
 	slices.Sort(missed)
 	slices.Sort(told)
 	return missed, told
+}
+
+// missedAt returns the result of missed for the subscriber at a node.
+func (r *routedCluster) missedAt(n *node.Node) (missed, told []uint64) {
+	s := r.heard[n]
+	s.Lock()
+	defer s.Unlock()
+	return r.missed(s)
 }
 
 // wantNothingMissed checks that both subscribers have received each change, or are told of its loss. On a

@@ -30,7 +30,7 @@ func TestFailOver(t *testing.T) {
 			r.stall()
 			last := r.put(r.leader, "stalled", stalledWrites)
 			wait.Eventually(t, "the near node knows that everything is published", func() bool { return clustertest.Inside(r.near).Publishing.PublishedRevision() >= last })
-			if missed, _ := r.missed(r.heard[r.far]); len(missed) < stalledWrites/2 {
+			if missed, _ := r.missedAt(r.far); len(missed) < stalledWrites/2 {
 				t.Fatalf("%d changes did not arrive over the stalled route; want nearly all of %d", len(missed), stalledWrites)
 			}
 			r.crash(next(r))
@@ -58,7 +58,7 @@ func TestFailOverAfterLongStall(t *testing.T) {
 	r.finish()
 	r.heard[r.far].Until("a reset", func(s *clustertest.Subscriber) bool { return len(s.Resets) > 0 })
 	r.wantNothingMissed()
-	if _, told := r.missed(r.heard[r.far]); !slices.Contains(told, first) || !slices.Contains(told, last) {
+	if _, told := r.missedAt(r.far); !slices.Contains(told, first) || !slices.Contains(told, last) {
 		t.Errorf("the far subscriber was told of the loss of %d; want %d to %d, which it cannot have received", told, first, last)
 	}
 	wantARangeANode(t, r.heard[r.far].Losses())
@@ -108,7 +108,7 @@ func TestRouteReplaced(t *testing.T) {
 	r.wantNothingMissed()
 	if now := nearRoute(); now != route {
 		t.Logf("the near node's routes from and to the leader were %v and are %v: a busy machine has them break", route, now)
-	} else if missed, told := r.missed(r.heard[r.near]); len(missed)+len(told) > 0 {
+	} else if missed, told := r.missedAt(r.near); len(missed)+len(told) > 0 {
 		t.Errorf("the near subscriber has not received %d and %d, though its route has not broken", missed, told)
 	}
 	before := r.leader.Status().Publish.Resets
