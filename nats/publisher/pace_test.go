@@ -1,11 +1,36 @@
 package publisher
 
 import (
+	"slices"
 	"testing"
 	"time"
 
+	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 )
+
+// writes returns the events of n separate writes.
+func writes(n int) []*fanout.Event { return slices.Repeat([]*fanout.Event{{}}, n) }
+
+// TestPauseOnlyForBacklog: however slowly the server replies, publishing pauses only if several writes were waiting.
+func TestPauseOnlyForBacklog(t *testing.T) {
+	t.Parallel()
+	p := &Publisher{o: Options{Interest: func(string) bool { return true }}}
+	p.pace.answer.Store(int64(time.Second))
+	for name, c := range map[string]struct {
+		events []*fanout.Event
+		want   time.Duration
+	}{
+		"one write":   {writes(1), 0},
+		"one batch":   {[]*fanout.Event{{BatchSize: 3}, {Batch: 1, BatchSize: 3}, {Batch: 2, BatchSize: 3}}, 0},
+		"two writes":  {writes(2), pausePerWrite},
+		"many writes": {writes(100), longestPause},
+	} {
+		if got := p.pause(c.events); got != c.want {
+			t.Errorf("%s: the pause is %v, want %v", name, got, c.want)
+		}
+	}
+}
 
 // TestPauseWhileBusy: publishing pauses only while the broker answers late for some time.
 func TestPauseWhileBusy(t *testing.T) {
@@ -35,16 +60,16 @@ func TestPauseWhileBusy(t *testing.T) {
 		{"the next beacon", 1, time.Second, prompt, 0, 0},
 	} {
 		answers(step.n, step.every, step.took)
-		if got := p.pause(1); got < step.least || got > step.most {
+		if got := p.pause(writes(3)); got < step.least || got > step.most {
 			t.Errorf("%s: it pauses for %v; want %v to %v", step.what, got, step.least, step.most)
 		}
 	}
 	answers(20, pingPause, late)
-	if got := p.pause(publishBatch); got != 0 {
+	if got := p.pause(writes(publishBatch)); got != 0 {
 		t.Errorf("it pauses for %v although there are more events", got)
 	}
 	p.o.Interest = nil
-	if got := p.pause(1); got != 0 {
+	if got := p.pause(writes(3)); got != 0 {
 		t.Errorf("it pauses for %v because of a broker that may be far away", got)
 	}
 }
@@ -62,8 +87,11 @@ func TestPauseBetweenPublications(t *testing.T) {
 	b.run()
 	for {
 		b.publisher.pace.answer.Store(int64(time.Hour)) // prompt answers make up for it only after hundreds of pings
-		b.push(1)
+		b.push(3)
 		first := natstest.Receive(t, b.ctx, "an event", published)
+		for range 2 {
+			natstest.Receive(t, b.ctx, "an event", published)
+		}
 		b.push(1)
 		if natstest.Receive(t, b.ctx, "the next event", published).Sub(first) >= longestPause {
 			return

@@ -75,13 +75,14 @@ func (s *session) publishEvents(ctx context.Context) error {
 			return err
 		}
 		p.published.Store(cursor.Last())
+		pause := p.pause(events)
 		clear(events)
 		signal(s.dirty)
 		if since += len(events); since >= protocol.BeaconEvents {
 			since = 0
 			signal(s.beacons)
 		}
-		if err := p.rest(ctx, len(events)); err != nil {
+		if err := rest(ctx, pause); err != nil {
 			return err
 		}
 	}
