@@ -1,5 +1,10 @@
 package nats
 
+import (
+	"iter"
+	"sync"
+)
+
 // itemOverhead is the approximate memory that an update takes in addition to its key and value,
 // in bytes.
 const itemOverhead = 256
@@ -13,50 +18,88 @@ func (u *Update) bytes() int {
 
 // backlog is the queue of updates that wait for the consumer of a watch. It is limited by count
 // and by bytes.
+//
+// It is a list of blocks that all watches recycle, so an initial state produces no garbage however far the consumer is
+// behind, and an empty backlog takes no memory.
 type backlog struct {
-	items    []Update
-	head     int // index of the oldest item in items; earlier ones were taken
-	bytes    int
-	maxItems int
-	maxBytes int
+	first, last *block // nil if the queue is empty
+	head        int    // index of the oldest update in first
+	count       int
+	bytes       int
+	maxItems    int
+	maxBytes    int
 }
 
-func (b *backlog) len() int { return len(b.items) - b.head }
+const blockSize = 16
+
+type block struct {
+	items [blockSize]Update
+	next  *block
+}
+
+// freeBlocks has zero blocks.
+var freeBlocks = sync.Pool{New: func() any { return new(block) }}
+
+func (b *backlog) len() int { return b.count }
 
 // full reports whether there is no room for another change. An empty queue accepts any change,
 // however large.
-func (b *backlog) full() bool { return b.len() >= b.maxItems || b.bytes >= b.maxBytes }
+func (b *backlog) full() bool { return b.count >= b.maxItems || b.bytes >= b.maxBytes }
 
 // roomy reports whether at least half of the queue is free.
-func (b *backlog) roomy() bool { return b.len() <= b.maxItems/2 && b.bytes <= b.maxBytes/2 }
+func (b *backlog) roomy() bool { return b.count <= b.maxItems/2 && b.bytes <= b.maxBytes/2 }
 
-// all returns the queued updates, oldest first. The slice is valid until the queue changes.
-func (b *backlog) all() []Update { return b.items[b.head:] }
+// oldest and newest return the updates at the ends of the queue, which must not be empty.
+func (b *backlog) oldest() *Update { return &b.first.items[b.head] }
+func (b *backlog) newest() *Update { return &b.last.items[(b.head+b.count-1)%blockSize] }
 
-func (b *backlog) clear() { b.items, b.head, b.bytes = nil, 0, 0 }
+// all yields the queued updates with their positions, oldest first. The queue must not change meanwhile.
+func (b *backlog) all() iter.Seq2[int, *Update] {
+	return func(yield func(int, *Update) bool) {
+		at := b.first
+		for i := range b.count {
+			slot := (b.head + i) % blockSize
+			if slot == 0 && i > 0 {
+				at = at.next
+			}
+			if !yield(i, &at.items[slot]) {
+				return
+			}
+		}
+	}
+}
+
+func (b *backlog) clear() { *b = backlog{maxItems: b.maxItems, maxBytes: b.maxBytes} }
 
 func (b *backlog) push(u Update) {
-	if b.head > len(b.items)/2 && len(b.items) == cap(b.items) {
-		n := copy(b.items, b.items[b.head:])
-		clear(b.items[n:])
-		b.items, b.head = b.items[:n], 0
+	slot := (b.head + b.count) % blockSize
+	if slot == 0 {
+		added := freeBlocks.Get().(*block)
+		if b.last == nil {
+			b.first = added
+		} else {
+			b.last.next = added
+		}
+		b.last = added
 	}
-	b.items = append(b.items, u)
+	b.last.items[slot] = u
+	b.count++
 	b.bytes += u.bytes()
 }
 
-func (b *backlog) pop() (Update, bool) {
-	if b.len() == 0 {
+func (b *backlog) pop() (u Update, ok bool) {
+	if b.count == 0 {
 		return Update{}, false
 	}
-	u := b.items[b.head]
+	u, b.first.items[b.head] = b.first.items[b.head], Update{}
+	b.count--
 	b.bytes -= u.bytes()
-	b.items[b.head] = Update{}
-	if b.head++; b.head == len(b.items) {
-		b.items, b.head = b.items[:0], 0
-		if cap(b.items) > 1024 {
-			b.items = nil
+	if b.head++; b.head == blockSize || b.count == 0 {
+		used := b.first
+		if b.first, b.head, used.next = used.next, 0, nil; b.first == nil {
+			b.last = nil
 		}
+		freeBlocks.Put(used)
 	}
 	return u, true
 }

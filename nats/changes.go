@@ -1,11 +1,13 @@
 package nats
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
 	"iter"
 	"maps"
+	"runtime"
 	"strconv"
 	"strings"
 	"time"
@@ -32,16 +34,19 @@ type Changes struct {
 	revision uint64
 	cluster  string // id of the cluster, if the request has asked for it and the node tells
 	client   *Client
-	refused  error  // the connection's last error before the request
-	ack      string // subject of the last acknowledgement
-	reply    string // subject for the next acknowledgement; empty after the last chunk
+	refused  error     // the connection's last error before the request
+	ack      string    // subject of the last acknowledgement
+	acked    time.Time // when it was sent, or when the first chunk arrived
+	unacked  int       // chunks that were read since
+	reply    string    // subject for the next acknowledgement; empty after the last chunk
 	answer   *answer
 	conn     uint64 // number of the connection on which the request was sent
 	ctx      context.Context
-	next     *nats.Msg // first chunk, until it is read
-	number   uint64    // number of the last chunk that was received
-	last     bool      // the last chunk was received
+	next     *nats.Msg      // first chunk, until it is read
+	current  protocol.Chunk // headers of the chunk that was received last
 	resume   *resumePoint
+	// shareValues saves a copy of each value, but a value that is kept then keeps its whole chunk in memory.
+	shareValues bool
 }
 
 // List returns the keys that match pattern (see [fanout.CheckPattern]) with their values, in key
@@ -98,8 +103,10 @@ type listRequest struct {
 }
 
 func (r listRequest) message(s Subjects) *nats.Msg {
+	header := nats.Header{protocol.HeaderEncoding: {string(protocol.Binary)}}
+	maps.Copy(header, r.header)
 	// Older nodes expect blanks as they are.
-	m := &nats.Msg{Subject: s.KV + "." + r.op, Header: r.header, Data: []byte(fanout.PlainBlanks(strings.Join(r.patterns, "\n")))}
+	m := &nats.Msg{Subject: s.KV + "." + r.op, Header: header, Data: []byte(fanout.PlainBlanks(strings.Join(r.patterns, "\n")))}
 	if scope := protocol.CommonScope(r.patterns); scope != "" {
 		m.Subject += "." + scope // the user may have permission only for the keys within this scope
 	}
@@ -124,7 +131,7 @@ func (c *Client) changes(ctx context.Context, r listRequest) (*Changes, error) {
 		}
 		return &Changes{
 			client: c, ctx: ctx, refused: refused, answer: o, conn: c.connection(), next: m, revision: h.Revision, cluster: h.Cluster, reply: m.Reply,
-			resume: &resumePoint{listRequest: r, at: h.Revision},
+			acked: time.Now(), resume: &resumePoint{listRequest: r, at: h.Revision},
 		}, nil
 	}, (*Changes).Close)
 }
@@ -143,20 +150,55 @@ func (l *Changes) Revision() uint64 { return l.revision }
 // loses leadership. Otherwise the list ends with [ErrUnavailable].
 func (l *Changes) All() iter.Seq2[Change, error] {
 	return func(yield func(Change, error) bool) {
-		defer l.Close()
-		for !l.last {
-			m, err := l.chunk()
+		for changes, err := range l.batches {
+			for _, c := range changes {
+				if !yield(c, nil) {
+					return
+				}
+			}
 			if err != nil {
 				yield(Change{}, err)
 				return
 			}
-			for c, err := range protocol.DecodeChanges(m.Data) {
-				if !yield(c, err) || err != nil {
+		}
+	}
+}
+
+// entriesAtOnce is the maximum length of the slices that batches yields.
+const entriesAtOnce = 32
+
+// batches is All for several entries at a time, in a slice that it reuses. An error comes last, with the entries
+// before it.
+func (l *Changes) batches(yield func([]Change, error) bool) {
+	defer l.Close()
+	var batch []Change
+	for !l.current.Last {
+		m, err := l.chunk()
+		if err != nil {
+			yield(nil, err)
+			return
+		}
+		for c, err := range l.current.Encoding.Decode(m.Data) {
+			if err != nil {
+				yield(batch, err)
+				return
+			}
+			if l.current.Encoding != protocol.Text && !l.shareValues {
+				c.Value = bytes.Clone(c.Value)
+			}
+			if batch = append(batch, c); len(batch) == entriesAtOnce {
+				if !yield(batch, nil) {
 					return
 				}
+				batch = batch[:0]
 			}
-			l.acknowledge(m)
 		}
+		if len(batch) > 0 && !yield(batch, nil) {
+			return
+		}
+		batch = batch[:0]
+		l.processed(m)
+		runtime.Gosched() // so that a watch's consumer takes the entries while they are in the CPU cache, before more pile up
 	}
 }
 
@@ -172,7 +214,7 @@ func (l *Changes) Close() {
 
 var errRestLost error = &Error{Code: CodeUnavailable, Description: "part of the reply was lost; retry"}
 
-// chunk returns the next chunk. The caller has to call acknowledge when it has processed the
+// chunk returns the next chunk. The caller has to call processed when it has read the
 // entries.
 func (l *Changes) chunk() (*nats.Msg, error) {
 	m, err := l.nextChunk()
@@ -196,23 +238,35 @@ func (l *Changes) nextChunk() (*nats.Msg, error) {
 		switch {
 		case err != nil:
 			return nil, err
-		case h.Revision != l.resume.at || h.Number > l.number+1:
+		case h.Revision != l.resume.at || h.Number > l.current.Number+1:
 			return nil, errRestLost
-		case h.Number == l.number+1:
-			l.number, l.last, l.reply = h.Number, h.Last, m.Reply
+		case h.Number == l.current.Number+1:
+			l.current, l.reply = h, m.Reply
 			return m, nil
 		}
 		m = nil // this chunk was received before
 	}
 }
 
-// acknowledge acknowledges a chunk, so that the node sends another one.
-func (l *Changes) acknowledge(m *nats.Msg) {
-	l.resume.taken = m.Data
-	if m.Reply != "" {
-		l.ack = m.Reply
-		l.client.notify(l.ctx, m.Reply, "") // if this is lost, the next chunk does not arrive in time
+// ackDelay is how long a reader that has more chunks waiting may go without an acknowledgement.
+const ackDelay = 100 * time.Millisecond
+
+// processed notes that the entries of a chunk were read. An acknowledgement covers all earlier chunks, so a fast reader
+// sends one for every half window, or when it has to wait.
+func (l *Changes) processed(m *nats.Msg) {
+	l.resume.taken = l.current.Encoding.Decode(m.Data)
+	if m.Reply == "" {
+		return
 	}
+	if l.unacked++; l.unacked >= protocol.MaxOpenChunks/2 || time.Since(l.acked) >= ackDelay {
+		l.acknowledge()
+	}
+}
+
+// acknowledge acknowledges the chunks that were read, so that the node sends more.
+func (l *Changes) acknowledge() {
+	l.ack, l.acked, l.unacked = l.reply, time.Now(), 0
+	l.client.notify(l.ctx, l.ack, "") // if this is lost, the next chunk does not arrive in time
 }
 
 // receive waits for the next message. While none comes, it checks at intervals whether the user may acknowledge,
@@ -223,6 +277,9 @@ func (l *Changes) receive() (*nats.Msg, error) {
 	tick := time.NewTicker(firstAttempt)
 	defer tick.Stop()
 	for {
+		if l.unacked > 0 && len(l.answer.messages) == 0 {
+			l.acknowledge()
+		}
 		select {
 		case m := <-l.answer.messages:
 			if m.Subject == l.answer.from {

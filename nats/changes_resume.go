@@ -2,6 +2,7 @@ package nats
 
 import (
 	"errors"
+	"iter"
 	"maps"
 	"net/url"
 	"strconv"
@@ -14,9 +15,9 @@ import (
 // resumePoint describes where an interrupted list can be resumed.
 type resumePoint struct {
 	listRequest
-	taken []byte // last chunk that was processed since the list was last resumed; nil if there is none
-	after string // last key of the chunks before that
-	at    uint64 // revision of the state that the next entries come from
+	taken iter.Seq2[Change, error] // entries of the last chunk that was processed since the list was last resumed; nil if there is none
+	after string                   // last key of the chunks before that
+	at    uint64                   // revision of the state that the next entries come from
 	// anyState accepts a later state if the node no longer has the original one. Then the entries
 	// come from states at different revisions.
 	anyState bool
@@ -32,7 +33,7 @@ func (l *Changes) resumeAfter(because error) error {
 	if !errors.Is(because, &Error{Code: CodeUnavailable}) || r.taken == nil || r.header[protocol.HeaderSince] != nil || l.ctx.Err() != nil {
 		return errNoResume
 	}
-	for c, err := range protocol.DecodeChanges(r.taken) {
+	for c, err := range r.taken {
 		if err != nil {
 			return err
 		}
@@ -60,7 +61,7 @@ func (l *Changes) resumeAfter(because error) error {
 	}
 	l.Close()
 	r.at = next.revision
-	l.answer, l.conn, l.next, l.reply, l.number = next.answer, next.conn, next.next, next.reply, 0
-	l.refused, l.ack = next.refused, ""
+	l.answer, l.conn, l.next, l.reply, l.current = next.answer, next.conn, next.next, next.reply, protocol.Chunk{}
+	l.refused, l.ack, l.unacked = next.refused, "", 0
 	return nil
 }

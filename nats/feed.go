@@ -6,8 +6,8 @@ import "github.com/nats-io/nats.go"
 // time, because they have no headers, and few messages.
 //
 // A watch begins with the events. While the leader's beacons say that there are bundles, it subscribes to these, too. It
-// ignores bundles until the events have reached the first one in a bundle. From then on it ignores the events, and ends
-// their subscription. So it returns each change once, and misses nothing if the broker passes on no bundles to the user.
+// ignores bundles until the events have reached the start of a new bundle, or the end of the last ignored one. Then it
+// ends the subscription to the events. So it returns each change once, and misses nothing if the broker passes on no bundles to the user.
 type feed struct {
 	*nats.Subscription
 	dropped int           // number of messages that the client library has dropped
@@ -78,31 +78,37 @@ func (w *Watch) chooseFeed(available bool) {
 	w.mu.Lock()
 	events, bundles, bundled := w.events, w.bundles, w.bundled
 	if available = available && !w.deaf; !available {
-		w.bundles, w.bundled, w.deaf = nil, false, false
+		w.bundles, w.bundled, w.skipped, w.deaf = nil, false, nil, false
 		if bundled {
 			w.gate.resubscribed()
-		}
-	} else if bundled {
-		w.events = nil
-		if events.lost() { // before the first bundle
-			w.scheduleResync()
 		}
 	}
 	w.mu.Unlock()
 	switch {
 	case available && bundles == nil:
 		w.subscribeTo(subject, &w.bundles, w.receiveBundle)
-	case available && bundled:
-		events.close()
 	case !available:
 		bundles.close()
 		if events == nil && !w.subscribeTo(w.client.o.Subjects.Events(w.pattern), &w.events, w.receive) {
 			return // there is another attempt after the next beacon
 		}
-		if events == nil || bundled {
+		if events == nil {
 			w.resyncFor(resyncReason{cause: "bundles are no longer available", loss: true})
 		}
 	}
+}
+
+// useBundles switches from the events to bundles, if the watch subscribes to those. The caller must hold w.mu.
+func (w *Watch) useBundles() {
+	if w.skipped = nil; w.bundles == nil || w.err != nil {
+		return
+	}
+	events := w.events
+	w.events, w.bundled = nil, true
+	if events.lost() { // before the first bundle
+		w.scheduleResync()
+	}
+	go events.close() // at once, because each change arrives twice until then
 }
 
 // subscribeTo makes a feed while the watch runs. It returns false if that fails.

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
+	"github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/testing/longtest"
@@ -104,6 +105,27 @@ func TestBundleOvertakesEvents(t *testing.T) {
 		if u := l.until(Changed); u.Event.Revision != revision || u.Asked {
 			t.Fatalf("revision %d came, by a resync: %v; want %d as an event", u.Event.Revision, u.Asked, revision)
 		}
+	}
+}
+
+// TestSwitchAfterSkippedBundle: a bundle that is handled before its event is enough to switch, so only the first change
+// arrives twice.
+func TestSwitchAfterSkippedBundle(t *testing.T) {
+	t.Parallel()
+	w := newTestWatch(t, 10)
+	w.bundles = &feed{}
+	event := func(key string, revision uint64) *fanout.Event {
+		return &fanout.Event{Op: fanout.Put, Key: key, Revision: revision, Time: time.Now()}
+	}
+	w.receiveBundle(&nats.Msg{Data: protocol.AppendEvent(nil, event("b", 2))})
+	w.receive(w.client.o.Subjects.EncodeEvent(event("a", 1)))
+	if w.bundled {
+		t.Fatal("the watch has switched, although the change of the skipped bundle is still missing")
+	}
+	w.receive(w.client.o.Subjects.EncodeEvent(event("b", 2)))
+	w.receiveBundle(&nats.Msg{Data: protocol.AppendEvent(nil, event("c", 3))})
+	if got := strings.Join(w.taken(), " "); got != "a b c" {
+		t.Errorf("got %q, want a b c", got)
 	}
 }
 

@@ -1,6 +1,7 @@
 package nats
 
 import (
+	"hash/crc32"
 	"hash/maphash"
 
 	"github.com/watchcast/watchcast/fanout"
@@ -22,8 +23,8 @@ import (
 // newest of them. A change up to there is ignored, because it may be older than the deletion of its
 // key. So a watch that is not raw needs a list then.
 type keyTracker struct {
-	keys      map[string]keyState
-	deleted   map[string]struct{} // the keys in the map keys that are deleted
+	keys      keyTable
+	deleted   map[string]struct{} // the keys in the table that are deleted
 	floor     uint64              // all changes up to this revision are known, once the watch is settled
 	mustReach uint64              // highest revision of a lost change; the floor has to reach it
 	lists     uint32              // number of lists that were begun
@@ -45,29 +46,31 @@ type keyState struct {
 // because the backup of another cluster may have been restored, in which the same revisions
 // belong to other changes.
 func (t *keyTracker) sumOf(value []byte, revision uint64) uint64 {
-	return maphash.Bytes(t.seed, value) + revision*0x9e3779b97f4a7c15
+	sum := revision * 0x9e3779b97f4a7c15
+	if len(value) >= 4<<10 { // a CRC is several times as fast for large values
+		return sum + uint64(len(value))<<32 + uint64(crc32.ChecksumIEEE(value))
+	}
+	return sum + maphash.Bytes(t.seed, value)
 }
 
 func newKeyTracker(raw bool) *keyTracker {
-	return &keyTracker{seed: maphash.MakeSeed(), raw: raw, keys: make(map[string]keyState), deleted: make(map[string]struct{})}
+	return &keyTracker{seed: maphash.MakeSeed(), raw: raw, keys: newKeyTable(), deleted: make(map[string]struct{})}
 }
 
-// set replaces the state of a key, and returns the previous one.
-func (t *keyTracker) set(key string, k keyState) (before keyState) {
-	before = t.keys[key]
-	t.keys[key] = k
+// set replaces the state of a key.
+func (t *keyTracker) set(key string, k keyState) {
+	t.keys.set(key, k)
 	if k.alive {
 		delete(t.deleted, key)
 	} else {
 		t.deleted[key] = struct{}{}
 	}
-	return before
 }
 
 // applyEvent processes a published change. It reports whether the change is new. If an earlier
 // change of the same key was lost, it also returns the range that contains its revision.
 func (t *keyTracker) applyEvent(e *fanout.Event) (isNew bool, lost *Range, before keyState) {
-	k := t.keys[e.Key]
+	k := t.keys.get(e.Key)
 	base := max(k.revision, t.floor)
 	if e.Revision <= base && (!t.raw || e.Revision <= k.revision) {
 		return false, nil, keyState{}
@@ -82,17 +85,18 @@ func (t *keyTracker) applyEvent(e *fanout.Event) (isNew bool, lost *Range, befor
 		// The deletion of the key was lost, and the store has already forgotten it.
 		lost = &Range{From: k.revision + 1, To: e.Revision - 1}
 	}
-	return true, lost, t.set(e.Key, keyState{revision: e.Revision, sum: t.sumOf(e.Value, e.Revision), list: k.list, alive: e.Op == fanout.Put})
+	t.set(e.Key, keyState{revision: e.Revision, sum: t.sumOf(e.Value, e.Revision), list: k.list, alive: e.Op == fanout.Put})
+	return true, lost, k
 }
 
 // knows reports whether an event is a duplicate, or older than what a reply has shown.
 func (t *keyTracker) knows(e *fanout.Event) bool {
-	return e.Revision <= max(t.keys[e.Key].revision, t.floor)
+	return e.Revision <= max(t.keys.get(e.Key).revision, t.floor)
 }
 
 // follows reports whether an event directly follows the last known change of its key.
 func (t *keyTracker) follows(e *fanout.Event) bool {
-	k := t.keys[e.Key]
+	k := t.keys.get(e.Key)
 	if k.alive {
 		return e.PrevRevision == k.revision
 	}
@@ -102,15 +106,15 @@ func (t *keyTracker) follows(e *fanout.Event) bool {
 // applyChange processes a change from the reply to a since request and reports whether it is
 // new.
 func (t *keyTracker) applyChange(c Change) (isNew bool, before keyState) {
-	k, alive := t.keys[c.Key], c.Op == fanout.Put
+	k, alive := t.keys.get(c.Key), c.Op == fanout.Put
 	if alive {
 		t.existing++
 	}
 	if c.Revision <= k.revision {
 		return false, keyState{}
 	}
-	before = t.set(c.Key, keyState{revision: c.Revision, sum: t.sumOf(c.Value, c.Revision), list: k.list, alive: alive})
-	return alive || k.alive, before
+	t.set(c.Key, keyState{revision: c.Revision, sum: t.sumOf(c.Value, c.Revision), list: k.list, alive: alive})
+	return alive || k.alive, k
 }
 
 // beginList must be called before the first entry of a list at a revision is applied.
@@ -125,34 +129,36 @@ func (t *keyTracker) beginList(at uint64) {
 // differ.
 func (t *keyTracker) applyListed(c Change, at uint64) (isNew bool, before keyState) {
 	t.existing++
-	k, sum := t.keys[c.Key], t.sumOf(c.Value, c.Revision)
+	k, sum := t.keys.get(c.Key), t.sumOf(c.Value, c.Revision)
 	if k.revision > at || k.alive && k.sum == sum {
 		k.list, k.revision = t.lists, max(k.revision, c.Revision)
-		t.keys[c.Key] = k
+		t.keys.set(c.Key, k)
 		return false, keyState{}
 	}
-	return true, t.set(c.Key, keyState{revision: c.Revision, sum: sum, list: t.lists, alive: true})
+	listed := keyState{revision: c.Revision, sum: sum, list: t.lists, alive: true}
+	if k == (keyState{}) {
+		t.keys.addListed(c.Key, listed)
+	} else {
+		t.set(c.Key, listed)
+	}
+	return true, k
 }
 
 // missingFromList returns the keys that existed and are not in the list at revision at, which
 // has just ended. They were deleted.
 func (t *keyTracker) missingFromList(at uint64) []string {
-	var keys []string
-	for key, k := range t.keys {
-		if k.alive && k.list != t.lists && k.revision <= at {
-			keys = append(keys, key)
-		}
-	}
-	return keys
+	return t.keys.where(func(k keyState) bool { return k.alive && k.list != t.lists && k.revision <= at })
 }
 
 // applyUnlisted processes the absence of a key from the list at a revision. It reports whether that is new: the key
 // may have been changed again after the list.
 func (t *keyTracker) applyUnlisted(key string, at uint64) (isNew bool, before keyState) {
-	if k := t.keys[key]; !k.alive || k.revision > at {
+	k := t.keys.get(key)
+	if !k.alive || k.revision > at {
 		return false, keyState{}
 	}
-	return true, t.set(key, keyState{revision: at})
+	t.set(key, keyState{revision: at})
+	return true, k
 }
 
 // settle sets the floor after a resync. It reports whether the floor covers all losses that were
@@ -160,8 +166,8 @@ func (t *keyTracker) applyUnlisted(key string, at uint64) (isNew bool, before ke
 func (t *keyTracker) settle(floor uint64) bool {
 	t.floor = floor
 	for key := range t.deleted {
-		if t.keys[key].revision <= floor {
-			delete(t.keys, key)
+		if t.keys.get(key).revision <= floor {
+			t.keys.remove(key)
 			delete(t.deleted, key)
 		}
 	}
@@ -173,23 +179,18 @@ func (t *keyTracker) settle(floor uint64) bool {
 }
 
 // countLiving returns how many of the known keys exist.
-func (t *keyTracker) countLiving() int { return len(t.keys) - len(t.deleted) }
+func (t *keyTracker) countLiving() int { return t.keys.len() - len(t.deleted) }
 
 // countLivingAt returns how many of the known keys exist and have not changed after revision.
-func (t *keyTracker) countLivingAt(revision uint64) (n int) {
-	for _, k := range t.keys {
-		if k.alive && k.revision <= revision {
-			n++
-		}
-	}
-	return n
+func (t *keyTracker) countLivingAt(revision uint64) int {
+	return t.countLiving() - len(t.keys.where(func(k keyState) bool { return k.alive && k.revision > revision }))
 }
 
 // forgetDeleted forgets the deleted keys, and raises the floor to the newest deletion.
 func (t *keyTracker) forgetDeleted() {
 	for key := range t.deleted {
-		t.floor = max(t.floor, t.keys[key].revision)
-		delete(t.keys, key)
+		t.floor = max(t.floor, t.keys.get(key).revision)
+		t.keys.remove(key)
 	}
 	clear(t.deleted)
 }
@@ -199,11 +200,11 @@ func (t *keyTracker) forgetDeleted() {
 // not exist in the new store, and which are the same there.
 func (t *keyTracker) restart() {
 	for key := range t.deleted {
-		delete(t.keys, key)
+		t.keys.remove(key)
 	}
 	clear(t.deleted)
-	for key, k := range t.keys {
-		t.keys[key] = keyState{alive: true, sum: k.sum}
+	for _, key := range t.keys.where(func(keyState) bool { return true }) {
+		t.keys.set(key, keyState{alive: true, sum: t.keys.get(key).sum})
 	}
 	t.floor, t.mustReach = 0, 0
 }

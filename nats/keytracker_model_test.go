@@ -143,7 +143,7 @@ func TestKeyTrackerModel(t *testing.T) {
 			}
 		}
 		arrive := func(t *rapid.T, e *fanout.Event) {
-			k := v.keys[e.Key]
+			k := v.keys.get(e.Key)
 			base := max(k.revision, v.floor)
 			isNew, lost, _ := v.applyEvent(e)
 			var missing []*fanout.Event
@@ -277,13 +277,13 @@ func TestKeyTrackerModel(t *testing.T) {
 		if !maps.Equal(given, want) {
 			t.Fatalf("the consumer has %v, the store %v", given, want)
 		}
-		for key, k := range v.keys {
-			if k.alive != (s.keys[key] != nil) {
+		for _, key := range v.keys.where(func(keyState) bool { return true }) {
+			if k := v.keys.get(key); k.alive != (s.keys[key] != nil) {
 				t.Fatalf("key %s is alive: %v", key, k.alive)
 			}
 		}
-		if len(v.keys) != len(want) || len(v.deleted) != 0 {
-			t.Fatalf("%d keys are remembered, %d of them deleted; the store has %d", len(v.keys), len(v.deleted), len(want))
+		if v.keys.len() != len(want) || len(v.deleted) != 0 {
+			t.Fatalf("%d keys are remembered, %d of them deleted; the store has %d", v.keys.len(), len(v.deleted), len(want))
 		}
 	})
 }

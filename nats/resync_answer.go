@@ -59,45 +59,67 @@ func (w *Watch) awaitRoom(t resyncTask) (roomy bool, err error) {
 // errFull is returned when the queue has no room for a change.
 var errFull = errors.New("nats: the backlog is full")
 
-func (w *Watch) applyChange(t resyncTask, c Change, revision uint64) (isNew bool, err error) {
+// applyChanges applies changes from the state at a revision, and counts those that the watch had missed. If it stops
+// with an error, it returns the changes that are left.
+func (w *Watch) applyChanges(t resyncTask, changes []Change, revision uint64) (rest []Change, healed int, err error) {
+	// The initial state takes one allocation for many events; see also Changes.shareValues.
+	var events []fanout.Event
+	if t.first {
+		events = make([]fanout.Event, len(changes))
+	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	switch {
-	case w.round != t.round || w.err != nil:
-		return false, errVoid
-	case w.backlog.full():
-		return false, errFull
+	for i, c := range changes {
+		switch {
+		case w.round != t.round || w.err != nil:
+			return changes[i:], healed, errVoid
+		case w.backlog.full():
+			return changes[i:], healed, errFull
+		case i == 0:
+			w.late = time.Now().Add(maxSilence)
+		}
+		if isNew, before := w.track(t, c, revision); isNew {
+			var e *fanout.Event
+			if events != nil {
+				e = &events[i]
+			} else {
+				e = new(fanout.Event)
+			}
+			setEvent(e, c, before)
+			w.push(Update{Kind: Changed, Event: e, Asked: true})
+			if t.list || !t.inFlight(c) {
+				healed++
+			}
+		}
+		w.limitKeys()
 	}
-	w.late = time.Now().Add(maxSilence)
+	return nil, healed, nil
+}
+
+// track passes a change to the keyTracker, and reports whether the consumer gets it. The caller must hold w.mu.
+func (w *Watch) track(t resyncTask, c Change, revision uint64) (isNew bool, before keyState) {
 	if w.gate != nil {
 		w.keys.mustReach = max(w.keys.mustReach, revision) // a resumed list may continue at a later revision
 	}
-	var before keyState
 	switch {
 	case t.list && c.Op == fanout.Delete:
-		isNew, before = w.keys.applyUnlisted(c.Key, revision)
+		return w.keys.applyUnlisted(c.Key, revision)
 	case t.list:
-		isNew, before = w.keys.applyListed(c, revision)
+		return w.keys.applyListed(c, revision)
 	case t.inFlight(c) && w.gate == nil:
 		// Taking it now would skip the changes before it that are on their way, too. If its event is
 		// lost, the next verification finds that. A mirror takes it, because it needs the complete state.
-	default:
-		isNew, before = w.keys.applyChange(c)
+		return false, keyState{}
 	}
-	if isNew {
-		w.push(Update{Kind: Changed, Event: eventOf(c, before), Asked: true})
-	}
-	w.limitKeys()
-	return isNew, nil
+	return w.keys.applyChange(c)
 }
 
-// eventOf returns a change as an event. Before is the last known state of the key.
-func eventOf(c Change, before keyState) *fanout.Event {
-	e := &fanout.Event{Op: c.Op, Key: c.Key, Value: c.Value, Revision: c.Revision, Time: c.Time}
+// setEvent fills a zero event with a change. Before is the last known state of the key.
+func setEvent(e *fanout.Event, c Change, before keyState) {
+	e.Op, e.Key, e.Value, e.Revision, e.Time = c.Op, c.Key, c.Value, c.Revision, c.Time
 	if before.revision < c.Revision {
 		e.PrevRevision = before.revision
 	}
-	return e
 }
 
 // unlisted returns the known keys that the list does not contain, without those that the consumer keeps; see

@@ -129,24 +129,21 @@ func (r *resyncs) ask(ctx context.Context, group resyncGroup) error {
 		return errIntruder
 	}
 	l.resume.anyState = true
-	index := gsl.NewSublist[*part]()
+	// This happens once per watch, so the chunks that its consumer keeps alive cannot pile up.
+	l.shareValues = len(group.parts) == 1 && group.parts[0].task.first
 	for _, p := range group.parts {
 		p.task.connection = connection
 		p.over = !p.w.beginAnswer(p.task, l.revision, cmp.Or(l.cluster, heard), heard)
-		if err := index.Insert(fanout.PlainBlanks(p.w.pattern), p); err != nil {
-			return err // cannot happen, because the pattern was checked
-		}
 	}
-	var matching []*part
-	for c, err := range l.All() {
+	distribute, err := group.distributor(ctx)
+	if err != nil {
+		return err
+	}
+	for changes, err := range l.batches {
 		if err != nil {
 			return err
 		}
-		matching = matching[:0]
-		index.Match(fanout.SubjectForm(c.Key), func(p *part) { matching = append(matching, p) })
-		for _, p := range matching {
-			p.take(ctx, c, l.resume.at)
-		}
+		distribute(changes, l.resume.at)
 		if len(group.parts) == 1 && group.parts[0].over {
 			return nil
 		}
@@ -157,26 +154,43 @@ func (r *resyncs) ask(ctx context.Context, group resyncGroup) error {
 	return nil
 }
 
-// take gives the watch a change that it may have missed, from the state at a revision. If the queue of the watch is
-// full, its own list waits for the consumer. From a shared answer the watch drops the rest, as if events had found no
-// room.
-func (p *part) take(ctx context.Context, c Change, revision uint64) {
-	if p.over {
-		return
+// distributor returns a function that gives each watch the changes that match its pattern.
+func (g *resyncGroup) distributor(ctx context.Context) (func(changes []Change, revision uint64), error) {
+	if len(g.patterns) == 1 {
+		return func(changes []Change, revision uint64) {
+			for _, p := range g.parts {
+				p.take(ctx, changes, revision)
+			}
+		}, nil
 	}
-	isNew, err := p.w.applyChange(p.task, c, revision)
-	for err == errFull && p.lists != nil {
-		if err = p.waitForRoom(ctx); err == nil {
-			isNew, err = p.w.applyChange(p.task, c, revision)
+	index := gsl.NewSublist[*part]()
+	for _, p := range g.parts {
+		if err := index.Insert(fanout.PlainBlanks(p.w.pattern), p); err != nil {
+			return nil, err // cannot happen, because the pattern was checked
 		}
 	}
-	if isNew && (p.task.list || !p.task.inFlight(c)) {
-		p.healed++
+	return func(changes []Change, revision uint64) {
+		for i, c := range changes {
+			index.Match(fanout.SubjectForm(c.Key), func(p *part) { p.take(ctx, changes[i:i+1], revision) })
+		}
+	}, nil
+}
+
+// take gives the watch changes that it may have missed, from the state at a revision. If the queue of the watch is
+// full, its own list waits for the consumer. From a shared answer the watch drops the rest, as if events had found no
+// room.
+func (p *part) take(ctx context.Context, changes []Change, revision uint64) {
+	for len(changes) > 0 && !p.over {
+		rest, healed, err := p.w.applyChanges(p.task, changes, revision)
+		changes, p.healed = rest, p.healed+healed
+		switch {
+		case err == errFull && p.lists != nil:
+			err = p.waitForRoom(ctx)
+		case err == errFull:
+			p.w.listAgain(true)
+		}
+		p.over = err != nil
 	}
-	if err == errFull {
-		p.w.listAgain(true)
-	}
-	p.over = err != nil
 }
 
 // waitForRoom waits until half of the queue is free. Other watches can list meanwhile.
@@ -198,7 +212,7 @@ func (p *part) waitForRoom(ctx context.Context) error {
 func (p *part) finish(ctx context.Context, revision uint64) {
 	if p.task.list && !p.over {
 		for _, key := range p.w.unlisted(p.task, revision) {
-			p.take(ctx, Change{Op: fanout.Delete, Key: key, Revision: revision}, revision)
+			p.take(ctx, []Change{{Op: fanout.Delete, Key: key, Revision: revision}}, revision)
 		}
 	}
 	if p.over {

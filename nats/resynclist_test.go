@@ -9,6 +9,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats/internal/kvtest"
@@ -39,7 +40,7 @@ func TestListsTakeTurns(t *testing.T) {
 
 		k, _ := w.due()
 		for i := range uint64(2) {
-			w.push(Update{Kind: Changed, Event: eventOf(putAt(string('a'+rune(i)), i+1), keyState{})})
+			w.push(Update{Kind: Changed, Event: &fanout.Event{Op: fanout.Put, Key: string('a' + rune(i)), Revision: i + 1}})
 		}
 		went := make(chan error, 1)
 		go func() { went <- (&part{w: w, task: k, lists: lists}).waitForRoom(t.Context()) }()

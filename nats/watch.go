@@ -78,11 +78,12 @@ type Watch struct {
 	room chan struct{} // one slot, wakes the watch's own list: there is room in the queue
 
 	mu      sync.Mutex
-	err     error // why the watch has ended; nil while it runs
-	events  *feed // nil while bundles replace it
-	bundles *feed // nil if there are none
-	bundled bool  // changes come in bundles, and events are ignored
-	deaf    bool  // no bundle has come, although there were changes
+	err     error         // why the watch has ended; nil while it runs
+	events  *feed         // nil while bundles replace it
+	bundles *feed         // nil if there are none
+	bundled bool          // changes come in bundles, and events are ignored
+	skipped *fanout.Event // last event of the bundles that were ignored; nil if there is none
+	deaf    bool          // no bundle has come, although there were changes
 	keys    *keyTracker
 	backlog backlog
 	stats   WatchStats
@@ -345,6 +346,6 @@ func (w *Watch) Stats() WatchStats {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	s := w.stats
-	s.Keys, s.Pending = len(w.keys.keys), w.backlog.len()
+	s.Keys, s.Pending = w.keys.keys.len(), w.backlog.len()
 	return s
 }

@@ -40,6 +40,12 @@ func putAt(key string, revision uint64) Change {
 	return Change{Op: fanout.Put, Key: key, Revision: revision}
 }
 
+// applyChange is applyChanges for a single change.
+func (w *Watch) applyChange(t resyncTask, c Change, revision uint64) (healed int, err error) {
+	_, healed, err = w.applyChanges(t, []Change{c}, revision)
+	return healed, err
+}
+
 // taken takes all updates. It returns the keys of puts, the operation and key of other changes,
 // and the kind of other updates.
 func (w *Watch) taken() (all []string) {

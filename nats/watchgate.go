@@ -86,21 +86,21 @@ func (w *Watch) gateOpen() bool { return w.err == nil && w.wanted == w.done && !
 func (w *Watch) admit() {
 	g := w.gate
 	for g.held.len() > 0 && w.gateOpen() {
-		held := g.held.all()
-		first, size := held[0].Event, 1
+		held := g.held.len()
+		first, size := g.held.oldest().Event, 1
 		if !g.oneKey {
 			size = max(1, int(first.BatchSize))
 		}
-		switch last := len(held) - 1; {
+		switch {
 		case w.keys.knows(first):
 			w.stats.Repeats++
 			g.held.pop()
 		case w.backlog.full():
 			w.overflow()
-		case len(held) < size && inBatch(held[last].Event, first.Revision, last):
+		case held < size && inBatch(g.held.newest().Event, first.Revision, held-1):
 			w.awaitBatch()
 			return
-		case len(held) < size || !w.continues(held[:size]):
+		case held < size || !w.continues(size):
 			w.scheduleResync()
 		default:
 			w.admitRevision(size)
@@ -113,14 +113,17 @@ func inBatch(e *fanout.Event, revision uint64, position int) bool {
 	return e.Revision == revision && int(e.Batch) == position
 }
 
-// continues reports whether events are one complete revision, with no sign of a gap before it.
-func (w *Watch) continues(events []Update) bool {
-	revision := events[0].Event.Revision
+// continues reports whether the first n held events are one complete revision, with no sign of a gap before it.
+func (w *Watch) continues(n int) bool {
+	revision := w.gate.held.oldest().Event.Revision
 	if w.silence != "" || revision < w.gate.admitted { // without beacons, nothing would announce a loss
 		return false
 	}
-	for i, u := range events {
-		if len(events) > 1 && !inBatch(u.Event, revision, i) {
+	for i, u := range w.gate.held.all() {
+		if i == n {
+			break
+		}
+		if n > 1 && !inBatch(u.Event, revision, i) {
 			return false
 		}
 		if !w.keys.follows(u.Event) {

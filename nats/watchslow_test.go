@@ -12,6 +12,7 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/testing/longtest"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats/internal/kvtest"
 	"github.com/watchcast/watchcast/nats/service"
 )
@@ -194,6 +195,11 @@ func TestLongResyncBecomesList(t *testing.T) {
 	before := lists()
 	backend.Fill(2000, 1000)
 	w.resyncFor(resyncReason{cause: "test"})
+	wait.Eventually(t, "the backlog overflows", func() bool {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		return w.overflowed
+	})
 	for keys := make(map[string]bool); len(keys) < 2000; {
 		if u := next(); u.Kind == Changed {
 			if keys[u.Event.Key] {

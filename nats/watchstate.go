@@ -33,8 +33,12 @@ func (w *Watch) receive(m *nats.Msg) {
 	}
 	w.lockForEvents()
 	defer w.mu.Unlock()
-	if !w.bundled {
-		w.handle(e)
+	if w.bundled {
+		return
+	}
+	w.handle(e)
+	if w.skipped != nil && inBatch(e, w.skipped.Revision, int(w.skipped.Batch)) {
+		w.useBundles() // the next bundle continues after this event
 	}
 }
 
@@ -56,9 +60,11 @@ func (w *Watch) receiveBundle(m *nats.Msg) {
 	if !w.bundled {
 		// Begin with a bundle whose changes come after what the events have shown, without a gap. Those of earlier
 		// ones come as events, too.
-		first := events[0]
-		w.bundled = w.bundles != nil && first.Batch == 0 && first.Revision <= w.newest
-		if !w.bundled {
+		if first := events[0]; first.Batch > 0 || first.Revision > w.newest {
+			w.skipped = events[len(events)-1]
+			return
+		}
+		if w.useBundles(); !w.bundled {
 			return
 		}
 	}

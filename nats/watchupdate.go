@@ -49,6 +49,8 @@ func (k UpdateKind) String() string {
 }
 
 // Update is a change of a key, or a notice about the watch itself.
+//
+// The events of the initial state share memory, about 64 KiB at a time. To keep only a few of their values, copy them.
 type Update struct {
 	Kind     UpdateKind
 	Event    *fanout.Event // of Changed; do not modify it or its value, which other watches may share

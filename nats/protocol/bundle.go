@@ -2,12 +2,10 @@ package protocol
 
 import (
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"iter"
 	"math"
 	"strings"
-	"time"
 
 	"github.com/nats-io/nats.go"
 
@@ -55,20 +53,14 @@ func AppendEvent(b []byte, e *fanout.Event) []byte {
 	b = append(b, byte(e.Op))
 	b = binary.AppendUvarint(b, e.Revision)
 	b = binary.AppendUvarint(b, e.PrevRevision)
-	if e.Time.IsZero() {
-		b = append(b, 0)
-	} else {
-		b = binary.AppendVarint(b, e.Time.UnixNano())
-	}
+	b = appendTime(b, e.Time)
 	b = binary.AppendUvarint(b, uint64(e.Batch))
 	b = binary.AppendUvarint(b, uint64(e.BatchSize))
-	b = binary.AppendUvarint(b, uint64(len(e.Key)))
-	b = append(b, e.Key...)
-	b = binary.AppendUvarint(b, uint64(len(e.Value)))
-	return append(b, e.Value...)
+	return appendBytes(appendBytes(b, e.Key), e.Value)
 }
 
 // DecodeBundle yields the events of a bundle. An error is yielded last, and says which part of the message is wrong.
+// A value that makes up most of a large bundle shares the memory of m.Data; all others are copied.
 func DecodeBundle(m *nats.Msg) iter.Seq2[*fanout.Event, error] {
 	return func(yield func(*fanout.Event, error) bool) {
 		r := reader{rest: m.Data}
@@ -78,6 +70,9 @@ func DecodeBundle(m *nats.Msg) iter.Seq2[*fanout.Event, error] {
 				yield(nil, fmt.Errorf("nats: message on %q is not a bundle: event %d: %w", m.Subject, n, r.err))
 				return
 			}
+			if e.Op == fanout.Put {
+				e.Value = detach(e.Value, len(m.Data))
+			}
 			if !yield(e, nil) {
 				return
 			}
@@ -85,72 +80,19 @@ func DecodeBundle(m *nats.Msg) iter.Seq2[*fanout.Event, error] {
 	}
 }
 
-// reader reads the fields of events. After the first error it returns zero values.
-type reader struct {
-	rest []byte
-	err  error
-}
-
 func (r *reader) event() *fanout.Event {
-	e := &fanout.Event{Op: fanout.Op(r.rest[0])}
-	r.rest = r.rest[1:]
+	e := &fanout.Event{Op: r.op()}
 	e.Revision = r.number(math.MaxUint64)
 	e.PrevRevision = r.number(math.MaxUint64)
 	e.Time = r.time()
 	e.Batch, e.BatchSize = uint32(r.number(math.MaxUint32)), uint32(r.number(math.MaxUint32))
-	e.Key = string(r.bytes())
-	value := r.bytes()
-	if e.Op == fanout.Put {
-		e.Value = append(make([]byte, 0, len(value)), value...) // a consumer may keep one value, but not the whole bundle
-	}
+	e.Key, e.Value = r.keyAndValue(e.Op)
 	switch {
 	case r.err != nil:
-	case e.Op < fanout.Put || e.Op > fanout.Expire:
-		r.err = fmt.Errorf("its operation is %d", e.Op)
 	case e.PrevRevision >= e.Revision:
 		r.err = fmt.Errorf("its revision is %d, and the previous one %d", e.Revision, e.PrevRevision)
 	case e.Batch >= max(e.BatchSize, 1) || e.BatchSize == 1:
 		r.err = fmt.Errorf("its position in a batch is %d of %d", e.Batch, e.BatchSize)
-	case e.Key == "":
-		r.err = errors.New("it has no key")
-	case e.Op != fanout.Put && len(value) > 0:
-		r.err = fmt.Errorf("its operation is %v, but it has a value", e.Op)
 	}
 	return e
-}
-
-var errCutOff = errors.New("it is truncated, or a number is out of range")
-
-func (r *reader) number(most uint64) uint64 {
-	v, n := binary.Uvarint(r.rest)
-	if n <= 0 || v > most {
-		r.err, r.rest = errCutOff, nil
-		return 0
-	}
-	r.rest = r.rest[n:]
-	return v
-}
-
-func (r *reader) time() time.Time {
-	v, n := binary.Varint(r.rest)
-	if n <= 0 {
-		r.err, r.rest = errCutOff, nil
-		return time.Time{}
-	}
-	r.rest = r.rest[n:]
-	if v == 0 {
-		return time.Time{}
-	}
-	return time.Unix(0, v).UTC()
-}
-
-func (r *reader) bytes() []byte {
-	n := r.number(uint64(len(r.rest)))
-	if n > uint64(len(r.rest)) { // the length itself took the last bytes
-		r.err, r.rest = errCutOff, nil
-		return nil
-	}
-	b := r.rest[:n]
-	r.rest = r.rest[n:]
-	return b
 }

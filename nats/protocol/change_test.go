@@ -161,12 +161,12 @@ func FuzzParseChanges(f *testing.F) {
 }
 
 func TestChunkHeaders(t *testing.T) {
-	for _, want := range []Chunk{{0, 1, true, ""}, {7, 1, false, "c"}, {math.MaxUint64, math.MaxUint64, true, ""}} {
+	for _, want := range []Chunk{{0, 1, true, "", Text}, {7, 1, false, "c", Binary}, {math.MaxUint64, math.MaxUint64, true, "", Snappy}} {
 		if got, err := DecodeChunk(&nats.Msg{Header: want.Header()}); err != nil || got != want {
 			t.Errorf("%+v was decoded as %+v, %v", want, got, err)
 		}
 	}
-	for _, name := range []string{HeaderRev, HeaderChunk, HeaderLast} {
+	for _, name := range []string{HeaderRev, HeaderChunk, HeaderLast, HeaderEncoding} {
 		for _, bad := range []string{"0", "-1", "x", "18446744073709551616", "TRUE"} {
 			if name == HeaderRev && bad == "0" {
 				continue
@@ -187,7 +187,7 @@ func TestLongestEntryFits(t *testing.T) {
 		Op: fanout.Put, Key: strings.Repeat(" ", fanout.MaxKeyBytes), Value: make([]byte, 8<<20),
 		Revision: math.MaxUint64, Time: time.Unix(0, math.MaxInt64), TTL: math.MaxInt64,
 	}
-	m := &nats.Msg{Subject: "x", Header: Chunk{math.MaxUint64, math.MaxUint64, true, strings.Repeat("c", 36)}.Header(), Data: AppendChange(nil, c)}
+	m := &nats.Msg{Subject: "x", Header: Chunk{math.MaxUint64, math.MaxUint64, true, strings.Repeat("c", 36), Binary}.Header(), Data: AppendChange(nil, c)}
 	if n := m.Size() - len(m.Subject) - len(c.Value); n > headroom {
 		t.Errorf("a chunk has %d bytes in addition to the value; the limit is %d", n, headroom)
 	}

@@ -25,10 +25,11 @@ const AckEnough = "enough"
 
 // Chunk holds the headers of one chunk of a reply.
 type Chunk struct {
-	Revision uint64 // revision of the state that the reply shows, the same in all its chunks: [HeaderRev]
-	Number   uint64 // position in the reply, from 1: [HeaderChunk]
-	Last     bool   // whether this is the last chunk: [HeaderLast]
-	Cluster  string // ID of the cluster, or empty: [HeaderCluster]
+	Revision uint64   // revision of the state that the reply shows, the same in all its chunks: [HeaderRev]
+	Number   uint64   // position in the reply, from 1: [HeaderChunk]
+	Last     bool     // whether this is the last chunk: [HeaderLast]
+	Cluster  string   // ID of the cluster, or empty: [HeaderCluster]
+	Encoding Encoding // of the payload: [HeaderEncoding]
 }
 
 // Header returns c as NATS headers.
@@ -42,6 +43,9 @@ func (c Chunk) Header() nats.Header {
 	}
 	if c.Cluster != "" {
 		h[HeaderCluster] = []string{c.Cluster}
+	}
+	if c.Encoding != Text {
+		h[HeaderEncoding] = []string{string(c.Encoding)}
 	}
 	return h
 }
@@ -61,6 +65,11 @@ func DecodeChunk(m *nats.Msg) (c Chunk, err error) {
 		c.Last = true
 	default:
 		return Chunk{}, badChunk(m, HeaderLast)
+	}
+	switch c.Encoding = Encoding(m.Header.Get(HeaderEncoding)); c.Encoding {
+	case Text, Binary, Snappy:
+	default:
+		return Chunk{}, badChunk(m, HeaderEncoding)
 	}
 	c.Cluster = m.Header.Get(HeaderCluster)
 	return c, nil

@@ -62,7 +62,7 @@ func EventMessage(subject string, e *fanout.Event) *nats.Msg {
 }
 
 // DecodeEvent decodes a message of [Subjects.EncodeEvent]. PrevValue is not sent, so it is nil.
-// The error says which part of the message is wrong.
+// A large value shares the memory of m.Data. The error says which part of the message is wrong.
 func (s Subjects) DecodeEvent(m *nats.Msg) (*fanout.Event, error) {
 	key, err := s.Key(m.Subject)
 	if err != nil {
@@ -88,7 +88,7 @@ func (s Subjects) DecodeEvent(m *nats.Msg) (*fanout.Event, error) {
 		}
 	}
 	if op == fanout.Put {
-		e.Value = append([]byte{}, m.Data...)
+		e.Value = detach(m.Data, len(m.Data))
 	}
 	return e, nil
 }

@@ -44,6 +44,9 @@ const (
 	// has in the same header. Revisions of different clusters cannot be compared. Older nodes ignore it,
 	// which they would not do if its name began with Kv-.
 	HeaderCluster = "Watch-Cluster"
+	// HeaderEncoding is the [Encoding] of a chunk. In a request, [Binary] asks for chunks in that encoding or in
+	// [Snappy]. Older nodes ignore it, and reply with [Text].
+	HeaderEncoding = "Watch-Encoding"
 )
 
 // MaxPatterns is the maximum number of patterns in the payload of a list or since request, one per line.

@@ -22,10 +22,7 @@ type listing struct {
 
 	// Used only by the goroutine that sends the reply.
 	state   Listing
-	entry   protocol.Change // next entry to send
-	more    bool            // entry is valid
-	begun   bool            // the first entry was read
-	buf     []byte
+	chunks  chunkSource
 	pending []int  // sizes of the unacknowledged chunks
 	bytes   int    // sum of pending
 	settled uint64 // number of acknowledged chunks that were removed from pending
@@ -41,47 +38,22 @@ func (reply *listing) run(ctx context.Context) error {
 		if time.Since(began) > protocol.ListingTime && reply.state.heldTooLong() {
 			return errHeldTooLong
 		}
-		var data []byte
-		if err := reply.owner.pace.do(ctx, func() { data = reply.chunk() }); err != nil {
+		next, ready := reply.chunks.ready()
+		if !ready {
+			if err := reply.owner.pace.do(ctx, func() { next = reply.chunks.encode() }); err != nil {
+				return err
+			}
+		}
+		if err := reply.await(ctx, len(next.data)); err != nil {
 			return err
 		}
-		if err := reply.await(ctx, len(data)); err != nil {
-			return err
-		}
-		if err := reply.send(data); err != nil || !reply.more {
+		if err := reply.send(next); err != nil || !next.more {
 			return err
 		}
 	}
 }
 
 var errHeldTooLong = &protocol.Error{Code: protocol.CodeUnavailable, Description: "too many values were replaced while the list was sent; resume it after the last key, or request fewer keys"}
-
-// chunk encodes the next entries. The result is valid until the next call.
-func (reply *listing) chunk() []byte {
-	limit := min(protocol.ChunkBytes, int(reply.owner.conn.MaxPayload())-chunkOverhead)
-	reply.buf = reply.buf[:0]
-	if !reply.begun {
-		reply.begun = true
-		reply.next()
-	}
-	for reply.more {
-		n := len(reply.buf)
-		if reply.buf = protocol.AppendChange(reply.buf, reply.entry); n > 0 && len(reply.buf) > limit {
-			return reply.buf[:n]
-		}
-		reply.next()
-	}
-	return reply.buf
-}
-
-func (reply *listing) next() {
-	reply.entry, reply.more = reply.state.Next()
-	if reply.entry.TTL > 0 {
-		reply.entry.TTL = shownTTL(reply.entry.TTL)
-	}
-}
-
-const chunkOverhead = 512 // upper bound for the size of a chunk's headers
 
 // await waits until a chunk of the given size may be sent.
 func (reply *listing) await(ctx context.Context, size int) error {
@@ -111,17 +83,17 @@ func (reply *listing) room(size int) bool {
 		reply.bytes -= reply.pending[0]
 		reply.pending = reply.pending[1:]
 	}
-	return len(reply.pending) == 0 || len(reply.pending) < protocol.MaxOpenChunks && reply.bytes+size <= protocol.MaxOpenBytes
+	return len(reply.pending) == 0 || len(reply.pending) < protocol.MaxOpenChunks && reply.bytes+size <= reply.owner.window()
 }
 
-func (reply *listing) send(data []byte) error {
-	n := reply.sent.Load() + 1
+func (reply *listing) send(c chunk) error {
+	n, data := reply.sent.Load()+1, c.data
 	m := &nats.Msg{
 		Subject: reply.caller.reply,
-		Header:  reply.owner.header(reply.caller, protocol.Chunk{Revision: reply.state.Revision, Number: n, Last: !reply.more}),
+		Header:  reply.owner.header(reply.caller, protocol.Chunk{Revision: reply.state.Revision, Number: n, Last: !c.more, Encoding: c.encoding}),
 		Data:    data,
 	}
-	if reply.more {
+	if c.more {
 		m.Reply = reply.owner.prefix + reply.id + "." + strconv.FormatUint(n, 10)
 	}
 	reply.sent.Store(n)

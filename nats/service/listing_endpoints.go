@@ -17,13 +17,15 @@ const everyKey = ">"
 // listingRequest is a list or since request.
 type listingRequest struct {
 	caller
-	filter  fanout.Filter
-	list    bool    // a list request, not a since request
-	since   *uint64 // revision of a since request; nil if the client asks only for the revision of the state
-	history bool    // of a since request: answer from the history
-	least   minimum // state that a replica needs before it answers
-	after   string  // of a resumed list: the last key that the client has received
-	at      uint64  // of a resumed list: its revision
+	patterns string // those of filter, one per line
+	filter   fanout.Filter
+	encoding protocol.Encoding // Text or Binary
+	list     bool              // a list request, not a since request
+	since    *uint64           // revision of a since request; nil if the client asks only for the revision of the state
+	history  bool              // of a since request: answer from the history
+	least    minimum           // state that a replica needs before it answers
+	after    string            // of a resumed list: the last key that the client has received
+	at       uint64            // of a resumed list: its revision
 }
 
 // parseListing parses a list request, or a since request if list is false. Known are the headers
@@ -55,30 +57,36 @@ func (r *responder) parseListing(req micro.Request, op string, list bool, known 
 		return q, err
 	}
 	scope := strings.TrimPrefix(strings.TrimPrefix(req.Subject(), r.subjects.KV+"."+op), ".")
-	q.filter, err = patternsInScope(scope, string(req.Data()))
-	return q, err
+	patterns, err := patternsInScope(scope, string(req.Data()))
+	if err != nil {
+		return q, err
+	}
+	if q.filter, err = fanout.UnionFilter(patterns...); err != nil {
+		return q, protocol.KeyError(err)
+	}
+	q.patterns = strings.Join(patterns, "\n")
+	if req.Headers().Get(protocol.HeaderEncoding) == string(protocol.Binary) {
+		q.encoding = protocol.Binary
+	}
+	return q, nil
 }
 
-// patternsInScope returns a filter for the patterns of a request, one a line; see patternInScope.
-func patternsInScope(scope, payload string) (fanout.Filter, error) {
+// patternsInScope returns the patterns of a request, which has one per line; see patternInScope.
+func patternsInScope(scope, payload string) ([]string, error) {
 	patterns := strings.Split(strings.TrimSuffix(payload, "\n"), "\n")
 	if len(patterns) > protocol.MaxPatterns {
-		return fanout.Filter{}, &protocol.Error{Code: protocol.CodeTooLarge, Description: fmt.Sprintf("the request has %d patterns; the limit is %d; send several requests", len(patterns), protocol.MaxPatterns)}
+		return nil, &protocol.Error{Code: protocol.CodeTooLarge, Description: fmt.Sprintf("the request has %d patterns; the limit is %d; send several requests", len(patterns), protocol.MaxPatterns)}
 	}
 	for i, pattern := range patterns {
 		if pattern == "" && len(patterns) > 1 {
-			return fanout.Filter{}, &protocol.Error{Code: protocol.CodeBadRequest, Description: fmt.Sprintf("line %d of the patterns is empty; use > to match every key", i+1)}
+			return nil, &protocol.Error{Code: protocol.CodeBadRequest, Description: fmt.Sprintf("line %d of the patterns is empty; use > to match every key", i+1)}
 		}
 		var err error
 		if patterns[i], err = patternInScope(scope, pattern); err != nil {
-			return fanout.Filter{}, err
+			return nil, err
 		}
 	}
-	filter, err := fanout.UnionFilter(patterns...)
-	if err != nil {
-		return fanout.Filter{}, protocol.KeyError(err)
-	}
-	return filter, nil
+	return patterns, nil
 }
 
 // patternInScope returns the pattern of a request. The request's subject may end with a scope,
@@ -162,7 +170,6 @@ func (s *Service) releasePlace(q *listingRequest) {
 // startListing answers a list or since request. If that may take long, it happens in a new
 // goroutine. If err is not nil, the state must not be read, and err is the answer.
 func (s *Service) startListing(ctx context.Context, q *listingRequest, err error) {
-	open := func(context.Context) (Listing, error) { return q.open(s.backend, s.listings) }
 	switch {
 	case err != nil:
 		s.releasePlace(q)
@@ -172,7 +179,7 @@ func (s *Service) startListing(ctx context.Context, q *listingRequest, err error
 	default:
 		s.wg.Go(func() {
 			defer s.releasePlace(q)
-			s.listings.serve(ctx, q.caller, open)
+			s.listings.serve(ctx, s.backend, q)
 		})
 	}
 }
@@ -193,7 +200,6 @@ func (r *Replica) listing(req micro.Request, op string, list bool) {
 		r.refuse(req, errLeaving)
 		return
 	}
-	open := func(context.Context) (Listing, error) { return q.open(r.backend, r.listings) }
 	if r.has(q.least) {
 		if q.revisionOnly() {
 			r.listings.answerRevision(q.caller, r.backend)
@@ -205,7 +211,7 @@ func (r *Replica) listing(req micro.Request, op string, list bool) {
 		}
 		r.wg.Go(func() {
 			defer r.listings.release()
-			r.listings.serve(r.ctx, q.caller, open)
+			r.listings.serve(r.ctx, r.backend, &q)
 		})
 		return
 	}
@@ -226,6 +232,6 @@ func (r *Replica) listing(req micro.Request, op string, list bool) {
 			return
 		}
 		defer r.listings.release()
-		r.listings.serve(r.ctx, q.caller, open)
+		r.listings.serve(r.ctx, r.backend, &q)
 	})
 }

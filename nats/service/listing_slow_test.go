@@ -2,7 +2,6 @@ package service
 
 import (
 	"bufio"
-	"context"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -69,16 +68,14 @@ func TestSlowListing(t *testing.T) {
 				given, ended, began := 0, make(chan struct{}), time.Now()
 				go func() {
 					defer close(ended)
-					l.serve(t.Context(), caller{reply: "r"}, func(context.Context) (Listing, error) {
-						return Listing{Revision: 1, Held: func() uint64 { return c.held }, Next: func() (protocol.Change, bool) {
-							given++
-							size := protocol.ChunkBytes
-							if given%20 == 0 {
-								size = 1_000_000 // waits until all chunks before it are acknowledged
-							}
-							return protocol.Change{Op: fanout.Put, Key: fmt.Sprint(given), Value: make([]byte, size), Revision: 1}, given <= chunks
-						}}, nil
-					})
+					l.serve(t.Context(), oneList{listing: Listing{Revision: 1, Held: func() uint64 { return c.held }, Next: func() (protocol.Change, bool) {
+						given++
+						size := protocol.ChunkBytes
+						if given%20 == 0 {
+							size = 1_000_000 // waits until all chunks before it are acknowledged
+						}
+						return protocol.Change{Op: fanout.Put, Key: fmt.Sprint(given), Value: make([]byte, size), Revision: 1}, given <= chunks
+					}}}, &listingRequest{caller: caller{reply: "r"}, list: true})
 				}()
 				synctest.Wait()
 				l.mu.Lock()
@@ -99,3 +96,11 @@ func TestSlowListing(t *testing.T) {
 		})
 	}
 }
+
+// oneList is a [Lister] that has a single list.
+type oneList struct {
+	Lister
+	listing Listing
+}
+
+func (l oneList) List(fanout.Filter) (Listing, error) { return l.listing, nil }

@@ -37,6 +37,7 @@ type listings struct {
 	pace    *Pace
 	ackTime time.Duration
 	cluster func() string // nil if it is not known
+	cache   *listCache    // nil for the leader's lists, in which a renewal changes a TTL without changing the revision
 
 	prefix string // of the subjects for acknowledgements: kv.ack.<id of the service instance>.
 
@@ -79,9 +80,10 @@ func (l *listings) admit() error {
 	}
 }
 
-// admitSoon is admit for a request that may wait for a place, up to AwaitTime.
+// admitSoon is admit for a request that may wait for a place, but not for so long that its client
+// repeats it, because both would be answered.
 func (l *listings) admitSoon(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, AwaitTime)
+	ctx, cancel := context.WithTimeout(ctx, AwaitTime/2)
 	defer cancel()
 	select {
 	case l.places <- struct{}{}:
@@ -92,6 +94,13 @@ func (l *listings) admitSoon(ctx context.Context) error {
 }
 
 func (l *listings) release() { <-l.places }
+
+// window returns how many bytes of a reply may be unacknowledged. It shrinks when many replies are open: they keep the
+// connections busy anyway, and writes and events would queue behind their chunks.
+func (l *listings) window() int {
+	const allReplies = MaxListings * 4 * protocol.ChunkBytes
+	return min(allReplies/max(len(l.places), 1), protocol.MaxOpenBytes)
+}
 
 // acknowledge handles an acknowledgement. It ignores late ones, and those for chunks that were
 // not sent yet. With [protocol.AckEnough] the client ends the reply.
@@ -120,15 +129,15 @@ func (l *listings) acknowledge(m *nats.Msg) {
 
 // serve opens a list and sends it, or answers with an error. It returns when the reply is
 // complete or ctx has ended.
-func (l *listings) serve(ctx context.Context, c caller, open func(context.Context) (Listing, error)) {
-	err := l.send(ctx, c, open)
+func (l *listings) serve(ctx context.Context, b Lister, q *listingRequest) {
+	err := l.send(ctx, b, q)
 	if err == nil || errors.Is(err, errEnough) {
 		return
 	}
 	if ctx.Err() != nil {
 		err = l.stopped
 	}
-	l.fail(c, err)
+	l.fail(q.caller, err)
 }
 
 // answerRevision answers with the revision of the state, in a single chunk without entries.
@@ -149,16 +158,25 @@ func (l *listings) header(to caller, chunk protocol.Chunk) nats.Header {
 	return chunk.Header()
 }
 
+// chunks returns the source of a reply's chunks.
+func (l *listings) chunks(b Lister, q *listingRequest, state Listing) chunkSource {
+	format := chunkFormat{encoding: q.encoding, limit: chunkLimit(l.conn.MaxPayload())}
+	if l.cache != nil && q.list && q.after == "" && state.After != nil {
+		return &cachedChunks{cache: l.cache, backend: b, filter: q.filter, key: listKey{q.patterns, format}, state: state}
+	}
+	return &chunker{chunkFormat: format, entries: state.Next}
+}
+
 // send opens a list and sends it. If the list is interrupted, its state is kept so that it can
 // be resumed.
-func (l *listings) send(ctx context.Context, c caller, open func(context.Context) (Listing, error)) error {
-	state, err := open(ctx)
+func (l *listings) send(ctx context.Context, b Lister, q *listingRequest) error {
+	state, err := q.open(b, l)
 	if err != nil {
 		return err
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	reply := &listing{owner: l, caller: c, id: rand.Text(), state: state, cancel: cancel, ackSignal: make(chan struct{}, 1)}
+	reply := &listing{owner: l, caller: q.caller, id: rand.Text(), state: state, chunks: l.chunks(b, q, state), cancel: cancel, ackSignal: make(chan struct{}, 1)}
 	l.mu.Lock()
 	l.open[reply.id] = reply
 	l.mu.Unlock()

@@ -64,6 +64,7 @@ func StartReplica(b ReplicaBackend, o Options) (*Replica, error) {
 	r := &Replica{responder: answers, backend: b, places: make(chan struct{}, MaxAwaiting)}
 	r.ctx, r.cancel = context.WithCancel(context.Background())
 	r.listings = newListings(&r.responder, o, errLeaving)
+	r.listings.cache = new(listCache)
 	if err := r.subscribe(); err != nil {
 		r.Stop()
 		return nil, err
@@ -108,6 +109,7 @@ func (r *Replica) Stop() {
 	r.cancel()
 	r.wg.Wait()
 	r.listings.dropKept()
+	r.listings.cache.clear()
 }
 
 func (r *Replica) get(req micro.Request) {

@@ -1,0 +1,104 @@
+package protocol
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/watchcast/watchcast/fanout"
+)
+
+// This file has the fields that bundles and binary chunks have in common.
+
+func appendTime(b []byte, t time.Time) []byte {
+	if t.IsZero() {
+		return append(b, 0)
+	}
+	return binary.AppendVarint(b, t.UnixNano())
+}
+
+func appendBytes[T string | []byte](b []byte, field T) []byte {
+	return append(binary.AppendUvarint(b, uint64(len(field))), field...)
+}
+
+// largeValue is the size from which a decoder avoids copying a value.
+const largeValue = 4 << 10
+
+// detach returns a value from a payload of the given size. Keeping the result does not keep much more than the value in
+// memory: it is a copy, unless the value is large and makes up most of the payload.
+func detach(value []byte, payload int) []byte {
+	if n := len(value); n >= largeValue && n >= payload-payload/8 {
+		return value[:n:n]
+	}
+	c := make([]byte, len(value))
+	copy(c, value)
+	return c
+}
+
+// reader reads the fields of a payload. After the first error it returns zero values.
+type reader struct {
+	rest []byte
+	err  error
+}
+
+var errCutOff = errors.New("it is truncated, or a number is out of range")
+
+// op reads the first field of an entry, so the rest must not be empty.
+func (r *reader) op() fanout.Op {
+	op := fanout.Op(r.rest[0])
+	r.rest = r.rest[1:]
+	return op
+}
+
+func (r *reader) number(most uint64) uint64 {
+	v, n := binary.Uvarint(r.rest)
+	if n <= 0 || v > most {
+		r.err, r.rest = errCutOff, nil
+		return 0
+	}
+	r.rest = r.rest[n:]
+	return v
+}
+
+func (r *reader) time() time.Time {
+	v, n := binary.Varint(r.rest)
+	if n <= 0 {
+		r.err, r.rest = errCutOff, nil
+		return time.Time{}
+	}
+	r.rest = r.rest[n:]
+	if v == 0 {
+		return time.Time{}
+	}
+	return time.Unix(0, v).UTC()
+}
+
+func (r *reader) bytes() []byte {
+	n := r.number(uint64(len(r.rest)))
+	if n > uint64(len(r.rest)) { // the length itself took the last bytes
+		r.err, r.rest = errCutOff, nil
+		return nil
+	}
+	b := r.rest[:n]
+	r.rest = r.rest[n:]
+	return b
+}
+
+// keyAndValue reads the last two fields of an entry, and checks them against its operation. The value shares the
+// memory of the payload.
+func (r *reader) keyAndValue(op fanout.Op) (key string, value []byte) {
+	key, value = string(r.bytes()), r.bytes()
+	switch {
+	case r.err != nil:
+	case op < fanout.Put || op > fanout.Expire:
+		r.err = fmt.Errorf("its operation is %d", op)
+	case key == "":
+		r.err = errors.New("it has no key")
+	case op == fanout.Put:
+		return key, value[:len(value):len(value)]
+	case len(value) > 0:
+		r.err = fmt.Errorf("its operation is %v, but it has a value", op)
+	}
+	return key, nil
+}

@@ -1,0 +1,146 @@
+package service
+
+import (
+	"bytes"
+	"fmt"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/nats/protocol"
+)
+
+// cachedStore is a [Lister] with a cache. It counts the entries that lists read from it.
+type cachedStore struct {
+	Lister
+	t        *testing.T
+	cache    listCache
+	entries  []protocol.Change // in key order
+	revision uint64
+	oldest   uint64
+	read     int
+}
+
+func newCachedStore(t *testing.T, keys int) *cachedStore {
+	s := &cachedStore{t: t, revision: 1}
+	t.Cleanup(s.cache.clear)
+	for i := range keys {
+		s.entries = append(s.entries, protocol.Change{Op: fanout.Put, Key: fmt.Sprintf("k.%05d", i), Value: make([]byte, 10_000), Revision: 1})
+	}
+	return s
+}
+
+func (s *cachedStore) put(i int) {
+	s.revision++
+	s.entries[i].Value, s.entries[i].Revision = fmt.Append(nil, s.revision), s.revision
+}
+
+func (s *cachedStore) Since(_ fanout.Filter, revision uint64) (Listing, error) {
+	if revision < s.oldest {
+		return Listing{}, &protocol.GoneError{}
+	}
+	changed := slices.ContainsFunc(s.entries, func(c protocol.Change) bool { return c.Revision > revision })
+	return Listing{Next: func() (protocol.Change, bool) { return protocol.Change{}, changed }}, nil
+}
+
+// open begins a list. The result reads up to n chunks, and checks them against the state at the beginning.
+func (s *cachedStore) open(patterns string) (read func(n int)) {
+	state := slices.Clone(s.entries)
+	after := func(_ fanout.Filter, key string) func() (protocol.Change, bool) {
+		rest := slices.DeleteFunc(slices.Clone(state), func(c protocol.Change) bool { return c.Key <= key })
+		return func() (c protocol.Change, ok bool) {
+			if ok = len(rest) > 0; ok {
+				c, rest = rest[0], rest[1:]
+				s.read++
+			}
+			return c, ok
+		}
+	}
+	source := &cachedChunks{
+		cache: &s.cache, backend: s, state: Listing{Revision: s.revision, After: after},
+		key: listKey{patterns, chunkFormat{protocol.Binary, chunkLimit(1 << 20)}},
+	}
+	want := state
+	return func(n int) {
+		s.t.Helper()
+		for more := true; more && n > 0; n-- {
+			next := source.encode()
+			for c, err := range next.encoding.Decode(next.data) {
+				if err != nil || len(want) == 0 || c.Key != want[0].Key || c.Revision != want[0].Revision || !bytes.Equal(c.Value, want[0].Value) {
+					s.t.Fatalf("%s at revision %d is not the next entry of the state; error: %v", c.Key, c.Revision, err)
+				}
+				want = want[1:]
+			}
+			if more = next.more; more != (len(want) > 0) {
+				s.t.Fatalf("more is %v with %d entries left", more, len(want))
+			}
+		}
+	}
+}
+
+const allChunks = 1 << 20
+
+// wantEncoded reads a whole list, and checks how many of its entries were encoded for it.
+func (s *cachedStore) wantEncoded(what, patterns string, want int) {
+	s.t.Helper()
+	s.read = 0
+	if s.open(patterns)(allChunks); s.read != want {
+		s.t.Errorf("%s: %d entries were encoded, want %d", what, s.read, want)
+	}
+}
+
+// TestListIsEncodedOnce: lists share their chunks as long as their entries are the same, and no longer.
+func TestListIsEncodedOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newCachedStore(t, 50)
+		s.wantEncoded("the first list", "k.>", 50)
+		s.wantEncoded("the same list", "k.>", 0)
+		s.wantEncoded("another pattern", ">", 50)
+		s.revision++
+		s.wantEncoded("after a write to another key", "k.>", 0)
+		s.put(49)
+		s.wantEncoded("after a change", "k.>", 50)
+		s.wantEncoded("again", "k.>", 0)
+		s.entries[0].Value = nil
+		s.revision++
+		s.oldest = s.revision
+		s.wantEncoded("after a restore", "k.>", 50)
+		<-time.After(cacheTime + time.Second)
+		if s.cache.bytes != 0 || len(s.cache.lists) != 0 {
+			t.Errorf("%d lists with %d bytes have not expired", len(s.cache.lists), s.cache.bytes)
+		}
+		s.entries[0].TTL = time.Minute
+		s.wantEncoded("with a TTL", "k.>", 50)
+		s.wantEncoded("with a TTL again", "k.>", 50)
+	})
+}
+
+// TestOpenListsKeepTheirState: a list continues from its own state when the cache replaces or drops its chunks.
+func TestOpenListsKeepTheirState(t *testing.T) {
+	t.Parallel()
+	s := newCachedStore(t, 50)
+	first, second, late := s.open(">"), s.open(">"), s.open(">")
+	first(2)
+	second(4)
+	first(1)
+	s.put(40)
+	newer := s.open(">")
+	newer(8)
+	first(allChunks)
+	late(allChunks)
+	s.cache.clear()
+	second(allChunks)
+	newer(allChunks)
+}
+
+func TestListCacheIsBounded(t *testing.T) {
+	t.Parallel()
+	s := newCachedStore(t, 2*cacheBytes/10_000)
+	for range 2 {
+		if s.open(">")(allChunks); s.cache.bytes > cacheBytes {
+			t.Errorf("the cache has %d bytes; the limit is %d", s.cache.bytes, cacheBytes)
+		}
+	}
+}
