@@ -20,6 +20,22 @@ var coreNATS = &store{
 	dial: func(_ context.Context, url string) (client, error) { return dialSubscriber(url) },
 }
 
+// bareNATS is coreNATS without the headers of an event: the least that any watch over NATS can cost.
+var bareNATS = &store{
+	name:    "bare NATS",
+	servers: coreNATS.servers,
+	dial: func(_ context.Context, url string) (client, error) {
+		s, err := dialSubscriber(url)
+		return bareClient{s}, err
+	},
+}
+
+type bareClient struct{ *subscriber }
+
+func (c bareClient) put(_ context.Context, key string, value []byte) error {
+	return c.Publish(c.subjects.Event(key), value)
+}
+
 // subscriber is a plain NATS client that uses the subjects of Watchcast.
 type subscriber struct {
 	*natsgo.Conn

@@ -77,4 +77,13 @@ func (c etcdClient) watch(ctx context.Context, prefix string, received func([]by
 	return ctx.Err()
 }
 
+func (c etcdClient) load(ctx context.Context, prefix string) (keys int, err error) {
+	state, err := c.Get(ctx, prefix, clientv3.WithPrefix())
+	if err != nil {
+		return 0, err
+	}
+	created := <-c.Watch(ctx, prefix, clientv3.WithPrefix(), clientv3.WithRev(state.Header.Revision+1), clientv3.WithCreatedNotify())
+	return len(state.Kvs), created.Err()
+}
+
 func (c etcdClient) close() { c.Close() }

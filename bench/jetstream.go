@@ -154,6 +154,21 @@ func (c *jetStreamClient) watch(ctx context.Context, prefix string, received fun
 	return nil
 }
 
+func (c *jetStreamClient) load(ctx context.Context, prefix string) (keys int, err error) {
+	w, err := c.bucket.Watch(ctx, prefix+">")
+	if err != nil {
+		return 0, err
+	}
+	c.watchers = append(c.watchers, w)
+	for e := range w.Updates() {
+		if e == nil { // follows the existing keys
+			break
+		}
+		keys++
+	}
+	return keys, context.Cause(ctx)
+}
+
 func (c *jetStreamClient) close() {
 	for _, w := range c.watchers {
 		// Otherwise the server would keep the consumer for a while, and a bucket may have only 1,000.

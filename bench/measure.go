@@ -22,6 +22,10 @@ var measures = []*measure{
 	historyCost,
 	peersThree,
 	peersOne,
+	fleetStart,
+	fleetLatency,
+	fleetLarge,
+	millionKeys,
 	startSnapshot,
 	keyMemory,
 	failover,
@@ -121,21 +125,23 @@ type env struct {
 // finding is the result of a measure for one of its figures.
 type finding struct {
 	samples []float64
-	compare map[string]float64 // other values that were measured in the same run, by description
-	missing map[string]string  // why others have no value, by description
-	missed  bool               // the further condition of the goal was not met
+	compare map[string]float64   // other values that were measured in the same run, by description
+	rounds  map[string][]float64 // all samples of other stores, by name
+	missing map[string]string    // why others have no value, by description
+	missed  bool                 // the further condition of the goal was not met
 }
 
 // result is a finding as it is printed.
 type result struct {
-	Name    string             `json:"name"`
-	Value   float64            `json:"value"` // the median of Samples
-	Unit    string             `json:"unit"`
-	Goal    string             `json:"goal"`
-	Pass    bool               `json:"pass"`
-	Samples []float64          `json:"samples"`
-	Compare map[string]float64 `json:"compare"`
-	Missing map[string]string  `json:"missing,omitempty"`
+	Name    string               `json:"name"`
+	Value   float64              `json:"value"` // the median of Samples
+	Unit    string               `json:"unit"`
+	Goal    string               `json:"goal"`
+	Pass    bool                 `json:"pass"`
+	Samples []float64            `json:"samples"`
+	Compare map[string]float64   `json:"compare"`
+	Rounds  map[string][]float64 `json:"rounds,omitempty"`
+	Missing map[string]string    `json:"missing,omitempty"`
 }
 
 func (m *measure) size(e env) size {
@@ -175,12 +181,13 @@ func (m *measure) take(ctx context.Context, e env) ([]result, error) {
 			Unit:    f.unit,
 			Goal:    f.goal.String(),
 			Pass:    f.goal.met(value) && !found.missed,
-			Samples: make([]float64, len(found.samples)),
+			Samples: allRounded(found.samples),
+			Rounds:  make(map[string][]float64, len(found.rounds)),
 			Compare: make(map[string]float64, len(found.compare)),
 			Missing: found.missing,
 		}
-		for j, v := range found.samples {
-			r.Samples[j] = rounded(v)
+		for peer, samples := range found.rounds {
+			r.Rounds[peer] = allRounded(samples)
 		}
 		for peer, v := range found.compare {
 			r.Compare[peer] = rounded(v)

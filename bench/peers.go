@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -112,9 +113,20 @@ func (r ratio) String() string {
 	return text
 }
 
-// reached returns the ratio for the figures of all stores, by name.
-func (r ratio) reached(figures map[string]float64) float64 {
-	return figures[r.of.name] / figures[r.to.name]
+// reached returns the ratio in each round, given the samples of all stores by name. It returns nil if one of the two
+// lacks a sample.
+func (r ratio) reached(samples map[string][]float64) []float64 {
+	of, to := samples[r.of.name], samples[r.to.name]
+	if len(of) == 0 || len(of) != len(to) {
+		return nil
+	}
+	return ratios(of, to)
+}
+
+// met reports whether the median of the rounds meets the goal.
+func (r ratio) met(samples map[string][]float64) bool {
+	reached := r.reached(samples)
+	return reached != nil && r.goal.met(median(reached))
 }
 
 func puts(ctx context.Context, s *store, members []*member, size size) ([]float64, error) {
@@ -254,7 +266,9 @@ func (c column) judge(values map[string][]float64) finding {
 	for name, v := range values {
 		medians[name] = median(v)
 	}
-	missed := slices.ContainsFunc(c.goals, func(g ratio) bool { return !g.goal.met(g.reached(medians)) })
+	missed := slices.ContainsFunc(c.goals, func(g ratio) bool { return !g.met(values) })
 	delete(medians, watchcast.name)
-	return finding{samples: values[watchcast.name], compare: medians, missed: missed}
+	others := maps.Clone(values)
+	delete(others, watchcast.name)
+	return finding{samples: values[watchcast.name], compare: medians, rounds: others, missed: missed}
 }

@@ -10,7 +10,7 @@ import (
 )
 
 // print prints the results as a Markdown table with a row for each store. Below the table it
-// prints why stores have no value, and each goal with the ratio that was reached.
+// prints why stores have no value, and each goal with the median and range of the rounds' ratios.
 func (c comparison) print(w io.Writer, results []result) error {
 	found := make(map[string]result)
 	for _, r := range results {
@@ -41,13 +41,17 @@ func (c comparison) print(w io.Writer, results []result) error {
 				}
 				rows[i+1] = append(rows[i+1], cell)
 			}
+			samples := map[string][]float64{watchcast.name: r.Samples}
+			maps.Copy(samples, r.Rounds)
 			for _, g := range col.goals {
-				v := g.reached(figures)
-				pass := "miss"
-				if g.goal.met(v) {
+				pass, reached := "miss", "no value"
+				if g.met(samples) {
 					pass = "ok"
 				}
-				fmt.Fprintf(&goals, "%-4s  %s: %s %s x %s, goal %v\n", pass, r.Name, g.of.name, short(v), g.to.name, g.goal)
+				if v := g.reached(samples); v != nil {
+					reached = fmt.Sprintf("%s (%s..%s)", short(median(v)), short(slices.Min(v)), short(slices.Max(v)))
+				}
+				fmt.Fprintf(&goals, "%-4s  %s: %s %s x %s, goal %v\n", pass, r.Name, g.of.name, reached, g.to.name, g.goal)
 			}
 		}
 	}

@@ -21,8 +21,8 @@ func TestPeersTable(t *testing.T) {
 	}
 	var text strings.Builder
 	if err := c.print(&text, []result{
-		{Name: "peers-2-puts", Value: 300, Compare: map[string]float64{"etcd": 100}},
-		{Name: "peers-2-latency", Value: 3, Compare: map[string]float64{"etcd": 4, "core NATS": 2}},
+		{Name: "peers-2-puts", Value: 300, Compare: map[string]float64{"etcd": 100}, Samples: []float64{300, 100, 400}, Rounds: map[string][]float64{"etcd": {100, 100, 80}}},
+		{Name: "peers-2-latency", Value: 3, Compare: map[string]float64{"etcd": 4, "core NATS": 2}, Samples: []float64{3}, Rounds: map[string][]float64{"etcd": {4}, "core NATS": {2}}},
 		{Name: "peers-2-watches", Value: 5, Compare: map[string]float64{"etcd": 6}, Missing: map[string]string{"core NATS": "no room"}},
 	}); err != nil {
 		t.Fatal(err)
@@ -34,9 +34,9 @@ func TestPeersTable(t *testing.T) {
 | core NATS |        |  2 |    none |
 
 core NATS: no room
-ok    peers-2-puts: Watchcast 3 x etcd, goal >= 2
-miss  peers-2-latency: Watchcast 0.75 x etcd, goal <= 0.5
-ok    peers-2-latency: etcd 2 x core NATS, goal >= 1
+ok    peers-2-puts: Watchcast 3 (1..5) x etcd, goal >= 2
+miss  peers-2-latency: Watchcast 0.75 (0.75..0.75) x etcd, goal <= 0.5
+ok    peers-2-latency: etcd 2 (2..2) x core NATS, goal >= 1
 
 `; text.String() != want {
 		t.Errorf("got:\n%s\nwant:\n%s", text.String(), want)

@@ -38,6 +38,9 @@ var programs = map[string]func(args []string) int{
 	"nats-raft": serveNATSRaft,
 }
 
+// The writer refers to the stores, whose servers refer to programs.
+func init() { programs["writer"] = serveWriter }
+
 // startNATSServer starts a NATS server in this process, with the arguments of its program.
 func startNATSServer(args []string) (*server.Server, error) {
 	o, err := server.ConfigureOptions(flag.NewFlagSet("nats-server", flag.ExitOnError), args, nil, nil, nil)

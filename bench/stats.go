@@ -44,6 +44,14 @@ func rounded(v float64) float64 {
 	return math.Round(v*scale) / scale
 }
 
+func allRounded(values []float64) []float64 {
+	r := make([]float64, len(values))
+	for i, v := range values {
+		r[i] = rounded(v)
+	}
+	return r
+}
+
 func short(v float64) string { return strconv.FormatFloat(rounded(v), 'f', -1, 64) }
 
 // rate returns n per second.

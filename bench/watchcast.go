@@ -16,6 +16,16 @@ import (
 var (
 	watchcast = &store{name: "Watchcast", servers: watchcastNodes, dial: dialWatchcast, leader: watchcastLeader}
 
+	// watchcastMirror is Watchcast with clients that keep all values in a mirror.
+	watchcastMirror = &store{
+		name:    "Watchcast (Mirror)",
+		servers: watchcastNodes,
+		dial: func(ctx context.Context, url string) (client, error) {
+			c, err := nats.Dial(ctx, url)
+			return mirrorClient{watchcastClient{c}}, err
+		},
+	}
+
 	// watchcastPlain is Watchcast with plain NATS clients.
 	watchcastPlain = &store{
 		name:    "Watchcast (plain clients)",
@@ -106,7 +116,33 @@ func (c watchcastClient) watch(ctx context.Context, prefix string, received func
 	return nil
 }
 
+func (c watchcastClient) load(ctx context.Context, prefix string) (keys int, err error) {
+	w, err := c.Watch(ctx, prefix+">", nats.WatchOptions{})
+	if err != nil {
+		return 0, err
+	}
+	for u := range w.Updates() {
+		switch u.Kind {
+		case nats.Changed:
+			keys++
+		case nats.Synced:
+			return keys, nil
+		}
+	}
+	return 0, w.Err()
+}
+
 func (c watchcastClient) close() { c.Close() }
+
+type mirrorClient struct{ watchcastClient }
+
+func (c mirrorClient) load(ctx context.Context, prefix string) (keys int, err error) {
+	m, err := c.Mirror(ctx, prefix+">")
+	if err != nil {
+		return 0, err
+	}
+	return m.State().Len(), nil
+}
 
 // plainClient sends a request for each put and watches with a subscription, as any NATS client
 // can.

@@ -1,0 +1,146 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+const (
+	fleetPrefix = "app."
+	fleetKeys   = 64 // that the changes go to in turn
+
+	// timerSlack is the delay up to which a late timer is not charged to the store.
+	timerSlack = 2 * time.Millisecond
+)
+
+// audience is a fleet of watchers that record latencies. A value begins with the number of its phase, and the time at
+// which it was due, or 0 if it is not measured.
+type audience struct {
+	origin   time.Time
+	writers  []client
+	watchers []listener
+	phase    uint64       // the current one
+	reached  atomic.Int64 // sum of the watchers' phases
+}
+
+// listener is the state of one watcher.
+type listener struct {
+	mu    sync.Mutex
+	phase uint64 // highest that it has seen
+	ms    []float64
+}
+
+// fleetLatencies returns the median and the 99th percentile of the latency in milliseconds, for each rate in changes per
+// second. Each rate runs for half the duration as a warm-up, and then for the duration.
+func (s *store) fleetLatencies(ctx context.Context, members []*member, size size, valueBytes int, rates ...int) (ms []float64, err error) {
+	all, err := s.clients(ctx, members, len(members)+size.watchers)
+	if err != nil {
+		return nil, err
+	}
+	defer hangUp(all)
+	a := &audience{origin: time.Now(), writers: all[:len(members)], watchers: make([]listener, size.watchers)}
+	if err := inParallel(size.watchers, dialsAtOnce, func(i int) error {
+		return all[len(members)+i].watch(ctx, fleetPrefix, func(value []byte) { a.receive(&a.watchers[i], value) })
+	}); err != nil {
+		return nil, err
+	}
+	if err := a.catchUp(ctx); err != nil {
+		return nil, err
+	}
+	for _, rate := range rates {
+		changes := max(2, int(size.duration.Seconds()*float64(rate)))
+		latencies, err := a.measure(ctx, size.duration/time.Duration(changes), changes, valueBytes)
+		if err != nil {
+			return nil, fmt.Errorf("%d changes/s: %w", rate, err)
+		}
+		ms = append(ms, quantile(latencies, 0.5), quantile(latencies, 0.99))
+	}
+	return ms, nil
+}
+
+func (a *audience) receive(l *listener, value []byte) {
+	now := time.Since(a.origin)
+	phase, due := binary.LittleEndian.Uint64(value), time.Duration(binary.LittleEndian.Uint64(value[8:]))
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if phase > l.phase {
+		a.reached.Add(int64(phase - l.phase))
+		l.phase = phase
+	}
+	if due > 0 {
+		l.ms = append(l.ms, (now-due).Seconds()*1000)
+	}
+}
+
+func (a *audience) value(size int, due time.Duration) []byte {
+	v := make([]byte, size)
+	binary.LittleEndian.PutUint64(v, a.phase)
+	binary.LittleEndian.PutUint64(v[8:], uint64(due))
+	return v
+}
+
+// catchUp begins a new phase, and waits until every watcher has received a change of it. It repeats that change, because
+// a server may not know all watchers yet.
+func (a *audience) catchUp(ctx context.Context) error {
+	a.phase++
+	poll := time.NewTicker(memberPoll)
+	defer poll.Stop()
+	for polls := 0; a.reached.Load() < int64(a.phase)*int64(len(a.watchers)); polls++ {
+		if polls%25 == 0 {
+			if err := a.writers[0].put(ctx, fleetPrefix+"phase", a.value(peerValueBytes, 0)); err != nil {
+				return err
+			}
+		}
+		if _, err := await(ctx, poll.C); err != nil {
+			return fmt.Errorf("a change did not reach all watchers: %w", err)
+		}
+	}
+	return nil
+}
+
+// measure makes changes at fixed times, whether or not earlier ones were acknowledged, and returns the time from when
+// each was due until each watcher had it. Half as many changes come first as a warm-up.
+func (a *audience) measure(ctx context.Context, period time.Duration, changes, valueBytes int) (ms []float64, err error) {
+	for i := range a.watchers {
+		l := &a.watchers[i]
+		l.mu.Lock()
+		l.ms = make([]float64, 0, changes)
+		l.mu.Unlock()
+	}
+	warmUp := changes / 2
+	errs := make([]error, warmUp+changes)
+	var puts sync.WaitGroup
+	begin := time.Since(a.origin)
+	for i := 0; i < len(errs) && ctx.Err() == nil; i++ {
+		due := begin + time.Duration(i)*period
+		time.Sleep(due - time.Since(a.origin))
+		if now := time.Since(a.origin); i < warmUp {
+			due = 0
+		} else if now-due < timerSlack {
+			due = now
+		}
+		puts.Go(func() {
+			errs[i] = a.writers[i%len(a.writers)].put(ctx, fmt.Sprint(fleetPrefix, i%fleetKeys), a.value(valueBytes, due))
+		})
+	}
+	puts.Wait()
+	if err := cmp.Or(cmp.Or(errs...), a.catchUp(ctx)); err != nil {
+		return nil, err
+	}
+	for i := range a.watchers {
+		l := &a.watchers[i]
+		l.mu.Lock()
+		ms = append(ms, l.ms...)
+		l.mu.Unlock()
+	}
+	if len(ms) == 0 {
+		return nil, errors.New("no change arrived")
+	}
+	return ms, nil
+}
