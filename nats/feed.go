@@ -7,7 +7,8 @@ import "github.com/nats-io/nats.go"
 //
 // A watch begins with the events. While the leader's beacons say that there are bundles, it subscribes to these, too. It
 // ignores bundles until the events have reached the start of a new bundle, or the end of the last ignored one. Then it
-// ends the subscription to the events. So it returns each change once, and misses nothing if the broker passes on no bundles to the user.
+// ends the subscription to the events. So it returns each change once, and misses nothing if the broker passes on no
+// bundles to the user.
 type feed struct {
 	*nats.Subscription
 	dropped int           // number of messages that the client library has dropped
