@@ -87,6 +87,7 @@ func (c chart) draw(results []result) ([]byte, error) {
 	p := plot.New()
 	p.Title.Text, p.X.Label.Text, p.Y.Label.Text = c.title, c.x, c.y
 	p.Title.Padding, p.Legend.Top, p.Legend.Left, p.Legend.XOffs = 10, true, true, 10
+	p.Legend.Padding, p.Legend.TextStyle.Font.Size = 3, 10
 	grid := plotter.NewGrid()
 	grid.Vertical.Color, grid.Horizontal.Color = nil, color.Gray{225}
 	p.Add(grid)
@@ -114,7 +115,7 @@ func (c chart) draw(results []result) ([]byte, error) {
 	}
 	p.X.Tick.Marker, p.X.Min, p.X.Max = xs, 0, p.X.Max*1.04
 	if c.logarithmic {
-		p.Y.Min, p.Y.Max = p.Y.Min/1.5, p.Y.Max*1.5
+		p.Y.Min, p.Y.Max = p.Y.Min/1.5, p.Y.Max*3
 		for y := 1.0; y < p.Y.Max; y *= 10 {
 			ys = append(ys, tick(y), tick(3*y))
 		}
