@@ -2,6 +2,7 @@ package linear
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strconv"
 	"testing"
@@ -59,7 +60,8 @@ func TestPausedLeader(t *testing.T) {
 			}
 		}
 		a.resume(leader)
-		if err := asker.conn.FlushWithContext(ctx); err != nil { // the broker has the requests now
+		// Now the broker has the requests, unless the node has found itself isolated and disconnected its clients.
+		if err := asker.conn.FlushWithContext(ctx); err != nil && !errors.Is(err, natsgo.ErrConnectionClosed) {
 			t.Fatal(err)
 		}
 		wait.Eventually(t, "reads at the broker of the paused node reach the new leader", func() bool {
