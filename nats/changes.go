@@ -198,7 +198,6 @@ func (l *Changes) batches(yield func([]Change, error) bool) {
 		}
 		batch = batch[:0]
 		l.processed(m)
-		runtime.Gosched() // so that a watch's consumer takes the entries while they are in the CPU cache, before more pile up
 	}
 }
 
@@ -261,6 +260,7 @@ func (l *Changes) processed(m *nats.Msg) {
 	if l.unacked++; l.unacked >= protocol.MaxOpenChunks/2 || time.Since(l.acked) >= ackDelay {
 		l.acknowledge()
 	}
+	runtime.Gosched() // so that a watch's consumer takes the entries while they are in the CPU cache, before more pile up
 }
 
 // acknowledge acknowledges the chunks that were read, so that the node sends more.

@@ -144,6 +144,7 @@ func TestClientWatchGap(t *testing.T) {
 	lose.Store(false)
 	clustertest.Put(t, n, "a", "3")
 	m.Equals("behind the gap", clustertest.KeysOf(t, n, ">"))
+	wait.Eventually(t, "the resync is counted", func() bool { return m.Watch.Stats().CatchUps > 2 })
 	if stats := m.Watch.Stats(); stats.Losses != 1 || stats.Healed != 1 {
 		t.Errorf("one event showed that another was missing, and the watch counts %+v", stats)
 	}
