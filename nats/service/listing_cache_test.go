@@ -107,7 +107,8 @@ func TestListIsEncodedOnce(t *testing.T) {
 		s.revision++
 		s.oldest = s.revision
 		s.wantEncoded("after a restore", "k.>", 50)
-		<-time.After(cacheTime + time.Second)
+		<-time.After(cacheTime)
+		synctest.Wait()
 		if s.cache.bytes != 0 || len(s.cache.lists) != 0 {
 			t.Errorf("%d lists with %d bytes have not expired", len(s.cache.lists), s.cache.bytes)
 		}
