@@ -109,7 +109,7 @@ func (w *Watch) useBundles() {
 	if events.lost() { // before the first bundle
 		w.scheduleResync()
 	}
-	go events.close() // at once, because each change arrives twice until then
+	go events.close() // immediately, because each change arrives twice until then
 }
 
 // subscribeTo makes a feed while the watch runs. It returns false if that fails.

@@ -21,6 +21,8 @@ const mirrorKeys = 1 << 24
 // of them, however, the mirror also keeps its own, because a node may have been started with the wrong data
 // directory.
 //
+// The initial values share memory, about 64 KiB at a time, which is freed when all of them have been replaced.
+//
 // A change appears about a millisecond after its write is acknowledged. If the pattern matches only part of a
 // batch, the mirror cannot tell whether the rest was lost, so it asks a node first. That takes up to 100 ms.
 //

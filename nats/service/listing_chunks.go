@@ -8,7 +8,7 @@ type chunk struct {
 	encoding protocol.Encoding
 	lastKey  string
 	more     bool // it is not the last chunk
-	hasTTL   bool // an entry has a remaining TTL, so the data is outdated at once
+	hasTTL   bool // an entry has a remaining TTL, so the chunk must not be cached
 }
 
 // chunkFormat is what the chunks of a reply depend on, besides its entries.
