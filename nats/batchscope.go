@@ -3,6 +3,7 @@ package nats
 import (
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/nats-io/nats.go"
 )
@@ -35,14 +36,19 @@ func (b *batchSubjects) address(m *nats.Msg) *nats.Msg {
 	return &nats.Msg{Subject: b.next, Header: m.Header, Data: m.Data}
 }
 
-// switchAfter picks the subject after a failed attempt. It reports whether to retry although err would end the request.
-func (b *batchSubjects) switchAfter(err error) bool {
+// batchSilence is how long an attempt must have waited before its timeout is blamed on the subject. The leader is far
+// more likely to be slow than old, and the NATS server logs an error if the user may not use the other subject.
+const batchSilence = time.Second
+
+// switchAfter picks the subject after an attempt that failed within the given limit. It reports whether to retry
+// although err would end the request.
+func (b *batchSubjects) switchAfter(err error, limit time.Duration) bool {
 	switch {
 	case b == nil || b.other == "":
 	case errors.Is(err, ErrRequestForbidden):
 		b.next, b.other = b.other, ""
 		return true
-	case errors.Is(err, nats.ErrNoResponders), errors.Is(err, nats.ErrTimeout): // an old leader, or none
+	case errors.Is(err, nats.ErrNoResponders), errors.Is(err, nats.ErrTimeout) && limit >= batchSilence: // an old leader, or none
 		b.next, b.other = b.other, b.next
 	}
 	return false

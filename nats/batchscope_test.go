@@ -19,9 +19,11 @@ func TestBatchFindsItsSubject(t *testing.T) {
 	for name, c := range map[string]struct {
 		allowed, served string
 		silent          string // has a subscriber that never replies
+		slow            bool   // the leader ignores the first attempt
 		want            string // "" if the batch is forbidden
 	}{
 		"scoped user":            {allowed: "kv.batch.shop", served: "kv.>", want: "kv.batch.shop"},
+		"slow leader":            {allowed: "kv.>", served: "kv.>", slow: true, want: "kv.batch.shop"},
 		"user with kv.batch":     {allowed: "kv.batch", served: "kv.>", want: "kv.batch"},
 		"old leader":             {allowed: "kv.>", served: "kv.batch", want: "kv.batch"},
 		"old leader, bystander":  {allowed: "kv.>", served: "kv.batch", silent: "kv.batch.>", want: "kv.batch"},
@@ -37,7 +39,9 @@ func TestBatchFindsItsSubject(t *testing.T) {
 				mu.Lock()
 				defer mu.Unlock()
 				if m.Reply != "" {
-					subjects = append(subjects, m.Subject)
+					if subjects = append(subjects, m.Subject); c.slow && len(subjects) == 1 {
+						return
+					}
 					m.RespondMsg(&nats.Msg{Header: nats.Header{protocol.HeaderRev: {"7"}}})
 				}
 			}); err != nil {

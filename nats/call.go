@@ -99,7 +99,7 @@ func (c *Client) exchange(ctx context.Context, a *attempts, m *nats.Msg) (o *ans
 				return o, first, nil
 			}
 		}
-		if !a.leaderInstead(err) && !a.batch.switchAfter(err) && !a.mayRetry(err) {
+		if !a.leaderInstead(err) && !a.batch.switchAfter(err, a.time) && !a.mayRetry(err) {
 			return o, nil, a.failure(ctx)
 		}
 		if !errors.Is(err, &Error{Code: CodeBusy}) {
