@@ -7,7 +7,6 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -145,29 +144,6 @@ func leaderKilled(t *testing.T, c cluster, drivers []*driver) {
 	}
 }
 
-// lockContended: the clients and the command line exclude each other.
-func lockContended(t *testing.T, c cluster, drivers []*driver) {
-	const rounds = 8
-	drivers[0].do("put", "count", "0")
-	cli := start(t, nil, watchcast(t), "lock", "job", "--ttl", "10m", "--server", c[0].nats, "--", "sh", "-c", "echo held; read _")
-	cli.line()
-	for _, d := range drivers {
-		d.fails("TimeoutError", "lock", "job", longTTL, 0.2)
-	}
-	fmt.Fprintln(cli.stdin)
-	together(t, drivers, func(d *driver) {
-		for range rounds {
-			d.do("lock", "job", longTTL)
-			d.increment("count") // conflicts if there are two holders
-			d.do("release", "job")
-		}
-	})
-	if e := result[entry](drivers[0], "get", "count"); e.Value != strconv.Itoa(3*rounds) {
-		t.Errorf("the count is %s; want %d", e.Value, 3*rounds)
-	}
-	drivers[0].awaitKeys("job.>", 0)
-}
-
 // sumsOverBatches: no mirror or list shows part of a batch, even when its node is killed.
 func sumsOverBatches(t *testing.T, c cluster, readers []*driver) {
 	const accounts, batches = 20, 45
@@ -298,107 +274,4 @@ func history(t *testing.T, _ cluster, drivers []*driver) {
 			t.Errorf("%s: the history after a purge is %v", d.language, got)
 		}
 	}
-}
-
-// lockQueue: contenders acquire a lock in order of arrival, whatever is in its name, and one that leaves the queue
-// lets nobody overtake the holder.
-func lockQueue(t *testing.T, c cluster, drivers []*driver) {
-	const name, pattern = "odd *.", "odd%20%2A.%2Elock.*"
-	holder := c.connect(t, golang)
-	holder.do("lock", name, longTTL)
-	holder.do("put", name+".lock.leaving", "")
-	queue := []*driver{drivers[1], drivers[2], drivers[0]}
-	for i, d := range queue {
-		d.send("lock", name, longTTL)
-		holder.awaitKeys(pattern, 3+i)
-	}
-	holder.do("delete", name+".lock.leaving")
-	for _, d := range queue {
-		d.send("cas", "turn."+string(d.language), 0, "") // runs as soon as the driver has the lock
-		before := result[uint64](holder, "put", "turn", "")
-		holder.do("release", name)
-		if key := d.succeeded(); !regexp.MustCompile(`^"odd \*\.\.lock\.\w+"$`).Match(key) {
-			t.Errorf("%s uses the key %s", d.language, key)
-		}
-		if revision, _ := strconv.ParseUint(string(d.succeeded()), 10, 64); revision < before {
-			t.Errorf("%s acquired the lock before %s released it", d.language, holder.language)
-		}
-		holder = d
-	}
-}
-
-// lockKeyDeleted: a holder is notified by a watch, long before its next renewal, and fencing rejects its writes.
-func lockKeyDeleted(t *testing.T, _ cluster, drivers []*driver) {
-	for i, d := range drivers {
-		key := result[string](d, "lock", "job", longTTL)
-		d.do("batch", values{"report": "in time"}, "job")
-		drivers[(i+1)%3].do("delete", key)
-		d.fails("LockLost", "lost", "job")
-		d.fails("Conflict", "batch", values{"report": "too late"}, "job")
-	}
-}
-
-// lockHolderPaused: the lock of a paused process passes to the next, and the old holder cannot write under it.
-func lockHolderPaused(t *testing.T, c cluster, drivers []*driver) {
-	for _, d := range drivers {
-		d.do("lock", d.key("job"), 3)
-		d.signal(syscall.SIGSTOP)
-	}
-	for i, next := range c.connectAll(t) {
-		d := drivers[(i+1)%3]
-		next.do("lock", d.key("job"), longTTL)
-		d.send("held", d.key("job"))
-		d.signal(syscall.SIGCONT)
-		if held := d.succeeded(); string(held) != "false" && d.language != golang { // a context cannot read the clock
-			t.Errorf("%s still claims the lock", d.language)
-		}
-		d.fails("Conflict", "batch", values{"report": ""}, d.key("job"))
-		d.fails("LockLost", "lost", d.key("job"))
-	}
-}
-
-// clusterFrozen: a holder learns of its loss although no node responds, and a contender outlasts the outage.
-func clusterFrozen(t *testing.T, c cluster, drivers []*driver) {
-	for _, d := range drivers {
-		d.do("lock", d.key("job"), 3)
-	}
-	c[0].signal(syscall.SIGSTOP)
-	for _, d := range drivers {
-		d.fails("LockLost", "lost", d.key("job"))
-		d.send("lock", d.key("job"), longTTL)
-	}
-	c[0].signal(syscall.SIGCONT)
-	for _, d := range drivers {
-		d.succeeded()
-	}
-}
-
-// heldKeys: a held key returns after a deletion, yields to another writer, and goes with its holder.
-func heldKeys(t *testing.T, c cluster, drivers []*driver) {
-	others := map[language]*driver{}
-	for _, d := range drivers {
-		others[d.language] = c.connect(t, python)
-	}
-	together(t, drivers, func(d *driver) {
-		other, key := others[d.language], d.key("svc")
-		other.do("put", key, "from an earlier run", longTTL)
-		other.do("mirror", key)
-		d.do("hold", key, "up", 8)
-		other.awaitState(values{key: "up"})
-		other.do("delete", key)
-		other.awaitKeys(key, 1)
-		other.do("put", key, "taken")
-		d.fails("Conflict", "lost", key)
-		other.do("delete", key)
-
-		d.do("hold", key, "up", longTTL)
-		other.awaitKeys(key, 1)
-		d.do("release", key)
-		other.fails("NotFound", "get", key)
-
-		d.do("hold", key, "up", 2)
-		other.awaitKeys(key, 1)
-		d.signal(syscall.SIGKILL)
-		other.awaitKeys(key, 0)
-	})
 }

@@ -1,0 +1,257 @@
+package kvapi
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"time"
+
+	"github.com/watchcast/watchcast/fanout"
+)
+
+// Names of events that are not changes.
+const (
+	syncedEvent = "synced" // all current values were sent
+	lostEvent   = "lost"   // changes were lost because the client was too slow
+	resetEvent  = "reset"  // the client must read everything again
+	staleEvent  = "stale"  // changes may be missing, until freshEvent
+	freshEvent  = "fresh"  // nothing is missing any more
+)
+
+// stream is one watch over HTTP, as server-sent events.
+type stream struct {
+	*streams
+	out     *stallWriter
+	store   Store
+	began   time.Time         // of the request; see Store.Gone
+	cluster string            // id of the cluster, for the ids of events
+	hides   func(string) bool // keys that the user may not watch; nil: none
+	text    *[]byte           // text that is not sent yet; nil: none
+	timer   *time.Timer
+	resumes bool      // the client is an EventSource, which reconnects with the last id whatever it has received since
+	synced  bool      // the current values are sent, and changes follow in the order of their revisions
+	anew    error     // errReset if a reset must be followed by the current values, otherwise nil
+	batch   uint64    // revision of a batch that may have more changes; 0: none
+	spoke   time.Time // time of the last write to the client
+	stale   bool      // staleEvent was the last to say whether changes may be missing
+}
+
+// errReset ends a watcher when a restored backup has replaced the state.
+var errReset = errors.New("a different state was restored")
+
+// run sends the events of a watcher until the watcher ends or the client disconnects.
+func (s *stream) run(ctx context.Context, w *fanout.Watcher, initial bool) error {
+	s.synced, s.batch = !initial, 0
+	if s.synced {
+		s.at(w.Start())
+	} else if s.resumes {
+		s.write(noPosition, "\n")
+	}
+	over := s.turn()
+	defer func() { over() }()
+	for {
+		e, ok := w.TryNext()
+		if !ok {
+			if w.Err() == nil { // a watcher that ends drops its buffer, perhaps with the rest of the batch
+				s.endBatch()
+			}
+			err := s.send()
+			over()
+			over = func() {}
+			if err == nil {
+				err = w.Err()
+			}
+			if err == nil {
+				err = s.wait(ctx, w)
+			}
+			if err != nil {
+				return err
+			}
+			over = s.turn()
+			continue
+		}
+		if e.Revision != s.batch {
+			s.endBatch()
+		}
+		if err := s.take(e); err != nil {
+			return err
+		}
+	}
+}
+
+// take adds an event of the watcher to the stream.
+func (s *stream) take(e *fanout.Event) error {
+	switch {
+	case s.hides != nil && e.Key != "" && s.hides(e.Key):
+		return nil
+	case e.Op == fanout.Reset:
+		return errors.Join(s.reset(), s.send(), s.anew)
+	case e.Op == fanout.Lagged:
+		return s.event(lostEvent, e.Revision, struct {
+			From uint64 `json:"from"`
+			To   uint64 `json:"to"`
+		}{e.PrevRevision, e.Revision})
+	case e.Op == fanout.Progress && s.synced:
+		if err := s.store.Gone(s.began); err != nil { // the client must reconnect to another node
+			return errors.Join(s.send(), err)
+		}
+		if err := s.tellIfStale(e.Revision); err != nil {
+			return err
+		}
+		if time.Since(s.spoke) >= keepAlive {
+			s.at(e.Revision)
+		}
+		return nil
+	case e.Op == fanout.Progress:
+		s.synced = true
+		return s.event(syncedEvent, e.Revision, struct {
+			Revision uint64 `json:"revision"`
+		}{e.Revision})
+	case !s.synced: // current values: they are not in the order of revisions, and no other stream sends them
+		return s.event("", 0, changeOf(e))
+	}
+	data, err := s.data(e)
+	if err != nil {
+		return err
+	}
+	revision := e.Revision
+	if e.BatchSize > 1 { // more changes of this revision may follow
+		revision, s.batch = 0, e.Revision
+	}
+	return s.add(data, revision)
+}
+
+// noPosition is the id of an EventSource while it receives the current values. If it is disconnected before it has all
+// of them, it reconnects with this id, and the next stream starts with a reset. Other clients do not get it, because
+// they may take any id to mean that the values are complete.
+const noPosition = "id: 0\n"
+
+// reset adds the event that tells the client to discard what it has.
+func (s *stream) reset() error {
+	if s.resumes && s.anew != nil {
+		s.write(noPosition)
+	}
+	return s.event(resetEvent, 0, struct{}{})
+}
+
+// tellIfStale adds an event if changes may be missing, or may be missing no more, other than the client knows. The
+// client has all changes up to revision that this node has; 0: some will follow.
+func (s *stream) tellIfStale(revision uint64) error {
+	if s.stale == s.store.Stale() {
+		return nil
+	}
+	s.stale = !s.stale
+	if s.stale {
+		return s.event(staleEvent, revision, struct {
+			Error string `json:"error"`
+		}{"this node has no leader, so changes may be missing"})
+	}
+	return s.event(freshEvent, revision, struct {
+		Revision uint64 `json:"revision"`
+	}{revision})
+}
+
+// event adds an event that no other stream sends.
+func (s *stream) event(name string, revision uint64, data any) error {
+	text, err := dataLine(data)
+	if err != nil {
+		return err
+	}
+	if name != "" {
+		s.write("event: ", name, "\n")
+	}
+	return s.add(text, revision)
+}
+
+// add adds an event with its data. With revision 0 the event has no id, and the client's position stays
+// the same.
+func (s *stream) add(data []byte, revision uint64) error {
+	if len(data) < sendBytes {
+		s.write()
+		*s.text = append(*s.text, data...)
+	} else { // too long to copy: other streams send the same bytes
+		if err := s.send(); err != nil {
+			return err
+		}
+		if _, err := s.out.Write(data); err != nil {
+			return err
+		}
+	}
+	if revision != 0 {
+		s.write("id: ", s.id(revision), "\n")
+	}
+	s.write("\n")
+	if len(*s.text) < sendBytes {
+		return nil
+	}
+	return s.send()
+}
+
+// at tells the client that it has all changes up to a revision.
+func (s *stream) at(revision uint64) { s.write("id: ", s.id(revision), "\n\n") }
+
+// endBatch tells the client that it has all changes of the batch's revision.
+func (s *stream) endBatch() {
+	if s.batch != 0 {
+		s.at(s.batch)
+		s.batch = 0
+	}
+}
+
+func (s *stream) write(text ...string) {
+	if s.text == nil {
+		s.text = buffers.Get().(*[]byte)
+	}
+	for _, t := range text {
+		*s.text = append(*s.text, t...)
+	}
+}
+
+// send writes the collected text to the client.
+func (s *stream) send() error {
+	if s.text == nil {
+		return nil
+	}
+	_, err := s.out.Write(*s.text)
+	*s.text = (*s.text)[:0]
+	buffers.Put(s.text)
+	s.text, s.spoke = nil, time.Now()
+	if err != nil {
+		return err
+	}
+	return s.out.control.Flush()
+}
+
+// wait returns when the watcher may have an event. After a long silence it adds a comment, so that
+// proxies do not close the connection.
+func (s *stream) wait(ctx context.Context, w *fanout.Watcher) error {
+	s.timer.Reset(time.Until(s.spoke.Add(keepAlive)))
+	select {
+	case <-w.Ready():
+	case <-s.timer.C:
+		s.write(": nothing new\n\n")
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	return nil
+}
+
+// changeOf returns a change in the form in which it is sent.
+func changeOf(e *fanout.Event) line {
+	l := line{Op: e.Op.String(), Key: fanout.SubjectForm(e.Key), Revision: e.Revision, Previous: e.PrevRevision, Time: e.Time}
+	if e.Op == fanout.Put {
+		l.has(e.Value)
+	}
+	return l
+}
+
+// dataLine returns data as the "data:" line of an event. Encoded JSON has no line breaks, so one line
+// is enough.
+func dataLine(data any) ([]byte, error) {
+	text := bytes.NewBufferString("data: ")
+	encoder := json.NewEncoder(text)
+	encoder.SetEscapeHTML(false)
+	err := encoder.Encode(data)
+	return text.Bytes(), err
+}
