@@ -32,5 +32,8 @@ func TestBacklogKeepsOrder(t *testing.T) {
 			}
 			popped = min(popped+1, pushed)
 		}
+		if popped == pushed && b.first != nil {
+			t.Fatal("an empty backlog keeps a block")
+		}
 	}
 }

@@ -70,6 +70,28 @@ func wantResumed(t *testing.T, k *kvtest.KV) {
 	}
 }
 
+// TestClientAcknowledgesBeforeItWaits: a client groups its acknowledgements, but the node sends only one very large chunk
+// at a time. Without an acknowledgement for each, the list would stall and have to be resumed.
+func TestClientAcknowledgesBeforeItWaits(t *testing.T) {
+	t.Parallel()
+	backend := kvtest.NewBackend()
+	k := kvtest.Start(t, backend)
+	backend.Fill(5, protocol.MaxOpenBytes*2/3)
+	l, err := clientOn(t, k.Client).List(k.Ctx, ">")
+	if err != nil {
+		t.Fatal(err)
+	}
+	entries := 0
+	for _, err := range l.All() {
+		if entries++; err != nil {
+			t.Fatal(err)
+		}
+	}
+	if resumed := backend.Resumed.Load(); entries != 5 || resumed > 0 {
+		t.Errorf("%d of 5 entries arrived, and the list was resumed %d times", entries, resumed)
+	}
+}
+
 // TestWatchResumesList checks the same for the list with which a watch begins, also if the
 // node has not kept the state. In the end the watch also has the changes that were made
 // meanwhile.

@@ -3,7 +3,6 @@ package service
 import (
 	"bufio"
 	"fmt"
-	"log/slog"
 	"maps"
 	"net"
 	"strings"
@@ -58,13 +57,7 @@ func TestSlowListing(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				conn, err := nats.Connect("", nats.InProcessServer(muteBroker{}))
-				if err != nil {
-					t.Fatal(err)
-				}
-				defer conn.Close()
-				l := newListings(&responder{conn: conn, logger: slog.New(slog.DiscardHandler)}, Options{}, errStopped)
-				l.prefix = "kv.ack.x."
+				l := mutedListings(t, 0)
 				given, ended, began := 0, make(chan struct{}), time.Now()
 				go func() {
 					defer close(ended)
