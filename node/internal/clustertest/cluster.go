@@ -118,7 +118,7 @@ func AwaitSubscriptions(t *testing.T, nodes []*node.Node, streams []*Subscriber,
 	for i, n := range nodes {
 		conn := Connect(t, n.NATSURL())
 		wait.Eventually(t, "a request at "+n.ID()+" reaches the leader, and its event every subscriber", func() bool {
-			reply, err := conn.RequestWithContext(wait.Bounded(t), "kv.put.meet", []byte(fmt.Sprint(i)))
+			reply, err := conn.Request("kv.put.meet", []byte(fmt.Sprint(i)), 5*time.Second) // it is lost if a route breaks
 			if err != nil {
 				return false
 			}

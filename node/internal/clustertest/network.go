@@ -47,6 +47,8 @@ func StartNetwork(t *testing.T, adjust ...func(*node.Config)) *Network {
 	w.Nodes = StartCluster(t, 3, append([]func(*node.Config){LinkRoutes(t, w.Routes), LinkRaft(t, w.Raft), func(c *node.Config) {
 		// Long enough for pauses of the machine, short enough for quick elections.
 		c.ElectionTimeout = 1500 * time.Millisecond
+		// The default, so that the NATS servers notice a partition as soon as in production.
+		Tuning(c).RoutePing = 0
 		// The nodes cannot agree on one address for each, so none may tell the leader its own.
 		Tuning(c).ChangeTimeout = time.Nanosecond
 	}}, adjust...)...)
@@ -142,7 +144,7 @@ func LinkRoutes(t *testing.T, links map[string]*faultnet.Link) func(*node.Config
 			clear(links)
 		}
 		all := c.JoinRoutes
-		c.JoinRoutes, Tuning(c).RoutesAdvertise, Tuning(c).RoutePing = nil, Nowhere, 0
+		c.JoinRoutes, Tuning(c).RoutesAdvertise = nil, Nowhere
 		for other := 1; other < own; other++ {
 			name := fmt.Sprintf("n%d-n%d", own, other)
 			links[name] = faultnet.NewLink(t, all[other-1])
