@@ -24,7 +24,7 @@ func (w *MirrorWriter) Apply(e *Event) {
 	} else {
 		w.entries.Delete(e.Key)
 	}
-	if w.before == nil {
+	if w.begun && w.before == nil { // nobody can follow the mirror before its first Commit
 		w.changes = append(w.changes, e)
 	}
 }

@@ -185,10 +185,10 @@ func (t *Tree[V]) insert(n *treeNode[V], item treeItem[V], last bool) (old V, ri
 			return old, right
 		}
 		t.size++
-		n.items = slices.Insert(n.items, i, item)
+		n.items = slices.Insert(withRoom(n.items), i, item)
 		if len(n.items) > maxTreeNode {
 			at := splitAt(i, len(n.items), last)
-			r := &treeNode[V]{owner: t.owner, items: slices.Clone(n.items[at:])}
+			r := &treeNode[V]{owner: t.owner, items: append(make([]treeItem[V], 0, maxTreeNode+1), n.items[at:]...)}
 			clear(n.items[at:])
 			n.items = n.items[:at]
 			right = childOf(r.items[0].key, r)
@@ -215,6 +215,14 @@ func (t *Tree[V]) insert(n *treeNode[V], item treeItem[V], last bool) (old V, ri
 		right = childOf(r.children[0].low, r)
 	}
 	return old, right
+}
+
+// withRoom returns s with room for one more element. Unlike append, it does not allocate more than a node can use.
+func withRoom[E any](s []E) []E {
+	if len(s) < cap(s) {
+		return s
+	}
+	return append(make([]E, 0, min(2*len(s)+1, maxTreeNode+1)), s...)
 }
 
 // splitAt returns where a node with n elements is divided, of which the one at place i is new. If the new
