@@ -37,7 +37,8 @@ type listener struct {
 }
 
 // fleetLatencies returns the median and the 99th percentile of the latency in milliseconds, for each rate in changes per
-// second. Each rate runs for half the duration as a warm-up, and then for the duration.
+// second. The fleet first idles for the duration, so that its start is over. Each rate then runs for half the duration as a
+// warm-up, and for the duration.
 func (s *store) fleetLatencies(ctx context.Context, members []*member, size size, valueBytes int, rates ...int) (ms []float64, err error) {
 	all, err := s.clients(ctx, members, len(members)+size.watchers)
 	if err != nil {
@@ -51,6 +52,9 @@ func (s *store) fleetLatencies(ctx context.Context, members []*member, size size
 		return nil, err
 	}
 	if err := a.catchUp(ctx); err != nil {
+		return nil, err
+	}
+	if _, err := await(ctx, time.After(size.duration)); err != nil { // a Go client verifies its state after 2.5 s
 		return nil, err
 	}
 	for _, rate := range rates {
