@@ -153,6 +153,10 @@ func TestOldDiskOfAReplacedNode(t *testing.T) {
 	clustertest.AwaitMember(t, leader, anew.ID(), true)
 	revision := clustertest.Put(t, leader, "k", "new")
 	clustertest.Stop(t, anew)
+	// Until then, the others would take the old disk for a second process with the same ID, and shut it down.
+	wait.Eventually(t, "the others have noticed", func() bool {
+		return !clustertest.Inside(leader).Consensus.Auth.Connected(anew.ID()) && !clustertest.Inside(other).Consensus.Auth.Connected(anew.ID())
+	})
 	soon := clustertest.ConfigOf(replaced)
 	soon.ElectionTimeout = 500 * time.Millisecond // it asks the others after twice this time without a leader
 	misplaced := clustertest.Start(t, soon)
