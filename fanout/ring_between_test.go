@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
 // TestBetweenModel: visit gets all events that were published in the range, or Between returns
@@ -136,7 +138,7 @@ func TestBetweenHammer(t *testing.T) {
 				}) {
 					continue
 				}
-				whole.Add(1)
+				whole.Add(int64(through - after))
 				if !ordered || next != through+1 {
 					t.Errorf("between %d and %d: in order %v, up to %d", after, through, ordered, next-1)
 					return
@@ -147,10 +149,9 @@ func TestBetweenHammer(t *testing.T) {
 	for revision := uint64(1); revision <= last; revision++ {
 		ring.Push(&Event{Op: Put, Key: "k", Revision: revision})
 		ring.Flush()
-		published.Store(revision)
+		if published.Store(revision); revision == 100 { // otherwise the readers may not run until all is evicted
+			wait.Eventually(t, "a reader has visited events", func() bool { return whole.Load() > 0 })
+		}
 	}
 	wg.Wait()
-	if whole.Load() == 0 {
-		t.Error("no answer was whole")
-	}
 }

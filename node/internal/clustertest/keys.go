@@ -31,6 +31,19 @@ func Put(t *testing.T, n *node.Node, key, value string) uint64 {
 	return revision
 }
 
+// PutAtLeader is Put for clusters whose election timeout is so short that a busy machine may change the leader at any time.
+func PutAtLeader(t *testing.T, nodes []*node.Node, key, value string) (revision uint64) {
+	t.Helper()
+	wait.Eventually(t, "a leader accepts "+key, func() bool {
+		var err error
+		if revision, err = AwaitLeader(t, nodes).Put(wait.Bounded(t), key, []byte(value)); err != nil {
+			t.Logf("put %q: %v", key, err)
+		}
+		return err == nil
+	})
+	return revision
+}
+
 // WantValue checks the value and revision of a key with a linearizable read.
 func WantValue(t *testing.T, n *node.Node, key, value string, revision uint64) {
 	t.Helper()

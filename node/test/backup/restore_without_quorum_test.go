@@ -59,12 +59,12 @@ func restoreBelow(t *testing.T, adjust func(*node.Config), alone func(t *testing
 		t.Fatalf("the old leader has entries up to %d, and the backup was restored at %d", end, r.Revision)
 	}
 	w.Apart(old).Heal()
-	clustertest.Put(t, next, "after", "v")
+	clustertest.PutAtLeader(t, w.Nodes, "after", "v")
 	sameState(t, w.Nodes)
 	clustertest.WantEntry(t, old, "k", "then")
 	told(t, old, watcher, "after", "v")
 	watcher = clustertest.Watch(t, old, "again")
-	clustertest.Put(t, next, "again", "v")
+	clustertest.PutAtLeader(t, w.Nodes, "again", "v")
 	told(t, old, watcher, "again", "v")
 }
 
@@ -80,16 +80,15 @@ func TestFollowsAfterARestoreAlone(t *testing.T) {
 		watcher := clustertest.Watch(t, old, "after")
 		w.Apart(old).Each((*faultnet.Link).Refuse)
 		clustertest.RestoreAlone(t, old)
-		next := clustertest.AwaitLeader(t, others)
-		clustertest.Put(t, next, "next", "v")
+		clustertest.PutAtLeader(t, others, "next", "v")
 		w.Apart(old).Heal()
 		sameState(t, w.Nodes)
-		for _, n := range others {
-			if n != next {
-				clustertest.Stop(t, n)
-			}
+		next, spare := others[0], others[1]
+		if clustertest.AwaitLeader(t, w.Nodes) == spare {
+			next, spare = spare, next
 		}
-		last := clustertest.Put(t, next, "after", "v") // needs the node that was behind for a majority
+		clustertest.Stop(t, spare)
+		last := clustertest.PutAtLeader(t, []*node.Node{old, next}, "after", "v") // needs the node that was behind for a majority
 		if e, err := old.Get(wait.Bounded(t), "after", node.Stale(last)); err != nil || string(e.Value) != "v" {
 			t.Errorf("it has %+v, %v", e, err)
 		}
