@@ -2,6 +2,7 @@ package clustertest
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"testing"
@@ -36,8 +37,9 @@ func PutAtLeader(t *testing.T, nodes []*node.Node, key, value string) (revision 
 	t.Helper()
 	wait.Eventually(t, "a leader accepts "+key, func() bool {
 		var err error
-		if revision, err = AwaitLeader(t, nodes).Put(wait.Bounded(t), key, []byte(value)); err != nil {
-			t.Logf("put %q: %v", key, err)
+		revision, err = AwaitLeader(t, nodes).Put(wait.Bounded(t), key, []byte(value))
+		if err != nil && !errors.Is(err, node.ErrNotLeader) && !errors.Is(err, node.ErrUnknownOutcome) {
+			t.Fatalf("put %q: %v", key, err)
 		}
 		return err == nil
 	})
