@@ -7,8 +7,11 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/internal/logging"
 	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/nats/service"
+	"github.com/watchcast/watchcast/node/internal/lifecycle"
 )
 
 // backend is the node as requests over NATS and HTTP see it. With a leaderTerm it is a [service.Backend]: it writes, and
@@ -159,4 +162,79 @@ func (b backend) ttl(e fsm.Entry) time.Duration {
 		return 0
 	}
 	return max(e.Expires-b.term.clock.now(), 1)
+}
+
+// This file serves the history over NATS and HTTP.
+
+var _ service.Historian = backend{}
+
+func (b backend) History(key string) ([]protocol.Version, error) {
+	return readState(b, func() ([]protocol.Version, error) {
+		stored, err := b.node.machine.History(key)
+		versions := make([]protocol.Version, len(stored))
+		for i, v := range stored {
+			versions[i] = protocol.Version{Kind: protocol.VersionKind(v.Kind.String()), Value: v.Value, Revision: v.Revision, Time: v.Time, Author: protocol.Author(v.Author)}
+		}
+		return versions, err
+	})
+}
+
+func (b backend) GetAt(key string, revision uint64) (protocol.Entry, error) {
+	return readState(b, func() (protocol.Entry, error) {
+		e, err := b.node.machine.GetAt(key, revision)
+		return protocol.Entry{Value: e.Value, Revision: e.Revision}, err
+	})
+}
+
+func (b backend) HistorySince(filter fanout.Filter, revision uint64) (service.Listing, error) {
+	return readState(b, func() (service.Listing, error) {
+		held := b.held()
+		changes, err := b.node.machine.HistorySince(filter, revision)
+		return service.Listing{Revision: changes.Revision, Next: each(changes.All(), b.change), Held: held}, err
+	})
+}
+
+// replicaPatience is how long a node in recovery leaves stale reads to other nodes while there is no
+// leader. After that it answers them itself, and reports why it cannot.
+const replicaPatience = 100 * time.Millisecond
+
+// startReplica answers stale reads over NATS until the node closes. It starts only after the recovery,
+// because any node can get such a request, and the others may be able to answer it.
+func (n *Node) startReplica() error {
+	if n.recovering() == nil {
+		r, err := n.newReplica()
+		if err != nil {
+			return err
+		}
+		close(n.reads.recovery.answers)
+		n.life.OnClose("replica", func() error { r.Stop(); return nil })
+		return nil
+	}
+	n.life.Spawn("replica", func(ctx context.Context) {
+		n.awaitRecovery(ctx, replicaPatience) // after replicaPatience without a leader the other nodes may not answer either
+		for ctx.Err() == nil {
+			r, err := n.newReplica()
+			if err != nil {
+				n.log.Warn("cannot serve stale reads over NATS; retrying", "error", err)
+				lifecycle.Pause(ctx, leadRetry)
+				continue
+			}
+			close(n.reads.recovery.answers)
+			<-ctx.Done()
+			r.Stop()
+		}
+	})
+	return nil
+}
+
+func (n *Node) newReplica() (*service.Replica, error) {
+	return service.StartReplica(n.backend(nil), service.Options{
+		Conn:     n.broker.Service,
+		Subjects: n.config.Subjects,
+		Version:  n.config.Version,
+		Metadata: map[string]string{"node": n.config.ID},
+		Cluster:  n.clusterID,
+		Logger:   logging.Unlimited(n.log),
+		Pace:     n.reads.pace,
+	})
 }

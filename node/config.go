@@ -5,6 +5,13 @@ import (
 	"crypto/tls"
 	"io"
 	"log/slog"
+	"maps"
+	"net"
+	"net/netip"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
@@ -31,6 +38,12 @@ const (
 
 	// Off disables a listener, as the value of its address.
 	Off = "off"
+)
+
+// Default ports of Raft and Routes.
+const (
+	DefaultRaftPort   = 7000
+	DefaultRoutesPort = 6222
 )
 
 // Config is the configuration of a node. The zero value is a single node with its data in ./watchcast-data,
@@ -246,6 +259,43 @@ type Config struct {
 	peerSecrets *transport.Secrets // set by [Node.secure] if Raft has no TLS
 }
 
+// NATSLogin holds the node's credentials for [Config.NATSURL], if the URL contains none. Set one of the two
+// files. It is reread for each connection.
+type NATSLogin struct {
+	Creds string // file with a user's JWT and its seed, as nsc writes it
+	NKey  string // file with the seed of a user's NKey
+}
+
+// NATSTLS holds PEM files for connections to [Config.NATSURL]. They are reread for each connection.
+type NATSTLS struct {
+	Cert string // the node's client certificate, if the servers require one
+	Key  string // private key of the certificate
+	CA   string // CA of the servers' certificates; empty for the system's roots
+}
+
+// HTTPTLS holds PEM files for HTTP. The node reloads them while it runs, at most once per second, so a
+// certificate can be replaced without a restart. If they cannot be read, the node logs that and keeps the
+// previous ones.
+type HTTPTLS struct {
+	Cert string // certificate, followed by its intermediate certificates
+	Key  string // private key of the certificate
+}
+
+// RaftTLS holds PEM files that encrypt the Raft traffic between the nodes with TLS 1.3. Both ends of a
+// connection check the other's certificate. The files are reread for each connection, so a certificate can be
+// replaced without a restart. If they cannot be read, the node logs that and keeps the previous ones.
+//
+// Anything with a client certificate from the CA counts as a node, so the CA should be used only for this
+// cluster. A node's certificate must also include the host of its address in Peers, as a DNS name or IP
+// address.
+type RaftTLS struct {
+	Cert string // certificate of this node, followed by its intermediate certificates
+	Key  string // private key of the certificate
+	CA   string // certificate of the CA, or several
+}
+
+func (f RaftTLS) on() bool { return f != RaftTLS{} }
+
 // defaults sets the fields that are empty to their defaults.
 func (c *Config) defaults() {
 	def := func(field *string, value string) {
@@ -312,4 +362,156 @@ func (c *Config) listenTime() time.Duration {
 		return 0 // no other node uses this broker
 	}
 	return cmp.Or(c.tuning.Listen, protocol.BeaconPeriod*5/2)
+}
+
+// clusterDefaults sets the defaults for Raft, Routes and JoinRoutes.
+//
+// Version 704ce69 refuses Peers without Raft, and ClusterSecret without Routes. Only in these cases are
+// defaults set. So each configuration that version 704ce69 accepts keeps its meaning: a node with only
+// Peers and Raft, for example, has no routes.
+func (c *Config) clusterDefaults() {
+	if c.Join != "" && !strings.Contains(c.Join, "://") {
+		c.Join, c.joinRaft = "http://"+withPort(c.Join, DefaultRaftPort), true
+	}
+	c.AutoJoin = slices.Clone(c.AutoJoin)
+	for i, address := range c.AutoJoin {
+		c.AutoJoin[i] = withPort(address, DefaultRaftPort)
+	}
+	if c.Raft != "" {
+		c.Raft = withPort(c.Raft, DefaultRaftPort)
+	}
+	c.Peers = maps.Clone(c.Peers)
+	for id, address := range c.Peers {
+		c.Peers[id] = withPort(address, DefaultRaftPort)
+	}
+	switch own, named := c.Peers[c.ID]; {
+	case c.Raft == "" && named:
+		c.Raft = own
+	case c.Raft == "" || c.Routes != "" || !c.hasSecret() && c.Certs == "":
+		return
+	}
+	if c.NATSURL != "" {
+		return
+	}
+	if c.Routes == "" {
+		c.Routes = routesBeside(c.Raft)
+	}
+	if len(c.JoinRoutes) == 0 {
+		c.JoinRoutes = c.otherRoutes()
+	}
+}
+
+// otherRoutes returns the default Routes addresses of the other nodes. One that works is enough: its
+// broker tells the others.
+func (c *Config) otherRoutes() (routes []string) {
+	for _, id := range c.peerIDs() {
+		if id != c.ID {
+			routes = append(routes, routesBeside(c.Peers[id]))
+		}
+	}
+	if u, err := url.Parse(c.Join); err == nil && u.Hostname() != "" {
+		routes = append(routes, withPort(u.Hostname(), DefaultRoutesPort))
+	}
+	for _, address := range c.AutoJoin {
+		routes = append(routes, routesBeside(address))
+	}
+	return routes
+}
+
+// routesBeside returns the default Routes address of the node with this Raft address.
+func routesBeside(raft string) string {
+	host, _, err := net.SplitHostPort(raft)
+	if err != nil {
+		return raft // checkAddresses refuses it
+	}
+	return net.JoinHostPort(host, strconv.Itoa(DefaultRoutesPort))
+}
+
+// withPort adds a port to an address without one. It returns a malformed address unchanged, and also a
+// port without a host, which other nodes could not dial.
+func withPort(address string, port int) string {
+	if _, err := strconv.ParseUint(address, 10, 16); err == nil {
+		return address
+	}
+	host := strings.TrimSuffix(strings.TrimPrefix(address, "["), "]")
+	if _, err := netip.ParseAddr(host); err != nil && (host == "" || strings.ContainsAny(address, "[]: \t/")) {
+		return address
+	}
+	return net.JoinHostPort(host, strconv.Itoa(port))
+}
+
+// peerIDs returns the ids in Peers, sorted.
+func (c *Config) peerIDs() []string { return slices.Sorted(maps.Keys(c.Peers)) }
+
+// joinsOnly reports whether this node may never bootstrap a cluster.
+func (c *Config) joinsOnly() bool {
+	_, initial := c.Peers[c.ID]
+	return c.Join != "" || len(c.AutoJoin) > 0 && !initial
+}
+
+// raftAdvertise returns the address at which the other nodes reach this node's Raft. If it returns "",
+// the listener's address is used.
+func (c *Config) raftAdvertise() string {
+	if c.RaftAdvertise != "" {
+		return c.RaftAdvertise
+	}
+	if own, ok := c.Peers[c.ID]; ok {
+		return own
+	}
+	if transport.Dialable(c.Raft) {
+		return c.Raft
+	}
+	return ""
+}
+
+// raftElsewhere returns the address on which this node listens for the others, if Peers have another one for it.
+// Either may be right: the node may be behind a translated address, or have moved while Peers stayed as they
+// were. RaftAdvertise decides that. Without it, raftElsewhere is for [consensus.Options].
+func (c *Config) raftElsewhere() string {
+	if own, ok := c.Peers[c.ID]; !ok || own == c.Raft || c.RaftAdvertise != "" || !transport.Dialable(c.Raft) {
+		return ""
+	}
+	return c.Raft
+}
+
+// brokerOptions returns the options for package broker.
+func (c *Config) brokerOptions(log *slog.Logger, failed func(error)) broker.Options {
+	return broker.Options{
+		ID:       c.ID,
+		Subjects: c.Subjects,
+		Embedded: broker.Embedded{
+			Listen:          c.NATS,
+			Routes:          c.Routes,
+			RoutesAdvertise: cmp.Or(c.tuning.RoutesAdvertise, dialableRoutes(c.Routes)),
+			JoinRoutes:      c.JoinRoutes,
+			Secrets:         c.secrets,
+			RoutesTLS:       c.routesTLS,
+			MaxPayload:      c.MaxPayload,
+			MaxClients:      c.shares.clients,
+			File:            c.clients,
+			RoutePing:       c.tuning.RoutePing,
+		},
+		External: c.external(),
+		Logger:   log,
+		Failed:   failed,
+	}
+}
+
+// dialableRoutes returns the address in Routes if other nodes can dial it, otherwise "". Without it brokers tell each
+// other the address from which this one has connected, which may be another one of the machine.
+func dialableRoutes(routes string) string {
+	if _, port, err := net.SplitHostPort(routes); err != nil || port == "0" || !transport.Dialable(routes) {
+		return ""
+	}
+	return routes
+}
+
+func (c *Config) external() broker.External {
+	return broker.External{
+		URL:            c.NATSURL,
+		Login:          broker.Login(c.NATSLogin),
+		TLS:            broker.TLS(c.NATSTLS),
+		PublisherURL:   c.NATSPublisherURL,
+		PublisherLogin: broker.Login(c.NATSPublisherLogin),
+	}
 }

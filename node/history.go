@@ -3,10 +3,13 @@ package node
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/nats/service"
+	"github.com/watchcast/watchcast/node/internal/kvapi"
 )
 
 // historyShare is the default history budget as a fraction of the quota, up to [fsm.DefaultHistoryBytes].
@@ -140,4 +143,37 @@ func (n *Node) withoutUnusedHistory(c fsm.Command) fsm.Command {
 		}
 	}
 	return c
+}
+
+func (s webKeys) Historian(ctx context.Context, stale bool) (service.Historian, error) {
+	b, err := s.state(ctx, stale)
+	return b, s.unlessOldLeader(ctx, err)
+}
+
+func (s webKeys) Retention(ctx context.Context) (kvapi.Retention, error) {
+	_, err := s.state(ctx, false)
+	return kvapi.Retention(s.node.historyStatus()), s.unlessOldLeader(ctx, err)
+}
+
+func (s webKeys) SetRetention(ctx context.Context, r kvapi.Retention) (kvapi.Retention, error) {
+	err := s.node.members.AwaitCluster(ctx)
+	switch {
+	case err != nil:
+	case r.Enabled:
+		err = s.node.EnableHistory(ctx, fsm.HistoryLimits{Versions: r.Versions, MaxBytes: r.MaxBytes})
+	default:
+		err = s.node.DisableHistory(ctx)
+	}
+	return kvapi.Retention(s.node.historyStatus()), s.unlessOldLeader(ctx, elsewhere(err))
+}
+
+// unlessOldLeader keeps a request from being forwarded to a leader that may lack the route, whose 404 would
+// read as a missing key.
+func (s webKeys) unlessOldLeader(ctx context.Context, err error) error {
+	if errors.Is(err, kvapi.ErrElsewhere) && s.node.machine.Format() < fsm.HistoryFormat {
+		if old := s.node.members.AllKnow(ctx, fsm.HistoryFormat); old != nil {
+			return serviceError(old)
+		}
+	}
+	return err
 }

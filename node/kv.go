@@ -35,6 +35,68 @@ func (n *Node) CompareAndSet(ctx context.Context, key string, at uint64, value [
 	return n.Put(ctx, key, value, append([]WriteOption{IfRevision(at)}, opts...)...)
 }
 
+// Renew resets the TTL of an existing key; see [OpRenew].
+func (n *Node) Renew(ctx context.Context, key string, ttl time.Duration, opts ...WriteOption) error {
+	_, err := n.write(ctx, OpRenew(key, ttl, opts...).command)
+	return err
+}
+
+// Batch applies all operations atomically, and returns their revision. It takes 1 to [fsm.MaxBatch]
+// operations, each on a different key. The size limit for one value applies to all their values together. The
+// whole batch may take at most 64 MiB in the Raft log. Otherwise the error is [fsm.ErrValueTooLarge].
+//
+// Conditions refer to the state before the batch. An error identifies the key whose operation failed.
+// [RequestID] is an option of the batch; the other options belong to the operations. Otherwise Batch works
+// like [Node.Put].
+func (n *Node) Batch(ctx context.Context, ops []Op, opts ...WriteOption) (revision uint64, err error) {
+	c := fsm.Command{Op: fsm.CommandBatch, Batch: make([]fsm.Command, len(ops))}
+	for i, op := range ops {
+		c.Batch[i] = op.command
+	}
+	return n.write(ctx, with(c, opts))
+}
+
+// WriteOption configures a write.
+type WriteOption func(*fsm.Command)
+
+// IfRevision makes a write conditional: the key must be at this revision, or must not exist if revision
+// is 0. Otherwise the write fails with [fsm.ErrConflict].
+func IfRevision(revision uint64) WriteOption {
+	return func(c *fsm.Command) { c.IfRevision = &revision }
+}
+
+// TTL makes the key of a put expire after ttl, from 1 ns to [fsm.MaxTTL]. With 0 the key does not
+// expire, as without this option. A key never expires early. It may expire late: by the time during
+// which the cluster has no leader, and by up to a second for each leader that crashes. The next put of
+// the key replaces its TTL. Watchers receive an event with [fanout.Expire].
+func TTL(ttl time.Duration) WriteOption {
+	return func(c *fsm.Command) { c.TTL = ttl }
+}
+
+// RequestID makes a write idempotent, so that it can be retried, for example after [ErrUnknownOutcome]. Only
+// the first write with an ID takes effect; retries return its result, which may be an error. The ID is 1 to
+// [fsm.MaxRequestIDBytes] bytes long. Reusing it for a different write fails with [fsm.ErrRequestReused]. The
+// cluster remembers an ID for [fsm.RequestLifetime], and for at least 131,071 later IDs.
+func RequestID(id string) WriteOption {
+	return func(c *fsm.Command) { c.RequestID = id }
+}
+
+func with(c fsm.Command, opts []WriteOption) fsm.Command {
+	if len(opts) == 0 {
+		return c // avoids an allocation: an option takes the address of c
+	}
+	return withOptions(c, opts)
+}
+
+func withOptions(c fsm.Command, opts []WriteOption) fsm.Command {
+	for _, option := range opts {
+		if option != nil {
+			option(&c)
+		}
+	}
+	return c
+}
+
 // Op is an operation within a [Node.Batch].
 type Op struct{ command fsm.Command }
 
@@ -76,27 +138,6 @@ func batchOf(operations []protocol.Operation, requestID string) fsm.Command {
 		c.Author, c.Batch[i].Author = c.Batch[i].Author, fsm.Author{}
 	}
 	return c
-}
-
-// Renew resets the TTL of an existing key; see [OpRenew].
-func (n *Node) Renew(ctx context.Context, key string, ttl time.Duration, opts ...WriteOption) error {
-	_, err := n.write(ctx, OpRenew(key, ttl, opts...).command)
-	return err
-}
-
-// Batch applies all operations atomically, and returns their revision. It takes 1 to [fsm.MaxBatch]
-// operations, each on a different key. The size limit for one value applies to all their values together. The
-// whole batch may take at most 64 MiB in the Raft log. Otherwise the error is [fsm.ErrValueTooLarge].
-//
-// Conditions refer to the state before the batch. An error identifies the key whose operation failed.
-// [RequestID] is an option of the batch; the other options belong to the operations. Otherwise Batch works
-// like [Node.Put].
-func (n *Node) Batch(ctx context.Context, ops []Op, opts ...WriteOption) (revision uint64, err error) {
-	c := fsm.Command{Op: fsm.CommandBatch, Batch: make([]fsm.Command, len(ops))}
-	for i, op := range ops {
-		c.Batch[i] = op.command
-	}
-	return n.write(ctx, with(c, opts))
 }
 
 func (n *Node) write(ctx context.Context, c fsm.Command) (uint64, error) {
@@ -256,43 +297,29 @@ func (p pending) Wait() (revision uint64, err error) {
 	return r.Revision, r.Err
 }
 
-// WriteOption configures a write.
-type WriteOption func(*fsm.Command)
+// lacks reports whether the cluster does not have a command yet. Most commands are in every format, and need no look at
+// the state, which may be locked.
+func (n *Node) lacks(c fsm.Command) bool {
+	needs := c.Needs()
+	return needs > fsm.FirstFormat && needs > n.machine.Format()
+}
 
-func with(c fsm.Command, opts []WriteOption) fsm.Command {
-	if len(opts) == 0 {
-		return c // avoids an allocation: an option takes the address of c
+// upgrade moves the cluster to a later format of the log, if all members know it. Until then, each of them can still be
+// replaced by the older program.
+func (n *Node) upgrade(ctx context.Context, e *leaderTerm, format int) error {
+	if !n.upgrading.Take(ctx) {
+		return context.Cause(ctx)
 	}
-	return withOptions(c, opts)
-}
-
-func withOptions(c fsm.Command, opts []WriteOption) fsm.Command {
-	for _, option := range opts {
-		if option != nil {
-			option(&c)
-		}
+	defer n.upgrading.End()
+	if n.machine.Format() >= format {
+		return nil
 	}
-	return c
-}
-
-// IfRevision makes a write conditional: the key must be at this revision, or must not exist if revision
-// is 0. Otherwise the write fails with [fsm.ErrConflict].
-func IfRevision(revision uint64) WriteOption {
-	return func(c *fsm.Command) { c.IfRevision = &revision }
-}
-
-// TTL makes the key of a put expire after ttl, from 1 ns to [fsm.MaxTTL]. With 0 the key does not
-// expire, as without this option. A key never expires early. It may expire late: by the time during
-// which the cluster has no leader, and by up to a second for each leader that crashes. The next put of
-// the key replaces its TTL. Watchers receive an event with [fanout.Expire].
-func TTL(ttl time.Duration) WriteOption {
-	return func(c *fsm.Command) { c.TTL = ttl }
-}
-
-// RequestID makes a write idempotent, so that it can be retried, for example after [ErrUnknownOutcome]. Only
-// the first write with an ID takes effect; retries return its result, which may be an error. The ID is 1 to
-// [fsm.MaxRequestIDBytes] bytes long. Reusing it for a different write fails with [fsm.ErrRequestReused]. The
-// cluster remembers an ID for [fsm.RequestLifetime], and for at least 131,071 later IDs.
-func RequestID(id string) WriteOption {
-	return func(c *fsm.Command) { c.RequestID = id }
+	if err := n.members.AllKnow(ctx, format); err != nil {
+		return err
+	}
+	if _, err := n.apply(e, fsm.Command{Op: fsm.CommandUpgrade, Format: format}).Wait(); err != nil {
+		return err
+	}
+	n.log.Info("the cluster's log format was upgraded; nodes running older versions can no longer join", "format", format)
+	return nil
 }

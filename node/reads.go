@@ -4,32 +4,18 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
+	"strconv"
+	"sync"
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/nats/service"
+	"github.com/watchcast/watchcast/node/internal/errs"
+	"github.com/watchcast/watchcast/node/internal/kvapi"
+	"github.com/watchcast/watchcast/node/internal/lifecycle"
 )
-
-// ReadOption sets how current a read must be. By default a read is linearizable: it sees every write that
-// returned before the call. To ensure that, the leader confirms its leadership with a quorum; concurrent
-// reads share one confirmation. On a follower, the read fails with [ErrNotLeader].
-type ReadOption func(*readOptions)
-
-type readOptions struct {
-	stale bool
-	min   uint64
-}
-
-// Stale makes a read return the state of this node, even if it is a follower or has no leader. The read waits
-// until the node has applied revision min. If ctx ends before that, it fails with [ErrBehind]. Pass the
-// revision that a write returned to read that write.
-//
-// After a start, a node first replays its log, so that a read never returns an older state than the node had.
-// This needs a leader; if there is none for a few seconds, the read fails with [ErrBehind].
-func Stale(min uint64) ReadOption {
-	return func(o *readOptions) { o.stale, o.min = true, min }
-}
 
 // Get returns the entry of key, or [fsm.ErrNotFound]. Its [ReadOption] determines how long it may block. The
 // value is a copy, which the caller may modify.
@@ -73,6 +59,26 @@ func (n *Node) Since(ctx context.Context, pattern string, revision uint64, opts 
 	})
 }
 
+// ReadOption sets how current a read must be. By default a read is linearizable: it sees every write that
+// returned before the call. To ensure that, the leader confirms its leadership with a quorum; concurrent
+// reads share one confirmation. On a follower, the read fails with [ErrNotLeader].
+type ReadOption func(*readOptions)
+
+type readOptions struct {
+	stale bool
+	min   uint64
+}
+
+// Stale makes a read return the state of this node, even if it is a follower or has no leader. The read waits
+// until the node has applied revision min. If ctx ends before that, it fails with [ErrBehind]. Pass the
+// revision that a write returned to read that write.
+//
+// After a start, a node first replays its log, so that a read never returns an older state than the node had.
+// This needs a leader; if there is none for a few seconds, the read fails with [ErrBehind].
+func Stale(min uint64) ReadOption {
+	return func(o *readOptions) { o.stale, o.min = true, min }
+}
+
 func optionsOf(opts []ReadOption) (o readOptions) {
 	for _, option := range opts {
 		if option != nil {
@@ -80,6 +86,15 @@ func optionsOf(opts []ReadOption) (o readOptions) {
 		}
 	}
 	return o
+}
+
+// reads has the state that decides when reads may proceed.
+type reads struct {
+	*readGate               // for linearizable reads while this node leads
+	elsewhere *readGate     // for the same while another node leads
+	asked     time.Time     // when the leader was asked last; used by elsewhere
+	recovery  recovery      // for all reads, after a start
+	pace      *service.Pace // shared by all lists over NATS
 }
 
 // read calls get once the state is as current as the options require.
@@ -131,11 +146,111 @@ func (n *Node) await(ctx context.Context, revision uint64) error {
 	return err
 }
 
-// reads has the state that decides when reads may proceed.
-type reads struct {
-	*readGate               // for linearizable reads while this node leads
-	elsewhere *readGate     // for the same while another node leads
-	asked     time.Time     // when the leader was asked last; used by elsewhere
-	recovery  recovery      // for all reads, after a start
-	pace      *service.Pace // shared by all lists over NATS
+// leaderPatience is how long a node waits for the leader's revision, and until it has reached that.
+const leaderPatience = 2 * time.Second
+
+// questionPause is the least time between two questions to the leader. Reads that come sooner wait for the
+// next one, so a node full of readers costs the leader little.
+const questionPause = 10 * time.Millisecond
+
+// linearize waits until the state of this node includes every write that was acknowledged before the call,
+// whichever node leads.
+func (n *Node) linearize(ctx context.Context) error {
+	if e, _ := n.currentTerm(); e != nil {
+		return n.reads.wait(ctx)
+	}
+	return n.reads.elsewhere.wait(ctx)
+}
+
+// catchUpWithLeader asks the leader for its revision, and waits until this node has applied it. The leader
+// proves first that it still leads. All reads that wait share one question, so the leader has little to do,
+// however many clients read at the other nodes.
+func (n *Node) catchUpWithLeader() error {
+	ctx, cancel := context.WithTimeout(n.life.Context(), leaderPatience)
+	defer cancel()
+	lifecycle.Pause(ctx, time.Until(n.reads.asked.Add(questionPause)))
+	n.reads.asked = time.Now()
+	// This lists one key, which need not exist. Every release answers that with its revision.
+	r, err := http.NewRequestWithContext(ctx, http.MethodHead, kvapi.KVPath+"?match=-", nil)
+	if err != nil {
+		return err
+	}
+	answer, err := n.askLeader(r)
+	if err != nil {
+		return fmt.Errorf("%w: %w", errs.ErrNoLeader, err)
+	}
+	answer.Body.Close()
+	revision, err := strconv.ParseUint(answer.Header.Get(kvapi.RevisionHeader), 10, 64)
+	if err != nil {
+		return fmt.Errorf("%w: it responded with %s", errs.ErrNotLeader, answer.Status)
+	}
+	return n.await(ctx, revision)
+}
+
+// readGate lets linearizable reads wait for a proof that the node still leads. A proof counts only for
+// reads that came before it began. All reads that come during a proof share the next one.
+type readGate struct {
+	prove   func() error
+	wake    chan struct{}
+	stopped chan struct{} // closed when run returns
+
+	mu   sync.Mutex
+	next *readRound // the reads that wait for the next proof; nil: none
+}
+
+type readRound struct {
+	done chan struct{}
+	err  error // set before done is closed
+}
+
+func newReadGate(prove func() error) *readGate {
+	return &readGate{prove: prove, wake: make(chan struct{}, 1), stopped: make(chan struct{})}
+}
+
+// wait blocks until a proof that began after the call has ended, and returns its result. It returns
+// early with the cause of ctx, or with [ErrClosed].
+func (g *readGate) wait(ctx context.Context) error {
+	g.mu.Lock()
+	if g.next == nil {
+		g.next = &readRound{done: make(chan struct{})}
+	}
+	round := g.next
+	g.mu.Unlock()
+	select {
+	case g.wake <- struct{}{}:
+	default:
+	}
+	select {
+	case <-round.done:
+		return round.err
+	case <-g.stopped:
+		return ErrClosed
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+}
+
+// run makes a proof whenever reads are waiting. When ctx ends, waiting reads fail with [ErrClosed].
+func (g *readGate) run(ctx context.Context) {
+	defer close(g.stopped)
+	for {
+		select {
+		case <-g.wake:
+			g.serve()
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+func (g *readGate) serve() {
+	g.mu.Lock()
+	round := g.next
+	g.next = nil
+	g.mu.Unlock()
+	if round == nil {
+		return
+	}
+	round.err = g.prove()
+	close(round.done)
 }

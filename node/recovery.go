@@ -2,12 +2,10 @@ package node
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"sync"
 	"time"
 
-	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/node/internal/consensus"
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
@@ -119,30 +117,3 @@ func (n *Node) awaitRecovery(ctx context.Context, patience time.Duration) error 
 		}
 	}
 }
-
-// watch registers a watcher. If the watcher begins with the current state, it waits for the recovery.
-func (n *Node) watch(ctx context.Context, register func() (*fanout.Watcher, error)) (*fanout.Watcher, error) {
-	if n.life.Closing() {
-		return nil, errWatchClosed
-	}
-	w, err := register()
-	if errors.Is(err, fanout.ErrClosed) {
-		return nil, errWatchClosed // Close has stopped the dispatcher meanwhile
-	}
-	if !errors.Is(err, errs.ErrBehind) {
-		return w, err
-	}
-	ctx, cancel := n.untilClose(ctx)
-	defer cancel()
-	if err := n.awaitRecovery(ctx, recoveryPatience); err != nil {
-		return nil, err
-	}
-	if w, err = register(); errors.Is(err, fanout.ErrClosed) {
-		return nil, errWatchClosed
-	}
-	return w, err
-}
-
-// errWatchClosed is returned for a watch of a closed node. It wraps the error of package fanout, too,
-// because programs may check for that.
-var errWatchClosed = fmt.Errorf("%w: %w", errs.ErrClosed, fanout.ErrClosed)

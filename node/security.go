@@ -1,0 +1,297 @@
+package node
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/pem"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/watchcast/watchcast/internal/certs"
+	"github.com/watchcast/watchcast/internal/logging"
+	"github.com/watchcast/watchcast/internal/reload"
+	"github.com/watchcast/watchcast/internal/textfile"
+	"github.com/watchcast/watchcast/node/internal/errs"
+	"github.com/watchcast/watchcast/node/internal/httpapi"
+	"github.com/watchcast/watchcast/node/internal/lifecycle"
+	"github.com/watchcast/watchcast/node/internal/transport"
+)
+
+// secureSecret is the least length of a ClusterSecret for connections that other machines can reach.
+// Anyone who connects there can afterwards try to guess the secret offline.
+const secureSecret = 16
+
+// plainSecret is the least length of a ClusterSecret that is only the password between brokers.
+const plainSecret = 8
+
+// maxSecrets is the largest number of secrets in ClusterSecretFile. More are probably another file.
+const maxSecrets = 4
+
+func (c *Config) hasSecret() bool { return c.ClusterSecret != "" || c.ClusterSecretFile != "" }
+
+// secrets returns the cluster secrets. It reads ClusterSecretFile each time.
+func (c *Config) secrets() (all []string, err error) {
+	if c.ClusterSecretFile == "" {
+		if c.ClusterSecret != "" {
+			all = append(all, c.ClusterSecret)
+		}
+		return all, nil
+	}
+	least := plainSecret
+	if c.secured("Raft") || c.secured("Routes") {
+		least = secureSecret
+	}
+	text, err := textfile.Read(c.ClusterSecretFile)
+	if err != nil {
+		return nil, err
+	}
+	for line := range strings.Lines(string(text)) {
+		secret := strings.TrimSpace(line)
+		if secret == "" || strings.HasPrefix(secret, "#") { // a comment, which others could guess
+			continue
+		}
+		if len(secret) < least {
+			return nil, fmt.Errorf("secret %d in %s is %d bytes; use at least %d", len(all)+1, c.ClusterSecretFile, len(secret), least)
+		}
+		all = append(all, secret)
+	}
+	if len(all) > maxSecrets || len(all) == 0 && c.Certs == "" {
+		return nil, fmt.Errorf("%s contains %d secrets; list 1 to %d, one per line", c.ClusterSecretFile, len(all), maxSecrets)
+	}
+	return all, nil
+}
+
+// followSecrets logs changes of ClusterSecretFile, so that the operator sees when each node has them. It also
+// prepares the certificates for new secrets. Otherwise the next connection would wait for them, which takes a
+// quarter of a second or more, and may be needed to replace a leader.
+func (n *Node) followSecrets(ctx context.Context) {
+	known, _ := n.config.secrets()
+	for lifecycle.Pause(ctx, reload.Period); ctx.Err() == nil; lifecycle.Pause(ctx, reload.Period) {
+		now, err := n.config.secrets()
+		if err != nil {
+			n.log.Error("cannot use the new cluster secrets; keeping the previous ones", "error", err)
+			continue
+		}
+		if slices.Equal(now, known) {
+			continue
+		}
+		known = now
+		if n.config.sharedTLS != nil {
+			n.config.sharedTLS.Reload()
+		}
+		n.log.Info("reloaded the cluster secrets", "file", n.config.ClusterSecretFile, "secrets", len(now))
+	}
+}
+
+func noSecrets() ([]string, error) { return nil, nil }
+
+// secure sets up the encryption between the nodes and between their brokers.
+func (n *Node) secure() (err error) {
+	c := &n.config
+	if c.RaftTLS.on() {
+		if c.raftTLS, err = transport.NewTLS(transport.TLSFiles(c.RaftTLS), c.raftAdvertise(), n.log); err != nil {
+			return errs.BadConfig("%s: %w", errs.Field("RaftTLS"), err)
+		}
+	}
+	if err := c.blankSecret(); err != nil {
+		n.log.Warn("other nodes may reject this one", "error", err)
+	}
+	if line := c.openRaftWarning(); line != "" {
+		n.log.Warn(line)
+	}
+	if c.plainRaft() {
+		if c.peerSecrets, err = transport.NewSecrets(c.secrets, n.log); err != nil {
+			return errs.BadConfig("%s: %w", errs.Field("ClusterSecretFile"), err)
+		}
+	}
+	raft, routes := c.secured("Raft"), c.secured("Routes")
+	if !raft && !routes {
+		return nil
+	}
+	secrets := c.secrets
+	if c.Certs != "" && c.ClusterSecretFile == "" {
+		secrets = noSecrets // with Certs, ClusterSecret is only the password for routes
+	}
+	shared, err := transport.SharedTLS(c.Certs, secrets, n.log)
+	if err != nil {
+		return fmt.Errorf("node: set up encryption between nodes: %w", err)
+	}
+	if raft {
+		c.raftTLS = shared
+	}
+	if routes {
+		c.routesTLS = shared.Brokers()
+	}
+	c.sharedTLS = shared
+	return nil
+}
+
+// secured reports whether connections at Raft or Routes use certificates that all nodes share. These
+// are the ones in Certs or, if other machines can reach the address, ones that all nodes derive from
+// ClusterSecret. That is compatible with version 704ce69: it has no Certs, and refuses such an address.
+func (c *Config) secured(field errs.Field) bool {
+	if field == "Raft" && c.RaftTLS.on() || field == "Routes" && c.clients.SecuresRoutes() {
+		return false
+	}
+	host, _, err := transport.SplitAddress(c.addressOf(field))
+	return err == nil && (c.Certs != "" || !c.Insecure && !loopback(host))
+}
+
+func (c *Config) addressOf(field errs.Field) string {
+	return map[errs.Field]string{"Raft": c.Raft, "Routes": c.Routes}[field]
+}
+
+// plainRaft reports whether the node listens for other nodes without TLS.
+func (c *Config) plainRaft() bool { return c.Raft != "" && !c.RaftTLS.on() && !c.secured("Raft") }
+
+// openRaftWarning returns a warning if HTTP requires a login that the Raft address bypasses, otherwise "". Without TLS
+// that address serves peers that prove no secret; see [transport.Secrets].
+func (c *Config) openRaftWarning() string {
+	if !c.plainRaft() || !c.privateHTTP() {
+		return ""
+	}
+	return fmt.Sprintf("the Raft address %s has no TLS, so any process that reaches it can read and write keys without authenticating; use certificates (--certs) to prevent that", c.Raft)
+}
+
+// ReadHTTPToken returns the first token in a file like [Config.HTTPTokenFile]. A client can send it to a node
+// that uses the same file. The error says what is wrong with the file.
+func ReadHTTPToken(file string) (string, error) {
+	return httpapi.ReadToken(file)
+}
+
+// httpTLS returns the files for TLS over HTTP, with the CA of clients that need no token.
+func (c *Config) httpTLS() httpapi.TLS {
+	files := httpapi.TLS{Cert: c.HTTPTLS.Cert, Key: c.HTTPTLS.Key}
+	if c.Certs == "" {
+		return files
+	}
+	cert, key, ca := certs.Files(c.Certs)
+	if c.HTTPTLS == (HTTPTLS{}) {
+		files.Cert, files.Key = cert, key
+	}
+	files.CA = ca
+	return files
+}
+
+// privateHTTP reports whether HTTP clients need a token, a certificate or a user.
+func (c *Config) privateHTTP() bool {
+	return c.HTTPUsersOnly || c.HTTPTokenFile != "" || c.Certs != "" && !loopbackOnly(c.HTTP)
+}
+
+// httpToken returns the token that this node sends to other nodes, or "".
+func (c *Config) httpToken() (string, error) {
+	if c.HTTPTokenFile == "" {
+		return "", nil
+	}
+	return ReadHTTPToken(c.HTTPTokenFile)
+}
+
+// certificateExpiry returns when the first certificate of this node expires, or the CA of one, in seconds since
+// 1970. Without certificates from files it returns infinity. It reads the files each time, because they may have
+// been replaced.
+func (c *Config) certificateExpiry() float64 {
+	first := math.Inf(1)
+	note := func(at time.Time) {
+		if !at.IsZero() {
+			first = min(first, float64(at.Unix()))
+		}
+	}
+	for _, cert := range c.clients.Certificates() {
+		note(lastValid(cert, nil))
+	}
+	http, nodes := c.httpTLS(), RaftTLS{}
+	if c.Certs != "" {
+		nodes.Cert, nodes.Key, nodes.CA = certs.Files(c.Certs)
+	}
+	for _, f := range []RaftTLS{nodes, c.RaftTLS, {Cert: http.Cert, Key: http.Key}, {Cert: c.NATSTLS.Cert, Key: c.NATSTLS.Key}} {
+		// If a file cannot be read, the node still uses the last valid certificate.
+		ca, _ := textfile.CertPool(f.CA)
+		if cert, err := textfile.KeyPair(f.Cert, f.Key); err == nil {
+			note(lastValid(cert, ca))
+		}
+	}
+	note(lastOf(c.NATSTLS.CA))
+	for _, ca := range c.clients.CAFiles() {
+		note(lastOf(ca))
+	}
+	return first
+}
+
+// lastValid returns until when others accept a certificate. If ca is not nil, that also needs a CA in it that has
+// not expired. There may be several, while one replaces another.
+func lastValid(cert tls.Certificate, ca *x509.CertPool) (end time.Time) {
+	if cert.Leaf == nil {
+		return end
+	}
+	if ca != nil {
+		between := x509.NewCertPool()
+		for _, der := range cert.Certificate[1:] {
+			if more, err := x509.ParseCertificate(der); err == nil {
+				between.AddCert(more)
+			}
+		}
+		// Verify finds no CA that was not valid at the given time.
+		for _, at := range []time.Time{time.Now(), cert.Leaf.NotBefore} {
+			chains, _ := cert.Leaf.Verify(x509.VerifyOptions{Roots: ca, Intermediates: between, CurrentTime: at, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}})
+			for _, chain := range chains {
+				until := chain[0].NotAfter
+				for _, c := range chain {
+					until = earlier(until, c.NotAfter)
+				}
+				if until.After(end) {
+					end = until
+				}
+			}
+		}
+	}
+	if end.IsZero() {
+		return cert.Leaf.NotAfter
+	}
+	return end
+}
+
+func earlier(a, b time.Time) time.Time {
+	if b.Before(a) {
+		return b
+	}
+	return a
+}
+
+// lastOf returns when the last of the certificates in a file expires, or zero if there is none.
+func lastOf(file string) (end time.Time) {
+	text, _ := textfile.Certificates(file)
+	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
+		if cert, err := x509.ParseCertificate(block.Bytes); err == nil && cert.NotAfter.After(end) {
+			end = cert.NotAfter
+		}
+	}
+	return end
+}
+
+// secretFiles returns the files that hold nothing but secrets or a private key.
+func (c *Config) secretFiles() []string {
+	files := []string{
+		c.ClusterSecretFile, c.HTTPTokenFile, c.HTTPTLS.Key, c.RaftTLS.Key, c.NATSTLS.Key,
+		c.NATSLogin.Creds, c.NATSLogin.NKey, c.NATSPublisherLogin.Creds, c.NATSPublisherLogin.NKey,
+	}
+	if c.Certs != "" {
+		_, key, _ := certs.Files(c.Certs)
+		files = append(files, key)
+	}
+	slices.Sort(files) // two settings may have the same file
+	return slices.DeleteFunc(slices.Compact(files), func(file string) bool { return file == "" })
+}
+
+// warnSecretFiles logs the secret files that other users of this machine can read or change.
+func (n *Node) warnSecretFiles() {
+	log := logging.Unlimited(n.log) // there may be several
+	for _, file := range n.config.secretFiles() {
+		if mode := saferMode(file); mode != "" {
+			log.Warn("other users on this host can read or change a secret file; run chmod "+mode+" on it", "file", file)
+		}
+	}
+}

@@ -1,0 +1,329 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/google/uuid"
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/internal/logging"
+	"github.com/watchcast/watchcast/nats/service"
+	"github.com/watchcast/watchcast/node/internal/broker"
+	"github.com/watchcast/watchcast/node/internal/consensus"
+	"github.com/watchcast/watchcast/node/internal/datadir"
+	"github.com/watchcast/watchcast/node/internal/lifecycle"
+	"github.com/watchcast/watchcast/node/internal/membership"
+	"github.com/watchcast/watchcast/node/internal/publishing"
+	"github.com/watchcast/watchcast/node/internal/raftstore"
+	"github.com/watchcast/watchcast/node/internal/transport"
+)
+
+// Start starts a node. It returns once all components are running: the NATS server accepts clients, and the
+// node is participating in its cluster or waiting to bootstrap one with [Config.Peers]. Start does not wait
+// for a leader; [Node.WaitReady], reads and writes do.
+//
+// With [Config.Join] and an empty data directory, Start returns when the node is a member of the cluster. It
+// retries for 30 s if no node responds there or there is no leader. The node joins as a non-voter, and is
+// promoted automatically once it has caught up. If the node has data of that cluster, Join has no effect.
+//
+// ctx applies only to startup. The node runs until [Node.Close]. It may also shut down on a failure; see
+// [Node.Failed].
+//
+// The error wraps [ErrConfig], [ErrOpenFiles], [ErrDataDir], [ErrCorrupt], [ErrNewer], [ErrListen],
+// [ErrNotAllowed] or [ErrJoin], or the cause of ctx. If the server at NATSURL is unreachable or rejects the
+// credentials, it wraps the error of package nats.go, such as ErrNoServers or ErrAuthorization. Before Start
+// returns an error it stops all components. If the node is already the leader, that takes as long as
+// [Node.Close].
+func Start(ctx context.Context, c Config) (_ *Node, err error) {
+	if ctx == nil {
+		return nil, errNoContext
+	}
+	defer func() { err = configError(err) }()
+	if err := c.check(); err != nil {
+		return nil, err
+	}
+	if membership.FoundsAtOnce(ctx) {
+		c.tuning.Listen = time.Nanosecond
+	}
+	c.Logger = logging.Limit(c.Logger)
+	n := &Node{
+		config:     c,
+		log:        c.Logger.With("node", c.ID),
+		leadership: leadership{changed: make(chan struct{})},
+		life:       lifecycle.New(),
+		reads:      reads{pace: service.NewPace()},
+		upgrading:  consensus.NewTurn(),
+	}
+	n.members = membership.New(membership.Options{
+		ID:              c.ID,
+		Raft:            c.Raft,
+		DataDir:         c.DataDir,
+		Peers:           c.Peers,
+		Join:            c.Join,
+		AutoJoin:        c.AutoJoin,
+		JoinClient:      n.joinClient,
+		Nonvoter:        c.Nonvoter,
+		ElectionTimeout: c.ElectionTimeout,
+		ListenFirst:     c.listenTime(),
+		Headroom:        valueHeadroom,
+		ChangeTimeout:   c.tuning.ChangeTimeout,
+	}, membersNode{n}, n.log, n.life)
+	n.warnSecretFiles()
+	n.startup.at(func() string { return "opening its data directory" })
+	defer func() {
+		if err != nil {
+			err = errors.Join(err, n.life.Close(n.limitClose)) // the node may lead already, so close it in order
+		}
+	}()
+	steps := []func() error{
+		n.secure,
+		n.openData,
+		n.openWriteLog,
+		n.startWeb, // early, so that /readyz reports the progress of the remaining steps
+		n.openStores,
+		n.checkFromBackup,
+		n.startFanout,
+		func() error { return n.startBroker(ctx) },
+		func() error { return n.startConsensus(ctx) },
+		n.serveWeb,
+		func() error { return n.members.Join(ctx) },
+	}
+	for _, step := range steps {
+		if err := context.Cause(ctx); err != nil {
+			return nil, fmt.Errorf("node: start: %w", err)
+		}
+		if err := step(); err != nil {
+			return nil, err
+		}
+	}
+	return n, nil
+}
+
+func (n *Node) openData() error {
+	if n.config.InMemory {
+		n.publishing = n.newPublishing("")
+		n.members.Identity = datadir.NewIdentityFile(datadir.Identity{Node: n.config.ID, Directory: uuid.NewString()})
+		return nil
+	}
+	dir, err := datadir.Open(n.config.DataDir)
+	if err != nil {
+		return err
+	}
+	n.dir = dir
+	n.life.OnClose("data directory", dir.Close)
+	if n.members.Identity, err = datadir.OpenIdentityFile(dir.Identity(), n.config.ID); err != nil {
+		return err
+	}
+	n.life.OnClose("identity", n.members.Identity.DropUnused)
+	n.publishing = n.newPublishing(dir.Published())
+	n.life.OnClose("record", n.publishing.Record.Sync)
+	n.life.Spawn("recorder", n.publishing.Record.Run)
+	return nil
+}
+
+func (n *Node) newPublishing(record string) *publishing.Publishing {
+	return publishing.New(publishing.Options{Node: n.config.ID, Subjects: n.config.Subjects, Record: record, Logger: n.log})
+}
+
+func (n *Node) openStores() (err error) {
+	if err := n.dir.CheckBegun(n.members.Identity); err != nil {
+		return err
+	}
+	store, err := raftstore.Open(n.dir, consensus.RaftLogger(n.config.Logger), func(err error) { n.life.Fail(n.dir.WriteFailed(err)) })
+	if err != nil {
+		return err
+	}
+	c := &n.config
+	n.consensus = consensus.New(store, consensus.Options{
+		ID:              c.ID,
+		Listen:          c.Raft,
+		Advertise:       c.raftAdvertise(),
+		Elsewhere:       c.raftElsewhere(),
+		Peers:           c.Peers,
+		TLS:             c.raftTLS,
+		Join:            c.joinsOnly() || len(c.AutoJoin) > 0 && n.dir.Joining(),
+		Wait:            len(c.Peers) > 1 || len(c.AutoJoin) > 0 || c.listenTime() > 0,
+		Strangers:       c.shares.raft,
+		ElectionTimeout: c.ElectionTimeout,
+		MaxLogBytes:     c.MaxLogBytes,
+		ReplacePeriod:   c.tuning.ReplacePeriod,
+		SnapshotStall:   c.tuning.SnapshotStall,
+		KeepDeadLeader:  c.tuning.KeepDeadLeader,
+		RouteTo:         n.routeTo,
+		Auth:            n.newPeerAuth(),
+		Logger:          c.Logger,
+	})
+	n.life.OnClose("raft", n.consensus.Stop)
+	n.members.Dir, n.members.Consensus, n.members.Peers = n.dir, n.consensus, transport.NewClient(n.consensus.TLS)
+	n.members.Peers.Secrets = c.peerSecrets
+	// raftstore cannot tell a damaged end of the log from an entry that a crash has cut short, and
+	// drops both. On a single node the record proves damage: no other node can have published more
+	// than this log had.
+	known, _ := n.publishing.Record.Get()
+	if last := n.consensus.Store.Last; n.config.Raft == "" && known.Revision > last {
+		return fmt.Errorf("%w: the Raft log in %s ends at %d, but changes up to %d were published; delete %s to continue without them, or start with a new directory and restore a backup (watchcast restore)",
+			ErrCorrupt, n.dir.Raft(), last, known.Revision, n.dir.Published())
+	}
+	return nil
+}
+
+func (n *Node) startFanout() (err error) {
+	if n.ring, err = fanout.NewRing(n.config.Ring); err != nil {
+		return badOption(err)
+	}
+	watchers := n.config.Watchers
+	watchers.Snapshot = func(f fanout.Filter) (fanout.Snapshot, error) {
+		if err := n.recovering(); err != nil {
+			return fanout.Snapshot{}, err
+		}
+		return n.machine.State(f)
+	}
+	if n.registry, err = fanout.NewRegistry(watchers); err != nil {
+		return badOption(err)
+	}
+	// The leader may have published more than this node has stored. These changes are new to the
+	// watchers of this node.
+	known, _ := n.publishing.Record.Get()
+	history := min(known.Revision, n.consensus.Store.Last)
+	options := fanout.DispatcherOptions{After: history, ProgressInterval: n.config.ProgressInterval, Logger: logging.Unlimited(n.log)}
+	if n.config.DetailedMetrics {
+		dispatch := newDispatchMetrics(n.config.ID)
+		options.Observe = dispatch.observe
+		n.startup.metrics = append(n.startup.metrics, dispatch)
+	}
+	dispatcher, err := fanout.NewDispatcher(n.ring, n.registry, options)
+	if err != nil {
+		return badOption(err)
+	}
+	n.machine = fsm.New(fsm.Options{Ring: n.ring, Logger: logging.Unlimited(n.log)})
+	n.quota = fsm.NewQuota(n.machine, n.config.MaxDataBytes)
+	// Run returns an error only when it was stopped.
+	n.life.Spawn("dispatcher", func(ctx context.Context) { dispatcher.Run(ctx) })
+	return nil
+}
+
+func (n *Node) startBroker(ctx context.Context) (err error) {
+	o := n.config.brokerOptions(n.log, n.life.Fail)
+	all := slices.AppendSeq(slices.Clone(o.Embedded.JoinRoutes), maps.Values(n.dir.Routes()))
+	slices.Sort(all)
+	o.Embedded.JoinRoutes = slices.Compact(all)
+	if n.broker, err = broker.Start(ctx, o); err != nil {
+		return err
+	}
+	n.life.OnClose("broker", func() error { n.broker.Close(); return nil })
+	return nil
+}
+
+func (n *Node) startConsensus(ctx context.Context) error {
+	n.members.Identity.Use()
+	n.startup.at(n.consensus.Store.Progress)
+	if err := n.consensus.Start(ctx, n.dir, n.machine, consensusNode{n}); err != nil {
+		if ctx.Err() != nil { // the end of ctx is the cause
+			err = fmt.Errorf("node: start: %w", context.Cause(ctx))
+		}
+		return err
+	}
+	n.consensus.Auth.SetMembers(n.configuration, func() bool { return n.Leader() != "" })
+	n.consensus.Auth.SetFindOther(n.members.FindOther)
+	n.life.OnClose("raft", n.consensus.Shutdown)
+	n.members.Start()
+	n.startPeers()
+	if err := n.publishing.Start(n.broker, publishingCluster{n}); err != nil {
+		return err
+	}
+	n.life.OnClose("publishing", func() error { n.publishing.Close(); return nil })
+	n.members.Run()
+	n.life.Spawn("failure", n.obeyFailure)
+	n.life.Spawn("compaction", n.consensus.RunCompaction)
+	n.life.Spawn("fail-over", n.consensus.ReplaceDeadLeaders)
+	if n.config.ClusterSecretFile != "" {
+		n.life.Spawn("secrets", n.followSecrets)
+	}
+	n.reads.readGate = newReadGate(n.proveLeadership)
+	n.life.Spawn("reads", n.reads.run)
+	n.reads.elsewhere = newReadGate(n.catchUpWithLeader)
+	n.life.Spawn("reads elsewhere", n.reads.elsewhere.run)
+	n.life.Spawn("isolation", n.sendClientsAway)
+	n.startRecovery()
+	n.startBackups()
+	if err := n.startReplica(); err != nil {
+		return err
+	}
+	n.life.OnClose("transfer", n.transferLeadership)
+	n.life.Spawn("leadership", n.followLeadership)
+	n.life.OnClose("writes", func() error { n.life.AwaitCalls(); return nil })
+	return nil
+}
+
+// newPeerAuth returns the check of which nodes may connect to this node's Raft.
+func (n *Node) newPeerAuth() *transport.PeerAuth {
+	auth := transport.NewPeerAuth(n.members.Identity, max(transport.LeastRecent, 3*n.config.ElectionTimeout), n.log, n.life.Fail, func(id string, last bool) {
+		if last {
+			n.publishing.NodeStopped(id)
+		}
+		n.consensus.ConnectionClosed(id)
+	})
+	auth.Secrets = n.config.peerSecrets
+	return auth
+}
+
+// startup says what [Start] is doing. With a long log a start may take minutes. It is empty once all
+// parts run.
+type startup struct {
+	stage   atomic.Pointer[func() string]
+	metrics []prometheus.Collector // metrics of the parts, until they are registered
+}
+
+// at sets the current stage. Any goroutine may call the function, which describes the stage and its
+// progress.
+func (s *startup) at(stage func() string) { s.stage.Store(&stage) }
+
+func (s *startup) done() { s.stage.Store(nil) }
+
+func (s *startup) String() string {
+	if stage := s.stage.Load(); stage != nil {
+		return "starting: " + (*stage)()
+	}
+	return ""
+}
+
+const (
+	startupReport = 5 * time.Second // between two log lines during the start
+	startupRepeat = time.Minute     // between two equal log lines
+)
+
+// reportStartup logs what the node is doing or waiting for, until it is ready for the first time.
+func (n *Node) reportStartup(ctx context.Context) {
+	began := time.Now()
+	var said string
+	var at time.Time
+	for {
+		lifecycle.Pause(ctx, n.config.tuning.StartupReport)
+		if ctx.Err() != nil || n.life.Closing() || n.members.Removed.Load() || n.Err() != nil { // these are logged elsewhere
+			return
+		}
+		switch state := n.unready(); {
+		case state == "":
+			if said != "" {
+				n.log.Info("ready", "after", time.Since(began).Round(time.Second))
+			}
+			return
+		case state == said && time.Since(at) < startupRepeat:
+			continue
+		case state == noLeader:
+			n.log.Warn("waiting for a leader; is a quorum of the nodes up and connected?")
+			said, at = state, time.Now()
+		default:
+			n.log.Info("not ready yet", "state", state)
+			said, at = state, time.Now()
+		}
+	}
+}

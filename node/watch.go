@@ -1,0 +1,60 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/node/internal/errs"
+)
+
+// Watch registers an in-process watcher for all keys that match pattern; see [fanout.Registry.Watch]. It
+// works on every node, leader or not. With [fanout.WithInitial] on a node that has just started, it waits
+// until the node has replayed its log; without a leader it fails with [ErrBehind] after a few seconds. After
+// [Node.Close] it fails with [ErrClosed].
+//
+// Do not modify the events or their values: watchers share them with each other and with the store of the
+// node.
+func (n *Node) Watch(ctx context.Context, pattern string, opts ...fanout.WatchOption) (*fanout.Watcher, error) {
+	return n.watch(ctx, func() (*fanout.Watcher, error) { return n.registry.Watch(ctx, pattern, opts...) })
+}
+
+// WatchKey registers an in-process watcher for one key; see [Node.Watch] and
+// [fanout.Registry.WatchKey].
+func (n *Node) WatchKey(ctx context.Context, key string, opts ...fanout.WatchOption) (*fanout.Watcher, error) {
+	return n.watch(ctx, func() (*fanout.Watcher, error) { return n.registry.WatchKey(ctx, key, opts...) })
+}
+
+// Mirror implements [fanout.Source]. The mirror follows the state of this node. It does not notice if the
+// node is partitioned, whereas a mirror from [Node.Client] does.
+func (n *Node) Mirror(ctx context.Context, pattern string) (*fanout.Mirror, error) {
+	return fanout.MirrorOf(ctx, n.Watch, pattern)
+}
+
+// watch registers a watcher. If the watcher begins with the current state, it waits for the recovery.
+func (n *Node) watch(ctx context.Context, register func() (*fanout.Watcher, error)) (*fanout.Watcher, error) {
+	if n.life.Closing() {
+		return nil, errWatchClosed
+	}
+	w, err := register()
+	if errors.Is(err, fanout.ErrClosed) {
+		return nil, errWatchClosed // Close has stopped the dispatcher meanwhile
+	}
+	if !errors.Is(err, errs.ErrBehind) {
+		return w, err
+	}
+	ctx, cancel := n.untilClose(ctx)
+	defer cancel()
+	if err := n.awaitRecovery(ctx, recoveryPatience); err != nil {
+		return nil, err
+	}
+	if w, err = register(); errors.Is(err, fanout.ErrClosed) {
+		return nil, errWatchClosed
+	}
+	return w, err
+}
+
+// errWatchClosed is returned for a watch of a closed node. It wraps the error of package fanout, too,
+// because programs may check for that.
+var errWatchClosed = fmt.Errorf("%w: %w", errs.ErrClosed, fanout.ErrClosed)
