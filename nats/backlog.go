@@ -47,7 +47,7 @@ func (b *backlog) len() int { return b.count }
 func (b *backlog) full() bool { return b.count >= b.maxItems || b.bytes >= b.maxBytes }
 
 // roomy reports whether at least half of the queue is free.
-func (b *backlog) roomy() bool { return b.count <= b.maxItems/2 && b.bytes <= b.maxBytes/2 }
+func (b *backlog) halfEmpty() bool { return b.count <= b.maxItems/2 && b.bytes <= b.maxBytes/2 }
 
 // oldest and newest return the updates at the ends of the queue, which must not be empty.
 func (b *backlog) oldest() *Update { return &b.first.items[b.head] }

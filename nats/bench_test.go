@@ -1,8 +1,11 @@
 package nats
 
 import (
+	"fmt"
 	"testing"
+	"time"
 
+	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/nats/internal/kvtest"
 )
@@ -20,6 +23,28 @@ func BenchmarkPut(b *testing.B) {
 	for b.Loop() {
 		if _, err := c.Put(k.Ctx, "key", value); err != nil {
 			b.Fatal(err)
+		}
+	}
+}
+
+// BenchmarkWatchEvent measures what a watch that repairs itself does with an event, without the client library.
+func BenchmarkWatchEvent(b *testing.B) {
+	w := newTestWatch(b, 1000)
+	w.listed, w.settled = true, true
+	events := make([]*fanout.Event, 1000)
+	for i := range events {
+		events[i] = &fanout.Event{Op: fanout.Put, Key: fmt.Sprintf("app.%d", i), Value: make([]byte, 128), Time: time.Now()}
+	}
+	var revision uint64
+	b.ReportAllocs()
+	for b.Loop() {
+		e := events[revision%1000]
+		revision++
+		e.PrevRevision, e.Revision = e.Revision, revision
+		m := w.client.o.Subjects.EncodeEvent(e)
+		w.receive(m)
+		if _, ok, _ := w.take(); !ok {
+			b.Fatal("no update")
 		}
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"iter"
 	"maps"
+	"net/url"
 	"runtime"
 	"strconv"
 	"strings"
@@ -19,32 +20,32 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-// chunkTime is how long the client waits for the next chunk of a reply. After that time the node
+// chunkTimeout is how long the client waits for the next chunk of a reply. After that time the node
 // has given up the reply, too.
-const chunkTime = protocol.AckTime
+const chunkTimeout = protocol.AckTime
 
-// chunkRoom is how many chunks of a reply may wait for the reader. A node sends at most
+// chunkBuffer is how many chunks of a reply may wait for the reader. A node sends at most
 // [protocol.MaxOpenChunks] ahead, and as many again if the reply is resumed.
-const chunkRoom = 4 * protocol.MaxOpenChunks
+const chunkBuffer = 4 * protocol.MaxOpenChunks
 
 // Changes is the result of [Client.List] or [Client.Since]: entries that show the state at one
 // revision. They are received while they are read, only a few chunks ahead, so a result of any
 // size needs little memory. Only one goroutine at a time may use it.
 type Changes struct {
-	revision uint64
-	cluster  string // id of the cluster, if the request has asked for it and the node tells
-	client   *Client
-	refused  error     // the connection's last error before the request
-	ack      string    // subject of the last acknowledgement
-	acked    time.Time // when it was sent, or when the first chunk arrived
-	unacked  int       // chunks that were read since
-	reply    string    // subject for the next acknowledgement; empty after the last chunk
-	answer   *answer
-	conn     uint64 // number of the connection on which the request was sent
-	ctx      context.Context
-	next     *nats.Msg      // first chunk, until it is read
-	current  protocol.Chunk // headers of the chunk that was received last
-	resume   *resumePoint
+	revision  uint64
+	cluster   string // id of the cluster, if the request has asked for it and the node tells
+	client    *Client
+	connError error     // the connection's last error before the request
+	ack       string    // subject of the last acknowledgement
+	acked     time.Time // when it was sent, or when the first chunk arrived
+	unacked   int       // chunks that were read since
+	reply     string    // subject for the next acknowledgement; empty after the last chunk
+	pending   *pendingReply
+	conn      uint64 // number of the connection on which the request was sent
+	ctx       context.Context
+	next      *nats.Msg      // first chunk, until it is read
+	current   protocol.Chunk // headers of the chunk that was received last
+	resume    *resumePoint
 	// shareValues saves a copy of each value, but a value that is kept then keeps its whole chunk in memory.
 	shareValues bool
 }
@@ -114,10 +115,10 @@ func (r listRequest) message(s Subjects) *nats.Msg {
 }
 
 func (c *Client) changes(ctx context.Context, r listRequest) (*Changes, error) {
-	first, cancel := c.limited(ctx)
+	first, cancel := c.withTimeout(ctx)
 	defer cancel()
 	// Start with a long attempt, so that a slow leader is not asked for a large reply repeatedly.
-	a, msg := &attempts{client: c, time: longAttempt, any: r.any}, r.message(c.o.Subjects)
+	a, msg := &attempts{client: c, timeout: maxAttemptTimeout, any: r.any}, r.message(c.o.Subjects)
 	return request(first, a, msg.Subject, func() (*Changes, error) {
 		refused := c.o.Conn.LastError()
 		o, m, err := c.exchange(first, a, msg)
@@ -130,7 +131,7 @@ func (c *Client) changes(ctx context.Context, r listRequest) (*Changes, error) {
 			return nil, err
 		}
 		return &Changes{
-			client: c, ctx: ctx, refused: refused, answer: o, conn: c.connection(), next: m, revision: h.Revision, cluster: h.Cluster, reply: m.Reply,
+			client: c, ctx: ctx, connError: refused, pending: o, conn: c.connection(), next: m, revision: h.Revision, cluster: h.Cluster, reply: m.Reply,
 			acked: time.Now(), resume: &resumePoint{listRequest: r, at: h.Revision},
 		}, nil
 	}, (*Changes).Close)
@@ -164,8 +165,8 @@ func (l *Changes) All() iter.Seq2[Change, error] {
 	}
 }
 
-// entriesAtOnce is the maximum length of the slices that batches yields.
-const entriesAtOnce = 32
+// batchEntries is the maximum length of the slices that batches yields.
+const batchEntries = 32
 
 // batches is All for several entries at a time, in a slice that it reuses. An error comes last, with the entries
 // before it.
@@ -186,7 +187,7 @@ func (l *Changes) batches(yield func([]Change, error) bool) {
 			if l.current.Encoding != protocol.Text && !l.shareValues {
 				c.Value = bytes.Clone(c.Value)
 			}
-			if batch = append(batch, c); len(batch) == entriesAtOnce {
+			if batch = append(batch, c); len(batch) == batchEntries {
 				if !yield(batch, nil) {
 					return
 				}
@@ -204,14 +205,14 @@ func (l *Changes) batches(yield func([]Change, error) bool) {
 // Close releases the resources of a result that was not read completely. It may be called more
 // than once.
 func (l *Changes) Close() {
-	l.answer.drop()
+	l.pending.drop()
 	if l.reply != "" {
-		l.client.notify(l.ctx, l.reply, protocol.AckEnough) // if this is lost, the node gives up after AckTime
+		l.client.publishBestEffort(l.ctx, l.reply, protocol.AckEnough) // if this is lost, the node gives up after AckTime
 		l.reply = ""
 	}
 }
 
-var errRestLost error = &Error{Code: CodeUnavailable, Description: "part of the reply was lost; retry"}
+var errReplyInterrupted error = &Error{Code: CodeUnavailable, Description: "part of the reply was lost; retry"}
 
 // chunk returns the next chunk. The caller has to call processed when it has read the
 // entries.
@@ -238,7 +239,7 @@ func (l *Changes) nextChunk() (*nats.Msg, error) {
 		case err != nil:
 			return nil, err
 		case h.Revision != l.resume.at || h.Number > l.current.Number+1:
-			return nil, errRestLost
+			return nil, errReplyInterrupted
 		case h.Number == l.current.Number+1:
 			l.current, l.reply = h, m.Reply
 			return m, nil
@@ -253,7 +254,7 @@ const ackDelay = 100 * time.Millisecond
 // processed notes that the entries of a chunk were read. An acknowledgement covers all earlier chunks, so a fast reader
 // sends one for every half window, or when it has to wait.
 func (l *Changes) processed(m *nats.Msg) {
-	l.resume.taken = l.current.Encoding.Decode(m.Data)
+	l.resume.lastChunk = l.current.Encoding.Decode(m.Data)
 	if m.Reply == "" {
 		return
 	}
@@ -266,30 +267,30 @@ func (l *Changes) processed(m *nats.Msg) {
 // acknowledge acknowledges the chunks that were read, so that the node sends more.
 func (l *Changes) acknowledge() {
 	l.ack, l.acked, l.unacked = l.reply, time.Now(), 0
-	l.client.notify(l.ctx, l.ack, "") // if this is lost, the next chunk does not arrive in time
+	l.client.publishBestEffort(l.ctx, l.ack, "") // if this is lost, the next chunk does not arrive in time
 }
 
 // receive waits for the next message. While none comes, it checks at intervals whether the user may acknowledge,
 // because the broker silently drops what is forbidden.
 func (l *Changes) receive() (*nats.Msg, error) {
-	ctx, cancel := context.WithTimeout(l.ctx, chunkTime)
+	ctx, cancel := context.WithTimeout(l.ctx, chunkTimeout)
 	defer cancel()
-	tick := time.NewTicker(firstAttempt)
+	tick := time.NewTicker(firstAttemptTimeout)
 	defer tick.Stop()
 	for {
-		if l.unacked > 0 && len(l.answer.messages) == 0 {
+		if l.unacked > 0 && len(l.pending.messages) == 0 {
 			l.acknowledge()
 		}
 		select {
-		case m := <-l.answer.messages:
-			if m.Subject == l.answer.from {
+		case m := <-l.pending.messages:
+			if m.Subject == l.pending.from {
 				return m, protocol.AnswerError(m)
 			}
 			if m.Reply != "" { // the answer to another attempt
-				l.client.notify(l.ctx, m.Reply, protocol.AckEnough)
+				l.client.publishBestEffort(l.ctx, m.Reply, protocol.AckEnough)
 			}
-		case <-l.answer.all.ended:
-			if len(l.answer.messages) == 0 {
+		case <-l.pending.mux.connClosed:
+			if len(l.pending.messages) == 0 {
 				return nil, l.client.connectionClosed()
 			}
 		case <-tick.C:
@@ -297,21 +298,75 @@ func (l *Changes) receive() (*nats.Msg, error) {
 				return nil, err
 			}
 		case <-ctx.Done():
-			return nil, cmp.Or(context.Cause(l.ctx), errRestLost)
+			return nil, cmp.Or(context.Cause(l.ctx), errReplyInterrupted)
 		}
 	}
 }
 
 // checkConnection returns an error if the connection was replaced or the user may not acknowledge chunks.
 func (l *Changes) checkConnection(ctx context.Context) error {
-	c, conn, refused, ack := l.client, l.conn, l.refused, l.ack
+	c, conn, refused, ack := l.client, l.conn, l.connError, l.ack
 	_, err := interruptible(ctx, func() (none struct{}, err error) {
 		if c.connection() != conn {
-			err = errRestLost
+			err = errReplyInterrupted
 		} else if c.denied(ctx, refused, toPublish, ack) {
 			err = ackForbidden(c.o.Subjects)
 		}
 		return none, err
 	}, nil)
 	return err
+}
+
+// resumePoint describes where an interrupted list can be resumed.
+type resumePoint struct {
+	listRequest
+	lastChunk iter.Seq2[Change, error] // entries of the last chunk that was processed since the list was last resumed; nil if there is none
+	after     string                   // last key of the chunks before that
+	at        uint64                   // revision of the state that the next entries come from
+	// anyState accepts a later state if the node no longer has the original one. Then the entries
+	// come from states at different revisions.
+	anyState bool
+}
+
+var errNoResume = errors.New("nats: the reply cannot be resumed")
+
+// resumeAfter resumes a list that was interrupted by an error: it requests the entries after the last key that was
+// processed. It fails if the error is permanent, or if no chunk was processed since the list was last resumed. Nodes
+// of release 704ce69 refuse the request.
+func (l *Changes) resumeAfter(because error) error {
+	r := l.resume
+	if !errors.Is(because, &Error{Code: CodeUnavailable}) || r.lastChunk == nil || r.header[protocol.HeaderSince] != nil || l.ctx.Err() != nil {
+		return errNoResume
+	}
+	for c, err := range r.lastChunk {
+		if err != nil {
+			return err
+		}
+		r.after = c.Key
+	}
+	r.lastChunk = nil
+	if r.after == "" {
+		return errNoResume
+	}
+	header := nats.Header{}
+	maps.Copy(header, r.header)
+	header[protocol.HeaderAfter] = []string{url.PathEscape(r.after)}
+	header[protocol.HeaderAt] = []string{strconv.FormatUint(r.at, 10)}
+	if r.op != "list" {
+		header[protocol.HeaderMinRev] = header[protocol.HeaderAt] // another node may answer, and it may lag behind
+	}
+	next, err := l.client.changes(l.ctx, listRequest{op: r.op, patterns: r.patterns, header: header, any: r.any})
+	if err != nil {
+		return err
+	}
+	other := next.cluster != "" && l.cluster != "" && next.cluster != l.cluster
+	if other || next.revision != r.at && !(r.anyState && next.revision > r.at) {
+		next.Close()
+		return errNoResume
+	}
+	l.Close()
+	r.at = next.revision
+	l.pending, l.conn, l.next, l.reply, l.current = next.pending, next.conn, next.next, next.reply, protocol.Chunk{}
+	l.connError, l.ack, l.unacked = next.connError, "", 0
+	return nil
 }

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -48,41 +49,6 @@ type ClientOptions struct {
 	Author string
 }
 
-// ClientConn returns the options that the connection of a [Client] needs. With them the connection
-//
-//   - reconnects without a limit, after a random pause;
-//   - keeps a slow link that is busy with a large message;
-//   - closes itself when a write fails, because the write may have been a subscription;
-//   - rejects requests while it is disconnected. Buffered requests would be sent when their callers have
-//     given up, and a write could take effect twice.
-//
-// The dialer is one of these options. If you replace it ([nats.SetCustomDialer]), large values may not get
-// through a slow link. A client that waits for a reply, or has a [Watch], notices within seconds that a NATS
-// server has disappeared; a connection without either takes a minute.
-func ClientConn() []nats.Option {
-	return []nats.Option{
-		overSlowLinks,
-		nats.MaxReconnects(-1),
-		nats.IgnoreAuthErrorAbort(), // the broker may accept the credentials again later
-		nats.ReconnectBufSize(-1),
-		nats.ReconnectWait(200 * time.Millisecond),
-		nats.ReconnectJitter(200*time.Millisecond, 500*time.Millisecond),
-		nats.PingInterval(15 * time.Second),
-		nats.MaxPingsOutstanding(4), // on a slow link the answer to a ping waits behind other messages
-		nats.FlusherTimeout(5 * time.Second),
-		quiet,
-	}
-}
-
-// quiet keeps the client library from writing to standard error what the client repairs or
-// returns. It leaves the application's own [nats.ErrorHandler] alone.
-func quiet(o *nats.Options) error {
-	if o.AsyncErrorCB == nil {
-		o.AsyncErrorCB = func(*nats.Conn, *nats.Subscription, error) {}
-	}
-	return nil
-}
-
 // Client reads, writes and watches keys over NATS. Any goroutine may call its methods.
 //
 // The client retries a request, across leader changes, until it gets a reply or its context ends, for at most
@@ -94,18 +60,18 @@ func quiet(o *nats.Options) error {
 type Client struct {
 	o               ClientOptions
 	monitor         *leaderMonitor
-	answers         answers       // to all requests
+	replies         replyMux      // to all requests
 	leaderOnly      atomic.Uint64 // number of the last connection on which only the leader answers; see [AnyNode]
 	outstanding     atomic.Int64  // bytes of requests without an answer
 	probes          atomic.Int32  // number of running probes
 	reconnecting    sync.Mutex    // held from the decision to reconnect until it is done, so that the next connection is spared
 	servers         knownServers
-	permissionCheck chan struct{} // mutex for askBroker, because refusals replace each other
-	resyncs         *resyncs
-	usualRead       usualTime   // of answers to reads
-	usualWrite      usualTime   // of answers to writes
-	unscopedBatches atomic.Bool // the last batch needed the unscoped subject; see batchSubjects
-	inboxAllowed    atomic.Bool // the user may receive answers, according to the last check
+	permissionCheck chan struct{} // mutex for probePermission, because refusals replace each other
+	resyncer        *resyncer
+	readLatency     movingAverage // of answers to reads
+	writeLatency    movingAverage // of answers to writes
+	unscopedBatches atomic.Bool   // the last batch needed the unscoped subject; see batchSubjects
+	inboxAllowed    atomic.Bool   // the user may receive answers, according to the last check
 
 	closing context.Context // ends when Close is called
 	close   context.CancelFunc
@@ -120,6 +86,38 @@ type Client struct {
 // ErrClientClosed is returned for requests after [Client.Close], and by watches and requests that Close has
 // ended.
 var ErrClientClosed = errors.New("nats: the client is closed")
+
+// Dial connects to one of the NATS servers that url lists, separated by commas, and returns a client with
+// default options. Options for the connection, such as [nats.UserCredentials], are applied after those of
+// [ClientConn]. It reconnects automatically. [Client.Close] closes it. For other options of the client use
+// [NewClient].
+//
+// If no node is running, Dial fails immediately. With the option nats.RetryOnFailedConnect(true) of package
+// nats.go it succeeds, and requests and mirrors wait for a node.
+//
+// The context limits only the initial connection attempt.
+func Dial(ctx context.Context, url string, options ...nats.Option) (*Client, error) {
+	if ctx == nil {
+		return nil, fmt.Errorf("%w: the context is nil", fanout.ErrBadOption)
+	}
+	conn, err := interruptible(ctx, func() (*nats.Conn, error) {
+		return nats.Connect(url, append(ClientConn(), options...)...)
+	}, (*nats.Conn).Close)
+	if ctx.Err() != nil {
+		conn.Close() // accepts nil
+		err = context.Cause(ctx)
+	}
+	if err != nil {
+		err = RedactError(url, err)
+		if errors.Is(err, nats.ErrNoServers) {
+			err = fmt.Errorf("%w; is a node running there?", err)
+		} else if strings.HasPrefix(url, "http") {
+			err = fmt.Errorf("%w; use the node's NATS address, not its HTTP address", err)
+		}
+		return nil, fmt.Errorf("nats: cannot connect to %s: %w", Redact(url), err)
+	}
+	return NewClient(ClientOptions{Conn: conn, CloseConn: true})
+}
 
 // NewClient returns a client that uses the connection in o. The error wraps
 // [fanout.ErrBadOption].
@@ -158,22 +156,11 @@ func NewClient(o ClientOptions) (*Client, error) {
 		o.Logger.Warn("the connection closes permanently after a limited number of reconnect attempts; add the options of ClientConn to nats.Connect", "attempts", o.Conn.Opts.MaxReconnect)
 	}
 	c := &Client{o: o, watches: make(map[*Watch]struct{}), permissionCheck: make(chan struct{}, 1)}
-	c.answers.subject = o.Conn.NewInbox() + ".*"
+	c.replies.subject = o.Conn.NewInbox() + ".*"
 	c.closing, c.close = context.WithCancel(context.Background())
-	c.monitor, c.resyncs = newLeaderMonitor(c), newResyncs(c)
+	c.monitor, c.resyncer = newLeaderMonitor(c), newResyncer(c)
 	go c.rememberServers() // would block while the connection is being established
 	return c, nil
-}
-
-// check returns an error if the context is nil or the Client is a zero value.
-func (c *Client) check(ctx context.Context) error {
-	switch {
-	case ctx == nil:
-		return fmt.Errorf("%w: the context is nil", fanout.ErrBadOption)
-	case c.o.Conn == nil:
-		return fmt.Errorf("%w: the Client is a zero value; create it with NewClient", fanout.ErrBadOption)
-	}
-	return nil
 }
 
 // Close stops all watches and mirrors of the client and all calls of [Client.Hold], and waits for them.
@@ -195,20 +182,21 @@ func (c *Client) Close() {
 		w.end(ErrClientClosed)
 	}
 	c.monitor.stop()
-	c.answers.close()
+	c.replies.close()
 	if c.o.CloseConn {
 		c.o.Conn.Close()
 	}
 }
 
-// each calls do for every watch, without holding a lock.
-func (c *Client) each(do func(*Watch)) {
-	c.mu.Lock()
-	all := slices.AppendSeq(make([]*Watch, 0, len(c.watches)), maps.Keys(c.watches))
-	c.mu.Unlock()
-	for _, w := range all {
-		do(w)
+// check returns an error if the context is nil or the Client is a zero value.
+func (c *Client) check(ctx context.Context) error {
+	switch {
+	case ctx == nil:
+		return fmt.Errorf("%w: the context is nil", fanout.ErrBadOption)
+	case c.o.Conn == nil:
+		return fmt.Errorf("%w: the Client is a zero value; create it with NewClient", fanout.ErrBadOption)
 	}
+	return nil
 }
 
 // checkOpen returns [ErrClientClosed] if the client is closed.
@@ -231,7 +219,7 @@ func (c *Client) connectionClosed() error {
 }
 
 // listen starts the leaderMonitor if it is not running.
-func (c *Client) listen() error {
+func (c *Client) startMonitor() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.closed {
@@ -251,8 +239,24 @@ func (c *Client) add(w *Watch) error {
 	return nil
 }
 
+func (c *Client) remove(w *Watch) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	delete(c.watches, w)
+}
+
+// each calls do for every watch, without holding a lock.
+func (c *Client) eachWatch(do func(*Watch)) {
+	c.mu.Lock()
+	all := slices.AppendSeq(make([]*Watch, 0, len(c.watches)), maps.Keys(c.watches))
+	c.mu.Unlock()
+	for _, w := range all {
+		do(w)
+	}
+}
+
 // malformed logs a message that no node can have sent, at most one a minute.
-func (c *Client) malformed(err error) {
+func (c *Client) logMalformed(err error) {
 	c.mu.Lock()
 	now := time.Now()
 	due := now.After(c.nextWarning)
@@ -263,10 +267,4 @@ func (c *Client) malformed(err error) {
 	if due {
 		c.o.Logger.Warn("malformed message", "error", err)
 	}
-}
-
-func (c *Client) remove(w *Watch) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	delete(c.watches, w)
 }

@@ -2,17 +2,27 @@ package nats
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"regexp"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
 	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nkeys"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats/internal/kvtest"
 )
 
 // TestClientOptions checks that invalid options are refused with an error that names them. For
@@ -94,5 +104,166 @@ func TestClientCloses(t *testing.T) {
 	closing.Wait()
 	if _, err := w.Next(ctx); !errors.Is(err, ErrClientClosed) {
 		t.Errorf("the watch has ended with %v", err)
+	}
+}
+
+// TestDial checks that a client needs only a URL, and that Close closes its connection.
+func TestDial(t *testing.T) {
+	t.Parallel()
+	ctx := natstest.Context(t)
+	kv := kvtest.Start(t, kvtest.NewBackend())
+	before := kv.Broker.NumClients()
+	c, err := Dial(ctx, kv.Broker.ClientURL())
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := c.Put(ctx, "k", []byte("v")); err != nil {
+		t.Errorf("put: %v", err)
+	}
+	if e, err := c.Get(ctx, "k"); err != nil || string(e.Value) != "v" {
+		t.Errorf("get: %q, %v", e.Value, err)
+	}
+	c.Close()
+	wait.Eventually(t, "the client's connection is closed", func() bool { return kv.Broker.NumClients() == before })
+	if _, err := c.Watch(ctx, "k", WatchOptions{}); !errors.Is(err, ErrClientClosed) {
+		t.Errorf("a closed client watches: %v", err)
+	}
+	if _, err := c.Put(ctx, "k", nil); !errors.Is(err, ErrClientClosed) {
+		t.Errorf("put after Close: error is %v", err)
+	}
+}
+
+// TestDialFails checks that the error names the URL without the password, and the reason, and
+// that Dial returns at once when its context ends.
+func TestDialFails(t *testing.T) {
+	t.Parallel()
+	ctx := natstest.Context(t)
+	broker, stop := natstest.StartBroker(t)
+	silent := faultnet.NewLink(t, broker.Addr().String())
+	silent.Stall(faultnet.ToClient)
+	defer silent.Resume(faultnet.ToClient)
+	brief, cancel := context.WithCancelCause(ctx)
+	enough := errors.New("enough")
+	cancel(enough)
+	if c, err := Dial(brief, silent.URL()); !errors.Is(err, enough) || c != nil {
+		t.Errorf("canceled context: %v", err)
+	}
+	web := httptest.NewServer(http.NotFoundHandler())
+	defer web.Close()
+	if _, err := Dial(ctx, web.URL); err == nil || !strings.Contains(err.Error(), "NATS address, not its HTTP address") {
+		t.Errorf("the address for HTTP: %v", err)
+	}
+	at := broker.Addr().String()
+	stop()
+	_, err := Dial(ctx, "nats://me:secret@"+at)
+	if !errors.Is(err, nats.ErrNoServers) || !strings.Contains(err.Error(), at) || strings.Contains(err.Error(), "secret") {
+		t.Errorf("no broker at that address: %v", err)
+	}
+	var none context.Context
+	if _, err := Dial(none, at); err == nil || !strings.Contains(err.Error(), "context is nil") {
+		t.Errorf("nil context: %v", err)
+	}
+}
+
+// TestRequestWithoutLeader checks that a request ends with its context, as ErrUnavailable, if
+// there is no leader.
+func TestRequestWithoutLeader(t *testing.T) {
+	t.Parallel()
+	broker, _ := natstest.StartBroker(t)
+	c, err := Dial(natstest.Context(t), broker.ClientURL())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	// The deadline may pass before an attempt is sent, or before the server reports that there are no responders.
+	wait.Eventually(t, "a get fails with ErrUnavailable", func() bool {
+		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+		defer cancel()
+		_, err := c.Get(ctx, "k")
+		if err == nil || errors.Is(err, ErrNotFound) {
+			t.Fatalf("the error is %v; want ErrUnavailable", err)
+		}
+		return errors.Is(err, ErrUnavailable)
+	})
+	const want = "no node replies to kv.put.k; check that a quorum is running and that this NATS server has a route to the nodes; nothing has changed"
+	wait.Eventually(t, "a put fails with ErrUnavailable and the text: "+want, func() bool {
+		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+		defer cancel()
+		_, err := c.Put(ctx, "k", nil)
+		return errors.Is(err, ErrUnavailable) && strings.Contains(err.Error(), want)
+	})
+}
+
+// TestZeroClient checks that each method of a zero Client, or with a nil context, returns an
+// error that says so.
+func TestZeroClient(t *testing.T) {
+	var none context.Context
+	for name, ask := range methods {
+		if err := ask(t.Context(), new(Client)); !errors.Is(err, fanout.ErrBadOption) || !strings.Contains(err.Error(), "NewClient") {
+			t.Errorf("%s of a zero Client: %v", name, err)
+		}
+		if err := ask(none, new(Client)); !errors.Is(err, fanout.ErrBadOption) || !strings.Contains(err.Error(), "context") {
+			t.Errorf("%s with a nil context: %v", name, err)
+		}
+	}
+}
+
+// TestZeroWatch: a nil context and a zero Watch or Client return errors, and do not panic or block.
+func TestZeroWatch(t *testing.T) {
+	var none context.Context
+	if _, err := new(Watch).Next(none); !errors.Is(err, fanout.ErrBadOption) || !strings.Contains(err.Error(), "context") {
+		t.Errorf("Next with a nil context: %v", err)
+	}
+	if _, err := new(Watch).Next(t.Context()); !errors.Is(err, fanout.ErrBadOption) || !strings.Contains(err.Error(), "Client.Watch") {
+		t.Errorf("Next of a zero Watch: %v", err)
+	}
+	new(Watch).Stop()
+	new(Client).Close()
+}
+
+// TestNilClientOption checks that nil options are ignored.
+func TestNilClientOption(t *testing.T) {
+	if o := with[writeOptions]([]WriteOption{nil, RequestID("x"), nil}); o.id != "x" {
+		t.Errorf("the options are %+v", o)
+	}
+	if o := with[readOptions]([]ReadOption{nil, StaleRead(7)}); o.min != 7 {
+		t.Errorf("the options are %+v", o)
+	}
+}
+
+// TestCheckCreds checks that the error for a file without credentials names the file.
+func TestCheckCreds(t *testing.T) {
+	const token = "-----BEGIN NATS USER JWT-----\na.b.c\n------END NATS USER JWT------\n"
+	key := func(create func() (nkeys.KeyPair, error)) string {
+		key, err := create()
+		if err != nil {
+			t.Fatal(err)
+		}
+		seed, err := key.Seed()
+		if err != nil {
+			t.Fatal(err)
+		}
+		return "-----BEGIN USER NKEY SEED-----\n" + string(seed) + "\n------END USER NKEY SEED------\n"
+	}
+	dir := t.TempDir()
+	for name, c := range map[string]struct{ content, says string }{
+		"good":    {token + key(nkeys.CreateUser), ""},
+		"nothing": {"", `/nothing does not contain a user JWT and key`},
+		"text":    {"hello", `/text does not contain a user JWT and key`},
+		"half":    {token, `/half does not contain a user JWT and key`},
+		"account": {token + key(nkeys.CreateAccount), `/account does not contain a user JWT and key`},
+	} {
+		path := filepath.Join(dir, name)
+		if err := os.WriteFile(path, []byte(c.content), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if err := CheckCreds(path); c.says == "" && err != nil || c.says != "" && (err == nil || !regexp.MustCompile(c.says).MatchString(err.Error())) {
+			t.Errorf("%s: error is %v, want %q", name, err, c.says)
+		}
+	}
+	for path, says := range map[string]string{dir: "is a directory", filepath.Join(dir, "none"): "no such file"} {
+		if err := CheckCreds(path); err == nil || !regexp.MustCompile(regexp.QuoteMeta(path)+": "+says).MatchString(err.Error()) {
+			t.Errorf("%s: error is %v, want that it %s", path, err, says)
+		}
 	}
 }

@@ -1,6 +1,13 @@
 package nats
 
-import "github.com/nats-io/nats.go"
+import (
+	"context"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/nats/protocol"
+)
 
 // feed is a subscription of a watch: to the events of its pattern, or to bundles of them. Bundles take a fraction of the
 // time, because they have no headers, and few messages.
@@ -51,6 +58,82 @@ func (f *feed) lost() bool {
 	return true
 }
 
+// subscribe subscribes to the events and waits until the broker has the subscription. Before is
+// the connection's last error before that.
+func (w *Watch) subscribe(ctx context.Context, before error) (err error) {
+	subject := w.client.o.Subjects.Events(w.pattern)
+	if w.events, err = w.open(subject, w.receive); err != nil {
+		return subscribeError(subject, err)
+	}
+	if err = w.client.flush(ctx); err != nil {
+		err = subscribeError(subject, err)
+	} else {
+		err = w.client.checkSubscriptions(ctx, before, subject)
+	}
+	if err != nil {
+		w.unsubscribe()
+	}
+	return err
+}
+
+// unsubscribe ends the subscriptions and waits until their last event was handled.
+func (w *Watch) unsubscribe() {
+	w.mu.Lock()
+	events, bundles := w.events, w.bundles
+	w.mu.Unlock()
+	events.close()
+	bundles.close()
+}
+
+// receive handles a published event.
+func (w *Watch) receive(m *nats.Msg) {
+	e, err := w.client.o.Subjects.DecodeEvent(m)
+	if err != nil {
+		w.client.logMalformed(err)
+		return
+	}
+	w.lockForEvents()
+	defer w.mu.Unlock()
+	if w.bundled {
+		return
+	}
+	w.handle(e)
+	if w.skipped != nil && inBatch(e, w.skipped.Revision, int(w.skipped.Batch)) {
+		w.useBundles() // the next bundle continues after this event
+	}
+}
+
+// receiveBundle handles several published events.
+func (w *Watch) receiveBundle(m *nats.Msg) {
+	events := make([]*fanout.Event, 0, 16)
+	for e, err := range protocol.DecodeBundle(m) {
+		if err != nil {
+			w.client.logMalformed(err)
+			return
+		}
+		events = append(events, e)
+	}
+	if len(events) == 0 {
+		return
+	}
+	w.lockForEvents()
+	defer w.mu.Unlock()
+	if !w.bundled {
+		// Begin with a bundle whose changes come after what the events have shown, without a gap. Those of earlier
+		// ones come as events, too.
+		if first := events[0]; first.Batch > 0 || first.Revision > w.newest {
+			w.skipped = events[len(events)-1]
+			return
+		}
+		if w.useBundles(); !w.bundled {
+			return
+		}
+	}
+	for _, e := range events {
+		w.handle(e)
+	}
+}
+
 // checkDropped reacts to messages that the client library has dropped. The caller must hold w.mu.
 func (w *Watch) checkDropped() {
 	if lost := w.bundles.lost(); !w.events.lost() && !lost {
@@ -66,20 +149,20 @@ func (w *Watch) checkDropped() {
 
 // A bundle has up to 256 changes, or 64 KiB. A watch with less room than for several bundles stays with the events.
 const (
-	leastPending      = 1024
-	leastPendingBytes = 1 << 20
+	minBundlePending      = 1024
+	minBundlePendingBytes = 1 << 20
 )
 
 // chooseFeed is called after each beacon. Available tells whether the watch can use bundles.
 func (w *Watch) chooseFeed(available bool) {
 	subject, ok := w.client.o.Subjects.Bundles(w.pattern)
-	if !ok || w.o.Raw || w.o.MaxPending < leastPending || w.o.MaxPendingBytes < leastPendingBytes {
+	if !ok || w.o.Raw || w.o.MaxPending < minBundlePending || w.o.MaxPendingBytes < minBundlePendingBytes {
 		return // a raw watch would lose changes when there are no bundles any more
 	}
 	w.mu.Lock()
 	events, bundles, bundled := w.events, w.bundles, w.bundled
-	if available = available && !w.deaf; !available {
-		w.bundles, w.bundled, w.skipped, w.deaf = nil, false, nil, false
+	if available = available && !w.bundlesLost; !available {
+		w.bundles, w.bundled, w.skipped, w.bundlesLost = nil, false, nil, false
 		if bundled {
 			w.gate.resubscribed()
 		}

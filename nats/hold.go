@@ -13,8 +13,8 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 )
 
-// leastHold is the shortest time to live of a key that is held.
-const leastHold = time.Second
+// minHoldTTL is the shortest time to live of a key that is held.
+const minHoldTTL = time.Second
 
 // Hold keeps a key, such as the address of a running service, in the store until ctx ends. It blocks until
 // then, so call it in a goroutine. If the process dies, the key expires after ttl, which must be at least 1
@@ -34,16 +34,16 @@ func (c *Client) Hold(ctx context.Context, key string, value []byte, ttl time.Du
 	if err := c.check(ctx); err != nil {
 		return err
 	}
-	if ttl < leastHold {
-		return fmt.Errorf("%w: the TTL is %v; use %v or more", fanout.ErrBadOption, ttl, leastHold)
+	if ttl < minHoldTTL {
+		return fmt.Errorf("%w: the TTL is %v; use %v or more", fanout.ErrBadOption, ttl, minHoldTTL)
 	}
-	ctx, done, err := c.holding(ctx)
+	ctx, done, err := c.registerHold(ctx)
 	if err != nil {
 		return err
 	}
 	defer done()
 	h := holder{client: c, key: key, value: value, ttl: ttl}
-	err = h.begin(ctx)
+	err = h.create(ctx)
 	for err == nil {
 		if sleep(ctx, ttl/4+rand.N(ttl/12+1)); ctx.Err() != nil {
 			break
@@ -53,25 +53,25 @@ func (c *Client) Hold(ctx context.Context, key string, value []byte, ttl time.Du
 	if ctx.Err() == nil {
 		return err
 	}
-	h.end(context.WithoutCancel(ctx))
+	h.release(context.WithoutCancel(ctx))
 	return context.Cause(ctx)
 }
 
 // holder is the state of [Client.Hold].
 type holder struct {
-	client   *Client
-	key      string
-	value    []byte
-	ttl      time.Duration
-	revision uint64        // of the last put; 0 before
-	outage   bool          // no node has answered the last request
-	unsure   []WriteOption // of a put that may have taken effect; nil if there is none
-	puts     bool          // the log says that the key is put again instead of renewed
+	client     *Client
+	key        string
+	value      []byte
+	ttl        time.Duration
+	revision   uint64        // of the last put; 0 before
+	outage     bool          // no node has answered the last request
+	pendingPut []WriteOption // of a put that may have taken effect; nil if there is none
+	warnedPuts bool          // the log says that the key is put again instead of renewed
 }
 
 // begin puts the key for the first time. It leaves a key without a time to live as it is, because no program that has
 // died can have held that.
-func (h *holder) begin(ctx context.Context) error {
+func (h *holder) create(ctx context.Context) error {
 	err := h.put(ctx, IfRevision(0))
 	if !errors.Is(err, ErrConflict) {
 		return err
@@ -89,16 +89,16 @@ func (h *holder) put(ctx context.Context, o ...WriteOption) error {
 		revision, err := h.client.Put(ctx, h.key, h.value, o...)
 		switch {
 		case err == nil:
-			h.revision, h.unsure = revision, nil
+			h.revision, h.pendingPut = revision, nil
 			h.noteOutage(false)
 		case errors.Is(err, ErrUnknownOutcome):
-			h.unsure = o
+			h.pendingPut = o
 		}
 		if ctx.Err() != nil || !noLeader(err) && !errors.Is(err, ErrUnknownOutcome) {
 			return err
 		}
 		h.noteOutage(true)
-		sleep(ctx, longPause)
+		sleep(ctx, maxBackoff)
 	}
 }
 
@@ -122,18 +122,18 @@ func (h *holder) noteOutage(outage bool) {
 // renew renews the time to live. A put would be more work for the leader, and an event for every watcher. So an outage is
 // followed by a renewal, too, and by a put only if the key has expired, or if the leader does not know renewals.
 func (h *holder) renew(ctx context.Context) error {
-	err := h.renewSoon(ctx, h.ttl/4)
+	err := h.renewWithin(ctx, h.ttl/4)
 	if ctx.Err() == nil && noLeader(err) {
 		h.awaitLeader(ctx)
-		err = h.renewSoon(ctx, h.ttl/8)
+		err = h.renewWithin(ctx, h.ttl/8)
 	}
 	switch {
 	case err == nil, errors.Is(err, ErrConflict), errors.Is(err, ErrClientClosed):
 		return err
 	case errors.Is(err, ErrNotFound):
 		return h.put(ctx, IfRevision(0))
-	case errors.Is(err, ErrRequestForbidden) && !h.puts:
-		h.puts = true
+	case errors.Is(err, ErrRequestForbidden) && !h.warnedPuts:
+		h.warnedPuts = true
 		h.client.o.Logger.Warn("the held key is rewritten repeatedly, and watchers receive each put", "key", h.key, "reason", err)
 	}
 	err = h.put(ctx, IfRevision(h.revision))
@@ -145,11 +145,11 @@ func (h *holder) renew(ctx context.Context) error {
 	return err
 }
 
-// renewSoon tries to renew the time to live, for the time d at most. A leader that is too busy to answer gets the
+// renewWithin tries to renew the time to live, for the time d at most. A leader that is too busy to answer gets the
 // renewal again.
-func (h *holder) renewSoon(ctx context.Context, d time.Duration) (err error) {
+func (h *holder) renewWithin(ctx context.Context, d time.Duration) (err error) {
 	for err = ErrUnknownOutcome; errors.Is(err, ErrUnknownOutcome) && ctx.Err() == nil; {
-		soon, cancel := context.WithTimeout(ctx, min(d, longAttempt))
+		soon, cancel := context.WithTimeout(ctx, min(d, maxAttemptTimeout))
 		err = h.client.Renew(soon, h.key, h.ttl, IfRevision(h.revision))
 		cancel()
 	}
@@ -159,7 +159,7 @@ func (h *holder) renewSoon(ctx context.Context, d time.Duration) (err error) {
 // awaitLeader waits until a leader answers, of whatever release.
 func (h *holder) awaitLeader(ctx context.Context) {
 	for ctx.Err() == nil {
-		soon, cancel := context.WithTimeout(ctx, longAttempt)
+		soon, cancel := context.WithTimeout(ctx, maxAttemptTimeout)
 		_, err := h.client.Get(soon, h.key)
 		cancel()
 		outage := noLeader(err)
@@ -169,16 +169,16 @@ func (h *holder) awaitLeader(ctx context.Context) {
 		if !outage {
 			return
 		}
-		sleep(ctx, longPause)
+		sleep(ctx, maxBackoff)
 	}
 }
 
 // end deletes the key, so that others need not wait until it expires. If that fails, it expires.
-func (h *holder) end(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, min(h.ttl, longAttempt))
+func (h *holder) release(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, min(h.ttl, maxAttemptTimeout))
 	defer cancel()
-	if h.unsure != nil { // the same request id tells the revision
-		if revision, err := h.client.Put(ctx, h.key, h.value, h.unsure...); err == nil {
+	if h.pendingPut != nil { // the same request id tells the revision
+		if revision, err := h.client.Put(ctx, h.key, h.value, h.pendingPut...); err == nil {
 			h.revision = revision
 		}
 	}
@@ -188,7 +188,7 @@ func (h *holder) end(ctx context.Context) {
 }
 
 // holding returns a context that also ends when the client is closed, which waits for done.
-func (c *Client) holding(ctx context.Context) (_ context.Context, done func(), err error) {
+func (c *Client) registerHold(ctx context.Context) (_ context.Context, done func(), err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.closing.Err() != nil {

@@ -124,7 +124,7 @@ func (c *Client) DeleteAll(ctx context.Context, pattern string) (deleted int, er
 	for {
 		n, err := c.deleteListed(ctx, pattern)
 		deleted += n
-		if n == 0 || ctx.Err() != nil || !errors.Is(err, errRestLost) {
+		if n == 0 || ctx.Err() != nil || !errors.Is(err, errReplyInterrupted) {
 			return deleted, err
 		}
 	}

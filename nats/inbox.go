@@ -4,7 +4,9 @@ import (
 	"cmp"
 	"context"
 	"net/url"
+	"strconv"
 	"strings"
+	"sync"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nuid"
@@ -12,12 +14,146 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
+// answers receives the answers to all requests of a client on one subscription. The client library's own
+// inbox accepts a single message for each request. A subscription for each request would have to be announced
+// to every broker of the cluster, and withdrawn again.
+type replyMux struct {
+	mu             sync.Mutex
+	sub            *nats.Subscription       // nil before the first request
+	before         error                    // the connection's last error before that
+	subject        string                   // of the subscription
+	last           uint64                   // number of the last request
+	open           map[string]*pendingReply // by answer.id
+	connClosed     chan struct{}            // closed by end, when the connection is closed
+	markConnClosed func()
+	closing        bool // the subscription ends with the last open request
+}
+
+// answer is the answer to one request, which may be sent several times. Each attempt has a subject of its
+// own for the answer. Only one goroutine uses an answer.
+type pendingReply struct {
+	mux      *replyMux
+	id       string // start of the last token in the reply subjects of its attempts
+	messages chan *nats.Msg
+	attempts uint64
+	sent     string // subject of the last attempt
+	from     string // subject of the attempt whose answer is received; others are ignored
+}
+
+// expect returns the answer to a request that is about to be sent. The caller has to call drop in the end.
+func (a *replyMux) expect(conn *nats.Conn) (*pendingReply, error) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.sub == nil {
+		a.open, a.connClosed = make(map[string]*pendingReply), make(chan struct{})
+		a.markConnClosed = sync.OnceFunc(func() { close(a.connClosed) })
+		if err := a.subscribe(conn); err != nil {
+			return nil, err
+		}
+	}
+	a.last++
+	o := &pendingReply{mux: a, id: strconv.FormatUint(a.last, 36) + "-", messages: make(chan *nats.Msg, chunkBuffer)}
+	a.open[o.id] = o
+	return o, nil
+}
+
+func (a *replyMux) subscribe(conn *nats.Conn) error {
+	before := conn.LastError()
+	sub, err := conn.Subscribe(a.subject, a.receive)
+	if err != nil {
+		return err
+	}
+	sub.SetClosedHandler(func(string) {
+		if conn.IsClosed() {
+			a.markConnClosed()
+		}
+	})
+	if a.sub != nil {
+		a.sub.Unsubscribe() // fails only if the subscription has ended already
+	}
+	a.sub, a.before = sub, before
+	return nil
+}
+
+// inbox returns the subject of the subscription.
+func (a *replyMux) inbox() string {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.subject
+}
+
+// moveTo changes the subject of the subscription. Open requests use it from their next attempt on.
+func (a *replyMux) moveTo(conn *nats.Conn, subject string) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.subject = subject; a.sub != nil {
+		a.subscribe(conn) // fails only if the connection is closed
+	}
+}
+
+// renew subscribes again. It is for a request without an answer: the broker may have ended the subscription
+// because its configuration forbade it, and does not renew it when it allows it again.
+func (a *replyMux) renew(c *Client) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if c.deniedSince(a.before) {
+		a.subscribe(c.o.Conn) // fails only if the connection is closed
+	}
+}
+
+// receive passes a message on. There is room for all that a node sends without an acknowledgement.
+func (a *replyMux) receive(m *nats.Msg) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	token := m.Subject[strings.LastIndexByte(m.Subject, '.')+1:]
+	if o := a.open[token[:strings.IndexByte(token, '-')+1]]; o != nil {
+		select {
+		case o.messages <- m:
+		default:
+		}
+	}
+}
+
+// close ends the subscription when no request is open any more.
+func (a *replyMux) close() {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.closing = true
+	a.unsubscribeIfDone()
+}
+
+func (a *replyMux) unsubscribeIfDone() {
+	if a.closing && len(a.open) == 0 && a.sub != nil {
+		a.sub.Unsubscribe() // fails only if the subscription has ended already
+	}
+}
+
+// send sends the request once more.
+func (o *pendingReply) send(conn *nats.Conn, request *nats.Msg) error {
+	m := *request
+	o.attempts++
+	o.sent = strings.TrimSuffix(o.mux.inbox(), "*") + o.id + strconv.FormatUint(o.attempts, 36)
+	m.Reply = o.sent
+	if err := conn.PublishMsg(&m); err != nil {
+		return sendError(conn, &m, err)
+	}
+	return nil
+}
+
+// drop says that no more messages are wanted. It may be called more than once.
+func (o *pendingReply) drop() {
+	o.mux.mu.Lock()
+	defer o.mux.mu.Unlock()
+	delete(o.mux.open, o.id)
+	o.mux.unsubscribeIfDone()
+}
+
 // findInbox makes sure that replies go to an inbox that the user may subscribe to. If the default inbox is denied, it
 // switches to the user's private one. The default comes first because an external NATS setup may route replies only
 // there. The caller must hold permissionCheck.
 func (c *Client) findInbox(ctx context.Context) error {
-	current := c.answers.inbox()
-	denied, err := c.askBroker(ctx, toSubscribe, current)
+	current := c.replies.inbox()
+	denied, err := c.probePermission(ctx, toSubscribe, current)
 	if !denied {
 		return err
 	}
@@ -25,11 +161,11 @@ func (c *Client) findInbox(ctx context.Context) error {
 	if other == "" {
 		return inboxForbidden(current)
 	}
-	if denied, err = c.askBroker(ctx, toSubscribe, other); denied {
+	if denied, err = c.probePermission(ctx, toSubscribe, other); denied {
 		return inboxForbidden(current + " or " + other)
 	}
 	if err == nil {
-		c.answers.moveTo(c.o.Conn, other)
+		c.replies.moveTo(c.o.Conn, other)
 	}
 	return err
 }

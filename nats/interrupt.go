@@ -5,8 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"time"
-
-	"github.com/watchcast/watchcast/fanout"
 )
 
 // A call whose context has ended gets graceTicks ticks to return its own, more specific error. Counting ticks keeps a
@@ -61,12 +59,33 @@ func interruptible[T any](ctx context.Context, call func() (T, error), discard f
 	return zero, fmt.Errorf("nats: %w: %w", errConnBlocked, context.Cause(ctx))
 }
 
-// newMirror is [fanout.NewMirror], except that it does not wait for a feed that is blocked on the connection when ctx ends.
-func newMirror(ctx context.Context, feed func(context.Context, *fanout.MirrorWriter) error) (*fanout.Mirror, error) {
-	return interruptible(ctx, func() (*fanout.Mirror, error) { return fanout.NewMirror(ctx, feed) }, (*fanout.Mirror).Close)
+// notify publishes a message whose loss is harmless. It stops waiting for the connection when ctx ends.
+func (c *Client) publishBestEffort(ctx context.Context, subject, data string) {
+	interruptible(ctx, func() (struct{}, error) { return struct{}{}, c.o.Conn.Publish(subject, []byte(data)) }, nil)
 }
 
-// notify publishes a message whose loss is harmless. It stops waiting for the connection when ctx ends.
-func (c *Client) notify(ctx context.Context, subject, data string) {
-	interruptible(ctx, func() (struct{}, error) { return struct{}{}, c.o.Conn.Publish(subject, []byte(data)) }, nil)
+// wake sends to a channel with one slot, and does nothing if the slot is taken.
+func wake(ch chan<- struct{}) {
+	select {
+	case ch <- struct{}{}:
+	default:
+	}
+}
+
+// sleep returns after d or when ctx ends.
+func sleep(ctx context.Context, d time.Duration) {
+	select {
+	case <-time.After(d):
+	case <-ctx.Done():
+	}
+}
+
+// enter waits for a turn of a semaphore, and returns false if ctx ends before.
+func acquire(ctx context.Context, turns chan<- struct{}) bool {
+	select {
+	case turns <- struct{}{}:
+		return true
+	case <-ctx.Done():
+		return false
+	}
 }

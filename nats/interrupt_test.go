@@ -77,7 +77,7 @@ func TestCallsReturnWhileTheConnectionIsBlocked(t *testing.T) {
 	free()
 	wait.Eventually(t, "the abandoned watches end", func() bool {
 		watches := 0
-		c.each(func(*Watch) { watches++ })
+		c.eachWatch(func(*Watch) { watches++ })
 		return watches == 0
 	})
 	if _, err := c.Put(k.Ctx, "last", nil); err != nil {

@@ -178,12 +178,12 @@ func (t *keyTracker) settle(floor uint64) bool {
 	return true
 }
 
-// countLiving returns how many of the known keys exist.
-func (t *keyTracker) countLiving() int { return t.keys.len() - len(t.deleted) }
+// countLive returns how many of the known keys exist.
+func (t *keyTracker) countLive() int { return t.keys.len() - len(t.deleted) }
 
-// countLivingAt returns how many of the known keys exist and have not changed after revision.
-func (t *keyTracker) countLivingAt(revision uint64) int {
-	return t.countLiving() - len(t.keys.where(func(k keyState) bool { return k.alive && k.revision > revision }))
+// countLiveAt returns how many of the known keys exist and have not changed after revision.
+func (t *keyTracker) countLiveAt(revision uint64) int {
+	return t.countLive() - len(t.keys.where(func(k keyState) bool { return k.alive && k.revision > revision }))
 }
 
 // forgetDeleted forgets the deleted keys, and raises the floor to the newest deletion.

@@ -1,7 +1,12 @@
 package nats
 
 import (
+	"fmt"
+	"maps"
+	"slices"
 	"testing"
+
+	"pgregory.net/rapid"
 
 	"github.com/watchcast/watchcast/fanout"
 )
@@ -23,6 +28,307 @@ func TestRestoredValueAtTheSameRevision(t *testing.T) {
 		}
 		if entry.Value[size-1]++; !isNew() {
 			t.Errorf("%d bytes: a value whose last byte differs is not reported", size)
+		}
+	}
+}
+
+// modelStore is a model of the store: keys with their last changes, and a limited number of
+// remembered deletions.
+type modelStore struct {
+	revision  uint64
+	keys      map[string]*fanout.Event
+	deleted   map[string]uint64
+	forgotten uint64 // highest revision of a deletion that is no longer remembered
+	history   []*fanout.Event
+}
+
+func (s *modelStore) write(key string, remove bool, keep int) *fanout.Event {
+	s.revision++
+	e := &fanout.Event{Op: fanout.Put, Key: key, Revision: s.revision, Value: fmt.Append(nil, s.revision)}
+	old := s.keys[key]
+	switch {
+	case old != nil:
+		e.PrevRevision = old.Revision
+	default:
+		e.PrevRevision = s.deleted[key]
+		delete(s.deleted, key)
+	}
+	if remove && old != nil {
+		e.Op, e.Value = fanout.Delete, nil
+		delete(s.keys, key)
+		s.deleted[key] = e.Revision
+		for len(s.deleted) > keep {
+			oldest := ""
+			for k, r := range s.deleted {
+				if oldest == "" || r < s.deleted[oldest] {
+					oldest = k
+				}
+			}
+			s.forgotten = max(s.forgotten, s.deleted[oldest])
+			delete(s.deleted, oldest)
+		}
+	} else {
+		s.keys[key] = e
+	}
+	s.history = append(s.history, e)
+	return e
+}
+
+// restore sets the store back to its state after the given number of changes. Its revision is
+// then above all earlier ones.
+func (s *modelStore) restore(changes int) {
+	s.keys = make(map[string]*fanout.Event)
+	for _, e := range s.history[:changes] {
+		delete(s.keys, e.Key)
+		if e.Op == fanout.Put {
+			s.keys[e.Key] = e
+		}
+	}
+	clear(s.deleted)
+	s.revision++
+	s.forgotten = s.revision
+}
+
+// restoreElsewhere restores a backup of another cluster. Its keys have revisions that belong to
+// other changes here, and other values.
+func (s *modelStore) restoreElsewhere(revisions map[string]uint64) {
+	s.restore(0)
+	for key, revision := range revisions {
+		s.keys[key] = &fanout.Event{Op: fanout.Put, Key: key, Revision: revision, Value: fmt.Append(nil, "restored at ", s.revision)}
+		s.revision = max(s.revision, revision+1)
+	}
+	s.forgotten = s.revision
+}
+
+// modelReply is a reply of the leader on its way to the watch.
+type modelReply struct {
+	list     bool
+	revision uint64
+	changes  []Change
+}
+
+// since returns the reply to a since request, or false if the changes since floor are no longer
+// known.
+func (s *modelStore) since(floor uint64) ([]Change, bool) {
+	if floor < s.forgotten {
+		return nil, false
+	}
+	var all []Change
+	for key, e := range s.keys {
+		if e.Revision > floor {
+			all = append(all, Change{Op: fanout.Put, Key: key, Value: e.Value, Revision: e.Revision})
+		}
+	}
+	for key, r := range s.deleted {
+		if r > floor {
+			all = append(all, Change{Op: fanout.Delete, Key: key, Revision: r})
+		}
+	}
+	return all, true
+}
+
+// TestKeyTrackerModel delivers events in any order, or not at all, together with lists and
+// replies to since requests. The changes that the tracker calls new must add up to the state of
+// the store. That must also hold if deleted keys were forgotten. A loss must be reported if and only if there was one, except for losses that
+// the store itself cannot detect.
+func TestKeyTrackerModel(t *testing.T) {
+	t.Parallel()
+	rapid.Check(t, func(t *rapid.T) {
+		mayRestore := rapid.Bool().Draw(t, "backups are restored")
+		keep := rapid.IntRange(1, 4).Draw(t, "remembered deletions")
+		s := &modelStore{keys: make(map[string]*fanout.Event), deleted: make(map[string]uint64)}
+		v := newKeyTracker(false)
+		b := backlog{maxItems: 1 << 20, maxBytes: 1 << 20}
+		given := make(map[string]string) // values that the consumer has received, by key
+		last := make(map[string]uint64)  // revisions of the last changes that it has received, including deletions
+		settled, restored := false, false
+		var asked *modelReply
+		var flight []*fanout.Event
+
+		pushChange := func(op fanout.Op, key string, value []byte, revision uint64) {
+			b.push(Update{Kind: Changed, Event: &fanout.Event{Op: op, Key: key, Value: value, Revision: revision}})
+		}
+		take := func() {
+			u, ok := b.pop()
+			if !ok {
+				return
+			}
+			if u.Event.Revision <= last[u.Event.Key] && !restored {
+				t.Fatalf("key %s: revision %d was returned after revision %d", u.Event.Key, u.Event.Revision, last[u.Event.Key])
+			}
+			last[u.Event.Key] = u.Event.Revision
+			if u.Event.Op == fanout.Put {
+				given[u.Event.Key] = string(u.Event.Value)
+			} else {
+				delete(given, u.Event.Key)
+			}
+		}
+		arrive := func(t *rapid.T, e *fanout.Event) {
+			k := v.keys.get(e.Key)
+			base := max(k.revision, v.floor)
+			isNew, lost, _ := v.applyEvent(e)
+			var missing []*fanout.Event
+			found := false // a change in the lost range; until the next list it may be below the floor, which has risen over forgotten deletions
+			for _, old := range s.history {
+				if old.Key != e.Key || old.Revision <= k.revision || old.Revision >= e.Revision {
+					continue
+				}
+				if old.Revision > base {
+					missing = append(missing, old)
+				}
+				found = found || lost != nil && lost.From <= old.Revision && old.Revision <= lost.To
+			}
+			if isNew != (e.Revision > base) {
+				t.Fatalf("revision %d is new: %v, but the last known revision of the key is %d", e.Revision, isNew, base)
+			}
+			if !isNew {
+				return
+			}
+			if lost != nil && !restored && (!found || settled && len(missing) == 0 || len(missing) > 0 && (missing[0].Revision < lost.From || missing[len(missing)-1].Revision > lost.To)) {
+				t.Fatalf("reported as lost: %+v, but the missing changes are %v", *lost, missing)
+			}
+			tellable := e.PrevRevision != 0 || k.alive
+			if lost == nil && len(missing) > 0 && tellable && !restored {
+				t.Fatalf("%d changes before revision %d are missing, but no loss was reported", len(missing), e.Revision)
+			}
+			pushChange(e.Op, e.Key, e.Value, e.Revision)
+		}
+		// A reply shows the state at the time of the request. Events arrive before the reply is
+		// processed.
+		ask := func() {
+			asked = &modelReply{revision: s.revision}
+			if changes, ok := s.since(v.floor); settled && ok {
+				asked.changes = changes
+				return
+			}
+			asked.list = true
+			for key, e := range s.keys {
+				asked.changes = append(asked.changes, Change{Op: fanout.Put, Key: key, Value: e.Value, Revision: e.Revision})
+			}
+			v.beginList(asked.revision)
+		}
+		answer := func() (enough bool) {
+			a := asked
+			asked = nil
+			for _, c := range a.changes {
+				take := v.applyChange
+				if a.list {
+					take = func(c Change) (bool, keyState) { return v.applyListed(c, a.revision) }
+				}
+				if isNew, _ := take(c); isNew {
+					pushChange(c.Op, c.Key, c.Value, c.Revision)
+				}
+			}
+			if a.list {
+				for _, key := range v.missingFromList(a.revision) {
+					v.set(key, keyState{revision: a.revision})
+					pushChange(fanout.Delete, key, nil, a.revision)
+				}
+			}
+			settled = true
+			return v.settle(a.revision)
+		}
+		t.Repeat(map[string]func(*rapid.T){
+			"write": func(t *rapid.T) {
+				key := rapid.SampledFrom([]string{"a", "b", "c", "d", "e", "f"}).Draw(t, "key")
+				flight = append(flight, s.write(key, rapid.Bool().Draw(t, "delete"), keep))
+			},
+			"arrive": func(t *rapid.T) {
+				if len(flight) > 0 {
+					arrive(t, flight[0])
+					flight = flight[1:]
+				}
+			},
+			"lose": func(t *rapid.T) {
+				if len(flight) > 0 {
+					flight = flight[1:]
+				}
+			},
+			"repeat": func(t *rapid.T) {
+				if len(s.history) > 0 && !restored {
+					e := rapid.SampledFrom(s.history).Draw(t, "event")
+					if !slices.Contains(flight, e) {
+						arrive(t, e)
+					}
+				}
+			},
+			"ask": func(*rapid.T) {
+				if asked == nil {
+					ask()
+				}
+			},
+			"answer": func(*rapid.T) {
+				if asked != nil {
+					answer()
+				}
+			},
+			"take": func(*rapid.T) { take() },
+			"forget": func(*rapid.T) {
+				if len(v.deleted) > 0 {
+					v.forgetDeleted()
+					settled, asked = false, nil
+				}
+			},
+			"restore": func(t *rapid.T) {
+				if !mayRestore {
+					return
+				}
+				if rapid.Bool().Draw(t, "of another cluster") {
+					key := rapid.SampledFrom([]string{"a", "b", "c", "d", "e", "f"})
+					s.restoreElsewhere(rapid.MapOf(key, rapid.Uint64Range(1, s.revision+1)).Draw(t, "revisions"))
+				} else {
+					s.restore(rapid.IntRange(0, len(s.history)).Draw(t, "changes"))
+				}
+				flight, asked = nil, nil
+				restored = true
+			},
+		})
+		ask()
+		if !answer() {
+			t.Fatal("a change above the newest revision is needed")
+		}
+		for b.len() > 0 {
+			take()
+		}
+		v.settle(s.revision)
+		want := make(map[string]string)
+		for key, e := range s.keys {
+			want[key] = string(e.Value)
+		}
+		if !maps.Equal(given, want) {
+			t.Fatalf("the consumer has %v, the store %v", given, want)
+		}
+		for _, key := range v.keys.where(func(keyState) bool { return true }) {
+			if k := v.keys.get(key); k.alive != (s.keys[key] != nil) {
+				t.Fatalf("key %s is alive: %v", key, k.alive)
+			}
+		}
+		if v.keys.len() != len(want) || len(v.deleted) != 0 {
+			t.Fatalf("%d keys are remembered, %d of them deleted; the store has %d", v.keys.len(), len(v.deleted), len(want))
+		}
+	})
+}
+
+// TestKeyTrackerRaw checks a raw watch that starts at the leader's revision, which may be higher
+// than that of the last published event. Earlier events that arrive afterwards are new, and do
+// not indicate a loss.
+func TestKeyTrackerRaw(t *testing.T) {
+	v := newKeyTracker(true)
+	v.settle(10)
+	for _, c := range []struct {
+		revision, previous uint64
+		isNew              bool
+		lost               *Range
+	}{
+		{9, 4, true, nil},
+		{9, 4, false, nil},
+		{10, 9, true, nil},
+		{12, 10, true, nil},
+		{20, 15, true, &Range{From: 13, To: 15}},
+	} {
+		isNew, lost, _ := v.applyEvent(&fanout.Event{Op: fanout.Put, Key: "k", Revision: c.revision, PrevRevision: c.previous})
+		if isNew != c.isNew || (lost == nil) != (c.lost == nil) || lost != nil && *lost != *c.lost {
+			t.Errorf("revision %d with previous revision %d: new %v, lost %v; want %v, %v", c.revision, c.previous, isNew, lost, c.isNew, c.lost)
 		}
 	}
 }

@@ -1,11 +1,13 @@
 package nats
 
 import (
+	"bytes"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"strconv"
 	"strings"
 	"time"
@@ -13,6 +15,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nuid"
 
+	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -55,6 +58,25 @@ type readOptions struct {
 // node first waits until its state has reached that revision, for up to 2 s.
 func StaleRead(min uint64) ReadOption { return func(o *readOptions) { o.stale, o.min = true, min } }
 
+// AnyNode lets any node serve the read, which takes load off the leader. The read still sees every previously
+// acknowledged write, but it does not return the remaining TTL.
+//
+// If no node replies, the request goes to the leader. That happens if the user may not publish it
+// (kv.stale.get.<key>, kv.stale.list.<scope> and so on), and with nodes of releases 0.1 and 0.2.
+func AnyNode() ReadOption { return func(o *readOptions) { o.any = true } }
+
+// on returns the operation that carries out a read with these options, and the headers for it.
+func (o readOptions) on(op string) (string, nats.Header) {
+	header := nats.Header{}
+	if !o.stale || o.any {
+		return op, header
+	}
+	if o.min != 0 {
+		header[protocol.HeaderMinRev] = []string{strconv.FormatUint(o.min, 10)}
+	}
+	return "stale." + op, header
+}
+
 func with[T any, F ~func(*T)](opts []F) (o T) {
 	for _, option := range opts {
 		if option != nil {
@@ -62,6 +84,30 @@ func with[T any, F ~func(*T)](opts []F) (o T) {
 		}
 	}
 	return o
+}
+
+// Get returns the value of key and its revision. It fails with [ErrNotFound] if the key does not
+// exist.
+func (c *Client) Get(ctx context.Context, key string, opts ...ReadOption) (Entry, error) {
+	if err := checkKey(key); err != nil {
+		return Entry{}, err
+	}
+	o := with[readOptions](opts)
+	op, header := o.on("get")
+	reply, err := c.call(ctx, &nats.Msg{Subject: c.o.Subjects.Request(op, key), Header: header}, attempts{any: o.any})
+	if err != nil {
+		return Entry{}, err
+	}
+	e := Entry{Value: reply.Data}
+	if e.Revision, err = protocol.AnswerRevision(reply); err != nil {
+		return Entry{}, err
+	}
+	if text := reply.Header.Get(protocol.HeaderTTL); text != "" {
+		if e.TTL, err = time.ParseDuration(text); err != nil {
+			return Entry{}, fmt.Errorf("nats: malformed reply: header %s is %q", protocol.HeaderTTL, text)
+		}
+	}
+	return e, nil
 }
 
 // Put sets key to value and returns the revision of the change. It returns when a quorum has stored the
@@ -97,42 +143,54 @@ func (c *Client) CompareAndSet(ctx context.Context, key string, at uint64, value
 	return c.Put(ctx, key, value, append([]WriteOption{IfRevision(at)}, opts...)...)
 }
 
-// Kinds of an [Operation].
-const (
-	OpWrite = protocol.OpWrite // a put, or a delete if Delete is true
-	OpRenew = protocol.OpRenew // resets the TTL of an existing key, without a new revision or an event
-	OpCheck = protocol.OpCheck // changes nothing, but fails the batch if the key is not at IfRevision
-)
-
-// Batch applies all operations atomically, and returns the revision that their changes share. A batch has 1
-// to 128 operations, each on a different key. The only option is [RequestID]; conditions and TTLs are fields
-// of the operations.
+// Update performs a read-modify-write of key, and returns the revision of the change. It reads the key, calls
+// change with the value, and writes the result unless the key has changed in the meantime. In that case it
+// starts over, so change may be called several times.
 //
-// The values together may be as large as a single value, if they are text with few characters that JSON
-// escapes. Other bytes are sent as base64, which is a third larger.
+// old is nil if the key does not exist, and a nil result deletes the key; return []byte{} for an empty value.
+// If change returns the current value, nothing is written, and revision is that of the last change, or 0 if
+// the key does not exist. If change returns an error, Update returns it.
 //
-// A user who may write only some prefixes must keep all keys of a batch, including those of checks, under one
-// of them.
-func (c *Client) Batch(ctx context.Context, operations []Operation, opts ...WriteOption) (revision uint64, err error) {
-	o := with[writeOptions](opts)
-	if o.ifRevision != nil || o.ttl != 0 {
-		return 0, &Error{Code: CodeBadRequest, Description: "a batch cannot have a condition or TTL; set them on its operations"}
+// The whole operation, including the calls of change, is limited by ctx or [ClientOptions.Timeout]. If every
+// attempt loses to another writer, the error is [ErrConflict].
+//
+// A key with a TTL keeps its remaining TTL.
+func (c *Client) Update(ctx context.Context, key string, change func(old []byte) ([]byte, error)) (revision uint64, err error) {
+	if err := c.check(ctx); err != nil {
+		return 0, err
 	}
-	if o.purge {
-		return 0, &Error{Code: CodeBadRequest, Description: "a batch as a whole cannot purge; set Purge in its deletes"}
+	if change == nil {
+		return 0, fmt.Errorf("%w: Update needs a function", fanout.ErrBadOption)
 	}
-	for _, one := range operations {
-		if err := checkKey(one.Key); err != nil {
+	ctx, cancel := c.withTimeout(ctx)
+	defer cancel()
+	for pause := time.Millisecond; ; pause = min(2*pause, maxBackoff) {
+		e, err := c.Get(ctx, key)
+		exists := err == nil
+		if err != nil && !errors.Is(err, ErrNotFound) {
+			return 0, err
+		}
+		value, err := change(bytes.Clone(e.Value)) // which may modify it
+		switch at := IfRevision(e.Revision); {
+		case err != nil:
+			return 0, err
+		case (value != nil) == exists && bytes.Equal(value, e.Value):
+			return e.Revision, nil
+		case value == nil:
+			revision, err = c.Delete(ctx, key, at)
+		default:
+			revision, err = c.Put(ctx, key, value, at, TTL(e.TTL))
+		}
+		// A key that was deleted meanwhile is not found.
+		if !errors.Is(err, ErrConflict) && !errors.Is(err, ErrNotFound) {
+			return revision, err
+		}
+		select {
+		case <-time.After(rand.N(pause)): // others are changing the key, too
+		case <-ctx.Done():
 			return 0, err
 		}
 	}
-	data, err := protocol.EncodeBatch(operations)
-	if err != nil {
-		return 0, err
-	}
-	o.batch = c.batchSubjects(protocol.BatchScope(operations))
-	revision, err = c.propose(ctx, &nats.Msg{Subject: o.batch.next, Data: data}, o)
-	return revision, c.finishBatch(o.batch, err)
 }
 
 func (c *Client) write(ctx context.Context, op, key string, value []byte, opts []WriteOption) (uint64, error) {
@@ -173,38 +231,99 @@ func inHeader(id string) string {
 	return hex.EncodeToString(sum[:])
 }
 
-// Get returns the value of key and its revision. It fails with [ErrNotFound] if the key does not
-// exist.
-func (c *Client) Get(ctx context.Context, key string, opts ...ReadOption) (Entry, error) {
-	if err := checkKey(key); err != nil {
-		return Entry{}, err
+// Kinds of an [Operation].
+const (
+	OpWrite = protocol.OpWrite // a put, or a delete if Delete is true
+	OpRenew = protocol.OpRenew // resets the TTL of an existing key, without a new revision or an event
+	OpCheck = protocol.OpCheck // changes nothing, but fails the batch if the key is not at IfRevision
+)
+
+// Batch applies all operations atomically, and returns the revision that their changes share. A batch has 1
+// to 128 operations, each on a different key. The only option is [RequestID]; conditions and TTLs are fields
+// of the operations.
+//
+// The values together may be as large as a single value, if they are text with few characters that JSON
+// escapes. Other bytes are sent as base64, which is a third larger.
+//
+// A user who may write only some prefixes must keep all keys of a batch, including those of checks, under one
+// of them.
+func (c *Client) Batch(ctx context.Context, operations []Operation, opts ...WriteOption) (revision uint64, err error) {
+	o := with[writeOptions](opts)
+	if o.ifRevision != nil || o.ttl != 0 {
+		return 0, &Error{Code: CodeBadRequest, Description: "a batch cannot have a condition or TTL; set them on its operations"}
 	}
-	o := with[readOptions](opts)
-	op, header := o.on("get")
-	reply, err := c.call(ctx, &nats.Msg{Subject: c.o.Subjects.Request(op, key), Header: header}, attempts{any: o.any})
-	if err != nil {
-		return Entry{}, err
+	if o.purge {
+		return 0, &Error{Code: CodeBadRequest, Description: "a batch as a whole cannot purge; set Purge in its deletes"}
 	}
-	e := Entry{Value: reply.Data}
-	if e.Revision, err = protocol.AnswerRevision(reply); err != nil {
-		return Entry{}, err
-	}
-	if text := reply.Header.Get(protocol.HeaderTTL); text != "" {
-		if e.TTL, err = time.ParseDuration(text); err != nil {
-			return Entry{}, fmt.Errorf("nats: malformed reply: header %s is %q", protocol.HeaderTTL, text)
+	for _, one := range operations {
+		if err := checkKey(one.Key); err != nil {
+			return 0, err
 		}
 	}
-	return e, nil
+	data, err := protocol.EncodeBatch(operations)
+	if err != nil {
+		return 0, err
+	}
+	o.batch = c.batchSubjects(protocol.BatchScope(operations))
+	revision, err = c.propose(ctx, &nats.Msg{Subject: o.batch.next, Data: data}, o)
+	return revision, c.finishBatch(o.batch, err)
 }
 
-// on returns the operation that carries out a read with these options, and the headers for it.
-func (o readOptions) on(op string) (string, nats.Header) {
-	header := nats.Header{}
-	if !o.stale || o.any {
-		return op, header
+// batchSubjects chooses between the two subjects of a batch. A user who is limited to a prefix needs the scoped one,
+// kv.batch.<scope>. Nodes up to release 0.3, and users who were granted only kv.batch, need the unscoped one. All attempts
+// carry the same request ID, so the batch takes effect once whichever subject reaches the leader.
+type batchSubjects struct {
+	next   string // for the next attempt
+	other  string // "" if there is none, or if the user may not publish to it
+	scoped string
+}
+
+func (c *Client) batchSubjects(scope string) *batchSubjects {
+	scoped, unscoped := c.o.Subjects.Batch(scope), c.o.Subjects.Batch("")
+	switch {
+	case scope == "":
+		return &batchSubjects{next: unscoped}
+	case c.unscopedBatches.Load():
+		return &batchSubjects{next: unscoped, other: scoped, scoped: scoped}
 	}
-	if o.min != 0 {
-		header[protocol.HeaderMinRev] = []string{strconv.FormatUint(o.min, 10)}
+	return &batchSubjects{next: scoped, other: unscoped, scoped: scoped}
+}
+
+// address returns m with the subject for the next attempt. b is nil for requests other than batches.
+func (b *batchSubjects) address(m *nats.Msg) *nats.Msg {
+	if b == nil {
+		return m
 	}
-	return "stale." + op, header
+	return &nats.Msg{Subject: b.next, Header: m.Header, Data: m.Data}
+}
+
+// batchSilence is how long an attempt must have waited before its timeout is blamed on the subject. The leader is far
+// more likely to be slow than old, and the NATS server logs an error if the user may not use the other subject.
+const batchSilence = time.Second
+
+// switchAfter picks the subject after an attempt that failed within the given limit. It reports whether to retry
+// although err would end the request.
+func (b *batchSubjects) switchAfter(err error, limit time.Duration) bool {
+	switch {
+	case b == nil || b.other == "":
+	case errors.Is(err, ErrRequestForbidden):
+		b.next, b.other = b.other, ""
+		return true
+	case errors.Is(err, nats.ErrNoResponders), errors.Is(err, nats.ErrTimeout) && limit >= batchSilence: // an old leader, or none
+		b.next, b.other = b.other, b.next
+	}
+	return false
+}
+
+// finishBatch remembers which subject has worked, and explains a missing permission.
+func (c *Client) finishBatch(b *batchSubjects, err error) error {
+	switch forbidden := errors.Is(err, ErrRequestForbidden) && !errors.Is(err, ErrUnknownOutcome); {
+	case forbidden && b.scoped == "":
+		return fmt.Errorf("%w; the keys of this batch share no prefix, so it needs the right to write every key", err)
+	case forbidden:
+		return requestForbidden(fmt.Sprintf("%s or %s", b.scoped, c.o.Subjects.Batch("")))
+	case err == nil && b.scoped != "":
+		c.unscopedBatches.Store(b.next != b.scoped)
+	}
+	return err
 }

@@ -22,8 +22,8 @@ const (
 	// deposed leader cannot send an older beacon so late, because its lease ended long before.
 	restoredAfter = 10 * protocol.BeaconPeriod
 
-	leastTick  = protocol.BeaconPeriod / 4 // the least time between two checks without a beacon
-	probePause = 5 * time.Second           // between two calls of Client.probe while no beacon comes
+	minCheckInterval = protocol.BeaconPeriod / 4 // the least time between two checks without a beacon
+	probeInterval    = 5 * time.Second           // between two calls of Client.probe while no beacon comes
 )
 
 // leaderMonitor receives the leader's beacons and observes the connection, for all
@@ -32,27 +32,27 @@ const (
 // Each beacon wakes it to check everything, and a timer only if a beacon or an answer is late. So an idle client
 // wakes up once a second.
 type leaderMonitor struct {
-	c          *Client
-	beat       chan struct{} // one slot: a beacon has come
-	look       chan struct{} // one slot: check the connection
-	term       atomic.Uint64 // of the leader that was heard last
-	started    bool          // guarded by Client.mu
-	sub        *nats.Subscription
-	reconnects uint64 // the connection's number of reconnects before sub was made
-	cancel     context.CancelFunc
-	wg         sync.WaitGroup
+	c             *Client
+	beaconArrived chan struct{} // one slot: a beacon has come
+	checkConn     chan struct{} // one slot: check the connection
+	term          atomic.Uint64 // of the leader that was heard last
+	started       bool          // guarded by Client.mu
+	sub           *nats.Subscription
+	reconnects    uint64 // the connection's number of reconnects before sub was made
+	cancel        context.CancelFunc
+	wg            sync.WaitGroup
 
-	mu         sync.Mutex
-	lastHeard  time.Time       // when the last valid beacon came, or when the subscription was made
-	renewed    time.Time       // when the client has connected again; it may have missed a beacon just before
-	lastBeacon protocol.Beacon // last valid beacon
-	published  uint64          // highest revision that a beacon has called published
-	silent     bool            // the watches were told that no beacon comes
-	unsure     bool            // the beacons since lastBeacon may not continue it: see observe
+	mu            sync.Mutex
+	lastBeaconAt  time.Time       // when the last valid beacon came, or when the subscription was made
+	reconnectedAt time.Time       // when the client has connected again; it may have missed a beacon just before
+	lastBeacon    protocol.Beacon // last valid beacon
+	published     uint64          // highest revision that a beacon has called published
+	silent        bool            // the watches were told that no beacon comes
+	mayHaveGap    bool            // the beacons since lastBeacon may not continue it: see observe
 }
 
 func newLeaderMonitor(c *Client) *leaderMonitor {
-	return &leaderMonitor{c: c, beat: make(chan struct{}, 1), look: make(chan struct{}, 1), cancel: func() {}}
+	return &leaderMonitor{c: c, beaconArrived: make(chan struct{}, 1), checkConn: make(chan struct{}, 1), cancel: func() {}}
 }
 
 // start subscribes and starts the goroutines, unless they run already.
@@ -67,13 +67,13 @@ func (l *leaderMonitor) start() error {
 	l.cancel = cancel
 	l.wg.Go(func() { l.watchConnection(ctx) })
 	l.wg.Go(func() { l.checkWatches(ctx) })
-	l.wg.Go(func() { l.c.resyncs.run(ctx) })
+	l.wg.Go(func() { l.c.resyncer.run(ctx) })
 	l.started = true
 	return nil
 }
 
 func (l *leaderMonitor) subscribe() (err error) {
-	l.reconnects, l.lastHeard = l.c.o.Conn.Stats().Reconnects, time.Now()
+	l.reconnects, l.lastBeaconAt = l.c.o.Conn.Stats().Reconnects, time.Now()
 	l.sub, err = l.c.o.Conn.Subscribe(l.c.o.Subjects.Beacon(), l.receiveBeacon)
 	return err
 }
@@ -85,10 +85,10 @@ func (l *leaderMonitor) stop() {
 }
 
 func (l *leaderMonitor) receiveBeacon(m *nats.Msg) {
-	defer wake(l.beat)
+	defer wake(l.beaconArrived)
 	b, err := protocol.DecodeBeacon(m)
 	if err != nil {
-		l.c.malformed(err)
+		l.c.logMalformed(err)
 		return
 	}
 	before := l.lastBeacon.Cluster // only this goroutine changes it
@@ -98,9 +98,9 @@ func (l *leaderMonitor) receiveBeacon(m *nats.Msg) {
 		if b.Cluster != before {
 			l.c.o.Logger.Warn("the nodes now belong to another cluster", "cluster", b.Cluster)
 		}
-		l.c.each(func(w *Watch) { w.storeReplaced(before, b.Cluster) })
+		l.c.eachWatch(func(w *Watch) { w.storeReplaced(before, b.Cluster) })
 	case reason.cause != "":
-		l.c.each(func(w *Watch) { w.resyncFor(reason) })
+		l.c.eachWatch(func(w *Watch) { w.resyncFor(reason) })
 	}
 }
 
@@ -117,29 +117,29 @@ func (l *leaderMonitor) observe(b protocol.Beacon, now time.Time) (d resyncReaso
 		if before.Cluster == b.Cluster {
 			patience = restoredAfter
 		}
-		if now.Sub(l.lastHeard) < patience {
+		if now.Sub(l.lastBeaconAt) < patience {
 			// Another cluster or leader uses the same subjects, and the monitor stays with the
 			// first one. Or the beacon was delayed on a connection that the leader has lost.
-			l.unsure = true
+			l.mayHaveGap = true
 			return resyncReason{}, false
 		}
-		l.lastBeacon, l.lastHeard, l.silent, l.unsure, l.published = b, now, false, false, b.Published
+		l.lastBeacon, l.lastBeaconAt, l.silent, l.mayHaveGap, l.published = b, now, false, false, b.Published
 		l.term.Store(b.Term)
 		return resyncReason{}, true
 	}
-	l.lastBeacon, l.lastHeard = b, now
+	l.lastBeacon, l.lastBeaconAt = b, now
 	l.term.Store(b.Term)
 	l.published = max(l.published, b.Published)
 	switch {
 	case before.Cluster == "" && b.Reset != nil: // before this beacon or before the watches
-		d = resyncReason{cause: "the leader may not have published everything", loss: true, lostRange: *b.Reset, perhaps: true}
+		d = resyncReason{cause: "the leader may not have published everything", loss: true, lostRange: *b.Reset, mayPredate: true}
 	case before.Cluster == "":
 	case b.Term != before.Term:
 		// The new leader publishes again what may not have arrived, and announces what it cannot. So the
 		// watches have missed nothing if this is the first beacon of the term, and the connection has
 		// lasted. Otherwise the monitor has missed earlier ones, and perhaps a reset.
 		lost := b.Resets > 0 || b.After > 0
-		d = resyncReason{cause: "there is a new leader", loss: lost, later: !lost && !l.unsure}
+		d = resyncReason{cause: "there is a new leader", loss: lost, canWait: !lost && !l.mayHaveGap}
 	case b.Resets != before.Resets:
 		d = resyncReason{cause: "the leader may not have published everything", loss: true}
 		if b.Reset != nil && b.Resets == before.Resets+1 && b.After <= before.Seq {
@@ -152,10 +152,10 @@ func (l *leaderMonitor) observe(b protocol.Beacon, now time.Time) (d resyncReaso
 	// busy machine the requests of all watches would make the next beacon late, too. But after an
 	// interrupted connection or a beacon that was ignored, a restored store may count its beacons as
 	// if it continued the old one.
-	if l.silent && l.unsure && d.cause == "" {
+	if l.silent && l.mayHaveGap && d.cause == "" {
 		d = resyncReason{cause: "beacons have resumed"}
 	}
-	l.silent, l.unsure = false, false
+	l.silent, l.mayHaveGap = false, false
 	return d, false
 }
 
@@ -165,7 +165,7 @@ func (l *leaderMonitor) watchConnection(ctx context.Context) {
 	conn := l.c.o.Conn
 	status := conn.StatusChanged(nats.CONNECTED, nats.RECONNECTING, nats.CLOSED)
 	defer conn.RemoveStatusListener(status)
-	wake(l.look) // the connection may have been replaced before
+	wake(l.checkConn) // the connection may have been replaced before
 	var probed time.Time
 	connections := l.reconnects
 	var revoked revokedSubs
@@ -175,10 +175,10 @@ func (l *leaderMonitor) watchConnection(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-status: // only a hint: the channel drops changes if it is full
-		case <-l.look:
+		case <-l.checkConn:
 		}
 		if conn.IsClosed() {
-			l.c.each(func(w *Watch) { w.end(fmt.Errorf("nats: %w", nats.ErrConnectionClosed)) })
+			l.c.eachWatch(func(w *Watch) { w.end(fmt.Errorf("nats: %w", nats.ErrConnectionClosed)) })
 			return
 		}
 		// Check IsConnected first: Reconnects also counts connections on which the login has
@@ -188,18 +188,18 @@ func (l *leaderMonitor) watchConnection(ctx context.Context) {
 		} else if n := conn.Stats().Reconnects; n != connections {
 			connections = n
 			l.mu.Lock()
-			l.renewed = time.Now()
+			l.reconnectedAt = time.Now()
 			l.mu.Unlock()
-			l.c.resyncs.apart.Store(together) // permissions and nodes may have changed
-			l.c.each(func(w *Watch) {
-				w.refuse("")
+			l.c.resyncer.split.Store(together) // permissions and nodes may have changed
+			l.c.eachWatch(func(w *Watch) {
+				w.setRevoked("")
 				w.resyncFor(resyncReason{cause: "the connection was lost", loss: true})
 			})
 			revoked.subjects, revoked.bundles = nil, false // the client library has renewed all subscriptions
 		} else {
 			revoked.check(ctx, l.c)
 			bundles := l.bundles() && !revoked.bundles
-			l.c.each(func(w *Watch) { w.chooseFeed(bundles) })
+			l.c.eachWatch(func(w *Watch) { w.chooseFeed(bundles) })
 			wrong.leave(l.c)
 		}
 		if _, leads := l.cluster(); leads {
@@ -207,7 +207,7 @@ func (l *leaderMonitor) watchConnection(ctx context.Context) {
 		} else {
 			l.c.leavePartition()
 		}
-		if time.Now().After(l.silentAt()) && time.Since(probed) > probePause {
+		if time.Now().After(l.silentAt()) && time.Since(probed) > probeInterval {
 			l.c.awaitProbe(ctx)
 			probed = time.Now()
 		}
@@ -224,12 +224,12 @@ func (l *leaderMonitor) checkWatches(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-l.beat:
+		case <-l.beaconArrived:
 		case <-timer.C:
 		}
 		silent := l.silentAt()
 		next := silent
-		l.c.each(func(w *Watch) {
+		l.c.eachWatch(func(w *Watch) {
 			if at := w.check(); !at.IsZero() && at.Before(next) {
 				next = at
 			}
@@ -237,8 +237,8 @@ func (l *leaderMonitor) checkWatches(ctx context.Context) {
 		if !time.Now().Before(silent) {
 			l.reportSilence("no beacons from the leader", false)
 		}
-		wake(l.look)
-		timer.Reset(max(time.Until(next), leastTick))
+		wake(l.checkConn)
+		timer.Reset(max(time.Until(next), minCheckInterval))
 	}
 }
 
@@ -246,19 +246,19 @@ func (l *leaderMonitor) checkWatches(ctx context.Context) {
 func (l *leaderMonitor) silentAt() time.Time {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.renewed.After(l.lastHeard) {
-		return l.renewed.Add(maxSilence)
+	if l.reconnectedAt.After(l.lastBeaconAt) {
+		return l.reconnectedAt.Add(maxSilence)
 	}
-	return l.lastHeard.Add(maxSilence)
+	return l.lastBeaconAt.Add(maxSilence)
 }
 
 // reportSilence makes all watches stale, with the given cause. Interrupted tells that the connection
 // was lost.
 func (l *leaderMonitor) reportSilence(cause string, interrupted bool) {
 	l.mu.Lock()
-	l.silent, l.unsure = true, l.unsure || interrupted
+	l.silent, l.mayHaveGap = true, l.mayHaveGap || interrupted
 	l.mu.Unlock()
-	l.c.each(func(w *Watch) { w.leaderSilent(cause) })
+	l.c.eachWatch(func(w *Watch) { w.leaderSilent(cause) })
 }
 
 // bundles reports whether the leader publishes bundles.
@@ -273,7 +273,7 @@ func (l *leaderMonitor) bundles() bool {
 func (l *leaderMonitor) cluster() (id string, leads bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.lastBeacon.Cluster, !l.renewed.After(l.lastHeard) && time.Since(l.lastHeard) <= maxSilence
+	return l.lastBeacon.Cluster, !l.reconnectedAt.After(l.lastBeaconAt) && time.Since(l.lastBeaconAt) <= maxSilence
 }
 
 // state returns the highest revision that a beacon has called published, and whether beacons

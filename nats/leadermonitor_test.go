@@ -64,7 +64,7 @@ func TestLeaderMonitor(t *testing.T) {
 			if d.cause != c.cause || replaced != c.replaced {
 				t.Errorf("cause %q, replaced %v; want %q, %v", d.cause, replaced, c.cause, c.replaced)
 			}
-			if heard := p.lastHeard.Equal(at); heard != c.heard {
+			if heard := p.lastBeaconAt.Equal(at); heard != c.heard {
 				t.Errorf("the beacon was accepted: %v; want %v", heard, c.heard)
 			}
 		})
@@ -77,7 +77,7 @@ func TestBeaconMissedBeforeReconnect(t *testing.T) {
 	m := newLeaderMonitor(&Client{})
 	now := time.Now()
 	m.observe(protocol.Beacon{Cluster: "c", Term: 1, Seq: 1}, now.Add(-protocol.BeaconPeriod))
-	m.renewed = time.Now()
+	m.reconnectedAt = time.Now()
 	if at := m.silentAt(); at.Before(now.Add(maxSilence)) {
 		t.Errorf("the watches are stale %v after the client has reconnected; want %v", at.Sub(now), maxSilence)
 	}
@@ -121,14 +121,14 @@ func TestSilenceIsNoticedInTime(t *testing.T) {
 		m := w.client.monitor
 		beat := func(n uint64) {
 			m.observe(protocol.Beacon{Cluster: "c", Term: 1, Seq: n, After: n - 1}, time.Now())
-			wake(m.beat)
+			wake(m.beaconArrived)
 		}
 		beat(1)
 		m.wg.Go(func() { m.checkWatches(ctx) })
 		verify := func(at time.Time) {
 			w.mu.Lock()
 			defer w.mu.Unlock()
-			w.verify = at
+			w.verifyAt = at
 		}
 		for n := range uint64(5) {
 			time.Sleep(protocol.BeaconPeriod) // of the test's own clock

@@ -85,7 +85,7 @@ func (m *mirrored) await() {
 		if u.Kind == Changed {
 			m.applied[u.Event.Key] = u.Event.Revision
 		}
-		if u.Kind == answered || u.Kind == Changed && u.Revision != 0 {
+		if u.Kind == replyApplied || u.Kind == Changed && u.Revision != 0 {
 			if u.Revision < m.shown || !maps.Equal(m.applied, m.history[u.Revision]) {
 				m.t.Fatalf("after revision %d the mirror shows %v as revision %d; the store had %v", m.shown, m.applied, u.Revision, m.history[u.Revision])
 			}
@@ -204,7 +204,7 @@ func TestMirrorNeedsNoRequestsWithoutLoss(t *testing.T) {
 	w := newTestWatch(t, 100)
 	w.gate = &gate{held: w.backlog}
 	task, _ := w.due()
-	w.beginAnswer(task, 1, "c", "")
+	w.beginReply(task, 1, "c", "")
 	w.finishResync(task, 1, 0)
 	w.taken()
 	w.mu.Lock()
@@ -226,7 +226,7 @@ func TestMirrorWaitsAfterResumedList(t *testing.T) {
 	w := newTestWatch(t, 100)
 	w.gate = &gate{held: w.backlog}
 	task, _ := w.due()
-	w.beginAnswer(task, 1, "c", "")
+	w.beginReply(task, 1, "c", "")
 	for revision, key := range []string{"a", "b"} {
 		if _, err := w.applyChange(task, putAt(key, uint64(revision+1)), uint64(revision+1)); err != nil {
 			t.Fatal(err)

@@ -2,12 +2,56 @@ package nats
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"math/rand/v2"
+	"net"
+	"strings"
 	"sync/atomic"
+	"time"
 
 	"github.com/nats-io/nats.go"
+
+	"github.com/watchcast/watchcast/nats/protocol"
 )
+
+const (
+	// A request without an answer is sent again after this time. The first time is short,
+	// because the leader may have crashed with the request: latencyFactor times what answers
+	// usually take, within these limits. Later ones are longer, so that a slow leader does not
+	// get more and more requests.
+	minAttemptTimeout   = 50 * time.Millisecond
+	firstAttemptTimeout = 300 * time.Millisecond
+	maxAttemptTimeout   = 2 * time.Second
+	latencyFactor       = 10
+
+	minBackoff = 20 * time.Millisecond // between attempts
+	maxBackoff = 250 * time.Millisecond
+
+	// Nodes remember a request id for five minutes. After that, a write that is sent again could
+	// take effect a second time.
+	maxRetry = 4 * time.Minute
+)
+
+// attempts is the state of a request that is sent again until it is answered.
+type attempts struct {
+	client    *Client
+	subject   string
+	connError error // the connection's last error before the request
+	writes    bool
+	batch     *batchSubjects // nil unless the request is a batch
+	any       bool           // any node may answer; see toAnyNode
+	leader    bool           // but the next attempt goes to the leader
+	timeout   time.Duration  // limit for the current attempt
+	backoff   time.Duration  // before the next attempt
+	last      error          // why the last attempt failed
+	sent      bool           // an attempt that failed may have been carried out
+	sending   *atomic.Bool   // set before the first attempt is handed to the connection; see request
+}
 
 // call sends a request until it is answered. It returns the answer, or the [*Error] that the
 // answer contains. A write must have a request id, so that it takes effect only once.
@@ -15,7 +59,7 @@ func (c *Client) call(ctx context.Context, m *nats.Msg, a attempts) (*nats.Msg, 
 	if err := c.check(ctx); err != nil {
 		return nil, err
 	}
-	ctx, cancel := c.limited(ctx)
+	ctx, cancel := c.withTimeout(ctx)
 	defer cancel()
 	a.client = c
 	m.Data = bytes.Clone(m.Data) // a blocked write may read it after the caller has reused it
@@ -42,4 +86,373 @@ func request[T any](ctx context.Context, a *attempts, subject string, exchange f
 		err = blocked.failure(ctx)
 	}
 	return result, err
+}
+
+// limited returns ctx with the deadline that applies to every request.
+func (c *Client) withTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
+	if _, ok := ctx.Deadline(); ok {
+		return context.WithTimeout(ctx, maxRetry)
+	}
+	return context.WithTimeout(ctx, c.o.Timeout)
+}
+
+// exchange sends a request until it is answered or ctx ends. It returns the first message of the reply, and
+// where the others arrive. The caller has to drop the answer. It may block on the connection, so call it through [request].
+//
+// The answer to an earlier attempt counts, too. Otherwise an answer that always takes longer than an attempt
+// would never arrive. If attempts took longer, the client would notice later that a request was lost with its
+// leader.
+func (c *Client) exchange(ctx context.Context, a *attempts, m *nats.Msg) (o *pendingReply, first *nats.Msg, err error) {
+	if err := c.checkOpen(); err != nil {
+		return nil, nil, err
+	}
+	if ctx.Err() != nil { // not ErrUnavailable, or a caller that tries again on that error would never end
+		return nil, nil, c.cannotSend(ctx)
+	}
+	a.any = a.any && c.leaderOnly.Load() != c.connection()
+	a.connError = c.o.Conn.LastError()
+	c.outstanding.Add(int64(len(m.Data)))
+	defer func() {
+		if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) { // perhaps too early for await to start a probe
+			c.suspectServer()
+		}
+		c.outstanding.Add(-int64(len(m.Data)))
+		if err != nil && o != nil {
+			o.drop()
+			o = nil
+		}
+	}()
+	for {
+		err := c.ready(ctx)
+		if err == nil && o == nil {
+			if o, err = c.replies.expect(c.o.Conn); err != nil {
+				err = sendError(c.o.Conn, m, err)
+			}
+		}
+		msg := a.batch.address(m)
+		if a.any && !a.leader {
+			msg = c.toAnyNode(m)
+		}
+		a.subject = msg.Subject
+		began := time.Now()
+		if err == nil {
+			err = a.send(ctx, o, msg)
+		}
+		if err == nil {
+			if first, err = a.await(ctx, o); err == nil {
+				a.latency().add(time.Since(began))
+				c.rememberServers()
+				return o, first, nil
+			}
+		}
+		if !a.fallBackToLeader(err) && !a.batch.switchAfter(err, a.timeout) && !a.mayRetry(err) {
+			return o, nil, a.failure(ctx)
+		}
+		if !errors.Is(err, &Error{Code: CodeBusy}) {
+			c.leavePartition()
+		}
+		if !a.backOff(ctx) {
+			return o, nil, a.failure(ctx)
+		}
+	}
+}
+
+// ready returns an error if a request cannot be sent now, or if the user may not receive the
+// answer. It checks the latter with the broker before the first request, and again after a
+// request without an answer.
+func (c *Client) ready(ctx context.Context) error {
+	if err := c.cannotSend(ctx); err != nil {
+		return err
+	}
+	if !c.o.Conn.IsConnected() {
+		return notSent(nats.ErrConnectionReconnecting)
+	}
+	if c.inboxAllowed.Load() {
+		return nil
+	}
+	if !acquire(ctx, c.permissionCheck) {
+		return notSent(context.Cause(ctx))
+	}
+	defer func() { <-c.permissionCheck }()
+	if c.inboxAllowed.Load() {
+		return nil
+	}
+	err := c.findInbox(ctx)
+	if errors.Is(err, ErrInboxForbidden) {
+		return err
+	}
+	c.inboxAllowed.Store(err == nil)
+	return c.cannotSend(ctx)
+}
+
+// cannotSend returns why requests can no longer be sent, or nil.
+func (c *Client) cannotSend(ctx context.Context) error {
+	switch {
+	case ctx.Err() != nil && c.o.Conn.IsReconnecting(): // the missing connection is the reason for the timeout
+		return notSent(fmt.Errorf("%w: %w", nats.ErrConnectionReconnecting, context.Cause(ctx)))
+	case ctx.Err() != nil:
+		return notSent(context.Cause(ctx))
+	case c.o.Conn.IsClosed():
+		return notSent(c.connectionClosed())
+	}
+	return nil
+}
+
+// send sends one attempt, unless ctx has ended.
+func (a *attempts) send(ctx context.Context, o *pendingReply, m *nats.Msg) error {
+	a.sending.Store(true)
+	if ctx.Err() != nil {
+		return notSent(context.Cause(ctx))
+	}
+	return o.send(a.client.o.Conn, m)
+}
+
+// connectionTick is the time between two checks whether the connection of a request still exists.
+const connectionTick = 100 * time.Millisecond
+
+// await waits for the answer to the last attempt or to an earlier one. If the request has to be sent again, the error is
+// [nats.ErrTimeout], or [nats.ErrDisconnected] if the request is lost with its connection or with a node.
+func (a *attempts) await(ctx context.Context, o *pendingReply) (*nats.Msg, error) {
+	c, connection, term := a.client, a.client.connection(), a.client.monitor.term.Load()
+	late := time.Now().Add(a.nextTimeout())
+	tick := time.NewTimer(min(time.Until(late), connectionTick))
+	defer tick.Stop()
+	for {
+		select {
+		case m := <-o.messages:
+			err := protocol.AnswerError(m)
+			if err == nil || m.Subject == o.sent || !a.mayRetry(err) { // if an earlier attempt has failed, the current one continues
+				o.from = m.Subject
+				return m, err
+			}
+		case <-o.mux.connClosed:
+			if len(o.messages) == 0 {
+				return nil, c.explainNoReply(a.subject, c.connectionClosed())
+			}
+		case <-ctx.Done():
+			return nil, c.explainNoReply(a.subject, ctx.Err())
+		case <-tick.C:
+			// In the moment after a node's death its broker may still get requests of others.
+			if c.connection() != connection || term > 0 && c.monitor.term.Load() > term {
+				return nil, nats.ErrDisconnected
+			}
+			if c.deniedSince(a.connError) && c.lastDenied(toPublish, a.subject) {
+				return nil, requestForbidden(a.subject)
+			}
+			if time.Now().After(late) {
+				// On a slow link the request may still be on its way, and another one would only queue up
+				// behind it. So measure how long the link takes first.
+				took, err := c.measureDelivery(ctx, a)
+				if took <= firstAttemptTimeout || err != nil {
+					return nil, cmp.Or(err, nats.ErrTimeout)
+				}
+				late = time.Now().Add(a.timeout) // the request has only just reached the broker
+			}
+			tick.Reset(min(time.Until(late), connectionTick))
+		}
+	}
+}
+
+// measureDelivery returns how long the broker takes to receive what was sent. The error says why the request
+// got no answer: the connection was replaced, or the user may not publish the request.
+func (c *Client) measureDelivery(ctx context.Context, a *attempts) (took time.Duration, err error) {
+	began, connection := time.Now(), c.connection()
+	c.awaitProbe(ctx)
+	if c.connection() != connection {
+		return 0, nats.ErrDisconnected
+	}
+	if took = time.Since(began); took <= firstAttemptTimeout {
+		c.inboxAllowed.Store(false) // check again: permissions may have changed
+		if c.denied(ctx, a.connError, toPublish, a.subject) {
+			return took, requestForbidden(a.subject)
+		}
+		c.replies.renew(c)
+	}
+	return took, nil
+}
+
+// unanswered returns the error of a request that got no answer: a missing permission if the
+// broker has reported one, otherwise err.
+func (c *Client) explainNoReply(subject string, err error) error {
+	if c.lastDenied(toPublish, subject) {
+		return requestForbidden(subject)
+	}
+	return err
+}
+
+// next returns how long the next attempt waits for an answer.
+func (a *attempts) nextTimeout() time.Duration {
+	first := firstAttemptTimeout
+	if usual := a.latency().get(); usual > 0 {
+		first = min(max(latencyFactor*usual, minAttemptTimeout), firstAttemptTimeout)
+	}
+	a.timeout = min(max(2*a.timeout, first), maxAttemptTimeout)
+	return a.timeout
+}
+
+// usual returns how long answers to such requests take. Writes wait for disks, reads do not.
+func (a *attempts) latency() *movingAverage {
+	if a.writes {
+		return &a.client.writeLatency
+	}
+	return &a.client.readLatency
+}
+
+// movingAverage is a moving average of how long answers take.
+type movingAverage struct{ ns atomic.Int64 }
+
+// note adds a time. If two goroutines call it at once, one of the times may not count.
+func (u *movingAverage) add(d time.Duration) {
+	before := u.get()
+	if before == 0 {
+		before = d
+	}
+	u.ns.Store(int64(before + (d-before)/8))
+}
+
+// get returns the average, or 0 before the first answer.
+func (u *movingAverage) get() time.Duration { return time.Duration(u.ns.Load()) }
+
+// mayRetry records why an attempt has failed, and reports whether another one may succeed.
+func (a *attempts) mayRetry(err error) bool {
+	e := (*Error)(nil)
+	late := errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled)
+	if !late || !errors.As(a.last, &e) { // what a node has answered says more than that the time is over
+		a.last = err
+	}
+	switch {
+	case errors.Is(err, ErrNotSent):
+		return errors.Is(err, nats.ErrConnectionReconnecting) || errors.Is(err, nats.ErrReconnectBufExceeded)
+	case errors.As(err, &e) && e.Code == CodeBusy, errors.Is(err, nats.ErrNoResponders):
+		// The request was not carried out.
+	case errors.As(err, &e) && (e.Code == CodeUnavailable || e.Code == CodeUnknown), errors.Is(err, nats.ErrTimeout),
+		errors.Is(err, nats.ErrDisconnected), // the connection was lost after the request was sent
+		isNetworkError(err), late:
+		a.sent = true
+	default:
+		a.sent = a.sent || errors.Is(err, nats.ErrConnectionClosed) // the request may have reached the broker
+		return false
+	}
+	return true
+}
+
+// isNetworkError reports whether a network error occurred while the client library wrote the
+// request. It writes long messages immediately and returns such errors. The next connection may
+// work.
+func isNetworkError(err error) bool {
+	_, ok := errors.AsType[net.Error](err)
+	return ok || errors.Is(err, io.ErrClosedPipe)
+}
+
+// toAnyNode returns the form of a read that any node answers.
+func (c *Client) toAnyNode(m *nats.Msg) *nats.Msg {
+	any := *m
+	any.Subject = c.o.Subjects.KV + ".stale" + strings.TrimPrefix(m.Subject, c.o.Subjects.KV)
+	any.Header = nats.Header{protocol.HeaderMinRev: {protocol.Current}}
+	maps.Copy(any.Header, m.Header)
+	return &any
+}
+
+// fallBackToLeader decides after a failed attempt who gets the next one, and reports whether the leader gets it
+// although the error would end the request. If no node can answer, the other requests of this connection go
+// to the leader at once.
+func (a *attempts) fallBackToLeader(err error) bool {
+	switch {
+	case !a.any || errors.Is(err, &Error{Code: CodeBusy}) || errors.Is(err, nats.ErrDisconnected):
+	case errors.Is(err, &Error{Code: CodeBadRequest}), // perhaps a late answer, while the leader has the request already
+		errors.Is(err, ErrRequestForbidden) && !a.leader:
+		a.client.leaderOnly.Store(a.client.connection())
+		a.any = false
+		return true
+	default:
+		a.leader = !a.leader
+	}
+	return false
+}
+
+// backOff waits before the next attempt. It returns false if ctx has ended.
+func (a *attempts) backOff(ctx context.Context) bool {
+	a.backoff = min(max(2*a.backoff, minBackoff), maxBackoff)
+	sleep(ctx, a.backoff/2+rand.N(a.backoff)/2)
+	return ctx.Err() == nil
+}
+
+// failure returns the error of a request that is given up, either because ctx has ended or
+// because the last attempt has failed for good.
+func (a *attempts) failure(ctx context.Context) error {
+	cause := context.Cause(ctx)
+	coded, _ := errors.AsType[*Error](a.last)
+	// An earlier attempt may have reached another broker that accepts longer messages. The refusal of a node holds for all.
+	tooLong := coded != nil && coded.Code == CodeTooLarge && errors.Is(a.last, ErrNotSent)
+	switch {
+	case a.writes && a.sent && (cause != nil || coded == nil || tooLong):
+		return a.unknownOutcome(cause, tooLong)
+	case cause == nil:
+		return a.last
+	}
+	return a.unavailable(cause, coded)
+}
+
+// unknownOutcome returns the error of a write that may have taken effect.
+func (a *attempts) unknownOutcome(cause error, tooLong bool) error {
+	e := &Error{Code: CodeUnknown, Description: fmt.Sprintf("no reply to %s; it may have taken effect; read the key to find out", a.subject)}
+	reason := a.last
+	if last, ok := errors.AsType[*unsent](a.last); ok { // this attempt was not sent, but an earlier one was
+		reason = last.why
+	}
+	switch {
+	case cause != nil && reason == nil:
+		return fmt.Errorf("%w: %w", e, cause)
+	case cause != nil:
+		return fmt.Errorf("%w (last: %w): %w", e, reason, cause)
+	case tooLong: // for the current broker
+		return fmt.Errorf("%w: %v", e, a.last)
+	}
+	return fmt.Errorf("%w: %w", e, reason)
+}
+
+// unavailable returns the error of a request without any effect whose time is over.
+func (a *attempts) unavailable(cause error, coded *Error) error {
+	e := &Error{Code: CodeUnavailable, Description: fmt.Sprintf("no reply to %s in time; is there a leader?", a.subject)}
+	if errors.Is(a.last, nats.ErrNoResponders) {
+		e.Description = fmt.Sprintf("no node replies to %s; check that a quorum is running and that this NATS server has a route to the nodes", a.subject)
+	}
+	if a.writes {
+		e.Description += "; nothing has changed"
+	}
+	last, _ := errors.AsType[*unsent](a.last)
+	switch {
+	case coded != nil:
+		e.Description = coded.Description
+		return fmt.Errorf("%w: %w", e, cause)
+	case a.last == nil:
+		return fmt.Errorf("%w: %w", e, cause)
+	case last != nil:
+		e.Description = a.subject + " was not sent"
+		if errors.Is(last, nats.ErrConnectionReconnecting) {
+			e.Description += "; not connected to a NATS server"
+		}
+		return &unsent{fmt.Errorf("%w: %w", e, cause), last.why}
+	}
+	return fmt.Errorf("%w (last: %w): %w", e, a.last, cause)
+}
+
+// flush waits until the broker has processed everything that was sent before, subscriptions in
+// particular. If the connection is lost, flush tries again on the next one, on which the client
+// library has renewed the subscriptions.
+func (c *Client) flush(ctx context.Context) error {
+	ctx, cancel := c.withTimeout(ctx)
+	defer cancel()
+	defer time.AfterFunc(firstAttemptTimeout, c.suspectServer).Stop()
+	for {
+		err := c.o.Conn.FlushWithContext(ctx)
+		switch {
+		case ctx.Err() != nil && !c.o.Conn.IsConnected():
+			return notSent(fmt.Errorf("%w: %w", nats.ErrConnectionReconnecting, context.Cause(ctx)))
+		case !errors.Is(err, nats.ErrConnectionClosed) || c.o.Conn.IsClosed():
+			return err
+		}
+		// Here only the current connection was lost: the client library returns
+		// ErrConnectionClosed for that, too.
+	}
 }

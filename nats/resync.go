@@ -1,11 +1,12 @@
 package nats
 
 import (
-	"context"
+	"cmp"
 	"errors"
 	"math/rand/v2"
 	"time"
 
+	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -15,18 +16,107 @@ const (
 	// covers everything that was published before that.
 	verifySoon = 2*protocol.BeaconPeriod + protocol.BeaconPeriod/4
 
-	leastPause  = 50 * time.Millisecond  // between two resyncs of a watch
-	failedPause = 500 * time.Millisecond // after a resync that has failed
+	minResyncPause    = 50 * time.Millisecond  // between two resyncs of a watch
+	failedResyncPause = 500 * time.Millisecond // after a resync that has failed
 )
 
-// errVoid ends a resync whose reply can no longer be used, because the store was replaced, deleted
+// errObsolete ends a resync whose reply can no longer be used, because the store was replaced, deleted
 // keys were forgotten, or the watch has ended.
-var errVoid = errors.New("nats: the reply is no longer valid")
+var errObsolete = errors.New("nats: the reply is no longer valid")
+
+// Answers that no watch can use. It asks again.
+var (
+	// The leader of the known cluster sends beacons, so both use the same subjects.
+	errOtherCluster = errors.New("nats: another cluster with the same subjects replied")
+	// Only the next beacon can tell which cluster this is.
+	errUnknownCluster = errors.New("nats: a node running an older version replied, and no beacon from its leader has arrived yet")
+)
+
+// The functions in this file change the state of a watch and queue updates for its consumer.
+// They must not block, because they run on the goroutines of the client library and of the
+// leaderMonitor.
+
+// resyncReason is a reason to ask the leader for changes that a watch may have missed.
+type resyncReason struct {
+	cause      string
+	loss       bool  // changes were probably lost, so a raw watch reports a loss
+	lostRange  Range // revisions of the lost changes, if known
+	canWait    bool  // probably nothing was lost, so the next verification is soon enough
+	mayPredate bool  // the loss may be older than the watch, which then knows all of lostRange
+}
+
+// scheduleResync makes the watch ask for changes.
+func (w *Watch) scheduleResync() {
+	w.wanted++
+	w.expectReply()
+	w.client.resyncer.add(w)
+}
+
+// ask schedules a resync, unless one is due already. It locks w.mu.
+func (w *Watch) requestResync() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.wanted == w.done {
+		w.scheduleResync()
+	}
+}
+
+// expectReply makes the watch stale if it has no answer after maxSilence.
+func (w *Watch) expectReply() {
+	if w.staleAt.IsZero() {
+		w.staleAt = time.Now().Add(maxSilence)
+	}
+}
+
+// listAgain makes the next resync a list: changes that the watch lacks are no longer known, or its queue had no room for
+// the rest of a shared answer. It locks w.mu.
+func (w *Watch) listAgain(full bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.listed = false
+	if !full {
+		w.scheduleResync()
+	} else if !w.overflowed {
+		w.overflow()
+	}
+}
+
+// resyncFor schedules a resync for a reason that the leaderMonitor has found. It locks w.mu.
+func (w *Watch) resyncFor(d resyncReason) {
+	// Log before w.mu is locked: the logger's handler may be slow, or call the watch.
+	w.client.o.Logger.Debug("watch has to resync", "pattern", w.pattern, "cause", d.cause)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.silence = ""
+	if d.mayPredate && w.settled && w.keys.floor >= d.lostRange.To {
+		return
+	}
+	if d.canWait {
+		w.mustVerify = true
+		if w.verifyAt.IsZero() {
+			w.verifyAt = w.client.resyncer.nextVerification()
+		}
+		return
+	}
+	if w.o.Raw && d.mayPredate && !w.settled {
+		w.epoch++ // the watch begins after the loss, with the answer to its next request
+		w.scheduleResync()
+		return
+	}
+	if d.loss {
+		w.stats.Losses++
+	}
+	if w.o.Raw && d.loss && (d.lostRange == Range{} || d.lostRange != w.reportedLost) {
+		w.reportedLost = d.lostRange
+		w.notify(Update{Kind: Lost, Range: d.lostRange, Cause: d.cause})
+	}
+	w.scheduleResync()
+}
 
 // resyncTask describes a resync that is due.
 type resyncTask struct {
 	wanted uint64 // value of Watch.wanted that the resync will satisfy
-	round  uint64 // value of Watch.round; in a later round the reply is void
+	epoch  uint64 // value of Watch.round; in a later round the reply is void
 	first  bool   // the first resync of the watch
 	list   bool   // request a list, not the changes since floor
 	floor  uint64
@@ -43,19 +133,19 @@ func (t resyncTask) inFlight(c Change) bool { return t.until > 0 && c.Revision >
 // leaderMonitor. The caller must hold w.mu.
 func (w *Watch) nextTask(now time.Time, published uint64, heard bool) (t resyncTask, due bool) {
 	t = resyncTask{
-		wanted: w.wanted, round: w.round, first: w.done == 0, list: !w.o.Raw && !w.listed,
+		wanted: w.wanted, epoch: w.epoch, first: w.done == 0, list: !w.o.Raw && !w.listed,
 		floor: w.keys.floor, newest: max(w.newest, w.keys.floor),
 	}
 	switch {
-	case w.resyncsLater():
+	case w.resyncBlocked():
 		return t, false
 	case w.wanted != w.done:
 		return t, true
-	case w.verify.IsZero() || now.Before(w.verify):
+	case w.verifyAt.IsZero() || now.Before(w.verifyAt):
 		return t, false
 	case w.o.Raw:
-	case heard && published <= w.keys.floor && len(w.keys.deleted) == 0 && !w.doubted:
-		w.verify = w.client.resyncs.nextVerification()
+	case heard && published <= w.keys.floor && len(w.keys.deleted) == 0 && !w.mustVerify:
+		w.verifyAt = w.client.resyncer.nextVerification()
 		w.gate.verified()
 		return t, false // no need to verify: nothing was published since the last resync
 	case heard && len(w.keys.deleted) <= keptDeleted:
@@ -64,23 +154,9 @@ func (w *Watch) nextTask(now time.Time, published uint64, heard bool) (t resyncT
 	return t, true
 }
 
-// resyncsLater reports whether the watch has ended, or has to wait until its consumer has emptied the queue. The
+// resyncBlocked reports whether the watch has ended, or has to wait until its consumer has emptied the queue. The
 // caller must hold w.mu.
-func (w *Watch) resyncsLater() bool { return w.err != nil || w.overflowed && w.backlog.len() > 0 }
-
-// resynced notes the result of a resync. If there is another reason to resync, the watch returns to the queue.
-func (w *Watch) resynced(err error) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.resyncing, w.failure = false, err
-	switch {
-	case w.resyncsLater():
-	case err != nil || w.wanted != w.done:
-		w.client.resyncs.add(w)
-	default:
-		w.late = time.Time{}
-	}
-}
+func (w *Watch) resyncBlocked() bool { return w.err != nil || w.overflowed && w.backlog.len() > 0 }
 
 // beginResync is nextTask for a request that is about to be sent. If events were dropped because the queue
 // was full, that ends now, not earlier, or the queue could fill again before.
@@ -89,9 +165,146 @@ func (w *Watch) beginResync(published uint64, heard bool) (t resyncTask, due boo
 	defer w.mu.Unlock()
 	if t, due = w.nextTask(time.Now(), published, heard); due {
 		w.overflowed = false
-		w.expectAnswer()
+		w.expectReply()
 	}
 	return t, due
+}
+
+// beginReply prepares the watch for the changes of an answer, which shows the state of a cluster at a revision. heard is
+// the cluster that has sent the last beacon. It returns false if the watch cannot use the answer.
+//
+// If the revision is lower than the highest that was seen, the store was restored from earlier files. Once the store
+// has passed that revision, a restore can no longer be detected like this.
+func (w *Watch) beginReply(t resyncTask, revision uint64, cluster, heard string) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.epoch != t.epoch {
+		return false
+	}
+	w.cluster = cmp.Or(w.cluster, heard, cluster)
+	if cluster != "" && cluster != w.cluster {
+		w.switchCluster(cluster)
+		return false
+	}
+	if revision < t.newest {
+		w.restart()
+		return false
+	}
+	if w.gate != nil {
+		w.gate.replying = true
+	}
+	w.keys.existing = 0
+	if t.list {
+		w.keys.beginList(revision)
+	}
+	return true
+}
+
+// clusterID returns the id of the cluster that has answered last, or an empty text if no node has named it.
+func (w *Watch) clusterID() string {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.cluster
+}
+
+// awaitRoom reports whether half of the queue is free. If not, the channel room tells when that is so.
+func (w *Watch) awaitRoom(t resyncTask) (roomy bool, err error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.epoch != t.epoch {
+		return false, errObsolete
+	}
+	w.awaitsRoom, w.staleAt = !w.backlog.halfEmpty(), time.Time{}
+	return !w.awaitsRoom, nil
+}
+
+// errFull is returned when the queue has no room for a change.
+var errFull = errors.New("nats: the backlog is full")
+
+// applyChanges applies changes from the state at a revision, and counts those that the watch had missed. If it stops
+// with an error, it returns the changes that are left.
+func (w *Watch) applyChanges(t resyncTask, changes []Change, revision uint64) (rest []Change, healed int, err error) {
+	// The initial state takes one allocation for many events; see also Changes.shareValues.
+	var events []fanout.Event
+	if t.first {
+		events = make([]fanout.Event, len(changes))
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for i, c := range changes {
+		switch {
+		case w.epoch != t.epoch || w.err != nil:
+			return changes[i:], healed, errObsolete
+		case w.backlog.full():
+			return changes[i:], healed, errFull
+		case i == 0:
+			w.staleAt = time.Now().Add(maxSilence)
+		}
+		if isNew, before := w.track(t, c, revision); isNew {
+			var e *fanout.Event
+			if events != nil {
+				e = &events[i]
+			} else {
+				e = new(fanout.Event)
+			}
+			setEvent(e, c, before)
+			w.push(Update{Kind: Changed, Event: e, Asked: true})
+			if t.list || !t.inFlight(c) {
+				healed++
+			}
+		}
+		w.limitKeys()
+	}
+	return nil, healed, nil
+}
+
+// track passes a change to the keyTracker, and reports whether the consumer gets it. The caller must hold w.mu.
+func (w *Watch) track(t resyncTask, c Change, revision uint64) (isNew bool, before keyState) {
+	if w.gate != nil {
+		w.keys.mustReach = max(w.keys.mustReach, revision) // a resumed list may continue at a later revision
+	}
+	switch {
+	case t.list && c.Op == fanout.Delete:
+		return w.keys.applyUnlisted(c.Key, revision)
+	case t.list:
+		return w.keys.applyListed(c, revision)
+	case t.inFlight(c) && w.gate == nil:
+		// Taking it now would skip the changes before it that are on their way, too. If its event is
+		// lost, the next verification finds that. A mirror takes it, because it needs the complete state.
+		return false, keyState{}
+	}
+	return w.keys.applyChange(c)
+}
+
+// setEvent fills a zero event with a change. Before is the last known state of the key.
+func setEvent(e *fanout.Event, c Change, before keyState) {
+	e.Op, e.Key, e.Value, e.Revision, e.Time = c.Op, c.Key, c.Value, c.Revision, c.Time
+	if before.revision < c.Revision {
+		e.PrevRevision = before.revision
+	}
+}
+
+// unlisted returns the known keys that the list does not contain, without those that the consumer keeps; see
+// [WatchOptions.KeepKeys].
+func (w *Watch) unlisted(t resyncTask, revision uint64) []string {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.epoch != t.epoch {
+		return nil
+	}
+	// Ignore late events of keys that were deleted again before the list: the deletions may be dropped if
+	// the queue is full.
+	w.keys.floor = revision
+	missing := w.keys.missingFromList(revision)
+	before, present := w.keepsKeys, w.keys.countLive()-len(missing)
+	if w.keepsKeys = w.formerCluster != "" && w.formerCluster != w.cluster && len(missing) > present; !w.keepsKeys {
+		w.formerCluster = ""
+		return missing
+	}
+	if !before && !w.backlog.full() {
+		w.stale = false // it may be, but for another reason
+	}
+	return nil
 }
 
 // finishResync records that everything up to revision is known.
@@ -100,9 +313,9 @@ func (w *Watch) finishResync(t resyncTask, revision uint64, healed int) {
 	defer w.mu.Unlock()
 	w.stats.CatchUps++
 	// After a verification that has found changes, although no bundle has come, the watch returns to the events.
-	w.deaf = w.bundled && t.wanted == w.done && healed > 0 && w.stats.Events == w.eventsAtResync
+	w.bundlesLost = w.bundled && t.wanted == w.done && healed > 0 && w.stats.Events == w.eventsAtResync
 	w.eventsAtResync = w.stats.Events
-	if w.round != t.round {
+	if w.epoch != t.epoch {
 		return
 	}
 	if w.o.Raw {
@@ -110,15 +323,15 @@ func (w *Watch) finishResync(t resyncTask, revision uint64, healed int) {
 			w.keys.settle(revision)
 			w.settled = true
 		}
-		w.verify = time.Time{}
+		w.verifyAt = time.Time{}
 	} else {
 		if !t.first {
 			w.stats.Healed += uint64(healed)
 		}
-		w.listed, w.doubted = !w.kept, false
-		w.verify = w.client.resyncs.nextVerification()
+		w.listed, w.mustVerify = !w.keepsKeys, false
+		w.verifyAt = w.client.resyncer.nextVerification()
 		if t.wanted != w.done || healed > 0 {
-			w.verify = time.Now().Add(verifySoon + rand.N(protocol.BeaconPeriod/4))
+			w.verifyAt = time.Now().Add(verifySoon + rand.N(protocol.BeaconPeriod/4))
 		}
 		if !w.keys.settle(revision) {
 			w.scheduleResync()
@@ -130,9 +343,9 @@ func (w *Watch) finishResync(t resyncTask, revision uint64, healed int) {
 		w.replied(t, revision)
 		defer w.admit() // after Fresh, which another catch-up would postpone
 	}
-	w.done, w.failure, w.late = t.wanted, nil, time.Time{}
+	w.done, w.failure, w.staleAt = t.wanted, nil, time.Time{}
 	if w.done != w.wanted {
-		w.late = time.Now().Add(maxSilence)
+		w.staleAt = time.Now().Add(maxSilence)
 	}
 	w.notifyState()
 }
@@ -141,26 +354,24 @@ func (w *Watch) finishResync(t resyncTask, revision uint64, healed int) {
 // later changes exceed the limit, it schedules another resync.
 func (w *Watch) checkKeyLimit(revision uint64) {
 	switch {
-	case w.keys.countLiving() <= w.o.MaxKeys, w.kept && w.keys.existing <= w.o.MaxKeys:
-	case w.keys.countLivingAt(revision) > w.o.MaxKeys:
+	case w.keys.countLive() <= w.o.MaxKeys, w.keepsKeys && w.keys.existing <= w.o.MaxKeys:
+	case w.keys.countLiveAt(revision) > w.o.MaxKeys:
 		w.endWith(ErrTooManyKeys)
 	default:
 		w.scheduleResync()
 	}
 }
 
-// wake sends to a channel with one slot, and does nothing if the slot is taken.
-func wake(ch chan<- struct{}) {
-	select {
-	case ch <- struct{}{}:
+// resynced notes the result of a resync. If there is another reason to resync, the watch returns to the queue.
+func (w *Watch) resynced(err error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.resyncing, w.failure = false, err
+	switch {
+	case w.resyncBlocked():
+	case err != nil || w.wanted != w.done:
+		w.client.resyncer.add(w)
 	default:
-	}
-}
-
-// sleep returns after d or when ctx ends.
-func sleep(ctx context.Context, d time.Duration) {
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
+		w.staleAt = time.Time{}
 	}
 }

@@ -51,8 +51,83 @@ type WatchOptions struct {
 	KeepKeys bool
 }
 
+func (o *WatchOptions) check() error {
+	for _, f := range []struct {
+		name  string
+		value *int
+		def   int
+	}{
+		{"MaxKeys", &o.MaxKeys, DefaultMaxKeys},
+		{"MaxPending", &o.MaxPending, DefaultMaxPending},
+		{"MaxPendingBytes", &o.MaxPendingBytes, DefaultMaxPendingBytes},
+	} {
+		if *f.value < 0 {
+			return fmt.Errorf("%w: WatchOptions.%s is %d; use 1 or more, or 0 for %d", fanout.ErrBadOption, f.name, *f.value, f.def)
+		}
+		if *f.value == 0 {
+			*f.value = f.def
+		}
+	}
+	return nil
+}
+
 // ErrTooManyKeys ends a watch with more existing keys than [WatchOptions] allows.
 var ErrTooManyKeys = fmt.Errorf("nats: the watch has more keys than WatchOptions.MaxKeys, by default %d; raise it, or watch fewer keys", DefaultMaxKeys)
+
+// Update is a change of a key, or a notice about the watch itself.
+//
+// The events of the initial state share memory, about 64 KiB at a time. To keep only a few of their values, copy them.
+type Update struct {
+	Kind     UpdateKind
+	Event    *fanout.Event // of Changed; do not modify it or its value, which other watches may share
+	Asked    bool          // of Changed: the change comes from the reply to a request, not from an event
+	Revision uint64        // of Synced and Fresh
+	Key      string        // of Lost
+	Range    Range         // of Lost
+	Cause    string        // of Stale and Lost; one line
+}
+
+// UpdateKind is the kind of an [Update].
+type UpdateKind uint8
+
+// Kinds of updates that a [Watch] returns.
+const (
+	// Changed: a key has changed. Event describes the change.
+	Changed UpdateKind = iota + 1
+	// Synced comes once, after the initial state. Revision is that of the state. A raw watch
+	// returns no initial state; it reports losses from Synced on.
+	Synced
+	// Stale: the changes returned so far may be out of date, until Fresh follows. Cause gives the reason, for
+	// example that there is no leader, or that the consumer was too slow.
+	Stale
+	// Fresh ends Stale: all changes up to Revision were returned. A raw watch does not return
+	// missed changes; for it Fresh only means that new changes arrive again, and Revision is 0.
+	Fresh
+	// Lost is returned only by raw watches: changes were lost. Key is the key, or empty if any key may be
+	// affected. Range contains the revisions of the lost changes, or is zero if they are not known. Cause
+	// describes how the loss was detected.
+	Lost
+
+	// answered follows the changes of a reply in a mirror's watch. They complete the state at Revision.
+	replyApplied
+)
+
+// String returns the name of the kind in lower case.
+func (k UpdateKind) String() string {
+	switch k {
+	case Changed:
+		return "changed"
+	case Synced:
+		return "synced"
+	case Stale:
+		return "stale"
+	case Fresh:
+		return "fresh"
+	case Lost:
+		return "lost"
+	}
+	return fmt.Sprintf("kind(%d)", uint8(k))
+}
 
 // Watch follows the keys that match a pattern. It returns their initial state, and then every change.
 //
@@ -77,16 +152,16 @@ type Watch struct {
 
 	room chan struct{} // one slot, wakes the watch's own list: there is room in the queue
 
-	mu      sync.Mutex
-	err     error         // why the watch has ended; nil while it runs
-	events  *feed         // nil while bundles replace it
-	bundles *feed         // nil if there are none
-	bundled bool          // changes come in bundles, and events are ignored
-	skipped *fanout.Event // last event of the bundles that were ignored; nil if there is none
-	deaf    bool          // no bundle has come, although there were changes
-	keys    *keyTracker
-	backlog backlog
-	stats   WatchStats
+	mu          sync.Mutex
+	err         error         // why the watch has ended; nil while it runs
+	events      *feed         // nil while bundles replace it
+	bundles     *feed         // nil if there are none
+	bundled     bool          // changes come in bundles, and events are ignored
+	skipped     *fanout.Event // last event of the bundles that were ignored; nil if there is none
+	bundlesLost bool          // no bundle has come, although there were changes
+	keys        *keyTracker
+	backlog     backlog
+	stats       WatchStats
 
 	// What was reported to the consumer.
 	synced         bool
@@ -99,23 +174,23 @@ type Watch struct {
 	settled        bool   // all changes up to keys.floor are known
 	newest         uint64 // highest revision of an event since the store was last replaced
 	eventsAtResync uint64 // number of events until the last resync
-	round          uint64 // grows when the store is replaced or deleted keys are forgotten; replies from earlier rounds are void
+	epoch          uint64 // grows when the store is replaced or deleted keys are forgotten; replies from earlier rounds are void
 	overflowed     bool   // the queue had no room for an event; events are dropped until the consumer has emptied it and a resync begins
 	silence        string // why no beacon comes; empty while beacons come
-	refused        string // why the broker has ended the subscription to the events; empty while it has not
+	revoked        string // why the broker has ended the subscription to the events; empty while it has not
 	cluster        string // id of the cluster whose revisions the watch knows; empty until an answer or a beacon tells
-	former         string // with KeepKeys: id of an earlier cluster of which the consumer may have keys; otherwise empty
-	kept           bool   // the cluster lacks many keys of the former one, and the consumer keeps them
+	formerCluster  string // with KeepKeys: id of an earlier cluster of which the consumer may have keys; otherwise empty
+	keepsKeys      bool   // the cluster lacks many keys of the former one, and the consumer keeps them
 
 	// When to resync: while wanted and done differ, and at verify.
 	wanted     uint64    // number of reasons to resync so far
 	done       uint64    // value of wanted that the last resync has satisfied
 	resyncing  bool      // the watch is in the queue of resyncs, or a resync is running
-	late       time.Time // when the consumer has to know that no resync has succeeded; zero if none is due
+	staleAt    time.Time // when the consumer has to know that no resync has succeeded; zero if none is due
 	failure    error     // why the last attempt has failed
-	doubted    bool      // the next verification is necessary even if nothing was published meanwhile
+	mustVerify bool      // the next verification is necessary even if nothing was published meanwhile
 	awaitsRoom bool      // the resync waits for room in the queue
-	verify     time.Time // when to verify; zero for never
+	verifyAt   time.Time // when to verify; zero for never
 }
 
 // WatchStats counts what a watch has done.
@@ -171,7 +246,7 @@ func (c *Client) watch(ctx context.Context, pattern string, o WatchOptions, mirr
 		w.gate = &gate{held: w.backlog, oneKey: !strings.ContainsAny(pattern, "*>")}
 	}
 	before := c.o.Conn.LastError()
-	err := c.listen()
+	err := c.startMonitor()
 	if err == nil {
 		err = w.subscribe(ctx, before)
 	}
@@ -195,53 +270,6 @@ func (c *Client) watch(ctx context.Context, pattern string, o WatchOptions, mirr
 	defer w.mu.Unlock()
 	w.scheduleResync() // for the initial state
 	return w, nil
-}
-
-func (o *WatchOptions) check() error {
-	for _, f := range []struct {
-		name  string
-		value *int
-		def   int
-	}{
-		{"MaxKeys", &o.MaxKeys, DefaultMaxKeys},
-		{"MaxPending", &o.MaxPending, DefaultMaxPending},
-		{"MaxPendingBytes", &o.MaxPendingBytes, DefaultMaxPendingBytes},
-	} {
-		if *f.value < 0 {
-			return fmt.Errorf("%w: WatchOptions.%s is %d; use 1 or more, or 0 for %d", fanout.ErrBadOption, f.name, *f.value, f.def)
-		}
-		if *f.value == 0 {
-			*f.value = f.def
-		}
-	}
-	return nil
-}
-
-// subscribe subscribes to the events and waits until the broker has the subscription. Before is
-// the connection's last error before that.
-func (w *Watch) subscribe(ctx context.Context, before error) (err error) {
-	subject := w.client.o.Subjects.Events(w.pattern)
-	if w.events, err = w.open(subject, w.receive); err != nil {
-		return subscribeError(subject, err)
-	}
-	if err = w.client.flush(ctx); err != nil {
-		err = subscribeError(subject, err)
-	} else {
-		err = w.client.checkSubscriptions(ctx, before, subject)
-	}
-	if err != nil {
-		w.unsubscribe()
-	}
-	return err
-}
-
-// unsubscribe ends the subscriptions and waits until their last event was handled.
-func (w *Watch) unsubscribe() {
-	w.mu.Lock()
-	events, bundles := w.events, w.bundles
-	w.mu.Unlock()
-	events.close()
-	bundles.close()
 }
 
 // Next waits for the next update. Do not modify its event; see [Update]. After the end of the watch it first returns the updates that
@@ -280,13 +308,13 @@ func (w *Watch) take() (u Update, ok bool, err error) {
 	defer w.mu.Unlock()
 	u, ok = w.backlog.pop()
 	switch {
-	case ok && w.backlog.roomy():
+	case ok && w.backlog.halfEmpty():
 		w.roomFreed()
 	case !ok && w.err != nil:
 		return Update{}, false, w.err
 	}
 	if w.overflowed && w.backlog.len() == 0 {
-		w.client.resyncs.add(w)
+		w.client.resyncer.add(w)
 	}
 	return u, ok, nil
 }
@@ -348,4 +376,246 @@ func (w *Watch) Stats() WatchStats {
 	s := w.stats
 	s.Keys, s.Pending = w.keys.keys.len(), w.backlog.len()
 	return s
+}
+
+// handle handles a published event. The caller must hold w.mu.
+func (w *Watch) handle(e *fanout.Event) {
+	w.stats.Events++
+	w.newest = max(w.newest, e.Revision)
+	if w.err != nil || w.overflowed {
+		return
+	}
+	switch {
+	case w.gate != nil:
+		w.hold(e)
+		return
+	case w.backlog.full() && w.o.Raw:
+		w.lossUnreported = true
+		return
+	case w.backlog.full():
+		w.overflow()
+		return
+	case !w.o.Raw && w.keys.countLive()-w.o.MaxKeys > w.o.MaxKeys:
+		// Many of these keys may have been deleted by changes that the watch has missed. Only the
+		// leader knows how many exist.
+		w.scheduleResync()
+		return
+	}
+	isNew, lost, before := w.keys.applyEvent(e)
+	if !isNew {
+		w.stats.Repeats++
+		return
+	}
+	if lost != nil && (w.settled || w.o.Raw && before.revision > 0) {
+		w.stats.Losses++
+		if w.o.Raw {
+			w.push(Update{Kind: Lost, Key: e.Key, Range: *lost, Cause: "the previous change of the key did not arrive"})
+		} else {
+			w.scheduleResync()
+		}
+	}
+	w.push(Update{Kind: Changed, Event: e})
+	w.keysChanged()
+}
+
+// keysChanged is called after events have been queued. The caller must hold w.mu.
+func (w *Watch) keysChanged() {
+	w.limitKeys()
+	if w.keepsKeys && time.Until(w.verifyAt) > verifySoon {
+		w.verifyAt = time.Now().Add(verifySoon) // the cluster may have enough keys now
+	}
+}
+
+// limitKeys enforces the limits for the number of remembered keys.
+func (w *Watch) limitKeys() {
+	living, dead := w.keys.countLive(), len(w.keys.deleted)
+	switch {
+	case living > w.o.MaxKeys && w.o.Raw, w.keys.existing-w.o.MaxKeys > w.o.MaxKeys:
+		w.endWith(ErrTooManyKeys)
+	case living > w.o.MaxKeys:
+		// Deletions may have been lost, or may arrive after the new keys. A resync will show
+		// that.
+		if w.done == w.wanted {
+			w.scheduleResync()
+		}
+	case dead <= keptDeleted:
+	case w.o.Raw:
+		w.keys.forgetDeleted()
+	case dead > max(2*keptDeleted, w.o.MaxKeys-living):
+		w.keys.forgetDeleted()
+		w.listed = false
+		w.epoch++ // replies that are on their way are void now
+		w.scheduleResync()
+	case w.verifyAt.After(time.Now()):
+		w.verifyAt = time.Now()
+		w.client.resyncer.add(w)
+	}
+}
+
+// push queues an update for the consumer. The caller must hold w.mu. The same applies to all
+// functions below, unless their comments say otherwise.
+func (w *Watch) push(u Update) {
+	w.backlog.push(u)
+	wake(w.ready)
+}
+
+// overflow is called when the queue has no room for an event. Events are dropped from then on,
+// until the consumer has emptied the queue. Then a resync returns the difference. What is in the
+// queue remains, and a reply of the leader is queued to its end: otherwise a slow consumer would
+// get the first keys again and again, and never the last ones.
+func (w *Watch) overflow() {
+	w.overflowed = true
+	w.settled = false // later events name previous changes that were dropped here; these are not losses
+	w.scheduleResync()
+}
+
+// roomFreed is called when an update was taken and at least half of the queue is free.
+func (w *Watch) roomFreed() {
+	if w.awaitsRoom {
+		w.awaitsRoom = false
+		wake(w.room)
+	}
+	if w.lossUnreported {
+		w.lossUnreported = false
+		w.stats.Losses++
+		w.notify(Update{Kind: Lost, Cause: "the consumer was too slow"})
+	}
+	w.notifyState()
+}
+
+// notify queues an update about the watch itself. If the queue is full, a raw watch reports a
+// loss later, and notifyState repeats the other kinds.
+func (w *Watch) notify(u Update) {
+	if w.backlog.full() {
+		w.lossUnreported = w.lossUnreported || u.Kind == Lost // only raw watches report losses
+		return
+	}
+	switch u.Kind {
+	case Synced:
+		w.synced = true
+	case Stale:
+		if w.stale {
+			return
+		}
+		w.stale = true
+	case Fresh:
+		w.stale = false
+	}
+	w.push(u)
+}
+
+// notifyState queues Synced, Stale or Fresh if the state of the watch has changed.
+func (w *Watch) notifyState() {
+	if w.err != nil {
+		return
+	}
+	if !w.synced && (w.settled || w.listed) {
+		w.notify(Update{Kind: Synced, Revision: w.keys.floor})
+	}
+	switch {
+	case w.silence != "":
+		w.notify(Update{Kind: Stale, Cause: w.silence})
+	case w.revoked != "":
+		w.notify(Update{Kind: Stale, Cause: w.revoked})
+	case w.keepsKeys:
+		w.notify(Update{Kind: Stale, Cause: "the nodes belong to another cluster that lacks many of the keys; keeping the keys"})
+	case w.overflowed:
+		w.notify(Update{Kind: Stale, Cause: "the consumer was too slow"})
+	case w.stale && (w.settled || w.o.Raw) && w.done == w.wanted:
+		u := Update{Kind: Fresh}
+		if !w.o.Raw {
+			u.Revision = w.keys.floor
+		}
+		w.notify(u)
+	}
+}
+
+// check detects events that the client library has dropped, starts verifications that are due, and tells the consumer
+// if no resync succeeds. It returns when the next verification or answer is due, or zero. It locks w.mu.
+func (w *Watch) check() (next time.Time) {
+	_, heard := w.client.monitor.state()
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.err != nil {
+		return next
+	}
+	if heard {
+		w.silence = ""
+	}
+	w.checkDropped()
+	if !w.verifyAt.IsZero() && time.Now().After(w.verifyAt) {
+		w.client.resyncer.add(w)
+	}
+	if !w.staleAt.IsZero() && time.Now().After(w.staleAt) && !w.overflowed {
+		if w.done == w.wanted {
+			w.wanted++ // this was a verification; the watch stays stale until a resync succeeds
+		}
+		why := w.failure
+		if why == nil {
+			why = fmt.Errorf("no reply to requests under %q for %v", w.client.o.Subjects.KV, maxSilence)
+		}
+		w.notify(Update{Kind: Stale, Cause: "cannot resync: " + why.Error()})
+	}
+	w.notifyState()
+	if next = w.verifyAt; next.IsZero() || !w.staleAt.IsZero() && w.staleAt.Before(next) {
+		next = w.staleAt
+	}
+	return next
+}
+
+// leaderSilent makes the watch stale because no beacon comes. It locks w.mu.
+func (w *Watch) leaderSilent(cause string) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.silence = cause
+	w.notify(Update{Kind: Stale, Cause: cause})
+}
+
+// refuse notes that the broker has ended the subscription to the events, which makes the watch stale. If the cause is
+// empty, the broker allows it again, and the next resync makes the watch fresh. It locks w.mu.
+func (w *Watch) setRevoked(cause string) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.revoked = cause; cause != "" {
+		w.notifyState()
+	}
+}
+
+// storeReplaced starts again because a beacon shows another store, of the same cluster as before or of another one. The
+// watch may know the other one already. It locks w.mu.
+func (w *Watch) storeReplaced(before, cluster string) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.silence = ""
+	w.cluster = cmp.Or(w.cluster, before)
+	switch {
+	case cluster != w.cluster:
+		w.switchCluster(cluster)
+	case cluster == before:
+		w.restart()
+	}
+}
+
+// enter starts again with another cluster.
+func (w *Watch) switchCluster(cluster string) {
+	if w.o.KeepKeys {
+		w.formerCluster = cmp.Or(w.formerCluster, w.cluster)
+	}
+	w.cluster = cluster
+	w.restart()
+}
+
+// restart starts again because another store with its own revisions has replaced the known one.
+func (w *Watch) restart() {
+	w.newest, w.settled = 0, false
+	w.epoch++
+	if w.o.Raw {
+		w.keys = newKeyTracker(true)
+		w.notify(Update{Kind: Lost, Cause: "the store was replaced, or restored from older files"})
+	} else {
+		w.keys.restart()
+		w.listed = false
+	}
+	w.gate.restart()
+	w.scheduleResync()
 }

@@ -5,12 +5,20 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
+	"math"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/testing/longtest"
+	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats/internal/kvtest"
 	"github.com/watchcast/watchcast/nats/protocol"
+	"github.com/watchcast/watchcast/nats/service"
 )
 
 // newTestWatch returns a watch without a connection or goroutine. The test does what these would
@@ -22,8 +30,8 @@ func newTestWatch(t testing.TB, room int) *Watch {
 		t.Fatal(err)
 	}
 	c := &Client{o: o, watches: make(map[*Watch]struct{})}
-	c.monitor, c.resyncs = newLeaderMonitor(c), newResyncs(c)
-	c.resyncs.lists, c.resyncs.ended = make(chan struct{}, 1), true
+	c.monitor, c.resyncer = newLeaderMonitor(c), newResyncer(c)
+	c.resyncer.lists, c.resyncer.ended = make(chan struct{}, 1), true
 	return &Watch{
 		client: c, pattern: ">", o: WatchOptions{MaxKeys: 1000}, keys: newKeyTracker(false), cancel: func() {},
 		backlog: backlog{maxItems: room, maxBytes: 1 << 20},
@@ -113,7 +121,7 @@ func TestResyncWaitsForConsumer(t *testing.T) {
 func TestOverflowDuringResync(t *testing.T) {
 	w := newTestWatch(t, 4)
 	task, _ := w.due()
-	if !w.beginAnswer(task, 1<<40, "c", "") {
+	if !w.beginReply(task, 1<<40, "c", "") {
 		t.Fatal("the answer is void")
 	}
 	apply := func(task resyncTask, revision uint64, changes ...Change) {
@@ -142,7 +150,7 @@ func TestOverflowDuringResync(t *testing.T) {
 	if !due || again.list || again.floor != 20 {
 		t.Fatalf("the next task is %+v, due: %v; want the changes since revision 20", again, due)
 	}
-	if !w.beginAnswer(again, 1<<40, "c", "") {
+	if !w.beginReply(again, 1<<40, "c", "") {
 		t.Fatal("the answer is void")
 	}
 	apply(again, 23, putAt("x", 23))
@@ -158,7 +166,7 @@ func TestOverflowDuringResync(t *testing.T) {
 func TestLateEventAfterList(t *testing.T) {
 	w := newTestWatch(t, 1)
 	task, _ := w.due()
-	if !w.beginAnswer(task, 1<<40, "c", "") {
+	if !w.beginReply(task, 1<<40, "c", "") {
 		t.Fatal("the answer is void")
 	}
 	if keys := w.unlisted(task, 20); len(keys) != 0 {
@@ -176,7 +184,7 @@ func TestLateEventAfterList(t *testing.T) {
 func TestNoRoomForSynced(t *testing.T) {
 	w := newTestWatch(t, 2)
 	task, _ := w.due()
-	if !w.beginAnswer(task, 1<<40, "c", "") {
+	if !w.beginReply(task, 1<<40, "c", "") {
 		t.Fatal("the answer is void")
 	}
 	for i, key := range []string{"a", "b"} {
@@ -217,7 +225,7 @@ func TestDeletedKeysAreBounded(t *testing.T) {
 	t.Parallel()
 	w := newTestWatch(t, 10)
 	before, _ := w.due()
-	if !w.beginAnswer(before, 1<<40, "c", "") {
+	if !w.beginReply(before, 1<<40, "c", "") {
 		t.Fatal("the answer is void")
 	}
 	key := func(i uint64) string { return fmt.Sprintf("k%d", i) }
@@ -239,7 +247,7 @@ func TestDeletedKeysAreBounded(t *testing.T) {
 	}
 	event(fanout.Put, 0, 1, 0)
 	wantTaken(t, w)
-	if _, err := w.applyChange(before, putAt(key(0), 1), 1); !errors.Is(err, errVoid) {
+	if _, err := w.applyChange(before, putAt(key(0), 1), 1); !errors.Is(err, errObsolete) {
 		t.Errorf("the reply to an earlier request is not void: %v", err)
 	}
 	again, due := w.due()
@@ -282,7 +290,7 @@ func TestLateEventDuringAList(t *testing.T) {
 	w := newTestWatch(t, 100)
 	task, _ := w.due()
 	const restored = 105
-	if !w.beginAnswer(task, restored, "c", "") {
+	if !w.beginReply(task, restored, "c", "") {
 		t.Fatal("the watch does not take the list")
 	}
 	if _, err := w.applyChange(task, Change{Op: fanout.Put, Key: "k", Value: []byte("restored"), Revision: 50}, restored); err != nil {
@@ -321,5 +329,330 @@ func TestReplacedStore(t *testing.T) {
 	value.Value, revision.Revision = []byte("another"), 8
 	if got := list(); !slices.Equal(got, []string{"value", "revision"}) {
 		t.Errorf("new in the other store: %q", got)
+	}
+}
+
+// TestExistingKeysAreBounded checks the limit for existing keys. A watch may know of more keys
+// than exist, because a deletion was lost or arrives after the new keys. So it ends only when a
+// reply of the leader shows too many keys, or when it remembers twice as many as allowed.
+func TestExistingKeysAreBounded(t *testing.T) {
+	const most = 3
+	del := func(key string, revision uint64) Change {
+		return Change{Op: fanout.Delete, Key: key, Revision: revision}
+	}
+	for _, c := range []struct {
+		name   string
+		events []Change // events that arrive before the reply
+		answer []Change // reply of the leader, in addition to a, b and c
+		during []Change // events that arrive while the reply is processed
+		again  bool     // another resync is due afterwards
+		err    error
+	}{
+		{"other keys, whose events arrive first", nil, []Change{putAt("d", 4), putAt("e", 5), putAt("f", 6), del("a", 7), del("b", 7), del("c", 7)}, nil, false, nil},
+		{"a deletion was lost", []Change{putAt("d", 7)}, []Change{putAt("d", 7), del("a", 6)}, nil, false, nil},
+		{"it was lost meanwhile", nil, []Change{putAt("d", 4), del("a", 5)}, []Change{putAt("e", 9)}, true, nil},
+		{"too many", nil, []Change{putAt("d", 4)}, nil, false, ErrTooManyKeys},
+		{"too many, by an event", []Change{putAt("d", 4)}, []Change{putAt("d", 4)}, nil, false, ErrTooManyKeys},
+		{"too many to be remembered", []Change{putAt("d", 4), putAt("e", 5), putAt("f", 6), putAt("g", 7)}, nil, nil, false, ErrTooManyKeys},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			w := newTestWatch(t, 100)
+			w.o.MaxKeys = most
+			event := func(c Change) {
+				w.receive(w.client.o.Subjects.EncodeEvent(&fanout.Event{Op: c.Op, Key: c.Key, Revision: c.Revision, Time: time.Now()}))
+			}
+			answer := func(revision uint64, changes, during []Change) {
+				task, due := w.due()
+				if !due {
+					t.Fatal("the watch does not resync")
+				}
+				if !w.beginReply(task, 1<<40, "c", "") {
+					t.Fatal("the answer is void")
+				}
+				for _, c := range changes {
+					if _, err := w.applyChange(task, c, revision); err != nil {
+						t.Fatalf("key %s of the reply: %v, %v", c.Key, err, w.err)
+					}
+				}
+				for _, c := range during {
+					event(c)
+				}
+				w.finishResync(task, revision, len(changes))
+			}
+			answer(3, []Change{putAt("a", 1), putAt("b", 2), putAt("c", 3)}, nil)
+			if w.err != nil {
+				t.Fatalf("with as many keys as allowed the watch ended: %v", w.err)
+			}
+			for _, c := range c.events {
+				event(c) // one key too many is a reason to resync
+			}
+			if len(c.events) == 0 {
+				w.scheduleResync()
+			}
+			if w.err == nil {
+				answer(8, c.answer, c.during)
+			}
+			if !errors.Is(w.err, c.err) {
+				t.Errorf("the watch ended with %v; want %v", w.err, c.err)
+			}
+			if _, due := w.due(); due != c.again {
+				t.Errorf("another resync is due: %v", due)
+			}
+		})
+	}
+}
+
+// askingHandler is a log handler that calls ask before each line.
+type askingHandler struct {
+	slog.Handler
+	ask func()
+}
+
+func (h askingHandler) Enabled(context.Context, slog.Level) bool { return true }
+
+func (h askingHandler) Handle(context.Context, slog.Record) error {
+	h.ask()
+	return nil
+}
+
+// TestSlowLogger checks that a log handler may be slow, and may call the watch
+// that logs. It must not hold up the consumer or the end of the watch.
+func TestSlowLogger(t *testing.T) {
+	w := newTestWatch(t, 4)
+	logged := false
+	w.client.o.Logger = slog.New(askingHandler{slog.DiscardHandler, func() {
+		logged = true
+		if !w.mu.TryLock() {
+			t.Fatal("a call of the watch from its log handler blocks")
+		}
+		w.mu.Unlock()
+	}})
+	w.resyncFor(resyncReason{cause: "something"})
+	if !logged || w.wanted != 2 {
+		t.Errorf("logged: %v; %d reasons to resync", logged, w.wanted)
+	}
+}
+
+// busyStore is a store whose changes are published, with a watch whose consumer takes updates more
+// slowly than they come.
+type busyStore struct {
+	*heardLeader
+	last  map[string]uint64 // revision of the last change of each key
+	given map[string]string // values that the consumer has, by key
+	told  map[UpdateKind]int
+}
+
+func startBusyStore(t *testing.T) *busyStore {
+	t.Helper()
+	return &busyStore{heardLeader: startHeardLeader(t, 0), last: make(map[string]uint64), given: make(map[string]string), told: make(map[UpdateKind]int)}
+}
+
+func (s *busyStore) watch(o WatchOptions) {
+	s.t.Helper()
+	s.beacon()
+	var err error
+	if s.w, err = s.c.Watch(s.ctx, ">", o); err != nil {
+		s.t.Fatal(err)
+	}
+}
+
+// write changes a key and publishes the event.
+func (s *busyStore) write(o Operation) {
+	s.t.Helper()
+	s.heardLeader.write(o)
+	e := &fanout.Event{Op: fanout.Put, Key: o.Key, Value: o.Value, Revision: s.Backend.Revision(), PrevRevision: s.last[o.Key], Time: time.Now()}
+	if o.Delete {
+		e.Op = fanout.Delete
+	}
+	s.last[o.Key] = e.Revision
+	if err := s.Client.PublishMsg(s.c.o.Subjects.EncodeEvent(e)); err != nil {
+		s.t.Fatal(err)
+	}
+}
+
+// takeDuring takes the next update after a few calls of write, and calls it again while there is no
+// update.
+func (s *busyStore) takeDuring(write func()) {
+	s.t.Helper()
+	for {
+		for range 4 {
+			write()
+		}
+		natstest.Flush(s.t, s.ctx, s.Client)
+		select {
+		case <-s.beat.C:
+			s.beacon()
+		default:
+		}
+		u, ok, err := s.w.take()
+		if err != nil {
+			s.t.Fatalf("the watch has ended: %v; %+v", err, s.w.Stats())
+		}
+		if ok {
+			s.took(u)
+			return
+		}
+	}
+}
+
+func (s *busyStore) took(u Update) {
+	s.told[u.Kind]++
+	switch {
+	case u.Kind != Changed:
+	case u.Event.Op == fanout.Put:
+		s.given[u.Event.Key] = string(u.Event.Value)
+	default:
+		delete(s.given, u.Event.Key)
+	}
+}
+
+// takeRest takes updates until the consumer has the state of the store and knows that.
+func (s *busyStore) takeRest() {
+	s.t.Helper()
+	want := make(map[string]string)
+	for key, e := range s.Backend.Entries {
+		want[key] = string(e.Value)
+	}
+	for !maps.Equal(s.given, want) || s.told[Synced] != 1 || s.told[Stale] != s.told[Fresh] {
+		s.took(s.next())
+	}
+}
+
+// TestSlowConsumerGetsEveryKey checks that a consumer which is too slow for the changes of busy
+// keys gets the initial state, and the only change of another key.
+func TestSlowConsumerGetsEveryKey(t *testing.T) {
+	t.Parallel()
+	const busy = 50
+	for _, room := range []int{10, 40, 100} {
+		t.Run(fmt.Sprint(room), func(t *testing.T) {
+			t.Parallel()
+			s := startBusyStore(t)
+			written := 0
+			write := func() {
+				s.write(Operation{Key: fmt.Sprintf("k.%02d", written%busy), Value: fmt.Append(nil, written)})
+				written++
+			}
+			for range busy {
+				write()
+			}
+			s.write(Operation{Key: "k.last", Value: []byte("old")})
+			s.watch(WatchOptions{MaxPending: room})
+			for taken := 0; s.told[Synced] == 0 || s.given["k.last"] != "new"; taken++ {
+				if taken == 10*busy {
+					s.write(Operation{Key: "k.last", Value: []byte("new")})
+				}
+				if taken == 30*busy {
+					t.Fatalf("after %d updates the last key is %q; the consumer was told %v", taken, s.given["k.last"], s.told)
+				}
+				s.takeDuring(write)
+			}
+			if s.told[Stale] == 0 {
+				t.Error("the consumer was not told that it is behind")
+			}
+			s.takeRest()
+		})
+	}
+}
+
+// TestSlowConsumerOfShortLivedKeys checks that a watch does not end with ErrTooManyKeys because
+// its consumer is too slow for the deletions: there are never more keys than allowed.
+func TestSlowConsumerOfShortLivedKeys(t *testing.T) {
+	t.Parallel()
+	const most = 20
+	for _, room := range []int{10, 40, 100} {
+		t.Run(fmt.Sprint(room), func(t *testing.T) {
+			t.Parallel()
+			s := startBusyStore(t)
+			s.Backend.Oldest = math.MaxUint64 // it does not remember deletions, so the watch has to list
+			s.watch(WatchOptions{MaxKeys: most, MaxPending: room})
+			written := 0
+			for range longtest.Pick(400, 1000) {
+				s.takeDuring(func() {
+					if written >= most {
+						s.write(Operation{Key: fmt.Sprintf("k.%d", written-most), Delete: true})
+					}
+					s.write(Operation{Key: fmt.Sprintf("k.%d", written)})
+					written++
+				})
+			}
+			s.takeRest()
+		})
+	}
+}
+
+// TestLongResyncBecomesList checks a watch that has missed more changes than its queue has room for. It asks
+// for a list, which waits for the consumer, and returns no change twice.
+func TestLongResyncBecomesList(t *testing.T) {
+	t.Parallel()
+	backend := kvtest.NewBackend()
+	k := kvtest.StartWith(t, backend, service.Options{AckTime: 100 * time.Millisecond})
+	lists := func() (all int) {
+		for _, e := range natstest.ServiceStats(t, k.Ctx, k.Client, "watchcast").Endpoints {
+			if strings.HasPrefix(e.Name, "list") {
+				all += e.NumRequests
+			}
+		}
+		return all
+	}
+	w, err := clientOn(t, k.Client).Watch(k.Ctx, ">", WatchOptions{MaxPending: 100})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(w.Stop)
+	next := func() Update {
+		u, err := w.Next(k.Ctx)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return u
+	}
+	for next().Kind != Synced {
+	}
+	before := lists()
+	backend.Fill(2000, 1000)
+	w.resyncFor(resyncReason{cause: "test"})
+	wait.Eventually(t, "the backlog overflows", func() bool {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		return w.overflowed
+	})
+	for keys := make(map[string]bool); len(keys) < 2000; {
+		if u := next(); u.Kind == Changed {
+			if keys[u.Event.Key] {
+				t.Fatalf("key %s is returned again", u.Event.Key)
+			}
+			keys[u.Event.Key] = true
+		}
+	}
+	if after := lists(); after == before {
+		t.Error("the watch has not requested a list")
+	}
+}
+
+// TestEventsOfTooManyKeys checks that events alone neither end a watch with ErrTooManyKeys nor make
+// it remember more than twice as many keys as allowed. The leader's reply decides.
+func TestEventsOfTooManyKeys(t *testing.T) {
+	w := newTestWatch(t, 100)
+	w.o.MaxKeys = 3
+	for i := range uint64(10) {
+		w.receive(w.client.o.Subjects.EncodeEvent(&fanout.Event{Op: fanout.Put, Key: fmt.Sprint(i), Revision: i + 1, Time: time.Now()}))
+	}
+	if n := w.Stats().Keys; w.err != nil || n > 2*w.o.MaxKeys+1 {
+		t.Fatalf("the watch remembers %d keys, and has ended with %v", n, w.err)
+	}
+	task, due := w.due()
+	if !due {
+		t.Fatal("the watch does not ask the leader")
+	}
+	if !w.beginReply(task, 1<<40, "c", "") {
+		t.Fatal("the answer is void")
+	}
+	for i := range uint64(10) {
+		if _, err := w.applyChange(task, putAt(fmt.Sprint(i), i+1), 10); err != nil {
+			break
+		}
+	}
+	if !errors.Is(w.err, ErrTooManyKeys) {
+		t.Errorf("with ten keys in the leader's reply the watch has ended with %v", w.err)
 	}
 }

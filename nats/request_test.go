@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -11,11 +12,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/micro"
 
+	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats/internal/kvtest"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -66,7 +70,7 @@ func TestSlowWriteIsSentOnce(t *testing.T) {
 		"kv.get.a": answer,
 		"kv.put.a": func(m *nats.Msg) {
 			writes.Add(1)
-			time.AfterFunc(3*leastAttempt, func() { answer(m) })
+			time.AfterFunc(3*minAttemptTimeout, func() { answer(m) })
 		},
 	} {
 		if _, err := leader.Subscribe(subject, handle); err != nil {
@@ -86,13 +90,13 @@ func TestSlowWriteIsSentOnce(t *testing.T) {
 			t.Fatal(err)
 		}
 		// If the machine itself has paused, the client is right to send the write again.
-		if n := writes.Load() - before; n != 1 && time.Since(began) < firstAttempt {
+		if n := writes.Load() - before; n != 1 && time.Since(began) < firstAttemptTimeout {
 			t.Errorf("a write was sent %d times", n)
 		}
 	}
 	next := attempts{client: c, writes: true}
-	if wait := next.next(); wait != firstAttempt {
-		t.Errorf("after fast reads, a write waits %v for its answer before it is sent again; want %v", wait, firstAttempt)
+	if wait := next.nextTimeout(); wait != firstAttemptTimeout {
+		t.Errorf("after fast reads, a write waits %v for its answer before it is sent again; want %v", wait, firstAttemptTimeout)
 	}
 }
 
@@ -100,16 +104,16 @@ func TestSlowWriteIsSentOnce(t *testing.T) {
 // they take long, it is not sent more often than before.
 func TestFirstAttempt(t *testing.T) {
 	for _, c := range []struct{ usual, want time.Duration }{
-		{0, firstAttempt},
-		{100 * time.Microsecond, leastAttempt},
+		{0, firstAttemptTimeout},
+		{100 * time.Microsecond, minAttemptTimeout},
 		{10 * time.Millisecond, 100 * time.Millisecond},
-		{time.Second, firstAttempt},
+		{time.Second, firstAttemptTimeout},
 	} {
 		a := attempts{client: new(Client)}
 		for range 100 {
-			a.usual().note(c.usual)
+			a.latency().add(c.usual)
 		}
-		if first, second := a.next(), a.next(); first != c.want || second != 2*c.want {
+		if first, second := a.nextTimeout(), a.nextTimeout(); first != c.want || second != 2*c.want {
 			t.Errorf("if answers take %v, the first two attempts last %v and %v; want %v and twice that", c.usual, first, second, c.want)
 		}
 	}
@@ -164,7 +168,7 @@ func TestRequestOutlivesALeader(t *testing.T) {
 		t.Fatal(err)
 	}
 	natstest.Flush(t, ctx, nodes)
-	if err := c.listen(); err != nil {
+	if err := c.startMonitor(); err != nil {
 		t.Fatal(err)
 	}
 	natstest.Flush(t, ctx, c.o.Conn)
@@ -274,7 +278,215 @@ func TestFormerLeaderRefusesLate(t *testing.T) {
 	natstest.Flush(t, ctx, c.o.Conn)
 	natstest.Flush(t, ctx, leaders)
 	// If the machine itself has paused for both attempts, the client is right to send the write again.
-	if len(requests) != 2 && took < 3*firstAttempt {
+	if len(requests) != 2 && took < 3*firstAttemptTimeout {
 		t.Errorf("the write was sent %d times", len(requests))
+	}
+}
+
+// TestLongRequestWithFullSocket checks that a long request is sent again if the socket has no
+// room for it. The client library writes a long message at once and returns the error itself.
+func TestLongRequestWithFullSocket(t *testing.T) {
+	t.Parallel()
+	ctx, d := natstest.Context(t), new(natstest.StuckDialer)
+	k := kvtest.Start(t, kvtest.NewBackend())
+	c, err := NewClient(ClientOptions{Conn: natstest.Dial(t, k.Broker.ClientURL(),
+		append(ClientConn(), nats.SetCustomDialer(d), nats.FlusherTimeout(20*time.Millisecond))...)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(c.Close)
+	if _, err := c.Put(ctx, "short", nil); err != nil { // creates the inbox
+		t.Fatal(err)
+	}
+	value := strings.Repeat("x", nats.DefaultWriteBufSize)
+	d.Conn().StickNext()
+	if _, err := c.Put(ctx, "long", []byte(value)); err != nil {
+		t.Fatal(err)
+	}
+	select {
+	case <-d.Conn().Stuck:
+	default:
+		t.Error("the socket was never full")
+	}
+	if e, err := c.Get(ctx, "long"); err != nil || string(e.Value) != value {
+		t.Errorf("%d bytes, %v; want %d", len(e.Value), err, len(value))
+	}
+}
+
+// TestWriteTooLongForNextBroker checks the error of a write whose connection was lost
+// before the answer, when the next broker accepts only shorter messages: the write may have
+// taken effect.
+func TestWriteTooLongForNextBroker(t *testing.T) {
+	t.Parallel()
+	ctx := natstest.Context(t)
+	first, _ := natstest.StartBroker(t)
+	second, _ := natstest.StartBroker(t, func(o *server.Options) { o.MaxPayload = 4096 })
+	conn := natstest.Dial(t, first.ClientURL()+","+second.ClientURL(), append(ClientConn(), nats.DontRandomize())...)
+	c, err := NewClient(ClientOptions{Conn: conn})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(c.Close)
+	heard, err := natstest.Dial(t, first.ClientURL()).SubscribeSync("kv.put.a")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := c.flush(ctx); err != nil {
+		t.Fatal(err)
+	}
+	written := make(chan error, 1)
+	go func() {
+		_, err := c.Put(ctx, "a", make([]byte, 8192))
+		written <- err
+	}()
+	if _, err := heard.NextMsgWithContext(ctx); err != nil {
+		t.Fatal(err)
+	}
+	first.Shutdown()
+	tooLong := &Error{Code: CodeTooLarge}
+	if err := <-written; !errors.Is(err, &Error{Code: CodeUnknown}) || errors.Is(err, tooLong) || !strings.Contains(err.Error(), "8192 bytes") {
+		t.Errorf("error of the write that was sent: %v", err)
+	}
+	if _, err := c.Put(ctx, "a", make([]byte, 8192)); !errors.Is(err, tooLong) {
+		t.Errorf("error of the write that was not sent: %v", err)
+	}
+}
+
+// TestRefusalComesLate: a node refuses a value as too long, but only when the client has sent the write again. That is a
+// refusal, not an unknown outcome, after which [Client.Hold] would try for ever.
+func TestRefusalComesLate(t *testing.T) {
+	t.Parallel()
+	ctx := natstest.Context(t)
+	c, all := forUser(t, []string{">"}, []string{">"})
+	requests := make(chan *nats.Msg, 16)
+	if _, err := all.ChanSubscribe("kv.put.k", requests); err != nil {
+		t.Fatal(err)
+	}
+	natstest.Flush(t, ctx, all)
+	go func() {
+		first := <-requests
+		<-requests
+		first.RespondMsg(&nats.Msg{Header: nats.Header{micro.ErrorCodeHeader: {"413"}, micro.ErrorHeader: {"the value is too long"}}})
+	}()
+	if _, err := c.Put(ctx, "k", nil); !errors.Is(err, ErrTooLarge) || errors.Is(err, ErrUnknownOutcome) {
+		t.Errorf("the error of the refused write is %v", err)
+	}
+}
+
+// TestCanceledWrite checks that a write returns an unknown outcome if its context ends after the
+// request was sent.
+func TestCanceledWrite(t *testing.T) {
+	t.Parallel()
+	ctx := natstest.Context(t)
+	c, all := forUser(t, []string{">"}, []string{">"})
+	received := make(chan struct{}, 16)
+	if _, err := all.Subscribe("kv.put.k", func(*nats.Msg) { received <- struct{}{} }); err != nil {
+		t.Fatal(err)
+	}
+	natstest.Flush(t, ctx, all)
+	giveUp, stop := context.WithCancel(ctx)
+	defer stop()
+	go func() {
+		<-received
+		stop()
+	}()
+	if _, err := c.Put(giveUp, "k", nil); !errors.Is(err, &Error{Code: CodeUnknown}) || !errors.Is(err, context.Canceled) {
+		t.Errorf("the error of the canceled write is %v", err)
+	}
+}
+
+// TestFailedWriteIsNotSentLater checks that a write which fails while there is no connection is not
+// sent when there is one again.
+func TestFailedWriteIsNotSentLater(t *testing.T) {
+	t.Parallel()
+	ctx := natstest.Context(t)
+	broker, _ := natstest.StartBroker(t)
+	p := faultnet.NewLink(t, broker.Addr().String())
+	conn := natstest.Dial(t, p.URL(), ClientConn()...)
+	c, err := NewClient(ClientOptions{Conn: conn, Timeout: 100 * time.Millisecond})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(c.Close)
+	watcher := natstest.Dial(t, broker.ClientURL())
+	sub, err := watcher.SubscribeSync("kv.put.>")
+	if err != nil {
+		t.Fatal(err)
+	}
+	natstest.Flush(t, ctx, watcher)
+	p.Refuse()
+	wait.Eventually(t, "the client is disconnected", func() bool { return !conn.IsConnected() })
+	if _, err := c.Put(context.Background(), "late", nil); !errors.Is(err, &Error{Code: CodeUnavailable}) {
+		t.Errorf("a put without a connection: %v", err)
+	}
+	p.Allow()
+	wait.Eventually(t, "the client has reconnected", conn.IsConnected)
+	natstest.Flush(t, ctx, conn)
+	if err := watcher.Publish("kv.put.end", nil); err != nil {
+		t.Fatal(err)
+	}
+	if m, err := sub.NextMsgWithContext(ctx); err != nil || m.Subject != "kv.put.end" {
+		t.Errorf("received %v, %v", m, err)
+	}
+}
+
+// TestOldNodeRefusesLate: a node of an old release cannot answer in the leader's place, and says so only when the leader has
+// the request, too. The read goes on, and the next one goes to the leader at once.
+func TestOldNodeRefusesLate(t *testing.T) {
+	t.Parallel()
+	ctx := natstest.Context(t)
+	c, nodes := forUser(t, []string{">"}, []string{">"})
+	var requests []string
+	var first *nats.Msg
+	if _, err := nodes.Subscribe("kv.>", func(m *nats.Msg) {
+		requests = append(requests, m.Subject)
+		if first == nil {
+			first = m
+			return
+		}
+		if len(requests) == 2 {
+			first.RespondMsg(&nats.Msg{Header: nats.Header{micro.ErrorCodeHeader: {"400"}, micro.ErrorHeader: {"header Kv-Min-Rev is current"}}})
+		}
+		m.RespondMsg(&nats.Msg{Header: nats.Header{protocol.HeaderRev: {"7"}}})
+	}); err != nil {
+		t.Fatal(err)
+	}
+	natstest.Flush(t, ctx, nodes)
+	if e, err := c.Get(ctx, "a", AnyNode()); err != nil || e.Revision != 7 {
+		t.Fatalf("revision %d, %v; want 7", e.Revision, err)
+	}
+	if _, err := c.Get(ctx, "b", AnyNode()); err != nil {
+		t.Fatal(err)
+	}
+	natstest.Flush(t, ctx, nodes)
+	if want := []string{"kv.stale.get.a", "kv.get.a"}; !slices.Equal(requests[:2], want) || requests[len(requests)-1] != "kv.get.b" || slices.Contains(requests, "kv.stale.get.b") {
+		t.Errorf("the nodes got %q", requests)
+	}
+}
+
+// TestRequestNeedsLittleMemory is not parallel, because it measures the memory of the process. Watches verify
+// with such requests, and a process may have thousands of watches.
+func TestRequestNeedsLittleMemory(t *testing.T) {
+	l := startHeardLeader(t, 0)
+	l.write(Operation{Key: "k", Value: []byte("v")})
+	const requests, limit = 50, 64 << 10
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	for range requests {
+		changes, err := l.c.Since(l.ctx, ">", 0)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, err := range changes.All() {
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+	runtime.ReadMemStats(&after)
+	if each := (after.TotalAlloc - before.TotalAlloc) / requests; each > limit {
+		t.Errorf("a request needs %d bytes; want %d at most", each, limit)
+	} else {
+		t.Logf("a request needs %d bytes", each)
 	}
 }

@@ -1,0 +1,191 @@
+package nats
+
+import (
+	"bytes"
+	"errors"
+	"io"
+	"net"
+	"os"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats/protocol"
+	"github.com/watchcast/watchcast/nats/service"
+)
+
+// movingPair returns a conn and its other end. The pipe between them has no buffer.
+func movingPair(t *testing.T) (c *slowConn, other net.Conn) {
+	t.Helper()
+	near, other := net.Pipe()
+	t.Cleanup(func() { near.Close(); other.Close() })
+	return &slowConn{Conn: near, progress: new(atomic.Uint64)}, other
+}
+
+// TestLongWriteOnASlowLink checks that the deadline of a write applies to its next part, not to
+// the whole, and that the write fails if no bytes move for that time.
+func TestLongWriteOnASlowLink(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const patience, pause, piece = 5 * time.Second, 2 * time.Second, 1 << 10
+		c, other := movingPair(t)
+		data := bytes.Repeat([]byte("0123456789abcdef"), 10*piece/16)
+		var came bytes.Buffer
+		go func() {
+			for came.Len() < len(data) {
+				time.Sleep(pause)
+				io.CopyN(&came, other, piece)
+			}
+		}()
+		began := time.Now()
+		if err := c.SetWriteDeadline(began.Add(patience)); err != nil {
+			t.Fatal(err)
+		}
+		n, err := c.Write(data)
+		if took := time.Since(began); n != len(data) || err != nil || took < 2*patience {
+			t.Errorf("%d bytes were written within %v, %v", n, took, err)
+		}
+		synctest.Wait()
+		if !bytes.Equal(came.Bytes(), data) {
+			t.Errorf("%d bytes arrived, and they are not those that were written", came.Len())
+		}
+		before := c.progress.Load()
+		began = time.Now()
+		n, err = c.Write(data)
+		if took := time.Since(began); n != 0 || !errors.Is(err, os.ErrDeadlineExceeded) || took != patience {
+			t.Errorf("without progress: %d bytes were written within %v, %v", n, took, err)
+		}
+		if before == 0 || c.progress.Load() != before {
+			t.Errorf("without progress the counter changed from %d to %d", before, c.progress.Load())
+		}
+	})
+}
+
+// TestProgressOfEachConnection checks that two connections made with the same options are
+// measured separately.
+func TestProgressOfEachConnection(t *testing.T) {
+	t.Parallel()
+	broker, _ := natstest.StartBroker(t)
+	options := []nats.Option{withSlowDialer, nats.PingInterval(time.Hour)}
+	one, other := natstest.Dial(t, broker.ClientURL(), options...), natstest.Dial(t, broker.ClientURL(), options...)
+	for what, conn := range map[string]*nats.Conn{"its own": other, "the default": natstest.Dial(t, broker.ClientURL())} {
+		inbox := conn.NewInbox()
+		if _, err := conn.SubscribeSync(inbox); err != nil {
+			t.Fatal(err)
+		}
+		before, silent := linkProgress(conn), linkProgress(one)
+		if err := conn.Publish(inbox, []byte("x")); err != nil {
+			t.Fatal(err)
+		}
+		if err := conn.FlushTimeout(natstest.Patience); err != nil {
+			t.Fatal(err)
+		}
+		if linkProgress(conn) == before {
+			t.Errorf("with %s dialer no progress was counted", what)
+		}
+		if linkProgress(one) != silent {
+			t.Error("progress was counted on an idle connection")
+		}
+	}
+}
+
+// TestSubscriptionAfterDroppedWrite checks that a subscription is not lost if the client library
+// drops it because the socket has no room. The connection has to be made again, which renews the
+// subscription.
+func TestSubscriptionAfterDroppedWrite(t *testing.T) {
+	t.Parallel()
+	t.Run("client", func(t *testing.T) { subscriptionAfterDroppedWrite(t, ClientConn()) })
+	t.Run("service", func(t *testing.T) { subscriptionAfterDroppedWrite(t, service.ConnOptions()) })
+}
+
+func subscriptionAfterDroppedWrite(t *testing.T, options []nats.Option) {
+	t.Helper()
+	broker, stop := natstest.StartBroker(t)
+	defer stop()
+	o := nats.GetDefaultOptions()
+	for _, option := range append(options, nats.FlusherTimeout(20*time.Millisecond), nats.ReconnectWait(time.Millisecond)) {
+		if err := option(&o); err != nil {
+			t.Fatal(err)
+		}
+	}
+	whole, ok := o.CustomDialer.(protocol.FailStopDialer)
+	if !ok {
+		t.Fatalf("the dialer is a %T", o.CustomDialer)
+	}
+	d := new(natstest.StuckDialer)
+	whole.Dialer = d
+	o.CustomDialer, o.Url = whole, broker.ClientURL()
+	ctx := natstest.Context(t)
+	var conn *nats.Conn
+	wait.Eventually(t, "the client is connected", func() bool { // the handshake may time out on a busy machine
+		var err error
+		conn, err = o.Connect()
+		return err == nil
+	})
+	defer conn.Close()
+	c := d.Conn()
+	c.StickNext()
+	heard := make(chan *nats.Msg, 1<<10)
+	if _, err := conn.ChanSubscribe("news", heard); err != nil {
+		t.Fatal(err)
+	}
+	natstest.Receive(t, ctx, "the write with the subscription is blocked", c.Stuck)
+	other := natstest.Dial(t, broker.ClientURL())
+	wait.Eventually(t, "the subscription receives messages", func() bool {
+		if err := other.Publish("news", nil); err != nil {
+			t.Fatal(err)
+		}
+		return len(heard) > 0
+	})
+}
+
+// heldConn is a connection that accepts no data for a while.
+type heldConn struct {
+	net.Conn
+	held    atomic.Bool
+	holding chan struct{} // receives a value when a write is blocked
+	free    chan struct{}
+}
+
+func (c *heldConn) Write(p []byte) (int, error) {
+	if c.held.CompareAndSwap(true, false) {
+		c.holding <- struct{}{}
+		<-c.free
+	}
+	return c.Conn.Write(p)
+}
+
+// Dial implements [nats.CustomDialer]. It can be called once.
+func (c *heldConn) Dial(network, address string) (net.Conn, error) {
+	var err error
+	c.Conn, err = net.Dial(network, address)
+	return c, err
+}
+
+// TestSilenceDuringLongWrite checks that the watch reports the silence of the leader although a
+// long write is blocked. During the write the client library's methods block, too.
+func TestSilenceDuringLongWrite(t *testing.T) {
+	t.Parallel()
+	l := startHeardLeader(t, 0)
+	held := &heldConn{holding: make(chan struct{}, 1), free: make(chan struct{})}
+	conn := natstest.Dial(t, l.Broker.ClientURL(), append(ClientConn(), nats.SetCustomDialer(held))...)
+	var err error
+	if l.c, err = NewClient(ClientOptions{Conn: conn}); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(l.c.Close)
+	t.Cleanup(func() { close(held.free) })
+	l.beacon()
+	l.watch()
+	l.until(Synced)
+	held.held.Store(true)
+	go conn.Publish("long", nil) // blocks if a write of the client is held before it
+	natstest.Receive(t, l.ctx, "a write is blocked", held.holding)
+	if u, err := l.w.Next(l.ctx); err != nil || u.Kind != Stale {
+		t.Errorf("update %+v, %v; want Stale", u, err)
+	}
+}

@@ -1,0 +1,213 @@
+package nats
+
+import (
+	"context"
+	"crypto/tls"
+	"maps"
+	"math/rand/v2"
+	"net"
+	"net/url"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/nats-io/nats.go"
+)
+
+const (
+	// pingTimeout is how long the NATS server may take to reply to a ping.
+	pingTimeout = 2 * time.Second
+
+	// minLinkRate is the lowest rate at which a link has to carry requests, in bytes per second. The operating
+	// system accepts a large request immediately, and does not report how much of it has been sent.
+	minLinkRate = 32 << 10
+)
+
+// connection returns the number of the current connection.
+func (c *Client) connection() uint64 { return c.o.Conn.Stats().Reconnects + 1 }
+
+// probe pings the NATS server and reconnects if it does not reply: nothing closes the connection to a frozen or vanished
+// host, and nats.go's own pings take a minute to detect it. The returned channel is closed when the server has received
+// everything that was sent before, or when the probe has given up.
+//
+// A probe takes no context. If it ended with the request that started it, a client whose deadlines are shorter than
+// pingTimeout would never leave a dead server.
+func (c *Client) probe() <-chan struct{} {
+	limit := pingTimeout + time.Duration(c.outstanding.Load())*time.Second/minLinkRate
+	done := make(chan struct{})
+	c.probes.Add(1)
+	go func() {
+		defer close(done)
+		defer c.probes.Add(-1)
+		conn := c.o.Conn
+		connection, before := c.connection(), linkProgress(conn)
+		ctx, cancel := context.WithTimeout(context.Background(), limit)
+		defer cancel()
+		// On a slow link the reply may be queued behind other messages.
+		if conn.FlushWithContext(ctx) == nil || ctx.Err() == nil || linkProgress(conn) != before {
+			return
+		}
+		c.reconnecting.Lock()
+		defer c.reconnecting.Unlock()
+		if c.connection() == connection && conn.IsConnected() {
+			c.o.Logger.Debug("the NATS server does not reply; reconnecting")
+			conn.ForceReconnect() // fails only if the connection is closed
+		}
+	}()
+	return done
+}
+
+// awaitProbe starts a probe and waits until it or ctx ends.
+func (c *Client) awaitProbe(ctx context.Context) {
+	select {
+	case <-c.probe():
+	case <-ctx.Done():
+	}
+}
+
+// suspectServer starts a probe unless one is running.
+func (c *Client) suspectServer() {
+	if c.probes.Load() == 0 {
+		c.probe()
+	}
+}
+
+const (
+	rememberInterval = time.Second // minimum time between two copies of the server pool
+	forgetAfter      = time.Minute // a server that is not advertised for this long, in a working cluster, has been removed
+	maxServers       = 64          // restoring addresses never grows the pool beyond this
+)
+
+// knownServers remembers the addresses in the connection's server pool, so that the client can leave a partitioned server.
+//
+// nats.go drops a discovered address as soon as the current server stops advertising it. A partitioned server advertises
+// only its own side, so the addresses disappear just when they are needed. They are restored only then, because nats.go
+// never drops a restored address again, and dead addresses slow down every reconnect.
+type knownServers struct {
+	mu     sync.Mutex
+	copied time.Time
+	byHost map[string]knownServer
+}
+
+type knownServer struct {
+	url  *url.URL // may contain credentials
+	seen time.Time
+}
+
+// remember copies the server pool. Call it only while the cluster works, because it also forgets removed servers.
+func (k *knownServers) remember(now time.Time, pool func() []nats.Server) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if now.Sub(k.copied) < rememberInterval {
+		return
+	}
+	servers := pool()
+	if k.byHost == nil {
+		k.byHost = make(map[string]knownServer)
+	}
+	// The pool may have shrunk a moment ago, so an address ages only up to the previous copy.
+	maps.DeleteFunc(k.byHost, func(_ string, s knownServer) bool { return k.copied.Sub(s.seen) > forgetAfter })
+	for _, s := range servers {
+		k.byHost[s.URL.Host] = knownServer{s.URL, now}
+	}
+	k.copied = now
+}
+
+// beyondPartition returns the remembered servers that are missing from pool, provided that they could form a quorum: there
+// are at least two, and more than the discovered servers that remain. Losing fewer is an ordinary failure, during which a
+// reconnect would only add load.
+func (k *knownServers) beyondPartition(pool []nats.Server, discovered int) (missing []*url.URL) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	for host, known := range k.byHost {
+		if !slices.ContainsFunc(pool, func(s nats.Server) bool { return s.URL.Host == host }) {
+			missing = append(missing, known.url)
+		}
+	}
+	if len(missing) < 2 || len(missing) <= discovered || len(missing)+len(pool) > maxServers {
+		return nil
+	}
+	return missing
+}
+
+// rememberServers notes the servers that the connection knows now.
+func (c *Client) rememberServers() { c.servers.remember(time.Now(), c.o.Conn.ServerPool) }
+
+// leavePartition reconnects to the other side if the current server seems to be in a minority partition. Call it when the
+// leader cannot be reached. If the other servers are down, nats.go returns to the current one.
+func (c *Client) leavePartition() {
+	c.reconnecting.Lock()
+	defer c.reconnecting.Unlock()
+	conn := c.o.Conn
+	pool := conn.ServerPool()
+	missing := c.servers.beyondPartition(pool, len(conn.DiscoveredServers()))
+	if missing == nil || !conn.IsConnected() {
+		return
+	}
+	if state, err := conn.TLSConnectionState(); err == nil && losesTLSName(state, conn.Opts.TLSConfig, missing) {
+		return
+	}
+	var urls []string
+	for _, u := range missing { // nats.go tries the pool in order
+		urls = append(urls, u.String())
+	}
+	rand.Shuffle(len(urls), func(i, j int) { urls[i], urls[j] = urls[j], urls[i] })
+	for _, s := range pool {
+		urls = append(urls, s.URL.String())
+	}
+	if conn.SetServerPool(urls) == nil { // fails only if the connection is closed
+		c.o.Logger.Warn("leaving a NATS server that has lost contact with most of its cluster", "server", conn.ConnectedUrlRedacted())
+		conn.ForceReconnect()
+	}
+}
+
+// losesTLSName reports whether restoring these servers could break their certificate check permanently. nats.go verifies a
+// discovered IP address against the host name through which it was discovered, but a restored one against the address.
+func losesTLSName(state tls.ConnectionState, config *tls.Config, servers []*url.URL) bool {
+	return state.ServerName != "" && (config == nil || config.ServerName == "") &&
+		slices.ContainsFunc(servers, func(u *url.URL) bool { return net.ParseIP(u.Hostname()) != nil })
+}
+
+const (
+	firstStay = 5 * time.Second  // how long a client stays at a node that lacks many of its keys; doubles each time
+	maxStay   = 30 * time.Second // limit for that, because it misses changes of the right cluster meanwhile
+)
+
+// wrongCluster finds a node of the right cluster. Perhaps only the node to which the client is connected was started with
+// the wrong data directory, and the others have the keys.
+type wrongCluster struct {
+	next time.Time // when to try another server; zero while no watch keeps keys that the cluster lacks
+	stay time.Duration
+}
+
+// due reports whether to try another server now.
+func (c *wrongCluster) due(now time.Time, kept bool) bool {
+	switch {
+	case !kept:
+		*c = wrongCluster{}
+		return false
+	case c.next.IsZero():
+		c.stay = firstStay
+	case now.Before(c.next):
+		return false
+	default:
+		c.stay = min(2*c.stay, maxStay)
+	}
+	tries := !c.next.IsZero()
+	c.next = now.Add(c.stay)
+	return tries
+}
+
+// leave connects the client to another one of its servers if that is due.
+func (c *wrongCluster) leave(client *Client) {
+	kept := false
+	client.eachWatch(func(w *Watch) {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		kept = kept || w.keepsKeys
+	})
+	if conn := client.o.Conn; c.due(time.Now(), kept) && len(conn.Servers()) > 1 {
+		client.o.Logger.Warn("disconnecting to look for the cluster that has the keys on another server", "server", conn.ConnectedUrlRedacted())
+		conn.ForceReconnect() // fails only if the connection is closed
+	}
+}

@@ -1,0 +1,316 @@
+package nats
+
+import (
+	"context"
+	"encoding/json"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats-server/v2/server"
+	"github.com/nats-io/nats.go"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/testing/longtest"
+	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats/internal/kvtest"
+	"github.com/watchcast/watchcast/nats/protocol"
+	"github.com/watchcast/watchcast/nats/service"
+)
+
+// heardLeader is a service with a client and a watch. The test publishes the beacons. The
+// broker's maximum payload is so low that the leader cannot send long values.
+type heardLeader struct {
+	t   *testing.T
+	ctx context.Context
+	*kvtest.KV
+	c    *Client
+	w    *Watch
+	beat *time.Ticker
+	seq  uint64
+	late uint64 // how many of the last events the beacons do not call published yet
+
+	bundles bool // events are published in bundles, too
+
+	answersAs atomic.Value // id of the cluster that answers
+}
+
+func startHeardLeader(t *testing.T, verify time.Duration, change ...func(*server.Options)) *heardLeader {
+	t.Helper()
+	l := &heardLeader{t: t, ctx: natstest.Context(t), beat: time.NewTicker(protocol.BeaconPeriod / 4)}
+	t.Cleanup(l.beat.Stop)
+	l.answersAs.Store("c")
+	o := service.Options{Cluster: func() string { return l.answersAs.Load().(string) }}
+	l.KV = kvtest.StartWith(t, kvtest.NewBackend(), o, append(change, func(o *server.Options) { o.MaxPayload = 4096 })...)
+	var err error
+	if l.c, err = NewClient(ClientOptions{Conn: natstest.Dial(t, l.Broker.ClientURL(), ClientConn()...), Verify: verify}); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(l.c.Close)
+	return l
+}
+
+func (l *heardLeader) watch() {
+	l.t.Helper()
+	var err error
+	if l.w, err = l.c.Watch(l.ctx, ">", WatchOptions{}); err != nil {
+		l.t.Fatal(err)
+	}
+}
+
+func (l *heardLeader) beacon() {
+	l.t.Helper()
+	l.seq++
+	data, err := json.Marshal(protocol.Beacon{Cluster: "c", Term: 1, Node: "n", Seq: l.seq, After: l.seq - 1, Published: l.Backend.Revision() - l.late, Bundles: l.bundles})
+	if err != nil {
+		l.t.Fatal(err)
+	}
+	if err := l.Client.Publish(l.c.o.Subjects.Beacon(), data); err != nil {
+		l.t.Fatal(err)
+	}
+}
+
+// write changes a key without publishing an event.
+func (l *heardLeader) write(o Operation) {
+	l.t.Helper()
+	if _, err := l.Backend.Write(o, "").Wait(); err != nil {
+		l.t.Fatal(err)
+	}
+}
+
+// next returns the next update.
+func (l *heardLeader) next() Update {
+	l.t.Helper()
+	for {
+		u, ok, err := l.w.take()
+		if err != nil {
+			l.t.Fatal(err)
+		}
+		if ok {
+			return u
+		}
+		select {
+		case <-l.w.ready:
+		case <-l.beat.C:
+			l.beacon()
+		case <-l.ctx.Done():
+			l.t.Fatal("no update arrives")
+		}
+	}
+}
+
+// until returns the next update of the given kind.
+func (l *heardLeader) until(kind UpdateKind) Update {
+	l.t.Helper()
+	for {
+		if u := l.next(); u.Kind == kind {
+			return u
+		}
+	}
+}
+
+// TestIntruder: while the leader's beacons arrive, a watch takes no answer of another cluster, which has the same subjects
+// by mistake.
+func TestIntruder(t *testing.T) {
+	t.Parallel()
+	l := startHeardLeader(t, 0)
+	l.watch()
+	l.until(Synced)
+	for heard := ""; heard == ""; heard, _ = l.c.monitor.cluster() {
+		<-l.beat.C
+		l.beacon()
+	}
+	l.answersAs.Store("intruder")
+	l.write(Operation{Key: "k"})
+	l.w.requestResync()
+	if u := l.next(); u.Kind != Stale || !strings.Contains(u.Cause, "another cluster with the same subjects replied") {
+		t.Errorf("the watch returns %+v", u)
+	}
+	l.answersAs.Store("c")
+	if u := l.next(); u.Kind != Changed || u.Event.Key != "k" {
+		t.Errorf("then the watch returns %+v", u)
+	}
+}
+
+// TestFailingResyncIsReported checks that a watch is stale, and tells the reason, while
+// beacons arrive but the leader cannot send the missing changes.
+func TestFailingResyncIsReported(t *testing.T) {
+	t.Parallel()
+	l := startHeardLeader(t, 0)
+	l.write(Operation{Key: "big", Value: make([]byte, 5000)})
+	l.beacon()
+	l.watch()
+	if u := l.until(Stale); !strings.Contains(u.Cause, "413") {
+		t.Errorf("the cause of Stale is %q", u.Cause)
+	}
+	l.write(Operation{Key: "big", Value: []byte("small")})
+	if u := l.until(Changed); string(u.Event.Value) != "small" {
+		t.Errorf("the next update is %+v", u.Event)
+	}
+	l.until(Fresh)
+}
+
+// TestFailingVerificationIsReported checks the same if only a verification would reveal that a
+// change is missing.
+func TestFailingVerificationIsReported(t *testing.T) {
+	t.Parallel()
+	l := startHeardLeader(t, time.Second)
+	l.write(Operation{Key: "small", Value: []byte("small")})
+	l.beacon()
+	l.watch()
+	l.until(Synced)
+	l.write(Operation{Key: "big", Value: make([]byte, 5000)})
+	if u := l.until(Stale); !strings.Contains(u.Cause, "413") {
+		t.Errorf("the cause of Stale is %q", u.Cause)
+	}
+	l.w.check()
+	if n := l.w.Stats().Pending; n != 0 {
+		t.Errorf("update %+v arrives before the watch can resync", l.next())
+	}
+	l.write(Operation{Key: "big", Value: []byte("medium")})
+	if u := l.next(); u.Kind != Changed || string(u.Event.Value) != "medium" {
+		t.Errorf("the next update is %+v", u)
+	}
+	if u := l.next(); u.Kind != Fresh || u.Revision != l.Backend.Revision() {
+		t.Errorf("the next update is %+v", u)
+	}
+}
+
+// TestUnansweredResyncIsReported checks that a watch becomes stale if beacons arrive but the
+// leader does not answer, long before the request times out, and stays so until an answer comes.
+// A raw watch does not state a revision when it is fresh again, because it does not return what
+// it has missed.
+func TestUnansweredResyncIsReported(t *testing.T) {
+	t.Parallel()
+	var cases longtest.Subtests
+	defer cases.Wait()
+	for name, c := range map[string]struct {
+		options WatchOptions
+		fresh   uint64
+	}{
+		"healing": {WatchOptions{}, 7},
+		"raw":     {WatchOptions{Raw: true}, 0},
+	} {
+		cases.Run(t, name, func(t *testing.T) {
+			unansweredResync(t, c.options, c.fresh)
+		})
+	}
+}
+
+func unansweredResync(t *testing.T, o WatchOptions, fresh uint64) {
+	t.Helper()
+	l := startHeardLeader(t, 0)
+	conn := natstest.Dial(t, l.Broker.ClientURL())
+	var speaks atomic.Bool
+	if _, err := conn.Subscribe("silent.*", func(m *nats.Msg) {
+		if speaks.Load() {
+			m.RespondMsg(&nats.Msg{Header: nats.Header{protocol.HeaderRev: {"7"}, protocol.HeaderChunk: {"1"}, protocol.HeaderLast: {"true"}}})
+		}
+	}); err != nil {
+		t.Fatal(err)
+	}
+	if err := conn.Flush(); err != nil {
+		t.Fatal(err)
+	}
+	var err error
+	if l.c, err = NewClient(ClientOptions{
+		Conn: natstest.Dial(t, l.Broker.ClientURL(), ClientConn()...), Subjects: Subjects{KV: "silent"}, Timeout: maxRetry,
+	}); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(l.c.Close)
+	l.beacon()
+	if l.w, err = l.c.Watch(l.ctx, ">", o); err != nil {
+		t.Fatal(err)
+	}
+	if u := l.next(); u.Kind != Stale || !strings.Contains(u.Cause, `no reply to requests under "silent"`) {
+		t.Fatalf("without an answer the update is %+v", u)
+	}
+	speaks.Store(true)
+	for _, want := range []Update{{Kind: Synced, Revision: 7}, {Kind: Fresh, Revision: fresh}} {
+		if u := l.next(); u != want {
+			t.Errorf("after the answer the update is %+v; want %+v", u, want)
+		}
+	}
+}
+
+// TestRawWatchBeginsAfterALoss: a raw watch has had no answer yet when it hears of a loss. It begins after the loss, so it
+// does not report it.
+func TestRawWatchBeginsAfterALoss(t *testing.T) {
+	t.Parallel()
+	l := startHeardLeader(t, 0)
+	conn := natstest.Dial(t, l.Broker.ClientURL())
+	requests := make(chan *nats.Msg, 16)
+	if _, err := conn.ChanSubscribe("slow.*", requests); err != nil {
+		t.Fatal(err)
+	}
+	if err := conn.Flush(); err != nil {
+		t.Fatal(err)
+	}
+	var err error
+	if l.c, err = NewClient(ClientOptions{Conn: natstest.Dial(t, l.Broker.ClientURL(), ClientConn()...), Subjects: Subjects{KV: "slow"}}); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(l.c.Close)
+	if l.w, err = l.c.Watch(l.ctx, ">", WatchOptions{Raw: true}); err != nil {
+		t.Fatal(err)
+	}
+	answer := func(m *nats.Msg, revision string) {
+		t.Helper()
+		if err := m.RespondMsg(&nats.Msg{Header: nats.Header{protocol.HeaderRev: {revision}, protocol.HeaderChunk: {"1"}, protocol.HeaderLast: {"true"}}}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	beforeLoss := natstest.Receive(t, l.ctx, "a request before the loss", requests)
+	beacon, err := json.Marshal(protocol.Beacon{Cluster: "c", Term: 1, Node: "n", Seq: 1, Published: 8, Resets: 1, Reset: &Range{From: 7, To: 8}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := conn.Publish(l.c.o.Subjects.Beacon(), beacon); err != nil {
+		t.Fatal(err)
+	}
+	wait.Eventually(t, "the watch hears of the loss", func() bool {
+		l.w.mu.Lock()
+		defer l.w.mu.Unlock()
+		return l.w.wanted > 1
+	})
+	answer(beforeLoss, "6")
+	answer(natstest.Receive(t, l.ctx, "a request after the loss", requests), "8")
+	if u, err := l.w.Next(l.ctx); err != nil || u != (Update{Kind: Synced, Revision: 8}) {
+		t.Errorf("the first update is %+v, %v; want Synced at 8", u, err)
+	}
+}
+
+// TestVerificationWaitsForEvents: a verification returns the changes whose events were lost. It leaves
+// those alone that may still arrive as events, because they come after other changes of their key that are
+// on their way, too. If such an event is lost, the next verification returns its change.
+func TestVerificationWaitsForEvents(t *testing.T) {
+	t.Parallel()
+	l := startHeardLeader(t, time.Second)
+	l.write(Operation{Key: "old", Value: []byte("1")})
+	l.beacon()
+	l.watch()
+	l.until(Synced)
+
+	l.late = 3 // when the beacons call "lost" published
+	l.write(Operation{Key: "lost", Value: []byte("2")})
+	for _, value := range []string{"3", "4", "5"} {
+		l.write(Operation{Key: "late", Value: []byte(value)})
+	}
+	if u := l.until(Changed); !u.Asked || u.Event.Key != "lost" {
+		t.Fatalf("the verification returned %+v; want the change whose event was lost", u.Event)
+	}
+	e := &fanout.Event{Op: fanout.Put, Key: "late", Value: []byte("3"), Revision: 3}
+	if err := l.Client.PublishMsg(l.c.o.Subjects.EncodeEvent(e)); err != nil {
+		t.Fatal(err)
+	}
+	if u := l.until(Changed); u.Asked || u.Event.Revision != 3 {
+		t.Fatalf("the next change is %+v; want the one at revision 3, by its event", u.Event)
+	}
+	l.late = 0
+	if u := l.until(Changed); !u.Asked || u.Event.Revision != 5 {
+		t.Fatalf("the next change is %+v; want the one at revision 5, by a verification", u.Event)
+	}
+}

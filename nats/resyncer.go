@@ -1,0 +1,383 @@
+package nats
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/nats-io/nats-server/v2/server/gsl"
+	"github.com/nats-io/nats.go"
+	"golang.org/x/time/rate"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/nats/protocol"
+)
+
+// resyncs runs the resyncs of all watches of a client. Watches that need only a little share requests:
+// those that ask what has changed since they knew everything, and those that ask for a single key. The
+// state of a pattern may be long. So a watch that needs it gets a list of its own, as fast as its consumer
+// takes it.
+type resyncer struct {
+	c       *Client
+	shared  chan struct{} // semaphore for shared requests
+	limiter *rate.Limiter // for the same
+	lists   chan struct{} // semaphore for watches that receive a list of their own
+	sharing
+	wg     sync.WaitGroup
+	wakeup chan struct{} // one slot: there are watches in waiting
+
+	mu       sync.Mutex
+	waiting  []*Watch  // may have to resync, and can share a request
+	verifyAt time.Time // when the watches verify next
+	ended    bool      // no more resyncs begin
+}
+
+// maxLists limits how many watches of a client receive a list of their own at a time. Each list may have up to
+// [protocol.MaxOpenBytes] on its way, and on a slow link these bytes wait in the broker. The broker closes the
+// connection of a client for which more than 16 MiB wait for a second. Then every watch would have to start
+// again.
+const maxLists = 12
+
+// Limits for shared requests. Watches that come while one is reached share the next request.
+const (
+	maxShared   = 2   // that are unanswered
+	sharedRate  = 200 // a second
+	sharedBurst = 50  // without a pause before
+)
+
+func newResyncer(c *Client) *resyncer {
+	return &resyncer{
+		c: c, lists: make(chan struct{}, maxLists), wakeup: make(chan struct{}, 1),
+		shared: make(chan struct{}, maxShared), limiter: rate.NewLimiter(sharedRate, sharedBurst),
+	}
+}
+
+// nextVerification returns when the watches verify next, with a random part. It is the same time for all,
+// so that they can share a request.
+func (r *resyncer) nextVerification() time.Time {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if now, d := time.Now(), r.c.o.Verify; !r.verifyAt.After(now) {
+		r.verifyAt = now.Add(d - d/5 + rand.N(2*d/5))
+	}
+	return r.verifyAt
+}
+
+// add says that a watch may have to resync. The caller must hold w.mu.
+func (r *resyncer) add(w *Watch) {
+	if w.resyncing {
+		return
+	}
+	w.resyncing = true
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	switch {
+	case r.ended:
+	case w.o.Raw || w.listed || !strings.ContainsAny(w.pattern, "*>"):
+		r.waiting = append(r.waiting, w)
+		wake(r.wakeup)
+	default: // it needs the state of a pattern
+		r.wg.Go(func() {
+			if acquire(w.running, r.lists) {
+				r.resync(w.running, r.lists, []*Watch{w})
+			}
+		})
+	}
+}
+
+// run starts shared requests until ctx ends, and then waits for all resyncs.
+func (r *resyncer) run(ctx context.Context) {
+	for acquire(ctx, r.shared) && r.limiter.Wait(ctx) == nil {
+		select {
+		case <-r.wakeup:
+		case <-ctx.Done():
+			continue
+		}
+		r.mu.Lock()
+		watches := r.waiting
+		r.waiting = nil
+		r.mu.Unlock()
+		r.wg.Go(func() { r.resync(ctx, r.shared, watches) })
+	}
+	r.mu.Lock()
+	r.ended = true
+	r.mu.Unlock()
+	r.wg.Wait()
+}
+
+// resync resyncs watches, and gives back the turn that the caller has taken. If that fails for long, the consumers
+// of the watches learn the reason; see [Watch.check].
+func (r *resyncer) resync(ctx context.Context, turns chan struct{}, watches []*Watch) {
+	err := r.resyncAll(ctx, turns, watches)
+	<-turns
+	pause := minResyncPause
+	if err != nil && ctx.Err() == nil {
+		pause = failedResyncPause
+		r.c.o.Logger.Debug("cannot resync yet", "watches", len(watches), "pattern", watches[0].pattern, "error", err)
+	}
+	sleep(ctx, pause/2+rand.N(pause))
+	for _, w := range watches {
+		w.resynced(err)
+	}
+}
+
+// part is the part that a watch has in a shared request.
+type member struct {
+	w      *Watch
+	task   resyncTask
+	lists  chan struct{} // semaphore that the watch holds while it receives a list of its own; otherwise nil
+	healed int           // changes that were missing
+	done   bool          // the watch has what it needs, or cannot use the answer
+}
+
+// share resyncs watches with as few requests as possible. It returns an error if some of them have to try
+// again. Turns is the semaphore that the caller has entered.
+func (r *resyncer) resyncAll(ctx context.Context, turns chan struct{}, watches []*Watch) (err error) {
+	published, heard := r.c.monitor.state()
+	var raw, lists, changes []*member
+	for _, w := range watches {
+		t, due := w.beginResync(published, heard)
+		switch p := (&member{w: w, task: t}); {
+		case !due:
+		case w.o.Raw:
+			raw = append(raw, p)
+		case t.list:
+			if turns == r.lists {
+				p.lists = turns
+			}
+			lists = append(lists, p)
+		default:
+			changes = append(changes, p)
+		}
+	}
+	return cmp.Or(r.resyncAlike(ctx, raw), r.resyncAlike(ctx, lists), r.resyncAlike(ctx, changes))
+}
+
+// resyncAlike resyncs watches that are all raw, or all list, or all ask for changes.
+func (r *resyncer) resyncAlike(ctx context.Context, all []*member) (err error) {
+	for _, group := range r.groups(all, maxPatternBytes(r.c.o.Conn.MaxPayload())) {
+		err = cmp.Or(r.resyncGroup(ctx, group), err)
+	}
+	return err
+}
+
+// resyncGroup resyncs watches with one request.
+func (r *resyncer) resyncGroup(ctx context.Context, group resyncGroup) error {
+	err := r.fetch(ctx, group)
+	switch {
+	case err == nil || ctx.Err() != nil || err == errOtherCluster || err == errUnknownCluster:
+		return err
+	case group.raw() && errors.Is(err, nats.ErrPermissionViolation): // it detects only losses of keys that it has seen before
+		for _, p := range group.members {
+			p.w.finishResync(p.task, 0, 0)
+		}
+		return nil
+	case errors.Is(err, ErrGone):
+		for _, p := range group.members {
+			if p.task.floor == group.floor() {
+				p.w.listAgain(false)
+			}
+		}
+		return nil
+	case r.divide(group, err):
+		return r.resyncAlike(ctx, group.members)
+	case errors.Is(err, &Error{Code: CodeBadRequest}), errors.Is(err, nats.ErrConnectionClosed), errors.Is(err, nats.ErrPermissionViolation): // the same again
+		for _, p := range group.members {
+			p.w.fail(err)
+		}
+		return nil
+	}
+	return err
+}
+
+// ask requests the keys of a group, or what has changed among them, and gives each watch what it lacks. A raw watch
+// only learns the revision, which shows whether the store was replaced. The leader tells it, whose broker knows the
+// subscription by then. So the watch misses nothing above that revision without noticing.
+func (r *resyncer) fetch(ctx context.Context, group resyncGroup) error {
+	request := listRequest{op: "since", patterns: group.patterns, any: true}
+	switch {
+	case group.raw():
+		request.patterns, request.any = group.patterns[:1], false
+	case group.members[0].task.list:
+		request.op = "list"
+	default:
+		request.header = sinceHeader(group.floor())
+	}
+	if request.header == nil {
+		request.header = nats.Header{}
+	}
+	request.header[protocol.HeaderCluster] = []string{"?"}
+	connection := r.c.connection()
+	l, err := r.c.changes(ctx, request)
+	if err != nil {
+		return err
+	}
+	defer l.Close()
+	heard, leads := r.c.monitor.cluster()
+	switch {
+	case heard == "":
+	case l.cluster == "" && !leads:
+		return errUnknownCluster
+	case l.cluster != "" && l.cluster != heard && leads:
+		return errOtherCluster
+	}
+	l.resume.anyState = true
+	// This happens once per watch, so the chunks that its consumer keeps alive cannot pile up.
+	l.shareValues = len(group.members) == 1 && group.members[0].task.first
+	for _, p := range group.members {
+		p.task.connection = connection
+		p.done = !p.w.beginReply(p.task, l.revision, cmp.Or(l.cluster, heard), heard)
+	}
+	distribute, err := group.distributor(ctx)
+	if err != nil {
+		return err
+	}
+	for changes, err := range l.batches {
+		if err != nil {
+			return err
+		}
+		distribute(changes, l.resume.at)
+		if len(group.members) == 1 && group.members[0].done {
+			return nil
+		}
+	}
+	for _, p := range group.members {
+		p.finish(ctx, l.revision)
+	}
+	return nil
+}
+
+// take gives the watch changes that it may have missed, from the state at a revision. If the queue of the watch is
+// full, its own list waits for the consumer. From a shared answer the watch drops the rest, as if events had found no
+// room.
+func (p *member) apply(ctx context.Context, changes []Change, revision uint64) {
+	for len(changes) > 0 && !p.done {
+		rest, healed, err := p.w.applyChanges(p.task, changes, revision)
+		changes, p.healed = rest, p.healed+healed
+		switch {
+		case err == errFull && p.lists != nil:
+			err = p.waitForRoom(ctx)
+		case err == errFull:
+			p.w.listAgain(true)
+		}
+		p.done = err != nil
+	}
+}
+
+// waitForRoom waits until half of the queue is free. Other watches can list meanwhile.
+func (p *member) waitForRoom(ctx context.Context) error {
+	<-p.lists
+	defer func() { p.lists <- struct{}{} }()
+	for {
+		if roomy, err := p.w.awaitRoom(p.task); roomy || err != nil {
+			return err
+		}
+		select {
+		case <-p.w.room:
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+	}
+}
+
+func (p *member) finish(ctx context.Context, revision uint64) {
+	if p.task.list && !p.done {
+		for _, key := range p.w.unlisted(p.task, revision) {
+			p.apply(ctx, []Change{{Op: fanout.Delete, Key: key, Revision: revision}}, revision)
+		}
+	}
+	if p.done {
+		return
+	}
+	if p.task.until > 0 && p.w.gate == nil {
+		revision = min(revision, p.task.until)
+	}
+	p.w.finishResync(p.task, revision, p.healed)
+}
+
+// resyncGroup is the watches that share one request.
+type resyncGroup struct {
+	members  []*member
+	patterns []string // of these watches, each once
+	split    int32    // value of sharing.apart for which the group was made
+}
+
+func (g *resyncGroup) raw() bool { return g.members[0].w.o.Raw }
+
+// floor returns the revision up to which all watches of the group have every change.
+func (g *resyncGroup) floor() uint64 {
+	return slices.MinFunc(g.members, func(a, b *member) int { return cmp.Compare(a.task.floor, b.task.floor) }).task.floor
+}
+
+// distributor returns a function that gives each watch the changes that match its pattern.
+func (g *resyncGroup) distributor(ctx context.Context) (func(changes []Change, revision uint64), error) {
+	if len(g.patterns) == 1 {
+		return func(changes []Change, revision uint64) {
+			for _, p := range g.members {
+				p.apply(ctx, changes, revision)
+			}
+		}, nil
+	}
+	index := gsl.NewSublist[*member]()
+	for _, p := range g.members {
+		if err := index.Insert(fanout.PlainBlanks(p.w.pattern), p); err != nil {
+			return nil, err // cannot happen, because the pattern was checked
+		}
+	}
+	return func(changes []Change, revision uint64) {
+		for i, c := range changes {
+			index.Match(fanout.SubjectForm(c.Key), func(p *member) { p.apply(ctx, changes[i:i+1], revision) })
+		}
+	}, nil
+}
+
+// maxPatternBytes returns the maximum length of the patterns in a request to a broker that accepts messages of this
+// length. The rest is for headers.
+func maxPatternBytes(maxPayload int64) int { return min(256<<10, int(maxPayload)-4<<10) }
+
+// sharing says which watches may share a request. It begins with all. The user may have permission only for
+// keys with certain first tokens. And nodes of releases 704ce69 and 979dd27 accept only one pattern.
+type sharing struct{ split atomic.Int32 }
+
+// Values of sharing.apart.
+const (
+	together = iota
+	byFirstToken
+	oneByOne
+)
+
+// groups divides watches into groups whose patterns have up to most bytes.
+func (s *sharing) groups(all []*member, most int) (groups []resyncGroup) {
+	slices.SortFunc(all, func(a, b *member) int { return cmp.Compare(a.w.pattern, b.w.pattern) })
+	apart := s.split.Load()
+	first, bytes := "", 0
+	for i, p := range all {
+		token, _, _ := strings.Cut(p.w.pattern, ".")
+		repeated := i > 0 && p.w.pattern == all[i-1].w.pattern
+		if bytes += len(p.w.pattern) + 1; i == 0 || !repeated && (apart == oneByOne || apart == byFirstToken && token != first ||
+			len(groups[len(groups)-1].patterns) == protocol.MaxPatterns || bytes > most) {
+			groups, first, bytes = append(groups, resyncGroup{split: apart}), token, len(p.w.pattern)+1
+		}
+		g := &groups[len(groups)-1]
+		if g.members = append(g.members, p); !repeated {
+			g.patterns = append(g.patterns, p.w.pattern)
+		}
+	}
+	return groups
+}
+
+// divide reports whether the request of a group may succeed if the group is divided. Then that happens from
+// now on, until the next connection.
+func (s *sharing) divide(g resyncGroup, err error) bool {
+	if len(g.patterns) < 2 || errors.Is(err, ErrUnavailable) || errors.Is(err, ErrNotSent) || errors.Is(err, &Error{Code: CodeBusy}) {
+		return false
+	}
+	s.split.CompareAndSwap(g.split, min(g.split+1, oneByOne)) // fails if another group has had the same effect
+	return true
+}

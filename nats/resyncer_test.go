@@ -1,0 +1,260 @@
+package nats
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/nats-io/nats-server/v2/server"
+	"github.com/nats-io/nats.go"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/testing/longtest"
+	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats/internal/kvtest"
+	"github.com/watchcast/watchcast/nats/protocol"
+	"github.com/watchcast/watchcast/nats/service"
+)
+
+// TestListsTakeTurns checks that only a limited number of watches receive a list at a time, and that the
+// consumers of the others are told if that takes long. A watch that waits for its consumer lets others list.
+func TestListsTakeTurns(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newTestWatch(t, 2)
+		r := w.client.resyncer
+		lists := r.lists
+		lists <- struct{}{}
+		var cancel context.CancelFunc
+		w.running, cancel = context.WithCancel(t.Context())
+		r.ended = false
+		w.mu.Lock()
+		w.scheduleResync()
+		w.mu.Unlock()
+		time.Sleep(2 * maxSilence) // of the test's own clock
+		w.check()
+		if u, ok, err := w.take(); !ok || u.Kind != Stale {
+			t.Fatalf("while others list: %+v, %v", u, err)
+		}
+		cancel()
+		r.wg.Wait() // a watch that has ended does not list
+
+		k, _ := w.due()
+		for i := range uint64(2) {
+			w.push(Update{Kind: Changed, Event: &fanout.Event{Op: fanout.Put, Key: string('a' + rune(i)), Revision: i + 1}})
+		}
+		went := make(chan error, 1)
+		go func() { went <- (&member{w: w, task: k, lists: lists}).waitForRoom(t.Context()) }()
+		synctest.Wait()
+		if len(lists) != 0 {
+			t.Error("the watch keeps others from listing while it waits for its consumer")
+		}
+		if got := w.taken(); !slices.Equal(got, []string{"a", "b"}) {
+			t.Errorf("the consumer received %q", got)
+		}
+		if err := <-went; err != nil || len(lists) != 1 {
+			t.Errorf("then %d watches list, want 1; error is %v", len(lists), err)
+		}
+	})
+}
+
+// TestUnansweredWatchesDelayNoOthers checks that many watches whose requests get no answer do
+// not hold up another watch of the same client.
+func TestUnansweredWatchesDelayNoOthers(t *testing.T) {
+	t.Parallel()
+	const root = "served" // subject root of the service; only some requests are forwarded to it
+	ctx := natstest.Context(t)
+	broker, _ := natstest.StartBroker(t)
+	service, err := service.Start(kvtest.NewBackend(), service.Options{Conn: natstest.Dial(t, broker.ClientURL()), Version: "1.2.3", Subjects: Subjects{KV: root}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(service.Stop)
+	bridge := natstest.Dial(t, broker.ClientURL())
+	for _, op := range []string{".list.good", ".since.good"} {
+		if _, err := bridge.Subscribe("kv"+op, func(m *nats.Msg) {
+			if err := bridge.PublishRequest(root+op, m.Reply, m.Data); err != nil {
+				t.Error(err)
+			}
+		}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	natstest.Flush(t, ctx, bridge)
+
+	c, err := NewClient(ClientOptions{Conn: natstest.Dial(t, broker.ClientURL(), ClientConn()...), Timeout: time.Second})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(c.Close)
+	watch := func(pattern string) *Watch {
+		w, err := c.Watch(ctx, pattern, WatchOptions{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		return w
+	}
+	for range 2 * maxLists {
+		watch("bad.*")
+	}
+	wait.Eventually(t, "the watches without an answer take all turns", func() bool { return len(c.resyncer.lists) == maxLists })
+	good := watch("good.*")
+	for u, err := good.Next(ctx); u.Kind != Synced; u, err = good.Next(ctx) {
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+// TestRawWatchAsksTheLeader: another node could answer before the broker of the leader knows the subscription. Then the
+// watch would miss events above the revision of the answer.
+func TestRawWatchAsksTheLeader(t *testing.T) {
+	t.Parallel()
+	l := startHeardLeader(t, 0)
+	anyNode, err := l.Client.SubscribeSync("kv.stale.>")
+	if err == nil {
+		err = l.Client.Flush()
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	l.beacon()
+	w, err := l.c.Watch(l.ctx, ">", WatchOptions{Raw: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	wait.Eventually(t, "the watch has its answer", func() bool { return w.Stats().CatchUps > 0 })
+	if err := l.Client.Flush(); err != nil {
+		t.Fatal(err)
+	}
+	if m, err := anyNode.NextMsg(0); err == nil {
+		t.Errorf("any node was asked on %s", m.Subject)
+	}
+}
+
+// TestSharing checks which watches share a request.
+func TestSharing(t *testing.T) {
+	var s sharing
+	group := func(patterns ...string) (got []string) {
+		var all []*member
+		for _, p := range patterns {
+			all = append(all, &member{w: &Watch{pattern: p}})
+		}
+		watches := 0
+		for _, g := range s.groups(all, 256<<10) {
+			got = append(got, strings.Join(g.patterns, " "))
+			watches += len(g.members)
+		}
+		if watches != len(patterns) {
+			t.Errorf("%d watches are in groups, want %d", watches, len(patterns))
+		}
+		return got
+	}
+	refused := &Error{Code: CodeBadRequest}
+	for _, want := range [][]string{
+		{"*.x a a.> b b.c"},
+		{"*.x", "a a.>", "b b.c"},
+		{"*.x", "a", "a.>", "b", "b.c"},
+		{"*.x", "a", "a.>", "b", "b.c"},
+	} {
+		if got := group("b.c", "a", "a.>", "a", "*.x", "b"); !slices.Equal(got, want) {
+			t.Errorf("groups are %q, want %q", got, want)
+		}
+		if s.divide(resyncGroup{patterns: []string{"a", "b"}}, &Error{Code: CodeUnavailable}) || s.divide(resyncGroup{patterns: []string{"a"}}, refused) {
+			t.Error("groups are divided without need")
+		}
+		if !s.divide(resyncGroup{patterns: []string{"a", "b"}, split: s.split.Load()}, refused) {
+			t.Error("a refused group is not divided")
+		}
+	}
+	s.split.Store(together)
+	var many []string
+	for i := range 2*protocol.MaxPatterns + 1 {
+		many = append(many, fmt.Sprintf("k%04d", i))
+	}
+	if got := group(many...); len(got) != 3 {
+		t.Errorf("%d patterns are in %d groups", len(many), len(got))
+	}
+}
+
+// TestWatchesShareRequests: thousands of watches of a client begin and verify with a few requests. That also
+// works for a user with permissions for two prefixes.
+func TestWatchesShareRequests(t *testing.T) {
+	t.Parallel()
+	var cases longtest.Subtests
+	defer cases.Wait()
+	const watches = 2000
+	allowed := func(publish ...string) *server.Permissions {
+		return &server.Permissions{Publish: &server.SubjectPermission{Allow: append(publish, "kv.ack.>")}}
+	}
+	for name, c := range map[string]struct {
+		permissions *server.Permissions
+		tries       int // requests for each answer, because some are refused
+	}{
+		"everything":   {nil, 1},
+		"two prefixes": {allowed("kv.list.a.>", "kv.since.a", "kv.since.a.>", "kv.list.b.>", "kv.since.b", "kv.since.b.>", "kv.list.a", "kv.list.b"), 2},
+	} {
+		cases.Run(t, name, func(t *testing.T) {
+			k := kvtest.Start(t, kvtest.NewBackend(), func(o *server.Options) {
+				o.Users = []*server.User{{Username: "all", Password: "x"}, {Username: "some", Password: "x", Permissions: c.permissions}}
+				o.NoAuthUser = "all"
+			})
+			client := clientOn(t, natstest.Dial(t, strings.Replace(k.Broker.ClientURL(), "//", "//some:x@", 1), ClientConn()...))
+			var all []*Watch
+			began := time.Now()
+			for i := range watches {
+				pattern := fmt.Sprintf("%c.k%d", 'a'+i%2, i)
+				k.Backend.Write(Operation{Key: pattern, Value: []byte("v")}, "")
+				w, err := client.Watch(k.Ctx, pattern, WatchOptions{})
+				if err != nil {
+					t.Fatal(err)
+				}
+				all = append(all, w)
+			}
+			for i, w := range all {
+				for synced := false; !synced; {
+					u, err := w.Next(k.Ctx)
+					if err != nil || u.Kind == Changed && u.Event.Key != w.pattern {
+						t.Fatalf("watch %d: %+v, %v", i, u, err)
+					}
+					synced = u.Kind == Synced
+				}
+				if w.Stats().Keys != 1 {
+					t.Fatalf("watch %d has %d keys", i, w.Stats().Keys)
+				}
+			}
+			requests := 0
+			for _, e := range natstest.ServiceStats(t, k.Ctx, k.Client, "watchcast").Endpoints {
+				requests += e.NumRequests
+			}
+			// On a slow machine some requests are sent again before they are answered.
+			if most := 2 * c.tries * int(2*sharedBurst+sharedRate*time.Since(began).Seconds()); requests > most {
+				t.Errorf("%d watches made %d requests, want %d at most", watches, requests, most)
+			}
+			if err := client.resyncer.resyncAll(k.Ctx, client.resyncer.shared, all); err != nil && !errors.Is(err, ErrUnavailable) {
+				t.Error(err)
+			}
+		})
+	}
+}
+
+// TestSharedRequestFits: the patterns of a shared request fit into the shortest messages that a broker may be limited to.
+func TestSharedRequestFits(t *testing.T) {
+	var s sharing
+	var all []*member
+	for i := range 400 {
+		all = append(all, &member{w: &Watch{pattern: strings.Repeat("x", 900) + strconv.Itoa(i)}})
+	}
+	const payload = 64 << 10
+	for _, g := range s.groups(all, maxPatternBytes(payload)) {
+		if n := len(strings.Join(g.patterns, "\n")); n > payload-2<<10 {
+			t.Errorf("a request has patterns of %d bytes", n)
+		}
+	}
+}
