@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"sync"
+	"time"
 
 	"github.com/hashicorp/raft"
 
@@ -165,41 +166,41 @@ func (c *compaction) trailing() uint64 {
 
 // RunCompaction takes snapshots until ctx ends: when one is due, when a follower needs one, and
 // when the newest one is damaged.
-func (n *Participant) RunCompaction(ctx context.Context) {
+func (p *Participant) RunCompaction(ctx context.Context) {
 	var damaged replacement
 	for {
 		select {
-		case <-n.Store.DamageFound():
-			n.replaceDamaged(&damaged)
+		case <-p.Store.DamageFound():
+			p.replaceDamaged(&damaged)
 			continue
 		case <-damaged.again:
-			n.replaceDamaged(&damaged)
+			p.replaceDamaged(&damaged)
 			continue
-		case <-n.Compaction.due:
-		case <-n.refused:
-			n.sendSnapshot()
+		case <-p.Compaction.due:
+		case <-p.refused:
+			p.sendSnapshot()
 			continue
 		case <-ctx.Done():
 			return
 		}
-		if !n.Compaction.isDue() { // Raft has taken a snapshot by its own rule
+		if !p.Compaction.isDue() { // Raft has taken a snapshot by its own rule
 			continue
 		}
-		err := n.Compact(n.Compaction.trailing())
-		if err != nil && n.Compaction.Over() == nil && n.Compaction.isDue() {
-			n.log.Warn("cannot take a snapshot, so the Raft log keeps growing; retrying when it has grown by the same amount", "error", err)
+		err := p.Compact(p.Compaction.trailing())
+		if err != nil && p.Compaction.Over() == nil && p.Compaction.isDue() {
+			p.log.Warn("cannot take a snapshot, so the Raft log keeps growing; retrying when it has grown by the same amount", "error", err)
 		}
 	}
 }
 
 // Compact takes a snapshot, which replaces the log except for the last trailing entries.
-func (n *Participant) Compact(trailing uint64) error {
-	conf := n.Raft.ReloadableConfig()
+func (p *Participant) Compact(trailing uint64) error {
+	conf := p.Raft.ReloadableConfig()
 	conf.TrailingLogs = trailing
-	if err := n.Raft.ReloadConfig(conf); err != nil {
+	if err := p.Raft.ReloadConfig(conf); err != nil {
 		return err
 	}
-	if err := n.Raft.Snapshot().Error(); err != nil && !errors.Is(err, raft.ErrNothingNewToSnapshot) {
+	if err := p.Raft.Snapshot().Error(); err != nil && !errors.Is(err, raft.ErrNothingNewToSnapshot) {
 		return err
 	}
 	return nil
@@ -211,31 +212,77 @@ func (n *Participant) Compact(trailing uint64) error {
 //
 // A follower also refuses entries that it cannot write to its disk. Then the snapshot is not
 // needed.
-func (n *Participant) sendSnapshot() {
-	again, err := n.dropFirst(n.Compaction.trailing())
+func (p *Participant) sendSnapshot() {
+	again, err := p.dropFirst(p.Compaction.trailing())
 	switch {
-	case n.Compaction.Over() != nil:
+	case p.Compaction.Over() != nil:
 	case err != nil:
-		n.log.Warn("cannot take a snapshot for another node, which has restored a backup without a quorum and cannot follow until then; retrying", "error", err)
+		p.log.Warn("cannot take a snapshot for another node, which has restored a backup without a quorum and cannot follow until then; retrying", "error", err)
 	case again:
-		n.log.Info("took a snapshot for another node, which has restored a backup without a quorum")
+		p.log.Info("took a snapshot for another node, which has restored a backup without a quorum")
 	}
 }
 
 // dropFirst takes a snapshot if the log still has its first entry. The snapshot replaces at least
 // that entry, and all others except the last trailing ones.
-func (n *Participant) dropFirst(trailing uint64) (dropped bool, err error) {
-	first, err := n.Store.Log.FirstIndex()
+func (p *Participant) dropFirst(trailing uint64) (dropped bool, err error) {
+	first, err := p.Store.Log.FirstIndex()
 	if err != nil || first != 1 {
 		return false, err
 	}
-	last, err := n.Store.Log.LastIndex()
+	last, err := p.Store.Log.LastIndex()
 	if err != nil {
 		return false, err
 	}
-	before := n.Raft.ReloadableConfig()
-	err = n.Compact(min(trailing, last-1))
-	return err == nil, errors.Join(err, n.Raft.ReloadConfig(before))
+	before := p.Raft.ReloadableConfig()
+	err = p.Compact(min(trailing, last-1))
+	return err == nil, errors.Join(err, p.Raft.ReloadConfig(before))
+}
+
+const (
+	replacePause = time.Second // between two attempts to replace a damaged snapshot
+
+	// ReplacePeriod is the usual value of [Options.ReplacePeriod].
+	ReplacePeriod = 10 * time.Second
+)
+
+// replacement is the state of replacing damaged snapshots.
+type replacement struct {
+	again <-chan time.Time // when to try again; nil if there is nothing to replace
+	id    string           // damaged snapshot that was logged last
+	last  time.Time        // when a damaged snapshot was last replaced
+}
+
+// replaceDamaged takes a new snapshot if the newest one is damaged. A follower that needs a
+// snapshot receives only the newest one, and this node might find none at its next start. The log
+// need not have grown, so [compaction.isDue] does not matter here.
+func (p *Participant) replaceDamaged(r *replacement) {
+	r.again = nil
+	id, index, damage := p.Store.Damage()
+	if damage == nil || p.Compaction.Over() != nil {
+		return
+	}
+	if id != r.id {
+		r.id = id
+		p.log.Error("the latest snapshot is corrupt; taking a new one; check the disk", "error", damage)
+	}
+	if wait := p.options.ReplacePeriod - time.Since(r.last); wait > 0 && !r.last.IsZero() {
+		r.again = time.After(wait)
+		return
+	}
+	if p.Raft.AppliedIndex() < index { // after a start; a snapshot taken now would not count as the newest
+		r.again = time.After(replacePause)
+		return
+	}
+	err := p.Compact(p.Compaction.trailing())
+	if still, _, _ := p.Store.Damage(); still != id {
+		r.last = time.Now()
+		return
+	}
+	if err != nil && p.Compaction.Over() == nil {
+		p.log.Warn("cannot replace the corrupt snapshot yet; retrying", "error", err)
+	}
+	r.again = time.After(replacePause)
 }
 
 // measuredSnapshot is a snapshot that knows how much of the log it replaces.

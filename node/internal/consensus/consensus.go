@@ -29,7 +29,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/transport"
 )
 
-const transportPool = 3 // idle connections that the transport keeps to each node
+// LeaderPoll is how often a node that needs a leader checks whether there is one.
+const LeaderPoll = 20 * time.Millisecond
 
 // Options are the settings of a [Participant].
 type Options struct {
@@ -59,9 +60,6 @@ type Options struct {
 	Auth    *transport.PeerAuth
 	Logger  *slog.Logger
 }
-
-// LeaderPoll is how often a node that needs a leader checks whether there is one.
-const LeaderPoll = 20 * time.Millisecond
 
 // Participant is Raft on this node, with its store and its transport.
 type Participant struct {
@@ -108,11 +106,11 @@ func New(store *raftstore.Store, o Options) *Participant {
 
 // Start starts Raft with state as its state machine. If the store is empty, it also founds the
 // cluster, unless the node is to join one or has to wait for the other founders. After an error Raft does not run.
-func (n *Participant) Start(ctx context.Context, dir *datadir.Dir, state *fsm.FSM, host Host) error {
-	n.Compaction = newCompaction(state, n.options.MaxLogBytes, state.Revision, host.Over, host.Recorded, n.Store.Restoring)
-	machine := &machine{compaction: n.Compaction, fsm: state, store: n.Store, host: host, membersChanged: n.MembersChanged, notices: n.notices, metrics: n.Metrics}
-	c, logger := n.options, RaftLogger(n.options.Logger)
-	transport, err := n.Listen(logger)
+func (p *Participant) Start(ctx context.Context, dir *datadir.Dir, state *fsm.FSM, host Host) error {
+	p.Compaction = newCompaction(state, p.options.MaxLogBytes, state.Revision, host.Over, host.Recorded, p.Store.Restoring)
+	machine := &machine{compaction: p.Compaction, fsm: state, store: p.Store, host: host, membersChanged: p.MembersChanged, notices: p.notices, metrics: p.Metrics}
+	c, logger := p.options, RaftLogger(p.options.Logger)
+	transport, err := p.Listen(logger)
 	if err != nil {
 		return err
 	}
@@ -126,84 +124,116 @@ func (n *Participant) Start(ctx context.Context, dir *datadir.Dir, state *fsm.FS
 	conf.MaxAppendEntries = raftstore.MaxAppendEntries
 	conf.CommitTimeout *= 4 // followers learn of commits from [commitNotices]; this covers lost ones, and retries
 	conf.BatchApplyCh = true
-	conf.NotifyCh = n.Leaders
+	conf.NotifyCh = p.Leaders
 	conf.ShutdownOnRemove = false // a removed node continues with the data that it has
 	conf.Logger = logger
 
-	founded, err := n.Store.Begun()
+	founded, err := p.Store.Begun()
 	if err != nil {
 		return dir.Unreadable("the Raft log", err)
 	}
-	if founded && n.Store.Last == 0 {
-		if founded, err = n.Store.ForgetFounding(); err != nil {
+	if founded && p.Store.Last == 0 {
+		if founded, err = p.Store.ForgetFounding(); err != nil {
 			return dir.Unreadable("the Raft log", err)
 		}
 	}
 	own := transport.LocalAddr()
-	n.Transport = transport
-	n.address.Store(&own)
-	n.Joining = c.Join && (!founded || dir.Joining())
-	if n.Store.Last == 0 && !c.Join { // it may have stored a term, but it has received nothing yet
+	p.Transport = transport
+	p.address.Store(&own)
+	p.Joining = c.Join && (!founded || dir.Joining())
+	if p.Store.Last == 0 && !c.Join { // it may have stored a term, but it has received nothing yet
 		if dir.Joining() {
 			return fmt.Errorf("%w %s: this node was about to join a cluster; pass Join (--join) again, or delete %s to bootstrap a new cluster", errs.ErrDataDir, dir.Path, dir.JoinFile())
 		}
 	}
-	if founded && n.Store.Last == 0 && !n.Joining {
+	if founded && p.Store.Last == 0 && !p.Joining {
 		return dir.Unreadable("the Raft log", errors.New("it is empty, although this node has been a member of a cluster"))
 	}
 	leading := &leader{self: conf.LocalID}
-	n.Store.Lead(leading, func(took time.Duration) { n.Metrics.stored.Observe(took.Seconds()) })
-	err = n.Store.Start(ctx, func(log raft.LogStore, stable raft.StableStore, snapshots raft.SnapshotStore) (err error) {
-		n.Raft, err = raft.NewRaft(conf, machine, log, stable, snapshots, transport)
+	p.Store.Lead(leading, func(took time.Duration) { p.Metrics.stored.Observe(took.Seconds()) })
+	err = p.Store.Start(ctx, func(log raft.LogStore, stable raft.StableStore, snapshots raft.SnapshotStore) (err error) {
+		p.Raft, err = raft.NewRaft(conf, machine, log, stable, snapshots, transport)
 		return err
 	})
 	if err != nil {
-		if _, _, damage := n.Store.Damage(); damage != nil {
+		if _, _, damage := p.Store.Damage(); damage != nil {
 			err = fmt.Errorf("%w: %w", err, damage)
 		}
 		return dir.Unreadable("the Raft log or a snapshot", err)
 	}
-	leading.raft.Store(n.Raft)
-	n.takeKnownAddress()
-	if n.filter != nil {
-		n.filter.raft.Store(n.Raft)
+	leading.raft.Store(p.Raft)
+	p.takeKnownAddress()
+	if p.filter != nil {
+		p.filter.raft.Store(p.Raft)
 	}
-	if err := n.continueOrFound(founded); err != nil {
-		return errors.Join(err, n.Shutdown()) // otherwise Raft would go on without its store
+	if err := p.continueOrFound(founded); err != nil {
+		return errors.Join(err, p.Shutdown()) // otherwise Raft would go on without its store
 	}
 	return nil
 }
 
+// Listen opens the transport. A node without a Raft address has no other nodes, and needs no port.
+func (p *Participant) Listen(logger hclog.Logger) (raft.Transport, error) {
+	c := p.options
+	if c.Listen == "" {
+		_, transport := raft.NewInmemTransport(raft.ServerAddress(c.ID))
+		return transport, nil
+	}
+	port, err := transport.Listen(c.Listen, c.TLS, transport.NewConnLimit("Raft", c.Strangers, p.log))
+	if err != nil {
+		return nil, errs.Listen("Raft", c.Listen, err)
+	}
+	p.Port = port
+	p.Layer = transport.NewLayer(port.Raft, transport.LayerOptions{Advertise: c.Advertise, TLS: c.TLS, Auth: p.Auth, Peers: c.Peers, SnapshotStall: c.SnapshotStall})
+	transport := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
+		Stream:          p.Layer,
+		MaxPool:         transportPool,
+		MaxRPCsInFlight: pipelineRoom,
+		Timeout:         transport.Timeout,
+		Logger:          logger.Named("transport"),
+	})
+	p.filter = newRPCFilter(p.Layer, p.Store.Log, transport.Consumer())
+	p.filter.stand = p.standForElection
+	p.closers = append(p.closers, transport, p.notices, p.filter, port)
+	t := Transport{transport, p.Heartbeats, p.notices, p.filter, p.Store, p.refused, p.LeadsIn, p.Configuration, p.Address}
+	p.notices.leads = p.LeadsIn
+	p.notices.send = func(id raft.ServerID, address raft.ServerAddress, notice *raft.AppendEntriesRequest) {
+		// After an error, Raft itself sends the commit index after its CommitTimeout.
+		_ = t.appendChunk(id, address, notice, new(raft.AppendEntriesResponse))
+	}
+	return t, nil
+}
+
 // continueOrFound lets the node take part in its cluster, or founds one. It does neither if the
 // node has to join a cluster first, or to wait for the other founders.
-func (n *Participant) continueOrFound(founded bool) error {
-	c := n.options
-	self := n.Auth.Self
+func (p *Participant) continueOrFound(founded bool) error {
+	c := p.options
+	self := p.Auth.Self
 	founders := self.Founders()
 	switch {
-	case n.Joining:
+	case p.Joining:
 		return nil
 	case founded:
-		if err := self.Recover(n.directoryOf(c.ID)); err != nil {
+		if err := self.Recover(p.directoryOf(c.ID)); err != nil {
 			return err
 		}
-		if err := n.TakePart(); err != nil || n.HasOtherVoter() {
+		if err := p.TakePart(); err != nil || p.HasOtherVoter() {
 			return err
 		}
-		return n.campaign()
+		return p.campaign()
 	case founders == nil && c.Wait:
-		n.Founding = true
+		p.Founding = true
 		return nil
 	case founders == nil:
 		founders = map[string]string{c.ID: self.Get().Directory}
 	}
-	return n.Found(founders)
+	return p.Found(founders)
 }
 
 // directoryOf returns the id of the data directory to which a member's vote belongs, according to
 // this node's log. It is empty if the log does not have it.
-func (n *Participant) directoryOf(member string) string {
-	for _, s := range n.Raft.GetConfiguration().Configuration().Servers {
+func (p *Participant) directoryOf(member string) string {
+	for _, s := range p.Raft.GetConfiguration().Configuration().Servers {
 		if string(s.ID) == member {
 			_, directory := transport.CutAddress(s.Address)
 			return directory
@@ -214,87 +244,42 @@ func (n *Participant) directoryOf(member string) string {
 
 // Found founds a cluster with these data directories, by node id, and takes part in it. If an
 // earlier start was interrupted while it founded the cluster, Found completes that.
-func (n *Participant) Found(founders map[string]string) error {
-	conf, err := n.foundingMembers(founders)
+func (p *Participant) Found(founders map[string]string) error {
+	conf, err := p.foundingMembers(founders)
 	if err != nil {
 		return err
 	}
-	if self := n.Auth.Self; self.Founders() == nil {
+	if self := p.Auth.Self; self.Founders() == nil {
 		if err := self.Found(founders); err != nil {
 			return err
 		}
 	}
-	if _, ok := n.Inflight.Enter(); !ok {
+	if _, ok := p.Inflight.Enter(); !ok {
 		return raft.ErrRaftShutdown
 	}
-	defer n.Inflight.Leave()
-	if err := n.Raft.BootstrapCluster(conf).Error(); err != nil {
+	defer p.Inflight.Leave()
+	if err := p.Raft.BootstrapCluster(conf).Error(); err != nil {
 		return fmt.Errorf("node: bootstrap the cluster: %w", err)
 	}
-	if err := n.TakePart(); err != nil || !isFirstCandidate(founders, n.options.ID) {
+	if err := p.TakePart(); err != nil || !isFirstCandidate(founders, p.options.ID) {
 		return err
 	}
-	return n.campaign()
-}
-
-// TakePart lets Raft receive requests of other nodes. The node must have founded its cluster, or
-// have become a member. Otherwise a voter whose data directory was emptied would vote again, and
-// would count for the majority that stores an entry.
-func (n *Participant) TakePart() error {
-	if err := n.Auth.Self.Begin(); err != nil {
-		return err
-	}
-	if n.Port != nil {
-		n.Port.Raft.Open()
-	}
-	return nil
-}
-
-// Listen opens the transport. A node without a Raft address has no other nodes, and needs no port.
-func (n *Participant) Listen(logger hclog.Logger) (raft.Transport, error) {
-	c := n.options
-	if c.Listen == "" {
-		_, transport := raft.NewInmemTransport(raft.ServerAddress(c.ID))
-		return transport, nil
-	}
-	port, err := transport.Listen(c.Listen, c.TLS, transport.NewConnLimit("Raft", c.Strangers, n.log))
-	if err != nil {
-		return nil, errs.Listen("Raft", c.Listen, err)
-	}
-	n.Port = port
-	n.Layer = transport.NewLayer(port.Raft, transport.LayerOptions{Advertise: c.Advertise, TLS: c.TLS, Auth: n.Auth, Peers: c.Peers, SnapshotStall: c.SnapshotStall})
-	transport := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
-		Stream:          n.Layer,
-		MaxPool:         transportPool,
-		MaxRPCsInFlight: pipelineRoom,
-		Timeout:         transport.Timeout,
-		Logger:          logger.Named("transport"),
-	})
-	n.filter = newRPCFilter(n.Layer, n.Store.Log, transport.Consumer())
-	n.filter.stand = n.standForElection
-	n.closers = append(n.closers, transport, n.notices, n.filter, port)
-	t := Transport{transport, n.Heartbeats, n.notices, n.filter, n.Store, n.refused, n.LeadsIn, n.Configuration, n.Address}
-	n.notices.leads = n.LeadsIn
-	n.notices.send = func(id raft.ServerID, address raft.ServerAddress, notice *raft.AppendEntriesRequest) {
-		// After an error, Raft itself sends the commit index after its CommitTimeout.
-		_ = t.appendChunk(id, address, notice, new(raft.AppendEntriesResponse))
-	}
-	return t, nil
+	return p.campaign()
 }
 
 // foundingMembers returns the members with which a new cluster begins.
-func (n *Participant) foundingMembers(founders map[string]string) (conf raft.Configuration, err error) {
-	c := n.options
+func (p *Participant) foundingMembers(founders map[string]string) (conf raft.Configuration, err error) {
+	c := p.options
 	for _, id := range slices.Sorted(maps.Keys(founders)) {
 		hostPort, ok := c.Peers[id]
 		if !ok && id != c.ID {
 			return conf, errs.BadConfig("%s do not include %q, but this node has already started to bootstrap a cluster with it; list the same nodes as before", errs.Field("Peers"), id)
 		}
-		s := raft.Server{ID: raft.ServerID(id), Address: n.Address()}
+		s := raft.Server{ID: raft.ServerID(id), Address: p.Address()}
 		if ok {
 			s.Address = raft.ServerAddress(hostPort)
 		}
-		if n.Port != nil {
+		if p.Port != nil {
 			s.Address = transport.MemberAddress(string(s.Address), founders[id])
 		}
 		conf.Servers = append(conf.Servers, s)
@@ -302,62 +287,122 @@ func (n *Participant) foundingMembers(founders map[string]string) (conf raft.Con
 	return conf, nil
 }
 
+// TakePart lets Raft receive requests of other nodes. The node must have founded its cluster, or
+// have become a member. Otherwise a voter whose data directory was emptied would vote again, and
+// would count for the majority that stores an entry.
+func (p *Participant) TakePart() error {
+	if err := p.Auth.Self.Begin(); err != nil {
+		return err
+	}
+	if p.Port != nil {
+		p.Port.Raft.Open()
+	}
+	return nil
+}
+
 // Shutdown waits until Raft has answered all calls that are under way, and shuts it down.
-func (n *Participant) Shutdown() error {
-	n.Inflight.end()
-	n.restoring.Lock()
-	defer n.restoring.Unlock()
-	ended := n.Raft.Shutdown()
-	if n.Layer != nil {
-		n.Layer.HangUp()
-		defer n.filter.stop()
+func (p *Participant) Shutdown() error {
+	p.Inflight.end()
+	p.restoring.Lock()
+	defer p.restoring.Unlock()
+	ended := p.Raft.Shutdown()
+	if p.Layer != nil {
+		p.Layer.HangUp()
+		defer p.filter.stop()
 	}
 	return ended.Error()
 }
 
-// Barrier waits until this node has applied everything that was committed before the call. It
-// returns an error if this node does not lead.
-func (n *Participant) Barrier() error {
-	if _, ok := n.Inflight.Enter(); !ok {
-		return raft.ErrRaftShutdown
-	}
-	defer n.Inflight.Leave()
-	return n.Raft.Barrier(0).Error()
-}
-
-// verify makes Raft ask the other nodes whether this node leads. See [Participant.Prove].
-func (n *Participant) verify() error {
-	if _, ok := n.Inflight.Enter(); !ok {
-		return raft.ErrRaftShutdown
-	}
-	defer n.Inflight.Leave()
-	return n.Raft.VerifyLeader().Error()
-}
-
 // Stop closes the transport and the store. If Raft was started, it must have been shut down.
-func (n *Participant) Stop() error {
+func (p *Participant) Stop() error {
 	var ended []error
-	for _, c := range n.closers {
+	for _, c := range p.closers {
 		ended = append(ended, c.Close())
 	}
-	return errors.Join(append(ended, n.Store.Close())...)
+	return errors.Join(append(ended, p.Store.Close())...)
 }
 
 // Committed returns the commit index that this node knows, or the last entry on its disk if that is
 // lower. While this node leads, it tells no follower a higher commit index.
-func (n *Participant) Committed() uint64 { return n.Store.Stored(n.Raft.CommitIndex()) }
+func (p *Participant) Committed() uint64 { return p.Store.Stored(p.Raft.CommitIndex()) }
 
 // FirstCommit returns the first commit index that a leader has sent since the start, or 0 before
 // that.
-func (n *Participant) FirstCommit() uint64 { return n.filter.firstCommit.Load() }
+func (p *Participant) FirstCommit() uint64 { return p.filter.firstCommit.Load() }
 
 // Leader returns the id of the leader that this node knows, or an empty string.
-func (n *Participant) Leader() string {
-	_, id := n.Raft.LeaderWithID()
+func (p *Participant) Leader() string {
+	_, id := p.Raft.LeaderWithID()
 	// A candidate has no leader. But Raft may still name the previous one, if that has handed
 	// leadership over to this node, and its last heartbeat came at the same time.
-	if n.Raft.State() == raft.Candidate {
+	if p.Raft.State() == raft.Candidate {
 		return ""
 	}
 	return string(id)
 }
+
+// LeadsIn reports whether this node leads in a term.
+func (p *Participant) LeadsIn(term uint64) bool {
+	return p.Raft.State() == raft.Leader && p.Raft.CurrentTerm() == term
+}
+
+// Servers returns the members. A change counts as soon as it is in the log, even if it is not
+// committed. A joining node has no members before it has heard from the cluster.
+func (p *Participant) Servers() []raft.Server { return transport.HostPorts(p.Configuration()) }
+
+// Configuration returns the members with the addresses in Raft's configuration; see
+// [transport.MemberAddress].
+func (p *Participant) Configuration() []raft.Server {
+	return p.Raft.GetConfiguration().Configuration().Servers
+}
+
+func (p *Participant) self() raft.ServerID { return raft.ServerID(p.options.ID) }
+
+// HasOtherVoter reports whether another node could lead.
+func (p *Participant) HasOtherVoter() bool {
+	return slices.ContainsFunc(p.Servers(), func(s raft.Server) bool { return s.Suffrage == raft.Voter && s.ID != p.self() })
+}
+
+// Address returns the address at which the other nodes dial this one.
+func (p *Participant) Address() raft.ServerAddress { return *p.address.Load() }
+
+// Elsewhere returns the other address at which this node may be, or an empty string; see [Options].
+func (p *Participant) Elsewhere() raft.ServerAddress {
+	if other := raft.ServerAddress(p.options.Elsewhere); other != p.Address() {
+		return other
+	}
+	return raft.ServerAddress(p.options.Advertise)
+}
+
+// Move changes the address of this node, after the leader has reached it there.
+func (p *Participant) Move(to raft.ServerAddress) {
+	p.log.Info("the other nodes reach this one at a new address", "address", string(to), "before", string(p.Address()))
+	p.address.Store(&to)
+}
+
+// takeKnownAddress makes Elsewhere the address of this node if the cluster has it there.
+func (p *Participant) takeKnownAddress() {
+	for _, s := range transport.HostPorts(p.Configuration()) {
+		if s.ID == p.self() && p.options.Elsewhere != "" && s.Address == raft.ServerAddress(p.options.Elsewhere) {
+			p.address.Store(&s.Address)
+		}
+	}
+}
+
+// leader implements [raftstore.Leader].
+type leader struct {
+	self raft.ServerID
+	raft atomic.Pointer[raft.Raft] // nil while Raft starts
+}
+
+// HasFollowers implements [raftstore.Leader].
+func (l *leader) HasFollowers() bool {
+	r := l.raft.Load()
+	return r != nil && r.State() == raft.Leader && slices.ContainsFunc(r.GetConfiguration().Configuration().Servers, func(s raft.Server) bool {
+		return s.Suffrage == raft.Voter && s.ID != l.self
+	})
+}
+
+// StepDown implements [raftstore.Leader]. Raft steps down when it cannot store an entry. The
+// barrier is such an entry.
+func (l *leader) StepDown() { go l.raft.Load().Barrier(0) }

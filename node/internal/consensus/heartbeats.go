@@ -1,11 +1,96 @@
 package consensus
 
 import (
+	"fmt"
 	"sync"
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/watchcast/watchcast/node/internal/errs"
 )
+
+// Prove returns nil if this node led in term at some time after the call. over must be closed when
+// this node stops leading in term. The caller must have applied everything of earlier terms.
+//
+// The proof is that a majority of the voters has confirmed a heartbeat that was sent after the
+// call. None of them can have elected another leader before that. So no other leader can have
+// acknowledged a write by then.
+//
+// [raft.Raft.VerifyLeader] alone is not enough: it also counts the answers of non-voters, and
+// answers to heartbeats that were sent before the call. Prove calls it because it makes Raft send
+// heartbeats at once, and counts the answers itself.
+func (p *Participant) Prove(term uint64, over <-chan struct{}) error {
+	p.proving.Lock()
+	defer p.proving.Unlock()
+	begun := p.Heartbeats.begin()
+	if err := p.verify(); err != nil {
+		return fmt.Errorf("%w: %w", errs.ErrNotLeader, err)
+	}
+	for !p.acknowledged(term, begun) {
+		next := p.Heartbeats.Next()
+		if p.acknowledged(term, begun) {
+			break // an answer came before the call of Next
+		}
+		select {
+		case <-next:
+		case <-over: // without a majority, this comes after a leader lease at the latest
+			return errs.ErrNotLeader
+		}
+	}
+	// The node may have lost leadership and regained it meanwhile. Then it may not have applied the
+	// entries of the leader in between.
+	if p.Raft.CurrentTerm() != term {
+		return errs.ErrNotLeader
+	}
+	return nil
+}
+
+// verify makes Raft ask the other nodes whether this node leads. See [Participant.Prove].
+func (p *Participant) verify() error {
+	if _, ok := p.Inflight.Enter(); !ok {
+		return raft.ErrRaftShutdown
+	}
+	defer p.Inflight.Leave()
+	return p.Raft.VerifyLeader().Error()
+}
+
+// acknowledged reports whether a majority of the voters has confirmed a heartbeat of term that was
+// sent after begun.
+func (p *Participant) acknowledged(term, begun uint64) bool {
+	return p.majority(func(id raft.ServerID) bool {
+		k, ok := p.Heartbeats.Of(id, term)
+		return ok && k.Begun > begun
+	})
+}
+
+// majority reports whether has is true for a majority of the voters. For this node it counts as
+// true.
+func (p *Participant) majority(has func(raft.ServerID) bool) bool {
+	return Majority(p.Configuration(), func(id raft.ServerID) bool { return id == p.self() || has(id) })
+}
+
+// Majority reports whether has is true for a majority of the voters among servers.
+func Majority(servers []raft.Server, has func(raft.ServerID) bool) bool {
+	voters, with := 0, 0
+	for _, s := range servers {
+		if s.Suffrage != raft.Voter {
+			continue
+		}
+		voters++
+		if has(s.ID) {
+			with++
+		}
+	}
+	return with > voters/2
+}
+
+// Answers reports whether a node has answered a heartbeat of this leader within the last election
+// timeout.
+func (p *Participant) Answers(id raft.ServerID, term uint64) bool {
+	k, ok := p.Heartbeats.Of(id, term)
+	return id == p.self() || ok && time.Since(k.Heard) <= p.options.ElectionTimeout
+}
 
 // Heartbeats records, for each other node, the newest heartbeat of this leader that the node has
 // confirmed. What counts is when the heartbeat was sent, not when the answer came. The answer may
@@ -23,9 +108,6 @@ type Heartbeats struct {
 	changed  chan struct{} // closed when the next heartbeat is confirmed; nil if no goroutine waits for that
 }
 
-// stored is the last entry that a follower has in common with the leader of a term.
-type stored struct{ term, index uint64 }
-
 // Heartbeat is a heartbeat that another node has confirmed, or a request with entries, which counts
 // as one.
 type Heartbeat struct {
@@ -34,6 +116,9 @@ type Heartbeat struct {
 	Heard     time.Time // when the answer came
 	LastIndex uint64    // last entry in the node's log when it answered
 }
+
+// stored is the last entry that a follower has in common with the leader of a term.
+type stored struct{ term, index uint64 }
 
 // NewHeartbeats returns an empty record.
 func NewHeartbeats() *Heartbeats {

@@ -66,20 +66,20 @@ func appendedHere(l *raft.Log) bool { return l.AppendedAt != l.AppendedAt.Round(
 // Lag returns how many log entries each other member has yet to store, as far as this node knows.
 // It returns nil if this node does not lead. A member that has not answered in this term counts as
 // if it had no entries.
-func (n *Participant) Lag() map[string]uint64 {
-	if n.Raft.State() != raft.Leader {
+func (p *Participant) Lag() map[string]uint64 {
+	if p.Raft.State() != raft.Leader {
 		return nil
 	}
-	term, last := n.Raft.CurrentTerm(), n.Raft.LastIndex()
+	term, last := p.Raft.CurrentTerm(), p.Raft.LastIndex()
 	lag := make(map[string]uint64)
-	for _, s := range n.Raft.GetConfiguration().Configuration().Servers {
-		if string(s.ID) == n.options.ID {
+	for _, s := range p.Raft.GetConfiguration().Configuration().Servers {
+		if string(s.ID) == p.options.ID {
 			continue
 		}
 		// The answer to a heartbeat has the end of the member's log. Answers to requests with
 		// entries come sooner.
-		stored := n.Heartbeats.storedBy(s.ID, term)
-		if heard, ok := n.Heartbeats.Of(s.ID, term); ok {
+		stored := p.Heartbeats.storedBy(s.ID, term)
+		if heard, ok := p.Heartbeats.Of(s.ID, term); ok {
 			stored = max(stored, heard.LastIndex)
 		}
 		lag[string(s.ID)] = last - min(last, stored)

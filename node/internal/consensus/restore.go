@@ -13,9 +13,9 @@ import (
 // Restore makes Raft replace the state of this node, and then of all others, with a backup of size
 // bytes. The backup must have been checked, because Raft panics if the state machine cannot restore
 // it.
-func (n *Participant) Restore(b *fsm.Backup, revision uint64, size int64) error {
-	n.restoring.Lock()
-	defer n.restoring.Unlock()
+func (p *Participant) Restore(b *fsm.Backup, revision uint64, size int64) error {
+	p.restoring.Lock()
+	defer p.restoring.Unlock()
 	in, out := io.Pipe()
 	var wg sync.WaitGroup
 	wg.Go(func() {
@@ -23,7 +23,7 @@ func (n *Participant) Restore(b *fsm.Backup, revision uint64, size int64) error 
 		out.CloseWithError(err)
 	})
 	// The restored snapshot gets the next index after revision and after the end of Raft's log.
-	err := n.Raft.Restore(&raft.SnapshotMeta{Version: raft.SnapshotVersionMax, Index: revision, Size: size}, in, 0)
+	err := p.Raft.Restore(&raft.SnapshotMeta{Version: raft.SnapshotVersionMax, Index: revision, Size: size}, in, 0)
 	in.Close() // ends WriteTo if Raft has not read the whole backup
 	wg.Wait()
 	return err
@@ -33,23 +33,23 @@ func (n *Participant) Restore(b *fsm.Backup, revision uint64, size int64) error 
 // Then an entry after it is committed, whichever node leads, and the snapshot of another leader has
 // not replaced it. A leader without the snapshot could not have committed anything on this node,
 // because its entries do not follow the snapshot.
-func (n *Participant) MajorityHolds(index uint64) bool {
-	at := n.Raft.Stats()["last_snapshot_index"]
-	return at == strconv.FormatUint(index, 10) && n.Raft.CommitIndex() > index
+func (p *Participant) MajorityHolds(index uint64) bool {
+	at := p.Raft.Stats()["last_snapshot_index"]
+	return at == strconv.FormatUint(index, 10) && p.Raft.CommitIndex() > index
 }
 
 // IsRestoring reports whether Raft is restoring a backup.
-func (n *Participant) IsRestoring() bool {
-	if n.restoring.TryLock() {
-		n.restoring.Unlock()
+func (p *Participant) IsRestoring() bool {
+	if p.restoring.TryLock() {
+		p.restoring.Unlock()
 		return false
 	}
 	return true
 }
 
 // HasOthers reports whether the cluster may have other nodes.
-func (n *Participant) HasOthers() bool { return n.Layer != nil }
+func (p *Participant) HasOthers() bool { return p.Layer != nil }
 
 // LoseOthers closes the connections with the other nodes for good. A leader then loses leadership,
 // and Raft answers the writes that the other nodes do not store.
-func (n *Participant) LoseOthers() { n.Layer.HangUp() }
+func (p *Participant) LoseOthers() { p.Layer.HangUp() }

@@ -23,11 +23,6 @@ type transfers struct {
 	gate Gate // closed while leadership is handed over; each write is inside until it is answered
 }
 
-// HasOtherVoter reports whether another node could lead.
-func (n *Participant) HasOtherVoter() bool {
-	return slices.ContainsFunc(n.Servers(), func(s raft.Server) bool { return s.Suffrage == raft.Voter && s.ID != n.self() })
-}
-
 // TransferLeadership makes another voter leader, that with the id to unless it is empty, and returns when this node
 // does not lead any more.
 // All transfers of leadership use it, and run one after the other. Writes go on until another voter
@@ -37,47 +32,47 @@ func (n *Participant) HasOtherVoter() bool {
 // WORKAROUND(hashicorp/raft#696): remove when Raft's own transfer ends with the term in which it
 // began. Today a transfer may never end if it is requested after another one, while a follower
 // stalls. The node then refuses all writes whenever it leads again.
-func (n *Participant) TransferLeadership(ctx context.Context, to string) error {
-	if !n.transfers.turn.Take(ctx) {
+func (p *Participant) TransferLeadership(ctx context.Context, to string) error {
+	if !p.transfers.turn.Take(ctx) {
 		return fmt.Errorf("%w: another transfer is in progress: %w", errs.ErrNoTransfer, context.Cause(ctx))
 	}
-	defer n.transfers.turn.End()
-	r := n.Raft
+	defer p.transfers.turn.End()
+	r := p.Raft
 	term := r.CurrentTerm()
 	finding, cancel := context.WithTimeout(ctx, TransferTime)
 	defer cancel()
-	if _, err := n.successor(finding, to, term, r.LastIndex()); err != nil {
+	if _, err := p.successor(finding, to, term, r.LastIndex()); err != nil {
 		return err
 	}
-	ctx, cancel = context.WithTimeout(ctx, 2*n.options.ElectionTimeout)
+	ctx, cancel = context.WithTimeout(ctx, 2*p.options.ElectionTimeout)
 	defer cancel()
-	if err := n.transfers.gate.Close(ctx); err != nil {
+	if err := p.transfers.gate.Close(ctx); err != nil {
 		return fmt.Errorf("%w: in-flight writes did not complete in time: %w", errs.ErrNoTransfer, err)
 	}
-	defer n.transfers.gate.Open()
-	next, err := n.successor(ctx, to, term, r.LastIndex())
+	defer p.transfers.gate.Open()
+	next, err := p.successor(ctx, to, term, r.LastIndex())
 	if err != nil {
 		return err
 	}
-	return n.handOver(ctx, term, next)
+	return p.handOver(ctx, term, next)
 }
 
 // successor waits until all entries up to last are committed, and another voter has them and
 // answers heartbeats. It returns that voter. If to is not empty, only the voter with this id counts.
-func (n *Participant) successor(ctx context.Context, to string, term, last uint64) (raft.Server, error) {
+func (p *Participant) successor(ctx context.Context, to string, term, last uint64) (raft.Server, error) {
 	for {
-		if !n.LeadsIn(term) {
+		if !p.LeadsIn(term) {
 			return raft.Server{}, errs.ErrNotLeader
 		}
-		voters := slices.DeleteFunc(slices.Clone(n.Configuration()), func(s raft.Server) bool {
-			return s.Suffrage != raft.Voter || s.ID == n.self() || to != "" && string(s.ID) != to || !n.Answers(s.ID, term)
+		voters := slices.DeleteFunc(slices.Clone(p.Configuration()), func(s raft.Server) bool {
+			return s.Suffrage != raft.Voter || s.ID == p.self() || to != "" && string(s.ID) != to || !p.Answers(s.ID, term)
 		})
-		routed := slices.DeleteFunc(slices.Clone(voters), func(s raft.Server) bool { return !n.RouteTo(string(s.ID)) })
+		routed := slices.DeleteFunc(slices.Clone(voters), func(s raft.Server) bool { return !p.RouteTo(string(s.ID)) })
 		if len(routed) > 0 {
 			voters = routed
 		}
-		i := slices.IndexFunc(voters, func(s raft.Server) bool { return n.Heartbeats.storedBy(s.ID, term) >= last })
-		if i >= 0 && n.Raft.CommitIndex() >= last {
+		i := slices.IndexFunc(voters, func(s raft.Server) bool { return p.Heartbeats.storedBy(s.ID, term) >= last })
+		if i >= 0 && p.Raft.CommitIndex() >= last {
 			return voters[i], nil
 		}
 		if ctx.Err() != nil {
@@ -95,19 +90,19 @@ func (n *Participant) successor(ctx context.Context, to string, term, last uint6
 }
 
 // RouteTo reports whether clients of this node would get answers if another one led; see Options.RouteTo.
-func (n *Participant) RouteTo(id string) bool {
-	return n.options.RouteTo == nil || n.options.RouteTo(id)
+func (p *Participant) RouteTo(id string) bool {
+	return p.options.RouteTo == nil || p.options.RouteTo(id)
 }
 
 // handOver makes next stand for election at once, and waits until this node does not lead in term
 // any more.
-func (n *Participant) handOver(ctx context.Context, term uint64, next raft.Server) error {
+func (p *Participant) handOver(ctx context.Context, term uint64, next raft.Server) error {
 	asked := make(chan error, 1)
 	go func() { // ends by itself, within the transport's timeouts
-		header := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(n.self()), Addr: []byte(n.Address())}
-		asked <- n.Transport.TimeoutNow(next.ID, next.Address, &raft.TimeoutNowRequest{RPCHeader: header}, new(raft.TimeoutNowResponse))
+		header := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(p.self()), Addr: []byte(p.Address())}
+		asked <- p.Transport.TimeoutNow(next.ID, next.Address, &raft.TimeoutNowRequest{RPCHeader: header}, new(raft.TimeoutNowResponse))
 	}()
-	for n.LeadsIn(term) {
+	for p.LeadsIn(term) {
 		select {
 		case err := <-asked:
 			if err != nil {
@@ -120,9 +115,4 @@ func (n *Participant) handOver(ctx context.Context, term uint64, next raft.Serve
 		}
 	}
 	return nil
-}
-
-// LeadsIn reports whether this node leads in a term.
-func (n *Participant) LeadsIn(term uint64) bool {
-	return n.Raft.State() == raft.Leader && n.Raft.CurrentTerm() == term
 }

@@ -12,10 +12,14 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"runtime"
+	"strings"
+	"syscall"
 
 	"github.com/gofrs/flock"
 	"github.com/hashicorp/raft-wal/metadb"
 
+	"github.com/watchcast/watchcast/internal/atomicfile"
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
@@ -63,14 +67,29 @@ func Open(path string) (*Dir, error) {
 	return d, nil
 }
 
-// Probe creates a file in dir and removes it.
-func Probe(dir string) error {
-	f, err := os.CreateTemp(dir, "probe")
-	if err != nil {
-		return err
+// OpenStopped locks the directory of a node that is not running. It does not change the directory.
+func OpenStopped(path string) (*Dir, error) {
+	d := &Dir{Path: path, lock: flock.New(filepath.Join(path, "LOCK"), flock.SetFlag(os.O_RDONLY))}
+	if _, err := os.Stat(d.Raft()); err != nil {
+		return nil, fmt.Errorf("%w %s: not the data directory of a node: %w", errs.ErrDataDir, path, err)
 	}
-	return errors.Join(f.Close(), os.Remove(f.Name()))
+	locked, err := d.lock.TryRLock()
+	switch {
+	case errors.Is(err, fs.ErrNotExist): // a copy of a data directory may lack the lock file
+	case err != nil:
+		return nil, fmt.Errorf("%w %s: cannot be read; check its owner and permissions: %w", errs.ErrDataDir, path, err)
+	case !locked:
+		return nil, fmt.Errorf("%w %s: a node is using it; stop that node first", errs.ErrDataDir, path)
+	}
+	return d, nil
 }
+
+// OpenCopy returns the Dir for a copy of a data directory. It does not lock the copy, which no other
+// process may use.
+func OpenCopy(path string) *Dir { return &Dir{Path: path, copied: true} }
+
+// Close unlocks the directory.
+func (d *Dir) Close() error { return d.lock.Close() }
 
 // Raft returns the directory of the Raft log.
 func (d *Dir) Raft() string { return filepath.Join(d.Path, "raft") }
@@ -100,31 +119,103 @@ func (d *Dir) CheckBegun(i *IdentityFile) error {
 	return fmt.Errorf("%w: the Raft log in %s is missing; if it is on a disk that is not mounted, mount that; if it is lost, keep the other files; %s", errs.ErrCorrupt, d.Raft(), startAnew)
 }
 
-// startAnew tells an operator how to replace a data directory that cannot be used. It does not suggest
-// to delete the directory, which may hold the only copy of the data. Nor does it suggest to restore an
-// older copy of the directory: that would vote and has forgotten what it acknowledged.
-const startAnew = "if the cluster has other members, remove this one (watchcast remove) and start it with a new directory and --join; otherwise start it with a new directory and restore a backup (watchcast restore); watchcast backup --data may still be able to create one from this directory"
-
-// Close unlocks the directory.
-func (d *Dir) Close() error { return d.lock.Close() }
-
-// OpenStopped locks the directory of a node that is not running. It does not change the directory.
-func OpenStopped(path string) (*Dir, error) {
-	d := &Dir{Path: path, lock: flock.New(filepath.Join(path, "LOCK"), flock.SetFlag(os.O_RDONLY))}
-	if _, err := os.Stat(d.Raft()); err != nil {
-		return nil, fmt.Errorf("%w %s: not the data directory of a node: %w", errs.ErrDataDir, path, err)
+// Check returns the reason why the node cannot use the directory at path, or nil. The directory need
+// not exist. Check changes nothing, and does not look whether another process uses the directory.
+func Check(path, node string) error {
+	there := path
+	info, err := os.Stat(there)
+	// Open creates missing directories, so look at the first parent that exists.
+	for errors.Is(err, fs.ErrNotExist) && filepath.Dir(there) != there {
+		there = filepath.Dir(there)
+		info, err = os.Stat(there)
 	}
-	locked, err := d.lock.TryRLock()
-	switch {
-	case errors.Is(err, fs.ErrNotExist): // a copy of a data directory may lack the lock file
-	case err != nil:
-		return nil, fmt.Errorf("%w %s: cannot be read; check its owner and permissions: %w", errs.ErrDataDir, path, err)
-	case !locked:
-		return nil, fmt.Errorf("%w %s: a node is using it; stop that node first", errs.ErrDataDir, path)
+	if err == nil && !info.IsDir() {
+		err = syscall.ENOTDIR
 	}
-	return d, nil
+	if err == nil {
+		err = writable(there)
+	}
+	if err != nil {
+		return fmt.Errorf("%w %s: not writable; check its owner and permissions: %s: %w", errs.ErrDataDir, path, there, err)
+	}
+	if _, err := readIdentity((&Dir{Path: path}).Identity(), node); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return nil
 }
 
-// OpenCopy returns the Dir for a copy of a data directory. It does not lock the copy, which no other
-// process may use.
-func OpenCopy(path string) *Dir { return &Dir{Path: path, copied: true} }
+// CheckExisting returns the reason why files cannot be created in a directory, or nil. It changes nothing.
+func CheckExisting(path string) error {
+	info, err := os.Stat(path)
+	if err == nil && !info.IsDir() {
+		err = &fs.PathError{Op: "open", Path: path, Err: syscall.ENOTDIR}
+	}
+	if err == nil {
+		err = writable(path)
+	}
+	return err
+}
+
+// Probe creates a file in dir and removes it.
+func Probe(dir string) error {
+	f, err := os.CreateTemp(dir, "probe")
+	if err != nil {
+		return err
+	}
+	return errors.Join(f.Close(), os.Remove(f.Name()))
+}
+
+// Named returns the paths of the entries of a directory whose names have this prefix and suffix.
+// [filepath.Glob] would not do: it also interprets special characters in dir.
+func Named(dir, prefix, suffix string) (paths []string, err error) {
+	entries, err := os.ReadDir(dir)
+	for _, e := range entries {
+		if name := e.Name(); strings.HasPrefix(name, prefix) && strings.HasSuffix(name, suffix) {
+			paths = append(paths, filepath.Join(dir, name))
+		}
+	}
+	return paths, err
+}
+
+// replaceFile replaces the content of a file atomically. With sync, the new content and the file's name
+// are on the disk when it returns.
+func replaceFile(path string, data []byte, sync bool) error {
+	f, err := atomicfile.Create(path, path+".new", 0o640)
+	if err != nil {
+		return err
+	}
+	f.NoSync = !sync
+	return f.Put(data)
+}
+
+// syncFile syncs an existing file and the directory that has its name.
+func syncFile(path string) error {
+	if err := syncPath(path); err != nil {
+		return err
+	}
+	return SyncDir(filepath.Dir(path))
+}
+
+func syncPath(path string) error {
+	f, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	return errors.Join(f.Sync(), f.Close())
+}
+
+// SyncDir syncs the names in a directory. On Windows it does nothing, because directories cannot be
+// synced there.
+func SyncDir(path string) error {
+	if runtime.GOOS == "windows" {
+		return nil
+	}
+	return syncPath(path)
+}
+
+func RemoveAll(paths []string) (err error) {
+	for _, path := range paths {
+		err = errors.Join(err, os.RemoveAll(path))
+	}
+	return err
+}

@@ -18,6 +18,91 @@ import (
 // autoJoinRetry is the pause between two attempts to join. An attempt may have to wait for an operator.
 const autoJoinRetry = time.Second
 
+// resumeAutoJoin is [Members.Join] for Options.AutoJoin. It does not wait for the cluster.
+func (m *Members) resumeAutoJoin() error {
+	switch {
+	case !m.Consensus.Joining: // it has data, or may yet bootstrap
+		return nil
+	case m.Consensus.Store.Last != 0 && m.Dir.TakenIn(): // asking again could undo a removal
+		return m.takePart()
+	}
+	why := "waiting to join: looking for the cluster"
+	m.Waiting.Store(&why)
+	m.life.Spawn("auto-join", m.autoJoin)
+	return nil
+}
+
+// autoJoin joins the cluster that the surveyed nodes belong to, and retries without a time limit. It first records the
+// join in the data directory, so that this node never bootstraps again, even after a restart.
+//
+// The leader decides as for any other join. In particular, it rejects an empty node whose ID still has a vote.
+func (m *Members) autoJoin(ctx context.Context) {
+	if err := m.Dir.BeginJoin(); err != nil {
+		m.life.Fail(err)
+		return
+	}
+	m.Joining.Store(true)
+	m.Founding.Store(nil)
+	m.refuseAfter(0)
+	for {
+		err := m.tryJoin(ctx, m.survey(ctx))
+		if ctx.Err() != nil {
+			return
+		}
+		if err == nil {
+			break
+		}
+		why := errs.Text(err)
+		m.Waiting.Store(&why) // logged periodically while the node is not ready
+		lifecycle.Pause(ctx, autoJoinRetry)
+	}
+	m.Waiting.Store(nil)
+	m.log.Info("accepted by the cluster")
+	m.taken.Store(true)
+	err := m.Dir.NoteTakenIn()
+	if err == nil {
+		err = m.Consensus.TakePart()
+	}
+	if err != nil {
+		m.life.Fail(err)
+		return
+	}
+	m.finishJoin(ctx)
+}
+
+// tryJoin requests membership through each member in turn, until one of them relays the leader's decision.
+func (m *Members) tryJoin(ctx context.Context, s survey) error {
+	members := s.members()
+	if len(members) == 0 {
+		why := "waiting to join: no node in --auto-join or --peers is in a cluster yet"
+		if len(s.failed) > 0 {
+			why += "; " + s.firstFailure()
+		}
+		return errors.New(why)
+	}
+	first := s.nodes[members[0]]
+	for _, address := range members {
+		if peer := s.nodes[address]; peer.Cluster != first.Cluster {
+			return fmt.Errorf("waiting to join: %s and %s belong to different clusters; stop the node with the wrong data directory, or correct --auto-join", first.ID, peer.ID)
+		}
+	}
+	client, err := m.options.JoinClient()
+	if err != nil {
+		return err
+	}
+	for _, address := range members {
+		switch err = m.askIn(ctx, client, "http://"+address); {
+		case err == nil:
+			return nil
+		case errors.Is(err, errs.ErrDuplicateMember) && slices.Contains(s.nodes[address].Members, m.options.ID):
+			return fmt.Errorf("this data directory is empty, but %[1]s is still a member of the cluster; if its disk is not mounted, mount it and restart; if the data is lost, run watchcast remove %[1]s on another node, and this node will rejoin", m.options.ID)
+		case !errs.Retryable(err) && !errors.Is(err, errUnanswered) && !errors.Is(err, errs.ErrRemoved):
+			return fmt.Errorf("waiting to join: rejected by the cluster: %s", errs.Text(err))
+		}
+	}
+	return fmt.Errorf("waiting to join the cluster of %s: %s", first.ID, errs.Text(err))
+}
+
 // survey is what an empty node has learned from the nodes in Options.AutoJoin and Options.Peers.
 type survey struct {
 	nodes  map[string]Introduction // by address
@@ -25,7 +110,7 @@ type survey struct {
 }
 
 // survey queries the initial members, and every address that the names in Options.AutoJoin resolve to.
-func (n *Members) survey(ctx context.Context) survey {
+func (m *Members) survey(ctx context.Context) survey {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	s := survey{make(map[string]Introduction), make(map[string]error)}
@@ -42,13 +127,13 @@ func (n *Members) survey(ctx context.Context) survey {
 	}
 	query := func(address string) {
 		var peer Introduction
-		err := n.Peers.Get(ctx, address, IdentityPath, &peer)
+		err := m.Peers.Get(ctx, address, IdentityPath, &peer)
 		record(address, peer, err)
 	}
-	for _, address := range n.options.Peers {
+	for _, address := range m.options.Peers {
 		wg.Go(func() { query(address) })
 	}
-	for _, name := range n.options.AutoJoin {
+	for _, name := range m.options.AutoJoin {
 		wg.Go(func() {
 			host, port, _ := net.SplitHostPort(name) // validated with the configuration
 			ips, err := net.DefaultResolver.LookupHost(ctx, host)
@@ -98,91 +183,3 @@ func (s survey) firstFailure() string {
 	address := slices.Min(slices.Collect(maps.Keys(s.failed)))
 	return fmt.Sprintf("%s: %v", address, s.failed[address])
 }
-
-// autoJoin joins the cluster that the surveyed nodes belong to, and retries without a time limit. It first records the
-// join in the data directory, so that this node never bootstraps again, even after a restart.
-//
-// The leader decides as for any other join. In particular, it rejects an empty node whose ID still has a vote.
-func (n *Members) autoJoin(ctx context.Context) {
-	if err := n.Dir.BeginJoin(); err != nil {
-		n.life.Fail(err)
-		return
-	}
-	n.Joining.Store(true)
-	n.Founding.Store(nil)
-	n.refuseAfter(0)
-	for {
-		err := n.tryJoin(ctx, n.survey(ctx))
-		if ctx.Err() != nil {
-			return
-		}
-		if err == nil {
-			break
-		}
-		why := errs.Text(err)
-		n.Waiting.Store(&why) // logged periodically while the node is not ready
-		lifecycle.Pause(ctx, autoJoinRetry)
-	}
-	n.Waiting.Store(nil)
-	n.log.Info("accepted by the cluster")
-	n.taken.Store(true)
-	err := n.Dir.NoteTakenIn()
-	if err == nil {
-		err = n.Consensus.TakePart()
-	}
-	if err != nil {
-		n.life.Fail(err)
-		return
-	}
-	n.finishJoin(ctx)
-}
-
-// tryJoin requests membership through each member in turn, until one of them relays the leader's decision.
-func (n *Members) tryJoin(ctx context.Context, s survey) error {
-	members := s.members()
-	if len(members) == 0 {
-		why := "waiting to join: no node in --auto-join or --peers is in a cluster yet"
-		if len(s.failed) > 0 {
-			why += "; " + s.firstFailure()
-		}
-		return errors.New(why)
-	}
-	first := s.nodes[members[0]]
-	for _, address := range members {
-		if peer := s.nodes[address]; peer.Cluster != first.Cluster {
-			return fmt.Errorf("waiting to join: %s and %s belong to different clusters; stop the node with the wrong data directory, or correct --auto-join", first.ID, peer.ID)
-		}
-	}
-	client, err := n.options.JoinClient()
-	if err != nil {
-		return err
-	}
-	for _, address := range members {
-		switch err = n.askIn(ctx, client, "http://"+address); {
-		case err == nil:
-			return nil
-		case errors.Is(err, errs.ErrDuplicateMember) && slices.Contains(s.nodes[address].Members, n.options.ID):
-			return fmt.Errorf("this data directory is empty, but %[1]s is still a member of the cluster; if its disk is not mounted, mount it and restart; if the data is lost, run watchcast remove %[1]s on another node, and this node will rejoin", n.options.ID)
-		case !errs.Retryable(err) && !errors.Is(err, errUnanswered) && !errors.Is(err, errs.ErrRemoved):
-			return fmt.Errorf("waiting to join: rejected by the cluster: %s", errs.Text(err))
-		}
-	}
-	return fmt.Errorf("waiting to join the cluster of %s: %s", first.ID, errs.Text(err))
-}
-
-// resumeAutoJoin is [Members.Join] for Options.AutoJoin. It does not wait for the cluster.
-func (n *Members) resumeAutoJoin() error {
-	switch {
-	case !n.Consensus.Joining: // it has data, or may yet bootstrap
-		return nil
-	case n.Consensus.Store.Last != 0 && n.Dir.TakenIn(): // asking again could undo a removal
-		return n.takePart()
-	}
-	why := "waiting to join: looking for the cluster"
-	n.Waiting.Store(&why)
-	n.life.Spawn("auto-join", n.autoJoin)
-	return nil
-}
-
-// Accepted reports whether this process has joined a cluster, or has resumed an unfinished join.
-func (n *Members) Accepted() bool { return n.taken.Load() }

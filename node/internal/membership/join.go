@@ -14,6 +14,8 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/watchcast/watchcast/internal/kverr"
+	"github.com/watchcast/watchcast/node/internal/consensus"
 	"github.com/watchcast/watchcast/node/internal/errs"
 	"github.com/watchcast/watchcast/node/internal/lifecycle"
 	"github.com/watchcast/watchcast/node/internal/transport"
@@ -30,40 +32,40 @@ const (
 // finished its join, so a restart with the same configuration is safe. It returns once the node is a
 // member without a vote. Sending it all data and promoting it may take long, so finishJoin does the
 // rest in the background.
-func (n *Members) Join(ctx context.Context) error {
-	if len(n.options.AutoJoin) > 0 {
-		return n.resumeAutoJoin()
+func (m *Members) Join(ctx context.Context) error {
+	if len(m.options.AutoJoin) > 0 {
+		return m.resumeAutoJoin()
 	}
-	if n.options.Join == "" {
+	if m.options.Join == "" {
 		return nil
 	}
-	join := strings.TrimRight(n.options.Join, "/")
-	client, err := n.options.JoinClient()
+	join := strings.TrimRight(m.options.Join, "/")
+	client, err := m.options.JoinClient()
 	if err != nil {
 		return err
 	}
-	if !n.Joining.Load() {
-		return n.checkCluster(ctx, client, join)
+	if !m.Joining.Load() {
+		return m.checkCluster(ctx, client, join)
 	}
-	if n.Consensus.Store.Last != 0 && n.Dir.TakenIn() {
+	if m.Consensus.Store.Last != 0 && m.Dir.TakenIn() {
 		// The node may have its vote already, or have been removed. It must not ask to become a
 		// member again.
-		if err := n.checkCluster(ctx, client, join); err != nil {
+		if err := m.checkCluster(ctx, client, join); err != nil {
 			return err
 		}
-		return n.takePart()
+		return m.takePart()
 	}
-	if err := n.Dir.BeginJoin(); err != nil {
+	if err := m.Dir.BeginJoin(); err != nil {
 		return err
 	}
 	began, joining := time.Now(), "joining a cluster; not a member yet"
-	n.Waiting.Store(&joining)
-	n.refuseAfter(n.options.ChangeTimeout)
+	m.Waiting.Store(&joining)
+	m.refuseAfter(m.options.ChangeTimeout)
 	ctx, cancel := context.WithTimeout(ctx, JoinTime)
 	defer cancel()
 	var last error
 	for {
-		err := n.askIn(ctx, client, join)
+		err := m.askIn(ctx, client, join)
 		if err == nil {
 			break
 		}
@@ -72,56 +74,33 @@ func (n *Members) Join(ctx context.Context) error {
 		}
 		last = err
 		if !errs.Retryable(err) && !errors.Is(err, errUnanswered) {
-			err = errors.Join(err, n.forgetJoin())
+			err = errors.Join(err, m.forgetJoin())
 			return fmt.Errorf("%w %s: rejected: %w", errs.ErrJoin, redactURL(join), err)
 		}
-		n.log.Debug("not admitted to the cluster yet", "error", err)
+		m.log.Debug("not admitted to the cluster yet", "error", err)
 		why := joining + ": " + errs.Text(err)
-		n.Waiting.Store(&why)
+		m.Waiting.Store(&why)
 		lifecycle.Pause(ctx, joinRetry)
 		if ctx.Err() != nil {
 			return fmt.Errorf("%w %s, not within %v: %w", errs.ErrJoin, redactURL(join), time.Since(began).Round(time.Second), err)
 		}
 	}
-	n.Waiting.Store(nil)
-	n.log.Info("admitted to the cluster", "join", redactURL(join))
-	if err := n.Dir.NoteTakenIn(); err != nil {
+	m.Waiting.Store(nil)
+	m.log.Info("admitted to the cluster", "join", redactURL(join))
+	if err := m.Dir.NoteTakenIn(); err != nil {
 		return err
 	}
-	return n.takePart()
-}
-
-// takePart starts Raft's part in the cluster, once the node is a member.
-func (n *Members) takePart() error {
-	n.taken.Store(true)
-	if err := n.Consensus.TakePart(); err != nil {
-		return err
-	}
-	n.life.Spawn("join", n.finishJoin)
-	return nil
-}
-
-// forgetJoin undoes BeginJoin after a refused join. If the directory was never a member's it also
-// removes the identity, so that the directory can be used with another id.
-func (n *Members) forgetJoin() error {
-	if n.Dir == nil {
-		return nil
-	}
-	err := n.Dir.EndJoin()
-	if n.Consensus.Store.Last == 0 {
-		err = errors.Join(err, os.Remove(n.Dir.Identity()))
-	}
-	return err
+	return m.takePart()
 }
 
 // errUnanswered is reported if there was no HTTP answer from the node at Options.Join.
 var errUnanswered = errors.New("no response; is a node of the cluster running there, is this its address, and does this node have what the cluster requires, such as certificates?")
 
 // askIn sends one request to become a member.
-func (n *Members) askIn(ctx context.Context, client *http.Client, join string) error {
-	ctx, cancel := context.WithTimeout(ctx, n.options.ChangeTimeout) // the connection may have failed silently
+func (m *Members) askIn(ctx context.Context, client *http.Client, join string) error {
+	ctx, cancel := context.WithTimeout(ctx, m.options.ChangeTimeout) // the connection may have failed silently
 	defer cancel()
-	err := transport.Call(ctx, client, http.MethodPost, join+membersPath, newMember{ID: n.options.ID, Raft: string(n.Consensus.Address())}, nil)
+	err := transport.Call(ctx, client, http.MethodPost, join+membersPath, newMember{ID: m.options.ID, Raft: string(m.Consensus.Address())}, nil)
 	if errors.Is(err, errs.ErrUnauthorized) {
 		return fmt.Errorf("%w; pass its token file as HTTPTokenFile (--http-token-file)", err)
 	}
@@ -134,22 +113,48 @@ func (n *Members) askIn(ctx context.Context, client *http.Client, join string) e
 	return fmt.Errorf("%w: %w", err, errUnanswered)
 }
 
+// forgetJoin undoes BeginJoin after a refused join. If the directory was never a member's it also
+// removes the identity, so that the directory can be used with another id.
+func (m *Members) forgetJoin() error {
+	if m.Dir == nil {
+		return nil
+	}
+	err := m.Dir.EndJoin()
+	if m.Consensus.Store.Last == 0 {
+		err = errors.Join(err, os.Remove(m.Dir.Identity()))
+	}
+	return err
+}
+
+// takePart starts Raft's part in the cluster, once the node is a member.
+func (m *Members) takePart() error {
+	m.taken.Store(true)
+	if err := m.Consensus.TakePart(); err != nil {
+		return err
+	}
+	m.life.Spawn("join", m.finishJoin)
+	return nil
+}
+
+// Accepted reports whether this process has joined a cluster, or has resumed an unfinished join.
+func (m *Members) Accepted() bool { return m.taken.Load() }
+
 // finishJoin asks the leader to promote this node until it has a vote, unless it is to stay a non-voter.
 // Then it records the end of the join.
 //
 // Only the leader knows whether this node has its vote. While the node receives the log, it has the
 // memberships of the past: a node that was removed and joins again under the same id finds itself a voter
 // there. And before it finds itself at all, it would take itself for a removed node; see NoteRemoval.
-func (n *Members) finishJoin(ctx context.Context) {
+func (m *Members) finishJoin(ctx context.Context) {
 	for ctx.Err() == nil {
-		removed := n.Removed.Load() // it stays removed until an operator adds it again
-		if removed || n.hasOwnMembership() && (n.options.Nonvoter || n.askForVote(ctx)) {
-			n.Joining.Store(false)
-			if err := n.Dir.EndJoin(); err != nil {
-				n.log.Warn("cannot record that the join completed; the next start repeats it, which is harmless", "error", err)
+		removed := m.Removed.Load() // it stays removed until an operator adds it again
+		if removed || m.hasOwnMembership() && (m.options.Nonvoter || m.askForVote(ctx)) {
+			m.Joining.Store(false)
+			if err := m.Dir.EndJoin(); err != nil {
+				m.log.Warn("cannot record that the join completed; the next start repeats it, which is harmless", "error", err)
 			}
 			if !removed {
-				n.log.Info("joined", "voter", !n.options.Nonvoter)
+				m.log.Info("joined", "voter", !m.options.Nonvoter)
 			}
 			return
 		}
@@ -159,20 +164,20 @@ func (n *Members) finishJoin(ctx context.Context) {
 
 // hasOwnMembership reports whether this node has received the log up to the change that made it a member.
 // The leader had committed that change before it first contacted the node. A node that leads is a member.
-func (n *Members) hasOwnMembership() bool {
-	if n.Consensus.Raft.State() == raft.Leader {
+func (m *Members) hasOwnMembership() bool {
+	if m.Consensus.Raft.State() == raft.Leader {
 		return true
 	}
-	committed := n.Consensus.FirstCommit()
-	_, member := n.Member(n.options.ID)
-	return member && committed != 0 && n.Consensus.Raft.AppliedIndex() >= committed
+	committed := m.Consensus.FirstCommit()
+	_, member := m.Member(m.options.ID)
+	return member && committed != 0 && m.Consensus.Raft.AppliedIndex() >= committed
 }
 
 // askForVote asks the leader once to promote this node, and reports whether the node has a vote.
-func (n *Members) askForVote(ctx context.Context) bool {
-	asking, cancel := context.WithTimeout(ctx, n.options.ChangeTimeout) // the connection may have failed silently
+func (m *Members) askForVote(ctx context.Context) bool {
+	asking, cancel := context.WithTimeout(ctx, m.options.ChangeTimeout) // the connection may have failed silently
 	defer cancel()
-	err := n.askOnce(asking, change{verb: verbPromote, id: n.options.ID})
+	err := m.askOnce(asking, change{verb: verbPromote, id: m.options.ID})
 	switch {
 	case err == nil:
 		return true
@@ -180,7 +185,7 @@ func (n *Members) askForVote(ctx context.Context) bool {
 	// watchRemoval finds out about a committed one, and asks twice.
 	case errors.Is(err, errs.ErrNotCaughtUp) || errors.Is(err, errs.ErrRemoved) || errors.Is(err, errs.ErrUnknownMember) || errs.Retryable(err):
 	default:
-		n.log.Warn("not promoted to voter yet; retrying", "error", err)
+		m.log.Warn("not promoted to voter yet; retrying", "error", err)
 		lifecycle.Pause(ctx, joinRetry)
 	}
 	return false
@@ -188,12 +193,12 @@ func (n *Members) askForVote(ctx context.Context) bool {
 
 // checkCluster fails if this node's data belong to another cluster than the one at Options.Join. If no
 // node answers there, it succeeds: the other nodes may be starting, too.
-func (n *Members) checkCluster(ctx context.Context, client *http.Client, join string) error {
+func (m *Members) checkCluster(ctx context.Context, client *http.Client, join string) error {
 	ctx, cancel := context.WithTimeout(ctx, clusterTime)
 	defer cancel()
-	own := n.ClusterID()
+	own := m.ClusterID()
 	if own == "" {
-		return n.checkMembership(ctx, client, join)
+		return m.checkMembership(ctx, client, join)
 	}
 	var there struct {
 		Cluster string `json:"cluster"`
@@ -202,19 +207,19 @@ func (n *Members) checkCluster(ctx context.Context, client *http.Client, join st
 		return nil
 	}
 	return fmt.Errorf("%w %s: %w: %s has data from cluster %s, and the cluster to join is %s; use a new DataDir (--data) to join it, or omit Join (--join)",
-		errs.ErrJoin, redactURL(join), errs.ErrOtherCluster, n.options.DataDir, own, there.Cluster)
+		errs.ErrJoin, redactURL(join), errs.ErrOtherCluster, m.options.DataDir, own, there.Cluster)
 }
 
 // checkMembership is checkCluster for data that name no cluster yet, because no leader has written its
 // id. Such data belong to the cluster at Options.Join only if this node is a member there.
-func (n *Members) checkMembership(ctx context.Context, client *http.Client, join string) error {
+func (m *Members) checkMembership(ctx context.Context, client *http.Client, join string) error {
 	var there Membership
 	err := transport.Call(ctx, client, http.MethodGet, join+membersPath, nil, &there)
-	if err != nil || there.Leader == "" || slices.ContainsFunc(there.Members, func(m Member) bool { return m.ID == n.options.ID }) {
+	if err != nil || there.Leader == "" || slices.ContainsFunc(there.Members, func(member Member) bool { return member.ID == m.options.ID }) {
 		return nil
 	}
 	return fmt.Errorf("%w %s: %w: %s has data from an unnamed cluster, and %s is not a member of the one to join; use a new DataDir (--data) to join it, or omit Join (--join)",
-		errs.ErrJoin, redactURL(join), errs.ErrOtherCluster, n.options.DataDir, n.options.ID)
+		errs.ErrJoin, redactURL(join), errs.ErrOtherCluster, m.options.DataDir, m.options.ID)
 }
 
 // redactURL returns a URL without its password.
@@ -224,4 +229,33 @@ func redactURL(text string) string {
 		return "the URL"
 	}
 	return u.Redacted()
+}
+
+// AwaitCluster waits while this node is about to found or join its cluster, and returns the error of
+// [Members.Outside] if that takes long. It returns nil if the node has failed or is
+// closing, or ctx ends.
+func (m *Members) AwaitCluster(ctx context.Context) error {
+	for m.Waiting.Load() != nil && m.life.Err() == nil && !m.life.Closing() && ctx.Err() == nil {
+		if err := m.Outside(); err != nil {
+			return err
+		}
+		lifecycle.Pause(ctx, consensus.LeaderPoll)
+	}
+	return nil
+}
+
+// Outside returns an error if this node belongs to no cluster, and will not soon. Then it is no use to wait for a
+// leader. The error wraps [errs.ErrNoLeader].
+func (m *Members) Outside() error {
+	why, from := m.Waiting.Load(), m.refuseFrom.Load()
+	if why == nil || from == nil || time.Now().Before(*from) {
+		return nil
+	}
+	return kverr.New("node: this node does not belong to a cluster yet: "+*why, errs.ErrNoLeader)
+}
+
+// refuseAfter has [Members.Outside] return an error after a time, for as long as Waiting has a reason.
+func (m *Members) refuseAfter(d time.Duration) {
+	at := time.Now().Add(d)
+	m.refuseFrom.Store(&at)
 }

@@ -1,11 +1,16 @@
 package membership
 
 import (
+	"context"
+	"iter"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/watchcast/watchcast/node/internal/lifecycle"
 )
 
 // Member is a node of the cluster.
@@ -24,22 +29,6 @@ type Contact struct {
 	LastIndex uint64 `json:"last_index"` // last index of the member's log at that time
 }
 
-// Members returns the members by id, as node.Node.Members describes. On the leader they have contacts.
-func (n *Members) Members() []Member {
-	members := n.membership().Members
-	term := n.Consensus.Raft.CurrentTerm()
-	if n.Consensus.Raft.State() != raft.Leader {
-		return members
-	}
-	for i := range members {
-		m := &members[i]
-		if k, ok := n.Consensus.Heartbeats.Of(raft.ServerID(m.ID), term); ok && m.ID != n.options.ID {
-			m.Contact = &Contact{AgoMS: time.Since(k.Heard).Milliseconds(), LastIndex: k.LastIndex}
-		}
-	}
-	return members
-}
-
 // Membership is the members of the cluster and its leader, as one node knows them.
 type Membership struct {
 	Leader  string   `json:"leader"` // node id; empty for none
@@ -52,11 +41,53 @@ func (m Membership) equal(other Membership) bool {
 	return m.Leader == other.Leader && m.Term == other.Term && m.Format == other.Format && slices.Equal(m.Members, other.Members)
 }
 
+// Members returns the members by id, as node.Node.Members describes. On the leader they have contacts.
+func (m *Members) Members() []Member {
+	members := m.membership().Members
+	term := m.Consensus.Raft.CurrentTerm()
+	if m.Consensus.Raft.State() != raft.Leader {
+		return members
+	}
+	for i := range members {
+		member := &members[i]
+		if k, ok := m.Consensus.Heartbeats.Of(raft.ServerID(member.ID), term); ok && member.ID != m.options.ID {
+			member.Contact = &Contact{AgoMS: time.Since(k.Heard).Milliseconds(), LastIndex: k.LastIndex}
+		}
+	}
+	return members
+}
+
+// Member returns the member with this id.
+func (m *Members) Member(id string) (raft.Server, bool) {
+	servers := m.servers()
+	i := slices.IndexFunc(servers, func(s raft.Server) bool { return string(s.ID) == id })
+	if i < 0 {
+		return raft.Server{}, false
+	}
+	return servers[i], true
+}
+
+// Votes reports whether the member with this id is a voter.
+func (m *Members) Votes(id string) bool {
+	s, ok := m.Member(id)
+	return ok && s.Suffrage == raft.Voter
+}
+
+// AddressOf returns the address of a member in Raft's configuration.
+func (m *Members) AddressOf(id string) raft.ServerAddress {
+	for _, s := range m.configuration() {
+		if string(s.ID) == id {
+			return s.Address
+		}
+	}
+	return ""
+}
+
 // membership returns the current membership, without contacts.
-func (n *Members) membership() Membership {
-	m := Membership{Leader: n.Consensus.Leader(), Term: n.Consensus.Raft.CurrentTerm(), Format: n.host.Format()}
-	m.Members = membersOf(n.servers(), m.Leader)
-	return m
+func (m *Members) membership() Membership {
+	current := Membership{Leader: m.Consensus.Leader(), Term: m.Consensus.Raft.CurrentTerm(), Format: m.host.Format()}
+	current.Members = membersOf(m.servers(), current.Leader)
+	return current
 }
 
 func membersOf(servers []raft.Server, leader string) []Member {
@@ -77,12 +108,95 @@ func membersOf(servers []raft.Server, leader string) []Member {
 	return members
 }
 
-// Member returns the member with this id.
-func (n *Members) Member(id string) (raft.Server, bool) {
-	servers := n.servers()
-	i := slices.IndexFunc(servers, func(s raft.Server) bool { return string(s.ID) == id })
-	if i < 0 {
-		return raft.Server{}, false
+// WatchMembers yields the membership, and again after each change, as node.Node.WatchMembers describes.
+func (m *Members) WatchMembers(ctx context.Context) iter.Seq[Membership] {
+	if ctx == nil {
+		ctx = context.Background()
 	}
-	return servers[i], true
+	return func(yield func(Membership) bool) {
+		for {
+			current, changed := m.Roster.Get()
+			if ctx.Err() != nil || m.life.Closing() || !yield(current) {
+				return
+			}
+			select {
+			case <-changed:
+			case <-ctx.Done():
+				return
+			case <-m.life.Context().Done():
+				return
+			}
+		}
+	}
+}
+
+// rosterPeriod bounds the delay of changes that Raft does not signal: members that come with an
+// installed snapshot, and the end of a term without a new leader.
+const rosterPeriod = time.Second
+
+// followMembers updates the roster. Raft and the state machine only signal that something has changed,
+// because they must not wait for a reader.
+func (m *Members) followMembers(ctx context.Context) {
+	observed := make(chan raft.Observation, 1)
+	observer := raft.NewObserver(observed, false, func(o *raft.Observation) bool {
+		switch o.Data.(type) {
+		case raft.LeaderObservation, raft.RaftState, raft.PeerObservation:
+			return true
+		}
+		return false
+	})
+	m.Consensus.Raft.RegisterObserver(observer)
+	defer m.Consensus.Raft.DeregisterObserver(observer)
+	warned := false
+	for {
+		if !warned && m.host.Unrouted() {
+			warned = true
+			m.warnOfRoutes()
+		}
+		m.Roster.Set(m.membership())
+		m.Consensus.Heartbeats.Retain(func(id raft.ServerID) bool { _, ok := m.Member(string(id)); return ok })
+		m.host.MembersChanged()
+		m.NoteRemoval()
+		select {
+		case <-observed:
+		case <-m.Consensus.MembersChanged:
+		case <-time.After(lifecycle.UntilTick(rosterPeriod)):
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// warnOfRoutes logs what it means that this node's broker has no routes to those of the other nodes.
+// That is allowed: all clients may use the leader's broker, or watch in process.
+func (m *Members) warnOfRoutes() {
+	m.log.Warn("this node's NATS server is not connected to the other nodes' servers: while another node is the leader, its subscribers receive no changes and its clients cannot write; set --routes, --join-routes and the same --cluster-secret on every node")
+}
+
+// roster holds the newest membership, and tells those that wait when it changes.
+type roster struct {
+	mu      sync.Mutex
+	now     Membership
+	changed chan struct{} // closed and replaced when it changes
+}
+
+func newRoster() *roster { return &roster{changed: make(chan struct{})} }
+
+// Get returns the newest membership, and a channel that is closed when it changes.
+func (r *roster) Get() (Membership, <-chan struct{}) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.now, r.changed
+}
+
+// Set replaces the membership, if it differs.
+func (r *roster) Set(m Membership) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.now.equal(m) {
+		return
+	}
+	r.now = m
+	close(r.changed)
+	r.changed = make(chan struct{})
 }

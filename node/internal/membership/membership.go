@@ -95,35 +95,29 @@ func New(o Options, host Host, log *slog.Logger, life *lifecycle.Life) *Members 
 
 // Start must be called after Raft has started. If this node is a founder, founding goes on in the
 // background.
-func (n *Members) Start() {
-	n.Joining.Store(n.Consensus.Joining)
-	if n.Consensus.Founding {
-		n.Founding.Store(&Founding{Peers: slices.Sorted(maps.Keys(n.options.Peers))})
+func (m *Members) Start() {
+	m.Joining.Store(m.Consensus.Joining)
+	if m.Consensus.Founding {
+		m.Founding.Store(&Founding{Peers: slices.Sorted(maps.Keys(m.options.Peers))})
 		listening := "bootstrapping the cluster"
-		n.Waiting.Store(&listening)
-		n.life.Spawn("founding", n.found)
+		m.Waiting.Store(&listening)
+		m.life.Spawn("founding", m.found)
 	}
-	n.Roster.Set(n.membership())
+	m.Roster.Set(m.membership())
 }
 
 // Run starts the goroutines that follow the membership until the node closes.
-func (n *Members) Run() {
-	n.life.Spawn("removal", n.watchRemoval)
-	n.life.Spawn("members", n.followMembers)
-	if n.Consensus.Port != nil {
-		n.life.Spawn("addresses", n.keepAddresses)
-		n.life.Spawn("routes", n.followRoutes)
+func (m *Members) Run() {
+	m.life.Spawn("removal", m.watchRemoval)
+	m.life.Spawn("members", m.followMembers)
+	if m.Consensus.Port != nil {
+		m.life.Spawn("addresses", m.keepAddresses)
+		m.life.Spawn("routes", m.followRoutes)
 	}
 }
 
-func (n *Members) servers() []raft.Server { return n.Consensus.Servers() }
+func (m *Members) servers() []raft.Server { return m.Consensus.Servers() }
 
-func (n *Members) configuration() []raft.Server { return n.Consensus.Configuration() }
+func (m *Members) configuration() []raft.Server { return m.Consensus.Configuration() }
 
-func (n *Members) self() raft.ServerID { return raft.ServerID(n.options.ID) }
-
-// HTTP paths that a node serves on its Raft port.
-const (
-	IdentityPath = "/v1/identity"
-	membersPath  = "/v1/members"
-)
+func (m *Members) self() raft.ServerID { return raft.ServerID(m.options.ID) }

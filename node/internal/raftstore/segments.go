@@ -2,11 +2,17 @@ package raftstore
 
 import (
 	"encoding/binary"
+	"errors"
 	"fmt"
+	"io"
 	"sync"
+	"time"
 
+	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft-wal/segment"
 	"github.com/hashicorp/raft-wal/types"
+
+	"github.com/watchcast/watchcast/node/internal/datadir"
 )
 
 // segments manages the files of the Raft log. raft-wal writes them, and this package reads them.
@@ -82,18 +88,6 @@ type sealedSegment struct {
 	entries pieceReader
 }
 
-func readIndex(file types.ReadableFile, s types.SegmentInfo) ([]byte, error) {
-	entries := s.MaxIndex + 1 - s.BaseIndex
-	if entries > s.IndexStart/frameBytes { // the index comes after all entries
-		return nil, fmt.Errorf("%w: segment %s cannot have %d entries", types.ErrCorrupt, segment.FileName(s), entries)
-	}
-	index := make([]byte, offsetBytes*entries)
-	if _, err := file.ReadAt(index, int64(s.IndexStart)); err != nil {
-		return nil, fmt.Errorf("the index of segment %s: %w", segment.FileName(s), err)
-	}
-	return index, nil
-}
-
 const offsetBytes = 4
 
 // GetLog implements [types.SegmentReader].
@@ -107,4 +101,180 @@ func (s *sealedSegment) GetLog(index uint64) (*types.PooledBuffer, error) {
 	}
 	at := binary.LittleEndian.Uint32(offsets[offsetBytes*(index-s.info.BaseIndex):])
 	return s.entries.entry(int64(at), index, s.info.MaxIndex)
+}
+
+func readIndex(file types.ReadableFile, s types.SegmentInfo) ([]byte, error) {
+	entries := s.MaxIndex + 1 - s.BaseIndex
+	if entries > s.IndexStart/frameBytes { // the index comes after all entries
+		return nil, fmt.Errorf("%w: segment %s cannot have %d entries", types.ErrCorrupt, segment.FileName(s), entries)
+	}
+	index := make([]byte, offsetBytes*entries)
+	if _, err := file.ReadAt(index, int64(s.IndexStart)); err != nil {
+		return nil, fmt.Errorf("the index of segment %s: %w", segment.FileName(s), err)
+	}
+	return index, nil
+}
+
+// segmentFiles opens the files of segments for raft-wal, and remembers the last one, so that
+// [segments] can read it, too.
+type segmentFiles struct {
+	types.VFS
+	logger hclog.Logger
+	failed func(error) // called if a segment cannot be created; see [metadata]
+	opened types.ReadableFile
+}
+
+// If clients use all file descriptors for a moment, the log waits up to filePatience for one to
+// create its next segment. It tries again every filePause. Servers wait longer before they try
+// again to accept a connection, so they cannot always take the free descriptor first.
+const (
+	filePatience = 10 * time.Second
+	filePause    = 5 * time.Millisecond
+)
+
+// Create implements [types.VFS].
+func (f *segmentFiles) Create(dir, name string, size uint64) (types.WritableFile, error) {
+	file, err := f.VFS.Create(dir, name, size)
+	for end := time.Now().Add(filePatience); datadir.IsNoFileLeft(err) && time.Now().Before(end); file, err = f.VFS.Create(dir, name, size) {
+		f.logger.Error("too many open files; the Raft log is waiting to create its next segment; "+datadir.Remedy(err), "error", err)
+		time.Sleep(filePause)
+	}
+	if err != nil {
+		f.failed(fmt.Errorf("create its next segment, %s of %d bytes: %w", name, size, err))
+	}
+	f.opened = file
+	return file, err
+}
+
+// OpenReader implements [types.VFS].
+func (f *segmentFiles) OpenReader(dir, name string) (types.ReadableFile, error) {
+	file, err := f.VFS.OpenReader(dir, name)
+	f.opened = file
+	return file, err
+}
+
+// OpenWriter implements [types.VFS]. raft-wal calls it to open its newest segment. OpenWriter syncs
+// the file, because the last entries may have been written just before a kill, and the node
+// acknowledges them from now on.
+func (f *segmentFiles) OpenWriter(dir, name string) (types.WritableFile, error) {
+	file, err := f.VFS.OpenWriter(dir, name)
+	if err != nil {
+		return nil, err
+	}
+	if err := errors.Join(file.Sync(), datadir.SyncDir(dir)); err != nil {
+		return nil, errors.Join(err, file.Close())
+	}
+	f.opened = file
+	return &recoveredFile{WritableFile: file, pieces: pieceReader{file: file}}, nil
+}
+
+// recoveredFile is the newest segment of a log that is being opened. raft-wal scans its entries
+// before it writes to it, and recoveredFile reads ahead meanwhile. After that only [tailSegment]
+// reads the file.
+type recoveredFile struct {
+	types.WritableFile
+	pieces pieceReader
+}
+
+// ReadAt implements [io.ReaderAt].
+func (f *recoveredFile) ReadAt(b []byte, at int64) (int, error) { return f.pieces.ReadAt(b, at) }
+
+// pieceReader reads a file in pieces, and keeps the last one for the next read. It is safe for
+// concurrent use. Goroutines that read at different offsets replace each other's pieces; then each
+// read takes a piece from the file, as in raft-wal.
+type pieceReader struct {
+	file types.ReadableFile
+
+	mu      sync.Mutex         // held while the piece is in use
+	buffer  []byte             // allocated by the first read
+	piece   []byte             // what the last read has put into buffer
+	at      int64              // offset of piece
+	result  types.PooledBuffer // of entry; one for all calls, so that they allocate nothing
+	entries uint64             // an entry that was completely written, with all before it, when the piece was read
+}
+
+const (
+	pieceBytes = 64 << 10
+
+	// An entry is stored in a frame: one byte for the type, three zeros, the length in four bytes,
+	// and the content.
+	frameBytes = 8
+	frameEntry = 1
+
+	// longestEntry limits how much memory is allocated if a length is damaged. No version has
+	// written a longer entry: the longest is a batch of values with 64 MiB in total, and its keys.
+	longestEntry = 65 << 20
+)
+
+// entry returns the content of the entry whose frame starts at an offset. newest is the newest
+// entry that is completely written. Until the caller closes the result, other readers wait.
+func (r *pieceReader) entry(at int64, index, newest uint64) (*types.PooledBuffer, error) {
+	r.mu.Lock()
+	if index > r.entries { // the piece may have only a part of it
+		r.piece, r.entries = nil, newest
+	}
+	ahead := pieceBytes
+	if index >= newest {
+		ahead = 2 * cachedBytes // the entries after it are incomplete
+	}
+	content, err := r.content(at, index, ahead)
+	if err != nil || len(content) > pieceBytes {
+		r.mu.Unlock()
+		return &types.PooledBuffer{Bs: content}, err
+	}
+	if r.result.CloseFn == nil {
+		r.result.CloseFn = r.mu.Unlock
+	}
+	r.result.Bs = content
+	return &r.result, nil
+}
+
+// content is entry for callers that hold the lock. If the entry is longer than a piece, the result
+// has its own memory.
+func (r *pieceReader) content(at int64, index uint64, ahead int) ([]byte, error) {
+	head, err := r.part(at, frameBytes, ahead)
+	if err != nil {
+		return nil, fmt.Errorf("the segment cannot be read at entry %d: %w", index, err)
+	}
+	size := binary.LittleEndian.Uint32(head[4:])
+	if head[0] != frameEntry || size > longestEntry {
+		return nil, fmt.Errorf("%w: offset %d has no valid header of entry %d", types.ErrCorrupt, at, index)
+	}
+	content, err := r.part(at+frameBytes, int(size), ahead)
+	if err != nil {
+		return nil, fmt.Errorf("the segment cannot be read within entry %d: %w", index, err)
+	}
+	return content, nil
+}
+
+// part returns n bytes at an offset. If the last piece does not have them, it reads at least ahead
+// bytes. The caller holds the lock.
+func (r *pieceReader) part(at int64, n, ahead int) ([]byte, error) {
+	if n > pieceBytes {
+		b := make([]byte, n)
+		_, err := io.ReadFull(io.NewSectionReader(r.file, at, int64(n)), b)
+		return b, err
+	}
+	if at < r.at || at+int64(n) > r.at+int64(len(r.piece)) {
+		if r.buffer == nil {
+			r.buffer = make([]byte, pieceBytes)
+		}
+		have, err := r.file.ReadAt(r.buffer[:max(n, ahead)], at)
+		r.at, r.piece = at, r.buffer[:have]
+		if have < n {
+			return r.piece, err
+		}
+	}
+	return r.piece[at-r.at:][:n], nil
+}
+
+// ReadAt implements [io.ReaderAt].
+func (r *pieceReader) ReadAt(b []byte, at int64) (int, error) {
+	if len(b) > pieceBytes {
+		return r.file.ReadAt(b, at)
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	part, err := r.part(at, len(b), pieceBytes)
+	return copy(b, part), err
 }

@@ -102,8 +102,34 @@ func (s *Store) openDisk(dir *datadir.Dir, logger hclog.Logger, failed func(erro
 	return nil
 }
 
+func (s *Store) Close() error {
+	if s.disk == nil {
+		return nil
+	}
+	return s.disk.Close()
+}
+
 // Begun reports whether the node has stored a term, a log entry or a snapshot.
 func (s *Store) Begun() (bool, error) { return raft.HasExistingState(s.Log, s.stable, s.snapshots) }
+
+// ForgetFounding resets a node that has crashed while it founded a cluster. more reports that the
+// node has done more than that, and was not reset. Raft stores term 1 before the first entry. No
+// node votes in term 1, and no entry of it was stored, so nothing is lost.
+func (s *Store) ForgetFounding() (more bool, err error) {
+	term, err := s.stable.GetUint64([]byte(CurrentTerm))
+	if err != nil || term != 1 {
+		return true, err
+	}
+	return false, s.stable.SetUint64([]byte(CurrentTerm), 0)
+}
+
+// Lead lets a leader store entries while its followers do; see [writeBehind]. took is called with
+// the duration of each write of entries. Lead must be called before Start.
+func (s *Store) Lead(leader Leader, took func(time.Duration)) {
+	if s.disk != nil {
+		s.disk.leader, s.disk.took = leader, took
+	}
+}
 
 // Start calls f, which starts Raft on the three stores. If ctx ends, reading fails, and so does the
 // start.
@@ -120,13 +146,8 @@ func (s *Store) Start(ctx context.Context, f func(raft.LogStore, raft.StableStor
 	})
 }
 
-// Lead lets a leader store entries while its followers do; see [writeBehind]. took is called with
-// the duration of each write of entries. Lead must be called before Start.
-func (s *Store) Lead(leader Leader, took func(time.Duration)) {
-	if s.disk != nil {
-		s.disk.leader, s.disk.took = leader, took
-	}
-}
+// Progress returns how far a starting node has read its snapshot and its log.
+func (s *Store) Progress() string { return s.loading.String() }
 
 // AwaitStored waits until all entries up to an index are on this node's disk. After an error they
 // never will be.
@@ -143,27 +164,6 @@ func (s *Store) Stored(index uint64) uint64 {
 		return index
 	}
 	return s.disk.stored(index)
-}
-
-// Progress returns how far a starting node has read its snapshot and its log.
-func (s *Store) Progress() string { return s.loading.String() }
-
-// ForgetFounding resets a node that has crashed while it founded a cluster. more reports that the
-// node has done more than that, and was not reset. Raft stores term 1 before the first entry. No
-// node votes in term 1, and no entry of it was stored, so nothing is lost.
-func (s *Store) ForgetFounding() (more bool, err error) {
-	term, err := s.stable.GetUint64([]byte(CurrentTerm))
-	if err != nil || term != 1 {
-		return true, err
-	}
-	return false, s.stable.SetUint64([]byte(CurrentTerm), 0)
-}
-
-func (s *Store) Close() error {
-	if s.disk == nil {
-		return nil
-	}
-	return s.disk.Close()
 }
 
 // LastCommand returns the index of the last command in the log up to index. It returns 0 if there
@@ -184,6 +184,16 @@ func (s *Store) LastCommand(index uint64) (uint64, error) {
 	return 0, nil
 }
 
+// LastEntry returns the newest entry of the log. Its index is 0 if the log is empty, because a
+// snapshot has replaced all entries.
+func (s *Store) LastEntry() (l raft.Log, err error) {
+	last, err := s.Log.LastIndex()
+	if err == nil && last > 0 {
+		err = s.Log.GetLog(last, &l)
+	}
+	return l, err
+}
+
 // Snapshots returns the snapshots, except superseded ones, newest first.
 func (s *Store) Snapshots() raft.SnapshotStore { return s.snapshots }
 
@@ -201,16 +211,6 @@ func (s *Store) Damaged() uint64 { return s.snapshots.damaged() }
 func (s *Store) Damage() (id string, index uint64, err error) {
 	newest := s.snapshots.newest()
 	return newest.ID, newest.Index, s.snapshots.damage(newest.ID)
-}
-
-// LastEntry returns the newest entry of the log. Its index is 0 if the log is empty, because a
-// snapshot has replaced all entries.
-func (s *Store) LastEntry() (l raft.Log, err error) {
-	last, err := s.Log.LastIndex()
-	if err == nil && last > 0 {
-		err = s.Log.GetLog(last, &l)
-	}
-	return l, err
 }
 
 // Writing returns the lock that each write to the disk needs. Tests hold it to simulate a disk that

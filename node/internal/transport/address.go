@@ -1,10 +1,3 @@
-// Package transport connects the nodes of a cluster. Raft and the HTTP requests of other nodes
-// share one port. Connections can be encrypted with TLS. In a handshake both ends show which node,
-// data directory and cluster they are, and PeerAuth decides whether they fit together. Deadlines
-// grow with the length of a message.
-//
-// Package consensus runs Raft over these connections, and package membership sends the HTTP
-// requests.
 package transport
 
 import (
@@ -61,4 +54,14 @@ func Dialable(addr string) bool {
 	host, port, err := SplitAddress(addr)
 	ip := net.ParseIP(host)
 	return err == nil && host != "" && port != 0 && (ip == nil || !ip.IsUnspecified())
+}
+
+// Voters returns the number of voters among the members.
+func Voters(members []raft.Server) (voters int) {
+	for _, s := range members {
+		if s.Suffrage == raft.Voter {
+			voters++
+		}
+	}
+	return voters
 }

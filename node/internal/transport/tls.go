@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"crypto"
+	"crypto/ed25519"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
@@ -11,86 +13,16 @@ import (
 	"io"
 	"log/slog"
 	"net"
+	"runtime/debug"
 	"sync"
 	"time"
+
+	"golang.org/x/crypto/argon2"
 
 	"github.com/watchcast/watchcast/internal/certs"
 	"github.com/watchcast/watchcast/internal/reload"
 	"github.com/watchcast/watchcast/internal/textfile"
 )
-
-// TLSFiles are the paths of the PEM files for connections between nodes.
-type TLSFiles struct{ Cert, Key, CA string }
-
-// credentials are the contents of the files.
-type credentials struct {
-	leaf *x509.Certificate // from the files; nil without files
-	// cert may have several certificates for its key, from different CAs; see verify.
-	cert tls.Certificate
-	ca   *x509.CertPool
-	// name is a host name that every node's certificate has. If it is empty, a certificate must
-	// have the host that is dialled.
-	name string
-}
-
-// Leaf returns the certificate of the files, for the log.
-func (c *credentials) Leaf() *x509.Certificate { return c.leaf }
-
-// verify accepts a peer if one of our CAs has signed a certificate for the key that the peer has proved
-// to own. host is empty for a peer that has dialled this node.
-//
-// crypto/tls itself verifies only the first certificate. A node that has an old and a new CA shows one
-// certificate of each, for the same key. So it is accepted by nodes that have only one of the two.
-func (c *credentials) verify(shown []*x509.Certificate, host string, use x509.ExtKeyUsage) error {
-	options := x509.VerifyOptions{Roots: c.ca, Intermediates: x509.NewCertPool(), DNSName: host, KeyUsages: []x509.ExtKeyUsage{use}}
-	for _, cert := range shown[1:] {
-		options.Intermediates.AddCert(cert)
-	}
-	var refused error
-	for _, cert := range shown {
-		if !bytes.Equal(cert.RawSubjectPublicKeyInfo, shown[0].RawSubjectPublicKeyInfo) {
-			continue // the peer has not proved that it owns this key
-		}
-		_, err := cert.Verify(options)
-		if err == nil {
-			return nil
-		}
-		refused = cmp.Or(refused, err)
-	}
-	return &tls.CertificateVerificationError{UnverifiedCertificates: shown, Err: refused}
-}
-
-// read reads and checks the files. An error names the file that is wrong.
-func (f TLSFiles) read() (*credentials, error) {
-	ca, err := textfile.CertPool(f.CA)
-	if err != nil {
-		return nil, fmt.Errorf("the CA: %w", err)
-	}
-	c := &credentials{ca: ca}
-	if c.cert, err = textfile.KeyPair(f.Cert, f.Key); err != nil {
-		return nil, fmt.Errorf("certificate %s and key %s: %w", f.Cert, f.Key, err)
-	}
-	c.leaf = c.cert.Leaf
-	between := x509.NewCertPool()
-	for _, der := range c.cert.Certificate[1:] {
-		more, err := x509.ParseCertificate(der)
-		if err != nil {
-			return nil, fmt.Errorf("certificate %s: %w", f.Cert, err)
-		}
-		between.AddCert(more)
-	}
-	// Check the certificate as other nodes will. To them this node is both a server and a client.
-	for _, use := range []struct {
-		of   x509.ExtKeyUsage
-		name string
-	}{{x509.ExtKeyUsageServerAuth, "serverAuth"}, {x509.ExtKeyUsageClientAuth, "clientAuth"}} {
-		_, err := c.cert.Leaf.Verify(x509.VerifyOptions{Roots: c.ca, Intermediates: between, KeyUsages: []x509.ExtKeyUsage{use.of}})
-		if err != nil {
-			return nil, fmt.Errorf("certificate %s is not valid for %s with the CA in %s: %w", f.Cert, use.name, f.CA, err)
-		}
-	}
-	return c, nil
-}
 
 const handshakeTimeout = 5 * time.Second
 
@@ -136,6 +68,17 @@ func FixedTLS(cert tls.Certificate, ca *x509.CertPool, log *slog.Logger) *TLS {
 
 func fixedTLS(c *credentials, log *slog.Logger) *TLS {
 	return newTLS(reload.New("", c, func() (*credentials, error) { return c, nil }, log), log)
+}
+
+// Reload reads the files. That happens for each connection, too, but may take long with a new secret.
+func (t *TLS) Reload() { t.files.Read() }
+
+// Brokers returns the configuration for the routes between brokers, which nats-server encrypts
+// itself. It is for both ends of a route, and only for certificates that all have [certs.NodeName].
+func (t *TLS) Brokers() *tls.Config {
+	config := t.dialling(certs.NodeName)
+	config.GetConfigForClient = t.accepting
+	return config
 }
 
 // dialling returns the configuration for connections that this node dials. host is what it dials. The
@@ -186,17 +129,6 @@ func (t *TLS) client(ctx context.Context, conn net.Conn, addr string) (net.Conn,
 	return secure, nil
 }
 
-// Reload reads the files. That happens for each connection, too, but may take long with a new secret.
-func (t *TLS) Reload() { t.files.Read() }
-
-// Brokers returns the configuration for the routes between brokers, which nats-server encrypts
-// itself. It is for both ends of a route, and only for certificates that all have [certs.NodeName].
-func (t *TLS) Brokers() *tls.Config {
-	config := t.dialling(certs.NodeName)
-	config.GetConfigForClient = t.accepting
-	return config
-}
-
 // server secures a connection that this node has accepted. The TLS handshake takes place in the
 // first Read, so that a slow peer does not delay the goroutine that accepts connections.
 func (t *TLS) server(conn net.Conn) net.Conn {
@@ -236,4 +168,214 @@ func (c *serverConn) handshake() {
 	}
 	c.tls.log.Warn("refused a connection to the Raft address: "+hint,
 		"remote", c.RemoteAddr().String(), "error", err)
+}
+
+// TLSFiles are the paths of the PEM files for connections between nodes.
+type TLSFiles struct{ Cert, Key, CA string }
+
+// read reads and checks the files. An error names the file that is wrong.
+func (f TLSFiles) read() (*credentials, error) {
+	ca, err := textfile.CertPool(f.CA)
+	if err != nil {
+		return nil, fmt.Errorf("the CA: %w", err)
+	}
+	c := &credentials{ca: ca}
+	if c.cert, err = textfile.KeyPair(f.Cert, f.Key); err != nil {
+		return nil, fmt.Errorf("certificate %s and key %s: %w", f.Cert, f.Key, err)
+	}
+	c.leaf = c.cert.Leaf
+	between := x509.NewCertPool()
+	for _, der := range c.cert.Certificate[1:] {
+		more, err := x509.ParseCertificate(der)
+		if err != nil {
+			return nil, fmt.Errorf("certificate %s: %w", f.Cert, err)
+		}
+		between.AddCert(more)
+	}
+	// Check the certificate as other nodes will. To them this node is both a server and a client.
+	for _, use := range []struct {
+		of   x509.ExtKeyUsage
+		name string
+	}{{x509.ExtKeyUsageServerAuth, "serverAuth"}, {x509.ExtKeyUsageClientAuth, "clientAuth"}} {
+		_, err := c.cert.Leaf.Verify(x509.VerifyOptions{Roots: c.ca, Intermediates: between, KeyUsages: []x509.ExtKeyUsage{use.of}})
+		if err != nil {
+			return nil, fmt.Errorf("certificate %s is not valid for %s with the CA in %s: %w", f.Cert, use.name, f.CA, err)
+		}
+	}
+	return c, nil
+}
+
+// credentials are the contents of the files.
+type credentials struct {
+	leaf *x509.Certificate // from the files; nil without files
+	// cert may have several certificates for its key, from different CAs; see verify.
+	cert tls.Certificate
+	ca   *x509.CertPool
+	// name is a host name that every node's certificate has. If it is empty, a certificate must
+	// have the host that is dialled.
+	name string
+}
+
+// Leaf returns the certificate of the files, for the log.
+func (c *credentials) Leaf() *x509.Certificate { return c.leaf }
+
+// verify accepts a peer if one of our CAs has signed a certificate for the key that the peer has proved
+// to own. host is empty for a peer that has dialled this node.
+//
+// crypto/tls itself verifies only the first certificate. A node that has an old and a new CA shows one
+// certificate of each, for the same key. So it is accepted by nodes that have only one of the two.
+func (c *credentials) verify(shown []*x509.Certificate, host string, use x509.ExtKeyUsage) error {
+	options := x509.VerifyOptions{Roots: c.ca, Intermediates: x509.NewCertPool(), DNSName: host, KeyUsages: []x509.ExtKeyUsage{use}}
+	for _, cert := range shown[1:] {
+		options.Intermediates.AddCert(cert)
+	}
+	var refused error
+	for _, cert := range shown {
+		if !bytes.Equal(cert.RawSubjectPublicKeyInfo, shown[0].RawSubjectPublicKeyInfo) {
+			continue // the peer has not proved that it owns this key
+		}
+		_, err := cert.Verify(options)
+		if err == nil {
+			return nil
+		}
+		refused = cmp.Or(refused, err)
+	}
+	return &tls.CertificateVerificationError{UnverifiedCertificates: shown, Err: refused}
+}
+
+// SharedTLS secures connections between nodes with certificates that have the same host name on every
+// node, so that the addresses of nodes may change. They come from a directory of package certs, or from
+// secrets, or from both: then a node accepts peers with either. With several secrets it accepts peers
+// with any of them. So a running cluster can go from one to another. dir may be empty, and so may the
+// result of secrets if dir is not. secrets is called for each connection.
+func SharedTLS(dir string, secrets func() ([]string, error), log *slog.Logger) (*TLS, error) {
+	return (&shared{dir: dir, secrets: secrets}).tls(log)
+}
+
+// shared reads the credentials of [SharedTLS].
+type shared struct {
+	dir     string
+	secrets func() ([]string, error)
+
+	mu   sync.Mutex
+	own  crypto.Signer          // key of a node without a directory
+	made map[string]*fromSecret // by secret, because it takes long to derive a CA
+}
+
+// fromSecret is what a node has made from a secret.
+type fromSecret struct {
+	ca   *certs.Authority
+	key  crypto.PublicKey // of the certificate
+	cert []byte
+}
+
+func (s *shared) tls(log *slog.Logger) (*TLS, error) {
+	c, err := s.read()
+	if err != nil {
+		return nil, err
+	}
+	name := "cluster secret"
+	if s.dir != "" {
+		name = "certificates in " + s.dir
+	}
+	t := newTLS(reload.New(name, c, s.read, log), log)
+	if s.dir == "" {
+		t.badPeer = "it has a different cluster secret, or is not a node"
+		t.noTLS = "it does not speak TLS; start every node with the same cluster secret, and none with --insecure"
+	}
+	return t, nil
+}
+
+func (s *shared) read() (*credentials, error) {
+	secrets, err := s.secrets()
+	if err != nil {
+		return nil, err
+	}
+	c := &credentials{ca: x509.NewCertPool()}
+	if s.dir != "" {
+		if c, err = readDir(s.dir); err != nil {
+			return nil, err
+		}
+	}
+	c.name = certs.NodeName
+	if err := s.add(c, secrets); err != nil {
+		return nil, fmt.Errorf("generate a certificate from the cluster secret: %w", err)
+	}
+	return c, nil
+}
+
+// readDir reads the files that package certs has written to a directory.
+func readDir(dir string) (*credentials, error) {
+	var files TLSFiles
+	files.Cert, files.Key, files.CA = certs.Files(dir)
+	c, err := files.read()
+	if err != nil {
+		return nil, err
+	}
+	if err := c.cert.Leaf.VerifyHostname(certs.NodeName); err != nil {
+		return nil, fmt.Errorf("certificate %s was not generated by watchcast certs: %w", files.Cert, err)
+	}
+	return c, nil
+}
+
+// add adds the CA of each secret, and a certificate from it for the node's key. The certificate of the first secret
+// comes first, because released versions verify only that one.
+func (s *shared) add(c *credentials, secrets []string) (err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if c.cert.PrivateKey == nil {
+		if s.own == nil {
+			if s.own, err = certs.NewKey(); err != nil {
+				return err
+			}
+		}
+		c.cert.PrivateKey = s.own
+	}
+	key := c.cert.PrivateKey.(crypto.Signer).Public()
+	made := make(map[string]*fromSecret)
+	var shown [][]byte
+	for _, secret := range secrets {
+		one := s.made[secret]
+		if one == nil {
+			one = &fromSecret{}
+			if one.ca, err = secretAuthority(secret); err != nil {
+				return err
+			}
+		}
+		if same, ok := one.key.(interface{ Equal(crypto.PublicKey) bool }); !ok || !same.Equal(key) {
+			if one.cert, err = one.ca.Certify(key, "node"); err != nil {
+				return err
+			}
+			one.key = key
+		}
+		made[secret] = one
+		c.ca.AddCert(one.ca.Cert)
+		shown = append(shown, one.cert)
+	}
+	s.made = made
+	if len(shown) > 0 {
+		c.cert.Certificate, c.cert.Leaf = append(shown, c.cert.Certificate...), nil
+	}
+	return nil
+}
+
+// These values must never change. All nodes of a cluster derive the same CA from them, and the
+// nodes may have different versions. The numbers are the second recommendation of RFC 9106. With
+// them each guess at a secret takes a quarter of a second and 64 MiB.
+const (
+	secretCA      = "CA from a cluster secret"
+	secretSalt    = "watchcast cluster secret 1"
+	secretTime    = 3
+	secretMemory  = 64 << 10 // KiB
+	secretThreads = 4
+)
+
+// secretAuthority returns the CA of a secret. It never expires, and neither do its certificates, because the clocks of
+// nodes may be wrong. An end would not make them safer: the process that has the certificate has the secret, too.
+func secretAuthority(secret string) (*certs.Authority, error) {
+	seed := argon2.IDKey([]byte(secret), []byte(secretSalt), secretTime, secretMemory, secretThreads, ed25519.SeedSize)
+	// Without this, the process would keep the memory that argon2 has used for minutes.
+	debug.FreeOSMemory()
+	never := time.Date(9999, 12, 31, 23, 59, 59, 0, time.UTC) // RFC 5280: does not expire
+	return certs.New(secretCA, ed25519.NewKeyFromSeed(seed), time.Unix(0, 0), never)
 }

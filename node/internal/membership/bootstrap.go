@@ -18,6 +18,111 @@ import (
 	"github.com/watchcast/watchcast/node/internal/lifecycle"
 )
 
+const (
+	firstFoundingPause = 50 * time.Millisecond // between two rounds of questions
+	lastFoundingPause  = time.Second           // after rounds that changed nothing
+)
+
+// found founds the cluster together with the other nodes of Options.Peers. It waits for them without a
+// limit.
+func (m *Members) found(ctx context.Context) {
+	m.listenFirst(ctx)
+	m.refuseAfter(m.options.ChangeTimeout) // the other founders may be about to start
+	wait := firstFoundingPause
+	for {
+		said := *m.Founding.Load()
+		answers, failed := m.askFounders(ctx)
+		d := said.Decide(m.Identity.Get(), answers, failed)
+		if ctx.Err() != nil {
+			return
+		}
+		if own := answers[m.options.ID]; own.ID == m.options.ID && own.Directory != m.Identity.Get().Directory {
+			m.life.Fail(fmt.Errorf("%w, %s, at %s; stop one of the two, or assign it a unique ID", errs.ErrSameID, own.ID, m.options.Peers[own.ID]))
+			return
+		}
+		if len(m.options.AutoJoin) > 0 {
+			s := m.survey(ctx)
+			if s.mustJoin(m.Identity.Get()) {
+				m.autoJoin(ctx)
+				return
+			}
+			if why := s.obstacle(); d.Propose != nil && why != "" {
+				d = decision{Why: why}
+			}
+		}
+		if d.Founders != nil {
+			m.beginCluster(d.Founders)
+			return
+		}
+		if leader := m.OtherLeader.Load(); d.Propose != nil && leader != nil {
+			d = decision{Help: true, Why: fmt.Sprintf("this data directory is empty, and another cluster, led by %s, uses the same subjects on these NATS servers; if this node is a member with its data elsewhere, such as on a disk that is not mounted, start it with that data; to add it, start it with --join; to bootstrap a new cluster, use different subjects (--watch-root and --kv-root)", *leader)}
+		}
+		m.Founding.Store(&Founding{said.Peers, d.Propose})
+		if before := m.Waiting.Swap(&d.Why); before == nil || *before != d.Why {
+			wait = firstFoundingPause
+			if d.Help { // the other reasons are logged periodically, by the reports of an unready node
+				m.refuseAfter(0)
+				m.log.Warn(d.Why)
+			}
+		}
+		lifecycle.Pause(ctx, wait)
+		if d.Propose == nil {
+			wait = min(2*wait, lastFoundingPause)
+		}
+	}
+}
+
+// listenFirst waits for Options.ListenFirst, so that a leader of another cluster at the same brokers can
+// be heard. Three fifths of that time are enough for its beacon once there is a route to its broker. If
+// the newest route came later than that, listenFirst waits for the rest.
+func (m *Members) listenFirst(ctx context.Context) {
+	lifecycle.Pause(ctx, m.options.ListenFirst)
+	if newest := m.host.NewestRoute(); !newest.IsZero() {
+		lifecycle.Pause(ctx, time.Until(newest.Add(m.options.ListenFirst*3/5)))
+	}
+}
+
+// askFounders asks the addresses of all founders, that of this node too. It returns the answers, and
+// the errors of those that did not answer, by node id.
+func (m *Members) askFounders(ctx context.Context) (answers map[string]Introduction, failed map[string]error) {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	answers, failed = make(map[string]Introduction), make(map[string]error)
+	var mu sync.Mutex
+	var wg sync.WaitGroup
+	for id, address := range m.options.Peers {
+		wg.Go(func() {
+			var peer Introduction
+			err := m.Peers.Get(ctx, address, IdentityPath, &peer)
+			mu.Lock()
+			defer mu.Unlock()
+			if err != nil {
+				failed[id] = err
+				return
+			}
+			answers[id] = peer
+			if peer.ID == id { // the first leader needs it even if this member is down by then
+				m.formats.Store(raft.ServerID(id), max(peer.Format, fsm.FirstFormat))
+			}
+		})
+	}
+	wg.Wait()
+	return answers, failed
+}
+
+func (m *Members) beginCluster(founders map[string]string) {
+	switch err := m.Consensus.Found(founders); {
+	case errors.Is(err, raft.ErrRaftShutdown):
+		return // whoever ended Raft knows why
+	case err != nil:
+		m.life.Fail(m.Dir.WriteFailed(err))
+		return
+	}
+	m.warnOfTwo(len(founders))
+	m.Waiting.Store(nil)
+	m.Founding.Store(nil)
+}
+
 // Founding is what a node tells the other founders while it waits to found the cluster with them.
 type Founding struct {
 	Peers       []string          `json:"peers"`                 // node ids of all founders, sorted
@@ -94,107 +199,14 @@ func (f Founding) Decide(self datadir.Identity, answers map[string]Introduction,
 	return decision{Propose: all, Why: "bootstrapping the cluster"}
 }
 
-const (
-	firstFoundingPause = 50 * time.Millisecond // between two rounds of questions
-	lastFoundingPause  = time.Second           // after rounds that changed nothing
-)
+type foundAtOnce struct{}
 
-// found founds the cluster together with the other nodes of Options.Peers. It waits for them without a
-// limit.
-func (n *Members) found(ctx context.Context) {
-	n.listenFirst(ctx)
-	n.refuseAfter(n.options.ChangeTimeout) // the other founders may be about to start
-	wait := firstFoundingPause
-	for {
-		said := *n.Founding.Load()
-		answers, failed := n.askFounders(ctx)
-		d := said.Decide(n.Identity.Get(), answers, failed)
-		if ctx.Err() != nil {
-			return
-		}
-		if own := answers[n.options.ID]; own.ID == n.options.ID && own.Directory != n.Identity.Get().Directory {
-			n.life.Fail(fmt.Errorf("%w, %s, at %s; stop one of the two, or assign it a unique ID", errs.ErrSameID, own.ID, n.options.Peers[own.ID]))
-			return
-		}
-		if len(n.options.AutoJoin) > 0 {
-			s := n.survey(ctx)
-			if s.mustJoin(n.Identity.Get()) {
-				n.autoJoin(ctx)
-				return
-			}
-			if why := s.obstacle(); d.Propose != nil && why != "" {
-				d = decision{Why: why}
-			}
-		}
-		if d.Founders != nil {
-			n.beginCluster(d.Founders)
-			return
-		}
-		if leader := n.OtherLeader.Load(); d.Propose != nil && leader != nil {
-			d = decision{Help: true, Why: fmt.Sprintf("this data directory is empty, and another cluster, led by %s, uses the same subjects on these NATS servers; if this node is a member with its data elsewhere, such as on a disk that is not mounted, start it with that data; to add it, start it with --join; to bootstrap a new cluster, use different subjects (--watch-root and --kv-root)", *leader)}
-		}
-		n.Founding.Store(&Founding{said.Peers, d.Propose})
-		if before := n.Waiting.Swap(&d.Why); before == nil || *before != d.Why {
-			wait = firstFoundingPause
-			if d.Help { // the other reasons are logged periodically, by the reports of an unready node
-				n.refuseAfter(0)
-				n.log.Warn(d.Why)
-			}
-		}
-		lifecycle.Pause(ctx, wait)
-		if d.Propose == nil {
-			wait = min(2*wait, lastFoundingPause)
-		}
-	}
+// FoundAtOnce returns a context for tests. A node that is started with it founds its cluster without
+// first listening for another cluster that uses the same subjects at the same brokers. See package
+// nodetest.
+func FoundAtOnce(ctx context.Context) context.Context {
+	return context.WithValue(ctx, foundAtOnce{}, true)
 }
 
-// listenFirst waits for Options.ListenFirst, so that a leader of another cluster at the same brokers can
-// be heard. Three fifths of that time are enough for its beacon once there is a route to its broker. If
-// the newest route came later than that, listenFirst waits for the rest.
-func (n *Members) listenFirst(ctx context.Context) {
-	lifecycle.Pause(ctx, n.options.ListenFirst)
-	if newest := n.host.NewestRoute(); !newest.IsZero() {
-		lifecycle.Pause(ctx, time.Until(newest.Add(n.options.ListenFirst*3/5)))
-	}
-}
-
-func (n *Members) beginCluster(founders map[string]string) {
-	switch err := n.Consensus.Found(founders); {
-	case errors.Is(err, raft.ErrRaftShutdown):
-		return // whoever ended Raft knows why
-	case err != nil:
-		n.life.Fail(n.Dir.WriteFailed(err))
-		return
-	}
-	n.warnOfTwo(len(founders))
-	n.Waiting.Store(nil)
-	n.Founding.Store(nil)
-}
-
-// askFounders asks the addresses of all founders, that of this node too. It returns the answers, and
-// the errors of those that did not answer, by node id.
-func (n *Members) askFounders(ctx context.Context) (answers map[string]Introduction, failed map[string]error) {
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
-	defer cancel()
-	answers, failed = make(map[string]Introduction), make(map[string]error)
-	var mu sync.Mutex
-	var wg sync.WaitGroup
-	for id, address := range n.options.Peers {
-		wg.Go(func() {
-			var peer Introduction
-			err := n.Peers.Get(ctx, address, IdentityPath, &peer)
-			mu.Lock()
-			defer mu.Unlock()
-			if err != nil {
-				failed[id] = err
-				return
-			}
-			answers[id] = peer
-			if peer.ID == id { // the first leader needs it even if this member is down by then
-				n.formats.Store(raft.ServerID(id), max(peer.Format, fsm.FirstFormat))
-			}
-		})
-	}
-	wg.Wait()
-	return answers, failed
-}
+// FoundsAtOnce reports whether ctx comes from [FoundAtOnce].
+func FoundsAtOnce(ctx context.Context) bool { return ctx.Value(foundAtOnce{}) != nil }

@@ -1,13 +1,33 @@
 package datadir
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 
+	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
+
+// recordFormat is the format of the JSON records in the data directory. Records of format 1 do not
+// state it. A record that older versions would misunderstand must have "format": 2. New fields that
+// older versions may ignore need no new format.
+const recordFormat = 1
+
+// checkRecord refuses a record of a newer format. The caller reports all other errors in it.
+func checkRecord(path string, data []byte) error {
+	var r struct {
+		Format int `json:"format"`
+	}
+	if err := json.Unmarshal(data, &r); err != nil || r.Format <= recordFormat {
+		return nil
+	}
+	return newer(filepath.Dir(path), &fsm.NewerError{
+		What: "file " + filepath.Base(path), Has: fmt.Sprint("format ", r.Format), Knows: fmt.Sprint("format ", recordFormat),
+	})
+}
 
 const takenIn = "taken in\n" // content of the join file once the node is a member
 
@@ -66,4 +86,31 @@ func (d *Dir) EndJoin() error {
 		return fmt.Errorf("%w %s: %w", errs.ErrDataDir, d.Path, err)
 	}
 	return nil
+}
+
+func (d *Dir) routes() string { return filepath.Join(d.Path, "routes") }
+
+// Routes returns the record that [Dir.RecordRoutes] has written, or nil if there is none that can be read: the
+// brokers can also meet without it. The directory may be nil.
+func (d *Dir) Routes() (addresses map[string]string) {
+	if d == nil {
+		return nil
+	}
+	if text, err := os.ReadFile(d.routes()); err != nil || json.Unmarshal(text, &addresses) != nil {
+		return nil
+	}
+	return addresses
+}
+
+// RecordRoutes records where the brokers of the other members listen for routes, by node id. The directory may be
+// nil.
+func (d *Dir) RecordRoutes(addresses map[string]string) error {
+	if d == nil {
+		return nil
+	}
+	text, err := json.Marshal(addresses)
+	if err != nil {
+		return err
+	}
+	return replaceFile(d.routes(), text, true)
 }

@@ -1,3 +1,10 @@
+// Package transport connects the nodes of a cluster. Raft and the HTTP requests of other nodes
+// share one port. Connections can be encrypted with TLS. In a handshake both ends show which node,
+// data directory and cluster they are, and PeerAuth decides whether they fit together. Deadlines
+// grow with the length of a message.
+//
+// Package consensus runs Raft over these connections, and package membership sends the HTTP
+// requests.
 package transport
 
 import (
@@ -14,6 +21,13 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/watchcast/watchcast/node/internal/datadir"
+)
+
+const (
+	// Timeout is the limit for connecting to another node, and for its response to a short request.
+	Timeout = 2 * time.Second
+	// SnapshotStall is the usual value of [LayerOptions.SnapshotStall].
+	SnapshotStall = 5 * Timeout
 )
 
 // Layer is the [raft.StreamLayer] of a node. Raft's own TCP layer is not used, for two reasons. It
@@ -132,6 +146,24 @@ func (s *Layer) connect(hostPort string, timeout time.Duration) (net.Conn, error
 	return secured, nil
 }
 
+// track adds a new connection to s.open. Its Close removes it.
+func (s *Layer) track(conn net.Conn, err error) (*streamConn, error) {
+	if err != nil {
+		return nil, err
+	}
+	c := &streamConn{Conn: conn, layer: s}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.closed {
+		return nil, errors.Join(net.ErrClosed, conn.Close())
+	}
+	if s.hung {
+		return nil, errors.Join(errHungUp, conn.Close())
+	}
+	s.open[c] = struct{}{}
+	return c, nil
+}
+
 // Addr returns the address at which other nodes dial this one.
 func (s *Layer) Addr() net.Addr {
 	if s.Advertise != "" {
@@ -139,6 +171,13 @@ func (s *Layer) Addr() net.Addr {
 	}
 	return s.listener.Addr()
 }
+
+// nodeAddr is a host:port that is not resolved.
+type nodeAddr string
+
+func (nodeAddr) Network() string { return "tcp" }
+
+func (a nodeAddr) String() string { return string(a) }
 
 // Close closes the listener and all connections.
 func (s *Layer) Close() error {
@@ -166,22 +205,24 @@ func (s *Layer) HangUp() {
 	s.closeWhere(func(*streamConn) bool { return true })
 }
 
-// track adds a new connection to s.open. Its Close removes it.
-func (s *Layer) track(conn net.Conn, err error) (*streamConn, error) {
-	if err != nil {
-		return nil, err
-	}
-	c := &streamConn{Conn: conn, layer: s}
+// Disconnect closes the connections with a node.
+func (s *Layer) Disconnect(node string) {
+	s.closeWhere(func(c *streamConn) bool { return c.peer.Node == node })
+}
+
+// closeWhere closes the open connections that meet the condition.
+func (s *Layer) closeWhere(condition func(*streamConn) bool) {
+	var found []*streamConn
 	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.closed {
-		return nil, errors.Join(net.ErrClosed, conn.Close())
+	for c := range s.open {
+		if condition(c) {
+			found = append(found, c)
+		}
 	}
-	if s.hung {
-		return nil, errors.Join(errHungUp, conn.Close())
+	s.mu.Unlock()
+	for _, c := range found {
+		c.Conn.Close() // the goroutine that reads from c gets an error, and calls c.Close
 	}
-	s.open[c] = struct{}{}
-	return c, nil
 }
 
 // streamConn is a connection of a [Layer].
@@ -259,26 +300,6 @@ func Closed(err error) bool {
 	return closedByPeer(err) || errors.Is(err, net.ErrClosed)
 }
 
-// closeWhere closes the open connections that meet the condition.
-func (s *Layer) closeWhere(condition func(*streamConn) bool) {
-	var found []*streamConn
-	s.mu.Lock()
-	for c := range s.open {
-		if condition(c) {
-			found = append(found, c)
-		}
-	}
-	s.mu.Unlock()
-	for _, c := range found {
-		c.Conn.Close() // the goroutine that reads from c gets an error, and calls c.Close
-	}
-}
-
-// Disconnect closes the connections with a node.
-func (s *Layer) Disconnect(node string) {
-	s.closeWhere(func(c *streamConn) bool { return c.peer.Node == node })
-}
-
 // setPeer records the identity of the other end.
 func (c *streamConn) setPeer(peer datadir.Identity, run string) {
 	c.layer.mu.Lock()
@@ -306,9 +327,80 @@ func (c *streamConn) Close() error {
 	return c.Conn.Close()
 }
 
-// nodeAddr is a host:port that is not resolved.
-type nodeAddr string
+// PerByte is the extra time for each byte that is sent to another node. It allows for links down to
+// 128 KiB/s, as Raft does for snapshots.
+const PerByte = Timeout / raft.DefaultTimeoutScale
 
-func (nodeAddr) Network() string { return "tcp" }
+// deadlines extends the deadlines that Raft sets on a connection to another node. Raft allows the
+// same Timeout for each request, however long, and for its response. Over a slow link a long
+// request would fail each time. So both deadlines are extended by PerByte for each byte of the
+// request.
+//
+// For a snapshot Raft sets a deadline that may be hours away. So each write also has to finish
+// within [LayerOptions.SnapshotStall] and the time for its own bytes. Otherwise a node that
+// disappeared would be noticed only when TCP gives up.
+type deadlines struct {
+	mu          sync.Mutex
+	read, write time.Time // as Raft has set them; zero if there are none
+	sent        int64     // bytes of the newest request that were written so far
+	// previous has the bytes of the request before that. In a pipeline it may still be under way,
+	// but none before it: see pipeline in package consensus.
+	previous int64
+}
 
-func (a nodeAddr) String() string { return string(a) }
+// SetDeadline implements [net.Conn]. Raft calls it before each request outside a pipeline.
+func (c *streamConn) SetDeadline(t time.Time) error {
+	d := &c.deadlines
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.read, d.write, d.sent, d.previous = t, t, 0, 0
+	return c.Conn.SetDeadline(t)
+}
+
+// SetWriteDeadline implements [net.Conn]. Raft calls it before each request in a pipeline.
+func (c *streamConn) SetWriteDeadline(t time.Time) error {
+	d := &c.deadlines
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.write, d.sent, d.previous = t, 0, d.sent
+	return c.Conn.SetWriteDeadline(t)
+}
+
+// SetReadDeadline implements [net.Conn]. Raft calls it before it reads a response in a pipeline.
+func (c *streamConn) SetReadDeadline(t time.Time) error {
+	d := &c.deadlines
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.read = t
+	return c.Conn.SetReadDeadline(d.readDeadline())
+}
+
+// extendDeadlines must be called before n more bytes are written.
+func (c *streamConn) extendDeadlines(n int) error {
+	d := &c.deadlines
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.write.IsZero() {
+		return nil
+	}
+	d.sent += int64(n)
+	if err := c.Conn.SetWriteDeadline(d.writeDeadline(time.Now(), n, c.layer.SnapshotStall)); err != nil || d.read.IsZero() {
+		return err
+	}
+	return c.Conn.SetReadDeadline(d.readDeadline())
+}
+
+// writeDeadline returns when a write of n bytes that begins now must be finished. stall is
+// [LayerOptions.SnapshotStall].
+func (d *deadlines) writeDeadline(now time.Time, n int, stall time.Duration) time.Time {
+	end := d.write.Add(time.Duration(d.previous+d.sent) * PerByte)
+	if stalled := now.Add(stall + time.Duration(n)*PerByte); stalled.Before(end) {
+		return stalled
+	}
+	return end
+}
+
+// readDeadline returns when the next response must have arrived.
+func (d *deadlines) readDeadline() time.Time {
+	return d.read.Add(time.Duration(d.previous+d.sent) * PerByte)
+}

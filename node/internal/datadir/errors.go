@@ -1,0 +1,107 @@
+package datadir
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"syscall"
+
+	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/node/internal/errs"
+)
+
+// Unreadable returns the error for a part of the directory that cannot be opened or read, with advice
+// for the operator. If the directory is nil, the error is about the start of Raft.
+func (d *Dir) Unreadable(what string, err error) error {
+	if d == nil {
+		return fmt.Errorf("node: start Raft: %w", err)
+	}
+	switch {
+	case IsFull(err):
+		return fmt.Errorf("%w %s: %s cannot be written; %s: %w", errs.ErrDataDir, d.Path, what, Remedy(err), err)
+	case isReadOnly(err):
+		return fmt.Errorf("%w %s: %s cannot be opened; %s: %w", errs.ErrDataDir, d.Path, what, Remedy(err), err)
+	}
+	if d.copied {
+		return fmt.Errorf("%w: %s cannot be read; use another node's directory, or the latest backup: %w", errs.ErrCorrupt, what, err)
+	}
+	return fmt.Errorf("%w: %s cannot be read; nothing was changed; keep %s; %s: %w", errs.ErrCorrupt, what, d.Path, startAnew, err)
+}
+
+// WriteFailed returns the error for a failed write, with advice for the operator. If the directory is
+// nil, the data is in memory.
+func (d *Dir) WriteFailed(err error) error {
+	if d == nil {
+		return fmt.Errorf("%w: %w", errs.ErrStorage, err)
+	}
+	return fmt.Errorf("%w %s: %w; %s, then restart the node; no acknowledged write is lost", errs.ErrStorage, d.Path, err, Remedy(err))
+}
+
+// startAnew tells an operator how to replace a data directory that cannot be used. It does not suggest
+// to delete the directory, which may hold the only copy of the data. Nor does it suggest to restore an
+// older copy of the directory: that would vote and has forgotten what it acknowledged.
+const startAnew = "if the cluster has other members, remove this one (watchcast remove) and start it with a new directory and --join; otherwise start it with a new directory and restore a backup (watchcast restore); watchcast backup --data may still be able to create one from this directory"
+
+// Remedy returns advice for the operator about an error of the file system.
+func Remedy(err error) string {
+	switch {
+	case IsFull(err):
+		return "free up disk space, or raise the limit"
+	case isReadOnly(err):
+		return "check the mount, its owner and permissions"
+	case IsNoFileLeft(err):
+		return "raise the open-file limit (ulimit -n); each client uses one file"
+	}
+	return "check the disk for errors"
+}
+
+// IsFull reports whether err says that the disk, or the user's quota or file size limit, is exhausted.
+func IsFull(err error) bool {
+	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) || errors.Is(err, syscall.EFBIG)
+}
+
+// IsNoFileLeft reports whether err says that too many files are open.
+func IsNoFileLeft(err error) bool {
+	return errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE)
+}
+
+func isReadOnly(err error) bool {
+	return errors.Is(err, syscall.EROFS) || errors.Is(err, syscall.EACCES) || errors.Is(err, syscall.EPERM)
+}
+
+// newerError is the error for data that a newer version wrote. It wraps [errs.ErrNewer].
+type newerError struct {
+	dir   string // path of the data directory; empty for a node in memory
+	cause *fsm.NewerError
+	is    []error
+}
+
+func (e *newerError) Error() string {
+	where := ""
+	if e.dir != "" {
+		where = "data directory " + e.dir + ": "
+	}
+	return fmt.Sprintf("node: %s%s", where, strings.TrimPrefix(e.cause.Error(), "fsm: "))
+}
+
+func (e *newerError) Unwrap() []error { return e.is }
+
+// Newer returns the error for a file in the directory that a newer version wrote. The node cannot start
+// with it.
+func (d *Dir) Newer(cause *fsm.NewerError) error {
+	return newer(d.Path, cause)
+}
+
+func newer(dir string, cause *fsm.NewerError) error {
+	return &newerError{dir, cause, []error{errs.ErrNewer, errs.ErrCorrupt, cause}}
+}
+
+// NewerCommand returns the error for a command of a newer version, which stops a running node. The
+// directory may be nil.
+func (d *Dir) NewerCommand(cause *fsm.NewerError) error {
+	e := &newerError{cause: cause, is: []error{errs.ErrNewer, cause}}
+	if d != nil {
+		e.dir = d.Path
+	}
+	return e
+}

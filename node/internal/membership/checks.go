@@ -1,0 +1,179 @@
+package membership
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/node/internal/consensus"
+	"github.com/watchcast/watchcast/node/internal/errs"
+	"github.com/watchcast/watchcast/node/internal/transport"
+)
+
+func checkMember(id, address string) error {
+	if !ValidID(id) {
+		return fmt.Errorf("%w: the ID is %q; use up to 64 letters, digits, dashes and underscores", errs.ErrBadMember, id)
+	}
+	if !transport.Dialable(address) {
+		return fmt.Errorf("%w: the Raft address of %s is %q; use the host:port at which the other nodes reach it", errs.ErrBadMember, id, address)
+	}
+	return nil
+}
+
+// ValidID reports whether a node may have this id: 1 to 64 letters, digits, dashes and underscores.
+func ValidID(id string) bool {
+	return id != "" && len(id) <= 64 && !strings.ContainsFunc(id, func(r rune) bool {
+		return !(r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' || r == '-' || r == '_')
+	})
+}
+
+// checkTaken reports whether id is a member already, at this address. It fails with
+// [errs.ErrDuplicateMember] if the id belongs to a member at another address, or the address to another
+// member.
+func (m *Members) checkTaken(id, address string) (known bool, err error) {
+	for _, s := range m.servers() {
+		switch {
+		case string(s.ID) == id && string(s.Address) == address:
+			return true, nil
+		case string(s.ID) == id:
+			return false, fmt.Errorf("%w: %s is at %s; choose another ID, or remove that node first", errs.ErrDuplicateMember, id, s.Address)
+		case string(s.Address) == address:
+			return false, fmt.Errorf("%w: %s is the address of %s; use a different address, or remove %s first", errs.ErrDuplicateMember, address, s.ID, s.ID)
+		}
+	}
+	return false, nil
+}
+
+// checkCandidate asks the node at a Raft address for its introduction, and checks that it can be added
+// as id. A wrong address in Raft's configuration would cost the cluster at least a vote.
+func (m *Members) checkCandidate(ctx context.Context, id, address string) (peer Introduction, err error) {
+	if m.Consensus.Port == nil || !transport.Dialable(string(m.Consensus.Address())) {
+		return peer, fmt.Errorf("%w: the leader, %s, has no Raft address that other nodes can reach; restart it with Raft or RaftAdvertise (Raft is %q)", errs.ErrUnreachable, m.options.ID, m.options.Raft)
+	}
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	if err := m.Peers.Get(ctx, address, IdentityPath, &peer); errors.Is(err, errs.ErrBadMember) {
+		return peer, fmt.Errorf("%w: %s at %s: %v", errs.ErrBadMember, id, address, err)
+	} else if err != nil {
+		return peer, fmt.Errorf("%w: %s at %s: %w; is it running there, and is this its Raft address as seen from %s?", errs.ErrUnreachable, id, address, err, m.options.ID)
+	}
+	cluster, _ := m.host.Cluster()
+	switch {
+	case peer.ID != id:
+		return peer, fmt.Errorf("%w: the node at %[3]s is %[4]s, not %[2]s; pass the Raft address of %[2]s", errs.ErrUnreachable, id, address, peer.ID)
+	case peer.Cluster == "" && peer.Founded, peer.Cluster != "" && peer.Cluster != cluster.ID:
+		return peer, fmt.Errorf("%w: %s has data from cluster %s, and this is cluster %s; start it with a new data directory", errs.ErrOtherCluster, id, orUnknown(peer.Cluster), cluster.ID)
+	case m.host.Format() > max(peer.Format, fsm.FirstFormat):
+		return peer, fmt.Errorf("%w: %s runs an older version than this cluster, and cannot read its log; start it with the same version as the other nodes", errs.ErrBadMember, id)
+	case peer.Founding != nil:
+		return peer, fmt.Errorf("%w: %s is waiting to bootstrap its own cluster; start it with --raft and --join instead of --peers", errs.ErrOtherCluster, id)
+	case peer.MaxPayload < int64(cluster.MaxValueBytes+m.options.Headroom):
+		return peer, fmt.Errorf("%w: values in this cluster can be up to %d bytes, and the NATS server of %s accepts messages of up to %d bytes; start that node with a MaxPayload of %d", errs.ErrSmallPayload, cluster.MaxValueBytes, id, peer.MaxPayload, cluster.MaxValueBytes+m.options.Headroom)
+	}
+	return peer, m.checkSecret(peer)
+}
+
+// checkSecret rejects a candidate without a cluster secret if this node has one. A candidate with a different secret
+// has already refused to introduce itself.
+func (m *Members) checkSecret(peer Introduction) error {
+	switch {
+	case !m.Consensus.Auth.Secrets.Any():
+	case peer.ChecksSecret == nil:
+		m.log.Warn("cannot verify the cluster secret of a joining node, because it runs an older version; upgrade it", "member", peer.ID)
+	case !*peer.ChecksSecret:
+		return fmt.Errorf("%w: %s has no cluster secret; start it with the secret of this cluster", errs.ErrBadMember, peer.ID)
+	}
+	return nil
+}
+
+func orUnknown(cluster string) string {
+	if cluster == "" {
+		return "its own"
+	}
+	return cluster
+}
+
+// PromoteLag is how many log entries a non-voter may lack when it becomes a voter. While writes go on
+// it always lacks some. These few it receives within milliseconds.
+const PromoteLag = 1024
+
+// checkCaughtUp fails with [errs.ErrNotCaughtUp] unless the member answers heartbeats and has at most
+// [PromoteLag] entries less than are committed. Until then its vote would raise the majority and not
+// help to reach it.
+func (m *Members) checkCaughtUp(ctx context.Context, o leadership, s raft.Server) error {
+	err := m.awaitHeartbeats(ctx, o, func() bool { return m.Consensus.Answers(s.ID, o.term) })
+	if errors.Is(err, errSilent) {
+		return fmt.Errorf("%w: %s does not respond at %s; is it running? If it was removed and added again, restart it",
+			errs.ErrNotCaughtUp, s.ID, s.Address)
+	}
+	if err != nil {
+		return err
+	}
+	committed := m.Consensus.Raft.CommitIndex()
+	if k, _ := m.Consensus.Heartbeats.Of(s.ID, o.term); k.LastIndex+PromoteLag < committed {
+		return fmt.Errorf("%w: %s has log entries up to %d of %d; try again when it has caught up", errs.ErrNotCaughtUp, s.ID, k.LastIndex, committed)
+	}
+	return nil
+}
+
+// checkWithout fails if the cluster could not go on without the vote of a member: with
+// [errs.ErrLastVoter], or with [errs.ErrNoQuorum] if too few of the other voters answer.
+func (m *Members) checkWithout(ctx context.Context, o leadership, id string) error {
+	if !m.Votes(id) {
+		return nil
+	}
+	left := slices.DeleteFunc(slices.Clone(m.servers()), func(s raft.Server) bool { return string(s.ID) == id })
+	if !slices.ContainsFunc(left, func(s raft.Server) bool { return s.Suffrage == raft.Voter }) {
+		return fmt.Errorf("%w: without %s the cluster would have no voters; add or promote another node first", errs.ErrLastVoter, id)
+	}
+	err := m.awaitHeartbeats(ctx, o, func() bool {
+		return consensus.Majority(left, func(voter raft.ServerID) bool { return m.Consensus.Answers(voter, o.term) })
+	})
+	if errors.Is(err, errSilent) {
+		return fmt.Errorf("%w: too few of the voters other than %s are responding; first restart one, or remove one that is permanently lost", errs.ErrNoQuorum, id)
+	}
+	return err
+}
+
+// checkAnswers fails with [errs.ErrUnreachable] unless the member answers heartbeats. It is no use to try that transfer
+// again at once, as [Members.Ask] does after [errs.ErrNoTransfer].
+func (m *Members) checkAnswers(ctx context.Context, o leadership, id string) error {
+	err := m.awaitHeartbeats(ctx, o, func() bool { return m.Consensus.Answers(raft.ServerID(id), o.term) })
+	if errors.Is(err, errSilent) {
+		at, _ := transport.CutAddress(m.AddressOf(id))
+		return fmt.Errorf("%w: %s does not respond at %s, so it cannot become the leader; check that it is running and not paused, "+
+			"or transfer to another voter", errs.ErrUnreachable, id, at)
+	}
+	return err
+}
+
+var errSilent = errors.New("no heartbeat was acknowledged in time")
+
+// awaitHeartbeats waits until ok returns true, and calls it again after each answer to a heartbeat.
+// After an election timeout it fails with errSilent. It has to wait because a new member, or any member
+// in a new term, may not have answered yet.
+func (m *Members) awaitHeartbeats(ctx context.Context, o leadership, ok func() bool) error {
+	timeout := time.NewTimer(m.options.ElectionTimeout)
+	defer timeout.Stop()
+	for {
+		next := m.Consensus.Heartbeats.Next()
+		if ok() {
+			return nil
+		}
+		select {
+		case <-next:
+		case <-o.over:
+			return errs.ErrNotLeader
+		case <-timeout.C:
+			return errSilent
+		case <-ctx.Done():
+			return errSilent
+		}
+	}
+}

@@ -1,0 +1,248 @@
+package membership
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"mime"
+	"net/http"
+	"net/url"
+	"path"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/watchcast/watchcast/internal/jsonerr"
+	"github.com/watchcast/watchcast/node/internal/consensus"
+	"github.com/watchcast/watchcast/node/internal/errs"
+	"github.com/watchcast/watchcast/node/internal/httpapi"
+	"github.com/watchcast/watchcast/node/internal/lifecycle"
+	"github.com/watchcast/watchcast/node/internal/transport"
+)
+
+const (
+	// ChangeTimeout is the usual value of [Options.ChangeTimeout].
+	ChangeTimeout = 10 * time.Second
+	maxNewMember  = 4 << 10 // bytes of a request's body
+)
+
+// newMember is the body of POST /v1/members.
+type newMember struct {
+	ID   string `json:"id"`
+	Raft string `json:"raft"`
+}
+
+// changed is the answer to a change: the members after it.
+type changed struct {
+	Membership
+	Restart bool `json:"restart,omitempty"` // the added node has ended its Raft, and takes part only after a restart
+}
+
+// listed is the answer to a request for the members.
+type listed struct {
+	Membership
+	Removed bool `json:"removed,omitempty"` // the node that answers was removed, so its list may be out of date
+}
+
+// RegisterHTTP registers the handlers of the membership. They have apply make the changes.
+func (m *Members) RegisterHTTP(mux *http.ServeMux, apply func(context.Context, change) error) {
+	refuse := func(w http.ResponseWriter, err error) {
+		body, status := errs.ToHTTP(err)
+		httpapi.WriteJSON(w, status, body)
+	}
+	mux.HandleFunc("GET "+membersPath, func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Query().Has(committedOnly) {
+			if err := m.awaitCommitted(r.Context()); err != nil {
+				refuse(w, err)
+				return
+			}
+		}
+		list := m.membership()
+		list.Members = m.Members()
+		if address, id := m.Consensus.Raft.LeaderWithID(); r.URL.Query().Has("leader") && string(id) != m.options.ID {
+			hostPort, _ := transport.CutAddress(address)
+			ctx, cancel := context.WithTimeout(r.Context(), transport.Timeout)
+			defer cancel()
+			if address == "" {
+				refuse(w, errs.ErrNoLeader)
+				return
+			}
+			if err := m.Peers.Get(ctx, hostPort, membersPath, &list); err != nil {
+				refuse(w, fmt.Errorf("%w: %w", errs.ErrNoLeader, err))
+				return
+			}
+		}
+		httpapi.WriteJSON(w, http.StatusOK, listed{list, m.Removed.Load()})
+	})
+	answer := func(w http.ResponseWriter, r *http.Request, c change) {
+		ctx, cancel := context.WithTimeout(r.Context(), m.options.ChangeTimeout)
+		defer cancel()
+		before := m.Consensus.Leader()
+		if err := m.AwaitCluster(ctx); err != nil {
+			refuse(w, err)
+			return
+		}
+		if err := apply(ctx, c); err != nil {
+			refuse(w, err)
+			return
+		}
+		if c.verb == verbLead {
+			m.hearOfLeader(ctx, c.id, before)
+		}
+		restart := c.verb == verbAdd && m.ask(ctx, c.id, c.address).Left
+		httpapi.WriteJSON(w, http.StatusOK, changed{m.membership(), restart})
+	}
+	mux.HandleFunc("POST "+membersPath, func(w http.ResponseWriter, r *http.Request) {
+		candidate, err := m.readNewMember(w, r)
+		if err != nil {
+			refuse(w, err)
+			return
+		}
+		answer(w, r, change{verb: verbAdd, id: candidate.ID, address: candidate.Raft})
+	})
+	for route, verb := range map[string]string{"/{id}/promote": verbPromote, "/{id}/demote": verbDemote, "/{id}/lead": verbLead, "/lead": verbLead} {
+		mux.HandleFunc("POST "+membersPath+route, func(w http.ResponseWriter, r *http.Request) {
+			if err := fromProgram(r); err != nil {
+				refuse(w, err)
+				return
+			}
+			answer(w, r, change{verb: verb, id: r.PathValue("id")})
+		})
+	}
+	mux.HandleFunc("DELETE "+membersPath+"/{id}", func(w http.ResponseWriter, r *http.Request) {
+		answer(w, r, change{verb: verbRemove, id: r.PathValue("id")})
+	})
+}
+
+func (m *Members) readNewMember(w http.ResponseWriter, r *http.Request) (newMember, error) {
+	if kind, _, err := mime.ParseMediaType(r.Header.Get("Content-Type")); err != nil || kind != "application/json" {
+		return newMember{}, fmt.Errorf(`%w: send the header Content-Type: application/json, and {"id":…,"raft":"HOST:PORT"}`, errs.ErrBadMember)
+	}
+	decoder := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxNewMember))
+	decoder.DisallowUnknownFields()
+	var candidate newMember
+	err := decoder.Decode(&candidate)
+	if err == nil && decoder.More() {
+		err = errors.New("unexpected data after the object")
+	}
+	if err != nil {
+		return newMember{}, fmt.Errorf(`%w: the body is not {"id":…,"raft":"HOST:PORT"}: %w`, errs.ErrBadMember, jsonerr.Plain(err))
+	}
+	// Reading the body has a shorter deadline than the change. An error means that the connection
+	// is gone.
+	http.NewResponseController(w).SetReadDeadline(time.Now().Add(2 * m.options.ChangeTimeout))
+	return candidate, nil
+}
+
+// fromProgram refuses requests of browsers. A page of another site may have a browser send a POST
+// without a body, and CORS does not prevent it.
+func fromProgram(r *http.Request) error {
+	if r.Header.Get("Origin") != "" || r.Header.Get("Sec-Fetch-Site") != "" {
+		return fmt.Errorf("%w: this request is not accepted from a browser; use watchcast promote, watchcast demote, or another HTTP client", errs.ErrBadMember)
+	}
+	return nil
+}
+
+// hearOfLeader waits until this node, which may be a follower, has heard of the next leader too: that with the given
+// id, or else another one than before.
+func (m *Members) hearOfLeader(ctx context.Context, id, before string) {
+	ctx, cancel := context.WithTimeout(ctx, consensus.TransferTime)
+	defer cancel()
+	for ctx.Err() == nil {
+		if leader := m.Consensus.Leader(); leader != "" && (leader == id || id == "" && leader != before) {
+			return
+		}
+		lifecycle.Pause(ctx, consensus.LeaderPoll)
+	}
+}
+
+// change is a change of the membership. A node sends it to the leader over HTTP.
+type change struct {
+	verb    string
+	id      string
+	address string // Raft address; only for verbAdd
+}
+
+const (
+	verbAdd     = "add"
+	verbPromote = "promote"
+	verbDemote  = "demote"
+	verbRemove  = "remove"
+	verbLead    = "lead" // without an id: of any other voter
+)
+
+// call returns the HTTP request that asks another node for the change.
+func (c change) call() (method, target string, body any) {
+	switch c.verb {
+	case verbAdd:
+		return http.MethodPost, membersPath, newMember{ID: c.id, Raft: c.address}
+	case verbRemove:
+		return http.MethodDelete, membersPath + "/" + url.PathEscape(c.id), nil
+	}
+	return http.MethodPost, path.Join(membersPath, url.PathEscape(c.id), c.verb), nil
+}
+
+// Ask has the leader make a change, whichever node leads. While there is no leader, or another one
+// takes over, it tries again until ctx ends.
+//
+// To make a change twice does no harm. But if the answer to the first attempt was lost, the second one
+// may fail because the change has been made already: [Members.Leave] takes [errs.ErrRemoved] for
+// success.
+func (m *Members) Ask(ctx context.Context, c change) error {
+	for {
+		err := m.askOnce(ctx, c)
+		if err == nil && c.verb == verbRemove && c.id == m.options.ID {
+			m.Left()
+		}
+		if err == nil || !errs.Retryable(err) || ctx.Err() != nil || m.life.Closing() {
+			return err
+		}
+		// If ctx ended during the next transfer, the error would blame the leader, instead of the node that cannot lead.
+		end, limited := ctx.Deadline()
+		if errors.Is(err, errs.ErrNoTransfer) && limited && time.Until(end) < m.transferTime() {
+			return err
+		}
+		lifecycle.Pause(ctx, consensus.LeaderPoll)
+	}
+}
+
+func (m *Members) askOnce(ctx context.Context, c change) error {
+	_, _, err := m.host.Lead(ctx)
+	if err == nil {
+		return m.CarryOut(ctx, c)
+	}
+	if !errors.Is(err, errs.ErrNotLeader) {
+		return err
+	}
+	address, id := m.Consensus.Raft.LeaderWithID()
+	if address == "" || id == raft.ServerID(m.options.ID) {
+		return errs.ErrNotLeader // the leader has changed since Lead
+	}
+	method, path, body := c.call()
+	err = m.Peers.Call(ctx, string(address), method, path, body, nil)
+	if remote := (*errs.Remote)(nil); err != nil && !errors.As(err, &remote) {
+		return fmt.Errorf("%w: no response from the leader, %s at %s: %w", errs.ErrUnknownOutcome, id, address, err)
+	}
+	return err
+}
+
+// CarryOut makes the change on this node, which must be the leader.
+func (m *Members) CarryOut(ctx context.Context, c change) error {
+	switch c.verb {
+	case verbAdd:
+		return m.AddNonvoter(ctx, c.id, c.address)
+	case verbPromote:
+		return m.Promote(ctx, c.id)
+	case verbDemote:
+		return m.Demote(ctx, c.id)
+	case verbLead:
+		return m.Transfer(ctx, c.id)
+	}
+	return m.Remove(ctx, c.id)
+}
+
+// transferTime is how long a transfer of leadership may take until it fails.
+func (m *Members) transferTime() time.Duration {
+	return consensus.TransferTime + 2*m.options.ElectionTimeout
+}

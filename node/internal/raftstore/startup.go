@@ -1,0 +1,267 @@
+package raftstore
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync/atomic"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/node/internal/datadir"
+)
+
+// loading reports how far a starting node has read its snapshot and its log.
+//
+// WORKAROUND(hashicorp/raft): remove ctx when [raft.NewRaft] takes a context. Until then reading
+// fails when the context of the start ends.
+type loading struct {
+	*CoveredLog
+	ctx      context.Context // of the start
+	last     uint64          // newest index in log and snapshots when they were opened
+	size     atomic.Int64    // size of the snapshot in bytes
+	restored atomic.Int64    // bytes of the snapshot that were read
+	entry    atomic.Uint64
+	started  atomic.Bool // the start is over, and nothing is counted any more
+}
+
+// ErrStartStopped is returned if the context of a start has ended.
+var ErrStartStopped = errors.New("node: startup was interrupted")
+
+// GetLog implements [raft.LogStore].
+func (l *loading) GetLog(index uint64, entry *raft.Log) error {
+	if !l.started.Load() {
+		l.entry.Store(index)
+		if l.ctx.Err() != nil {
+			return ErrStartStopped
+		}
+	}
+	return l.CoveredLog.GetLog(index, entry)
+}
+
+// Snapshot returns a reader of a snapshot of size bytes that counts what is read.
+func (l *loading) Snapshot(in io.ReadCloser, size int64) io.ReadCloser {
+	l.size.Store(size)
+	l.restored.Store(0)
+	return &loadingReader{in, l.ctx, &l.restored}
+}
+
+type loadingReader struct {
+	io.ReadCloser
+	ctx context.Context
+	n   *atomic.Int64
+}
+
+func (r *loadingReader) Read(b []byte) (int, error) {
+	if r.ctx.Err() != nil {
+		return 0, ErrStartStopped
+	}
+	n, err := r.ReadCloser.Read(b)
+	r.n.Add(int64(n))
+	return n, err
+}
+
+func (l *loading) String() string {
+	const mb = 1 << 20
+	if restored, size := l.restored.Load(), l.size.Load(); restored < size {
+		return fmt.Sprintf("restoring its snapshot, %d of %d MB", restored/mb, size/mb)
+	}
+	return fmt.Sprintf("reading its log, entry %d of %d", l.entry.Load(), l.last)
+}
+
+// startSnapshots offers Raft the snapshots from which it may start: the newest one and, in case
+// that is damaged, older ones after which no log entry is missing.
+//
+// WORKAROUND(hashicorp/raft#85): remove the selection when Raft does not start from a snapshot that
+// ends before the log begins. Today it does, without an error if the log is empty. The node would
+// then lack entries that it has acknowledged.
+type startSnapshots struct {
+	*currentSnapshots
+	logs   *loading
+	opened string // snapshot that Raft is restoring during the start
+}
+
+// List implements [raft.SnapshotStore].
+func (r *startSnapshots) List() ([]*raft.SnapshotMeta, error) {
+	list, err := r.currentSnapshots.List()
+	if err != nil || r.logs.started.Load() || len(list) == 0 {
+		return list, err
+	}
+	first, err := r.logs.FirstIndex() // 0 if the log is empty
+	if err != nil {
+		return nil, err
+	}
+	newest := list[0]
+	return slices.DeleteFunc(list, func(m *raft.SnapshotMeta) bool {
+		follows := m.Index == newest.Index || first > 0 && first <= m.Index+1
+		return m != newest && !follows
+	}), nil
+}
+
+// Open implements [raft.SnapshotStore]. If Raft opens a second snapshot during the start, it could
+// not restore the first one, which is then known to be damaged. During the start only one goroutine
+// calls Open.
+func (r *startSnapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
+	if r.logs.started.Load() {
+		return r.currentSnapshots.Open(id)
+	}
+	if r.opened != "" {
+		r.noteDamage(r.opened, errors.New("it cannot be restored"))
+	}
+	m, in, err := r.currentSnapshots.Open(id)
+	if err != nil {
+		return m, in, err
+	}
+	r.opened = id
+	return m, r.logs.Snapshot(in, m.Size), nil
+}
+
+// dropReplacedLog deletes the log if the newest snapshot has replaced it, but a crash came before
+// Raft deleted it. The log would accept no more entries, because it must have no gap.
+//
+// WORKAROUND(hashicorp/raft): remove when Raft checks this at a start. Version 1.8.0 stores a
+// snapshot that it has restored or received, and then deletes the log, but only once.
+//
+// The log can also belong to an older snapshot that the node has received later. This has
+// superseded the newest one; see [currentSnapshots]. If the newest one still exists, the log has
+// not caught up with it, or the crash came before the newest one was removed and the end of the log
+// was acknowledged. The node then starts from the newest snapshot, and the log is deleted, too.
+//
+// A damaged snapshot replaces nothing.
+func dropReplacedLog(logs raft.LogStore, snapshots raft.SnapshotStore, newest *raft.SnapshotMeta) error {
+	first, err := logs.FirstIndex()
+	if err != nil {
+		return err
+	}
+	last, err := logs.LastIndex()
+	if err != nil || last == 0 {
+		return err
+	}
+	if last >= newest.Index && !ofLaterTerm(logs, newest) {
+		return nil
+	}
+	if err := CheckSnapshot(snapshots, newest.ID); err != nil {
+		return nil // Raft reports the damage, and may use an older snapshot
+	}
+	if err := logs.DeleteRange(first, last); err != nil {
+		return fmt.Errorf("drop entries %d to %d, which snapshot %s replaces: %w", first, last, newest.ID, err)
+	}
+	return nil
+}
+
+// ofLaterTerm reports whether the log has entries of a later term where a snapshot ends. It checks
+// two entries, because one damaged term must not cause the log to be deleted.
+func ofLaterTerm(logs raft.LogStore, s *raft.SnapshotMeta) bool {
+	for _, index := range []uint64{s.Index - 1, s.Index} {
+		var l raft.Log
+		err := guard("log entry", func() error { return logs.GetLog(index, &l) })
+		if err != nil || l.Term <= s.Term {
+			return false
+		}
+	}
+	return true
+}
+
+// CheckSnapshot reads a whole snapshot, and returns an error if it is damaged.
+func CheckSnapshot(snapshots raft.SnapshotStore, id string) (err error) {
+	_, in, err := snapshots.Open(id)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, in.Close()) }()
+	_, err = fsm.CheckBackup(in)
+	return err
+}
+
+// checkFormat returns an error if the newest snapshot has a format of a newer version. Raft would
+// report it as damaged.
+func checkFormat(dir *datadir.Dir, snapshots raft.SnapshotStore, newest *raft.SnapshotMeta) error {
+	state, err := os.Open(filepath.Join(dir.Snapshots(), newest.ID, StateFile))
+	if err != nil {
+		return nil // Raft reports the error, and may use an older snapshot
+	}
+	defer state.Close()
+	cause, ok := errors.AsType[*fsm.NewerError](fsm.CheckFormat(state))
+	if !ok {
+		return nil
+	}
+	_, whole, err := snapshots.Open(newest.ID)
+	if err != nil { // it is damaged, so its format is not known
+		return nil
+	}
+	return errors.Join(dir.Newer(cause), whole.Close())
+}
+
+// State returns the state of a stopped node from its snapshots and its log, and the term of the
+// last entry. The node's files are in dir.
+func (s *Store) State(ctx context.Context, dir *datadir.Dir) (_ *fsm.Backup, term uint64, err error) {
+	last, err := s.Log.LastIndex()
+	if err != nil {
+		return nil, 0, dir.Unreadable("the Raft log", err)
+	}
+	machine := fsm.New(fsm.Options{})
+	base, err := restoreNewest(machine, &startSnapshots{currentSnapshots: s.snapshots, logs: s.loading})
+	if err != nil {
+		return nil, 0, dir.Unreadable("the snapshots", err)
+	}
+	term = base.Term
+	first, err := s.Log.FirstIndex()
+	if err == nil && first > base.Index+1 {
+		err = fmt.Errorf("entries %d to %d are missing", base.Index+1, first-1)
+	}
+	if err != nil {
+		return nil, 0, dir.Unreadable("the Raft log", err)
+	}
+	for index := base.Index + 1; first > 0 && index <= last; index++ {
+		if ctx.Err() != nil {
+			return nil, 0, context.Cause(ctx)
+		}
+		var l raft.Log
+		if err := guard("log entry", func() error { return s.Log.GetLog(index, &l) }); err != nil {
+			return nil, 0, dir.Unreadable(fmt.Sprintf("entry %d of the Raft log", index), err)
+		}
+		if cause := NewerCommand([]any{machine.Apply(&l)}); cause != nil {
+			return nil, 0, dir.Newer(cause)
+		}
+		term = l.Term
+	}
+	return machine.Backup(), term, nil
+}
+
+// restoreNewest restores the newest snapshot that is not damaged, as a start does. It returns the
+// metadata of that snapshot, with index 0 if there is none.
+func restoreNewest(machine *fsm.FSM, snapshots raft.SnapshotStore) (end raft.SnapshotMeta, err error) {
+	list, err := snapshots.List()
+	if err != nil {
+		return end, err
+	}
+	for _, s := range list {
+		_, in, failed := snapshots.Open(s.ID)
+		if failed == nil {
+			failed = errors.Join(machine.Restore(in), in.Close())
+		}
+		if failed == nil {
+			return *s, nil
+		}
+		err = errors.Join(err, failed)
+	}
+	return end, err
+}
+
+// NewerCommand returns the error of a command that this version does not understand, or nil if
+// results has none. Other nodes may have applied that command, so this node must stop.
+func NewerCommand(results []any) *fsm.NewerError {
+	for _, result := range results {
+		if r, ok := result.(fsm.Result); ok && r.Err != nil {
+			if cause, ok := errors.AsType[*fsm.NewerError](r.Err); ok {
+				return cause
+			}
+		}
+	}
+	return nil
+}
