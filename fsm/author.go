@@ -13,7 +13,7 @@ import (
 // ErrBadAuthor rejects an author whose name is too long or is not printable text.
 var ErrBadAuthor = errors.New("fsm: bad author")
 
-// Author identifies who made a change. The zero Author means that nobody was named.
+// Author identifies who made a change. The zero Author is anonymous.
 type Author struct {
 	// Name is at most 128 bytes of printable UTF-8.
 	Name string

@@ -36,7 +36,7 @@ func (f *FSM) Backup() *Backup {
 
 // ReadBackup reads a backup into memory and checks all of it. The error wraps [ErrCorruptSnapshot],
 // or is an error of in.
-func ReadBackup(in io.Reader) (*Backup, error) { return readBackup(in, kept) }
+func ReadBackup(in io.Reader) (*Backup, error) { return readBackup(in, defaultLimits) }
 
 func readBackup(in io.Reader, keep limits) (*Backup, error) {
 	f := newFSM(Options{}, keep)
@@ -49,8 +49,8 @@ func readBackup(in io.Reader, keep limits) (*Backup, error) {
 	return f.Backup(), nil
 }
 
-// checkTime refuses a state whose time is close to the maximum. After restoring it, every command
-// with a stamp would be refused.
+// checkTime rejects a state whose cluster time is close to the maximum, because a cluster that restored it
+// would soon reject every stamped command.
 func checkTime(s *store) error {
 	if s.time > maxTime/2 {
 		return fmt.Errorf("%w: its cluster time is %d ns, close to the maximum, so commands would soon be rejected", ErrCorruptSnapshot, s.time)
@@ -59,7 +59,7 @@ func checkTime(s *store) error {
 }
 
 // CheckBackup checks a backup like [ReadBackup], but keeps only its keys in memory while it reads.
-func CheckBackup(in io.Reader) (BackupInfo, error) { return checkBackup(in, kept) }
+func CheckBackup(in io.Reader) (BackupInfo, error) { return checkBackup(in, defaultLimits) }
 
 func checkBackup(in io.Reader, keep limits) (BackupInfo, error) {
 	r := newSnapshotReader(in, keep)
@@ -92,9 +92,8 @@ func (b *Backup) Remaining(e Entry) time.Duration {
 	return max(1, e.Expires-b.state.time) // 0 would be no TTL
 }
 
-// WriteTo implements [io.WriterTo]. Besides the state it needs memory for one entry. The output
-// ends with a checksum, so a reader can tell whether it is complete. Equal states give equal bytes.
-// The error is that of out.
+// WriteTo implements [io.WriterTo]. It buffers one entry at a time. The output ends with a checksum, so a
+// reader can tell whether it is complete. Equal states produce equal bytes. Only out can cause an error.
 func (b *Backup) WriteTo(out io.Writer) (int64, error) {
 	c := &countingWriter{out: out}
 	if err := b.state.write(c); err != nil {

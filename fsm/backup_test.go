@@ -55,9 +55,9 @@ func TestBackupRoundTrip(t *testing.T) {
 	}
 }
 
-// refusesBackup checks that ReadBackup and CheckBackup refuse b with the same error. It uses the
+// wantBackupRejected checks that ReadBackup and CheckBackup refuse b with the same error. It uses the
 // limits of [smallMachine], because with the real ones each reader allocates half a megabyte first.
-func refusesBackup(t *testing.T, what string, b []byte) {
+func wantBackupRejected(t *testing.T, what string, b []byte) {
 	t.Helper()
 	_, err := readBackup(bytes.NewReader(b), limits{4, 4})
 	_, checked := checkBackup(bytes.NewReader(b), limits{4, 4})
@@ -66,27 +66,27 @@ func refusesBackup(t *testing.T, what string, b []byte) {
 	}
 }
 
-// TestBackupRefusesDamage: a flipped bit anywhere, any other length, another format and a file that
-// is not a backup are refused.
-func TestBackupRefusesDamage(t *testing.T) {
+// TestBackupRejectsCorruption: a flipped bit anywhere, any other length, another format and a file that
+// is not a backup are rejected.
+func TestBackupRejectsCorruption(t *testing.T) {
 	t.Parallel()
 	whole := backupOf(t, smallMachine(t).Backup())
 	for n := range whole {
-		refusesBackup(t, fmt.Sprintf("cut to %d bytes", n), whole[:n])
+		wantBackupRejected(t, fmt.Sprintf("cut to %d bytes", n), whole[:n])
 	}
 	for i := range len(whole) * 8 {
 		flipped := slices.Clone(whole)
 		flipped[i/8] ^= 1 << (i % 8)
-		refusesBackup(t, fmt.Sprintf("bit %d flipped", i), flipped)
+		wantBackupRejected(t, fmt.Sprintf("bit %d flipped", i), flipped)
 	}
 	later := slices.Clone(whole)
 	later[len(snapshotMagic)] = 99
-	refusesBackup(t, "version 99", later)
+	wantBackupRejected(t, "version 99", later)
 	if _, err := CheckBackup(bytes.NewReader(later)); !strings.Contains(err.Error(), "it has format 99") {
 		t.Errorf("of version 99: %v", err)
 	}
 	foreign := []byte("SQLite format 3\x00 and so on")
-	refusesBackup(t, "another program's", foreign)
+	wantBackupRejected(t, "another program's", foreign)
 	if _, err := CheckBackup(bytes.NewReader(foreign)); !strings.Contains(err.Error(), "not a snapshot of a watchcast store") {
 		t.Errorf("of another program: %v", err)
 	}
@@ -97,15 +97,15 @@ func TestBackupRefusesDamage(t *testing.T) {
 	packer := gzip.NewWriter(&compressed)
 	packer.Write(whole)
 	packer.Close()
-	refusesBackup(t, "compressed", compressed.Bytes())
+	wantBackupRejected(t, "compressed", compressed.Bytes())
 	if _, err := CheckBackup(&compressed); !strings.Contains(err.Error(), "was compressed with gzip; decompress it first") {
 		t.Errorf("compressed: %v", err)
 	}
-	refusesBackup(t, "two in one file", append(slices.Clone(whole), whole...))
+	wantBackupRejected(t, "two in one file", append(slices.Clone(whole), whole...))
 }
 
-// TestBackupNearTheEndOfTime: a backup whose cluster time is close to the maximum is refused.
-func TestBackupNearTheEndOfTime(t *testing.T) {
+// TestBackupRejectsClusterTimeNearOverflow: a backup whose cluster time is close to the maximum is rejected.
+func TestBackupRejectsClusterTimeNearOverflow(t *testing.T) {
 	for when, refused := range map[time.Duration]bool{maxTime / 2: false, maxTime/2 + 1: true, maxTime: true} {
 		m := newMachine(t, 8)
 		m.init()
@@ -122,9 +122,9 @@ func TestBackupNearTheEndOfTime(t *testing.T) {
 	}
 }
 
-// TestBackupMovesTo moves a backup to another cluster. Its content stays, and the state machines of
+// TestBackupMovesToAnotherCluster moves a backup to another cluster. Its content stays, and the state machines of
 // that cluster can restore it.
-func TestBackupMovesTo(t *testing.T) {
+func TestBackupMovesToAnotherCluster(t *testing.T) {
 	b, err := ReadBackup(bytes.NewReader(backupOf(t, smallMachine(t).Backup())))
 	if err != nil {
 		t.Fatal(err)
@@ -169,8 +169,8 @@ func TestBackupMovesTo(t *testing.T) {
 	}
 }
 
-// TestBackupOfNothing makes a backup of a replica that has not applied anything.
-func TestBackupOfNothing(t *testing.T) {
+// TestBackupOfEmptyState takes a backup of a replica that has not applied anything.
+func TestBackupOfEmptyState(t *testing.T) {
 	b := New(Options{}).Backup()
 	if b.Info() != (BackupInfo{Format: FirstFormat}) {
 		t.Errorf("it is of %+v", b.Info())

@@ -1,7 +1,9 @@
 package fsm
 
 import (
+	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
@@ -38,7 +40,7 @@ func (c *Command) checkOperation(cluster Cluster) error {
 	return nil
 }
 
-// checkPart makes the checks that apply to single commands and to those in a batch.
+// checkPart runs the checks that single commands and the operations of a batch share.
 func (c Command) checkPart() error {
 	if err := fanout.CheckKey(c.Key); err != nil {
 		return err
@@ -90,6 +92,52 @@ func (c Command) checkBatch(cluster Cluster) error {
 	}
 	if limit := cluster.MaxValueBytes; bytes > limit {
 		return fmt.Errorf("%w: the values in the batch total %d bytes; this cluster's limit is %d", ErrValueTooLarge, bytes, limit)
+	}
+	return nil
+}
+
+// checkCondition compares IfRevision with the key's current entry, which is nil if the key does not exist.
+func (c *Command) checkCondition(old *Entry) error {
+	var have uint64
+	if old != nil {
+		have = old.Revision
+	}
+	if c.IfRevision != nil && *c.IfRevision != have {
+		return &ConflictError{Key: c.Key, Revision: have}
+	}
+	return nil
+}
+
+// checkTimes rejects a stamp, TTL or request ID that Append would not write.
+func (c *Command) checkTimes(seen fieldSet) error {
+	const both = 1<<fieldTerm | 1<<fieldTime
+	switch {
+	case seen&both != 0 && (seen&both != both || c.Stamp.Term == 0):
+		return errors.New("a stamp needs a term above 0 and a time")
+	case c.Stamp.Time < 0 || c.Stamp.Time > maxTime:
+		return fmt.Errorf("the time of its stamp is %d ns; the maximum is %d", uint64(c.Stamp.Time), maxTime)
+	case seen.has(fieldTTL) && (c.TTL <= 0 || c.TTL > MaxTTL):
+		return fmt.Errorf("its TTL is %d ns; it must be 1 to %d", uint64(c.TTL), MaxTTL)
+	case seen.has(fieldRequestID) && (c.RequestID == "" || len(c.RequestID) > MaxRequestIDBytes):
+		return fmt.Errorf("its request ID is %d bytes; it must be 1 to %d", len(c.RequestID), MaxRequestIDBytes)
+	}
+	return nil
+}
+
+// NeedsStamp reports whether the command must have a Stamp. Other commands must have none.
+func (c *Command) NeedsStamp() bool {
+	return c.Op == CommandExpire || c.TTL != 0 || c.RequestID != "" ||
+		slices.ContainsFunc(c.Batch, func(part Command) bool { return part.TTL != 0 })
+}
+
+func (c *Command) checkStamp() error {
+	if has := c.Stamp.Term != 0; has != c.NeedsStamp() {
+		return fmt.Errorf("it has a stamp: %v; it must have one: %v", has, !has)
+	}
+	for _, part := range c.Batch {
+		if part.Stamp.Term != 0 || part.RequestID != "" {
+			return errors.New("stamp and request ID belong to a batch, not to its operations")
+		}
 	}
 	return nil
 }

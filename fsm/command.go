@@ -3,6 +3,7 @@ package fsm
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"google.golang.org/protobuf/encoding/protowire"
@@ -12,8 +13,8 @@ import (
 type CommandOp uint8
 
 const (
-	// CommandInit sets the constants of the cluster. Only the first one counts. A second one changes nothing
-	// and is not an error, because two leaders may both propose it. It produces no event.
+	// CommandInit sets the cluster's constants. A second one is ignored without an error, because two
+	// leaders may both propose it. It produces no event.
 	CommandInit CommandOp = 1
 	// CommandPut sets the value of a key.
 	CommandPut CommandOp = 2
@@ -21,9 +22,8 @@ const (
 	CommandDelete CommandOp = 3
 	// CommandBatch applies puts and deletes of different keys atomically.
 	CommandBatch CommandOp = 4
-	// CommandExpire advances the cluster's time to its Stamp and removes keys whose TTL has passed. It
-	// removes at most MaxBatch keys, those with the earliest deadlines first, and keys with the same deadline
-	// in the order of their names. There may be none.
+	// CommandExpire advances the cluster time to its Stamp and removes up to MaxBatch keys whose TTL has
+	// passed, ordered by deadline and then by name. It may remove none.
 	CommandExpire CommandOp = 5
 	// CommandUpgrade moves the cluster to a later format; see [LatestFormat]. It produces no event.
 	CommandUpgrade CommandOp = 6
@@ -36,6 +36,43 @@ const (
 	// event, and needs [HistoryFormat].
 	CommandHistory CommandOp = 9
 )
+
+// Command is the content of a log entry: the leader proposes it, and every replica applies it.
+type Command struct {
+	Op CommandOp
+	// Key is the key of a put or delete.
+	Key string
+	// Value is the value of a put.
+	Value []byte
+	// IfRevision makes a put, delete or renewal conditional: the key must have this revision, or not
+	// exist if it is 0. nil means no condition. A check must have one.
+	IfRevision *uint64
+	// TTL applies to a put or renewal, and ranges from 1 ns to MaxTTL. A put may leave it at 0 for a key
+	// that never expires. A TTL requires a Stamp.
+	TTL time.Duration
+	// Stamp is when the leader proposed the command. It is required for an expire and for commands
+	// with a TTL or a RequestID. In a batch, only the batch itself has one. Other commands must
+	// have none.
+	Stamp Stamp
+	// RequestID makes a put, delete or batch idempotent. Of all commands with the same ID only the first is
+	// applied, and the others get its result. Empty means no ID. It has at most MaxRequestIDBytes bytes.
+	RequestID string
+	// Cluster is the content of an init.
+	Cluster Cluster
+	// Format is the target of an upgrade, from 2 to [LatestFormat].
+	Format int
+	// Batch holds the operations of a batch, 1 to MaxBatch, with different keys. Their
+	// conditions apply to the state before the batch.
+	Batch []Command
+	// Author is recorded in the history for a put, delete or batch. In a batch, only the batch itself has
+	// one. It needs [HistoryFormat].
+	Author Author
+	// Purge makes a delete also drop the key's history. It then succeeds for a key that is already deleted
+	// but still has versions. It needs [HistoryFormat].
+	Purge bool
+	// History holds the limits of a CommandHistory. In an init it starts the cluster in [HistoryFormat].
+	History HistoryLimits
+}
 
 // Limits of the fields of [Cluster].
 const (
@@ -62,45 +99,35 @@ func newCluster(id []byte, maxValueBytes uint64) (Cluster, error) {
 	return Cluster{ID: string(id), MaxValueBytes: int(maxValueBytes)}, nil
 }
 
-// Command is the content of a log entry: the leader proposes it, and every replica applies it.
-type Command struct {
-	Op CommandOp
-	// Key is the key of a put or delete.
-	Key string
-	// Value is the value of a put.
-	Value []byte
-	// IfRevision makes a put, delete or renewal conditional: the key must have this revision, or not
-	// exist if it is 0. nil means no condition. A check must have one.
-	IfRevision *uint64
-	// TTL is the TTL of the key of a put or renewal, from 1 ns to MaxTTL. 0 means that the key does not
-	// expire, and is possible only for a put. A TTL requires a Stamp.
-	TTL time.Duration
-	// Stamp is when the leader proposed the command. It is required for an expire and for commands
-	// with a TTL or a RequestID. In a batch, only the batch itself has one. Other commands must
-	// have none.
-	Stamp Stamp
-	// RequestID makes a put, delete or batch idempotent. Of all commands with the same ID only the first is
-	// applied, and the others get its result. Empty means no ID. It has at most MaxRequestIDBytes bytes.
-	RequestID string
-	// Cluster is the content of an init.
-	Cluster Cluster
-	// Format is the target of an upgrade, from 2 to [LatestFormat].
-	Format int
-	// Batch holds the operations of a batch, 1 to MaxBatch, with different keys. Their
-	// conditions apply to the state before the batch.
-	Batch []Command
-	// Author is recorded in the history for a put, delete or batch. In a batch, only the batch itself has
-	// one. It needs [HistoryFormat].
-	Author Author
-	// Purge makes a delete also drop the key's history. It then succeeds for a key that is already deleted
-	// but still has versions. It needs [HistoryFormat].
-	Purge bool
-	// History holds the limits of a CommandHistory. In an init it starts the cluster in [HistoryFormat].
-	History HistoryLimits
+// Limits of the times in a [Command].
+const (
+	// MaxTTL is the longest TTL: ten years.
+	MaxTTL = 10 * 365 * 24 * time.Hour
+
+	// maxTime is the highest time of a stamp. MaxTTL added to it does not overflow.
+	maxTime = 1<<63 - 1 - MaxTTL
+)
+
+// Stamp records the cluster time at which the leader proposed a command. Cluster time measures how long the
+// cluster has had a leader, so only differences are meaningful.
+//
+// At the start of its term, a leader applies all earlier commands and reads [FSM.Time]. From then on it adds
+// the time elapsed on its monotonic clock. The clock therefore stops while there is no leader, and no key
+// expires early.
+type Stamp struct {
+	// Term is the term of the leader. If the command's log entry has another term, the command is rejected
+	// ([ErrStaleStamp]), because another leader's clock is valid by then.
+	Term uint64
+	// Time is the cluster time. It is never negative.
+	Time time.Duration
 }
 
-// The encoding: one byte with the version, then a message in the protobuf wire format with these
-// fields, in ascending order. commandFields says which operations have them.
+// MaxBatch is the maximum number of commands in a batch. All replicas need the same value, so it is
+// not an option.
+const MaxBatch = 128
+
+// A command is encoded as a version byte, followed by a protobuf message with the fields below in ascending
+// order. commandFields lists the fields of each operation.
 const commandVersion = 1
 
 const (
@@ -111,21 +138,21 @@ const (
 	fieldClusterID  protowire.Number = 5  // bytes
 	fieldMaxValue   protowire.Number = 6  // varint
 	fieldBatch      protowire.Number = 7  // bytes: for each command in it, a varint with the length of its message, and the message
-	fieldTerm       protowire.Number = 8  // varint, not 0: of the stamp, which an expire has, and commands with 10 or 11
-	fieldTime       protowire.Number = 9  // varint, nanoseconds: of the stamp, with 8
+	fieldTerm       protowire.Number = 8  // varint, not 0: Stamp.Term, in an expire or with field 10 or 11
+	fieldTime       protowire.Number = 9  // varint, nanoseconds: Stamp.Time, with field 8
 	fieldTTL        protowire.Number = 10 // varint, nanoseconds, not 0
 	fieldRequestID  protowire.Number = 11 // bytes, not empty
 	fieldFormat     protowire.Number = 12 // varint
 	fieldAuthor     protowire.Number = 13 // bytes, not empty
-	fieldVerified   protowire.Number = 14 // varint, 1: with 13
+	fieldVerified   protowire.Number = 14 // varint, 1: with field 13
 	fieldPurge      protowire.Number = 15 // varint, 1
-	fieldVersions   protowire.Number = 16 // varint, not 0: of the history's limits
-	fieldMaxBytes   protowire.Number = 17 // varint, not 0: with 16
+	fieldVersions   protowire.Number = 16 // varint, not 0: History.Versions
+	fieldMaxBytes   protowire.Number = 17 // varint, not 0: History.MaxBytes, with field 16
 
 	lastField = fieldMaxBytes
 )
 
-// stamped are the fields of a command that may have a stamp and a request id.
+// stamped holds the fields of a command that may have a stamp and a request ID.
 var stamped = setOf(fieldTerm, fieldTime, fieldRequestID)
 
 var (
@@ -133,8 +160,8 @@ var (
 	historyFields = setOf(fieldVersions, fieldMaxBytes)
 )
 
-// commandFields lists the fields of each operation, and the format that a cluster needs for it. Those with a key may be
-// in a batch.
+// commandFields lists each operation's fields and the log format that it requires. Operations with a key may
+// appear in a batch.
 var commandFields = [...]struct {
 	required, optional fieldSet
 	format             int
@@ -359,4 +386,47 @@ func (c *Command) parseMessage(data []byte) error {
 		return err
 	}
 	return c.checkTimes(f.seen)
+}
+
+func appendBatch(batch []Command) []byte {
+	dst := make([]byte, 0, batchSize(batch))
+	var message []byte
+	for _, c := range batch {
+		message = c.appendMessage(slices.Grow(message[:0], c.encodedSize()))
+		dst = append(protowire.AppendVarint(dst, uint64(len(message))), message...)
+	}
+	return dst
+}
+
+// batchSize estimates the length of the encoded batch; see [Command.encodedSize].
+func batchSize(batch []Command) (n int) {
+	for i := range batch {
+		n += protowire.SizeBytes(batch[i].encodedSize())
+	}
+	return n
+}
+
+func parseBatch(data []byte) (batch []Command, err error) {
+	for len(data) > 0 {
+		message, n := protowire.ConsumeBytes(data)
+		switch {
+		case n < 0:
+			return nil, fmt.Errorf("command %d of the batch: %w", len(batch), protowire.ParseError(n))
+		case n != protowire.SizeBytes(len(message)):
+			return nil, fmt.Errorf("command %d of the batch: %w", len(batch), errNotMinimal)
+		case len(batch) == MaxBatch:
+			return nil, fmt.Errorf("the batch has more than %d commands", MaxBatch)
+		}
+		var c Command
+		switch err := c.parseMessage(message); {
+		case err != nil:
+			return nil, fmt.Errorf("command %d of the batch: %w", len(batch), err)
+		case c.Author.Name != "":
+			return nil, fmt.Errorf("command %d of the batch has its own author", len(batch))
+		case !c.Op.inBatch():
+			return nil, fmt.Errorf("command %d of the batch: operation %d is not allowed in a batch", len(batch), c.Op)
+		}
+		batch, data = append(batch, c), data[n:]
+	}
+	return batch, nil
 }

@@ -11,14 +11,14 @@
 //
 // # Order
 //
-// The revision of a change is the Raft log index of its command. ApplyBatch changes the store, then releases
-// it to readers, then publishes the events of the whole batch, so after an event was received, [FSM.Get]
-// returns its change, or a later one, and [FSM.Revision] is at least the event's revision. The ring has one
-// event for each change, in log order. A command that failed or changed nothing produces no event.
+// The revision of a change is the Raft log index of its command. ApplyBatch updates the store, releases it to
+// readers, and only then publishes the batch's events. Once a watcher has received an event, [FSM.Get] returns
+// that change or a later one, and [FSM.Revision] is at least the event's revision. The ring holds one event
+// per change, in log order. A command that fails or changes nothing produces no event.
 //
-// [FSM.Revision] is the index of the last command, even if that failed. Entries that Raft makes for itself
-// (no-ops, barriers, configurations) do not count, because most of them never reach a state machine: a caller
-// that waited for them would wait forever.
+// [FSM.Revision] is the index of the last command, even a failed one. Raft's internal entries (no-ops,
+// barriers, configurations) do not count, because most of them never reach a state machine, and a caller
+// that waited for one would wait forever.
 //
 // Revision decreases only if Raft is forced to restore an older snapshot. To restore a backup without that,
 // first move it to a higher revision ([Backup.MoveTo]).
@@ -50,8 +50,8 @@
 // # Versions
 //
 // Commands and snapshots are decoded strictly: this version rejects everything that it would not have written
-// itself. If it skipped an unknown field, a command could do one thing on a new replica and another on an old
-// one.
+// Commands and snapshots are decoded strictly: the decoder rejects anything that the encoder would not have
+// written. If it skipped an unknown field, a command could do one thing on a new replica and another on an old
 //
 // A later version may add operations and fields to version 1 of the command encoding, under new numbers. It
 // must still read everything older. It may propose the new ones only when every member of the cluster

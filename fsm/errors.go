@@ -17,16 +17,16 @@ var (
 	ErrConflict = kverr.New("fsm: conflict", kverr.ErrConflict)
 	// ErrValueTooLarge rejects a value of more than Cluster.MaxValueBytes.
 	ErrValueTooLarge = kverr.New("fsm: value too large", kverr.ErrTooLarge)
-	// ErrBadBatch rejects a batch without operations or with too many, one that has a key twice, and fields
-	// that only single commands or only whole batches may have.
+	// ErrBadBatch rejects a batch that is empty, is too large, repeats a key, or sets a field on the batch
+	// that belongs on its operations, or the reverse.
 	ErrBadBatch = errors.New("fsm: bad batch")
 	// ErrBadTTL rejects a TTL below 0 or above MaxTTL.
 	ErrBadTTL = errors.New("fsm: bad TTL")
 	// ErrBadRequestID rejects a request ID that is longer than MaxRequestIDBytes.
 	ErrBadRequestID = errors.New("fsm: bad request ID")
-	// ErrRequestReused rejects a request ID that an earlier, different command had.
+	// ErrRequestReused rejects a request ID that was already used for a different command.
 	ErrRequestReused = errors.New("fsm: request ID was used for another request")
-	// ErrOldFormat rejects a command that the cluster does not have before an upgrade of its format; see
+	// ErrOldFormat rejects a command that requires a newer log format than the cluster's; see
 	// [LatestFormat].
 	ErrOldFormat = errors.New("fsm: the command needs a newer format")
 	// ErrStaleStamp rejects a command whose stamp is from another term than its log entry. The clock of that

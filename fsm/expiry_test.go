@@ -4,11 +4,13 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"reflect"
 	"slices"
 	"testing"
 	"time"
 
 	"github.com/hashicorp/raft"
+	"pgregory.net/rapid"
 
 	"github.com/watchcast/watchcast/fanout"
 )
@@ -23,9 +25,9 @@ func (m *machine) expired() (keys []string) {
 	return keys
 }
 
-// TestExpiresNeverEarly: a key is removed by the first expire command at or after its deadline,
+// TestKeyNeverExpiresEarly: a key is removed by the first expire command at or after its deadline,
 // which counts from the put, and not by one a nanosecond earlier.
-func TestExpiresNeverEarly(t *testing.T) {
+func TestKeyNeverExpiresEarly(t *testing.T) {
 	m := newMachine(t, 8)
 	m.init()
 	const t0, ttl = 5 * time.Second, time.Minute
@@ -49,9 +51,9 @@ func TestExpiresNeverEarly(t *testing.T) {
 	}
 }
 
-// TestNoOldTimer: a key that was put again or deleted does not expire at its old deadline, also
+// TestReplacedDeadlineDoesNotFire: a key that was put again or deleted does not expire at its old deadline, also
 // after a snapshot in between.
-func TestNoOldTimer(t *testing.T) {
+func TestReplacedDeadlineDoesNotFire(t *testing.T) {
 	m := newMachine(t, 8)
 	m.init()
 	for _, key := range []string{"refreshed", "kept", "deleted", "recreated", "plain"} {
@@ -240,11 +242,57 @@ func fastest(f func()) time.Duration {
 	return least
 }
 
-// TestTickScansNothing: an expire command takes about as long with three hundred times as many
+// TestExpireDoesNotScanKeys: an expire command takes about as long with three hundred times as many
 // keys. If it visited each key, it would take hundreds of times as long.
-func TestTickScansNothing(t *testing.T) {
+func TestExpireDoesNotScanKeys(t *testing.T) {
 	few, many := ticking(t, 1000), ticking(t, 300_000)
 	if one, other := fastest(few), fastest(many); other > 20*one {
 		t.Errorf("a tick takes %v with 1,000 keys and %v with 300,000", one, other)
 	}
+}
+
+// TestClockJumps applies one log twice, the second time as if the leaders' clocks had been set
+// forward and back by years. Results, state and events are the same, except for the times of the
+// changes.
+func TestClockJumps(t *testing.T) {
+	rapid.Check(t, func(rt *rapid.T) {
+		log := drawLog(rt)
+		steady, jumping := newMachine(t, 4), newMachine(t, 4)
+		times := make(map[uint64]time.Time)
+		for _, l := range log {
+			moved := *l
+			moved.AppendedAt = time.Unix(rapid.Int64Range(-1<<32, 1<<33).Draw(rt, "clock"), 0).UTC()
+			times[l.Index] = moved.AppendedAt
+			if want, got := steady.Apply(l), jumping.Apply(&moved); !sameResponse(want, got) {
+				rt.Fatalf("entry %d: %+v and %+v", l.Index, want, got)
+			}
+		}
+		same := slices.EqualFunc(steady.events(), jumping.events(), func(a, b *fanout.Event) bool {
+			if !b.Time.Equal(times[b.Revision]) {
+				rt.Fatalf("the event of revision %d is of %v; its entry was appended at %v", b.Revision, b.Time, times[b.Revision])
+			}
+			c := *b
+			c.Time = a.Time
+			return reflect.DeepEqual(a, &c)
+		})
+		if !same {
+			rt.Fatalf("events %v and %v", steady.events(), jumping.events())
+		}
+		if a, b := listed(rt, steady), listed(rt, jumping); !slices.Equal(a, b) {
+			rt.Fatalf("states %v and %v", a, b)
+		}
+	})
+}
+
+// listed returns a text for each key with its value and revision.
+func listed(t tester, m *machine) (entries []string) {
+	t.Helper()
+	filter, err := fanout.PatternFilter(">")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for e := range m.List(filter).Entries() {
+		entries = append(entries, fmt.Sprintf("%q=%q@%d", e.Key, e.Value, e.Revision))
+	}
+	return entries
 }

@@ -2,6 +2,8 @@ package fsm
 
 import (
 	"errors"
+	"fmt"
+	"slices"
 	"testing"
 	"time"
 )
@@ -12,7 +14,7 @@ func renew(key string, ttl time.Duration) Command {
 
 func checkOf(key string) Command { return Command{Op: CommandCheck, Key: key} }
 
-// TestRenew: a renewal moves the deadline of a key. It makes no event, and the key keeps its revision and value. Readers
+// TestRenew: a renewal moves the deadline of a key. It produces no event, and the key keeps its revision and value. Readers
 // that have the entry already do not see it change.
 func TestRenew(t *testing.T) {
 	m := upgraded(t)
@@ -68,7 +70,7 @@ func TestRenew(t *testing.T) {
 	}
 }
 
-// TestCheck: a batch can depend on keys that it does not write. If it writes nothing, it makes no event.
+// TestCheck: a batch can depend on keys that it does not write. If it writes nothing, it produces no event.
 func TestCheck(t *testing.T) {
 	m := upgraded(t)
 	lock := m.do(put("lock", "me")).Revision
@@ -98,8 +100,8 @@ func TestCheck(t *testing.T) {
 	}
 }
 
-// TestFormat: commands that a cluster does not have yet are refused. Until the upgrade its snapshots have the format of
-// the first releases, and an upgrade lasts.
+// TestFormat: commands that need a newer format are rejected. Until the upgrade its snapshots have the format of
+// the first releases, and an upgrade is permanent.
 func TestFormat(t *testing.T) {
 	m := newInitialized(t)
 	m.do(put("a", "v").ttl(10).when(0))
@@ -142,4 +144,32 @@ func newInitialized(t tester) *machine {
 		t.Fatal(r.Err)
 	}
 	return m
+}
+
+// TestNewerCommand: commands of a later version are distinguished from corrupt ones. Only a later
+// version stops a node.
+func TestNewerCommand(t *testing.T) {
+	good := put("k", "v").Append(nil)
+	later := func(change func(b []byte) []byte) []byte { return change(slices.Clone(good)) }
+	for name, c := range map[string]struct {
+		data []byte
+		has  string // empty for damage
+	}{
+		"format":                {later(func(b []byte) []byte { b[0] = 2; return b }), "format 2"},
+		"operation":             {later(func(b []byte) []byte { b[2] = byte(len(commandFields)); return b }), fmt.Sprint("operation ", len(commandFields))},
+		"field":                 {later(func(b []byte) []byte { return appendUint(b, lastField+1, 1) }), fmt.Sprint("field ", lastField+1)},
+		"format of the cluster": {Command{Op: CommandUpgrade, Format: LatestFormat + 1}.Append(nil), fmt.Sprint("format ", LatestFormat+1)},
+		"flipped format":        {later(func(b []byte) []byte { b[0] ^= 0xff; return b }), ""},
+		"flipped op":            {later(func(b []byte) []byte { b[2] ^= 0xff; return b }), ""},
+		"flipped tag":           {later(func(b []byte) []byte { b[3] ^= 0xff; return b }), ""},
+		"flipped last tag":      {later(func(b []byte) []byte { b[6] ^= 0x60; return b }), ""},
+		"high field":            {later(func(b []byte) []byte { return appendUint(b, 500, 1) }), ""},
+		"cut field":             {later(func(b []byte) []byte { return append(b, byte(lastField+1)<<3) }), ""},
+	} {
+		_, err := ParseCommand(c.data)
+		newer, ok := errors.AsType[*NewerError](err)
+		if ok != (c.has != "") || ok && newer.Has != c.has || c.has != "" && !errors.Is(err, ErrBadCommand) {
+			t.Errorf("%s: %v; want a newer one: %q", name, err, c.has)
+		}
+	}
 }

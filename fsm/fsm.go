@@ -1,12 +1,14 @@
 package fsm
 
 import (
+	"context"
 	"errors"
 	"io"
 	"log/slog"
 	"math/bits"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/hashicorp/raft"
 
@@ -15,8 +17,7 @@ import (
 
 // Options configures an [FSM].
 type Options struct {
-	// Ring receives the events. The FSM must be its only producer. nil means that there are no
-	// events.
+	// Ring receives the events, and must have no other producer. nil disables events.
 	Ring *fanout.Ring
 	// Logger receives messages for operators. nil disables logging.
 	Logger *slog.Logger
@@ -30,9 +31,9 @@ type FSM struct {
 	limits limits
 
 	// Used only by the apply goroutine.
-	refused  uint64          // number of bad commands so far
-	events   []*fanout.Event // of one command
-	rollback rollback
+	badCommands uint64
+	events      []*fanout.Event // of one command
+	rollback    rollback
 
 	applied notifier // notified after each batch and each restore
 	expires notifier // notified when the next deadline changes
@@ -41,7 +42,7 @@ type FSM struct {
 
 	historyLimits atomic.Pointer[HistoryLimits] // copy of store.history.limits; nil until history is first enabled
 
-	replaced atomic.Uint64 // result of Replaced
+	replaced atomic.Uint64 // see Replaced
 	size     atomic.Int64  // copy of store.size
 
 	mu    sync.RWMutex // locked for writing to apply and to copy
@@ -51,7 +52,7 @@ type FSM struct {
 var _ raft.BatchingFSM = (*FSM)(nil)
 
 // New returns an empty state machine.
-func New(o Options) *FSM { return newFSM(o, kept) }
+func New(o Options) *FSM { return newFSM(o, defaultLimits) }
 
 func newFSM(o Options, keep limits) *FSM {
 	if o.Logger == nil {
@@ -67,68 +68,16 @@ func newFSM(o Options, keep limits) *FSM {
 func (f *FSM) lock() {
 	f.mu.Lock()
 	if f.store == nil {
-		f.limits, f.store, f.logger = kept, newStore(kept), slog.New(slog.DiscardHandler)
+		f.limits, f.store, f.logger = defaultLimits, newStore(defaultLimits), slog.New(slog.DiscardHandler)
 	}
 }
 
 // read returns the state. The caller holds mu.
 func (f *FSM) read() *store {
 	if f.store == nil {
-		return newStore(kept)
+		return newStore(defaultLimits)
 	}
 	return f.store
-}
-
-// Get returns the entry of key, or an error that wraps [ErrNotFound]. Any goroutine may call it. It
-// waits only for the batch that is being applied.
-func (f *FSM) Get(key string) (Entry, error) {
-	f.mu.RLock()
-	defer f.mu.RUnlock()
-	if e := f.read().entries.Get(key); e != nil {
-		return *e, nil
-	}
-	return Entry{}, &NotFoundError{Key: key}
-}
-
-// Revision returns the log index of the last applied command, even if that failed; 0 before the
-// first. Any goroutine may call it.
-func (f *FSM) Revision() uint64 {
-	f.mu.RLock()
-	defer f.mu.RUnlock()
-	return f.read().revision
-}
-
-// Len returns the number of keys. Any goroutine may call it.
-func (f *FSM) Len() int {
-	f.mu.RLock()
-	defer f.mu.RUnlock()
-	return f.read().entries.Len()
-}
-
-// Cluster returns the constants of the cluster, and false before the Init command was applied. Any
-// goroutine may call it; it never blocks.
-func (f *FSM) Cluster() (Cluster, bool) {
-	if c := f.cluster.Load(); c != nil {
-		return *c, true
-	}
-	return Cluster{}, false
-}
-
-// noteCluster updates the copy that [FSM.Cluster] returns. The caller holds mu.
-func (f *FSM) noteCluster() {
-	var c *Cluster // nil again if the restored state is from before Init
-	if f.store.initialized() {
-		c = new(f.store.cluster)
-	}
-	f.cluster.Store(c)
-}
-
-// noteSize updates the copies that [FSM.Size] and [FSM.HistoryLimits] return. The caller holds mu.
-func (f *FSM) noteSize() {
-	f.size.Store(f.store.size())
-	if limits := f.store.history.limits; limits != f.HistoryLimits() {
-		f.historyLimits.Store(new(limits))
-	}
 }
 
 // Apply applies one log entry as [FSM.ApplyBatch] does.
@@ -165,14 +114,14 @@ func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 			}
 			changed = true
 		}
-		clear(f.events) // keep no event alive
+		clear(f.events) // let the events be collected
 		responses[i] = r
 	}
 	moved, revision := deadline != f.store.deadlines.first(), f.store.revision
 	if f.cluster.Load() == nil {
-		f.noteCluster()
+		f.cacheCluster()
 	}
-	f.noteSize()
+	f.cacheSize()
 	f.mu.Unlock()
 	f.replaced.Add(replaced)
 	switch {
@@ -188,22 +137,22 @@ func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 	if moved {
 		f.expires.notify()
 	}
-	f.reportRefused(responses)
+	f.reportBadCommands(responses)
 	return responses
 }
 
-// reportRefused logs bad commands. They mean that another member proposes something that this one
-// does not understand, so their states will differ. Only the 1st, 2nd, 4th, 8th and so on is
+// reportBadCommands logs commands that could not be decoded. They mean that the leader proposed something that
+// this member does not understand, so their states will diverge. Only the 1st, 2nd, 4th, 8th and so on are
 // logged, to keep the log short.
-func (f *FSM) reportRefused(responses []any) {
+func (f *FSM) reportBadCommands(responses []any) {
 	for _, response := range responses {
 		r, ok := response.(Result)
 		if !ok || r.Err == nil || !errors.Is(r.Err, ErrBadCommand) {
 			continue
 		}
-		if f.refused++; bits.OnesCount64(f.refused) == 1 {
+		if f.badCommands++; bits.OnesCount64(f.badCommands) == 1 {
 			f.logger.Error("rejected a command that this version does not support",
-				"revision", r.Revision, "refused", f.refused, "error", r.Err)
+				"revision", r.Revision, "refused", f.badCommands, "error", r.Err)
 		}
 	}
 }
@@ -233,9 +182,9 @@ func (f *FSM) Snapshot() (raft.FSMSnapshot, error) {
 // revision is not above the last one in the ring, the Reset gets the next higher revision instead, and so
 // does each further batch until the log has caught up.
 //
-// Readers see the old state until the new one is complete. If there is an error, the old state stays. The
-// error wraps [ErrCorruptSnapshot], or is that of the reader. Raft closes the reader. Only Raft's apply
-// goroutine may call Restore.
+// Readers see the old state until the new one is complete, and an error leaves it in place. The error wraps
+// [ErrCorruptSnapshot] or the reader's error. Raft closes the reader. Only Raft's apply goroutine may call
+// Restore.
 func (f *FSM) Restore(r io.ReadCloser) error {
 	f.lock() // initializes limits of a zero FSM
 	keep := f.limits
@@ -247,8 +196,8 @@ func (f *FSM) Restore(r io.ReadCloser) error {
 	f.lock()
 	before := f.store.revision
 	f.store = s
-	f.noteSize()
-	f.noteCluster()
+	f.cacheSize()
+	f.cacheCluster()
 	f.mu.Unlock()
 	if f.ring != nil {
 		// After an earlier rollback, the ring has higher revisions than the state.
@@ -258,4 +207,120 @@ func (f *FSM) Restore(r io.ReadCloser) error {
 	f.expires.notify()
 	f.logger.Info("restored a snapshot", "revision", s.revision, "keys", s.entries.Len())
 	return nil
+}
+
+// cacheCluster updates the copy that [FSM.Cluster] returns. The caller holds mu.
+func (f *FSM) cacheCluster() {
+	var c *Cluster // nil again if the restored state is from before Init
+	if f.store.initialized() {
+		c = new(f.store.cluster)
+	}
+	f.cluster.Store(c)
+}
+
+// cacheSize updates the copies that [FSM.Size] and [FSM.HistoryLimits] return. The caller holds mu.
+func (f *FSM) cacheSize() {
+	f.size.Store(f.store.size())
+	if limits := f.store.history.limits; limits != f.HistoryLimits() {
+		f.historyLimits.Store(new(limits))
+	}
+}
+
+// Get returns the entry of key, or an error that wraps [ErrNotFound]. Any goroutine may call it. It
+// waits only for the batch that is being applied.
+func (f *FSM) Get(key string) (Entry, error) {
+	f.mu.RLock()
+	defer f.mu.RUnlock()
+	if e := f.read().entries.Get(key); e != nil {
+		return *e, nil
+	}
+	return Entry{}, &NotFoundError{Key: key}
+}
+
+// Revision returns the log index of the last applied command, even if that failed; 0 before the
+// first. Any goroutine may call it.
+func (f *FSM) Revision() uint64 {
+	f.mu.RLock()
+	defer f.mu.RUnlock()
+	return f.read().revision
+}
+
+// Len returns the number of keys. Any goroutine may call it.
+func (f *FSM) Len() int {
+	f.mu.RLock()
+	defer f.mu.RUnlock()
+	return f.read().entries.Len()
+}
+
+// Size returns the size of the store in bytes: its keys and values and their versions in the history, plus
+// 200 bytes for each. It is the same on all replicas at the same revision. Any goroutine may call it; it never blocks.
+func (f *FSM) Size() int64 { return f.size.Load() }
+
+// Cluster returns the constants of the cluster, and false before the Init command was applied. Any
+// goroutine may call it; it never blocks.
+func (f *FSM) Cluster() (Cluster, bool) {
+	if c := f.cluster.Load(); c != nil {
+		return *c, true
+	}
+	return Cluster{}, false
+}
+
+// Time returns the cluster time: the latest [Stamp] among the applied commands. Any goroutine may call it.
+func (f *FSM) Time() time.Duration {
+	f.mu.RLock()
+	defer f.mu.RUnlock()
+	return f.read().time
+}
+
+// NextExpiry returns the cluster time at which the next key expires, or 0 if no key has a TTL.
+// The channel is closed when this time changes. The leader uses it to know when to propose
+// CommandExpire. Any goroutine may call it.
+func (f *FSM) NextExpiry() (at time.Duration, changed <-chan struct{}) {
+	changed = f.expires.wait() // before the check; see notifier
+	f.mu.RLock()
+	defer f.mu.RUnlock()
+	return f.read().deadlines.first(), changed
+}
+
+// Await blocks until the state has reached revision. If ctx is done first, it returns the context's cause.
+// Any goroutine may call it.
+func (f *FSM) Await(ctx context.Context, revision uint64) error {
+	for {
+		next := f.applied.wait()
+		if f.Revision() >= revision {
+			return nil
+		}
+		select {
+		case <-next:
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+	}
+}
+
+// notifier wakes all goroutines that wait for an event, such as the next batch. While no goroutine
+// waits, notify is a single load.
+//
+// A waiting goroutine first gets the channel, then checks its condition. The apply goroutine first
+// changes the state, then looks for a channel. So either the waiting goroutine sees the change, or
+// the apply goroutine sees the channel.
+type notifier struct {
+	waiting atomic.Pointer[chan struct{}]
+}
+
+// wait returns a channel that the next notify closes.
+func (b *notifier) wait() <-chan struct{} {
+	for {
+		if c := b.waiting.Load(); c != nil {
+			return *c
+		}
+		b.waiting.CompareAndSwap(nil, new(make(chan struct{})))
+	}
+}
+
+// notify wakes all waiting goroutines. Only the apply goroutine may call it.
+func (b *notifier) notify() {
+	if b.waiting.Load() != nil {
+		close(*b.waiting.Swap(nil))
+	}
 }

@@ -2,144 +2,743 @@ package fsm
 
 import (
 	"bytes"
+	"context"
+	"errors"
+	"fmt"
 	"io"
 	"log/slog"
+	"reflect"
+	"runtime"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
 	"time"
 
+	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
+	"pgregory.net/rapid"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/testing/documented"
 )
 
-// Helpers for the tests of this package.
-
-const testTerm = 3
-
-var testCluster = Cluster{ID: "test", MaxValueBytes: 16}
-
-// tester is the part of [testing.TB] that the tests need and rapid's T has too.
-type tester interface {
-	Helper()
-	Fatal(...any)
-	Fatalf(string, ...any)
-}
-
-// machine is an FSM with its ring and the last index of its log.
-type machine struct {
-	*FSM
-	ring *fanout.Ring
-	last uint64
-}
-
-func newMachine(t tester, keep int) *machine {
-	t.Helper()
-	return newLoggingMachine(t, keep, nil)
-}
-
-func newLoggingMachine(t tester, keep int, logger *slog.Logger) *machine {
-	t.Helper()
-	ring, err := fanout.NewRing(fanout.RingOptions{Slots: 1024})
-	if err != nil {
+// TestWithoutRing: a state machine without a ring applies and restores.
+func TestWithoutRing(t *testing.T) {
+	f := New(Options{})
+	for i, c := range []Command{{Op: CommandInit, Cluster: testCluster}, put("k", "v")} {
+		l := &raft.Log{Index: uint64(i + 1), Data: c.Append(nil)}
+		if r := f.Apply(l).(Result); r.Err != nil {
+			t.Errorf("%v: %+v", c.Op, r)
+		}
+	}
+	if err := f.Restore(io.NopCloser(bytes.NewReader(snapshotOf(t, f)))); err != nil {
 		t.Fatal(err)
 	}
-	return &machine{FSM: newFSM(Options{Ring: ring, Logger: logger}, limits{keep, keep}), ring: ring}
+	if e, err := f.Get("k"); err != nil || string(e.Value) != "v" {
+		t.Errorf("after a restore: %+v, %v", e, err)
+	}
 }
 
-// do applies a command at the next index.
-func (m *machine) do(c Command) Result {
-	m.last++
-	return m.Apply(logOf(m.last, c)).(Result)
+func TestInitSetsTheClusterOnce(t *testing.T) {
+	m := newMachine(t, 8)
+	if c, ok := m.Cluster(); ok {
+		t.Errorf("before init, the cluster is %+v", c)
+	}
+	if r := m.init(); r != (Result{Revision: 1}) {
+		t.Errorf("first init: %+v", r)
+	}
+	if r := m.do(Command{Op: CommandInit, Cluster: Cluster{ID: "other", MaxValueBytes: 1}}); r != (Result{Revision: 2}) {
+		t.Errorf("second init: %+v", r)
+	}
+	if c, ok := m.Cluster(); !ok || c != testCluster {
+		t.Errorf("cluster is %+v, %v", c, ok)
+	}
+	if ev := m.events(); len(ev) != 0 {
+		t.Errorf("init made events: %v", ev)
+	}
 }
 
-func (m *machine) init() Result { return m.do(Command{Op: CommandInit, Cluster: testCluster}) }
+func TestNothingBeforeInit(t *testing.T) {
+	m := newMachine(t, 8)
+	for _, c := range []Command{put("k", "v"), del("k")} {
+		if r := m.do(c); !errors.Is(r.Err, ErrNotInitialized) {
+			t.Errorf("%v: %+v", c.Op, r)
+		}
+	}
+	if m.Len() != 0 || m.Revision() != 2 {
+		t.Errorf("%d keys at revision %d", m.Len(), m.Revision())
+	}
+}
 
-// events returns all events in the ring.
-func (m *machine) events() []*fanout.Event {
+// TestCommandsOneByOne follows one key through many commands. A command that fails produces no event
+// and leaves the key unchanged.
+func TestCommandsOneByOne(t *testing.T) {
+	m := newMachine(t, 8)
+	m.init()            // revision 1
+	steps := []struct { // at revision 2, 3, …
+		c    Command
+		prev uint64
+		err  error
+		at   uint64 // revision in the ConflictError
+	}{
+		/* 2 */ {c: del("k"), err: ErrNotFound},
+		/* 3 */ {c: put("k", "a").at(7), err: ErrConflict, at: 0},
+		/* 4 */ {c: del("k").at(0), err: ErrNotFound},
+		/* 5 */ {c: put("k", "a").at(0), prev: 0},
+		/* 6 */ {c: put("k", "b").at(0), err: ErrConflict, at: 5},
+		/* 7 */ {c: put("k", "b").at(4), err: ErrConflict, at: 5},
+		/* 8 */ {c: put("k", "b").at(5), prev: 5},
+		/* 9 */ {c: put("k", ""), prev: 8},
+		/* 10 */ {c: put("k", strings.Repeat("x", 17)), err: ErrValueTooLarge},
+		/* 11 */ {c: put("", "v"), err: fanout.ErrBadKey},
+		/* 12 */ {c: put(strings.Repeat("k", fanout.MaxKeyBytes+1), "v"), err: fanout.ErrBadKey},
+		/* 13 */ {c: del(""), err: fanout.ErrBadKey},
+		/* 14 */ {c: Command{Op: 99}, err: ErrBadCommand},
+		/* 15 */ {c: del("k").at(8), err: ErrConflict, at: 9},
+		/* 16 */ {c: del("k").at(9), prev: 9},
+		/* 17 */ {c: del("k").at(9), err: ErrNotFound},
+		/* 18 */ {c: put("k", strings.Repeat("x", 16)), prev: 16},
+		/* 19 */ {c: del("k"), prev: 18},
+		/* 20 */ {c: put("k", "z").at(19), err: ErrConflict, at: 0},
+	}
+	for i, s := range steps {
+		before, errBefore := m.Get("k")
+		events := len(m.events())
+		r := m.do(s.c)
+		want := uint64(i + 2)
+		if r.Revision != want || r.PrevRevision != s.prev || !errors.Is(r.Err, s.err) {
+			t.Fatalf("revision %d: %+v, want previous %d and error %v", want, r, s.prev, s.err)
+		}
+		if m.Revision() != want {
+			t.Fatalf("revision is %d after command %d", m.Revision(), want)
+		}
+		var conflict *ConflictError
+		if errors.As(r.Err, &conflict) != (s.err == ErrConflict) || conflict != nil && *conflict != (ConflictError{"k", s.at}) {
+			t.Fatalf("revision %d: conflict %+v, want revision %d", want, conflict, s.at)
+		}
+		if s.err != nil {
+			after, errAfter := m.Get("k")
+			if !reflect.DeepEqual(before, after) || !reflect.DeepEqual(errBefore, errAfter) || len(m.events()) != events {
+				t.Fatalf("revision %d failed and changed something: %+v, %+v", want, before, after)
+			}
+		}
+	}
+}
+
+func TestEventsAreExactlyTheChanges(t *testing.T) {
+	m := newMachine(t, 8)
+	m.init()                    // 1
+	m.do(put("a", "1"))         // 2
+	m.do(put("b", ""))          // 3
+	m.do(put("a", "2").at(999)) // 4: conflict
+	m.do(put("a", "2"))         // 5
+	m.do(put("b", "3"))         // 6
+	m.do(del("a"))              // 7
+	m.do(del("a"))              // 8: not found
+	m.do(put("a", "4"))         // 9
+	want := []*fanout.Event{
+		{Op: fanout.Put, Key: "a", Value: []byte("1"), Revision: 2},
+		{Op: fanout.Put, Key: "b", Value: []byte{}, Revision: 3},
+		{Op: fanout.Put, Key: "a", Value: []byte("2"), PrevValue: []byte("1"), Revision: 5, PrevRevision: 2},
+		{Op: fanout.Put, Key: "b", Value: []byte("3"), PrevValue: []byte{}, Revision: 6, PrevRevision: 3},
+		{Op: fanout.Delete, Key: "a", PrevValue: []byte("2"), Revision: 7, PrevRevision: 5},
+		{Op: fanout.Put, Key: "a", Value: []byte("4"), Revision: 9, PrevRevision: 7},
+	}
+	got := m.events()
+	if len(got) != len(want) {
+		t.Fatalf("%d events, want %d", len(got), len(want))
+	}
+	for i, w := range want {
+		w.Time = timeAt(w.Revision)
+		if g := sameEvent(got[i]); !reflect.DeepEqual(g, w) {
+			t.Errorf("event %d:\n got %+v\nwant %+v", i, g, w)
+		}
+	}
+	e, err := m.Get("a")
+	if want := (Entry{Key: "a", Value: []byte("4"), Revision: 9, Time: timeAt(9)}); err != nil || !reflect.DeepEqual(e, want) {
+		t.Errorf("Get: %+v, %v; want %+v", e, err, want)
+	}
+	if _, err := m.Get("missing"); !errors.Is(err, ErrNotFound) {
+		t.Errorf("Get of a missing key: %v", err)
+	}
+}
+
+// sameEvent copies the exported fields of an event.
+func sameEvent(e *fanout.Event) *fanout.Event {
+	return &fanout.Event{
+		Op: e.Op, Key: e.Key, Value: e.Value, PrevValue: e.PrevValue,
+		Revision: e.Revision, PrevRevision: e.PrevRevision, Time: e.Time,
+		Batch: e.Batch, BatchSize: e.BatchSize,
+	}
+}
+
+func TestApplyBatchSkipsNonCommands(t *testing.T) {
+	m := newMachine(t, 8)
+	got := m.ApplyBatch([]*raft.Log{
+		{Index: 1, Type: raft.LogConfiguration, Data: []byte("not a command")},
+		logOf(2, Command{Op: CommandInit, Cluster: testCluster}),
+		logOf(3, put("k", "v")),
+		{Index: 4, Type: raft.LogConfiguration},
+	})
+	want := []any{nil, Result{Revision: 2}, Result{Revision: 3}, nil}
+	if !reflect.DeepEqual(got, want) {
+		t.Errorf("responses %+v, want %+v", got, want)
+	}
+	if m.Revision() != 3 {
+		t.Errorf("revision is %d; a configuration is no command", m.Revision())
+	}
+	if got := m.ApplyBatch(nil); len(got) != 0 {
+		t.Errorf("responses to nothing: %v", got)
+	}
+}
+
+// TestApplyRetainsNoLogData: the state machine keeps no part of an entry's Data, which belongs to
+// Raft's log store.
+func TestApplyRetainsNoLogData(t *testing.T) {
+	m := newMachine(t, 8)
+	m.init()
+	l := logOf(2, put("key", "value"))
+	m.Apply(l)
+	for i := range l.Data {
+		l.Data[i] = '!'
+	}
+	e, err := m.Get("key")
+	if err != nil || string(e.Value) != "value" || e.Key != "key" {
+		t.Errorf("entry is %+v, %v", e, err)
+	}
+	if cap(e.Value) != len(e.Value) {
+		t.Errorf("value of %d bytes has room for %d: receivers that append would share it", len(e.Value), cap(e.Value))
+	}
+}
+
+func TestTimeIsTheSameOnEveryReplica(t *testing.T) {
+	m := newMachine(t, 8)
+	m.init()
+	now := time.Now().In(time.FixedZone("leader", 3600))
+	for i, at := range []time.Time{now, {}, time.Unix(0, 0), time.Unix(0, -1)} {
+		l := logOf(uint64(i+2), put(fmt.Sprint(i), ""))
+		l.AppendedAt = at
+		m.Apply(l)
+	}
+	other := newMachine(t, 8)
+	if err := restore(other.FSM, snapshotOf(t, m.FSM)); err != nil {
+		t.Fatal(err)
+	}
+	for i, want := range []time.Time{time.Unix(0, now.UnixNano()).UTC(), {}, time.Unix(0, 0).UTC(), time.Unix(0, -1).UTC()} {
+		for _, f := range []*FSM{m.FSM, other.FSM} {
+			if e, err := f.Get(fmt.Sprint(i)); err != nil || e.Time != want {
+				t.Errorf("time %d is %v, want %v (%v)", i, e.Time, want, err)
+			}
+		}
+	}
+}
+
+func TestBadCommandsAreLoggedSparingly(t *testing.T) {
+	var out bytes.Buffer
+	m := newLoggingMachine(t, 8, slog.New(slog.NewTextHandler(&out, nil)))
+	for i := range uint64(100) {
+		m.Apply(logOfData(2*i+1, []byte("garbage")))
+		m.Apply(logOf(2*i+2, del("missing"))) // is understood
+	}
+	if n := strings.Count(out.String(), "rejected a command"); n != 7 { // 1, 2, 4, … 64
+		t.Errorf("%d lines for 100 refused commands:\n%s", n, out.String())
+	}
+}
+
+// TestAnEventComesAfterItsChange reads events while changes are made. When an event is received,
+// its change must be in the store and Revision must include it. Events are published batch by
+// batch.
+func TestAnEventComesAfterItsChange(t *testing.T) {
+	const batches, size = 100, 50
+	m := newMachine(t, 8)
+	m.init()
 	c := m.ring.Cursor(0)
 	defer c.Close()
-	return c.Poll(make([]*fanout.Event, 0, 2048))
+	var done atomic.Bool
+	go func() {
+		defer done.Store(true)
+		for range batches {
+			logs := make([]*raft.Log, size)
+			for i := range logs {
+				m.last++
+				logs[i] = logOf(m.last, put(fmt.Sprint("k", i%3), fmt.Sprint(m.last)))
+			}
+			m.ApplyBatch(logs)
+		}
+	}()
+
+	for seen, last := 0, uint64(1); seen < batches*size; {
+		ended := done.Load()
+		events := c.Poll(make([]*fanout.Event, 0, 2048))
+		if len(events) == 0 {
+			if ended {
+				t.Fatalf("received %d of %d events", seen, batches*size)
+			}
+			runtime.Gosched()
+			continue
+		}
+		if end := events[len(events)-1].Revision; (end-1)%size != 0 {
+			t.Fatalf("published up to revision %d, within a batch", end)
+		}
+		for _, e := range events {
+			if e.Op == fanout.Lagged {
+				seen += int(e.Revision - e.PrevRevision + 1)
+				last = e.Revision
+				continue
+			}
+			if e.Revision != last+1 {
+				t.Fatalf("event at revision %d follows %d", e.Revision, last)
+			}
+			last = e.Revision
+			seen++
+			if r := m.Revision(); r < e.Revision {
+				t.Fatalf("received the event of revision %d while the store is at revision %d", e.Revision, r)
+			}
+			if entry, err := m.Get(e.Key); err != nil || entry.Revision < e.Revision {
+				t.Fatalf("event of revision %d; the store has %+v, %v", e.Revision, entry, err)
+			}
+		}
+	}
 }
 
-// timeAt returns the time at which the entry at index was appended.
-func timeAt(index uint64) time.Time {
-	return time.Unix(1_700_000_000, int64(index)).UTC()
+// TestAResetComesAfterItsState: while a reader still uses the old state, no watcher receives the
+// Reset.
+func TestAResetComesAfterItsState(t *testing.T) {
+	m := newMachine(t, 8)
+	m.init()
+	snapshot := snapshotOf(t, m.FSM)
+	c := m.ring.Cursor(0)
+	defer c.Close()
+	restored := make(chan error, 1)
+	m.mu.RLock() // like a reader
+	go func() { restored <- restore(m.FSM, snapshot) }()
+	for range 10_000 {
+		if events := c.Poll(make([]*fanout.Event, 0, 8)); len(events) > 0 {
+			t.Errorf("received %+v beside a reader of the old state", events[0])
+			break
+		}
+		runtime.Gosched()
+	}
+	m.mu.RUnlock()
+	if err := <-restored; err != nil {
+		t.Fatal(err)
+	}
+	if events := c.Poll(make([]*fanout.Event, 0, 8)); !t.Failed() && (len(events) != 1 || events[0].Op != fanout.Reset) {
+		t.Errorf("received %+v, want a reset", events)
+	}
 }
 
-func logOf(index uint64, c Command) *raft.Log {
-	return logOfData(index, c.Append(nil))
+// TestReadersSeeWholeBatches changes one key at the start and one at the end of each batch. A
+// reader that sees the first at a revision must find the second at that revision or later.
+func TestReadersSeeWholeBatches(t *testing.T) {
+	t.Parallel()
+	const batches, size = 3000, 50
+	m := newMachine(t, 8)
+	m.init()
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		logs := make([]*raft.Log, size)
+		for range batches {
+			for i := range logs {
+				key := "between"
+				switch i {
+				case 0:
+					key = "a"
+				case size - 1:
+					key = "b"
+				}
+				m.last++
+				logs[i] = logOf(m.last, put(key, ""))
+			}
+			m.ApplyBatch(logs)
+		}
+	}()
+	for {
+		select {
+		case <-done:
+			return
+		default:
+		}
+		a, errA := m.Get("a")
+		b, errB := m.Get("b")
+		if errA == nil && (errB != nil || b.Revision <= a.Revision) {
+			t.Fatalf("a is at %d, b at %d (%v)", a.Revision, b.Revision, errB)
+		}
+		if errB == nil && m.Revision() < b.Revision {
+			t.Fatalf("b is at %d, the store at %d", b.Revision, m.Revision())
+		}
+	}
 }
 
-func logOfData(index uint64, data []byte) *raft.Log {
-	return &raft.Log{Index: index, Term: testTerm, Type: raft.LogCommand, Data: data, AppendedAt: timeAt(index)}
+// TestProgressWithoutAnEvent: watchers learn that the state has advanced to a revision that changed nothing. Otherwise a
+// mirror would wait for it forever.
+func TestProgressWithoutAnEvent(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		m := newMachine(t, 16)
+		registry, err := fanout.NewRegistry(fanout.RegistryOptions{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		d, err := fanout.NewDispatcher(m.ring, registry, fanout.DispatcherOptions{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		go d.Run(t.Context())
+		w, err := registry.Watch(t.Context(), ">", fanout.WithProgress())
+		if err != nil {
+			t.Fatal(err)
+		}
+		m.init()
+		m.do(put("k", ""))
+		m.do(del("none"))
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		for reached := uint64(0); reached < m.last; {
+			e, err := w.Next(ctx)
+			if err != nil {
+				t.Fatalf("after revision %d of %d: %v", reached, m.last, err)
+			}
+			reached = e.Revision
+		}
+	})
 }
 
-func put(key, value string) Command {
-	return Command{Op: CommandPut, Key: key, Value: []byte(value)}
+// TestAwait: Await returns with the batch that reaches the revision, not before, and also after a
+// restored snapshot.
+func TestAwait(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := newMachine(t, 8)
+		m.init() // 1
+		await := func(ctx context.Context, revision uint64) chan error {
+			done := make(chan error, 1)
+			go func() { done <- m.Await(ctx, revision) }()
+			return done
+		}
+		if err := m.Await(t.Context(), 1); err != nil {
+			t.Fatal(err)
+		}
+		at2, at4, also4 := await(t.Context(), 2), await(t.Context(), 4), await(t.Context(), 4)
+		m.do(put("a", "")) // 2
+		synctest.Wait()
+		if len(at2) != 1 || len(at4) != 0 {
+			t.Fatal("want only the callers that wait for revision 2 to return")
+		}
+		m.do(del("missing")) // 3
+		synctest.Wait()
+		if len(at4) != 0 {
+			t.Fatal("a call that waits for revision 4 returns at revision 3")
+		}
+		m.do(del("missing")) // 4: a command that failed counts
+		if err := errors.Join(<-at2, <-at4, <-also4); err != nil {
+			t.Fatal(err)
+		}
+
+		ctx, cancel := context.WithCancelCause(t.Context())
+		hasty, patient := await(ctx, 6), await(t.Context(), 6)
+		synctest.Wait()
+		cause := errors.New("gone")
+		cancel(cause)
+		if err := <-hasty; !errors.Is(err, cause) {
+			t.Fatalf("the call whose context ended returns %v", err)
+		}
+		other := newMachine(t, 8)
+		other.init()
+		for range 5 {
+			other.do(put("b", "")) // up to 6
+		}
+		if err := m.Restore(io.NopCloser(bytes.NewReader(snapshotOf(t, other.FSM)))); err != nil {
+			t.Fatal(err)
+		}
+		if err := <-patient; err != nil {
+			t.Fatal(err)
+		}
+	})
 }
 
-func batchOf(commands ...Command) Command { return Command{Op: CommandBatch, Batch: commands} }
-
-func (c Command) encoded() []byte { return appendBatch(c.Batch) }
-
-func del(key string) Command { return Command{Op: CommandDelete, Key: key} }
-
-func (c Command) at(revision uint64) Command {
-	c.IfRevision = &revision
-	return c
+// TestAwaitHammer: Await never misses the batch that it waits for, even if no other batch follows.
+func TestAwaitHammer(t *testing.T) {
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	m := newMachine(t, 8)
+	m.init()
+	const rounds = 50_000
+	through := make(chan error)
+	go func() {
+		for revision := uint64(2); revision <= rounds; revision++ {
+			through <- m.Await(ctx, revision)
+		}
+	}()
+	for m.last < rounds {
+		for range m.last % 64 { // so that the two goroutines meet at different steps
+			m.Revision()
+		}
+		m.do(put("a", ""))
+		if err := <-through; err != nil {
+			t.Fatalf("revision %d was slept through: %v", m.last, err)
+		}
+	}
 }
 
-func expire() Command { return Command{Op: CommandExpire} }
-
-// when sets the stamp of a command.
-func (c Command) when(time time.Duration) Command {
-	c.Stamp = Stamp{testTerm, time}
-	return c
+// TestZeroFSM: a zero FSM is an empty state machine without a ring, whatever is called first.
+func TestZeroFSM(t *testing.T) {
+	all, errAll := fanout.PatternFilter(">")
+	one, errOne := fanout.KeyFilter("a")
+	if err := errors.Join(errAll, errOne); err != nil {
+		t.Fatal(err)
+	}
+	for name, call := range map[string]func(*FSM){
+		"Get": func(f *FSM) {
+			if _, err := f.Get("a"); !errors.Is(err, ErrNotFound) {
+				t.Errorf("Get: %v", err)
+			}
+		},
+		"Len":      func(f *FSM) { f.Len() },
+		"Revision": func(f *FSM) { f.Revision() },
+		"Time":     func(f *FSM) { f.Time() },
+		"expiry":   func(f *FSM) { f.NextExpiry() },
+		"List":     func(f *FSM) { f.List(all) },
+		"one":      func(f *FSM) { f.List(one) },
+		"State":    func(f *FSM) { f.State(all) },
+		"Since":    func(f *FSM) { f.Since(all, 0) },
+		"since":    func(f *FSM) { f.Since(one, 0) },
+		"Backup":   func(f *FSM) { f.Backup() },
+		"Cluster":  func(f *FSM) { f.Cluster() },
+		"Restore": func(f *FSM) {
+			if err := restore(f, snapshotOf(t, smallMachine(t).FSM)); err != nil {
+				t.Errorf("Restore: %v", err)
+			}
+		},
+	} {
+		f := new(FSM)
+		call(f)
+		init := Command{Op: CommandInit, Cluster: Cluster{ID: "x", MaxValueBytes: 100}}
+		for i, c := range []Command{init, put("a", "1")} {
+			f.Apply(&raft.Log{Index: uint64(100 + i), Data: c.Append(nil)})
+		}
+		if e, err := f.Get("a"); err != nil || string(e.Value) != "1" {
+			t.Errorf("after %s: a is %q, %v", name, e.Value, err)
+		}
+	}
 }
 
-// ttl sets the time to live of a put, which then needs a stamp.
-func (c Command) ttl(ttl time.Duration) Command {
-	c.TTL = ttl
-	return c
+// TestZeroLists: the values returned with an error have no entries.
+func TestZeroLists(t *testing.T) {
+	for _, l := range []Listing{{}, Listing{}.Clone()} {
+		for e := range l.Entries() {
+			t.Errorf("a listing has %+v", e)
+		}
+	}
+	for _, all := range []Changes{{}, Changes{}.Clone()} {
+		for c := range all.All() {
+			t.Errorf("changes have %+v", c)
+		}
+	}
 }
 
-// id sets the request id of a command, which then needs a stamp.
-func (c Command) id(id string) Command {
-	c.RequestID = id
-	return c
+// TestReplicasAgree applies one log to two replicas: to one entry by entry, to the other in batches
+// of any size. At any point the second one is replaced by a replica restored from its snapshot.
+// Both must return the same results and write the same snapshot.
+func TestReplicasAgree(t *testing.T) {
+	rapid.Check(t, func(rt *rapid.T) {
+		keep := rapid.IntRange(1, 4).Draw(rt, "keep")
+		log := drawLog(rt)
+		one, two := newMachine(t, keep), newMachine(t, keep)
+		for rest := log; len(rest) > 0; {
+			n := rapid.IntRange(1, len(rest)).Draw(rt, "batch")
+			got := two.ApplyBatch(rest[:n])
+			for i, l := range rest[:n] {
+				if want := one.Apply(l); !sameResponse(want, got[i]) {
+					rt.Fatalf("entry %d: %+v and %+v", l.Index, want, got[i])
+				}
+			}
+			if rapid.Bool().Draw(rt, "restore") {
+				fresh := newMachine(t, keep)
+				if err := restore(fresh.FSM, snapshotOf(t, two.FSM)); err != nil {
+					rt.Fatal(err)
+				}
+				two = fresh
+			}
+			rest = rest[n:]
+		}
+		if a, b := snapshotOf(t, one.FSM), snapshotOf(t, two.FSM); !bytes.Equal(a, b) {
+			rt.Fatalf("snapshots differ:\n%x\n%x", a, b)
+		}
+	})
 }
 
-// bufferSink is a raft.SnapshotSink in memory.
-type bufferSink struct {
-	bytes.Buffer
-	closed, cancelled int
+func drawLog(t *rapid.T) []*raft.Log {
+	some := &model{time: time.Hour}
+	entry := rapid.Custom(func(t *rapid.T) *raft.Log {
+		switch rapid.IntRange(0, 9).Draw(t, "entry") {
+		case 0:
+			return &raft.Log{Type: raft.LogConfiguration}
+		case 1:
+			return &raft.Log{Data: rapid.SliceOf(rapid.Byte()).Draw(t, "garbage")}
+		case 2:
+			return &raft.Log{Data: commandGenerator().Draw(t, "any").Append(nil)}
+		}
+		return &raft.Log{Data: drawChange(t, some).Append(nil)}
+	})
+	log := rapid.SliceOfN(entry, 1, 60).Draw(t, "log")
+	if rapid.IntRange(0, 9).Draw(t, "init") > 0 {
+		first := []*raft.Log{{Data: Command{Op: CommandInit, Cluster: testCluster}.Append(nil)}}
+		if rapid.IntRange(0, 4).Draw(t, "upgrade") > 0 {
+			first = append(first, &raft.Log{Data: Command{Op: CommandUpgrade, Format: LatestFormat}.Append(nil)})
+		}
+		log = append(first, log...)
+	}
+	index := uint64(0)
+	for _, l := range log {
+		index += rapid.Uint64Range(1, 3).Draw(t, "step")
+		l.Index, l.Term, l.AppendedAt = index, testTerm, timeAt(index)
+	}
+	return log
 }
 
-func (s *bufferSink) ID() string    { return "buffer" }
-func (s *bufferSink) Close() error  { s.closed++; return nil }
-func (s *bufferSink) Cancel() error { s.cancelled++; return nil }
+func sameResponse(a, b any) bool {
+	x, ok := a.(Result)
+	y, _ := b.(Result)
+	if !ok {
+		return a == nil && b == nil
+	}
+	same := (x.Err == nil) == (y.Err == nil) && (x.Err == nil || x.Err.Error() == y.Err.Error())
+	return same && x.Revision == y.Revision && x.PrevRevision == y.PrevRevision
+}
 
-func snapshotOf(t tester, f *FSM) []byte {
+// node is a Raft server whose stores outlive it.
+type node struct {
+	*machine
+	raft *raft.Raft
+}
+
+func startNode(t *testing.T, log *raft.InmemStore, files raft.SnapshotStore) *node {
 	t.Helper()
-	s, err := f.Snapshot()
+	n := &node{machine: newMachine(t, keptTombstones)}
+	n.raft = startRaft(t, n.FSM, log, files)
+	return n
+}
+
+// startRaft starts a cluster of one node, and returns when its log has been applied. The cluster
+// ends with the test at the latest.
+func startRaft(t *testing.T, machine raft.FSM, log *raft.InmemStore, files raft.SnapshotStore) *raft.Raft {
+	t.Helper()
+	_, transport := raft.NewInmemTransport("")
+	return startRaftOn(t, transport, machine, log, files)
+}
+
+func startRaftOn(t *testing.T, transport raft.Transport, machine raft.FSM, log *raft.InmemStore, files raft.SnapshotStore) *raft.Raft {
+	t.Helper()
+	servers := raft.Configuration{Servers: []raft.Server{{ID: "n1", Address: transport.LocalAddr()}}}
+	err := raft.BootstrapCluster(testConfig("n1"), log, log, files, transport, servers)
+	if err != nil && !errors.Is(err, raft.ErrCantBootstrap) {
+		t.Fatal(err)
+	}
+	r := joinRaft(t, "n1", transport, machine, log, files)
+	<-r.LeaderCh()
+	if err := r.Barrier(0).Error(); err != nil {
+		t.Fatal(err)
+	}
+	return r
+}
+
+// joinRaft starts a server that knows only the other servers in its log. Use several servers only inside
+// synctest.Test: in real time, a slow disk makes requests between them time out.
+func joinRaft(t *testing.T, id raft.ServerID, transport raft.Transport, machine raft.FSM, log *raft.InmemStore, files raft.SnapshotStore) *raft.Raft {
+	t.Helper()
+	r, err := raft.NewRaft(testConfig(id), machine, log, log, files, transport)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return persisted(t, s)
+	t.Cleanup(func() { r.Shutdown().Error() })
+	return r
 }
 
-func persisted(t tester, s raft.FSMSnapshot) []byte {
+func testConfig(id raft.ServerID) *raft.Config {
+	config := raft.DefaultConfig()
+	config.LocalID = id
+	config.LogOutput = io.Discard
+	config.HeartbeatTimeout = 50 * time.Millisecond
+	config.ElectionTimeout = 50 * time.Millisecond
+	config.LeaderLeaseTimeout = 50 * time.Millisecond
+	config.CommitTimeout = time.Millisecond
+	config.TrailingLogs = 1
+	return config
+}
+
+func (n *node) stop() { n.raft.Shutdown().Error() }
+
+func (n *node) propose(t *testing.T, c Command) Result {
 	t.Helper()
-	defer s.Release()
-	var sink bufferSink
-	if err := s.Persist(&sink); err != nil {
+	future := n.raft.Apply(c.Append(nil), 0)
+	if err := future.Error(); err != nil {
 		t.Fatal(err)
 	}
-	if sink.closed != 1 || sink.cancelled != 0 {
-		t.Fatalf("sink was closed %d times and cancelled %d times", sink.closed, sink.cancelled)
+	r := future.Response().(Result)
+	if r.Revision != future.Index() {
+		t.Fatalf("result is of revision %d, the entry of index %d", r.Revision, future.Index())
 	}
-	return sink.Bytes()
+	return r
 }
 
-func restore(f *FSM, snapshot []byte) error {
-	return f.Restore(io.NopCloser(bytes.NewReader(snapshot)))
+// TestUnderRaft runs the state machine under Raft, which also sends it entries of its own. The test
+// restarts it from snapshot and log, and then restores a backup.
+func TestUnderRaft(t *testing.T) {
+	t.Parallel()
+	log := raft.NewInmemStore()
+	files, err := raft.NewFileSnapshotStoreWithLogger(t.TempDir(), 2, hclog.NewNullLogger())
+	if err != nil {
+		t.Fatal(err)
+	}
+	n := startNode(t, log, files)
+	if r := n.Revision(); r != 0 {
+		t.Errorf("a new cluster is at revision %d without any command", r)
+	}
+	n.propose(t, Command{Op: CommandInit, Cluster: testCluster})
+	for i := range 100 {
+		n.propose(t, put(fmt.Sprint(i%30), fmt.Sprint(i)))
+	}
+	n.propose(t, del("7"))
+	backup := n.raft.Snapshot()
+	if err := backup.Error(); err != nil {
+		t.Fatal(err)
+	}
+	saved := snapshotOf(t, n.FSM)
+	deleted := n.propose(t, del("8")).Revision
+	if r := n.propose(t, put("9", "x").at(1)); !errors.Is(r.Err, ErrConflict) {
+		t.Errorf("conflicting put: %+v", r)
+	}
+	want := snapshotOf(t, n.FSM)
+	n.stop()
+
+	n = startNode(t, log, files)
+	if !bytes.Equal(snapshotOf(t, n.FSM), want) {
+		t.Error("after a restart the state is another")
+	}
+	if r := n.propose(t, put("8", "")); r.PrevRevision != deleted {
+		t.Errorf("put after the restart: %+v, want previous %d", r, deleted)
+	}
+
+	meta, in, err := backup.Open()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer in.Close()
+	if err := n.raft.Restore(meta, in, 0); err != nil {
+		t.Fatal(err)
+	}
+	if !bytes.Equal(snapshotOf(t, n.FSM), saved) {
+		t.Error("after the operator's restore the state is another")
+	}
+}
+
+func TestDocumentedNumbers(t *testing.T) {
+	protocol := documented.Open(t, "../docs/protocol.md")
+	protocol.Says("Up to 128 keys that expire together", MaxBatch, 128)
+	protocol.Says("five minutes", RequestLifetime, 5*time.Minute)
+	protocol.Says("until 131,072 newer IDs", keptRequests, 131_072)
+	protocol.Says("the last 65,536 deletes", keptTombstones, 65_536)
+	documented.Open(t, "../docs/limits.md").Says("87600h", MaxTTL, 87_600*time.Hour)
 }

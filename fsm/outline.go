@@ -76,7 +76,7 @@ func (o Outline) Entries(prefix, start string) iter.Seq[*Entry] {
 	}
 }
 
-// at returns the first entry below a prefix from the key start on.
+// at returns the first entry under a prefix, at or after the key start.
 func (o Outline) at(prefix, start string) (*Entry, bool) {
 	steps := endless
 	return o.keys.From(prefix, max(start, first(prefix)), 0).Next(&steps)
@@ -90,8 +90,8 @@ func (b Branch) End() string {
 	return endOf(b.Prefix)
 }
 
-// first returns the lowest key that may be below a prefix. The prefix itself is not: in a key such as "a." the
-// dot belongs to the last token.
+// first returns the lowest possible key under a prefix. The prefix itself does not qualify: in a key such as
+// "a.", the dot belongs to the last token.
 func first(prefix string) string {
 	if prefix == "" {
 		return ""
@@ -102,8 +102,8 @@ func first(prefix string) string {
 // endOf returns the lowest possible key after all keys with a prefix, which ends with a dot.
 func endOf(prefix string) string { return prefix[:len(prefix)-1] + string('.'+1) }
 
-// tokenEnd returns the place of the dot after the first token, or -1 if there is only one token. As in the
-// subject form of a key, a dot at the start or the end of the text belongs to a token.
+// tokenEnd returns the index of the dot after the first token, or -1 if there is only one token. As in a
+// key's subject form, a leading or trailing dot belongs to a token.
 func tokenEnd(text string) int {
 	end := strings.IndexByte(text[1:], '.') + 1
 	if end == 0 || end == len(text)-1 {

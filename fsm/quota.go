@@ -139,3 +139,22 @@ func (r Reservation) Release() {
 		delete(q.inFlight, key)
 	}
 }
+
+// keySize returns what key counts toward the size of the store, or 0 if it does not exist.
+func (s *store) keySize(key string) int64 { return s.entries.Get(key).size() }
+
+// keySizes yields each key that c puts or deletes, with its size afterwards.
+func (c *Command) keySizes(yield func(key string, size int64) bool) {
+	operations := c.Batch
+	if c.Op != CommandBatch {
+		operations = []Command{*c}
+	}
+	for i := range operations {
+		switch o := &operations[i]; {
+		case o.Op == CommandPut && !yield(o.Key, entrySize(o.Key, o.Value)):
+			return
+		case o.Op == CommandDelete && !yield(o.Key, 0):
+			return
+		}
+	}
+}

@@ -6,6 +6,10 @@ import (
 	"hash/crc32"
 	"slices"
 	"time"
+
+	"google.golang.org/protobuf/encoding/protowire"
+
+	"github.com/watchcast/watchcast/fanout"
 )
 
 const (
@@ -15,16 +19,16 @@ const (
 	// The oldest results are dropped earlier if there are more than 131,072.
 	RequestLifetime = 5 * time.Minute
 
-	// keptRequests is the maximum number of results that are kept. All replicas need the same
-	// value, so it is not an option. A change of it is a change of the snapshot format.
+	// keptRequests is the maximum number of results kept. All replicas must agree on it, so it is not an
+	// option, and changing it changes the snapshot format.
 	keptRequests = 131_072
 )
 
-// request is the result of a command with a request id. It is immutable.
+// request is the result of a command with a request ID. It is immutable.
 type request struct {
 	id   string
 	sum  uint32        // Command.checksum
-	time time.Duration // time of the cluster when the command was applied
+	time time.Duration // cluster time when the command was applied
 	Result
 }
 
@@ -35,16 +39,15 @@ func (c Command) checksum() uint32 {
 	return crc32.Checksum(c.Append(nil), castagnoli)
 }
 
-// dependsOnState reports whether the command may have another result next time, because that
-// depends on the state.
+// dependsOnState reports whether applying the command again could give a different result.
 func (r Result) dependsOnState() bool {
-	_, _, ok := refusal(r.Err)
+	_, _, ok := rejection(r.Err)
 	return r.Err == nil || ok
 }
 
-// refusal returns what a snapshot stores of the error with which the state refuses a command: the key, and its
-// present revision after a conflict. It returns false for other errors. These do not depend on the state.
-func refusal(err error) (key string, conflict *uint64, ok bool) {
+// rejection extracts what a snapshot stores of a state-dependent error: the key and, for a conflict, its
+// revision. It returns false for any other error.
+func rejection(err error) (key string, conflict *uint64, ok bool) {
 	if missing, ok := errors.AsType[*NotFoundError](err); ok {
 		return missing.Key, nil, true
 	}
@@ -54,8 +57,7 @@ func refusal(err error) (key string, conflict *uint64, ok bool) {
 	return "", nil, false
 }
 
-// requests holds the results that are kept, in the order of their commands, which is also the order
-// of their times.
+// requests holds recent results in log order, which is also time order.
 type requests struct {
 	keep int
 	list []*request // oldest first
@@ -66,8 +68,8 @@ func newRequests(keep int) requests {
 	return requests{keep: keep, byID: make(map[string]*request)}
 }
 
-// resultFor returns the result for a later command with the same request id: the kept one if the
-// commands are equal, and an error otherwise. revision is that of the later command.
+// resultFor returns the result for a later command with the same request ID: the stored one if it is a
+// retry, and an error otherwise. revision is the later command's.
 func (q *request) resultFor(c Command, revision uint64) Result {
 	if q.sum != c.checksum() {
 		return Result{Revision: revision, Err: fmt.Errorf("%w, at revision %d: %q; use a unique ID for each request", ErrRequestReused, q.Revision, q.id)}
@@ -104,3 +106,102 @@ func (r *requests) forget(n int) {
 
 // clone copies only pointers, at most keptRequests.
 func (r *requests) clone() []*request { return slices.Clone(r.list) }
+
+// Encoding of a request in a snapshot; see snapshot.go.
+
+const (
+	requestID       protowire.Number = 1
+	requestCommand  protowire.Number = 2
+	requestTime     protowire.Number = 3
+	requestRevision protowire.Number = 4
+	requestPrevious protowire.Number = 5
+	requestKey      protowire.Number = 6
+	requestConflict protowire.Number = 7
+)
+
+func (q *request) appendRecord(dst []byte) []byte {
+	dst = appendBytes(dst, requestID, q.id)
+	dst = appendFixed32(dst, requestCommand, q.sum)
+	dst = appendUint(dst, requestTime, uint64(q.time))
+	dst = appendUint(dst, requestRevision, q.Revision)
+	dst = appendUnless0(dst, requestPrevious, q.PrevRevision)
+	if key, conflict, ok := rejection(q.Err); ok {
+		dst = appendBytes(dst, requestKey, key)
+		if conflict != nil {
+			dst = appendUint(dst, requestConflict, *conflict)
+		}
+	}
+	return dst
+}
+
+func (r *snapshotReader) request(f *fields) error {
+	var (
+		q        request
+		key      string
+		conflict uint64
+	)
+	for f.next() {
+		switch f.num {
+		case requestID:
+			q.id = string(f.bytes())
+		case requestCommand:
+			q.sum = f.fixed32()
+		case requestTime:
+			q.time = time.Duration(f.uint())
+		case requestRevision:
+			q.Revision = f.uint()
+		case requestPrevious:
+			q.PrevRevision = f.notZero()
+		case requestKey:
+			key = string(f.bytes())
+		case requestConflict:
+			conflict = f.uint()
+		default:
+			f.unknown()
+		}
+	}
+	optional := setOf(requestPrevious, requestKey)
+	if f.seen.has(requestKey) {
+		optional = setOf(requestKey, requestConflict)
+	}
+	if err := f.finish(setOf(requestID, requestCommand, requestTime, requestRevision), optional); err != nil {
+		return err
+	}
+	if f.seen.has(requestKey) {
+		if err := fanout.CheckKey(key); err != nil {
+			return err
+		}
+		q.Err = &NotFoundError{Key: key}
+		if f.seen.has(requestConflict) {
+			q.Err = &ConflictError{Key: key, Revision: conflict}
+		}
+	}
+	if err := r.checkRequest(&q); err != nil {
+		return err
+	}
+	r.store.requests.add(&q)
+	r.lastReq = &q
+	return nil
+}
+
+func (r *snapshotReader) checkRequest(q *request) error {
+	all := &r.store.requests
+	_, twice := all.byID[q.id]
+	switch {
+	case !r.store.initialized():
+		return errNoCluster
+	case q.id == "" || len(q.id) > MaxRequestIDBytes:
+		return fmt.Errorf("a request ID is %d bytes; it must be 1 to %d", len(q.id), MaxRequestIDBytes)
+	case twice:
+		return fmt.Errorf("request %q occurs twice", q.id)
+	case len(all.list) == all.keep:
+		return fmt.Errorf("there are more than %d requests", all.keep)
+	case q.time < 0 || q.time > r.store.time || q.time+RequestLifetime <= r.store.time:
+		return fmt.Errorf("request %q has the time %d ns; the snapshot has %d ns", q.id, uint64(q.time), r.store.time)
+	case q.Revision == 0 || q.Revision > r.store.revision || q.PrevRevision >= q.Revision:
+		return fmt.Errorf("request %q has revision %d and previous revision %d; the snapshot has revision %d", q.id, q.Revision, q.PrevRevision, r.store.revision)
+	case r.lastReq != nil && (q.Revision <= r.lastReq.Revision || q.time < r.lastReq.time):
+		return fmt.Errorf("request %q follows %q", q.id, r.lastReq.id)
+	}
+	return nil
+}

@@ -8,9 +8,9 @@ import (
 	"time"
 )
 
-// TestRequestOnce: a repeated request gets the first result and changes nothing, whatever has
+// TestRetryIsAppliedOnce: a retry gets the first result and changes nothing, whatever has
 // happened to its key since.
-func TestRequestOnce(t *testing.T) {
+func TestRetryIsAppliedOnce(t *testing.T) {
 	m := newMachine(t, 8)
 	m.init()
 	cases := map[string]Command{
@@ -56,7 +56,7 @@ func TestRequestOnce(t *testing.T) {
 	}
 }
 
-// TestRequestReused: a request id cannot be used for another request.
+// TestRequestReused: a request ID cannot be used for another request.
 func TestRequestReused(t *testing.T) {
 	m := newMachine(t, 8)
 	m.init()
@@ -97,9 +97,9 @@ func TestRequestIsForgotten(t *testing.T) {
 	}
 }
 
-// TestRefusalsAreNotRemembered: results that do not depend on the state are not kept, and so do not
+// TestInvalidRequestsAreNotRemembered: results that do not depend on the state are not kept, and so do not
 // displace others.
-func TestRefusalsAreNotRemembered(t *testing.T) {
+func TestInvalidRequestsAreNotRemembered(t *testing.T) {
 	m := newMachine(t, 1)
 	m.init()
 	first := m.do(put("a", "").id("x").when(1))

@@ -16,10 +16,33 @@ import (
 	"github.com/watchcast/watchcast/internal/authorname"
 )
 
-// readSnapshot reads and checks a whole snapshot. The error wraps [ErrCorruptSnapshot], or is that
-// of in. Memory grows with the data that was read, not with the lengths that it claims.
+// readSnapshot reads and validates a whole snapshot. The error wraps [ErrCorruptSnapshot] or the reader's
+// error. Memory grows with the data actually read, not with the lengths that the data claims.
 func readSnapshot(in io.Reader, keep limits) (*store, error) {
 	return newSnapshotReader(in, keep).readAll()
+}
+
+// snapshotReader fills a new store from a snapshot.
+type snapshotReader struct {
+	in        *bufio.Reader
+	bytesRead int64  // number of bytes read
+	sum       uint32 // checksum of these bytes
+	offset    int64  // position of the current record
+	failed    error  // read error other than EOF
+	body      []byte // content of the current record
+
+	keysOnly bool // check values but do not keep them
+
+	store     *store
+	kind      protowire.Number // kind of the last record
+	lastKey   string           // key of the last entry
+	lastTomb  tombstone        // the last tombstone
+	tombCount uint64
+	lastReq   *request // the last request
+
+	history       historyCopy
+	lastVersioned string // key of the last version
+	versionCount  uint64
 }
 
 func newSnapshotReader(in io.Reader, keep limits) *snapshotReader {
@@ -41,29 +64,6 @@ func (r *snapshotReader) readAll() (*store, error) {
 	default:
 		return nil, fmt.Errorf("%w: at byte %d: %v", ErrCorruptSnapshot, r.offset, err)
 	}
-}
-
-// snapshotReader fills a new store from a snapshot.
-type snapshotReader struct {
-	in        *bufio.Reader
-	bytesRead int64  // number of bytes read
-	sum       uint32 // checksum of these bytes
-	offset    int64  // position of the current record
-	failed    error  // error of in, other than its end
-	body      []byte // content of the current record
-
-	keysOnly bool // check values but do not keep them
-
-	store     *store
-	kind      protowire.Number // kind of the last record
-	lastKey   string           // key of the last entry
-	lastTomb  tombstone        // the last tombstone
-	tombCount uint64
-	lastReq   *request // the last request
-
-	history       historyCopy
-	lastVersioned string // key of the last version
-	versionCount  uint64
 }
 
 // recordOverhead is the maximum size of a record without its keys, values and ids.
@@ -130,10 +130,11 @@ func (r *snapshotReader) record() error {
 	if m < 0 {
 		return r.headError(m, err)
 	}
+	position, previous := slices.Index(recordOrder, kind), slices.Index(recordOrder, r.kind)
 	switch {
 	case typ != protowire.BytesType || n != protowire.SizeTag(kind) || m != protowire.SizeVarint(size):
 		return errors.New("no record starts here")
-	case r.kind == 0 && kind != recordHeader, r.kind > 0 && slices.Index(recordOrder, kind) < max(slices.Index(recordOrder, r.kind), 1):
+	case r.kind == 0 && kind != recordHeader, r.kind > 0 && position < max(previous, 1):
 		return fmt.Errorf("a record of kind %d cannot follow one of kind %d", kind, r.kind)
 	}
 	if limit := r.limit(kind); size > limit {
@@ -147,12 +148,12 @@ func (r *snapshotReader) record() error {
 	return err
 }
 
-// headError returns the error for an incomplete or malformed head of a record. n is the error code
-// of protowire, and end is io.EOF if the snapshot ends there.
+// headError returns the error for a truncated or malformed record header. n is protowire's error code, and
+// end is io.EOF if the snapshot ends there.
 func (r *snapshotReader) headError(n int, end error) error {
 	err := protowire.ParseError(n)
 	if err == io.ErrUnexpectedEOF && end == io.EOF {
-		return errCutShort
+		return errTruncated
 	}
 	return err
 }
@@ -175,7 +176,7 @@ func (r *snapshotReader) limit(kind protowire.Number) uint64 {
 }
 
 var (
-	errCutShort  = errors.New("it is truncated")
+	errTruncated = errors.New("it is truncated")
 	errNoCluster = errors.New("a cluster that is not initialized has no keys")
 )
 
@@ -188,7 +189,7 @@ func (r *snapshotReader) readBytes(n int) ([]byte, error) {
 		r.body = slices.Grow(r.body, step)
 		part := r.body[len(r.body) : len(r.body)+step]
 		if _, err := io.ReadFull(r.in, part); err == io.EOF || err == io.ErrUnexpectedEOF {
-			return nil, errCutShort
+			return nil, errTruncated
 		} else if err != nil {
 			r.failed = err
 			return nil, err
@@ -265,6 +266,83 @@ func (r *snapshotReader) header(f *fields) error {
 	return nil
 }
 
+// entryRecord holds the fields that the records of entries and versions share.
+type entryRecord struct {
+	key, value []byte // part of the reader's buffer
+	revision   uint64
+	time       time.Time
+	expires    time.Duration
+	author     Author
+}
+
+func (e *entryRecord) readField(f *fields) {
+	switch f.num {
+	case entryKey:
+		e.key = f.bytes()
+	case entryValue:
+		e.value = f.bytes()
+	case entryRevision:
+		e.revision = f.uint()
+	case entryTime:
+		e.time = time.Unix(0, int64(f.fixed())).UTC()
+	case entryExpires:
+		e.expires = time.Duration(f.notZero())
+	case entryAuthor:
+		e.author.Name = string(f.bytes())
+	case entryVerified:
+		e.author.Verified = f.flag()
+	default:
+		f.unknown()
+	}
+}
+
+// entryOf checks a record that was read from f and copies it to an entry.
+func (r *snapshotReader) entryOf(record *entryRecord, f *fields) (*Entry, error) {
+	e := &Entry{Key: string(record.key), Revision: record.revision, Time: record.time, Expires: record.expires}
+	if err := r.checkChange(e.Key, e.Revision); err != nil {
+		return nil, err
+	}
+	if err := record.author.checkEncoding(f.seen, entryAuthor); err != nil {
+		return nil, err
+	}
+	if record.author.Name != "" && r.store.format < HistoryFormat {
+		return nil, errors.New("its format has no authors")
+	}
+	e.author = record.author.intern()
+	if !r.keysOnly {
+		e.Value = make([]byte, len(record.value))
+		copy(e.Value, record.value)
+	}
+	return e, nil
+}
+
+func (r *snapshotReader) entry(f *fields) error {
+	var record entryRecord
+	for f.next() {
+		record.readField(f)
+	}
+	optional := setOf(entryTime, entryExpires, entryAuthor, entryVerified)
+	if err := f.finish(setOf(entryKey, entryValue, entryRevision), optional); err != nil {
+		return err
+	}
+	e, err := r.entryOf(&record, f)
+	if err != nil {
+		return err
+	}
+	switch limit := r.store.cluster.MaxValueBytes; {
+	case len(record.value) > limit:
+		return fmt.Errorf("a value is %d bytes; the limit is %d", len(record.value), limit)
+	case e.Key <= r.lastKey:
+		return fmt.Errorf("key %q follows %q", e.Key, r.lastKey)
+	case e.Expires < 0 || e.Expires > r.store.time+MaxTTL:
+		return fmt.Errorf("key %q expires at %d ns; the time of the snapshot is %d ns", e.Key, uint64(e.Expires), r.store.time)
+	}
+	r.lastKey = e.Key
+	r.store.entries.set(e)
+	r.store.deadlines.move(e.Key, 0, e.Expires)
+	return nil
+}
+
 func (r *snapshotReader) tombstone(f *fields) error {
 	t := tombstone{op: fanout.Delete}
 	for f.next() {
@@ -301,7 +379,7 @@ func (r *snapshotReader) tombstone(f *fields) error {
 	return nil
 }
 
-// checkChange makes the checks that apply to entries and tombstones.
+// checkChange runs the checks that entries and tombstones share.
 func (r *snapshotReader) checkChange(key string, revision uint64) error {
 	switch {
 	case !r.store.initialized():

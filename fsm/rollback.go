@@ -6,22 +6,20 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// rollback keeps the ring's revisions growing when a restored snapshot is older than the state.
-// Otherwise readers of the ring would ignore the events that follow, because their revisions are
-// not new to them.
+// rollback keeps the ring's revisions increasing after a snapshot older than the state is restored.
+// Otherwise the ring's readers would discard the following events as already seen.
 //
-// Raft avoids this for backups: a restored one gets an index above all others in the log. But this
-// node may have been a leader that restored a backup alone. When it then follows another leader,
-// its log continues far below the revisions that its ring has had. Until the log has caught up,
-// each batch that changes something is published as a [fanout.Reset] with the next higher revision,
-// and watchers read the state again. A restart of the process ends this too.
+// Raft normally avoids this for backups, by giving them an index above the whole log. But a leader may
+// restore a backup and lose its term before replicating it. As a follower, its log then resumes far below
+// the revisions that its ring has published. Until the log catches up, each batch with a change is published
+// as a [fanout.Reset] at the next higher revision, and watchers reread the state. A restart also ends this.
 type rollback struct {
 	at     uint64 // last revision in the ring since the rollback; 0 if there is none, or if the log has caught up
 	logged bool
 }
 
 // resetAfterRestore returns the revision of the Reset for a restored state. shown is the highest
-// revision that the ring has had.
+// revision that the ring has published.
 func (w *rollback) resetAfterRestore(shown, revision uint64) (reset uint64) {
 	*w = rollback{}
 	if shown < revision {
@@ -31,7 +29,7 @@ func (w *rollback) resetAfterRestore(shown, revision uint64) (reset uint64) {
 	return w.at
 }
 
-// affects reports whether the batch begins at a revision that the ring has had before.
+// affects reports whether the batch starts at a revision that the ring has already published.
 func (w *rollback) affects(logs []*raft.Log) bool {
 	if w.at == 0 || len(logs) == 0 {
 		return false

@@ -108,7 +108,7 @@ func (p *past) check(t tester, f *FSM, pattern string, since uint64) {
 	}
 }
 
-// TestSinceModel: the state at a revision, with the changes since then, is the present state. Since
+// TestSinceModel: the state at a revision, with the changes since then, is the current state. Since
 // returns an error exactly if a delete since then was forgotten, or another state was restored.
 // This holds with a ring that has all events, with one that does not, without a ring, and on a
 // replica restored from a snapshot.
@@ -265,9 +265,9 @@ func TestSinceHammer(t *testing.T) {
 	wg.Wait()
 }
 
-// TestSinceCostsWhatChanged: a search visits the changes below its patterns, not what exists there or what
+// TestSinceCostDependsOnlyOnChanges: a search visits the changes below its patterns, not what exists there or what
 // has changed elsewhere. Without many changes it does not copy the state, which would make puts slower.
-func TestSinceCostsWhatChanged(t *testing.T) {
+func TestSinceCostDependsOnlyOnChanges(t *testing.T) {
 	m := newMachine(t, 4)
 	m.init()
 	const keys = 20_000
@@ -304,8 +304,8 @@ func TestSinceCostsWhatChanged(t *testing.T) {
 	}
 }
 
-// TestChangesStay: the result of Since does not change while it is being read, whatever is applied.
-func TestChangesStay(t *testing.T) {
+// TestChangesAreStableWhileRead: the result of Since does not change while it is being read, whatever is applied.
+func TestChangesAreStableWhileRead(t *testing.T) {
 	for _, slots := range []int{0, 2, 64} {
 		var o Options
 		if slots > 0 {
@@ -373,5 +373,31 @@ func TestFloorOfAnOlderSnapshot(t *testing.T) {
 	}
 	if got := snapshotOf(t, m.FSM); !strings.Contains(string(got), string(appendUint(nil, headerFloor, 9))) {
 		t.Errorf("the next snapshot has lost the floor: %x", got)
+	}
+}
+
+// TestSinceOfOverlappingPatterns: a key that several patterns match is reported once.
+func TestSinceOfOverlappingPatterns(t *testing.T) {
+	t.Parallel()
+	m := newMachine(t, 4)
+	m.init()
+	for _, key := range []string{"a.b", "a.c", "d.b", "d.c", "a.gone.b"} {
+		m.do(put(key, ""))
+	}
+	m.do(del("a.gone.b"))
+	filter, err := fanout.UnionFilter("a.>", "*.b", "*.*.b", "d.b")
+	if err != nil {
+		t.Fatal(err)
+	}
+	changes, err := m.Since(filter, 1)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var keys []string
+	for c := range changes.All() {
+		keys = append(keys, c.Key)
+	}
+	if slices.Sort(keys); !slices.Equal(keys, []string{"a.b", "a.c", "a.gone.b", "d.b"}) {
+		t.Errorf("it reports %q", keys)
 	}
 }

@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"bufio"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"hash/crc32"
@@ -62,10 +63,9 @@ import (
 //	           3 requests varint      how many
 //	           4 versions varint      how many; absent if 0
 //
-// Equal states give equal bytes, because the order is fixed and every value has one encoding.
+// Equal states produce equal bytes, because the order is fixed and every value has one encoding.
 //
-// Early versions of the program wrote no floor. This is read correctly: no changes before the
-// snapshot are known.
+// Early builds wrote no floor. The default is right for them: no changes before the snapshot are known.
 //
 // The version is the format of the cluster. Authors and everything about history need [HistoryFormat].
 const snapshotMagic = "WCASTFSM"
@@ -129,8 +129,8 @@ type snapshot struct {
 	history    historyCopy
 }
 
-// Persist writes the snapshot to the sink and closes it. If there is an error, it cancels the sink.
-// It needs memory for the longest entry. It may run at the same time as anything else.
+// Persist writes the snapshot to the sink and closes it, or cancels it after an error. It buffers one entry
+// at a time, and is safe to run concurrently with everything else.
 func (s *snapshot) Persist(sink raft.SnapshotSink) error {
 	err := s.write(sink)
 	if err == nil {
@@ -250,4 +250,46 @@ func (w *snapshotWriter) write(b []byte) {
 	}
 	w.sum = crc32.Update(w.sum, castagnoli, b)
 	_, w.err = w.out.Write(b)
+}
+
+// Checked returns a reader that passes a snapshot through and checks its checksum. It is for
+// callers that copy a snapshot without decoding it. If the checksum is wrong at the end of in, Read
+// returns an error that wraps [ErrCorruptSnapshot] instead of [io.EOF]. Nothing else is checked.
+func Checked(in io.Reader) io.Reader { return &checkedReader{in: in} }
+
+const checksumBytes = 4
+
+// checkedReader keeps the last four bytes out of the sum, because only EOF reveals that they are the
+// checksum.
+type checkedReader struct {
+	in   io.Reader
+	sum  uint32
+	tail []byte // the last bytes read, not included in the sum yet
+}
+
+func (r *checkedReader) Read(b []byte) (int, error) {
+	n, err := r.in.Read(b)
+	r.add(b[:n])
+	if err == io.EOF {
+		err = r.end()
+	}
+	return n, err
+}
+
+func (r *checkedReader) add(b []byte) {
+	r.tail = append(r.tail, b...)
+	if over := len(r.tail) - checksumBytes; over > 0 {
+		r.sum = crc32.Update(r.sum, castagnoli, r.tail[:over])
+		r.tail = append(r.tail[:0], r.tail[over:]...)
+	}
+}
+
+func (r *checkedReader) end() error {
+	if len(r.tail) < checksumBytes {
+		return fmt.Errorf("%w: it ends before a checksum", ErrCorruptSnapshot)
+	}
+	if have := binary.LittleEndian.Uint32(r.tail); have != r.sum {
+		return fmt.Errorf("%w: its checksum is %08x, but its content hashes to %08x", ErrCorruptSnapshot, have, r.sum)
+	}
+	return io.EOF
 }

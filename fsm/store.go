@@ -1,10 +1,14 @@
 package fsm
 
 import (
+	"bytes"
 	"fmt"
 	"time"
 
+	"github.com/hashicorp/raft"
+
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/keytree"
 )
 
 // store is the state that the commands in the log produce. The caller must lock it.
@@ -14,20 +18,20 @@ type store struct {
 	cluster    Cluster       // zero before Init
 	format     int           // see [LatestFormat]
 	entries    entries
-	deadlines  deadlines // of the entries with a time to live
+	deadlines  deadlines // of the entries with a TTL
 	tombstones tombstones
 	requests   requests
 	history    history
 
-	// floor is the lowest revision since which all changes are known: the revision of the last
-	// delete that was forgotten, or of the last backup that was restored.
+	// floor is the oldest revision since which all changes are known: that of the last dropped tombstone,
+	// or of the last restore from a backup.
 	floor uint64
 }
 
-// limits says how much a store remembers. Only tests use other values than kept.
+// limits bounds the tombstones and request results that a store keeps. Only tests deviate from defaultLimits.
 type limits struct{ tombstones, requests int }
 
-var kept = limits{keptTombstones, keptRequests}
+var defaultLimits = limits{keptTombstones, keptRequests}
 
 func newStore(keep limits) *store {
 	return &store{
@@ -40,6 +44,22 @@ func newStore(keep limits) *store {
 
 func (s *store) initialized() bool { return s.cluster.ID != "" }
 
+// size returns the size of the store in bytes. It counts whatever grows with the data. Tombstones and request
+// results are excluded: their number is fixed, and a delete must free its key's whole share.
+func (s *store) size() int64 { return s.entries.bytes + s.history.bytes }
+
+// Result is the outcome of one command. It is the Response of the future that raft.Apply returns, by value. A
+// retry gets the Result of the original request.
+type Result struct {
+	// Revision is the log index of the command, even if the command failed.
+	Revision uint64
+	// PrevRevision is the revision of the key's previous change, which may be a delete. It is 0 if
+	// none is remembered, if the command failed, or if it changed several keys.
+	PrevRevision uint64
+	// Err is the reason that the command was rejected, or nil if it was applied.
+	Err error
+}
+
 // moment is the position in the log at which a change is made, and who made it.
 type moment struct {
 	revision uint64
@@ -47,7 +67,86 @@ type moment struct {
 	author   authorRef
 }
 
-// allows returns an error if the present state does not allow the operation.
+// apply applies a log entry of type LogCommand and appends its events to events.
+func (s *store) apply(l *raft.Log, events []*fanout.Event) ([]*fanout.Event, Result) {
+	s.revision = l.Index
+	var c Command
+	err := c.parse(l.Data)
+	if err == nil {
+		err = s.begin(&c, l)
+	}
+	if err != nil {
+		return events, Result{Revision: l.Index, Err: err}
+	}
+	if c.RequestID != "" {
+		if earlier, ok := s.requests.byID[c.RequestID]; ok {
+			return events, earlier.resultFor(c, l.Index)
+		}
+	}
+	before := len(events)
+	events, err = s.command(&c, events, moment{l.Index, normalizeTime(l.AppendedAt), c.Author.intern()})
+	s.history.evict()
+	r := Result{Revision: l.Index, Err: err}
+	if len(events) == before+1 {
+		r.PrevRevision = events[before].PrevRevision
+	}
+	if c.RequestID != "" && r.dependsOnState() {
+		s.requests.add(&request{id: c.RequestID, sum: c.checksum(), time: s.time, Result: r})
+	}
+	return events, r
+}
+
+// begin runs the checks that all operations share, and advances the cluster time to the command's stamp.
+func (s *store) begin(c *Command, l *raft.Log) error {
+	if c.Op != CommandInit && !s.initialized() {
+		return ErrNotInitialized
+	}
+	if c.Stamp.Term == 0 {
+		return nil
+	}
+	if c.Stamp.Term != l.Term {
+		return fmt.Errorf("%w: the stamp has term %d, but the log entry has term %d; propose the command again", ErrStaleStamp, c.Stamp.Term, l.Term)
+	}
+	s.time = max(s.time, c.Stamp.Time)
+	s.requests.expire(s.time)
+	return nil
+}
+
+func (s *store) command(c *Command, events []*fanout.Event, at moment) ([]*fanout.Event, error) {
+	switch c.Op {
+	case CommandInit:
+		if !s.initialized() {
+			s.cluster = c.Cluster
+			s.upgrade(c.Needs())
+			s.history.limits = c.History
+		}
+		return events, nil
+	case CommandExpire:
+		return s.expire(events, at), nil
+	case CommandUpgrade:
+		s.upgrade(c.Format)
+		return events, nil
+	}
+	if err := s.checkFormat(c); err != nil {
+		return events, err
+	}
+	if c.Op == CommandHistory {
+		s.history.setLimits(c.History, at.revision, &s.entries.tree)
+		return events, nil
+	}
+	if err := c.checkOperation(s.cluster); err != nil {
+		return events, err
+	}
+	if c.Op == CommandBatch {
+		return s.batch(c.Batch, events, at)
+	}
+	if err := s.allows(c); err != nil {
+		return events, err
+	}
+	return s.change(c, events, at), nil
+}
+
+// allows returns an error if the current state rules out the operation.
 func (s *store) allows(c *Command) error {
 	if c.Op == CommandPut && c.IfRevision == nil {
 		return nil // no need to look up the key
@@ -57,10 +156,10 @@ func (s *store) allows(c *Command) error {
 	if (c.Op == CommandDelete || c.Op == CommandRenew) && old == nil && !purgesVersions {
 		return &NotFoundError{Key: c.Key}
 	}
-	return c.check(old)
+	return c.checkCondition(old)
 }
 
-// change carries out an operation that allows has accepted. It appends its event, if it has one, to events.
+// change applies an operation that allows has accepted, and appends its event, if any, to events.
 func (s *store) change(c *Command, events []*fanout.Event, at moment) []*fanout.Event {
 	switch c.Op {
 	case CommandPut:
@@ -74,14 +173,14 @@ func (s *store) change(c *Command, events []*fanout.Event, at moment) []*fanout.
 		}
 	case CommandRenew:
 		s.renew(c, at)
-	case CommandCheck: // its condition was all
+	case CommandCheck: // allows has checked its condition
 	default:
-		panic(fmt.Sprintf("fsm: operation %d on a key is not implemented", c.Op)) // or replicas would go on without the change
+		panic(fmt.Sprintf("fsm: operation %d on a key is not implemented", c.Op)) // better than silently skipping it
 	}
 	return events
 }
 
-// renew sets the time to live of a key anew. Others may be reading the entry, so it is replaced.
+// renew resets a key's TTL. It replaces the entry, because readers may hold the old one.
 func (s *store) renew(c *Command, at moment) {
 	old := s.entries.Get(c.Key)
 	s.history.recordEnd(old, VersionTTL, at)
@@ -128,8 +227,7 @@ func (s *store) remove(op fanout.Op, key string, at moment) *fanout.Event {
 	return e
 }
 
-// expire removes the keys whose deadline has passed, MaxBatch at most, and appends their events to
-// events.
+// expire removes up to MaxBatch keys whose deadline has passed, and appends their events to events.
 func (s *store) expire(events []*fanout.Event, at moment) []*fanout.Event {
 	before := len(events)
 	for _, key := range s.deadlines.due(s.time, MaxBatch) {
@@ -139,15 +237,114 @@ func (s *store) expire(events []*fanout.Event, at moment) []*fanout.Event {
 	return events
 }
 
-// check compares the command's condition with the present entry of the key, which is nil if the key
-// does not exist.
-func (c *Command) check(old *Entry) error {
-	var have uint64
-	if old != nil {
-		have = old.Revision
+// batch applies a validated batch atomically, and appends its events to events.
+func (s *store) batch(batch []Command, events []*fanout.Event, at moment) ([]*fanout.Event, error) {
+	for i := range batch {
+		if err := s.allows(&batch[i]); err != nil {
+			return events, err
+		}
 	}
-	if c.IfRevision != nil && *c.IfRevision != have {
-		return &ConflictError{Key: c.Key, Revision: have}
+	before := len(events)
+	for i := range batch {
+		events = s.change(&batch[i], events, at)
 	}
-	return nil
+	numberBatch(events[before:])
+	return events, nil
+}
+
+// numberBatch sets Batch and BatchSize of the events of one revision.
+func numberBatch(events []*fanout.Event) {
+	if len(events) <= 1 {
+		return
+	}
+	for i, e := range events {
+		e.Batch, e.BatchSize = uint32(i), uint32(len(events))
+	}
+}
+
+// normalizeTime strips the monotonic reading and the time zone, which the leader's copy of a time carries and a
+// snapshot's does not. The zero time, from a log entry without one, stays zero.
+func normalizeTime(t time.Time) time.Time {
+	if t.IsZero() {
+		return time.Time{}
+	}
+	return time.Unix(0, t.UnixNano()).UTC()
+}
+
+// Entry is a key with its value.
+type Entry struct {
+	Key string
+	// Value is shared with the store when the entry comes from an [FSM], so do not modify it. [Entry.Clone],
+	// [Listing.Clone], [Changes.Clone] and the reads of package node return copies that the caller owns.
+	Value []byte
+	// Revision is the log index of the last change of the key.
+	Revision uint64
+	// Time is when the leader appended that change to the log, in UTC.
+	Time time.Time
+	// Expires is the cluster time ([FSM.Time]) at which the key expires, or 0 if it has no TTL.
+	Expires time.Duration
+
+	author authorRef
+}
+
+// Clone returns the entry with a copy of its value, which the caller may modify.
+func (e Entry) Clone() Entry {
+	e.Value = bytes.Clone(e.Value)
+	return e
+}
+
+// entryBytes is the approximate memory of an entry, apart from its key and value.
+const entryBytes = 200
+
+// entrySize returns what a key and its value count toward the size of the store.
+func entrySize(key string, value []byte) int64 {
+	return entryBytes + int64(len(key)) + int64(len(value))
+}
+
+// size returns what e counts toward the size of the store, or 0 if e is nil.
+func (e *Entry) size() int64 {
+	if e == nil {
+		return 0
+	}
+	return entrySize(e.Key, e.Value)
+}
+
+type tree[V any] = keytree.Tree[V]
+
+// entries holds the existing keys. The caller must lock it. A copy needs the lock for writing; see
+// [keytree.Tree].
+type entries struct {
+	tree[*Entry]
+	bytes int64 // total size of the entries
+}
+
+// set adds or replaces an entry and returns the old one, or nil.
+func (s *entries) set(e *Entry) (old *Entry) {
+	if old = s.tree.Set(e.Key, e.Revision, e); old != nil {
+		e.Key = old.Key // share the string
+	}
+	s.bytes += e.size() - old.size()
+	return old
+}
+
+// Delete removes an entry and returns it, or nil.
+func (s *entries) Delete(key string) *Entry {
+	old := s.tree.Delete(key)
+	s.bytes -= old.size()
+	return old
+}
+
+// ordered is a copy of the entries, in the order of their keys. Any goroutine may read it without a
+// lock.
+type ordered struct{ tree[*Entry] }
+
+func (s *entries) copy() ordered { return ordered{s.tree.Copy()} }
+
+// all yields the entries in the order of their keys.
+func (o ordered) all(yield func(*Entry) bool) {
+	for _, e := range o.All("", "", 0) {
+		if !yield(e) {
+			return
+		}
+	}
 }

@@ -10,7 +10,7 @@ import (
 
 // Commands and snapshots use the protobuf wire format, in one canonical form: fields in ascending
 // order, each once, numbers as short as possible, nothing unknown. The package comment says why a
-// replica must refuse unknown fields. Generated protobuf code skips them, and allocates more than
+// replica must reject unknown fields. Generated protobuf code skips them, and allocates more than
 // the rest of an apply. JSON, gob and msgpack have several encodings of the same value and are
 // slower.
 
@@ -76,9 +76,8 @@ var (
 	errNotMinimal = errors.New("a number is not minimally encoded")
 )
 
-// fields decodes a message in the protobuf wire format, and accepts only the canonical form: fields
-// in ascending order, each once, numbers as short as possible. So a message has one encoding, and
-// encoding it again gives the same bytes.
+// fields decodes a message in the protobuf wire format. It accepts only the canonical form (fields in
+// ascending order, each once, with minimal varints), so re-encoding a message yields the same bytes.
 //
 //	for f := readFields(b); f.next(); {
 //		switch f.num {
@@ -100,7 +99,7 @@ type fields struct {
 
 func readFields(b []byte) *fields { return &fields{rest: b} }
 
-// next moves to the next field. Before that the value of the last one must have been read.
+// next advances to the next field. The caller must have read the previous field's value.
 func (f *fields) next() bool {
 	if f.err != nil || len(f.rest) == 0 {
 		return false
@@ -169,15 +168,15 @@ func (f *fields) flag() bool {
 	return true
 }
 
-// bytes returns a part of the message, not a copy.
+// bytes returns a slice of the message, not a copy.
 func (f *fields) bytes() []byte {
 	v, n := protowire.ConsumeBytes(f.rest)
 	f.consumed(protowire.BytesType, n, protowire.SizeBytes(len(v)))
 	return v
 }
 
-// consumed moves past a value of n bytes. It sets an error if the value does not have type typ, or
-// could be encoded in want bytes.
+// consumed advances past a value of n bytes. It sets an error if the value is not of type typ, or is longer
+// than its minimal encoding of want bytes.
 func (f *fields) consumed(typ protowire.Type, n, want int) {
 	switch {
 	case f.typ != typ:
@@ -191,8 +190,8 @@ func (f *fields) consumed(typ protowire.Type, n, want int) {
 	}
 }
 
-// finish returns the error of the whole message. It must have all required fields, and no others
-// than these and the optional ones.
+// finish returns the message's first error. It also rejects a message that lacks a required field, or
+// contains one that is neither required nor optional.
 func (f *fields) finish(required, optional fieldSet) error {
 	if f.err != nil {
 		return f.err

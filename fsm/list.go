@@ -16,8 +16,7 @@ type Listing struct {
 	clone bool    // see Clone
 }
 
-// Clone returns the listing with entries whose values are copies, made one by one as they are read.
-// It continues where l has stopped.
+// Clone returns the remaining entries with values that the caller owns. Each is copied as it is read.
 func (l Listing) Clone() Listing {
 	l.clone = true
 	return l
@@ -43,9 +42,8 @@ func (l Listing) Entries() iter.Seq[Entry] {
 }
 
 // List returns the current entries that filter matches. Any goroutine may call it. It waits only for the
-// batch that is being applied, whatever the number of entries, because these are looked up while the listing
-// is read. Reading goes through all keys with the filter's prefix. A Listing keeps its state in memory, but
-// holds no lock.
+// batch that is being applied, however many entries there are, because they are looked up lazily. Reading
+// the listing scans all keys with the filter's prefix. A Listing keeps its state in memory, but holds no lock.
 func (f *FSM) List(filter fanout.Filter) Listing {
 	if key, one := filter.Key(); one {
 		return f.listOf(key)
@@ -104,8 +102,8 @@ func (f *FSM) listOf(key string) Listing {
 // share it. Any goroutine may call it.
 func (f *FSM) Replaced() uint64 { return f.replaced.Load() }
 
-// State returns the current state as RegistryOptions.Snapshot of package fanout needs it, for watches that
-// begin with it. Each entry is the Put event of its last change, without the previous value.
+// State implements RegistryOptions.Snapshot of package fanout, for watches that start with the current
+// state. Each entry is the Put event of its last change, without the previous value.
 func (f *FSM) State(filter fanout.Filter) (fanout.Snapshot, error) {
 	l := f.List(filter)
 	return fanout.Snapshot{Revision: l.Revision, Next: func() *fanout.Event {

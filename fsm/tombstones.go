@@ -8,8 +8,8 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 )
 
-// keptTombstones is after how many later deletes a tombstone is forgotten. All replicas need the
-// same value, so it is not an option. A change of it is a change of the snapshot format.
+// keptTombstones is the number of later deletes after which a tombstone is dropped. All replicas must agree
+// on it, so it is not an option, and changing it changes the snapshot format.
 const keptTombstones = 65_536
 
 // tombstone holds the revision at which a key was deleted. It is immutable.
@@ -18,15 +18,14 @@ type tombstone struct {
 	revision uint64
 	sequence uint64 // sequence number of the delete
 
-	// Snapshots do not have these: after a restore, op is [fanout.Delete] and time is zero.
+	// Snapshots omit these fields: after a restore, op is [fanout.Delete] and time is zero.
 	op   fanout.Op
 	time time.Time
 }
 
-// tombstoneRing holds the tombstones of the last deletes, in slots that are selected by the
-// sequence number of the delete. A tombstone is forgotten exactly with the len(slots)-th delete
-// after it, so this depends only on the log. If the key is created again its slot becomes empty,
-// because the new entry takes over the revision.
+// tombstoneRing holds the tombstones of the most recent deletes, indexed by sequence number. A tombstone is
+// dropped exactly len(slots) deletes later, so the contents depend only on the log. Recreating a key empties
+// its slot, because the new entry takes over the revision.
 type tombstoneRing struct {
 	slots   []*tombstone
 	deletes uint64 // number of deletes so far, which is the next sequence number
@@ -68,8 +67,8 @@ func newTombstones(keep int) tombstones {
 	return tombstones{tombstoneRing: tombstoneRing{slots: make([]*tombstone, keep)}}
 }
 
-// add notes a delete, and gives it the next sequence number. It returns the revision of the delete that is
-// forgotten in exchange, or 0.
+// add records a delete under the next sequence number. It returns the revision of the tombstone that it
+// displaces, or 0.
 func (t *tombstones) add(ts tombstone) (forgotten uint64) {
 	if old := *t.slot(t.deletes); old != nil {
 		forgotten = old.revision

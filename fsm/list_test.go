@@ -19,8 +19,8 @@ func entriesOf(s fanout.Snapshot) (got []string) {
 	return got
 }
 
-// TestStateStays: a state does not change while it is being read, whatever is applied.
-func TestStateStays(t *testing.T) {
+// TestStateIsStableWhileRead: a state does not change while it is being read, whatever is applied.
+func TestStateIsStableWhileRead(t *testing.T) {
 	m := newMachine(t, 10)
 	m.do(Command{Op: CommandInit, Cluster: testCluster})
 	m.do(put("a.x", "1"))
@@ -113,9 +113,9 @@ func TestListModel(t *testing.T) {
 	}
 }
 
-// TestListBehindAKey: a listing can be continued after any key, in the same state, whatever has
+// TestListAfterAKey: a listing can be continued after any key, in the same state, whatever has
 // changed since.
-func TestListBehindAKey(t *testing.T) {
+func TestListAfterAKey(t *testing.T) {
 	m := newMachine(t, 8)
 	m.init()
 	keys := []string{"a", "a.b", "a.b\x00", "a.c", "b.a", "b.b"}
