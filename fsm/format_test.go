@@ -87,7 +87,9 @@ func TestCheck(t *testing.T) {
 		before := len(m.events())
 		r := m.do(batchOf(put("a", c.name), c.check))
 		e, _ := m.Get("a")
-		if events := m.events()[before:]; !errors.Is(r.Err, c.want) || (string(e.Value) == c.name) != (c.want == nil) || c.want == nil && (len(events) != 1 || events[0].BatchSize != 0) {
+		events := m.events()[before:]
+		written, oneEvent := string(e.Value) == c.name, len(events) == 1 && events[0].BatchSize == 0
+		if !errors.Is(r.Err, c.want) || written != (c.want == nil) || written && !oneEvent {
 			t.Errorf("%s: %v, %d events, the key is %q", c.name, r.Err, len(events), e.Value)
 		}
 	}

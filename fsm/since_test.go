@@ -97,7 +97,8 @@ func (p *past) check(t tester, f *FSM, pattern string, since uint64) {
 	}
 	for key, want := range p.states[at] {
 		have, ok := got[key] // the deadline of a key that was only renewed is not among the changes
-		if filter.Match(key) && (!ok || have.Revision != want.Revision || !bytes.Equal(have.Value, want.Value) || seen[key] && have.Expires != want.Expires || !have.Time.Equal(want.Time)) {
+		same := ok && have.Revision == want.Revision && bytes.Equal(have.Value, want.Value) && have.Time.Equal(want.Time)
+		if filter.Match(key) && (!same || seen[key] && have.Expires != want.Expires) {
 			t.Fatalf("since %d at %d of %s: key %q is %+v, want %+v", since, at, pattern, key, have, want)
 		}
 	}

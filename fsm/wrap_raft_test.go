@@ -182,7 +182,9 @@ type lossyTransport struct {
 	lost atomic.Bool
 }
 
-func (f *lossyTransport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, request *raft.InstallSnapshotRequest, answer *raft.InstallSnapshotResponse, data io.Reader) error {
+func (f *lossyTransport) InstallSnapshot(
+	id raft.ServerID, to raft.ServerAddress, request *raft.InstallSnapshotRequest, answer *raft.InstallSnapshotResponse, data io.Reader,
+) error {
 	err := f.InmemTransport.InstallSnapshot(id, to, request, answer, data)
 	if err == nil && answer.Success && f.lost.CompareAndSwap(false, true) {
 		return errors.New("the connection was lost")
