@@ -61,11 +61,20 @@ func (s webKeys) List(ctx context.Context, filter fanout.Filter, stale bool) (se
 }
 
 func (s webKeys) Outline(ctx context.Context, stale bool) (fsm.Outline, error) {
-	b, err := s.state(ctx, stale)
+	b, err := s.localState(ctx, stale)
 	if err != nil {
 		return fsm.Outline{}, err
 	}
 	return b.Outline()
+}
+
+// localState is like state, but a follower catches up with the leader and returns its own state, which lacks TTLs.
+func (s webKeys) localState(ctx context.Context, stale bool) (backend, error) {
+	b, err := s.state(ctx, stale)
+	if errors.Is(err, kvapi.ErrElsewhere) {
+		return s.node.backend(nil), serviceError(s.node.linearize(ctx))
+	}
+	return b, err
 }
 
 // state returns what this node has, or without stale the state of the leader, after a check that it includes every

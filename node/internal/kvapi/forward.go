@@ -3,6 +3,7 @@ package kvapi
 import (
 	"bytes"
 	"context"
+	"fmt"
 	"io"
 	"net/http"
 	"net/http/httptrace"
@@ -27,6 +28,9 @@ var errNoAnswer error = &protocol.Error{Code: protocol.CodeUnknown, Description:
 //
 // The error is [ErrElsewhere] if no leader has answered, or errNoAnswer if one may have made the change.
 func (h *Handler) forwardToLeader(ctx context.Context, w http.ResponseWriter, r *http.Request, body []byte, requestID string) error {
+	if r.Context().Value(forwardedKey{}) == nil {
+		return fmt.Errorf("%s needs the leader, but its route is not forwarded", r.URL.Path)
+	}
 	under, cancel := context.WithCancel(r.Context())
 	defer cancel()
 	begun := context.AfterFunc(ctx, cancel)

@@ -9,7 +9,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
 	"net/http"
 	"net/url"
 	"slices"
@@ -53,7 +52,7 @@ type Store interface {
 	// stale they return what this node has.
 	Get(ctx context.Context, key string, stale bool) (protocol.Entry, error)
 	List(ctx context.Context, filter fanout.Filter, stale bool) (service.Listing, error)
-	// Outline returns the keys as a tree. It is as recent as a List.
+	// Outline returns the keys as a tree. It is as recent as a List, but any node serves it from its own state.
 	Outline(ctx context.Context, stale bool) (fsm.Outline, error)
 	// Historian returns the history. It is as recent as a List.
 	Historian(ctx context.Context, stale bool) (service.Historian, error)
@@ -88,40 +87,65 @@ type Handler struct {
 	forward Forward
 	log     *slog.Logger
 	closing context.Context
-	routes  map[string]methods // by path; KVPath + "/" is for single keys
 	bodies  bodies
 	streams streams
 }
 
-// methods are the handlers of a path, by HTTP method.
-type methods map[string]http.HandlerFunc
+// Route is an HTTP method and path that a [Handler] serves. A path that ends with a slash is followed by a key.
+type Route struct {
+	Method, Path string
 
-// New returns a Handler. It serves up to maxStreams watches at a time, which end when closing ends.
+	serve func(*Handler, http.ResponseWriter, *http.Request)
+	// forwarded allows a follower to forward the request. The leader does not know the user and responds with full
+	// rights, so set it only if the user's rights either allow or reject the whole request. A route whose response
+	// depends on the user must read the local state instead, as [Store.Outline] does.
+	forwarded bool
+}
+
+// Routes lists everything that a [Handler] serves. It must not be modified.
+var Routes = []Route{
+	{Method: http.MethodGet, Path: KVPath, serve: (*Handler).list, forwarded: true},
+	{Method: http.MethodHead, Path: KVPath, serve: (*Handler).list, forwarded: true},
+	{Method: http.MethodGet, Path: KVPath + "/", serve: (*Handler).get, forwarded: true},
+	{Method: http.MethodHead, Path: KVPath + "/", serve: (*Handler).get, forwarded: true},
+	{Method: http.MethodPut, Path: KVPath + "/", serve: (*Handler).put, forwarded: true},
+	{Method: http.MethodDelete, Path: KVPath + "/", serve: (*Handler).delete, forwarded: true},
+	{Method: http.MethodPost, Path: BatchPath, serve: (*Handler).batch, forwarded: true},
+	{Method: http.MethodGet, Path: TreePath, serve: (*Handler).tree},
+	{Method: http.MethodHead, Path: TreePath, serve: (*Handler).tree},
+	{Method: http.MethodGet, Path: WatchPath, serve: (*Handler).watch},
+	{Method: http.MethodHead, Path: WatchPath, serve: (*Handler).watch},
+	{Method: http.MethodGet, Path: HistoryPath + "/", serve: (*Handler).history, forwarded: true},
+	{Method: http.MethodHead, Path: HistoryPath + "/", serve: (*Handler).history, forwarded: true},
+	{Method: http.MethodGet, Path: RetentionPath, serve: (*Handler).retention, forwarded: true},
+	{Method: http.MethodPut, Path: RetentionPath, serve: (*Handler).setRetention, forwarded: true},
+}
+
+// forwardedKey marks the context of a request whose [Route] may be forwarded.
+type forwardedKey struct{}
+
+// New returns a Handler. It serves up to maxStreams concurrent watches, which end when closing is done.
 //
 // With a nil forward, the Handler is for requests that another node has forwarded. It serves no
-// watches, and responds with 421 Misdirected Request if this node does not lead.
+// watches, and responds with 421 Misdirected Request if a request needs the leader and this node is not.
 func New(store Store, forward Forward, maxStreams int, closing context.Context, log *slog.Logger) *Handler {
-	h := &Handler{store: store, forward: forward, closing: closing, log: log, streams: streams{most: int64(maxStreams), turns: newTurns()}}
-	h.routes = map[string]methods{
-		KVPath:       {http.MethodGet: h.list, http.MethodHead: h.list},
-		KVPath + "/": {http.MethodGet: h.get, http.MethodHead: h.get, http.MethodPut: h.put, http.MethodDelete: h.delete},
-		BatchPath:    {http.MethodPost: h.batch},
-		TreePath:     {http.MethodGet: h.tree, http.MethodHead: h.tree},
-
-		HistoryPath + "/": {http.MethodGet: h.history, http.MethodHead: h.history},
-		RetentionPath:     {http.MethodGet: h.retention, http.MethodPut: h.setRetention},
+	return &Handler{
+		store:   store,
+		forward: forward,
+		closing: closing,
+		log:     log,
+		streams: streams{most: int64(maxStreams), turns: newTurns()},
 	}
-	if forward != nil {
-		h.routes[WatchPath] = methods{http.MethodGet: h.watch, http.MethodHead: h.watch}
-	}
-	return h
 }
 
 // Serves reports whether a Handler serves the path of a request.
 func Serves(r *http.Request) bool {
-	path, _, ofKey := cutKey(r.URL.EscapedPath())
-	return ofKey || path == KVPath || path == BatchPath || path == WatchPath || path == TreePath || path == RetentionPath
+	path, _, _ := cutKey(r.URL.EscapedPath())
+	return slices.ContainsFunc(Routes, func(route Route) bool { return route.Path == path })
 }
+
+// offers reports whether h serves a route.
+func (h *Handler) offers(route Route) bool { return h.forward != nil || route.Path != WatchPath }
 
 // cutKey splits a path that ends with a key into its route and the escaped key. It returns other paths unchanged.
 func cutKey(path string) (route, form string, ofKey bool) {
@@ -142,10 +166,9 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	defer lingerFor(w, r)
 	// http.ServeMux would not do: it would clean the path of a key such as a/../b.
 	path, form, ofKey := cutKey(r.URL.EscapedPath())
-	route := h.routes[path]
-	serve := route[r.Method]
-	if serve == nil {
-		h.refuseMethod(w, r, route)
+	i := slices.IndexFunc(Routes, func(route Route) bool { return route.Path == path && route.Method == r.Method })
+	if i < 0 || !h.offers(Routes[i]) {
+		h.refuseMethod(w, r, path)
 		return
 	}
 	var err error
@@ -161,7 +184,10 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	defer leave()
-	serve(w, r)
+	if Routes[i].forwarded {
+		r = r.WithContext(context.WithValue(r.Context(), forwardedKey{}, true))
+	}
+	Routes[i].serve(h, w, r)
 }
 
 // setKey stores the key of a request as [http.Request.PathValue] "key".
@@ -178,8 +204,15 @@ func setKey(r *http.Request, form string) error {
 }
 
 // refuseMethod responds to OPTIONS, and to methods that the path does not have.
-func (h *Handler) refuseMethod(w http.ResponseWriter, r *http.Request, route methods) {
-	allowed := strings.Join(slices.Sorted(maps.Keys(route)), ", ")
+func (h *Handler) refuseMethod(w http.ResponseWriter, r *http.Request, path string) {
+	var methods []string
+	for _, route := range Routes {
+		if route.Path == path && h.offers(route) {
+			methods = append(methods, route.Method)
+		}
+	}
+	slices.Sort(methods)
+	allowed := strings.Join(methods, ", ")
 	w.Header().Set("Allow", allowed)
 	if r.Method == http.MethodOptions {
 		w.WriteHeader(http.StatusNoContent)

@@ -3,15 +3,18 @@ package access_test
 import (
 	"bufio"
 	"context"
+	"encoding/base64"
 	"encoding/json"
 	"fmt"
 	"io"
+	"log/slog"
 	"math/rand/v2"
 	"net/http"
 	"net/url"
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
 
 	natsgo "github.com/nats-io/nats.go"
@@ -23,36 +26,48 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
+	"github.com/watchcast/watchcast/node/internal/kvapi"
 )
 
-// TestNoRouteLeaksKeys gives random users random rights, lets each try every way of reading, and searches all that they
-// receive for the names and values of keys that their rights exclude. Users with keys must also receive all others.
+// TestNoRouteLeaksKeys gives random users random rights, lets each try every route at the leader, a follower and a
+// non-voter, and searches all that they receive for the names and values of keys that their rights exclude. Users with
+// keys must also receive all others.
 func TestNoRouteLeaksKeys(t *testing.T) {
 	t.Parallel()
-	for seed := range longtest.Pick[uint64](2, 30) {
+	for seed := range longtest.Pick[uint64](1, 6) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			t.Parallel()
 			r, entries := rand.New(rand.NewPCG(seed, 0)), []string{"{user: admin, password: p}"}
-			var readers []*reader
+			var users []*modelUser
 			for i := range 12 {
-				u := randomUser(r, i)
-				readers, entries = append(readers, &reader{modelUser: u, t: t, streams: make(map[*http.Response]string), seen: make(map[string][]string)}), append(entries, u.String())
+				users = append(users, randomUser(r, i))
+				entries = append(entries, users[i].String())
 			}
-			n, _ := startWithUsers(t, entries...)
-			start := clustertest.Put(t, n, "start", "")
-			for _, u := range readers {
-				u.subscribeToAll(n)
-				u.watchAll(n, "HTTP live watch", "")
+			leader, roles := startEveryRole(t, entries)
+			start := clustertest.Put(t, leader, "start", "")
+			var readers []*reader
+			for role, n := range roles {
+				awaitRevision(t, n, start)
+				for _, user := range users {
+					u := &reader{modelUser: user, t: t, node: n, role: role, streams: map[*http.Response]string{}, seen: map[string][]string{}}
+					u.subscribeToAll()
+					u.watchAll("HTTP live watch", "")
+					readers = append(readers, u)
+				}
 			}
-			last := writeModelKeys(t, n)
+			last := writeModelKeys(t, leader, roles)
 			for _, u := range readers {
 				u.checkSubscriptions()
-				u.watchAll(n, "HTTP resumed watch", fmt.Sprint(start))
+				u.watchAll("HTTP resumed watch", fmt.Sprint(start))
 			}
 			for _, u := range readers {
-				u.requestAll(n, start, last)
-				u.fetchAll(n, last)
+				u.requestAll(start, last)
 			}
+			var fetching sync.WaitGroup // concurrent reads at a follower share their request to the leader
+			for _, u := range readers {
+				fetching.Go(func() { u.fetchAll(last) })
+			}
+			fetching.Wait()
 			for _, u := range readers {
 				for resp, route := range u.streams {
 					u.received(route, resp.Request.URL.RawQuery, u.readStream(resp, last), watchRight)
@@ -66,17 +81,39 @@ func TestNoRouteLeaksKeys(t *testing.T) {
 	}
 }
 
+// startEveryRole starts a leader, a follower and a non-voter that all have the given users.
+func startEveryRole(t *testing.T, users []string) (leader *node.Node, roles map[string]*node.Node) {
+	file := clustertest.NATSConfigFile(t, strings.Replace(usersText(users...), "{", "{ timeout: 30,", 1))
+	withUsers := func(c *node.Config) { c.NATSConfig, c.Logger = file, slog.New(slog.DiscardHandler) }
+	leader, followers := clustertest.Split(t, clustertest.StartCluster(t, 2, clustertest.WithHTTP, clustertest.InMemory, withUsers))
+	c := clustertest.JoinConfig(t, leader, "nonvoter")
+	clustertest.InMemory(&c)
+	withUsers(&c)
+	c.Nonvoter = true
+	nonvoter := clustertest.Join(t, c)
+	clustertest.WaitReady(t, nonvoter)
+	return leader, map[string]*node.Node{"leader": leader, "follower": followers[0], "non-voter": nonvoter}
+}
+
+func awaitRevision(t *testing.T, n *node.Node, revision uint64) {
+	wait.Eventually(t, "the node has applied the writes", func() bool { return n.Revision() >= revision })
+}
+
 func modelValue(i int) string { return fmt.Sprintf("value-%d;", i) }
 
 // writeModelKeys writes the keys, deletes some, and returns the last revision once all events have been delivered.
-func writeModelKeys(t *testing.T, n *node.Node) (last uint64) {
+func writeModelKeys(t *testing.T, n *node.Node, all map[string]*node.Node) (last uint64) {
 	ctx := wait.Bounded(t)
-	admin := clustertest.Connect(t, n.NATSURL(), natsgo.UserInfo("admin", "p"))
-	events := make(chan *natsgo.Msg, 256)
-	if _, err := admin.ChanSubscribe("watch.end", events); err != nil {
-		t.Fatal(err)
+	var arrivals []chan *natsgo.Msg
+	for _, member := range all {
+		admin, events := clustertest.Connect(t, member.NATSURL(), natsgo.UserInfo("admin", "p")), make(chan *natsgo.Msg, 256)
+		if _, err := admin.ChanSubscribe("watch.end", events); err != nil {
+			t.Fatal(err)
+		}
+		// The reply follows the same route as the subscriptions that were made at this node.
+		clustertest.Request(t, admin, "kv.get.start", nil)
+		arrivals = append(arrivals, events)
 	}
-	natstest.Flush(t, ctx, admin)
 	for i, form := range modelKeys {
 		key, err := fanout.ParseSubjectForm(form)
 		if err != nil {
@@ -90,7 +127,12 @@ func writeModelKeys(t *testing.T, n *node.Node) (last uint64) {
 	}
 	for range 2 { // the second event follows the bundles of the first
 		last = clustertest.Put(t, n, "end", "")
-		clustertest.Receive(t, events)
+		for _, events := range arrivals {
+			clustertest.Receive(t, events)
+		}
+	}
+	for _, member := range all {
+		awaitRevision(t, member, last)
 	}
 	return last
 }
@@ -99,6 +141,8 @@ func writeModelKeys(t *testing.T, n *node.Node) (last uint64) {
 type reader struct {
 	*modelUser
 	t        *testing.T
+	node     *node.Node
+	role     string
 	listener *natsgo.Conn
 	messages chan *natsgo.Msg
 	streams  map[*http.Response]string // open watches, with their routes
@@ -114,7 +158,7 @@ func (u *reader) received(route, request, text string, rights ...right) {
 		}
 		u.seen[route] = append(u.seen[route], key)
 		if !slices.ContainsFunc(rights, func(r right) bool { return u.may(r, key) }) {
-			u.t.Errorf("%s leaks %q through %s to %v", route, key, request, u.modelUser)
+			u.t.Errorf("%s at the %s leaks %q through %s to %v", route, u.role, key, request, u.modelUser)
 		}
 	}
 }
@@ -127,14 +171,14 @@ func (u *reader) checkComplete() {
 			// Deleted keys are not on every route, and a bundle omits the key that equals its prefix.
 			expected := u.may(getRight, key) && !strings.Contains(key, "gone") && (route != "bundles" || strings.Contains(key, "~"))
 			if expected && !slices.Contains(u.seen[route], key) {
-				u.t.Errorf("%s withholds %q from %v", route, key, u.modelUser)
+				u.t.Errorf("%s at the %s withholds %q from %v", route, u.role, key, u.modelUser)
 			}
 		}
 	}
 }
 
-func (u *reader) connect(n *node.Node) *natsgo.Conn {
-	return clustertest.Connect(u.t, n.NATSURL(), natsgo.UserInfo(u.name, "p"), natsgo.ErrorHandler(func(*natsgo.Conn, *natsgo.Subscription, error) {}))
+func (u *reader) connect() *natsgo.Conn {
+	return clustertest.Connect(u.t, u.node.NATSURL(), natsgo.UserInfo(u.name, "p"), natsgo.ErrorHandler(func(*natsgo.Conn, *natsgo.Subscription, error) {}))
 }
 
 // patterns returns the model's patterns, and those of each prefix and its keys.
@@ -147,8 +191,8 @@ func patterns() []string {
 	return slices.Compact(all)
 }
 
-func (u *reader) subscribeToAll(n *node.Node) {
-	u.listener, u.messages = u.connect(n), make(chan *natsgo.Msg, 4096)
+func (u *reader) subscribeToAll() {
+	u.listener, u.messages = u.connect(), make(chan *natsgo.Msg, 4096)
 	subjects := []string{">", "*.>", "*.*.>", "_watch.>", "_INBOX.>", "_INBOX_u1.>"}
 	for _, pattern := range patterns() {
 		pattern = fanout.EscapeBlanks(pattern)
@@ -179,8 +223,8 @@ func (u *reader) checkSubscriptions() {
 }
 
 // requestAll sends every read request over NATS, also with patterns outside the scope of the subject.
-func (u *reader) requestAll(n *node.Node, start, last uint64) {
-	ctx, conn, inbox := wait.Bounded(u.t), u.connect(n), protocol.PrivateInbox(u.name)+".replies"
+func (u *reader) requestAll(start, last uint64) {
+	ctx, conn, inbox := wait.Bounded(u.t), u.connect(), protocol.PrivateInbox(u.name)+".replies"
 	replies, err := conn.SubscribeSync(inbox)
 	if natstest.Flush(u.t, ctx, conn); err != nil || conn.LastError() != nil {
 		u.t.Fatalf("%v cannot subscribe to its inbox: %v, %v", u.modelUser, err, conn.LastError())
@@ -225,45 +269,108 @@ func (u *reader) requestAll(n *node.Node, start, last uint64) {
 	}
 }
 
-// fetchAll sends every read request over HTTP.
-func (u *reader) fetchAll(n *node.Node, last uint64) {
-	for _, stale := range []string{"stale=false", "stale=true"} {
-		for _, key := range modelKeys {
-			path := strings.ReplaceAll(key, "\u00a0", "%C2%A0") + "?" + stale
-			u.fetch(n, "HTTP get", "/v1/kv/"+path, getRight)
-			u.fetch(n, "HTTP old value", fmt.Sprint("/v1/kv/", path, "&rev=", last), getRight)
-			u.fetch(n, "HTTP history", "/v1/history/"+path, getRight)
+// fetchAll tries every route of the node's table, with and without stale.
+func (u *reader) fetchAll(last uint64) {
+	for _, route := range kvapi.Routes {
+		name := route.Method + " " + route.Path
+		probe, ok := probes[name]
+		if route.Method == http.MethodHead { // runs the handler of GET, and drops the body
+			_, ok = probes[http.MethodGet+" "+route.Path]
+		} else if ok {
+			probe(u, "stale=false", last)
+			probe(u, "stale=true", last)
 		}
-		for _, pattern := range patterns() {
-			query := "?match=" + url.QueryEscape(pattern) + "&" + stale
-			u.fetch(n, "HTTP list", "/v1/kv"+query, listRight, getRight)
-			if strings.HasSuffix(pattern, ">") && !strings.Contains(pattern, "*") {
-				u.checkTree(pattern, u.fetch(n, "HTTP tree", "/v1/tree"+query, listRight))
-				for _, text := range []string{"a", "~"} {
-					u.fetch(n, "HTTP search", "/v1/tree"+query+"&find="+text, listRight)
-				}
-			}
+		if !ok {
+			u.t.Errorf("the route %s is not tested; add it to probes", name)
 		}
 	}
 	if u.hasKeys {
-		u.fetch(n, "backup", "/v1/backup")
+		for _, path := range []string{"/v1/backup", "/v1/backup?stale", "/v1/watchers"} {
+			u.fetch("admin", path)
+		}
 	}
-	for _, pattern := range patterns() {
-		path := "/v1/watch?match=" + url.QueryEscape(pattern)
-		u.received("HTTP watch", path, u.readStream(u.open(n, path+"&initial", ""), last), watchRight)
+}
+
+// probes sends requests to each route in [kvapi.Routes].
+var probes = map[string]func(u *reader, stale string, last uint64){
+	"GET /v1/kv/": func(u *reader, stale string, last uint64) {
+		for _, key := range modelKeys {
+			u.fetch("HTTP get", "/v1/kv/"+inPath(key)+"?"+stale, getRight)
+			u.fetch("HTTP old value", fmt.Sprint("/v1/kv/", inPath(key), "?", stale, "&rev=", last), getRight)
+		}
+	},
+	"GET /v1/history/": func(u *reader, stale string, _ uint64) {
+		for _, key := range modelKeys {
+			u.fetch("HTTP history", "/v1/history/"+inPath(key)+"?"+stale, getRight)
+		}
+	},
+	"GET /v1/kv": func(u *reader, stale string, _ uint64) {
+		for _, pattern := range patterns() {
+			u.fetch("HTTP list", "/v1/kv?match="+url.QueryEscape(pattern)+"&"+stale, listRight, getRight)
+		}
+	},
+	"GET /v1/tree": func(u *reader, stale string, _ uint64) {
+		for _, pattern := range patterns() {
+			if !strings.HasSuffix(pattern, ">") || strings.Contains(pattern, "*") {
+				continue
+			}
+			path := "/v1/tree?match=" + url.QueryEscape(pattern) + "&" + stale
+			u.checkTree(pattern, u.fetch("HTTP tree", path, listRight))
+			for _, text := range []string{"a", "~"} {
+				u.fetch("HTTP search", path+"&find="+text, listRight)
+			}
+		}
+	},
+	"GET /v1/watch": func(u *reader, stale string, last uint64) {
+		if stale == "stale=true" { // not a parameter of watches
+			return
+		}
+		for _, pattern := range patterns() {
+			path := "/v1/watch?match=" + url.QueryEscape(pattern)
+			u.received("HTTP watch", path, u.readStream(u.open(path+"&initial", ""), last), watchRight)
+		}
+	},
+	"PUT /v1/kv/": func(u *reader, _ string, _ uint64) {
+		u.wantForbidden(http.MethodPut, "/v1/kv/z.~K", "overwritten")
+	},
+	"DELETE /v1/kv/": func(u *reader, _ string, _ uint64) {
+		u.wantForbidden(http.MethodDelete, "/v1/kv/z.~K", "")
+	},
+	"POST /v1/batch": func(u *reader, _ string, _ uint64) {
+		u.wantForbidden(http.MethodPost, "/v1/batch", `[{"op":"check","key":"z.~K","if_rev":1}]`)
+		u.wantForbidden(http.MethodPost, "/v1/batch", `[{"op":"delete","key":"z.~K"}]`)
+	},
+	"GET /v1/retention": func(u *reader, _ string, _ uint64) {
+		u.wantForbidden(http.MethodGet, "/v1/retention", "")
+	},
+	"PUT /v1/retention": func(u *reader, _ string, _ uint64) {
+		u.wantForbidden(http.MethodPut, "/v1/retention", `{"enabled":false}`)
+	},
+}
+
+func inPath(key string) string { return strings.ReplaceAll(key, "\u00a0", "%C2%A0") }
+
+// wantForbidden sends a request that no user with keys may send. None of them has rights under z.
+func (u *reader) wantForbidden(method, path, body string) {
+	if !u.hasKeys {
+		return
+	}
+	login := "Basic " + base64.StdEncoding.EncodeToString([]byte(u.name+":p"))
+	if got := clustertest.Do(u.t, method, u.node.HTTPURL()+path, body, "Authorization", login); got.Code != http.StatusForbidden {
+		u.t.Errorf("%s %s at the %s returns %d %s to %v", method, path, u.role, got.Code, got.Body, u.modelUser)
 	}
 }
 
 // watchAll opens a watch for each pattern. The streams are read last, because it takes them some seconds to
 // report that they are idle.
-func (u *reader) watchAll(n *node.Node, route, lastID string) {
+func (u *reader) watchAll(route, lastID string) {
 	for _, pattern := range patterns() {
-		u.streams[u.open(n, "/v1/watch?match="+url.QueryEscape(pattern), lastID)] = route
+		u.streams[u.open("/v1/watch?match="+url.QueryEscape(pattern), lastID)] = route
 	}
 }
 
-func (u *reader) open(n *node.Node, path, lastID string) *http.Response {
-	r, err := http.NewRequestWithContext(u.t.Context(), "GET", n.HTTPURL()+path, nil)
+func (u *reader) open(path, lastID string) *http.Response {
+	r, err := http.NewRequestWithContext(u.t.Context(), "GET", u.node.HTTPURL()+path, nil)
 	if err != nil {
 		u.t.Fatal(err)
 	}
@@ -276,8 +383,8 @@ func (u *reader) open(n *node.Node, path, lastID string) *http.Response {
 	return resp
 }
 
-func (u *reader) fetch(n *node.Node, route, path string, rights ...right) string {
-	resp := u.open(n, path, "")
+func (u *reader) fetch(route, path string, rights ...right) string {
+	resp := u.open(path, "")
 	defer resp.Body.Close()
 	body, err := io.ReadAll(resp.Body)
 	if err != nil || len(rights) == 0 && resp.StatusCode != http.StatusForbidden {
