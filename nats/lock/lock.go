@@ -52,7 +52,7 @@ var ErrLost = errors.New("lock: the lock is lost")
 // ErrHeld is returned by [TryAcquire] if another process holds the lock or is ahead in the queue.
 var ErrHeld = errors.New("held by another process")
 
-// Lock is a lock that this process holds. Any goroutine may call its methods.
+// Lock is a lock that this process holds. It is safe for concurrent use.
 type Lock struct {
 	client   *nats.Client
 	key      string
@@ -97,7 +97,7 @@ func acquire(ctx context.Context, client *nats.Client, name string, value []byte
 		return nil, err
 	}
 	for {
-		l, err := enter(ctx, client, name, value, ttl)
+		l, err := enqueue(ctx, client, name, value, ttl)
 		if err == nil {
 			err = l.awaitTurn(ctx, name, wait)
 		}
@@ -107,7 +107,7 @@ func acquire(ctx context.Context, client *nats.Client, name string, value []byte
 		case l != nil:
 			l.Release()
 		}
-		if ctx.Err() != nil || !errors.Is(err, ErrLost) && !isTransient(err) { // after an outage it enters again
+		if ctx.Err() != nil || !errors.Is(err, ErrLost) && !isTransient(err) { // after an outage, join the queue again
 			return nil, fmt.Errorf("lock: %s: %w", name, err)
 		}
 	}
@@ -118,34 +118,34 @@ func isTransient(err error) bool {
 	return errors.Is(err, nats.ErrUnavailable) || errors.Is(err, nats.ErrUnknownOutcome) || errors.Is(err, natsgo.ErrConnectionReconnecting)
 }
 
-// enter returns a lock that waits for its turn.
-func enter(ctx context.Context, client *nats.Client, name string, value []byte, ttl time.Duration) (*Lock, error) {
+// enqueue creates this contender's key and starts renewing it. The lock is not held until awaitTurn returns.
+func enqueue(ctx context.Context, client *nats.Client, name string, value []byte, ttl time.Duration) (*Lock, error) {
 	l := &Lock{client: client, key: name + contenders + nuid.Next(), ttl: ttl}
 	put := []nats.WriteOption{nats.IfRevision(0), nats.TTL(ttl), nats.RequestID(nuid.Next())}
 	var err error
 	if l.revision, err = client.Put(ctx, l.key, value, put...); err != nil {
 		if errors.Is(err, nats.ErrUnknownOutcome) {
-			ctx, cancel := l.leaving(ctx)
+			ctx, cancel := l.cleanupContext(ctx)
 			defer cancel()
-			client.Put(ctx, l.key, value, put...) // the same request, so it is over then
-			client.Delete(ctx, l.key)             // nobody would wait for its turn
+			client.Put(ctx, l.key, value, put...) // retry with the same ID, so that the put cannot take effect after the delete
+			client.Delete(ctx, l.key)             // an abandoned key would block the queue
 		}
 		return nil, err
 	}
 	l.ctx, l.end = context.WithCancelCause(context.WithoutCancel(ctx))
 	renew := func(ctx context.Context) error { return client.Renew(ctx, l.key, ttl, nats.IfRevision(l.revision)) }
-	asked := time.Now() // not before the put, which may have waited for a node
+	sent := time.Now() // taken after the put, which may have waited for a node
 	if err := renew(ctx); errors.Is(err, nats.ErrNotFound) {
-		return l, ErrLost // expired before there was an answer
-	} else if err != nil { // not all nodes know it
+		return l, ErrLost // the key expired before the put's reply arrived
+	} else if err != nil { // for example, some node does not support renewals
 		return l, err
 	}
-	l.renewing.Go(func() { l.keep(renew, asked.Add(l.lease())) })
+	l.renewing.Go(func() { l.keepAlive(renew, sent.Add(l.lease())) })
 	l.renewing.Go(l.watch)
 	return l, nil
 }
 
-// contenders is between the name of a lock and what tells the contenders apart.
+// contenders separates the lock's name from a contender's unique suffix.
 const contenders = ".lock."
 
 // Pattern returns the pattern of the keys of all contenders for a lock; see [Leader].
@@ -153,8 +153,8 @@ func Pattern(name string) string {
 	return strings.TrimSuffix(fanout.SubjectForm(name+contenders+"x"), "x") + "*"
 }
 
-// lease is how long after a renewal the context ends without another one. The rest of ttl is for what has to end before
-// another program has the lock.
+// lease is how long the context outlives the last renewal. The rest of the TTL gives the holder time to stop its
+// work before another process gets the lock.
 func (l *Lock) lease() time.Duration { return l.ttl / 4 * 3 }
 
 // Context is canceled when the lock is released or lost. If no node replies, that happens a quarter of ttl
@@ -182,20 +182,20 @@ func (l *Lock) Release() {
 	}
 	l.end(context.Canceled)
 	l.renewing.Wait()
-	ctx, cancel := l.leaving(l.ctx)
+	ctx, cancel := l.cleanupContext(l.ctx)
 	defer cancel()
-	l.client.Delete(ctx, l.key) // fails if it is gone already, or if no node answers
+	l.client.Delete(ctx, l.key) // fails if the key is already gone, or if no node replies
 }
 
-// leaving returns the context in which the key is deleted, also if ctx has ended.
-func (l *Lock) leaving(ctx context.Context) (context.Context, context.CancelFunc) {
+// cleanupContext returns the context for deleting the key, which is usable even after ctx has ended.
+func (l *Lock) cleanupContext(ctx context.Context) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(context.WithoutCancel(ctx), min(l.ttl, 2*time.Second))
 }
 
-// keep renews the key until the context ends. The current lease ends at until.
+// keepAlive renews the key until the context ends. The current lease ends at until.
 //
 // A timer ends the lease, so that the guarantee does not depend on a request returning in time.
-func (l *Lock) keep(renew func(context.Context) error, until time.Time) {
+func (l *Lock) keepAlive(renew func(context.Context) error, until time.Time) {
 	expiry := time.AfterFunc(time.Until(until), func() {
 		l.end(fmt.Errorf("%w: it was not renewed for %v: %w", ErrLost, l.lease(), nats.ErrUnavailable))
 	})
@@ -226,12 +226,13 @@ func (l *Lock) keep(renew func(context.Context) error, until time.Time) {
 
 // watch ends the context when the key is deleted.
 func (l *Lock) watch() {
-	if l.awaitEnd(l.ctx, l.key) == nil { // after an error the next renewal notices
+	if l.awaitDeletion(l.ctx, l.key) == nil { // after an error the next renewal notices
 		l.end(fmt.Errorf("%w: its key was deleted", ErrLost))
 	}
 }
 
-// awaitTurn waits until no key of an earlier contender is left, or ctx ends. Unless wait is set, it returns ErrHeld instead.
+// awaitTurn waits until all earlier contenders are gone, or ctx ends. If wait is false, it returns ErrHeld instead
+// of waiting.
 func (l *Lock) awaitTurn(ctx context.Context, name string, wait bool) error {
 	waiting, stop := context.WithCancelCause(l.ctx)
 	defer stop(nil)
@@ -245,7 +246,7 @@ func (l *Lock) awaitTurn(ctx context.Context, name string, wait bool) error {
 			return ErrHeld
 		}
 		if err == nil {
-			err = l.awaitEnd(waiting, before)
+			err = l.awaitDeletion(waiting, before)
 		}
 		switch {
 		case waiting.Err() != nil:
@@ -256,8 +257,8 @@ func (l *Lock) awaitTurn(ctx context.Context, name string, wait bool) error {
 	}
 }
 
-// awaitEnd waits until a key is gone.
-func (l *Lock) awaitEnd(ctx context.Context, key string) error {
+// awaitDeletion waits until a key no longer exists.
+func (l *Lock) awaitDeletion(ctx context.Context, key string) error {
 	ctx, stop := context.WithCancel(ctx)
 	defer stop() // ends the watch; Watch.Stop would wait for a blocked connection
 	w, err := l.client.Watch(ctx, fanout.SubjectForm(key), nats.WatchOptions{})

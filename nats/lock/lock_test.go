@@ -4,14 +4,21 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
+	"net"
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
+
+	natsgo "github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
+	"github.com/watchcast/watchcast/internal/testing/longtest"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats"
@@ -29,9 +36,9 @@ func clientOf(t *testing.T, url string) *nats.Client {
 	return c
 }
 
-// TestOneAtATime: of many contenders one at a time holds the lock, each gets it, and in the order in which they came. A
-// counter that they read and write while they hold it counts all of them.
-func TestOneAtATime(t *testing.T) {
+// TestMutualExclusionInArrivalOrder checks that every contender gets the lock, one at a time and in arrival order. A counter that
+// each increments under the lock must count them all.
+func TestMutualExclusionInArrivalOrder(t *testing.T) {
 	t.Parallel()
 	nodes := nodetest.Cluster(t, 3, func(c *node.Config) { c.ElectionTimeout = 10 * time.Second }) // Release may give up during an election
 	ctx := natstest.Context(t)
@@ -93,8 +100,8 @@ func TestOneAtATime(t *testing.T) {
 	}
 }
 
-// TestLostLock: a holder without a connection loses the lock. Its context ends before another one has it, and the store
-// refuses its writes from then on.
+// TestLostLock checks that a disconnected holder loses the lock. Its context ends before the next contender gets
+// the lock, and the store rejects its writes from then on.
 func TestLostLock(t *testing.T) {
 	t.Parallel()
 	n := nodetest.Start(t)
@@ -108,7 +115,7 @@ func TestLostLock(t *testing.T) {
 	t.Cleanup(m.Close)
 	var l *Lock
 	wait.Eventually(t, "everybody sees the first leader", func() bool {
-		if l == nil || l.Context().Err() != nil { // a busy machine may lose the lock early
+		if l == nil || l.Context().Err() != nil { // a busy host may lose the lock early
 			l.Release()
 			if l, err = Campaign(ctx, cut, "leader", []byte("first"), time.Second); err != nil {
 				t.Fatal(err)
@@ -139,9 +146,9 @@ func TestLostLock(t *testing.T) {
 	})
 }
 
-// TestTimeToEnd: if no node answers, the context ends a quarter of the time to live before another program has the lock. The
-// machine may stand still meanwhile, so one of several times is enough.
-func TestTimeToEnd(t *testing.T) {
+// TestLeaseEndsBeforeTTL checks that if no node replies, the context ends a quarter of the TTL before another process gets
+// the lock. The host may stall, so one successful attempt is enough.
+func TestLeaseEndsBeforeTTL(t *testing.T) {
 	t.Parallel()
 	n := nodetest.Start(t)
 	ctx := natstest.Context(t)
@@ -169,7 +176,7 @@ func TestTimeToEnd(t *testing.T) {
 	})
 }
 
-// TestDeletedLock: if somebody deletes the key of a lock, its context ends, long before the next renewal.
+// TestDeletedLock checks that deleting a lock's key ends its context long before the next renewal.
 func TestDeletedLock(t *testing.T) {
 	t.Parallel()
 	n := nodetest.Start(t)
@@ -189,8 +196,8 @@ func TestDeletedLock(t *testing.T) {
 	l.Release()
 }
 
-// TestStandby: a contender that waits gets the lock although it had no connection for longer than the time to live. Other
-// keys below the name of the lock are no contenders. The context of Acquire may end when it has the lock.
+// TestStandby checks that a waiter gets the lock even after being disconnected for longer than the TTL, that other
+// keys under the lock's name are not contenders, and that the lock outlives the context of Acquire.
 func TestStandby(t *testing.T) {
 	t.Parallel()
 	n := nodetest.Start(t)
@@ -232,7 +239,7 @@ func TestStandby(t *testing.T) {
 		}
 		got <- l
 	}()
-	// Those of answers, of beacons, of its own key, and of the one before.
+	// Replies, beacons, its own key, and its predecessor's key.
 	wait.Eventually(t, "the standby waits", func() bool { return conn.NumSubscriptions() == 4 })
 	proxy.Refuse()
 	wait.Eventually(t, "its key expires", contending(1))
@@ -241,17 +248,17 @@ func TestStandby(t *testing.T) {
 	l.Release()
 	next := natstest.Receive(t, ctx, "the standby has the lock", got)
 	stop()
-	if cause := context.Cause(next.Context()); cause != nil && !errors.Is(cause, ErrLost) { // a busy machine may lose it
+	if cause := context.Cause(next.Context()); cause != nil && !errors.Is(cause, ErrLost) { // a busy host may lose it
 		t.Errorf("the lock ends with the context of Acquire: %v", cause)
 	}
 	next.Release()
 }
 
-// TestTurnWithoutAKey: a contender whose key is gone is not the next one, although none is before it.
-func TestTurnWithoutAKey(t *testing.T) {
+// TestDeletedWaiterDoesNotAcquire checks that a contender whose key is gone does not get the lock, even with no predecessor.
+func TestDeletedWaiterDoesNotAcquire(t *testing.T) {
 	t.Parallel()
 	c, ctx := clientOf(t, nodetest.Start(t).NATSURL()), natstest.Context(t)
-	l, err := enter(ctx, c, "jobs", nil, time.Minute)
+	l, err := enqueue(ctx, c, "jobs", nil, time.Minute)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -264,8 +271,8 @@ func TestTurnWithoutAKey(t *testing.T) {
 	}
 }
 
-// TestLockIsRefused: wrong arguments are errors at once.
-func TestLockIsRefused(t *testing.T) {
+// TestLockRejectsBadArguments checks that invalid arguments fail immediately.
+func TestLockRejectsBadArguments(t *testing.T) {
 	t.Parallel()
 	c := new(nats.Client)
 	for name, err := range map[string]error{
@@ -281,8 +288,9 @@ func TestLockIsRefused(t *testing.T) {
 
 func second(_ *Lock, err error) error { return err }
 
-// TestGivenUp: whoever gives up while it enters leaves nothing behind for which others would wait.
-func TestGivenUp(t *testing.T) {
+// TestCanceledAcquireLeavesNoKey checks that a contender that is canceled while joining the queue leaves no key behind to block
+// others.
+func TestCanceledAcquireLeavesNoKey(t *testing.T) {
 	t.Parallel()
 	c, ctx := clientOf(t, nodetest.Start(t).NATSURL()), natstest.Context(t)
 	for i := range 100 {
@@ -302,8 +310,8 @@ func TestGivenUp(t *testing.T) {
 	}
 }
 
-// TestNamesOfLocks: every key can be the name of a lock.
-func TestNamesOfLocks(t *testing.T) {
+// TestAnyKeyIsALockName: every key can be the name of a lock.
+func TestAnyKeyIsALockName(t *testing.T) {
 	t.Parallel()
 	c, ctx := clientOf(t, nodetest.Start(t).NATSURL()), natstest.Context(t)
 	for _, name := range []string{"a", "a.", ".a", "a..b", "a b", "a*", "a.>", "%"} {
@@ -315,16 +323,16 @@ func TestNamesOfLocks(t *testing.T) {
 	}
 }
 
-// TestCloseNil: to defer the end of something before the check of the error is harmless.
-func TestCloseNil(t *testing.T) {
+// TestReleaseNil checks that deferring Release before checking the error is harmless.
+func TestReleaseNil(t *testing.T) {
 	(*Lock)(nil).Release()
 	(*nats.Client)(nil).Close()
 	(*fanout.Mirror)(nil).Close()
 	(*fanout.Bus)(nil).Close()
 }
 
-// TestAcquireRefuses: a wrong name or time to live is an error at once.
-func TestAcquireRefuses(t *testing.T) {
+// TestAcquireRejectsBadNameOrTTL checks that an invalid name or TTL fails immediately.
+func TestAcquireRejectsBadNameOrTTL(t *testing.T) {
 	for _, c := range []struct {
 		name string
 		ttl  time.Duration
@@ -334,4 +342,282 @@ func TestAcquireRefuses(t *testing.T) {
 			t.Errorf("%q for %v: %v", c.name, c.ttl, err)
 		}
 	}
+}
+
+// Of simultaneous attempts exactly one succeeds. The others leave no key behind, and the next holder has a higher revision.
+func TestTryAcquire(t *testing.T) {
+	t.Parallel()
+	ctx, c := natstest.Context(t), clientOf(t, nodetest.Start(t).NATSURL())
+	var previous uint64
+	for range 3 {
+		const contenders = 8
+		winners := make(chan *Lock, contenders)
+		var wg sync.WaitGroup
+		for range contenders {
+			wg.Go(func() {
+				if l, err := TryAcquire(ctx, c, "jobs", []byte("me"), time.Hour); err == nil {
+					t.Cleanup(l.Release)
+					winners <- l
+				} else if !errors.Is(err, ErrHeld) {
+					t.Errorf("got %v; want ErrHeld", err)
+				}
+			})
+		}
+		if wg.Wait(); len(winners) != 1 {
+			t.Fatalf("%d contenders got the lock", len(winners))
+		}
+		l := <-winners
+		if e, err := c.Get(ctx, l.Key()); err != nil || string(e.Value) != "me" || e.Revision != l.Revision() || e.Revision <= previous {
+			t.Errorf("the holder's key is %+v, %v; the lock's revision is %d, the previous one %d", e, err, l.Revision(), previous)
+		}
+		previous = l.Revision()
+		l.Release()
+	}
+}
+
+// TestFencedWrites has contenders write under a lock while connections break and a leader stops. Some act like
+// paused processes: they do not renew the lock, ignore its loss, and write until the store rejects them. The
+// writes of two holders must never interleave in the key's history.
+func TestFencedWrites(t *testing.T) {
+	t.Parallel()
+	seed := rand.Uint64()
+	t.Logf("seed %d", seed)
+	random := rand.New(rand.NewPCG(seed, 0))
+	nodes := nodetest.Cluster(t, 3, func(c *node.Config) { c.ElectionTimeout = time.Second })
+	const contenders, ttl = 5, time.Second
+	var urls []string
+	for _, n := range nodes {
+		urls = append(urls, n.NATSURL())
+	}
+	observer := clientOf(t, strings.Join(urls, ","))
+	w, err := observer.Watch(t.Context(), "report", nats.WatchOptions{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer w.Stop()
+
+	writing, stop := context.WithCancel(t.Context())
+	defer stop()
+	var writers atomic.Int32 // holders that have written
+	var working sync.WaitGroup
+	var faults []*faultnet.Link
+	for i := range contenders {
+		proxy := faultnet.NewLink(t, strings.TrimPrefix(urls[i%len(urls)], "nats://"))
+		faults = append(faults, proxy)
+		other := urls[(i+1)%len(urls)]
+		conn := natstest.Dial(t, proxy.URL()+","+other, append(nats.ClientConn(), natsgo.DontRandomize(), natsgo.IgnoreDiscoveredServers())...)
+		c, err := nats.NewClient(nats.ClientOptions{Conn: conn, Timeout: 2 * time.Second})
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(c.Close)
+		working.Go(func() {
+			for writing.Err() == nil {
+				l, err := Acquire(writing, c, "jobs", ttl)
+				if err != nil {
+					continue // the connection may be broken just now
+				}
+				paused := l.revision%3 == 0
+				if paused {
+					l.end(nil) // stop renewing without releasing, like a paused process
+				}
+				for n := 0; (n < 50 || paused) && writing.Err() == nil; n++ {
+					value := fmt.Appendf(nil, "%d", *l.Held().IfRevision)
+					if _, err := c.Batch(writing, []nats.Operation{{Key: "report", Value: value}, l.Held()}); errors.Is(err, nats.ErrConflict) {
+						break
+					} else if err == nil && n == 0 {
+						writers.Add(1)
+					}
+					if paused {
+						<-time.After(ttl / 50)
+					}
+				}
+				l.Release()
+			}
+		})
+	}
+	working.Go(func() {
+		for half := time.Now().Add(2 * time.Second); writing.Err() == nil; {
+			p := faults[random.IntN(len(faults))]
+			p.Refuse()
+			select {
+			case <-time.After(ttl/2 + time.Duration(random.Int64N(int64(2*ttl)))):
+			case <-writing.Done():
+			}
+			p.Allow()
+			if !half.IsZero() && time.Now().After(half) {
+				half = time.Time{}
+				for _, n := range nodes {
+					if n.Leader() == n.ID() {
+						n.Close()
+						break
+					}
+				}
+			}
+		}
+	})
+	<-time.After(longtest.Pick(2*time.Second, 20*time.Second))
+	ctx := natstest.Context(t)
+	wait.Eventually(t, "several holders have written", func() bool { return writers.Load() > 1 }) // a busy host takes longer
+	stop()
+	working.Wait()
+	last, err := observer.Put(ctx, "report", []byte("end"))
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	holder, holders, writes := uint64(0), 0, 0
+	for revision := uint64(0); revision < last; {
+		u, err := w.Next(ctx)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if u.Kind != nats.Changed || u.Event.Op != fanout.Put {
+			continue
+		}
+		if revision = u.Event.Revision; revision == last {
+			break
+		}
+		var by uint64
+		if _, err := fmt.Sscan(string(u.Event.Value), &by); err != nil {
+			t.Fatal(err)
+		}
+		if by < holder {
+			t.Fatalf("at revision %d writes holder %d, after holder %d", revision, by, holder)
+		}
+		if writes++; by > holder {
+			holder, holders = by, holders+1
+		}
+	}
+	if holders < 2 {
+		t.Errorf("%d holders have written", holders)
+	}
+	t.Logf("%d holders have made %d writes", holders, writes)
+}
+
+// TestLockAfterAnOutage checks that a lock stays held even if Acquire had to wait for a node for longer than the
+// TTL.
+func TestLockAfterAnOutage(t *testing.T) {
+	t.Parallel()
+	n, ctx := nodetest.Start(t), natstest.Context(t)
+	proxy := faultnet.NewLink(t, strings.TrimPrefix(n.NATSURL(), "nats://"))
+	cut, observer := clientOf(t, proxy.URL()), clientOf(t, n.NATSURL())
+	const ttl = 2 * time.Second
+	wait.Retry(t, func() error { // a busy host may miss a renewal
+		proxy.Refuse()
+		time.AfterFunc(ttl, proxy.Allow)
+		l, err := Acquire(ctx, cut, "jobs", ttl)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer l.Release()
+		left := ttl
+		wait.Eventually(t, "the lock is renewed or lost", func() bool {
+			var e nats.Entry
+			e, err = observer.Get(ctx, l.Held().Key)
+			err = errors.Join(err, context.Cause(l.Context()))
+			before := left
+			left = e.TTL
+			return err != nil || left > before
+		})
+		return err
+	})
+}
+
+// TestLongOutage checks that a lock is held for its whole lease, although the client abandons each request after
+// four minutes, and that it is lost as soon as the lease ends.
+func TestLongOutage(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l := &Lock{ttl: time.Hour}
+		l.ctx, l.end = context.WithCancelCause(t.Context())
+		renewed, requests := time.Now(), 0
+		l.keepAlive(func(ctx context.Context) error {
+			if requests++; requests == 5 {
+				renewed = time.Now()
+				return nil
+			}
+			ctx, cancel := context.WithTimeout(ctx, 4*time.Minute)
+			defer cancel()
+			<-ctx.Done()
+			return nats.ErrUnknownOutcome
+		}, renewed.Add(l.lease()))
+		if held := time.Since(renewed); requests <= 5 || held != l.lease() {
+			t.Errorf("the lock has ended %v after its last renewal, after %d requests: %v", held, requests, context.Cause(l.ctx))
+		}
+	})
+}
+
+// TestLeaseEndsWhileARenewalHangs checks that the context ends on time even if a renewal ignores its context.
+func TestLeaseEndsWhileARenewalHangs(t *testing.T) {
+	t.Parallel()
+	for successes := range 3 {
+		synctest.Test(t, func(t *testing.T) {
+			l := &Lock{ttl: 16 * time.Second}
+			l.ctx, l.end = context.WithCancelCause(t.Context())
+			renewed, requests := time.Now(), 0
+			until := renewed.Add(l.lease())
+			l.renewing.Go(func() {
+				l.keepAlive(func(context.Context) error {
+					if requests++; requests > successes {
+						time.Sleep(time.Hour)
+						return errors.New("stuck")
+					}
+					renewed = time.Now()
+					time.Sleep(time.Second) // the lease counts from the request, not from the reply
+					return nil
+				}, until)
+			})
+			<-l.ctx.Done()
+			ended := time.Now()
+			l.renewing.Wait()
+			if held, cause := ended.Sub(renewed), context.Cause(l.ctx); held != 12*time.Second || !errors.Is(cause, ErrLost) {
+				t.Errorf("after %d renewals the context ended %v after the last one, want 12s: %v", successes, held, cause)
+			}
+		})
+	}
+}
+
+// blockingDialer makes one connection, whose writes block from the moment blocked is set until free is closed.
+type blockingDialer struct {
+	net.Conn
+	blocked atomic.Bool
+	free    chan struct{}
+}
+
+func (d *blockingDialer) Dial(network, address string) (_ net.Conn, err error) {
+	d.Conn, err = net.Dial(network, address)
+	return d, err
+}
+
+func (d *blockingDialer) Write(p []byte) (int, error) {
+	if d.blocked.Load() {
+		<-d.free
+	}
+	return d.Conn.Write(p)
+}
+
+// TestLockOnABlockedConnection checks that the lock is lost, and that Release returns, while nats.go is stuck in a write.
+func TestLockOnABlockedConnection(t *testing.T) {
+	t.Parallel()
+	n, ctx := nodetest.Start(t), natstest.Context(t)
+	d := &blockingDialer{free: make(chan struct{})}
+	c, err := nats.Dial(ctx, n.NATSURL(), natsgo.SetCustomDialer(d))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	defer close(d.free)
+	l, err := Acquire(ctx, c, "jobs", 2*time.Second)
+	if err != nil {
+		t.Fatal(err)
+	}
+	d.blocked.Store(true)
+	natstest.Receive(t, ctx, "the context ends", l.Context().Done())
+	if cause := context.Cause(l.Context()); !errors.Is(cause, ErrLost) {
+		t.Errorf("the cause is %v", cause)
+	}
+	released := make(chan struct{})
+	go func() { l.Release(); close(released) }()
+	natstest.Receive(t, ctx, "Release returns", released)
 }

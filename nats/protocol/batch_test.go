@@ -12,9 +12,9 @@ import (
 	"pgregory.net/rapid"
 )
 
-// TestBatchAsSaved checks that a batch from a file is decoded the same whatever encoding, line
-// ends and case an editor has given it.
-func TestBatchAsSaved(t *testing.T) {
+// TestBatchFileEncodings checks that a batch from a file decodes the same regardless of the encoding, newlines and case
+// that an editor used.
+func TestBatchFileEncodings(t *testing.T) {
 	const text = "[\r\n{\"op\":\"PUT\",\"key\":\"a\",\"value\":\"€\"},\r\n{\"op\":\"Delete\",\"key\":\"b\"}]\r\n"
 	var wide []byte
 	for _, unit := range utf16.Encode([]rune("\ufeff" + text)) {
@@ -28,10 +28,11 @@ func TestBatchAsSaved(t *testing.T) {
 	}
 }
 
-// TestLongBatchIsNotRead checks that decoding stops at the first operation above the limit.
-func TestLongBatchIsNotRead(t *testing.T) {
+// TestBatchDecodingStopsAtLimit checks that decoding stops at the first operation above the limit.
+func TestBatchDecodingStopsAtLimit(t *testing.T) {
 	one := `{"op":"delete","key":"a"},`
-	if got, err := DecodeBatch([]byte("[" + strings.TrimSuffix(strings.Repeat(one, MaxOperations), ",") + "]")); err != nil || len(got) != MaxOperations {
+	if got, err := DecodeBatch([]byte("[" + strings.TrimSuffix(strings.Repeat(one, MaxOperations), ",") + "]")); err != nil ||
+		len(got) != MaxOperations {
 		t.Errorf("%d operations: %d, %v", MaxOperations, len(got), err)
 	}
 	_, err := DecodeBatch([]byte("[" + strings.Repeat(one, MaxOperations) + "{ this is no JSON"))
@@ -52,8 +53,8 @@ func TestBatchEscapes(t *testing.T) {
 	}
 }
 
-// TestBatchEscapesModel checks that a value written in UTF-16 escapes is stored as the text that
-// they stand for, and that one with half of a surrogate pair is refused.
+// TestBatchEscapesModel checks that a value written in UTF-16 escapes is stored as the text that they stand for,
+// and that one with half of a surrogate pair is rejected.
 func TestBatchEscapesModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		units := rapid.SliceOf(rapid.SampledFrom([]uint16{0xd800, 0xdbff, 0xdc00, 0xdfff, 0xd7ff, 0xe000, 0xfffd, '\\', 'u'})).Draw(t, "units")
@@ -88,8 +89,8 @@ func TestBatchFields(t *testing.T) {
 	}
 }
 
-// TestBatchFieldsModel checks that a batch is refused if and only if an operation has a field
-// twice or one with an upper-case letter.
+// TestBatchFieldsModel checks that a batch is rejected if and only if an operation has a field twice or one with
+// an upper-case letter.
 func TestBatchFieldsModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		fields := rapid.SliceOf(rapid.SampledFrom([]string{"op", "key", "value", "if_rev", "ttl", "Op", "KEY", "valuE", "If_Rev", "ttL"})).Draw(t, "fields")
@@ -106,8 +107,8 @@ func TestBatchFieldsModel(t *testing.T) {
 	})
 }
 
-// FuzzParseOperations checks that any input is either refused with a code, or decoded to
-// well-formed operations that do not change when it is decoded again.
+// FuzzParseOperations checks that any input is either rejected with a code, or decoded to well-formed operations
+// that do not change when it is decoded again.
 func FuzzParseOperations(f *testing.F) {
 	f.Add([]byte(batchExample))
 	f.Add([]byte(`[{"op":"put","key":"%00","base64":""}]`))

@@ -22,12 +22,12 @@ type Range struct {
 	To   uint64 `json:"to"`
 }
 
-// Beacon is the JSON message that the leader publishes regularly on _watch.beacon. It tells subscribers how
-// far the events have been published, so that they can notice lost ones.
+// Beacon is the JSON message that the leader publishes periodically on _watch.beacon. It reports the published
+// revision, so that subscribers can detect lost events.
 //
 // Beacons and events are sent on the same connection. A beacon comes after the events that it reports as
 // published, and the first beacon on a connection comes before the events on it. If the publisher lost its
-// connection while a beacon was on its way, that beacon may arrive after later ones.
+// connection while a beacon was in flight, that beacon may arrive after later ones.
 type Beacon struct {
 	Cluster string `json:"cluster"` // ID of the cluster
 	Term    uint64 `json:"term"`    // Raft term of the leader; ignore a beacon with a lower term than one received before
@@ -47,22 +47,12 @@ type Beacon struct {
 	// Bundles is true if the leader also publishes the events in bundles; see [Subjects.Bundles].
 	Bundles bool `json:"bundles,omitempty"`
 
-	// Sent and Routes are for the nodes only; BeaconTracker in package publisher uses them. The
-	// leader publishes every event above Sent, perhaps a second time, after it has learned of
-	// the routes in Routes.
+	// Sent and Routes are only for nodes; see BeaconTracker in package publisher. The leader publishes every event
+	// above Sent, possibly for the second time, after it has learned of the routes in Routes.
 	Sent uint64 `json:"sent"`
 	// Routes maps the ID of a node to the number of its route to the leader's NATS server, as the node
 	// reported it last in [Ack.Routes].
 	Routes map[string]uint64 `json:"routes,omitempty"`
-}
-
-// Reset is the JSON message that the leader publishes on _watch.reset: changes with revisions in
-// the range may not have been published. Subscribers have to read the keys that they watch
-// again.
-type Reset struct {
-	Cluster string `json:"cluster"`
-	Term    uint64 `json:"term"`
-	Range
 }
 
 // DecodeBeacon decodes a message on the subject [Subjects.Beacon].
@@ -72,6 +62,15 @@ func DecodeBeacon(m *nats.Msg) (Beacon, error) {
 		return Beacon{}, fmt.Errorf("nats: message on %q is not a beacon: %w", m.Subject, jsonerr.Plain(err))
 	}
 	return b, nil
+}
+
+// Reset is the JSON message that the leader publishes on _watch.reset: changes with revisions in
+// the range may not have been published. Subscribers have to read the keys that they watch
+// again.
+type Reset struct {
+	Cluster string `json:"cluster"`
+	Term    uint64 `json:"term"`
+	Range
 }
 
 // DecodeReset decodes a message on the subject [Subjects.Reset].
@@ -84,4 +83,40 @@ func DecodeReset(m *nats.Msg) (Reset, error) {
 		return Reset{}, fmt.Errorf("nats: message on %q is not a reset: its range is %d..%d", m.Subject, r.From, r.To)
 	}
 	return r, nil
+}
+
+// Ack is the JSON message on _watch.ack with which a node acknowledges a beacon. A node that has not received a
+// beacon since it started also sends one to report its routes, with Term and Seq set to 0.
+type Ack struct {
+	Cluster string `json:"cluster"`
+	Term    uint64 `json:"term"` // of the beacon
+	Node    string `json:"node"` // ID of the node that sends the acknowledgement
+	Seq     uint64 `json:"seq"`  // of the beacon
+	// Received is the revision up to which the node's NATS server has every event, except those in Lost. It
+	// is 0 if the node does not know that yet.
+	Received uint64 `json:"received"`
+	Lost     *Range `json:"lost,omitempty"` // events that may not have reached the node's NATS server, until a reset covers them
+	// Proven is true if the beacon arrived over the route that it names for this node. With an external NATS
+	// server, whose routes are unknown, Proven is always true.
+	Proven bool `json:"proven,omitempty"`
+	// Routes maps the ID of each other node to the number of the route between the two nodes' NATS servers. A
+	// route that is re-established gets a new number. With an external NATS server there are none.
+	Routes map[string]uint64 `json:"routes,omitempty"`
+	// Bundles is true if the node's NATS server applies the permissions for events to their bundles.
+	Bundles bool `json:"bundles,omitempty"`
+}
+
+// DecodeAck decodes a message on the subject [Subjects.Ack].
+func DecodeAck(m *nats.Msg) (Ack, error) {
+	var a Ack
+	if err := json.Unmarshal(m.Data, &a); err != nil {
+		return Ack{}, fmt.Errorf("nats: message on %q is not an acknowledgement: %w", m.Subject, jsonerr.Plain(err))
+	}
+	if a.Node == "" {
+		return Ack{}, fmt.Errorf("nats: message on %q is not an acknowledgement: it names no node", m.Subject)
+	}
+	if l := a.Lost; l != nil && (l.From == 0 || l.From > l.To) {
+		return Ack{}, fmt.Errorf("nats: message on %q is not an acknowledgement: its lost range is %d..%d", m.Subject, l.From, l.To)
+	}
+	return a, nil
 }

@@ -9,8 +9,6 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 )
 
-// This file has the fields that bundles and binary chunks have in common.
-
 func appendTime(b []byte, t time.Time) []byte {
 	if t.IsZero() {
 		return append(b, 0)
@@ -22,11 +20,11 @@ func appendBytes[T string | []byte](b []byte, field T) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(field))), field...)
 }
 
-// largeValue is the size from which a decoder avoids copying a value.
+// largeValue is the smallest value that a decoder avoids copying.
 const largeValue = 4 << 10
 
-// detach returns a value from a payload of the given size. Keeping the result does not keep much more than the value in
-// memory: it is a copy, unless the value is large and makes up most of the payload.
+// detach returns a value that can be retained without pinning the rest of its payload, whose size is given. It
+// copies the value, unless the value is large and makes up most of the payload.
 func detach(value []byte, payload int) []byte {
 	if n := len(value); n >= largeValue && n >= payload-payload/8 {
 		return value[:n:n]
@@ -42,19 +40,19 @@ type reader struct {
 	err  error
 }
 
-var errCutOff = errors.New("it is truncated, or a number is out of range")
+var errTruncated = errors.New("it is truncated, or a number is out of range")
 
-// op reads the first field of an entry, so the rest must not be empty.
+// op reads the first field of an entry. The caller must check that r.rest is not empty.
 func (r *reader) op() fanout.Op {
 	op := fanout.Op(r.rest[0])
 	r.rest = r.rest[1:]
 	return op
 }
 
-func (r *reader) number(most uint64) uint64 {
+func (r *reader) number(limit uint64) uint64 {
 	v, n := binary.Uvarint(r.rest)
-	if n <= 0 || v > most {
-		r.err, r.rest = errCutOff, nil
+	if n <= 0 || v > limit {
+		r.err, r.rest = errTruncated, nil
 		return 0
 	}
 	r.rest = r.rest[n:]
@@ -64,7 +62,7 @@ func (r *reader) number(most uint64) uint64 {
 func (r *reader) time() time.Time {
 	v, n := binary.Varint(r.rest)
 	if n <= 0 {
-		r.err, r.rest = errCutOff, nil
+		r.err, r.rest = errTruncated, nil
 		return time.Time{}
 	}
 	r.rest = r.rest[n:]
@@ -76,8 +74,8 @@ func (r *reader) time() time.Time {
 
 func (r *reader) bytes() []byte {
 	n := r.number(uint64(len(r.rest)))
-	if n > uint64(len(r.rest)) { // the length itself took the last bytes
-		r.err, r.rest = errCutOff, nil
+	if n > uint64(len(r.rest)) { // the length prefix consumed some of the remaining bytes
+		r.err, r.rest = errTruncated, nil
 		return nil
 	}
 	b := r.rest[:n]

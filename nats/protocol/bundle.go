@@ -12,17 +12,16 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 )
 
-// maxBundlePrefix is the highest number of tokens before the wildcard of a pattern that has bundles. It limits how many
-// bundles can contain an event.
+// maxBundlePrefix is the maximum number of tokens before the wildcard of a bundled pattern. It limits the number
+// of bundles that can contain an event.
 const maxBundlePrefix = 4
 
-// Bundles returns the subject to subscribe to for the events of all keys that match a pattern in bundles:
-// several events in one message, without headers. Only ">" and patterns such as "app.>" have bundles; for
-// others ok is false.
+// Bundles returns the subject to subscribe to for a pattern's bundles. A bundle carries several events in one
+// message, without headers. Only ">" and patterns such as "app.>" have bundles; for others ok is false.
 //
-// The subject ends with a wildcard, as the nodes' permissions do for users who may receive only some of the
-// events, so the NATS server rejects the subscription, or revokes an existing one. If only the subject of
-// [Subjects.Bundle] were forbidden, it would silently drop the bundles.
+// The subject ends with a wildcard, like the deny rule for users who may receive only some of the events, so the
+// NATS server rejects their subscription or revokes an existing one. If only the subject from [Subjects.Bundle]
+// were denied, the server would silently drop the bundles.
 func (s Subjects) Bundles(pattern string) (subject string, ok bool) {
 	return s.bundles(pattern, "*")
 }
@@ -59,7 +58,7 @@ func AppendEvent(b []byte, e *fanout.Event) []byte {
 	return appendBytes(appendBytes(b, e.Key), e.Value)
 }
 
-// DecodeBundle yields the events of a bundle. An error is yielded last, and says which part of the message is wrong.
+// DecodeBundle yields the events of a bundle. If the message is malformed, it yields an error and stops.
 // A value that makes up most of a large bundle shares the memory of m.Data; all others are copied.
 func DecodeBundle(m *nats.Msg) iter.Seq2[*fanout.Event, error] {
 	return func(yield func(*fanout.Event, error) bool) {

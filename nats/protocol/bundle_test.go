@@ -11,8 +11,8 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 )
 
-// TestBundleSubjects checks which patterns have bundles, and on which subjects. Permissions for the subjects below
-// "_watch" must not contain these.
+// TestBundleSubjects checks which patterns have bundles, and on which subjects. Permissions for the subjects under
+// "_watch" must not cover them.
 func TestBundleSubjects(t *testing.T) {
 	s := checked(t)
 	for pattern, want := range map[string]string{

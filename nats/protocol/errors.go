@@ -51,7 +51,7 @@ func (e *Error) Is(target error) bool {
 	return is != nil && is == target
 }
 
-// codes has the name of each code, and the error that it matches. Some are sent only over HTTP.
+// codes maps each code to its name and the sentinel error that it matches. Some codes are used only over HTTP.
 var codes = map[Code]struct {
 	name string
 	is   error
@@ -88,11 +88,11 @@ func KeyError(err error) *Error {
 	return &Error{CodeBadRequest, description}
 }
 
-// GoneError is the error of a since request that asks for a revision too far back, with
-// [CodeGone]. The client has to request a list, and can then ask for the changes since that.
+// GoneError is the [CodeGone] error of a since request whose revision is too old. The client must request a list,
+// and can then request the changes since the list's revision.
 type GoneError struct {
 	Description string // as in an [Error]
-	Oldest      uint64 // lowest revision that a since request may name: [HeaderOldest]
+	Oldest      uint64 // lowest revision that a since request may specify: [HeaderOldest]
 }
 
 func (e *GoneError) Error() string { return e.Unwrap().Error() }

@@ -11,7 +11,7 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 )
 
-// Headers of event messages. Replies to requests use HeaderRev, too.
+// Headers of event messages. Replies to requests also use HeaderRev.
 const (
 	HeaderOp    = "Watch-Op"    // "put", "delete" or "expire"
 	HeaderRev   = "Watch-Rev"   // revision of the change, decimal
@@ -33,7 +33,7 @@ func (s Subjects) EncodeEvent(e *fanout.Event) *nats.Msg {
 
 // EventMessage is [Subjects.EncodeEvent] for callers that know the subject of the key already.
 func EventMessage(subject string, e *fanout.Event) *nats.Msg {
-	// Leaders make a message for each change, so all values share one string and one slice.
+	// The leader builds a message per change, so the header values share one string and one slice.
 	var buffer [3*20 + 11 + len(time.RFC3339Nano)]byte // room for three revisions and a position
 	text := strconv.AppendUint(buffer[:0], e.Revision, 10)
 	revision := len(text)
@@ -62,7 +62,7 @@ func EventMessage(subject string, e *fanout.Event) *nats.Msg {
 }
 
 // DecodeEvent decodes a message of [Subjects.EncodeEvent]. PrevValue is not sent, so it is nil.
-// A large value shares the memory of m.Data. The error says which part of the message is wrong.
+// A large value shares the memory of m.Data. The error identifies the malformed part of the message.
 func (s Subjects) DecodeEvent(m *nats.Msg) (*fanout.Event, error) {
 	key, err := s.Key(m.Subject)
 	if err != nil {

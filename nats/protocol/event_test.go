@@ -14,7 +14,7 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 )
 
-// anyEvent draws an event such as a state machine can produce.
+// anyEvent generates an event that a state machine could produce.
 func anyEvent() *rapid.Generator[*fanout.Event] {
 	return rapid.Custom(func(t *rapid.T) *fanout.Event {
 		revision := rapid.Uint64Min(1).Draw(t, "revision")
@@ -75,8 +75,8 @@ func TestEventRoundTrip(t *testing.T) {
 	})
 }
 
-// TestEventRoundTripOverTheWire is TestEventRoundTrip through a broker, where headers and
-// subjects are lines of text.
+// TestEventRoundTripOverTheWire is TestEventRoundTrip through a NATS server, where headers and subjects are lines
+// of text.
 func TestEventRoundTripOverTheWire(t *testing.T) {
 	t.Parallel()
 	s, ctx := checked(t), natstest.Context(t)
@@ -241,10 +241,12 @@ func FuzzDecodeEvent(f *testing.F) {
 // TestTimeOnTheWire: a time is accepted if, and only if, it is written as [EventMessage] writes it.
 func TestTimeOnTheWire(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		text := []byte(time.Unix(rapid.Int64Range(-62135596800, 253402300799).Draw(t, "seconds"), rapid.Int64Range(0, 999_999_999).Draw(t, "nanoseconds")).UTC().Format(time.RFC3339Nano))
+		text := []byte(time.Unix(rapid.Int64Range(-62135596800, 253402300799).Draw(t, "seconds"),
+			rapid.Int64Range(0, 999_999_999).Draw(t, "nanoseconds")).UTC().Format(time.RFC3339Nano))
 		for range rapid.IntRange(0, 2).Draw(t, "changes") {
 			at := rapid.IntRange(0, len(text)).Draw(t, "at")
-			text = slices.Concat(text[:at], []byte(rapid.StringOfN(rapid.RuneFrom([]rune("0159.,:-+TZ")), 0, 2, -1).Draw(t, "new")), text[min(at+rapid.IntRange(0, 2).Draw(t, "old"), len(text)):])
+			text = slices.Concat(text[:at],
+				[]byte(rapid.StringOfN(rapid.RuneFrom([]rune("0159.,:-+TZ")), 0, 2, -1).Draw(t, "new")), text[min(at+rapid.IntRange(0, 2).Draw(t, "old"), len(text)):])
 		}
 		want, err := time.Parse(time.RFC3339Nano, string(text))
 		valid := err == nil && want.UTC().Format(time.RFC3339Nano) == string(text)
@@ -252,4 +254,13 @@ func TestTimeOnTheWire(t *testing.T) {
 			t.Fatalf("%s: %v, %v; want %v, %v", text, got, ok, want, valid)
 		}
 	})
+}
+
+// BenchmarkEventMessage measures the leader's cost of building an event's message.
+func BenchmarkEventMessage(b *testing.B) {
+	e := &fanout.Event{Op: fanout.Put, Key: "app.color", Value: []byte("blue"), Revision: 123456, PrevRevision: 123000, Time: time.Now()}
+	b.ReportAllocs()
+	for b.Loop() {
+		EventMessage("watch.app.color", e)
+	}
 }

@@ -10,7 +10,7 @@ import (
 //
 // The client library discards the data of a failed write. If not a single byte was written, as
 // when the socket's buffer was full until the deadline, the library keeps the connection and
-// sends what comes next, without an error. The answer to a later ping would then seem to confirm
+// sends what comes next, without an error. The reply to a later ping would then seem to confirm
 // messages that were never sent.
 type failStopConn struct{ net.Conn }
 
@@ -27,7 +27,7 @@ func (c failStopConn) Write(p []byte) (int, error) {
 type FailStopDialer struct{ Dialer nats.CustomDialer }
 
 // FailStop returns the option with which a TCP connection closes itself, and reconnects, when a
-// write fails. The package comment says why that is needed.
+// write fails. The package comment explains why.
 func FailStop() nats.Option {
 	return nats.SetCustomDialer(FailStopDialer{&net.Dialer{Timeout: nats.DefaultTimeout}})
 }

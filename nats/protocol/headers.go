@@ -13,8 +13,8 @@ const (
 	// HeaderTTL is the TTL of a put: a duration such as 30s, 1h30m or 250ms, or a number of seconds. In the
 	// reply to a get it is the remaining TTL.
 	HeaderTTL = "Kv-TTL"
-	// HeaderRequestID makes it safe to retry a write: of all requests with the same ID only the first takes
-	// effect, and the others get its reply.
+	// HeaderRequestID makes a write idempotent: only the first request with a given ID takes effect, and retries
+	// get its reply.
 	HeaderRequestID = "Kv-Request-Id"
 	// HeaderMinRev is the revision that a node must have applied before it serves a stale read, or [Current].
 	HeaderMinRev = "Kv-Min-Rev"
@@ -38,11 +38,11 @@ const (
 	HeaderChunk = "Kv-Chunk"
 	// HeaderLast is "true" on the last chunk and missing on the others.
 	HeaderLast = "Kv-Last"
-	// HeaderOldest comes with [CodeGone]: the lowest revision that Kv-Since may have.
+	// HeaderOldest accompanies [CodeGone]: the lowest revision that Kv-Since may specify.
 	HeaderOldest = "Kv-Oldest"
-	// HeaderCluster in a request, with any value, asks for the ID of the cluster, which the first chunk then
-	// has in the same header. Revisions of different clusters cannot be compared. Older nodes ignore it,
-	// which they would not do if its name began with Kv-.
+	// HeaderCluster in a request, with any value, requests the cluster's ID, which the first chunk returns in the
+	// same header. Revisions of different clusters are not comparable. The name does not start with Kv-, so that
+	// older nodes ignore the header instead of rejecting it.
 	HeaderCluster = "Watch-Cluster"
 	// HeaderEncoding is the [Encoding] of a chunk. In a request, [Binary] asks for chunks in that encoding or in
 	// [Snappy]. Older nodes ignore it, and reply with [Text].

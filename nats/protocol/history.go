@@ -15,7 +15,7 @@ import (
 // read or delete a key also covers its history. Older nodes reject those that start with Kv-.
 const (
 	// HeaderHistory is "true" in a get request for the versions of the key; see [EncodeHistory]. In a since
-	// request it selects the changes that the history knows, which excludes keys with a TTL.
+	// request it selects the changes recorded in the history, which excludes keys with a TTL.
 	HeaderHistory = "Kv-History"
 	// HeaderAtRev in a get request asks for the value that the key had at this revision.
 	HeaderAtRev = "Kv-At-Rev"
@@ -25,7 +25,7 @@ const (
 	HeaderAuthor = "Watch-Author"
 )
 
-// Author identifies who made a change. The zero Author means that nobody was named.
+// Author identifies who made a change. The zero Author is anonymous.
 type Author struct {
 	// Name is at most 128 bytes of printable UTF-8.
 	Name string

@@ -2,9 +2,11 @@ package protocol
 
 import (
 	"testing"
+	"time"
 
 	"go.uber.org/goleak"
 
+	"github.com/watchcast/watchcast/internal/testing/documented"
 	"github.com/watchcast/watchcast/internal/testing/longtest"
 )
 
@@ -13,4 +15,15 @@ import (
 func TestMain(m *testing.M) {
 	longtest.AtOnce(4)
 	goleak.VerifyTestMain(m)
+}
+
+func TestDocumentedNumbers(t *testing.T) {
+	page := documented.Open(t, "../../docs/protocol.md")
+	page.Says("1 to 128 operations", MaxOperations, 128)
+	page.Says("about 64 KiB", ChunkBytes, 64<<10)
+	page.Says("1 MiB unless it is a single chunk", MaxOpenBytes, 1<<20)
+	page.Says("no acknowledgement for 10 s", AckTime, 10*time.Second)
+	page.Says("open for a minute", ListingTime, time.Minute)
+	page.Says("once per second and every 4,096 events", BeaconPeriod, time.Second)
+	page.Says("once per second and every 4,096 events", BeaconEvents, 4096)
 }

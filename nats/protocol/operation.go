@@ -16,7 +16,7 @@ const (
 	OpCheck
 )
 
-// Operation is a write of one key, alone or as a part of a batch.
+// Operation is a write of one key, alone or as part of a batch.
 type Operation struct {
 	Delete     bool // true for a delete, false for a put
 	Key        string
@@ -30,7 +30,7 @@ type Operation struct {
 	Author Author
 }
 
-// forms has all operations. What requests and batches accept follows from it.
+// forms lists all operations, and so defines what requests and batches accept.
 var forms = []form{
 	{"put", Operation{}, []string{HeaderIfRev, HeaderRequestID, HeaderTTL}, must, may, may, "a put takes one value; set either value or base64"},
 	{"delete", Operation{Delete: true}, []string{HeaderIfRev, HeaderRequestID, HeaderPurge}, never, never, may, "a delete takes no value or ttl; omit them"},
@@ -38,16 +38,16 @@ var forms = []form{
 	{"check", Operation{Kind: OpCheck}, nil, never, never, must, "a check takes if_rev, and no value or ttl; use revision 0 for a key that must not exist"},
 }
 
-// form says how an operation is written in requests and batches.
+// form describes how an operation is encoded in requests and batches.
 type form struct {
 	name              string
 	kind              Operation // without key and values
-	headers           []string  // of the request for a single key; nil: there is none
-	value, ttl, ifRev need      // fields in a batch
-	usage             string    // error for other fields
+	headers           []string  // accepted by the single-key request; nil if there is no such request
+	value, ttl, ifRev need      // which fields it takes in a batch
+	usage             string    // error message for a wrong combination of fields
 }
 
-// need says whether a field must be there.
+// need is whether a field is forbidden, optional or required.
 type need uint8
 
 const (
@@ -74,7 +74,7 @@ func (o Operation) Name() string { return o.form().name }
 // HasValue reports whether the operation has a value.
 func (o Operation) HasValue() bool { return o.form().value == must }
 
-// Writes yields an operation of each kind that has a request of its own, with the headers of the request.
+// Writes yields one operation of each kind that has its own request, with the headers that the request accepts.
 func Writes(yield func(o Operation, headers []string) bool) {
 	for _, f := range forms {
 		if f.headers != nil && !yield(f.kind, f.headers) {

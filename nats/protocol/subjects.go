@@ -45,9 +45,8 @@ func (s *Subjects) Check() error {
 		}
 	}
 	if under(s.Watch, "INBOX") || under(s.Watch, "GR_") {
-		// Beacons would go to "_INBOX" or "_GR_". Below the first, the broker would let only the
-		// publisher of a node publish, so no reply to a request would arrive. Below the second,
-		// brokers let no client publish, not even a node.
+		// Beacons would go to "_INBOX" or "_GR_". Under the first, only a node's publisher could then publish, so
+		// no reply would arrive. Under the second, NATS servers let no client publish, not even a node.
 		return fmt.Errorf("%w: subject root %q; it is reserved, choose another", fanout.ErrBadOption, s.Watch)
 	}
 	if under(s.Watch, s.KV) || under(s.KV, s.Watch) {
@@ -86,8 +85,8 @@ func (s Subjects) Key(subject string) (string, error) {
 // Beacon returns the subject on which the leader publishes a [Beacon].
 func (s Subjects) Beacon() string { return "_" + s.watchRoot() + ".beacon" }
 
-// Progress returns the subject on which the leader tells the other nodes between two beacons how far the events
-// have been published. The message is the last [Beacon] with newer revisions. Its After is its own Seq.
+// Progress returns the subject on which the leader reports the published revision to the other nodes between
+// beacons. The message is the last [Beacon] with newer revisions, and its After equals its Seq.
 func (s Subjects) Progress() string { return "_" + s.watchRoot() + ".progress" }
 
 // Ack returns the subject on which nodes acknowledge beacons with an [Ack].
@@ -102,16 +101,22 @@ func (s Subjects) Request(op, key string) string {
 	return s.kvRoot() + "." + op + "." + fanout.SubjectForm(key)
 }
 
-// PublishedByNodes returns the subjects on which only nodes may publish. A client with that
-// permission could forge events.
-func (s Subjects) PublishedByNodes() []string {
-	return []string{s.watchRoot() + ".>", "_" + s.watchRoot() + ".>", s.AllBundles()}
+// Batch returns the subject of a batch whose keys are all within a scope: kv.batch.<scope>. The empty scope contains
+// every key.
+func (s Subjects) Batch(scope string) string {
+	if scope == "" {
+		return s.kvRoot() + ".batch"
+	}
+	return s.kvRoot() + ".batch." + scope
 }
 
-// AnsweredByNodes returns the subjects to which only nodes may subscribe. A client with that permission could
-// read requests, or reply to them in place of the leader.
-func (s Subjects) AnsweredByNodes() []string {
-	return []string{s.kvRoot() + ".>"}
+// BatchScope returns the smallest scope that contains the keys of all operations, in subject form.
+func BatchScope(operations []Operation) string {
+	forms := make([]string, len(operations))
+	for i, o := range operations {
+		forms[i] = fanout.SubjectForm(o.Key)
+	}
+	return CommonScope(forms)
 }
 
 // CommonScope returns the smallest scope that contains all patterns: the tokens that they have in common
@@ -130,4 +135,46 @@ func CommonScope(patterns []string) string {
 		common = common[:n]
 	}
 	return strings.Join(common, ".")
+}
+
+// CheckBatchScope returns an [*Error] if a key is outside the scope that the subject of a batch specifies. NATS
+// permissions see only the subject, so this check is what confines a user to a prefix.
+func (s Subjects) CheckBatchScope(subject string, operations []Operation) error {
+	scope, scoped := strings.CutPrefix(fanout.PlainBlanks(subject), fanout.PlainBlanks(s.Batch(""))+".")
+	if !scoped {
+		return nil
+	}
+	for i, o := range operations {
+		if form := fanout.SubjectForm(o.Key); !under(form, scope) {
+			return &Error{CodeBadRequest, fmt.Sprintf("operation %d of the batch: the key is %.100q, but the subject allows only %.100s and keys under it", i, form, scope)}
+		}
+	}
+	return nil
+}
+
+// PublishedByNodes returns the subjects on which only nodes may publish. A client with that
+// permission could forge events.
+func (s Subjects) PublishedByNodes() []string {
+	return []string{s.watchRoot() + ".>", "_" + s.watchRoot() + ".>", s.AllBundles()}
+}
+
+// AnsweredByNodes returns the subjects to which only nodes may subscribe. A client with that permission could
+// read requests, or reply to them in place of the leader.
+func (s Subjects) AnsweredByNodes() []string {
+	return []string{s.kvRoot() + ".>"}
+}
+
+// PrivateInbox returns the inbox prefix that is reserved for a user, such as _INBOX_shop. The name of an NKey user is
+// its public key. Bytes other than ASCII letters, digits, - and _ become = and two hex digits, so that the prefix is a
+// single token and no two users share one.
+func PrivateInbox(user string) string {
+	prefix := []byte("_INBOX_")
+	for _, c := range []byte(user) {
+		if 'a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' || '0' <= c && c <= '9' || c == '-' || c == '_' {
+			prefix = append(prefix, c)
+		} else {
+			prefix = fmt.Appendf(prefix, "=%02X", c)
+		}
+	}
+	return string(prefix)
 }

@@ -10,8 +10,8 @@ import (
 )
 
 const (
-	// AckPatience is how long the leader considers a node after its last acknowledgement. A node
-	// that is silent for longer no longer delays the safe revision.
+	// AckPatience is how long the leader waits for a node's next acknowledgement. A node that is silent for longer
+	// no longer holds back the safe revision.
 	AckPatience = 3 * time.Second
 	// LostPause is the minimum time between two resets that are published because the same node
 	// reported a loss.
@@ -22,42 +22,41 @@ const (
 // always which routes they have to its own NATS server, and, while the node is the leader, up to which
 // revision they have received its events. It ignores nodes that are not members of the cluster.
 //
-// Any goroutine may call its methods. They do not block, do not read the clock and start no goroutines.
+// It is safe for concurrent use. Its methods do not block, read the clock or start goroutines.
 type AckTracker struct {
 	node string
 
 	mu      sync.Mutex
 	members map[string]*nodeState
-	term    uint64 // term in which the node leads, or last led; 0 for none
+	term    uint64 // term in which this node is, or last was, the leader; 0 for none
 	safe    uint64 // result of safeRevision
-	// old has the nodes whose brokers do not know bundles, with the time of their last acknowledgement. Nodes that are
-	// not members yet, or no longer, are among them, because their brokers have routes, too.
-	old map[string]time.Time
+	// noBundles maps each node whose NATS server does not support bundles to the time of its last acknowledgement.
+	// It includes future and former members, because their servers also have routes.
+	noBundles map[string]time.Time
 }
 
 // nodeState is what is known about one node.
 type nodeState struct {
 	term, seq uint64 // of the newest beacon that the node has acknowledged
-	route     uint64 // number of the route between its broker and ours; 0 if there is none
+	route     uint64 // number of the route between its NATS server and ours; 0 if there is none
 	reached   bool   // a beacon of our current term has reached the node over a known route
-	// considered is true if the leader takes the node's acknowledgements into account: the node
-	// has sent one in this term, or had not stopped when the term began.
-	considered bool
-	stopped    bool // NodeStopped was called, and no acknowledgement has come since
-	lastHeard  time.Time
-	received   uint64    // revision that the node has acknowledged in our current term
-	newest     uint64    // revision in the newest acknowledgement, that of the beacon above
-	lastReset  time.Time // when a reset was last published for a loss that the node reported
+	// tracked is true if the leader waits for the node's acknowledgements: the node has sent one in this term, or
+	// was running when the term started.
+	tracked   bool
+	stopped   bool // NodeStopped was called, and no acknowledgement has arrived since
+	lastHeard time.Time
+	received  uint64    // revision that the node has acknowledged in our current term
+	newest    uint64    // revision in the acknowledgement of the beacon (term, seq)
+	lastReset time.Time // when a reset was last published for a loss that the node reported
 }
 
 // NewAckTracker returns the AckTracker of the given node. It has no members until SetMembers is
 // called.
 func NewAckTracker(node string) *AckTracker {
-	return &AckTracker{node: node, members: make(map[string]*nodeState), old: make(map[string]time.Time)}
+	return &AckTracker{node: node, members: make(map[string]*nodeState), noBundles: make(map[string]time.Time)}
 }
 
-// SetMembers sets the members of the cluster. The node itself may be among them. What is known
-// about members that stay is kept.
+// SetMembers sets the members of the cluster, which may include this node. Existing members keep their state.
 func (a *AckTracker) SetMembers(ids []string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -70,14 +69,14 @@ func (a *AckTracker) SetMembers(ids []string) {
 	a.members = members
 }
 
-// NodeStopped reports that the process of a member seems to have ended. The leader no longer waits for that
-// node until it acknowledges something again. If the process is alive after all and has missed events that
-// were called safe in the meantime, its [BeaconTracker] detects the loss.
+// NodeStopped reports that a member's process seems to have exited. The leader stops waiting for that node until
+// its next acknowledgement. If the process is in fact alive and missed events that were declared safe in the
+// meantime, its [BeaconTracker] detects the loss.
 func (a *AckTracker) NodeStopped(node string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if m := a.members[node]; m != nil {
-		m.considered, m.stopped = false, true
+		m.tracked, m.stopped = false, true
 	}
 }
 
@@ -86,15 +85,14 @@ func (a *AckTracker) NodeStopped(node string) {
 // Deprecated: use NodeStopped.
 func (a *AckTracker) Gone(node string) { a.NodeStopped(node) }
 
-// beginTerm begins a term in which events after revision from are published. It assumes that
-// each running member has received everything up to there. A member that has not will report the
-// loss.
+// beginTerm starts a term that publishes the events after revision from. It assumes that every running member has
+// received everything up to that revision; one that has not will report the loss.
 func (a *AckTracker) beginTerm(term, from uint64, now time.Time) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.term, a.safe = term, from
 	for _, m := range a.members {
-		m.reached, m.considered, m.lastHeard, m.received, m.lastReset = false, !m.stopped, now, from, time.Time{}
+		m.reached, m.tracked, m.lastHeard, m.received, m.lastReset = false, !m.stopped, now, from, time.Time{}
 	}
 }
 
@@ -118,33 +116,33 @@ func (a *AckTracker) ReceivedByAll(term uint64) (revision uint64, ok bool) {
 	return revision, len(a.members) > 0
 }
 
-// receive processes an acknowledgement. It returns the range that has to be published as a reset,
-// or nil, and whether the node has reported something else that the next beacon has to say. Losses
-// above confirmed are ignored, because the node cannot know of such events.
-func (a *AckTracker) receive(k protocol.Ack, confirmed uint64, now time.Time) (lost *protocol.Range, news bool) {
+// receive processes an acknowledgement. It returns the range to publish as a reset, if any, and whether the node
+// reported a change that calls for a new beacon. Losses above confirmed are ignored, because the node cannot know
+// of those events.
+func (a *AckTracker) receive(k protocol.Ack, confirmed uint64, now time.Time) (lost *protocol.Range, changed bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	news = a.noteBundles(k, now)
+	changed = a.noteBundles(k, now)
 	m := a.members[k.Node]
 	if m != nil && k.Term == 0 { // the node has received no beacon since its start, and only reports its routes
 		m.stopped = false
-		return nil, m.setRoute(k.Routes[a.node]) || news
+		return nil, m.setRoute(k.Routes[a.node]) || changed
 	}
 	if m == nil || k.Term < m.term || k.Term == m.term && k.Seq < m.seq {
-		return nil, news
+		return nil, changed
 	}
 	m.term, m.seq, m.newest, m.stopped = k.Term, k.Seq, k.Received, false
-	news = m.setRoute(k.Routes[a.node]) || news
+	changed = m.setRoute(k.Routes[a.node]) || changed
 	if k.Term != a.term {
-		return nil, news
+		return nil, changed
 	}
-	m.considered, m.lastHeard, m.received = true, now, k.Received
+	m.tracked, m.lastHeard, m.received = true, now, k.Received
 	m.reached = m.reached || k.Proven
 	if k.Lost != nil && k.Lost.To <= confirmed && now.Sub(m.lastReset) >= LostPause {
 		m.lastReset = now
 		lost = k.Lost
 	}
-	return lost, news
+	return lost, changed
 }
 
 // setRoute records the route of a node and reports whether it has changed.
@@ -154,31 +152,31 @@ func (m *nodeState) setRoute(route uint64) bool {
 	return route != before
 }
 
-// noteBundles records whether a node's broker knows bundles, and reports whether that is new.
+// noteBundles records whether a node's NATS server supports bundles, and reports whether that has changed.
 func (a *AckTracker) noteBundles(k protocol.Ack, now time.Time) bool {
-	_, old := a.old[k.Node]
+	_, unsupported := a.noBundles[k.Node]
 	if k.Bundles {
-		delete(a.old, k.Node)
+		delete(a.noBundles, k.Node)
 	} else {
-		a.old[k.Node] = now
+		a.noBundles[k.Node] = now
 	}
-	return old == k.Bundles
+	return unsupported == k.Bundles
 }
 
-// allowBundles reports whether the brokers of all nodes that were heard within AckPatience know bundles.
+// allowBundles reports whether every node that responded within AckPatience supports bundles.
 func (a *AckTracker) allowBundles(now time.Time) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	for node, heard := range a.old {
+	for node, heard := range a.noBundles {
 		if now.Sub(heard) <= AckPatience {
 			return false
 		}
-		delete(a.old, node)
+		delete(a.noBundles, node)
 	}
 	return true
 }
 
-// knownRoutes returns, by node, the route to our broker that each node reported last.
+// knownRoutes returns the route to our NATS server that each node last reported.
 func (a *AckTracker) knownRoutes() map[string]uint64 {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -198,9 +196,9 @@ func (a *AckTracker) hasOthers() bool {
 	return len(a.members) > 1
 }
 
-// safeRevision returns the revision up to which every event has reached all brokers. Confirmed
-// is that revision for the node's own broker. Nodes without an acknowledgement within
-// AckPatience are not considered. The result never decreases.
+// safeRevision returns the revision up to which every event has reached all NATS servers, given that this node's
+// server has confirmed everything up to confirmed. It ignores nodes that have been silent for AckPatience. The
+// result never decreases.
 func (a *AckTracker) safeRevision(confirmed uint64, now time.Time) uint64 {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -214,8 +212,7 @@ func (a *AckTracker) safeRevision(confirmed uint64, now time.Time) uint64 {
 	return a.safe
 }
 
-// acknowledged reports whether all nodes that are considered have acknowledged the beacon seq of
-// this term.
+// acknowledged reports whether every node that the leader waits for has acknowledged beacon seq of this term.
 func (a *AckTracker) acknowledged(seq uint64, now time.Time) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -227,13 +224,12 @@ func (a *AckTracker) acknowledged(seq uint64, now time.Time) bool {
 	return true
 }
 
-// unreached returns the other nodes that are alive, according to lives, and that no beacon of
-// this term has reached over a known route.
-func (a *AckTracker) unreached(lives func(node string) bool) (ids []string) {
+// unreached returns the other running nodes that no beacon of this term has reached over a known route.
+func (a *AckTracker) unreached(isRunning func(node string) bool) (ids []string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for id, m := range a.members {
-		if id != a.node && !m.reached && lives(id) {
+		if id != a.node && !m.reached && isRunning(id) {
 			ids = append(ids, id)
 		}
 	}
@@ -241,7 +237,7 @@ func (a *AckTracker) unreached(lives func(node string) bool) (ids []string) {
 	return ids
 }
 
-// waitsFor reports whether the leader considers the node with the given id.
+// waitsFor reports whether the leader waits for the given node's acknowledgements.
 func (a *AckTracker) waitsFor(id string, m *nodeState, now time.Time) bool {
-	return id != a.node && m.considered && now.Sub(m.lastHeard) <= AckPatience
+	return id != a.node && m.tracked && now.Sub(m.lastHeard) <= AckPatience
 }

@@ -24,8 +24,8 @@ func newTestAckTracker(now time.Time) *AckTracker {
 	return a
 }
 
-// TestUnreached checks that a new leader waits neither for itself nor for nodes that do not run, such as the old leader.
-func TestUnreached(t *testing.T) {
+// TestAckTrackerUnreached checks that a new leader waits neither for itself nor for nodes that do not run, such as the old leader.
+func TestAckTrackerUnreached(t *testing.T) {
 	a := newTestAckTracker(time.Unix(1, 0))
 	if got := a.unreached(func(node string) bool { return node != "c" }); !slices.Equal(got, []string{"b"}) {
 		t.Errorf("it waits for %q", got)
@@ -45,7 +45,7 @@ func TestSafe(t *testing.T) {
 	ack := func(after time.Duration, k protocol.Ack) { a.Ack(k, began.Add(after)) }
 	at(0, 50, 10)
 	ack(time.Second, ackOf("b", 1, 30))
-	at(time.Second, 50, 10) // c is considered as if it had sent an acknowledgement when the term began
+	at(time.Second, 50, 10) // c is treated as if it had sent an acknowledgement when the term started
 	ack(time.Second, ackOf("c", 1, 40))
 	at(time.Second, 50, 30)
 	at(time.Second, 20, 30) // the safe revision never decreases
@@ -127,7 +127,8 @@ func TestSafeModel(t *testing.T) {
 			case 1:
 				confirmed += rapid.Uint64Range(0, 5).Draw(t, "more")
 			case 2:
-				k := ackOf(rapid.SampledFrom([]string{"a", "b", "c", "x"}).Draw(t, "who"), rapid.Uint64Range(0, 20).Draw(t, "seq"), confirmed-rapid.Uint64Range(0, 10).Draw(t, "behind"))
+				k := ackOf(rapid.SampledFrom([]string{"a", "b", "c", "x"}).Draw(t, "who"),
+					rapid.Uint64Range(0, 20).Draw(t, "seq"), confirmed-rapid.Uint64Range(0, 10).Draw(t, "behind"))
 				a.Ack(k, now)
 				if m := model[k.Node]; m != nil && k.Seq >= m.seq {
 					*m = node{now, k.Seq, k.Received, false}
@@ -190,8 +191,8 @@ func TestAckTrackerRoutes(t *testing.T) {
 	now := time.Unix(1, 0)
 	tell := func(node string, term, seq uint64, routes map[string]uint64, want bool) {
 		t.Helper()
-		if _, news := a.receive(protocol.Ack{Term: term, Node: node, Seq: seq, Routes: routes, Bundles: true}, 0, now); news != want {
-			t.Fatalf("node %s reports routes %v: changed is %v, want %v", node, routes, news, want)
+		if _, changed := a.receive(protocol.Ack{Term: term, Node: node, Seq: seq, Routes: routes, Bundles: true}, 0, now); changed != want {
+			t.Fatalf("node %s reports routes %v: changed is %v, want %v", node, routes, changed, want)
 		}
 	}
 	tell("b", 3, 1, map[string]uint64{"a": 5, "c": 9}, true)
@@ -232,7 +233,7 @@ func TestAckTrackerAcknowledged(t *testing.T) {
 	want(AckPatience+2, true) // no node answers, so the leader no longer waits
 }
 
-// TestReceivedByAll: a node that does not lead knows what has reached all brokers once every member has
+// TestReceivedByAll checks that a follower knows what has reached all NATS servers once every member has
 // acknowledged a beacon of the term.
 func TestReceivedByAll(t *testing.T) {
 	a := NewAckTracker("a")
@@ -255,15 +256,15 @@ func TestReceivedByAll(t *testing.T) {
 	}
 }
 
-// TestAckTrackerBundles: a broker that does not know bundles prevents them while its node acknowledges beacons, also if
-// the node is not a member.
+// TestAckTrackerBundles checks that a NATS server without bundle support disables bundles while its node
+// acknowledges beacons, even if the node is not a member.
 func TestAckTrackerBundles(t *testing.T) {
 	a := NewAckTracker("a")
 	a.SetMembers([]string{"a", "b"})
 	now := time.Unix(1, 0)
-	tell := func(node string, bundles, news, allowed bool) {
+	tell := func(node string, bundles, changed, allowed bool) {
 		t.Helper()
-		if _, got := a.receive(protocol.Ack{Term: 1, Node: node, Bundles: bundles}, 0, now); got != news {
+		if _, got := a.receive(protocol.Ack{Term: 1, Node: node, Bundles: bundles}, 0, now); got != changed {
 			t.Errorf("that node %s knows bundles: %v, is news: %v", node, bundles, got)
 		}
 		if got := a.allowBundles(now); got != allowed {

@@ -1,7 +1,10 @@
 package publisher
 
 import (
+	"context"
+	"errors"
 	"reflect"
+	"slices"
 	"testing"
 	"time"
 
@@ -34,7 +37,8 @@ func TestBeaconContent(t *testing.T) {
 		if !reflect.DeepEqual(beacon, want) {
 			t.Errorf("beacon %d is %+v, want %+v", i, beacon, want)
 		}
-		if least := time.Duration(i) * protocol.BeaconPeriod * 9 / 10; beacon.Age < uint64(least.Milliseconds()) || beacon.Age > uint64(time.Since(began).Milliseconds()) {
+		if least := time.Duration(i) * protocol.BeaconPeriod * 9 / 10; beacon.Age < uint64(least.Milliseconds()) ||
+			beacon.Age > uint64(time.Since(began).Milliseconds()) {
 			t.Errorf("beacon %d has age %d ms, %v after the beginning of the term", i, beacon.Age, time.Since(began))
 		}
 	}
@@ -93,13 +97,13 @@ func TestBeaconsAcrossConnections(t *testing.T) {
 			b.proxy.Stall(lose)
 			b.push(100)
 			b.waitPublished()
-			said := b.publisher.sentSeq.Load()
-			wait.Eventually(t, "beacons are passed to the connection", func() bool { return b.publisher.sentSeq.Load() >= said+2 })
-			said = b.publisher.sentSeq.Load()
+			swapped := b.publisher.sentSeq.Load()
+			wait.Eventually(t, "beacons are passed to the connection", func() bool { return b.publisher.sentSeq.Load() >= swapped+2 })
+			swapped = b.publisher.sentSeq.Load()
 			if lose == faultnet.ToClient {
-				b.listener.until(b.ctx, "beacons arrive", func() bool { return len(b.listener.beacons) >= int(said) })
-				if last := b.listener.beacons[said-1]; last.After != said-1 || last.Published != 10 || last.Sent != 110 {
-					t.Errorf("while the broker does not answer, beacon %d is %+v", said, last)
+				b.listener.until(b.ctx, "beacons arrive", func() bool { return len(b.listener.beacons) >= int(swapped) })
+				if last := b.listener.beacons[swapped-1]; last.After != swapped-1 || last.Published != 10 || last.Sent != 110 {
+					t.Errorf("while the broker does not answer, beacon %d is %+v", swapped, last)
 				}
 			}
 			b.proxy.Cut()
@@ -109,8 +113,8 @@ func TestBeaconsAcrossConnections(t *testing.T) {
 			b.proxy.Resume(lose)
 			b.listener.until(b.ctx, "a beacon arrives on the next connection", func() bool { return len(b.listener.beacons) > beacons })
 			first := b.listener.beacons[beacons]
-			if first.Seq <= said || first.After != confirmed || first.Published != 10 || first.Sent != 10 || len(b.listener.events) != events {
-				t.Errorf("after %d beacons, of which %d are confirmed, the next one is %+v, and %d events arrived before it", said, confirmed, first, len(b.listener.events)-events)
+			if first.Seq <= swapped || first.After != confirmed || first.Published != 10 || first.Sent != 10 || len(b.listener.events) != events {
+				t.Errorf("after %d beacons, of which %d are confirmed, the next one is %+v, and %d events arrived before it", swapped, confirmed, first, len(b.listener.events)-events)
 			}
 			b.waitConfirmed(110)
 			b.listener.until(b.ctx, "a beacon calls everything published", func() bool { return b.listener.beacons[len(b.listener.beacons)-1].Published == 110 })
@@ -121,8 +125,8 @@ func TestBeaconsAcrossConnections(t *testing.T) {
 	}
 }
 
-// TestProgressBetweenBeacons: the other nodes learn between two beacons how far the events have been published. So
-// the next leader has less to publish again.
+// TestProgressBetweenBeacons checks that the other nodes learn the published revision between beacons, so that the
+// next leader has less to republish.
 func TestProgressBetweenBeacons(t *testing.T) {
 	t.Parallel()
 	b := newLeaderBridge(t, 0).run()
@@ -134,8 +138,8 @@ func TestProgressBetweenBeacons(t *testing.T) {
 	})
 }
 
-// TestProgressBeforePause: two changes come shortly after each other, and then none. The other nodes learn of the second
-// one before the next beacon, too.
+// TestProgressBeforePause checks that after two changes in quick succession and then none, the other nodes learn
+// of the second change before the next beacon.
 func TestProgressBeforePause(t *testing.T) {
 	t.Parallel()
 	b := newLeaderBridge(t, 0).run()
@@ -152,9 +156,9 @@ func TestProgressBeforePause(t *testing.T) {
 	})
 }
 
-// TestProgressRefused: the operator's broker lets the publisher publish only on the subjects that it used before there
-// was one for progress. The publisher finds that out once, and does without.
-func TestProgressRefused(t *testing.T) {
+// TestProgressNotPermitted uses an external NATS server whose permissions predate the progress subject. The publisher
+// detects that once, and then stops sending progress.
+func TestProgressNotPermitted(t *testing.T) {
 	t.Parallel()
 	acks := NewAckTracker(testNode)
 	acks.SetMembers([]string{testNode, "b", "c"})
@@ -175,5 +179,230 @@ func TestProgressRefused(t *testing.T) {
 	}
 	if n := b.conn.Stats().Reconnects; n != 1 {
 		t.Errorf("the publisher reconnected %d times, want once", n)
+	}
+}
+
+// newLeaderBridge returns a bridge whose node leads the nodes b and c. The test sends their
+// acknowledgements.
+func newLeaderBridge(t *testing.T, after uint64) *bridge {
+	t.Helper()
+	a := NewAckTracker(testNode)
+	a.SetMembers([]string{testNode, "b", "c"})
+	b := newBridge(t, bridgeOptions{after: after, acks: a})
+	b.present()
+	return b
+}
+
+// silence ages the other nodes' last acknowledgements until the leader no longer waits for them.
+func (b *bridge) silence() { b.heardAgo(AckPatience + time.Millisecond) }
+
+// present makes the leader wait for the other nodes until the test ends, even if they acknowledge nothing.
+func (b *bridge) present() { b.heardAgo(-natstest.Patience) }
+
+// heardAgo sets the time of the last acknowledgements of the other nodes.
+func (b *bridge) heardAgo(d time.Duration) {
+	b.publisher.o.Acks.beginTerm(testTerm, b.publisher.Safe(), time.Now().Add(-d))
+}
+
+// untilSafe waits for a beacon that calls revision safe.
+func (b *bridge) untilSafe(revision uint64) {
+	b.t.Helper()
+	b.listener.until(b.ctx, "a beacon calls the revision safe", func() bool {
+		n := len(b.listener.beacons)
+		return n > 0 && b.listener.beacons[n-1].Safe >= revision
+	})
+}
+
+// TestPublisherSafe checks that a confirmed revision is safe when the other nodes have
+// acknowledged it, and that beacons say so.
+func TestPublisherSafe(t *testing.T) {
+	t.Parallel() // it mostly waits
+	b := newLeaderBridge(t, 5).run()
+	b.push(10)
+	b.waitConfirmed(15)
+	if got := b.publisher.Safe(); got != 5 {
+		t.Fatalf("safe revision %d before any acknowledgement, want 5", got)
+	}
+	b.publisher.Acknowledge(ackOf("b", 1, 15))
+	if got := b.publisher.Safe(); got != 5 {
+		t.Fatalf("safe revision %d before an acknowledgement of c, want 5", got)
+	}
+	b.publisher.Acknowledge(ackOf("c", 1, 12))
+	b.untilSafe(12)
+	b.publisher.Acknowledge(ackOf("c", 2, 99)) // for events of an earlier leader
+	b.untilSafe(15)
+	if got := b.publisher.Safe(); got != 15 {
+		t.Fatalf("safe revision %d, want the confirmed one, 15", got)
+	}
+	b.push(10)
+	b.silence()
+	b.untilSafe(25)
+	for i, beacon := range b.listener.beacons {
+		if beacon.Safe > beacon.Published || i > 0 && beacon.Safe < b.listener.beacons[i-1].Safe {
+			t.Errorf("beacon %+v follows %+v", beacon, b.listener.beacons[i-1])
+		}
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if want := []uint64{12, 15, 25}; !slices.Equal(b.confirmed, want) {
+		t.Errorf("Safe was called with %v, want %v", b.confirmed, want)
+	}
+}
+
+// TestPublisherAnnouncesWhatANodeLost checks that a reset is published immediately for a loss that a node reports,
+// and only once if the node repeats the report.
+func TestPublisherAnnouncesWhatANodeLost(t *testing.T) {
+	t.Parallel()
+	b := newLeaderBridge(t, 0).run()
+	b.push(20)
+	b.waitConfirmed(20)
+	k := ackOf("b", 1, 20)
+	k.Lost = &protocol.Range{From: 5, To: 21} // event 21 was not published yet, so this is ignored
+	b.publisher.Acknowledge(k)
+	k.Lost = &protocol.Range{From: 5, To: 10}
+	for k.Seq = 2; k.Seq < 20; k.Seq++ {
+		b.publisher.Acknowledge(k)
+	}
+	b.listener.until(b.ctx, "a beacon repeats the reset", func() bool {
+		n := len(b.listener.beacons)
+		return n > 0 && b.listener.beacons[n-1].Resets > 0
+	})
+	if want := []protocol.Reset{{
+		Cluster: testCluster,
+		Term:    testTerm,
+		Range:   protocol.Range{From: 5, To: 10},
+	}}; !slices.Equal(b.listener.resets, want) {
+		t.Fatalf("announced %v, want %v", b.listener.resets, want)
+	}
+	if got := b.publisher.Resets(); got != 1 {
+		t.Errorf("%d resets are counted, want 1", got)
+	}
+}
+
+// TestPublisherWaitsForRunningNodes checks that the first event of a term waits until each
+// running node has received a beacon over a known route, also across a lost connection. It must
+// wait only for a limited time, and only for running nodes.
+func TestPublisherWaitsForRunningNodes(t *testing.T) {
+	t.Parallel()
+	began := func(meeting time.Duration) *bridge {
+		t.Helper()
+		a := NewAckTracker(testNode)
+		a.SetMembers([]string{testNode, "b", "c"})
+		b := newBridge(t, bridgeOptions{acks: a, lives: func(node string) bool { return node == "b" }})
+		b.publisher.waitTimeout = meeting
+		b.listener.overtaken = true
+		b.run().push(10)
+		return b
+	}
+	waits := func(b *bridge, why string) {
+		t.Helper()
+		n := len(b.listener.beacons)
+		b.listener.until(b.ctx, "beacons arrive", func() bool { return len(b.listener.beacons) >= n+3 })
+		if len(b.listener.events) > 0 {
+			t.Fatalf("%d events were published, although %s", len(b.listener.events), why)
+		}
+	}
+	b := began(time.Hour)
+	waits(b, "b has acknowledged nothing")
+	b.publisher.Acknowledge(ackOf("b", 1, 0))
+	waits(b, "the beacon did not reach b over a known route")
+	other := ackOf("b", 2, 0)
+	other.Term, other.Proven = testTerm-1, true
+	b.publisher.Acknowledge(other)
+	c := ackOf("c", 2, 0)
+	c.Proven = true
+	b.publisher.Acknowledge(c)
+	waits(b, "b has acknowledged no beacon of this term")
+	b.proxy.Cut()
+	waits(b, "b has acknowledged no beacon on the first connection")
+	k := ackOf("b", 3, 0)
+	k.Proven = true
+	b.publisher.Acknowledge(k)
+	b.listener.untilCovered(b.ctx, 10)
+	b.proxy.Cut()
+	b.publisher.Acknowledge(ackOf("b", 4, 0)) // over another route, but later events no longer wait
+	b.push(10)
+	b.listener.untilCovered(b.ctx, 20)
+
+	b = began(retryPause)
+	b.listener.untilCovered(b.ctx, 10)
+}
+
+// TestNewRouteTriggersBeacon checks that a node gets a beacon immediately when it reports a new route, because
+// it can acknowledge events only after a beacon has listed that route.
+func TestNewRouteTriggersBeacon(t *testing.T) {
+	t.Parallel()
+	b := newLeaderBridge(t, 0)
+	b.publisher.beaconPeriod = time.Hour
+	b.run()
+	for seq := uint64(1); seq <= 20; seq++ {
+		k := ackOf("b", seq, 0)
+		k.Routes = map[string]uint64{testNode: 100 + seq, "c": 1}
+		b.publisher.Acknowledge(k)
+		b.listener.until(b.ctx, "a beacon names the route", func() bool {
+			n := len(b.listener.beacons)
+			return n > 0 && b.listener.beacons[n-1].Routes["b"] == 100+seq
+		})
+	}
+}
+
+// TestPublisherDrainWaitsForNodes checks that Drain waits until all other nodes have acknowledged
+// the last beacon. It must not wait long for a silent node.
+func TestPublisherDrainWaitsForNodes(t *testing.T) {
+	t.Parallel() // it mostly waits
+	b := newLeaderBridge(t, 0).run()
+	b.push(100)
+	drained := make(chan error, 1)
+	drain := func() { go func() { drained <- b.publisher.Drain(b.ctx, b.revision) }() }
+	held := func(why string) {
+		t.Helper()
+		n := len(b.listener.beacons) // one is sent in each period, and others by Drain
+		b.listener.until(b.ctx, "beacons arrive", func() bool { return len(b.listener.beacons) > n+1 })
+		select {
+		case err := <-drained:
+			t.Fatalf("Drain returned %v, although %s", err, why)
+		default:
+		}
+	}
+	newest := func() uint64 { return b.listener.beacons[len(b.listener.beacons)-1].Seq }
+	drain()
+	b.listener.until(b.ctx, "a beacon calls everything published", func() bool {
+		n := len(b.listener.beacons)
+		return n > 0 && b.listener.beacons[n-1].Published == b.revision
+	})
+	held("no node has acknowledged a beacon")
+	b.publisher.Acknowledge(ackOf("b", newest(), b.revision))
+	held("c has not acknowledged a beacon")
+	b.publisher.Acknowledge(ackOf("c", newest(), b.revision))
+	b.untilSafe(b.revision)
+	b.present()
+	held("no node has acknowledged the last beacon")
+	for _, node := range []string{"b", "c"} {
+		b.publisher.Acknowledge(ackOf(node, newest(), b.revision))
+	}
+	if err := natstest.Receive(t, b.ctx, "Drain returns", drained); err != nil {
+		t.Fatal(err)
+	}
+
+	b.present()
+	b.push(100)
+	drain()
+	b.listener.untilCovered(b.ctx, b.revision)
+	held("no node has acknowledged a beacon")
+	b.silence()
+	if err := natstest.Receive(t, b.ctx, "Drain returns although no node answers", drained); err != nil {
+		t.Fatal(err)
+	}
+	b.listener.settle(b.ctx)
+	if last := b.listener.beacons[len(b.listener.beacons)-1]; last.Safe != b.revision {
+		t.Errorf("the last beacon is %+v, want %d to be safe", last, b.revision)
+	}
+
+	b.present()
+	b.push(1)
+	ctx, cancel := context.WithTimeoutCause(b.ctx, 10*time.Millisecond, errOwnerStopped)
+	defer cancel()
+	if err := b.publisher.Drain(ctx, b.revision); !errors.Is(err, errOwnerStopped) {
+		t.Errorf("error is %v, want the cause of the context", err)
 	}
 }

@@ -9,35 +9,35 @@ import (
 // BeaconTracker determines from the leader's beacons which events have reached the node's own NATS server,
 // and which may have been lost on the way there. Each node runs one.
 //
-// Any goroutine may call its methods. They do not block, do not read the clock and start no goroutines.
+// It is safe for concurrent use. Its methods do not block, read the clock or start goroutines.
 //
 // # Why it is correct
 //
-// A beacon proves something only if it came over a known route between the NATS servers: the leader knew the
-// route when it made the beacon, and the route still exists when the beacon arrives. NATS servers drop
-// nothing on a route that persists (docs/adr/0021). Assume that two beacons came over the same route, and
-// that the second one names the first, or a later one, as its predecessor. Then everything that the leader
-// published between the two has arrived, and so has everything that the second beacon calls published.
+// A beacon proves something only if it came over a known route between the NATS servers: the leader knew of the
+// route when it built the beacon, and the route still exists when the beacon arrives. NATS servers drop nothing on
+// a route that stays up (docs/adr/0021). Suppose that two beacons came over the same route, and that the second
+// one's predecessor is no later than the first. Then everything that the leader published between the two has
+// arrived, and so has everything that the second beacon reports as published.
 //
-// After any other beacon, events may be missing. But since the leader has known the route, it has published
-// everything above the revision Sent in the beacon, perhaps for the second time, so only events above the
-// last received revision and up to Sent may be lost.
+// After any other beacon, events may be missing. But the leader has published, or republished, everything above
+// the beacon's Sent since it learned of the route, so the loss is limited to the events above the last received
+// revision and up to Sent.
 //
 // The leader's own node needs no route to its NATS server, and the routes of an external NATS server are not
 // known. In both cases only the sequence of the beacons is checked.
 type BeaconTracker struct {
 	node  string
-	local bool // the broker runs in the node's process, so its routes are known
+	local bool // the NATS server is embedded, so its routes are known
 
 	mu       sync.Mutex
 	term     uint64          // highest term of any beacon
 	last     lastBeacon      // last beacon that came over a known route
-	known    bool            // such a beacon has come
-	received uint64          // every event up to this revision has reached the broker, or is in the range lost
+	known    bool            // last is set
+	received uint64          // every event up to this revision has reached the NATS server, or is in lost
 	lost     *protocol.Range // events to report as lost; nil for none
 
 	// Set by Guests, and used only until the first beacon over a known route:
-	clientsBefore   bool   // clients were connected to the broker before it had a route to the leader's
+	clientsBefore   bool   // clients connected to the NATS server before it had a route to the leader's
 	publishedBefore uint64 // everything up to this revision was published before they connected
 }
 
@@ -54,8 +54,8 @@ func NewBeaconTracker(node string, local bool) *BeaconTracker {
 // NATS server. They may have missed events after revision from; everything up to from was published before
 // the node started. Call it before the first beacon.
 //
-// Deprecated: disconnect these clients instead. Then only they have to read again, and not those of all other
-// nodes.
+// Deprecated: disconnect these clients instead, so that only they have to resynchronize, not the clients of all
+// other nodes.
 func (t *BeaconTracker) Guests(from uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -105,7 +105,7 @@ func (t *BeaconTracker) follow(b protocol.Beacon, route uint64) {
 	case same && b.Seq < t.last.seq:
 		return // an older beacon, delayed on a connection that the publisher has lost
 	case b.After == b.Seq && (!same || b.Seq != t.last.seq || route != t.last.route):
-		return // progress that has overtaken its beacon, because it has a subscription of its own
+		return // a progress message overtook its beacon, because it has its own subscription
 	case same && route == t.last.route && b.After <= t.last.seq:
 		t.received = max(t.received, b.Published)
 	case !t.known:
@@ -124,7 +124,7 @@ func (t *BeaconTracker) follow(b protocol.Beacon, route uint64) {
 	t.last = lastBeacon{b.Term, b.Seq, route}
 }
 
-// Reset processes a reset: losses in its range need no longer be reported.
+// Reset processes a reset. Losses within its range are no longer reported.
 func (t *BeaconTracker) Reset(r protocol.Range) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

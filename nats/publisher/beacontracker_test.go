@@ -25,7 +25,7 @@ func over(b protocol.Beacon, route uint64) protocol.Beacon {
 func TestBeaconTracker(t *testing.T) {
 	type step struct {
 		beacon   protocol.Beacon
-		route    uint64 // current route to the leader's broker
+		route    uint64 // current route to the leader's NATS server
 		received uint64
 		lost     *protocol.Range
 	}
@@ -33,7 +33,10 @@ func TestBeaconTracker(t *testing.T) {
 	for name, steps := range map[string][]step{
 		"in turn": {first, {beaconOf(1, 2, 1, 20, 15), 7, 15, nil}, {beaconOf(1, 3, 2, 20, 20), 7, 20, nil}},
 		"the first beacon received is in the middle of a term": {{beaconOf(1, 9, 8, 30, 20), 7, 30, nil}, {beaconOf(1, 10, 9, 35, 34), 7, 34, nil}},
-		"progress":                      {first, {beaconOf(1, 1, 1, 20, 15), 7, 15, nil}, {beaconOf(1, 2, 1, 20, 20), 7, 20, nil}, {beaconOf(1, 2, 2, 25, 25), 7, 25, nil}},
+		"progress": {
+			first, {beaconOf(1, 1, 1, 20, 15), 7, 15, nil}, {beaconOf(1, 2, 1, 20, 20), 7, 20, nil},
+			{beaconOf(1, 2, 2, 25, 25), 7, 25, nil},
+		},
 		"progress overtakes its beacon": {first, {beaconOf(1, 2, 2, 20, 15), 7, 10, nil}, {beaconOf(1, 2, 1, 20, 12), 7, 12, nil}},
 		"a beacon is missing":           {first, {beaconOf(1, 3, 2, 20, 18), 7, 20, &protocol.Range{From: 11, To: 20}}},
 		"a beacon is missing, but no event": {
@@ -43,16 +46,28 @@ func TestBeaconTracker(t *testing.T) {
 		"a beacon of the lost connection is delayed": {
 			first, {beaconOf(1, 3, 1, 10, 10), 7, 10, nil}, {beaconOf(1, 2, 1, 20, 10), 7, 10, nil}, {beaconOf(1, 4, 3, 30, 30), 7, 30, nil}},
 		"the first beacon of a connection is missing": {first, {beaconOf(1, 5, 4, 30, 30), 7, 30, &protocol.Range{From: 11, To: 30}}},
-		"the route was replaced":                      {first, {beaconOf(1, 2, 1, 20, 15), 8, 10, nil}, {over(beaconOf(1, 3, 2, 30, 25), 8), 8, 30, &protocol.Range{From: 11, To: 30}}},
+		"the route was replaced": {
+			first, {beaconOf(1, 2, 1, 20, 15), 8, 10, nil},
+			{over(beaconOf(1, 3, 2, 30, 25), 8), 8, 30, &protocol.Range{From: 11, To: 30}},
+		},
 		"the route was replaced while the leader was disconnected": {
 			first, {beaconOf(1, 2, 1, 20, 15), 8, 10, nil}, {over(beaconOf(1, 3, 1, 15, 15), 8), 8, 15, &protocol.Range{From: 11, To: 15}}},
 		"the route was replaced while nothing was published": {
-			first, {beaconOf(1, 2, 1, 10, 10), 8, 10, nil}, {over(beaconOf(1, 3, 2, 10, 10), 8), 8, 10, nil}, {over(beaconOf(1, 4, 3, 20, 20), 8), 8, 20, nil}},
+			first, {beaconOf(1, 2, 1, 10, 10), 8, 10, nil}, {
+				over(beaconOf(1, 3, 2, 10, 10), 8), 8, 10, nil,
+			}, {over(beaconOf(1, 4, 3, 20, 20), 8), 8, 20, nil}},
 		"two losses are reported as one range": {
-			first, {beaconOf(1, 3, 2, 20, 20), 7, 20, &protocol.Range{From: 11, To: 20}}, {beaconOf(1, 4, 3, 30, 30), 7, 30, &protocol.Range{From: 11, To: 20}}, {beaconOf(1, 6, 5, 40, 40), 7, 40, &protocol.Range{From: 11, To: 40}}},
-		"a term begins below the received revision":    {first, {beaconOf(2, 1, 0, 8, 8), 7, 10, nil}, {beaconOf(2, 2, 1, 20, 20), 7, 20, nil}},
-		"a term begins above the received revision":    {first, {beaconOf(2, 1, 0, 12, 12), 7, 12, &protocol.Range{From: 11, To: 12}}},
-		"a term begins with lower numbers":             {{beaconOf(1, 9, 8, 10, 10), 7, 10, nil}, {beaconOf(2, 1, 0, 10, 10), 7, 10, nil}, {beaconOf(2, 2, 1, 20, 20), 7, 20, nil}},
+			first, {
+				beaconOf(1, 3, 2, 20, 20), 7, 20, &protocol.Range{From: 11, To: 20},
+			}, {
+				beaconOf(1, 4, 3, 30, 30), 7, 30, &protocol.Range{From: 11, To: 20},
+			}, {beaconOf(1, 6, 5, 40, 40), 7, 40, &protocol.Range{From: 11, To: 40}}},
+		"a term begins below the received revision": {first, {beaconOf(2, 1, 0, 8, 8), 7, 10, nil}, {beaconOf(2, 2, 1, 20, 20), 7, 20, nil}},
+		"a term begins above the received revision": {first, {beaconOf(2, 1, 0, 12, 12), 7, 12, &protocol.Range{From: 11, To: 12}}},
+		"a term begins with lower numbers": {
+			{beaconOf(1, 9, 8, 10, 10), 7, 10, nil}, {beaconOf(2, 1, 0, 10, 10), 7, 10, nil},
+			{beaconOf(2, 2, 1, 20, 20), 7, 20, nil},
+		},
 		"progress overtakes the beacon of a new term":  {first, {beaconOf(2, 1, 1, 20, 20), 7, 10, nil}, {beaconOf(2, 1, 0, 10, 10), 7, 10, nil}},
 		"the beginning of a term is missing":           {first, {beaconOf(2, 2, 1, 20, 9), 7, 20, &protocol.Range{From: 11, To: 20}}},
 		"the beacon of a new term has the next number": {first, {beaconOf(2, 2, 1, 20, 20), 7, 20, &protocol.Range{From: 11, To: 20}}},
@@ -61,7 +76,16 @@ func TestBeaconTracker(t *testing.T) {
 			h := NewBeaconTracker("c", true)
 			for i, s := range steps {
 				routes := map[string]uint64{"a": s.route, "b": 3}
-				want := protocol.Ack{Cluster: testCluster, Term: s.beacon.Term, Node: "c", Seq: s.beacon.Seq, Received: s.received, Lost: s.lost, Proven: s.beacon.Routes["c"] == s.route, Routes: routes}
+				want := protocol.Ack{
+					Cluster:  testCluster,
+					Term:     s.beacon.Term,
+					Node:     "c",
+					Seq:      s.beacon.Seq,
+					Received: s.received,
+					Lost:     s.lost,
+					Proven:   s.beacon.Routes["c"] == s.route,
+					Routes:   routes,
+				}
 				if got, ok := h.Beacon(s.beacon, routes); !ok || !reflect.DeepEqual(got, want) {
 					t.Fatalf("step %d: the acknowledgement of %+v is %+v, %v; want %+v", i, s.beacon, got, ok, want)
 				}
@@ -101,8 +125,8 @@ func TestBeaconTrackerUnknownRoute(t *testing.T) {
 	}
 }
 
-// TestBeaconTrackerWithoutRoutes checks the leader's own tracker, and that of a node with an
-// external broker, which know no routes.
+// TestBeaconTrackerWithoutRoutes checks the leader's own tracker, and that of a node with an external NATS server,
+// which know no routes.
 func TestBeaconTrackerWithoutRoutes(t *testing.T) {
 	for name, h := range map[string]*BeaconTracker{"leader": NewBeaconTracker("a", true), "external broker": NewBeaconTracker("c", false)} {
 		h.Beacon(beaconOf(1, 1, 0, 10, 10), nil)
@@ -141,8 +165,8 @@ func TestBeaconTrackerReset(t *testing.T) {
 	}
 }
 
-// TestBeaconTrackerGuests checks that events published since the node started are reported as
-// lost if and only if a client connected to the node's broker before that had its routes.
+// TestBeaconTrackerGuests checks that events published since the node started are reported as lost if and only if
+// a client connected to the node's NATS server before that had its routes.
 func TestBeaconTrackerGuests(t *testing.T) {
 	routes := map[string]uint64{"a": 7}
 	for _, c := range []struct {

@@ -2,9 +2,9 @@
 // node runs a [BeaconTracker], which acknowledges the leader's beacons, and an [AckTracker], which collects
 // the acknowledgements of the other nodes.
 //
-// A beacon is a short message that the leader publishes about once per second. It reports how far the events
-// have been published ([protocol.Beacon]). Between two beacons the other nodes get the same message more
-// often. A route is a connection between the NATS servers of two nodes.
+// A beacon is a short message that the leader publishes about once per second to report the published revision
+// ([protocol.Beacon]). Between beacons, the other nodes receive more frequent progress messages in the same
+// format. A route is a connection between the NATS servers of two nodes.
 //
 // # Order and loss
 //

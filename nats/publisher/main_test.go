@@ -2,9 +2,11 @@ package publisher
 
 import (
 	"testing"
+	"time"
 
 	"go.uber.org/goleak"
 
+	"github.com/watchcast/watchcast/internal/testing/documented"
 	"github.com/watchcast/watchcast/internal/testing/longtest"
 )
 
@@ -13,4 +15,10 @@ import (
 func TestMain(m *testing.M) {
 	longtest.AtOnce(8)
 	goleak.VerifyTestMain(m)
+}
+
+func TestDocumentedNumbers(t *testing.T) {
+	page := documented.Open(t, "../../docs/protocol.md")
+	page.Says("has responded within 3 s", AckPatience, 3*time.Second)
+	page.Says("wait up to 1.5 s", MeetPatience, 1500*time.Millisecond)
 }

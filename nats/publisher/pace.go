@@ -9,34 +9,33 @@ import (
 )
 
 const (
-	promptAnswer  = 300 * time.Microsecond // a broker in this process takes a fifth of it while a processor is free
+	fastRoundTrip = 300 * time.Microsecond // an embedded server needs a fifth of this while a core is free
 	longestPause  = 20 * time.Millisecond
-	pausePerWrite = 10 * time.Millisecond  // for each write that was waiting behind the first one
-	forgetAfter   = 500 * time.Millisecond // without a ping: there is one a second if nothing happens
+	pausePerWrite = 10 * time.Millisecond  // for each write that was queued behind the first one
+	forgetAfter   = 500 * time.Millisecond // the average is reset after this long without a ping; an idle publisher pings once per second
 )
 
 // pace makes publishing pause while deliveries are backing up. The NATS server writes to every subscriber's socket after
 // each publication, and that system call costs as much as several events, so events that wait can share it.
 //
-// A pause needs two signs: the server replies slowly, and several writes were waiting to be published. The first alone
-// only shows that there are many subscribers. If a pause collects no more than one write, it was useless, and there is
-// no next one.
+// A pause requires both a slow server and several queued writes. A slow server alone only indicates many
+// subscribers. A pause that collects at most one write was useless, so it is not repeated.
 type pace struct {
-	answer atomic.Int64 // in nanoseconds, how long the broker takes to answer a ping, smoothed
-	last   time.Time    // when it answered last; used only by answered
+	roundTrip atomic.Int64 // smoothed round-trip time of a ping, in nanoseconds
+	last      time.Time    // time of the last reply; used only by observe
 }
 
-// answered notes how long the broker has taken to answer a ping at now. Calls are never concurrent.
-func (p *pace) answered(now time.Time, took time.Duration) {
+// observe records the round-trip time of a ping that completed at now. Calls are never concurrent.
+func (p *pace) observe(now time.Time, took time.Duration) {
 	if now.Sub(p.last) > forgetAfter {
-		p.answer.Store(0)
+		p.roundTrip.Store(0)
 	}
 	p.last = now
-	p.answer.Add((int64(took) - p.answer.Load()) / 16) // so that one late answer means nothing
+	p.roundTrip.Add((int64(took) - p.roundTrip.Load()) / 16) // smoothed, so that one late reply has little effect
 }
 
-// rest waits for a pause. It returns the cause of ctx if that ends first.
-func rest(ctx context.Context, pause time.Duration) error {
+// sleep waits for the given pause. It returns the cause of ctx if that ends first.
+func sleep(ctx context.Context, pause time.Duration) error {
 	if pause == 0 {
 		return context.Cause(ctx)
 	}
@@ -48,10 +47,10 @@ func rest(ctx context.Context, pause time.Duration) error {
 	}
 }
 
-// pause returns how long to wait after publishing some events, at least one.
+// pause returns how long to wait after publishing events, which must not be empty.
 func (p *Publisher) pause(events []*fanout.Event) time.Duration {
 	if len(events) >= publishBatch || p.o.Interest == nil {
-		return 0 // there are more events, or the broker is not in this process, and the network takes time, too
+		return 0 // more events are ready, or the server is external and its round trips include the network
 	}
 	var backlog time.Duration
 	for _, e := range events[1:] {
@@ -59,5 +58,5 @@ func (p *Publisher) pause(events []*fanout.Event) time.Duration {
 			backlog += pausePerWrite
 		}
 	}
-	return max(0, min(longestPause, backlog, 50*(time.Duration(p.pace.answer.Load())-promptAnswer)))
+	return max(0, min(longestPause, backlog, 50*(time.Duration(p.pace.roundTrip.Load())-fastRoundTrip)))
 }

@@ -16,7 +16,7 @@ func writes(n int) []*fanout.Event { return slices.Repeat([]*fanout.Event{{}}, n
 func TestPauseOnlyForBacklog(t *testing.T) {
 	t.Parallel()
 	p := &Publisher{o: Options{Interest: func(string) bool { return true }}}
-	p.pace.answer.Store(int64(time.Second))
+	p.pace.roundTrip.Store(int64(time.Second))
 	for name, c := range map[string]struct {
 		events []*fanout.Event
 		want   time.Duration
@@ -32,7 +32,7 @@ func TestPauseOnlyForBacklog(t *testing.T) {
 	}
 }
 
-// TestPauseWhileBusy: publishing pauses only while the broker answers late for some time.
+// TestPauseWhileBusy checks that publishing pauses only while the server's replies stay slow.
 func TestPauseWhileBusy(t *testing.T) {
 	t.Parallel()
 	const prompt, late = 50 * time.Microsecond, 2 * time.Millisecond
@@ -41,7 +41,7 @@ func TestPauseWhileBusy(t *testing.T) {
 	answers := func(n int, every, took time.Duration) {
 		for range n {
 			now = now.Add(every)
-			p.pace.answered(now, took)
+			p.pace.observe(now, took)
 		}
 	}
 	for _, step := range []struct {
@@ -74,8 +74,8 @@ func TestPauseWhileBusy(t *testing.T) {
 	}
 }
 
-// TestPauseBetweenPublications: while the processors are busy, the next event is published after a pause, unless the
-// publisher ends.
+// TestPauseBetweenPublications checks that under CPU load the next event is published after a pause, unless the
+// publisher stops.
 func TestPauseBetweenPublications(t *testing.T) {
 	t.Parallel()
 	b := newBridge(t, bridgeOptions{inProcess: true})
@@ -86,7 +86,7 @@ func TestPauseBetweenPublications(t *testing.T) {
 	}
 	b.run()
 	for {
-		b.publisher.pace.answer.Store(int64(time.Hour)) // prompt answers make up for it only after hundreds of pings
+		b.publisher.pace.roundTrip.Store(int64(time.Hour)) // prompt answers make up for it only after hundreds of pings
 		b.push(3)
 		first := natstest.Receive(t, b.ctx, "an event", published)
 		for range 2 {

@@ -18,16 +18,16 @@ import (
 )
 
 const (
-	// MeetPatience is the maximum time for which the first event of a term waits until all running nodes
-	// receive beacons. It is a little longer than two NATS servers need to connect after they have dialled
-	// each other at the same moment and closed each other's connection.
+	// MeetPatience is how long the first event of a term waits, at most, for beacons to reach all running nodes.
+	// It is slightly longer than two NATS servers need to connect after they have dialed each other simultaneously
+	// and closed each other's connection.
 	MeetPatience = 1500 * time.Millisecond
 
-	confirmTimeout   = 10 * time.Second // for the answer to a ping
+	confirmTimeout   = 10 * time.Second // for the reply to a ping
 	retryPause       = 50 * time.Millisecond
 	pingPause        = 2 * time.Millisecond   // between two pings, because each ping flushes the connection's write buffer
-	progressPeriod   = 100 * time.Millisecond // least time between two messages about the progress to the other nodes
-	publishBatch     = 256                    // events that are read from the ring at once
+	progressPeriod   = 100 * time.Millisecond // minimum time between progress messages to the other nodes
+	publishBatch     = 256                    // maximum number of events per read from the ring
 	maxResetRequests = 64
 )
 
@@ -94,7 +94,7 @@ func ConnOptions() []nats.Option {
 		protocol.FailStop(),
 		nats.ReconnectBufSize(-1),
 		nats.MaxReconnects(-1),
-		nats.IgnoreAuthErrorAbort(), // the broker may accept the credentials again later
+		nats.IgnoreAuthErrorAbort(), // the server may accept the credentials again later
 		nats.ReconnectWait(retryPause),
 		nats.FlusherTimeout(5 * time.Second),
 		nats.PingInterval(5 * time.Second),
@@ -105,15 +105,15 @@ func ConnOptions() []nats.Option {
 // when the NATS server has replied to a ping, everything that was published before it on the same connection
 // is confirmed.
 //
-// A session is what happens on one connection. When the connection is lost, the next session begins after the
-// last confirmed event.
+// Each connection is one session. When the connection is lost, the next session starts after the last confirmed
+// event.
 type Publisher struct {
-	o             Options
-	answerTimeout time.Duration // confirmTimeout, except in tests
-	beaconPeriod  time.Duration // protocol.BeaconPeriod, except in tests
-	waitTimeout   time.Duration // MeetPatience, except in tests
-	began         time.Time     // when publishing in this term began
-	pace          pace
+	o            Options
+	pingTimeout  time.Duration // confirmTimeout, except in tests
+	beaconPeriod time.Duration // protocol.BeaconPeriod, except in tests
+	waitTimeout  time.Duration // MeetPatience, except in tests
+	began        time.Time     // when publishing started in this term
+	pace         pace
 
 	// Used only by publishEvents.
 	nodesReached bool      // waitForNodes has finished
@@ -122,7 +122,7 @@ type Publisher struct {
 	lost      *protocol.Range // Options.Lost until it is confirmed, then nil
 	published atomic.Uint64   // revision up to which everything was passed to the connection in this session
 	sent      atomic.Uint64   // highest revision that was ever passed to a connection, or is about to be
-	confirmed atomic.Uint64   // revision up to which the broker has everything
+	confirmed atomic.Uint64   // revision up to which the NATS server has everything
 
 	mu       sync.Mutex
 	progress chan struct{} // closed and replaced when confirmed or safe grows, or when a node acknowledges a beacon
@@ -130,18 +130,18 @@ type Publisher struct {
 	safeMu sync.Mutex // held while safe is updated and reported
 	safe   atomic.Uint64
 
-	beaconMu     sync.Mutex    // held while a beacon is made and sent, so that beacons are sent in the order of their numbers
-	lastSeq      uint64        // number of the last beacon that was made
+	beaconMu     sync.Mutex    // held across building and publishing a beacon, so that beacons go out in sequence order
+	lastSeq      uint64        // number of the last beacon that was built
 	sentSeq      atomic.Uint64 // number of the last beacon that was passed to the connection
-	confirmedSeq atomic.Uint64 // number of the last beacon that the broker has confirmed
+	confirmedSeq atomic.Uint64 // number of the last beacon that the NATS server has confirmed
 
-	urgent        chan struct{}       // one slot: a node has reported something that the next beacon has to say
+	urgent        chan struct{}       // one slot: publish a beacon now, because its content has changed
 	resetRequests chan protocol.Range // losses that nodes have reported
 
 	resets      atomic.Pointer[resets]
 	events      atomic.Uint64
 	skipped     atomic.Uint64
-	noProgress  atomic.Bool // the broker's user may not publish progress, as before this subject existed; beacons are enough
+	noProgress  atomic.Bool // the NATS user's permissions predate the progress subject; beacons are enough
 	interrupted atomic.Bool // publishing has failed, and nothing was confirmed since
 }
 
@@ -169,7 +169,18 @@ func New(o Options) (*Publisher, error) {
 	if o.Acks == nil {
 		o.Acks = cmp.Or(o.Audience, NewAckTracker(o.Node))
 	}
-	p := &Publisher{o: o, began: time.Now(), nodesReached: o.Lives == nil, answerTimeout: confirmTimeout, beaconPeriod: protocol.BeaconPeriod, waitTimeout: MeetPatience, lost: o.Lost, progress: make(chan struct{}), urgent: make(chan struct{}, 1), resetRequests: make(chan protocol.Range, maxResetRequests)}
+	p := &Publisher{
+		o:             o,
+		began:         time.Now(),
+		nodesReached:  o.Lives == nil,
+		pingTimeout:   confirmTimeout,
+		beaconPeriod:  protocol.BeaconPeriod,
+		waitTimeout:   MeetPatience,
+		lost:          o.Lost,
+		progress:      make(chan struct{}),
+		urgent:        make(chan struct{}, 1),
+		resetRequests: make(chan protocol.Range, maxResetRequests),
+	}
 	p.resets.Store(new(resets))
 	start := o.After
 	if o.Lost != nil {
@@ -185,6 +196,204 @@ func New(o Options) (*Publisher, error) {
 	return p, nil
 }
 
+// Run publishes until ctx ends, and returns the cause of ctx. If the connection is closed permanently before
+// that, Run returns an error that wraps [nats.ErrConnectionClosed]. It waits for the goroutines that it
+// starts. Call it only once.
+func (p *Publisher) Run(ctx context.Context) error {
+	status := p.o.Conn.StatusChanged(nats.CONNECTED, nats.RECONNECTING, nats.CLOSED)
+	defer p.o.Conn.RemoveStatusListener(status)
+	for {
+		// After a failed session, pause and retry even if the connection status does not change: the server may
+		// reject every session.
+		next := status
+		if p.o.Conn.IsConnected() {
+			err := p.session(ctx, status)
+			if ctx.Err() != nil {
+				return context.Cause(ctx)
+			}
+			if !p.interrupted.Swap(true) {
+				p.o.Logger.Warn("publishing is interrupted", "error", err, "confirmed", p.Confirmed())
+			}
+			next = nil
+		}
+		if p.o.Conn.IsClosed() {
+			return fmt.Errorf("nats: publishing has stopped: %w", errors.Join(nats.ErrConnectionClosed, p.o.Conn.LastError()))
+		}
+		select {
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		case <-next:
+		case <-time.After(retryPause):
+		}
+	}
+}
+
+var errDisconnected = errors.New("nats: the connection to the NATS server was lost")
+
+// session publishes on one connection until that is lost or something fails.
+func (p *Publisher) session(ctx context.Context, status <-chan nats.Status) error {
+	ctx, end := context.WithCancelCause(ctx)
+	defer end(nil)
+	s := &session{
+		p:          p,
+		connection: p.o.Conn.Stats().Reconnects,
+		begun:      make(chan struct{}),
+		bundles:    make(map[string]*bundle),
+		dirty:      make(chan struct{}, 1),
+		beacons:    make(chan struct{}, 1),
+	}
+	p.published.Store(p.confirmed.Load())
+	var wg sync.WaitGroup
+	for _, run := range []func(context.Context) error{s.publishEvents, s.confirmEvents, s.publishBeacons} {
+		wg.Go(func() { end(run(ctx)) })
+	}
+	for ctx.Err() == nil {
+		select {
+		case <-status: // the change may have happened in an earlier session
+			if !s.alive() {
+				end(errDisconnected)
+			}
+		case <-ctx.Done():
+		}
+	}
+	wg.Wait()
+	return context.Cause(ctx)
+}
+
+// confirm records that the NATS server has all events up to revision and all beacons up to seq.
+func (p *Publisher) confirm(revision, seq uint64) {
+	if p.interrupted.Swap(false) {
+		p.o.Logger.Info("publishing resumed", "confirmed", revision)
+	}
+	p.confirmedSeq.Store(seq)
+	if revision == p.confirmed.Load() {
+		return // the ping only showed that the server is alive
+	}
+	p.lost = nil
+	p.confirmed.Store(revision)
+	p.signalProgress()
+	p.updateSafe()
+}
+
+// Acknowledge processes the acknowledgement of any node, including this one. The caller must have checked
+// that it comes from the same cluster. Acknowledge does not wait for the NATS server, and may be called
+// before and after Run.
+func (p *Publisher) Acknowledge(k protocol.Ack) {
+	lost, changed := p.o.Acks.receive(k, p.confirmed.Load(), time.Now())
+	p.signalProgress()
+	if changed {
+		signal(p.urgent)
+	}
+	if lost != nil {
+		select {
+		case p.resetRequests <- *lost:
+		default: // the node reports the loss again with its next acknowledgement
+		}
+	}
+	p.updateSafe()
+}
+
+// updateSafe computes the safe revision and reports it if it has grown.
+func (p *Publisher) updateSafe() {
+	p.safeMu.Lock()
+	defer p.safeMu.Unlock()
+	safe := p.o.Acks.safeRevision(p.confirmed.Load(), time.Now())
+	if safe <= p.safe.Load() {
+		return
+	}
+	p.safe.Store(safe)
+	p.signalProgress()
+	if p.o.Safe != nil {
+		p.o.Safe(safe)
+	}
+}
+
+// Drain waits until everything up to revision is safe and a final beacon has announced that to all nodes, so that
+// the next leader does not republish these events. An unresponsive node delays Drain by at most [AckPatience].
+//
+// Call it while Run runs, with a context that has a deadline. The error is the cause of ctx or an error of
+// the connection.
+func (p *Publisher) Drain(ctx context.Context, revision uint64) error {
+	if err := p.WaitConfirmed(ctx, revision); err != nil {
+		return err
+	}
+	if p.Safe() < revision { // the other nodes acknowledge only what a beacon has reported as published
+		if err := p.publishBeacon(false); err != nil {
+			return fmt.Errorf("nats: beacon before the last one: %w", err)
+		}
+		if err := p.wait(ctx, func() bool { p.updateSafe(); return p.Safe() >= revision }); err != nil {
+			return err
+		}
+	}
+	if err := p.publishBeacon(false); err != nil {
+		return fmt.Errorf("nats: last beacon: %w", err)
+	}
+	if err := p.o.Conn.FlushWithContext(ctx); err != nil {
+		return err
+	}
+	last := p.sentSeq.Load()
+	return p.wait(ctx, func() bool { return p.o.Acks.acknowledged(last, time.Now()) })
+}
+
+// publishBeacon builds and publishes a beacon. Set first for the first beacon of a session, which precedes the
+// session's events.
+func (p *Publisher) publishBeacon(first bool) error {
+	p.beaconMu.Lock()
+	defer p.beaconMu.Unlock()
+	p.lastSeq++ // a failed attempt uses up its number, because the beacon may have been sent
+	b := p.beacon(p.lastSeq)
+	if first {
+		b.After, b.Sent = p.confirmedSeq.Load(), b.Published // this session republishes everything after these
+	}
+	if err := p.publishJSON(p.o.Subjects.Beacon(), b); err != nil {
+		return err
+	}
+	p.sentSeq.Store(b.Seq)
+	return nil
+}
+
+// publishProgress reports the published revision to the other nodes between beacons.
+func (p *Publisher) publishProgress() error {
+	p.beaconMu.Lock()
+	defer p.beaconMu.Unlock()
+	return p.publishJSON(p.o.Subjects.Progress(), p.beacon(p.sentSeq.Load()))
+}
+
+// beacon builds the beacon with the given number. The caller holds beaconMu.
+func (p *Publisher) beacon(seq uint64) protocol.Beacon {
+	p.updateSafe() // a node may have exceeded AckPatience since the last call
+	b := protocol.Beacon{
+		Cluster: p.o.Cluster,
+		Term:    p.o.Term,
+		Node:    p.o.Node,
+		Age:     uint64(time.Since(p.began).Milliseconds()),
+		Seq:     seq,
+		After:   p.sentSeq.Load(),
+	}
+	b.Routes = p.o.Acks.knownRoutes() // must be read before sent: see protocol.Beacon.Sent
+	b.Sent = p.sent.Load()
+	b.Published, b.Safe = p.confirmed.Load(), p.safe.Load()
+	resets := p.resets.Load() // must be read after confirmed: Published may cover events that a reset has announced as lost
+	b.Resets, b.Reset = resets.count, resets.last
+	b.Bundles = p.bundling()
+	return b
+}
+
+func (p *Publisher) publishJSON(subject string, v any) error {
+	data, err := json.Marshal(v)
+	if err != nil {
+		return fmt.Errorf("nats: %s: %w", subject, err)
+	}
+	return p.o.Conn.Publish(subject, data)
+}
+
+// Confirmed returns the revision up to which the NATS server has everything.
+func (p *Publisher) Confirmed() uint64 { return p.confirmed.Load() }
+
+// Safe returns the revision up to which every event has reached the NATS servers of all nodes, ignoring those that
+// have stopped or have sent no acknowledgement within [AckPatience]. The revision never decreases.
+func (p *Publisher) Safe() uint64 { return p.safe.Load() }
+
 // Beacons returns the number of the last beacon of the term.
 func (p *Publisher) Beacons() uint64 {
 	p.beaconMu.Lock()
@@ -192,17 +401,12 @@ func (p *Publisher) Beacons() uint64 {
 	return p.lastSeq
 }
 
-// Events returns how many events were published. Events that were published again are counted
-// again.
+// Events returns the number of events published. Republished events count again.
 func (p *Publisher) Events() uint64 { return p.events.Load() }
 
-// Skipped returns how many events were not published because there was no subscription to them
-// ([Options.Interest]). Events that were skipped again after a lost connection are counted
-// again.
+// Skipped returns the number of events that were not published because they had no subscriber
+// ([Options.Interest]). Events that are skipped again after a reconnect count again.
 func (p *Publisher) Skipped() uint64 { return p.skipped.Load() }
-
-// Confirmed returns the revision up to which the NATS server has everything.
-func (p *Publisher) Confirmed() uint64 { return p.confirmed.Load() }
 
 // Interrupted reports whether publishing has failed and has not succeeded since, because the NATS server does
 // not respond or rejects the messages.
@@ -238,92 +442,12 @@ func (p *Publisher) wait(ctx context.Context, holds func() bool) error {
 	}
 }
 
-// Run publishes until ctx ends, and returns the cause of ctx. If the connection is closed permanently before
-// that, Run returns an error that wraps [nats.ErrConnectionClosed]. It waits for the goroutines that it
-// starts. Call it only once.
-func (p *Publisher) Run(ctx context.Context) error {
-	status := p.o.Conn.StatusChanged(nats.CONNECTED, nats.RECONNECTING, nats.CLOSED)
-	defer p.o.Conn.RemoveStatusListener(status)
-	for {
-		// After a session has failed, retry after a pause even if the connection status does not
-		// change: the broker may refuse every session.
-		next := status
-		if p.o.Conn.IsConnected() {
-			err := p.session(ctx, status)
-			if ctx.Err() != nil {
-				return context.Cause(ctx)
-			}
-			if !p.interrupted.Swap(true) {
-				p.o.Logger.Warn("publishing is interrupted", "error", err, "confirmed", p.Confirmed())
-			}
-			next = nil
-		}
-		if p.o.Conn.IsClosed() {
-			return fmt.Errorf("nats: publishing has stopped: %w", errors.Join(nats.ErrConnectionClosed, p.o.Conn.LastError()))
-		}
-		select {
-		case <-ctx.Done():
-			return context.Cause(ctx)
-		case <-next:
-		case <-time.After(retryPause):
-		}
-	}
-}
-
-var errDisconnected = errors.New("nats: the connection to the NATS server was lost")
-
-// session publishes on one connection until that is lost or something fails.
-func (p *Publisher) session(ctx context.Context, status <-chan nats.Status) error {
-	ctx, end := context.WithCancelCause(ctx)
-	defer end(nil)
-	s := &session{p: p, connection: p.o.Conn.Stats().Reconnects, begun: make(chan struct{}), bundles: make(map[string]*bundle), dirty: make(chan struct{}, 1), beacons: make(chan struct{}, 1)}
-	p.published.Store(p.confirmed.Load())
-	var wg sync.WaitGroup
-	for _, run := range []func(context.Context) error{s.publishEvents, s.confirmEvents, s.publishBeacons} {
-		wg.Go(func() { end(run(ctx)) })
-	}
-	for ctx.Err() == nil {
-		select {
-		case <-status: // the change may have happened in an earlier session
-			if !s.alive() {
-				end(errDisconnected)
-			}
-		case <-ctx.Done():
-		}
-	}
-	wg.Wait()
-	return context.Cause(ctx)
-}
-
-// confirm records that the broker has everything up to revision and all beacons up to seq.
-func (p *Publisher) confirm(revision, seq uint64) {
-	if p.interrupted.Swap(false) {
-		p.o.Logger.Info("publishing resumed", "confirmed", revision)
-	}
-	p.confirmedSeq.Store(seq)
-	if revision == p.confirmed.Load() {
-		return // the ping has only shown that the broker is alive
-	}
-	p.lost = nil
-	p.confirmed.Store(revision)
-	p.signalProgress()
-	p.updateSafe()
-}
-
 // signalProgress wakes the callers of wait.
 func (p *Publisher) signalProgress() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	close(p.progress)
 	p.progress = make(chan struct{})
-}
-
-func (p *Publisher) publishJSON(subject string, v any) error {
-	data, err := json.Marshal(v)
-	if err != nil {
-		return fmt.Errorf("nats: %s: %w", subject, err)
-	}
-	return p.o.Conn.Publish(subject, data)
 }
 
 // signal sends to a channel with one slot, and does nothing if the slot is taken.

@@ -3,7 +3,10 @@ package publisher
 import (
 	"context"
 	"errors"
+	"fmt"
+	"net"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -13,6 +16,7 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/freeport"
+	"github.com/watchcast/watchcast/internal/testing/longtest"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats/protocol"
@@ -68,15 +72,15 @@ func TestPublisherInOrder(t *testing.T) {
 	}
 }
 
-// TestPublisherConfirmsWhatTheBrokerAnswered checks that events are confirmed when the broker
-// has answered a ping after them, not when they were passed to the connection.
-func TestPublisherConfirmsWhatTheBrokerAnswered(t *testing.T) {
+// TestPublisherConfirmsOnlyAfterPong checks that events are confirmed when the NATS server has answered a
+// ping after them, not when they were passed to the connection.
+func TestPublisherConfirmsOnlyAfterPong(t *testing.T) {
 	t.Parallel()
 	b := newBridge(t, bridgeOptions{}).run()
 	b.push(10)
 	b.waitConfirmed(10)
 
-	b.proxy.Stall(faultnet.ToClient) // events still arrive at the broker, but its answers do not come back
+	b.proxy.Stall(faultnet.ToClient) // events still arrive at the NATS server, but its answers do not come back
 	b.push(5000)
 	b.listener.untilCovered(b.ctx, 5010)
 	if got := b.publisher.Confirmed(); got != 10 {
@@ -101,8 +105,8 @@ func TestPublisherConfirmsWhatTheBrokerAnswered(t *testing.T) {
 	b.wantConfirmedGrew(5010)
 }
 
-// TestPublisherStalledBrokerDelaysNoWrite checks that a broker that accepts no data delays only
-// the publisher.
+// TestPublisherStalledBrokerDelaysNoWrite checks that a NATS server that accepts no data delays only the
+// publisher.
 func TestPublisherStalledBrokerDelaysNoWrite(t *testing.T) {
 	t.Parallel()
 	b := newBridge(t, bridgeOptions{}).run()
@@ -190,8 +194,8 @@ func TestPublisherManyCuts(t *testing.T) {
 	}
 }
 
-// TestPublisherAnnouncesWhatTheRingLost checks that events which the ring has dropped while the
-// broker was unreachable are announced with their exact range.
+// TestPublisherAnnouncesWhatTheRingLost checks that events which the ring has dropped while the NATS server was
+// unreachable are announced with their exact range.
 func TestPublisherAnnouncesWhatTheRingLost(t *testing.T) {
 	t.Parallel()
 	const slots = 64
@@ -219,8 +223,8 @@ func TestPublisherAnnouncesWhatTheRingLost(t *testing.T) {
 	})
 }
 
-// TestPublisherAnnouncesLostUntilConfirmed checks that Options.Lost is announced before anything
-// else, again in each session until the broker has confirmed it.
+// TestPublisherAnnouncesLostUntilConfirmed checks that Options.Lost is announced before anything else, again in
+// each session until the NATS server has confirmed it.
 func TestPublisherAnnouncesLostUntilConfirmed(t *testing.T) {
 	t.Parallel()
 	b := newBridge(t, bridgeOptions{after: 50, lost: &protocol.Range{From: 20, To: 50}})
@@ -273,8 +277,8 @@ func TestPublisherBeaconConfirmsNothing(t *testing.T) {
 	}
 }
 
-// TestPublisherConnBuffersNothing checks that the connection refuses messages while it is
-// disconnected. Buffered ones would be sent out of order.
+// TestPublisherConnBuffersNothing checks that the connection rejects messages while it is disconnected. Buffered
+// ones would be sent out of order.
 func TestPublisherConnBuffersNothing(t *testing.T) {
 	t.Parallel()
 	b := newBridge(t, bridgeOptions{})
@@ -285,9 +289,9 @@ func TestPublisherConnBuffersNothing(t *testing.T) {
 	}
 }
 
-// TestPublisherProvesOneConnection checks that a ping fails if the session's connection was
+// TestPingFailsAfterReconnect checks that a ping fails if the session's connection was
 // replaced.
-func TestPublisherProvesOneConnection(t *testing.T) {
+func TestPingFailsAfterReconnect(t *testing.T) {
 	t.Parallel()
 	b := newBridge(t, bridgeOptions{})
 	s := &session{p: b.publisher, connection: b.conn.Stats().Reconnects}
@@ -313,15 +317,19 @@ func TestPublisherAnnouncesReset(t *testing.T) {
 	b.push(10)
 	b.waitConfirmed(510)
 	b.listener.untilCovered(b.ctx, 510)
-	if want := []protocol.Reset{{Cluster: testCluster, Term: testTerm, Range: protocol.Range{From: 11, To: 500}}}; !slices.Equal(b.listener.resets, want) {
+	if want := []protocol.Reset{{
+		Cluster: testCluster,
+		Term:    testTerm,
+		Range:   protocol.Range{From: 11, To: 500},
+	}}; !slices.Equal(b.listener.resets, want) {
 		t.Errorf("announced %v, want %v", b.listener.resets, want)
 	}
 	b.wantRevisions(b.listener.revisions()[10:], 501, 510)
 }
 
-// TestPublisherTooLargeForBroker checks that an event which exceeds the broker's maximum payload
-// is announced as lost.
-func TestPublisherTooLargeForBroker(t *testing.T) {
+// TestPublisherResetsOversizedEvent checks that an event which exceeds the NATS server's maximum payload is announced
+// as lost.
+func TestPublisherResetsOversizedEvent(t *testing.T) {
 	t.Parallel()
 	const limit = 1024
 	b := newBridge(t, bridgeOptions{broker: func(o *server.Options) { o.MaxPayload = limit }}).run()
@@ -331,7 +339,11 @@ func TestPublisherTooLargeForBroker(t *testing.T) {
 	b.push(10)
 	b.waitConfirmed(21)
 	b.listener.untilCovered(b.ctx, 21)
-	if want := []protocol.Reset{{Cluster: testCluster, Term: testTerm, Range: protocol.Range{From: 11, To: 11}}}; !slices.Equal(b.listener.resets, want) {
+	if want := []protocol.Reset{{
+		Cluster: testCluster,
+		Term:    testTerm,
+		Range:   protocol.Range{From: 11, To: 11},
+	}}; !slices.Equal(b.listener.resets, want) {
 		t.Errorf("announced %v, want %v", b.listener.resets, want)
 	}
 	b.wantRevisions(b.listener.revisions()[:10], 1, 10)
@@ -341,10 +353,10 @@ func TestPublisherTooLargeForBroker(t *testing.T) {
 	}
 }
 
-// TestPublisherBrokerRestart checks that publishing continues after a restart of the broker.
+// TestPublisherBrokerRestart checks that publishing continues after a restart of the NATS server.
 func TestPublisherBrokerRestart(t *testing.T) {
 	t.Parallel()
-	port := freeport.Port(t) // stays reserved while the broker is down
+	port := freeport.Port(t) // stays reserved while the NATS server is down
 	at := func(o *server.Options) { o.Port = port }
 	b := newBridge(t, bridgeOptions{broker: at}).run()
 	b.push(100)
@@ -363,4 +375,273 @@ func TestPublisherBrokerRestart(t *testing.T) {
 	b.waitConfirmed(300)
 	b.listener.untilCovered(b.ctx, 300)
 	b.wantRevisions(b.listener.revisions(), 1, 300)
+}
+
+// TestPublisherDroppedWrites checks writes that fail before a byte was written. The connection
+// then still works, but the client library has dropped its buffer, with events, the ping after
+// them, or both. Neither a later ping of the publisher nor the answer to one of the library's
+// own pings may confirm these events.
+func TestPublisherDroppedWrites(t *testing.T) {
+	t.Parallel()
+	var cases longtest.Subtests
+	defer cases.Wait()
+	for name, through := range map[string]func(*natstest.StuckDialer) bridgeOptions{
+		"tcp": func(d *natstest.StuckDialer) bridgeOptions {
+			return bridgeOptions{conn: []nats.Option{nats.SetCustomDialer(protocol.FailStopDialer{Dialer: d})}}
+		},
+		"in process": func(d *natstest.StuckDialer) bridgeOptions {
+			return bridgeOptions{inProcess: true, pipes: func(broker nats.InProcessConnProvider) nats.InProcessConnProvider {
+				d.Pipes = broker
+				return d
+			}}
+		},
+	} {
+		cases.Run(t, name, func(t *testing.T) {
+			d := new(natstest.StuckDialer)
+			o := through(d)
+			o.conn = append(o.conn,
+				nats.FlusherTimeout(20*time.Millisecond),
+				nats.PingInterval(time.Millisecond), // the library's own pings follow soon
+				nats.MaxPingsOutstanding(1<<30))
+			b := newBridge(t, o).run()
+			for i := range 20 {
+				c := d.Conn()
+				c.StickNext()
+				b.push(1 + i%3*200)
+				wait.Eventually(t, "a write is blocked", func() bool {
+					if d.Conn() != c { // on a busy host, another write may have taken too long
+						c = d.Conn()
+						c.StickNext()
+					}
+					return len(c.Stuck) > 0
+				})
+				b.push(1)
+				b.waitConfirmed(b.revision)
+				b.listener.settle(b.ctx)
+				if b.listener.through != b.revision {
+					t.Fatalf("fault %d: revision %d is confirmed, but the changes after %d are missing", i, b.revision, b.listener.through)
+				}
+			}
+		})
+	}
+}
+
+// TestPublisherWithoutPermission checks that an event which the NATS server rejects is not confirmed, although the
+// NATS server answers pings, and that publishing continues when the permission is granted.
+func TestPublisherWithoutPermission(t *testing.T) {
+	t.Parallel()
+	var options *server.Options
+	user := func(deny ...string) []*server.User {
+		return []*server.User{
+			{Username: "listener"},
+			{Username: "publisher", Password: "secret", Permissions: &server.Permissions{Publish: &server.SubjectPermission{Deny: deny}}},
+		}
+	}
+	b := newBridge(t, bridgeOptions{
+		broker: func(o *server.Options) {
+			o.Users, o.NoAuthUser = user("watch.key.50"), "listener"
+			options = o.Clone()
+		},
+		conn: []nats.Option{nats.UserInfo("publisher", "secret")},
+	}).run()
+	for range 60 {
+		b.push(1)
+	}
+	wait.Eventually(t, "the publisher has tried several times", func() bool { return b.conn.Stats().Reconnects > 3 })
+	if got := b.publisher.Confirmed(); got >= 50 {
+		t.Fatalf("event 50 was refused, but revision %d is confirmed", got)
+	}
+	options.Port = b.broker.Addr().(*net.TCPAddr).Port
+	options.Users = user()
+	if err := b.broker.ReloadOptions(options); err != nil {
+		t.Fatal(err)
+	}
+	b.waitConfirmed(60)
+	b.listener.untilCovered(b.ctx, 60)
+}
+
+// TestPublisherEndsWithItsConnection checks that Run returns an error if the connection is closed permanently, and
+// does not wait for another one.
+func TestPublisherEndsWithItsConnection(t *testing.T) {
+	t.Parallel()
+	b := newBridge(t, bridgeOptions{}).run()
+	b.push(10)
+	b.waitConfirmed(10)
+	b.conn.Close()
+	natstest.Receive(t, b.ctx, "Run returns when its connection is closed", b.ended)
+	if !errors.Is(b.err, nats.ErrConnectionClosed) {
+		t.Errorf("Run returned %v, want ErrConnectionClosed", b.err)
+	}
+}
+
+// interested returns a publisher that knows of the NATS server's subscriptions, with the given options, and a
+// client.
+func interested(t *testing.T, o Options, broker ...func(*server.Options)) (*bridge, *nats.Conn) {
+	t.Helper()
+	b := &bridge{t: t, ctx: natstest.Context(t)}
+	b.broker, _ = natstest.StartBroker(t, broker...)
+	var err error
+	if b.ring, err = fanout.NewRing(fanout.RingOptions{}); err != nil {
+		t.Fatal(err)
+	}
+	o.Conn, o.Ring, o.Cluster, o.Term = natstest.Dial(t, "",
+		append(ConnOptions(), protocol.InProcess(b.broker))...), b.ring, testCluster, testTerm
+	o.Interest = b.broker.GlobalAccount().SubscriptionInterest
+	if b.publisher, err = New(o); err != nil {
+		t.Fatal(err)
+	}
+	return b, natstest.Dial(t, b.broker.ClientURL())
+}
+
+// TestPublisherSkipsWithoutSubscription checks that an event without a subscription is not sent to the NATS server
+// and counts as published. A client that has subscribed, to a key or a pattern, and has flushed its connection
+// gets the next event.
+func TestPublisherSkipsWithoutSubscription(t *testing.T) {
+	t.Parallel()
+	b, client := interested(t, Options{})
+	ctx, p := b.ctx, b.publisher
+	b.run()
+	put := func(key string) {
+		b.revision++
+		b.ring.Push(&fanout.Event{Op: fanout.Put, Key: key, Revision: b.revision})
+		b.ring.Flush()
+	}
+	for i := range 100 {
+		put(fmt.Sprint("unwatched.", i))
+	}
+	b.waitConfirmed(100)
+	if p.Events() != 0 || p.Skipped() != 100 {
+		t.Fatalf("%d events were published and %d skipped, without any subscription", p.Events(), p.Skipped())
+	}
+	const rounds = 300
+	for i := range rounds {
+		key := fmt.Sprintf("some.%d", i)
+		messages := make(chan *nats.Msg, 1)
+		sub, err := client.ChanSubscribe([]string{"watch." + key, "watch.some.*", "watch.>"}[i%3], messages)
+		if err != nil {
+			t.Fatal(err)
+		}
+		natstest.Flush(t, ctx, client)
+		put(key)
+		if m := natstest.Receive(t, ctx, "the event of "+key+" comes", messages); m.Subject != "watch."+key {
+			t.Fatalf("%s arrived instead of %s", m.Subject, key)
+		}
+		if err := sub.Unsubscribe(); err != nil {
+			t.Fatal(err)
+		}
+		natstest.Flush(t, ctx, client)
+	}
+	b.waitConfirmed(b.revision)
+	put("unwatched")
+	b.waitConfirmed(b.revision)
+	if p.Events() != rounds || p.Skipped() != 101 {
+		t.Errorf("%d events were published and %d skipped, want %d and 101", p.Events(), p.Skipped(), rounds)
+	}
+}
+
+// TestPublisherDrain checks that a stopping leader's last beacon reports everything as published.
+func TestPublisherDrain(t *testing.T) {
+	t.Parallel()
+	b := newBridge(t, bridgeOptions{}).run()
+	for range 6 {
+		b.push(protocol.BeaconEvents / 2) // so that other beacons are sent at the same time
+		if err := b.publisher.Drain(b.ctx, b.revision); err != nil {
+			t.Fatal(err)
+		}
+		b.listener.settle(b.ctx)
+		n := len(b.listener.beacons)
+		if n == 0 || b.listener.beacons[n-1].Published != b.revision {
+			t.Fatalf("%d beacons, but none calls revision %d published", n, b.revision)
+		}
+	}
+	b.proxy.Stall(faultnet.ToClient)
+	b.push(1)
+	ctx, cancel := context.WithTimeoutCause(b.ctx, 10*time.Millisecond, errOwnerStopped)
+	defer cancel()
+	if err := b.publisher.Drain(ctx, b.revision); !errors.Is(err, errOwnerStopped) {
+		t.Errorf("error is %v, want the cause of the context", err)
+	}
+}
+
+// TestPublisherAbandonsSilentServer checks that the publisher abandons a server that accepts data but never
+// replies, even while there are no events.
+func TestPublisherAbandonsSilentServer(t *testing.T) {
+	t.Parallel()
+	b := newBridge(t, bridgeOptions{})
+	b.publisher.pingTimeout = 100 * time.Millisecond
+	b.proxy.Mute()
+	b.run()
+	given := func(n uint64) {
+		t.Helper()
+		wait.Eventually(t, "the connection is replaced", func() bool { return b.conn.Stats().Reconnects >= n })
+	}
+	given(1)
+	b.push(10)
+	given(b.conn.Stats().Reconnects + 2)
+	if got := b.publisher.Confirmed(); got != 0 {
+		t.Fatalf("without an answer revision %d is confirmed", got)
+	}
+	b.proxy.Resume(faultnet.ToClient)
+	b.waitConfirmed(10)
+	b.listener.untilCovered(b.ctx, 10)
+}
+
+func TestPublisherEndsWhileStalled(t *testing.T) {
+	var disconnected atomic.Bool
+	b := newBridge(t, bridgeOptions{conn: []nats.Option{
+		nats.FlusherTimeout(300 * time.Millisecond), nats.Timeout(300 * time.Millisecond),
+		nats.DisconnectErrHandler(func(*nats.Conn, error) { disconnected.Store(true) }),
+	}}).run()
+	b.push(10)
+	b.waitConfirmed(10)
+	b.proxy.Stall(faultnet.ToServer)
+	value := make([]byte, 256<<10)
+	for range 150 { // more data than fits into the buffers, so that a write blocks
+		b.ring.Push(b.event(value))
+	}
+	b.ring.Flush()
+	wait.Eventually(t, "a write is blocked", func() bool { // or has timed out between two polls
+		return natstest.GoroutineIn("protocol.failStopConn.Write") || disconnected.Load()
+	})
+	b.cancel(errOwnerStopped)
+	natstest.Receive(t, b.ctx, "Run returns although the broker is stalled", b.ended)
+	if !errors.Is(b.err, errOwnerStopped) {
+		t.Errorf("Run returned %v, want the cause of its context", b.err)
+	}
+	natstest.WantNoGoroutineIn(t, "publisher.(*Publisher)", "publisher.(*session)")
+}
+
+// TestPublisherStopKeepsConnectionOpen checks that a publisher that stops during a ping leaves the connection open,
+// because closing it would lose the messages in flight.
+func TestPublisherStopKeepsConnectionOpen(t *testing.T) {
+	b := newBridge(t, bridgeOptions{}).run()
+	b.push(1)
+	b.waitConfirmed(1)
+	b.proxy.Stall(faultnet.ToClient)
+	b.push(1)
+	wait.Eventually(b.t, "it waits for an answer", func() bool { return natstest.GoroutineIn("publisher.(*session).ping") })
+	b.cancel(errOwnerStopped)
+	natstest.Receive(t, b.ctx, "Run returns", b.ended)
+	if !b.conn.IsConnected() || b.conn.Stats().Reconnects > 0 {
+		t.Errorf("the connection is %v, after %d others", b.conn.Status(), b.conn.Stats().Reconnects)
+	}
+}
+
+// TestPublisherEndsUnderLoad checks that a publisher stops without first publishing everything in the ring.
+func TestPublisherEndsUnderLoad(t *testing.T) {
+	t.Parallel()
+	b := newBridge(t, bridgeOptions{inProcess: true})
+	events := 0
+	b.publisher.o.Interest = func(string) bool {
+		if events++; events == 1 {
+			b.cancel(errOwnerStopped)
+		}
+		return true
+	}
+	b.push(4 * publishBatch)
+	b.run()
+	natstest.Receive(t, b.ctx, "Run returns", b.ended)
+	if events > publishBatch {
+		t.Errorf("it has published %d events after its end", events)
+	}
 }

@@ -2,6 +2,7 @@ package publisher
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"strconv"
@@ -17,14 +18,14 @@ import (
 // session is the state that the goroutines of one connection share.
 type session struct {
 	p          *Publisher
-	connection uint64        // the connection's number of reconnects when the session began
+	connection uint64        // the connection's reconnect count when the session started
 	begun      chan struct{} // closed after the first beacon was published
 	dirty      chan struct{} // one slot: something was published since the last ping
 	beacons    chan struct{} // one slot: BeaconEvents events were published since the last beacon
 
 	// Used only by publishEvents.
-	bundling bool               // at present
-	bundles  map[string]*bundle // those that are not published yet, by the tokens that their keys begin with
+	bundling bool               // the result of Publisher.bundling for the current events
+	bundles  map[string]*bundle // unpublished bundles, by key prefix
 }
 
 // alive reports whether the connection on which the session began is still open.
@@ -33,8 +34,8 @@ func (s *session) alive() bool {
 	return conn.IsConnected() && conn.Stats().Reconnects == s.connection
 }
 
-// publishEvents publishes the first beacon of the session, which tells the nodes after which
-// revision its events begin, and then events as they arrive in the ring.
+// publishEvents publishes the session's first beacon, which announces the revision after which its events start,
+// and then publishes events as they arrive in the ring.
 func (s *session) publishEvents(ctx context.Context) error {
 	p := s.p
 	if err := p.publishBeacon(true); err != nil {
@@ -82,16 +83,15 @@ func (s *session) publishEvents(ctx context.Context) error {
 			since = 0
 			signal(s.beacons)
 		}
-		if err := rest(ctx, pause); err != nil {
+		if err := sleep(ctx, pause); err != nil {
 			return err
 		}
 	}
 }
 
-// waitForNodes delays the first event of the term until beacons have reached all running nodes,
-// or until waitTimeout has passed. The old leader's broker may have been a node's only
-// connection to the others. Events that are published before the node has a new route would have
-// to be announced as lost.
+// waitForNodes delays the first event of the term until beacons have reached all running nodes, or until
+// waitTimeout has passed. The old leader's NATS server may have been a node's only link to the others, and events
+// published before the node has a new route would require a reset.
 func (s *session) waitForNodes(ctx context.Context) error {
 	p := s.p
 	if p.nodesReached {
@@ -146,7 +146,7 @@ func (s *session) publish(e *fanout.Event) error {
 	if subscribed {
 		err := p.o.Conn.PublishMsg(protocol.EventMessage(subject, e))
 		if errors.Is(err, nats.ErrMaxPayload) {
-			return s.tooLarge(subject, protocol.Range{From: e.Revision, To: e.Revision})
+			return s.resetTooLarge(subject, protocol.Range{From: e.Revision, To: e.Revision})
 		}
 		if err != nil {
 			return err
@@ -167,9 +167,9 @@ func (s *session) publish(e *fanout.Event) error {
 	return nil
 }
 
-// tooLarge announces changes as lost whose message is too large for the broker, because its maximum payload is lower
-// than the cluster's. The changes are committed.
-func (s *session) tooLarge(subject string, changes protocol.Range) error {
+// resetTooLarge publishes a reset for changes that exceed max_payload. That happens if this NATS server's limit is
+// lower than the cluster's. The changes are already committed.
+func (s *session) resetTooLarge(subject string, changes protocol.Range) error {
 	s.p.o.Logger.Warn("event is too large for the NATS server", "subject", subject, "revision", changes.To)
 	return s.reset(changes)
 }
@@ -180,29 +180,114 @@ func (s *session) reset(lost protocol.Range) error {
 	if err := p.publishJSON(p.o.Subjects.Reset(), protocol.Reset{Cluster: p.o.Cluster, Term: p.o.Term, Range: lost}); err != nil {
 		return err
 	}
-	for said := false; !said; { // publishEvents and publishBeacons may both be here
+	for swapped := false; !swapped; { // publishEvents and publishBeacons may both be here
 		before := p.resets.Load()
-		said = p.resets.CompareAndSwap(before, &resets{count: before.count + 1, last: &lost})
+		swapped = p.resets.CompareAndSwap(before, &resets{count: before.count + 1, last: &lost})
 	}
-	signal(p.urgent) // the next beacon tells the clients
+	signal(p.urgent) // the next beacon notifies the clients
 	p.o.Logger.Warn("events may not have been published", "from", lost.From, "to", lost.To)
 	return nil
 }
 
-// confirmEvents sends a ping after something was published, and confirms the events and beacons
-// before the ping when the broker has answered it. Pings are at least pingPause apart.
+// maxBundle is the size at which a bundle is full.
+const maxBundle = 64 << 10
+
+// eventOverhead is the maximum encoded size of an event, excluding its key and value.
+const eventOverhead = 1 + 7*binary.MaxVarintLen64
+
+// bundle collects the events under one key prefix, for the subscribers that watch the whole prefix.
+type bundle struct {
+	subject string // empty if nobody subscribes to it
+	data    []byte
+	events  protocol.Range // revisions of the events
+}
+
+// bundling reports whether events are also published in bundles.
+func (p *Publisher) bundling() bool {
+	return p.o.Bundles && p.o.Interest != nil && p.o.Acks.allowBundles(time.Now())
+}
+
+// bundle adds an event to the bundles that have subscribers, and reports whether there are any. Form is the subject
+// form of the key.
+func (s *session) bundle(e *fanout.Event, form string) (subscribed bool, err error) {
+	for end := range len(form) {
+		if end > 0 && form[end] != '.' {
+			continue
+		}
+		prefix := form[:end]
+		b := s.bundles[prefix]
+		if b == nil {
+			b = new(bundle)
+			subject, ok := s.p.o.Subjects.Bundle(strings.TrimPrefix(prefix+".>", "."))
+			if !ok {
+				break // the prefix is too long
+			}
+			if s.p.o.Interest(subject) {
+				b.subject = subject
+			}
+			s.bundles[prefix] = b
+		}
+		if b.subject == "" {
+			continue
+		}
+		subscribed = true
+		if len(b.data)+len(e.Key)+len(e.Value)+eventOverhead > maxBundle {
+			if err := s.publishBundle(b); err != nil {
+				return true, err
+			}
+		}
+		if len(b.data) == 0 {
+			b.events.From = e.Revision
+		}
+		b.data, b.events.To = protocol.AppendEvent(b.data, e), e.Revision
+		if len(b.data) >= maxBundle {
+			if err := s.publishBundle(b); err != nil {
+				return true, err
+			}
+		}
+	}
+	return subscribed, nil
+}
+
+// publishBundles flushes all bundles. Call it before publishing anything that must follow their events.
+func (s *session) publishBundles() error {
+	for _, b := range s.bundles {
+		if err := s.publishBundle(b); err != nil {
+			return err
+		}
+	}
+	clear(s.bundles) // subscriptions may change, so check the interest again
+	return nil
+}
+
+func (s *session) publishBundle(b *bundle) error {
+	if len(b.data) == 0 {
+		return nil
+	}
+	err := s.p.o.Conn.Publish(b.subject, b.data)
+	if b.data = b.data[:0]; cap(b.data) > 2*maxBundle {
+		b.data = nil
+	}
+	if errors.Is(err, nats.ErrMaxPayload) {
+		return s.resetTooLarge(b.subject, b.events)
+	}
+	return err
+}
+
+// confirmEvents sends a ping after something was published. When the server replies, it confirms the events and
+// beacons that preceded the ping. Pings are at least pingPause apart.
 //
-// It also tells the other nodes how far events have come: at once if they heard nothing for
-// progressPeriod, otherwise after that time. So they know of the last events before a pause, too.
+// It also reports progress to the other nodes: immediately if the last report is older than progressPeriod, and
+// otherwise when that period ends, so that they also learn of the last events before a lull.
 //
-// If a ping fails, the connection is closed together with everything that is still on its way.
-// Otherwise the answers to earlier pings could hold up those of the next session for ever.
+// If a ping fails, the connection is closed along with everything in flight. Otherwise the replies to earlier
+// pings could hold up the next session's pings forever.
 func (s *session) confirmEvents(ctx context.Context) error {
 	p := s.p
 	pace := time.NewTicker(pingPause)
 	defer pace.Stop()
-	published, safe := p.Confirmed(), p.Safe() // what the other nodes know
-	var quiet <-chan time.Time                 // ends the time in which they are told nothing; nil outside of it
+	published, safe := p.Confirmed(), p.Safe() // last reported to the other nodes
+	var quiet <-chan time.Time                 // fires when the next report is allowed; nil if it already is
 	for {
 		select {
 		case <-s.dirty:
@@ -215,7 +300,7 @@ func (s *session) confirmEvents(ctx context.Context) error {
 		began := time.Now()
 		err := s.ping(ctx)
 		now := time.Now()
-		p.pace.answered(now, now.Sub(began))
+		p.pace.observe(now, now.Sub(began))
 		if err != nil {
 			if ctx.Err() == nil && s.alive() {
 				p.o.Conn.ForceReconnect() // fails only if the connection is closed
@@ -238,10 +323,10 @@ func (s *session) confirmEvents(ctx context.Context) error {
 	}
 }
 
-// ping returns nil if the broker has processed everything that was published before the call.
+// ping returns nil if the server has processed everything that was published before the call.
 func (s *session) ping(ctx context.Context) error {
 	conn := s.p.o.Conn
-	flush, cancel := context.WithTimeout(ctx, s.p.answerTimeout)
+	flush, cancel := context.WithTimeout(ctx, s.p.pingTimeout)
 	defer cancel()
 	if err := conn.FlushWithContext(flush); err != nil {
 		return fmt.Errorf("nats: the NATS server is not responding: %w", err)
@@ -249,8 +334,8 @@ func (s *session) ping(ctx context.Context) error {
 	if !s.alive() {
 		return errDisconnected
 	}
-	// A broker that refuses a message, because of missing permissions for example, answers
-	// pings all the same. But it reports the error first.
+	// A server that rejects a message, for example for lack of permission, still replies to pings, but it reports
+	// the error first.
 	if err := conn.LastError(); err != nil {
 		if errors.Is(err, nats.ErrPermissionViolation) && strings.Contains(err.Error(), strconv.Quote(s.p.o.Subjects.Progress())) {
 			s.p.noProgress.Store(true)
@@ -260,10 +345,9 @@ func (s *session) ping(ctx context.Context) error {
 	return nil
 }
 
-// publishBeacons publishes beacons at regular intervals, and resets for losses that nodes
-// report. A beacon calls only confirmed events published: others may be lost together with the
-// connection, while the beacon is sent on the next one. A ping follows each beacon, so that a
-// dead broker is noticed even if there are no events.
+// publishBeacons publishes periodic beacons, and resets for the losses that nodes report. A beacon reports only
+// confirmed events as published, because the others may be lost with the connection while the beacon goes out on
+// the next one. A ping follows each beacon, so that a dead server is detected even without events.
 func (s *session) publishBeacons(ctx context.Context) error {
 	p := s.p
 	tick := time.NewTicker(p.beaconPeriod)

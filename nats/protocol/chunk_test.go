@@ -3,17 +3,20 @@ package protocol
 import (
 	"bytes"
 	"math"
+	"math/rand/v2"
+	"reflect"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/klauspost/compress/s2"
 	"github.com/nats-io/nats.go"
 	"pgregory.net/rapid"
 
 	"github.com/watchcast/watchcast/fanout"
 )
 
-// anyChange draws an entry such as a state machine can produce.
+// anyChange generates an entry that a state machine could produce.
 func anyChange() *rapid.Generator[Change] {
 	return rapid.Custom(func(t *rapid.T) Change {
 		c := Change{
@@ -140,8 +143,7 @@ func TestBadChunks(t *testing.T) {
 	}
 }
 
-// FuzzParseChanges checks that whatever is decoded as entries is encoded as the same bytes
-// again.
+// FuzzParseChanges checks that any input that decodes is re-encoded to the same bytes.
 func FuzzParseChanges(f *testing.F) {
 	f.Add([]byte("put 7 2026-02-03T04:05:06.0000007Z 1m30s 3 a.b\nx\ny\ndelete 9 - - 0 k\n\n"))
 	f.Add([]byte("expire 10 2026-02-03T04:05:06Z - 0 a%20b\n\nput 8 - - 0 k\n\n"))
@@ -182,16 +184,96 @@ func TestChunkHeaders(t *testing.T) {
 
 // TestLongestEntryFits checks that the longest key with the longest value fits into one message.
 func TestLongestEntryFits(t *testing.T) {
-	const headroom = 4 << 10 // difference between the longest value and the broker's maximum payload
+	const headroom = 4 << 10 // difference between the longest value and the NATS server's maximum payload
 	c := Change{
 		Op: fanout.Put, Key: strings.Repeat(" ", fanout.MaxKeyBytes), Value: make([]byte, 8<<20),
 		Revision: math.MaxUint64, Time: time.Unix(0, math.MaxInt64), TTL: math.MaxInt64,
 	}
-	m := &nats.Msg{Subject: "x", Header: Chunk{math.MaxUint64, math.MaxUint64, true, strings.Repeat("c", 36), Binary}.Header(), Data: AppendChange(nil, c)}
+	m := &nats.Msg{
+		Subject: "x",
+		Header:  Chunk{math.MaxUint64, math.MaxUint64, true, strings.Repeat("c", 36), Binary}.Header(),
+		Data:    AppendChange(nil, c),
+	}
 	if n := m.Size() - len(m.Subject) - len(c.Value); n > headroom {
 		t.Errorf("a chunk has %d bytes in addition to the value; the limit is %d", n, headroom)
 	}
 	if n := len(c.appendLine(nil)); n > maxLine {
 		t.Errorf("the line has %d bytes; the limit is %d", n, maxLine)
+	}
+}
+
+func decodeChunk(e Encoding, data []byte) (changes []Change, err error) {
+	for c, err := range e.Decode(data) {
+		if err != nil {
+			return changes, err
+		}
+		changes = append(changes, c)
+	}
+	return changes, nil
+}
+
+// TestEncodingsAgree: all encodings carry the same entries.
+func TestEncodingsAgree(t *testing.T) {
+	want := []Change{
+		{
+			Op:       fanout.Put,
+			Key:      "a b\n\xff",
+			Value:    bytes.Repeat([]byte("v\n"), 500),
+			Revision: 1 << 63,
+			Time:     time.Unix(1_700_000_000, 5).UTC(),
+			TTL:      time.Minute,
+		},
+		{Op: fanout.Put, Key: "empty", Value: []byte{}, Revision: 2},
+		{Op: fanout.Delete, Key: "deleted", Revision: 3},
+		{Op: fanout.Expire, Key: "expired", Revision: 4, Time: time.Unix(-1, 0).UTC()},
+	}
+	var text, binary []byte
+	for _, c := range want {
+		text, binary = AppendChange(text, c), AppendBinaryChange(binary, c)
+	}
+	compressed, ok := Compress(binary)
+	if !ok {
+		t.Fatal("a repetitive chunk was not compressed")
+	}
+	for encoding, data := range map[Encoding][]byte{Text: text, Binary: binary, Snappy: compressed} {
+		if got, err := decodeChunk(encoding, data); err != nil || !reflect.DeepEqual(got, want) {
+			t.Errorf("encoding %q: got %+v, %v", encoding, got, err)
+		}
+	}
+}
+
+func TestMalformedBinaryChunks(t *testing.T) {
+	entry := func(c Change) []byte { return AppendBinaryChange(nil, c) }
+	good := entry(Change{Op: fanout.Put, Key: "k", Value: []byte("value"), Revision: 1})
+	for n := 1; n < len(good); n++ {
+		if got, err := decodeChunk(Binary, good[:n]); err == nil {
+			t.Errorf("the first %d bytes were decoded as %+v", n, got)
+		}
+	}
+	for want, data := range map[string][]byte{
+		"its revision is 0":  entry(Change{Op: fanout.Put, Key: "k"}),
+		"it has no key":      entry(Change{Op: fanout.Put, Revision: 1}),
+		"its operation is 0": entry(Change{Key: "k", Revision: 1}),
+		"it has a TTL":       entry(Change{Op: fanout.Delete, Key: "k", Revision: 1, TTL: 1}),
+		"it has a value":     entry(Change{Op: fanout.Delete, Key: "k", Revision: 1, Value: []byte("v")}),
+	} {
+		if _, err := decodeChunk(Binary, data); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v, want %q", err, want)
+		}
+	}
+	for want, data := range map[string][]byte{"the limit is": s2.EncodeSnappy(nil, make([]byte, ChunkBytes+1)), "corrupt": {0xff}} {
+		if _, err := decodeChunk(Snappy, data); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v, want %q", err, want)
+		}
+	}
+}
+
+func TestCompressDeclines(t *testing.T) {
+	noise := make([]byte, 1000)
+	rand.NewChaCha8([32]byte{}).Read(noise)
+	for name, data := range map[string][]byte{"noise": noise, "more than a client accepts": make([]byte, ChunkBytes+1)} {
+		if _, ok := Compress(data); ok {
+			t.Errorf("%s was compressed", name)
+		}
 	}
 }

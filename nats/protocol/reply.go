@@ -9,7 +9,7 @@ import (
 	"github.com/nats-io/nats.go/micro"
 )
 
-// Entry is a key's value as it was read.
+// Entry is the result of reading a key.
 type Entry struct {
 	Value    []byte
 	Revision uint64        // of the key's last change
