@@ -25,7 +25,7 @@ func (n consensusNode) Learn(cluster string) {
 		return
 	}
 	if layer := n.consensus.Layer; layer != nil {
-		n.consensus.Auth.DropStrangers(layer, cluster)
+		n.consensus.Auth.DropOtherClusters(layer, cluster)
 	}
 }
 
@@ -99,7 +99,7 @@ func (c publishingCluster) Lives(node string, term uint64) bool {
 }
 
 func (c publishingCluster) Foreign(leader string) {
-	if c.n.members.Founding.Load() != nil {
+	if c.n.members.Bootstrapping.Load() != nil {
 		c.n.members.OtherLeader.Store(&leader)
 	}
 }

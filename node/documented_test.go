@@ -25,6 +25,6 @@ func TestDocumentedNumbers(t *testing.T) {
 	backup.Says("30 s plus 0.25 s per MB", settleForMB, 250*time.Millisecond)
 	backup.Says("across restarts | 1h", DefaultBackupEvery, time.Hour)
 	backup.Says("backups to keep | 72", DefaultBackupKeep, 72)
-	troubleshooting.Says("not within 30s", membership.JoinTime, 30*time.Second)
+	troubleshooting.Says("not within 30s", membership.JoinTimeout, 30*time.Second)
 	troubleshooting.Says("slower than 128 KiB/s", transport.PerByte, 2*time.Second/(256<<10))
 }

@@ -310,7 +310,7 @@ func (n *Node) upgrade(ctx context.Context, e *leaderTerm, format int) error {
 	if !n.upgrading.Take(ctx) {
 		return context.Cause(ctx)
 	}
-	defer n.upgrading.End()
+	defer n.upgrading.Release()
 	if n.machine.Format() >= format {
 		return nil
 	}

@@ -262,7 +262,7 @@ func (n *Node) transferLeadership() error {
 	if n.Leader() != n.config.ID || !n.consensus.HasOtherVoter() {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), consensus.TransferTime)
+	ctx, cancel := context.WithTimeout(context.Background(), consensus.TransferTimeout)
 	defer cancel()
 	if err := n.consensus.TransferLeadership(ctx, ""); err != nil {
 		n.log.Warn("leadership transfer failed; the other nodes will elect a leader after an election timeout", "error", err)

@@ -141,7 +141,7 @@ func (n *Node) startPeers() {
 		}
 		httpapi.WriteJSON(w, http.StatusOK, n.members.Introduce())
 	})
-	n.members.RegisterHTTP(mux, n.members.CarryOut) // the other node has sent the request to the leader
+	n.members.RegisterHTTP(mux, n.members.Apply) // the other node has sent the request to the leader
 	s := &peerServer{server: &http.Server{
 		Handler:           httpapi.BodyInTime(n.config.peerSecrets.Guard(n.withKeys(mux, nil))),
 		IdleTimeout:       transport.PeerIdle,

@@ -127,7 +127,7 @@ func (n *Node) Close() error {
 
 // closePatience is how long a closing node waits for the other nodes to store its last writes. It is
 // longer than all other steps of Close together.
-const closePatience = publishing.DrainTime + consensus.TransferTime + 4*time.Second
+const closePatience = publishing.DrainTime + consensus.TransferTimeout + 4*time.Second
 
 // limitClose cuts the connections to the other nodes if Close takes too long; stop cancels that. A
 // follower whose disk hangs still answers heartbeats. So a leader with only such followers stays
@@ -143,7 +143,7 @@ func (n *Node) limitClose() (stop func() bool) {
 	}
 	return time.AfterFunc(patience, func() {
 		n.log.Warn("abandoned writes that the other nodes have not stored", "after", patience, "ending", n.life.Ending())
-		n.consensus.LoseOthers()
+		n.consensus.DisconnectPeers()
 	}).Stop
 }
 

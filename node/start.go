@@ -50,7 +50,7 @@ func Start(ctx context.Context, c Config) (_ *Node, err error) {
 	if err := c.check(); err != nil {
 		return nil, err
 	}
-	if membership.FoundsAtOnce(ctx) {
+	if membership.BootstrapsImmediately(ctx) {
 		c.tuning.Listen = time.Nanosecond
 	}
 	c.Logger = logging.Limit(c.Logger)
@@ -265,7 +265,7 @@ func (n *Node) startConsensus(ctx context.Context) error {
 
 // newPeerAuth returns the check of which nodes may connect to this node's Raft.
 func (n *Node) newPeerAuth() *transport.PeerAuth {
-	auth := transport.NewPeerAuth(n.members.Identity, max(transport.LeastRecent, 3*n.config.ElectionTimeout), n.log, n.life.Fail, func(id string, last bool) {
+	auth := transport.NewPeerAuth(n.members.Identity, max(transport.MinRecent, 3*n.config.ElectionTimeout), n.log, n.life.Fail, func(id string, last bool) {
 		if last {
 			n.publishing.NodeStopped(id)
 		}

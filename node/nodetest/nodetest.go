@@ -95,7 +95,7 @@ func config(t testing.TB, adjust []func(*node.Config)) node.Config {
 }
 
 func start(t testing.TB, c node.Config) (*node.Node, error) {
-	ctx, cancel := context.WithTimeout(membership.FoundAtOnce(context.Background()), patience)
+	ctx, cancel := context.WithTimeout(membership.BootstrapImmediately(context.Background()), patience)
 	defer cancel()
 	n, err := node.Start(ctx, c)
 	if err == nil {

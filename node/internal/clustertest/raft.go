@@ -163,7 +163,7 @@ func Participant(t *testing.T) (*consensus.Participant, raft.Transport) {
 func NewPeerAuthFor(t *testing.T, id string) *transport.PeerAuth {
 	t.Helper()
 	self := datadir.NewIdentityFile(datadir.Identity{Node: id, Directory: uuid.NewString()})
-	return transport.NewPeerAuth(self, transport.LeastRecent, wait.Logger(t), func(err error) { t.Errorf("%s stops: %v", id, err) }, func(string, bool) {})
+	return transport.NewPeerAuth(self, transport.MinRecent, wait.Logger(t), func(err error) { t.Errorf("%s stops: %v", id, err) }, func(string, bool) {})
 }
 
 // Stranger returns the Raft connections of a node of another cluster.
@@ -174,5 +174,5 @@ func Stranger(t *testing.T, id string) *transport.Layer {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return transport.NewLayer(l, transport.LayerOptions{Auth: transport.NewPeerAuth(self, transport.LeastRecent, wait.Logger(t), func(error) {}, func(string, bool) {})})
+	return transport.NewLayer(l, transport.LayerOptions{Auth: transport.NewPeerAuth(self, transport.MinRecent, wait.Logger(t), func(error) {}, func(string, bool) {})})
 }

@@ -38,7 +38,7 @@ type compaction struct {
 	completing sync.Mutex
 
 	mu           sync.Mutex
-	void         chan struct{} // closed and replaced when another state is restored
+	replaced     chan struct{} // closed and replaced when another state is restored
 	logBytes     int64         // size of the log after the newest snapshot
 	logEntries   int64         // number of entries after the newest snapshot
 	snapshotSize int64         // of the newest snapshot, in bytes
@@ -59,7 +59,7 @@ const (
 )
 
 func newCompaction(machine raft.BatchingFSM, minLimit int64, revision func() uint64, over func() error, recorded func(uint64, <-chan struct{}) error, restoring func() func()) *compaction {
-	return &compaction{BatchingFSM: machine, revision: revision, Over: over, recorded: recorded, restoring: restoring, minLimit: minLimit, dueAt: minLimit, due: make(chan struct{}, 1), void: make(chan struct{})}
+	return &compaction{BatchingFSM: machine, revision: revision, Over: over, recorded: recorded, restoring: restoring, minLimit: minLimit, dueAt: minLimit, due: make(chan struct{}, 1), replaced: make(chan struct{})}
 }
 
 // ApplyBatch implements [raft.BatchingFSM].
@@ -112,14 +112,14 @@ func (c *compaction) Snapshot() (raft.FSMSnapshot, error) {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return &measuredSnapshot{FSMSnapshot: s, compaction: c, void: c.void, revision: c.revision(), logBytes: c.logBytes, logEntries: c.logEntries}, nil
+	return &measuredSnapshot{FSMSnapshot: s, compaction: c, replaced: c.replaced, revision: c.revision(), logBytes: c.logBytes, logEntries: c.logEntries}, nil
 }
 
 // Restore implements [raft.FSM].
 func (c *compaction) Restore(in io.ReadCloser) error {
 	c.mu.Lock()
-	close(c.void)
-	c.void = make(chan struct{})
+	close(c.replaced)
+	c.replaced = make(chan struct{})
 	c.mu.Unlock()
 	c.completing.Lock()
 	defer c.completing.Unlock()
@@ -170,14 +170,14 @@ func (p *Participant) RunCompaction(ctx context.Context) {
 	var damaged replacement
 	for {
 		select {
-		case <-p.Store.DamageFound():
-			p.replaceDamaged(&damaged)
+		case <-p.Store.CorruptionFound():
+			p.replaceCorrupt(&damaged)
 			continue
-		case <-damaged.again:
-			p.replaceDamaged(&damaged)
+		case <-damaged.retry:
+			p.replaceCorrupt(&damaged)
 			continue
 		case <-p.Compaction.due:
-		case <-p.refused:
+		case <-p.logRejected:
 			p.sendSnapshot()
 			continue
 		case <-ctx.Done():
@@ -248,17 +248,17 @@ const (
 
 // replacement is the state of replacing damaged snapshots.
 type replacement struct {
-	again <-chan time.Time // when to try again; nil if there is nothing to replace
+	retry <-chan time.Time // when to try again; nil if there is nothing to replace
 	id    string           // damaged snapshot that was logged last
 	last  time.Time        // when a damaged snapshot was last replaced
 }
 
-// replaceDamaged takes a new snapshot if the newest one is damaged. A follower that needs a
+// replaceCorrupt takes a new snapshot if the newest one is damaged. A follower that needs a
 // snapshot receives only the newest one, and this node might find none at its next start. The log
 // need not have grown, so [compaction.isDue] does not matter here.
-func (p *Participant) replaceDamaged(r *replacement) {
-	r.again = nil
-	id, index, damage := p.Store.Damage()
+func (p *Participant) replaceCorrupt(r *replacement) {
+	r.retry = nil
+	id, index, damage := p.Store.NewestCorruption()
 	if damage == nil || p.Compaction.Over() != nil {
 		return
 	}
@@ -267,29 +267,29 @@ func (p *Participant) replaceDamaged(r *replacement) {
 		p.log.Error("the latest snapshot is corrupt; taking a new one; check the disk", "error", damage)
 	}
 	if wait := p.options.ReplacePeriod - time.Since(r.last); wait > 0 && !r.last.IsZero() {
-		r.again = time.After(wait)
+		r.retry = time.After(wait)
 		return
 	}
 	if p.Raft.AppliedIndex() < index { // after a start; a snapshot taken now would not count as the newest
-		r.again = time.After(replacePause)
+		r.retry = time.After(replacePause)
 		return
 	}
 	err := p.Compact(p.Compaction.trailing())
-	if still, _, _ := p.Store.Damage(); still != id {
+	if still, _, _ := p.Store.NewestCorruption(); still != id {
 		r.last = time.Now()
 		return
 	}
 	if err != nil && p.Compaction.Over() == nil {
 		p.log.Warn("cannot replace the corrupt snapshot yet; retrying", "error", err)
 	}
-	r.again = time.After(replacePause)
+	r.retry = time.After(replacePause)
 }
 
 // measuredSnapshot is a snapshot that knows how much of the log it replaces.
 type measuredSnapshot struct {
 	raft.FSMSnapshot
 	compaction           *compaction
-	void                 <-chan struct{} // closed when another state has replaced this one
+	replaced             <-chan struct{} // closed when another state has replaced this one
 	revision             uint64
 	logBytes, logEntries int64
 	completing           bool // this snapshot holds compaction.completing
@@ -315,13 +315,13 @@ func (s *measuredSnapshot) Persist(sink raft.SnapshotSink) error {
 // complete waits until the snapshot may be completed. From then on, a restore has to wait for
 // Release.
 func (s *measuredSnapshot) complete() error {
-	if err := s.compaction.recorded(s.revision, s.void); err != nil {
+	if err := s.compaction.recorded(s.revision, s.replaced); err != nil {
 		return err
 	}
 	s.compaction.completing.Lock()
 	s.completing = true
 	select {
-	case <-s.void:
+	case <-s.replaced:
 		return ErrReplaced
 	default:
 		return nil

@@ -43,7 +43,7 @@ type Options struct {
 	Peers           map[string]string // Raft addresses of the founders, by node id
 	TLS             *transport.TLS    // nil if connections are not encrypted
 	Join            bool              // join an existing cluster; do not found one
-	Wait            bool              // found a cluster only when [Participant.Found] is called
+	Wait            bool              // found a cluster only when [Participant.Bootstrap] is called
 	Strangers       int               // limit for open connections whose peer has not proved to be a node
 	ElectionTimeout time.Duration
 	MaxLogBytes     int64 // see compaction
@@ -68,8 +68,8 @@ type Participant struct {
 	Store   *raftstore.Store
 	closers []io.Closer // parts of the transport
 
-	Joining  bool // the node was started to join a cluster, and is not known to be a member yet
-	Founding bool // the node was started to found a cluster with others, and has not done so yet
+	Joining       bool // the node was started to join a cluster, and is not known to be a member yet
+	Bootstrapping bool // the node was started to found a cluster with others, and has not done so yet
 
 	Auth           *transport.PeerAuth
 	Compaction     *compaction
@@ -82,26 +82,26 @@ type Participant struct {
 	proving   sync.Mutex // held by Prove and Change
 	transfers transfers
 
-	Raft       *raft.Raft
-	Transport  raft.Transport // as Raft uses it
-	Inflight   inflight
-	Heartbeats *Heartbeats
-	notices    *commitNotices
-	Metrics    Metrics
-	created    time.Time        // see [Proposal]
-	refused    chan struct{}    // one slot; see [Transport]
-	closed     chan string      // ids of nodes that have closed a connection
-	TLS        *transport.TLS   // nil if connections are not encrypted
-	Port       *transport.Port  // nil without a Raft address
-	Layer      *transport.Layer // nil without a Raft address
-	filter     *rpcFilter       // nil without a Raft address
-	address    atomic.Pointer[raft.ServerAddress]
-	Leaders    chan bool // leadership gained (true) and lost (false), in order; see raft.Config.NotifyCh
+	Raft        *raft.Raft
+	Transport   raft.Transport // as Raft uses it
+	Inflight    inflight
+	Heartbeats  *Heartbeats
+	notices     *commitNotices
+	Metrics     Metrics
+	created     time.Time        // see [Proposal]
+	logRejected chan struct{}    // one slot; see [Transport]
+	closed      chan string      // ids of nodes that have closed a connection
+	TLS         *transport.TLS   // nil if connections are not encrypted
+	Port        *transport.Port  // nil without a Raft address
+	Layer       *transport.Layer // nil without a Raft address
+	filter      *rpcFilter       // nil without a Raft address
+	address     atomic.Pointer[raft.ServerAddress]
+	Leaders     chan bool // leadership gained (true) and lost (false), in order; see raft.Config.NotifyCh
 }
 
 // New returns a Participant that is not started yet. [Participant.Stop] closes store.
 func New(store *raftstore.Store, o Options) *Participant {
-	return &Participant{options: o, log: o.Logger.With("node", o.ID), Store: store, transfers: transfers{turn: NewTurn()}, Auth: o.Auth, TLS: o.TLS, MembersChanged: make(chan struct{}, 1), Leaders: make(chan bool, 64), Heartbeats: NewHeartbeats(), notices: newCommitNotices(), refused: make(chan struct{}, 1), closed: make(chan string, closedRoom), Metrics: newMetrics(o.ID), created: time.Now()}
+	return &Participant{options: o, log: o.Logger.With("node", o.ID), Store: store, transfers: transfers{turn: NewTurn()}, Auth: o.Auth, TLS: o.TLS, MembersChanged: make(chan struct{}, 1), Leaders: make(chan bool, 64), Heartbeats: NewHeartbeats(), notices: newCommitNotices(), logRejected: make(chan struct{}, 1), closed: make(chan string, closedBuffer), Metrics: newMetrics(o.ID), created: time.Now()}
 }
 
 // Start starts Raft with state as its state machine. If the store is empty, it also founds the
@@ -128,12 +128,12 @@ func (p *Participant) Start(ctx context.Context, dir *datadir.Dir, state *fsm.FS
 	conf.ShutdownOnRemove = false // a removed node continues with the data that it has
 	conf.Logger = logger
 
-	founded, err := p.Store.Begun()
+	founded, err := p.Store.HasState()
 	if err != nil {
 		return dir.Unreadable("the Raft log", err)
 	}
 	if founded && p.Store.Last == 0 {
-		if founded, err = p.Store.ForgetFounding(); err != nil {
+		if founded, err = p.Store.ResetBootstrap(); err != nil {
 			return dir.Unreadable("the Raft log", err)
 		}
 	}
@@ -156,17 +156,17 @@ func (p *Participant) Start(ctx context.Context, dir *datadir.Dir, state *fsm.FS
 		return err
 	})
 	if err != nil {
-		if _, _, damage := p.Store.Damage(); damage != nil {
+		if _, _, damage := p.Store.NewestCorruption(); damage != nil {
 			err = fmt.Errorf("%w: %w", err, damage)
 		}
 		return dir.Unreadable("the Raft log or a snapshot", err)
 	}
 	leading.raft.Store(p.Raft)
-	p.takeKnownAddress()
+	p.adoptKnownAddress()
 	if p.filter != nil {
 		p.filter.raft.Store(p.Raft)
 	}
-	if err := p.continueOrFound(founded); err != nil {
+	if err := p.resumeOrBootstrap(founded); err != nil {
 		return errors.Join(err, p.Shutdown()) // otherwise Raft would go on without its store
 	}
 	return nil
@@ -188,14 +188,14 @@ func (p *Participant) Listen(logger hclog.Logger) (raft.Transport, error) {
 	transport := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 		Stream:          p.Layer,
 		MaxPool:         transportPool,
-		MaxRPCsInFlight: pipelineRoom,
+		MaxRPCsInFlight: pipelineBuffer,
 		Timeout:         transport.Timeout,
 		Logger:          logger.Named("transport"),
 	})
 	p.filter = newRPCFilter(p.Layer, p.Store.Log, transport.Consumer())
 	p.filter.stand = p.standForElection
 	p.closers = append(p.closers, transport, p.notices, p.filter, port)
-	t := Transport{transport, p.Heartbeats, p.notices, p.filter, p.Store, p.refused, p.LeadsIn, p.Configuration, p.Address}
+	t := Transport{transport, p.Heartbeats, p.notices, p.filter, p.Store, p.logRejected, p.LeadsIn, p.Configuration, p.Address}
 	p.notices.leads = p.LeadsIn
 	p.notices.send = func(id raft.ServerID, address raft.ServerAddress, notice *raft.AppendEntriesRequest) {
 		// After an error, Raft itself sends the commit index after its CommitTimeout.
@@ -204,12 +204,12 @@ func (p *Participant) Listen(logger hclog.Logger) (raft.Transport, error) {
 	return t, nil
 }
 
-// continueOrFound lets the node take part in its cluster, or founds one. It does neither if the
+// resumeOrBootstrap lets the node take part in its cluster, or founds one. It does neither if the
 // node has to join a cluster first, or to wait for the other founders.
-func (p *Participant) continueOrFound(founded bool) error {
+func (p *Participant) resumeOrBootstrap(founded bool) error {
 	c := p.options
 	self := p.Auth.Self
-	founders := self.Founders()
+	founders := self.InitialMembers()
 	switch {
 	case p.Joining:
 		return nil
@@ -217,17 +217,17 @@ func (p *Participant) continueOrFound(founded bool) error {
 		if err := self.Recover(p.directoryOf(c.ID)); err != nil {
 			return err
 		}
-		if err := p.TakePart(); err != nil || p.HasOtherVoter() {
+		if err := p.Participate(); err != nil || p.HasOtherVoter() {
 			return err
 		}
 		return p.campaign()
 	case founders == nil && c.Wait:
-		p.Founding = true
+		p.Bootstrapping = true
 		return nil
 	case founders == nil:
 		founders = map[string]string{c.ID: self.Get().Directory}
 	}
-	return p.Found(founders)
+	return p.Bootstrap(founders)
 }
 
 // directoryOf returns the id of the data directory to which a member's vote belongs, according to
@@ -242,15 +242,15 @@ func (p *Participant) directoryOf(member string) string {
 	return ""
 }
 
-// Found founds a cluster with these data directories, by node id, and takes part in it. If an
+// Bootstrap founds a cluster with these data directories, by node id, and takes part in it. If an
 // earlier start was interrupted while it founded the cluster, Found completes that.
-func (p *Participant) Found(founders map[string]string) error {
-	conf, err := p.foundingMembers(founders)
+func (p *Participant) Bootstrap(founders map[string]string) error {
+	conf, err := p.initialConfiguration(founders)
 	if err != nil {
 		return err
 	}
-	if self := p.Auth.Self; self.Founders() == nil {
-		if err := self.Found(founders); err != nil {
+	if self := p.Auth.Self; self.InitialMembers() == nil {
+		if err := self.RecordBootstrap(founders); err != nil {
 			return err
 		}
 	}
@@ -261,14 +261,14 @@ func (p *Participant) Found(founders map[string]string) error {
 	if err := p.Raft.BootstrapCluster(conf).Error(); err != nil {
 		return fmt.Errorf("node: bootstrap the cluster: %w", err)
 	}
-	if err := p.TakePart(); err != nil || !isFirstCandidate(founders, p.options.ID) {
+	if err := p.Participate(); err != nil || !isFirstCandidate(founders, p.options.ID) {
 		return err
 	}
 	return p.campaign()
 }
 
-// foundingMembers returns the members with which a new cluster begins.
-func (p *Participant) foundingMembers(founders map[string]string) (conf raft.Configuration, err error) {
+// initialConfiguration returns the members with which a new cluster begins.
+func (p *Participant) initialConfiguration(founders map[string]string) (conf raft.Configuration, err error) {
 	c := p.options
 	for _, id := range slices.Sorted(maps.Keys(founders)) {
 		hostPort, ok := c.Peers[id]
@@ -287,10 +287,10 @@ func (p *Participant) foundingMembers(founders map[string]string) (conf raft.Con
 	return conf, nil
 }
 
-// TakePart lets Raft receive requests of other nodes. The node must have founded its cluster, or
+// Participate lets Raft receive requests of other nodes. The node must have founded its cluster, or
 // have become a member. Otherwise a voter whose data directory was emptied would vote again, and
 // would count for the majority that stores an entry.
-func (p *Participant) TakePart() error {
+func (p *Participant) Participate() error {
 	if err := p.Auth.Self.Begin(); err != nil {
 		return err
 	}
@@ -380,8 +380,8 @@ func (p *Participant) Move(to raft.ServerAddress) {
 	p.address.Store(&to)
 }
 
-// takeKnownAddress makes Elsewhere the address of this node if the cluster has it there.
-func (p *Participant) takeKnownAddress() {
+// adoptKnownAddress makes Elsewhere the address of this node if the cluster has it there.
+func (p *Participant) adoptKnownAddress() {
 	for _, s := range transport.HostPorts(p.Configuration()) {
 		if s.ID == p.self() && p.options.Elsewhere != "" && s.Address == raft.ServerAddress(p.options.Elsewhere) {
 			p.address.Store(&s.Address)

@@ -50,11 +50,11 @@ func (p *Participant) SetPace(leads bool) {
 // How often, and with which pause, a node looks whether the leader's process has ended. The system may
 // close the connections of a process a moment before its port.
 const (
-	deadLeaderLooks = 5
-	deadLeaderPause = 20 * time.Millisecond
+	deadLeaderProbes = 5
+	deadLeaderPause  = 20 * time.Millisecond
 )
 
-const closedRoom = 64 // closed connections that wait to be looked at; a node has only a few to each other one
+const closedBuffer = 64 // closed connections that wait to be looked at; a node has only a few to each other one
 
 // ConnectionClosed must be called when another node has closed a connection. It does not block.
 func (p *Participant) ConnectionClosed(id string) {
@@ -75,7 +75,7 @@ func (p *Participant) ReplaceDeadLeaders(ctx context.Context) {
 	for {
 		select {
 		case id := <-p.closed:
-			if address, ok := p.succeeds(id); ok && p.ended(ctx, id, address) {
+			if address, ok := p.isSuccessorOf(id); ok && p.hasExited(ctx, id, address) {
 				p.log.Warn("the leader's process exited", "leader", id)
 				p.standForElection()
 			}
@@ -85,9 +85,9 @@ func (p *Participant) ReplaceDeadLeaders(ctx context.Context) {
 	}
 }
 
-// succeeds reports whether id leads, and this node is the one that replaces it: the first of the other
+// isSuccessorOf reports whether id leads, and this node is the one that replaces it: the first of the other
 // voters. It returns the address of id.
-func (p *Participant) succeeds(id string) (address raft.ServerAddress, ok bool) {
+func (p *Participant) isSuccessorOf(id string) (address raft.ServerAddress, ok bool) {
 	address, leader := p.Raft.LeaderWithID()
 	if string(leader) != id || p.Raft.State() != raft.Follower {
 		return "", false
@@ -101,17 +101,17 @@ func (p *Participant) succeeds(id string) (address raft.ServerAddress, ok bool) 
 	return address, len(voters) > 0 && slices.Min(voters) == p.self()
 }
 
-// ended reports whether nothing listens at the leader's address. It stops looking if there is another
+// hasExited reports whether nothing listens at the leader's address. It stops looking if there is another
 // leader.
-func (p *Participant) ended(ctx context.Context, id string, address raft.ServerAddress) bool {
+func (p *Participant) hasExited(ctx context.Context, id string, address raft.ServerAddress) bool {
 	hostPort, _ := transport.CutAddress(address)
-	dialer := net.Dialer{Timeout: deadLeaderLooks * deadLeaderPause}
-	for range deadLeaderLooks {
+	dialer := net.Dialer{Timeout: deadLeaderProbes * deadLeaderPause}
+	for range deadLeaderProbes {
 		conn, err := dialer.DialContext(ctx, "tcp", hostPort)
 		if err == nil {
 			conn.Close()
 		}
-		if _, ok := p.succeeds(id); !ok {
+		if _, ok := p.isSuccessorOf(id); !ok {
 			return false
 		}
 		if errors.Is(err, syscall.ECONNREFUSED) {

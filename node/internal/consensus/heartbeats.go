@@ -85,9 +85,9 @@ func Majority(servers []raft.Server, has func(raft.ServerID) bool) bool {
 	return with > voters/2
 }
 
-// Answers reports whether a node has answered a heartbeat of this leader within the last election
+// IsResponsive reports whether a node has answered a heartbeat of this leader within the last election
 // timeout.
-func (p *Participant) Answers(id raft.ServerID, term uint64) bool {
+func (p *Participant) IsResponsive(id raft.ServerID, term uint64) bool {
 	k, ok := p.Heartbeats.Of(id, term)
 	return id == p.self() || ok && time.Since(k.Heard) <= p.options.ElectionTimeout
 }
@@ -103,9 +103,9 @@ type Heartbeats struct {
 	Begun  uint64 // counts heartbeats and proofs of leadership
 	peers  map[raft.ServerID]Heartbeat
 	stored map[raft.ServerID]stored
-	// answered has the number of the newest request that a node has answered, whatever the answer was.
-	answered map[raft.ServerID]uint64
-	changed  chan struct{} // closed when the next heartbeat is confirmed; nil if no goroutine waits for that
+	// responded has the number of the newest request that a node has answered, whatever the answer was.
+	responded map[raft.ServerID]uint64
+	changed   chan struct{} // closed when the next heartbeat is confirmed; nil if no goroutine waits for that
 }
 
 // Heartbeat is a heartbeat that another node has confirmed, or a request with entries, which counts
@@ -122,7 +122,7 @@ type stored struct{ term, index uint64 }
 
 // NewHeartbeats returns an empty record.
 func NewHeartbeats() *Heartbeats {
-	return &Heartbeats{peers: make(map[raft.ServerID]Heartbeat), stored: make(map[raft.ServerID]stored), answered: make(map[raft.ServerID]uint64)}
+	return &Heartbeats{peers: make(map[raft.ServerID]Heartbeat), stored: make(map[raft.ServerID]stored), responded: make(map[raft.ServerID]uint64)}
 }
 
 // begin returns the number for a heartbeat or a proof that begins now. It is higher than all
@@ -149,18 +149,18 @@ func (h *Heartbeats) Note(peer raft.ServerID, n Heartbeat) {
 	}
 }
 
-// noteAnswer records that peer has answered the request with this number.
-func (h *Heartbeats) noteAnswer(peer raft.ServerID, begun uint64) {
+// noteResponse records that peer has answered the request with this number.
+func (h *Heartbeats) noteResponse(peer raft.ServerID, begun uint64) {
 	h.Mu.Lock()
 	defer h.Mu.Unlock()
-	h.answered[peer] = max(h.answered[peer], begun)
+	h.responded[peer] = max(h.responded[peer], begun)
 }
 
-// hasAnswered reports whether peer has answered a request that was begun after the one with this number.
-func (h *Heartbeats) hasAnswered(peer raft.ServerID, after uint64) bool {
+// hasResponded reports whether peer has answered a request that was begun after the one with this number.
+func (h *Heartbeats) hasResponded(peer raft.ServerID, after uint64) bool {
 	h.Mu.Lock()
 	defer h.Mu.Unlock()
-	return h.answered[peer] > after
+	return h.responded[peer] > after
 }
 
 // noteStored records that peer has accepted a request for entries. The newest request counts, even
@@ -204,7 +204,7 @@ func (h *Heartbeats) Retain(member func(raft.ServerID) bool) {
 		if !member(peer) {
 			delete(h.peers, peer)
 			delete(h.stored, peer)
-			delete(h.answered, peer)
+			delete(h.responded, peer)
 		}
 	}
 }

@@ -100,5 +100,5 @@ func (t Turn) Take(ctx context.Context) bool {
 	}
 }
 
-// End gives the turn to the next caller.
-func (t Turn) End() { <-t }
+// Release gives the turn to the next caller.
+func (t Turn) Release() { <-t }

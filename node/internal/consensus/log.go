@@ -29,10 +29,10 @@ const (
 	// nodes it waits for.
 	ordinaryWait = "no known peers, aborting election"
 
-	// OrdinaryEnd and unsentAnswer are logged when a connection breaks. That is ordinary if this node has closed the
+	// OrdinaryEnd and unsentResponse are logged when a connection breaks. That is ordinary if this node has closed the
 	// connection, as it does at every clean stop.
-	OrdinaryEnd  = "failed to decode incoming command"
-	unsentAnswer = "failed to flush response"
+	OrdinaryEnd    = "failed to decode incoming command"
+	unsentResponse = "failed to flush response"
 
 	// Of a node that does not run, Raft logs this, and one of notSent for each request.
 	unreachable = "failed to heartbeat to"
@@ -54,7 +54,7 @@ func RaftLogger(log *slog.Logger) hclog.Logger {
 // editRaftLine lowers the level of ordinary lines to debug, and removes the data directories from
 // addresses. What is about another node is a warning, not an error: that node may be restarting.
 func editRaftLine(level slog.Level, msg string, args []any) (slog.Level, []any) {
-	request, connection := slices.Contains(notSent, msg), msg == OrdinaryEnd || msg == unsentAnswer
+	request, connection := slices.Contains(notSent, msg), msg == OrdinaryEnd || msg == unsentResponse
 	switch {
 	case msg == ordinaryElection, msg == ordinaryFollower, msg == ordinaryWait, msg == badChecksum, slices.ContainsFunc(args, loggedByNode),
 		connection && slices.ContainsFunc(args, closedHere), request && slices.ContainsFunc(args, notConnected):
@@ -85,10 +85,10 @@ func notConnected(arg any) bool {
 
 // loggedByNode reports whether an argument of a log line is an error that the node itself reports.
 // It is a damaged snapshot, which Raft tries to read again and again (see
-// [Participant.replaceDamaged]), or a start that was stopped.
+// [Participant.replaceCorrupt]), or a start that was stopped.
 func loggedByNode(arg any) bool {
 	err, ok := arg.(error)
-	return ok && (errors.Is(err, raftstore.ErrDamaged) || errors.Is(err, raftstore.ErrStartStopped))
+	return ok && (errors.Is(err, raftstore.ErrCorruptSnapshot) || errors.Is(err, raftstore.ErrStartStopped))
 }
 
 // closedHere reports whether an argument of a log line is the error of a connection that this node

@@ -35,7 +35,7 @@ type followerNotice struct {
 	address  raft.ServerAddress
 	accepted raft.AppendEntriesRequest // last accepted request, as a notice: without entries, and with its last entry as the previous one
 	sent     uint64                    // last entry that was sent to the follower
-	told     uint64                    // highest commit index that was sent to the follower
+	notified uint64                    // highest commit index that was sent to the follower
 	busy     bool                      // a notice is under way
 }
 
@@ -67,7 +67,7 @@ func (c *commitNotices) noteSent(id raft.ServerID, r *raft.AppendEntriesRequest)
 	}
 	if f.accepted.Term == r.Term {
 		f.sent = index
-		f.told = max(f.told, min(r.LeaderCommitIndex, index))
+		f.notified = max(f.notified, min(r.LeaderCommitIndex, index))
 	}
 }
 
@@ -131,10 +131,10 @@ func (c *commitNotices) next(f *followerNotice) (request raft.AppendEntriesReque
 	committed := c.committed.Load()
 	request = f.accepted
 	request.LeaderCommitIndex = min(committed, request.PrevLogEntry)
-	if request.LeaderCommitIndex <= f.told || f.sent != request.PrevLogEntry || !c.leads(request.Term) {
+	if request.LeaderCommitIndex <= f.notified || f.sent != request.PrevLogEntry || !c.leads(request.Term) {
 		return request, false
 	}
-	f.told = request.LeaderCommitIndex
+	f.notified = request.LeaderCommitIndex
 	return request, true
 }
 

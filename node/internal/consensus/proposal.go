@@ -96,7 +96,7 @@ const (
 // While Raft runs, it answers every call. If it cannot write the log, or has lost its majority, it
 // does so within a leader lease. Two cases need help: a proof of leadership while a voter is
 // removed (see [Participant.Change]), and a majority that answers but stores nothing (see
-// [Participant.LoseOthers]). While Raft hangs, for example at a disk, it could not be shut down
+// [Participant.DisconnectPeers]). While Raft hangs, for example at a disk, it could not be shut down
 // either.
 //
 // A timeout guards against a full queue. It costs a write a timer, two objects and a tenth of all

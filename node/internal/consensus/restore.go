@@ -50,6 +50,6 @@ func (p *Participant) IsRestoring() bool {
 // HasOthers reports whether the cluster may have other nodes.
 func (p *Participant) HasOthers() bool { return p.Layer != nil }
 
-// LoseOthers closes the connections with the other nodes for good. A leader then loses leadership,
+// DisconnectPeers closes the connections with the other nodes for good. A leader then loses leadership,
 // and Raft answers the writes that the other nodes do not store.
-func (p *Participant) LoseOthers() { p.Layer.HangUp() }
+func (p *Participant) DisconnectPeers() { p.Layer.HangUp() }

@@ -12,9 +12,9 @@ import (
 )
 
 const (
-	// TransferTime limits how long a leader waits for a voter that can lead next.
-	TransferTime = 2 * time.Second
-	transferPoll = 2 * time.Millisecond
+	// TransferTimeout limits how long a leader waits for a voter that can lead next.
+	TransferTimeout = 2 * time.Second
+	transferPoll    = 2 * time.Millisecond
 )
 
 // transfers lets one transfer of leadership run at a time.
@@ -27,7 +27,7 @@ type transfers struct {
 // does not lead any more.
 // All transfers of leadership use it, and run one after the other. Writes go on until another voter
 // has nearly the whole log. The error is [errs.ErrNotLeader], or [errs.ErrNoTransfer] if no other
-// voter has the log of this node within [TransferTime].
+// voter has the log of this node within [TransferTimeout].
 //
 // WORKAROUND(hashicorp/raft#696): remove when Raft's own transfer ends with the term in which it
 // began. Today a transfer may never end if it is requested after another one, while a follower
@@ -36,10 +36,10 @@ func (p *Participant) TransferLeadership(ctx context.Context, to string) error {
 	if !p.transfers.turn.Take(ctx) {
 		return fmt.Errorf("%w: another transfer is in progress: %w", errs.ErrNoTransfer, context.Cause(ctx))
 	}
-	defer p.transfers.turn.End()
+	defer p.transfers.turn.Release()
 	r := p.Raft
 	term := r.CurrentTerm()
-	finding, cancel := context.WithTimeout(ctx, TransferTime)
+	finding, cancel := context.WithTimeout(ctx, TransferTimeout)
 	defer cancel()
 	if _, err := p.successor(finding, to, term, r.LastIndex()); err != nil {
 		return err
@@ -65,7 +65,7 @@ func (p *Participant) successor(ctx context.Context, to string, term, last uint6
 			return raft.Server{}, errs.ErrNotLeader
 		}
 		voters := slices.DeleteFunc(slices.Clone(p.Configuration()), func(s raft.Server) bool {
-			return s.Suffrage != raft.Voter || s.ID == p.self() || to != "" && string(s.ID) != to || !p.Answers(s.ID, term)
+			return s.Suffrage != raft.Voter || s.ID == p.self() || to != "" && string(s.ID) != to || !p.IsResponsive(s.ID, term)
 		})
 		routed := slices.DeleteFunc(slices.Clone(voters), func(s raft.Server) bool { return !p.RouteTo(string(s.ID)) })
 		if len(routed) > 0 {

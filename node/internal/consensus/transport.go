@@ -20,14 +20,14 @@ const transportPool = 3 // idle connections that the transport keeps to each nod
 // [Participant.sendSnapshot].
 type Transport struct {
 	*raft.NetworkTransport
-	Acks    *Heartbeats
-	notices *commitNotices
-	filter  *rpcFilter
-	store   *raftstore.Store // has the entries
-	refused chan<- struct{}
-	leads   func(term uint64) bool // whether this node leads in that term now
-	members func() []raft.Server
-	address func() raft.ServerAddress // at which the other nodes dial this one
+	Acks        *Heartbeats
+	notices     *commitNotices
+	filter      *rpcFilter
+	store       *raftstore.Store // has the entries
+	logRejected chan<- struct{}
+	leads       func(term uint64) bool // whether this node leads in that term now
+	members     func() []raft.Server
+	address     func() raft.ServerAddress // at which the other nodes dial this one
 }
 
 // Consumer implements [raft.Transport].
@@ -57,7 +57,7 @@ func (t Transport) EncodePeer(id raft.ServerID, address raft.ServerAddress) []by
 func (t Transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	err := t.appendEntries(id, target, args, resp)
 	if index, _ := lastEntry(args); err != nil && index != 0 {
-		t.awaitAnswer(id, args.Term)
+		t.awaitResponse(id, args.Term)
 	}
 	return err
 }
@@ -92,13 +92,13 @@ func (t Transport) appendChunk(id raft.ServerID, target raft.ServerAddress, args
 	begun := t.Acks.begin()
 	err := t.NetworkTransport.AppendEntries(id, target, args, resp)
 	if err == nil {
-		t.Acks.noteAnswer(id, begun)
+		t.Acks.noteResponse(id, begun)
 	}
 	if err == nil && resp.Term <= args.Term { // in a higher term the node does not follow this leader
 		t.Acks.Note(id, Heartbeat{Term: args.Term, Begun: begun, Heard: time.Now(), LastIndex: resp.LastLog})
 		if !resp.Success && args.PrevLogEntry == 0 && len(args.Entries) > 0 {
 			select {
-			case t.refused <- struct{}{}:
+			case t.logRejected <- struct{}{}:
 			default:
 			}
 		}
@@ -119,42 +119,42 @@ func (t Transport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress, 
 		if file, ok := data.(io.Closer); ok {
 			file.Close() // otherwise the file would take space for as long as the follower is away, even if it is deleted
 		}
-		t.awaitAnswer(id, args.Term)
+		t.awaitResponse(id, args.Term)
 	}
 	return err
 }
 
-// awaitAnswer waits until a follower answers a heartbeat that is sent after the call. An answer with a later term
-// counts, too: Raft learns that this leader is deposed only from its next request for entries. awaitAnswer also
+// awaitResponse waits until a follower answers a heartbeat that is sent after the call. An answer with a later term
+// counts, too: Raft learns that this leader is deposed only from its next request for entries. awaitResponse also
 // returns when this node need not send anything any more, because it does not lead in this term, or the follower is
 // no member.
-func (t Transport) awaitAnswer(id raft.ServerID, term uint64) {
+func (t Transport) awaitResponse(id raft.ServerID, term uint64) {
 	called := t.Acks.begin()
-	for t.leads(term) && slices.ContainsFunc(t.members(), func(s raft.Server) bool { return s.ID == id }) && !t.Acks.hasAnswered(id, called) {
+	for t.leads(term) && slices.ContainsFunc(t.members(), func(s raft.Server) bool { return s.ID == id }) && !t.Acks.hasResponded(id, called) {
 		time.Sleep(LeaderPoll)
 	}
 }
 
 // RequestVote implements [raft.Transport].
 func (t Transport) RequestVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
-	return onOpenConnection(func() error { return t.NetworkTransport.RequestVote(id, target, args, resp) })
+	return retryIfClosed(func() error { return t.NetworkTransport.RequestVote(id, target, args, resp) })
 }
 
 // RequestPreVote implements [raft.WithPreVote].
 func (t Transport) RequestPreVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
-	return onOpenConnection(func() error { return t.NetworkTransport.RequestPreVote(id, target, args, resp) })
+	return retryIfClosed(func() error { return t.NetworkTransport.RequestPreVote(id, target, args, resp) })
 }
 
 // TimeoutNow implements [raft.Transport].
 func (t Transport) TimeoutNow(id raft.ServerID, target raft.ServerAddress, args *raft.TimeoutNowRequest, resp *raft.TimeoutNowResponse) error {
-	return onOpenConnection(func() error { return t.NetworkTransport.TimeoutNow(id, target, args, resp) })
+	return retryIfClosed(func() error { return t.NetworkTransport.TimeoutNow(id, target, args, resp) })
 }
 
-// onOpenConnection sends a request again if the other node has closed the connection. The transport keeps idle
+// retryIfClosed sends a request again if the other node has closed the connection. The transport keeps idle
 // connections, and does not notice that a node has closed them, for example because it was restarted. Raft
 // itself repeats entries and heartbeats soon, but it asks for a vote only once in an election. Without that vote
 // the next election would begin after the election timeout. All these requests may arrive twice.
-func onOpenConnection(send func() error) (err error) {
+func retryIfClosed(send func() error) (err error) {
 	for range transportPool + 1 { // each attempt takes a connection from the pool, and the last one opens a new one
 		if err = send(); !transport.Closed(err) {
 			return err
@@ -163,9 +163,9 @@ func onOpenConnection(send func() error) (err error) {
 	return err
 }
 
-// pipelineRoom is how many answers fit into Raft's pipeline. Still, no more than two requests are
+// pipelineBuffer is how many answers fit into Raft's pipeline. Still, no more than two requests are
 // under way; see [pipeline].
-const pipelineRoom = 130
+const pipelineBuffer = 130
 
 // AppendEntriesPipeline implements [raft.Transport].
 func (t Transport) AppendEntriesPipeline(id raft.ServerID, target raft.ServerAddress) (raft.AppendPipeline, error) {
@@ -173,8 +173,8 @@ func (t Transport) AppendEntriesPipeline(id raft.ServerID, target raft.ServerAdd
 	if err != nil {
 		return nil, err
 	}
-	p := &pipeline{AppendPipeline: raftPipeline, transport: t, peer: id, address: target, answers: make(chan raft.AppendFuture, pipelineRoom), closed: make(chan struct{})}
-	go p.passAnswers()
+	p := &pipeline{AppendPipeline: raftPipeline, transport: t, peer: id, address: target, responses: make(chan raft.AppendFuture, pipelineBuffer), closed: make(chan struct{})}
+	go p.forwardResponses()
 	return p, nil
 }
 
@@ -191,7 +191,7 @@ type pipeline struct {
 	transport Transport
 	peer      raft.ServerID
 	address   raft.ServerAddress
-	answers   chan raft.AppendFuture // read by Raft
+	responses chan raft.AppendFuture // read by Raft
 	closed    chan struct{}
 	close     sync.Once
 	last      raft.AppendFuture // last request that was sent; it may not be answered yet
@@ -221,7 +221,7 @@ func (p *pipeline) AppendEntries(args *raft.AppendEntriesRequest, resp *raft.App
 		before := p.last
 		p.last = f
 		if before != nil && (before.Error() != nil || !before.Response().Success) {
-			break // Raft closes the pipeline when it gets this answer, or with its next request; see passAnswers
+			break // Raft closes the pipeline when it gets this answer, or with its next request; see forwardResponses
 		}
 		resp = new(raft.AppendEntriesResponse)
 	}
@@ -229,12 +229,12 @@ func (p *pipeline) AppendEntries(args *raft.AppendEntriesRequest, resp *raft.App
 	return f, nil
 }
 
-// passAnswers passes the answers on to Raft, and notes what the follower has accepted.
+// forwardResponses passes the answers on to Raft, and notes what the follower has accepted.
 //
 // It does not pass on a request that timed out. Raft would count that as contact with the follower,
 // and a leader without a majority would step down a timeout too late. If the connection breaks
 // earlier, Raft has to know, because it then repeats the request at once.
-func (p *pipeline) passAnswers() {
+func (p *pipeline) forwardResponses() {
 	from := p.AppendPipeline.Consumer()
 	for {
 		select {
@@ -246,7 +246,7 @@ func (p *pipeline) passAnswers() {
 				continue
 			}
 			select {
-			case p.answers <- f:
+			case p.responses <- f:
 			case <-p.closed:
 				return
 			}
@@ -260,7 +260,7 @@ func (p *pipeline) passAnswers() {
 }
 
 // Consumer implements [raft.AppendPipeline].
-func (p *pipeline) Consumer() <-chan raft.AppendFuture { return p.answers }
+func (p *pipeline) Consumer() <-chan raft.AppendFuture { return p.responses }
 
 // Close implements [raft.AppendPipeline].
 func (p *pipeline) Close() error {

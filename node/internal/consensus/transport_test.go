@@ -36,9 +36,9 @@ func (unanswered) Response() *raft.AppendEntriesResponse { return new(raft.Appen
 func TestTimeoutIsNoContact(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ended := make(chan raft.AppendFuture)
-		p := &pipeline{AppendPipeline: silentPipeline{ended: ended}, answers: make(chan raft.AppendFuture, 1), closed: make(chan struct{})}
+		p := &pipeline{AppendPipeline: silentPipeline{ended: ended}, responses: make(chan raft.AppendFuture, 1), closed: make(chan struct{})}
 		defer p.Close()
-		go p.passAnswers()
+		go p.forwardResponses()
 		ended <- unanswered{start: time.Now()}
 		<-p.Consumer()
 		ended <- unanswered{start: time.Now().Add(-transport.Timeout)}

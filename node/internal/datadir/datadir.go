@@ -116,7 +116,7 @@ func (d *Dir) CheckBegun(i *IdentityFile) error {
 	if _, err := os.Stat(filepath.Join(d.Raft(), metadb.FileName)); !errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	return fmt.Errorf("%w: the Raft log in %s is missing; if it is on a disk that is not mounted, mount that; if it is lost, keep the other files; %s", errs.ErrCorrupt, d.Raft(), startAnew)
+	return fmt.Errorf("%w: the Raft log in %s is missing; if it is on a disk that is not mounted, mount that; if it is lost, keep the other files; %s", errs.ErrCorrupt, d.Raft(), replaceAdvice)
 }
 
 // Check returns the reason why the node cannot use the directory at path, or nil. The directory need

@@ -25,7 +25,7 @@ func (d *Dir) Unreadable(what string, err error) error {
 	if d.copied {
 		return fmt.Errorf("%w: %s cannot be read; use another node's directory, or the latest backup: %w", errs.ErrCorrupt, what, err)
 	}
-	return fmt.Errorf("%w: %s cannot be read; nothing was changed; keep %s; %s: %w", errs.ErrCorrupt, what, d.Path, startAnew, err)
+	return fmt.Errorf("%w: %s cannot be read; nothing was changed; keep %s; %s: %w", errs.ErrCorrupt, what, d.Path, replaceAdvice, err)
 }
 
 // WriteFailed returns the error for a failed write, with advice for the operator. If the directory is
@@ -37,10 +37,10 @@ func (d *Dir) WriteFailed(err error) error {
 	return fmt.Errorf("%w %s: %w; %s, then restart the node; no acknowledged write is lost", errs.ErrStorage, d.Path, err, Remedy(err))
 }
 
-// startAnew tells an operator how to replace a data directory that cannot be used. It does not suggest
+// replaceAdvice tells an operator how to replace a data directory that cannot be used. It does not suggest
 // to delete the directory, which may hold the only copy of the data. Nor does it suggest to restore an
 // older copy of the directory: that would vote and has forgotten what it acknowledged.
-const startAnew = "if the cluster has other members, remove this one (watchcast remove) and start it with a new directory and --join; otherwise start it with a new directory and restore a backup (watchcast restore); watchcast backup --data may still be able to create one from this directory"
+const replaceAdvice = "if the cluster has other members, remove this one (watchcast remove) and start it with a new directory and --join; otherwise start it with a new directory and restore a backup (watchcast restore); watchcast backup --data may still be able to create one from this directory"
 
 // Remedy returns advice for the operator about an error of the file system.
 func Remedy(err error) string {
@@ -49,7 +49,7 @@ func Remedy(err error) string {
 		return "free up disk space, or raise the limit"
 	case isReadOnly(err):
 		return "check the mount, its owner and permissions"
-	case IsNoFileLeft(err):
+	case IsTooManyFiles(err):
 		return "raise the open-file limit (ulimit -n); each client uses one file"
 	}
 	return "check the disk for errors"
@@ -60,8 +60,8 @@ func IsFull(err error) bool {
 	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) || errors.Is(err, syscall.EFBIG)
 }
 
-// IsNoFileLeft reports whether err says that too many files are open.
-func IsNoFileLeft(err error) bool {
+// IsTooManyFiles reports whether err says that too many files are open.
+func IsTooManyFiles(err error) bool {
 	return errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE)
 }
 

@@ -37,9 +37,9 @@ type Identity struct {
 // identityContent is the content of the file: JSON.
 type identityContent struct {
 	Identity
-	// Founders has the ids of the founders' data directories by node id, if this node is a founder.
+	// InitialMembers has the ids of the founders' data directories by node id, if this node is a founder.
 	// It is written before Raft's configuration.
-	Founders map[string]string `json:"founders,omitempty"`
+	InitialMembers map[string]string `json:"founders,omitempty"`
 	// Begun is set before this directory votes or acknowledges entries for the first time. From
 	// then on it cannot be used without its Raft log.
 	Begun bool `json:"begun,omitempty"`
@@ -82,7 +82,7 @@ func readIdentity(path, node string) (f identityContent, err error) {
 	if f.Node != node {
 		return f, fmt.Errorf("%w: according to %s, this directory belongs to node %q, not %q; use that ID, or use a separate directory for %q", errs.ErrDataDir, path, f.Node, node, node)
 	}
-	if f.Founders == nil && f.Cluster != "" {
+	if f.InitialMembers == nil && f.Cluster != "" {
 		f.Begun = true // version 704ce69 does not write Begun, but it learns the cluster only from its log
 	}
 	return f, nil
@@ -107,12 +107,12 @@ func (i *IdentityFile) Get() Identity {
 	return i.now.Identity
 }
 
-// Founders returns the ids of the data directories that founded the cluster, by node id. It returns nil
+// InitialMembers returns the ids of the data directories that founded the cluster, by node id. It returns nil
 // if this node is no founder.
-func (i *IdentityFile) Founders() map[string]string {
+func (i *IdentityFile) InitialMembers() map[string]string {
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	return i.now.Founders
+	return i.now.InitialMembers
 }
 
 func (i *IdentityFile) begun() bool {
@@ -130,9 +130,11 @@ func (i *IdentityFile) Learn(cluster string) error {
 	return i.change(func(f *identityContent) { f.Cluster = cluster })
 }
 
-// Found records the founders of the cluster, of which this node is one.
-func (i *IdentityFile) Found(founders map[string]string) error {
-	return i.change(func(f *identityContent) { f.Founders, f.Cluster = maps.Clone(founders), ClusterOfFounders(founders) })
+// RecordBootstrap records the founders of the cluster, of which this node is one.
+func (i *IdentityFile) RecordBootstrap(founders map[string]string) error {
+	return i.change(func(f *identityContent) {
+		f.InitialMembers, f.Cluster = maps.Clone(founders), DeriveClusterID(founders)
+	})
 }
 
 // Begin records that this directory may vote and acknowledge entries.
@@ -172,9 +174,9 @@ func (i *IdentityFile) change(change func(*identityContent)) error {
 	return nil
 }
 
-// ClusterOfFounders returns the id of the cluster that these data directories found. All founders
+// DeriveClusterID returns the id of the cluster that these data directories found. All founders
 // derive the same id.
-func ClusterOfFounders(founders map[string]string) string {
+func DeriveClusterID(founders map[string]string) string {
 	var text strings.Builder
 	for _, id := range slices.Sorted(maps.Keys(founders)) {
 		fmt.Fprintf(&text, "%s %s\n", id, founders[id])

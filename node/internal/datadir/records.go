@@ -29,7 +29,7 @@ func checkRecord(path string, data []byte) error {
 	})
 }
 
-const takenIn = "taken in\n" // content of the join file once the node is a member
+const admitted = "taken in\n" // content of the join file once the node is a member
 
 // JoinFile returns the path of the file that exists during a join: from before the first request until
 // the node is the member that it wants to be. Without it a voter that was demoted later would ask for
@@ -57,24 +57,24 @@ func (d *Dir) BeginJoin() error {
 	return nil
 }
 
-// NoteTakenIn records that the node is a member, though its join is not finished.
-func (d *Dir) NoteTakenIn() error {
+// RecordAdmitted records that the node is a member, though its join is not finished.
+func (d *Dir) RecordAdmitted() error {
 	if d == nil {
 		return nil
 	}
-	if err := replaceFile(d.JoinFile(), []byte(takenIn), true); err != nil {
+	if err := replaceFile(d.JoinFile(), []byte(admitted), true); err != nil {
 		return fmt.Errorf("%w %s: %w", errs.ErrDataDir, d.Path, err)
 	}
 	return nil
 }
 
-// TakenIn reports whether NoteTakenIn was called during this join.
-func (d *Dir) TakenIn() bool {
+// Admitted reports whether RecordAdmitted was called during this join.
+func (d *Dir) Admitted() bool {
 	if d == nil {
 		return false
 	}
 	data, err := os.ReadFile(d.JoinFile())
-	return err == nil && string(data) == takenIn
+	return err == nil && string(data) == admitted
 }
 
 // EndJoin records that the join is finished or was given up.

@@ -17,10 +17,10 @@ import (
 // addressPeriod is how often a node checks the addresses in Raft's configuration.
 const addressPeriod = time.Second
 
-// keepAddresses corrects the addresses in Raft's configuration when members have moved. It also adds
+// maintainAddresses corrects the addresses in Raft's configuration when members have moved. It also adds
 // the data directories of members that version 704ce69 added without. Only the leader changes the
 // configuration; a follower that has moved tells the leader.
-func (m *Members) keepAddresses(ctx context.Context) {
+func (m *Members) maintainAddresses(ctx context.Context) {
 	for ; ctx.Err() == nil; lifecycle.Tick(ctx, addressPeriod) {
 		if m.Removed.Load() || m.Joining.Load() {
 			continue
@@ -30,10 +30,10 @@ func (m *Members) keepAddresses(ctx context.Context) {
 		switch leader, id := m.Consensus.Raft.LeaderWithID(); {
 		case id != m.self():
 			if id != "" && m.hasOtherAddress() {
-				err = m.tellAddress(asking, string(leader), m.Consensus.Address())
+				err = m.reportAddress(asking, string(leader), m.Consensus.Address())
 			}
 		case len(m.servers()) == 1: // nobody dials this node
-		case m.isNowhere(asking):
+		case m.mayHaveMoved(asking):
 			err = m.Transfer(asking, "")
 		case len(m.WrongAddresses(asking)) > 0:
 			err = m.whileLeading(asking, func(leadership) error { return m.correctAddresses(asking) })
@@ -45,14 +45,14 @@ func (m *Members) keepAddresses(ctx context.Context) {
 	}
 }
 
-// isNowhere reports whether this node, which leads, has probably moved and does not know it: it may be at two
+// mayHaveMoved reports whether this node, which leads, has probably moved and does not know it: it may be at two
 // addresses, finds nobody or another node at the first, and no leader has reached it since it started. Only another
 // leader can tell that the first one is wrong; see [Members.checkExpectedAddress].
-func (m *Members) isNowhere(ctx context.Context) bool {
+func (m *Members) mayHaveMoved(ctx context.Context) bool {
 	if m.Consensus.Elsewhere() == "" || m.Consensus.FirstCommit() != 0 || !m.Consensus.HasOtherVoter() {
 		return false
 	}
-	return m.ask(ctx, m.options.ID, string(m.Consensus.Address())).Run != m.Consensus.Auth.Run
+	return m.queryMember(ctx, m.options.ID, string(m.Consensus.Address())).Run != m.Consensus.Auth.Run
 }
 
 // correctAddresses changes each address in Raft's configuration that [Members.WrongAddresses] returns.
@@ -80,7 +80,7 @@ func (m *Members) WrongAddresses(ctx context.Context) map[raft.ServerID]raft.Ser
 			p = place{string(m.Consensus.Address()), m.Identity.Get().Directory}
 		} else if p.directory == "" {
 			for _, hostPort := range m.addressesOf(s) {
-				if directory := m.askDirectory(ctx, string(s.ID), hostPort); directory != "" {
+				if directory := m.queryDirectory(ctx, string(s.ID), hostPort); directory != "" {
 					p = place{hostPort, directory}
 					break
 				}
@@ -112,10 +112,10 @@ func (m *Members) addressesOf(s raft.Server) []string {
 	return []string{hostPort}
 }
 
-// askDirectory asks a member for the id of its data directory. It returns "" if the node there does not
+// queryDirectory asks a member for the id of its data directory. It returns "" if the node there does not
 // report one, or is not that member.
-func (m *Members) askDirectory(ctx context.Context, id, hostPort string) string {
-	return m.ask(ctx, id, hostPort).Directory
+func (m *Members) queryDirectory(ctx context.Context, id, hostPort string) string {
+	return m.queryMember(ctx, id, hostPort).Directory
 }
 
 // FindOther implements [transport.FindOther]. It asks who runs at the address of the member in Raft's configuration.
@@ -152,8 +152,8 @@ func (m *Members) setAddress(ctx context.Context, id string, address raft.Server
 	})
 }
 
-// directoriesNamed reports whether Raft's configuration names the data directory of each member.
-func (m *Members) directoriesNamed() bool {
+// allHaveDirectories reports whether Raft's configuration names the data directory of each member.
+func (m *Members) allHaveDirectories() bool {
 	for _, s := range m.configuration() {
 		if _, directory := transport.CutAddress(s.Address); directory == "" {
 			return false
@@ -166,7 +166,7 @@ func (m *Members) directoriesNamed() bool {
 // has for it, and no other process runs on a copy of that at the member's present address.
 func (m *Members) hasMoved(ctx context.Context, id, hostPort string) (directory string, moved bool) {
 	_, directory = transport.CutAddress(m.AddressOf(id))
-	there := m.ask(ctx, id, hostPort)
+	there := m.queryMember(ctx, id, hostPort)
 	if directory == "" || there.Directory != directory {
 		return directory, false
 	}
@@ -182,9 +182,9 @@ func (m *Members) hasOtherAddress() bool {
 	return directory != "" && hostPort != string(m.Consensus.Address()) && transport.Dialable(string(m.Consensus.Address()))
 }
 
-// tellAddress sends an address of this node to the leader at hostPort. The leader takes it if it finds this node
+// reportAddress sends an address of this node to the leader at hostPort. The leader takes it if it finds this node
 // there.
-func (m *Members) tellAddress(ctx context.Context, hostPort string, address raft.ServerAddress) error {
+func (m *Members) reportAddress(ctx context.Context, hostPort string, address raft.ServerAddress) error {
 	self := newMember{ID: m.options.ID, Raft: string(address)}
 	if err := m.Peers.Call(ctx, hostPort, http.MethodPost, membersPath, self, nil); err != nil {
 		return fmt.Errorf("notify the leader at %s that this node is at %s: %w", hostPort, self.Raft, err)
@@ -202,7 +202,7 @@ func (m *Members) checkExpectedAddress(ctx context.Context, at, leader string) {
 			continue
 		}
 		asking, cancel := context.WithTimeout(ctx, m.options.ChangeTimeout)
-		err := m.tellAddress(asking, leader, address)
+		err := m.reportAddress(asking, leader, address)
 		cancel()
 		if err == nil {
 			if address != own {
@@ -217,7 +217,7 @@ func (m *Members) checkExpectedAddress(ctx context.Context, at, leader string) {
 		m.Misplaced.Store(nil)
 		return
 	}
-	m.misplaced(fmt.Sprintf("the other nodes have the address %s for this node, but it is at %s; start it there, or %s", at, own, joinAgain))
+	m.setMisplaced(fmt.Sprintf("the other nodes have the address %s for this node, but it is at %s; start it there, or %s", at, own, rejoinAdvice))
 }
 
 // checkExpectedDirectory is called when there is a leader, and this node hears nothing from it. It reports whether
@@ -227,14 +227,14 @@ func (m *Members) checkExpectedDirectory(directory string) bool {
 	if directory == "" || directory == own {
 		return false
 	}
-	m.misplaced(fmt.Sprintf("this node joined with the data directory that has %s in its identity file, and now runs on one with %s; start it with the original, or %s", directory, own, joinAgain))
+	m.setMisplaced(fmt.Sprintf("this node joined with the data directory that has %s in its identity file, and now runs on one with %s; start it with the original, or %s", directory, own, rejoinAdvice))
 	return true
 }
 
-// joinAgain is what an operator can always do with a node that the others do not accept.
-const joinAgain = "remove it and let it rejoin with a new data directory"
+// rejoinAdvice is what an operator can always do with a node that the others do not accept.
+const rejoinAdvice = "remove it and let it rejoin with a new data directory"
 
-func (m *Members) misplaced(why string) {
+func (m *Members) setMisplaced(why string) {
 	m.log.Warn(why)
 	m.Misplaced.Store(&why)
 }

@@ -23,8 +23,8 @@ func (m *Members) resumeAutoJoin() error {
 	switch {
 	case !m.Consensus.Joining: // it has data, or may yet bootstrap
 		return nil
-	case m.Consensus.Store.Last != 0 && m.Dir.TakenIn(): // asking again could undo a removal
-		return m.takePart()
+	case m.Consensus.Store.Last != 0 && m.Dir.Admitted(): // asking again could undo a removal
+		return m.participate()
 	}
 	why := "waiting to join: looking for the cluster"
 	m.Waiting.Store(&why)
@@ -42,8 +42,8 @@ func (m *Members) autoJoin(ctx context.Context) {
 		return
 	}
 	m.Joining.Store(true)
-	m.Founding.Store(nil)
-	m.refuseAfter(0)
+	m.Bootstrapping.Store(nil)
+	m.rejectAfter(0)
 	for {
 		err := m.tryJoin(ctx, m.survey(ctx))
 		if ctx.Err() != nil {
@@ -58,10 +58,10 @@ func (m *Members) autoJoin(ctx context.Context) {
 	}
 	m.Waiting.Store(nil)
 	m.log.Info("accepted by the cluster")
-	m.taken.Store(true)
-	err := m.Dir.NoteTakenIn()
+	m.accepted.Store(true)
+	err := m.Dir.RecordAdmitted()
 	if err == nil {
-		err = m.Consensus.TakePart()
+		err = m.Consensus.Participate()
 	}
 	if err != nil {
 		m.life.Fail(err)
@@ -91,12 +91,12 @@ func (m *Members) tryJoin(ctx context.Context, s survey) error {
 		return err
 	}
 	for _, address := range members {
-		switch err = m.askIn(ctx, client, "http://"+address); {
+		switch err = m.requestMembership(ctx, client, "http://"+address); {
 		case err == nil:
 			return nil
 		case errors.Is(err, errs.ErrDuplicateMember) && slices.Contains(s.nodes[address].Members, m.options.ID):
 			return fmt.Errorf("this data directory is empty, but %[1]s is still a member of the cluster; if its disk is not mounted, mount it and restart; if the data is lost, run watchcast remove %[1]s on another node, and this node will rejoin", m.options.ID)
-		case !errs.Retryable(err) && !errors.Is(err, errUnanswered) && !errors.Is(err, errs.ErrRemoved):
+		case !errs.Retryable(err) && !errors.Is(err, errNoResponse) && !errors.Is(err, errs.ErrRemoved):
 			return fmt.Errorf("waiting to join: rejected by the cluster: %s", errs.Text(err))
 		}
 	}
@@ -151,14 +151,14 @@ func (m *Members) survey(ctx context.Context) survey {
 
 // members returns the addresses of the nodes that are in a cluster, sorted.
 func (s survey) members() []string {
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(s.nodes)), func(address string) bool { return !s.nodes[address].Founded })
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(s.nodes)), func(address string) bool { return !s.nodes[address].InCluster })
 }
 
 // mustJoin reports whether a cluster exists that was bootstrapped without this data directory. If the cluster
 // includes the directory, the other initial members were merely faster, and this node has to finish bootstrapping.
 func (s survey) mustJoin(self datadir.Identity) bool {
 	for _, peer := range s.nodes {
-		if peer.Founders[self.Node] == self.Directory || peer.Joined[self.Node] == self.Directory {
+		if peer.InitialMembers[self.Node] == self.Directory || peer.Joined[self.Node] == self.Directory {
 			return false
 		}
 	}
@@ -169,7 +169,7 @@ func (s survey) mustJoin(self datadir.Identity) bool {
 // is empty.
 func (s survey) obstacle() string {
 	for _, address := range slices.Sorted(maps.Keys(s.nodes)) {
-		if peer := s.nodes[address]; peer.Founded || peer.Cluster != "" {
+		if peer := s.nodes[address]; peer.InCluster || peer.Cluster != "" {
 			return fmt.Sprintf("not bootstrapping, because %s at %s has data of a cluster", peer.ID, address)
 		}
 	}

@@ -19,19 +19,19 @@ import (
 )
 
 const (
-	firstFoundingPause = 50 * time.Millisecond // between two rounds of questions
-	lastFoundingPause  = time.Second           // after rounds that changed nothing
+	minBootstrapPause = 50 * time.Millisecond // between two rounds of questions
+	maxBootstrapPause = time.Second           // after rounds that changed nothing
 )
 
-// found founds the cluster together with the other nodes of Options.Peers. It waits for them without a
+// bootstrap founds the cluster together with the other nodes of Options.Peers. It waits for them without a
 // limit.
-func (m *Members) found(ctx context.Context) {
+func (m *Members) bootstrap(ctx context.Context) {
 	m.listenFirst(ctx)
-	m.refuseAfter(m.options.ChangeTimeout) // the other founders may be about to start
-	wait := firstFoundingPause
+	m.rejectAfter(m.options.ChangeTimeout) // the other founders may be about to start
+	wait := minBootstrapPause
 	for {
-		said := *m.Founding.Load()
-		answers, failed := m.askFounders(ctx)
+		said := *m.Bootstrapping.Load()
+		answers, failed := m.queryInitialMembers(ctx)
 		d := said.Decide(m.Identity.Get(), answers, failed)
 		if ctx.Err() != nil {
 			return
@@ -50,24 +50,24 @@ func (m *Members) found(ctx context.Context) {
 				d = decision{Why: why}
 			}
 		}
-		if d.Founders != nil {
-			m.beginCluster(d.Founders)
+		if d.InitialMembers != nil {
+			m.createCluster(d.InitialMembers)
 			return
 		}
 		if leader := m.OtherLeader.Load(); d.Propose != nil && leader != nil {
-			d = decision{Help: true, Why: fmt.Sprintf("this data directory is empty, and another cluster, led by %s, uses the same subjects on these NATS servers; if this node is a member with its data elsewhere, such as on a disk that is not mounted, start it with that data; to add it, start it with --join; to bootstrap a new cluster, use different subjects (--watch-root and --kv-root)", *leader)}
+			d = decision{NeedsOperator: true, Why: fmt.Sprintf("this data directory is empty, and another cluster, led by %s, uses the same subjects on these NATS servers; if this node is a member with its data elsewhere, such as on a disk that is not mounted, start it with that data; to add it, start it with --join; to bootstrap a new cluster, use different subjects (--watch-root and --kv-root)", *leader)}
 		}
-		m.Founding.Store(&Founding{said.Peers, d.Propose})
+		m.Bootstrapping.Store(&Bootstrap{said.Peers, d.Propose})
 		if before := m.Waiting.Swap(&d.Why); before == nil || *before != d.Why {
-			wait = firstFoundingPause
-			if d.Help { // the other reasons are logged periodically, by the reports of an unready node
-				m.refuseAfter(0)
+			wait = minBootstrapPause
+			if d.NeedsOperator { // the other reasons are logged periodically, by the reports of an unready node
+				m.rejectAfter(0)
 				m.log.Warn(d.Why)
 			}
 		}
 		lifecycle.Pause(ctx, wait)
 		if d.Propose == nil {
-			wait = min(2*wait, lastFoundingPause)
+			wait = min(2*wait, maxBootstrapPause)
 		}
 	}
 }
@@ -82,9 +82,9 @@ func (m *Members) listenFirst(ctx context.Context) {
 	}
 }
 
-// askFounders asks the addresses of all founders, that of this node too. It returns the answers, and
+// queryInitialMembers asks the addresses of all founders, that of this node too. It returns the answers, and
 // the errors of those that did not answer, by node id.
-func (m *Members) askFounders(ctx context.Context) (answers map[string]Introduction, failed map[string]error) {
+func (m *Members) queryInitialMembers(ctx context.Context) (answers map[string]Introduction, failed map[string]error) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	answers, failed = make(map[string]Introduction), make(map[string]error)
@@ -110,21 +110,21 @@ func (m *Members) askFounders(ctx context.Context) (answers map[string]Introduct
 	return answers, failed
 }
 
-func (m *Members) beginCluster(founders map[string]string) {
-	switch err := m.Consensus.Found(founders); {
+func (m *Members) createCluster(founders map[string]string) {
+	switch err := m.Consensus.Bootstrap(founders); {
 	case errors.Is(err, raft.ErrRaftShutdown):
 		return // whoever ended Raft knows why
 	case err != nil:
 		m.life.Fail(m.Dir.WriteFailed(err))
 		return
 	}
-	m.warnOfTwo(len(founders))
+	m.warnIfTwoVoters(len(founders))
 	m.Waiting.Store(nil)
-	m.Founding.Store(nil)
+	m.Bootstrapping.Store(nil)
 }
 
-// Founding is what a node tells the other founders while it waits to found the cluster with them.
-type Founding struct {
+// Bootstrap is what a node tells the other founders while it waits to found the cluster with them.
+type Bootstrap struct {
 	Peers       []string          `json:"peers"`                 // node ids of all founders, sorted
 	Directories map[string]string `json:"directories,omitempty"` // the proposal: the founders' data directories, by node id
 }
@@ -132,18 +132,20 @@ type Founding struct {
 // decision is what a node does after it has asked the other founders. Only one of Founders and Propose
 // is set.
 type decision struct {
-	Founders map[string]string // found the cluster with these data directories
-	Propose  map[string]string // propose these to the others
-	Why      string            // why the node waits
-	Help     bool              // only an operator can end the wait
+	InitialMembers map[string]string // found the cluster with these data directories
+	Propose        map[string]string // propose these to the others
+	Why            string            // why the node waits
+	NeedsOperator  bool              // only an operator can end the wait
 }
 
 // Decide returns what to do after a round of questions. The founders agree when all propose the same
 // data directories. answers must be to questions that were sent after this node had made its own
 // proposal, f. Otherwise two founders could each go on with another proposal. failed has the errors of
 // the nodes that did not answer.
-func (f Founding) Decide(self datadir.Identity, answers map[string]Introduction, failed map[string]error) decision {
-	wait := func(format string, a ...any) decision { return decision{Why: fmt.Sprintf(format, a...), Help: true} }
+func (f Bootstrap) Decide(self datadir.Identity, answers map[string]Introduction, failed map[string]error) decision {
+	wait := func(format string, a ...any) decision {
+		return decision{Why: fmt.Sprintf(format, a...), NeedsOperator: true}
+	}
 	all := map[string]string{self.Node: self.Directory}
 	agreed, noted := true, map[string]string(nil)
 	var silent, waiting []string // the nodes that do not answer, and those that propose nothing yet
@@ -157,56 +159,58 @@ func (f Founding) Decide(self datadir.Identity, answers map[string]Introduction,
 			continue
 		case peer.ID != id:
 			return wait("the node at the address of %s is %s; correct the addresses in --peers", id, peer.ID)
-		case peer.Founders[self.Node] == self.Directory:
-			if noted != nil && !maps.Equal(noted, peer.Founders) {
+		case peer.InitialMembers[self.Node] == self.Directory:
+			if noted != nil && !maps.Equal(noted, peer.InitialMembers) {
 				return wait("%s and another node have bootstrapped different clusters with this data directory; one of the two is running on an old copy of its data directory", id)
 			}
-			noted = peer.Founders
+			noted = peer.InitialMembers
 			continue
 		}
 		all[id] = peer.Directory
-		agreed = agreed && peer.Founding != nil && maps.Equal(peer.Founding.Directories, f.Directories)
-		if peer.Founding != nil && peer.Founding.Directories == nil {
+		agreed = agreed && peer.Bootstrap != nil && maps.Equal(peer.Bootstrap.Directories, f.Directories)
+		if peer.Bootstrap != nil && peer.Bootstrap.Directories == nil {
 			waiting = append(waiting, id)
 		}
 	}
 	if noted != nil {
-		return decision{Founders: noted}
+		return decision{InitialMembers: noted}
 	}
 	for _, id := range f.Peers {
 		peer, answered := answers[id]
 		switch {
 		case !answered:
-		case peer.Founded || peer.Cluster != "" || peer.Founders != nil:
+		case peer.InCluster || peer.Cluster != "" || peer.InitialMembers != nil:
 			if peer.Members != nil && !slices.Contains(peer.Members, self.Node) {
 				return wait("this data directory is empty, and %[1]s belongs to a cluster that does not have %[2]s as a member; to add %[2]s to that cluster, start it with --raft and --join instead of --peers", id, self.Node)
 			}
 			return wait("this data directory is empty, and %s already belongs to a cluster; if %s has its data elsewhere, such as on a disk that is not mounted, start it with that data; if the data is lost, run watchcast remove %s on %s, then start this node with --raft and --join instead of --peers", id, self.Node, self.Node, id)
-		case peer.Founding == nil:
+		case peer.Bootstrap == nil:
 			return wait("%s was started with --join, and this node with --peers; start both with the same flag", id)
-		case !slices.Equal(peer.Founding.Peers, f.Peers):
-			return wait("%s was started with --peers for %s, and this node for %s; start all with the same --peers", id, strings.Join(peer.Founding.Peers, ", "), strings.Join(f.Peers, ", "))
+		case !slices.Equal(peer.Bootstrap.Peers, f.Peers):
+			return wait("%s was started with --peers for %s, and this node for %s; start all with the same --peers", id, strings.Join(peer.Bootstrap.Peers, ", "), strings.Join(f.Peers, ", "))
 		}
 	}
 	switch {
 	case len(silent) > 0:
 		return decision{Why: fmt.Sprintf("waiting to bootstrap the cluster until all --peers are running; not reached yet: %s (%s: %v)", strings.Join(silent, ", "), silent[0], failed[silent[0]])}
 	case agreed && maps.Equal(all, f.Directories):
-		return decision{Founders: all}
+		return decision{InitialMembers: all}
 	case len(waiting) > 0:
 		return decision{Propose: all, Why: fmt.Sprintf("waiting to bootstrap the cluster until every node can reach all --peers; still waiting for: %s; their logs show which peers they cannot reach", strings.Join(waiting, ", "))}
 	}
 	return decision{Propose: all, Why: "bootstrapping the cluster"}
 }
 
-type foundAtOnce struct{}
+type bootstrapImmediatelyKey struct{}
 
-// FoundAtOnce returns a context for tests. A node that is started with it founds its cluster without
+// BootstrapImmediately returns a context for tests. A node that is started with it founds its cluster without
 // first listening for another cluster that uses the same subjects at the same brokers. See package
 // nodetest.
-func FoundAtOnce(ctx context.Context) context.Context {
-	return context.WithValue(ctx, foundAtOnce{}, true)
+func BootstrapImmediately(ctx context.Context) context.Context {
+	return context.WithValue(ctx, bootstrapImmediatelyKey{}, true)
 }
 
-// FoundsAtOnce reports whether ctx comes from [FoundAtOnce].
-func FoundsAtOnce(ctx context.Context) bool { return ctx.Value(foundAtOnce{}) != nil }
+// BootstrapsImmediately reports whether ctx comes from [BootstrapImmediately].
+func BootstrapsImmediately(ctx context.Context) bool {
+	return ctx.Value(bootstrapImmediatelyKey{}) != nil
+}

@@ -75,7 +75,7 @@ func TestRaftEndsWhileFounding(t *testing.T) {
 	}
 	n := New(Options{ID: "n1"}, nil, log, life)
 	n.Identity, n.Consensus = identity, c
-	n.beginCluster(map[string]string{"n1": "d"})
+	n.createCluster(map[string]string{"n1": "d"})
 	if err := life.Err(); err != nil {
 		t.Errorf("the node has failed: %v", err)
 	}
@@ -84,15 +84,15 @@ func TestRaftEndsWhileFounding(t *testing.T) {
 // TestFoundingNamesWhoWaits: the reason to wait is a correct sentence for one node and for several.
 func TestFoundingNamesWhoWaits(t *testing.T) {
 	peers := []string{"n1", "n2", "n3"}
-	n2 := Introduction{ID: "n2", Directory: "d2", Founding: &Founding{Peers: peers}}
-	n3 := Introduction{ID: "n3", Directory: "d3", Founding: &Founding{Peers: peers}}
+	n2 := Introduction{ID: "n2", Directory: "d2", Bootstrap: &Bootstrap{Peers: peers}}
+	n3 := Introduction{ID: "n3", Directory: "d3", Bootstrap: &Bootstrap{Peers: peers}}
 	ready := n3
-	ready.Founding = &Founding{Peers: peers, Directories: map[string]string{"n3": "d3"}}
+	ready.Bootstrap = &Bootstrap{Peers: peers, Directories: map[string]string{"n3": "d3"}}
 	for list, answers := range map[string]map[string]Introduction{
 		"n2":     {"n2": n2, "n3": ready},
 		"n2, n3": {"n2": n2, "n3": n3},
 	} {
-		d := Founding{Peers: peers}.Decide(datadir.Identity{Node: "n1", Directory: "d1"}, answers, nil)
+		d := Bootstrap{Peers: peers}.Decide(datadir.Identity{Node: "n1", Directory: "d1"}, answers, nil)
 		if want := "until every node can reach all --peers; still waiting for: " + list + "; their logs show which peers they cannot reach"; !strings.Contains(d.Why, want) {
 			t.Errorf("it says %q; want %q in it", d.Why, want)
 		}
@@ -110,10 +110,10 @@ func TestSlowInitialMemberDoesNotJoin(t *testing.T) {
 		join, blocked bool
 	}{
 		{"empty node", Introduction{}, false, false},
-		{"faster initial member", Introduction{Founded: true, Founders: own}, false, true},
-		{"faster additional member", Introduction{Founded: true, Joined: own}, false, true},
+		{"faster initial member", Introduction{InCluster: true, InitialMembers: own}, false, true},
+		{"faster additional member", Introduction{InCluster: true, Joined: own}, false, true},
 		{"node in the middle of its join", Introduction{Cluster: "c"}, false, true},
-		{"member that knows a lost directory", Introduction{Founded: true, Founders: lost, Joined: lost}, true, true},
+		{"member that knows a lost directory", Introduction{InCluster: true, InitialMembers: lost, Joined: lost}, true, true},
 	} {
 		s := survey{nodes: map[string]Introduction{"n2:7000": c.peer}}
 		if join, blocked := s.mustJoin(self), s.obstacle() != ""; join != c.join || blocked != c.blocked {

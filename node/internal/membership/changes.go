@@ -31,7 +31,7 @@ func (m *Members) addNonvoter(ctx context.Context, id, address string) error {
 		}
 		return err
 	}
-	if known && m.Votes(id) {
+	if known && m.IsVoter(id) {
 		return fmt.Errorf("%w: %s is a voter there; if its data is lost, remove it first, then let it join with a new data directory", errs.ErrDuplicateMember, id)
 	}
 	peer, err := m.checkCandidate(ctx, id, address)
@@ -49,7 +49,7 @@ func (m *Members) addNonvoter(ctx context.Context, id, address string) error {
 		return err
 	}
 	directory := ""
-	if m.directoriesNamed() {
+	if m.allHaveDirectories() {
 		if directory = peer.Directory; directory == "" {
 			return fmt.Errorf("%w: %s runs an older version than this cluster; start it with the same version as the other nodes", errs.ErrBadMember, id)
 		}
@@ -83,7 +83,7 @@ func (m *Members) Promote(ctx context.Context, id string) error {
 		s, ok := m.Member(id)
 		switch {
 		case !ok:
-			return m.unknown(id)
+			return m.unknownMember(id)
 		case s.Suffrage == raft.Voter:
 			return nil
 		}
@@ -98,14 +98,14 @@ func (m *Members) Promote(ctx context.Context, id string) error {
 
 // Demote makes a voter a non-voter, as node.Node.Demote describes.
 func (m *Members) Demote(ctx context.Context, id string) error {
-	return m.takeVote(ctx, change{verb: verbDemote, id: id}, func(o leadership) error {
+	return m.revokeVote(ctx, change{verb: verbDemote, id: id}, func(o leadership) error {
 		if _, ok := m.Member(id); !ok {
-			return m.unknown(id)
+			return m.unknownMember(id)
 		}
-		if !m.Votes(id) {
+		if !m.IsVoter(id) {
 			return nil
 		}
-		if err := m.checkWithout(ctx, o, id); err != nil {
+		if err := m.checkQuorumWithout(ctx, o, id); err != nil {
 			return err
 		}
 		return m.configure(ctx, "demoted to non-voter", id, func(timeout time.Duration) raft.IndexFuture {
@@ -116,11 +116,11 @@ func (m *Members) Demote(ctx context.Context, id string) error {
 
 // Remove removes a member, as node.Node.Remove describes.
 func (m *Members) Remove(ctx context.Context, id string) error {
-	return m.takeVote(ctx, change{verb: verbRemove, id: id}, func(o leadership) error {
+	return m.revokeVote(ctx, change{verb: verbRemove, id: id}, func(o leadership) error {
 		if _, ok := m.Member(id); !ok {
-			return m.unknown(id)
+			return m.unknownMember(id)
 		}
-		if err := m.checkWithout(ctx, o, id); err != nil {
+		if err := m.checkQuorumWithout(ctx, o, id); err != nil {
 			return err
 		}
 		return m.configure(ctx, "removed", id, func(timeout time.Duration) raft.IndexFuture {
@@ -145,14 +145,14 @@ func (m *Members) Leave(ctx context.Context) error {
 	return err
 }
 
-// takeVote makes a change that takes a member's vote. If the member is this node, the leader, it hands
+// revokeVote makes a change that takes a member's vote. If the member is this node, the leader, it hands
 // leadership over first and asks the next leader for the change.
-func (m *Members) takeVote(ctx context.Context, c change, apply func(leadership) error) error {
-	if c.id != m.options.ID || !m.Votes(c.id) {
+func (m *Members) revokeVote(ctx context.Context, c change, apply func(leadership) error) error {
+	if c.id != m.options.ID || !m.IsVoter(c.id) {
 		return m.whileLeading(ctx, apply)
 	}
 	err := m.whileLeading(ctx, func(o leadership) error {
-		if err := m.checkWithout(ctx, o, c.id); err != nil {
+		if err := m.checkQuorumWithout(ctx, o, c.id); err != nil {
 			return err
 		}
 		return m.handOver(ctx, o, "") // until the term ends, Ask would take this node for the leader
@@ -174,12 +174,12 @@ func (m *Members) Transfer(ctx context.Context, id string) error {
 		}
 		if id != "" {
 			if _, ok := m.Member(id); !ok {
-				return m.unknown(id)
+				return m.unknownMember(id)
 			}
-			if !m.Votes(id) {
+			if !m.IsVoter(id) {
 				return fmt.Errorf("%w: %s is a non-voter, which cannot become the leader; promote it first", errs.ErrBadMember, id)
 			}
-			if err := m.checkAnswers(ctx, o, id); err != nil {
+			if err := m.checkResponsive(ctx, o, id); err != nil {
 				return err
 			}
 			if !m.Consensus.RouteTo(id) {
@@ -230,7 +230,7 @@ func (m *Members) Serving(ctx context.Context) (id string) {
 		if s.ID == m.self() || s.Suffrage != raft.Voter {
 			continue
 		}
-		if peer, err := m.meet(ctx, s); err == nil && peer.Serves {
+		if peer, err := m.queryAndRecordFormat(ctx, s); err == nil && peer.Serves {
 			return string(s.ID)
 		}
 	}
@@ -252,20 +252,20 @@ func (m *Members) whileLeading(ctx context.Context, change func(leadership) erro
 	if !m.changes.Take(ctx) {
 		return fmt.Errorf("%w: another membership change is in progress: %w", errs.ErrBusy, context.Cause(ctx))
 	}
-	defer m.changes.End()
-	o, err := m.settled(ctx)
+	defer m.changes.Release()
+	o, err := m.awaitSettled(ctx)
 	if err != nil {
 		return err
 	}
 	return change(o)
 }
 
-// settled waits until this node leads, and a majority has stored the members that it has.
-func (m *Members) settled(ctx context.Context) (leadership, error) {
-	if !m.unanswered.Take(ctx) {
+// awaitSettled waits until this node leads, and a majority has stored the members that it has.
+func (m *Members) awaitSettled(ctx context.Context) (leadership, error) {
+	if !m.uncommitted.Take(ctx) {
 		return leadership{}, fmt.Errorf("%w: an earlier membership change is not committed yet: %w", errs.ErrBusy, context.Cause(ctx))
 	}
-	m.unanswered.End()
+	m.uncommitted.Release()
 	term, over, err := m.host.Lead(ctx)
 	if err != nil {
 		return leadership{}, err
@@ -286,11 +286,11 @@ func (m *Members) configure(ctx context.Context, what, id string, start func(tim
 	}
 	before := transport.Voters(m.configuration())
 	done := make(chan error, 1)
-	m.unanswered.Take(context.Background()) // whileLeading has waited until it is free
-	go func() {                             // a Raft future cannot be cancelled
+	m.uncommitted.Take(context.Background()) // whileLeading has waited until it is free
+	go func() {                              // a Raft future cannot be cancelled
 		defer m.life.Done()
 		err, ended := m.Consensus.Change(start)
-		m.unanswered.End()
+		m.uncommitted.Release()
 		if ended {
 			err = m.host.WhyEnded()
 		}
@@ -301,7 +301,7 @@ func (m *Members) configure(ctx context.Context, what, id string, start func(tim
 		if err == nil {
 			m.log.Info("membership changed", "member", id, "change", what)
 			if now := transport.Voters(m.configuration()); now != before {
-				m.warnOfTwo(now)
+				m.warnIfTwoVoters(now)
 			}
 		}
 		return err
@@ -310,19 +310,19 @@ func (m *Members) configure(ctx context.Context, what, id string, start func(tim
 	}
 }
 
-// warnOfTwo logs what it means to have two voters. That is allowed, because it keeps the data on two
+// warnIfTwoVoters logs what it means to have two voters. That is allowed, because it keeps the data on two
 // disks.
-func (m *Members) warnOfTwo(voters int) {
+func (m *Members) warnIfTwoVoters(voters int) {
 	if voters == 2 {
 		logging.Unlimited(m.log).Warn("the cluster has two voters: while either is down there is no leader, and writes fail; add a third to tolerate one failure")
 	}
 }
 
-func (m *Members) unknown(id string) error {
-	return fmt.Errorf("%w: %q; the cluster has %s", errs.ErrUnknownMember, id, names(m.servers()))
+func (m *Members) unknownMember(id string) error {
+	return fmt.Errorf("%w: %q; the cluster has %s", errs.ErrUnknownMember, id, joinIDs(m.servers()))
 }
 
-func names(servers []raft.Server) string {
+func joinIDs(servers []raft.Server) string {
 	text := ""
 	for i, s := range servers {
 		if i > 0 {

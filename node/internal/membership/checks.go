@@ -67,11 +67,11 @@ func (m *Members) checkCandidate(ctx context.Context, id, address string) (peer 
 	switch {
 	case peer.ID != id:
 		return peer, fmt.Errorf("%w: the node at %[3]s is %[4]s, not %[2]s; pass the Raft address of %[2]s", errs.ErrUnreachable, id, address, peer.ID)
-	case peer.Cluster == "" && peer.Founded, peer.Cluster != "" && peer.Cluster != cluster.ID:
+	case peer.Cluster == "" && peer.InCluster, peer.Cluster != "" && peer.Cluster != cluster.ID:
 		return peer, fmt.Errorf("%w: %s has data from cluster %s, and this is cluster %s; start it with a new data directory", errs.ErrOtherCluster, id, orUnknown(peer.Cluster), cluster.ID)
 	case m.host.Format() > max(peer.Format, fsm.FirstFormat):
 		return peer, fmt.Errorf("%w: %s runs an older version than this cluster, and cannot read its log; start it with the same version as the other nodes", errs.ErrBadMember, id)
-	case peer.Founding != nil:
+	case peer.Bootstrap != nil:
 		return peer, fmt.Errorf("%w: %s is waiting to bootstrap its own cluster; start it with --raft and --join instead of --peers", errs.ErrOtherCluster, id)
 	case peer.MaxPayload < int64(cluster.MaxValueBytes+m.options.Headroom):
 		return peer, fmt.Errorf("%w: values in this cluster can be up to %d bytes, and the NATS server of %s accepts messages of up to %d bytes; start that node with a MaxPayload of %d", errs.ErrSmallPayload, cluster.MaxValueBytes, id, peer.MaxPayload, cluster.MaxValueBytes+m.options.Headroom)
@@ -107,8 +107,8 @@ const PromoteLag = 1024
 // [PromoteLag] entries less than are committed. Until then its vote would raise the majority and not
 // help to reach it.
 func (m *Members) checkCaughtUp(ctx context.Context, o leadership, s raft.Server) error {
-	err := m.awaitHeartbeats(ctx, o, func() bool { return m.Consensus.Answers(s.ID, o.term) })
-	if errors.Is(err, errSilent) {
+	err := m.awaitHeartbeats(ctx, o, func() bool { return m.Consensus.IsResponsive(s.ID, o.term) })
+	if errors.Is(err, errNoHeartbeat) {
 		return fmt.Errorf("%w: %s does not respond at %s; is it running? If it was removed and added again, restart it",
 			errs.ErrNotCaughtUp, s.ID, s.Address)
 	}
@@ -122,10 +122,10 @@ func (m *Members) checkCaughtUp(ctx context.Context, o leadership, s raft.Server
 	return nil
 }
 
-// checkWithout fails if the cluster could not go on without the vote of a member: with
+// checkQuorumWithout fails if the cluster could not go on without the vote of a member: with
 // [errs.ErrLastVoter], or with [errs.ErrNoQuorum] if too few of the other voters answer.
-func (m *Members) checkWithout(ctx context.Context, o leadership, id string) error {
-	if !m.Votes(id) {
+func (m *Members) checkQuorumWithout(ctx context.Context, o leadership, id string) error {
+	if !m.IsVoter(id) {
 		return nil
 	}
 	left := slices.DeleteFunc(slices.Clone(m.servers()), func(s raft.Server) bool { return string(s.ID) == id })
@@ -133,19 +133,19 @@ func (m *Members) checkWithout(ctx context.Context, o leadership, id string) err
 		return fmt.Errorf("%w: without %s the cluster would have no voters; add or promote another node first", errs.ErrLastVoter, id)
 	}
 	err := m.awaitHeartbeats(ctx, o, func() bool {
-		return consensus.Majority(left, func(voter raft.ServerID) bool { return m.Consensus.Answers(voter, o.term) })
+		return consensus.Majority(left, func(voter raft.ServerID) bool { return m.Consensus.IsResponsive(voter, o.term) })
 	})
-	if errors.Is(err, errSilent) {
+	if errors.Is(err, errNoHeartbeat) {
 		return fmt.Errorf("%w: too few of the voters other than %s are responding; first restart one, or remove one that is permanently lost", errs.ErrNoQuorum, id)
 	}
 	return err
 }
 
-// checkAnswers fails with [errs.ErrUnreachable] unless the member answers heartbeats. It is no use to try that transfer
+// checkResponsive fails with [errs.ErrUnreachable] unless the member answers heartbeats. It is no use to try that transfer
 // again at once, as [Members.Ask] does after [errs.ErrNoTransfer].
-func (m *Members) checkAnswers(ctx context.Context, o leadership, id string) error {
-	err := m.awaitHeartbeats(ctx, o, func() bool { return m.Consensus.Answers(raft.ServerID(id), o.term) })
-	if errors.Is(err, errSilent) {
+func (m *Members) checkResponsive(ctx context.Context, o leadership, id string) error {
+	err := m.awaitHeartbeats(ctx, o, func() bool { return m.Consensus.IsResponsive(raft.ServerID(id), o.term) })
+	if errors.Is(err, errNoHeartbeat) {
 		at, _ := transport.CutAddress(m.AddressOf(id))
 		return fmt.Errorf("%w: %s does not respond at %s, so it cannot become the leader; check that it is running and not paused, "+
 			"or transfer to another voter", errs.ErrUnreachable, id, at)
@@ -153,10 +153,10 @@ func (m *Members) checkAnswers(ctx context.Context, o leadership, id string) err
 	return err
 }
 
-var errSilent = errors.New("no heartbeat was acknowledged in time")
+var errNoHeartbeat = errors.New("no heartbeat was acknowledged in time")
 
 // awaitHeartbeats waits until ok returns true, and calls it again after each answer to a heartbeat.
-// After an election timeout it fails with errSilent. It has to wait because a new member, or any member
+// After an election timeout it fails with errNoHeartbeat. It has to wait because a new member, or any member
 // in a new term, may not have answered yet.
 func (m *Members) awaitHeartbeats(ctx context.Context, o leadership, ok func() bool) error {
 	timeout := time.NewTimer(m.options.ElectionTimeout)
@@ -171,9 +171,9 @@ func (m *Members) awaitHeartbeats(ctx context.Context, o leadership, ok func() b
 		case <-o.over:
 			return errs.ErrNotLeader
 		case <-timeout.C:
-			return errSilent
+			return errNoHeartbeat
 		case <-ctx.Done():
-			return errSilent
+			return errNoHeartbeat
 		}
 	}
 }

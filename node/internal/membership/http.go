@@ -23,8 +23,8 @@ import (
 
 const (
 	// ChangeTimeout is the usual value of [Options.ChangeTimeout].
-	ChangeTimeout = 10 * time.Second
-	maxNewMember  = 4 << 10 // bytes of a request's body
+	ChangeTimeout     = 10 * time.Second
+	maxNewMemberBytes = 4 << 10 // bytes of a request's body
 )
 
 // newMember is the body of POST /v1/members.
@@ -33,14 +33,14 @@ type newMember struct {
 	Raft string `json:"raft"`
 }
 
-// changed is the answer to a change: the members after it.
-type changed struct {
+// changeResponse is the answer to a change: the members after it.
+type changeResponse struct {
 	Membership
 	Restart bool `json:"restart,omitempty"` // the added node has ended its Raft, and takes part only after a restart
 }
 
-// listed is the answer to a request for the members.
-type listed struct {
+// listResponse is the answer to a request for the members.
+type listResponse struct {
 	Membership
 	Removed bool `json:"removed,omitempty"` // the node that answers was removed, so its list may be out of date
 }
@@ -73,7 +73,7 @@ func (m *Members) RegisterHTTP(mux *http.ServeMux, apply func(context.Context, c
 				return
 			}
 		}
-		httpapi.WriteJSON(w, http.StatusOK, listed{list, m.Removed.Load()})
+		httpapi.WriteJSON(w, http.StatusOK, listResponse{list, m.Removed.Load()})
 	})
 	answer := func(w http.ResponseWriter, r *http.Request, c change) {
 		ctx, cancel := context.WithTimeout(r.Context(), m.options.ChangeTimeout)
@@ -88,10 +88,10 @@ func (m *Members) RegisterHTTP(mux *http.ServeMux, apply func(context.Context, c
 			return
 		}
 		if c.verb == verbLead {
-			m.hearOfLeader(ctx, c.id, before)
+			m.awaitLeaderChange(ctx, c.id, before)
 		}
-		restart := c.verb == verbAdd && m.ask(ctx, c.id, c.address).Left
-		httpapi.WriteJSON(w, http.StatusOK, changed{m.membership(), restart})
+		restart := c.verb == verbAdd && m.queryMember(ctx, c.id, c.address).Left
+		httpapi.WriteJSON(w, http.StatusOK, changeResponse{m.membership(), restart})
 	}
 	mux.HandleFunc("POST "+membersPath, func(w http.ResponseWriter, r *http.Request) {
 		candidate, err := m.readNewMember(w, r)
@@ -103,7 +103,7 @@ func (m *Members) RegisterHTTP(mux *http.ServeMux, apply func(context.Context, c
 	})
 	for route, verb := range map[string]string{"/{id}/promote": verbPromote, "/{id}/demote": verbDemote, "/{id}/lead": verbLead, "/lead": verbLead} {
 		mux.HandleFunc("POST "+membersPath+route, func(w http.ResponseWriter, r *http.Request) {
-			if err := fromProgram(r); err != nil {
+			if err := rejectBrowser(r); err != nil {
 				refuse(w, err)
 				return
 			}
@@ -119,7 +119,7 @@ func (m *Members) readNewMember(w http.ResponseWriter, r *http.Request) (newMemb
 	if kind, _, err := mime.ParseMediaType(r.Header.Get("Content-Type")); err != nil || kind != "application/json" {
 		return newMember{}, fmt.Errorf(`%w: send the header Content-Type: application/json, and {"id":…,"raft":"HOST:PORT"}`, errs.ErrBadMember)
 	}
-	decoder := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxNewMember))
+	decoder := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxNewMemberBytes))
 	decoder.DisallowUnknownFields()
 	var candidate newMember
 	err := decoder.Decode(&candidate)
@@ -135,19 +135,19 @@ func (m *Members) readNewMember(w http.ResponseWriter, r *http.Request) (newMemb
 	return candidate, nil
 }
 
-// fromProgram refuses requests of browsers. A page of another site may have a browser send a POST
+// rejectBrowser refuses requests of browsers. A page of another site may have a browser send a POST
 // without a body, and CORS does not prevent it.
-func fromProgram(r *http.Request) error {
+func rejectBrowser(r *http.Request) error {
 	if r.Header.Get("Origin") != "" || r.Header.Get("Sec-Fetch-Site") != "" {
 		return fmt.Errorf("%w: this request is not accepted from a browser; use watchcast promote, watchcast demote, or another HTTP client", errs.ErrBadMember)
 	}
 	return nil
 }
 
-// hearOfLeader waits until this node, which may be a follower, has heard of the next leader too: that with the given
+// awaitLeaderChange waits until this node, which may be a follower, has heard of the next leader too: that with the given
 // id, or else another one than before.
-func (m *Members) hearOfLeader(ctx context.Context, id, before string) {
-	ctx, cancel := context.WithTimeout(ctx, consensus.TransferTime)
+func (m *Members) awaitLeaderChange(ctx context.Context, id, before string) {
+	ctx, cancel := context.WithTimeout(ctx, consensus.TransferTimeout)
 	defer cancel()
 	for ctx.Err() == nil {
 		if leader := m.Consensus.Leader(); leader != "" && (leader == id || id == "" && leader != before) {
@@ -172,8 +172,8 @@ const (
 	verbLead    = "lead" // without an id: of any other voter
 )
 
-// call returns the HTTP request that asks another node for the change.
-func (c change) call() (method, target string, body any) {
+// request returns the HTTP request that asks another node for the change.
+func (c change) request() (method, target string, body any) {
 	switch c.verb {
 	case verbAdd:
 		return http.MethodPost, membersPath, newMember{ID: c.id, Raft: c.address}
@@ -200,7 +200,7 @@ func (m *Members) Ask(ctx context.Context, c change) error {
 		}
 		// If ctx ended during the next transfer, the error would blame the leader, instead of the node that cannot lead.
 		end, limited := ctx.Deadline()
-		if errors.Is(err, errs.ErrNoTransfer) && limited && time.Until(end) < m.transferTime() {
+		if errors.Is(err, errs.ErrNoTransfer) && limited && time.Until(end) < m.transferTimeout() {
 			return err
 		}
 		lifecycle.Pause(ctx, consensus.LeaderPoll)
@@ -210,7 +210,7 @@ func (m *Members) Ask(ctx context.Context, c change) error {
 func (m *Members) askOnce(ctx context.Context, c change) error {
 	_, _, err := m.host.Lead(ctx)
 	if err == nil {
-		return m.CarryOut(ctx, c)
+		return m.Apply(ctx, c)
 	}
 	if !errors.Is(err, errs.ErrNotLeader) {
 		return err
@@ -219,7 +219,7 @@ func (m *Members) askOnce(ctx context.Context, c change) error {
 	if address == "" || id == raft.ServerID(m.options.ID) {
 		return errs.ErrNotLeader // the leader has changed since Lead
 	}
-	method, path, body := c.call()
+	method, path, body := c.request()
 	err = m.Peers.Call(ctx, string(address), method, path, body, nil)
 	if remote := (*errs.Remote)(nil); err != nil && !errors.As(err, &remote) {
 		return fmt.Errorf("%w: no response from the leader, %s at %s: %w", errs.ErrUnknownOutcome, id, address, err)
@@ -227,8 +227,8 @@ func (m *Members) askOnce(ctx context.Context, c change) error {
 	return err
 }
 
-// CarryOut makes the change on this node, which must be the leader.
-func (m *Members) CarryOut(ctx context.Context, c change) error {
+// Apply makes the change on this node, which must be the leader.
+func (m *Members) Apply(ctx context.Context, c change) error {
 	switch c.verb {
 	case verbAdd:
 		return m.AddNonvoter(ctx, c.id, c.address)
@@ -242,7 +242,7 @@ func (m *Members) CarryOut(ctx context.Context, c change) error {
 	return m.Remove(ctx, c.id)
 }
 
-// transferTime is how long a transfer of leadership may take until it fails.
-func (m *Members) transferTime() time.Duration {
-	return consensus.TransferTime + 2*m.options.ElectionTimeout
+// transferTimeout is how long a transfer of leadership may take until it fails.
+func (m *Members) transferTimeout() time.Duration {
+	return consensus.TransferTimeout + 2*m.options.ElectionTimeout
 }

@@ -27,16 +27,16 @@ const probeTimeout = 2 * time.Second
 type Introduction struct {
 	ID         string `json:"id"`
 	Cluster    string `json:"cluster"`     // id of its cluster; empty if the node does not know it
-	Founded    bool   `json:"founded"`     // the node is a member of a cluster
+	InCluster  bool   `json:"founded"`     // the node is a member of a cluster
 	MaxPayload int64  `json:"max_payload"` // maximum payload of its broker, in bytes
 
 	// Version 704ce69 does not send the fields below.
-	Directory string    `json:"directory"`          // id of the node's data directory
-	Founding  *Founding `json:"founding,omitempty"` // set while the node waits to found a cluster
+	Directory string     `json:"directory"`          // id of the node's data directory
+	Bootstrap *Bootstrap `json:"founding,omitempty"` // set while the node waits to found a cluster
 	// If the node is a founder: data directories of all founders, by node id.
-	Founders map[string]string `json:"founders,omitempty"`
-	Members  []string          `json:"members,omitempty"` // ids of the members that the node knows
-	Routes   string            `json:"routes,omitempty"`  // where other brokers reach the node's; empty: they cannot
+	InitialMembers map[string]string `json:"founders,omitempty"`
+	Members        []string          `json:"members,omitempty"` // ids of the members that the node knows
+	Routes         string            `json:"routes,omitempty"`  // where other brokers reach the node's; empty: they cannot
 
 	// Format is the latest format of the log that the program knows; see [fsm.LatestFormat]. The first two releases do
 	// not send it.
@@ -57,7 +57,7 @@ type Introduction struct {
 
 // Introduce returns the introduction of this node.
 func (m *Members) Introduce() Introduction {
-	founding := m.Founding.Load() // read first: the founders are recorded before Founding becomes nil
+	founding := m.Bootstrapping.Load() // read first: the founders are recorded before Founding becomes nil
 	members := m.configuration()
 	ids, directories := make([]string, len(members)), make(map[string]string)
 	for i, s := range members {
@@ -67,20 +67,20 @@ func (m *Members) Introduce() Introduction {
 		}
 	}
 	return Introduction{
-		ID:         m.options.ID,
-		Cluster:    m.ClusterID(),
-		Founded:    !m.Joining.Load() && len(members) > 0,
-		MaxPayload: m.host.MaxPayload(),
-		Directory:  m.Identity.Get().Directory,
-		Founding:   founding,
-		Founders:   m.Identity.Founders(),
-		Members:    ids,
-		Routes:     m.host.RoutesAddress(),
-		Format:     fsm.LatestFormat,
-		Run:        m.Consensus.Auth.Run,
-		Joined:     directories,
-		Left:       m.hasLeft(),
-		Serves:     m.host.Serves(),
+		ID:             m.options.ID,
+		Cluster:        m.ClusterID(),
+		InCluster:      !m.Joining.Load() && len(members) > 0,
+		MaxPayload:     m.host.MaxPayload(),
+		Directory:      m.Identity.Get().Directory,
+		Bootstrap:      founding,
+		InitialMembers: m.Identity.InitialMembers(),
+		Members:        ids,
+		Routes:         m.host.RoutesAddress(),
+		Format:         fsm.LatestFormat,
+		Run:            m.Consensus.Auth.Run,
+		Joined:         directories,
+		Left:           m.hasLeft(),
+		Serves:         m.host.Serves(),
 
 		ChecksSecret: new(m.Consensus.Auth.Secrets.Any()),
 	}
@@ -98,8 +98,8 @@ func (m *Members) ClusterID() string {
 	return m.host.PublishedCluster()
 }
 
-// ask returns the introduction of a member, or an empty one if the node at hostPort is not that member.
-func (m *Members) ask(ctx context.Context, id, hostPort string) (peer Introduction) {
+// queryMember returns the introduction of a member, or an empty one if the node at hostPort is not that member.
+func (m *Members) queryMember(ctx context.Context, id, hostPort string) (peer Introduction) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	if err := m.Peers.Get(ctx, hostPort, IdentityPath, &peer); err != nil || peer.ID != id || peer.Cluster != m.ClusterID() {
@@ -108,8 +108,8 @@ func (m *Members) ask(ctx context.Context, id, hostPort string) (peer Introducti
 	return peer
 }
 
-// meet asks a member for its introduction, and remembers the format that it knows.
-func (m *Members) meet(ctx context.Context, s raft.Server) (peer Introduction, err error) {
+// queryAndRecordFormat asks a member for its introduction, and remembers the format that it knows.
+func (m *Members) queryAndRecordFormat(ctx context.Context, s raft.Server) (peer Introduction, err error) {
 	if err := m.Peers.Get(ctx, string(s.Address), IdentityPath, &peer); err != nil {
 		return peer, err
 	}
@@ -129,7 +129,7 @@ func (m *Members) AllKnow(ctx context.Context, format int) error {
 		if s.ID == m.self() {
 			continue
 		}
-		_, err := m.meet(ctx, s)
+		_, err := m.queryAndRecordFormat(ctx, s)
 		known, ok := m.formats.Load(s.ID)
 		if !ok {
 			return fmt.Errorf("%w: every node must support this, and %s did not report its version: %w; start it, or remove it from the cluster", errs.ErrOldMember, s.ID, err)
@@ -152,7 +152,7 @@ func (m *Members) followRoutes(ctx context.Context) {
 	recorded := m.Dir.Routes()
 	for {
 		_, changed := m.Roster.Get()
-		if found := m.askRoutes(ctx, recorded); len(found) > 0 && !maps.Equal(found, recorded) {
+		if found := m.queryRoutes(ctx, recorded); len(found) > 0 && !maps.Equal(found, recorded) {
 			if err := m.Dir.RecordRoutes(found); err != nil {
 				m.log.Warn("cannot record the addresses of the other NATS servers", "error", err)
 			} else {
@@ -168,9 +168,9 @@ func (m *Members) followRoutes(ctx context.Context) {
 	}
 }
 
-// askRoutes asks all other members for the addresses of their brokers. For those that do not answer, it returns the
+// queryRoutes asks all other members for the addresses of their brokers. For those that do not answer, it returns the
 // recorded ones.
-func (m *Members) askRoutes(ctx context.Context, recorded map[string]string) map[string]string {
+func (m *Members) queryRoutes(ctx context.Context, recorded map[string]string) map[string]string {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	var mu sync.Mutex
@@ -183,7 +183,7 @@ func (m *Members) askRoutes(ctx context.Context, recorded map[string]string) map
 		asking.Go(func() {
 			id := string(s.ID)
 			at := recorded[id]
-			if peer, err := m.meet(ctx, s); err == nil && peer.Cluster == m.ClusterID() {
+			if peer, err := m.queryAndRecordFormat(ctx, s); err == nil && peer.Cluster == m.ClusterID() {
 				at = peer.Routes
 			}
 			if at != "" {

@@ -22,10 +22,10 @@ import (
 )
 
 const (
-	JoinTime    = 30 * time.Second       // limit for becoming a member
-	joinRetry   = 250 * time.Millisecond // between two requests to become a member
-	joinPoll    = 50 * time.Millisecond  // between two looks whether a new member has caught up
-	clusterTime = 5 * time.Second        // limit for asking which cluster runs at Options.Join
+	JoinTimeout         = 30 * time.Second       // limit for becoming a member
+	joinRetry           = 250 * time.Millisecond // between two requests to become a member
+	joinPoll            = 50 * time.Millisecond  // between two looks whether a new member has caught up
+	clusterCheckTimeout = 5 * time.Second        // limit for asking which cluster runs at Options.Join
 )
 
 // Join makes this node a member of the cluster at Options.Join. It does nothing for a node that has
@@ -47,25 +47,25 @@ func (m *Members) Join(ctx context.Context) error {
 	if !m.Joining.Load() {
 		return m.checkCluster(ctx, client, join)
 	}
-	if m.Consensus.Store.Last != 0 && m.Dir.TakenIn() {
+	if m.Consensus.Store.Last != 0 && m.Dir.Admitted() {
 		// The node may have its vote already, or have been removed. It must not ask to become a
 		// member again.
 		if err := m.checkCluster(ctx, client, join); err != nil {
 			return err
 		}
-		return m.takePart()
+		return m.participate()
 	}
 	if err := m.Dir.BeginJoin(); err != nil {
 		return err
 	}
 	began, joining := time.Now(), "joining a cluster; not a member yet"
 	m.Waiting.Store(&joining)
-	m.refuseAfter(m.options.ChangeTimeout)
-	ctx, cancel := context.WithTimeout(ctx, JoinTime)
+	m.rejectAfter(m.options.ChangeTimeout)
+	ctx, cancel := context.WithTimeout(ctx, JoinTimeout)
 	defer cancel()
 	var last error
 	for {
-		err := m.askIn(ctx, client, join)
+		err := m.requestMembership(ctx, client, join)
 		if err == nil {
 			break
 		}
@@ -73,7 +73,7 @@ func (m *Members) Join(ctx context.Context) error {
 			err = last // tells more than that the deadline has passed
 		}
 		last = err
-		if !errs.Retryable(err) && !errors.Is(err, errUnanswered) {
+		if !errs.Retryable(err) && !errors.Is(err, errNoResponse) {
 			err = errors.Join(err, m.forgetJoin())
 			return fmt.Errorf("%w %s: rejected: %w", errs.ErrJoin, redactURL(join), err)
 		}
@@ -87,17 +87,17 @@ func (m *Members) Join(ctx context.Context) error {
 	}
 	m.Waiting.Store(nil)
 	m.log.Info("admitted to the cluster", "join", redactURL(join))
-	if err := m.Dir.NoteTakenIn(); err != nil {
+	if err := m.Dir.RecordAdmitted(); err != nil {
 		return err
 	}
-	return m.takePart()
+	return m.participate()
 }
 
-// errUnanswered is reported if there was no HTTP answer from the node at Options.Join.
-var errUnanswered = errors.New("no response; is a node of the cluster running there, is this its address, and does this node have what the cluster requires, such as certificates?")
+// errNoResponse is reported if there was no HTTP answer from the node at Options.Join.
+var errNoResponse = errors.New("no response; is a node of the cluster running there, is this its address, and does this node have what the cluster requires, such as certificates?")
 
-// askIn sends one request to become a member.
-func (m *Members) askIn(ctx context.Context, client *http.Client, join string) error {
+// requestMembership sends one request to become a member.
+func (m *Members) requestMembership(ctx context.Context, client *http.Client, join string) error {
 	ctx, cancel := context.WithTimeout(ctx, m.options.ChangeTimeout) // the connection may have failed silently
 	defer cancel()
 	err := transport.Call(ctx, client, http.MethodPost, join+membersPath, newMember{ID: m.options.ID, Raft: string(m.Consensus.Address())}, nil)
@@ -110,7 +110,7 @@ func (m *Members) askIn(ctx context.Context, client *http.Client, join string) e
 	if strange := (*tls.CertificateVerificationError)(nil); errors.As(err, &strange) {
 		return fmt.Errorf("%w; this node needs the CA of that certificate as JoinCA (--join-ca), or the Certs (--certs) of the cluster", strange)
 	}
-	return fmt.Errorf("%w: %w", err, errUnanswered)
+	return fmt.Errorf("%w: %w", err, errNoResponse)
 }
 
 // forgetJoin undoes BeginJoin after a refused join. If the directory was never a member's it also
@@ -126,10 +126,10 @@ func (m *Members) forgetJoin() error {
 	return err
 }
 
-// takePart starts Raft's part in the cluster, once the node is a member.
-func (m *Members) takePart() error {
-	m.taken.Store(true)
-	if err := m.Consensus.TakePart(); err != nil {
+// participate starts Raft's part in the cluster, once the node is a member.
+func (m *Members) participate() error {
+	m.accepted.Store(true)
+	if err := m.Consensus.Participate(); err != nil {
 		return err
 	}
 	m.life.Spawn("join", m.finishJoin)
@@ -137,7 +137,7 @@ func (m *Members) takePart() error {
 }
 
 // Accepted reports whether this process has joined a cluster, or has resumed an unfinished join.
-func (m *Members) Accepted() bool { return m.taken.Load() }
+func (m *Members) Accepted() bool { return m.accepted.Load() }
 
 // finishJoin asks the leader to promote this node until it has a vote, unless it is to stay a non-voter.
 // Then it records the end of the join.
@@ -148,7 +148,7 @@ func (m *Members) Accepted() bool { return m.taken.Load() }
 func (m *Members) finishJoin(ctx context.Context) {
 	for ctx.Err() == nil {
 		removed := m.Removed.Load() // it stays removed until an operator adds it again
-		if removed || m.hasOwnMembership() && (m.options.Nonvoter || m.askForVote(ctx)) {
+		if removed || m.hasOwnMembership() && (m.options.Nonvoter || m.requestPromotion(ctx)) {
 			m.Joining.Store(false)
 			if err := m.Dir.EndJoin(); err != nil {
 				m.log.Warn("cannot record that the join completed; the next start repeats it, which is harmless", "error", err)
@@ -173,8 +173,8 @@ func (m *Members) hasOwnMembership() bool {
 	return member && committed != 0 && m.Consensus.Raft.AppliedIndex() >= committed
 }
 
-// askForVote asks the leader once to promote this node, and reports whether the node has a vote.
-func (m *Members) askForVote(ctx context.Context) bool {
+// requestPromotion asks the leader once to promote this node, and reports whether the node has a vote.
+func (m *Members) requestPromotion(ctx context.Context) bool {
 	asking, cancel := context.WithTimeout(ctx, m.options.ChangeTimeout) // the connection may have failed silently
 	defer cancel()
 	err := m.askOnce(asking, change{verb: verbPromote, id: m.options.ID})
@@ -194,7 +194,7 @@ func (m *Members) askForVote(ctx context.Context) bool {
 // checkCluster fails if this node's data belong to another cluster than the one at Options.Join. If no
 // node answers there, it succeeds: the other nodes may be starting, too.
 func (m *Members) checkCluster(ctx context.Context, client *http.Client, join string) error {
-	ctx, cancel := context.WithTimeout(ctx, clusterTime)
+	ctx, cancel := context.WithTimeout(ctx, clusterCheckTimeout)
 	defer cancel()
 	own := m.ClusterID()
 	if own == "" {
@@ -247,15 +247,15 @@ func (m *Members) AwaitCluster(ctx context.Context) error {
 // Outside returns an error if this node belongs to no cluster, and will not soon. Then it is no use to wait for a
 // leader. The error wraps [errs.ErrNoLeader].
 func (m *Members) Outside() error {
-	why, from := m.Waiting.Load(), m.refuseFrom.Load()
+	why, from := m.Waiting.Load(), m.rejectFrom.Load()
 	if why == nil || from == nil || time.Now().Before(*from) {
 		return nil
 	}
 	return kverr.New("node: this node does not belong to a cluster yet: "+*why, errs.ErrNoLeader)
 }
 
-// refuseAfter has [Members.Outside] return an error after a time, for as long as Waiting has a reason.
-func (m *Members) refuseAfter(d time.Duration) {
+// rejectAfter has [Members.Outside] return an error after a time, for as long as Waiting has a reason.
+func (m *Members) rejectAfter(d time.Duration) {
 	at := time.Now().Add(d)
-	m.refuseFrom.Store(&at)
+	m.rejectFrom.Store(&at)
 }

@@ -67,8 +67,8 @@ func (m *Members) Member(id string) (raft.Server, bool) {
 	return servers[i], true
 }
 
-// Votes reports whether the member with this id is a voter.
-func (m *Members) Votes(id string) bool {
+// IsVoter reports whether the member with this id is a voter.
+func (m *Members) IsVoter(id string) bool {
 	s, ok := m.Member(id)
 	return ok && s.Suffrage == raft.Voter
 }
@@ -151,7 +151,7 @@ func (m *Members) followMembers(ctx context.Context) {
 	for {
 		if !warned && m.host.Unrouted() {
 			warned = true
-			m.warnOfRoutes()
+			m.warnUnrouted()
 		}
 		m.Roster.Set(m.membership())
 		m.Consensus.Heartbeats.Retain(func(id raft.ServerID) bool { _, ok := m.Member(string(id)); return ok })
@@ -167,9 +167,9 @@ func (m *Members) followMembers(ctx context.Context) {
 	}
 }
 
-// warnOfRoutes logs what it means that this node's broker has no routes to those of the other nodes.
+// warnUnrouted logs what it means that this node's broker has no routes to those of the other nodes.
 // That is allowed: all clients may use the leader's broker, or watch in process.
-func (m *Members) warnOfRoutes() {
+func (m *Members) warnUnrouted() {
 	m.log.Warn("this node's NATS server is not connected to the other nodes' servers: while another node is the leader, its subscribers receive no changes and its clients cannot write; set --routes, --join-routes and the same --cluster-secret on every node")
 }
 

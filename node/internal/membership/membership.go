@@ -69,39 +69,39 @@ type Members struct {
 	Identity  *datadir.IdentityFile
 	Consensus *consensus.Participant
 
-	Peers        *transport.Client
-	Roster       *roster
-	formats      sync.Map       // latest format of the log that a member's program knows, by [raft.ServerID]
-	changes      consensus.Turn // held by the change that is under way
-	unanswered   consensus.Turn // held until Raft has answered a change, also if its caller has given up
-	Joining      atomic.Bool    // the join of this node is not finished
-	taken        atomic.Bool    // the join has come so far that the node is a member
-	Founding     atomic.Pointer[Founding]
-	Waiting      atomic.Pointer[string] // why the node does not take part in the cluster yet
-	OtherLeader  atomic.Pointer[string] // leader of another cluster at the same brokers, found while this node founds one
-	Removed      atomic.Bool            // this node was a member, and was removed
-	Misplaced    atomic.Pointer[string] // why the leader does not reach this node: it runs elsewhere, or with other data
-	removalMu    sync.Mutex             // held while Removed and removalKnown change
-	removalKnown bool                   // the removal is committed; see Left
+	Peers         *transport.Client
+	Roster        *roster
+	formats       sync.Map       // latest format of the log that a member's program knows, by [raft.ServerID]
+	changes       consensus.Turn // held by the change that is under way
+	uncommitted   consensus.Turn // held until Raft has answered a change, also if its caller has given up
+	Joining       atomic.Bool    // the join of this node is not finished
+	accepted      atomic.Bool    // the join has come so far that the node is a member
+	Bootstrapping atomic.Pointer[Bootstrap]
+	Waiting       atomic.Pointer[string] // why the node does not take part in the cluster yet
+	OtherLeader   atomic.Pointer[string] // leader of another cluster at the same brokers, found while this node founds one
+	Removed       atomic.Bool            // this node was a member, and was removed
+	Misplaced     atomic.Pointer[string] // why the leader does not reach this node: it runs elsewhere, or with other data
+	removalMu     sync.Mutex             // held while Removed and removalKnown change
+	removalKnown  bool                   // the removal is committed; see Left
 
 	// From this time on requests are refused while Waiting has a reason; see Outside.
-	refuseFrom atomic.Pointer[time.Time]
+	rejectFrom atomic.Pointer[time.Time]
 }
 
 // New returns the membership of a node. Set its exported fields before Start.
 func New(o Options, host Host, log *slog.Logger, life *lifecycle.Life) *Members {
-	return &Members{options: o, host: host, log: log, life: life, Roster: newRoster(), changes: consensus.NewTurn(), unanswered: consensus.NewTurn()}
+	return &Members{options: o, host: host, log: log, life: life, Roster: newRoster(), changes: consensus.NewTurn(), uncommitted: consensus.NewTurn()}
 }
 
 // Start must be called after Raft has started. If this node is a founder, founding goes on in the
 // background.
 func (m *Members) Start() {
 	m.Joining.Store(m.Consensus.Joining)
-	if m.Consensus.Founding {
-		m.Founding.Store(&Founding{Peers: slices.Sorted(maps.Keys(m.options.Peers))})
+	if m.Consensus.Bootstrapping {
+		m.Bootstrapping.Store(&Bootstrap{Peers: slices.Sorted(maps.Keys(m.options.Peers))})
 		listening := "bootstrapping the cluster"
 		m.Waiting.Store(&listening)
-		m.life.Spawn("founding", m.found)
+		m.life.Spawn("founding", m.bootstrap)
 	}
 	m.Roster.Set(m.membership())
 }
@@ -111,7 +111,7 @@ func (m *Members) Run() {
 	m.life.Spawn("removal", m.watchRemoval)
 	m.life.Spawn("members", m.followMembers)
 	if m.Consensus.Port != nil {
-		m.life.Spawn("addresses", m.keepAddresses)
+		m.life.Spawn("addresses", m.maintainAddresses)
 		m.life.Spawn("routes", m.followRoutes)
 	}
 }

@@ -26,7 +26,7 @@ func (m *Members) NoteRemoval() {
 
 func (m *Members) setRemoved(removed bool) {
 	if m.Removed.Swap(removed) != removed && removed {
-		m.log.Error(errs.Text(errs.ErrRemoved), "members", names(m.servers()))
+		m.log.Error(errs.Text(errs.ErrRemoved), "members", joinIDs(m.servers()))
 	}
 }
 
@@ -51,16 +51,16 @@ func (m *Members) hasLeft() bool {
 
 const removalPoll = 200 * time.Millisecond
 
-// leaderlessTime is how long a node has no leader before it asks the others whether it is still a member,
-// and at which address. It asks again after confirmTime, and only two equal answers count:
+// leaderlessTimeout is how long a node has no leader before it asks the others whether it is still a member,
+// and at which address. It asks again after confirmDelay, and only two equal answers count:
 //   - A removal may have begun just before the first answer, and not have been committed. The leader gives the second
 //     one when it is; see committedOnly.
-//   - If the network was interrupted, heartbeats arrive again within confirmTime, and the address is right.
-func (m *Members) leaderlessTime() time.Duration {
+//   - If the network was interrupted, heartbeats arrive again within confirmDelay, and the address is right.
+func (m *Members) leaderlessTimeout() time.Duration {
 	return max(2*m.options.ElectionTimeout, time.Second)
 }
 
-func (m *Members) confirmTime() time.Duration { return max(m.options.ElectionTimeout, time.Second/2) }
+func (m *Members) confirmDelay() time.Duration { return max(m.options.ElectionTimeout, time.Second/2) }
 
 // watchRemoval finds out whether this node was removed while it was stopped or cut off. Nobody sends a
 // removed member the log entry that says so. Meanwhile the node asks for pre-votes, which nobody grants
@@ -70,17 +70,17 @@ func (m *Members) confirmTime() time.Duration { return max(m.options.ElectionTim
 func (m *Members) watchRemoval(ctx context.Context) {
 	var since time.Time // since when there is no leader
 	var asked time.Time // when a leader gave this answer for the first time
-	var answer expectation
+	var answer leaderView
 	none := time.Time{}
 	for lifecycle.Tick(ctx, removalPoll) {
 		switch {
-		case m.Consensus.Leader() != "" || m.Joining.Load() && !m.taken.Load() || m.Removed.Load():
+		case m.Consensus.Leader() != "" || m.Joining.Load() && !m.accepted.Load() || m.Removed.Load():
 			since, asked = none, none
 		case since.IsZero():
 			since = time.Now()
-		case time.Since(since) < m.leaderlessTime() || time.Since(asked) < m.confirmTime():
+		case time.Since(since) < m.leaderlessTimeout() || time.Since(asked) < m.confirmDelay():
 		default:
-			switch now, ok := m.askLeader(ctx); {
+			switch now, ok := m.queryLeader(ctx); {
 			case !ok:
 				since, asked = none, none
 			case asked.IsZero() || now != answer:
@@ -98,8 +98,8 @@ func (m *Members) watchRemoval(ctx context.Context) {
 	}
 }
 
-// expectation is what a leader says of this node.
-type expectation struct {
+// leaderView is what a leader says of this node.
+type leaderView struct {
 	leader    string // address at which the leader has answered
 	address   string // at which it has this node; empty: this node is no member
 	directory string // data directory with which this node has joined; empty: the leader does not tell
@@ -108,19 +108,19 @@ type expectation struct {
 // LeaderDeniesMembership reports whether another node leads this cluster and does not have this node as a member. It is
 // for tests.
 func (m *Members) LeaderDeniesMembership(ctx context.Context) bool {
-	e, ok := m.askLeader(ctx)
+	e, ok := m.queryLeader(ctx)
 	return ok && e.address == ""
 }
 
-// askLeader asks the members that this node knows for their membership, until one answers that leads this cluster.
-func (m *Members) askLeader(ctx context.Context) (e expectation, ok bool) {
+// queryLeader asks the members that this node knows for their membership, until one answers that leads this cluster.
+func (m *Members) queryLeader(ctx context.Context) (e leaderView, ok bool) {
 	for _, s := range m.servers() {
 		if s.ID == m.self() {
 			continue
 		}
 		for _, at := range m.addressesOf(s) {
 			asking, cancel := context.WithTimeout(ctx, probeTimeout)
-			list, directory, ok := m.ledBy(asking, string(s.ID), at)
+			list, directory, ok := m.queryIfLeader(asking, string(s.ID), at)
 			cancel()
 			if ok {
 				e.leader, e.directory = at, directory
@@ -134,10 +134,10 @@ func (m *Members) askLeader(ctx context.Context) (e expectation, ok bool) {
 	return e, false
 }
 
-// ledBy asks the member id, at an address, for its membership, and for the data directory with which this node has
+// queryIfLeader asks the member id, at an address, for its membership, and for the data directory with which this node has
 // joined. ok is false unless that node leads this node's cluster. A node of another cluster may have taken the
 // address and the id: its answer must not count.
-func (m *Members) ledBy(ctx context.Context, id, at string) (list Membership, directory string, ok bool) {
+func (m *Members) queryIfLeader(ctx context.Context, id, at string) (list Membership, directory string, ok bool) {
 	var there Introduction
 	own := m.ClusterID()
 	if err := m.Peers.Get(ctx, at, IdentityPath, &there); err != nil || own == "" || there.Cluster != own {
@@ -156,6 +156,6 @@ func (m *Members) awaitCommitted(ctx context.Context) error {
 	if m.Consensus.Raft.State() != raft.Leader {
 		return errs.ErrNotLeader // at once, so that the node can ask the next member
 	}
-	_, err := m.settled(ctx)
+	_, err := m.awaitSettled(ctx)
 	return err
 }

@@ -23,11 +23,11 @@ type failStop struct {
 	WAL
 	fail func(error) // called once
 
-	slower atomic.Int64 // see [Store.SlowDown]
+	delay atomic.Int64 // see [Store.SlowDown]
 
-	mu     sync.Mutex
-	err    error // of the first write that failed
-	noNext error // why the next segment could not be created
+	mu         sync.Mutex
+	err        error // of the first write that failed
+	segmentErr error // why the next segment could not be created
 }
 
 // WAL is a [*wal.WAL]. It is an interface, because Go compiles the methods of a generic type again for each package that
@@ -44,7 +44,7 @@ type WAL interface {
 func (s *failStop) noSegment(err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.noNext = err
+	s.segmentErr = err
 }
 
 // write calls do, unless an earlier write has failed. what describes the write in the error.
@@ -55,15 +55,15 @@ func (s *failStop) write(what string, do func() error) error {
 	if err != nil {
 		return err
 	}
-	if by := s.slower.Load(); by > 0 {
+	if by := s.delay.Load(); by > 0 {
 		time.Sleep(time.Duration(by))
 	}
 	if err = do(); err == nil {
 		return nil
 	}
 	s.mu.Lock()
-	if errors.Is(err, wal.ErrSealed) && s.noNext != nil {
-		err = s.noNext
+	if errors.Is(err, wal.ErrSealed) && s.segmentErr != nil {
+		err = s.segmentErr
 	}
 	err = fmt.Errorf("%s: %w", what, err)
 	first := s.err == nil

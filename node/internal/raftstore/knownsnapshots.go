@@ -30,12 +30,12 @@ type knownSnapshots struct {
 
 	mu      sync.Mutex
 	list    []*raft.SnapshotMeta // newest first
-	damages map[string]error     // what is wrong with a snapshot, by id
+	corrupt map[string]error     // what is wrong with a snapshot, by id
 	count   uint64               // damaged snapshots that were found
 }
 
-// ErrDamaged is reported for a snapshot that cannot be read.
-var ErrDamaged = errors.New("snapshot is corrupt")
+// ErrCorruptSnapshot is reported for a snapshot that cannot be read.
+var ErrCorruptSnapshot = errors.New("snapshot is corrupt")
 
 // snapshotContents stores snapshots: [fileSnapshots] or [memSnapshots].
 type snapshotContents interface {
@@ -50,7 +50,7 @@ type snapshotContents interface {
 // opened.
 func newKnownSnapshots(store snapshotContents, list []*raft.SnapshotMeta, names []string) *knownSnapshots {
 	list = slices.DeleteFunc(list, func(m *raft.SnapshotMeta) bool { return !matchesName(m.ID, m) })
-	k := &knownSnapshots{contents: store, found: make(chan struct{}, 1), list: list, damages: make(map[string]error)}
+	k := &knownSnapshots{contents: store, found: make(chan struct{}, 1), list: list, corrupt: make(map[string]error)}
 	for _, name := range names {
 		var ms int64
 		m := &raft.SnapshotMeta{ID: name}
@@ -92,15 +92,15 @@ func (k *knownSnapshots) at(id string) int {
 	return slices.IndexFunc(k.list, func(m *raft.SnapshotMeta) bool { return m.ID == id })
 }
 
-// Open implements [raft.SnapshotStore]. The error wraps [ErrDamaged], unless too many files are
+// Open implements [raft.SnapshotStore]. The error wraps [ErrCorruptSnapshot], unless too many files are
 // open or the snapshot was just removed.
 func (k *knownSnapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
-	if err := k.damage(id); err != nil {
+	if err := k.corruption(id); err != nil {
 		return nil, nil, err
 	}
 	meta, in, err := k.open(id)
-	if err != nil && !datadir.IsNoFileLeft(err) {
-		err = k.noteDamage(id, err)
+	if err != nil && !datadir.IsTooManyFiles(err) {
+		err = k.noteCorruption(id, err)
 	}
 	return meta, in, err
 }
@@ -129,34 +129,34 @@ func (k *knownSnapshots) open(id string) (*raft.SnapshotMeta, io.ReadCloser, err
 	return m, in, nil
 }
 
-// noteDamage remembers what is wrong with a snapshot, unless it was removed. It returns the error
+// noteCorruption remembers what is wrong with a snapshot, unless it was removed. It returns the error
 // to report.
-func (k *knownSnapshots) noteDamage(id string, err error) error {
+func (k *knownSnapshots) noteCorruption(id string, err error) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.at(id) < 0 {
 		return err
 	}
-	if k.damages[id] == nil {
-		k.damages[id] = fmt.Errorf("%w: %s: %w", ErrDamaged, id, err)
+	if k.corrupt[id] == nil {
+		k.corrupt[id] = fmt.Errorf("%w: %s: %w", ErrCorruptSnapshot, id, err)
 		k.count++
 		select {
 		case k.found <- struct{}{}:
 		default:
 		}
 	}
-	return k.damages[id]
+	return k.corrupt[id]
 }
 
-// damage returns what is wrong with a snapshot, or nil if it is not known to be damaged.
-func (k *knownSnapshots) damage(id string) error {
+// corruption returns what is wrong with a snapshot, or nil if it is not known to be damaged.
+func (k *knownSnapshots) corruption(id string) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	return k.damages[id]
+	return k.corrupt[id]
 }
 
-// damaged returns how many damaged snapshots were found.
-func (k *knownSnapshots) damaged() uint64 {
+// corruptCount returns how many damaged snapshots were found.
+func (k *knownSnapshots) corruptCount() uint64 {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.count
@@ -173,7 +173,7 @@ func (k *knownSnapshots) remove(id string) error {
 	if err == nil || errors.Is(err, fs.ErrNotExist) {
 		k.mu.Lock()
 		defer k.mu.Unlock()
-		delete(k.damages, id)
+		delete(k.corrupt, id)
 		return nil
 	}
 	for _, m := range before {

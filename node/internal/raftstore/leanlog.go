@@ -20,8 +20,8 @@ type LeanLog struct {
 	monotonicLog
 
 	mu      sync.Mutex
-	long    map[uint64]longEntry // by index
-	deleted int                  // number of deletions that have started or ended
+	large   map[uint64]largeEntry // by index
+	deleted int                   // number of deletions that have started or ended
 }
 
 // monotonicLog is a log without gaps.
@@ -30,8 +30,8 @@ type monotonicLog interface {
 	raft.MonotonicLogStore
 }
 
-// longEntry describes a long command, so that it need not be read again.
-type longEntry struct {
+// largeEntry describes a long command, so that it need not be read again.
+type largeEntry struct {
 	header raft.Log // without content
 	size   int      // of the content, in bytes
 }
@@ -40,17 +40,17 @@ const (
 	// MaxAppendEntries is the maximum number of entries that Raft reads for one request.
 	MaxAppendEntries = 256
 
-	longBytes = ChunkBytes / MaxAppendEntries // all shorter entries of a request fit into one chunk
+	largeBytes = ChunkBytes / MaxAppendEntries // all shorter entries of a request fit into one chunk
 )
 
 func newLeanLog(log monotonicLog) *LeanLog {
-	return &LeanLog{monotonicLog: log, long: make(map[uint64]longEntry)}
+	return &LeanLog{monotonicLog: log, large: make(map[uint64]largeEntry)}
 }
 
 // GetLog implements [raft.LogStore].
 func (g *LeanLog) GetLog(index uint64, l *raft.Log) error {
 	g.mu.Lock()
-	e, ok := g.long[index]
+	e, ok := g.large[index]
 	deleted := g.deleted
 	g.mu.Unlock()
 	if ok {
@@ -65,16 +65,16 @@ func (g *LeanLog) GetLog(index uint64, l *raft.Log) error {
 		g.mu.Lock()
 		defer g.mu.Unlock()
 		if g.deleted == deleted { // otherwise another entry may have this index already
-			g.long[index] = e
+			g.large[index] = e
 		}
 	}
 	return nil
 }
 
 // strip returns an entry without its content, and whether it is a long command.
-func strip(l *raft.Log) (longEntry, bool) {
+func strip(l *raft.Log) (largeEntry, bool) {
 	size := len(l.Data) + len(l.Extensions)
-	return longEntry{raft.Log{Index: l.Index, Term: l.Term, Type: l.Type, AppendedAt: l.AppendedAt}, size}, l.Type == raft.LogCommand && size > longBytes
+	return largeEntry{raft.Log{Index: l.Index, Term: l.Term, Type: l.Type, AppendedAt: l.AppendedAt}, size}, l.Type == raft.LogCommand && size > largeBytes
 }
 
 // StoreLog implements [raft.LogStore].
@@ -89,7 +89,7 @@ func (g *LeanLog) StoreLogs(logs []*raft.Log) error {
 	defer g.mu.Unlock()
 	for _, l := range logs {
 		if e, ok := strip(l); ok {
-			g.long[l.Index] = e
+			g.large[l.Index] = e
 		}
 	}
 	return nil
@@ -107,9 +107,9 @@ func (g *LeanLog) forget(from, to uint64) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.deleted++
-	for index := range g.long {
+	for index := range g.large {
 		if from <= index && index <= to {
-			delete(g.long, index)
+			delete(g.large, index)
 		}
 	}
 }
@@ -125,7 +125,7 @@ func (g *LeanLog) size(l *raft.Log) int {
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if e, ok := g.long[l.Index]; ok {
+	if e, ok := g.large[l.Index]; ok {
 		return e.size
 	}
 	return ChunkBytes
@@ -166,16 +166,16 @@ const (
 
 	entryBytes = 64 // estimated size of an entry without its content
 
-	// chunksTime is how long chunks of one request are sent. Then Raft learns how many entries have
+	// chunksTimeLimit is how long chunks of one request are sent. Then Raft learns how many entries have
 	// arrived, and checks whether it still leads.
-	chunksTime = 500 * time.Millisecond
+	chunksTimeLimit = 500 * time.Millisecond
 )
 
 // Chunks returns requests that together carry the entries of r, or as many of them as can be sent
-// in chunksTime. If an entry cannot be read from the log, the last element is that error.
+// in chunksTimeLimit. If an entry cannot be read from the log, the last element is that error.
 func (g *LeanLog) Chunks(r *raft.AppendEntriesRequest) iter.Seq2[*raft.AppendEntriesRequest, error] {
 	return func(yield func(*raft.AppendEntriesRequest, error) bool) {
-		end := time.Now().Add(chunksTime)
+		end := time.Now().Add(chunksTimeLimit)
 		rest, previous, term := r.Entries, r.PrevLogEntry, r.PrevLogTerm
 		for {
 			n := g.fitting(rest)

@@ -67,7 +67,7 @@ func TestLongEntriesAreReadWhenSent(t *testing.T) {
 func TestReplacedEntryIsNotSent(t *testing.T) {
 	t.Parallel()
 	g := newLeanLog(&CoveredLog{LogStore: raft.NewInmemStore(), snapshots: inMemory()})
-	if err := g.StoreLogs(longEntries(1, 2, longBytes+1)); err != nil {
+	if err := g.StoreLogs(longEntries(1, 2, largeBytes+1)); err != nil {
 		t.Fatal(err)
 	}
 	old := new(raft.Log)

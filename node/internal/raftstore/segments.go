@@ -124,20 +124,20 @@ type segmentFiles struct {
 	opened types.ReadableFile
 }
 
-// If clients use all file descriptors for a moment, the log waits up to filePatience for one to
-// create its next segment. It tries again every filePause. Servers wait longer before they try
+// If clients use all file descriptors for a moment, the log waits up to openFileTimeout for one to
+// create its next segment. It tries again every openFilePause. Servers wait longer before they try
 // again to accept a connection, so they cannot always take the free descriptor first.
 const (
-	filePatience = 10 * time.Second
-	filePause    = 5 * time.Millisecond
+	openFileTimeout = 10 * time.Second
+	openFilePause   = 5 * time.Millisecond
 )
 
 // Create implements [types.VFS].
 func (f *segmentFiles) Create(dir, name string, size uint64) (types.WritableFile, error) {
 	file, err := f.VFS.Create(dir, name, size)
-	for end := time.Now().Add(filePatience); datadir.IsNoFileLeft(err) && time.Now().Before(end); file, err = f.VFS.Create(dir, name, size) {
+	for end := time.Now().Add(openFileTimeout); datadir.IsTooManyFiles(err) && time.Now().Before(end); file, err = f.VFS.Create(dir, name, size) {
 		f.logger.Error("too many open files; the Raft log is waiting to create its next segment; "+datadir.Remedy(err), "error", err)
-		time.Sleep(filePause)
+		time.Sleep(openFilePause)
 	}
 	if err != nil {
 		f.failed(fmt.Errorf("create its next segment, %s of %d bytes: %w", name, size, err))
@@ -201,9 +201,9 @@ const (
 	frameBytes = 8
 	frameEntry = 1
 
-	// longestEntry limits how much memory is allocated if a length is damaged. No version has
+	// maxEntryBytes limits how much memory is allocated if a length is damaged. No version has
 	// written a longer entry: the longest is a batch of values with 64 MiB in total, and its keys.
-	longestEntry = 65 << 20
+	maxEntryBytes = 65 << 20
 )
 
 // entry returns the content of the entry whose frame starts at an offset. newest is the newest
@@ -237,7 +237,7 @@ func (r *pieceReader) content(at int64, index uint64, ahead int) ([]byte, error)
 		return nil, fmt.Errorf("the segment cannot be read at entry %d: %w", index, err)
 	}
 	size := binary.LittleEndian.Uint32(head[4:])
-	if head[0] != frameEntry || size > longestEntry {
+	if head[0] != frameEntry || size > maxEntryBytes {
 		return nil, fmt.Errorf("%w: offset %d has no valid header of entry %d", types.ErrCorrupt, at, index)
 	}
 	content, err := r.part(at+frameBytes, int(size), ahead)

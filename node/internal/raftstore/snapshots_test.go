@@ -130,17 +130,17 @@ func TestKnownSnapshots(t *testing.T) {
 	late := take(30, 1)
 	want("three snapshots", lost, late, old)
 	store.lost[lost] = syscall.EMFILE
-	if _, _, err := k.Open(lost); !errors.Is(err, syscall.EMFILE) || errors.Is(err, ErrDamaged) {
+	if _, _, err := k.Open(lost); !errors.Is(err, syscall.EMFILE) || errors.Is(err, ErrCorruptSnapshot) {
 		t.Errorf("with too many open files: %v", err)
 	}
 	store.lost[lost] = errors.New("rotten")
 	for range 3 {
-		if _, _, err := k.Open(lost); !errors.Is(err, ErrDamaged) || !errors.Is(err, store.lost[lost]) {
+		if _, _, err := k.Open(lost); !errors.Is(err, ErrCorruptSnapshot) || !errors.Is(err, store.lost[lost]) {
 			t.Errorf("the error is %v; want ErrDamaged and the cause", err)
 		}
 	}
-	if store.opened != 2 || k.damaged() != 1 || len(k.found) != 1 {
-		t.Errorf("opened %d times, %d counted, %d reported; want 2, 1, 1", store.opened, k.damaged(), len(k.found))
+	if store.opened != 2 || k.corruptCount() != 1 || len(k.found) != 1 {
+		t.Errorf("opened %d times, %d counted, %d reported; want 2, 1, 1", store.opened, k.corruptCount(), len(k.found))
 	}
 	want("one damaged", lost, late, old)
 	again := take(20, 2)
@@ -154,8 +154,8 @@ func TestKnownSnapshots(t *testing.T) {
 		t.Error(err)
 	}
 	want("damaged one removed", again, late, old)
-	if _, _, err := k.Open(lost); err == nil || errors.Is(err, ErrDamaged) || k.damaged() != 1 {
-		t.Errorf("open the removed snapshot: %v, %d damaged; want another error, and 1", err, k.damaged())
+	if _, _, err := k.Open(lost); err == nil || errors.Is(err, ErrCorruptSnapshot) || k.corruptCount() != 1 {
+		t.Errorf("open the removed snapshot: %v, %d damaged; want another error, and 1", err, k.corruptCount())
 	}
 }
 

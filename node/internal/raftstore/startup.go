@@ -111,7 +111,7 @@ func (r *startSnapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, err
 		return r.currentSnapshots.Open(id)
 	}
 	if r.opened != "" {
-		r.noteDamage(r.opened, errors.New("it cannot be restored"))
+		r.noteCorruption(r.opened, errors.New("it cannot be restored"))
 	}
 	m, in, err := r.currentSnapshots.Open(id)
 	if err != nil {
@@ -142,7 +142,7 @@ func dropReplacedLog(logs raft.LogStore, snapshots raft.SnapshotStore, newest *r
 	if err != nil || last == 0 {
 		return err
 	}
-	if last >= newest.Index && !ofLaterTerm(logs, newest) {
+	if last >= newest.Index && !hasLaterTerm(logs, newest) {
 		return nil
 	}
 	if err := CheckSnapshot(snapshots, newest.ID); err != nil {
@@ -154,9 +154,9 @@ func dropReplacedLog(logs raft.LogStore, snapshots raft.SnapshotStore, newest *r
 	return nil
 }
 
-// ofLaterTerm reports whether the log has entries of a later term where a snapshot ends. It checks
+// hasLaterTerm reports whether the log has entries of a later term where a snapshot ends. It checks
 // two entries, because one damaged term must not cause the log to be deleted.
-func ofLaterTerm(logs raft.LogStore, s *raft.SnapshotMeta) bool {
+func hasLaterTerm(logs raft.LogStore, s *raft.SnapshotMeta) bool {
 	for _, index := range []uint64{s.Index - 1, s.Index} {
 		var l raft.Log
 		err := guard("log entry", func() error { return logs.GetLog(index, &l) })

@@ -109,13 +109,13 @@ func (s *Store) Close() error {
 	return s.disk.Close()
 }
 
-// Begun reports whether the node has stored a term, a log entry or a snapshot.
-func (s *Store) Begun() (bool, error) { return raft.HasExistingState(s.Log, s.stable, s.snapshots) }
+// HasState reports whether the node has stored a term, a log entry or a snapshot.
+func (s *Store) HasState() (bool, error) { return raft.HasExistingState(s.Log, s.stable, s.snapshots) }
 
-// ForgetFounding resets a node that has crashed while it founded a cluster. more reports that the
+// ResetBootstrap resets a node that has crashed while it founded a cluster. more reports that the
 // node has done more than that, and was not reset. Raft stores term 1 before the first entry. No
 // node votes in term 1, and no entry of it was stored, so nothing is lost.
-func (s *Store) ForgetFounding() (more bool, err error) {
+func (s *Store) ResetBootstrap() (more bool, err error) {
 	term, err := s.stable.GetUint64([]byte(CurrentTerm))
 	if err != nil || term != 1 {
 		return true, err
@@ -201,16 +201,16 @@ func (s *Store) Snapshots() raft.SnapshotStore { return s.snapshots }
 // the new state.
 func (s *Store) Restoring() (restored func()) { return s.snapshots.restoring() }
 
-// DamageFound returns a channel that receives a value after a damaged snapshot was found.
-func (s *Store) DamageFound() <-chan struct{} { return s.snapshots.found }
+// CorruptionFound returns a channel that receives a value after a damaged snapshot was found.
+func (s *Store) CorruptionFound() <-chan struct{} { return s.snapshots.found }
 
 // Damaged returns how many damaged snapshots were found.
-func (s *Store) Damaged() uint64 { return s.snapshots.damaged() }
+func (s *Store) Damaged() uint64 { return s.snapshots.corruptCount() }
 
-// Damage returns the newest snapshot, and an error if that is known to be damaged.
-func (s *Store) Damage() (id string, index uint64, err error) {
+// NewestCorruption returns the newest snapshot, and an error if that is known to be damaged.
+func (s *Store) NewestCorruption() (id string, index uint64, err error) {
 	newest := s.snapshots.newest()
-	return newest.ID, newest.Index, s.snapshots.damage(newest.ID)
+	return newest.ID, newest.Index, s.snapshots.corruption(newest.ID)
 }
 
 // Writing returns the lock that each write to the disk needs. Tests hold it to simulate a disk that
@@ -223,4 +223,4 @@ func (s *Store) FailWrite(err error) {
 }
 
 // SlowDown makes each write to the disk take this much longer. It is for benchmarks.
-func (s *Store) SlowDown(by time.Duration) { s.disk.failStop.slower.Store(int64(by)) }
+func (s *Store) SlowDown(by time.Duration) { s.disk.failStop.delay.Store(int64(by)) }

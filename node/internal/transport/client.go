@@ -17,7 +17,7 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
-const maxMembersBody = 1 << 20
+const maxResponseBytes = 1 << 20
 
 // PeerIdle is how long a node keeps a connection open on which another node sends no HTTP requests.
 const PeerIdle = 10 * time.Second
@@ -62,7 +62,7 @@ func NewClient(secure *TLS) *Client {
 	}
 	pooled := once.Clone()
 	pooled.DisableKeepAlives, pooled.MaxIdleConnsPerHost, pooled.IdleConnTimeout = false, 64, PeerIdle/2
-	c.client, c.pooled = &http.Client{Transport: proving{once, c}}, &http.Client{Transport: proving{pooled, c}}
+	c.client, c.pooled = &http.Client{Transport: proofTransport{once, c}}, &http.Client{Transport: proofTransport{pooled, c}}
 	return c
 }
 
@@ -117,7 +117,7 @@ func Call(ctx context.Context, client *http.Client, method, address string, body
 		return err.(*url.Error).Err
 	}
 	defer resp.Body.Close()
-	data, err := io.ReadAll(io.LimitReader(resp.Body, maxMembersBody))
+	data, err := io.ReadAll(io.LimitReader(resp.Body, maxResponseBytes))
 	if err != nil {
 		return fmt.Errorf("the response was interrupted: %w", err)
 	}

@@ -105,10 +105,10 @@ func (a *PeerAuth) greetAccepted(conn *streamConn, timeout time.Duration) error 
 			return errors.Join(err, handshake{Refused: otherSecret}.send(conn.Conn))
 		}
 		answer := handshake{Identity: a.Self.Get(), Run: a.Run}
-		answer.At = a.otherProcess(Process{peer.Identity, peer.Run, reached(peer.At, conn.RemoteAddr())})
+		answer.At = a.otherProcess(Process{peer.Identity, peer.Run, peerAddress(peer.At, conn.RemoteAddr())})
 		var err error
 		if answer.At != "" {
-			err = a.refuseCopy(peer, reached(peer.At, conn.RemoteAddr()), answer.At)
+			err = a.rejectCopy(peer, peerAddress(peer.At, conn.RemoteAddr()), answer.At)
 		} else {
 			err = a.check(conn, peer, "")
 		}

@@ -48,8 +48,8 @@ type knownPeer struct {
 	heard     time.Time
 }
 
-// LeastRecent is the smallest useful value for recent in [NewPeerAuth].
-const LeastRecent = 3 * time.Second
+// MinRecent is the smallest useful value for recent in [NewPeerAuth].
+const MinRecent = 3 * time.Second
 
 // NewPeerAuth returns a PeerAuth for the node self. While a process is connected, and was heard
 // from within recent, no other process may connect under its node id. fail is called when this node
@@ -83,14 +83,14 @@ func (a *PeerAuth) check(conn *streamConn, shown handshake, at raft.ServerAddres
 	peer := shown.Identity
 	self := a.Self.Get()
 	if self.Cluster != "" && peer.Cluster != "" && self.Cluster != peer.Cluster {
-		return a.refuseOtherCluster(conn, peer, self)
+		return a.rejectOtherCluster(conn, peer, self)
 	}
 	dialled := at != ""
 	if member, ok := a.memberAt(at); dialled && ok && string(member) != peer.Node {
-		return a.refuseOtherNode(member, at, peer)
+		return a.rejectOtherNode(member, at, peer)
 	}
 	if _, directory := CutAddress(at); directory != "" && directory != peer.Directory {
-		return a.refuseOtherDirectory(peer, directory)
+		return a.rejectOtherDirectory(peer, directory)
 	}
 	conn.setPeer(peer, shown.Run) // before a.peers has the process; see streamConn.Close
 	now := time.Now()
@@ -124,13 +124,13 @@ func (a *PeerAuth) check(conn *streamConn, shown handshake, at raft.ServerAddres
 // This file has the reasons for which a node exchanges no Raft messages with another one: it has the data of another
 // cluster, an empty or another disk than the one with which it joined, a copy of a member's data, or another address.
 
-// refuseOtherCluster refuses a node of another cluster. Either that node has the wrong data
+// rejectOtherCluster refuses a node of another cluster. Either that node has the wrong data
 // directory or this one.
 //
 // This node stops if there is no leader, and nodes of other clusters use the ids of so many voters
 // that the rest is no majority. Then its own directory is the wrong one. Otherwise it continues. A
 // voter that this node has heard from lately is in this cluster, even if another node uses its id.
-func (a *PeerAuth) refuseOtherCluster(conn *streamConn, peer, self datadir.Identity) error {
+func (a *PeerAuth) rejectOtherCluster(conn *streamConn, peer, self datadir.Identity) error {
 	servers, hasLeader := a.cluster()
 	members, foreign, counts := Voters(servers), 0, false
 	a.mu.Lock()
@@ -175,27 +175,27 @@ func (a *PeerAuth) LeftFor(cluster string) error {
 	return nil
 }
 
-// refuseOtherNode refuses a node that was found at the address of another member. Raft sends
+// rejectOtherNode refuses a node that was found at the address of another member. Raft sends
 // requests to an address, not to an id. It would count this node's vote, and the entries that it
 // stores, for the other member as well.
-func (a *PeerAuth) refuseOtherNode(member raft.ServerID, at raft.ServerAddress, peer datadir.Identity) error {
+func (a *PeerAuth) rejectOtherNode(member raft.ServerID, at raft.ServerAddress, peer datadir.Identity) error {
 	a.log.With("member", string(member)).Warn("rejected a different node found at a member's address; check where the address points, or remove the member and let it rejoin with the right address",
 		"address", string(at), "found", peer.Node)
 	return fmt.Errorf("%s was found at %s, the address of %s", peer.Node, at, member)
 }
 
-// refuseOtherDirectory refuses a member that runs on another data directory than the one with which
+// rejectOtherDirectory refuses a member that runs on another data directory than the one with which
 // it joined. Its vote belongs to that directory: another one does not have the votes and entries
 // that the member has promised to keep.
-func (a *PeerAuth) refuseOtherDirectory(peer datadir.Identity, directory string) error {
+func (a *PeerAuth) rejectOtherDirectory(peer datadir.Identity, directory string) error {
 	a.log.With("member", peer.Node).Warn("rejected a member that is running on a different data directory than it joined with; start it with the original, or remove the member and let it rejoin",
 		"directory", peer.Directory, "expected", directory)
 	return fmt.Errorf("%s is running on data directory %s instead of %s", peer.Node, peer.Directory, directory)
 }
 
-// refuseCopy refuses a process at the address from. It has the data directory of a member that runs elsewhere, or
+// rejectCopy refuses a process at the address from. It has the data directory of a member that runs elsewhere, or
 // rather a copy. It would vote and acknowledge entries in the name of the member, which knows nothing of that.
-func (a *PeerAuth) refuseCopy(peer handshake, from, member string) error {
+func (a *PeerAuth) rejectCopy(peer handshake, from, member string) error {
 	a.log.With("peer", peer.Node).Warn("rejected a process that is running on a copy of a running member's data directory; stop one of the two",
 		"address", from, "member", member)
 	return fmt.Errorf("%w: %s at %s, and at %s", errs.ErrSameID, peer.Node, from, member)
@@ -277,9 +277,9 @@ func (a *PeerAuth) memberAt(at raft.ServerAddress) (raft.ServerID, bool) {
 	return "", false
 }
 
-// DropStrangers closes the connections with nodes of other clusters. It is called when this node
+// DropOtherClusters closes the connections with nodes of other clusters. It is called when this node
 // has learned the id of its own cluster. Before that it could not refuse them.
-func (a *PeerAuth) DropStrangers(layer *Layer, cluster string) {
+func (a *PeerAuth) DropOtherClusters(layer *Layer, cluster string) {
 	layer.closeWhere(func(c *streamConn) bool { return c.peer.Cluster != "" && c.peer.Cluster != cluster })
 }
 
@@ -329,9 +329,9 @@ func (a *PeerAuth) otherProcess(p Process) string {
 	return now.other
 }
 
-// reached returns the address of a peer that says that it listens at the address listens. If that has no host, it
+// peerAddress returns the address of a peer that says that it listens at the address listens. If that has no host, it
 // is the host from which the peer has connected.
-func reached(listens string, from net.Addr) string {
+func peerAddress(listens string, from net.Addr) string {
 	if Dialable(listens) {
 		return listens
 	}

@@ -23,7 +23,7 @@ import (
 func newLayer(t *testing.T, self datadir.Identity, failed *error) *Layer {
 	t.Helper()
 	log := wait.Logger(t)
-	a := NewPeerAuth(datadir.NewIdentityFile(self), LeastRecent, log, func(err error) { *failed = err }, func(string, bool) {})
+	a := NewPeerAuth(datadir.NewIdentityFile(self), MinRecent, log, func(err error) { *failed = err }, func(string, bool) {})
 	a.SetMembers(func() []raft.Server { return []raft.Server{{ID: "n1"}, {ID: "n2"}, {ID: "n3"}} }, func() bool { return false })
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -245,7 +245,7 @@ func TestDropOtherClusters(t *testing.T) {
 			t.Fatalf("%s is refused: %v", other.Node, err)
 		}
 	}
-	self.Auth.DropStrangers(self, "A")
+	self.Auth.DropOtherClusters(self, "A")
 	for node, conn := range accepted {
 		if _, err := io.ReadFull(conn, make([]byte, 1)); (err != nil) != (node == "n3") {
 			t.Errorf("the connection with %s: %v", node, err)
@@ -395,7 +395,7 @@ func TestCopyIsRefused(t *testing.T) {
 // answer, the member waits for that only with its first connection.
 func TestOtherProcessIsAskedOnce(t *testing.T) {
 	t.Parallel()
-	a := NewPeerAuth(datadir.NewIdentityFile(datadir.Identity{Node: "n1"}), LeastRecent, wait.Logger(t), func(err error) { t.Error(err) }, func(string, bool) {})
+	a := NewPeerAuth(datadir.NewIdentityFile(datadir.Identity{Node: "n1"}), MinRecent, wait.Logger(t), func(err error) { t.Error(err) }, func(string, bool) {})
 	asked := 0
 	a.SetFindOther(func(_ context.Context, p Process) string {
 		asked++

@@ -227,24 +227,24 @@ func (c *peekedConn) Close() error {
 // ConnLimit limits the number of open connections at an address. [Port] uses it for connections
 // whose peer has not proved to be a node.
 type ConnLimit struct {
-	Most int
+	Max  int
 	log  *slog.Logger
 	open atomic.Int64
 }
 
 // NewConnLimit returns a limit of most connections. name stands for the address in the log.
 func NewConnLimit(name string, most int, log *slog.Logger) *ConnLimit {
-	return &ConnLimit{Most: most, log: log.With("at", name)}
+	return &ConnLimit{Max: most, log: log.With("at", name)}
 }
 
 // Enter counts a connection. Above the limit it does not count the connection, logs that it is refused, and returns false.
 // After true the caller must call Leave when the connection no longer counts.
 func (l *ConnLimit) Enter(conn net.Conn) bool {
-	if int(l.open.Add(1)) <= l.Most {
+	if int(l.open.Add(1)) <= l.Max {
 		return true
 	}
 	l.Leave()
-	l.log.Warn("refused a connection: too many are open", "address", conn.RemoteAddr().String(), "limit", l.Most)
+	l.log.Warn("refused a connection: too many are open", "address", conn.RemoteAddr().String(), "limit", l.Max)
 	return false
 }
 

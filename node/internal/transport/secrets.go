@@ -102,14 +102,14 @@ func (s *Secrets) Guard(next http.Handler) http.Handler {
 	})
 }
 
-// proving adds the proof of a client's secrets to each request.
-type proving struct {
+// proofTransport adds the proof of a client's secrets to each request.
+type proofTransport struct {
 	*http.Transport
 	client *Client
 }
 
 // RoundTrip implements [http.RoundTripper].
-func (p proving) RoundTrip(r *http.Request) (*http.Response, error) {
+func (p proofTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	if proof := p.client.Secrets.proof(); proof != "" {
 		r = r.Clone(r.Context())
 		r.Header.Set(proofHeader, proof)

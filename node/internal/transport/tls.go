@@ -257,13 +257,13 @@ type shared struct {
 	dir     string
 	secrets func() ([]string, error)
 
-	mu   sync.Mutex
-	own  crypto.Signer          // key of a node without a directory
-	made map[string]*fromSecret // by secret, because it takes long to derive a CA
+	mu      sync.Mutex
+	own     crypto.Signer           // key of a node without a directory
+	derived map[string]*derivedCert // by secret, because it takes long to derive a CA
 }
 
-// fromSecret is what a node has made from a secret.
-type fromSecret struct {
+// derivedCert is what a node has made from a secret.
+type derivedCert struct {
 	ca   *certs.Authority
 	key  crypto.PublicKey // of the certificate
 	cert []byte
@@ -332,12 +332,12 @@ func (s *shared) add(c *credentials, secrets []string) (err error) {
 		c.cert.PrivateKey = s.own
 	}
 	key := c.cert.PrivateKey.(crypto.Signer).Public()
-	made := make(map[string]*fromSecret)
+	made := make(map[string]*derivedCert)
 	var shown [][]byte
 	for _, secret := range secrets {
-		one := s.made[secret]
+		one := s.derived[secret]
 		if one == nil {
-			one = &fromSecret{}
+			one = &derivedCert{}
 			if one.ca, err = secretAuthority(secret); err != nil {
 				return err
 			}
@@ -352,7 +352,7 @@ func (s *shared) add(c *credentials, secrets []string) (err error) {
 		c.ca.AddCert(one.ca.Cert)
 		shown = append(shown, one.cert)
 	}
-	s.made = made
+	s.derived = made
 	if len(shown) > 0 {
 		c.cert.Certificate, c.cert.Leaf = append(shown, c.cert.Certificate...), nil
 	}

@@ -31,16 +31,16 @@ func secretTLS(t *testing.T, log io.Writer, secrets ...string) *TLS {
 
 func sharedTLS(t *testing.T, dir string, log io.Writer, secrets ...string) *TLS {
 	t.Helper()
-	made := make(map[string]*fromSecret)
+	made := make(map[string]*derivedCert)
 	for _, secret := range secrets {
 		derive, _ := authorities.LoadOrStore(secret, sync.OnceValues(func() (*certs.Authority, error) { return secretAuthority(secret) }))
 		ca, err := derive.(func() (*certs.Authority, error))()
 		if err != nil {
 			t.Fatal(err)
 		}
-		made[secret] = &fromSecret{ca: ca}
+		made[secret] = &derivedCert{ca: ca}
 	}
-	s := &shared{dir: dir, secrets: func() ([]string, error) { return secrets, nil }, made: made}
+	s := &shared{dir: dir, secrets: func() ([]string, error) { return secrets, nil }, derived: made}
 	secure, err := s.tls(slog.New(slog.NewTextHandler(log, &slog.HandlerOptions{Level: slog.LevelDebug})))
 	if err != nil {
 		t.Fatal(err)

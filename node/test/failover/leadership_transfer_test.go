@@ -215,7 +215,7 @@ func TestTransferToSilentNode(t *testing.T) {
 	silent := others[0].ID()
 	links[silent].Hold(true, true)
 	wait.Eventually(t, "the leader misses it", func() bool {
-		return !clustertest.Inside(leader).Consensus.Answers(raft.ServerID(silent), clustertest.Inside(leader).Consensus.Raft.CurrentTerm())
+		return !clustertest.Inside(leader).Consensus.IsResponsive(raft.ServerID(silent), clustertest.Inside(leader).Consensus.Raft.CurrentTerm())
 	})
 	soon, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()

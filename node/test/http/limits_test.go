@@ -45,14 +45,14 @@ func TestUnknownConnectionsAreLimited(t *testing.T) {
 		var strangers []net.Conn
 		wait.Eventually(t, "no more connections are accepted that send "+says, func() bool {
 			strangers = append(strangers, connectAndSend(t, addr, says))
-			return port.Strangers.Count() == int(port.Strangers.Most)
+			return port.Strangers.Count() == int(port.Strangers.Max)
 		})
 		for _, conn := range strangers {
 			conn.Close()
 		}
 		wait.Eventually(t, "closed connections do not count that sent "+says, func() bool { return port.Strangers.Count() == 0 })
 	}
-	for range port.Strangers.Most + 1 {
+	for range port.Strangers.Max + 1 {
 		connectAndSend(t, addr, "")
 	}
 	wait.Eventually(t, "the log says so", func() bool { return len(log.Lines("refused a connection: too many are open")) == 1 })

@@ -154,7 +154,7 @@ func TestRaftPort(t *testing.T) {
 	n := clustertest.StartReady(t, c)
 	addr := clustertest.ConfigOf(n).Raft
 	var who membership.Introduction
-	if err := clustertest.Inside(n).Members.Peers.Get(wait.Bounded(t), addr, membership.IdentityPath, &who); err != nil || who.ID != "n1" || who.Cluster != n.Status().Cluster || !who.Founded || who.MaxPayload != 1<<20 {
+	if err := clustertest.Inside(n).Members.Peers.Get(wait.Bounded(t), addr, membership.IdentityPath, &who); err != nil || who.ID != "n1" || who.Cluster != n.Status().Cluster || !who.InCluster || who.MaxPayload != 1<<20 {
 		t.Errorf("identity: %+v, %v", who, err)
 	}
 	if err := clustertest.Inside(n).Members.Peers.Call(wait.Bounded(t), addr, "GET", "/metrics", nil, nil); err == nil || !strings.Contains(err.Error(), "404") {

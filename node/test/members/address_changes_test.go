@@ -278,7 +278,7 @@ func TestStartedElsewhere(t *testing.T) {
 			leader, n, config := takenIn(t)
 			if joins {
 				config.Nonvoter = false
-				if err := clustertest.Inside(n).Dir.NoteTakenIn(); err != nil {
+				if err := clustertest.Inside(n).Dir.RecordAdmitted(); err != nil {
 					t.Fatal(err)
 				}
 			}

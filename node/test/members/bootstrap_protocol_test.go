@@ -27,7 +27,7 @@ type founders struct {
 type candidate struct {
 	directory string
 	noted     map[string]string
-	said      membership.Founding
+	said      membership.Bootstrap
 	help      bool
 	step      func() (struct{}, bool) // nil while the node is stopped
 	kill      func()
@@ -50,7 +50,7 @@ func (f *founders) disk() string {
 
 func (f *founders) start(id string) {
 	c := f.nodes[id]
-	c.said, c.help = membership.Founding{Peers: f.peers}, false
+	c.said, c.help = membership.Bootstrap{Peers: f.peers}, false
 	c.step, c.kill = iter.Pull(f.run(id, c))
 }
 
@@ -71,9 +71,9 @@ func (f *founders) run(id string, c *candidate) iter.Seq[struct{}] {
 			if !yield(struct{}{}) {
 				return
 			}
-			c.help = d.Help
-			if d.Founders != nil {
-				c.noted = d.Founders
+			c.help = d.NeedsOperator
+			if d.InitialMembers != nil {
+				c.noted = d.InitialMembers
 			} else {
 				c.said.Directories = d.Propose
 			}
@@ -84,11 +84,11 @@ func (f *founders) run(id string, c *candidate) iter.Seq[struct{}] {
 }
 
 func (c *candidate) introduce(id string) membership.Introduction {
-	i := membership.Introduction{ID: id, Directory: c.directory, Founders: c.noted}
+	i := membership.Introduction{ID: id, Directory: c.directory, InitialMembers: c.noted}
 	if c.noted != nil {
-		i.Founded, i.Cluster = true, datadir.ClusterOfFounders(c.noted)
+		i.InCluster, i.Cluster = true, datadir.DeriveClusterID(c.noted)
 	} else {
-		i.Founding = &c.said
+		i.Bootstrap = &c.said
 	}
 	return i
 }
@@ -173,7 +173,7 @@ func TestFoundingReasons(t *testing.T) {
 	t.Parallel()
 	peers := []string{"n1", "n2", "n3"}
 	waits := func(id string, peers ...string) membership.Introduction {
-		return membership.Introduction{ID: id, Directory: id, Founding: &membership.Founding{Peers: peers}}
+		return membership.Introduction{ID: id, Directory: id, Bootstrap: &membership.Bootstrap{Peers: peers}}
 	}
 	for _, c := range []struct {
 		name   string
@@ -181,16 +181,16 @@ func TestFoundingReasons(t *testing.T) {
 		want   []string
 	}{
 		{"another node there", membership.Introduction{ID: "n3"}, []string{"n2", "is n3", "--peers"}},
-		{"a member of a cluster", membership.Introduction{ID: "n2", Cluster: "c", Founded: true, Directory: "n2"}, []string{"empty", "n2 already belongs to a cluster", "watchcast remove n1", "--join"}},
+		{"a member of a cluster", membership.Introduction{ID: "n2", Cluster: "c", InCluster: true, Directory: "n2"}, []string{"empty", "n2 already belongs to a cluster", "watchcast remove n1", "--join"}},
 		{"a cluster without this node", membership.Introduction{ID: "n2", Cluster: "c", Members: []string{"n2", "n3"}}, []string{"n2 belongs to a cluster", "does not have n1 as a member", "--join"}},
-		{"a founder that lost this disk", membership.Introduction{ID: "n2", Cluster: "c", Directory: "n2", Founders: map[string]string{"n1": "lost"}}, []string{"empty", "n2 already belongs to a cluster"}},
+		{"a founder that lost this disk", membership.Introduction{ID: "n2", Cluster: "c", Directory: "n2", InitialMembers: map[string]string{"n1": "lost"}}, []string{"empty", "n2 already belongs to a cluster"}},
 		{"one that joins", membership.Introduction{ID: "n2", Directory: "n2"}, []string{"n2", "--join"}},
 		{"other peers", waits("n2", "n1", "n2"), []string{"n2", "for n1, n2,", "n1, n2, n3"}},
 		{"one is away", waits("n2", peers...), []string{"not reached yet: n3 (n3: refused)"}},
 	} {
-		d := membership.Founding{Peers: peers}.Decide(datadir.Identity{Node: "n1", Directory: "n1"}, map[string]membership.Introduction{"n2": c.answer}, map[string]error{"n3": errors.New("refused")})
-		if d.Founders != nil || d.Propose != nil {
-			t.Errorf("%s: it decides for %v, and proposes %v", c.name, d.Founders, d.Propose)
+		d := membership.Bootstrap{Peers: peers}.Decide(datadir.Identity{Node: "n1", Directory: "n1"}, map[string]membership.Introduction{"n2": c.answer}, map[string]error{"n3": errors.New("refused")})
+		if d.InitialMembers != nil || d.Propose != nil {
+			t.Errorf("%s: it decides for %v, and proposes %v", c.name, d.InitialMembers, d.Propose)
 		}
 		why := errors.New(d.Why)
 		errstest.OneLine(t, why, why, c.want...)

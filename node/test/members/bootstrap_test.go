@@ -52,7 +52,7 @@ func TestFoundingWaitsForAll(t *testing.T) {
 	clustertest.Put(t, clustertest.AwaitLeader(t, nodes), "k", "v")
 	for _, n := range nodes {
 		clustertest.WaitReady(t, n)
-		if got := clustertest.Inside(n).Members.Identity.Founders(); len(got) != 3 || !maps.Equal(got, clustertest.Inside(first).Members.Identity.Founders()) || clustertest.Inside(n).Members.ClusterID() != datadir.ClusterOfFounders(got) {
+		if got := clustertest.Inside(n).Members.Identity.InitialMembers(); len(got) != 3 || !maps.Equal(got, clustertest.Inside(first).Members.Identity.InitialMembers()) || clustertest.Inside(n).Members.ClusterID() != datadir.DeriveClusterID(got) {
 			t.Errorf("%s has founded %s with %v", n.ID(), clustertest.Inside(n).Members.ClusterID(), got)
 		}
 	}
@@ -133,7 +133,7 @@ func TestFoundingCutShort(t *testing.T) {
 					t.Fatal(err)
 				}
 				i, err := datadir.OpenIdentityFile(dir.Identity(), cut.ID)
-				if err := errors.Join(err, i.Found(founders), c.cut(dir), dir.Close()); err != nil {
+				if err := errors.Join(err, i.RecordBootstrap(founders), c.cut(dir), dir.Close()); err != nil {
 					t.Fatal(err)
 				}
 				var nodes []*node.Node

@@ -129,7 +129,7 @@ func TestDemotedStaysDemoted(t *testing.T) {
 	if _, err := n.Get(wait.Bounded(t), "k", node.Stale(revision)); err != nil {
 		t.Fatal(err)
 	}
-	if clustertest.Inside(n).Members.Joining.Load() || clustertest.Inside(n).Members.Votes("n2") {
+	if clustertest.Inside(n).Members.Joining.Load() || clustertest.Inside(n).Members.IsVoter("n2") {
 		t.Errorf("n2 joins again: %v", clustertest.MemberNames(leader))
 	}
 }
@@ -181,7 +181,7 @@ func TestJoinAfterCrashWithVote(t *testing.T) {
 	wait.Eventually(t, "the join is over", func() bool { return !clustertest.Inside(n).Members.Joining.Load() })
 	clustertest.Stop(t, n)
 	clustertest.AwaitLeader(t, []*node.Node{leader, n3})
-	if err := clustertest.Inside(n).Dir.NoteTakenIn(); err != nil {
+	if err := clustertest.Inside(n).Dir.RecordAdmitted(); err != nil {
 		t.Fatal(err)
 	}
 	n = clustertest.Join(t, config)
@@ -199,7 +199,7 @@ func TestRemovedWhileJoining(t *testing.T) {
 	if err := leader.Remove(wait.Bounded(t), "n2"); err != nil {
 		t.Fatal(err)
 	}
-	if err := clustertest.Inside(n).Dir.NoteTakenIn(); err != nil {
+	if err := clustertest.Inside(n).Dir.RecordAdmitted(); err != nil {
 		t.Fatal(err)
 	}
 	config.Nonvoter, config.ElectionTimeout = false, 250*time.Millisecond

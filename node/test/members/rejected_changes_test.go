@@ -181,7 +181,7 @@ func TestNotCaughtUp(t *testing.T) {
 	wait.Eventually(t, "n2 follows", func() bool { return n.Revision() == leader.Revision() })
 	term := clustertest.Inside(leader).Consensus.Raft.CurrentTerm()
 	clustertest.Stop(t, n)
-	wait.Eventually(t, "the leader has noticed", func() bool { return !clustertest.Inside(leader).Consensus.Answers("n2", term) })
+	wait.Eventually(t, "the leader has noticed", func() bool { return !clustertest.Inside(leader).Consensus.IsResponsive("n2", term) })
 	promote := func() error { return leader.Promote(wait.Bounded(t), "n2") }
 	wantRefused(t, leader, promote, node.ErrNotCaughtUp, "n2", c.Raft, "is it running")
 

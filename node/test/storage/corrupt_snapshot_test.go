@@ -202,7 +202,7 @@ func TestDamagedSnapshotsArePaced(t *testing.T) {
 		if err := flip(filepath.Join(dir, raftstore.StateFile)); err != nil {
 			t.Fatal(err)
 		}
-		if _, _, err := clustertest.Inside(n).Consensus.Store.Snapshots().Open(filepath.Base(dir)); !errors.Is(err, raftstore.ErrDamaged) {
+		if _, _, err := clustertest.Inside(n).Consensus.Store.Snapshots().Open(filepath.Base(dir)); !errors.Is(err, raftstore.ErrCorruptSnapshot) {
 			t.Fatalf("error is %v; want that it is damaged", err)
 		}
 		wait.Eventually(t, "another one takes its place", func() bool { return newestDir(t, n) != dir })
