@@ -14,9 +14,9 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestStrangerFromBefore: a node of another cluster has connected before this one knew its own cluster. The connection ends
-// when it does, so that the stranger cannot send it a log.
-func TestStrangerFromBefore(t *testing.T) {
+// TestForeignPeerIsDroppedOnLearningCluster: a node of another cluster connects before this one knows its own
+// cluster ID. Learning the ID closes the connection, so that the foreign node cannot replicate its log here.
+func TestForeignPeerIsDroppedOnLearningCluster(t *testing.T) {
 	t.Parallel()
 	c, _ := clustertest.Participant(t)
 	c.Port.Raft.Open()
@@ -35,9 +35,9 @@ func TestStrangerFromBefore(t *testing.T) {
 	}
 }
 
-// TestStaleReadsOfAJoiner: a new member answers stale reads only when it has what the cluster had
-// committed when the node joined.
-func TestStaleReadsOfAJoiner(t *testing.T) {
+// TestJoinerDelaysStaleReads: a new member serves stale reads only once it has everything that was committed
+// when it joined.
+func TestJoinerDelaysStaleReads(t *testing.T) {
 	t.Parallel()
 	leader := clustertest.StartSeed(t)
 	for i := range 1000 {

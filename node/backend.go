@@ -14,15 +14,15 @@ import (
 	"github.com/watchcast/watchcast/node/internal/lifecycle"
 )
 
-// backend is the node as requests over NATS and HTTP see it. With a leaderTerm it is a [service.Backend]: it writes, and
-// after Linearize it reads what includes every acknowledged write. Without one it is a [service.ReplicaBackend], which
-// any node has, and reads what the node has. All its errors have codes.
+// backend serves key-value requests from NATS and HTTP. With a leaderTerm it is a [service.Backend]: it accepts
+// writes, and after Linearize its reads include every acknowledged write. Without one it is a
+// [service.ReplicaBackend], which reads the local state of any node. All its errors carry protocol codes.
 type backend struct {
 	node *Node
 	term *leaderTerm
 }
 
-func (n *Node) backend(e *leaderTerm) backend { return backend{n, e} }
+func (n *Node) backend(t *leaderTerm) backend { return backend{n, t} }
 
 func (b backend) Write(o nats.Operation, requestID string) service.Pending {
 	c := commandOf(o)
@@ -36,11 +36,11 @@ func (b backend) Batch(operations []nats.Operation, requestID string) service.Pe
 
 func (b backend) propose(c fsm.Command) service.Pending {
 	if err := b.node.checkCommand(c); err != nil {
-		return coded{pending{err: err}}
+		return codedWrite{pending{err: err}}
 	}
 	c = b.node.withoutUnusedHistory(c)
 	if b.node.lacks(c) {
-		return later(func() (uint64, error) {
+		return delayedWrite(func() (uint64, error) {
 			if err := b.node.upgrade(b.term.over, b.term, c.Needs()); err != nil {
 				return 0, err
 			}
@@ -48,25 +48,25 @@ func (b backend) propose(c fsm.Command) service.Pending {
 		})
 	}
 	if c.Op == fsm.CommandRenew {
-		return later(func() (uint64, error) { return 0, b.node.renew(b.term, c) })
+		return delayedWrite(func() (uint64, error) { return 0, b.node.renew(b.term, c) })
 	}
-	return coded{b.node.apply(b.term, c)}
+	return codedWrite{b.node.apply(b.term, c)}
 }
 
-// coded is a proposed command whose errors have codes.
-type coded struct{ pending }
+// codedWrite is a proposed command whose errors carry protocol codes.
+type codedWrite struct{ pending }
 
-func (c coded) Wait() (uint64, error) {
+func (c codedWrite) Wait() (uint64, error) {
 	revision, err := c.pending.Wait()
 	return revision, serviceError(err)
 }
 
-// later is a write that is proposed by Wait. It implements [service.Delayed].
-type later func() (revision uint64, err error)
+// delayedWrite is a write that is not proposed until Wait is called. It implements [service.Delayed].
+type delayedWrite func() (revision uint64, err error)
 
-func (l later) Delayed() {}
+func (l delayedWrite) Delayed() {}
 
-func (l later) Wait() (uint64, error) {
+func (l delayedWrite) Wait() (uint64, error) {
 	revision, err := l()
 	return revision, serviceError(err)
 }
@@ -85,7 +85,7 @@ func (b backend) Await(ctx context.Context, revision uint64) error {
 	return b.node.machine.Await(ctx, revision)
 }
 
-// readState calls get, unless the state cannot be read at the moment.
+// readState calls get, unless a recovery or a restore makes the state unreadable.
 func readState[T any](b backend, get func() (T, error)) (v T, err error) {
 	if b.term != nil {
 		v, err = settled(b.node, get)
@@ -134,15 +134,15 @@ func (b backend) Since(filter fanout.Filter, revision uint64) (service.Listing, 
 	})
 }
 
-// held returns the function Held for a listing that is about to be created. It tells how many bytes of
-// replaced values the listing keeps in memory.
+// held returns the Held function for a listing that is about to be created. It reports how many bytes of
+// overwritten values the listing pins in memory.
 func (b backend) held() func() uint64 {
 	before := b.node.machine.Replaced()
 	return func() uint64 { return b.node.machine.Replaced() - before }
 }
 
-// each returns a function that returns the elements of a sequence one by one. The sequence must continue where the last
-// loop has stopped.
+// each converts a sequence to a function that returns one element per call. The sequence must resume where the
+// previous loop over it stopped.
 func each[T any](all iter.Seq[T], change func(T) nats.Change) func() (nats.Change, bool) {
 	return func() (nats.Change, bool) {
 		for one := range all {
@@ -156,7 +156,7 @@ func (b backend) change(c fsm.KeyChange) nats.Change {
 	return nats.Change{Op: c.Op, Key: c.Key, Value: c.Value, Revision: c.Revision, Time: c.Time, TTL: b.ttl(c.Entry)}
 }
 
-// ttl returns the rest of an entry's time to live. Only the leader knows the time, so it is 0 elsewhere.
+// ttl returns an entry's remaining TTL. Only the leader has the cluster's clock, so other nodes return 0.
 func (b backend) ttl(e fsm.Entry) time.Duration {
 	if e.Expires == 0 || b.term == nil {
 		return 0
@@ -164,7 +164,7 @@ func (b backend) ttl(e fsm.Entry) time.Duration {
 	return max(e.Expires-b.term.clock.now(), 1)
 }
 
-// This file serves the history over NATS and HTTP.
+// The following methods serve key history.
 
 var _ service.Historian = backend{}
 
@@ -173,7 +173,13 @@ func (b backend) History(key string) ([]protocol.Version, error) {
 		stored, err := b.node.machine.History(key)
 		versions := make([]protocol.Version, len(stored))
 		for i, v := range stored {
-			versions[i] = protocol.Version{Kind: protocol.VersionKind(v.Kind.String()), Value: v.Value, Revision: v.Revision, Time: v.Time, Author: protocol.Author(v.Author)}
+			versions[i] = protocol.Version{
+				Kind:     protocol.VersionKind(v.Kind.String()),
+				Value:    v.Value,
+				Revision: v.Revision,
+				Time:     v.Time,
+				Author:   protocol.Author(v.Author),
+			}
 		}
 		return versions, err
 	})
@@ -194,12 +200,12 @@ func (b backend) HistorySince(filter fanout.Filter, revision uint64) (service.Li
 	})
 }
 
-// replicaPatience is how long a node in recovery leaves stale reads to other nodes while there is no
-// leader. After that it answers them itself, and reports why it cannot.
-const replicaPatience = 100 * time.Millisecond
+// replicaDelay is how long a recovering node without a leader leaves stale reads to the other nodes. After that
+// it replies itself, with the reason that it cannot serve them.
+const replicaDelay = 100 * time.Millisecond
 
-// startReplica answers stale reads over NATS until the node closes. It starts only after the recovery,
-// because any node can get such a request, and the others may be able to answer it.
+// startReplica serves stale reads over NATS until the node closes. It waits for recovery first, because any
+// node may receive such a request, and another one may already be able to serve it.
 func (n *Node) startReplica() error {
 	if n.recovering() == nil {
 		r, err := n.newReplica()
@@ -211,7 +217,7 @@ func (n *Node) startReplica() error {
 		return nil
 	}
 	n.life.Spawn("replica", func(ctx context.Context) {
-		n.awaitRecovery(ctx, replicaPatience) // after replicaPatience without a leader the other nodes may not answer either
+		n.awaitRecovery(ctx, replicaDelay) // without a leader, the other nodes may be unable to reply too
 		for ctx.Err() == nil {
 			r, err := n.newReplica()
 			if err != nil {

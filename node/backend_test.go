@@ -17,13 +17,13 @@ import (
 	"github.com/watchcast/watchcast/node/internal/raftstore"
 )
 
-// The service limits batches by its own constant, which must be that of the state machine.
+// The service has its own constant for the batch limit, which must equal the state machine's.
 var _ = [1]struct{}{}[nats.MaxOperations-fsm.MaxBatch]
 
 var _ raft.MonotonicLogStore = (*raftstore.CoveredLog)(nil)
 
-// TestLongestEntries: the longest put and the longest batch can be read after a restart. One byte more
-// is refused, by the Go API and over NATS, and changes nothing. Only the long test stores the batch.
+// TestLargestEntries: the largest put and the largest batch survive a restart. One more byte is rejected, by
+// the Go API and over NATS, and changes nothing. Only the long run stores the batch.
 func TestLongestEntries(t *testing.T) {
 	t.Parallel()
 	config := single(t)
@@ -32,14 +32,15 @@ func TestLongestEntries(t *testing.T) {
 	limit := config.MaxPayload - valueHeadroom
 	id := strings.Repeat("i", fsm.MaxRequestIDBytes)
 	longKey := strings.Repeat("k", fanout.MaxKeyBytes)
-	one := with(fsm.Command{Op: fsm.CommandPut, Key: longKey, Value: make([]byte, limit)}, []WriteOption{RequestID(id), IfRevision(1 << 63), TTL(fsm.MaxTTL)})
+	one := with(fsm.Command{Op: fsm.CommandPut, Key: longKey, Value: make([]byte, limit)},
+		[]WriteOption{RequestID(id), IfRevision(1 << 63), TTL(fsm.MaxTTL)})
 	one.Stamp = fsm.Stamp{Term: 1 << 63, Time: 1 << 62}
 	buffer := make([]byte, 0, raftstore.MaxCommandBytes+1<<20) // for both commands, so that they are not copied as they grow
 	if size := len(one.Append(buffer)); size > raftstore.MaxCommandBytes {
 		t.Errorf("the longest put takes %d bytes; the limit is %d", size, raftstore.MaxCommandBytes)
 	}
 
-	// The values have the longest allowed length, and the keys take more than the rest of the 64 MiB.
+	// The values are as large as allowed, and the keys push the batch over 64 MiB.
 	ops := make([]nats.Operation, 16)
 	c := fsm.Command{Op: fsm.CommandBatch}
 	for i := range ops {
@@ -59,8 +60,8 @@ func TestLongestEntries(t *testing.T) {
 	_, err := n.Batch(wait.Bounded(t), batch)
 	errstest.OneLine(t, err, fsm.ErrValueTooLarge, fmt.Sprint(raftstore.MaxCommandBytes+1), fmt.Sprint(raftstore.MaxCommandBytes), "send several")
 	ops[0].Value = ops[0].Value[1:] // exactly the limit, without a request id
-	var coded *nats.Error
-	if _, err := n.backend(e).Batch(ops, id).Wait(); !errors.As(err, &coded) || coded.Code != nats.CodeTooLarge {
+	var codedWrite *nats.Error
+	if _, err := n.backend(e).Batch(ops, id).Wait(); !errors.As(err, &codedWrite) || codedWrite.Code != nats.CodeTooLarge {
 		t.Errorf("a batch over NATS that is too long with its request id: %v; want code %d", err, nats.CodeTooLarge)
 	}
 	if keys := n.Status().Keys; keys != 0 {

@@ -42,8 +42,8 @@ func (n *Node) Backup(ctx context.Context, out io.Writer, opts ...ReadOption) (f
 	return b.Info(), n.writeBackup(ctx, b, out)
 }
 
-// capture returns the state for a backup. If it may end with log entries that are not committed, term
-// is the term of the last one, otherwise 0; see [Node.stored].
+// capture returns the state for a backup. If the state may include uncommitted log entries, term is the term of
+// the last one, otherwise 0; see [Node.stored].
 func (n *Node) capture(ctx context.Context, opts []ReadOption) (b *fsm.Backup, term uint64, err error) {
 	switch {
 	case ctx == nil:
@@ -68,8 +68,8 @@ func (n *Node) capture(ctx context.Context, opts []ReadOption) (b *fsm.Backup, t
 	return b, term, nil
 }
 
-// hasNoLeader waits for a leader. It returns true if there is none for longer than an election takes,
-// and always false for a node that is not a member.
+// hasNoLeader waits for a leader, and returns true if none appears in the time that an election takes. It
+// always returns false for a node that is not a member.
 func (n *Node) hasNoLeader(ctx context.Context) bool {
 	if n.dir == nil || n.members.Removed.Load() || n.members.Joining.Load() || len(n.servers()) == 0 {
 		return false
@@ -85,9 +85,9 @@ func (n *Node) hasNoLeader(ctx context.Context) bool {
 	return false
 }
 
-// stored returns the state with every entry in this node's log. Without a leader the node has not
-// applied the last entries, which may be acknowledged, and after a restart it has applied none. If a
-// leader appears meanwhile, it may replace the last entries; a changed last entry shows that.
+// stored returns the state that results from every entry in this node's log. Without a leader the node has not
+// applied the last entries, which may have been acknowledged, and after a restart it has applied none. A leader
+// elected during the call may overwrite the tail of the log, which shows as a changed last entry.
 func (n *Node) stored(ctx context.Context) (*fsm.Backup, uint64, error) {
 	ctx, cancel := n.untilClose(ctx)
 	defer cancel()
@@ -140,7 +140,7 @@ func BackupDir(ctx context.Context, dir, scratch string, out io.Writer) (info Di
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(work)) }()
 	for _, part := range []string{d.Raft(), d.Snapshots()} {
-		err := os.CopyFS(filepath.Join(work, filepath.Base(part)), untilFS{ctx, os.DirFS(part)})
+		err := os.CopyFS(filepath.Join(work, filepath.Base(part)), cancelableFS{ctx, os.DirFS(part)})
 		switch {
 		case err == nil, errors.Is(err, fs.ErrNotExist):
 		case datadir.IsFull(err):
@@ -171,20 +171,20 @@ func stateIn(ctx context.Context, dir *datadir.Dir) (_ *fsm.Backup, term uint64,
 	return s.State(ctx, dir)
 }
 
-// untilFS is a file system that opens no files once ctx has ended.
-type untilFS struct {
+// cancelableFS is a file system whose Open fails once ctx is done.
+type cancelableFS struct {
 	ctx context.Context
 	fs.FS
 }
 
-func (f untilFS) Open(name string) (fs.File, error) {
+func (f cancelableFS) Open(name string) (fs.File, error) {
 	if f.ctx.Err() != nil {
 		return nil, context.Cause(f.ctx)
 	}
 	return f.FS.Open(name)
 }
 
-// copyError is an error about a copy of a directory. Its text names the original.
+// copyError is an error about a copy of a directory. Its message refers to the original instead.
 type copyError struct {
 	error
 	copy, of string
@@ -202,7 +202,7 @@ type Backups struct {
 	Error string    `json:"error,omitempty"` // why the last attempt failed
 }
 
-// startBackups takes scheduled backups until the node closes, if it has a directory for them.
+// startBackups takes scheduled backups until the node closes, if Config.BackupDir is set.
 func (n *Node) startBackups() {
 	c := &n.config
 	if c.BackupDir == "" {

@@ -249,12 +249,12 @@ type Config struct {
 	Version string
 
 	tuning    inside.Tuning
-	shares    fileShares     // how the open files are shared out
-	joinRaft  bool           // Join was a Raft address, and is now the URL of that
-	clients   *broker.Config // content of NATSConfig; nil: none
+	shares    fileShares     // how the open-file limit is divided
+	joinRaft  bool           // Join was a Raft address, and has been converted to a URL
+	clients   *broker.Config // the parsed NATSConfig, or nil
 	raftTLS   *transport.TLS // set by [Node.secure]
 	routesTLS *tls.Config
-	sharedTLS *transport.TLS // of Certs or the cluster secrets; nil: not used
+	sharedTLS *transport.TLS // from Certs or the cluster secrets; nil if unused
 
 	peerSecrets *transport.Secrets // set by [Node.secure] if Raft has no TLS
 }
@@ -296,7 +296,7 @@ type RaftTLS struct {
 
 func (f RaftTLS) on() bool { return f != RaftTLS{} }
 
-// defaults sets the fields that are empty to their defaults.
+// defaults fills in the fields that are unset.
 func (c *Config) defaults() {
 	def := func(field *string, value string) {
 		if *field == "" {
@@ -352,23 +352,23 @@ func (c *Config) defaults() {
 	c.clusterDefaults()
 }
 
-// listenTime returns how long a founder listens for another cluster with the same subjects before it
-// founds its own. The founders of that cluster may all have left it and lost their data, so that only
-// its brokers know of it. So a node that is its only founder listens, too. The brokers usually connect
-// within a second, and the leader sends a beacon every second. If they connect later, the node listens
+// listenTime returns how long an initial member listens for another cluster on the same subjects before it
+// bootstraps its own. That cluster's initial members may all have left it and lost their data, so that it can
+// be discovered only over NATS. For that reason even a sole initial member listens. NATS servers usually
+// connect within a second, and the leader sends a beacon every second. If they connect later, the node listens
 // longer.
 func (c *Config) listenTime() time.Duration {
 	if c.Routes == "" && c.NATSURL == "" {
-		return 0 // no other node uses this broker
+		return 0 // no other node shares this NATS server
 	}
 	return cmp.Or(c.tuning.Listen, protocol.BeaconPeriod*5/2)
 }
 
 // clusterDefaults sets the defaults for Raft, Routes and JoinRoutes.
 //
-// Version 704ce69 refuses Peers without Raft, and ClusterSecret without Routes. Only in these cases are
-// defaults set. So each configuration that version 704ce69 accepts keeps its meaning: a node with only
-// Peers and Raft, for example, has no routes.
+// Version 0.1 rejects Peers without Raft, and ClusterSecret without Routes. Defaults apply only in those cases,
+// so every configuration that 0.1 accepts keeps its meaning. For example, a node with only Peers and Raft has
+// no routes.
 func (c *Config) clusterDefaults() {
 	if c.Join != "" && !strings.Contains(c.Join, "://") {
 		c.Join, c.joinRaft = "http://"+withPort(c.Join, DefaultRaftPort), true
@@ -394,41 +394,41 @@ func (c *Config) clusterDefaults() {
 		return
 	}
 	if c.Routes == "" {
-		c.Routes = routesBeside(c.Raft)
+		c.Routes = defaultRoutes(c.Raft)
 	}
 	if len(c.JoinRoutes) == 0 {
 		c.JoinRoutes = c.otherRoutes()
 	}
 }
 
-// otherRoutes returns the default Routes addresses of the other nodes. One that works is enough: its
-// broker tells the others.
+// otherRoutes returns the default Routes addresses of the other nodes. One reachable address is enough, because
+// NATS servers gossip the rest.
 func (c *Config) otherRoutes() (routes []string) {
 	for _, id := range c.peerIDs() {
 		if id != c.ID {
-			routes = append(routes, routesBeside(c.Peers[id]))
+			routes = append(routes, defaultRoutes(c.Peers[id]))
 		}
 	}
 	if u, err := url.Parse(c.Join); err == nil && u.Hostname() != "" {
 		routes = append(routes, withPort(u.Hostname(), DefaultRoutesPort))
 	}
 	for _, address := range c.AutoJoin {
-		routes = append(routes, routesBeside(address))
+		routes = append(routes, defaultRoutes(address))
 	}
 	return routes
 }
 
-// routesBeside returns the default Routes address of the node with this Raft address.
-func routesBeside(raft string) string {
+// defaultRoutes returns the default Routes address of the node with this Raft address.
+func defaultRoutes(raft string) string {
 	host, _, err := net.SplitHostPort(raft)
 	if err != nil {
-		return raft // checkAddresses refuses it
+		return raft // checkAddresses rejects it
 	}
 	return net.JoinHostPort(host, strconv.Itoa(DefaultRoutesPort))
 }
 
-// withPort adds a port to an address without one. It returns a malformed address unchanged, and also a
-// port without a host, which other nodes could not dial.
+// withPort adds a port to an address that has none. It leaves malformed addresses unchanged, as well as a bare
+// port, which other nodes could not dial.
 func withPort(address string, port int) string {
 	if _, err := strconv.ParseUint(address, 10, 16); err == nil {
 		return address
@@ -440,7 +440,7 @@ func withPort(address string, port int) string {
 	return net.JoinHostPort(host, strconv.Itoa(port))
 }
 
-// peerIDs returns the ids in Peers, sorted.
+// peerIDs returns the IDs in Peers, sorted.
 func (c *Config) peerIDs() []string { return slices.Sorted(maps.Keys(c.Peers)) }
 
 // joinsOnly reports whether this node may never bootstrap a cluster.
@@ -464,9 +464,9 @@ func (c *Config) raftAdvertise() string {
 	return ""
 }
 
-// raftElsewhere returns the address on which this node listens for the others, if Peers have another one for it.
-// Either may be right: the node may be behind a translated address, or have moved while Peers stayed as they
-// were. RaftAdvertise decides that. Without it, raftElsewhere is for [consensus.Options].
+// raftElsewhere returns the Raft listen address if it differs from this node's address in Peers. Either may be
+// right: the node may be behind NAT, or it may have moved without an update to Peers. If RaftAdvertise settles
+// the question, the result is "". Otherwise it is passed on in [consensus.Options].
 func (c *Config) raftElsewhere() string {
 	if own, ok := c.Peers[c.ID]; !ok || own == c.Raft || c.RaftAdvertise != "" || !transport.Dialable(c.Raft) {
 		return ""
@@ -497,8 +497,9 @@ func (c *Config) brokerOptions(log *slog.Logger, failed func(error)) broker.Opti
 	}
 }
 
-// dialableRoutes returns the address in Routes if other nodes can dial it, otherwise "". Without it brokers tell each
-// other the address from which this one has connected, which may be another one of the machine.
+// dialableRoutes returns the address in Routes if other nodes can dial it, otherwise "". Unless an address is
+// advertised, NATS servers gossip the source address of a route, which may belong to another interface of the
+// host.
 func dialableRoutes(routes string) string {
 	if _, port, err := net.SplitHostPort(routes); err != nil || port == "0" || !transport.Dialable(routes) {
 		return ""

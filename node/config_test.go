@@ -21,7 +21,7 @@ import (
 	"github.com/watchcast/watchcast/node/internal/inside"
 )
 
-// TestBadConfig: each error wraps ErrConfig, and has one line with the field, its value and advice.
+// TestBadConfig: each error wraps ErrConfig, and is one line with the field, its value and the remedy.
 func TestBadConfig(t *testing.T) {
 	peers := map[string]string{DefaultID: "127.0.0.1:7000"}
 	for _, c := range []struct {
@@ -40,17 +40,17 @@ func TestBadConfig(t *testing.T) {
 		{"peers without a secret", Config{Peers: peers}, []string{"ClusterSecret", "0 bytes", "at least 8"}},
 		{"peers that others reach without a secret", Config{Peers: map[string]string{DefaultID: "10.0.0.1"}}, []string{"Raft", `"10.0.0.1:7000"`, "other hosts can reach", "ClusterSecret", "0 bytes", "at least 16", "Insecure"}},
 		{"peers that others reach with a short secret", Config{Peers: map[string]string{DefaultID: "10.0.0.1"}, ClusterSecret: "fifteen bytes.."}, []string{"Raft", `"10.0.0.1:7000"`, "ClusterSecret", "15 bytes", "at least 16"}},
-		{"peer that is no address", Config{Raft: "127.0.0.1:7000", Peers: map[string]string{DefaultID: "http://127.0.0.1"}}, []string{"Peers", `"node-1"`, `"http://127.0.0.1"`, "host:port"}},
-		{"join what is no address", Config{Join: "10.0.0.1, 10.0.0.2", Raft: "127.0.0.1:7000"}, []string{"Join", "10.0.0.1, 10.0.0.2", "such as 10.0.0.1", "http://127.0.0.1:8080"}},
+		{"malformed peer address", Config{Raft: "127.0.0.1:7000", Peers: map[string]string{DefaultID: "http://127.0.0.1"}}, []string{"Peers", `"node-1"`, `"http://127.0.0.1"`, "host:port"}},
+		{"join a malformed address", Config{Join: "10.0.0.1, 10.0.0.2", Raft: "127.0.0.1:7000"}, []string{"Join", "10.0.0.1, 10.0.0.2", "such as 10.0.0.1", "http://127.0.0.1:8080"}},
 		{"join a NATS URL", Config{Join: "nats://127.0.0.1:4222", Raft: "127.0.0.1:7000"}, []string{"Join", `"nats://127.0.0.1:4222"`, "HTTP URL"}},
 		{"join a path", Config{Join: "http://127.0.0.1:8080/v1/members", Raft: "127.0.0.1:7000"}, []string{"Join", "HTTP URL"}},
 		{"join without Raft", Config{Join: "http://127.0.0.1:8080"}, []string{"Join", "Raft", "the address"}},
 		{"peers at one address", Config{Raft: "127.0.0.1:7000", Peers: map[string]string{DefaultID: "127.0.0.1:7000", "b": "127.0.0.1"}}, []string{"Peers", `"127.0.0.1:7000"`, `"b"`, `"node-1"`, "its own address"}},
-		{"peer with a blank in its id", Config{Raft: "127.0.0.1:7000", Peers: map[string]string{DefaultID: "127.0.0.1:7000", "b 2": "127.0.0.1:7001"}}, []string{"Peers", `"b 2"`, "letters"}},
-		{"peer with a blank in its address", Config{Raft: "127.0.0.1:7000", Peers: map[string]string{DefaultID: "127.0.0.1:7000", "b": " 127.0.0.1:7001"}}, []string{"Peers", `" 127.0.0.1:7001"`, "host:port"}},
+		{"peer with a space in its id", Config{Raft: "127.0.0.1:7000", Peers: map[string]string{DefaultID: "127.0.0.1:7000", "b 2": "127.0.0.1:7001"}}, []string{"Peers", `"b 2"`, "letters"}},
+		{"peer with a space in its address", Config{Raft: "127.0.0.1:7000", Peers: map[string]string{DefaultID: "127.0.0.1:7000", "b": " 127.0.0.1:7001"}}, []string{"Peers", `" 127.0.0.1:7001"`, "host:port"}},
 		{"peer with a port alone", Config{Raft: "127.0.0.1:7000", Peers: map[string]string{DefaultID: "127.0.0.1:7000", "b": "7001"}}, []string{"Peers", `"7001"`, "host:port"}},
 		{"Raft with a port alone", Config{Raft: "7000"}, []string{"Raft", `"7000"`, "host:port"}},
-		{"join and found", Config{Join: "http://127.0.0.1:8080", Raft: "127.0.0.1:7000", Peers: peers}, []string{"Join", "Peers", "mutually exclusive"}},
+		{"join and bootstrap", Config{Join: "http://127.0.0.1:8080", Raft: "127.0.0.1:7000", Peers: peers}, []string{"Join", "Peers", "mutually exclusive"}},
 		{"join on any port", Config{Join: "http://127.0.0.1:8080", Raft: "127.0.0.1:0"}, []string{"Join", `"127.0.0.1:0"`, "port changes on every start", "RaftAdvertise"}},
 		{"peers on any port", Config{Raft: "127.0.0.1:0", Peers: map[string]string{DefaultID: "127.0.0.1:0", "b": "127.0.0.1:7001"}}, []string{"Peers", `"127.0.0.1:0"`, `"node-1"`, "with port 0 the other nodes cannot know the port"}},
 		{"join on every address", Config{Join: "http://127.0.0.1:8080", Raft: ":7000", Insecure: true}, []string{"Join", `":7000"`, "RaftAdvertise"}},
@@ -59,7 +59,8 @@ func TestBadConfig(t *testing.T) {
 		{"auto-join from a backup", Config{AutoJoin: []string{"nodes"}, FromBackup: "a.backup", Raft: "127.0.0.1:7000"}, []string{"AutoJoin", "FromBackup"}},
 		{"auto-join without Raft", Config{AutoJoin: []string{"nodes"}}, []string{"AutoJoin", "Raft"}},
 		{"auto-join on every address", Config{AutoJoin: []string{"nodes"}, Raft: ":7000", Insecure: true}, []string{"AutoJoin", "RaftAdvertise"}},
-		{"initial member without a vote", Config{ID: "n1", AutoJoin: []string{"nodes"}, Peers: map[string]string{"n1": "127.0.0.1"}, ClusterSecret: longSecret, Nonvoter: true}, []string{"Nonvoter", "Peers", "initial member"}},
+		{"initial member without a vote", Config{ID: "n1", AutoJoin: []string{"nodes"}, Peers: map[string]string{"n1": "127.0.0.1"}, ClusterSecret: longSecret, Nonvoter: true},
+			[]string{"Nonvoter", "Peers", "initial member"}},
 		{"non-voter of nothing", Config{Nonvoter: true}, []string{"Nonvoter", "Join"}},
 		{"advertised without Raft", Config{RaftAdvertise: "127.0.0.1:7000"}, []string{"RaftAdvertise", "Raft"}},
 		{"advertised everywhere", Config{Raft: "127.0.0.1:7000", RaftAdvertise: "0.0.0.0:7000"}, []string{"RaftAdvertise", `"0.0.0.0:7000"`, "host:port"}},
@@ -148,7 +149,7 @@ func TestGoodConfig(t *testing.T) {
 		{"loopback of IPv6", Config{NATS: "[::1]:4222"}},
 		{"any loopback address", Config{NATS: "127.8.8.8:4222"}},
 		{"no HTTP", Config{HTTP: Off}},
-		{"for all, by the operator's word", Config{NATS: "0.0.0.0:4222", HTTP: ":8080", Raft: ":7000", Insecure: true}},
+		{"public addresses with Insecure", Config{NATS: "0.0.0.0:4222", HTTP: ":8080", Raft: ":7000", Insecure: true}},
 		{"peers elsewhere", Config{Raft: "127.0.0.1:7000", Peers: map[string]string{DefaultID: "127.0.0.1:7000", "n2": "n2.example.com:7000"}}},
 		{"join", Config{Join: "http://user:secret@n1.example.com:8080/", Raft: "127.0.0.1:7000"}},
 		{"join from a container", Config{Join: "https://n1:8080", Raft: ":7000", RaftAdvertise: "n4:7000", Nonvoter: true, Insecure: true}},
@@ -166,7 +167,8 @@ func TestDefaults(t *testing.T) {
 	if err := c.check(); err != nil {
 		t.Fatal(err)
 	}
-	if c.ID != DefaultID || c.DataDir != DefaultDataDir || c.NATS != DefaultNATS || c.HTTP != DefaultHTTP || c.MaxPayload != 1<<20 || c.Subjects.Watch != "watch" || c.Subjects.KV != "kv" || c.Logger == nil {
+	if c.ID != DefaultID || c.DataDir != DefaultDataDir || c.NATS != DefaultNATS || c.HTTP != DefaultHTTP ||
+		c.MaxPayload != 1<<20 || c.Subjects.Watch != "watch" || c.Subjects.KV != "kv" || c.Logger == nil {
 		t.Errorf("defaults are %+v", c)
 	}
 	c = Config{InMemory: true, NATSURL: "nats://127.0.0.1:4222"}
@@ -175,7 +177,7 @@ func TestDefaults(t *testing.T) {
 	}
 }
 
-func TestNoBroker(t *testing.T) {
+func TestUnreachableNATSHidesCredentials(t *testing.T) {
 	t.Parallel()
 	config := single(t)
 	config.NATS = ""
@@ -190,8 +192,8 @@ func TestNoBroker(t *testing.T) {
 
 const longSecret = "sixteen bytes..."
 
-// TestClusterDefaults: an id, the peers and a secret are enough for a cluster. Configurations that
-// version 704ce69 accepts have the same meaning as there.
+// TestClusterDefaults: an ID, the peers and a secret are enough for a cluster. Configurations that version 0.1
+// accepts keep their meaning.
 func TestClusterDefaults(t *testing.T) {
 	three := map[string]string{"n1": "10.0.0.1", "n2": "n2.example.com", "n3": "fd00::3"}
 	with := func(change func(*Config)) Config {
@@ -209,13 +211,13 @@ func TestClusterDefaults(t *testing.T) {
 		{"listening everywhere", with(func(c *Config) { c.Raft = ":7000" }), ":7000", ":6222", []string{"n2.example.com:6222", "[fd00::3]:6222"}},
 		{"routes elsewhere", with(func(c *Config) { c.Routes = "10.0.0.1:1" }), "10.0.0.1:7000", "10.0.0.1:1", []string{"n2.example.com:6222", "[fd00::3]:6222"}},
 		{"routes of one", with(func(c *Config) { c.JoinRoutes = []string{"n2.example.com:1"} }), "10.0.0.1:7000", "10.0.0.1:6222", []string{"n2.example.com:1"}},
-		{"brokers of one's own", with(func(c *Config) { c.NATSURL = "nats://10.0.0.9" }), "10.0.0.1:7000", "", nil},
+		{"external NATS", with(func(c *Config) { c.NATSURL = "nats://10.0.0.9" }), "10.0.0.1:7000", "", nil},
 		{"insecure", with(func(c *Config) { c.ClusterSecret, c.Insecure = "", true }), "10.0.0.1:7000", "10.0.0.1:6222", []string{"n2.example.com:6222", "[fd00::3]:6222"}},
 		{"joining", Config{Join: "http://10.0.0.1:8080", Raft: "10.0.0.4:7000", ClusterSecret: longSecret}, "10.0.0.4:7000", "10.0.0.4:6222", []string{"10.0.0.1:6222"}},
 
-		{"704ce69: alone", Config{}, "", "", nil},
-		{"704ce69: no routes", with(func(c *Config) { c.Raft, c.ClusterSecret, c.Insecure = "10.0.0.1:7000", "", true }), "10.0.0.1:7000", "", nil},
-		{"704ce69: routes that others join", with(func(c *Config) { c.Raft, c.Routes, c.Insecure = "10.0.0.1:7000", "10.0.0.1:6222", true }), "10.0.0.1:7000", "10.0.0.1:6222", nil},
+		{"0.1: alone", Config{}, "", "", nil},
+		{"0.1: no routes", with(func(c *Config) { c.Raft, c.ClusterSecret, c.Insecure = "10.0.0.1:7000", "", true }), "10.0.0.1:7000", "", nil},
+		{"0.1: routes that others join", with(func(c *Config) { c.Raft, c.Routes, c.Insecure = "10.0.0.1:7000", "10.0.0.1:6222", true }), "10.0.0.1:7000", "10.0.0.1:6222", nil},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			if err := c.config.check(); err != nil {
@@ -234,7 +236,7 @@ func TestClusterDefaults(t *testing.T) {
 	}
 }
 
-// TestSecretFile: which contents of ClusterSecretFile a node takes, and the errors for the others.
+// TestSecretFile covers valid and invalid contents of ClusterSecretFile.
 func TestSecretFile(t *testing.T) {
 	t.Parallel()
 	near, far := Config{Raft: "127.0.0.1:7000", Routes: "127.0.0.1:6222"}, Config{Raft: "10.0.0.1:7000"}

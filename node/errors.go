@@ -111,8 +111,8 @@ var (
 // errNoContext is returned for a nil context. Package fanout returns the same.
 var errNoContext = fmt.Errorf("%w: the context is nil", fanout.ErrBadOption)
 
-// serviceError converts err to an error with a code for replies over NATS. Errors of this package have
-// the same code as over HTTP.
+// serviceError converts err to an error with a protocol code. This package's errors get the same code over NATS
+// as over HTTP.
 func serviceError(err error) error {
 	gone, conflict := (*fsm.GoneError)(nil), (*fsm.ConflictError)(nil)
 	switch {
@@ -130,8 +130,14 @@ func serviceError(err error) error {
 
 func serviceCode(err error) protocol.Code {
 	switch {
-	case errors.Is(err, fsm.ErrBadBatch), errors.Is(err, fsm.ErrBadTTL), errors.Is(err, fsm.ErrBadRequestID), errors.Is(err, fsm.ErrRequestReused),
-		errors.Is(err, fsm.ErrCorruptSnapshot), errors.Is(err, fsm.ErrBadAuthor), errors.Is(err, fsm.ErrBadHistoryLimits), errors.Is(err, fsm.ErrFutureRevision):
+	case errors.Is(err, fsm.ErrBadBatch),
+		errors.Is(err, fsm.ErrBadTTL),
+		errors.Is(err, fsm.ErrBadRequestID),
+		errors.Is(err, fsm.ErrRequestReused),
+		errors.Is(err, fsm.ErrCorruptSnapshot),
+		errors.Is(err, fsm.ErrBadAuthor),
+		errors.Is(err, fsm.ErrBadHistoryLimits),
+		errors.Is(err, fsm.ErrFutureRevision):
 		return protocol.CodeBadRequest
 	case errors.Is(err, fsm.ErrNoHistory):
 		return protocol.CodeGone

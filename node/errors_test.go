@@ -15,8 +15,7 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
-// TestWireErrors: each error has the right code, and a description of one line, because it is sent in a
-// header.
+// TestWireErrors: each error has the right code and a one-line description, because it is sent in a header.
 func TestWireErrors(t *testing.T) {
 	for _, c := range []struct {
 		err  error
@@ -48,10 +47,12 @@ func TestWireErrors(t *testing.T) {
 			t.Errorf("%v becomes %v; want code %d", c.err, err, c.code)
 			continue
 		}
-		if tooLarge := c.code == nats.CodeTooLarge; errors.Is(c.err, nats.ErrTooLarge) != tooLarge || errors.Is(err, nats.ErrTooLarge) != tooLarge {
+		tooLarge := c.code == nats.CodeTooLarge
+		if errors.Is(c.err, nats.ErrTooLarge) != tooLarge || errors.Is(err, nats.ErrTooLarge) != tooLarge {
 			t.Errorf("whether %v and %v match ErrTooLarge is wrong", c.err, err)
 		}
-		if e.Description == "" || strings.ContainsAny(e.Description, "\r\n") || strings.Contains(e.Description, "fsm: ") || strings.Contains(e.Description, "node: ") {
+		if e.Description == "" || strings.ContainsAny(e.Description, "\r\n") ||
+			strings.Contains(e.Description, "fsm: ") || strings.Contains(e.Description, "node: ") {
 			t.Errorf("%v is described as %q", c.err, e.Description)
 		}
 	}

@@ -19,12 +19,12 @@ const (
 	tickPeriod = time.Second
 
 	expireRetry    = time.Second
-	restoringRetry = 50 * time.Millisecond // while a restore holds writes back
+	restoringRetry = 50 * time.Millisecond // while a restore blocks writes
 )
 
-// expire proposes a command that removes expired keys whenever one is due. It also writes the cluster's
-// time to the log once per tickPeriod. One command removes a bounded number of keys; the next one
-// follows at once. expire runs until ctx ends.
+// expire proposes a command that removes expired keys whenever one is due, and writes the cluster's time to the
+// log once per tickPeriod. Each command removes a bounded number of keys, and the next follows immediately.
+// expire runs until ctx is done.
 func (e *leaderTerm) expire(ctx context.Context) {
 	n := e.node
 	timer := time.NewTimer(0)
@@ -32,7 +32,7 @@ func (e *leaderTerm) expire(ctx context.Context) {
 	for ctx.Err() == nil {
 		first, changed := n.machine.NextExpiry()
 		var due <-chan time.Time
-		if first != 0 { // a key has a time to live
+		if first != 0 { // some key has a TTL
 			wait := min(first, n.machine.Time()+n.config.tuning.Tick) - e.clock.now()
 			if wait <= 0 {
 				err := e.recordTime()
@@ -73,11 +73,11 @@ func (e *leaderTerm) handOverTime() {
 	}
 }
 
-// clock is the cluster's time while this node leads. It starts with the time that the state has at the
-// beginning of the term, and advances with the monotonic clock. See [fsm.Stamp].
+// clock keeps the cluster's time while this node is the leader. It starts from the time stored in the state at
+// the start of the term, and advances with the monotonic clock. See [fsm.Stamp].
 //
-// A restore sets it to the time of the backup. No write can get an old time then, because the restore
-// has closed the gate for writes.
+// A restore sets it to the backup's time. No write can be stamped with the old time, because the restore blocks
+// writes.
 type clock struct {
 	since   atomic.Pointer[reading]
 	moved   chan struct{} // signalled by set; capacity 1
@@ -94,7 +94,7 @@ func (c *clock) set(now time.Duration) {
 	c.since.Store(&reading{now, time.Now()})
 	select {
 	case c.moved <- struct{}{}:
-	default: // a signal is pending already
+	default: // a signal is already pending
 	}
 }
 
@@ -124,11 +124,11 @@ func (n *Node) clusterTime() time.Duration {
 	return n.machine.Time()
 }
 
-// renewalPause is how long renewals wait for others, with which they share an entry of the log.
-const renewalPause = 20 * time.Millisecond
+// renewalDelay is how long a renewal waits for others to share its log entry.
+const renewalDelay = 20 * time.Millisecond
 
-// renewals collects requests that renew a single key. There may be thousands a second, from as many programs, and an entry
-// for each would delay all other writes.
+// renewals batches requests that each renew one key. There may be thousands per second, from as many clients,
+// and a log entry for each would delay all other writes.
 type renewals struct {
 	mu      sync.Mutex
 	waiting []renewal
@@ -139,16 +139,16 @@ type renewal struct {
 	result  chan error
 }
 
-// renew renews a key together with others. The first one of them proposes all.
+// renew adds a renewal to the next batch and waits for its result. The first caller proposes the whole batch.
 func (n *Node) renew(e *leaderTerm, c fsm.Command) error {
-	c.RequestID = "" // a second renewal does no harm, and the memory for ids is for other writes
+	c.RequestID = "" // renewing twice is harmless, so leave the ID table to other writes
 	r := renewal{c, make(chan error, 1)}
 	n.renewals.mu.Lock()
 	n.renewals.waiting = append(n.renewals.waiting, r)
 	first := len(n.renewals.waiting) == 1
 	n.renewals.mu.Unlock()
 	if first {
-		lifecycle.Pause(e.over, renewalPause)
+		lifecycle.Pause(e.over, renewalDelay)
 		n.renewals.mu.Lock()
 		all := n.renewals.waiting
 		n.renewals.waiting = nil
@@ -185,7 +185,7 @@ func (n *Node) renewAll(e *leaderTerm, all []renewal) {
 				}
 				return
 			}
-			alone := make([]pending, len(batch)) // one of them has failed, and with it all
+			alone := make([]pending, len(batch)) // one failure fails the whole batch, so retry each renewal separately
 			for i, r := range batch {
 				alone[i] = n.apply(e, r.command)
 			}

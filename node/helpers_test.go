@@ -17,7 +17,7 @@ func single(t *testing.T) Config {
 	return c
 }
 
-func inMemoryAlone(t *testing.T) Config {
+func singleInMemory(t *testing.T) Config {
 	c := single(t)
 	c.DataDir, c.InMemory = "", true
 	return c

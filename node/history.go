@@ -15,8 +15,8 @@ import (
 // historyShare is the default history budget as a fraction of the quota, up to [fsm.DefaultHistoryBytes].
 const historyShare = 16
 
-// Author names who makes a write, for the history. The name is at most 128 bytes of printable UTF-8. In a
-// batch it is an option of the batch, not of its operations.
+// Author records who made a write in the history. The name is at most 128 bytes of printable UTF-8. In a batch
+// it is an option of the batch, not of its operations.
 func Author(name string) WriteOption {
 	return func(c *fsm.Command) { c.Author = fsm.Author{Name: name} }
 }
@@ -110,7 +110,8 @@ func (n *Node) setHistoryLimits(ctx context.Context, limits fsm.HistoryLimits) e
 }
 
 func (n *Node) defaultHistoryLimits() fsm.HistoryLimits {
-	return fsm.HistoryLimits{Versions: fsm.DefaultHistoryVersions, MaxBytes: min(fsm.DefaultHistoryBytes, max(1, n.config.MaxDataBytes/historyShare))}
+	budget := min(fsm.DefaultHistoryBytes, max(1, n.config.MaxDataBytes/historyShare))
+	return fsm.HistoryLimits{Versions: fsm.DefaultHistoryVersions, MaxBytes: budget}
 }
 
 // initialHistoryLimits returns the limits of a new cluster. History starts off if an initial member may be

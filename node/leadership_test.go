@@ -12,9 +12,9 @@ import (
 	"github.com/watchcast/watchcast/node/internal/datadir"
 )
 
-// TestOneLeaderTermATime: no leaderTerm starts while followLeadership has not read a change of leadership,
-// because the next leaderTerm may have the same term.
-func TestOneLeaderTermATime(t *testing.T) {
+// TestOneLeaderTermAtATime: no leaderTerm starts while followLeadership has an unread leadership change,
+// because the next leaderTerm may have the same Raft term.
+func TestOneLeaderTermAtATime(t *testing.T) {
 	t.Parallel()
 	n := lead(t, single(t))
 	begins := func() bool {
@@ -39,15 +39,16 @@ func TestOneLeaderTermATime(t *testing.T) {
 	}
 }
 
-// TestStampOfAnotherTerm: a write with a time stamp of an earlier term of this leader is refused, and
-// does not change the cluster's time.
-func TestStampOfAnotherTerm(t *testing.T) {
+// TestStampFromEarlierTermIsRejected: a write stamped in an earlier term of this leader is rejected, and does
+// not change the cluster's time.
+func TestStampFromEarlierTermIsRejected(t *testing.T) {
 	t.Parallel()
 	n := lead(t, single(t))
 	e, _ := n.currentTerm()
 	older := &leaderTerm{node: n, term: e.term - 1}
 	older.clock.set(time.Hour)
-	if _, err := n.backend(older).Write(nats.Operation{Key: "k", TTL: time.Minute}, "").Wait(); !errors.Is(err, &nats.Error{Code: nats.CodeUnavailable}) {
+	_, err := n.backend(older).Write(nats.Operation{Key: "k", TTL: time.Minute}, "").Wait()
+	if !errors.Is(err, &nats.Error{Code: nats.CodeUnavailable}) {
 		t.Errorf("over NATS: %v", err)
 	}
 	if _, err := n.apply(older, fsm.Command{Op: fsm.CommandExpire}).Wait(); !errors.Is(err, ErrNotLeader) {
@@ -58,8 +59,8 @@ func TestStampOfAnotherTerm(t *testing.T) {
 	}
 }
 
-// TestRecordBeforeSnapshot: before a snapshot is complete, the record of published events is on the disk. The regular
-// writes of the record are not synced, so the file may be gone after a power failure.
+// TestRecordBeforeSnapshot: the record of published events is synced before a snapshot completes. Its periodic
+// writes are not synced, so a power failure could otherwise lose the file.
 func TestRecordBeforeSnapshot(t *testing.T) {
 	t.Parallel()
 	n := lead(t, single(t))

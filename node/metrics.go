@@ -11,11 +11,11 @@ import (
 	"github.com/watchcast/watchcast/node/internal/transport"
 )
 
-// metrics reads the counters of the node when it is scraped. Between scrapes it costs nothing.
+// metrics reads the node's counters on each scrape, and costs nothing in between.
 type metrics struct {
 	node  *Node
 	items []metric
-	lag   *prometheus.Desc // with the label follower
+	lag   *prometheus.Desc // labeled by follower
 }
 
 type metric struct {

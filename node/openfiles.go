@@ -8,52 +8,51 @@ import (
 	"github.com/watchcast/watchcast/node/internal/httpapi"
 )
 
-// The limit of open files is divided between the kinds of connections and the node itself. Each
-// connection takes a file, and clients may open any number. But the node must always be able to open
-// the next segment of its log.
+// The open-file limit is divided among the kinds of connections and the node itself. Each connection uses a
+// file descriptor, and clients may open any number, but the node must always be able to open its next log
+// segment.
 const (
-	leastFiles = 128
-	// fileShare: an eighth of the limit each is for HTTP, for unknown connections at the Raft address,
-	// and for the node itself.
+	minFiles = 128
+	// HTTP, unauthenticated connections to the Raft port, and the node itself each get an eighth of the limit.
 	fileShare    = 8
-	ownFiles     = 64  // least number for the node itself: listeners, log, snapshots, other nodes, certificates
-	maxStrangers = 256 // largest number of HTTP connections without watches, and of unknown connections at the Raft address
+	ownFiles     = 64  // minimum for the node itself: listeners, log, snapshots, peers, certificates
+	maxAnonymous = 256 // cap on HTTP connections without watches, and on unauthenticated Raft connections
 
-	segmentBytes = 64 << 20 // size of a segment of the log
-	ownSegments  = 8        // number of segments for which ownFiles is enough
-	mostClients  = 64 << 10
-	mostWatches  = 16 << 10 // watches over HTTP, in addition to the other connections
+	segmentBytes   = 64 << 20 // size of a log segment
+	ownSegments    = 8        // segments that ownFiles already covers
+	maxClients     = 64 << 10
+	maxHTTPWatches = 16 << 10 // HTTP watches, in addition to the other connections
 )
 
-// fileShares has the largest number of open connections of each kind.
+// fileShares holds the maximum number of open connections of each kind.
 type fileShares struct {
-	clients int // NATS clients of the embedded broker
+	clients int // clients of the embedded NATS server
 	http    int
-	raft    int // connections at the Raft address that have not proved to be nodes
+	raft    int // connections to the Raft port that have not authenticated as nodes
 }
 
-// streams returns how many HTTP connections may have a watch, so that some are left for other requests.
+// streams returns how many HTTP connections may serve a watch. The rest are reserved for other requests.
 func (s fileShares) streams() int { return httpapi.Requests(s.http) * 3 / 4 }
 
-// share divides the limit of open files. The error wraps [ErrOpenFiles].
+// share divides the open-file limit. The error wraps [ErrOpenFiles].
 func (c *Config) share(files int) (fileShares, error) {
 	segments := 0
-	if !c.InMemory { // on disk, the log also has entries from before the snapshot
+	if !c.InMemory { // on disk, the log also keeps entries from before the snapshot
 		segments = int(max(0, min(c.MaxLogBytes/2/segmentBytes*3, math.MaxInt32/4)-ownSegments))
 	}
-	if need := leastFiles + 2*segments; files < need {
+	if need := minFiles + 2*segments; files < need {
 		return fileShares{}, fmt.Errorf("%w: the process may open %d files, but a node needs %d or more; raise the limit (ulimit -n, or systemd's LimitNOFILE); each client uses one file", errs.ErrOpenFiles, files, need)
 	}
-	s := fileShares{http: min(maxStrangers, files/fileShare), raft: min(maxStrangers, files/fileShare)}
+	s := fileShares{http: min(maxAnonymous, files/fileShare), raft: min(maxAnonymous, files/fileShare)}
 	rest := files - s.http - s.raft - max(ownFiles, files/fileShare) - segments
-	// With a high limit HTTP gets more, for watches, but not what MaxClients needs.
-	watches := min(mostWatches, max(0, files-fileShare*maxStrangers)/4, max(0, rest-c.MaxClients))
+	// A high limit gives HTTP more connections for watches, but never at the expense of MaxClients.
+	watches := min(maxHTTPWatches, max(0, files-fileShare*maxAnonymous)/4, max(0, rest-c.MaxClients))
 	s.http += watches
-	s.clients = min(mostClients, rest-watches)
+	s.clients = min(maxClients, rest-watches)
 	return s, nil
 }
 
-// checkFiles sets the shares of open files, and checks MaxClients.
+// checkFiles divides the open-file limit, and checks MaxClients against it.
 func (c *Config) checkFiles() error {
 	if c.MaxClients < 0 {
 		return errs.BadConfig("%s is %d; use 1 or more", errs.Field("MaxClients"), c.MaxClients)

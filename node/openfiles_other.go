@@ -4,5 +4,5 @@ package node
 
 import "math"
 
-// openFiles returns the largest number, because there is no limit here.
+// openFiles returns a very large number, because this platform has no open-file limit.
 func openFiles() int { return math.MaxInt32 }

@@ -7,16 +7,16 @@ import (
 	"testing"
 )
 
-// TestSharesOfFiles: with each limit that a node accepts, the connections leave enough files for the
-// node itself.
-func TestSharesOfFiles(t *testing.T) {
+// TestOpenFileShares: under any limit that a node accepts, the connections leave enough files for the node
+// itself.
+func TestOpenFileShares(t *testing.T) {
 	for _, c := range []struct {
 		name     string
 		config   Config
 		least    int
 		segments int
 	}{
-		{"as it comes", Config{}, 128, 0},
+		{"defaults", Config{}, 128, 0},
 		{"in memory", Config{InMemory: true, MaxLogBytes: 1 << 40}, 128, 0},
 		{"a long log", Config{MaxLogBytes: 64 << 30}, 128 + 2*(1536-8), 1536 - 8},
 	} {

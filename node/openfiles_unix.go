@@ -7,8 +7,7 @@ import (
 	"syscall"
 )
 
-// openFiles returns how many files the process may open. At the start Go raises this limit as far as
-// the system permits.
+// openFiles returns the process's open-file limit. The Go runtime raises it to the hard limit at startup.
 func openFiles() int {
 	var limit syscall.Rlimit
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil {

@@ -88,12 +88,12 @@ func optionsOf(opts []ReadOption) (o readOptions) {
 	return o
 }
 
-// reads has the state that decides when reads may proceed.
+// reads holds the state that decides when a read may proceed.
 type reads struct {
-	*readGate               // for linearizable reads while this node leads
-	elsewhere *readGate     // for the same while another node leads
-	asked     time.Time     // when the leader was asked last; used by elsewhere
-	recovery  recovery      // for all reads, after a start
+	*readGate               // for linearizable reads on the leader
+	elsewhere *readGate     // for linearizable reads on a follower
+	lastQuery time.Time     // when the leader was last queried; used only by elsewhere
+	recovery  recovery      // for all reads after a start
 	pace      *service.Pace // shared by all lists over NATS
 }
 
@@ -114,9 +114,8 @@ func read[T any](ctx context.Context, n *Node, opts []ReadOption, get func() (T,
 	return settled(n, get)
 }
 
-// settled calls get, and drops the result with [ErrRestoring] if a backup is being restored. A restore
-// may have started after this node proved its leadership, and the restored state counts only once a
-// majority has it.
+// settled calls get, and discards the result with [ErrRestoring] if a backup is being restored. The restore may
+// have started after this node proved its leadership, and its state must not be read until a quorum has it.
 func settled[T any](n *Node, get func() (T, error)) (T, error) {
 	v, err := get()
 	if n.restore.gate.IsClosed() {
@@ -146,56 +145,56 @@ func (n *Node) await(ctx context.Context, revision uint64) error {
 	return err
 }
 
-// leaderPatience is how long a node waits for the leader's revision, and until it has reached that.
-const leaderPatience = 2 * time.Second
+// catchUpTimeout limits how long a follower takes to fetch the leader's revision and reach it.
+const catchUpTimeout = 2 * time.Second
 
-// questionPause is the least time between two questions to the leader. Reads that come sooner wait for the
-// next one, so a node full of readers costs the leader little.
-const questionPause = 10 * time.Millisecond
+// queryInterval is the minimum time between two queries to the leader. Reads that arrive sooner wait for the
+// next query, so a node with many readers costs the leader little.
+const queryInterval = 10 * time.Millisecond
 
-// linearize waits until the state of this node includes every write that was acknowledged before the call,
-// whichever node leads.
+// linearize waits until this node's state includes every write that was acknowledged before the call. It works
+// on the leader and on followers.
 func (n *Node) linearize(ctx context.Context) error {
-	if e, _ := n.currentTerm(); e != nil {
+	if t, _ := n.currentTerm(); t != nil {
 		return n.reads.wait(ctx)
 	}
 	return n.reads.elsewhere.wait(ctx)
 }
 
-// catchUpWithLeader asks the leader for its revision, and waits until this node has applied it. The leader
-// proves first that it still leads. All reads that wait share one question, so the leader has little to do,
-// however many clients read at the other nodes.
+// catchUpWithLeader fetches the leader's revision, and waits until this node has applied it. The leader
+// confirms its leadership before it responds. All waiting reads share one query, so the leader's load does not
+// grow with the number of clients that read from followers.
 func (n *Node) catchUpWithLeader() error {
-	ctx, cancel := context.WithTimeout(n.life.Context(), leaderPatience)
+	ctx, cancel := context.WithTimeout(n.life.Context(), catchUpTimeout)
 	defer cancel()
-	lifecycle.Pause(ctx, time.Until(n.reads.asked.Add(questionPause)))
-	n.reads.asked = time.Now()
-	// This lists one key, which need not exist. Every release answers that with its revision.
+	lifecycle.Pause(ctx, time.Until(n.reads.lastQuery.Add(queryInterval)))
+	n.reads.lastQuery = time.Now()
+	// List a single key, which need not exist. Every release includes its revision in the response.
 	r, err := http.NewRequestWithContext(ctx, http.MethodHead, kvapi.KVPath+"?match=-", nil)
 	if err != nil {
 		return err
 	}
-	answer, err := n.askLeader(r)
+	resp, err := n.askLeader(r)
 	if err != nil {
 		return fmt.Errorf("%w: %w", errs.ErrNoLeader, err)
 	}
-	answer.Body.Close()
-	revision, err := strconv.ParseUint(answer.Header.Get(kvapi.RevisionHeader), 10, 64)
+	resp.Body.Close()
+	revision, err := strconv.ParseUint(resp.Header.Get(kvapi.RevisionHeader), 10, 64)
 	if err != nil {
-		return fmt.Errorf("%w: it responded with %s", errs.ErrNotLeader, answer.Status)
+		return fmt.Errorf("%w: it responded with %s", errs.ErrNotLeader, resp.Status)
 	}
 	return n.await(ctx, revision)
 }
 
-// readGate lets linearizable reads wait for a proof that the node still leads. A proof counts only for
-// reads that came before it began. All reads that come during a proof share the next one.
+// readGate makes linearizable reads wait for a proof that the node is still the leader. A proof is valid only
+// for reads that arrived before it started. All reads that arrive during a proof share the next one.
 type readGate struct {
 	prove   func() error
 	wake    chan struct{}
 	stopped chan struct{} // closed when run returns
 
 	mu   sync.Mutex
-	next *readRound // the reads that wait for the next proof; nil: none
+	next *readRound // the reads waiting for the next proof, or nil
 }
 
 type readRound struct {
@@ -207,8 +206,8 @@ func newReadGate(prove func() error) *readGate {
 	return &readGate{prove: prove, wake: make(chan struct{}, 1), stopped: make(chan struct{})}
 }
 
-// wait blocks until a proof that began after the call has ended, and returns its result. It returns
-// early with the cause of ctx, or with [ErrClosed].
+// wait blocks until a proof that started after the call has finished, and returns its result. It returns early
+// with the cause of ctx, or with [ErrClosed].
 func (g *readGate) wait(ctx context.Context) error {
 	g.mu.Lock()
 	if g.next == nil {
@@ -230,7 +229,7 @@ func (g *readGate) wait(ctx context.Context) error {
 	}
 }
 
-// run makes a proof whenever reads are waiting. When ctx ends, waiting reads fail with [ErrClosed].
+// run performs a proof whenever reads are waiting. When ctx is done, waiting reads fail with [ErrClosed].
 func (g *readGate) run(ctx context.Context) {
 	defer close(g.stopped)
 	for {

@@ -18,8 +18,8 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-// TestReadGate: a proof of leadership counts for the reads that came before it started. Reads that come
-// during a proof share the next one, however many they are. If a proof fails, all its reads fail.
+// TestReadGate: a proof of leadership is valid for the reads that arrived before it started. Any number of
+// reads that arrive during a proof share the next one. If a proof fails, all its reads fail.
 func TestReadGate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
@@ -88,8 +88,8 @@ func TestReadGate(t *testing.T) {
 	})
 }
 
-// TestGetNeedsLeadership: if a node cannot prove that it leads, linearizable reads fail, by the Go API and
-// over NATS. They could be out of date.
+// TestGetNeedsLeadership: if a node cannot prove its leadership, linearizable reads fail in the Go API and over
+// NATS, because they could be stale.
 func TestGetNeedsLeadership(t *testing.T) {
 	n := lead(t, single(t))
 	put(t, n, "k", "v")
@@ -111,9 +111,9 @@ func TestGetNeedsLeadership(t *testing.T) {
 	}
 }
 
-// TestReadBesideRestore: a restore starts after the node has proved its leadership and before the read.
-// The read fails, because only this node may have the restored state. A stale read succeeds.
-func TestReadBesideRestore(t *testing.T) {
+// TestReadDuringRestore: a restore starts between the proof of leadership and the read. The read fails, because
+// this node may be the only one with the restored state. A stale read succeeds.
+func TestReadDuringRestore(t *testing.T) {
 	t.Parallel()
 	ctx := wait.Bounded(t)
 	n := lead(t, single(t))
@@ -129,18 +129,18 @@ func TestReadBesideRestore(t *testing.T) {
 	}
 	e, _ := n.currentTerm()
 	b := n.backend(e)
-	var coded *nats.Error
-	if _, err := b.Get("k"); !errors.As(err, &coded) || coded.Code != nats.CodeUnavailable {
+	var codedWrite *nats.Error
+	if _, err := b.Get("k"); !errors.As(err, &codedWrite) || codedWrite.Code != nats.CodeUnavailable {
 		t.Errorf("get over NATS: %v", err)
 	}
 	every, err := fanout.PatternFilter(">")
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := b.List(every); !errors.As(err, &coded) || coded.Code != nats.CodeUnavailable {
+	if _, err := b.List(every); !errors.As(err, &codedWrite) || codedWrite.Code != nats.CodeUnavailable {
 		t.Errorf("list over NATS: %v", err)
 	}
-	if revision, err := b.Stands(); !errors.As(err, &coded) || coded.Code != nats.CodeUnavailable || revision != 0 {
+	if revision, err := b.Stands(); !errors.As(err, &codedWrite) || codedWrite.Code != nats.CodeUnavailable || revision != 0 {
 		t.Errorf("the revision, over NATS: %d, %v", revision, err)
 	}
 	n.restore.gate.Open()
@@ -154,11 +154,11 @@ func TestReadBesideRestore(t *testing.T) {
 	n.restore.gate.Open()
 }
 
-// TestNoReadsWithoutAState: a node that has applied nothing yet does not answer that there are no keys. While there is a
-// leader, a read waits as long as its caller allows.
-func TestNoReadsWithoutAState(t *testing.T) {
+// TestNoReadsBeforeFirstApply: a node that has applied nothing does not report an empty store. While there is a
+// leader, a read waits until its context is done.
+func TestNoReadsBeforeFirstApply(t *testing.T) {
 	t.Parallel()
-	n := lead(t, inMemoryAlone(t))
+	n := lead(t, singleInMemory(t))
 	empty := &Node{consensus: n.consensus, machine: fsm.New(fsm.Options{})}
 	empty.reads.recovery.over = make(chan struct{})
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
@@ -168,11 +168,11 @@ func TestNoReadsWithoutAState(t *testing.T) {
 	}
 }
 
-// TestRecoveryEndsWithTheRead: a read that comes when everything is applied succeeds, even if the node
-// has not noticed the end of the recovery yet.
-func TestRecoveryEndsWithTheRead(t *testing.T) {
+// TestReadEndsRecovery: a read succeeds once everything is applied, even if the node has not yet noticed that
+// recovery is over.
+func TestReadEndsRecovery(t *testing.T) {
 	t.Parallel()
-	n := lead(t, inMemoryAlone(t))
+	n := lead(t, singleInMemory(t))
 	put(t, n, "k", "v")
 	restarted := &Node{config: n.config, consensus: n.consensus, machine: n.machine, members: n.members}
 	restarted.reads.recovery.over = make(chan struct{})
@@ -186,11 +186,11 @@ func TestRecoveryEndsWithTheRead(t *testing.T) {
 	}
 }
 
-// TestWatchWhileClosing: the node closes while a watcher registers, at once or after it has waited for the recovery. The
-// error says so, and is not only one of package fanout.
+// TestWatchWhileClosing: the node closes while a watcher registers, either immediately or after it has waited
+// for recovery. The error wraps this package's ErrClosed as well as fanout's.
 func TestWatchWhileClosing(t *testing.T) {
 	t.Parallel()
-	n := lead(t, inMemoryAlone(t))
+	n := lead(t, singleInMemory(t))
 	for _, answers := range [][]error{{fanout.ErrClosed}, {ErrBehind, fanout.ErrClosed}} {
 		_, err := n.watch(wait.Bounded(t), func() (_ *fanout.Watcher, err error) {
 			err, answers = answers[0], answers[1:]

@@ -5,9 +5,9 @@ import (
 	"time"
 )
 
-// TestIsolationPauses: a node without a leader sends its clients away soon, and then less and less often. When it has
-// had a leader again, it begins anew.
-func TestIsolationPauses(t *testing.T) {
+// TestIsolationBacksOff: a node without a leader disconnects its clients quickly at first, and then less and
+// less often. Having a leader resets the backoff.
+func TestIsolationBacksOff(t *testing.T) {
 	t.Parallel()
 	var i isolation
 	now := time.Now()

@@ -10,26 +10,25 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
-// recovery lasts from the start of a node until it has applied again what it had applied before. Until
-// then its state is that of its last snapshot, or empty, and a read could miss existing keys.
+// recovery lasts from the start of a node until it has reapplied everything that it had applied before. Until
+// then its state is its last snapshot, or empty, and a read could miss existing keys.
 //
-// Raft does not store its commit index, so each entry that the log had at the start may have been
-// committed. Only a leader can tell. If the leader replaces entries at the end of the log, these were
-// not committed. Then recovery ends with the end of the shortened log.
+// Raft does not persist its commit index, so any entry in the log at startup may have been committed, and only
+// a leader can tell. If the leader overwrites the tail of the log, those entries were not committed, and
+// recovery ends at the end of the truncated log.
 type recovery struct {
 	over chan struct{} // closed when recovery has ended
 	once sync.Once
 
-	answers chan struct{} // closed when this node starts to answer stale reads over NATS
+	answers chan struct{} // closed when this node starts to serve stale reads over NATS
 }
 
 func (r *recovery) end() { r.once.Do(func() { close(r.over) }) }
 
-// recoveryPatience is how long a stale read waits without a leader for the end of the recovery.
+// recoveryPatience is how long a stale read waits for recovery while there is no leader.
 const recoveryPatience = 2 * time.Second
 
-// startRecovery starts the recovery. In the background it waits for the end, unless nothing is to be
-// applied.
+// startRecovery waits in the background for recovery to end, unless there is nothing to apply.
 func (n *Node) startRecovery() {
 	n.reads.recovery.over, n.reads.recovery.answers = make(chan struct{}), make(chan struct{})
 	if n.hasRecovered() {
@@ -40,7 +39,7 @@ func (n *Node) startRecovery() {
 		for !n.hasRecovered() {
 			select {
 			case <-time.After(consensus.LeaderPoll):
-			case <-n.reads.recovery.over: // the node leads, so everything is applied
+			case <-n.reads.recovery.over: // the node is the leader, so everything is applied
 				return
 			case <-ctx.Done():
 				return
@@ -54,32 +53,32 @@ func (n *Node) startRecovery() {
 // committed before the start.
 func (n *Node) hasRecovered() bool {
 	if _, founded := n.machine.Cluster(); !founded {
-		return false // it has nothing yet: its cluster is about to begin, or perhaps its disk is not mounted
+		return false // no state yet: the cluster is about to be bootstrapped, or the disk may not be mounted
 	}
 	r := n.consensus.Raft
-	owed := min(n.consensus.Store.Last, r.LastIndex())
-	if n.consensus.Joining || n.members.Accepted() { // a node that joins must also have what was committed when the leader first contacted it
-		told := n.consensus.FirstCommit()
-		if told == 0 {
+	target := min(n.consensus.Store.Last, r.LastIndex())
+	if n.consensus.Joining || n.members.Accepted() { // a joining node also needs what was committed when the leader first contacted it
+		commit := n.consensus.FirstCommit()
+		if commit == 0 {
 			return false
 		}
-		owed = max(owed, told)
+		target = max(target, commit)
 	}
-	if r.AppliedIndex() < owed {
+	if r.AppliedIndex() < target {
 		return false
 	}
-	command, err := n.consensus.Store.LastCommand(owed) // Raft may have handed it over without it being applied yet
+	command, err := n.consensus.Store.LastCommand(target) // Raft may have queued it without the state machine having applied it
 	return err == nil && n.machine.Revision() >= command
 }
 
-// recovering returns the reason why the state cannot be read yet, or nil.
+// recovering returns the reason that the state cannot be read yet, or nil.
 func (n *Node) recovering() error {
 	select {
 	case <-n.reads.recovery.over:
 		return nil
 	default:
 	}
-	if n.hasRecovered() { // has ended since the last check
+	if n.hasRecovered() { // it ended after the last poll
 		n.reads.recovery.end()
 		return nil
 	}
@@ -94,10 +93,10 @@ func (n *Node) recovering() error {
 	return fmt.Errorf("%w: %s", errs.ErrBehind, text)
 }
 
-// awaitRecovery waits until the state can be read. It gives up when ctx ends, or when there has been no
-// leader for the time patience.
-func (n *Node) awaitRecovery(ctx context.Context, patience time.Duration) error {
-	patience += 2 * n.config.ElectionTimeout
+// awaitRecovery waits until the state can be read. It gives up when ctx is done, or when there has been no
+// leader for timeout plus two election timeouts.
+func (n *Node) awaitRecovery(ctx context.Context, timeout time.Duration) error {
+	timeout += 2 * n.config.ElectionTimeout
 	for led := time.Now(); ; {
 		err := n.recovering()
 		switch {
@@ -107,7 +106,7 @@ func (n *Node) awaitRecovery(ctx context.Context, patience time.Duration) error 
 			return fmt.Errorf("%w: %w", err, context.Cause(ctx))
 		case n.Leader() != "":
 			led = time.Now()
-		case time.Since(led) > patience:
+		case time.Since(led) > timeout:
 			return err
 		}
 		select {

@@ -32,8 +32,8 @@ type restore struct {
 	gate    consensus.Gate
 }
 
-// lastRestorable is the highest revision of a backup that can be restored. Higher ones would leave too
-// few for later writes.
+// lastRestorable is the highest revision that a restored backup may have. A higher one would leave too few
+// revisions for later writes.
 const lastRestorable = 1 << 62
 
 // Restore replaces the state of the whole cluster with a backup that it reads from in. The backup may be from
@@ -92,7 +92,7 @@ func readBackup(ctx context.Context, in io.Reader) (*fsm.Backup, error) {
 	return b, nil
 }
 
-// replace makes the state of a backup the state of the cluster into.
+// replace makes a backup the state of the cluster into.
 func (n *Node) replace(ctx context.Context, b *fsm.Backup, into fsm.Cluster, history func() fsm.HistoryLimits) (Restored, error) {
 	r := Restored{Backup: b.Info(), Cluster: into.ID}
 	if err := b.MoveTo(into, r.Backup.Revision); err != nil {
@@ -120,13 +120,13 @@ func (n *Node) replace(ctx context.Context, b *fsm.Backup, into fsm.Cluster, his
 		return Restored{}, fmt.Errorf("%w: this node is transferring leadership", ErrNotLeader)
 	}
 	defer leave()
-	// The barrier answers all earlier proposals. It also proves that there is a majority, before
-	// this node's state is replaced.
+	// The barrier completes all earlier proposals. It also proves that there is a quorum before this node's
+	// state is replaced.
 	if err := n.consensus.Barrier(); err != nil {
 		return Restored{}, fmt.Errorf("%w: this node has lost leadership: %w", ErrNotLeader, err)
 	}
-	// The new revision is above everything that any node has applied and above the backup's. So no
-	// revision stands for two states, and a read that waits for a revision ends.
+	// The new revision is above the backup's and above anything that a node has applied, so no revision
+	// identifies two states, and reads that are waiting for a revision complete.
 	r.Revision = max(r.Backup.Revision, n.consensus.Raft.LastIndex()) + 1
 	if err := b.MoveTo(into, r.Revision); err != nil {
 		return Restored{}, err
@@ -149,15 +149,14 @@ func (n *Node) replace(ctx context.Context, b *fsm.Backup, into fsm.Cluster, his
 	return r, nil
 }
 
-// How long a restore waits for a majority if the node has lost leadership meanwhile.
+// How long a restore waits for a quorum if the node loses leadership during it.
 const (
 	settleTime  = 30 * time.Second
-	settleForMB = 250 * time.Millisecond // in addition for each MB of the backup
+	settleForMB = 250 * time.Millisecond // added for each MB of the backup
 )
 
-// install gives this node the state of a backup, which is at this revision, and then the other nodes.
-// While they load it, the node may lose leadership for a moment, because a restore is much work for all
-// nodes.
+// install loads a backup at the given revision on this node, and then sends it to the others. A restore puts a
+// heavy load on every node, so this one may briefly lose leadership while they load it.
 func (n *Node) install(b *fsm.Backup, revision uint64, settle time.Duration) error {
 	size, err := b.WriteTo(io.Discard)
 	if err != nil {
@@ -181,7 +180,7 @@ func (n *Node) install(b *fsm.Backup, revision uint64, settle time.Duration) err
 	return nil
 }
 
-// checkFromBackup refuses a wrong [Config.FromBackup] before anything is founded.
+// checkFromBackup rejects an unusable [Config.FromBackup] before a cluster is bootstrapped.
 func (n *Node) checkFromBackup() error {
 	switch {
 	case n.config.FromBackup == "":
@@ -190,23 +189,23 @@ func (n *Node) checkFromBackup() error {
 		n.log.Info("the data directory already contains a cluster, so FromBackup (--from-backup) has no effect", "data", n.config.DataDir)
 		return nil
 	}
-	return n.config.canBeginFrom()
+	return n.config.canBootstrapFromBackup()
 }
 
-// hasState reports whether the data directory has a state of the keys. It has none if an earlier start has founded the
-// cluster, and could not restore the backup.
+// hasState reports whether the data directory holds any key-value state. It holds none if an earlier start
+// bootstrapped Raft but failed to restore the backup.
 func (n *Node) hasState() bool {
 	store := n.consensus.Store
 	command, err := store.LastCommand(store.Last)
 	if err != nil || command > 0 {
-		return true // the start reports a damaged log
+		return true // a later step of Start reports a corrupt log
 	}
 	snapshots, err := store.Snapshots().List()
 	return err != nil || len(snapshots) > 0
 }
 
-// canBeginFrom returns the reason why no cluster can be founded with FromBackup, or nil.
-func (c *Config) canBeginFrom() error {
+// canBootstrapFromBackup returns the reason that FromBackup cannot bootstrap a cluster, or nil.
+func (c *Config) canBootstrapFromBackup() error {
 	if c.Join != "" || len(c.Peers) > 1 {
 		return errs.BadConfig("%s applies only to the first node of a new cluster; start it with %s instead of %s and %s, and let the others join",
 			errs.Field("FromBackup"), errs.Field("Raft"), errs.Field("Peers"), errs.Field("Join"))
@@ -222,8 +221,9 @@ func (c *Config) canBeginFrom() error {
 	return nil
 }
 
-// beginFrom makes the keys of a backup the first state of a new cluster, which this node leads. Requests and watches are
-// not answered yet, so nobody sees the cluster without them. The node stops if that is not possible.
+// bootstrapFromBackup makes a backup the initial state of a new cluster, of which this node is the leader.
+// Requests and watches are not served yet, so no client sees the cluster without those keys. If it fails, the
+// node shuts down.
 func (n *Node) beginFrom(ctx context.Context, path string, cluster fsm.Cluster, history fsm.HistoryLimits) error {
 	file, err := os.Open(path)
 	if err == nil {
@@ -232,7 +232,8 @@ func (n *Node) beginFrom(ctx context.Context, path string, cluster fsm.Cluster, 
 		if b, err = readBackup(ctx, file); err == nil {
 			if b.Info().Format >= fsm.HistoryFormat { // the backup records what the operator chose
 				history = b.HistoryLimits()
-				// The quota reserves the whole budget, so that of a larger node could leave no room for writes.
+				// The quota reserves the whole budget, so a budget from a larger node could leave no room for
+				// writes.
 				history.MaxBytes = min(history.MaxBytes, max(1, n.config.MaxDataBytes/2))
 			}
 			_, err = n.replace(ctx, b, cluster, func() fsm.HistoryLimits { return history })

@@ -17,8 +17,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// bareBroker runs a broker with the settings of a node, except that it has no users, a lower limit for
-// waiting bytes, and a long ping interval for routes, so that a stalled route breaks late.
+// bareBroker runs a NATS server with a node's options, except that it has no users, a lower limit on pending
+// bytes, and a long route ping interval, so that a stalled route stays up.
 func bareBroker(t *testing.T, id string, waiting int64, change func(*node.Config)) *server.Server {
 	t.Helper()
 	c := node.Config{ID: id, NATS: "127.0.0.1:0", Routes: freeport.Address(t), ClusterSecret: "long enough", Logger: wait.Logger(t), MaxPayload: 1 << 20}
@@ -42,9 +42,8 @@ func bareBroker(t *testing.T, id string, waiting int64, change func(*node.Config
 	return s
 }
 
-// TestFullRoute: the route of the leader's broker is stalled until the limit for waiting bytes is
-// reached. The route does not break, and a subscriber at its other end receives everything that a
-// beacon reports as published.
+// TestFullRoute: the route from the leader's NATS server stalls until its pending bytes reach the limit. The
+// route stays up, and a subscriber at the other end receives everything that a beacon reports as published.
 func TestFullRoute(t *testing.T) {
 	t.Parallel()
 	const waiting = 8 << 20
@@ -82,7 +81,8 @@ func TestFullRoute(t *testing.T) {
 	for last < 400 && inRoute() < waiting*7/8 {
 		for range 8 {
 			last++
-			ring.Push(&fanout.Event{Op: fanout.Put, Key: "k", Revision: last, PrevRevision: last - 1, Value: make([]byte, 64<<10), Time: time.Unix(0, 1)})
+			value := make([]byte, 64<<10)
+			ring.Push(&fanout.Event{Op: fanout.Put, Key: "k", Revision: last, PrevRevision: last - 1, Value: value, Time: time.Unix(0, 1)})
 		}
 		ring.Flush()
 		if err := p.WaitConfirmed(wait.Bounded(t), last); err != nil {

@@ -2,5 +2,5 @@
 
 package node
 
-// saferMode returns "", because the mode of a file does not tell here who can read it.
+// saferMode returns "", because on this platform a file's mode does not show who can read it.
 func saferMode(string) string { return "" }

@@ -8,7 +8,7 @@ import (
 	"syscall"
 )
 
-// saferMode returns the argument for chmod with which other users can neither read nor change a secret file, or "" if
+// saferMode returns the chmod argument that stops other users from reading or changing a secret file, or "" if
 // the file is safe.
 func saferMode(file string) string {
 	info, err := os.Stat(file)
@@ -18,8 +18,8 @@ func saferMode(file string) string {
 	return saferThan(info.Mode(), info.Sys().(*syscall.Stat_t).Uid, uint32(os.Geteuid()))
 }
 
-// saferThan is [saferMode] for a file of the user owner, in a process of the user self. Kubernetes and Docker give
-// secrets to a container as files of root that everyone may read. So that is reported only for files of other users.
+// saferThan is [saferMode] for a file that belongs to owner, in a process that runs as self. Kubernetes and
+// Docker mount secrets as world-readable files owned by root, so read access is not reported for those.
 func saferThan(mode fs.FileMode, owner, self uint32) string {
 	readable, writable := mode&0o004 != 0, mode&0o002 != 0
 	switch {

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// TestAllSecretFiles: the warning is about each kind of secret file, and about no other file.
+// TestAllSecretFiles: the warning covers every kind of secret file, and no other file.
 func TestAllSecretFiles(t *testing.T) {
 	t.Parallel()
 	c := Config{
@@ -27,8 +27,8 @@ func TestAllSecretFiles(t *testing.T) {
 	}
 }
 
-// TestSecretMounts: secrets that Kubernetes and Docker mount are of root, and everyone may read them. They give no
-// warning. A file of the node's own user does.
+// TestSecretMounts: Kubernetes and Docker mount secrets world-readable and owned by root, which causes no
+// warning. A world-readable file of the node's own user does.
 func TestSecretMounts(t *testing.T) {
 	t.Parallel()
 	const root, user, other = 0, 1000, 1001

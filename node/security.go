@@ -21,14 +21,15 @@ import (
 	"github.com/watchcast/watchcast/node/internal/transport"
 )
 
-// secureSecret is the least length of a ClusterSecret for connections that other machines can reach.
-// Anyone who connects there can afterwards try to guess the secret offline.
-const secureSecret = 16
+// minPublicSecret is the minimum length of a ClusterSecret that protects a non-loopback address. Anyone who can
+// connect there can then try to guess the secret offline.
+const minPublicSecret = 16
 
-// plainSecret is the least length of a ClusterSecret that is only the password between brokers.
-const plainSecret = 8
+// minSecret is the minimum length of a ClusterSecret that serves only as the route password.
+const minSecret = 8
 
-// maxSecrets is the largest number of secrets in ClusterSecretFile. More are probably another file.
+// maxSecrets is the maximum number of secrets in ClusterSecretFile. A file with more is probably the wrong
+// file.
 const maxSecrets = 4
 
 func (c *Config) hasSecret() bool { return c.ClusterSecret != "" || c.ClusterSecretFile != "" }
@@ -41,9 +42,9 @@ func (c *Config) secrets() (all []string, err error) {
 		}
 		return all, nil
 	}
-	least := plainSecret
+	minLength := minSecret
 	if c.secured("Raft") || c.secured("Routes") {
-		least = secureSecret
+		minLength = minPublicSecret
 	}
 	text, err := textfile.Read(c.ClusterSecretFile)
 	if err != nil {
@@ -51,11 +52,11 @@ func (c *Config) secrets() (all []string, err error) {
 	}
 	for line := range strings.Lines(string(text)) {
 		secret := strings.TrimSpace(line)
-		if secret == "" || strings.HasPrefix(secret, "#") { // a comment, which others could guess
+		if secret == "" || strings.HasPrefix(secret, "#") { // a comment would make a guessable secret
 			continue
 		}
-		if len(secret) < least {
-			return nil, fmt.Errorf("secret %d in %s is %d bytes; use at least %d", len(all)+1, c.ClusterSecretFile, len(secret), least)
+		if len(secret) < minLength {
+			return nil, fmt.Errorf("secret %d in %s is %d bytes; use at least %d", len(all)+1, c.ClusterSecretFile, len(secret), minLength)
 		}
 		all = append(all, secret)
 	}
@@ -65,9 +66,9 @@ func (c *Config) secrets() (all []string, err error) {
 	return all, nil
 }
 
-// followSecrets logs changes of ClusterSecretFile, so that the operator sees when each node has them. It also
-// prepares the certificates for new secrets. Otherwise the next connection would wait for them, which takes a
-// quarter of a second or more, and may be needed to replace a leader.
+// followSecrets logs changes to ClusterSecretFile, so that the operator can see when each node has picked them
+// up. It also derives the certificates for new secrets in advance. That takes a quarter of a second or more,
+// which would otherwise delay the next connection, possibly during a failover.
 func (n *Node) followSecrets(ctx context.Context) {
 	known, _ := n.config.secrets()
 	for lifecycle.Pause(ctx, reload.Period); ctx.Err() == nil; lifecycle.Pause(ctx, reload.Period) {
@@ -89,7 +90,7 @@ func (n *Node) followSecrets(ctx context.Context) {
 
 func noSecrets() ([]string, error) { return nil, nil }
 
-// secure sets up the encryption between the nodes and between their brokers.
+// secure sets up encryption for Raft and for NATS routes.
 func (n *Node) secure() (err error) {
 	c := &n.config
 	if c.RaftTLS.on() {
@@ -97,7 +98,7 @@ func (n *Node) secure() (err error) {
 			return errs.BadConfig("%s: %w", errs.Field("RaftTLS"), err)
 		}
 	}
-	if err := c.blankSecret(); err != nil {
+	if err := c.checkSecretWhitespace(); err != nil {
 		n.log.Warn("other nodes may reject this one", "error", err)
 	}
 	if line := c.openRaftWarning(); line != "" {
@@ -130,9 +131,9 @@ func (n *Node) secure() (err error) {
 	return nil
 }
 
-// secured reports whether connections at Raft or Routes use certificates that all nodes share. These
-// are the ones in Certs or, if other machines can reach the address, ones that all nodes derive from
-// ClusterSecret. That is compatible with version 704ce69: it has no Certs, and refuses such an address.
+// secured reports whether connections to the Raft or Routes address use the certificates that all nodes share:
+// those in Certs or, on a non-loopback address, those derived from ClusterSecret. This is compatible with
+// version 0.1, which has no Certs and rejects such an address.
 func (c *Config) secured(field errs.Field) bool {
 	if field == "Raft" && c.RaftTLS.on() || field == "Routes" && c.clients.SecuresRoutes() {
 		return false
@@ -148,8 +149,9 @@ func (c *Config) addressOf(field errs.Field) string {
 // plainRaft reports whether the node listens for other nodes without TLS.
 func (c *Config) plainRaft() bool { return c.Raft != "" && !c.RaftTLS.on() && !c.secured("Raft") }
 
-// openRaftWarning returns a warning if HTTP requires a login that the Raft address bypasses, otherwise "". Without TLS
-// that address serves peers that prove no secret; see [transport.Secrets].
+// openRaftWarning returns a warning if the Raft address bypasses the authentication that HTTP requires,
+// otherwise "". Without TLS, that address also serves peers that do not prove a secret; see
+// [transport.Secrets].
 func (c *Config) openRaftWarning() string {
 	if !c.plainRaft() || !c.privateHTTP() {
 		return ""
@@ -163,7 +165,7 @@ func ReadHTTPToken(file string) (string, error) {
 	return httpapi.ReadToken(file)
 }
 
-// httpTLS returns the files for TLS over HTTP, with the CA of clients that need no token.
+// httpTLS returns the TLS files for HTTP, including the CA whose client certificates replace a token.
 func (c *Config) httpTLS() httpapi.TLS {
 	files := httpapi.TLS{Cert: c.HTTPTLS.Cert, Key: c.HTTPTLS.Key}
 	if c.Certs == "" {
@@ -190,9 +192,8 @@ func (c *Config) httpToken() (string, error) {
 	return ReadHTTPToken(c.HTTPTokenFile)
 }
 
-// certificateExpiry returns when the first certificate of this node expires, or the CA of one, in seconds since
-// 1970. Without certificates from files it returns infinity. It reads the files each time, because they may have
-// been replaced.
+// certificateExpiry returns the earliest expiry of this node's certificates and their CAs as a Unix time, or
+// +Inf if none comes from a file. It rereads the files on each call, because they may have been replaced.
 func (c *Config) certificateExpiry() float64 {
 	first := math.Inf(1)
 	note := func(at time.Time) {
@@ -214,29 +215,34 @@ func (c *Config) certificateExpiry() float64 {
 			note(lastValid(cert, ca))
 		}
 	}
-	note(lastOf(c.NATSTLS.CA))
+	note(latestExpiry(c.NATSTLS.CA))
 	for _, ca := range c.clients.CAFiles() {
-		note(lastOf(ca))
+		note(latestExpiry(ca))
 	}
 	return first
 }
 
-// lastValid returns until when others accept a certificate. If ca is not nil, that also needs a CA in it that has
-// not expired. There may be several, while one replaces another.
+// lastValid returns the time until which peers accept a certificate. If ca is not nil, that also requires an
+// unexpired CA from it. The pool may hold several during a CA rotation.
 func lastValid(cert tls.Certificate, ca *x509.CertPool) (end time.Time) {
 	if cert.Leaf == nil {
 		return end
 	}
 	if ca != nil {
-		between := x509.NewCertPool()
+		intermediates := x509.NewCertPool()
 		for _, der := range cert.Certificate[1:] {
 			if more, err := x509.ParseCertificate(der); err == nil {
-				between.AddCert(more)
+				intermediates.AddCert(more)
 			}
 		}
-		// Verify finds no CA that was not valid at the given time.
+		// Verify ignores CAs that are not valid at the given time.
 		for _, at := range []time.Time{time.Now(), cert.Leaf.NotBefore} {
-			chains, _ := cert.Leaf.Verify(x509.VerifyOptions{Roots: ca, Intermediates: between, CurrentTime: at, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}})
+			chains, _ := cert.Leaf.Verify(x509.VerifyOptions{
+				Roots:         ca,
+				Intermediates: intermediates,
+				CurrentTime:   at,
+				KeyUsages:     []x509.ExtKeyUsage{x509.ExtKeyUsageAny},
+			})
 			for _, chain := range chains {
 				until := chain[0].NotAfter
 				for _, c := range chain {
@@ -261,8 +267,8 @@ func earlier(a, b time.Time) time.Time {
 	return a
 }
 
-// lastOf returns when the last of the certificates in a file expires, or zero if there is none.
-func lastOf(file string) (end time.Time) {
+// latestExpiry returns the latest expiry of the certificates in a file, or zero if there are none.
+func latestExpiry(file string) (end time.Time) {
 	text, _ := textfile.Certificates(file)
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
 		if cert, err := x509.ParseCertificate(block.Bytes); err == nil && cert.NotAfter.After(end) {
@@ -282,11 +288,11 @@ func (c *Config) secretFiles() []string {
 		_, key, _ := certs.Files(c.Certs)
 		files = append(files, key)
 	}
-	slices.Sort(files) // two settings may have the same file
+	slices.Sort(files) // two options may specify the same file
 	return slices.DeleteFunc(slices.Compact(files), func(file string) bool { return file == "" })
 }
 
-// warnSecretFiles logs the secret files that other users of this machine can read or change.
+// warnSecretFiles logs the secret files that other users on this host can read or change.
 func (n *Node) warnSecretFiles() {
 	log := logging.Unlimited(n.log) // there may be several
 	for _, file := range n.config.secretFiles() {

@@ -17,9 +17,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs/errstest"
 )
 
-// TestWhenSecretEncrypts: the secret encrypts connections that other machines can reach. On the
-// loopback interface, with Insecure and with certificates of their own, nodes communicate as in version
-// 704ce69.
+// TestWhenSecretEncrypts: the secret encrypts connections on non-loopback addresses. On loopback, with
+// Insecure, or with custom certificates, nodes communicate as in version 0.1.
 func TestWhenSecretEncrypts(t *testing.T) {
 	files := clustertest.NewAuthority(t).Issue(func(c *x509.Certificate) { c.IPAddresses = []net.IP{{10, 0, 0, 1}} })
 	for _, c := range []struct {
@@ -48,7 +47,7 @@ func TestWhenSecretEncrypts(t *testing.T) {
 	}
 }
 
-// TestRaftTLSBadFiles: each error gets one line that names the file.
+// TestRaftTLSBadFiles: each error is one line that identifies the file.
 func TestRaftTLSBadFiles(t *testing.T) {
 	ca, other := clustertest.NewAuthority(t), clustertest.NewAuthority(t)
 	good := ca.Issue()
@@ -98,7 +97,7 @@ func TestRaftTLSBadFiles(t *testing.T) {
 	_, err := node.Start(wait.Bounded(t), config)
 	errstest.OneLine(t, err, node.ErrConfig, "RaftTLS needs Raft")
 
-	// With encryption, other machines may reach the address; without it, they may not.
+	// A non-loopback address is allowed only if it is encrypted.
 	open := node.Config{Raft: "10.0.0.1:7000", InMemory: true, RaftTLS: ca.Issue(func(c *x509.Certificate) { c.IPAddresses = []net.IP{{10, 0, 0, 1}} })}
 	if err := open.Validate(); err != nil {
 		t.Errorf("Raft for all, encrypted: %v", err)
@@ -107,7 +106,7 @@ func TestRaftTLSBadFiles(t *testing.T) {
 	errstest.OneLine(t, open.Validate(), node.ErrConfig, "NATS", "Insecure")
 }
 
-// TestEveryCertificateExpires: the certificate that expires first counts, whatever it is for.
+// TestEveryCertificateExpires: the earliest expiry is reported, whatever the certificate is used for.
 func TestEveryCertificateExpires(t *testing.T) {
 	t.Parallel()
 	authority, first := clustertest.NewAuthority(t), time.Now().Add(10*time.Minute)
@@ -132,8 +131,8 @@ func TestEveryCertificateExpires(t *testing.T) {
 	}
 }
 
-// TestAuthorityExpires: a certificate is of no use after its CA has expired.
-func TestAuthorityExpires(t *testing.T) {
+// TestCAExpiry: a certificate is useless once its CA has expired.
+func TestCAExpiry(t *testing.T) {
 	t.Parallel()
 	authority := clustertest.NewAuthority(t)
 	end := authority.Cert.NotAfter
@@ -145,8 +144,8 @@ func TestAuthorityExpires(t *testing.T) {
 	}
 }
 
-// TestAuthorityOfBrokerExpires: each CA that the file of NATSConfig names counts, too.
-func TestAuthorityOfBrokerExpires(t *testing.T) {
+// TestNATSConfigCAExpiry: every CA in NATSConfig also counts.
+func TestNATSConfigCAExpiry(t *testing.T) {
 	t.Parallel()
 	authority := clustertest.NewAuthority(t)
 	end := authority.Cert.NotAfter

@@ -82,33 +82,39 @@ func (n *Node) Status() Status {
 	s.Log.Weight, s.Log.Limit, s.Log.Snapshot = n.consensus.Compaction.LogSize()
 	s.Log.Damaged = n.consensus.Store.Damaged()
 	if e, _ := n.currentTerm(); e != nil {
-		s.Publish = &Published{Confirmed: e.publisher.Confirmed(), Safe: e.publisher.Safe(), Resets: e.publisher.Resets(), Events: e.publisher.Events(), Skipped: e.publisher.Skipped()}
+		s.Publish = &Published{
+			Confirmed: e.publisher.Confirmed(),
+			Safe:      e.publisher.Safe(),
+			Resets:    e.publisher.Resets(),
+			Events:    e.publisher.Events(),
+			Skipped:   e.publisher.Skipped(),
+		}
 	}
 	return s
 }
 
-// unrouted reports whether the cluster has other members, but this node's embedded broker cannot have
-// routes to their brokers.
+// unrouted reports whether the cluster has other members, but the embedded NATS server is not configured for
+// routes to them.
 func (n *Node) unrouted() bool {
 	return n.broker.Alone() && len(n.servers()) > 1
 }
 
 const (
-	shownWatchers = 20 // largest number of each kind
-	fewWaiting    = 64 // changes that may wait in a buffer for a moment
+	shownWatchers = 20 // maximum listed of each kind
+	normalBacklog = 64 // a backlog of this size is normal
 )
 
-// slowWatchers has the watchers that have lost changes or have many waiting, the slowest first. It is
-// the body of /v1/watchers.
+// slowWatchers is the body of /v1/watchers. It lists the watchers that have lost changes or have a large
+// backlog, slowest first.
 type slowWatchers struct {
-	Watchers []fanout.WatcherStats `json:"watchers"` // in this process, including those over HTTP
-	Clients  []broker.Waiting      `json:"clients"`  // clients of the embedded broker
+	Watchers []fanout.WatcherStats `json:"watchers"` // in-process watchers, including HTTP watches
+	Clients  []broker.Waiting      `json:"clients"`  // clients of the embedded NATS server
 }
 
 func (n *Node) slowWatchers() slowWatchers {
 	s := slowWatchers{n.registry.Slowest(shownWatchers), n.broker.Waiting(shownWatchers)}
 	s.Watchers = slices.DeleteFunc(s.Watchers, func(w fanout.WatcherStats) bool {
-		return w.Dropped == 0 && w.Pending <= uint64(max(w.Buffer/2, fewWaiting))
+		return w.Dropped == 0 && w.Pending <= uint64(max(w.Buffer/2, normalBacklog))
 	})
 	return s
 }

@@ -32,14 +32,14 @@ func (n *Node) Mirror(ctx context.Context, pattern string) (*fanout.Mirror, erro
 	return fanout.MirrorOf(ctx, n.Watch, pattern)
 }
 
-// watch registers a watcher. If the watcher begins with the current state, it waits for the recovery.
+// watch registers a watcher. One that starts with the current state waits for recovery first.
 func (n *Node) watch(ctx context.Context, register func() (*fanout.Watcher, error)) (*fanout.Watcher, error) {
 	if n.life.Closing() {
 		return nil, errWatchClosed
 	}
 	w, err := register()
 	if errors.Is(err, fanout.ErrClosed) {
-		return nil, errWatchClosed // Close has stopped the dispatcher meanwhile
+		return nil, errWatchClosed // Close has stopped the dispatcher in the meantime
 	}
 	if !errors.Is(err, errs.ErrBehind) {
 		return w, err
@@ -55,6 +55,6 @@ func (n *Node) watch(ctx context.Context, register func() (*fanout.Watcher, erro
 	return w, err
 }
 
-// errWatchClosed is returned for a watch of a closed node. It wraps the error of package fanout, too,
-// because programs may check for that.
+// errWatchClosed is returned for a watch on a closed node. It also wraps package fanout's error, because
+// applications may check for that one.
 var errWatchClosed = fmt.Errorf("%w: %w", errs.ErrClosed, fanout.ErrClosed)

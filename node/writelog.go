@@ -22,7 +22,7 @@ func (n *Node) openWriteLog() (err error) {
 	return nil
 }
 
-// changedByHTTP logs the changes of a request over HTTP that this node took from its client.
+// changedByHTTP logs the changes made by an HTTP request that this node received from a client.
 func (n *Node) changedByHTTP(r *http.Request, changes []protocol.Operation, revision uint64) {
 	line := writelog.Line{Address: r.RemoteAddr, Revision: revision}
 	if user := rights.Of(r.Context()); user != nil {
@@ -36,8 +36,8 @@ func (n *Node) restoredByHTTP(r *http.Request, revision uint64) {
 	n.changedByHTTP(r, nil, revision)
 }
 
-// changedByNATS logs the changes of a request over NATS, which this node has carried out as the leader. NATS does not
-// tell whose request it was: see ADR 29.
+// changedByNATS logs the changes made by a NATS request that this node applied as the leader. NATS does not
+// identify the sender; see ADR 29.
 func (n *Node) changedByNATS(reply string, changes []protocol.Operation, revision uint64) {
 	n.logChanges(writelog.Line{Reply: reply, Revision: revision}, changes)
 }
