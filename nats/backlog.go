@@ -37,7 +37,7 @@ type block struct {
 	next  *block
 }
 
-// freeBlocks has zero blocks.
+// freeBlocks holds zeroed blocks.
 var freeBlocks = sync.Pool{New: func() any { return new(block) }}
 
 func (b *backlog) len() int { return b.count }
@@ -46,14 +46,14 @@ func (b *backlog) len() int { return b.count }
 // however large.
 func (b *backlog) full() bool { return b.count >= b.maxItems || b.bytes >= b.maxBytes }
 
-// roomy reports whether at least half of the queue is free.
+// halfEmpty reports whether at least half of the queue is free.
 func (b *backlog) halfEmpty() bool { return b.count <= b.maxItems/2 && b.bytes <= b.maxBytes/2 }
 
 // oldest and newest return the updates at the ends of the queue, which must not be empty.
 func (b *backlog) oldest() *Update { return &b.first.items[b.head] }
 func (b *backlog) newest() *Update { return &b.last.items[(b.head+b.count-1)%blockSize] }
 
-// all yields the queued updates with their positions, oldest first. The queue must not change meanwhile.
+// all yields the queued updates with their positions, oldest first. The queue must not change in the meantime.
 func (b *backlog) all() iter.Seq2[int, *Update] {
 	return func(yield func(int, *Update) bool) {
 		at := b.first

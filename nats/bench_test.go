@@ -10,8 +10,8 @@ import (
 	"github.com/watchcast/watchcast/nats/internal/kvtest"
 )
 
-// BenchmarkPut measures a put through a broker on the same machine. The backend of the service
-// answers without delay.
+// BenchmarkPut measures a put through a NATS server on the same host. The backend of the service
+// replies without delay.
 func BenchmarkPut(b *testing.B) {
 	k := kvtest.Start(b, kvtest.NewBackend())
 	c, err := NewClient(ClientOptions{Conn: natstest.Dial(b, k.Broker.ClientURL(), ClientConn()...)})
@@ -27,7 +27,7 @@ func BenchmarkPut(b *testing.B) {
 	}
 }
 
-// BenchmarkWatchEvent measures what a watch that repairs itself does with an event, without the client library.
+// BenchmarkWatchEvent measures what a watch that repairs itself does with an event, without nats.go.
 func BenchmarkWatchEvent(b *testing.B) {
 	w := newTestWatch(b, 1000)
 	w.listed, w.settled = true, true

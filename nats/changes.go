@@ -20,8 +20,7 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-// chunkTimeout is how long the client waits for the next chunk of a reply. After that time the node
-// has given up the reply, too.
+// chunkTimeout is how long the client waits for the next chunk of a reply. By then the node has also given up.
 const chunkTimeout = protocol.AckTime
 
 // chunkBuffer is how many chunks of a reply may wait for the reader. A node sends at most
@@ -33,7 +32,7 @@ const chunkBuffer = 4 * protocol.MaxOpenChunks
 // size needs little memory. Only one goroutine at a time may use it.
 type Changes struct {
 	revision  uint64
-	cluster   string // id of the cluster, if the request has asked for it and the node tells
+	cluster   string // cluster ID, if it was requested and the node reports it
 	client    *Client
 	connError error     // the connection's last error before the request
 	ack       string    // subject of the last acknowledgement
@@ -100,13 +99,13 @@ type listRequest struct {
 	op       string // list or since, or the same after "stale."
 	patterns []string
 	header   nats.Header
-	any      bool // any node may answer; see [AnyNode]
+	any      bool // any node may reply; see [AnyNode]
 }
 
 func (r listRequest) message(s Subjects) *nats.Msg {
 	header := nats.Header{protocol.HeaderEncoding: {string(protocol.Binary)}}
 	maps.Copy(header, r.header)
-	// Older nodes expect blanks as they are.
+	// Older nodes expect unescaped spaces.
 	m := &nats.Msg{Subject: s.KV + "." + r.op, Header: header, Data: []byte(fanout.PlainBlanks(strings.Join(r.patterns, "\n")))}
 	if scope := protocol.CommonScope(r.patterns); scope != "" {
 		m.Subject += "." + scope // the user may have permission only for the keys within this scope
@@ -117,10 +116,10 @@ func (r listRequest) message(s Subjects) *nats.Msg {
 func (c *Client) changes(ctx context.Context, r listRequest) (*Changes, error) {
 	first, cancel := c.withTimeout(ctx)
 	defer cancel()
-	// Start with a long attempt, so that a slow leader is not asked for a large reply repeatedly.
+	// Start with a long timeout, so that a slow leader is not asked for a large reply repeatedly.
 	a, msg := &attempts{client: c, timeout: maxAttemptTimeout, any: r.any}, r.message(c.o.Subjects)
 	return request(first, a, msg.Subject, func() (*Changes, error) {
-		refused := c.o.Conn.LastError()
+		connError := c.o.Conn.LastError()
 		o, m, err := c.exchange(first, a, msg)
 		if err != nil {
 			return nil, err
@@ -131,8 +130,10 @@ func (c *Client) changes(ctx context.Context, r listRequest) (*Changes, error) {
 			return nil, err
 		}
 		return &Changes{
-			client: c, ctx: ctx, connError: refused, pending: o, conn: c.connection(), next: m, revision: h.Revision, cluster: h.Cluster, reply: m.Reply,
-			acked: time.Now(), resume: &resumePoint{listRequest: r, at: h.Revision},
+			client: c, ctx: ctx, connError: connError, conn: c.connection(),
+			pending: o, next: m, reply: m.Reply, acked: time.Now(),
+			revision: h.Revision, cluster: h.Cluster,
+			resume: &resumePoint{listRequest: r, at: h.Revision},
 		}, nil
 	}, (*Changes).Close)
 }
@@ -214,8 +215,7 @@ func (l *Changes) Close() {
 
 var errReplyInterrupted error = &Error{Code: CodeUnavailable, Description: "part of the reply was lost; retry"}
 
-// chunk returns the next chunk. The caller has to call processed when it has read the
-// entries.
+// chunk returns the next chunk. The caller must call processed after reading its entries.
 func (l *Changes) chunk() (*nats.Msg, error) {
 	m, err := l.nextChunk()
 	if err != nil && l.resumeAfter(err) == nil {
@@ -244,7 +244,7 @@ func (l *Changes) nextChunk() (*nats.Msg, error) {
 			l.current, l.reply = h, m.Reply
 			return m, nil
 		}
-		m = nil // this chunk was received before
+		m = nil // a duplicate
 	}
 }
 
@@ -270,8 +270,8 @@ func (l *Changes) acknowledge() {
 	l.client.publishBestEffort(l.ctx, l.ack, "") // if this is lost, the next chunk does not arrive in time
 }
 
-// receive waits for the next message. While none comes, it checks at intervals whether the user may acknowledge,
-// because the broker silently drops what is forbidden.
+// receive waits for the next message. While it waits, it periodically checks that the user may acknowledge chunks,
+// because the NATS server silently drops forbidden messages.
 func (l *Changes) receive() (*nats.Msg, error) {
 	ctx, cancel := context.WithTimeout(l.ctx, chunkTimeout)
 	defer cancel()
@@ -286,7 +286,7 @@ func (l *Changes) receive() (*nats.Msg, error) {
 			if m.Subject == l.pending.from {
 				return m, protocol.AnswerError(m)
 			}
-			if m.Reply != "" { // the answer to another attempt
+			if m.Reply != "" { // the reply to another attempt
 				l.client.publishBestEffort(l.ctx, m.Reply, protocol.AckEnough)
 			}
 		case <-l.pending.mux.connClosed:
@@ -305,11 +305,11 @@ func (l *Changes) receive() (*nats.Msg, error) {
 
 // checkConnection returns an error if the connection was replaced or the user may not acknowledge chunks.
 func (l *Changes) checkConnection(ctx context.Context) error {
-	c, conn, refused, ack := l.client, l.conn, l.connError, l.ack
+	c, conn, connError, ack := l.client, l.conn, l.connError, l.ack
 	_, err := interruptible(ctx, func() (none struct{}, err error) {
 		if c.connection() != conn {
 			err = errReplyInterrupted
-		} else if c.denied(ctx, refused, toPublish, ack) {
+		} else if c.denied(ctx, connError, toPublish, ack) {
 			err = ackForbidden(c.o.Subjects)
 		}
 		return none, err
@@ -332,10 +332,11 @@ var errNoResume = errors.New("nats: the reply cannot be resumed")
 
 // resumeAfter resumes a list that was interrupted by an error: it requests the entries after the last key that was
 // processed. It fails if the error is permanent, or if no chunk was processed since the list was last resumed. Nodes
-// of release 704ce69 refuse the request.
+// of release 704ce69 reject the request.
 func (l *Changes) resumeAfter(because error) error {
 	r := l.resume
-	if !errors.Is(because, &Error{Code: CodeUnavailable}) || r.lastChunk == nil || r.header[protocol.HeaderSince] != nil || l.ctx.Err() != nil {
+	resumable := r.lastChunk != nil && r.header[protocol.HeaderSince] == nil
+	if !resumable || !errors.Is(because, &Error{Code: CodeUnavailable}) || l.ctx.Err() != nil {
 		return errNoResume
 	}
 	for c, err := range r.lastChunk {
@@ -353,7 +354,7 @@ func (l *Changes) resumeAfter(because error) error {
 	header[protocol.HeaderAfter] = []string{url.PathEscape(r.after)}
 	header[protocol.HeaderAt] = []string{strconv.FormatUint(r.at, 10)}
 	if r.op != "list" {
-		header[protocol.HeaderMinRev] = header[protocol.HeaderAt] // another node may answer, and it may lag behind
+		header[protocol.HeaderMinRev] = header[protocol.HeaderAt] // another node may reply, and it may lag behind
 	}
 	next, err := l.client.changes(l.ctx, listRequest{op: r.op, patterns: r.patterns, header: header, any: r.any})
 	if err != nil {

@@ -58,7 +58,7 @@ func TestClientResumesList(t *testing.T) {
 }
 
 // wantResumed checks that each list request after the first one made the node send at most one window of the 2,000
-// entries again. It counts the requests, because a busy machine causes more of them than the test does.
+// entries again. It counts the requests, because a busy host causes more of them than the test does.
 func wantResumed(t *testing.T, k *kvtest.KV) {
 	t.Helper()
 	const window = protocol.MaxOpenChunks*protocol.ChunkBytes/1000 + 100
@@ -92,9 +92,8 @@ func TestClientAcknowledgesBeforeItWaits(t *testing.T) {
 	}
 }
 
-// TestWatchResumesList checks the same for the list with which a watch begins, also if the
-// node has not kept the state. In the end the watch also has the changes that were made
-// meanwhile.
+// TestWatchResumesList checks that a watch's initial list is resumed, even if the node has not kept its state, and
+// that the watch ends up with the changes made in the meantime.
 func TestWatchResumesList(t *testing.T) {
 	t.Parallel()
 	backend := kvtest.NewBackend()
@@ -172,8 +171,8 @@ func TestNodeWithoutResume(t *testing.T) {
 	}
 }
 
-// TestListOfTwoClusters: the first list of a watch breaks off, and another cluster answers when it goes on. The watch does
-// not mix the two: when it says that it has everything, it has the keys of the second one.
+// TestListOfTwoClusters interrupts a watch's first list and lets another cluster serve the rest. The watch must not
+// mix the two: at Synced it has the second cluster's keys.
 func TestListOfTwoClusters(t *testing.T) {
 	t.Parallel()
 	backend, cluster := kvtest.NewBackend(), new(atomic.Value)
@@ -212,8 +211,8 @@ func TestListOfTwoClusters(t *testing.T) {
 	}
 }
 
-// TestListOfTwoStates: chunks of two states are no list, even if both come as the answer to the same request, from two
-// clusters with the same subjects, for example.
+// TestListOfTwoStates checks that chunks of two different states fail a list, even if both reply to the same request,
+// as when two clusters share the subjects.
 func TestListOfTwoStates(t *testing.T) {
 	t.Parallel()
 	ctx := natstest.Context(t)
@@ -240,9 +239,9 @@ func TestListOfTwoStates(t *testing.T) {
 	}
 }
 
-// TestStaleListGoesOnElsewhere: another node may go on with a stale list that has broken off. It is asked to wait until it
-// has the state of the first part, or the list would end.
-func TestStaleListGoesOnElsewhere(t *testing.T) {
+// TestStaleListResumesOnAnotherNode checks that a resumed stale list makes the next node wait for the revision of the
+// first part. Otherwise the list would fail.
+func TestStaleListResumesOnAnotherNode(t *testing.T) {
 	t.Parallel()
 	ctx := natstest.Context(t)
 	c, nodes := forUser(t, []string{">"}, []string{">"})

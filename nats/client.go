@@ -60,18 +60,18 @@ type ClientOptions struct {
 type Client struct {
 	o               ClientOptions
 	monitor         *leaderMonitor
-	replies         replyMux      // to all requests
-	leaderOnly      atomic.Uint64 // number of the last connection on which only the leader answers; see [AnyNode]
-	outstanding     atomic.Int64  // bytes of requests without an answer
+	replies         replyMux      // receives the replies to all requests
+	leaderOnly      atomic.Uint64 // number of the last connection on which only the leader serves reads; see [AnyNode]
+	outstanding     atomic.Int64  // bytes of the requests in flight
 	probes          atomic.Int32  // number of running probes
-	reconnecting    sync.Mutex    // held from the decision to reconnect until it is done, so that the next connection is spared
+	reconnecting    sync.Mutex    // held while deciding to reconnect, so that a new connection is not dropped as well
 	servers         knownServers
-	permissionCheck chan struct{} // mutex for probePermission, because refusals replace each other
+	permissionCheck chan struct{} // serializes probePermission, because nats.go keeps only the last error
 	resyncer        *resyncer
-	readLatency     movingAverage // of answers to reads
-	writeLatency    movingAverage // of answers to writes
+	readLatency     movingAverage // of reads
+	writeLatency    movingAverage // of writes
 	unscopedBatches atomic.Bool   // the last batch needed the unscoped subject; see batchSubjects
-	inboxAllowed    atomic.Bool   // the user may receive answers, according to the last check
+	inboxAllowed    atomic.Bool   // the last check found that the user may subscribe to the inbox
 
 	closing context.Context // ends when Close is called
 	close   context.CancelFunc
@@ -209,8 +209,8 @@ func (c *Client) checkOpen() error {
 	return nil
 }
 
-// connectionClosed returns the error of a request whose connection is closed. After [Client.Close] it matches
-// [ErrClientClosed], too.
+// connectionClosed returns the error for a request on a closed connection. After [Client.Close] it also matches
+// [ErrClientClosed].
 func (c *Client) connectionClosed() error {
 	if err := c.checkOpen(); err != nil {
 		return fmt.Errorf("%w: %w", err, nats.ErrConnectionClosed)
@@ -218,7 +218,7 @@ func (c *Client) connectionClosed() error {
 	return nats.ErrConnectionClosed
 }
 
-// listen starts the leaderMonitor if it is not running.
+// startMonitor starts the leaderMonitor if it is not running.
 func (c *Client) startMonitor() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -245,7 +245,7 @@ func (c *Client) remove(w *Watch) {
 	delete(c.watches, w)
 }
 
-// each calls do for every watch, without holding a lock.
+// eachWatch calls do for every watch, without holding a lock.
 func (c *Client) eachWatch(do func(*Watch)) {
 	c.mu.Lock()
 	all := slices.AppendSeq(make([]*Watch, 0, len(c.watches)), maps.Keys(c.watches))
@@ -255,7 +255,7 @@ func (c *Client) eachWatch(do func(*Watch)) {
 	}
 }
 
-// malformed logs a message that no node can have sent, at most one a minute.
+// logMalformed logs a message that no node can have sent, at most once per minute.
 func (c *Client) logMalformed(err error) {
 	c.mu.Lock()
 	now := time.Now()

@@ -25,8 +25,8 @@ import (
 	"github.com/watchcast/watchcast/nats/internal/kvtest"
 )
 
-// TestClientOptions checks that invalid options are refused with an error that names them. For
-// example, a write that is sent again after its id was forgotten could take effect twice.
+// TestClientOptions checks that invalid options are rejected with an error that names them. For
+// example, a write that is sent again after its ID was forgotten could take effect twice.
 func TestClientOptions(t *testing.T) {
 	t.Parallel()
 	broker, _ := natstest.StartBroker(t)
@@ -71,7 +71,8 @@ func TestConnectionOptions(t *testing.T) {
 		"without ClientConn": {[]nats.Option{nats.MaxReconnects(60)}, []string{"take effect twice", "closes permanently"}},
 	} {
 		var log bytes.Buffer
-		client, err := NewClient(ClientOptions{Conn: natstest.Dial(t, broker.ClientURL(), c.options...), Logger: slog.New(slog.NewTextHandler(&log, nil))})
+		conn := natstest.Dial(t, broker.ClientURL(), c.options...)
+		client, err := NewClient(ClientOptions{Conn: conn, Logger: slog.New(slog.NewTextHandler(&log, nil))})
 		if err != nil {
 			t.Fatalf("%s: %v", name, err)
 		}
@@ -134,7 +135,7 @@ func TestDial(t *testing.T) {
 }
 
 // TestDialFails checks that the error names the URL without the password, and the reason, and
-// that Dial returns at once when its context ends.
+// that Dial returns immediately when its context ends.
 func TestDialFails(t *testing.T) {
 	t.Parallel()
 	ctx := natstest.Context(t)

@@ -28,19 +28,19 @@ func ClientConn() []nats.Option {
 	return []nats.Option{
 		withSlowDialer,
 		nats.MaxReconnects(-1),
-		nats.IgnoreAuthErrorAbort(), // the broker may accept the credentials again later
+		nats.IgnoreAuthErrorAbort(), // the server may accept the credentials again later
 		nats.ReconnectBufSize(-1),
 		nats.ReconnectWait(200 * time.Millisecond),
 		nats.ReconnectJitter(200*time.Millisecond, 500*time.Millisecond),
 		nats.PingInterval(15 * time.Second),
-		nats.MaxPingsOutstanding(4), // on a slow link the answer to a ping waits behind other messages
+		nats.MaxPingsOutstanding(4), // on a slow link, a pong is queued behind other messages
 		nats.FlusherTimeout(5 * time.Second),
 		quiet,
 	}
 }
 
-// quiet keeps the client library from writing to standard error what the client repairs or
-// returns. It leaves the application's own [nats.ErrorHandler] alone.
+// quiet keeps nats.go from printing errors that the client already handles or returns. It does not replace the
+// application's own [nats.ErrorHandler].
 func quiet(o *nats.Options) error {
 	if o.AsyncErrorCB == nil {
 		o.AsyncErrorCB = func(*nats.Conn, *nats.Subscription, error) {}
@@ -53,14 +53,14 @@ func quiet(o *nats.Options) error {
 // not mention the file.
 func CheckCreds(path string) error { return reload.CheckCreds(path) }
 
-// withSlowDialer is the option that sets the dialer. Each client gets a counter of its own, even if several use the same
-// options.
+// withSlowDialer is the option that sets the dialer. Each connection gets its own progress counter, even if several
+// share the same options.
 func withSlowDialer(o *nats.Options) error {
 	o.CustomDialer = protocol.FailStopDialer{Dialer: slowDialer{net.Dialer{Timeout: nats.DefaultTimeout}, new(atomic.Uint64)}}
 	return nil
 }
 
-// slowDialer makes the connections of one client, one after the other.
+// slowDialer dials the successive connections of one client.
 type slowDialer struct {
 	net.Dialer
 	progress *atomic.Uint64 // shared by the connections
@@ -78,16 +78,15 @@ func (d slowDialer) Dial(network, address string) (net.Conn, error) {
 // writeTick is the interval at which a blocked write checks whether some bytes were sent.
 const writeTick = protocol.BeaconPeriod / 4
 
-// slowConn is a connection of a client. It does not fail because a write takes long, as long as some bytes are sent.
+// slowConn is a connection whose writes may take any time, as long as they make progress.
 //
-// The client library gives up a connection if a write is not finished in time. On a slow link a long value would
-// then fail again on the next connection.
+// nats.go drops a connection if a write misses its deadline. On a slow link, a large value would then fail again on
+// every new connection.
 type slowConn struct {
 	net.Conn
 	progress *atomic.Uint64 // grows when bytes are received, and when a blocked write sends some
 
-	// patience is the time that the client library allows for a write, 0 for no limit. Only the
-	// writing goroutine uses it.
+	// stallTimeout is nats.go's write timeout, or 0 for none. Only the writing goroutine uses it.
 	stallTimeout time.Duration
 }
 
@@ -98,8 +97,8 @@ func (c *slowConn) Read(p []byte) (n int, err error) {
 	return n, err
 }
 
-// Write allows for each next part of p the time that the client library has set for the whole.
-// Bytes that the kernel accepts without delay do not count as progress.
+// Write restarts the timeout whenever part of p is sent. Bytes that the kernel accepts immediately are not added to
+// c.progress.
 func (c *slowConn) Write(p []byte) (n int, err error) {
 	if c.stallTimeout <= 0 {
 		return c.Conn.Write(p)

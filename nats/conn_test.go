@@ -19,7 +19,7 @@ import (
 	"github.com/watchcast/watchcast/nats/service"
 )
 
-// movingPair returns a conn and its other end. The pipe between them has no buffer.
+// movingPair returns a slowConn and its peer, connected by an unbuffered pipe.
 func movingPair(t *testing.T) (c *slowConn, other net.Conn) {
 	t.Helper()
 	near, other := net.Pipe()
@@ -93,7 +93,7 @@ func TestProgressOfEachConnection(t *testing.T) {
 	}
 }
 
-// TestSubscriptionAfterDroppedWrite checks that a subscription is not lost if the client library
+// TestSubscriptionAfterDroppedWrite checks that a subscription is not lost if nats.go
 // drops it because the socket has no room. The connection has to be made again, which renews the
 // subscription.
 func TestSubscriptionAfterDroppedWrite(t *testing.T) {
@@ -121,7 +121,7 @@ func subscriptionAfterDroppedWrite(t *testing.T, options []nats.Option) {
 	o.CustomDialer, o.Url = whole, broker.ClientURL()
 	ctx := natstest.Context(t)
 	var conn *nats.Conn
-	wait.Eventually(t, "the client is connected", func() bool { // the handshake may time out on a busy machine
+	wait.Eventually(t, "the client is connected", func() bool { // the handshake may time out on a busy host
 		var err error
 		conn, err = o.Connect()
 		return err == nil
@@ -167,10 +167,10 @@ func (c *heldConn) Dial(network, address string) (net.Conn, error) {
 }
 
 // TestSilenceDuringLongWrite checks that the watch reports the silence of the leader although a
-// long write is blocked. During the write the client library's methods block, too.
+// long write is blocked. During the write nats.go's methods block, too.
 func TestSilenceDuringLongWrite(t *testing.T) {
 	t.Parallel()
-	l := startHeardLeader(t, 0)
+	l := startFakeLeader(t, 0)
 	held := &heldConn{holding: make(chan struct{}, 1), free: make(chan struct{})}
 	conn := natstest.Dial(t, l.Broker.ClientURL(), append(ClientConn(), nats.SetCustomDialer(held))...)
 	var err error

@@ -28,7 +28,7 @@ var (
 )
 
 // ErrNotSent matches the error of a request that did not reach a NATS server, so that nothing was changed.
-// The same error also matches the reason: the cause of the context's end, or an error of the client library.
+// The same error also matches the reason: the cause of the context's end, or an error of nats.go.
 // That is [nats.ErrConnectionClosed], [nats.ErrConnectionDraining], [nats.ErrMaxPayload], or
 // [nats.ErrConnectionReconnecting] while there is no connection. For a key that no node accepts it is
 // [fanout.ErrBadKey], as for a [fanout.Bus].
@@ -51,7 +51,7 @@ var (
 // unsent is the error of a request that was not sent.
 type unsent struct {
 	error       // provides the message
-	why   error // from the client library, the context or the check of a key
+	why   error // from nats.go, the context or the check of a key
 }
 
 // Unwrap makes the error match [ErrNotSent] and why.
@@ -61,8 +61,7 @@ func notSent(why error) error {
 	return &unsent{fmt.Errorf("nats: nothing was sent: %w", why), why}
 }
 
-// checkKey returns the error of a request for a key that no node accepts. It has the code with
-// which a node would answer.
+// checkKey returns an error for an invalid key, with the code that a node would return.
 func checkKey(key string) error {
 	if err := fanout.CheckKey(key); err != nil {
 		return &unsent{protocol.KeyError(err), err}
@@ -70,8 +69,7 @@ func checkKey(key string) error {
 	return nil
 }
 
-// sendError returns the error of a request for which the client library has returned err. The
-// library refuses some messages before it sends anything.
+// sendError converts a publish error. nats.go rejects some messages before it sends anything.
 func sendError(conn *nats.Conn, m *nats.Msg, err error) error {
 	switch {
 	case errors.Is(err, nats.ErrMaxPayload):

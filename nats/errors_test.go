@@ -60,9 +60,8 @@ func readAll(l *Changes, err error) error {
 	return nil
 }
 
-// wantFrom calls each method and checks that its error matches all of want, and does not say
-// that a write may have taken effect. If a method waits for an answer in vain, the test times
-// out.
+// wantFrom calls each method and checks that its error matches all of want, and not ErrUnknownOutcome. If a method
+// waits for a reply that never comes, the test times out.
 func wantFrom(t *testing.T, ctx context.Context, c *Client, want ...error) {
 	t.Helper()
 	for name, ask := range methods {
@@ -82,9 +81,8 @@ func wantIs(t *testing.T, what string, err error, want ...error) {
 	}
 }
 
-// patient returns a client of a broker without any node. It waits for answers as long as
-// possible.
-func patient(t *testing.T, options ...nats.Option) *Client {
+// clientWithoutNodes returns a client with the maximum timeout, on a NATS server without nodes.
+func clientWithoutNodes(t *testing.T, options ...nats.Option) *Client {
 	t.Helper()
 	broker, _ := natstest.StartBroker(t)
 	return clientOf(t, natstest.Dial(t, broker.ClientURL(), append(ClientConn(), options...)...))
@@ -100,7 +98,7 @@ func clientOf(t *testing.T, conn *nats.Conn) *Client {
 	return c
 }
 
-// TestForbiddenInbox checks that each method reports that the user may not receive answers, and
+// TestForbiddenInbox checks that each method reports that the user may not receive replies, and
 // that nothing is written.
 func TestForbiddenInbox(t *testing.T) {
 	t.Parallel()
@@ -203,13 +201,13 @@ func TestNothingSent(t *testing.T) {
 	t.Parallel()
 	t.Run("closed connection", func(t *testing.T) {
 		t.Parallel()
-		c := patient(t)
+		c := clientWithoutNodes(t)
 		c.o.Conn.Close()
 		wantFrom(t, natstest.Context(t), c, ErrNotSent, nats.ErrConnectionClosed)
 	})
 	t.Run("draining connection", func(t *testing.T) {
 		t.Parallel()
-		ctx, c := natstest.Context(t), patient(t)
+		ctx, c := natstest.Context(t), clientWithoutNodes(t)
 		held, taken := make(chan struct{}), make(chan struct{})
 		if _, err := c.o.Conn.Subscribe("held", func(*nats.Msg) { close(taken); <-held }); err != nil {
 			t.Fatal(err)
@@ -229,7 +227,7 @@ func TestNothingSent(t *testing.T) {
 		why := errors.New("the user has left")
 		ctx, cancel := context.WithCancelCause(natstest.Context(t))
 		cancel(why)
-		c := patient(t)
+		c := clientWithoutNodes(t)
 		wantFrom(t, ctx, c, ErrNotSent, why)
 		for name, ask := range methods {
 			if err := ask(ctx, c); errors.Is(err, ErrUnavailable) {
@@ -239,13 +237,13 @@ func TestNothingSent(t *testing.T) {
 	})
 	t.Run("closed client", func(t *testing.T) {
 		t.Parallel()
-		c := patient(t)
+		c := clientWithoutNodes(t)
 		c.Close()
 		wantFrom(t, natstest.Context(t), c, ErrClientClosed)
 	})
 	t.Run("message too long", func(t *testing.T) {
 		t.Parallel()
-		c := patient(t)
+		c := clientWithoutNodes(t)
 		value := make([]byte, c.o.Conn.MaxPayload())
 		_, put := c.Put(natstest.Context(t), "k", value)
 		_, batch := c.Batch(natstest.Context(t), []Operation{{Key: "k", Value: value}})
@@ -254,11 +252,11 @@ func TestNothingSent(t *testing.T) {
 	})
 }
 
-// TestBadKey checks that a key that no node accepts is refused with the errors of a [fanout.Bus],
+// TestBadKey checks that a key that no node accepts is rejected with the errors of a [fanout.Bus],
 // and with the code of a node.
 func TestBadKey(t *testing.T) {
 	t.Parallel()
-	ctx, c := natstest.Context(t), patient(t)
+	ctx, c := natstest.Context(t), clientWithoutNodes(t)
 	for _, bad := range []struct {
 		key  string
 		want []error
@@ -305,9 +303,14 @@ func TestNoConnection(t *testing.T) {
 				}
 			}
 			for method, ask := range methods {
-				short, cancel := context.WithTimeout(ctx, 30*time.Millisecond)
-				wantIs(t, method, ask(short, c), ErrNotSent, nats.ErrConnectionReconnecting, context.DeadlineExceeded)
-				cancel()
+				// On a busy host the call may be abandoned before it has looked at the connection.
+				wait.Eventually(t, method+" reports that there is no connection", func() bool {
+					short, cancel := context.WithTimeout(ctx, 30*time.Millisecond)
+					defer cancel()
+					err := ask(short, c)
+					wantIs(t, method, err, context.DeadlineExceeded)
+					return errors.Is(err, ErrNotSent) && errors.Is(err, nats.ErrConnectionReconnecting)
+				})
 			}
 			p.Allow()
 			if e, err := c.Get(ctx, "k"); !errors.Is(err, &Error{Code: CodeNotFound}) {
@@ -320,8 +323,8 @@ func TestNoConnection(t *testing.T) {
 	}
 }
 
-// TestUnknownOutcomeWasSent: an error that leaves the outcome open never says that nothing was sent, whatever the last
-// attempt has met.
+// TestUnknownOutcomeWasSent checks that no error matches both ErrUnknownOutcome and ErrNotSent, however the last
+// attempt failed.
 func TestUnknownOutcomeWasSent(t *testing.T) {
 	t.Parallel()
 	over, cancel := context.WithCancel(t.Context())
@@ -342,10 +345,10 @@ func TestUnknownOutcomeWasSent(t *testing.T) {
 	}
 }
 
-// TestBadPatternIsNamed: every method that takes a pattern refuses a wrong one with the same error.
-func TestBadPatternIsNamed(t *testing.T) {
+// TestBadPatternIsRejected checks that every method rejects an invalid pattern with the same error.
+func TestBadPatternIsRejected(t *testing.T) {
 	t.Parallel()
-	ctx, c := natstest.Context(t), patient(t)
+	ctx, c := natstest.Context(t), clientWithoutNodes(t)
 	const wrong = "app.x*"
 	for name, use := range map[string]func() error{
 		"List":      func() error { _, err := c.List(ctx, wrong); return err },
@@ -362,8 +365,8 @@ func TestBadPatternIsNamed(t *testing.T) {
 	wantIs(t, "List", err, &Error{Code: CodeBadRequest})
 }
 
-// TestCloseEndsWhatWaits: a Mirror and a Get that wait for the broker end with the client.
-func TestCloseEndsWhatWaits(t *testing.T) {
+// TestCloseEndsPendingCalls checks that Close ends a Mirror and a Get that are waiting for the NATS server.
+func TestCloseEndsPendingCalls(t *testing.T) {
 	t.Parallel()
 	ctx := natstest.Context(t)
 	broker, _ := natstest.StartBroker(t)

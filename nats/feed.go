@@ -9,20 +9,20 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-// feed is a subscription of a watch: to the events of its pattern, or to bundles of them. Bundles take a fraction of the
-// time, because they have no headers, and few messages.
+// feed is one subscription of a watch: to the events of its pattern, or to bundles of them. Bundles are much cheaper,
+// because they need no headers and fewer messages.
 //
-// A watch begins with the events. While the leader's beacons say that there are bundles, it subscribes to these, too. It
-// ignores bundles until the events have reached the start of a new bundle, or the end of the last ignored one. Then it
-// ends the subscription to the events. So it returns each change once, and misses nothing if the broker passes on no
-// bundles to the user.
+// A watch starts with events. While the leader's beacons announce bundles, it also subscribes to those. It ignores
+// bundles until the events have reached the start of a new bundle or the end of the last ignored one, and then
+// unsubscribes from events. That way it returns each change once, and misses nothing if the user may not receive
+// bundles.
 type feed struct {
 	*nats.Subscription
-	dropped int           // number of messages that the client library has dropped
+	dropped int           // number of messages that nats.go has dropped
 	drained chan struct{} // closed when the last message was handled
 }
 
-// open subscribes. It does not wait for the broker.
+// open subscribes without waiting for the NATS server.
 func (w *Watch) open(subject string, receive nats.MsgHandler) (*feed, error) {
 	sub, err := w.client.o.Conn.Subscribe(subject, receive)
 	if err != nil {
@@ -30,7 +30,7 @@ func (w *Watch) open(subject string, receive nats.MsgHandler) (*feed, error) {
 	}
 	f := &feed{Subscription: sub, drained: make(chan struct{})}
 	f.SetClosedHandler(func(string) { close(f.drained) })
-	// The client library drops a message that is longer than the limit, also if no other waits.
+	// nats.go drops a message that exceeds the limit even if nothing else is pending.
 	if err := f.SetPendingLimits(w.o.MaxPending, max(w.o.MaxPendingBytes, int(w.client.o.Conn.MaxPayload()))); err != nil {
 		f.close()
 		return nil, err
@@ -45,7 +45,7 @@ func (f *feed) close() {
 	}
 }
 
-// lost reports whether the client library has dropped messages since the last call. f may be nil.
+// lost reports whether nats.go has dropped messages since the last call. f may be nil.
 func (f *feed) lost() bool {
 	if f == nil {
 		return false
@@ -58,8 +58,8 @@ func (f *feed) lost() bool {
 	return true
 }
 
-// subscribe subscribes to the events and waits until the broker has the subscription. Before is
-// the connection's last error before that.
+// subscribe subscribes to events and waits until the NATS server has the subscription. before is the connection's
+// last error before the call.
 func (w *Watch) subscribe(ctx context.Context, before error) (err error) {
 	subject := w.client.o.Subjects.Events(w.pattern)
 	if w.events, err = w.open(subject, w.receive); err != nil {
@@ -119,8 +119,8 @@ func (w *Watch) receiveBundle(m *nats.Msg) {
 	w.lockForEvents()
 	defer w.mu.Unlock()
 	if !w.bundled {
-		// Begin with a bundle whose changes come after what the events have shown, without a gap. Those of earlier
-		// ones come as events, too.
+		// Start with a bundle that continues the events without a gap. The changes in earlier bundles also arrive as
+		// events.
 		if first := events[0]; first.Batch > 0 || first.Revision > w.newest {
 			w.skipped = events[len(events)-1]
 			return
@@ -134,7 +134,7 @@ func (w *Watch) receiveBundle(m *nats.Msg) {
 	}
 }
 
-// checkDropped reacts to messages that the client library has dropped. The caller must hold w.mu.
+// checkDropped reacts to messages that nats.go has dropped. The caller must hold w.mu.
 func (w *Watch) checkDropped() {
 	if lost := w.bundles.lost(); !w.events.lost() && !lost {
 		return
@@ -147,17 +147,17 @@ func (w *Watch) checkDropped() {
 	}
 }
 
-// A bundle has up to 256 changes, or 64 KiB. A watch with less room than for several bundles stays with the events.
+// A bundle holds up to 256 changes or 64 KiB. A watch whose backlog cannot hold several bundles stays with events.
 const (
 	minBundlePending      = 1024
 	minBundlePendingBytes = 1 << 20
 )
 
-// chooseFeed is called after each beacon. Available tells whether the watch can use bundles.
+// chooseFeed is called after each beacon, with whether bundles are available.
 func (w *Watch) chooseFeed(available bool) {
 	subject, ok := w.client.o.Subjects.Bundles(w.pattern)
 	if !ok || w.o.Raw || w.o.MaxPending < minBundlePending || w.o.MaxPendingBytes < minBundlePendingBytes {
-		return // a raw watch would lose changes when there are no bundles any more
+		return // a raw watch would lose changes when the bundles stop
 	}
 	w.mu.Lock()
 	events, bundles, bundled := w.events, w.bundles, w.bundled
@@ -174,7 +174,7 @@ func (w *Watch) chooseFeed(available bool) {
 	case !available:
 		bundles.close()
 		if events == nil && !w.subscribeTo(w.client.o.Subjects.Events(w.pattern), &w.events, w.receive) {
-			return // there is another attempt after the next beacon
+			return // retried after the next beacon
 		}
 		if events == nil {
 			w.resyncFor(resyncReason{cause: "bundles are no longer available", loss: true})
@@ -195,7 +195,7 @@ func (w *Watch) useBundles() {
 	go events.close() // immediately, because each change arrives twice until then
 }
 
-// subscribeTo makes a feed while the watch runs. It returns false if that fails.
+// subscribeTo adds a feed to a running watch, and reports whether that succeeded.
 func (w *Watch) subscribeTo(subject string, at **feed, receive nats.MsgHandler) bool {
 	f, err := w.open(subject, receive)
 	if err != nil {
@@ -206,6 +206,6 @@ func (w *Watch) subscribeTo(subject string, at **feed, receive nats.MsgHandler) 
 		*at, f = f, nil
 	}
 	w.mu.Unlock()
-	f.close() // if the watch has ended meanwhile
+	f.close() // if the watch has ended in the meantime
 	return true
 }

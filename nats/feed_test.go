@@ -16,8 +16,8 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-// publish changes a key, and publishes that as a leader does.
-func (l *heardLeader) publish(key string) {
+// publish changes a key and publishes the change, as a leader does.
+func (l *fakeLeader) publish(key string) {
 	l.t.Helper()
 	before := l.Backend.Revision()
 	l.write(Operation{Key: key, Value: []byte(strconv.FormatUint(before+1, 10))})
@@ -32,9 +32,9 @@ func (l *heardLeader) publish(key string) {
 	}
 }
 
-// changes publishes changes until the broker has subscriptions to events, to bundles, or to both. The watch has to
+// changes publishes changes until the NATS server has subscriptions to events, to bundles, or to both. The watch has to
 // return each change once, and in order.
-func (l *heardLeader) changes(events, bundles bool) {
+func (l *fakeLeader) changes(events, bundles bool) {
 	l.t.Helper()
 	interest := l.Broker.GlobalAccount().SubscriptionInterest
 	for last := uint64(0); interest("watch.k") != events || interest("_watch_bundles.all") != bundles; {
@@ -54,11 +54,11 @@ func (l *heardLeader) changes(events, bundles bool) {
 	}
 }
 
-// TestWatchTakesBundles: a watch replaces its subscription by one to bundles when the leader has them, and returns to the
-// events when there are none any more. It misses no change.
-func TestWatchTakesBundles(t *testing.T) {
+// TestWatchSwitchesToBundles checks that a watch switches to bundles while the leader publishes them, and back to
+// events afterwards, without missing a change.
+func TestWatchSwitchesToBundles(t *testing.T) {
 	t.Parallel()
-	l := startHeardLeader(t, 0)
+	l := startFakeLeader(t, 0)
 	l.beacon()
 	l.watch()
 	l.until(Synced)
@@ -77,11 +77,11 @@ func TestWatchTakesBundles(t *testing.T) {
 	l.changes(true, false)
 }
 
-// TestBundleOvertakesEvents: the first bundle is received while earlier events still wait in the client library. The watch
+// TestBundleOvertakesEvents: the first bundle is received while earlier events still wait in nats.go. The watch
 // returns all changes in order.
 func TestBundleOvertakesEvents(t *testing.T) {
 	t.Parallel()
-	l := startHeardLeader(t, 0)
+	l := startFakeLeader(t, 0)
 	l.bundles = true
 	l.beacon()
 	l.watch()
@@ -129,7 +129,7 @@ func TestSwitchAfterSkippedBundle(t *testing.T) {
 	}
 }
 
-// TestBundlesForbidden: when the broker does not let the user receive bundles any more, a watch returns to the events.
+// TestBundlesForbidden checks that a watch returns to events when the permission for bundles is revoked.
 func TestBundlesForbidden(t *testing.T) {
 	t.Parallel()
 	var cases longtest.Subtests
@@ -137,12 +137,13 @@ func TestBundlesForbidden(t *testing.T) {
 	for name, denied := range map[string]string{"the subscription ends": "_watch_bundles.>", "no bundle comes": "_watch_bundles.all"} {
 		cases.Run(t, name, func(t *testing.T) {
 			var options *server.Options
-			l := startHeardLeader(t, time.Second, func(o *server.Options) {
+			l := startFakeLeader(t, time.Second, func(o *server.Options) {
 				o.Users, o.NoAuthUser = []*server.User{{Username: "all", Password: "x"}, {Username: "some", Password: "x"}}, "all"
 				options = o
 			})
 			var err error
-			if l.c, err = NewClient(ClientOptions{Conn: natstest.Dial(t, strings.Replace(l.Broker.ClientURL(), "//", "//some:x@", 1), ClientConn()...), Verify: time.Second}); err != nil {
+			conn := natstest.Dial(t, strings.Replace(l.Broker.ClientURL(), "//", "//some:x@", 1), ClientConn()...)
+			if l.c, err = NewClient(ClientOptions{Conn: conn, Verify: time.Second}); err != nil {
 				t.Fatal(err)
 			}
 			t.Cleanup(l.c.Close)
@@ -163,10 +164,10 @@ func TestBundlesForbidden(t *testing.T) {
 	}
 }
 
-// TestLittleRoomForBundles: a watch whose queue could not hold a bundle stays with the events.
-func TestLittleRoomForBundles(t *testing.T) {
+// TestSmallBacklogAvoidsBundles checks that a watch whose backlog cannot hold a bundle stays with events.
+func TestSmallBacklogAvoidsBundles(t *testing.T) {
 	t.Parallel()
-	l := startHeardLeader(t, 0)
+	l := startFakeLeader(t, 0)
 	l.bundles = true
 	l.beacon()
 	var err error
@@ -189,10 +190,10 @@ func TestLittleRoomForBundles(t *testing.T) {
 	l.changes(true, false)
 }
 
-// TestValueLongerThanTheRoom: the event of a value that is longer than the room of a watch arrives if nothing else waits.
-func TestValueLongerThanTheRoom(t *testing.T) {
+// TestValueLargerThanBacklog checks that an event larger than MaxPendingBytes arrives if nothing else is pending.
+func TestValueLargerThanBacklog(t *testing.T) {
 	t.Parallel()
-	l := startHeardLeader(t, 0)
+	l := startFakeLeader(t, 0)
 	l.beacon()
 	var err error
 	if l.w, err = l.c.Watch(l.ctx, ">", WatchOptions{Raw: true, MaxPendingBytes: 1000}); err != nil {

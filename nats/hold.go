@@ -13,7 +13,7 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 )
 
-// minHoldTTL is the shortest time to live of a key that is held.
+// minHoldTTL is the shortest TTL of a held key.
 const minHoldTTL = time.Second
 
 // Hold keeps a key, such as the address of a running service, in the store until ctx ends. It blocks until
@@ -63,14 +63,14 @@ type holder struct {
 	key        string
 	value      []byte
 	ttl        time.Duration
-	revision   uint64        // of the last put; 0 before
-	outage     bool          // no node has answered the last request
-	pendingPut []WriteOption // of a put that may have taken effect; nil if there is none
-	warnedPuts bool          // the log says that the key is put again instead of renewed
+	revision   uint64        // of the last put; 0 before the first
+	outage     bool          // no node replied to the last request
+	pendingPut []WriteOption // options of a put that may have taken effect; otherwise nil
+	warnedPuts bool          // the fallback from renewals to puts has been logged
 }
 
-// begin puts the key for the first time. It leaves a key without a time to live as it is, because no program that has
-// died can have held that.
+// create puts the key for the first time. It does not overwrite a key without a TTL, which no dead process can have
+// held.
 func (h *holder) create(ctx context.Context) error {
 	err := h.put(ctx, IfRevision(0))
 	if !errors.Is(err, ErrConflict) {
@@ -82,9 +82,9 @@ func (h *holder) create(ctx context.Context) error {
 	return h.put(ctx)
 }
 
-// put puts the key. It tries again until a node has answered.
+// put puts the key, and retries until a node replies.
 func (h *holder) put(ctx context.Context, o ...WriteOption) error {
-	o = append(o, TTL(h.ttl), RequestID(nuid.Next())) // the same id each time, so that the put takes effect once
+	o = append(o, TTL(h.ttl), RequestID(nuid.Next())) // the same ID each time, so that the put takes effect once
 	for {
 		revision, err := h.client.Put(ctx, h.key, h.value, o...)
 		switch {
@@ -107,7 +107,7 @@ func noLeader(err error) bool {
 	return errors.Is(err, ErrUnavailable) || errors.Is(err, nats.ErrConnectionReconnecting)
 }
 
-// noteOutage logs when an outage begins, and when it ends.
+// noteOutage logs the start and the end of an outage.
 func (h *holder) noteOutage(outage bool) {
 	switch {
 	case outage == h.outage:
@@ -119,8 +119,8 @@ func (h *holder) noteOutage(outage bool) {
 	h.outage = outage
 }
 
-// renew renews the time to live. A put would be more work for the leader, and an event for every watcher. So an outage is
-// followed by a renewal, too, and by a put only if the key has expired, or if the leader does not know renewals.
+// renew resets the TTL. A put costs the leader more and sends every watcher an event, so even after an outage it is
+// used only if the key has expired or the leader does not support renewals.
 func (h *holder) renew(ctx context.Context) error {
 	err := h.renewWithin(ctx, h.ttl/4)
 	if ctx.Err() == nil && noLeader(err) {
@@ -137,7 +137,7 @@ func (h *holder) renew(ctx context.Context) error {
 		h.client.o.Logger.Warn("the held key is rewritten repeatedly, and watchers receive each put", "key", h.key, "reason", err)
 	}
 	err = h.put(ctx, IfRevision(h.revision))
-	if errors.Is(err, ErrConflict) { // it may have expired meanwhile
+	if errors.Is(err, ErrConflict) { // it may have expired in the meantime
 		if _, gone := h.client.Get(ctx, h.key); errors.Is(gone, ErrNotFound) {
 			return h.put(ctx, IfRevision(0))
 		}
@@ -145,8 +145,7 @@ func (h *holder) renew(ctx context.Context) error {
 	return err
 }
 
-// renewWithin tries to renew the time to live, for the time d at most. A leader that is too busy to answer gets the
-// renewal again.
+// renewWithin tries a renewal for at most d. It keeps retrying if the leader is too busy to reply.
 func (h *holder) renewWithin(ctx context.Context, d time.Duration) (err error) {
 	for err = ErrUnknownOutcome; errors.Is(err, ErrUnknownOutcome) && ctx.Err() == nil; {
 		soon, cancel := context.WithTimeout(ctx, min(d, maxAttemptTimeout))
@@ -156,7 +155,7 @@ func (h *holder) renewWithin(ctx context.Context, d time.Duration) (err error) {
 	return err
 }
 
-// awaitLeader waits until a leader answers, of whatever release.
+// awaitLeader waits until a leader of any release replies.
 func (h *holder) awaitLeader(ctx context.Context) {
 	for ctx.Err() == nil {
 		soon, cancel := context.WithTimeout(ctx, maxAttemptTimeout)
@@ -173,11 +172,11 @@ func (h *holder) awaitLeader(ctx context.Context) {
 	}
 }
 
-// end deletes the key, so that others need not wait until it expires. If that fails, it expires.
+// release deletes the key, so that others need not wait for it to expire, as they do if this fails.
 func (h *holder) release(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, min(h.ttl, maxAttemptTimeout))
 	defer cancel()
-	if h.pendingPut != nil { // the same request id tells the revision
+	if h.pendingPut != nil { // a retry with the same request ID returns the revision
 		if revision, err := h.client.Put(ctx, h.key, h.value, h.pendingPut...); err == nil {
 			h.revision = revision
 		}
@@ -187,7 +186,7 @@ func (h *holder) release(ctx context.Context) {
 	}
 }
 
-// holding returns a context that also ends when the client is closed, which waits for done.
+// registerHold returns a context that also ends when the client is closed. Close waits for done.
 func (c *Client) registerHold(ctx context.Context) (_ context.Context, done func(), err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

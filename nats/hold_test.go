@@ -16,14 +16,15 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-// TestHoldEndsBetweenTwoPuts: a put of a held key was not answered, and the context ends before it is sent again. It may
-// have taken effect, so the key is deleted all the same.
+// TestHoldEndsBetweenTwoPuts ends the context between an unanswered put and its retry. The put may have taken effect,
+// so the key must still be deleted.
 func TestHoldEndsBetweenTwoPuts(t *testing.T) {
 	t.Parallel()
 	ctx := natstest.Context(t)
 	broker, _ := natstest.StartBroker(t)
 	node, log := natstest.Dial(t, broker.ClientURL()), new(natstest.LogBuffer)
-	c, err := NewClient(ClientOptions{Conn: natstest.Dial(t, broker.ClientURL(), ClientConn()...), Timeout: 100 * time.Millisecond, Logger: slog.New(slog.NewTextHandler(log, nil))})
+	conn := natstest.Dial(t, broker.ClientURL(), ClientConn()...)
+	c, err := NewClient(ClientOptions{Conn: conn, Timeout: 100 * time.Millisecond, Logger: slog.New(slog.NewTextHandler(log, nil))})
 	if err != nil {
 		t.Fatal(err)
 	}

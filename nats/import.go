@@ -9,7 +9,7 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 )
 
-// importBytes limits the keys and values of a batch of [Client.Import]. Longer values are written alone.
+// importBytes limits the keys and values in a batch of [Client.Import]. Larger values are written alone.
 const importBytes = 256 << 10
 
 // Import applies any number of operations. It sends them in batches, one at a time, so a watcher sees many at
@@ -59,7 +59,7 @@ func (c *Client) Import(ctx context.Context, operations iter.Seq2[Operation, err
 	return written, err
 }
 
-// importBatch carries out operations, all at once if that is possible. It returns how many have taken effect.
+// importBatch applies operations, in one batch if possible, and returns how many took effect.
 func (c *Client) importBatch(ctx context.Context, batch []Operation) (written int, err error) {
 	switch len(batch) {
 	case 0:
@@ -85,7 +85,7 @@ func (c *Client) importBatch(ctx context.Context, batch []Operation) (written in
 	case !errors.Is(err, ErrTooLarge) && !errors.Is(err, ErrNotFound) && !errors.Is(err, ErrConflict):
 		return 0, err
 	}
-	// Smaller batches fit a broker with a low limit, and find the operation that fails.
+	// Smaller batches fit a NATS server with a low limit, and find the operation that fails.
 	half := len(batch) / 2
 	if written, err = c.importBatch(ctx, batch[:half]); err != nil {
 		return written, err

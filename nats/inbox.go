@@ -14,33 +14,33 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-// answers receives the answers to all requests of a client on one subscription. The client library's own
-// inbox accepts a single message for each request. A subscription for each request would have to be announced
-// to every broker of the cluster, and withdrawn again.
+// replyMux receives the replies to all of a client's requests on one subscription. The inbox of nats.go accepts only
+// one message per request, and a subscription per request would have to be propagated to every NATS server of the
+// cluster, and withdrawn again.
 type replyMux struct {
 	mu             sync.Mutex
 	sub            *nats.Subscription       // nil before the first request
-	before         error                    // the connection's last error before that
+	before         error                    // the connection's last error before sub was created
 	subject        string                   // of the subscription
 	last           uint64                   // number of the last request
-	open           map[string]*pendingReply // by answer.id
-	connClosed     chan struct{}            // closed by end, when the connection is closed
+	open           map[string]*pendingReply // by pendingReply.id
+	connClosed     chan struct{}            // closed by markConnClosed
 	markConnClosed func()
 	closing        bool // the subscription ends with the last open request
 }
 
-// answer is the answer to one request, which may be sent several times. Each attempt has a subject of its
-// own for the answer. Only one goroutine uses an answer.
+// pendingReply receives the reply to one request. Each attempt has its own reply subject. Only one goroutine uses a
+// pendingReply.
 type pendingReply struct {
 	mux      *replyMux
 	id       string // start of the last token in the reply subjects of its attempts
 	messages chan *nats.Msg
 	attempts uint64
 	sent     string // subject of the last attempt
-	from     string // subject of the attempt whose answer is received; others are ignored
+	from     string // subject of the attempt whose reply is being read; others are ignored
 }
 
-// expect returns the answer to a request that is about to be sent. The caller has to call drop in the end.
+// expect registers a request that is about to be sent. The caller must drop the result.
 func (a *replyMux) expect(conn *nats.Conn) (*pendingReply, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -91,8 +91,8 @@ func (a *replyMux) moveTo(conn *nats.Conn, subject string) {
 	}
 }
 
-// renew subscribes again. It is for a request without an answer: the broker may have ended the subscription
-// because its configuration forbade it, and does not renew it when it allows it again.
+// renew resubscribes after an unanswered request. A configuration reload may have revoked the subscription, and the
+// NATS server does not restore it when the permission returns.
 func (a *replyMux) renew(c *Client) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -101,7 +101,7 @@ func (a *replyMux) renew(c *Client) {
 	}
 }
 
-// receive passes a message on. There is room for all that a node sends without an acknowledgement.
+// receive routes a message to its request, whose buffer holds all that a node sends without an acknowledgement.
 func (a *replyMux) receive(m *nats.Msg) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -114,7 +114,7 @@ func (a *replyMux) receive(m *nats.Msg) {
 	}
 }
 
-// close ends the subscription when no request is open any more.
+// close unsubscribes once the last open request has ended.
 func (a *replyMux) close() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -128,7 +128,7 @@ func (a *replyMux) unsubscribeIfDone() {
 	}
 }
 
-// send sends the request once more.
+// send publishes one attempt of the request.
 func (o *pendingReply) send(conn *nats.Conn, request *nats.Msg) error {
 	m := *request
 	o.attempts++
@@ -140,7 +140,7 @@ func (o *pendingReply) send(conn *nats.Conn, request *nats.Msg) error {
 	return nil
 }
 
-// drop says that no more messages are wanted. It may be called more than once.
+// drop discards further messages. It may be called more than once.
 func (o *pendingReply) drop() {
 	o.mux.mu.Lock()
 	defer o.mux.mu.Unlock()

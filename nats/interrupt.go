@@ -59,7 +59,7 @@ func interruptible[T any](ctx context.Context, call func() (T, error), discard f
 	return zero, fmt.Errorf("nats: %w: %w", errConnBlocked, context.Cause(ctx))
 }
 
-// notify publishes a message whose loss is harmless. It stops waiting for the connection when ctx ends.
+// publishBestEffort publishes a message whose loss is harmless. It stops waiting for the connection when ctx ends.
 func (c *Client) publishBestEffort(ctx context.Context, subject, data string) {
 	interruptible(ctx, func() (struct{}, error) { return struct{}{}, c.o.Conn.Publish(subject, []byte(data)) }, nil)
 }
@@ -80,7 +80,7 @@ func sleep(ctx context.Context, d time.Duration) {
 	}
 }
 
-// enter waits for a turn of a semaphore, and returns false if ctx ends before.
+// acquire takes a slot of a semaphore. It returns false if ctx ends first.
 func acquire(ctx context.Context, turns chan<- struct{}) bool {
 	select {
 	case turns <- struct{}{}:

@@ -19,9 +19,9 @@ import (
 // change names a previous one that is above the floor and above the last change seen of the key,
 // that previous change was lost.
 //
-// If there are too many deleted keys above the floor, they are forgotten, and the floor rises to the
-// newest of them. A change up to there is ignored, because it may be older than the deletion of its
-// key. So a watch that is not raw needs a list then.
+// If there are too many deleted keys above the floor, they are forgotten, and the floor rises to the newest of them.
+// Changes up to there are ignored, because they may predate their key's deletion. A self-healing watch then needs a
+// new list.
 type keyTracker struct {
 	keys      keyTable
 	deleted   map[string]struct{} // the keys in the table that are deleted
@@ -195,9 +195,8 @@ func (t *keyTracker) forgetDeleted() {
 	clear(t.deleted)
 }
 
-// restart makes every change count as new, because another store with its own revisions has
-// replaced the known one. Keys that existed are kept. So the next list shows which of them do
-// not exist in the new store, and which are the same there.
+// restart makes every change count as new, because a store with different revisions has replaced the known one.
+// Existing keys are kept, so that the next list shows which of them are gone and which are unchanged.
 func (t *keyTracker) restart() {
 	for key := range t.deleted {
 		t.keys.remove(key)

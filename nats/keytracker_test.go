@@ -100,7 +100,7 @@ func (s *modelStore) restoreElsewhere(revisions map[string]uint64) {
 	s.forgotten = s.revision
 }
 
-// modelReply is a reply of the leader on its way to the watch.
+// modelReply is a reply of the leader in flight to the watch.
 type modelReply struct {
 	list     bool
 	revision uint64
@@ -127,10 +127,9 @@ func (s *modelStore) since(floor uint64) ([]Change, bool) {
 	return all, true
 }
 
-// TestKeyTrackerModel delivers events in any order, or not at all, together with lists and
-// replies to since requests. The changes that the tracker calls new must add up to the state of
-// the store. That must also hold if deleted keys were forgotten. A loss must be reported if and only if there was one, except for losses that
-// the store itself cannot detect.
+// TestKeyTrackerModel delivers events in any order, or not at all, together with lists and replies to since requests.
+// The changes that the tracker reports as new must add up to the store's state, even if deleted keys were forgotten.
+// A loss must be reported if and only if there was one, except for losses that the store itself cannot detect.
 func TestKeyTrackerModel(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
@@ -184,7 +183,8 @@ func TestKeyTrackerModel(t *testing.T) {
 			if !isNew {
 				return
 			}
-			if lost != nil && !restored && (!found || settled && len(missing) == 0 || len(missing) > 0 && (missing[0].Revision < lost.From || missing[len(missing)-1].Revision > lost.To)) {
+			outside := lost != nil && len(missing) > 0 && (missing[0].Revision < lost.From || missing[len(missing)-1].Revision > lost.To)
+			if lost != nil && !restored && (!found || settled && len(missing) == 0 || outside) {
 				t.Fatalf("reported as lost: %+v, but the missing changes are %v", *lost, missing)
 			}
 			tellable := e.PrevRevision != 0 || k.alive

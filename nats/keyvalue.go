@@ -65,7 +65,7 @@ func StaleRead(min uint64) ReadOption { return func(o *readOptions) { o.stale, o
 // (kv.stale.get.<key>, kv.stale.list.<scope> and so on), and with nodes of releases 0.1 and 0.2.
 func AnyNode() ReadOption { return func(o *readOptions) { o.any = true } }
 
-// on returns the operation that carries out a read with these options, and the headers for it.
+// on returns the operation and headers for a read with these options.
 func (o readOptions) on(op string) (string, nats.Header) {
 	header := nats.Header{}
 	if !o.stale || o.any {
@@ -181,7 +181,7 @@ func (c *Client) Update(ctx context.Context, key string, change func(old []byte)
 		default:
 			revision, err = c.Put(ctx, key, value, at, TTL(e.TTL))
 		}
-		// A key that was deleted meanwhile is not found.
+		// ErrNotFound means that the key was deleted in the meantime.
 		if !errors.Is(err, ErrConflict) && !errors.Is(err, ErrNotFound) {
 			return revision, err
 		}
@@ -221,8 +221,8 @@ func (c *Client) propose(ctx context.Context, m *nats.Msg, o writeOptions) (uint
 	return protocol.AnswerRevision(reply)
 }
 
-// inHeader returns a request id that a header can carry. White space at the ends of a header is lost,
-// and a line feed becomes a space, so another id is derived from one that has them.
+// inHeader returns a request ID that survives in a header. Headers lose leading and trailing whitespace and turn
+// newlines into spaces, so such an ID is replaced by its hash.
 func inHeader(id string) string {
 	if id == strings.TrimSpace(id) && !strings.ContainsAny(id, "\r\n") {
 		return id

@@ -13,41 +13,41 @@ import (
 )
 
 const (
-	// maxSilence is how long no beacon may come before watches become stale. It is longer than
-	// one period, because machines may be busy, and shorter than two.
+	// maxSilence is how long watches stay fresh without a beacon: longer than one period, because hosts may be busy,
+	// and shorter than two.
 	maxSilence = protocol.BeaconPeriod * 9 / 5
 
-	// restoredAfter is how long no newer beacon may have come before an older one is accepted,
-	// of a lower term or with a lower number. Then the store was restored from earlier files. A
-	// deposed leader cannot send an older beacon so late, because its lease ended long before.
+	// restoredAfter is the silence after which a beacon with a lower term or sequence number is accepted, as a sign
+	// that the store was restored from older files. A deposed leader cannot send one that late, because its lease
+	// expired long before.
 	restoredAfter = 10 * protocol.BeaconPeriod
 
-	minCheckInterval = protocol.BeaconPeriod / 4 // the least time between two checks without a beacon
-	probeInterval    = 5 * time.Second           // between two calls of Client.probe while no beacon comes
+	minCheckInterval = protocol.BeaconPeriod / 4 // between two checks without a beacon
+	probeInterval    = 5 * time.Second           // between two pings while beacons are missing
 )
 
-// leaderMonitor receives the leader's beacons and observes the connection, for all
-// watches of a client. It tells the watches when events may have been lost.
+// leaderMonitor receives the leader's beacons and observes the connection for all of a client's watches. It notifies
+// them when events may have been lost.
 //
-// Each beacon wakes it to check everything, and a timer only if a beacon or an answer is late. So an idle client
-// wakes up once a second.
+// Each beacon triggers all checks, and a timer fires only if a beacon or a reply is late, so an idle client wakes up
+// once per second.
 type leaderMonitor struct {
 	c             *Client
-	beaconArrived chan struct{} // one slot: a beacon has come
+	beaconArrived chan struct{} // one slot
 	checkConn     chan struct{} // one slot: check the connection
-	term          atomic.Uint64 // of the leader that was heard last
+	term          atomic.Uint64 // of the last beacon
 	started       bool          // guarded by Client.mu
 	sub           *nats.Subscription
-	reconnects    uint64 // the connection's number of reconnects before sub was made
+	reconnects    uint64 // the connection's reconnect count before sub was created
 	cancel        context.CancelFunc
 	wg            sync.WaitGroup
 
 	mu            sync.Mutex
-	lastBeaconAt  time.Time       // when the last valid beacon came, or when the subscription was made
-	reconnectedAt time.Time       // when the client has connected again; it may have missed a beacon just before
+	lastBeaconAt  time.Time       // when the last valid beacon arrived, or when sub was created
+	reconnectedAt time.Time       // the client may have missed a beacon just before
 	lastBeacon    protocol.Beacon // last valid beacon
-	published     uint64          // highest revision that a beacon has called published
-	silent        bool            // the watches were told that no beacon comes
+	published     uint64          // highest published revision in any beacon
+	silent        bool            // the watches were notified that beacons have stopped
 	mayHaveGap    bool            // the beacons since lastBeacon may not continue it: see observe
 }
 
@@ -104,20 +104,19 @@ func (l *leaderMonitor) receiveBeacon(m *nats.Msg) {
 	}
 }
 
-// observe processes a beacon. It returns a reason to resync if events may have been lost.
-// Replaced is true if the beacon comes from another store: another cluster, or the same one
-// after it was restored from earlier files.
+// observe processes a beacon, and returns a reason to resync if events may have been lost. replaced is true if the
+// beacon comes from a different store: another cluster, or the same one after a restore from older files.
 func (l *leaderMonitor) observe(b protocol.Beacon, now time.Time) (d resyncReason, replaced bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	before := l.lastBeacon
 	repeated := b.Term < before.Term || b.Term == before.Term && b.Seq <= before.Seq
 	if before.Cluster != "" && (before.Cluster != b.Cluster || repeated) {
-		patience := maxSilence
+		timeout := maxSilence
 		if before.Cluster == b.Cluster {
-			patience = restoredAfter
+			timeout = restoredAfter
 		}
-		if now.Sub(l.lastBeaconAt) < patience {
+		if now.Sub(l.lastBeaconAt) < timeout {
 			// Another cluster or leader uses the same subjects, and the monitor stays with the
 			// first one. Or the beacon was delayed on a connection that the leader has lost.
 			l.mayHaveGap = true
@@ -135,9 +134,9 @@ func (l *leaderMonitor) observe(b protocol.Beacon, now time.Time) (d resyncReaso
 		d = resyncReason{cause: "the leader may not have published everything", loss: true, lostRange: *b.Reset, mayPredate: true}
 	case before.Cluster == "":
 	case b.Term != before.Term:
-		// The new leader publishes again what may not have arrived, and announces what it cannot. So the
-		// watches have missed nothing if this is the first beacon of the term, and the connection has
-		// lasted. Otherwise the monitor has missed earlier ones, and perhaps a reset.
+		// A new leader republishes what may not have arrived, and announces a reset for what it cannot. If this is
+		// the term's first beacon and the connection has lasted, the watches have missed nothing. Otherwise the
+		// monitor has missed earlier beacons, and perhaps a reset.
 		lost := b.Resets > 0 || b.After > 0
 		d = resyncReason{cause: "there is a new leader", loss: lost, canWait: !lost && !l.mayHaveGap}
 	case b.Resets != before.Resets:
@@ -148,10 +147,9 @@ func (l *leaderMonitor) observe(b protocol.Beacon, now time.Time) (d resyncReaso
 	case b.After > before.Seq:
 		d = resyncReason{cause: "a beacon is missing", loss: true}
 	}
-	// A late beacon alone is no reason. If it continues the last one, nothing is missing, and on a
-	// busy machine the requests of all watches would make the next beacon late, too. But after an
-	// interrupted connection or a beacon that was ignored, a restored store may count its beacons as
-	// if it continued the old one.
+	// A late beacon alone is no reason to resync. If it continues the last one, nothing is missing, and on a busy
+	// host the watches' requests would delay the next beacon as well. After a reconnect or an ignored beacon,
+	// however, a restored store's sequence numbers may happen to continue the old ones.
 	if l.silent && l.mayHaveGap && d.cause == "" {
 		d = resyncReason{cause: "beacons have resumed"}
 	}
@@ -159,8 +157,7 @@ func (l *leaderMonitor) observe(b protocol.Beacon, now time.Time) (d resyncReaso
 	return d, false
 }
 
-// watchConnection detects until ctx ends that the connection was replaced, is closed, or is
-// dead.
+// watchConnection detects a replaced, closed or dead connection, until ctx ends.
 func (l *leaderMonitor) watchConnection(ctx context.Context) {
 	conn := l.c.o.Conn
 	status := conn.StatusChanged(nats.CONNECTED, nats.RECONNECTING, nats.CLOSED)
@@ -195,7 +192,7 @@ func (l *leaderMonitor) watchConnection(ctx context.Context) {
 				w.setRevoked("")
 				w.resyncFor(resyncReason{cause: "the connection was lost", loss: true})
 			})
-			revoked.subjects, revoked.bundles = nil, false // the client library has renewed all subscriptions
+			revoked.subjects, revoked.bundles = nil, false // nats.go has renewed all subscriptions
 		} else {
 			revoked.check(ctx, l.c)
 			bundles := l.bundles() && !revoked.bundles
@@ -214,9 +211,8 @@ func (l *leaderMonitor) watchConnection(ctx context.Context) {
 	}
 }
 
-// checkWatches checks the watches until ctx ends, after each beacon and whenever one of them expects something. It
-// detects that no beacon comes. It must not call the connection, because the client library holds the connection's
-// lock while it writes a long message.
+// checkWatches checks the watches after each beacon and at their deadlines, until ctx ends. It also detects missing
+// beacons, so it must not call the connection, whose lock nats.go holds while it writes a large message.
 func (l *leaderMonitor) checkWatches(ctx context.Context) {
 	timer := time.NewTimer(maxSilence)
 	defer timer.Stop()
@@ -242,7 +238,7 @@ func (l *leaderMonitor) checkWatches(ctx context.Context) {
 	}
 }
 
-// silentAt returns when watches become stale, unless a beacon comes before.
+// silentAt returns when the watches become stale unless a beacon arrives first.
 func (l *leaderMonitor) silentAt() time.Time {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -252,8 +248,7 @@ func (l *leaderMonitor) silentAt() time.Time {
 	return l.lastBeaconAt.Add(maxSilence)
 }
 
-// reportSilence makes all watches stale, with the given cause. Interrupted tells that the connection
-// was lost.
+// reportSilence marks all watches stale. interrupted means that the connection was lost.
 func (l *leaderMonitor) reportSilence(cause string, interrupted bool) {
 	l.mu.Lock()
 	l.silent, l.mayHaveGap = true, l.mayHaveGap || interrupted
@@ -268,16 +263,15 @@ func (l *leaderMonitor) bundles() bool {
 	return l.lastBeacon.Bundles
 }
 
-// cluster returns the id of the cluster that has sent the last beacon; "" if there was none. It has a leader unless that
-// beacon came on another connection or before a silence.
+// cluster returns the cluster ID of the last beacon, or "". leads is true if that beacon is recent and arrived on the
+// current connection.
 func (l *leaderMonitor) cluster() (id string, leads bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.lastBeacon.Cluster, !l.reconnectedAt.After(l.lastBeaconAt) && time.Since(l.lastBeaconAt) <= maxSilence
 }
 
-// state returns the highest revision that a beacon has called published, and whether beacons
-// come.
+// state returns the highest published revision in any beacon, and whether beacons are arriving.
 func (l *leaderMonitor) state() (published uint64, heard bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -71,8 +71,8 @@ func TestLeaderMonitor(t *testing.T) {
 	}
 }
 
-// TestBeaconMissedBeforeReconnect: a client that has missed a beacon while it reconnected waits a whole period for the
-// next one, before its watches are stale.
+// TestBeaconMissedBeforeReconnect checks that a client that missed a beacon while reconnecting waits a whole period
+// for the next one before its watches become stale.
 func TestBeaconMissedBeforeReconnect(t *testing.T) {
 	m := newLeaderMonitor(&Client{})
 	now := time.Now()
@@ -110,8 +110,8 @@ func TestReconnectBeforeTheMonitorRuns(t *testing.T) {
 	}
 }
 
-// TestSilenceIsNoticedInTime: watches are stale within two seconds after the last beacon, also if something else was
-// to be checked in between. While beacons come, they stay fresh.
+// TestSilenceIsNoticedInTime checks that watches stay fresh while beacons arrive, and become stale within two seconds
+// of the last one, even if another check falls in between.
 func TestSilenceIsNoticedInTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newTestWatch(t, 1)

@@ -56,7 +56,7 @@ func newMirror(ctx context.Context, feed func(context.Context, *fanout.MirrorWri
 	return interruptible(ctx, func() (*fanout.Mirror, error) { return fanout.NewMirror(ctx, feed) }, (*fanout.Mirror).Close)
 }
 
-// watchWhenConnected returns the watch of a mirror. It waits for a broker as long as ctx allows.
+// watchWhenConnected starts a mirror's watch. It waits for a NATS server as long as ctx allows.
 func (c *Client) watchWhenConnected(ctx context.Context, m *fanout.MirrorWriter, pattern string) (*Watch, error) {
 	for {
 		if c.o.Conn != nil && !c.o.Conn.IsConnected() {
@@ -121,7 +121,7 @@ func (f *mirrorFeed) run(ctx context.Context) error {
 	}
 }
 
-// show commits the applied changes if they add up to a complete state.
+// commit commits the applied changes if they add up to a complete state.
 func (f *mirrorFeed) commit() {
 	if f.uncommitted > 0 && f.complete {
 		f.Commit(f.revision)

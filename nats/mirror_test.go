@@ -19,7 +19,7 @@ import (
 
 // mirrored is a store whose events the test publishes or drops, with a mirror's watch that the test reads itself.
 type mirrored struct {
-	*heardLeader
+	*fakeLeader
 	previous map[string]uint64   // revision of each key
 	history  []map[string]uint64 // previous, at each revision
 	applied  map[string]uint64   // what the watch has returned
@@ -28,7 +28,7 @@ type mirrored struct {
 
 func startMirrored(t *testing.T, o WatchOptions) *mirrored {
 	t.Helper()
-	m := &mirrored{heardLeader: startHeardLeader(t, time.Hour), previous: map[string]uint64{}, applied: map[string]uint64{}}
+	m := &mirrored{fakeLeader: startFakeLeader(t, time.Hour), previous: map[string]uint64{}, applied: map[string]uint64{}}
 	m.history = append(m.history, nil)
 	m.batch("a", "b", "c", "d")
 	var err error
@@ -49,7 +49,10 @@ func (m *mirrored) batch(keys ...string) (events []*fanout.Event) {
 	var operations []Operation
 	for i, key := range keys {
 		operations = append(operations, Operation{Key: key})
-		events = append(events, &fanout.Event{Op: fanout.Put, Key: key, Revision: revision, PrevRevision: m.previous[key], Batch: uint32(i), BatchSize: uint32(len(keys))})
+		events = append(events, &fanout.Event{
+			Op: fanout.Put, Key: key, Revision: revision,
+			PrevRevision: m.previous[key], Batch: uint32(i), BatchSize: uint32(len(keys)),
+		})
 		m.previous[key] = revision
 	}
 	if _, err := m.Backend.Batch(operations, "").Wait(); err != nil {
@@ -254,7 +257,7 @@ func TestMirrorVerificationIsComplete(t *testing.T) {
 func TestMirrorKeepsTheSum(t *testing.T) {
 	t.Parallel()
 	const accounts, total = 6, 600
-	l := startHeardLeader(t, time.Second)
+	l := startFakeLeader(t, time.Second)
 	random := rand.New(rand.NewPCG(1, 2))
 	money, previous := slices.Repeat([]byte{total / accounts}, accounts), make([]uint64, accounts)
 	write := func(changed ...int) (revision uint64) {
@@ -265,7 +268,10 @@ func TestMirrorKeepsTheSum(t *testing.T) {
 		revision, err := l.Backend.Batch(operations, "").Wait()
 		for position, i := range changed {
 			o := operations[position]
-			e := &fanout.Event{Op: fanout.Put, Key: o.Key, Value: o.Value, Revision: revision, PrevRevision: previous[i], Batch: uint32(position), BatchSize: uint32(len(changed))}
+			e := &fanout.Event{
+				Op: fanout.Put, Key: o.Key, Value: o.Value, Revision: revision,
+				PrevRevision: previous[i], Batch: uint32(position), BatchSize: uint32(len(changed)),
+			}
 			if previous[i] = revision; err == nil && random.IntN(3) > 0 {
 				err = l.Client.PublishMsg(l.c.o.Subjects.EncodeEvent(e))
 			}

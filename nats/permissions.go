@@ -14,36 +14,33 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-// Actions that a user may lack the permission for, as the broker names them in its errors,
-// followed by the subject.
+// The NATS server's permission errors contain one of these actions, followed by the subject.
 const (
 	toPublish   = "Publish to "
 	toSubscribe = "Subscription to "
 )
 
 const (
-	// maxPermissionProbes is how often the broker is asked about a permission if its last error is about
-	// another one each time.
+	// maxPermissionProbes limits the retries of a probe whose result is overwritten by an unrelated error.
 	maxPermissionProbes = 10
 
-	// headerPermissionProbe marks a request that is sent only to learn whether the user may send it.
-	// Nodes refuse this unknown header, so the request has no effect.
+	// headerPermissionProbe marks a request that only tests the permission to send it. Nodes reject the unknown
+	// header, so the request has no effect.
 	headerPermissionProbe = "Kv-Asking"
 )
 
-// refused reports whether the connection's last error is the refusal of this action on this
-// subject. The client library keeps only the last error.
+// lastDenied reports whether the connection's last error denies this action on this subject. nats.go keeps only the
+// last error.
 func (c *Client) lastDenied(what, subject string) bool {
 	last := c.o.Conn.LastError()
 	return errors.Is(last, nats.ErrPermissionViolation) && strings.Contains(last.Error(), what+strconv.Quote(subject))
 }
 
-// denied reports whether the broker has refused this action on this subject. Before is the
-// connection's last error before the action. Call denied only after the broker has processed the
-// request.
+// denied reports whether the NATS server denied this action on this subject. before is the connection's last error
+// before the action. Call it only after the server has processed the action.
 //
-// If the last error is a newer refusal of something else, it may have replaced the one that
-// denied looks for. Then denied asks the broker again.
+// A newer permission error for something else may have overwritten the relevant one. In that case denied probes the
+// permission.
 func (c *Client) denied(ctx context.Context, before error, what, subject string) (denied bool) {
 	if c.lastDenied(what, subject) {
 		return true
@@ -58,16 +55,16 @@ func (c *Client) denied(ctx context.Context, before error, what, subject string)
 	return denied
 }
 
-// probePermission asks the broker whether the user may perform an action on a subject, up to maxPermissionProbes times if the broker has
-// refused something else at the same time. The caller has to hold permissionCheck. The error means that there is no
-// connection or that ctx has ended.
+// probePermission tests whether the user may perform an action on a subject. It retries if the NATS server denies
+// something else at the same time. The caller must hold permissionCheck. An error means that there is no connection
+// or that ctx has ended.
 func (c *Client) probePermission(ctx context.Context, what, subject string) (denied bool, err error) {
 	for range maxPermissionProbes {
 		before := c.o.Conn.LastError()
 		if err := c.tryAction(ctx, what, subject); err != nil {
 			return false, err
 		}
-		if !c.deniedSince(before) { // an earlier refusal may be over
+		if !c.deniedSince(before) { // an earlier denial may no longer apply
 			return false, nil
 		}
 		if c.lastDenied(what, subject) {
@@ -77,14 +74,13 @@ func (c *Client) probePermission(ctx context.Context, what, subject string) (den
 	return false, nil // unknown, so assume that the action is allowed
 }
 
-// deniedSince reports whether the broker has refused something since before, the connection's
-// last error at an earlier time.
+// deniedSince reports whether the NATS server has denied anything since the connection's last error was before.
 func (c *Client) deniedSince(before error) bool {
 	last := c.o.Conn.LastError()
 	return errors.Is(last, nats.ErrPermissionViolation) && last != before
 }
 
-// tryAction publishes or subscribes without any effect, so that the broker reports a missing
+// tryAction publishes or subscribes without any effect, so that the NATS server reports a missing
 // permission.
 func (c *Client) tryAction(ctx context.Context, what, subject string) error {
 	if what == toPublish {
@@ -101,13 +97,12 @@ func (c *Client) tryAction(ctx context.Context, what, subject string) error {
 	return c.flush(ctx)
 }
 
-// checkSubscriptions returns an error if the broker has refused the subscription to a watch's
-// events or to beacons. Call it after a flush. Before is the connection's last error
-// before the subscriptions were made.
+// checkSubscriptions returns an error if the NATS server rejected the subscription to a watch's events or to beacons.
+// Call it after a flush. before is the connection's last error before subscribing.
 func (c *Client) checkSubscriptions(ctx context.Context, before error, events string) error {
 	last := c.o.Conn.LastError()
 	if errors.Is(last, nats.ErrMaxSubscriptionsExceeded) && !errors.Is(before, nats.ErrMaxSubscriptionsExceeded) {
-		return subscribeError(events, nats.ErrMaxSubscriptionsExceeded) // the broker does not name the subscription
+		return subscribeError(events, nats.ErrMaxSubscriptionsExceeded) // the error does not identify the subscription
 	}
 	for _, s := range []string{events, c.o.Subjects.Beacon()} {
 		if c.denied(ctx, before, toSubscribe, s) {
@@ -124,27 +119,26 @@ func subscribeError(subject string, err error) error {
 	return fmt.Errorf("nats: subscribe to %s: %w", subject, err)
 }
 
-// revokedSubs detects that the broker has ended subscriptions because its configuration was
-// changed and forbids them. If a later configuration allows one again, neither the
-// broker nor the client library renews it on the same connection. Only one goroutine uses
+// revokedSubs detects subscriptions that the NATS server revoked in a configuration reload. If a later reload allows
+// one again, neither the server nor nats.go restores it on the same connection. Only one goroutine uses a
 // revokedSubs.
 type revokedSubs struct {
 	last     error         // the connection's last error that was examined
-	subjects []string      // subjects of the subscriptions that were ended
-	next     time.Time     // when to ask the broker again
-	backoff  time.Duration // after that
-	bundles  bool          // the broker has refused a subscription, perhaps one to bundles, so the watches use events
+	subjects []string      // of the revoked subscriptions
+	next     time.Time     // when to probe them again
+	backoff  time.Duration // delay after that probe
+	bundles  bool          // a denied subscription may have been one to bundles, so the watches use events
 }
 
-// maxProbedSubjects is how many subjects the broker is asked about after it has refused one.
+// maxProbedSubjects limits how many other subjects are probed after one was denied.
 const maxProbedSubjects = 100
 
-// check looks for subscriptions that were ended, which makes their watches stale. As long as there is one, the watches ask
-// the leader for changes at intervals. When the broker allows one again, check makes the client reconnect.
+// check looks for revoked subscriptions, whose watches become stale. While there are any, the watches poll for
+// changes. When one is allowed again, check makes the client reconnect.
 func (t *revokedSubs) check(ctx context.Context, c *Client) {
 	if last := c.o.Conn.LastError(); last != t.last {
 		t.last = last
-		if subject := deniedSubscription(last); subject != "" { // the client library knows only the last one of several
+		if subject := deniedSubscription(last); subject != "" { // nats.go knows only the last one of several
 			t.bundles = t.bundles || !isInbox(subject) // see findInbox
 			t.examine(ctx, c, subject)
 		}
@@ -170,7 +164,7 @@ func (t *revokedSubs) renew(c *Client) {
 	c.o.Conn.ForceReconnect() // fails only if the connection is closed
 }
 
-// examine finds out which subscriptions the broker has ended when it refused a subject.
+// examine finds out which subscriptions were revoked, after the NATS server denied subject.
 func (t *revokedSubs) examine(ctx context.Context, c *Client, subject string) {
 	ended, others := t.subjects, c.subscribed()
 	if slices.Contains(others, subject) && !slices.Contains(ended, subject) {
@@ -203,7 +197,8 @@ func (t *revokedSubs) examine(ctx context.Context, c *Client, subject string) {
 	})
 }
 
-// deniedSubjects returns the subjects to which the broker allows no subscription. The error means that it did not answer.
+// deniedSubjects returns the subjects that the user may not subscribe to. An error means that the server did not
+// reply.
 func (c *Client) deniedSubjects(ctx context.Context, subjects []string) (refused []string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, pingTimeout)
 	defer cancel()
@@ -223,7 +218,7 @@ func (c *Client) deniedSubjects(ctx context.Context, subjects []string) (refused
 	return refused, nil
 }
 
-// deniedSubscription returns the subject of the subscription that err refuses, or "".
+// deniedSubscription returns the subject of the subscription that err denies, or "".
 func deniedSubscription(err error) (subject string) {
 	if !errors.Is(err, nats.ErrPermissionViolation) {
 		return ""
@@ -233,7 +228,7 @@ func deniedSubscription(err error) (subject string) {
 	return subject
 }
 
-// subscribed returns the subjects to which the client itself or one of its watches subscribes, each once.
+// subscribed returns the distinct subjects that the client and its watches subscribe to.
 func (c *Client) subscribed() []string {
 	subjects := []string{c.o.Subjects.Beacon()}
 	c.eachWatch(func(w *Watch) { subjects = append(subjects, c.o.Subjects.Events(w.pattern)) })

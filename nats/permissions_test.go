@@ -51,7 +51,7 @@ func (c refusalProvokerConn) Write(p []byte) (int, error) {
 }
 
 // TestPermissionErrorsOfOtherSubjects checks that the client reports a missing permission
-// although the broker refuses something else directly afterwards, and that it reports none if
+// although the NATS server rejects something else directly afterwards, and that it reports none if
 // the user has the permission.
 func TestPermissionErrorsOfOtherSubjects(t *testing.T) {
 	t.Parallel()
@@ -101,7 +101,7 @@ func TestPermissionErrorsOfOtherSubjects(t *testing.T) {
 			c, all := forUser(t, test.publish, test.subscribe, nats.SetCustomDialer(d))
 			var asked atomic.Int32
 			if _, err := all.Subscribe("kv.*.k", func(m *nats.Msg) {
-				if m.Reply != "" && asked.Add(1) > 1 { // do not answer the first request
+				if m.Reply != "" && asked.Add(1) > 1 { // do not reply the first request
 					m.RespondMsg(&nats.Msg{Header: nats.Header{protocol.HeaderRev: {"7"}}})
 				}
 			}); err != nil {
@@ -115,9 +115,8 @@ func TestPermissionErrorsOfOtherSubjects(t *testing.T) {
 	}
 }
 
-// TestManyRefusedAtOnce checks that of many concurrent callers each one learns of its own
-// missing permission.
-func TestManyRefusedAtOnce(t *testing.T) {
+// TestConcurrentDenials checks that each of many concurrent callers gets its own permission error.
+func TestConcurrentDenials(t *testing.T) {
 	t.Parallel()
 	ctx := natstest.Context(t)
 	c, _ := forUser(t, []string{"nothing"}, []string{"watch.ok.>", "_watch.>", "_INBOX.>"})
@@ -142,7 +141,7 @@ func TestManyRefusedAtOnce(t *testing.T) {
 	wg.Wait()
 }
 
-// TestPermissionCheckHasNoEffect checks that no node carries out a request that is sent only to
+// TestPermissionCheckHasNoEffect checks that no node applies a request that is sent only to
 // check a permission, and that none logs it as a defect.
 func TestPermissionCheckHasNoEffect(t *testing.T) {
 	t.Parallel()
@@ -166,7 +165,7 @@ func TestPermissionCheckHasNoEffect(t *testing.T) {
 	}
 }
 
-// TestTooManySubscriptions checks that Watch fails if the broker allows no more subscriptions.
+// TestTooManySubscriptions checks that Watch fails if the NATS server allows no more subscriptions.
 func TestTooManySubscriptions(t *testing.T) {
 	t.Parallel()
 	broker, _ := natstest.StartBroker(t, func(o *server.Options) { o.MaxSubs = 1 })
@@ -201,7 +200,8 @@ func TestRefusedConnectionIsOneLoss(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	conn := natstest.Dial(t, broker.ClientURL(), append(ClientConn(), nats.UserInfo("some", "x"), nats.ReconnectWait(10*time.Millisecond), nats.ReconnectJitter(0, 0))...)
+	conn := natstest.Dial(t, broker.ClientURL(), append(ClientConn(), nats.UserInfo("some", "x"),
+		nats.ReconnectWait(10*time.Millisecond), nats.ReconnectJitter(0, 0))...)
 	c, err := NewClient(ClientOptions{Conn: conn})
 	if err != nil {
 		t.Fatal(err)
@@ -212,7 +212,7 @@ func TestRefusedConnectionIsOneLoss(t *testing.T) {
 		t.Fatal(err)
 	}
 	letIn("another")
-	// The leaderMonitor observes the connection meanwhile, at each attempt and each tick.
+	// The leaderMonitor observes the connection in the meantime, at each attempt and each tick.
 	wait.Eventually(t, "the client has tried to connect many times", func() bool { return conn.Stats().Reconnects > 20 })
 	if n := w.Stats().Losses; n > 1 {
 		t.Errorf("%d losses were counted while disconnected", n)
@@ -235,7 +235,7 @@ func TestRefusedConnectionIsOneLoss(t *testing.T) {
 	wait.Eventually(t, "the loss is counted", func() bool { return w.Stats().Losses > 0 })
 }
 
-// forUser starts a broker with a user who has only the given permissions, and another one who
+// forUser starts a NATS server with a user who has only the given permissions, and another one who
 // has all. It returns a client of the first one and a connection of the second one.
 func forUser(t *testing.T, publish, subscribe []string, options ...nats.Option) (c *Client, all *nats.Conn) {
 	t.Helper()
@@ -246,7 +246,8 @@ func forUser(t *testing.T, publish, subscribe []string, options ...nats.Option) 
 				Publish: &server.SubjectPermission{Allow: publish}, Subscribe: &server.SubjectPermission{Allow: subscribe}}},
 		}
 	})
-	c, err := NewClient(ClientOptions{Conn: natstest.Dial(t, broker.ClientURL(), slices.Concat(ClientConn(), []nats.Option{nats.UserInfo("some", "x")}, options)...)})
+	options = slices.Concat(ClientConn(), []nats.Option{nats.UserInfo("some", "x")}, options)
+	c, err := NewClient(ClientOptions{Conn: natstest.Dial(t, broker.ClientURL(), options...)})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -283,7 +284,7 @@ func TestClientPermissions(t *testing.T) {
 }
 
 // TestWatchWithoutInboxPermission checks that a watch ends with an error if its user may send
-// requests but not receive the answers. A raw watch works, because it needs no answers.
+// requests but not receive the replies. A raw watch works, because it needs no replies.
 func TestWatchWithoutInboxPermission(t *testing.T) {
 	t.Parallel()
 	ctx := natstest.Context(t)
@@ -332,7 +333,7 @@ func TestPublishAndSubscribePermissions(t *testing.T) {
 	wait.Eventually(t, "the subscription is refused", refused)
 	asked := 0
 	if _, err := all.Subscribe("kv.get.k", func(m *nats.Msg) {
-		if asked++; asked > 1 { // do not answer the first request
+		if asked++; asked > 1 { // do not reply the first request
 			m.RespondMsg(&nats.Msg{Header: nats.Header{protocol.HeaderRev: {"7"}}})
 		}
 	}); err != nil {
@@ -344,8 +345,8 @@ func TestPublishAndSubscribePermissions(t *testing.T) {
 	}
 }
 
-// TestRevokedTogether: if a user loses the right to two patterns at once, both watches become stale. The one that is
-// allowed again receives events again.
+// TestRevokedTogether revokes two patterns simultaneously. Both watches become stale, and the one that is allowed
+// again resumes.
 func TestRevokedTogether(t *testing.T) {
 	t.Parallel()
 	users := func(patterns ...string) []*server.User {
@@ -356,12 +357,13 @@ func TestRevokedTogether(t *testing.T) {
 		return []*server.User{{Username: "all", Password: "x"}, {Username: "some", Password: "x", Permissions: &server.Permissions{Subscribe: allowed}}}
 	}
 	var options *server.Options
-	l := startHeardLeader(t, 0, func(o *server.Options) {
+	l := startFakeLeader(t, 0, func(o *server.Options) {
 		o.Users, o.NoAuthUser = users("a.>", "b.>"), "all"
 		options = o
 	})
 	var err error
-	if l.c, err = NewClient(ClientOptions{Conn: natstest.Dial(t, strings.Replace(l.Broker.ClientURL(), "//", "//some:x@", 1), ClientConn()...), Verify: time.Second}); err != nil {
+	conn := natstest.Dial(t, strings.Replace(l.Broker.ClientURL(), "//", "//some:x@", 1), ClientConn()...)
+	if l.c, err = NewClient(ClientOptions{Conn: conn, Verify: time.Second}); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(l.c.Close)

@@ -169,8 +169,8 @@ func losesTLSName(state tls.ConnectionState, config *tls.Config, servers []*url.
 }
 
 const (
-	firstStay = 5 * time.Second  // how long a client stays at a node that lacks many of its keys; doubles each time
-	maxStay   = 30 * time.Second // limit for that, because it misses changes of the right cluster meanwhile
+	firstStay = 5 * time.Second  // how long a client stays on a node that lacks many of its keys; doubles each time
+	maxStay   = 30 * time.Second // capped, because the client misses the right cluster's changes in the meantime
 )
 
 // wrongCluster finds a node of the right cluster. Perhaps only the node to which the client is connected was started with
@@ -198,7 +198,7 @@ func (c *wrongCluster) due(now time.Time, kept bool) bool {
 	return tries
 }
 
-// leave connects the client to another one of its servers if that is due.
+// leave reconnects to another server when that is due.
 func (c *wrongCluster) leave(client *Client) {
 	kept := false
 	client.eachWatch(func(w *Watch) {

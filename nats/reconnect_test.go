@@ -18,9 +18,9 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-// TestWriterLeavesVanishedMachine checks that a client that only writes moves to another server if the host of its
+// TestWriterLeavesVanishedHost checks that a client that only writes moves to another server if the host of its
 // server vanishes, and that the write is applied once. The pings of nats.go are off, so only a probe can notice.
-func TestWriterLeavesVanishedMachine(t *testing.T) {
+func TestWriterLeavesVanishedHost(t *testing.T) {
 	t.Parallel()
 	k := kvtest.Start(t, kvtest.NewBackend())
 	proxies := make(map[string]*faultnet.Link)
@@ -213,9 +213,9 @@ func TestRestoringKeepsTLSNames(t *testing.T) {
 	}
 }
 
-// TestStaysInWrongCluster: a client tries other servers less often after a while, because all nodes may belong to the other
-// cluster. When it has found its keys, it begins anew.
-func TestStaysInWrongCluster(t *testing.T) {
+// TestWrongClusterBackoff checks that a client tries other servers less and less often, because all nodes may belong
+// to the other cluster, and that finding its keys resets the backoff.
+func TestWrongClusterBackoff(t *testing.T) {
 	t.Parallel()
 	var c wrongCluster
 	now := time.Now()

@@ -20,7 +20,7 @@ func Redact(urls string) string {
 	for u := range strings.SplitSeq(urls, ",") {
 		own, server, complete := strings.Cut(strings.TrimSpace(u), "://")
 		if !complete {
-			own, server = "nats", own // the client library's default
+			own, server = "nats", own // nats.go's default
 		}
 		host := server[strings.LastIndexByte(server, '@')+1:]
 		switch {
@@ -55,7 +55,7 @@ func RedactError(urls string, err error) error {
 	}
 	server := Redact(quoted.URL)
 	_, host, _ := strings.Cut(server, "://")
-	shown := func(u string) bool { // compare without the scheme, because the client library may have added one
+	shown := func(u string) bool { // compare without the scheme, because nats.go may have added one
 		_, same, _ := strings.Cut(u, "://")
 		return same == host
 	}

@@ -54,7 +54,7 @@ func TestRedactError(t *testing.T) {
 			t.Errorf("%s: %q; want %s in it, and no secret", url, said, says)
 		}
 	}
-	bare := "127.0.0.1:bad" // the client library adds a scheme
+	bare := "127.0.0.1:bad" // nats.go adds a scheme
 	_, err := nats.Connect(bare, nats.Secure(&tls.Config{}))
 	if said := RedactError(bare, err); said == nil || !strings.Contains(said.Error(), "port") {
 		t.Errorf("%s: %v; want the port in it", bare, said)

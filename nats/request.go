@@ -20,10 +20,9 @@ import (
 )
 
 const (
-	// A request without an answer is sent again after this time. The first time is short,
-	// because the leader may have crashed with the request: latencyFactor times what answers
-	// usually take, within these limits. Later ones are longer, so that a slow leader does not
-	// get more and more requests.
+	// An unanswered request is resent after a timeout. The first timeout is short, because the leader may have
+	// crashed with the request: latencyFactor times the average latency, within the first two limits. Later ones
+	// double, so that a slow leader is not flooded with retries.
 	minAttemptTimeout   = 50 * time.Millisecond
 	firstAttemptTimeout = 300 * time.Millisecond
 	maxAttemptTimeout   = 2 * time.Second
@@ -32,29 +31,28 @@ const (
 	minBackoff = 20 * time.Millisecond // between attempts
 	maxBackoff = 250 * time.Millisecond
 
-	// Nodes remember a request id for five minutes. After that, a write that is sent again could
-	// take effect a second time.
+	// Nodes remember a request ID for five minutes. After that, a retried write could take effect twice.
 	maxRetry = 4 * time.Minute
 )
 
-// attempts is the state of a request that is sent again until it is answered.
+// attempts is the retry state of one request.
 type attempts struct {
 	client    *Client
 	subject   string
 	connError error // the connection's last error before the request
 	writes    bool
 	batch     *batchSubjects // nil unless the request is a batch
-	any       bool           // any node may answer; see toAnyNode
-	leader    bool           // but the next attempt goes to the leader
+	any       bool           // any node may reply; see toAnyNode
+	leader    bool           // the next attempt goes to the leader, although any is set
 	timeout   time.Duration  // limit for the current attempt
 	backoff   time.Duration  // before the next attempt
 	last      error          // why the last attempt failed
-	sent      bool           // an attempt that failed may have been carried out
+	sent      bool           // a failed attempt may have been applied
 	sending   *atomic.Bool   // set before the first attempt is handed to the connection; see request
 }
 
-// call sends a request until it is answered. It returns the answer, or the [*Error] that the
-// answer contains. A write must have a request id, so that it takes effect only once.
+// call retries a request until it gets a reply, and returns the reply or the [*Error] that it contains. A write must
+// have a request ID, so that it takes effect only once.
 func (c *Client) call(ctx context.Context, m *nats.Msg, a attempts) (*nats.Msg, error) {
 	if err := c.check(ctx); err != nil {
 		return nil, err
@@ -88,7 +86,7 @@ func request[T any](ctx context.Context, a *attempts, subject string, exchange f
 	return result, err
 }
 
-// limited returns ctx with the deadline that applies to every request.
+// withTimeout returns ctx with the deadline that applies to every request.
 func (c *Client) withTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	if _, ok := ctx.Deadline(); ok {
 		return context.WithTimeout(ctx, maxRetry)
@@ -96,17 +94,17 @@ func (c *Client) withTimeout(ctx context.Context) (context.Context, context.Canc
 	return context.WithTimeout(ctx, c.o.Timeout)
 }
 
-// exchange sends a request until it is answered or ctx ends. It returns the first message of the reply, and
-// where the others arrive. The caller has to drop the answer. It may block on the connection, so call it through [request].
+// exchange retries a request until it gets a reply or ctx ends. It returns the first message of the reply, and the
+// pendingReply that receives the rest, which the caller must drop. It may block on the connection, so call it through
+// [request].
 //
-// The answer to an earlier attempt counts, too. Otherwise an answer that always takes longer than an attempt
-// would never arrive. If attempts took longer, the client would notice later that a request was lost with its
-// leader.
+// A late reply to an earlier attempt is accepted. Otherwise a node that is always slower than the attempt timeout
+// could never be heard, and a longer timeout would delay the retry of a request that was lost with its leader.
 func (c *Client) exchange(ctx context.Context, a *attempts, m *nats.Msg) (o *pendingReply, first *nats.Msg, err error) {
 	if err := c.checkOpen(); err != nil {
 		return nil, nil, err
 	}
-	if ctx.Err() != nil { // not ErrUnavailable, or a caller that tries again on that error would never end
+	if ctx.Err() != nil { // not ErrUnavailable, or a caller that retries on that error would loop forever
 		return nil, nil, c.cannotSend(ctx)
 	}
 	a.any = a.any && c.leaderOnly.Load() != c.connection()
@@ -157,9 +155,8 @@ func (c *Client) exchange(ctx context.Context, a *attempts, m *nats.Msg) (o *pen
 	}
 }
 
-// ready returns an error if a request cannot be sent now, or if the user may not receive the
-// answer. It checks the latter with the broker before the first request, and again after a
-// request without an answer.
+// ready returns an error if a request cannot be sent now, or if the user may not receive the reply. It checks the
+// permission before the first request, and again after an unanswered one.
 func (c *Client) ready(ctx context.Context) error {
 	if err := c.cannotSend(ctx); err != nil {
 		return err
@@ -207,11 +204,11 @@ func (a *attempts) send(ctx context.Context, o *pendingReply, m *nats.Msg) error
 	return o.send(a.client.o.Conn, m)
 }
 
-// connectionTick is the time between two checks whether the connection of a request still exists.
+// connectionTick is how often a pending request checks that its connection still exists.
 const connectionTick = 100 * time.Millisecond
 
-// await waits for the answer to the last attempt or to an earlier one. If the request has to be sent again, the error is
-// [nats.ErrTimeout], or [nats.ErrDisconnected] if the request is lost with its connection or with a node.
+// await waits for the reply to any attempt so far. If the request must be resent, the error is [nats.ErrTimeout], or
+// [nats.ErrDisconnected] if it was lost with its connection or its node.
 func (a *attempts) await(ctx context.Context, o *pendingReply) (*nats.Msg, error) {
 	c, connection, term := a.client, a.client.connection(), a.client.monitor.term.Load()
 	late := time.Now().Add(a.nextTimeout())
@@ -221,7 +218,7 @@ func (a *attempts) await(ctx context.Context, o *pendingReply) (*nats.Msg, error
 		select {
 		case m := <-o.messages:
 			err := protocol.AnswerError(m)
-			if err == nil || m.Subject == o.sent || !a.mayRetry(err) { // if an earlier attempt has failed, the current one continues
+			if err == nil || m.Subject == o.sent || !a.mayRetry(err) { // an earlier attempt's failure does not end this one
 				o.from = m.Subject
 				return m, err
 			}
@@ -232,7 +229,7 @@ func (a *attempts) await(ctx context.Context, o *pendingReply) (*nats.Msg, error
 		case <-ctx.Done():
 			return nil, c.explainNoReply(a.subject, ctx.Err())
 		case <-tick.C:
-			// In the moment after a node's death its broker may still get requests of others.
+			// Just after a node dies, other NATS servers may still route requests to it.
 			if c.connection() != connection || term > 0 && c.monitor.term.Load() > term {
 				return nil, nats.ErrDisconnected
 			}
@@ -240,21 +237,21 @@ func (a *attempts) await(ctx context.Context, o *pendingReply) (*nats.Msg, error
 				return nil, requestForbidden(a.subject)
 			}
 			if time.Now().After(late) {
-				// On a slow link the request may still be on its way, and another one would only queue up
-				// behind it. So measure how long the link takes first.
+				// On a slow link the request may still be in transit, and a retry would only queue up behind it, so
+				// measure the link first.
 				took, err := c.measureDelivery(ctx, a)
 				if took <= firstAttemptTimeout || err != nil {
 					return nil, cmp.Or(err, nats.ErrTimeout)
 				}
-				late = time.Now().Add(a.timeout) // the request has only just reached the broker
+				late = time.Now().Add(a.timeout) // the request has only just reached the NATS server
 			}
 			tick.Reset(min(time.Until(late), connectionTick))
 		}
 	}
 }
 
-// measureDelivery returns how long the broker takes to receive what was sent. The error says why the request
-// got no answer: the connection was replaced, or the user may not publish the request.
+// measureDelivery returns how long the NATS server takes to receive what was sent. An error explains the missing
+// reply: the connection was replaced, or the user may not publish the request.
 func (c *Client) measureDelivery(ctx context.Context, a *attempts) (took time.Duration, err error) {
 	began, connection := time.Now(), c.connection()
 	c.awaitProbe(ctx)
@@ -271,8 +268,7 @@ func (c *Client) measureDelivery(ctx context.Context, a *attempts) (took time.Du
 	return took, nil
 }
 
-// unanswered returns the error of a request that got no answer: a missing permission if the
-// broker has reported one, otherwise err.
+// explainNoReply returns a permission error if the NATS server has reported one for subject, and otherwise err.
 func (c *Client) explainNoReply(subject string, err error) error {
 	if c.lastDenied(toPublish, subject) {
 		return requestForbidden(subject)
@@ -280,7 +276,7 @@ func (c *Client) explainNoReply(subject string, err error) error {
 	return err
 }
 
-// next returns how long the next attempt waits for an answer.
+// nextTimeout returns how long the next attempt waits for a reply.
 func (a *attempts) nextTimeout() time.Duration {
 	first := firstAttemptTimeout
 	if usual := a.latency().get(); usual > 0 {
@@ -290,7 +286,7 @@ func (a *attempts) nextTimeout() time.Duration {
 	return a.timeout
 }
 
-// usual returns how long answers to such requests take. Writes wait for disks, reads do not.
+// latency returns the average latency for this kind of request. Writes wait for disks, and reads do not.
 func (a *attempts) latency() *movingAverage {
 	if a.writes {
 		return &a.client.writeLatency
@@ -298,10 +294,10 @@ func (a *attempts) latency() *movingAverage {
 	return &a.client.readLatency
 }
 
-// movingAverage is a moving average of how long answers take.
+// movingAverage is an exponential moving average of durations.
 type movingAverage struct{ ns atomic.Int64 }
 
-// note adds a time. If two goroutines call it at once, one of the times may not count.
+// add records a sample. Of two concurrent samples, one may be lost.
 func (u *movingAverage) add(d time.Duration) {
 	before := u.get()
 	if before == 0 {
@@ -310,41 +306,40 @@ func (u *movingAverage) add(d time.Duration) {
 	u.ns.Store(int64(before + (d-before)/8))
 }
 
-// get returns the average, or 0 before the first answer.
+// get returns the average, or 0 before the first sample.
 func (u *movingAverage) get() time.Duration { return time.Duration(u.ns.Load()) }
 
-// mayRetry records why an attempt has failed, and reports whether another one may succeed.
+// mayRetry records why an attempt failed, and reports whether another one may succeed.
 func (a *attempts) mayRetry(err error) bool {
 	e := (*Error)(nil)
 	late := errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled)
-	if !late || !errors.As(a.last, &e) { // what a node has answered says more than that the time is over
+	if !late || !errors.As(a.last, &e) { // a node's error is more informative than a timeout
 		a.last = err
 	}
 	switch {
 	case errors.Is(err, ErrNotSent):
 		return errors.Is(err, nats.ErrConnectionReconnecting) || errors.Is(err, nats.ErrReconnectBufExceeded)
 	case errors.As(err, &e) && e.Code == CodeBusy, errors.Is(err, nats.ErrNoResponders):
-		// The request was not carried out.
+		// The request was not applied.
 	case errors.As(err, &e) && (e.Code == CodeUnavailable || e.Code == CodeUnknown), errors.Is(err, nats.ErrTimeout),
 		errors.Is(err, nats.ErrDisconnected), // the connection was lost after the request was sent
 		isNetworkError(err), late:
 		a.sent = true
 	default:
-		a.sent = a.sent || errors.Is(err, nats.ErrConnectionClosed) // the request may have reached the broker
+		a.sent = a.sent || errors.Is(err, nats.ErrConnectionClosed) // the request may have reached the NATS server
 		return false
 	}
 	return true
 }
 
-// isNetworkError reports whether a network error occurred while the client library wrote the
-// request. It writes long messages immediately and returns such errors. The next connection may
-// work.
+// isNetworkError reports whether writing the request failed. nats.go writes large messages synchronously and returns
+// such errors. The next connection may work.
 func isNetworkError(err error) bool {
 	_, ok := errors.AsType[net.Error](err)
 	return ok || errors.Is(err, io.ErrClosedPipe)
 }
 
-// toAnyNode returns the form of a read that any node answers.
+// toAnyNode returns the form of a read that any node can serve.
 func (c *Client) toAnyNode(m *nats.Msg) *nats.Msg {
 	any := *m
 	any.Subject = c.o.Subjects.KV + ".stale" + strings.TrimPrefix(m.Subject, c.o.Subjects.KV)
@@ -353,13 +348,13 @@ func (c *Client) toAnyNode(m *nats.Msg) *nats.Msg {
 	return &any
 }
 
-// fallBackToLeader decides after a failed attempt who gets the next one, and reports whether the leader gets it
-// although the error would end the request. If no node can answer, the other requests of this connection go
-// to the leader at once.
+// fallBackToLeader picks the target of the next attempt of an any-node read. It reports whether to retry with the
+// leader although err would end the request. If the nodes cannot serve such reads, later requests on this connection
+// go straight to the leader.
 func (a *attempts) fallBackToLeader(err error) bool {
 	switch {
 	case !a.any || errors.Is(err, &Error{Code: CodeBusy}) || errors.Is(err, nats.ErrDisconnected):
-	case errors.Is(err, &Error{Code: CodeBadRequest}), // perhaps a late answer, while the leader has the request already
+	case errors.Is(err, &Error{Code: CodeBadRequest}), // perhaps a late reply, while the leader already has the request
 		errors.Is(err, ErrRequestForbidden) && !a.leader:
 		a.client.leaderOnly.Store(a.client.connection())
 		a.any = false
@@ -377,12 +372,12 @@ func (a *attempts) backOff(ctx context.Context) bool {
 	return ctx.Err() == nil
 }
 
-// failure returns the error of a request that is given up, either because ctx has ended or
-// because the last attempt has failed for good.
+// failure returns the final error of a request: either ctx has ended, or the last attempt failed permanently.
 func (a *attempts) failure(ctx context.Context) error {
 	cause := context.Cause(ctx)
 	coded, _ := errors.AsType[*Error](a.last)
-	// An earlier attempt may have reached another broker that accepts longer messages. The refusal of a node holds for all.
+	// An earlier attempt may have reached a NATS server with a higher max_payload. A node's rejection holds for all
+	// attempts.
 	tooLong := coded != nil && coded.Code == CodeTooLarge && errors.Is(a.last, ErrNotSent)
 	switch {
 	case a.writes && a.sent && (cause != nil || coded == nil || tooLong):
@@ -405,13 +400,13 @@ func (a *attempts) unknownOutcome(cause error, tooLong bool) error {
 		return fmt.Errorf("%w: %w", e, cause)
 	case cause != nil:
 		return fmt.Errorf("%w (last: %w): %w", e, reason, cause)
-	case tooLong: // for the current broker
+	case tooLong: // for the current NATS server
 		return fmt.Errorf("%w: %v", e, a.last)
 	}
 	return fmt.Errorf("%w: %w", e, reason)
 }
 
-// unavailable returns the error of a request without any effect whose time is over.
+// unavailable returns the error of a request that timed out without any effect.
 func (a *attempts) unavailable(cause error, coded *Error) error {
 	e := &Error{Code: CodeUnavailable, Description: fmt.Sprintf("no reply to %s in time; is there a leader?", a.subject)}
 	if errors.Is(a.last, nats.ErrNoResponders) {
@@ -437,9 +432,8 @@ func (a *attempts) unavailable(cause error, coded *Error) error {
 	return fmt.Errorf("%w (last: %w): %w", e, a.last, cause)
 }
 
-// flush waits until the broker has processed everything that was sent before, subscriptions in
-// particular. If the connection is lost, flush tries again on the next one, on which the client
-// library has renewed the subscriptions.
+// flush waits until the NATS server has processed everything sent so far, in particular subscriptions. If the
+// connection is lost, flush retries on the next one, where nats.go has resubscribed.
 func (c *Client) flush(ctx context.Context) error {
 	ctx, cancel := c.withTimeout(ctx)
 	defer cancel()
@@ -452,7 +446,6 @@ func (c *Client) flush(ctx context.Context) error {
 		case !errors.Is(err, nats.ErrConnectionClosed) || c.o.Conn.IsClosed():
 			return err
 		}
-		// Here only the current connection was lost: the client library returns
-		// ErrConnectionClosed for that, too.
+		// nats.go also returns ErrConnectionClosed when it is merely reconnecting.
 	}
 }

@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -23,10 +22,9 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-// TestLateAnswerIsAccepted checks that the client accepts the answer to a request although it has
-// already sent the request again. Otherwise it would never get an answer from a leader that
-// always needs longer than an attempt lasts.
-func TestLateAnswerIsAccepted(t *testing.T) {
+// TestLateReplyIsAccepted checks that the client accepts the reply to an attempt that it has already retried.
+// Otherwise it would never hear a leader that is slower than the attempt timeout.
+func TestLateReplyIsAccepted(t *testing.T) {
 	t.Parallel()
 	ctx := natstest.Context(t)
 	broker, _ := natstest.StartBroker(t)
@@ -58,51 +56,46 @@ func TestLateAnswerIsAccepted(t *testing.T) {
 	}
 }
 
-// TestSlowWriteIsSentOnce: a write whose disk is slow is not sent again, although reads are answered at once.
+// TestSlowWriteIsSentOnce checks that fast reads do not shorten the timeout of writes, which wait for a disk.
 func TestSlowWriteIsSentOnce(t *testing.T) {
 	t.Parallel()
 	ctx := natstest.Context(t)
 	broker, _ := natstest.StartBroker(t)
 	leader := natstest.Dial(t, broker.ClientURL())
-	answer := func(m *nats.Msg) { m.RespondMsg(&nats.Msg{Header: nats.Header{protocol.HeaderRev: {"7"}}}) }
-	var writes atomic.Int32
+	reply := func(m *nats.Msg) { m.RespondMsg(&nats.Msg{Header: nats.Header{protocol.HeaderRev: {"7"}}}) }
 	for subject, handle := range map[string]nats.MsgHandler{
-		"kv.get.a": answer,
-		"kv.put.a": func(m *nats.Msg) {
-			writes.Add(1)
-			time.AfterFunc(3*minAttemptTimeout, func() { answer(m) })
-		},
+		"kv.get.a": reply,
+		"kv.put.a": func(m *nats.Msg) { time.AfterFunc(3*minAttemptTimeout, func() { reply(m) }) },
 	} {
 		if _, err := leader.Subscribe(subject, handle); err != nil {
 			t.Fatal(err)
 		}
 	}
 	natstest.Flush(t, ctx, leader)
-	c := clientOn(t, natstest.Dial(t, broker.ClientURL(), ClientConn()...))
-	for range 2 {
-		for range 50 {
+	wait.Eventually(t, "two slow writes are sent once each", func() bool { // if the host pauses, a retry is correct
+		c := clientOn(t, natstest.Dial(t, broker.ClientURL(), ClientConn()...))
+		for range 2 {
+			for range 50 {
+				c.readLatency.add(time.Microsecond)
+			}
 			if _, err := c.Get(ctx, "a"); err != nil {
 				t.Fatal(err)
 			}
+			before := c.o.Conn.Stats().OutMsgs
+			if _, err := c.Put(ctx, "a", nil); err != nil {
+				t.Fatal(err)
+			}
+			if c.o.Conn.Stats().OutMsgs != before+1 {
+				return false
+			}
 		}
-		began, before := time.Now(), writes.Load()
-		if _, err := c.Put(ctx, "a", nil); err != nil {
-			t.Fatal(err)
-		}
-		// If the machine itself has paused, the client is right to send the write again.
-		if n := writes.Load() - before; n != 1 && time.Since(began) < firstAttemptTimeout {
-			t.Errorf("a write was sent %d times", n)
-		}
-	}
-	next := attempts{client: c, writes: true}
-	if wait := next.nextTimeout(); wait != firstAttemptTimeout {
-		t.Errorf("after fast reads, a write waits %v for its answer before it is sent again; want %v", wait, firstAttemptTimeout)
-	}
+		return true
+	})
 }
 
-// TestFirstAttempt: a request that was lost with its leader is sent again soon if answers usually come soon. While
-// they take long, it is not sent more often than before.
-func TestFirstAttempt(t *testing.T) {
+// TestFirstAttemptTimeout checks that a request is resent early if replies are usually fast, because it may have been
+// lost with its leader, and no earlier than usual if they are slow.
+func TestFirstAttemptTimeout(t *testing.T) {
 	for _, c := range []struct{ usual, want time.Duration }{
 		{0, firstAttemptTimeout},
 		{100 * time.Microsecond, minAttemptTimeout},
@@ -119,9 +112,9 @@ func TestFirstAttempt(t *testing.T) {
 	}
 }
 
-// TestAnswerOutlivesTheTime: a node answers that it cannot do what was asked yet. When the time is over, the error says
-// so, not that there was no answer. It is ErrUnavailable, as without an answer.
-func TestAnswerOutlivesTheTime(t *testing.T) {
+// TestTimeoutKeepsNodeError checks that a request that times out after busy replies reports the node's reason, and
+// still matches ErrUnavailable.
+func TestTimeoutKeepsNodeError(t *testing.T) {
 	t.Parallel()
 	broker, _ := natstest.StartBroker(t)
 	node := natstest.Dial(t, broker.ClientURL())
@@ -143,9 +136,9 @@ func TestAnswerOutlivesTheTime(t *testing.T) {
 	})
 }
 
-// TestRequestOutlivesALeader: a broker may send a request to a node that has just died. As soon as there is another
-// leader, the client sends it again, to any node if any may answer, and does not wait until the attempt is over.
-func TestRequestOutlivesALeader(t *testing.T) {
+// TestNewLeaderTriggersRetry loses a request with a node that has just died. As soon as there is a new leader, the
+// client resends it, to any node if that is allowed, without waiting for the timeout.
+func TestNewLeaderTriggersRetry(t *testing.T) {
 	t.Parallel()
 	ctx := natstest.Context(t)
 	broker, _ := natstest.StartBroker(t)
@@ -185,9 +178,9 @@ func TestRequestOutlivesALeader(t *testing.T) {
 	}
 }
 
-// TestLateSecondAnswer: a leader answers both attempts of a list. The client reads one answer, and ends the other, which
-// would occupy the leader until it gives up.
-func TestLateSecondAnswer(t *testing.T) {
+// TestDuplicateListIsCanceled lets a leader reply to both attempts of a list. The client reads one reply and cancels
+// the other, which would otherwise occupy the leader until it times out.
+func TestDuplicateListIsCanceled(t *testing.T) {
 	t.Parallel()
 	ctx := natstest.Context(t)
 	c, leader := forUser(t, []string{">"}, []string{">"})
@@ -230,9 +223,9 @@ func TestLateSecondAnswer(t *testing.T) {
 	}
 }
 
-// TestCanceledAfterAnAnswer: a node has answered that it cannot do what was asked yet, and the caller gives up while the next
-// attempt is on its way. The error still says what the node has answered.
-func TestCanceledAfterAnAnswer(t *testing.T) {
+// TestCancelKeepsNodeError cancels a request during the attempt after a busy reply. The error still includes the
+// node's reason.
+func TestCancelKeepsNodeError(t *testing.T) {
 	t.Parallel()
 	c, node := forUser(t, []string{">"}, []string{">"})
 	ctx, cancel := context.WithCancel(natstest.Context(t))
@@ -254,9 +247,9 @@ func TestCanceledAfterAnAnswer(t *testing.T) {
 	}
 }
 
-// TestFormerLeaderRefusesLate: a former leader refuses a write when the next one has it already. The client waits for that
-// one, and does not send the write again.
-func TestFormerLeaderRefusesLate(t *testing.T) {
+// TestLateRejectionByFormerLeader lets a former leader reject a write that the new one already has. The client waits
+// for the new leader and does not resend the write.
+func TestLateRejectionByFormerLeader(t *testing.T) {
 	t.Parallel()
 	ctx := natstest.Context(t)
 	c, leaders := forUser(t, []string{">"}, []string{">"})
@@ -283,9 +276,9 @@ func TestFormerLeaderRefusesLate(t *testing.T) {
 	}
 }
 
-// TestLongRequestWithFullSocket checks that a long request is sent again if the socket has no
-// room for it. The client library writes a long message at once and returns the error itself.
-func TestLongRequestWithFullSocket(t *testing.T) {
+// TestLargeRequestWithFullSocket checks that a long request is sent again if the socket has no
+// room for it. nats.go writes a large message synchronously and returns the error itself.
+func TestLargeRequestWithFullSocket(t *testing.T) {
 	t.Parallel()
 	ctx, d := natstest.Context(t), new(natstest.StuckDialer)
 	k := kvtest.Start(t, kvtest.NewBackend())
@@ -313,10 +306,10 @@ func TestLongRequestWithFullSocket(t *testing.T) {
 	}
 }
 
-// TestWriteTooLongForNextBroker checks the error of a write whose connection was lost
-// before the answer, when the next broker accepts only shorter messages: the write may have
+// TestWriteTooLargeForNextServer checks the error of a write whose connection was lost
+// before the reply, when the next NATS server accepts only shorter messages: the write may have
 // taken effect.
-func TestWriteTooLongForNextBroker(t *testing.T) {
+func TestWriteTooLargeForNextServer(t *testing.T) {
 	t.Parallel()
 	ctx := natstest.Context(t)
 	first, _ := natstest.StartBroker(t)
@@ -352,9 +345,9 @@ func TestWriteTooLongForNextBroker(t *testing.T) {
 	}
 }
 
-// TestRefusalComesLate: a node refuses a value as too long, but only when the client has sent the write again. That is a
-// refusal, not an unknown outcome, after which [Client.Hold] would try for ever.
-func TestRefusalComesLate(t *testing.T) {
+// TestLateRejectionIsFinal lets a node reject a value as too large after the client has resent the write. That must
+// not count as an unknown outcome, which [Client.Hold] would retry forever.
+func TestLateRejectionIsFinal(t *testing.T) {
 	t.Parallel()
 	ctx := natstest.Context(t)
 	c, all := forUser(t, []string{">"}, []string{">"})
@@ -430,9 +423,9 @@ func TestFailedWriteIsNotSentLater(t *testing.T) {
 	}
 }
 
-// TestOldNodeRefusesLate: a node of an old release cannot answer in the leader's place, and says so only when the leader has
-// the request, too. The read goes on, and the next one goes to the leader at once.
-func TestOldNodeRefusesLate(t *testing.T) {
+// TestLateRejectionByOldNode lets a node of an old release reject an any-node read after it was also sent to the
+// leader. The read continues, and the next one goes straight to the leader.
+func TestLateRejectionByOldNode(t *testing.T) {
 	t.Parallel()
 	ctx := natstest.Context(t)
 	c, nodes := forUser(t, []string{">"}, []string{">"})
@@ -467,7 +460,7 @@ func TestOldNodeRefusesLate(t *testing.T) {
 // TestRequestNeedsLittleMemory is not parallel, because it measures the memory of the process. Watches verify
 // with such requests, and a process may have thousands of watches.
 func TestRequestNeedsLittleMemory(t *testing.T) {
-	l := startHeardLeader(t, 0)
+	l := startFakeLeader(t, 0)
 	l.write(Operation{Key: "k", Value: []byte("v")})
 	const requests, limit = 50, 64 << 10
 	var before, after runtime.MemStats

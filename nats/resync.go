@@ -11,32 +11,30 @@ import (
 )
 
 const (
-	// verifySoon is the time between a resync and the next verification. It is a little more
-	// than two beacon periods. By then the subscription has reached all brokers, and a beacon
-	// covers everything that was published before that.
+	// verifySoon is the delay from a resync to the next verification, a little over two beacon periods. By then the
+	// subscription has reached all NATS servers, and a beacon covers everything that was published before it did.
 	verifySoon = 2*protocol.BeaconPeriod + protocol.BeaconPeriod/4
 
 	minResyncPause    = 50 * time.Millisecond  // between two resyncs of a watch
 	failedResyncPause = 500 * time.Millisecond // after a resync that has failed
 )
 
-// errObsolete ends a resync whose reply can no longer be used, because the store was replaced, deleted
-// keys were forgotten, or the watch has ended.
+// errObsolete ends a resync whose reply is useless, because the store was replaced, deleted keys were forgotten, or
+// the watch has ended.
 var errObsolete = errors.New("nats: the reply is no longer valid")
 
-// Answers that no watch can use. It asks again.
+// Replies that a watch cannot use, so it retries.
 var (
-	// The leader of the known cluster sends beacons, so both use the same subjects.
+	// The known cluster's leader still sends beacons, so two clusters share the subjects.
 	errOtherCluster = errors.New("nats: another cluster with the same subjects replied")
 	// Only the next beacon can tell which cluster this is.
 	errUnknownCluster = errors.New("nats: a node running an older version replied, and no beacon from its leader has arrived yet")
 )
 
-// The functions in this file change the state of a watch and queue updates for its consumer.
-// They must not block, because they run on the goroutines of the client library and of the
-// leaderMonitor.
+// The methods in this file decide when a watch resyncs, and apply the reply; [resyncer] sends the requests. They must
+// not block, because they run on the goroutines of nats.go and the leaderMonitor.
 
-// resyncReason is a reason to ask the leader for changes that a watch may have missed.
+// resyncReason is a reason to request the changes that a watch may have missed.
 type resyncReason struct {
 	cause      string
 	loss       bool  // changes were probably lost, so a raw watch reports a loss
@@ -45,14 +43,14 @@ type resyncReason struct {
 	mayPredate bool  // the loss may be older than the watch, which then knows all of lostRange
 }
 
-// scheduleResync makes the watch ask for changes.
+// scheduleResync queues a resync. The caller must hold w.mu.
 func (w *Watch) scheduleResync() {
 	w.wanted++
 	w.expectReply()
 	w.client.resyncer.add(w)
 }
 
-// ask schedules a resync, unless one is due already. It locks w.mu.
+// requestResync schedules a resync unless one is already due. It locks w.mu.
 func (w *Watch) requestResync() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -61,15 +59,15 @@ func (w *Watch) requestResync() {
 	}
 }
 
-// expectReply makes the watch stale if it has no answer after maxSilence.
+// expectReply arranges for the watch to become stale if no reply arrives within maxSilence.
 func (w *Watch) expectReply() {
 	if w.staleAt.IsZero() {
 		w.staleAt = time.Now().Add(maxSilence)
 	}
 }
 
-// listAgain makes the next resync a list: changes that the watch lacks are no longer known, or its queue had no room for
-// the rest of a shared answer. It locks w.mu.
+// listAgain makes the next resync a list, because the missing changes are gone, or because the backlog had no room
+// for the rest of a shared reply. It locks w.mu.
 func (w *Watch) listAgain(full bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -99,7 +97,7 @@ func (w *Watch) resyncFor(d resyncReason) {
 		return
 	}
 	if w.o.Raw && d.mayPredate && !w.settled {
-		w.epoch++ // the watch begins after the loss, with the answer to its next request
+		w.epoch++ // the watch starts after the loss, with the reply to its next request
 		w.scheduleResync()
 		return
 	}
@@ -116,11 +114,11 @@ func (w *Watch) resyncFor(d resyncReason) {
 // resyncTask describes a resync that is due.
 type resyncTask struct {
 	wanted uint64 // value of Watch.wanted that the resync will satisfy
-	epoch  uint64 // value of Watch.round; in a later round the reply is void
+	epoch  uint64 // value of Watch.epoch; the reply is obsolete in a later epoch
 	first  bool   // the first resync of the watch
 	list   bool   // request a list, not the changes since floor
 	floor  uint64
-	until  uint64 // of a verification: events after this revision may still be on their way; otherwise 0
+	until  uint64 // of a verification: events after this revision may still be in flight; otherwise 0
 	newest uint64 // highest revision seen; a reply below it comes from another store
 
 	connection uint64 // number of the connection just before the request was sent
@@ -129,8 +127,8 @@ type resyncTask struct {
 // inFlight reports whether the event of a change that a verification has found may still arrive.
 func (t resyncTask) inFlight(c Change) bool { return t.until > 0 && c.Revision > t.until }
 
-// nextTask returns the next resync, and whether it is due. Published and heard are the state of the
-// leaderMonitor. The caller must hold w.mu.
+// nextTask returns the next resync and whether it is due. published and heard come from [leaderMonitor.state]. The
+// caller must hold w.mu.
 func (w *Watch) nextTask(now time.Time, published uint64, heard bool) (t resyncTask, due bool) {
 	t = resyncTask{
 		wanted: w.wanted, epoch: w.epoch, first: w.done == 0, list: !w.o.Raw && !w.listed,
@@ -154,12 +152,12 @@ func (w *Watch) nextTask(now time.Time, published uint64, heard bool) (t resyncT
 	return t, true
 }
 
-// resyncBlocked reports whether the watch has ended, or has to wait until its consumer has emptied the queue. The
-// caller must hold w.mu.
+// resyncBlocked reports whether the watch has ended, or must wait for its consumer to empty the backlog. The caller
+// must hold w.mu.
 func (w *Watch) resyncBlocked() bool { return w.err != nil || w.overflowed && w.backlog.len() > 0 }
 
-// beginResync is nextTask for a request that is about to be sent. If events were dropped because the queue
-// was full, that ends now, not earlier, or the queue could fill again before.
+// beginResync is nextTask for a request that is about to be sent. After an overflow, events are accepted again from
+// here on. Any earlier, and the backlog could fill up again before the request.
 func (w *Watch) beginResync(published uint64, heard bool) (t resyncTask, due bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -170,8 +168,8 @@ func (w *Watch) beginResync(published uint64, heard bool) (t resyncTask, due boo
 	return t, due
 }
 
-// beginReply prepares the watch for the changes of an answer, which shows the state of a cluster at a revision. heard is
-// the cluster that has sent the last beacon. It returns false if the watch cannot use the answer.
+// beginReply prepares the watch for a reply with the state of a cluster at a revision. heard is the cluster of the
+// last beacon. It returns false if the watch cannot use the reply.
 //
 // If the revision is lower than the highest that was seen, the store was restored from earlier files. Once the store
 // has passed that revision, a restore can no longer be detected like this.
@@ -200,14 +198,14 @@ func (w *Watch) beginReply(t resyncTask, revision uint64, cluster, heard string)
 	return true
 }
 
-// clusterID returns the id of the cluster that has answered last, or an empty text if no node has named it.
+// clusterID returns the ID of the cluster that replied last, or "" if no node has reported one.
 func (w *Watch) clusterID() string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.cluster
 }
 
-// awaitRoom reports whether half of the queue is free. If not, the channel room tells when that is so.
+// awaitRoom reports whether the backlog is at most half full. If not, w.room is signaled when it is.
 func (w *Watch) awaitRoom(t resyncTask) (roomy bool, err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -218,7 +216,7 @@ func (w *Watch) awaitRoom(t resyncTask) (roomy bool, err error) {
 	return !w.awaitsRoom, nil
 }
 
-// errFull is returned when the queue has no room for a change.
+// errFull means that the backlog has no room for a change.
 var errFull = errors.New("nats: the backlog is full")
 
 // applyChanges applies changes from the state at a revision, and counts those that the watch had missed. If it stops
@@ -269,14 +267,14 @@ func (w *Watch) track(t resyncTask, c Change, revision uint64) (isNew bool, befo
 	case t.list:
 		return w.keys.applyListed(c, revision)
 	case t.inFlight(c) && w.gate == nil:
-		// Taking it now would skip the changes before it that are on their way, too. If its event is
-		// lost, the next verification finds that. A mirror takes it, because it needs the complete state.
+		// Applying it now would skip earlier changes that are also in flight. If its event is lost, the next
+		// verification finds it. A mirror applies it anyway, because it needs the complete state.
 		return false, keyState{}
 	}
 	return w.keys.applyChange(c)
 }
 
-// setEvent fills a zero event with a change. Before is the last known state of the key.
+// setEvent fills a zero event with a change. before is the last known state of the key.
 func setEvent(e *fanout.Event, c Change, before keyState) {
 	e.Op, e.Key, e.Value, e.Revision, e.Time = c.Op, c.Key, c.Value, c.Revision, c.Time
 	if before.revision < c.Revision {
@@ -284,7 +282,7 @@ func setEvent(e *fanout.Event, c Change, before keyState) {
 	}
 }
 
-// unlisted returns the known keys that the list does not contain, without those that the consumer keeps; see
+// unlisted returns the known keys that are missing from the list, unless their deletion is withheld; see
 // [WatchOptions.KeepKeys].
 func (w *Watch) unlisted(t resyncTask, revision uint64) []string {
 	w.mu.Lock()
@@ -292,8 +290,8 @@ func (w *Watch) unlisted(t resyncTask, revision uint64) []string {
 	if w.epoch != t.epoch {
 		return nil
 	}
-	// Ignore late events of keys that were deleted again before the list: the deletions may be dropped if
-	// the queue is full.
+	// Ignore late events for keys that were deleted again before the list, because those deletions may be dropped if
+	// the backlog is full.
 	w.keys.floor = revision
 	missing := w.keys.missingFromList(revision)
 	before, present := w.keepsKeys, w.keys.countLive()-len(missing)
@@ -302,7 +300,7 @@ func (w *Watch) unlisted(t resyncTask, revision uint64) []string {
 		return missing
 	}
 	if !before && !w.backlog.full() {
-		w.stale = false // it may be, but for another reason
+		w.stale = false // report Stale again, with the new cause
 	}
 	return nil
 }
@@ -312,7 +310,7 @@ func (w *Watch) finishResync(t resyncTask, revision uint64, healed int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.stats.CatchUps++
-	// After a verification that has found changes, although no bundle has come, the watch returns to the events.
+	// If a verification finds changes although no bundle has arrived, the watch returns to events.
 	w.bundlesLost = w.bundled && t.wanted == w.done && healed > 0 && w.stats.Events == w.eventsAtResync
 	w.eventsAtResync = w.stats.Events
 	if w.epoch != t.epoch {
@@ -362,7 +360,7 @@ func (w *Watch) checkKeyLimit(revision uint64) {
 	}
 }
 
-// resynced notes the result of a resync. If there is another reason to resync, the watch returns to the queue.
+// resynced records the result of a resync, and queues the watch again if another one is needed.
 func (w *Watch) resynced(err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

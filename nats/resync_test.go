@@ -20,9 +20,9 @@ import (
 	"github.com/watchcast/watchcast/nats/service"
 )
 
-// heardLeader is a service with a client and a watch. The test publishes the beacons. The
-// broker's maximum payload is so low that the leader cannot send long values.
-type heardLeader struct {
+// fakeLeader is a service with a client and a watch, whose beacons the test publishes. The NATS server's max_payload
+// is too low for large values.
+type fakeLeader struct {
 	t   *testing.T
 	ctx context.Context
 	*kvtest.KV
@@ -34,12 +34,12 @@ type heardLeader struct {
 
 	bundles bool // events are published in bundles, too
 
-	answersAs atomic.Value // id of the cluster that answers
+	answersAs atomic.Value // id of the cluster that replies
 }
 
-func startHeardLeader(t *testing.T, verify time.Duration, change ...func(*server.Options)) *heardLeader {
+func startFakeLeader(t *testing.T, verify time.Duration, change ...func(*server.Options)) *fakeLeader {
 	t.Helper()
-	l := &heardLeader{t: t, ctx: natstest.Context(t), beat: time.NewTicker(protocol.BeaconPeriod / 4)}
+	l := &fakeLeader{t: t, ctx: natstest.Context(t), beat: time.NewTicker(protocol.BeaconPeriod / 4)}
 	t.Cleanup(l.beat.Stop)
 	l.answersAs.Store("c")
 	o := service.Options{Cluster: func() string { return l.answersAs.Load().(string) }}
@@ -52,7 +52,7 @@ func startHeardLeader(t *testing.T, verify time.Duration, change ...func(*server
 	return l
 }
 
-func (l *heardLeader) watch() {
+func (l *fakeLeader) watch() {
 	l.t.Helper()
 	var err error
 	if l.w, err = l.c.Watch(l.ctx, ">", WatchOptions{}); err != nil {
@@ -60,10 +60,13 @@ func (l *heardLeader) watch() {
 	}
 }
 
-func (l *heardLeader) beacon() {
+func (l *fakeLeader) beacon() {
 	l.t.Helper()
 	l.seq++
-	data, err := json.Marshal(protocol.Beacon{Cluster: "c", Term: 1, Node: "n", Seq: l.seq, After: l.seq - 1, Published: l.Backend.Revision() - l.late, Bundles: l.bundles})
+	data, err := json.Marshal(protocol.Beacon{
+		Cluster: "c", Term: 1, Node: "n", Seq: l.seq, After: l.seq - 1,
+		Published: l.Backend.Revision() - l.late, Bundles: l.bundles,
+	})
 	if err != nil {
 		l.t.Fatal(err)
 	}
@@ -73,7 +76,7 @@ func (l *heardLeader) beacon() {
 }
 
 // write changes a key without publishing an event.
-func (l *heardLeader) write(o Operation) {
+func (l *fakeLeader) write(o Operation) {
 	l.t.Helper()
 	if _, err := l.Backend.Write(o, "").Wait(); err != nil {
 		l.t.Fatal(err)
@@ -81,7 +84,7 @@ func (l *heardLeader) write(o Operation) {
 }
 
 // next returns the next update.
-func (l *heardLeader) next() Update {
+func (l *fakeLeader) next() Update {
 	l.t.Helper()
 	for {
 		u, ok, err := l.w.take()
@@ -102,7 +105,7 @@ func (l *heardLeader) next() Update {
 }
 
 // until returns the next update of the given kind.
-func (l *heardLeader) until(kind UpdateKind) Update {
+func (l *fakeLeader) until(kind UpdateKind) Update {
 	l.t.Helper()
 	for {
 		if u := l.next(); u.Kind == kind {
@@ -111,11 +114,11 @@ func (l *heardLeader) until(kind UpdateKind) Update {
 	}
 }
 
-// TestIntruder: while the leader's beacons arrive, a watch takes no answer of another cluster, which has the same subjects
-// by mistake.
-func TestIntruder(t *testing.T) {
+// TestReplyFromOtherClusterIsIgnored checks that while beacons arrive, a watch ignores another cluster that uses the
+// same subjects by mistake.
+func TestReplyFromOtherClusterIsIgnored(t *testing.T) {
 	t.Parallel()
-	l := startHeardLeader(t, 0)
+	l := startFakeLeader(t, 0)
 	l.watch()
 	l.until(Synced)
 	for heard := ""; heard == ""; heard, _ = l.c.monitor.cluster() {
@@ -134,11 +137,11 @@ func TestIntruder(t *testing.T) {
 	}
 }
 
-// TestFailingResyncIsReported checks that a watch is stale, and tells the reason, while
+// TestFailingResyncIsReported checks that a watch is stale, with the reason, while
 // beacons arrive but the leader cannot send the missing changes.
 func TestFailingResyncIsReported(t *testing.T) {
 	t.Parallel()
-	l := startHeardLeader(t, 0)
+	l := startFakeLeader(t, 0)
 	l.write(Operation{Key: "big", Value: make([]byte, 5000)})
 	l.beacon()
 	l.watch()
@@ -156,7 +159,7 @@ func TestFailingResyncIsReported(t *testing.T) {
 // change is missing.
 func TestFailingVerificationIsReported(t *testing.T) {
 	t.Parallel()
-	l := startHeardLeader(t, time.Second)
+	l := startFakeLeader(t, time.Second)
 	l.write(Operation{Key: "small", Value: []byte("small")})
 	l.beacon()
 	l.watch()
@@ -179,7 +182,7 @@ func TestFailingVerificationIsReported(t *testing.T) {
 }
 
 // TestUnansweredResyncIsReported checks that a watch becomes stale if beacons arrive but the
-// leader does not answer, long before the request times out, and stays so until an answer comes.
+// leader does not reply, long before the request times out, and stays so until a reply comes.
 // A raw watch does not state a revision when it is fresh again, because it does not return what
 // it has missed.
 func TestUnansweredResyncIsReported(t *testing.T) {
@@ -201,7 +204,7 @@ func TestUnansweredResyncIsReported(t *testing.T) {
 
 func unansweredResync(t *testing.T, o WatchOptions, fresh uint64) {
 	t.Helper()
-	l := startHeardLeader(t, 0)
+	l := startFakeLeader(t, 0)
 	conn := natstest.Dial(t, l.Broker.ClientURL())
 	var speaks atomic.Bool
 	if _, err := conn.Subscribe("silent.*", func(m *nats.Msg) {
@@ -236,11 +239,11 @@ func unansweredResync(t *testing.T, o WatchOptions, fresh uint64) {
 	}
 }
 
-// TestRawWatchBeginsAfterALoss: a raw watch has had no answer yet when it hears of a loss. It begins after the loss, so it
-// does not report it.
+// TestRawWatchBeginsAfterALoss checks that a raw watch does not report a loss that is announced before its first
+// reply, because it starts after that loss.
 func TestRawWatchBeginsAfterALoss(t *testing.T) {
 	t.Parallel()
-	l := startHeardLeader(t, 0)
+	l := startFakeLeader(t, 0)
 	conn := natstest.Dial(t, l.Broker.ClientURL())
 	requests := make(chan *nats.Msg, 16)
 	if _, err := conn.ChanSubscribe("slow.*", requests); err != nil {
@@ -264,7 +267,10 @@ func TestRawWatchBeginsAfterALoss(t *testing.T) {
 		}
 	}
 	beforeLoss := natstest.Receive(t, l.ctx, "a request before the loss", requests)
-	beacon, err := json.Marshal(protocol.Beacon{Cluster: "c", Term: 1, Node: "n", Seq: 1, Published: 8, Resets: 1, Reset: &Range{From: 7, To: 8}})
+	beacon, err := json.Marshal(protocol.Beacon{
+		Cluster: "c", Term: 1, Node: "n", Seq: 1,
+		Published: 8, Resets: 1, Reset: &Range{From: 7, To: 8},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -283,12 +289,12 @@ func TestRawWatchBeginsAfterALoss(t *testing.T) {
 	}
 }
 
-// TestVerificationWaitsForEvents: a verification returns the changes whose events were lost. It leaves
-// those alone that may still arrive as events, because they come after other changes of their key that are
-// on their way, too. If such an event is lost, the next verification returns its change.
+// TestVerificationWaitsForEvents checks that a verification returns the changes whose events were lost, but not those
+// that may still be in flight behind other changes of their key. If such an event is lost, the next verification
+// returns it.
 func TestVerificationWaitsForEvents(t *testing.T) {
 	t.Parallel()
-	l := startHeardLeader(t, time.Second)
+	l := startFakeLeader(t, time.Second)
 	l.write(Operation{Key: "old", Value: []byte("1")})
 	l.beacon()
 	l.watch()

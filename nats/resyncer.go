@@ -19,36 +19,34 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-// resyncs runs the resyncs of all watches of a client. Watches that need only a little share requests:
-// those that ask what has changed since they knew everything, and those that ask for a single key. The
-// state of a pattern may be long. So a watch that needs it gets a list of its own, as fast as its consumer
-// takes it.
+// resyncer runs the resyncs of all of a client's watches. Watches that expect a small reply share requests: those
+// that need only recent changes, and those on a single key. The state of a pattern may be large, so a watch that
+// needs it gets its own list, paced by its consumer.
 type resyncer struct {
 	c       *Client
 	shared  chan struct{} // semaphore for shared requests
-	limiter *rate.Limiter // for the same
-	lists   chan struct{} // semaphore for watches that receive a list of their own
+	limiter *rate.Limiter // also for shared requests
+	lists   chan struct{} // semaphore for watches that receive their own list
 	sharing
 	wg     sync.WaitGroup
-	wakeup chan struct{} // one slot: there are watches in waiting
+	wakeup chan struct{} // one slot: waiting is not empty
 
 	mu       sync.Mutex
 	waiting  []*Watch  // may have to resync, and can share a request
 	verifyAt time.Time // when the watches verify next
-	ended    bool      // no more resyncs begin
+	ended    bool      // no more resyncs start
 }
 
-// maxLists limits how many watches of a client receive a list of their own at a time. Each list may have up to
-// [protocol.MaxOpenBytes] on its way, and on a slow link these bytes wait in the broker. The broker closes the
-// connection of a client for which more than 16 MiB wait for a second. Then every watch would have to start
-// again.
+// maxLists limits how many of a client's watches receive their own list at a time. Each list may have
+// [protocol.MaxOpenBytes] in flight, which on a slow link pile up in the NATS server. The server disconnects a client
+// with more than 16 MiB pending for a second, and then every watch would have to start over.
 const maxLists = 12
 
-// Limits for shared requests. Watches that come while one is reached share the next request.
+// Limits for shared requests. Watches that arrive while a limit is reached share the next request.
 const (
-	maxShared   = 2   // that are unanswered
-	sharedRate  = 200 // a second
-	sharedBurst = 50  // without a pause before
+	maxShared   = 2   // in flight
+	sharedRate  = 200 // per second
+	sharedBurst = 50
 )
 
 func newResyncer(c *Client) *resyncer {
@@ -58,8 +56,8 @@ func newResyncer(c *Client) *resyncer {
 	}
 }
 
-// nextVerification returns when the watches verify next, with a random part. It is the same time for all,
-// so that they can share a request.
+// nextVerification returns the time of the next verification, with jitter. All watches get the same time, so that
+// they can share a request.
 func (r *resyncer) nextVerification() time.Time {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -69,7 +67,7 @@ func (r *resyncer) nextVerification() time.Time {
 	return r.verifyAt
 }
 
-// add says that a watch may have to resync. The caller must hold w.mu.
+// add queues a watch that may need a resync. The caller must hold w.mu.
 func (r *resyncer) add(w *Watch) {
 	if w.resyncing {
 		return
@@ -111,8 +109,8 @@ func (r *resyncer) run(ctx context.Context) {
 	r.wg.Wait()
 }
 
-// resync resyncs watches, and gives back the turn that the caller has taken. If that fails for long, the consumers
-// of the watches learn the reason; see [Watch.check].
+// resync resyncs watches, and releases the semaphore slot that the caller acquired. If it keeps failing,
+// [Watch.check] reports the reason to the consumers.
 func (r *resyncer) resync(ctx context.Context, turns chan struct{}, watches []*Watch) {
 	err := r.resyncAll(ctx, turns, watches)
 	<-turns
@@ -127,17 +125,17 @@ func (r *resyncer) resync(ctx context.Context, turns chan struct{}, watches []*W
 	}
 }
 
-// part is the part that a watch has in a shared request.
+// member is one watch in a shared request.
 type member struct {
 	w      *Watch
 	task   resyncTask
-	lists  chan struct{} // semaphore that the watch holds while it receives a list of its own; otherwise nil
+	lists  chan struct{} // semaphore held while the watch receives its own list; otherwise nil
 	healed int           // changes that were missing
-	done   bool          // the watch has what it needs, or cannot use the answer
+	done   bool          // the watch has what it needs, or cannot use the reply
 }
 
-// share resyncs watches with as few requests as possible. It returns an error if some of them have to try
-// again. Turns is the semaphore that the caller has entered.
+// resyncAll resyncs watches with as few requests as possible. It returns an error if some of them must retry. The
+// caller holds a slot of the semaphore turns.
 func (r *resyncer) resyncAll(ctx context.Context, turns chan struct{}, watches []*Watch) (err error) {
 	published, heard := r.c.monitor.state()
 	var raw, lists, changes []*member
@@ -159,7 +157,7 @@ func (r *resyncer) resyncAll(ctx context.Context, turns chan struct{}, watches [
 	return cmp.Or(r.resyncAlike(ctx, raw), r.resyncAlike(ctx, lists), r.resyncAlike(ctx, changes))
 }
 
-// resyncAlike resyncs watches that are all raw, or all list, or all ask for changes.
+// resyncAlike resyncs watches that need the same kind of request: raw, list or since.
 func (r *resyncer) resyncAlike(ctx context.Context, all []*member) (err error) {
 	for _, group := range r.groups(all, maxPatternBytes(r.c.o.Conn.MaxPayload())) {
 		err = cmp.Or(r.resyncGroup(ctx, group), err)
@@ -187,7 +185,8 @@ func (r *resyncer) resyncGroup(ctx context.Context, group resyncGroup) error {
 		return nil
 	case r.divide(group, err):
 		return r.resyncAlike(ctx, group.members)
-	case errors.Is(err, &Error{Code: CodeBadRequest}), errors.Is(err, nats.ErrConnectionClosed), errors.Is(err, nats.ErrPermissionViolation): // the same again
+	case errors.Is(err, &Error{Code: CodeBadRequest}), errors.Is(err, nats.ErrConnectionClosed),
+		errors.Is(err, nats.ErrPermissionViolation): // a retry would fail as well
 		for _, p := range group.members {
 			p.w.fail(err)
 		}
@@ -196,9 +195,9 @@ func (r *resyncer) resyncGroup(ctx context.Context, group resyncGroup) error {
 	return err
 }
 
-// ask requests the keys of a group, or what has changed among them, and gives each watch what it lacks. A raw watch
-// only learns the revision, which shows whether the store was replaced. The leader tells it, whose broker knows the
-// subscription by then. So the watch misses nothing above that revision without noticing.
+// fetch requests a group's keys or their changes, and gives each watch what it is missing. A raw watch only learns
+// the revision, which shows whether the store was replaced. That request goes to the leader, whose NATS server has
+// the subscription by then, so the watch notices every loss above that revision.
 func (r *resyncer) fetch(ctx context.Context, group resyncGroup) error {
 	request := listRequest{op: "since", patterns: group.patterns, any: true}
 	switch {
@@ -253,9 +252,8 @@ func (r *resyncer) fetch(ctx context.Context, group resyncGroup) error {
 	return nil
 }
 
-// take gives the watch changes that it may have missed, from the state at a revision. If the queue of the watch is
-// full, its own list waits for the consumer. From a shared answer the watch drops the rest, as if events had found no
-// room.
+// apply gives the watch changes from the state at a revision. If the backlog is full, the watch's own list waits for
+// the consumer, whereas the rest of a shared reply is dropped, as in an overflow.
 func (p *member) apply(ctx context.Context, changes []Change, revision uint64) {
 	for len(changes) > 0 && !p.done {
 		rest, healed, err := p.w.applyChanges(p.task, changes, revision)
@@ -270,7 +268,7 @@ func (p *member) apply(ctx context.Context, changes []Change, revision uint64) {
 	}
 }
 
-// waitForRoom waits until half of the queue is free. Other watches can list meanwhile.
+// waitForRoom waits until the backlog is at most half full. Other watches can list in the meantime.
 func (p *member) waitForRoom(ctx context.Context) error {
 	<-p.lists
 	defer func() { p.lists <- struct{}{} }()
@@ -301,11 +299,11 @@ func (p *member) finish(ctx context.Context, revision uint64) {
 	p.w.finishResync(p.task, revision, p.healed)
 }
 
-// resyncGroup is the watches that share one request.
+// resyncGroup is a set of watches that share one request.
 type resyncGroup struct {
 	members  []*member
-	patterns []string // of these watches, each once
-	split    int32    // value of sharing.apart for which the group was made
+	patterns []string // distinct patterns of the members
+	split    int32    // value of sharing.split when the group was formed
 }
 
 func (g *resyncGroup) raw() bool { return g.members[0].w.o.Raw }
@@ -337,32 +335,31 @@ func (g *resyncGroup) distributor(ctx context.Context) (func(changes []Change, r
 	}, nil
 }
 
-// maxPatternBytes returns the maximum length of the patterns in a request to a broker that accepts messages of this
-// length. The rest is for headers.
+// maxPatternBytes returns how many bytes of patterns fit into a request, leaving room for its headers.
 func maxPatternBytes(maxPayload int64) int { return min(256<<10, int(maxPayload)-4<<10) }
 
-// sharing says which watches may share a request. It begins with all. The user may have permission only for
-// keys with certain first tokens. And nodes of releases 704ce69 and 979dd27 accept only one pattern.
+// sharing decides which watches may share a request: initially all. Groups are split if the user has permission only
+// for certain first tokens, or if the nodes run release 704ce69 or 979dd27, which accept only one pattern.
 type sharing struct{ split atomic.Int32 }
 
-// Values of sharing.apart.
+// Values of sharing.split.
 const (
 	together = iota
 	byFirstToken
 	oneByOne
 )
 
-// groups divides watches into groups whose patterns have up to most bytes.
-func (s *sharing) groups(all []*member, most int) (groups []resyncGroup) {
+// groups divides watches into groups with at most maxBytes of patterns.
+func (s *sharing) groups(all []*member, maxBytes int) (groups []resyncGroup) {
 	slices.SortFunc(all, func(a, b *member) int { return cmp.Compare(a.w.pattern, b.w.pattern) })
-	apart := s.split.Load()
+	split := s.split.Load()
 	first, bytes := "", 0
 	for i, p := range all {
 		token, _, _ := strings.Cut(p.w.pattern, ".")
 		repeated := i > 0 && p.w.pattern == all[i-1].w.pattern
-		if bytes += len(p.w.pattern) + 1; i == 0 || !repeated && (apart == oneByOne || apart == byFirstToken && token != first ||
-			len(groups[len(groups)-1].patterns) == protocol.MaxPatterns || bytes > most) {
-			groups, first, bytes = append(groups, resyncGroup{split: apart}), token, len(p.w.pattern)+1
+		if bytes += len(p.w.pattern) + 1; i == 0 || !repeated && (split == oneByOne || split == byFirstToken && token != first ||
+			len(groups[len(groups)-1].patterns) == protocol.MaxPatterns || bytes > maxBytes) {
+			groups, first, bytes = append(groups, resyncGroup{split: split}), token, len(p.w.pattern)+1
 		}
 		g := &groups[len(groups)-1]
 		if g.members = append(g.members, p); !repeated {
@@ -372,8 +369,8 @@ func (s *sharing) groups(all []*member, most int) (groups []resyncGroup) {
 	return groups
 }
 
-// divide reports whether the request of a group may succeed if the group is divided. Then that happens from
-// now on, until the next connection.
+// divide reports whether a failed request may succeed with smaller groups. If so, groups stay smaller until the next
+// connection.
 func (s *sharing) divide(g resyncGroup, err error) bool {
 	if len(g.patterns) < 2 || errors.Is(err, ErrUnavailable) || errors.Is(err, ErrNotSent) || errors.Is(err, &Error{Code: CodeBusy}) {
 		return false

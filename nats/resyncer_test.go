@@ -24,7 +24,7 @@ import (
 )
 
 // TestListsTakeTurns checks that only a limited number of watches receive a list at a time, and that the
-// consumers of the others are told if that takes long. A watch that waits for its consumer lets others list.
+// consumers of the others are notified if that takes long. A watch that waits for its consumer lets others list.
 func TestListsTakeTurns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newTestWatch(t, 2)
@@ -64,7 +64,7 @@ func TestListsTakeTurns(t *testing.T) {
 	})
 }
 
-// TestUnansweredWatchesDelayNoOthers checks that many watches whose requests get no answer do
+// TestUnansweredWatchesDelayNoOthers checks that many watches whose requests get no reply do
 // not hold up another watch of the same client.
 func TestUnansweredWatchesDelayNoOthers(t *testing.T) {
 	t.Parallel()
@@ -112,11 +112,11 @@ func TestUnansweredWatchesDelayNoOthers(t *testing.T) {
 	}
 }
 
-// TestRawWatchAsksTheLeader: another node could answer before the broker of the leader knows the subscription. Then the
-// watch would miss events above the revision of the answer.
+// TestRawWatchAsksTheLeader guards against a follower replying before the leader's NATS server has the subscription.
+// The watch would then miss events above the reply's revision.
 func TestRawWatchAsksTheLeader(t *testing.T) {
 	t.Parallel()
-	l := startHeardLeader(t, 0)
+	l := startFakeLeader(t, 0)
 	anyNode, err := l.Client.SubscribeSync("kv.stale.>")
 	if err == nil {
 		err = l.Client.Flush()
@@ -195,7 +195,7 @@ func TestWatchesShareRequests(t *testing.T) {
 	}
 	for name, c := range map[string]struct {
 		permissions *server.Permissions
-		tries       int // requests for each answer, because some are refused
+		tries       int // requests for each answer, because some are rejected
 	}{
 		"everything":   {nil, 1},
 		"two prefixes": {allowed("kv.list.a.>", "kv.since.a", "kv.since.a.>", "kv.list.b.>", "kv.since.b", "kv.since.b.>", "kv.list.a", "kv.list.b"), 2},
@@ -244,7 +244,7 @@ func TestWatchesShareRequests(t *testing.T) {
 	}
 }
 
-// TestSharedRequestFits: the patterns of a shared request fit into the shortest messages that a broker may be limited to.
+// TestSharedRequestFits checks that the patterns of a shared request fit the lowest supported max_payload.
 func TestSharedRequestFits(t *testing.T) {
 	var s sharing
 	var all []*member

@@ -22,9 +22,9 @@ const (
 	DefaultMaxPendingBytes = 64 << 20
 )
 
-// keptDeleted is the number of deleted keys that a watch remembers, the same as in the store.
-// With more it verifies at once, because it can forget them after that. If it cannot verify, it
-// forgets all of them when there are twice as many and MaxKeys has no room for them either.
+// keptDeleted is how many deleted keys a watch remembers, the same as the store. Beyond that it verifies immediately,
+// which lets it forget them. If it cannot verify, it forgets them all once there are twice as many and MaxKeys leaves
+// no room for them.
 const keptDeleted = 65_536
 
 // WatchOptions configures a [Watch]. The zero value is a watch that recovers from losses.
@@ -40,7 +40,7 @@ type WatchOptions struct {
 	// Default 1,048,576.
 	MaxKeys int
 	// MaxPending and MaxPendingBytes limit the consumer's backlog, by count and by size, keys and values
-	// included. The client library may buffer the same number of bytes again. Default 65,536 updates and 64
+	// included. nats.go may buffer the same number of bytes again. Default 65,536 updates and 64
 	// MiB.
 	MaxPending      int
 	MaxPendingBytes int
@@ -108,7 +108,7 @@ const (
 	// describes how the loss was detected.
 	Lost
 
-	// answered follows the changes of a reply in a mirror's watch. They complete the state at Revision.
+	// replyApplied follows the changes of a reply in a mirror's watch. They complete the state at Revision.
 	replyApplied
 )
 
@@ -150,7 +150,7 @@ type Watch struct {
 	ended   chan struct{} // closed when the subscription has ended
 	ready   chan struct{} // one slot, wakes the consumer: there is an update, or the watch has ended
 
-	room chan struct{} // one slot, wakes the watch's own list: there is room in the queue
+	room chan struct{} // one slot, wakes the watch's own list: the backlog has room
 
 	mu          sync.Mutex
 	err         error         // why the watch has ended; nil while it runs
@@ -158,7 +158,7 @@ type Watch struct {
 	bundles     *feed         // nil if there are none
 	bundled     bool          // changes come in bundles, and events are ignored
 	skipped     *fanout.Event // last event of the bundles that were ignored; nil if there is none
-	bundlesLost bool          // no bundle has come, although there were changes
+	bundlesLost bool          // there were changes, but no bundle arrived
 	keys        *keyTracker
 	backlog     backlog
 	stats       WatchStats
@@ -167,28 +167,28 @@ type Watch struct {
 	synced         bool
 	stale          bool
 	reportedLost   Range // of a raw watch: the last loss that was reported for all keys
-	lossUnreported bool  // of a raw watch: the queue had no room for a change or a loss
+	lossUnreported bool  // of a raw watch: the backlog had no room for a change or a loss
 
 	// What the watch knows.
 	listed         bool   // a list was completed, so changes since keys.floor are enough
 	settled        bool   // all changes up to keys.floor are known
 	newest         uint64 // highest revision of an event since the store was last replaced
 	eventsAtResync uint64 // number of events until the last resync
-	epoch          uint64 // grows when the store is replaced or deleted keys are forgotten; replies from earlier rounds are void
-	overflowed     bool   // the queue had no room for an event; events are dropped until the consumer has emptied it and a resync begins
-	silence        string // why no beacon comes; empty while beacons come
-	revoked        string // why the broker has ended the subscription to the events; empty while it has not
-	cluster        string // id of the cluster whose revisions the watch knows; empty until an answer or a beacon tells
-	formerCluster  string // with KeepKeys: id of an earlier cluster of which the consumer may have keys; otherwise empty
-	keepsKeys      bool   // the cluster lacks many keys of the former one, and the consumer keeps them
+	epoch          uint64 // incremented when the store is replaced or deleted keys are forgotten, which invalidates replies in flight
+	overflowed     bool   // the backlog was full; events are dropped until it is empty and a resync starts
+	silence        string // why beacons have stopped; empty while they arrive
+	revoked        string // why the NATS server revoked the event subscription; otherwise empty
+	cluster        string // ID of the cluster that the revisions belong to; empty until a reply or a beacon arrives
+	formerCluster  string // with KeepKeys: ID of an earlier cluster whose keys the consumer may still have
+	keepsKeys      bool   // the cluster lacks many keys of the former one, and their deletion is withheld
 
-	// When to resync: while wanted and done differ, and at verify.
+	// A resync is due while wanted and done differ, and at verifyAt.
 	wanted     uint64    // number of reasons to resync so far
 	done       uint64    // value of wanted that the last resync has satisfied
 	resyncing  bool      // the watch is in the queue of resyncs, or a resync is running
-	staleAt    time.Time // when the consumer has to know that no resync has succeeded; zero if none is due
-	failure    error     // why the last attempt has failed
-	mustVerify bool      // the next verification is necessary even if nothing was published meanwhile
+	staleAt    time.Time // when to report Stale unless a resync succeeds first; zero if none is due
+	failure    error     // why the last resync failed
+	mustVerify bool      // the next verification is needed even if nothing was published
 	awaitsRoom bool      // the resync waits for room in the queue
 	verifyAt   time.Time // when to verify; zero for never
 }
@@ -353,7 +353,7 @@ func (w *Watch) end(err error) {
 	<-w.ended
 }
 
-// fail ends the watch with err, unless it has ended before. It does not block.
+// fail ends the watch with err, unless it has already ended. It does not block.
 func (w *Watch) fail(err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -378,7 +378,7 @@ func (w *Watch) Stats() WatchStats {
 	return s
 }
 
-// handle handles a published event. The caller must hold w.mu.
+// handle processes a published event. The caller must hold w.mu.
 func (w *Watch) handle(e *fanout.Event) {
 	w.stats.Events++
 	w.newest = max(w.newest, e.Revision)
@@ -444,7 +444,7 @@ func (w *Watch) limitKeys() {
 	case dead > max(2*keptDeleted, w.o.MaxKeys-living):
 		w.keys.forgetDeleted()
 		w.listed = false
-		w.epoch++ // replies that are on their way are void now
+		w.epoch++ // invalidates the replies in flight
 		w.scheduleResync()
 	case w.verifyAt.After(time.Now()):
 		w.verifyAt = time.Now()
@@ -452,24 +452,23 @@ func (w *Watch) limitKeys() {
 	}
 }
 
-// push queues an update for the consumer. The caller must hold w.mu. The same applies to all
-// functions below, unless their comments say otherwise.
+// push queues an update for the consumer. The caller must hold w.mu, as for all functions below unless stated
+// otherwise. None of them may block, because they run on the goroutines of nats.go and the leaderMonitor.
 func (w *Watch) push(u Update) {
 	w.backlog.push(u)
 	wake(w.ready)
 }
 
-// overflow is called when the queue has no room for an event. Events are dropped from then on,
-// until the consumer has emptied the queue. Then a resync returns the difference. What is in the
-// queue remains, and a reply of the leader is queued to its end: otherwise a slow consumer would
-// get the first keys again and again, and never the last ones.
+// overflow is called when the backlog has no room for an event. Events are dropped until the consumer has emptied the
+// backlog, and then a resync returns the difference. Queued updates are kept, and a reply is queued to its end.
+// Otherwise a slow consumer would get the first keys over and over, and never the last ones.
 func (w *Watch) overflow() {
 	w.overflowed = true
-	w.settled = false // later events name previous changes that were dropped here; these are not losses
+	w.settled = false // later events refer to changes that were dropped here, which are not losses
 	w.scheduleResync()
 }
 
-// roomFreed is called when an update was taken and at least half of the queue is free.
+// roomFreed is called when the consumer has taken an update and the backlog is at most half full.
 func (w *Watch) roomFreed() {
 	if w.awaitsRoom {
 		w.awaitsRoom = false
@@ -483,8 +482,8 @@ func (w *Watch) roomFreed() {
 	w.notifyState()
 }
 
-// notify queues an update about the watch itself. If the queue is full, a raw watch reports a
-// loss later, and notifyState repeats the other kinds.
+// notify queues an update about the watch itself. If the backlog is full, a raw watch reports a loss later, and
+// notifyState retries the other kinds.
 func (w *Watch) notify(u Update) {
 	if w.backlog.full() {
 		w.lossUnreported = w.lossUnreported || u.Kind == Lost // only raw watches report losses
@@ -530,8 +529,8 @@ func (w *Watch) notifyState() {
 	}
 }
 
-// check detects events that the client library has dropped, starts verifications that are due, and tells the consumer
-// if no resync succeeds. It returns when the next verification or answer is due, or zero. It locks w.mu.
+// check detects events that nats.go has dropped, starts verifications that are due, and reports Stale if no resync
+// succeeds. It returns when the next verification or reply is due, or zero. It locks w.mu.
 func (w *Watch) check() (next time.Time) {
 	_, heard := w.client.monitor.state()
 	w.mu.Lock()
@@ -563,7 +562,7 @@ func (w *Watch) check() (next time.Time) {
 	return next
 }
 
-// leaderSilent makes the watch stale because no beacon comes. It locks w.mu.
+// leaderSilent marks the watch stale because beacons have stopped. It locks w.mu.
 func (w *Watch) leaderSilent(cause string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -571,8 +570,8 @@ func (w *Watch) leaderSilent(cause string) {
 	w.notify(Update{Kind: Stale, Cause: cause})
 }
 
-// refuse notes that the broker has ended the subscription to the events, which makes the watch stale. If the cause is
-// empty, the broker allows it again, and the next resync makes the watch fresh. It locks w.mu.
+// setRevoked marks the watch stale because the NATS server revoked its event subscription. An empty cause means that
+// the subscription is back, and the next resync makes the watch fresh. It locks w.mu.
 func (w *Watch) setRevoked(cause string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -581,8 +580,8 @@ func (w *Watch) setRevoked(cause string) {
 	}
 }
 
-// storeReplaced starts again because a beacon shows another store, of the same cluster as before or of another one. The
-// watch may know the other one already. It locks w.mu.
+// storeReplaced restarts the watch because a beacon came from a different store, in the same cluster or another one.
+// The watch may already know the other cluster. It locks w.mu.
 func (w *Watch) storeReplaced(before, cluster string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -596,7 +595,7 @@ func (w *Watch) storeReplaced(before, cluster string) {
 	}
 }
 
-// enter starts again with another cluster.
+// switchCluster restarts the watch with another cluster.
 func (w *Watch) switchCluster(cluster string) {
 	if w.o.KeepKeys {
 		w.formerCluster = cmp.Or(w.formerCluster, w.cluster)
@@ -605,7 +604,7 @@ func (w *Watch) switchCluster(cluster string) {
 	w.restart()
 }
 
-// restart starts again because another store with its own revisions has replaced the known one.
+// restart forgets all revisions, because a store with different ones has replaced the known store.
 func (w *Watch) restart() {
 	w.newest, w.settled = 0, false
 	w.epoch++

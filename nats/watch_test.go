@@ -21,8 +21,7 @@ import (
 	"github.com/watchcast/watchcast/nats/service"
 )
 
-// newTestWatch returns a watch without a connection or goroutine. The test does what these would
-// do.
+// newTestWatch returns a watch without a connection or goroutines, which the test drives itself.
 func newTestWatch(t testing.TB, room int) *Watch {
 	t.Helper()
 	o := ClientOptions{Logger: slog.New(slog.DiscardHandler), Verify: time.Hour}
@@ -116,7 +115,7 @@ func TestResyncWaitsForConsumer(t *testing.T) {
 }
 
 // TestOverflowDuringResync checks that a reply remains valid if the queue has no room for an event
-// meanwhile. The consumer gets all of the reply, is told that it is behind, and gets the
+// in the meantime. The consumer gets all of the reply, is told that it is behind, and gets the
 // difference after that.
 func TestOverflowDuringResync(t *testing.T) {
 	w := newTestWatch(t, 4)
@@ -134,7 +133,10 @@ func TestOverflowDuringResync(t *testing.T) {
 	}
 	apply(task, 20, putAt("a", 6), putAt("b", 7), putAt("c", 8), putAt("d", 9))
 	for revision := range uint64(3) {
-		w.receive(w.client.o.Subjects.EncodeEvent(&fanout.Event{Op: fanout.Put, Key: "x", Revision: 21 + revision, PrevRevision: 20 + revision, Time: time.Now()}))
+		w.receive(w.client.o.Subjects.EncodeEvent(&fanout.Event{
+			Op: fanout.Put, Key: "x", Revision: 21 + revision,
+			PrevRevision: 20 + revision, Time: time.Now(),
+		}))
 	}
 	if _, err := w.applyChange(task, putAt("e", 10), 20); !errors.Is(err, errFull) {
 		t.Fatalf("a change is queued although there is no room: %v", err)
@@ -230,7 +232,10 @@ func TestDeletedKeysAreBounded(t *testing.T) {
 	}
 	key := func(i uint64) string { return fmt.Sprintf("k%d", i) }
 	event := func(op fanout.Op, i, revision, previous uint64) {
-		w.receive(w.client.o.Subjects.EncodeEvent(&fanout.Event{Op: op, Key: key(i), Revision: revision, PrevRevision: previous, Time: time.Now()}))
+		w.receive(w.client.o.Subjects.EncodeEvent(&fanout.Event{
+			Op: op, Key: key(i), Revision: revision,
+			PrevRevision: previous, Time: time.Now(),
+		}))
 	}
 	for i := range uint64(2 * keptDeleted) {
 		w.keys.set(key(i), keyState{revision: 2*i + 2})
@@ -271,8 +276,8 @@ func TestDeletedKeysAreBounded(t *testing.T) {
 	}
 }
 
-// TestNextAfterItsContext: Next returns when its context has ended, although updates are queued. They are not lost.
-func TestNextAfterItsContext(t *testing.T) {
+// TestNextWithEndedContext checks that Next returns the context's error although updates are queued, and loses none.
+func TestNextWithEndedContext(t *testing.T) {
 	w := newTestWatch(t, 10)
 	w.push(Update{Kind: Synced})
 	why := errors.New("enough")
@@ -284,8 +289,8 @@ func TestNextAfterItsContext(t *testing.T) {
 	wantTaken(t, w, Synced.String())
 }
 
-// TestLateEventDuringAList: after a restore the keys have lower revisions. An event from before it that comes while the watch
-// lists the restored keys does not replace what the list has shown.
+// TestLateEventDuringAList checks that an event from before a restore, with its higher revision, does not overwrite
+// what the list of the restored keys has shown.
 func TestLateEventDuringAList(t *testing.T) {
 	w := newTestWatch(t, 100)
 	task, _ := w.due()
@@ -296,8 +301,14 @@ func TestLateEventDuringAList(t *testing.T) {
 	if _, err := w.applyChange(task, Change{Op: fanout.Put, Key: "k", Value: []byte("restored"), Revision: 50}, restored); err != nil {
 		t.Fatal(err)
 	}
-	w.receive(w.client.o.Subjects.EncodeEvent(&fanout.Event{Op: fanout.Put, Key: "k", Value: []byte("before"), Revision: 100, PrevRevision: 50}))
-	w.receive(w.client.o.Subjects.EncodeEvent(&fanout.Event{Op: fanout.Put, Key: "k", Value: []byte("after"), Revision: 106, PrevRevision: 50}))
+	w.receive(w.client.o.Subjects.EncodeEvent(&fanout.Event{
+		Op: fanout.Put, Key: "k", Value: []byte("before"), Revision: 100,
+		PrevRevision: 50,
+	}))
+	w.receive(w.client.o.Subjects.EncodeEvent(&fanout.Event{
+		Op: fanout.Put, Key: "k", Value: []byte("after"), Revision: 106,
+		PrevRevision: 50,
+	}))
 	var got []string
 	for u, ok, _ := w.take(); ok; u, ok, _ = w.take() {
 		if u.Kind == Changed {
@@ -309,10 +320,12 @@ func TestLateEventDuringAList(t *testing.T) {
 	}
 }
 
-// TestReplacedStore: a key that is the same in the store that has replaced another one is not returned again.
+// TestReplacedStore checks that a key that is unchanged in a replacement store is not returned again.
 func TestReplacedStore(t *testing.T) {
 	k := newKeyTracker(false)
-	same, value, revision := Change{Op: fanout.Put, Key: "same", Revision: 5}, Change{Op: fanout.Put, Key: "value", Revision: 6}, Change{Op: fanout.Put, Key: "revision", Revision: 7}
+	same := Change{Op: fanout.Put, Key: "same", Revision: 5}
+	value := Change{Op: fanout.Put, Key: "value", Revision: 6}
+	revision := Change{Op: fanout.Put, Key: "revision", Revision: 7}
 	list := func() (got []string) {
 		k.beginList(10)
 		for _, c := range []Change{same, value, revision} {
@@ -436,7 +449,7 @@ func TestSlowLogger(t *testing.T) {
 // busyStore is a store whose changes are published, with a watch whose consumer takes updates more
 // slowly than they come.
 type busyStore struct {
-	*heardLeader
+	*fakeLeader
 	last  map[string]uint64 // revision of the last change of each key
 	given map[string]string // values that the consumer has, by key
 	told  map[UpdateKind]int
@@ -444,7 +457,10 @@ type busyStore struct {
 
 func startBusyStore(t *testing.T) *busyStore {
 	t.Helper()
-	return &busyStore{heardLeader: startHeardLeader(t, 0), last: make(map[string]uint64), given: make(map[string]string), told: make(map[UpdateKind]int)}
+	return &busyStore{
+		fakeLeader: startFakeLeader(t, 0), last: make(map[string]uint64),
+		given: make(map[string]string), told: make(map[UpdateKind]int),
+	}
 }
 
 func (s *busyStore) watch(o WatchOptions) {
@@ -459,8 +475,11 @@ func (s *busyStore) watch(o WatchOptions) {
 // write changes a key and publishes the event.
 func (s *busyStore) write(o Operation) {
 	s.t.Helper()
-	s.heardLeader.write(o)
-	e := &fanout.Event{Op: fanout.Put, Key: o.Key, Value: o.Value, Revision: s.Backend.Revision(), PrevRevision: s.last[o.Key], Time: time.Now()}
+	s.fakeLeader.write(o)
+	e := &fanout.Event{
+		Op: fanout.Put, Key: o.Key, Value: o.Value, Revision: s.Backend.Revision(),
+		PrevRevision: s.last[o.Key], Time: time.Now(),
+	}
 	if o.Delete {
 		e.Op = fanout.Delete
 	}

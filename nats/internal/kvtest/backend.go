@@ -11,20 +11,20 @@ import (
 	"github.com/watchcast/watchcast/nats/service"
 )
 
-// Backend implements [service.Backend] with a map. Writes take effect at once, but their results
+// Backend implements [service.Backend] with a map. Writes take effect immediately, but their results
 // can be delayed.
 type Backend struct {
 	Mu       sync.Mutex
 	Newest   uint64 // revision of the last change
 	Entries  map[string]protocol.Entry
 	calls    []string // operation and key of each write, in the order of arrival
-	Requests []string // request ids of the writes
+	Requests []string // request IDs of the writes
 	proofs   int      // number of calls of Linearize
 
 	Applied  chan struct{} // if not nil, results of writes wait until it is closed
 	Proof    chan error    // if not nil, Linearize receives its result from it
 	Entered  chan struct{} // if not nil, Linearize sends to it when it is called
-	Propose  chan struct{} // if not nil, Write receives from it before it carries out a put
+	Propose  chan struct{} // if not nil, Write receives from it before it applies a put
 	Refuse   error         // if not nil, the result of all writes and reads
 	Oldest   uint64        // lowest revision that Since accepts
 	Listed   int           // number of calls of List and Since
@@ -49,7 +49,7 @@ func (p mapPending) Wait() (uint64, error) {
 	return p.revision, p.err
 }
 
-// Write carries out a batch of one operation.
+// Write applies a batch of one operation.
 func (b *Backend) Write(o protocol.Operation, requestID string) service.Pending {
 	if b.Propose != nil && !o.Delete {
 		<-b.Propose
@@ -57,7 +57,7 @@ func (b *Backend) Write(o protocol.Operation, requestID string) service.Pending 
 	return b.Batch([]protocol.Operation{o}, requestID)
 }
 
-// Batch carries out all operations, or none if a condition does not hold.
+// Batch applies all operations, or none if a condition does not hold.
 func (b *Backend) Batch(operations []protocol.Operation, requestID string) service.Pending {
 	b.Mu.Lock()
 	defer b.Mu.Unlock()
@@ -93,7 +93,7 @@ func (b *Backend) Batch(operations []protocol.Operation, requestID string) servi
 	return p
 }
 
-// Linearize succeeds at once, unless Proof is set.
+// Linearize succeeds immediately, unless Proof is set.
 func (b *Backend) Linearize(ctx context.Context) error {
 	b.Mu.Lock()
 	b.proofs++

@@ -36,8 +36,8 @@ type KV struct {
 	errors  int // number of errors that WaitInterrupted has waited for
 }
 
-// Start starts a broker and a service over backend, which run until the test ends. Change can
-// modify the broker's options.
+// Start starts a NATS server and a service over backend, which run until the test ends. Change can
+// modify the NATS server's options.
 func Start(t testing.TB, backend *Backend, change ...func(*server.Options)) *KV {
 	t.Helper()
 	return StartWith(t, backend, service.Options{Metadata: map[string]string{"node": "n1"}}, change...)
