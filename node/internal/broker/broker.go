@@ -10,17 +10,13 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"math/rand/v2"
 	"net"
 	"slices"
 	"strconv"
-	"strings"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"time"
 
-	"github.com/nats-io/nats-server/v2/server"
 	natsgo "github.com/nats-io/nats.go"
 	"github.com/nats-io/nkeys"
 
@@ -136,86 +132,6 @@ func (b *Broker) Close() {
 		}
 	}
 	b.stopServer()
-}
-
-func (b *Broker) stopServer() {
-	if b.Server != nil {
-		b.Server.Shutdown()
-		b.Server.WaitForShutdown()
-		b.serving.Wait()
-	}
-}
-
-// startServer starts the embedded broker. If the program starts a child process meanwhile, that can hold an address
-// which checkFree has just closed. Then startServer begins again.
-func (b *Broker) startServer() error {
-	for {
-		err := b.tryServer()
-		if err == nil || errors.Is(err, syscall.EADDRINUSE) || !strings.Contains(err.Error(), syscall.EADDRINUSE.Error()) {
-			return err // an error of checkFree has the number, one of nats-server only the text
-		}
-		b.stopServer()
-	}
-}
-
-func (b *Broker) tryServer() error {
-	e := &b.options.Embedded
-	if err := errors.Join(checkFree("NATS", e.Listen), checkFree("Routes", e.Routes), checkFree("NATSConfig", e.File.Websocket())); err != nil {
-		return err
-	}
-	b.keys, b.routeBase = make(map[string]nkeys.KeyPair), uint64(rand.Uint32())<<20
-	b.public = make(map[string]string)
-	for _, user := range []string{publisherUser, serviceUser, anonymousUser} {
-		key, err := nkeys.CreateUser()
-		if err != nil {
-			return fmt.Errorf("node: generate a key for the NATS server: %w", err)
-		}
-		b.keys[user] = key
-		if b.public[user], err = key.PublicKey(); err != nil {
-			return fmt.Errorf("node: generate a key for the NATS server: %w", err)
-		}
-	}
-	o, err := ServerOptions(&b.options, b.public)
-	if err != nil {
-		return err
-	}
-	s, err := server.NewServer(o)
-	if err != nil {
-		return fmt.Errorf("node: set up the NATS server: %w", err)
-	}
-	fatal := make(chan string, 1)
-	s.SetLoggerV2(logger{
-		log: b.log.With("part", "broker"),
-		fatal: func(text string) {
-			select {
-			case fatal <- text:
-			default: // the first one is the cause
-			}
-		},
-	}, false, false, false)
-	b.Server, b.running = s, o
-	b.serving.Go(s.Start)
-	if err := b.ready(fatal); err != nil {
-		return err
-	}
-	b.url = s.ClientURL()
-	return nil
-}
-
-// ready waits until the broker accepts clients, or reports a fatal error.
-func (b *Broker) ready(fatal <-chan string) error {
-	for end := time.Now().Add(startTime); time.Now().Before(end); {
-		ok := b.Server.ReadyForConnections(startPoll)
-		select {
-		case text := <-fatal:
-			return fmt.Errorf("%w: NATS server: %s", errs.ErrListen, text)
-		default:
-		}
-		if ok {
-			return nil
-		}
-	}
-	return fmt.Errorf("node: the NATS server was not ready within %v", startTime)
 }
 
 // Connect returns a connection as one of the users: all users of an embedded broker, publisherUser and

@@ -2,19 +2,24 @@ package broker
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
+	"net"
 	"os"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
+	"time"
 	"unicode/utf8"
 
 	"github.com/nats-io/nats-server/v2/conf"
 	"github.com/nats-io/nats-server/v2/server"
+	"golang.org/x/crypto/bcrypt"
 
 	"github.com/watchcast/watchcast/internal/reload"
 	"github.com/watchcast/watchcast/internal/textfile"
@@ -354,4 +359,76 @@ func (c *Config) readTLS() (*tls.Config, error) {
 		}
 	}
 	return natsOptions(now).TLSConfig, nil
+}
+
+// websocketHandshake is the default limit for the handshake of a browser.
+const websocketHandshake = 5 * time.Second
+
+// checkWebsocket refuses a listener that would admit clients whom the listener for NATS clients does
+// not admit.
+func checkWebsocket(o *server.Options) error {
+	w := &o.Websocket
+	switch {
+	case w.Port == 0:
+		return errors.New(`websocket has no port; set one, such as listen: "127.0.0.1:8443"`)
+	case w.Username != "" || w.Token != "" || w.NoAuthUser != "" || w.JWTCookie != "" || w.UsernameCookie != "" || w.PasswordCookie != "" || w.TokenCookie != "":
+		return errors.New("websocket sets its own credentials, no_auth_user, or a cookie for credentials; remove it: websocket clients log in as the users of authorization")
+	case len(o.Users)+len(o.Nkeys) == 0 && len(w.AllowedOrigins) == 0:
+		// A page of any site can have the browser connect to localhost.
+		return errors.New(`websocket has no allowed_origins, and clients need no credentials: every web page open in a browser on this host could write; list users, or set the origins, such as allowed_origins: ["http://127.0.0.1:8080"]`)
+	}
+	w.NoTLS = w.TLSConfig == nil // as for NATS clients
+	w.HandshakeTimeout = cmp.Or(w.HandshakeTimeout, websocketHandshake)
+	return nil
+}
+
+// Websocket returns the address at which the broker listens for browsers, or "".
+func (c *Config) Websocket() string {
+	if c == nil || natsOptions(c).Websocket.Port == 0 {
+		return ""
+	}
+	w := &natsOptions(c).Websocket
+	return net.JoinHostPort(cmp.Or(w.Host, server.DEFAULT_HOST), strconv.Itoa(max(w.Port, 0))) // -1 stands for a free port
+}
+
+// spell replaces the bcrypt hashes of users by the passwords that their clients have shown, as far as there are such
+// clients. When nats-server gets new users, it checks the password of every client again, and accepts no new ones
+// meanwhile. With bcrypt, ten clients would take a second, and thousands many minutes. So each password is checked once
+// here, before that.
+func spell(b *Broker, users []*server.User) {
+	wanted := make(map[string]*server.User)
+	known := make(map[string]string) // without the hashes of earlier files
+	for _, u := range users {
+		if password, ok := b.passwords[u.Password]; ok {
+			known[u.Password], u.Password = password, password
+		} else if rights.Hashed(u.Password) {
+			wanted[u.Username] = u
+		}
+	}
+	b.passwords = known
+	if len(wanted) == 0 {
+		return
+	}
+	z, err := natsServer(b).Connz(&server.ConnzOptions{Username: true, Limit: b.Server.NumClients() + 1})
+	if err != nil {
+		b.log.Error("cannot list the clients of the NATS server", "error", err)
+		return
+	}
+	wrong := make(map[[2]string]bool) // by user and password
+	for _, c := range z.Conns {
+		u, client := wanted[c.AuthorizedUser], natsServer(b).GetClient(c.Cid)
+		if u == nil || client == nil {
+			continue
+		}
+		shown := client.GetOpts().Password
+		try := [2]string{u.Username, shown}
+		switch {
+		case shown == u.Password: // spelled already
+		case !wrong[try] && !rights.Hashed(shown) && bcrypt.CompareHashAndPassword([]byte(u.Password), []byte(shown)) == nil:
+			known[u.Password], u.Password = shown, shown
+		default: // the user has a new password, or the client is about to be refused
+			wrong[try] = true
+			_ = b.Server.DisconnectClientByID(c.Cid) // an error means that it is gone
+		}
+	}
 }

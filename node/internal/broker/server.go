@@ -2,17 +2,25 @@ package broker
 
 import (
 	"cmp"
+	"crypto/subtle"
 	"crypto/tls"
+	"errors"
 	"fmt"
+	"log/slog"
 	"math"
+	"math/rand/v2"
 	"net"
 	"net/url"
 	"slices"
 	"strconv"
+	"strings"
+	"syscall"
 	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
+	"github.com/nats-io/nkeys"
 
+	"github.com/watchcast/watchcast/internal/reload"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node/internal/errs"
 	"github.com/watchcast/watchcast/node/internal/listen"
@@ -71,6 +79,86 @@ type NATSServer interface {
 
 // natsServer returns the embedded server with all its methods.
 func natsServer(b *Broker) *server.Server { return b.Server.(*server.Server) }
+
+// startServer starts the embedded broker. If the program starts a child process meanwhile, that can hold an address
+// which checkFree has just closed. Then startServer begins again.
+func (b *Broker) startServer() error {
+	for {
+		err := b.tryServer()
+		if err == nil || errors.Is(err, syscall.EADDRINUSE) || !strings.Contains(err.Error(), syscall.EADDRINUSE.Error()) {
+			return err // an error of checkFree has the number, one of nats-server only the text
+		}
+		b.stopServer()
+	}
+}
+
+func (b *Broker) tryServer() error {
+	e := &b.options.Embedded
+	if err := errors.Join(checkFree("NATS", e.Listen), checkFree("Routes", e.Routes), checkFree("NATSConfig", e.File.Websocket())); err != nil {
+		return err
+	}
+	b.keys, b.routeBase = make(map[string]nkeys.KeyPair), uint64(rand.Uint32())<<20
+	b.public = make(map[string]string)
+	for _, user := range []string{publisherUser, serviceUser, anonymousUser} {
+		key, err := nkeys.CreateUser()
+		if err != nil {
+			return fmt.Errorf("node: generate a key for the NATS server: %w", err)
+		}
+		b.keys[user] = key
+		if b.public[user], err = key.PublicKey(); err != nil {
+			return fmt.Errorf("node: generate a key for the NATS server: %w", err)
+		}
+	}
+	o, err := ServerOptions(&b.options, b.public)
+	if err != nil {
+		return err
+	}
+	s, err := server.NewServer(o)
+	if err != nil {
+		return fmt.Errorf("node: set up the NATS server: %w", err)
+	}
+	fatal := make(chan string, 1)
+	s.SetLoggerV2(logger{
+		log: b.log.With("part", "broker"),
+		fatal: func(text string) {
+			select {
+			case fatal <- text:
+			default: // the first one is the cause
+			}
+		},
+	}, false, false, false)
+	b.Server, b.running = s, o
+	b.serving.Go(s.Start)
+	if err := b.ready(fatal); err != nil {
+		return err
+	}
+	b.url = s.ClientURL()
+	return nil
+}
+
+// ready waits until the broker accepts clients, or reports a fatal error.
+func (b *Broker) ready(fatal <-chan string) error {
+	for end := time.Now().Add(startTime); time.Now().Before(end); {
+		ok := b.Server.ReadyForConnections(startPoll)
+		select {
+		case text := <-fatal:
+			return fmt.Errorf("%w: NATS server: %s", errs.ErrListen, text)
+		default:
+		}
+		if ok {
+			return nil
+		}
+	}
+	return fmt.Errorf("node: the NATS server was not ready within %v", startTime)
+}
+
+func (b *Broker) stopServer() {
+	if b.Server != nil {
+		b.Server.Shutdown()
+		b.Server.WaitForShutdown()
+		b.serving.Wait()
+	}
+}
 
 // ServerOptions returns the options for nats-server. public has the public keys of the broker's users,
 // by name. The limits in them keep a slow client from delaying the publisher.
@@ -164,4 +252,45 @@ func checkFree(field errs.Field, addr string) error {
 		return errs.Listen(field, addr, err)
 	}
 	return l.Close()
+}
+
+// routeAuth decides which brokers may have a route to this one. It implements [server.Authentication].
+//
+// With [Embedded.RoutesTLS] the certificate has proved that the other broker is of this cluster, so its
+// password does not matter. Brokers of released versions still ask for it.
+type routeAuth struct {
+	first  []string // secrets at the start; nats-server shows the first one until it ends
+	now    *reload.Value[[]string]
+	secure bool
+}
+
+func newRouteAuth(e *Embedded, log *slog.Logger) (*routeAuth, error) {
+	first, err := e.Secrets()
+	return &routeAuth{first, reload.New("cluster secrets", first, e.Secrets, log), e.RoutesTLS != nil}, err
+}
+
+// shown returns the password that this broker shows to others.
+func (a *routeAuth) shown() string {
+	if len(a.first) == 0 {
+		return ""
+	}
+	return a.first[0]
+}
+
+// Check implements [server.Authentication]. The secrets of the start stay valid, because other brokers that
+// started with them show them until they are restarted. nats-server can show another one only after a reload, which
+// closes routes.
+func (a *routeAuth) Check(c server.ClientAuthentication) bool {
+	if a.secure {
+		return true
+	}
+	known := append(slices.Clone(a.first), a.now.Read()...)
+	if len(known) == 0 {
+		known = []string{""}
+	}
+	shown, ok := c.GetOpts(), 0
+	for _, secret := range known {
+		ok |= subtle.ConstantTimeCompare([]byte(secret), []byte(shown.Password))
+	}
+	return shown.Username == routeUser && ok == 1
 }

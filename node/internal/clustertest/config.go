@@ -79,3 +79,14 @@ func OnDiskAndInMemory(t *testing.T, test func(t *testing.T, adjust func(*node.C
 
 // FirstFormat bootstraps a cluster without history, in the state in which an upgrade from the first release leaves it.
 func FirstFormat(c *node.Config) { Tuning(c).FirstFormat = true }
+
+// StoppedClock stops the cluster's time, so that keys expire only when the test calls [Advance].
+func StoppedClock(c *node.Config) { Tuning(c).StoppedClock = true }
+
+// Advance moves the cluster's time forward. Keys whose TTL ends by then expire.
+func Advance(t *testing.T, leader *node.Node, d time.Duration) {
+	t.Helper()
+	if err := Inside(leader).SetTime(Inside(leader).Time() + d); err != nil {
+		t.Fatalf("advance the cluster's time: %v", err)
+	}
+}

@@ -13,11 +13,10 @@
 //
 // Where to look:
 //
-//   - config.go, node.go, cluster.go, members.go: configure, start, stop and join nodes
+//   - config.go, node.go, cluster.go: configure, start, stop and join nodes, and reach their components
 //   - network.go: clusters whose connections can be held, slowed down and cut
 //   - keys.go, nats.go, http.go: read and write in-process, over NATS and over HTTP
 //   - subscriber.go, mirror.go: record what watchers receive
 //   - natsserver.go, access.go, certs.go: external NATS servers, users, tokens and certificates
 //   - raft.go, storage.go: send Raft requests in a node's name, inspect and damage its files
-//   - inside.go: reach the components and private settings of a node
 package clustertest

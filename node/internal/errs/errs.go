@@ -8,7 +8,10 @@ package errs
 import (
 	"errors"
 	"fmt"
+	"net"
+	"slices"
 	"strings"
+	"syscall"
 
 	"github.com/hashicorp/raft"
 
@@ -96,4 +99,73 @@ func Text(err error) string {
 // BackupTooLarge returns the error for a backup of more than limit bytes.
 func BackupTooLarge(limit int64) error {
 	return fmt.Errorf("%w: it is larger than %d bytes; raise the limit (MaxRestoreBytes, --max-restore-bytes)", ErrBackupTooLarge, limit)
+}
+
+// Listen returns the error for an address that cannot be listened on, with advice for the operator.
+// field is the field of the configuration that has the address. The error wraps [ErrListen].
+func Listen(field Field, addr string, err error) error {
+	mend := "use another address"
+	unknown := (*net.DNSError)(nil)
+	switch {
+	case errors.As(err, &unknown):
+		mend = fmt.Sprintf("the name %s does not resolve on this host; check the hosts file and DNS, or use one of this host's IP addresses", unknown.Name)
+	case errors.Is(err, syscall.EADDRINUSE):
+		mend = "stop the process that is using the port, or use another address (port 0 picks a free port)"
+	case errors.Is(err, syscall.EADDRNOTAVAIL):
+		mend = "this host does not have that address; use one of its own, or 0.0.0.0 for all of them"
+	case errors.Is(err, syscall.EACCES):
+		mend = "this user may not use the port; use one above 1023"
+	}
+	return fmt.Errorf("%w on %s for %s: %s: %w", ErrListen, addr, field, mend, err)
+}
+
+// ErrConfig is wrapped by each [*ConfigError].
+var ErrConfig = errors.New("node: bad configuration")
+
+// ConfigError reports which fields of node.Config are wrong. Package node has its own exported type of
+// the same name, and converts this one into it.
+type ConfigError struct {
+	Fields []string // in the order in which the text names them
+	Reason error
+
+	format string // of Reason, with args; empty if Reason comes from another package
+	args   []any
+}
+
+func (e *ConfigError) Error() string { return ErrConfig.Error() + ": " + e.Reason.Error() }
+
+// Unwrap returns [ErrConfig] and the reason.
+func (e *ConfigError) Unwrap() []error { return []error{ErrConfig, e.Reason} }
+
+// Text returns the reason with other names for the fields.
+func (e *ConfigError) Text(name func(field string) string) string {
+	if e.format == "" {
+		text := e.Reason.Error()
+		for _, field := range e.Fields { // one at most, with what is wrong after it
+			_, wrong, _ := strings.Cut(text, field)
+			text = name(field) + wrong
+		}
+		return text
+	}
+	args := slices.Clone(e.args)
+	for i, arg := range args {
+		if f, ok := arg.(Field); ok {
+			args[i] = name(string(f))
+		}
+	}
+	return fmt.Errorf(e.format, args...).Error()
+}
+
+// Field is the name of a field of node.Config. [BadConfig] collects the fields from its arguments.
+type Field string
+
+// BadConfig returns a [*ConfigError]. Arguments of type [Field] become its Fields.
+func BadConfig(format string, args ...any) error {
+	e := &ConfigError{Reason: fmt.Errorf(format, args...), format: format, args: args}
+	for _, arg := range args {
+		if f, ok := arg.(Field); ok && !slices.Contains(e.Fields, string(f)) {
+			e.Fields = append(e.Fields, string(f))
+		}
+	}
+	return e
 }
