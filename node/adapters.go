@@ -14,11 +14,11 @@ import (
 	"github.com/watchcast/watchcast/node/internal/transport"
 )
 
-// consensusNode is the node as package consensus sees it.
+// consensusNode adapts a Node to the interface that package consensus calls.
 type consensusNode struct{ *Node }
 
-// Learn records the id of the cluster. If that fails, the node has failed when Learn returns. That is
-// before this node serves as a leader, so it will propose no write.
+// Learn records the cluster ID. If that fails, the node is marked as failed before Learn returns, and therefore
+// before it can propose a write as the leader.
 func (n consensusNode) Learn(cluster string) {
 	if err := n.members.Identity.Learn(cluster); err != nil {
 		n.life.Fail(n.dir.WriteFailed(fmt.Errorf("record the cluster ID: %w", err)))
@@ -33,12 +33,12 @@ func (n consensusNode) Learn(cluster string) {
 func (n consensusNode) FailNewer(cause *fsm.NewerError) { n.life.Fail(n.dir.NewerCommand(cause)) }
 
 const (
-	recordPatience = 10 * time.Second // tests may set another value in Config
-	recordPoll     = 50 * time.Millisecond
+	recordTimeout = 10 * time.Second // tests override it; see inside.Tuning
+	recordPoll    = 50 * time.Millisecond
 )
 
-// Over returns an error if a snapshot that is being written need not be finished. Raft waits for a
-// running snapshot before it ends, and a large one takes long.
+// Over returns an error if a snapshot in progress should be abandoned. Raft's shutdown waits for a running
+// snapshot, and a large one is slow.
 func (n consensusNode) Over() error {
 	if n.life.Closing() {
 		return errs.ErrClosed
@@ -46,16 +46,16 @@ func (n consensusNode) Over() error {
 	return n.Err()
 }
 
-// Recorded waits until the record of published events covers a revision, and syncs it to the disk. It
-// gives up after recordPatience, because there may be no leader. It returns an error if the node
-// closes, if void is closed because another state has replaced this one, or if the record cannot be
-// written. Then the log must be kept, so that a restart loses nothing.
+// Recorded waits until the record of published events covers a revision, and syncs it to disk. It gives up
+// after recordTimeout, because there may be no leader. It returns an error if the node closes, if void is
+// closed because a restore replaced the state, or if the record cannot be written. The log must then be kept,
+// so that a restart loses nothing.
 func (n consensusNode) Recorded(revision uint64, void <-chan struct{}) error {
 	if n.dir == nil {
 		return nil
 	}
-	patience := time.NewTimer(n.config.tuning.RecordPatience)
-	defer patience.Stop()
+	timeout := time.NewTimer(n.config.tuning.RecordTimeout)
+	defer timeout.Stop()
 	tick := time.NewTicker(recordPoll)
 	defer tick.Stop()
 	for {
@@ -71,7 +71,7 @@ func (n consensusNode) Recorded(revision uint64, void <-chan struct{}) error {
 			return consensus.ErrReplaced
 		case <-n.life.Context().Done():
 		case <-n.life.Failed():
-		case <-patience.C:
+		case <-timeout.C:
 			return nil
 		}
 	}
@@ -104,11 +104,11 @@ func (c publishingCluster) Foreign(leader string) {
 	}
 }
 
-// GivenUp stops the node if its cluster was given up after the loss of a majority, and the lost nodes have come back.
-// Both clusters would answer the same clients.
+// GivenUp stops the node if its cluster was abandoned after losing quorum, and the lost nodes have since
+// returned. Otherwise two clusters would serve the same clients.
 func (c publishingCluster) GivenUp(cluster string) bool {
 	if leader := c.n.Leader(); leader != "" && leader != c.n.config.ID && !c.n.publishing.HearsLeader() {
-		return false // the first beacon of this node's leader will tell which cluster was there before
+		return false // the first beacon from this node's leader will show which cluster came first
 	}
 	err := c.n.consensus.Auth.LeftFor(cluster)
 	if err != nil {
@@ -121,16 +121,16 @@ func (c publishingCluster) GivenUp(cluster string) bool {
 type membersNode struct{ *Node }
 
 func (n membersNode) Lead(ctx context.Context) (term uint64, over <-chan struct{}, err error) {
-	e, err := n.lead(ctx)
+	t, err := n.lead(ctx)
 	if err != nil {
 		return 0, nil, err
 	}
-	return e.term, e.over.Done(), nil
+	return t.term, t.over.Done(), nil
 }
 
 func (n membersNode) HandOverTime() {
-	if e, _ := n.currentTerm(); e != nil {
-		e.handOverTime()
+	if t, _ := n.currentTerm(); t != nil {
+		t.handOverTime()
 	}
 }
 
@@ -155,8 +155,8 @@ func (n membersNode) Unrouted() bool { return n.unrouted() }
 
 func (n membersNode) NewestRoute() time.Time { return n.broker.NewestRoute() }
 
-// RoutesAddress returns the address in Routes. If that is every address of the machine, it returns the host at
-// which the other nodes reach this one.
+// RoutesAddress returns the address in Routes. If that is a wildcard address, it substitutes the host at which
+// the other nodes reach this one.
 func (n membersNode) RoutesAddress() string {
 	listens := n.broker.RoutesAddr()
 	if n.config.tuning.RoutesAdvertise != "" || listens == "" {
@@ -170,8 +170,8 @@ func (n membersNode) RoutesAddress() string {
 	return net.JoinHostPort(host, port)
 }
 
-// routeTo reports whether the broker has a route to that of another node, or needs none. Without one the clients of this
-// node get no answers while the other one leads.
+// routeTo reports whether the NATS server has a route to another node's server, or needs none. Without a route,
+// this node's clients get no replies while the other node is the leader.
 func (n *Node) routeTo(id string) bool {
 	routes := n.broker.Routes()
 	return routes == nil || n.unrouted() || routes[id] != 0

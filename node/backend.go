@@ -39,7 +39,7 @@ func (b backend) propose(c fsm.Command) service.Pending {
 		return codedWrite{pending{err: err}}
 	}
 	c = b.node.withoutUnusedHistory(c)
-	if b.node.lacks(c) {
+	if b.node.needsUpgrade(c) {
 		return delayedWrite(func() (uint64, error) {
 			if err := b.node.upgrade(b.term.over, b.term, c.Needs()); err != nil {
 				return 0, err
@@ -212,7 +212,7 @@ func (n *Node) startReplica() error {
 		if err != nil {
 			return err
 		}
-		close(n.reads.recovery.answers)
+		close(n.reads.recovery.serving)
 		n.life.OnClose("replica", func() error { r.Stop(); return nil })
 		return nil
 	}
@@ -225,7 +225,7 @@ func (n *Node) startReplica() error {
 				lifecycle.Pause(ctx, leadRetry)
 				continue
 			}
-			close(n.reads.recovery.answers)
+			close(n.reads.recovery.serving)
 			<-ctx.Done()
 			r.Stop()
 		}

@@ -321,11 +321,11 @@ func (c *Config) defaults() {
 	if c.tuning.StartupReport == 0 {
 		c.tuning.StartupReport = startupReport
 	}
-	if c.tuning.RecordPatience == 0 {
-		c.tuning.RecordPatience = recordPatience
+	if c.tuning.RecordTimeout == 0 {
+		c.tuning.RecordTimeout = recordTimeout
 	}
-	if c.tuning.ClosePatience == 0 {
-		c.tuning.ClosePatience = closePatience
+	if c.tuning.CloseTimeout == 0 {
+		c.tuning.CloseTimeout = closeTimeout
 	}
 	if c.tuning.ReplacePeriod == 0 {
 		c.tuning.ReplacePeriod = consensus.ReplacePeriod

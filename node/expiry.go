@@ -25,17 +25,17 @@ const (
 // expire proposes a command that removes expired keys whenever one is due, and writes the cluster's time to the
 // log once per tickPeriod. Each command removes a bounded number of keys, and the next follows immediately.
 // expire runs until ctx is done.
-func (e *leaderTerm) expire(ctx context.Context) {
-	n := e.node
+func (t *leaderTerm) expire(ctx context.Context) {
+	n := t.node
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for ctx.Err() == nil {
 		first, changed := n.machine.NextExpiry()
 		var due <-chan time.Time
 		if first != 0 { // some key has a TTL
-			wait := min(first, n.machine.Time()+n.config.tuning.Tick) - e.clock.now()
+			wait := min(first, n.machine.Time()+n.config.tuning.Tick) - t.clock.now()
 			if wait <= 0 {
-				err := e.recordTime()
+				err := t.recordTime()
 				if errors.Is(err, errs.ErrRestoring) {
 					lifecycle.Pause(ctx, restoringRetry)
 				} else if err != nil && ctx.Err() == nil {
@@ -49,7 +49,7 @@ func (e *leaderTerm) expire(ctx context.Context) {
 		}
 		select {
 		case <-changed:
-		case <-e.clock.moved:
+		case <-t.clock.moved:
 		case <-due:
 		case <-ctx.Done():
 		}
@@ -57,19 +57,19 @@ func (e *leaderTerm) expire(ctx context.Context) {
 }
 
 // recordTime writes the cluster's time to the log. This also removes expired keys.
-func (e *leaderTerm) recordTime() error {
-	_, err := e.node.apply(e, fsm.Command{Op: fsm.CommandExpire}).Wait()
+func (t *leaderTerm) recordTime() error {
+	_, err := t.node.apply(t, fsm.Command{Op: fsm.CommandExpire}).Wait()
 	return err
 }
 
 // handOverTime writes the cluster's time to the log before this node gives up leadership. Without that,
 // keys would live up to a tickPeriod longer.
-func (e *leaderTerm) handOverTime() {
-	if first, _ := e.node.machine.NextExpiry(); first == 0 {
+func (t *leaderTerm) handOverTime() {
+	if first, _ := t.node.machine.NextExpiry(); first == 0 {
 		return
 	}
-	if err := e.recordTime(); err != nil {
-		e.node.log.Debug("cannot record the cluster time", "error", err)
+	if err := t.recordTime(); err != nil {
+		t.node.log.Debug("cannot record the cluster time", "error", err)
 	}
 }
 
@@ -118,8 +118,8 @@ func (n *Node) Remaining(entry fsm.Entry) (ttl time.Duration, expires bool) {
 
 // clusterTime returns the leader's clock, or on other nodes the time of the last applied command.
 func (n *Node) clusterTime() time.Duration {
-	if e, _ := n.currentTerm(); e != nil {
-		return e.clock.now()
+	if t, _ := n.currentTerm(); t != nil {
+		return t.clock.now()
 	}
 	return n.machine.Time()
 }
@@ -140,7 +140,7 @@ type renewal struct {
 }
 
 // renew adds a renewal to the next batch and waits for its result. The first caller proposes the whole batch.
-func (n *Node) renew(e *leaderTerm, c fsm.Command) error {
+func (n *Node) renew(t *leaderTerm, c fsm.Command) error {
 	c.RequestID = "" // renewing twice is harmless, so leave the ID table to other writes
 	r := renewal{c, make(chan error, 1)}
 	n.renewals.mu.Lock()
@@ -148,18 +148,18 @@ func (n *Node) renew(e *leaderTerm, c fsm.Command) error {
 	first := len(n.renewals.waiting) == 1
 	n.renewals.mu.Unlock()
 	if first {
-		lifecycle.Pause(e.over, renewalDelay)
+		lifecycle.Pause(t.over, renewalDelay)
 		n.renewals.mu.Lock()
 		all := n.renewals.waiting
 		n.renewals.waiting = nil
 		n.renewals.mu.Unlock()
-		n.renewAll(e, all)
+		n.renewAll(t, all)
 	}
 	return <-r.result
 }
 
 // renewAll proposes batches of renewals, and waits for their results.
-func (n *Node) renewAll(e *leaderTerm, all []renewal) {
+func (n *Node) renewAll(t *leaderTerm, all []renewal) {
 	var working sync.WaitGroup
 	defer working.Wait()
 	for len(all) > 0 {
@@ -176,7 +176,7 @@ func (n *Node) renewAll(e *leaderTerm, all []renewal) {
 		for _, r := range batch {
 			c.Batch = append(c.Batch, r.command)
 		}
-		p := n.apply(e, c)
+		p := n.apply(t, c)
 		working.Go(func() {
 			_, err := p.Wait()
 			if !errors.Is(err, fsm.ErrNotFound) && !errors.Is(err, fsm.ErrConflict) {
@@ -187,7 +187,7 @@ func (n *Node) renewAll(e *leaderTerm, all []renewal) {
 			}
 			alone := make([]pending, len(batch)) // one failure fails the whole batch, so retry each renewal separately
 			for i, r := range batch {
-				alone[i] = n.apply(e, r.command)
+				alone[i] = n.apply(t, r.command)
 			}
 			for i, r := range batch {
 				_, err := alone[i].Wait()

@@ -31,7 +31,7 @@ func (n *Node) parts() inside.Parts {
 		MaxHTTPWatches:   n.config.shares.streams(),
 		MaxRaftStrangers: n.config.shares.raft,
 
-		ServesStale: n.reads.recovery.answers,
+		ServesStale: n.reads.recovery.serving,
 
 		Leads:     func() bool { term, _ := n.currentTerm(); return term != nil },
 		Unready:   n.unready,

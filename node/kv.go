@@ -122,13 +122,21 @@ func OpCheck(key string, at uint64) Op {
 	return Op{fsm.Command{Op: fsm.CommandCheck, Key: key, IfRevision: &at}}
 }
 
-// commands has the commands for the operations of clients.
+// commands maps the names of client operations to commands.
 var commands = map[string]fsm.CommandOp{
 	"put": fsm.CommandPut, "delete": fsm.CommandDelete, "renew": fsm.CommandRenew, "check": fsm.CommandCheck,
 }
 
 func commandOf(o protocol.Operation) fsm.Command {
-	return fsm.Command{Op: commands[o.Name()], Key: o.Key, Value: o.Value, IfRevision: o.IfRevision, TTL: o.TTL, Purge: o.Purge, Author: fsm.Author(o.Author)}
+	return fsm.Command{
+		Op:         commands[o.Name()],
+		Key:        o.Key,
+		Value:      o.Value,
+		IfRevision: o.IfRevision,
+		TTL:        o.TTL,
+		Purge:      o.Purge,
+		Author:     fsm.Author(o.Author),
+	}
 }
 
 func batchOf(operations []protocol.Operation, requestID string) fsm.Command {
@@ -141,7 +149,7 @@ func batchOf(operations []protocol.Operation, requestID string) fsm.Command {
 }
 
 func (n *Node) write(ctx context.Context, c fsm.Command) (uint64, error) {
-	e, err := n.lead(ctx)
+	t, err := n.lead(ctx)
 	if err != nil {
 		return 0, err
 	}
@@ -149,18 +157,18 @@ func (n *Node) write(ctx context.Context, c fsm.Command) (uint64, error) {
 		return 0, err
 	}
 	c = n.withoutUnusedHistory(c)
-	if n.lacks(c) {
-		if err := n.upgrade(ctx, e, c.Needs()); err != nil {
+	if n.needsUpgrade(c) {
+		if err := n.upgrade(ctx, t, c.Needs()); err != nil {
 			return 0, err
 		}
 	}
-	if ctx.Err() != nil { // the caller does not wait for the write any more
+	if ctx.Err() != nil { // the caller has already given up
 		return 0, fmt.Errorf("node: the write was not started: %w", context.Cause(ctx))
 	}
 	if err := n.life.StayOpen(); err != nil {
 		return 0, err
 	}
-	p := n.apply(e, c)
+	p := n.apply(t, c)
 	if ctx.Done() == nil {
 		defer n.life.Done()
 		return p.Wait()
@@ -185,8 +193,8 @@ type outcome struct {
 	err      error
 }
 
-// lead returns the leaderTerm in which this node leads. While there is no leader, or this node is about to
-// lead, it waits as long as ctx allows.
+// lead returns this node's current leaderTerm. While there is no leader, or this node is about to become the
+// leader, it waits until ctx is done.
 func (n *Node) lead(ctx context.Context) (*leaderTerm, error) {
 	if ctx == nil {
 		return nil, errNoContext
@@ -201,9 +209,9 @@ func (n *Node) lead(ctx context.Context) (*leaderTerm, error) {
 		if err := n.Err(); err != nil {
 			return nil, err
 		}
-		e, changed := n.currentTerm()
-		if e != nil {
-			return e, nil
+		t, changed := n.currentTerm()
+		if t != nil {
+			return t, nil
 		}
 		if id := n.Leader(); id != "" && id != n.config.ID {
 			return nil, fmt.Errorf("%w: %s; send the request to that node", ErrNotLeader, id)
@@ -218,7 +226,7 @@ func (n *Node) lead(ctx context.Context) (*leaderTerm, error) {
 	}
 }
 
-// checkCommand refuses a command that the state machine would refuse, so that it takes no log entry.
+// checkCommand rejects a command that the state machine would reject, so that it does not use a log entry.
 func (n *Node) checkCommand(c fsm.Command) error {
 	if c.Op == fsm.CommandHistory {
 		return c.History.Check()
@@ -230,9 +238,9 @@ func (n *Node) checkCommand(c fsm.Command) error {
 	return c.Check(cluster)
 }
 
-// apply proposes a command to Raft, with a time stamp of the leaderTerm if it needs one. Commands are in the
+// apply proposes a command to Raft, stamped with the term's clock if it needs a timestamp. Commands enter the
 // log in the order of the calls.
-func (n *Node) apply(e *leaderTerm, c fsm.Command) pending {
+func (n *Node) apply(t *leaderTerm, c fsm.Command) pending {
 	if !n.restore.gate.Enter() {
 		return pending{err: ErrRestoring}
 	}
@@ -241,7 +249,7 @@ func (n *Node) apply(e *leaderTerm, c fsm.Command) pending {
 		return pending{err: err}
 	}
 	if c.NeedsStamp() {
-		c.Stamp = fsm.Stamp{Term: e.term, Time: e.clock.now()}
+		c.Stamp = fsm.Stamp{Term: t.term, Time: t.clock.now()}
 	}
 	data := c.Append(nil)
 	if len(data) > raftstore.MaxCommandBytes {
@@ -262,7 +270,7 @@ func (n *Node) apply(e *leaderTerm, c fsm.Command) pending {
 	return pending{Proposal: p, reserved: reserved}
 }
 
-// whyEnded returns the error for requests after Raft has shut down, or while it is about to.
+// whyEnded returns the error for requests that arrive during or after Raft's shutdown.
 func (n *Node) whyEnded() error {
 	if err := n.Err(); err != nil {
 		return err
@@ -280,7 +288,7 @@ type pending struct {
 	err      error // set if the command was not proposed
 }
 
-// Wait returns the revision of the command, or why it was not carried out. It must be called once.
+// Wait returns the command's revision, or the reason that it was not applied. It must be called exactly once.
 func (p pending) Wait() (revision uint64, err error) {
 	if p.err != nil {
 		return 0, p.err
@@ -297,16 +305,16 @@ func (p pending) Wait() (revision uint64, err error) {
 	return r.Revision, r.Err
 }
 
-// lacks reports whether the cluster does not have a command yet. Most commands are in every format, and need no look at
-// the state, which may be locked.
-func (n *Node) lacks(c fsm.Command) bool {
+// needsUpgrade reports whether a command requires a newer log format than the cluster has. Most commands exist
+// in every format, and for those it avoids reading the state, which may be locked.
+func (n *Node) needsUpgrade(c fsm.Command) bool {
 	needs := c.Needs()
 	return needs > fsm.FirstFormat && needs > n.machine.Format()
 }
 
-// upgrade moves the cluster to a later format of the log, if all members know it. Until then, each of them can still be
-// replaced by the older program.
-func (n *Node) upgrade(ctx context.Context, e *leaderTerm, format int) error {
+// upgrade moves the cluster to a newer log format, if all members support it. Until then, any member can still
+// be rolled back to the older version.
+func (n *Node) upgrade(ctx context.Context, t *leaderTerm, format int) error {
 	if !n.upgrading.Take(ctx) {
 		return context.Cause(ctx)
 	}
@@ -317,7 +325,7 @@ func (n *Node) upgrade(ctx context.Context, e *leaderTerm, format int) error {
 	if err := n.members.AllKnow(ctx, format); err != nil {
 		return err
 	}
-	if _, err := n.apply(e, fsm.Command{Op: fsm.CommandUpgrade, Format: format}).Wait(); err != nil {
+	if _, err := n.apply(t, fsm.Command{Op: fsm.CommandUpgrade, Format: format}).Wait(); err != nil {
 		return err
 	}
 	n.log.Info("the cluster's log format was upgraded; nodes running older versions can no longer join", "format", format)

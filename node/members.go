@@ -25,7 +25,7 @@ type Member struct {
 	ID     string `json:"id"`
 	Raft   string `json:"raft"`   // address at which the other nodes reach its Raft; empty if they cannot
 	Voter  bool   `json:"voter"`  // a non-voter has all data, but does not count toward a quorum
-	Leader bool   `json:"leader"` // according to the node that was asked
+	Leader bool   `json:"leader"` // according to the node that was queried
 	// Contact is set only by the leader, for the other nodes, once they have responded.
 	Contact *Contact `json:"contact,omitempty"`
 }
@@ -123,13 +123,13 @@ func (n *Node) configuration() []raft.Server { return n.consensus.Configuration(
 
 func (n *Node) self() raft.ServerID { return raft.ServerID(n.config.ID) }
 
-// peerServer serves HTTP requests of other nodes on the Raft port.
+// peerServer serves HTTP requests from other nodes on the Raft port.
 type peerServer struct {
 	server *http.Server
 	wg     sync.WaitGroup
 }
 
-// startPeers starts to serve requests of other nodes.
+// startPeers starts the peerServer.
 func (n *Node) startPeers() {
 	if n.consensus.Port == nil {
 		return
@@ -141,7 +141,7 @@ func (n *Node) startPeers() {
 		}
 		httpapi.WriteJSON(w, http.StatusOK, n.members.Introduce())
 	})
-	n.members.RegisterHTTP(mux, n.members.Apply) // the other node has sent the request to the leader
+	n.members.RegisterHTTP(mux, n.members.Apply) // the sender has already chosen the leader, so do not forward
 	s := &peerServer{server: &http.Server{
 		Handler:           httpapi.BodyInTime(n.config.peerSecrets.Guard(n.withKeys(mux, nil))),
 		IdleTimeout:       transport.PeerIdle,
@@ -157,15 +157,15 @@ func (n *Node) startPeers() {
 	})
 }
 
-// joinClient returns an HTTP client for the node at Config.Join, for its Raft address or its HTTP URL.
+// joinClient returns an HTTP client for Config.Join, which is either a Raft address or an HTTP URL.
 func (n *Node) joinClient() (*http.Client, error) {
 	if n.config.joinRaft || len(n.config.AutoJoin) > 0 {
-		return &http.Client{Transport: throughRaft{n.members.Peers}}, nil
+		return &http.Client{Transport: raftPortTransport{n.members.Peers}}, nil
 	}
 	return n.config.joinClient()
 }
 
-// joinClient returns an HTTP client for the node at Join. It sends this node's token.
+// joinClient returns a client for an HTTP URL in Join. It sends this node's token.
 func (c *Config) joinClient() (*http.Client, error) {
 	secure, err := c.joinTLS()
 	if err != nil {
@@ -182,8 +182,8 @@ func (c *Config) joinClient() (*http.Client, error) {
 	}, nil
 }
 
-// joinTLS returns the CA with which the certificate at Join is checked, and the client certificate of
-// this node if it has Certs. It returns nil to use the system's CAs.
+// joinTLS returns the TLS configuration for Join: the CA that verifies the server and, with Certs, this node's
+// client certificate. It returns nil to use the system's CAs.
 func (c *Config) joinTLS() (*tls.Config, error) {
 	_, _, ca := certs.Files(c.Certs)
 	switch {
@@ -220,14 +220,13 @@ func (b bearer) RoundTrip(r *http.Request) (*http.Response, error) {
 	return b.next.RoundTrip(r)
 }
 
-// throughRaft sends requests to the Raft address of a node. The cluster secret or the certificate
-// authorizes them there. So the cluster's HTTP may stay on the loopback interface, and no token is
-// needed.
-type throughRaft struct{ peers *transport.Client }
+// raftPortTransport sends HTTP requests to a node's Raft address, where the cluster secret or the certificate
+// authorizes them. This lets the cluster keep HTTP on a loopback address, and needs no token.
+type raftPortTransport struct{ peers *transport.Client }
 
-// RoundTrip implements [http.RoundTripper]. It sends changes of the membership to the leader, because
-// at their Raft addresses other nodes refuse them.
-func (t throughRaft) RoundTrip(r *http.Request) (*http.Response, error) {
+// RoundTrip implements [http.RoundTripper]. It sends membership changes to the leader, because followers reject
+// them on the Raft port.
+func (t raftPortTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	address := r.URL.Host
 	if r.Method != http.MethodGet {
 		var known Membership

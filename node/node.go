@@ -39,10 +39,10 @@ type Node struct {
 	restore     restore
 	publishing  *publishing.Publishing
 	leadership  leadership
-	natsClients isolation      // when to send away the clients of the broker
-	httpWatches isolation      // when to end watches over HTTP
-	stale       atomic.Bool    // the node may lack changes; see noteStale
-	upgrading   consensus.Turn // held by who raises the format of the log
+	natsClients isolation      // when to disconnect NATS clients
+	httpWatches isolation      // when to end HTTP watches
+	stale       atomic.Bool    // the node may be missing changes; see updateStale
+	upgrading   consensus.Turn // serializes format upgrades
 	renewals    renewals
 	writes      *writelog.Log     // nil without Config.WriteLog
 	backups     *backups.Schedule // nil without Config.BackupDir
@@ -63,7 +63,7 @@ func (n *Node) Leader() string {
 // were rejected, such as a write whose condition was not met.
 func (n *Node) Revision() uint64 { return n.machine.Revision() }
 
-// clusterID returns the id of the cluster, or "" before it is founded.
+// clusterID returns the cluster's ID, or "" before it is bootstrapped.
 func (n *Node) clusterID() string {
 	cluster, _ := n.machine.Cluster()
 	return cluster.ID
@@ -125,30 +125,30 @@ func (n *Node) Close() error {
 	return n.life.Close(n.limitClose)
 }
 
-// closePatience is how long a closing node waits for the other nodes to store its last writes. It is
-// longer than all other steps of Close together.
-const closePatience = publishing.DrainTime + consensus.TransferTimeout + 4*time.Second
+// closeTimeout is how long a closing node waits for the other nodes to store its last writes. It is longer than
+// all other steps of Close together.
+const closeTimeout = publishing.DrainTime + consensus.TransferTimeout + 4*time.Second
 
-// limitClose cuts the connections to the other nodes if Close takes too long; stop cancels that. A
-// follower whose disk hangs still answers heartbeats. So a leader with only such followers stays
-// leader, but cannot commit anything. Its writes are answered only after it has lost leadership, which
-// is up to a lease timeout after the cut. A restore gets settleTime more.
+// limitClose drops the connections to the other nodes if Close takes too long; stop cancels that. A follower
+// whose disk hangs still responds to heartbeats, so a leader with only such followers keeps its leadership but
+// cannot commit anything. Its writes complete only when it loses leadership, up to a lease timeout after the
+// connections are dropped. A running restore gets an additional settleTime.
 func (n *Node) limitClose() (stop func() bool) {
-	if n.consensus == nil || !n.consensus.HasOthers() { // Start has failed before Raft, or this is a single node
+	if n.consensus == nil || !n.consensus.HasOthers() { // Start failed before Raft started, or this is a single node
 		return func() bool { return true }
 	}
-	patience := n.config.tuning.ClosePatience
+	timeout := n.config.tuning.CloseTimeout
 	if n.consensus.IsRestoring() {
-		patience += settleTime
+		timeout += settleTime
 	}
-	return time.AfterFunc(patience, func() {
-		n.log.Warn("abandoned writes that the other nodes have not stored", "after", patience, "ending", n.life.Ending())
+	return time.AfterFunc(timeout, func() {
+		n.log.Warn("abandoned writes that the other nodes have not stored", "after", timeout, "ending", n.life.Ending())
 		n.consensus.DisconnectPeers()
 	}).Stop
 }
 
-// untilClose returns a context that also ends when the node starts to close. The cause is then
-// [ErrClosed].
+// untilClose returns a context that is also canceled, with the cause [ErrClosed], when the node starts to
+// close.
 func (n *Node) untilClose(ctx context.Context) (context.Context, func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	stop := context.AfterFunc(n.life.Context(), func() { cancel(ErrClosed) })
@@ -165,8 +165,8 @@ func (n *Node) Failed() <-chan struct{} { return n.life.Failed() }
 // [ErrSameID], [ErrBroker] or [ErrNewer], and its one-line message gives the remedy.
 func (n *Node) Err() error { return n.life.Err() }
 
-// obeyFailure shuts Raft down when the node has failed.
-func (n *Node) obeyFailure(ctx context.Context) {
+// stopRaftOnFailure shuts Raft down when the node fails.
+func (n *Node) stopRaftOnFailure(ctx context.Context) {
 	select {
 	case <-n.life.Failed():
 	case <-ctx.Done():

@@ -91,8 +91,8 @@ func optionsOf(opts []ReadOption) (o readOptions) {
 // reads holds the state that decides when a read may proceed.
 type reads struct {
 	*readGate               // for linearizable reads on the leader
-	elsewhere *readGate     // for linearizable reads on a follower
-	lastQuery time.Time     // when the leader was last queried; used only by elsewhere
+	follower  *readGate     // for linearizable reads on a follower
+	lastQuery time.Time     // when the leader was last queried; used only by follower
 	recovery  recovery      // for all reads after a start
 	pace      *service.Pace // shared by all lists over NATS
 }
@@ -158,7 +158,7 @@ func (n *Node) linearize(ctx context.Context) error {
 	if t, _ := n.currentTerm(); t != nil {
 		return n.reads.wait(ctx)
 	}
-	return n.reads.elsewhere.wait(ctx)
+	return n.reads.follower.wait(ctx)
 }
 
 // catchUpWithLeader fetches the leader's revision, and waits until this node has applied it. The leader

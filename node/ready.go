@@ -16,21 +16,23 @@ import (
 
 const noLeader = "no leader; is a quorum of the nodes up and connected?"
 
-// unready returns one line that says why the node cannot serve, or "" if it can. For that, all its
-// parts must run, its broker must accept events and let it receive requests, and it must know a leader.
-// It must also have applied all changes that it knows to be published. It knows that from its own
-// record after a start, and then from the leader's beacon of every second. So a node that was stopped
-// for long is not ready before it has caught up.
+// unready returns a one-line reason that the node cannot serve, or "" if it can. To be ready, all its
+// components must be running, its NATS server must accept its events and deliver its requests, and it must know
+// the leader. It must also have applied every change that it knows was published, first from its own record and
+// then from the leader's beacons. A node that was down for a long time is therefore not ready until it has
+// caught up.
 func (n *Node) unready() string {
 	if starting := n.startup.String(); starting != "" {
 		return starting
 	}
 	leader := n.Leader()
-	e, _ := n.currentTerm()
-	_, founded := n.machine.Cluster()
+	t, _ := n.currentTerm()
+	_, bootstrapped := n.machine.Cluster()
 	published := n.publishing.PublishedRevision()
 	applied := n.machine.Revision()
-	waiting, misplaced, recovering := n.members.Waiting.Load(), n.members.Misplaced.Load(), n.recovering() // read once, because these may change
+	// Read these once, because they may change.
+	waiting, misplaced := n.members.Waiting.Load(), n.members.Misplaced.Load()
+	recovering := n.recovering()
 	switch {
 	case n.life.Closing():
 		return "the node is stopping"
@@ -48,11 +50,11 @@ func (n *Node) unready() string {
 		return fmt.Sprintf("%s This node listens on %s, but --peers lists %s for it", noLeader, n.config.Raft, n.config.Peers[n.config.ID])
 	case leader == "":
 		return noLeader
-	case leader == n.config.ID && e == nil && applied < n.consensus.Store.Last:
+	case leader == n.config.ID && t == nil && applied < n.consensus.Store.Last:
 		return fmt.Sprintf("applying the log: revision %d of %d", applied, n.consensus.Store.Last)
-	case leader == n.config.ID && e == nil:
+	case leader == n.config.ID && t == nil:
 		return "elected, and about to serve"
-	case !founded:
+	case !bootstrapped:
 		return fmt.Sprintf("nothing applied yet from the leader, %s", leader)
 	case published > applied:
 		return fmt.Sprintf("catching up with %s: revision %d of %d", leader, applied, published)
@@ -60,7 +62,7 @@ func (n *Node) unready() string {
 		return errs.Text(recovering)
 	case n.broker.Unready() != "":
 		return n.broker.Unready()
-	case !n.unrouted() && n.cutOff(leader):
+	case !n.unrouted() && n.missingRoute(leader):
 		return "this node's NATS server has no route to the other nodes' servers, so its clients get no replies or events; see its log for the reason, such as a different cluster secret"
 	}
 	switch {
@@ -72,9 +74,9 @@ func (n *Node) unready() string {
 	return ""
 }
 
-// cutOff reports whether the embedded broker has no route to that of the leader, or on the leader to that of any other
-// voter, although Raft reaches them.
-func (n *Node) cutOff(leader string) bool {
+// missingRoute reports whether the embedded NATS server has no route to the leader's server, although Raft
+// reaches it. On the leader, it reports whether there is no route to any other voter.
+func (n *Node) missingRoute(leader string) bool {
 	routes := n.broker.Routes()
 	if routes == nil || leader != n.config.ID {
 		return routes != nil && routes[leader] == 0
@@ -86,24 +88,24 @@ func (n *Node) cutOff(leader string) bool {
 }
 
 const (
-	isolationPoll  = 200 * time.Millisecond
-	isolationTime  = time.Second      // time without a leader until clients are sent away; most elections take less
-	isolationPause = 30 * time.Second // time until clients are sent away again; it doubles each time
-	isolationMost  = 10 * time.Minute // longest such time
+	isolationPoll     = 200 * time.Millisecond
+	isolationTime     = time.Second      // time without a leader before clients are disconnected; most elections are faster
+	isolationPause    = 30 * time.Second // delay before they are disconnected again; it doubles each time
+	isolationMaxPause = 10 * time.Minute // upper limit of that delay
 )
 
-// isolation decides when to send clients away because this node has no leader.
+// isolation decides when to disconnect clients because this node has no leader.
 //
-// The other nodes may serve the clients, or they may be down. This node cannot tell. If they are down, the clients
-// come back, and are left alone for longer each time.
+// This node cannot tell whether the other nodes are serving or down. If they are down, the clients reconnect
+// here, and the delay before the next disconnect grows.
 type isolation struct {
-	next  time.Time     // earliest time to send clients away
-	pause time.Duration // time from then until the next time
+	next  time.Time     // earliest time of the next disconnect
+	pause time.Duration // delay between that disconnect and the following one
 
-	sent atomic.Pointer[time.Time] // when clients were last sent away; nil: never
+	sent atomic.Pointer[time.Time] // time of the last disconnect, or nil
 }
 
-// due reports whether to send clients away now. isolated is called only if the node has had no leader for long.
+// due reports whether to disconnect clients now. It calls isolated only after a long time without a leader.
 func (i *isolation) due(now time.Time, hasLeader bool, isolated func() bool) bool {
 	switch {
 	case hasLeader:
@@ -115,12 +117,12 @@ func (i *isolation) due(now time.Time, hasLeader bool, isolated func() bool) boo
 	case now.Before(i.next) || !isolated():
 		return false
 	}
-	i.next, i.pause = now.Add(i.pause), min(2*i.pause, isolationMost)
+	i.next, i.pause = now.Add(i.pause), min(2*i.pause, isolationMaxPause)
 	i.sent.Store(&now)
 	return true
 }
 
-// since returns an error if clients were sent away after a client began.
+// since returns an error if clients were disconnected after the given start time.
 func (i *isolation) since(began time.Time) error {
 	if sent := i.sent.Load(); sent != nil && sent.After(began) {
 		return errs.ErrNoLeader
@@ -128,18 +130,18 @@ func (i *isolation) since(began time.Time) error {
 	return nil
 }
 
-// sendClientsAway disconnects the clients of this node when they can get no changes here. NATS clients then try the
-// other servers that they know, and come back if none answers. They stay while the brokers are connected, because these
-// pass on events and requests. Watches over HTTP need a leader of this node. They end with their next progress event;
-// see [webKeys.Gone].
-func (n *Node) sendClientsAway(ctx context.Context) {
+// disconnectWhenIsolated disconnects this node's clients when they cannot receive changes here. NATS clients
+// then try the other servers that they know, and return if none responds. They stay connected as long as the
+// NATS servers have routes, because routes carry events and requests. HTTP watches need this node to have a
+// leader, and end at their next progress event; see [webKeys.Gone].
+func (n *Node) disconnectWhenIsolated(ctx context.Context) {
 	routed, ledAt := n.broker.Server != nil && !n.broker.Alone(), time.Now()
 	for lifecycle.Tick(ctx, isolationPoll) {
 		now, led := time.Now(), n.Leader() != ""
 		if led {
 			ledAt = now
 		}
-		n.noteStale(ctx, now.Sub(ledAt))
+		n.updateStale(ctx, now.Sub(ledAt))
 		n.httpWatches.due(now, led, n.stale.Load)
 		if routed && n.natsClients.due(now, led, n.isolated) {
 			n.log.Warn("disconnected the clients because this node cannot reach a quorum; they reconnect if no other node responds",
@@ -148,16 +150,16 @@ func (n *Node) sendClientsAway(ctx context.Context) {
 	}
 }
 
-// isolated reports whether the broker has no route to a majority of the voters. Only then could they have a leader
-// that this node's clients do not reach.
+// isolated reports whether the NATS server lacks routes to a quorum of the voters. Only then could they have a
+// leader that this node's clients cannot reach.
 func (n *Node) isolated() bool {
 	routes := n.broker.Routes()
 	return consensus.Majority(n.servers(), func(id raft.ServerID) bool { return id != n.self() && routes[string(id)] == 0 })
 }
 
-// noteStale keeps n.stale: the node may lack changes if it has had no leader for longer than most elections take, and
-// until it has caught up with the next one.
-func (n *Node) noteStale(ctx context.Context, leaderless time.Duration) {
+// updateStale maintains n.stale. The node may be missing changes from the time that it has had no leader for
+// longer than a typical election until it has caught up with the next leader.
+func (n *Node) updateStale(ctx context.Context, leaderless time.Duration) {
 	switch {
 	case leaderless > max(isolationTime, 2*n.config.ElectionTimeout):
 		n.stale.Store(true)

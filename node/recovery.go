@@ -20,7 +20,7 @@ type recovery struct {
 	over chan struct{} // closed when recovery has ended
 	once sync.Once
 
-	answers chan struct{} // closed when this node starts to serve stale reads over NATS
+	serving chan struct{} // closed when this node starts to serve stale reads over NATS
 }
 
 func (r *recovery) end() { r.once.Do(func() { close(r.over) }) }
@@ -30,7 +30,7 @@ const recoveryPatience = 2 * time.Second
 
 // startRecovery waits in the background for recovery to end, unless there is nothing to apply.
 func (n *Node) startRecovery() {
-	n.reads.recovery.over, n.reads.recovery.answers = make(chan struct{}), make(chan struct{})
+	n.reads.recovery.over, n.reads.recovery.serving = make(chan struct{}), make(chan struct{})
 	if n.hasRecovered() {
 		n.reads.recovery.end()
 		return
@@ -52,7 +52,7 @@ func (n *Node) startRecovery() {
 // hasRecovered reports whether the state machine has applied the last command that may have been
 // committed before the start.
 func (n *Node) hasRecovered() bool {
-	if _, founded := n.machine.Cluster(); !founded {
+	if _, bootstrapped := n.machine.Cluster(); !bootstrapped {
 		return false // no state yet: the cluster is about to be bootstrapped, or the disk may not be mounted
 	}
 	r := n.consensus.Raft
@@ -82,7 +82,7 @@ func (n *Node) recovering() error {
 		n.reads.recovery.end()
 		return nil
 	}
-	if _, founded := n.machine.Cluster(); !founded && n.consensus.Store.Last == 0 {
+	if _, bootstrapped := n.machine.Cluster(); !bootstrapped && n.consensus.Store.Last == 0 {
 		return fmt.Errorf("%w: it has not applied anything yet, so there is nothing to back up or to read", errs.ErrBehind)
 	}
 	last := n.consensus.Store.Last

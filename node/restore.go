@@ -138,8 +138,8 @@ func (n *Node) replace(ctx context.Context, b *fsm.Backup, into fsm.Cluster, his
 	if err := n.install(b, r.Revision, settleTime); err != nil {
 		return Restored{}, err
 	}
-	if e, _ := n.currentTerm(); e != nil {
-		e.clock.set(n.machine.Time()) // a later leaderTerm starts with this time anyway
+	if t, _ := n.currentTerm(); t != nil {
+		t.clock.set(n.machine.Time()) // a later leaderTerm starts with this time anyway
 	}
 	n.log.Info("restored a backup", "backup_cluster", r.Backup.Cluster.ID, "backup_revision", r.Backup.Revision,
 		"keys", r.Backup.Keys, "cluster", r.Cluster, "revision", r.Revision)
@@ -224,7 +224,7 @@ func (c *Config) canBootstrapFromBackup() error {
 // bootstrapFromBackup makes a backup the initial state of a new cluster, of which this node is the leader.
 // Requests and watches are not served yet, so no client sees the cluster without those keys. If it fails, the
 // node shuts down.
-func (n *Node) beginFrom(ctx context.Context, path string, cluster fsm.Cluster, history fsm.HistoryLimits) error {
+func (n *Node) bootstrapFromBackup(ctx context.Context, path string, cluster fsm.Cluster, history fsm.HistoryLimits) error {
 	file, err := os.Open(path)
 	if err == nil {
 		defer file.Close()

@@ -80,7 +80,7 @@ func Start(ctx context.Context, c Config) (_ *Node, err error) {
 	n.startup.at(func() string { return "opening its data directory" })
 	defer func() {
 		if err != nil {
-			err = errors.Join(err, n.life.Close(n.limitClose)) // the node may lead already, so close it in order
+			err = errors.Join(err, n.life.Close(n.limitClose)) // the node may already be the leader, so shut it down cleanly
 		}
 	}()
 	steps := []func() error{
@@ -164,9 +164,9 @@ func (n *Node) openStores() (err error) {
 	n.life.OnClose("raft", n.consensus.Stop)
 	n.members.Dir, n.members.Consensus, n.members.Peers = n.dir, n.consensus, transport.NewClient(n.consensus.TLS)
 	n.members.Peers.Secrets = c.peerSecrets
-	// raftstore cannot tell a damaged end of the log from an entry that a crash has cut short, and
-	// drops both. On a single node the record proves damage: no other node can have published more
-	// than this log had.
+	// raftstore cannot distinguish a corrupt tail of the log from an entry torn by a crash, and drops both. On
+	// a single node the record proves corruption, because no other node can have published more than this log
+	// held.
 	known, _ := n.publishing.Record.Get()
 	if last := n.consensus.Store.Last; n.config.Raft == "" && known.Revision > last {
 		return fmt.Errorf("%w: the Raft log in %s ends at %d, but changes up to %d were published; delete %s to continue without them, or start with a new directory and restore a backup (watchcast restore)",
@@ -189,8 +189,8 @@ func (n *Node) startFanout() (err error) {
 	if n.registry, err = fanout.NewRegistry(watchers); err != nil {
 		return badOption(err)
 	}
-	// The leader may have published more than this node has stored. These changes are new to the
-	// watchers of this node.
+	// The leader may have published more than this node has stored. Those changes are still new to this node's
+	// watchers.
 	known, _ := n.publishing.Record.Get()
 	history := min(known.Revision, n.consensus.Store.Last)
 	options := fanout.DispatcherOptions{After: history, ProgressInterval: n.config.ProgressInterval, Logger: logging.Unlimited(n.log)}
@@ -226,7 +226,7 @@ func (n *Node) startConsensus(ctx context.Context) error {
 	n.members.Identity.Use()
 	n.startup.at(n.consensus.Store.Progress)
 	if err := n.consensus.Start(ctx, n.dir, n.machine, consensusNode{n}); err != nil {
-		if ctx.Err() != nil { // the end of ctx is the cause
+		if ctx.Err() != nil { // report the cancellation, not its effect
 			err = fmt.Errorf("node: start: %w", context.Cause(ctx))
 		}
 		return err
@@ -241,7 +241,7 @@ func (n *Node) startConsensus(ctx context.Context) error {
 	}
 	n.life.OnClose("publishing", func() error { n.publishing.Close(); return nil })
 	n.members.Run()
-	n.life.Spawn("failure", n.obeyFailure)
+	n.life.Spawn("failure", n.stopRaftOnFailure)
 	n.life.Spawn("compaction", n.consensus.RunCompaction)
 	n.life.Spawn("fail-over", n.consensus.ReplaceDeadLeaders)
 	if n.config.ClusterSecretFile != "" {
@@ -249,9 +249,9 @@ func (n *Node) startConsensus(ctx context.Context) error {
 	}
 	n.reads.readGate = newReadGate(n.proveLeadership)
 	n.life.Spawn("reads", n.reads.run)
-	n.reads.elsewhere = newReadGate(n.catchUpWithLeader)
-	n.life.Spawn("reads elsewhere", n.reads.elsewhere.run)
-	n.life.Spawn("isolation", n.sendClientsAway)
+	n.reads.follower = newReadGate(n.catchUpWithLeader)
+	n.life.Spawn("follower reads", n.reads.follower.run)
+	n.life.Spawn("isolation", n.disconnectWhenIsolated)
 	n.startRecovery()
 	n.startBackups()
 	if err := n.startReplica(); err != nil {
@@ -263,7 +263,7 @@ func (n *Node) startConsensus(ctx context.Context) error {
 	return nil
 }
 
-// newPeerAuth returns the check of which nodes may connect to this node's Raft.
+// newPeerAuth returns the authenticator that decides which nodes may connect to the Raft port.
 func (n *Node) newPeerAuth() *transport.PeerAuth {
 	auth := transport.NewPeerAuth(n.members.Identity, max(transport.MinRecent, 3*n.config.ElectionTimeout), n.log, n.life.Fail, func(id string, last bool) {
 		if last {
@@ -275,15 +275,15 @@ func (n *Node) newPeerAuth() *transport.PeerAuth {
 	return auth
 }
 
-// startup says what [Start] is doing. With a long log a start may take minutes. It is empty once all
-// parts run.
+// startup tracks the progress of [Start], which can take minutes with a long log. Its String is empty once all
+// components are running.
 type startup struct {
 	stage   atomic.Pointer[func() string]
-	metrics []prometheus.Collector // metrics of the parts, until they are registered
+	metrics []prometheus.Collector // the components' metrics, until they are registered
 }
 
-// at sets the current stage. Any goroutine may call the function, which describes the stage and its
-// progress.
+// at sets the current stage. The function describes the stage and its progress, and may be called from any
+// goroutine.
 func (s *startup) at(stage func() string) { s.stage.Store(&stage) }
 
 func (s *startup) done() { s.stage.Store(nil) }
@@ -296,34 +296,34 @@ func (s *startup) String() string {
 }
 
 const (
-	startupReport = 5 * time.Second // between two log lines during the start
-	startupRepeat = time.Minute     // between two equal log lines
+	startupReport = 5 * time.Second // interval between progress reports
+	startupRepeat = time.Minute     // interval between identical reports
 )
 
 // reportStartup logs what the node is doing or waiting for, until it is ready for the first time.
 func (n *Node) reportStartup(ctx context.Context) {
 	began := time.Now()
-	var said string
+	var reported string
 	var at time.Time
 	for {
 		lifecycle.Pause(ctx, n.config.tuning.StartupReport)
-		if ctx.Err() != nil || n.life.Closing() || n.members.Removed.Load() || n.Err() != nil { // these are logged elsewhere
+		if ctx.Err() != nil || n.life.Closing() || n.members.Removed.Load() || n.Err() != nil { // these are logged follower
 			return
 		}
 		switch state := n.unready(); {
 		case state == "":
-			if said != "" {
+			if reported != "" {
 				n.log.Info("ready", "after", time.Since(began).Round(time.Second))
 			}
 			return
-		case state == said && time.Since(at) < startupRepeat:
+		case state == reported && time.Since(at) < startupRepeat:
 			continue
 		case state == noLeader:
 			n.log.Warn("waiting for a leader; is a quorum of the nodes up and connected?")
-			said, at = state, time.Now()
+			reported, at = state, time.Now()
 		default:
 			n.log.Info("not ready yet", "state", state)
-			said, at = state, time.Now()
+			reported, at = state, time.Now()
 		}
 	}
 }

@@ -81,13 +81,13 @@ func (n *Node) Status() Status {
 	s.Clients.Connected, s.Clients.Limit = n.broker.Clients()
 	s.Log.Weight, s.Log.Limit, s.Log.Snapshot = n.consensus.Compaction.LogSize()
 	s.Log.Damaged = n.consensus.Store.Damaged()
-	if e, _ := n.currentTerm(); e != nil {
+	if t, _ := n.currentTerm(); t != nil {
 		s.Publish = &Published{
-			Confirmed: e.publisher.Confirmed(),
-			Safe:      e.publisher.Safe(),
-			Resets:    e.publisher.Resets(),
-			Events:    e.publisher.Events(),
-			Skipped:   e.publisher.Skipped(),
+			Confirmed: t.publisher.Confirmed(),
+			Safe:      t.publisher.Safe(),
+			Resets:    t.publisher.Resets(),
+			Events:    t.publisher.Events(),
+			Skipped:   t.publisher.Skipped(),
 		}
 	}
 	return s

@@ -25,13 +25,13 @@ const routePing = 5 * time.Second
 func ShortElectionTimeout(c *node.Config) { c.ElectionTimeout = 3 * time.Second }
 
 // QuickClose is for nodes that close while the others store nothing.
-func QuickClose(c *node.Config) { Tuning(c).ClosePatience = time.Second }
+func QuickClose(c *node.Config) { Tuning(c).CloseTimeout = time.Second }
 
 // KeepDeadLeader is for tests that act as the other nodes of a cluster.
 func KeepDeadLeader(c *node.Config) { Tuning(c).KeepDeadLeader = true }
 
 // NoWaitForRecord makes snapshots not wait for the record of published events, which takes up to a beacon period.
-func NoWaitForRecord(c *node.Config) { Tuning(c).RecordPatience = time.Millisecond }
+func NoWaitForRecord(c *node.Config) { Tuning(c).RecordTimeout = time.Millisecond }
 
 // Single returns the configuration of a single node on free ports.
 func Single(t testing.TB) node.Config {

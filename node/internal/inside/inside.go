@@ -28,8 +28,8 @@ type Tuning struct {
 	StoppedClock    bool          // the cluster's time changes only by [Parts.SetTime]
 	StartupReport   time.Duration // how often a slow startup is logged
 	Listen          time.Duration // how long to listen for an existing cluster before bootstrapping one
-	RecordPatience  time.Duration // how long a snapshot waits for the record of published events
-	ClosePatience   time.Duration // how long Close waits for followers that store nothing
+	RecordTimeout   time.Duration // how long a snapshot waits for the record of published events
+	CloseTimeout    time.Duration // how long Close waits for followers that store nothing
 	RoutePing       time.Duration // see broker.Embedded
 	RoutesAdvertise string        // address that other NATS servers dial for routes; default: Config.Routes
 	KeepDeadLeader  bool          // see consensus.Options

@@ -238,7 +238,7 @@ func TestCloseBesideSnapshot(t *testing.T) {
 			const slow, sent = 256 << 10, 128 << 10
 			// A node that waits for the snapshot when it closes does so for longer than stop allows.
 			nodes, links := clustertest.StartLinked(t, 3, func(c *node.Config) {
-				clustertest.Tuning(c).SnapshotStall, clustertest.Tuning(c).ClosePatience = 2*wait.Patience, 2*wait.Patience
+				clustertest.Tuning(c).SnapshotStall, clustertest.Tuning(c).CloseTimeout = 2*wait.Patience, 2*wait.Patience
 			})
 			leader, others := clustertest.Split(t, nodes)
 			for i := range 4 {

@@ -102,7 +102,7 @@ func TestSnapshotWaitsForTheRecord(t *testing.T) {
 	defer cases.Wait()
 	cases.Run(t, "closed before that", func(t *testing.T) {
 		config := clustertest.Single(t)
-		clustertest.Tuning(&config).RecordPatience = time.Hour
+		clustertest.Tuning(&config).RecordTimeout = time.Hour
 		n := clustertest.StartReady(t, config)
 		clustertest.Inside(n).Broker.Close() // stops publishing
 		last := clustertest.Put(t, n, "k", "v")
@@ -120,7 +120,7 @@ func TestSnapshotWaitsForTheRecord(t *testing.T) {
 	})
 	cases.Run(t, "given up", func(t *testing.T) {
 		config := clustertest.Single(t)
-		clustertest.Tuning(&config).RecordPatience = time.Millisecond
+		clustertest.Tuning(&config).RecordTimeout = time.Millisecond
 		n := clustertest.StartReady(t, config)
 		clustertest.Inside(n).Broker.Close()
 		clustertest.Put(t, n, "k", "w")
@@ -162,7 +162,7 @@ func TestSnapshotIsGivenUp(t *testing.T) {
 // send the restored state to a node that was stopped.
 func TestRestoreBesideSnapshot(t *testing.T) {
 	t.Parallel()
-	nodes := clustertest.StartCluster(t, 3, func(c *node.Config) { clustertest.Tuning(c).RecordPatience = time.Hour })
+	nodes := clustertest.StartCluster(t, 3, func(c *node.Config) { clustertest.Tuning(c).RecordTimeout = time.Hour })
 	leader, others := clustertest.Split(t, nodes)
 	clustertest.Put(t, leader, "in.backup", "v")
 	backup, _ := clustertest.BackupOf(t, leader)
