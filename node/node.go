@@ -127,7 +127,7 @@ func (n *Node) Close() error {
 
 // closeTimeout is how long a closing node waits for the other nodes to store its last writes. It is longer than
 // all other steps of Close together.
-const closeTimeout = publishing.DrainTime + consensus.TransferTimeout + 4*time.Second
+const closeTimeout = publishing.DrainTimeout + consensus.TransferTimeout + 4*time.Second
 
 // limitClose drops the connections to the other nodes if Close takes too long; stop cancels that. A follower
 // whose disk hangs still responds to heartbeats, so a leader with only such followers keeps its leadership but

@@ -265,7 +265,8 @@ func (n *Node) startConsensus(ctx context.Context) error {
 
 // newPeerAuth returns the authenticator that decides which nodes may connect to the Raft port.
 func (n *Node) newPeerAuth() *transport.PeerAuth {
-	auth := transport.NewPeerAuth(n.members.Identity, max(transport.MinRecent, 3*n.config.ElectionTimeout), n.log, n.life.Fail, func(id string, last bool) {
+	recent := max(transport.MinRecent, 3*n.config.ElectionTimeout)
+	auth := transport.NewPeerAuth(n.members.Identity, recent, n.log, n.life.Fail, func(id string, last bool) {
 		if last {
 			n.publishing.NodeStopped(id)
 		}

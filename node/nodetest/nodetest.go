@@ -1,11 +1,10 @@
-// Package nodetest starts nodes for the tests of applications that use them. The nodes keep their data in
-// memory, use free ports of the loopback interface, are ready when the function returns, and are closed at
-// the end of the test.
+// Package nodetest starts nodes for an application's tests. The nodes keep their data in memory, use free
+// loopback ports, are ready when the function returns, and are closed at the end of the test.
 //
 //	n := nodetest.Start(t)            // one node
 //	nodes := nodetest.Cluster(t, 3)   // three nodes with a leader
 //
-// Warnings of the nodes go to the output of the test.
+// The nodes' warnings go to the test's output.
 package nodetest
 
 import (
@@ -21,9 +20,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/membership"
 )
 
-// patience limits the start of a node, and of a cluster. Both take a fraction of a second on an idle
-// machine.
-const patience = 30 * time.Second
+// startTimeout limits the start of a node or a cluster. Both take a fraction of a second on an idle host.
+const startTimeout = 30 * time.Second
 
 // Start starts a single node and waits until it is ready. The adjust functions may change its configuration.
 func Start(t testing.TB, adjust ...func(*node.Config)) *node.Node {
@@ -40,7 +38,7 @@ func Start(t testing.TB, adjust ...func(*node.Config)) *node.Node {
 // all are ready. The adjust functions may change the configuration of each node.
 func Cluster(t testing.TB, size int, adjust ...func(*node.Config)) []*node.Node {
 	t.Helper()
-	for end := time.Now().Add(patience); ; {
+	for end := time.Now().Add(startTimeout); ; {
 		nodes, err := cluster(t, size, adjust)
 		if err == nil {
 			for _, n := range nodes {
@@ -85,7 +83,7 @@ func config(t testing.TB, adjust []func(*node.Config)) node.Config {
 		NATS:     "127.0.0.1:0",
 		HTTP:     "127.0.0.1:0",
 		Logger:   slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelWarn})),
-		// A long timeout, so that the leader stays when other tests keep the machine busy.
+		// A long timeout keeps the leader in place when other tests load the host.
 		ElectionTimeout: time.Second,
 	}
 	for _, f := range adjust {
@@ -95,7 +93,7 @@ func config(t testing.TB, adjust []func(*node.Config)) node.Config {
 }
 
 func start(t testing.TB, c node.Config) (*node.Node, error) {
-	ctx, cancel := context.WithTimeout(membership.BootstrapImmediately(context.Background()), patience)
+	ctx, cancel := context.WithTimeout(membership.BootstrapImmediately(context.Background()), startTimeout)
 	defer cancel()
 	n, err := node.Start(ctx, c)
 	if err == nil {
@@ -110,7 +108,7 @@ func start(t testing.TB, c node.Config) (*node.Node, error) {
 
 func waitReady(t testing.TB, n *node.Node) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
 	defer cancel()
 	if err := n.WaitReady(ctx); err != nil {
 		t.Fatalf("%s is not ready: %v", n.ID(), err)

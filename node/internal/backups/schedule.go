@@ -1,8 +1,8 @@
 // Package backups takes a node's scheduled backups and deletes old ones.
 //
-// Each node with a backup directory makes sure that it holds a recent backup, so nodes with their own
-// directories keep a copy each. Nodes that share a directory take turns: the first one takes the
-// backup, and the others find it. The leader comes last, because it is the busiest.
+// Each node with a backup directory makes sure that it holds a recent backup, so nodes with separate
+// directories each keep a copy. Nodes that share a directory take turns: the first takes the backup, and the
+// others find it. The leader goes last, because it is the busiest.
 package backups
 
 import (
@@ -24,11 +24,11 @@ import (
 )
 
 const (
-	catchUpLimit = 10 * time.Second // limit for catching up with the leader
-	retryPause   = time.Minute      // longest pause after a failure; also the least time that a backup is allowed
-	emptyPause   = time.Second      // pause before the next look at a new cluster without keys
-	turnPause    = 10 * time.Second // longest pause between the turns of two nodes
-	hungPatience = time.Second      // how long Run waits for a hung disk once its context is done
+	catchUpTimeout = 10 * time.Second // for catching up with the leader
+	retryPause     = time.Minute      // maximum delay after a failure; also the minimum time allowed for a backup
+	emptyPause     = time.Second      // delay before checking a new, empty cluster again
+	turnPause      = 10 * time.Second // maximum delay between two nodes' turns
+	hungTimeout    = time.Second      // how long Run waits for a hung disk once its context is done
 )
 
 // Node is what a schedule needs from its node.
@@ -50,7 +50,7 @@ type Node interface {
 // Options configures a [Schedule].
 type Options struct {
 	Dir    archive.Dir
-	Every  time.Duration // time between two backups
+	Every  time.Duration // interval between backups
 	Keep   int           // number of backups to keep
 	Logger *slog.Logger
 }
@@ -81,7 +81,7 @@ func New(node Node, machine *fsm.FSM, o Options) *Schedule {
 
 // Run takes backups until ctx is done.
 func (s *Schedule) Run(ctx context.Context) {
-	s.node.WaitReady(ctx) // after an error the first round tells the reason
+	s.node.WaitReady(ctx) // if this fails, the first round reports why
 	for ctx.Err() == nil {
 		next, err := s.attempt(ctx, s.round)
 		if ctx.Err() != nil {
@@ -95,7 +95,7 @@ func (s *Schedule) Run(ctx context.Context) {
 	}
 }
 
-// attempt calls round. If the disk hangs, it reports that, and does not wait for the disk once ctx has ended.
+// attempt calls round. It reports a hung disk, and stops waiting for it once ctx is done.
 func (s *Schedule) attempt(ctx context.Context, round func(context.Context) (time.Time, error)) (next time.Time, err error) {
 	type result struct {
 		next time.Time
@@ -118,28 +118,28 @@ func (s *Schedule) attempt(ctx context.Context, round func(context.Context) (tim
 	}
 	select {
 	case <-ended:
-	case <-time.After(hungPatience):
+	case <-time.After(hungTimeout):
 		s.options.Logger.Warn("abandoned an unfinished backup because its disk is hung", "directory", s.options.Dir.Path)
 	}
 	return next, ctx.Err()
 }
 
-// round makes a backup if one is due, and returns when to look again.
+// round takes a backup if one is due, and returns when to check again.
 func (s *Schedule) round(ctx context.Context) (next time.Time, err error) {
 	if err := s.catchUp(ctx); err != nil { // a node that has just joined does not know its cluster yet
 		return next, err
 	}
 	cluster, _ := s.machine.Cluster()
 	end := time.Now().Add(s.options.Every)
-	last, old, err := s.look(cluster.ID, end)
+	last, old, err := s.scan(cluster.ID, end)
 	if turn := s.turn(); err == nil && turn > 0 && !time.Now().Before(s.Due()) {
 		lifecycle.Pause(ctx, turn)
-		last, old, err = s.look(cluster.ID, end)
+		last, old, err = s.scan(cluster.ID, end)
 	}
 	if err != nil {
 		return next, DirError(s.options.Dir.Path, err)
 	}
-	if err = s.options.Dir.Remove(old); err != nil { // which is no reason to make no new backup
+	if err = s.options.Dir.Remove(old); err != nil { // report this, but still take the backup
 		err = DirError(s.options.Dir.Path, err)
 	}
 	if next = s.Due(); time.Now().Before(next) {
@@ -153,10 +153,10 @@ func (s *Schedule) round(ctx context.Context) (next time.Time, err error) {
 		return next, err
 	}
 	now := time.Now()
-	if s.has(last, now) {
+	if s.isCurrent(last, now) {
 		return s.Due(), nil
 	}
-	if last.Revision == 0 && b.Info().Keys == 0 { // perhaps the keys of an older cluster are about to be restored
+	if last.Revision == 0 && b.Info().Keys == 0 { // an older cluster's keys may be about to be restored
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		s.state.Saved = now
@@ -170,7 +170,7 @@ func (s *Schedule) round(ctx context.Context) (next time.Time, err error) {
 		if _, err := io.Copy(io.Discard, fsm.Checked(lifecycle.Reader(ctx, in))); err != nil {
 			return err
 		}
-		if newest, _, err := s.look(cluster.ID, end); err != nil || newest != last {
+		if newest, _, err := s.scan(cluster.ID, end); err != nil || newest != last {
 			return errors.Join(errNotFirst, err)
 		}
 		return nil
@@ -186,9 +186,9 @@ func (s *Schedule) round(ctx context.Context) (next time.Time, err error) {
 
 var errNotFirst = errors.New("another node has already taken a backup")
 
-// look returns the newest backup, and those to remove: the ones beyond Options.Keep, and second backups of a
-// state, which two nodes make if both have found none at the same moment.
-func (s *Schedule) look(cluster string, end time.Time) (last archive.Backup, old []archive.Backup, err error) {
+// scan returns the newest backup, and the ones to remove: those beyond Options.Keep, and duplicates of one
+// revision, which arise when two nodes find no backup at the same moment.
+func (s *Schedule) scan(cluster string, end time.Time) (last archive.Backup, old []archive.Backup, err error) {
 	all, err := s.options.Dir.List(cluster, end)
 	if err != nil {
 		return last, nil, err
@@ -224,7 +224,7 @@ func (s *Schedule) Due() time.Time {
 	return s.state.Saved.Add(s.options.Every)
 }
 
-// turn returns how long this node leaves a backup that is due to the nodes before it.
+// turn returns how long this node waits for the nodes ahead of it to take a backup that is due.
 func (s *Schedule) turn() time.Duration {
 	id, leader, before := s.node.ID(), s.node.Leader(), 0
 	for _, other := range s.node.MemberIDs() {
@@ -235,9 +235,9 @@ func (s *Schedule) turn() time.Duration {
 	return time.Duration(before) * min(s.options.Every/10, turnPause)
 }
 
-// catchUp waits until the state has every write that was acknowledged before the call, whichever node leads.
+// catchUp waits until the state includes every write that was acknowledged before the call, on any node.
 func (s *Schedule) catchUp(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, catchUpLimit)
+	ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
 	defer cancel()
 	if err := s.node.Linearize(ctx); err != nil {
 		return fmt.Errorf("the state of this node may not be current: %w; watchcast backup --stale saves it anyway", err)
@@ -245,8 +245,8 @@ func (s *Schedule) catchUp(ctx context.Context) error {
 	return nil
 }
 
-// has reports whether no key has changed since the newest backup. now is when the state was current.
-func (s *Schedule) has(last archive.Backup, now time.Time) bool {
+// isCurrent reports whether no key has changed since the newest backup. now is when the state was current.
+func (s *Schedule) isCurrent(last archive.Backup, now time.Time) bool {
 	everything, err := fanout.PatternFilter(">")
 	if err != nil || last.Revision == 0 {
 		return false
@@ -264,7 +264,7 @@ func (s *Schedule) has(last archive.Backup, now time.Time) bool {
 	return true
 }
 
-// report records the result of an attempt. It logs the first of several failures.
+// report records the result of an attempt. It logs only the first of consecutive failures.
 func (s *Schedule) report(err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -281,7 +281,7 @@ func (s *Schedule) report(err error) {
 	}
 }
 
-// Status returns what the node knows about its backups, or nil if it makes none.
+// Status returns what the node knows about its backups, or nil if it takes none.
 func (s *Schedule) Status() *Status {
 	if s == nil {
 		return nil
@@ -292,7 +292,7 @@ func (s *Schedule) Status() *Status {
 	return &state
 }
 
-// Failing reports whether the last attempt has failed, or whether there was none for two periods.
+// Failing reports whether the last attempt failed, or none has succeeded for two intervals.
 func (s *Schedule) Failing(now time.Time) bool {
 	if s == nil {
 		return false
@@ -305,11 +305,12 @@ func (s *Schedule) Failing(now time.Time) bool {
 	return state.Error != "" || now.Sub(saved) > 2*s.options.Every+retryPause
 }
 
-// checkRoom refuses a backup that would fill the disk. A node whose data directory has no room stops.
+// checkRoom rejects a backup that would fill the disk, because a node shuts down when its data directory is
+// full.
 func (s *Schedule) checkRoom(ctx context.Context, b *fsm.Backup) error {
 	free, err := datadir.FreeSpace(s.options.Dir.Path)
 	if err != nil {
-		return nil // the system does not tell
+		return nil // the platform does not report free space
 	}
 	var size counter
 	if err := s.node.WriteBackup(ctx, b, &size); err != nil {
@@ -321,12 +322,12 @@ func (s *Schedule) checkRoom(ctx context.Context, b *fsm.Backup) error {
 	}
 	if free < needs {
 		return fmt.Errorf("the disk of %s has %s free, but a backup needs %s%s; free up space, or keep fewer backups",
-			s.options.Dir.Path, shownSize(free), shownSize(needs), of)
+			s.options.Dir.Path, formatSize(free), formatSize(needs), of)
 	}
 	return nil
 }
 
-func shownSize(bytes float64) string {
+func formatSize(bytes float64) string {
 	if bytes < 1e6 {
 		return fmt.Sprintf("%.0f kB", bytes/1e3)
 	}
@@ -341,7 +342,7 @@ func (c *counter) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// DirError adds advice to an error of the file system about a directory for backups.
+// DirError adds a remedy to a file system error about a backup directory.
 func DirError(dir string, err error) error {
 	remedy := datadir.Remedy(err)
 	if errors.Is(err, fs.ErrNotExist) {

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// TestBackupScheduleHungDisk: a disk that hangs is reported after a period, and a node that closes does not wait for it.
+// TestBackupScheduleHungDisk: a hung disk is reported after one interval, and does not block a closing node.
 func TestBackupScheduleHungDisk(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

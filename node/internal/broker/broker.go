@@ -1,8 +1,8 @@
-// Package broker connects a node to NATS: to a nats-server embedded in this process, or to external
-// brokers that the operator runs.
+// Package broker connects a node to NATS: either to a nats-server embedded in this process, or to external
+// servers.
 //
-// It keeps the node's two connections. For the embedded server it also sets the permissions of clients
-// and their number, and disconnects slow consumers. It does not know what the messages mean.
+// It owns the node's two connections. For the embedded server it also enforces client permissions and the
+// connection limit, and disconnects slow consumers. It does not interpret messages.
 package broker
 
 import (
@@ -27,7 +27,7 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
-// The users of the embedded broker. The keys of publisherUser and serviceUser are made at each start
+// The embedded server's built-in users. The keys of publisherUser and serviceUser are generated at each start
 // and never leave the process. A client without credentials becomes anonymousUser, whose key only
 // [Broker.ClientConn] uses.
 const (
@@ -38,30 +38,30 @@ const (
 )
 
 const (
-	startTime = 10 * time.Second // limit for the broker to accept clients, or to answer
-	startPoll = 100 * time.Millisecond
+	startTimeout = 10 * time.Second // for the server to accept clients, or to respond
+	startPoll    = 100 * time.Millisecond
 )
 
-// Options are the settings of a [Broker].
+// Options configures a [Broker].
 type Options struct {
-	ID       string // id of the node
+	ID       string // the node's ID
 	Subjects nats.Subjects
 	Embedded Embedded
 	External External // replaces Embedded if it has a URL
 	Logger   *slog.Logger
 
-	// Failed is called when one of the node's connections is closed for good, because nats.go does
-	// not reconnect after such an error.
+	// Failed is called when one of the node's connections is closed permanently, after an error from which
+	// nats.go does not reconnect.
 	Failed func(error)
 }
 
-// Broker is an embedded nats-server, or external brokers, with the node's two connections. There are
-// two because a request names the subject of its reply: with one connection for both, a client could
-// have the node publish an event as a reply.
+// Broker is the node's two connections to NATS, and the embedded server if there is one. There are two
+// connections because a request chooses its reply subject: with a single one, a client could trick the node
+// into publishing an event as a reply.
 type Broker struct {
-	Server    NATSServer   // nil with external brokers
+	Server    NATSServer   // nil with external NATS
 	Publisher *natsgo.Conn // publishes events
-	Service   *natsgo.Conn // answers requests, and receives the messages between nodes
+	Service   *natsgo.Conn // replies to requests, and receives messages from other nodes
 
 	options Options
 	log     *slog.Logger
@@ -70,22 +70,22 @@ type Broker struct {
 	public  map[string]string // public keys, by user
 	running any               // *server.Options of Server; see [NATSServer]
 
-	passwords map[string]string // by their bcrypt hash; see spell
-	refused   refusedSubscriptions
+	passwords map[string]string // verified passwords by bcrypt hash; see resolvePasswords
+	rejected  rejectedSubscriptions
 
 	disconnected atomic.Uint64 // clients that the node has disconnected as slow consumers
-	routeBase    uint64        // added to the ids of routes, which start at the same number in each new server
+	routeBase    uint64        // added to route IDs, which restart from the same number in each new server
 
-	alive   context.Context // ends with Close
+	alive   context.Context // canceled by Close
 	cancel  context.CancelFunc
 	serving sync.WaitGroup // runs the server
 	tasks   sync.WaitGroup // all other goroutines
 }
 
-// Start starts the embedded broker if there is one, and connects to the broker. With an external broker
-// it fails if the node's user may not subscribe to requests.
+// Start starts the embedded server, unless NATS is external, and opens the node's connections. With external
+// NATS it fails if the node's user may not subscribe to requests.
 func Start(ctx context.Context, o Options) (_ *Broker, err error) {
-	b := &Broker{options: o, log: o.Logger, url: o.External.URL, refused: refusedSubscriptions{needed: neededSubjects(o.Subjects)}}
+	b := &Broker{options: o, log: o.Logger, url: o.External.URL, rejected: rejectedSubscriptions{needed: neededSubjects(o.Subjects)}}
 	b.alive, b.cancel = context.WithCancel(context.Background())
 	defer func() {
 		if err != nil {
@@ -117,12 +117,12 @@ func Start(ctx context.Context, o Options) (_ *Broker, err error) {
 	if err := b.checkServicePermissions(ctx); err != nil {
 		return nil, err
 	}
-	b.refused.follow(b.Service)
+	b.rejected.follow(b.Service)
 	b.tasks.Go(func() { b.retrySubscriptions(b.alive) })
 	return b, nil
 }
 
-// Close closes the connections, and shuts an embedded broker down.
+// Close closes the connections, and shuts down the embedded server.
 func (b *Broker) Close() {
 	b.cancel()
 	b.tasks.Wait()
@@ -134,10 +134,10 @@ func (b *Broker) Close() {
 	b.stopServer()
 }
 
-// Connect returns a connection as one of the users: all users of an embedded broker, publisherUser and
-// serviceUser at an external one.
+// Connect opens a connection as one of the built-in users. External NATS has only publisherUser and
+// serviceUser.
 func (b *Broker) Connect(user string, options ...natsgo.Option) (*natsgo.Conn, error) {
-	target, own, err := b.reach(user)
+	target, own, err := b.dialOptions(user)
 	if err != nil {
 		return nil, err
 	}
@@ -155,12 +155,12 @@ func (b *Broker) Connect(user string, options ...natsgo.Option) (*natsgo.Conn, e
 	}, own, options)
 	begun := time.Now()
 	conn, err := natsgo.Connect(target, options...)
-	for err != nil && b.Server != nil && time.Since(begun) < startTime {
-		conn, err = natsgo.Connect(target, options...) // clients may have taken all places; see InProcessConn
+	for err != nil && b.Server != nil && time.Since(begun) < startTimeout {
+		conn, err = natsgo.Connect(target, options...) // the server may be at its connection limit; see InProcessConn
 	}
 	if err != nil {
 		err = nats.RedactError(target, err)
-		if refusedLogin(err) {
+		if isAuthError(err) {
 			err = fmt.Errorf("the NATS server rejects the credentials of the node's %s connection; check that the NATS server has this user, with this password or key: %w", user, err)
 		} else if errors.Is(err, natsgo.ErrNoServers) {
 			err = fmt.Errorf("%w; is a NATS server running there?", err)
@@ -170,29 +170,29 @@ func (b *Broker) Connect(user string, options ...natsgo.Option) (*natsgo.Conn, e
 	return conn, nil
 }
 
-// ClientConn returns a connection to the embedded broker for the program that embeds the node. It has
-// the permissions of a client without credentials.
+// ClientConn returns a connection to the embedded server for the application that embeds the node. It has the
+// permissions of a client without credentials.
 func (b *Broker) ClientConn() (*natsgo.Conn, error) {
 	if b.Server == nil {
 		return nil, errs.BadConfig("with %s the node has no embedded NATS server; connect to the external one with nats.Dial", errs.Field("NATSURL"))
 	}
-	target, login, err := b.reach(anonymousUser)
+	target, login, err := b.dialOptions(anonymousUser)
 	if err != nil {
 		return nil, err
 	}
-	conn, err := natsgo.Connect(target, slices.Concat(nats.ClientConn(), login, []natsgo.Option{natsgo.Name("watchcast " + b.options.ID + " program")})...)
+	name := natsgo.Name("watchcast " + b.options.ID + " program")
+	conn, err := natsgo.Connect(target, slices.Concat(nats.ClientConn(), login, []natsgo.Option{name})...)
 	if err != nil {
 		return nil, fmt.Errorf("node: connect to the in-process NATS server: %w", err)
 	}
-	forget := context.AfterFunc(b.alive, conn.Close) // otherwise it would try to reconnect for good
+	forget := context.AfterFunc(b.alive, conn.Close) // otherwise it would try to reconnect forever
 	conn.SetClosedHandler(func(*natsgo.Conn) { forget() })
 	return conn, nil
 }
 
-// closed stops the node when one of its connections is closed for good, unless the node closed it.
-// Otherwise the node would stay leader but could not serve requests. Network faults, and credentials
-// that an operator can correct at the broker, lead to a reconnect and do not close a connection for
-// good.
+// closed stops the node when one of its connections is closed permanently by anything but the node itself.
+// Otherwise the node would remain the leader without being able to serve requests. Network faults, and
+// credentials that an operator can fix on the server, cause a reconnect instead.
 func (b *Broker) closed(user string, conn *natsgo.Conn) {
 	cause := conn.LastError()
 	if cause == nil {
@@ -201,8 +201,8 @@ func (b *Broker) closed(user string, conn *natsgo.Conn) {
 	b.options.Failed(fmt.Errorf("%w, as %s: %w; fix this on the NATS server, then restart the node; no acknowledged write is lost", errs.ErrBroker, user, cause))
 }
 
-// reach returns the address for a connection of one of the users, and its options.
-func (b *Broker) reach(user string) (target string, options []natsgo.Option, err error) {
+// dialOptions returns the address and the options with which a user connects.
+func (b *Broker) dialOptions(user string) (target string, options []natsgo.Option, err error) {
 	if b.Server == nil {
 		return b.options.External.connection(user)
 	}
@@ -211,16 +211,15 @@ func (b *Broker) reach(user string) (target string, options []natsgo.Option, err
 	if err != nil {
 		return "", nil, fmt.Errorf("node: key of NATS user %s: %w", user, err)
 	}
-	// Not the URL for clients: it may ask for TLS, which a connection within the process does not
-	// need.
+	// The client URL may require TLS, which an in-process connection does not need.
 	return "nats://" + b.Server.Addr().String(), []natsgo.Option{protocol.InProcess(b), natsgo.Nkey(public, key.Sign)}, nil
 }
 
 // URL returns the URL for clients, without credentials.
 func (b *Broker) URL() string { return nats.Redact(b.url) }
 
-// Interest returns a function that reports whether a subject has subscribers, at this broker or at one
-// that it has a route to. It returns nil with external brokers, which do not tell.
+// Interest returns a function that reports whether a subject has subscribers on this server or behind one of
+// its routes. It returns nil with external NATS, which does not expose that.
 func (b *Broker) Interest() func(subject string) bool {
 	if b.Server == nil {
 		return nil
@@ -228,9 +227,8 @@ func (b *Broker) Interest() func(subject string) bool {
 	return natsServer(b).GlobalAccount().SubscriptionInterest
 }
 
-// Routes returns a number for each route to another broker, by the name of that broker, which is the id
-// of its node. A new route has a new number, also after a restart of either broker. Routes returns nil
-// with external brokers.
+// Routes returns a number for each route, by the remote server's name, which is its node's ID. Every new route
+// gets a new number, even after either server restarts. Routes returns nil with external NATS.
 func (b *Broker) Routes() map[string]uint64 {
 	if b.Server == nil {
 		return nil
@@ -246,7 +244,7 @@ func (b *Broker) Routes() map[string]uint64 {
 	return routes
 }
 
-// NewestRoute returns when the newest route to another broker began, or zero if there is none.
+// NewestRoute returns when the newest route was established, or zero if there is none.
 func (b *Broker) NewestRoute() (newest time.Time) {
 	if b.Server == nil {
 		return newest
@@ -261,10 +259,10 @@ func (b *Broker) NewestRoute() (newest time.Time) {
 	return newest
 }
 
-// Alone reports whether the embedded broker cannot have routes to others.
+// Alone reports whether the embedded server is configured without routes.
 func (b *Broker) Alone() bool { return b.Server != nil && b.options.Embedded.Routes == "" }
 
-// RoutesAddr returns the address at which the broker listens for routes, or "".
+// RoutesAddr returns the address on which the embedded server listens for routes, or "".
 func (b *Broker) RoutesAddr() string {
 	if b.Server == nil || b.Server.ClusterAddr() == nil {
 		return ""

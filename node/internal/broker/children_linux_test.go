@@ -9,9 +9,9 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 )
 
-// TestRestartBesideChildProcesses: a program that starts child processes can stop a node and start it again at the
-// same address. A child holds the listeners of the program until it runs its own program.
-func TestRestartBesideChildProcesses(t *testing.T) {
+// TestRestartWhileSpawningProcesses: an application that starts child processes can stop a node and restart it
+// on the same address, although a child holds the parent's listeners between fork and exec.
+func TestRestartWhileSpawningProcesses(t *testing.T) {
 	t.Parallel()
 	var children sync.WaitGroup
 	end := make(chan struct{})
@@ -29,7 +29,11 @@ func TestRestartBesideChildProcesses(t *testing.T) {
 	}
 	defer children.Wait()
 	defer close(end)
-	o := Options{ID: "n1", Logger: slog.New(slog.NewTextHandler(t.Output(), nil)), Embedded: Embedded{Listen: freeport.Address(t), MaxPayload: 1024, MaxClients: 100}}
+	o := Options{
+		ID:       "n1",
+		Logger:   slog.New(slog.NewTextHandler(t.Output(), nil)),
+		Embedded: Embedded{Listen: freeport.Address(t), MaxPayload: 1024, MaxClients: 100},
+	}
 	for range 20 {
 		b, err := Start(t.Context(), o)
 		if err != nil {

@@ -10,15 +10,15 @@ import (
 )
 
 const (
-	ownConns = 2 // the node's own connections to its embedded broker
-	// clientsForRoom is how many clients are disconnected at once to make room. With only one gone, a
-	// new client might take its place.
-	clientsForRoom = 16
+	ownConns = 2 // the node's own connections to the embedded server
+	// evictBatch is how many clients are disconnected together to make room. If it were only one, a new client
+	// might take the free slot first.
+	evictBatch = 16
 )
 
-// InProcessConn opens one of the node's own connections; nats.go calls it for each reconnect.
-// nats-server has no reserved places, and without its connections the node cannot serve requests. So if
-// the broker is full, clients are disconnected first.
+// InProcessConn opens one of the node's own connections; nats.go calls it on each reconnect. nats-server cannot
+// reserve connection slots, and the node cannot serve without its connections, so if the server is full, some
+// clients are disconnected first.
 func (b *Broker) InProcessConn() (net.Conn, error) {
 	if clients := b.Server.NumClients(); clients >= b.options.Embedded.MaxClients+ownConns {
 		b.disconnectNewest(clients)
@@ -28,19 +28,19 @@ func (b *Broker) InProcessConn() (net.Conn, error) {
 
 // disconnectNewest disconnects the newest clients.
 func (b *Broker) disconnectNewest(clients int) {
-	last, err := natsServer(b).Connz(&server.ConnzOptions{Sort: server.ByCid, Offset: max(0, clients-clientsForRoom), Limit: clientsForRoom})
+	last, err := natsServer(b).Connz(&server.ConnzOptions{Sort: server.ByCid, Offset: max(0, clients-evictBatch), Limit: evictBatch})
 	if err != nil {
 		return // only if this nats-server cannot sort by Cid, which would fail the tests
 	}
 	for _, c := range last.Conns {
 		if c.IP != "" { // the node's own connections have no address
-			_ = b.Server.DisconnectClientByID(c.Cid) // an error means that the client is gone already
+			_ = b.Server.DisconnectClientByID(c.Cid) // an error means that the client has already left
 		}
 	}
 	b.log.Warn("disconnected clients because the NATS server is at its connection limit and the node needs a connection", "clients", len(last.Conns))
 }
 
-// Clients returns the number of clients that the embedded broker has, and the limit.
+// Clients returns the number of clients of the embedded server, and the limit.
 func (b *Broker) Clients() (connected, limit int) {
 	if b.Server == nil {
 		return 0, 0
@@ -48,8 +48,8 @@ func (b *Broker) Clients() (connected, limit int) {
 	return max(0, b.Server.NumClients()-ownConns), b.options.Embedded.MaxClients
 }
 
-// DisconnectSubscribers disconnects the clients of the embedded broker that connected before a given time and
-// subscribe to events. They reconnect, and know from that that they may have missed some.
+// DisconnectSubscribers disconnects the embedded server's clients that subscribe to events and connected before
+// the given time. Reconnecting tells them that they may have missed events.
 func (b *Broker) DisconnectSubscribers(before time.Time) {
 	events, bundles := b.options.Subjects.Events(">"), b.options.Subjects.AllBundles()
 	count := disconnect(b, func(c *server.ConnInfo) bool {
@@ -62,13 +62,13 @@ func (b *Broker) DisconnectSubscribers(before time.Time) {
 	}
 }
 
-// DisconnectClients disconnects the clients of the embedded broker, and returns their number. It spares those in
-// this process, which have no other broker.
+// DisconnectClients disconnects the embedded server's clients, and returns how many there were. It spares
+// in-process clients, which have no other server to go to.
 func (b *Broker) DisconnectClients() int {
 	return disconnect(b, func(c *server.ConnInfo) bool { return c.Port != 0 })
 }
 
-// disconnect disconnects the clients of the embedded broker that meet a condition, and returns their number.
+// disconnect disconnects the embedded server's clients that meet a condition, and returns how many there were.
 func disconnect(b *Broker, condition func(*server.ConnInfo) bool) (count int) {
 	if b.Server == nil {
 		return 0
@@ -87,7 +87,7 @@ func disconnect(b *Broker, condition func(*server.ConnInfo) bool) (count int) {
 	return count
 }
 
-// ownConnections returns the broker's ids of the node's connections. They change with each reconnect.
+// ownConnections returns the server's IDs for the node's connections. They change with each reconnect.
 func (b *Broker) ownConnections() (own []uint64) {
 	for _, conn := range []*natsgo.Conn{b.Publisher, b.Service} {
 		if id, err := conn.GetClientID(); err == nil {

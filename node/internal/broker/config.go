@@ -19,7 +19,6 @@ import (
 
 	"github.com/nats-io/nats-server/v2/conf"
 	"github.com/nats-io/nats-server/v2/server"
-	"golang.org/x/crypto/bcrypt"
 
 	"github.com/watchcast/watchcast/internal/reload"
 	"github.com/watchcast/watchcast/internal/textfile"
@@ -28,25 +27,25 @@ import (
 	"github.com/watchcast/watchcast/node/internal/rights"
 )
 
-// Config is the part of a nats-server configuration file that the embedded broker uses: users and
-// certificates. nats-server itself parses the file, so the settings mean the same. A file with any
-// other setting is refused, because the node would ignore it.
+// Config is the part of a nats-server config file that the embedded server uses: users and certificates.
+// nats-server itself parses the file, so the settings mean the same as there. A file with any other setting is
+// rejected, because the node would ignore it.
 type Config struct {
 	file     string
-	subjects nats.Subjects  // that the permissions in options refer to
-	text     []byte         // of the file, without those that it includes
-	options  any            // *server.Options, only with the settings in use; see natsOptions
-	settings map[string]any // the same, as the file has them
+	subjects nats.Subjects  // the subjects that the permissions in options refer to
+	text     []byte         // the file's content, without included files
+	options  any            // *server.Options with only the supported settings; see natsOptions
+	settings map[string]any // the same settings, as written in the file
 	http     rights.Users   // see HTTPUsers
 }
 
-// natsOptions returns the options of nats-server that a file has. It is no method, and the field has no type, for the reason
-// that [NATSServer] gives.
+// natsOptions returns the nats-server options in a file. It is not a method, and the field is untyped, for the
+// reason given at [NATSServer].
 func natsOptions(c *Config) *server.Options { return c.options.(*server.Options) }
 
-const maxConfig = 4 << 20 // largest size of the file
+const maxConfig = 4 << 20 // maximum file size
 
-// replacedBy names the option of the node that replaces a setting of the file, and its flag.
+// replacedBy maps a setting in the file to the node option and flag that replace it.
 var replacedBy = map[string]string{
 	"listen":       "NATS (--nats)",
 	"host":         "NATS (--nats)",
@@ -68,7 +67,7 @@ func ReadConfig(file string, s nats.Subjects) (*Config, error) {
 	return c, nil
 }
 
-// oneLine returns the text of an error, of which nats-server makes several lines.
+// oneLine joins the lines of a nats-server error.
 func oneLine(err error) string {
 	return strings.Join(strings.FieldsFunc(err.Error(), func(r rune) bool { return r == '\n' }), "; ")
 }
@@ -93,7 +92,7 @@ func parseConfig(file string, s nats.Subjects) (*Config, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := refuseOtherSettings(parsed); err != nil {
+	if err := rejectOtherSettings(parsed); err != nil {
 		return nil, err
 	}
 	settings := plain(parsed).(map[string]any)
@@ -123,9 +122,8 @@ func parseConfig(file string, s nats.Subjects) (*Config, error) {
 	return &Config{file: file, subjects: s, text: data, options: o, settings: settings}, nil
 }
 
-// configReaders returns two functions of nats-server that parse the file: into a tree of settings, and
-// into options. nats-server does not accept a byte order mark, so for a file with one they parse the
-// decoded text.
+// configReaders returns nats-server's two parsers for the file: one into a tree of settings, and one into
+// options. nats-server rejects a byte order mark, so if the file has one, they parse the decoded text instead.
 func configReaders(file string, data []byte) (tree func() (map[string]any, error), options func(*server.Options) error, err error) {
 	decoded, err := textfile.Decode(data)
 	if err != nil && bytes.IndexByte(data, 0) >= 0 { // probably UTF-16 without a byte order mark
@@ -145,9 +143,8 @@ func configReaders(file string, data []byte) (tree func() (map[string]any, error
 
 var includes = regexp.MustCompile(`(?m)^\s*include\s`)
 
-// refuseOtherSettings refuses settings that the node would ignore, or that an option of the node
-// replaces.
-func refuseOtherSettings(tree map[string]any) error {
+// rejectOtherSettings rejects settings that the node would ignore, or that a node option replaces.
+func rejectOtherSettings(tree map[string]any) error {
 	for _, key := range slices.Sorted(maps.Keys(tree)) {
 		value, variable := unwrap(tree[key])
 		switch name := strings.ToLower(key); {
@@ -165,7 +162,7 @@ func refuseOtherSettings(tree map[string]any) error {
 	return nil
 }
 
-// unwrap returns the value that the parser holds, and whether it defines a variable that the file uses.
+// unwrap returns the value of a parser token, and whether it defines a variable that the file uses.
 func unwrap(v any) (value any, variable bool) {
 	t, ok := v.(interface {
 		Value() any
@@ -177,7 +174,7 @@ func unwrap(v any) (value any, variable bool) {
 	return t.Value(), t.IsUsedVariable()
 }
 
-// plain returns what the parser has read without the positions in the file.
+// plain strips the source positions from a parsed value, recursively.
 func plain(v any) any {
 	value, _ := unwrap(v)
 	switch value := value.(type) {
@@ -197,8 +194,8 @@ func plain(v any) any {
 	return value
 }
 
-// caFiles returns the values of ca_file in the settings. The options of nats-server have only the CAs
-// themselves, in a form that does not tell when they expire.
+// caFiles returns the values of ca_file in the settings. The nats-server options hold only certificate pools,
+// which do not reveal when a CA expires.
 func caFiles(settings map[string]any) (files []string) {
 	for key, value := range settings {
 		switch value := value.(type) {
@@ -221,15 +218,15 @@ func onlyTLS(cluster any) bool {
 	return ok
 }
 
-// checkSettings refuses settings that nats-server accepts, but that would weaken the node's own users
-// or not work beside them.
+// checkSettings rejects settings that nats-server accepts, but that would weaken or conflict with the node's
+// built-in users.
 func checkSettings(o *server.Options, authorization bool) error {
 	switch {
 	case o.Authorization != "" || o.Username != "" || o.Password != "":
 		return errors.New("authorization has a token, or a user and password outside of users; the node cannot restrict such a client; list it in users")
 	case o.AuthCallout != nil:
 		return errors.New("authorization sets auth_callout; remove it and list the users")
-	case len(o.Accounts) > 0: // refuseOtherSettings misses a block that is also used as a variable
+	case len(o.Accounts) > 0: // rejectOtherSettings misses a block that is also used as a variable
 		return errors.New("it defines accounts, which the embedded NATS server does not support; list the users in authorization")
 	case o.ProxyRequired:
 		return errors.New("authorization sets proxy_required; remove it")
@@ -277,7 +274,7 @@ func (c *Config) HasUsers() bool {
 	return c != nil && len(natsOptions(c).Users)+len(natsOptions(c).Nkeys) > 0
 }
 
-// HTTPUsers returns the users who can log in over HTTP. While the broker runs, they change with its own.
+// HTTPUsers returns the users who can log in over HTTP. They are reloaded together with the server's users.
 func (c *Config) HTTPUsers(s nats.Subjects) *rights.Users {
 	if c == nil {
 		return &rights.Users{}
@@ -296,11 +293,10 @@ func logins(c *Config) (all []rights.Login) {
 	return all
 }
 
-// SecuresRoutes reports whether the file has TLS for routes. Both brokers then show a certificate.
+// SecuresRoutes reports whether the file configures TLS for routes. Both servers then present a certificate.
 func (c *Config) SecuresRoutes() bool { return c != nil && natsOptions(c).Cluster.TLSConfig != nil }
 
-// Certificates returns the certificates that the broker currently shows to clients and to other
-// brokers.
+// Certificates returns the certificates that the server currently presents to clients and to other servers.
 func (c *Config) Certificates() (all []tls.Certificate) {
 	if c == nil {
 		return nil
@@ -319,8 +315,7 @@ func (c *Config) Certificates() (all []tls.Certificate) {
 	return all
 }
 
-// CAFiles returns the files with CAs that the configuration names, for clients, browsers and other
-// brokers.
+// CAFiles returns the CA files that the configuration specifies for clients, browsers and routes.
 func (c *Config) CAFiles() []string {
 	if c == nil {
 		return nil
@@ -328,8 +323,8 @@ func (c *Config) CAFiles() []string {
 	return caFiles(c.settings)
 }
 
-// serverOptions returns the settings of the file, without its users; the caller adds the others. The
-// certificates for clients are reloaded while the broker runs.
+// serverOptions returns a copy of the file's options, for the caller to complete and to set the users in. The
+// client-facing certificates are reloaded while the server runs.
 func serverOptions(c *Config, log *slog.Logger) *server.Options {
 	if c == nil {
 		return &server.Options{}
@@ -353,7 +348,7 @@ func (c *Config) readTLS() (*tls.Config, error) {
 	if err != nil {
 		return nil, err
 	}
-	for _, pair := range natsOptions(now).TLSConfig.Certificates { // one that clients refuse does not replace the last one
+	for _, pair := range natsOptions(now).TLSConfig.Certificates { // keep the previous certificate if clients would reject the new one
 		if err := textfile.CheckDates(pair); err != nil {
 			return nil, fmt.Errorf("%s: %w", c.file, err)
 		}
@@ -361,20 +356,20 @@ func (c *Config) readTLS() (*tls.Config, error) {
 	return natsOptions(now).TLSConfig, nil
 }
 
-// websocketHandshake is the default limit for the handshake of a browser.
+// websocketHandshake is the default timeout for a browser's handshake.
 const websocketHandshake = 5 * time.Second
 
-// checkWebsocket refuses a listener that would admit clients whom the listener for NATS clients does
-// not admit.
+// checkWebsocket rejects a WebSocket listener that would admit clients that the NATS listener does not.
 func checkWebsocket(o *server.Options) error {
 	w := &o.Websocket
 	switch {
 	case w.Port == 0:
 		return errors.New(`websocket has no port; set one, such as listen: "127.0.0.1:8443"`)
-	case w.Username != "" || w.Token != "" || w.NoAuthUser != "" || w.JWTCookie != "" || w.UsernameCookie != "" || w.PasswordCookie != "" || w.TokenCookie != "":
+	case w.Username != "" || w.Token != "" || w.NoAuthUser != "" ||
+		w.JWTCookie != "" || w.UsernameCookie != "" || w.PasswordCookie != "" || w.TokenCookie != "":
 		return errors.New("websocket sets its own credentials, no_auth_user, or a cookie for credentials; remove it: websocket clients log in as the users of authorization")
 	case len(o.Users)+len(o.Nkeys) == 0 && len(w.AllowedOrigins) == 0:
-		// A page of any site can have the browser connect to localhost.
+		// Any website can make a browser connect to localhost.
 		return errors.New(`websocket has no allowed_origins, and clients need no credentials: every web page open in a browser on this host could write; list users, or set the origins, such as allowed_origins: ["http://127.0.0.1:8080"]`)
 	}
 	w.NoTLS = w.TLSConfig == nil // as for NATS clients
@@ -382,53 +377,11 @@ func checkWebsocket(o *server.Options) error {
 	return nil
 }
 
-// Websocket returns the address at which the broker listens for browsers, or "".
+// Websocket returns the address on which the server listens for WebSocket clients, or "".
 func (c *Config) Websocket() string {
 	if c == nil || natsOptions(c).Websocket.Port == 0 {
 		return ""
 	}
 	w := &natsOptions(c).Websocket
-	return net.JoinHostPort(cmp.Or(w.Host, server.DEFAULT_HOST), strconv.Itoa(max(w.Port, 0))) // -1 stands for a free port
-}
-
-// spell replaces the bcrypt hashes of users by the passwords that their clients have shown, as far as there are such
-// clients. When nats-server gets new users, it checks the password of every client again, and accepts no new ones
-// meanwhile. With bcrypt, ten clients would take a second, and thousands many minutes. So each password is checked once
-// here, before that.
-func spell(b *Broker, users []*server.User) {
-	wanted := make(map[string]*server.User)
-	known := make(map[string]string) // without the hashes of earlier files
-	for _, u := range users {
-		if password, ok := b.passwords[u.Password]; ok {
-			known[u.Password], u.Password = password, password
-		} else if rights.Hashed(u.Password) {
-			wanted[u.Username] = u
-		}
-	}
-	b.passwords = known
-	if len(wanted) == 0 {
-		return
-	}
-	z, err := natsServer(b).Connz(&server.ConnzOptions{Username: true, Limit: b.Server.NumClients() + 1})
-	if err != nil {
-		b.log.Error("cannot list the clients of the NATS server", "error", err)
-		return
-	}
-	wrong := make(map[[2]string]bool) // by user and password
-	for _, c := range z.Conns {
-		u, client := wanted[c.AuthorizedUser], natsServer(b).GetClient(c.Cid)
-		if u == nil || client == nil {
-			continue
-		}
-		shown := client.GetOpts().Password
-		try := [2]string{u.Username, shown}
-		switch {
-		case shown == u.Password: // spelled already
-		case !wrong[try] && !rights.Hashed(shown) && bcrypt.CompareHashAndPassword([]byte(u.Password), []byte(shown)) == nil:
-			known[u.Password], u.Password = shown, shown
-		default: // the user has a new password, or the client is about to be refused
-			wrong[try] = true
-			_ = b.Server.DisconnectClientByID(c.Cid) // an error means that it is gone
-		}
-	}
+	return net.JoinHostPort(cmp.Or(w.Host, server.DEFAULT_HOST), strconv.Itoa(max(w.Port, 0))) // -1 means any free port
 }

@@ -21,8 +21,8 @@ func configFile(t *testing.T, text string) string {
 	return file
 }
 
-// TestConfigTaken: variables and included files work as in nats-server.
-func TestConfigTaken(t *testing.T) {
+// TestConfigVariablesAndIncludes: variables and included files work as in nats-server.
+func TestConfigVariablesAndIncludes(t *testing.T) {
 	t.Parallel()
 	file := configFile(t, "SECRET: \"of-a-variable\"\nauthorization {\n include \"users.conf\"\n default_permissions: {subscribe: $SECRET}\n}")
 	users := `APP_PASSWORD: "of an included file", users = [ {user: app, password: $APP_PASSWORD} ]`
@@ -38,9 +38,9 @@ func TestConfigTaken(t *testing.T) {
 	}
 }
 
-// TestConfigAsSaved: a file means the same with a byte order mark, in UTF-16, and with Windows line
-// endings. A user name or password that no client could send is refused.
-func TestConfigAsSaved(t *testing.T) {
+// TestConfigEncodings: a file means the same with a byte order mark, in UTF-16, and with Windows line endings.
+// A user name or password that no client could send is rejected.
+func TestConfigEncodings(t *testing.T) {
 	t.Parallel()
 	const text = "# Who may connect\nauthorization { users = [\n {user: app, password: \"s€cret\"}\n ] }\n"
 	windows := strings.ReplaceAll(text, "\n", "\r\n")
@@ -63,7 +63,8 @@ func TestConfigAsSaved(t *testing.T) {
 		"UTF-16 without a mark":     {string(wide[2:]), "save it as UTF-8"},
 		"a mark before an include":  {"\ufeffauthorization {\n include \"users.conf\"\n}", "save it as UTF-8 without a byte order mark"},
 	} {
-		if _, err := ReadConfig(configFile(t, c.saved), nats.Subjects{}); !errors.Is(err, errs.ErrConfig) || !strings.Contains(err.Error(), c.says) {
+		_, err := ReadConfig(configFile(t, c.saved), nats.Subjects{})
+		if !errors.Is(err, errs.ErrConfig) || !strings.Contains(err.Error(), c.says) {
 			t.Errorf("%s: %v; want %q", how, err, c.says)
 		}
 	}

@@ -17,20 +17,19 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
-// External is how the node connects to external brokers.
+// External configures the connections to external NATS.
 type External struct {
-	URL   string // one URL or several, separated by commas; they may have credentials
+	URL   string // comma-separated URLs, which may contain credentials
 	Login Login
 	TLS   TLS
 
-	// The same for the connection that publishes events. If both are empty, that connection uses
-	// URL and Login, and both connections are of one user.
+	// The same for the connection that publishes events. If both are empty, that connection uses URL and Login,
+	// so both connections share one user.
 	PublisherURL   string
 	PublisherLogin Login
 }
 
-// Login is a file with the node's credentials, if the URL has none. The file is read again for each
-// connection.
+// Login is a file with the node's credentials, if the URL has none. It is reread for each connection.
 type Login struct {
 	Creds string // file with a user's JWT and its seed, as nsc writes it
 	NKey  string // file with the seed of a user's NKey
@@ -38,16 +37,16 @@ type Login struct {
 
 func (l Login) on() bool { return l != Login{} }
 
-// TLS are PEM files. They are read again for each connection.
+// TLS holds PEM files. They are reread for each connection.
 type TLS struct {
 	Cert string // certificate of the node
 	Key  string
-	CA   string // CA of the brokers' certificates; empty: those that the system trusts
+	CA   string // CA of the servers' certificates; empty for the system's roots
 }
 
 func (t TLS) on() bool { return t != TLS{} }
 
-// Check reports the first setting that is wrong. It reads the files, but does not connect.
+// Check returns an error for the first invalid option. It reads the files, but does not connect.
 func (e *External) Check() error {
 	if e.URL == "" {
 		if e.Login.on() || e.PublisherLogin.on() || e.PublisherURL != "" || e.TLS.on() {
@@ -55,7 +54,7 @@ func (e *External) Check() error {
 		}
 		return nil
 	}
-	// nats.go takes a list without any URL for the broker at localhost.
+	// nats.go treats a list without any URL as localhost.
 	for _, u := range []struct {
 		field errs.Field
 		urls  string
@@ -118,18 +117,17 @@ func (t TLS) check() error {
 // ownPublisher reports whether the connection that publishes events has its own user.
 func (e *External) ownPublisher() bool { return e.PublisherURL != "" || e.PublisherLogin.on() }
 
-// Timing of connections to external brokers. A broker that fails silently is noticed after a few pings,
-// and the next one is tried. After each round of attempts the pause grows, because each attempt that is refused makes
-// log lines at the broker.
+// Timing of connections to external NATS. A server that fails silently is detected after a few pings, and the
+// next one is tried. The delay grows after each round of attempts, because the server logs every rejected one.
 const (
-	externalPing     = 5 * time.Second
-	firstPause       = 200 * time.Millisecond
-	longestPause     = 2 * time.Second
-	roundsUntilPause = 5 // rounds with the first pause, in which a broker can restart
+	externalPing      = 5 * time.Second
+	minReconnectDelay = 200 * time.Millisecond
+	maxReconnectDelay = 2 * time.Second
+	fastRounds        = 5 // rounds at minReconnectDelay, long enough for a server to restart
 )
 
-func reconnectPause(rounds int) time.Duration {
-	return min(firstPause*time.Duration(max(1, rounds-roundsUntilPause)), longestPause)
+func reconnectDelay(rounds int) time.Duration {
+	return min(minReconnectDelay*time.Duration(max(1, rounds-fastRounds)), maxReconnectDelay)
 }
 
 // connection returns the URLs and options for one of the node's two connections.
@@ -138,12 +136,12 @@ func (e *External) connection(user string) (urls string, options []natsgo.Option
 	if user == publisherUser && e.ownPublisher() {
 		login = e.PublisherLogin
 		if urls = e.PublisherURL; urls == "" {
-			urls = withoutCredentials(e.URL) // these credentials are the other user's
+			urls = withoutCredentials(e.URL) // those belong to the service user
 		}
 	}
 	options = []natsgo.Option{
 		natsgo.PingInterval(externalPing),
-		natsgo.CustomReconnectDelay(reconnectPause),
+		natsgo.CustomReconnectDelay(reconnectDelay),
 		natsgo.IgnoreAuthErrorAbort(), // an operator may correct the credentials while the node runs
 	}
 	if login.Creds != "" {
@@ -176,7 +174,7 @@ func withoutCredentials(urls string) string {
 	return strings.Join(list, ",")
 }
 
-// warnShared warns if both connections are of one user.
+// warnShared warns if both connections use the same user.
 func (e *External) warnShared(log *slog.Logger) {
 	if !e.ownPublisher() {
 		log.Warn("the same user publishes events and replies to requests, so any client that may send requests can forge an event by using its subject as the reply subject; " +
@@ -184,26 +182,26 @@ func (e *External) warnShared(log *slog.Logger) {
 	}
 }
 
-// refusedLogin reports whether a broker has refused the node's credentials.
-func refusedLogin(err error) bool {
+// isAuthError reports whether a server rejected the node's credentials.
+func isAuthError(err error) bool {
 	return errors.Is(err, natsgo.ErrAuthorization) || errors.Is(err, natsgo.ErrAuthExpired) || errors.Is(err, natsgo.ErrAuthRevoked) ||
 		errors.Is(err, natsgo.ErrAccountAuthExpired)
 }
 
-// checkServicePermissions fails if the user of the Service connection may not subscribe to requests.
-// Otherwise a node that can answer no request would start without a complaint. It subscribes to a key
-// that nobody uses, so it takes no request from another node.
+// checkServicePermissions fails if the Service connection's user may not subscribe to requests. Otherwise a
+// node that cannot serve any request would start silently. It subscribes to an unused key, so it takes no
+// requests away from other nodes.
 func (b *Broker) checkServicePermissions(ctx context.Context) error {
 	conn := b.Service
 	nobody := nuid.Next()
-	for _, subject := range b.refused.needed {
+	for _, subject := range b.rejected.needed {
 		sub, err := conn.SubscribeSync(strings.Replace(subject, ">", nobody, 1))
 		if err != nil {
 			return fmt.Errorf("node: subscribe: %w", err)
 		}
-		defer sub.Unsubscribe() // an error means that the broker refused the subscription
+		defer sub.Unsubscribe() // an error means that the server rejected the subscription
 	}
-	ctx, cancel := context.WithTimeout(ctx, startTime) // FlushWithContext needs a deadline, and ctx may have none
+	ctx, cancel := context.WithTimeout(ctx, startTimeout) // FlushWithContext needs a deadline, and ctx may have none
 	defer cancel()
 	if err := conn.FlushWithContext(ctx); err != nil {
 		return fmt.Errorf("node: the NATS server at %s is not responding: %w", b.URL(), err)

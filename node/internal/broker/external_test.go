@@ -9,8 +9,8 @@ import (
 	"github.com/nats-io/nkeys"
 )
 
-// TestOwnPublisher: each connection uses its own credentials, and does not reveal those of the other.
-func TestOwnPublisher(t *testing.T) {
+// TestSeparatePublisherCredentials: each connection uses its own credentials, and never sends the other's.
+func TestSeparatePublisherCredentials(t *testing.T) {
 	key, err := nkeys.CreateUser()
 	if err != nil {
 		t.Fatal(err)

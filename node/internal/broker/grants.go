@@ -108,7 +108,7 @@ func ownPermissions(user map[string]any) []any {
 	return lookup(user, "permission", "permissions", "authorization")
 }
 
-// lookup returns the values that a block of settings has under any of the names, ignoring case.
+// lookup returns the values in a block of settings under any of the names, ignoring case.
 func lookup(block any, names ...string) (values []any) {
 	settings, _ := block.(map[string]any)
 	for key, value := range settings {
@@ -119,7 +119,7 @@ func lookup(block any, names ...string) (values []any) {
 	return values
 }
 
-// maxNamed is the number of users that one warning names. Any number of them can share default_permissions.
+// maxNamed is how many users one warning lists. Any number of them can share default_permissions.
 const maxNamed = 3
 
 // Warnings returns one line for each permission in the file that does not mean what it appears to.

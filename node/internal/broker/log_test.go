@@ -11,9 +11,9 @@ import (
 	"github.com/watchcast/watchcast/internal/logging"
 )
 
-// TestBrokerComplaints: the same complaint about many clients is logged once. A failed route to another
-// node, or a lost connection, is a warning, not an error.
-func TestBrokerComplaints(t *testing.T) {
+// TestServerLogIsLimited: the same error about many clients is logged once. A failed route or a lost connection
+// is a warning, not an error.
+func TestServerLogIsLimited(t *testing.T) {
 	var out bytes.Buffer
 	b := logger{log: logging.Limit(slog.New(slog.NewTextHandler(&out, nil)))}
 	for i := range 100 {

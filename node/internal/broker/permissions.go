@@ -13,10 +13,10 @@ import (
 	"github.com/watchcast/watchcast/node/internal/rights"
 )
 
-// serverRequests are the subjects on which a nats-server itself answers requests. It sends the answer
-// to the reply subject, and does not check whether the requester may publish there. A request to
-// $SYS.REQ.USER.INFO with the reply subject watch.x would forge an event; with kv.delete.k it would
-// delete a key. So neither clients nor the node's service may publish there.
+// serverRequests are the subjects on which nats-server itself serves requests. It publishes to the reply
+// subject without checking that the requester may publish there. A request to $SYS.REQ.USER.INFO with the reply
+// subject watch.x would forge an event, and with kv.delete.k it would delete a key, so neither clients nor the
+// node's service may publish to these subjects.
 const serverRequests = "$SYS.>"
 
 // restrict returns the permissions p, or all permissions if p is nil, without the subjects that only
@@ -91,8 +91,8 @@ func bundlesWith(subject string, s nats.Subjects) []string {
 	return patterns
 }
 
-// setUsers gives a broker the operator's users, which it restricts, and the node's own. If the operator
-// has none, clients without credentials become the user anonymous. file may be nil.
+// setUsers sets a server's users: the operator's, with restricted permissions, and the node's own. If the
+// operator defines none, clients without credentials become the user anonymous. file may be nil.
 func setUsers(o *server.Options, file *Config, own []*server.NkeyUser, anonymous string, s nats.Subjects) {
 	o.Users, o.Nkeys, o.NoAuthUser = nil, nil, ""
 	if !file.HasUsers() {
@@ -117,9 +117,9 @@ func setUsers(o *server.Options, file *Config, own []*server.NkeyUser, anonymous
 
 const keysExample = `write it as keys: {write: ["shop"], read: ["flags"]}`
 
-// withoutKeysErrors removes the complaints about the keys of users from an error of nats-server's option parser, which
-// fills in the options regardless. It compares positions, so that keys in any other place remains an error. Warnings
-// are dropped, as [server.ProcessConfigFile] does.
+// withoutKeysErrors removes the errors about users' keys settings from the result of nats-server's option
+// parser, which fills in the options regardless. It compares positions, so that keys anywhere else remains an
+// error. Warnings are dropped, as in [server.ProcessConfigFile].
 func withoutKeysErrors(err error, tree map[string]any) error {
 	all, ok := err.(interface{ Errors() []error })
 	if !ok {

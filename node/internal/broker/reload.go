@@ -10,47 +10,49 @@ import (
 	"strings"
 
 	"github.com/nats-io/nats-server/v2/server"
+	"golang.org/x/crypto/bcrypt"
 
 	"github.com/watchcast/watchcast/internal/logging"
 	"github.com/watchcast/watchcast/internal/reload"
 	"github.com/watchcast/watchcast/node/internal/lifecycle"
+	"github.com/watchcast/watchcast/node/internal/rights"
 )
 
-// follower has the broker use the users of the file of [Config] as it changes.
-type follower struct {
-	broker  *Broker
-	log     *slog.Logger
-	started *Config // the file as it was when the broker started
-	seen    *Config // the newest one that could be used
-	refused string  // why the present file cannot be used; "" if it can
-	late    string  // settings that are used after a restart
+// reloader applies changes to the users in the config file to the running server.
+type reloader struct {
+	broker       *Broker
+	log          *slog.Logger
+	started      *Config // the file as it was when the server started
+	seen         *Config // the newest valid version
+	rejected     string  // why the current file was rejected, or ""
+	needsRestart string  // changed settings that need a restart
 }
 
-// followFile looks at the file once in each [reload.Period].
+// followFile polls the file once per [reload.Period].
 func (b *Broker) followFile(ctx context.Context, file *Config) {
-	f := follower{broker: b, log: logging.Unlimited(b.log), started: file, seen: file}
+	f := reloader{broker: b, log: logging.Unlimited(b.log), started: file, seen: file}
 	for lifecycle.Tick(ctx, reload.Period) {
-		f.look()
+		f.poll()
 	}
 }
 
-// look uses the file if it has changed. While it cannot be used, look tries again each time, because files
-// that it names may still be missing, and logs each reason once for each content of the file.
-func (f *follower) look() {
+// poll applies the file if it has changed. An invalid file is retried on every poll, because files that it
+// refers to may still appear. Each error is logged once per version of the file.
+func (f *reloader) poll() {
 	next, err := f.seen.changed()
 	if err == nil && next != nil {
 		err = f.use(next)
 	}
 	if err == nil {
-		if f.refused != "" && next == nil {
+		if f.rejected != "" && next == nil {
 			f.log.Info("the --nats-config file was reverted; its users are in use", "file", f.seen.file)
 		}
-		f.refused = ""
+		f.rejected = ""
 		return
 	}
-	text, _ := os.ReadFile(f.seen.file) // after another wrong edit the operator looks for a new line
-	if reason := oneLine(err); reason+string(text) != f.refused {
-		f.refused = reason + string(text)
+	text, _ := os.ReadFile(f.seen.file) // log again after another invalid edit, because the operator expects a response
+	if reason := oneLine(err); reason+string(text) != f.rejected {
+		f.rejected = reason + string(text)
 		f.log.Error("cannot use the new NATS users; keeping the previous ones", "file", f.seen.file, "error", reason)
 	}
 }
@@ -64,9 +66,9 @@ func (c *Config) changed() (*Config, error) {
 	return parseConfig(c.file, c.subjects)
 }
 
-func (f *follower) use(next *Config) error {
-	// Without users, or with a certificate for a password, the broker would need settings that it only takes
-	// when it starts.
+func (f *reloader) use(next *Config) error {
+	// Removing all users, or mapping certificates to users, needs options that the server reads only at
+	// startup.
 	if f.seen.HasUsers() && !next.HasUsers() {
 		return errors.New("it no longer lists any users; list them, or restart the node to allow clients without credentials")
 	}
@@ -82,17 +84,17 @@ func (f *follower) use(next *Config) error {
 		f.log.Info("reloaded the NATS users", "file", next.file, "users", len(natsOptions(next).Users)+len(natsOptions(next).Nkeys))
 	}
 	f.seen = next
-	if late := strings.Join(next.needRestart(f.started), ", "); late != f.late {
-		f.late = late
-		if late != "" {
-			f.log.Warn("the --nats-config file has changes that take effect after a restart", "file", next.file, "settings", late)
+	if needsRestart := strings.Join(next.needRestart(f.started), ", "); needsRestart != f.needsRestart {
+		f.needsRestart = needsRestart
+		if needsRestart != "" {
+			f.log.Warn("the --nats-config file has changes that take effect after a restart", "file", next.file, "settings", needsRestart)
 		}
 	}
 	return nil
 }
 
-// needRestart returns the settings that differ from those with which the broker was started, and that it
-// cannot change while it runs. The files that tls names are not among them.
+// needRestart returns the settings that have changed since the server started and cannot be reloaded. That
+// excludes the files that tls refers to.
 func (c *Config) needRestart(started *Config) (names []string) {
 	for _, name := range []string{"cluster", "websocket"} {
 		if !reflect.DeepEqual(c.settings[name], started.settings[name]) {
@@ -105,15 +107,58 @@ func (c *Config) needRestart(started *Config) (names []string) {
 	return names
 }
 
-// replaceUsers gives the running broker the users of a file. It disconnects clients whose user is gone or
-// has another password, and ends subscriptions that are not permitted any more. All others stay.
+// replaceUsers loads a file's users into the running server. The server disconnects clients whose user was
+// removed or has a new password, and cancels subscriptions that are no longer permitted. Other clients are
+// unaffected.
 func (b *Broker) replaceUsers(file *Config) error {
-	o := *b.running.(*server.Options) // with the same values nats-server changes nothing else
+	o := *b.running.(*server.Options) // the other options are unchanged, so nats-server leaves them alone
 	setUsers(&o, file, users(b.options.Subjects, b.public), b.public[anonymousUser], b.options.Subjects)
-	spell(b, o.Users)
+	resolvePasswords(b, o.Users)
 	if err := natsServer(b).ReloadOptions(&o); err != nil {
 		return err
 	}
 	b.running = &o
 	return nil
+}
+
+// resolvePasswords replaces each user's bcrypt hash with the plaintext password that a connected client of that
+// user presented, if there is one. On a reload, nats-server checks every client's password again, and accepts
+// no new clients until it is done. With bcrypt, ten clients would take a second and thousands many minutes, so
+// each password is checked once here instead.
+func resolvePasswords(b *Broker, users []*server.User) {
+	wanted := make(map[string]*server.User)
+	known := make(map[string]string) // drops the hashes of earlier files
+	for _, u := range users {
+		if password, ok := b.passwords[u.Password]; ok {
+			known[u.Password], u.Password = password, password
+		} else if rights.Hashed(u.Password) {
+			wanted[u.Username] = u
+		}
+	}
+	b.passwords = known
+	if len(wanted) == 0 {
+		return
+	}
+	z, err := natsServer(b).Connz(&server.ConnzOptions{Username: true, Limit: b.Server.NumClients() + 1})
+	if err != nil {
+		b.log.Error("cannot list the clients of the NATS server", "error", err)
+		return
+	}
+	wrong := make(map[[2]string]bool) // by user and password
+	for _, c := range z.Conns {
+		u, client := wanted[c.AuthorizedUser], natsServer(b).GetClient(c.Cid)
+		if u == nil || client == nil {
+			continue
+		}
+		presented := client.GetOpts().Password
+		try := [2]string{u.Username, presented}
+		switch {
+		case presented == u.Password: // already resolved
+		case !wrong[try] && !rights.Hashed(presented) && bcrypt.CompareHashAndPassword([]byte(u.Password), []byte(presented)) == nil:
+			known[u.Password], u.Password = presented, presented
+		default: // the user has a new password, or the client is about to be rejected
+			wrong[try] = true
+			_ = b.Server.DisconnectClientByID(c.Cid) // an error means that it has already left
+		}
+	}
 }

@@ -26,37 +26,35 @@ import (
 	"github.com/watchcast/watchcast/node/internal/listen"
 )
 
-// Embedded are the settings of the embedded broker. The addresses are host:port; with port 0 the system
-// chooses a free port.
+// Embedded configures the embedded server. Addresses are host:port; with port 0 the system chooses a free port.
 type Embedded struct {
 	Listen          string   // address for clients
-	Routes          string   // address for other brokers; empty: does not listen for them
-	RoutesAdvertise string   // address that other brokers dial, if it differs from Routes
-	JoinRoutes      []string // addresses of other brokers' Routes
-	// Secrets returns the passwords that other brokers may show. This one shows the first.
+	Routes          string   // address for routes; if empty, the server accepts none
+	RoutesAdvertise string   // address that other servers dial, if it differs from Routes
+	JoinRoutes      []string // the other servers' Routes addresses
+	// Secrets returns the route passwords that this server accepts. It sends the first one itself.
 	Secrets    func() ([]string, error)
-	RoutesTLS  *tls.Config // for both ends of a route; nil: the TLS of File
+	RoutesTLS  *tls.Config // for both ends of a route; if nil, File's TLS applies
 	MaxPayload int         // largest message, in bytes
 	MaxClients int
 	File       *Config       // users and certificates; may be nil
-	RoutePing  time.Duration // between two pings of another broker; 0: routePing
+	RoutePing  time.Duration // ping interval on routes; 0 means routePing
 }
 
-// Write deadlines: how long a connection may take for all that the broker writes to it at once.
-// clientWrite is enough for a client that has requested 12 MiB over a link of 2 MiB/s. Slower clients
-// are disconnected before that; see [Broker.disconnectSlow].
+// Write deadlines: how long a connection may take to accept one flush from the server. clientWrite is enough
+// for a client that has requested 12 MiB over a 2 MiB/s link. Slower clients are disconnected earlier; see
+// [Broker.disconnectSlow].
 const (
 	clientWrite = 5 * time.Second
 	routeWrite  = 2 * time.Second
 )
 
-// routePing is the time between two pings of another broker. After two pings without an answer the route is
-// closed.
+// routePing is the ping interval on routes. A route is closed after two unanswered pings.
 const routePing = 500 * time.Millisecond
 
-// NATSServer is the embedded nats-server. It is an interface, because the types of nats-server reach generic ones, and Go
-// compiles the methods of those again for each package that can reach them through the fields and methods of other types,
-// such as [Broker]. This package uses natsServer where it needs them.
+// NATSServer is the embedded nats-server. It is an interface to save compile time: nats-server's types refer to
+// generic types, whose methods Go recompiles for every package that can reach them through the fields or
+// methods of a type such as [Broker]. This package calls natsServer where it needs the concrete type.
 type NATSServer interface {
 	AccountStatz(*server.AccountStatzOptions) (*server.AccountStatz, error)
 	Addr() net.Addr
@@ -80,13 +78,13 @@ type NATSServer interface {
 // natsServer returns the embedded server with all its methods.
 func natsServer(b *Broker) *server.Server { return b.Server.(*server.Server) }
 
-// startServer starts the embedded broker. If the program starts a child process meanwhile, that can hold an address
-// which checkFree has just closed. Then startServer begins again.
+// startServer starts the embedded server. A child process that the application forks at the same time can
+// briefly hold an address that checkFree has just released, in which case startServer retries.
 func (b *Broker) startServer() error {
 	for {
 		err := b.tryServer()
 		if err == nil || errors.Is(err, syscall.EADDRINUSE) || !strings.Contains(err.Error(), syscall.EADDRINUSE.Error()) {
-			return err // an error of checkFree has the number, one of nats-server only the text
+			return err // checkFree's error wraps the errno, while nats-server's has only the text
 		}
 		b.stopServer()
 	}
@@ -136,9 +134,9 @@ func (b *Broker) tryServer() error {
 	return nil
 }
 
-// ready waits until the broker accepts clients, or reports a fatal error.
+// ready waits until the server accepts clients or reports a fatal error.
 func (b *Broker) ready(fatal <-chan string) error {
-	for end := time.Now().Add(startTime); time.Now().Before(end); {
+	for end := time.Now().Add(startTimeout); time.Now().Before(end); {
 		ok := b.Server.ReadyForConnections(startPoll)
 		select {
 		case text := <-fatal:
@@ -149,7 +147,7 @@ func (b *Broker) ready(fatal <-chan string) error {
 			return nil
 		}
 	}
-	return fmt.Errorf("node: the NATS server was not ready within %v", startTime)
+	return fmt.Errorf("node: the NATS server was not ready within %v", startTimeout)
 }
 
 func (b *Broker) stopServer() {
@@ -160,8 +158,8 @@ func (b *Broker) stopServer() {
 	}
 }
 
-// ServerOptions returns the options for nats-server. public has the public keys of the broker's users,
-// by name. The limits in them keep a slow client from delaying the publisher.
+// ServerOptions returns the options for nats-server, with limits that keep a slow client from delaying the
+// publisher. public holds the public keys of the built-in users, by name.
 func ServerOptions(s *Options, public map[string]string) (*server.Options, error) {
 	e := &s.Embedded
 	o := serverOptions(e.File, s.Logger)
@@ -185,20 +183,20 @@ func ServerOptions(s *Options, public map[string]string) (*server.Options, error
 		return nil, err
 	}
 	o.CustomRouterAuthentication = auth
-	o.Cluster.Username, o.Cluster.Password = routeUser, auth.shown()
+	o.Cluster.Username, o.Cluster.Password = routeUser, auth.password()
 	if e.RoutesTLS != nil {
 		o.Cluster.TLSConfig = e.RoutesTLS
 	}
 	o.Cluster.PingInterval = cmp.Or(e.RoutePing, routePing)
 	o.Cluster.MaxPingsOut = 2
-	o.Cluster.PoolSize = -1 // one route to each other broker, so that events keep their order: see ADR 14
+	o.Cluster.PoolSize = -1 // a single route per server keeps events in order; see ADR 14
 	o.Cluster.Advertise = e.RoutesAdvertise
-	// Brokers tell each other of new ones. nats-server tries only once to restore such a route, and would leave
-	// this broker alone after a fault of the network. It tries once a second, also to reach members that were
-	// removed, and logs that once an hour.
+	// Servers discover each other by gossip. By default nats-server retries a gossiped route only once, which
+	// would leave this server isolated after a network fault. With these options it retries every second, even
+	// for removed members, and logs the failure once an hour.
 	o.Cluster.ConnectRetries, o.ReconnectErrorReports = math.MaxInt32, server.DEFAULT_CONNECT_ERROR_REPORTS
 	for _, addr := range e.JoinRoutes {
-		o.Routes = append(o.Routes, &url.URL{Scheme: "nats-route", Host: addr, User: url.UserPassword(routeUser, auth.shown())})
+		o.Routes = append(o.Routes, &url.URL{Scheme: "nats-route", Host: addr, User: url.UserPassword(routeUser, auth.password())})
 	}
 	return o, nil
 }
@@ -218,9 +216,9 @@ func address(addr string) (host string, port int, err error) {
 	return host, port, nil
 }
 
-// users returns the broker's users, each with the permissions that it needs. The publisher cannot
-// answer requests and the service cannot publish events: a request names the subject of its reply,
-// which could be that of an event.
+// users returns the built-in users, each with only the permissions that it needs. The publisher cannot reply to
+// requests, and the service cannot publish events, because a request chooses its reply subject and could choose
+// an event's.
 func users(s nats.Subjects, public map[string]string) []*server.NkeyUser {
 	nothing := []string{">"}
 	events, requests := s.PublishedByNodes(), s.AnsweredByNodes()
@@ -241,8 +239,8 @@ func users(s nats.Subjects, public map[string]string) []*server.NkeyUser {
 	}
 }
 
-// checkFree fails if addr cannot be listened on. Another process may still take the address before the
-// broker does. But the common mistake gets a clear message, which nats-server does not give.
+// checkFree fails if addr cannot be listened on. Another process may still take the address before the server
+// does, but the common mistake gets a clear message, which nats-server does not provide.
 func checkFree(field errs.Field, addr string) error {
 	if addr == "" {
 		return nil
@@ -254,12 +252,12 @@ func checkFree(field errs.Field, addr string) error {
 	return l.Close()
 }
 
-// routeAuth decides which brokers may have a route to this one. It implements [server.Authentication].
+// routeAuth authenticates incoming routes. It implements [server.Authentication].
 //
-// With [Embedded.RoutesTLS] the certificate has proved that the other broker is of this cluster, so its
-// password does not matter. Brokers of released versions still ask for it.
+// With [Embedded.RoutesTLS], the certificate has already proved that the other server belongs to this cluster,
+// so its password is ignored. Released versions still require one.
 type routeAuth struct {
-	first  []string // secrets at the start; nats-server shows the first one until it ends
+	first  []string // the secrets at startup; nats-server sends the first one for as long as it runs
 	now    *reload.Value[[]string]
 	secure bool
 }
@@ -269,17 +267,17 @@ func newRouteAuth(e *Embedded, log *slog.Logger) (*routeAuth, error) {
 	return &routeAuth{first, reload.New("cluster secrets", first, e.Secrets, log), e.RoutesTLS != nil}, err
 }
 
-// shown returns the password that this broker shows to others.
-func (a *routeAuth) shown() string {
+// password returns the password that this server sends to others.
+func (a *routeAuth) password() string {
 	if len(a.first) == 0 {
 		return ""
 	}
 	return a.first[0]
 }
 
-// Check implements [server.Authentication]. The secrets of the start stay valid, because other brokers that
-// started with them show them until they are restarted. nats-server can show another one only after a reload, which
-// closes routes.
+// Check implements [server.Authentication]. The secrets from startup stay valid, because other servers that
+// started with them keep sending them until they restart. nats-server can change its password only in a reload,
+// which closes routes.
 func (a *routeAuth) Check(c server.ClientAuthentication) bool {
 	if a.secure {
 		return true
@@ -288,9 +286,9 @@ func (a *routeAuth) Check(c server.ClientAuthentication) bool {
 	if len(known) == 0 {
 		known = []string{""}
 	}
-	shown, ok := c.GetOpts(), 0
+	presented, ok := c.GetOpts(), 0
 	for _, secret := range known {
-		ok |= subtle.ConstantTimeCompare([]byte(secret), []byte(shown.Password))
+		ok |= subtle.ConstantTimeCompare([]byte(secret), []byte(presented.Password))
 	}
-	return shown.Username == routeUser && ok == 1
+	return presented.Username == routeUser && ok == 1
 }

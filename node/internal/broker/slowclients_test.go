@@ -13,9 +13,9 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
-// TestLookThatWasHeldUp: one check that took long does not delay the next one, but regularly expensive
-// checks become rarer.
-func TestLookThatWasHeldUp(t *testing.T) {
+// TestCheckIntervalIgnoresOneSlowCheck: a single slow check does not delay the next one, but consistently
+// expensive checks run less often.
+func TestCheckIntervalIgnoresOneSlowCheck(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct{ took, before, rest time.Duration }{
 		{300 * time.Millisecond, 50 * time.Microsecond, 5 * time.Millisecond},
@@ -29,11 +29,15 @@ func TestLookThatWasHeldUp(t *testing.T) {
 	}
 }
 
-// slowServer runs an embedded broker without users. Its own limits for slow clients are longer than the
+// slowServer runs an embedded server without users, whose own limits for slow clients are more lenient than the
 // node's.
 func slowServer(t *testing.T, maxPayload int) *Broker {
 	t.Helper()
-	o := Options{ID: "n1", Logger: slog.New(slog.NewTextHandler(t.Output(), nil)), Embedded: Embedded{Listen: "127.0.0.1:0", MaxPayload: maxPayload, MaxClients: 100}}
+	o := Options{
+		ID:       "n1",
+		Logger:   slog.New(slog.NewTextHandler(t.Output(), nil)),
+		Embedded: Embedded{Listen: "127.0.0.1:0", MaxPayload: maxPayload, MaxClients: 100},
+	}
 	settings, err := ServerOptions(&o, nil)
 	if err != nil {
 		t.Fatal(err)
@@ -63,7 +67,7 @@ func connections(t *testing.T, b *Broker, state server.ConnState) []*server.Conn
 	return z.Conns
 }
 
-// waitingFor returns the clients for which more than this many bytes wait.
+// waitingFor returns the clients whose backlog exceeds the given number of bytes.
 func waitingFor(t *testing.T, b *Broker, bytes int) (clients []uint64) {
 	t.Helper()
 	for _, c := range connections(t, b, server.ConnOpen) {
@@ -74,9 +78,9 @@ func waitingFor(t *testing.T, b *Broker, bytes int) (clients []uint64) {
 	return clients
 }
 
-// TestClientBehindIsCutOff: the node disconnects a client that is slow for a second. The broker alone
-// would wait longer.
-func TestClientBehindIsCutOff(t *testing.T) {
+// TestSlowClientIsDisconnected: the node disconnects a client that is slow for a second. The server alone would
+// wait longer.
+func TestSlowClientIsDisconnected(t *testing.T) {
 	t.Parallel()
 	b := slowServer(t, 1<<20)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -106,9 +110,9 @@ func TestClientBehindIsCutOff(t *testing.T) {
 	}
 }
 
-// TestLongMessageCutsOffNobody: a client has time to take one message that is longer than the limit for
-// slow clients.
-func TestLongMessageCutsOffNobody(t *testing.T) {
+// TestLargeMessageDisconnectsNoClient: a client has time to receive one message that is larger than the backlog
+// limit.
+func TestLargeMessageDisconnectsNoClient(t *testing.T) {
 	t.Parallel()
 	const longest = slowPending + 1<<20
 	b := slowServer(t, longest)

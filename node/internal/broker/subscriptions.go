@@ -16,24 +16,24 @@ import (
 )
 
 const (
-	retryNeeded         = time.Second // period for a subscription that the node needs to serve
-	retryOptional       = time.Minute // period for any other one, which the operator may refuse on purpose
-	refusalsToReconnect = 5           // refusals after which the node reconnects, perhaps to another broker
+	retryNeeded           = time.Second // retry interval for a subscription that the node needs to serve
+	retryOptional         = time.Minute // retry interval for any other, which the operator may deny on purpose
+	rejectionsToReconnect = 5           // rejections after which the node reconnects, possibly to another server
 )
 
-// anySubject is recorded if the broker does not say which subscription it refuses.
+// anySubject is recorded if the server does not say which subscription it rejected.
 const anySubject = ">"
 
-// refusedSubscriptions records which subscriptions an external broker refuses the node's service.
+// rejectedSubscriptions records which of the service's subscriptions an external server has rejected.
 //
-// When a broker reloads its configuration, it ends the subscriptions that its users are not allowed any
-// more. It does not restore them when a later reload allows them, and nats.go subscribes again only
-// after a reconnect. So the node tries refused subscriptions again, and reconnects when one is allowed.
-type refusedSubscriptions struct {
+// When a server reloads its configuration, it cancels subscriptions that are no longer permitted. It does not
+// restore them when a later reload permits them again, and nats.go resubscribes only after a reconnect. The
+// node therefore probes the rejected subjects, and reconnects once one is allowed.
+type rejectedSubscriptions struct {
 	needed []string // subjects without which the node cannot serve
 
-	mu      sync.Mutex
-	refused map[string]struct{}
+	mu       sync.Mutex
+	rejected map[string]struct{}
 }
 
 // neededSubjects returns the subjects to which a node must be subscribed to serve.
@@ -41,22 +41,22 @@ func neededSubjects(s nats.Subjects) []string {
 	return []string{s.Beacon(), s.Ack(), s.Reset(), s.KV + ".put.>", s.KV + ".delete.>", s.KV + ".get.>", s.KV + ".stale.get.>"}
 }
 
-// follow records what the broker refuses on this connection.
-func (s *refusedSubscriptions) follow(conn *natsgo.Conn) {
-	complain := conn.ErrorHandler()
+// follow starts recording the rejections on a connection.
+func (s *rejectedSubscriptions) follow(conn *natsgo.Conn) {
+	report := conn.ErrorHandler()
 	conn.SetErrorHandler(func(conn *natsgo.Conn, sub *natsgo.Subscription, err error) {
 		s.note(err)
-		complain(conn, sub, err)
+		report(conn, sub, err)
 	})
-	// nats.go calls this before it reports any refusal on the new connection.
+	// nats.go calls this before it reports any rejection on the new connection.
 	conn.SetReconnectHandler(func(*natsgo.Conn) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		clear(s.refused)
+		clear(s.rejected)
 	})
 }
 
-func (s *refusedSubscriptions) note(err error) {
+func (s *rejectedSubscriptions) note(err error) {
 	subject := anySubject
 	if !errors.Is(err, natsgo.ErrMaxSubscriptionsExceeded) {
 		_, quoted, _ := strings.Cut(err.Error(), "Subscription to ")
@@ -66,17 +66,17 @@ func (s *refusedSubscriptions) note(err error) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.refused == nil {
-		s.refused = make(map[string]struct{})
+	if s.rejected == nil {
+		s.rejected = make(map[string]struct{})
 	}
-	s.refused[subject] = struct{}{}
+	s.rejected[subject] = struct{}{}
 }
 
-// missing returns a refused subject, preferably one that is needed, or "" if none is refused.
-func (s *refusedSubscriptions) missing() (subject string, needed bool) {
+// missing returns a rejected subject, preferably a needed one, or "" if there is none.
+func (s *rejectedSubscriptions) missing() (subject string, needed bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for subject = range s.refused { // the random order of the map gives each subject its turn
+	for subject = range s.rejected { // the random order of the map gives each subject its turn
 		if subject == anySubject || slices.Contains(s.needed, subject) {
 			return subject, true
 		}
@@ -84,7 +84,8 @@ func (s *refusedSubscriptions) missing() (subject string, needed bool) {
 	return subject, false
 }
 
-// Unready returns one line that says why the node cannot receive requests or beacons, or cannot publish, or "" if it can.
+// Unready returns a one-line reason that the node cannot receive requests or beacons or cannot publish, or ""
+// if it can.
 func (b *Broker) Unready() string {
 	for _, c := range []struct {
 		user string
@@ -92,19 +93,19 @@ func (b *Broker) Unready() string {
 	}{{serviceUser, b.Service}, {publisherUser, b.Publisher}} {
 		switch {
 		case c.conn.IsConnected():
-		case refusedLogin(c.conn.LastError()):
+		case isAuthError(c.conn.LastError()):
 			return fmt.Sprintf("the NATS server at %s rejects the credentials of the node's %s connection; check that it has this user, with this password or key", b.URL(), c.user)
 		default:
 			return "no connection to the NATS server at " + b.URL() + "; is it running?"
 		}
 	}
-	if subject, needed := b.refused.missing(); needed {
-		return b.refuses(subject)
+	if subject, needed := b.rejected.missing(); needed {
+		return b.rejection(subject)
 	}
 	return ""
 }
 
-func (b *Broker) refuses(subject string) string {
+func (b *Broker) rejection(subject string) string {
 	if subject == anySubject {
 		return fmt.Sprintf("the NATS server at %s allows the node's connection too few subscriptions; raise max_subscriptions, and restart the server", b.URL())
 	}
@@ -116,51 +117,51 @@ func (b *Broker) allowSubscriptions() string {
 	return fmt.Sprintf("allow the user of the node's %s connection to subscribe to %s, %s and $SRV.>", serviceUser, s.AnsweredByNodes()[0], s.PublishedByNodes()[1])
 }
 
-// retrySubscriptions tries refused subscriptions again, and reconnects when the broker allows one.
+// retrySubscriptions probes rejected subscriptions, and reconnects when the server allows one.
 func (b *Broker) retrySubscriptions(ctx context.Context) {
 	tick := time.NewTicker(retryNeeded)
 	defer tick.Stop()
 	var asked time.Time
-	var times int // checks in a row that found a needed subject refused
+	var times int // consecutive checks that found a needed subject rejected
 	for {
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
 			return
 		}
-		subject, needed := b.refused.missing()
+		subject, needed := b.rejected.missing()
 		if needed {
 			if times == 0 {
-				logging.Unlimited(b.log).Warn("cannot serve: " + b.refuses(subject))
+				logging.Unlimited(b.log).Warn("cannot serve: " + b.rejection(subject))
 			}
 			times++
 		} else if times > 0 && b.Service.IsConnected() {
 			b.log.Info("the NATS server allows the node's subscriptions again")
 			times = 0
 		}
-		// There is no point in trying again after max_subscriptions: only a restart of the
-		// broker changes that limit, and nats.go subscribes again then.
+		// Retrying after max_subscriptions is pointless: only a server restart changes that limit, and nats.go
+		// resubscribes then.
 		if subject == "" || subject == anySubject || !needed && time.Since(asked) < retryOptional {
 			continue
 		}
 		asked = time.Now()
-		if b.allowed(ctx, subject) || needed && times%refusalsToReconnect == 0 {
+		if b.allowed(ctx, subject) || needed && times%rejectionsToReconnect == 0 {
 			_ = b.Service.ForceReconnect() // its only error is that the connection is closed
 		}
 	}
 }
 
-// allowed reports whether the broker lets the node's service subscribe to subject. Messages that arrive
-// on this subscription are lost, as they would be without one.
+// allowed reports whether the server lets the node's service subscribe to subject. Messages that arrive on the
+// probe are dropped, as they would be without it.
 func (b *Broker) allowed(ctx context.Context, subject string) bool {
-	ctx, cancel := context.WithTimeout(ctx, startTime)
+	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
 	before := b.Service.LastError()
 	sub, err := b.Service.SubscribeSync(subject)
 	if err != nil {
 		return false
 	}
-	defer sub.Unsubscribe() // an error means that the broker refused the subscription
+	defer sub.Unsubscribe() // an error means that the server rejected the subscription
 	if err := b.Service.FlushWithContext(ctx); err != nil {
 		return false
 	}

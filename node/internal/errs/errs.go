@@ -32,7 +32,7 @@ var (
 	ErrUnauthorized   = errors.New("node: not authorized; authenticate with a user and password, a token (as a bearer token or password), or a cluster certificate, as the node requires")
 )
 
-// Reasons why a node does not start, or stops by itself.
+// Reasons that a node fails to start, or shuts down.
 var (
 	ErrOpenFiles  = errors.New("node: too few open files")
 	ErrDataDir    = errors.New("node: data directory")
@@ -45,7 +45,7 @@ var (
 	ErrSameID     = errors.New("node: another process is using this node ID")
 )
 
-// Outcomes of changes of the membership.
+// Outcomes of membership changes.
 var (
 	ErrBadMember       = errors.New("node: bad member")
 	ErrUnknownMember   = errors.New("node: no such member")
@@ -63,16 +63,15 @@ var (
 
 // Retryable reports whether the same request may succeed later.
 func Retryable(err error) bool {
-	for _, later := range []error{ErrNotLeader, ErrNoLeader, ErrBusy, ErrUnknownOutcome, ErrNoTransfer, ErrClosed} {
-		if errors.Is(err, later) {
+	for _, transient := range []error{ErrNotLeader, ErrNoLeader, ErrBusy, ErrUnknownOutcome, ErrNoTransfer, ErrClosed} {
+		if errors.Is(err, transient) {
 			return true
 		}
 	}
 	return false
 }
 
-// FromRaft converts the error of a Raft future. An error that it does not know means that the outcome
-// is unknown.
+// FromRaft converts the error of a Raft future. An unrecognized error becomes [ErrUnknownOutcome].
 func FromRaft(err error) error {
 	switch {
 	case err == nil:
@@ -87,7 +86,7 @@ func FromRaft(err error) error {
 	return fmt.Errorf("%w: %w", ErrUnknownOutcome, err)
 }
 
-// Text returns err's text without the package name in front, for replies and logs.
+// Text returns err's message without the package prefix, for replies and logs.
 func Text(err error) string {
 	text := err.Error()
 	for _, prefix := range []string{"node: ", "fsm: ", "fanout: ", "nats: "} {
@@ -101,34 +100,34 @@ func BackupTooLarge(limit int64) error {
 	return fmt.Errorf("%w: it is larger than %d bytes; raise the limit (MaxRestoreBytes, --max-restore-bytes)", ErrBackupTooLarge, limit)
 }
 
-// Listen returns the error for an address that cannot be listened on, with advice for the operator.
-// field is the field of the configuration that has the address. The error wraps [ErrListen].
+// Listen returns the error for an address that cannot be listened on, with a remedy for the operator. field is
+// the config field that specifies the address. The error wraps [ErrListen].
 func Listen(field Field, addr string, err error) error {
-	mend := "use another address"
+	remedy := "use another address"
 	unknown := (*net.DNSError)(nil)
 	switch {
 	case errors.As(err, &unknown):
-		mend = fmt.Sprintf("the name %s does not resolve on this host; check the hosts file and DNS, or use one of this host's IP addresses", unknown.Name)
+		remedy = fmt.Sprintf("the name %s does not resolve on this host; check the hosts file and DNS, or use one of this host's IP addresses", unknown.Name)
 	case errors.Is(err, syscall.EADDRINUSE):
-		mend = "stop the process that is using the port, or use another address (port 0 picks a free port)"
+		remedy = "stop the process that is using the port, or use another address (port 0 picks a free port)"
 	case errors.Is(err, syscall.EADDRNOTAVAIL):
-		mend = "this host does not have that address; use one of its own, or 0.0.0.0 for all of them"
+		remedy = "this host does not have that address; use one of its own, or 0.0.0.0 for all of them"
 	case errors.Is(err, syscall.EACCES):
-		mend = "this user may not use the port; use one above 1023"
+		remedy = "this user may not use the port; use one above 1023"
 	}
-	return fmt.Errorf("%w on %s for %s: %s: %w", ErrListen, addr, field, mend, err)
+	return fmt.Errorf("%w on %s for %s: %s: %w", ErrListen, addr, field, remedy, err)
 }
 
 // ErrConfig is wrapped by each [*ConfigError].
 var ErrConfig = errors.New("node: bad configuration")
 
-// ConfigError reports which fields of node.Config are wrong. Package node has its own exported type of
-// the same name, and converts this one into it.
+// ConfigError reports which fields of node.Config are invalid. Package node converts it to its own exported
+// type of the same name.
 type ConfigError struct {
-	Fields []string // in the order in which the text names them
+	Fields []string // in the order in which the message mentions them
 	Reason error
 
-	format string // of Reason, with args; empty if Reason comes from another package
+	format string // Reason's format string; empty if Reason comes from another package
 	args   []any
 }
 
@@ -141,7 +140,7 @@ func (e *ConfigError) Unwrap() []error { return []error{ErrConfig, e.Reason} }
 func (e *ConfigError) Text(name func(field string) string) string {
 	if e.format == "" {
 		text := e.Reason.Error()
-		for _, field := range e.Fields { // one at most, with what is wrong after it
+		for _, field := range e.Fields { // at most one, followed by the problem
 			_, wrong, _ := strings.Cut(text, field)
 			text = name(field) + wrong
 		}

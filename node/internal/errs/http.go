@@ -6,8 +6,8 @@ import (
 	"net/http"
 )
 
-// codes maps errors to statuses over HTTP, which are also the codes over NATS, and to the names of errors in requests
-// about members. Requests about keys have fewer names; see protocol.Code. The first match counts.
+// codes maps errors to HTTP statuses, which are also the NATS codes, and to the error names in responses about
+// members. Responses about keys use fewer names; see protocol.Code. The first match wins.
 var codes = []struct {
 	err    error
 	code   string
@@ -43,7 +43,7 @@ var codes = []struct {
 
 // Body is an error as the JSON body of an HTTP response.
 type Body struct {
-	Code string `json:"code"`  // a code of codes, or "internal"
+	Code string `json:"code"`  // a name from codes, or "internal"
 	Text string `json:"error"` // one line: what is wrong, and what to do
 }
 

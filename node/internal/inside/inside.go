@@ -23,7 +23,7 @@ import (
 
 // Tuning holds the settings of a node that users cannot change. A zero field selects the default.
 type Tuning struct {
-	OpenFiles       int           // limit of open files; default: that of the process
+	OpenFiles       int           // open-file limit; default: the process's
 	Tick            time.Duration // how often the leader advances the cluster's time while keys have a TTL
 	StoppedClock    bool          // the cluster's time changes only by [Parts.SetTime]
 	StartupReport   time.Duration // how often a slow startup is logged
@@ -36,7 +36,7 @@ type Tuning struct {
 	ReplacePeriod   time.Duration // default: consensus.ReplacePeriod
 	SnapshotStall   time.Duration // default: transport.SnapshotStall
 	ChangeTimeout   time.Duration // default: membership.ChangeTimeout
-	FirstFormat     bool          // bootstrap the cluster in the format of the first release, without history
+	FirstFormat     bool          // bootstrap the cluster in the log format of version 0.1, without history
 }
 
 // Parts holds the components of a started node.
@@ -52,9 +52,9 @@ type Parts struct {
 	Members     *membership.Members
 	Backups     *backups.Schedule // nil without Config.BackupDir
 	Life        *lifecycle.Life
-	RestoreGate *consensus.Gate // closed while a restore holds back writes
+	RestoreGate *consensus.Gate // closed while a restore blocks writes
 
-	// The node's shares of the limit of open files.
+	// The node's shares of the open-file limit.
 	MaxHTTPConns, MaxHTTPWatches, MaxRaftStrangers int
 
 	ServesStale <-chan struct{} // closed once the node serves stale reads over NATS

@@ -6,11 +6,11 @@ import (
 	"time"
 )
 
-var began = time.Now()
+var processStart = time.Now()
 
-// UntilTick returns the time until a moment that is a multiple of period after the start of the process. Loops that
-// look at something regularly wait for it, and so wake an idle process together.
-func UntilTick(period time.Duration) time.Duration { return period - time.Since(began)%period }
+// UntilTick returns the time until the next multiple of period since the process started. Polling loops align
+// to it, so that they wake an idle process together.
+func UntilTick(period time.Duration) time.Duration { return period - time.Since(processStart)%period }
 
 // Tick waits for [UntilTick], and returns false if ctx ends before that.
 func Tick(ctx context.Context, period time.Duration) bool {

@@ -1,5 +1,5 @@
-// Package lifecycle closes the parts of a node in the reverse order of their start. It also tells
-// whether the node is closing, which calls must finish first, and why a node has stopped by itself.
+// Package lifecycle closes a node's components in the reverse order of their start. It also tracks whether the
+// node is closing, which calls must finish first, and why the node failed.
 package lifecycle
 
 import (
@@ -12,13 +12,13 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
-// Life is the lifecycle of one node. Its methods may be called from any goroutine. Only Spawn, OnClose
-// and Close must not be called at the same time.
+// Life is the lifecycle of one node. Its methods are safe for concurrent use, except that Spawn, OnClose and
+// Close must not run concurrently with each other.
 type Life struct {
-	leaving context.Context // cancelled when Close is called
-	leave   context.CancelFunc
+	closing context.Context // cancelled when Close is called
+	cancel  context.CancelFunc
 	parts   []part
-	ending  atomic.Value // string: name of the part that Close ends now
+	ending  atomic.Value // string: the component that Close is stopping
 
 	closeMu sync.RWMutex // held for reading while a call is added to calls
 	calls   sync.WaitGroup
@@ -30,7 +30,7 @@ type Life struct {
 	failure error // set before failed is closed
 }
 
-// part is a part of the node that Close has to end.
+// part is a component that Close has to stop.
 type part struct {
 	name string
 	end  func() error
@@ -39,16 +39,16 @@ type part struct {
 // New returns the Life of a node that is about to start.
 func New() *Life {
 	l := &Life{closed: make(chan struct{}), failed: make(chan struct{})}
-	l.leaving, l.leave = context.WithCancel(context.Background())
+	l.closing, l.cancel = context.WithCancel(context.Background())
 	return l
 }
 
-// OnClose registers a function that ends a part of the node.
+// OnClose registers a function that stops a component.
 func (l *Life) OnClose(name string, end func() error) {
 	l.parts = append(l.parts, part{name, end})
 }
 
-// Spawn starts a goroutine. Close cancels its context and waits for it, in its turn among the parts.
+// Spawn starts a goroutine as a component. When its turn comes, Close cancels its context and waits for it.
 func (l *Life) Spawn(name string, run func(context.Context)) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
@@ -60,8 +60,8 @@ func (l *Life) Spawn(name string, run func(context.Context)) {
 	})
 }
 
-// StayOpen makes [Life.AwaitCalls] wait until Done is called. It fails with [errs.ErrClosed] once Close
-// was called.
+// StayOpen registers a call in flight, so that [Life.AwaitCalls] waits until Done is called. It fails with
+// [errs.ErrClosed] once Close has been called.
 func (l *Life) StayOpen() error {
 	l.closeMu.RLock()
 	defer l.closeMu.RUnlock()
@@ -75,22 +75,22 @@ func (l *Life) StayOpen() error {
 // Done ends a call that began with StayOpen.
 func (l *Life) Done() { l.calls.Done() }
 
-// AwaitCalls waits until Done was called for each successful StayOpen. A part of the node calls it when
-// it closes.
+// AwaitCalls waits until Done has been called for each successful StayOpen. A component calls it when it
+// closes.
 func (l *Life) AwaitCalls() { l.calls.Wait() }
 
 // Closing reports whether Close was called.
-func (l *Life) Closing() bool { return l.leaving.Err() != nil }
+func (l *Life) Closing() bool { return l.closing.Err() != nil }
 
 // Context returns a context that is cancelled when Close is called.
-func (l *Life) Context() context.Context { return l.leaving }
+func (l *Life) Context() context.Context { return l.closing }
 
-// Close ends all parts. It calls begin before that, and the function that begin returned afterwards. A
-// second call waits for the first one and returns its result.
+// Close stops all components. It calls begin first, and the function that begin returns last. A second call
+// waits for the first and returns its result.
 func (l *Life) Close(begin func() (end func() bool)) error {
-	l.closeMu.Lock() // waits until StayOpen has counted calls that came before
+	l.closeMu.Lock() // waits for concurrent StayOpen calls to register
 	first := !l.Closing()
-	l.leave()
+	l.cancel()
 	l.closeMu.Unlock()
 	if !first {
 		<-l.closed
@@ -110,13 +110,13 @@ func (l *Life) Close(begin func() (end func() bool)) error {
 	return l.err
 }
 
-// Ending returns the name of the part that Close waits for, or "" before Close.
+// Ending returns the name of the component that Close is waiting for, or "" before Close.
 func (l *Life) Ending() string {
 	name, _ := l.ending.Load().(string)
 	return name
 }
 
-// Fail records why the node stops by itself. Only the first error counts. Fail does not block.
+// Fail records why the node must shut down. Only the first error is kept. Fail does not block.
 func (l *Life) Fail(err error) {
 	l.fail.Do(func() {
 		l.failure = err
@@ -124,10 +124,10 @@ func (l *Life) Fail(err error) {
 	})
 }
 
-// Failed returns a channel that is closed when the node has stopped by itself.
+// Failed returns a channel that is closed when the node has failed.
 func (l *Life) Failed() <-chan struct{} { return l.failed }
 
-// Err returns the error of Fail, or nil.
+// Err returns the error passed to Fail, or nil.
 func (l *Life) Err() error {
 	select {
 	case <-l.failed:

@@ -11,7 +11,7 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
-// TestClose: parts end once, in reverse order. Each call of Close waits for that and returns the same
+// TestClose: components stop once, in reverse order. Every call to Close waits for that and returns the same
 // error.
 func TestClose(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -41,7 +41,7 @@ func TestClose(t *testing.T) {
 	})
 }
 
-// TestStayOpen: Close waits for calls that began before it. Later calls are refused.
+// TestStayOpen: Close waits for calls that started before it. Later calls are rejected.
 func TestStayOpen(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := New()

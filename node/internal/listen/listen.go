@@ -1,4 +1,4 @@
-// Package listen listens at TCP addresses.
+// Package listen opens TCP listeners.
 package listen
 
 import (
@@ -8,16 +8,16 @@ import (
 	"time"
 )
 
-// patience is how long an address may seem to be in use. While a program starts a child process, the child holds all
-// that the program has open, until it runs its own program: milliseconds, more on a busy machine.
-const patience = 250 * time.Millisecond
+// inUseTimeout is how long TCP retries an address that is in use. Between fork and exec, a child process holds
+// all of its parent's descriptors. That lasts milliseconds, or longer on a busy host.
+const inUseTimeout = 250 * time.Millisecond
 
-// TCP is like [net.Listen]. It also succeeds at an address where this program has just stopped to listen while it
-// started a child process.
+// TCP is like [net.Listen], but also succeeds if this process closed a listener on the address while it was
+// starting a child process.
 func TCP(addr string) (net.Listener, error) {
-	for late := time.Now().Add(patience); ; time.Sleep(time.Millisecond) {
+	for deadline := time.Now().Add(inUseTimeout); ; time.Sleep(time.Millisecond) {
 		l, err := net.Listen("tcp", addr)
-		if !errors.Is(err, syscall.EADDRINUSE) || time.Now().After(late) {
+		if !errors.Is(err, syscall.EADDRINUSE) || time.Now().After(deadline) {
 			return l, err
 		}
 	}

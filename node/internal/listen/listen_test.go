@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// TestAddressHeldByChild: the descriptor of a closed listener stays open for a moment, as in a child process that has
-// not yet begun its own program.
+// TestAddressHeldByChild: a closed listener's descriptor stays open for a moment, as in a child process between
+// fork and exec.
 func TestAddressHeldByChild(t *testing.T) {
 	t.Parallel()
 	l, err := TCP("127.0.0.1:0")
@@ -28,7 +28,7 @@ func TestAddressHeldByChild(t *testing.T) {
 		t.Fatal("the descriptor does not hold the address")
 	}
 	synctest.Test(t, func(t *testing.T) {
-		time.AfterFunc(patience/2, func() { held.Close() })
+		time.AfterFunc(inUseTimeout/2, func() { held.Close() })
 		l, err := TCP(addr)
 		if err != nil {
 			t.Fatal(err)

@@ -1,11 +1,10 @@
-// Package publishing publishes changes as events while the node leads. On every node it tracks which
-// events have reached the brokers of all nodes.
+// Package publishing publishes changes as events while the node is the leader. On every node, it tracks which
+// events have reached the NATS servers of all nodes.
 //
-// A leader sends beacons with the revision up to which it has published. Each node acknowledges how
-// much of that has reached its own broker, and receives the acknowledgements of the others. So each
-// node can go on as the next leader: it publishes what some node may lack, or announces a loss. The
-// rules are in package nats/publisher. This package connects them to the broker, the state machine and
-// the record on the disk.
+// The leader sends beacons with the revision that it has published up to. Each node acknowledges how much of
+// that has reached its own NATS server, and receives the other nodes' acknowledgements. Any node can therefore
+// take over as the leader: it republishes what some node may be missing, or announces a loss. The rules are in
+// package nats/publisher; this package connects them to NATS, the state machine and the record on disk.
 package publishing
 
 import (
@@ -33,22 +32,21 @@ type Cluster interface {
 	// Revision returns the revision of the last command that the node has applied.
 	Revision() uint64
 	MemberIDs() []string
-	// Lives reports whether a node has answered a heartbeat of the leader in a term, and is
-	// connected.
+	// Lives reports whether a node is connected, and has responded to a heartbeat in the given term.
 	Lives(node string, term uint64) bool
-	// Foreign is called for a beacon that arrives while the node belongs to no cluster. It may
-	// come from another cluster at the same brokers.
+	// Foreign is called for a beacon that arrives while the node belongs to no cluster. It may come from
+	// another cluster on the same NATS servers.
 	Foreign(leader string)
-	// GivenUp is called for a beacon of another cluster that was led before this one was. It stops the node and returns
-	// true if a member has left this cluster for that one.
+	// GivenUp is called for a beacon from another cluster whose leader took office before this cluster's. If a
+	// member has left this cluster for that one, it stops the node and returns true.
 	GivenUp(cluster string) bool
 }
 
-// Options are the settings of a [Publishing].
+// Options configures a [Publishing].
 type Options struct {
-	Node     string // id of this node
+	Node     string // this node's ID
 	Subjects protocol.Subjects
-	Record   string // path of the record; empty for a node in memory
+	Record   string // path of the record; empty for an in-memory node
 	Logger   *slog.Logger
 }
 
@@ -61,21 +59,21 @@ type Publishing struct {
 	broker  *broker.Broker
 	cluster Cluster
 
-	beaconMu  sync.Mutex               // held while a beacon is handled: beacons and progress come in goroutines of their own
-	received  *publisher.BeaconTracker // which of the leader's events this node's broker has received
+	beaconMu  sync.Mutex               // serializes beacons and progress messages, which arrive on separate goroutines
+	received  *publisher.BeaconTracker // which of the leader's events this node's NATS server has received
 	others    *publisher.AckTracker    // which events the other nodes have received
-	since     routeTimes               // used until the first beacon counts
-	before    uint64                   // revision in the record at the start
-	began     time.Time                // when the leader began its term, by its last beacon
+	since     routeTimes               // used until the first beacon is accepted
+	before    uint64                   // revision in the record at startup
+	began     time.Time                // when the leader's term started, according to its last beacon
 	announced atomic.Uint64            // highest published revision in a leader's beacon
 	current   atomic.Pointer[publisher.Publisher]
-	heard     atomic.Pointer[time.Time] // when the last beacon came, or when this node began to lead if that was later
+	heard     atomic.Pointer[time.Time] // when the last beacon arrived, or when this node became the leader if later
 
 	cancel context.CancelFunc
 	tasks  sync.WaitGroup
 }
 
-// New returns a Publishing with the record that it has read from the disk.
+// New returns a Publishing with the record loaded from disk.
 func New(o Options) *Publishing {
 	p := &Publishing{
 		Record:  Record{path: o.Record, log: o.Logger},
@@ -88,8 +86,7 @@ func New(o Options) *Publishing {
 	return p
 }
 
-// Start subscribes to beacons, acknowledgements and resets. Their handlers run in goroutines of the
-// connection.
+// Start subscribes to beacons, acknowledgements and resets. Their handlers run on the connection's goroutines.
 func (p *Publishing) Start(b *broker.Broker, c Cluster) error {
 	p.broker, p.cluster = b, c
 	p.received = publisher.NewBeaconTracker(p.options.Node, b.Server != nil)
@@ -110,7 +107,7 @@ func (p *Publishing) Start(b *broker.Broker, c Cluster) error {
 	if b.Server != nil && !b.Alone() {
 		ctx, cancel := context.WithCancel(context.Background())
 		p.cancel = cancel
-		p.tasks.Go(func() { p.showRoutes(ctx) })
+		p.tasks.Go(func() { p.announceRoutes(ctx) })
 	}
 	return nil
 }
@@ -128,7 +125,7 @@ func (p *Publishing) MembersChanged() {
 	}
 }
 
-// NodeStopped must be called when the process of another node has ended.
+// NodeStopped must be called when another node's process has exited.
 func (p *Publishing) NodeStopped(node string) { p.others.NodeStopped(node) }
 
 // PublishedRevision returns the highest revision that this node knows to be published.
@@ -143,7 +140,7 @@ func (p *Publishing) PublishedRevision() uint64 {
 
 // HearsLeader reports whether a beacon of the current leader has arrived.
 func (p *Publishing) HearsLeader() bool {
-	p.beaconMu.Lock() // the first beacon counts only after it has disconnected early subscribers
+	p.beaconMu.Lock() // wait until the first beacon's handler has disconnected early subscribers
 	defer p.beaconMu.Unlock()
 	return p.received.Known()
 }
@@ -151,33 +148,33 @@ func (p *Publishing) HearsLeader() bool {
 // Active reports whether the node publishes, as only the leader does. It is for tests.
 func (p *Publishing) Active() bool { return p.current.Load() != nil }
 
-// Interrupted reports whether the node publishes, but its broker does not accept the events.
+// Interrupted reports whether the node is publishing, but its NATS server does not accept the events.
 func (p *Publishing) Interrupted() bool {
 	current := p.current.Load()
 	return current != nil && current.Interrupted()
 }
 
-// unheardTime is how long a leader may miss its own beacons, of which it sends one a second.
-const unheardTime = 5 * protocol.BeaconPeriod
+// unheardTimeout is how long a leader may go without receiving its own beacons, which it sends every second.
+const unheardTimeout = 5 * protocol.BeaconPeriod
 
-// Unheard reports whether this node publishes events, but its other connection does not receive its beacons. Then nobody may
-// receive the events.
+// Unheard reports whether this node is publishing, but its other connection does not receive its beacons. The
+// events may then reach no one.
 func (p *Publishing) Unheard() bool {
 	heard := p.heard.Load()
-	return p.Active() && heard != nil && time.Since(*heard) > unheardTime
+	return p.Active() && heard != nil && time.Since(*heard) > unheardTimeout
 }
 
-// receiveBeacon handles beacons and messages about progress. It records which events have reached all
-// nodes, and acknowledges those that have reached this node's broker. The beacon proves that: it travels
-// the same way as the events, and after them.
+// receiveBeacon handles beacons and progress messages. It records which events have reached all nodes, and
+// acknowledges those that have reached this node's NATS server. The beacon is the proof, because it follows the
+// events along the same path.
 func (p *Publishing) receiveBeacon(m *natsgo.Msg) {
 	b, err := protocol.DecodeBeacon(m)
 	if err != nil {
-		p.log.Warn("beacon", "error", err)
+		p.log.Warn("ignored a malformed beacon", "error", err)
 		return
 	}
 	cluster, ok := p.cluster.Cluster()
-	if (!ok || cluster.ID != b.Cluster) && p.ledLater(b) && p.cluster.GivenUp(b.Cluster) {
+	if (!ok || cluster.ID != b.Cluster) && p.leaderIsNewer(b) && p.cluster.GivenUp(b.Cluster) {
 		return
 	}
 	switch {
@@ -191,7 +188,7 @@ func (p *Publishing) receiveBeacon(m *natsgo.Msg) {
 	p.heard.Store(new(time.Now()))
 	p.beaconMu.Lock()
 	defer p.beaconMu.Unlock()
-	p.began = began(b)
+	p.began = termStart(b)
 	p.Record.Note(datadir.Position{Cluster: b.Cluster, Term: b.Term, Revision: b.Safe})
 	p.noteAnnounced(b.Published)
 	routes, known := p.Routes(), p.received.Known()
@@ -206,27 +203,27 @@ func (p *Publishing) receiveBeacon(m *natsgo.Msg) {
 	}
 }
 
-// completeSince returns the time since which this node's clients receive all events of the leader. That
-// is when the broker's route to the leader's broker was made, or when the term began if that was later.
-// Events of an earlier leader may have been lost with that leader.
+// completeSince returns the time since which this node's clients have received all of the leader's events: the
+// later of when the route to the leader's server was established, and when the term started. Events from an
+// earlier leader may have been lost with it.
 func (p *Publishing) completeSince(b protocol.Beacon) time.Time {
-	route, began := p.since.of(b.Node), began(b)
+	route, began := p.since.of(b.Node), termStart(b)
 	if began.After(route) {
 		return began
 	}
 	return route
 }
 
-// began returns when the leader began to publish in its term.
-func began(b protocol.Beacon) time.Time {
+// termStart returns when the leader started to publish in its term.
+func termStart(b protocol.Beacon) time.Time {
 	return time.Now().Add(-time.Duration(b.Age) * time.Millisecond)
 }
 
-// ledLater reports whether the leader of this node's cluster began after the one of b, or is not known.
-func (p *Publishing) ledLater(b protocol.Beacon) bool {
+// leaderIsNewer reports whether this cluster's leader is unknown, or started its term after the sender of b.
+func (p *Publishing) leaderIsNewer(b protocol.Beacon) bool {
 	p.beaconMu.Lock()
 	defer p.beaconMu.Unlock()
-	return p.began.IsZero() || p.began.After(began(b))
+	return p.began.IsZero() || p.began.After(termStart(b))
 }
 
 func (p *Publishing) noteAnnounced(revision uint64) {
@@ -242,11 +239,10 @@ func (p *Publishing) send(k protocol.Ack) {
 	k.Bundles = p.broker.Server != nil
 	data, err := json.Marshal(k)
 	if err != nil {
-		p.log.Error("acknowledgement", "error", err)
+		p.log.Error("cannot encode an acknowledgement", "error", err)
 		return
 	}
-	// Publish may fail while the node is disconnected from its broker. The node acknowledges the
-	// next beacon, too.
+	// Publish may fail while the node is disconnected. The next beacon's acknowledgement makes up for it.
 	_ = p.broker.Publisher.Publish(p.options.Subjects.Ack(), data)
 }
 
@@ -254,7 +250,7 @@ func (p *Publishing) send(k protocol.Ack) {
 func (p *Publishing) receiveAck(m *natsgo.Msg) {
 	k, err := protocol.DecodeAck(m)
 	if err != nil {
-		p.log.Warn("acknowledgement", "error", err)
+		p.log.Warn("ignored a malformed acknowledgement", "error", err)
 		return
 	}
 	cluster, ok := p.cluster.Cluster()
@@ -275,7 +271,7 @@ func (p *Publishing) receiveAck(m *natsgo.Msg) {
 func (p *Publishing) receiveReset(m *natsgo.Msg) {
 	r, err := protocol.DecodeReset(m)
 	if err != nil {
-		p.log.Warn("reset", "error", err)
+		p.log.Warn("ignored a malformed reset", "error", err)
 		return
 	}
 	if cluster, ok := p.cluster.Cluster(); ok && cluster.ID == r.Cluster {

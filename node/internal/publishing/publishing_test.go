@@ -16,20 +16,20 @@ import (
 	"github.com/watchcast/watchcast/node/internal/datadir"
 )
 
-// alone is a [Cluster] of one node.
-type alone struct {
-	id       string // id of the cluster; empty while the node does not know it
+// singleNode is a [Cluster] of one node.
+type singleNode struct {
+	id       string // the cluster ID; empty until the node learns it
 	revision uint64
 	foreign  string
 	replaced int // calls of GivenUp
 }
 
-func (a *alone) Cluster() (fsm.Cluster, bool) { return fsm.Cluster{ID: a.id}, a.id != "" }
-func (a *alone) Revision() uint64             { return a.revision }
-func (a *alone) MemberIDs() []string          { return []string{"n1"} }
-func (a *alone) Lives(string, uint64) bool    { return true }
-func (a *alone) Foreign(leader string)        { a.foreign = leader }
-func (a *alone) GivenUp(string) bool          { a.replaced++; return true }
+func (a *singleNode) Cluster() (fsm.Cluster, bool) { return fsm.Cluster{ID: a.id}, a.id != "" }
+func (a *singleNode) Revision() uint64             { return a.revision }
+func (a *singleNode) MemberIDs() []string          { return []string{"n1"} }
+func (a *singleNode) Lives(string, uint64) bool    { return true }
+func (a *singleNode) Foreign(leader string)        { a.foreign = leader }
+func (a *singleNode) GivenUp(string) bool          { a.replaced++; return true }
 
 func started(t *testing.T, record string, c Cluster) *Publishing {
 	t.Helper()
@@ -54,10 +54,9 @@ func started(t *testing.T, record string, c Cluster) *Publishing {
 	return p
 }
 
-// TestBeacons: a beacon counts only if it belongs to this cluster, and to no older term than a beacon
-// before it.
+// TestBeacons: a beacon is ignored if it is from another cluster, or from an older term than an earlier beacon.
 func TestBeacons(t *testing.T) {
-	cluster := &alone{id: "own", revision: 7}
+	cluster := &singleNode{id: "own", revision: 7}
 	p := started(t, "", cluster)
 	receive := func(b protocol.Beacon) {
 		t.Helper()
@@ -105,11 +104,11 @@ func TestBeacons(t *testing.T) {
 	}
 }
 
-// TestUnheard: a leader notices that its own beacons do not come back, as with two connections in different accounts of a
-// broker. Then its events may reach nobody.
+// TestUnheard: a leader notices that it does not receive its own beacons, as happens when its two connections
+// are in different NATS accounts. Its events may then reach no one.
 func TestUnheard(t *testing.T) {
 	t.Parallel()
-	p := started(t, "", &alone{id: "own"})
+	p := started(t, "", &singleNode{id: "own"})
 	ring, err := fanout.NewRing(fanout.RingOptions{})
 	if err != nil {
 		t.Fatal(err)
@@ -120,7 +119,7 @@ func TestUnheard(t *testing.T) {
 			t.Errorf("%s: unheard is %v", when, !unheard)
 		}
 	}
-	silent := func() { p.heard.Store(new(time.Now().Add(-unheardTime - time.Second))) }
+	silent := func() { p.heard.Store(new(time.Now().Add(-unheardTimeout - time.Second))) }
 	want("a follower without a leader", false)
 	silent()
 	if _, err := p.Lead(1, ring, Beginning{}); err != nil {
@@ -140,10 +139,10 @@ func TestUnheard(t *testing.T) {
 	want("a follower whose leader is silent", false)
 }
 
-// TestAcknowledgementsOfAll: a follower records what all members have received without waiting for the
-// leader's next beacon.
-func TestAcknowledgementsOfAll(t *testing.T) {
-	p := started(t, "", &alone{id: "own", revision: 9})
+// TestFollowerRecordsAcknowledgements: a follower records what all members have received, without waiting for
+// the leader's next beacon.
+func TestFollowerRecordsAcknowledgements(t *testing.T) {
+	p := started(t, "", &singleNode{id: "own", revision: 9})
 	p.others.SetMembers([]string{"n1", "n2"})
 	for _, c := range []struct {
 		ack  protocol.Ack
@@ -187,7 +186,7 @@ func TestBeginning(t *testing.T) {
 			t.Fatal(err)
 		}
 		p := New(Options{Record: file, Logger: slog.New(slog.DiscardHandler)})
-		p.cluster = &alone{id: "own", revision: c.revision}
+		p.cluster = &singleNode{id: "own", revision: c.revision}
 		begin := p.Beginning()
 		if begin.after != c.after || (begin.lost != nil) != c.lost {
 			t.Errorf("%s: starts after %d, with a loss of %v; want %d, %t", c.name, begin.after, begin.lost, c.after, c.lost)

@@ -9,13 +9,13 @@ import (
 	"github.com/watchcast/watchcast/node/internal/lifecycle"
 )
 
-const recordPeriod = time.Second // between two writes of a changed record
+const recordPeriod = time.Second // how often a changed record is written
 
-// Record is the position up to which events have reached all nodes, kept in a file. After a crash the
-// next leader publishes the events after it again.
+// Record persists the position up to which events have reached all nodes. After a crash, the next leader
+// republishes the events after it.
 type Record struct {
 	datadir.Published
-	path string // empty for a node in memory
+	path string // empty for an in-memory node
 	log  *slog.Logger
 }
 
@@ -36,8 +36,8 @@ func (r *Record) Sync() error {
 	return r.Save(r.path, true)
 }
 
-// Write writes the record if it has changed, without a sync. After a crash of the machine the file may
-// have an older position.
+// Write writes the record if it has changed, without syncing. After a host crash, the file may hold an older
+// position.
 func (r *Record) Write() {
 	if r.path == "" {
 		return

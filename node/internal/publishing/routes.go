@@ -9,25 +9,25 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-const lookPeriod = 10 * time.Millisecond // between two checks of the broker's routes
+const routePoll = 10 * time.Millisecond // how often the server's routes are checked
 
-// showRoutes sends the other nodes the routes of this node's broker until the first beacon counts. The
-// leader needs them for that. Events that this node's clients miss until then must be announced as
-// lost, so the exchange has to be quick.
-func (p *Publishing) showRoutes(ctx context.Context) {
-	tick := time.NewTicker(lookPeriod)
+// announceRoutes sends this server's routes to the other nodes until the first beacon is accepted, which
+// requires the leader to know them. Events that this node's clients miss until then must be announced as lost,
+// so the exchange has to be quick.
+func (p *Publishing) announceRoutes(ctx context.Context) {
+	tick := time.NewTicker(routePoll)
 	defer tick.Stop()
-	var shown map[string]uint64
+	var announced map[string]uint64
 	var due time.Time
-	pause := lookPeriod
+	pause := routePoll
 	for !p.received.Known() {
 		now, routes := time.Now(), p.Routes()
 		p.since.note(routes, now)
-		if !maps.Equal(routes, shown) {
-			shown, due, pause = routes, now, lookPeriod
+		if !maps.Equal(routes, announced) {
+			announced, due, pause = routes, now, routePoll
 		}
-		// The pause grows, because the other nodes may not be ready to receive this yet, and
-		// there may be no leader for long.
+		// Resend with backoff: the other nodes may not be listening yet, and there may be no leader for a long
+		// time.
 		if cluster, ok := p.cluster.Cluster(); ok && len(routes) > 0 && !now.Before(due) {
 			p.send(protocol.Ack{Cluster: cluster.ID, Node: p.options.Node, Routes: routes})
 			due, pause = now.Add(pause), min(2*pause, protocol.BeaconPeriod)
@@ -40,7 +40,7 @@ func (p *Publishing) showRoutes(ctx context.Context) {
 	}
 }
 
-// Routes returns the broker's routes to the brokers of the other members.
+// Routes returns the NATS server's routes to the other members' servers.
 func (p *Publishing) Routes() map[string]uint64 {
 	all := p.broker.Routes()
 	if all == nil {
@@ -55,15 +55,15 @@ func (p *Publishing) Routes() map[string]uint64 {
 	return routes
 }
 
-// SeesRoute reports whether the broker had a route to the broker of another node when it was last
-// checked. The checks end with the first beacon that counts. It is for tests.
+// SeesRoute reports whether the server had a route to another node's server at the last check. The checks end
+// with the first accepted beacon. It is for tests.
 func (p *Publishing) SeesRoute(node string) bool {
 	p.since.mu.Lock()
 	defer p.since.mu.Unlock()
 	return p.since.routes[node].number != 0
 }
 
-// routeTimes records since when the broker has each of its current routes.
+// routeTimes records when each current route was first seen.
 type routeTimes struct {
 	mu     sync.Mutex
 	routes map[string]route

@@ -12,8 +12,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/datadir"
 )
 
-// DrainTime limits how long a leader that is stopped waits until its events have reached all nodes.
-const DrainTime = publisher.AckPatience + time.Second
+// DrainTimeout limits how long a stopping leader waits for its events to reach all nodes.
+const DrainTimeout = publisher.AckPatience + time.Second
 
 // Beginning is the position at which a new leader starts to publish.
 type Beginning struct {
@@ -21,10 +21,10 @@ type Beginning struct {
 	lost  *protocol.Range // range to announce as lost; nil for none
 }
 
-// Beginning returns where a new leader starts to publish. Everything of earlier terms must be applied.
-// It starts after the recorded position. If there is no record, it starts after the current revision
-// and announces all before it as lost, unless the state is new. A record of another cluster, or of a
-// later revision than the current one, does not belong to this state and does not count.
+// Beginning returns where a new leader starts to publish. All entries of earlier terms must be applied.
+// Publishing resumes after the recorded position. Without a record it starts after the current revision and,
+// unless the state is new, announces everything before that as lost. A record from another cluster, or beyond
+// the current revision, does not belong to this state and is ignored.
 func (p *Publishing) Beginning() Beginning {
 	revision := p.cluster.Revision()
 	cluster, _ := p.cluster.Cluster()
@@ -39,7 +39,7 @@ func (p *Publishing) Beginning() Beginning {
 	return Beginning{revision, &protocol.Range{From: 1, To: revision}}
 }
 
-// Term is the publisher of one term in which this node leads.
+// Term is the publisher for one term in which this node is the leader.
 type Term struct {
 	*publisher.Publisher
 	ring *fanout.Ring
@@ -50,7 +50,7 @@ type Term struct {
 // number its beacons from 1 again.
 func (p *Publishing) Lead(term uint64, ring *fanout.Ring, begin Beginning) (*Term, error) {
 	cluster, _ := p.cluster.Cluster()
-	made, err := publisher.New(publisher.Options{
+	pub, err := publisher.New(publisher.Options{
 		Conn:     p.broker.Publisher,
 		Ring:     ring,
 		Subjects: p.options.Subjects,
@@ -72,12 +72,12 @@ func (p *Publishing) Lead(term uint64, ring *fanout.Ring, begin Beginning) (*Ter
 		return nil, err
 	}
 	p.heard.Store(new(time.Now()))
-	p.current.Store(made)
-	return &Term{made, ring, p.log}, nil
+	p.current.Store(pub)
+	return &Term{pub, ring, p.log}, nil
 }
 
-// RecordBeginning writes the record before the first write of a term. With it, a crash leads to
-// repeated events instead of a loss.
+// RecordBeginning writes the record before a term's first write, so that a crash causes duplicate events
+// instead of a loss.
 func (p *Publishing) RecordBeginning(term uint64, begin Beginning) {
 	if begin.lost != nil {
 		return
@@ -92,7 +92,7 @@ func (p *Publishing) End() { p.current.Store(nil) }
 
 // Drain waits until all committed changes have reached all live nodes. It is called on a clean stop.
 func (t *Term) Drain(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, DrainTime)
+	ctx, cancel := context.WithTimeout(ctx, DrainTimeout)
 	defer cancel()
 	target := t.ring.Revision()
 	if err := t.Publisher.Drain(ctx, target); err != nil {

@@ -11,7 +11,7 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/smalldisk"
 )
 
-// TestFullDisk: a full disk may cut a line short. The lines after it are complete, and tell how many others are lost.
+// TestFullDisk: a full disk may truncate a line. Later lines are complete, and report how many were lost.
 func TestFullDisk(t *testing.T) {
 	t.Parallel()
 	disk := smalldisk.New(t, 1<<20)

@@ -1,6 +1,6 @@
-// Package writelog keeps a file that tells who has changed which key: a line of JSON for each. Nothing waits for the
-// file. If it cannot be written in time, lines are lost, and the file says how many. After an error the node's log does,
-// too.
+// Package writelog records who changed which key, as one line of JSON per change. Writers never wait for the
+// file. If it cannot keep up, lines are dropped, and the file records how many. Write errors also go to the
+// node's log.
 package writelog
 
 import (
@@ -13,12 +13,12 @@ import (
 	"time"
 )
 
-// Line is a change of a key.
+// Line is one change to a key.
 type Line struct {
 	Time     time.Time `json:"time"`
-	User     string    `json:"user,omitempty"`    // who has logged in over HTTP
-	Address  string    `json:"address,omitempty"` // of the client, over HTTP
-	Reply    string    `json:"reply,omitempty"`   // subject for the answer, over NATS
+	User     string    `json:"user,omitempty"`    // the HTTP user
+	Address  string    `json:"address,omitempty"` // the HTTP client's address
+	Reply    string    `json:"reply,omitempty"`   // the NATS reply subject
 	Author   string    `json:"author,omitempty"`  // the client's claim, unless Verified
 	Verified bool      `json:"verified,omitempty"`
 	Op       string    `json:"op"`
@@ -28,12 +28,12 @@ type Line struct {
 }
 
 const (
-	waiting = 1 << 16     // lines that wait for the file
-	look    = time.Second // between two looks whether the file was renamed
-	collect = 64 << 10    // bytes that are written at once
+	queueSize    = 1 << 16     // lines that may be queued
+	rotationPoll = time.Second // how often to check whether the file was rotated
+	batchBytes   = 64 << 10    // bytes per write
 )
 
-// Log is the file. Any goroutine may use it.
+// Log is an open write log. It is safe for concurrent use.
 type Log struct {
 	path  string
 	log   *slog.Logger
@@ -42,14 +42,14 @@ type Log struct {
 	ended chan struct{}
 	wg    sync.WaitGroup
 
-	file   *os.File // nil if it could not be opened; like looked and cut, only run uses it
-	looked time.Time
-	cut    bool // the last line in the file is incomplete
+	file    *os.File // nil if it could not be opened; only run uses this and the following fields
+	checked time.Time
+	cut     bool // the last line in the file is incomplete
 }
 
 // Open opens or creates the file, and appends to it.
 func Open(path string, log *slog.Logger) (*Log, error) {
-	l := &Log{path: path, log: log, lines: make(chan Line, waiting), ended: make(chan struct{}), looked: time.Now()}
+	l := &Log{path: path, log: log, lines: make(chan Line, queueSize), ended: make(chan struct{}), checked: time.Now()}
 	var err error
 	if l.file, err = open(path); err != nil {
 		return nil, err
@@ -58,8 +58,8 @@ func Open(path string, log *slog.Logger) (*Log, error) {
 	return l, nil
 }
 
-// open opens the file. If that is an output of the process, the log shares it, because a second opening of a regular
-// file would write over the other lines.
+// open opens the file. For stdout and stderr it reuses the process's descriptor, because if that is a regular
+// file, a second descriptor would overwrite the other output.
 func open(path string) (*os.File, error) {
 	switch path {
 	case "/dev/stdout":
@@ -70,7 +70,7 @@ func open(path string) (*os.File, error) {
 	return os.OpenFile(path, os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o600)
 }
 
-// Add adds a line with the present time. It does not block.
+// Add queues a line with the current time. It does not block.
 func (l *Log) Add(line Line) {
 	line.Time = time.Now().UTC()
 	select {
@@ -80,14 +80,14 @@ func (l *Log) Add(line Line) {
 	}
 }
 
-// Close writes the lines that wait, and closes the file. Lines that are added later are lost.
+// Close writes the queued lines, and closes the file. Lines added later are lost.
 func (l *Log) Close() error {
 	close(l.ended)
 	l.wg.Wait()
 	return l.release()
 }
 
-// release closes the file, unless it belongs to the process.
+// release closes the file, unless it is stdout or stderr.
 func (l *Log) release() error {
 	if l.file == nil || l.file == os.Stdout || l.file == os.Stderr {
 		return nil
@@ -109,14 +109,14 @@ func (l *Log) run() {
 	}
 }
 
-// append writes a line, and others that wait.
+// append writes a line, together with any others that are queued.
 func (l *Log) append(line Line) {
 	var text bytes.Buffer
 	encoder := json.NewEncoder(&text)
 	encoder.SetEscapeHTML(false)
-	_ = encoder.Encode(line) // a buffer takes everything
+	_ = encoder.Encode(line) // writing to a buffer cannot fail
 	count := int64(1)
-	for ; len(l.lines) > 0 && text.Len() < collect; count++ {
+	for ; len(l.lines) > 0 && text.Len() < batchBytes; count++ {
 		_ = encoder.Encode(<-l.lines)
 	}
 	if lost := l.lost.Swap(0); lost > 0 {
@@ -133,12 +133,12 @@ func (l *Log) append(line Line) {
 	}
 }
 
-// write appends to the file, and returns how many lines it has written completely. If the file was renamed or removed, as
-// logrotate does, it begins a new one. A full disk may have cut the last line short, so that the next one needs a line end
-// before it.
+// write appends to the file, and returns how many complete lines it wrote. If the file was renamed or removed,
+// as by logrotate, it starts a new one. If a full disk truncated the last line, it first writes the missing
+// newline.
 func (l *Log) write(text []byte) (lines int, err error) {
-	if l.file == nil || time.Since(l.looked) >= look {
-		l.looked = time.Now()
+	if l.file == nil || time.Since(l.checked) >= rotationPoll {
+		l.checked = time.Now()
 		there, err := os.Stat(l.path)
 		var here os.FileInfo
 		if err == nil && l.file != nil {

@@ -8,16 +8,16 @@ import (
 	"testing"
 )
 
-// TestFileThatCannotBeWritten: lines are lost, and nobody waits. When the file can be written again, it tells how many
+// TestUnwritableFile: lines are dropped without blocking. Once the file is writable again, it records how many
 // are missing.
-func TestFileThatCannotBeWritten(t *testing.T) {
+func TestUnwritableFile(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "dir", "writes.log")
 	if _, err := Open(path, slog.New(slog.DiscardHandler)); err == nil {
 		t.Error("a file in a directory that does not exist was opened")
 	}
 	l := &Log{path: path, log: slog.New(slog.DiscardHandler), lines: make(chan Line, 2), ended: make(chan struct{})}
-	for range 5 { // three more than may wait
+	for range 5 { // three more than the queue holds
 		l.Add(Line{Op: "put", Key: "lost"})
 	}
 	l.append(<-l.lines)
@@ -30,7 +30,8 @@ func TestFileThatCannotBeWritten(t *testing.T) {
 		t.Fatal(err)
 	}
 	text, err := os.ReadFile(path)
-	if lines := strings.Split(string(text), "\n"); err != nil || len(lines) != 3 || !strings.Contains(lines[0], `"key":"kept"`) || !strings.Contains(lines[1], `"lost":5`) {
+	lines := strings.Split(string(text), "\n")
+	if err != nil || len(lines) != 3 || !strings.Contains(lines[0], `"key":"kept"`) || !strings.Contains(lines[1], `"lost":5`) {
 		t.Errorf("the file has %s, %v", text, err)
 	}
 }
