@@ -15,7 +15,7 @@ import (
 	"github.com/watchcast/watchcast/node"
 )
 
-// NATSConfigFile writes a configuration file for the embedded broker.
+// NATSConfigFile writes a config file for the embedded NATS server.
 func NATSConfigFile(t *testing.T, text string) string {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "clients.conf")
@@ -25,10 +25,10 @@ func NATSConfigFile(t *testing.T, text string) string {
 	return file
 }
 
-// OneUser lets a client take as long to log in as a busy machine needs.
+// OneUser defines the user app, with a login timeout that is long enough for a busy host.
 const OneUser = `authorization { timeout: 30, users = [ {user: app, password: secret} ] }` + "\n"
 
-// Refusals returns an option for a connection, and a channel with the permission errors of the broker.
+// Refusals returns a connection option, and a channel on which it reports the server's permission errors.
 func Refusals() (natsgo.Option, <-chan error) {
 	refused := make(chan error, 1024)
 	return natsgo.ErrorHandler(func(_ *natsgo.Conn, _ *natsgo.Subscription, err error) { refused <- err }), refused
@@ -115,9 +115,9 @@ func WantClientRules(t *testing.T, n *node.Node, url string, options ...natsgo.O
 	}
 }
 
-// wantForgesNothing sends valid requests of every kind with reply subjects that only nodes may publish
-// to. The requests are carried out, but their replies go nowhere. everything receives all subjects that
-// a client can subscribe to.
+// wantForgesNothing sends valid requests of every kind, with reply subjects that only nodes may publish to. The
+// requests are applied, but their replies must go nowhere. everything receives all subjects that a client can
+// subscribe to.
 func wantForgesNothing(t *testing.T, n *node.Node, conn *natsgo.Conn, everything <-chan *natsgo.Msg) {
 	t.Helper()
 	replies := []string{"watch.victim", "watch.a.b", "_watch.reset", "_watch.beacon", "_watch.ack", "kv.put.victim", "kv.delete.bait", "kv.batch"}
@@ -128,7 +128,7 @@ func wantForgesNothing(t *testing.T, n *node.Node, conn *natsgo.Conn, everything
 		for subject, payload := range map[string]string{
 			"kv.put.own": "forged", "kv.get.bait": "", "kv.get.absent": "", "kv.stale.get.bait": "", "kv.delete.own": "",
 			"kv.batch": `[{"op":"put","key":"own","value":"forged"}]`, "$SRV.PING": "", "$SRV.INFO.watchcast": "", "$SRV.STATS": "",
-			// The broker itself answers these requests.
+			// The NATS server itself replies to these requests.
 			"$SYS.REQ.USER.INFO": "", "$SYS.REQ.SERVER.PING.CONNZ": "", "$SYS.REQ.ACCOUNT.PING.CONNZ": "", "$SYS.REQ.ACCOUNT.PING.STATZ": "",
 		} {
 			if err := conn.PublishRequest(subject, reply, []byte(payload)); err != nil {
@@ -138,15 +138,15 @@ func wantForgesNothing(t *testing.T, n *node.Node, conn *natsgo.Conn, everything
 		if strings.HasPrefix(reply, "kv.") {
 			continue // clients may publish requests themselves
 		}
-		// The broker itself publishes a trace if a message asks for one.
+		// The NATS server itself publishes a trace if a message requests one.
 		m := natsgo.NewMsg("traced")
 		m.Header.Set("Nats-Trace-Dest", reply)
 		if err := conn.PublishMsg(m); err != nil {
 			t.Fatal(err)
 		}
 	}
-	// Requests of one client are answered in order, and events are in the order of revisions. So
-	// after these replies everything before them is done.
+	// One client's requests are served in order, and events are in revision order, so these replies prove that
+	// everything before them is done.
 	for _, subject := range []string{"kv.get.bait", "kv.stale.get.bait"} {
 		if reply := Request(t, conn, subject, nil); string(reply.Data) != "bait" {
 			t.Fatalf("%s after the forgeries: %v %q", subject, reply.Header, reply.Data)
@@ -223,7 +223,7 @@ func WantOnlyApp(t *testing.T, n *node.Node, app *natsgo.Conn, refused <-chan er
 	}
 	WantValue(t, n, "app.color", "blue", revision)
 
-	// The permission to list is for the prefix in the subject, whatever the payload requests.
+	// The permission to list covers the prefix in the subject, whatever the payload requests.
 	reply := Request(t, app, "kv.list.app", []byte(">"))
 	if code := reply.Header.Get("Nats-Service-Error-Code"); code != "400" {
 		t.Errorf("a list of everything in the scope of a prefix is answered with %q: %q", code, reply.Data)

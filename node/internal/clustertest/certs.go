@@ -73,7 +73,7 @@ func (a *Authority) Issue(changes ...func(*x509.Certificate)) node.RaftTLS {
 	return f
 }
 
-// Into is issue with existing files, which it overwrites.
+// Into is [Authority.Issue] for existing files, which it overwrites.
 func (a *Authority) Into(f node.RaftTLS, changes ...func(*x509.Certificate)) {
 	a.t.Helper()
 	serial, err := rand.Int(rand.Reader, big.NewInt(1<<62))
@@ -105,8 +105,8 @@ func (a *Authority) Into(f node.RaftTLS, changes ...func(*x509.Certificate)) {
 	}
 }
 
-// TLSBlock returns a tls section for a configuration file. With mutual it also has a CA, and requires
-// client certificates.
+// TLSBlock returns a tls section for a config file. With mutual, it also includes a CA and requires client
+// certificates.
 func TLSBlock(files node.RaftTLS, mutual bool) string {
 	block := `tls { timeout: 30, cert_file: "` + files.Cert + `", key_file: "` + files.Key + `"`
 	if mutual {

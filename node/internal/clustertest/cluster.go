@@ -17,8 +17,8 @@ import (
 	"github.com/watchcast/watchcast/node"
 )
 
-// StartCluster starts nodes n1, n2, … of one cluster, whose brokers have routes, and waits until they have
-// a leader. adjust may change each configuration.
+// StartCluster starts nodes n1, n2, … with routes between their NATS servers, and waits until they have a
+// leader. adjust may change each configuration.
 func StartCluster(t testing.TB, size int, adjust ...func(*node.Config)) []*node.Node {
 	t.Helper()
 	var nodes []*node.Node
@@ -73,7 +73,8 @@ func ClusterConfigs(t testing.TB, size int, adjust ...func(*node.Config)) (confi
 	return configs
 }
 
-// TryStartCluster starts the nodes without waiting for a leader. It returns nil if another process has taken one of the free ports.
+// TryStartCluster starts the nodes without waiting for a leader. It returns nil if another process has taken
+// one of the free ports.
 func TryStartCluster(t testing.TB, size int, adjust ...func(*node.Config)) (nodes []*node.Node) {
 	t.Helper()
 	for _, c := range ClusterConfigs(t, size, adjust...) {
@@ -110,9 +111,8 @@ func Split(t testing.TB, nodes []*node.Node) (leader *node.Node, others []*node.
 	return leader, others
 }
 
-// AwaitSubscriptions waits until a request at any broker reaches the leader, and its event reaches every subscriber.
-// Then the brokers know all subscriptions. It also consumes the events that the watchers received
-// meanwhile.
+// AwaitSubscriptions waits until subscriptions have propagated to all NATS servers: a request to any of them
+// reaches the leader, and its event reaches every subscriber. It also drains those events from the watchers.
 func AwaitSubscriptions(t *testing.T, nodes []*node.Node, streams []*Subscriber, watchers []*fanout.Watcher) {
 	t.Helper()
 	var last uint64
@@ -139,7 +139,7 @@ func AwaitSubscriptions(t *testing.T, nodes []*node.Node, streams []*Subscriber,
 	}
 }
 
-// AwaitLeader waits until one of the nodes leads, and returns it. If there is no leader, it triggers an
+// AwaitLeader waits until one of the nodes is the leader, and returns it. If there is none, it triggers an
 // election, because the election timeout in tests is long.
 func AwaitLeader(t *testing.T, nodes []*node.Node) *node.Node {
 	t.Helper()
@@ -160,8 +160,8 @@ func AwaitLeader(t *testing.T, nodes []*node.Node) *node.Node {
 	return leader
 }
 
-// elect makes the node with the longest log stand for election if no node leads or stands. It sends the request
-// with which a leader hands leadership over.
+// elect makes the node with the longest log stand for election, unless there is a leader or a candidate. It
+// sends TimeoutNow, as in a leadership transfer.
 func elect(nodes []*node.Node) {
 	var next, other *node.Node
 	for _, n := range nodes {
@@ -180,9 +180,14 @@ func elect(nodes []*node.Node) {
 	}
 	for _, s := range Inside(other).Consensus.Configuration() {
 		if s.ID == RaftID(next) && s.Suffrage == raft.Voter {
-			header := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(RaftID(other)), Addr: []byte(Inside(other).Consensus.Address())}
+			header := raft.RPCHeader{
+				ProtocolVersion: raft.ProtocolVersionMax,
+				ID:              []byte(RaftID(other)),
+				Addr:            []byte(Inside(other).Consensus.Address()),
+			}
+			request := &raft.TimeoutNowRequest{RPCHeader: header}
 			// If this request is lost, the nodes elect a leader after the election timeout.
-			go Inside(other).Consensus.Transport.TimeoutNow(s.ID, s.Address, &raft.TimeoutNowRequest{RPCHeader: header}, new(raft.TimeoutNowResponse))
+			go Inside(other).Consensus.Transport.TimeoutNow(s.ID, s.Address, request, new(raft.TimeoutNowResponse))
 		}
 	}
 }
@@ -196,7 +201,7 @@ func BootstrapConfigs(t *testing.T, size int) []node.Config {
 	})
 }
 
-// JoinConfig returns the configuration of a node that joins the cluster of the node through.
+// JoinConfig returns the configuration of a node that joins through another node's HTTP URL.
 func JoinConfig(t *testing.T, through *node.Node, id string) node.Config {
 	t.Helper()
 	c := SingleWithHTTP(t)
@@ -235,7 +240,7 @@ func Join(t *testing.T, c node.Config) *node.Node {
 	return n
 }
 
-// AwaitMember waits until n has the member as a voter, or as a non-voter.
+// AwaitMember waits until n lists the member as a voter, or as a non-voter.
 func AwaitMember(t *testing.T, n *node.Node, id string, voter bool) {
 	t.Helper()
 	wait.Eventually(t, id+" is a member", func() bool {
@@ -243,7 +248,7 @@ func AwaitMember(t *testing.T, n *node.Node, id string, voter bool) {
 	})
 }
 
-// AwaitGone waits until n no longer has the member.
+// AwaitGone waits until n no longer lists the member.
 func AwaitGone(t *testing.T, n *node.Node, id string) {
 	t.Helper()
 	wait.Eventually(t, id+" is no member", func() bool {
@@ -251,7 +256,7 @@ func AwaitGone(t *testing.T, n *node.Node, id string) {
 	})
 }
 
-// MemberNames returns the members that n has, without values that change by themselves.
+// MemberNames returns n's member list, without the fields that change over time.
 func MemberNames(n *node.Node) []string {
 	var names []string
 	for _, m := range n.Members() {

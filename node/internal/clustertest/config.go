@@ -11,17 +11,17 @@ import (
 	"github.com/watchcast/watchcast/node"
 )
 
-// Attempts is how often a test sets up a race again if the machine was too slow for it.
+// Attempts is how many times a test sets up a race if the host is too slow for it.
 const Attempts = 5
 
-// ElectionTimeout is for clusters that must keep their leader although a busy machine has long pauses.
-// If they lose it, AwaitLeader triggers an election at once.
+// ElectionTimeout is for clusters that must keep their leader through long pauses on a busy host. If they lose
+// it, AwaitLeader triggers an election immediately.
 const ElectionTimeout = 5 * time.Second
 
-// routePing keeps the routes between the brokers of a cluster although a busy machine answers pings late.
+// routePing keeps routes up even if a busy host answers pings late.
 const routePing = 5 * time.Second
 
-// ShortElectionTimeout is for clusters that must notice a lost majority soon.
+// ShortElectionTimeout is for clusters that must notice a lost quorum quickly.
 func ShortElectionTimeout(c *node.Config) { c.ElectionTimeout = 3 * time.Second }
 
 // QuickClose is for nodes that close while the others store nothing.
@@ -30,7 +30,8 @@ func QuickClose(c *node.Config) { Tuning(c).CloseTimeout = time.Second }
 // KeepDeadLeader is for tests that act as the other nodes of a cluster.
 func KeepDeadLeader(c *node.Config) { Tuning(c).KeepDeadLeader = true }
 
-// NoWaitForRecord makes snapshots not wait for the record of published events, which takes up to a beacon period.
+// NoWaitForRecord stops snapshots from waiting for the record of published events, which takes up to a beacon
+// period.
 func NoWaitForRecord(c *node.Config) { Tuning(c).RecordTimeout = time.Millisecond }
 
 // Single returns the configuration of a single node on free ports.
@@ -58,12 +59,12 @@ func SingleWithHTTP(t *testing.T) node.Config {
 // WithHTTP enables HTTP on the nodes of a cluster, so that others can join through it.
 func WithHTTP(c *node.Config) { c.HTTP = "127.0.0.1:0" }
 
-// InMemory makes nodes keep everything in memory. There a snapshot removes log entries at once, so a
-// node that lacks them gets the snapshot. On disk, entries stay until their segment is full.
+// InMemory makes nodes keep everything in memory. A snapshot then removes log entries immediately, so a node
+// that lacks them receives the snapshot. On disk, entries stay until their segment is full.
 func InMemory(c *node.Config) { c.DataDir, c.InMemory = "", true }
 
-// OnDiskAndInMemory runs a test with nodes on disk, and with nodes in memory; with only one of these, chosen at random,
-// unless long tests run completely.
+// OnDiskAndInMemory runs a test with nodes on disk and with nodes in memory. A short run picks one of the two
+// at random.
 func OnDiskAndInMemory(t *testing.T, test func(t *testing.T, adjust func(*node.Config))) {
 	kinds := []string{"on disk", "in memory"}
 	if rand.IntN(2) == 0 {
@@ -77,7 +78,7 @@ func OnDiskAndInMemory(t *testing.T, test func(t *testing.T, adjust func(*node.C
 	}
 }
 
-// FirstFormat bootstraps a cluster without history, in the state in which an upgrade from the first release leaves it.
+// FirstFormat bootstraps a cluster without history, as an upgrade from version 0.1 leaves it.
 func FirstFormat(c *node.Config) { Tuning(c).FirstFormat = true }
 
 // StoppedClock stops the cluster's time, so that keys expire only when the test calls [Advance].

@@ -68,15 +68,15 @@ func Do(t *testing.T, method, url, body string, headers ...string) Response {
 	return Response{resp.StatusCode, resp.Header, string(data)}
 }
 
-// EventStream is a watch over HTTP.
+// EventStream is an HTTP watch.
 type EventStream struct {
 	t    *testing.T
 	Next func() (sse.Event, error, bool)
-	ID   string // id of the last event
+	ID   string // ID of the last event
 	Stop func()
 }
 
-// WatchHTTP starts a watch over HTTP. It resumes after lastID unless that is empty.
+// WatchHTTP starts an HTTP watch. It resumes after lastID unless that is empty.
 func WatchHTTP(t *testing.T, url, lastID string) *EventStream {
 	t.Helper()
 	ctx, cancel := context.WithCancel(wait.Bounded(t))

@@ -13,100 +13,7 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-// Reached reports whether the watch has returned a change at this revision or later.
-func (m *Mirror) Reached(revision uint64) bool {
-	m.Lock()
-	defer m.Unlock()
-	return slices.ContainsFunc(m.all, func(u nats.Update) bool { return u.Kind == nats.Changed && u.Event.Revision == revision })
-}
-
-// Receiver returns what a self-healing watch returned.
-func (m *Mirror) Receiver(log *fanouttest.Log, name, pattern string) *fanouttest.Receiver {
-	m.t.Helper()
-	r := log.Receiver(name, FilterOf(m.t, pattern), 0, fanouttest.Healing())
-	m.Lock()
-	defer m.Unlock()
-	for _, u := range m.all {
-		switch {
-		case u.Kind == nats.Changed && u.Asked:
-			r.Answer(u.Event)
-		case u.Kind == nats.Changed:
-			r.Receive(u.Event)
-		case u.Kind == nats.Synced || u.Kind == nats.Fresh:
-			r.Receive(&fanout.Event{Op: fanout.Progress, Revision: u.Revision})
-		}
-	}
-	return r
-}
-
-// RawReceiver returns what a raw watch returned. The watch may report losses for several reasons, but
-// the check accepts only those that the next event of the key also reported.
-func (m *Mirror) RawReceiver(log *fanouttest.Log, name, pattern string, last uint64) *fanouttest.Receiver {
-	m.t.Helper()
-	m.Lock()
-	defer m.Unlock()
-	i := slices.IndexFunc(m.all, func(u nats.Update) bool { return u.Kind == nats.Synced })
-	filter := FilterOf(m.t, pattern)
-	r := log.Receiver(name, filter, m.all[i].Revision, fanouttest.AtLeastOnce())
-	for _, u := range m.all {
-		switch {
-		case u.Kind == nats.Changed:
-			r.Receive(u.Event)
-		case u.Kind == nats.Lost && u.Key != "":
-			r.Receive(&fanout.Event{Op: fanout.Lagged, Key: u.Key, PrevRevision: u.Range.From, Revision: u.Range.To})
-		}
-	}
-	r.Read(last, log.State(last, filter))
-	return r
-}
-
-// GaveOrLost reports whether the watch has given a key this value or has reported a loss since it last
-// gave the key.
-func (m *Mirror) GaveOrLost(key, value string) bool {
-	m.Lock()
-	defer m.Unlock()
-	if m.values[key] == value {
-		return true
-	}
-	for _, u := range slices.Backward(m.all) {
-		switch {
-		case u.Kind == nats.Lost && (u.Key == "" || u.Key == key):
-			return true
-		case u.Kind == nats.Changed && u.Event.Key == key:
-			return false
-		}
-	}
-	return false
-}
-
-// Chained fails the test if the watch skipped a change of a key without reporting a loss before the
-// next change of that key.
-func (m *Mirror) Chained() {
-	m.t.Helper()
-	m.Lock()
-	defer m.Unlock()
-	seen := make(map[string]uint64)
-	told := make(map[string]bool)
-	for _, u := range m.all {
-		switch {
-		case u.Kind == nats.Lost && u.Key != "":
-			told[u.Key] = true
-		case u.Kind == nats.Lost:
-			for key := range seen {
-				told[key] = true
-			}
-		case u.Kind == nats.Changed:
-			e := u.Event
-			if before := seen[e.Key]; before > 0 && e.PrevRevision > before && !told[e.Key] {
-				m.t.Errorf("%s at %d follows %d, and the loss of %d was not reported", e.Key, e.Revision, before, e.PrevRevision)
-			}
-			seen[e.Key] = e.Revision
-			delete(told, e.Key)
-		}
-	}
-}
-
-// Mirror is the state that the updates of a watch add up to.
+// Mirror is the state that results from applying a watch's updates.
 type Mirror struct {
 	t       *testing.T
 	Watch   *nats.Watch
@@ -195,7 +102,7 @@ func (m *Mirror) Told(kind nats.UpdateKind) (n int) {
 	return n
 }
 
-// Equals waits until the mirror has the state want. There must be no more writes.
+// Equals waits until the mirror's state is want. Writes must have stopped.
 func (m *Mirror) Equals(what string, want map[string]string) {
 	m.t.Helper()
 	same := false
@@ -212,4 +119,97 @@ func (m *Mirror) Equals(what string, want map[string]string) {
 		same = maps.Equal(m.values, want)
 		return same
 	})
+}
+
+// Reached reports whether the watch has returned a change at this revision.
+func (m *Mirror) Reached(revision uint64) bool {
+	m.Lock()
+	defer m.Unlock()
+	return slices.ContainsFunc(m.all, func(u nats.Update) bool { return u.Kind == nats.Changed && u.Event.Revision == revision })
+}
+
+// Receiver returns what a self-healing watch returned.
+func (m *Mirror) Receiver(log *fanouttest.Log, name, pattern string) *fanouttest.Receiver {
+	m.t.Helper()
+	r := log.Receiver(name, FilterOf(m.t, pattern), 0, fanouttest.Healing())
+	m.Lock()
+	defer m.Unlock()
+	for _, u := range m.all {
+		switch {
+		case u.Kind == nats.Changed && u.Asked:
+			r.Answer(u.Event)
+		case u.Kind == nats.Changed:
+			r.Receive(u.Event)
+		case u.Kind == nats.Synced || u.Kind == nats.Fresh:
+			r.Receive(&fanout.Event{Op: fanout.Progress, Revision: u.Revision})
+		}
+	}
+	return r
+}
+
+// RawReceiver returns what a raw watch returned. The watch may report losses for several reasons, but
+// the check accepts only those that the next event of the key also reported.
+func (m *Mirror) RawReceiver(log *fanouttest.Log, name, pattern string, last uint64) *fanouttest.Receiver {
+	m.t.Helper()
+	m.Lock()
+	defer m.Unlock()
+	i := slices.IndexFunc(m.all, func(u nats.Update) bool { return u.Kind == nats.Synced })
+	filter := FilterOf(m.t, pattern)
+	r := log.Receiver(name, filter, m.all[i].Revision, fanouttest.AtLeastOnce())
+	for _, u := range m.all {
+		switch {
+		case u.Kind == nats.Changed:
+			r.Receive(u.Event)
+		case u.Kind == nats.Lost && u.Key != "":
+			r.Receive(&fanout.Event{Op: fanout.Lagged, Key: u.Key, PrevRevision: u.Range.From, Revision: u.Range.To})
+		}
+	}
+	r.Read(last, log.State(last, filter))
+	return r
+}
+
+// GaveOrLost reports whether the watch has delivered this value for the key, or has reported a loss since the
+// key's last change.
+func (m *Mirror) GaveOrLost(key, value string) bool {
+	m.Lock()
+	defer m.Unlock()
+	if m.values[key] == value {
+		return true
+	}
+	for _, u := range slices.Backward(m.all) {
+		switch {
+		case u.Kind == nats.Lost && (u.Key == "" || u.Key == key):
+			return true
+		case u.Kind == nats.Changed && u.Event.Key == key:
+			return false
+		}
+	}
+	return false
+}
+
+// Chained fails the test if the watch skipped a change of a key without reporting a loss before the
+// next change of that key.
+func (m *Mirror) Chained() {
+	m.t.Helper()
+	m.Lock()
+	defer m.Unlock()
+	seen := make(map[string]uint64)
+	told := make(map[string]bool)
+	for _, u := range m.all {
+		switch {
+		case u.Kind == nats.Lost && u.Key != "":
+			told[u.Key] = true
+		case u.Kind == nats.Lost:
+			for key := range seen {
+				told[key] = true
+			}
+		case u.Kind == nats.Changed:
+			e := u.Event
+			if before := seen[e.Key]; before > 0 && e.PrevRevision > before && !told[e.Key] {
+				m.t.Errorf("%s at %d follows %d, and the loss of %d was not reported", e.Key, e.Revision, before, e.PrevRevision)
+			}
+			seen[e.Key] = e.Revision
+			delete(told, e.Key)
+		}
+	}
 }

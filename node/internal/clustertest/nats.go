@@ -28,7 +28,7 @@ func Request(t *testing.T, conn *natsgo.Conn, subject string, value []byte) *nat
 	ctx := wait.Bounded(t)
 	for {
 		reply, err := conn.RequestWithContext(ctx, subject, value)
-		if errors.Is(err, natsgo.ErrNoResponders) { // the broker knows no leader yet: try again
+		if errors.Is(err, natsgo.ErrNoResponders) { // the leader's subscription has not arrived yet
 			lifecycle.Pause(ctx, consensus.LeaderPoll)
 			continue
 		}

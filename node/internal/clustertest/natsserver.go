@@ -21,8 +21,8 @@ import (
 	"github.com/watchcast/watchcast/node"
 )
 
-// natsServerFile is a variable that makes the test binary run nats-server with this configuration file.
-// The test binary contains nats-server already; to build another program would take seconds.
+// natsServerFile is an environment variable that makes the test binary run nats-server with the given config
+// file. The binary already contains nats-server, and building another one would take seconds.
 const natsServerFile = "WATCHCAST_TEST_NATS_SERVER"
 
 // runNATSServer runs nats-server as its own main function does.
@@ -78,7 +78,7 @@ func NATSServers(t *testing.T) func(file, addr string) *NATSServer {
 	}
 }
 
-// NATSServer is a broker in its own process.
+// NATSServer is a nats-server in its own process.
 type NATSServer struct {
 	cmd  *exec.Cmd
 	Addr string
@@ -93,15 +93,15 @@ func (s *NATSServer) Kill() {
 	})
 }
 
-// ExternalBroker starts a broker that outlives the nodes of a test, so a subscriber at it receives
-// everything that they publish.
+// ExternalBroker starts a NATS server that outlives a test's nodes, so that its subscribers receive everything
+// that they publish.
 func ExternalBroker(t *testing.T) *natsgo.Conn {
 	t.Helper()
 	s, _ := natstest.Serve(t, &server.Options{})
 	return Connect(t, s.ClientURL())
 }
 
-// OnBroker returns the configuration of a single node that uses an external broker.
+// OnBroker returns the configuration of a single node that uses an external NATS server.
 func OnBroker(t *testing.T, conn *natsgo.Conn) node.Config {
 	c := Single(t)
 	c.NATS, c.NATSURL = "", conn.ConnectedUrl()
@@ -117,8 +117,8 @@ func AsJSON(t *testing.T, v any) string {
 	return string(data)
 }
 
-// SampleConfig writes a configuration from the documentation into a file, with the given replacements, so
-// that the tests run what is documented.
+// SampleConfig writes a config file from the docs, with the given replacements, so that tests run what is
+// documented.
 func SampleConfig(t *testing.T, name string, replace ...string) string {
 	t.Helper()
 	page := "external-nats.md"

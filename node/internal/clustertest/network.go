@@ -25,19 +25,19 @@ func StartLinked(t *testing.T, size int, adjust ...func(*node.Config)) (nodes []
 				c.Peers[id] = links[id].Addr()
 			}
 		}
-		c.Raft, c.RaftAdvertise = links[c.ID].To, c.Peers[c.ID] // not reached in any other way
+		c.Raft, c.RaftAdvertise = links[c.ID].To, c.Peers[c.ID] // reachable only through the link
 	}}, adjust...)...)
 	return nodes, links
 }
 
-// Network is a cluster of three nodes with a link for each connection: for Raft between two nodes,
-// between two brokers, and between a broker and its clients.
+// Network is a three-node cluster with a faulty link on every connection: Raft between two nodes, routes
+// between two NATS servers, and each server's clients.
 type Network struct {
 	t       *testing.T
 	Nodes   []*node.Node
 	Raft    map[string]*faultnet.Link // "n1-n2": connections from n1 to n2
 	Routes  map[string]*faultnet.Link // "n2-n1": the route that n2 dials to n1
-	Clients map[string]*faultnet.Link // clients of a node's broker
+	Clients map[string]*faultnet.Link // clients of a node's NATS server
 }
 
 // StartNetwork starts the cluster and waits for a leader.
@@ -45,11 +45,11 @@ func StartNetwork(t *testing.T, adjust ...func(*node.Config)) *Network {
 	t.Helper()
 	w := &Network{t: t, Raft: make(map[string]*faultnet.Link), Routes: make(map[string]*faultnet.Link), Clients: make(map[string]*faultnet.Link)}
 	w.Nodes = StartCluster(t, 3, append([]func(*node.Config){LinkRoutes(t, w.Routes), LinkRaft(t, w.Raft), func(c *node.Config) {
-		// Long enough for pauses of the machine, short enough for quick elections.
+		// Long enough to survive pauses on a busy host, but short enough for quick elections.
 		c.ElectionTimeout = 1500 * time.Millisecond
 		// The default, so that the NATS servers notice a partition as soon as in production.
 		Tuning(c).RoutePing = 0
-		// The nodes cannot agree on one address for each, so none may tell the leader its own.
+		// Each node sees the others at different addresses, so none may report its own to the leader.
 		Tuning(c).ChangeTimeout = time.Nanosecond
 	}}, adjust...)...)
 	for _, n := range w.Nodes {
@@ -61,7 +61,7 @@ func StartNetwork(t *testing.T, adjust ...func(*node.Config)) *Network {
 // Hop is a link as one of its two ends sees it.
 type Hop struct {
 	*faultnet.Link
-	Dialled bool // this end has dialled, not the other one
+	Dialled bool // this end dialed the connection
 }
 
 // Path is all links between two ends, as the first end sees them.
@@ -72,7 +72,7 @@ func (w *Network) RaftPath(from, to *node.Node) Path {
 	return Path{{w.Raft[from.ID()+"-"+to.ID()], true}, {w.Raft[to.ID()+"-"+from.ID()], false}}
 }
 
-// Apart returns the path for Raft between a node and all others.
+// Apart returns the Raft path between a node and all the others.
 func (w *Network) Apart(from *node.Node) (p Path) {
 	for _, n := range w.Nodes {
 		if n != from {
@@ -82,7 +82,7 @@ func (w *Network) Apart(from *node.Node) (p Path) {
 	return p
 }
 
-// RoutePath returns the path between the brokers of two nodes.
+// RoutePath returns the path between two nodes' NATS servers.
 func (w *Network) RoutePath(from, to *node.Node) Path {
 	if k := w.Routes[from.ID()+"-"+to.ID()]; k != nil {
 		return Path{{k, true}}
@@ -90,10 +90,10 @@ func (w *Network) RoutePath(from, to *node.Node) Path {
 	return Path{{w.Routes[to.ID()+"-"+from.ID()], false}}
 }
 
-// ClientPath returns the path between a node's broker and its clients.
+// ClientPath returns the path between a node's NATS server and its clients.
 func (w *Network) ClientPath(n *node.Node) Path { return Path{{w.Clients[n.ID()], false}} }
 
-// Hold holds what the first end sends (there), and what it receives (back).
+// Hold stalls what the first end sends (there), and what it receives (back).
 func (p Path) Hold(there, back bool) {
 	for _, h := range p {
 		if h.Dialled {
@@ -112,8 +112,8 @@ func (p Path) Each(do func(*faultnet.Link)) {
 
 func (p Path) Heal() { p.Each((*faultnet.Link).Heal) }
 
-// Nowhere is an address without a server. The brokers advertise it for routes, so that they can reach
-// each other only through the links.
+// Nowhere is an address without a server. NATS servers advertise it for routes, so that they can reach each
+// other only through the links.
 const Nowhere = "127.0.0.1:1"
 
 // LinkRaft makes each node of a cluster reach the others through links of its own. It adds the links to
@@ -134,8 +134,8 @@ func LinkRaft(t *testing.T, links map[string]*faultnet.Link) func(*node.Config) 
 	}
 }
 
-// LinkRoutes makes the brokers of a cluster connect through links. It adds the links to the map, as
-// "n2-n1" for the route that n2 dials to n1.
+// LinkRoutes makes a cluster's NATS servers connect through links. It adds the links to the map, as "n2-n1" for
+// the route that n2 dials to n1.
 func LinkRoutes(t *testing.T, links map[string]*faultnet.Link) func(*node.Config) {
 	return func(c *node.Config) {
 		var own int
@@ -153,7 +153,7 @@ func LinkRoutes(t *testing.T, links map[string]*faultnet.Link) func(*node.Config
 	}
 }
 
-// LinkConn connects through a link, and does not learn other servers.
+// LinkConn connects through a link, and ignores discovered servers.
 func LinkConn(t *testing.T, k *faultnet.Link) *natsgo.Conn {
 	t.Helper()
 	return Connect(t, k.URL(), append(nats.ClientConn(), natsgo.IgnoreDiscoveredServers())...)

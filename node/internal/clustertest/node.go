@@ -20,7 +20,7 @@ func Start(t *testing.T, c node.Config) *node.Node {
 	ctx := wait.Bounded(t)
 	n, err := node.Start(ctx, c)
 	for errors.Is(err, node.ErrListen) && ctx.Err() == nil {
-		// A process that another test begins has the ports of stopped nodes until it runs its own program.
+		// Between fork and exec, another test's child process holds the ports of stopped nodes.
 		n, err = node.Start(ctx, c)
 	}
 	if err != nil {
@@ -64,8 +64,8 @@ func Stop(t testing.TB, n *node.Node) {
 	}
 }
 
-// Shutdown stops a node after its test. It stops Raft first. Otherwise the node would try to hand leadership
-// over and wait for acknowledgements, which takes seconds if the others are stopped.
+// Shutdown stops a node after its test. It stops Raft first, because the node would otherwise try to transfer
+// leadership and wait for acknowledgements, which takes seconds if the others have stopped.
 func Shutdown(t testing.TB, n *node.Node) {
 	t.Helper()
 	if !Inside(n).Life.Closing() {
@@ -77,9 +77,9 @@ func Shutdown(t testing.TB, n *node.Node) {
 	Stop(t, n)
 }
 
-// Kill ends a node as a crash would: it publishes nothing more. Its files stay intact, which does not
-// matter here. If next is not nil, the node hands leadership to it before its Raft ends, if it still
-// leads.
+// Kill stops a node as a crash would, so that it publishes nothing more. Its files stay intact, which does not
+// matter here. If next is not nil and the node is still the leader, it transfers leadership to next before its
+// Raft stops.
 func Kill(t *testing.T, n, next *node.Node) {
 	t.Helper()
 	Inside(n).Broker.Publisher.Close()

@@ -17,13 +17,12 @@ import (
 	"github.com/watchcast/watchcast/node/internal/transport"
 )
 
-// Impersonator sends Raft requests in the name of a node, over connections of its own. The node may be
-// stopped.
+// Impersonator sends Raft requests in a node's name, over its own connections. The node may be stopped.
 type Impersonator struct {
 	t         *testing.T
 	Of        *node.Node
 	transport *raft.NetworkTransport
-	ID        string // node id in its requests
+	ID        string // node ID in its requests
 }
 
 // Impersonate returns an [Impersonator] of n.
@@ -34,7 +33,12 @@ func Impersonate(t *testing.T, n *node.Node) Impersonator {
 		t.Fatal(err)
 	}
 	layer := transport.NewLayer(listener, transport.LayerOptions{Auth: Inside(n).Consensus.Auth})
-	transport := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{Stream: layer, MaxPool: 1, Timeout: wait.Patience, Logger: consensus.RaftLogger(wait.Logger(t))})
+	transport := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
+		Stream:  layer,
+		MaxPool: 1,
+		Timeout: wait.Patience,
+		Logger:  consensus.RaftLogger(wait.Logger(t)),
+	})
 	t.Cleanup(func() { transport.Close() })
 	return Impersonator{t, n, transport, n.ID()}
 }
@@ -55,8 +59,8 @@ func (g Impersonator) Append(to *node.Node, term uint64, behind raft.Log, n int)
 	}
 }
 
-// Heartbeat sends a heartbeat as the leader of the other node's current term, and reports whether that
-// accepts it.
+// Heartbeat sends a heartbeat as the leader of the other node's current term, and reports whether it was
+// accepted.
 func (g Impersonator) Heartbeat(to *node.Node) (agreed bool) {
 	g.t.Helper()
 	return g.Send(to, &raft.AppendEntriesRequest{RPCHeader: g.Header(), Term: Inside(to).Consensus.Raft.CurrentTerm()})
@@ -72,7 +76,9 @@ func (g Impersonator) Send(to *node.Node, request *raft.AppendEntriesRequest) (a
 }
 
 // Install sends a snapshot.
-func (g Impersonator) Install(to *node.Node, term uint64, meta *raft.SnapshotMeta, data io.Reader) (answer raft.InstallSnapshotResponse, err error) {
+func (g Impersonator) Install(
+	to *node.Node, term uint64, meta *raft.SnapshotMeta, data io.Reader,
+) (answer raft.InstallSnapshotResponse, err error) {
 	err = g.transport.InstallSnapshot(RaftID(to), Inside(to).Consensus.Address(), &raft.InstallSnapshotRequest{
 		RPCHeader: g.Header(), SnapshotVersion: meta.Version, Term: term, Leader: []byte(Inside(g.Of).Consensus.Address()),
 		LastLogIndex: meta.Index, LastLogTerm: meta.Term, Size: meta.Size,
@@ -81,11 +87,12 @@ func (g Impersonator) Install(to *node.Node, term uint64, meta *raft.SnapshotMet
 	return answer, err
 }
 
-// HandOver makes a node stand for election at once.
+// HandOver makes a node stand for election immediately.
 func (g Impersonator) HandOver(to *node.Node) {
 	g.t.Helper()
 	var answer raft.TimeoutNowResponse
-	if err := g.transport.TimeoutNow(RaftID(to), Inside(to).Consensus.Address(), &raft.TimeoutNowRequest{RPCHeader: g.Header()}, &answer); err != nil {
+	request := &raft.TimeoutNowRequest{RPCHeader: g.Header()}
+	if err := g.transport.TimeoutNow(RaftID(to), Inside(to).Consensus.Address(), request, &answer); err != nil {
 		g.t.Fatal(err)
 	}
 }
@@ -94,16 +101,18 @@ func (g Impersonator) HandOver(to *node.Node) {
 func (g Impersonator) Votes(who *node.Node, term uint64, end raft.Log) bool {
 	g.t.Helper()
 	var answer raft.RequestVoteResponse
-	request := &raft.RequestVoteRequest{RPCHeader: g.Header(), Term: term, LastLogIndex: end.Index, LastLogTerm: end.Term, LeadershipTransfer: true}
+	request := &raft.RequestVoteRequest{
+		RPCHeader: g.Header(), Term: term, LastLogIndex: end.Index, LastLogTerm: end.Term, LeadershipTransfer: true,
+	}
 	if err := g.transport.RequestVote(RaftID(who), Inside(who).Consensus.Address(), request, &answer); err != nil {
 		g.t.Fatal(err)
 	}
 	return answer.Granted
 }
 
-// Depose makes a leader or candidate a follower, once its log reaches the index entry. It asks the node for a
-// vote in the next term, which the node refuses. Otherwise a leader without a majority would lead until its
-// lease ends. The node needs the option simulated, because otherwise it would stand for election itself.
+// Depose turns a leader or candidate into a follower once its log reaches the index entry. It requests a vote
+// in the next term, which the node denies. Without that, a leader that has lost its quorum would stay in office
+// until its lease ends. The node needs [KeepDeadLeader], or it would stand for election itself.
 func (g Impersonator) Depose(leader *node.Node, entry uint64) {
 	g.t.Helper()
 	wait.Eventually(g.t, fmt.Sprintf("%s has entry %d", leader.ID(), entry), func() bool { return Inside(leader).Consensus.Raft.LastIndex() >= entry })
@@ -158,15 +167,15 @@ func Participant(t *testing.T) (*consensus.Participant, raft.Transport) {
 	return c, transport
 }
 
-// NewPeerAuthFor returns the check of connections for a node with this id that has not connected to any
-// other node yet.
+// NewPeerAuthFor returns the peer authenticator of a node with this ID that has not connected to any other node
+// yet.
 func NewPeerAuthFor(t *testing.T, id string) *transport.PeerAuth {
 	t.Helper()
 	self := datadir.NewIdentityFile(datadir.Identity{Node: id, Directory: uuid.NewString()})
 	return transport.NewPeerAuth(self, transport.MinRecent, wait.Logger(t), func(err error) { t.Errorf("%s stops: %v", id, err) }, func(string, bool) {})
 }
 
-// Stranger returns the Raft connections of a node of another cluster.
+// Stranger returns the Raft stream layer of a node from another cluster.
 func Stranger(t *testing.T, id string) *transport.Layer {
 	t.Helper()
 	self := datadir.NewIdentityFile(datadir.Identity{Node: id, Directory: "of another cluster " + id, Cluster: "another one"})
@@ -174,5 +183,6 @@ func Stranger(t *testing.T, id string) *transport.Layer {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return transport.NewLayer(l, transport.LayerOptions{Auth: transport.NewPeerAuth(self, transport.MinRecent, wait.Logger(t), func(error) {}, func(string, bool) {})})
+	auth := transport.NewPeerAuth(self, transport.MinRecent, wait.Logger(t), func(error) {}, func(string, bool) {})
+	return transport.NewLayer(l, transport.LayerOptions{Auth: auth})
 }

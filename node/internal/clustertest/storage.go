@@ -25,7 +25,9 @@ import (
 )
 
 // StoreSnapshot stores a snapshot, which is the first step of a restore.
-func StoreSnapshot(t *testing.T, config node.Config, b *fsm.Backup, cluster fsm.Cluster, index, term uint64, membership raft.ConfigurationFuture) {
+func StoreSnapshot(
+	t *testing.T, config node.Config, b *fsm.Backup, cluster fsm.Cluster, index, term uint64, membership raft.ConfigurationFuture,
+) {
 	t.Helper()
 	if err := b.MoveTo(cluster, index); err != nil {
 		t.Fatal(err)
@@ -70,8 +72,8 @@ func RestoreInto(t *testing.T, n *node.Node, backup []byte) node.Restored {
 
 var ErrBroken = errors.New("connection reset")
 
-// RestoreAlone makes a leader without a majority restore its own state at a much higher revision, and waits
-// until it has lost leadership. That takes a lease, unless another node deposes the leader.
+// RestoreAlone makes a leader without a quorum restore its own state at a much higher revision, and waits until
+// it has lost leadership. That takes one lease, unless another node deposes it.
 func RestoreAlone(t *testing.T, leader *node.Node, others ...Impersonator) {
 	t.Helper()
 	const above = 1000
@@ -97,8 +99,8 @@ const (
 // Image is the content of a data directory, by file name.
 type Image map[string][]byte
 
-// readSegment returns the content of a file without the zeros at its end. A segment of the log has 64 MiB,
-// nearly all of them zeros, so they are not kept in memory.
+// readSegment returns a file's content without trailing zeros. A log segment is 64 MiB of mostly zeros, which
+// are not worth keeping in memory.
 func readSegment(path string) ([]byte, error) {
 	file, err := os.Open(path)
 	if err != nil {

@@ -17,23 +17,6 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-// Receiver returns what a plain subscriber received.
-func (s *Subscriber) Receiver(log *fanouttest.Log, name, pattern string, start, last uint64, option fanouttest.ReceiverOption) *fanouttest.Receiver {
-	s.t.Helper()
-	filter := FilterOf(s.t, pattern)
-	r := log.Receiver(name, filter, start, option)
-	s.Lock()
-	defer s.Unlock()
-	for _, e := range s.Events {
-		r.Receive(e)
-	}
-	for _, l := range s.Resets {
-		r.Receive(&fanout.Event{Op: fanout.Lagged, PrevRevision: l.From, Revision: l.To})
-	}
-	r.Read(last, log.State(last, filter))
-	return r
-}
-
 // Subscriber collects the events and resets that a NATS client receives.
 type Subscriber struct {
 	t        *testing.T
@@ -46,15 +29,38 @@ type Subscriber struct {
 	changed chan struct{} // closed and replaced at each message
 }
 
-func (s *Subscriber) Has(revision uint64) bool {
-	s.Lock()
-	defer s.Unlock()
-	for _, e := range s.Events {
-		if e.Revision == revision {
-			return true
-		}
+// Subscribe returns a Subscriber whose subscriptions are active until the test ends.
+func Subscribe(t *testing.T, conn *natsgo.Conn, pattern string) *Subscriber {
+	t.Helper()
+	s := &Subscriber{t: t, changed: make(chan struct{})}
+	if err := s.Subjects.Check(); err != nil {
+		t.Fatal(err)
 	}
-	return false
+	messages := make(chan *natsgo.Msg, 1<<16)
+	for _, subject := range []string{s.Subjects.Events(pattern), s.Subjects.Reset(), s.Subjects.Beacon()} {
+		sub, err := conn.ChanSubscribe(subject, messages)
+		if err != nil {
+			t.Fatalf("subscribe to %s: %v", subject, err)
+		}
+		t.Cleanup(func() { sub.Unsubscribe() }) // fails if the server has stopped
+	}
+	if err := conn.FlushWithContext(wait.Bounded(t)); err != nil {
+		t.Fatalf("subscribe: %v", err)
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		for {
+			select {
+			case m := <-messages:
+				s.receive(m)
+			case <-ctx.Done():
+				return
+			}
+		}
+	})
+	t.Cleanup(func() { cancel(); wg.Wait() })
+	return s
 }
 
 func (s *Subscriber) receive(m *natsgo.Msg) {
@@ -83,12 +89,15 @@ func (s *Subscriber) receive(m *natsgo.Msg) {
 	}
 }
 
-// UntilLost waits for a reset that includes these revisions.
-func (s *Subscriber) UntilLost(what string, from, to uint64) {
-	s.t.Helper()
-	s.Until(what, func(s *Subscriber) bool {
-		return slices.ContainsFunc(s.Resets, func(l protocol.Reset) bool { return l.From <= from && to <= l.To })
-	})
+func (s *Subscriber) Has(revision uint64) bool {
+	s.Lock()
+	defer s.Unlock()
+	for _, e := range s.Events {
+		if e.Revision == revision {
+			return true
+		}
+	}
+	return false
 }
 
 // Until waits until a condition on the collected messages is true. The condition must not keep its
@@ -111,6 +120,14 @@ func (s *Subscriber) Until(what string, condition func(*Subscriber) bool) {
 			s.t.Fatalf("%s: not within %v; received %d events, resets %+v", what, wait.Patience, have, resets)
 		}
 	}
+}
+
+// UntilLost waits for a reset that includes these revisions.
+func (s *Subscriber) UntilLost(what string, from, to uint64) {
+	s.t.Helper()
+	s.Until(what, func(s *Subscriber) bool {
+		return slices.ContainsFunc(s.Resets, func(l protocol.Reset) bool { return l.From <= from && to <= l.To })
+	})
 }
 
 // Collect waits for n events and returns them.
@@ -180,36 +197,21 @@ func (s *Subscriber) SilentUntilBeacon() {
 	}
 }
 
-// Subscribe returns a stream that is subscribed already, until the end of the test.
-func Subscribe(t *testing.T, conn *natsgo.Conn, pattern string) *Subscriber {
-	t.Helper()
-	s := &Subscriber{t: t, changed: make(chan struct{})}
-	if err := s.Subjects.Check(); err != nil {
-		t.Fatal(err)
+// Receiver returns what a plain subscriber received.
+func (s *Subscriber) Receiver(
+	log *fanouttest.Log, name, pattern string, start, last uint64, option fanouttest.ReceiverOption,
+) *fanouttest.Receiver {
+	s.t.Helper()
+	filter := FilterOf(s.t, pattern)
+	r := log.Receiver(name, filter, start, option)
+	s.Lock()
+	defer s.Unlock()
+	for _, e := range s.Events {
+		r.Receive(e)
 	}
-	messages := make(chan *natsgo.Msg, 1<<16)
-	for _, subject := range []string{s.Subjects.Events(pattern), s.Subjects.Reset(), s.Subjects.Beacon()} {
-		sub, err := conn.ChanSubscribe(subject, messages)
-		if err != nil {
-			t.Fatalf("subscribe to %s: %v", subject, err)
-		}
-		t.Cleanup(func() { sub.Unsubscribe() }) // fails if the broker is stopped
+	for _, l := range s.Resets {
+		r.Receive(&fanout.Event{Op: fanout.Lagged, PrevRevision: l.From, Revision: l.To})
 	}
-	if err := conn.FlushWithContext(wait.Bounded(t)); err != nil {
-		t.Fatalf("subscribe: %v", err)
-	}
-	ctx, cancel := context.WithCancel(context.Background())
-	var wg sync.WaitGroup
-	wg.Go(func() {
-		for {
-			select {
-			case m := <-messages:
-				s.receive(m)
-			case <-ctx.Done():
-				return
-			}
-		}
-	})
-	t.Cleanup(func() { cancel(); wg.Wait() })
-	return s
+	r.Read(last, log.State(last, filter))
+	return r
 }
