@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"math"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -38,8 +39,12 @@ func ParseTOML(data []byte) (Node, error) {
 			advice = "; it " + invisible.Error()
 		}
 	}
-	return Node{}, Errorf(line, "%s%s", strings.Join(strings.Fields(strings.TrimPrefix(err.Error(), "toml: ")), " "), advice)
+	message := quotedNumber.ReplaceAllString(strings.TrimPrefix(err.Error(), "toml: "), "")
+	return Node{}, Errorf(line, "%s%s", strings.Join(strings.Fields(message), " "), advice)
 }
+
+// quotedNumber matches the part of a strconv error that repeats the value.
+var quotedNumber = regexp.MustCompile(`strconv\.\w+: parsing "[^"]*": `)
 
 func tomlNode(value any, b *budget, depth int, inList bool) (n Node, err error) {
 	if err := b.spend(0, inList); err != nil {

@@ -26,6 +26,9 @@ func ParseYAML(data []byte) (documents []Node, err error) {
 	if err := countYAML(data); err != nil {
 		return nil, err
 	}
+	if bytes.Contains(data, []byte("%YAML")) {
+		data = version12.ReplaceAll(data, []byte("${1}1"))
+	}
 	decoder := yaml.NewDecoder(bytes.NewReader(data))
 	r := yamlReader{room: aliasRoom}
 	for {
@@ -45,6 +48,9 @@ func ParseYAML(data []byte) (documents []Node, err error) {
 	}
 }
 
+// version12 matches the directive for YAML 1.2. The library reads that version, but accepts only the directive for 1.1.
+var version12 = regexp.MustCompile(`(?m)^(%YAML[ \t]+1\.)2\b`)
+
 // aliasRoom limits the bytes that aliases may add, because a few lines of them can exhaust any memory.
 const aliasRoom = 64 << 20
 
@@ -60,6 +66,9 @@ func (r *yamlReader) node(y *yaml.Node, flow bool) (n Node, err error) {
 		if err := r.expand(y); err != nil {
 			return n, err
 		}
+	}
+	if err := checkTag(y); err != nil {
+		return n, err
 	}
 	n.Line, flow = int32(y.Line), flow || y.Style&yaml.FlowStyle != 0
 	switch y.Kind {
@@ -97,12 +106,26 @@ var yamlKinds = map[string]Kind{
 	"!!null": Null, "!!str": String, "!!merge": String, "!!int": Number, "!!float": Number, "!!bool": Bool, "!!timestamp": Time, "!!binary": Binary,
 }
 
+// checkTag rejects a tag that [Node] cannot represent. Dropping one, such as !override, would change the file's meaning.
+func checkTag(y *yaml.Node) error {
+	tag := y.ShortTag()
+	_, scalar := yamlKinds[tag]
+	switch {
+	case y.Kind == yaml.AliasNode,
+		y.Kind == yaml.ScalarNode && scalar,
+		y.Kind == yaml.MappingNode && tag == "!!map",
+		y.Kind == yaml.SequenceNode && tag == "!!seq":
+		return nil
+	case y.Kind == yaml.ScalarNode && y.Value == "": // the tag may be a password that starts with !
+		return Errorf(y.Line, "! starts a tag, which is not supported; if the value is text, put it in quotes")
+	}
+	return Errorf(y.Line, "the tag %s is not supported", tag)
+}
+
 func yamlScalar(y *yaml.Node, flow bool) (Node, error) {
-	kind, known := yamlKinds[y.ShortTag()]
+	kind := yamlKinds[y.ShortTag()]
 	n := Node{Line: int32(y.Line), Kind: kind, Text: y.Value, Plain: y.Style == 0}
 	switch {
-	case !known:
-		return n, Errorf(y.Line, "the tag %s is not supported; remove it, or put the value in quotes", y.ShortTag())
 	case kind == Null:
 		n.Text = ""
 	case kind == Binary:
@@ -193,6 +216,7 @@ func (r *yamlReader) name(y *yaml.Node, flow bool) (name string, kind Kind, err 
 	case y.Kind != yaml.ScalarNode:
 		return "", 0, Errorf(y.Line, "a list or map is used as a name; put text with brackets or braces, such as {{ x }}, in quotes")
 	case y.Style != 0:
+		err = checkTag(y)
 	case strings.HasPrefix(name, "//") && (flow || strings.ContainsAny(name, ` "`)) || strings.HasPrefix(name, "/* "):
 		err = slashCommentError(y)
 	default: // between words, a no-break space may be intended

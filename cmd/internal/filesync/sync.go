@@ -48,6 +48,7 @@ Templates use Go's text/template, and are reloaded when edited. Key names omit t
     {{ env "ZONE" | default "a" | replace "-" "_" }}
     {{ key "db" | parseJSON | toYAML | indent 2 }}
     {{ key "cert" | base64Decode }}
+    {{ if key "debug" }}             with --typed, values are booleans, numbers, lists and maps
 
 Exit codes: 0 stopped, or done with --once; 1 no node, rejected by the server, or failed with --once; 2 usage error.`
 
@@ -169,8 +170,6 @@ func (f *syncFlags) open(marks bool, checker *checker, reporter *connect.Reporte
 		return nil, nil, connect.UsageErrorf("%s is a directory, but a template renders one file; pass its path", f.Path)
 	case f.Template != "" && sameFile(f.Path, f.Template):
 		return nil, nil, connect.UsageErrorf("%s is the template itself; pass the path of another file", f.Path)
-	case f.Typed && f.Template != "":
-		return nil, nil, connect.UsageErrorf("--typed does not apply to a template; use parseJSON in the template instead")
 	case f.Typed && directory:
 		return nil, nil, connect.UsageErrorf("%w", keyfile.ErrTypedDirectory)
 	case directory:
@@ -179,7 +178,7 @@ func (f *syncFlags) open(marks bool, checker *checker, reporter *connect.Reporte
 	}
 	var render func(*fanout.State) ([]byte, error)
 	if f.Template != "" {
-		template, err = openTemplate(f.Template, f.Pattern)
+		template, err = openTemplate(f.Template, f.Pattern, f.Typed)
 		render = template.render
 	} else {
 		var format keyfile.Format

@@ -2,7 +2,6 @@ package filesync
 
 import (
 	"bytes"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"strings"
@@ -11,38 +10,43 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/cmd/internal/keyfile"
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/jsonerr"
+	"github.com/watchcast/watchcast/internal/typed"
 )
 
 // maxFileBytes limits what a template writes, in bytes.
 const maxFileBytes = 256 << 20
 
-// templateKey is a key for templates.
+// templateKey is an item of the result of the function keys.
 type templateKey struct {
-	Key   string // without what the pattern of the command has before its first wildcard, as in the function key
-	Name  string // without what the pattern of the function keys has before its first wildcard
-	Value string
+	Key   string // relative to the command's pattern, as the function key expects it
+	Name  string // relative to the pattern that was passed to keys
+	Value any    // a string, or with --typed a result of typedValue
 }
 
-// templateFunctions are the functions of a template for these keys.
-func templateFunctions(pattern string, s *fanout.State) template.FuncMap {
-	values := make(map[string]string, s.Len()) // by subject form
+// keyFunctions returns the template functions that read the keys in s.
+func (t *templateFile) keyFunctions(s *fanout.State) template.FuncMap {
+	values := make(map[string]any, s.Len()) // by subject form
 	var all []templateKey
 	for e := range s.All() {
-		form := fanout.SubjectForm(keyfile.Short(pattern, e.Key))
-		values[form] = string(e.Value)
-		all = append(all, templateKey{Key: form, Name: form, Value: string(e.Value)})
+		form := fanout.SubjectForm(keyfile.Short(t.pattern, e.Key))
+		if values[form] = string(e.Value); t.typed {
+			values[form] = typedValue(e.Value)
+		}
+		all = append(all, templateKey{Key: form, Value: values[form]})
 	}
 	return template.FuncMap{
-		"key": func(key string, or ...string) (string, error) {
+		"key": func(key string, or ...any) (any, error) {
 			value, ok := values[key]
+			if !ok && t.typed { // a dot in a name may also be written as it is stored, %2E
+				value, ok = values[fanout.SubjectForm(key)]
+			}
 			switch {
 			case ok:
 				return value, nil
 			case len(or) == 1:
 				return or[0], nil
 			}
-			return "", fmt.Errorf("there is no key %q under %s; create it, or pass a default: {{ key %q %q }}", key, pattern, key, "text")
+			return "", fmt.Errorf("there is no key %q under %s; create it, or pass a default: {{ key %q %q }}", key, t.pattern, key, "text")
 		},
 		"keys": func(matching string) (found []templateKey, err error) {
 			if err := connect.CheckPattern(matching); err != nil {
@@ -54,44 +58,62 @@ func templateFunctions(pattern string, s *fanout.State) template.FuncMap {
 			}
 			for _, k := range all {
 				if key, err := fanout.ParseSubjectForm(k.Key); err == nil && filter.Match(key) {
-					k.Name = fanout.SubjectForm(keyfile.Short(matching, key))
+					short := keyfile.Short(matching, key)
+					if k.Name = fanout.SubjectForm(short); t.typed {
+						k.Name = typed.FlatName(short)
+					}
 					found = append(found, k)
 				}
 			}
 			return found, nil
 		},
-		"json": func(v any) (string, error) {
-			text, err := jsonText(v, "")
-			return strings.TrimSuffix(string(text), "\n"), err
-		},
-		"parseJSON": func(text string) (v any, err error) {
-			decoder := json.NewDecoder(strings.NewReader(text))
-			decoder.UseNumber() // so that numbers stay as they are written
-			if err := decoder.Decode(&v); err != nil {
-				return nil, fmt.Errorf("the value is not valid JSON: %w", jsonerr.Plain(err))
-			}
-			if decoder.More() {
-				return nil, errors.New("the value is not valid JSON: more text follows it")
-			}
-			return v, nil
-		},
 	}
 }
 
-// jsonText returns a value as JSON with a line end. Signs such as > stay as they are.
-func jsonText(v any, indent string) ([]byte, error) {
-	var b bytes.Buffer
-	encoder := json.NewEncoder(&b)
-	encoder.SetEscapeHTML(false)
-	encoder.SetIndent("", indent)
-	err := encoder.Encode(v)
-	return b.Bytes(), err
+// Typed values print as they do in a .env file, rather than in Go's notation.
+type (
+	typedNull string // always empty
+	typedList []any
+	typedMap  map[string]any
+)
+
+func (typedNull) String() string               { return "" }
+func (typedNull) MarshalJSON() ([]byte, error) { return []byte("null"), nil }
+func (l typedList) String() string             { text, _ := toJSON(l); return text }
+func (m typedMap) String() string              { text, _ := toJSON(m); return text }
+
+// typedValue returns what a stored value means with --typed.
+func typedValue(value []byte) any {
+	if typed.KindOf(value) == typed.String {
+		return string(typed.Text(value))
+	}
+	parsed, _ := parseJSON(string(value)) // any other kind is valid JSON
+	return printable(parsed)
+}
+
+// printable converts the nulls, lists and maps in a result of parseJSON, in place.
+func printable(v any) any {
+	switch v := v.(type) {
+	case nil:
+		return typedNull("")
+	case []any:
+		for i, element := range v {
+			v[i] = printable(element)
+		}
+		return typedList(v)
+	case map[string]any:
+		for name, member := range v {
+			v[name] = printable(member)
+		}
+		return typedMap(v)
+	}
+	return v
 }
 
 // templateError returns an error that starts with the file and line.
 func templateError(err error) error { return errors.New(strings.TrimPrefix(err.Error(), "template: ")) }
 
-// limitedBuffer refuses more than longestFile bytes.
+// limitedBuffer rejects more than maxFileBytes.
 type limitedBuffer struct{ bytes.Buffer }
 
 func (b *limitedBuffer) Write(p []byte) (int, error) {

@@ -35,6 +35,33 @@ func TestTemplate(t *testing.T) {
 	}
 }
 
+func TestTypedTemplate(t *testing.T) {
+	t.Parallel()
+	n, dir := clitest.StartNode(t), t.TempDir()
+	for key, value := range map[string]string{
+		"tag": `"1.27"`, "port": "8080", "debug": "false", "none": "null", "hosts": `["a","b"]`, "db": `{"rate":1e-05,"user":null}`,
+		"level.org%2Eexample": "info",
+	} {
+		clitest.Put(t, n, "app."+key, value)
+	}
+	for template, want := range map[string]string{
+		`nginx:{{ key "tag" }} {{ key "port" }} [{{ key "none" }}] {{ key "hosts" }}`:      `nginx:1.27 8080 [] ["a","b"]`,
+		`{{ json (key "tag") }} {{ json (key "port") }} {{ json (key "none") }}`:           `"1.27" 8080 null`,
+		`{{ if key "debug" }}on{{ else }}off{{ end }} {{ key "none" | default "x" }}`:      "off x",
+		`{{ range key "hosts" }}{{ . }};{{ end }}{{ key "hosts" | parseJSON | join "," }}`: "a;b;a,b",
+		`{{ (key "db").rate }}[{{ (key "db").user }}] {{ key "db" | toYAML }}`:             "1e-05[] rate: 1.0e-05\nuser: null",
+		`{{ key "port" | replace "80" "9" | indent 1 }}`:                                   " 99",
+		`{{ range keys "level.*" }}{{ .Name }}={{ .Value }} {{ key .Key }}{{ end }}`:       "org.example=info info",
+		`{{ key "level.org%2Eexample" "missing" }}`:                                        "info",
+	} {
+		clitest.WriteFile(t, dir+"/tmpl", template)
+		mustSync(t, n, "app.>", dir+"/out", "--template", dir+"/tmpl", "--typed")
+		if got := clitest.ReadFile(dir + "/out"); got != want {
+			t.Errorf("%s rendered %s; want %s", template, got, want)
+		}
+	}
+}
+
 // TestTemplateFails: a template that fails leaves the old file, and says where it fails. It succeeds when the key is there.
 func TestTemplateFails(t *testing.T) {
 	t.Parallel()

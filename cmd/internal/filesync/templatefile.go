@@ -20,12 +20,13 @@ const templatePoll = 500 * time.Millisecond
 // templateFile is a template that follows the edits to its file.
 type templateFile struct {
 	path, pattern string
+	typed         bool
 	text          []byte // the last text that was parsed, successfully or not
 	parsed        atomic.Pointer[template.Template]
 }
 
-func openTemplate(path, pattern string) (*templateFile, error) {
-	t := &templateFile{path: path, pattern: pattern}
+func openTemplate(path, pattern string, typed bool) (*templateFile, error) {
+	t := &templateFile{path: path, pattern: pattern, typed: typed}
 	text, err := os.ReadFile(path)
 	if err == nil {
 		err = t.parse(text)
@@ -43,7 +44,8 @@ func (t *templateFile) parse(text []byte) error {
 	if err != nil {
 		return err
 	}
-	parsed, err := template.New(t.path).Option("missingkey=error").Funcs(textFunctions).Funcs(templateFunctions(t.pattern, new(fanout.State))).Parse(string(text))
+	empty := template.New(t.path).Option("missingkey=error").Funcs(textFunctions).Funcs(t.keyFunctions(new(fanout.State)))
+	parsed, err := empty.Parse(string(text))
 	if err != nil {
 		return templateError(err)
 	}
@@ -53,7 +55,7 @@ func (t *templateFile) parse(text []byte) error {
 
 func (t *templateFile) render(s *fanout.State) ([]byte, error) {
 	var out limitedBuffer
-	if err := t.parsed.Load().Funcs(templateFunctions(t.pattern, s)).Execute(&out, nil); err != nil {
+	if err := t.parsed.Load().Funcs(t.keyFunctions(s)).Execute(&out, nil); err != nil {
 		return nil, templateError(err)
 	}
 	return out.Bytes(), nil

@@ -1,6 +1,7 @@
 package filesync
 
 import (
+	"cmp"
 	"encoding/base64"
 	"encoding/json"
 	"errors"
@@ -11,21 +12,40 @@ import (
 	"text/template"
 
 	"go.yaml.in/yaml/v4"
+
+	"github.com/watchcast/watchcast/cmd/internal/keyfile"
+	"github.com/watchcast/watchcast/internal/jsonerr"
 )
 
 // textFunctions are the template functions that do not read keys. As in Helm, the value comes last, so that it can be piped.
 var textFunctions = template.FuncMap{
 	"env":          os.Getenv,
 	"default":      orDefault,
-	"split":        func(separator, text string) []string { return strings.Split(text, separator) },
+	"split":        split,
 	"join":         join,
 	"replace":      replace,
 	"indent":       indent,
 	"base64Decode": base64Decode,
 	"toYAML":       toYAML,
+	"json":         toJSON,
+	"parseJSON":    parseJSON,
 }
 
 var errTooLarge = fmt.Errorf("the file would be larger than %d MiB", maxFileBytes>>20)
+
+// textOf returns the text of a string or a typed value.
+func textOf(value any) (string, error) {
+	switch value.(type) {
+	case string, bool, fmt.Stringer:
+		return fmt.Sprint(value), nil
+	}
+	return "", errors.New("the value is not a string")
+}
+
+func split(separator string, value any) ([]string, error) {
+	text, err := textOf(value)
+	return strings.Split(text, separator), err
+}
 
 // orDefault returns fallback if value is null or empty. False and 0 are values.
 func orDefault(fallback, value any) any {
@@ -60,7 +80,12 @@ func join(separator string, list any) (string, error) {
 	return strings.Join(parts, separator), nil
 }
 
-func replace(from, to, text string) (string, error) {
+func replace(from string, replacement, value any) (string, error) {
+	to, toErr := textOf(replacement)
+	text, err := textOf(value)
+	if err := cmp.Or(toErr, err); err != nil {
+		return "", err
+	}
 	if int64(strings.Count(text, from))*int64(len(to)) > maxFileBytes {
 		return "", errTooLarge
 	}
@@ -68,7 +93,11 @@ func replace(from, to, text string) (string, error) {
 }
 
 // indent indents every line that is not empty.
-func indent(spaces int, text string) (string, error) {
+func indent(spaces int, value any) (string, error) {
+	text, err := textOf(value)
+	if err != nil {
+		return "", err
+	}
 	if spaces < 0 {
 		return "", fmt.Errorf("cannot indent by %d spaces", spaces)
 	}
@@ -87,13 +116,42 @@ func indent(spaces int, text string) (string, error) {
 }
 
 // base64Decode accepts the standard and the URL alphabet, with or without padding and line breaks.
-func base64Decode(text string) (string, error) {
+func base64Decode(value any) (string, error) {
+	text, err := textOf(value)
+	if err != nil {
+		return "", err
+	}
 	text = strings.NewReplacer("-", "+", "_", "/").Replace(strings.TrimRight(strings.TrimSpace(text), "="))
 	data, err := base64.RawStdEncoding.DecodeString(text)
 	if err != nil {
 		return "", fmt.Errorf("the value is not valid base64: %w", err)
 	}
 	return string(data), nil
+}
+
+func parseJSON(value any) (v any, err error) {
+	text, err := textOf(value)
+	if _, null := value.(typedNull); null || err != nil {
+		return value, err
+	}
+	decoder := json.NewDecoder(strings.NewReader(text))
+	decoder.UseNumber() // so that numbers keep their notation
+	if err := decoder.Decode(&v); err != nil {
+		return nil, fmt.Errorf("the value is not valid JSON: %w", jsonerr.Plain(err))
+	}
+	if decoder.More() {
+		return nil, errors.New("the value is not valid JSON: more text follows it")
+	}
+	return v, nil
+}
+
+// toJSON returns a value as one line of JSON, without escaping characters such as >.
+func toJSON(v any) (string, error) {
+	var b strings.Builder
+	encoder := json.NewEncoder(&b)
+	encoder.SetEscapeHTML(false)
+	err := encoder.Encode(v)
+	return strings.TrimSuffix(b.String(), "\n"), err
 }
 
 // toYAML returns a value as YAML, without a final newline.
@@ -103,11 +161,17 @@ func toYAML(v any) (string, error) {
 	return strings.TrimSuffix(string(out), "\n"), err
 }
 
-// withYAMLNumbers returns a copy of a result of parseJSON whose numbers are not encoded as strings.
+// withYAMLNumbers returns a copy of a parsed value whose numbers are not encoded as strings.
 func withYAMLNumbers(v any) any {
 	switch v := v.(type) {
 	case json.Number:
-		return &yaml.Node{Kind: yaml.ScalarNode, Value: v.String()}
+		return &yaml.Node{Kind: yaml.ScalarNode, Value: keyfile.YAMLNumber(v.String())}
+	case typedNull:
+		return nil
+	case typedList:
+		return withYAMLNumbers([]any(v))
+	case typedMap:
+		return withYAMLNumbers(map[string]any(v))
 	case []any:
 		list := make([]any, len(v))
 		for i, element := range v {

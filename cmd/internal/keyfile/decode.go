@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"unicode/utf8"
@@ -13,6 +14,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/document"
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/textfile"
+	"github.com/watchcast/watchcast/internal/typed"
 )
 
 // File is a decoded file.
@@ -22,6 +24,8 @@ type File struct {
 	Warnings []string
 	// Lost describes the types and names that would need [Codec.Typed] to come back unchanged. It is empty if there are none.
 	Lost string
+	// Altered is set if a warning is about something that survives only if the file is stored as a single value.
+	Altered bool
 	// Foreign is set for an export of Consul or etcd, whose keys are complete.
 	Foreign bool
 }
@@ -52,6 +56,10 @@ func (c Codec) Decode(data []byte) (File, error) {
 	}
 	if err != nil {
 		return File{}, err
+	}
+	// A single nested document cannot contain a clash.
+	if d.Typed && (c.Format == Env || c.Format == Properties || d.document > 1 || d.Foreign) {
+		d.checkClashes()
 	}
 	if lost := slices.DeleteFunc([]string{d.lostType, d.lostName}, func(s string) bool { return s == "" }); len(lost) > 0 {
 		d.Lost = strings.Join(lost, ", and ")
@@ -99,6 +107,9 @@ func (d *decoder) json(data []byte) error {
 	if d.Foreign = isConsulExport(root) || isEtcdExport(root); d.Foreign {
 		return d.foreign(root)
 	}
+	if root.Kind == document.List {
+		return errors.New("the file is a list, whose items have no names to use as keys")
+	}
 	if root.Kind != document.Map {
 		return errors.New(`the file is not a JSON object; write {"name": "value"}`)
 	}
@@ -111,15 +122,42 @@ func (d *decoder) yaml(data []byte) error {
 		return err
 	}
 	for _, root := range documents {
+		if root.Kind == document.List {
+			return document.Errorf(root.Line, "the document is a list, whose items have no names to use as keys")
+		}
 		if root.Kind != document.Map {
 			return document.Errorf(root.Line, "the document is not a map; write name: value, with a space after the colon")
 		}
+		d.checkTemplates(root)
 		if err := d.members("", root); err != nil {
 			return err
 		}
 		d.document++
 	}
 	return nil
+}
+
+var (
+	// quotedTemplate matches a Go or Jinja template action with a character that double quotes would escape.
+	quotedTemplate = regexp.MustCompile(`\{[{%].*["\\].*[%}]\}`)
+	rubySymbol     = regexp.MustCompile(`^:[A-Za-z_]\w*$`)
+)
+
+// checkTemplates warns about YAML text whose reader depends on how it is quoted, because the keys do not record that.
+func (d *decoder) checkTemplates(n document.Node) {
+	for _, text := range []string{n.Name, n.Text} {
+		switch {
+		case strings.Contains(text, "<%") && n.Kind != document.Binary, n.Plain && quotedTemplate.MatchString(text):
+			d.warn(n.Line, "template code such as <%%= … %%> or {{ … }} is written back in quotes, which can break it")
+			d.Altered = true
+		case rubySymbol.MatchString(text) && (n.Plain || text == n.Name):
+			d.warn(n.Line, "Ruby symbols such as :name are written back in quotes, which makes them strings")
+			d.Altered = true
+		}
+	}
+	for _, child := range n.Children {
+		d.checkTemplates(child)
+	}
 }
 
 func (d *decoder) toml(data []byte) error {
@@ -144,9 +182,9 @@ func (d *decoder) add(line int32, e Entry) error {
 	case d.size > 2*MaxBytes || len(d.Entries) == document.MaxValues:
 		return document.Errorf(line, "the file expands to more than %d keys or %d MiB; split it", document.MaxValues, 2*MaxBytes>>20)
 	case d.profile != "" && len(d.Entries) > 0 && d.seen[d.Entries[0].Key].document != d.document:
-		return document.Errorf(line, "the file has one document per Spring profile (%s), and merging them would apply every profile; import each document with its own --prefix", strings.ReplaceAll(d.profile, escapedDot, "."))
+		return document.Errorf(line, "the file has one document per Spring profile (%s), and merging them would apply every profile", typed.FlatName(d.profile))
 	case twice && first.document != d.document:
-		return document.Errorf(line, "%s is also set in line %d, in another document; import each document with its own --prefix", fanout.SubjectForm(e.Key), first.line)
+		return document.Errorf(line, "%s is also set in line %d, in another document", fanout.SubjectForm(e.Key), first.line)
 	case twice && line == 0:
 		return fmt.Errorf("%s is set twice; remove one of them", fanout.SubjectForm(e.Key))
 	case twice:
@@ -159,7 +197,7 @@ func (d *decoder) add(line int32, e Entry) error {
 
 // addText adds an entry from a format without types.
 func (d *decoder) addText(line int32, e Entry) error {
-	if d.Typed && isJSONString(e.Value) { // its quotes are content
+	if !bytes.Equal(d.Text(e.Value), e.Value) { // quotes, and the word null, are content
 		e.Value = []byte(quote(string(e.Value)))
 	}
 	return d.add(line, e)
@@ -170,7 +208,7 @@ func isProfileKey(key string) bool {
 	if !strings.HasPrefix(key, "spring") {
 		return false
 	}
-	key = strings.ReplaceAll(key, escapedDot, ".")
+	key = typed.FlatName(key)
 	return key == "spring.profiles" || strings.HasPrefix(key, "spring.profiles[") || strings.HasPrefix(key, "spring.config.activate.")
 }
 

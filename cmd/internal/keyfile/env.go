@@ -2,6 +2,7 @@ package keyfile
 
 import (
 	"bytes"
+	"encoding/json"
 	"fmt"
 	"regexp"
 	"strings"
@@ -9,12 +10,13 @@ import (
 	"unicode/utf8"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/typed"
 )
 
 // envEntry returns the line of an entry in a .env file. A POSIX shell reads exactly the value (". ./app.env"),
 // and so does [Codec.Decode]. Docker's --env-file takes the rest of a line as it is, so it reads exactly those
 // values that have no quotes here.
-func envEntry(name string, e Entry) ([]byte, error) {
+func (c Codec) envEntry(name string, e Entry) ([]byte, error) {
 	if !utf8.Valid(e.Value) || bytes.IndexByte(e.Value, 0) >= 0 {
 		return nil, notText(e, "a .env file")
 	}
@@ -26,7 +28,7 @@ func envEntry(name string, e Entry) ([]byte, error) {
 	default:
 		value = `"` + envEscapes.Replace(value) + `"`
 	}
-	return []byte(about(name, e) + name + "=" + value + "\n"), nil
+	return []byte(c.keyComment(e, name != e.Key) + name + "=" + value + "\n"), nil
 }
 
 var (
@@ -34,7 +36,7 @@ var (
 	envEscapes = strings.NewReplacer(`\`, `\\`, `"`, `\"`, `$`, `\$`, "`", "\\`")
 )
 
-// misreadEnv returns the common reader of .env files that gets a value wrong as [envEntry] quotes it, or "". No quoting
+// misreadEnv returns the common reader of .env files that gets a value wrong as [Codec.envEntry] quotes it, or "". No quoting
 // of these values suits all readers, so the shell's wins.
 func misreadEnv(value []byte) string {
 	doubleQuoted := bytes.ContainsRune(value, '\'')
@@ -55,27 +57,29 @@ func notText(e Entry, where string) error {
 	return fmt.Errorf("the value of %s is not text, so %s cannot carry it; use .json or .yaml", fanout.SubjectForm(e.Key), where)
 }
 
-// about returns a comment that tells the key and time to live of the entry that follows, if its name alone
-// does not. [aboutNext] is the inverse.
-func about(name string, e Entry) string {
-	form := fanout.EscapeBlanks(fanout.SubjectForm(e.Key))
-	switch {
-	case e.TTL != 0:
-		return fmt.Sprintf("# key: %s ttl: %s\n", form, e.TTL)
-	case name != e.Key:
-		return fmt.Sprintf("# key: %s\n", form)
+// keyComment returns the comment line that records the key and TTL of the next entry, or "" if the entry has no TTL and
+// is not renamed. A typed key with an escape is written as the list of its names, which is easier to read than %252E.
+func (c Codec) keyComment(e Entry, renamed bool) string {
+	if !renamed && e.TTL == 0 {
+		return ""
 	}
-	return ""
+	comment := "# key: " + fanout.EscapeBlanks(fanout.SubjectForm(e.Key))
+	if names := typed.Names(e.Key); c.Typed && typed.FlatName(e.Key) != e.Key && typed.Key(names) == e.Key && utf8.ValidString(e.Key) {
+		for i, name := range names {
+			names[i] = strings.ReplaceAll(quote(name), " ", `\u0020`)
+		}
+		comment = "# path: [" + strings.Join(names, ",") + "]"
+	}
+	if e.TTL != 0 {
+		comment += " ttl: " + e.TTL.String()
+	}
+	return comment + "\n"
 }
 
-// aboutNext returns what a comment tells about the entry that follows. The key is empty if it tells nothing.
-func aboutNext(comment string) (key string, ttl time.Duration) {
+// parseKeyComment is the inverse of [Codec.keyComment]. The key is empty for any other comment.
+func parseKeyComment(comment string) (key string, ttl time.Duration) {
 	fields := strings.Fields(comment)
-	if len(fields) != 3 && len(fields) != 5 || fields[0] != "#" || fields[1] != "key:" {
-		return "", 0
-	}
-	key, err := fanout.ParseSubjectForm(fields[2])
-	if err != nil {
+	if len(fields) != 3 && len(fields) != 5 || fields[0] != "#" {
 		return "", 0
 	}
 	if len(fields) == 5 {
@@ -84,5 +88,12 @@ func aboutNext(comment string) (key string, ttl time.Duration) {
 			return "", 0
 		}
 	}
-	return key, ttl
+	var names []string
+	if fields[1] == "path:" && json.Unmarshal([]byte(fields[2]), &names) == nil {
+		return typed.Key(names), ttl
+	}
+	if key, err := fanout.ParseSubjectForm(fields[2]); fields[1] == "key:" && err == nil {
+		return key, ttl
+	}
+	return "", 0
 }

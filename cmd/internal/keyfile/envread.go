@@ -20,6 +20,8 @@ const maxExpansion = 64 << 20
 //
 // Outside single quotes, $NAME, ${NAME} and ${NAME:-default} refer to a name set earlier in the file. Other references
 // and commands are errors, so that the result never depends on the process that imports the file.
+//
+// Errors never quote a value or a malformed line, either of which may be a secret.
 type envReader struct {
 	values   map[string]string
 	expanded int
@@ -44,7 +46,7 @@ func (d *decoder) env(data []byte) error {
 			if err != nil {
 				return document.Errorf(line, "%w", err)
 			}
-			if key, ttl := aboutNext(comment); key != "" && isEnvNameOf(e.Key, key) {
+			if key, ttl := parseKeyComment(comment); key != "" && isEnvNameOf(e.Key, key) {
 				e.Key, e.TTL = key, ttl
 			}
 			if err := d.addText(line, e); err != nil {
@@ -75,19 +77,22 @@ func isEnvNameOf(name, key string) bool {
 func (r *envReader) assignment(first, text string) (e Entry, rest string, err error) {
 	name, _, ok := strings.Cut(first, "=")
 	if !ok && iniSection.MatchString(first) {
-		return e, "", iniError(first)
+		return e, "", errSectionHeader
 	} else if !ok {
-		return e, "", fmt.Errorf("there is no = in %.40q; write NAME=value", first)
+		return e, "", errors.New("there is no =; write NAME=value, and put a value that spans lines in quotes")
 	}
 	e.Key = strings.TrimSpace(export.ReplaceAllString(name, ""))
 	if err := textfile.CheckVisible(e.Key); err != nil {
 		return e, "", fmt.Errorf("a name %w", err)
 	}
 	if e.Key == "" || strings.ContainsAny(e.Key, " \t\r\"'`") || e.Key[0] == ';' || strings.HasPrefix(e.Key, "//") {
-		return e, "", fmt.Errorf("%.40q is not a name; write NAME=value", e.Key)
+		return e, "", errors.New("the text before = is not a name; write NAME=value")
 	}
 	value, rest, err := r.value(text[len(name)+1:])
 	if err != nil {
+		if !variableName.MatchString(e.Key) { // the line may be the rest of a value
+			return e, "", err
+		}
 		return e, "", fmt.Errorf("%s: %w", e.Key, err)
 	}
 	e.Value, r.values[e.Key] = []byte(value), value
@@ -97,6 +102,7 @@ func (r *envReader) assignment(first, text string) (e Entry, rest string, err er
 const referencePattern = `\$(\{[A-Za-z_][^}\n]*\}?|\([^)\n]*\)?|[A-Za-z_]\w*)` + "|`[^`\n]*`?"
 
 var (
+	variableName      = regexp.MustCompile(`^[A-Za-z_][\w.-]*$`)
 	export            = regexp.MustCompile(`^\s*export\s+`)
 	envComment        = regexp.MustCompile(`(^|[ \t])[ \t]*#.*`)
 	reference         = regexp.MustCompile(referencePattern)
@@ -144,11 +150,11 @@ func (r *envReader) expand(text string, pattern *regexp.Regexp) (expanded string
 func (r *envReader) resolve(ref string) (string, error) {
 	parts := variable.FindStringSubmatch(ref)
 	if parts == nil {
-		return "", fmt.Errorf("import does not evaluate %.60s; write out the value, or put it in single quotes", ref)
+		return "", errors.New("import does not evaluate commands or expressions after $ or `; write out the value, or put it in single quotes")
 	}
 	value, ok := r.values[parts[1]+parts[2]]
 	if !ok {
-		return "", fmt.Errorf("%.60s is not set earlier in the file; set it there, or put the value in single quotes", ref)
+		return "", errors.New("$ refers to a name that is not set earlier in the file; set it there, or put the value in single quotes")
 	}
 	if value == "" && parts[3] == ":-" {
 		value = parts[4]
@@ -178,7 +184,7 @@ func (r *envReader) quotedValue(s string) (value, rest string, err error) {
 		return "", "", errMixedNewlines
 	}
 	if strings.TrimSpace(envComment.ReplaceAllString(line, "")) != "" {
-		return "", "", fmt.Errorf("%.40q follows the closing quote; put the whole value in quotes", line)
+		return "", "", errors.New("text follows the closing quote; put the whole value in quotes")
 	}
 	// If the assignment ends with CRLF, so do the lines inside it. Otherwise a carriage return is part of the value.
 	var b strings.Builder

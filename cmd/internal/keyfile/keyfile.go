@@ -63,7 +63,7 @@ func FormatOf(fileName string) (Format, error) {
 // Codec reads and writes files in one format.
 type Codec struct {
 	Format Format
-	// Typed preserves types, and names that contain dots. See typed.go for the rules.
+	// Typed preserves types, and names that contain dots. Package typed defines the rule.
 	Typed bool
 	// KeepCase does not convert the names in a .env file to upper case.
 	KeepCase bool
@@ -113,15 +113,13 @@ func checkDistinct(entries []Entry) error {
 func (c Codec) encodeLines(entries []Entry) (data []byte, warnings []string, err error) {
 	taken := make(names, len(entries))
 	for _, e := range entries {
-		name, line := e.Key, propertiesEntry
-		if c.Typed {
-			e.Value = unquoteString(e.Value)
-		}
+		name, line := c.propertyName(e.Key), c.propertiesEntry
+		e.Value = c.Text(e.Value)
 		if c.Format == Env {
 			if name, err = c.EnvName(e.Key); err != nil {
 				return nil, nil, err
 			}
-			if line = envEntry; misreadEnv(e.Value) != "" {
+			if line = c.envEntry; misreadEnv(e.Value) != "" {
 				warnings = append(warnings, misreadWarning(e))
 			}
 		}

@@ -32,9 +32,16 @@ func TestNoSilentMisreads(t *testing.T) {
 		{YAML, "---\nspring.config.activate.on-profile: dev\n---\n", "spring.config.activate.on-profile=dev"},
 		{Properties, "spring.profiles.active=dev\n#---\nb=1\n", "spring.profiles.active=dev|b=1"},
 
+		{YAML, "ports: !override [80]\n", "error: line 1: the tag !override is not supported"},
+		{YAML, "a:\n  - b: !reset {}\n", "error: line 2: the tag !reset"},
+		{YAML, "--- !ruby/object\na: 1\n", "error: the tag !ruby/object"},
+		{YAML, "a: !!set {x, y}\n", "error: the tag !!set"},
+		{YAML, "!ref a: 1\n", "error: the tag !ref"},
+		{YAML, "a: &a !x {b: 1}\nc: {<<: *a}\n", "error: the tag !x"},
+
 		{Properties, "{\n  \"a\": \"1\"\n}\n", "error: line 1: this looks like JSON"},
 		{Properties, `{"a":"b=c"}`, "error: looks like JSON"},
-		{Properties, "a=1\n[db]\nhost = x\n", `error: line 2: "[db]" is a section header`},
+		{Properties, "a=1\n[db]\nhost = x\n", `error: line 2: this is a section header`},
 		{Properties, "; note\na=1\n", "error: only # and ! start a comment"},
 		{Properties, "db:\n  host: x\n", "error: line 2: this looks like YAML"},
 		{Properties, "<?xml version=\"1.0\"?>\n", "error: looks like XML"},
@@ -65,7 +72,7 @@ func TestNoSilentMisreads(t *testing.T) {
 
 		{Env, "APP=Shop\nE=\nA=\"${APP} \\$APP\"\nB=$APP/x\nC='$APP'\nD=${E:-d}${E-d}\n", "APP=Shop|E=|A=Shop $APP|B=Shop/x|C=$APP|D=d"},
 		{Env, "A='$B'\nC=$A\n", "A=$B|C=$B"},
-		{Env, "A=$PATH\n", "error: $PATH is not set earlier in the file"},
+		{Env, "A=$PATH\n", "error: a name that is not set earlier in the file"},
 		{Env, "A=1\nB=${A:-$(id)}\n", "error: import does not evaluate"},
 		{Env, doubling, "error: the references expand to more than 64 MiB"},
 
@@ -80,6 +87,27 @@ func TestNoSilentMisreads(t *testing.T) {
 		entries, err := Decode(c.format, []byte(c.text))
 		if part, fails := strings.CutPrefix(c.want, "error: "); fails && (err == nil || !strings.Contains(err.Error(), part)) || !fails && (err != nil || listed(entries) != c.want) {
 			t.Errorf("%s %.200q:\n got %q, %v\nwant %q", c.format, c.text, listed(entries), err, c.want)
+		}
+	}
+}
+
+// Errors end up in CI logs, so they must not repeat any part of a password.
+func TestErrorsDoNotQuoteValues(t *testing.T) {
+	for format, texts := range map[Format][]string{
+		Env: {
+			"P=pa$hidden", "P=${hidden}", "P=${hidden:?}", "P=a$(hidden)", "P=a`hidden", `P="a"hidden`, `P='a'hidden'`, "P: hidden",
+			"P hidden=1", "P: hidden=1", "P=a\nhidden", "P=a\n[hidden]", "P=a\nhidden+/=$x",
+		},
+		YAML:       {"p: !hidden", "p: *hidden", "p: @hidden", `p: "a"hidden`, "p: {hidden", "p: |hidden", "p: %hidden", "p: !a!hidden"},
+		JSON:       {`{"p": hidden}`, `{"p": "a"hidden"}`, `{"p": "\hidden"}`},
+		TOML:       {"p = hidden", "p = 1hidden", `p = "a"hidden`, `p = "\hidden"`, "p = 77777777777777777777777", "p = 7777-77-77", "p = 7.7e7777"},
+		Properties: {`p=\uhidden`, "[hidden]"},
+	} {
+		for _, text := range texts {
+			_, err := Decode(format, []byte(text+"\n"))
+			if err == nil || strings.Contains(err.Error(), "hid") || strings.Contains(err.Error(), "777") {
+				t.Errorf("%s %q: got the error %v", format, text, err)
+			}
 		}
 	}
 }

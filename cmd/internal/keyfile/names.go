@@ -6,6 +6,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/typed"
 )
 
 // Short returns a key that matches pattern without the tokens before the pattern's first wildcard: for
@@ -60,7 +61,7 @@ func (n names) add(name, key string) error {
 // because shells use the variable _ themselves.
 func (c Codec) EnvName(short string) (string, error) {
 	if c.Typed {
-		short = strings.ReplaceAll(short, escapedDot, ".")
+		short = typed.FlatName(short)
 	}
 	name := strings.Map(func(r rune) rune {
 		switch {

@@ -14,9 +14,7 @@ var (
 	yamlBlock = regexp.MustCompile(`^\s*[^\s=:]+:\s*([|>][-+]?\s*)?$`)
 )
 
-func iniError(section string) error {
-	return fmt.Errorf("%.40q is a section header of TOML or INI: pass --format toml for TOML; %w", strings.TrimSpace(section), ErrINI)
-}
+var errSectionHeader = fmt.Errorf("this is a section header of TOML or INI: pass --format toml for TOML; %w", ErrINI)
 
 // checkProperty rejects a line from a file in another format. Java accepts any line as a property, which would turn such
 // a file into nonsense keys. previous is the preceding property.
@@ -36,7 +34,7 @@ func otherSyntax(text string) error {
 	case (c == '{' || c == '[' || c == '"') && jsonStart.MatchString(text):
 		return errors.New("this looks like JSON, not a .properties file; pass --format json")
 	case c == '[' && iniSection.MatchString(text):
-		return iniError(text)
+		return errSectionHeader
 	case c == ';' || strings.HasPrefix(text, "// "):
 		return errors.New("only # and ! start a comment in a .properties file; use one of them, or escape the name with a backslash")
 	case c == '<' && (strings.HasPrefix(text, "<?") || strings.HasSuffix(strings.TrimSpace(text), ">") && !strings.Contains(text, "=")):

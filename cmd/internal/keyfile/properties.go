@@ -10,19 +10,33 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/document"
 	"github.com/watchcast/watchcast/internal/textfile"
+	"github.com/watchcast/watchcast/internal/typed"
 )
 
-// propertiesEntry returns the line of an entry as java.util.Properties reads it. It is ASCII, because some
-// programs read such files as Latin-1 and others as UTF-8.
-func propertiesEntry(name string, e Entry) ([]byte, error) {
+// propertiesEntry returns the line for an entry in the syntax of java.util.Properties. Names and values are ASCII, because
+// some programs read these files as Latin-1 and others as UTF-8.
+func (c Codec) propertiesEntry(name string, e Entry) ([]byte, error) {
 	if !utf8.Valid(e.Value) {
 		return nil, notText(e, "a .properties file")
 	}
-	comment := ""
-	if e.TTL != 0 {
-		comment = about(name, e)
+	comment := c.keyComment(e, c.propertyKey(name) != e.Key)
+	return []byte(comment + escapeProperty(name, true) + "=" + escapeProperty(string(e.Value), false) + "\n"), nil
+}
+
+// propertyName returns the name of a key in a .properties file.
+func (c Codec) propertyName(key string) string {
+	if c.Typed && utf8.ValidString(key) {
+		return typed.FlatName(key)
 	}
-	return []byte(comment + escapeProperty(nameOf(name), true) + "=" + escapeProperty(string(e.Value), false) + "\n"), nil
+	return nameOf(key)
+}
+
+// propertyKey returns the key for a name that has no key comment.
+func (c Codec) propertyKey(name string) string {
+	if c.Typed && name != "" {
+		return typed.Key(strings.Split(name, "."))
+	}
+	return unescape(name)
 }
 
 func escapeProperty(text string, isName bool) string {
@@ -86,15 +100,15 @@ func (d *decoder) properties(data []byte) error {
 		if err != nil {
 			return document.Errorf(line, "%w", err)
 		}
-		e := Entry{Key: unescape(key)}
+		e := Entry{Key: d.propertyKey(key)}
 		if value, err = unescapeProperty(value); err != nil {
 			return document.Errorf(line, "%w", err)
 		}
 		if e.Value = []byte(value); len(value) > 1 && value[0] == '"' && strings.IndexByte(value[1:], '"') == len(value)-2 {
 			d.warn(line, "%.60q keeps its quotes, which are part of the value in a .properties file", key)
 		}
-		if key, ttl := aboutNext(comment); key == e.Key {
-			e.TTL = ttl
+		if full, ttl := parseKeyComment(comment); full != "" && (full == e.Key || d.propertyName(full) == key || typed.FlatName(full) == key) {
+			e.Key, e.TTL = full, ttl
 		}
 		if err := d.addText(line, e); err != nil {
 			return err

@@ -11,6 +11,7 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/document"
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/typed"
 )
 
 // The names in a wrapper, which is a map that stands for one value that is binary or has a TTL.
@@ -33,7 +34,7 @@ func (d *decoder) members(prefix string, n document.Node) error {
 		key := prefix + unescape(m.Name)
 		switch {
 		case d.Typed:
-			key = prefix + tokenOf(m.Name)
+			key = prefix + typed.Token(m.Name)
 			d.checkName(key, m)
 		case m.Name == "":
 			return emptyName(m.Line)

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/pelletier/go-toml/v2"
 	"go.yaml.in/yaml/v3"
@@ -112,6 +113,18 @@ func TestTypedImport(t *testing.T) {
 		{YAML, "mode: 0644\n", "mode=420", "octal"},
 		{YAML, "a: [2026-11-29, .inf]\n", `a=["2026-11-29",".inf"]`, "become strings"},
 		{YAML, "8080: web\n", "8080=web", "names such as 8080 become strings"},
+		{YAML, "commit: 1234e56\n", "commit=1234e56", "a number with an exponent"},
+		{YAML, "%YAML 1.2\n---\na: 1\n...\n%YAML 1.2 # again\n---\nb: !!map {c: !!seq []}\n", "a=1|b.c=[]", ""},
+		{YAML, "a: 1\npool: <%= ENV['P'] %>\n", "a=1|pool=<%= ENV['P'] %>", "line 2: template code"},
+		{YAML, "l: ['<%= x %>']\n", `l=["<%= x %>"]`, "template code"},
+		{YAML, "<%= x %>: 1\n", "<%= x %>=1", "template code"},
+		{YAML, `a: x-{{ .b | default "c" }}`, `a=x-{{ .b | default "c" }}`, "template code"},
+		{YAML, "a: ${{ github.ref }}\n", "a=${{ github.ref }}", ""},
+		{YAML, "level: :debug\n", "level=:debug", "Ruby symbols"},
+		{YAML, "a: 1\n---\na: {b: 2}\n", "a=1|a.b=2", "line 1: a cannot be both a value and the map that contains a.b"},
+		{Properties, "a.b=2\na=1\n", "a.b=2|a=1", "line 2: a cannot be both"},
+		{Env, "A=null\nB=\n", `A="null"|B=`, ""},
+		{Properties, "/a%2Fb=null\n", `/a%2Fb="null"`, ""},
 	} {
 		file, err := Codec{Format: c.format, Typed: true}.Decode([]byte(c.text))
 		warnings := strings.Join(file.Warnings, "\n")
@@ -131,6 +144,10 @@ func TestTypedExport(t *testing.T) {
 		{JSON, "a={}|a.b=1|c=null|c.d=[1]", "{\n  \"a\": {\n    \"b\": 1\n  },\n  \"c\": {\n    \"d\": [\n      1\n    ]\n  }\n}\n"},
 		{TOML, "db.port=5432|on=true", "on = true\n\n[db]\nport = 5432\n"},
 		{Env, `ZIP="0100"|N=1`, "ZIP=0100\nN=1\n"},
+		{Env, "A=null|B=\"null\"|C=8\n|org%2Eexample=1", "A=\nB=null\nC=8\n# path: [\"org.example\"]\nORG_EXAMPLE=1\n"},
+		{Properties, "a=null|l.org%2Eexample=1|/a%2Fb=2", "a=\n# path: [\"l\",\"org.example\"]\nl.org.example=1\n/a%2Fb=2\n"},
+		{Properties, "a%2Eb=1|a.b=2", "error: the keys a%252Eb and a.b have the same name, a.b; omit or rename one of them"},
+		{YAML, "a=1e-05|b=[2E3,1.5e+3]|c=10", "a: 1.0e-05\nb:\n  - 2.0e+3\n  - 1.5e+3\nc: 10\n"},
 		{YAML, "a=1|a.b=2", "error: a cannot be both a value and the map that contains a.b; delete one of them, or omit --typed"},
 		{TOML, "a.b=[null]", `error: "a.b" is or contains null, which TOML does not have; change it, or use .json or .yaml`},
 	} {
@@ -145,6 +162,26 @@ func TestTypedExport(t *testing.T) {
 		}
 		if string(data) != c.want {
 			t.Errorf("%s of %s:\n%s\nwant\n%s", c.format, c.keys, data, c.want)
+		}
+	}
+}
+
+// A typed .env or .properties file restores the keys that it was written from, although its names are flattened.
+func TestTypedFlatFilesKeepTheirKeys(t *testing.T) {
+	entries := []Entry{
+		{Key: "level.org%2Eexample", Value: []byte(`"null"`), TTL: time.Minute},
+		{Key: "a b%2Ec.%", Value: []byte("1")},
+		{Key: "x%252E", Value: []byte(`"\"quoted\""`)},
+		{Key: "y%2F", Value: []byte("text")},
+	}
+	for _, format := range []Format{Env, Properties} {
+		c := Codec{Format: format, Typed: true}
+		data, _, err := c.Encode(entries)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if file, err := c.Decode(data); err != nil || listed(file.Entries) != listed(entries) {
+			t.Errorf("%s was read as %s, %v", data, listed(file.Entries), err)
 		}
 	}
 }

@@ -2,6 +2,7 @@ package keyfile
 
 import (
 	"regexp"
+	"slices"
 	"strings"
 	"unicode"
 
@@ -54,7 +55,35 @@ func appendYAMLValue(data []byte, n document.Node, indent string) []byte {
 		}
 		return append(data, strings.ReplaceAll("\n"+body, "\n", "\n"+indent)...)
 	}
-	return appendJSON(data, n, " ")
+	return appendJSON(data, withYAMLNumbers(n), " ")
+}
+
+// withYAMLNumbers returns a copy of n in which each number has the notation of [YAMLNumber].
+func withYAMLNumbers(n document.Node) document.Node {
+	if n.Kind == document.Number {
+		n.Text = YAMLNumber(n.Text)
+	}
+	n.Children = slices.Clone(n.Children)
+	for i, child := range n.Children {
+		n.Children[i] = withYAMLNumbers(child)
+	}
+	return n
+}
+
+// YAMLNumber returns a JSON number in a notation that every YAML parser reads as a number. YAML 1.1 parsers, such as
+// PyYAML, accept an exponent only with a sign and after a decimal point.
+func YAMLNumber(number string) string {
+	mantissa, exponent, scientific := strings.Cut(strings.ToLower(number), "e")
+	if !scientific {
+		return number
+	}
+	if !strings.Contains(mantissa, ".") {
+		mantissa += ".0"
+	}
+	if !strings.ContainsAny(exponent, "+-") {
+		exponent = "+" + exponent
+	}
+	return mantissa + "e" + exponent
 }
 
 // plainYAML reports whether every YAML parser reads text without quotes as this string.

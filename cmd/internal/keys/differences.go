@@ -20,7 +20,10 @@ type Differences struct {
 	Expiring  []string // deleted keys that have a TTL
 
 	pattern  string // of the keys that were compared
-	revision uint64 // of the store when they were
+	revision uint64 // of the store at the time of the comparison
+
+	keptValues map[string]bool // true for each stored key that stays although it is not wanted, unless it is a placeholder
+	keptUnder  []clash         // between a wanted key and a stored key under it that stays
 }
 
 // Difference is the change of a key.
@@ -37,7 +40,7 @@ type Difference struct {
 //
 // Keys below the key root that are not wanted are deleted, unless root is empty. The keys of locks are left alone.
 func compare(ctx context.Context, c *nats.Client, wanted map[string]keyfile.Entry, root string, p *progress) (*Differences, error) {
-	d, pattern := &Differences{}, commonPattern(wanted)
+	d, pattern := &Differences{keptValues: make(map[string]bool)}, commonPattern(wanted)
 	if root != "" {
 		pattern = fanout.SubjectForm(root) + ".>"
 	}
@@ -68,6 +71,8 @@ func compare(ctx context.Context, c *nats.Client, wanted map[string]keyfile.Entr
 			d.Changes = append(d.Changes, Difference{putOf(e), true, old.Value, old.Revision})
 		case root != "":
 			d.Delete(old, nil)
+		default:
+			d.keep(old, wanted)
 		}
 	}
 	for key, e := range wanted {

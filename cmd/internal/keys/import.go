@@ -1,6 +1,7 @@
 package keys
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -8,6 +9,7 @@ import (
 	"io"
 	"iter"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -29,7 +31,7 @@ const importText = `Imports keys from a file, from a directory with one file per
 
 If an import fails partway, it reports how much was written. Rerun it to write the rest.
 
-Exit codes: 0 done; 1 failed; 2 usage error or unreadable file, and nothing was written; 4 keys have changed since --if-rev; 5 a dry run with --exit-code found changes.`
+Exit codes: 0 done; 1 failed; 2 usage error, unreadable file, or with --typed a key that would be both a value and a map, and nothing was written; 4 keys have changed since --if-rev; 5 a dry run with --exit-code found changes.`
 
 type importFlags struct {
 	Prefix   string  `env:"-" placeholder:"KEY" help:"Prepend this prefix and a dot to each key in the file."`
@@ -77,6 +79,9 @@ func Import(ctx context.Context, args []string, stdin io.Reader, stdout, stderr 
 		}
 		p.end()
 		d.Warn(reporter.Printf)
+		if err := f.checkTypes(root, d, d.clashes(ctx, c, wanted), reporter); err != nil {
+			return err
+		}
 		if f.IfRev != nil {
 			if err := d.requireUnchanged(ctx, c, *f.IfRev); err != nil {
 				return err
@@ -107,6 +112,31 @@ func Import(ctx context.Context, args []string, stdin io.Reader, stdout, stderr 
 		return cli.Differs
 	}
 	return code
+}
+
+// checkTypes protects typed readers from an import. A typed import fails if it would leave a clash under its prefix.
+// Other clashes get a warning, because they are harmless to the readers of untyped keys, and of the prefix alone.
+func (f *importFlags) checkTypes(root string, d *Differences, clashes []clash, reporter *connect.Reporter) error {
+	if i := slices.IndexFunc(clashes, func(c clash) bool { return len(c.key) > len(root) }); f.Typed && i >= 0 {
+		remedy := "delete the key that is not in the file"
+		if root != "" {
+			remedy += ", or pass --delete to delete all such keys"
+		}
+		return connect.UsageErrorf("%v, which would stop sync --typed; nothing was written; %s", clashes[i], remedy)
+	}
+	if len(clashes) > 0 && len(d.Changes) > 0 {
+		reporter.Printf("%s", clashes[0].warning())
+	}
+	if f.Typed {
+		return nil
+	}
+	for _, c := range d.Changes {
+		if warning := retypeWarning(c.Key, c.Old, c.Value); warning != "" {
+			reporter.Printf("%s; if the keys are typed, pass --typed", warning)
+			break
+		}
+	}
+	return nil
 }
 
 // printPlan prints the result of a dry run. Scripts capture both streams, so unless a person is watching, a first import,
@@ -195,6 +225,9 @@ func (f *importFlags) read(ctx context.Context, stdin io.Reader, reporter *conne
 	if err != nil && f.Format == "" && !errors.Is(err, keyfile.ErrINI) {
 		err = fmt.Errorf("%w, or pass --format", err)
 	}
+	if err != nil && f.Format == "" {
+		err = fmt.Errorf("%w; %s", err, f.asOneKey())
+	}
 	if err != nil {
 		return file, connect.UsageErrorf("%w", err)
 	}
@@ -207,7 +240,10 @@ func (f *importFlags) read(ctx context.Context, stdin io.Reader, reporter *conne
 	}
 	file, err = keyfile.Codec{Format: format, Typed: f.Typed}.Decode(data)
 	if err != nil && f.From == "-" && f.Format == "" {
-		return file, connect.UsageErrorf("%s: %w; if it is not JSON, give --format yaml, toml, env or properties", from, err)
+		err = fmt.Errorf("%w; if it is not JSON, pass --format yaml, toml, env or properties", err)
+	}
+	if err != nil && len(data) <= usualValueLimit {
+		err = fmt.Errorf("%w; %s", err, f.asOneKey())
 	}
 	if err != nil {
 		return file, connect.UsageErrorf("%s: %w", from, err)
@@ -215,7 +251,25 @@ func (f *importFlags) read(ctx context.Context, stdin io.Reader, reporter *conne
 	for _, warning := range file.Warnings {
 		reporter.Printf("%s: %s", from, warning)
 	}
+	if file.Altered {
+		reporter.Printf("%s", f.asOneKey())
+	}
 	return file, nil
+}
+
+// usualValueLimit is the size limit for a value in a cluster with the default --max-payload.
+const usualValueLimit = 1<<20 - 4<<10
+
+// asOneKey returns the commands that distribute the file byte for byte. Every parse error ends with them, because a file
+// that is valid for its own reader, such as a template, cannot be told from one with a mistake.
+func (f *importFlags) asOneKey() string {
+	root, _ := f.root() // already checked
+	root, name, path := cmp.Or(root, "files"), strings.TrimLeft(filepath.Base(f.From), "."), f.From
+	if path == "-" {
+		name, path = "NAME", "FILE"
+	}
+	return fmt.Sprintf("to keep the file as it is, store it in one key and sync that to a directory: watchcast put %s --file %s && watchcast sync %s DIR/",
+		cli.ShellQuote(fanout.SubjectForm(root+"."+name)), cli.ShellQuote(path), cli.ShellQuote(fanout.SubjectForm(root)+".>"))
 }
 
 func fileTooLarge(name string) error {

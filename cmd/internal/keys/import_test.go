@@ -2,12 +2,14 @@ package keys
 
 import (
 	"bytes"
+	"fmt"
 	"os"
 	"strings"
 	"testing"
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
+	"github.com/watchcast/watchcast/cmd/internal/keyfile"
 )
 
 // TestImportOfAnotherFormat: standard input is JSON unless --format says otherwise, and the error names that flag.
@@ -19,8 +21,8 @@ func TestImportOfAnotherFormat(t *testing.T) {
 		code        int
 		want        string
 	}{
-		{"", "a: 1\n", cli.Usage, "if it is not JSON, give --format yaml, toml, env or properties"},
-		{"", "{a: 1}\n", cli.Usage, "if it is not JSON, give --format yaml, toml, env or properties"},
+		{"", "a: 1\n", cli.Usage, "if it is not JSON, pass --format yaml, toml, env or properties"},
+		{"", "{a: 1}\n", cli.Usage, "if it is not JSON, pass --format yaml, toml, env or properties"},
 		{"--format yaml --prefix app --typed", "a: 1\n", cli.OK, "1 key written"},
 	} {
 		var out bytes.Buffer
@@ -42,6 +44,31 @@ func TestExportToStandardOutput(t *testing.T) {
 		code := Export(t.Context(), strings.Fields("-s "+n.NATSURL()+" app.>"+to), &out, &said)
 		if want := "{\n  \"a\": \"1\"\n}\n"; code != cli.OK || out.String() != want || said.Len() > 0 {
 			t.Errorf("export%s: exit code %d, printed %q, said %q; want %q", to, code, &out, &said, want)
+		}
+	}
+}
+
+// The commands that a rejected or altered import recommends deliver the file byte for byte.
+func TestImportNamesAWayThatWorks(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	for name, text := range map[string]string{
+		"profiles.yaml": "port: 80\n---\nspring.config.activate.on-profile: dev\nport: 81\n",
+		"maven.yaml":    "version: @project.version@\n",
+		"secret.yaml":   "url: !secret url\n",
+		"list.yaml":     "- alias: on\n",
+		"list.json":     "[1]",
+		"rails.yml":     "pool: <%= ENV.fetch(\"POOL\") { 5 } %>\n",
+		"app.ini":       "[db]\n",
+		"nginx.conf":    "listen 80;\n",
+		"app.env":       "DAY=$(date)\n",
+	} {
+		path := clitest.TempFile(t, name, text)
+		c := clitest.StartReading(t, Import, nil, n.NATSURL(), path, "--prefix", "app", "--typed")
+		c.Wait()
+		want := fmt.Sprintf("watchcast put app.%s --file %s && watchcast sync 'app.>' DIR/", name, cli.ShellQuote(path))
+		if !strings.Contains(c.Stderr.String(), want) || keyfile.FileName(keyfile.Short("app.>", "app."+name)) != name {
+			t.Errorf("%s: import printed %q, want %q", name, c.Stderr, want)
 		}
 	}
 }

@@ -6,8 +6,10 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"time"
 
 	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/internal/typed"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
@@ -19,6 +21,8 @@ const putText = `Sets a key to a value, and prints the revision of the change.
     date | watchcast put app.time -          read the value from standard input
     watchcast put app.color red --if-rev 5   only if the key is still at revision 5
     watchcast put lock.db me --if-rev 0 --ttl 30s
+
+It warns if the write affects typed readers: when a quoted string becomes another type, or a key becomes both a value and a map.
 
 Exit codes: 0 done; 1 failed; 2 usage error, or the value is too large; 4 the key is not at the revision of --if-rev.`
 
@@ -55,12 +59,48 @@ func Put(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 		return connect.ExitCode(name, err, stderr)
 	}
 	return f.send(ctx, name, stderr, func(c *nats.Client) error {
+		old, readErr := f.previous(ctx, c, key)
 		revision, err := c.Put(ctx, key, value, options...)
 		if err != nil {
 			return err
 		}
-		return printWritten(stdout, f.JSON, key, revision)
+		if err := printWritten(stdout, f.JSON, key, revision); err != nil {
+			return err
+		}
+		if readErr == nil || errors.Is(readErr, nats.ErrNotFound) {
+			f.warn(ctx, c, key, old, value, connect.NewReporter(name, stderr))
+		}
+		return nil
 	})
+}
+
+// adviceTimeout limits the reads that only serve warnings, so that they do not hold up a put for long.
+func (f *putFlags) adviceTimeout() time.Duration { return f.Timeout / 4 }
+
+func (f *putFlags) previous(ctx context.Context, c *nats.Client, key string) (nats.Entry, error) {
+	ctx, cancel := context.WithTimeout(ctx, f.adviceTimeout())
+	defer cancel()
+	return c.Get(ctx, key)
+}
+
+// warn reports what a put has changed for typed readers. old is the zero Entry if the key is new.
+func (f *putFlags) warn(ctx context.Context, c *nats.Client, key string, old nats.Entry, value []byte, reporter *connect.Reporter) {
+	if warning := retypeWarning(key, old.Value, value); warning != "" {
+		reporter.Printf(`%s; to store a string, include the quotes, as in '"123"'`, warning)
+	}
+	ctx, cancel := context.WithTimeout(ctx, f.adviceTimeout())
+	defer cancel()
+	if old.Revision == 0 {
+		if above, ok := clashAbove(ctx, c, key, len(key)); ok {
+			reporter.Printf("%s", above.warning())
+			return
+		}
+	}
+	if (old.Revision == 0 || typed.IsPlaceholder(old.Value)) && !typed.IsPlaceholder(value) {
+		if below, ok := clashBelow(ctx, c, key); ok {
+			reporter.Printf("%s", below.warning())
+		}
+	}
 }
 
 // maxValueBytes is above the limit of every cluster, and bounds the memory for reading a value.

@@ -29,6 +29,7 @@ Exit codes: the program's, or 128 plus the number of the signal that killed it; 
 type runFlags struct {
 	Signal    string        `placeholder:"NAME" help:"Send this signal, such as HUP, instead of restarting the program."`
 	KillAfter time.Duration `name:"kill-after" placeholder:"TIME" default:"10s" help:"How long the program may take to exit after SIGTERM before it is killed (default: ${default})."`
+	Typed     bool          `env:"-" help:"Pass strings without their JSON quotes, and null as an empty value. Use it for keys from import --typed."`
 	KeepCase  bool          `name:"keep-case" env:"-" help:"Do not convert the names of variables to upper case."`
 	Pattern   string        `arg:"" help:"Key pattern; * and > are NATS wildcards."`
 	follow.Flags
@@ -46,7 +47,11 @@ func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 		return code
 	}
 	reporter := connect.NewReporter(name, connect.WithoutSIGPIPE(stderr))
-	p := &program{command: command, killAfter: f.KillAfter, once: f.Once, codec: keyfile.Codec{Format: keyfile.Env, KeepCase: f.KeepCase}, stdin: stdin, stdout: stdout, stderr: stderr, reporter: reporter}
+	p := &program{
+		command: command, killAfter: f.KillAfter, once: f.Once,
+		codec: keyfile.Codec{Format: keyfile.Env, Typed: f.Typed, KeepCase: f.KeepCase},
+		stdin: stdin, stdout: stdout, stderr: stderr, reporter: reporter,
+	}
 	if err := f.open(p); err != nil {
 		return connect.ExitCode(name, err, stderr)
 	}
@@ -112,7 +117,7 @@ func environment(codec keyfile.Codec, pattern string, s *fanout.State) ([]string
 	var all []string
 	keys, size := make(map[string]string, s.Len()), 0
 	for e := range s.All() {
-		key := fanout.SubjectForm(e.Key)
+		key, value := fanout.SubjectForm(e.Key), codec.Text(e.Value)
 		name, err := codec.EnvName(keyfile.Short(pattern, e.Key))
 		if err != nil {
 			return nil, err
@@ -121,13 +126,13 @@ func environment(codec keyfile.Codec, pattern string, s *fanout.State) ([]string
 			return nil, &keyfile.SameNameError{Name: name, Keys: [2]string{other, e.Key}}
 		}
 		keys[name] = e.Key
-		if bytes.IndexByte(e.Value, 0) >= 0 {
+		if bytes.IndexByte(value, 0) >= 0 {
 			return nil, fmt.Errorf("the value of %s contains a NUL byte, which a variable cannot hold; use watchcast sync", key)
 		}
-		if len(e.Value) > child.MaxVariableBytes {
-			return nil, fmt.Errorf("the value of %s is %d bytes, but a variable holds at most %d; use watchcast sync", key, len(e.Value), child.MaxVariableBytes)
+		if len(value) > child.MaxVariableBytes {
+			return nil, fmt.Errorf("the value of %s is %d bytes, but a variable holds at most %d; use watchcast sync", key, len(value), child.MaxVariableBytes)
 		}
-		variable := name + "=" + string(e.Value)
+		variable := name + "=" + string(value)
 		if size += len(variable) + 1; size > maxEnvironmentBytes {
 			return nil, fmt.Errorf("the values exceed the %d bytes that fit in an environment; use watchcast sync", maxEnvironmentBytes)
 		}

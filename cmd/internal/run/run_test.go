@@ -89,3 +89,20 @@ func TestRunKeepsCase(t *testing.T) {
 		}
 	}
 }
+
+func TestRunTyped(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	for key, value := range map[string]string{"pin": `"1234"`, "password": "null", "org%2Eexample": "[1]"} {
+		clitest.Put(t, n, "app."+key, value)
+	}
+	for flags, want := range map[string]string{
+		"--typed -- printenv PIN PASSWORD ORG_EXAMPLE": "1234\n\n[1]\n",
+		"-- printenv PIN PASSWORD":                     "\"1234\"\nnull\n",
+	} {
+		c := clitest.StartReading(t, Run, nil, n.NATSURL(), strings.Fields("app.> "+flags)...)
+		if code := c.Wait(); code != cli.OK || c.Stdout.String() != want {
+			t.Errorf("%s: exit code %d, printed %q; want %q", flags, code, c.Stdout, want)
+		}
+	}
+}

@@ -1,0 +1,110 @@
+package keys
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/watchcast/watchcast/cmd/internal/keyfile"
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/typed"
+	"github.com/watchcast/watchcast/nats"
+)
+
+// A clash is a key that holds a value and also has a key under it. The store allows that, but a typed file cannot
+// represent it, so it stops sync --typed.
+type clash struct{ key, under string }
+
+func (c clash) String() string { return keyfile.DescribeClash(c.key, c.under) }
+
+func (c clash) warning() string {
+	return fmt.Sprintf("%v, so sync --typed stops updating a nested file with both; if you use it, delete one of them", c)
+}
+
+// parents yields the keys that key is under, nearest first.
+func parents(key string) iter.Seq[string] {
+	return func(yield func(string) bool) {
+		for end := strings.LastIndexByte(key, '.'); end > 0 && yield(key[:end]); {
+			end = strings.LastIndexByte(key[:end], '.')
+		}
+	}
+}
+
+// clashAbove looks for a stored value among the parents of key that are shorter than limit bytes. A read that fails
+// counts as no clash, because the user may have no right to read that far up.
+func clashAbove(ctx context.Context, c *nats.Client, key string, limit int) (clash, bool) {
+	for parent := range parents(key) {
+		if len(parent) >= limit {
+			continue
+		}
+		e, err := c.Get(ctx, parent)
+		if err == nil && !typed.IsPlaceholder(e.Value) {
+			return clash{parent, key}, true
+		}
+		if err != nil && !errors.Is(err, nats.ErrNotFound) {
+			break
+		}
+	}
+	return clash{}, false
+}
+
+// clashBelow looks for a stored key under key. A read that fails counts as no clash.
+func clashBelow(ctx context.Context, c *nats.Client, key string) (clash, bool) {
+	list, err := c.List(ctx, fanout.SubjectForm(key)+".>")
+	if err != nil {
+		return clash{}, false
+	}
+	defer list.Close()
+	for e, err := range list.All() {
+		return clash{key, e.Key}, err == nil
+	}
+	return clash{}, false
+}
+
+// clashes returns the clashes between the wanted keys and the stored keys that an import would leave in place.
+func (d *Differences) clashes(ctx context.Context, c *nats.Client, wanted map[string]keyfile.Entry) (found []clash) {
+	keys := slices.Sorted(maps.Keys(wanted))
+	if len(keys) == 0 {
+		return nil
+	}
+	// The comparison has listed only the keys under a prefix that all wanted keys share.
+	listed, _ := fanout.ParseSubjectForm(strings.TrimSuffix(d.pattern, ".>"))
+	if above, ok := clashAbove(ctx, c, keys[0], len(listed)+1); ok {
+		found = append(found, above)
+	}
+	for _, key := range keys {
+		for parent := range parents(key) {
+			if d.keptValues[parent] {
+				found = append(found, clash{parent, key})
+			}
+		}
+	}
+	return append(found, d.keptUnder...)
+}
+
+// keep records a stored key that the import leaves in place, for [Differences.clashes].
+func (d *Differences) keep(old nats.Change, wanted map[string]keyfile.Entry) {
+	if IsLockKey(old) {
+		return // it is temporary, and not the user's to delete
+	}
+	d.keptValues[old.Key] = !typed.IsPlaceholder(old.Value)
+	for parent := range parents(old.Key) {
+		if e, ok := wanted[parent]; ok && !typed.IsPlaceholder(e.Value) {
+			d.keptUnder = append(d.keptUnder, clash{parent, old.Key})
+		}
+	}
+}
+
+// retypeWarning returns a warning if a write turns a quoted string into a value of another type, or "". It omits the
+// values, which may be secret.
+func retypeWarning(key string, old, value []byte) string {
+	kind := typed.KindOf(value)
+	if kind == typed.String || !typed.IsJSON(old) || typed.KindOf(old) != typed.String {
+		return ""
+	}
+	return fmt.Sprintf("%s changes from a quoted string to %s for typed readers", fanout.SubjectForm(key), kind)
+}

@@ -1,0 +1,81 @@
+package keys
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/clitest"
+)
+
+func TestTypedImportRejectsClashes(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct{ before, after, want string }{
+		"value becomes a map":      {`{"db": "x", "port": 1}`, `{"db": {"host": "x"}, "port": 2}`, "contains app.db.host"},
+		"only keys under a value":  {`{"db": "x"}`, `{"db": {"a": {"b": 1}}}`, "contains app.db.a.b"},
+		"map becomes a list":       {`{"db": {"a": {"b": 1}}}`, `{"db": [1]}`, "contains app.db.a.b"},
+		"null becomes a map":       {`{"db": null}`, `{"db": {"host": "x"}}`, ""},
+		"map becomes an empty map": {`{"db": {"host": "x"}}`, `{"db": {}}`, ""},
+		"similar names":            {`{"db": 1}`, `{"db.host": 1, "dbs": {"a": 1}}`, ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			n := clitest.StartNode(t)
+			importJSON(t, n, cli.OK, c.before, "--typed")
+			if c.want == "" {
+				if _, stderr := importJSON(t, n, cli.OK, c.after, "--typed"); strings.Contains(stderr, "both") {
+					t.Errorf("import printed %s", stderr)
+				}
+				return
+			}
+			for _, flags := range [][]string{{"--typed", "--dry-run"}, {"--typed"}} {
+				_, stderr := importJSON(t, n, cli.Usage, c.after, flags...)
+				if !strings.Contains(stderr, "app.db cannot be both") || !strings.Contains(stderr, c.want) {
+					t.Errorf("import %v printed %s", flags, stderr)
+				}
+			}
+			importJSON(t, n, cli.OK, c.before, "--typed", "--delete", "--dry-run", "--exit-code") // nothing was written
+			if _, stderr := importJSON(t, n, cli.OK, c.after, "--dry-run"); !strings.Contains(stderr, c.want) {
+				t.Errorf("an untyped import printed %s", stderr)
+			}
+			importJSON(t, n, cli.OK, c.after, "--typed", "--delete")
+		})
+	}
+}
+
+func TestImportWarnsTypedReaders(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	clitest.Put(t, n, "app", "x")
+	if _, stderr := importJSON(t, n, cli.OK, `{"pin": "1234"}`, "--typed"); !strings.Contains(stderr, "app cannot be both") {
+		t.Errorf("with a value at the prefix, import printed %s", stderr)
+	}
+	if _, stderr := importJSON(t, n, cli.OK, `{"pin": "1234"}`); !strings.Contains(stderr, "app.pin changes from a quoted string to a number") {
+		t.Errorf("without --typed, import printed %s", stderr)
+	}
+}
+
+func TestPutWarnsTypedReaders(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	importJSON(t, n, cli.OK, `{"hosts": ["a"], "db": {"a": {"b": 1}}, "pin": "1234", "flag": "true", "none": null, "name": "x"}`, "--typed")
+	for _, c := range []struct{ key, value, want string }{
+		{"app.hosts.1", "c", "app.hosts cannot be both a value and the map that contains app.hosts.1"},
+		{"app.hosts.1", "d", ""}, // only the put that creates the clash warns
+		{"app.name.a.b", "1", "app.name cannot be both"},
+		{"app.db", "{}", ""},
+		{"app.db", "x", "app.db cannot be both a value and the map that contains app.db.a.b"},
+		{"app.none.a", "1", ""},
+		{"app.pin", `"9876"`, ""},
+		{"app.pin", "9876", "app.pin changes from a quoted string to a number"},
+		{"app.pin", "9875", ""},
+		{"app.flag", "false", "to a boolean"},
+		{"app.new", "1", ""},
+	} {
+		put := clitest.StartReading(t, Put, nil, n.NATSURL(), "--timeout", "4m", c.key, c.value)
+		code, stderr := put.Wait(), put.Stderr.String()
+		if code != cli.OK || !strings.Contains(stderr, c.want) || (stderr == "") != (c.want == "") || strings.Contains(stderr, "987") {
+			t.Errorf("put %s %s: exit code %d, printed %q; want %q", c.key, c.value, code, stderr, c.want)
+		}
+	}
+}
