@@ -2,6 +2,9 @@ package fanout
 
 import (
 	"context"
+	"fmt"
+	"math/rand/v2"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -10,8 +13,7 @@ import (
 
 const burst = 64 // events between two flushes
 
-// bursts pushes b.N bursts of events. The events are made before, so that only Push and Flush are
-// timed.
+// bursts pushes b.N bursts of events. The events are created in advance, so that only Push and Flush are timed.
 func bursts(b *testing.B, r *Ring, after func()) {
 	b.Helper()
 	const chunk = 64 // bursts; few enough that their events are still in the cache
@@ -91,4 +93,167 @@ func BenchmarkDeliver1000(b *testing.B) {
 	if dropped := h.registry.Stats().Dropped; dropped > 0 {
 		b.Fatalf("%d events were dropped", dropped)
 	}
+}
+
+// publisher has the methods that Ring and Producer share.
+type publisher interface {
+	Push(*Event)
+	Flush()
+}
+
+// BenchmarkFront measures what a change costs its producers, in bursts of 64 events without a
+// reader.
+func BenchmarkFront(b *testing.B) {
+	b.Run("Ring/producers=1", func(b *testing.B) {
+		produce(b, newTestRing(b, DefaultSlots))
+	})
+	for _, n := range []int{1, 2} {
+		b.Run(fmt.Sprintf("Front/producers=%d", n), func(b *testing.B) {
+			f := newTestFront(b, newTestRing(b, DefaultSlots))
+			var producers []publisher
+			for range n {
+				producers = append(producers, newTestProducer(b, f))
+			}
+			produce(b, producers...)
+		})
+	}
+}
+
+// produce distributes b.N bursts over the producers. Each runs in its own goroutine, which also creates the
+// events, so that they are in its core's cache.
+func produce(b *testing.B, producers ...publisher) {
+	b.Helper()
+	b.ReportAllocs()
+	const chunk = 64 // bursts of one producer; few enough that their events are still in the cache
+	var revision atomic.Uint64
+	pushed := 0
+	for done := 0; done < b.N; done += chunk * len(producers) {
+		b.StopTimer()
+		var ready, finished sync.WaitGroup
+		begin := make(chan struct{})
+		for _, p := range producers {
+			ready.Add(1)
+			finished.Go(func() {
+				events := make([]Event, chunk*burst)
+				for i := range events {
+					events[i] = Event{Key: "app.color", Op: Put, Revision: revision.Add(1)}
+				}
+				ready.Done()
+				<-begin
+				for i := range events {
+					p.Push(&events[i])
+					if i%burst == burst-1 {
+						p.Flush()
+					}
+				}
+			})
+			pushed += chunk * burst
+		}
+		ready.Wait()
+		b.StartTimer()
+		close(begin)
+		finished.Wait()
+	}
+	b.StopTimer()
+	b.ReportMetric(float64(b.Elapsed())/float64(pushed), "ns/event")
+}
+
+// exactIndex is the interface of the indexes that the benchmark compares.
+type exactIndex interface {
+	set(key string, v *indexed) // nil deletes
+	get(key string) *indexed
+}
+
+// plainSyncMap is a sync.Map used as an index.
+type plainSyncMap struct{ m sync.Map }
+
+func (p *plainSyncMap) set(key string, v *indexed) {
+	if v == nil {
+		p.m.Delete(key)
+	} else {
+		p.m.Store(key, v)
+	}
+}
+
+func (p *plainSyncMap) get(key string) *indexed {
+	v, _ := p.m.Load(key)
+	i, _ := v.(*indexed)
+	return i
+}
+
+// BenchmarkKeyIndex compares keyIndex with sync.Map. An iteration of fill inserts one of n keys
+// into an index that was empty at the start. One of register deletes and inserts a key among n. All
+// others make one lookup.
+func BenchmarkKeyIndex(b *testing.B) {
+	for _, n := range []int{1000, 1_000_000} {
+		keys, absent := make([]string, n), make([]string, n)
+		for i := range keys {
+			keys[i] = fmt.Sprintf("sensors.%d.temperature", i)
+			absent[i] = fmt.Sprintf("sensors.%d.pressure", i)
+		}
+		rand.New(rand.NewPCG(1, 1)).Shuffle(n, func(i, j int) { keys[i], keys[j] = keys[j], keys[i] })
+		v := &indexed{}
+		for _, c := range []struct {
+			name string
+			make func() exactIndex
+		}{
+			{"index", func() exactIndex { return newKeyIndex[indexed]() }},
+			{"sync.Map", func() exactIndex { return new(plainSyncMap) }},
+		} {
+			name := func(what string) string { return fmt.Sprintf("%s/%d/%s", what, n, c.name) }
+			b.Run(name("fill"), func(b *testing.B) {
+				var x exactIndex
+				before := heap()
+				for i := range b.N {
+					if i%n == 0 {
+						x = c.make()
+					}
+					x.set(keys[i%n], v)
+				}
+				b.StopTimer()
+				if b.N >= n && b.N%n == 0 {
+					b.ReportMetric(float64(heap()-before)/float64(n), "B/key")
+				}
+				runtime.KeepAlive(x)
+			})
+			x := c.make()
+			for _, key := range keys {
+				x.set(key, v)
+			}
+			b.Run(name("register"), func(b *testing.B) {
+				b.ReportAllocs()
+				for i := range b.N {
+					x.set(keys[i%n], nil)
+					x.set(keys[i%n], v)
+				}
+			})
+			for what, keys := range map[string][]string{"lookup": keys, "lookup-miss": absent} {
+				b.Run(name(what), func(b *testing.B) {
+					b.ReportAllocs()
+					for i := range b.N {
+						if (x.get(keys[i%n]) == nil) != (what == "lookup-miss") {
+							b.Fatal(keys[i%n])
+						}
+					}
+				})
+			}
+			b.Run(name("lookup-parallel"), func(b *testing.B) {
+				b.RunParallel(func(pb *testing.PB) {
+					for i := rand.IntN(n); pb.Next(); i++ {
+						if x.get(keys[i%n]) == nil {
+							b.Error(keys[i%n])
+							return
+						}
+					}
+				})
+			})
+		}
+	}
+}
+
+func heap() uint64 {
+	runtime.GC()
+	var m runtime.MemStats
+	runtime.ReadMemStats(&m)
+	return m.HeapAlloc
 }

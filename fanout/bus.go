@@ -23,10 +23,10 @@ import (
 // Each Bus numbers its revisions from 1.
 type Bus struct {
 	registry *Registry
-	end      context.CancelFunc // ends the dispatcher
+	end      context.CancelFunc // stops the dispatcher
 	ended    chan struct{}
 
-	mu       sync.Mutex // its holder is the one producer of the ring
+	mu       sync.Mutex // held by the ring's current producer
 	ring     *Ring
 	revision uint64
 	entries  keytree.Tree[*Event] // the last put of each key, without the previous value
@@ -84,7 +84,7 @@ func (b *Bus) Close() {
 // Put sets key to a copy of value and returns the revision of the change. The error wraps
 // [ErrBadKey] or [ErrClosed].
 func (b *Bus) Put(key string, value []byte) (revision uint64, err error) {
-	return b.change(&Event{Op: Put, Key: key, Value: copied(value)}, nil)
+	return b.change(&Event{Op: Put, Key: key, Value: cloneValue(value)}, nil)
 }
 
 // PutAll sets several keys at one revision, which it returns. Watchers and mirrors receive all or none of the
@@ -107,7 +107,7 @@ func (b *Bus) PutAll(values map[string][]byte) (revision uint64, err error) {
 	b.revision++
 	now := time.Now()
 	for i, key := range keys {
-		e := &Event{Op: Put, Key: key, Value: copied(values[key]), Revision: b.revision, Time: now}
+		e := &Event{Op: Put, Key: key, Value: cloneValue(values[key]), Revision: b.revision, Time: now}
 		if len(keys) > 1 {
 			e.Batch, e.BatchSize = uint32(i), uint32(len(keys))
 		}
@@ -117,16 +117,16 @@ func (b *Bus) PutAll(values map[string][]byte) (revision uint64, err error) {
 	return b.revision, nil
 }
 
-// push applies a change with a revision, and stages its event.
+// push applies a change, whose Revision must be set, and stages its event.
 func (b *Bus) push(e *Event) {
-	var was *Event
+	var prev *Event
 	if e.Op == Delete {
-		was = b.entries.Delete(e.Key)
+		prev = b.entries.Delete(e.Key)
 	} else {
-		was = b.entries.Set(e.Key, e.Revision, &Event{Op: Put, Key: e.Key, Value: e.Value, Revision: e.Revision, Time: e.Time})
+		prev = b.entries.Set(e.Key, e.Revision, &Event{Op: Put, Key: e.Key, Value: e.Value, Revision: e.Revision, Time: e.Time})
 	}
-	if was != nil {
-		e.PrevValue, e.PrevRevision = was.Value, was.Revision
+	if prev != nil {
+		e.PrevValue, e.PrevRevision = prev.Value, prev.Revision
 	}
 	b.ring.Push(e)
 }
@@ -134,12 +134,12 @@ func (b *Bus) push(e *Event) {
 // CompareAndSet is [Bus.Put] on the condition that the key's revision is at; 0 means that the key
 // does not exist. If the condition fails, the error wraps [ErrConflict].
 func (b *Bus) CompareAndSet(key string, at uint64, value []byte) (revision uint64, err error) {
-	return b.change(&Event{Op: Put, Key: key, Value: copied(value)}, &at)
+	return b.change(&Event{Op: Put, Key: key, Value: cloneValue(value)}, &at)
 }
 
-// copied returns a copy without spare capacity. Otherwise receivers that append to the shared value
-// would all write into it.
-func copied(value []byte) []byte { return slices.Clip(bytes.Clone(value)) }
+// cloneValue returns a copy without spare capacity, so that receivers that append to the shared value do not all
+// write to the same array.
+func cloneValue(value []byte) []byte { return slices.Clip(bytes.Clone(value)) }
 
 // Delete removes key and returns the revision of the change. If the key does not exist, the error
 // wraps [ErrNotFound].
@@ -147,7 +147,7 @@ func (b *Bus) Delete(key string) (revision uint64, err error) {
 	return b.change(&Event{Op: Delete, Key: key}, nil)
 }
 
-// change applies e, a Put or Delete. If at is given, the key must be at that revision.
+// change applies e, a Put or Delete. If at is not nil, the key must be at that revision.
 func (b *Bus) change(e *Event, at *uint64) (uint64, error) {
 	if err := b.check(e.Key); err != nil {
 		return 0, err
@@ -157,14 +157,14 @@ func (b *Bus) change(e *Event, at *uint64) (uint64, error) {
 	if b.closed {
 		return 0, fmt.Errorf("%w: the Bus", ErrClosed)
 	}
-	was := b.entries.Get(e.Key)
+	prev := b.entries.Get(e.Key)
 	switch {
-	case e.Op == Delete && was == nil:
+	case e.Op == Delete && prev == nil:
 		return 0, kverr.New(fmt.Sprintf("fanout: there is no key %q", e.Key), ErrNotFound)
-	case at != nil && was == nil && *at != 0:
+	case at != nil && prev == nil && *at != 0:
 		return 0, kverr.New(fmt.Sprintf("fanout: there is no key %q at revision %d", e.Key, *at), ErrConflict)
-	case at != nil && was != nil && *at != was.Revision:
-		return 0, kverr.New(fmt.Sprintf("fanout: key %q is at revision %d", e.Key, was.Revision), ErrConflict)
+	case at != nil && prev != nil && *at != prev.Revision:
+		return 0, kverr.New(fmt.Sprintf("fanout: key %q is at revision %d", e.Key, prev.Revision), ErrConflict)
 	}
 	b.revision++
 	e.Revision, e.Time = b.revision, time.Now()
@@ -195,7 +195,7 @@ func (b *Bus) Get(key string) (*Event, error) {
 		return nil, kverr.New(fmt.Sprintf("fanout: there is no key %q", key), ErrNotFound)
 	}
 	e := *last
-	e.Value = copied(e.Value)
+	e.Value = cloneValue(e.Value)
 	return &e, nil
 }
 

@@ -62,8 +62,8 @@ func ExampleWithInitial() {
 	// log.level is debug
 }
 
-// TestBusModel: watchers that begin at any time while several goroutines write end with the state
-// of the bus. A counter that all writers increment with CompareAndSet is exact.
+// TestBusModel: watchers that start at any time, while several goroutines write, converge on the state of the bus.
+// A counter that all writers increment with CompareAndSet is exact.
 func TestBusModel(t *testing.T) {
 	t.Parallel()
 	const writers, changes, watchers = 4, 2000, 8
@@ -136,9 +136,9 @@ func TestBusModel(t *testing.T) {
 	}
 }
 
-// TestBusInABubble: code that uses a Bus can be tested with testing/synctest, whose clock stands still while a goroutine
-// runs.
-func TestBusInABubble(t *testing.T) {
+// TestBusUnderSynctest: code that uses a Bus can be tested with testing/synctest, whose clock does not advance while a
+// goroutine is running.
+func TestBusUnderSynctest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBus(t, fanout.BusOptions{})
 		w, err := b.Watch(t.Context(), ">")
@@ -155,7 +155,7 @@ func TestBusInABubble(t *testing.T) {
 	})
 }
 
-// TestBusInitial: a watcher of a key, or of a pattern, begins with the keys that it matches.
+// TestBusInitial: a watcher of a key, or of a pattern, starts with the keys that it matches.
 func TestBusInitial(t *testing.T) {
 	t.Parallel()
 	b, err := fanout.NewBus(fanout.BusOptions{})
@@ -193,8 +193,8 @@ func TestBusInitial(t *testing.T) {
 	}
 }
 
-// TestBusRefuses: a request that fails returns the right error and changes nothing.
-func TestBusRefuses(t *testing.T) {
+// TestBusRejectsBadWrites: a rejected write returns the right error and changes nothing.
+func TestBusRejectsBadWrites(t *testing.T) {
 	t.Parallel()
 	b, err := fanout.NewBus(fanout.BusOptions{})
 	if err != nil {
@@ -216,7 +216,9 @@ func TestBusRefuses(t *testing.T) {
 	_, none := b.PutAll(nil)
 	_, late := b.Watch(t.Context(), ">")
 	_, zero := new(fanout.Bus).Put("k", nil)
-	_, snapshot := fanout.NewBus(fanout.BusOptions{Registry: fanout.RegistryOptions{Snapshot: func(fanout.Filter) (s fanout.Snapshot, err error) { return }}})
+	_, snapshot := fanout.NewBus(fanout.BusOptions{Registry: fanout.RegistryOptions{Snapshot: func(fanout.Filter) (s fanout.Snapshot, err error) {
+		return
+	}}})
 	for name, c := range map[string]struct{ got, want error }{
 		"an empty key":          {empty, fanout.ErrBadKey},
 		"delete of no key":      {gone, kverr.ErrNotFound},
@@ -239,7 +241,7 @@ func TestBusRefuses(t *testing.T) {
 	}
 }
 
-// TestBusCopies: a caller modifies the bytes that it has written or read, and the bus does not change.
+// TestBusCopies: modifying the bytes that were written or read does not change the bus.
 func TestBusCopies(t *testing.T) {
 	t.Parallel()
 	b, err := fanout.NewBus(fanout.BusOptions{})
@@ -267,9 +269,9 @@ func TestBusCopies(t *testing.T) {
 	}
 }
 
-// TestBusLoad: a watcher with default options receives every key of a file that is loaded before its
+// TestBusBulkLoadLosesNothing: a watcher with default options receives every key of a file that is loaded before its
 // consumer runs.
-func TestBusLoad(t *testing.T) {
+func TestBusBulkLoadLosesNothing(t *testing.T) {
 	t.Parallel()
 	const keys = 1000
 	b, err := fanout.NewBus(fanout.BusOptions{})

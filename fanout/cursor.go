@@ -22,11 +22,11 @@ type Cursor struct {
 	block  *block // the block being read; nil outside of Poll
 	number uint64 // number of that block
 
-	registered bool // the ring has it in its list of cursors
+	registered bool // the cursor is in the ring's list
 	parked     atomic.Bool
-	wake       chan struct{} // holds one signal, however often it was signalled
-	kick       chan struct{} // if set, signalled after wake; see Dispatcher.absorbKicks
-	skipWakeup func() bool   // if set, the writer calls it to ask whether the reader can stay parked
+	wake       chan struct{} // one slot; signals are coalesced
+	kick       chan struct{} // if set, signaled after wake; see Dispatcher.absorbKicks
+	skipWakeup func() bool   // if set, the writer calls it to check whether the reader can stay parked
 
 	progressTick <-chan time.Time // if set, a tick ends the wait
 	progressDue  bool             // a tick has ended a wait
@@ -57,9 +57,8 @@ func (c *Cursor) register() {
 	}
 }
 
-// search returns the position of the oldest event above revision after, or head if there is none.
-// lost reports that the ring holds no event at or below after: then events above after may have
-// been evicted.
+// search returns the position of the oldest event above revision after, or head if there is none. If lost is true,
+// the ring holds no event at or below after, so events above it may have been evicted.
 func (r *Ring) search(after uint64) (pos uint64, lost bool) {
 	for {
 		tail, head := r.tail.Load(), r.head.Load()
@@ -78,6 +77,15 @@ func (r *Ring) search(after uint64) (pos uint64, lost bool) {
 		if !evicted {
 			return tail + uint64(n), n == 0
 		}
+	}
+}
+
+// Close removes the cursor from the ring. The writer scans all cursors whenever it wakes a reader, so an
+// abandoned cursor slows it down.
+func (c *Cursor) Close() {
+	if c.registered {
+		c.registered = false
+		c.ring.removeCursor(c)
 	}
 }
 
@@ -120,7 +128,7 @@ func (c *Cursor) poll(buf []*Event) []*Event {
 			buf = append(buf, e)
 		}
 		if e == nil || revision <= c.last {
-			clear(buf[start:]) // partly evicted, so lost as a whole; or read before
+			clear(buf[start:]) // the batch was partly evicted, so all of it is lost, or it was already read
 			buf = buf[:start]
 			continue
 		}
@@ -151,8 +159,8 @@ func (c *Cursor) load(pos uint64) *Event {
 	return c.block.slots[pos&c.ring.slotMask]
 }
 
-// leave ends the use of the current block. Poll always calls it at its end, because the writer
-// cannot reuse a block while a reader is in it.
+// leave releases the current block. Poll always calls it before returning, because the writer cannot reuse a block
+// while a reader is in it.
 func (c *Cursor) leave() {
 	if c.block != nil {
 		c.block.leave()
@@ -160,9 +168,8 @@ func (c *Cursor) leave() {
 	}
 }
 
-// skipEvicted moves the cursor to the oldest event in the ring. It returns a Lagged event for the
-// evicted ones, and the head that it loaded. The marker is nil if the cursor lost nothing, or if
-// the end of the loss is not known yet.
+// skipEvicted moves the cursor to the oldest event in the ring. It returns a Lagged event for the evicted events,
+// and the head that it loaded. The marker is nil if nothing was lost, or if the end of the loss is not known yet.
 func (c *Cursor) skipEvicted() (marker *Event, head uint64) {
 	r := c.ring
 	for {
@@ -170,13 +177,12 @@ func (c *Cursor) skipEvicted() (marker *Event, head uint64) {
 		tail := r.tail.Load()
 		head = r.head.Load()
 		if tail >= head {
-			// Everything published was evicted for events that are not published yet. The next
-			// Flush shows where the loss ends.
+			// Unpublished events have evicted all published ones. The next Flush shows where the loss ends.
 			return nil, 0
 		}
 		oldest := c.load(tail)
 		if oldest == nil {
-			continue // evicted meanwhile, so tail has changed
+			continue // evicted in the meantime, so tail has changed
 		}
 		c.pos, c.lost = tail, false
 		if oldest.follows(c.last) {
@@ -186,6 +192,22 @@ func (c *Cursor) skipEvicted() (marker *Event, head uint64) {
 		c.last = marker.Revision
 		return marker, head
 	}
+}
+
+// skip moves the cursor past revision. It returns false if the cursor is already there.
+func (c *Cursor) skip(revision uint64) bool {
+	if revision <= c.last {
+		return false
+	}
+	c.last = revision
+	c.pos, c.lost = c.ring.search(revision)
+	return true
+}
+
+// atHead reports whether the cursor has read, or reported as lost, everything published.
+func (c *Cursor) atHead() bool {
+	head := c.ring.head.Load()
+	return c.pos == head && (!c.lost || head == 0)
 }
 
 // Next waits until there is something to read and then appends it to buf like [Cursor.Poll]. If buf
@@ -214,38 +236,17 @@ func (c *Cursor) wait(ctx context.Context) error {
 	return c.sleep(ctx)
 }
 
-// sleep parks the cursor until the writer wakes it, a timer fires or ctx ends.
-func (c *Cursor) sleep(ctx context.Context) error {
-	// The writer looks at the cursors' flags only if the ring's count is not 0. So the count goes
-	// up before the flag is set.
-	c.ring.parked.Add(1)
-	c.parked.Store(true)
-	var err error
-	if !c.readable() {
-		select {
-		case <-c.wake:
-		case <-c.progressTick:
-			c.progressDue = true
-		case <-c.reportDue:
-		case <-ctx.Done():
-			err = context.Cause(ctx)
-		}
-	}
-	c.unpark(false) // still parked, unless it was the writer that ended the wait
-	return err
-}
-
-// spinRound is less than a round of spinWait takes.
+// spinRound is a lower bound on the duration of one round of spinWait.
 const spinRound = 10 * time.Nanosecond
 
-// spinWait polls for a while before the cursor parks. Waking a parked goroutine costs the writer
-// microseconds, a reader that is still awake costs it nothing.
+// spinWait polls for a while before the cursor parks. Waking a parked goroutine costs the writer microseconds,
+// whereas a reader that is still awake costs it nothing.
 func (c *Cursor) spinWait(ctx context.Context) bool {
 	if runtime.GOMAXPROCS(0) == 1 {
 		return false // spinning would only keep the writer from running
 	}
 	end := time.Now().Add(c.spin)
-	for range c.spin / spinRound { // usually time ends it, but the clock of testing/synctest stands still meanwhile
+	for range c.spin / spinRound { // the deadline usually ends the loop, but the clock of testing/synctest does not advance here
 		if ctx.Err() != nil {
 			return false
 		}
@@ -270,47 +271,36 @@ func (c *Cursor) spinWait(ctx context.Context) bool {
 	return false
 }
 
-// readable reports whether Poll can make progress. If every published event was evicted for events
-// that are not published yet, the cursor has to wait for the next Flush.
+// sleep parks the cursor until the writer wakes it, a timer fires or ctx ends.
+func (c *Cursor) sleep(ctx context.Context) error {
+	// The writer checks the cursors' flags only if the ring's count is nonzero, so increment the count before
+	// setting the flag.
+	c.ring.parked.Add(1)
+	c.parked.Store(true)
+	var err error
+	if !c.readable() {
+		select {
+		case <-c.wake:
+		case <-c.progressTick:
+			c.progressDue = true
+		case <-c.reportDue:
+		case <-ctx.Done():
+			err = context.Cause(ctx)
+		}
+	}
+	c.unpark(false) // still parked, unless the writer ended the wait
+	return err
+}
+
+// readable reports whether Poll can make progress. If unpublished events have evicted all published ones, the
+// cursor must wait for the next Flush.
 func (c *Cursor) readable() bool {
 	head := c.ring.head.Load()
 	return head > c.pos && head > c.ring.tail.Load()
 }
 
-// unpark clears the parked state. The cursor and the writer may both try; the one that succeeds
-// also signals the reader, if wake is set.
-func (c *Cursor) unpark(wake bool) {
-	if !c.parked.CompareAndSwap(true, false) {
-		return
-	}
-	c.ring.parked.Add(-1)
-	if wake {
-		signal(c.wake) // does nothing if the last signal is still there
-		signal(c.kick)
-	}
-}
-
-// skip moves the cursor past revision. It returns false if the cursor is there already.
-func (c *Cursor) skip(revision uint64) bool {
-	if revision <= c.last {
-		return false
-	}
-	c.last = revision
-	c.pos, c.lost = c.ring.search(revision)
-	return true
-}
-
-// Close removes the cursor from the ring. The writer scans all cursors whenever it wakes a reader, so an
-// abandoned cursor slows it down.
-func (c *Cursor) Close() {
-	if c.registered {
-		c.registered = false
-		c.ring.removeCursor(c)
-	}
-}
-
-// park announces that the reader waits, so that the next Flush signals it. It returns false if
-// there is something to read already.
+// park marks the reader as waiting, so that the next Flush signals it. It returns false if there is already
+// something to read.
 func (c *Cursor) park() bool {
 	c.register()
 	if !c.parked.Load() {
@@ -324,8 +314,15 @@ func (c *Cursor) park() bool {
 	return true
 }
 
-// atHead reports whether the cursor has read, or reported as lost, everything published.
-func (c *Cursor) atHead() bool {
-	head := c.ring.head.Load()
-	return c.pos == head && (!c.lost || head == 0)
+// unpark clears the parked state. The cursor and the writer may both try; the one that succeeds
+// also signals the reader, if wake is set.
+func (c *Cursor) unpark(wake bool) {
+	if !c.parked.CompareAndSwap(true, false) {
+		return
+	}
+	c.ring.parked.Add(-1)
+	if wake {
+		signal(c.wake) // a no-op if the last signal is still pending
+		signal(c.kick)
+	}
 }

@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// TestCursorNextMakesRoom: Next grows a full buffer instead of looping for ever.
+// TestCursorNextMakesRoom: Next grows a full buffer instead of looping forever.
 func TestCursorNextMakesRoom(t *testing.T) {
 	r := newTestRing(t, 4)
 	c := r.Cursor(0)
@@ -92,20 +92,19 @@ func TestCursorSurvivesSpuriousSignal(t *testing.T) {
 	})
 }
 
-// TestParkedCountIncludesFlags: while a cursor's flag parked is set, the ring's count must include
-// the cursor. Otherwise the wake-up of another cursor reduces the count to 0, and the writer
-// overlooks the next one that parks. The flag is set once in each call of wait. So if it is seen
-// set twice within one call, it was set all the time.
+// TestParkedCountIncludesFlags: while a cursor's parked flag is set, the ring's count must include the cursor.
+// Otherwise waking another cursor reduces the count to 0, and the writer overlooks the next one that parks. Each
+// call of wait sets the flag once, so a flag that is seen set twice within one call was set throughout.
 func TestParkedCountIncludesFlags(t *testing.T) {
 	r := newTestRing(t, 4)
 	c := r.Cursor(0)
 	defer c.Close()
 	const waits = 500_000
-	var calls atomic.Uint64 // calls begun and ended: odd while one is running
+	var calls atomic.Uint64 // incremented on entry and on return, so it is odd during a call
 	var reader sync.WaitGroup
 	reader.Go(func() {
 		for range waits {
-			c.wake <- struct{}{} // an old signal, so that wait returns at once
+			c.wake <- struct{}{} // a stale signal, so that wait returns immediately
 			calls.Add(1)
 			if err := c.wait(context.Background()); err != nil {
 				t.Error(err)
@@ -183,7 +182,7 @@ func TestCursorAheadOfRing(t *testing.T) {
 	}
 }
 
-// TestSpinning: with one processor, spinning would only keep the writer from running.
+// TestSpinning: with one core, spinning would only keep the writer from running.
 func TestSpinning(t *testing.T) {
 	r := newTestRing(t, 4)
 	c := r.Cursor(0)

@@ -22,7 +22,7 @@ type subscriber struct {
 	conflated int
 }
 
-// deliver does with one event what the dispatcher must do, in the simplest way.
+// deliver is the simplest model of what the dispatcher does with one event.
 func (s *subscriber) deliver(e *Event) {
 	switch {
 	case s.stopped || s.want.ended || e.Revision <= s.watcher.Start():
@@ -102,8 +102,8 @@ func subscribe(t *rapid.T, r *Registry) *subscriber {
 	return s
 }
 
-// TestDispatcherModel does everything that may happen to a dispatcher, in random order, and
-// predicts each event that each consumer receives.
+// TestDispatcherModel applies every possible action to a dispatcher in random order, and predicts each event that
+// each consumer receives.
 func TestDispatcherModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) { rapid.SyncTest(t, testDispatcherModel) })
 }
@@ -114,7 +114,7 @@ func testDispatcherModel(t *rapid.T) {
 	ring := &ringModel{slots: size, maxBytes: DefaultMaxBytes}
 	// One watcher of another key always stays: without any watcher the dispatcher is idle and
 	// counts nothing.
-	stays := &subscriber{watcher: h.watchKey(t, "elsewhere"), want: mailbox{limit: usualBuffer}, match: func(string) bool { return false }}
+	stays := &subscriber{watcher: h.watchKey(t, "elsewhere"), want: mailbox{limit: defaultBuffer}, match: func(string) bool { return false }}
 	subscribers := []*subscriber{stays}
 	var delivered, lostRevisions, gaps, events uint64
 

@@ -5,31 +5,31 @@ import (
 	"time"
 )
 
-// progress sends [Progress] events to the watchers that asked for them. They share one ticker,
-// which runs only while there are such watchers.
+// progress sends [Progress] events to the watchers that requested them. They share one ticker, which runs only
+// while there are such watchers.
 //
-// A Progress event says how far the dispatcher has delivered. It is not put into the watcher's
-// buffer but beside it. The consumer receives it only when the buffer is empty, and a new event for
-// the watcher replaces it. So it needs no room in the buffer and cannot overtake a change.
+// A Progress event reports the revision that the dispatcher has reached. It is stored outside the watcher's
+// buffer, is received only when the buffer is empty, and is discarded when the watcher gets a new event. It
+// therefore needs no buffer space and cannot overtake a change.
 type progress struct {
-	asked  atomic.Bool // begin a round now; see [Registry.askProgress]
-	ticker *time.Ticker
-	active bool // a round of notifications is under way
-	end    int  // the round still has to visit the roster slots below end; negative before its first slice
+	requested atomic.Bool // start a round now; see [Registry.requestProgress]
+	ticker    *time.Ticker
+	active    bool // a round of notifications is in progress
+	end       int  // the round still has to visit the roster slots below end; negative before its first slice
 }
 
 const progressSlice = 256 // watchers notified between two reads of the ring
 
-// askProgress makes the dispatcher tell how far it has delivered, without a wait for the next tick.
-func (r *Registry) askProgress() {
+// requestProgress makes the dispatcher send Progress events now instead of at the next tick.
+func (r *Registry) requestProgress() {
 	if f := r.feed.Load(); f != nil {
-		f.dispatcher.progress.asked.Store(true)
+		f.dispatcher.progress.requested.Store(true)
 		signal(f.dispatcher.cursor.wake)
 	}
 }
 
-// tick starts the ticker when a watcher wants progress, stops it when none does, and begins a round
-// at each tick, and when somebody has asked.
+// tick starts the ticker when a watcher wants progress and stops it when none does. It starts a round at each
+// tick, and on request.
 func (p *progress) tick(d *Dispatcher) {
 	wanted := d.registry.progressWatchers.Load() > 0
 	switch {
@@ -42,7 +42,7 @@ func (p *progress) tick(d *Dispatcher) {
 	if p.ticker == nil || p.active {
 		return
 	}
-	if asked := p.asked.Load() && p.asked.Swap(false); !asked && !d.cursor.progressDue {
+	if requested := p.requested.Load() && p.requested.Swap(false); !requested && !d.cursor.progressDue {
 		select {
 		case <-d.cursor.progressTick:
 		default:
@@ -78,22 +78,22 @@ func (p *progress) notifySome(d *Dispatcher) {
 
 // reached returns the revision up to which the dispatcher has delivered everything.
 func (d *Dispatcher) reached() uint64 {
-	quiet := d.ring.quiet.Load() // before the check, because all events up to there are in the ring
+	quiet := d.ring.quiet.Load() // loaded before the check, so that all events up to it are in the ring
 	if !d.cursor.atHead() {
 		return d.cursor.Last()
 	}
 	return max(quiet, d.cursor.Last())
 }
 
-// wantsProgress reports whether the watcher was made with [WithProgress]. It takes the lock because
-// a consumer may be allocating extra at the same time.
+// wantsProgress reports whether the watcher was created with [WithProgress]. It takes the lock because a consumer
+// may be allocating extra concurrently.
 func (w *watcher) wantsProgress() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.extra != nil && w.extra.wantProgress
 }
 
-// noteProgress leaves e for the consumer, after any gaps.
+// noteProgress stores e for the consumer, who receives it after any gaps.
 func (w *watcher) noteProgress(e *Event, gaps *gaps) (cancel error) {
 	w.mu.Lock()
 	if !w.flags.has(ended) && e.Revision >= w.after {

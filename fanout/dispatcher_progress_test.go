@@ -31,8 +31,7 @@ func wantNothing(t *testing.T, w *Watcher) {
 	}
 }
 
-// TestQuietRevisions: changes of the state without an event move the Progress events on, but not past an event that was
-// not delivered.
+// TestQuietRevisions: revisions without an event advance Progress events, but not past an undelivered event.
 func TestQuietRevisions(t *testing.T) {
 	bubble(t, 64, func(t *testing.T, h *harness) {
 		w := h.watchKey(t, "a", WithProgress())
@@ -51,9 +50,8 @@ func TestQuietRevisions(t *testing.T) {
 	})
 }
 
-// TestProgress: a Progress event comes when no other event is waiting, with the revision up to
-// which everything was delivered. It comes whether or not there were events for the watcher, and
-// only to watchers that want it.
+// TestProgress: a Progress event arrives when no other event is pending, with the revision up to which everything
+// was delivered. It arrives whether or not the watcher had events, and only if it was requested.
 func TestProgress(t *testing.T) {
 	bubble(t, 64, func(t *testing.T, h *harness) {
 		withProgress, pattern, other := h.watchKey(t, "a", WithProgress()), h.watch(t, "*", WithProgress()), h.watchKey(t, "a")
@@ -102,10 +100,9 @@ func TestProgressWakes(t *testing.T) {
 	})
 }
 
-// TestProgressIsOfWhatWasDelivered: Progress covers only events that were delivered, not all that
-// were published. And a watcher knows of earlier losses by then, even if the walk has not reached
-// it.
-func TestProgressIsOfWhatWasDelivered(t *testing.T) {
+// TestProgressCoversOnlyDeliveredEvents: Progress covers only delivered events, not all published ones. The watcher is
+// notified of earlier losses first, even if the walk has not reached it.
+func TestProgressCoversOnlyDeliveredEvents(t *testing.T) {
 	h := newHarness(t, 4, RegistryOptions{})
 	d, w := h.dispatcher, h.watchKey(t, "a", WithProgress())
 	defer w.Stop()
@@ -185,9 +182,9 @@ func TestProgressToMany(t *testing.T) {
 	})
 }
 
-// TestProgressOnlyWhileAsked: without watchers that want Progress no ticker runs, and it starts
+// TestProgressTickerRunsOnDemand: without watchers that want Progress no ticker runs, and it starts
 // again with the next one.
-func TestProgressOnlyWhileAsked(t *testing.T) {
+func TestProgressTickerRunsOnDemand(t *testing.T) {
 	bubble(t, 64, func(t *testing.T, h *harness) {
 		other := h.watchKey(t, "b")
 		defer other.Stop()
@@ -205,8 +202,8 @@ func TestProgressOnlyWhileAsked(t *testing.T) {
 	})
 }
 
-// TestProgressWhileCatchingUp: a watcher that still reads history gets no Progress event of the
-// present.
+// TestProgressWhileCatchingUp: a watcher that is still reading history gets no Progress event for the current
+// revision.
 func TestProgressWhileCatchingUp(t *testing.T) {
 	bubble(t, 64, func(t *testing.T, h *harness) {
 		h.put("a", "b", "a")
@@ -222,8 +219,8 @@ func TestProgressWhileCatchingUp(t *testing.T) {
 	})
 }
 
-// TestProgressBesideALongSpin: a dispatcher that spins still notices the ticks.
-func TestProgressBesideALongSpin(t *testing.T) {
+// TestProgressWhileSpinning: a dispatcher that spins still notices the ticks.
+func TestProgressWhileSpinning(t *testing.T) {
 	ring, err := NewRing(RingOptions{})
 	if err != nil {
 		t.Fatal(err)
@@ -234,7 +231,7 @@ func TestProgressBesideALongSpin(t *testing.T) {
 	h.run(t)
 	w := h.watchKey(t, "a", WithProgress())
 	h.put("b")
-	ctx, cancel := context.WithTimeoutCause(t.Context(), patience, errors.New("the tick was not noticed"))
+	ctx, cancel := context.WithTimeoutCause(t.Context(), hangTimeout, errors.New("the tick was not noticed"))
 	defer cancel()
 	for range 10 {
 		if _, err := w.Next(ctx); err != nil {

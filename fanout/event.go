@@ -101,12 +101,12 @@ type Event struct {
 	// Op is the kind of the event.
 	Op Op
 	// Source is the number of the producer in its [Front], from 1. It is 0 without a front, and
-	// in a Lagged event that concerns several producers.
+	// in a Lagged event that covers several producers.
 	Source uint16
 
-	// step is the distance from the Revision of the previous event in the ring to this one; 0 for
-	// the first event. Push sets it. Its four bytes fit into the padding of the struct. Distances
-	// that do not fit are capped, which only makes the event before look closer.
+	// step is the distance from the Revision of the previous event in the ring to this one, or 0 for the first
+	// event. Push sets it. Its four bytes fit in the struct's padding. Larger distances are capped, which only
+	// makes the previous event look closer.
 	step uint32
 }
 
@@ -139,7 +139,7 @@ func (e *Event) Control() bool { return e.Op >= Lagged }
 // single producer.
 func (e *Event) resetsAll() bool { return e.Op == Reset && e.Source == 0 }
 
-// counted reports whether [Stats] count the event: changes and Reset events do count.
+// counted reports whether [Stats] counts the event. Only changes and Reset events count.
 func (e *Event) counted() bool { return e.Op != Lagged && e.Op != Progress }
 
 // sameBatch reports whether both events belong to one atomic batch.
@@ -147,20 +147,28 @@ func (e *Event) sameBatch(o *Event) bool {
 	return e.inBatch() && !e.Control() && e.Revision == o.Revision
 }
 
-// inBatch reports whether other events may have the same revision.
+// inBatch reports whether other events may share this one's revision.
 func (e *Event) inBatch() bool { return e.BatchSize > 1 }
 
-// follows reports whether the ring never had an event between revision and this one, which must be
-// the first of its revision.
+// firstRevision returns the lowest revision that the event covers.
+func (e *Event) firstRevision() uint64 {
+	if e.Op == Lagged {
+		return e.PrevRevision
+	}
+	return e.Revision
+}
+
+// follows reports whether the ring never held an event between revision and e. The event must be the first of its
+// revision.
 func (e *Event) follows(revision uint64) bool {
 	return e.step == 0 || e.Revision-uint64(e.step) <= revision
 }
 
-// eventOverhead is the memory that an Event takes beside its key and values: the struct, rounded up
-// to a size class of the allocator, and its slot in the ring.
+// eventOverhead is the memory that an Event uses in addition to its key and values: the struct, rounded up to an
+// allocator size class, and its slot in the ring.
 const eventOverhead = 192
 
-// bytes is how much the event counts towards RingOptions.MaxBytes.
+// bytes returns the event's size for RingOptions.MaxBytes.
 func (e *Event) bytes() int64 {
 	return eventOverhead + int64(len(e.Key)) + int64(len(e.Value)) + int64(len(e.PrevValue))
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 )
 
-// program makes changes in one goroutine and has watchers.
+// program writes from one goroutine, and has watchers.
 type program struct {
 	ring     *fanout.Ring
 	registry *fanout.Registry
@@ -44,9 +44,8 @@ func (p *program) set(key, value string) {
 	p.ring.Flush()
 }
 
-// watch registers a watcher, and a second one of all keys, because the examples must always print
-// the same. settle waits until the second one has received everything, and stops the dispatcher, so
-// that a loop over the first one ends too.
+// watch registers a watcher, plus a second one of all keys that makes the output deterministic: settle waits until
+// the second has received everything, and then stops the dispatcher, which also ends a loop over the first.
 func (p *program) watch(pattern string, opts ...fanout.WatchOption) (w *fanout.Watcher, settle func()) {
 	w, err := p.registry.Watch(context.Background(), pattern, opts...)
 	if err != nil {
@@ -83,7 +82,7 @@ func showAll(w *fanout.Watcher) {
 	}
 }
 
-// overrun makes more changes of one key than the watchers below can buffer.
+// overrun writes one key more often than the watchers below can buffer.
 func (p *program) overrun() {
 	for i := range 5 {
 		p.set("app.color", fmt.Sprint(i))
@@ -215,7 +214,7 @@ func ExampleWithPolicy_cancel() {
 	// fanout: lagged: events starting at revision 3 were lost; read the state and watch again
 }
 
-// A watcher that was away continues where it was.
+// A watcher resumes where it left off.
 func ExampleFromRevision() {
 	p := start()
 	for i := range 3 {
@@ -231,8 +230,8 @@ func ExampleFromRevision() {
 	// 4 app.color=new
 }
 
-// Two Raft groups share a registry. Each has its own log and apply goroutine. The changes of each
-// group come in its order.
+// Two Raft groups share a registry. Each has its own log and apply goroutine, and each group's changes arrive in
+// order.
 func ExampleFront() {
 	p := start()
 	defer p.stop()

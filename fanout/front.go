@@ -16,10 +16,10 @@ const MaxProducers = 1<<16 - 1
 // producer never waits for a watcher or the dispatcher. It may wait for another producer while that one moves
 // its events into the ring, which takes a few nanoseconds per event.
 //
-// All watchers see the events of different producers in the same order. The front counts the revisions of all
-// producers from 1, and [Event.Revision] is this count. The guarantees of the package hold for it. But it
-// depends on timing in this process, so it means nothing after a restart or on another node. Therefore a
-// registry whose ring has a front rejects [FromRevision] and [WithInitial].
+// All watchers see the events of different producers in the same order. The front numbers the revisions of all
+// producers from 1, and [Event.Revision] is that number. The package's guarantees apply to it, but it depends on
+// timing in this process and means nothing after a restart or on another node. A registry whose ring has a front
+// therefore rejects [FromRevision] and [WithInitial].
 //
 // [Event.SourceRevision] is the producer's own revision. PrevRevision refers to it, within the events of one
 // [Event.Source].
@@ -29,7 +29,7 @@ const MaxProducers = 1<<16 - 1
 type Front struct {
 	producers atomic.Uint32
 
-	mu       sync.Mutex // its holder is the one producer of the ring
+	mu       sync.Mutex // held by the ring's current producer
 	ring     *Ring
 	revision uint64 // revision of the newest event in the ring
 }
@@ -85,7 +85,7 @@ type Producer struct {
 	staged *[]*Event // a pointer keeps Producer comparable
 }
 
-// maxKept is the largest capacity that a producer keeps for its next events.
+// maxKept is the largest capacity that a producer retains between flushes.
 const maxKept = 1024
 
 // Push stages e. Readers see it after the next [Producer.Flush]. e.Revision is the producer's own revision.

@@ -1,10 +1,15 @@
 package fanout
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
+	"runtime"
 	"slices"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 
@@ -76,7 +81,7 @@ func wantBadOption(t *testing.T, err error, names ...string) {
 	}
 }
 
-func TestNewFrontRefuses(t *testing.T) {
+func TestNewFrontRejectsBadRings(t *testing.T) {
 	_, err := NewFront(nil)
 	wantBadOption(t, err, "needs a ring")
 	used := newTestRing(t, 4)
@@ -104,9 +109,9 @@ func TestFrontNumbersItsProducers(t *testing.T) {
 	wantBadOption(t, err, "65535")
 }
 
-// TestFrontRefusesThePast: the front's revisions mean nothing in another process or for a state, so
-// no watch may begin with one.
-func TestFrontRefusesThePast(t *testing.T) {
+// TestFrontRejectsReplay: a front's revisions mean nothing to another process or to a snapshot, so no watch may
+// start from one.
+func TestFrontRejectsReplay(t *testing.T) {
 	snapshot := func(Filter) (Snapshot, error) {
 		t.Error("a state was asked for")
 		return Snapshot{}, nil
@@ -162,9 +167,9 @@ func TestFrontKeepsOrder(t *testing.T) {
 	wantOrigins(t, c, "1.1", "1.2", "1.2")
 }
 
-// TestFrontLoses: events that exceed the ring are reported like any loss, and so is a batch that is
+// TestFrontReportsLosses: events that exceed the ring are reported like any loss, and so is a batch that is
 // larger than the ring, in its place.
-func TestFrontLoses(t *testing.T) {
+func TestFrontReportsLosses(t *testing.T) {
 	r := newTestRing(t, 4)
 	f := newTestFront(t, r)
 	one, two := newTestProducer(t, f), newTestProducer(t, f)
@@ -182,9 +187,9 @@ func TestFrontLoses(t *testing.T) {
 	wantOrigins(t, c, "2.1", "lagged 0.0", "2.3")
 }
 
-// TestFrontLeavesNilOut: nil events are ignored. A batch without some of its events, even the
-// first, still has a revision of its own.
-func TestFrontLeavesNilOut(t *testing.T) {
+// TestFrontIgnoresNil: nil events are ignored. A batch without some of its events, even the first, still has its
+// own revision.
+func TestFrontIgnoresNil(t *testing.T) {
 	r := newTestRing(t, 64)
 	p := newTestProducer(t, newTestFront(t, r))
 	c := r.Cursor(0)
@@ -272,7 +277,7 @@ func TestFrontResetOfOneProducer(t *testing.T) {
 	wantOrigins(t, late, "lagged 0.0", "reset 2.5", "1.2", "2.6", "1.3")
 }
 
-// TestConflateKeepsResetOfEachProducer: a Reset of one producer does not replace that of another.
+// TestConflateKeepsResetOfEachProducer: one producer's Reset does not replace another's.
 func TestConflateKeepsResetOfEachProducer(t *testing.T) {
 	bubble(t, 256, func(t *testing.T, h *harness) {
 		f := newTestFront(t, h.ring)
@@ -287,9 +292,9 @@ func TestConflateKeepsResetOfEachProducer(t *testing.T) {
 	})
 }
 
-// TestFrontNumbersMarkers: a Lagged event that a producer pushes has its place in the front's
+// TestFrontNumbersLaggedEvents: a Lagged event that a producer pushes has its place in the front's
 // order, whatever its range is in the producer's revisions.
-func TestFrontNumbersMarkers(t *testing.T) {
+func TestFrontNumbersLaggedEvents(t *testing.T) {
 	bubble(t, 16, func(t *testing.T, h *harness) {
 		f, err := NewFront(h.ring)
 		if err != nil {
@@ -313,4 +318,168 @@ func TestFrontNumbersMarkers(t *testing.T) {
 			t.Errorf("%d revisions are counted as lost", lost)
 		}
 	})
+}
+
+// TestFrontHammer: several producers push at the same time, and a reader parks again and again.
+// With a large ring the reader gets every event once. With a small one, losses are reported in
+// their place. WATCHCAST_TEST_LONG=1 makes the test ten times as long.
+func TestFrontHammer(t *testing.T) {
+	for _, slots := range []int{16, 1 << 14} {
+		t.Run(fmt.Sprintf("slots=%d", slots), func(t *testing.T) {
+			eachGOMAXPROCS(t, func(t *testing.T) { hammerFront(t, slots) })
+		})
+	}
+}
+
+func hammerFront(t *testing.T, slots int) {
+	const producers = 4
+	ctx, cancel := context.WithTimeoutCause(t.Context(), hangTimeout,
+		fmt.Errorf("the reader sleeps although there is something to read"))
+	defer cancel()
+	r := newTestRing(t, slots)
+	f := newTestFront(t, r)
+	lossless := slots > 1000
+
+	var through atomic.Uint64 // revision that the reader has reached
+	var order tally
+	origin := newSourceOrders()
+	last := uint64(0) // set before the event that ends the reader
+	var reader sync.WaitGroup
+	defer reader.Wait()
+	defer cancel()
+	reader.Go(func() {
+		defer cancel()
+		c := r.Cursor(0)
+		defer c.Close()
+		buf := make([]*Event, 0, 8)
+		for {
+			events, err := c.Next(ctx, buf[:0])
+			if err != nil {
+				if t.Failed() {
+					return
+				}
+				t.Errorf("at revision %d of %d: %v", order.through, r.Revision(), err)
+				return
+			}
+			for _, e := range events {
+				if e.Key == "end" {
+					if err := order.whole(last); err != nil {
+						t.Error(err)
+					}
+					return
+				}
+				err := order.add(e)
+				if err == nil {
+					err = origin.add(e)
+				}
+				if err != nil {
+					t.Error(err)
+					return
+				}
+			}
+			through.Store(order.through)
+		}
+	})
+
+	var list [producers]*Producer
+	var reached [producers]uint64
+	for i := range list {
+		list[i] = newTestProducer(t, f)
+	}
+	var pushed atomic.Uint64
+	for range long(500) {
+		var wg sync.WaitGroup
+		for i, p := range list {
+			wg.Go(func() {
+				for range 1 + rand.N(30) {
+					for range 1 + rand.N(3) {
+						reached[i]++
+						if rand.N(50) == 0 {
+							p.Reset(reached[i])
+							pushed.Add(1)
+							continue
+						}
+						keys := [5]string{}
+						group := batchOf(reached[i], keys[:1+rand.N(5)]...)
+						for _, e := range group {
+							p.Push(e)
+						}
+						pushed.Add(uint64(len(group)))
+					}
+					p.Flush()
+				}
+			})
+		}
+		wg.Wait()
+		if r.Revision() != f.revision {
+			t.Fatalf("the ring is published up to %d of %d", r.Revision(), f.revision)
+		}
+		for lossless && through.Load() < f.revision && ctx.Err() == nil {
+			runtime.Gosched()
+		}
+	}
+	last = f.revision
+	end := newTestProducer(t, f)
+	end.Push(change("end", 1))
+	end.Flush()
+	reader.Wait()
+
+	for i, p := range list {
+		if err := origin.reach(p.source, reached[i], 0); err != nil {
+			t.Errorf("at the end: %v", err)
+		}
+	}
+	received := uint64(order.events - origin.markers)
+	if lossless && (received != pushed.Load() || origin.markers > 0) {
+		t.Errorf("received %d events of %d, and %d markers", received, pushed.Load(), origin.markers)
+	}
+	if received > pushed.Load() {
+		t.Errorf("received %d events, and only %d were pushed", received, pushed.Load())
+	}
+}
+
+// sourceOrders checks the events that a reader gets from each producer. A producer's revisions have no gaps, so
+// they must arrive in order, with a Lagged event wherever some are missing.
+type sourceOrders struct {
+	of      map[uint16]*sourceOrder
+	markers int
+}
+
+type sourceOrder struct {
+	through uint64 // newest revision of the producer
+	markers int    // number of Lagged events before it
+}
+
+func newSourceOrders() *sourceOrders { return &sourceOrders{of: make(map[uint16]*sourceOrder)} }
+
+func (s *sourceOrders) add(e *Event) error {
+	if e.Op == Lagged {
+		s.markers++
+		return nil
+	}
+	if e.Source == 0 || e.SourceRevision == 0 {
+		return fmt.Errorf("%v of revision %d has no source: %d.%d", e.Op, e.Revision, e.Source, e.SourceRevision)
+	}
+	if old := s.of[e.Source]; old != nil && e.SourceRevision == old.through && e.Batch > 0 {
+		return nil
+	}
+	return s.reach(e.Source, e.SourceRevision, 1)
+}
+
+// reach checks that the next event of source may have revision. A step of 0 checks that the
+// producer may have ended there.
+func (s *sourceOrders) reach(source uint16, revision, step uint64) error {
+	old := s.of[source]
+	if old == nil {
+		old = new(sourceOrder)
+		s.of[source] = old
+	}
+	switch {
+	case revision < old.through+step:
+		return fmt.Errorf("producer %d goes from revision %d back to %d", source, old.through, revision)
+	case revision > old.through+step && s.markers == old.markers:
+		return fmt.Errorf("producer %d goes from revision %d to %d, and no marker says that anything was lost", source, old.through, revision)
+	}
+	*old = sourceOrder{revision, s.markers}
+	return nil
 }

@@ -3,17 +3,22 @@ package fanout
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"runtime"
 	"sync"
 	"testing"
 	"testing/synctest"
+	"time"
 
+	"go.uber.org/goleak"
 	"pgregory.net/rapid"
 )
 
-// long returns how often a test repeats what it does: a tenth of times, or all if
-// WATCHCAST_TEST_LONG is set.
+// No test may leave a goroutine behind.
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
+// long returns a test's number of iterations: times if WATCHCAST_TEST_LONG is set, and otherwise a tenth.
 func long(times int) int {
 	if os.Getenv("WATCHCAST_TEST_LONG") == "" {
 		return times / 10
@@ -21,7 +26,7 @@ func long(times int) int {
 	return times
 }
 
-// testT is the part of a test that the harness needs. Property tests have it too.
+// testT is the part of testing.T that the harness needs. Property tests also implement it.
 type testT interface {
 	rapid.TB
 	Cleanup(func())
@@ -60,7 +65,7 @@ func newTestRegistry(t rapid.TB, o RegistryOptions) *Registry {
 	return r
 }
 
-// newDispatcher makes the dispatcher of the harness.
+// newDispatcher creates the harness's dispatcher.
 func (h *harness) newDispatcher(t testT, o DispatcherOptions) {
 	t.Helper()
 	var err error
@@ -191,4 +196,17 @@ func bubble(t *testing.T, slots int, test func(t *testing.T, h *harness)) {
 	synctest.Test(t, func(t *testing.T) {
 		test(t, newHarness(t, slots, RegistryOptions{}).run(t))
 	})
+}
+
+// hangTimeout ends a test that a bug would otherwise hang. It is not a speed goal.
+const hangTimeout = 30 * time.Second
+
+// eachGOMAXPROCS runs test with GOMAXPROCS set to 1, to 2, and to more than the host may have cores.
+func eachGOMAXPROCS(t *testing.T, test func(t *testing.T)) {
+	for _, n := range []int{1, 2, 4} {
+		t.Run(fmt.Sprintf("GOMAXPROCS=%d", n), func(t *testing.T) {
+			defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(n))
+			test(t)
+		})
+	}
 }

@@ -24,10 +24,10 @@ func CheckKey(key string) error {
 
 // Keys and subjects.
 //
-// A key is any non-empty byte string. A NATS subject consists of non-empty tokens with dots between
-// them and has no white space, and * and > are wildcards. The subject form of a key is the subject
-// that stands for it. Each key has exactly one. A key that is a valid subject without wildcards is
-// its own subject form. In all others these bytes are percent-encoded:
+// A key is any non-empty byte string. A NATS subject consists of non-empty tokens separated by dots and contains
+// no whitespace, and * and > are wildcards. Each key has exactly one subject form, which is the subject that
+// represents it. A key that is a valid subject without wildcards is its own subject form. In other keys, these
+// bytes are percent-encoded:
 //
 //   - %, so that an escape is unambiguous;
 //   - * and >, so that a key is never a wildcard;
@@ -160,13 +160,12 @@ func unhex(c byte) (byte, bool) {
 	return byte(i), i >= 0
 }
 
-// White space beyond ASCII, such as the no-break space, has no special meaning in NATS. But some
-// clients split protocol lines at any white space, and disconnect when a subject contains it. So in
-// subjects and patterns that are sent to NATS such characters are percent-encoded too. Readers
-// accept both spellings. [SubjectForm] does not encode them, because existing programs read its
-// result in lists.
+// Non-ASCII whitespace, such as the no-break space, has no special meaning in NATS, but some clients split
+// protocol lines at any whitespace and disconnect when a subject contains it. Such characters are therefore also
+// percent-encoded in subjects and patterns that are sent to NATS. Readers accept both spellings. [SubjectForm]
+// does not encode them, because existing programs read its result in lists.
 
-// blanks are the characters beyond ASCII that common languages treat as white space.
+// blanks are the non-ASCII characters that common languages treat as whitespace.
 var blanks = func() (all []rune) {
 	for _, r := range unicode.White_Space.R16 {
 		for c := rune(r.Lo); c <= rune(r.Hi); c += rune(r.Stride) {
@@ -179,16 +178,16 @@ var blanks = func() (all []rune) {
 }()
 
 var escapeBlanks, plainBlanks = func() (escape, plain *strings.Replacer) {
-	var there, back []string
+	var toEscaped, toPlain []string
 	for _, r := range blanks {
 		var escaped []byte
 		for _, c := range []byte(string(r)) {
 			escaped = append(escaped, '%', upperHex[c>>4], upperHex[c&15])
 		}
-		there = append(there, string(r), string(escaped))
-		back = append(back, string(escaped), string(r))
+		toEscaped = append(toEscaped, string(r), string(escaped))
+		toPlain = append(toPlain, string(escaped), string(r))
 	}
-	return strings.NewReplacer(there...), strings.NewReplacer(back...)
+	return strings.NewReplacer(toEscaped...), strings.NewReplacer(toPlain...)
 }()
 
 // EscapeBlanks percent-encodes non-ASCII whitespace in a subject form or pattern, as it is sent to NATS.

@@ -99,8 +99,8 @@ func FuzzSubjectForm(f *testing.F) {
 	})
 }
 
-// FuzzParseSubjectForm: a key has only one form. So if two texts mean the same key, at least one of
-// them is refused.
+// FuzzParseSubjectForm: a key has only one form. So if two texts mean the same key, at least one of them is
+// rejected.
 func FuzzParseSubjectForm(f *testing.F) {
 	for _, c := range keyForms {
 		f.Add(c.form)
@@ -123,7 +123,7 @@ func FuzzParseSubjectForm(f *testing.F) {
 	})
 }
 
-func TestParseSubjectFormRefuses(t *testing.T) {
+func TestParseSubjectFormRejects(t *testing.T) {
 	for _, c := range []struct{ form, mend string }{
 		{"", "1 to 1024 bytes"},
 		{strings.Repeat("a", MaxKeyBytes+1), "the limit is 1024"},
@@ -178,9 +178,9 @@ func TestSubjectFormAllocates(t *testing.T) {
 	_ = sink
 }
 
-// TestBlanks: escaped subjects have no white space, and both spellings of a key or pattern mean the
+// TestNonASCIIWhitespace: escaped subjects have no whitespace, and both spellings of a key or pattern mean the
 // same.
-func TestBlanks(t *testing.T) {
+func TestNonASCIIWhitespace(t *testing.T) {
 	for r := rune(0x80); r < 0x10000; r++ {
 		if !unicode.IsSpace(r) && r != 0xfeff {
 			continue

@@ -1,13 +1,29 @@
 package fanout
 
 import (
+	"bytes"
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"iter"
+	"maps"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/watchcast/watchcast/internal/keytree"
 )
+
+// Source is a store whose keys can be mirrored: a [Bus], a client of a cluster (nats.Client), an embedded
+// node (node.Node), or your own state machine (raftwatch.Machine). Code that takes a Source can be tested
+// with a Bus.
+type Source interface {
+	// Mirror returns a mirror of the keys that match pattern; see [CheckPattern]. It returns once the initial
+	// keys are loaded. The context limits only that wait.
+	Mirror(ctx context.Context, pattern string) (*Mirror, error)
+}
 
 // Mirror is an in-memory copy of the keys that match a pattern, kept up to date automatically. It changes by
 // whole revisions, so a reader never sees part of a batch. Any goroutine may call its methods. Readers take
@@ -23,18 +39,9 @@ type Mirror struct {
 	refresh atomic.Pointer[func()] // see [MirrorWriter.OnWait]
 
 	mu        sync.Mutex
-	moved     chan struct{} // closed by the next Commit; nil if nobody waits
+	moved     chan struct{} // closed by the next Commit; nil if nobody is waiting
 	followers map[*mirrorFollower]struct{}
-	err       error // why the mirror has ended; set before ended is closed
-}
-
-// Source is a store whose keys can be mirrored: a [Bus], a client of a cluster (nats.Client), an embedded
-// node (node.Node), or your own state machine (raftwatch.Machine). Code that takes a Source can be tested
-// with a Bus.
-type Source interface {
-	// Mirror returns a mirror of the keys that match pattern; see [CheckPattern]. It returns once the initial
-	// keys are loaded. The context limits only that wait.
-	Mirror(ctx context.Context, pattern string) (*Mirror, error)
+	err       error // why the mirror closed; set before ended is closed
 }
 
 // NewMirror returns a mirror that feed keeps up to date, once feed has called Commit for the first time. The
@@ -85,8 +92,8 @@ func (m *Mirror) State() *State {
 	return new(State) // of the zero Mirror
 }
 
-// refreshTime is how long [Mirror.Wait] waits before it asks for the present revision.
-const refreshTime = 20 * time.Millisecond
+// refreshDelay is how long [Mirror.Wait] waits before it requests the current revision.
+const refreshDelay = 20 * time.Millisecond
 
 // Wait blocks until the mirror includes every change up to a revision, such as one returned by a write. If
 // the pattern does not match that write, this takes about 20 ms. A stale mirror's revision may come from
@@ -96,11 +103,11 @@ func (m *Mirror) Wait(ctx context.Context, revision uint64) error {
 	if ctx == nil || m.end == nil {
 		return fmt.Errorf("%w: Wait needs a context, and a mirror of a Source", ErrBadOption)
 	}
-	soon := time.NewTimer(refreshTime)
+	soon := time.NewTimer(refreshDelay)
 	defer soon.Stop()
-	for heard := m.stale.Load() == nil; ; {
+	for current := m.stale.Load() == nil; ; {
 		m.mu.Lock()
-		if heard && m.State().Revision() >= revision {
+		if current && m.State().Revision() >= revision {
 			m.mu.Unlock()
 			return nil
 		}
@@ -111,11 +118,11 @@ func (m *Mirror) Wait(ctx context.Context, revision uint64) error {
 		m.mu.Unlock()
 		select {
 		case <-moved:
-			heard = true
-		case <-soon.C: // perhaps the write was of a key that the pattern does not match
-			if ask := m.refresh.Load(); ask != nil {
-				(*ask)()
-				soon.Reset(10 * refreshTime)
+			current = true
+		case <-soon.C: // the write may have been to a key that the pattern does not match
+			if refresh := m.refresh.Load(); refresh != nil {
+				(*refresh)()
+				soon.Reset(10 * refreshDelay)
 			}
 		case <-m.ended:
 			return m.Err()
@@ -166,14 +173,14 @@ func (m *Mirror) Changes(ctx context.Context) iter.Seq[[]*Event] {
 	}
 	return func(yield func([]*Event) bool) {
 		if m.end == nil || ctx.Err() != nil {
-			return // the zero Mirror, or nobody wants changes any more
+			return // the zero Mirror, or the caller has already canceled
 		}
 		f, all := m.follow()
 		defer m.unfollow(f)
 		for yield(all) {
-			for all = nil; len(all) == 0; all = f.take() { // the changes may have come with those before
+			for all = nil; len(all) == 0; all = f.take() { // the signal may be for changes that were already taken
 				select {
-				case <-f.news:
+				case <-f.changed:
 				case <-m.ended:
 					if all = f.take(); len(all) > 0 {
 						yield(all)
@@ -184,5 +191,264 @@ func (m *Mirror) Changes(ctx context.Context) iter.Seq[[]*Event] {
 				}
 			}
 		}
+	}
+}
+
+// mirrorFollower collects the latest change to each key for one loop over [Mirror.Changes].
+type mirrorFollower struct {
+	changed chan struct{} // one slot: there are changes
+
+	mu      sync.Mutex
+	changes map[string]*Event
+}
+
+// follow returns the current state, and a follower for the changes after it.
+func (m *Mirror) follow() (f *mirrorFollower, all []*Event) {
+	f = &mirrorFollower{changed: make(chan struct{}, 1), changes: make(map[string]*Event)}
+	m.mu.Lock()
+	s := m.State()
+	if m.followers != nil {
+		m.followers[f] = struct{}{}
+	}
+	m.mu.Unlock()
+	all = make([]*Event, 0, s.Len())
+	for e := range s.All() {
+		all = append(all, e)
+	}
+	sortByRevision(all)
+	return f, all
+}
+
+func (m *Mirror) unfollow(f *mirrorFollower) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	delete(m.followers, f)
+}
+
+func (f *mirrorFollower) add(changes []*Event) {
+	f.mu.Lock()
+	for _, e := range changes {
+		f.changes[e.Key] = e
+	}
+	f.mu.Unlock()
+	signal(f.changed)
+}
+
+func (f *mirrorFollower) take() []*Event {
+	f.mu.Lock()
+	changes := f.changes
+	f.changes = make(map[string]*Event)
+	f.mu.Unlock()
+	all := slices.Collect(maps.Values(changes))
+	sortByRevision(all)
+	return all
+}
+
+func sortByRevision(all []*Event) {
+	slices.SortFunc(all, func(a, b *Event) int {
+		return cmp.Or(cmp.Compare(a.Revision, b.Revision), cmp.Compare(a.Key, b.Key))
+	})
+}
+
+// State is the content of a [Mirror] at one revision. It is immutable and safe for concurrent use.
+type State struct {
+	revision uint64
+	entries  *keytree.Tree[*Event] // nil if there are none; never modified
+}
+
+// Get returns a copy of the value of key, or false if there is none.
+func (s *State) Get(key string) (value []byte, ok bool) {
+	if e := s.Entry(key); e != nil {
+		return cloneValue(e.Value), true
+	}
+	return nil, false
+}
+
+// Entry returns the [Put] event of the last change of key, or nil if there is no such key. Do not modify it; see
+// [Event].
+func (s *State) Entry(key string) *Event {
+	if s.entries == nil {
+		return nil
+	}
+	return s.entries.Get(key)
+}
+
+// All returns the keys in sorted order, each as the [Put] event of its last change. Do not modify the events;
+// see [Event].
+func (s *State) All() iter.Seq[*Event] {
+	return func(yield func(*Event) bool) {
+		if s.entries == nil {
+			return
+		}
+		for _, e := range s.entries.All("", "", 0) {
+			if !yield(e) {
+				return
+			}
+		}
+	}
+}
+
+// Len returns the number of keys.
+func (s *State) Len() int {
+	if s.entries == nil {
+		return 0
+	}
+	return s.entries.Len()
+}
+
+// Revision returns the revision up to which the state includes every change.
+func (s *State) Revision() uint64 { return s.revision }
+
+// MirrorWriter updates a [Mirror]. Commit makes the applied changes visible atomically. Only the feed's
+// goroutine may use it.
+type MirrorWriter struct {
+	mirror   *Mirror
+	entries  keytree.Tree[*Event]
+	changes  []*Event              // since the last Commit
+	before   *keytree.Tree[*Event] // what readers see, if Restart was called since the last Commit
+	complete chan struct{}         // closed by the first Commit
+	begun    bool
+}
+
+// Apply stages a [Put], [Delete] or [Expire].
+func (w *MirrorWriter) Apply(e *Event) {
+	if e.Op == Put {
+		w.entries.Set(e.Key, e.Revision, e)
+	} else {
+		w.entries.Delete(e.Key)
+	}
+	if w.begun && w.before == nil { // nobody can follow the mirror before its first Commit
+		w.changes = append(w.changes, e)
+	}
+}
+
+// Restart removes all keys, so the next Commit shows only those that are applied again.
+func (w *MirrorWriter) Restart() {
+	if w.before == nil {
+		w.before = w.mirror.State().entries
+		if w.before == nil {
+			w.before = new(keytree.Tree[*Event])
+		}
+	}
+	w.entries = keytree.Tree[*Event]{}
+}
+
+// Commit publishes the applied changes, which must include every change up to the given revision.
+func (w *MirrorWriter) Commit(revision uint64) {
+	if w.before != nil {
+		w.changes = difference(w.before, &w.entries, revision)
+		w.before = nil
+	}
+	m, entries := w.mirror, w.entries.Copy()
+	m.mu.Lock()
+	m.state.Store(&State{revision, &entries})
+	if m.moved != nil {
+		close(m.moved)
+		m.moved = nil
+	}
+	if len(w.changes) > 0 {
+		for f := range m.followers {
+			f.add(w.changes)
+		}
+	}
+	m.mu.Unlock()
+	if clear(w.changes); cap(w.changes) > 4*mirrorCommitEvery {
+		w.changes = nil // release the memory of a large reload
+	}
+	w.changes = w.changes[:0]
+	if !w.begun {
+		w.begun = true
+		close(w.complete)
+	}
+}
+
+// OnWait sets a function to call, from any goroutine, when a reader waits for a later revision. It should
+// trigger a Commit soon.
+func (w *MirrorWriter) OnWait(ask func()) { w.mirror.refresh.Store(&ask) }
+
+// Stale records why changes may be missing, or nil if the mirror is up to date.
+func (w *MirrorWriter) Stale(why error) {
+	if why == nil {
+		w.mirror.stale.Store(nil)
+		return
+	}
+	w.mirror.stale.Store(&why)
+}
+
+// difference returns the changes that turn one state into another. Deletes get the given revision.
+func difference(from, to *keytree.Tree[*Event], revision uint64) (changes []*Event) {
+	for key, e := range to.All("", "", 0) {
+		if old := from.Get(key); old == nil || old.Revision != e.Revision || !bytes.Equal(old.Value, e.Value) {
+			changes = append(changes, e)
+		}
+	}
+	for key, old := range from.All("", "", 0) {
+		if to.Get(key) == nil {
+			changes = append(changes, &Event{Op: Delete, Key: key, Revision: revision, PrevRevision: old.Revision})
+		}
+	}
+	return changes
+}
+
+// mirrorCommitEvery is the number of changes after which a mirror commits, even if more are pending.
+const mirrorCommitEvery = 256
+
+// WatchFunc is the type of [Registry.Watch], and of similar methods.
+type WatchFunc func(ctx context.Context, pattern string, opts ...WatchOption) (*Watcher, error)
+
+// MirrorOf returns a mirror fed by watchers from watch, which must support [WithInitial]. It is for packages
+// that implement a [Source]. The context limits only the wait for the initial keys.
+func MirrorOf(ctx context.Context, watch WatchFunc, pattern string) (*Mirror, error) {
+	return NewMirror(ctx, func(ctx context.Context, m *MirrorWriter) error {
+		for {
+			if err := m.follow(ctx, watch, pattern); !errors.Is(err, errStateReplaced) {
+				return err
+			}
+		}
+	})
+}
+
+// errStateReplaced means that a mirror must start over from the current state.
+var errStateReplaced = errors.New("fanout: changes are missing")
+
+// follow loads the current state into the mirror, and then applies every change.
+func (m *MirrorWriter) follow(ctx context.Context, watch WatchFunc, pattern string) error {
+	w, err := watch(ctx, pattern, WithInitial(), WithProgress())
+	if err != nil {
+		return err
+	}
+	defer w.Stop()
+	m.OnWait(w.inner.registry.requestProgress)
+	m.Restart()
+	revision, applied, complete := uint64(0), 0, false
+	for {
+		// A watcher gets the changes of a revision together, so a revision is complete when there are no more
+		// events, or when an event of a later revision arrives.
+		e, ok := w.TryNext()
+		if !ok {
+			if applied > 0 && complete && ctx.Err() == nil { // when ctx ends, the watcher may drop the rest of a batch
+				m.Commit(revision)
+				applied = 0
+			}
+			if e, err = w.Next(ctx); err != nil {
+				return err
+			}
+		}
+		switch {
+		case e.Op == Lagged, e.Op == Reset:
+			return errStateReplaced
+		case e.Op == Progress: // everything up to its revision has arrived; the first one ends the initial state
+			m.Commit(e.Revision)
+			revision, applied, complete = e.Revision, 0, true
+			continue
+		case complete && e.Revision > revision:
+			if applied >= mirrorCommitEvery {
+				m.Commit(revision)
+				applied = 0
+			}
+			revision = e.Revision
+		}
+		m.Apply(e)
+		applied++
 	}
 }

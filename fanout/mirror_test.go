@@ -28,7 +28,7 @@ func ExampleMirror() {
 		panic(err)
 	}
 	defer m.Close()
-	for range m.Changes(context.Background()) { // at once, and after each change
+	for range m.Changes(context.Background()) { // immediately, and after each change
 		level, _ := m.Get("log.level")
 		fmt.Printf("the level is %s\n", level)
 		if string(level) == "debug" {
@@ -70,8 +70,8 @@ func contents(s *fanout.State) map[string]string {
 	return all
 }
 
-// TestMirrorEqualsStore: mirrors that begin at any time end equal to the bus, and so does a copy that is made of the
-// changes that a mirror yields. This holds if events are lost, because the ring is small.
+// TestMirrorEqualsStore: mirrors that start at any time converge on the bus, and so does a copy built from a
+// mirror's changes, even though the small ring loses events.
 func TestMirrorEqualsStore(t *testing.T) {
 	t.Parallel()
 	for _, slots := range []int{16, 0} {
@@ -125,8 +125,8 @@ func TestMirrorEqualsStore(t *testing.T) {
 	}
 }
 
-// TestMirrorSlowLoop: while the loop over the changes is busy, the changes of a key are merged. The loop begins with
-// all keys, also if there are none, and ends with the mirror.
+// TestMirrorSlowLoop: while the loop over Changes is busy, a key's changes are merged. The loop starts with all
+// keys, even if there are none, and ends when the mirror closes.
 func TestMirrorSlowLoop(t *testing.T) {
 	t.Parallel()
 	b := newBus(t, fanout.BusOptions{})
@@ -179,8 +179,8 @@ func TestMirrorValuesAreCopies(t *testing.T) {
 	}
 }
 
-// TestMirrorIsRefused: a wrong pattern, or a source that has ended, is an error at once. The zero Mirror is empty.
-func TestMirrorIsRefused(t *testing.T) {
+// TestMirrorRejectsBadPatternOrSource: a bad pattern or a closed source fails immediately. The zero Mirror is empty.
+func TestMirrorRejectsBadPatternOrSource(t *testing.T) {
 	t.Parallel()
 	b := newBus(t, fanout.BusOptions{})
 	if _, err := b.Mirror(t.Context(), "a..b"); !errors.Is(err, fanout.ErrBadPattern) {
@@ -197,8 +197,8 @@ func TestMirrorIsRefused(t *testing.T) {
 	zero.Close()
 }
 
-// TestMirrorWaits: after a write a mirror can be read as soon as it has the revision, also if its pattern does not match the
-// key. Several keys change together.
+// TestMirrorWaits: Wait returns once the mirror has reached a write's revision, even if its pattern does not match
+// the key. The keys of a batch change together.
 func TestMirrorWaits(t *testing.T) {
 	t.Parallel()
 	b := newBus(t, fanout.BusOptions{})
@@ -228,9 +228,9 @@ func TestMirrorWaits(t *testing.T) {
 	}
 }
 
-// TestMirrorWaitsForNoTick checks that Wait returns after a write outside the pattern without waiting for the next
+// TestMirrorWaitNeedsNoTick checks that Wait returns after a write outside the pattern without waiting for the next
 // progress interval.
-func TestMirrorWaitsForNoTick(t *testing.T) {
+func TestMirrorWaitNeedsNoTick(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		b := newBus(t, fanout.BusOptions{})
@@ -251,8 +251,8 @@ func TestMirrorWaitsForNoTick(t *testing.T) {
 	})
 }
 
-// TestChangesWithoutContext: a loop whose context has ended does not run at all.
-func TestChangesWithoutContext(t *testing.T) {
+// TestChangesWithCanceledContext: a loop whose context has ended does not run at all.
+func TestChangesWithCanceledContext(t *testing.T) {
 	t.Parallel()
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
@@ -271,9 +271,9 @@ func TestChangesWithoutContext(t *testing.T) {
 	}
 }
 
-// TestWaitOfStaleMirror: another store counts its revisions from the beginning. Wait for one of its writes does not
-// return while the mirror still has the higher revision of the store before.
-func TestWaitOfStaleMirror(t *testing.T) {
+// TestStaleMirrorWait: a new store restarts its revisions. Waiting for one of its writes does not return while
+// the mirror still has the old store's higher revision.
+func TestStaleMirrorWait(t *testing.T) {
 	t.Parallel()
 	stale, asked := make(chan struct{}), make(chan struct{}, 1)
 	m, err := fanout.NewMirror(t.Context(), func(ctx context.Context, w *fanout.MirrorWriter) error {

@@ -21,7 +21,7 @@ const (
 // Deprecated: without [WithBuffer] a watcher has a larger buffer; see RegistryOptions.Buffer.
 const DefaultBuffer = 10
 
-const usualBuffer = 4096 // default of RegistryOptions.Buffer
+const defaultBuffer = 4096 // default of RegistryOptions.Buffer
 
 // RegistryOptions configures a [Registry]. The zero value means the defaults.
 type RegistryOptions struct {
@@ -48,7 +48,7 @@ func (o *RegistryOptions) check() error {
 		return badOption("RegistryOptions.MaxWatchers", "is %d; use a positive number, or 0 for %d", o.MaxWatchers, DefaultMaxWatchers)
 	}
 	if o.Buffer == 0 {
-		o.Buffer = usualBuffer
+		o.Buffer = defaultBuffer
 	}
 	return checkBuffer("RegistryOptions.Buffer", o.Buffer)
 }
@@ -74,7 +74,7 @@ type watchOptions struct {
 	progress        bool
 }
 
-// check refuses conflicting options and sets defaults.
+// check rejects conflicting options and sets defaults.
 func (o *watchOptions) check(buffer int) error {
 	if o.policy == Conflate && o.buffer != 0 {
 		return fmt.Errorf("%w: WithBuffer conflicts with WithPolicy(Conflate), which holds one change per key; use only one of them", ErrBadOption)
@@ -91,7 +91,7 @@ func (o *watchOptions) check(buffer int) error {
 	return nil
 }
 
-// startOption names the option that sets where the watch begins.
+// startOption returns the name of the option that sets where the watch starts.
 func (o *watchOptions) startOption() string {
 	if o.initial {
 		return "WithInitial"
@@ -198,10 +198,10 @@ func WithOps(ops ...Op) WatchOption {
 	}
 }
 
-// WithProgress adds [Progress] events. Such an event says that the watcher has received every matching event
-// up to its revision, or a [Lagged] event in its place. It comes every DispatcherOptions.ProgressInterval
-// when no other event is waiting, even if there were no changes, so the consumer knows that the watch works
-// and how current it is. It can later resume after that revision.
+// WithProgress adds [Progress] events, which report that the watcher has received every matching event up to their
+// revision, or a [Lagged] event in its place. One arrives every DispatcherOptions.ProgressInterval when no other
+// event is pending, even if nothing changed, so the consumer knows that the watch works and how current it is. It
+// can later resume after that revision.
 func WithProgress() WatchOption {
 	return func(o *watchOptions) error {
 		o.progress = true

@@ -52,3 +52,13 @@ func TestBadOptionIsNamed(t *testing.T) {
 	wantBadOption(t, err, "context is nil")
 	wantBadOption(t, h.dispatcher.Run(none), "context is nil")
 }
+
+// TestZeroValuesAreNamed: methods of a zero value that needs its constructor return an error that
+// names the constructor.
+func TestZeroValuesAreNamed(t *testing.T) {
+	_, err := new(Registry).Watch(t.Context(), ">")
+	wantBadOption(t, err, "NewRegistry")
+	_, err = NewDispatcher(new(Ring), new(Registry), DispatcherOptions{})
+	wantBadOption(t, err, "NewRegistry")
+	wantBadOption(t, new(Dispatcher).Run(context.Background()), "NewDispatcher")
+}

@@ -2,6 +2,7 @@ package fanout
 
 import (
 	"errors"
+	"slices"
 	"strings"
 	"testing"
 
@@ -10,8 +11,8 @@ import (
 )
 
 var patterns = []struct {
-	pattern string
-	refusal string // part of the error; empty if it is good
+	pattern   string
+	wantError string // part of the error; empty if it is good
 }{
 	{"a", ""},
 	{"a.b", ""},
@@ -65,10 +66,10 @@ var patterns = []struct {
 func TestCheckPattern(t *testing.T) {
 	for _, c := range patterns {
 		switch err := CheckPattern(c.pattern); {
-		case c.refusal == "" && err != nil:
+		case c.wantError == "" && err != nil:
 			t.Errorf("CheckPattern(%.20q): %v", c.pattern, err)
-		case c.refusal != "" && (!errors.Is(err, ErrBadPattern) || !strings.Contains(err.Error(), c.refusal)):
-			t.Errorf("CheckPattern(%.20q): %v, want ErrBadPattern that says %s", c.pattern, err, c.refusal)
+		case c.wantError != "" && (!errors.Is(err, ErrBadPattern) || !strings.Contains(err.Error(), c.wantError)):
+			t.Errorf("CheckPattern(%.20q): %v, want ErrBadPattern that says %s", c.pattern, err, c.wantError)
 		case errors.Is(err, ErrBadKey):
 			t.Errorf("CheckPattern(%.20q): %v wraps a second outcome", c.pattern, err)
 		}
@@ -150,8 +151,8 @@ func widen(t *rapid.T, key string) string {
 	return strings.Join(tokens, ".")
 }
 
-// TestWidenedPatternMatches: a pattern made from a key of any length is valid, and matches the keys
-// that the reference implementation says.
+// TestWidenedPatternMatches: a pattern made from a key of any length is valid, and matches the same keys as the
+// reference implementation.
 func TestWidenedPatternMatches(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		key, other := rapid.OneOf(anyKey, longKey).Draw(t, "key"), anyKey.Draw(t, "other")
@@ -170,4 +171,44 @@ func TestWidenedPatternMatches(t *testing.T) {
 			t.Fatalf("%q matches %q: %v, want %v", pattern, other, got, want)
 		}
 	})
+}
+
+// TestUnionFilter: a union matches what one of its patterns matches, and so do its parts together. Only
+// parts with wildcards match the same key.
+func TestUnionFilter(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		some := rapid.SampledFrom([]string{"a", "a.b", "a.b.c", "ab", "b.c", "a%2A", "a.*", "a.>", "*.b", "a.*.c", "*", "b.>", ">"})
+		patterns := rapid.SliceOfN(some, 1, 5).Draw(t, "patterns")
+		union, err := UnionFilter(patterns...)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, key := range []string{"a", "a.b", "a.b.c", "ab", "b.c", "a*", "c.b", "c", "b.c.d"} {
+			want := slices.ContainsFunc(patterns, func(p string) bool {
+				f, err := PatternFilter(p)
+				return err == nil && f.Match(key)
+			})
+			keys, parts := 0, 0
+			for _, f := range union.Each() {
+				if !f.Match(key) {
+					continue
+				}
+				parts++
+				if _, one := f.Key(); one {
+					keys++
+				}
+			}
+			if union.Match(key) != want || (parts > 0) != want || keys > 1 || keys == 1 && parts > 1 {
+				t.Fatalf("%s matches %s: %v, %d parts, of which %d are keys; want %v", patterns, key, union.Match(key), parts, keys, want)
+			}
+			if want && key[:len(union.Prefix())] != union.Prefix() {
+				t.Fatalf("%s has prefix %q, and matches %s", patterns, union.Prefix(), key)
+			}
+		}
+	})
+	for _, patterns := range [][]string{nil, {"a", "b..c"}} {
+		if _, err := UnionFilter(patterns...); !errors.Is(err, ErrBadPattern) {
+			t.Errorf("%q: %v", patterns, err)
+		}
+	}
 }

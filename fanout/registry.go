@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -17,19 +18,19 @@ import (
 type Registry struct {
 	options RegistryOptions
 
-	// Watchers of one key are in a lock-free index by key, those of > in a list and those of other
-	// patterns in a matcher. A kind of watcher that does not exist costs an event nothing.
+	// Watchers of a single key are in a lock-free index, watchers of > in a list, and watchers of other patterns
+	// in a matcher. A kind with no watchers adds no cost per event.
 	keys     *keyIndex[watcher]
 	patterns patternIndex
 	roster   roster // all watchers
-	progress roster // watchers made with WithProgress
+	progress roster // watchers created with WithProgress
 	contexts contexts
 
-	byteLimits byteLimits // of watchers made with WithBufferBytes and DropOldest
+	byteLimits byteLimits // for watchers created with WithBufferBytes and DropOldest
 
 	count            atomic.Int64         // watchers, including those being registered
 	keyWatchers      atomic.Int64         // watchers of one key
-	progressWatchers atomic.Int64         // watchers made with WithProgress
+	progressWatchers atomic.Int64         // watchers created with WithProgress
 	feed             atomic.Pointer[feed] // set by NewDispatcher
 	stats            counters
 
@@ -50,6 +51,8 @@ func NewRegistry(o RegistryOptions) (*Registry, error) {
 		progress: roster{slot: func(w *watcher) *int32 { return &w.extra.progressSlot }},
 	}, nil
 }
+
+var errZeroRegistry = fmt.Errorf("%w: the Registry is a zero value; create it with NewRegistry", ErrBadOption)
 
 // WatchKey registers a watcher of one key. key is the key itself, not its subject form. From the moment that
 // WatchKey returns, the watcher receives every change of the key above [Watcher.Start], or a [Lagged] event
@@ -83,6 +86,9 @@ func (r *Registry) Watch(ctx context.Context, pattern string, opts ...WatchOptio
 	return r.register(ctx, w, opts)
 }
 
+// Len returns the number of watchers, including those being registered. Any goroutine may call it.
+func (r *Registry) Len() int { return int(r.count.Load()) }
+
 func (r *Registry) register(ctx context.Context, w *watcher, opts []WatchOption) (*Watcher, error) {
 	if ctx == nil {
 		return nil, fmt.Errorf("%w: the context is nil", ErrBadOption)
@@ -106,7 +112,7 @@ func (r *Registry) register(ctx context.Context, w *watcher, opts []WatchOption)
 		return nil, err
 	}
 	w.buf = buffer{limit: uint32(o.buffer), byteSteps: byteSteps(o.bufferBytes), policy: o.policy, ops: o.ops}
-	w.after = math.MaxUint64 // activate sets the start; nothing may be delivered before
+	w.after = math.MaxUint64 // deliver nothing until activate has set the start
 	if w.flags.has(isPattern) || o.policy == Conflate || o.initial || o.resume || o.progress {
 		w.ensureExtra().wantProgress = o.progress
 	}
@@ -149,15 +155,12 @@ func (r *Registry) register(ctx context.Context, w *watcher, opts []WatchOption)
 		w.gatherHistory()
 	}
 	handle := &Watcher{inner: w}
-	// A finalizer instead of runtime.AddCleanup, which takes 24 bytes more: a fifteenth of an idle
-	// watcher.
+	// runtime.AddCleanup would take 24 bytes more than a finalizer, which is 1/15 of an idle watcher.
 	runtime.SetFinalizer(handle, (*Watcher).abandoned)
 	return handle, nil
 }
 
-var errZeroRegistry = fmt.Errorf("%w: the Registry is a zero value; create it with NewRegistry", ErrBadOption)
-
-// admit adds one to count, unless MaxWatchers is reached.
+// admit increments count, unless MaxWatchers is reached.
 func (r *Registry) admit() bool {
 	for {
 		n := r.count.Load()
@@ -170,9 +173,22 @@ func (r *Registry) admit() bool {
 	}
 }
 
-// activate sets where a registered watcher begins. The writer finds the watcher in the registry for
-// everything that is published after activate has loaded the ring's revision, so no event is
-// missed.
+func (r *Registry) insert(w *watcher) {
+	r.roster.add(w)
+	if w.extra != nil && w.extra.wantProgress {
+		r.progress.add(w)
+		r.progressWatchers.Add(1)
+	}
+	if w.flags.has(isPattern) {
+		r.patterns.add(w)
+		return
+	}
+	r.keyWatchers.Add(1)
+	r.keys.update(w.filter, w.link)
+}
+
+// activate sets a registered watcher's start revision. No event is missed, because the writer finds the watcher in
+// the registry for everything that it publishes after activate has loaded the ring's revision.
 func (w *watcher) activate(r *Registry) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -190,70 +206,7 @@ func (w *watcher) activate(r *Registry) error {
 	return nil
 }
 
-// prepareReplay prepares a watcher that begins with history or with the present state.
-func (w *watcher) prepareReplay(r *Registry, o *watchOptions) error {
-	f := r.feed.Load()
-	if f == nil {
-		return fmt.Errorf("%w: FromRevision and WithInitial need a dispatcher; call NewDispatcher before Watch", ErrBadOption)
-	}
-	if f.ring.hasFront.Load() {
-		return fmt.Errorf("%w: %s does not work with a Front, whose revisions start from 1 in each process; omit it and read the state after Watch has returned", ErrBadOption, o.startOption())
-	}
-	c := &replay{filter: w.asFilter(), buf: make([]*Event, 0, replayBatch)}
-	if o.resume {
-		w.startRevision, w.extra.resumed = max(o.from, 1)-1, true
-		c.ringRevision = f.ring.Revision()
-		c.startsAhead = w.startRevision > c.ringRevision && f.after == 0 && !f.ring.replicated.Load()
-	} else {
-		if r.options.Snapshot == nil {
-			return fmt.Errorf("%w: WithInitial needs RegistryOptions.Snapshot, which is nil", ErrBadOption)
-		}
-		replaced := f.ring.lastReset.Load()
-		s, err := r.options.snapshot(c.filter)
-		if err != nil {
-			return err
-		}
-		// The owner replaces its state before it publishes the Reset. So this is the new state,
-		// even if its own revision is lower, and the watcher needs no Reset for it.
-		s.Revision = max(s.Revision, replaced)
-		if s.Next == nil {
-			s.release() // the error about Next matters more than a panic here
-			return fmt.Errorf("%w: RegistryOptions.Snapshot returned a Snapshot whose Next is nil", ErrBadOption)
-		}
-		c.snapshot, w.startRevision = &s, s.Revision
-	}
-	c.cursor = f.ring.cursor(w.startRevision, w.wakeChannel())
-	if o.resume {
-		if oldest := f.ring.oldestStart(); w.startRevision+1 < oldest {
-			return &CompactedError{Revision: o.from, Oldest: oldest}
-		}
-	}
-	w.extra.replay = c
-	return nil
-}
-
-func (w *watcher) asFilter() Filter {
-	if w.flags.has(isPattern) {
-		return newPatternFilter(w.filter)
-	}
-	return Filter{text: w.filter}
-}
-
-func (r *Registry) insert(w *watcher) {
-	r.roster.add(w)
-	if w.extra != nil && w.extra.wantProgress {
-		r.progress.add(w)
-		r.progressWatchers.Add(1)
-	}
-	if w.flags.has(isPattern) {
-		r.patterns.add(w)
-		return
-	}
-	r.keyWatchers.Add(1)
-	r.keys.update(w.filter, w.link)
-}
-
-// remove takes a watcher out of the registry. The caller ensures that it happens once.
+// remove unregisters a watcher. It must be called only once per watcher.
 func (r *Registry) remove(w *watcher) {
 	if w.flags.has(isPattern) {
 		r.patterns.remove(w)
@@ -273,16 +226,170 @@ func (r *Registry) remove(w *watcher) {
 	r.count.Add(-1)
 }
 
-// Len returns the number of watchers, including those being registered. Any goroutine may call it.
-func (r *Registry) Len() int { return int(r.count.Load()) }
-
-// close refuses new watchers and ends the existing ones. Consumers can still receive what is
-// buffered.
+// close rejects new watchers and closes the existing ones. Consumers can still drain their buffers.
 func (r *Registry) close() {
 	r.closeMu.Lock()
 	r.closed = true
 	r.closeMu.Unlock()
 	for _, w := range r.roster.all() {
 		w.end(ErrClosed, true)
+	}
+}
+
+// link adds w at the front of the list that starts with first, and returns the new first watcher.
+//
+// The watchers of each key form a list, as do the watchers of >. Changing a list requires the lock of the key's
+// shard or of the pattern index. The dispatcher follows next without a lock.
+func (w *watcher) link(first *watcher) *watcher {
+	w.next.Store(first)
+	if first != nil {
+		first.prev = w
+	}
+	return w
+}
+
+// unlink removes w from a list and returns the list's first watcher, or nil. It leaves w.next intact, because the
+// dispatcher may be at w and must still reach the rest of the list.
+func (w *watcher) unlink(first *watcher) *watcher {
+	prev, next := w.prev, w.next.Load()
+	w.prev = nil
+	if next != nil {
+		next.prev = prev
+	}
+	if prev == nil {
+		return next
+	}
+	prev.next.Store(next)
+	return first
+}
+
+// roster is a list of watchers that the dispatcher can walk incrementally while watchers are added and removed.
+//
+// Each watcher stores its slot. On removal, the last watcher moves into the free slot. A walk runs from the last
+// slot to the first, so it never misses a watcher that moves, though it may visit one twice. A watcher that is
+// added behind the walk started after the events that the walk reports.
+type roster struct {
+	slot func(*watcher) *int32 // where a watcher stores its slot
+
+	mu   sync.Mutex
+	list []*watcher
+}
+
+func (r *roster) add(w *watcher) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	*r.slot(w) = int32(len(r.list))
+	r.list = append(r.list, w)
+}
+
+func (r *roster) remove(w *watcher) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	last := len(r.list) - 1
+	moved := r.list[last]
+	r.list[*r.slot(w)] = moved
+	*r.slot(moved) = *r.slot(w)
+	r.list[last] = nil
+	r.list = r.list[:last]
+	if cap(r.list) > 1024 && len(r.list) < cap(r.list)/4 {
+		r.list = append(make([]*watcher, 0, cap(r.list)/2), r.list...)
+	}
+}
+
+// slice appends to buf the watchers in up to cap(buf) slots below end. It returns the end for the next slice,
+// which is 0 when the walk is complete. Pass a negative end to start a walk.
+func (r *roster) slice(end int, buf []*watcher) ([]*watcher, int) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if end < 0 || end > len(r.list) {
+		end = len(r.list)
+	}
+	start := max(0, end-cap(buf))
+	return append(buf, r.list[start:end]...), start
+}
+
+// all returns a copy of the list.
+func (r *roster) all() []*watcher {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.Clone(r.list)
+}
+
+// contexts closes watchers when their context ends. All watchers of a context share one context.AfterFunc. One per
+// watcher would add 194 bytes to the 340 of an idle watcher, and would start a goroutine per watcher when the
+// context ends.
+type contexts struct {
+	mu     sync.Mutex
+	groups map[<-chan struct{}]*contextGroup
+	of     map[*watcher]*contextGroup
+}
+
+type contextGroup struct {
+	done     <-chan struct{}
+	watchers map[*watcher]struct{}
+	release  func() bool // cancels the context.AfterFunc
+}
+
+// add arranges for w to close with the cause of ctx when ctx ends. It stores nothing for a context that cannot
+// end.
+func (c *contexts) add(ctx context.Context, w *watcher) {
+	done := ctx.Done()
+	if done == nil {
+		return
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.groups == nil {
+		c.groups = make(map[<-chan struct{}]*contextGroup)
+		c.of = make(map[*watcher]*contextGroup)
+	}
+	g := c.groups[done]
+	if g == nil {
+		g = &contextGroup{done: done, watchers: make(map[*watcher]struct{})}
+		c.groups[done] = g
+		g.release = context.AfterFunc(ctx, func() { c.expire(g, context.Cause(ctx)) })
+	}
+	g.watchers[w] = struct{}{}
+	c.of[w] = g
+	w.flags.set(inContext, true)
+}
+
+// expire closes all watchers of a context.
+func (c *contexts) expire(g *contextGroup, cause error) {
+	c.mu.Lock()
+	if c.groups[g.done] == g {
+		delete(c.groups, g.done)
+	}
+	for w := range g.watchers {
+		delete(c.of, w)
+	}
+	c.mu.Unlock()
+	var toClose []*replay
+	for w := range g.watchers {
+		if b := w.finish(cause, false); b != nil {
+			toClose = append(toClose, b)
+		}
+	}
+	for _, b := range toClose { // last, because closing a snapshot can be slow
+		b.close()
+	}
+}
+
+// remove forgets w, and also the context if it has no other watcher.
+func (c *contexts) remove(w *watcher) {
+	if !w.flags.has(inContext) {
+		return
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	g := c.of[w]
+	if g == nil {
+		return
+	}
+	delete(c.of, w)
+	delete(g.watchers, w)
+	if len(g.watchers) == 0 {
+		g.release()
+		delete(c.groups, g.done)
 	}
 }

@@ -27,9 +27,8 @@ type RingOptions struct {
 // Ring is a bounded buffer of the newest events. It is the queue between one writer and any number
 // of readers, and also the history from which a reader can start.
 //
-// One producer goroutine at a time calls Push, Flush and Reset; for a state machine that is the
-// goroutine in which Raft applies entries. Each reader has its
-// own [Cursor].
+// One producer goroutine at a time calls Push, Flush and Reset. For a state machine, that is Raft's apply
+// goroutine. Each reader has its own [Cursor].
 //
 // The writer never waits. When the ring is full it overwrites the oldest events, even if a reader
 // still needs them. Such a reader receives a [Lagged] event with the exact range at its next read.
@@ -39,52 +38,45 @@ type RingOptions struct {
 type Ring struct {
 	// # Why readers need no lock
 	//
-	// An event has a position. Positions grow by one. Push stores events at head and above, where
-	// no reader looks. Flush then publishes them by storing head. So below head a reader finds
-	// complete events, and the slots can be ordinary memory.
+	// Events have consecutive positions. Push stores events at head and above, where no reader looks, and Flush
+	// publishes them by storing head. A reader therefore finds only complete events below head, and the slots can
+	// be ordinary memory.
 	//
-	// But slots are reused. They are grouped into blocks, which are used in turn. A reader
-	// increments the block's count of readers, then loads tail. The writer moves tail past the
-	// events that it evicts, then loads the count. Go's atomics are sequentially consistent, so at
-	// least one notices the other:
+	// Slots are reused, however. They are grouped into blocks, which are used in rotation. A reader increments the
+	// block's reader count, then loads tail. The writer moves tail past the events that it evicts, then loads the
+	// count. Go's atomics are sequentially consistent, so at least one notices the other:
 	//
-	//   - The reader finds that its position was evicted, and leaves the block.
-	//   - The writer finds the reader. It leaves the block to the reader, unchanged, and uses a new
-	//     block instead.
+	//   - The reader sees that its position was evicted, and leaves the block.
+	//   - The writer sees the reader. It leaves the block to the reader, unchanged, and allocates a new one.
 	//
-	// So the writer only writes to blocks without readers. A reader never sees a slot change, and
-	// cannot mistake a new event for an old one (ABA). This is a hazard pointer (Michael, 2004)
-	// with a count instead of the reader's identity, so the writer checks one word however many
-	// readers there are.
+	// The writer thus reuses only blocks without readers. A reader never sees a slot change, and cannot mistake a
+	// new event for an old one (ABA). This is a hazard pointer (Michael, 2004) with a count in place of the
+	// reader's identity, so the writer checks one word regardless of the number of readers.
 	//
-	// The writer may also replace a block of which a part is still valid, when it evicts events to
-	// stay within MaxBytes. Therefore a reader loads head, then the block, increments the count,
-	// and checks that the block is still the current one. Then the block has everything below that
-	// head.
+	// When it evicts events to stay within MaxBytes, the writer may also replace a block that is still partly
+	// valid. A reader therefore loads head, loads the block, increments the count, and then checks that the block
+	// is still current. If it is, none of its events below that head is missing.
 	//
 	// # Costs
 	//
-	// A push is a few ordinary stores. Flush makes the only atomic store, which takes as long as
-	// dozens of pushes while a reader spins. A full ring evicts several blocks at a time, shortly
-	// before it needs them: a 64th of its slots, at most 512. The writer keeps its own copy of what
-	// it needs to know of a block (blockInfo). Loading a word that readers write costs more than a
-	// dozen pushes. The writer allocates only when it has to replace a block, that is, when a reader
-	// was stopped in the middle of a read for as long as the ring takes to wrap around.
+	// A push is a few ordinary stores. Flush makes the only atomic store, which costs as much as dozens of pushes
+	// while a reader spins. A full ring evicts several blocks at a time, shortly before it needs them: 1/64 of its
+	// slots, at most 512. The writer keeps its own record of each block (blockInfo), because loading a word that
+	// readers write costs more than a dozen pushes. It allocates only to replace a block, that is, when a reader
+	// stalled in the middle of a read for as long as the ring takes to wrap around.
 	//
-	// # Why not a simpler way
+	// # Why not something simpler
 	//
-	// With an atomic pointer for each slot a push takes twice as long. A new block for every 64
-	// events, left to the garbage collector, needs no counts, but then the writer always allocates.
-	// A reader must not do anything else while it is in a block, or the writer has to replace the
-	// block. So a reader enters blocks only within Cursor.Poll.
+	// An atomic pointer per slot doubles the cost of a push. A new block for every 64 events, left to the garbage
+	// collector, needs no counts, but makes the writer allocate all the time. A reader that lingers in a block
+	// forces the writer to replace it, so a cursor stays in a block only within Cursor.Poll.
 	//
 	// # Why no wake-up is lost
 	//
-	// A reader that found no event increments the ring's count of parked readers and sets its own
-	// flag. Then it looks at head once more before it blocks. The writer stores head, then loads the
-	// count.
-	// By sequential consistency the reader finds the event, or the writer finds the reader. While
-	// no reader is parked, a Flush is a store and a load.
+	// A reader that finds no event increments the ring's count of parked readers, sets its own flag, and checks
+	// head once more before it blocks. The writer stores head, then loads the count. By sequential consistency,
+	// the reader sees the event or the writer sees the reader. While no reader is parked, a Flush is one store and
+	// one load.
 
 	blocks      []atomic.Pointer[block]
 	size        uint64 // maximum number of events
@@ -101,9 +93,9 @@ type Ring struct {
 	baseRevision    uint64     // revision before the very first event; readers may load it once head is not 0
 	next            uint64     // position of the next event
 	roomEnd         uint64     // position at which Push must call makeRoom
-	slots           []*Event   // slots of the block in which next is
+	slots           []*Event   // slots of the block that holds next
 	openBlock       *blockInfo // its blockInfo
-	newestStart     uint64     // position at which the newest revision begins
+	newestStart     uint64     // position at which the newest revision starts
 	last            uint64     // revision of the newest event
 	pushedBytes     int64      // total size of all events ever pushed
 	byteLimit       int64      // value of pushedBytes above which events must be evicted
@@ -112,23 +104,23 @@ type Ring struct {
 	oldest          uint64     // the writer's copy of tail
 	blockInfos      []blockInfo
 
-	_ [64]byte // loaded at every read, stored once for each block
+	_ [64]byte // the fields below are loaded on every read, and stored once per block
 
 	tail        atomic.Uint64 // positions below it are evicted
 	lastEvicted atomic.Uint64 // revision of the newest published event, if it was evicted; see Revision
 	lastReset   atomic.Uint64 // revision of the newest Reset
 
-	_ [64]byte // stored by the writer, loaded by readers that spin
+	_ [64]byte // head is stored by the writer, and loaded by spinning readers
 
 	head atomic.Uint64 // positions below it are published
 
-	_ [64]byte // stored by readers that park
+	_ [64]byte // parked is stored by readers that park
 
 	parked atomic.Int32 // number of parked cursors
 
 	quiet atomic.Uint64 // highest revision of [Ring.Quiet]
 
-	mu      sync.Mutex // held to change cursors
+	mu      sync.Mutex // serializes changes to cursors
 	cursors atomic.Pointer[[]*Cursor]
 }
 
@@ -163,8 +155,7 @@ func (r *Ring) setUp(o RingOptions) {
 	o.MaxBytes = min(o.MaxBytes, math.MaxInt64/2) // so that sums of bytes cannot overflow
 	size := uint64(1) << bits.Len64(uint64(o.Slots-1))
 	slots := min(max(size/64, 1), maxBlock)
-	// One block more than the events need: the newest revision may be as large as the ring, and
-	// begin in the middle of a block.
+	// One extra block, because the newest revision may be as large as the ring and start in the middle of a block.
 	n := size/slots + 1
 	r.blocks = make([]atomic.Pointer[block], n)
 	r.size = size
@@ -174,8 +165,8 @@ func (r *Ring) setUp(o RingOptions) {
 	r.maxBytes = o.MaxBytes
 	r.byteLimit = o.MaxBytes
 	r.blockInfos = make([]blockInfo, n)
-	// Neighbours in the ring are not neighbours in memory. A processor that reads a block also
-	// fetches what follows it in memory, and would take the next block away from the writer.
+	// Keep blocks that are adjacent in the ring apart in memory. A core that reads a block prefetches what follows
+	// it, and would take the next block's cache lines away from the writer.
 	const apart = 16
 	for first := range apart {
 		for i := first; i < len(r.blocks); i += apart {
@@ -255,6 +246,15 @@ func (r *Ring) Flush() {
 	r.flushed, r.flushedRevision = r.next, r.last
 }
 
+// wake wakes every parked cursor, except those whose skipWakeup returns true.
+func (r *Ring) wake() {
+	for _, c := range r.registeredCursors() {
+		if c.parked.Load() && (c.skipWakeup == nil || !c.skipWakeup()) {
+			c.unpark(true)
+		}
+	}
+}
+
 // Quiet records that the state has advanced to a revision without an event, for example because a log entry
 // was rejected. [Progress] events then carry this revision. Call it after Flush. Only the producer goroutine
 // may call it.
@@ -288,6 +288,167 @@ func (r *Ring) Replicated() bool {
 	return !r.hasFront.Load() && r.replicated.CompareAndSwap(false, true)
 }
 
+// block is a group of consecutive ring slots, which the writer fills with ordinary stores. Readers increment the
+// count while they are in the block, so that the writer does not reuse it; see [Ring].
+type block struct {
+	readers atomic.Int32
+	slots   []*Event
+}
+
+func newBlock(size uint64) *block { return &block{slots: make([]*Event, size)} }
+
+// blockInfo is the writer's private record of a block. It lets the writer fill and evict the block without loading
+// the events, which left the cache long ago, or the reader count, which readers write.
+type blockInfo struct {
+	slots []*Event // slots of the block
+	from  int64    // value of pushedBytes before the first event in the slots
+	to    int64    // value of pushedBytes after the last event; not set while the block is being filled
+	start uint64   // index of the first slot at which a revision starts; len(slots) if there is none
+}
+
+// index returns the index in r.blocks of the block that holds pos.
+func (r *Ring) index(pos uint64) uint64 { return pos >> r.shift % uint64(len(r.blocks)) }
+
+// bytes returns the size of the events in a block.
+func (r *Ring) bytes(h *blockInfo) int64 {
+	if h == r.openBlock {
+		return r.pushedBytes - h.from
+	}
+	return h.to - h.from
+}
+
+// makeRoom prepares the ring for an event at pos. Push calls it when a new block starts or the ring is full.
+func (r *Ring) makeRoom(pos uint64) {
+	if pos == 0 {
+		r.setUpDefaults()
+	}
+	block := r.slotMask + 1
+	end := pos&^r.slotMask + block
+	if pos&r.slotMask != 0 { // a batch had filled the ring up to here
+		r.evict(r.revisionStart((pos - r.size + block) &^ r.slotMask))
+	} else {
+		if end > r.size+r.oldest {
+			r.evict(r.revisionStart(end - r.size + r.evictStride - block))
+		}
+		if r.openBlock != nil {
+			r.openBlock.to = r.pushedBytes
+		}
+		r.openBlock = &r.blockInfos[r.index(pos)]
+		r.openBlock.from, r.openBlock.start = r.pushedBytes, block
+		r.slots = r.openBlock.slots
+	}
+	r.roomEnd = min(end, r.oldest+r.size)
+}
+
+// revisionStart returns the position of the first revision that starts at or after pos, which must be the start of
+// a block. The result never exceeds the start of the revision being pushed.
+func (r *Ring) revisionStart(pos uint64) uint64 {
+	for pos < r.newestStart {
+		if start := r.blockInfos[r.index(pos)].start; start <= r.slotMask {
+			return pos + start
+		}
+		pos += r.slotMask + 1
+	}
+	return r.newestStart
+}
+
+// evictToFit evicts the oldest events until the ring is within MaxBytes or holds only the newest revision. It
+// evicts whole blocks, or single revisions if a block holds more than 1/64 of MaxBytes.
+func (r *Ring) evictToFit() {
+	for r.pushedBytes > r.byteLimit && r.oldest < r.newestStart {
+		h := &r.blockInfos[r.index(r.oldest)]
+		if r.bytes(h) <= r.maxBytes/64 {
+			r.evict(r.revisionStart(r.oldest&^r.slotMask + r.slotMask + 1))
+			continue
+		}
+		r.evict(r.revisionEnd(h.slots[r.oldest&r.slotMask]))
+	}
+}
+
+// revisionEnd returns the position after the oldest revision, whose first event is e. A batch may
+// have fewer events than its BatchSize.
+func (r *Ring) revisionEnd(e *Event) uint64 {
+	end := r.oldest + 1
+	for limit := min(r.oldest+uint64(max(1, e.BatchSize)), r.newestStart); end < limit; end++ {
+		if r.blockInfos[r.index(end)].slots[end&r.slotMask].Revision != e.Revision {
+			break
+		}
+	}
+	return end
+}
+
+// evict advances the tail to end, which must be the start of a revision, and clears the slots below it. It stores
+// tail first, for the reason given at [Ring]. A block with readers is left untouched and replaced by a new one.
+func (r *Ring) evict(end uint64) {
+	if end <= r.oldest {
+		return
+	}
+	if end >= r.flushed {
+		r.lastEvicted.Store(r.flushedRevision)
+	}
+	r.tail.Store(end)
+	for r.oldest < end {
+		from := r.oldest & r.slotMask
+		to := min(r.slotMask+1, from+end-r.oldest)
+		at := r.index(r.oldest)
+		h := &r.blockInfos[at]
+		freed := r.bytes(h)
+		if to <= r.slotMask { // the block keeps some events
+			freed = 0
+			for _, e := range h.slots[from:to] {
+				freed += e.bytes()
+			}
+		}
+		h.from += freed
+		r.byteLimit += freed
+		if r.blocks[at].Load().readers.Load() == 0 {
+			clear(h.slots[from:to])
+		} else {
+			fresh := newBlock(r.slotMask + 1)
+			copy(fresh.slots[to:], h.slots[to:])
+			h.slots = fresh.slots
+			r.blocks[at].Store(fresh)
+			if h == r.openBlock {
+				r.slots = fresh.slots
+			}
+		}
+		r.oldest += to - from
+	}
+}
+
+// enter pins and returns the block that holds pos, or returns nil if pos was evicted. Until the caller leaves the
+// block, it may read from pos up to a head that it loaded before calling enter.
+func (r *Ring) enter(pos uint64) *block {
+	at := &r.blocks[r.index(pos)]
+	for {
+		b := at.Load()
+		b.readers.Add(1)
+		if at.Load() != b {
+			b.leave() // the writer has replaced it, and only the new block gets further events
+			continue
+		}
+		if r.tail.Load() > pos {
+			b.leave()
+			return nil
+		}
+		return b
+	}
+}
+
+func (b *block) leave() { b.readers.Add(-1) }
+
+// peek returns the event at pos, or nil if it was evicted. pos must be below a head that the caller
+// has loaded.
+func (r *Ring) peek(pos uint64) *Event {
+	b := r.enter(pos)
+	if b == nil {
+		return nil
+	}
+	e := b.slots[pos&r.slotMask]
+	b.leave()
+	return e
+}
+
 // Revision returns the revision of the newest published event, or 0 if there is none. Any goroutine
 // may call it.
 func (r *Ring) Revision() uint64 {
@@ -315,6 +476,45 @@ func (r *Ring) Len() int {
 	return 0
 }
 
+// betweenBatch is how many events Between reads at a time.
+const betweenBatch = 128
+
+// Between calls visit, in order, for each event with a revision above after and up to through. Use it to read a
+// past range of changes without watching for new ones.
+//
+// It returns false if the range is incomplete, because events were evicted or there was a [Reset]. The caller must
+// then discard what visit has received. If visit is nil, Between only reports whether the range is complete.
+//
+// Events up to through must have been published before the call. Between never blocks. Any
+// goroutine may call it.
+func (r *Ring) Between(after, through uint64, visit func(*Event)) (all bool) {
+	target := r.head.Load()
+	if target == 0 {
+		return true // nothing was published yet
+	}
+	c := r.cursor(after, nil)
+	buf := make([]*Event, 0, betweenBatch)
+	for c.pos < target || c.lost {
+		events := c.Poll(buf)
+		if len(events) == 0 && (c.pos < target || c.lost) {
+			return false // all published events were evicted for events that are not published yet
+		}
+		for _, e := range events {
+			switch first := e.firstRevision(); {
+			case first > through:
+				return true
+			case e.Control():
+				return false
+			}
+			if visit != nil {
+				visit(e)
+			}
+		}
+		clear(events)
+	}
+	return true
+}
+
 // oldestStart returns the lowest revision from which a watch can start without missing an event.
 func (r *Ring) oldestStart() uint64 {
 	for {
@@ -333,7 +533,7 @@ func (r *Ring) oldestStart() uint64 {
 		}
 		switch {
 		case e == nil:
-			continue // evicted meanwhile
+			continue // evicted in the meantime
 		case e.resetsAll():
 			return e.Revision + 1
 		case e.step == 0:
@@ -343,22 +543,13 @@ func (r *Ring) oldestStart() uint64 {
 	}
 }
 
-// highestStart returns the highest revision above which an existing cursor begins. It is called
-// before the first event is pushed.
+// highestStart returns the highest revision above which an existing cursor starts. Call it only before the first
+// event is pushed.
 func (r *Ring) highestStart() (revision uint64) {
 	for _, c := range r.registeredCursors() {
 		revision = max(revision, c.last)
 	}
 	return revision
-}
-
-// wake wakes every parked cursor, unless its skipWakeup says that it can stay parked.
-func (r *Ring) wake() {
-	for _, c := range r.registeredCursors() {
-		if c.parked.Load() && (c.skipWakeup == nil || !c.skipWakeup()) {
-			c.unpark(true)
-		}
-	}
 }
 
 // registeredCursors returns the ring's list of cursors.

@@ -10,7 +10,7 @@ import (
 // Pending and Discarded. Watchers are read one at a time, so under load the sum may be off by a few events.
 type Stats struct {
 	Watchers  int    `json:"watchers"`  // current number
-	Events    uint64 `json:"events"`    // read from the ring, including control events, without most unwatched ones
+	Events    uint64 `json:"events"`    // read from the ring, including control events but excluding most unwatched ones
 	Matched   uint64 `json:"matched"`   // one for each watcher that an event matched
 	Delivered uint64 `json:"delivered"` // of Matched: received by consumers
 	Conflated uint64 `json:"conflated"` // of Matched: replaced by a newer change of the key before they were received
@@ -40,13 +40,12 @@ type WatcherStats struct {
 type counters struct {
 	events, dropped, cancelled, gaps, lost atomic.Uint64 // counted by the dispatcher
 
-	retired struct { // sums of the watchers that ended
+	retired struct { // totals of the closed watchers
 		matched, delivered, conflated, dropped, discarded atomic.Uint64
 	}
 }
 
-// retire adds the counts of a watcher that ended. What its consumer still receives afterwards is
-// not counted.
+// retire adds a closed watcher's counts to the totals. Events that its consumer drains afterward are not counted.
 func (c *counters) retire(w *watcher) {
 	w.mu.Lock()
 	s := w.stats()

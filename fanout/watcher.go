@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"iter"
 	"runtime"
+	"sync"
+	"sync/atomic"
 )
 
 // Watcher receives the events of one key or pattern through a bounded buffer. Get one from
@@ -20,12 +22,12 @@ import (
 // If a Watcher becomes unreachable without Stop, the garbage collector eventually stops it. Do not rely on
 // that. The zero Watcher is closed.
 type Watcher struct {
-	// Callers hold the Watcher; the registry and the contexts hold only inner. So an unreachable
-	// Watcher has no consumer, and its finalizer can end it.
+	// Callers hold the Watcher, while the registry and the contexts hold only inner. An unreachable Watcher
+	// therefore has no consumer, and its finalizer can close it.
 	inner *watcher
 }
 
-// watcher returns inner. For the zero Watcher it returns one that has ended.
+// watcher returns inner, or a closed watcher for the zero Watcher.
 func (w *Watcher) watcher() *watcher {
 	if w.inner != nil {
 		return w.inner
@@ -84,17 +86,6 @@ func (w *Watcher) TryNext() (*Event, bool) {
 	return e, e != nil
 }
 
-// Start returns the revision above which the watch started. The watcher receives every matching event above
-// it, or a [Lagged] event in its place, and no event at or below it. Only the state of [WithInitial] has
-// lower revisions.
-func (w *Watcher) Start() uint64 {
-	defer runtime.KeepAlive(w)
-	inner := w.watcher()
-	inner.mu.Lock()
-	defer inner.mu.Unlock()
-	return inner.startRevision
-}
-
 // Ready returns a channel for use in a select. It receives a value when there are events, or when the watcher
 // has closed. One value may stand for many events, so call TryNext until it returns false, and then check
 // Err. Once the watcher is closed, each TryNext sends another value to wake other consumers. Every call
@@ -104,9 +95,9 @@ func (w *Watcher) Ready() <-chan struct{} {
 	return w.watcher().ready()
 }
 
-// Events returns an iterator over the events, which must not be modified; see [Event]. It waits for new ones like Next, and ends with the
-// watcher; then see [Watcher.Err]. In a function of a [Snapshot] it also ends where Next would
-// return [ErrWithinSnapshot].
+// Events returns an iterator over the events, which must not be modified; see [Event]. Like Next, it waits for new
+// events. It ends when the watcher closes, and [Watcher.Err] gives the reason. In a function of a [Snapshot] it
+// also ends where Next would return [ErrWithinSnapshot].
 func (w *Watcher) Events() iter.Seq[*Event] {
 	return func(yield func(*Event) bool) {
 		for {
@@ -116,6 +107,36 @@ func (w *Watcher) Events() iter.Seq[*Event] {
 			}
 		}
 	}
+}
+
+// Chan returns a channel of the events, which must not be modified; see [Event]. It is closed when the
+// watcher has closed; then see Err. Every call returns the same channel.
+//
+// The first call starts a goroutine, which takes events from the buffer one at a time and exits when the
+// watcher closes. [Watcher.Stop] waits for it, unless the watcher's [Snapshot] is being read. The goroutine
+// keeps the watcher alive, so call Stop or cancel its context. Next, TryNext and Ready need no goroutine and
+// cost less.
+func (w *Watcher) Chan() <-chan *Event {
+	inner := w.watcher()
+	inner.mu.Lock()
+	defer inner.mu.Unlock()
+	x := inner.ensureExtra()
+	if x.adapter == nil {
+		x.adapter = &adapter{events: make(chan *Event), stopped: make(chan struct{}), done: make(chan struct{})}
+		go x.adapter.run(w, inner)
+	}
+	return x.adapter.events
+}
+
+// Start returns the revision above which the watch started. The watcher receives every matching event above
+// it, or a [Lagged] event in its place, and no event at or below it. Only the state of [WithInitial] has
+// lower revisions.
+func (w *Watcher) Start() uint64 {
+	defer runtime.KeepAlive(w)
+	inner := w.watcher()
+	inner.mu.Lock()
+	defer inner.mu.Unlock()
+	return inner.startRevision
 }
 
 // Err returns nil until the watcher closes, and then the reason: [ErrClosed], [ErrLagged] with the policy
@@ -157,10 +178,390 @@ func (w *Watcher) Stop() {
 	stateRead := inner.flags.has(readingSnapshot)
 	inner.mu.Unlock()
 	if a == nil || stateRead && !a.sending.Load() {
-		return // the goroutine of Chan may be reading the snapshot, and calling Stop there
+		return // this may be the goroutine of Chan, calling Stop from within the snapshot
 	}
 	<-a.done
 }
 
 // abandoned is the finalizer of Watcher.
 func (w *Watcher) abandoned() { w.inner.end(ErrClosed, false) }
+
+// watcher is the state behind a Watcher. There may be a million of them, so its size matters: it takes 144 bytes
+// on 64-bit platforms, which is an allocator size class.
+type watcher struct {
+	registry *Registry
+	filter   string // key, or pattern if isPattern is set
+
+	// Neighbors in the list of watchers of the same key, or of >; see link.
+	next atomic.Pointer[watcher]
+	prev *watcher
+
+	slot  int32 // index in the roster; guarded by the roster's lock
+	flags flags
+
+	mu            sync.Mutex // guards the fields below
+	extra         *extra     // nil for most watchers; never replaced
+	buf           buffer
+	startRevision uint64 // result of Watcher.Start
+	after         uint64 // events and gaps up to this revision precede the watch, or were already reported
+	matched       uint64 // events that matched
+	delivered     uint64 // of these, received by the consumer
+	dropped       uint64 // of these, lost to a full buffer
+}
+
+// extra holds the fields that few watchers need. It is allocated when a consumer first waits, and for watchers
+// that watch a pattern, conflate, replay history, want progress or close with an error other than ErrClosed.
+type extra struct {
+	inbox []*Event // for patterns; used only by the dispatcher, see inboxes
+
+	// Guarded by the watcher's mutex.
+	wake      chan struct{} // one slot, never closed; created when a consumer first waits
+	waiting   int32         // number of consumers waiting in Next
+	usesReady bool          // Ready was called; its callers share wake with those of Next
+	armed     bool          // a caller of Ready found no event and is waiting for a signal
+	resumed   bool          // created with FromRevision
+	replay    *replay       // set until the watcher is live
+	conflated uint64        // changes replaced by newer ones before they were received
+	err       error         // why the watcher closed, unless the reason is ErrClosed
+	adapter   *adapter      // set by Chan
+	progress  *Event        // newest Progress event; received when nothing else is pending
+
+	progressSlot int32 // index in Registry.progress; guarded by its lock
+	wantProgress bool
+}
+
+// ensureExtra returns extra and allocates it if needed. The caller holds mu, or the watcher is not
+// registered yet.
+func (w *watcher) ensureExtra() *extra {
+	if w.extra == nil {
+		w.extra = new(extra)
+	}
+	return w.extra
+}
+
+// replaying returns the watcher's replay, or nil if the watcher is live.
+func (w *watcher) replaying() *replay {
+	if w.extra == nil {
+		return nil
+	}
+	return w.extra.replay
+}
+
+// flags packs a watcher's booleans into one word. Writing a flag requires the lock given in its comment. Reading
+// it does not, where a slightly stale value is harmless.
+type flags struct{ word atomic.Uint32 }
+
+const (
+	isPattern       = 1 << iota // filter is a pattern; never changes
+	registered                  // the watcher was added to the registry, so finish has to remove it; mu
+	ended                       // the watcher is closed; mu
+	inContext                   // its context can end; set once, under contexts.mu
+	replayInUse                 // a consumer is using the replay; mu
+	readingSnapshot             // that consumer may be in a function of a Snapshot; mu
+	awaited                     // a consumer is waiting for an event; mu, see updateAwaited
+	limitedBytes                // in Registry.byteLimits; never changes after registration
+)
+
+func (f *flags) has(flag uint32) bool { return f.word.Load()&flag != 0 }
+
+func (f *flags) set(flag uint32, on bool) {
+	switch {
+	case on == f.has(flag):
+	case on:
+		f.word.Or(flag)
+	default:
+		f.word.And(^flag)
+	}
+}
+
+// losses describes what a watcher lost in a delivery.
+type losses struct {
+	dropped uint64
+	cancel  error // if not nil, the policy closes the watcher with this error
+}
+
+// deliver adds events, which must be whole revisions in order, to the watcher's buffer. Only the dispatcher calls
+// it, with no lock held.
+func (w *watcher) deliver(events []*Event, gaps *gaps) (l losses) {
+	w.mu.Lock()
+	for len(events) > 0 && events[0].Revision <= w.after {
+		events = events[1:]
+	}
+	if w.flags.has(ended) || len(events) == 0 {
+		w.mu.Unlock()
+		return losses{}
+	}
+	l.cancel = w.noteGaps(gaps)
+	if w.extra != nil {
+		w.extra.progress = nil
+	}
+	if w.buf.queue != nil { // only a consumer that is behind pays for the byte limit
+		w.buf.countBytes()
+	}
+	w.buf.reserve(len(events))
+	for len(events) > 0 && l.cancel == nil {
+		size := 1
+		if e := events[0]; e.inBatch() {
+			for size < len(events) && events[size].sameBatch(e) {
+				size++
+			}
+		}
+		group := events[:size]
+		events = events[size:]
+		if w.buf.ops != 0 {
+			if group = w.buf.wanted(group); len(group) == 0 {
+				continue
+			}
+		}
+		dropped, conflated, cancel := w.buf.put(group)
+		if cancel {
+			l.cancel = laggedFrom(group[0].Revision)
+			break
+		}
+		w.matched += uint64(len(group))
+		if conflated > 0 {
+			w.extra.conflated += conflated
+		}
+		w.dropped += dropped
+		l.dropped += dropped
+	}
+	wake := w.pendingWake()
+	w.mu.Unlock()
+	signal(wake)
+	return l
+}
+
+// laggedFrom returns the error with which the policy Cancel closes a watcher.
+func laggedFrom(from uint64) error {
+	return fmt.Errorf("%w: events starting at revision %d were lost; read the state and watch again", ErrLagged, from)
+}
+
+// knowsReset reports whether e is a second Reset for the same state (see Event.PrevRevision) that the watcher does
+// not need, because it received the first one or started with that state. A watcher that resumed from a revision
+// above the first Reset did neither, and would miss the state's changes above that revision. The caller holds mu.
+func (w *watcher) knowsReset(e *Event) bool {
+	if !e.resetsAll() || e.PrevRevision == 0 {
+		return false
+	}
+	return w.extra == nil || !w.extra.resumed || w.startRevision < e.PrevRevision
+}
+
+// receive removes and returns the next event. If there is none and the watcher is closed, it returns the reason.
+// Otherwise, if wait is set, it registers the caller as waiting and returns the channel to wait on. Set waited if
+// the previous call registered the caller.
+func (w *watcher) receive(wait, waited bool) (e *Event, wake chan struct{}, err error) {
+	w.mu.Lock()
+	if waited {
+		w.extra.waiting--
+		if w.extra.usesReady {
+			w.extra.armed = true // the signal may have been meant for a caller of Ready
+		}
+	}
+	c := w.replaying()
+	if c != nil {
+		e = w.receiveReplay(c)
+		c = w.replaying() // if it is still set, buffered events come after the replay
+	}
+	if e != nil {
+		// acceptReplayed has counted it.
+	} else if c == nil && w.buf.ready() {
+		e = w.buf.take()
+		if e.counted() {
+			w.delivered++
+		}
+		w.armAtEnd()
+	} else if c == nil && w.extra != nil && w.extra.progress != nil {
+		e, w.extra.progress = w.extra.progress, nil
+	} else if err = w.endError(); err == nil {
+		if wait {
+			wake = w.wakeChannel()
+			w.extra.waiting++
+		} else if w.extra != nil && w.extra.usesReady {
+			w.extra.armed = true
+		}
+		w.updateAwaited()
+		w.mu.Unlock()
+		return nil, wake, nil
+	} else {
+		w.armAtEnd()
+	}
+	next := w.pendingWake() // for the next waiting consumer
+	w.mu.Unlock()
+	signal(next)
+	return e, nil, err
+}
+
+// armAtEnd ensures that every consumer that uses Ready is signaled once the watcher is closed. They share the
+// single flag armed, so each TryNext sets it again.
+func (w *watcher) armAtEnd() {
+	if w.flags.has(ended) && w.extra != nil && w.extra.usesReady {
+		w.extra.armed = true
+	}
+}
+
+// stopWaiting unregisters the caller as a waiting consumer.
+func (w *watcher) stopWaiting() {
+	w.mu.Lock()
+	w.extra.waiting--
+	next := w.pendingWake() // pass on a signal that this consumer no longer needs; a spare one is harmless
+	w.mu.Unlock()
+	signal(next)
+}
+
+func (w *watcher) ready() <-chan struct{} {
+	w.mu.Lock()
+	wake := w.wakeChannel()
+	w.extra.usesReady, w.extra.armed = true, true
+	next := w.pendingWake()
+	w.mu.Unlock()
+	signal(next)
+	return wake
+}
+
+// wakeChannel returns the channel on which consumers wait, creating it if needed.
+func (w *watcher) wakeChannel() chan struct{} {
+	x := w.ensureExtra()
+	if x.wake == nil {
+		x.wake = make(chan struct{}, 1)
+	}
+	return x.wake
+}
+
+// pendingWake returns the channel to signal after mu is released. It is nil if no consumer is
+// waiting, or if there is nothing to receive.
+func (w *watcher) pendingWake() (wake chan struct{}) {
+	x := w.extra
+	if x == nil {
+		return nil
+	}
+	if x.awaited() && (w.buf.ready() || w.flags.has(ended) || x.replay != nil || x.progress != nil) {
+		wake = x.wake
+		x.armed = false
+	}
+	w.updateAwaited()
+	return wake
+}
+
+// updateAwaited sets the flag awaited. The caller holds mu.
+func (w *watcher) updateAwaited() {
+	if x := w.extra; x != nil {
+		w.flags.set(awaited, x.awaited())
+	}
+}
+
+// awaited reports whether a consumer is waiting for an event.
+func (x *extra) awaited() bool { return x.waiting > 0 || x.armed }
+
+// signal wakes one waiting consumer. It does nothing if wake is nil.
+func signal(wake chan struct{}) {
+	if wake == nil {
+		return
+	}
+	select {
+	case wake <- struct{}{}:
+	default:
+	}
+}
+
+// end closes the watcher with err. Later calls do not change the error. With drain, consumers can still receive
+// the buffered events and the rest of the history, until end is called again without drain. That happens when the
+// watcher's context ends, so that the goroutine of Chan cannot hold an event forever.
+func (w *watcher) end(err error, drain bool) {
+	if toClose := w.finish(err, drain); toClose != nil {
+		toClose.close()
+	}
+}
+
+// finish is end without closing the replay, which may call user code. It returns the replay that the caller must
+// close, or nil.
+func (w *watcher) finish(err error, drain bool) (toClose *replay) {
+	w.mu.Lock()
+	if !drain {
+		w.buf.clear()
+		toClose = w.discard()
+	}
+	first := !w.flags.has(ended)
+	if first {
+		w.flags.set(ended, true)
+		if err != ErrClosed && w.ensureExtra().err == nil { // releaseReplay may have set the error already
+			w.extra.err = err
+		}
+	}
+	wake, unregister := w.pendingWake(), w.flags.has(registered) && first
+	w.mu.Unlock()
+	if !drain {
+		w.registry.contexts.remove(w)
+	}
+	if unregister {
+		w.registry.remove(w)
+	}
+	signal(wake)
+	return toClose
+}
+
+// discard drops what extra holds. It returns the replay to close, or nil if a consumer is using the replay and
+// will close it.
+func (w *watcher) discard() (toClose *replay) {
+	x := w.extra
+	if x == nil {
+		return nil
+	}
+	if !w.flags.has(replayInUse) {
+		toClose = x.replay
+	}
+	x.replay, x.progress = nil, nil
+	if a := x.adapter; a != nil && !a.finished {
+		a.finished = true
+		close(a.stopped)
+	}
+	return toClose
+}
+
+// endError returns the reason that the watcher closed, or nil if it is open.
+func (w *watcher) endError() error {
+	switch {
+	case !w.flags.has(ended):
+		return nil
+	case w.extra != nil && w.extra.err != nil:
+		return w.extra.err
+	}
+	return ErrClosed
+}
+
+// adapter forwards a watcher's events to the channel of Chan. Its goroutine is the only sender, and closes the
+// channel when the watcher closes.
+type adapter struct {
+	events  chan *Event
+	stopped chan struct{} // closed when the watcher is stopped; after that no event may be sent
+	done    chan struct{} // closed when the goroutine has exited
+	// sending is set while the goroutine may send an event. The goroutine sets it, then checks stopped. Stop
+	// closes stopped, then checks sending. At least one of them notices the other.
+	sending  atomic.Bool
+	finished bool // the goroutine sends no further event; guarded by the watcher's mutex
+}
+
+func (a *adapter) run(w *Watcher, inner *watcher) {
+	defer close(a.done)
+	defer close(a.events)
+	for {
+		e, err := w.Next(context.Background())
+		if err != nil {
+			inner.mu.Lock()
+			a.finished = true
+			inner.mu.Unlock()
+			return
+		}
+		a.sending.Store(true)
+		select {
+		case <-a.stopped: // checked alone first, because a select with a ready receiver chooses at random
+			return
+		default:
+		}
+		select {
+		case a.events <- e:
+		case <-a.stopped:
+			return
+		}
+		a.sending.Store(false)
+	}
+}

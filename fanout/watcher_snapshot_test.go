@@ -3,12 +3,98 @@ package fanout
 import (
 	"context"
 	"errors"
+	"math/rand/v2"
 	"runtime"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
+	"time"
 )
+
+// scripted is a snapshot at revision 1 whose functions do what the test needs.
+type scripted struct {
+	*harness
+	w       *Watcher
+	entries int
+	next    func(entry int) // called before an entry is returned, from 1; entries+1 is the end
+	close   func()
+
+	read   int          // not atomic, so that the race detector finds concurrent calls
+	closed atomic.Int64 // number of calls
+}
+
+func newScripted(t *testing.T, entries int) *scripted {
+	s := &scripted{entries: entries, next: func(int) {}, close: func() {}}
+	s.harness = newHarness(t, 64, RegistryOptions{Snapshot: func(Filter) (Snapshot, error) {
+		return Snapshot{Revision: 1, Next: s.entry, Close: func() {
+			s.closed.Add(1)
+			s.close()
+		}}, nil
+	}})
+	s.run(t)
+	s.put("a")
+	s.w = s.watchKey(t, "a", WithInitial())
+	return s
+}
+
+func (s *scripted) entry() *Event {
+	s.read++
+	s.next(s.read)
+	if s.read > s.entries {
+		return nil
+	}
+	return change("a", 1)
+}
+
+// consumers are the ways to receive. Each receives up to most events, or until the watcher ends.
+var consumers = map[string]func(w *Watcher, most int) (events []*Event){
+	"Next": func(w *Watcher, most int) (events []*Event) {
+		for len(events) < most {
+			e, err := w.Next(context.Background())
+			if err != nil {
+				break
+			}
+			events = append(events, e)
+		}
+		return events
+	},
+	"TryNext": func(w *Watcher, most int) (events []*Event) {
+		for len(events) < most {
+			if e, ok := w.TryNext(); ok {
+				events = append(events, e)
+			} else if w.Err() != nil {
+				break
+			}
+			runtime.Gosched()
+		}
+		return events
+	},
+	"Chan": func(w *Watcher, most int) (events []*Event) {
+		for len(events) < most {
+			e, ok := <-w.Chan()
+			if !ok {
+				break
+			}
+			events = append(events, e)
+		}
+		return events
+	},
+}
+
+// finishes fails the test if f does not return.
+func finishes[T any](t *testing.T, f func() T) (result T) {
+	t.Helper()
+	done := make(chan T, 1)
+	go func() { done <- f() }()
+	select {
+	case result = <-done:
+	case <-time.After(hangTimeout):
+		t.Fatal("it waits for ever")
+	}
+	return result
+}
 
 // TestSnapshotCallsItsWatcher: every method of the watcher can be called while an entry is read.
 // Receiving returns an error. Afterwards the watcher works as before.
@@ -158,10 +244,9 @@ func TestStopWithinSnapshot(t *testing.T) {
 	}
 }
 
-// TestStopBesideSnapshot: an entry that takes for ever delays only the consumer that reads it,
-// neither Stop nor another consumer whose context ends. The snapshot is closed when it is no longer
-// being read.
-func TestStopBesideSnapshot(t *testing.T) {
+// TestStopDuringSnapshotRead: an entry that blocks delays only the consumer that reads it, not Stop or another
+// consumer whose context ends. The snapshot is closed once it is no longer being read.
+func TestStopDuringSnapshotRead(t *testing.T) {
 	for name, consume := range consumers {
 		t.Run(name, func(t *testing.T) {
 			s := newScripted(t, 2)
@@ -205,9 +290,9 @@ func TestStopBesideSnapshot(t *testing.T) {
 	}
 }
 
-// TestChanStopBesideSnapshot: if a consumer reads the snapshot, Stop still waits for the goroutine
+// TestChanStopDuringSnapshotRead: if a consumer reads the snapshot, Stop still waits for the goroutine
 // of Chan that is sending an event.
-func TestChanStopBesideSnapshot(t *testing.T) {
+func TestChanStopDuringSnapshotRead(t *testing.T) {
 	for range 200 {
 		s := newScripted(t, 2)
 		reading, release := make(chan struct{}), make(chan struct{})
@@ -331,5 +416,75 @@ func TestSnapshotPanics(t *testing.T) {
 			t.Errorf("Next gives %v, the state was closed %d times", err, s.closed.Load())
 		}
 		s.wantLen(t, 0)
+	})
+}
+
+// TestStopSnapshotHammer stops watchers at every stage of reading their snapshot, while two
+// consumers and a writer are active. Next and Close never run at the same time, and Close is called
+// once. With Chan nothing is received after Stop.
+func TestStopSnapshotHammer(t *testing.T) {
+	eachGOMAXPROCS(t, func(t *testing.T) {
+		const entries = 5
+		var opened, closed, at atomic.Int64 // at: number of the entry that is being read
+		h := newHarness(t, 64, RegistryOptions{Snapshot: func(Filter) (Snapshot, error) {
+			opened.Add(1)
+			read := 0            // by one goroutine at a time, which the race detector checks
+			var busy atomic.Bool // until Close, or forever
+			return Snapshot{Next: func() *Event {
+				if !busy.CompareAndSwap(false, true) {
+					t.Error("Next runs at the same time as another call, or after Close")
+				}
+				defer busy.Store(false)
+				read++
+				at.Add(1)
+				for range 3 {
+					runtime.Gosched()
+				}
+				if read > entries {
+					return nil
+				}
+				return change("a", 1)
+			}, Close: func() {
+				if !busy.CompareAndSwap(false, true) {
+					t.Error("the state is closed while it is read, or twice")
+				}
+				closed.Add(1)
+			}}, nil
+		}}).run(t)
+		defer h.keepPutting("a")()
+		for round := range 500 {
+			at.Store(0)
+			w := h.watchKey(t, "a", WithInitial())
+			var consumers sync.WaitGroup
+			consumers.Go(func() {
+				if round%2 == 0 {
+					for range w.Events() {
+					}
+					return
+				}
+				for range w.Chan() {
+				}
+			})
+			consumers.Go(func() {
+				for w.Err() == nil {
+					w.TryNext()
+					runtime.Gosched()
+				}
+			})
+			for target := rand.Int64N(entries + 2); at.Load() < target; {
+				runtime.Gosched()
+			}
+			w.Stop()
+			if round%2 > 0 {
+				if e, ok := <-w.Chan(); ok {
+					t.Errorf("received %+v after Stop", e)
+				}
+			}
+			consumers.Wait()
+		}
+		if opened.Load() != closed.Load() {
+			t.Errorf("%d states were opened, %d closed", opened.Load(), closed.Load())
+		}
+		h.wantLen(t, 0)
 	})
 }

@@ -3,6 +3,9 @@ package fanout
 import (
 	"context"
 	"errors"
+	"runtime"
+	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 )
@@ -183,9 +186,9 @@ func TestConsumersForwardTheSignal(t *testing.T) {
 	})
 }
 
-// TestReadyBesideNext: a consumer in Next and one that uses Ready share the events. Whichever
+// TestReadyAndNextShareEvents: a consumer in Next and one that uses Ready share the events. Whichever
 // receives the signal, the other one is woken for what is left.
-func TestReadyBesideNext(t *testing.T) {
+func TestReadyAndNextShareEvents(t *testing.T) {
 	bubble(t, 16, func(t *testing.T, h *harness) {
 		w := h.watchKey(t, "a")
 		defer w.Stop()
@@ -285,9 +288,8 @@ func TestStopWakesEveryConsumer(t *testing.T) {
 	})
 }
 
-// TestNextHeedsItsContext: Next returns when its context has ended, even if there are always
-// events.
-func TestNextHeedsItsContext(t *testing.T) {
+// TestNextHonorsContext: Next returns when its context has ended, even if there are always events.
+func TestNextHonorsContext(t *testing.T) {
 	bubble(t, 16, func(t *testing.T, h *harness) {
 		w := h.watchKey(t, "a")
 		h.put("a")
@@ -299,5 +301,249 @@ func TestNextHeedsItsContext(t *testing.T) {
 			t.Errorf("%v, %v", e, err)
 		}
 		wantEvents(t, drain(w), 1)
+	})
+}
+
+// TestZeroWatcher: a zero Watcher has ended, and its error says how to get one.
+func TestZeroWatcher(t *testing.T) {
+	w := new(Watcher)
+	_, err := w.Next(t.Context())
+	for _, err := range []error{err, w.Err()} {
+		if !errors.Is(err, ErrClosed) || !strings.Contains(err.Error(), "Registry.Watch") {
+			t.Errorf("the error is %v", err)
+		}
+	}
+	if e, ok := w.TryNext(); ok {
+		t.Errorf("TryNext gives %+v", e)
+	}
+	for e := range w.Events() {
+		t.Errorf("Events gives %+v", e)
+	}
+	for e := range w.Chan() {
+		t.Errorf("Chan gives %+v", e)
+	}
+	<-w.Ready()
+	if w.Start() != 0 || w.Dropped() != 0 {
+		t.Errorf("Start is %d, Dropped %d", w.Start(), w.Dropped())
+	}
+	w.Stop()
+}
+
+// TestChan: the channel delivers every event in order, with losses in their place. Chan always
+// returns the same channel. It is closed when the dispatcher has ended and all buffered events were
+// received.
+func TestChan(t *testing.T) {
+	bubble(t, 64, func(t *testing.T, h *harness) {
+		w := h.watchKey(t, "a", WithBuffer(2))
+		ch := w.Chan()
+		if w.Chan() != ch {
+			t.Fatal("Chan returned another channel")
+		}
+		h.put("a")
+		if e := <-ch; e.Revision != 1 {
+			t.Fatalf("received %+v", e)
+		}
+		for range 5 { // the goroutine has one, the buffer two
+			h.put("a")
+			synctest.Wait()
+		}
+		h.stop()
+		var got []*Event
+		for e := range ch {
+			got = append(got, e)
+		}
+		wantEvents(t, got, 2, 3, 4, -5, -6)
+		if !errors.Is(w.Err(), ErrClosed) {
+			t.Fatalf("Err is %v", w.Err())
+		}
+	})
+}
+
+// TestChanStop: after Stop nothing more is received and the goroutine has ended, whatever it was
+// doing. Stop may be called within the loop, twice, and before the first event.
+func TestChanStop(t *testing.T) {
+	bubble(t, 64, func(t *testing.T, h *harness) {
+		stopped := func(ch <-chan *Event) {
+			t.Helper()
+			select {
+			case e, ok := <-ch:
+				if ok {
+					t.Fatalf("received revision %d after Stop", e.Revision)
+				}
+			default:
+				t.Fatal("the channel is open after Stop")
+			}
+		}
+		waiting := h.watchKey(t, "a")
+		ch := waiting.Chan()
+		synctest.Wait()
+		waiting.Stop()
+		stopped(ch)
+		waiting.Stop()
+		stopped(waiting.Chan())
+
+		handing := h.watchKey(t, "a")
+		ch = handing.Chan()
+		h.put("a", "a")
+		synctest.Wait()
+		handing.Stop()
+		stopped(ch)
+
+		inside := h.watchKey(t, "a")
+		h.put("a", "a", "a")
+		n := 0
+		for range inside.Chan() {
+			n++
+			inside.Stop()
+		}
+		if n != 1 {
+			t.Fatalf("received %d events, stopped after the first", n)
+		}
+
+		late := h.watchKey(t, "a")
+		late.Stop()
+		if _, ok := <-late.Chan(); ok {
+			t.Fatal("received an event of a stopped watcher")
+		}
+	})
+}
+
+// TestChanStoppedFirst: an event that the goroutine took before Stop is not sent afterwards, even
+// if there is a receiver. This matters while the goroutine reads a snapshot, because Stop does not
+// wait for it then.
+func TestChanStoppedFirst(t *testing.T) {
+	bubble(t, 64, func(t *testing.T, h *harness) {
+		for range 64 { // a single select would choose at random
+			w := h.watchKey(t, "a")
+			h.put("a")
+			a := &adapter{events: make(chan *Event), stopped: make(chan struct{}), done: make(chan struct{})}
+			received := make(chan bool, 1)
+			go func() {
+				_, ok := <-a.events
+				received <- ok
+			}()
+			synctest.Wait()
+			close(a.stopped) // as Stop does while the goroutine has the event
+			a.run(w, w.inner)
+			if <-received {
+				t.Fatal("received an event after Stop")
+			}
+			w.Stop()
+		}
+	})
+}
+
+// TestChanContext: the end of the watcher's context closes the channel, even if no consumer
+// receives.
+func TestChanContext(t *testing.T) {
+	bubble(t, 64, func(t *testing.T, h *harness) {
+		cause := errors.New("gone")
+		ctx, cancel := context.WithCancelCause(t.Context())
+		w, err := h.registry.Watch(ctx, ">")
+		if err != nil {
+			t.Fatal(err)
+		}
+		ch := w.Chan()
+		h.put("a", "a", "a")
+		synctest.Wait()
+		cancel(cause)
+		synctest.Wait() // TestMain checks that no goroutine is left
+		if _, ok := <-ch; ok {
+			t.Fatal("received an event after the end")
+		}
+		if !errors.Is(w.Err(), cause) {
+			t.Fatalf("Err is %v, want the cause", w.Err())
+		}
+	})
+}
+
+// TestChanContextEndsAfterClose: the context still stops the goroutine if the watcher closed earlier with events that
+// nobody receives.
+func TestChanContextEndsAfterClose(t *testing.T) {
+	ends := map[string]struct {
+		end  func(h *harness)
+		want error
+	}{
+		"with its dispatcher": {(*harness).stop, ErrClosed},
+		"because it lagged":   {func(h *harness) { h.put("a", "a", "a", "a") }, ErrLagged},
+	}
+	for name, c := range ends {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, 64, func(t *testing.T, h *harness) {
+				ctx, cancel := context.WithCancel(t.Context())
+				w, err := h.registry.WatchKey(ctx, "a", WithBuffer(2), WithPolicy(Cancel))
+				if err != nil {
+					t.Fatal(err)
+				}
+				ch := w.Chan()
+				h.put("a", "a")
+				synctest.Wait()
+				c.end(h)
+				synctest.Wait()
+				if !errors.Is(w.Err(), c.want) {
+					t.Fatalf("Err is %v, want %v", w.Err(), c.want)
+				}
+				cancel()
+				synctest.Wait()
+				if _, ok := <-ch; ok {
+					t.Error("received an event after the end of the context")
+				}
+				if !errors.Is(w.Err(), c.want) {
+					t.Errorf("Err has become %v", w.Err())
+				}
+				h.wantLen(t, 0)
+				w.Stop()
+			})
+		})
+	}
+}
+
+// TestChanStopDuringReplay: Stop also waits for the goroutine while it reads history, which runs no user code
+// that could be waiting for Stop.
+func TestChanStopDuringReplay(t *testing.T) {
+	h := newHarness(t, DefaultSlots, RegistryOptions{}).run(t)
+	for range 30_000 {
+		h.put("b")
+	}
+	for range 300 {
+		w := h.watchKey(t, "a", FromRevision(1))
+		w.Chan()
+		for begun := false; !begun; runtime.Gosched() {
+			w.inner.mu.Lock()
+			begun = w.inner.flags.has(replayInUse) || w.inner.replaying() == nil // or it has read everything
+			w.inner.mu.Unlock()
+		}
+		w.Stop()
+		select {
+		case <-w.inner.extra.adapter.done:
+		default:
+			t.Fatal("the goroutine is at work after Stop")
+		}
+	}
+}
+
+// TestChanStopHammer: Stop is called while a consumer receives and a writer publishes at full
+// speed.
+func TestChanStopHammer(t *testing.T) {
+	eachGOMAXPROCS(t, func(t *testing.T) {
+		h := newHarness(t, 64, RegistryOptions{}).run(t)
+		defer h.keepPutting("a")()
+		for round := range 1000 {
+			w := h.watchKey(t, "a")
+			ch := w.Chan()
+			for range round % 3 {
+				<-ch
+			}
+			var receiver sync.WaitGroup
+			receiver.Go(func() {
+				for range ch {
+				}
+			})
+			w.Stop()
+			if e, ok := <-ch; ok {
+				t.Fatalf("received revision %d after Stop", e.Revision)
+			}
+			receiver.Wait()
+		}
 	})
 }

@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// TestNewsOfEarlierChanges: a loop over the changes of a mirror runs again only when there are some, also if it has got the
-// last ones before their signal.
-func TestNewsOfEarlierChanges(t *testing.T) {
+// TestMirrorIgnoresStaleSignal: a loop over a mirror's changes iterates only when there are changes, even if it took
+// the last ones before their signal arrived.
+func TestMirrorIgnoresStaleSignal(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		b, err := NewBus(BusOptions{})
@@ -31,7 +31,7 @@ func TestNewsOfEarlierChanges(t *testing.T) {
 			}
 			begun = true
 			for f := range m.followers {
-				signal(f.news)
+				signal(f.changed)
 			}
 			time.AfterFunc(time.Second, func() { b.Put("k", nil) })
 		}

@@ -3,18 +3,23 @@ package fanout
 import (
 	"context"
 	"fmt"
+	"io"
+	"log/slog"
 	"math/rand/v2"
+	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"pgregory.net/rapid"
 )
 
-// notified reports whether w knows every gap. Only then is it certain what w must return.
+// notified reports whether w was notified of every gap. Only then are its events predictable.
 func (h *harness) notified(w *Watcher) bool { return w.inner.after >= h.dispatcher.gaps.newest() }
 
-// TestGapWalkModel runs a dispatcher step by step with more watchers than one slice has. Gaps open,
-// watchers begin, end and receive, and the state is reset at every stage of the walk.
+// TestGapWalkModel single-steps a dispatcher with more watchers than fit in one slice. At every stage of the walk,
+// gaps open, watchers start, stop and receive, and the state is reset.
 func TestGapWalkModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		const slots, watchers = 4, gapSlice + 100
@@ -136,8 +141,8 @@ func TestResetOnce(t *testing.T) {
 	}
 }
 
-// TestSilentWatchersAreNotified: watchers for which no event follows a loss, or for which there
-// never is one, are notified once. A watcher that begins after the loss is not.
+// TestSilentWatchersAreNotified: watchers that get no event after a loss, or none at all, are notified once. A
+// watcher that starts after the loss is not.
 func TestSilentWatchersAreNotified(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newHarness(t, 4, RegistryOptions{}).run(t)
@@ -218,7 +223,7 @@ func TestGapsAreReportedBeforeTheEnd(t *testing.T) {
 	}
 }
 
-// TestRunEndsUnderLoad: Run ends with its context although there are always more events.
+// TestRunEndsUnderLoad: Run returns when its context ends, even if there are always more events.
 func TestRunEndsUnderLoad(t *testing.T) {
 	h := newHarness(t, 8*maxRead, RegistryOptions{})
 	for range 8 * maxRead {
@@ -233,4 +238,155 @@ func TestRunEndsUnderLoad(t *testing.T) {
 	if n := h.registry.Stats().Events; n > maxRead {
 		t.Errorf("Run read %d events after its end", n)
 	}
+}
+
+// TestBufferBytes: slow watchers of different keys together hold no more bytes than their limit, even if some of
+// them get no further change. Other watchers keep their events.
+func TestBufferBytes(t *testing.T) {
+	bubble(t, 64, func(t *testing.T, h *harness) {
+		limited := []WatchOption{WithBuffer(1000), WithPolicy(DropOldest), WithBufferBytes(2 * byteStep)}
+		a, b, free := h.watchKey(t, "a", limited...), h.watch(t, "*", limited...), h.watchKey(t, "a", WithBuffer(1000))
+		large := make([]byte, byteStep/4)
+		put := func(key string, times int) {
+			for range times {
+				h.revision++
+				e := change(key, h.revision)
+				e.Value = large
+				h.ring.Push(e)
+				h.ring.Flush()
+			}
+		}
+		put("a", 8)
+		wantPending := func(w *Watcher, least, most uint32) {
+			t.Helper()
+			synctest.Wait()
+			if n := w.inner.buf.pending(); n < least || n > most {
+				t.Errorf("%d changes wait; want %d to %d", n, least, most)
+			}
+		}
+		wantPending(a, 8, 8)
+		put("b", 16)
+		wantPending(a, 0, 0)
+		wantPending(b, 8, 16)
+		wantPending(free, 8, 8)
+		wantEvents(t, drain(a), -1, -8)
+		a.Stop()
+		b.Stop()
+		if h.registry.byteLimits.used.Load() || len(h.registry.byteLimits.watchers) > 0 {
+			t.Error("the registry keeps watchers that were stopped")
+		}
+	})
+}
+
+// logged holds the lines of a log. Any goroutine may use it.
+type logged struct {
+	mu    sync.Mutex
+	lines []string
+}
+
+// Write records one line.
+func (l *logged) Write(line []byte) (int, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.lines = append(l.lines, strings.TrimSuffix(string(line), "\n"))
+	return len(line), nil
+}
+
+// take returns the lines since the last call.
+func (l *logged) take() (lines []string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	lines, l.lines = l.lines, nil
+	return lines
+}
+
+// TestLossReport: each period gets one line with the losses since the last one. The line is logged even if no
+// event follows the loss, no watcher is left, or the dispatcher stops.
+func TestLossReport(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var out logged
+		h := &harness{ring: newTestRing(t, 4), registry: newTestRegistry(t, RegistryOptions{})}
+		h.newDispatcher(t, DispatcherOptions{Spin: -1, Logger: slog.New(slog.NewTextHandler(&out, nil))})
+		h.run(t)
+		w := h.watchKey(t, "a", WithBuffer(1))
+		lines := func(want ...string) {
+			t.Helper()
+			synctest.Wait()
+			got := out.take()
+			if len(got) != len(want) {
+				t.Fatalf("logged %q, want %d lines", got, len(want))
+			}
+			for i := range want {
+				if !strings.Contains(got[i], want[i]) {
+					t.Fatalf("logged %q, want %q in it", got[i], want[i])
+				}
+			}
+		}
+		h.put("a")
+		lines()
+		h.put("a", "a")
+		lines("dropped=2 gap_revisions=0 watchers=1")
+		h.put("a", "a")
+		lines()
+		<-time.After(reportPeriod)
+		lines("dropped=2 gap_revisions=0 watchers=1")
+		<-time.After(reportPeriod - 1)
+		h.put("b", "b", "b", "b", "b", "b", "b")
+		lines()
+		h.put("a")
+		lines()
+		<-time.After(1)
+		lines("dropped=1 gap_revisions=3 watchers=1")
+		<-time.After(2 * reportPeriod)
+		lines()
+		h.put("a")
+		lines("dropped=1 gap_revisions=0 watchers=1") // immediately
+		h.put("b", "a")
+		wantDrain(t, w, 1, -2, -16)
+		w.Stop()
+		h.put("b") // there is no watcher, so the dispatcher stays parked
+		<-time.After(reportPeriod)
+		lines("dropped=1 gap_revisions=0 watchers=0")
+		<-time.After(2 * reportPeriod)
+		lines()
+		last := h.watchKey(t, "a", WithBuffer(1))
+		defer last.Stop()
+		h.put("a", "a")
+		lines("dropped=1 gap_revisions=0 watchers=1")
+		h.put("a")
+		lines()
+		h.stop()
+		lines("dropped=1 gap_revisions=0 watchers=1")
+	})
+}
+
+// TestLossReportTimer: a timer runs only if a line is waiting and will be logged, so an idle
+// dispatcher is not woken. The test runs each step of the dispatcher itself.
+func TestLossReportTimer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		read := &harness{ring: newTestRing(t, 16), registry: newTestRegistry(t, RegistryOptions{})}
+		read.newDispatcher(t, DispatcherOptions{Spin: -1, Logger: slog.New(slog.NewTextHandler(io.Discard, nil))})
+		silent := newHarness(t, 16, RegistryOptions{})
+		for h, want := range map[*harness]bool{read: true, silent: false} {
+			d := h.dispatcher
+			w := h.watchKey(t, "a", WithBuffer(1))
+			defer w.Stop() // otherwise the garbage collector may stop it
+			step := func(want bool, when string) {
+				t.Helper()
+				d.deliver(d.cursor.Poll(make([]*Event, 0, 16)))
+				d.report.update(d)
+				if got := d.report.timer != nil; got != want || (d.cursor.reportDue != nil) != want {
+					t.Errorf("a timer runs: %v, want %v; %s", got, want, when)
+				}
+			}
+			h.put("a")
+			step(false, "nothing was lost")
+			h.put("a")
+			step(false, "the loss was logged at once")
+			h.put("a")
+			step(want, "a loss is still to be logged")
+			<-time.After(reportPeriod)
+			step(false, "the second loss was logged")
+		}
+	})
 }

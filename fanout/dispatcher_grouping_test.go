@@ -132,9 +132,9 @@ func TestGroupingAllocatesNothing(t *testing.T) {
 	}
 }
 
-// TestLongBatchInInboxes: the watchers of patterns get a batch whole, although together they have more events than are
-// usually collected. So one that is too long for their buffers is lost as a whole.
-func TestLongBatchInInboxes(t *testing.T) {
+// TestLargeBatchInInboxes: pattern watchers get a batch whole even if it overfills the inboxes, so a batch that
+// exceeds their buffers is also lost whole.
+func TestLargeBatchInInboxes(t *testing.T) {
 	t.Parallel()
 	b, err := NewBus(BusOptions{})
 	if err != nil {

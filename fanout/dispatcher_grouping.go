@@ -1,8 +1,7 @@
 package fanout
 
-// grouping groups the events of one read of the ring by key. The watchers of a key are then looked
-// up, locked and woken once for all events of that key. Groups are in the order of their first
-// events, and unwatched keys are left out.
+// grouping groups the events of one read by key, so that a key's watchers are looked up, locked and woken once for
+// all its events. Groups are ordered by their first events, and unwatched keys are omitted.
 //
 // It is a hash table with open addressing. Each slot holds the number of the read that filled it,
 // so the table need not be cleared between reads. Only the dispatcher's goroutine uses it.
@@ -12,7 +11,7 @@ type grouping struct {
 	read     uint32                   // number of the current read
 	slots    []groupSlot              // length: a power of two, at least twice the number of events
 	groups   []group
-	links    []int32  // for each event the index of the next one of its key, or -1
+	links    []int32  // for each event, the index of the next event of its key, or -1
 	sorted   []*Event // the events of keys that have more than one
 	deferred []*Event // events that split left for splitDeferred
 }
@@ -31,9 +30,9 @@ type groupSlot struct {
 	group int32
 }
 
-// split groups the events of watched keys. If first is given, split covers only the keys for which
-// it returns true, and leaves all others, watched or not, for splitDeferred. The groups are valid
-// until release, which must be called before the next split.
+// split groups the events of watched keys. If first is not nil, split handles only the keys for which it returns
+// true, and leaves the others, watched or not, for splitDeferred. The groups are valid until release, which must
+// be called before the next split.
 func (g *grouping) split(events []*Event, first func(hash uintptr) bool) []group {
 	if len(events) == 1 {
 		g.groups = append(g.groups, group{events: events, hash: g.hash(events[0].Key)})
@@ -42,7 +41,7 @@ func (g *grouping) split(events []*Event, first func(hash uintptr) bool) []group
 	return g.groupByKey(events, first)
 }
 
-// splitDeferred groups the events that split left out.
+// splitDeferred groups the events that split deferred.
 func (g *grouping) splitDeferred() []group {
 	if len(g.deferred) == 0 {
 		return nil
@@ -72,7 +71,7 @@ func (g *grouping) groupByKey(events []*Event, first func(hash uintptr) bool) []
 // release drops all references to the events of the current read.
 func (g *grouping) release() {
 	if len(g.slots) > 4*maxRead {
-		*g = grouping{hash: g.hash, mayHave: g.mayHave} // a large batch had made it grow
+		*g = grouping{hash: g.hash, mayHave: g.mayHave} // a large batch made it grow
 		return
 	}
 	clear(g.groups)
@@ -81,8 +80,8 @@ func (g *grouping) release() {
 	g.groups, g.sorted, g.deferred = g.groups[:0], g.sorted[:0], g.deferred[:0]
 }
 
-// prepare returns the part of the slots that n events need. A small read after a large one thus
-// uses few cache lines.
+// prepare returns only as many slots as n events need, so that a small read after a large one touches few cache
+// lines.
 func (g *grouping) prepare(n int) []groupSlot {
 	size := 16
 	for size < 2*n {
@@ -97,8 +96,8 @@ func (g *grouping) prepare(n int) []groupSlot {
 	return g.slots[:size]
 }
 
-// chain assigns each event to the group of its key and links the events of a group. If first is
-// given, events of keys for which it returns false go to deferred.
+// chain assigns each event to its key's group and links the events of each group. If first is not nil, the events
+// of keys for which it returns false go to deferred.
 func (g *grouping) chain(events []*Event, slots []groupSlot, first func(hash uintptr) bool) {
 	mask := uintptr(len(slots) - 1)
 	for i, e := range events {
@@ -130,9 +129,8 @@ func (of *group) hasKey(hash uintptr, events []*Event, key string) bool {
 	return of.hash == hash && events[of.first].Key == key
 }
 
-// inboxes collect the events for the watchers of patterns. Each watcher is then locked once for
-// several events, and receives its batches whole. Only the dispatcher's goroutine uses them, and
-// they are empty between its reads.
+// inboxes collects the events for pattern watchers, so that each watcher is locked once for several events and
+// receives its batches whole. Only the dispatcher's goroutine uses the inboxes, which are empty between reads.
 type inboxes struct {
 	watchers []*watcher // watchers with events in their inbox
 	events   int        // number of events in all inboxes
@@ -157,11 +155,11 @@ func (x *inboxes) deliverAll(deliver func(*watcher, []*Event)) {
 	x.deliverIf(func(*watcher) bool { return true }, deliver)
 }
 
-// deliverIf does the same for the watchers for which some returns true.
-func (x *inboxes) deliverIf(some func(*watcher) bool, deliver func(*watcher, []*Event)) {
+// deliverIf is deliverAll for the watchers for which selected returns true.
+func (x *inboxes) deliverIf(selected func(*watcher) bool, deliver func(*watcher, []*Event)) {
 	kept := x.watchers[:0]
 	for _, w := range x.watchers {
-		if !some(w) {
+		if !selected(w) {
 			kept = append(kept, w)
 			continue
 		}
