@@ -11,7 +11,7 @@ import (
 	"github.com/watchcast/watchcast/nats/service"
 )
 
-// backend provides the data for requests over NATS. It implements [service.Backend].
+// backend serves requests over NATS from the index. It implements [service.Backend].
 type backend struct {
 	index *index
 	raft  *raft.Raft
@@ -19,11 +19,11 @@ type backend struct {
 
 var (
 	errWrite = &protocol.Error{Code: protocol.CodeBadRequest, Description: "these keys are read-only over NATS; use the application's API to change them"}
-	// A self-healing watch ends with this error. Otherwise it would wait for ever for the state.
+	// A self-healing watch fails with this error, instead of waiting forever for the state.
 	errNoState = &protocol.Error{Code: protocol.CodeBadRequest, Description: "this application has no state to read over NATS, only events; subscribe to them, or set raftwatch.Options.State in the application"}
 )
 
-// readOnly refuses all writes.
+// readOnly rejects all writes.
 type readOnly struct{}
 
 func (readOnly) Wait() (uint64, error) { return 0, errWrite }
@@ -32,9 +32,9 @@ func (b backend) Write(protocol.Operation, string) service.Pending { return read
 
 func (b backend) Batch([]protocol.Operation, string) service.Pending { return readOnly{} }
 
-// Linearize proves that this node still leads, by appending a barrier to the log.
-// [raft.Raft.VerifyLeader] appends nothing, but it also counts the answers of non-voters, and
-// answers to heartbeats that were sent before the call.
+// Linearize proves that this node is still the leader by appending a barrier to the log. [raft.Raft.VerifyLeader]
+// would append nothing, but it also counts responses from non-voters, and responses to heartbeats that were sent
+// before the call.
 func (b backend) Linearize(ctx context.Context) error {
 	if err := barrier(ctx, b.raft, 1); err != nil {
 		return &protocol.Error{Code: protocol.CodeUnavailable, Description: fmt.Sprintf("this node is not the leader, or cannot confirm that it is: %v; retry", err)}
@@ -65,7 +65,7 @@ func (b backend) List(filter fanout.Filter) (service.Listing, error) {
 	}
 	held, v := b.index.replacedSince(), b.index.view(filter)
 	l := service.Listing{Revision: v.revision, Next: changes(v.existing(filter, "")), Held: held}
-	if _, one := filter.Key(); !one { // for a single key the view has only that key
+	if _, one := filter.Key(); !one { // the view of a single key holds no others to continue with
 		l.After = func(filter fanout.Filter, key string) func() (protocol.Change, bool) {
 			return changes(v.existing(filter, key))
 		}
@@ -88,7 +88,7 @@ func (b backend) Since(filter fanout.Filter, revision uint64) (service.Listing, 
 	return service.Listing{Revision: v.revision, Next: changes(next), Held: held}, nil
 }
 
-// changes converts entries to the form in which they are sent.
+// changes converts entries to their wire form.
 func changes(next func() (entry, bool)) func() (protocol.Change, bool) {
 	return func() (protocol.Change, bool) {
 		e, ok := next()

@@ -31,7 +31,7 @@ func (m *Machine) CheckChanges() error {
 	return m.index.compare().err()
 }
 
-// comparison is the state of the program and the index, both after the same entry.
+// comparison holds the application's state and the index, both as of the same entry.
 type comparison struct {
 	state []keyValue
 	keys  keytree.Tree[record]
@@ -42,8 +42,7 @@ type keyValue struct {
 	value []byte
 }
 
-// compare reads the state. It leaves the slow part to [comparison.err], because Raft's apply
-// goroutine calls it.
+// compare reads the state. It runs in Raft's apply goroutine, so it leaves the slow part to [comparison.err].
 func (i *index) compare() comparison {
 	i.mu.Lock()
 	keys := i.current.keys.Copy()
@@ -55,8 +54,8 @@ func (i *index) compare() comparison {
 	return comparison{state, keys}
 }
 
-// maxNamed is the maximum number of keys that an error names.
-const maxNamed = 5
+// maxListed is the maximum number of keys that an error lists.
+const maxListed = 5
 
 // err returns an error if the two differ.
 func (c comparison) err() error {
@@ -64,11 +63,11 @@ func (c comparison) err() error {
 	for _, kv := range c.state {
 		state[kv.key] = kv.value
 	}
-	var named []string
+	var listed []string
 	wrong := 0
 	add := func(key, what string) {
-		if wrong++; wrong <= maxNamed {
-			named = append(named, fmt.Sprintf("%q %s", key, what))
+		if wrong++; wrong <= maxListed {
+			listed = append(listed, fmt.Sprintf("%q %s", key, what))
 		}
 	}
 	for key, r := range c.keys.All("", "", 0) {
@@ -91,18 +90,17 @@ func (c comparison) err() error {
 	if wrong == 0 {
 		return nil
 	}
-	if wrong > maxNamed {
-		named = append(named, "and so on")
+	if wrong > maxListed {
+		listed = append(listed, "and so on")
 	}
-	return fmt.Errorf("raftwatch: Options.Changes has not reported changes of %d keys that Options.State shows: %s. Watchers and clients have stale values for these keys; return every change from Options.Changes, and test that with Machine.CheckChanges", wrong, strings.Join(named, ", "))
+	return fmt.Errorf("raftwatch: Options.Changes has not reported changes of %d keys that Options.State shows: %s. Watchers and clients have stale values for these keys; return every change from Options.Changes, and test that with Machine.CheckChanges", wrong, strings.Join(listed, ", "))
 }
 
-// checkShare limits the time that checks take in Raft's apply goroutine, to one part in checkShare.
+// checkShare limits checks to 1/checkShare of the time of Raft's apply goroutine.
 const checkShare = 10_000
 
-// checkedFSM is the program's state machine. It begins a check when Raft takes a snapshot, because
-// then the state and the index are at the same entry. While a [raft.BatchingFSM] applies a batch
-// they are not.
+// checkedFSM wraps the application's state machine. It starts a check when Raft takes a snapshot, because the
+// state and the index are then at the same entry, which they are not while a [raft.BatchingFSM] applies a batch.
 type checkedFSM struct {
 	raft.FSM
 	machine *Machine
@@ -113,7 +111,7 @@ func (f checkedFSM) Snapshot() (raft.FSMSnapshot, error) {
 	return f.FSM.Snapshot()
 }
 
-// beginCheck reads the state for a check. The rest of the work is done in another goroutine.
+// beginCheck reads the state for a check, which another goroutine completes.
 func (m *Machine) beginCheck() {
 	began := time.Now()
 	if began.Before(m.nextCheck) || len(m.checks) > 0 {

@@ -62,8 +62,8 @@ func TestForgottenChanges(t *testing.T) {
 	})
 }
 
-// TestChecksTakeLittleTime: a state that takes long to read is checked rarely.
-func TestChecksTakeLittleTime(t *testing.T) {
+// TestSlowStateIsCheckedRarely: a state that is slow to read is checked rarely.
+func TestSlowStateIsCheckedRarely(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		reads := 0
 		m, _ := newMachine(t, func(o *Options) {
@@ -108,7 +108,7 @@ type storingServices struct{ *services }
 
 func (storingServices) StoreConfiguration(uint64, raft.Configuration) {}
 
-// TestOptionalMethods: Raft finds the optional methods that the program's state machine has.
+// TestOptionalMethods: Raft finds the optional methods of the application's state machine.
 func TestOptionalMethods(t *testing.T) {
 	s := newServices()
 	both := struct {

@@ -9,10 +9,10 @@
 //
 // Here inner is the application's own [raft.FSM]. The function changes returns the keys that a log entry has
 // changed, and inner.All returns all existing keys. Every node makes the same calls. Publish blocks until ctx
-// ends, so an error before that is a fault, such as a wrong option. Then [Machine.Watch] works on each node,
-// and any NATS client can subscribe to watch.service.>. [Client.Watch] of package nats also delivers the
-// current state, and repairs losses. docs/protocol.md describes the messages. The application writes as
-// before, with [raft.Raft.Apply]. Requests to write over NATS are rejected.
+// ends, so an earlier return means a fault, such as an invalid option. [Machine.Watch] then works on every node,
+// and any NATS client can subscribe to watch.service.>. [Client.Watch] of package nats also delivers the current
+// state, and repairs losses. docs/protocol.md describes the messages. The application still writes with
+// [raft.Raft.Apply]; writes over NATS are rejected.
 //
 // # Order
 //
@@ -28,39 +28,38 @@
 // stopped, according to the last beacon that it has received. If changes may not have been published, it
 // announces their range of revisions on _watch.reset:
 //
-//   - changes that this leader has only from a snapshot, if the last leader had not published them;
+//   - changes that this leader has only from a snapshot, if the previous leader had not published them;
 //   - everything, if the node has received no beacon since its start, for example because all nodes were
 //     restarted.
 //
-// A change that Options.Changes omits is a loss, too. Raftwatch compares its keys with Options.State when
-// Raft takes a snapshot, and logs an error that lists the keys. Test your function with
-// [Machine.CheckChanges].
+// A change that Options.Changes omits is also a loss. Raftwatch compares its keys with Options.State when Raft
+// takes a snapshot, and logs an error that lists the keys. Test your function with [Machine.CheckChanges].
 //
 // In a cluster of NATS servers, a broken route between two of them can lose events without a reset. A
 // self-healing client notices this at its next verification. docs/guarantees.md lists all limits.
 //
-// Raft does not tell a state machine the index of a snapshot, so restored keys count as changed just below
-// the next entry, or at the revision at which the node becomes leader. A client that asks for the changes
-// since an earlier revision gets an error, and has to list the keys instead. The next change of a restored
-// key has that revision as its previous one.
+// Raft does not pass a snapshot's index to the state machine, so restored keys count as changed just below the
+// next entry, or at the revision at which the node becomes leader. A client that requests the changes since an
+// earlier revision gets an error, and must list the keys instead. The next change to a restored key has that
+// revision as its PrevRevision.
 //
-// After a start Raft replays the log entries after the last snapshot. A watcher that exists by then receives
-// these changes again, and one that begins with the state gets an old state, so call [Machine.AwaitReplay]
-// before [Machine.Watch], on any node.
+// At startup, Raft replays the log entries after the last snapshot. A watcher that already exists receives these
+// changes again, and one that starts with the state gets an old state, so call [Machine.AwaitReplay] before
+// [Machine.Watch], on every node.
 //
 // # Reading
 //
-// A list, and the first state of a watcher, is the state at one revision. It is read from a copy that shares
-// all values, and does not delay Apply. Over NATS the leader replies, after appending one barrier to the log
-// for all pending requests, so the reply includes every write that was acknowledged before the request.
+// A list, like a watcher's initial state, is the state at one revision. It is read from a copy that shares all
+// values, and does not delay Apply. Over NATS the leader replies after appending one barrier to the log for all
+// pending requests, so the reply includes every write that was acknowledged before the request.
 //
 // # Goroutines
 //
-// [New] starts a goroutine that delivers to watchers and one that checks Options.Changes, until
-// [Machine.Close]. [Machine.Publish] blocks. It has the goroutines of its two NATS connections, and on the
-// leader a few more that publish and serve requests. It waits for all of them, except for one that waits for
-// Raft. Options.Changes and Options.State are called in Raft's apply goroutine. Apart from them only
-// [fsm.Wrap] runs there, and it never waits for watchers or NATS servers.
+// [New] starts one goroutine that delivers to watchers and one that checks Options.Changes; both run until
+// [Machine.Close]. [Machine.Publish] blocks. It owns the goroutines of its two NATS connections and, on the
+// leader, a few that publish and serve requests. It waits for all of them, except one that may be waiting for
+// Raft. Options.Changes and Options.State are called in Raft's apply goroutine. Apart from them only [fsm.Wrap]
+// runs there, and it never waits for watchers or NATS servers.
 //
 // [Client.Watch]: https://pkg.go.dev/github.com/watchcast/watchcast/nats#Client.Watch
 package raftwatch

@@ -20,7 +20,7 @@ import (
 	"github.com/watchcast/watchcast/raftwatch"
 )
 
-// registry is the program's own state machine. An entry "db=10.0.0.1" registers a service.
+// registry is the application's own state machine. The entry "db=10.0.0.1" registers a service.
 type registry struct {
 	mu       sync.Mutex
 	services map[string]string
@@ -115,12 +115,11 @@ func Example() {
 	// put service.db 10.0.0.3
 }
 
-// After a restart Raft applies the log again. The watcher starts when that is over, so it receives
-// only what is new.
+// After a restart, Raft replays the log. The watcher starts afterward, so it receives only new changes.
 func ExampleMachine_AwaitReplay() {
 	ctx, stop := context.WithCancel(context.Background())
 	defer stop()
-	logs := raft.NewInmemStore() // on a disk in a real program
+	logs := raft.NewInmemStore() // on disk in a real application
 	start := func() (*raftwatch.Machine, *raft.Raft) {
 		inner := &registry{services: make(map[string]string)}
 		m, err := raftwatch.New(inner, raftwatch.Options{Changes: changes, State: inner.All})
@@ -160,7 +159,7 @@ func register(r *raft.Raft, entry string) {
 	}
 }
 
-// startRaft returns a cluster of one node, which leads.
+// startRaft returns a single-node cluster once it has elected itself.
 func startRaft(machine raft.FSM, store *raft.InmemStore) *raft.Raft {
 	conf := raft.DefaultConfig()
 	conf.LocalID = "n1"

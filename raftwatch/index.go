@@ -1,7 +1,9 @@
 package raftwatch
 
 import (
+	"fmt"
 	"iter"
+	"math"
 	"sync"
 	"time"
 
@@ -10,42 +12,22 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/internal/keytree"
+	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-// keptDeleted is how many deleted keys the index remembers, for clients that ask what has changed.
-// Without Options.State it remembers the revisions of that many changes.
+// keptDeleted is how many deleted keys the index remembers for since requests. Without Options.State, the index
+// remembers the revisions of that many changes instead.
 const keptDeleted = 65_536
 
-// record is the index's data of a key.
-type record struct {
-	value    []byte    // of a Put, not nil
-	revision uint64    // of the last change; 0 if that was made before the state was read, see view.restored
-	time     int64     // of that change, in nanoseconds since 1970; 0 if unknown
-	op       fanout.Op // 0 only in the zero record, which stands for a key that is not there
-}
-
-// view holds the keys at one revision. Any goroutine may read a view that [index.view] has
-// returned.
-type view struct {
-	keys     keytree.Tree[record]
-	revision uint64 // keys has every change up to it, and no later one
-	changed  uint64 // of the last change
-	// restored is the revision at which the whole state was last read. Keys that have not changed
-	// since count as changed there, because snapshots have no revisions.
-	restored uint64
-	// oldest is the lowest revision since which every change is known.
-	oldest uint64
-}
-
-// index is a copy of the state with the revision of each key. Options.Changes and Options.State
-// provide its content. Keys and values are shared with the events. Copying the tree costs the same
-// for any number of keys, so readers delay the apply goroutine only for a moment.
+// index is a copy of the state that adds each key's revision. It is filled from Options.Changes and Options.State,
+// and shares keys and values with the events. Copying the tree takes constant time, so readers delay the apply
+// goroutine only briefly.
 //
 // # Snapshots
 //
-// Raft does not tell at which entry of the log a snapshot ends that it restores. That is after all entries that
-// were applied before, and before the next one. Until the next entry comes, restoredUnknown is set.
-// A node that becomes leader can also set an upper limit: the last entry that it has applied by then.
+// Raft does not report the log index of a snapshot that it restores. It lies above all entries applied so far, and
+// below the next one, so restoredUnknown is set until the next entry arrives. A node that becomes leader can also
+// supply an upper bound: the last entry that it has applied by then.
 type index struct {
 	state func() iter.Seq2[string, []byte] // Options.State; if nil, only revisions is used
 	ring  *fanout.Ring
@@ -55,16 +37,51 @@ type index struct {
 	current         view
 	revisions       map[string]uint64
 	restoredUnknown bool      // current.restored may be too low
-	restores        uint64    // how often the whole state was read
-	recent          []deleted // the last keep of them, as a ring
+	restores        uint64    // number of times that the whole state was read
+	recent          []deleted // circular buffer of the last keep keys to forget
 	next            int       // index of the oldest in recent, once that is full
 	term            uint64    // of the last change
 	earlier         uint64    // revision of the last change before that term
 	replaced        uint64    // total size of the values that were replaced, with overhead
 }
 
-// deleted is a key that is forgotten after keep others, unless it has changed since. With
-// Options.State these are the deleted keys, without it all that have changed.
+// record is a key's entry in the index.
+type record struct {
+	value    []byte    // of a Put, not nil
+	revision uint64    // of the last change; 0 if it predates reading the state, see view.restored
+	time     int64     // of that change, in nanoseconds since 1970; 0 if unknown
+	op       fanout.Op // 0 only in the zero record, which represents a missing key
+}
+
+func (r record) at() time.Time {
+	if r.time == 0 {
+		return time.Time{}
+	}
+	return time.Unix(0, r.time).UTC()
+}
+
+// view holds the keys at one revision. A view returned by [index.view] is safe for concurrent reads.
+type view struct {
+	keys     keytree.Tree[record]
+	revision uint64 // keys includes every change up to this revision, and no later one
+	changed  uint64 // revision of the last change
+	// restored is the revision at which the whole state was last read. Keys that have not changed
+	// since count as changed there, because snapshots have no revisions.
+	restored uint64
+	// oldest is the lowest revision since which every change is known.
+	oldest uint64
+}
+
+// revisionOf returns the revision of the last change of a key.
+func (v *view) revisionOf(r record) uint64 {
+	if r.revision == 0 {
+		return v.restored
+	}
+	return r.revision
+}
+
+// deleted is a key that is forgotten after keep others, unless it has changed since. With Options.State this
+// applies to deleted keys, and without it to every changed key.
 type deleted struct {
 	key      string
 	revision uint64
@@ -74,7 +91,7 @@ func newIndex(state func() iter.Seq2[string, []byte], ring *fanout.Ring, keep in
 	return &index{state: state, ring: ring, keep: keep, revisions: make(map[string]uint64)}
 }
 
-// readInitial reads the state that a machine has before Raft starts.
+// readInitial loads the state that a machine has before Raft starts.
 func (i *index) readInitial() {
 	if i.state == nil {
 		return
@@ -145,7 +162,7 @@ func notNil(value []byte) []byte {
 	return value
 }
 
-// forgetLater makes the index forget a key after the next keep ones.
+// forgetLater schedules a key to be forgotten after keep more keys.
 func (i *index) forgetLater(d deleted) {
 	if len(i.recent) < i.keep {
 		i.recent = append(i.recent, d)
@@ -184,7 +201,7 @@ func (i *index) Reread(revision uint64) uint64 {
 	return revision
 }
 
-// Restored implements [fsm.Copy]. A leader knows the revision better; see [index.lead].
+// Restored implements [fsm.Copy]. On a leader, [index.lead] may already have set the revision.
 func (i *index) Restored(below uint64) uint64 {
 	i.mu.Lock()
 	defer i.mu.Unlock()
@@ -199,17 +216,170 @@ func (i *index) setRestored(revision uint64) {
 	i.current.restored, i.current.oldest, i.restoredUnknown = revision, revision, false
 }
 
-// revisionOf returns the revision of the last change of a key.
-func (v *view) revisionOf(r record) uint64 {
-	if r.revision == 0 {
-		return v.restored
-	}
-	return r.revision
+// publishStart is where a new leader starts to publish.
+type publishStart struct {
+	after uint64          // everything up to this revision was published, or is in lost
+	lost  *protocol.Range // range to publish as a reset; nil if there is none
 }
 
-func (r record) at() time.Time {
-	if r.time == 0 {
-		return time.Time{}
+// restored returns the number of times that the whole state was read.
+func (i *index) restored() uint64 {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	return i.restores
+}
+
+// lead returns where this node starts to publish as the leader of term.
+//
+// The caller must first get restores from [index.restored], and then applied, an index up to which the log has
+// been applied. published is the revision up to which earlier leaders have published, or nil if this node does not
+// know it.
+//
+// From then on the state's revision is at least applied, so no client gets a lower revision than it received from
+// an earlier leader.
+//
+// If missing is not 0, the node cannot start until the log has grown by that many entries: Raft has restored an
+// old snapshot, and the ring is ahead of the log. See [fsm.Wrap].
+func (i *index) lead(term, applied, restores uint64, published *uint64) (b publishStart, missing uint64) {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	if i.restores != restores {
+		return publishStart{}, 1 // a snapshot was restored in the meantime, and may be above applied
 	}
-	return time.Unix(0, r.time).UTC()
+	revision := applied
+	if !i.restoredUnknown {
+		revision = max(applied, i.current.revision)
+	}
+	if ringRevision := i.ring.Revision(); ringRevision > revision {
+		return publishStart{}, ringRevision - revision
+	}
+	if i.restoredUnknown {
+		i.setRestored(applied)
+	}
+	i.current.revision = revision
+	return i.publishStart(term, published), 0
+}
+
+// publishStart returns where to start. This term's changes have not been published, and those that this node has
+// only from a snapshot may not have been.
+func (i *index) publishStart(term uint64, published *uint64) publishStart {
+	restored := i.current.restored
+	if published != nil && *published <= i.current.revision {
+		if *published >= restored {
+			return publishStart{after: *published}
+		}
+		return publishStart{restored, &protocol.Range{From: *published + 1, To: restored}}
+	}
+	earlier := i.current.changed
+	if i.term == term {
+		earlier = i.earlier
+	}
+	if earlier = max(earlier, restored); earlier == 0 {
+		return publishStart{} // the cluster is new
+	}
+	return publishStart{earlier, &protocol.Range{From: 1, To: earlier}}
+}
+
+// view returns the current keys. If filter matches a single key, the view holds only that key.
+func (i *index) view(filter fanout.Filter) view {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	v := i.current
+	key, one := filter.Key()
+	if !one {
+		v.keys = i.current.keys.Copy()
+		return v
+	}
+	v.keys = keytree.Tree[record]{}
+	if r := i.current.keys.Get(key); r.op != 0 {
+		v.keys.Set(key, r.revision, r)
+	}
+	return v
+}
+
+// revision returns the revision of the state.
+func (i *index) revision() uint64 {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	return i.current.revision
+}
+
+// applied returns the revision of the state, and that of the last change.
+func (i *index) applied() (revision, changed uint64) {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	return i.current.revision, i.current.changed
+}
+
+// replacedSince returns a function that returns the total size of the values that were replaced
+// since this call.
+func (i *index) replacedSince() func() uint64 {
+	now := func() uint64 {
+		i.mu.Lock()
+		defer i.mu.Unlock()
+		return i.replaced
+	}
+	before := now()
+	return func() uint64 { return now() - before }
+}
+
+// entry is a key of a view.
+type entry struct {
+	key string
+	record
+}
+
+// each returns an iterator over the keys, including deleted ones, that match filter, sort after the key after, and
+// last changed at minRevision or later.
+func (v view) each(filter fanout.Filter, after string, minRevision uint64) func() (entry, bool) {
+	if after != "" {
+		after += "\x00" // the next possible key
+	}
+	c, steps := v.keys.From(filter.Prefix(), after, minRevision), math.MaxInt
+	return func() (entry, bool) {
+		for r, ok := c.Next(&steps); ok; r, ok = c.Next(&steps) {
+			if filter.Match(c.Key()) {
+				r.revision = v.revisionOf(r)
+				return entry{c.Key(), r}, true
+			}
+		}
+		return entry{}, false
+	}
+}
+
+// existing is like each, without deleted keys.
+func (v view) existing(filter fanout.Filter, after string) func() (entry, bool) {
+	next := v.each(filter, after, 0)
+	return func() (entry, bool) {
+		for {
+			if e, ok := next(); !ok || e.op == fanout.Put {
+				return e, ok
+			}
+		}
+	}
+}
+
+// snapshot returns the state for [fanout.WithInitial].
+func (i *index) snapshot(filter fanout.Filter) (fanout.Snapshot, error) {
+	if i.state == nil {
+		return fanout.Snapshot{}, fmt.Errorf("%w: WithInitial needs raftwatch.Options.State, which is nil", fanout.ErrBadOption)
+	}
+	v := i.view(filter)
+	next := v.existing(filter, "")
+	return fanout.Snapshot{Revision: v.revision, Next: func() *fanout.Event {
+		e, ok := next()
+		if !ok {
+			return nil
+		}
+		return &fanout.Event{Op: fanout.Put, Key: e.key, Value: e.value, Revision: e.revision, Time: e.at()}
+	}}, nil
+}
+
+// since returns the keys that changed after revision, each once, or false if they are not known. Its cost depends
+// on the number of changes, not the number of keys.
+func (v view) since(filter fanout.Filter, revision uint64) (next func() (entry, bool), known bool) {
+	if revision < v.oldest || revision > v.revision {
+		return nil, false
+	}
+	return v.each(filter, "", revision+1), true
 }

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"maps"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 
 	"pgregory.net/rapid"
@@ -12,9 +14,9 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 )
 
-// TestIndexModel: a list is the state of the machine. The state at a revision, with the changes
-// since then, is the present state. The changes are known unless a snapshot was restored since, or
-// more keys were deleted than are remembered.
+// TestIndexModel: a list is the state of the machine. The state at a revision, with the changes since then, is the
+// current state. The changes are known unless a snapshot was restored since, or more keys were deleted than are
+// remembered.
 func TestIndexModel(t *testing.T) {
 	everything, err := fanout.PatternFilter("service.>")
 	if err != nil {
@@ -112,9 +114,9 @@ func TestIndexModel(t *testing.T) {
 	})
 }
 
-// TestRestoreWhileALeaderBegins: if a snapshot is restored while a new leader waits for earlier terms, it waits again: the
-// snapshot may be above what it has waited for, and its revision would be too low.
-func TestRestoreWhileALeaderBegins(t *testing.T) {
+// TestRestoreWhileLeaderStarts: if a snapshot is restored while a new leader waits for earlier terms, the leader
+// waits again. The snapshot may be above what it waited for, which would make its revision too low.
+func TestRestoreWhileLeaderStarts(t *testing.T) {
 	m, _ := newMachine(t)
 	before := m.index.restored()
 	restore(t, m, `{"db":"1"}`)
@@ -123,5 +125,118 @@ func TestRestoreWhileALeaderBegins(t *testing.T) {
 	}
 	if _, missing := m.index.lead(1, 9, m.index.restored(), nil); missing != 0 || m.index.revision() != 9 {
 		t.Errorf("%d entries are missing, at revision %d; want 9", missing, m.index.revision())
+	}
+}
+
+// TestReadersDuringApply: while entries are applied, readers list the keys and then follow the changes with since
+// requests.
+func TestReadersDuringApply(t *testing.T) {
+	everything, err := fanout.PatternFilter("service.>")
+	if err != nil {
+		t.Fatal(err)
+	}
+	m, _ := newMachine(t)
+	var done atomic.Bool
+	var readers sync.WaitGroup
+	for range 2 {
+		readers.Go(func() {
+			known, at := map[string]string{}, uint64(0)
+			for ended := false; !ended; {
+				ended = done.Load()
+				v := m.index.view(everything)
+				changed, ok := v.since(everything, at)
+				if !ok {
+					t.Errorf("the view at revision %d does not know the changes since %d", v.revision, at)
+					return
+				}
+				for e, ok := changed(); ok; e, ok = changed() {
+					if delete(known, e.key); e.op == fanout.Put {
+						known[e.key] = string(e.value)
+					}
+				}
+				listed := make(map[string]string)
+				next := v.existing(everything, "")
+				for e, ok := next(); ok; e, ok = next() {
+					listed[e.key] = string(e.value)
+				}
+				if !maps.Equal(known, listed) {
+					t.Errorf("with the changes since %d the state of %d is %v, and the list has %v", at, v.revision, known, listed)
+					return
+				}
+				at = v.revision
+			}
+		})
+	}
+	for i := range uint64(20_000) {
+		words := fmt.Sprintf("s%d=%d", i%37, i)
+		if i%3 == 0 {
+			words = fmt.Sprintf("-s%d", i%41)
+		}
+		m.FSM().Apply(command(i+1, words))
+	}
+	done.Store(true)
+	readers.Wait()
+}
+
+// TestInitialDuringApply: a watcher that begins with the state while entries are applied misses no
+// change and receives none twice.
+func TestInitialDuringApply(t *testing.T) {
+	const entries = 10_000
+	m, inner := newMachine(t)
+	first := watch(t, m, fanout.WithBuffer(entries))
+	var watchers sync.WaitGroup
+	watchers.Go(func() {
+		for e := range first.Events() {
+			if e.Revision%500 == 1 {
+				w, err := m.Watch(t.Context(), "service.>", fanout.WithInitial(), fanout.WithBuffer(entries))
+				if err != nil {
+					t.Error(err)
+					return
+				}
+				watchers.Go(func() { followTo(t, w, entries, inner) })
+			}
+			if e.Revision == entries {
+				return
+			}
+		}
+	})
+	for i := range uint64(entries) {
+		words := fmt.Sprintf("s%d=%d", i%37, i)
+		if i%3 == 0 && i < entries-1 {
+			words = fmt.Sprintf("-s%d", i%41)
+		}
+		m.FSM().Apply(command(i+1, words))
+	}
+	watchers.Wait()
+}
+
+// followTo receives changes up to a revision, and compares the result with the state.
+func followTo(t *testing.T, w *fanout.Watcher, last uint64, inner *services) {
+	defer w.Stop()
+	state, at := make(map[string]string), uint64(0)
+	for at < last {
+		e, err := w.Next(t.Context())
+		if err != nil || e.Op == fanout.Lagged {
+			t.Errorf("watch from %d, after revision %d: %v, %v", w.Start(), at, e, err)
+			return
+		}
+		switch e.Op {
+		case fanout.Progress:
+			at = e.Revision
+			continue
+		case fanout.Put:
+			state[e.Key[len("service."):]] = string(e.Value)
+		case fanout.Delete:
+			delete(state, e.Key[len("service."):])
+		}
+		if at > 0 && e.Revision <= at {
+			t.Errorf("%s came at revision %d after revision %d", e.Key, e.Revision, at)
+		}
+		if at > 0 {
+			at = e.Revision
+		}
+	}
+	if want := inner.state(); !maps.Equal(state, want) {
+		t.Errorf("a watcher from %d on has %v, want %v", w.Start(), state, want)
 	}
 }

@@ -2,9 +2,11 @@ package raftwatch
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"iter"
 	"log/slog"
+	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -28,9 +30,9 @@ type Options struct {
 	// and logged. If Changes panics, or returns an invalid Op, watchers receive [fanout.Lagged] in place of
 	// the events.
 	Changes func(entry *raft.Log, result any) []fsm.Change
-	// State returns all existing keys with their values, in the same form as Changes. It is called by New,
-	// and in Raft's apply goroutine after a snapshot was restored, for each entry for which Changes has
-	// failed, and for some of the snapshots that Raft takes, to check Changes.
+	// State returns all existing keys with their values, in the same form as Changes. It is called by New, and in
+	// Raft's apply goroutine: after a snapshot is restored, after each entry for which Changes failed, and for
+	// some of Raft's snapshots, to check Changes.
 	//
 	// Without State there are only events: [fanout.WithInitial] is rejected, and so are lists over NATS. Then
 	// PrevRevision is known only for the last 65,536 changes since the last restored snapshot. Where it is 0,
@@ -52,7 +54,7 @@ type Machine struct {
 	registry *fanout.Registry
 	index    *index
 
-	fsmTaken atomic.Bool // FSM was called
+	fsmTaken atomic.Bool // the method FSM was called
 
 	// Used only by Raft's apply goroutine.
 	entryChanges []fsm.Change // of one entry
@@ -69,7 +71,7 @@ type Machine struct {
 	tasks  sync.WaitGroup
 }
 
-// New adds watches to inner. It starts goroutines, which [Machine.Close] ends. The error wraps
+// New adds watches to inner. It starts goroutines, which [Machine.Close] stops. The error wraps
 // [fanout.ErrBadOption].
 func New(inner raft.FSM, o Options) (*Machine, error) {
 	if inner == nil || o.Changes == nil {
@@ -82,7 +84,13 @@ func New(inner raft.FSM, o Options) (*Machine, error) {
 	if err != nil {
 		return nil, err
 	}
-	m := &Machine{changes: o.Changes, logger: logging.Limit(o.Logger), ring: ring, index: newIndex(o.State, ring, keptDeleted), checks: make(chan comparison, 1)}
+	m := &Machine{
+		changes: o.Changes,
+		logger:  logging.Limit(o.Logger),
+		ring:    ring,
+		index:   newIndex(o.State, ring, keptDeleted),
+		checks:  make(chan comparison, 1),
+	}
 	if o.State != nil {
 		inner = m.withChecks(inner)
 	}
@@ -106,15 +114,15 @@ func New(inner raft.FSM, o Options) (*Machine, error) {
 
 var errZeroMachine = fmt.Errorf("%w: the Machine is a zero value; create it with raftwatch.New", fanout.ErrBadOption)
 
-// FSM returns the state machine for [raft.NewRaft]. To Raft it behaves like the one that was passed
-// to New; see [fsm.Wrap]. If Raft gets that one instead, watchers receive nothing. If
-// FSM was never called, [Machine.Publish] returns an error.
+// FSM returns the state machine to pass to [raft.NewRaft]. To Raft it behaves like the one that was passed to New;
+// see [fsm.Wrap]. If you pass Raft that inner state machine instead, watchers receive nothing, and
+// [Machine.Publish] returns an error if FSM was never called.
 func (m *Machine) FSM() raft.FSM {
 	m.fsmTaken.Store(true)
 	return m.fsm
 }
 
-// checkFSM returns an error if Raft cannot have the state machine with watches.
+// checkFSM returns an error if Raft cannot have been given the wrapped state machine.
 func (m *Machine) checkFSM() error {
 	if !m.fsmTaken.Load() {
 		return fmt.Errorf("%w: Machine.FSM was never called, so Raft does not report its changes; pass the result of Machine.FSM to raft.NewRaft", fanout.ErrBadOption)
@@ -122,9 +130,9 @@ func (m *Machine) checkFSM() error {
 	return nil
 }
 
-// Watch returns a watcher of all keys that match pattern; see [fanout.Registry.Watch]. It works on every
-// node, not only on the leader. With [fanout.WithInitial] it begins with the current state. Watchers share
-// the events, and the values with Options.Changes and Options.State: do not modify them.
+// Watch returns a watcher of all keys that match pattern; see [fanout.Registry.Watch]. It works on every node, not
+// only on the leader. With [fanout.WithInitial] it starts with the current state. Do not modify the events:
+// watchers share them, and their values are those from Options.Changes and Options.State.
 func (m *Machine) Watch(ctx context.Context, pattern string, options ...fanout.WatchOption) (*fanout.Watcher, error) {
 	if m.registry == nil {
 		return nil, errZeroMachine
@@ -140,9 +148,9 @@ func (m *Machine) WatchKey(ctx context.Context, key string, options ...fanout.Wa
 	return m.registry.WatchKey(ctx, key, options...)
 }
 
-// Mirror implements [fanout.Source]. It needs Options.State. [fanout.Mirror.Wait] takes the index of an entry
-// that was applied, from [raft.ApplyFuture], but not [raft.Raft.AppliedIndex]: that may be the index of an
-// entry of Raft itself, such as a barrier, which never reaches the state machine.
+// Mirror implements [fanout.Source]. It needs Options.State. Pass [fanout.Mirror.Wait] the index from a
+// [raft.ApplyFuture], not [raft.Raft.AppliedIndex], which may be the index of one of Raft's own entries, such as a
+// barrier, that never reaches the state machine.
 func (m *Machine) Mirror(ctx context.Context, pattern string) (*fanout.Mirror, error) {
 	return fanout.MirrorOf(ctx, m.Watch, pattern)
 }
@@ -155,12 +163,114 @@ func (m *Machine) Stats() fanout.Stats {
 	return m.registry.Stats()
 }
 
-// Close ends all watchers with [fanout.ErrClosed], and waits for the goroutines that New has started. The
-// state machine continues to work. Stop [Machine.Publish] first.
+// Close closes all watchers with [fanout.ErrClosed], and waits for the goroutines that New started. The state
+// machine continues to work. Stop [Machine.Publish] first.
 func (m *Machine) Close() {
 	if m == nil || m.cancel == nil {
 		return
 	}
 	m.cancel()
 	m.tasks.Wait()
+}
+
+// changesOf applies an entry's changes to the index, and returns them to [fsm.Wrap].
+func (m *Machine) changesOf(l *raft.Log, result any) []fsm.Change {
+	changes := m.changes(l, result)
+	m.entryChanges = m.entryChanges[:0]
+	for _, c := range changes {
+		if c.Op < fanout.Put || c.Op > fanout.Expire {
+			return changes // Wrap logs the error, and makes the index reread the whole state
+		}
+		if err := fanout.CheckKey(c.Key); err != nil {
+			m.logger.Warn("a change has an invalid key and is ignored", "revision", l.Index, "error", err)
+			continue
+		}
+		m.entryChanges = append(m.entryChanges, c)
+	}
+	m.entryChanges = lastChanges(m.entryChanges)
+	m.index.apply(l, m.entryChanges)
+	return m.entryChanges
+}
+
+// lastChanges keeps only the last change to each key, with the PrevValue of the first. It reuses the slice.
+func lastChanges(changes []fsm.Change) []fsm.Change {
+	if len(changes) < 2 {
+		return changes
+	}
+	last := make(map[string]int, len(changes))
+	for i, c := range changes {
+		if earlier, repeated := last[c.Key]; repeated {
+			changes[i].PrevValue = changes[earlier].PrevValue
+		}
+		last[c.Key] = i
+	}
+	if len(last) == len(changes) {
+		return changes
+	}
+	kept := changes[:0]
+	for i, c := range changes {
+		if last[c.Key] == i {
+			kept = append(kept, c)
+		}
+	}
+	return kept
+}
+
+// replayPollInterval is how often AwaitReplay checks the applied index.
+const replayPollInterval = 10 * time.Millisecond
+
+// AwaitReplay returns when the state machine has applied the log entries that this node had at the time of the
+// call. After a restart, Raft replays the entries after the last snapshot as soon as there is a leader, so call
+// AwaitReplay on every node after [raft.NewRaft], with the same log store. A watcher that starts afterward does
+// not receive these changes again, and [fanout.WithInitial] includes them. It does receive changes that the other
+// nodes made while this one was down.
+//
+// The error is the cause of ctx, [raft.ErrRaftShutdown], an error of logs, or wraps [fanout.ErrBadOption].
+func (m *Machine) AwaitReplay(ctx context.Context, r *raft.Raft, logs raft.LogStore) error {
+	if ctx == nil || r == nil || logs == nil {
+		return fmt.Errorf("%w: AwaitReplay needs a context, the Raft that raft.NewRaft returned, and its log store", fanout.ErrBadOption)
+	}
+	if err := m.checkFSM(); err != nil {
+		return err
+	}
+	last := r.LastIndex()
+	for {
+		var err error
+		if last, err = lastCommand(r, logs, last); err != nil {
+			return fmt.Errorf("raftwatch: read the log: %w", err)
+		}
+		// A change reaches the ring shortly after the index. A watcher that starts before that
+		// would receive it.
+		if applied, changed := m.index.applied(); applied >= last && m.ring.Revision() >= changed {
+			return nil
+		}
+		if r.State() == raft.Shutdown {
+			return raft.ErrRaftShutdown
+		}
+		if pause(ctx, replayPollInterval); ctx.Err() != nil {
+			return context.Cause(ctx)
+		}
+	}
+}
+
+// lastCommand returns the index of the last command in the log up to last, or 0 if the state
+// machine has all of them from a snapshot. It ignores other entries, because the state machine does
+// not receive them.
+//
+// The log may change during the call: a leader replaces uncommitted entries, and compaction removes old ones. If
+// an entry is missing for this reason, lastCommand returns its index, and the caller tries again.
+func lastCommand(r *raft.Raft, logs raft.LogStore, last uint64) (uint64, error) {
+	snapshot, err := strconv.ParseUint(r.Stats()["last_snapshot_index"], 10, 64)
+	if err != nil {
+		return 0, err
+	}
+	for i := min(last, r.LastIndex()); i > snapshot; i-- {
+		var l raft.Log
+		if err := logs.GetLog(i, &l); err != nil && !errors.Is(err, raft.ErrLogNotFound) {
+			return 0, err
+		} else if err != nil || l.Type == raft.LogCommand {
+			return i, nil
+		}
+	}
+	return 0, nil
 }

@@ -150,8 +150,8 @@ func TestInvalidKeys(t *testing.T) {
 	wantEvents(t, watch(t, m, fanout.WithInitial()), "2 put service.db 4 was  of 0", "2 progress   was  of 0")
 }
 
-// TestPreviousValue: the previous value of an event is the one before the entry, also if the program says what the key was
-// between two changes of the entry.
+// TestPreviousValue: an event's PrevValue is the value before the entry, even if the application reports an
+// intermediate value from within the entry.
 func TestPreviousValue(t *testing.T) {
 	m, _ := newMachine(t, func(o *Options) {
 		o.Changes = func(l *raft.Log, _ any) []fsm.Change {
@@ -165,8 +165,8 @@ func TestPreviousValue(t *testing.T) {
 	wantEvents(t, w, "1 put service.k 1b was  of 0", "2 put service.k 2b was 1b of 1")
 }
 
-// TestPreviousValueWithoutState: an entry that changes one key twice leaves each key the value that the program says it had
-// before the entry.
+// TestPreviousValueWithoutState: if an entry changes a key twice, each key's PrevValue is the one that the
+// application reports from before the entry.
 func TestPreviousValueWithoutState(t *testing.T) {
 	m, _ := newMachine(t, func(o *Options) {
 		o.State = nil
@@ -183,8 +183,8 @@ func TestPreviousValueWithoutState(t *testing.T) {
 	wantEvents(t, w, "1 put service.once 2 was 1 of 0", "1 put service.twice c was a of 0")
 }
 
-// TestNewRefuses: errors name what is missing. Without State a watch cannot begin with the state.
-func TestNewRefuses(t *testing.T) {
+// TestNewRejectsBadOptions: errors name what is missing. Without State a watch cannot begin with the state.
+func TestNewRejectsBadOptions(t *testing.T) {
 	for _, c := range []struct {
 		name  string
 		inner raft.FSM
@@ -219,7 +219,7 @@ func TestClose(t *testing.T) {
 	}
 }
 
-// TestCloseNil: to defer Close before the check of the error is harmless.
+// TestCloseNil: deferring Close before checking the error is harmless.
 func TestCloseNil(t *testing.T) { (*Machine)(nil).Close() }
 
 // TestZeroMachine: methods of a zero Machine return an error that names the constructor.
@@ -237,7 +237,7 @@ func TestZeroMachine(t *testing.T) {
 	m.Close()
 }
 
-// TestMachineMirror: a mirror follows the state machine, also when a snapshot replaces its state.
+// TestMachineMirror: a mirror follows the state machine, even when a snapshot replaces its state.
 func TestMachineMirror(t *testing.T) {
 	t.Parallel()
 	m, _ := newMachine(t)
@@ -266,4 +266,149 @@ func TestMachineMirror(t *testing.T) {
 	}
 	restore(t, m, `{"web":"3"}`)
 	wantKeys("service.web=3")
+}
+
+// awaitReplay calls AwaitReplay, which has to return before the test's context ends.
+func (n *node) awaitReplay() {
+	n.cluster.t.Helper()
+	if err := n.machine.AwaitReplay(n.cluster.ctx, n.raft.Load().Raft, n.store); err != nil {
+		n.cluster.t.Fatal(err)
+	}
+}
+
+// TestAwaitReplay: nodes are restarted. Watchers that start after AwaitReplay receive the next
+// change, and no earlier one.
+func TestAwaitReplay(t *testing.T) {
+	t.Parallel()
+	for name, test := range map[string]struct{ inSnapshot, inLog []string }{
+		"log":              {nil, []string{"a=1", "b=1", "a=2"}},
+		"snapshot":         {[]string{"a=1", "b=1", "a=2"}, nil},
+		"snapshot and log": {[]string{"a=1", "b=1"}, []string{"a=2"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c := startCluster(t, 3)
+			if test.inSnapshot != nil {
+				c.applyOnAll(test.inSnapshot...)
+				for _, n := range c.nodes {
+					if err := n.raft.Load().Snapshot().Error(); err != nil {
+						t.Fatal(err)
+					}
+				}
+			}
+			if test.inLog != nil {
+				c.applyOnAll(test.inLog...)
+			}
+			follower := c.nodes[0]
+			if follower.leads() {
+				follower = c.nodes[1]
+			}
+			c.restartAndWatch("[a=2 b=1]", "a=3", follower)
+			c.restartAndWatch("[a=3 b=1]", "a=4", c.nodes...)
+		})
+	}
+}
+
+// restartAndWatch restarts nodes at the same time. Then it applies an entry, and checks that
+// watchers have the state before, and receive this change first.
+func (c *cluster) restartAndWatch(state, entry string, nodes ...*node) {
+	c.t.Helper()
+	for _, n := range nodes {
+		n.stop()
+	}
+	for _, n := range nodes {
+		n.start()
+	}
+	type watchers struct{ plain, initial *fanout.Watcher }
+	all := make(map[*node]watchers)
+	for _, n := range nodes {
+		n.awaitReplay()
+		all[n] = watchers{watch(c.t, n.machine), watch(c.t, n.machine, fanout.WithInitial())}
+	}
+	last := c.applyOnAll(entry)
+	for n, w := range all {
+		var initial []string
+		for e := range w.initial.Events() {
+			if e.Op == fanout.Progress {
+				break
+			}
+			initial = append(initial, wordOf(e))
+		}
+		if fmt.Sprint(initial) != state {
+			c.t.Errorf("%s: a watcher begins with %v, want %s", n.id, initial, state)
+		}
+		for _, w := range []*fanout.Watcher{w.plain, w.initial} {
+			if e, err := w.Next(c.ctx); err != nil || e.Revision != last {
+				c.t.Errorf("%s: the first change is %v, %v; want the one at %d", n.id, e, err, last)
+			}
+		}
+	}
+}
+
+// TestAwaitReplayOfReplacedEntries: a node that was the leader has entries that were not committed.
+// AwaitReplay does not wait for them, although the new log is shorter.
+func TestAwaitReplayOfReplacedEntries(t *testing.T) {
+	t.Parallel()
+	broker, _ := natstest.StartBroker(t)
+	c := newCluster(t, 3, broker.ClientURL())
+	old := c.makeFirstLeader()
+	c.start()
+	last := c.applyOnAll("a=1")
+	old.isolate()
+	for range 10 {
+		old.raft.Load().Apply([]byte("a=2"), 0) // never answered
+	}
+	wait.Eventually(t, "the entries are in the log", func() bool { return old.raft.Load().LastIndex() >= last+10 })
+	old.stop()
+	for _, n := range c.nodes[1:] { // they wait a minute before an election
+		n.stop()
+		n.changed = func(*raft.Config) {}
+	}
+	for _, n := range c.nodes[1:] {
+		n.start()
+	}
+	c.leader(c.nodes[1:]...)
+	old.changed = c.nodes[1].changed
+	old.start()
+	old.awaitReplay()
+	w := watch(t, old.machine)
+	last = c.apply("a=3")
+	if e, err := w.Next(c.ctx); err != nil || e.Revision != last {
+		t.Errorf("the first event is %v, %v; want the change at %d", e, err, last)
+	}
+}
+
+// TestAwaitReplayEnds: without a leader AwaitReplay returns when its context ends, or when Raft is shut down. It
+// rejects to wait for what cannot happen.
+func TestAwaitReplayEnds(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 2)
+	c.applyOnAll("a=1")
+	n := c.nodes[0]
+	c.nodes[1].stop()
+	n.stop()
+	n.start()
+	r := n.raft.Load()
+	ctx, cancel := context.WithCancelCause(c.ctx)
+	ended := make(chan error, 2)
+	go func() { ended <- n.machine.AwaitReplay(ctx, r.Raft, n.store) }()
+	cause := errors.New("enough")
+	cancel(cause)
+	if err := natstest.Receive(t, c.ctx, "AwaitReplay ends", ended); !errors.Is(err, cause) {
+		t.Errorf("after its context has ended, AwaitReplay returns %v", err)
+	}
+	go func() { ended <- n.machine.AwaitReplay(c.ctx, r.Raft, n.store) }()
+	if err := r.Shutdown().Error(); err != nil {
+		t.Fatal(err)
+	}
+	if err := natstest.Receive(t, c.ctx, "AwaitReplay ends", ended); !errors.Is(err, raft.ErrRaftShutdown) {
+		t.Errorf("after Raft was shut down, AwaitReplay returns %v", err)
+	}
+	if err := n.machine.AwaitReplay(c.ctx, r.Raft, nil); !errors.Is(err, fanout.ErrBadOption) {
+		t.Errorf("without a log store AwaitReplay returns %v", err)
+	}
+	other, _ := newMachine(t)
+	if err := other.AwaitReplay(c.ctx, r.Raft, n.store); !errors.Is(err, fanout.ErrBadOption) {
+		t.Errorf("if Raft has another state machine, AwaitReplay returns %v", err)
+	}
 }

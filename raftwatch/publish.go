@@ -2,9 +2,15 @@ package raftwatch
 
 import (
 	"context"
+	"crypto/tls"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
+	neturl "net/url"
+	"slices"
+	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -14,12 +20,13 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/nats/publisher"
+	"github.com/watchcast/watchcast/nats/service"
 )
 
 // PublishOptions configures [Machine.Publish]. Cluster and Node are required.
 type PublishOptions struct {
-	// Cluster is the name of the cluster, the same on all its nodes. With it a node notices other
-	// clusters that use the same subjects by mistake.
+	// Cluster is the name of the cluster, the same on all its nodes. It lets a node detect another cluster that
+	// uses the same subjects by mistake.
 	Cluster string
 	// Node is the LocalID of this node's [raft.Config].
 	Node raft.ServerID
@@ -32,10 +39,9 @@ type PublishOptions struct {
 	// from the other one. They replace the URL and Conn. If PublisherURL is empty, only the options
 	// differ.
 	//
-	// Give this connection its own user, and allow no other user to publish on watch.> and
-	// _watch.>; docs/protocol.md has the permissions. If both connections have the same user, any
-	// client that may send requests can make the node forge an event: it uses the subject of that
-	// event as the reply subject.
+	// Give this connection its own user, and allow no other user to publish on watch.> and _watch.>;
+	// docs/protocol.md lists the permissions. If both connections share a user, any client that may send requests
+	// can make the node forge an event, by using the event's subject as the reply subject.
 	PublisherURL  string
 	PublisherConn []nats.Option
 }
@@ -62,10 +68,38 @@ func (o *PublishOptions) check(ctx context.Context, r *raft.Raft, url string) er
 	return o.Subjects.Check()
 }
 
-// Publish publishes the changes on watch.<key> while this node is the leader. With Options.State it also
-// serves requests on kv.get, kv.list and kv.since. Call it on every node, for as long as Raft runs. Nodes
-// that are not the leader keep track of how far the leader has published, and continue from there when they
-// become leader.
+// checkURL returns an error if urls is not a list of NATS URLs. The client library would treat an empty list as
+// localhost. The error does not quote a malformed URL, because it may contain a password.
+func checkURL(name, urls string) error {
+	servers := 0
+	for text := range strings.SplitSeq(urls, ",") {
+		if text = strings.TrimSpace(text); text == "" {
+			continue
+		}
+		if !strings.Contains(text, "://") {
+			text = "nats://" + text
+		}
+		u, err := neturl.Parse(text)
+		if err != nil {
+			return fmt.Errorf("%w: %s is malformed; write nats://host:4222, or nats://user:password@host:4222 with %%40 for @ in a password, %%2F for / and so on", fanout.ErrBadOption, name)
+		}
+		if !slices.Contains([]string{"nats", "tls", "ws", "wss"}, u.Scheme) || u.Hostname() == "" {
+			return fmt.Errorf("%w: %s contains %s; write nats://host:4222", fanout.ErrBadOption, name, u.Redacted())
+		}
+		servers++
+	}
+	if servers == 0 {
+		return fmt.Errorf("%w: %s is %q; write nats://host:4222", fanout.ErrBadOption, name, urls)
+	}
+	return nil
+}
+
+// DrainTime is the longest that Publish continues to publish committed changes after its context ends.
+const DrainTime = publisher.AckPatience + time.Second
+
+// Publish publishes the changes on watch.<key> while this node is the leader. With Options.State it also serves
+// requests on kv.get, kv.list and kv.since. Call it on every node, for as long as Raft runs. Followers track the
+// leader's published revision, and continue from there when they become leader.
 //
 // url lists one or more NATS servers, separated by commas. They may be unavailable at any time, even at the
 // start.
@@ -74,10 +108,10 @@ func (o *PublishOptions) check(ctx context.Context, r *raft.Raft, url string) er
 // first publishes what has been committed, which takes at most [DrainTime], so end ctx and wait for Publish
 // before you shut down Raft.
 //
-// Publish returns earlier if an option is wrong ([fanout.ErrBadOption]), if the first connection fails, for
-// example because the login is rejected, if a connection is closed permanently ([nats.ErrConnectionClosed])
-// and if Raft is shut down ([raft.ErrRaftShutdown]). It may then be called again. Options.Logger also
-// receives these errors.
+// Publish returns early if an option is invalid ([fanout.ErrBadOption]), if the first connection fails, for
+// example because the login is rejected, if a connection is closed permanently ([nats.ErrConnectionClosed]), or if
+// Raft is shut down ([raft.ErrRaftShutdown]). It may then be called again. Options.Logger also receives these
+// errors.
 func (m *Machine) Publish(ctx context.Context, r *raft.Raft, url string, o PublishOptions) error {
 	err := m.publish(ctx, r, url, o)
 	if ctx == nil || ctx.Err() == nil {
@@ -109,10 +143,6 @@ func (m *Machine) publish(ctx context.Context, r *raft.Raft, url string, o Publi
 	return p.follow(ctx)
 }
 
-// DrainTime is the maximum time for which Publish, after the end of its context, still publishes
-// what has been committed.
-const DrainTime = publisher.AckPatience + time.Second
-
 // publishing is the state of one call of Publish.
 type publishing struct {
 	machine *Machine
@@ -120,7 +150,7 @@ type publishing struct {
 	o       PublishOptions
 	logger  *slog.Logger
 
-	service   *nats.Conn // answers requests and receives beacons
+	service   *nats.Conn // serves requests and receives beacons
 	publisher *nats.Conn // publishes events, beacons and acknowledgements
 
 	received *publisher.BeaconTracker // which of the leader's events this node has received
@@ -130,7 +160,7 @@ type publishing struct {
 
 // follow starts a term whenever this node becomes leader, until ctx ends.
 func (p *publishing) follow(ctx context.Context) error {
-	// An observer, because the application may use Raft's LeaderCh itself.
+	// Use an observer, because the application may be using Raft's LeaderCh.
 	changed := make(chan raft.Observation, 1)
 	observer := raft.NewObserver(changed, false, p.filterObservation)
 	p.raft.RegisterObserver(observer)
@@ -140,12 +170,12 @@ func (p *publishing) follow(ctx context.Context) error {
 	var current *term
 	defer func() { current.end() }()
 	for {
-		number, leads := p.leads()
-		if current != nil && (!leads || current.number != number) {
+		number, isLeader := p.leadership()
+		if current != nil && (!isLeader || current.number != number) {
 			current.end()
 			current = nil
 		}
-		if current == nil && leads {
+		if current == nil && isLeader {
 			current = p.lead(ctx, number, ended)
 		}
 		if p.raft.State() == raft.Shutdown {
@@ -156,20 +186,20 @@ func (p *publishing) follow(ctx context.Context) error {
 		case err := <-ended:
 			return err
 		case <-closed[0]:
-			return closedForGood(p.service)
+			return connClosedError(p.service)
 		case <-closed[1]:
-			return closedForGood(p.publisher)
+			return connClosedError(p.publisher)
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}
 	}
 }
 
-// leads returns the current term, and whether this node leads in it.
-func (p *publishing) leads() (term uint64, leads bool) {
+// leadership returns the current term, and whether this node is its leader.
+func (p *publishing) leadership() (term uint64, isLeader bool) {
 	term = p.raft.CurrentTerm()
-	leads = p.raft.State() == raft.Leader
-	return term, leads && p.raft.CurrentTerm() == term
+	isLeader = p.raft.State() == raft.Leader
+	return term, isLeader && p.raft.CurrentTerm() == term
 }
 
 // filterObservation selects changes of the node's Raft state. Raft calls it, so it must not block.
@@ -183,6 +213,204 @@ func (p *publishing) filterObservation(o *raft.Observation) bool {
 	return false
 }
 
-func closedForGood(conn *nats.Conn) error {
+func connClosedError(conn *nats.Conn) error {
 	return fmt.Errorf("raftwatch: publishing has stopped: %w", errors.Join(nats.ErrConnectionClosed, conn.LastError()))
+}
+
+// connect opens both connections and subscribes to the messages between nodes.
+func (p *publishing) connect(url string) (err error) {
+	o := p.o
+	if p.service, err = p.dial(url, "service", o.Conn, append(service.ConnOptions(),
+		nats.MaxReconnects(-1),
+		nats.IgnoreAuthErrorAbort(), // the server's configuration may be corrected while the node runs
+		nats.PingInterval(5*time.Second),
+	)); err != nil {
+		return err
+	}
+	publisherURL, options := url, o.Conn
+	if o.PublisherURL != "" {
+		publisherURL = o.PublisherURL
+	}
+	if o.PublisherURL != "" || o.PublisherConn != nil {
+		options = o.PublisherConn
+	}
+	if p.publisher, err = p.dial(publisherURL, "publisher", options, publisher.ConnOptions()); err != nil {
+		p.service.Close()
+		return err
+	}
+	if err := p.listen(); err != nil {
+		p.disconnect()
+		return err
+	}
+	return nil
+}
+
+func (p *publishing) disconnect() {
+	p.service.Close()
+	p.publisher.Close()
+}
+
+// dial opens a connection. If no server is reachable yet, the client library connects as soon as one is. The
+// application's options come first, because some of the required ones must override them.
+func (p *publishing) dial(url, name string, custom, required []nats.Option) (*nats.Conn, error) {
+	options := []nats.Option{
+		nats.Name(fmt.Sprintf("%s %s %s", p.o.Cluster, p.o.Node, name)),
+		nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) {
+			p.logger.With("connection", name).Warn("NATS reports an error", "error", err)
+		}),
+	}
+	options = append(append(options, custom...), required...)
+	dialer, err := customDialer(custom)
+	if err != nil {
+		return nil, err
+	}
+	if dialer != nil {
+		options = append(options, nats.SetCustomDialer(protocol.FailStopDialer{Dialer: dialer}))
+	}
+	conn, err := nats.Connect(url, options...)
+	if err != nil && !isLoginOrTLSError(err) {
+		p.logger.Warn("cannot connect to NATS yet; retrying", "connection", name, "error", err)
+		conn, err = nats.Connect(url, append(options, nats.RetryOnFailedConnect(true))...)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("raftwatch: the %s cannot connect to NATS: %w", name, err)
+	}
+	return conn, nil
+}
+
+// isLoginOrTLSError reports whether the server rejected the login, or TLS failed. Either needs an operator to
+// correct the configuration, so retrying is useless.
+func isLoginOrTLSError(err error) bool {
+	_, untrusted := errors.AsType[*tls.CertificateVerificationError](err)
+	return untrusted || slices.ContainsFunc([]error{
+		nats.ErrAuthorization, nats.ErrAuthExpired, nats.ErrAuthRevoked, nats.ErrAccountAuthExpired,
+		nats.ErrSecureConnRequired, nats.ErrSecureConnWanted,
+	}, func(one error) bool { return errors.Is(err, one) })
+}
+
+// customDialer returns the dialer that the application's options set, or nil.
+func customDialer(options []nats.Option) (nats.CustomDialer, error) {
+	var o nats.Options
+	for _, option := range options {
+		if option == nil {
+			continue
+		}
+		if err := option(&o); err != nil {
+			return nil, fmt.Errorf("%w: an option for the connections: %w", fanout.ErrBadOption, err)
+		}
+	}
+	return o.CustomDialer, nil
+}
+
+// position is the revision up to which this node knows that leaders have published. If it becomes leader, it
+// continues from there.
+type position struct {
+	mu    sync.Mutex
+	term  uint64 // 0 if nothing is known
+	value uint64
+}
+
+// update stores what a leader has announced. It ignores leaders of earlier terms, which may not
+// have noticed that their term is over.
+func (p *position) update(term, revision uint64) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if term >= p.term {
+		p.term, p.value = term, max(p.value, revision)
+	}
+}
+
+// get returns the revision, or nil if it is unknown.
+func (p *position) get() *uint64 {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.term == 0 {
+		return nil
+	}
+	return new(p.value)
+}
+
+// listen subscribes to the messages between nodes. The handlers run in goroutines of the
+// connection.
+func (p *publishing) listen() error {
+	subjects := p.o.Subjects
+	for subject, receive := range map[string]nats.MsgHandler{
+		subjects.Beacon():   p.receiveBeacon,
+		subjects.Progress(): p.receiveBeacon,
+		subjects.Ack():      p.receiveAck,
+		subjects.Reset():    p.receiveReset,
+	} {
+		if _, err := p.service.Subscribe(subject, receive); err != nil {
+			return fmt.Errorf("raftwatch: subscribe to %s: %w", subject, err)
+		}
+	}
+	return nil
+}
+
+// receiveBeacon handles beacons and progress messages. It records the leader's safe revision, and acknowledges the
+// events that this node has received.
+func (p *publishing) receiveBeacon(m *nats.Msg) {
+	b, err := protocol.DecodeBeacon(m)
+	if err != nil {
+		p.logger.Warn("ignored a malformed beacon", "error", err)
+		return
+	}
+	if b.Cluster != p.o.Cluster {
+		p.logger.Error("another cluster uses the same subjects on these NATS servers, so their events are mixed; use different PublishOptions.Subjects for one of the clusters", "cluster", b.Cluster, "leader", b.Node)
+		return
+	}
+	p.machine.published.update(b.Term, b.Safe)
+	p.setMembers()
+	ack, ok := p.received.Beacon(b, nil)
+	if !ok {
+		return
+	}
+	data, err := json.Marshal(ack)
+	if err != nil {
+		p.logger.Error("cannot acknowledge a beacon", "error", err)
+		return
+	}
+	// This fails while there is no connection. The node will acknowledge the next beacon.
+	_ = p.publisher.Publish(p.o.Subjects.Ack(), data)
+}
+
+// receiveAck records what another node has received.
+func (p *publishing) receiveAck(m *nats.Msg) {
+	ack, err := protocol.DecodeAck(m)
+	if err != nil {
+		p.logger.Warn("ignored a malformed acknowledgement", "error", err)
+		return
+	}
+	if ack.Cluster != p.o.Cluster {
+		return
+	}
+	if current := p.current.Load(); current != nil {
+		current.Acknowledge(ack)
+		return
+	}
+	p.acks.Ack(ack, time.Now())
+	if revision, ok := p.acks.ReceivedByAll(ack.Term); ok {
+		p.machine.published.update(ack.Term, revision)
+	}
+}
+
+// receiveReset records that a loss was announced.
+func (p *publishing) receiveReset(m *nats.Msg) {
+	r, err := protocol.DecodeReset(m)
+	if err != nil {
+		p.logger.Warn("ignored a malformed reset", "error", err)
+		return
+	}
+	if r.Cluster == p.o.Cluster {
+		p.received.Reset(r.Range)
+	}
+}
+
+// setMembers passes Raft's current member list to the AckTracker.
+func (p *publishing) setMembers() {
+	var ids []string
+	for _, server := range p.raft.GetConfiguration().Configuration().Servers {
+		ids = append(ids, string(server.ID))
+	}
+	p.acks.SetMembers(ids)
 }

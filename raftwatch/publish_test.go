@@ -1,21 +1,32 @@
 package raftwatch
 
 import (
+	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/hashicorp/raft"
+	wal "github.com/hashicorp/raft-wal"
 	"github.com/nats-io/nats-server/v2/server"
 	natsgo "github.com/nats-io/nats.go"
 
+	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/nats/protocol"
+	"github.com/watchcast/watchcast/nats/publisher"
 )
 
 // TestKilledLeaders: leaders are killed while others write. A plain subscriber receives every
@@ -39,8 +50,8 @@ func TestKilledLeaders(t *testing.T) {
 	m.equals(c.leader())
 }
 
-// TestOldLeader: a leader that was isolated still believes that it leads. Clients get the state of
-// the new leader, and miss no change.
+// TestOldLeader: an isolated leader still believes that it is the leader. Clients get the new leader's state, and
+// miss no change.
 func TestOldLeader(t *testing.T) {
 	t.Parallel()
 	broker, _ := natstest.StartBroker(t)
@@ -156,8 +167,8 @@ func TestOperatorRestores(t *testing.T) {
 	m.equals(leader)
 }
 
-// TestSeparateUsers: with the permissions in docs/protocol.md for two users of a node everything
-// works. No client can make the user that answers requests publish an event.
+// TestSeparateUsers: a node works with the two users whose permissions docs/protocol.md lists, and no client can
+// make the user that serves requests publish an event.
 func TestSeparateUsers(t *testing.T) {
 	t.Parallel()
 	events, requests := []string{"watch.>", "_watch.>"}, []string{"kv.>"}
@@ -196,9 +207,9 @@ func TestSeparateUsers(t *testing.T) {
 	l.complete() // fails for a message that is not an event
 }
 
-// TestBrokerComesAndGoes: Publish waits for a broker that is not running yet, and continues after a
-// restart of the broker.
-func TestBrokerComesAndGoes(t *testing.T) {
+// TestPublishSurvivesNATSRestart: Publish waits for a NATS server that is not running yet, and continues after a restart
+// of the NATS server.
+func TestPublishSurvivesNATSRestart(t *testing.T) {
 	t.Parallel()
 	port := freeport.Port(t)
 	url := fmt.Sprintf("nats://127.0.0.1:%d", port)
@@ -221,8 +232,8 @@ func TestBrokerComesAndGoes(t *testing.T) {
 	c.waitForBeacons()
 }
 
-// TestStopWithoutBroker: if everything was published, Publish ends at once although there is no broker.
-func TestStopWithoutBroker(t *testing.T) {
+// TestStopWithoutNATSServer: if everything was published, Publish returns immediately, even without a NATS server.
+func TestStopWithoutNATSServer(t *testing.T) {
 	t.Parallel()
 	broker, _ := natstest.StartBroker(t)
 	c := newCluster(t, 1, broker.ClientURL())
@@ -233,7 +244,7 @@ func TestStopWithoutBroker(t *testing.T) {
 	n.machineOptions = func(o *Options) { o.Logger = slog.New(slog.NewTextHandler(log, nil)) }
 	c.start()
 	last := c.apply("a=1")
-	// A subscriber may have the event before the node knows that the broker has it.
+	// A subscriber may have the event before the node knows that the NATS server has it.
 	wait.Eventually(t, "the broker has confirmed the change", func() bool {
 		published := n.machine.published.get()
 		return published != nil && *published >= last
@@ -249,9 +260,9 @@ func TestStopWithoutBroker(t *testing.T) {
 	n.published <- nil // for the node's stop, which waits for a result
 }
 
-// TestPublishEnds: when Publish has returned, the brokers have everything that was committed. If it
-// is called again in the same term, it continues the numbers of the beacons.
-func TestPublishEnds(t *testing.T) {
+// TestPublishDrainsOnExit: when Publish returns, the NATS servers have everything that was committed. A second call in the
+// same term continues the beacon numbering.
+func TestPublishDrainsOnExit(t *testing.T) {
 	t.Parallel()
 	broker, _ := natstest.StartBroker(t)
 	c := newCluster(t, 1, broker.ClientURL())
@@ -324,4 +335,324 @@ func TestSnapshotRestoredAgain(t *testing.T) {
 	if index <= 20 {
 		t.Errorf("the change is at %d, where the ring has been", index)
 	}
+}
+
+// TestRollingRestart: nodes are restarted one at a time, each when all nodes have received a beacon. No change is
+// missing, and none is announced as lost.
+func TestRollingRestart(t *testing.T) {
+	t.Parallel()
+	broker, _ := natstest.StartBroker(t)
+	c := newCluster(t, 3, broker.ClientURL())
+	c.makeFirstLeader()
+	c.start()
+	c.waitForBeacons()
+	l, m := c.listen(), c.mirror()
+	stop := c.load(5)
+	for i, n := range c.nodes {
+		c.waitForWrites(100)
+		next := c.nodes[(i+1)%3]
+		next.takeOver(n)
+		n.cancel()
+		n.published <- <-n.published
+		n.stop()
+		n.changed = next.changed // it takes over only when it has received a beacon
+		n.start()
+		c.waitForBeacons()
+	}
+	stop()
+	c.apply("end=1")
+	if resets := l.complete(); len(resets) > 0 {
+		t.Errorf("events were announced as lost: %v", resets)
+	}
+	m.equals(c.leader())
+}
+
+// TestFullClusterRestart: all nodes are restarted from their disks, with snapshots, so no node knows what
+// was published. That is announced, and clients get the state again, even if nothing more is
+// written.
+func TestFullClusterRestart(t *testing.T) {
+	t.Parallel()
+	broker, _ := natstest.StartBroker(t)
+	c := newCluster(t, 3, broker.ClientURL())
+	for _, n := range c.nodes {
+		n.onDisk(t.TempDir())
+	}
+	c.start()
+	c.waitForBeacons()
+	l, m := c.listen(), c.mirror()
+	stop := c.load(2)
+	c.waitForWrites(100)
+	stop()
+	last := c.apply("end=1")
+	m.equals(c.leader())
+	for _, n := range c.nodes {
+		n.waitFor(last)
+		if err := n.raft.Load().Snapshot().Error(); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, n := range c.nodes {
+		n.stop()
+	}
+	c.start()
+	wait.Eventually(t, "what was before is announced as lost", func() bool {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		return l.covered(1) && l.covered(last)
+	})
+	m.equals(c.leader())
+	c.mirror().equals(c.leader())
+	c.apply("behind=1")
+	l.complete()
+	m.equals(c.leader())
+}
+
+// onDisk makes the node store everything in a directory.
+func (n *node) onDisk(dir string) {
+	t := n.cluster.t
+	t.Helper()
+	log := filepath.Join(dir, "log")
+	if err := os.Mkdir(log, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	store, err := wal.Open(log)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		n.stop()
+		store.Close()
+	})
+	n.store, n.changed = store, timeouts(longTimeout)
+	if n.snapshots, err = raft.NewFileSnapshotStore(dir, 2, io.Discard); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// waitFor waits until the node has applied the entry at index.
+func (n *node) waitFor(index uint64) {
+	n.cluster.t.Helper()
+	wait.Eventually(n.cluster.t, string(n.id)+" has applied an entry", func() bool { return n.machine.index.revision() >= index })
+}
+
+// takeOver makes the node leader in place of one of the others.
+func (n *node) takeOver(others ...*node) {
+	n.cluster.t.Helper()
+	wait.Eventually(n.cluster.t, string(n.id)+" leads", func() bool {
+		if leader := n.cluster.leading(others); leader != nil {
+			leader.raft.Load().LeadershipTransferToServer(n.id, n.address).Error() // repeated until it works
+		}
+		return n.leads()
+	})
+}
+
+// TestFollowersTrackProgress: a follower learns the published revision from progress messages, so that it
+// republishes little when it becomes leader. It ignores leaders of earlier terms.
+func TestFollowersTrackProgress(t *testing.T) {
+	t.Parallel()
+	broker, _ := natstest.StartBroker(t)
+	c := newCluster(t, 2, broker.ClientURL())
+	follower := c.nodes[0] // without the other one it cannot become leader
+	follower.start()
+	conn := natstest.Dial(t, broker.ClientURL())
+	announce := func(term, safe uint64) {
+		t.Helper()
+		data, err := json.Marshal(protocol.Beacon{Cluster: "services", Term: term, Node: "n2", Seq: 1, Safe: safe})
+		if err == nil {
+			err = conn.Publish(protocol.Subjects{}.Progress(), data)
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	reaches := func(want uint64) {
+		t.Helper()
+		var got uint64
+		wait.Eventually(t, "the follower hears of progress", func() bool {
+			announce(5, want)
+			at := follower.machine.published.get()
+			if at != nil {
+				got = *at
+			}
+			return got >= want
+		})
+		if got != want {
+			t.Errorf("the follower knows revision %d; want %d", got, want)
+		}
+	}
+	reaches(40)
+	announce(4, 50)
+	reaches(41)
+}
+
+// TestOtherClusterIsIgnored: acknowledgements and resets from another cluster on the same subjects are ignored,
+// even if its nodes have the same IDs.
+func TestOtherClusterIsIgnored(t *testing.T) {
+	m, _ := newMachine(t)
+	p := &publishing{
+		machine:  m,
+		o:        PublishOptions{Cluster: "services"},
+		logger:   m.logger,
+		received: publisher.NewBeaconTracker("n1", false),
+		acks:     publisher.NewAckTracker("n1"),
+	}
+	p.acks.SetMembers([]string{"n2"})
+	message := func(v any) *natsgo.Msg {
+		data, err := json.Marshal(v)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return &natsgo.Msg{Data: data}
+	}
+	loses := func(seq uint64) bool {
+		ack, _ := p.received.Beacon(protocol.Beacon{Term: 5, Node: "n2", Seq: seq, After: seq - 1, Sent: 10 * seq}, nil)
+		return ack.Lost != nil
+	}
+	loses(1)
+	if !loses(3) {
+		t.Fatal("the node does not notice that it has missed a beacon")
+	}
+	for _, cluster := range []string{"another", "services"} {
+		own := cluster == "services"
+		p.receiveAck(message(protocol.Ack{Cluster: cluster, Term: 5, Node: "n2", Seq: 3, Received: 30}))
+		if known := m.published.get() != nil; known != own {
+			t.Errorf("after an acknowledgement of cluster %s, the node knows what was published: %v", cluster, known)
+		}
+		p.receiveReset(message(protocol.Reset{Cluster: cluster, Term: 5, Range: protocol.Range{From: 1, To: 30}}))
+		if loses(3) == own {
+			t.Errorf("after a reset of cluster %s, the node reports its loss: %v", cluster, !own)
+		}
+	}
+}
+
+// TestReadOnly: writes over NATS are rejected, and reads include everything applied.
+func TestReadOnly(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 1)
+	c.apply("db=1")
+	client := c.client()
+	_, err := client.Put(c.ctx, "service.db", []byte("2"))
+	if !errors.Is(err, &nats.Error{Code: nats.CodeBadRequest}) || !strings.Contains(err.Error(), "read-only") {
+		t.Errorf("a put is answered with %v", err)
+	}
+	_, err = client.Batch(c.ctx, []nats.Operation{{Key: "service.db", Delete: true}})
+	if !errors.Is(err, &nats.Error{Code: nats.CodeBadRequest}) {
+		t.Errorf("a batch is answered with %v", err)
+	}
+	if e, err := client.Get(c.ctx, "service.db"); err != nil || string(e.Value) != "1" {
+		t.Errorf("the value is %q, %v", e.Value, err)
+	}
+	if _, err := client.Get(c.ctx, "service.web"); !errors.Is(err, &nats.Error{Code: nats.CodeNotFound}) {
+		t.Errorf("a key that is not there is answered with %v", err)
+	}
+}
+
+// TestEventsOnly: without State there are events, and requests for the state get an error that says
+// why.
+func TestEventsOnly(t *testing.T) {
+	t.Parallel()
+	broker, _ := natstest.StartBroker(t)
+	c := newCluster(t, 1, broker.ClientURL())
+	c.nodes[0].machineOptions = func(o *Options) { o.State = nil }
+	c.start()
+	c.waitForBeacons()
+	l, m := c.listen(), c.mirror()
+	raw, err := c.client().Watch(c.ctx, "service.>", nats.WatchOptions{Raw: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer raw.Stop()
+	c.apply("db=1")
+	c.apply("db=2")
+	if resets := l.complete(); len(resets) > 0 {
+		t.Errorf("events were announced as lost: %v", resets)
+	}
+	for changes := 0; changes < 2; {
+		u, err := raw.Next(c.ctx)
+		if err != nil || u.Kind == nats.Lost {
+			t.Fatalf("after %d changes a raw watch has %+v, %v", changes, u, err)
+		}
+		if u.Kind == nats.Changed {
+			changes++
+		}
+	}
+	wait.Eventually(t, "a watch of the state ends", func() bool {
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		return m.err != nil
+	})
+	if !strings.Contains(m.err.Error(), "no state to read") {
+		t.Errorf("a watch of the state ends with %v", m.err)
+	}
+}
+
+// TestPublishRejectsBadOptions: Publish returns immediately for invalid options. The error says what is wrong, and contains
+// no password.
+func TestPublishRejectsBadOptions(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 1)
+	n, r := c.nodes[0], c.nodes[0].raft.Load().Raft
+	c.leader()
+	var log bytes.Buffer
+	m, _ := newMachine(t, func(o *Options) { o.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
+	good := PublishOptions{Cluster: "services", Node: n.id}
+	if err := m.Publish(c.ctx, r, c.url, good); !errors.Is(err, fanout.ErrBadOption) || !strings.Contains(err.Error(), "Machine.FSM") {
+		t.Errorf("with a Raft that has the inner state machine, Publish returns %v", err)
+	}
+	if !strings.Contains(log.String(), "Machine.FSM") {
+		t.Errorf("the log does not say why Publish has ended: %s", &log)
+	}
+	m.FSM()
+	for _, test := range []struct {
+		name string
+		r    *raft.Raft
+		url  string
+		o    PublishOptions
+		want string
+	}{
+		{"no Raft", nil, c.url, good, "raft.NewRaft"},
+		{"no URL", r, " ,", good, "nats://host:4222"},
+		{"a malformed URL", r, "nats://user:secret%@host:4222", good, "malformed"},
+		{"another scheme", r, "http://user:secret@host:8222", good, "http://user:xxxxx@host:8222"},
+		{"a malformed publisher URL", r, c.url, PublishOptions{Cluster: "c", Node: "n1", PublisherURL: "nats://"}, "PublisherURL"},
+		{"no cluster", r, c.url, PublishOptions{Node: n.id}, "PublishOptions.Cluster"},
+		{"no node", r, c.url, PublishOptions{Cluster: "services"}, "PublishOptions.Node"},
+		{"another node", r, c.url, PublishOptions{Cluster: "others", Node: "n9", Subjects: nats.Subjects{Watch: "others", KV: "other"}}, `the LocalID in Raft is "n1"`},
+		{"an option", r, c.url, PublishOptions{Cluster: "c", Node: "n1", Conn: []natsgo.Option{natsgo.RootCAs("/nowhere")}}, "/nowhere"},
+		{"subjects", r, c.url, PublishOptions{Cluster: "c", Node: "n1", Subjects: nats.Subjects{Watch: "a b"}}, "subject root"},
+	} {
+		err := m.Publish(c.ctx, test.r, test.url, test.o)
+		if err == nil || !strings.Contains(err.Error(), test.want) || strings.Contains(err.Error(), "secret") {
+			t.Errorf("%s: %v; want it to have %q, and no password", test.name, err, test.want)
+		}
+	}
+	if err := n.machine.Publish(c.ctx, r, c.url, good); !errors.Is(err, fanout.ErrBadOption) || !strings.Contains(err.Error(), "already") {
+		t.Errorf("a second Publish returns %v", err)
+	}
+}
+
+// TestPublishFailsOnRejectedLogin: if the NATS server rejects the login at the start, Publish returns an error.
+func TestPublishFailsOnRejectedLogin(t *testing.T) {
+	t.Parallel()
+	broker, _ := natstest.StartBroker(t, func(o *server.Options) { o.Username, o.Password = "known", "secret" })
+	c := newCluster(t, 1, broker.ClientURL())
+	c.start()
+	if err := natstest.Receive(t, c.ctx, "Publish ends", c.nodes[0].published); !errors.Is(err, natsgo.ErrAuthorization) {
+		t.Errorf("Publish returns %v", err)
+	}
+	c.nodes[0].published <- nil // for the node's stop, which waits for a result
+}
+
+// TestShutdown: Publish returns if Raft is shut down before.
+func TestShutdown(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 1)
+	c.waitForBeacons()
+	if err := c.nodes[0].raft.Load().Shutdown().Error(); err != nil {
+		t.Fatal(err)
+	}
+	if err := natstest.Receive(t, c.ctx, "Publish ends", c.nodes[0].published); !errors.Is(err, raft.ErrRaftShutdown) {
+		t.Errorf("Publish returns %v", err)
+	}
+	c.nodes[0].published <- nil // for the node's stop, which waits for a result
 }

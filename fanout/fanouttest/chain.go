@@ -28,19 +28,21 @@ func (v Verdict) String() string {
 	return fmt.Sprintf("verdict(%d)", uint8(v))
 }
 
-// Chain finds lost events by their PrevRevision. It is for subscribers that receive no
-// [fanout.Lagged] events. They must receive all operations and must not conflate.
+// Chain detects lost events by their PrevRevision. It is for subscribers that receive no [fanout.Lagged] events.
+// They must receive all operations and must not conflate.
 //
-// For each key the chain knows a base: the revision of the last event seen of the key, or otherwise
-// the revision at which the consumer read the state. An event at or below the base is a repeat.
-// Events were lost if PrevRevision is above the base, or if it is 0 although the key existed.
+// The chain tracks a base revision for each key: that of the key's last event, or else the revision at which the
+// consumer read the state. An event at or below the base is a duplicate. Events were lost if PrevRevision is above
+// the base, or if it is 0 although the key existed.
 //
-// A loss shows only at the key's next event, so the loss of a key's last event does not show. There
-// are two more cases that do not show. A key was created and deleted, both events were lost, and
-// the writer has forgotten the delete when the key's next event comes. Or a key was deleted that
-// the chain did not know to exist. Every other loss shows.
+// A loss shows only at the key's next event. The chain detects every loss, except:
 //
-// The zero value begins at revision 0 without any key. One goroutine at a time may use a Chain.
+//   - the loss of a key's last event;
+//   - the loss of both the creation and the deletion of a key, if the writer has forgotten the delete by the
+//     key's next event;
+//   - the lost deletion of a key that the chain did not know to exist.
+//
+// The zero value starts at revision 0 with no keys. One goroutine at a time may use a Chain.
 type Chain struct {
 	readRevision uint64
 	links        map[string]link
@@ -52,9 +54,8 @@ type link struct {
 	exists   bool
 }
 
-// Stand tells the chain that the consumer has read the state at revision. state holds the keys that
-// existed then. Events seen above revision remain known. A read that is older than the last one
-// changes nothing.
+// Stand records that the consumer has read state at revision. Events seen above that revision remain known. A read
+// that is older than the last one changes nothing.
 func (c *Chain) Stand(revision uint64, state State) {
 	if revision < c.readRevision {
 		return
@@ -72,9 +73,8 @@ func (c *Chain) Stand(revision uint64, state State) {
 	c.readRevision = revision
 }
 
-// See takes the next event and returns what it shows. Control events are Fresh and change nothing:
-// after a Lagged or Reset event the receiver must read the state again and call Stand. nil is
-// Fresh, too.
+// See records the next event and classifies it. Control events and nil are Fresh and change nothing. After a
+// Lagged or Reset event, the receiver must read the state again and call Stand.
 func (c *Chain) See(e *fanout.Event) Verdict {
 	if e == nil || e.Control() {
 		return Fresh

@@ -22,13 +22,22 @@ func TestChain(t *testing.T) {
 		keys   []string // keys that the consumer has found there
 		steps  []step
 	}{
-		{"from nothing", 0, nil, []step{{"a", 1, 0, put, Fresh}, {"b", 2, 0, put, Fresh}, {"a", 3, 1, put, Fresh}, {"a", 4, 3, del, Fresh}, {"a", 5, 4, put, Fresh}}},
+		{
+			"from nothing", 0, nil,
+			[]step{{"a", 1, 0, put, Fresh}, {"b", 2, 0, put, Fresh}, {"a", 3, 1, put, Fresh}, {"a", 4, 3, del, Fresh}, {"a", 5, 4, put, Fresh}},
+		},
 		{"first seen behind a loss", 0, nil, []step{{"a", 3, 1, put, Gap}, {"a", 4, 3, put, Fresh}}},
 		{"a loss in between", 0, nil, []step{{"a", 1, 0, put, Fresh}, {"a", 5, 3, put, Gap}, {"a", 6, 5, put, Fresh}}},
 		{"one key's loss is no other's", 0, nil, []step{{"a", 1, 0, put, Fresh}, {"b", 5, 3, put, Gap}, {"a", 6, 1, put, Fresh}}},
-		{"repeats", 0, nil, []step{{"a", 1, 0, put, Fresh}, {"a", 1, 0, put, Repeat}, {"a", 4, 1, put, Fresh}, {"a", 1, 0, put, Repeat}, {"a", 5, 4, put, Fresh}}},
+		{
+			"repeats", 0, nil,
+			[]step{{"a", 1, 0, put, Fresh}, {"a", 1, 0, put, Repeat}, {"a", 4, 1, put, Fresh}, {"a", 1, 0, put, Repeat}, {"a", 5, 4, put, Fresh}},
+		},
 		{"an older one, later", 0, nil, []step{{"a", 4, 2, put, Gap}, {"a", 2, 0, put, Repeat}}},
-		{"from a revision", 7, nil, []step{{"a", 9, 7, put, Fresh}, {"b", 10, 3, put, Fresh}, {"c", 12, 8, put, Gap}, {"d", 7, 0, put, Repeat}, {"e", 13, 0, put, Fresh}}},
+		{
+			"from a revision", 7, nil,
+			[]step{{"a", 9, 7, put, Fresh}, {"b", 10, 3, put, Fresh}, {"c", 12, 8, put, Gap}, {"d", 7, 0, put, Repeat}, {"e", 13, 0, put, Fresh}},
+		},
 		{"found there", 7, []string{"a"}, []step{{"a", 9, 7, put, Fresh}, {"a", 10, 0, put, Gap}}},
 		{"found there, deleted and made again", 7, []string{"a"}, []step{{"a", 9, 0, put, Gap}, {"a", 10, 9, put, Fresh}}},
 		{"not found there", 7, nil, []step{{"a", 9, 0, put, Fresh}}},
@@ -53,9 +62,9 @@ func TestChain(t *testing.T) {
 	}
 }
 
-// TestChainStands: a read includes what was lost before it. What was seen above its revision
+// TestChainAfterRead: a read includes what was lost before it. What was seen above its revision
 // remains known.
-func TestChainStands(t *testing.T) {
+func TestChainAfterRead(t *testing.T) {
 	var chain Chain
 	see := func(key string, revision, prev uint64, want Verdict) {
 		t.Helper()

@@ -12,8 +12,8 @@
 //
 // # Checks
 //
-// Each guarantee has a method that checks it. The method returns an error with the first failure and the
-// records around it, which wraps the error named here:
+// Each guarantee has a method that checks it. Its error shows the first failure and the surrounding records, and
+// wraps the sentinel listed here:
 //
 //   - [Receiver.Genuine], [ErrForeign]: the receiver gets only committed changes that match its filter and
 //     operations.
@@ -26,9 +26,9 @@
 //   - [Receiver.Converged], [ErrDiverged], [ErrStale]: a state that is read after a loss includes what was
 //     lost, and the consumer ends with the committed state.
 //
-// [Receiver.Check] runs all these checks. Before that it checks the log itself ([ErrHistory]). Some receivers
-// give weaker guarantees; the options [Conflated], [Ops], [AtLeastOnce], [Unmarked] and [Healing] say which.
-// If a Lagged event has a key, it reports lost changes of this key only.
+// [Receiver.Check] first checks the log itself ([ErrHistory]), and then runs all these checks. The options
+// [Conflated], [Ops], [AtLeastOnce], [Unmarked] and [Healing] describe receivers with weaker guarantees. A Lagged
+// event with a key reports lost changes to that key only.
 //
 // # Limits
 //

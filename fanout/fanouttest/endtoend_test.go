@@ -15,8 +15,8 @@ import (
 	. "github.com/watchcast/watchcast/fanout/fanouttest"
 )
 
-// patience ends a test that would otherwise wait for ever because of a bug.
-const patience = 60 * time.Second
+// hangTimeout ends a test that a bug would otherwise hang.
+const hangTimeout = 60 * time.Second
 
 // TestEndToEnd checks all guarantees for watchers of every kind at the same time: of a key, of
 // patterns and of all keys, with each policy, fast and slow, and beginning now, at a revision or
@@ -39,7 +39,7 @@ const (
 )
 
 func testEndToEnd(t *testing.T) {
-	ctx, cancel := context.WithTimeoutCause(t.Context(), patience, errors.New("a consumer or the writer waits for ever"))
+	ctx, cancel := context.WithTimeoutCause(t.Context(), hangTimeout, errors.New("a consumer or the writer waits for ever"))
 	defer cancel()
 	w := newWorld(t)
 	running, stop := context.WithCancel(ctx)
@@ -80,7 +80,7 @@ func testEndToEnd(t *testing.T) {
 	}
 }
 
-// world is a program with watches.
+// world is an application with watches.
 type world struct {
 	*author
 	ring       *fanout.Ring

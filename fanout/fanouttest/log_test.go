@@ -10,8 +10,8 @@ import (
 	. "github.com/watchcast/watchcast/fanout/fanouttest"
 )
 
-// TestLogRefuses: invalid changes are an error of the log, not of a receiver.
-func TestLogRefuses(t *testing.T) {
+// TestLogRejectsInvalidChanges: invalid changes are an error of the log, not of a receiver.
+func TestLogRejectsInvalidChanges(t *testing.T) {
 	put := func(revision uint64, key string, prev uint64) *fanout.Event {
 		return &fanout.Event{Op: fanout.Put, Key: key, Revision: revision, PrevRevision: prev, Value: []byte("v")}
 	}

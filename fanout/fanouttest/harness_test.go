@@ -7,9 +7,14 @@ import (
 	"testing"
 	"time"
 
+	"go.uber.org/goleak"
+
 	"github.com/watchcast/watchcast/fanout"
 	. "github.com/watchcast/watchcast/fanout/fanouttest"
 )
+
+// No test may leave a goroutine behind.
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // author is a writer that fills in all fields of its events, like a state machine.
 type author struct {
@@ -51,6 +56,7 @@ func (a *author) commit(events ...*fanout.Event) {
 }
 
 func (a *author) put(revision uint64, key string) { a.commit(a.change(fanout.Put, key, revision)) }
+
 func (a *author) del(revision uint64, key string) { a.commit(a.change(fanout.Delete, key, revision)) }
 
 // batch puts the keys, and deletes those with a minus sign.

@@ -14,19 +14,18 @@ import (
 	"github.com/watchcast/watchcast/nats/service"
 )
 
-// retryPause is the time between two attempts of something that should work at once.
+// retryPause is the delay before retrying an operation that normally succeeds immediately.
 const retryPause = 100 * time.Millisecond
 
-// answerTime is how long answers to requests may take after the end of Publish.
-const answerTime = time.Second
+// replyTimeout is how long pending replies may take after the context of Publish ends.
+const replyTimeout = time.Second
 
-// term is a term in which this node is the leader. It has one goroutine that publishes and one that
-// answers requests.
+// term is a Raft term in which this node is the leader. One goroutine publishes, and another serves requests.
 type term struct {
 	*publishing
 	number uint64
 	cancel context.CancelFunc
-	done   chan struct{} // closed when its goroutines have ended
+	done   chan struct{} // closed when its goroutines have exited
 }
 
 // lastTerm describes the last term in which this node was the leader.
@@ -35,8 +34,8 @@ type lastTerm struct {
 	beacons uint64 // number of beacons sent in it
 }
 
-// lead starts a term, which ends with ctx or with [term.end]. If it ends for another reason, ended
-// receives the error.
+// lead starts a term, which runs until ctx ends or [term.end] is called. If it stops for another reason, it sends
+// the error to ended.
 func (p *publishing) lead(ctx context.Context, number uint64, ended chan<- error) *term {
 	running, cancel := context.WithCancel(ctx)
 	t := &term{publishing: p, number: number, cancel: cancel, done: make(chan struct{})}
@@ -60,8 +59,8 @@ func (t *term) end() {
 	}
 }
 
-// run publishes and answers requests until ctx ends. If publishCtx, the context of Publish, has
-// ended too, run first publishes what has been committed.
+// run publishes and serves requests until ctx ends. If publishCtx, the context of Publish, has also ended, run
+// first publishes the committed changes.
 func (t *term) run(ctx, publishCtx context.Context) error {
 	begin, ok := t.awaitEarlierTerms(ctx)
 	if !ok {
@@ -84,7 +83,7 @@ func (t *term) run(ctx, publishCtx context.Context) error {
 		Logger:   logging.Unlimited(t.logger),
 	}
 	if m.last.number == t.number {
-		o.Beacons = m.last.beacons // continue the numbers of an earlier call of Publish
+		o.Beacons = m.last.beacons // continue the numbering of an earlier call of Publish
 	}
 	t.setMembers()
 	events, err := publisher.New(o)
@@ -98,7 +97,7 @@ func (t *term) run(ctx, publishCtx context.Context) error {
 	var tasks sync.WaitGroup
 	closed := make(chan error, 1)
 	tasks.Go(func() { closed <- events.Run(publishing) })
-	tasks.Go(func() { t.answer(ctx) })
+	tasks.Go(func() { t.serve(ctx) })
 	select {
 	case <-ctx.Done():
 		if publishCtx.Err() != nil {
@@ -108,8 +107,8 @@ func (t *term) run(ctx, publishCtx context.Context) error {
 	}
 	stop()
 	t.cancel()
-	defer context.AfterFunc(publishCtx, func() { // answer may be waiting for a broker that does not respond
-		time.AfterFunc(answerTime, t.service.Close)
+	defer context.AfterFunc(publishCtx, func() { // serve may be waiting for an unresponsive server
+		time.AfterFunc(replyTimeout, t.service.Close)
 	})()
 	tasks.Wait()
 	m.last = lastTerm{t.number, events.Beacons()}
@@ -118,12 +117,12 @@ func (t *term) run(ctx, publishCtx context.Context) error {
 }
 
 func (t *term) leading() bool {
-	number, leads := t.leads()
-	return leads && number == t.number
+	number, isLeader := t.leadership()
+	return isLeader && number == t.number
 }
 
-// awaitEarlierTerms waits until everything from earlier terms has been applied, and returns where
-// to begin. It returns false if the term is over.
+// awaitEarlierTerms waits until everything from earlier terms has been applied, and returns where to start
+// publishing. It returns false if the term is over.
 func (t *term) awaitEarlierTerms(ctx context.Context) (begin publishStart, ok bool) {
 	index := t.machine.index
 	for missing := uint64(1); missing > 0; {
@@ -144,9 +143,9 @@ func (t *term) awaitEarlierTerms(ctx context.Context) (begin publishStart, ok bo
 // maxBarriers is the maximum number of barriers at a time.
 const maxBarriers = 1024
 
-// barrier appends that many entries without content to the log. It returns when everything before
-// them has been applied, or when ctx ends. If Raft is shut down, it does not answer for entries
-// that the state machine has not reached. Then the goroutine that waits for the answer remains.
+// barrier appends the given number of empty entries to the log. It returns when everything before them has been
+// applied, or when ctx ends. If Raft shuts down, it never responds for entries that the state machine has not
+// reached, and the goroutine that waits for the response leaks.
 func barrier(ctx context.Context, r *raft.Raft, entries uint64) error {
 	applied := make(chan error, 1)
 	go func() {
@@ -164,8 +163,8 @@ func barrier(ctx context.Context, r *raft.Raft, entries uint64) error {
 	}
 }
 
-// answer answers requests until ctx ends.
-func (t *term) answer(ctx context.Context) {
+// serve serves requests until ctx ends.
+func (t *term) serve(ctx context.Context) {
 	for ctx.Err() == nil {
 		if !t.service.IsConnected() {
 			pause(ctx, retryPause)
@@ -189,8 +188,8 @@ func (t *term) answer(ctx context.Context) {
 	}
 }
 
-// drain publishes what has been committed and tells the other nodes. Without a broker it waits only
-// if there is something to publish.
+// drain publishes the committed changes and notifies the other nodes. Without a NATS server, it waits only if
+// there is something to publish.
 func (t *term) drain(ctx context.Context, events *publisher.Publisher) {
 	ctx, cancel := context.WithTimeout(ctx, DrainTime)
 	defer cancel()
@@ -198,7 +197,7 @@ func (t *term) drain(ctx context.Context, events *publisher.Publisher) {
 	err := events.Drain(ctx, revision)
 	for err != nil && ctx.Err() == nil { // the connection was lost, and is being restored
 		if events.Confirmed() >= revision && !t.publisher.IsConnected() {
-			return // nothing is left to publish, and the other nodes cannot be told
+			return // nothing is left to publish, and the other nodes cannot be notified
 		}
 		pause(ctx, retryPause)
 		err = events.Drain(ctx, revision)

@@ -2,12 +2,16 @@ package raftwatch
 
 import (
 	"context"
+	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
+	"iter"
 	"log/slog"
 	"maps"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -15,17 +19,116 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
+	natsgo "github.com/nats-io/nats.go"
+	"go.uber.org/goleak"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/internal/testing/longtest"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/nats/protocol"
 )
+
+// TestMain fails if a test leaks a goroutine, except for those that wait for Raft after its shutdown; see barrier.
+func TestMain(m *testing.M) {
+	longtest.AtOnce(4)
+	goleak.VerifyTestMain(m, goleak.IgnoreAnyFunction("github.com/hashicorp/raft.(*logFuture).Error"), goleak.IgnoreAnyFunction("github.com/hashicorp/raft.(*deferError).Error"))
+}
+
+// services is a state machine without watches, a registry of services. An entry consists of words:
+// "db=10.0.0.1 -web" registers db and removes web.
+type services struct {
+	mu        sync.Mutex
+	addresses map[string]string
+	applied   func(l *raft.Log, words []string) // called for each entry; may be nil
+}
+
+func newServices() *services { return &services{addresses: make(map[string]string)} }
+
+// Apply returns the words that have changed something.
+func (s *services) Apply(l *raft.Log) any {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	var changed []string
+	for _, word := range strings.Fields(string(l.Data)) {
+		name, address, register := strings.Cut(word, "=")
+		before, known := s.addresses[strings.TrimPrefix(name, "-")]
+		switch {
+		case register && (!known || before != address):
+			s.addresses[name] = address
+		case !register && known:
+			delete(s.addresses, name[1:])
+		default:
+			continue
+		}
+		changed = append(changed, word)
+	}
+	if s.applied != nil {
+		s.applied(l, changed)
+	}
+	return changed
+}
+
+func (s *services) state() map[string]string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return maps.Clone(s.addresses)
+}
+
+func (s *services) Snapshot() (raft.FSMSnapshot, error) { return snapshot(s.state()), nil }
+
+func (s *services) Restore(r io.ReadCloser) error {
+	var addresses map[string]string
+	if err := json.NewDecoder(r).Decode(&addresses); err != nil {
+		return err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.addresses = addresses
+	return nil
+}
+
+type snapshot map[string]string
+
+func (s snapshot) Persist(sink raft.SnapshotSink) error {
+	if err := json.NewEncoder(sink).Encode(s); err != nil {
+		return errors.Join(err, sink.Cancel())
+	}
+	return sink.Close()
+}
+
+func (snapshot) Release() {}
+
+// All is the function for Options.State.
+func (s *services) All() iter.Seq2[string, []byte] {
+	return func(yield func(string, []byte) bool) {
+		for name, address := range s.state() {
+			if !yield("service."+name, []byte(address)) {
+				return
+			}
+		}
+	}
+}
+
+// changesOf is the function for Options.Changes.
+func changesOf(_ *raft.Log, result any) (changes []fsm.Change) {
+	for _, word := range result.([]string) {
+		if name, address, register := strings.Cut(word, "="); register {
+			changes = append(changes, fsm.Change{Op: fanout.Put, Key: "service." + name, Value: []byte(address)})
+		} else {
+			changes = append(changes, fsm.Change{Op: fanout.Delete, Key: "service." + name[1:]})
+		}
+	}
+	return changes
+}
 
 // cluster is a service registry under Raft, with in-memory transports.
 type cluster struct {
 	t       *testing.T
 	ctx     context.Context
-	url     string // of the brokers
+	url     string // of the NATS servers
 	members raft.Configuration
 	nodes   []*node
 	history *history
@@ -36,12 +139,12 @@ type node struct {
 	cluster *cluster
 	id      raft.ServerID
 	address raft.ServerAddress
-	url     string // of the broker; nodes may use different ones
+	url     string // of the NATS server; nodes may use different ones
 	changed func(*raft.Config)
 	options PublishOptions // Cluster and Node are set by start
 
 	machineOptions func(*Options)
-	again          int // how often the snapshot is restored before Raft starts
+	again          int // number of times that the snapshot is restored before Raft starts
 
 	// The stores remain when the node is restarted.
 	store interface {
@@ -70,7 +173,14 @@ func newCluster(t *testing.T, size int, url string) *cluster {
 	c := &cluster{t: t, ctx: natstest.Context(t), url: url, history: &history{}}
 	for i := range size {
 		id := fmt.Sprint("n", i+1)
-		n := &node{cluster: c, id: raft.ServerID(id), address: raft.ServerAddress(id), url: url, changed: func(*raft.Config) {}, machineOptions: func(*Options) {}}
+		n := &node{
+			cluster:        c,
+			id:             raft.ServerID(id),
+			address:        raft.ServerAddress(id),
+			url:            url,
+			changed:        func(*raft.Config) {},
+			machineOptions: func(*Options) {},
+		}
 		n.store, n.snapshots = raft.NewInmemStore(), raft.NewInmemSnapshotStore()
 		c.nodes = append(c.nodes, n)
 		c.members.Servers = append(c.members.Servers, raft.Server{ID: n.id, Address: n.address})
@@ -90,20 +200,20 @@ func timeouts(d time.Duration) func(*raft.Config) {
 	}
 }
 
-// makeFirstLeader makes the first node the leader. It stays leader until it is isolated or
-// transfers the leadership, even on a busy machine.
+// makeFirstLeader makes the first node the leader. It stays leader until it is isolated or transfers the
+// leadership, even on a busy host.
 func (c *cluster) makeFirstLeader() (leader *node) {
 	for _, n := range c.nodes {
 		n.changed = timeouts(time.Minute)
 	}
-	c.nodes[0].changed = timeouts(patientTimeout)
+	c.nodes[0].changed = timeouts(longTimeout)
 	return c.nodes[0]
 }
 
-// patientTimeout outlasts the pauses of a busy machine and its disk.
-const patientTimeout = 5 * time.Second
+// longTimeout outlasts the pauses of a busy host and its disk.
+const longTimeout = 5 * time.Second
 
-// startCluster returns a running cluster with its own broker.
+// startCluster returns a running cluster with its own NATS server.
 func startCluster(t *testing.T, size int) *cluster {
 	t.Helper()
 	broker, _ := natstest.StartBroker(t)
@@ -175,7 +285,8 @@ func (n *node) startRaft() {
 	_, n.transport = raft.NewInmemTransport(n.address)
 	n.connect()
 	conf := n.config()
-	if err := raft.BootstrapCluster(conf, n.store, n.store, n.snapshots, n.transport, n.cluster.members); err != nil && err != raft.ErrCantBootstrap {
+	if err := raft.BootstrapCluster(conf, n.store, n.store, n.snapshots, n.transport,
+		n.cluster.members); err != nil && err != raft.ErrCantBootstrap {
 		t.Fatal(err)
 	}
 	r, err := raft.NewRaft(conf, n.machine.FSM(), n.store, n.store, n.snapshots, n.transport)
@@ -243,7 +354,7 @@ func (c *cluster) leader(among ...*node) (leader *node) {
 	return leader
 }
 
-// leading returns a node that leads now, or nil.
+// leading returns the current leader, or nil.
 func (c *cluster) leading(among []*node) *node {
 	if len(among) == 0 {
 		among = c.nodes
@@ -296,7 +407,7 @@ func (c *cluster) propose(words string, among []*node) (index uint64, ok bool) {
 	}
 }
 
-// load writes random services until stop is called. stop waits for the writes that are under way.
+// load writes random services until stop is called, which waits for the writes in flight.
 func (c *cluster) load(seed uint64, among ...*node) (stop func()) {
 	c.t.Helper()
 	ctx, cancel := context.WithCancel(c.ctx)
@@ -375,4 +486,178 @@ func wordOf(e *fanout.Event) string {
 		return name + "=" + string(e.Value)
 	}
 	return "-" + name
+}
+
+// listener is a plain subscriber to events, resets and beacons.
+type listener struct {
+	cluster  *cluster
+	subjects protocol.Subjects
+
+	mu      sync.Mutex
+	events  map[uint64][]string // words by revision, without repeats
+	last    map[string]uint64   // last revision of each key
+	resets  []protocol.Range
+	beacons []protocol.Beacon
+}
+
+func (c *cluster) listen() *listener {
+	c.t.Helper()
+	l := &listener{cluster: c, events: make(map[uint64][]string), last: make(map[string]uint64)}
+	conn := natstest.Dial(c.t, c.url)
+	for subject, receive := range map[string]natsgo.MsgHandler{
+		l.subjects.Events(">"): l.event,
+		l.subjects.Reset():     l.reset,
+		l.subjects.Beacon():    l.beacon,
+	} {
+		if _, err := conn.Subscribe(subject, receive); err != nil {
+			c.t.Fatal(err)
+		}
+	}
+	natstest.Flush(c.t, c.ctx, conn)
+	return l
+}
+
+func (l *listener) event(m *natsgo.Msg) {
+	e, err := l.subjects.DecodeEvent(m)
+	if err != nil {
+		l.cluster.t.Error(err)
+		return
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if e.Revision > l.last[e.Key] {
+		l.last[e.Key] = e.Revision
+		l.events[e.Revision] = append(l.events[e.Revision], wordOf(e))
+	}
+}
+
+func (l *listener) reset(m *natsgo.Msg) {
+	r, err := protocol.DecodeReset(m)
+	if err != nil {
+		l.cluster.t.Error(err)
+		return
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.resets = append(l.resets, r.Range)
+}
+
+func (l *listener) beacon(m *natsgo.Msg) {
+	b, err := protocol.DecodeBeacon(m)
+	if err != nil {
+		l.cluster.t.Error(err)
+		return
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.beacons = append(l.beacons, b)
+}
+
+// complete waits until every committed change was received or is covered by a reset. It returns the
+// resets.
+func (l *listener) complete() []protocol.Range {
+	t := l.cluster.t
+	t.Helper()
+	var missing uint64
+	defer func() {
+		if t.Failed() {
+			t.Logf("revision %d has not come; resets: %v", missing, l.resets)
+		}
+	}()
+	wait.Eventually(t, "every change has come", func() bool {
+		committed := l.cluster.history.all()
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		for revision, words := range committed {
+			if !slices.Equal(l.events[revision], words) && !l.covered(revision) {
+				missing = revision
+				return false
+			}
+		}
+		return true
+	})
+	committed := l.cluster.history.all()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for revision, words := range l.events {
+		if !slices.Equal(words, committed[revision]) && !l.covered(revision) {
+			t.Errorf("revision %d came as %v, and is %v", revision, words, committed[revision])
+		}
+	}
+	return slices.Clone(l.resets)
+}
+
+func (l *listener) covered(revision uint64) bool {
+	return slices.ContainsFunc(l.resets, func(r protocol.Range) bool { return r.From <= revision && revision <= r.To })
+}
+
+// mirror is the state that results from the updates of a self-healing client.
+type mirror struct {
+	cluster *cluster
+	watch   *nats.Watch
+
+	mu        sync.Mutex
+	addresses map[string]string
+	stale     bool
+	err       error
+}
+
+func (c *cluster) client() *nats.Client {
+	c.t.Helper()
+	client, err := nats.NewClient(nats.ClientOptions{Conn: natstest.Dial(c.t, c.url, nats.ClientConn()...), Verify: 2 * time.Second})
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	c.t.Cleanup(client.Close)
+	return client
+}
+
+func (c *cluster) mirror() *mirror {
+	c.t.Helper()
+	m := &mirror{cluster: c, addresses: make(map[string]string), stale: true}
+	var err error
+	if m.watch, err = c.client().Watch(context.Background(), "service.>", nats.WatchOptions{}); err != nil {
+		c.t.Fatal(err)
+	}
+	var following sync.WaitGroup
+	following.Go(m.follow)
+	c.t.Cleanup(func() {
+		m.watch.Stop()
+		following.Wait()
+	})
+	return m
+}
+
+func (m *mirror) follow() {
+	for u := range m.watch.Updates() {
+		m.mu.Lock()
+		switch u.Kind {
+		case nats.Changed:
+			name := u.Event.Key[len("service."):]
+			if u.Event.Op == fanout.Put {
+				m.addresses[name] = string(u.Event.Value)
+			} else {
+				delete(m.addresses, name)
+			}
+		case nats.Synced, nats.Fresh:
+			m.stale = false
+		case nats.Stale:
+			m.stale = true
+		}
+		m.mu.Unlock()
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.err = m.watch.Err()
+}
+
+// equals waits until the client has the same state as the node, and reports that it is up to date.
+func (m *mirror) equals(n *node) {
+	t := m.cluster.t
+	t.Helper()
+	wait.Eventually(t, "the client has the state", func() bool {
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		return !m.stale && maps.Equal(m.addresses, n.services.state())
+	})
 }
