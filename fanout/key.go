@@ -124,9 +124,22 @@ func ParseSubjectForm(s string) (string, error) {
 		return "", err
 	}
 	if canonical := SubjectForm(key); canonical != s {
-		return "", fmt.Errorf("%w: %q is not the subject of this key; write %q", ErrBadKey, s, canonical)
+		return "", fmt.Errorf("%w: %q is not the subject of this key; %s", ErrBadKey, s, spellingAdvice(s, canonical))
 	}
 	return key, nil
+}
+
+// spellingAdvice suggests how to correct s. A needless escape is ambiguous, because keys can contain it literally: a
+// typed import stores the name example.org as example%2Eorg.
+func spellingAdvice(s, canonical string) string {
+	if strings.Count(s, "%") <= strings.Count(canonical, "%") {
+		return fmt.Sprintf("write %q", canonical)
+	}
+	if strings.Count(s, "%2E") > strings.Count(canonical, "%2E") {
+		dotted, _ := unescape(strings.ReplaceAll(s, "%2E", "%252E")) // the escapes of s are valid
+		return fmt.Sprintf("write %q for a dot inside a name, as import --typed stores it, or write %q for separate tokens", SubjectForm(dotted), canonical)
+	}
+	return fmt.Sprintf("write %q, or %q if the key itself contains the %%", canonical, SubjectForm(s))
 }
 
 func unescape(s string) (string, error) {

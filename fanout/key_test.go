@@ -129,6 +129,8 @@ func TestParseSubjectFormRejects(t *testing.T) {
 		{strings.Repeat("a", MaxKeyBytes+1), "the limit is 1024"},
 		{"%41", `write "A"`},
 		{"a%2Eb", `write "a.b"`},
+		{"x.a%20b%2Ec", `write "x.a%20b%252Ec" for a dot inside a name`},
+		{"a%2Fb", `write "a/b", or "a%252Fb"`},
 		{"a..b", `write "a.%2Eb"`},
 		{".a", `write "%2Ea"`},
 		{"a.", `write "a%2E"`},

@@ -82,7 +82,7 @@ func checkToken(token string, last bool) error {
 		size := plainBytes(raw, i, -1)
 		if raw[i] == '.' {
 			if i > 0 && (i < len(raw)-1 || !last) {
-				return errors.New("no key can match it: a dot is written as %2E only at the start of a token or at the end of a key")
+				return errors.New("no key can match it: a dot is written as %2E only at the start of a token or at the end of a key; write %252E for a dot inside a name, as import --typed stores it")
 			}
 			size = 0
 		}

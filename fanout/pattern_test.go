@@ -56,7 +56,7 @@ var patterns = []struct {
 	{"a.%2e", "upper-case"},
 	{"a%2Eb", `write "a.b"`},
 	{"a%2Eb.*", `"a%2Eb.*": no key can match it: a dot is written as %2E only at the start`},
-	{"*.a%2Eb", "no key can match it: a dot"},
+	{"*.a%2Eb", "write %252E for a dot inside a name"},
 	{"a%2E.*", "no key can match it: a dot"},
 	{"%2E%2E.>", "no key can match it: a dot"},
 	{"*.%2E%2E%2E", "no key can match it: a dot"},

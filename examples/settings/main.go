@@ -1,5 +1,5 @@
-// Command settings is a program with typed settings that change while it runs. Here they come from a [fanout.Bus] in the
-// same program; a client of a cluster ([nats.Dial]) or a node is a [fanout.Source], too.
+// Command settings decodes live settings into a struct. Here they come from an in-process [fanout.Bus]; the mirror of a
+// client (nats.Dial) or of an embedded node works the same way.
 //
 //	go run -C examples ./settings
 package main
@@ -8,43 +8,13 @@ import (
 	"context"
 	"fmt"
 	"log"
-	"strconv"
 
 	"github.com/watchcast/watchcast/fanout"
 )
 
-// settings are what the program needs, with defaults for keys that do not exist.
 type settings struct {
-	level   string
-	workers int
-}
-
-func parse(s *fanout.State) (c settings, err error) {
-	c = settings{level: "info", workers: 4}
-	if v, ok := s.Get("app.level"); ok {
-		c.level = string(v)
-	}
-	if v, ok := s.Get("app.workers"); ok {
-		c.workers, err = strconv.Atoi(string(v))
-	}
-	return c, err
-}
-
-// follow calls use with the settings at once, and again when they have changed. Wrong ones are left out.
-func follow(ctx context.Context, source fanout.Source, use func(settings)) error {
-	m, err := source.Mirror(ctx, "app.>")
-	if err != nil {
-		return err
-	}
-	defer m.Close()
-	for range m.Changes(ctx) {
-		if c, err := parse(m.State()); err != nil {
-			log.Printf("the settings stay as they are: %v", err)
-		} else {
-			use(c)
-		}
-	}
-	return m.Err()
+	Level   string
+	Workers int
 }
 
 func main() {
@@ -59,21 +29,28 @@ func run(ctx context.Context) error {
 		return err
 	}
 	defer bus.Close()
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	return follow(ctx, bus, func(c settings) {
-		fmt.Printf("%d workers, level %s\n", c.workers, c.level)
-		switch { // another part of the program changes them
-		case c.level == "info":
-			_, err = bus.Put("app.level", []byte("debug"))
-		case c.workers == 4:
-			_, err = bus.Put("app.workers", []byte("8"))
-		default:
-			cancel()
+	m, err := bus.Mirror(ctx, "app.>")
+	if err != nil {
+		return err
+	}
+	defer m.Close()
+
+	edits := [][2]string{{"app.level", "debug"}, {"app.workers", "8"}} // as an operator would make them
+	for range m.Changes(ctx) {
+		s := settings{Level: "info", Workers: 4} // the defaults
+		if err := m.State().Decode("app", &s); err != nil {
+			log.Printf("keeping the previous settings: %v", err)
+			continue
 		}
-		if err != nil {
-			log.Print(err)
-			cancel()
+		fmt.Printf("%d workers, level %s\n", s.Workers, s.Level)
+
+		if len(edits) == 0 {
+			return nil
 		}
-	})
+		if _, err := bus.Put(edits[0][0], []byte(edits[0][1])); err != nil {
+			return err
+		}
+		edits = edits[1:]
+	}
+	return m.Err()
 }

@@ -145,6 +145,7 @@ type Node struct {
 	Members []*Node // in the order in which they were added
 
 	byToken map[string]*Node
+	part    string // where the node is inside the JSON value of Key, such as [0].host; empty for a key
 }
 
 // At returns the node of a key in the tree whose root is n, and creates it if necessary.

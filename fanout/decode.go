@@ -1,0 +1,42 @@
+package fanout
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/watchcast/watchcast/internal/typed"
+)
+
+// Decode stores the keys under prefix in the struct or map that target points to. With the prefix "app" (or "app.>"), the
+// key app.db.port sets the field DB.Port. An empty prefix selects all keys.
+//
+// Values are typed as by "watchcast import --typed": one that is valid JSON means that JSON, and any other is a string.
+// Decode follows [encoding/json.Unmarshal], including the names in json tags, with these differences:
+//
+//   - A name matches a field regardless of case, underscores and hyphens, so max_conns sets MaxConns.
+//   - A [time.Duration] is a string such as 30s.
+//   - A string or []byte field also accepts a number or a boolean, as it is spelled. Bytes are not decoded from base64.
+//
+// Fields without a key keep their values, so set the defaults first. To have a deleted key return to its default, decode
+// each state into a new copy of the defaults. Decode never modifies the maps, slices and pointers that such a copy shares.
+//
+// If a value does not fit its field, the error names the key, and target is unchanged. Keys without a field are ignored.
+func (s *State) Decode(prefix string, target any) error {
+	prefix = strings.TrimSuffix(strings.TrimSuffix(prefix, ">"), ".")
+	if strings.Contains("."+prefix+".", ".*.") {
+		return fmt.Errorf("fanout: the prefix %q contains a wildcard; pass the tokens before it", prefix)
+	}
+	root := new(typed.Node)
+	if s.entries != nil {
+		for key, e := range s.entries.All(prefix, "", 0) {
+			root.At(key).Set(e.Value)
+		}
+	}
+	if prefix != "" {
+		root = root.At(prefix)
+	}
+	if err := root.Decode(target); err != nil {
+		return fmt.Errorf("fanout: %w", err)
+	}
+	return nil
+}

@@ -1,0 +1,124 @@
+package fanout_test
+
+import (
+	"net/netip"
+	"reflect"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/watchcast/watchcast/fanout"
+)
+
+type database struct {
+	Host    string
+	Port    int
+	Timeout time.Duration
+}
+
+type logging struct{ Level string }
+
+type appSettings struct {
+	logging
+	Pin      string `json:"code"`
+	Tag      string
+	MaxConns uint8
+	Debug    bool
+	Hosts    []string
+	DB       *database
+	Shards   map[string]database
+	Replicas []database
+	Addr     netip.Addr
+	Cert     []byte
+	Extra    any
+	Skipped  string `json:"-"`
+}
+
+func defaultSettings() appSettings {
+	return appSettings{
+		logging: logging{"info"}, MaxConns: 4, Hosts: []string{"x", "y"},
+		DB: &database{Host: "localhost", Port: 1}, Shards: map[string]database{"eu": {Port: 2}},
+	}
+}
+
+// stateWith returns a mirror's state with the given key=value pairs.
+func stateWith(t *testing.T, pairs ...string) *fanout.State {
+	t.Helper()
+	bus, err := fanout.NewBus(fanout.BusOptions{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer bus.Close()
+	for _, pair := range pairs {
+		key, value, _ := strings.Cut(pair, "=")
+		if _, err := bus.Put(key, []byte(value)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	m, err := bus.Mirror(t.Context(), ">")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer m.Close()
+	return m.State()
+}
+
+func TestDecode(t *testing.T) {
+	s := stateWith(t, `app.code="0123"`, "app.tag=1.10", "app.max_conns=8\n", "app.debug=true", `app.hosts=["a"]`, "app.level=null",
+		"app.db={}", "app.db.timeout=5s", "app.shards.eu.host=e", `app.shards.example%2Eorg={"port":3}`, `app.replicas=[{"timeout":"1m"}]`,
+		"app.addr=10.0.0.1", "app.cert=\xff", "app.extra.a=1", "app.extra.b=text", "app.skipped=x", "app.unknown=1", "app.unknown.a=1",
+		"apple.tag=other")
+	want := appSettings{
+		logging: logging{"info"}, Pin: "0123", Tag: "1.10", MaxConns: 8, Debug: true, Hosts: []string{"a"},
+		DB:       &database{"localhost", 1, 5 * time.Second},
+		Shards:   map[string]database{"eu": {Host: "e", Port: 2}, "example.org": {Port: 3}},
+		Replicas: []database{{Timeout: time.Minute}},
+		Addr:     netip.MustParseAddr("10.0.0.1"), Cert: []byte{0xff}, Extra: map[string]any{"a": 1.0, "b": "text"},
+	}
+	defaults := defaultSettings()
+	for _, prefix := range []string{"app", "app.", "app.>"} {
+		got := defaults
+		if err := s.Decode(prefix, &got); err != nil || !reflect.DeepEqual(got, want) {
+			t.Errorf("%s: got %+v, %v; want %+v", prefix, got, err, want)
+		}
+	}
+	if err := s.Decode("absent", &defaults); err != nil || !reflect.DeepEqual(defaults, defaultSettings()) {
+		t.Errorf("the defaults became %+v, %v", defaults, err)
+	}
+	var all struct{ App logging }
+	if err := stateWith(t, "app.level=debug").Decode("", &all); err != nil || all.App.Level != "debug" {
+		t.Errorf("without a prefix: got %+v, %v", all, err)
+	}
+}
+
+func TestDecodeErrorNamesTheKey(t *testing.T) {
+	for pairs, want := range map[string]string{
+		"app.db.port=many":                `key "app.db.port": it is a string, but should be an integer`,
+		`app.db.port="80"`:                `key "app.db.port": it is a string`,
+		"app.max_conns=300":               `key "app.max_conns": it is the number 300`,
+		"app.debug=yes":                   `key "app.debug": it is a string, but should be true or false`,
+		"app.db.timeout=30":               `key "app.db.timeout": it should be a duration with a unit`,
+		"app.addr=nowhere":                `key "app.addr": ParseAddr`,
+		"app.db=postgres":                 `key "app.db": it is a string, but should be an object`,
+		"app.tag.a=1":                     `key "app.tag": it is an object, but should be a string`,
+		`app.replicas=[{},{"port":true}]`: `key "app.replicas" at [1].port: it is true or false`,
+		`app.hosts=["a"] app.hosts.1=c`:   `key "app.hosts" cannot be both a value and the map that contains "app.hosts.1"`,
+		"app.extra.a=1 app.extra.a.b=2":   `key "app.extra.a" cannot be both`,
+		"app.max-conns=1 app.max_conns=2": `key "app.max-conns" and key "app.max_conns" both match the field MaxConns`,
+	} {
+		got := defaultSettings()
+		err := stateWith(t, append(strings.Fields(pairs), "app.level=debug", "app.shards.eu.port=9")...).Decode("app", &got)
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: got %v; want %s", pairs, err, want)
+		}
+		if !reflect.DeepEqual(got, defaultSettings()) {
+			t.Errorf("%s: a failed Decode changed the target to %+v", pairs, got)
+		}
+	}
+	if err := new(fanout.State).Decode("app", appSettings{}); err == nil {
+		t.Error("Decode accepted a target that is not a pointer")
+	}
+	if err := new(fanout.State).Decode("app.*", new(appSettings)); err == nil {
+		t.Error("Decode accepted a wildcard")
+	}
+}
