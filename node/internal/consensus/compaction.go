@@ -12,54 +12,63 @@ import (
 	"github.com/watchcast/watchcast/node/internal/raftstore"
 )
 
-// compaction wraps the state machine, and decides when a snapshot replaces the log. A snapshot is
-// due when the log after the newest one has reached MaxLogBytes or twice the size of that snapshot,
-// whichever is more. This limits the log on the disk, and the time of a start after a crash. It
-// also limits the snapshots: for each byte of log, at most half a byte is written to them. See ADR
-// 20.
+// compaction wraps the state machine and decides when to take a snapshot. One is due when the log since the last
+// snapshot reaches MaxLogBytes or twice that snapshot's size, whichever is larger. This bounds the log on disk and the
+// startup time after a crash. It also bounds write amplification: snapshots add at most half a byte per byte of log.
+// See ADR 20.
 //
-// Raft's own rule stays: after 8,192 entries it takes a snapshot. It checks this every two to four
-// minutes.
+// Raft's own rule still applies: every two to four minutes, it takes a snapshot if 8,192 entries were added.
 type compaction struct {
 	raft.BatchingFSM
-	revision func() uint64 // of the state machine
+	revision func() uint64 // returns the state machine's revision
 	Over     func() error  // see [Host]
 	// recorded is called before a snapshot is complete; see [Host].
-	recorded func(revision uint64, void <-chan struct{}) error
-	// restoring is called before another state is restored, and restored after that; see
-	// [raftstore.Store.Restoring].
+	recorded func(revision uint64, replaced <-chan struct{}) error
+	// restoring is called before a restore, and restored after it; see [raftstore.Store.Restoring].
 	restoring func() (restored func())
 	minLimit  int64         // MaxLogBytes
 	due       chan struct{} // one slot
 
-	// completing is held from the time when a snapshot is about to be complete until Raft has noted
-	// it, and while another state is restored. Otherwise Raft could note the older of the two last,
-	// and then try to send followers entries that it does not have.
+	// completing is held from just before a snapshot completes until Raft has recorded it, and during a restore.
+	// Otherwise Raft could record the older of the two last, and then try to send followers entries that it does not
+	// have.
 	completing sync.Mutex
 
 	mu           sync.Mutex
-	replaced     chan struct{} // closed and replaced when another state is restored
+	replaced     chan struct{} // closed and recreated by each restore
 	logBytes     int64         // size of the log after the newest snapshot
 	logEntries   int64         // number of entries after the newest snapshot
-	snapshotSize int64         // of the newest snapshot, in bytes
+	snapshotSize int64         // size of the newest snapshot, in bytes
 	dueAt        int64         // value of logBytes at which a snapshot is due
 }
 
 const (
-	// entryOverhead is how many bytes an entry counts in addition to its content. This stands for
-	// its space in the log, and for the time to apply it again.
+	// entryOverhead is the number of bytes charged per entry in addition to its content. It accounts for the entry's
+	// framing in the log and the time to replay it.
 	entryOverhead = 256
 
-	// MinTrailing is the least number of entries that stay in the log after a snapshot, for
-	// followers that lag.
+	// MinTrailing is the minimum number of entries kept after a snapshot for lagging followers.
 	MinTrailing = 128
 
-	// MinLogBytes is the least value of MaxLogBytes.
+	// MinLogBytes is the minimum for MaxLogBytes.
 	MinLogBytes = 1 << 20
 )
 
-func newCompaction(machine raft.BatchingFSM, minLimit int64, revision func() uint64, over func() error, recorded func(uint64, <-chan struct{}) error, restoring func() func()) *compaction {
-	return &compaction{BatchingFSM: machine, revision: revision, Over: over, recorded: recorded, restoring: restoring, minLimit: minLimit, dueAt: minLimit, due: make(chan struct{}, 1), replaced: make(chan struct{})}
+func newCompaction(
+	machine raft.BatchingFSM, minLimit int64, revision func() uint64, over func() error,
+	recorded func(uint64, <-chan struct{}) error, restoring func() func(),
+) *compaction {
+	return &compaction{
+		BatchingFSM: machine,
+		revision:    revision,
+		Over:        over,
+		recorded:    recorded,
+		restoring:   restoring,
+		minLimit:    minLimit,
+		dueAt:       minLimit,
+		due:         make(chan struct{}, 1),
+		replaced:    make(chan struct{}),
+	}
 }
 
 // ApplyBatch implements [raft.BatchingFSM].
@@ -74,7 +83,7 @@ func (c *compaction) ApplyBatch(logs []*raft.Log) []any {
 	c.logBytes += size
 	c.logEntries += int64(len(logs))
 	if c.logBytes >= c.dueAt {
-		c.dueAt = c.logBytes + c.limit() // for the next attempt, if this snapshot fails
+		c.dueAt = c.logBytes + c.limit() // when to retry if this snapshot fails
 		select {
 		case c.due <- struct{}{}:
 		default:
@@ -83,8 +92,7 @@ func (c *compaction) ApplyBatch(logs []*raft.Log) []any {
 	return results
 }
 
-// limit returns the size of the log after the newest snapshot at which the next one is due. The
-// caller holds the lock.
+// limit returns the log size at which the next snapshot is due. The caller holds c.mu.
 func (c *compaction) limit() int64 { return max(c.minLimit, 2*c.snapshotSize) }
 
 // LogSize returns the size of the log after the newest snapshot, the size at which the next
@@ -95,8 +103,7 @@ func (c *compaction) LogSize() (log, limit, snapshot int64) {
 	return c.logBytes, c.limit(), c.snapshotSize
 }
 
-// noteSnapshot records that a snapshot has replaced this much of the log. The caller holds the
-// lock.
+// noteSnapshot records that a snapshot has replaced this much of the log. The caller holds c.mu.
 func (c *compaction) noteSnapshot(logBytes, logEntries, size int64) {
 	c.logBytes -= logBytes
 	c.logEntries -= logEntries
@@ -112,7 +119,14 @@ func (c *compaction) Snapshot() (raft.FSMSnapshot, error) {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return &measuredSnapshot{FSMSnapshot: s, compaction: c, replaced: c.replaced, revision: c.revision(), logBytes: c.logBytes, logEntries: c.logEntries}, nil
+	return &measuredSnapshot{
+		FSMSnapshot: s,
+		compaction:  c,
+		replaced:    c.replaced,
+		revision:    c.revision(),
+		logBytes:    c.logBytes,
+		logEntries:  c.logEntries,
+	}, nil
 }
 
 // Restore implements [raft.FSM].
@@ -135,8 +149,8 @@ func (c *compaction) Restore(in io.ReadCloser) error {
 	return nil
 }
 
-// Hold blocks the state machine until release is called, after one more batch of entries at most.
-// Tests use it to simulate a state machine that is behind.
+// Hold blocks the state machine, after at most one more batch, until release is called. Tests use it to simulate a
+// lagging state machine.
 func (c *compaction) Hold() (release func()) {
 	c.mu.Lock()
 	return sync.OnceFunc(c.mu.Unlock)
@@ -152,8 +166,8 @@ func (c *compaction) isDue() bool {
 	return c.logBytes >= c.limit()
 }
 
-// trailing returns how many entries to keep at the end of the log for followers that lag. They have
-// about half of MaxLogBytes, and are at least [MinTrailing].
+// trailing returns how many entries to keep for lagging followers: about half of MaxLogBytes, but at least
+// [MinTrailing] entries.
 func (c *compaction) trailing() uint64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -165,7 +179,7 @@ func (c *compaction) trailing() uint64 {
 }
 
 // RunCompaction takes snapshots until ctx ends: when one is due, when a follower needs one, and
-// when the newest one is damaged.
+// when the newest one is corrupt.
 func (p *Participant) RunCompaction(ctx context.Context) {
 	var damaged replacement
 	for {
@@ -206,12 +220,11 @@ func (p *Participant) Compact(trailing uint64) error {
 	return nil
 }
 
-// sendSnapshot makes Raft send a snapshot to a follower that refuses the log from the first entry
-// on. Such a follower has restored a backup without a majority, and the log does not lead to its
-// state. Raft would send the same entries again and again, as long as the log has the first one.
+// sendSnapshot makes Raft send a snapshot to a follower that rejects the log from its first entry. Such a follower
+// restored a backup without a quorum, so its state cannot be reached by replaying the log. Raft would keep resending
+// the same entries for as long as the log contains the first one.
 //
-// A follower also refuses entries that it cannot write to its disk. Then the snapshot is not
-// needed.
+// A follower also rejects entries that it cannot write to disk. In that case the snapshot is unnecessary.
 func (p *Participant) sendSnapshot() {
 	again, err := p.dropFirst(p.Compaction.trailing())
 	switch {
@@ -223,8 +236,8 @@ func (p *Participant) sendSnapshot() {
 	}
 }
 
-// dropFirst takes a snapshot if the log still has its first entry. The snapshot replaces at least
-// that entry, and all others except the last trailing ones.
+// dropFirst takes a snapshot if the log still contains its first entry. The snapshot replaces at least that entry, and
+// keeps at most trailing entries.
 func (p *Participant) dropFirst(trailing uint64) (dropped bool, err error) {
 	first, err := p.Store.Log.FirstIndex()
 	if err != nil || first != 1 {
@@ -240,22 +253,22 @@ func (p *Participant) dropFirst(trailing uint64) (dropped bool, err error) {
 }
 
 const (
-	replacePause = time.Second // between two attempts to replace a damaged snapshot
+	replacePause = time.Second // between attempts to replace a corrupt snapshot
 
-	// ReplacePeriod is the usual value of [Options.ReplacePeriod].
+	// ReplacePeriod is the default for [Options.ReplacePeriod].
 	ReplacePeriod = 10 * time.Second
 )
 
-// replacement is the state of replacing damaged snapshots.
+// replacement tracks the attempts to replace a corrupt snapshot.
 type replacement struct {
 	retry <-chan time.Time // when to try again; nil if there is nothing to replace
-	id    string           // damaged snapshot that was logged last
-	last  time.Time        // when a damaged snapshot was last replaced
+	id    string           // corrupt snapshot that was logged last
+	last  time.Time        // when a corrupt snapshot was last replaced
 }
 
-// replaceCorrupt takes a new snapshot if the newest one is damaged. A follower that needs a
-// snapshot receives only the newest one, and this node might find none at its next start. The log
-// need not have grown, so [compaction.isDue] does not matter here.
+// replaceCorrupt takes a new snapshot if the newest one is corrupt. Followers are only ever sent the newest snapshot,
+// and this node might have no usable one at its next start. It ignores [compaction.isDue], because the log may not have
+// grown.
 func (p *Participant) replaceCorrupt(r *replacement) {
 	r.retry = nil
 	id, index, damage := p.Store.NewestCorruption()
@@ -270,7 +283,7 @@ func (p *Participant) replaceCorrupt(r *replacement) {
 		r.retry = time.After(wait)
 		return
 	}
-	if p.Raft.AppliedIndex() < index { // after a start; a snapshot taken now would not count as the newest
+	if p.Raft.AppliedIndex() < index { // still starting up; a snapshot taken now would not be the newest
 		r.retry = time.After(replacePause)
 		return
 	}
@@ -289,13 +302,13 @@ func (p *Participant) replaceCorrupt(r *replacement) {
 type measuredSnapshot struct {
 	raft.FSMSnapshot
 	compaction           *compaction
-	replaced             <-chan struct{} // closed when another state has replaced this one
+	replaced             <-chan struct{} // closed when a restore replaces this state
 	revision             uint64
 	logBytes, logEntries int64
 	completing           bool // this snapshot holds compaction.completing
 }
 
-// ErrReplaced means that a snapshot was given up, because another state has replaced its state.
+// ErrReplaced means that a snapshot was abandoned because a restore replaced its state.
 var ErrReplaced = errors.New("node: the state was replaced while it was being snapshotted")
 
 // Persist implements [raft.FSMSnapshot].
@@ -328,8 +341,7 @@ func (s *measuredSnapshot) complete() error {
 	}
 }
 
-// Release implements [raft.FSMSnapshot]. Raft calls it after it has noted the snapshot, or has
-// given it up.
+// Release implements [raft.FSMSnapshot]. Raft calls it after recording or abandoning the snapshot.
 func (s *measuredSnapshot) Release() {
 	s.FSMSnapshot.Release()
 	if s.completing {
@@ -337,8 +349,8 @@ func (s *measuredSnapshot) Release() {
 	}
 }
 
-// countingSink counts the bytes that are written. It returns the errors of mayWrite before it
-// writes, and of mayComplete before it completes the snapshot.
+// countingSink counts the bytes written. It checks mayWrite before each write, and mayComplete before completing the
+// snapshot.
 type countingSink struct {
 	raft.SnapshotSink
 	mayWrite, mayComplete func() error

@@ -13,14 +13,14 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
-// growingLog is a compaction whose log grows by entries of a given size. The state machine refuses
-// them, because they are no commands, but they still count as log.
+// growingLog is a compaction whose log grows by entries of a given size. The state machine rejects them as invalid
+// commands, but they still count toward the log size.
 type growingLog struct {
 	*compaction
 	t        *testing.T
 	index    uint64
 	recorded []uint64
-	refuse   error // returned by the function recorded
+	refuse   error // returned by the recorded callback
 	store    raft.SnapshotStore
 }
 
@@ -36,15 +36,16 @@ func newGrowingLog(t *testing.T) *growingLog {
 	}
 	w := &growingLog{t: t, store: store}
 	machine := fsm.New(fsm.Options{Ring: ring})
-	w.compaction = newCompaction(machine, MinLogBytes, func() uint64 { return w.index }, func() error { return nil }, func(revision uint64, void <-chan struct{}) error {
-		if n := len(w.complete()); n != len(w.recorded) {
-			t.Errorf("there are %d complete snapshots; want the %d that were recorded", n, len(w.recorded))
-		}
-		if w.refuse == nil {
-			w.recorded = append(w.recorded, revision)
-		}
-		return w.refuse
-	}, func() func() { return func() {} })
+	w.compaction = newCompaction(machine, MinLogBytes, func() uint64 { return w.index }, func() error { return nil },
+		func(revision uint64, replaced <-chan struct{}) error {
+			if n := len(w.complete()); n != len(w.recorded) {
+				t.Errorf("there are %d complete snapshots; want the %d that were recorded", n, len(w.recorded))
+			}
+			if w.refuse == nil {
+				w.recorded = append(w.recorded, revision)
+			}
+			return w.refuse
+		}, func() func() { return func() {} })
 	return w
 }
 
@@ -132,7 +133,7 @@ func TestCompactionIsDue(t *testing.T) {
 	}
 	w.refuse = nil
 
-	// After a restored snapshot there is no log yet. A snapshot that is being taken is given up.
+	// A restore resets the log size and abandons the snapshot in progress.
 	if s, err = w.Snapshot(); err != nil {
 		t.Fatal(err)
 	}
@@ -155,8 +156,8 @@ func TestCompactionIsDue(t *testing.T) {
 	}
 }
 
-// TestRestoreWaitsForASnapshot: if a snapshot is complete, a restore waits until Raft has noted it.
-// So Raft notes the restored state last.
+// TestRestoreWaitsForASnapshot: a restore waits until Raft has recorded a completed snapshot, so that Raft records the
+// restored state last.
 func TestRestoreWaitsForASnapshot(t *testing.T) {
 	t.Parallel()
 	w := newGrowingLog(t)
@@ -197,7 +198,7 @@ func TestRestoreWaitsForASnapshot(t *testing.T) {
 	held(false, "after the state is restored")
 }
 
-// restoring calls look while a state is restored.
+// restoring calls look during a restore.
 type restoring struct {
 	raft.BatchingFSM
 	look func()

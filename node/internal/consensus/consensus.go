@@ -1,10 +1,8 @@
-// Package consensus runs Raft for a node. It starts Raft on a [raftstore.Store] and a
-// [transport.Layer], decides when a snapshot replaces the log, proves for reads that this node
-// still leads, and hands leadership over. It also checks what Raft does not check itself in the
-// requests of other nodes and in the data on the disk.
+// Package consensus runs Raft for a node. It starts Raft on a [raftstore.Store] and a [transport.Layer], decides when
+// to take snapshots, confirms leadership for reads, and transfers leadership. It also validates peer requests and
+// stored data where Raft does not.
 //
-// Package membership decides which nodes are members. Package node runs the parts that only a
-// leader has.
+// Package membership decides which nodes are members. Package node runs the leader-only components.
 package consensus
 
 import (
@@ -29,55 +27,54 @@ import (
 	"github.com/watchcast/watchcast/node/internal/transport"
 )
 
-// LeaderPoll is how often a node that needs a leader checks whether there is one.
+// LeaderPoll is how often a node that is waiting for a leader checks for one.
 const LeaderPoll = 20 * time.Millisecond
 
-// Options are the settings of a [Participant].
+// Options configures a [Participant].
 type Options struct {
 	ID        string
-	Listen    string // Raft address; empty for a node that is the only one of its cluster
+	Listen    string // Raft address; empty for a standalone node
 	Advertise string // address at which other nodes dial this one; Listen by default
-	// Elsewhere is another address at which this node may be; empty: none. If the leader does not reach the
-	// node at Advertise, the node asks it to try this one.
+	// Elsewhere is an optional second address at which this node may be reachable. If the leader cannot reach the node
+	// at Advertise, the node asks it to try this one.
 	Elsewhere       string
-	Peers           map[string]string // Raft addresses of the founders, by node id
+	Peers           map[string]string // Raft addresses of the initial members, by node ID
 	TLS             *transport.TLS    // nil if connections are not encrypted
-	Join            bool              // join an existing cluster; do not found one
-	Wait            bool              // found a cluster only when [Participant.Bootstrap] is called
-	Strangers       int               // limit for open connections whose peer has not proved to be a node
+	Join            bool              // join an existing cluster instead of bootstrapping
+	Wait            bool              // bootstrap only when [Participant.Bootstrap] is called
+	Strangers       int               // limit on open connections that have not authenticated as a node
 	ElectionTimeout time.Duration
 	MaxLogBytes     int64 // see compaction
-	// ReplacePeriod is the least time between two snapshots that replace damaged ones. The disk may
-	// damage every snapshot.
+	// ReplacePeriod is the minimum interval between replacements of corrupt snapshots, since a bad disk may corrupt
+	// every one.
 	ReplacePeriod time.Duration
 	SnapshotStall time.Duration // see [transport.LayerOptions]
-	// KeepDeadLeader makes the node wait for the election timeout even if the leader's process has
-	// ended. It is for tests that simulate a leader.
+	// KeepDeadLeader makes the node wait for the election timeout even if the leader's process has exited. It is for
+	// tests that simulate a leader.
 	KeepDeadLeader bool
-	// RouteTo reports whether clients of this node would get answers if another one led. Such a node is
-	// preferred as the next leader. nil: always.
+	// RouteTo reports whether this node's clients would get replies if node id were the leader. Such nodes are
+	// preferred as the next leader. If it is nil, all nodes qualify.
 	RouteTo func(id string) bool
 	Auth    *transport.PeerAuth
 	Logger  *slog.Logger
 }
 
-// Participant is Raft on this node, with its store and its transport.
+// Participant is this node's Raft instance, with its store and transport.
 type Participant struct {
 	options Options
 	log     *slog.Logger
 	Store   *raftstore.Store
 	closers []io.Closer // parts of the transport
 
-	Joining       bool // the node was started to join a cluster, and is not known to be a member yet
-	Bootstrapping bool // the node was started to found a cluster with others, and has not done so yet
+	Joining       bool // started to join a cluster, and not yet known to be a member
+	Bootstrapping bool // started to bootstrap with other nodes, and has not done so yet
 
 	Auth           *transport.PeerAuth
 	Compaction     *compaction
-	MembersChanged chan struct{} // one slot; full after a change of the members was committed
+	MembersChanged chan struct{} // one slot; signaled when a membership change is committed
 
-	// restoring is held while Raft restores a backup. If Raft were shut down meanwhile, it would
-	// never answer. The lock is not held for long: until the backup is read and, if there is no
-	// majority, until leadership is lost.
+	// restoring is held while Raft restores a backup, because that call would never return if Raft shut down during it.
+	// The lock is only held until the backup is read or, without a quorum, until leadership is lost.
 	restoring sync.Mutex
 	proving   sync.Mutex // held by Prove and Change
 	transfers transfers
@@ -90,7 +87,7 @@ type Participant struct {
 	Metrics     Metrics
 	created     time.Time        // see [Proposal]
 	logRejected chan struct{}    // one slot; see [Transport]
-	closed      chan string      // ids of nodes that have closed a connection
+	closed      chan string      // IDs of nodes that have closed a connection
 	TLS         *transport.TLS   // nil if connections are not encrypted
 	Port        *transport.Port  // nil without a Raft address
 	Layer       *transport.Layer // nil without a Raft address
@@ -99,16 +96,39 @@ type Participant struct {
 	Leaders     chan bool // leadership gained (true) and lost (false), in order; see raft.Config.NotifyCh
 }
 
-// New returns a Participant that is not started yet. [Participant.Stop] closes store.
+// New returns a Participant that has not been started. [Participant.Stop] closes store.
 func New(store *raftstore.Store, o Options) *Participant {
-	return &Participant{options: o, log: o.Logger.With("node", o.ID), Store: store, transfers: transfers{turn: NewTurn()}, Auth: o.Auth, TLS: o.TLS, MembersChanged: make(chan struct{}, 1), Leaders: make(chan bool, 64), Heartbeats: NewHeartbeats(), notices: newCommitNotices(), logRejected: make(chan struct{}, 1), closed: make(chan string, closedBuffer), Metrics: newMetrics(o.ID), created: time.Now()}
+	return &Participant{
+		options:        o,
+		log:            o.Logger.With("node", o.ID),
+		Store:          store,
+		transfers:      transfers{turn: NewTurn()},
+		Auth:           o.Auth,
+		TLS:            o.TLS,
+		MembersChanged: make(chan struct{}, 1),
+		Leaders:        make(chan bool, 64),
+		Heartbeats:     NewHeartbeats(),
+		notices:        newCommitNotices(),
+		logRejected:    make(chan struct{}, 1),
+		closed:         make(chan string, closedBuffer),
+		Metrics:        newMetrics(o.ID),
+		created:        time.Now(),
+	}
 }
 
-// Start starts Raft with state as its state machine. If the store is empty, it also founds the
-// cluster, unless the node is to join one or has to wait for the other founders. After an error Raft does not run.
+// Start starts Raft with state as its state machine. If the store is empty, it also bootstraps the cluster, unless the
+// node is joining one or must wait for the other initial members. After an error, Raft is not running.
 func (p *Participant) Start(ctx context.Context, dir *datadir.Dir, state *fsm.FSM, host Host) error {
 	p.Compaction = newCompaction(state, p.options.MaxLogBytes, state.Revision, host.Over, host.Recorded, p.Store.Restoring)
-	machine := &machine{compaction: p.Compaction, fsm: state, store: p.Store, host: host, membersChanged: p.MembersChanged, notices: p.notices, metrics: p.Metrics}
+	machine := &machine{
+		compaction:     p.Compaction,
+		fsm:            state,
+		store:          p.Store,
+		host:           host,
+		membersChanged: p.MembersChanged,
+		notices:        p.notices,
+		metrics:        p.Metrics,
+	}
 	c, logger := p.options, RaftLogger(p.options.Logger)
 	transport, err := p.Listen(logger)
 	if err != nil {
@@ -116,37 +136,37 @@ func (p *Participant) Start(ctx context.Context, dir *datadir.Dir, state *fsm.FS
 	}
 	conf := raft.DefaultConfig()
 	conf.LocalID = raft.ServerID(c.ID)
-	// An election begins after one to two timeouts, at random. So with 250 ms, a crashed leader is
-	// replaced within about half a second.
+	// An election starts after a random one to two timeouts, so at 250 ms a crashed leader is replaced within about
+	// half a second.
 	conf.HeartbeatTimeout = c.ElectionTimeout
 	conf.ElectionTimeout = c.ElectionTimeout
 	conf.LeaderLeaseTimeout = c.ElectionTimeout * 9 / 10 // several heartbeats, see [leaderPace]
 	conf.MaxAppendEntries = raftstore.MaxAppendEntries
-	conf.CommitTimeout *= 4 // followers learn of commits from [commitNotices]; this covers lost ones, and retries
+	conf.CommitTimeout *= 4 // [commitNotices] announce commits; this only covers lost notices and retries
 	conf.BatchApplyCh = true
 	conf.NotifyCh = p.Leaders
-	conf.ShutdownOnRemove = false // a removed node continues with the data that it has
+	conf.ShutdownOnRemove = false // a removed node keeps running with the data that it has
 	conf.Logger = logger
 
-	founded, err := p.Store.HasState()
+	hasState, err := p.Store.HasState()
 	if err != nil {
 		return dir.Unreadable("the Raft log", err)
 	}
-	if founded && p.Store.Last == 0 {
-		if founded, err = p.Store.ResetBootstrap(); err != nil {
+	if hasState && p.Store.Last == 0 {
+		if hasState, err = p.Store.ResetBootstrap(); err != nil {
 			return dir.Unreadable("the Raft log", err)
 		}
 	}
 	own := transport.LocalAddr()
 	p.Transport = transport
 	p.address.Store(&own)
-	p.Joining = c.Join && (!founded || dir.Joining())
+	p.Joining = c.Join && (!hasState || dir.Joining())
 	if p.Store.Last == 0 && !c.Join { // it may have stored a term, but it has received nothing yet
 		if dir.Joining() {
 			return fmt.Errorf("%w %s: this node was about to join a cluster; pass Join (--join) again, or delete %s to bootstrap a new cluster", errs.ErrDataDir, dir.Path, dir.JoinFile())
 		}
 	}
-	if founded && p.Store.Last == 0 && !p.Joining {
+	if hasState && p.Store.Last == 0 && !p.Joining {
 		return dir.Unreadable("the Raft log", errors.New("it is empty, although this node has been a member of a cluster"))
 	}
 	leading := &leader{self: conf.LocalID}
@@ -166,13 +186,13 @@ func (p *Participant) Start(ctx context.Context, dir *datadir.Dir, state *fsm.FS
 	if p.filter != nil {
 		p.filter.raft.Store(p.Raft)
 	}
-	if err := p.resumeOrBootstrap(founded); err != nil {
-		return errors.Join(err, p.Shutdown()) // otherwise Raft would go on without its store
+	if err := p.resumeOrBootstrap(hasState); err != nil {
+		return errors.Join(err, p.Shutdown()) // otherwise Raft would keep running without its store
 	}
 	return nil
 }
 
-// Listen opens the transport. A node without a Raft address has no other nodes, and needs no port.
+// Listen opens the transport. A node without a Raft address has no peers and needs no port.
 func (p *Participant) Listen(logger hclog.Logger) (raft.Transport, error) {
 	c := p.options
 	if c.Listen == "" {
@@ -184,7 +204,13 @@ func (p *Participant) Listen(logger hclog.Logger) (raft.Transport, error) {
 		return nil, errs.Listen("Raft", c.Listen, err)
 	}
 	p.Port = port
-	p.Layer = transport.NewLayer(port.Raft, transport.LayerOptions{Advertise: c.Advertise, TLS: c.TLS, Auth: p.Auth, Peers: c.Peers, SnapshotStall: c.SnapshotStall})
+	p.Layer = transport.NewLayer(port.Raft, transport.LayerOptions{
+		Advertise:     c.Advertise,
+		TLS:           c.TLS,
+		Auth:          p.Auth,
+		Peers:         c.Peers,
+		SnapshotStall: c.SnapshotStall,
+	})
 	transport := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 		Stream:          p.Layer,
 		MaxPool:         transportPool,
@@ -198,22 +224,22 @@ func (p *Participant) Listen(logger hclog.Logger) (raft.Transport, error) {
 	t := Transport{transport, p.Heartbeats, p.notices, p.filter, p.Store, p.logRejected, p.LeadsIn, p.Configuration, p.Address}
 	p.notices.leads = p.LeadsIn
 	p.notices.send = func(id raft.ServerID, address raft.ServerAddress, notice *raft.AppendEntriesRequest) {
-		// After an error, Raft itself sends the commit index after its CommitTimeout.
+		// If this fails, Raft sends the commit index itself after its CommitTimeout.
 		_ = t.appendChunk(id, address, notice, new(raft.AppendEntriesResponse))
 	}
 	return t, nil
 }
 
-// resumeOrBootstrap lets the node take part in its cluster, or founds one. It does neither if the
-// node has to join a cluster first, or to wait for the other founders.
-func (p *Participant) resumeOrBootstrap(founded bool) error {
+// resumeOrBootstrap resumes participation in an existing cluster, or bootstraps a new one. It does neither if the node
+// must first join a cluster or wait for the other initial members.
+func (p *Participant) resumeOrBootstrap(hasState bool) error {
 	c := p.options
 	self := p.Auth.Self
-	founders := self.InitialMembers()
+	initial := self.InitialMembers()
 	switch {
 	case p.Joining:
 		return nil
-	case founded:
+	case hasState:
 		if err := self.Recover(p.directoryOf(c.ID)); err != nil {
 			return err
 		}
@@ -221,17 +247,17 @@ func (p *Participant) resumeOrBootstrap(founded bool) error {
 			return err
 		}
 		return p.campaign()
-	case founders == nil && c.Wait:
+	case initial == nil && c.Wait:
 		p.Bootstrapping = true
 		return nil
-	case founders == nil:
-		founders = map[string]string{c.ID: self.Get().Directory}
+	case initial == nil:
+		initial = map[string]string{c.ID: self.Get().Directory}
 	}
-	return p.Bootstrap(founders)
+	return p.Bootstrap(initial)
 }
 
-// directoryOf returns the id of the data directory to which a member's vote belongs, according to
-// this node's log. It is empty if the log does not have it.
+// directoryOf returns the ID of the data directory that holds a member's vote according to this node's log, or "" if
+// the log does not record it.
 func (p *Participant) directoryOf(member string) string {
 	for _, s := range p.Raft.GetConfiguration().Configuration().Servers {
 		if string(s.ID) == member {
@@ -242,15 +268,15 @@ func (p *Participant) directoryOf(member string) string {
 	return ""
 }
 
-// Bootstrap founds a cluster with these data directories, by node id, and takes part in it. If an
-// earlier start was interrupted while it founded the cluster, Found completes that.
-func (p *Participant) Bootstrap(founders map[string]string) error {
-	conf, err := p.initialConfiguration(founders)
+// Bootstrap creates a cluster from the given data directories, keyed by node ID, and starts participating in it. It
+// also completes a bootstrap that an earlier run left unfinished.
+func (p *Participant) Bootstrap(initial map[string]string) error {
+	conf, err := p.initialConfiguration(initial)
 	if err != nil {
 		return err
 	}
 	if self := p.Auth.Self; self.InitialMembers() == nil {
-		if err := self.RecordBootstrap(founders); err != nil {
+		if err := self.RecordBootstrap(initial); err != nil {
 			return err
 		}
 	}
@@ -261,16 +287,16 @@ func (p *Participant) Bootstrap(founders map[string]string) error {
 	if err := p.Raft.BootstrapCluster(conf).Error(); err != nil {
 		return fmt.Errorf("node: bootstrap the cluster: %w", err)
 	}
-	if err := p.Participate(); err != nil || !isFirstCandidate(founders, p.options.ID) {
+	if err := p.Participate(); err != nil || !isFirstCandidate(initial, p.options.ID) {
 		return err
 	}
 	return p.campaign()
 }
 
-// initialConfiguration returns the members with which a new cluster begins.
-func (p *Participant) initialConfiguration(founders map[string]string) (conf raft.Configuration, err error) {
+// initialConfiguration returns the Raft configuration of a new cluster.
+func (p *Participant) initialConfiguration(initial map[string]string) (conf raft.Configuration, err error) {
 	c := p.options
-	for _, id := range slices.Sorted(maps.Keys(founders)) {
+	for _, id := range slices.Sorted(maps.Keys(initial)) {
 		hostPort, ok := c.Peers[id]
 		if !ok && id != c.ID {
 			return conf, errs.BadConfig("%s do not include %q, but this node has already started to bootstrap a cluster with it; list the same nodes as before", errs.Field("Peers"), id)
@@ -280,16 +306,15 @@ func (p *Participant) initialConfiguration(founders map[string]string) (conf raf
 			s.Address = raft.ServerAddress(hostPort)
 		}
 		if p.Port != nil {
-			s.Address = transport.MemberAddress(string(s.Address), founders[id])
+			s.Address = transport.MemberAddress(string(s.Address), initial[id])
 		}
 		conf.Servers = append(conf.Servers, s)
 	}
 	return conf, nil
 }
 
-// Participate lets Raft receive requests of other nodes. The node must have founded its cluster, or
-// have become a member. Otherwise a voter whose data directory was emptied would vote again, and
-// would count for the majority that stores an entry.
+// Participate lets Raft receive requests from other nodes. The node must have bootstrapped its cluster or been admitted
+// to it. Otherwise a voter whose data directory was wiped could vote again and count toward the quorum for an entry.
 func (p *Participant) Participate() error {
 	if err := p.Auth.Self.Begin(); err != nil {
 		return err
@@ -300,7 +325,7 @@ func (p *Participant) Participate() error {
 	return nil
 }
 
-// Shutdown waits until Raft has answered all calls that are under way, and shuts it down.
+// Shutdown waits for all in-flight calls to return, and then shuts Raft down.
 func (p *Participant) Shutdown() error {
 	p.Inflight.end()
 	p.restoring.Lock()
@@ -322,32 +347,31 @@ func (p *Participant) Stop() error {
 	return errors.Join(append(ended, p.Store.Close())...)
 }
 
-// Committed returns the commit index that this node knows, or the last entry on its disk if that is
-// lower. While this node leads, it tells no follower a higher commit index.
+// Committed returns this node's commit index, capped at the last entry on its own disk. As the leader, it never sends a
+// follower a higher commit index.
 func (p *Participant) Committed() uint64 { return p.Store.Stored(p.Raft.CommitIndex()) }
 
-// FirstCommit returns the first commit index that a leader has sent since the start, or 0 before
-// that.
+// FirstCommit returns the first commit index received from a leader since startup, or 0 if there has been none.
 func (p *Participant) FirstCommit() uint64 { return p.filter.firstCommit.Load() }
 
-// Leader returns the id of the leader that this node knows, or an empty string.
+// Leader returns the ID of the current leader, or "" if this node knows none.
 func (p *Participant) Leader() string {
 	_, id := p.Raft.LeaderWithID()
-	// A candidate has no leader. But Raft may still name the previous one, if that has handed
-	// leadership over to this node, and its last heartbeat came at the same time.
+	// A candidate has no leader, but Raft may still report the previous one if its last heartbeat raced with a
+	// leadership transfer to this node.
 	if p.Raft.State() == raft.Candidate {
 		return ""
 	}
 	return string(id)
 }
 
-// LeadsIn reports whether this node leads in a term.
+// LeadsIn reports whether this node is currently the leader in term.
 func (p *Participant) LeadsIn(term uint64) bool {
 	return p.Raft.State() == raft.Leader && p.Raft.CurrentTerm() == term
 }
 
-// Servers returns the members. A change counts as soon as it is in the log, even if it is not
-// committed. A joining node has no members before it has heard from the cluster.
+// Servers returns the members, with plain host:port addresses. A change takes effect as soon as it is in the log, even
+// before it is committed. A joining node has no members until it hears from the cluster.
 func (p *Participant) Servers() []raft.Server { return transport.HostPorts(p.Configuration()) }
 
 // Configuration returns the members with the addresses in Raft's configuration; see
@@ -358,7 +382,7 @@ func (p *Participant) Configuration() []raft.Server {
 
 func (p *Participant) self() raft.ServerID { return raft.ServerID(p.options.ID) }
 
-// HasOtherVoter reports whether another node could lead.
+// HasOtherVoter reports whether another node could become the leader.
 func (p *Participant) HasOtherVoter() bool {
 	return slices.ContainsFunc(p.Servers(), func(s raft.Server) bool { return s.Suffrage == raft.Voter && s.ID != p.self() })
 }
@@ -366,7 +390,7 @@ func (p *Participant) HasOtherVoter() bool {
 // Address returns the address at which the other nodes dial this one.
 func (p *Participant) Address() raft.ServerAddress { return *p.address.Load() }
 
-// Elsewhere returns the other address at which this node may be, or an empty string; see [Options].
+// Elsewhere returns this node's other possible address, or "" if it has none; see [Options].
 func (p *Participant) Elsewhere() raft.ServerAddress {
 	if other := raft.ServerAddress(p.options.Elsewhere); other != p.Address() {
 		return other
@@ -374,13 +398,13 @@ func (p *Participant) Elsewhere() raft.ServerAddress {
 	return raft.ServerAddress(p.options.Advertise)
 }
 
-// Move changes the address of this node, after the leader has reached it there.
+// Move changes this node's address after the leader has reached it there.
 func (p *Participant) Move(to raft.ServerAddress) {
 	p.log.Info("the other nodes reach this one at a new address", "address", string(to), "before", string(p.Address()))
 	p.address.Store(&to)
 }
 
-// adoptKnownAddress makes Elsewhere the address of this node if the cluster has it there.
+// adoptKnownAddress switches to Options.Elsewhere if that is this node's address in Raft's configuration.
 func (p *Participant) adoptKnownAddress() {
 	for _, s := range transport.HostPorts(p.Configuration()) {
 		if s.ID == p.self() && p.options.Elsewhere != "" && s.Address == raft.ServerAddress(p.options.Elsewhere) {
@@ -398,11 +422,14 @@ type leader struct {
 // HasFollowers implements [raftstore.Leader].
 func (l *leader) HasFollowers() bool {
 	r := l.raft.Load()
-	return r != nil && r.State() == raft.Leader && slices.ContainsFunc(r.GetConfiguration().Configuration().Servers, func(s raft.Server) bool {
+	if r == nil || r.State() != raft.Leader {
+		return false
+	}
+	return slices.ContainsFunc(r.GetConfiguration().Configuration().Servers, func(s raft.Server) bool {
 		return s.Suffrage == raft.Voter && s.ID != l.self
 	})
 }
 
-// StepDown implements [raftstore.Leader]. Raft steps down when it cannot store an entry. The
-// barrier is such an entry.
+// StepDown implements [raftstore.Leader]. Raft steps down when it fails to store an entry, so StepDown appends a
+// barrier, which will fail.
 func (l *leader) StepDown() { go l.raft.Load().Barrier(0) }

@@ -18,9 +18,9 @@ import (
 	"github.com/watchcast/watchcast/node/internal/transport"
 )
 
-// TestStartFailsAfterRaft: the data directory cannot be written to when Raft runs already. The start fails, and Raft ends:
-// the program may go on and start the node again.
-func TestStartFailsAfterRaft(t *testing.T) {
+// TestFailedStartShutsDownRaft: the data directory turns out to be unwritable after Raft has started. Start fails and
+// shuts Raft down, so that the application can start the node again.
+func TestFailedStartShutsDownRaft(t *testing.T) {
 	t.Parallel()
 	p, err := startedIn(t, func(dir *datadir.Dir) error {
 		return os.Mkdir(dir.Identity()+".new", 0o700) // where the next version of the file is written
@@ -33,9 +33,9 @@ func TestStartFailsAfterRaft(t *testing.T) {
 	}
 }
 
-// TestNoStartWithoutEntries: the node has taken part in a term, and neither its log nor a snapshot has an entry. It does not
-// know what it has acknowledged, so it must not vote.
-func TestNoStartWithoutEntries(t *testing.T) {
+// TestStartRejectsTermWithoutEntries: the node has participated in a term, but neither its log nor a snapshot contains
+// an entry. It cannot know what it acknowledged, so it must not vote.
+func TestStartRejectsTermWithoutEntries(t *testing.T) {
 	t.Parallel()
 	p, err := startedIn(t, func(dir *datadir.Dir) error {
 		log, err := raftstore.OpenLog(dir.Raft(), hclog.NewNullLogger(), func(error) {})
@@ -79,5 +79,5 @@ func startedIn(t *testing.T, prepare func(*datadir.Dir) error) (*Participant, er
 	return p, p.Start(wait.Bounded(t), dir, fsm.New(fsm.Options{}), silent{})
 }
 
-// silent is a Host that nobody asks.
+// silent is a Host that is never called.
 type silent struct{ Host }

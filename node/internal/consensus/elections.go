@@ -14,47 +14,47 @@ import (
 	"github.com/watchcast/watchcast/node/internal/transport"
 )
 
-// campaign makes this node stand for election at once. It is for a founder, and for a node that starts as
-// the only voter. Raft has no call for that, and a node without a Raft address cannot use
-// [Participant.standForElection]. But when the heartbeat timeout becomes shorter, a follower checks at once
-// whether it has heard from a leader. A nanosecond less is enough.
+// campaign starts an election immediately. It is used after a bootstrap, and by a node that starts as the only voter.
+// Raft has no API for this, and a node without a Raft address cannot use [Participant.standForElection]. However,
+// shortening the heartbeat timeout, even by a nanosecond, makes a follower check immediately whether it has heard from
+// a leader.
 func (p *Participant) campaign() error {
 	c := p.Raft.ReloadableConfig()
 	c.HeartbeatTimeout--
 	return p.Raft.ReloadConfig(c)
 }
 
-// isFirstCandidate reports whether id is the one founder that stands for election at once.
-func isFirstCandidate(founders map[string]string, id string) bool {
-	return id == slices.Min(slices.Collect(maps.Keys(founders)))
+// isFirstCandidate reports whether id is the one initial member that starts an election immediately.
+func isFirstCandidate(initial map[string]string, id string) bool {
+	return id == slices.Min(slices.Collect(maps.Keys(initial)))
 }
 
-// leaderPace is how much rarer the heartbeats are than by Raft's default, which sends one to each follower every
-// tenth to fifth of the heartbeat timeout. Most of what an idle cluster costs is to wake up for them.
+// leaderPace stretches Raft's default heartbeat interval, which is a tenth to a fifth of the heartbeat timeout. Waking
+// up for heartbeats is most of an idle cluster's cost.
 const leaderPace = 2
 
-// SetPace must be called when this node has gained or lost leadership. A leader uses its heartbeat timeout for the
-// time between heartbeats alone; followers use theirs to notice that the leader is gone.
+// SetPace must be called when this node gains or loses leadership. On a leader, the heartbeat timeout only sets the
+// heartbeat interval; on a follower, it detects a lost leader.
 func (p *Participant) SetPace(leads bool) {
 	conf := p.Raft.ReloadableConfig()
 	conf.HeartbeatTimeout = p.options.ElectionTimeout
 	if leads {
 		conf.HeartbeatTimeout *= leaderPace
 	}
-	conf.ElectionTimeout = conf.HeartbeatTimeout // must not be lower
+	conf.ElectionTimeout = conf.HeartbeatTimeout // Raft rejects a lower value
 	if err := p.Raft.ReloadConfig(conf); err != nil {
 		p.log.Error("cannot change the heartbeat interval", "error", err)
 	}
 }
 
-// How often, and with which pause, a node looks whether the leader's process has ended. The system may
-// close the connections of a process a moment before its port.
+// A node probes the leader's port several times, because the OS may close an exiting process's connections slightly
+// before its listener.
 const (
 	deadLeaderProbes = 5
 	deadLeaderPause  = 20 * time.Millisecond
 )
 
-const closedBuffer = 64 // closed connections that wait to be looked at; a node has only a few to each other one
+const closedBuffer = 64 // closed connections waiting to be checked; a node has only a few per peer
 
 // ConnectionClosed must be called when another node has closed a connection. It does not block.
 func (p *Participant) ConnectionClosed(id string) {
@@ -64,13 +64,13 @@ func (p *Participant) ConnectionClosed(id string) {
 	}
 }
 
-// ReplaceDeadLeaders replaces a leader whose process has ended, without waiting for the election timeout.
-// The process has ended if it has closed a connection, and nothing listens at its address. If that is
-// wrong, the cluster changes its leader without need, and nothing else happens: an election is safe at any
-// time. A leader whose machine or network has failed is replaced after the election timeout.
+// ReplaceDeadLeaders replaces a leader whose process has exited, without waiting for the election timeout. A process
+// counts as exited if it closed a connection and nothing listens at its address. A false positive only causes a
+// needless leader change, because an election is safe at any time. A leader whose host or network has failed is still
+// replaced after the election timeout.
 //
-// One of the voters stands for election, so that they do not take votes from each other. If its log is too
-// short, a voter that refuses it stands instead; see [rpcFilter.vote].
+// Only one voter stands for election, to avoid a split vote. If its log is behind, a voter that rejects it stands
+// instead; see [rpcFilter.vote].
 func (p *Participant) ReplaceDeadLeaders(ctx context.Context) {
 	for {
 		select {
@@ -85,8 +85,8 @@ func (p *Participant) ReplaceDeadLeaders(ctx context.Context) {
 	}
 }
 
-// isSuccessorOf reports whether id leads, and this node is the one that replaces it: the first of the other
-// voters. It returns the address of id.
+// isSuccessorOf reports whether id is the leader and this node should replace it, being the other voter with the lowest
+// ID. It also returns the leader's address.
 func (p *Participant) isSuccessorOf(id string) (address raft.ServerAddress, ok bool) {
 	address, leader := p.Raft.LeaderWithID()
 	if string(leader) != id || p.Raft.State() != raft.Follower {
@@ -101,8 +101,7 @@ func (p *Participant) isSuccessorOf(id string) (address raft.ServerAddress, ok b
 	return address, len(voters) > 0 && slices.Min(voters) == p.self()
 }
 
-// hasExited reports whether nothing listens at the leader's address. It stops looking if there is another
-// leader.
+// hasExited reports whether nothing listens at the leader's address. It gives up if the leader changes.
 func (p *Participant) hasExited(ctx context.Context, id string, address raft.ServerAddress) bool {
 	hostPort, _ := transport.CutAddress(address)
 	dialer := net.Dialer{Timeout: deadLeaderProbes * deadLeaderPause}
@@ -125,8 +124,8 @@ func (p *Participant) hasExited(ctx context.Context, id string, address raft.Ser
 	return false
 }
 
-// standForElection does what a leader asks for when it hands leadership over. The other nodes then vote
-// although they may still count on the old leader.
+// standForElection starts an election as if the leader had requested a transfer. The other nodes then vote even if they
+// still believe in the old leader.
 func (p *Participant) standForElection() {
 	votes := slices.ContainsFunc(p.Configuration(), func(s raft.Server) bool { return s.ID == p.self() && s.Suffrage == raft.Voter })
 	if !votes || p.options.KeepDeadLeader || p.Raft.State() != raft.Follower {

@@ -10,16 +10,14 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
-// Prove returns nil if this node led in term at some time after the call. over must be closed when
-// this node stops leading in term. The caller must have applied everything of earlier terms.
+// Prove returns nil if this node was the leader in term at some point after the call began. over must be closed when
+// that leadership ends. The caller must have applied all entries from earlier terms.
 //
-// The proof is that a majority of the voters has confirmed a heartbeat that was sent after the
-// call. None of them can have elected another leader before that. So no other leader can have
-// acknowledged a write by then.
+// The proof is that a quorum acknowledged a heartbeat sent after the call. None of those voters can have elected
+// another leader before acknowledging it, so no other leader can have acknowledged a write by then.
 //
-// [raft.Raft.VerifyLeader] alone is not enough: it also counts the answers of non-voters, and
-// answers to heartbeats that were sent before the call. Prove calls it because it makes Raft send
-// heartbeats at once, and counts the answers itself.
+// [raft.Raft.VerifyLeader] alone is not enough, because it also counts non-voters and responses to heartbeats sent
+// before the call. Prove calls it only to trigger heartbeats immediately, and counts the responses itself.
 func (p *Participant) Prove(term uint64, over <-chan struct{}) error {
 	p.proving.Lock()
 	defer p.proving.Unlock()
@@ -30,23 +28,23 @@ func (p *Participant) Prove(term uint64, over <-chan struct{}) error {
 	for !p.acknowledged(term, begun) {
 		next := p.Heartbeats.Next()
 		if p.acknowledged(term, begun) {
-			break // an answer came before the call of Next
+			break // a response arrived before the call to Next
 		}
 		select {
 		case <-next:
-		case <-over: // without a majority, this comes after a leader lease at the latest
+		case <-over: // without a quorum, this happens within one leader lease
 			return errs.ErrNotLeader
 		}
 	}
-	// The node may have lost leadership and regained it meanwhile. Then it may not have applied the
-	// entries of the leader in between.
+	// The node may have lost and regained leadership in the meantime, without having applied the intervening leader's
+	// entries.
 	if p.Raft.CurrentTerm() != term {
 		return errs.ErrNotLeader
 	}
 	return nil
 }
 
-// verify makes Raft ask the other nodes whether this node leads. See [Participant.Prove].
+// verify makes Raft check its leadership with the other nodes; see [Participant.Prove].
 func (p *Participant) verify() error {
 	if _, ok := p.Inflight.Enter(); !ok {
 		return raft.ErrRaftShutdown
@@ -55,8 +53,7 @@ func (p *Participant) verify() error {
 	return p.Raft.VerifyLeader().Error()
 }
 
-// acknowledged reports whether a majority of the voters has confirmed a heartbeat of term that was
-// sent after begun.
+// acknowledged reports whether a quorum has acknowledged a heartbeat of term that was sent after begun.
 func (p *Participant) acknowledged(term, begun uint64) bool {
 	return p.majority(func(id raft.ServerID) bool {
 		k, ok := p.Heartbeats.Of(id, term)
@@ -64,8 +61,7 @@ func (p *Participant) acknowledged(term, begun uint64) bool {
 	})
 }
 
-// majority reports whether has is true for a majority of the voters. For this node it counts as
-// true.
+// majority reports whether has is true for a majority of the voters. This node always counts as true.
 func (p *Participant) majority(has func(raft.ServerID) bool) bool {
 	return Majority(p.Configuration(), func(id raft.ServerID) bool { return id == p.self() || has(id) })
 }
@@ -85,36 +81,33 @@ func Majority(servers []raft.Server, has func(raft.ServerID) bool) bool {
 	return with > voters/2
 }
 
-// IsResponsive reports whether a node has answered a heartbeat of this leader within the last election
-// timeout.
+// IsResponsive reports whether a node has responded to this leader's heartbeats within the last election timeout.
 func (p *Participant) IsResponsive(id raft.ServerID, term uint64) bool {
 	k, ok := p.Heartbeats.Of(id, term)
 	return id == p.self() || ok && time.Since(k.Heard) <= p.options.ElectionTimeout
 }
 
-// Heartbeats records, for each other node, the newest heartbeat of this leader that the node has
-// confirmed. What counts is when the heartbeat was sent, not when the answer came. The answer may
-// have waited in a socket while the network was interrupted or this process was paused, and then
-// says nothing about the time since.
+// Heartbeats records the newest heartbeat from this leader that each peer has acknowledged. What matters is when the
+// heartbeat was sent, not when the response arrived: a response may have sat in a socket during a network interruption
+// or a process pause, and proves nothing about the time since.
 //
-// A counter gives the order in which heartbeats were sent, not a clock.
+// Heartbeats are ordered by a counter, not by a clock.
 type Heartbeats struct {
 	Mu     sync.Mutex
 	Begun  uint64 // counts heartbeats and proofs of leadership
 	peers  map[raft.ServerID]Heartbeat
 	stored map[raft.ServerID]stored
-	// responded has the number of the newest request that a node has answered, whatever the answer was.
+	// responded holds the number of the newest request that each node has responded to, whatever the response.
 	responded map[raft.ServerID]uint64
-	changed   chan struct{} // closed when the next heartbeat is confirmed; nil if no goroutine waits for that
+	changed   chan struct{} // closed on the next acknowledged heartbeat; nil if nobody is waiting
 }
 
-// Heartbeat is a heartbeat that another node has confirmed, or a request with entries, which counts
-// as one.
+// Heartbeat is an acknowledged heartbeat. A request with entries also counts as one.
 type Heartbeat struct {
 	Term      uint64
-	Begun     uint64    // number of the heartbeat, from before it was sent; see [Heartbeats]
-	Heard     time.Time // when the answer came
-	LastIndex uint64    // last entry in the node's log when it answered
+	Begun     uint64    // sequence number, assigned before sending; see [Heartbeats]
+	Heard     time.Time // when the response arrived
+	LastIndex uint64    // last entry in the node's log when it responded
 }
 
 // stored is the last entry that a follower has in common with the leader of a term.
@@ -122,11 +115,14 @@ type stored struct{ term, index uint64 }
 
 // NewHeartbeats returns an empty record.
 func NewHeartbeats() *Heartbeats {
-	return &Heartbeats{peers: make(map[raft.ServerID]Heartbeat), stored: make(map[raft.ServerID]stored), responded: make(map[raft.ServerID]uint64)}
+	return &Heartbeats{
+		peers:     make(map[raft.ServerID]Heartbeat),
+		stored:    make(map[raft.ServerID]stored),
+		responded: make(map[raft.ServerID]uint64),
+	}
 }
 
-// begin returns the number for a heartbeat or a proof that begins now. It is higher than all
-// earlier ones.
+// begin returns the next sequence number, for a heartbeat or proof that starts now.
 func (h *Heartbeats) begin() uint64 {
 	h.Mu.Lock()
 	defer h.Mu.Unlock()
@@ -134,7 +130,7 @@ func (h *Heartbeats) begin() uint64 {
 	return h.Begun
 }
 
-// Note records that peer has confirmed a heartbeat: this node leads in its term.
+// Note records that peer has acknowledged a heartbeat, and thereby this node's leadership in that term.
 func (h *Heartbeats) Note(peer raft.ServerID, n Heartbeat) {
 	h.Mu.Lock()
 	defer h.Mu.Unlock()
@@ -149,22 +145,22 @@ func (h *Heartbeats) Note(peer raft.ServerID, n Heartbeat) {
 	}
 }
 
-// noteResponse records that peer has answered the request with this number.
+// noteResponse records that peer has responded to the request with this sequence number.
 func (h *Heartbeats) noteResponse(peer raft.ServerID, begun uint64) {
 	h.Mu.Lock()
 	defer h.Mu.Unlock()
 	h.responded[peer] = max(h.responded[peer], begun)
 }
 
-// hasResponded reports whether peer has answered a request that was begun after the one with this number.
+// hasResponded reports whether peer has responded to a request with a sequence number above after.
 func (h *Heartbeats) hasResponded(peer raft.ServerID, after uint64) bool {
 	h.Mu.Lock()
 	defer h.Mu.Unlock()
 	return h.responded[peer] > after
 }
 
-// noteStored records that peer has accepted a request for entries. The newest request counts, even
-// if it ends at a lower index: the node may have lost its data and come back.
+// noteStored records that peer has accepted an AppendEntries request. The newest request wins even if it ends at a
+// lower index, because the node may have lost its data and rejoined.
 func (h *Heartbeats) noteStored(peer raft.ServerID, r *raft.AppendEntriesRequest) {
 	end, _ := lastEntry(r)
 	if end == 0 { // a heartbeat
@@ -188,7 +184,7 @@ func (h *Heartbeats) storedBy(peer raft.ServerID, term uint64) uint64 {
 	return 0
 }
 
-// Of returns the newest heartbeat of term that peer has confirmed.
+// Of returns the newest heartbeat of term that peer has acknowledged.
 func (h *Heartbeats) Of(peer raft.ServerID, term uint64) (Heartbeat, bool) {
 	h.Mu.Lock()
 	defer h.Mu.Unlock()
@@ -209,7 +205,7 @@ func (h *Heartbeats) Retain(member func(raft.ServerID) bool) {
 	}
 }
 
-// Next returns a channel that is closed when a node confirms a heartbeat after the call.
+// Next returns a channel that is closed when a node acknowledges a heartbeat after the call.
 func (h *Heartbeats) Next() <-chan struct{} {
 	h.Mu.Lock()
 	defer h.Mu.Unlock()

@@ -46,9 +46,9 @@ func TestMajority(t *testing.T) {
 	}
 }
 
-// TestNoProofForAnEarlierTerm: a node leads again in a later term, and whoever asks has not noticed that the earlier one is
-// over. Then the node may not have applied what another leader has acknowledged in between.
-func TestNoProofForAnEarlierTerm(t *testing.T) {
+// TestProveRejectsEarlierTerm: a node is the leader again in a later term, but the caller still holds the earlier one.
+// The node may not have applied what another leader acknowledged in between.
+func TestProveRejectsEarlierTerm(t *testing.T) {
 	t.Parallel()
 	p, err := startedIn(t, func(*datadir.Dir) error { return nil })
 	if err != nil {
@@ -67,9 +67,9 @@ func TestNoProofForAnEarlierTerm(t *testing.T) {
 	}
 }
 
-// TestHeartbeats: a confirmed heartbeat counts from when it was sent, and only in its term. A late
-// answer to an older heartbeat does not replace a newer one.
-func TestHeartbeats(t *testing.T) {
+// TestLateHeartbeatResponseIsIgnored: a heartbeat counts from when it was sent, and only in its own term. A late
+// response to an older heartbeat does not replace a newer one.
+func TestLateHeartbeatResponseIsIgnored(t *testing.T) {
 	h := NewHeartbeats()
 	first := h.begin()
 	proof := h.begin()

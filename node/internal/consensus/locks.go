@@ -5,8 +5,7 @@ import (
 	"sync"
 )
 
-// Gate can hold back writes. It is closed while a backup replaces the whole state, while leadership
-// is handed over, and when Raft shuts down.
+// Gate holds back writes while it is closed: during a restore, a leadership transfer or Raft's shutdown.
 type Gate struct {
 	mu     sync.Mutex
 	closed bool
@@ -25,8 +24,7 @@ func (g *Gate) Enter() bool {
 	return true
 }
 
-// Leave must be called once after each successful Enter, when Close need not wait for the write any
-// more.
+// Leave must be called once after each successful Enter, when Close no longer needs to wait for the write.
 func (g *Gate) Leave() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -36,8 +34,8 @@ func (g *Gate) Leave() {
 	}
 }
 
-// Close closes the gate, and waits until all writes have left it. If ctx ends first, it opens the
-// gate again, and returns the cause of ctx. Several goroutines may call it at the same time only if their contexts never end.
+// Close closes the gate and waits until all writes have left it. If ctx ends first, it reopens the gate and returns the
+// cause of ctx. Concurrent calls are allowed only if their contexts never end.
 func (g *Gate) Close(ctx context.Context) error {
 	g.mu.Lock()
 	if !g.closed {
@@ -78,14 +76,14 @@ func (g *Gate) Count() int {
 	return g.inside
 }
 
-// Turn is a mutex. A caller can give up waiting for it when a context ends.
+// Turn is a mutex whose acquisition can be cancelled with a context.
 type Turn chan struct{}
 
 // NewTurn returns a Turn that is free.
 func NewTurn() Turn { return make(Turn, 1) }
 
-// Take waits for the turn until ctx ends, and reports whether the caller has it. If the turn is
-// free, Take succeeds even if ctx has ended.
+// Take waits for the turn until ctx ends, and reports whether it was acquired. If the turn is free, Take succeeds even
+// if ctx has ended.
 func (t Turn) Take(ctx context.Context) bool {
 	select {
 	case t <- struct{}{}:

@@ -46,8 +46,9 @@ func TestGate(t *testing.T) {
 	g.Leave()
 }
 
-// TestGateClosesTwice: a node that fails while it leaves its cluster ends its Raft for both reasons. Neither waits for ever.
-func TestGateClosesTwice(t *testing.T) {
+// TestGateAllowsConcurrentClose: a node that fails while leaving its cluster shuts Raft down for both reasons. Neither
+// call hangs.
+func TestGateAllowsConcurrentClose(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var g Gate
 		g.Enter()

@@ -15,33 +15,32 @@ import (
 	"github.com/watchcast/watchcast/node/internal/transport"
 )
 
-// Messages that Raft logs as warnings or errors. They are ordinary, or the node logs the same with
-// more detail.
+// Messages that Raft logs as warnings or errors, although they are routine or the node logs the same event in more
+// detail.
 const (
-	// Raft logs this at every start of a node that becomes leader. After other elections the log
-	// shows the new leader.
+	// Raft logs this at every start of a node that becomes leader. For other elections, the log shows the new leader.
 	ordinaryElection = "heartbeat timeout reached, starting election"
 
 	// Raft logs this when it learns from another node that there is a newer leader.
 	ordinaryFollower = "peer has newer term, stopping replication"
 
-	// Raft logs this until the node has founded or joined its cluster. The node itself logs which
-	// nodes it waits for.
+	// Raft logs this until the node has bootstrapped or joined its cluster. The node itself logs which peers it is
+	// waiting for.
 	ordinaryWait = "no known peers, aborting election"
 
-	// OrdinaryEnd and unsentResponse are logged when a connection breaks. That is ordinary if this node has closed the
-	// connection, as it does at every clean stop.
+	// OrdinaryEnd and unsentResponse are logged when a connection breaks. That is routine if this node closed the
+	// connection, as it does on every clean shutdown.
 	OrdinaryEnd    = "failed to decode incoming command"
 	unsentResponse = "failed to flush response"
 
-	// Of a node that does not run, Raft logs this, and one of notSent for each request.
+	// Raft logs this when a peer is down, along with one of notSent for each request.
 	unreachable = "failed to heartbeat to"
 
-	// Raft logs this for a damaged snapshot, without its name. The node logs the name.
+	// Raft logs this for a corrupt snapshot, without its name. The node logs the name.
 	badChecksum = "CRC checksum failed"
 )
 
-// notSent are messages about a request to another node.
+// notSent lists the messages about a failed request to another node.
 var notSent = []string{
 	"failed to appendEntries to", "failed to start pipeline replication to", "failed to pipeline appendEntries", "failed to make requestVote RPC",
 }
@@ -51,8 +50,8 @@ func RaftLogger(log *slog.Logger) hclog.Logger {
 	return logging.Hclog(log, "raft", editRaftLine)
 }
 
-// editRaftLine lowers the level of ordinary lines to debug, and removes the data directories from
-// addresses. What is about another node is a warning, not an error: that node may be restarting.
+// editRaftLine lowers routine lines to debug level and strips data directory IDs from addresses. Problems with a peer
+// become warnings rather than errors, because the peer may just be restarting.
 func editRaftLine(level slog.Level, msg string, args []any) (slog.Level, []any) {
 	request, connection := slices.Contains(notSent, msg), msg == OrdinaryEnd || msg == unsentResponse
 	switch {
@@ -76,23 +75,21 @@ func editRaftLine(level slog.Level, msg string, args []any) (slog.Level, []any) 
 	return level, args
 }
 
-// notConnected reports whether an argument of a log line is the error of a connection that could not be made.
+// notConnected reports whether a log argument is a dial error.
 func notConnected(arg any) bool {
 	err, _ := arg.(error)
 	e, ok := errors.AsType[*net.OpError](err)
 	return ok && e.Op == "dial"
 }
 
-// loggedByNode reports whether an argument of a log line is an error that the node itself reports.
-// It is a damaged snapshot, which Raft tries to read again and again (see
-// [Participant.replaceCorrupt]), or a start that was stopped.
+// loggedByNode reports whether a log argument is an error that the node reports itself: an interrupted startup, or a
+// corrupt snapshot, which Raft keeps trying to read (see [Participant.replaceCorrupt]).
 func loggedByNode(arg any) bool {
 	err, ok := arg.(error)
 	return ok && (errors.Is(err, raftstore.ErrCorruptSnapshot) || errors.Is(err, raftstore.ErrStartStopped))
 }
 
-// closedHere reports whether an argument of a log line is the error of a connection that this node
-// has closed.
+// closedHere reports whether a log argument is an error from a connection that this node closed.
 func closedHere(arg any) bool {
 	err, ok := arg.(error)
 	return ok && (errors.Is(err, net.ErrClosed) || errors.Is(err, raft.ErrTransportShutdown))

@@ -12,35 +12,34 @@ import (
 	"github.com/watchcast/watchcast/node/internal/raftstore"
 )
 
-// Host is what the state machine needs of the node. Raft's own goroutines call it.
+// Host is what the state machine needs from the node. Its methods run on Raft's goroutines.
 type Host interface {
-	// Learn is called once with the id of the cluster, before a write can be acknowledged.
+	// Learn is called once with the ID of the cluster, before a write can be acknowledged.
 	Learn(cluster string)
-	// FailNewer stops the node, because the log has a command that only a newer version
-	// understands. It must not block.
+	// FailNewer stops the node because the log contains a command from a newer release. It must not block.
 	FailNewer(cause *fsm.NewerError)
-	// Over returns why a snapshot that is being written need not be finished, or nil.
+	// Over returns the reason to abandon the snapshot being written, or nil.
 	Over() error
-	// Recorded waits, for a limited time, until the record of published events covers a revision. A
-	// start from a snapshot has no events from before it. Without the record, it would report them
-	// as lost after a crash. Recorded returns an error if the snapshot cannot be completed, for
-	// example because void was closed: another state has replaced the one in the snapshot.
-	Recorded(revision uint64, void <-chan struct{}) error
+	// Recorded waits, for a limited time, until the record of published events covers revision. A node that starts from
+	// a snapshot has no earlier events, so without the record it would report them as lost after a crash. Recorded
+	// returns an error if the snapshot cannot be completed, for example because a restore replaced its state and closed
+	// replaced.
+	Recorded(revision uint64, replaced <-chan struct{}) error
 }
 
-// machine is the state machine as Raft uses it. It adds to [compaction] what depends on the node
-// and on the stored log.
+// machine is the state machine that Raft calls. It extends [compaction] with everything that depends on the node or the
+// stored log.
 type machine struct {
 	*compaction
 	fsm            *fsm.FSM
-	store          *raftstore.Store // has the content of long entries, which Raft reads without it
+	store          *raftstore.Store // supplies the content of large entries, which Raft reads without it
 	host           Host
 	membersChanged chan struct{} // one slot
 	notices        *commitNotices
 	metrics        Metrics
 
-	learned    bool  // the host has learned the id of the cluster
-	incomplete error // why the state lacks a command; nil if it has all
+	learned    bool  // the host has learned the ID of the cluster
+	incomplete error // why the state is missing a command; nil if it is complete
 }
 
 var _ raft.BatchingFSM = (*machine)(nil)
@@ -57,7 +56,7 @@ func (m *machine) ApplyBatch(logs []*raft.Log) []any {
 		panic(err) // as Raft does if it cannot read an entry that it has to apply
 	}
 	for _, l := range logs {
-		if l.Type == raft.LogConfiguration { // a follower has no other notice of a change
+		if l.Type == raft.LogConfiguration { // a follower's only notification of a change
 			select {
 			case m.membersChanged <- struct{}{}:
 			default:
@@ -75,8 +74,8 @@ func (m *machine) ApplyBatch(logs []*raft.Log) []any {
 	return results
 }
 
-// notStored returns the results of commands that this node could not store while it led. The next
-// leader decides whether they are committed. This node has failed, and applies nothing any more.
+// notStored returns the results for commands that this node failed to store as the leader. The next leader decides
+// whether they are committed. This node has failed and applies nothing further.
 func (m *machine) notStored(logs []*raft.Log, err error) []any {
 	m.incomplete = err
 	results := make([]any, len(logs))
@@ -86,8 +85,7 @@ func (m *machine) notStored(logs []*raft.Log, err error) []any {
 	return results
 }
 
-// Snapshot implements [raft.FSM]. A state that lacks a command must not replace the log, which has
-// it.
+// Snapshot implements [raft.FSM]. A state that is missing a command must not replace the log that contains it.
 func (m *machine) Snapshot() (raft.FSMSnapshot, error) {
 	if m.incomplete != nil {
 		return nil, m.incomplete
@@ -102,7 +100,7 @@ func (m *machine) Restore(snapshot io.ReadCloser) error {
 	return err
 }
 
-// learn tells the host the id of the cluster, as soon as the state has it.
+// learn passes the cluster ID to the host as soon as the state contains it.
 func (m *machine) learn() {
 	if m.learned {
 		return

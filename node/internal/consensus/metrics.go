@@ -48,7 +48,7 @@ func (m Metrics) all() []prometheus.Histogram {
 	return []prometheus.Histogram{m.write, m.replication, m.stored, m.applied}
 }
 
-// noteApplied records the times of entries that were just applied. began is when that began.
+// noteApplied records the timings of a batch that the state machine started to apply at began.
 func (m Metrics) noteApplied(logs []*raft.Log, began time.Time) {
 	m.applied.Observe(time.Since(began).Seconds())
 	for _, l := range logs {
@@ -58,14 +58,12 @@ func (m Metrics) noteApplied(logs []*raft.Log, began time.Time) {
 	}
 }
 
-// appendedHere reports whether this process has appended an entry to the log as the leader. Only
-// then AppendedAt has a reading of the monotonic clock, which Round removes. Entries from another
-// node, or from the disk after a start, have none.
+// appendedHere reports whether this process appended the entry as the leader. Only then does AppendedAt carry a
+// monotonic clock reading, which Round strips. Entries from another node or from disk have none.
 func appendedHere(l *raft.Log) bool { return l.AppendedAt != l.AppendedAt.Round(0) }
 
-// Lag returns how many log entries each other member has yet to store, as far as this node knows.
-// It returns nil if this node does not lead. A member that has not answered in this term counts as
-// if it had no entries.
+// Lag returns how many log entries each other member has yet to store, as far as this node knows. It returns nil unless
+// this node is the leader. A member that has not responded in this term counts as having no entries.
 func (p *Participant) Lag() map[string]uint64 {
 	if p.Raft.State() != raft.Leader {
 		return nil
@@ -76,8 +74,7 @@ func (p *Participant) Lag() map[string]uint64 {
 		if string(s.ID) == p.options.ID {
 			continue
 		}
-		// The answer to a heartbeat has the end of the member's log. Answers to requests with
-		// entries come sooner.
+		// A heartbeat response includes the end of the member's log, but responses to entries arrive sooner.
 		stored := p.Heartbeats.storedBy(s.ID, term)
 		if heard, ok := p.Heartbeats.Of(s.ID, term); ok {
 			stored = max(stored, heard.LastIndex)

@@ -7,19 +7,17 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// commitNotices send followers a new commit index at once. Raft itself sends it with the next
-// entries or, if there are none, after its CommitTimeout. Watchers on a follower would have to wait
-// that long.
+// commitNotices sends followers each new commit index immediately. Raft itself sends it only with the next entries or
+// after its CommitTimeout, which would delay watchers on a follower.
 //
-// A notice is an AppendEntries request without entries, which any version of Raft understands. The
-// follower must have the leader's log up to the committed entry. So the notice repeats a request
-// that the follower has accepted: it has the same header and term, and the last entry of that
-// request as the previous one.
+// A notice is an AppendEntries request without entries, so every version of Raft understands it. The follower must have
+// the leader's log up to the committed entry. To guarantee that, a notice is derived from a request that the follower
+// accepted: it has the same header and term, and uses that request's last entry as its previous entry.
 //
-// While entries are under way to a follower, it gets no notice. It handles one request after the
-// other, and the next entries bring the commit index, too.
+// A follower gets no notice while entries are in flight to it, because it handles requests one at a time and the next
+// entries also carry the commit index.
 type commitNotices struct {
-	leads func(term uint64) bool // whether this node leads in that term now
+	leads func(term uint64) bool // whether this node is currently the leader in that term
 	send  func(raft.ServerID, raft.ServerAddress, *raft.AppendEntriesRequest)
 
 	committed atomic.Uint64 // last entry that was passed to the state machine
@@ -30,13 +28,13 @@ type commitNotices struct {
 	sending   sync.WaitGroup
 }
 
-// followerNotice has what is needed for the next notice to a follower.
+// followerNotice holds what is needed to build the next notice for a follower.
 type followerNotice struct {
 	address  raft.ServerAddress
-	accepted raft.AppendEntriesRequest // last accepted request, as a notice: without entries, and with its last entry as the previous one
+	accepted raft.AppendEntriesRequest // last accepted request, already converted to a notice
 	sent     uint64                    // last entry that was sent to the follower
 	notified uint64                    // highest commit index that was sent to the follower
-	busy     bool                      // a notice is under way
+	busy     bool                      // a notice is in flight
 }
 
 func newCommitNotices() *commitNotices {
@@ -81,7 +79,7 @@ func (c *commitNotices) noteAccepted(id raft.ServerID, address raft.ServerAddres
 	defer c.mu.Unlock()
 	f := c.followers[id]
 	if f == nil || f.accepted.Term != r.Term {
-		return // the request is of an earlier term
+		return // the request is from an earlier term
 	}
 	f.address = address
 	f.accepted = raft.AppendEntriesRequest{RPCHeader: r.RPCHeader, Term: r.Term, PrevLogEntry: index, PrevLogTerm: term}
@@ -98,7 +96,7 @@ func (c *commitNotices) commit(index uint64) {
 	}
 }
 
-// notify sends a follower the notices that it needs, in the background. The caller holds the lock.
+// notify sends a follower its pending notices in the background. The caller holds c.mu.
 func (c *commitNotices) notify(id raft.ServerID, f *followerNotice) {
 	if f.busy || c.closed {
 		return
@@ -122,11 +120,11 @@ func (c *commitNotices) notify(id raft.ServerID, f *followerNotice) {
 	})
 }
 
-// next returns the notice that a follower needs now, if any. The caller holds the lock.
+// next returns the notice that a follower needs now, if any. The caller holds c.mu.
 //
-// It reads the commit index before it checks the term. In the opposite order, this node could lose
-// leadership in between, and apply entries of the next leader. It would then tell the follower that
-// its own entries with the same indexes are committed.
+// It must read the commit index before it checks the term. Otherwise this node could lose leadership in between and
+// apply the next leader's entries, and would then tell the follower that its own entries at those indexes are
+// committed.
 func (c *commitNotices) next(f *followerNotice) (request raft.AppendEntriesRequest, ok bool) {
 	committed := c.committed.Load()
 	request = f.accepted
@@ -138,8 +136,7 @@ func (c *commitNotices) next(f *followerNotice) (request raft.AppendEntriesReque
 	return request, true
 }
 
-// Close implements [io.Closer]. The transport must be closed first, so that notices under way end
-// soon.
+// Close implements [io.Closer]. The transport must be closed first, so that in-flight notices return promptly.
 func (c *commitNotices) Close() error {
 	c.mu.Lock()
 	c.closed = true

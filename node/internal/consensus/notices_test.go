@@ -6,8 +6,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// noticesTo returns the notices of a leader in term 3 to a follower that has accepted entries up to
-// 10. The channel receives the notices that are sent.
+// noticesTo returns the commitNotices of a leader in term 3 whose follower has accepted entries up to 10, and a channel
+// that receives each notice sent.
 func noticesTo(t *testing.T, leads func(term uint64) bool) (*commitNotices, <-chan raft.AppendEntriesRequest) {
 	t.Helper()
 	sent := make(chan raft.AppendEntriesRequest, 10)
@@ -36,7 +36,7 @@ func TestCommitNotice(t *testing.T) {
 	c.commit(12)
 	r := &raft.AppendEntriesRequest{Term: 3, PrevLogEntry: 10, PrevLogTerm: 3, Entries: []*raft.Log{{Index: 11, Term: 3}}}
 	c.noteSent("n2", r)
-	c.commit(13) // while an entry is under way
+	c.commit(13) // while an entry is in flight
 	c.noteAccepted("n2", "", r)
 	if r := <-sent; r.PrevLogEntry != 11 || r.LeaderCommitIndex != 11 {
 		t.Errorf("the next notice is %+v; want commit index 11 after entry 11", r)
@@ -55,7 +55,7 @@ func TestDeposedLeaderCommitsNothing(t *testing.T) {
 		if c == nil {
 			return true // the follower is accepting its first entry
 		}
-		c.committed.Store(10) // by the next leader, just after this node was still found to lead
+		c.committed.Store(10) // the next leader commits just after this node passed the leadership check
 		return true
 	})
 	c.commit(5)

@@ -21,8 +21,8 @@ type Proposal struct {
 	begun       time.Duration // since participant.created; a Duration takes less memory than a Time
 }
 
-// Propose passes a command to Raft. The log has the commands in the order of the calls. The error
-// is [errs.ErrNotLeader] while leadership is being handed over, or [ErrEnded].
+// Propose passes a command to Raft. Commands enter the log in call order. The error is [errs.ErrNotLeader] during a
+// leadership transfer, or [ErrEnded].
 func (p *Participant) Propose(command []byte) (Proposal, error) {
 	if !p.transfers.gate.Enter() {
 		return Proposal{}, errs.ErrNotLeader
@@ -47,14 +47,14 @@ func (p Proposal) Wait() (any, error) {
 	return p.future.Response(), nil
 }
 
-// Stay prevents this node from handing leadership over until leave is called. If that is already
-// under way, ok is false, and leave must not be called.
+// Stay blocks leadership transfers until leave is called. If one is already in progress, ok is false and leave must not
+// be called.
 func (p *Participant) Stay() (leave func(), ok bool) {
 	return p.transfers.gate.Leave, p.transfers.gate.Enter()
 }
 
-// Barrier waits until this node has applied everything that was committed before the call. It
-// returns an error if this node does not lead.
+// Barrier waits until this node has applied everything that was committed before the call. It returns an error if this
+// node is not the leader.
 func (p *Participant) Barrier() error {
 	if _, ok := p.Inflight.Enter(); !ok {
 		return raft.ErrRaftShutdown
@@ -70,42 +70,39 @@ func (p *Participant) Change(start func(timeout time.Duration) raft.IndexFuture)
 		return nil, true
 	}
 	defer p.Inflight.Leave()
-	// A proof of leadership may be waiting for the answer of the voter that is removed or demoted.
-	// If this node is a majority without that voter, Raft would never answer the proof.
+	// A leadership proof may be waiting for the voter that is being removed or demoted. If this node alone is a quorum
+	// without that voter, Raft would never complete the proof.
 	p.proving.Lock()
 	defer p.proving.Unlock()
 	return errs.FromRaft(start(enqueueTimeout).Error()), false
 }
 
 const (
-	enqueueTimeout = 2 * time.Second // limit for waiting for room in Raft's queue
+	enqueueTimeout = 2 * time.Second // for a slot in Raft's queue
 
-	// FreeWrites is how many calls may be under way before further writes get a timeout for
-	// entering Raft's queue. The queue has room for twice as many ([raftstore.MaxAppendEntries]).
-	// So these calls always find room, even if the log is slow.
+	// FreeWrites is how many calls may be in flight before further writes get an enqueue timeout. Raft's queue holds
+	// twice as many ([raftstore.MaxAppendEntries]), so these calls always find a slot, even if the log is slow.
 	FreeWrites = raftstore.MaxAppendEntries / 2
 )
 
-// inflight counts the calls that Raft answers through its queues, from the call to the answer:
-// writes, barriers, proofs of leadership and changes of the members.
+// inflight counts the outstanding calls that go through Raft's queues: writes, barriers, leadership proofs and
+// membership changes.
 //
-// When Raft shuts down, it does not answer the calls in its queues, and later calls can still enter
-// a queue. Their callers would wait forever. So before the shutdown, end refuses new calls, and
-// waits for those under way without a time limit.
+// When Raft shuts down, it abandons the calls in its queues and still lets new ones enter, so their callers would wait
+// forever. To prevent that, end runs before the shutdown: it rejects new calls and waits indefinitely for the
+// outstanding ones.
 //
-// While Raft runs, it answers every call. If it cannot write the log, or has lost its majority, it
-// does so within a leader lease. Two cases need help: a proof of leadership while a voter is
-// removed (see [Participant.Change]), and a majority that answers but stores nothing (see
-// [Participant.DisconnectPeers]). While Raft hangs, for example at a disk, it could not be shut down
-// either.
+// A running Raft completes every call, within one leader lease if it cannot write its log or has lost its quorum. Two
+// cases need help: a leadership proof during a voter's removal (see [Participant.Change]), and a quorum that responds
+// but stores nothing (see [Participant.DisconnectPeers]). If Raft itself hangs, for example on disk I/O, it could not
+// be shut down anyway.
 //
-// A timeout guards against a full queue. It costs a write a timer, two objects and a tenth of all
-// that it allocates. So there is none while only a few calls are under way.
+// A timeout guards against a full queue, but its timer adds two allocations to each write, a tenth of the total. It is
+// therefore omitted while only a few calls are in flight.
 type inflight struct{ Gate }
 
-// Enter counts a call. It returns how long the call may wait for room in Raft's queue, or 0 if
-// there is room. The caller must call Leave after the answer. If Raft is shutting down, ok is
-// false, and the call must not be made.
+// Enter counts a call and returns its enqueue timeout, or 0 if the queue has room. The caller must call Leave once it
+// has the result. If Raft is shutting down, ok is false and the call must not be made.
 func (i *inflight) Enter() (timeout time.Duration, ok bool) {
 	if ok = i.Gate.Enter(); ok && i.Count() > FreeWrites {
 		timeout = enqueueTimeout
@@ -113,5 +110,5 @@ func (i *inflight) Enter() (timeout time.Duration, ok bool) {
 	return timeout, ok
 }
 
-// end refuses new calls, and waits until those under way are answered.
+// end rejects new calls and waits for those in flight.
 func (i *inflight) end() { i.Close(context.Background()) }

@@ -7,10 +7,9 @@ import (
 	"time"
 )
 
-// TestInflight: as many calls as always find room in Raft's queue have no timeout. Further calls
-// have one until some are answered. When Raft is to shut down, new calls are refused, and end waits
-// for those under way.
-func TestInflight(t *testing.T) {
+// TestInflightTimeoutAndShutdown: the first FreeWrites calls have no timeout, and further calls have one until some
+// complete. Before a shutdown, end rejects new calls and waits for those in flight.
+func TestInflightTimeoutAndShutdown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var calls inflight
 		enter := func(want time.Duration, when string) {

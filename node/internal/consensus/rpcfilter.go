@@ -14,23 +14,21 @@ import (
 	"github.com/watchcast/watchcast/node/internal/transport"
 )
 
-// rpcFilter passes the requests of other nodes from the transport to Raft, in order. It handles
-// cases that Raft does not check:
+// rpcFilter passes peer requests from the transport to Raft, in order. It handles cases that Raft does not check:
 //
-//   - a commit index above the entries of the request; see [boundCommit];
+//   - a commit index beyond the request's entries; see [boundCommit];
 //   - entries that follow a snapshot; see [raftstore.CoveredLog.AdjustPrevTerm];
 //   - a snapshot that arrives late; see [rpcFilter.alreadyHas];
 //   - a snapshot whose sender stalls; see [stallingReader];
-//   - a damaged snapshot. Raft would store it before it reads it, and start from it the next time.
+//   - a corrupt snapshot, which Raft would store before reading it, and then use at the next start.
 //
-// Heartbeats have none of these problems, and do not wait for other requests; see
-// [rpcFilter.heartbeats].
+// Heartbeats have none of these problems and do not wait for other requests; see [rpcFilter.heartbeats].
 type rpcFilter struct {
 	layer       *transport.Layer
 	logs        *raftstore.CoveredLog
 	raft        atomic.Pointer[raft.Raft] // nil while Raft starts
 	firstCommit atomic.Uint64             // see [Participant.FirstCommit]
-	stand       func()                    // makes this node stand for election at once
+	stand       func()                    // starts an election immediately
 	rpcs        chan raft.RPC             // read by Raft
 	done        chan struct{}
 	end         sync.Once // closes done
@@ -43,8 +41,8 @@ func newRPCFilter(layer *transport.Layer, logs *raftstore.CoveredLog, from <-cha
 	return f
 }
 
-// stop ends all calls that wait for Raft. It must be called when Raft has shut down, because Raft then
-// reads no more requests.
+// stop releases all calls that are waiting for Raft. It must be called once Raft has shut down and no longer reads
+// requests.
 func (f *rpcFilter) stop() { f.end.Do(func() { close(f.done) }) }
 
 // Close implements [io.Closer]. The transport must be closed first.
@@ -67,7 +65,7 @@ func (f *rpcFilter) run(from <-chan raft.RPC) {
 	}
 }
 
-// handle passes a request to Raft, or answers it. It returns false if Raft has shut down.
+// handle passes a request to Raft, or responds to it directly. It returns false if Raft has shut down.
 func (f *rpcFilter) handle(rpc raft.RPC) bool {
 	switch request := rpc.Command.(type) {
 	case *raft.AppendEntriesRequest:
@@ -92,10 +90,9 @@ func (f *rpcFilter) handle(rpc raft.RPC) bool {
 	return f.forward(rpc)
 }
 
-// vote passes on a request of a node that replaces a leader without waiting for the election timeout. If that
-// node lacks entries that this one has, it cannot win, and this node stands for election instead. It does not
-// if Raft still has a leader afterwards: then Raft has ignored the request, for example because the other node
-// is no member any more.
+// vote forwards the vote request of a candidate that skipped the election timeout. If the candidate lacks entries that
+// this node has, it cannot win, so this node stands for election instead. The exception is when Raft still has a leader
+// afterwards, which means that it ignored the request, for example because the candidate is no longer a member.
 func (f *rpcFilter) vote(rpc raft.RPC, request *raft.RequestVoteRequest) bool {
 	if !f.forwardAndWait(rpc) {
 		return false
@@ -122,13 +119,12 @@ func (f *rpcFilter) forward(rpc raft.RPC) bool {
 	}
 }
 
-// heartbeats returns the handler for heartbeats. process is Raft's handler, which runs on the
-// goroutine of the connection, so that heartbeats need not wait for the disk. It must not run for a
-// heartbeat that changes the term or the state, because Raft's main loop relies on being the only
-// one that changes them: a candidate could become leader in the term of another leader, or a
-// follower could go back to an earlier term. Such a heartbeat goes through the main loop.
+// heartbeats wraps process, Raft's fast path for heartbeats, which runs on the connection's goroutine so that
+// heartbeats do not wait for the disk. A heartbeat that changes the term or state must go through Raft's main loop
+// instead, because that loop assumes that nothing else changes them. Otherwise a candidate could become leader in
+// another leader's term, or a follower could revert to an earlier term.
 //
-// WORKAROUND(hashicorp/raft#695): remove when Raft itself does this.
+// WORKAROUND(hashicorp/raft#695): remove when Raft does this itself.
 func (f *rpcFilter) heartbeats(process func(raft.RPC)) func(raft.RPC) {
 	return func(rpc raft.RPC) {
 		r, request := f.raft.Load(), rpc.Command.(*raft.AppendEntriesRequest)
@@ -140,8 +136,8 @@ func (f *rpcFilter) heartbeats(process func(raft.RPC)) func(raft.RPC) {
 	}
 }
 
-// forwardAndWait passes a request to Raft, and waits for the answer. The next request is then
-// checked against the log that Raft has after this one.
+// forwardAndWait passes a request to Raft and waits for the response, so that the next request is checked against the
+// resulting log.
 func (f *rpcFilter) forwardAndWait(rpc raft.RPC) bool {
 	to, answer := rpc.RespChan, make(chan raft.RPCResponse, 1)
 	rpc.RespChan = answer
@@ -157,33 +153,29 @@ func (f *rpcFilter) forwardAndWait(rpc raft.RPC) bool {
 	}
 }
 
-// boundCommit limits the leader's commit index to the last entry that the follower has in common
-// with the leader after this request. Raft limits it only to the end of the follower's own log. But
-// later entries there may be of an earlier term, and may never have been committed. After a
-// snapshot has replaced the log, they may not even exist; see [raftstore.CoveredLog].
+// boundCommit caps the leader's commit index at the last entry that the follower shares with the leader after this
+// request. Raft caps it only at the end of the follower's own log, whose later entries may be uncommitted leftovers
+// from an earlier term. After a snapshot has replaced the log, they may not even exist; see [raftstore.CoveredLog].
 //
-// A leader sends such an index if the other nodes commit an entry after it has read the end of its
-// log, and before it reads its commit index.
+// A leader sends such an index if an entry is committed between reading the end of its log and reading its commit
+// index.
 func boundCommit(r *raft.AppendEntriesRequest) {
 	r.LeaderCommitIndex = min(r.LeaderCommitIndex, r.PrevLogEntry+uint64(len(r.Entries)))
 }
 
-// alreadyHas reports whether this node has the state of a snapshot that its leader sends. Such a
-// snapshot is late: it was delayed in the network, the leader has sent it again over another
-// connection, and this node has continued from there. Raft would go back to the snapshot and delete
-// its log, with entries that it has acknowledged.
+// alreadyHas reports whether this node already has the state in a snapshot from its leader. That happens when a
+// snapshot was delayed in the network, the leader resent it over another connection, and this node has moved on. Raft
+// would revert to the snapshot and delete its log, including acknowledged entries.
 //
-// This node has the state if it has installed the same snapshot last. Raft's commit index can still
-// be lower then. It also has the state if the snapshot ends at or below its commit index, because
-// all nodes have the same committed entries. But this does not hold if it lacks committed entries,
-// for one of two reasons:
+// This node has the state if the same snapshot is the last one that it installed, although Raft's commit index may
+// still be lower. It also has the state if the snapshot ends at or below its commit index, because committed entries
+// are identical on all nodes. That argument fails in two cases, in which the node lacks committed entries:
 //
-//   - It has a snapshot that ends above its commit index. That is a backup which it has restored
-//     without a majority, and which has replaced committed entries.
-//   - A snapshot has set it back, and it has not applied as many entries again.
+//   - It has a snapshot that ends above its commit index. This is a backup that it restored without a quorum, and that
+//     replaced committed entries.
+//   - A snapshot rolled it back, and it has not yet reapplied that many entries.
 //
-// A request of another term always goes to Raft, which has to adopt the term or to refuse the
-// request.
+// A request from a different term always goes to Raft, which must adopt the term or reject the request.
 func (f *rpcFilter) alreadyHas(request *raft.InstallSnapshotRequest) bool {
 	r := f.raft.Load()
 	if r == nil || request.Term != r.CurrentTerm() {
@@ -194,8 +186,8 @@ func (f *rpcFilter) alreadyHas(request *raft.InstallSnapshotRequest) bool {
 	return same || max(index, request.LastLogIndex) <= min(r.CommitIndex(), r.AppliedIndex())
 }
 
-// lastOf returns the last entry of Raft's log, for "last_log", or that of the snapshot that Raft has
-// received, restored or taken last, for "last_snapshot".
+// lastOf returns the index and term of Raft's last log entry ("last_log") or of its most recent snapshot
+// ("last_snapshot"), whether received, restored or taken.
 func lastOf(r *raft.Raft, what string) (index, term uint64) {
 	stats := r.Stats()
 	for key, value := range map[string]*uint64{"_index": &index, "_term": &term} {
@@ -204,16 +196,15 @@ func lastOf(r *raft.Raft, what string) (index, term uint64) {
 	return index, term
 }
 
-// discard reads a snapshot to its end, because the next request comes on the same connection, and
-// answers the request.
+// discard drains a snapshot, because the next request uses the same connection, and then responds.
 func (f *rpcFilter) discard(rpc raft.RPC, request *raft.InstallSnapshotRequest) {
 	_, err := io.Copy(io.Discard, rpc.Reader)
 	rpc.Respond(&raft.InstallSnapshotResponse{RPCHeader: request.RPCHeader, Term: request.Term, Success: err == nil}, err)
 }
 
-// stallingReader reads a snapshot that a leader sends, and closes the connection if nothing
-// arrives. Raft reads the snapshot in its main loop, without a time limit. If the leader is paused
-// or cut off meanwhile, this node could neither vote nor follow another leader.
+// stallingReader reads a snapshot from the leader and closes the connection if the stream stalls. Raft reads snapshots
+// in its main loop without a timeout, so a paused or partitioned leader would otherwise keep this node from voting or
+// following another leader.
 type stallingReader struct {
 	in    io.Reader
 	limit time.Duration // for one Read

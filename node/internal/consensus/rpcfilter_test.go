@@ -14,8 +14,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/transport"
 )
 
-// TestRequestsWaitForSnapshot: while Raft installs a snapshot, the filter handles no other request.
-// It has to check the next one against the log that Raft has after the snapshot.
+// TestRequestsWaitForSnapshot: the filter holds back other requests while Raft installs a snapshot, because it must
+// check them against the resulting log.
 func TestRequestsWaitForSnapshot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		from := make(chan raft.RPC)
@@ -43,7 +43,7 @@ func TestRequestsWaitForSnapshot(t *testing.T) {
 	})
 }
 
-// newFollower returns a Raft in a term. It has no other nodes.
+// newFollower returns a Raft instance in the given term, without peers.
 func newFollower(t *testing.T, term uint64) (*raft.Raft, raft.ServerAddress) {
 	t.Helper()
 	conf := raft.DefaultConfig()
@@ -61,9 +61,9 @@ func newFollower(t *testing.T, term uint64) (*raft.Raft, raft.ServerAddress) {
 	return follower, address
 }
 
-// TestHeartbeatOfNewTerm checks that only Raft's main loop handles a heartbeat that changes the
-// term. Otherwise a candidate can become leader in the term of another leader.
-func TestHeartbeatOfNewTerm(t *testing.T) {
+// TestNewTermHeartbeatUsesMainLoop checks that only Raft's main loop handles a heartbeat that changes the term.
+// Otherwise a candidate can become leader in the term of another leader.
+func TestNewTermHeartbeatUsesMainLoop(t *testing.T) {
 	follower, address := newFollower(t, 3)
 	defer follower.Shutdown()
 	f := newRPCFilter(nil, &raftstore.CoveredLog{}, nil)
@@ -86,9 +86,9 @@ func TestHeartbeatOfNewTerm(t *testing.T) {
 	}
 }
 
-// TestRequestAfterShutdown: nobody waits for Raft after it has shut down. A node that stands for election at
-// that moment could not close otherwise.
-func TestRequestAfterShutdown(t *testing.T) {
+// TestShutdownReleasesPendingRequests: nothing keeps waiting for Raft after its shutdown. Otherwise a node that starts
+// an election at that moment could not close.
+func TestShutdownReleasesPendingRequests(t *testing.T) {
 	follower, _ := newFollower(t, 1)
 	f := newRPCFilter(nil, &raftstore.CoveredLog{}, nil)
 	defer f.Close()

@@ -12,26 +12,25 @@ import (
 )
 
 const (
-	// TransferTimeout limits how long a leader waits for a voter that can lead next.
+	// TransferTimeout is how long a leader waits for a voter that is ready to take over.
 	TransferTimeout = 2 * time.Second
 	transferPoll    = 2 * time.Millisecond
 )
 
-// transfers lets one transfer of leadership run at a time.
+// transfers serializes leadership transfers.
 type transfers struct {
 	turn Turn
-	gate Gate // closed while leadership is handed over; each write is inside until it is answered
+	gate Gate // closed during a transfer; each write stays inside until it completes
 }
 
-// TransferLeadership makes another voter leader, that with the id to unless it is empty, and returns when this node
-// does not lead any more.
-// All transfers of leadership use it, and run one after the other. Writes go on until another voter
-// has nearly the whole log. The error is [errs.ErrNotLeader], or [errs.ErrNoTransfer] if no other
-// voter has the log of this node within [TransferTimeout].
+// TransferLeadership transfers leadership to the voter to, or to any other voter if to is empty, and returns once this
+// node is no longer the leader. All transfers go through it, one at a time. Writes continue until the successor has
+// nearly the whole log. The error is [errs.ErrNotLeader], or [errs.ErrNoTransfer] if no voter catches up within
+// [TransferTimeout].
 //
-// WORKAROUND(hashicorp/raft#696): remove when Raft's own transfer ends with the term in which it
-// began. Today a transfer may never end if it is requested after another one, while a follower
-// stalls. The node then refuses all writes whenever it leads again.
+// WORKAROUND(hashicorp/raft#696): remove when Raft's own transfer ends with the term in which it started. Today a
+// transfer that follows another one may never finish if a follower stalls, and the node then rejects all writes
+// whenever it is the leader again.
 func (p *Participant) TransferLeadership(ctx context.Context, to string) error {
 	if !p.transfers.turn.Take(ctx) {
 		return fmt.Errorf("%w: another transfer is in progress: %w", errs.ErrNoTransfer, context.Cause(ctx))
@@ -57,8 +56,8 @@ func (p *Participant) TransferLeadership(ctx context.Context, to string) error {
 	return p.handOver(ctx, term, next)
 }
 
-// successor waits until all entries up to last are committed, and another voter has them and
-// answers heartbeats. It returns that voter. If to is not empty, only the voter with this id counts.
+// successor waits until all entries up to last are committed and a responsive voter has stored them, and returns that
+// voter. If to is set, only that voter qualifies.
 func (p *Participant) successor(ctx context.Context, to string, term, last uint64) (raft.Server, error) {
 	for {
 		if !p.LeadsIn(term) {
@@ -89,16 +88,15 @@ func (p *Participant) successor(ctx context.Context, to string, term, last uint6
 	}
 }
 
-// RouteTo reports whether clients of this node would get answers if another one led; see Options.RouteTo.
+// RouteTo reports whether this node's clients would get replies if node id were the leader; see Options.RouteTo.
 func (p *Participant) RouteTo(id string) bool {
 	return p.options.RouteTo == nil || p.options.RouteTo(id)
 }
 
-// handOver makes next stand for election at once, and waits until this node does not lead in term
-// any more.
+// handOver makes next start an election immediately, and waits until this node is no longer the leader in term.
 func (p *Participant) handOver(ctx context.Context, term uint64, next raft.Server) error {
 	asked := make(chan error, 1)
-	go func() { // ends by itself, within the transport's timeouts
+	go func() { // bounded by the transport's timeouts
 		header := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(p.self()), Addr: []byte(p.Address())}
 		asked <- p.Transport.TimeoutNow(next.ID, next.Address, &raft.TimeoutNowRequest{RPCHeader: header}, new(raft.TimeoutNowResponse))
 	}()

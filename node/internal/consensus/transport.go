@@ -15,19 +15,18 @@ import (
 
 const transportPool = 3 // idle connections that the transport keeps to each node
 
-// Transport is Raft's transport. It also notes which requests the other nodes accept. If a node
-// refuses the log from the first entry on, the transport sends a value to refused; see
-// [Participant.sendSnapshot].
+// Transport wraps Raft's network transport and records which requests each peer accepts. It signals logRejected when a
+// peer rejects the log from its first entry; see [Participant.sendSnapshot].
 type Transport struct {
 	*raft.NetworkTransport
 	Acks        *Heartbeats
 	notices     *commitNotices
 	filter      *rpcFilter
-	store       *raftstore.Store // has the entries
+	store       *raftstore.Store // supplies the content of entries
 	logRejected chan<- struct{}
-	leads       func(term uint64) bool // whether this node leads in that term now
+	leads       func(term uint64) bool // whether this node is currently the leader in that term
 	members     func() []raft.Server
-	address     func() raft.ServerAddress // at which the other nodes dial this one
+	address     func() raft.ServerAddress // this node's advertised address
 }
 
 // Consumer implements [raft.Transport].
@@ -38,8 +37,8 @@ func (t Transport) SetHeartbeatHandler(process func(raft.RPC)) {
 	t.NetworkTransport.SetHeartbeatHandler(t.filter.heartbeats(process))
 }
 
-// EncodePeer implements [raft.Transport]. Raft puts the address of this node into its messages, and does not
-// learn that it has changed since the start.
+// EncodePeer implements [raft.Transport]. Raft includes this node's address in its messages, and is unaware of changes
+// since startup.
 func (t Transport) EncodePeer(id raft.ServerID, address raft.ServerAddress) []byte {
 	if address == t.LocalAddr() {
 		address = t.address()
@@ -47,14 +46,16 @@ func (t Transport) EncodePeer(id raft.ServerID, address raft.ServerAddress) []by
 	return t.NetworkTransport.EncodePeer(id, address)
 }
 
-// After each request that a follower does not answer, Raft waits longer before the next one, up to 10 s. A
-// follower that is back would get no entries for so long. So the transport reports a failed request only when
-// the follower answers again: Raft counts a single failure, and continues after 10 ms. Heartbeats, which Raft
-// sends in another goroutine at least twice in an election timeout, show that the follower is back.
-
-// AppendEntries implements [raft.Transport]. Raft uses it for heartbeats, and for entries until the follower
-// has caught up.
-func (t Transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+// AppendEntries implements [raft.Transport]. Raft uses it for heartbeats, and for entries until the follower has caught
+// up.
+//
+// Raft backs off after each failed request, for up to 10 s, so a follower that reconnects could go that long without
+// entries. The transport therefore reports a failure only once the follower responds again: Raft counts a single
+// failure and retries after 10 ms. The follower's return is detected by heartbeats, which Raft sends from another
+// goroutine at least twice per election timeout.
+func (t Transport) AppendEntries(
+	id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
+) error {
 	err := t.appendEntries(id, target, args, resp)
 	if index, _ := lastEntry(args); err != nil && index != 0 {
 		t.awaitResponse(id, args.Term)
@@ -62,9 +63,11 @@ func (t Transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, ar
 	return err
 }
 
-// appendEntries sends the entries in chunks. It removes those from args that the follower has not
-// stored, because Raft continues after the last entry in args.
-func (t Transport) appendEntries(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+// appendEntries sends the entries in chunks. It truncates args to the entries that the follower stored, because Raft
+// continues after the last entry in args.
+func (t Transport) appendEntries(
+	id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
+) error {
 	args.LeaderCommitIndex = t.store.Stored(args.LeaderCommitIndex)
 	stored := 0
 	for chunk, err := range t.store.Lean.Chunks(args) {
@@ -87,14 +90,16 @@ func (t Transport) appendEntries(id raft.ServerID, target raft.ServerAddress, ar
 	return nil
 }
 
-func (t Transport) appendChunk(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+func (t Transport) appendChunk(
+	id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
+) error {
 	t.notices.noteSent(id, args)
 	begun := t.Acks.begin()
 	err := t.NetworkTransport.AppendEntries(id, target, args, resp)
 	if err == nil {
 		t.Acks.noteResponse(id, begun)
 	}
-	if err == nil && resp.Term <= args.Term { // in a higher term the node does not follow this leader
+	if err == nil && resp.Term <= args.Term { // a node in a higher term does not follow this leader
 		t.Acks.Note(id, Heartbeat{Term: args.Term, Begun: begun, Heard: time.Now(), LastIndex: resp.LastLog})
 		if !resp.Success && args.PrevLogEntry == 0 && len(args.Entries) > 0 {
 			select {
@@ -113,47 +118,57 @@ func (t Transport) noteAccepted(id raft.ServerID, target raft.ServerAddress, arg
 }
 
 // InstallSnapshot implements [raft.Transport].
-func (t Transport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
+func (t Transport) InstallSnapshot(
+	id raft.ServerID, target raft.ServerAddress, args *raft.InstallSnapshotRequest,
+	resp *raft.InstallSnapshotResponse, data io.Reader,
+) error {
 	err := t.NetworkTransport.InstallSnapshot(id, target, args, resp, data)
 	if err != nil {
 		if file, ok := data.(io.Closer); ok {
-			file.Close() // otherwise the file would take space for as long as the follower is away, even if it is deleted
+			file.Close() // an open file would occupy disk space until the follower returns, even if it is deleted
 		}
 		t.awaitResponse(id, args.Term)
 	}
 	return err
 }
 
-// awaitResponse waits until a follower answers a heartbeat that is sent after the call. An answer with a later term
-// counts, too: Raft learns that this leader is deposed only from its next request for entries. awaitResponse also
-// returns when this node need not send anything any more, because it does not lead in this term, or the follower is
-// no member.
+// awaitResponse waits until a follower responds to a heartbeat sent after the call. A response with a later term also
+// counts, because Raft learns that this leader is deposed only from its next request with entries. awaitResponse also
+// returns once there is nothing left to send: this node is no longer the leader in term, or the follower is no longer a
+// member.
 func (t Transport) awaitResponse(id raft.ServerID, term uint64) {
 	called := t.Acks.begin()
-	for t.leads(term) && slices.ContainsFunc(t.members(), func(s raft.Server) bool { return s.ID == id }) && !t.Acks.hasResponded(id, called) {
+	for t.leads(term) && slices.ContainsFunc(t.members(), func(s raft.Server) bool { return s.ID == id }) &&
+		!t.Acks.hasResponded(id, called) {
 		time.Sleep(LeaderPoll)
 	}
 }
 
 // RequestVote implements [raft.Transport].
-func (t Transport) RequestVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
+func (t Transport) RequestVote(
+	id raft.ServerID, target raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse,
+) error {
 	return retryIfClosed(func() error { return t.NetworkTransport.RequestVote(id, target, args, resp) })
 }
 
 // RequestPreVote implements [raft.WithPreVote].
-func (t Transport) RequestPreVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
+func (t Transport) RequestPreVote(
+	id raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse,
+) error {
 	return retryIfClosed(func() error { return t.NetworkTransport.RequestPreVote(id, target, args, resp) })
 }
 
 // TimeoutNow implements [raft.Transport].
-func (t Transport) TimeoutNow(id raft.ServerID, target raft.ServerAddress, args *raft.TimeoutNowRequest, resp *raft.TimeoutNowResponse) error {
+func (t Transport) TimeoutNow(
+	id raft.ServerID, target raft.ServerAddress, args *raft.TimeoutNowRequest, resp *raft.TimeoutNowResponse,
+) error {
 	return retryIfClosed(func() error { return t.NetworkTransport.TimeoutNow(id, target, args, resp) })
 }
 
-// retryIfClosed sends a request again if the other node has closed the connection. The transport keeps idle
-// connections, and does not notice that a node has closed them, for example because it was restarted. Raft
-// itself repeats entries and heartbeats soon, but it asks for a vote only once in an election. Without that vote
-// the next election would begin after the election timeout. All these requests may arrive twice.
+// retryIfClosed resends a request if the peer had closed the connection. The transport pools idle connections and does
+// not notice when a peer closes them, for example by restarting. Raft soon retries entries and heartbeats itself, but
+// it requests a vote only once per election, and losing that vote can cost an election timeout. All of these requests
+// are idempotent.
 func retryIfClosed(send func() error) (err error) {
 	for range transportPool + 1 { // each attempt takes a connection from the pool, and the last one opens a new one
 		if err = send(); !transport.Closed(err) {
@@ -163,8 +178,8 @@ func retryIfClosed(send func() error) (err error) {
 	return err
 }
 
-// pipelineBuffer is how many answers fit into Raft's pipeline. Still, no more than two requests are
-// under way; see [pipeline].
+// pipelineBuffer is how many responses Raft's pipeline can buffer. At most two requests are in flight regardless; see
+// [pipeline].
 const pipelineBuffer = 130
 
 // AppendEntriesPipeline implements [raft.Transport].
@@ -173,19 +188,25 @@ func (t Transport) AppendEntriesPipeline(id raft.ServerID, target raft.ServerAdd
 	if err != nil {
 		return nil, err
 	}
-	p := &pipeline{AppendPipeline: raftPipeline, transport: t, peer: id, address: target, responses: make(chan raft.AppendFuture, pipelineBuffer), closed: make(chan struct{})}
+	p := &pipeline{
+		AppendPipeline: raftPipeline,
+		transport:      t,
+		peer:           id,
+		address:        target,
+		responses:      make(chan raft.AppendFuture, pipelineBuffer),
+		closed:         make(chan struct{}),
+	}
 	go p.forwardResponses()
 	return p, nil
 }
 
-// pipeline sends entries to a follower in chunks, and notes what the follower accepts. At most two
-// requests are under way, as in Raft's own pipeline by default.
+// pipeline sends entries to a follower in chunks and records what it accepts. At most two requests are in flight, which
+// is also Raft's default.
 //
-// WORKAROUND(hashicorp/raft#612): remove the buffer for answers when Raft's pipeline does not block
-// without a reader. Raft stops reading answers when a follower refuses an entry or has a later
-// term, and may send a few more requests before it notices. In v1.8.0 its own pipeline has no room
-// for their answers. The sender then waits forever, the follower never gets another entry, and a
-// shutdown never ends.
+// WORKAROUND(hashicorp/raft#612): remove the response buffer when Raft's pipeline no longer blocks without a reader.
+// Raft stops reading responses when a follower rejects an entry or has a later term, but may send a few more requests
+// before it notices. In v1.8.0 its pipeline has no room for their responses, so the sender blocks forever, the follower
+// never gets another entry, and shutdown hangs.
 type pipeline struct {
 	raft.AppendPipeline
 	transport Transport
@@ -194,15 +215,14 @@ type pipeline struct {
 	responses chan raft.AppendFuture // read by Raft
 	closed    chan struct{}
 	close     sync.Once
-	last      raft.AppendFuture // last request that was sent; it may not be answered yet
-	timedOut  atomic.Bool       // a request was not answered in time
+	last      raft.AppendFuture // last request sent; its response may be pending
+	timedOut  atomic.Bool       // a request has timed out
 }
 
-// AppendEntries implements [raft.AppendPipeline]. After each chunk it waits for the answer to the
-// one before, which comes or fails within the transport's timeout. Only one goroutine calls it.
+// AppendEntries implements [raft.AppendPipeline]. After sending each chunk, it waits for the previous chunk's response,
+// which arrives or fails within the transport's timeout. Only one goroutine calls it.
 //
-// Raft handles the answer to each chunk separately, and continues after the last entry that is left
-// in args.
+// Raft handles each chunk's response separately, and continues after the last entry left in args.
 func (p *pipeline) AppendEntries(args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) (f raft.AppendFuture, err error) {
 	if p.timedOut.Load() {
 		return nil, raft.ErrPipelineShutdown // Raft closes the pipeline
@@ -221,7 +241,7 @@ func (p *pipeline) AppendEntries(args *raft.AppendEntriesRequest, resp *raft.App
 		before := p.last
 		p.last = f
 		if before != nil && (before.Error() != nil || !before.Response().Success) {
-			break // Raft closes the pipeline when it gets this answer, or with its next request; see forwardResponses
+			break // Raft closes the pipeline on this response, or on its next request; see forwardResponses
 		}
 		resp = new(raft.AppendEntriesResponse)
 	}
@@ -229,20 +249,20 @@ func (p *pipeline) AppendEntries(args *raft.AppendEntriesRequest, resp *raft.App
 	return f, nil
 }
 
-// forwardResponses passes the answers on to Raft, and notes what the follower has accepted.
+// forwardResponses passes responses to Raft and records what the follower accepted.
 //
-// It does not pass on a request that timed out. Raft would count that as contact with the follower,
-// and a leader without a majority would step down a timeout too late. If the connection breaks
-// earlier, Raft has to know, because it then repeats the request at once.
+// It drops requests that timed out. Raft would count them as contact with the follower, so a leader without a quorum
+// would step down one timeout too late. A connection that breaks earlier is reported, because Raft then retries
+// immediately.
 func (p *pipeline) forwardResponses() {
 	from := p.AppendPipeline.Consumer()
 	for {
 		select {
 		case f := <-from:
-			if f.Response().Term == 0 && time.Since(f.Start()) >= transport.Timeout { // each answer has a term
+			if f.Response().Term == 0 && time.Since(f.Start()) >= transport.Timeout { // a real response always has a term
 				p.timedOut.Store(true)
 			}
-			if p.timedOut.Load() { // the request after it fails at once, with the same error
+			if p.timedOut.Load() { // the following request fails immediately with the same error
 				continue
 			}
 			select {

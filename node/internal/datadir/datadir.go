@@ -1,7 +1,6 @@
-// Package datadir manages a node's data directory: its lock, the paths of its files, and the small
-// records in it. These say which node the directory belongs to, whether the node is joining a cluster,
-// and up to which revision events were published. The package also turns errors of the file system into
-// advice for the operator.
+// Package datadir manages a node's data directory: its lock, its file paths and its small metadata records. These
+// record which node owns the directory, whether a join is in progress, and the revision up to which events were
+// published. The package also turns file system errors into advice for the operator.
 //
 // Package raftstore manages the Raft log and the snapshots.
 package datadir
@@ -23,7 +22,7 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
-// Dir is a locked data directory. For a node in memory it is nil; methods that allow that say so.
+// Dir is a locked data directory. It is nil for an in-memory node; the methods that accept a nil Dir say so.
 //
 //	LOCK           held by the process that uses it
 //	raft/          log segments, and Raft's term and vote
@@ -32,7 +31,7 @@ import (
 //	joining        exists while the node joins a cluster
 //	restore-*.part a backup that is being received
 //	identity       the node and cluster that the directory belongs to
-//	routes         where the brokers of the other members listen
+//	routes         where the NATS servers of the other members listen
 type Dir struct {
 	Path   string
 	lock   *flock.Flock
@@ -59,7 +58,7 @@ func Open(path string) (*Dir, error) {
 		d.Close()
 		return fail("not writable; check its owner and permissions", err)
 	}
-	// Files that exist may be writable although no new ones can be created.
+	// Existing files may be writable even if new ones cannot be created.
 	if err := Probe(path); err != nil {
 		d.Close()
 		return fail("not writable; "+Remedy(err), err)
@@ -103,9 +102,8 @@ func (d *Dir) Identity() string { return filepath.Join(d.Path, "identity") }
 // Published returns the path of the record that [Published] keeps.
 func (d *Dir) Published() string { return filepath.Join(d.Path, "announced") }
 
-// CheckBegun fails if the directory may have voted, but has no Raft log. Without the log the node does
-// not know how it voted, nor which entries it acknowledged; a snapshot does not tell. The directory may
-// be nil.
+// CheckBegun fails if the directory may have voted but has no Raft log. Without the log, the node cannot know how it
+// voted or which entries it acknowledged, and a snapshot records neither. d may be nil.
 func (d *Dir) CheckBegun(i *IdentityFile) error {
 	if d == nil {
 		return nil
@@ -119,8 +117,8 @@ func (d *Dir) CheckBegun(i *IdentityFile) error {
 	return fmt.Errorf("%w: the Raft log in %s is missing; if it is on a disk that is not mounted, mount that; if it is lost, keep the other files; %s", errs.ErrCorrupt, d.Raft(), replaceAdvice)
 }
 
-// Check returns the reason why the node cannot use the directory at path, or nil. The directory need
-// not exist. Check changes nothing, and does not look whether another process uses the directory.
+// Check returns why the node cannot use the directory at path, or nil. The directory need not exist. Check changes
+// nothing, and does not detect whether another process is using the directory.
 func Check(path, node string) error {
 	there := path
 	info, err := os.Stat(there)
@@ -144,7 +142,7 @@ func Check(path, node string) error {
 	return nil
 }
 
-// CheckExisting returns the reason why files cannot be created in a directory, or nil. It changes nothing.
+// CheckExisting returns why files cannot be created in a directory, or nil. It changes nothing.
 func CheckExisting(path string) error {
 	info, err := os.Stat(path)
 	if err == nil && !info.IsDir() {
@@ -165,8 +163,8 @@ func Probe(dir string) error {
 	return errors.Join(f.Close(), os.Remove(f.Name()))
 }
 
-// Named returns the paths of the entries of a directory whose names have this prefix and suffix.
-// [filepath.Glob] would not do: it also interprets special characters in dir.
+// Named returns the paths of the entries in dir whose names have this prefix and suffix. It avoids [filepath.Glob],
+// which would also interpret special characters in dir.
 func Named(dir, prefix, suffix string) (paths []string, err error) {
 	entries, err := os.ReadDir(dir)
 	for _, e := range entries {
@@ -178,7 +176,7 @@ func Named(dir, prefix, suffix string) (paths []string, err error) {
 }
 
 // replaceFile replaces the content of a file atomically. With sync, the new content and the file's name
-// are on the disk when it returns.
+// are on disk when it returns.
 func replaceFile(path string, data []byte, sync bool) error {
 	f, err := atomicfile.Create(path, path+".new", 0o640)
 	if err != nil {
@@ -188,7 +186,7 @@ func replaceFile(path string, data []byte, sync bool) error {
 	return f.Put(data)
 }
 
-// syncFile syncs an existing file and the directory that has its name.
+// syncFile syncs an existing file and its parent directory.
 func syncFile(path string) error {
 	if err := syncPath(path); err != nil {
 		return err
@@ -204,8 +202,7 @@ func syncPath(path string) error {
 	return errors.Join(f.Sync(), f.Close())
 }
 
-// SyncDir syncs the names in a directory. On Windows it does nothing, because directories cannot be
-// synced there.
+// SyncDir syncs a directory's entries. It does nothing on Windows, which cannot sync directories.
 func SyncDir(path string) error {
 	if runtime.GOOS == "windows" {
 		return nil

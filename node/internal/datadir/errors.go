@@ -10,8 +10,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
-// Unreadable returns the error for a part of the directory that cannot be opened or read, with advice
-// for the operator. If the directory is nil, the error is about the start of Raft.
+// Unreadable returns the error for a part of the directory that cannot be opened or read, with advice for the operator.
+// If d is nil, it returns a plain Raft startup error.
 func (d *Dir) Unreadable(what string, err error) error {
 	if d == nil {
 		return fmt.Errorf("node: start Raft: %w", err)
@@ -28,8 +28,7 @@ func (d *Dir) Unreadable(what string, err error) error {
 	return fmt.Errorf("%w: %s cannot be read; nothing was changed; keep %s; %s: %w", errs.ErrCorrupt, what, d.Path, replaceAdvice, err)
 }
 
-// WriteFailed returns the error for a failed write, with advice for the operator. If the directory is
-// nil, the data is in memory.
+// WriteFailed returns the error for a failed write, with advice for the operator. d is nil for an in-memory node.
 func (d *Dir) WriteFailed(err error) error {
 	if d == nil {
 		return fmt.Errorf("%w: %w", errs.ErrStorage, err)
@@ -37,12 +36,12 @@ func (d *Dir) WriteFailed(err error) error {
 	return fmt.Errorf("%w %s: %w; %s, then restart the node; no acknowledged write is lost", errs.ErrStorage, d.Path, err, Remedy(err))
 }
 
-// replaceAdvice tells an operator how to replace a data directory that cannot be used. It does not suggest
-// to delete the directory, which may hold the only copy of the data. Nor does it suggest to restore an
-// older copy of the directory: that would vote and has forgotten what it acknowledged.
+// replaceAdvice tells an operator how to replace an unusable data directory. It does not suggest deleting the
+// directory, which may hold the only copy of the data. Nor does it suggest restoring an older copy, which would vote
+// without remembering what it acknowledged.
 const replaceAdvice = "if the cluster has other members, remove this one (watchcast remove) and start it with a new directory and --join; otherwise start it with a new directory and restore a backup (watchcast restore); watchcast backup --data may still be able to create one from this directory"
 
-// Remedy returns advice for the operator about an error of the file system.
+// Remedy returns advice for the operator about a file system error.
 func Remedy(err error) string {
 	switch {
 	case IsFull(err):
@@ -55,12 +54,12 @@ func Remedy(err error) string {
 	return "check the disk for errors"
 }
 
-// IsFull reports whether err says that the disk, or the user's quota or file size limit, is exhausted.
+// IsFull reports whether err means that the disk, or the user's quota or file size limit, is exhausted.
 func IsFull(err error) bool {
 	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) || errors.Is(err, syscall.EFBIG)
 }
 
-// IsTooManyFiles reports whether err says that too many files are open.
+// IsTooManyFiles reports whether err means that too many files are open.
 func IsTooManyFiles(err error) bool {
 	return errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE)
 }
@@ -96,8 +95,7 @@ func newer(dir string, cause *fsm.NewerError) error {
 	return &newerError{dir, cause, []error{errs.ErrNewer, errs.ErrCorrupt, cause}}
 }
 
-// NewerCommand returns the error for a command of a newer version, which stops a running node. The
-// directory may be nil.
+// NewerCommand returns the error for a command from a newer release, which stops a running node. d may be nil.
 func (d *Dir) NewerCommand(cause *fsm.NewerError) error {
 	e := &newerError{cause: cause, is: []error{errs.ErrNewer, cause}}
 	if d != nil {

@@ -16,41 +16,41 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
-// IdentityFile is the record of which node, directory and cluster the data belong to. With a path it is
-// also a file.
+// IdentityFile records which node, directory and cluster the data belongs to. It is persisted unless the node is
+// in-memory.
 type IdentityFile struct {
 	path   string // empty for a node in memory
-	unused bool   // created by this process, and not shown to anybody yet; see [IdentityFile.Use]
+	unused bool   // created by this process and not yet sent to any peer; see [IdentityFile.Use]
 
 	changing sync.Mutex // held while the file is written
 	mu       sync.Mutex // held while now is read or replaced
 	now      identityContent
 }
 
-// Identity identifies a node, its data directory and its cluster. Nodes show it to each other.
+// Identity identifies a node, its data directory and its cluster. Nodes exchange it in the handshake.
 type Identity struct {
 	Node      string `json:"node"`
-	Directory string `json:"directory"` // random id, chosen when the directory is created
-	Cluster   string `json:"cluster"`   // id of the cluster; empty while the node does not know it
+	Directory string `json:"directory"` // random ID, chosen when the directory is created
+	Cluster   string `json:"cluster"`   // cluster ID; empty until the node learns it
 }
 
-// identityContent is the content of the file: JSON.
+// identityContent is the file's JSON content.
 type identityContent struct {
 	Identity
-	// InitialMembers has the ids of the founders' data directories by node id, if this node is a founder.
-	// It is written before Raft's configuration.
+	// InitialMembers maps each initial member's ID to its data directory ID, if this node is one of them. It is written
+	// before Raft's configuration.
 	InitialMembers map[string]string `json:"founders,omitempty"`
 	// Begun is set before this directory votes or acknowledges entries for the first time. From
 	// then on it cannot be used without its Raft log.
 	Begun bool `json:"begun,omitempty"`
 }
 
-// NewIdentityFile returns the identity of a node in memory, which has no file.
+// NewIdentityFile returns the identity of an in-memory node, which has no file.
 func NewIdentityFile(who Identity) *IdentityFile {
 	return &IdentityFile{now: identityContent{Identity: who}}
 }
 
-// OpenIdentityFile reads the record at path, or creates one with a new directory id.
+// OpenIdentityFile reads the record at path, or creates one with a new directory ID.
 func OpenIdentityFile(path, node string) (*IdentityFile, error) {
 	i := NewIdentityFile(Identity{Node: node, Directory: uuid.NewString()})
 	i.path = path
@@ -83,16 +83,16 @@ func readIdentity(path, node string) (f identityContent, err error) {
 		return f, fmt.Errorf("%w: according to %s, this directory belongs to node %q, not %q; use that ID, or use a separate directory for %q", errs.ErrDataDir, path, f.Node, node, node)
 	}
 	if f.InitialMembers == nil && f.Cluster != "" {
-		f.Begun = true // version 704ce69 does not write Begun, but it learns the cluster only from its log
+		f.Begun = true // release 0.1 does not write Begun, but learns the cluster ID only from its log
 	}
 	return f, nil
 }
 
-// Use must be called before the identity is shown to other nodes.
+// Use must be called before the identity is sent to other nodes.
 func (i *IdentityFile) Use() { i.unused = false }
 
-// DropUnused removes a new record that was never used, because the node could not start. So the
-// directory can still be given to a node with another id.
+// DropUnused removes a new record that was never used because the node failed to start, so that the directory can still
+// be used with a different ID.
 func (i *IdentityFile) DropUnused() error {
 	if !i.unused {
 		return nil
@@ -107,8 +107,8 @@ func (i *IdentityFile) Get() Identity {
 	return i.now.Identity
 }
 
-// InitialMembers returns the ids of the data directories that founded the cluster, by node id. It returns nil
-// if this node is no founder.
+// InitialMembers returns the IDs of the data directories that bootstrapped the cluster, by node ID. It returns nil
+// unless this node is an initial member.
 func (i *IdentityFile) InitialMembers() map[string]string {
 	i.mu.Lock()
 	defer i.mu.Unlock()
@@ -121,8 +121,8 @@ func (i *IdentityFile) begun() bool {
 	return i.now.Begun
 }
 
-// Learn records the id of the cluster, unless there is one. The record is on the disk when Learn
-// returns, as with Found, Begin and Recover.
+// Learn records the cluster ID, unless one is already set. Like RecordBootstrap, Begin and Recover, it returns once the
+// record is on disk.
 func (i *IdentityFile) Learn(cluster string) error {
 	if i.Get().Cluster != "" {
 		return nil
@@ -130,10 +130,10 @@ func (i *IdentityFile) Learn(cluster string) error {
 	return i.change(func(f *identityContent) { f.Cluster = cluster })
 }
 
-// RecordBootstrap records the founders of the cluster, of which this node is one.
-func (i *IdentityFile) RecordBootstrap(founders map[string]string) error {
+// RecordBootstrap records the cluster's initial members, which include this node.
+func (i *IdentityFile) RecordBootstrap(initial map[string]string) error {
 	return i.change(func(f *identityContent) {
-		f.InitialMembers, f.Cluster = maps.Clone(founders), DeriveClusterID(founders)
+		f.InitialMembers, f.Cluster = maps.Clone(initial), DeriveClusterID(initial)
 	})
 }
 
@@ -145,8 +145,8 @@ func (i *IdentityFile) Begin() error {
 	return i.change(func(f *identityContent) { f.Begun = true })
 }
 
-// Recover restores the directory's id from the Raft log if the identity file was lost. A new file can
-// be recognized because it does not have Begun.
+// Recover restores the directory ID from the Raft log if the identity file was lost. A recreated file is recognized by
+// Begun being unset.
 func (i *IdentityFile) Recover(directory string) error {
 	if i.begun() || directory == "" || directory == i.Get().Directory {
 		return nil
@@ -174,12 +174,12 @@ func (i *IdentityFile) change(change func(*identityContent)) error {
 	return nil
 }
 
-// DeriveClusterID returns the id of the cluster that these data directories found. All founders
-// derive the same id.
-func DeriveClusterID(founders map[string]string) string {
+// DeriveClusterID returns the ID of the cluster that these data directories bootstrap. Every initial member derives the
+// same ID.
+func DeriveClusterID(initial map[string]string) string {
 	var text strings.Builder
-	for _, id := range slices.Sorted(maps.Keys(founders)) {
-		fmt.Fprintf(&text, "%s %s\n", id, founders[id])
+	for _, id := range slices.Sorted(maps.Keys(initial)) {
+		fmt.Fprintf(&text, "%s %s\n", id, initial[id])
 	}
 	return uuid.NewSHA1(uuid.Nil, []byte(text.String())).String()
 }

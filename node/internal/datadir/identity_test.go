@@ -10,9 +10,9 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs/errstest"
 )
 
-// TestIdentity: the record survives a restart. A record of another node, or one that cannot be read, is
-// refused and not overwritten.
-func TestIdentity(t *testing.T) {
+// TestIdentitySurvivesRestart: the record is persistent. An unreadable record, or another node's, is rejected and not
+// overwritten.
+func TestIdentitySurvivesRestart(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "identity")
 	first, err := OpenIdentityFile(path, "n1")

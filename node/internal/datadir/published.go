@@ -11,11 +11,11 @@ import (
 	"github.com/watchcast/watchcast/internal/jsonerr"
 )
 
-// Published is the position up to which events have reached all nodes. The leader takes it from the
-// acknowledgements, other nodes from the leader's beacons. A new leader goes on publishing after it.
+// Published tracks the position up to which events have reached all nodes. The leader derives it from acknowledgements,
+// and other nodes from the leader's beacons. A new leader resumes publishing after it.
 //
-// The position is never derived from the Raft log. The end of the log may hold entries that are not
-// committed and will be replaced, and it does not say which events were published.
+// The position is never derived from the Raft log, whose end may hold uncommitted entries that will be replaced, and
+// which does not record what was published.
 type Published struct {
 	mu  sync.Mutex
 	now Position
@@ -24,16 +24,15 @@ type Published struct {
 	written Position
 }
 
-// Position is a revision up to which events have reached all nodes, as a leader in a term knew it. It
-// is also the content of the record, as JSON.
+// Position is a revision up to which events have reached all nodes, according to the leader of a term. It is also the
+// JSON content of the record.
 type Position struct {
 	Cluster  string `json:"cluster"`
 	Term     uint64 `json:"term"`
 	Revision uint64 `json:"revision"`
 }
 
-// Note advances the position. It ignores an older term: such a leader has not yet noticed that another
-// one was elected.
+// Note advances the position. It ignores older terms, whose leader has not yet noticed that it was replaced.
 func (p *Published) Note(n Position) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -46,7 +45,7 @@ func (p *Published) Note(n Position) {
 	p.now = n
 }
 
-// Forget drops a position that belongs to another state.
+// Forget discards the position, for when it refers to a different state.
 func (p *Published) Forget() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -60,8 +59,8 @@ func (p *Published) Get() (Position, bool) {
 	return p.now, p.now != Position{}
 }
 
-// Load reads the record at path. Callers treat an unreadable record like a missing one: the file is not
-// synced after each write, so it may have any content after a power failure.
+// Load reads the record at path. Callers treat an unreadable record like a missing one: the file is not synced after
+// each write, so it may contain anything after a power failure.
 func (p *Published) Load(path string) error {
 	data, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -81,7 +80,7 @@ func (p *Published) Load(path string) error {
 	return nil
 }
 
-// Save writes the record if it has changed. With sync it is on the disk when Save returns.
+// Save writes the record if it has changed. With sync it is on disk when Save returns.
 func (p *Published) Save(path string, sync bool) error {
 	if err := p.write(path, sync); err != nil {
 		return fmt.Errorf("node: record how far events were announced: %w", err)
@@ -97,7 +96,7 @@ func (p *Published) write(path string, sync bool) error {
 		if !sync || n == (Position{}) {
 			return nil
 		}
-		// A sync needs no free space, unlike a new file. But an operator may have removed the file.
+		// Unlike a rewrite, a sync needs no free space. However, an operator may have removed the file.
 		if err := syncFile(path); !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}

@@ -6,9 +6,9 @@ import (
 	"testing"
 )
 
-// TestRecordIsGone: if the record was removed, a clean stop writes it again, even if nothing has
+// TestSaveRecreatesDeletedRecord: if the record was deleted, a clean shutdown writes it again, even if nothing has
 // changed.
-func TestRecordIsGone(t *testing.T) {
+func TestSaveRecreatesDeletedRecord(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "announced")
 	a := Published{now: Position{Cluster: "c", Term: 2, Revision: 10}}
@@ -26,7 +26,7 @@ func TestRecordIsGone(t *testing.T) {
 	}
 }
 
-func TestNote(t *testing.T) {
+func TestPublishedPositionOnlyAdvances(t *testing.T) {
 	t.Parallel()
 	var a Published
 	if _, ok := a.Get(); ok {
@@ -37,7 +37,7 @@ func TestNote(t *testing.T) {
 		{Position{"c", 2, 12}, Position{"c", 2, 12}},
 		{Position{"c", 2, 11}, Position{"c", 2, 12}}, // late
 		{Position{"c", 1, 20}, Position{"c", 2, 12}}, // from a leader that has not noticed the new term
-		{Position{"c", 3, 11}, Position{"c", 3, 12}}, // the new leader does not know yet how far the events have come
+		{Position{"c", 3, 11}, Position{"c", 3, 12}}, // the new leader does not know yet how far events were published
 		{Position{"c", 2, 13}, Position{"c", 3, 12}},
 		{Position{"d", 4, 5}, Position{"d", 4, 5}},
 	} {

@@ -11,12 +11,11 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
-// recordFormat is the format of the JSON records in the data directory. Records of format 1 do not
-// state it. A record that older versions would misunderstand must have "format": 2. New fields that
-// older versions may ignore need no new format.
+// recordFormat is the format of the JSON records in the data directory. Format 1 is implicit. A record that older
+// releases would misinterpret must contain "format": 2. New fields that they can safely ignore need no new format.
 const recordFormat = 1
 
-// checkRecord refuses a record of a newer format. The caller reports all other errors in it.
+// checkRecord rejects a record in a newer format. The caller reports any other problem with it.
 func checkRecord(path string, data []byte) error {
 	var r struct {
 		Format int `json:"format"`
@@ -31,13 +30,12 @@ func checkRecord(path string, data []byte) error {
 
 const admitted = "taken in\n" // content of the join file once the node is a member
 
-// JoinFile returns the path of the file that exists during a join: from before the first request until
-// the node is the member that it wants to be. Without it a voter that was demoted later would ask for
-// its vote again after a restart. The content says whether the node is a member yet.
+// JoinFile returns the path of the file that exists during a join, from before the first request until the node has its
+// intended role. Without it, a voter that was later demoted would request its vote again after a restart. The content
+// records whether the node is a member yet.
 func (d *Dir) JoinFile() string { return filepath.Join(d.Path, "joining") }
 
-// Joining reports whether a join has begun and is not finished. The directory may be nil here and in
-// the methods below.
+// Joining reports whether a join is in progress. d may be nil, here and in the methods below.
 func (d *Dir) Joining() bool {
 	if d == nil {
 		return false
@@ -77,7 +75,7 @@ func (d *Dir) Admitted() bool {
 	return err == nil && string(data) == admitted
 }
 
-// EndJoin records that the join is finished or was given up.
+// EndJoin records that the join is complete or was abandoned.
 func (d *Dir) EndJoin() error {
 	if d == nil {
 		return nil
@@ -90,8 +88,8 @@ func (d *Dir) EndJoin() error {
 
 func (d *Dir) routes() string { return filepath.Join(d.Path, "routes") }
 
-// Routes returns the record that [Dir.RecordRoutes] has written, or nil if there is none that can be read: the
-// brokers can also meet without it. The directory may be nil.
+// Routes returns the addresses that [Dir.RecordRoutes] saved. It returns nil if the record is missing or unreadable,
+// because the NATS servers can also connect without it. d may be nil.
 func (d *Dir) Routes() (addresses map[string]string) {
 	if d == nil {
 		return nil
@@ -102,8 +100,7 @@ func (d *Dir) Routes() (addresses map[string]string) {
 	return addresses
 }
 
-// RecordRoutes records where the brokers of the other members listen for routes, by node id. The directory may be
-// nil.
+// RecordRoutes saves the route addresses of the other members' NATS servers, by node ID. d may be nil.
 func (d *Dir) RecordRoutes(addresses map[string]string) error {
 	if d == nil {
 		return nil

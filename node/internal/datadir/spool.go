@@ -17,8 +17,7 @@ type Spool struct {
 	file *os.File // nil for a node in memory
 }
 
-// Receive reads a backup from in, up to its end. It fails if the backup has more than limit bytes. The
-// directory may be nil.
+// Receive spools a backup from in until EOF. It fails if the backup exceeds limit bytes. d may be nil.
 func (d *Dir) Receive(in io.Reader, limit int64) (_ *Spool, err error) {
 	in = &boundedReader{in: in, left: limit, limit: limit}
 	if d == nil {
@@ -55,14 +54,14 @@ func (s *Spool) Close() error {
 	return errors.Join(s.file.Close(), os.Remove(s.file.Name()))
 }
 
-// SpoolPrefix and SpoolSuffix are the prefix and suffix of the names of spool files. A start removes
-// only files with both, because an operator may keep backups with similar names here.
+// SpoolPrefix and SpoolSuffix frame the names of spool files. Startup removes only files that have both, because an
+// operator may keep backups with similar names here.
 const (
 	SpoolPrefix = "restore-"
 	SpoolSuffix = ".part"
 )
 
-// dropSpools removes spool files that a crash has left.
+// dropSpools removes spool files left behind by a crash.
 func (d *Dir) dropSpools() error {
 	left, err := Named(d.Path, SpoolPrefix, SpoolSuffix)
 	for _, path := range left {
@@ -71,7 +70,7 @@ func (d *Dir) dropSpools() error {
 	return err
 }
 
-// boundedReader fails after limit bytes if there are more.
+// boundedReader fails if the input exceeds limit bytes.
 type boundedReader struct {
 	in          io.Reader
 	left, limit int64
@@ -81,7 +80,7 @@ func (r *boundedReader) Read(b []byte) (int, error) {
 	if r.left < 0 {
 		return 0, errs.BackupTooLarge(r.limit)
 	}
-	room := max(r.left, r.left+1) // one byte more, to notice a backup that is too long; max prevents an overflow
+	room := max(r.left, r.left+1) // one extra byte detects an oversized backup; max guards against overflow
 	n, err := r.in.Read(b[:min(int64(len(b)), room)])
 	r.left -= int64(n)
 	if r.left < 0 && err == io.EOF {

@@ -2,5 +2,5 @@
 
 package datadir
 
-// writable always succeeds, because only creating a file would tell.
+// writable always succeeds, because the only way to find out would be to create a file.
 func writable(string) error { return nil }

@@ -17,9 +17,9 @@ import (
 // addressPeriod is how often a node checks the addresses in Raft's configuration.
 const addressPeriod = time.Second
 
-// maintainAddresses corrects the addresses in Raft's configuration when members have moved. It also adds
-// the data directories of members that version 704ce69 added without. Only the leader changes the
-// configuration; a follower that has moved tells the leader.
+// maintainAddresses updates the addresses in Raft's configuration when members move. It also fills in the data
+// directory of members that release 0.1 added without one. Only the leader can change the configuration, so a
+// follower that has moved reports its address to the leader.
 func (m *Members) maintainAddresses(ctx context.Context) {
 	for ; ctx.Err() == nil; lifecycle.Tick(ctx, addressPeriod) {
 		if m.Removed.Load() || m.Joining.Load() {
@@ -45,9 +45,9 @@ func (m *Members) maintainAddresses(ctx context.Context) {
 	}
 }
 
-// mayHaveMoved reports whether this node, which leads, has probably moved and does not know it: it may be at two
-// addresses, finds nobody or another node at the first, and no leader has reached it since it started. Only another
-// leader can tell that the first one is wrong; see [Members.checkExpectedAddress].
+// mayHaveMoved reports whether this node, the leader, has probably moved without knowing it: it has two possible
+// addresses, the first one does not reach this process, and no leader has contacted it since it started. Only another
+// leader can confirm that the first address is wrong; see [Members.checkExpectedAddress].
 func (m *Members) mayHaveMoved(ctx context.Context) bool {
 	if m.Consensus.Elsewhere() == "" || m.Consensus.FirstCommit() != 0 || !m.Consensus.HasOtherVoter() {
 		return false
@@ -55,8 +55,7 @@ func (m *Members) mayHaveMoved(ctx context.Context) bool {
 	return m.queryMember(ctx, m.options.ID, string(m.Consensus.Address())).Run != m.Consensus.Auth.Run
 }
 
-// correctAddresses changes each address in Raft's configuration that [Members.WrongAddresses] returns.
-// This node must be the leader.
+// correctAddresses applies the changes that [Members.WrongAddresses] returns. This node must be the leader.
 func (m *Members) correctAddresses(ctx context.Context) error {
 	for id, address := range m.WrongAddresses(ctx) {
 		if err := m.setAddress(ctx, string(id), address); err != nil {
@@ -66,9 +65,9 @@ func (m *Members) correctAddresses(ctx context.Context) error {
 	return nil
 }
 
-// WrongAddresses returns the addresses that must change in Raft's configuration, with their new values.
-// This node must be the leader. Data directories become part of the addresses only once all members
-// report theirs: version 704ce69 does not, and it cannot dial an address with a data directory.
+// WrongAddresses returns the new address of each member whose address in Raft's configuration must change. This node
+// must be the leader. Data directory IDs are added to the addresses only once every member reports one, because release
+// 0.1 neither reports its own nor can dial an address that includes one.
 func (m *Members) WrongAddresses(ctx context.Context) map[raft.ServerID]raft.ServerAddress {
 	type place struct{ hostPort, directory string }
 	members := m.configuration()
@@ -102,8 +101,8 @@ func (m *Members) WrongAddresses(ctx context.Context) map[raft.ServerID]raft.Ser
 	return wrong
 }
 
-// addressesOf returns the addresses at which a member may run: the one in Raft's configuration and, if
-// it differs, the one in Options.Peers.
+// addressesOf returns a member's possible addresses: the one in Raft's configuration and, if it differs, the one in
+// Options.Peers.
 func (m *Members) addressesOf(s raft.Server) []string {
 	hostPort, _ := transport.CutAddress(s.Address)
 	if other := m.options.Peers[string(s.ID)]; other != "" && other != hostPort {
@@ -112,21 +111,22 @@ func (m *Members) addressesOf(s raft.Server) []string {
 	return []string{hostPort}
 }
 
-// queryDirectory asks a member for the id of its data directory. It returns "" if the node there does not
-// report one, or is not that member.
+// queryDirectory returns the ID of a member's data directory, or "" if the node at hostPort does not report one or is
+// not that member.
 func (m *Members) queryDirectory(ctx context.Context, id, hostPort string) string {
 	return m.queryMember(ctx, id, hostPort).Directory
 }
 
-// FindOther implements [transport.FindOther]. It asks who runs at the address of the member in Raft's configuration.
-// If that is another process, it tells that one where p is, for its log.
+// FindOther implements [transport.FindOther]. It queries the member's address in Raft's configuration. If a process
+// other than p responds there, FindOther sends it the address of p, so that it can log the conflict.
 func (m *Members) FindOther(ctx context.Context, p transport.Process) string {
 	at, _ := transport.CutAddress(m.AddressOf(p.Node))
 	if at == "" {
 		return ""
 	}
 	var member Introduction
-	if err := m.Peers.Get(ctx, at, IdentityPath, &member); err != nil || member.ID != p.Node || member.Directory != p.Directory || member.Run == p.Run {
+	if err := m.Peers.Get(ctx, at, IdentityPath, &member); err != nil ||
+		member.ID != p.Node || member.Directory != p.Directory || member.Run == p.Run {
 		return ""
 	}
 	if err := m.Peers.Get(ctx, at, IdentityPath+"?copy="+url.QueryEscape(p.At), nil); err != nil {
@@ -135,12 +135,12 @@ func (m *Members) FindOther(ctx context.Context, p transport.Process) string {
 	return at
 }
 
-// NoteCopy logs that another node has refused a process on a copy of this node's data directory.
+// NoteCopy logs that another node rejected a process that runs on a copy of this node's data directory.
 func (m *Members) NoteCopy(at string) {
 	m.log.Warn("rejected another process that is running on a copy of this node's data directory; stop one of the two", "address", at)
 }
 
-// setAddress changes the address of a member. Raft's AddNonvoter leaves a voter its vote.
+// setAddress changes a member's address. Raft's AddNonvoter does not demote an existing voter.
 func (m *Members) setAddress(ctx context.Context, id string, address raft.ServerAddress) error {
 	what := "data directory added to its address"
 	before, _ := transport.CutAddress(m.AddressOf(id))
@@ -152,7 +152,7 @@ func (m *Members) setAddress(ctx context.Context, id string, address raft.Server
 	})
 }
 
-// allHaveDirectories reports whether Raft's configuration names the data directory of each member.
+// allHaveDirectories reports whether every address in Raft's configuration includes a data directory ID.
 func (m *Members) allHaveDirectories() bool {
 	for _, s := range m.configuration() {
 		if _, directory := transport.CutAddress(s.Address); directory == "" {
@@ -162,8 +162,8 @@ func (m *Members) allHaveDirectories() bool {
 	return true
 }
 
-// hasMoved reports whether a member runs at hostPort with the data directory that Raft's configuration
-// has for it, and no other process runs on a copy of that at the member's present address.
+// hasMoved reports whether a member now runs at hostPort with its registered data directory, and no other process runs
+// on a copy of that directory at the registered address.
 func (m *Members) hasMoved(ctx context.Context, id, hostPort string) (directory string, moved bool) {
 	_, directory = transport.CutAddress(m.AddressOf(id))
 	there := m.queryMember(ctx, id, hostPort)
@@ -176,14 +176,14 @@ func (m *Members) hasMoved(ctx context.Context, id, hostPort string) (directory 
 	return directory, there.Run == "" || m.FindOther(asking, p) == ""
 }
 
-// hasOtherAddress reports whether this node has another address than Raft's configuration has for it.
+// hasOtherAddress reports whether this node's address differs from the one in Raft's configuration.
 func (m *Members) hasOtherAddress() bool {
 	hostPort, directory := transport.CutAddress(m.AddressOf(m.options.ID))
 	return directory != "" && hostPort != string(m.Consensus.Address()) && transport.Dialable(string(m.Consensus.Address()))
 }
 
-// reportAddress sends an address of this node to the leader at hostPort. The leader takes it if it finds this node
-// there.
+// reportAddress sends an address of this node to the leader at hostPort. The leader accepts it if it can reach this
+// node there.
 func (m *Members) reportAddress(ctx context.Context, hostPort string, address raft.ServerAddress) error {
 	self := newMember{ID: m.options.ID, Raft: string(address)}
 	if err := m.Peers.Call(ctx, hostPort, http.MethodPost, membersPath, self, nil); err != nil {
@@ -192,9 +192,9 @@ func (m *Members) reportAddress(ctx context.Context, hostPort string, address ra
 	return nil
 }
 
-// checkExpectedAddress is called when there is a leader, which looks for this node at an address, and this node
-// hears nothing from it. If the node may be at another address, it tells the leader, whose address is leader. If
-// the leader takes none, the node records the wrong one.
+// checkExpectedAddress handles a leader that this node does not hear from. at is the address that the leader dials, and
+// leader is the leader's own. This node reports each of its other possible addresses. If the leader accepts none and at
+// is wrong, the node sets Misplaced.
 func (m *Members) checkExpectedAddress(ctx context.Context, at, leader string) {
 	own, elsewhere := m.Consensus.Address(), m.Consensus.Elsewhere()
 	for _, address := range []raft.ServerAddress{own, elsewhere} {
@@ -220,8 +220,8 @@ func (m *Members) checkExpectedAddress(ctx context.Context, at, leader string) {
 	m.setMisplaced(fmt.Sprintf("the other nodes have the address %s for this node, but it is at %s; start it there, or %s", at, own, rejoinAdvice))
 }
 
-// checkExpectedDirectory is called when there is a leader, and this node hears nothing from it. It reports whether
-// this node runs on another data directory than the one with which it joined. Then the others refuse it.
+// checkExpectedDirectory handles a leader that this node does not hear from. It reports whether this node is running on
+// a different data directory than it joined with, in which case the other nodes reject it.
 func (m *Members) checkExpectedDirectory(directory string) bool {
 	own := m.Identity.Get().Directory
 	if directory == "" || directory == own {
@@ -231,7 +231,7 @@ func (m *Members) checkExpectedDirectory(directory string) bool {
 	return true
 }
 
-// rejoinAdvice is what an operator can always do with a node that the others do not accept.
+// rejoinAdvice is the remedy that always works for a node that the others reject.
 const rejoinAdvice = "remove it and let it rejoin with a new data directory"
 
 func (m *Members) setMisplaced(why string) {

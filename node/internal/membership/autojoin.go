@@ -15,7 +15,7 @@ import (
 	"github.com/watchcast/watchcast/node/internal/lifecycle"
 )
 
-// autoJoinRetry is the pause between two attempts to join. An attempt may have to wait for an operator.
+// autoJoinRetry is the pause between join attempts. A join may be blocked until an operator acts.
 const autoJoinRetry = time.Second
 
 // resumeAutoJoin is [Members.Join] for Options.AutoJoin. It does not wait for the cluster.
@@ -165,8 +165,7 @@ func (s survey) mustJoin(self datadir.Identity) bool {
 	return len(s.members()) > 0
 }
 
-// obstacle returns the reason why bootstrapping might create a second cluster, or "" if every node has responded and
-// is empty.
+// obstacle returns why bootstrapping might create a second cluster, or "" if every node has responded and is empty.
 func (s survey) obstacle() string {
 	for _, address := range slices.Sorted(maps.Keys(s.nodes)) {
 		if peer := s.nodes[address]; peer.InCluster || peer.Cluster != "" {

@@ -19,25 +19,25 @@ import (
 )
 
 const (
-	minBootstrapPause = 50 * time.Millisecond // between two rounds of questions
+	minBootstrapPause = 50 * time.Millisecond // between rounds of queries
 	maxBootstrapPause = time.Second           // after rounds that changed nothing
 )
 
-// bootstrap founds the cluster together with the other nodes of Options.Peers. It waits for them without a
-// limit.
+// bootstrap creates the cluster together with the other initial members in Options.Peers. It waits for them
+// indefinitely.
 func (m *Members) bootstrap(ctx context.Context) {
 	m.listenFirst(ctx)
-	m.rejectAfter(m.options.ChangeTimeout) // the other founders may be about to start
+	m.rejectAfter(m.options.ChangeTimeout) // the other initial members may be about to start
 	wait := minBootstrapPause
 	for {
-		said := *m.Bootstrapping.Load()
+		own := *m.Bootstrapping.Load()
 		answers, failed := m.queryInitialMembers(ctx)
-		d := said.Decide(m.Identity.Get(), answers, failed)
+		d := own.Decide(m.Identity.Get(), answers, failed)
 		if ctx.Err() != nil {
 			return
 		}
-		if own := answers[m.options.ID]; own.ID == m.options.ID && own.Directory != m.Identity.Get().Directory {
-			m.life.Fail(fmt.Errorf("%w, %s, at %s; stop one of the two, or assign it a unique ID", errs.ErrSameID, own.ID, m.options.Peers[own.ID]))
+		if self := answers[m.options.ID]; self.ID == m.options.ID && self.Directory != m.Identity.Get().Directory {
+			m.life.Fail(fmt.Errorf("%w, %s, at %s; stop one of the two, or assign it a unique ID", errs.ErrSameID, self.ID, m.options.Peers[self.ID]))
 			return
 		}
 		if len(m.options.AutoJoin) > 0 {
@@ -57,10 +57,10 @@ func (m *Members) bootstrap(ctx context.Context) {
 		if leader := m.OtherLeader.Load(); d.Propose != nil && leader != nil {
 			d = decision{NeedsOperator: true, Why: fmt.Sprintf("this data directory is empty, and another cluster, led by %s, uses the same subjects on these NATS servers; if this node is a member with its data elsewhere, such as on a disk that is not mounted, start it with that data; to add it, start it with --join; to bootstrap a new cluster, use different subjects (--watch-root and --kv-root)", *leader)}
 		}
-		m.Bootstrapping.Store(&Bootstrap{said.Peers, d.Propose})
+		m.Bootstrapping.Store(&Bootstrap{own.Peers, d.Propose})
 		if before := m.Waiting.Swap(&d.Why); before == nil || *before != d.Why {
 			wait = minBootstrapPause
-			if d.NeedsOperator { // the other reasons are logged periodically, by the reports of an unready node
+			if d.NeedsOperator { // other reasons are logged periodically while the node is not ready
 				m.rejectAfter(0)
 				m.log.Warn(d.Why)
 			}
@@ -72,9 +72,9 @@ func (m *Members) bootstrap(ctx context.Context) {
 	}
 }
 
-// listenFirst waits for Options.ListenFirst, so that a leader of another cluster at the same brokers can
-// be heard. Three fifths of that time are enough for its beacon once there is a route to its broker. If
-// the newest route came later than that, listenFirst waits for the rest.
+// listenFirst waits for Options.ListenFirst, to detect the leader of another cluster on the same NATS servers. Once
+// there is a route to that leader's server, its beacon arrives within three fifths of that time, so a late route
+// extends the wait.
 func (m *Members) listenFirst(ctx context.Context) {
 	lifecycle.Pause(ctx, m.options.ListenFirst)
 	if newest := m.host.NewestRoute(); !newest.IsZero() {
@@ -82,8 +82,8 @@ func (m *Members) listenFirst(ctx context.Context) {
 	}
 }
 
-// queryInitialMembers asks the addresses of all founders, that of this node too. It returns the answers, and
-// the errors of those that did not answer, by node id.
+// queryInitialMembers queries the address of every initial member, including this node's own. It returns the responses
+// and the errors by node ID.
 func (m *Members) queryInitialMembers(ctx context.Context) (answers map[string]Introduction, failed map[string]error) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
@@ -101,7 +101,7 @@ func (m *Members) queryInitialMembers(ctx context.Context) (answers map[string]I
 				return
 			}
 			answers[id] = peer
-			if peer.ID == id { // the first leader needs it even if this member is down by then
+			if peer.ID == id { // the first leader needs the format even if this member is down by then
 				m.formats.Store(raft.ServerID(id), max(peer.Format, fsm.FirstFormat))
 			}
 		})
@@ -110,46 +110,44 @@ func (m *Members) queryInitialMembers(ctx context.Context) (answers map[string]I
 	return answers, failed
 }
 
-func (m *Members) createCluster(founders map[string]string) {
-	switch err := m.Consensus.Bootstrap(founders); {
+func (m *Members) createCluster(initial map[string]string) {
+	switch err := m.Consensus.Bootstrap(initial); {
 	case errors.Is(err, raft.ErrRaftShutdown):
-		return // whoever ended Raft knows why
+		return // the caller that shut Raft down knows the reason
 	case err != nil:
 		m.life.Fail(m.Dir.WriteFailed(err))
 		return
 	}
-	m.warnIfTwoVoters(len(founders))
+	m.warnIfTwoVoters(len(initial))
 	m.Waiting.Store(nil)
 	m.Bootstrapping.Store(nil)
 }
 
-// Bootstrap is what a node tells the other founders while it waits to found the cluster with them.
+// Bootstrap is the state that a node shows the other initial members while it waits to bootstrap with them.
 type Bootstrap struct {
-	Peers       []string          `json:"peers"`                 // node ids of all founders, sorted
-	Directories map[string]string `json:"directories,omitempty"` // the proposal: the founders' data directories, by node id
+	Peers       []string          `json:"peers"`                 // IDs of all initial members, sorted
+	Directories map[string]string `json:"directories,omitempty"` // the proposal: each initial member's data directory, by node ID
 }
 
-// decision is what a node does after it has asked the other founders. Only one of Founders and Propose
-// is set.
+// decision is a node's next step after a round of queries. At most one of InitialMembers and Propose is set.
 type decision struct {
-	InitialMembers map[string]string // found the cluster with these data directories
+	InitialMembers map[string]string // bootstrap with these data directories
 	Propose        map[string]string // propose these to the others
-	Why            string            // why the node waits
+	Why            string            // why the node is waiting
 	NeedsOperator  bool              // only an operator can end the wait
 }
 
-// Decide returns what to do after a round of questions. The founders agree when all propose the same
-// data directories. answers must be to questions that were sent after this node had made its own
-// proposal, f. Otherwise two founders could each go on with another proposal. failed has the errors of
-// the nodes that did not answer.
-func (f Bootstrap) Decide(self datadir.Identity, answers map[string]Introduction, failed map[string]error) decision {
+// Decide returns the next step after a round of queries. The initial members agree once they all propose the same data
+// directories. The queries must have been sent after this node published its own proposal, b; otherwise two nodes could
+// each proceed with a different proposal. failed holds the errors of the nodes that did not respond.
+func (b Bootstrap) Decide(self datadir.Identity, answers map[string]Introduction, failed map[string]error) decision {
 	wait := func(format string, a ...any) decision {
 		return decision{Why: fmt.Sprintf(format, a...), NeedsOperator: true}
 	}
 	all := map[string]string{self.Node: self.Directory}
-	agreed, noted := true, map[string]string(nil)
-	var silent, waiting []string // the nodes that do not answer, and those that propose nothing yet
-	for _, id := range f.Peers {
+	agreed, recorded := true, map[string]string(nil)
+	var silent, waiting []string // nodes that did not respond; nodes without a proposal yet
+	for _, id := range b.Peers {
 		peer, answered := answers[id]
 		switch {
 		case id == self.Node:
@@ -160,22 +158,22 @@ func (f Bootstrap) Decide(self datadir.Identity, answers map[string]Introduction
 		case peer.ID != id:
 			return wait("the node at the address of %s is %s; correct the addresses in --peers", id, peer.ID)
 		case peer.InitialMembers[self.Node] == self.Directory:
-			if noted != nil && !maps.Equal(noted, peer.InitialMembers) {
+			if recorded != nil && !maps.Equal(recorded, peer.InitialMembers) {
 				return wait("%s and another node have bootstrapped different clusters with this data directory; one of the two is running on an old copy of its data directory", id)
 			}
-			noted = peer.InitialMembers
+			recorded = peer.InitialMembers
 			continue
 		}
 		all[id] = peer.Directory
-		agreed = agreed && peer.Bootstrap != nil && maps.Equal(peer.Bootstrap.Directories, f.Directories)
+		agreed = agreed && peer.Bootstrap != nil && maps.Equal(peer.Bootstrap.Directories, b.Directories)
 		if peer.Bootstrap != nil && peer.Bootstrap.Directories == nil {
 			waiting = append(waiting, id)
 		}
 	}
-	if noted != nil {
-		return decision{InitialMembers: noted}
+	if recorded != nil {
+		return decision{InitialMembers: recorded}
 	}
-	for _, id := range f.Peers {
+	for _, id := range b.Peers {
 		peer, answered := answers[id]
 		switch {
 		case !answered:
@@ -186,14 +184,14 @@ func (f Bootstrap) Decide(self datadir.Identity, answers map[string]Introduction
 			return wait("this data directory is empty, and %s already belongs to a cluster; if %s has its data elsewhere, such as on a disk that is not mounted, start it with that data; if the data is lost, run watchcast remove %s on %s, then start this node with --raft and --join instead of --peers", id, self.Node, self.Node, id)
 		case peer.Bootstrap == nil:
 			return wait("%s was started with --join, and this node with --peers; start both with the same flag", id)
-		case !slices.Equal(peer.Bootstrap.Peers, f.Peers):
-			return wait("%s was started with --peers for %s, and this node for %s; start all with the same --peers", id, strings.Join(peer.Bootstrap.Peers, ", "), strings.Join(f.Peers, ", "))
+		case !slices.Equal(peer.Bootstrap.Peers, b.Peers):
+			return wait("%s was started with --peers for %s, and this node for %s; start all with the same --peers", id, strings.Join(peer.Bootstrap.Peers, ", "), strings.Join(b.Peers, ", "))
 		}
 	}
 	switch {
 	case len(silent) > 0:
 		return decision{Why: fmt.Sprintf("waiting to bootstrap the cluster until all --peers are running; not reached yet: %s (%s: %v)", strings.Join(silent, ", "), silent[0], failed[silent[0]])}
-	case agreed && maps.Equal(all, f.Directories):
+	case agreed && maps.Equal(all, b.Directories):
 		return decision{InitialMembers: all}
 	case len(waiting) > 0:
 		return decision{Propose: all, Why: fmt.Sprintf("waiting to bootstrap the cluster until every node can reach all --peers; still waiting for: %s; their logs show which peers they cannot reach", strings.Join(waiting, ", "))}
@@ -203,9 +201,8 @@ func (f Bootstrap) Decide(self datadir.Identity, answers map[string]Introduction
 
 type bootstrapImmediatelyKey struct{}
 
-// BootstrapImmediately returns a context for tests. A node that is started with it founds its cluster without
-// first listening for another cluster that uses the same subjects at the same brokers. See package
-// nodetest.
+// BootstrapImmediately returns a context for tests. A node started with it bootstraps without first listening for
+// another cluster that uses the same subjects on the same NATS servers. See package nodetest.
 func BootstrapImmediately(ctx context.Context) context.Context {
 	return context.WithValue(ctx, bootstrapImmediatelyKey{}, true)
 }

@@ -16,7 +16,7 @@ import (
 	"github.com/watchcast/watchcast/node/internal/transport"
 )
 
-// routed is a node whose broker gets its first route some time after the start.
+// routed is a host whose NATS server gets its first route some time after startup.
 type routed struct {
 	Host
 	start time.Time
@@ -30,8 +30,8 @@ func (r routed) NewestRoute() time.Time {
 	return time.Time{}
 }
 
-// TestListenFirst: a founder also hears a leader whose broker connects late.
-func TestListenFirst(t *testing.T) {
+// TestListenFirstWaitsForLateRoute: an initial member also detects a leader whose NATS server connects late.
+func TestListenFirstWaitsForLateRoute(t *testing.T) {
 	const first, never = 2500 * time.Millisecond, time.Hour
 	for _, c := range []struct{ route, want time.Duration }{
 		{never, first},
@@ -49,14 +49,14 @@ func TestListenFirst(t *testing.T) {
 	}
 }
 
-// silent is a host that Raft does not call, because nothing is written.
+// silent is a host that Raft never calls, because nothing is written.
 type silent struct{ consensus.Host }
 
 func (silent) Over() error { return nil }
 
-// TestRaftEndsWhileFounding: if Raft ends while a node founds its cluster, the node does not report that
-// its disk has failed.
-func TestRaftEndsWhileFounding(t *testing.T) {
+// TestShutdownDuringBootstrapIsNotADiskFailure: if Raft shuts down while a node bootstraps, the node does not blame its
+// disk.
+func TestShutdownDuringBootstrapIsNotADiskFailure(t *testing.T) {
 	log, life := wait.Logger(t), lifecycle.New()
 	identity := datadir.NewIdentityFile(datadir.Identity{Node: "n1", Directory: "d"})
 	store, err := raftstore.Open(nil, consensus.RaftLogger(log), life.Fail)
@@ -81,8 +81,8 @@ func TestRaftEndsWhileFounding(t *testing.T) {
 	}
 }
 
-// TestFoundingNamesWhoWaits: the reason to wait is a correct sentence for one node and for several.
-func TestFoundingNamesWhoWaits(t *testing.T) {
+// TestBootstrapListsPendingNodes: the reason for waiting reads correctly for one node and for several.
+func TestBootstrapListsPendingNodes(t *testing.T) {
 	peers := []string{"n1", "n2", "n3"}
 	n2 := Introduction{ID: "n2", Directory: "d2", Bootstrap: &Bootstrap{Peers: peers}}
 	n3 := Introduction{ID: "n3", Directory: "d3", Bootstrap: &Bootstrap{Peers: peers}}

@@ -15,7 +15,7 @@ import (
 	"github.com/watchcast/watchcast/node/internal/transport"
 )
 
-// AddNonvoter adds a member without a vote, as node.Node.AddNonvoter describes.
+// AddNonvoter adds a non-voting member; see node.Node.AddNonvoter.
 func (m *Members) AddNonvoter(ctx context.Context, id, address string) error {
 	return m.whileLeading(ctx, func(leadership) error { return m.addNonvoter(ctx, id, address) })
 }
@@ -42,7 +42,7 @@ func (m *Members) addNonvoter(ctx context.Context, id, address string) error {
 		if _, directory := transport.CutAddress(m.AddressOf(id)); directory == "" || directory == peer.Directory {
 			return nil
 		}
-		// Safe: a non-voter has granted no vote and acknowledged nothing that counts.
+		// This is safe, because a non-voter's votes and acknowledgements never counted.
 		return m.setAddress(ctx, id, transport.MemberAddress(address, peer.Directory))
 	}
 	if err := m.correctAddresses(ctx); err != nil {
@@ -59,7 +59,7 @@ func (m *Members) addNonvoter(ctx context.Context, id, address string) error {
 	})
 }
 
-// AddVoter adds a member, and promotes it once it has caught up, as node.Node.AddVoter describes.
+// AddVoter adds a member and promotes it once it has caught up; see node.Node.AddVoter.
 func (m *Members) AddVoter(ctx context.Context, id, address string) error {
 	if s, ok := m.Member(id); ok && s.Suffrage == raft.Voter && string(s.Address) == address {
 		_, _, err := m.host.Lead(ctx)
@@ -77,9 +77,9 @@ func (m *Members) AddVoter(ctx context.Context, id, address string) error {
 	}
 }
 
-// Promote makes a non-voter a voter, as node.Node.Promote describes.
+// Promote makes a non-voter a voter; see node.Node.Promote.
 func (m *Members) Promote(ctx context.Context, id string) error {
-	return m.whileLeading(ctx, func(o leadership) error {
+	return m.whileLeading(ctx, func(lead leadership) error {
 		s, ok := m.Member(id)
 		switch {
 		case !ok:
@@ -87,7 +87,7 @@ func (m *Members) Promote(ctx context.Context, id string) error {
 		case s.Suffrage == raft.Voter:
 			return nil
 		}
-		if err := m.checkCaughtUp(ctx, o, s); err != nil {
+		if err := m.checkCaughtUp(ctx, lead, s); err != nil {
 			return err
 		}
 		return m.configure(ctx, "promoted to voter", id, func(timeout time.Duration) raft.IndexFuture {
@@ -96,16 +96,16 @@ func (m *Members) Promote(ctx context.Context, id string) error {
 	})
 }
 
-// Demote makes a voter a non-voter, as node.Node.Demote describes.
+// Demote makes a voter a non-voter; see node.Node.Demote.
 func (m *Members) Demote(ctx context.Context, id string) error {
-	return m.revokeVote(ctx, change{verb: verbDemote, id: id}, func(o leadership) error {
+	return m.revokeVote(ctx, change{verb: verbDemote, id: id}, func(lead leadership) error {
 		if _, ok := m.Member(id); !ok {
 			return m.unknownMember(id)
 		}
 		if !m.IsVoter(id) {
 			return nil
 		}
-		if err := m.checkQuorumWithout(ctx, o, id); err != nil {
+		if err := m.checkQuorumWithout(ctx, lead, id); err != nil {
 			return err
 		}
 		return m.configure(ctx, "demoted to non-voter", id, func(timeout time.Duration) raft.IndexFuture {
@@ -114,13 +114,13 @@ func (m *Members) Demote(ctx context.Context, id string) error {
 	})
 }
 
-// Remove removes a member, as node.Node.Remove describes.
+// Remove removes a member; see node.Node.Remove.
 func (m *Members) Remove(ctx context.Context, id string) error {
-	return m.revokeVote(ctx, change{verb: verbRemove, id: id}, func(o leadership) error {
+	return m.revokeVote(ctx, change{verb: verbRemove, id: id}, func(lead leadership) error {
 		if _, ok := m.Member(id); !ok {
 			return m.unknownMember(id)
 		}
-		if err := m.checkQuorumWithout(ctx, o, id); err != nil {
+		if err := m.checkQuorumWithout(ctx, lead, id); err != nil {
 			return err
 		}
 		return m.configure(ctx, "removed", id, func(timeout time.Duration) raft.IndexFuture {
@@ -129,13 +129,13 @@ func (m *Members) Remove(ctx context.Context, id string) error {
 	})
 }
 
-// Leave removes this node from the cluster, as node.Node.Leave describes.
+// Leave removes this node from the cluster; see node.Node.Leave.
 func (m *Members) Leave(ctx context.Context) error {
 	if m.Removed.Load() {
 		return nil
 	}
 	err := m.Ask(ctx, change{verb: verbRemove, id: m.options.ID})
-	switch { // removed by an earlier attempt whose answer was lost
+	switch { // an earlier attempt may have succeeded, and its response was lost
 	case errors.Is(err, errs.ErrUnknownMember):
 		m.Left()
 		return nil
@@ -145,17 +145,17 @@ func (m *Members) Leave(ctx context.Context) error {
 	return err
 }
 
-// revokeVote makes a change that takes a member's vote. If the member is this node, the leader, it hands
-// leadership over first and asks the next leader for the change.
+// revokeVote applies a demotion or removal. If the member is this node, the leader, it first transfers leadership and
+// then forwards the change to the new leader.
 func (m *Members) revokeVote(ctx context.Context, c change, apply func(leadership) error) error {
 	if c.id != m.options.ID || !m.IsVoter(c.id) {
 		return m.whileLeading(ctx, apply)
 	}
-	err := m.whileLeading(ctx, func(o leadership) error {
-		if err := m.checkQuorumWithout(ctx, o, c.id); err != nil {
+	err := m.whileLeading(ctx, func(lead leadership) error {
+		if err := m.checkQuorumWithout(ctx, lead, c.id); err != nil {
 			return err
 		}
-		return m.handOver(ctx, o, "") // until the term ends, Ask would take this node for the leader
+		return m.handOver(ctx, lead, "") // waits for the term to end; until then, Ask would treat this node as the leader
 	})
 	if err != nil {
 		return err
@@ -166,9 +166,9 @@ func (m *Members) revokeVote(ctx context.Context, c change, apply func(leadershi
 	return err
 }
 
-// Transfer makes a voter the leader, as node.Node.Transfer describes.
+// Transfer makes a voter the leader; see node.Node.Transfer.
 func (m *Members) Transfer(ctx context.Context, id string) error {
-	return m.whileLeading(ctx, func(o leadership) error {
+	return m.whileLeading(ctx, func(lead leadership) error {
 		if id == m.options.ID {
 			return nil
 		}
@@ -179,7 +179,7 @@ func (m *Members) Transfer(ctx context.Context, id string) error {
 			if !m.IsVoter(id) {
 				return fmt.Errorf("%w: %s is a non-voter, which cannot become the leader; promote it first", errs.ErrBadMember, id)
 			}
-			if err := m.checkResponsive(ctx, o, id); err != nil {
+			if err := m.checkResponsive(ctx, lead, id); err != nil {
 				return err
 			}
 			if !m.Consensus.RouteTo(id) {
@@ -188,28 +188,29 @@ func (m *Members) Transfer(ctx context.Context, id string) error {
 		} else if !m.Consensus.HasOtherVoter() {
 			return fmt.Errorf("%w: no other node can become the leader", errs.ErrLastVoter)
 		}
-		if err := m.handOver(ctx, o, id); err != nil {
+		if err := m.handOver(ctx, lead, id); err != nil {
 			return err
 		}
 		return m.awaitLeader(ctx, id)
 	})
 }
 
-// handOver makes another voter the leader, that with the given id if there is one. It returns when the term is over.
-func (m *Members) handOver(ctx context.Context, o leadership, id string) error {
+// handOver transfers leadership to the voter id, or to any other voter if id is empty. It returns once the term is
+// over.
+func (m *Members) handOver(ctx context.Context, lead leadership, id string) error {
 	m.host.HandOverTime()
 	if err := m.Consensus.TransferLeadership(ctx, id); err != nil {
 		return err
 	}
 	select {
-	case <-o.over:
+	case <-lead.over:
 		return nil
 	case <-ctx.Done():
 		return fmt.Errorf("%w: %w", errs.ErrNoTransfer, context.Cause(ctx))
 	}
 }
 
-// awaitLeader waits until this node knows the next leader. It fails if that is not the one with the given id.
+// awaitLeader waits until this node knows the new leader. It fails if id is set and a different node was elected.
 func (m *Members) awaitLeader(ctx context.Context, id string) error {
 	for ctx.Err() == nil {
 		if leader := m.Consensus.Leader(); leader != "" && (id == "" || leader == id) {
@@ -222,7 +223,8 @@ func (m *Members) awaitLeader(ctx context.Context, id string) error {
 	return fmt.Errorf("%w: %w", errs.ErrNoTransfer, context.Cause(ctx))
 }
 
-// Serving returns a voter whose broker lets it answer requests and publish events, or "" if there is none.
+// Serving returns another voter whose NATS server permits it to reply to requests and publish events, or "" if there is
+// none.
 func (m *Members) Serving(ctx context.Context) (id string) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
@@ -237,14 +239,14 @@ func (m *Members) Serving(ctx context.Context) (id string) {
 	return ""
 }
 
-// leadership is a term in which this node is the leader. The channel over is closed when it ends.
+// leadership is a term in which this node is the leader. over is closed when the term ends.
 type leadership struct {
 	term uint64
 	over <-chan struct{}
 }
 
-// whileLeading runs change while this node leads. Changes run one at a time. Each waits until Raft has answered the one
-// before: until then Raft's configuration may have members or votes that no majority has stored.
+// whileLeading runs change if this node is the leader. Changes run one at a time, and each waits for Raft's result of
+// the previous one, because Raft's configuration may contain uncommitted members or votes until then.
 func (m *Members) whileLeading(ctx context.Context, change func(leadership) error) error {
 	if _, _, err := m.host.Lead(ctx); err != nil {
 		return err
@@ -253,14 +255,14 @@ func (m *Members) whileLeading(ctx context.Context, change func(leadership) erro
 		return fmt.Errorf("%w: another membership change is in progress: %w", errs.ErrBusy, context.Cause(ctx))
 	}
 	defer m.changes.Release()
-	o, err := m.awaitSettled(ctx)
+	lead, err := m.awaitSettled(ctx)
 	if err != nil {
 		return err
 	}
-	return change(o)
+	return change(lead)
 }
 
-// awaitSettled waits until this node leads, and a majority has stored the members that it has.
+// awaitSettled waits until this node is the leader and its current configuration is committed.
 func (m *Members) awaitSettled(ctx context.Context) (leadership, error) {
 	if !m.uncommitted.Take(ctx) {
 		return leadership{}, fmt.Errorf("%w: an earlier membership change is not committed yet: %w", errs.ErrBusy, context.Cause(ctx))
@@ -270,23 +272,24 @@ func (m *Members) awaitSettled(ctx context.Context) (leadership, error) {
 	if err != nil {
 		return leadership{}, err
 	}
-	// The node notices a moment later than Raft that its term is over. What Raft gave up then is still in its configuration.
+	// The node learns that its term is over slightly later than Raft, whose configuration may still contain the change
+	// that it abandoned.
 	if !m.Consensus.LeadsIn(term) {
 		return leadership{}, errs.ErrNotLeader
 	}
 	return leadership{term, over}, nil
 }
 
-// configure has Raft change its configuration, and waits until a majority of the voters has stored the
-// change or ctx ends. The caller's checks may be out of date by then, if another node led in between.
-// Raft itself refuses a duplicate address and a configuration without voters.
+// configure changes Raft's configuration and waits until the change is committed or ctx ends. The caller's checks may
+// be stale by then, if another node was the leader in between. Raft itself rejects duplicate addresses and a
+// configuration without voters.
 func (m *Members) configure(ctx context.Context, what, id string, start func(timeout time.Duration) raft.IndexFuture) error {
 	if err := m.life.StayOpen(); err != nil {
 		return err
 	}
 	before := transport.Voters(m.configuration())
 	done := make(chan error, 1)
-	m.uncommitted.Take(context.Background()) // whileLeading has waited until it is free
+	m.uncommitted.Take(context.Background()) // does not block: whileLeading has waited for it
 	go func() {                              // a Raft future cannot be cancelled
 		defer m.life.Done()
 		err, ended := m.Consensus.Change(start)
@@ -310,8 +313,7 @@ func (m *Members) configure(ctx context.Context, what, id string, start func(tim
 	}
 }
 
-// warnIfTwoVoters logs what it means to have two voters. That is allowed, because it keeps the data on two
-// disks.
+// warnIfTwoVoters logs the risk of having exactly two voters. Two are allowed because they keep the data on two disks.
 func (m *Members) warnIfTwoVoters(voters int) {
 	if voters == 2 {
 		logging.Unlimited(m.log).Warn("the cluster has two voters: while either is down there is no leader, and writes fail; add a third to tolerate one failure")

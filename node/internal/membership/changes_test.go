@@ -24,9 +24,9 @@ type leading struct {
 
 func (h leading) Lead(context.Context) (uint64, <-chan struct{}, error) { return h.term, nil, nil }
 
-// TestNoChangeAfterTheTerm: Raft does not lead any more, and the node has not noticed yet. Its configuration may have a
-// change that was never committed, so a caller who repeats that is not told that it was made.
-func TestNoChangeAfterTheTerm(t *testing.T) {
+// TestChangeFailsAfterTermEnds: Raft has lost leadership, but the node has not noticed yet. Its configuration may
+// contain a change that was never committed, so a retry of that change must not report success.
+func TestChangeFailsAfterTermEnds(t *testing.T) {
 	t.Parallel()
 	log, life := wait.Logger(t), lifecycle.New()
 	store, err := raftstore.Open(nil, consensus.RaftLogger(log), life.Fail)

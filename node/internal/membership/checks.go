@@ -26,16 +26,15 @@ func checkMember(id, address string) error {
 	return nil
 }
 
-// ValidID reports whether a node may have this id: 1 to 64 letters, digits, dashes and underscores.
+// ValidID reports whether id is a valid node ID: 1 to 64 letters, digits, dashes and underscores.
 func ValidID(id string) bool {
 	return id != "" && len(id) <= 64 && !strings.ContainsFunc(id, func(r rune) bool {
 		return !(r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' || r == '-' || r == '_')
 	})
 }
 
-// checkTaken reports whether id is a member already, at this address. It fails with
-// [errs.ErrDuplicateMember] if the id belongs to a member at another address, or the address to another
-// member.
+// checkTaken reports whether id is already a member at this address. It fails with [errs.ErrDuplicateMember] if the ID
+// belongs to a member at another address, or the address to another member.
 func (m *Members) checkTaken(id, address string) (known bool, err error) {
 	for _, s := range m.servers() {
 		switch {
@@ -50,8 +49,8 @@ func (m *Members) checkTaken(id, address string) (known bool, err error) {
 	return false, nil
 }
 
-// checkCandidate asks the node at a Raft address for its introduction, and checks that it can be added
-// as id. A wrong address in Raft's configuration would cost the cluster at least a vote.
+// checkCandidate queries the node at a Raft address and checks that it can be added as id. A wrong address in Raft's
+// configuration would cost the cluster at least one vote.
 func (m *Members) checkCandidate(ctx context.Context, id, address string) (peer Introduction, err error) {
 	if m.Consensus.Port == nil || !transport.Dialable(string(m.Consensus.Address())) {
 		return peer, fmt.Errorf("%w: the leader, %s, has no Raft address that other nodes can reach; restart it with Raft or RaftAdvertise (Raft is %q)", errs.ErrUnreachable, m.options.ID, m.options.Raft)
@@ -74,7 +73,8 @@ func (m *Members) checkCandidate(ctx context.Context, id, address string) (peer 
 	case peer.Bootstrap != nil:
 		return peer, fmt.Errorf("%w: %s is waiting to bootstrap its own cluster; start it with --raft and --join instead of --peers", errs.ErrOtherCluster, id)
 	case peer.MaxPayload < int64(cluster.MaxValueBytes+m.options.Headroom):
-		return peer, fmt.Errorf("%w: values in this cluster can be up to %d bytes, and the NATS server of %s accepts messages of up to %d bytes; start that node with a MaxPayload of %d", errs.ErrSmallPayload, cluster.MaxValueBytes, id, peer.MaxPayload, cluster.MaxValueBytes+m.options.Headroom)
+		return peer, fmt.Errorf("%w: values in this cluster can be up to %d bytes, and the NATS server of %s accepts messages of up to %d bytes; start that node with a MaxPayload of %d",
+			errs.ErrSmallPayload, cluster.MaxValueBytes, id, peer.MaxPayload, cluster.MaxValueBytes+m.options.Headroom)
 	}
 	return peer, m.checkSecret(peer)
 }
@@ -99,15 +99,14 @@ func orUnknown(cluster string) string {
 	return cluster
 }
 
-// PromoteLag is how many log entries a non-voter may lack when it becomes a voter. While writes go on
-// it always lacks some. These few it receives within milliseconds.
+// PromoteLag is how many log entries a non-voter may be behind when it is promoted. Under write load it is always
+// slightly behind, and it receives this many entries within milliseconds.
 const PromoteLag = 1024
 
-// checkCaughtUp fails with [errs.ErrNotCaughtUp] unless the member answers heartbeats and has at most
-// [PromoteLag] entries less than are committed. Until then its vote would raise the majority and not
-// help to reach it.
-func (m *Members) checkCaughtUp(ctx context.Context, o leadership, s raft.Server) error {
-	err := m.awaitHeartbeats(ctx, o, func() bool { return m.Consensus.IsResponsive(s.ID, o.term) })
+// checkCaughtUp fails with [errs.ErrNotCaughtUp] unless the member responds to heartbeats and is at most [PromoteLag]
+// entries behind the commit index. Promoting it earlier would enlarge the quorum without helping to reach it.
+func (m *Members) checkCaughtUp(ctx context.Context, lead leadership, s raft.Server) error {
+	err := m.awaitHeartbeats(ctx, lead, func() bool { return m.Consensus.IsResponsive(s.ID, lead.term) })
 	if errors.Is(err, errNoHeartbeat) {
 		return fmt.Errorf("%w: %s does not respond at %s; is it running? If it was removed and added again, restart it",
 			errs.ErrNotCaughtUp, s.ID, s.Address)
@@ -116,15 +115,15 @@ func (m *Members) checkCaughtUp(ctx context.Context, o leadership, s raft.Server
 		return err
 	}
 	committed := m.Consensus.Raft.CommitIndex()
-	if k, _ := m.Consensus.Heartbeats.Of(s.ID, o.term); k.LastIndex+PromoteLag < committed {
+	if k, _ := m.Consensus.Heartbeats.Of(s.ID, lead.term); k.LastIndex+PromoteLag < committed {
 		return fmt.Errorf("%w: %s has log entries up to %d of %d; try again when it has caught up", errs.ErrNotCaughtUp, s.ID, k.LastIndex, committed)
 	}
 	return nil
 }
 
-// checkQuorumWithout fails if the cluster could not go on without the vote of a member: with
-// [errs.ErrLastVoter], or with [errs.ErrNoQuorum] if too few of the other voters answer.
-func (m *Members) checkQuorumWithout(ctx context.Context, o leadership, id string) error {
+// checkQuorumWithout checks that the cluster can continue without a member's vote. It fails with [errs.ErrLastVoter],
+// or with [errs.ErrNoQuorum] if too few of the other voters respond.
+func (m *Members) checkQuorumWithout(ctx context.Context, lead leadership, id string) error {
 	if !m.IsVoter(id) {
 		return nil
 	}
@@ -132,8 +131,8 @@ func (m *Members) checkQuorumWithout(ctx context.Context, o leadership, id strin
 	if !slices.ContainsFunc(left, func(s raft.Server) bool { return s.Suffrage == raft.Voter }) {
 		return fmt.Errorf("%w: without %s the cluster would have no voters; add or promote another node first", errs.ErrLastVoter, id)
 	}
-	err := m.awaitHeartbeats(ctx, o, func() bool {
-		return consensus.Majority(left, func(voter raft.ServerID) bool { return m.Consensus.IsResponsive(voter, o.term) })
+	err := m.awaitHeartbeats(ctx, lead, func() bool {
+		return consensus.Majority(left, func(voter raft.ServerID) bool { return m.Consensus.IsResponsive(voter, lead.term) })
 	})
 	if errors.Is(err, errNoHeartbeat) {
 		return fmt.Errorf("%w: too few of the voters other than %s are responding; first restart one, or remove one that is permanently lost", errs.ErrNoQuorum, id)
@@ -141,10 +140,10 @@ func (m *Members) checkQuorumWithout(ctx context.Context, o leadership, id strin
 	return err
 }
 
-// checkResponsive fails with [errs.ErrUnreachable] unless the member answers heartbeats. It is no use to try that transfer
-// again at once, as [Members.Ask] does after [errs.ErrNoTransfer].
-func (m *Members) checkResponsive(ctx context.Context, o leadership, id string) error {
-	err := m.awaitHeartbeats(ctx, o, func() bool { return m.Consensus.IsResponsive(raft.ServerID(id), o.term) })
+// checkResponsive fails with [errs.ErrUnreachable] unless the member responds to heartbeats. The error is not
+// [errs.ErrNoTransfer], which [Members.Ask] would retry immediately and in vain.
+func (m *Members) checkResponsive(ctx context.Context, lead leadership, id string) error {
+	err := m.awaitHeartbeats(ctx, lead, func() bool { return m.Consensus.IsResponsive(raft.ServerID(id), lead.term) })
 	if errors.Is(err, errNoHeartbeat) {
 		at, _ := transport.CutAddress(m.AddressOf(id))
 		return fmt.Errorf("%w: %s does not respond at %s, so it cannot become the leader; check that it is running and not paused, "+
@@ -155,10 +154,10 @@ func (m *Members) checkResponsive(ctx context.Context, o leadership, id string) 
 
 var errNoHeartbeat = errors.New("no heartbeat was acknowledged in time")
 
-// awaitHeartbeats waits until ok returns true, and calls it again after each answer to a heartbeat.
-// After an election timeout it fails with errNoHeartbeat. It has to wait because a new member, or any member
-// in a new term, may not have answered yet.
-func (m *Members) awaitHeartbeats(ctx context.Context, o leadership, ok func() bool) error {
+// awaitHeartbeats waits until ok returns true, checking again after each heartbeat response. It fails with
+// errNoHeartbeat after an election timeout. The wait is needed because a new member, or any member in a new term, may
+// not have responded yet.
+func (m *Members) awaitHeartbeats(ctx context.Context, lead leadership, ok func() bool) error {
 	timeout := time.NewTimer(m.options.ElectionTimeout)
 	defer timeout.Stop()
 	for {
@@ -168,7 +167,7 @@ func (m *Members) awaitHeartbeats(ctx context.Context, o leadership, ok func() b
 		}
 		select {
 		case <-next:
-		case <-o.over:
+		case <-lead.over:
 			return errs.ErrNotLeader
 		case <-timeout.C:
 			return errNoHeartbeat

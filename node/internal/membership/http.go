@@ -22,9 +22,9 @@ import (
 )
 
 const (
-	// ChangeTimeout is the usual value of [Options.ChangeTimeout].
+	// ChangeTimeout is the default for [Options.ChangeTimeout].
 	ChangeTimeout     = 10 * time.Second
-	maxNewMemberBytes = 4 << 10 // bytes of a request's body
+	maxNewMemberBytes = 4 << 10 // limit for a request body
 )
 
 // newMember is the body of POST /v1/members.
@@ -33,19 +33,19 @@ type newMember struct {
 	Raft string `json:"raft"`
 }
 
-// changeResponse is the answer to a change: the members after it.
+// changeResponse is the response to a change. It lists the members after the change.
 type changeResponse struct {
 	Membership
-	Restart bool `json:"restart,omitempty"` // the added node has ended its Raft, and takes part only after a restart
+	Restart bool `json:"restart,omitempty"` // the added node has shut Raft down and needs a restart to participate
 }
 
-// listResponse is the answer to a request for the members.
+// listResponse is the response to GET /v1/members.
 type listResponse struct {
 	Membership
-	Removed bool `json:"removed,omitempty"` // the node that answers was removed, so its list may be out of date
+	Removed bool `json:"removed,omitempty"` // the responding node was removed, so its list may be stale
 }
 
-// RegisterHTTP registers the handlers of the membership. They have apply make the changes.
+// RegisterHTTP registers the membership endpoints. They call apply to make a change.
 func (m *Members) RegisterHTTP(mux *http.ServeMux, apply func(context.Context, change) error) {
 	refuse := func(w http.ResponseWriter, err error) {
 		body, status := errs.ToHTTP(err)
@@ -129,14 +129,13 @@ func (m *Members) readNewMember(w http.ResponseWriter, r *http.Request) (newMemb
 	if err != nil {
 		return newMember{}, fmt.Errorf(`%w: the body is not {"id":…,"raft":"HOST:PORT"}: %w`, errs.ErrBadMember, jsonerr.Plain(err))
 	}
-	// Reading the body has a shorter deadline than the change. An error means that the connection
-	// is gone.
+	// Extend the read deadline, which is shorter than a change may take. An error means that the connection is gone.
 	http.NewResponseController(w).SetReadDeadline(time.Now().Add(2 * m.options.ChangeTimeout))
 	return candidate, nil
 }
 
-// rejectBrowser refuses requests of browsers. A page of another site may have a browser send a POST
-// without a body, and CORS does not prevent it.
+// rejectBrowser rejects requests from browsers. CORS does not stop a cross-origin page from sending a POST without a
+// body.
 func rejectBrowser(r *http.Request) error {
 	if r.Header.Get("Origin") != "" || r.Header.Get("Sec-Fetch-Site") != "" {
 		return fmt.Errorf("%w: this request is not accepted from a browser; use watchcast promote, watchcast demote, or another HTTP client", errs.ErrBadMember)
@@ -144,8 +143,8 @@ func rejectBrowser(r *http.Request) error {
 	return nil
 }
 
-// awaitLeaderChange waits until this node, which may be a follower, has heard of the next leader too: that with the given
-// id, or else another one than before.
+// awaitLeaderChange waits until this node, which may be a follower, also knows the new leader: id if that is set,
+// otherwise any node other than before.
 func (m *Members) awaitLeaderChange(ctx context.Context, id, before string) {
 	ctx, cancel := context.WithTimeout(ctx, consensus.TransferTimeout)
 	defer cancel()
@@ -157,7 +156,7 @@ func (m *Members) awaitLeaderChange(ctx context.Context, id, before string) {
 	}
 }
 
-// change is a change of the membership. A node sends it to the leader over HTTP.
+// change is a membership change, which a node forwards to the leader over HTTP.
 type change struct {
 	verb    string
 	id      string
@@ -169,10 +168,10 @@ const (
 	verbPromote = "promote"
 	verbDemote  = "demote"
 	verbRemove  = "remove"
-	verbLead    = "lead" // without an id: of any other voter
+	verbLead    = "lead" // with an empty ID, any other voter becomes the leader
 )
 
-// request returns the HTTP request that asks another node for the change.
+// request returns the HTTP request that forwards the change to another node.
 func (c change) request() (method, target string, body any) {
 	switch c.verb {
 	case verbAdd:
@@ -183,12 +182,10 @@ func (c change) request() (method, target string, body any) {
 	return http.MethodPost, path.Join(membersPath, url.PathEscape(c.id), c.verb), nil
 }
 
-// Ask has the leader make a change, whichever node leads. While there is no leader, or another one
-// takes over, it tries again until ctx ends.
+// Ask applies a change on the leader, forwarding it if necessary. During an election it retries until ctx ends.
 //
-// To make a change twice does no harm. But if the answer to the first attempt was lost, the second one
-// may fail because the change has been made already: [Members.Leave] takes [errs.ErrRemoved] for
-// success.
+// Applying a change twice is harmless, but if the first response was lost, the retry may fail because the change was
+// already made. That is why [Members.Leave] treats [errs.ErrRemoved] as success.
 func (m *Members) Ask(ctx context.Context, c change) error {
 	for {
 		err := m.askOnce(ctx, c)
@@ -198,7 +195,8 @@ func (m *Members) Ask(ctx context.Context, c change) error {
 		if err == nil || !errs.Retryable(err) || ctx.Err() != nil || m.life.Closing() {
 			return err
 		}
-		// If ctx ended during the next transfer, the error would blame the leader, instead of the node that cannot lead.
+		// If ctx ended during the next attempt, the error would blame the leader instead of the node that cannot take
+		// over.
 		end, limited := ctx.Deadline()
 		if errors.Is(err, errs.ErrNoTransfer) && limited && time.Until(end) < m.transferTimeout() {
 			return err
@@ -242,7 +240,7 @@ func (m *Members) Apply(ctx context.Context, c change) error {
 	return m.Remove(ctx, c.id)
 }
 
-// transferTimeout is how long a transfer of leadership may take until it fails.
+// transferTimeout is the longest that a leadership transfer can take to fail.
 func (m *Members) transferTimeout() time.Duration {
 	return consensus.TransferTimeout + 2*m.options.ElectionTimeout
 }

@@ -23,41 +23,41 @@ const (
 // probeTimeout bounds one request for a node's [Introduction].
 const probeTimeout = 2 * time.Second
 
-// Introduction is what a node tells others about itself, as JSON at [IdentityPath] on its Raft port.
+// Introduction describes a node to its peers. It is served as JSON at [IdentityPath] on the Raft port.
 type Introduction struct {
 	ID         string `json:"id"`
-	Cluster    string `json:"cluster"`     // id of its cluster; empty if the node does not know it
+	Cluster    string `json:"cluster"`     // cluster ID; empty if the node does not know it yet
 	InCluster  bool   `json:"founded"`     // the node is a member of a cluster
-	MaxPayload int64  `json:"max_payload"` // maximum payload of its broker, in bytes
+	MaxPayload int64  `json:"max_payload"` // maximum payload of its NATS server, in bytes
 
-	// Version 704ce69 does not send the fields below.
-	Directory string     `json:"directory"`          // id of the node's data directory
-	Bootstrap *Bootstrap `json:"founding,omitempty"` // set while the node waits to found a cluster
-	// If the node is a founder: data directories of all founders, by node id.
+	// Release 0.1 does not send the fields below.
+	Directory string     `json:"directory"`          // ID of the node's data directory
+	Bootstrap *Bootstrap `json:"founding,omitempty"` // set while the node waits to bootstrap
+	// InitialMembers maps each initial member's ID to its data directory. Only initial members send it.
 	InitialMembers map[string]string `json:"founders,omitempty"`
-	Members        []string          `json:"members,omitempty"` // ids of the members that the node knows
-	Routes         string            `json:"routes,omitempty"`  // where other brokers reach the node's; empty: they cannot
+	Members        []string          `json:"members,omitempty"` // IDs of the members that the node knows
+	Routes         string            `json:"routes,omitempty"`  // route address of its NATS server; empty if it has none
 
-	// Format is the latest format of the log that the program knows; see [fsm.LatestFormat]. The first two releases do
-	// not send it.
+	// Format is the latest log format that the node supports; see [fsm.LatestFormat]. Releases 0.1 and 0.2 do not send
+	// it.
 	Format int `json:"format,omitempty"`
-	// Run tells this process from others on copies of the same data directory; see [transport.Process].
+	// Run distinguishes this process from others on copies of the same data directory; see [transport.Process].
 	Run string `json:"run,omitempty"`
-	// Joined has the data directories with which members have joined, by node id.
+	// Joined maps each member's ID to the data directory that it joined with.
 	Joined map[string]string `json:"joined,omitempty"`
-	// Left is set if the node knows that it was removed, and has ended its Raft. If it is added again, it takes part
-	// only after a restart.
+	// Left is set if the node knows that it was removed and has shut Raft down. If it is added again, it needs a
+	// restart to participate.
 	Left bool `json:"left,omitempty"`
-	// Serves is set if the node's broker lets it answer requests and publish events.
+	// Serves is set if the node's NATS server permits it to reply to requests and publish events.
 	Serves bool `json:"serves,omitempty"`
-	// ChecksSecret reports whether the node refuses peers with another cluster secret; see [transport.Secrets].
+	// ChecksSecret reports whether the node rejects peers with a different cluster secret; see [transport.Secrets].
 	// Releases up to 0.3 do not send it.
 	ChecksSecret *bool `json:"checks_secret,omitempty"`
 }
 
 // Introduce returns the introduction of this node.
 func (m *Members) Introduce() Introduction {
-	founding := m.Bootstrapping.Load() // read first: the founders are recorded before Founding becomes nil
+	bootstrap := m.Bootstrapping.Load() // read first: the initial members are recorded before this becomes nil
 	members := m.configuration()
 	ids, directories := make([]string, len(members)), make(map[string]string)
 	for i, s := range members {
@@ -72,7 +72,7 @@ func (m *Members) Introduce() Introduction {
 		InCluster:      !m.Joining.Load() && len(members) > 0,
 		MaxPayload:     m.host.MaxPayload(),
 		Directory:      m.Identity.Get().Directory,
-		Bootstrap:      founding,
+		Bootstrap:      bootstrap,
 		InitialMembers: m.Identity.InitialMembers(),
 		Members:        ids,
 		Routes:         m.host.RoutesAddress(),
@@ -86,19 +86,18 @@ func (m *Members) Introduce() Introduction {
 	}
 }
 
-// ClusterID returns the id of the cluster that this node's data belong to, or "" if the node does not
-// know it.
+// ClusterID returns the ID of the cluster that this node's data belongs to, or "" if it is not known yet.
 func (m *Members) ClusterID() string {
 	if cluster, ok := m.host.Cluster(); ok {
 		return cluster.ID
 	}
-	if own := m.Identity.Get().Cluster; own != "" { // the state machine may not have applied the entry with the id yet
+	if own := m.Identity.Get().Cluster; own != "" { // the state machine may not have applied the entry with the ID yet
 		return own
 	}
 	return m.host.PublishedCluster()
 }
 
-// queryMember returns the introduction of a member, or an empty one if the node at hostPort is not that member.
+// queryMember returns a member's introduction, or an empty one if the node at hostPort is not that member.
 func (m *Members) queryMember(ctx context.Context, id, hostPort string) (peer Introduction) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
@@ -108,7 +107,7 @@ func (m *Members) queryMember(ctx context.Context, id, hostPort string) (peer In
 	return peer
 }
 
-// queryAndRecordFormat asks a member for its introduction, and remembers the format that it knows.
+// queryAndRecordFormat returns a member's introduction and records the log format that it supports.
 func (m *Members) queryAndRecordFormat(ctx context.Context, s raft.Server) (peer Introduction, err error) {
 	if err := m.Peers.Get(ctx, string(s.Address), IdentityPath, &peer); err != nil {
 		return peer, err
@@ -120,8 +119,8 @@ func (m *Members) queryAndRecordFormat(ctx context.Context, s raft.Server) (peer
 	return peer, nil
 }
 
-// AllKnow returns an error that names a member which does not know a format of the log. For one that does not answer, it
-// takes what that member told before: a cluster has to go on with a dead node.
+// AllKnow checks that every member supports a log format. The error names one that does not. For an unreachable member
+// it uses the last reported format, because a cluster must keep working with a node down.
 func (m *Members) AllKnow(ctx context.Context, format int) error {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
@@ -141,13 +140,14 @@ func (m *Members) AllKnow(ctx context.Context, format int) error {
 	return nil
 }
 
-// routesPeriod is how often a node asks the others where their brokers listen. They may have been restarted with
-// another address.
+// routesPeriod is how often a node queries the route addresses of the other NATS servers, which can change with a
+// restart.
 const routesPeriod = 10 * time.Second
 
-// followRoutes records where the brokers of the other members listen for routes. At its next start, this node's
-// broker connects to them. Otherwise the brokers would not meet again if all of them stop, and the members that
-// the flags name have been replaced. It also remembers which formats of the log the members know; see AllKnow.
+// followRoutes records the route addresses of the other members' NATS servers, so that this node's server can connect
+// to them at its next start. Without the record, the servers could not find each other after a full shutdown once the
+// members in the flags have been replaced. As a side effect, it records the log format of each member; see
+// [Members.AllKnow].
 func (m *Members) followRoutes(ctx context.Context) {
 	recorded := m.Dir.Routes()
 	for {
@@ -168,8 +168,7 @@ func (m *Members) followRoutes(ctx context.Context) {
 	}
 }
 
-// queryRoutes asks all other members for the addresses of their brokers. For those that do not answer, it returns the
-// recorded ones.
+// queryRoutes returns the route addresses of all other members. An unreachable member keeps its recorded address.
 func (m *Members) queryRoutes(ctx context.Context, recorded map[string]string) map[string]string {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()

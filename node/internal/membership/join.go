@@ -22,16 +22,15 @@ import (
 )
 
 const (
-	JoinTimeout         = 30 * time.Second       // limit for becoming a member
-	joinRetry           = 250 * time.Millisecond // between two requests to become a member
-	joinPoll            = 50 * time.Millisecond  // between two looks whether a new member has caught up
-	clusterCheckTimeout = 5 * time.Second        // limit for asking which cluster runs at Options.Join
+	JoinTimeout         = 30 * time.Second       // for becoming a member
+	joinRetry           = 250 * time.Millisecond // pause between join requests
+	joinPoll            = 50 * time.Millisecond  // pause between checks whether a new member has caught up
+	clusterCheckTimeout = 5 * time.Second        // for querying which cluster runs at Options.Join
 )
 
-// Join makes this node a member of the cluster at Options.Join. It does nothing for a node that has
-// finished its join, so a restart with the same configuration is safe. It returns once the node is a
-// member without a vote. Sending it all data and promoting it may take long, so finishJoin does the
-// rest in the background.
+// Join makes this node a member of the cluster at Options.Join. It does nothing if the node has already joined, so
+// restarting with the same configuration is safe. It returns once the node is a non-voter. Catching up can take a long
+// time, so finishJoin waits for that and requests the promotion in the background.
 func (m *Members) Join(ctx context.Context) error {
 	if len(m.options.AutoJoin) > 0 {
 		return m.resumeAutoJoin()
@@ -48,8 +47,7 @@ func (m *Members) Join(ctx context.Context) error {
 		return m.checkCluster(ctx, client, join)
 	}
 	if m.Consensus.Store.Last != 0 && m.Dir.Admitted() {
-		// The node may have its vote already, or have been removed. It must not ask to become a
-		// member again.
+		// The node may already be a voter, or may have been removed, so it must not request membership again.
 		if err := m.checkCluster(ctx, client, join); err != nil {
 			return err
 		}
@@ -70,7 +68,7 @@ func (m *Members) Join(ctx context.Context) error {
 			break
 		}
 		if ctx.Err() != nil && last != nil {
-			err = last // tells more than that the deadline has passed
+			err = last // more useful than "deadline exceeded"
 		}
 		last = err
 		if !errs.Retryable(err) && !errors.Is(err, errNoResponse) {
@@ -93,28 +91,29 @@ func (m *Members) Join(ctx context.Context) error {
 	return m.participate()
 }
 
-// errNoResponse is reported if there was no HTTP answer from the node at Options.Join.
+// errNoResponse means that the node at Options.Join sent no HTTP response.
 var errNoResponse = errors.New("no response; is a node of the cluster running there, is this its address, and does this node have what the cluster requires, such as certificates?")
 
 // requestMembership sends one request to become a member.
 func (m *Members) requestMembership(ctx context.Context, client *http.Client, join string) error {
 	ctx, cancel := context.WithTimeout(ctx, m.options.ChangeTimeout) // the connection may have failed silently
 	defer cancel()
-	err := transport.Call(ctx, client, http.MethodPost, join+membersPath, newMember{ID: m.options.ID, Raft: string(m.Consensus.Address())}, nil)
+	self := newMember{ID: m.options.ID, Raft: string(m.Consensus.Address())}
+	err := transport.Call(ctx, client, http.MethodPost, join+membersPath, self, nil)
 	if errors.Is(err, errs.ErrUnauthorized) {
 		return fmt.Errorf("%w; pass its token file as HTTPTokenFile (--http-token-file)", err)
 	}
 	if remote := (*errs.Remote)(nil); err == nil || errors.As(err, &remote) {
 		return err
 	}
-	if strange := (*tls.CertificateVerificationError)(nil); errors.As(err, &strange) {
-		return fmt.Errorf("%w; this node needs the CA of that certificate as JoinCA (--join-ca), or the Certs (--certs) of the cluster", strange)
+	if untrusted := (*tls.CertificateVerificationError)(nil); errors.As(err, &untrusted) {
+		return fmt.Errorf("%w; this node needs the CA of that certificate as JoinCA (--join-ca), or the Certs (--certs) of the cluster", untrusted)
 	}
 	return fmt.Errorf("%w: %w", err, errNoResponse)
 }
 
-// forgetJoin undoes BeginJoin after a refused join. If the directory was never a member's it also
-// removes the identity, so that the directory can be used with another id.
+// forgetJoin undoes BeginJoin after a rejected join. If the directory never belonged to a member, it also removes the
+// identity file, so that the directory can be reused with a different ID.
 func (m *Members) forgetJoin() error {
 	if m.Dir == nil {
 		return nil
@@ -126,7 +125,7 @@ func (m *Members) forgetJoin() error {
 	return err
 }
 
-// participate starts Raft's part in the cluster, once the node is a member.
+// participate lets Raft receive requests now that the node is a member, and finishes the join in the background.
 func (m *Members) participate() error {
 	m.accepted.Store(true)
 	if err := m.Consensus.Participate(); err != nil {
@@ -139,12 +138,12 @@ func (m *Members) participate() error {
 // Accepted reports whether this process has joined a cluster, or has resumed an unfinished join.
 func (m *Members) Accepted() bool { return m.accepted.Load() }
 
-// finishJoin asks the leader to promote this node until it has a vote, unless it is to stay a non-voter.
-// Then it records the end of the join.
+// finishJoin requests promotion until this node is a voter, unless it should remain a non-voter, and then records that
+// the join is complete.
 //
-// Only the leader knows whether this node has its vote. While the node receives the log, it has the
-// memberships of the past: a node that was removed and joins again under the same id finds itself a voter
-// there. And before it finds itself at all, it would take itself for a removed node; see NoteRemoval.
+// Only the leader knows whether this node is a voter. While the node catches up, it sees past configurations: a node
+// that was removed and rejoins under the same ID finds itself listed as a voter. And until it appears in one, it would
+// conclude that it was removed; see [Members.NoteRemoval].
 func (m *Members) finishJoin(ctx context.Context) {
 	for ctx.Err() == nil {
 		removed := m.Removed.Load() // it stays removed until an operator adds it again
@@ -162,8 +161,8 @@ func (m *Members) finishJoin(ctx context.Context) {
 	}
 }
 
-// hasOwnMembership reports whether this node has received the log up to the change that made it a member.
-// The leader had committed that change before it first contacted the node. A node that leads is a member.
+// hasOwnMembership reports whether this node has received the log up to the change that added it. The leader committed
+// that change before it first contacted this node. A leader is always a member.
 func (m *Members) hasOwnMembership() bool {
 	if m.Consensus.Raft.State() == raft.Leader {
 		return true
@@ -173,7 +172,7 @@ func (m *Members) hasOwnMembership() bool {
 	return member && committed != 0 && m.Consensus.Raft.AppliedIndex() >= committed
 }
 
-// requestPromotion asks the leader once to promote this node, and reports whether the node has a vote.
+// requestPromotion sends the leader one promotion request, and reports whether this node is now a voter.
 func (m *Members) requestPromotion(ctx context.Context) bool {
 	asking, cancel := context.WithTimeout(ctx, m.options.ChangeTimeout) // the connection may have failed silently
 	defer cancel()
@@ -181,9 +180,10 @@ func (m *Members) requestPromotion(ctx context.Context) bool {
 	switch {
 	case err == nil:
 		return true
-	// ErrUnknownMember does not prove a removal: the leader may have it in its log and never commit it.
-	// watchRemoval finds out about a committed one, and asks twice.
-	case errors.Is(err, errs.ErrNotCaughtUp) || errors.Is(err, errs.ErrRemoved) || errors.Is(err, errs.ErrUnknownMember) || errs.Retryable(err):
+	// ErrUnknownMember does not prove a removal, because the leader may never commit it. watchRemoval detects a
+	// committed removal, and confirms it with a second query.
+	case errors.Is(err, errs.ErrNotCaughtUp) || errors.Is(err, errs.ErrRemoved) ||
+		errors.Is(err, errs.ErrUnknownMember) || errs.Retryable(err):
 	default:
 		m.log.Warn("not promoted to voter yet; retrying", "error", err)
 		lifecycle.Pause(ctx, joinRetry)
@@ -191,8 +191,8 @@ func (m *Members) requestPromotion(ctx context.Context) bool {
 	return false
 }
 
-// checkCluster fails if this node's data belong to another cluster than the one at Options.Join. If no
-// node answers there, it succeeds: the other nodes may be starting, too.
+// checkCluster fails if this node's data belongs to a different cluster than the one at Options.Join. It succeeds if
+// nothing responds there, because the other nodes may also be starting.
 func (m *Members) checkCluster(ctx context.Context, client *http.Client, join string) error {
 	ctx, cancel := context.WithTimeout(ctx, clusterCheckTimeout)
 	defer cancel()
@@ -210,12 +210,13 @@ func (m *Members) checkCluster(ctx context.Context, client *http.Client, join st
 		errs.ErrJoin, redactURL(join), errs.ErrOtherCluster, m.options.DataDir, own, there.Cluster)
 }
 
-// checkMembership is checkCluster for data that name no cluster yet, because no leader has written its
-// id. Such data belong to the cluster at Options.Join only if this node is a member there.
+// checkMembership is checkCluster for data without a cluster ID, which no leader has written yet. Such data belongs to
+// the cluster at Options.Join only if this node is a member there.
 func (m *Members) checkMembership(ctx context.Context, client *http.Client, join string) error {
 	var there Membership
 	err := transport.Call(ctx, client, http.MethodGet, join+membersPath, nil, &there)
-	if err != nil || there.Leader == "" || slices.ContainsFunc(there.Members, func(member Member) bool { return member.ID == m.options.ID }) {
+	if err != nil || there.Leader == "" ||
+		slices.ContainsFunc(there.Members, func(member Member) bool { return member.ID == m.options.ID }) {
 		return nil
 	}
 	return fmt.Errorf("%w %s: %w: %s has data from an unnamed cluster, and %s is not a member of the one to join; use a new DataDir (--data) to join it, or omit Join (--join)",
@@ -231,9 +232,8 @@ func redactURL(text string) string {
 	return u.Redacted()
 }
 
-// AwaitCluster waits while this node is about to found or join its cluster, and returns the error of
-// [Members.Outside] if that takes long. It returns nil if the node has failed or is
-// closing, or ctx ends.
+// AwaitCluster waits while this node is bootstrapping or joining, and returns the error of [Members.Outside] if that
+// takes too long. It returns nil if the node fails or closes, or if ctx ends.
 func (m *Members) AwaitCluster(ctx context.Context) error {
 	for m.Waiting.Load() != nil && m.life.Err() == nil && !m.life.Closing() && ctx.Err() == nil {
 		if err := m.Outside(); err != nil {
@@ -244,8 +244,8 @@ func (m *Members) AwaitCluster(ctx context.Context) error {
 	return nil
 }
 
-// Outside returns an error if this node belongs to no cluster, and will not soon. Then it is no use to wait for a
-// leader. The error wraps [errs.ErrNoLeader].
+// Outside returns an error if this node belongs to no cluster and is unlikely to soon, so that waiting for a leader is
+// pointless. The error wraps [errs.ErrNoLeader].
 func (m *Members) Outside() error {
 	why, from := m.Waiting.Load(), m.rejectFrom.Load()
 	if why == nil || from == nil || time.Now().Before(*from) {
@@ -254,7 +254,7 @@ func (m *Members) Outside() error {
 	return kverr.New("node: this node does not belong to a cluster yet: "+*why, errs.ErrNoLeader)
 }
 
-// rejectAfter has [Members.Outside] return an error after a time, for as long as Waiting has a reason.
+// rejectAfter makes [Members.Outside] return an error once d has passed, for as long as Waiting is set.
 func (m *Members) rejectAfter(d time.Duration) {
 	at := time.Now().Add(d)
 	m.rejectFrom.Store(&at)

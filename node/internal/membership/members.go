@@ -16,32 +16,32 @@ import (
 // Member is a node of the cluster.
 type Member struct {
 	ID     string `json:"id"`
-	Raft   string `json:"raft"`   // address at which the other nodes reach its Raft; empty if they cannot
-	Voter  bool   `json:"voter"`  // a non-voter has all data, but does not count for a majority
-	Leader bool   `json:"leader"` // according to the node that was asked
-	// Contact is set only by the leader, for the other nodes, once they have answered.
+	Raft   string `json:"raft"`   // advertised Raft address; empty if it has none
+	Voter  bool   `json:"voter"`  // a non-voter holds all data, but does not count toward a quorum
+	Leader bool   `json:"leader"` // according to the responding node
+	// Contact is set only by the leader, for each other node that has responded.
 	Contact *Contact `json:"contact,omitempty"`
 }
 
-// Contact is the last answer of a member to the leader's heartbeats.
+// Contact describes a member's latest response to the leader's heartbeats.
 type Contact struct {
-	AgoMS     int64  `json:"ago_ms"`     // milliseconds since the answer
+	AgoMS     int64  `json:"ago_ms"`     // milliseconds since the response
 	LastIndex uint64 `json:"last_index"` // last index of the member's log at that time
 }
 
-// Membership is the members of the cluster and its leader, as one node knows them.
+// Membership is one node's view of the cluster's members and its leader.
 type Membership struct {
-	Leader  string   `json:"leader"` // node id; empty for none
-	Term    uint64   `json:"term"`   // Raft's
+	Leader  string   `json:"leader"` // node ID; empty if there is no leader
+	Term    uint64   `json:"term"`   // Raft term
 	Members []Member `json:"members"`
-	Format  int      `json:"format"` // of the log; see [fsm.LatestFormat]
+	Format  int      `json:"format"` // log format; see [fsm.LatestFormat]
 }
 
 func (m Membership) equal(other Membership) bool {
 	return m.Leader == other.Leader && m.Term == other.Term && m.Format == other.Format && slices.Equal(m.Members, other.Members)
 }
 
-// Members returns the members by id, as node.Node.Members describes. On the leader they have contacts.
+// Members returns the members sorted by ID; see node.Node.Members. On the leader, they include their Contact.
 func (m *Members) Members() []Member {
 	members := m.membership().Members
 	term := m.Consensus.Raft.CurrentTerm()
@@ -57,7 +57,7 @@ func (m *Members) Members() []Member {
 	return members
 }
 
-// Member returns the member with this id.
+// Member returns the member with this ID.
 func (m *Members) Member(id string) (raft.Server, bool) {
 	servers := m.servers()
 	i := slices.IndexFunc(servers, func(s raft.Server) bool { return string(s.ID) == id })
@@ -67,7 +67,7 @@ func (m *Members) Member(id string) (raft.Server, bool) {
 	return servers[i], true
 }
 
-// IsVoter reports whether the member with this id is a voter.
+// IsVoter reports whether the member with this ID is a voter.
 func (m *Members) IsVoter(id string) bool {
 	s, ok := m.Member(id)
 	return ok && s.Suffrage == raft.Voter
@@ -94,7 +94,7 @@ func membersOf(servers []raft.Server, leader string) []Member {
 	members := make([]Member, 0, len(servers))
 	for _, s := range servers {
 		address := string(s.Address)
-		if address == string(s.ID) { // a node without a Raft port has its id for an address
+		if address == string(s.ID) { // a node without a Raft port uses its ID as its address
 			address = ""
 		}
 		members = append(members, Member{
@@ -108,7 +108,7 @@ func membersOf(servers []raft.Server, leader string) []Member {
 	return members
 }
 
-// WatchMembers yields the membership, and again after each change, as node.Node.WatchMembers describes.
+// WatchMembers yields the current membership and then each change; see node.Node.WatchMembers.
 func (m *Members) WatchMembers(ctx context.Context) iter.Seq[Membership] {
 	if ctx == nil {
 		ctx = context.Background()
@@ -130,12 +130,12 @@ func (m *Members) WatchMembers(ctx context.Context) iter.Seq[Membership] {
 	}
 }
 
-// rosterPeriod bounds the delay of changes that Raft does not signal: members that come with an
-// installed snapshot, and the end of a term without a new leader.
+// rosterPeriod bounds the delay of changes that Raft does not signal: members that arrive with an installed snapshot,
+// and the end of a term without a new leader.
 const rosterPeriod = time.Second
 
-// followMembers updates the roster. Raft and the state machine only signal that something has changed,
-// because they must not wait for a reader.
+// followMembers keeps the roster current. Raft and the state machine only signal that something changed, because they
+// must not block on a reader.
 func (m *Members) followMembers(ctx context.Context) {
 	observed := make(chan raft.Observation, 1)
 	observer := raft.NewObserver(observed, false, func(o *raft.Observation) bool {
@@ -167,13 +167,13 @@ func (m *Members) followMembers(ctx context.Context) {
 	}
 }
 
-// warnUnrouted logs what it means that this node's broker has no routes to those of the other nodes.
-// That is allowed: all clients may use the leader's broker, or watch in process.
+// warnUnrouted logs the consequences of a NATS server without routes to the other nodes' servers. That setup is
+// allowed, because all clients may use the leader's server or watch in-process.
 func (m *Members) warnUnrouted() {
 	m.log.Warn("this node's NATS server is not connected to the other nodes' servers: while another node is the leader, its subscribers receive no changes and its clients cannot write; set --routes, --join-routes and the same --cluster-secret on every node")
 }
 
-// roster holds the newest membership, and tells those that wait when it changes.
+// roster holds the current membership and notifies waiters when it changes.
 type roster struct {
 	mu      sync.Mutex
 	now     Membership
@@ -182,7 +182,7 @@ type roster struct {
 
 func newRoster() *roster { return &roster{changed: make(chan struct{})} }
 
-// Get returns the newest membership, and a channel that is closed when it changes.
+// Get returns the current membership, and a channel that is closed when it changes.
 func (r *roster) Get() (Membership, <-chan struct{}) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

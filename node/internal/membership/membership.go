@@ -1,6 +1,6 @@
-// Package membership decides which nodes belong to the cluster. It founds a cluster, and lets nodes
-// join, be promoted, move to another address, and be removed. It changes Raft's configuration through
-// package consensus.
+// Package membership decides which nodes belong to the cluster. It bootstraps a cluster, and handles joins, promotions,
+// address changes and removals. It changes Raft's configuration through package consensus, one change at a time. Its
+// background goroutines belong to the node's [lifecycle.Life].
 package membership
 
 import (
@@ -22,44 +22,43 @@ import (
 	"github.com/watchcast/watchcast/node/internal/transport"
 )
 
-// Options are the settings of [Members].
+// Options configures [Members].
 type Options struct {
 	ID              string
 	Raft            string // Raft address, as configured
 	DataDir         string
-	Peers           map[string]string // Raft addresses of the founders, by node id
-	Join            string            // HTTP URL of a node of the cluster to join; empty: none
+	Peers           map[string]string // Raft addresses of the initial members, by node ID
+	Join            string            // HTTP URL of a node in the cluster to join, if any
 	AutoJoin        []string          // Raft addresses whose hosts resolve to all nodes; see autoJoin
 	JoinClient      func() (*http.Client, error)
 	Nonvoter        bool // stay a non-voter after the join
 	ElectionTimeout time.Duration
-	ListenFirst     time.Duration // how long to listen for another cluster at the same brokers before founding one
-	Headroom        int           // bytes that a message needs beside its value
-	ChangeTimeout   time.Duration // limit for a change of the membership over HTTP
+	ListenFirst     time.Duration // how long to listen for another cluster on the same NATS servers before bootstrapping
+	Headroom        int           // bytes that a message needs in addition to its value
+	ChangeTimeout   time.Duration // for a membership change over HTTP
 }
 
-// Host is what the membership needs of the node.
+// Host is what [Members] needs from the node.
 type Host interface {
-	// Lead waits until this node leads and is ready to serve, as long as ctx allows. It returns the
-	// term, and a channel that is closed when the term ends. It fails with [errs.ErrNotLeader]
-	// while another node leads.
+	// Lead waits until this node is the leader and ready to serve, or until ctx ends. It returns the term and a channel
+	// that is closed when the term ends. It fails with [errs.ErrNotLeader] if another node is the leader.
 	Lead(ctx context.Context) (term uint64, over <-chan struct{}, err error)
 	// HandOverTime writes the cluster's time to the log, so that the next leader continues from it.
 	HandOverTime()
 	Cluster() (fsm.Cluster, bool)
-	Format() int              // of the cluster's log; see [fsm.LatestFormat]
-	PublishedCluster() string // id of the cluster whose events this node has recorded as published; empty: none
-	MaxPayload() int64        // maximum payload of the node's broker, in bytes
-	WhyEnded() error          // the reason for which Raft has shut down, or is about to
+	Format() int              // the cluster's log format; see [fsm.LatestFormat]
+	PublishedCluster() string // cluster ID in this node's record of published events, if any
+	MaxPayload() int64        // maximum payload of the node's NATS server, in bytes
+	WhyEnded() error          // why Raft has shut down, or is about to
 	// MembersChanged is called whenever the members or the leader may have changed.
 	MembersChanged()
-	Serves() bool           // the node's broker lets it answer requests and publish events
-	Unrouted() bool         // the node's broker has no routes to those of the other nodes
-	NewestRoute() time.Time // when the newest route to another broker began; zero: there is none
-	RoutesAddress() string  // where other brokers reach the node's; empty: they cannot
+	Serves() bool           // the node's NATS server permits it to reply to requests and publish events
+	Unrouted() bool         // the node's NATS server has no routes to the other nodes' servers
+	NewestRoute() time.Time // when the newest route was established; zero if there is none
+	RoutesAddress() string  // route address of the node's NATS server; empty if it has none
 }
 
-// Members is the membership of the cluster as this node knows it, and this node's own part in it.
+// Members tracks the cluster's membership as this node sees it, and this node's own status in it.
 type Members struct {
 	options   Options
 	host      Host
@@ -71,37 +70,44 @@ type Members struct {
 
 	Peers         *transport.Client
 	Roster        *roster
-	formats       sync.Map       // latest format of the log that a member's program knows, by [raft.ServerID]
-	changes       consensus.Turn // held by the change that is under way
-	uncommitted   consensus.Turn // held until Raft has answered a change, also if its caller has given up
-	Joining       atomic.Bool    // the join of this node is not finished
-	accepted      atomic.Bool    // the join has come so far that the node is a member
+	formats       sync.Map       // latest log format that each member supports, by [raft.ServerID]
+	changes       consensus.Turn // serializes changes
+	uncommitted   consensus.Turn // held until Raft returns a change's result, even if the caller has given up
+	Joining       atomic.Bool    // this node's join is not complete
+	accepted      atomic.Bool    // the join has made this node a member
 	Bootstrapping atomic.Pointer[Bootstrap]
-	Waiting       atomic.Pointer[string] // why the node does not take part in the cluster yet
-	OtherLeader   atomic.Pointer[string] // leader of another cluster at the same brokers, found while this node founds one
+	Waiting       atomic.Pointer[string] // why the node is not participating yet
+	OtherLeader   atomic.Pointer[string] // leader of another cluster on the same NATS servers, detected during bootstrap
 	Removed       atomic.Bool            // this node was a member, and was removed
-	Misplaced     atomic.Pointer[string] // why the leader does not reach this node: it runs elsewhere, or with other data
-	removalMu     sync.Mutex             // held while Removed and removalKnown change
+	Misplaced     atomic.Pointer[string] // why the leader cannot reach this node: wrong address or data directory
+	removalMu     sync.Mutex             // guards changes to Removed and removalKnown
 	removalKnown  bool                   // the removal is committed; see Left
 
-	// From this time on requests are refused while Waiting has a reason; see Outside.
+	// rejectFrom is when requests start to be rejected if Waiting is still set; see [Members.Outside].
 	rejectFrom atomic.Pointer[time.Time]
 }
 
 // New returns the membership of a node. Set its exported fields before Start.
 func New(o Options, host Host, log *slog.Logger, life *lifecycle.Life) *Members {
-	return &Members{options: o, host: host, log: log, life: life, Roster: newRoster(), changes: consensus.NewTurn(), uncommitted: consensus.NewTurn()}
+	return &Members{
+		options:     o,
+		host:        host,
+		log:         log,
+		life:        life,
+		Roster:      newRoster(),
+		changes:     consensus.NewTurn(),
+		uncommitted: consensus.NewTurn(),
+	}
 }
 
-// Start must be called after Raft has started. If this node is a founder, founding goes on in the
-// background.
+// Start must be called after Raft has started. On an initial member, bootstrapping continues in the background.
 func (m *Members) Start() {
 	m.Joining.Store(m.Consensus.Joining)
 	if m.Consensus.Bootstrapping {
 		m.Bootstrapping.Store(&Bootstrap{Peers: slices.Sorted(maps.Keys(m.options.Peers))})
 		listening := "bootstrapping the cluster"
 		m.Waiting.Store(&listening)
-		m.life.Spawn("founding", m.bootstrap)
+		m.life.Spawn("bootstrap", m.bootstrap)
 	}
 	m.Roster.Set(m.membership())
 }

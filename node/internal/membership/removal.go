@@ -11,8 +11,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/lifecycle"
 )
 
-// NoteRemoval sets Removed if Raft's configuration in this node's own log does not have this node. Raft
-// does not let such a node stand for election.
+// NoteRemoval sets Removed if the configuration in this node's own log omits this node. Raft does not let such a node
+// stand for election.
 func (m *Members) NoteRemoval() {
 	m.removalMu.Lock()
 	defer m.removalMu.Unlock()
@@ -30,11 +30,11 @@ func (m *Members) setRemoved(removed bool) {
 	}
 }
 
-// Left notes that this node's removal is committed, and shuts Raft down. The node's own log may never
-// say so: the leader stops sending entries to a removed member.
+// Left records that this node's removal is committed, and shuts Raft down. The node's own log may never show the
+// removal, because the leader stops replicating to a removed member.
 func (m *Members) Left() {
 	m.removalMu.Lock()
-	m.removalKnown = true // NoteRemoval must not reset Removed: the node's own log may still have it as a member
+	m.removalKnown = true // keeps NoteRemoval from clearing Removed while the local log still lists this node
 	m.setRemoved(true)
 	m.removalMu.Unlock()
 	if err := m.Consensus.Shutdown(); err != nil {
@@ -51,25 +51,26 @@ func (m *Members) hasLeft() bool {
 
 const removalPoll = 200 * time.Millisecond
 
-// leaderlessTimeout is how long a node has no leader before it asks the others whether it is still a member,
-// and at which address. It asks again after confirmDelay, and only two equal answers count:
-//   - A removal may have begun just before the first answer, and not have been committed. The leader gives the second
-//     one when it is; see committedOnly.
-//   - If the network was interrupted, heartbeats arrive again within confirmDelay, and the address is right.
+// leaderlessTimeout is how long a node goes without a leader before it asks the others whether it is still a member,
+// and at which address. It asks again after confirmDelay and acts only if both responses agree, for two reasons:
+//
+//   - A removal may have started just before the first response without being committed. The leader sends the second
+//     response only once it is; see committedOnly.
+//   - After a network interruption, heartbeats resume within confirmDelay, which shows that the address is correct.
 func (m *Members) leaderlessTimeout() time.Duration {
 	return max(2*m.options.ElectionTimeout, time.Second)
 }
 
 func (m *Members) confirmDelay() time.Duration { return max(m.options.ElectionTimeout, time.Second/2) }
 
-// watchRemoval finds out whether this node was removed while it was stopped or cut off. Nobody sends a
-// removed member the log entry that says so. Meanwhile the node asks for pre-votes, which nobody grants
-// to a non-member and which disturb no leader. Once it knows of its removal it shuts Raft down.
+// watchRemoval detects that this node was removed while it was stopped or partitioned, since a removed member is never
+// sent that log entry. Until then the node requests pre-votes, which are denied to non-members and do not disrupt the
+// leader. Once the removal is confirmed, it shuts Raft down.
 //
-// The node cannot find out if all members that it knows were removed, too.
+// Detection fails if all the members that this node knows were also removed.
 func (m *Members) watchRemoval(ctx context.Context) {
-	var since time.Time // since when there is no leader
-	var asked time.Time // when a leader gave this answer for the first time
+	var since time.Time // when the leader was lost
+	var asked time.Time // when a leader first gave this answer
 	var answer leaderView
 	none := time.Time{}
 	for lifecycle.Tick(ctx, removalPoll) {
@@ -98,21 +99,21 @@ func (m *Members) watchRemoval(ctx context.Context) {
 	}
 }
 
-// leaderView is what a leader says of this node.
+// leaderView is what the leader reports about this node.
 type leaderView struct {
-	leader    string // address at which the leader has answered
-	address   string // at which it has this node; empty: this node is no member
-	directory string // data directory with which this node has joined; empty: the leader does not tell
+	leader    string // address at which the leader responded
+	address   string // this node's registered address; empty if it is not a member
+	directory string // data directory that this node joined with; empty if not reported
 }
 
-// LeaderDeniesMembership reports whether another node leads this cluster and does not have this node as a member. It is
-// for tests.
+// LeaderDeniesMembership reports whether the cluster's leader is another node that does not list this one as a member.
+// It is for tests.
 func (m *Members) LeaderDeniesMembership(ctx context.Context) bool {
 	e, ok := m.queryLeader(ctx)
 	return ok && e.address == ""
 }
 
-// queryLeader asks the members that this node knows for their membership, until one answers that leads this cluster.
+// queryLeader queries the known members in turn until it finds this cluster's leader.
 func (m *Members) queryLeader(ctx context.Context) (e leaderView, ok bool) {
 	for _, s := range m.servers() {
 		if s.ID == m.self() {
@@ -134,9 +135,9 @@ func (m *Members) queryLeader(ctx context.Context) (e leaderView, ok bool) {
 	return e, false
 }
 
-// queryIfLeader asks the member id, at an address, for its membership, and for the data directory with which this node has
-// joined. ok is false unless that node leads this node's cluster. A node of another cluster may have taken the
-// address and the id: its answer must not count.
+// queryIfLeader queries the member id at an address for its membership, and for the data directory that this node
+// joined with. ok is false unless that member is the leader of this node's cluster. A node of another cluster may have
+// taken over both the address and the ID, and its response must be ignored.
 func (m *Members) queryIfLeader(ctx context.Context, id, at string) (list Membership, directory string, ok bool) {
 	var there Introduction
 	own := m.ClusterID()
@@ -147,14 +148,14 @@ func (m *Members) queryIfLeader(ctx context.Context, id, at string) (list Member
 	return list, there.Joined[m.options.ID], err == nil && list.Leader == id && len(list.Members) > 0
 }
 
-// committedOnly is the parameter with which a node asks the leader for members that a majority has stored. If it learned
-// of its removal before that, it would end its Raft, and the next leader might need it for a majority. Earlier releases
-// ignore the parameter.
+// committedOnly is the query parameter that requests the committed membership. A node that learned of its removal
+// earlier would shut Raft down, although the next leader might need it for a quorum. Older releases ignore the
+// parameter.
 const committedOnly = "committed"
 
 func (m *Members) awaitCommitted(ctx context.Context) error {
 	if m.Consensus.Raft.State() != raft.Leader {
-		return errs.ErrNotLeader // at once, so that the node can ask the next member
+		return errs.ErrNotLeader // without waiting, so that the caller can try the next member
 	}
 	_, err := m.awaitSettled(ctx)
 	return err

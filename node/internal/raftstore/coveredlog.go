@@ -9,38 +9,35 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// CoveredLog lets a follower continue after it has received a snapshot that ends below the end of
-// its log. For example, the follower was a leader that lost its majority and has entries that were
-// never committed, while the other nodes have restored a backup.
+// CoveredLog lets a follower continue after it receives a snapshot that ends before the end of its log. For example,
+// the follower is a former leader with uncommitted entries, and the other nodes have since restored a backup.
 //
-// WORKAROUND(hashicorp/raft#697): remove AdjustPrevTerm and the placeholders when Raft forgets the end
-// of a log that it has deleted for a snapshot. Today Raft deletes the whole log, but still
-// remembers its last entry. The follower then refuses the entries after the snapshot, because it
-// does not find the entry before them. The leader sends the snapshot again, and this repeats until
-// a snapshot ends above the old end of the log.
+// WORKAROUND(hashicorp/raft#697): remove AdjustPrevTerm and the placeholders when Raft forgets the end of a log that it
+// deleted for a snapshot. Today Raft deletes the whole log but remembers its last entry, the "stale end". The follower
+// then rejects the entries after the snapshot, because it cannot find their predecessor. The leader resends the
+// snapshot, and this repeats until a snapshot ends beyond the stale end.
 //
-// So GetLog returns entries that the empty log does not have:
+// To break that loop, GetLog synthesizes entries while the log is empty:
 //
-//   - the last entry that the snapshot contains, which the leader's next entries follow;
-//   - placeholders with term 0, which the leader's entries replace. They reach to the old end of
-//     the log, or of a superseded snapshot (see [currentSnapshots]).
+//   - the snapshot's last entry, which the leader's next entries follow;
+//   - placeholders with term 0, which the leader's entries replace. They extend to the stale end, or to the end of a
+//     superseded snapshot (see [currentSnapshots]).
 //
-// Until the leader has sent an entry, the node does not vote; see [abstainingStore].
+// The node does not vote until the leader has sent an entry; see [abstainingStore].
 //
-// GetLog also returns the last entry of the snapshot if the log starts directly after it. The next
-// leader may replace the whole log. If its first request were refused, it would send a snapshot,
-// perhaps an older one.
+// GetLog also returns the snapshot's last entry if the log starts right after it. The next leader may replace the whole
+// log, and if its first request were rejected, it would send a snapshot, possibly an older one.
 type CoveredLog struct {
 	raft.LogStore
 	snapshots *currentSnapshots
 
 	mu    sync.Mutex
-	stale raft.Log // last entry that Raft remembers of a log that is now empty; index 0 if there is none
+	stale raft.Log // the stale end; its index is 0 if there is none
 }
 
-// IsMonotonic implements [raft.MonotonicLogStore]. The log must have no gap, so Raft deletes all
-// entries when it installs a snapshot. A log in memory would accept a gap, and keep old entries
-// that do not follow the snapshot.
+// IsMonotonic implements [raft.MonotonicLogStore]. It makes Raft delete all entries when it installs a snapshot, so
+// that the log has no gap. An in-memory log would otherwise accept a gap and keep old entries that do not follow the
+// snapshot.
 func (c *CoveredLog) IsMonotonic() bool { return true }
 
 // GetLog implements [raft.LogStore].
@@ -69,9 +66,9 @@ func (c *CoveredLog) GetLog(index uint64, l *raft.Log) error {
 // StoreLog implements [raft.LogStore].
 func (c *CoveredLog) StoreLog(l *raft.Log) error { return c.StoreLogs([]*raft.Log{l}) }
 
-// StoreLogs implements [raft.LogStore]. It refuses to start a log that does not follow a snapshot
-// of this node. Raft does not check this if the leader sends its log from the first entry on. The
-// node would then apply later entries to the state of its snapshot, which is not the leader's.
+// StoreLogs implements [raft.LogStore]. If the log is empty, it rejects entries that do not follow one of this node's
+// snapshots. Raft skips that check when the leader sends its log from the first entry, and the node would then apply
+// the leader's entries to a snapshot with a different state.
 func (c *CoveredLog) StoreLogs(logs []*raft.Log) error {
 	if last, err := c.LogStore.LastIndex(); err != nil {
 		return err
@@ -109,11 +106,10 @@ func (c *CoveredLog) DeleteRange(from, to uint64) error {
 	return err
 }
 
-// AdjustPrevTerm adjusts a request whose previous entry has the index of the stale end. There Raft
-// compares only the term that it remembers, and does not read the log. If the newest snapshot ends
-// with the previous entry, the request gets the remembered term, so that Raft accepts it. Otherwise
-// it gets term 0, so that Raft refuses it: even if the terms are equal, this node does not have the
-// entry any more.
+// AdjustPrevTerm fixes a request whose previous entry is at the stale end. For that index, Raft compares the term that
+// it remembers instead of reading the log. If the newest snapshot ends with the previous entry, the request gets the
+// remembered term so that Raft accepts it. Otherwise it gets term 0 so that Raft rejects it, because this node no
+// longer has the entry even if the terms match.
 func (c *CoveredLog) AdjustPrevTerm(r *raft.AppendEntriesRequest) {
 	end := c.staleEnd()
 	if end.Index == 0 || r.PrevLogEntry != end.Index {
@@ -137,8 +133,7 @@ func (c *CoveredLog) hasStaleEnd() bool {
 	return base.Index < end.Index || base.Index == end.Index && base.Term != end.Term
 }
 
-// staleEnd returns the last entry that Raft remembers of a log that is now empty. Its index is 0 if
-// there is none.
+// staleEnd returns the last entry that Raft remembers from a log that is now empty. Its index is 0 if there is none.
 func (c *CoveredLog) staleEnd() raft.Log {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -151,18 +146,17 @@ func (c *CoveredLog) setStaleEnd(end raft.Log) {
 	c.stale = end
 }
 
-// abstainingStore stores Raft's term and votes. It refuses to store a vote while this node cannot
-// judge whether a candidate has all committed entries. Raft then grants no vote. It also cannot win
-// an election, because a candidate first votes for itself.
+// abstainingStore stores Raft's term and votes, but fails to store a vote while this node cannot tell whether a
+// candidate has all committed entries. Raft then grants no vote, and cannot win an election either, because a candidate
+// first votes for itself.
 //
-// WORKAROUND(hashicorp/raft#697): remove the check for a stale end when Raft forgets the end of a
-// log that it has deleted for a snapshot. Until then it compares the log of a candidate with that
-// end, whose term is usually older than the term of the snapshot. The node would vote for a
-// candidate that lacks entries which the snapshot contains. These are committed, and this node
-// counts for the majority that has stored them.
+// WORKAROUND(hashicorp/raft#697): remove the check for a stale end when Raft forgets the end of a log that it deleted
+// for a snapshot. Today it compares a candidate's log with that end, whose term is usually older than the snapshot's.
+// The node would vote for a candidate that lacks entries contained in the snapshot, although they are committed and
+// this node is part of the quorum that stored them.
 //
-// The next entry from the leader, or a restart, ends this. It lasts longer if the node has restored
-// a backup without a majority; see [currentSnapshots].
+// The node votes again after the next entry from the leader, or after a restart. It abstains for longer if it restored
+// a backup without a quorum; see [currentSnapshots].
 type abstainingStore struct {
 	raft.StableStore
 	log *CoveredLog

@@ -7,10 +7,10 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// TestCoveredLog: a snapshot has replaced the whole log. Raft still finds the last entry of the
-// snapshot, and placeholders up to the old end of the log. After the next entry is stored, it finds
-// only the last entry of the snapshot.
-func TestCoveredLog(t *testing.T) {
+// TestCoveredLogSynthesizesEntries: a snapshot has replaced the whole log. Raft still finds the last entry of the
+// snapshot, and placeholders up to the old end of the log. After the next entry is stored, it finds only the last entry
+// of the snapshot.
+func TestCoveredLogSynthesizesEntries(t *testing.T) {
 	snapshots := inMemory()
 	log := &CoveredLog{LogStore: raft.NewInmemStore(), snapshots: snapshots}
 	do := func(err error) {
@@ -50,5 +50,5 @@ func TestCoveredLog(t *testing.T) {
 	do(log.DeleteRange(5, 6))
 	want("placeholders deleted", map[uint64]uint64{4: 2, 5: 0, 6: 0})
 	do(log.StoreLog(&raft.Log{Index: 5, Term: 2}))
-	want("next entry stored", map[uint64]uint64{4: 2, 5: 2}) // entries of the next leader may also follow the snapshot
+	want("next entry stored", map[uint64]uint64{4: 2, 5: 2}) // the next leader's entries may also follow the snapshot
 }

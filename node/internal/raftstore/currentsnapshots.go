@@ -7,32 +7,29 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// currentSnapshots hides snapshots that a received one has superseded.
+// currentSnapshots hides the snapshots that a received snapshot has superseded.
 //
-// This happens after a leader has lost its majority and has restored a backup alone. The next
-// leader does not know about the backup, and continues from an older snapshot. By Raft's order,
-// term and then index, the backup would remain the newest snapshot. The node would start from it
-// again, and lose what it has acknowledged since.
+// This happens when a leader loses its quorum and restores a backup on its own. The next leader does not know about the
+// backup and continues from an older snapshot. Raft orders snapshots by term and then index, so the backup would remain
+// the newest. The node would start from it again and lose everything that it has acknowledged since.
 //
-// So after the node has restored a received snapshot, all snapshots with a later term or a higher
-// index are superseded, and are not listed. Their files stay until the log has caught up: with an
-// entry of a later term, or with all entries up to the same index. Until then the node lacks
-// entries that it had acknowledged before, and which may be committed. It must not help to elect a
-// leader without them. While the node runs, it does not vote; see [abstainingStore]. If it
-// restarts, it starts from the superseded snapshot, and refuses its vote to a log that ends before
-// that.
+// Once the node has restored a received snapshot, every snapshot with a later term or a higher index is therefore
+// superseded and no longer listed. Its files stay until the log catches up, with either an entry of a later term or all
+// entries up to the same index. Until then the node lacks entries that it once acknowledged and that may be committed,
+// so it must not help elect a leader without them. While it keeps running, it does not vote; see [abstainingStore].
+// After a restart, it starts from the superseded snapshot and denies its vote to any log that ends earlier.
 type currentSnapshots struct {
 	*knownSnapshots
 	keep  int                                      // number of listed snapshots to keep
 	write func(what string, do func() error) error // calls do, and stops the node if that fails
 
 	mu         sync.Mutex
-	received   *raft.SnapshotMeta // last snapshot that was received completely, until it is restored
+	received   *raft.SnapshotMeta // last fully received snapshot, until it is restored
 	installed  raft.SnapshotMeta  // snapshot that has superseded the others
 	superseded []*raft.SnapshotMeta
 }
 
-// SnapshotsKept is how many snapshots a node keeps on its disk, besides superseded ones.
+// SnapshotsKept is how many snapshots a node keeps on disk, not counting superseded ones.
 const SnapshotsKept = 2
 
 func newCurrentSnapshots(known *knownSnapshots, keep int, write func(string, func() error) error) *currentSnapshots {
@@ -63,9 +60,8 @@ func (s *currentSnapshots) newest() raft.SnapshotMeta {
 	return raft.SnapshotMeta{}
 }
 
-// restoring is called when Raft begins to restore a snapshot. The caller calls restored when the
-// state machine has the new state. During a start no snapshot was received, and restored does
-// nothing.
+// restoring is called when Raft starts to restore a snapshot. The caller calls restored once the state machine has the
+// new state. During startup nothing has been received, so restored does nothing.
 func (s *currentSnapshots) restoring() (restored func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -78,11 +74,11 @@ func (s *currentSnapshots) restoring() (restored func()) {
 		defer s.mu.Unlock()
 		s.received, s.installed = nil, on
 		s.superseded = slices.DeleteFunc(all, func(m *raft.SnapshotMeta) bool { return m.Index <= on.Index && m.Term <= on.Term })
-		_ = s.reap() // an error does not matter, because the next call tries again
+		_ = s.reap() // the next call retries after an error
 	}
 }
 
-// reap removes the oldest listed snapshots, except the last keep. The caller holds the lock.
+// reap removes all but the newest s.keep listed snapshots. The caller holds s.mu.
 func (s *currentSnapshots) reap() error {
 	list := s.listed()
 	for _, m := range list[min(s.keep, len(list)):] {
@@ -119,10 +115,10 @@ func (s *currentSnapshots) supersededEnd() (index uint64) {
 	return index
 }
 
-// store calls store, which stores entries, and removes the superseded snapshots with which the log
-// has then caught up. Raft's main goroutine calls it, so this happens before the entries are
-// acknowledged. Snapshots with which the received one itself has caught up are removed first.
-// Otherwise a start could find them together with a log that does not follow them.
+// store calls its argument to store logs, and then removes the superseded snapshots that the log has caught up with. It
+// runs on Raft's main goroutine, so this happens before the entries are acknowledged. Snapshots that the received one
+// has already caught up with are removed first; otherwise a restart could find them next to a log that does not follow
+// them.
 func (s *currentSnapshots) store(logs []*raft.Log, store func() error) error {
 	s.mu.Lock()
 	installed := s.installed
@@ -137,7 +133,7 @@ func (s *currentSnapshots) store(logs []*raft.Log, store func() error) error {
 	return s.removeSuperseded(last.Index, last.Term)
 }
 
-// removeSuperseded removes the snapshots with which a log that ends with this entry has caught up.
+// removeSuperseded removes the snapshots that a log ending at this entry has caught up with.
 func (s *currentSnapshots) removeSuperseded(index, term uint64) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -155,7 +151,10 @@ func (s *currentSnapshots) removeSuperseded(index, term uint64) error {
 }
 
 // Create implements [raft.SnapshotStore].
-func (s *currentSnapshots) Create(version raft.SnapshotVersion, index, term uint64, members raft.Configuration, membersIndex uint64, t raft.Transport) (raft.SnapshotSink, error) {
+func (s *currentSnapshots) Create(
+	version raft.SnapshotVersion, index, term uint64, members raft.Configuration, membersIndex uint64,
+	t raft.Transport,
+) (raft.SnapshotSink, error) {
 	sink, err := s.contents.Create(version, index, term, members, membersIndex, t)
 	if err != nil {
 		return nil, err
@@ -187,8 +186,8 @@ func (s *listedSink) Write(b []byte) (int, error) {
 	return n, err
 }
 
-// Close implements [io.Closer]. Raft closes its own snapshots twice. The snapshot may be complete
-// in spite of an error, for example if only the sync of the parent directory has failed.
+// Close implements [io.Closer]. Raft closes its own snapshots twice. The snapshot may be complete despite an error, for
+// example if only the sync of the parent directory failed.
 func (s *listedSink) Close() error {
 	if s.ended {
 		return nil
@@ -196,7 +195,7 @@ func (s *listedSink) Close() error {
 	s.ended = true
 	if err := s.SnapshotSink.Close(); err != nil {
 		if _, in, more := s.snapshots.contents.Open(s.meta.ID); more == nil {
-			in.Close() // an error does not matter after reading
+			in.Close() // read-only, so an error does not matter
 			s.snapshots.add(&s.meta)
 		}
 		return err

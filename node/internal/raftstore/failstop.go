@@ -13,12 +13,12 @@ import (
 	"github.com/hashicorp/raft-wal/segment"
 )
 
-// failStop stores Raft's log, term and votes on a disk. After the first write that fails it refuses
-// all further writes. After a failed write or sync, only a restart can tell what the log contains.
-// Also, raft-wal accepts no more entries if it could not create the next segment.
+// failStop stores Raft's log, term and votes on disk, and rejects all writes after the first one that fails. After a
+// failed write or sync, only a restart can determine what the log contains. Also, raft-wal accepts no more entries once
+// it has failed to create a segment.
 //
-// WORKAROUND(hashicorp/raft): remove when Raft stops after a write that failed. Version 1.8.0 stands
-// for election again and again, and panics if it cannot store its term.
+// WORKAROUND(hashicorp/raft): remove when Raft stops after a failed write. Version 1.8.0 keeps standing for election,
+// and panics if it cannot store its term.
 type failStop struct {
 	WAL
 	fail func(error) // called once
@@ -26,12 +26,12 @@ type failStop struct {
 	delay atomic.Int64 // see [Store.SlowDown]
 
 	mu         sync.Mutex
-	err        error // of the first write that failed
+	err        error // the first write error
 	segmentErr error // why the next segment could not be created
 }
 
-// WAL is a [*wal.WAL]. It is an interface, because Go compiles the methods of a generic type again for each package that
-// can reach the type through the fields of other types, here those of [Store].
+// WAL is a [*wal.WAL]. It is an interface because Go recompiles a generic type's methods for every package that can
+// reach the type through struct fields, here those of [Store].
 type WAL interface {
 	raft.LogStore
 	raft.StableStore
@@ -39,8 +39,8 @@ type WAL interface {
 	io.Closer
 }
 
-// noSegment notes why the next segment could not be created. The next write fails only with
-// [wal.ErrSealed], which does not tell the reason.
+// noSegment records why the next segment could not be created. The next write only fails with [wal.ErrSealed], which
+// hides the cause.
 func (s *failStop) noSegment(err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -79,8 +79,8 @@ func (s *failStop) write(what string, do func() error) error {
 
 // GetLog implements [raft.LogStore].
 //
-// WORKAROUND(hashicorp/raft-wal): remove when raft-wal does not find entries that were deleted from
-// the start of the log. Version 0.4.1 does if they are in the newest segment.
+// WORKAROUND(hashicorp/raft-wal): remove when raft-wal stops returning entries that were deleted from the start of the
+// log. Version 0.4.1 returns them if they are in the newest segment.
 func (s *failStop) GetLog(index uint64, l *raft.Log) error {
 	if first, err := s.FirstIndex(); err != nil {
 		return err
@@ -101,20 +101,19 @@ func (s *failStop) StoreLogs(l []*raft.Log) error {
 }
 
 const (
-	// MaxCommandBytes is the length of the longest command that a leader proposes. raft-wal adds up
-	// to 43 bytes, and cannot read entries of more than 64 MiB. This version can (see [segments]),
-	// but other nodes of the cluster may run an older one.
+	// MaxCommandBytes is the size of the largest command that a leader proposes. raft-wal adds up to 43 bytes and
+	// cannot read entries over 64 MiB. This release can (see [segments]), but other nodes may run an older one.
 	MaxCommandBytes = segment.MaxEntrySize - 64
 
 	// maxSyncBytes limits how many bytes are stored with one sync. The last entry may exceed it.
 	maxSyncBytes = 64 << 20
 )
 
-// storeInParts stores entries in batches of about maxSyncBytes. Raft may store 256 entries at once,
-// whatever their length.
+// storeInParts stores entries in batches of about maxSyncBytes. Raft passes up to 256 entries per call, regardless of
+// their size.
 //
-// WORKAROUND(hashicorp/raft-wal): remove when raft-wal can store more than 4 GiB at once. Version
-// 0.4.1 copies them all, and counts the bytes of a segment in 32 bits.
+// WORKAROUND(hashicorp/raft-wal): remove when raft-wal can store more than 4 GiB in one call. Version 0.4.1 copies all
+// the entries, and counts a segment's bytes in 32 bits.
 func storeInParts(to raft.LogStore, l []*raft.Log) error {
 	for len(l) > 0 {
 		n, size := 0, 0
@@ -140,9 +139,9 @@ func (s *failStop) Set(key, value []byte) error {
 	return s.write("store Raft's vote", func() error { return s.WAL.Set(key, value) })
 }
 
-// SetUint64 implements [raft.StableStore]. It returns no error if the term cannot be stored,
-// because Raft would panic. Raft then has the new term only in memory. This is safe: it needs a
-// stored term only to vote and to append entries, and both fail from now on.
+// SetUint64 implements [raft.StableStore]. It hides a failure to store the term, because Raft would panic. The new term
+// then exists only in memory, which is safe: a stored term is needed only to vote and to append entries, and both fail
+// from now on.
 func (s *failStop) SetUint64(key []byte, value uint64) error {
 	err := s.write("store Raft's term", func() error { return s.WAL.SetUint64(key, value) })
 	if string(key) == CurrentTerm {

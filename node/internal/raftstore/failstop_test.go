@@ -16,8 +16,8 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/longtest"
 )
 
-// TestEntryBeyondTheLimit: an older version without the limit may have stored and acknowledged an
-// entry of more than 64 MiB. It can be read, also from a sealed segment. The short test has an entry of 4 MiB.
+// TestEntryBeyondTheLimit: an older release without the limit may have stored and acknowledged an entry over 64
+// MiB. It is readable, even from a sealed segment. The short test uses an entry of 4 MiB.
 func TestEntryBeyondTheLimit(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -43,9 +43,9 @@ func TestEntryBeyondTheLimit(t *testing.T) {
 	}
 }
 
-// TestManyLongEntries: Raft stores up to 256 entries at once, but raft-wal cannot count more than 4
-// GiB in one write.
-func TestManyLongEntries(t *testing.T) {
+// TestLargeBatchIsStoredInParts: Raft stores up to 256 entries per call, but raft-wal cannot handle more than 4 GiB in
+// one write.
+func TestLargeBatchIsStoredInParts(t *testing.T) {
 	t.Parallel()
 	long := make([]byte, maxSyncBytes/2)
 	var logs []*raft.Log

@@ -15,23 +15,22 @@ import (
 	"github.com/watchcast/watchcast/node/internal/datadir"
 )
 
-// knownSnapshots remembers which snapshots there are, and which of them are damaged.
+// knownSnapshots tracks which snapshots exist and which of them are corrupt.
 //
-// It lists a snapshot until it is removed, even if its files are damaged or missing. It opens a
-// damaged snapshot only once, and reports it.
+// It lists a snapshot until it is removed, even if its files are corrupt or missing. It opens a corrupt snapshot only
+// once, and reports it.
 //
-// WORKAROUND(hashicorp/raft): remove the list when Raft's own store reports damaged snapshots.
-// Version 1.8.0 does not list them if their metadata cannot be read. Raft sends the first snapshot
-// of the list to a follower that needs one. So it would send the previous one again and again,
-// because the log does not reach back to it. Other damaged ones it reads every few milliseconds.
+// WORKAROUND(hashicorp/raft): remove the list when Raft's own store reports corrupt snapshots. Version 1.8.0 omits
+// those with unreadable metadata. Raft sends followers the first listed snapshot, so it would keep resending the
+// previous one, which the log no longer reaches back to. It rereads other corrupt snapshots every few milliseconds.
 type knownSnapshots struct {
 	contents snapshotContents
-	found    chan struct{} // one slot; full after a damaged snapshot was found
+	found    chan struct{} // one slot; signaled when a corrupt snapshot is found
 
 	mu      sync.Mutex
 	list    []*raft.SnapshotMeta // newest first
-	corrupt map[string]error     // what is wrong with a snapshot, by id
-	count   uint64               // damaged snapshots that were found
+	corrupt map[string]error     // what is wrong with a snapshot, by ID
+	count   uint64               // number of corrupt snapshots found
 }
 
 // ErrCorruptSnapshot is reported for a snapshot that cannot be read.
@@ -39,15 +38,17 @@ var ErrCorruptSnapshot = errors.New("snapshot is corrupt")
 
 // snapshotContents stores snapshots: [fileSnapshots] or [memSnapshots].
 type snapshotContents interface {
-	Create(version raft.SnapshotVersion, index, term uint64, members raft.Configuration, membersIndex uint64, t raft.Transport) (raft.SnapshotSink, error)
+	Create(
+		version raft.SnapshotVersion, index, term uint64, members raft.Configuration, membersIndex uint64,
+		t raft.Transport,
+	) (raft.SnapshotSink, error)
 	Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error)
-	remove(id string) error // returns when the removal would survive a crash
+	remove(id string) error // returns once the removal is durable
 }
 
-// newKnownSnapshots returns the snapshots of a store. list has those whose metadata can be read,
-// and names the names of all. If the metadata are damaged, list lacks the snapshot, or has values
-// that do not match its name. Such a snapshot is listed by its name, with version 0, and never
-// opened.
+// newKnownSnapshots indexes the snapshots in a store. list holds those with readable metadata, and names holds the
+// names of all. A snapshot with corrupt metadata is either missing from list or has values that contradict its name. It
+// is listed by name with version 0, and never opened.
 func newKnownSnapshots(store snapshotContents, list []*raft.SnapshotMeta, names []string) *knownSnapshots {
 	list = slices.DeleteFunc(list, func(m *raft.SnapshotMeta) bool { return !matchesName(m.ID, m) })
 	k := &knownSnapshots{contents: store, found: make(chan struct{}, 1), list: list, corrupt: make(map[string]error)}
@@ -61,20 +62,20 @@ func newKnownSnapshots(store snapshotContents, list []*raft.SnapshotMeta, names 
 	return k
 }
 
-// matchesName reports whether the name of a snapshot has the term and index of its metadata.
+// matchesName reports whether a snapshot's name agrees with the term and index in its metadata.
 func matchesName(name string, m *raft.SnapshotMeta) bool {
 	return strings.HasPrefix(name, fmt.Sprintf("%d-%d-", m.Term, m.Index))
 }
 
-// all returns the list.
+// all returns a copy of the list.
 func (k *knownSnapshots) all() []*raft.SnapshotMeta {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return slices.Clone(k.list)
 }
 
-// add lists a snapshot, unless it is listed already. If two snapshots have the same term and index,
-// they have the same state, and the one that was started later counts as newer.
+// add lists a snapshot unless it is already listed. Two snapshots with the same term and index hold the same state, and
+// the one started later counts as newer.
 func (k *knownSnapshots) add(m *raft.SnapshotMeta) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -82,7 +83,12 @@ func (k *knownSnapshots) add(m *raft.SnapshotMeta) {
 		return
 	}
 	at, _ := slices.BinarySearchFunc(k.list, m, func(other, m *raft.SnapshotMeta) int {
-		return cmp.Or(cmp.Compare(m.Term, other.Term), cmp.Compare(m.Index, other.Index), cmp.Compare(len(m.ID), len(other.ID)), cmp.Compare(m.ID, other.ID))
+		return cmp.Or(
+			cmp.Compare(m.Term, other.Term),
+			cmp.Compare(m.Index, other.Index),
+			cmp.Compare(len(m.ID), len(other.ID)),
+			cmp.Compare(m.ID, other.ID),
+		)
 	})
 	k.list = slices.Insert(k.list, at, m)
 }
@@ -105,8 +111,8 @@ func (k *knownSnapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, err
 	return meta, in, err
 }
 
-// open opens a snapshot. The metadata have no checksum, so it compares them with the name and with
-// the metadata that were read or written first.
+// open opens a snapshot. Its metadata has no checksum, so open compares it with the name and with the metadata that was
+// first read or written.
 func (k *knownSnapshots) open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	k.mu.Lock()
 	var was raft.SnapshotMeta
@@ -123,7 +129,7 @@ func (k *knownSnapshots) open(id string) (*raft.SnapshotMeta, io.ReadCloser, err
 	}
 	if m.ID != id || !matchesName(id, m) ||
 		m.ConfigurationIndex != was.ConfigurationIndex || !slices.Equal(m.Configuration.Servers, was.Configuration.Servers) {
-		in.Close() // an error does not matter after reading
+		in.Close() // read-only, so an error does not matter
 		return nil, nil, errors.New("its metadata has changed")
 	}
 	return m, in, nil
@@ -148,22 +154,22 @@ func (k *knownSnapshots) noteCorruption(id string, err error) error {
 	return k.corrupt[id]
 }
 
-// corruption returns what is wrong with a snapshot, or nil if it is not known to be damaged.
+// corruption returns what is wrong with a snapshot, or nil if it is not known to be corrupt.
 func (k *knownSnapshots) corruption(id string) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.corrupt[id]
 }
 
-// corruptCount returns how many damaged snapshots were found.
+// corruptCount returns how many corrupt snapshots were found.
 func (k *knownSnapshots) corruptCount() uint64 {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.count
 }
 
-// remove removes a snapshot, also if its files are missing. It first removes it from the list, so
-// that a concurrent Open does not report it as damaged.
+// remove removes a snapshot, even if its files are missing. It unlists the snapshot first, so that a concurrent Open
+// does not report it as corrupt.
 func (k *knownSnapshots) remove(id string) error {
 	k.mu.Lock()
 	before := k.list

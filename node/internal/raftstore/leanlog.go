@@ -9,19 +9,18 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// LeanLog is the log as Raft reads it: long commands come without their content. For each request
-// to each follower Raft reads up to 256 entries, but the transport sends only about 4 MiB of them
-// at a time. With the content, a leader would need gigabytes of memory for followers that lag, and
-// would read the same entries again for each request.
+// LeanLog is the log as Raft reads it: large commands are returned without their content. Raft reads up to 256 entries
+// for each request to each follower, but the transport sends only about 4 MiB at a time. With the content, a leader
+// would need gigabytes of memory for lagging followers, and would reread the same entries for every request.
 //
-// [LeanLog.Whole] adds the content. The transport calls it before it sends entries, and the state
-// machine before it applies them.
+// [LeanLog.Whole] adds the content back. The transport calls it before sending entries, and the state machine before
+// applying them.
 type LeanLog struct {
 	monotonicLog
 
 	mu      sync.Mutex
 	large   map[uint64]largeEntry // by index
-	deleted int                   // number of deletions that have started or ended
+	deleted int                   // incremented at the start and at the end of each deletion
 }
 
 // monotonicLog is a log without gaps.
@@ -30,7 +29,7 @@ type monotonicLog interface {
 	raft.MonotonicLogStore
 }
 
-// largeEntry describes a long command, so that it need not be read again.
+// largeEntry describes a large command, so that it does not have to be reread.
 type largeEntry struct {
 	header raft.Log // without content
 	size   int      // of the content, in bytes
@@ -40,7 +39,7 @@ const (
 	// MaxAppendEntries is the maximum number of entries that Raft reads for one request.
 	MaxAppendEntries = 256
 
-	largeBytes = ChunkBytes / MaxAppendEntries // all shorter entries of a request fit into one chunk
+	largeBytes = ChunkBytes / MaxAppendEntries // a full request of smaller entries fits in one chunk
 )
 
 func newLeanLog(log monotonicLog) *LeanLog {
@@ -64,17 +63,18 @@ func (g *LeanLog) GetLog(index uint64, l *raft.Log) error {
 		*l = e.header
 		g.mu.Lock()
 		defer g.mu.Unlock()
-		if g.deleted == deleted { // otherwise another entry may have this index already
+		if g.deleted == deleted { // otherwise another entry may already have taken this index
 			g.large[index] = e
 		}
 	}
 	return nil
 }
 
-// strip returns an entry without its content, and whether it is a long command.
+// strip returns an entry without its content, and whether it is a large command.
 func strip(l *raft.Log) (largeEntry, bool) {
 	size := len(l.Data) + len(l.Extensions)
-	return largeEntry{raft.Log{Index: l.Index, Term: l.Term, Type: l.Type, AppendedAt: l.AppendedAt}, size}, l.Type == raft.LogCommand && size > largeBytes
+	header := raft.Log{Index: l.Index, Term: l.Term, Type: l.Type, AppendedAt: l.AppendedAt}
+	return largeEntry{header, size}, l.Type == raft.LogCommand && size > largeBytes
 }
 
 // StoreLog implements [raft.LogStore].
@@ -95,8 +95,8 @@ func (g *LeanLog) StoreLogs(logs []*raft.Log) error {
 	return nil
 }
 
-// DeleteRange implements [raft.LogStore]. It forgets the long entries before and after the
-// deletion, because GetLog may add some in between.
+// DeleteRange implements [raft.LogStore]. It forgets the large entries both before and after the deletion, because
+// GetLog may add some in between.
 func (g *LeanLog) DeleteRange(from, to uint64) error {
 	g.forget(from, to)
 	defer g.forget(from, to)
@@ -117,8 +117,7 @@ func (g *LeanLog) forget(from, to uint64) {
 // stripped reports whether an entry lacks its content. This works because no command is empty.
 func stripped(l *raft.Log) bool { return l.Type == raft.LogCommand && len(l.Data) == 0 }
 
-// size returns how many bytes of content an entry has. An entry that was deleted in the meantime
-// counts as long.
+// size returns the size of an entry's content. An entry that has since been deleted counts as a full chunk.
 func (g *LeanLog) size(l *raft.Log) int {
 	if !stripped(l) {
 		return len(l.Data) + len(l.Extensions)
@@ -131,8 +130,8 @@ func (g *LeanLog) size(l *raft.Log) int {
 	return ChunkBytes
 }
 
-// Whole returns the entries with their content. It does not change the given slice, so that the
-// memory of the content can be freed as soon as the result is not used any more.
+// Whole returns the entries with their content. It does not modify the given slice, so the content can be freed as soon
+// as the caller drops the result.
 func (g *LeanLog) Whole(entries []*raft.Log) ([]*raft.Log, error) {
 	var all []*raft.Log // nil until the first content is read
 	for i, l := range entries {
@@ -156,18 +155,18 @@ func (g *LeanLog) Whole(entries []*raft.Log) ([]*raft.Log, error) {
 	return all, nil
 }
 
-// A request with long values could have hundreds of megabytes. The transport sends it in chunks.
+// A request with large values could reach hundreds of megabytes, so the transport sends it in chunks.
 //
-// WORKAROUND(hashicorp/raft): remove the chunks and [LeanLog] when Raft limits an AppendEntries
-// request by its bytes. Version 1.8.0 limits only the number of entries.
+// WORKAROUND(hashicorp/raft): remove the chunks and [LeanLog] when Raft limits an AppendEntries request by size.
+// Version 1.8.0 limits only the number of entries.
 const (
-	// ChunkBytes limits the entries of a chunk, unless it has only one.
+	// ChunkBytes is the maximum size of a chunk, unless it holds a single entry.
 	ChunkBytes = 4 << 20
 
 	entryBytes = 64 // estimated size of an entry without its content
 
-	// chunksTimeLimit is how long chunks of one request are sent. Then Raft learns how many entries have
-	// arrived, and checks whether it still leads.
+	// chunksTimeLimit bounds the time spent on the chunks of one request. After that, Raft learns how many entries have
+	// arrived and checks whether it is still the leader.
 	chunksTimeLimit = 500 * time.Millisecond
 )
 
@@ -194,8 +193,7 @@ func (g *LeanLog) Chunks(r *raft.AppendEntriesRequest) iter.Seq2[*raft.AppendEnt
 	}
 }
 
-// fitting returns how many of the first entries fit into a chunk. It is at least one, unless there
-// are no entries.
+// fitting returns how many leading entries fit in a chunk: at least one, unless there are none.
 func (g *LeanLog) fitting(entries []*raft.Log) int {
 	size := 0
 	for i, l := range entries {

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"slices"
 	"testing"
+	"testing/synctest"
 
 	"github.com/hashicorp/raft"
 )
@@ -20,15 +21,15 @@ func (c *countedStore) GetLog(index uint64, l *raft.Log) error {
 	return err
 }
 
-// TestLongEntriesAreReadWhenSent: if a follower lags behind by many long values, the leader reads
-// only what it sends next, not all of them for each request.
-func TestLongEntriesAreReadWhenSent(t *testing.T) {
+// TestLargeEntriesAreReadOnlyWhenSent: if a follower is behind by many large values, the leader reads only those that
+// it sends next, not all of them for each request.
+func TestLargeEntriesAreReadOnlyWhenSent(t *testing.T) {
 	t.Parallel()
 	const many, size = 64, 1 << 20
 	store := &countedStore{LogStore: raft.NewInmemStore()}
 	covered := &CoveredLog{LogStore: store, snapshots: inMemory()}
 	stored := newLeanLog(covered)
-	if err := stored.StoreLogs(longEntries(1, many, size)); err != nil {
+	if err := stored.StoreLogs(largeEntries(1, many, size)); err != nil {
 		t.Fatal(err)
 	}
 	asRaft := func(g *LeanLog) (entries []*raft.Log) {
@@ -67,7 +68,7 @@ func TestLongEntriesAreReadWhenSent(t *testing.T) {
 func TestReplacedEntryIsNotSent(t *testing.T) {
 	t.Parallel()
 	g := newLeanLog(&CoveredLog{LogStore: raft.NewInmemStore(), snapshots: inMemory()})
-	if err := g.StoreLogs(longEntries(1, 2, largeBytes+1)); err != nil {
+	if err := g.StoreLogs(largeEntries(1, 2, largeBytes+1)); err != nil {
 		t.Fatal(err)
 	}
 	old := new(raft.Log)
@@ -89,8 +90,8 @@ func TestReplacedEntryIsNotSent(t *testing.T) {
 	}
 }
 
-// longEntries returns n entries with the same content of size bytes.
-func longEntries(from, n, size int) (entries []*raft.Log) {
+// largeEntries returns n entries with the same content of size bytes.
+func largeEntries(from, n, size int) (entries []*raft.Log) {
 	data := make([]byte, size)
 	for i := range n {
 		entries = append(entries, &raft.Log{Index: uint64(from + i), Term: 3, Data: data})
@@ -98,38 +99,40 @@ func longEntries(from, n, size int) (entries []*raft.Log) {
 	return entries
 }
 
-// TestChunks: a request with long entries is sent as several requests. Each one continues where the
-// previous one ended. An entry that is longer than a chunk is sent alone.
-func TestChunks(t *testing.T) {
+// TestLargeRequestIsSentInChunks: each chunk continues where the previous one ended. An entry larger than a chunk is
+// sent alone.
+func TestLargeRequestIsSentInChunks(t *testing.T) {
 	t.Parallel()
-	const mb = 1 << 20
-	for _, c := range []struct {
-		entries []*raft.Log
-		want    []int // entries in each chunk
-	}{
-		{nil, []int{0}},
-		{longEntries(8, 256, 100), []int{256}},
-		{longEntries(8, 7, mb), []int{3, 3, 1}},
-		{longEntries(8, 3, 2*ChunkBytes), []int{1, 1, 1}},
-		{slices.Concat(longEntries(8, 1, mb), longEntries(9, 1, ChunkBytes), longEntries(10, 2, mb)), []int{1, 1, 2}},
-	} {
-		whole := &raft.AppendEntriesRequest{Term: 4, PrevLogEntry: 7, PrevLogTerm: 2, Entries: c.entries, LeaderCommitIndex: 5}
-		var got []int
-		previous, term, sent := uint64(7), uint64(2), []*raft.Log(nil)
-		for chunk, err := range new(LeanLog).Chunks(whole) {
-			if err != nil {
-				t.Fatal(err)
+	synctest.Test(t, func(t *testing.T) { // the fake clock keeps chunksTimeLimit from cutting a request short
+		const mb = 1 << 20
+		for _, c := range []struct {
+			entries []*raft.Log
+			want    []int // entries in each chunk
+		}{
+			{nil, []int{0}},
+			{largeEntries(8, 256, 100), []int{256}},
+			{largeEntries(8, 7, mb), []int{3, 3, 1}},
+			{largeEntries(8, 3, 2*ChunkBytes), []int{1, 1, 1}},
+			{slices.Concat(largeEntries(8, 1, mb), largeEntries(9, 1, ChunkBytes), largeEntries(10, 2, mb)), []int{1, 1, 2}},
+		} {
+			whole := &raft.AppendEntriesRequest{Term: 4, PrevLogEntry: 7, PrevLogTerm: 2, Entries: c.entries, LeaderCommitIndex: 5}
+			var got []int
+			previous, term, sent := uint64(7), uint64(2), []*raft.Log(nil)
+			for chunk, err := range new(LeanLog).Chunks(whole) {
+				if err != nil {
+					t.Fatal(err)
+				}
+				if chunk.PrevLogEntry != previous || chunk.PrevLogTerm != term || chunk.Term != 4 || chunk.LeaderCommitIndex != 5 {
+					t.Errorf("the chunk after entry %d of term %d is %+v", previous, term, chunk)
+				}
+				got, sent = append(got, len(chunk.Entries)), append(sent, chunk.Entries...)
+				if len(sent) > 0 {
+					previous, term = sent[len(sent)-1].Index, sent[len(sent)-1].Term
+				}
 			}
-			if chunk.PrevLogEntry != previous || chunk.PrevLogTerm != term || chunk.Term != 4 || chunk.LeaderCommitIndex != 5 {
-				t.Errorf("the chunk after entry %d of term %d is %+v", previous, term, chunk)
-			}
-			got, sent = append(got, len(chunk.Entries)), append(sent, chunk.Entries...)
-			if len(sent) > 0 {
-				previous, term = sent[len(sent)-1].Index, sent[len(sent)-1].Term
+			if !slices.Equal(got, c.want) || !slices.Equal(sent, c.entries) {
+				t.Errorf("%d entries are sent in chunks of %v; want %v", len(c.entries), got, c.want)
 			}
 		}
-		if !slices.Equal(got, c.want) || !slices.Equal(sent, c.entries) {
-			t.Errorf("%d entries are sent in chunks of %v; want %v", len(c.entries), got, c.want)
-		}
-	}
+	})
 }

@@ -2,14 +2,13 @@ package raftstore
 
 import "github.com/hashicorp/raft"
 
-// logCache keeps the newest entries of the log in memory. A leader reads each entry again for each
-// follower, and a follower reads it again to apply it.
+// logCache keeps the newest log entries in memory. A leader rereads each entry for each follower, and a follower
+// rereads it to apply it.
 //
-// The cache takes at most cachedEntries × cachedBytes = 8 MiB. If a batch has a longer entry, none
-// of its entries are cached.
+// The cache uses at most cachedEntries × cachedBytes = 8 MiB. A batch with a larger entry is not cached at all.
 //
-// WORKAROUND(hashicorp/raft): replace it by [raft.LogCache] when that limits its bytes. In version
-// 1.8.0 it limits only the number of entries.
+// WORKAROUND(hashicorp/raft): replace it with [raft.LogCache] when that limits its size in bytes. Version 1.8.0 limits
+// only the number of entries.
 type logCache struct {
 	*raft.LogCache
 	store raft.LogStore
@@ -21,15 +20,15 @@ const (
 )
 
 func newLogCache(store raft.LogStore) *logCache {
-	cache, _ := raft.NewLogCache(cachedEntries, store) // fails only without a capacity
+	cache, _ := raft.NewLogCache(cachedEntries, store) // fails only for a capacity of zero
 	return &logCache{cache, store}
 }
 
 // StoreLog implements [raft.LogStore].
 func (r *logCache) StoreLog(l *raft.Log) error { return r.StoreLogs([]*raft.Log{l}) }
 
-// StoreLogs implements [raft.LogStore]. If a batch is not cached, the cache has no older entries
-// with the same indexes: the log refuses an index that exists, and a deletion empties the cache.
+// StoreLogs implements [raft.LogStore]. Bypassing the cache cannot leave stale entries at the same indexes, because the
+// log rejects an existing index and any deletion clears the cache.
 func (r *logCache) StoreLogs(logs []*raft.Log) error {
 	for _, l := range logs {
 		if len(l.Data)+len(l.Extensions) > cachedBytes {

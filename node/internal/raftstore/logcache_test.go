@@ -21,9 +21,9 @@ func (c *countedLog) GetLog(index uint64, l *raft.Log) error {
 	return c.InmemStore.GetLog(index, l)
 }
 
-// TestLogCache: a new entry is read from memory. A long entry, and those that were stored together
-// with it, are read from the file.
-func TestLogCache(t *testing.T) {
+// TestLogCacheSkipsLargeEntries: a new entry is read from memory. A large entry and the rest of its batch are read from
+// the file.
+func TestLogCacheSkipsLargeEntries(t *testing.T) {
 	store := &countedLog{raft.NewInmemStore(), make(map[uint64]int)}
 	log := newLogCache(store)
 	entry := func(index uint64, size int) *raft.Log {
@@ -53,7 +53,7 @@ func TestLogCache(t *testing.T) {
 func TestLogCacheModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		log := newLogCache(raft.NewInmemStore())
-		var want []*raft.Log // starts with the entry first
+		var want []*raft.Log // want[0] has the index first
 		first, stored := uint64(1), 0
 		t.Repeat(map[string]func(*rapid.T){
 			"store": func(t *rapid.T) {
@@ -96,7 +96,8 @@ func TestLogCacheModel(t *testing.T) {
 				for range min(len(want), 20) {
 					i := rapid.IntRange(0, len(want)-1).Draw(t, "read")
 					var l raft.Log
-					if err := log.GetLog(first+uint64(i), &l); err != nil || l.Index != first+uint64(i) || !bytes.Equal(l.Data, want[i].Data) {
+					if err := log.GetLog(first+uint64(i), &l); err != nil || l.Index != first+uint64(i) ||
+						!bytes.Equal(l.Data, want[i].Data) {
 						t.Fatalf("entry %d is %q, %v; want %.20q", first+uint64(i), l.Data, err, want[i].Data)
 					}
 				}

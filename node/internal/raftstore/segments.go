@@ -17,10 +17,9 @@ import (
 
 // segments manages the files of the Raft log. raft-wal writes them, and this package reads them.
 //
-// WORKAROUND(hashicorp/raft-wal): remove when raft-wal reads several entries at once, and every
-// entry that it writes. Version 0.4.1 reads 64 KiB from the file for each entry, even a short one,
-// and a start reads all entries. This package takes the following entries from the same 64 KiB.
-// Also, raft-wal writes entries of more than 64 MiB, but refuses to read them.
+// WORKAROUND(hashicorp/raft-wal): remove when raft-wal buffers its reads and can read every entry that it writes.
+// Version 0.4.1 reads 64 KiB from the file for each entry, however small, and startup reads every entry. This package
+// serves the following entries from the same 64 KiB. Also, raft-wal writes entries over 64 MiB but fails to read them.
 type segments struct {
 	*segment.Filer // lists and deletes files
 	dir            string
@@ -57,9 +56,12 @@ func (s *segments) Open(info types.SegmentInfo) (types.SegmentReader, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &sealedSegment{SegmentReader: r, info: info, entries: pieceReader{file: files.opened}, offsets: sync.OnceValues(func() ([]byte, error) {
-		return readIndex(files.opened, info)
-	})}, nil
+	return &sealedSegment{
+		SegmentReader: r,
+		info:          info,
+		entries:       pieceReader{file: files.opened},
+		offsets:       sync.OnceValues(func() ([]byte, error) { return readIndex(files.opened, info) }),
+	}, nil
 }
 
 // tailSegment is the segment that raft-wal writes to. When it is full, it stays in use for reading.
@@ -78,9 +80,8 @@ func (s *tailSegment) GetLog(index uint64) (*types.PooledBuffer, error) {
 	return s.entries.entry(int64(at), index, last)
 }
 
-// sealedSegment is a segment that was already sealed when the log was opened, because it was full
-// or because its end was deleted. After its entries it has an index with the offset of each entry
-// in four bytes.
+// sealedSegment is a segment that was already sealed when the log was opened, because it was full or truncated. Its
+// entries are followed by an index with a four-byte offset for each.
 type sealedSegment struct {
 	types.SegmentReader
 	info    types.SegmentInfo
@@ -115,8 +116,7 @@ func readIndex(file types.ReadableFile, s types.SegmentInfo) ([]byte, error) {
 	return index, nil
 }
 
-// segmentFiles opens the files of segments for raft-wal, and remembers the last one, so that
-// [segments] can read it, too.
+// segmentFiles opens segment files for raft-wal, and remembers the last one so that [segments] can also read it.
 type segmentFiles struct {
 	types.VFS
 	logger hclog.Logger
@@ -124,9 +124,9 @@ type segmentFiles struct {
 	opened types.ReadableFile
 }
 
-// If clients use all file descriptors for a moment, the log waits up to openFileTimeout for one to
-// create its next segment. It tries again every openFilePause. Servers wait longer before they try
-// again to accept a connection, so they cannot always take the free descriptor first.
+// If clients briefly use up all file descriptors, the log waits up to openFileTimeout for one to create its next
+// segment. It retries every openFilePause, which is shorter than the servers' pause before they retry an accept, so
+// that they cannot always grab the free descriptor first.
 const (
 	openFileTimeout = 10 * time.Second
 	openFilePause   = 5 * time.Millisecond
@@ -135,9 +135,11 @@ const (
 // Create implements [types.VFS].
 func (f *segmentFiles) Create(dir, name string, size uint64) (types.WritableFile, error) {
 	file, err := f.VFS.Create(dir, name, size)
-	for end := time.Now().Add(openFileTimeout); datadir.IsTooManyFiles(err) && time.Now().Before(end); file, err = f.VFS.Create(dir, name, size) {
+	deadline := time.Now().Add(openFileTimeout)
+	for datadir.IsTooManyFiles(err) && time.Now().Before(deadline) {
 		f.logger.Error("too many open files; the Raft log is waiting to create its next segment; "+datadir.Remedy(err), "error", err)
 		time.Sleep(openFilePause)
+		file, err = f.VFS.Create(dir, name, size)
 	}
 	if err != nil {
 		f.failed(fmt.Errorf("create its next segment, %s of %d bytes: %w", name, size, err))
@@ -153,9 +155,8 @@ func (f *segmentFiles) OpenReader(dir, name string) (types.ReadableFile, error) 
 	return file, err
 }
 
-// OpenWriter implements [types.VFS]. raft-wal calls it to open its newest segment. OpenWriter syncs
-// the file, because the last entries may have been written just before a kill, and the node
-// acknowledges them from now on.
+// OpenWriter implements [types.VFS]. raft-wal calls it to open its newest segment. It syncs the file, because the last
+// entries may have been written but not synced before a kill, and the node acknowledges them from now on.
 func (f *segmentFiles) OpenWriter(dir, name string) (types.WritableFile, error) {
 	file, err := f.VFS.OpenWriter(dir, name)
 	if err != nil {
@@ -168,9 +169,8 @@ func (f *segmentFiles) OpenWriter(dir, name string) (types.WritableFile, error) 
 	return &recoveredFile{WritableFile: file, pieces: pieceReader{file: file}}, nil
 }
 
-// recoveredFile is the newest segment of a log that is being opened. raft-wal scans its entries
-// before it writes to it, and recoveredFile reads ahead meanwhile. After that only [tailSegment]
-// reads the file.
+// recoveredFile is the newest segment while the log is being opened. It reads ahead as raft-wal scans the entries
+// before its first write. After that, only [tailSegment] reads the file.
 type recoveredFile struct {
 	types.WritableFile
 	pieces pieceReader
@@ -179,38 +179,36 @@ type recoveredFile struct {
 // ReadAt implements [io.ReaderAt].
 func (f *recoveredFile) ReadAt(b []byte, at int64) (int, error) { return f.pieces.ReadAt(b, at) }
 
-// pieceReader reads a file in pieces, and keeps the last one for the next read. It is safe for
-// concurrent use. Goroutines that read at different offsets replace each other's pieces; then each
-// read takes a piece from the file, as in raft-wal.
+// pieceReader reads a file in pieces and caches the last one. It is safe for concurrent use, but goroutines at
+// different offsets evict each other's pieces, so that each read goes to the file, as in raft-wal.
 type pieceReader struct {
 	file types.ReadableFile
 
 	mu      sync.Mutex         // held while the piece is in use
 	buffer  []byte             // allocated by the first read
-	piece   []byte             // what the last read has put into buffer
+	piece   []byte             // the part of buffer that the last read filled
 	at      int64              // offset of piece
-	result  types.PooledBuffer // of entry; one for all calls, so that they allocate nothing
-	entries uint64             // an entry that was completely written, with all before it, when the piece was read
+	result  types.PooledBuffer // reused by every call of entry, to avoid allocations
+	entries uint64             // entries up to this index were fully written when the piece was read
 }
 
 const (
 	pieceBytes = 64 << 10
 
-	// An entry is stored in a frame: one byte for the type, three zeros, the length in four bytes,
-	// and the content.
+	// Each entry is stored in a frame: a type byte, three zero bytes, a four-byte length, and the content.
 	frameBytes = 8
 	frameEntry = 1
 
-	// maxEntryBytes limits how much memory is allocated if a length is damaged. No version has
-	// written a longer entry: the longest is a batch of values with 64 MiB in total, and its keys.
+	// maxEntryBytes caps the allocation if a length is corrupt. No release has written a larger entry: the largest is a
+	// batch with 64 MiB of values, plus its keys.
 	maxEntryBytes = 65 << 20
 )
 
-// entry returns the content of the entry whose frame starts at an offset. newest is the newest
-// entry that is completely written. Until the caller closes the result, other readers wait.
+// entry returns the content of the entry whose frame starts at offset at. newest is the last fully written entry. Other
+// readers block until the caller closes the result.
 func (r *pieceReader) entry(at int64, index, newest uint64) (*types.PooledBuffer, error) {
 	r.mu.Lock()
-	if index > r.entries { // the piece may have only a part of it
+	if index > r.entries { // the piece may hold only part of it
 		r.piece, r.entries = nil, newest
 	}
 	ahead := pieceBytes
@@ -229,8 +227,7 @@ func (r *pieceReader) entry(at int64, index, newest uint64) (*types.PooledBuffer
 	return &r.result, nil
 }
 
-// content is entry for callers that hold the lock. If the entry is longer than a piece, the result
-// has its own memory.
+// content is entry for callers that hold the lock. An entry larger than a piece gets its own allocation.
 func (r *pieceReader) content(at int64, index uint64, ahead int) ([]byte, error) {
 	head, err := r.part(at, frameBytes, ahead)
 	if err != nil {
@@ -247,8 +244,7 @@ func (r *pieceReader) content(at int64, index uint64, ahead int) ([]byte, error)
 	return content, nil
 }
 
-// part returns n bytes at an offset. If the last piece does not have them, it reads at least ahead
-// bytes. The caller holds the lock.
+// part returns n bytes at an offset. If they are not cached, it reads at least ahead bytes. The caller holds r.mu.
 func (r *pieceReader) part(at int64, n, ahead int) ([]byte, error) {
 	if n > pieceBytes {
 		b := make([]byte, n)

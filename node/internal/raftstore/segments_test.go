@@ -13,13 +13,13 @@ import (
 	"github.com/hashicorp/raft-wal/types"
 )
 
-// quiet returns files of segments whose errors are only returned.
+// quiet returns segmentFiles that return errors without logging or reporting them.
 func quiet(files types.VFS) *segmentFiles {
 	return &segmentFiles{VFS: files, logger: hclog.NewNullLogger(), failed: func(error) {}}
 }
 
-// TestLogIsReadInPieces: a start reads all entries one after the other. This must read each byte of
-// the files only about once, in sealed segments and in the newest one.
+// TestLogIsReadInPieces: startup reads all entries in order. That must read each byte of the files only about once, in
+// both sealed segments and the newest one.
 func TestLogIsReadInPieces(t *testing.T) {
 	t.Parallel()
 	const entries, size, segmentBytes = 20_000, 50, 1 << 20
@@ -66,9 +66,9 @@ func TestLogIsReadInPieces(t *testing.T) {
 	}
 }
 
-// TestManyReadersOfTheLog: the bytes of an entry stay valid until it is decoded, even if other
-// goroutines read other entries.
-func TestManyReadersOfTheLog(t *testing.T) {
+// TestConcurrentLogReaders: the bytes of an entry stay valid until it is decoded, even if other goroutines read other
+// entries.
+func TestConcurrentLogReaders(t *testing.T) {
 	t.Parallel()
 	const entries, readers, reads = 1000, 8, 3000
 	log, err := openSegments(t.TempDir(), quiet(walfs.New()), &metadb.BoltMetaDB{}, 300<<10)
@@ -101,9 +101,9 @@ func TestManyReadersOfTheLog(t *testing.T) {
 	all.Wait()
 }
 
-// TestReadBesideAWrite reads an entry while the next one is half written. The piece that is kept
-// then has only a part of the next entry, which must not be used later.
-func TestReadBesideAWrite(t *testing.T) {
+// TestReadDuringPartialWrite reads an entry while the next one is half written. The cached piece then holds only part
+// of the next entry, which must not be used later.
+func TestReadDuringPartialWrite(t *testing.T) {
 	t.Parallel()
 	files := &halvedFiles{VFS: walfs.New(), between: func() {}}
 	log, err := openSegments(t.TempDir(), quiet(files), &metadb.BoltMetaDB{}, 1<<20)

@@ -21,11 +21,11 @@ import (
 	"github.com/watchcast/watchcast/node/internal/datadir"
 )
 
-// fileSnapshots stores snapshots on a disk that may be full. If a snapshot cannot be written, its
-// files are removed at once, so that the next attempt, some minutes later, has that space.
+// fileSnapshots stores snapshots on a disk that may fill up. It immediately removes the files of a failed snapshot, to
+// free the space for the next attempt a few minutes later.
 //
-// WORKAROUND(hashicorp/raft#714): remove [SnapshotSink] and the clean-up in Create when Raft's own
-// store removes these files. Today they stay.
+// WORKAROUND(hashicorp/raft#714): remove [SnapshotSink] and the cleanup in Create when Raft's own store removes these
+// files. Today it leaves them behind.
 type fileSnapshots struct {
 	*raft.FileSnapshotStore
 	Dir string
@@ -33,16 +33,16 @@ type fileSnapshots struct {
 }
 
 const (
-	// UnfinishedSuffix ends the name of a directory while Raft writes a snapshot to it.
+	// UnfinishedSuffix is appended to a snapshot's directory name while Raft writes it.
 	UnfinishedSuffix = ".tmp"
 
-	// StateFile is Raft's name for the file of a snapshot that has the state.
+	// StateFile is Raft's name for the file that holds a snapshot's state.
 	StateFile = "state.bin"
 )
 
-// OpenSnapshots opens the snapshots in dir, and removes incomplete ones that a crash has left.
-// Raft's own store may not delete old snapshots, because it could delete one that was just
-// received: that can be the oldest. [currentSnapshots] does it instead.
+// OpenSnapshots opens the snapshots in dir and removes any that a crash left incomplete. Raft's own store must not
+// delete old snapshots, because a snapshot that was just received can sort as the oldest. [currentSnapshots] deletes
+// them instead.
 func OpenSnapshots(dir *datadir.Dir, logger hclog.Logger) (*fileSnapshots, error) {
 	store, err := raft.NewFileSnapshotStoreWithLogger(dir.Path, math.MaxInt, logger)
 	if err != nil {
@@ -61,11 +61,13 @@ func (s *fileSnapshots) names() ([]string, error) {
 	return paths, err
 }
 
-// Create implements [raft.SnapshotStore]. If Raft's own store fails after it has created a
-// directory, it does not return the name. So Create compares the directories before and after. It
-// must not remove all incomplete snapshots: Raft may write one of its own and receive another at
-// the same time. For the same reason only one call runs at a time.
-func (s *fileSnapshots) Create(version raft.SnapshotVersion, index, term uint64, members raft.Configuration, membersIndex uint64, t raft.Transport) (raft.SnapshotSink, error) {
+// Create implements [raft.SnapshotStore]. If Raft's own store fails after creating a directory, it does not return the
+// name, so Create compares the directories before and after. It cannot simply remove all incomplete snapshots, because
+// Raft may be writing its own while it receives another. For the same reason, calls are serialized.
+func (s *fileSnapshots) Create(
+	version raft.SnapshotVersion, index, term uint64, members raft.Configuration, membersIndex uint64,
+	t raft.Transport,
+) (raft.SnapshotSink, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	before, err := datadir.Named(s.Dir, "", UnfinishedSuffix)
@@ -81,7 +83,7 @@ func (s *fileSnapshots) Create(version raft.SnapshotVersion, index, term uint64,
 	return &SnapshotSink{sink, filepath.Join(s.Dir, sink.ID()+UnfinishedSuffix)}, nil
 }
 
-// remove removes a snapshot. After a crash the snapshot either exists completely or does not count.
+// remove removes a snapshot atomically: after a crash, it is either intact or ignored.
 func (s *fileSnapshots) remove(id string) error {
 	path := filepath.Join(s.Dir, id)
 	if err := os.Rename(path, path+UnfinishedSuffix); err != nil {
@@ -111,11 +113,10 @@ func (s *SnapshotSink) Cancel() error {
 	return left
 }
 
-// end calls raftsOwn, which closes or cancels the snapshot. If that fails, it removes the files,
-// and returns the error of the removal as left. Raft's own sink then leaves the state file open,
-// which takes space even after it was deleted. So end truncates the file. It opens the file before
-// it calls raftsOwn, because raftsOwn may delete its name.
-func (s *SnapshotSink) end(raftsOwn func() error) (end, left error) {
+// end calls finish, which closes or cancels the snapshot. If that fails, end removes the files and returns any removal
+// error as left. Raft's sink leaves the state file open after a failure, so it would occupy space even when deleted;
+// end therefore truncates it. It opens the file first, because finish may unlink it.
+func (s *SnapshotSink) end(finish func() error) (end, left error) {
 	var state *os.File
 	if runtime.GOOS != "windows" { // Windows does not rename the directory of an open file
 		if f, err := os.OpenFile(filepath.Join(s.dir, StateFile), os.O_WRONLY, 0); err == nil {
@@ -123,7 +124,7 @@ func (s *SnapshotSink) end(raftsOwn func() error) (end, left error) {
 			defer f.Close()
 		}
 	}
-	if end = raftsOwn(); end == nil {
+	if end = finish(); end == nil {
 		return nil, nil
 	}
 	if _, err := os.Stat(strings.TrimSuffix(s.dir, UnfinishedSuffix)); !errors.Is(err, fs.ErrNotExist) {
@@ -135,22 +136,25 @@ func (s *SnapshotSink) end(raftsOwn func() error) (end, left error) {
 	return end, errors.Join(left, os.RemoveAll(s.dir))
 }
 
-// memSnapshots keeps the snapshots of a node without a disk in memory until they are removed.
+// memSnapshots keeps an in-memory node's snapshots until they are removed.
 //
-// WORKAROUND(hashicorp/raft): replace it by [raft.InmemSnapshotStore] when that keeps a snapshot
-// until the next one is complete. In version 1.8.0 a new one replaces it at once.
+// WORKAROUND(hashicorp/raft): replace it with [raft.InmemSnapshotStore] when that keeps a snapshot until the next one
+// is complete. In version 1.8.0, a new one replaces it immediately.
 type memSnapshots struct {
 	begun    atomic.Int64
-	complete sync.Map // *memSink, by id
+	complete sync.Map // *memSink, by ID
 }
 
-// inMemory returns a list of snapshots in memory. It is empty.
+// inMemory returns an empty in-memory snapshot store.
 func inMemory() *currentSnapshots {
 	return newCurrentSnapshots(newKnownSnapshots(&memSnapshots{}, nil, nil), 1, func(_ string, do func() error) error { return do() })
 }
 
 // Create implements [raft.SnapshotStore].
-func (m *memSnapshots) Create(version raft.SnapshotVersion, index, term uint64, members raft.Configuration, membersIndex uint64, _ raft.Transport) (raft.SnapshotSink, error) {
+func (m *memSnapshots) Create(
+	version raft.SnapshotVersion, index, term uint64, members raft.Configuration, membersIndex uint64,
+	_ raft.Transport,
+) (raft.SnapshotSink, error) {
 	if version != 1 {
 		return nil, fmt.Errorf("node: unsupported snapshot version %d", version)
 	}

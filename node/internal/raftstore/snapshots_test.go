@@ -10,9 +10,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// TestMemSnapshots: only complete snapshots are listed. Of the node's own snapshots only the newest
-// is kept, with unchanged content.
-func TestMemSnapshots(t *testing.T) {
+// TestMemSnapshotsKeepNewestComplete: only complete snapshots are listed. Of the node's own snapshots, only the newest
+// is kept, with its content intact.
+func TestMemSnapshotsKeepNewestComplete(t *testing.T) {
 	t.Parallel()
 	store := inMemory()
 	term := uint64(2)
@@ -42,7 +42,8 @@ func TestMemSnapshots(t *testing.T) {
 			t.Fatal(err)
 		}
 		got, err := io.ReadAll(in)
-		if err != nil || string(got) != data || meta.Index != index || meta.Term != term || meta.ConfigurationIndex != 3 || len(meta.Configuration.Servers) != 1 || meta.Size != int64(len(data)) {
+		if err != nil || string(got) != data || meta.Index != index || meta.Term != term ||
+			meta.ConfigurationIndex != 3 || len(meta.Configuration.Servers) != 1 || meta.Size != int64(len(data)) {
 			t.Fatalf("%+v holds %q, %v; want %q of index %d", meta, got, err, data, index)
 		}
 	}
@@ -97,9 +98,9 @@ func (f *failingSnapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, e
 	return f.memSnapshots.Open(id)
 }
 
-// TestKnownSnapshots: a damaged snapshot keeps its place in the list. It is opened once, counted
-// once, and can be removed. Too many open files are not reported as damage.
-func TestKnownSnapshots(t *testing.T) {
+// TestCorruptSnapshotStaysListed: a corrupt snapshot keeps its place in the list. It is opened once, counted once, and
+// can be removed. Running out of file descriptors is not reported as corruption.
+func TestCorruptSnapshotStaysListed(t *testing.T) {
 	t.Parallel()
 	store := &failingSnapshots{lost: make(map[string]error)}
 	k := newCurrentSnapshots(newKnownSnapshots(store, nil, nil), 9, nil)
@@ -159,8 +160,8 @@ func TestKnownSnapshots(t *testing.T) {
 	}
 }
 
-// TestReceivedSnapshotStays: a received snapshot can be opened until it is restored, also if the node has taken newer ones
-// of its own. Its older snapshots are removed.
+// TestReceivedSnapshotStays: a received snapshot can be opened until it is restored, even if the node has since taken
+// newer ones. Its older snapshots are removed.
 func TestReceivedSnapshotStays(t *testing.T) {
 	t.Parallel()
 	store := inMemory()
@@ -187,16 +188,16 @@ func TestReceivedSnapshotStays(t *testing.T) {
 	}
 }
 
-// TestSuperseded: a node has restored a received snapshot, although it has one with a later term or a higher index. From
-// then on it starts from the received one. The other one stays until the log has caught up with it, and so long the node
-// does not vote.
-func TestSuperseded(t *testing.T) {
+// TestSupersededSnapshotStaysUntilCaughtUp: a node restores a received snapshot although it has one with a later term
+// or a higher index. From then on it starts from the received one. The other stays until the log catches up with it,
+// and until then the node does not vote.
+func TestSupersededSnapshotStaysUntilCaughtUp(t *testing.T) {
 	t.Parallel()
 	type end struct{ term, index uint64 }
 	for name, c := range map[string]struct {
 		own, received end
-		short         end // an entry with which the log has not caught up; zero: there is none
-		enough        end // an entry with which it has
+		short         end // an entry that does not catch up; zero if there is none
+		enough        end // an entry that catches up
 	}{
 		"later term and higher index":            {own: end{5, 20}, received: end{3, 12}, short: end{3, 13}, enough: end{6, 14}},
 		"the same, and old entries to its index": {own: end{5, 20}, received: end{3, 12}, short: end{3, 19}, enough: end{3, 20}},

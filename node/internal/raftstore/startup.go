@@ -16,21 +16,21 @@ import (
 	"github.com/watchcast/watchcast/node/internal/datadir"
 )
 
-// loading reports how far a starting node has read its snapshot and its log.
+// loading tracks how much of its snapshot and log a starting node has read.
 //
-// WORKAROUND(hashicorp/raft): remove ctx when [raft.NewRaft] takes a context. Until then reading
-// fails when the context of the start ends.
+// WORKAROUND(hashicorp/raft): remove ctx when [raft.NewRaft] accepts a context. Until then, startup is cancelled by
+// making reads fail.
 type loading struct {
 	*CoveredLog
-	ctx      context.Context // of the start
+	ctx      context.Context // cancels the startup
 	last     uint64          // newest index in log and snapshots when they were opened
 	size     atomic.Int64    // size of the snapshot in bytes
 	restored atomic.Int64    // bytes of the snapshot that were read
 	entry    atomic.Uint64
-	started  atomic.Bool // the start is over, and nothing is counted any more
+	started  atomic.Bool // startup is over, so counting has stopped
 }
 
-// ErrStartStopped is returned if the context of a start has ended.
+// ErrStartStopped is returned if the startup context has ended.
 var ErrStartStopped = errors.New("node: startup was interrupted")
 
 // GetLog implements [raft.LogStore].
@@ -44,7 +44,7 @@ func (l *loading) GetLog(index uint64, entry *raft.Log) error {
 	return l.CoveredLog.GetLog(index, entry)
 }
 
-// Snapshot returns a reader of a snapshot of size bytes that counts what is read.
+// Snapshot wraps the reader of a snapshot of size bytes, to track its progress.
 func (l *loading) Snapshot(in io.ReadCloser, size int64) io.ReadCloser {
 	l.size.Store(size)
 	l.restored.Store(0)
@@ -74,16 +74,15 @@ func (l *loading) String() string {
 	return fmt.Sprintf("reading its log, entry %d of %d", l.entry.Load(), l.last)
 }
 
-// startSnapshots offers Raft the snapshots from which it may start: the newest one and, in case
-// that is damaged, older ones after which no log entry is missing.
+// startSnapshots offers Raft the snapshots that it may start from: the newest one and, in case that is corrupt, older
+// ones that the log follows without a gap.
 //
-// WORKAROUND(hashicorp/raft#85): remove the selection when Raft does not start from a snapshot that
-// ends before the log begins. Today it does, without an error if the log is empty. The node would
-// then lack entries that it has acknowledged.
+// WORKAROUND(hashicorp/raft#85): remove the selection when Raft no longer starts from a snapshot that ends before the
+// log begins. Today it does, silently if the log is empty, and the node would lack entries that it has acknowledged.
 type startSnapshots struct {
 	*currentSnapshots
 	logs   *loading
-	opened string // snapshot that Raft is restoring during the start
+	opened string // snapshot that Raft is restoring during startup
 }
 
 // List implements [raft.SnapshotStore].
@@ -103,9 +102,8 @@ func (r *startSnapshots) List() ([]*raft.SnapshotMeta, error) {
 	}), nil
 }
 
-// Open implements [raft.SnapshotStore]. If Raft opens a second snapshot during the start, it could
-// not restore the first one, which is then known to be damaged. During the start only one goroutine
-// calls Open.
+// Open implements [raft.SnapshotStore]. If Raft opens a second snapshot during startup, it failed to restore the first,
+// which is then marked as corrupt. Only one goroutine calls Open during startup.
 func (r *startSnapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	if r.logs.started.Load() {
 		return r.currentSnapshots.Open(id)
@@ -121,18 +119,18 @@ func (r *startSnapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, err
 	return m, r.logs.Snapshot(in, m.Size), nil
 }
 
-// dropReplacedLog deletes the log if the newest snapshot has replaced it, but a crash came before
-// Raft deleted it. The log would accept no more entries, because it must have no gap.
+// dropReplacedLog deletes the log if the newest snapshot replaced it, but the node crashed before Raft deleted it. Such
+// a log would reject all further entries, because it cannot have a gap.
 //
-// WORKAROUND(hashicorp/raft): remove when Raft checks this at a start. Version 1.8.0 stores a
-// snapshot that it has restored or received, and then deletes the log, but only once.
+// WORKAROUND(hashicorp/raft): remove when Raft checks this at startup. Version 1.8.0 stores a restored or received
+// snapshot and then deletes the log, but never retries the deletion.
 //
-// The log can also belong to an older snapshot that the node has received later. This has
-// superseded the newest one; see [currentSnapshots]. If the newest one still exists, the log has
-// not caught up with it, or the crash came before the newest one was removed and the end of the log
-// was acknowledged. The node then starts from the newest snapshot, and the log is deleted, too.
+// The log can also belong to an older snapshot that was received later and superseded the newest one; see
+// [currentSnapshots]. If the newest one still exists, either the log has not caught up with it, or the crash came
+// before it was removed and the end of the log was acknowledged. The node then starts from the newest snapshot, and
+// this log is also deleted.
 //
-// A damaged snapshot replaces nothing.
+// A corrupt snapshot never replaces the log.
 func dropReplacedLog(logs raft.LogStore, snapshots raft.SnapshotStore, newest *raft.SnapshotMeta) error {
 	first, err := logs.FirstIndex()
 	if err != nil {
@@ -146,7 +144,7 @@ func dropReplacedLog(logs raft.LogStore, snapshots raft.SnapshotStore, newest *r
 		return nil
 	}
 	if err := CheckSnapshot(snapshots, newest.ID); err != nil {
-		return nil // Raft reports the damage, and may use an older snapshot
+		return nil // Raft reports the corruption, and may use an older snapshot
 	}
 	if err := logs.DeleteRange(first, last); err != nil {
 		return fmt.Errorf("drop entries %d to %d, which snapshot %s replaces: %w", first, last, newest.ID, err)
@@ -155,7 +153,7 @@ func dropReplacedLog(logs raft.LogStore, snapshots raft.SnapshotStore, newest *r
 }
 
 // hasLaterTerm reports whether the log has entries of a later term where a snapshot ends. It checks
-// two entries, because one damaged term must not cause the log to be deleted.
+// two entries, because one corrupt term must not cause the log to be deleted.
 func hasLaterTerm(logs raft.LogStore, s *raft.SnapshotMeta) bool {
 	for _, index := range []uint64{s.Index - 1, s.Index} {
 		var l raft.Log
@@ -167,7 +165,7 @@ func hasLaterTerm(logs raft.LogStore, s *raft.SnapshotMeta) bool {
 	return true
 }
 
-// CheckSnapshot reads a whole snapshot, and returns an error if it is damaged.
+// CheckSnapshot reads a whole snapshot, and returns an error if it is corrupt.
 func CheckSnapshot(snapshots raft.SnapshotStore, id string) (err error) {
 	_, in, err := snapshots.Open(id)
 	if err != nil {
@@ -178,8 +176,8 @@ func CheckSnapshot(snapshots raft.SnapshotStore, id string) (err error) {
 	return err
 }
 
-// checkFormat returns an error if the newest snapshot has a format of a newer version. Raft would
-// report it as damaged.
+// checkFormat returns an error if the newest snapshot was written in a newer format, which Raft would misreport as
+// corruption.
 func checkFormat(dir *datadir.Dir, snapshots raft.SnapshotStore, newest *raft.SnapshotMeta) error {
 	state, err := os.Open(filepath.Join(dir.Snapshots(), newest.ID, StateFile))
 	if err != nil {
@@ -191,14 +189,13 @@ func checkFormat(dir *datadir.Dir, snapshots raft.SnapshotStore, newest *raft.Sn
 		return nil
 	}
 	_, whole, err := snapshots.Open(newest.ID)
-	if err != nil { // it is damaged, so its format is not known
+	if err != nil { // it is corrupt, so its format is not known
 		return nil
 	}
 	return errors.Join(dir.Newer(cause), whole.Close())
 }
 
-// State returns the state of a stopped node from its snapshots and its log, and the term of the
-// last entry. The node's files are in dir.
+// State rebuilds a stopped node's state from the snapshots and log in dir. It also returns the term of the last entry.
 func (s *Store) State(ctx context.Context, dir *datadir.Dir) (_ *fsm.Backup, term uint64, err error) {
 	last, err := s.Log.LastIndex()
 	if err != nil {
@@ -233,8 +230,8 @@ func (s *Store) State(ctx context.Context, dir *datadir.Dir) (_ *fsm.Backup, ter
 	return machine.Backup(), term, nil
 }
 
-// restoreNewest restores the newest snapshot that is not damaged, as a start does. It returns the
-// metadata of that snapshot, with index 0 if there is none.
+// restoreNewest restores the newest intact snapshot, as startup does. It returns that snapshot's metadata, with index 0
+// if there is none.
 func restoreNewest(machine *fsm.FSM, snapshots raft.SnapshotStore) (end raft.SnapshotMeta, err error) {
 	list, err := snapshots.List()
 	if err != nil {
@@ -253,8 +250,8 @@ func restoreNewest(machine *fsm.FSM, snapshots raft.SnapshotStore) (end raft.Sna
 	return end, err
 }
 
-// NewerCommand returns the error of a command that this version does not understand, or nil if
-// results has none. Other nodes may have applied that command, so this node must stop.
+// NewerCommand returns the error for a command in results that this release does not support, or nil if there is none.
+// Other nodes may have applied that command, so this node must stop.
 func NewerCommand(results []any) *fsm.NewerError {
 	for _, result := range results {
 		if r, ok := result.(fsm.Result); ok && r.Err != nil {

@@ -1,17 +1,17 @@
 // Package raftstore stores what Raft needs after a restart: the log, the term, the votes and the
-// snapshots. They are on a disk, which may be full, fail or damage them, or in memory. After the
-// first write that fails, nothing more is written. A damaged snapshot never replaces anything.
+// snapshots. It keeps them in memory, or on a disk that may fill up, fail or corrupt them. After the
+// first failed write, nothing more is written. A corrupt snapshot never replaces anything.
 //
 // [Store.Start] passes the three stores to Raft. Package consensus decides when a snapshot is
 // taken.
 //
-// The log and the snapshots consist of layers with one task each. The first one is what Raft uses:
+// The log and the snapshots are stacks of layers with one job each, listed here from Raft down:
 //
-//	log:       LeanLog (long entries without their content), loading (progress of a start),
-//	           CoveredLog (snapshots that end below the end of the log), logCache, writeBehind
-//	           (a leader stores entries while its followers do), failStop, raft-wal
-//	snapshots: startSnapshots (from which a node may start), currentSnapshots (after a node has
-//	           restored a backup alone), knownSnapshots (damaged ones), fileSnapshots or memSnapshots
+//	log:       LeanLog (large entries without their content), loading (startup progress),
+//	           CoveredLog (snapshots that end before the end of the log), logCache, writeBehind
+//	           (a leader stores entries in parallel with its followers), failStop, raft-wal
+//	snapshots: startSnapshots (those that a node may start from), currentSnapshots (after a node has
+//	           restored a backup alone), knownSnapshots (corrupt ones), fileSnapshots or memSnapshots
 package raftstore
 
 import (
@@ -28,7 +28,7 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
-// Store has the log, the term, the votes and the snapshots of a node.
+// Store holds a node's log, term, votes and snapshots.
 type Store struct {
 	Log  *CoveredLog
 	Lean *LeanLog // the same log as Raft reads it
@@ -40,8 +40,8 @@ type Store struct {
 	disk      *writeBehind // nil if the node stores everything in memory
 }
 
-// Open opens log, votes and snapshots: on disk, or in memory if dir is nil. If a write fails,
-// failed is called once with the error, and nothing more is written. failed must not block.
+// Open opens the store in dir, or in memory if dir is nil. If a write fails, failed is called once with the error, and
+// nothing more is written. failed must not block.
 func Open(dir *datadir.Dir, logger hclog.Logger, failed func(error)) (*Store, error) {
 	s := &Store{}
 	if dir == nil {
@@ -112,9 +112,9 @@ func (s *Store) Close() error {
 // HasState reports whether the node has stored a term, a log entry or a snapshot.
 func (s *Store) HasState() (bool, error) { return raft.HasExistingState(s.Log, s.stable, s.snapshots) }
 
-// ResetBootstrap resets a node that has crashed while it founded a cluster. more reports that the
-// node has done more than that, and was not reset. Raft stores term 1 before the first entry. No
-// node votes in term 1, and no entry of it was stored, so nothing is lost.
+// ResetBootstrap resets the term of a node that crashed while bootstrapping. If the node got further than that, it
+// changes nothing and returns more as true. Raft stores term 1 before the first entry; no node votes in term 1 and no
+// entry was stored, so nothing is lost.
 func (s *Store) ResetBootstrap() (more bool, err error) {
 	term, err := s.stable.GetUint64([]byte(CurrentTerm))
 	if err != nil || term != 1 {
@@ -123,19 +123,18 @@ func (s *Store) ResetBootstrap() (more bool, err error) {
 	return false, s.stable.SetUint64([]byte(CurrentTerm), 0)
 }
 
-// Lead lets a leader store entries while its followers do; see [writeBehind]. took is called with
-// the duration of each write of entries. Lead must be called before Start.
+// Lead lets a leader store entries in parallel with its followers; see [writeBehind]. took is called with the duration
+// of each log write. Lead must be called before Start.
 func (s *Store) Lead(leader Leader, took func(time.Duration)) {
 	if s.disk != nil {
 		s.disk.leader, s.disk.took = leader, took
 	}
 }
 
-// Start calls f, which starts Raft on the three stores. If ctx ends, reading fails, and so does the
-// start.
+// Start calls f, which starts Raft on the three stores. If ctx ends, reads fail, which aborts the startup.
 //
-// WORKAROUND(hashicorp/raft): remove guard when [raft.NewRaft] returns an error if it cannot read a
-// log entry. Version 1.8.0 panics.
+// WORKAROUND(hashicorp/raft): remove guard when [raft.NewRaft] returns an error for an unreadable log entry. Version
+// 1.8.0 panics.
 func (s *Store) Start(ctx context.Context, f func(raft.LogStore, raft.StableStore, raft.SnapshotStore) error) error {
 	s.loading.ctx = ctx
 	return guard("log entry", func() error {
@@ -146,7 +145,7 @@ func (s *Store) Start(ctx context.Context, f func(raft.LogStore, raft.StableStor
 	})
 }
 
-// Progress returns how far a starting node has read its snapshot and its log.
+// Progress describes how much of its snapshot and log a starting node has read.
 func (s *Store) Progress() string { return s.loading.String() }
 
 // AwaitStored waits until all entries up to an index are on this node's disk. After an error they
@@ -201,20 +200,19 @@ func (s *Store) Snapshots() raft.SnapshotStore { return s.snapshots }
 // the new state.
 func (s *Store) Restoring() (restored func()) { return s.snapshots.restoring() }
 
-// CorruptionFound returns a channel that receives a value after a damaged snapshot was found.
+// CorruptionFound returns a channel that receives a value after a corrupt snapshot was found.
 func (s *Store) CorruptionFound() <-chan struct{} { return s.snapshots.found }
 
-// Damaged returns how many damaged snapshots were found.
+// Damaged returns how many corrupt snapshots were found.
 func (s *Store) Damaged() uint64 { return s.snapshots.corruptCount() }
 
-// NewestCorruption returns the newest snapshot, and an error if that is known to be damaged.
+// NewestCorruption identifies the newest snapshot, with an error if it is known to be corrupt.
 func (s *Store) NewestCorruption() (id string, index uint64, err error) {
 	newest := s.snapshots.newest()
 	return newest.ID, newest.Index, s.snapshots.corruption(newest.ID)
 }
 
-// Writing returns the lock that each write to the disk needs. Tests hold it to simulate a disk that
-// hangs.
+// Writing returns the lock that every disk write needs. Tests hold it to simulate a hung disk.
 func (s *Store) Writing() sync.Locker { return &s.disk.failStop.mu }
 
 // FailWrite makes the node behave as if a write had failed with err. It is for tests.

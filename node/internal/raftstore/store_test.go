@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// TestLastEntryOfEmptyLog: if a snapshot has replaced the whole log, LastEntry returns no error. A
-// node without a leader needs it to give its state.
+// TestLastEntryOfEmptyLog: LastEntry returns no error if a snapshot has replaced the whole log. A node without a leader
+// relies on that to export its state.
 func TestLastEntryOfEmptyLog(t *testing.T) {
 	t.Parallel()
 	s, err := Open(nil, nil, nil)
@@ -19,8 +19,8 @@ func TestLastEntryOfEmptyLog(t *testing.T) {
 	}
 }
 
-// TestLoading: a node that restores a snapshot reports how much of it was read.
-func TestLoading(t *testing.T) {
+// TestLoadingReportsProgress: a node that is restoring a snapshot reports how much it has read.
+func TestLoadingReportsProgress(t *testing.T) {
 	t.Parallel()
 	const mb = 1 << 20
 	l := &loading{ctx: t.Context(), last: 7}

@@ -19,8 +19,8 @@ import (
 	"github.com/hashicorp/raft-wal/types"
 )
 
-// OpenLog opens the Raft log in dir. A goroutine of the log creates the next segment between writes.
-// If that fails, it calls noSegment with the reason.
+// OpenLog opens the Raft log in dir. A background goroutine creates the next segment between writes, and calls
+// noSegment with the reason if that fails.
 func OpenLog(dir string, logger hclog.Logger, noSegment func(error)) (*wal.WAL, error) {
 	meta := &metadata{&metadb.BoltMetaDB{}, noSegment}
 	log, err := openSegments(dir, &segmentFiles{VFS: walfs.New(), logger: logger, failed: noSegment}, meta, wal.DefaultSegmentSize)
@@ -42,10 +42,10 @@ func openSegments(dir string, files *segmentFiles, meta types.MetaStore, size in
 		wal.WithSegmentSize(size), wal.WithLogger(files.logger))
 }
 
-// metadata reports errors when the list of segments is stored.
+// metadata reports failures to store the list of segments.
 //
-// WORKAROUND(hashicorp/raft-wal): remove, with failed in [segmentFiles], when raft-wal returns the
-// reason why it has no next segment. Version 0.4.1 only logs it.
+// WORKAROUND(hashicorp/raft-wal): remove it, and failed in [segmentFiles], when raft-wal returns why it has no next
+// segment. Version 0.4.1 only logs the reason.
 type metadata struct {
 	types.MetaStore
 	failed func(error)
@@ -60,14 +60,14 @@ func (m *metadata) CommitState(s types.PersistentState) error {
 	return err
 }
 
-// checkLog checks whether the metadata and the segments match.
+// checkLog checks that the metadata matches the segments.
 //
-// WORKAROUND(hashicorp/raft-wal): remove when raft-wal refuses a log that is incomplete. Version
-// 0.4.1 creates missing segments, and deletes those that are not in the metadata.
+// WORKAROUND(hashicorp/raft-wal): remove when raft-wal rejects an incomplete log. Version 0.4.1 creates missing
+// segments and deletes those that the metadata does not list.
 //
-// It reads a copy of the metadata, and also writes to the copy. The database maps its file into
-// memory. If the file is damaged, it panics or faults, at the latest during the first write.
-// Otherwise that would happen in a goroutine of Raft.
+// checkLog works on a copy of the metadata, and also writes to it. The database is memory-mapped, so a corrupt file
+// causes a panic or fault by the first write at the latest. Without this check, that would happen on one of Raft's
+// goroutines.
 func checkLog(dir string) (err error) {
 	segments, err := segment.NewFiler(dir, walfs.New()).List()
 	if err != nil {
@@ -103,7 +103,7 @@ func checkLog(dir string) (err error) {
 		if err := checkSegments(state, segments, used != nil); err != nil {
 			return err
 		}
-		for range 4 { // the database uses freed pages again only after some writes
+		for range 4 { // the database reuses freed pages only after a few writes
 			if err := meta.SetStable([]byte("check"), nil); err != nil {
 				return err
 			}
@@ -112,7 +112,7 @@ func checkLog(dir string) (err error) {
 	})
 }
 
-// checkSegments compares the segments in the metadata with the existing ones, by id. After a crash
+// checkSegments compares the segments in the metadata with the existing ones, by ID. After a crash
 // there may be older segments that were about to be deleted, and the newest one may not exist yet.
 // But if the log was used, at least one segment must exist: raft-wal deletes the replaced segments
 // only after it has created the new one.
@@ -131,8 +131,7 @@ func checkSegments(state types.PersistentState, have map[uint64]uint64, used boo
 	return nil
 }
 
-// guard calls f, and returns an error if f panics or accesses memory that cannot be read. what is
-// the file or entry that f reads.
+// guard calls f and converts a panic or memory fault into an error. what names the file or entry that f reads.
 func guard(what string, f func() error) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
@@ -143,13 +142,11 @@ func guard(what string, f func() error) (err error) {
 	return f()
 }
 
-// finishRotation completes the change to the next segment if a crash or a full disk has interrupted
-// it. raft-wal seals a segment by writing an index after its entries. Then it stores in its
-// metadata that this segment is sealed, and which one is next.
+// finishRotation completes a segment rotation that a crash or a full disk interrupted. raft-wal seals a segment by
+// writing an index after its entries, and then records the seal and the next segment in its metadata.
 //
-// WORKAROUND(hashicorp/raft-wal): remove when raft-wal completes the change itself. Version 0.4.1
-// refuses every further entry if the newest segment has an index, but is not sealed in the
-// metadata.
+// WORKAROUND(hashicorp/raft-wal): remove when raft-wal completes the rotation itself. Version 0.4.1 rejects all further
+// entries if the newest segment has an index but is not sealed in the metadata.
 func finishRotation(dir string, files *segmentFiles, meta types.MetaStore) error {
 	state, err := meta.Load(dir)
 	if err != nil || len(state.Segments) == 0 {
@@ -161,7 +158,7 @@ func finishRotation(dir string, files *segmentFiles, meta types.MetaStore) error
 	}
 	next := *tail
 	all := *tail
-	all.MinIndex = all.BaseIndex // the index also has the deleted entries
+	all.MinIndex = all.BaseIndex // the index also covers deleted entries
 	recovered, err := newSegments(dir, files).RecoverTail(all)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil // the crash came before the segment was created; raft-wal creates it
@@ -189,8 +186,7 @@ func finishRotation(dir string, files *segmentFiles, meta types.MetaStore) error
 	return meta.CommitState(state)
 }
 
-// writeIndex writes the index of a segment again at the same offset. The existing index may be
-// incomplete, or have entries that are incomplete.
+// writeIndex rewrites a segment's index in place. The existing one may be incomplete, or refer to incomplete entries.
 func writeIndex(s *tailSegment, first uint64, at int64) error {
 	var index []byte
 	for i := first; i <= s.LastIndex(); i++ {
@@ -208,9 +204,9 @@ func writeIndex(s *tailSegment, first uint64, at int64) error {
 	return errors.Join(err, file.Sync())
 }
 
-// WORKAROUND(hashicorp/raft-wal): remove when raft-wal does not import capnslog any more. Version 0.4.1 does, by way of
-// etcd, and that package takes over the standard logger of every program. Here the logger gets its defaults back, unless
-// the program has set it already.
+// WORKAROUND(hashicorp/raft-wal): remove when raft-wal no longer imports capnslog. Version 0.4.1 does, through etcd,
+// and capnslog takes over every application's standard logger. This restores the defaults, unless the application has
+// already configured the logger.
 func init() {
 	if fmt.Sprintf("%T", log.Writer()) == "capnslog.packageWriter" {
 		log.SetOutput(os.Stderr)

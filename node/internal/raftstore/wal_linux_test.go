@@ -14,9 +14,8 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/smalldisk"
 )
 
-// TestNoRoomForNextSegment: a segment of the log is full, and there is no free space for the next one. The
-// log reports the reason once, and refuses all further entries. With free space it has every entry that was
-// stored, and accepts more.
+// TestNoRoomForNextSegment: a segment is full and the disk has no room for the next one. The log reports the cause once
+// and rejects all further entries. Once space is freed, it contains every stored entry and accepts more.
 func TestNoRoomForNextSegment(t *testing.T) {
 	t.Parallel()
 	const segment, size = 64 << 10, 1000
@@ -25,7 +24,8 @@ func TestNoRoomForNextSegment(t *testing.T) {
 	open := func() (*failStop, func()) {
 		t.Helper()
 		store := &failStop{fail: func(err error) { reasons = append(reasons, err) }}
-		log, err := openSegments(disk.Dir, &segmentFiles{VFS: walfs.New(), logger: hclog.NewNullLogger(), failed: store.noSegment}, &metadb.BoltMetaDB{}, segment)
+		files := &segmentFiles{VFS: walfs.New(), logger: hclog.NewNullLogger(), failed: store.noSegment}
+		log, err := openSegments(disk.Dir, files, &metadb.BoltMetaDB{}, segment)
 		if err != nil {
 			t.Fatal(err)
 		}

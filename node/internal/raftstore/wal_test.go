@@ -78,8 +78,8 @@ func TestLogWithReplacedTail(t *testing.T) {
 	}
 }
 
-// TestStandardLogger: a program that imports this package keeps its standard logger.
-func TestStandardLogger(t *testing.T) {
+// TestStandardLoggerIsRestored: an application that imports this package keeps its standard logger.
+func TestStandardLoggerIsRestored(t *testing.T) {
 	if log.Writer() != os.Stderr || log.Flags() != log.LstdFlags {
 		t.Errorf("the standard logger writes to a %T with flags %d", log.Writer(), log.Flags())
 	}
@@ -87,10 +87,9 @@ func TestStandardLogger(t *testing.T) {
 
 const smallSegment = 4 << 10
 
-// TestKilledAtEachStep simulates a kill after each change of the log's files, and in the middle of
-// writes. Meanwhile the log appends entries, starts new segments, replaces its end, deletes its
-// beginning, and is emptied for a snapshot. After each kill the log must open with all stored
-// entries, and accept more.
+// TestKilledAtEachStep simulates a kill after every change to the log's files, and in the middle of writes. The
+// workload appends entries, rotates segments, replaces the tail, deletes the head, and empties the log for a snapshot.
+// After each kill, the log must open with all stored entries and accept more.
 func TestKilledAtEachStep(t *testing.T) {
 	t.Parallel()
 	k := &kills{VFS: walfs.New(), MetaStore: &metadb.BoltMetaDB{}, t: t, dir: t.TempDir()}

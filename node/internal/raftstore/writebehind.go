@@ -8,22 +8,20 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// writeBehind lets a leader send entries to its followers while it still stores them on its own
-// disk (section 10.2.1 of Ongaro's thesis).
+// writeBehind lets a leader replicate entries while it is still writing them to its own disk (section 10.2.1 of
+// Ongaro's thesis).
 //
-// WORKAROUND(hashicorp/raft): remove when Raft does this itself. Version 1.8.0 stores an entry on
-// the leader before it sends it, so a write waits for two disks, one after the other.
+// WORKAROUND(hashicorp/raft): remove when Raft does this itself. Version 1.8.0 stores an entry on the leader before
+// sending it, so a write waits for two disks in sequence.
 //
-// Raft assumes that the leader has stored an entry when StoreLogs returns. Three rules make this
-// safe:
+// Raft assumes that an entry is durable when StoreLogs returns. Three rules make deferring it safe:
 //
-//   - Only commands are stored later. The first entry of a term and changes of the membership, on
-//     which Raft itself acts, are stored before StoreLogs returns, with all entries before them.
-//   - The leader does not apply an entry, or tell a follower that it is committed, before it is on
-//     the leader's own disk; see [Store.AwaitStored] and [Store.Stored]. So an entry that anyone
-//     can read is on the disks of a majority.
-//   - The term changes only after all entries are stored. So when the node votes or answers a new
-//     leader, its disk has every entry that it reports.
+//   - Only commands are deferred. Raft itself acts on the first entry of a term and on membership changes, so those are
+//     stored, with all earlier entries, before StoreLogs returns.
+//   - The leader neither applies an entry nor tells a follower that it is committed until it is on the leader's own
+//     disk; see [Store.AwaitStored] and [Store.Stored]. Any readable entry is therefore on the disks of a quorum.
+//   - The term changes only after all entries are stored, so when the node votes or responds to a new leader, every
+//     entry that it reports is on its disk.
 type writeBehind struct {
 	*failStop
 	leader  Leader              // nil until Raft runs
@@ -32,22 +30,20 @@ type writeBehind struct {
 	written *sync.Cond          // signalled after each write to the disk
 	writing []*raft.Log         // entries that are being written
 	waiting []*raft.Log         // entries that will be written next, together
-	bytes   int                 // content of writing and waiting
-	err     error               // of the first write that failed; its entries stay in writing
+	bytes   int                 // total content size of writing and waiting
+	err     error               // the first write error; the failed entries stay in writing
 }
 
-// Leader tells a log that stores entries later about Raft.
+// Leader is what [writeBehind] needs from Raft.
 type Leader interface {
-	// HasFollowers reports whether this node leads and there are other voters. Raft's main
-	// goroutine calls it.
+	// HasFollowers reports whether this node is the leader and there are other voters. Raft's main goroutine calls it.
 	HasFollowers() bool
 	// StepDown is called when an entry could not be stored, although Raft assumes that it was. It
 	// must not block.
 	StepDown()
 }
 
-// maxWaiting limits how many bytes wait to be written. The last batch may exceed it. Above it,
-// StoreLogs waits.
+// maxWaiting limits the bytes pending a write; above it, StoreLogs blocks. The last batch may exceed it.
 const maxWaiting = maxSyncBytes
 
 func newWriteBehind(log *failStop) *writeBehind {
@@ -84,10 +80,11 @@ func (w *writeBehind) StoreLogs(logs []*raft.Log) error {
 	return nil
 }
 
-// mayDefer reports whether entries may be stored after StoreLogs has returned. The first entries of
-// a log may not, because FirstIndex could not tell where the log begins.
+// mayDefer reports whether entries may be stored after StoreLogs returns. The first entries of an empty log may not,
+// because FirstIndex would not know where the log starts.
 func (w *writeBehind) mayDefer(logs []*raft.Log) bool {
-	if w.leader == nil || !w.leader.HasFollowers() || slices.ContainsFunc(logs, func(l *raft.Log) bool { return l.Type != raft.LogCommand }) {
+	if w.leader == nil || !w.leader.HasFollowers() ||
+		slices.ContainsFunc(logs, func(l *raft.Log) bool { return l.Type != raft.LogCommand }) {
 		return false
 	}
 	first, err := w.failStop.FirstIndex()
@@ -130,10 +127,10 @@ func (w *writeBehind) writeAll() {
 	}
 }
 
-// flush waits until all entries are on the disk.
+// flush waits until all entries are on disk.
 func (w *writeBehind) flush() error { return w.await(^uint64(0)) }
 
-// await waits until all entries up to an index are on the disk.
+// await waits until all entries up to an index are on disk.
 func (w *writeBehind) await(index uint64) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -146,7 +143,7 @@ func (w *writeBehind) await(index uint64) error {
 	return nil
 }
 
-// stored returns index, or the last entry on the disk if that is lower.
+// stored returns index, or the last entry on disk if that is lower.
 func (w *writeBehind) stored(index uint64) uint64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()

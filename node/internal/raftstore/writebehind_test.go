@@ -15,7 +15,7 @@ import (
 	"github.com/hashicorp/raft-wal/types"
 )
 
-// steadyLeader always leads, and notes whether it was told to step down.
+// steadyLeader is always the leader, and records whether it was told to step down.
 type steadyLeader struct{ steppedDown atomic.Bool }
 
 func (*steadyLeader) HasFollowers() bool { return true }
@@ -87,9 +87,9 @@ func wantBlocked(t *testing.T, what string, pass func(), do func() error) {
 	}
 }
 
-// TestLeaderStoresBehind: a leader's new commands can be read from its log at once, but are not
-// reported as stored on its disk.
-func TestLeaderStoresBehind(t *testing.T) {
+// TestDeferredEntriesAreReadableButNotStored: a leader's new commands are readable from its log immediately, but are
+// not reported as stored until they are on disk.
+func TestDeferredEntriesAreReadableButNotStored(t *testing.T) {
 	withSlowDisk(t, func(t *testing.T, w *writeBehind, _ *steadyLeader, gate chan error) {
 		for i := uint64(3); i <= 5; i++ {
 			if err := w.StoreLog(entry(i, 1, 10)); err != nil {
@@ -116,7 +116,7 @@ func TestLeaderStoresBehind(t *testing.T) {
 	})
 }
 
-// TestStoredBeforeRaftActs: entries on which Raft itself acts are on the disk when StoreLogs
+// TestStoredBeforeRaftActs: entries on which Raft itself acts are on disk when StoreLogs
 // returns. So are all earlier entries before the term changes or entries are deleted.
 func TestStoredBeforeRaftActs(t *testing.T) {
 	for what, do := range map[string]func(*writeBehind) error{
@@ -136,9 +136,9 @@ func TestStoredBeforeRaftActs(t *testing.T) {
 	}
 }
 
-// TestLeaderCannotStore: a leader steps down if it could not store an entry that Raft assumes to be
+// TestLeaderStepsDownOnDeferredWriteError: a leader steps down if it fails to store an entry that Raft assumes is
 // stored. The entry is not reported as stored.
-func TestLeaderCannotStore(t *testing.T) {
+func TestLeaderStepsDownOnDeferredWriteError(t *testing.T) {
 	withSlowDisk(t, func(t *testing.T, w *writeBehind, leader *steadyLeader, gate chan error) {
 		if err := w.StoreLog(entry(3, 1, 10)); err != nil {
 			t.Fatal(err)

@@ -8,8 +8,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// MemberAddress returns the address of a member for Raft's configuration. If the id of the member's
-// data directory is known, it is part of the address, because a vote belongs to a data directory.
+// MemberAddress returns a member's address for Raft's configuration. It includes the ID of the member's data directory
+// if that is known, because a vote belongs to a data directory.
 func MemberAddress(hostPort, directory string) raft.ServerAddress {
 	if directory == "" {
 		return raft.ServerAddress(hostPort)
@@ -17,13 +17,13 @@ func MemberAddress(hostPort, directory string) raft.ServerAddress {
 	return raft.ServerAddress(hostPort + "/" + directory)
 }
 
-// CutAddress splits an address of [MemberAddress]. directory is empty if the address has none.
+// CutAddress splits the result of [MemberAddress]. directory is empty if the address has none.
 func CutAddress(a raft.ServerAddress) (hostPort, directory string) {
 	hostPort, directory, _ = strings.Cut(string(a), "/")
 	return hostPort, directory
 }
 
-// HostPorts returns the members with addresses without data directories, to show or to dial.
+// HostPorts returns the members with the data directory stripped from each address, for display or dialing.
 func HostPorts(members []raft.Server) []raft.Server {
 	plain := make([]raft.Server, len(members))
 	for i, s := range members {
@@ -34,8 +34,7 @@ func HostPorts(members []raft.Server) []raft.Server {
 	return plain
 }
 
-// SplitAddress splits host:port. It returns an error if the host has a blank, as in a list that is
-// separated by blanks.
+// SplitAddress splits host:port. It rejects a host that contains whitespace, as from a space-separated list.
 func SplitAddress(addr string) (host string, port int, err error) {
 	host, p, err := net.SplitHostPort(addr)
 	if err == nil && strings.ContainsAny(host, " \t\r\n") {

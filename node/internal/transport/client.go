@@ -19,20 +19,20 @@ import (
 
 const maxResponseBytes = 1 << 20
 
-// PeerIdle is how long a node keeps a connection open on which another node sends no HTTP requests.
+// PeerIdle is the idle timeout for HTTP connections from other nodes.
 const PeerIdle = 10 * time.Second
 
 // Client sends HTTP requests to the Raft addresses of other nodes.
 type Client struct {
-	Secrets *Secrets // proved with each request; set it before the first one
+	Secrets *Secrets // a proof is sent with each request; set this before the first one
 
 	client *http.Client
 	pooled *http.Client // reuses connections
 
-	// Package http dials in the background, and goes on when the request has ended.
-	running context.Context // ends with Close
+	// net/http dials in the background and continues after the request has ended, so Close has to cancel the dials.
+	running context.Context // cancelled by Close
 	end     context.CancelFunc
-	dials   sync.RWMutex // locked for reading during each dial, and for good by Close
+	dials   sync.RWMutex // read-locked during each dial; Close locks it permanently
 }
 
 // NewClient returns a client whose connections are encrypted if secure is not nil.
@@ -73,7 +73,7 @@ func (c *Client) Forward(r *http.Request, address string) (*http.Response, error
 	return c.pooled.Do(r)
 }
 
-// Close closes idle connections, and ends dials. It may be called once.
+// Close closes idle connections and cancels dials. It must not be called twice.
 func (c *Client) Close() {
 	c.end()
 	c.dials.Lock()
@@ -110,7 +110,7 @@ func Call(ctx context.Context, client *http.Client, method, address string, body
 	}
 	resp, err := client.Do(req)
 	if err != nil {
-		// Without the URL, because the caller names the address, and because peers use TLS with any scheme.
+		// Strip the URL: the caller reports the address, and the scheme is misleading because it does not reflect TLS.
 		if op := (*net.OpError)(nil); errors.As(err, &op) && !op.Timeout() {
 			return op.Err
 		}

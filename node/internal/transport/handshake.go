@@ -16,17 +16,16 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
-// handshake is the first message in each direction on a Raft connection. The node that has dialled
-// sends first.
+// handshake is the first message in each direction on a Raft connection. The dialing node sends first.
 type handshake struct {
 	datadir.Identity
 	Refused refusal `json:"refused,omitempty"` // only in the response
 
-	// The first two releases do not send the fields below.
+	// Releases 0.1 and 0.2 do not send the fields below.
 	Run string `json:"run,omitempty"` // see [Process]
-	At  string `json:"at,omitempty"`  // address at which the sender listens; in a refusal, address of the other process
+	At  string `json:"at,omitempty"`  // the sender's listen address; in a refusal, the other process's address
 
-	Proof string `json:"proof,omitempty"` // of the dialling node's cluster secrets; see [Secrets]
+	Proof string `json:"proof,omitempty"` // of the dialing node's cluster secrets; see [Secrets]
 }
 
 // refusal is why a node refuses a Raft connection from another one.
@@ -34,15 +33,15 @@ type refusal string
 
 const (
 	otherCluster refusal = "cluster" // the nodes belong to different clusters
-	sameID       refusal = "id"      // another process uses the id of the node that has dialled
+	sameID       refusal = "id"      // another process uses the dialing node's ID
 	otherSecret  refusal = "secret"  // the nodes have no cluster secret in common
 )
 
 const (
-	// HandshakeMagic begins each handshake. No HTTP request begins with its first byte, by which
-	// [Port] tells the two apart.
+	// HandshakeMagic starts each handshake. [Port] recognizes it by its first byte, with which no HTTP request can
+	// start.
 	HandshakeMagic = "\x01WCR"
-	maxHandshake   = 4 << 10 // largest length of the JSON
+	maxHandshake   = 4 << 10 // maximum length of the JSON
 )
 
 // send writes the magic, the length of the JSON in two bytes, and the JSON.
@@ -56,7 +55,7 @@ func (h handshake) send(w io.Writer) error {
 	return err
 }
 
-// receive reads a handshake, and no byte after it: the rest is for Raft.
+// receive reads a handshake without consuming any later bytes, which belong to Raft.
 func (h *handshake) receive(r io.Reader) error {
 	head := make([]byte, len(HandshakeMagic)+2)
 	if _, err := io.ReadFull(r, head); err != nil {
@@ -73,11 +72,11 @@ func (h *handshake) receive(r io.Reader) error {
 	return jsonerr.Plain(json.Unmarshal(data, h))
 }
 
-// greetDialled exchanges handshakes with a node that was dialled. at is its address in Raft's
-// configuration.
-func (a *PeerAuth) greetDialled(conn *streamConn, at raft.ServerAddress, timeout time.Duration) error {
+// greetDialed exchanges handshakes with a node that this one dialed. at is its address in Raft's configuration.
+func (a *PeerAuth) greetDialed(conn *streamConn, at raft.ServerAddress, timeout time.Duration) error {
 	return withTimeout(conn.Conn, timeout, func() error {
-		if err := (handshake{Identity: a.Self.Get(), Run: a.Run, At: conn.layer.listener.Addr().String(), Proof: a.Secrets.proof()}).send(conn.Conn); err != nil {
+		self := handshake{Identity: a.Self.Get(), Run: a.Run, At: conn.layer.listener.Addr().String(), Proof: a.Secrets.proof()}
+		if err := self.send(conn.Conn); err != nil {
 			return err
 		}
 		var peer handshake
@@ -94,7 +93,7 @@ func (a *PeerAuth) greetDialled(conn *streamConn, at raft.ServerAddress, timeout
 	})
 }
 
-// greetAccepted exchanges handshakes with a node that has dialled this one.
+// greetAccepted exchanges handshakes with a node that has dialed this one.
 func (a *PeerAuth) greetAccepted(conn *streamConn, timeout time.Duration) error {
 	return withTimeout(conn.Conn, timeout, func() error {
 		var peer handshake

@@ -1,10 +1,8 @@
-// Package transport connects the nodes of a cluster. Raft and the HTTP requests of other nodes
-// share one port. Connections can be encrypted with TLS. In a handshake both ends show which node,
-// data directory and cluster they are, and PeerAuth decides whether they fit together. Deadlines
-// grow with the length of a message.
+// Package transport connects the nodes of a cluster. Raft and the HTTP requests between nodes share one port,
+// optionally with TLS. In a handshake, each end presents its node, data directory and cluster IDs, and [PeerAuth]
+// decides whether to accept the peer. Deadlines scale with message size.
 //
-// Package consensus runs Raft over these connections, and package membership sends the HTTP
-// requests.
+// Package consensus runs Raft over these connections, and package membership sends the HTTP requests.
 package transport
 
 import (
@@ -24,16 +22,17 @@ import (
 )
 
 const (
-	// Timeout is the limit for connecting to another node, and for its response to a short request.
+	// Timeout bounds a connection attempt to another node, and the wait for its response to a small request.
 	Timeout = 2 * time.Second
-	// SnapshotStall is the usual value of [LayerOptions.SnapshotStall].
+	// SnapshotStall is the default for [LayerOptions.SnapshotStall].
 	SnapshotStall = 5 * Timeout
 )
 
-// Layer is the [raft.StreamLayer] of a node. Raft's own TCP layer is not used, for two reasons. It
-// resolves the advertised address at the start. In containers, the names of the nodes may not
-// resolve yet at that time, not even the node's own name. Layer resolves names when it dials. And
-// Raft's layer leaves connections open when it is closed, with a goroutine for each.
+// Layer is a node's [raft.StreamLayer]. It replaces Raft's own TCP layer for two reasons:
+//
+//   - Raft's layer resolves the advertised address at startup, when container names, even the node's own, may not
+//     resolve yet. Layer resolves names when it dials.
+//   - Closing Raft's layer leaks its open connections, with a goroutine for each.
 type Layer struct {
 	LayerOptions
 	listener net.Listener
@@ -45,14 +44,14 @@ type Layer struct {
 	hung   bool // set by HangUp
 }
 
-// LayerOptions are the options of a [Layer]. All of them are optional.
+// LayerOptions configures a [Layer]. All fields are optional.
 type LayerOptions struct {
 	Advertise string            // address at which other nodes dial this one; the listener's by default
 	TLS       *TLS              // nil if connections are not encrypted
 	Auth      *PeerAuth         // nil if all peers are accepted
-	Peers     map[string]string // more addresses by node id; see [Layer.Dial]
-	// SnapshotStall is how long the transfer of a snapshot may stand still before it is given up; the
-	// constant [SnapshotStall] by default.
+	Peers     map[string]string // fallback addresses by node ID; see [Layer.Dial]
+	// SnapshotStall is how long a snapshot transfer may stall before it is aborted. It defaults to the constant
+	// [SnapshotStall].
 	SnapshotStall time.Duration
 }
 
@@ -62,8 +61,8 @@ func NewLayer(l net.Listener, o LayerOptions) *Layer {
 	return &Layer{LayerOptions: o, listener: l, open: make(map[*streamConn]struct{}), moved: make(map[raft.ServerAddress]bool)}
 }
 
-// Accept returns the next connection from another node. The handshake takes place in the first
-// Read, so that a silent peer does not delay other connections. l has already set up TLS.
+// Accept returns the next connection from another node. The handshake takes place in the first Read, so that a silent
+// peer does not delay other connections. The listener has already set up TLS.
 func (s *Layer) Accept() (net.Conn, error) {
 	for {
 		c, err := s.track(s.listener.Accept())
@@ -89,7 +88,7 @@ func (s *Layer) Dial(addr raft.ServerAddress, timeout time.Duration) (net.Conn, 
 	s.mu.Lock()
 	moved := s.moved[addr]
 	s.mu.Unlock()
-	if moved { // begin with the address that worked last time
+	if moved { // start with the address that worked last time
 		hostPort, other = other, hostPort
 	}
 	conn, err := s.dial(hostPort, addr, timeout/2)
@@ -106,7 +105,7 @@ func (s *Layer) Dial(addr raft.ServerAddress, timeout time.Duration) (net.Conn, 
 	return conn, nil
 }
 
-// inPeers returns a member's address in Peers, or an empty string if it has none there.
+// inPeers returns a member's address in Peers, or "" if it is not listed.
 func (s *Layer) inPeers(addr raft.ServerAddress) string {
 	if s.Auth == nil {
 		return ""
@@ -124,7 +123,7 @@ func (s *Layer) dial(hostPort string, at raft.ServerAddress, timeout time.Durati
 		return nil, err
 	}
 	if s.Auth != nil {
-		c.handshakeOnce.Do(func() { c.handshakeErr = s.Auth.greetDialled(c, at, time.Until(end)) })
+		c.handshakeOnce.Do(func() { c.handshakeErr = s.Auth.greetDialed(c, at, time.Until(end)) })
 		if c.handshakeErr != nil {
 			return nil, errors.Join(c.handshakeErr, c.Close())
 		}
@@ -146,7 +145,7 @@ func (s *Layer) connect(hostPort string, timeout time.Duration) (net.Conn, error
 	return secured, nil
 }
 
-// track adds a new connection to s.open. Its Close removes it.
+// track adds a new connection to s.open until it is closed.
 func (s *Layer) track(conn net.Conn, err error) (*streamConn, error) {
 	if err != nil {
 		return nil, err
@@ -195,9 +194,8 @@ func (s *Layer) Close() error {
 
 var errHungUp = errors.New("node: connections between nodes were permanently closed")
 
-// HangUp closes all connections, and refuses new ones. Without this, a shutdown of Raft would wait
-// for snapshots that are being transferred: up to two seconds for each 256 KiB that this node
-// sends, and without a limit if it receives one.
+// HangUp closes all connections and refuses new ones. Without it, Raft's shutdown would wait for snapshot transfers: up
+// to two seconds per 256 KiB when sending, and indefinitely when receiving.
 func (s *Layer) HangUp() {
 	s.mu.Lock()
 	s.hung = true
@@ -233,7 +231,7 @@ type streamConn struct {
 
 	handshakeOnce sync.Once
 	handshakeErr  error
-	peer          datadir.Identity // written under the layer's lock, during the handshake, as run is
+	peer          datadir.Identity // like run, written during the handshake under the layer's lock
 	run           string           // see [Process]
 	heard         time.Time        // when Auth was last told that the peer is alive; only Read uses it
 	closedByPeer  atomic.Bool      // the other end has closed the connection
@@ -262,7 +260,7 @@ func (c *streamConn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// leaveLimit is called when the peer has proved to be a node. The port limits other connections.
+// leaveLimit exempts the connection from the port's limit once the peer has authenticated as a node.
 func (c *streamConn) leaveLimit() {
 	if peeked, ok := c.Conn.(*peekedConn); ok {
 		peeked.leaveLimit()
@@ -279,9 +277,8 @@ func (c *streamConn) Write(b []byte) (int, error) {
 	return n, err
 }
 
-// noteClosed records whether an error shows that the other end has closed the connection, as
-// happens when its process ends. If the peer is only silent, Raft closes this end after a timeout,
-// and that must not count as an end of the process.
+// noteClosed records whether err shows that the peer closed the connection, as happens when its process exits. If the
+// peer is merely silent, Raft closes this end after a timeout, which must not count as an exit.
 func (c *streamConn) noteClosed(err error) {
 	if closedByPeer(err) {
 		c.closedByPeer.Store(true)
@@ -289,12 +286,13 @@ func (c *streamConn) noteClosed(err error) {
 }
 
 func closedByPeer(err error) bool {
-	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE)
+	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) ||
+		errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE)
 }
 
-// Closed reports whether a request of Raft has failed because either end had closed the connection.
+// Closed reports whether a Raft request failed because either end had closed the connection.
 func Closed(err error) bool {
-	if decoding, ok := err.(interface{ Cause() error }); ok { // an error of Raft's decoder, which has no Unwrap
+	if decoding, ok := err.(interface{ Cause() error }); ok { // Raft's decoder errors have no Unwrap
 		err = decoding.Cause()
 	}
 	return closedByPeer(err) || errors.Is(err, net.ErrClosed)
@@ -307,9 +305,9 @@ func (c *streamConn) setPeer(peer datadir.Identity, run string) {
 	c.peer, c.run = peer, run
 }
 
-// Close closes the connection. If it was the last one with the peer's process, PeerAuth forgets the
-// process. This happens under the layer's lock. A new connection with the same process is not
-// missed, because PeerAuth calls setPeer before it records the process.
+// Close closes the connection. If it was the last one to the peer's process, PeerAuth forgets that process, under the
+// layer's lock. A new connection from the same process cannot be missed, because PeerAuth calls setPeer before it
+// records the process.
 func (c *streamConn) Close() error {
 	s := c.layer
 	s.mu.Lock()
@@ -327,24 +325,22 @@ func (c *streamConn) Close() error {
 	return c.Conn.Close()
 }
 
-// PerByte is the extra time for each byte that is sent to another node. It allows for links down to
-// 128 KiB/s, as Raft does for snapshots.
+// PerByte is the extra time allowed for each byte sent to another node. It supports links as slow as 128 KiB/s, the
+// rate that Raft assumes for snapshots.
 const PerByte = Timeout / raft.DefaultTimeoutScale
 
-// deadlines extends the deadlines that Raft sets on a connection to another node. Raft allows the
-// same Timeout for each request, however long, and for its response. Over a slow link a long
-// request would fail each time. So both deadlines are extended by PerByte for each byte of the
-// request.
+// deadlines extends the deadlines that Raft sets on a connection. Raft allows the same Timeout for every request and
+// response regardless of size, so a large request would always fail on a slow link. Both deadlines are therefore
+// extended by PerByte for each byte of the request.
 //
-// For a snapshot Raft sets a deadline that may be hours away. So each write also has to finish
-// within [LayerOptions.SnapshotStall] and the time for its own bytes. Otherwise a node that
-// disappeared would be noticed only when TCP gives up.
+// For a snapshot, Raft's deadline may be hours away, so each write must also finish within [LayerOptions.SnapshotStall]
+// plus the time for its own bytes. Otherwise a vanished node would go unnoticed until TCP gives up.
 type deadlines struct {
 	mu          sync.Mutex
-	read, write time.Time // as Raft has set them; zero if there are none
-	sent        int64     // bytes of the newest request that were written so far
-	// previous has the bytes of the request before that. In a pipeline it may still be under way,
-	// but none before it: see pipeline in package consensus.
+	read, write time.Time // as set by Raft; zero if unset
+	sent        int64     // bytes written so far for the current request
+	// previous is the size of the previous request. In a pipeline it may still be in flight, but no earlier one can be;
+	// see pipeline in package consensus.
 	previous int64
 }
 

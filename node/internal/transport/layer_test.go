@@ -20,9 +20,9 @@ func (c *timedConn) SetDeadline(t time.Time) error { c.read, c.write = t, t; ret
 
 func (c *timedConn) Write(b []byte) (int, error) { return len(b), nil }
 
-// TestDeadlineFollowsSize: for each byte of a request, the deadlines of the request and its
-// response are later by PerByte. In a pipeline the bytes of the previous request count as well.
-func TestDeadlineFollowsSize(t *testing.T) {
+// TestDeadlineScalesWithSize: each byte of a request extends the deadlines for the request and its response by PerByte.
+// In a pipeline, the bytes of the previous request also count.
+func TestDeadlineScalesWithSize(t *testing.T) {
 	t.Parallel()
 	const size = 4 << 20
 	const more = size * PerByte
@@ -37,7 +37,7 @@ func TestDeadlineFollowsSize(t *testing.T) {
 			t.Errorf("the deadline of %s is off by %v", what, got.Sub(want))
 		}
 	}
-	// A write has the earlier one of two deadlines. For the other one see TestSilentSnapshot.
+	// A write uses the earlier of two deadlines. TestStalledSnapshotTimesOut covers the other one.
 	end := time.Now().Add(Timeout)
 	c.SetDeadline(end)
 	c.Write(make([]byte, size/2))
@@ -59,20 +59,21 @@ func TestDeadlineFollowsSize(t *testing.T) {
 	want("the response to a short request", in.read, end.Add(PerByte))
 }
 
-// TestSilentSnapshot: if a node stops reading a snapshot, the next write fails after about
-// SnapshotStall, although Raft's deadline for the whole snapshot is hours away.
-func TestSilentSnapshot(t *testing.T) {
+// TestStalledSnapshotTimesOut: if a node stops reading a snapshot, the next write fails after about SnapshotStall,
+// although Raft's deadline for the whole snapshot is hours away.
+func TestStalledSnapshotTimesOut(t *testing.T) {
 	t.Parallel()
 	in := &timedConn{}
 	c := &streamConn{Conn: in, layer: NewLayer(nil, LayerOptions{})}
-	c.SetDeadline(time.Now().Add(10 * time.Hour))
+	start := time.Now()
+	c.SetDeadline(start.Add(10 * time.Hour))
 	for range 100 {
 		c.Write(make([]byte, 256<<10))
 	}
-	if left := time.Until(in.write); left > SnapshotStall+Timeout || left < SnapshotStall {
+	if left := time.Until(in.write); left > SnapshotStall+Timeout || in.write.Sub(start) < SnapshotStall {
 		t.Errorf("the next write may take %v; want about %v", left, SnapshotStall)
 	}
-	if left := time.Until(in.read); left < 10*time.Hour {
+	if left := in.read.Sub(start); left < 10*time.Hour {
 		t.Errorf("the response may take %v; want Raft's 10 hours at least", left)
 	}
 }

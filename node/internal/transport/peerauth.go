@@ -15,9 +15,11 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
-// PeerAuth decides which nodes may exchange Raft messages with this one. Raft itself checks neither
-// the cluster of a peer nor its process. For example, a node with the data of another cluster and a
-// higher term would replace all acknowledged data.
+// PeerAuth decides which nodes may exchange Raft messages with this one. Raft itself checks neither a peer's cluster
+// nor its process, so a node with another cluster's data and a higher term would overwrite all acknowledged data.
+//
+// A peer is rejected if it has another cluster's data, a different data directory than it joined with, or a copy of a
+// running member's data, or if it is found at another member's address.
 type PeerAuth struct {
 	Self *datadir.IdentityFile
 	Run  string // see [Process]
@@ -33,15 +35,14 @@ type PeerAuth struct {
 	mu        sync.Mutex
 	members   func() []raft.Server // as far as this node knows them; nil before Raft runs
 	hasLeader func() bool
-	peers     map[string]knownPeer // running processes by node id
-	// foreign has, by node id, the cluster of a node of another cluster that has the same id as a
-	// member.
+	peers     map[string]knownPeer // running processes by node ID
+	// foreign maps a member's ID to the other cluster whose node was seen using that ID.
 	foreign   map[string]string
 	findOther FindOther
-	runs      map[string]run // newest process that has dialled this node, by node id
+	runs      map[string]run // newest process that has dialed this node, by node ID
 }
 
-// knownPeer is the process that uses a node id.
+// knownPeer is the process that uses a node ID.
 type knownPeer struct {
 	directory string
 	run       string // see [Process]
@@ -51,11 +52,13 @@ type knownPeer struct {
 // MinRecent is the smallest useful value for recent in [NewPeerAuth].
 const MinRecent = 3 * time.Second
 
-// NewPeerAuth returns a PeerAuth for the node self. While a process is connected, and was heard
-// from within recent, no other process may connect under its node id. fail is called when this node
-// must stop. closed is called with the id of a peer that has closed a connection, and with whether it
-// was the last one. It must not block.
-func NewPeerAuth(self *datadir.IdentityFile, recent time.Duration, log *slog.Logger, fail func(error), closed func(id string, last bool)) *PeerAuth {
+// NewPeerAuth returns a PeerAuth for the node self. While a process is connected and was heard from within recent, no
+// other process may connect under its node ID. fail is called when this node must stop. closed is called when a peer
+// closes a connection, with the peer's ID and whether that was its last connection; it must not block.
+func NewPeerAuth(
+	self *datadir.IdentityFile, recent time.Duration, log *slog.Logger, fail func(error),
+	closed func(id string, last bool),
+) *PeerAuth {
 	return &PeerAuth{
 		Self: self, Run: uuid.NewString(), log: log, fail: fail, closed: closed, recent: recent,
 		peers: make(map[string]knownPeer), foreign: make(map[string]string), runs: make(map[string]run),
@@ -70,41 +73,40 @@ func (a *PeerAuth) SetMembers(members func() []raft.Server, hasLeader func() boo
 	a.members, a.hasLeader = members, hasLeader
 }
 
-// check returns an error if this node must not exchange Raft messages with a peer. at is the
-// address in Raft's configuration that was dialled, or empty if the peer has dialled this node.
+// check returns an error if this node must not exchange Raft messages with a peer. at is the dialed address from Raft's
+// configuration, or empty for an incoming connection.
 //
-// If two processes have the same node id, the one at the member's address is the member, and
-// connections with the other one are closed. A process that has dialled this node is refused while
-// the other one is running.
+// If two processes share a node ID, the one at the member's address is the member, and the other's connections are
+// closed. An incoming process is refused while the other one is running.
 //
-// If a process of the same directory was known before, it has ended, or is no longer the member. Its connections are
-// closed, so that nothing which it still sends counts for the member.
+// An earlier process with the same directory has either exited or is no longer the member. Its connections are closed,
+// so that nothing that it still sends is attributed to the member.
 func (a *PeerAuth) check(conn *streamConn, shown handshake, at raft.ServerAddress) error {
 	peer := shown.Identity
 	self := a.Self.Get()
 	if self.Cluster != "" && peer.Cluster != "" && self.Cluster != peer.Cluster {
 		return a.rejectOtherCluster(conn, peer, self)
 	}
-	dialled := at != ""
-	if member, ok := a.memberAt(at); dialled && ok && string(member) != peer.Node {
+	dialed := at != ""
+	if member, ok := a.memberAt(at); dialed && ok && string(member) != peer.Node {
 		return a.rejectOtherNode(member, at, peer)
 	}
 	if _, directory := CutAddress(at); directory != "" && directory != peer.Directory {
 		return a.rejectOtherDirectory(peer, directory)
 	}
-	conn.setPeer(peer, shown.Run) // before a.peers has the process; see streamConn.Close
+	conn.setPeer(peer, shown.Run) // must precede the update of a.peers; see streamConn.Close
 	now := time.Now()
 	a.mu.Lock()
 	delete(a.foreign, peer.Node)
 	known, ok := a.peers[peer.Node]
 	other := ok && known.directory != peer.Directory
 	refuse := peer.Node == self.Node && peer.Directory != self.Directory ||
-		other && !dialled && now.Sub(known.heard) < a.recent
+		other && !dialed && now.Sub(known.heard) < a.recent
 	if !refuse {
 		other = other || ok && known.run != shown.Run
 		a.peers[peer.Node] = knownPeer{peer.Directory, shown.Run, now}
 	}
-	if !refuse && dialled {
+	if !refuse && dialed {
 		a.runs[peer.Node] = run{id: shown.Run}
 	}
 	a.mu.Unlock()
@@ -121,15 +123,11 @@ func (a *PeerAuth) check(conn *streamConn, shown handshake, at raft.ServerAddres
 	return nil
 }
 
-// This file has the reasons for which a node exchanges no Raft messages with another one: it has the data of another
-// cluster, an empty or another disk than the one with which it joined, a copy of a member's data, or another address.
-
-// rejectOtherCluster refuses a node of another cluster. Either that node has the wrong data
-// directory or this one.
+// rejectOtherCluster rejects a node from another cluster. One of the two nodes has the wrong data directory.
 //
-// This node stops if there is no leader, and nodes of other clusters use the ids of so many voters
-// that the rest is no majority. Then its own directory is the wrong one. Otherwise it continues. A
-// voter that this node has heard from lately is in this cluster, even if another node uses its id.
+// This node concludes that its own is wrong, and stops, only if there is no leader and other clusters use so many
+// voters' IDs that the rest cannot form a quorum. A voter that was heard from recently counts as part of this cluster,
+// even if another node also uses its ID.
 func (a *PeerAuth) rejectOtherCluster(conn *streamConn, peer, self datadir.Identity) error {
 	servers, hasLeader := a.cluster()
 	members, foreign, counts := Voters(servers), 0, false
@@ -162,7 +160,7 @@ func wrongDirectory(self datadir.Identity, member, cluster string) error {
 		errs.ErrOtherCluster, self.Cluster, member, cluster, self.Node)
 }
 
-// LeftFor returns an error if a member of this node's cluster belongs to that other cluster now.
+// LeftFor returns an error if a member of this node's cluster now belongs to the given cluster.
 func (a *PeerAuth) LeftFor(cluster string) error {
 	servers, _ := a.cluster()
 	a.mu.Lock()
@@ -175,34 +173,32 @@ func (a *PeerAuth) LeftFor(cluster string) error {
 	return nil
 }
 
-// rejectOtherNode refuses a node that was found at the address of another member. Raft sends
-// requests to an address, not to an id. It would count this node's vote, and the entries that it
-// stores, for the other member as well.
+// rejectOtherNode rejects a node found at another member's address. Raft sends requests to addresses, not IDs, so it
+// would also credit that node's vote and stored entries to the other member.
 func (a *PeerAuth) rejectOtherNode(member raft.ServerID, at raft.ServerAddress, peer datadir.Identity) error {
 	a.log.With("member", string(member)).Warn("rejected a different node found at a member's address; check where the address points, or remove the member and let it rejoin with the right address",
 		"address", string(at), "found", peer.Node)
 	return fmt.Errorf("%s was found at %s, the address of %s", peer.Node, at, member)
 }
 
-// rejectOtherDirectory refuses a member that runs on another data directory than the one with which
-// it joined. Its vote belongs to that directory: another one does not have the votes and entries
-// that the member has promised to keep.
+// rejectOtherDirectory rejects a member that runs on a different data directory than it joined with. Its vote belongs
+// to the original directory, which holds the votes and entries that the member must never forget.
 func (a *PeerAuth) rejectOtherDirectory(peer datadir.Identity, directory string) error {
 	a.log.With("member", peer.Node).Warn("rejected a member that is running on a different data directory than it joined with; start it with the original, or remove the member and let it rejoin",
 		"directory", peer.Directory, "expected", directory)
 	return fmt.Errorf("%s is running on data directory %s instead of %s", peer.Node, peer.Directory, directory)
 }
 
-// rejectCopy refuses a process at the address from. It has the data directory of a member that runs elsewhere, or
-// rather a copy. It would vote and acknowledge entries in the name of the member, which knows nothing of that.
+// rejectCopy rejects the process at from, which runs on a copy of a running member's data directory. It would vote and
+// acknowledge entries in the member's name, without the member's knowledge.
 func (a *PeerAuth) rejectCopy(peer handshake, from, member string) error {
 	a.log.With("peer", peer.Node).Warn("rejected a process that is running on a copy of a running member's data directory; stop one of the two",
 		"address", from, "member", member)
 	return fmt.Errorf("%w: %s at %s, and at %s", errs.ErrSameID, peer.Node, from, member)
 }
 
-// failSameID stops this node, because a peer reports that another process has the same id. If other is not empty,
-// that process has the same data directory, and runs there.
+// failSameID stops this node because a peer reports another process with the same ID. If other is set, it is the
+// address of that process, which also has the same data directory ID.
 func (a *PeerAuth) failSameID(by string, at net.Addr, other string) error {
 	if other != "" {
 		err := fmt.Errorf("%w, %s, at %s, and one of the two data directories is a copy of the other, as %s at %v reports; stop one of the two; a new node needs a unique ID and an empty directory",
@@ -215,7 +211,7 @@ func (a *PeerAuth) failSameID(by string, at net.Addr, other string) error {
 	return err
 }
 
-// MissesMember reports whether nodes of other clusters use the ids of members.
+// MissesMember reports whether nodes of other clusters use the IDs of members.
 func (a *PeerAuth) MissesMember() bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -233,8 +229,8 @@ func (a *PeerAuth) noteAlive(peer datadir.Identity) {
 	}
 }
 
-// Connected reports whether a process with this node id is connected. If its machine or the network
-// has failed, it may take a while until Connected returns false.
+// Connected reports whether a process with this node ID is connected. After a host or network failure, it may keep
+// returning true for a while.
 func (a *PeerAuth) Connected(id string) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -242,7 +238,7 @@ func (a *PeerAuth) Connected(id string) bool {
 	return ok
 }
 
-// forget removes a process that has no connections left, so that another one may use its node id.
+// forget removes a process that has no connections left, so that another one may use its node ID.
 // It returns false if another one uses it already.
 func (a *PeerAuth) forget(peer datadir.Identity) bool {
 	a.mu.Lock()
@@ -277,39 +273,38 @@ func (a *PeerAuth) memberAt(at raft.ServerAddress) (raft.ServerID, bool) {
 	return "", false
 }
 
-// DropOtherClusters closes the connections with nodes of other clusters. It is called when this node
-// has learned the id of its own cluster. Before that it could not refuse them.
+// DropOtherClusters closes the connections to nodes of other clusters. It is called once this node learns its own
+// cluster ID, without which it could not reject them.
 func (a *PeerAuth) DropOtherClusters(layer *Layer, cluster string) {
 	layer.closeWhere(func(c *streamConn) bool { return c.peer.Cluster != "" && c.peer.Cluster != cluster })
 }
 
-// Process is one run of a node's program. A copy of a data directory, for example in a cloned machine, has the
-// node id and the directory id of the original. Only Run tells the two processes apart.
+// Process identifies one run of a node. A copy of a data directory, for example on a cloned host, has the original's
+// node and directory IDs, so only Run tells the two processes apart.
 type Process struct {
 	datadir.Identity
-	Run string // random, chosen at the start; empty: a version that does not send it
+	Run string // random, chosen at startup; empty for releases that do not send it
 	At  string // address at which it listens for other nodes
 }
 
-// FindOther returns the address of another process than p that runs at the address of the same member, on a copy
-// of the same data directory. If there is none, or nobody answers, it returns "".
+// FindOther checks whether a process other than p runs at the member's address, on a copy of the same data directory.
+// It returns that address, or "" if there is no such process or nothing responds.
 type FindOther func(ctx context.Context, p Process) (address string)
 
-// SetFindOther sets the function that finds out whether a process is the member itself, restarted or moved, or a copy
-// that runs beside it.
-// Before that all processes are accepted.
+// SetFindOther sets the function that tells a restarted or moved member from a copy that runs alongside it. Until it is
+// set, all processes are accepted.
 func (a *PeerAuth) SetFindOther(find FindOther) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.findOther = find
 }
 
-// run is a process of a member that was checked, and the address of the other one if it runs on a copy.
+// run caches the check of one process: its Run, and the member's address if the process is a copy.
 type run struct{ id, other string }
 
-// otherProcess returns where the member runs if p, which has dialled this node, runs on a copy of its data
-// directory. The answer is kept until another process dials under the same node id. So a node whose old machine
-// does not answer waits for that only once.
+// otherProcess returns the member's address if the incoming process p runs on a copy of its data directory. The result
+// is cached until another process connects under the same node ID, so a node whose old host is unreachable waits for
+// the timeout only once.
 func (a *PeerAuth) otherProcess(p Process) string {
 	a.mu.Lock()
 	find, known := a.findOther, a.runs[p.Node]
@@ -329,8 +324,8 @@ func (a *PeerAuth) otherProcess(p Process) string {
 	return now.other
 }
 
-// peerAddress returns the address of a peer that says that it listens at the address listens. If that has no host, it
-// is the host from which the peer has connected.
+// peerAddress returns a dialable address for a peer that reports listening at listens. If that has no usable host, it
+// substitutes the host that the peer connected from.
 func peerAddress(listens string, from net.Addr) string {
 	if Dialable(listens) {
 		return listens

@@ -18,8 +18,7 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
-// newLayer returns the Raft connections of a node with this identity. failed receives the error
-// with which the node stops.
+// newLayer returns the Layer of a node with this identity. failed receives the error that stops the node.
 func newLayer(t *testing.T, self datadir.Identity, failed *error) *Layer {
 	t.Helper()
 	log := wait.Logger(t)
@@ -58,7 +57,7 @@ func connect(t *testing.T, from, to *Layer) error {
 	return errors.Join(err, wait.Within(t, "the other end", func() error { return <-read }))
 }
 
-// TestWhichPeersAreAccepted: which nodes may connect, and when a node stops by itself.
+// TestWhichPeersAreAccepted checks which nodes may connect, and when a node shuts itself down.
 func TestWhichPeersAreAccepted(t *testing.T) {
 	t.Parallel()
 	node := func(id, directory, cluster string) datadir.Identity {
@@ -67,18 +66,21 @@ func TestWhichPeersAreAccepted(t *testing.T) {
 	for _, c := range []struct {
 		name    string
 		self    datadir.Identity
-		others  []datadir.Identity // connect to self, one after the other
+		others  []datadir.Identity // connect to self, one at a time
 		refused []bool
 		stops   error // the error with which the last of them stops
 		failed  error // the error with which self stops
 	}{
-		{"members", node("n1", "d1", "A"), []datadir.Identity{node("n2", "d2", "A"), node("n3", "d3", "A"), node("n2", "d2", "A")}, []bool{false, false, false}, nil, nil},
+		{"members", node("n1", "d1", "A"), []datadir.Identity{node("n2", "d2", "A"), node("n3", "d3", "A"), node("n2", "d2", "A")},
+			[]bool{false, false, false}, nil, nil},
 		{"a new member", node("n1", "d1", "A"), []datadir.Identity{node("n2", "d2", "")}, []bool{false}, nil, nil},
-		{"founders", node("n1", "d1", ""), []datadir.Identity{node("n2", "d2", ""), node("n3", "d3", "")}, []bool{false, false}, nil, nil},
+		{"initial members", node("n1", "d1", ""), []datadir.Identity{node("n2", "d2", ""), node("n3", "d3", "")}, []bool{false, false}, nil, nil},
 		{"one node of another cluster", node("n1", "d1", "A"), []datadir.Identity{node("n2", "d2", "A"), node("n3", "d3", "B")}, []bool{false, true}, nil, nil},
-		{"a node that comes back with the right directory", node("n1", "d1", "A"), []datadir.Identity{node("n3", "d4", "B"), node("n3", "d3", "A"), node("n2", "d2", "B")}, []bool{true, false, true}, nil, nil},
+		{"a node that comes back with the right directory", node("n1", "d1", "A"), []datadir.Identity{node("n3", "d4", "B"), node("n3", "d3", "A"), node("n2", "d2", "B")},
+			[]bool{true, false, true}, nil, nil},
 		{"a majority of another cluster", node("n1", "d1", "A"), []datadir.Identity{node("n2", "d2", "B"), node("n3", "d3", "B")}, []bool{true, true}, nil, errs.ErrOtherCluster},
-		{"nodes of another cluster that are no members", node("n1", "d1", "A"), []datadir.Identity{node("x2", "d2", "B"), node("x3", "d3", "B"), node("x4", "d4", "B")}, []bool{true, true, true}, nil, nil},
+		{"nodes of another cluster that are not members", node("n1", "d1", "A"), []datadir.Identity{node("x2", "d2", "B"), node("x3", "d3", "B"), node("x4", "d4", "B")},
+			[]bool{true, true, true}, nil, nil},
 		{"one node of another cluster twice", node("n1", "d1", "A"), []datadir.Identity{node("n3", "d3", "B"), node("n3", "d3", "B")}, []bool{true, true}, nil, nil},
 		{"a second process with a member's id", node("n1", "d1", "A"), []datadir.Identity{node("n2", "d2", "A"), node("n2", "dx", "A")}, []bool{false, true}, errs.ErrSameID, nil},
 		{"a second process with its own id", node("n1", "d1", "A"), []datadir.Identity{node("n1", "dx", "A")}, []bool{true}, errs.ErrSameID, nil},
@@ -103,7 +105,7 @@ func TestWhichPeersAreAccepted(t *testing.T) {
 }
 
 // TestMemberReplacesSecondProcess: the process at a member's address is the member. If another
-// process with the member's id has connected before, its connections are closed.
+// process with the member's ID has connected before, its connections are closed.
 func TestMemberReplacesSecondProcess(t *testing.T) {
 	t.Parallel()
 	var none error
@@ -142,7 +144,7 @@ func TestMemberReplacesSecondProcess(t *testing.T) {
 		t.Errorf("the second process connects again: %v, and stops with %v; want it refused", err, stopped)
 	}
 
-	// When the member has no connections left, another process may use its id.
+	// When the member has no connections left, another process may use its ID.
 	self.closeAll("n2")
 	stopped = nil
 	if err := connect(t, again, self); err != nil || stopped != nil {
@@ -165,8 +167,8 @@ func (s *Layer) closeAll(node string) {
 	}
 }
 
-// TestBadHandshake: a connection without a valid handshake does not reach Raft.
-func TestBadHandshake(t *testing.T) {
+// TestBadHandshakeDoesNotReachRaft: a connection without a valid handshake does not reach Raft.
+func TestBadHandshakeDoesNotReachRaft(t *testing.T) {
 	t.Parallel()
 	long := append([]byte(HandshakeMagic), 0xff, 0xff)
 	for name, bytes := range map[string][]byte{
@@ -219,14 +221,18 @@ func TestBadHandshake(t *testing.T) {
 	}
 }
 
-// TestDropOtherClusters: when a node learns the id of its cluster, it closes the connections with
+// TestDropOtherClusters: when a node learns the ID of its cluster, it closes the connections with
 // nodes of other clusters, and no others.
 func TestDropOtherClusters(t *testing.T) {
 	t.Parallel()
 	var none error
 	self := newLayer(t, datadir.Identity{Node: "n1", Directory: "d1"}, &none)
 	accepted := make(map[string]net.Conn)
-	for _, other := range []datadir.Identity{{Node: "n2", Directory: "d2", Cluster: "A"}, {Node: "n3", Directory: "d3", Cluster: "B"}, {Node: "n4", Directory: "d4", Cluster: ""}} {
+	for _, other := range []datadir.Identity{
+		{Node: "n2", Directory: "d2", Cluster: "A"},
+		{Node: "n3", Directory: "d3", Cluster: "B"},
+		{Node: "n4", Directory: "d4", Cluster: ""},
+	} {
 		conn, err := net.Dial("tcp", self.Addr().String())
 		if err != nil {
 			t.Fatal(err)
@@ -254,9 +260,9 @@ func TestDropOtherClusters(t *testing.T) {
 	}
 }
 
-// TestPeerStops: a peer's process counts as stopped when it has closed its last connection. It does
-// not if this end has closed the connection.
-func TestPeerStops(t *testing.T) {
+// TestPeerExitIsDetected: a peer's process counts as exited once it has closed its last connection, but not if this end
+// closed it.
+func TestPeerExitIsDetected(t *testing.T) {
 	t.Parallel()
 	var none error
 	self := newLayer(t, datadir.Identity{Node: "n1", Directory: "d1", Cluster: "A"}, &none)
@@ -331,9 +337,9 @@ func TestPeerStops(t *testing.T) {
 	ended(other, "n2", "n2", "n3")
 }
 
-// TestCopyIsRefused: two processes have the same data directory, or rather copies of it. If the member is found
-// elsewhere, the one that connects is refused, and learns where the member is. Otherwise it has restarted or moved, and
-// is accepted, even if its old connections were never closed. They are then.
+// TestCopyIsRefused: two processes run on copies of the same data directory. If the member is found elsewhere, the
+// incoming process is refused and told the member's address. Otherwise it is the member, restarted or moved, so it is
+// accepted and any old connections that are still open are closed.
 func TestCopyIsRefused(t *testing.T) {
 	t.Parallel()
 	const member = "10.0.0.2:7000"
@@ -374,7 +380,8 @@ func TestCopyIsRefused(t *testing.T) {
 	found = member
 	for range 2 {
 		var stopped error
-		if err := connect(t, newLayer(t, same, &stopped), self); err == nil || !errors.Is(stopped, errs.ErrSameID) || !strings.Contains(stopped.Error(), member) {
+		if err := connect(t, newLayer(t, same, &stopped), self); err == nil || !errors.Is(stopped, errs.ErrSameID) ||
+			!strings.Contains(stopped.Error(), member) {
 			t.Errorf("the copy connects: %v, and stops with %v; want it refused with the address of the member", err, stopped)
 		}
 	}
@@ -391,11 +398,12 @@ func TestCopyIsRefused(t *testing.T) {
 	}
 }
 
-// TestOtherProcessIsAskedOnce: whether a process runs on a copy is found out once. If the old machine of a member does not
-// answer, the member waits for that only with its first connection.
-func TestOtherProcessIsAskedOnce(t *testing.T) {
+// TestCopyCheckIsCached: each process is checked only once. If a member's old host is unreachable, only the member's
+// first connection waits for the timeout.
+func TestCopyCheckIsCached(t *testing.T) {
 	t.Parallel()
-	a := NewPeerAuth(datadir.NewIdentityFile(datadir.Identity{Node: "n1"}), MinRecent, wait.Logger(t), func(err error) { t.Error(err) }, func(string, bool) {})
+	a := NewPeerAuth(datadir.NewIdentityFile(datadir.Identity{Node: "n1"}), MinRecent, wait.Logger(t),
+		func(err error) { t.Error(err) }, func(string, bool) {})
 	asked := 0
 	a.SetFindOther(func(_ context.Context, p Process) string {
 		asked++

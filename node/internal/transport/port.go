@@ -12,12 +12,10 @@ import (
 	"github.com/watchcast/watchcast/node/internal/listen"
 )
 
-// Port listens at a node's Raft address. Raft shares it with the HTTP requests that nodes send each
-// other. These need no address and no secret of their own, because a peer that may use Raft can
-// change everything in the cluster anyway.
+// Port listens on a node's Raft address, which Raft shares with the HTTP requests between nodes. Those need no separate
+// address or secret, because a peer with access to Raft can change anything in the cluster anyway.
 //
-// The first byte of a connection tells which of the two it is for: Raft connections begin with a
-// [HandshakeMagic], HTTP requests with a letter.
+// Connections are routed by their first byte: Raft's start with [HandshakeMagic], and HTTP requests with a letter.
 type Port struct {
 	listener  net.Listener
 	tls       *TLS
@@ -41,9 +39,8 @@ const (
 
 const acceptPause = 100 * time.Millisecond
 
-// Listen listens at addr. Raft connections wait until [Port.Raft] is opened. All connections are
-// encrypted if secure is not nil. strangers limits the connections that are for HTTP, or whose peer
-// has not proved to be a node.
+// Listen listens on addr. Raft connections wait until [Port.Raft] is opened. All connections are encrypted if secure is
+// not nil. strangers limits HTTP connections and those that have not authenticated as a node.
 func Listen(addr string, secure *TLS, strangers *ConnLimit) (*Port, error) {
 	l, err := listen.TCP(addr)
 	if err != nil {
@@ -80,7 +77,7 @@ func (p *Port) Close() error {
 	p.mu.Unlock()
 	ended := []error{p.Raft.Close(), p.HTTP.Close(), p.listener.Close()}
 	for c := range unsorted {
-		c.Close() // ends the Peek in route
+		c.Close() // unblocks the Peek in route
 	}
 	p.wg.Wait()
 	return errors.Join(ended...)
@@ -156,7 +153,7 @@ func (p *Port) route(conn *peekedConn) {
 	defer timeout.Stop()
 	select {
 	case to.conns <- conn:
-	case <-timeout.C: // the node is starting, or is not a member yet, so Raft does not accept
+	case <-timeout.C: // Raft is not accepting: the node is starting, or is not a member yet
 		conn.Close()
 	case <-to.done:
 		conn.Close()
@@ -179,7 +176,7 @@ func newHalf(addr net.Addr) *Half {
 	return &Half{addr: addr, conns: make(chan net.Conn), Opened: make(chan struct{}), done: make(chan struct{})}
 }
 
-// Open lets Accept return connections. Before that Accept waits.
+// Open lets Accept return connections. Until then, Accept blocks.
 func (h *Half) Open() { h.first.Do(func() { close(h.Opened) }) }
 
 // Accept implements [net.Listener].
@@ -216,7 +213,7 @@ type peekedConn struct {
 
 func (c *peekedConn) Read(b []byte) (int, error) { return c.r.Read(b) }
 
-// leaveLimit is called when the peer has proved to be a node, and when the connection is closed.
+// leaveLimit is called when the peer has authenticated as a node, and when the connection is closed.
 func (c *peekedConn) leaveLimit() { c.once.Do(c.leave) }
 
 func (c *peekedConn) Close() error {
@@ -224,21 +221,21 @@ func (c *peekedConn) Close() error {
 	return c.Conn.Close()
 }
 
-// ConnLimit limits the number of open connections at an address. [Port] uses it for connections
-// whose peer has not proved to be a node.
+// ConnLimit limits the number of open connections on an address. [Port] uses it for connections that have not
+// authenticated as a node.
 type ConnLimit struct {
 	Max  int
 	log  *slog.Logger
 	open atomic.Int64
 }
 
-// NewConnLimit returns a limit of most connections. name stands for the address in the log.
-func NewConnLimit(name string, most int, log *slog.Logger) *ConnLimit {
-	return &ConnLimit{Max: most, log: log.With("at", name)}
+// NewConnLimit returns a ConnLimit that admits limit connections. name identifies the address in the log.
+func NewConnLimit(name string, limit int, log *slog.Logger) *ConnLimit {
+	return &ConnLimit{Max: limit, log: log.With("at", name)}
 }
 
-// Enter counts a connection. Above the limit it does not count the connection, logs that it is refused, and returns false.
-// After true the caller must call Leave when the connection no longer counts.
+// Enter admits a connection, or logs a refusal and returns false if the limit is reached. After a successful Enter, the
+// caller must call Leave when the connection no longer counts.
 func (l *ConnLimit) Enter(conn net.Conn) bool {
 	if int(l.open.Add(1)) <= l.Max {
 		return true
@@ -248,8 +245,8 @@ func (l *ConnLimit) Enter(conn net.Conn) bool {
 	return false
 }
 
-// Leave subtracts a connection that [ConnLimit.Enter] has counted.
+// Leave releases a connection that [ConnLimit.Enter] admitted.
 func (l *ConnLimit) Leave() { l.open.Add(-1) }
 
-// Count returns the number of connections that are counted now.
+// Count returns the number of connections that currently count toward the limit.
 func (l *ConnLimit) Count() int { return int(l.open.Load()) }

@@ -32,8 +32,8 @@ type TLS struct {
 	HandshakeTimeout time.Duration // for connections that this node has accepted
 	log              *slog.Logger
 
-	// badPeer says why a peer without a valid certificate is refused. If it is empty, the error of
-	// crypto/tls says that.
+	// badPeer explains why a peer without a valid certificate is refused. If it is empty, the error from crypto/tls is
+	// used.
 	badPeer string
 	noTLS   string // why a peer that does not use TLS is refused, and what to do
 }
@@ -70,21 +70,20 @@ func fixedTLS(c *credentials, log *slog.Logger) *TLS {
 	return newTLS(reload.New("", c, func() (*credentials, error) { return c, nil }, log), log)
 }
 
-// Reload reads the files. That happens for each connection, too, but may take long with a new secret.
+// Reload rereads the files. Each connection also does that, but it can be slow after a secret changes.
 func (t *TLS) Reload() { t.files.Read() }
 
-// Brokers returns the configuration for the routes between brokers, which nats-server encrypts
-// itself. It is for both ends of a route, and only for certificates that all have [certs.NodeName].
+// Brokers returns the configuration for the routes between NATS servers, which nats-server encrypts itself. It works
+// for both ends of a route, and requires every certificate to cover [certs.NodeName].
 func (t *TLS) Brokers() *tls.Config {
-	config := t.dialling(certs.NodeName)
-	config.GetConfigForClient = t.accepting
+	config := t.clientConfig(certs.NodeName)
+	config.GetConfigForClient = t.serverConfig
 	return config
 }
 
-// dialling returns the configuration for connections that this node dials. host is what it dials. The
-// files are read for each connection. Sessions are not resumed, so that each connection is checked
-// against the current files.
-func (t *TLS) dialling(host string) *tls.Config {
+// clientConfig returns the configuration for an outgoing connection to host. The files are reread for each connection,
+// and sessions are never resumed, so that every connection is checked against the current files.
+func (t *TLS) clientConfig(host string) *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13,
 		ServerName: host,
@@ -99,8 +98,8 @@ func (t *TLS) dialling(host string) *tls.Config {
 	}
 }
 
-// accepting returns the configuration for one connection that this node has accepted.
-func (t *TLS) accepting(*tls.ClientHelloInfo) (*tls.Config, error) {
+// serverConfig returns the configuration for one incoming connection.
+func (t *TLS) serverConfig(*tls.ClientHelloInfo) (*tls.Config, error) {
 	c := t.files.Read()
 	return &tls.Config{
 		MinVersion:   tls.VersionTLS13,
@@ -113,16 +112,16 @@ func (t *TLS) accepting(*tls.ClientHelloInfo) (*tls.Config, error) {
 	}, nil
 }
 
-// client secures a connection that this node has dialled.
+// client secures a connection that this node has dialed.
 func (t *TLS) client(ctx context.Context, conn net.Conn, addr string) (net.Conn, error) {
 	host, _, err := net.SplitHostPort(addr)
 	if err != nil {
 		return nil, err
 	}
-	secure := tls.Client(conn, t.dialling(host))
+	secure := tls.Client(conn, t.clientConfig(host))
 	if err := secure.HandshakeContext(ctx); err != nil {
-		if strange := (*tls.CertificateVerificationError)(nil); t.badPeer != "" && errors.As(err, &strange) {
-			return nil, errors.New(t.badPeer) // without the address, because callers name it
+		if untrusted := (*tls.CertificateVerificationError)(nil); t.badPeer != "" && errors.As(err, &untrusted) {
+			return nil, errors.New(t.badPeer) // callers add the address
 		}
 		return nil, fmt.Errorf("TLS with %s: %w", addr, err)
 	}
@@ -132,7 +131,7 @@ func (t *TLS) client(ctx context.Context, conn net.Conn, addr string) (net.Conn,
 // server secures a connection that this node has accepted. The TLS handshake takes place in the
 // first Read, so that a slow peer does not delay the goroutine that accepts connections.
 func (t *TLS) server(conn net.Conn) net.Conn {
-	return &serverConn{Conn: tls.Server(conn, &tls.Config{GetConfigForClient: t.accepting}), tls: t}
+	return &serverConn{Conn: tls.Server(conn, &tls.Config{GetConfigForClient: t.serverConfig}), tls: t}
 }
 
 type serverConn struct {
@@ -207,23 +206,23 @@ func (f TLSFiles) read() (*credentials, error) {
 
 // credentials are the contents of the files.
 type credentials struct {
-	leaf *x509.Certificate // from the files; nil without files
-	// cert may have several certificates for its key, from different CAs; see verify.
+	leaf *x509.Certificate // nil if no certificate file is configured
+	// cert may hold several certificates for its key, from different CAs; see verify.
 	cert tls.Certificate
 	ca   *x509.CertPool
-	// name is a host name that every node's certificate has. If it is empty, a certificate must
-	// have the host that is dialled.
+	// name is a host name that every node's certificate covers. If it is empty, a certificate must cover the dialed
+	// host.
 	name string
 }
 
-// Leaf returns the certificate of the files, for the log.
+// Leaf returns the certificate from the files, for logging.
 func (c *credentials) Leaf() *x509.Certificate { return c.leaf }
 
-// verify accepts a peer if one of our CAs has signed a certificate for the key that the peer has proved
-// to own. host is empty for a peer that has dialled this node.
+// verify accepts a peer if a trusted CA has signed a certificate for the key that the peer proved it owns. host is
+// empty for an incoming connection.
 //
-// crypto/tls itself verifies only the first certificate. A node that has an old and a new CA shows one
-// certificate of each, for the same key. So it is accepted by nodes that have only one of the two.
+// crypto/tls verifies only the first certificate. During a rotation, a node presents one certificate from each CA for
+// the same key, so that nodes that trust only one of the two accept it.
 func (c *credentials) verify(shown []*x509.Certificate, host string, use x509.ExtKeyUsage) error {
 	options := x509.VerifyOptions{Roots: c.ca, Intermediates: x509.NewCertPool(), DNSName: host, KeyUsages: []x509.ExtKeyUsage{use}}
 	for _, cert := range shown[1:] {
@@ -243,11 +242,10 @@ func (c *credentials) verify(shown []*x509.Certificate, host string, use x509.Ex
 	return &tls.CertificateVerificationError{UnverifiedCertificates: shown, Err: refused}
 }
 
-// SharedTLS secures connections between nodes with certificates that have the same host name on every
-// node, so that the addresses of nodes may change. They come from a directory of package certs, or from
-// secrets, or from both: then a node accepts peers with either. With several secrets it accepts peers
-// with any of them. So a running cluster can go from one to another. dir may be empty, and so may the
-// result of secrets if dir is not. secrets is called for each connection.
+// SharedTLS secures connections between nodes with certificates that carry the same host name on every node, so that
+// addresses can change. The certificates come from a directory written by package certs, from secrets, or from both. A
+// node accepts peers that match any of these sources, which lets a running cluster migrate from one to another. dir may
+// be empty; if it is set, secrets may return nothing. secrets is called for each connection.
 func SharedTLS(dir string, secrets func() ([]string, error), log *slog.Logger) (*TLS, error) {
 	return (&shared{dir: dir, secrets: secrets}).tls(log)
 }
@@ -259,10 +257,10 @@ type shared struct {
 
 	mu      sync.Mutex
 	own     crypto.Signer           // key of a node without a directory
-	derived map[string]*derivedCert // by secret, because it takes long to derive a CA
+	derived map[string]*derivedCert // cached by secret, because deriving a CA is slow
 }
 
-// derivedCert is what a node has made from a secret.
+// derivedCert is the CA and certificate derived from one secret.
 type derivedCert struct {
 	ca   *certs.Authority
 	key  crypto.PublicKey // of the certificate
@@ -359,9 +357,8 @@ func (s *shared) add(c *credentials, secrets []string) (err error) {
 	return nil
 }
 
-// These values must never change. All nodes of a cluster derive the same CA from them, and the
-// nodes may have different versions. The numbers are the second recommendation of RFC 9106. With
-// them each guess at a secret takes a quarter of a second and 64 MiB.
+// These values must never change, because nodes of different releases must derive the same CA from them. The parameters
+// are the second recommendation of RFC 9106, and make each guess at a secret cost a quarter of a second and 64 MiB.
 const (
 	secretCA      = "CA from a cluster secret"
 	secretSalt    = "watchcast cluster secret 1"
@@ -370,8 +367,8 @@ const (
 	secretThreads = 4
 )
 
-// secretAuthority returns the CA of a secret. It never expires, and neither do its certificates, because the clocks of
-// nodes may be wrong. An end would not make them safer: the process that has the certificate has the secret, too.
+// secretAuthority derives the CA for a secret. Neither it nor its certificates expire, because node clocks may be
+// wrong. Expiry would add no security, since a process that holds the certificate also holds the secret.
 func secretAuthority(secret string) (*certs.Authority, error) {
 	seed := argon2.IDKey([]byte(secret), []byte(secretSalt), secretTime, secretMemory, secretThreads, ed25519.SeedSize)
 	// Without this, the process would keep the memory that argon2 has used for minutes.

@@ -21,7 +21,8 @@ import (
 
 const ourSecret = "sixteen bytes..."
 
-// authorities has the CA of each secret, because it takes long to derive one. [TestSecretTLS] derives one twice.
+// authorities caches the CA of each secret, because deriving one is slow. [TestTLSRequiresSameSecret] derives one
+// twice.
 var authorities sync.Map
 
 func secretTLS(t *testing.T, log io.Writer, secrets ...string) *TLS {
@@ -94,9 +95,9 @@ func as(node *TLS) func(net.Conn, string) (net.Conn, error) {
 	}
 }
 
-// TestSecretTLS: only nodes with the same secret can connect to each other. The log has the reason
-// of a refusal, and never the secret.
-func TestSecretTLS(t *testing.T) {
+// TestTLSRequiresSameSecret: only nodes with the same secret can connect to each other. The log contains the reason for
+// a refusal, but never the secret.
+func TestTLSRequiresSameSecret(t *testing.T) {
 	var log bytes.Buffer
 	ours, other := secretTLS(t, &log, ourSecret), secretTLS(t, &log, ourSecret+"!")
 	same, err := SharedTLS("", func() ([]string, error) { return []string{ourSecret}, nil }, slog.New(slog.NewTextHandler(&log, nil)))
@@ -118,9 +119,9 @@ func TestSecretTLS(t *testing.T) {
 	if err := exchange(t, ours, as(other)); err == nil || !strings.Contains(err.Error(), "it has a different cluster secret") {
 		t.Errorf("connecting from a node with another secret: %v; want the reason", err)
 	}
-	trusting := other.dialling("") // accepts any server certificate
+	trusting := other.clientConfig("") // accepts any server certificate
 	trusting.VerifyConnection = nil
-	old := ours.dialling("")
+	old := ours.clientConfig("")
 	old.MinVersion, old.MaxVersion = tls.VersionTLS12, tls.VersionTLS12
 	for name, dial := range map[string]func(net.Conn, string) (net.Conn, error){
 		"another secret": by(trusting),
@@ -147,7 +148,11 @@ func TestSecretCertificates(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, year := range []int{1971, 2026, 2300} {
-		if _, err := leaf.Verify(x509.VerifyOptions{Roots: a.ca, DNSName: certs.NodeName, CurrentTime: time.Date(year, 1, 1, 0, 0, 0, 0, time.UTC)}); err != nil {
+		if _, err := leaf.Verify(x509.VerifyOptions{
+			Roots:       a.ca,
+			DNSName:     certs.NodeName,
+			CurrentTime: time.Date(year, 1, 1, 0, 0, 0, 0, time.UTC),
+		}); err != nil {
 			t.Errorf("the certificate is not valid in %d: %v", year, err)
 		}
 	}
@@ -161,9 +166,10 @@ func TestSecretCertificates(t *testing.T) {
 	}
 }
 
-// TestTwoWaysIn: a node with two secrets, or with a secret and certificates, can connect to nodes that have
-// either, and they to it. Nodes that have nothing in common cannot. That is so for Raft and for brokers.
-func TestTwoWaysIn(t *testing.T) {
+// TestOverlappingCredentials: a node with two secrets, or with a secret and certificates, can connect in both
+// directions with nodes that have either one. Nodes with nothing in common cannot connect. This holds for both Raft and
+// NATS routes.
+func TestOverlappingCredentials(t *testing.T) {
 	t.Parallel()
 	ca, err := certs.OpenAuthority(t.TempDir())
 	if err != nil {
@@ -175,7 +181,8 @@ func TestTwoWaysIn(t *testing.T) {
 	}
 	const newSecret = "another sixteen bytes"
 	before, after := secretTLS(t, io.Discard, ourSecret), secretTLS(t, io.Discard, newSecret)
-	certified, twoSecrets, either := sharedTLS(t, dir, io.Discard), secretTLS(t, io.Discard, ourSecret, newSecret), sharedTLS(t, dir, io.Discard, ourSecret)
+	twoSecrets := secretTLS(t, io.Discard, ourSecret, newSecret)
+	certified, either := sharedTLS(t, dir, io.Discard), sharedTLS(t, dir, io.Discard, ourSecret)
 	for _, c := range []struct {
 		name string
 		a, b *TLS
@@ -200,14 +207,14 @@ func TestTwoWaysIn(t *testing.T) {
 	}
 }
 
-// TestStolenCertificate: a certificate counts only with its own key. Everyone who connects sees the certificates of a
-// node, and may show them behind one of his own.
-func TestStolenCertificate(t *testing.T) {
+// TestCertificateRequiresItsKey: anyone who connects sees a node's certificates, and could append them to their own. A
+// certificate is only valid together with its key.
+func TestCertificateRequiresItsKey(t *testing.T) {
 	t.Parallel()
 	ours, other := secretTLS(t, io.Discard, ourSecret), secretTLS(t, io.Discard, ourSecret+"!")
 	thief := other.files.Read()
 	thief.cert.Certificate = append(thief.cert.Certificate, ours.files.Read().cert.Certificate...)
-	config := other.dialling("")
+	config := other.clientConfig("")
 	config.VerifyConnection = nil
 	config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &thief.cert, nil }
 	if err := exchange(t, ours, func(conn net.Conn, _ string) (net.Conn, error) { return tls.Client(conn, config), nil }); err == nil {
