@@ -1,6 +1,6 @@
-// Package archive keeps backups in a directory, which several nodes may share. The name of each file has its
-// time, cluster and revision. So the directory alone tells when the last backup was made: after a restart, and
-// to nodes that did not make it.
+// Package archive stores backups in a directory that several nodes may share. Each file name contains the backup's
+// time, cluster and revision, so the directory alone shows when the last backup was taken, even after a restart or
+// to another node.
 package archive
 
 import (
@@ -19,23 +19,23 @@ import (
 	"github.com/watchcast/watchcast/internal/atomicfile"
 )
 
-// Backup is what the name of a backup tells.
+// Backup is the metadata in a backup's file name.
 type Backup struct {
-	Time     time.Time // the backup has no later change; in seconds
-	Cluster  string    // beginning of the cluster's id
+	Time     time.Time // the backup includes no later change; whole seconds
+	Cluster  string    // prefix of the cluster's ID
 	Revision uint64
 }
 
 const timeLayout = "2006-01-02T15-04-05Z"
 
-var names = regexp.MustCompile(`^watchcast-(\d{4}-\d\d-\d\dT\d\d-\d\d-\d\dZ)-([0-9a-zA-Z]{1,8})-r([1-9]\d*)\.backup$`)
+var fileName = regexp.MustCompile(`^watchcast-(\d{4}-\d\d-\d\dT\d\d-\d\d-\d\dZ)-([0-9a-zA-Z]{1,8})-r([1-9]\d*)\.backup$`)
 
-// New describes a backup that has been captured before now.
+// New describes a backup that was captured before now.
 func New(info fsm.BackupInfo, now time.Time) Backup {
 	return Backup{now.Add(time.Second - 1).UTC().Truncate(time.Second), short(info.Cluster.ID), info.Revision}
 }
 
-// short returns the part of a cluster's id that is in names.
+// short returns the part of a cluster's ID that appears in file names.
 func short(cluster string) string { return cluster[:min(8, len(cluster))] }
 
 // Name returns the name of the file. Names sort by time.
@@ -45,7 +45,7 @@ func (b Backup) Name() string {
 
 // Parse returns the backup with this file name. ok is false for all other files.
 func Parse(name string) (b Backup, ok bool) {
-	parts := names.FindStringSubmatch(name)
+	parts := fileName.FindStringSubmatch(name)
 	if parts == nil {
 		return b, false
 	}
@@ -57,11 +57,11 @@ func Parse(name string) (b Backup, ok bool) {
 // Dir is a directory with backups.
 type Dir struct {
 	Path string // must exist
-	Node string // id of the node that writes
+	Node string // ID of the node that writes
 }
 
-// List returns the backups of a cluster that are not from after end, the oldest first. A later one is from a node
-// whose clock was wrong.
+// List returns a cluster's backups up to the time end, oldest first. Any later one came from a node with a wrong
+// clock.
 func (d Dir) List(cluster string, end time.Time) (all []Backup, err error) {
 	entries, err := os.ReadDir(d.Path)
 	for _, e := range entries {
@@ -75,8 +75,8 @@ func (d Dir) List(cluster string, end time.Time) (all []Backup, err error) {
 	return all, err
 }
 
-// Add writes a backup. When the file is complete and on the disk, accept reads it; if it returns an error, the backup
-// is dropped.
+// Add writes a backup. Once the file is complete and synced, accept reads it back; if accept returns an error, the
+// backup is discarded.
 //
 // A crash may leave a file whose name ends in .part. The next backup of the same node replaces it.
 func (d Dir) Add(b Backup, write func(io.Writer) error, accept func(io.Reader) error) error {
@@ -92,9 +92,47 @@ func (d Dir) Add(b Backup, write func(io.Writer) error, accept func(io.Reader) e
 // Remove removes backups that [Dir.List] has returned.
 func (d Dir) Remove(all []Backup) (err error) {
 	for _, b := range all {
-		if gone := os.Remove(filepath.Join(d.Path, b.Name())); !errors.Is(gone, os.ErrNotExist) { // another node may have removed it
-			err = errors.Join(err, gone)
+		if removeErr := os.Remove(filepath.Join(d.Path, b.Name())); !errors.Is(removeErr, os.ErrNotExist) { // another node may have removed it
+			err = errors.Join(err, removeErr)
 		}
 	}
 	return err
+}
+
+// Write fills part, and commits it once check has read it back and accepted it. Otherwise it discards part. It returns
+// the size of the file.
+func Write(part *atomicfile.Pending, fill func(io.Writer) error, check func(io.Reader) error) (size int64, err error) {
+	defer part.Discard()
+	if err := fill(part); err != nil {
+		return 0, err
+	}
+	if size, err = part.Seek(0, io.SeekCurrent); err != nil {
+		return 0, err
+	}
+	if err := part.Sync(); err != nil { // sync first, so that the result of check is fresh when the file is renamed
+		return size, err
+	}
+	if err := check(io.NewSectionReader(part, 0, size)); err != nil {
+		return size, err
+	}
+	return size, part.Commit()
+}
+
+// syncEvery is how many bytes a [steadyWriter] writes between two syncs.
+const syncEvery = 8 << 20
+
+// steadyWriter syncs a file periodically while it is written. A single sync of a large file at the end would delay
+// the Raft log's syncs on the same disk.
+type steadyWriter struct {
+	file    *os.File
+	written int
+}
+
+func (w *steadyWriter) Write(b []byte) (int, error) {
+	n, err := w.file.Write(b)
+	if w.written += n; err == nil && w.written >= syncEvery {
+		w.written = 0
+		err = w.file.Sync()
+	}
+	return n, err
 }

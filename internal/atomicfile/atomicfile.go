@@ -38,7 +38,7 @@ func Create(path, temp string, mode fs.FileMode) (*Pending, error) {
 		mode = 0o600 // a descriptor opened before the access is copied would stay valid
 	}
 	if left, err := os.Lstat(temp); err == nil && !left.IsDir() {
-		os.Remove(temp) // on failure, so does the exclusive create
+		os.Remove(temp) // if this fails, so does the exclusive create
 	}
 	if p.File, err = os.OpenFile(temp, os.O_RDWR|os.O_CREATE|os.O_EXCL, mode); err != nil {
 		if errors.Is(err, fs.ErrExist) {

@@ -15,8 +15,8 @@ import (
 	"time"
 )
 
-// NodeName is a DNS name in the certificate of every node. Nodes and brokers check this name
-// instead of the address that they have dialled, so a node may have any address.
+// NodeName is a DNS name in every node's certificate. Nodes and NATS servers verify this name instead of the
+// address that they dialed, so a node may have any address.
 const NodeName = "node.watchcast"
 
 // Authority is a certificate authority (CA) for the nodes of a cluster.
@@ -60,7 +60,7 @@ func (a *Authority) Issue(name string, hosts ...string) (tls.Certificate, error)
 	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key, Leaf: leaf}, err
 }
 
-// Certify is [Authority.Issue] for a key that exists. It returns the certificate in DER.
+// Certify is [Authority.Issue] for an existing key. It returns the certificate in DER.
 func (a *Authority) Certify(key crypto.PublicKey, name string, hosts ...string) ([]byte, error) {
 	template := &x509.Certificate{
 		SerialNumber: serial(),

@@ -26,8 +26,8 @@ func Files(dir string) (cert, key, ca string) {
 // validity is long, because a cluster stops working when its certificates expire.
 const validity = 10 * 365 * 24 * time.Hour
 
-// OpenAuthority returns the CA in a directory. If there is none, it creates one, unless the directory has nodes already:
-// they have certificates of another CA, so they would refuse all nodes of the new one.
+// OpenAuthority returns the CA in a directory, and creates one if there is none. It fails instead if the directory
+// already holds node certificates, because those nodes would reject all nodes of a new CA.
 func OpenAuthority(dir string) (*Authority, error) {
 	certFile, keyFile := filepath.Join(dir, "ca.pem"), filepath.Join(dir, "ca.key")
 	pair, err := textfile.KeyPair(certFile, keyFile)
@@ -39,7 +39,7 @@ func OpenAuthority(dir string) (*Authority, error) {
 		return &Authority{pair.Leaf, signer}, nil
 	}
 	for _, file := range []string{certFile, keyFile} {
-		if _, there := os.Stat(file); !errors.Is(there, fs.ErrNotExist) {
+		if _, statErr := os.Stat(file); !errors.Is(statErr, fs.ErrNotExist) {
 			return nil, fmt.Errorf("the CA in %s cannot be used: %w", dir, err)
 		}
 	}
@@ -62,12 +62,12 @@ func OpenAuthority(dir string) (*Authority, error) {
 
 func newAuthority(key crypto.Signer) (*Authority, error) {
 	now := time.Now()
-	return New("Watchcast cluster CA", key, now.Add(-24*time.Hour), now.Add(validity)) // other machines' clocks may be behind
+	return New("Watchcast cluster CA", key, now.Add(-24*time.Hour), now.Add(validity)) // other hosts' clocks may be behind
 }
 
-// RenewAuthority replaces the certificate of the CA in a directory by one that ends later. The key stays the
-// same. So certificates from before and after are valid with the old and the new certificate of the CA, and
-// nodes can get the new files one after the other.
+// RenewAuthority replaces the CA's certificate in a directory with one that expires later. The key stays the same,
+// so old and new node certificates verify against both CA certificates, and nodes can get the new files one at a
+// time.
 func RenewAuthority(dir string) (*Authority, error) {
 	if _, err := os.Stat(filepath.Join(dir, "ca.pem")); err != nil { // OpenAuthority would create a CA
 		return nil, fmt.Errorf("%s has no CA to renew: %w", dir, err)
@@ -91,24 +91,24 @@ func (a *Authority) WriteNode(dir, id string, hosts ...string) (err error) {
 		return err
 	}
 	// Rename a temporary directory, so that the node's directory is complete or does not exist.
-	made, err := os.MkdirTemp(filepath.Dir(dir), "."+id+"-")
+	temp, err := os.MkdirTemp(filepath.Dir(dir), "."+id+"-")
 	if err != nil {
 		return err
 	}
 	defer func() {
 		if err != nil {
-			err = errors.Join(err, os.RemoveAll(made))
+			err = errors.Join(err, os.RemoveAll(temp))
 		}
 	}()
-	cert, key, ca := Files(made)
+	cert, key, ca := Files(temp)
 	if err := errors.Join(writeKey(key, node.PrivateKey), writeCert(cert, node.Certificate[0]), writeCert(ca, a.Cert.Raw)); err != nil {
 		return err
 	}
-	return os.Rename(made, dir)
+	return os.Rename(temp, dir)
 }
 
-// RenewNode is [Authority.WriteNode] for a directory that exists. It replaces the files of the node, and leaves
-// others alone.
+// RenewNode is [Authority.WriteNode] for an existing directory. It replaces the node's files and leaves any others
+// alone.
 func (a *Authority) RenewNode(dir, id string, hosts ...string) error {
 	node, err := a.Issue(id, hosts...)
 	if err != nil {

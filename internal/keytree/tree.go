@@ -1,27 +1,31 @@
-// Package keytree has an ordered map from keys to values with revisions, for the state machine, and for packages raftwatch
-// and fanout.
+// Package keytree provides a copy-on-write ordered map from keys to values with revisions, for packages fsm,
+// raftwatch and fanout.
 package keytree
 
-import "slices"
+import (
+	"iter"
+	"math"
+	"slices"
+	"strings"
+)
 
-// Tree is an ordered map from keys to values that have revisions. Each child of a node has the highest
-// revision below it next to it. So a search for what has changed since a revision skips everything that
-// has not, however much else there is; see [Cursor]. The number of keys below it is there, too, so that keys
-// are counted without a look at each; see [Tree.Rank].
+// Tree is an ordered map from keys to values with revisions. Each subtree records its highest revision, so a
+// search for the changes since a revision skips unchanged subtrees of any size; see [Cursor]. It also records its
+// number of keys, so keys can be counted without visiting them; see [Tree.Rank].
 //
-// It is a B+ tree: values are only in the leaves. A copy costs the same for any number of keys. The
-// copy and the original share their nodes, and each of them copies a shared node before it changes it.
+// It is a B+ tree, with values only in the leaves. Copying takes constant time: the copy and the original share
+// their nodes, and each clones a shared node before changing it.
 //
-// The zero Tree is empty. One goroutine at a time may change or copy a tree. Any number may read it meanwhile, if nobody
-// changes it; so a copy that nobody changes needs no lock.
+// The zero Tree is empty. One goroutine at a time may change or copy a tree. Any number may read it while nobody
+// changes it, so a copy that is never changed needs no lock.
 type Tree[V any] struct {
 	root  *treeNode[V] // nil for an empty tree
 	owner *treeOwner   // owner of the nodes that the tree may change
 	size  int
 }
 
-// treeOwner identifies a tree since its last copy. It has a size, because pointers to values without
-// one may be equal.
+// treeOwner identifies a tree since its last copy. It is not zero-sized, because pointers to zero-sized values may
+// be equal.
 type treeOwner struct{ _ byte }
 
 // treeNode is a leaf, which has items, or an inner node, which has children. Only the root may have
@@ -38,8 +42,8 @@ type treeItem[V any] struct {
 	value    V
 }
 
-// treeChild is a node with what a search needs to know before it looks into the node. The keys in the
-// node are not below low, and below that of the next child. The lowest child of the tree has low "".
+// treeChild is a node plus the summary that a search needs before descending into it. The node's keys are at least
+// low, and below the next child's low. The tree's lowest child has low "".
 type treeChild[V any] struct {
 	low    string
 	newest uint64 // highest revision in the node
@@ -47,16 +51,16 @@ type treeChild[V any] struct {
 	node   *treeNode[V]
 }
 
-// childOf returns the child for a node with these keys.
+// childOf summarizes a node whose keys start at low.
 func childOf[V any](low string, n *treeNode[V]) treeChild[V] {
 	return treeChild[V]{low, n.newest(), n.keys(), n}
 }
 
-// maxTreeNode is the maximum number of items or children of a node. With fewer, the tree is deeper; with
-// more, it takes longer to copy a node.
+// maxTreeNode is the maximum number of items or children in a node. Smaller nodes make the tree deeper, and larger
+// ones take longer to copy.
 const maxTreeNode = 64
 
-// find returns the place of key among the items, and whether it is there.
+// find returns the index of key among the items, or where it would be inserted, and whether it exists.
 func (n *treeNode[V]) find(key string) (int, bool) {
 	low, high := 0, len(n.items)
 	for low < high {
@@ -69,7 +73,7 @@ func (n *treeNode[V]) find(key string) (int, bool) {
 	return low, low < len(n.items) && n.items[low].key == key
 }
 
-// child returns the place of the child that has key, if any has.
+// child returns the index of the child whose range includes key.
 func (n *treeNode[V]) child(key string) int {
 	low, high := 1, len(n.children)
 	for low < high {
@@ -139,13 +143,13 @@ func (t *Tree[V]) Get(key string) (value V) {
 	return value
 }
 
-// Copy returns a copy of the tree. It changes the tree, so the caller must lock it like for a change.
+// Copy returns a copy of the tree. It modifies the original, so it needs the same lock as a write.
 func (t *Tree[V]) Copy() Tree[V] {
 	t.owner = new(treeOwner)
 	return Tree[V]{root: t.root, owner: new(treeOwner), size: t.size}
 }
 
-// own returns n, or a copy of it, which the tree may change.
+// own returns n if the tree may modify it, and otherwise a copy that it may.
 func (t *Tree[V]) own(n *treeNode[V]) *treeNode[V] {
 	if n.owner == t.owner {
 		return n
@@ -173,14 +177,14 @@ func (t *Tree[V]) Set(key string, revision uint64, value V) (old V) {
 	return old
 }
 
-// insert is Set below a node that the tree owns. Last tells that no key in the tree is above those of the
-// node. If the node becomes too large, insert moves its upper half to a new one, which it returns.
+// insert is Set within a node that the tree owns. Set last if the node is the rightmost of its level. If the node
+// overflows, insert moves its upper half to a new node, which it returns.
 func (t *Tree[V]) insert(n *treeNode[V], item treeItem[V], last bool) (old V, right treeChild[V]) {
 	if n.children == nil {
 		i, exists := n.find(item.key)
 		if exists {
 			old = n.items[i].value
-			item.key = n.items[i].key // keep the equal string that other places have already
+			item.key = n.items[i].key // keep the existing string, which is shared with other structures
 			n.items[i] = item
 			return old, right
 		}
@@ -225,8 +229,8 @@ func withRoom[E any](s []E) []E {
 	return append(make([]E, 0, min(2*len(s)+1, maxTreeNode+1)), s...)
 }
 
-// splitAt returns where a node with n elements is divided, of which the one at place i is new. If the new
-// one is the highest of the tree, more such ones will probably follow, and the lower node stays full.
+// splitAt returns where to split a node of n elements, of which the one at index i is new. If that is the tree's
+// highest key, ascending inserts will probably continue, so the lower node stays full.
 func splitAt(i, n int, last bool) int {
 	if last && i == n-1 {
 		return n - 1
@@ -247,7 +251,7 @@ func (t *Tree[V]) Delete(key string) (old V) {
 	return old
 }
 
-// remove is Delete below a node that the tree owns.
+// remove is Delete within a node that the tree owns.
 func (t *Tree[V]) remove(n *treeNode[V], key string) (old V) {
 	if n.children == nil {
 		if i, exists := n.find(key); exists {
@@ -267,9 +271,8 @@ func (t *Tree[V]) remove(n *treeNode[V], key string) (old V) {
 	return old
 }
 
-// merge joins the child at place i with the one before it if one of them is empty, or if both together fill
-// a node by half at most. So the tree has few nodes that are almost empty, and a node is seldom divided soon
-// after it was joined.
+// merge joins child i with its left sibling if either is empty, or if together they fill at most half a node. This
+// keeps nearly empty nodes rare, without causing a split soon after a merge.
 func (t *Tree[V]) merge(n *treeNode[V], i int) {
 	if i == 0 || i >= len(n.children) {
 		return
@@ -286,4 +289,95 @@ func (t *Tree[V]) merge(n *treeNode[V], i int) {
 	left.newest = max(left.newest, right.newest)
 	left.keys += right.keys
 	n.children = slices.Delete(n.children, i, i+1)
+}
+
+// Cursor iterates in key order over the items of a tree that are under a prefix, skipping those below a revision.
+// The tree must not change during the iteration, so use a copy or hold a lock.
+type Cursor[V any] struct {
+	prefix      string
+	minRevision uint64 // lowest revision of the items that the cursor returns
+	path        []treePlace[V]
+}
+
+// treePlace is a cursor's next position within a node.
+type treePlace[V any] struct {
+	node *treeNode[V]
+	next int
+}
+
+// From returns a cursor positioned at the first key under prefix that is not below start. It skips items with
+// revisions below minRevision.
+func (t *Tree[V]) From(prefix, start string, minRevision uint64) *Cursor[V] {
+	c := &Cursor[V]{prefix: prefix, minRevision: minRevision}
+	start = max(start, prefix)
+	for n := t.root; n != nil; {
+		if n.children == nil {
+			i, _ := n.find(start)
+			c.path = append(c.path, treePlace[V]{n, i})
+			break
+		}
+		i := n.child(start)
+		c.path = append(c.path, treePlace[V]{n, i + 1})
+		if n.children[i].newest < minRevision {
+			break
+		}
+		n = n.children[i].node
+	}
+	return c
+}
+
+// Next returns the next value. It returns false at the end, or when the budget in steps is used up. Each step
+// takes a few nanoseconds and decrements the budget.
+func (c *Cursor[V]) Next(steps *int) (value V, ok bool) {
+	for len(c.path) > 0 && *steps > 0 {
+		at := &c.path[len(c.path)-1]
+		*steps--
+		switch {
+		case at.next >= at.node.size():
+			c.path = c.path[:len(c.path)-1]
+		case at.node.children != nil:
+			child := &at.node.children[at.next]
+			at.next++
+			if child.newest < c.minRevision {
+				continue
+			}
+			if c.pastPrefix(child.low) {
+				c.path = nil
+				continue
+			}
+			c.path = append(c.path, treePlace[V]{child.node, 0})
+		default:
+			item := &at.node.items[at.next]
+			at.next++
+			if item.revision < c.minRevision {
+				continue
+			}
+			if c.pastPrefix(item.key) {
+				c.path = nil
+				continue
+			}
+			return item.value, true
+		}
+	}
+	return value, false
+}
+
+// Key returns the key of the value that Next last returned.
+func (c *Cursor[V]) Key() string {
+	at := c.path[len(c.path)-1]
+	return at.node.items[at.next-1].key
+}
+
+// All iterates like a cursor with no step budget.
+func (t *Tree[V]) All(prefix, start string, minRevision uint64) iter.Seq2[string, V] {
+	return func(yield func(string, V) bool) {
+		c, steps := t.From(prefix, start, minRevision), math.MaxInt
+		for v, ok := c.Next(&steps); ok && yield(c.Key(), v); v, ok = c.Next(&steps) {
+		}
+	}
+}
+
+// pastPrefix reports whether key sorts after every key under the prefix.
+func (c *Cursor[V]) pastPrefix(key string) bool {
+	return key > c.prefix && !strings.HasPrefix(key, c.prefix)
 }

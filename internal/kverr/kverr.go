@@ -16,7 +16,7 @@ var (
 	ErrQuotaExceeded = errors.New("watchcast: the store is full")
 )
 
-// New returns an error with its own text that matches is in [errors.Is].
+// New returns an error with the given text that [errors.Is] matches with is.
 func New(text string, is error) error { return &named{text, is} }
 
 type named struct {

@@ -73,7 +73,7 @@ func NKey(path string) (natsgo.Option, error) {
 	}, nil
 }
 
-// publicKey returns the public key for the seed in a file, which must be that of a user.
+// publicKey returns the public key for the seed in a file, which must be a user's seed.
 func publicKey(path string) (string, error) {
 	pair, err := keyPair(path)
 	if err != nil {

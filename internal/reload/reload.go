@@ -14,7 +14,7 @@ import (
 // Period is the minimum time between two reads by [Value.Get].
 const Period = time.Second
 
-// Value is the content of some files, or their last valid content.
+// Value holds the last valid content of some files.
 type Value[T any] struct {
 	name string // for the log
 	read func() (T, error)
@@ -25,8 +25,8 @@ type Value[T any] struct {
 	at   time.Time // when the files were last read
 }
 
-// New returns a Value whose content, first, the caller has just read. If a later read fails, the
-// log says that the new name cannot be used.
+// New returns a Value with the content first, which the caller has just read. If a later read fails, the log line
+// refers to the content by name.
 func New[T any](name string, first T, read func() (T, error), log *slog.Logger) *Value[T] {
 	return &Value[T]{name: name, read: read, log: log, last: first, at: time.Now()}
 }
@@ -39,7 +39,7 @@ func (v *Value[T]) Get() T {
 		defer v.mu.Unlock()
 		return v.last
 	}
-	v.at = time.Now() // so that other callers use the last content meanwhile
+	v.at = time.Now() // so that other callers use the last content during the read
 	v.mu.Unlock()
 	return v.Read()
 }
@@ -62,7 +62,7 @@ func (v *Value[T]) Read() T {
 	return last
 }
 
-// certificate returns the certificate of a content that has one.
+// certificate returns the certificate in content, or nil.
 func certificate(content any) *x509.Certificate {
 	switch c := content.(type) {
 	case *tls.Config:

@@ -19,12 +19,12 @@ import (
 // ErrEncoding is returned for text whose encoding cannot be determined reliably.
 var ErrEncoding = errors.New("it is not UTF-8 text; save it as UTF-8")
 
-// longest is the maximum size of a file, in bytes, so that a device or a large file given by
-// mistake is not read completely.
-const longest = 16 << 20
+// maxSize is the maximum size of a file in bytes, so that a device or a large file passed by mistake is not read
+// completely.
+const maxSize = 16 << 20
 
-// Read returns the text of a file in UTF-8 ([Decode]), with line feeds as line ends and without
-// blanks at the ends of lines. The error names the file.
+// Read returns the text of a file in UTF-8 ([Decode]), with LF newlines and without trailing spaces or tabs. The
+// error includes the path.
 func Read(path string) ([]byte, error) {
 	data, err := read(path)
 	if err != nil {
@@ -34,11 +34,11 @@ func Read(path string) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
-	return lines(text), nil
+	return normalizeLines(text), nil
 }
 
-// lines replaces all line ends by line feeds and removes blanks before them.
-func lines(text []byte) []byte {
+// normalizeLines converts all newlines to LF, and removes the spaces and tabs before them.
+func normalizeLines(text []byte) []byte {
 	return bytes.TrimRight(lineEnd.ReplaceAll(text, []byte("\n")), " \t")
 }
 
@@ -50,9 +50,9 @@ func read(path string) ([]byte, error) {
 		return nil, err
 	}
 	defer f.Close()
-	data, err := io.ReadAll(io.LimitReader(f, longest+1))
-	if err == nil && len(data) > longest {
-		err = fmt.Errorf("%s is larger than %d bytes; is it the right file?", path, longest)
+	data, err := io.ReadAll(io.LimitReader(f, maxSize+1))
+	if err == nil && len(data) > maxSize {
+		err = fmt.Errorf("%s is larger than %d bytes; is it the right file?", path, maxSize)
 	}
 	return data, err
 }
@@ -61,7 +61,7 @@ func read(path string) ([]byte, error) {
 // byte order mark. For anything else it returns [ErrEncoding]. If nothing has to be changed, it
 // returns data itself.
 func Decode(data []byte) ([]byte, error) {
-	text := unmarked(data)
+	text := stripBOM(data)
 	// ASCII text in UTF-16 without a mark is valid UTF-8, but contains zero bytes. If UTF-16
 	// text ends in the middle of a character, decoding adds a replacement character.
 	if !utf8.Valid(text) || bytes.IndexByte(text, 0) >= 0 || len(text) != len(data) && bytes.ContainsRune(text, utf8.RuneError) {
@@ -70,9 +70,9 @@ func Decode(data []byte) ([]byte, error) {
 	return text, nil
 }
 
-// unmarked is like Decode, but accepts any bytes, because comments in a certificate file may
-// have another encoding than the rest.
-func unmarked(data []byte) []byte {
+// stripBOM is like Decode, but accepts any bytes, because comments in a certificate file may use a different
+// encoding from the rest.
+func stripBOM(data []byte) []byte {
 	text, _, err := transform.Bytes(unicode.BOMOverride(transform.Nop), data)
 	if err != nil {
 		return data

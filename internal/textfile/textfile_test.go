@@ -52,9 +52,9 @@ func write(t *testing.T, data []byte) string {
 	return path
 }
 
-// TestSavedInOtherWays checks that a file is read the same in any form in which an editor saves
+// TestFileEncodings checks that a file is read the same in any form in which an editor saves
 // it.
-func TestSavedInOtherWays(t *testing.T) {
+func TestFileEncodings(t *testing.T) {
 	for how, data := range saved("first line: ä€😀\nsecond\n") {
 		text, err := Read(write(t, data))
 		if err != nil || strings.Join(strings.Fields(string(text)), " ") != "first line: ä€😀 second" || strings.Count(strings.Trim(string(text), "\n"), "\n") != 1 {
@@ -63,7 +63,7 @@ func TestSavedInOtherWays(t *testing.T) {
 	}
 }
 
-// TestAmbiguousEncoding checks that text in an ambiguous encoding is refused.
+// TestAmbiguousEncoding checks that text in an ambiguous encoding is rejected.
 func TestAmbiguousEncoding(t *testing.T) {
 	for how, data := range map[string][]byte{
 		"a code page":           []byte("M\xfcller"),
@@ -79,9 +79,9 @@ func TestAmbiguousEncoding(t *testing.T) {
 	}
 }
 
-// TestTooLong checks that a very long file is not read completely.
-func TestTooLong(t *testing.T) {
-	if _, err := Read(write(t, bytes.Repeat([]byte("x"), longest+1))); err == nil || !strings.Contains(err.Error(), "is it the right file?") {
+// TestOversizedFile checks that a very long file is not read completely.
+func TestOversizedFile(t *testing.T) {
+	if _, err := Read(write(t, bytes.Repeat([]byte("x"), maxSize+1))); err == nil || !strings.Contains(err.Error(), "is it the right file?") {
 		t.Errorf("error is %v", err)
 	}
 }
@@ -103,9 +103,9 @@ func newCert(t *testing.T) (cert, private []byte) {
 	return cert, private
 }
 
-// TestCertificateAsSaved checks that PEM files are read in any form in which an editor saves
+// TestCertificateEncodings checks that PEM files are read in any form in which an editor saves
 // them, with comments in any encoding.
-func TestCertificateAsSaved(t *testing.T) {
+func TestCertificateEncodings(t *testing.T) {
 	der, private := newCert(t)
 	encode := func(kind string, der []byte) string {
 		return string(pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der}))
@@ -126,8 +126,8 @@ func TestCertificateAsSaved(t *testing.T) {
 	}
 }
 
-// TestLockedKey checks that a key with a passphrase is refused with this reason, in both formats.
-func TestLockedKey(t *testing.T) {
+// TestEncryptedKey checks that a key with a passphrase is rejected with this reason, in both formats.
+func TestEncryptedKey(t *testing.T) {
 	der, _ := newCert(t)
 	cert := write(t, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}))
 	for _, text := range []string{

@@ -21,14 +21,14 @@ func KeyPair(cert, key string) (tls.Certificate, error) {
 		return tls.Certificate{}, err
 	}
 	pair, err := tls.X509KeyPair(certPEM, keyPEM)
-	if err != nil && locked(keyPEM) {
+	if err != nil && isEncrypted(keyPEM) {
 		return pair, fmt.Errorf("the key in %s is protected by a passphrase, which cannot be entered on restart; save it without one: openssl pkey -in %s -out NEW", key, key)
 	}
 	return pair, err
 }
 
-// locked reports whether a PEM file has a private key that is encrypted with a passphrase.
-func locked(text []byte) bool {
+// isEncrypted reports whether a PEM file contains a private key that is encrypted with a passphrase.
+func isEncrypted(text []byte) bool {
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
 		if strings.HasPrefix(block.Type, "ENCRYPTED ") || block.Headers["DEK-Info"] != "" {
 			return true
@@ -43,7 +43,7 @@ func readPEM(path string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	return lines(unmarked(data)), nil
+	return normalizeLines(stripBOM(data)), nil
 }
 
 // Certificates returns the text of a PEM file with certificates. It returns an error if the file
@@ -70,7 +70,7 @@ func CertPool(path string) (*x509.CertPool, error) {
 	return pool, nil
 }
 
-// CheckDates returns an error if clients refuse a certificate because of its dates.
+// CheckDates returns an error if a certificate has expired or is not valid yet.
 func CheckDates(pair tls.Certificate) error {
 	switch now, leaf := time.Now(), pair.Leaf; {
 	case now.After(leaf.NotAfter):

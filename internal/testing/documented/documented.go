@@ -11,7 +11,7 @@ import (
 type Page struct {
 	t    *testing.T
 	name string
-	text string // with a single blank for each sequence of white space
+	text string // with each run of whitespace collapsed to one space
 }
 
 // Open reads a page.

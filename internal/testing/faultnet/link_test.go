@@ -42,7 +42,7 @@ func dial(t *testing.T, k *Link) net.Conn {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { c.Close() })
-	if err := c.SetDeadline(time.Now().Add(wait.Patience)); err != nil {
+	if err := c.SetDeadline(time.Now().Add(wait.Timeout)); err != nil {
 		t.Fatal(err)
 	}
 	return c
@@ -75,9 +75,9 @@ func TestLinkDelays(t *testing.T) {
 	}
 }
 
-// TestLinkIsSlow: a sender blocks after a while on a slow link. When the link is healed, everything
+// TestLinkThrottles: a sender blocks after a while on a slow link. When the link is healed, everything
 // arrives.
-func TestLinkIsSlow(t *testing.T) {
+func TestLinkThrottles(t *testing.T) {
 	t.Parallel()
 	k := NewLink(t, echo(t))
 	k.Slow(1<<10, 0)
@@ -113,9 +113,9 @@ func TestLinkIsSlow(t *testing.T) {
 	wait.Eventually(t, "all has come that was sent", func() bool { return came.Load() == int64(sent) })
 }
 
-// TestLinkOfOneDirection: one direction is held, including the end of the connection, while the other
+// TestLinkStallsOneDirection: one direction is held, including the end of the connection, while the other
 // works. The held bytes arrive later, or are lost with the connection.
-func TestLinkOfOneDirection(t *testing.T) {
+func TestLinkStallsOneDirection(t *testing.T) {
 	t.Parallel()
 	for _, healed := range []bool{true, false} {
 		k := NewLink(t, echo(t))

@@ -27,10 +27,9 @@ func init() { claimed.block = rand.IntN(blocks) } // so that few blocks have to 
 // ErrNone is returned if no port is free.
 var ErrNone = errors.New("freeport: no port is free")
 
-// Find returns a loopback address with a free port. The system does not assign this port
-// automatically, and Find does not return it again, neither in this process nor in another one while
-// this one runs. So no other connection or listener takes the port before it is used, or while a node
-// that uses it is restarted.
+// Find returns a loopback address with a free port. The system does not assign this port automatically, and Find
+// does not return it again in any process while this one runs, so nothing else takes the port before it is used or
+// while its node restarts.
 func Find() (string, error) {
 	claimed.Lock()
 	defer claimed.Unlock()

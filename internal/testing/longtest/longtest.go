@@ -1,6 +1,6 @@
-// Package longtest decides how long the long tests run. By default, as in go test ./..., they
-// run for a short time, with random choices each time. If [Variable] is set, as in make check,
-// they run completely. It also lets tests that mostly wait run beside each other.
+// Package longtest controls the length of long tests. By default, as in go test ./..., they run a short random
+// sample. If [Variable] is set, as in make check, they run at full length. The package also lets tests that mostly
+// wait run concurrently.
 package longtest
 
 import (
@@ -12,13 +12,13 @@ import (
 	"testing"
 )
 
-// Variable is the environment variable that makes long tests run completely.
+// Variable is the environment variable that makes long tests run at full length.
 const Variable = "WATCHCAST_TEST_LONG"
 
-// On reports whether long tests run completely.
+// On reports whether long tests run at full length.
 func On() bool { return os.Getenv(Variable) != "" }
 
-// Pick returns long if long tests run completely, otherwise short.
+// Pick returns long if long tests run at full length, and otherwise short.
 func Pick[T any](short, long T) T {
 	if On() {
 		return long
@@ -26,23 +26,26 @@ func Pick[T any](short, long T) T {
 	return short
 }
 
-// Some returns the first n cases of a test with many similar ones, or all of them if long tests
-// run completely.
+// Some returns the first n of many similar test cases, or all of them if long tests run at full length.
 func Some[T any](n int, cases []T) []T { return cases[:Pick(min(n, len(cases)), len(cases))] }
 
-// AtOnce lets this many parallel tests of a package run for each processor, because they mostly wait: for processes,
-// elections and disks. TestMain calls it before the flags are parsed, so a -parallel on the command line takes precedence.
-func AtOnce(perProcessor int) {
-	if err := flag.Set("test.parallel", strconv.Itoa(perProcessor*runtime.GOMAXPROCS(0))); err != nil {
+// SetParallel lets a package run this many parallel tests per core, because they mostly wait for processes,
+// elections and disks. TestMain calls it before the flags are parsed, so -parallel on the command line takes
+// precedence.
+func SetParallel(perCore int) {
+	if err := flag.Set("test.parallel", strconv.Itoa(perCore*runtime.GOMAXPROCS(0))); err != nil {
 		panic(err) // only outside of a test
 	}
 }
 
-// Subtests runs subtests at the same time. It is for those that mostly wait: together they take one place among the
-// parallel tests. With t.Parallel each would take a place of its own, and would start only after all top-level tests
-// have started. The test must call Wait before it returns.
+// Subtests runs subtests that mostly wait concurrently, within one slot of the parallel tests. With t.Parallel
+// each would take its own slot, and would start only after all top-level tests have started. The test must call
+// Wait before it returns.
 type Subtests struct{ sync.WaitGroup }
 
 func (s *Subtests) Run(t *testing.T, name string, f func(*testing.T)) {
 	s.Go(func() { t.Run(name, f) })
 }
+
+// AtOnce is the former name of SetParallel.
+func AtOnce(perCore int) { SetParallel(perCore) }

@@ -26,9 +26,8 @@ type Disk struct {
 	t testing.TB
 }
 
-// script mounts and unmounts file systems. It reads one command a line and answers each with one
-// line, which is empty if the command succeeded. It ends when its standard input is closed,
-// which happens when the test's process ends for any reason.
+// script mounts and unmounts file systems. It reads one command per line and replies to each with one line, which
+// is empty on success. It exits when its standard input is closed, which happens however the test's process exits.
 const script = `while read -r what size at; do
 	case $what in
 	mount) said=$(mount -t tmpfs -o "size=$size,mode=0700" none "$at" 2>&1) ;;
@@ -79,9 +78,9 @@ func (h *holder) do(what string, size int64, at string) error {
 	if _, err := fmt.Fprintln(h.in, what, size, at); err != nil {
 		return err
 	}
-	said, err := h.out.ReadString('\n')
-	if said = strings.TrimSpace(said); err == nil && said != "" {
-		err = errors.New(said)
+	reply, err := h.out.ReadString('\n')
+	if reply = strings.TrimSpace(reply); err == nil && reply != "" {
+		err = errors.New(reply)
 	}
 	return err
 }
@@ -114,7 +113,7 @@ func New(t testing.TB, size int64) *Disk {
 func (d *Disk) ballast() string { return filepath.Join(d.Dir, "ballast") }
 
 // Fill writes to the ballast until at most the given number of bytes is free, rounded to pages.
-func (d *Disk) Fill(but int64) {
+func (d *Disk) Fill(leave int64) {
 	d.t.Helper()
 	f, err := os.OpenFile(d.ballast(), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
 	if err != nil {
@@ -122,14 +121,14 @@ func (d *Disk) Fill(but int64) {
 	}
 	defer f.Close()
 	free := d.Free()
-	if info, err := f.Stat(); err == nil && free > but {
-		// Reserving is faster than writing. If another process takes some of the space meanwhile, this
-		// has no effect, and the loop writes everything.
-		unix.Fallocate(int(f.Fd()), 0, info.Size(), free-but)
+	if info, err := f.Stat(); err == nil && free > leave {
+		// Reserving is faster than writing. If another process takes some of the space in the meantime, this has
+		// no effect, and the loop writes everything.
+		unix.Fallocate(int(f.Fd()), 0, info.Size(), free-leave)
 		free = d.Free()
 	}
-	for page := make([]byte, 4096); free > but; free = d.Free() {
-		switch _, err := f.Write(page[:min(int64(len(page)), free-but)]); {
+	for page := make([]byte, 4096); free > leave; free = d.Free() {
+		switch _, err := f.Write(page[:min(int64(len(page)), free-leave)]); {
 		case errors.Is(err, unix.ENOSPC):
 			return // the disk is full, although some bytes are reported as free
 		case err != nil:

@@ -1,4 +1,4 @@
-// Package wait has the one polling loop and the one time limit that tests use to wait for a condition.
+// Package wait provides the polling loop and the timeout that tests use to wait for a condition.
 package wait
 
 import (
@@ -9,12 +9,12 @@ import (
 	"time"
 )
 
-// Patience limits each wait. All should take milliseconds.
-const Patience = 30 * time.Second
+// Timeout limits each wait. Waits normally take milliseconds.
+const Timeout = 30 * time.Second
 
-// Bounded returns a context that ends after Patience.
+// Bounded returns a context that ends after Timeout.
 func Bounded(t testing.TB) context.Context {
-	ctx, cancel := context.WithTimeout(context.Background(), Patience)
+	ctx, cancel := context.WithTimeout(context.Background(), Timeout)
 	t.Cleanup(cancel)
 	return ctx
 }
@@ -24,7 +24,7 @@ func Logger(t testing.TB) *slog.Logger {
 	return slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelWarn}))
 }
 
-// Within returns the result of f. It fails the test if f does not return within Patience.
+// Within returns the result of f. It fails the test if f does not return within Timeout.
 func Within[T any](t testing.TB, what string, f func() T) T {
 	t.Helper()
 	done := make(chan T, 1)
@@ -32,33 +32,33 @@ func Within[T any](t testing.TB, what string, f func() T) T {
 	select {
 	case v := <-done:
 		return v
-	case <-time.After(Patience):
-		t.Fatalf("%s did not return within %v", what, Patience)
+	case <-time.After(Timeout):
+		t.Fatalf("%s did not return within %v", what, Timeout)
 		panic("unreachable")
 	}
 }
 
-// Eventually polls a condition that nothing signals, for up to Patience. Time during which the machine
-// did not run this process does not count, because nodes lose their leader in each pause that is longer
-// than a lease.
+// Eventually polls a condition that nothing signals, for up to Timeout. Time during which the host did not run
+// this process does not count, because nodes lose their leader in any pause that is longer than a lease.
 func Eventually(t testing.TB, what string, condition func() bool) {
 	t.Helper()
 	const period = 5 * time.Millisecond
-	deadline := time.Now().Add(Patience)
-	for asked := time.Now(); !condition(); asked = time.Now() {
+	deadline := time.Now().Add(Timeout)
+	for polled := time.Now(); !condition(); polled = time.Now() {
 		began := time.Now()
 		if began.After(deadline) {
-			t.Fatalf("not within %v: %s", Patience, what)
+			t.Fatalf("not within %v: %s", Timeout, what)
 		}
-		pause := max(period, min(4*began.Sub(asked), 20*period)) // leaves processors to the nodes if the condition needs them
+		pause := max(period, min(4*began.Sub(polled), 20*period)) // an expensive condition must leave CPU time to the nodes
 		time.Sleep(pause)
 		deadline = deadline.Add(time.Since(began) - pause)
 	}
 }
 
-// Retry is for checks that a busy machine can fail by chance, because they depend on a real timer: a lease that has to be
-// renewed, or a fast path that has to beat a timeout. It fails the test if attempt returns an error five times in a row.
-// Broken code must make every attempt fail. Prefer testing/synctest or an injected clock where possible.
+// Retry is for checks that a busy host can fail by chance, because they depend on a real timer: a lease that has
+// to be renewed, or a fast path that has to beat a timeout. It fails the test if attempt returns an error five
+// times in a row. Broken code must make every attempt fail. Prefer testing/synctest or an injected clock where
+// possible.
 func Retry(t testing.TB, attempt func() error) {
 	t.Helper()
 	const attempts = 5
@@ -82,3 +82,6 @@ func Faster(t testing.TB, what string, limit time.Duration, attempt func() time.
 		return nil
 	})
 }
+
+// Patience is the former name of Timeout.
+const Patience = Timeout

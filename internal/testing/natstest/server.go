@@ -14,7 +14,7 @@ import (
 // StartBroker is like [Serve], with settings for tests whose subscribers may be slow.
 func StartBroker(t testing.TB, change ...func(*server.Options)) (s *server.Server, stop func()) {
 	t.Helper()
-	o := &server.Options{MaxPending: 256 << 20, WriteDeadline: Patience}
+	o := &server.Options{MaxPending: 256 << 20, WriteDeadline: Timeout}
 	onLoopback(o) // change may copy o for a reload
 	for _, f := range change {
 		f(o)
@@ -27,16 +27,16 @@ func StartBroker(t testing.TB, change ...func(*server.Options)) (s *server.Serve
 func Serve(t testing.TB, o *server.Options) (s *server.Server, stop func()) {
 	t.Helper()
 	onLoopback(o)
-	for late := time.Now().Add(Patience); ; {
+	for deadline := time.Now().Add(Timeout); ; {
 		s, stop, fatal := serve(t, o)
 		if fatal == "" {
 			t.Cleanup(stop)
 			return s, stop
 		}
 		stop()
-		// A child process that the test has just started can hold the port of a broker that has ended.
-		if !strings.Contains(fatal, syscall.EADDRINUSE.Error()) || time.Now().After(late) {
-			t.Fatalf("the broker does not listen: %s", fatal)
+		// A child process that the test has just started can still hold a stopped server's port.
+		if !strings.Contains(fatal, syscall.EADDRINUSE.Error()) || time.Now().After(deadline) {
+			t.Fatalf("the NATS server is not listening: %s", fatal)
 		}
 	}
 }
@@ -67,14 +67,14 @@ func serve(t testing.TB, o *server.Options) (s *server.Server, stop func(), fata
 		s.WaitForShutdown()
 		wg.Wait()
 	})
-	for late := time.Now().Add(Patience); !s.ReadyForConnections(10 * time.Millisecond); {
+	for deadline := time.Now().Add(Timeout); !s.ReadyForConnections(10 * time.Millisecond); {
 		select {
 		case fatal = <-log:
 			return s, stop, fatal
 		default:
 		}
-		if time.Now().After(late) {
-			return s, stop, fmt.Sprintf("not within %v", Patience)
+		if time.Now().After(deadline) {
+			return s, stop, fmt.Sprintf("not within %v", Timeout)
 		}
 	}
 	return s, stop, ""
