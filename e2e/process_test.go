@@ -29,7 +29,7 @@ func mustMatch(t *testing.T, what, text, pattern string) []string {
 }
 
 // patience bounds each wait. All should take milliseconds.
-const patience = wait.Patience
+const patience = wait.Timeout
 
 // bin is the directory of the binaries.
 var bin = os.Getenv("PROGRAMS")

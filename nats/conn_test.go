@@ -81,7 +81,7 @@ func TestProgressOfEachConnection(t *testing.T) {
 		if err := conn.Publish(inbox, []byte("x")); err != nil {
 			t.Fatal(err)
 		}
-		if err := conn.FlushTimeout(natstest.Patience); err != nil {
+		if err := conn.FlushTimeout(natstest.Timeout); err != nil {
 			t.Fatal(err)
 		}
 		if linkProgress(conn) == before {

@@ -22,12 +22,12 @@ func TestForeignPeerIsDroppedOnLearningCluster(t *testing.T) {
 	c.Port.Raft.Open()
 	other := clustertest.Stranger(t, "n2")
 	defer other.Close()
-	conn, err := other.Dial(raft.ServerAddress(c.Port.Raft.Addr().String()), wait.Patience)
+	conn, err := other.Dial(raft.ServerAddress(c.Port.Raft.Addr().String()), wait.Timeout)
 	if err != nil {
 		t.Fatal(err)
 	}
 	node.LearnCluster(c, "this one")
-	if err := conn.SetReadDeadline(time.Now().Add(wait.Patience)); err != nil {
+	if err := conn.SetReadDeadline(time.Now().Add(wait.Timeout)); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := conn.Read(make([]byte, 1)); !errors.Is(err, io.EOF) {

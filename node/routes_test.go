@@ -29,15 +29,15 @@ func bareBroker(t *testing.T, id string, waiting int64, change func(*node.Config
 		t.Fatal(err)
 	}
 	o.Nkeys, o.NoAuthUser, o.NoLog = nil, "", true
-	o.MaxPending, o.WriteDeadline, o.Cluster.PingInterval = waiting, wait.Patience, wait.Patience
+	o.MaxPending, o.WriteDeadline, o.Cluster.PingInterval = waiting, wait.Timeout, wait.Timeout
 	s, err := server.NewServer(o)
 	if err != nil {
 		t.Fatal(err)
 	}
 	go s.Start()
 	t.Cleanup(func() { s.Shutdown(); s.WaitForShutdown() })
-	if !s.ReadyForConnections(wait.Patience) {
-		t.Fatalf("the broker was not ready within %v", wait.Patience)
+	if !s.ReadyForConnections(wait.Timeout) {
+		t.Fatalf("the broker was not ready within %v", wait.Timeout)
 	}
 	return s
 }

@@ -33,7 +33,7 @@ import (
 
 // TestMain fails if a test leaks a goroutine, except for those that wait for Raft after its shutdown; see barrier.
 func TestMain(m *testing.M) {
-	longtest.AtOnce(4)
+	longtest.SetParallel(4)
 	goleak.VerifyTestMain(m, goleak.IgnoreAnyFunction("github.com/hashicorp/raft.(*logFuture).Error"), goleak.IgnoreAnyFunction("github.com/hashicorp/raft.(*deferError).Error"))
 }
 

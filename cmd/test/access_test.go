@@ -77,7 +77,7 @@ func TestUsers(t *testing.T) {
 	n := clitest.StartProcess(t, nil, "--dev", "--http", "off", "--nats", "0.0.0.0:0", "--nats-config", clitest.TempFile(t, "users.conf", oneUser))
 	addr := strings.Replace(strings.TrimPrefix(n.NATSURL(), "nats://"), "0.0.0.0", "127.0.0.1", 1)
 	n.AwaitReady()
-	reply, err := clitest.Dial(t, "nats://app:secret@"+addr).Request("kv.put.k", []byte("v"), wait.Patience)
+	reply, err := clitest.Dial(t, "nats://app:secret@"+addr).Request("kv.put.k", []byte("v"), wait.Timeout)
 	if err != nil || reply.Header.Get("Watch-Rev") == "" {
 		t.Fatalf("the user is not served: %v", err)
 	}

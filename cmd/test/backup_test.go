@@ -27,7 +27,7 @@ import (
 
 func putKey(t *testing.T, conn *natsgo.Conn, key, value string) (revision string) {
 	t.Helper()
-	reply, err := conn.Request("kv.put."+key, []byte(value), wait.Patience)
+	reply, err := conn.Request("kv.put."+key, []byte(value), wait.Timeout)
 	if err != nil || reply.Header.Get(protocol.HeaderRev) == "" {
 		t.Fatalf("put %s: %v, %v", key, err, reply)
 	}
@@ -36,7 +36,7 @@ func putKey(t *testing.T, conn *natsgo.Conn, key, value string) (revision string
 
 func wantKey(t *testing.T, conn *natsgo.Conn, key, value, revision string) {
 	t.Helper()
-	reply, err := conn.Request("kv.get."+key, nil, wait.Patience)
+	reply, err := conn.Request("kv.get."+key, nil, wait.Timeout)
 	if err != nil || string(reply.Data) != value || reply.Header.Get(protocol.HeaderRev) != revision {
 		t.Fatalf("get %s: %v, %q %v; want %q at %s", key, err, reply.Data, reply.Header, value, revision)
 	}
@@ -111,7 +111,7 @@ func TestBackupAndRestore(t *testing.T) {
 	if code != cli.OK || wrong != "" || match == nil || match[1] == match[3] || match[2] != revision {
 		t.Fatalf("restore: exit code %d, printed %q, said %q", code, said, wrong)
 	}
-	if reply, err := conn.Request("kv.get.not.in.backup", nil, wait.Patience); err != nil || reply.Header.Get("Nats-Service-Error-Code") != "404" {
+	if reply, err := conn.Request("kv.get.not.in.backup", nil, wait.Timeout); err != nil || reply.Header.Get("Nats-Service-Error-Code") != "404" {
 		t.Errorf("a key that the backup does not have: %v, %v", err, reply)
 	}
 	for ctx := wait.Bounded(t); len(w.resets) == 0; {
@@ -178,7 +178,7 @@ func TestLastSurvivor(t *testing.T) {
 	conn = clitest.Dial(t, fresh.NATSURL())
 	for i := range 3 {
 		key := fmt.Sprint("k.", i)
-		if reply, err := conn.Request("kv.get."+key, nil, wait.Patience); err != nil || string(reply.Data) != key {
+		if reply, err := conn.Request("kv.get."+key, nil, wait.Timeout); err != nil || string(reply.Data) != key {
 			t.Errorf("%s is %v, %v", key, reply, err)
 		}
 	}

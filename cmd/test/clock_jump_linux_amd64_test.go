@@ -17,7 +17,7 @@ func putFor(t *testing.T, conn *natsgo.Conn, key string, ttl time.Duration) stri
 	t.Helper()
 	m := natsgo.NewMsg("kv.put." + key)
 	m.Header.Set(protocol.HeaderTTL, ttl.String())
-	reply, err := conn.RequestMsg(m, wait.Patience)
+	reply, err := conn.RequestMsg(m, wait.Timeout)
 	if err != nil || reply.Header.Get(protocol.HeaderRev) == "" {
 		t.Fatalf("put %s: %v, %v", key, err, reply)
 	}

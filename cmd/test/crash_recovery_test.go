@@ -51,7 +51,7 @@ func write(conn *natsgo.Conn, writer, many, size int, enough func()) map[string]
 	acknowledged := make(map[string]uint64)
 	for i := 0; ; i++ {
 		key := fmt.Sprintf("crash.%d.%d", writer, i)
-		reply, err := conn.Request("kv.put."+key, valueOf(key, size), wait.Patience)
+		reply, err := conn.Request("kv.put."+key, valueOf(key, size), wait.Timeout)
 		if err != nil {
 			return acknowledged
 		}
@@ -122,7 +122,7 @@ func testCrash(t *testing.T, size int, flags []string) {
 	conn := clitest.Dial(t, external.ClientURL())
 	after := newWitness(t, conn)
 	clitest.StartProcess(t, nil, "--data", dir, "--nats-url", external.ClientURL(), "--http", "off").AwaitReady()
-	reply, err := conn.Request("kv.put.marker", nil, wait.Patience)
+	reply, err := conn.Request("kv.put.marker", nil, wait.Timeout)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -136,7 +136,7 @@ func testCrash(t *testing.T, size int, flags []string) {
 	for _, acknowledged := range written {
 		for key, revision := range acknowledged {
 			count++
-			got, err := conn.Request("kv.get."+key, nil, wait.Patience)
+			got, err := conn.Request("kv.get."+key, nil, wait.Timeout)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -176,7 +176,7 @@ func TestCrashWithoutRecord(t *testing.T) {
 		cases.Run(t, name, func(t *testing.T) {
 			dir := t.TempDir()
 			first := clitest.StartProcess(t, nil, clitest.NodeArgs(dir)...)
-			reply, err := clitest.Dial(t, first.NATSURL()).Request("kv.put.k", []byte("v"), wait.Patience)
+			reply, err := clitest.Dial(t, first.NATSURL()).Request("kv.put.k", []byte("v"), wait.Timeout)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -196,7 +196,7 @@ func TestCrashWithoutRecord(t *testing.T) {
 			conn := clitest.Dial(t, second.NATSURL())
 			w := newWitness(t, conn)
 			second.AwaitReady()
-			if reply, err = conn.Request("kv.put.k", []byte("w"), wait.Patience); err != nil {
+			if reply, err = conn.Request("kv.put.k", []byte("w"), wait.Timeout); err != nil {
 				t.Fatal(err)
 			}
 			next, err := strconv.ParseUint(reply.Header.Get(protocol.HeaderRev), 10, 64)
@@ -232,7 +232,7 @@ func TestLogEndsBelowRecord(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	first := clitest.StartProcess(t, nil, clitest.NodeArgs(dir)...)
-	if _, err := clitest.Dial(t, first.NATSURL()).Request("kv.put.k", []byte("v"), wait.Patience); err != nil {
+	if _, err := clitest.Dial(t, first.NATSURL()).Request("kv.put.k", []byte("v"), wait.Timeout); err != nil {
 		t.Fatal(err)
 	}
 	first.Signal(os.Interrupt)

@@ -53,7 +53,7 @@ func fill(t *testing.T, conn *natsgo.Conn, size int) map[string]uint64 {
 	acknowledged := make(map[string]uint64)
 	for i := 0; ; i++ {
 		key := fmt.Sprintf("fill.%d", i)
-		reply, err := conn.Request("kv.put."+key, valueOf(key, size), wait.Patience)
+		reply, err := conn.Request("kv.put."+key, valueOf(key, size), wait.Timeout)
 		if err != nil {
 			if len(acknowledged) == 0 {
 				t.Fatalf("nothing was acknowledged: %v", err)
@@ -75,7 +75,7 @@ func fill(t *testing.T, conn *natsgo.Conn, size int) map[string]uint64 {
 func wantValues(t *testing.T, conn *natsgo.Conn, acknowledged map[string]uint64, size int) {
 	t.Helper()
 	for key, revision := range acknowledged {
-		got, err := conn.Request("kv.get."+key, nil, wait.Patience)
+		got, err := conn.Request("kv.get."+key, nil, wait.Timeout)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -93,7 +93,7 @@ func TestNoRoomToStart(t *testing.T) {
 	dir := t.TempDir()
 	first := clitest.StartProcess(t, nil, clitest.NodeArgs(dir)...)
 	first.AwaitReady()
-	if _, err := clitest.Dial(t, first.NATSURL()).Request("kv.put.k", []byte("v"), wait.Patience); err != nil {
+	if _, err := clitest.Dial(t, first.NATSURL()).Request("kv.put.k", []byte("v"), wait.Timeout); err != nil {
 		t.Fatal(err)
 	}
 	first.Signal(os.Interrupt)
@@ -112,7 +112,7 @@ func TestNoRoomToStart(t *testing.T) {
 
 	second := clitest.StartProcess(t, nil, clitest.NodeArgs(dir)...)
 	second.AwaitReady()
-	got, err := clitest.Dial(t, second.NATSURL()).Request("kv.get.k", nil, wait.Patience)
+	got, err := clitest.Dial(t, second.NATSURL()).Request("kv.get.k", nil, wait.Timeout)
 	if err != nil || string(got.Data) != "v" {
 		t.Fatalf("what was written before: %v, %v", got, err)
 	}

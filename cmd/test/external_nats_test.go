@@ -53,7 +53,7 @@ func TestBrokerClosesForGood(t *testing.T) {
 	n.AwaitReady()
 	conn := natstest.Connect(t, broker.ClientURL())
 	for i := range 64 { // so that a list has several chunks
-		if _, err := conn.Request("kv.put.k"+strconv.Itoa(i), make([]byte, 4<<10), wait.Patience); err != nil {
+		if _, err := conn.Request("kv.put.k"+strconv.Itoa(i), make([]byte, 4<<10), wait.Timeout); err != nil {
 			t.Fatal(err)
 		}
 	}

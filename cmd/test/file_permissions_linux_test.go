@@ -71,7 +71,7 @@ func TestForbiddenDirectory(t *testing.T) {
 	dir := filepath.Join(publicDir(t), "data")
 	first := startAsNobody(t, clitest.NodeArgs(dir)...)
 	first.AwaitReady()
-	if _, err := clitest.Dial(t, first.NATSURL()).Request("kv.put.k", []byte("v"), wait.Patience); err != nil {
+	if _, err := clitest.Dial(t, first.NATSURL()).Request("kv.put.k", []byte("v"), wait.Timeout); err != nil {
 		t.Fatal(err)
 	}
 	first.Signal(os.Interrupt)
@@ -101,7 +101,7 @@ func TestForbiddenDirectory(t *testing.T) {
 	}
 	second := startAsNobody(t, clitest.NodeArgs(dir)...)
 	second.AwaitReady()
-	got, err := clitest.Dial(t, second.NATSURL()).Request("kv.get.k", nil, wait.Patience)
+	got, err := clitest.Dial(t, second.NATSURL()).Request("kv.get.k", nil, wait.Timeout)
 	if err != nil || string(got.Data) != "v" {
 		t.Fatalf("what was written before: %v, %v", got, err)
 	}

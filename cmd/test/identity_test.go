@@ -87,7 +87,7 @@ func TestOtherClustersDirectory(t *testing.T) {
 	c.WantAll(acknowledged)
 	conn := c.Dial()
 	for key := range foreign {
-		if reply, err := conn.Request("kv.get."+key, nil, wait.Patience); err != nil || reply.Header.Get("Nats-Service-Error-Code") != "404" {
+		if reply, err := conn.Request("kv.get."+key, nil, wait.Timeout); err != nil || reply.Header.Get("Nats-Service-Error-Code") != "404" {
 			t.Fatalf("%s, of the other cluster, is here: %+v, %v", key, reply, err)
 		}
 	}
@@ -232,7 +232,7 @@ func TestSecondProcess(t *testing.T) {
 	if said := second.Stderr.String(); !regexp.MustCompile(`^node: data directory .*another process is using it; stop that process.*\n$`).MatchString(said) {
 		t.Errorf("said %q", said)
 	}
-	reply, err := clitest.Dial(t, first.NATSURL()).Request("kv.put.k", []byte("v"), wait.Patience)
+	reply, err := clitest.Dial(t, first.NATSURL()).Request("kv.put.k", []byte("v"), wait.Timeout)
 	if err != nil || reply.Header.Get(protocol.HeaderRev) == "" {
 		t.Fatalf("the first process does not go on: %v", err)
 	}

@@ -148,7 +148,7 @@ func TestKilledLeaders(t *testing.T) {
 	}
 	all := strings.Join(urls, ",")
 	newClient := func() *nats.Client {
-		client, err := nats.NewClient(nats.ClientOptions{Conn: c.Dial(), Timeout: wait.Patience})
+		client, err := nats.NewClient(nats.ClientOptions{Conn: c.Dial(), Timeout: wait.Timeout})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -17,8 +17,8 @@ func TestMain(m *testing.M) {
 		useTestDNS()
 		cli.Main(server.Node)
 	})
-	os.Setenv("WATCHCAST_HEALTH_TIMEOUT", wait.Patience.String()) // the default is too short for a busy machine
-	longtest.AtOnce(4)
+	os.Setenv("WATCHCAST_HEALTH_TIMEOUT", wait.Timeout.String()) // the default is too short for a busy machine
+	longtest.SetParallel(4)
 	os.Exit(m.Run())
 }
 

@@ -186,7 +186,7 @@ func TestMembersCommandsInterrupted(t *testing.T) {
 		{[]string{"remove", "n1"}, "node remove: interrupted; the change may have been made, see node members\n"},
 		{[]string{"health"}, "node health: interrupted\n"},
 	} {
-		p := clitest.StartProcess(t, nil, append(c.args, "--http", mute.Addr().String(), "--timeout", wait.Patience.String())...)
+		p := clitest.StartProcess(t, nil, append(c.args, "--http", mute.Addr().String(), "--timeout", wait.Timeout.String())...)
 		conn, err := mute.Accept()
 		if err != nil {
 			t.Fatal(err)

@@ -43,7 +43,7 @@ func TestMoreClientsThanFiles(t *testing.T) {
 
 	var guests []*natsgo.Conn
 	for range files {
-		conn, err := natsgo.Connect(p.NATSURL(), natsgo.NoReconnect(), natsgo.Timeout(wait.Patience))
+		conn, err := natsgo.Connect(p.NATSURL(), natsgo.NoReconnect(), natsgo.Timeout(wait.Timeout))
 		if err == nil {
 			guests = append(guests, conn)
 			t.Cleanup(conn.Close)
@@ -119,7 +119,7 @@ func saysFirst(t *testing.T, addr string) string {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	conn.SetDeadline(time.Now().Add(wait.Patience))
+	conn.SetDeadline(time.Now().Add(wait.Timeout))
 	said, err := io.ReadAll(conn)
 	if err != nil {
 		t.Errorf("the connection is not closed: %v, after %q", err, said)
@@ -135,7 +135,7 @@ func ask(t *testing.T, addr, path string) net.Conn {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { conn.Close() })
-	conn.SetDeadline(time.Now().Add(wait.Patience))
+	conn.SetDeadline(time.Now().Add(wait.Timeout))
 	fmt.Fprintf(conn, "GET %s HTTP/1.1\r\nHost: localhost\r\n\r\n", path)
 	resp, err := http.ReadResponse(bufio.NewReader(conn), nil)
 	if err != nil {

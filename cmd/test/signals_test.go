@@ -21,7 +21,7 @@ func TestStop(t *testing.T) {
 		p := clitest.StartProcess(t, nil, clitest.NodeArgs(dir)...)
 		conn := clitest.Dial(t, p.NATSURL())
 		p.AwaitReady()
-		if _, err := conn.Request("kv.put."+s.String(), []byte("kept"), wait.Patience); err != nil {
+		if _, err := conn.Request("kv.put."+s.String(), []byte("kept"), wait.Timeout); err != nil {
 			t.Fatal(err)
 		}
 		p.Signal(s)
@@ -33,7 +33,7 @@ func TestStop(t *testing.T) {
 	conn := clitest.Dial(t, p.NATSURL())
 	p.AwaitReady()
 	for _, s := range []os.Signal{os.Interrupt, syscall.SIGTERM} {
-		got, err := conn.Request("kv.get."+s.String(), nil, wait.Patience)
+		got, err := conn.Request("kv.get."+s.String(), nil, wait.Timeout)
 		if err != nil || string(got.Data) != "kept" {
 			t.Fatalf("%v: %v, %q", s, err, got.Data)
 		}

@@ -31,7 +31,7 @@ func TestSupervisorIsTold(t *testing.T) {
 	t.Cleanup(func() { systemd.Close() })
 	n1, n2 := freeport.Address(t), freeport.Address(t)
 	p := clitest.StartProcess(t, []string{"NOTIFY_SOCKET=" + socket}, clitest.NodeArgs(t.TempDir(), "--id=n1", "--raft="+n1, "--peers=n1="+n1+",n2="+n2)...)
-	if err := systemd.SetReadDeadline(time.Now().Add(wait.Patience)); err != nil {
+	if err := systemd.SetReadDeadline(time.Now().Add(wait.Timeout)); err != nil {
 		t.Fatal(err)
 	}
 	said := make([]byte, 100)

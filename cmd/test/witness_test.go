@@ -74,7 +74,7 @@ func (w *witness) until(revision uint64) {
 		case m := <-w.messages:
 			w.record(m)
 		case <-ctx.Done():
-			w.t.Fatalf("revision %d was not published within %v", revision, wait.Patience)
+			w.t.Fatalf("revision %d was not published within %v", revision, wait.Timeout)
 		}
 	}
 }

@@ -14,7 +14,7 @@ func TestMain(m *testing.M) {
 		countSignals()
 	}
 	clitest.RunAsProgram(main)
-	longtest.AtOnce(8)
+	longtest.SetParallel(8)
 	os.Exit(m.Run())
 }
 

@@ -63,7 +63,7 @@ func Text(value []byte) []byte {
 	}
 	value = bytes.TrimSpace(value)
 	var text string
-	if jsonerr.HalfCharacter(value) != "" || json.Unmarshal(value, &text) != nil {
+	if jsonerr.UnpairedSurrogate(value) != "" || json.Unmarshal(value, &text) != nil {
 		return value
 	}
 	return []byte(text)

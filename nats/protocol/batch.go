@@ -102,7 +102,7 @@ func DecodeBatch(data []byte) ([]Operation, error) {
 	if err != nil {
 		return nil, err
 	}
-	if half := jsonerr.HalfCharacter(data); half != "" {
+	if half := jsonerr.UnpairedSurrogate(data); half != "" {
 		return nil, &Error{CodeBadRequest, fmt.Sprintf("the batch contains %s, an unpaired surrogate; send binary values as base64, and write other bytes of a key as %%FF, for example", half)}
 	}
 	operations := make([]Operation, len(wire))

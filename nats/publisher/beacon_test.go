@@ -197,7 +197,7 @@ func newLeaderBridge(t *testing.T, after uint64) *bridge {
 func (b *bridge) silence() { b.heardAgo(AckPatience + time.Millisecond) }
 
 // present makes the leader wait for the other nodes until the test ends, even if they acknowledge nothing.
-func (b *bridge) present() { b.heardAgo(-natstest.Patience) }
+func (b *bridge) present() { b.heardAgo(-natstest.Timeout) }
 
 // heardAgo sets the time of the last acknowledgements of the other nodes.
 func (b *bridge) heardAgo(d time.Duration) {

@@ -121,7 +121,7 @@ func (c *Cluster) WantAll(acknowledged map[string]uint64) {
 		m := natsgo.NewMsg("kv.stale.get." + key)
 		m.Header.Set(protocol.HeaderMinRev, fmt.Sprint(last))
 		for range 2 * len(c.Nodes) { // any node may answer
-			reply, err := conn.RequestMsg(m, wait.Patience)
+			reply, err := conn.RequestMsg(m, wait.Timeout)
 			if err != nil || reply.Header.Get(protocol.HeaderRev) != fmt.Sprint(revision) {
 				c.T.Fatalf("the acknowledged write of %s at %d is lost: %v, %+v", key, revision, err, reply)
 			}

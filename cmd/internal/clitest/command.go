@@ -23,7 +23,7 @@ func StartReading(t *testing.T, command ReadingCommand, stdin io.Reader, url str
 }
 
 // Timeout bounds each wait. It only matters when a test fails.
-const Timeout = wait.Patience
+const Timeout = wait.Timeout
 
 // Buffer is a buffer that is safe for concurrent use.
 type Buffer = natstest.LogBuffer

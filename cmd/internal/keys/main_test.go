@@ -8,6 +8,6 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	longtest.AtOnce(8)
+	longtest.SetParallel(8)
 	os.Exit(m.Run())
 }

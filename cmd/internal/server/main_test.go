@@ -11,6 +11,6 @@ import (
 
 func TestMain(m *testing.M) {
 	clitest.RunAsProgram(func() { cli.Main(Node) })
-	longtest.AtOnce(4)
+	longtest.SetParallel(4)
 	os.Exit(m.Run())
 }

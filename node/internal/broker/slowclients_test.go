@@ -42,15 +42,15 @@ func slowServer(t *testing.T, maxPayload int) *Broker {
 	if err != nil {
 		t.Fatal(err)
 	}
-	settings.Nkeys, settings.NoAuthUser, settings.NoLog, settings.WriteDeadline = nil, "", true, wait.Patience
+	settings.Nkeys, settings.NoAuthUser, settings.NoLog, settings.WriteDeadline = nil, "", true, wait.Timeout
 	s, err := server.NewServer(settings)
 	if err != nil {
 		t.Fatal(err)
 	}
 	go s.Start()
 	t.Cleanup(func() { s.Shutdown(); s.WaitForShutdown() })
-	if !s.ReadyForConnections(wait.Patience) {
-		t.Fatalf("the broker was not ready within %v", wait.Patience)
+	if !s.ReadyForConnections(wait.Timeout) {
+		t.Fatalf("the broker was not ready within %v", wait.Timeout)
 	}
 	return &Broker{
 		Server: s, Publisher: natstest.Connect(t, s.ClientURL()), Service: natstest.Connect(t, s.ClientURL()),
@@ -95,7 +95,7 @@ func TestSlowClientIsDisconnected(t *testing.T) {
 		if err := conn.Publish("watch.k", make([]byte, 256<<10)); err != nil {
 			t.Fatal(err)
 		}
-		if err := conn.FlushTimeout(wait.Patience); err != nil {
+		if err := conn.FlushTimeout(wait.Timeout); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -8,7 +8,7 @@
 //	clustertest.Kill(t, leader, nil)
 //	clustertest.WantValue(t, clustertest.AwaitLeader(t, followers), "k", "v", revision)
 //
-// Helpers fail the test instead of returning errors, limit every wait to [wait.Patience], and stop
+// Helpers fail the test instead of returning errors, limit every wait to [wait.Timeout], and stop
 // what they started when the test ends. A package that uses them calls [Main] from its TestMain.
 //
 // Where to look:

@@ -56,7 +56,7 @@ func NewClient(t *testing.T, url string, change ...func(*nats.ClientOptions)) *n
 // ClientOn returns a client that uses conn.
 func ClientOn(t *testing.T, conn *natsgo.Conn, change ...func(*nats.ClientOptions)) *nats.Client {
 	t.Helper()
-	o := nats.ClientOptions{Conn: conn, Timeout: wait.Patience}
+	o := nats.ClientOptions{Conn: conn, Timeout: wait.Timeout}
 	for _, f := range change {
 		f(&o)
 	}

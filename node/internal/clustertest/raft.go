@@ -36,7 +36,7 @@ func Impersonate(t *testing.T, n *node.Node) Impersonator {
 	transport := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 		Stream:  layer,
 		MaxPool: 1,
-		Timeout: wait.Patience,
+		Timeout: wait.Timeout,
 		Logger:  consensus.RaftLogger(wait.Logger(t)),
 	})
 	t.Cleanup(func() { transport.Close() })

@@ -104,7 +104,7 @@ func (s *Subscriber) Has(revision uint64) bool {
 // argument.
 func (s *Subscriber) Until(what string, condition func(*Subscriber) bool) {
 	s.t.Helper()
-	deadline := time.After(wait.Patience)
+	deadline := time.After(wait.Timeout)
 	for {
 		s.Lock()
 		ok, changed := condition(s), s.changed
@@ -117,7 +117,7 @@ func (s *Subscriber) Until(what string, condition func(*Subscriber) bool) {
 		select {
 		case <-changed:
 		case <-deadline:
-			s.t.Fatalf("%s: not within %v; received %d events, resets %+v", what, wait.Patience, have, resets)
+			s.t.Fatalf("%s: not within %v; received %d events, resets %+v", what, wait.Timeout, have, resets)
 		}
 	}
 }

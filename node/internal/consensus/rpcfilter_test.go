@@ -103,7 +103,7 @@ func TestShutdownReleasesPendingRequests(t *testing.T) {
 	}
 	select {
 	case <-ended:
-	case <-time.After(wait.Patience):
+	case <-time.After(wait.Timeout):
 		t.Error("a request still waits for Raft")
 	}
 }

@@ -50,7 +50,7 @@ func connect(t *testing.T, from, to *Layer) error {
 		}
 		read <- err
 	}()
-	conn, err := from.Dial(raft.ServerAddress(to.Addr().String()), wait.Patience)
+	conn, err := from.Dial(raft.ServerAddress(to.Addr().String()), wait.Timeout)
 	if err == nil {
 		_, err = conn.Write([]byte("x"))
 	}
@@ -125,7 +125,7 @@ func TestMemberReplacesSecondProcess(t *testing.T) {
 		_, err = io.ReadAll(conn)
 		closed <- errors.Join(err, conn.Close())
 	}()
-	conn, err := second.Dial(raft.ServerAddress(self.Addr().String()), wait.Patience)
+	conn, err := second.Dial(raft.ServerAddress(self.Addr().String()), wait.Timeout)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -291,7 +291,7 @@ func TestPeerExitIsDetected(t *testing.T) {
 			accepted <- conn
 		}()
 		var err error
-		if e.here, err = self.Dial(raft.ServerAddress(peers[id].Addr().String()), wait.Patience); err != nil {
+		if e.here, err = self.Dial(raft.ServerAddress(peers[id].Addr().String()), wait.Timeout); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := e.here.Write([]byte("x")); err != nil {
@@ -367,7 +367,7 @@ func TestCopyIsRefused(t *testing.T) {
 		_, err = io.ReadAll(conn)
 		closed <- errors.Join(err, conn.Close())
 	}()
-	conn, err := newLayer(t, same, &failed).Dial(raft.ServerAddress(self.Addr().String()), wait.Patience)
+	conn, err := newLayer(t, same, &failed).Dial(raft.ServerAddress(self.Addr().String()), wait.Timeout)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -89,7 +89,7 @@ func exchange(t *testing.T, secure *TLS, dial func(net.Conn, string) (net.Conn, 
 
 func as(node *TLS) func(net.Conn, string) (net.Conn, error) {
 	return func(conn net.Conn, addr string) (net.Conn, error) {
-		ctx, cancel := context.WithTimeout(context.Background(), wait.Patience)
+		ctx, cancel := context.WithTimeout(context.Background(), wait.Timeout)
 		defer cancel()
 		return node.client(ctx, conn, addr)
 	}

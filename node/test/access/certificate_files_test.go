@@ -105,7 +105,7 @@ func TestBrokenFiles(t *testing.T) {
 		{"NATS", "cannot use the new NATS TLS files", true, func(c *node.Config, f node.RaftTLS) {
 			c.NATSConfig = clustertest.NATSConfigFile(t, clustertest.OneUser+clustertest.TLSBlock(f, true))
 		}, func(t *testing.T, n *node.Node, client node.RaftTLS, config *tls.Config) (*x509.Certificate, error) {
-			conn, err := natsgo.Connect(n.NATSURL(), natsgo.UserInfo("app", "secret"), natsgo.Secure(config), natsgo.Timeout(wait.Patience))
+			conn, err := natsgo.Connect(n.NATSURL(), natsgo.UserInfo("app", "secret"), natsgo.Secure(config), natsgo.Timeout(wait.Timeout))
 			if err != nil {
 				return nil, err
 			}

@@ -43,7 +43,7 @@ func secureTransport(t *testing.T, secure *transport.TLS) *raft.NetworkTransport
 	}
 	port.Raft.Open()
 	transport := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
-		Stream: transport.NewLayer(port.Raft, transport.LayerOptions{TLS: secure, Auth: clustertest.NewPeerAuthFor(t, port.Addr().String())}), MaxPool: 1, Timeout: wait.Patience, Logger: hclog.NewNullLogger(),
+		Stream: transport.NewLayer(port.Raft, transport.LayerOptions{TLS: secure, Auth: clustertest.NewPeerAuthFor(t, port.Addr().String())}), MaxPool: 1, Timeout: wait.Timeout, Logger: hclog.NewNullLogger(),
 	})
 	t.Cleanup(func() { transport.Close(); port.Close() })
 	return transport
@@ -171,7 +171,7 @@ func TestRaftTLSSilence(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	if err := conn.SetReadDeadline(time.Now().Add(wait.Patience)); err != nil {
+	if err := conn.SetReadDeadline(time.Now().Add(wait.Timeout)); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := io.ReadAll(conn); err != nil {

@@ -22,7 +22,7 @@ func httpPut(t *testing.T, url string, body io.Reader) (*http.Response, string) 
 		t.Fatal(err)
 	}
 	req.Header.Set("Expect", "100-continue")
-	client := &http.Client{Transport: &http.Transport{DisableKeepAlives: true, ExpectContinueTimeout: wait.Patience}}
+	client := &http.Client{Transport: &http.Transport{DisableKeepAlives: true, ExpectContinueTimeout: wait.Timeout}}
 	resp, err := client.Do(req)
 	if err != nil {
 		t.Fatalf("PUT %s: %v", url, err)

@@ -174,7 +174,7 @@ func TestRestoreOutlivesLossOfLeadership(t *testing.T) {
 		t.Fatal(err)
 	}
 	done := make(chan error, 1)
-	go func() { done <- clustertest.Inside(leader).Install(b, last+10, wait.Patience) }()
+	go func() { done <- clustertest.Inside(leader).Install(b, last+10, wait.Timeout) }()
 	clustertest.Impersonate(t, behind).Depose(leader, last+12) // the entry after the restored snapshot
 	wait.Eventually(t, "the leader has restored it, and lost leadership", func() bool {
 		return leader.Revision() == last+10 && leader.Leader() == ""

@@ -247,7 +247,7 @@ func TestLoginRefusedForAWhile(t *testing.T) {
 	run("right")
 	client := clustertest.Connect(t, c.NATSURL)
 	wait.Eventually(t, "a request is answered", func() bool {
-		reply, err := client.Request("kv.put.k", []byte("v"), wait.Patience)
+		reply, err := client.Request("kv.put.k", []byte("v"), wait.Timeout)
 		if err != nil {
 			return false
 		}

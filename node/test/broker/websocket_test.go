@@ -43,7 +43,7 @@ func TestWebsocket(t *testing.T) {
 				t.Fatal(err)
 			}
 			clustertest.Put(t, n, "k", "v")
-			if m, err := events.NextMsg(wait.Patience); err != nil || string(m.Data) != "v" {
+			if m, err := events.NextMsg(wait.Timeout); err != nil || string(m.Data) != "v" {
 				t.Errorf("received %v, %v", m, err)
 			}
 			if err := conn.Publish("watch.k", []byte("forged")); err != nil {

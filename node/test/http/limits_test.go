@@ -140,7 +140,7 @@ func TestBodyThatDoesNotCome(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer conn.Close()
-			if err := conn.SetDeadline(time.Now().Add(wait.Patience)); err != nil {
+			if err := conn.SetDeadline(time.Now().Add(wait.Timeout)); err != nil {
 				t.Fatal(err)
 			}
 			if _, err := fmt.Fprintf(conn, "%s HTTP/1.1\r\nHost: n1\r\nAuthorization: Bearer %s\r\nContent-Type: application/json\r\nContent-Length: 20\r\n\r\n{", request, shown); err != nil {
@@ -165,7 +165,7 @@ func TestSlowHeaders(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	if err := conn.SetDeadline(time.Now().Add(wait.Patience)); err != nil {
+	if err := conn.SetDeadline(time.Now().Add(wait.Timeout)); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := io.WriteString(conn, "GET /v1/kv/k HTTP/1.1\r\nHost: local"); err != nil {

@@ -181,7 +181,7 @@ func TestDetailedMetrics(t *testing.T) {
 		`watchcast_dispatch_read_seconds_bucket{node="node-1",le="+Inf"} `,
 		`watchcast_dispatch_age_seconds_bucket{node="node-1",le="+Inf"} `,
 	}
-	for end := time.Now().Add(wait.Patience); ; {
+	for end := time.Now().Add(wait.Timeout); ; {
 		_, body := clustertest.Fetch(t, "GET", detailed.HTTPURL()+"/metrics")
 		missing := slices.DeleteFunc(slices.Clone(want), func(line string) bool { return strings.Contains(body, line) })
 		if len(missing) == 0 {

@@ -136,7 +136,7 @@ func TestThousandsOfStreams(t *testing.T) { // not parallel, because it measures
 	conns := make([]net.Conn, streams)
 	until := func(conn net.Conn, text string) {
 		t.Helper()
-		if err := conn.SetReadDeadline(time.Now().Add(wait.Patience)); err != nil {
+		if err := conn.SetReadDeadline(time.Now().Add(wait.Timeout)); err != nil {
 			t.Fatal(err)
 		}
 		var said []byte

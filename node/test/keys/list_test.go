@@ -89,7 +89,7 @@ func listOver(t *testing.T, conn *natsgo.Conn, subject, pattern string, header n
 		t.Fatal(err)
 	}
 	for {
-		m, err := sub.NextMsg(wait.Patience / 3)
+		m, err := sub.NextMsg(wait.Timeout / 3)
 		if err != nil {
 			return l, fmt.Errorf("chunk %d: %w", l.chunks+1, err)
 		}
@@ -170,7 +170,7 @@ func TestListOverNATS(t *testing.T) {
 	withTTL := list("kv.list", "app.ttl", nil).entries[0]
 	at, err := time.Parse(time.RFC3339Nano, withTTL.time)
 	ttl, err2 := time.ParseDuration(withTTL.ttl)
-	if err != nil || err2 != nil || time.Since(at) > wait.Patience || ttl > time.Hour || ttl < time.Hour-wait.Patience {
+	if err != nil || err2 != nil || time.Since(at) > wait.Timeout || ttl > time.Hour || ttl < time.Hour-wait.Timeout {
 		t.Errorf("the entry with a time to live is %+v", withTTL)
 	}
 	if l := list("kv.list", "app.a", nil).entries[0]; l.ttl != "-" {

@@ -168,7 +168,7 @@ func TestLeaderAnswersStaleReads(t *testing.T) {
 	n = clustertest.Start(t, config)
 	client := clustertest.Connect(t, n.NATSURL())
 	clustertest.WaitReady(t, n)
-	if reply, err := client.Request("kv.stale.get.k", nil, wait.Patience); err != nil || string(reply.Data) != "v" {
+	if reply, err := client.Request("kv.stale.get.k", nil, wait.Timeout); err != nil || string(reply.Data) != "v" {
 		t.Errorf("k is %+v, %v", reply, err)
 	}
 }
@@ -231,7 +231,7 @@ func TestStaleReadsWithoutMajority(t *testing.T) {
 		}
 	}
 	wait.Eventually(t, "k is there over NATS", func() bool {
-		reply, err := client.Request("kv.stale.get.k", nil, wait.Patience)
+		reply, err := client.Request("kv.stale.get.k", nil, wait.Timeout)
 		return err == nil && string(reply.Data) == "v"
 	})
 }

@@ -256,7 +256,7 @@ func (r *trial) lastWrites() (last uint64) {
 			keys = append(keys, keyOf(i, j))
 		}
 	}
-	for range int(wait.Patience / time.Second) {
+	for range int(wait.Timeout / time.Second) {
 		for i, key := range keys {
 			if i == writtenKeys {
 				r.amid()

@@ -216,7 +216,7 @@ func TestSlowClientIsCutOff(t *testing.T) {
 	k.Slow(0, 0) // what is on the way may arrive fast
 	select {
 	case <-cut: // all events before the end of the connection have arrived
-	case <-time.After(wait.Patience):
+	case <-time.After(wait.Timeout):
 		t.Fatal("its connection stays open")
 	}
 	slow.Lock()
