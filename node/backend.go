@@ -18,11 +18,12 @@ import (
 // writes, and after Linearize its reads include every acknowledged write. Without one it is a
 // [service.ReplicaBackend], which reads the local state of any node. All its errors carry protocol codes.
 type backend struct {
-	node *Node
-	term *leaderTerm
+	node         *Node
+	term         *leaderTerm
+	estimatesTTL bool // reports TTLs without a term, from the time of the last applied command
 }
 
-func (n *Node) backend(t *leaderTerm) backend { return backend{n, t} }
+func (n *Node) backend(t *leaderTerm) backend { return backend{node: n, term: t} }
 
 func (b backend) Write(o nats.Operation, requestID string) service.Pending {
 	c := commandOf(o)
@@ -156,12 +157,16 @@ func (b backend) change(c fsm.KeyChange) nats.Change {
 	return nats.Change{Op: c.Op, Key: c.Key, Value: c.Value, Revision: c.Revision, Time: c.Time, TTL: b.ttl(c.Entry)}
 }
 
-// ttl returns an entry's remaining TTL. Only the leader has the cluster's clock, so other nodes return 0.
+// ttl returns an entry's remaining TTL. Only the leader has the cluster's clock, so other nodes return 0 or an estimate.
 func (b backend) ttl(e fsm.Entry) time.Duration {
-	if e.Expires == 0 || b.term == nil {
-		return 0
+	switch {
+	case e.Expires == 0:
+	case b.term != nil:
+		return max(e.Expires-b.term.clock.now(), 1)
+	case b.estimatesTTL:
+		return max(e.Expires-b.node.machine.Time(), 1)
 	}
-	return max(e.Expires-b.term.clock.now(), 1)
+	return 0
 }
 
 // The following methods serve key history.

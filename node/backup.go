@@ -105,8 +105,10 @@ func (n *Node) stored(ctx context.Context) (*fsm.Backup, uint64, error) {
 func (n *Node) writeBackup(ctx context.Context, b *fsm.Backup, out io.Writer) error {
 	ctx, cancel := n.untilClose(ctx)
 	defer cancel()
-	_, err := b.WriteTo(lifecycle.Writer(ctx, out))
-	return err
+	return n.reads.pace.Stream(ctx, out, func(out io.Writer) error {
+		_, err := b.WriteTo(out)
+		return err
+	})
 }
 
 // DirBackup describes a backup of a data directory.

@@ -94,7 +94,7 @@ type reads struct {
 	follower  *readGate     // for linearizable reads on a follower
 	lastQuery time.Time     // when the leader was last queried; used only by follower
 	recovery  recovery      // for all reads after a start
-	pace      *service.Pace // shared by all lists over NATS
+	pace      *service.Pace // shared by all bulk reads
 }
 
 // read calls get once the state is as current as the options require.

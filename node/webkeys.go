@@ -21,7 +21,11 @@ import (
 )
 
 // webKeys implements [kvapi.Store]. Its errors have the same codes as over NATS.
-type webKeys struct{ node *Node }
+type webKeys struct {
+	node *Node
+	// forPeers is set for requests from other nodes. They rely on only the leader responding; see catchUpWithLeader.
+	forPeers bool
+}
 
 func (s webKeys) Write(ctx context.Context, o protocol.Operation, requestID string) (uint64, error) {
 	if err := s.node.members.AwaitCluster(ctx); err != nil {
@@ -53,7 +57,7 @@ func (s webKeys) Get(ctx context.Context, key string, stale bool) (protocol.Entr
 }
 
 func (s webKeys) List(ctx context.Context, filter fanout.Filter, stale bool) (service.Listing, error) {
-	b, err := s.state(ctx, stale)
+	b, err := s.localState(ctx, stale)
 	if err != nil {
 		return service.Listing{}, err
 	}
@@ -68,11 +72,11 @@ func (s webKeys) Outline(ctx context.Context, stale bool) (fsm.Outline, error) {
 	return b.Outline()
 }
 
-// localState is like state, but a follower catches up with the leader and returns its own state, which lacks TTLs.
+// localState is like state, but a follower catches up with the leader and returns its own state.
 func (s webKeys) localState(ctx context.Context, stale bool) (backend, error) {
 	b, err := s.state(ctx, stale)
-	if errors.Is(err, kvapi.ErrElsewhere) {
-		return s.node.backend(nil), serviceError(s.node.linearize(ctx))
+	if errors.Is(err, kvapi.ErrElsewhere) && !s.forPeers {
+		return backend{node: s.node, estimatesTTL: true}, serviceError(s.node.linearize(ctx))
 	}
 	return b, err
 }
@@ -186,7 +190,7 @@ func (n *Node) askLeader(r *http.Request) (*http.Response, error) {
 // withKeys adds the routes for keys to next. With a nil forward it serves requests that other nodes
 // have forwarded.
 func (n *Node) withKeys(next http.Handler, forward kvapi.Forward) http.Handler {
-	keys := kvapi.New(webKeys{n}, forward, n.config.shares.streams(), n.life.Context(), n.log)
+	keys := kvapi.New(webKeys{node: n, forPeers: forward == nil}, n.reads.pace, forward, n.config.shares.streams(), n.life.Context(), n.log)
 	if forward != nil && n.writes != nil { // otherwise the other node logs the request
 		keys.Changed = n.changedByHTTP
 	}

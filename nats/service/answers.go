@@ -65,16 +65,30 @@ func (s *Service) answerReads(ctx context.Context) {
 			err = errStopped
 		}
 		for _, r := range batch {
-			if r.listing != nil {
+			switch {
+			case r.listing != nil:
 				s.startListing(ctx, r.listing, err)
-				continue
-			}
-			if err != nil {
+			case err != nil:
 				s.fail(r.caller, err)
-				continue
+			case r.get.history:
+				s.startHistory(ctx, r)
+			default:
+				s.serveLookup(ctx, r.caller, s.backend, r.get)
 			}
-			s.serveLookup(r.caller, s.backend, r.get)
 		}
 		clear(batch)
 	}
+}
+
+// startHistory replies to a history request in a new goroutine, so that other reads do not wait for its turn.
+func (s *Service) startHistory(ctx context.Context, r read) {
+	if s.histories.Load() >= MaxReads {
+		s.fail(r.caller, s.tooManyReads())
+		return
+	}
+	s.histories.Add(1)
+	s.wg.Go(func() {
+		defer s.histories.Add(-1)
+		s.serveLookup(ctx, r.caller, s.backend, r.get)
+	})
 }

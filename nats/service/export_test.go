@@ -28,3 +28,18 @@ func (s *Service) WaitingReads() int { return len(s.reads) }
 
 // OpenListings returns how many replies to list and since requests are open.
 func (s *Service) OpenListings() int { return len(s.listings.places) }
+
+// Occupy takes every turn until release is called.
+func (p *Pace) Occupy() (release func()) {
+	for range cap(p.turns) {
+		<-p.turns
+	}
+	return func() {
+		for range cap(p.turns) {
+			p.turns <- 0
+		}
+	}
+}
+
+// Readers returns how many readers wait for a turn or hold one.
+func (p *Pace) Readers() int { return int(p.readers.Load()) }

@@ -1,6 +1,7 @@
 package service
 
 import (
+	"context"
 	"errors"
 	"fmt"
 
@@ -51,8 +52,8 @@ type getter interface {
 	Get(key string) (protocol.Entry, error)
 }
 
-// serveLookup replies to a get request from the local state.
-func (r *responder) serveLookup(c caller, b getter, q lookup) {
+// serveLookup replies to a get request from the local state. A history is a bulk read, so it waits for a turn.
+func (r *responder) serveLookup(ctx context.Context, c caller, b getter, q lookup) {
 	var e protocol.Entry
 	var err error
 	switch past, ok := b.(Historian); {
@@ -63,7 +64,7 @@ func (r *responder) serveLookup(c caller, b getter, q lookup) {
 	case q.at != nil:
 		e, err = past.GetAt(q.key, *q.at)
 	default:
-		if err = r.sendHistory(c, past, q.key); err == nil {
+		if err = r.sendHistory(ctx, c, past, q.key); err == nil {
 			return
 		}
 	}
@@ -74,13 +75,18 @@ func (r *responder) serveLookup(c caller, b getter, q lookup) {
 	r.answer(c, e)
 }
 
-func (r *responder) sendHistory(c caller, past Historian, key string) error {
+func (r *responder) sendHistory(ctx context.Context, c caller, past Historian, key string) error {
 	versions, err := past.History(key)
 	if err != nil {
 		return err
 	}
-	// JSON takes up to 6 bytes for one, and half of the message is left for the other fields.
+	release, err := r.pace.Take(ctx)
+	if err != nil {
+		return r.errStopped
+	}
+	// JSON needs up to 6 bytes for each byte of a value, and half of the message is left for the other fields.
 	data, err := protocol.EncodeHistory(key, versions, int(min(protocol.InlineBytes, r.conn.MaxPayload()/12)))
+	release()
 	if err == nil && errors.Is(r.send(c, nil, data), nats.ErrMaxPayload) {
 		return &protocol.Error{Code: protocol.CodeTooLarge, Description: fmt.Sprintf("the history is %d bytes, more than this NATS server accepts; read it over HTTP", len(data))}
 	}

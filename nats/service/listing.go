@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"strconv"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -40,17 +41,35 @@ func (reply *listing) run(ctx context.Context) error {
 		}
 		next, ready := reply.chunks.ready()
 		if !ready {
-			if err := reply.owner.pace.do(ctx, func() { next = reply.chunks.encode() }); err != nil {
+			if err := reply.owner.pace.Do(ctx, func() { next = reply.chunks.encode() }); err != nil {
 				return err
 			}
 		}
 		if err := reply.await(ctx, len(next.data)); err != nil {
 			return err
 		}
-		if err := reply.send(next); err != nil || !next.more {
+		send := reply.send
+		if ready {
+			send = func(c chunk) error { return reply.sendCached(ctx, c) }
+		}
+		if err := send(next); err != nil || !next.more {
 			return err
 		}
 	}
+}
+
+// sendCached sends a chunk from the cache during a turn. Otherwise cached lists would fill the connections and routes
+// faster than the NATS server empties them, and writes would queue behind them.
+func (reply *listing) sendCached(ctx context.Context, c chunk) error {
+	const stalled = 20 * time.Millisecond // a NATS server that blocks for longer must not hold up other readers
+	release, err := reply.owner.pace.Take(ctx)
+	if err != nil {
+		return err
+	}
+	release = sync.OnceFunc(release)
+	defer release()
+	defer time.AfterFunc(stalled, release).Stop()
+	return reply.send(c)
 }
 
 var errHeldTooLong = &protocol.Error{Code: protocol.CodeUnavailable, Description: "too many values were replaced while the list was sent; resume it after the last key, or request fewer keys"}

@@ -362,3 +362,57 @@ func TestClusterOfAnAnswer(t *testing.T) {
 		}
 	}
 }
+
+// historian is a backend with an empty history for every key.
+type historian struct {
+	*kvtest.ReplicaBackend
+	service.Historian
+}
+
+func (historian) History(string) ([]protocol.Version, error) { return nil, nil }
+
+// TestBulkReadsOverNATSShareOneLimit: lists, cached or not, and histories wait for a turn, but a get does not.
+func TestBulkReadsOverNATSShareOneLimit(t *testing.T) {
+	t.Parallel()
+	k, pace := kvtest.Start(t, kvtest.NewBackend()), service.NewPace()
+	b := historian{ReplicaBackend: kvtest.NewReplicaBackend()}
+	b.Fill(300, 1000)
+	options := service.Options{Conn: natstest.Dial(t, k.Broker.ClientURL()), Version: "1.0.0", Pace: pace}
+	replica, err := service.StartReplica(b, options)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer replica.Stop()
+	leader, err := service.Start(b, service.Options{Conn: options.Conn, Version: "1.0.0", Pace: pace, Subjects: protocol.Subjects{KV: "leader"}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer leader.Stop()
+	history := nats.Header{protocol.HeaderHistory: {"true"}}
+	for _, c := range []struct {
+		name, subject string
+		header        nats.Header
+	}{
+		{"a list", "kv.stale.list", nil},
+		{"a cached list", "kv.stale.list", nil},
+		{"a list at the leader", "leader.list", nil},
+		{"a history", "kv.stale.get.k", history},
+		{"a history at the leader", "leader.get.k", history},
+	} {
+		release := pace.Occupy()
+		reply := k.Ask(c.subject, "", c.header)
+		wait.Eventually(t, c.name+" waits for a turn", func() bool { return pace.Readers() == 1 })
+		for _, get := range []string{"kv.stale.get.k", "leader.get.k"} {
+			if got := k.Request(get, "", nil); got.Value != "v" {
+				t.Errorf("%s behind %s returns %+v", get, c.name, got)
+			}
+		}
+		release()
+		if c.header == nil {
+			if err := reply.All(); err != nil {
+				t.Errorf("%s: %v", c.name, err)
+			}
+		}
+		wait.Eventually(t, c.name+" has had its turns", func() bool { return pace.Readers() == 0 })
+	}
+}

@@ -32,9 +32,7 @@ const (
 // ends with an error. Each reply is sent by a goroutine of its own.
 type listings struct {
 	*responder
-	stopped *protocol.Error // answer to unfinished requests when the service stops
-	places  chan struct{}   // semaphore with MaxListings places
-	pace    *Pace
+	places  chan struct{} // semaphore with MaxListings places
 	ackTime time.Duration
 	cluster func() string // nil if it is not known
 	cache   *listCache    // nil for the leader's lists, in which a renewal changes a TTL without changing the revision
@@ -46,12 +44,10 @@ type listings struct {
 	kept []*keptState        // oldest first
 }
 
-func newListings(r *responder, o Options, stopped *protocol.Error) *listings {
+func newListings(r *responder, o Options) *listings {
 	return &listings{
 		responder: r,
-		stopped:   stopped,
 		places:    make(chan struct{}, MaxListings),
-		pace:      cmp.Or(o.Pace, NewPace()),
 		ackTime:   cmp.Or(o.AckTime, protocol.AckTime),
 		cluster:   o.Cluster,
 		open:      make(map[string]*listing),
@@ -135,7 +131,7 @@ func (l *listings) serve(ctx context.Context, b Lister, q *listingRequest) {
 		return
 	}
 	if ctx.Err() != nil {
-		err = l.stopped
+		err = l.errStopped
 	}
 	l.fail(q.caller, err)
 }

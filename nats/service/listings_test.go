@@ -21,7 +21,7 @@ func mutedListings(t *testing.T, taken int) *listings {
 		t.Fatal(err)
 	}
 	t.Cleanup(conn.Close)
-	l := newListings(&responder{conn: conn, logger: slog.New(slog.DiscardHandler)}, Options{}, errStopped)
+	l := newListings(&responder{conn: conn, pace: NewPace(), errStopped: errStopped, logger: slog.New(slog.DiscardHandler)}, Options{})
 	l.prefix = "kv.ack.x."
 	for range taken {
 		if err := l.admit(); err != nil {

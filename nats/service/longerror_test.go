@@ -36,7 +36,7 @@ func TestLongInputIsAnswered(t *testing.T) {
 		"one of a stale get":  {"kv.stale.get.a", "", nats.Header{protocol.HeaderMinRev: {long}}, []string{`header Kv-Min-Rev is "\x01`, "last write, or current"}},
 		"an unknown field":    {"kv.batch", `[{"` + name + `":1}]`, nil, []string{"the batch cannot be parsed", `"if_rev":7}]`}},
 		"one of long letters": {"kv.batch", `[{"` + strings.Repeat("é€", 750) + `":1}]`, nil, []string{"the batch cannot be parsed", `"if_rev":7}]`}},
-		"an invalid key":      {"kv.put." + strings.Repeat("%41", 500), "v", nil, []string{"bad key", `AAA"`}},
+		"an invalid key":      {"kv.put." + strings.Repeat("%41", 500), "v", nil, []string{"bad key", "if the key itself contains the %"}},
 		"an invalid pattern":  {"kv.list", "a*" + name[:3000], nil, []string{"bad pattern", "for the character itself"}},
 	} {
 		got := k.Request(c.subject, c.payload, c.header)

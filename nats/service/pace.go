@@ -2,48 +2,59 @@ package service
 
 import (
 	"context"
+	"io"
+	"runtime"
 	"sync/atomic"
 	"time"
 )
 
 const (
-	// restAfter is the amount of work between two pauses. Timers are too imprecise for a pause
-	// after each chunk.
+	// restAfter is the amount of work between two pauses. Timers are too imprecise for a pause after each chunk.
 	restAfter = 5 * time.Millisecond
-	// longestRest limits a pause. The measured work is too long if the process was suspended
-	// meanwhile.
+	// longestRest limits a pause, because the measured work includes any time for which the process was suspended.
 	longestRest = 250 * time.Millisecond
+	// streamChunk is how many bytes [Pace.Stream] encodes in one turn.
+	streamChunk = 32 << 10
 )
 
-// Pace limits the CPU time that lists take in a process, so that the node can still act as the leader however
-// many lists are open. Only one list at a time encodes a chunk, in the order of arrival. If several are
-// waiting, pauses make up half of the time, because the NATS server and the garbage collector need about as
-// much CPU time for each chunk again. Create one with [NewPace].
+// Pace limits the CPU time that bulk reads take in a process: lists, searches, histories, backups, and watches that are
+// catching up. Go's scheduler has no priorities, so the only way to protect Raft from hundreds of readers is to keep
+// most of them from being runnable.
+//
+// A reader encodes one chunk per turn. There is a turn for every second core, and readers get them in the order of
+// arrival. While readers are waiting, pauses make up half of the time, because sending a chunk and collecting its garbage
+// take about as much CPU time again. A reader never holds a turn while it waits for its client.
+//
+// Create one with [NewPace].
 type Pace struct {
-	turn    chan time.Duration // mutex whose value is the work since the last pause
-	waiting atomic.Int32       // lists that encode a chunk or wait for their turn
+	turns   chan time.Duration // the free turns, each with its work since the last pause
+	readers atomic.Int32       // that hold a turn or wait for one
 }
 
-// NewPace returns a Pace to share among all services of a process.
-func NewPace() *Pace {
-	p := &Pace{turn: make(chan time.Duration, 1)}
-	p.turn <- 0
+// NewPace returns a Pace to share among all readers of a process.
+func NewPace() *Pace { return newPace(max(1, runtime.GOMAXPROCS(0)/2)) }
+
+func newPace(turns int) *Pace {
+	p := &Pace{turns: make(chan time.Duration, turns)}
+	for range turns {
+		p.turns <- 0
+	}
 	return p
 }
 
-// do waits for the caller's turn and calls work. If ctx ends first, it returns the cause of ctx.
-func (p *Pace) do(ctx context.Context, work func()) error {
-	p.waiting.Add(1)
-	defer p.waiting.Add(-1)
+// Take waits for a turn, and returns the function that ends it, which must be called exactly once. If ctx is done first,
+// Take returns its cause.
+func (p *Pace) Take(ctx context.Context) (release func(), err error) {
+	p.readers.Add(1)
 	var worked time.Duration
 	select {
-	case worked = <-p.turn: // a channel serves its receivers in the order of arrival
+	case worked = <-p.turns: // a channel serves its receivers in the order of arrival
 	case <-ctx.Done():
-		return context.Cause(ctx)
+		p.readers.Add(-1)
+		return nil, context.Cause(ctx)
 	}
-	defer func() { p.turn <- worked }()
 	if worked >= restAfter {
-		if p.waiting.Load() > 1 {
+		if int(p.readers.Load()) > cap(p.turns) {
 			select {
 			case <-time.After(min(worked, longestRest)):
 			case <-ctx.Done():
@@ -51,11 +62,76 @@ func (p *Pace) do(ctx context.Context, work func()) error {
 		}
 		worked = 0
 	}
-	if ctx.Err() != nil {
-		return context.Cause(ctx)
-	}
 	began := time.Now()
+	release = func() {
+		p.readers.Add(-1)
+		p.turns <- worked + time.Since(began)
+	}
+	if ctx.Err() != nil {
+		release()
+		return nil, context.Cause(ctx)
+	}
+	return release, nil
+}
+
+// Do calls work during one turn. If ctx is done first, it returns its cause.
+func (p *Pace) Do(ctx context.Context, work func()) error {
+	release, err := p.Take(ctx)
+	if err != nil {
+		return err
+	}
+	defer release()
 	work()
-	worked += time.Since(began)
 	return nil
+}
+
+// Stream runs encode in turns, and copies its output to out between them. encode must not block, except in its writes,
+// and must return once one of them fails.
+func (p *Pace) Stream(ctx context.Context, out io.Writer, encode func(io.Writer) error) (err error) {
+	w := &pacedWriter{pace: p, ctx: ctx, out: out}
+	if w.release, err = p.Take(ctx); err != nil {
+		return err
+	}
+	defer w.endTurn()
+	if err := encode(w); err != nil {
+		return err
+	}
+	return w.flush()
+}
+
+// pacedWriter collects the output of one turn.
+type pacedWriter struct {
+	pace    *Pace
+	ctx     context.Context
+	out     io.Writer
+	chunk   []byte
+	release func() // nil between turns
+	err     error  // of the first failed write
+}
+
+func (w *pacedWriter) Write(data []byte) (int, error) {
+	if w.err != nil {
+		return 0, w.err
+	}
+	if w.chunk = append(w.chunk, data...); len(w.chunk) >= streamChunk && w.flush() == nil {
+		w.release, w.err = w.pace.Take(w.ctx)
+	}
+	return len(data), w.err
+}
+
+// flush ends the turn and sends its output.
+func (w *pacedWriter) flush() error {
+	w.endTurn()
+	if w.err == nil && len(w.chunk) > 0 {
+		_, w.err = w.out.Write(w.chunk)
+		w.chunk = w.chunk[:0]
+	}
+	return w.err
+}
+
+func (w *pacedWriter) endTurn() {
+	if w.release != nil {
+		w.release()
+		w.release = nil
+	}
 }

@@ -13,14 +13,14 @@ import (
 func TestPace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const listings, chunks, takes = 32, 10, 2 * time.Millisecond
-		p := NewPace()
+		p := newPace(1)
 		var order []int // index of the list for each chunk; guarded by the Pace
 		var all sync.WaitGroup
 		began := time.Now()
 		for i := range listings {
 			all.Go(func() {
 				for range chunks {
-					if err := p.do(t.Context(), func() { time.Sleep(takes); order = append(order, i) }); err != nil {
+					if err := p.Do(t.Context(), func() { time.Sleep(takes); order = append(order, i) }); err != nil {
 						t.Error(err)
 					}
 				}
@@ -38,7 +38,7 @@ func TestPace(t *testing.T) {
 
 		began = time.Now()
 		for range chunks {
-			p.do(t.Context(), func() { time.Sleep(takes) })
+			p.Do(t.Context(), func() { time.Sleep(takes) })
 		}
 		if took := time.Since(began); took != chunks*takes {
 			t.Errorf("with a single list, %v of work took %v", chunks*takes, took)

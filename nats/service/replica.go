@@ -57,13 +57,13 @@ func StartReplica(b ReplicaBackend, o Options) (*Replica, error) {
 	if b == nil {
 		return nil, fmt.Errorf("%w: a replica needs a backend", fanout.ErrBadOption)
 	}
-	answers, err := newResponder(o)
+	answers, err := newResponder(o, errLeaving)
 	if err != nil {
 		return nil, err
 	}
 	r := &Replica{responder: answers, backend: b, places: make(chan struct{}, MaxAwaiting)}
 	r.ctx, r.cancel = context.WithCancel(context.Background())
-	r.listings = newListings(&r.responder, o, errLeaving)
+	r.listings = newListings(&r.responder, o)
 	r.listings.cache = new(listCache)
 	if err := r.subscribe(); err != nil {
 		r.Stop()
@@ -139,8 +139,8 @@ func (r *Replica) get(req micro.Request) {
 		r.refuse(req, errLeaving)
 		return
 	}
-	if r.has(least) {
-		r.serveLookup(callerOf(req), r.backend, q)
+	if r.has(least) && !q.history {
+		r.serveLookup(r.ctx, callerOf(req), r.backend, q)
 		return
 	}
 	if err := r.admitWaiting(); err != nil {
@@ -171,7 +171,7 @@ func (r *Replica) await(c caller, q lookup, least minimum) {
 		r.fail(c, err)
 		return
 	}
-	r.serveLookup(c, r.backend, q)
+	r.serveLookup(r.ctx, c, r.backend, q)
 }
 
 // has reports whether the state is known to be as current as a request needs.

@@ -1,6 +1,7 @@
 package service
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -26,7 +27,7 @@ type Options struct {
 	Cluster func() string
 	// Logger gets problems that cannot be reported in a reply. Default: nothing is logged.
 	Logger *slog.Logger
-	// Pace limits the CPU time for lists. All services of a process should share one. Default: a new one.
+	// Pace limits the CPU time for lists and histories. All services of a process should share one. Default: a new one.
 	Pace *Pace
 	// AckTime is how long a client may take to acknowledge the next chunk of a list. Default
 	// [protocol.AckTime].
@@ -38,18 +39,20 @@ type Options struct {
 
 // responder parses and answers requests. [Service] and [Replica] share it.
 type responder struct {
-	conn     *nats.Conn
-	subjects protocol.Subjects
-	version  string
-	metadata map[string]string
-	logger   *slog.Logger
-	limited  *slog.Logger // for warnings that clients can cause: repeated ones are suppressed
+	conn       *nats.Conn
+	subjects   protocol.Subjects
+	version    string
+	metadata   map[string]string
+	logger     *slog.Logger
+	pace       *Pace
+	errStopped *protocol.Error // the reply to unfinished requests when the service stops
+	limited    *slog.Logger    // for warnings that clients can cause: repeated ones are suppressed
 
 	micro micro.Service
 	extra []*nats.Subscription // in addition to those of micro
 }
 
-func newResponder(o Options) (responder, error) {
+func newResponder(o Options, errStopped *protocol.Error) (responder, error) {
 	if o.Conn == nil {
 		return responder{}, fmt.Errorf("%w: a service needs a connection", fanout.ErrBadOption)
 	}
@@ -59,7 +62,16 @@ func newResponder(o Options) (responder, error) {
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}
-	return responder{conn: o.Conn, subjects: o.Subjects, version: o.Version, metadata: o.Metadata, logger: o.Logger, limited: logging.Limit(o.Logger)}, nil
+	return responder{
+		conn:       o.Conn,
+		subjects:   o.Subjects,
+		version:    o.Version,
+		metadata:   o.Metadata,
+		pace:       cmp.Or(o.Pace, NewPace()),
+		errStopped: errStopped,
+		logger:     o.Logger,
+		limited:    logging.Limit(o.Logger),
+	}, nil
 }
 
 // cannotReceive returns the error handler of a micro service. It does not log the errors that

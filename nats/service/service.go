@@ -30,13 +30,14 @@ const (
 // its own goroutine.
 type Service struct {
 	responder
-	backend Backend
-	changed func(reply string, changes []protocol.Operation, revision uint64)
-	writes  chan write
-	delayed atomic.Int64 // writes in progress that are not in the channel, because others do not wait for them
-	reads   chan read
-	cancel  context.CancelFunc
-	wg      sync.WaitGroup
+	backend   Backend
+	changed   func(reply string, changes []protocol.Operation, revision uint64)
+	writes    chan write
+	delayed   atomic.Int64 // writes in progress that are not in the channel, because others do not wait for them
+	reads     chan read
+	histories atomic.Int64 // history requests that wait for a turn
+	cancel    context.CancelFunc
+	wg        sync.WaitGroup
 
 	listings *listings
 
@@ -64,7 +65,7 @@ func Start(b Backend, o Options) (*Service, error) {
 	if b == nil {
 		return nil, fmt.Errorf("%w: a service needs a backend", fanout.ErrBadOption)
 	}
-	r, err := newResponder(o)
+	r, err := newResponder(o, errStopped)
 	if err != nil {
 		return nil, err
 	}
@@ -77,7 +78,7 @@ func Start(b Backend, o Options) (*Service, error) {
 		reads:     make(chan read, MaxReads),
 		cancel:    cancel,
 	}
-	s.listings = newListings(&s.responder, o, errStopped)
+	s.listings = newListings(&s.responder, o)
 	s.wg.Go(func() { s.answerWrites(ctx) })
 	s.wg.Go(func() { s.answerReads(ctx) })
 	if err := s.subscribe(); err != nil {

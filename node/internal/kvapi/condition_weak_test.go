@@ -7,6 +7,8 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
+
+	"github.com/watchcast/watchcast/nats/service"
 )
 
 // TestWeakIfMatchNamesTheCause checks that a request with a weak ETag in If-Match fails, changes nothing, and explains
@@ -29,7 +31,7 @@ func TestWeakIfMatchNamesTheCause(t *testing.T) {
 		r := httptest.NewRequest(c.method, "/v1/kv/k", nil)
 		r.Header.Set("If-Match", c.match)
 		w := httptest.NewRecorder()
-		New(store, forward, 1, context.Background(), slog.New(slog.DiscardHandler)).ServeHTTP(w, r)
+		New(store, service.NewPace(), forward, 1, context.Background(), slog.New(slog.DiscardHandler)).ServeHTTP(w, r)
 		body := strings.ReplaceAll(w.Body.String(), `\"`, `"`)
 		explained := strings.Contains(body, `weak ETag W/"5"`) && strings.Contains(body, `send If-Match: "5"`)
 		if w.Code != c.status || explained != c.explained || store.revision != 5 {

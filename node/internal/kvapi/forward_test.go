@@ -13,7 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/nats/service"
 )
@@ -28,8 +28,12 @@ func (follower) Write(context.Context, protocol.Operation, string) (uint64, erro
 	return 0, ErrElsewhere
 }
 
-func (follower) List(context.Context, fanout.Filter, bool) (service.Listing, error) {
-	return service.Listing{}, ErrElsewhere
+func (follower) Get(context.Context, string, bool) (protocol.Entry, error) {
+	return protocol.Entry{}, ErrElsewhere
+}
+
+func (follower) Outline(context.Context, bool) (fsm.Outline, error) {
+	return fsm.Outline{}, ErrElsewhere
 }
 
 // through returns a client of a node that forwards its requests to a leader, or to nobody if that is nil.
@@ -55,7 +59,7 @@ func through(t *testing.T, leader http.Handler) *http.Client {
 			return peer.Do(r)
 		}
 	}
-	return clientOf(New(follower{}, forward, 1, t.Context(), slog.New(slog.DiscardHandler)))
+	return clientOf(New(follower{}, service.NewPace(), forward, 1, t.Context(), slog.New(slog.DiscardHandler)))
 }
 
 func ask(t *testing.T, client *http.Client, method, path string) (status int, body string) {
@@ -88,7 +92,7 @@ func TestLongAnswerThroughFollower(t *testing.T) {
 				time.Sleep(time.Second)
 			}
 		}))
-		if _, body := ask(t, client, "GET", "/v1/kv"); strings.Count(body, "\n") != lines {
+		if _, body := ask(t, client, "GET", "/v1/kv/k"); strings.Count(body, "\n") != lines {
 			t.Errorf("%d of %d lines have arrived", strings.Count(body, "\n"), lines)
 		}
 	})
@@ -106,11 +110,21 @@ func TestNoAnswerThroughFollower(t *testing.T) {
 		}{
 			{"a write that was sent", "PUT", "/v1/kv/k", mute, http.StatusGatewayTimeout},
 			{"a write without a leader", "PUT", "/v1/kv/k", nil, http.StatusServiceUnavailable},
-			{"a read", "GET", "/v1/kv", mute, http.StatusServiceUnavailable},
+			{"a read", "GET", "/v1/kv/k", mute, http.StatusServiceUnavailable},
 		} {
 			if status, body := ask(t, through(t, c.leader), c.method, c.path); status != c.status {
 				t.Errorf("%s: %d %s; want %d", c.name, status, body, c.status)
 			}
+		}
+	})
+}
+
+// TestForwardingIsOptIn: a route that is not marked as forwarded never reaches the leader, even if the store asks for it.
+func TestForwardingIsOptIn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		client := through(t, http.HandlerFunc(func(http.ResponseWriter, *http.Request) { t.Error("the request was forwarded") }))
+		if status, body := ask(t, client, "GET", TreePath); status != http.StatusInternalServerError {
+			t.Errorf("the response is %d %s", status, body)
 		}
 	})
 }
@@ -137,7 +151,7 @@ func TestUnknownOutcomeStaysUnknown(t *testing.T) {
 			return nil, io.ErrUnexpectedEOF
 		}
 		w := httptest.NewRecorder()
-		New(&successor{}, lost, 1, t.Context(), slog.New(slog.DiscardHandler)).ServeHTTP(w, httptest.NewRequest("PUT", "/v1/kv/k", nil))
+		New(&successor{}, service.NewPace(), lost, 1, t.Context(), slog.New(slog.DiscardHandler)).ServeHTTP(w, httptest.NewRequest("PUT", "/v1/kv/k", nil))
 		if w.Code != http.StatusGatewayTimeout {
 			t.Errorf("the answer is %d %s", w.Code, w.Body)
 		}

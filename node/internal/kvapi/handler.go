@@ -8,6 +8,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"net/http"
 	"net/url"
@@ -49,10 +50,10 @@ type Store interface {
 	// Batch makes all changes, or none.
 	Batch(ctx context.Context, o []protocol.Operation, requestID string) (revision uint64, err error)
 	// Get and List return a state that includes every write acknowledged before the call. With
-	// stale they return what this node has.
+	// stale they return what this node has. Only Get needs the leader: a follower catches up, and serves a list itself.
 	Get(ctx context.Context, key string, stale bool) (protocol.Entry, error)
 	List(ctx context.Context, filter fanout.Filter, stale bool) (service.Listing, error)
-	// Outline returns the keys as a tree. It is as recent as a List, but any node serves it from its own state.
+	// Outline returns the keys as a tree. It is as recent as a List.
 	Outline(ctx context.Context, stale bool) (fsm.Outline, error)
 	// Historian returns the history. It is as recent as a List.
 	Historian(ctx context.Context, stale bool) (service.Historian, error)
@@ -84,6 +85,7 @@ type Handler struct {
 	Changed func(r *http.Request, changes []protocol.Operation, revision uint64)
 
 	store   Store
+	pace    *service.Pace
 	forward Forward
 	log     *slog.Logger
 	closing context.Context
@@ -98,14 +100,14 @@ type Route struct {
 	serve func(*Handler, http.ResponseWriter, *http.Request)
 	// forwarded allows a follower to forward the request. The leader does not know the user and responds with full
 	// rights, so set it only if the user's rights either allow or reject the whole request. A route whose response
-	// depends on the user must read the local state instead, as [Store.Outline] does.
+	// depends on the user must read the local state instead, as [Store.List] and [Store.Outline] do.
 	forwarded bool
 }
 
 // Routes lists everything that a [Handler] serves. It must not be modified.
 var Routes = []Route{
-	{Method: http.MethodGet, Path: KVPath, serve: (*Handler).list, forwarded: true},
-	{Method: http.MethodHead, Path: KVPath, serve: (*Handler).list, forwarded: true},
+	{Method: http.MethodGet, Path: KVPath, serve: (*Handler).list},
+	{Method: http.MethodHead, Path: KVPath, serve: (*Handler).list},
 	{Method: http.MethodGet, Path: KVPath + "/", serve: (*Handler).get, forwarded: true},
 	{Method: http.MethodHead, Path: KVPath + "/", serve: (*Handler).get, forwarded: true},
 	{Method: http.MethodPut, Path: KVPath + "/", serve: (*Handler).put, forwarded: true},
@@ -124,17 +126,19 @@ var Routes = []Route{
 // forwardedKey marks the context of a request whose [Route] may be forwarded.
 type forwardedKey struct{}
 
-// New returns a Handler. It serves up to maxStreams concurrent watches, which end when closing is done.
+// New returns a Handler. It serves up to maxStreams concurrent watches, which end when closing is done. Bulk
+// reads share pace with the rest of the process.
 //
 // With a nil forward, the Handler is for requests that another node has forwarded. It serves no
 // watches, and responds with 421 Misdirected Request if a request needs the leader and this node is not.
-func New(store Store, forward Forward, maxStreams int, closing context.Context, log *slog.Logger) *Handler {
+func New(store Store, pace *service.Pace, forward Forward, maxStreams int, closing context.Context, log *slog.Logger) *Handler {
 	return &Handler{
 		store:   store,
+		pace:    pace,
 		forward: forward,
 		closing: closing,
 		log:     log,
-		streams: streams{most: int64(maxStreams), turns: newTurns()},
+		streams: streams{most: int64(maxStreams), pace: pace, turns: newTurns()},
 	}
 }
 
@@ -236,11 +240,24 @@ func (h *Handler) refuse(w http.ResponseWriter, err error) {
 func (h *Handler) answer(w http.ResponseWriter, status int, body any) {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(status)
-	encoder := json.NewEncoder(newStallWriter(w))
-	encoder.SetEscapeHTML(false)
-	if err := encoder.Encode(body); err != nil {
+	if err := newEncoder(newStallWriter(w)).Encode(body); err != nil {
 		h.log.Debug("cannot send a response", "error", err)
 	}
+}
+
+// answerPaced is like answer for a body that is expensive to build.
+func (h *Handler) answerPaced(w http.ResponseWriter, r *http.Request, build func() any) {
+	w.Header().Set("Content-Type", "application/json")
+	err := h.pace.Stream(r.Context(), newStallWriter(w), func(out io.Writer) error { return newEncoder(out).Encode(build()) })
+	if err != nil {
+		h.log.Debug("cannot send a response", "error", err)
+	}
+}
+
+func newEncoder(out io.Writer) *json.Encoder {
+	encoder := json.NewEncoder(out)
+	encoder.SetEscapeHTML(false)
+	return encoder
 }
 
 // written responds to a successful write.

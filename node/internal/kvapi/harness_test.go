@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/nats/service"
 )
 
 // changes is a Store that supports only watches.
@@ -68,7 +69,7 @@ func serve(t *testing.T, maxStreams int) (*changes, *Handler, *pipes) {
 	var wg sync.WaitGroup
 	wg.Go(func() { dispatcher.Run(ctx) })
 	forward := func(*http.Request) (*http.Response, error) { return nil, ErrElsewhere }
-	h := New(store, forward, maxStreams, ctx, slog.New(slog.DiscardHandler))
+	h := New(store, service.NewPace(), forward, maxStreams, ctx, slog.New(slog.DiscardHandler))
 	l := &pipes{conns: make(chan net.Conn), closed: make(chan struct{})}
 	server := &http.Server{Handler: h}
 	wg.Go(func() { server.Serve(l) })

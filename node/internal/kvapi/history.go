@@ -91,11 +91,20 @@ func (h *Handler) history(w http.ResponseWriter, r *http.Request) {
 			return err
 		}
 		versions, err := past.History(key)
-		if err == nil {
-			body, err = protocol.EncodeHistory(key, versions, protocol.InlineBytes)
+		if err != nil {
+			return err
 		}
+		release, err := h.pace.Take(r.Context())
+		if err != nil {
+			return err
+		}
+		defer release()
+		body, err = protocol.EncodeHistory(key, versions, protocol.InlineBytes)
 		return err
-	}, func() { h.answer(w, http.StatusOK, json.RawMessage(body)) })
+	}, func() {
+		w.Header().Set("Content-Type", "application/json")
+		newStallWriter(w).Write(append(body, '\n')) // an error means that the client is gone
+	})
 }
 
 func (h *Handler) retention(w http.ResponseWriter, r *http.Request) {

@@ -3,15 +3,14 @@ package kvapi
 import (
 	"bytes"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"net/http"
 	"net/url"
 	"strconv"
 	"strings"
 	"time"
-	"unicode/utf8"
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/nats/protocol"
@@ -209,27 +208,6 @@ func (h *Handler) batch(w http.ResponseWriter, r *http.Request) {
 	h.report(w, r, operations)
 }
 
-// line is a key with its value, or a change of a key, as a line of JSON.
-type line struct {
-	Op       string    `json:"op,omitempty"` // only for a change
-	Key      string    `json:"key"`          // escaped, as in a subject and in a path
-	Value    *string   `json:"value,omitempty"`
-	Base64   []byte    `json:"base64,omitempty"` // the value, if it is not valid UTF-8
-	Revision uint64    `json:"revision"`
-	Previous uint64    `json:"prev_revision,omitempty"` // only for a change
-	Time     time.Time `json:"time,omitzero"`
-	TTL      string    `json:"ttl,omitempty"`
-}
-
-// has sets the value.
-func (l *line) has(value []byte) {
-	if text := string(value); utf8.ValidString(text) {
-		l.Value = &text
-	} else {
-		l.Base64 = value
-	}
-}
-
 func (h *Handler) list(w http.ResponseWriter, r *http.Request) {
 	q, err := only(r, "match", "stale")
 	pattern := ">"
@@ -269,16 +247,20 @@ func (h *Handler) lines(w http.ResponseWriter, r *http.Request, l service.Listin
 	if r.Method == http.MethodHead {
 		return
 	}
-	encoder := json.NewEncoder(newStallWriter(w))
-	encoder.SetEscapeHTML(false)
-	for c, ok := l.Next(); ok; c, ok = l.Next() {
-		o := line{Key: fanout.SubjectForm(c.Key), Revision: c.Revision, Time: c.Time}
-		o.has(c.Value)
-		if c.TTL != 0 {
-			o.TTL = c.TTL.String()
+	err := h.pace.Stream(r.Context(), newStallWriter(w), func(out io.Writer) error {
+		var text []byte
+		for c, ok := l.Next(); ok; c, ok = l.Next() {
+			if l.Held != nil && l.Held() > service.MaxHeldBytes {
+				return errors.New("too many values were replaced while the list was sent")
+			}
+			text = line{key: c.Key, value: c.Value, hasValue: true, revision: c.Revision, time: c.Time, ttl: c.TTL}.append(text[:0])
+			if _, err := out.Write(text); err != nil {
+				return err
+			}
 		}
-		if encoder.Encode(o) != nil || r.Context().Err() != nil || l.Held != nil && l.Held() > service.MaxHeldBytes {
-			panic(http.ErrAbortHandler) // closes the connection, so that the client notices that the list is incomplete
-		}
+		return nil
+	})
+	if err != nil {
+		panic(http.ErrAbortHandler) // closes the connection, so that the client notices that the list is incomplete
 	}
 }

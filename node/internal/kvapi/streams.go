@@ -7,13 +7,15 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/nats/service"
 )
 
 // streams is the state that all watches over HTTP share.
 type streams struct {
 	most  int64
 	open  atomic.Int64
-	turns chan struct{} // see turn
+	turns chan struct{} // for live events; see turn
+	pace  *service.Pace // for streams that are catching up
 
 	// Caches of encoded changes, so that a change is encoded once for all streams. Long ones have a
 	// smaller cache.
@@ -61,20 +63,18 @@ func (s *streams) turn() (over func()) {
 }
 
 // data returns the "data:" line for a change.
-func (s *streams) data(e *fanout.Event) ([]byte, error) {
+func (s *streams) data(e *fanout.Event) []byte {
 	slots := s.recent[:]
 	if len(e.Value) > longText {
 		slots = s.long[:]
 	}
 	slot := &slots[(e.Revision+uint64(e.Batch))%uint64(len(slots))]
 	if known := slot.Load(); known != nil && known.event == e {
-		return known.text, nil
+		return known.text
 	}
-	text, err := dataLine(changeOf(e))
-	if err == nil {
-		slot.Store(&encoded{e, text})
-	}
-	return text, err
+	text := lineOf(e).append([]byte("data: "))
+	slot.Store(&encoded{e, text})
+	return text
 }
 
 // buffers holds buffers for streams that are sending. An idle stream has none, which saves memory.

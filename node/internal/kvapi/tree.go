@@ -17,10 +17,10 @@ import (
 )
 
 const (
-	mostBranches    = 1000                  // limit for the entries of a response
-	defaultBranches = 100                   // entries of a response without the parameter limit
-	searchTime      = 25 * time.Millisecond // limit for a search; the client continues it with another request
-	previewBytes    = 160                   // bytes of a value that the tree shows
+	mostBranches    = 1000   // limit for the entries of a response
+	defaultBranches = 100    // entries of a response without the parameter limit
+	searchKeys      = 50_000 // keys that one request searches, in a single turn; the client continues with another request
+	previewBytes    = 160    // bytes of a value that the tree shows
 )
 
 // treePage is the response for a part of the tree of keys.
@@ -131,23 +131,25 @@ func (h *Handler) tree(w http.ResponseWriter, r *http.Request) {
 	h.onLeader(w, r, nil, "", func(ctx context.Context) (err error) {
 		all, err = h.store.Outline(ctx, q.stale)
 		return err
-	}, func() {
-		page := treePage{Revision: all.Revision, Entries: []branch{}}
-		entries, deadline := all.Entries(q.prefix, q.start), time.Now().Add(searchTime)
-		page.Keys = all.Len(q.prefix)
-		if listed != nil {
-			entries, page.Keys = entriesIn(all, listed, q.start), countIn(all, listed)
-		}
-		switch {
-		case q.find != "":
-			page.search(entries, q, deadline)
-		case listed != nil:
-			page.browseOnly(all, q, listed)
-		default:
-			page.browse(all, q)
-		}
-		h.answer(w, http.StatusOK, page)
-	})
+	}, func() { h.answerPaced(w, r, func() any { return pageOf(all, q, listed) }) })
+}
+
+// pageOf returns the page that a query asks for. If scopes is not nil, the page shows only the keys in them.
+func pageOf(all fsm.Outline, q treeQuery, scopes []string) treePage {
+	page := treePage{Revision: all.Revision, Keys: all.Len(q.prefix), Entries: []branch{}}
+	entries := all.Entries(q.prefix, q.start)
+	if scopes != nil {
+		entries, page.Keys = entriesIn(all, scopes, q.start), countIn(all, scopes)
+	}
+	switch {
+	case q.find != "":
+		page.search(entries, q)
+	case scopes != nil:
+		page.browseOnly(all, q, scopes)
+	default:
+		page.browse(all, q)
+	}
+	return page
 }
 
 // browse adds what is directly below the prefix.
@@ -166,15 +168,14 @@ func (p *treePage) browse(all fsm.Outline, q treeQuery) {
 	}
 }
 
-// search adds the keys that have the text, as far as it gets until the deadline.
-func (p *treePage) search(entries iter.Seq[*fsm.Entry], q treeQuery, deadline time.Time) {
-	const stride = 256 // keys between two looks at the clock
+// search adds the keys that contain the text, among the next searchKeys entries.
+func (p *treePage) search(entries iter.Seq[*fsm.Entry], q treeQuery) {
 	seen := 0
 	for e := range entries {
 		if strings.Contains(strings.ToLower(e.Key), q.find) {
 			p.Entries = append(p.Entries, branchOf(e))
 		}
-		if seen++; len(p.Entries) == q.limit || seen%stride == 0 && time.Now().After(deadline) {
+		if seen++; len(p.Entries) == q.limit || seen == searchKeys {
 			p.Next = fanout.SubjectForm(e.Key)
 			return
 		}

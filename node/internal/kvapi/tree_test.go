@@ -16,6 +16,7 @@ import (
 
 	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/internal/testing/longtest"
+	"github.com/watchcast/watchcast/nats/service"
 )
 
 // machine is a Store that supports only the tree of keys.
@@ -74,7 +75,7 @@ func browse(t testing.TB, h http.Handler, query url.Values) (page treePage, name
 
 func newTree(t testing.TB) (*machine, http.Handler) {
 	m := &machine{}
-	return m, New(m, nil, 1, t.Context(), nil)
+	return m, New(m, service.NewPace(), nil, 1, t.Context(), nil)
 }
 
 // TestTree: a page has what is directly below a pattern, with counts. Pages of any size together have
@@ -183,7 +184,7 @@ func TestTreeRefuses(t *testing.T) {
 
 var long = strings.Repeat("x", 1025)
 
-// TestTreeOfAMillionKeys checks that a page does not visit every key below it, and that a search stops at its deadline
+// TestTreeOfAMillionKeys checks that a page does not visit every key below it, and that a search stops early
 // and reaches the end when it is continued. The short test uses a fifth of the keys.
 func TestTreeOfAMillionKeys(t *testing.T) {
 	tree := func(all int) (*machine, http.Handler) {
@@ -211,17 +212,15 @@ func TestTreeOfAMillionKeys(t *testing.T) {
 	const few = 1000
 	all := longtest.Pick(200_000, 1_000_000)
 	_, small := tree(few)
-	m, h := tree(all)
+	_, h := tree(all)
 	for match, part := range map[string]int{">": 1, "region-7.>": 10, "region-7.service-50.>": 1000} {
 		if one, other := fastest(small, match, few/part), fastest(h, match, all/part); other > 10*one {
 			t.Errorf("a page of %s takes %v with %d keys and %v with %d", match, one, few, other, all)
 		}
 	}
 
-	var late treePage
-	late.search(m.state.Outline().Entries("", ""), treeQuery{find: "nothing", limit: defaultBranches}, time.Now().Add(-time.Second))
-	if !strings.HasPrefix(late.Next, "region-0.") {
-		t.Errorf("a search past its deadline stopped at %q, want a key of the first region", late.Next)
+	if page, _ := browse(t, h, url.Values{"find": {"nothing"}}); page.Next == "" {
+		t.Errorf("one request searched all %d keys", all)
 	}
 	none := url.Values{"find": {"nothing"}}
 	for more := true; more; {

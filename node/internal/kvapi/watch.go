@@ -21,6 +21,7 @@ const (
 	keepAlive    = 5 * time.Second // longest silence on a stream, so that clients notice soon when a machine has failed
 	silenceLimit = "12"            // seconds of silence after which they should use another node
 	sendBytes    = 32 << 10        // bytes that are collected before they are sent
+	chunkEvents  = 1024            // ends a turn in which nothing is sent, because the keys are hidden from the user
 )
 
 // SendBuffer is the size of the system's send buffer for the client of a watch, in bytes. Linux doubles
@@ -109,7 +110,7 @@ func (h *Handler) watch(w http.ResponseWriter, r *http.Request) {
 			err = s.reset()
 		}
 		if err == nil {
-			err = s.run(ctx, watcher, initial && (after == 0 || compacted))
+			err = s.run(ctx, watcher, initial && (after == 0 || compacted), after != 0 && !compacted)
 		}
 		watcher.Stop()
 		if errors.Is(err, os.ErrDeadlineExceeded) {

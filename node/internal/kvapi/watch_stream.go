@@ -1,7 +1,6 @@
 package kvapi
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -35,48 +34,74 @@ type stream struct {
 	batch   uint64    // revision of a batch that may have more changes; 0: none
 	spoke   time.Time // time of the last write to the client
 	stale   bool      // staleEvent was the last to say whether changes may be missing
+
+	catchingUp bool   // the watcher has not yet delivered everything that preceded the request
+	release    func() // ends the turn of a stream that is catching up; nil if it has none
+	writes     int    // counts the calls of send
 }
 
 // errReset ends a watcher when a restored backup has replaced the state.
 var errReset = errors.New("a different state was restored")
 
-// run sends the events of a watcher until the watcher ends or the client disconnects.
-func (s *stream) run(ctx context.Context, w *fanout.Watcher, initial bool) error {
-	s.synced, s.batch = !initial, 0
+// run sends the events of a watcher until the watcher ends or the client disconnects. initial and resumed tell whether
+// the watcher starts with the current values or with past changes.
+func (s *stream) run(ctx context.Context, w *fanout.Watcher, initial, resumed bool) error {
+	s.synced, s.batch, s.catchingUp = !initial, 0, initial || resumed
 	if s.synced {
 		s.at(w.Start())
 	} else if s.resumes {
 		s.write(noPosition, "\n")
 	}
-	over := s.turn()
-	defer func() { over() }()
 	for {
+		drained, err := s.sendChunk(ctx, w)
+		if err == nil && drained {
+			s.catchingUp = !s.synced
+			if err = w.Err(); err == nil {
+				err = s.wait(ctx, w)
+			}
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
+
+// sendChunk waits for a turn, and takes events until it has written to the client once. It reports whether the watcher
+// has no more events.
+//
+// A stream that is catching up is a bulk read. Live events have turns of their own, so they never queue behind those.
+func (s *stream) sendChunk(ctx context.Context, w *fanout.Watcher) (drained bool, err error) {
+	if s.catchingUp {
+		if s.release, err = s.pace.Take(ctx); err != nil {
+			return false, err
+		}
+		defer s.endBulkTurn()
+	} else {
+		defer s.turn()()
+	}
+	before := s.writes
+	for range chunkEvents {
 		e, ok := w.TryNext()
 		if !ok {
 			if w.Err() == nil { // a watcher that ends drops its buffer, perhaps with the rest of the batch
 				s.endBatch()
 			}
-			err := s.send()
-			over()
-			over = func() {}
-			if err == nil {
-				err = w.Err()
-			}
-			if err == nil {
-				err = s.wait(ctx, w)
-			}
-			if err != nil {
-				return err
-			}
-			over = s.turn()
-			continue
+			return true, s.send()
 		}
 		if e.Revision != s.batch {
 			s.endBatch()
 		}
-		if err := s.take(e); err != nil {
-			return err
+		if err := s.take(e); err != nil || s.writes != before {
+			return false, err
 		}
+	}
+	return false, nil
+}
+
+func (s *stream) endBulkTurn() {
+	if s.release != nil {
+		s.release()
+		s.release = nil
 	}
 }
 
@@ -109,17 +134,15 @@ func (s *stream) take(e *fanout.Event) error {
 			Revision uint64 `json:"revision"`
 		}{e.Revision})
 	case !s.synced: // current values: they are not in the order of revisions, and no other stream sends them
-		return s.event("", 0, changeOf(e))
-	}
-	data, err := s.data(e)
-	if err != nil {
-		return err
+		s.write("data: ")
+		*s.text = lineOf(e).append(*s.text)
+		return s.endEvent(0)
 	}
 	revision := e.Revision
 	if e.BatchSize > 1 { // more changes of this revision may follow
 		revision, s.batch = 0, e.Revision
 	}
-	return s.add(data, revision)
+	return s.add(s.data(e), revision)
 }
 
 // noPosition is the id of an EventSource while it receives the current values. If it is disconnected before it has all
@@ -154,18 +177,15 @@ func (s *stream) tellIfStale(revision uint64) error {
 
 // event adds an event that no other stream sends.
 func (s *stream) event(name string, revision uint64, data any) error {
-	text, err := dataLine(data)
+	text, err := json.Marshal(data)
 	if err != nil {
 		return err
 	}
-	if name != "" {
-		s.write("event: ", name, "\n")
-	}
-	return s.add(text, revision)
+	s.write("event: ", name, "\ndata: ", string(text), "\n")
+	return s.endEvent(revision)
 }
 
-// add adds an event with its data. With revision 0 the event has no id, and the client's position stays
-// the same.
+// add adds a change, given its "data:" line.
 func (s *stream) add(data []byte, revision uint64) error {
 	if len(data) < sendBytes {
 		s.write()
@@ -178,6 +198,12 @@ func (s *stream) add(data []byte, revision uint64) error {
 			return err
 		}
 	}
+	return s.endEvent(revision)
+}
+
+// endEvent completes an event, and sends the collected text once it fills a chunk. With revision 0 the event has no ID,
+// so the client's position stays the same.
+func (s *stream) endEvent(revision uint64) error {
 	if revision != 0 {
 		s.write("id: ", s.id(revision), "\n")
 	}
@@ -210,12 +236,16 @@ func (s *stream) write(text ...string) {
 
 // send writes the collected text to the client.
 func (s *stream) send() error {
+	s.endBulkTurn() // a slow client must not hold up other readers
+	s.writes++
 	if s.text == nil {
 		return nil
 	}
 	_, err := s.out.Write(*s.text)
 	*s.text = (*s.text)[:0]
-	buffers.Put(s.text)
+	if cap(*s.text) <= 4*sendBytes { // otherwise it held a large value
+		buffers.Put(s.text)
+	}
 	s.text, s.spoke = nil, time.Now()
 	if err != nil {
 		return err
@@ -235,23 +265,4 @@ func (s *stream) wait(ctx context.Context, w *fanout.Watcher) error {
 		return ctx.Err()
 	}
 	return nil
-}
-
-// changeOf returns a change in the form in which it is sent.
-func changeOf(e *fanout.Event) line {
-	l := line{Op: e.Op.String(), Key: fanout.SubjectForm(e.Key), Revision: e.Revision, Previous: e.PrevRevision, Time: e.Time}
-	if e.Op == fanout.Put {
-		l.has(e.Value)
-	}
-	return l
-}
-
-// dataLine returns data as the "data:" line of an event. Encoded JSON has no line breaks, so one line
-// is enough.
-func dataLine(data any) ([]byte, error) {
-	text := bytes.NewBufferString("data: ")
-	encoder := json.NewEncoder(text)
-	encoder.SetEscapeHTML(false)
-	err := encoder.Encode(data)
-	return text.Bytes(), err
 }

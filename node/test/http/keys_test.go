@@ -48,7 +48,7 @@ func TestKeysOverHTTP(t *testing.T) {
 		{"POST", "/v1/batch", `[{"op":"put","key":"b.1","value":"","if_rev":1}]`, nil, 409, `conflict`},
 		{"GET", "/v1/kv?match=b.>", "", nil, 200, `^{"key":"b.1","value":"1","revision":\d+,"time":"[^"]+"}\n{"key":"b.2".*}\n$`},
 		{"GET", "/v1/kv?match=a/>", "", nil, 400, `bad pattern`},
-		{"GET", "/v1/kv", "", nil, 200, `(?s)^{"key":"a/.%2E/b%20c%FF","base64":"AP8=".*"key":"app.color","value":"red".*"key":"short",.*"ttl":"59m`},
+		{"GET", "/v1/kv", "", nil, 200, `(?s)^{"key":"a/.%2E/b%20c%FF","base64":"AP8=".*"key":"app.color","value":"red".*"key":"short",.*"ttl":"(59m|1h0m0s)`},
 		{"DELETE", "/v1/kv/b.1", "", []string{"If-Match", `"1"`}, 412, `conflict`},
 		{"DELETE", "/v1/kv/b.1", "", nil, 200, `revision`},
 		{"DELETE", "/v1/kv/b.1", "", nil, 404, `not_found`},
@@ -102,6 +102,23 @@ func TestPutOverHTTPWhileTheLeaderGoes(t *testing.T) {
 			}
 			return
 		default:
+		}
+	}
+}
+
+// TestFollowerServesCurrentLists: a follower serves lists and the tree itself, and they include every acknowledged write.
+func TestFollowerServesCurrentLists(t *testing.T) {
+	t.Parallel()
+	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3, clustertest.WithHTTP))
+	for i := range 40 {
+		value := fmt.Sprintf("value-%d.", i)
+		if got := clustertest.Do(t, "PUT", leader.HTTPURL()+"/v1/kv/k?ttl=1h", value); got.Code != http.StatusOK {
+			t.Fatalf("put %d: %+v", i, got)
+		}
+		path := []string{"/v1/kv", "/v1/tree"}[i%2]
+		got := clustertest.Do(t, "GET", others[0].HTTPURL()+path, "")
+		if !strings.Contains(got.Body, value) || path == "/v1/kv" && !regexp.MustCompile(`"ttl":"(59m|1h0m0s)`).MatchString(got.Body) {
+			t.Errorf("after the put of %s, %s returns %d %s", value, path, got.Code, got.Body)
 		}
 	}
 }

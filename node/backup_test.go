@@ -1,0 +1,46 @@
+package node
+
+import (
+	"bytes"
+	"runtime"
+	"testing"
+	"testing/synctest"
+
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats/service"
+	"github.com/watchcast/watchcast/node/internal/lifecycle"
+)
+
+// TestBackupIsABulkRead: a backup shares its limit with lists and watches.
+func TestBackupIsABulkRead(t *testing.T) {
+	t.Parallel()
+	running := lead(t, singleInMemory(t))
+	put(t, running, "key", "value")
+	state, _, err := running.capture(wait.Bounded(t), nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	synctest.Test(t, func(t *testing.T) {
+		n := &Node{life: lifecycle.New(), reads: reads{pace: service.NewPace()}}
+		var turns []func()
+		for range max(1, runtime.GOMAXPROCS(0)/2) {
+			release, err := n.reads.pace.Take(t.Context())
+			if err != nil {
+				t.Fatal(err)
+			}
+			turns = append(turns, release)
+		}
+		var out bytes.Buffer
+		done := make(chan error, 1)
+		go func() { done <- n.writeBackup(t.Context(), state, &out) }()
+		if synctest.Wait(); len(done) > 0 {
+			t.Error("the backup did not wait for a turn")
+		}
+		for _, release := range turns {
+			release()
+		}
+		if err := <-done; err != nil || !bytes.Contains(out.Bytes(), []byte("value")) {
+			t.Errorf("the backup has %d bytes, and the error is %v", out.Len(), err)
+		}
+	})
+}

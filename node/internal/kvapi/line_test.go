@@ -1,0 +1,54 @@
+package kvapi
+
+import (
+	"bytes"
+	"testing"
+	"time"
+	"unicode/utf8"
+
+	"github.com/watchcast/watchcast/fanout"
+)
+
+// FuzzLine compares the encoding of a line with that of encoding/json.
+func FuzzLine(f *testing.F) {
+	for c := range 256 {
+		f.Add(string([]byte{'k', byte(c)}), []byte{'a', byte(c), 'z'}, uint64(c))
+	}
+	for i, text := range []string{"", `{"a":"<b>\\"}`, "é\u2027\u2028\u2029\u202a😀", "\u2028", "\xe2\x80", "k\xe2"} {
+		f.Add(text, []byte(text), uint64(i+1))
+	}
+	f.Fuzz(func(t *testing.T, key string, value []byte, n uint64) {
+		if fanout.CheckKey(key) != nil {
+			key = "k"
+		}
+		l := line{key: key, value: value, hasValue: n%7 != 0, revision: n, previous: n % 3}
+		if n%2 == 0 {
+			l.op, l.time, l.ttl = "put", time.Unix(0, int64(n%1e18)).UTC(), time.Duration(n%5)*time.Microsecond
+		}
+		fields := struct {
+			Op       string    `json:"op,omitempty"`
+			Key      string    `json:"key"`
+			Value    *string   `json:"value,omitempty"`
+			Base64   []byte    `json:"base64,omitempty"`
+			Revision uint64    `json:"revision"`
+			Previous uint64    `json:"prev_revision,omitempty"`
+			Time     time.Time `json:"time,omitzero"`
+			TTL      string    `json:"ttl,omitempty"`
+		}{Op: l.op, Key: fanout.SubjectForm(key), Revision: n, Previous: l.previous, Time: l.time}
+		if l.hasValue && utf8.Valid(value) {
+			fields.Value = new(string(value))
+		} else if l.hasValue {
+			fields.Base64 = value
+		}
+		if l.ttl != 0 {
+			fields.TTL = l.ttl.String()
+		}
+		var want bytes.Buffer
+		if err := newEncoder(&want).Encode(fields); err != nil {
+			t.Fatal(err)
+		}
+		if got := l.append(nil); !bytes.Equal(got, want.Bytes()) {
+			t.Errorf("got  %swant %s", got, &want)
+		}
+	})
+}

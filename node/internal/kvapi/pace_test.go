@@ -1,0 +1,171 @@
+package kvapi
+
+import (
+	"bufio"
+	"context"
+	"fmt"
+	"io"
+	"net"
+	"runtime"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/nats/protocol"
+	"github.com/watchcast/watchcast/nats/service"
+)
+
+// needle is part of the response to each of bulkReads.
+const needle = "needle"
+
+var (
+	bulkValue = []byte(strings.Repeat(needle, 10_000))
+	bulkReads = map[string]string{
+		"list":           "/v1/kv HTTP/1.1",
+		"initial values": "/v1/watch?match=%3E&initial HTTP/1.1",
+		"resumed watch":  "/v1/watch?match=%3E HTTP/1.1\r\nLast-Event-ID: 1",
+		"tree":           "/v1/tree?limit=1000 HTTP/1.1",
+		"search":         "/v1/tree?limit=1000&find=e HTTP/1.1",
+		"history":        "/v1/history/k HTTP/1.1",
+	}
+)
+
+// bulkStore returns more than one chunk for each of bulkReads.
+type bulkStore struct {
+	*changes
+	tree machine
+}
+
+func (s *bulkStore) Outline(context.Context, bool) (fsm.Outline, error) {
+	return s.tree.state.Outline(), nil
+}
+
+func (s *bulkStore) List(context.Context, fanout.Filter, bool) (service.Listing, error) {
+	left := 3
+	return service.Listing{Revision: 3, Next: func() (protocol.Change, bool) {
+		left--
+		return protocol.Change{Key: "k", Value: bulkValue, Revision: 3}, left >= 0
+	}}, nil
+}
+
+func (s *bulkStore) Historian(context.Context, bool) (service.Historian, error) {
+	return bulkHistory{}, nil
+}
+
+type bulkHistory struct{ service.Historian }
+
+func (bulkHistory) History(string) ([]protocol.Version, error) {
+	return []protocol.Version{{Kind: protocol.VersionPut, Value: bulkValue, Revision: 3}}, nil
+}
+
+func serveBulk(t *testing.T) (*changes, *Handler, *pipes) {
+	watches, h, l := serve(t, 1000)
+	store := &bulkStore{changes: watches}
+	for i := range 1000 {
+		store.tree.set(t, fmt.Sprint(needle, i))
+	}
+	for range 3 {
+		watches.put("k", string(bulkValue))
+	}
+	h.store = store
+	return watches, h, l
+}
+
+// get sends one of bulkReads, and leaves the response unread.
+func (p *pipes) get(t *testing.T, request string) net.Conn {
+	conn, server := net.Pipe()
+	t.Cleanup(func() { conn.Close() })
+	p.conns <- server
+	if _, err := io.WriteString(conn, "GET "+request+"\r\nHost: localhost\r\n\r\n"); err != nil {
+		t.Fatal(err)
+	}
+	return conn
+}
+
+// findNeedle reads in the background, and returns a channel that is closed when the needle has arrived.
+func findNeedle(r io.Reader) <-chan struct{} {
+	found := make(chan struct{})
+	go func() {
+		for lines := bufio.NewReader(r); ; {
+			line, err := lines.ReadSlice('\n')
+			if strings.Contains(string(line), needle) {
+				close(found)
+				return
+			}
+			if err != nil && err != bufio.ErrBufferFull {
+				return
+			}
+		}
+	}()
+	return found
+}
+
+// arrives reports whether found is closed before the clock advances.
+func arrives(found <-chan struct{}) bool {
+	synctest.Wait()
+	select {
+	case <-found:
+		return true
+	default:
+		return false
+	}
+}
+
+// TestBulkReadsShareOneLimit: while other readers hold every turn, no bulk read makes progress, but live events do.
+func TestBulkReadsShareOneLimit(t *testing.T) {
+	for name, request := range bulkReads {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				store, h, l := serveBulk(t)
+				_, caughtUp := l.watch(t, "match=live", "Last-Event-ID: 1")
+				_, fresh := l.watch(t, "match=live")
+				live := []<-chan struct{}{findNeedle(caughtUp), findNeedle(fresh)}
+				synctest.Wait()
+				var turns []func()
+				for range max(1, runtime.GOMAXPROCS(0)/2) {
+					release, err := h.pace.Take(t.Context())
+					if err != nil {
+						t.Fatal(err)
+					}
+					turns = append(turns, release)
+				}
+				response := findNeedle(l.get(t, request))
+				if arrives(response) {
+					t.Fatal("the read did not wait for a turn")
+				}
+				store.put("live", needle)
+				time.Sleep(time.Second)
+				if !arrives(live[0]) || !arrives(live[1]) {
+					t.Error("a live event waited behind bulk reads")
+				}
+				for _, release := range turns {
+					release()
+				}
+				if !arrives(response) {
+					t.Error("the read did not continue when a turn became free")
+				}
+			})
+		})
+	}
+}
+
+// TestStuckReaderHoldsNoTurn: clients that never read their response do not delay another one.
+func TestStuckReaderHoldsNoTurn(t *testing.T) {
+	for name, request := range bulkReads {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				_, _, l := serveBulk(t)
+				for range runtime.GOMAXPROCS(0) {
+					l.get(t, request)
+				}
+				synctest.Wait()
+				if !arrives(findNeedle(l.get(t, request))) {
+					t.Error("the read waited for clients that do not read")
+				}
+			})
+		})
+	}
+}
