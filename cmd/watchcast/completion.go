@@ -27,9 +27,9 @@ var shells = []string{"bash", "zsh", "fish"}
 //go:embed completion
 var scripts embed.FS
 
-// completion prints the script for a shell. That script calls "watchcast completion words" with the
-// words after the program's name, up to the cursor. The last word may be empty. The output has the
-// candidates for it, one in each line.
+// completion prints a shell's completion script. The script calls "watchcast completion words" with the words
+// between the program name and the cursor, the last of which may be empty. The output lists the candidates for
+// that word, one per line.
 func completion(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	switch {
 	case len(args) > 0 && args[0] == "words":
@@ -55,7 +55,7 @@ func completion(ctx context.Context, args []string, stdout, stderr io.Writer) in
 	return cli.Usage
 }
 
-// candidates returns the candidates for the last word. For a file or a key there are none.
+// candidates returns the completions of the last word. There are none for files or keys.
 func candidates(ctx context.Context, words []string) []string {
 	if len(words) < 2 {
 		return append(slices.Clone(commands), "help", "--help", "--version")
@@ -66,7 +66,7 @@ func candidates(ctx context.Context, words []string) []string {
 		return commands
 	case name == "completion" && len(words) == 2:
 		return shells
-	case !strings.HasPrefix(last, "-") || slices.Contains(words, "--"): // after -- are the words of another program
+	case !strings.HasPrefix(last, "-") || slices.Contains(words, "--"): // the words after -- belong to another program
 		return nil
 	}
 	command := commandOf(name)

@@ -56,7 +56,7 @@ See watchcast COMMAND --help for the flags, and watchcast --version for the vers
 
 func main() { cli.Main(dispatch) }
 
-// dispatch runs the command that args name, and returns the exit code.
+// dispatch runs the command in args, and returns the exit code.
 func dispatch(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	name := ""
 	if len(args) > 0 {
@@ -96,7 +96,7 @@ func dispatch(ctx context.Context, args []string, stdout, stderr io.Writer) int 
 // commands are the names that [commandOf] accepts.
 var commands = strings.Fields("node put get delete list history revert watch sync run hold lock import export status health members add promote demote remove leave transfer restart backup restore retention demo certs completion")
 
-// synonyms are names that other programs have for these commands.
+// synonyms maps other tools' names for these commands to ours.
 var synonyms = map[string]string{
 	"set": "put", "write": "put", "read": "get", "cat": "get", "ls": "list", "keys": "list",
 	"del": "delete", "rm": "delete", "unset": "delete", "sub": "watch", "subscribe": "watch",

@@ -10,11 +10,10 @@ import (
 	"github.com/alecthomas/kong"
 )
 
-// CleanEnvironment cleans the environment variables that begin with prefix and an underscore. It
-// unsets empty ones, which are often left over from a template: an empty variable must not
-// override the settings file. From the end of all others it removes line ends, because values
-// often come from files, such as a Kubernetes secret. Variables in exact, which are named
-// without the prefix, keep their line ends.
+// CleanEnvironment normalizes the environment variables that start with prefix and an underscore. It unsets
+// empty ones, which are often left over from a template and must not override the config file. It trims
+// trailing newlines from the others, because values often come from files, such as a Kubernetes secret. The
+// variables in exact, named without the prefix, keep their newlines.
 func CleanEnvironment(prefix string, exact ...string) {
 	for _, line := range os.Environ() {
 		name, value, _ := strings.Cut(line, "=")
@@ -22,7 +21,7 @@ func CleanEnvironment(prefix string, exact ...string) {
 		if !ours || slices.Contains(exact, short) && value != "" {
 			continue
 		}
-		// These functions fail only for a name that no variable can have.
+		// These calls fail only for an invalid variable name.
 		if text := strings.TrimRight(value, "\r\n"); text == "" {
 			os.Unsetenv(name)
 		} else if text != value {
@@ -31,8 +30,8 @@ func CleanEnvironment(prefix string, exact ...string) {
 	}
 }
 
-// CheckFlags returns an error if a flag on the command line has an empty value, as with --join
-// "$ADDRESS" if the variable is not set, or if a flag that has a single value is given twice.
+// CheckFlags returns an error if a flag on the command line is empty, as --join "$ADDRESS" is when the variable
+// is unset, or if a single-valued flag is repeated.
 func CheckFlags(ctx *kong.Context) error {
 	seen := make(map[string]bool)
 	for _, p := range ctx.Path {

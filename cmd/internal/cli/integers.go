@@ -7,15 +7,13 @@ import (
 	"github.com/alecthomas/kong"
 )
 
-// leadingZeros matches zeros in front of a decimal number. It does not match 0, 0x10 or 0o10.
+// leadingZeros matches the leading zeros of a decimal number. It does not match 0, 0x10 or 0o10.
 var leadingZeros = regexp.MustCompile(`^([+-]?)[0_]+([0-9])`)
 
-// Decimal removes the zeros in front of a whole number. Go's parser and YAML 1.1 read 0100 as
-// octal, which is 64.
+// Decimal strips an integer's leading zeros. Go and YAML 1.1 would read 0100 as octal, which is 64.
 func Decimal(text string) string { return leadingZeros.ReplaceAllString(text, "$1$2") }
 
-// DecimalIntegers returns the parser option for whole numbers, which are decimal unless they begin with
-// 0x, 0o or 0b.
+// DecimalIntegers returns a parser option that reads integers as decimal, unless they start with 0x, 0o or 0b.
 func DecimalIntegers() kong.Option {
 	return kong.OptionFunc(func(k *kong.Kong) error {
 		defaults := kong.NewRegistry().RegisterDefaults()

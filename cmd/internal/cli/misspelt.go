@@ -10,7 +10,7 @@ import (
 	"github.com/alecthomas/kong"
 )
 
-// Environment variables that tell the command of a watch what has changed.
+// Environment variables that describe a change to the command that a watch runs.
 const (
 	ChangedKey     = "WATCHCAST_KEY"
 	ChangedValue   = "WATCHCAST_VALUE"
@@ -18,21 +18,22 @@ const (
 	ChangeRevision = "WATCHCAST_REVISION"
 )
 
-// ChangeVariables are all of them.
+// ChangeVariables lists those variables.
 var ChangeVariables = []string{ChangedKey, ChangedValue, ChangeOp, ChangeRevision}
 
 // Misspelt is an environment variable that belongs to no flag, and the variable that was
 // probably meant.
 type Misspelt struct{ Variable, Meant string }
 
-// MisspeltIn returns the environment variables with the prefix that look like a misspelt
-// variable of a flag. It ignores variables that have the prefix for another reason: those of
-// other commands, which others lists without the prefix, those that describe a change, and those
-// that Kubernetes and Docker set for a service.
+// MisspeltIn returns the environment variables with the prefix that look like a misspelling of a flag's
+// variable. It ignores variables that have the prefix for another reason: those of other commands, which are
+// listed in others without the prefix; those that describe a change; and those that Kubernetes and Docker set
+// for a service.
 //
-// The function closest decides which name was meant: [Closest], or [Typo] if others is not
-// complete.
-func MisspeltIn(prefix string, app *kong.Application, closest func(name string, names []string) string, others ...string) (found []Misspelt) {
+// closest decides which name was meant: pass [Closest], or [Typo] if others is incomplete.
+func MisspeltIn(
+	prefix string, app *kong.Application, closest func(name string, names []string) string, others ...string,
+) (found []Misspelt) {
 	prefix += "_"
 	names := slices.Clone(others)
 	for _, f := range app.Flags {
@@ -72,9 +73,8 @@ func within(letters int, name string, names []string) (meant string) {
 	return meant
 }
 
-// Closest returns the name in names that was probably meant by name, or "". The two differ by at
-// most two letters, or one if the name is short. Or name contains all words of the other one, or
-// begins with it.
+// Closest returns the entry of names that name was probably meant to be, or "". An entry matches if it differs
+// by at most two letters (one if it is short), if name contains all its words, or if name starts with it.
 func Closest(name string, names []string) (meant string) {
 	if meant := within(2, name, names); meant != "" {
 		return meant

@@ -24,8 +24,7 @@ const DefaultServer = "nats://127.0.0.1:4222"
 
 const defaultInbox = "_INBOX"
 
-// ServerFlags has the flags for the connection to the servers. They have the same names as in the nats
-// command.
+// ServerFlags are the flags for the NATS connection. They have the same names as in the nats CLI.
 type ServerFlags struct {
 	Server      string `short:"s" placeholder:"URL,..." default:"${server}" help:"NATS server URLs (default: ${servers})."`
 	User        string `placeholder:"NAME" help:"User name, or a token if there is no password."`
@@ -42,7 +41,7 @@ type ServerFlags struct {
 	ConnectTimeout time.Duration `kong:"-"` // for one connection attempt; 0 selects the default
 }
 
-// check refuses flags that exclude each other, missing files, and an inbox prefix that cannot work.
+// check rejects mutually exclusive flags, missing files, and an unusable inbox prefix.
 func (c *ServerFlags) check(subjects nats.Subjects) error {
 	if c.Certs != "" {
 		cert, key, ca := certs.Files(c.Certs)
@@ -76,8 +75,8 @@ func (c *ServerFlags) check(subjects nats.Subjects) error {
 	return c.checkInbox(subjects)
 }
 
-// checkInbox refuses an inbox prefix that is no subject: nats.go would send nothing, or the broker
-// would close the connection. It also refuses the subjects that belong to the nodes.
+// checkInbox rejects an inbox prefix that is not a valid subject, for which nats.go would send nothing or the
+// server would close the connection. It also rejects subjects that are reserved for nodes.
 func (c *ServerFlags) checkInbox(subjects nats.Subjects) error {
 	if _, err := fanout.ParseSubjectForm(c.InboxPrefix); err != nil {
 		return fmt.Errorf("--inbox-prefix is %q; use tokens of letters and digits separated by dots, such as _INBOX", c.InboxPrefix)
@@ -114,20 +113,20 @@ func (c *ServerFlags) options(reporter *Reporter) ([]natsgo.Option, error) {
 	return options, nil
 }
 
-// attemptTimeout returns how long an attempt to connect to one server may take. It is shorter if another server may answer
-// instead of one that hangs.
+// attemptTimeout returns the timeout for connecting to one server. It is shorter if there are other servers to
+// try when one hangs.
 func (c *ServerFlags) attemptTimeout() time.Duration {
 	usual := 5 * time.Second
 	if strings.Contains(c.Server, ",") {
 		usual = 2 * time.Second
 	}
-	if c.ConnectTimeout <= 0 { // one below 0 is refused later
+	if c.ConnectTimeout <= 0 { // a negative value is rejected later
 		return usual
 	}
 	return min(usual, c.ConnectTimeout)
 }
 
-// connect returns a connection that reconnects without a limit.
+// connect returns a connection that reconnects indefinitely.
 func (c *ServerFlags) connect(reporter *Reporter) (*natsgo.Conn, error) {
 	options, err := c.options(reporter)
 	if err != nil {
@@ -146,8 +145,8 @@ func (c *ServerFlags) connect(reporter *Reporter) (*natsgo.Conn, error) {
 			reporter.Printf("reconnected to %s", conn.ConnectedUrlRedacted())
 		}),
 		natsgo.ErrorHandler(func(_ *natsgo.Conn, _ *natsgo.Subscription, err error) {
-			// A watch reports what a slow consumer has lost, and a request returns that it was refused, unless the client has
-			// asked another node.
+			// These errors are reported elsewhere: a watch reports what a slow consumer lost, and a rejected
+			// request returns its error, unless the client retried it on another node.
 			refused := errors.Is(err, natsgo.ErrPermissionViolation) && strings.Contains(err.Error(), "Publish to ")
 			// The client also probes the default inbox before it uses the private one, and a request fails if it has neither.
 			refused = refused || errors.Is(err, natsgo.ErrPermissionViolation) && strings.Contains(err.Error(), `Subscription to "`+defaultInbox)
@@ -164,7 +163,7 @@ func (c *ServerFlags) connect(reporter *Reporter) (*natsgo.Conn, error) {
 	return conn, nil
 }
 
-// hint returns advice about an error of connecting.
+// hint returns a remedy for a connection error.
 func (c *ServerFlags) hint(err error) string {
 	if errors.Is(err, natsgo.ErrAuthorization) && (c.User+c.Creds+c.Nkey != "" || strings.Contains(c.Server, "@")) {
 		return "; the user is unknown, or the password or key is wrong; a node without --nats-config has no users, so omit the credentials there"
@@ -173,13 +172,14 @@ func (c *ServerFlags) hint(err error) string {
 		return advice
 	}
 	silent, ok := errors.AsType[*net.OpError](err)
-	if ok && silent.Op == "read" && silent.Timeout() || errors.Is(err, io.EOF) { // a server of HTTP waits for a request, then hangs up
+	if ok && silent.Op == "read" && silent.Timeout() || errors.Is(err, io.EOF) { // an HTTP server waits for a request, then hangs up
 		return "; something is listening there, but it is not a NATS server, or it is stuck; is that the node's --nats port (4222 by default)?"
 	}
 	return "; is a node running there?"
 }
 
-// rejectionAdvice returns advice if the error means that a server is there, but refuses this client. Otherwise it returns "".
+// rejectionAdvice returns a remedy if the error means that a server was reached but rejected this client,
+// otherwise "".
 func rejectionAdvice(err error) string {
 	switch {
 	case errors.Is(err, natsgo.ErrSecureConnWanted):

@@ -14,8 +14,8 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-// TestPatienceWithServers: a server that hangs does not use up the time in which others would answer.
-func TestPatienceWithServers(t *testing.T) {
+// TestAttemptTimeout: a server that hangs does not use up the time for trying the others.
+func TestAttemptTimeout(t *testing.T) {
 	for _, c := range []struct {
 		servers     string
 		limit, want time.Duration
@@ -24,7 +24,7 @@ func TestPatienceWithServers(t *testing.T) {
 		{"a", time.Second, time.Second},
 		{"a,b,c", 0, 2 * time.Second},
 		{"a,b,c", 10 * time.Second, 2 * time.Second},
-		{"a,b,c", time.Second, time.Second}, // not less for each of many servers: one that is far away needs some time
+		{"a,b,c", time.Second, time.Second}, // not divided among the servers, because a distant one needs time
 	} {
 		if got := (&ServerFlags{Server: c.servers, ConnectTimeout: c.limit}).attemptTimeout(); got != c.want {
 			t.Errorf("with %s and %v an attempt takes %v; want %v", c.servers, c.limit, got, c.want)
@@ -32,9 +32,9 @@ func TestPatienceWithServers(t *testing.T) {
 	}
 }
 
-// TestAnotherServersPort: an HTTP server waits for a request, as a NATS client waits for the server. So a node's HTTP
-// port, given as its NATS port, only looks silent.
-func TestAnotherServersPort(t *testing.T) {
+// TestHTTPPortIsDiagnosed: an HTTP server waits for a request while a NATS client waits for the greeting, so a
+// node's HTTP port that is used as its NATS port just looks silent.
+func TestHTTPPortIsDiagnosed(t *testing.T) {
 	t.Parallel()
 	web := httptest.NewServer(http.NotFoundHandler())
 	t.Cleanup(web.Close)

@@ -14,15 +14,14 @@ import (
 	"github.com/watchcast/watchcast/internal/textfile"
 )
 
-// ContextFlags has the flags for the connection, and for the context of the nats command that may replace
-// them.
+// ContextFlags are the connection flags, and the nats CLI context that may supply their values.
 type ContextFlags struct {
 	Context string `placeholder:"NAME" help:"Read the servers and credentials from this nats CLI context (default: the selected context)."`
 	Verbose bool   `short:"v" help:"Print the server's URL on standard error."`
 	ServerFlags
 }
 
-// contextFile has the fields of a context file of the nats command that concern the connection.
+// contextFile holds the connection fields of a nats CLI context file.
 type contextFile struct {
 	URL         string `json:"url"`
 	User        string `json:"user"`
@@ -43,11 +42,11 @@ type contextFile struct {
 	WindowsCert string `json:"windows_cert_store"`
 }
 
-// Locate sets the servers if neither a flag nor its variable does. It takes the first of: NATS_URL, the
-// context given by name, the selected context, and the node on this machine.
+// Locate sets the servers if neither a flag nor its variable does. It uses the first of NATS_URL, the named
+// context, the selected context, and the local node.
 func (c *ContextFlags) Locate() error {
 	name := c.Context
-	if c.Server != "" && name != "" { // a flag counts more than a variable
+	if c.Server != "" && name != "" { // a flag overrides a variable
 		switch server, context := isVariable("SERVER", c.Server), isVariable("CONTEXT", name); {
 		case server == context:
 			return errors.New("--server and --context are mutually exclusive; pass only one")
@@ -80,10 +79,10 @@ func (c *ContextFlags) Locate() error {
 	return c.read(filepath.Join(home, "context", name+".json"), name)
 }
 
-// isVariable reports whether the variable for a flag has this value, so that it is probably from there.
+// isVariable reports whether a flag's environment variable has this value, and so is probably its source.
 func isVariable(flag, value string) bool { return os.Getenv(cli.Environment+"_"+flag) == value }
 
-// contextDir returns the directory of the nats command's contexts.
+// contextDir returns the nats CLI's config directory.
 func contextDir() (string, error) {
 	if home := os.Getenv("XDG_CONFIG_HOME"); home != "" {
 		return filepath.Join(home, "nats"), nil
@@ -104,7 +103,7 @@ func selectedContext(home string) string {
 	return strings.TrimSpace(string(name))
 }
 
-// read sets the flags that were not given from a context.
+// read fills in the flags that were not passed from a context.
 func (c *ContextFlags) read(path, name string) error {
 	data, err := textfile.Read(path)
 	if errors.Is(err, fs.ErrNotExist) {

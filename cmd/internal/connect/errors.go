@@ -12,13 +12,14 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 )
 
-// ErrorText returns the text of an error without the package name in front.
+// ErrorText returns an error's message without the package prefix.
 func ErrorText(err error) string {
 	text := strings.TrimPrefix(err.Error(), "fanout: ")
 	return strings.TrimPrefix(text, "nats: ")
 }
 
-// IsPermanent reports whether an error is no reason to try again: the flags are wrong, or the server refuses this client.
+// IsPermanent reports whether retrying is pointless, because the flags are invalid or the server rejects this
+// client.
 func IsPermanent(err error) bool {
 	return IsUsageError(err) || rejectionAdvice(err) != "" || errors.Is(err, natsgo.ErrPermissionViolation)
 }
@@ -32,7 +33,7 @@ func IsUsageError(err error) bool { return errors.As(err, new(usageError)) }
 // UsageErrorf returns an error in the flags or arguments, for which the exit code is [cli.Usage].
 func UsageErrorf(format string, args ...any) error { return usageError{fmt.Errorf(format, args...)} }
 
-// ExitCode prints the error with which a command has ended, and returns the exit code.
+// ExitCode prints the error that a command returned, and returns the exit code.
 func ExitCode(name string, err error, stderr io.Writer) int {
 	switch {
 	case err == nil || errors.Is(err, context.Canceled):

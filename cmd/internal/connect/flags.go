@@ -13,7 +13,7 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-// CommandAdvice is the advice for words that are no flag or argument.
+// CommandAdvice is the advice for unexpected arguments of a command that runs another one.
 const CommandAdvice = "put -- before a command"
 
 // CutCommand returns the arguments before --, and the command after it, if there is one.
@@ -32,8 +32,8 @@ func CutCommand(args []string) (flags, command []string, err error) {
 	return flags, command, nil
 }
 
-// ParseFlags parses the flags of a client command of watchcast. dashes is the advice for arguments that begin
-// with a dash, and are no flag of the command.
+// ParseFlags parses a client command's flags. dashes is the advice for an argument that starts with a dash but
+// is not a flag.
 func ParseFlags(f any, name, text, dashes string, args []string, stdout, stderr io.Writer) (code int, done bool) {
 	parser, code, done, err := cli.Read(f, name, text, args, stdout, stderr, kong.Vars{
 		"server": "", "servers": "$NATS_URL, the nats CLI context, or the local node",
@@ -44,7 +44,7 @@ func ParseFlags(f any, name, text, dashes string, args []string, stdout, stderr 
 		switch text := err.Error(); {
 		case strings.HasPrefix(text, "unknown flag"):
 			if !strings.HasPrefix(text, "unknown flag --") {
-				text, _, _ = strings.Cut(text, ",") // a single letter is like every other one, so the parser suggests them all
+				text, _, _ = strings.Cut(text, ",") // every short flag is one letter away, so the parser would suggest them all
 			}
 			err = fmt.Errorf("%s; %s", text, dashes)
 		case strings.HasPrefix(text, "unexpected argument"):
@@ -67,7 +67,7 @@ const KeyAdvice = "if it is a key or a value, put -- before it, after all flags"
 
 // WarnMisspelled warns about environment variables whose names are almost those of a flag.
 func WarnMisspelled(name string, parser *kong.Kong, stderr io.Writer) {
-	// Only typos: the variables of a node may be set, too.
+	// Report only typos, because a node's variables may also be set.
 	for _, m := range cli.MisspeltIn(cli.Environment, parser.Model, cli.Typo) {
 		fmt.Fprintf(stderr, "%s: unknown environment variable %s; did you mean %s?\n", name, m.Variable, m.Meant)
 	}

@@ -10,8 +10,8 @@ import (
 	"github.com/watchcast/watchcast/internal/textfile"
 )
 
-// localNodeURL returns the URL of the node on this machine, from its environment or its settings file. Without either it
-// is that of a node with default settings.
+// localNodeURL returns the local node's URL, from its environment or its config file. Without either, it
+// returns the default.
 func localNodeURL() string {
 	listens := os.Getenv(cli.Environment + "_NATS")
 	if listens == "" {
@@ -27,7 +27,7 @@ func localNodeURL() string {
 	}
 	host, port, err := net.SplitHostPort(listens)
 	if err != nil {
-		port = listens // a port alone
+		port = listens // a bare port
 	}
 	if ip := net.ParseIP(host); host == "" || ip != nil && ip.IsUnspecified() {
 		host = "127.0.0.1"

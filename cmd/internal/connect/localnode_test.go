@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// TestNodeServer: beside a node the commands need no address.
-func TestNodeServer(t *testing.T) {
+// TestLocalNodeURL: on a node's host, the commands need no address.
+func TestLocalNodeURL(t *testing.T) {
 	for _, c := range []struct{ variable, file, want string }{
 		{"", "", DefaultServer},
 		{"", "id: n1\nhttp: 8081\n", DefaultServer},

@@ -13,7 +13,8 @@ import (
 // ParseKey decodes a key that is escaped as in a subject.
 func ParseKey(form string) (string, error) { return ParseKeyOrSuggest(form, "watchcast list") }
 
-// ParseKeyOrSuggest is [ParseKey]. If form is a pattern, the error names the command for all keys that match.
+// ParseKeyOrSuggest is like [ParseKey], but if form is a pattern, the error suggests command for all matching
+// keys.
 func ParseKeyOrSuggest(form, command string) (string, error) {
 	key, err := fanout.ParseSubjectForm(form)
 	if err == nil {
@@ -31,7 +32,7 @@ func ParseKeyOrSuggest(form, command string) (string, error) {
 	return "", UsageErrorf("%s", ErrorText(err))
 }
 
-// CheckPattern is [fanout.CheckPattern], with advice for people who expect wildcards as in file names.
+// CheckPattern is [fanout.CheckPattern], with advice for users who expect shell-style wildcards.
 func CheckPattern(pattern string) error {
 	err := fanout.CheckPattern(pattern)
 	switch {
@@ -48,7 +49,7 @@ func CheckPattern(pattern string) error {
 // IsKey reports whether a valid pattern is a single key.
 func IsKey(pattern string) bool { return !strings.ContainsAny(pattern, "*>") }
 
-// DescribeChildren returns a text about the keys below a key that does not exist. It is empty if there are none.
+// DescribeChildren returns a hint about the keys under a key that does not exist, or "" if there are none.
 func DescribeChildren(ctx context.Context, c *nats.Client, key string, o []nats.ReadOption) string {
 	pattern := key + ".>"
 	list, err := c.List(ctx, pattern, o...)

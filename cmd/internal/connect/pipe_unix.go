@@ -11,9 +11,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ExitWithReader ends the process when the reader of its output closes the pipe. Otherwise "watch | head
-// -1" would run until the next change. The process ends with SIGPIPE, as if it had printed something.
-// stop ends the supervision.
+// ExitWithReader terminates the process when the reader of its output closes the pipe. Otherwise "watch | head
+// -1" would run until the next change. The process dies of SIGPIPE, as if it had printed something. stop ends
+// the monitoring.
 func ExitWithReader(out io.Writer) (stop func()) {
 	stop = func() {}
 	file, ok := out.(*os.File)
@@ -30,7 +30,7 @@ func ExitWithReader(out io.Writer) (stop func()) {
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		defer r.Close()
-		// Poll always reports that the other end was closed.
+		// Poll reports a closed peer even if no events are requested.
 		files := []unix.PollFd{{Fd: int32(file.Fd())}, {Fd: int32(r.Fd())}}
 		for {
 			_, err := unix.Poll(files, -1)
@@ -49,8 +49,8 @@ func ExitWithReader(out io.Writer) (stop func()) {
 	}
 }
 
-// WithoutSIGPIPE returns a writer to the same file that does not end the process when nobody reads the file
-// any more. Go ends a process that writes to a closed pipe only if that is its descriptor 1 or 2.
+// WithoutSIGPIPE returns a writer to the same file that does not kill the process when the reader exits. Go
+// dies of SIGPIPE only for writes to descriptors 1 and 2.
 func WithoutSIGPIPE(w io.Writer) io.Writer {
 	file, ok := w.(*os.File)
 	if !ok {
@@ -63,8 +63,8 @@ func WithoutSIGPIPE(w io.Writer) io.Writer {
 	return os.NewFile(uintptr(fd), file.Name())
 }
 
-// UnlessClosed returns w, or nil if it is a pipe that nobody reads any more. A command that writes to
-// that would end before it has done its work.
+// UnlessClosed returns w, or nil if it is a pipe without a reader. A child process that wrote to it would die
+// before finishing its work.
 func UnlessClosed(w io.Writer) io.Writer {
 	file, ok := w.(*os.File)
 	if !ok {

@@ -11,12 +11,12 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-// Reporter prints messages on standard error. Any goroutine may use it.
+// Reporter prints messages on standard error. It is safe for concurrent use.
 type Reporter struct {
 	name        string // name of the command
 	mu          sync.Mutex
 	Output      io.Writer
-	spoke       bool   // a message was printed since the last draw
+	interrupted bool   // a message was printed since the last draw
 	lastWarning string // suppressed until ClearWarning is called
 }
 
@@ -28,11 +28,11 @@ func (s *Reporter) Printf(format string, args ...any) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	fmt.Fprintf(s.Output, s.name+": "+format+"\n", args...)
-	s.spoke = true
+	s.interrupted = true
 }
 
-// WarnOnce prints an error, unless it is the same as the last one. A client whose credentials are
-// refused gets the same error at each reconnect.
+// WarnOnce prints an error, unless it is the same as the last one. A client whose credentials are rejected gets
+// the same error on every reconnect.
 func (s *Reporter) WarnOnce(text string) {
 	s.mu.Lock()
 	again := s.lastWarning == text
@@ -50,18 +50,18 @@ func (s *Reporter) ClearWarning() {
 	s.lastWarning = ""
 }
 
-// Draw calls do while no message can be printed. spoke tells whether one was printed since the last
-// draw, so that the cursor is no longer where that left it.
-func (s *Reporter) Draw(do func(spoke bool) error) error {
+// Draw calls do while holding back other messages. interrupted reports whether one was printed since the last
+// draw, which has moved the cursor.
+func (s *Reporter) Draw(do func(interrupted bool) error) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	spoke := s.spoke
-	s.spoke = false
-	return do(spoke)
+	interrupted := s.interrupted
+	s.interrupted = false
+	return do(interrupted)
 }
 
-// Enabled, Handle, WithAttrs and WithGroup make a reporter a [slog.Handler], which prints warnings for people:
-// with the values of the attributes, but without their names.
+// Enabled, Handle, WithAttrs and WithGroup make a Reporter a [slog.Handler] that prints warnings for people,
+// with attribute values but without their names.
 
 func (s *Reporter) Enabled(_ context.Context, level slog.Level) bool { return level >= slog.LevelWarn }
 
@@ -79,7 +79,7 @@ func (s *Reporter) WithAttrs([]slog.Attr) slog.Handler { return s }
 
 func (s *Reporter) WithGroup(string) slog.Handler { return s }
 
-// PrintUpdate prints a change of a watch's state.
+// PrintUpdate prints a change in a watch's state.
 func (s *Reporter) PrintUpdate(u nats.Update) {
 	switch u.Kind {
 	case nats.Synced:

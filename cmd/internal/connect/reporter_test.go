@@ -7,8 +7,8 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-// TestFreshIsSaid: the message has the revision, unless the watch is raw and knows none.
-func TestFreshIsSaid(t *testing.T) {
+// TestFreshMessage: the message includes the revision, unless the watch is raw and has none.
+func TestFreshMessage(t *testing.T) {
 	var out strings.Builder
 	reporter := NewReporter("subscriber", &out)
 	reporter.PrintUpdate(nats.Update{Kind: nats.Fresh, Revision: 12})

@@ -20,7 +20,7 @@ func (s SubjectFlags) roots() nats.Subjects { return nats.Subjects{Watch: s.Watc
 type Session struct {
 	*nats.Client
 	Conn *natsgo.Conn
-	URL  string // of the server, without credentials
+	URL  string // the server's URL, without credentials
 }
 
 // Close closes the client and its connection.
@@ -29,7 +29,7 @@ func (s *Session) Close() {
 	s.Conn.Close()
 }
 
-// Open connects to a server. It first checks flags that would be wrong for every server.
+// Open connects to a server. It first checks for flags that no server could accept.
 func Open(c ServerFlags, s SubjectFlags, reporter *Reporter, o nats.ClientOptions) (*Session, error) {
 	roots := s.roots()
 	err := roots.Check()

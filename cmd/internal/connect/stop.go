@@ -7,12 +7,12 @@ import (
 	"time"
 )
 
-// StopTimeout is how long a command may take to end after a signal.
+// StopTimeout is how long a command may take to exit after a signal.
 const StopTimeout = time.Second
 
-// Interruptible runs a command until it ends. If ctx ends first, the command has the time wait to end by
-// itself. It may be blocked, by a pipe that nobody reads or a server that does not answer. Then it
-// returns the exit code stuck, and the command ends with the process.
+// Interruptible runs a command and returns its exit code. Once ctx is done, the command has wait to return. It
+// may be blocked on a pipe that nobody reads or a server that does not respond, in which case Interruptible
+// returns the code stuck, and the command dies with the process.
 func Interruptible(ctx context.Context, wait time.Duration, stuck int, command func() int) int {
 	done := make(chan int, 1)
 	go func() { done <- command() }()
@@ -29,8 +29,8 @@ func Interruptible(ctx context.Context, wait time.Duration, stuck int, command f
 	}
 }
 
-// CancelOnHangup returns a context that also ends when the terminal is closed, so that a command does not outlive this
-// process.
+// CancelOnHangup returns a context that is also canceled when the terminal closes, so that a child process does
+// not outlive this one.
 func CancelOnHangup(ctx context.Context) (context.Context, context.CancelFunc) {
 	if signal.Ignored(syscall.SIGHUP) { // by nohup
 		return ctx, func() {}
@@ -38,7 +38,7 @@ func CancelOnHangup(ctx context.Context) (context.Context, context.CancelFunc) {
 	return signal.NotifyContext(ctx, syscall.SIGHUP)
 }
 
-// Notify sends to a channel with one slot, and does nothing if the slot is taken.
+// Notify signals a channel of capacity one without blocking.
 func Notify(c chan struct{}) {
 	select {
 	case c <- struct{}{}:

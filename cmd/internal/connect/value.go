@@ -7,9 +7,9 @@ import (
 	"unicode/utf8"
 )
 
-const MaxShownBytes = 256 // bytes of a value that are shown
+const MaxShownBytes = 256 // how much of a value is shown
 
-// FormatValue formats a value as text. It quotes unprintable text, and cuts long values.
+// FormatValue formats a value for display. It quotes unprintable text, and truncates large values.
 func FormatValue(value []byte) string {
 	cut := ""
 	if len(value) > MaxShownBytes {

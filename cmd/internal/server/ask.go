@@ -21,10 +21,10 @@ import (
 	"github.com/watchcast/watchcast/node"
 )
 
-const shownReason = 1 << 10 // bytes of a response that are shown
+const shownReason = 1 << 10 // how much of an error response is shown
 
-// httpFlags are the flags for requests to a node over HTTP. They have the same environment variables as
-// the node's own flags.
+// httpFlags are the flags for HTTP requests to a node. They share their environment variables with the node's
+// own flags.
 type httpFlags struct {
 	Config    nodeSettings `placeholder:"FILE" default:"/etc/watchcast/watchcast.yaml" help:"Node config file, which supplies defaults for the flags below (default: ${default}, if it exists)."`
 	HTTP      string       `name:"http" placeholder:"HOST:PORT" default:"127.0.0.1:8080" help:"HTTP address or URL of the node (default: ${default})."`
@@ -36,15 +36,15 @@ type httpFlags struct {
 	CA        string       `name:"http-ca" placeholder:"FILE" help:"CA of the node's certificate, which must be valid for the host in --http. Enables TLS."`
 }
 
-// checkTimeout refuses a --timeout that is not above 0. such is an example for the message.
-func checkTimeout(t time.Duration, such string) error {
+// checkTimeout rejects a --timeout that is not positive. example is a valid value for the message.
+func checkTimeout(t time.Duration, example string) error {
 	if t <= 0 {
-		return fmt.Errorf("--timeout is %v; pass a positive duration, such as %s", t, such)
+		return fmt.Errorf("--timeout is %v; pass a positive duration, such as %s", t, example)
 	}
 	return nil
 }
 
-// url returns the URL of a path at the node, for requests from this machine.
+// url returns the URL at which this host reaches a path on the node.
 func (f httpFlags) url(path string) (string, error) {
 	if f.HTTP == node.Off {
 		return "", errors.New("--http is off, so the node accepts no requests; enable HTTP, on a loopback address to keep other hosts out")
@@ -63,7 +63,7 @@ func (f httpFlags) url(path string) (string, error) {
 
 const readyPath = "/readyz"
 
-// request returns a request to the node, with the user, or the token of --http-token-file.
+// request returns a request to the node, authenticated with --user or --http-token-file.
 func (f httpFlags) request(ctx context.Context, method, path string, body io.Reader) (*http.Request, error) {
 	url, err := f.url(path)
 	if err != nil {
@@ -78,7 +78,7 @@ func (f httpFlags) request(ctx context.Context, method, path string, body io.Rea
 		return nil, errors.New("--user and --password (WATCHCAST_HTTP_USER and WATCHCAST_HTTP_PASSWORD) must be used together")
 	case f.User != "":
 		req.SetBasicAuth(f.User, f.Password)
-	case f.TokenFile != "" && path != readyPath: // which needs no token, and the user may not be allowed to read the file
+	case f.TokenFile != "" && path != readyPath: // /readyz needs no token, and this user may be unable to read the file
 		token, err := node.ReadHTTPToken(f.TokenFile)
 		if err != nil {
 			return nil, fmt.Errorf("--http-token-file: %w", err)
@@ -94,9 +94,9 @@ func (f httpFlags) do(req *http.Request) (*http.Response, error) {
 	if err != nil {
 		return nil, err
 	}
-	resp, err := direct(tlsConfig).Do(req)
+	resp, err := directClient(tlsConfig).Do(req)
 	if err != nil {
-		return nil, explainNoAnswer(f.HTTP, err)
+		return nil, explainRequestError(f.HTTP, err)
 	}
 	switch resp.StatusCode {
 	case http.StatusUnauthorized:
@@ -107,7 +107,7 @@ func (f httpFlags) do(req *http.Request) (*http.Response, error) {
 		return nil, fmt.Errorf("the node at %s requires a valid token; pass its --http-token-file, or its --certs, or --user and --password", f.HTTP)
 	case http.StatusBadRequest: // net/http's response to a request without TLS
 		start := bufio.NewReader(resp.Body)
-		if said, _ := start.Peek(len(wantsTLS)); string(said) == wantsTLS {
+		if head, _ := start.Peek(len(wantsTLS)); string(head) == wantsTLS {
 			resp.Body.Close()
 			return nil, fmt.Errorf("the server at %s %w; pass the node's --http-tls-cert, its --http-ca, or its --certs", f.HTTP, errNeedsTLS)
 		}
@@ -121,7 +121,7 @@ func (f httpFlags) do(req *http.Request) (*http.Response, error) {
 
 var (
 	errNeedsTLS = errors.New("requires TLS")
-	errHungUp   = errors.New("hung up before it responded") // it may have done what it was asked
+	errHungUp   = errors.New("hung up before it responded") // the request may have been applied
 )
 
 const wantsTLS = "Client sent an HTTP request to an HTTPS server."
@@ -135,45 +135,45 @@ func (f httpFlags) ask(ctx context.Context, method, path string) (*http.Response
 	return f.do(req)
 }
 
-// direct returns an HTTP client that uses no proxy of the environment.
-func direct(tlsConfig *tls.Config) *http.Client {
-	// net/http also logs errors of a server that does not speak HTTP. The returned error is enough.
+// directClient returns an HTTP client that ignores the proxy environment variables.
+func directClient(tlsConfig *tls.Config) *http.Client {
+	// net/http also logs an error if the server does not speak HTTP. The returned error is enough.
 	log.SetOutput(io.Discard)
 	return &http.Client{
 		Transport: &http.Transport{
-			DialContext:           (&net.Dialer{Timeout: connectWait}).DialContext,
+			DialContext:           (&net.Dialer{Timeout: dialTimeout}).DialContext,
 			TLSClientConfig:       tlsConfig,
 			DisableKeepAlives:     true,
 			DisableCompression:    true,
-			ExpectContinueTimeout: stallWait,
+			ExpectContinueTimeout: stallTimeout,
 		},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }, // do not send the token to another server
 	}
 }
 
-// explainNoAnswer adds advice to an error of an HTTP client.
-func explainNoAnswer(addr string, err error) error {
+// explainRequestError adds a remedy to an HTTP client's error.
+func explainRequestError(addr string, err error) error {
 	var op *net.OpError
-	asked, ok := errors.AsType[*url.Error](err)
-	strange, untrusted := errors.AsType[*tls.CertificateVerificationError](err)
+	urlErr, ok := errors.AsType[*url.Error](err)
+	certErr, untrusted := errors.AsType[*tls.CertificateVerificationError](err)
 	switch {
 	case untrusted:
-		return fmt.Errorf("the certificate of the server at %s is not trusted: %w; see --http-ca, --http-tls-cert and --certs", addr, strange.Err)
+		return fmt.Errorf("the certificate of the server at %s is not trusted: %w; see --http-ca, --http-tls-cert and --certs", addr, certErr.Err)
 	case err != nil && strings.Contains(err.Error(), "server gave HTTP response to HTTPS client"): // there is no error value for this
 		return fmt.Errorf("the server at %s does not use TLS; omit --http-ca and --http-tls-cert, or --certs", addr)
 	case errors.Is(err, errOtherCertificate):
-		return fmt.Errorf("the server at %s is not the node: %w; see --http-ca and --http-tls-cert", addr, asked.Err)
+		return fmt.Errorf("the server at %s is not the node: %w; see --http-ca and --http-tls-cert", addr, urlErr.Err)
 	case errors.As(err, &op) && op.Op == "dial" && !op.Timeout():
 		return fmt.Errorf("cannot reach a node at %s: %w; is it running, and is this its --http?", addr, op.Err)
 	case errors.Is(err, io.EOF), errors.Is(err, syscall.ECONNRESET):
 		return fmt.Errorf("the node at %s %w; has it exited? see its log", addr, errHungUp)
-	case ok && op == nil && !asked.Timeout() && !errors.Is(err, context.Canceled):
+	case ok && op == nil && !urlErr.Timeout() && !errors.Is(err, context.Canceled):
 		return fmt.Errorf("the server at %s does not speak HTTP; is this a Watchcast node's --http?", addr)
 	}
 	return err
 }
 
-// refusal returns the error that a response reports.
+// responseError returns the error that a response reports.
 func refusal(addr string, resp *http.Response) error {
 	body, err := io.ReadAll(io.LimitReader(resp.Body, shownReason))
 	switch reason := strings.TrimSpace(string(body)); {
@@ -190,8 +190,8 @@ func refusal(addr string, resp *http.Response) error {
 	}
 }
 
-// dialHost returns the host with which this machine connects to a listen address. For a server that
-// listens on all addresses that is the loopback address.
+// dialHost returns the host to dial for a local listen address. A wildcard address becomes the loopback
+// address.
 func dialHost(host string) string {
 	if ip := net.ParseIP(host); host == "" || ip != nil && ip.IsUnspecified() {
 		return "127.0.0.1" // also for [::], because IPv6 may be disabled

@@ -35,8 +35,8 @@ func (f httpFlags) tlsConfig() (*tls.Config, error) {
 			return nil, fmt.Errorf("--http-tls-cert: %w", err)
 		}
 		own, _ := pem.Decode(data) // the node's own certificate comes first
-		// On the node's machine the certificate itself is known, so it is compared. It often
-		// does not have the loopback address, and no other server has its key.
+		// On the node's host the certificate itself is available, so pin it instead of verifying it. It often
+		// does not cover the loopback address, and no other server has its key.
 		config.InsecureSkipVerify = true
 		config.VerifyConnection = func(s tls.ConnectionState) error {
 			if !bytes.Equal(s.PeerCertificates[0].Raw, own.Bytes) {

@@ -46,13 +46,13 @@ type backupFlags struct {
 	Force     bool   `env:"-" help:"Replace FILE if it exists."`
 }
 
-// Limits for a backup or restore that makes no progress.
+// Timeouts for a backup or restore that makes no progress.
 const (
-	connectWait = 5 * time.Second
-	stallWait   = time.Minute // for the next bytes, or for the node to begin
+	dialTimeout  = 5 * time.Second
+	stallTimeout = time.Minute // for the response to start, or for its next bytes
 )
 
-// backup is the command "backup".
+// backup implements the backup command.
 func (p Program) backup(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	f := &backupFlags{}
 	_, code, done := cli.Parse(f, p.of("backup"), p.text(backupDescription), args, stdout, stderr)
@@ -72,7 +72,7 @@ func (p Program) backup(ctx context.Context, args []string, stdout, stderr io.Wr
 	return cli.OK
 }
 
-// Validate refuses flags that exclude each other.
+// Validate rejects mutually exclusive flags.
 func (f *backupFlags) Validate() error {
 	if f.Data != "" && f.Stale {
 		return errors.New("--stale is for a running node and --data for a stopped one; pass only one")
@@ -81,7 +81,7 @@ func (f *backupFlags) Validate() error {
 }
 
 func (f *backupFlags) run(ctx context.Context) (info node.DirBackup, size int64, err error) {
-	if err := f.free(); err != nil {
+	if err := f.checkTarget(); err != nil {
 		return info, 0, err
 	}
 	if f.Data != "" {
@@ -93,7 +93,7 @@ func (f *backupFlags) run(ctx context.Context) (info node.DirBackup, size int64,
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	stall := time.AfterFunc(stallWait, func() { cancel(errStalled) })
+	stall := time.AfterFunc(stallTimeout, func() { cancel(errStalled) })
 	defer stall.Stop()
 	resp, err := f.ask(ctx, http.MethodGet, path)
 	if err != nil {
@@ -105,7 +105,7 @@ func (f *backupFlags) run(ctx context.Context) (info node.DirBackup, size int64,
 	}
 	term := resp.Header.Get("Watchcast-Term")
 	info.BackupInfo, size, err = f.write(func(out io.Writer) error {
-		n, err := io.Copy(out, &alarmReader{resp.Body, stall})
+		n, err := io.Copy(out, &stallReader{resp.Body, stall})
 		if err != nil {
 			return fmt.Errorf("the backup was interrupted after %d bytes: %w", n, err)
 		}
@@ -117,8 +117,8 @@ func (f *backupFlags) run(ctx context.Context) (info node.DirBackup, size int64,
 	return info, size, causeOr(ctx, err)
 }
 
-// fromDir makes the backup from a data directory. It needs a temporary copy of that, next to FILE,
-// because there must be room for the backup there.
+// fromDir takes the backup from a data directory. The temporary copy that this needs goes next to FILE, where
+// there must be room for the backup anyway.
 func (f *backupFlags) fromDir(ctx context.Context) (info node.DirBackup, size int64, err error) {
 	_, size, err = f.write(func(out io.Writer) (err error) {
 		info, err = node.BackupDir(ctx, f.Data, filepath.Dir(f.File), out)
@@ -129,9 +129,9 @@ func (f *backupFlags) fromDir(ctx context.Context) (info node.DirBackup, size in
 
 var errNoName = errors.New("the file name is empty; pass a path")
 
-// free returns an error if File must not be replaced: an existing file without --force, and always
+// checkTarget returns an error if File must not be replaced: if it exists and --force is not set, or if it is
 // anything but a regular file, such as a device or a link.
-func (f *backupFlags) free() error {
+func (f *backupFlags) checkTarget() error {
 	if f.File == "" {
 		return errNoName
 	}
@@ -151,8 +151,8 @@ func (f *backupFlags) free() error {
 	return nil
 }
 
-// write creates File with the backup that fill writes. The file gets its name only when it is complete,
-// synced and checked.
+// write creates File from the backup that fill writes. The file is renamed into place only once it is complete,
+// synced and verified.
 func (f *backupFlags) write(fill func(io.Writer) error) (info fsm.BackupInfo, size int64, err error) {
 	dir := filepath.Dir(f.File)
 	part, err := atomicfile.Create(f.File, filepath.Join(dir, fmt.Sprintf(".%s.%d.part", filepath.Base(f.File), rand.Uint32())), 0o600)
@@ -163,14 +163,15 @@ func (f *backupFlags) write(fill func(io.Writer) error) (info fsm.BackupInfo, si
 		if info, err = fsm.CheckBackup(in); err != nil {
 			return fmt.Errorf("the node sent an invalid backup: %w", err)
 		}
-		return f.free() // another program may have created File meanwhile
+		return f.checkTarget() // another process may have created File in the meantime
 	})
 	return info, size, err
 }
 
-var errStalled = fmt.Errorf("the node sent nothing for %v; is it stuck or overloaded? see its log", stallWait)
+var errStalled = fmt.Errorf("the node sent nothing for %v; is it stuck or overloaded? see its log", stallTimeout)
 
-// causeOr returns the reason why ctx ended in place of err, which is only a consequence.
+// causeOr returns the cause of ctx if it was canceled, because err is then only a consequence. Otherwise it
+// returns err.
 func causeOr(ctx context.Context, err error) error {
 	switch cause := context.Cause(ctx); {
 	case err == nil || cause == nil:
@@ -182,14 +183,14 @@ func causeOr(ctx context.Context, err error) error {
 	}
 }
 
-// alarmReader resets a timer whenever bytes arrive.
-type alarmReader struct {
+// stallReader resets a stall timer on every read.
+type stallReader struct {
 	io.Reader
-	alarm *time.Timer
+	timer *time.Timer
 }
 
-func (w *alarmReader) Read(b []byte) (int, error) {
+func (w *stallReader) Read(b []byte) (int, error) {
 	n, err := w.Reader.Read(b)
-	w.alarm.Reset(stallWait)
+	w.timer.Reset(stallTimeout)
 	return n, err
 }

@@ -15,18 +15,18 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
-// TestSlowBackup: a backup may take longer than stallWait in all, if some bytes arrive in each such time.
+// TestSlowBackup: a backup may take longer than stallTimeout in all, if some bytes arrive in each such time.
 func TestSlowBackup(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		stalled := false
-		body := &alarmReader{strings.NewReader("abc"), time.AfterFunc(stallWait, func() { stalled = true })}
+		body := &stallReader{strings.NewReader("abc"), time.AfterFunc(stallTimeout, func() { stalled = true })}
 		for range 3 {
-			time.Sleep(stallWait - 1)
+			time.Sleep(stallTimeout - 1)
 			if _, err := body.Read(make([]byte, 1)); err != nil || stalled {
 				t.Fatalf("stalled: %v, %v", stalled, err)
 			}
 		}
-		time.Sleep(stallWait)
+		time.Sleep(stallTimeout)
 		synctest.Wait()
 		if !stalled {
 			t.Error("it waits for bytes without a limit")

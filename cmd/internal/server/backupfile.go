@@ -12,8 +12,8 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-// openBackup opens a backup. It must be a regular file, because it may be read twice. To open a pipe would also
-// block until another program writes to it.
+// openBackup opens a backup. It must be a regular file, because it may be read twice, and because opening a
+// pipe blocks until another process writes to it.
 func openBackup(name string) (*os.File, error) {
 	if name == "" {
 		return nil, errNoName
@@ -29,7 +29,7 @@ func openBackup(name string) (*os.File, error) {
 	return os.Open(name)
 }
 
-// notRestorable returns the error of a file that is no valid backup.
+// notRestorable returns the error for a file that is not a valid backup.
 func notRestorable(file string, err error) error {
 	if newer, ok := errors.AsType[*fsm.NewerError](err); ok {
 		return fmt.Errorf("%s: %s", file, strings.TrimPrefix(newer.Error(), "fsm: "))
@@ -37,8 +37,8 @@ func notRestorable(file string, err error) error {
 	return fmt.Errorf("%s: %w", file, err)
 }
 
-// BackupKeys returns the keys in a backup that match a pattern, in their order. They have the rest of their time to
-// live when the backup was made.
+// BackupKeys returns the keys in a backup that match a pattern, in key order. Each TTL is what remained when
+// the backup was taken.
 func BackupKeys(name, pattern string) (iter.Seq[nats.Change], error) {
 	filter, err := fanout.PatternFilter(pattern)
 	if err != nil {

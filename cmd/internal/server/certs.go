@@ -35,7 +35,7 @@ Keep ca.key on a host that runs no node: anyone who has it can issue node certif
 
 Exit codes: 0 done; 1 failed; 2 usage error.`
 
-// nodeID matches the ids that a node accepts. They are valid names of directories on every system.
+// nodeID matches the IDs that a node accepts. They are valid directory names on every platform.
 var nodeID = regexp.MustCompile(`^[A-Za-z0-9_-]{1,64}$`)
 
 type certsFlags struct {
@@ -44,7 +44,7 @@ type certsFlags struct {
 	Renew bool   `env:"-" help:"Replace the node certificates and the CA certificate."`
 }
 
-// Validate refuses ids and addresses with which a node would not start.
+// Validate rejects IDs and addresses with which a node would not start.
 func (f *certsFlags) Validate() error {
 	if len(f.Peers) == 0 && !f.Renew {
 		return errors.New("--peers is missing; list the nodes, such as --peers n1=10.0.0.1,n2=10.0.0.2")
@@ -68,7 +68,7 @@ func hostOf(address string) string {
 	return strings.Trim(address, "[]")
 }
 
-// certs is the command "certs".
+// certs implements the certs command.
 func (p Program) certs(_ context.Context, args []string, stdout, stderr io.Writer) int {
 	f := &certsFlags{}
 	if _, code, done := cli.Parse(f, p.of("certs"), p.text(certsText), args, stdout, stderr); done {
@@ -81,9 +81,9 @@ func (p Program) certs(_ context.Context, args []string, stdout, stderr io.Write
 	return cli.OK
 }
 
-// local are the names in every certificate besides the address of the node. The commands on a node's machine use
-// them.
-var local = []string{"localhost", "127.0.0.1", "::1"}
+// localNames are included in every certificate besides the node's address, for commands that run on the node's
+// host.
+var localNames = []string{"localhost", "127.0.0.1", "::1"}
 
 func (f *certsFlags) write(stdout io.Writer) error {
 	if len(f.Peers) == 0 {
@@ -126,7 +126,7 @@ func (f *certsFlags) write(stdout io.Writer) error {
 			what = "renewed"
 		}
 		if what != "already exists" {
-			if err := write(dir, id, append([]string{hostOf(f.Peers[id])}, local...)...); err != nil {
+			if err := write(dir, id, append([]string{hostOf(f.Peers[id])}, localNames...)...); err != nil {
 				return err
 			}
 		}
@@ -155,7 +155,7 @@ func (f *certsFlags) findPeers() error {
 			return fmt.Errorf("%s: %w", dir, err)
 		}
 		if cert.Leaf.Subject.CommonName != filepath.Base(dir) {
-			continue // a copy of a node's directory, in which somebody keeps its old files
+			continue // a renamed copy of a node's directory, such as a backup of its old files
 		}
 		// The address comes before the local names, and is either a DNS name or an IP address.
 		names, addresses := cert.Leaf.DNSNames, cert.Leaf.IPAddresses

@@ -13,10 +13,10 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 )
 
-// check is the node's command with --check. It prints every error and warning about the configuration, one per
-// line, and starts nothing. Warnings do not affect the exit code.
+// check implements --check. It prints every error and warning about the configuration, one per line, and starts
+// nothing. Warnings do not affect the exit code.
 func check(name, text string, args []string, stdout, stderr io.Writer) int {
-	var wrong []string
+	var problems []string
 	s := settings{args: args}
 	f := &flags{}
 	for {
@@ -27,42 +27,42 @@ func check(name, text string, args []string, stdout, stderr io.Writer) int {
 		if err == nil {
 			break
 		}
-		wrong = append(wrong, strings.Split(strings.TrimSpace(err.Error()), "\n")...)
+		problems = append(problems, strings.Split(strings.TrimSpace(err.Error()), "\n")...)
 		if !s.without(err.Error()) {
-			return say(wrong, name, stdout, stderr)
+			return printProblems(problems, name, stdout, stderr)
 		}
 		f = &flags{}
 	}
 	for _, m := range f.misspelt {
-		wrong = append(wrong, fmt.Sprintf("unknown environment variable %s; did you mean %s?", m.Variable, m.Meant))
+		problems = append(problems, fmt.Sprintf("unknown environment variable %s; did you mean %s?", m.Variable, m.Meant))
 	}
 	config := f.config(nil)
 	for _, err := range config.Check() {
-		wrong = append(wrong, explain(err))
+		problems = append(problems, explain(err))
 	}
 	for _, line := range config.Warnings() {
 		fmt.Fprintln(stderr, name+": warning:", line)
 	}
-	return say(wrong, name, stdout, stderr)
+	return printProblems(problems, name, stdout, stderr)
 }
 
-func say(wrong []string, name string, stdout, stderr io.Writer) int {
-	for _, line := range wrong {
+func printProblems(problems []string, name string, stdout, stderr io.Writer) int {
+	for _, line := range problems {
 		fmt.Fprintln(stderr, name+":", line)
 	}
-	if len(wrong) > 0 {
+	if len(problems) > 0 {
 		return cli.Usage
 	}
 	fmt.Fprintln(stdout, "the configuration is valid")
 	return cli.OK
 }
 
-// settings are the settings of a node. The parser stops at the first error. So check removes the wrong
-// setting and parses the rest again.
+// settings holds a node's unparsed configuration. The parser stops at the first error, so check removes the
+// offending setting and parses the rest again.
 type settings struct {
 	args    []string
 	dropped []string // flags to ignore in the file
-	lenient bool     // the errors in the file's keys were reported; ignore them
+	lenient bool     // unknown keys in the file have been reported, so ignore them
 }
 
 var (
@@ -70,9 +70,8 @@ var (
 	argumentIn = regexp.MustCompile(`^unexpected argument (\S+)`)
 )
 
-// without removes the setting that an error of the parser is about: from the command line if it is
-// there, otherwise from the environment, otherwise from the file. It reports whether it has removed
-// one.
+// without removes the setting that a parser error is about: from the command line if it is there, otherwise
+// from the environment, otherwise from the file. It reports whether it removed one.
 func (s *settings) without(message string) bool {
 	if strings.HasPrefix(message, "the --config file contains ") || strings.HasPrefix(message, "the --config file sets ") {
 		s.lenient = true
@@ -99,15 +98,15 @@ func (s *settings) without(message string) bool {
 	return true
 }
 
-// cut removes the first argument for which is returns true, and its value if that is an argument of its
-// own.
-func (s *settings) cut(is func(arg string) bool) bool {
-	at := slices.IndexFunc(s.args, is)
+// cut removes the first argument that matches, and its value if that is a separate argument.
+func (s *settings) cut(matches func(arg string) bool) bool {
+	at := slices.IndexFunc(s.args, matches)
 	if at < 0 {
 		return false
 	}
 	end := at + 1
-	if arg := s.args[at]; strings.HasPrefix(arg, "--") && !strings.Contains(arg, "=") && end < len(s.args) && !strings.HasPrefix(s.args[end], "--") {
+	needsValue := strings.HasPrefix(s.args[at], "--") && !strings.Contains(s.args[at], "=")
+	if needsValue && end < len(s.args) && !strings.HasPrefix(s.args[end], "--") {
 		end++
 	}
 	s.args = slices.Delete(slices.Clone(s.args), at, end)

@@ -18,11 +18,11 @@ import (
 	"github.com/watchcast/watchcast/internal/textfile"
 )
 
-// configFile holds the values of a YAML file by flag. The environment takes precedence over the file.
-// kong alone would do it the other way.
+// configFile holds a YAML file's values by flag name. The environment takes precedence over the file, which is
+// the reverse of kong's default.
 type configFile map[string]document.Node
 
-// maxConfigBytes keeps a wrong path, such as that of a backup or a device, from being read completely.
+// maxConfigBytes prevents reading all of a wrong file, such as a backup or a device.
 const maxConfigBytes = 1 << 20
 
 func loadConfig(r io.Reader) (_ kong.Resolver, err error) {
@@ -59,7 +59,7 @@ func loadConfig(r io.Reader) (_ kong.Resolver, err error) {
 	return values, nil
 }
 
-// Validate refuses keys that are not flags, so that a misspelt setting is noticed.
+// Validate rejects keys that are not flags, so that a misspelled setting is noticed.
 func (c configFile) Validate(app *kong.Application) error {
 	var names []string
 	for _, f := range app.Flags {
@@ -67,19 +67,19 @@ func (c configFile) Validate(app *kong.Application) error {
 			names = append(names, f.Name)
 		}
 	}
-	var wrong []error
+	var problems []error
 	for _, key := range slices.Sorted(maps.Keys(c)) {
 		switch meant := cli.Closest(key, names); {
 		case key == "config":
-			wrong = append(wrong, errors.New("the --config file sets config; only one file is read"))
+			problems = append(problems, errors.New("the --config file sets config; only one file is read"))
 		case slices.Contains(names, key):
 		case meant != "":
-			wrong = append(wrong, fmt.Errorf("the --config file contains %q, which is not a flag; did you mean %q?", key, meant))
+			problems = append(problems, fmt.Errorf("the --config file contains %q, which is not a flag; did you mean %q?", key, meant))
 		default:
-			wrong = append(wrong, fmt.Errorf("the --config file contains %q, which is not a flag", key))
+			problems = append(problems, fmt.Errorf("the --config file contains %q, which is not a flag", key))
 		}
 	}
-	return errors.Join(wrong...)
+	return errors.Join(problems...)
 }
 
 // Resolve returns the value of a flag. kong calls it for each flag that is not on the command line.
@@ -103,13 +103,13 @@ func (c configFile) Resolve(_ *kong.Context, _ *kong.Path, flag *kong.Flag) (any
 			return strconv.ParseFloat(literal, 64)
 		}
 	}
-	all, err := texts(value, flag)
+	all, err := rawValues(value, flag)
 	return strings.Join(all, ","), err
 }
 
-// texts returns a value as it is spelled, because YAML would read 012 as a number and 2026-11-29 as a date. Lists and
-// maps become the items that the flag has on the command line.
-func texts(value document.Node, flag *kong.Flag) (all []string, err error) {
+// rawValues returns a value exactly as it is written, because YAML would read 012 as a number and 2026-11-29 as
+// a date. Lists and maps become the items that the flag takes on the command line.
+func rawValues(value document.Node, flag *kong.Flag) (all []string, err error) {
 	kind := flag.Target.Kind()
 	isList := kind == reflect.Slice || kind == reflect.Map || kind == reflect.Bool || strings.HasSuffix(flag.PlaceHolder, ",...")
 	isNested := func(n document.Node) bool { return n.Kind >= document.Map }
@@ -123,7 +123,7 @@ func texts(value document.Node, flag *kong.Flag) (all []string, err error) {
 		return all, nil
 	case value.Kind == document.List && isList:
 		for _, item := range value.Children {
-			more, err := texts(item, flag)
+			more, err := rawValues(item, flag)
 			if err != nil {
 				return nil, err
 			}

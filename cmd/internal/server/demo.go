@@ -30,7 +30,7 @@ type demoFlags struct {
 	KVRoot string `name:"kv-root" placeholder:"SUBJECT" default:"kv" help:"Root of the request subjects; must match the nodes' --kv-root (default: ${default})."`
 }
 
-// Validate refuses flags that would be wrong for every server.
+// Validate rejects flags that no server could accept.
 func (f *demoFlags) Validate() error {
 	if strings.Trim(f.Server, ", ") == "" {
 		return errors.New("--server is empty; pass the URL of a server")
@@ -42,13 +42,13 @@ func (f *demoFlags) Validate() error {
 }
 
 const (
-	writeTimeout = time.Second            // limit for the response to one write
-	writeRetry   = 100 * time.Millisecond // pause before the same write is tried again
-	sameRequest  = 4 * time.Minute        // how long one request id is used: the cluster remembers ids for five minutes
-	serverPing   = time.Second            // with two outstanding pings, a dead server is noticed after 2 s
+	writeTimeout   = time.Second            // for the reply to one write
+	writeRetry     = 100 * time.Millisecond // delay before a write is retried
+	reuseRequestID = 4 * time.Minute        // how long a request ID is reused; the cluster remembers IDs for five minutes
+	serverPing     = time.Second            // with two outstanding pings, a dead server is noticed after 2 s
 )
 
-// demo is the command "demo": a writer for demonstrations, in its own process.
+// demo implements the demo command, which writes sample keys from a separate process.
 func (p Program) demo(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	f := &demoFlags{}
 	if _, code, done := cli.Parse(f, p.of("demo"), demoDescription, args, stdout, stderr); done {
@@ -74,11 +74,11 @@ func (p Program) demo(ctx context.Context, args []string, stdout, stderr io.Writ
 	}
 	defer conn.Close()
 	fmt.Fprintln(stdout, "Writing demo.time, demo.count and demo.color every second to", conn.ConnectedUrlRedacted())
-	writeDemo(ctx, remote{conn, f.KVRoot, say, sameRequest}.put)
+	writeDemo(ctx, remote{conn, f.KVRoot, say, reuseRequestID}.put)
 	return cli.OK
 }
 
-// hint returns advice about an error of connecting.
+// hint returns a remedy for a connection error.
 func hint(err error) string {
 	switch {
 	case errors.Is(err, natsgo.ErrAuthorization), errors.Is(err, natsgo.ErrAuthExpired):
@@ -91,15 +91,14 @@ func hint(err error) string {
 
 // remote writes keys over NATS.
 type remote struct {
-	conn *natsgo.Conn
-	root string // root of the request subjects
-	say  func(format string, args ...any)
-	same time.Duration // how long repeated attempts use the same request id
+	conn    *natsgo.Conn
+	root    string // root of the request subjects
+	say     func(format string, args ...any)
+	reuseID time.Duration // how long retries reuse a request ID
 }
 
-// put repeats a write until it is acknowledged or ctx ends. The attempts have the same request id, so
-// the write takes effect once. After r.same the cluster may have forgotten the id, and put uses a new
-// one.
+// put retries a write until it is acknowledged or ctx is done. Retries reuse the request ID, so the write takes
+// effect once. After r.reuseID the cluster may have forgotten the ID, so put generates a new one.
 func (r remote) put(ctx context.Context, key, value string) {
 	m := natsgo.NewMsg(r.root + ".put." + key)
 	m.Data = []byte(value)
@@ -118,8 +117,8 @@ func (r remote) put(ctx context.Context, key, value string) {
 		case !failed:
 			r.say("the write %s=%s was not acknowledged, retrying: %v", key, value, err)
 		}
-		if time.Since(began) > r.same {
-			r.say("the write %s=%s was not acknowledged within %v; retrying with a new request ID, so it may take effect twice", key, value, r.same)
+		if time.Since(began) > r.reuseID {
+			r.say("the write %s=%s was not acknowledged within %v; retrying with a new request ID, so it may take effect twice", key, value, r.reuseID)
 			m.Header.Set(protocol.HeaderRequestID, nuid.Next())
 			began = time.Now()
 		}

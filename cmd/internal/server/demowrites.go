@@ -27,8 +27,8 @@ func writeDemo(ctx context.Context, put func(ctx context.Context, key, value str
 	}
 }
 
-// embedded returns a function that writes to a node in this process. It ignores writes while the node
-// does not lead.
+// embedded returns a function that writes to an in-process node. It drops writes while the node is not the
+// leader.
 func embedded(n *node.Node, log *slog.Logger) func(ctx context.Context, key, value string) {
 	return func(ctx context.Context, key, value string) {
 		_, err := n.Put(ctx, key, []byte(value))

@@ -10,8 +10,7 @@ import (
 	"github.com/watchcast/watchcast/node"
 )
 
-// fieldFlags maps the fields of node.Config, as a [node.ConfigError] names them, to the flags that set
-// them.
+// fieldFlags maps the node.Config field names in a [node.ConfigError] to the flags that set them.
 var fieldFlags = map[string]string{
 	"ID":                 "--id",
 	"DataDir":            "--data",
@@ -62,7 +61,7 @@ var fieldFlags = map[string]string{
 	"DispatcherOptions.ProgressInterval": "--progress-interval",
 }
 
-// explain returns the text for an error of the node: one line, with flags in place of the fields of its configuration.
+// explain formats a node's error as one line, with flags in place of config field names.
 func explain(err error) string {
 	if bad, ok := errors.AsType[*node.ConfigError](err); ok {
 		err = errors.New(bad.Text(func(field string) string { return cmp.Or(fieldFlags[field], field) }))

@@ -11,7 +11,7 @@ import (
 	"github.com/watchcast/watchcast/node"
 )
 
-// greet prints the addresses of the node, and two commands to try.
+// greet prints the node's addresses, and two commands to try.
 func greet(w io.Writer, f *flags, n *node.Node, how guide) {
 	where := "data in " + node.DefaultDataDir
 	switch {
@@ -47,8 +47,8 @@ Ctrl-C stops the node.
 `, who, watch, put)
 }
 
-// guide returns the commands that watch and change a key. server is the flag for the server, if they
-// need it.
+// guide returns sample commands that watch and change a key. server is the flag that selects the server, or ""
+// if none is needed.
 type guide func(server string, f *flags) (watch, put string)
 
 func withNATS(server string, f *flags) (watch, put string) {
@@ -65,8 +65,8 @@ func withWatchcast(server string, f *flags) (watch, put string) {
 	return "watchcast watch" + server + " mykey", "watchcast put" + server + " mykey hello"
 }
 
-// reachable returns a URL for this machine from one with a listen address. It returns a list of URLs,
-// or an unknown form, unchanged.
+// reachable converts a URL with a listen address to one that this host can dial. It returns a list of URLs, or
+// anything that it cannot parse, unchanged.
 func reachable(listen string) string {
 	u, err := url.Parse(listen)
 	if err != nil {

@@ -23,11 +23,11 @@ type healthFlags struct {
 	Timeout   time.Duration `env:"WATCHCAST_HEALTH_TIMEOUT" placeholder:"TIME" default:"3s" help:"How long to wait for a response (default: ${default})."`
 }
 
-// Validate refuses a --timeout that is not above 0.
+// Validate rejects a --timeout that is not positive.
 func (f *healthFlags) Validate() error { return checkTimeout(f.Timeout, "3s") }
 
-// health is the command "health". It returns cli.Failed for every error, also for wrong flags: Docker
-// reserves the other exit codes of a health check.
+// health implements the health command. It returns cli.Failed for every error, including usage errors, because
+// Docker reserves the other exit codes of a health check.
 func (p Program) health(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	f := &healthFlags{}
 	_, code, done := cli.Parse(f, p.of("health"), p.text(healthDescription), args, stdout, stderr)
@@ -51,7 +51,7 @@ func (p Program) health(ctx context.Context, args []string, stdout, stderr io.Wr
 	return cli.OK
 }
 
-// askReady asks /readyz of a node. It returns nil if the node is ready.
+// askReady queries a node's /readyz, and returns nil if the node is ready.
 func askReady(ctx context.Context, f httpFlags) error {
 	addr := f.HTTP
 	resp, err := f.ask(ctx, http.MethodGet, readyPath)

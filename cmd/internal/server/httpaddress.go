@@ -9,8 +9,8 @@ import (
 	"github.com/watchcast/watchcast/node"
 )
 
-// httpAddress converts a value of --http to host:port. It can be host:port, a port of this machine, or
-// a URL. Anything else is returned as it is, and the caller refuses it.
+// httpAddress converts a value of --http to host:port. The value may be host:port, a bare local port, or a URL.
+// Anything else is returned unchanged, for the caller to reject.
 func httpAddress(text string) (address string, encrypted bool) {
 	if text == node.Off {
 		return text, false
@@ -19,7 +19,8 @@ func httpAddress(text string) (address string, encrypted bool) {
 		return address, false
 	}
 	u, err := url.Parse(text)
-	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "" || strings.Trim(u.Path, "/") != "" || u.RawQuery != "" || u.User != nil {
+	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "" ||
+		strings.Trim(u.Path, "/") != "" || u.RawQuery != "" || u.User != nil {
 		return text, false
 	}
 	port := u.Port()
@@ -29,8 +30,7 @@ func httpAddress(text string) (address string, encrypted bool) {
 	return net.JoinHostPort(u.Hostname(), port), u.Scheme == "https"
 }
 
-// withHost returns the address for a port alone, which is one of this machine. It returns any other
-// text unchanged.
+// withHost turns a bare port into a loopback address. It returns anything else unchanged.
 func withHost(text string) string {
 	if _, err := strconv.ParseUint(text, 10, 16); err != nil {
 		return text

@@ -26,8 +26,8 @@ const membersNotes = `The node's address comes from the environment or the confi
 
 Exit codes: 0 done; 1 rejected or no response; 2 usage error.`
 
-// memberChanges are the commands that change the membership, each with its help text, HTTP method, the
-// end of its path, and the message for success.
+// memberChanges are the commands that change the membership, each with its help text, HTTP method, path suffix
+// and success message.
 var memberChanges = map[string]struct{ description, method, verb, done string }{
 	"promote":  {"Promotes a non-voter to a voter. It must be running and caught up.", http.MethodPost, "/promote", "is now a voter"},
 	"demote":   {"Demotes a voter to a non-voter, which still replicates all data. A leader transfers leadership first.", http.MethodPost, "/demote", "is now a non-voter"},
@@ -42,8 +42,8 @@ type membersFlags struct {
 	Timeout   time.Duration `env:"WATCHCAST_MEMBERS_TIMEOUT" placeholder:"TIME" default:"15s" help:"How long to wait for a response (default: ${default})."`
 }
 
-// Validate refuses a --timeout that is not above 0. Without an answer it would stay unknown whether a
-// change was made.
+// Validate rejects a --timeout that is not positive. Without time for a response, it would never be known
+// whether a change was made.
 func (f *membersFlags) Validate() error { return checkTimeout(f.Timeout, "15s") }
 
 type memberFlags struct {
@@ -63,8 +63,8 @@ type transferFlags struct {
 
 type memberID string
 
-// Validate refuses ids that cannot be the last part of a URL's path. The node itself refuses other ids
-// that are not members.
+// Validate rejects IDs that cannot be the last segment of a URL path. The node rejects any other ID that is not
+// a member.
 func (id memberID) Validate() error {
 	if id == "" || id == "." || id == ".." {
 		return fmt.Errorf("%q is not a node ID; members lists the IDs", id)
@@ -72,7 +72,7 @@ func (id memberID) Validate() error {
 	return nil
 }
 
-// members is the command "members", or one of memberChanges.
+// members implements the members command, and those in memberChanges.
 func (p Program) members(ctx context.Context, name string, args []string, stdout, stderr io.Writer) int {
 	full, description := p.of(name), membersDescription
 	if c, ok := memberChanges[name]; ok {
@@ -128,7 +128,7 @@ func (p Program) members(ctx context.Context, name string, args []string, stdout
 		if now.Restart {
 			c.done = "is now a member, but takes part only after a restart; restart it, then promote it"
 		}
-		if f.ID == "" { // any voter was to lead
+		if f.ID == "" { // a transfer to any voter
 			f.ID = memberID(now.Leader)
 		}
 		fmt.Fprintln(stdout, f.ID, c.done)
@@ -153,8 +153,8 @@ func (p Program) members(ctx context.Context, name string, args []string, stdout
 	return cli.OK
 }
 
-// askNode sends a request to a node. It sends body as JSON unless that is nil, and decodes the response
-// into answer unless that is nil.
+// askNode sends a request to a node. It sends body as JSON, and decodes the response into answer; either may be
+// nil.
 func askNode(ctx context.Context, method string, f httpFlags, path string, body, answer any) error {
 	addr := f.HTTP
 	var sent io.Reader
@@ -199,20 +199,19 @@ func askNode(ctx context.Context, method string, f httpFlags, path string, body,
 	return nil
 }
 
-// leaderWait is how long the leader may take to tell what it knows of the members.
-const leaderWait = 3 * time.Second
+// leaderTimeout is how long the leader may take to return its member list.
+const leaderTimeout = 3 * time.Second
 
-// listed is a node's answer to a request for the members.
+// memberList is a node's response to a request for the members.
 type listed struct {
 	node.Membership
-	Removed bool `json:"removed"` // the node was removed, so its list may be out of date; older nodes do not tell
+	Removed bool `json:"removed"` // the node was removed, so its list may be stale; older nodes omit this
 }
 
-// membersFromLeader returns the members as the leader knows them. If no leader answers, it returns those that the node
-// knows.
+// membersFromLeader returns the leader's member list, or the node's own if no leader responds.
 func membersFromLeader(ctx context.Context, f httpFlags) (m listed, err error) {
 	const path = "/v1/members"
-	soon, cancel := context.WithTimeout(ctx, leaderWait)
+	soon, cancel := context.WithTimeout(ctx, leaderTimeout)
 	defer cancel()
 	if askNode(soon, http.MethodGet, f, path+"?leader", nil, &m) == nil {
 		return m, nil
@@ -222,7 +221,7 @@ func membersFromLeader(ctx context.Context, f httpFlags) (m listed, err error) {
 	return m, err
 }
 
-// listMembers prints a table to stdout. The line below it goes to stderr, because programs read the table.
+// listMembers prints a table to stdout. The summary goes to stderr, because scripts parse the table.
 func listMembers(ctx context.Context, f httpFlags, stdout, stderr io.Writer) error {
 	m, err := membersFromLeader(ctx, f)
 	if err != nil {
@@ -233,9 +232,9 @@ func listMembers(ctx context.Context, f httpFlags, stdout, stderr io.Writer) err
 	}
 	w := tabwriter.NewWriter(stdout, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "ID\tRAFT\tROLE\tHEARD\tLOG")
-	voters, led := 0, false
+	voters, hasLeader := 0, false
 	for _, member := range m.Members {
-		led = led || member.Leader
+		hasLeader = hasLeader || member.Leader
 		if member.Voter {
 			voters++
 		}
@@ -253,9 +252,9 @@ func listMembers(ctx context.Context, f httpFlags, stdout, stderr io.Writer) err
 	}
 	err = w.Flush()
 	if voters > 0 {
-		fmt.Fprintf(stderr, "Voters: %d. Quorum: %d. Log format: %d.\n", voters, voters/2+1, max(m.Format, 1)) // older nodes do not tell
+		fmt.Fprintf(stderr, "Voters: %d. Quorum: %d. Log format: %d.\n", voters, voters/2+1, max(m.Format, 1)) // older nodes omit the format
 	}
-	if !led { // perhaps the cluster has no leader, and perhaps this node has no cluster
+	if !hasLeader { // either the cluster has no leader, or this node has no cluster
 		why := "There is no leader, so writes fail; check that a quorum of voters is running and connected."
 		if unready := askReady(ctx, f); unready != nil {
 			why = cli.OneLine(unready)

@@ -11,12 +11,12 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 )
 
-// nodeSettings is the settings file of a node, for commands that ask the node over HTTP. They take its address,
-// token and certificates from there.
+// nodeSettings is the path of a node's config file, from which the HTTP commands read its address, token and
+// certificates.
 type nodeSettings string
 
-// BeforeResolve reads the file. kong calls it before it looks for values of flags that were not given. The packaged
-// file need not exist, nor be readable for this user.
+// BeforeResolve reads the file. kong calls it before it resolves the flags that were not passed. The packaged
+// config file need not exist, or be readable by this user.
 func (s nodeSettings) BeforeResolve(ctx *kong.Context, trace *kong.Path) error {
 	path := string(ctx.FlagValue(trace.Flag).(nodeSettings))
 	file, err := os.Open(path)
@@ -34,11 +34,11 @@ func (s nodeSettings) BeforeResolve(ctx *kong.Context, trace *kong.Path) error {
 	return err
 }
 
-// httpSettings gives values only to the flags of [httpFlags] that a node has, too. Other flags of a command mean
-// something else, such as --data of backup.
+// httpSettings resolves only the flags that [httpFlags] shares with a node. A command's other flags may mean
+// something else, as backup's --data does.
 type httpSettings struct{ kong.Resolver }
 
-// Validate accepts every setting. The node has checked them.
+// Validate accepts every setting, because the node checks them.
 func (httpSettings) Validate(*kong.Application) error { return nil }
 
 // Resolve returns the value of a flag, or nil.

@@ -7,11 +7,11 @@ import (
 	"github.com/alecthomas/kong"
 )
 
-// peers are the addresses of nodes by id, as the flag --peers has them: n1=10.0.0.1,n2=10.0.0.2.
+// peers maps node IDs to addresses, as in --peers n1=10.0.0.1,n2=10.0.0.2.
 type peers map[string]string
 
-// Decode reads a value of the flag. Blanks around an id or address have no meaning. kong calls it each
-// time the flag is given.
+// Decode parses a value of the flag, ignoring spaces around IDs and addresses. kong calls it for each
+// occurrence of the flag.
 func (p *peers) Decode(ctx *kong.DecodeContext) error {
 	value, err := ctx.Scan.PopValue("ID=ADDRESS")
 	if err != nil {
@@ -22,7 +22,7 @@ func (p *peers) Decode(ctx *kong.DecodeContext) error {
 	}
 	for item := range strings.SplitSeq(value.String(), ",") {
 		if item = strings.TrimSpace(item); item == "" {
-			continue // after a comma at the end
+			continue // a trailing comma
 		}
 		id, address, ok := strings.Cut(item, "=")
 		if id, address = strings.TrimSpace(id), strings.TrimSpace(address); !ok {

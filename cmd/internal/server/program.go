@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// Program is the name of a program with the commands of this package that talk to a node.
+// Program is the name of a binary that offers this package's admin commands.
 type Program string
 
 // Command is a command of a program. It returns the exit code.
@@ -42,5 +42,5 @@ func (p Program) Command(name string) Command {
 // of returns the full name of a command.
 func (p Program) of(command string) string { return string(p) + " " + command }
 
-// text replaces {} in a text with the program's name.
+// text replaces {} in s with the program's name.
 func (p Program) text(s string) string { return strings.ReplaceAll(s, "{}", string(p)) }

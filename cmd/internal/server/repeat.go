@@ -7,9 +7,9 @@ import (
 )
 
 const (
-	tryTime     = 15 * time.Second       // limit for one try
-	tryPause    = 500 * time.Millisecond // between two tries
-	remindAfter = 10 * time.Second       // least time between two reasons that a command prints while it waits
+	tryTime     = 15 * time.Second       // for one attempt
+	retryDelay  = 500 * time.Millisecond // between attempts
+	remindAfter = 10 * time.Second       // minimum time between two reports of why a command is waiting
 )
 
 // notYet is a reason to try again later.
@@ -17,9 +17,9 @@ type notYet string
 
 func (e notYet) Error() string { return string(e) }
 
-// repeat calls try until that returns something else than a [notYet], or ctx ends. It says the reasons, but none in the
-// first remindAfter after said.
-func repeat(ctx context.Context, said time.Time, say func(error), try func(context.Context) error) error {
+// retry calls try until it returns something other than a [notYet], or ctx is done. It reports each new reason,
+// except within remindAfter of the last report.
+func repeat(ctx context.Context, lastReport time.Time, say func(error), try func(context.Context) error) error {
 	for last := ""; ; {
 		trying, cancel := context.WithTimeout(ctx, tryTime)
 		err := try(trying)
@@ -30,12 +30,12 @@ func repeat(ctx context.Context, said time.Time, say func(error), try func(conte
 		if _, wait := errors.AsType[notYet](err); !wait {
 			return err
 		}
-		if err.Error() != last && time.Since(said) > remindAfter {
+		if err.Error() != last && time.Since(lastReport) > remindAfter {
 			say(err)
-			last, said = err.Error(), time.Now()
+			last, lastReport = err.Error(), time.Now()
 		}
 		select {
-		case <-time.After(tryPause):
+		case <-time.After(retryDelay):
 		case <-ctx.Done():
 			return ctx.Err()
 		}

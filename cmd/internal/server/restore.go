@@ -35,7 +35,7 @@ type restoreFlags struct {
 	httpFlags `embed:""`
 }
 
-// restored is the response of a node to a restore.
+// restored is a node's response to a restore.
 type restored struct {
 	Cluster        string `json:"cluster"`
 	Revision       uint64 `json:"revision"`
@@ -44,7 +44,7 @@ type restored struct {
 	BackupRevision uint64 `json:"backup_revision"`
 }
 
-// restore is the command "restore".
+// restore implements the restore command.
 func (p Program) restore(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	f := &restoreFlags{}
 	_, code, done := cli.Parse(f, p.of("restore"), p.text(restoreDescription), args, stdout, stderr)
@@ -52,7 +52,7 @@ func (p Program) restore(ctx context.Context, args []string, stdout, stderr io.W
 		return code
 	}
 	if f.Only != nil {
-		return f.part(ctx, p.of("restore"), stdout, stderr)
+		return f.restoreOnly(ctx, p.of("restore"), stdout, stderr)
 	}
 	r, err := f.run(ctx)
 	if err != nil {
@@ -70,7 +70,7 @@ func (f *restoreFlags) run(ctx context.Context) (r restored, err error) {
 		return r, fmt.Errorf("cannot read the backup: %w", err)
 	}
 	defer file.Close()
-	// The node checks the backup, too. Checking it here saves sending a bad one.
+	// The node also checks the backup. Checking it here avoids uploading a bad one.
 	if _, err := fsm.CheckBackup(file); err != nil {
 		return r, notRestorable(f.File, err)
 	}
@@ -87,7 +87,7 @@ func (f *restoreFlags) run(ctx context.Context) (r restored, err error) {
 	}
 	req.ContentLength = size
 	req.Header.Set("Content-Type", "application/octet-stream")
-	req.Header.Set("Expect", "100-continue") // a node that does not lead refuses before the backup is sent
+	req.Header.Set("Expect", "100-continue") // lets a follower reject the request before the upload
 	resp, err := f.do(req)
 	if err != nil {
 		if ctx.Err() != nil {

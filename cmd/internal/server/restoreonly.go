@@ -24,7 +24,7 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-// onlyFlags are for a restore of some keys.
+// onlyFlags are the flags of a partial restore.
 type onlyFlags struct {
 	Only    *string `env:"-" placeholder:"PATTERN" help:"Restore only the matching keys, as ordinary writes through any node. * and > are NATS wildcards."`
 	DryRun  bool    `name:"dry-run" short:"n" env:"-" help:"With --only: write nothing; print a line for each key that would be set (+), changed (~) or deleted (-)."`
@@ -32,7 +32,7 @@ type onlyFlags struct {
 	Delete  bool    `env:"-" help:"With --only: also delete matching keys that are not in the backup."`
 }
 
-// Validate refuses flags that do not fit together.
+// Validate rejects conflicting flags.
 func (f *onlyFlags) Validate() error {
 	switch {
 	case f.Only == nil && (f.DryRun || f.Missing || f.Delete):
@@ -45,24 +45,24 @@ func (f *onlyFlags) Validate() error {
 	return connect.CheckPattern(*f.Only)
 }
 
-// part is the command "restore" with --only.
-func (f *restoreFlags) part(ctx context.Context, name string, stdout, stderr io.Writer) int {
+// restoreOnly implements restore --only.
+func (f *restoreFlags) restoreOnly(ctx context.Context, name string, stdout, stderr io.Writer) int {
 	say := func(format string, args ...any) { fmt.Fprintf(stderr, name+": "+format+"\n", args...) }
-	wanted, over, err := f.wanted(time.Now())
-	if err == nil && len(wanted)+len(over) == 0 {
+	wanted, expired, err := f.wanted(time.Now())
+	if err == nil && len(wanted)+len(expired) == 0 {
 		say("no key in %s matches %s; nothing was changed", f.File, *f.Only)
 		return cli.NotFound
 	}
 	var d *keys.Differences
 	if err == nil {
-		d, err = f.compare(ctx, wanted, over)
+		d, err = f.compare(ctx, wanted, expired)
 	}
 	if err != nil {
 		say("%s", cli.OneLine(err))
 		return cli.Failed
 	}
-	if len(over) > 0 {
-		say("keys skipped because their TTL has expired: %d", len(over))
+	if len(expired) > 0 {
+		say("keys skipped because their TTL has expired: %d", len(expired))
 	}
 	d.Warn(say)
 	if f.DryRun {
@@ -80,10 +80,10 @@ func (f *restoreFlags) part(ctx context.Context, name string, stdout, stderr io.
 	return cli.OK
 }
 
-// wanted returns the keys of the backup that match. Keys with a time to live expire when they would have expired
-// without the loss; over has those that would not exist any more.
-func (f *restoreFlags) wanted(now time.Time) (wanted map[string]nats.Change, over map[string]bool, err error) {
-	made, err := madeAt(f.File)
+// wanted returns the backup's matching keys. A key with a TTL keeps its original deadline, and expired holds
+// those that are past it.
+func (f *restoreFlags) wanted(now time.Time) (wanted map[string]nats.Change, expired map[string]bool, err error) {
+	made, err := takenAt(f.File)
 	if err != nil {
 		return nil, nil, fmt.Errorf("cannot read the backup: %w", err)
 	}
@@ -92,21 +92,21 @@ func (f *restoreFlags) wanted(now time.Time) (wanted map[string]nats.Change, ove
 		return nil, nil, err
 	}
 	age := max(0, now.Sub(made))
-	wanted, over = make(map[string]nats.Change), make(map[string]bool)
+	wanted, expired = make(map[string]nats.Change), make(map[string]bool)
 	for e := range saved {
 		if e.TTL != 0 {
 			if e.TTL = (e.TTL - age).Truncate(time.Millisecond); e.TTL <= 0 {
-				over[e.Key] = true
+				expired[e.Key] = true
 				continue
 			}
 		}
 		wanted[e.Key] = e
 	}
-	return wanted, over, nil
+	return wanted, expired, nil
 }
 
-// madeAt returns when a backup was made. The names of backups by schedule tell that, also if the file was copied.
-func madeAt(file string) (time.Time, error) {
+// takenAt returns when a backup was taken. A scheduled backup has the time in its name, which survives copying.
+func takenAt(file string) (time.Time, error) {
 	if b, ok := archive.Parse(filepath.Base(file)); ok {
 		return b.Time, nil
 	}
@@ -117,9 +117,9 @@ func madeAt(file string) (time.Time, error) {
 	return info.ModTime(), nil
 }
 
-// compare returns the changes that put the wanted keys back. Each is to be made only if nobody has changed the key
+// compare returns the changes that restore the wanted keys. Each is conditional on the key not having changed
 // since.
-func (f *restoreFlags) compare(ctx context.Context, wanted map[string]nats.Change, over map[string]bool) (*keys.Differences, error) {
+func (f *restoreFlags) compare(ctx context.Context, wanted map[string]nats.Change, expired map[string]bool) (*keys.Differences, error) {
 	d, present := &keys.Differences{}, make(map[string]bool)
 	err := f.list(ctx, *f.Only, func(now nats.Change) {
 		old, known := wanted[now.Key]
@@ -131,7 +131,7 @@ func (f *restoreFlags) compare(ctx context.Context, wanted map[string]nats.Chang
 			return
 		case known:
 			change.Value, change.TTL = old.Value, old.TTL
-		case over[now.Key] || !f.Delete:
+		case expired[now.Key] || !f.Delete:
 			return
 		case keys.IsLockKey(now):
 			d.Locks++
@@ -144,7 +144,8 @@ func (f *restoreFlags) compare(ctx context.Context, wanted map[string]nats.Chang
 	})
 	for key, old := range wanted {
 		if !present[key] {
-			d.Changes = append(d.Changes, keys.Difference{Operation: nats.Operation{Key: key, Value: old.Value, TTL: old.TTL, IfRevision: new(uint64)}})
+			create := nats.Operation{Key: key, Value: old.Value, TTL: old.TTL, IfRevision: new(uint64)}
+			d.Changes = append(d.Changes, keys.Difference{Operation: create})
 		}
 	}
 	slices.SortFunc(d.Changes, func(a, b keys.Difference) int { return cmp.Compare(a.Key, b.Key) })
@@ -155,7 +156,7 @@ func (f *restoreFlags) compare(ctx context.Context, wanted map[string]nats.Chang
 func (f *restoreFlags) list(ctx context.Context, pattern string, do func(nats.Change)) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	stall := time.AfterFunc(stallWait, func() { cancel(errStalled) })
+	stall := time.AfterFunc(stallTimeout, func() { cancel(errStalled) })
 	defer stall.Stop()
 	resp, err := f.ask(ctx, http.MethodGet, "/v1/kv?match="+url.QueryEscape(pattern))
 	if err != nil {
@@ -163,10 +164,10 @@ func (f *restoreFlags) list(ctx context.Context, pattern string, do func(nats.Ch
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode != http.StatusOK {
-		_, err := f.refusedKeys(resp)
+		_, err := f.keysError(resp)
 		return err
 	}
-	for lines := json.NewDecoder(&alarmReader{resp.Body, stall}); ; {
+	for lines := json.NewDecoder(&stallReader{resp.Body, stall}); ; {
 		var line struct {
 			Key      string  `json:"key"`
 			Value    *string `json:"value"`
@@ -193,12 +194,12 @@ func (f *restoreFlags) list(ctx context.Context, pattern string, do func(nats.Ch
 	}
 }
 
-// batchBytes limits the keys and values in a request, so that others can write in between.
+// batchBytes limits the keys and values in one request, so that other clients can write in between.
 const batchBytes = 256 << 10
 
-// write makes the changes, and removes those from d that it has not made, because somebody has changed the key since.
+// write applies the changes, and removes from d those that it skipped because the key had changed.
 func (f *restoreFlags) write(ctx context.Context, d *keys.Differences, say func(string, ...any)) error {
-	late, made := make(map[string]bool), 0
+	skipped, made := make(map[string]bool), 0
 	for rest := d.Changes; len(rest) > 0; {
 		var batch []nats.Operation
 		for size := 0; len(batch) < min(len(rest), nats.MaxOperations); {
@@ -208,7 +209,7 @@ func (f *restoreFlags) write(ctx context.Context, d *keys.Differences, say func(
 			}
 			batch = append(batch, o)
 		}
-		n, err := f.batch(ctx, batch, late)
+		n, err := f.batch(ctx, batch, skipped)
 		made, rest = made+n, rest[len(batch):]
 		if err != nil {
 			if ctx.Err() != nil {
@@ -217,15 +218,16 @@ func (f *restoreFlags) write(ctx context.Context, d *keys.Differences, say func(
 			return fmt.Errorf("%w; %d of %d changes were made; rerun the command for the rest", err, made, len(d.Changes))
 		}
 	}
-	if len(late) > 0 {
-		say("keys skipped because they changed during the restore: %d; rerun the command to restore them as well", len(late))
-		d.Changes = slices.DeleteFunc(d.Changes, func(c keys.Difference) bool { return late[c.Key] })
+	if len(skipped) > 0 {
+		say("keys skipped because they changed during the restore: %d; rerun the command to restore them as well", len(skipped))
+		d.Changes = slices.DeleteFunc(d.Changes, func(c keys.Difference) bool { return skipped[c.Key] })
 	}
 	return nil
 }
 
-// batch makes some changes, and returns how many. It adds keys to late that somebody has changed since they were compared.
-func (f *restoreFlags) batch(ctx context.Context, batch []nats.Operation, late map[string]bool) (made int, err error) {
+// batch applies some changes, and returns how many. It adds the keys that have changed since the comparison to
+// skipped.
+func (f *restoreFlags) batch(ctx context.Context, batch []nats.Operation, skipped map[string]bool) (made int, err error) {
 	body, err := protocol.EncodeBatch(batch)
 	if err != nil {
 		return 0, err
@@ -242,18 +244,18 @@ func (f *restoreFlags) batch(ctx context.Context, batch []nats.Operation, late m
 	if resp.StatusCode == http.StatusOK {
 		return len(batch), nil
 	}
-	code, err := f.refusedKeys(resp)
+	code, err := f.keysError(resp)
 	changed, long := code == "conflict" || code == "not_found", code == "too_large"
 	switch {
-	case len(batch) > 1 && (changed || long): // halves find the key
+	case len(batch) > 1 && (changed || long): // bisect to find the key
 		half := len(batch) / 2
-		if made, err = f.batch(ctx, batch[:half], late); err == nil {
-			half, err = f.batch(ctx, batch[half:], late)
+		if made, err = f.batch(ctx, batch[:half], skipped); err == nil {
+			half, err = f.batch(ctx, batch[half:], skipped)
 			made += half
 		}
 		return made, err
 	case changed:
-		late[batch[0].Key] = true
+		skipped[batch[0].Key] = true
 		return 0, nil
 	case long:
 		err = fmt.Errorf("%s: %w", fanout.SubjectForm(batch[0].Key), err)
@@ -261,12 +263,12 @@ func (f *restoreFlags) batch(ctx context.Context, batch []nats.Operation, late m
 	return 0, err
 }
 
-// refusedKeys returns the code and the error of a response about keys.
-func (f *restoreFlags) refusedKeys(resp *http.Response) (code string, err error) {
-	var said struct{ Code, Error string }
+// keysError returns the code and the error in a response from the key endpoints.
+func (f *restoreFlags) keysError(resp *http.Response) (code string, err error) {
+	var failure struct{ Code, Error string }
 	body, err := io.ReadAll(io.LimitReader(resp.Body, shownReason))
-	if err == nil && json.Unmarshal(body, &said) == nil && said.Error != "" {
-		return said.Code, fmt.Errorf("the node at %s rejected the request: %s", f.HTTP, said.Error)
+	if err == nil && json.Unmarshal(body, &failure) == nil && failure.Error != "" {
+		return failure.Code, fmt.Errorf("the node at %s rejected the request: %s", f.HTTP, failure.Error)
 	}
 	resp.Body = io.NopCloser(bytes.NewReader(body))
 	return "", refusal(f.HTTP, resp)

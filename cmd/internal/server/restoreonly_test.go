@@ -41,16 +41,16 @@ func TestRestoreOnlySpares(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	wanted, over, err := f.wanted(time.Now())
+	wanted, expired, err := f.wanted(time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}
-	d, err := f.compare(ctx, wanted, over)
+	d, err := f.compare(ctx, wanted, expired)
 	if err != nil || len(d.Changes) != len(keys) {
 		t.Fatalf("%d changes, %v; want %d", len(d.Changes), err, len(keys))
 	}
-	late := []string{keys[0], keys[7], keys[250]}
-	for _, key := range late {
+	skipped := []string{keys[0], keys[7], keys[250]}
+	for _, key := range skipped {
 		if _, err := n.Put(ctx, key, []byte("new")); err != nil {
 			t.Fatal(err)
 		}
@@ -59,12 +59,12 @@ func TestRestoreOnlySpares(t *testing.T) {
 	if err := f.write(ctx, d, func(format string, args ...any) { fmt.Fprintf(&said, format, args...) }); err != nil {
 		t.Fatal(err)
 	}
-	if len(d.Changes) != len(keys)-len(late) || !strings.Contains(said.String(), "changed during the restore: 3;") {
+	if len(d.Changes) != len(keys)-len(skipped) || !strings.Contains(said.String(), "changed during the restore: 3;") {
 		t.Errorf("%d changes were made, and it said %q", len(d.Changes), &said)
 	}
 	for _, key := range keys {
 		want := "old"
-		if slices.Contains(late, key) {
+		if slices.Contains(skipped, key) {
 			want = "new"
 		}
 		if e, err := n.Get(ctx, key); err != nil || string(e.Value) != want {
@@ -111,7 +111,7 @@ func TestAgeOfBackup(t *testing.T) {
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if made, err := madeAt(file); err != nil || !made.Equal(time.Date(2026, 12, 21, 9, 0, 0, 0, time.UTC)) {
+	if made, err := takenAt(file); err != nil || !made.Equal(time.Date(2026, 12, 21, 9, 0, 0, 0, time.UTC)) {
 		t.Errorf("it was made at %v, %v", made, err)
 	}
 }

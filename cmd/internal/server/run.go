@@ -1,4 +1,4 @@
-// Package server has the commands that run a node, and those that send requests to one over HTTP.
+// Package server implements the commands that run a node, and those that administer one over HTTP.
 package server
 
 import (
@@ -20,14 +20,13 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 )
 
-// exitItself is the exit code of a node that has stopped by itself; see node.Node.Failed.
-const exitItself = 3
+// exitFatal is the exit code of a node that shut down after a failure; see node.Node.Failed.
+const exitFatal = 3
 
-// Node is the command node, with its subcommands. It returns the exit code.
+// Node implements the node binary and its subcommands. It returns the exit code.
 func Node(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	const program Program = "node"
-	// The subcommands are not known to kong, because it would leave out the node's flags in node
-	// --help.
+	// The subcommands are dispatched here, because kong would otherwise omit the node's flags from node --help.
 	if len(args) > 0 {
 		if command := program.Command(args[0]); command != nil {
 			return command(ctx, args[1:], stdout, stderr)
@@ -36,14 +35,15 @@ func Node(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	return run(ctx, string(program), nodeText, withNATS, args, stdout, stderr)
 }
 
-// Watchcast is the command "watchcast node". It returns the exit code.
+// Watchcast implements "watchcast node". It returns the exit code.
 func Watchcast(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	return run(ctx, "watchcast node", watchcastText, withWatchcast, args, stdout, stderr)
 }
 
-// exitSettings is the exit code for wrong settings if the variable [supervised] is set. It is EX_CONFIG of
-// sysexits.h. The usual code, 2, is also that of a Go program that crashes, which a supervisor has to start again.
-const exitSettings = 78
+// exitConfig is the exit code for an invalid configuration if the variable [supervised] is set. It is EX_CONFIG
+// from sysexits.h. The usual code, 2, is also that of a Go panic, after which a supervisor must restart the
+// node.
+const exitConfig = 78
 
 const supervised = cli.Environment + "_SUPERVISED"
 
@@ -51,7 +51,7 @@ const supervised = cli.Environment + "_SUPERVISED"
 func run(ctx context.Context, name, text string, how guide, args []string, stdout, stderr io.Writer) int {
 	code := runNode(ctx, name, text, how, args, stdout, stderr)
 	if code == cli.Usage && os.Getenv(supervised) != "" {
-		return exitSettings
+		return exitConfig
 	}
 	return code
 }
@@ -64,8 +64,8 @@ func runNode(ctx context.Context, name, text string, how guide, args []string, s
 	if done {
 		return code
 	}
-	// A node whose log nobody reads any more must keep running. Without this, SIGPIPE would end the
-	// process at the next line of the log.
+	// A node must keep running if the reader of its log exits. Without this, SIGPIPE would kill it at the next
+	// log line.
 	signal.Ignore(syscall.SIGPIPE)
 	log := slog.New(slog.NewTextHandler(stderr, &slog.HandlerOptions{Level: flags.level()}))
 	flags.warn(log)
@@ -77,12 +77,13 @@ func runNode(ctx context.Context, name, text string, how guide, args []string, s
 		switch {
 		case errors.Is(err, node.ErrConfig):
 			return cli.Usage
-		case errors.Is(err, node.ErrJoin): // checked first: a node that could not join has not run, whatever the reason
+		case errors.Is(err, node.ErrJoin): // checked first: a node that could not join never ran, whatever the reason
 			return cli.Failed
 		case errors.Is(err, node.ErrCorrupt):
 			return cli.Failed
-		case errors.Is(err, node.ErrNewer), errors.Is(err, node.ErrStorage), errors.Is(err, node.ErrOtherCluster), errors.Is(err, node.ErrSameID), errors.Is(err, node.ErrBroker):
-			return exitItself
+		case errors.Is(err, node.ErrNewer), errors.Is(err, node.ErrStorage), errors.Is(err, node.ErrOtherCluster),
+			errors.Is(err, node.ErrSameID), errors.Is(err, node.ErrBroker):
+			return exitFatal
 		}
 		return cli.Failed
 	}
@@ -123,8 +124,8 @@ func serve(ctx context.Context, f *flags, log *slog.Logger, stdout io.Writer, ho
 	return nil
 }
 
-// untilFailed returns a context that also ends when the node stops by itself. done ends it, and waits
-// for the goroutine.
+// untilFailed returns a context that is also canceled when the node fails. done cancels it, and waits for the
+// goroutine.
 func untilFailed(ctx context.Context, n *node.Node) (_ context.Context, done func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
@@ -147,9 +148,8 @@ func ready(ctx context.Context, n *node.Node) bool {
 	if n.WaitReady(ctx) == nil {
 		return true
 	}
-	// The process was told to stop, or the node has stopped by itself; both end ctx. Or the node
-	// was removed from its cluster, and has logged that. Then it keeps running for stale reads and
-	// backups.
+	// Either the process was told to stop or the node failed, and both cancel ctx; or the node was removed from
+	// its cluster and has logged that, and keeps running for stale reads and backups.
 	<-ctx.Done()
 	return false
 }

@@ -43,7 +43,12 @@ type Network struct {
 // StartNetwork starts the cluster and waits for a leader.
 func StartNetwork(t *testing.T, adjust ...func(*node.Config)) *Network {
 	t.Helper()
-	w := &Network{t: t, Raft: make(map[string]*faultnet.Link), Routes: make(map[string]*faultnet.Link), Clients: make(map[string]*faultnet.Link)}
+	w := &Network{
+		t:       t,
+		Raft:    make(map[string]*faultnet.Link),
+		Routes:  make(map[string]*faultnet.Link),
+		Clients: make(map[string]*faultnet.Link),
+	}
 	w.Nodes = StartCluster(t, 3, append([]func(*node.Config){LinkRoutes(t, w.Routes), LinkRaft(t, w.Raft), func(c *node.Config) {
 		// Long enough to survive pauses on a busy host, but short enough for quick elections.
 		c.ElectionTimeout = 1500 * time.Millisecond
