@@ -18,7 +18,7 @@ VCS := $(if $(shell git rev-parse HEAD 2>/dev/null),auto,false)
 
 .DELETE_ON_ERROR:
 .PRECIOUS: $(CURDIR)/bin/released/%/names
-.PHONY: $(BESIDE:%=%/test) help build check tests format lint test race fuzz torture modules cli clients clients-lint released natscli nats-server engine image compose-image release debian package-test demo demo-down e2e containers drill kubernetes bench clean
+.PHONY: $(BESIDE:%=%/test) help build check tests format lint test race fuzz torture modules cli clients clients-lint released released-clients natscli nats-server engine image compose-image release debian package-test demo demo-down e2e containers drill kubernetes bench clean
 
 BUILD := go build -buildvcs=$(VCS) -ldflags='-s -w'
 
@@ -34,14 +34,14 @@ check: format build ## what CI runs
 	nice -n 19 $(MAKE) lint & lint=$$!; $(MAKE) tests; tests=$$?; wait $$lint && exit $$tests
 
 # - modules, cli, released and containers mostly wait.
-# - clients starts many processes, and its locks must be renewed in time.
+# - clients and released-clients start many processes, and their locks must be renewed in time.
 # - drill runs alone, because it allows no write to wait for a second.
 # - fuzz is not needed, because go test already runs the seeds of all fuzz tests.
 tests:
 	$(MAKE) package-test
 	$(MAKE) test race
-	$(MAKE) --jobs=5 --output-sync=recurse containers modules cli released
-	$(MAKE) clients
+	$(MAKE) --jobs=5 --output-sync=recurse containers modules cli released PACKAGED=
+	$(MAKE) clients released-clients
 	$(MAKE) kubernetes
 	$(MAKE) drill
 
@@ -113,7 +113,9 @@ clients-lint:
 	rm -rf $(BIN)/types && tsc -p clients/javascript --outDir $(BIN)/types && diff -ru clients/javascript/types $(BIN)/types
 
 # The released versions. This one must stay compatible with them: see e2e/released_test.go.
-RELEASED := 704ce69 979dd27 31491a2
+RELEASED := 704ce69 979dd27 31491a2 f38ae014
+# The releases that have Python and JavaScript packages.
+PACKAGED := f38ae014
 WAS      := $(BIN)/released
 MODULE   := github.com/watchcast/watchcast
 # Differences that apidiff reports by mistake: it regards an alias to a type of another package as a change.
@@ -130,7 +132,7 @@ $(WAS)/%/names: $(BIN)/apidiff # same flags as in build, so that both share Go's
 	cd $(@D)/source && go build -ldflags='-s -w' -o $(@D)/ ./cmd/...
 	cd $(@D)/source && $(BIN)/apidiff -m -w $@ $(MODULE)
 
-released: $(RELEASED:%=released-%) ## the released versions: their programs, data, clusters and Go names with this one
+released: $(RELEASED:%=released-%) ## the released versions: their programs, data, clusters, Go names and client packages with this one
 
 released-%: $(WAS)/%/names build natscli
 	@lost=$$($(BIN)/apidiff -m -incompatible $(WAS)/$*/names $(MODULE) | grep -vE '$(MOVED)'); \
@@ -139,6 +141,23 @@ released-%: $(WAS)/%/names build natscli
 	# At most twice: when the released example in C ends, it sometimes prints its last line again.
 	cd $(WAS)/$*/source/examples && { go test -mod=mod ./... || go test -mod=mod ./...; }
 	RELEASED=$(WAS)/$* PROGRAMS=$(BIN) NATS_CLI=$(BIN)/nats go test -count=1 -tags released -v ./e2e
+
+$(PACKAGED:%=released-%): released-%: clients-of-%
+released-clients: $(PACKAGED:%=clients-of-%)
+
+# Runs a release's own client tests twice, with this version's watchcast binary:
+# 1. With the release's packages. Only the scenarios start that binary; the other tests embed a node of the release.
+# 2. In a copy that has this version's packages, with the release's programs and the examples from its manual.
+clients-of-%: $(WAS)/%/names build
+	cd $(WAS)/$*/source && go test -c -tags clients -o ../clients.test ./clients/test
+	cd $(WAS)/$*/source/clients/test && $(CLIENT_TESTS) -test.run '^TestScenarios$$'
+	rm -rf $(WAS)/$*/upgraded && mkdir -p $(WAS)/$*/upgraded
+	git archive $* clients/test docs go.mod | tar -x -C $(WAS)/$*/upgraded
+	tar -c package.json clients/python clients/javascript | tar -x -C $(WAS)/$*/upgraded
+	cd $(WAS)/$*/upgraded/clients && /usr/bin/python3 -m mypy --strict --cache-dir ../mypy python/watchcast test/testdata/*.py
+	cd $(WAS)/$*/upgraded/clients/test && $(CLIENT_TESTS)
+
+CLIENT_TESTS = PROGRAMS=$(BIN) $(WAS)/$*/clients.test -test.parallel 6 -test.timeout 10m
 
 engine:
 	@docker info >/dev/null 2>&1 || { echo "this needs a running Docker engine, and docker info fails; it tells why"; exit 1; }

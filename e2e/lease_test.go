@@ -35,7 +35,7 @@ func TestLeaseOfReleasedNode(t *testing.T) {
 	var holding sync.WaitGroup
 	holding.Go(func() { client.Hold(t.Context(), "held", nil, time.Second) })
 	wantPuts, wantLock := 3, error(&nats.Error{Code: nats.CodeOldMember})
-	if releaseIs("31491a2") {
+	if release(t) >= v03 {
 		wantPuts, wantLock = 1, nil
 	}
 	for puts := 0; puts < wantPuts; {

@@ -43,6 +43,9 @@ func (n node) wantHistory(key string, want ...string) {
 // and purges leave the data readable by that release.
 func TestMigrationToHistory(t *testing.T) {
 	t.Parallel()
+	if release(t) >= v04 {
+		return // it starts with history; see TestReleasedHistorySurvives
+	}
 	dir := t.TempDir()
 	old := startProgram(t, released(t, "node"), dir)
 	fill(old)
@@ -65,7 +68,7 @@ func TestMigrationToHistory(t *testing.T) {
 		}
 	}
 	now.stop()
-	if !releaseIs("704ce69") { // there is no rollback to 0.1
+	if release(t) > v01 { // there is no rollback to 0.1
 		old = startProgram(t, released(t, "node"), dir)
 		wantData(old, "after a rollback")
 		old.stop()
@@ -77,7 +80,7 @@ func TestMigrationToHistory(t *testing.T) {
 	now.mustPut("app.color", "rde")
 	now.stop()
 
-	if !releaseIs("704ce69") { // 0.1 skips log entries that it does not understand instead of stopping
+	if release(t) > v01 { // 0.1 skips log entries that it does not understand instead of stopping
 		tooOld := start(t, released(t, "node"), "--data", dir, "--nats", "127.0.0.1:0", "--http", "127.0.0.1:0")
 		if code := tooOld.exit(); code == 0 {
 			t.Error("the release accepts format 3")
@@ -90,11 +93,40 @@ func TestMigrationToHistory(t *testing.T) {
 	now.wantHistory("app.color", "red", "rde", "red")
 }
 
+// TestReleasedHistorySurvives: the versions that a release recorded survive an upgrade, a rollback, and a restore of its
+// backup.
+func TestReleasedHistorySurvives(t *testing.T) {
+	t.Parallel()
+	if release(t) < v04 {
+		return // it has no history; see TestMigrationToHistory
+	}
+	dir := t.TempDir()
+	old := startProgram(t, released(t, "node"), dir)
+	fill(old)
+	backup := filepath.Join(t.TempDir(), "backup")
+	run(t, released(t, "node"), "backup", backup, "--http", strings.TrimPrefix(httpURL(old), "http://"))
+	old.stop()
+
+	now := startNode(t, dir)
+	now.wantHistory("app.color", "green", "blue")
+	run(t, filepath.Join(bin, "watchcast"), "revert", "app.color", "-s", now.url)
+	now.wantHistory("app.color", "blue", "green", "blue")
+	now.stop()
+
+	old = startProgram(t, released(t, "node"), dir)
+	old.wantHistory("app.color", "blue", "green", "blue")
+	old.stop()
+
+	now = startNode(t, t.TempDir())
+	run(t, filepath.Join(bin, "node"), "restore", backup, "--http", strings.TrimPrefix(httpURL(now), "http://"))
+	now.wantHistory("app.color", "green", "blue")
+}
+
 // TestBootstrapWithAReleasedNode: a new leader must not start in a format that an initial member cannot read.
-// History can be enabled once that member is upgraded.
+// If that member predates history, history can be enabled once it is upgraded.
 func TestBootstrapWithAReleasedNode(t *testing.T) {
 	t.Parallel()
-	if releaseIs("704ce69") {
+	if release(t) == v01 {
 		return // it does not take part in the agreement on the initial members
 	}
 	m := newMachines(t)
@@ -103,7 +135,12 @@ func TestBootstrapWithAReleasedNode(t *testing.T) {
 		m.awaitReady(i)
 	}
 	m.all().mustPut("k", "1")
-	mustMatch(t, "with a released member", retention(m.http[0], "on"), `n3 runs an older version`)
+	want := []string{"3", "2"}
+	if release(t) < v04 {
+		mustMatch(t, "with a released member", retention(m.http[0], "on"), `n3 runs an older version`)
+	} else {
+		want = append(want, "1")
+	}
 	m.all().mustPut("k", "2")
 	if code := nodes[2].stop(); code != 0 {
 		t.Errorf("the released node exits with code %d:\n%s", code, nodes[2].output())
@@ -112,5 +149,5 @@ func TestBootstrapWithAReleasedNode(t *testing.T) {
 	m.awaitReady(2)
 	eventually(t, "history can be enabled", func() bool { return strings.Contains(retention(m.http[0], "on"), "history is on") })
 	m.all().mustPut("k", "3")
-	m.all().wantHistory("k", "3", "2")
+	m.all().wantHistory("k", want...)
 }

@@ -37,8 +37,24 @@ func released(t *testing.T, program string) string {
 	return filepath.Join(dir, program)
 }
 
-// releaseIs reports whether the release under test is the one with this commit.
-func releaseIs(commit string) bool { return filepath.Base(os.Getenv("RELEASED")) == commit }
+// The releases, in order.
+const (
+	v01 = iota + 1
+	v02
+	v03
+	v04
+)
+
+// release returns the release under test.
+func release(t *testing.T) int {
+	t.Helper()
+	commit := filepath.Base(released(t, ""))
+	version, ok := map[string]int{"704ce69": v01, "979dd27": v02, "31491a2": v03, "f38ae014": v04}[commit]
+	if !ok {
+		t.Fatalf("%s is not a known release; add it to this function", commit)
+	}
+	return version
+}
 
 // fill writes keys of every kind, and 9 MB of long values.
 func fill(n node) {
@@ -218,7 +234,7 @@ func TestRollingUpgrade(t *testing.T) {
 			nodes[i] = startMember(filepath.Join(bin, "node"), i)
 			awaitReady(i)
 		}
-		if i < len(nodes)-1 && !releaseIs("31491a2") { // 0.3 supports renewals
+		if i < len(nodes)-1 && release(t) < v03 { // 0.3 added renewals
 			mustMatch(t, "a renewal while a released node is left", all.nats("req", "kv.batch", renewal), `runs an older version|give put or delete`)
 		}
 	}
@@ -226,11 +242,11 @@ func TestRollingUpgrade(t *testing.T) {
 		return strings.Contains(all.nats("req", "kv.batch", renewal), "Watch-Rev")
 	})
 	switch { // 0.1 cannot rejoin a cluster of 0.2 either
-	case releaseIs("31491a2"): // the format is unchanged, so a rollback still works
+	case release(t) >= v03: // the format is unchanged, so a rollback still works
 		nodes[0].stop()
 		nodes[0] = startMember(released(t, "node"), 0)
 		awaitReady(0)
-	case releaseIs("979dd27"):
+	case release(t) == v02:
 		nodes[0].stop()
 		old := startMember(released(t, "node"), 0)
 		if code := old.exit(); code == 0 {
@@ -277,10 +293,14 @@ func TestRollingUpgrade(t *testing.T) {
 
 func TestReleasedFlagsRemain(t *testing.T) {
 	flag := regexp.MustCompile(`--[a-z][a-z-]+`)
-	for _, args := range [][]string{
+	commands := [][]string{
 		{"node"}, {"node", "health"}, {"node", "demo"}, {"node", "members"}, {"node", "promote"}, {"node", "demote"},
 		{"node", "remove"}, {"node", "leave"}, {"node", "backup"}, {"node", "restore"}, {"subscriber"},
-	} {
+	}
+	if release(t) >= v04 {
+		commands = append(commands, documentedCommands(t)...)
+	}
+	for _, args := range commands {
 		help := func(program string) []string {
 			out, err := exec.Command(program, append(args[1:], "--help")...).CombinedOutput()
 			if err != nil {
@@ -298,6 +318,23 @@ func TestReleasedFlagsRemain(t *testing.T) {
 			}
 		}
 	}
+}
+
+// documentedCommands returns the watchcast commands in the release's reference, except completion, which has no flags.
+func documentedCommands(t *testing.T) (commands [][]string) {
+	reference, err := os.ReadFile(released(t, "source/docs/cli.md"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, heading := range regexp.MustCompile(`(?m)^## (watchcast) (\w+)$`).FindAllStringSubmatch(string(reference), -1) {
+		if heading[2] != "completion" {
+			commands = append(commands, heading[1:])
+		}
+	}
+	if len(commands) == 0 {
+		t.Fatal("the release's reference lists no commands")
+	}
+	return commands
 }
 
 func TestReleasedHTTPRemains(t *testing.T) {

@@ -58,7 +58,7 @@ func (m *machines) all() node {
 // Each gets the new program, but never two at a time.
 func TestUpgradeAtOnce(t *testing.T) {
 	t.Parallel()
-	if releaseIs("704ce69") {
+	if release(t) == v01 {
 		return // it had no package, and its nodes do not know keys over HTTP
 	}
 	m := newMachines(t)
