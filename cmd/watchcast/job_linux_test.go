@@ -117,6 +117,109 @@ func TestLockCoversBackgroundProcesses(t *testing.T) {
 	wait.Eventually(t, "the daemon responds", wrote(dir, "out", "alive"))
 }
 
+// detachedWorkers are scripts whose worker leaves their process group. The worker writes its group to the file job, and
+// notes SIGTERM.
+var detachedWorkers = map[string]string{
+	"timeout":           `timeout 1000 sh -c "$WORKER"; true`,
+	"orphaned":          `(timeout 1000 sh -c "$WORKER" &); sleep 1000`,
+	"empty environment": `env -i timeout 1000 sh -c "$WORKER"; true`,
+}
+
+func withWorker(cmd *exec.Cmd) {
+	cmd.Env = append(cmd.Env, `WORKER=trap "echo TERM >> out" TERM; echo $PPID. > job; while :; do sleep 0.05; done`)
+}
+
+// TestJobIncludesOtherProcessGroups: timeout(1) moves into a process group of its own. Its worker still gets SIGTERM and
+// then SIGKILL, from the supervisor before that exits, or from the watchdog. Other jobs in the session keep running.
+func TestJobIncludesOtherProcessGroups(t *testing.T) {
+	t.Parallel()
+	url := startNode(t)
+	set(t, url, "first")
+	start := func(t *testing.T, script string) (*exec.Cmd, string) {
+		dir := t.TempDir()
+		return startSelf(t, dir, withWorker, "run", "k", "--kill-after", "3s", "--server", url, "--", "sh", "-c", script), dir
+	}
+	_, otherDir := start(t, detachedWorkers["orphaned"])
+	other := jobOf(t, otherDir)
+	t.Cleanup(func() {
+		if gone(t, other)() || wrote(otherDir, "out", "TERM")() {
+			t.Error("another job was stopped")
+		}
+		syscall.Kill(-other, syscall.SIGKILL)
+	})
+	for name, script := range detachedWorkers {
+		for _, s := range []syscall.Signal{syscall.SIGTERM, syscall.SIGKILL} {
+			t.Run(name+"/"+s.String(), func(t *testing.T) {
+				t.Parallel()
+				p, dir := start(t, script)
+				worker := jobOf(t, dir)
+				p.Process.Signal(s)
+				if p.Wait(); s == syscall.SIGTERM && !gone(t, worker)() {
+					t.Fatal("the worker outlived its supervisor")
+				}
+				wait.Eventually(t, "the worker gets SIGTERM", wrote(dir, "out", "TERM"))
+				wait.Eventually(t, "the worker is killed", gone(t, worker))
+			})
+		}
+	}
+}
+
+// TestLockCoversOtherProcessGroups: a script that exits on its own leaves nothing behind for the next holder to run into.
+func TestLockCoversOtherProcessGroups(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	p := startOwner(t, dir, startNode(t), "lock", "jobs", `
+		timeout 1000 sh -c 'echo $PPID. > job; exec sleep 1000' &
+		until [ -s job ]; do sleep 0.01; done`)
+	worker := jobOf(t, dir)
+	if p.exits(0); !gone(t, worker)() {
+		t.Error("the worker outlived the lock")
+	}
+}
+
+// TestNestedJobIsLeftToItsSupervisor: under run, hold still drains before its program gets SIGTERM. The outer deadline
+// applies to both.
+func TestNestedJobIsLeftToItsSupervisor(t *testing.T) {
+	t.Parallel()
+	url := startNode(t)
+	self, err := os.Executable()
+	if err != nil {
+		t.Fatal(err)
+	}
+	server := `trap "echo TERM >> out" TERM; echo $$. > job; while :; do sleep 0.05; done`
+	p := startRun(t, url, fmt.Sprintf("exec %s hold svc v --drain 1h --server %s -- sh -c '%s'", self, url, server), nil, "--kill-after", "2s")
+	job := jobOf(t, p.dir)
+	p.send(syscall.SIGTERM)
+	p.exits(128 + 9)
+	if !gone(t, job)() || wrote(p.dir, "out", "TERM")() {
+		t.Error("the server outlived run, or got SIGTERM during the drain")
+	}
+}
+
+// TestKilledSupervisorCausesOneSIGTERM: many programs skip their cleanup on a second SIGTERM.
+func TestKilledSupervisorCausesOneSIGTERM(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	p := startOwner(t, dir, startNode(t), "lock", "jobs", `
+		trap 'echo TERM >> out' TERM; trap 'echo WINCH >> out' WINCH
+		echo $$. > job; while :; do sleep 0.05; done 2>/dev/null`)
+	job := jobOf(t, dir)
+	// Signals that arrive together are merged, so hold the watchdog back until the job has handled any others.
+	watchdog := slices.DeleteFunc(running(t, parent, p.Process.Pid, false), func(pid int) bool { return pid == job })[0]
+	syscall.Kill(watchdog, syscall.SIGSTOP)
+	t.Cleanup(func() { syscall.Kill(watchdog, syscall.SIGCONT) })
+	wait.Eventually(t, "the watchdog is paused", func() bool { return paused(watchdog) })
+	p.Process.Kill()
+	wait.Eventually(t, "the supervisor is gone", func() bool { return len(running(t, parent, p.Process.Pid, true)) == 0 })
+	syscall.Kill(job, syscall.SIGWINCH)
+	p.wrote("WINCH")
+	syscall.Kill(watchdog, syscall.SIGCONT)
+	wait.Eventually(t, "the job is killed", gone(t, job))
+	if out := clitest.ReadFile(filepath.Join(dir, "out")); out != "WINCH\nTERM\n" {
+		t.Errorf("the job received %q; want WINCH and one TERM", out)
+	}
+}
+
 // TestRestartWaitsForTheWholeJob: a server under a shell has all of --kill-after, and is gone before the next one starts.
 func TestRestartWaitsForTheWholeJob(t *testing.T) {
 	t.Parallel()

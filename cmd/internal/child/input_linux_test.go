@@ -24,7 +24,7 @@ func TestUnreadInputDoesNotDelay(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, "go"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	wait.Eventually(t, "the background process finishes", func() bool { return !job.groupAlive() })
+	wait.Eventually(t, "the background process finishes", func() bool { return !job.alive() })
 	if count, _ := os.ReadFile(filepath.Join(dir, "count")); job.Err() != nil || strings.TrimSpace(string(count)) != "1000000" {
 		t.Errorf("the job finished with %v, and %q bytes were read", job.Err(), count)
 	}

@@ -1,8 +1,8 @@
 // Package child supervises the commands that lock, hold, run, sync and watch start.
 //
-// A job is a command's whole process group. Stopping it sends a signal to the group, and SIGKILL at one deadline, which
-// later calls can only bring forward. Timers enforce that deadline, so it holds even if the caller is blocked. A process
-// that leaves the group is a daemon, and is left alone.
+// A job is a command's process group and, on Linux, the groups that its descendants create. Stopping it sends a signal to
+// those groups, and SIGKILL at one deadline, which later calls can only bring forward. Timers enforce that deadline, so it
+// holds even if the caller is blocked. A process that starts a new session is a daemon, and is left alone.
 //
 // The first job changes the calling process permanently. From then on this package handles SIGCHLD and the job control
 // signals, reaps orphans if the process is PID 1, and keeps a watchdog process that stops the jobs if this one is killed.
@@ -12,7 +12,6 @@ package child
 import (
 	"os"
 	"os/exec"
-	"runtime"
 	"sync"
 	"syscall"
 	"time"
@@ -36,7 +35,7 @@ type Options struct {
 	Grace time.Duration
 	// OrphanGrace is the time between SIGTERM and SIGKILL if the supervisor is killed.
 	OrphanGrace time.Duration
-	// KeepBackground leaves the rest of the group running if the command exits without having been stopped.
+	// KeepBackground leaves the rest of the job running if the command exits without having been stopped.
 	KeepBackground bool
 	// Input, if not nil, replaces the command's standard input. The job need not read it.
 	Input []byte
@@ -53,7 +52,7 @@ type Job struct {
 
 	deadline    time.Time // of SIGKILL; zero until the job is stopped
 	kill        *time.Timer
-	terminated  bool // the group was sent SIGTERM
+	terminated  bool // the job was sent SIGTERM
 	finished    bool // the group's ID may belong to somebody else by now
 	suspended   bool // paused together with this process
 	interrupted bool // Ctrl-C reached only the job, and was passed on to this process
@@ -78,23 +77,18 @@ func Start(cmd *exec.Cmd, o Options) (*Job, error) {
 			w.Close()
 		}()
 	}
-	started := make(chan error)
+	mu.Lock()
+	err := j.start()
+	mu.Unlock()
+	if err != nil {
+		return nil, err // closing the read end stops the goroutine that writes the input
+	}
 	go func() {
-		runtime.LockOSThread() // Linux sends the parent-death signal when the starting thread exits
-		defer runtime.UnlockOSThread()
-		mu.Lock()
-		err := j.start()
-		mu.Unlock()
-		if started <- err; err == nil {
-			j.supervise()
-		}
+		j.supervise()
 		if input != nil {
 			time.AfterFunc(pipeWait, func() { input.Close() })
 		}
 	}()
-	if err := <-started; err != nil {
-		return nil, err
-	}
 	return j, nil
 }
 
@@ -104,7 +98,7 @@ func (j *Job) supervise() {
 	mu.Lock()
 	keep := j.options.KeepBackground && j.deadline.IsZero()
 	mu.Unlock()
-	if !keep && j.groupAlive() {
+	if !keep && j.alive() {
 		j.stopRest()
 	}
 	mu.Lock()
@@ -120,12 +114,15 @@ func (j *Job) supervise() {
 
 // stopRest stops the processes that have outlived the command, and waits for them.
 func (j *Job) stopRest() {
-	// A daemon that was started on a script's last line needs a moment to leave the group.
+	// A daemon that was started on a script's last line needs a moment to leave the session.
 	start := time.Now()
-	for pause := time.Millisecond; j.groupAlive(); pause = min(2*pause, settle/2) {
+	for pause := time.Millisecond; j.alive(); pause = min(2*pause, settle/2) {
 		mu.Lock()
 		if !j.terminated && time.Since(start) >= settle {
 			j.stop(syscall.SIGTERM, j.options.Grace)
+		}
+		if !j.deadline.IsZero() && time.Now().After(j.deadline) {
+			j.signalAll(syscall.SIGKILL) // again, for a group that was created just before the deadline
 		}
 		overdue := !j.deadline.IsZero() && time.Since(j.deadline) > killWait
 		mu.Unlock()
@@ -157,7 +154,7 @@ func (j *Job) Interrupt(s syscall.Signal, grace time.Duration) {
 func (j *Job) stop(s syscall.Signal, grace time.Duration) {
 	j.terminated = j.terminated || s == syscall.SIGTERM
 	j.limit(grace)
-	j.signalGroup(s)
+	j.signalAll(s)
 	if !j.suspended {
 		j.wake() // a paused process cannot handle the signal
 	}
@@ -175,7 +172,7 @@ func (j *Job) limit(grace time.Duration) {
 	j.kill = time.AfterFunc(grace, func() {
 		mu.Lock()
 		defer mu.Unlock()
-		j.signalGroup(syscall.SIGKILL)
+		j.signalAll(syscall.SIGKILL)
 	})
 	updateWatchdog()
 }

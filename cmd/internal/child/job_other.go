@@ -31,16 +31,16 @@ func (j *Job) start() error {
 }
 
 // Signal kills the command, because this system has no other signals.
-func (j *Job) Signal(s syscall.Signal) { j.signalGroup(s) }
+func (j *Job) Signal(s syscall.Signal) { j.signalAll(s) }
 
-func (j *Job) signalGroup(s syscall.Signal) {
+func (j *Job) signalAll(s syscall.Signal) {
 	if s != syscall.SIGINT { // the console has already delivered Ctrl-C
 		j.cmd.Process.Kill()
 	}
 }
 
-func (j *Job) groupAlive() bool { return false }
-func (j *Job) wake()            {}
+func (j *Job) alive() bool { return false }
+func (j *Job) wake()       {}
 
 func (j *Job) release() {}
 func (j *Job) flush()   {}

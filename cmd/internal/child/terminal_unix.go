@@ -113,7 +113,7 @@ func (j *Job) suspend(whom int) {
 		j.resume()
 		return
 	}
-	j.signalGroup(syscall.SIGSTOP) // a process that ignores SIGTSTP must not run unsupervised
+	j.signalAll(syscall.SIGSTOP) // a process that ignores SIGTSTP must not run unsupervised
 	j.takeTerminal()
 	syscall.Kill(whom, syscall.SIGSTOP)
 }

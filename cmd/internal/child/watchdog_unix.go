@@ -5,9 +5,11 @@ package child
 import (
 	"encoding/json"
 	"io"
+	"maps"
 	"os"
 	"os/exec"
 	"os/signal"
+	"slices"
 	"sync"
 	"syscall"
 	"time"
@@ -15,6 +17,9 @@ import (
 
 // A killed process cannot clean up, so a watchdog does. It is a second copy of this binary, because the container image
 // has no shell. It reads the list of running jobs from a pipe, and stops them when the kernel closes the other end.
+//
+// Linux's parent-death signal is no safety net, because it is sent each time that one of the supervisor's threads exits,
+// and many programs skip their cleanup on a second SIGTERM.
 
 // watchdogName is the watchdog's argv[0]. It omits the binary's name, so that killing the supervisor by name spares it.
 const watchdogName = "job-watchdog"
@@ -30,7 +35,7 @@ func init() {
 
 // guarded is what the watchdog knows about a job.
 type guarded struct {
-	Group    int
+	Tree     *tree
 	Grace    time.Duration
 	Deadline time.Time // zero unless the job is already stopping
 }
@@ -75,14 +80,14 @@ func startWatchdog() error {
 	return nil
 }
 
-// updateWatchdog sends the current list of jobs.
-func updateWatchdog() {
+// updateWatchdog sends the current list of jobs, and those that are about to start.
+func updateWatchdog(starting ...*Job) {
 	if watchdog == nil {
 		return
 	}
 	var all []guarded
-	for _, j := range jobs {
-		all = append(all, guarded{j.pid, j.options.OrphanGrace, j.deadline})
+	for _, j := range slices.AppendSeq(starting, maps.Values(jobs)) {
+		all = append(all, guarded{j.tree, j.options.OrphanGrace, j.deadline})
 	}
 	watchdog.SetWriteDeadline(time.Now().Add(killWait)) // the pipe fills up if somebody has paused the watchdog
 	json.NewEncoder(watchdog).Encode(all)
@@ -108,18 +113,21 @@ func watchOver(supervisor io.Reader) {
 func (g guarded) stop() {
 	grace := g.Grace
 	if g.Deadline.IsZero() {
-		syscall.Kill(-g.Group, syscall.SIGTERM)
-		syscall.Kill(-g.Group, syscall.SIGCONT)
+		g.Tree.signal(syscall.SIGTERM)
+		g.Tree.signal(syscall.SIGCONT)
 	} else {
 		grace = min(grace, time.Until(g.Deadline))
 	}
-	// Stop early once the group is empty, because its ID can then be reused.
-	for deadline := time.Now().Add(grace); syscall.Kill(-g.Group, 0) != syscall.ESRCH; {
+	for deadline := time.Now().Add(max(grace, 0)); g.Tree.alive(); {
 		left := time.Until(deadline)
-		if left <= 0 {
-			syscall.Kill(-g.Group, syscall.SIGKILL)
+		if left > 0 {
+			time.Sleep(min(left, settle))
+			continue
+		}
+		g.Tree.signal(syscall.SIGKILL)
+		if -left > killWait {
 			return
 		}
-		time.Sleep(min(left, settle))
+		time.Sleep(settle)
 	}
 }

@@ -8,11 +8,12 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
-// TestOnlyZombies: a group whose processes have all exited counts as finished, even if nobody reaps them.
-func TestOnlyZombies(t *testing.T) {
+// TestZombiesAreNotAlive: a group whose processes have all exited counts as finished, even if nobody reaps them.
+func TestZombiesAreNotAlive(t *testing.T) {
 	t.Parallel()
 	c := exec.Command("sh", "-c", "read x")
 	c.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	tree := newTree(c)
 	in, err := c.StdinPipe()
 	if err != nil {
 		t.Fatal(err)
@@ -21,9 +22,10 @@ func TestOnlyZombies(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { c.Wait() })
-	if onlyZombies(c.Process.Pid) {
+	tree.Groups[c.Process.Pid] = false
+	if !tree.alive() {
 		t.Error("a running process counts as a zombie")
 	}
 	in.Close()
-	wait.Eventually(t, "a process that has exited counts as a zombie", func() bool { return onlyZombies(c.Process.Pid) })
+	wait.Eventually(t, "a process that has exited counts as a zombie", func() bool { return !tree.alive() })
 }

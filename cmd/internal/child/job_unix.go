@@ -27,6 +27,7 @@ func ParseSignal(name string) (syscall.Signal, error) {
 }
 
 type platform struct {
+	tree          *tree
 	pid           int  // of the command, and the ID of its process group
 	reaped        bool // the command itself has exited
 	wantsTerminal bool // it gets the terminal whenever this process is in the foreground
@@ -68,16 +69,19 @@ func (j *Job) start() error {
 		return fmt.Errorf("starting its watchdog: %w", err)
 	}
 	attr := &syscall.SysProcAttr{Setpgid: true}
-	dieWithParent(attr)
 	if j.wantsTerminal = interactive(j.cmd); j.wantsTerminal && inForeground() {
 		attr.Foreground, attr.Ctty, j.hasTerminal = true, terminal(), true
 	}
 	j.cmd.SysProcAttr = attr
+	j.tree = newTree(j.cmd)
+	updateWatchdog(j) // in case this process is killed before it learns the PID
 	if err := j.cmd.Start(); err != nil {
+		updateWatchdog()
 		j.takeTerminal() // exec can fail after the child has taken it
 		return err
 	}
 	j.pid = j.cmd.Process.Pid
+	j.tree.Groups[j.pid] = false
 	jobs[j.pid] = j
 	updateWatchdog()
 	return nil
@@ -142,7 +146,7 @@ func (j *Job) exit() {
 }
 
 // Signal sends s to the command alone, because servers use signals such as HUP to manage their own workers. Signals
-// that come from the terminal go to the whole job, as they would if it were in the foreground.
+// that come from the terminal go to its process group, as they would if it were in the foreground.
 func (j *Job) Signal(s syscall.Signal) {
 	mu.Lock()
 	defer mu.Unlock()
@@ -159,6 +163,7 @@ func (j *Job) signalCommand(s syscall.Signal) {
 	}
 }
 
+// signalGroup sends s to the command's process group, as a terminal does.
 func (j *Job) signalGroup(s syscall.Signal) {
 	if j.finished {
 		return
@@ -169,9 +174,24 @@ func (j *Job) signalGroup(s syscall.Signal) {
 	}
 }
 
-func (j *Job) wake() { j.signalGroup(syscall.SIGCONT) }
+// signalAll sends s to the whole job.
+func (j *Job) signalAll(s syscall.Signal) {
+	if j.finished {
+		return
+	}
+	j.tree.signal(s)
+	group, err := unix.Getpgid(j.pid)
+	if _, reached := j.tree.Groups[group]; err == nil && !reached { // the command has joined a foreign group
+		j.signalCommand(s)
+	}
+	updateWatchdog() // it could not find the descendants whose parents have just died
+}
 
-// groupAlive reports whether any process of the job is still running.
-func (j *Job) groupAlive() bool {
-	return syscall.Kill(-j.pid, 0) != syscall.ESRCH && !onlyZombies(j.pid)
+func (j *Job) wake() { j.signalAll(syscall.SIGCONT) }
+
+// alive reports whether any process of the job is still running.
+func (j *Job) alive() bool {
+	mu.Lock()
+	defer mu.Unlock()
+	return j.tree.alive()
 }
