@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"runtime"
@@ -28,8 +29,10 @@ const (
 	pathPlaceholder = "{}"
 	// checkTimeout applies without --command-timeout, because unchecked files may be in place while the check runs.
 	checkTimeout = 30 * time.Second
-	// recheckDelay is how long a rejection stands. The cause may lie outside the files, such as a failed DNS lookup.
-	recheckDelay = time.Minute
+	// A rejected update is checked again after a delay that doubles each time. The cause may lie outside the files, such
+	// as a failed DNS lookup, or the unchecked files of another sync for the same server.
+	minRecheckDelay = time.Second
+	maxRecheckDelay = time.Minute
 )
 
 // update is a set of changes to the files in one directory.
@@ -49,7 +52,10 @@ func (u update) accept(dir *atomicfile.Dir) error {
 }
 
 // rejectedError means that the check failed, and the previous files are in place.
-type rejectedError struct{ error }
+type rejectedError struct {
+	error
+	recheckAt time.Time // until then, the same update is not checked again
+}
 
 func isRejected(err error) bool { return errors.As(err, new(rejectedError)) }
 
@@ -58,8 +64,10 @@ type checker struct {
 	command        string
 	timeout        time.Duration
 	stdout, stderr io.Writer
-	recheckAt      time.Time // until then, the last rejected update is not checked again
-	rejection      error     // why it was rejected
+
+	rejection rejectedError // of the last rejected update
+	rejected  []byte        // its digest; nil after an update was accepted
+	delay     time.Duration // before its next check, without jitter
 }
 
 // newChecker returns nil without --check.
@@ -73,7 +81,7 @@ func (f *syncFlags) newChecker(stdout, stderr io.Writer) (*checker, error) {
 	c := &checker{command: f.CheckCommand, timeout: cmp.Or(f.CommandTimeout, checkTimeout), stdout: stdout, stderr: stderr}
 	if !f.Once {
 		// At boot the server starts together with sync, and must not find files in place that are known to be broken.
-		c.recheckAt, c.rejection = time.Now().Add(recheckDelay), rejectedError{errors.New("the check rejected the same files earlier")}
+		c.rejection = rejectedError{errors.New("the check rejected the same files earlier"), time.Now().Add(maxRecheckDelay)}
 	}
 	return c, nil
 }
@@ -90,7 +98,7 @@ func (c *checker) apply(ctx context.Context, dir *atomicfile.Dir, u update) erro
 		return replace()
 	}
 	mark := atomicfile.File{Name: sideName(rejectedMark, u.file), Data: c.digest(u), Mode: 0o600}
-	if time.Now().Before(c.recheckAt) && dir.Contains(mark) {
+	if time.Now().Before(c.rejection.recheckAt) && dir.Contains(mark) {
 		return c.rejection
 	}
 	var err error
@@ -101,12 +109,26 @@ func (c *checker) apply(ctx context.Context, dir *atomicfile.Dir, u update) erro
 	}
 	// The mark only saves a check, so failing to update it is harmless.
 	if isRejected(err) {
-		c.recheckAt, c.rejection = time.Now().Add(recheckDelay), err
 		dir.Replace(ctx, []atomicfile.File{mark})
-	} else if err == nil {
+		c.rejection = rejectedError{err, time.Now().Add(c.nextDelay(mark.Data))}
+		return c.rejection
+	}
+	if err == nil {
 		dir.Remove(mark.Name)
+		c.rejected = nil
 	}
 	return err
+}
+
+// nextDelay records a rejection, and returns the time until the same update is checked again. Without jitter, two
+// processes whose checks have overlapped once would overlap every time.
+func (c *checker) nextDelay(digest []byte) time.Duration {
+	if bytes.Equal(digest, c.rejected) {
+		c.delay = min(2*c.delay, maxRecheckDelay)
+	} else {
+		c.rejected, c.delay = digest, minRecheckDelay
+	}
+	return c.delay/2 + rand.N(c.delay)
 }
 
 // digest identifies an update and the command that checks it.
@@ -160,7 +182,7 @@ func stage(temp string, dir *atomicfile.Dir, u update) error {
 	}
 	for _, f := range u.write {
 		skip[f.Name] = true
-		if err := os.WriteFile(filepath.Join(temp, f.Name), f.Data, 0o600); err != nil {
+		if err := stageFile(temp, dir, f); err != nil {
 			return err
 		}
 	}
@@ -176,18 +198,31 @@ func stage(temp string, dir *atomicfile.Dir, u update) error {
 		if skip[e.Name()] || strings.HasPrefix(e.Name(), keyfile.SideFilePrefix) {
 			continue
 		}
-		to := filepath.Join(temp, e.Name())
 		if u.file == "" && e.Type().IsRegular() {
 			if data, err := dir.ReadFile(e.Name()); err == nil {
-				if err := os.WriteFile(to, data, 0o600); err != nil {
+				if err := stageFile(temp, dir, atomicfile.File{Name: e.Name(), Data: data, Mode: 0o600}); err != nil {
 					return err
 				}
 				continue
 			}
 		}
-		if err := os.Symlink(filepath.Join(live, e.Name()), to); err != nil && runtime.GOOS != "windows" { // which needs a privilege
+		err := os.Symlink(filepath.Join(live, e.Name()), filepath.Join(temp, e.Name()))
+		if err != nil && runtime.GOOS != "windows" { // where links need a privilege
 			return err
 		}
+	}
+	return nil
+}
+
+// stageFile writes f to temp with the mode that it will have in dir, where an existing file keeps its own. Other users
+// still cannot read it, because temp is private.
+func stageFile(temp string, dir *atomicfile.Dir, f atomicfile.File) error {
+	path := filepath.Join(temp, f.Name)
+	if err := os.WriteFile(path, f.Data, f.Mode); err != nil {
+		return err
+	}
+	if live, err := dir.Lstat(f.Name); err == nil && live.Mode().IsRegular() {
+		return os.Chmod(path, live.Mode().Perm())
 	}
 	return nil
 }
@@ -208,7 +243,7 @@ func (c *checker) run(ctx context.Context, line string) error {
 	case ctx.Err() != nil: // even exit code 0 proves nothing after SIGTERM
 		return context.Cause(ctx)
 	case err != nil:
-		return rejectedError{fmt.Errorf("the check failed: %w", err)}
+		return rejectedError{error: fmt.Errorf("the check failed: %w", err)}
 	}
 	return nil
 }

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
@@ -81,6 +82,41 @@ func TestCheckOfACopy(t *testing.T) {
 	}
 	if left, _ := os.ReadDir(temp); len(left) > 0 {
 		t.Errorf("left behind: %v", left)
+	}
+}
+
+// The copy has the mode of the live file, or --mode if there is none yet, so a script can check itself.
+func TestCopyHasTheFileMode(t *testing.T) {
+	n, dir := clitest.StartNode(t), t.TempDir()
+	clitest.Put(t, n, "app.a", "#!/bin/sh\n")
+	clitest.Put(t, n, "app.b", "#!/bin/sh\n")
+	mustSync(t, n, "app.>", dir, "--mode", "0700", "--check", "{}/a && {}/b")
+	clitest.Put(t, n, "app.a", "#!/bin/sh\ntrue\n")
+	clitest.Put(t, n, "app.new", "data")
+	mustSync(t, n, "app.>", dir, "--check", "{}/a && {}/b && test ! -x {}/new")
+}
+
+// A rejection can have a cause outside the files, so they are checked again soon, without a change to the keys.
+func TestRejectedFilesAreCheckedAgain(t *testing.T) {
+	t.Parallel()
+	n, dir := clitest.StartNode(t), t.TempDir()
+	clitest.Put(t, n, "app.a", "1")
+	s := startSync(t, n.NATSURL(), "app.>", dir+"/conf/", "--check", fmt.Sprintf("cd '%s'; echo >> runs; test $(wc -l < runs) -ge 3", dir))
+	s.AwaitStderr("match the keys again")
+	if got := files(t, dir+"/conf"); got != "a=1 " || strings.Count(s.Stderr.String(), "rejected") != 1 {
+		t.Errorf("the files are %s, and sync printed:\n%s", got, s.Stderr)
+	}
+}
+
+func TestRecheckDelayDoubles(t *testing.T) {
+	t.Parallel()
+	c := new(checker)
+	for _, update := range []string{"first", "second"} {
+		for _, seconds := range []time.Duration{1, 2, 4, 8, 16, 32, 60, 60} {
+			if got, want := c.nextDelay([]byte(update)), seconds*time.Second; got < want/2 || got > want*3/2 {
+				t.Errorf("the %s update is checked again after %v; want about %v", update, got, want)
+			}
+		}
 	}
 }
 

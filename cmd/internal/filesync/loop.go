@@ -2,6 +2,7 @@ package filesync
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"os/exec"
@@ -38,7 +39,7 @@ func (s *syncLoop) once(ctx context.Context) error {
 	}
 	did, err := s.target.write(ctx, state, cluster)
 	if isRejected(err) {
-		err = rejectedError{fmt.Errorf("rejected revision %d and kept %s as it was: %w; %s", state.Revision(), s.path, err, suspects(s.good, state))}
+		err = fmt.Errorf("rejected revision %d and kept %s as it was: %w; %s", state.Revision(), s.path, err, suspects(s.good, state))
 	}
 	if follow.IsKept(err) || isRejected(err) { // the command may be due because of an earlier change
 		if failed := s.runDue(ctx); failed != nil {
@@ -96,9 +97,9 @@ func (s *syncLoop) follow(ctx context.Context) error {
 		if follow.IsKept(err) {
 			s.reporter.WarnOnce(err.Error())
 			retry = firstRetry
-		} else if isRejected(err) {
+		} else if rejection, ok := errors.AsType[rejectedError](err); ok {
 			s.reporter.WarnOnce(err.Error())
-			failed, again = true, time.After(recheckDelay)
+			failed, again = true, time.After(time.Until(rejection.recheckAt))
 		} else if err != nil {
 			s.reporter.WarnOnce(fmt.Sprintf("%v; retrying", err))
 			failed = true
