@@ -13,8 +13,10 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 )
 
-// minHoldTTL is the shortest TTL of a held key.
-const minHoldTTL = time.Second
+const (
+	minHoldTTL     = time.Second     // the shortest TTL of a held key
+	maxHoldBackoff = 4 * time.Second // between puts that are rejected
+)
 
 // Hold keeps a key, such as the address of a running service, in the store until ctx ends. It blocks until
 // then, so call it in a goroutine. If the process dies, the key expires after ttl, which must be at least 1
@@ -26,11 +28,38 @@ const minHoldTTL = time.Second
 // reason. That takes up to 2 s if no node replies, and [Client.Close] waits for it.
 //
 // If another client writes the key, or if it exists without a TTL, Hold leaves it alone and returns
-// [ErrConflict]. Any other error means that the store rejected the key, or that the client is closed.
+// [ErrConflict]. Any other error means that the store rejected the key, or that the client is closed. Once the
+// first put has succeeded, a full store or a missing permission is no longer an error: Hold keeps trying, and
+// logs each change of state to [ClientOptions.Logger].
 //
 // In clusters with nodes of releases 0.1 and 0.2, Hold puts the key again instead of renewing it, which
 // watchers do see.
 func (c *Client) Hold(ctx context.Context, key string, value []byte, ttl time.Duration) error {
+	return (&holder{client: c, key: key, value: value, ttl: ttl}).run(ctx)
+}
+
+// HoldWithRetry is like [Client.Hold], but also keeps trying if the first put fails because the store is full or
+// the user lacks a permission. Use it in a service that keeps running whether or not it is registered.
+func (c *Client) HoldWithRetry(ctx context.Context, key string, value []byte, ttl time.Duration) error {
+	return (&holder{client: c, key: key, value: value, ttl: ttl, retry: true}).run(ctx)
+}
+
+// holder is the state of [Client.Hold].
+type holder struct {
+	client     *Client
+	key        string
+	value      []byte
+	ttl        time.Duration
+	revision   uint64        // of the last put; 0 before the first
+	retry      bool          // a put is retried if the store is full or a permission is missing
+	state      holdState     // as last logged
+	rejections int           // puts that were rejected and retried
+	pendingPut []WriteOption // options of a put that may have taken effect; otherwise nil
+	warnedPuts bool          // the fallback from renewals to puts has been logged
+}
+
+func (h *holder) run(ctx context.Context) error {
+	c, ttl := h.client, h.ttl
 	if err := c.check(ctx); err != nil {
 		return err
 	}
@@ -42,7 +71,6 @@ func (c *Client) Hold(ctx context.Context, key string, value []byte, ttl time.Du
 		return err
 	}
 	defer done()
-	h := holder{client: c, key: key, value: value, ttl: ttl}
 	err = h.create(ctx)
 	for err == nil {
 		if sleep(ctx, ttl/4+rand.N(ttl/12+1)); ctx.Err() != nil {
@@ -55,18 +83,6 @@ func (c *Client) Hold(ctx context.Context, key string, value []byte, ttl time.Du
 	}
 	h.release(context.WithoutCancel(ctx))
 	return context.Cause(ctx)
-}
-
-// holder is the state of [Client.Hold].
-type holder struct {
-	client     *Client
-	key        string
-	value      []byte
-	ttl        time.Duration
-	revision   uint64        // of the last put; 0 before the first
-	outage     bool          // no node replied to the last request
-	pendingPut []WriteOption // options of a put that may have taken effect; otherwise nil
-	warnedPuts bool          // the fallback from renewals to puts has been logged
 }
 
 // create puts the key for the first time. It does not overwrite a key without a TTL, which no dead process can have
@@ -82,23 +98,32 @@ func (h *holder) create(ctx context.Context) error {
 	return h.put(ctx)
 }
 
-// put puts the key, and retries until a node replies.
+// put puts the key. It retries until a node replies and, if h.retry is set, until the put is allowed.
 func (h *holder) put(ctx context.Context, o ...WriteOption) error {
 	o = append(o, TTL(h.ttl), RequestID(nuid.Next())) // the same ID each time, so that the put takes effect once
-	for {
+	for backoff := maxBackoff; ; {
 		revision, err := h.client.Put(ctx, h.key, h.value, o...)
-		switch {
-		case err == nil:
-			h.revision, h.pendingPut = revision, nil
-			h.noteOutage(false)
-		case errors.Is(err, ErrUnknownOutcome):
+		if errors.Is(err, ErrUnknownOutcome) {
 			h.pendingPut = o
 		}
-		if ctx.Err() != nil || !noLeader(err) && !errors.Is(err, ErrUnknownOutcome) {
+		switch rejected := rejectionState(err); {
+		case err == nil:
+			h.revision, h.pendingPut, h.retry = revision, nil, true
+			h.setState(holdOK, nil)
+			return nil
+		case ctx.Err() != nil:
+			return err
+		case rejected != holdOK && h.retry:
+			h.rejections++
+			h.setState(rejected, err)
+			backoff = min(2*backoff, maxHoldBackoff)
+			sleep(ctx, backoff/2+rand.N(backoff/2))
+		case noLeader(err) || errors.Is(err, ErrUnknownOutcome):
+			h.setState(holdUnreachable, err)
+			sleep(ctx, maxBackoff)
+		default:
 			return err
 		}
-		h.noteOutage(true)
-		sleep(ctx, maxBackoff)
 	}
 }
 
@@ -107,16 +132,41 @@ func noLeader(err error) bool {
 	return errors.Is(err, ErrUnavailable) || errors.Is(err, nats.ErrConnectionReconnecting)
 }
 
-// noteOutage logs the start and the end of an outage.
-func (h *holder) noteOutage(outage bool) {
+// holdState is the reason that a held key may be missing.
+type holdState int
+
+const (
+	holdOK holdState = iota
+	holdUnreachable
+	holdStoreFull
+	holdForbidden
+)
+
+// rejectionState returns the state after a rejection that an operator can lift, and holdOK for any other result.
+func rejectionState(err error) holdState {
 	switch {
-	case outage == h.outage:
-	case outage:
-		h.client.o.Logger.Warn("no node responds, so a held key may be missing", "key", h.key)
-	default:
-		h.client.o.Logger.Warn("nodes are responding again; the held key is kept or recreated", "key", h.key)
+	case errors.Is(err, ErrQuotaExceeded):
+		return holdStoreFull
+	case errors.Is(err, nats.ErrPermissionViolation):
+		return holdForbidden
 	}
-	h.outage = outage
+	return holdOK
+}
+
+// setState logs each change of state.
+func (h *holder) setState(state holdState, reason error) {
+	switch log := h.client.o.Logger; {
+	case state == h.state:
+	case state == holdUnreachable:
+		log.Warn("no node responds, so a held key may be missing", "key", h.key)
+	case state != holdOK:
+		log.Warn("a held key was rejected; retrying", "key", h.key, "reason", reason)
+	case h.state == holdUnreachable:
+		log.Warn("nodes are responding again; the held key is kept or recreated", "key", h.key)
+	default:
+		log.Warn("the held key was accepted", "key", h.key)
+	}
+	h.state = state
 }
 
 // renew resets the TTL. A put costs the leader more and sends every watcher an event, so even after an outage it is
@@ -132,15 +182,16 @@ func (h *holder) renew(ctx context.Context) error {
 		return err
 	case errors.Is(err, ErrNotFound):
 		return h.put(ctx, IfRevision(0))
-	case errors.Is(err, ErrRequestForbidden) && !h.warnedPuts:
-		h.warnedPuts = true
-		h.client.o.Logger.Warn("the held key is rewritten repeatedly, and watchers receive each put", "key", h.key, "reason", err)
 	}
+	renewErr, rejections := err, h.rejections
 	err = h.put(ctx, IfRevision(h.revision))
 	if errors.Is(err, ErrConflict) { // it may have expired in the meantime
-		if _, gone := h.client.Get(ctx, h.key); errors.Is(gone, ErrNotFound) {
-			return h.put(ctx, IfRevision(0))
-		}
+		return h.put(ctx, IfRevision(0))
+	}
+	mayOnlyPut := err == nil && errors.Is(renewErr, ErrRequestForbidden) && h.rejections == rejections
+	if mayOnlyPut && !h.warnedPuts {
+		h.warnedPuts = true
+		h.client.o.Logger.Warn("the held key is rewritten repeatedly, and watchers receive each put", "key", h.key, "reason", renewErr)
 	}
 	return err
 }
@@ -161,14 +212,15 @@ func (h *holder) awaitLeader(ctx context.Context) {
 		soon, cancel := context.WithTimeout(ctx, maxAttemptTimeout)
 		_, err := h.client.Get(soon, h.key)
 		cancel()
-		outage := noLeader(err)
-		if ctx.Err() == nil {
-			h.noteOutage(outage)
-		}
-		if !outage {
+		switch {
+		case ctx.Err() != nil:
+		case noLeader(err):
+			h.setState(holdUnreachable, err)
+			sleep(ctx, maxBackoff)
+		default:
+			h.setState(holdOK, nil)
 			return
 		}
-		sleep(ctx, maxBackoff)
 	}
 }
 

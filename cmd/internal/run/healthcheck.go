@@ -20,12 +20,14 @@ type healthFlags struct {
 	Check         string        `env:"-" placeholder:"CHECK" help:"Hold the key only while this check passes: an http://, https:// or tcp:// address, or a shell command."`
 	CheckInterval time.Duration `name:"check-interval" placeholder:"TIME" default:"1s" help:"Time between checks (default: ${default})."`
 	CheckTimeout  time.Duration `name:"check-timeout" placeholder:"TIME" default:"5s" help:"Fail a check that takes longer than this (default: ${default})."`
+	CheckFailures int           `name:"check-failures" placeholder:"N" default:"1" help:"Delete the key after this many consecutive failed checks (default: ${default})."`
 }
 
 // healthCheck repeatedly tests whether a server is serving.
 type healthCheck struct {
 	probe             func(context.Context) error
 	interval, timeout time.Duration
+	maxFailures       int // consecutive failures that delete the key
 }
 
 var (
@@ -35,12 +37,14 @@ var (
 
 // healthCheck validates the flags. It returns nil without --check.
 func (f *healthFlags) healthCheck() (*healthCheck, error) {
-	h := &healthCheck{interval: f.CheckInterval, timeout: f.CheckTimeout}
+	h := &healthCheck{interval: f.CheckInterval, timeout: f.CheckTimeout, maxFailures: f.CheckFailures}
 	switch {
 	case f.CheckInterval <= 0:
 		return nil, connect.UsageErrorf("--check-interval is %v; pass a positive duration", f.CheckInterval)
 	case f.CheckTimeout <= 0:
 		return nil, connect.UsageErrorf("--check-timeout is %v; pass a positive duration", f.CheckTimeout)
+	case f.CheckFailures < 1:
+		return nil, connect.UsageErrorf("--check-failures is %d; pass 1 or more", f.CheckFailures)
 	case f.Check == "":
 		return nil, nil
 	case strings.TrimSpace(f.Check) == "":
@@ -64,16 +68,23 @@ func (f *healthFlags) healthCheck() (*healthCheck, error) {
 	return h, nil
 }
 
-// whilePassing runs hold whenever the check passes, and cancels it when the check fails. It returns when ctx ends and hold
-// has returned.
+// whilePassing starts hold when the check passes, and cancels it after maxFailures consecutive failures. It returns when
+// ctx ends and hold has returned.
 func (h *healthCheck) whilePassing(ctx context.Context, key string, reporter *connect.Reporter, hold func(context.Context)) {
-	var release func() // nil while the check fails
+	var release func() // nil while the key is not held
+	failures := 0
 	for first := true; ctx.Err() == nil; first = false {
-		switch err := h.run(ctx); {
+		err := h.run(ctx)
+		if failures++; err == nil {
+			failures = 0
+		}
+		switch {
 		case ctx.Err() != nil:
 		case err == nil && release == nil:
 			release = background(ctx, hold)
 			reporter.Printf("the check passes; registering %s", key)
+		case err != nil && release != nil && failures < h.maxFailures:
+			reporter.Printf("the check failed (%d of %d), so %s stays for now: %v", failures, h.maxFailures, key, err)
 		case err != nil && release != nil:
 			release()
 			release = nil

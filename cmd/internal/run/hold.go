@@ -7,6 +7,8 @@ import (
 	"sync"
 	"time"
 
+	natsgo "github.com/nats-io/nats.go"
+
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/fanout"
@@ -19,9 +21,9 @@ const holdText = `Keeps a key in the store while a program runs, such as the add
     watchcast hold svc.web.1 10.0.0.5:80 --check http://10.0.0.5/health --drain 5s -- ./server
     watchcast hold svc.web.1 10.0.0.5:80                until Ctrl-C
 
-The key is deleted when the program exits, and expires after --ttl if this host dies. It is restored after an outage. If another client writes the key, or it exists without a TTL, hold waits until it is gone. Watchers are not notified of renewals.
+The key is deleted when the program exits, and expires after --ttl if this host dies. It is restored after an outage, and hold keeps trying while the store is full or the user lacks permission; without a program, it exits if the first put is rejected. If another client writes the key, or it exists without a TTL, hold waits until it is gone. Watchers are not notified of renewals.
 
-With --check, the key exists only while the check passes: an HTTP status of 200 to 399, an accepted TCP connection, or a command's exit code 0.
+With --check, the key exists only while the check passes: an HTTP status of 200 to 399, an accepted TCP connection, or a command's exit code 0. The key is deleted after --check-failures consecutive failures.
 
 On SIGTERM or SIGINT, hold deletes the key, waits for --drain, and then passes the signal to the program and the processes that it has started, followed by SIGKILL after 10 s. A second signal skips the wait. Other signals go to the program immediately.
 
@@ -35,7 +37,7 @@ type holdFlags struct {
 	leaseFlags
 }
 
-// Hold is the command watchcast hold. It returns the exit code of the program.
+// Hold implements watchcast hold. It returns the program's exit code.
 func Hold(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	const name = "watchcast hold"
 	args, command, err := connect.CutCommand(args)
@@ -57,15 +59,17 @@ func Hold(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io
 	if err != nil {
 		return connect.ExitCode(name, err, stderr)
 	}
-	if len(command) == 0 { // a program gets that signal itself
+	if len(command) == 0 { // otherwise SIGHUP is forwarded to the program
 		var stop context.CancelFunc
 		ctx, stop = connect.CancelOnHangup(ctx)
 		defer stop()
 	}
 	return f.withClient(ctx, name, stderr, func(reporter *connect.Reporter, c *nats.Client, ttl time.Duration) (int, error) {
 		rejected := make(chan error, 1)
+		// Exiting is a way to report a rejection, but not while a program runs or once the key has been held.
+		h := &heldKey{client: c, key: key, value: []byte(f.Value), ttl: ttl, reporter: reporter, retry: len(command) > 0}
 		hold := func(ctx context.Context) {
-			switch err := f.hold(ctx, c, key, ttl, reporter); {
+			switch err := h.hold(ctx); {
 			case ctx.Err() != nil:
 			case len(command) > 0:
 				reporter.Printf("%s is not held: %v", f.Key, connect.ErrorText(err))
@@ -92,7 +96,10 @@ func Hold(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io
 			}
 		}
 		if len(command) > 0 {
-			p := &program{command: command, stdin: stdin, stdout: stdout, stderr: stderr, reporter: reporter, killAfter: killTimeout, beforeStop: drain}
+			p := &program{
+				command: command, stdin: stdin, stdout: stdout, stderr: stderr, reporter: reporter,
+				killAfter: killTimeout, beforeStop: drain,
+			}
 			return p.run(ctx)
 		}
 		select {
@@ -105,19 +112,52 @@ func Hold(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io
 	})
 }
 
-// hold keeps the key in the store until ctx ends or the server rejects it.
-func (f *holdFlags) hold(ctx context.Context, c *nats.Client, key string, ttl time.Duration, reporter *connect.Reporter) (err error) {
+// heldKey is the key of hold. With --check, it is held and released many times.
+type heldKey struct {
+	client   *nats.Client
+	key      string
+	value    []byte
+	ttl      time.Duration
+	reporter *connect.Reporter
+	retry    bool // keep trying if the store is full or a permission is missing
+}
+
+// hold keeps the key in the store until ctx ends or the server rejects it permanently.
+func (h *heldKey) hold(ctx context.Context) (err error) {
 	for err == nil && ctx.Err() == nil {
-		if err = c.Hold(ctx, key, []byte(f.Value), ttl); errors.Is(err, nats.ErrConflict) {
-			reporter.Printf("another client changed %s; this process will hold it again once it is gone", f.Key)
-			err = awaitGone(ctx, c, key)
+		hold := h.client.Hold
+		if h.retry {
+			hold = h.client.HoldWithRetry
 		}
+		if err = hold(ctx, h.key, h.value, h.ttl); errors.Is(err, nats.ErrConflict) {
+			h.reporter.Printf("another client changed %s; this process will hold it again once it is gone", fanout.SubjectForm(h.key))
+			err = h.awaitGone(ctx)
+		}
+		h.retry = true
 	}
 	return err
 }
 
-// awaitGone waits until a key does not exist.
-func awaitGone(ctx context.Context, c *nats.Client, key string) error {
+// awaitGone waits until the key does not exist.
+func (h *heldKey) awaitGone(ctx context.Context) error {
+	const retryDelay = 2 * time.Second
+	for reported := false; ; reported = true {
+		err := watchUntilGone(ctx, h.client, h.key)
+		if !h.retry || !errors.Is(err, natsgo.ErrPermissionViolation) {
+			return err
+		}
+		if !reported {
+			h.reporter.Printf("cannot watch %s: %v; retrying", fanout.SubjectForm(h.key), connect.ErrorText(err))
+		}
+		select {
+		case <-time.After(retryDelay):
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+func watchUntilGone(ctx context.Context, c *nats.Client, key string) error {
 	m, err := c.Mirror(ctx, fanout.SubjectForm(key))
 	if err != nil {
 		return err

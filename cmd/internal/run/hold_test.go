@@ -3,6 +3,8 @@
 package run
 
 import (
+	"errors"
+	"fmt"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -15,6 +17,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/nodetest"
 )
 
 func registered(t *testing.T, n *node.Node) bool {
@@ -57,6 +60,67 @@ func TestHoldOnlyWhileTheCheckPasses(t *testing.T) {
 			}
 		})
 	}
+}
+
+// Only consecutive failures count.
+func TestHoldToleratesFailedChecks(t *testing.T) {
+	n := clitest.StartNode(t)
+	// Each check waits for its status, so the test knows that hold has acted on the previous one.
+	started, statuses := make(chan struct{}), make(chan int)
+	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		select {
+		case started <- struct{}{}:
+		case <-r.Context().Done():
+			return
+		}
+		select {
+		case status := <-statuses:
+			w.WriteHeader(status)
+		case <-r.Context().Done():
+		}
+	}))
+	t.Cleanup(s.Close)
+	c := clitest.StartReading(t, Hold, nil, n.NATSURL(), "svc.web", "here", "--ttl", "1h",
+		"--check", s.URL, "--check-interval", "1ms", "--check-timeout", "1h", "--check-failures", "3")
+	<-started
+	statuses <- http.StatusOK
+	<-started
+	c.Await("the key exists", func() bool { return registered(t, n) })
+	for i, status := range []int{500, 500, 200, 500, 500} {
+		statuses <- status
+		if <-started; !registered(t, n) {
+			t.Fatalf("the key is gone after check %d", i)
+		}
+	}
+	statuses <- 500
+	c.Await("the third failure deletes the key", func() bool { return !registered(t, n) })
+	c.Stop()
+}
+
+// A program that starts while the store is full is registered once there is room. Without a program, hold exits.
+func TestHoldWaitsForRoom(t *testing.T) {
+	n := nodetest.Start(t, func(c *node.Config) { c.MaxDataBytes = 1_000_000 })
+	value := strings.Repeat("x", 100_000)
+	for i := 0; ; i++ {
+		if _, err := n.Put(t.Context(), fmt.Sprint("junk.", i), []byte(value)); errors.Is(err, node.ErrQuotaExceeded) {
+			break
+		} else if err != nil {
+			t.Fatal(err)
+		}
+	}
+	if c := clitest.StartReading(t, Hold, nil, n.NATSURL(), "svc.web", value); c.Wait() != cli.Failed {
+		t.Errorf("without a program, hold did not fail: %s", c.Stderr)
+	}
+	c := clitest.StartReading(t, Hold, nil, n.NATSURL(), "svc.web", value, "--ttl", "1h", "--", "sleep", "1000")
+	c.AwaitStderr("a held key was rejected; retrying: svc.web")
+	clitest.Delete(t, n, "junk.0")
+	clitest.Delete(t, n, "junk.1")
+	c.AwaitStderr("the held key was accepted: svc.web")
+	if !registered(t, n) || strings.Count(c.Stderr.String(), "\n") != 2 {
+		t.Errorf("registered: %v; hold printed:\n%s", registered(t, n), c.Stderr)
+	}
+	c.Cancel()
+	c.Wait()
 }
 
 func TestHoldTCPCheck(t *testing.T) {
@@ -109,6 +173,7 @@ func TestHoldRejectsBadChecks(t *testing.T) {
 		"--check= ":                 "--check is blank",
 		"--check-interval=0":        "--check-interval is 0s",
 		"--check-timeout=0":         "--check-timeout is 0s",
+		"--check-failures=0":        "--check-failures is 0",
 		"--drain=-1s":               "--drain is -1s",
 	} {
 		c := clitest.StartReading(t, Hold, nil, url, "svc.web", "here", flag)
