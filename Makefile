@@ -154,6 +154,8 @@ clients-of-%: $(WAS)/%/names build
 	rm -rf $(WAS)/$*/upgraded && mkdir -p $(WAS)/$*/upgraded
 	git archive $* clients/test docs go.mod | tar -x -C $(WAS)/$*/upgraded
 	tar -c package.json clients/python clients/javascript | tar -x -C $(WAS)/$*/upgraded
+	# The driver prints the name of an exception's class. LockHeld is a later subclass of TimeoutError.
+	sed -i 's/type(e).__name__/&.replace("LockHeld", "TimeoutError")/' $(WAS)/$*/upgraded/clients/test/testdata/driver.py
 	cd $(WAS)/$*/upgraded/clients && /usr/bin/python3 -m mypy --strict --cache-dir ../mypy python/watchcast test/testdata/*.py
 	cd $(WAS)/$*/upgraded/clients/test && $(CLIENT_TESTS)
 
