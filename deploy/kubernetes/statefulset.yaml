@@ -9,6 +9,10 @@ spec:
   serviceName: watchcast-peers
   # Bootstrapping needs all initial members. By default, Kubernetes would wait for the first pod to become ready.
   podManagementPolicy: Parallel
+  # With Parallel, a rolling update can delete a pod while another is unready, and it ignores the disruption budget.
+  # To upgrade, evict the pods instead: see docs/kubernetes.md.
+  updateStrategy:
+    type: OnDelete
   selector:
     matchLabels:
       app.kubernetes.io/name: watchcast

@@ -73,6 +73,15 @@ func TestLifecycle(t *testing.T) {
 	}
 	s.start(app, sidecar)
 
+	step("the pods are evicted one at a time, each as soon as the readiness probes allow it")
+	for i := range 3 {
+		s.delete(i)
+		s.awaitResponse((i+1)%3, "PUT", "/v1/kv/app.greeting", "hello", "")
+		s.create(i)
+		s.awaitReady(0, 1, 2)
+	}
+	intact("hello", 0, 1, 2)
+
 	step("all pods get new addresses")
 	s.delete(0, 1, 2)
 	s.create(1, 2, 0)

@@ -51,6 +51,18 @@ func TestBootstrapCannotDeadlock(t *testing.T) {
 	}
 }
 
+// TestUpgradeKeepsTheQuorum: a rolling update would delete a pod while another is unready. Only evictions may replace
+// pods, because they respect the disruption budget.
+func TestUpgradeKeepsTheQuorum(t *testing.T) {
+	m := load(t, clusterDir)
+	if got := m.set.Spec.UpdateStrategy.Type; got != appsv1.OnDeleteStatefulSetStrategyType {
+		t.Errorf("the update strategy is %q; want OnDelete", got)
+	}
+	if got := m.budget.Spec.MaxUnavailable.String(); got != "1" {
+		t.Errorf("the disruption budget allows %s unavailable pods; want 1", got)
+	}
+}
+
 // TestReferences checks the selectors and port names, which the test in Docker does not use.
 func TestReferences(t *testing.T) {
 	m, example := load(t, clusterDir), load(t, exampleDir)
@@ -70,9 +82,6 @@ func TestReferences(t *testing.T) {
 				t.Errorf("port %d of the Service %s leads to port %d", port.Port, s.Name, got)
 			}
 		}
-	}
-	if got := m.budget.Spec.MaxUnavailable.String(); got != "1" {
-		t.Errorf("the disruption budget allows %s unavailable pods; want 1", got)
 	}
 }
 
