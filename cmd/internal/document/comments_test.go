@@ -2,7 +2,7 @@ package document
 
 import "testing"
 
-func TestYAMLTellsSlashCommentsFromGlobs(t *testing.T) {
+func TestYAMLDistinguishesSlashCommentsFromGlobs(t *testing.T) {
 	for text, valid := range map[string]bool{
 		"cmd: [sh, -c, rm -rf /tmp/* /var/x]": true,
 		"cmd: [cp src/* lib/*/ out]":          true,

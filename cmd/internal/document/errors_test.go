@@ -33,7 +33,8 @@ func TestYAMLErrorsPointToTheMistake(t *testing.T) {
 		{"a:\n\tb: 1\n", 2, "not tabs"},
 	} {
 		_, err := ParseYAML([]byte(c.text))
-		if got := fmt.Sprint(err); !strings.HasPrefix(got, fmt.Sprintf("line %d: ", c.line)) || !strings.Contains(got, c.advice) || strings.Contains(got, "hidden") {
+		got := fmt.Sprint(err)
+		if !strings.HasPrefix(got, fmt.Sprintf("line %d: ", c.line)) || !strings.Contains(got, c.advice) || strings.Contains(got, "hidden") {
 			t.Errorf("%q: got %v; want line %d and %q", strings.TrimPrefix(c.text, long), err, c.line, c.advice)
 		}
 	}
@@ -60,7 +61,8 @@ func TestLargeListsAreRejectedEarly(t *testing.T) {
 		runtime.ReadMemStats(&before)
 		_, err := c.parse(c.data)
 		runtime.ReadMemStats(&after)
-		if allocated := (after.TotalAlloc - before.TotalAlloc) >> 20; err == nil || !strings.Contains(err.Error(), "split") || allocated > 700 {
+		allocated := (after.TotalAlloc - before.TotalAlloc) >> 20
+		if err == nil || !strings.Contains(err.Error(), "split") || allocated > 700 {
 			t.Errorf("%s: got %v after allocating %d MiB", name, err, allocated)
 		}
 	}

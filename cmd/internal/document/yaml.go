@@ -30,7 +30,7 @@ func ParseYAML(data []byte) (documents []Node, err error) {
 		data = version12.ReplaceAll(data, []byte("${1}1"))
 	}
 	decoder := yaml.NewDecoder(bytes.NewReader(data))
-	r := yamlReader{room: aliasRoom}
+	r := yamlReader{room: maxAliasBytes}
 	for {
 		var document yaml.Node
 		if err := decoder.Decode(&document); errors.Is(err, io.EOF) {
@@ -51,12 +51,12 @@ func ParseYAML(data []byte) (documents []Node, err error) {
 // version12 matches the directive for YAML 1.2. The library reads that version, but accepts only the directive for 1.1.
 var version12 = regexp.MustCompile(`(?m)^(%YAML[ \t]+1\.)2\b`)
 
-// aliasRoom limits the bytes that aliases may add, because a few lines of them can exhaust any memory.
-const aliasRoom = 64 << 20
+// maxAliasBytes limits the bytes that aliases may add, because a few lines of them can exhaust any memory.
+const maxAliasBytes = 64 << 20
 
 // yamlReader converts the parser's nodes.
 type yamlReader struct {
-	room    int
+	room    int          // bytes that aliases may still add
 	aliases []*yaml.Node // anchors that are being expanded
 }
 
@@ -97,7 +97,7 @@ func (r *yamlReader) node(y *yaml.Node, flow bool) (n Node, err error) {
 // expand accounts for a node that an alias repeats.
 func (r *yamlReader) expand(y *yaml.Node) error {
 	if r.room -= 64 + len(y.Value); r.room < 0 {
-		return Errorf(y.Line, "the aliases expand to more than %d MiB; write the values out", aliasRoom>>20)
+		return Errorf(y.Line, "the aliases expand to more than %d MiB; write the values out", maxAliasBytes>>20)
 	}
 	return nil
 }

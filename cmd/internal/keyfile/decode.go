@@ -168,7 +168,7 @@ func (d *decoder) toml(data []byte) error {
 	return d.members("", root)
 }
 
-// add adds an entry that was found in a line.
+// add adds an entry that starts on the given line.
 func (d *decoder) add(line int32, e Entry) error {
 	if isProfileKey(e.Key) {
 		d.profile = e.Key
@@ -212,7 +212,7 @@ func isProfileKey(key string) bool {
 	return key == "spring.profiles" || strings.HasPrefix(key, "spring.profiles[") || strings.HasPrefix(key, "spring.config.activate.")
 }
 
-// warn records the first warning with each format.
+// warn records only the first warning of each kind.
 func (d *decoder) warn(line int32, format string, args ...any) {
 	if !slices.Contains(d.warned, format) {
 		d.warned = append(d.warned, format)

@@ -19,7 +19,7 @@ func Decode(f Format, data []byte) ([]Entry, error) {
 	return file.Entries, err
 }
 
-func listed(entries []Entry) string {
+func formatEntries(entries []Entry) string {
 	var all []string
 	for _, e := range entries {
 		line := fmt.Sprintf("%s=%s", e.Key, e.Value)
@@ -31,8 +31,8 @@ func listed(entries []Entry) string {
 	return strings.Join(all, "|")
 }
 
-// TestFilesOfPeople: files are read as their authors mean them, or refused in one line that tells why.
-func TestFilesOfPeople(t *testing.T) {
+// A handwritten file is read as its author intended, or rejected with a one-line reason.
+func TestHandwrittenFiles(t *testing.T) {
 	for _, c := range []struct {
 		format Format
 		text   string
@@ -103,7 +103,7 @@ func TestFilesOfPeople(t *testing.T) {
 		{JSON, "\ufeff{\r\n\t\"a\": 1\r\n}\r\n", "a=1"},
 	} {
 		entries, err := Decode(c.format, []byte(c.text))
-		got := listed(entries)
+		got := formatEntries(entries)
 		if err != nil {
 			got = "error: " + err.Error()
 		}
@@ -113,8 +113,8 @@ func TestFilesOfPeople(t *testing.T) {
 	}
 }
 
-// TestOtherStores: what consul and etcdctl export becomes keys with dots.
-func TestOtherStores(t *testing.T) {
+// The exports of consul and etcdctl become dotted keys.
+func TestConsulAndEtcdExports(t *testing.T) {
 	b64 := func(s string) string { return base64.StdEncoding.EncodeToString([]byte(s)) }
 	consul := fmt.Sprintf("[\n\t{\n\t\t\"key\": \"app/\",\n\t\t\"flags\": 0,\n\t\t\"value\": \"\"\n\t},\n\t{\n\t\t\"key\": \"app/db/host\",\n\t\t\"flags\": 42,\n\t\t\"value\": %q\n\t}\n]", b64("x\xff"))
 	etcd := fmt.Sprintf(`{"header":{"cluster_id":14841639068965178418,"member_id":1,"revision":3,"raft_term":2},"kvs":[{"key":%q,"create_revision":2,"mod_revision":2,"version":1,"value":%q},{"key":%q,"create_revision":3,"mod_revision":3,"version":1,"value":%q,"lease":7}],"count":2}`, b64("/app/a"), b64("1"), b64("/app/b"), "")
@@ -125,13 +125,13 @@ func TestOtherStores(t *testing.T) {
 		`{"header": {"title": "x"}, "kvs": "a"}`:   "header.title=x|kvs=a",
 	} {
 		entries, err := Decode(JSON, []byte(text))
-		if err != nil || listed(entries) != want {
-			t.Errorf("%s:\n got %q, %v\nwant %q", text, listed(entries), err, want)
+		if err != nil || formatEntries(entries) != want {
+			t.Errorf("%s:\n got %q, %v\nwant %q", text, formatEntries(entries), err, want)
 		}
 	}
 }
 
-// TestAliasesAreBounded: a few lines cannot stand for more than fits the memory.
+// A few lines of aliases cannot exhaust memory.
 func TestAliasesAreBounded(t *testing.T) {
 	text := "a0: &a0 [x, x, x, x, x, x, x, x, x, x]\n"
 	for i := range 20 {

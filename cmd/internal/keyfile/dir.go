@@ -18,38 +18,37 @@ import (
 	"github.com/watchcast/watchcast/internal/textfile"
 )
 
-// MaxBytes is the maximum size of a file, and of all files of a directory, that programs should read.
+// MaxBytes limits the size of a file to import or export, and the total size of a directory.
 const MaxBytes = 256 << 20
 
-// aboutFile is the file in a directory that tells what names and values do not.
-const aboutFile = ".keys.json"
+// metadataFile records what the names and contents of a directory's files cannot: long keys and TTLs.
+const metadataFile = ".keys.json"
 
-// aboutKey tells about a file in a directory. Key is the subject form of a key that is too long for a file
-// name, TTL its time to live.
-type aboutKey struct {
+// fileMetadata describes one file in a directory. Key is set, in subject form, if the key is too long for a file name.
+type fileMetadata struct {
 	Key string `json:"key,omitempty"`
 	TTL string `json:"ttl,omitempty"`
 }
 
-// WriteDir writes the value of each entry to a file of its own in dir, which it creates if necessary. The
-// names are those of [FileName]. Hidden files in dir stay. Any other file that would be left is an error,
-// because [ReadDir] would take it for a key; nothing is written then.
+// WriteDir writes the value of each entry to its own file in dir, named by [FileName], and creates dir if necessary.
+// It leaves hidden files alone. If any other file would remain, it fails without writing, because [ReadDir] would mistake
+// that file for a key.
 func WriteDir(dir string, entries []Entry) error {
-	files, about := make(names, len(entries)), make(map[string]aboutKey)
+	files, metadata := make(names, len(entries)), make(map[string]fileMetadata)
 	for _, e := range entries {
 		name := FileName(e.Key)
 		if err := files.add(name, e.Key); err != nil {
 			return err
 		}
-		var a aboutKey
+		var m fileMetadata
 		if _, err := KeyOfFile(name); err != nil {
-			a.Key = fanout.SubjectForm(e.Key)
+			m.Key = fanout.SubjectForm(e.Key)
 		}
 		if e.TTL != 0 {
-			a.TTL = e.TTL.String()
+			m.TTL = e.TTL.String()
 		}
-		if a != (aboutKey{}) {
-			about[name] = a
+		if m != (fileMetadata{}) {
+			metadata[name] = m
 		}
 	}
 	if err := os.MkdirAll(dir, 0o777); err != nil {
@@ -64,22 +63,22 @@ func WriteDir(dir string, entries []Entry) error {
 			return fmt.Errorf("%s would remain among the exported keys; delete it, or pass another directory", filepath.Join(dir, name))
 		}
 	}
-	if err := files.differInCase(dir); err != nil {
+	if err := files.checkCaseCollisions(dir); err != nil {
 		return err
 	}
 	all := make([]atomicfile.File, 0, len(entries)+1)
 	for _, e := range entries {
 		all = append(all, atomicfile.File{Name: FileName(e.Key), Data: e.Value, Mode: 0o600})
 	}
-	gone := []string{aboutFile}
-	if len(about) > 0 {
-		data, err := json.MarshalIndent(about, "", "  ")
+	obsolete := []string{metadataFile}
+	if len(metadata) > 0 {
+		data, err := json.MarshalIndent(metadata, "", "  ")
 		if err != nil {
 			return err
 		}
-		all, gone = append(all, atomicfile.File{Name: aboutFile, Data: append(data, '\n'), Mode: 0o600}), nil
+		all, obsolete = append(all, atomicfile.File{Name: metadataFile, Data: append(data, '\n'), Mode: 0o600}), nil
 	}
-	return atomicfile.Replace(context.Background(), dir, all, gone, atomicfile.RandomTemp)
+	return atomicfile.Replace(context.Background(), dir, all, obsolete, atomicfile.RandomTemp)
 }
 
 // CheckFileNames returns a [*SameNameError] if two keys would share a file in dir.
@@ -90,14 +89,14 @@ func CheckFileNames(dir string, keys []string) error {
 			return err
 		}
 	}
-	return files.differInCase(dir)
+	return files.checkCaseCollisions(dir)
 }
 
 func hidden(name string) bool { return strings.HasPrefix(name, ".") }
 
-// differInCase returns a [*SameNameError] for names that are equal without case, if the file system of dir
-// ignores it.
-func (n names) differInCase(dir string) error {
+// checkCaseCollisions returns a [*SameNameError] if two names differ only in case and the file system of dir is
+// case-insensitive.
+func (n names) checkCaseCollisions(dir string) error {
 	folded := make(map[string]string, len(n))
 	for _, name := range slices.Sorted(maps.Keys(n)) {
 		other, equal := folded[strings.ToLower(name)]
@@ -114,7 +113,7 @@ func (n names) differInCase(dir string) error {
 	return nil
 }
 
-// ignoresCase reports whether names that differ in case only are the same file in dir.
+// ignoresCase reports whether the file system of dir is case-insensitive.
 var ignoresCase = func(dir string) (bool, error) {
 	probe, err := os.CreateTemp(dir, ".case*")
 	if err != nil {
@@ -126,9 +125,9 @@ var ignoresCase = func(dir string) (bool, error) {
 }
 
 // ReadDir returns an entry for each file in dir, ordered by file name. The value is the whole file. Hidden
-// files are left out; left has their names.
-func ReadDir(dir string) (entries []Entry, left []string, err error) {
-	about, err := readAbout(filepath.Join(dir, aboutFile))
+// files are skipped, and their names are returned.
+func ReadDir(dir string) (entries []Entry, skipped []string, err error) {
+	metadata, err := readMetadata(filepath.Join(dir, metadataFile))
 	if err != nil {
 		return nil, nil, err
 	}
@@ -136,27 +135,27 @@ func ReadDir(dir string) (entries []Entry, left []string, err error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	keys, room := make(map[string]string, len(files)), int64(MaxBytes)
+	keys, remaining := make(map[string]string, len(files)), int64(MaxBytes)
 	for _, file := range files {
 		name := file.Name()
 		if hidden(name) {
-			if name != aboutFile {
-				left = append(left, name)
+			if name != metadataFile {
+				skipped = append(skipped, name)
 			}
 			continue
 		}
 		path := filepath.Join(dir, name)
-		info, err := os.Stat(path) // a link counts as its file
+		info, err := os.Stat(path) // follows symbolic links
 		switch {
 		case err != nil:
 			return nil, nil, err
 		case !info.Mode().IsRegular():
 			return nil, nil, fmt.Errorf("%s is not a regular file; each key must be a file directly in the directory", path)
-		case info.Size() > room:
+		case info.Size() > remaining:
 			return nil, nil, fmt.Errorf("the files in %s total more than %d MiB; is it the right directory?", dir, MaxBytes>>20)
 		}
-		room -= info.Size()
-		e, err := about[name].entry(name)
+		remaining -= info.Size()
+		e, err := metadata[name].entry(name)
 		if err != nil {
 			return nil, nil, fmt.Errorf("%s: %w", path, err)
 		}
@@ -169,32 +168,32 @@ func ReadDir(dir string) (entries []Entry, left []string, err error) {
 		}
 		entries = append(entries, e)
 	}
-	return entries, left, nil
+	return entries, skipped, nil
 }
 
-func readAbout(path string) (about map[string]aboutKey, err error) {
+func readMetadata(path string) (metadata map[string]fileMetadata, err error) {
 	data, err := textfile.Read(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
 	if err == nil {
-		if err = json.Unmarshal(data, &about); err != nil {
+		if err = json.Unmarshal(data, &metadata); err != nil {
 			err = fmt.Errorf("%s: %w", path, jsonerr.Plain(err))
 		}
 	}
-	return about, err
+	return metadata, err
 }
 
 // entry returns the entry of a file, without its value.
-func (a aboutKey) entry(name string) (e Entry, err error) {
-	if a.Key != "" {
-		e.Key, err = fanout.ParseSubjectForm(a.Key)
+func (m fileMetadata) entry(name string) (e Entry, err error) {
+	if m.Key != "" {
+		e.Key, err = fanout.ParseSubjectForm(m.Key)
 	} else {
 		e.Key, err = KeyOfFile(name)
 	}
-	if ok := true; err == nil && a.TTL != "" {
-		if e.TTL, ok = parseTTL(a.TTL); !ok {
-			err = fmt.Errorf("its TTL in %s is %q; use a duration such as 30s", aboutFile, a.TTL)
+	if ok := true; err == nil && m.TTL != "" {
+		if e.TTL, ok = parseTTL(m.TTL); !ok {
+			err = fmt.Errorf("its TTL in %s is %q; use a duration such as 30s", metadataFile, m.TTL)
 		}
 	}
 	return e, err

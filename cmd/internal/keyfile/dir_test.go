@@ -12,8 +12,8 @@ import (
 
 func byKey(a, b Entry) int { return strings.Compare(a.Key, b.Key) }
 
-// TestDirectory: a directory has the same entries again, with any key and value.
-func TestDirectory(t *testing.T) {
+// Any key and value survives a round trip through a directory.
+func TestDirectoryRoundTrip(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "new")
 	entries := []Entry{
 		{Key: "nginx.conf", Value: []byte("a\r\n")}, {Key: "../x", Value: []byte{0, 0xff}}, {Key: "Host"}, {Key: "host", TTL: 1500 * time.Millisecond},
@@ -32,7 +32,7 @@ func TestDirectory(t *testing.T) {
 	}
 	value, err := os.ReadFile(filepath.Join(dir, "nginx.conf"))
 	if err != nil || string(value) != "a\r\n" {
-		t.Errorf("nginx.conf has %q, %v", value, err)
+		t.Errorf("nginx.conf contains %q, %v", value, err)
 	}
 	if err := WriteDir(dir, entries[:1]); err == nil || !strings.Contains(err.Error(), "would remain among the exported keys") {
 		t.Errorf("files of other keys are left: %v", err)
@@ -42,8 +42,8 @@ func TestDirectory(t *testing.T) {
 	}
 }
 
-// TestFileSystemWithoutCase: two keys never share a file where Host and host are one.
-func TestFileSystemWithoutCase(t *testing.T) {
+// The keys Host and host never share a file.
+func TestCaseInsensitiveFileSystem(t *testing.T) {
 	defer func(was func(string) (bool, error)) { ignoresCase = was }(ignoresCase)
 	ignoresCase = func(string) (bool, error) { return true, nil }
 	dir := t.TempDir()
@@ -59,8 +59,8 @@ func TestFileSystemWithoutCase(t *testing.T) {
 	}
 }
 
-// TestDirectoryOfPeople: what is no key in a directory is refused or hidden.
-func TestDirectoryOfPeople(t *testing.T) {
+// Directory entries that cannot be keys are rejected, or skipped if they are hidden.
+func TestReadDirSkipsOrRejectsNonKeys(t *testing.T) {
 	dir := t.TempDir()
 	write := func(name string) {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(name), 0o600); err != nil {
@@ -69,8 +69,8 @@ func TestDirectoryOfPeople(t *testing.T) {
 	}
 	write(".hidden")
 	write("100%")
-	if entries, left, err := ReadDir(dir); err != nil || listed(entries) != "100%=100%" || !slices.Equal(left, []string{".hidden"}) {
-		t.Errorf("got %q, left out %q, %v", entries, left, err)
+	if entries, skipped, err := ReadDir(dir); err != nil || formatEntries(entries) != "100%=100%" || !slices.Equal(skipped, []string{".hidden"}) {
+		t.Errorf("got %q, skipped %q, %v", entries, skipped, err)
 	}
 	write("100%25")
 	if _, _, err := ReadDir(dir); err == nil || !strings.Contains(err.Error(), "are the same key") {

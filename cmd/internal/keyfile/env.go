@@ -13,9 +13,9 @@ import (
 	"github.com/watchcast/watchcast/internal/typed"
 )
 
-// envEntry returns the line of an entry in a .env file. A POSIX shell reads exactly the value (". ./app.env"),
-// and so does [Codec.Decode]. Docker's --env-file takes the rest of a line as it is, so it reads exactly those
-// values that have no quotes here.
+// envEntry returns the line for an entry in a .env file. A POSIX shell that sources the file (". ./app.env") gets the exact
+// value, and so does [Codec.Decode]. Docker's --env-file takes the rest of the line verbatim, so it reads only the
+// unquoted values correctly.
 func (c Codec) envEntry(name string, e Entry) ([]byte, error) {
 	if !utf8.Valid(e.Value) || bytes.IndexByte(e.Value, 0) >= 0 {
 		return nil, notText(e, "a .env file")

@@ -9,7 +9,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// TestFileNames: any key has a file name of its own that every system accepts.
+// Every key gets a distinct file name that any system accepts.
 func TestFileNames(t *testing.T) {
 	for key, want := range map[string]string{
 		"nginx.conf": "nginx.conf", "Ä b": "Ä b", "100%": "100%", "a%41": "a%2541",
@@ -24,7 +24,8 @@ func TestFileNames(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		key := rapid.OneOf(anyText(), rapid.String()).Filter(func(s string) bool { return s != "" }).Draw(t, "key")
 		name := FileName(key)
-		if path := filepath.Join(dir, name); filepath.Dir(path) != dir || os.WriteFile(path, nil, 0o600) != nil || os.Remove(path) != nil {
+		path := filepath.Join(dir, name)
+		if filepath.Dir(path) != dir || os.WriteFile(path, nil, 0o600) != nil || os.Remove(path) != nil {
 			t.Fatalf("%q has the file name %q, which cannot be used", key, name)
 		}
 		if back, err := KeyOfFile(name); len(name) < 150 && (err != nil || back != key) {
@@ -32,7 +33,7 @@ func TestFileNames(t *testing.T) {
 		}
 	})
 	long := strings.Repeat("é", 400)
-	if a, b := FileName(long+"a"), FileName(long+"b"); a == b || len(a) > longestName {
+	if a, b := FileName(long+"a"), FileName(long+"b"); a == b || len(a) > maxFileNameBytes {
 		t.Errorf("long keys have the names %q and %q", a, b)
 	}
 }

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// FuzzDecode: whatever a file has, it is refused in one line, or its entries can be written and read again.
+// Any input is either rejected with a one-line error, or yields entries that survive a round trip.
 func FuzzDecode(f *testing.F) {
 	for i, text := range []string{
 		`{"a": {"b": [1, null]}, "c": {"$base64": "/w==", "$ttl": "30s"}}`,

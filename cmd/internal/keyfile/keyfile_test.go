@@ -13,12 +13,17 @@ import (
 
 var formats = []Format{JSON, YAML, Env, Properties, TOML}
 
-// difficult are parts of values and keys that have a meaning in some format.
-var difficult = []string{"a", "Z", "0", "é", "😀", " ", "  ", "\t", "\n", "\r", "\r\n", "'", `"`, "`", `\`, `\n`, "$", "${A}", "$(x)", "#", " #", "=", ":", ": ", "-", "- ", "|", ">", "%", "%41", "%~",
-	"{", "}", "[", "]", ",", "&", "*", "!", "@", "?", "~", "null", "true", "no", "1.10", "0100", "\x00", "\x01", "\x7f", "\x81", "\u0085", "\u00a0", "\u2028", "\ufeff", "\ufffd", "\xff", "\xc3", "/", ".", "$value", "export ", "key: ", "<<"}
+// specialFragments lists fragments of keys and values that are special in some format.
+var specialFragments = []string{
+	"a", "Z", "0", "é", "😀", " ", "  ", "\t", "\n", "\r", "\r\n", "'", `"`, "`", `\`, `\n`, "$", "${A}", "$(x)",
+	"#", " #", "=", ":", ": ", "-", "- ", "|", ">", "%", "%41", "%~",
+	"{", "}", "[", "]", ",", "&", "*", "!", "@", "?", "~", "null", "true", "no", "1.10", "0100",
+	"\x00", "\x01", "\x7f", "\x81", "\u0085", "\u00a0", "\u2028", "\ufeff", "\ufffd", "\xff", "\xc3",
+	"/", ".", "$value", "export ", "key: ", "<<",
+}
 
 func anyText() *rapid.Generator[string] {
-	return rapid.Map(rapid.SliceOfN(rapid.SampledFrom(difficult), 0, 12), func(parts []string) string { return strings.Join(parts, "") })
+	return rapid.Map(rapid.SliceOfN(rapid.SampledFrom(specialFragments), 0, 12), func(parts []string) string { return strings.Join(parts, "") })
 }
 
 // anyEntries draws entries whose keys have different names in every format.
@@ -35,8 +40,8 @@ func anyEntries() *rapid.Generator[[]Entry] {
 
 func same(a, b Entry) bool { return a.Key == b.Key && a.TTL == b.TTL && bytes.Equal(a.Value, b.Value) }
 
-// TestWhatIsWrittenIsReadAgain: each format returns equal entries, or refuses a value that it cannot carry.
-func TestWhatIsWrittenIsReadAgain(t *testing.T) {
+// Each format decodes to the entries that it encoded, or rejects a value that it cannot represent.
+func TestRoundTrip(t *testing.T) {
 	for _, format := range formats {
 		t.Run(string(format), rapid.MakeCheck(func(t *rapid.T) {
 			entries := anyEntries().Draw(t, "entries")
@@ -63,15 +68,18 @@ func TestWhatIsWrittenIsReadAgain(t *testing.T) {
 }
 
 func TestFormatOf(t *testing.T) {
-	for name, want := range map[string]Format{"a.JSON": JSON, "a/b.yml": YAML, ".env": Env, "app.env": Env, ".env.local": Env, "a.properties": Properties, ".env.yaml": YAML, ".env.json": JSON, "a.toml": TOML, "a.jsonc": JSON, "a.ini": "", "env": "", "a.txt": ""} {
+	for name, want := range map[string]Format{
+		"a.JSON": JSON, "a/b.yml": YAML, ".env": Env, "app.env": Env, ".env.local": Env, "a.properties": Properties,
+		".env.yaml": YAML, ".env.json": JSON, "a.toml": TOML, "a.jsonc": JSON, "a.ini": "", "env": "", "a.txt": "",
+	} {
 		if format, err := FormatOf(name); format != want || (err == nil) != (want != "") {
 			t.Errorf("FormatOf(%q) = %q, %v, want %q", name, format, err, want)
 		}
 	}
 }
 
-// TestSameName: two keys with one name are an error that names both.
-func TestSameName(t *testing.T) {
+// If two keys map to the same name, the error lists both.
+func TestNameCollision(t *testing.T) {
 	_, err := Encode(Env, []Entry{{Key: "db.host"}, {Key: "x"}, {Key: "db-host"}})
 	if e := (*SameNameError)(nil); !errors.As(err, &e) || *e != (SameNameError{"DB_HOST", [2]string{"db.host", "db-host"}}) {
 		t.Errorf("error is %v", err)

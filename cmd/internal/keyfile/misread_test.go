@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// A file that could be misread gives the right keys, or an error that names the cause.
+// A file that could be misread yields the right keys, or an error that names the cause.
 func TestNoSilentMisreads(t *testing.T) {
 	const etcd = `{"header":{"cluster_id":1,"revision":4},"kvs":[{"key":"YQ==","value":"MQ=="}],`
 	const commented = "// settings\n{\n  \"url\": \"http://x/*\", /* a\n b */\n  //\"password\": \"old\",\n  \"port\": 5432, // usual\n}\n"
@@ -85,8 +85,12 @@ func TestNoSilentMisreads(t *testing.T) {
 		{TOML, "a = 1\nb = x\n", "error: line 2: "},
 	} {
 		entries, err := Decode(c.format, []byte(c.text))
-		if part, fails := strings.CutPrefix(c.want, "error: "); fails && (err == nil || !strings.Contains(err.Error(), part)) || !fails && (err != nil || listed(entries) != c.want) {
-			t.Errorf("%s %.200q:\n got %q, %v\nwant %q", c.format, c.text, listed(entries), err, c.want)
+		ok := err == nil && formatEntries(entries) == c.want
+		if part, fails := strings.CutPrefix(c.want, "error: "); fails {
+			ok = err != nil && strings.Contains(err.Error(), part)
+		}
+		if !ok {
+			t.Errorf("%s %.200q:\n got %q, %v\nwant %q", c.format, c.text, formatEntries(entries), err, c.want)
 		}
 	}
 }
@@ -121,7 +125,8 @@ func TestAmbiguousFilesAreReported(t *testing.T) {
 		{Properties, "a=\"x\"\nb=\"y\"\n", `line 1: "a" keeps its quotes`},
 		{JSON, `{"header":{"cluster_id":1},"kvs":[{"key":"YQ=="}]}`, "--keys-only"},
 	} {
-		if file, err := (Codec{Format: c.format}).Decode([]byte(c.text)); err != nil || len(file.Warnings) != 1 || !strings.Contains(file.Warnings[0], c.want) {
+		file, err := Codec{Format: c.format}.Decode([]byte(c.text))
+		if err != nil || len(file.Warnings) != 1 || !strings.Contains(file.Warnings[0], c.want) {
 			t.Errorf("%q: got %q, %v; want %q", c.text, file.Warnings, err, c.want)
 		}
 	}
@@ -144,7 +149,9 @@ func TestEnvWarnsOfValuesThatReadersDisagreeOn(t *testing.T) {
 		`it's "x"`: "node", "it's $5": "node", "a\r\nb": "node", "${HOME}": "python", `\\server`: "python",
 	} {
 		_, warnings, err := Codec{Format: Env}.Encode([]Entry{{Key: "db.password", Value: []byte(value)}})
-		if got := strings.Join(warnings, ""); err != nil || (got == "") != (reader == "") || got != "" && !(strings.Contains(got, reader) && strings.Contains(got, "db.password")) {
+		got := strings.Join(warnings, "")
+		namesBoth := strings.Contains(got, reader) && strings.Contains(got, "db.password")
+		if err != nil || (got == "") != (reader == "") || got != "" && !namesBoth {
 			t.Errorf("%q: got %q, %v; want a warning about %q", value, got, err, reader)
 		}
 	}

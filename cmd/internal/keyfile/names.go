@@ -45,7 +45,7 @@ func (e *SameNameError) Error() string {
 	return fmt.Sprintf("the keys %s and %s have the same name, %s; omit or rename one of them", fanout.SubjectForm(e.Keys[0]), fanout.SubjectForm(e.Keys[1]), e.Name)
 }
 
-// names are names that must differ, and their keys.
+// names maps each name that is in use to its key.
 type names map[string]string
 
 func (n names) add(name, key string) error {
@@ -83,8 +83,8 @@ func (c Codec) EnvName(short string) (string, error) {
 
 const upperHex = "0123456789ABCDEF"
 
-// escape replaces characters for which must returns true, and bytes that are not UTF-8, by % and two hex
-// digits for each byte. It also escapes each % that would look like the start of an escape.
+// escape percent-encodes the characters for which must returns true, and bytes that are not
+// UTF-8. It also escapes each % that would look like the start of an escape.
 func escape(s string, must func(at int, r rune) bool) string {
 	var b strings.Builder
 	for i, size := 0, 0; i < len(s); i += size {
@@ -101,12 +101,12 @@ func escape(s string, must func(at int, r rune) bool) string {
 	return b.String()
 }
 
-// nameOf returns a key as text. [unescape] is the inverse.
+// nameOf returns a key as valid UTF-8. [unescape] is the inverse.
 func nameOf(key string) string { return escape(key, func(int, rune) bool { return false }) }
 
-// startsEscape reports whether s begins with an escape, or with the mark of a shortened file name.
+// startsEscape reports whether s starts with an escape, or with the hash mark of a truncated file name.
 func startsEscape(s string) bool {
-	return strings.HasPrefix(s, shortened) ||
+	return strings.HasPrefix(s, hashMark) ||
 		len(s) > 2 && s[0] == '%' && strings.IndexByte(upperHex, s[1]) >= 0 && strings.IndexByte(upperHex, s[2]) >= 0
 }
 
@@ -117,7 +117,7 @@ func unescape(s string) string {
 	}
 	var b strings.Builder
 	for i := 0; i < len(s); i++ {
-		if s[i] == '%' && startsEscape(s[i:]) && !strings.HasPrefix(s[i:], shortened) {
+		if s[i] == '%' && startsEscape(s[i:]) && !strings.HasPrefix(s[i:], hashMark) {
 			b.WriteByte(byte(strings.IndexByte(upperHex, s[i+1])<<4 | strings.IndexByte(upperHex, s[i+2])))
 			i += 2
 			continue

@@ -7,22 +7,22 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/document"
 )
 
-// nested returns entries as a tree: db.host is host below db. It keeps their order.
+// nested returns entries as a tree: db.host becomes the member host of db. It preserves their order.
 //
-// [decoder.members] joins the names again. So a key may keep its dots wherever a name below another one would have another
-// meaning: if db itself has a value, db.host stays db.host.
+// [decoder.members] joins the names again, so a key can stay flat wherever nesting would change its meaning. For example,
+// if db itself has a value, db.host stays db.host.
 func nested(entries []Entry) []document.Node {
 	rest := make([]string, len(entries))
 	for i, e := range entries {
 		rest[i] = e.Key
 	}
-	return nestedBelow(entries, rest, deepest)
+	return nestedBelow(entries, rest, maxDepth)
 }
 
-// deepest limits the levels of a file. With hundreds of them the indentation would be far longer than the keys.
-const deepest = 32
+// maxDepth limits the nesting of a file. With hundreds of levels, the indentation would dwarf the keys.
+const maxDepth = 32
 
-// nestedBelow is nested for entries that have the names rest in an object, with as many levels below it.
+// nestedBelow returns the members of one map, nested at most levels deep. rest holds each key relative to that map.
 func nestedBelow(entries []Entry, rest []string, levels int) (all []document.Node) {
 	taken := make(map[string]bool)
 	for _, name := range rest {
@@ -39,9 +39,10 @@ func nestedBelow(entries []Entry, rest []string, levels int) (all []document.Nod
 			}
 			below = append(below, after)
 		}
-		if len(below) > 0 && levels > 0 && !taken[name] && mayNest(name, below) {
+		if len(below) > 0 && levels > 0 && !taken[name] && canNest(name, below) {
 			taken[name] = true
-			all = append(all, document.Node{Name: nameOf(name), Kind: document.Map, Children: nestedBelow(entries[i:end], below, levels-1)})
+			members := nestedBelow(entries[i:end], below, levels-1)
+			all = append(all, document.Node{Name: nameOf(name), Kind: document.Map, Children: members})
 			i = end
 			continue
 		}
@@ -54,8 +55,8 @@ func nestedBelow(entries []Entry, rest []string, levels int) (all []document.Nod
 	return all
 }
 
-// mayNest reports whether names can be read again as those in an object with this name.
-func mayNest(name string, below []string) bool {
+// canNest reports whether the keys in below would decode unchanged as the members of a map with this name.
+func canNest(name string, below []string) bool {
 	return name != "" && !slices.ContainsFunc(below, func(key string) bool {
 		first, _, _ := strings.Cut(key, ".")
 		return key == "" || isWrapperName(first) || name == "header" && first == "cluster_id" // see isEtcdExport

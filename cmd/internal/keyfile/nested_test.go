@@ -11,9 +11,8 @@ import (
 
 var linesOfValues = regexp.MustCompile(`(?m)^ +[xy]\n`)
 
-// TestNested: JSON and YAML have objects, as the files of most programs do. A key below another one that has a value keeps
-// its dots.
-func TestNested(t *testing.T) {
+// JSON and YAML output is nested, as most programs expect. A key whose parent has a value stays flat.
+func TestNestedOutput(t *testing.T) {
 	var entries []Entry
 	for _, key := range []string{"cache", "cache.size", "db.host", "db.port", "log.file.name", "log.level", "odd..key", "odd.$ttl"} {
 		entries = append(entries, Entry{Key: key, Value: []byte("x\ny")})
@@ -63,10 +62,15 @@ odd..key: V
 	}
 }
 
-// TestLongNames: the longest keys can be read again, also if each byte is escaped.
+// The longest keys survive a round trip, even if every byte is escaped.
 func TestLongNames(t *testing.T) {
 	long := strings.Repeat("\x11", fanout.MaxKeyBytes-2)
-	entries := []Entry{{Key: long, Value: []byte("1\n2")}, {Key: "a." + long, Value: []byte("1")}, {Key: long[:900] + ".b"}, {Key: strings.Repeat("a.", fanout.MaxKeyBytes/2-1) + "a"}}
+	entries := []Entry{
+		{Key: long, Value: []byte("1\n2")},
+		{Key: "a." + long, Value: []byte("1")},
+		{Key: long[:900] + ".b"},
+		{Key: strings.Repeat("a.", fanout.MaxKeyBytes/2-1) + "a"},
+	}
 	for _, format := range formats[:2] {
 		data, err := Encode(format, entries)
 		if err != nil {

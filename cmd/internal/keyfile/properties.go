@@ -43,7 +43,9 @@ func escapeProperty(text string, isName bool) string {
 	var b strings.Builder
 	for i, r := range text {
 		switch {
-		case r == '\\', r == ' ' && (isName || i == 0), isName && strings.ContainsRune("=:#!", r), isName && i == 0 && strings.ContainsRune("{[\"<;`", r):
+		case r == '\\', r == ' ' && (isName || i == 0),
+			isName && strings.ContainsRune("=:#!", r),
+			isName && i == 0 && strings.ContainsRune("{[\"<;`", r):
 			b.WriteByte('\\')
 			b.WriteRune(r)
 		case r == '\n':
@@ -107,7 +109,8 @@ func (d *decoder) properties(data []byte) error {
 		if e.Value = []byte(value); len(value) > 1 && value[0] == '"' && strings.IndexByte(value[1:], '"') == len(value)-2 {
 			d.warn(line, "%.60q keeps its quotes, which are part of the value in a .properties file", key)
 		}
-		if full, ttl := parseKeyComment(comment); full != "" && (full == e.Key || d.propertyName(full) == key || typed.FlatName(full) == key) {
+		full, ttl := parseKeyComment(comment)
+		if full != "" && (full == e.Key || d.propertyName(full) == key || typed.FlatName(full) == key) {
 			e.Key, e.TTL = full, ttl
 		}
 		if err := d.addText(line, e); err != nil {
@@ -125,7 +128,7 @@ func continued(line string) bool {
 	return (len(line)-len(strings.TrimRight(line, `\`)))%2 == 1
 }
 
-// splitProperty splits a line at the first =, : or blank that is not escaped.
+// splitProperty splits a line at the first =, : or whitespace that is not escaped.
 func splitProperty(line string) (name, value string) {
 	end := 0
 	for end < len(line) && !strings.ContainsRune("=: \t\f", rune(line[end])) {
@@ -176,7 +179,7 @@ func unescapeProperty(text string) (string, error) {
 	return b.String(), nil
 }
 
-// unicodeEscape decodes the \u escape at the start of s, or two that are one character. It returns its
+// unicodeEscape decodes the \u escape at the start of s, or a surrogate pair of them. It returns its
 // length, or 0 if it is malformed.
 func unicodeEscape(s string) (r rune, size int) {
 	unit := func(s string) (rune, bool) {

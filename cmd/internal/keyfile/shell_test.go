@@ -11,9 +11,10 @@ import (
 	"pgregory.net/rapid"
 )
 
-// TestShellReadsEnvFiles: a shell that reads a .env file has exactly the values, and runs nothing of them.
+// A shell that sources a .env file gets the exact values, and executes no part of them.
 func TestShellReadsEnvFiles(t *testing.T) {
-	values := rapid.SliceOfN(anyText().Filter(func(s string) bool { return !strings.Contains(s, "\x00") && strings.ToValidUTF8(s, "") == s }), 500, 500).Example(1)
+	isText := func(s string) bool { return !strings.Contains(s, "\x00") && strings.ToValidUTF8(s, "") == s }
+	values := rapid.SliceOfN(anyText().Filter(isText), 500, 500).Example(1)
 	values = append(values, "$(touch owned)", "`touch owned`", "'; touch owned; '", "it's $HOME", "a\\", "\n", "\\'\"")
 	var entries []Entry
 	var script, want strings.Builder
@@ -36,9 +37,9 @@ func TestShellReadsEnvFiles(t *testing.T) {
 	shell.Dir = dir
 	out, err := shell.CombinedOutput()
 	if err != nil || string(out) != want.String() {
-		t.Errorf("the shell has other values (%v):\n%q\nwant\n%q", err, out, want.String())
+		t.Errorf("the shell read different values (%v):\n%q\nwant\n%q", err, out, want.String())
 	}
 	if files, _ := os.ReadDir(dir); len(files) != 1 {
-		t.Errorf("the shell ran a part of a value: there are %v", files)
+		t.Errorf("the shell executed part of a value; the directory contains %v", files)
 	}
 }

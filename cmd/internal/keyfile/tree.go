@@ -63,7 +63,7 @@ func (d *decoder) value(key string, n document.Node) []byte {
 		return d.typedValue(key, n)
 	}
 	if d.lostType == "" && n.Kind != document.String && n.Kind != document.Binary && n.Kind != document.Time {
-		d.lostType = fmt.Sprintf("values such as that of %s become strings", fanout.SubjectForm(key))
+		d.lostType = fmt.Sprintf("values such as %s become strings", fanout.SubjectForm(key))
 	}
 	if n.Kind >= document.Map {
 		return appendCompact(nil, n)

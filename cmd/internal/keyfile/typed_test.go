@@ -19,7 +19,7 @@ type randomDocument struct {
 	null bool
 }
 
-var typedPieces = append(slices.DeleteFunc(slices.Clone(difficult), func(s string) bool { return strings.ToValidUTF8(s, "") != s }),
+var typedPieces = append(slices.DeleteFunc(slices.Clone(specialFragments), func(s string) bool { return strings.ToValidUTF8(s, "") != s }),
 	"%2E", "%25", "2E", "8080", "1e3", `"x"`, "[]", "{}", "$ttl", "$base64", "2026-11-29", "0x1F")
 
 func (r randomDocument) text() (s string) {
@@ -87,7 +87,7 @@ func TestTypedRoundTrip(t *testing.T) {
 				err = library.unmarshal(out, &got)
 			}
 			if err != nil || !reflect.DeepEqual(got, want) {
-				t.Fatalf("%s, seed %d:\n%s\nwas stored as %q and came back as\n%s\n%v", format, seed, in, listed(file.Entries), out, err)
+				t.Fatalf("%s, seed %d:\n%s\nwas stored as %q and came back as\n%s\n%v", format, seed, in, formatEntries(file.Entries), out, err)
 			}
 			if again, err := c.Decode(out); err != nil || len(again.Entries) != len(file.Entries) {
 				t.Fatalf("%s, seed %d: cannot import\n%s\n%v", format, seed, out, err)
@@ -128,13 +128,14 @@ func TestTypedImport(t *testing.T) {
 	} {
 		file, err := Codec{Format: c.format, Typed: true}.Decode([]byte(c.text))
 		warnings := strings.Join(file.Warnings, "\n")
-		if err != nil || listed(file.Entries) != c.want || !strings.Contains(warnings, c.warning) || (c.warning == "") != (warnings == "") || file.Lost != "" {
-			t.Errorf("%q: got %q, %q, %q, %v; want %q, %q", c.text, listed(file.Entries), warnings, file.Lost, err, c.want, c.warning)
+		if err != nil || formatEntries(file.Entries) != c.want || file.Lost != "" ||
+			!strings.Contains(warnings, c.warning) || (c.warning == "") != (warnings == "") {
+			t.Errorf("%q: got %q, %q, %q, %v; want %q, %q", c.text, formatEntries(file.Entries), warnings, file.Lost, err, c.want, c.warning)
 		}
 	}
 }
 
-// Values that are set by hand have the type that they appear to have.
+// A value that is set by hand gets the type that it looks like.
 func TestTypedExport(t *testing.T) {
 	for _, c := range []struct {
 		format     Format
@@ -180,8 +181,8 @@ func TestTypedFlatFilesKeepTheirKeys(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if file, err := c.Decode(data); err != nil || listed(file.Entries) != listed(entries) {
-			t.Errorf("%s was read as %s, %v", data, listed(file.Entries), err)
+		if file, err := c.Decode(data); err != nil || formatEntries(file.Entries) != formatEntries(entries) {
+			t.Errorf("%s was read as %s, %v", data, formatEntries(file.Entries), err)
 		}
 	}
 }
@@ -189,7 +190,7 @@ func TestTypedFlatFilesKeepTheirKeys(t *testing.T) {
 func TestUntypedImportReportsLosses(t *testing.T) {
 	for text, want := range map[string]string{
 		`{"a": "1", "b": {"c": "x"}}`: "",
-		`{"a": {"b": false}}`:         "values such as that of a.b become strings",
+		`{"a": {"b": false}}`:         "values such as a.b become strings",
 		`{"a.b": "x"}`:                `names such as "a.b" are split at dots or unescaped`,
 		`{"/a%2Fb": "x"}`:             `names such as "/a%2Fb" are split at dots or unescaped`,
 	} {

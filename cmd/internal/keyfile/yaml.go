@@ -9,8 +9,8 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/document"
 )
 
-// longestYAMLName is below the 1024 characters that a name may have without a preceding question mark.
-const longestYAMLName = 1000
+// maxYAMLNameBytes is below the 1024 characters that a name may have without a preceding question mark.
+const maxYAMLNameBytes = 1000
 
 // appendYAML appends the members of a map or the items of a list, each line starting with indent.
 func appendYAML(data []byte, n document.Node, indent string) []byte {
@@ -37,7 +37,7 @@ func yamlName(name, indent string) string {
 	if !plainYAML(name) {
 		name = quote(name)
 	}
-	if len(name) > longestYAMLName {
+	if len(name) > maxYAMLNameBytes {
 		return "? " + name + "\n" + indent
 	}
 	return name
@@ -96,14 +96,15 @@ var (
 	otherThanString = regexp.MustCompile(`(?i)^(true|false|yes|no|on|off|y|n|null)$`)
 )
 
-// blockYAML reports whether text can be written as lines of their own, which people can read.
+// blockYAML reports whether text can be written as a block scalar, which is easier to read than escapes.
 func blockYAML(text string) bool {
 	body, _ := strings.CutSuffix(text, "\n")
 	if !strings.Contains(text, "\n") || strings.IndexByte(" \t\n", text[0]) >= 0 {
 		return false
 	}
+	needsEscape := func(r rune) bool { return r == unicode.ReplacementChar || r != '\t' && !unicode.IsPrint(r) }
 	for line := range strings.SplitSeq(body, "\n") {
-		if strings.TrimSpace(line) == "" || strings.ContainsFunc(line, func(r rune) bool { return r == unicode.ReplacementChar || r != '\t' && !unicode.IsPrint(r) }) {
+		if strings.TrimSpace(line) == "" || strings.ContainsFunc(line, needsEscape) {
 			return false
 		}
 	}

@@ -12,11 +12,11 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-// Differences are the changes that make keys equal to a file.
+// Differences are the changes that make the stored keys match a file.
 type Differences struct {
 	Changes   []Difference
-	Unchanged int      // keys that are equal already
-	Locks     int      // keys of locks that were left alone
+	Unchanged int      // keys that already match
+	Locks     int      // lock keys that were skipped
 	Expiring  []string // deleted keys that have a TTL
 
 	pattern  string // of the keys that were compared
@@ -26,7 +26,7 @@ type Differences struct {
 	keptUnder  []clash         // between a wanted key and a stored key under it that stays
 }
 
-// Difference is the change of a key.
+// Difference is the change to one key.
 type Difference struct {
 	nats.Operation
 	Exists bool
@@ -35,10 +35,9 @@ type Difference struct {
 	oldRevision uint64 // 0 if the key does not exist
 }
 
-// compare compares the keys of the store with the wanted ones. A wanted key with a time to live is always
-// written, because its time begins again.
+// compare compares the stored keys with the wanted ones. A wanted key with a TTL is always written, to restart its TTL.
 //
-// Keys below the key root that are not wanted are deleted, unless root is empty. The keys of locks are left alone.
+// Unless root is empty, unwanted keys under it are deleted. Lock keys are skipped.
 func compare(ctx context.Context, c *nats.Client, wanted map[string]keyfile.Entry, root string, p *progress) (*Differences, error) {
 	d, pattern := &Differences{keptValues: make(map[string]bool)}, commonPattern(wanted)
 	if root != "" {
@@ -66,7 +65,7 @@ func compare(ctx context.Context, c *nats.Client, wanted map[string]keyfile.Entr
 		case ok && e.TTL == 0 && old.TTL == 0 && bytes.Equal(e.Value, old.Value):
 			d.Unchanged++
 		case IsLockKey(old) && (ok && bytes.Equal(e.Value, old.Value) || !ok && root != ""):
-			d.Locks++ // rewriting the key, as the import of an export would, also takes the lock from its holder
+			d.Locks++ // rewriting the key, as the import of an export would, would take the lock from its holder
 		case ok:
 			d.Changes = append(d.Changes, Difference{putOf(e), true, old.Value, old.Revision})
 		case root != "":
@@ -92,7 +91,8 @@ func IsLockKey(c nats.Change) bool {
 
 // Delete adds the deletion of a key, optionally on the condition that it still has a revision.
 func (d *Differences) Delete(old nats.Change, ifRevision *uint64) {
-	d.Changes = append(d.Changes, Difference{nats.Operation{Key: old.Key, Delete: true, IfRevision: ifRevision}, true, old.Value, old.Revision})
+	deletion := nats.Operation{Key: old.Key, Delete: true, IfRevision: ifRevision}
+	d.Changes = append(d.Changes, Difference{deletion, true, old.Value, old.Revision})
 	if old.TTL != 0 {
 		d.Expiring = append(d.Expiring, old.Key)
 	}
@@ -112,9 +112,9 @@ func putOf(e keyfile.Entry) nats.Operation {
 	return nats.Operation{Key: e.Key, Value: e.Value, TTL: e.TTL}
 }
 
-// commonPattern returns a pattern that matches all keys, and few others.
+// commonPattern returns a pattern that matches all wanted keys, and few others.
 func commonPattern(wanted map[string]keyfile.Entry) string {
-	var shared []string // tokens at the start of all keys, but never all tokens of one
+	var shared []string // the leading tokens that all keys share, excluding the last token of each
 	for key := range wanted {
 		tokens := strings.Split(fanout.SubjectForm(key), ".")
 		tokens = tokens[:len(tokens)-1]

@@ -70,14 +70,14 @@ func Export(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 // directory is the format of a directory.
 const directory keyfile.Format = "directory"
 
-// format returns the format to write, and refuses a file that must not be replaced.
+// format returns the format to write, and rejects a target that must not be replaced.
 func (f *exportFlags) format() (keyfile.Format, error) {
 	info, err := os.Lstat(f.To)
 	isDir := err == nil && info.IsDir() || strings.HasSuffix(f.To, "/") || strings.HasSuffix(f.To, string(os.PathSeparator))
-	format, wrongFormat := formatOf(f.Format, f.JSON, f.To)
+	format, formatErr := formatOf(f.Format, f.JSON, f.To)
 	switch {
 	case f.To == "":
-		return format, wrongFormat
+		return format, formatErr
 	case err != nil && !errors.Is(err, fs.ErrNotExist):
 		return "", err
 	case isDir && (f.Format != "" || f.JSON):
@@ -91,10 +91,10 @@ func (f *exportFlags) format() (keyfile.Format, error) {
 		return directory, nil
 	case isDir:
 		return directory, nil
-	case wrongFormat != nil && (f.Format != "" || errors.Is(wrongFormat, keyfile.ErrINI)):
-		return "", wrongFormat
-	case wrongFormat != nil:
-		return "", fmt.Errorf("%w, or a slash for a directory", wrongFormat)
+	case formatErr != nil && (f.Format != "" || errors.Is(formatErr, keyfile.ErrINI)):
+		return "", formatErr
+	case formatErr != nil:
+		return "", fmt.Errorf("%w, or a slash for a directory", formatErr)
 	case err != nil:
 		return format, nil
 	case !info.Mode().IsRegular():
@@ -105,7 +105,7 @@ func (f *exportFlags) format() (keyfile.Format, error) {
 	return format, nil
 }
 
-// formatOf returns the format that a flag names, or else the name of a file. The default is JSON.
+// formatOf returns the format that the flag specifies, or else the one that the file name implies. The default is JSON.
 func formatOf(flag string, json bool, file string) (keyfile.Format, error) {
 	switch {
 	case flag != "":
@@ -158,8 +158,7 @@ func (f *exportFlags) write(stdout io.Writer, reporter *connect.Reporter, format
 	return atomicfile.WriteFile(f.To, data, 0o600) // values may be secret
 }
 
-// asUsageError returns an error of package keyfile as one about the command's arguments, unless it comes from the
-// system.
+// asUsageError marks an error from package keyfile as a usage error, unless it comes from the file system.
 func asUsageError(err error) error {
 	if err == nil || errors.As(err, new(*fs.PathError)) || errors.As(err, new(*os.LinkError)) {
 		return err

@@ -73,7 +73,7 @@ func (f *getFlags) print(w io.Writer, key string, e nats.Entry) error {
 		return connect.PrintError(printEntry(w, key, e.Value, e.Revision, e.TTL))
 	}
 	if file, ok := w.(*os.File); ok && term.IsTerminal(int(file.Fd())) && len(e.Value) > 0 && e.Value[len(e.Value)-1] != '\n' {
-		e.Value = append(e.Value, '\n') // so that the shell's prompt begins on a new line
+		e.Value = append(e.Value, '\n') // so that the shell's prompt starts on a new line
 	}
 	_, err := w.Write(e.Value)
 	return connect.PrintError(err)

@@ -69,11 +69,11 @@ func Import(ctx context.Context, args []string, stdin io.Reader, stdout, stderr 
 	code := f.send(ctx, name, stderr, func(c *nats.Client) error {
 		p := newProgress(stderr)
 		defer p.end()
-		below := ""
+		deleteUnder := ""
 		if f.Delete {
-			below = root
+			deleteUnder = root
 		}
-		d, err := compare(ctx, c, wanted, below, p)
+		d, err := compare(ctx, c, wanted, deleteUnder, p)
 		if err != nil {
 			return err
 		}
@@ -99,8 +99,9 @@ func Import(ctx context.Context, args []string, stdin io.Reader, stdout, stderr 
 		if errors.Is(err, nats.ErrConflict) {
 			return lateConflict(err, written, len(d.Changes))
 		}
-		if refused, coded := errors.AsType[*nats.Error](err); coded && written == 0 && errors.Is(err, nats.ErrTooLarge) {
-			refused.Description = fmt.Sprintf("%s: %s; nothing was written", fanout.SubjectForm(d.Changes[d.longest()].Key), refused.Description)
+		if rejection, coded := errors.AsType[*nats.Error](err); coded && written == 0 && errors.Is(err, nats.ErrTooLarge) {
+			key := fanout.SubjectForm(d.Changes[d.largest()].Key)
+			rejection.Description = fmt.Sprintf("%s: %s; nothing was written", key, rejection.Description)
 		}
 		if err != nil {
 			return partialFailure(ctx, written, fmt.Sprintf("of %s written", count(len(d.Changes), "change")), err)
@@ -170,7 +171,7 @@ func (f *importFlags) advise(reporter *connect.Reporter, file keyfile.File, d *D
 	}
 }
 
-// root returns the key of --prefix, which may also be given as app. and app.>, or "".
+// root returns --prefix as a key, or "". It also accepts the spellings app. and app.>.
 func (f *importFlags) root() (string, error) {
 	switch {
 	case f.Delete && f.Prefix == "":
@@ -283,61 +284,61 @@ func (f *importFlags) readDir(reporter *connect.Reporter) ([]keyfile.Entry, erro
 	if f.Typed {
 		return nil, connect.UsageErrorf("%w", keyfile.ErrTypedDirectory)
 	}
-	entries, left, err := keyfile.ReadDir(f.From)
+	entries, skipped, err := keyfile.ReadDir(f.From)
 	if err != nil {
 		return nil, connect.UsageErrorf("%w", err)
 	}
-	left = slices.DeleteFunc(left, func(name string) bool { return strings.HasPrefix(name, keyfile.SideFilePrefix) })
-	if len(left) > 0 {
-		reporter.Printf("skipped hidden files in %s: %s; to store one of them, use: watchcast put KEY --file FILE", f.From, strings.Join(left, ", "))
+	skipped = slices.DeleteFunc(skipped, func(name string) bool { return strings.HasPrefix(name, keyfile.SideFilePrefix) })
+	if len(skipped) > 0 {
+		reporter.Printf("skipped hidden files in %s: %s; to store one of them, use: watchcast put KEY --file FILE", f.From, strings.Join(skipped, ", "))
 	}
 	return entries, nil
 }
 
-// partialFailure returns the error of a command that has done only a part: n is how much, and what continues the text.
+// partialFailure returns the error for a command that stopped after n changes. what completes the phrase, as in "3 deleted".
 func partialFailure(ctx context.Context, n int, what string, err error) error {
 	reason := connect.ErrorText(err)
-	switch refused, coded := errors.AsType[*nats.Error](err); {
+	switch rejection, coded := errors.AsType[*nats.Error](err); {
 	case ctx.Err() != nil:
 		reason = "interrupted"
 	case n == 0:
 		return err
 	case coded:
-		reason = refused.Description
+		reason = rejection.Description
 	}
 	return partialError{fmt.Errorf("%s; %d %s; rerun the command for the rest", reason, n, what)}
 }
 
-// partialError is an error that also explains the end of the context.
+// partialError is an error whose text already reports an interruption.
 type partialError struct{ error }
 
-// operations begins with the longest value. So if that is too long for the cluster, nothing is written.
+// operations yields the largest value first, so that nothing is written if the cluster rejects it as too large.
 func (d *Differences) operations() iter.Seq2[nats.Operation, error] {
 	return func(yield func(nats.Operation, error) bool) {
-		longest := d.longest()
-		if longest >= 0 && !yield(d.Changes[longest].Operation, nil) {
+		largest := d.largest()
+		if largest >= 0 && !yield(d.Changes[largest].Operation, nil) {
 			return
 		}
 		for i, c := range d.Changes {
-			if i != longest && !yield(c.Operation, nil) {
+			if i != largest && !yield(c.Operation, nil) {
 				return
 			}
 		}
 	}
 }
 
-// longest returns the index of the change with the longest value, or -1 if there are none.
-func (d *Differences) longest() int {
-	longest := -1
+// largest returns the index of the change with the largest value, or -1 if there are none.
+func (d *Differences) largest() int {
+	largest := -1
 	for i, c := range d.Changes {
-		if longest < 0 || len(c.Value) > len(d.Changes[longest].Value) {
-			longest = i
+		if largest < 0 || len(c.Value) > len(d.Changes[largest].Value) {
+			largest = i
 		}
 	}
-	return longest
+	return largest
 }
 
-// Summary prints how many keys were written, deleted and left as they were.
+// Summary prints how many keys were written, deleted and left unchanged.
 func (d *Differences) Summary(w io.Writer, asJSON bool) error {
 	deleted := 0
 	for _, c := range d.Changes {

@@ -12,8 +12,8 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/keyfile"
 )
 
-// TestImportOfAnotherFormat: standard input is JSON unless --format says otherwise, and the error names that flag.
-func TestImportOfAnotherFormat(t *testing.T) {
+// Standard input is read as JSON unless --format is set, and the error mentions that flag.
+func TestImportFormatOfStdin(t *testing.T) {
 	t.Parallel()
 	n := clitest.StartNode(t)
 	for _, c := range []struct {
@@ -28,22 +28,22 @@ func TestImportOfAnotherFormat(t *testing.T) {
 		var out bytes.Buffer
 		code := Import(t.Context(), strings.Fields("-s "+n.NATSURL()+" - "+c.flags), strings.NewReader(c.text), &out, &out)
 		if code != c.code || !strings.Contains(out.String(), c.want) || strings.Count(out.String(), "\n") != 1 {
-			t.Errorf("%q %s: exit code %d, said %q; want %d, %q", c.text, c.flags, code, &out, c.code, c.want)
+			t.Errorf("%q %s: exit code %d, printed %q; want %d, %q", c.text, c.flags, code, &out, c.code, c.want)
 		}
 	}
 }
 
-// TestExportToStandardOutput: a dash is standard output, as it is standard input for an import, and no file.
+// A dash means standard output rather than a file, just as it means standard input for import.
 func TestExportToStandardOutput(t *testing.T) {
 	t.Parallel()
 	n := clitest.StartNode(t)
 	clitest.Put(t, n, "app.a", "1")
 	t.Cleanup(func() { os.Remove("-") })
 	for _, to := range []string{"", " -"} {
-		var out, said bytes.Buffer
-		code := Export(t.Context(), strings.Fields("-s "+n.NATSURL()+" app.>"+to), &out, &said)
-		if want := "{\n  \"a\": \"1\"\n}\n"; code != cli.OK || out.String() != want || said.Len() > 0 {
-			t.Errorf("export%s: exit code %d, printed %q, said %q; want %q", to, code, &out, &said, want)
+		var out, stderr bytes.Buffer
+		code := Export(t.Context(), strings.Fields("-s "+n.NATSURL()+" app.>"+to), &out, &stderr)
+		if want := "{\n  \"a\": \"1\"\n}\n"; code != cli.OK || out.String() != want || stderr.Len() > 0 {
+			t.Errorf("export%s: exit code %d, stdout %q, stderr %q; want %q", to, code, &out, &stderr, want)
 		}
 	}
 }

@@ -126,8 +126,8 @@ func (d *Differences) requireUnchanged(ctx context.Context, c *nats.Client, sinc
 	return err
 }
 
-// changedSince describes the changes of some keys after a revision. A list cannot show that a key was deleted.
-func changedSince(ctx context.Context, c *nats.Client, pattern string, revision uint64, keys map[string]bool) (found []string, err error) {
+// changedSince describes how the given keys changed after a revision. Unlike a list, it also finds deletions.
+func changedSince(ctx context.Context, c *nats.Client, pattern string, revision uint64, keys map[string]bool) ([]string, error) {
 	if len(keys) == 0 {
 		return nil, nil
 	}
@@ -136,6 +136,7 @@ func changedSince(ctx context.Context, c *nats.Client, pattern string, revision 
 		return nil, err
 	}
 	defer changes.Close()
+	var found []string
 	for change, err := range changes.All() {
 		if err != nil {
 			return nil, err

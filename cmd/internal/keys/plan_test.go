@@ -36,7 +36,7 @@ func TestPlanShowsTheChangedLine(t *testing.T) {
 	}
 }
 
-func TestPlanForPrograms(t *testing.T) {
+func TestPlanAsJSON(t *testing.T) {
 	t.Parallel()
 	n := clitest.StartNode(t)
 	clitest.Put(t, n, "app.a", "\xff")
@@ -63,17 +63,17 @@ func TestImportKeepsHotfixes(t *testing.T) {
 	importJSON(t, n, cli.OK, `{"planned": "1", "edited": "1", "equal": "1", "deleted": "1"}`)
 	const document = `{"planned": "2", "edited": "2", "equal": "1", "deleted": "1", "created": "2", "fresh": "2"}`
 	plan := func() string {
-		_, said := importJSON(t, n, cli.OK, document, "--dry-run", "--delete")
-		return regexp.MustCompile(`--if-rev (\d+)`).FindStringSubmatch(said)[1]
+		_, stderr := importJSON(t, n, cli.OK, document, "--dry-run", "--delete")
+		return regexp.MustCompile(`--if-rev (\d+)`).FindStringSubmatch(stderr)[1]
 	}
 	revision := plan()
 	for _, key := range []string{"edited", "equal", "created", "extra"} {
 		clitest.Put(t, n, "app."+key, "hotfix")
 	}
 	clitest.Delete(t, n, "app.deleted")
-	_, said := importJSON(t, n, cli.Conflict, document, "--delete", "--if-rev", revision)
-	if got := strings.Join(regexp.MustCompile(`app\.\w+`).FindAllString(said, -1), " "); got != "app.created app.deleted app.edited app.equal app.extra" {
-		t.Errorf("it reported: %s", said)
+	_, stderr := importJSON(t, n, cli.Conflict, document, "--delete", "--if-rev", revision)
+	if got := strings.Join(regexp.MustCompile(`app\.\w+`).FindAllString(stderr, -1), " "); got != "app.created app.deleted app.edited app.equal app.extra" {
+		t.Errorf("it reported: %s", stderr)
 	}
 	if e, err := n.Get(t.Context(), "app.planned"); err != nil || string(e.Value) != "1" {
 		t.Errorf("a rejected import wrote %q, %v", e.Value, err)

@@ -10,11 +10,11 @@ import (
 )
 
 const (
-	firstProgress = time.Second // after which work is long enough for a line about it
-	nextProgress  = 100 * time.Millisecond
+	progressDelay    = time.Second // shorter operations show no progress
+	progressInterval = 100 * time.Millisecond
 )
 
-// progress shows on a terminal how far long work is, on one line that it overwrites.
+// progress shows the progress of a long operation on a terminal, on one line that it overwrites.
 type progress struct {
 	w     io.Writer // nil if there is no terminal
 	next  time.Time
@@ -30,12 +30,12 @@ func newProgress(w io.Writer) *progress {
 	if !isTerminal(w) {
 		w = nil
 	}
-	return &progress{w: w, next: time.Now().Add(firstProgress)}
+	return &progress{w: w, next: time.Now().Add(progressDelay)}
 }
 
 func (p *progress) show(format string, args ...any) {
 	if now := time.Now(); p.w != nil && now.After(p.next) {
-		p.next, p.shown = now.Add(nextProgress), true
+		p.next, p.shown = now.Add(progressInterval), true
 		fmt.Fprintf(p.w, "\r"+format+"\x1b[K", args...)
 	}
 }

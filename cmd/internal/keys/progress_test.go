@@ -6,14 +6,14 @@ import (
 	"testing/synctest"
 )
 
-// TestProgress: on a terminal long work has one line, which disappears; elsewhere it prints nothing.
+// On a terminal, progress takes one line that is erased at the end. Elsewhere it prints nothing.
 func TestProgress(t *testing.T) { synctest.Test(t, testProgress) }
 
 func testProgress(t *testing.T) {
 	var out bytes.Buffer
 	p := &progress{w: &out}
 	p.show("%d keys", 1)
-	p.show("%d keys", 2) // too soon for the reader's eyes
+	p.show("%d keys", 2) // within progressInterval, so it is not shown
 	p.end()
 	p.end()
 	if want := "\r1 keys\x1b[K\r\x1b[K"; out.String() != want {
@@ -21,7 +21,7 @@ func testProgress(t *testing.T) {
 	}
 	out.Reset()
 	p = newProgress(&out)
-	p.next = p.next.Add(-2 * firstProgress)
+	p.next = p.next.Add(-2 * progressDelay)
 	p.show("%d keys", 1)
 	p.end()
 	if out.Len() > 0 {

@@ -134,16 +134,16 @@ func (f *putFlags) value(ctx context.Context, stdin io.Reader) ([]byte, error) {
 	return value, nil
 }
 
-// readAll reads up to most bytes. If ctx ends first, it leaves the reader alone, which may be a terminal, or the pipe of
-// a program that writes nothing.
-func readAll(ctx context.Context, in io.Reader, most int64) ([]byte, error) {
+// readAll reads up to limit bytes. If ctx ends first, it abandons the read, which cannot be canceled and may block forever
+// on a terminal or an idle pipe.
+func readAll(ctx context.Context, in io.Reader, limit int64) ([]byte, error) {
 	type result struct {
 		data []byte
 		err  error
 	}
 	read := make(chan result, 1)
 	go func() {
-		data, err := io.ReadAll(io.LimitReader(in, most))
+		data, err := io.ReadAll(io.LimitReader(in, limit))
 		read <- result{data, err}
 	}()
 	select {

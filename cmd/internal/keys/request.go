@@ -14,7 +14,7 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-// request has the flags of every command that sends one request.
+// request holds the flags that all commands in this package share.
 type request struct {
 	JSON    bool          `name:"json" help:"Print JSON."`
 	Timeout time.Duration `placeholder:"TIME" default:"10s" help:"Timeout for the whole request, including retries while there is no leader (default: ${default})."`
@@ -38,7 +38,7 @@ func (c ifRevision) options() (all []nats.WriteOption) {
 func (r *request) send(ctx context.Context, name string, stderr io.Writer, do func(*nats.Client) error) int {
 	return connect.Interruptible(ctx, connect.StopTimeout, cli.Failed, func() int {
 		err := r.try(name, stderr, do)
-		refused, ok := errors.AsType[*nats.Error](err)
+		rejection, ok := errors.AsType[*nats.Error](err)
 		switch {
 		case ctx.Err() != nil && !errors.As(err, new(partialError)):
 			fmt.Fprintf(stderr, "%s: interrupted before a reply arrived\n", name)
@@ -46,8 +46,8 @@ func (r *request) send(ctx context.Context, name string, stderr io.Writer, do fu
 		case !ok:
 			return connect.ExitCode(name, err, stderr)
 		}
-		fmt.Fprintf(stderr, "%s: %s\n", name, refused.Description)
-		switch refused.Code {
+		fmt.Fprintf(stderr, "%s: %s\n", name, rejection.Description)
+		switch rejection.Code {
 		case nats.CodeNotFound:
 			return cli.NotFound
 		case nats.CodeConflict:

@@ -10,10 +10,10 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 )
 
-// TestStopWhileReading: a signal ends put and import while their standard input has no end yet.
-func TestStopWhileReading(t *testing.T) {
+// A signal stops put and import while they are blocked on standard input.
+func TestInterruptWhileReadingStdin(t *testing.T) {
 	t.Parallel()
-	mute, err := net.Listen("tcp", "127.0.0.1:0") // a command that does not end would ask this server, and no other
+	mute, err := net.Listen("tcp", "127.0.0.1:0") // if the command fails to stop, it contacts only this listener
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -27,7 +27,7 @@ func TestStopWhileReading(t *testing.T) {
 		}
 		s.Cancel()
 		if code := s.Wait(); code != cli.Failed || !strings.HasSuffix(s.Stderr.String(), ": interrupted\n") {
-			t.Errorf("exit code %d, said %q", code, s.Stderr)
+			t.Errorf("exit code %d, printed %q", code, s.Stderr)
 		}
 	}
 }
