@@ -15,7 +15,7 @@ import (
 	"github.com/watchcast/watchcast/node/internal/kvapi"
 )
 
-// startWeb starts HTTP. Until serveWeb it responds that the node is starting.
+// startWeb starts the HTTP server. Until serveWeb is called, it responds that the node is starting.
 func (n *Node) startWeb() (err error) {
 	n.life.Spawn("startup", n.reportStartup)
 	if n.config.HTTP == Off {
@@ -44,14 +44,15 @@ func (n *Node) startWeb() (err error) {
 	return nil
 }
 
-// serveWeb serves all routes over HTTP, once all parts run.
+// serveWeb serves all routes over HTTP, once all parts are running.
 func (n *Node) serveWeb() error {
-	defer n.startup.done() // not before all routes are served: then /readyz has another reason, or none
+	defer n.startup.done() // last, so that /readyz reports the startup until all routes are served
 	if n.web == nil {
 		return nil
 	}
 	registry := prometheus.NewRegistry()
-	registry.MustRegister(newMetrics(n), n.consensus.Metrics, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	registry.MustRegister(newMetrics(n), n.consensus.Metrics)
+	registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	registry.MustRegister(n.startup.metrics...)
 	n.web.Serve(registry, func(mux *http.ServeMux) http.Handler {
 		n.members.RegisterHTTP(mux, n.members.Ask)

@@ -81,8 +81,8 @@ func (s webKeys) localState(ctx context.Context, stale bool) (backend, error) {
 	return b, err
 }
 
-// state returns what this node has, or without stale the state of the leader, after a check that it includes every
-// acknowledged write.
+// state returns the local state if stale is set. Otherwise it returns the leader's, after confirming that it includes
+// every acknowledged write.
 func (s webKeys) state(ctx context.Context, stale bool) (backend, error) {
 	if err := s.node.members.AwaitCluster(ctx); err != nil {
 		return backend{}, serviceError(err)
@@ -111,18 +111,18 @@ func (s webKeys) Watch(ctx context.Context, pattern string, opts ...fanout.Watch
 	return w, serviceError(err)
 }
 
-const aheadPatience = 2 * time.Second // for a leader to tell its revision, while a watch waits to begin
+const aheadTimeout = 2 * time.Second // for the leader's revision, while a watch waits to start
 
 func (s webKeys) Ahead(ctx context.Context, revision uint64) bool {
 	if revision <= s.node.machine.Revision() {
 		return false
 	}
-	ctx, cancel := context.WithTimeout(ctx, aheadPatience)
+	ctx, cancel := context.WithTimeout(ctx, aheadTimeout)
 	defer cancel()
 	return s.node.linearize(ctx) == nil && revision > s.node.machine.Revision()
 }
 
-// MaxBody returns twice the longest value and 1 MiB more, because the JSON of a batch may need escapes.
+// MaxBody returns twice the largest value and 1 MiB more, because the JSON of a batch may need escapes.
 func (s webKeys) MaxBody() int {
 	cluster, _ := s.node.machine.Cluster()
 	return 2*max(cluster.MaxValueBytes, 1<<20) + 1<<20
@@ -151,7 +151,7 @@ func (s webKeys) Cluster(ctx context.Context) (string, error) {
 	return cluster.ID, nil
 }
 
-// elsewhere converts an error of a request that only the leader can answer.
+// elsewhere converts the error of a request that only the leader can serve.
 func elsewhere(err error) error {
 	if errors.Is(err, ErrNotLeader) {
 		return kvapi.ErrElsewhere
@@ -159,18 +159,18 @@ func elsewhere(err error) error {
 	return serviceError(err)
 }
 
-// askLeader forwards a request about keys to the leader. It does not wait for the answer of one that leads no more: a
-// machine that hangs never closes its connections.
+// askLeader forwards a request about keys to the leader. It stops waiting when the leader changes, because a frozen
+// host never closes its connections.
 func (n *Node) askLeader(r *http.Request) (*http.Response, error) {
 	address, id := n.consensus.Raft.LeaderWithID()
 	if address == "" || id == raft.ServerID(n.config.ID) || n.members.Peers == nil {
-		return nil, ErrNotLeader // the leader has changed meanwhile
+		return nil, ErrNotLeader // the leader has just changed
 	}
 	hostPort, _ := transport.CutAddress(address)
 	under, giveUp := context.WithCancel(r.Context())
 	waiting, answered := context.WithCancel(under)
 	defer answered()
-	var decided atomic.Bool // by the answer, or by another leader
+	var decided atomic.Bool // by the response, or by a change of leader
 	go func() {
 		for range n.members.WatchMembers(waiting) {
 			if _, now := n.consensus.Raft.LeaderWithID(); now != id && decided.CompareAndSwap(false, true) {
@@ -206,7 +206,7 @@ func (n *Node) withKeys(next http.Handler, forward kvapi.Forward) http.Handler {
 	})
 }
 
-// loopbackOnly reports whether an address can be reached only from this machine.
+// loopbackOnly reports whether an address can be reached only from this host.
 func loopbackOnly(hostPort string) bool {
 	host, _, err := net.SplitHostPort(hostPort)
 	return err == nil && loopback(host)

@@ -12,7 +12,7 @@ import (
 type Backend interface {
 	// Write proposes a put or a delete and returns without waiting for the result. Writes take effect in the
 	// order of the calls. If several writes have the same request ID, only the first one takes effect, and
-	// all get its result. The id is empty if there is none.
+	// all get its result. The ID is empty if there is none.
 	Write(o protocol.Operation, requestID string) Pending
 	// Batch is like Write for several operations: either all of them take effect, or none.
 	Batch(operations []protocol.Operation, requestID string) Pending

@@ -16,5 +16,6 @@
 //
 // A Service has one goroutine for writes, one for reads, and one for each open list, up to [MaxListings]. A
 // Replica also has one for each open list, and one for each read that waits for a revision, up to
-// [MaxAwaiting]. Stop waits for all of them.
+// [MaxAwaiting]. Both also have one for each history that waits for its turn in the [Pace]. Stop waits for all
+// of them.
 package service

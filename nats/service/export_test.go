@@ -27,7 +27,7 @@ func (r *responder) Conn() *nats.Conn { return r.conn }
 func (s *Service) WaitingReads() int { return len(s.reads) }
 
 // OpenListings returns how many replies to list and since requests are open.
-func (s *Service) OpenListings() int { return len(s.listings.places) }
+func (s *Service) OpenListings() int { return len(s.listings.slots) }
 
 // Occupy takes every turn until release is called.
 func (p *Pace) Occupy() (release func()) {

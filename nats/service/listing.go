@@ -1,10 +1,14 @@
 package service
 
 import (
+	"cmp"
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -13,6 +17,199 @@ import (
 
 	"github.com/watchcast/watchcast/nats/protocol"
 )
+
+// Limits for the replies to list and since requests.
+const (
+	MaxListings = 64 // open replies of a service; further requests get CodeBusy
+	// MaxHeldBytes is how much memory a reply may retain for values that the store has since replaced. A reply that
+	// retains more ends after [protocol.ListingTime].
+	MaxHeldBytes = 256 << 20
+)
+
+// listings manages the open replies of a service to list and since requests, and the states of
+// interrupted lists.
+//
+// Chunks are sent as fast as the client acknowledges them, so little data queues up in the NATS server or the
+// connection of a slow client. A reply fails if no acknowledgement arrives for ackTime. Each reply has its own
+// goroutine.
+type listings struct {
+	*responder
+	slots   chan struct{} // semaphore for open replies
+	ackTime time.Duration
+	cluster func() string // nil if it is not known
+	cache   *listCache    // nil for the leader's lists, in which a renewal changes a TTL without changing the revision
+
+	prefix string // of acknowledgement subjects: kv.ack.<service instance ID>.
+
+	mu   sync.Mutex
+	open map[string]*listing // by a random ID, which is part of the acknowledgement subjects
+	kept []*keptState        // oldest first
+}
+
+func newListings(r *responder, o Options) *listings {
+	return &listings{
+		responder: r,
+		slots:     make(chan struct{}, MaxListings),
+		ackTime:   cmp.Or(o.AckTime, protocol.AckTime),
+		cluster:   o.Cluster,
+		open:      make(map[string]*listing),
+	}
+}
+
+// subscribe subscribes to acknowledgements. Call it after micro.AddService, which assigns the instance ID, and before
+// adding endpoints.
+func (l *listings) subscribe() error {
+	l.prefix = l.subjects.KV + ".ack." + l.micro.Info().ID + "."
+	sub, err := l.conn.Subscribe(l.prefix+"*.*", l.acknowledge)
+	if err != nil {
+		return fmt.Errorf("nats: subscribe to acknowledgements: %w", err)
+	}
+	l.extra = append(l.extra, sub)
+	return nil
+}
+
+// admit takes a slot for an open reply, which release frees.
+func (l *listings) admit() error {
+	select {
+	case l.slots <- struct{}{}:
+		return nil
+	default:
+		return &protocol.Error{Code: protocol.CodeBusy, Description: fmt.Sprintf("%d lists are open; retry later", cap(l.slots))}
+	}
+}
+
+// admitSoon is like admit, but waits for a slot. It gives up before the client would retry, because both requests
+// would then be served.
+func (l *listings) admitSoon(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, AwaitTime/2)
+	defer cancel()
+	select {
+	case l.slots <- struct{}{}:
+		return nil
+	case <-ctx.Done():
+		return l.admit()
+	}
+}
+
+func (l *listings) release() { <-l.slots }
+
+// window returns how many bytes of a reply may be unacknowledged. It shrinks when many replies are open: they keep the
+// connections busy anyway, and writes and events would queue behind their chunks.
+func (l *listings) window() int {
+	const allReplies = MaxListings * 4 * protocol.ChunkBytes
+	return min(allReplies/max(len(l.slots), 1), protocol.MaxOpenBytes)
+}
+
+// acknowledge handles an acknowledgement. It ignores late ones, and those for chunks that were
+// not sent yet. With [protocol.AckEnough] the client ends the reply.
+func (l *listings) acknowledge(m *nats.Msg) {
+	id, number, _ := strings.Cut(strings.TrimPrefix(m.Subject, l.prefix), ".")
+	n, err := strconv.ParseUint(number, 10, 64)
+	l.mu.Lock()
+	reply := l.open[id]
+	l.mu.Unlock()
+	if err != nil || reply == nil || n > reply.sent.Load() {
+		return
+	}
+	if string(m.Data) == protocol.AckEnough {
+		reply.cancel(errEnough)
+		return
+	}
+	if n <= reply.acked.Load() {
+		return
+	}
+	reply.acked.Store(n)
+	select {
+	case reply.ackSignal <- struct{}{}:
+	default:
+	}
+}
+
+// serve opens a list and sends it, or replies with an error. It returns when the reply is complete or ctx is done.
+func (l *listings) serve(ctx context.Context, b Lister, q *listingRequest) {
+	err := l.send(ctx, b, q)
+	if err == nil || errors.Is(err, errEnough) {
+		return
+	}
+	if ctx.Err() != nil {
+		err = l.errStopped
+	}
+	l.fail(q.caller, err)
+}
+
+// replyWithRevision sends the state's revision, as a single chunk without entries.
+func (l *listings) replyWithRevision(c caller, b Lister) {
+	revision, err := b.Stands()
+	if err != nil {
+		l.fail(c, err)
+		return
+	}
+	l.responder.send(c, l.header(c, protocol.Chunk{Revision: revision, Number: 1, Last: true}), nil)
+}
+
+// header returns the headers of a chunk for a caller.
+func (l *listings) header(to caller, chunk protocol.Chunk) nats.Header {
+	if to.wantsCluster && chunk.Number == 1 && l.cluster != nil {
+		chunk.Cluster = l.cluster()
+	}
+	return chunk.Header()
+}
+
+// chunks returns the source of a reply's chunks.
+func (l *listings) chunks(b Lister, q *listingRequest, state Listing) chunkSource {
+	format := chunkFormat{encoding: q.encoding, limit: chunkLimit(l.conn.MaxPayload())}
+	if l.cache != nil && q.list && q.after == "" && state.After != nil {
+		return &cachedChunks{cache: l.cache, backend: b, filter: q.filter, key: listKey{q.patterns, format}, state: state}
+	}
+	return &chunker{chunkFormat: format, entries: state.Next}
+}
+
+// send opens a list and sends it. If the list is interrupted, its state is kept so that it can
+// be resumed.
+func (l *listings) send(ctx context.Context, b Lister, q *listingRequest) error {
+	state, err := q.open(b, l)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	reply := &listing{
+		owner:     l,
+		caller:    q.caller,
+		id:        rand.Text(),
+		state:     state,
+		chunks:    l.chunks(b, q, state),
+		cancel:    cancel,
+		ackSignal: make(chan struct{}, 1),
+	}
+	l.mu.Lock()
+	l.open[reply.id] = reply
+	l.mu.Unlock()
+	defer func() {
+		l.mu.Lock()
+		delete(l.open, reply.id)
+		l.mu.Unlock()
+	}()
+	if err = reply.run(ctx); err != nil && ctx.Err() == nil && !state.heldTooLong() {
+		l.keep(state)
+	}
+	return err
+}
+
+func (q *listingRequest) open(b Lister, l *listings) (Listing, error) {
+	switch {
+	case q.after != "":
+		return l.resume(b, q)
+	case q.list:
+		return b.List(q.filter)
+	case q.revisionOnly():
+		revision, err := b.Stands()
+		return Listing{Revision: revision, Next: func() (protocol.Change, bool) { return protocol.Change{}, false }}, err
+	case q.history:
+		return historySince(b, q.filter, *q.since)
+	}
+	return b.Since(q.filter, *q.since)
+}
 
 // listing is the reply to a list or since request while it is being sent.
 type listing struct {
@@ -95,8 +292,8 @@ func (reply *listing) await(ctx context.Context, size int) error {
 	return nil
 }
 
-// room reports whether a chunk of the given size may be sent. An acknowledgement covers all
-// earlier chunks, too, because acknowledgements may be lost.
+// room reports whether a chunk of the given size may be sent. Acknowledgements can be lost, so each also covers all
+// earlier chunks.
 func (reply *listing) room(size int) bool {
 	for acked := reply.acked.Load(); reply.settled < acked; reply.settled++ {
 		reply.bytes -= reply.pending[0]
@@ -125,4 +322,152 @@ func (reply *listing) send(c chunk) error {
 		return &protocol.Error{Code: protocol.CodeUnavailable, Description: fmt.Sprintf("chunk %d could not be sent; retry", n)}
 	}
 	return nil
+}
+
+// chunk is the payload of one message of a reply.
+type chunk struct {
+	data     []byte
+	encoding protocol.Encoding
+	lastKey  string
+	more     bool // it is not the last chunk
+	hasTTL   bool // an entry has a remaining TTL, so the chunk must not be cached
+}
+
+// chunkFormat is what the chunks of a reply depend on, besides its entries.
+type chunkFormat struct {
+	encoding protocol.Encoding // Text or Binary
+	limit    int               // bytes; a chunk with a single entry may be larger
+}
+
+// chunkOverhead is an upper bound for the size of a chunk's headers.
+const chunkOverhead = 512
+
+// chunkLimit returns the size of chunks for a NATS server that accepts messages of maxPayload bytes. That server
+// reads at most 64 KiB at a time, and has to copy a message that does not fit, so there is room for the control line.
+func chunkLimit(maxPayload int64) int {
+	return min(protocol.ChunkBytes-2<<10, int(maxPayload)-chunkOverhead)
+}
+
+// chunkSource returns the chunks of a reply one by one. The data of a chunk is valid until the next call.
+type chunkSource interface {
+	// ready returns the next chunk if it needs no encoding.
+	ready() (chunk, bool)
+	// encode returns the next chunk in any case.
+	encode() chunk
+}
+
+// chunker is a [chunkSource] that encodes every chunk.
+type chunker struct {
+	chunkFormat
+	entries func() (protocol.Change, bool)
+
+	begun bool
+	entry protocol.Change // the next one to encode
+	more  bool            // entry is valid
+	buf   []byte
+}
+
+func (c *chunker) advance() {
+	c.entry, c.more = c.entries()
+	if c.entry.TTL > 0 {
+		c.entry.TTL = shownTTL(c.entry.TTL)
+	}
+}
+
+func (c *chunker) ready() (chunk, bool) { return chunk{}, false }
+
+func (c *chunker) encode() (out chunk) {
+	if !c.begun {
+		c.begun = true
+		c.advance()
+	}
+	appendEntry := protocol.AppendChange
+	if c.encoding == protocol.Binary {
+		appendEntry = protocol.AppendBinaryChange
+	}
+	for c.buf = c.buf[:0]; c.more; c.advance() {
+		n := len(c.buf)
+		if c.buf = appendEntry(c.buf, c.entry); n > 0 && len(c.buf) > c.limit {
+			c.buf = c.buf[:n]
+			break
+		}
+		out.lastKey, out.hasTTL = c.entry.Key, out.hasTTL || c.entry.TTL > 0
+	}
+	out.data, out.encoding, out.more = c.buf, c.encoding, c.more
+	return out
+}
+
+var errEnough = errors.New("nats: the client needs no more entries")
+
+// keptState is the state of an interrupted list.
+type keptState struct {
+	Listing
+	end *time.Timer // calls drop
+}
+
+// keep keeps the state of an interrupted list for [protocol.ListingTime], so that the list can
+// be resumed.
+func (l *listings) keep(state Listing) {
+	if state.After == nil {
+		return
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	left := &keptState{Listing: state}
+	left.end = time.AfterFunc(protocol.ListingTime, func() { l.drop(left) })
+	if l.kept = append(l.kept, left); len(l.kept) > MaxListings {
+		l.kept[0].end.Stop()
+		l.kept = slices.Delete(l.kept, 0, 1)
+	}
+}
+
+func (l *listings) drop(left *keptState) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.kept = slices.DeleteFunc(l.kept, func(other *keptState) bool { return other == left })
+}
+
+// dropKept drops the states of all interrupted lists.
+func (l *listings) dropKept() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, left := range l.kept {
+		left.end.Stop()
+	}
+	l.kept = nil
+}
+
+// resume returns the rest of an interrupted list: from the same state if that is still there,
+// otherwise from the current one.
+func (l *listings) resume(b Lister, q *listingRequest) (Listing, error) {
+	state := l.keptAt(q.at)
+	if state.After == nil {
+		var err error
+		if state, err = b.List(q.filter); err != nil {
+			return Listing{}, err
+		}
+	}
+	if state.After == nil {
+		return Listing{}, &protocol.Error{Code: protocol.CodeBadRequest, Description: "this list cannot be resumed; omit " + protocol.HeaderAfter}
+	}
+	state.Next = state.After(q.filter, q.after)
+	return state, nil
+}
+
+// keptAt returns the state at a revision if an open or interrupted list still has it, or else a
+// zero Listing.
+func (l *listings) keptAt(revision uint64) Listing {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, reply := range l.open {
+		if reply.state.Revision == revision && reply.state.After != nil && !reply.state.heldTooLong() {
+			return reply.state
+		}
+	}
+	for _, left := range l.kept {
+		if left.Revision == revision && !left.heldTooLong() {
+			return left.Listing
+		}
+	}
+	return Listing{}
 }

@@ -208,9 +208,9 @@ func TestAcknowledgements(t *testing.T) {
 	}
 }
 
-// TestListingsShareAProof checks that one proof of leadership is enough for all waiting lists
+// TestListingsShareALeadershipCheck checks that one proof of leadership is enough for all waiting lists
 // and other reads.
-func TestListingsShareAProof(t *testing.T) {
+func TestListingsShareALeadershipCheck(t *testing.T) {
 	t.Parallel()
 	backend := kvtest.NewBackend()
 	backend.Proof = make(chan error)
@@ -242,9 +242,9 @@ func TestListingsShareAProof(t *testing.T) {
 	}
 }
 
-// TestListingWithoutProof checks that a list is refused if the node cannot prove its leadership,
+// TestListingWithoutLeadership checks that a list is rejected if the node cannot prove its leadership,
 // and that the request does not keep its place.
-func TestListingWithoutProof(t *testing.T) {
+func TestListingWithoutLeadership(t *testing.T) {
 	t.Parallel()
 	backend := kvtest.NewBackend()
 	backend.Proof = make(chan error, 1)
@@ -261,7 +261,7 @@ func TestListingWithoutProof(t *testing.T) {
 	}
 }
 
-// TestListingIsTooLargeForTheBroker checks the error for an entry that exceeds the broker's
+// TestListingIsTooLargeForTheBroker checks the error for an entry that exceeds the NATS server's
 // maximum payload.
 func TestListingIsTooLargeForTheBroker(t *testing.T) {
 	t.Parallel()
@@ -340,8 +340,8 @@ func TestReplicaListings(t *testing.T) {
 	}
 }
 
-// TestClusterOfAnAnswer: whoever asks for the cluster gets its id, in the first chunk.
-func TestClusterOfAnAnswer(t *testing.T) {
+// TestReplyIncludesClusterID: a client that asks for the cluster gets its ID, in the first chunk.
+func TestReplyIncludesClusterID(t *testing.T) {
 	t.Parallel()
 	k := kvtest.StartWith(t, kvtest.NewBackend(), service.Options{Cluster: func() string { return "c1" }})
 	for _, op := range []string{"kv.list", "kv.since"} {
@@ -363,7 +363,7 @@ func TestClusterOfAnAnswer(t *testing.T) {
 	}
 }
 
-// historian is a backend with an empty history for every key.
+// historian is a backend with an empty history forevery key.
 type historian struct {
 	*kvtest.ReplicaBackend
 	service.Historian
@@ -415,4 +415,188 @@ func TestBulkReadsOverNATSShareOneLimit(t *testing.T) {
 		}
 		wait.Eventually(t, c.name+" has had its turns", func() bool { return pace.Readers() == 0 })
 	}
+}
+
+// TestListingsAreBounded checks the limits for the number of open lists and for the time without
+// an acknowledgement.
+func TestListingsAreBounded(t *testing.T) {
+	t.Parallel()
+	backend := kvtest.NewBackend()
+	k := kvtest.Start(t, backend)
+	backend.Fill(2000, 1000)
+	var open []*kvtest.ListReader
+	for i := range service.MaxListings {
+		reader := k.Ask([]string{"kv.list", "kv.since"}[i%2], "", map[bool]nats.Header{true: since("0")}[i%2 == 1])
+		if _, _, failure := reader.Next(); failure != nil {
+			t.Fatalf("listing %d: %v", i, failure)
+		}
+		open = append(open, reader)
+	}
+	for _, reader := range []*kvtest.ListReader{k.Ask("kv.list", "", nil), k.Ask("kv.since", "", since("0"))} {
+		if failure := reader.All(); failure == nil || failure.Code != protocol.CodeBusy {
+			t.Errorf("one list too many: %v, want 429", failure)
+		}
+	}
+	// A request for the revision alone needs no place.
+	if failure := k.Ask("kv.since", "", nil).All(); failure != nil {
+		t.Error(failure)
+	}
+	if failure := open[0].All(); failure != nil {
+		t.Fatal(failure)
+	}
+	wait.Eventually(t, "the place of the list is free", func() bool { return k.Service.OpenListings() < service.MaxListings })
+	if failure := k.Ask("kv.list", "", nil).All(); failure != nil {
+		t.Error(failure)
+	}
+}
+
+// TestListingEndsWithItsService checks that Stop ends all open lists with an error and waits
+// for them.
+func TestListingEndsWithItsService(t *testing.T) {
+	backend := kvtest.NewBackend()
+	k := kvtest.Start(t, backend)
+	b := kvtest.NewReplicaBackend()
+	b.Backend = backend
+	r := kvtest.StartReplica(t, k.Broker, b)
+	backend.Fill(2000, 1000)
+	var open []*kvtest.ListReader
+	for _, subject := range []string{"kv.list", "kv.stale.list"} {
+		for range 3 {
+			reader := k.Ask(subject, "", nil)
+			for range protocol.MaxOpenChunks {
+				if _, _, failure := reader.Next(); failure != nil {
+					t.Fatal(failure)
+				}
+			}
+			open = append(open, reader)
+		}
+	}
+	waiting := k.Ask("kv.stale.list", "", nats.Header{protocol.HeaderMinRev: {"1000000"}})
+	natstest.Receive(t, k.Ctx, "the list waits for its revision", b.Waiting)
+	k.Service.Stop()
+	r.Stop()
+	if natstest.GoroutineIn("service.(*listings)", "service.(*listing)") {
+		t.Error("Stop returned before its listings ended")
+	}
+	for i, reader := range append(open, waiting) {
+		if _, _, failure := reader.Next(); failure == nil || failure.Code != protocol.CodeUnavailable || !strings.HasPrefix(failure.Description, "this node ") {
+			t.Errorf("listing %d ends with %v", i, failure)
+		}
+	}
+}
+
+// TestListingAfterStop checks that requests are rejected if the subscription delivers them only
+// after Stop was called.
+func TestListingAfterStop(t *testing.T) {
+	t.Parallel()
+	for subject, begin := range map[string]func(*testing.T, *kvtest.KV) stopping{
+		"kv.list": func(_ *testing.T, k *kvtest.KV) stopping { return k.Service },
+		"kv.stale.list": func(t *testing.T, k *kvtest.KV) stopping {
+			return kvtest.StartReplica(t, k.Broker, kvtest.NewReplicaBackend())
+		},
+	} {
+		t.Run(subject, func(t *testing.T) {
+			for range 10 { // the handler may get the lock several times before Stop does, and process all requests
+				k := kvtest.Start(t, kvtest.NewBackend())
+				if tooLate(k, begin(t, k), subject) > 0 {
+					return
+				}
+			}
+			t.Error("ten times, all requests were processed before the service stopped")
+		})
+	}
+}
+
+// stopping is a service that can be stopped while its handlers wait.
+type stopping interface {
+	Hold() (release func())
+	Left() bool
+	Conn() *nats.Conn
+	Stop()
+}
+
+// tooLate stops s while requests wait for its handlers, and returns how many of them it rejects.
+func tooLate(k *kvtest.KV, s stopping, subject string) (refused int) {
+	k.T.Helper()
+	release := s.Hold()
+	var asked []*kvtest.ListReader
+	for range service.MaxListings {
+		asked = append(asked, k.Ask(subject, "", nil))
+	}
+	natstest.Flush(k.T, k.Ctx, k.Client)
+	natstest.Flush(k.T, k.Ctx, s.Conn()) // all requests have arrived
+	stopped := make(chan struct{})
+	go func() {
+		defer close(stopped)
+		s.Stop()
+	}()
+	wait.Eventually(k.T, "the service is stopping", s.Left)
+	release()
+	natstest.Receive(k.T, k.Ctx, "Stop returns", stopped)
+	for _, reader := range asked {
+		switch failure := reader.All(); {
+		case failure == nil:
+		case failure.Code != protocol.CodeUnavailable:
+			k.T.Errorf("%s: %v, want 503", subject, failure)
+		default:
+			refused++
+		}
+	}
+	return refused
+}
+
+// TestResumeList checks that a list can be resumed after any key: from the same state while
+// that is kept, and otherwise from the current one.
+func TestResumeList(t *testing.T) {
+	t.Parallel()
+	backend := kvtest.NewBackend()
+	k := kvtest.StartWith(t, backend, service.Options{AckTime: 100 * time.Millisecond})
+	backend.Fill(2000, 1000)
+	first := k.Ask("kv.list", "", nil)
+	if _, _, failure := first.Next(); failure != nil {
+		t.Fatal(failure)
+	}
+	k.WaitInterrupted()
+	backend.Write(protocol.Operation{Key: "k.001998", Delete: true}, "")
+	backend.Write(protocol.Operation{Key: "z é%", Value: []byte("new")}, "")
+
+	rest := func(after, at string) *kvtest.ListReader {
+		t.Helper()
+		reader := k.Ask("kv.list", "", nats.Header{protocol.HeaderAfter: {after}, protocol.HeaderAt: {at}})
+		if failure := reader.All(); failure != nil {
+			t.Fatal(failure)
+		}
+		return reader
+	}
+	if same := rest("k.001997", fmt.Sprint(first.Revision)); same.Revision != first.Revision || len(same.Changes) != 2 || same.Changes[0].Key != "k.001998" {
+		t.Errorf("with the state kept: %d keys at revision %d; want 2 at %d", len(same.Changes), same.Revision, first.Revision)
+	}
+	k.Restart()
+	if now := rest("k.001997", fmt.Sprint(first.Revision)); now.Revision != first.Revision+2 || len(now.Changes) != 2 || now.Changes[0].Key != "k.001999" {
+		t.Errorf("with the state dropped: keys %q at revision %d", now.Keys(), now.Revision)
+	}
+	if end := rest("z%20%C3%A9%25", "0"); len(end.Changes) != 0 {
+		t.Errorf("after the last key: %q, want none", end.Keys())
+	}
+	for name, value := range map[string]string{protocol.HeaderAfter: "%zz", protocol.HeaderAt: "7"} {
+		if failure := k.Ask("kv.list", "", nats.Header{name: {value}}).All(); failure == nil || failure.Code != protocol.CodeBadRequest {
+			t.Errorf("%s is %s: %v", name, value, failure)
+		}
+	}
+}
+
+// TestClientCanEndAList checks that a client can end a list, which otherwise waits for acknowledgements.
+func TestClientCanEndAList(t *testing.T) {
+	t.Parallel()
+	backend := kvtest.NewBackend()
+	k := kvtest.StartWith(t, backend, service.Options{AckTime: time.Hour})
+	backend.Fill(2000, 1000)
+	first, _, failure := k.Ask("kv.list", "", nil).Next()
+	if failure != nil {
+		t.Fatal(failure)
+	}
+	if err := k.Client.Publish(first.Reply, []byte("enough")); err != nil {
+		t.Fatal(err)
+	}
+	wait.Eventually(t, "the place of the list is free", func() bool { return k.Service.OpenListings() == 0 })
 }

@@ -35,14 +35,14 @@ type ReplicaBackend interface {
 // one queue group, so any of them may receive a request, and requests are served even without a leader. A
 // request that was sent to a node that crashes is lost.
 //
-// A get is served on the goroutine of its subscription. If it has to wait for a revision, it gets its own
-// goroutine until then, so does each list. The number of these goroutines is limited.
+// A get is served on its subscription's goroutine. Lists, histories and gets that wait for a revision each get their
+// own, up to a limit.
 type Replica struct {
 	responder
 	backend ReplicaBackend
 	ctx     context.Context // canceled by Stop
 	cancel  context.CancelFunc
-	places  chan struct{} // semaphore for reads that wait for a revision
+	slots   chan struct{} // semaphore for reads that wait for a revision
 	wg      sync.WaitGroup
 
 	listings *listings
@@ -61,7 +61,7 @@ func StartReplica(b ReplicaBackend, o Options) (*Replica, error) {
 	if err != nil {
 		return nil, err
 	}
-	r := &Replica{responder: answers, backend: b, places: make(chan struct{}, MaxAwaiting)}
+	r := &Replica{responder: answers, backend: b, slots: make(chan struct{}, MaxAwaiting)}
 	r.ctx, r.cancel = context.WithCancel(context.Background())
 	r.listings = newListings(&r.responder, o)
 	r.listings.cache = new(listCache)
@@ -115,28 +115,28 @@ func (r *Replica) Stop() {
 func (r *Replica) get(req micro.Request) {
 	key, err := r.key(req, staleGet)
 	if err != nil {
-		r.refuse(req, err)
+		r.reject(req, err)
 		return
 	}
 	h, err := headersOf(req, protocol.HeaderMinRev, protocol.HeaderAtRev, protocol.HeaderHistory)
 	if err != nil {
-		r.refuse(req, err)
+		r.reject(req, err)
 		return
 	}
 	q, err := h.lookup(key)
 	if err != nil {
-		r.refuse(req, err)
+		r.reject(req, err)
 		return
 	}
 	least, err := h.minimum()
 	if err != nil {
-		r.refuse(req, err)
+		r.reject(req, err)
 		return
 	}
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	if r.stopped {
-		r.refuse(req, errLeaving)
+		r.reject(req, errLeaving)
 		return
 	}
 	if r.has(least) && !q.history {
@@ -144,23 +144,23 @@ func (r *Replica) get(req micro.Request) {
 		return
 	}
 	if err := r.admitWaiting(); err != nil {
-		r.refuse(req, err)
+		r.reject(req, err)
 		return
 	}
 	c := callerOf(req)
 	r.wg.Go(func() {
-		defer func() { <-r.places }()
+		defer func() { <-r.slots }()
 		r.await(c, q, least)
 	})
 }
 
-// admitWaiting takes one of the places for reads that wait for a revision.
+// admitWaiting takes one of the slots for reads that wait for a revision.
 func (r *Replica) admitWaiting() error {
 	select {
-	case r.places <- struct{}{}:
+	case r.slots <- struct{}{}:
 		return nil
 	default:
-		return &protocol.Error{Code: protocol.CodeBusy, Description: fmt.Sprintf("%d reads are waiting for a revision; retry later", cap(r.places))}
+		return &protocol.Error{Code: protocol.CodeBusy, Description: fmt.Sprintf("%d reads are waiting for a revision; retry later", cap(r.slots))}
 	}
 }
 
@@ -202,4 +202,56 @@ func (r *Replica) awaitState(ctx context.Context, least minimum) error {
 		return &protocol.Error{Code: protocol.CodeUnavailable, Description: late}
 	}
 	return err
+}
+
+func (r *Replica) list(req micro.Request) { r.listing(req, "stale.list", true) }
+
+func (r *Replica) since(req micro.Request) { r.listing(req, "stale.since", false) }
+
+func (r *Replica) listing(req micro.Request, op string, list bool) {
+	q, err := r.parseListing(req, op, list, protocol.HeaderMinRev)
+	if err != nil {
+		r.reject(req, err)
+		return
+	}
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	if r.stopped {
+		r.reject(req, errLeaving)
+		return
+	}
+	if r.has(q.least) {
+		if q.revisionOnly() {
+			r.listings.replyWithRevision(q.caller, r.backend)
+			return
+		}
+		if err := r.listings.admit(); err != nil {
+			r.reject(req, err)
+			return
+		}
+		r.wg.Go(func() {
+			defer r.listings.release()
+			r.listings.serve(r.ctx, r.backend, &q)
+		})
+		return
+	}
+	// A request needs no slot among the open lists while it waits for the state, so many clients can check for missed
+	// changes simultaneously, even if the leader is far away.
+	if err := r.admitWaiting(); err != nil {
+		r.reject(req, err)
+		return
+	}
+	r.wg.Go(func() {
+		err := r.awaitState(r.ctx, q.least)
+		if err == nil {
+			err = r.listings.admitSoon(r.ctx)
+		}
+		<-r.slots
+		if err != nil {
+			r.fail(q.caller, err)
+			return
+		}
+		defer r.listings.release()
+		r.listings.serve(r.ctx, r.backend, &q)
+	})
 }

@@ -69,8 +69,8 @@ func TestReplicaReads(t *testing.T) {
 	}
 }
 
-// TestReplicaAwaits checks that a read of a later revision is answered when the state has
-// reached it, or refused after some time. Other reads must not wait for it, and the number of
+// TestReplicaAwaits checks that a read of a later revision is served when the state has
+// reached it, or rejected after some time. Other reads must not wait for it, and the number of
 // waiting reads is limited.
 func TestReplicaAwaits(t *testing.T) {
 	t.Parallel()
@@ -123,8 +123,8 @@ func TestReplicaAwaits(t *testing.T) {
 	}
 }
 
-// TestReplicasShareRequests checks that exactly one of several replicas answers a request, and
-// that the last one left answers all.
+// TestReplicasShareRequests checks that exactly one of several replicas serves a request, and
+// that the last one left serves all.
 func TestReplicasShareRequests(t *testing.T) {
 	t.Parallel()
 	k := kvtest.Start(t, kvtest.NewBackend())
@@ -150,8 +150,8 @@ func TestReplicasShareRequests(t *testing.T) {
 	}
 }
 
-// TestReplicaAwaitsForMany: requests that wait for a revision take no places of open lists, so many clients
-// can ask at once what they have missed.
+// TestReplicaAwaitsForMany: requests that wait for a revision take no slots of open lists, so many clients
+// can ask simultaneously what they have missed.
 func TestReplicaAwaitsForMany(t *testing.T) {
 	t.Parallel()
 	const requests = service.MaxAwaiting

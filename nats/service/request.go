@@ -1,13 +1,18 @@
 package service
 
 import (
+	"cmp"
 	"fmt"
+	"net/url"
+	"reflect"
 	"slices"
 	"strconv"
 	"strings"
 
+	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/micro"
 
+	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -18,9 +23,9 @@ const requestHeaders = "Kv-"
 // package protocol.
 type headers map[string][]string
 
-// headersOf returns those headers of a request that are known, comparing names without case. It
-// refuses a request whose headers could not be parsed, and one with an unknown header that the
-// client may rely on: otherwise a condition could be ignored.
+// headersOf returns a request's known headers, ignoring the case of their names. It rejects a request whose headers
+// cannot be parsed, or that has an unknown header on which the client may rely, because a condition could otherwise be
+// ignored.
 func headersOf(req micro.Request, known ...string) (headers, error) {
 	if brokenHeaders(req) {
 		return nil, &protocol.Error{Code: protocol.CodeBadRequest, Description: "the headers cannot be parsed; write one per line as a name, a colon, a space and a value"}
@@ -100,8 +105,7 @@ func (h headers) minimum() (m minimum, err error) {
 	return m, err
 }
 
-// operation returns a write with the condition and time to live from the headers. The caller
-// adds key and value.
+// operation returns a write with the condition and TTL from the headers. The caller adds the key and value.
 func (h headers) operation() (o protocol.Operation, err error) {
 	if o.IfRevision, err = h.revision(protocol.HeaderIfRev, "0 for a key that must not exist"); err != nil {
 		return protocol.Operation{}, err
@@ -116,7 +120,7 @@ func (h headers) operation() (o protocol.Operation, err error) {
 	return o, err
 }
 
-// requestID returns the request id, or "" if there is none. The backend checks its length.
+// requestID returns the request ID, or "" if there is none. The backend checks its length.
 func (h headers) requestID() (id string, err error) {
 	err = h.read(protocol.HeaderRequestID, "ID, and reuse it when you retry the request", func(value string) bool {
 		id = value
@@ -124,3 +128,236 @@ func (h headers) requestID() (id string, err error) {
 	})
 	return id, err
 }
+
+// streamHeaders are the headers that instruct a JetStream stream, each with its equivalent here, if any. Other NATS
+// headers are accepted: client libraries add some automatically (Nats-Msg-Id, tracing), and others only describe a
+// message's origin.
+var streamHeaders = []struct{ prefix, here string }{
+	{"Nats-TTL", protocol.HeaderTTL},
+	{"Nats-Expected-", protocol.HeaderIfRev},
+	{"Nats-Rollup", ""},
+	{"Nats-Incr", ""},
+	{"Nats-Schedule", ""},
+	{"Nats-Batch-", ""},
+}
+
+// checkUnknownHeader returns an error if a client may rely on a header that the operation does not support: a
+// JetStream header, or a misspelled one of ours. known lists the supported headers.
+func checkUnknownHeader(name string, known []string) error {
+	for _, s := range streamHeaders {
+		if !hasPrefixFold(name, s.prefix) {
+			continue
+		}
+		advice := "omit it"
+		if slices.Contains(known, s.here) {
+			advice = "use " + s.here
+		}
+		return &protocol.Error{Code: protocol.CodeBadRequest, Description: fmt.Sprintf("header %q is for JetStream and has no effect here; %s", name, advice)}
+	}
+	if !looksLikeOurs(name) {
+		return nil
+	}
+	advice := "omit it"
+	if len(known) > 0 {
+		advice = "it accepts " + strings.Join(known, ", ")
+	}
+	return &protocol.Error{Code: protocol.CodeBadRequest, Description: fmt.Sprintf("header %q is not supported by this operation; %s", name, advice)}
+}
+
+// looksLikeOurs reports whether a header was probably meant for this service. That is the case
+// if its letters begin with "kv", with any other characters between them, or if they are those
+// of Kv-If-Rev or Kv-TTL without the prefix.
+func looksLikeOurs(name string) bool {
+	letters := lettersOf(name)
+	if hasPrefixFold(name, requestHeaders) || strings.HasPrefix(letters, "kv") && letters != "kv" {
+		return true
+	}
+	return letters != "" && (letters == lettersOf(protocol.HeaderIfRev)[len("kv"):] || letters == lettersOf(protocol.HeaderTTL)[len("kv"):])
+}
+
+// hasPrefixFold reports whether name begins with prefix, ignoring case and leading white space.
+func hasPrefixFold(name, prefix string) bool {
+	name = strings.TrimSpace(name)
+	return len(name) >= len(prefix) && strings.EqualFold(name[:len(prefix)], prefix)
+}
+
+// lettersOf returns the ASCII letters of name, in lower case.
+func lettersOf(name string) string {
+	return strings.Map(func(r rune) rune {
+		switch {
+		case 'a' <= r && r <= 'z':
+			return r
+		case 'A' <= r && r <= 'Z':
+			return r - 'A' + 'a'
+		}
+		return -1
+	}, name)
+}
+
+// The client library trims the spaces before a header's value, so a request's header block can be larger than the
+// parsed headers even if none is missing. A difference of tolerance bytes is accepted, because the shortest header
+// that an empty line could hide, "Kv-TTL:1" and a line feed, is larger. Conversely, each parsed line may have been
+// perLine bytes shorter than assumed, if it had no space and no carriage return.
+//
+// A hidden line therefore goes unnoticed if many lines before it are that short, or if the first line has a status. No
+// known client library sends such a request by mistake: those for Go, C, Python and Rust write the space and the
+// carriage return, and the Java one rejects line feeds in values.
+const tolerance, perLine = 8, 2
+
+// brokenHeaders reports whether some of a request's headers could not be parsed.
+//
+// If a header line is malformed, the client library delivers the message without headers, and after an empty line it
+// drops the remaining headers. Either way, a write would be applied without its condition. Only the message's size
+// reveals this, and package micro does not expose it, so messageOf gets the message by reflection. If package micro
+// changes its type, every request without headers is rejected, and tests fail.
+func brokenHeaders(req micro.Request) bool {
+	h := req.Headers()
+	m := messageOf(req)
+	if m == nil {
+		return h == nil
+	}
+	block := m.Size() - len(m.Subject) - len(m.Reply) - len(m.Data)
+	if h == nil {
+		return block > 0
+	}
+	more := tolerance
+	for name, values := range h {
+		for _, value := range values {
+			block -= len(name) + len(": ") + len(value) + len("\r\n")
+			more -= perLine
+		}
+	}
+	return block > len("NATS/1.0\r\n\r\n")+max(more, 0)
+}
+
+// messageOf returns the message of a request, or nil if package micro has changed the type of
+// its requests.
+func messageOf(req micro.Request) *nats.Msg {
+	v := reflect.Indirect(reflect.ValueOf(req))
+	if v.Kind() != reflect.Struct {
+		return nil
+	}
+	field := v.FieldByName("msg")
+	if !field.IsValid() || field.Type() != reflect.TypeFor[*nats.Msg]() {
+		return nil
+	}
+	return (*nats.Msg)(field.UnsafePointer())
+}
+
+// resumePoint returns the last key that the client has received and the revision of the
+// interrupted list. Without the headers for that it returns an empty key.
+func (h headers) resumePoint() (after string, at uint64, err error) {
+	err = h.read(protocol.HeaderAfter, "percent-encoded key, the last one you received", func(value string) bool {
+		var err error
+		after, err = url.PathUnescape(value)
+		return err == nil && fanout.CheckKey(after) == nil
+	})
+	if err != nil {
+		return "", 0, err
+	}
+	revision, err := h.revision(protocol.HeaderAt, "that of the list you are resuming")
+	if revision != nil {
+		at = *revision
+	}
+	if err == nil && revision != nil && after == "" {
+		err = &protocol.Error{Code: protocol.CodeBadRequest, Description: "" + protocol.HeaderAt + " is set without " + protocol.HeaderAfter + "; set both or neither"}
+	}
+	return after, at, err
+}
+
+const everyKey = ">"
+
+// listingRequest is a list or since request.
+type listingRequest struct {
+	caller
+	patterns string // those of filter, one per line
+	filter   fanout.Filter
+	encoding protocol.Encoding // Text or Binary
+	list     bool              // a list request, not a since request
+	since    *uint64           // revision of a since request; nil if the client asks only for the revision of the state
+	history  bool              // of a since request: reply from the history
+	least    minimum           // the state that a replica needs before it replies
+	after    string            // of a resumed list: the last key that the client has received
+	at       uint64            // of a resumed list: its revision
+}
+
+// parseListing parses a list request, or a since request if list is false. known lists the headers that are valid in
+// addition to the common ones.
+func (r *responder) parseListing(req micro.Request, op string, list bool, known ...string) (q listingRequest, err error) {
+	q = listingRequest{caller: callerOf(req), list: list}
+	if q.reply == "" {
+		return q, &protocol.Error{Code: protocol.CodeBadRequest, Description: "the request has no reply subject; set one"}
+	}
+	if list {
+		known = append(known, protocol.HeaderAfter, protocol.HeaderAt)
+	} else {
+		known = append(known, protocol.HeaderSince, protocol.HeaderHistory)
+	}
+	h, err := headersOf(req, known...)
+	if err != nil {
+		return q, err
+	}
+	if q.since, err = h.revision(protocol.HeaderSince, "that of the state you already have"); err != nil {
+		return q, err
+	}
+	if q.history, err = h.flag(protocol.HeaderHistory); err != nil {
+		return q, err
+	}
+	if q.least, err = h.minimum(); err != nil {
+		return q, err
+	}
+	if q.after, q.at, err = h.resumePoint(); err != nil {
+		return q, err
+	}
+	scope := strings.TrimPrefix(strings.TrimPrefix(req.Subject(), r.subjects.KV+"."+op), ".")
+	patterns, err := patternsInScope(scope, string(req.Data()))
+	if err != nil {
+		return q, err
+	}
+	if q.filter, err = fanout.UnionFilter(patterns...); err != nil {
+		return q, protocol.KeyError(err)
+	}
+	q.patterns = strings.Join(patterns, "\n")
+	if req.Headers().Get(protocol.HeaderEncoding) == string(protocol.Binary) {
+		q.encoding = protocol.Binary
+	}
+	return q, nil
+}
+
+// patternsInScope returns the patterns of a request, which has one per line; see patternInScope.
+func patternsInScope(scope, payload string) ([]string, error) {
+	patterns := strings.Split(strings.TrimSuffix(payload, "\n"), "\n")
+	if len(patterns) > protocol.MaxPatterns {
+		return nil, &protocol.Error{Code: protocol.CodeTooLarge, Description: fmt.Sprintf("the request has %d patterns; the limit is %d; send several requests", len(patterns), protocol.MaxPatterns)}
+	}
+	for i, pattern := range patterns {
+		if pattern == "" && len(patterns) > 1 {
+			return nil, &protocol.Error{Code: protocol.CodeBadRequest, Description: fmt.Sprintf("line %d of the patterns is empty; use > to match every key", i+1)}
+		}
+		var err error
+		if patterns[i], err = patternInScope(scope, pattern); err != nil {
+			return nil, err
+		}
+	}
+	return patterns, nil
+}
+
+// patternInScope returns a request's pattern. NATS grants permissions by subject, so the subject may end with a scope
+// that limits the request to some keys. The pattern must be within that scope.
+func patternInScope(scope, pattern string) (string, error) {
+	scope, pattern = fanout.PlainBlanks(scope), fanout.PlainBlanks(pattern)
+	if scope == "" {
+		return cmp.Or(pattern, everyKey), nil
+	}
+	if _, err := fanout.ParseSubjectForm(scope); err != nil {
+		return "", protocol.KeyError(err)
+	}
+	pattern = cmp.Or(pattern, scope+"."+everyKey)
+	if pattern != scope && !strings.HasPrefix(pattern, scope+".") {
+		return "", &protocol.Error{Code: protocol.CodeBadRequest, Description: fmt.Sprintf("the pattern is %.100q, but the subject allows only %s and the keys under it", pattern, scope)}
+	}
+	return pattern, nil
+}
+
+// revisionOnly reports whether the reply is a single chunk without entries.
+func (q *listingRequest) revisionOnly() bool { return !q.list && q.since == nil }

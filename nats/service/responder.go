@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"os"
 	"strconv"
 	"strings"
 	"time"
@@ -37,7 +38,17 @@ type Options struct {
 	Changed func(reply string, changes []protocol.Operation, revision uint64)
 }
 
-// responder parses and answers requests. [Service] and [Replica] share it.
+// ConnOptions returns the options that the connection of a [Service] or a [Replica] needs. With them the
+// connection closes itself when a write fails: the write may have been a subscription, and without it a
+// leader would receive no requests. For the same reason the connection reconnects quickly.
+//
+// For a NATS server in the same process, add [protocol.InProcess]. An error handler ([nats.ErrorHandler])
+// must come before these options.
+func ConnOptions() []nats.Option {
+	return []nats.Option{protocol.FailStop(), nats.ReconnectWait(50 * time.Millisecond), withoutRejections()}
+}
+
+// responder parses requests and sends replies. [Service] and [Replica] share it.
 type responder struct {
 	conn       *nats.Conn
 	subjects   protocol.Subjects
@@ -78,20 +89,18 @@ func newResponder(o Options, errStopped *protocol.Error) (responder, error) {
 // responder.count reports for the statistics.
 func (r *responder) cannotReceive(text string) micro.ErrHandler {
 	return func(_ micro.Service, e *micro.NATSError) {
-		if !errors.As(e, new(refusal)) {
+		if !errors.As(e, new(rejection)) {
 			r.limited.Warn(text, "subject", e.Subject, "error", e.Description)
 		}
 	}
 }
 
-// maxReplyBytes is the maximum length of a request's reply subject, which the client has chosen.
-// The subject is part of the control line of the answer, for a list together with the subject
-// for acknowledgements. If a control line is too long, 4,096 bytes by default, the broker closes
-// the connection, and the client library does not reconnect.
+// maxReplyBytes limits the reply subject, which the client chooses. It is part of the reply's control line, for a list
+// together with the acknowledgement subject. If a control line is too long (4,096 bytes by default), the NATS server
+// closes the connection, and the client library does not reconnect.
 const maxReplyBytes = 3 << 10
 
-// answerable calls handle for requests that can be answered. It ignores requests whose reply
-// subject is too long, because it could not even refuse them.
+// answerable wraps handle to ignore requests whose reply subject is too long, since even an error could not be sent.
 func (r *responder) answerable(handle micro.HandlerFunc) micro.HandlerFunc {
 	return func(req micro.Request) {
 		if r.replyFits(callerOf(req)) {
@@ -122,12 +131,12 @@ func (r *responder) unsubscribe() {
 	}
 }
 
-// caller identifies a request so that it can be answered after its handler has returned. The
-// [micro.Request] must not be used then, because package micro reads it without a lock.
+// caller holds what is needed to reply to a request after its handler has returned. The [micro.Request] must not be
+// used then, because package micro reads it without a lock.
 type caller struct {
 	subject, reply string
 	sub            *nats.Subscription // subscription of the endpoint; nil if there is none
-	wantsCluster   bool               // it has asked which cluster this is
+	wantsCluster   bool               // the request asks for the cluster's ID
 }
 
 func callerOf(req micro.Request) caller {
@@ -175,7 +184,7 @@ func (r *responder) scopedEndpoint(op string, handle micro.HandlerFunc) error {
 	return nil
 }
 
-// noKey refuses a request whose subject ends before the key.
+// noKey rejects a request whose subject ends before the key.
 func (r *responder) noKey(m *nats.Msg) {
 	if c := (caller{subject: m.Subject, reply: m.Reply}); r.replyFits(c) {
 		r.fail(c, &protocol.Error{Code: protocol.CodeBadRequest, Description: "the key is missing; request " + m.Subject + ".<key>"})
@@ -192,13 +201,12 @@ func (r *responder) answer(c caller, e protocol.Entry) {
 	}
 }
 
-// shownTTL returns the remaining time to live for an answer, at least 1 ms: 0 would mean that
-// the key does not expire.
+// shownTTL rounds a remaining TTL for a reply. It is at least 1 ms, because 0 would mean that the key does not expire.
 func shownTTL(left time.Duration) time.Duration {
 	return max(left.Round(time.Millisecond), time.Millisecond)
 }
 
-// fail answers with an error. It may be called after the handler has returned.
+// fail replies with an error. It may be called after the handler has returned.
 func (r *responder) fail(c caller, err error) {
 	e := r.failure(c.subject, err)
 	header := nats.Header{
@@ -215,9 +223,8 @@ func (r *responder) fail(c caller, err error) {
 	r.send(c, header, nil)
 }
 
-// refuse answers with an error from within a handler. Package micro adds it to the statistics
-// itself.
-func (r *responder) refuse(req micro.Request, err error) {
+// reject replies with an error from within a handler, where package micro counts it automatically.
+func (r *responder) reject(req micro.Request, err error) {
 	e := r.failure(req.Subject(), err)
 	if err := req.Error(strconv.Itoa(int(e.Code)), e.Description, nil); err != nil {
 		r.logger.Debug("reply was not sent", "error", err)
@@ -242,4 +249,87 @@ func (r *responder) send(c caller, header nats.Header, data []byte) error {
 		r.logger.Debug("reply was not sent", "error", err)
 	}
 	return err
+}
+
+// maxDescription limits an error's description on the wire. Descriptions may quote the request, and the NATS server
+// would not deliver an oversized reply.
+const maxDescription = 512
+
+// shorten removes the middle of an overlong ASCII description, keeping what is wrong and what to do.
+func shorten(description string) string {
+	const between = " ... "
+	if len(description) <= maxDescription {
+		return description
+	}
+	half := (maxDescription - len(between)) / 2
+	return description[:half] + between + description[len(description)-half:]
+}
+
+// toASCII escapes all characters except printable ASCII, in the way of Go and JSON. The
+// description is sent in a header, and some client libraries take an error for a success if one
+// of its headers has other characters.
+func toASCII(text string) string {
+	var b strings.Builder
+	for _, r := range text {
+		switch {
+		case ' ' <= r && r <= '~':
+			b.WriteRune(r)
+		case r == '\r', r == '\n':
+			b.WriteByte(' ') // a header is one line
+		default:
+			quoted := strconv.QuoteRuneToASCII(r)
+			b.WriteString(quoted[1 : len(quoted)-1])
+		}
+	}
+	return b.String()
+}
+
+// toError returns err as a [*protocol.Error]. Errors of other types become CodeInternal. The
+// description is never empty, because clients recognize an error by it.
+func toError(err error) *protocol.Error {
+	e := &protocol.Error{Code: protocol.CodeInternal, Description: err.Error()}
+	if coded := (*protocol.Error)(nil); errors.As(err, &coded) {
+		e = coded
+	}
+	if e.Description == "" {
+		return &protocol.Error{Code: e.Code, Description: "no details available"}
+	}
+	return e
+}
+
+// rejection is an error reply that is added to its endpoint's statistics. Its text has the form that package micro
+// uses for the errors that it counts itself.
+type rejection struct{ answer *protocol.Error }
+
+func (r rejection) Error() string {
+	return strconv.Itoa(int(r.answer.Code)) + ":" + r.answer.Description
+}
+
+// count adds an error reply to its endpoint's statistics, which "nats micro stats" shows.
+//
+// Package micro counts only errors that a handler sends before it returns, and most replies are sent later. But it
+// also counts the errors that the connection's error handler receives for an endpoint's subscription, so count calls
+// that handler.
+func (r *responder) count(c caller, e *protocol.Error) {
+	if tell := r.conn.ErrorHandler(); tell != nil && c.sub != nil {
+		tell(r.conn, c.sub, rejection{e})
+	}
+}
+
+// withoutRejections keeps rejections away from the error handler of the connection's owner.
+func withoutRejections() nats.Option {
+	return func(o *nats.Options) error {
+		owners := o.AsyncErrorCB
+		o.AsyncErrorCB = func(conn *nats.Conn, sub *nats.Subscription, err error) {
+			if _, ours := err.(rejection); ours {
+				return
+			}
+			if owners == nil {
+				fmt.Fprintln(os.Stderr, err) // the client library's default
+				return
+			}
+			owners(conn, sub, err)
+		}
+		return nil
+	}
 }

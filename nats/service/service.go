@@ -14,7 +14,7 @@ import (
 
 // Limits of a [Service].
 const (
-	MaxWrites = 4096 // writes that may be in flight at a time; further ones get CodeBusy
+	MaxWrites = 4096 // writes in flight; further ones get CodeBusy
 	MaxReads  = 4096 // the same for reads
 
 	writers = 16 // upper bound for the goroutines that call propose: one for each endpoint that writes
@@ -59,8 +59,10 @@ type read struct {
 	listing *listingRequest // of a list or since request; nil for a get request
 }
 
-// Start subscribes to requests and serves them until [Service.Stop] is called. The error wraps
-// [fanout.ErrBadOption] or comes from the connection.
+var errStopped = &protocol.Error{Code: protocol.CodeUnavailable, Description: "this node is no longer the leader; retry"}
+
+// Start subscribes to requests and serves them until [Service.Stop] is called. The error wraps [fanout.ErrBadOption]
+// or comes from the connection.
 func Start(b Backend, o Options) (*Service, error) {
 	if b == nil {
 		return nil, fmt.Errorf("%w: a service needs a backend", fanout.ErrBadOption)
@@ -79,8 +81,8 @@ func Start(b Backend, o Options) (*Service, error) {
 		cancel:    cancel,
 	}
 	s.listings = newListings(&s.responder, o)
-	s.wg.Go(func() { s.answerWrites(ctx) })
-	s.wg.Go(func() { s.answerReads(ctx) })
+	s.wg.Go(func() { s.replyToWrites(ctx) })
+	s.wg.Go(func() { s.serveReads(ctx) })
 	if err := s.subscribe(); err != nil {
 		s.Stop()
 		return nil, err
@@ -120,7 +122,7 @@ func (s *Service) subscribe() (err error) {
 	if err := s.scopedEndpoint("since", s.since); err != nil {
 		return err
 	}
-	// When Start returns, the broker must know the subscriptions.
+	// The NATS server must know the subscriptions before Start returns.
 	return s.conn.Flush()
 }
 
@@ -136,16 +138,16 @@ func (s *Service) Stop() {
 	s.listings.dropKept()
 }
 
-// write proposes a write, which the subject, the headers and the data of the request complete.
+// write completes an operation with the request's subject, headers and data, and proposes it.
 func (s *Service) write(req micro.Request, o protocol.Operation, known []string) {
 	key, err := s.key(req, o.Name())
 	if err != nil {
-		s.refuse(req, err)
+		s.reject(req, err)
 		return
 	}
 	more, id, err := parseWrite(req, known)
 	if err != nil {
-		s.refuse(req, err)
+		s.reject(req, err)
 		return
 	}
 	o.Key, o.IfRevision, o.TTL, o.Purge, o.Author = key, more.IfRevision, more.TTL, more.Purge, more.Author
@@ -162,17 +164,17 @@ func (s *Service) write(req micro.Request, o protocol.Operation, known []string)
 func (s *Service) batch(req micro.Request) {
 	h, err := headersOf(req, protocol.HeaderRequestID)
 	if err != nil {
-		s.refuse(req, err)
+		s.reject(req, err)
 		return
 	}
 	id, err := h.requestID()
 	if err != nil {
-		s.refuse(req, err)
+		s.reject(req, err)
 		return
 	}
 	author, err := authorOf(req)
 	if err != nil {
-		s.refuse(req, err)
+		s.reject(req, err)
 		return
 	}
 	operations, err := protocol.DecodeBatch(req.Data())
@@ -180,7 +182,7 @@ func (s *Service) batch(req micro.Request) {
 		err = s.subjects.CheckBatchScope(req.Subject(), operations)
 	}
 	if err != nil {
-		s.refuse(req, err)
+		s.reject(req, err)
 		return
 	}
 	for i := range operations {
@@ -204,18 +206,18 @@ func parseWrite(req micro.Request, known []string) (o protocol.Operation, id str
 	return o, id, err
 }
 
-// propose calls propose, which makes the changes, and queues the write to be answered, unless too many are in
-// progress.
+// propose calls its argument to propose the changes, and queues the write for its reply, unless too many are in
+// flight.
 func (s *Service) propose(req micro.Request, changes []protocol.Operation, propose func() Pending) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	switch {
 	case s.stopped:
-		s.refuse(req, errStopped)
+		s.reject(req, errStopped)
 	case len(s.writes) >= MaxWrites-1, s.delayed.Load() >= MaxWrites:
-		// One more is being answered. Once a write is proposed, the channel must have room for it, even if the other
-		// writers send at the same time.
-		s.refuse(req, &protocol.Error{Code: protocol.CodeBusy, Description: fmt.Sprintf("%d writes are in progress; retry later", len(s.writes)+int(s.delayed.Load()))})
+		// One more write is awaiting its result. A proposed write must fit into the channel, even if the other writers
+		// send at the same time.
+		s.reject(req, &protocol.Error{Code: protocol.CodeBusy, Description: fmt.Sprintf("%d writes are in progress; retry later", len(s.writes)+int(s.delayed.Load()))})
 	default:
 		w := write{callerOf(req), changes, propose()}
 		if _, delayed := w.pending.(Delayed); !delayed {
@@ -225,8 +227,35 @@ func (s *Service) propose(req micro.Request, changes []protocol.Operation, propo
 		s.delayed.Add(1)
 		s.wg.Go(func() {
 			defer s.delayed.Add(-1)
-			s.answerWrite(w)
+			s.replyToWrite(w)
 		})
+	}
+}
+
+// replyToWrites waits for the results of writes and replies, in the order in which they were proposed and applied.
+func (s *Service) replyToWrites(ctx context.Context) {
+	for {
+		select {
+		case w := <-s.writes:
+			s.replyToWrite(w)
+		case <-ctx.Done():
+			for len(s.writes) > 0 {
+				s.replyToWrite(<-s.writes)
+			}
+			return
+		}
+	}
+}
+
+func (s *Service) replyToWrite(w write) {
+	revision, err := w.pending.Wait()
+	if err != nil {
+		s.fail(w.caller, err)
+		return
+	}
+	s.answer(w.caller, protocol.Entry{Revision: revision})
+	if s.changed != nil {
+		s.changed(w.reply, w.changes, revision)
 	}
 }
 
@@ -241,18 +270,132 @@ func (s *Service) get(req micro.Request) {
 		q, err = h.lookup(key)
 	}
 	if err != nil {
-		s.refuse(req, err)
+		s.reject(req, err)
 		return
 	}
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	if s.stopped {
-		s.refuse(req, errStopped)
+		s.reject(req, errStopped)
 		return
 	}
 	select {
 	case s.reads <- read{callerOf(req), q, nil}:
 	default:
-		s.refuse(req, s.tooManyReads())
+		s.reject(req, s.tooManyReads())
+	}
+}
+
+func (s *Service) list(req micro.Request) { s.listing(req, "list", true) }
+
+func (s *Service) since(req micro.Request) { s.listing(req, "since", false) }
+
+func (s *Service) listing(req micro.Request, op string, list bool) {
+	q, err := s.parseListing(req, op, list)
+	if err != nil {
+		s.reject(req, err)
+		return
+	}
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	if s.stopped {
+		s.reject(req, errStopped)
+		return
+	}
+	if !q.revisionOnly() {
+		if err := s.listings.admit(); err != nil {
+			s.reject(req, err)
+			return
+		}
+	}
+	select {
+	case s.reads <- read{caller: q.caller, listing: &q}:
+	default:
+		s.releaseSlot(&q)
+		s.reject(req, s.tooManyReads())
+	}
+}
+
+func (s *Service) tooManyReads() *protocol.Error {
+	return &protocol.Error{Code: protocol.CodeBusy, Description: fmt.Sprintf("%d reads are in progress; retry later", cap(s.reads))}
+}
+
+// releaseSlot frees the request's slot among the open lists, if it took one.
+func (s *Service) releaseSlot(q *listingRequest) {
+	if !q.revisionOnly() {
+		s.listings.release()
+	}
+}
+
+// serveReads serves reads in batches. A batch holds all reads that arrived during the previous one, so a single
+// leadership check, which starts after they arrived, covers all of them.
+func (s *Service) serveReads(ctx context.Context) {
+	batch := make([]read, 0, MaxReads)
+	for {
+		batch = batch[:0]
+		select {
+		case r := <-s.reads:
+			batch = append(batch, r)
+		case <-ctx.Done():
+			for len(s.reads) > 0 {
+				s.fail((<-s.reads).caller, errStopped)
+			}
+			return
+		}
+		for more := true; more && len(batch) < cap(batch); {
+			select {
+			case r := <-s.reads:
+				batch = append(batch, r)
+			default:
+				more = false
+			}
+		}
+		err := s.backend.Linearize(ctx)
+		if err != nil && ctx.Err() != nil {
+			err = errStopped
+		}
+		for _, r := range batch {
+			switch {
+			case r.listing != nil:
+				s.startListing(ctx, r.listing, err)
+			case err != nil:
+				s.fail(r.caller, err)
+			case r.get.history:
+				s.startHistory(ctx, r)
+			default:
+				s.serveLookup(ctx, r.caller, s.backend, r.get)
+			}
+		}
+		clear(batch)
+	}
+}
+
+// startHistory replies to a history request in a new goroutine, so that other reads do not wait for its turn.
+func (s *Service) startHistory(ctx context.Context, r read) {
+	if s.histories.Load() >= MaxReads {
+		s.fail(r.caller, s.tooManyReads())
+		return
+	}
+	s.histories.Add(1)
+	s.wg.Go(func() {
+		defer s.histories.Add(-1)
+		s.serveLookup(ctx, r.caller, s.backend, r.get)
+	})
+}
+
+// startListing replies to a list or since request, in a new goroutine if that may take long. If err is not nil, the
+// state must not be read, and err is the reply.
+func (s *Service) startListing(ctx context.Context, q *listingRequest, err error) {
+	switch {
+	case err != nil:
+		s.releaseSlot(q)
+		s.fail(q.caller, err)
+	case q.revisionOnly():
+		s.listings.replyWithRevision(q.caller, s.backend)
+	default:
+		s.wg.Go(func() {
+			defer s.releaseSlot(q)
+			s.listings.serve(ctx, s.backend, q)
+		})
 	}
 }

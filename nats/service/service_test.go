@@ -109,9 +109,9 @@ func TestServiceIfRev(t *testing.T) {
 	}
 }
 
-// TestServiceRefusesUnknownHeaders checks that headers that may have a meaning in another
-// version are refused, in any spelling, so that no condition is ignored.
-func TestServiceRefusesUnknownHeaders(t *testing.T) {
+// TestServiceRejectsUnknownHeaders checks that headers that may have a meaning in another
+// version are rejected, in any spelling, so that no condition is ignored.
+func TestServiceRejectsUnknownHeaders(t *testing.T) {
 	t.Parallel()
 	k := kvtest.Start(t, kvtest.NewBackend())
 	for _, name := range []string{"Kv-Min-Rev", "kv-request", "KV-LEASE", "Kv-", "kv-if-rev-2"} {
@@ -137,7 +137,7 @@ func TestServiceRefusesUnknownHeaders(t *testing.T) {
 	}
 }
 
-func TestServiceRefusesBadKeys(t *testing.T) {
+func TestServiceRejectsBadKeys(t *testing.T) {
 	t.Parallel()
 	k := kvtest.Start(t, kvtest.NewBackend())
 	for _, op := range []string{"put", "delete", "get"} {
@@ -204,7 +204,7 @@ func TestServicePassesOnErrors(t *testing.T) {
 }
 
 // TestServiceValueTooLargeForBroker checks that a client gets an error if a stored value exceeds
-// the broker's maximum payload.
+// the NATS server's maximum payload.
 func TestServiceValueTooLargeForBroker(t *testing.T) {
 	t.Parallel()
 	const limit = 4096
@@ -265,7 +265,7 @@ func TestServiceIsAMicroService(t *testing.T) {
 	})
 }
 
-// FuzzService checks that any request gets exactly one well-formed answer, and none that is an
+// FuzzService checks that any request gets exactly one well-formed reply, and none that is an
 // internal error.
 func FuzzService(f *testing.F) {
 	k := kvtest.Start(f, kvtest.NewBackend())
@@ -291,4 +291,422 @@ func FuzzService(f *testing.F) {
 			t.Fatalf("got %+v, %v", a, err)
 		}
 	})
+}
+
+func TestServiceBatch(t *testing.T) {
+	t.Parallel()
+	k := kvtest.Start(t, kvtest.NewBackend())
+	batch := `[{"op":"put","key":"a","value":"text","if_rev":0}, {"op":"put","key":"b.%2Ec","base64":"AP8="}, {"op":"put","key":"d","value":""}]`
+	if got := k.Request("kv.batch", batch, nil); got != (kvtest.Answer{Revision: 1}) {
+		t.Fatalf("a batch: %+v", got)
+	}
+	for key, want := range map[string]string{"a": "text", "b.%2Ec": "\x00\xff", "d": ""} {
+		if got := k.Request("kv.get."+key, "", nil); got != (kvtest.Answer{Value: want, Revision: 1}) {
+			t.Errorf("%s is %+v, want %q", key, got, want)
+		}
+	}
+	got := k.Request("kv.batch", `[{"op":"delete","key":"d"},{"op":"put","key":"a","value":"late","if_rev":7}]`, nil)
+	if got.Code != protocol.CodeConflict {
+		t.Errorf("a condition that does not hold: %+v", got)
+	}
+	if got := k.Request("kv.get.d", "", nil); got.Code != 0 {
+		t.Errorf("a batch that was refused has deleted: %+v", got)
+	}
+	if got := k.Request("kv.batch", `[{"op":"delete","key":"d"}]`, nil); got != (kvtest.Answer{Revision: 2}) {
+		t.Errorf("a delete: %+v", got)
+	}
+}
+
+// TestServiceRejectsBadBatches checks that a malformed batch is not proposed, and gets an error
+// of one line that says what is wrong.
+func TestServiceRejectsBadBatches(t *testing.T) {
+	t.Parallel()
+	k := kvtest.Start(t, kvtest.NewBackend())
+	for name, c := range map[string]struct{ payload, says string }{
+		"nothing":            {"", "send ["},
+		"no JSON":            {"hello", "send ["},
+		"an object":          {`{"op":"put","key":"a","value":""}`, "send ["},
+		"cut short":          {`[{"op":"put","key":"a","value":""}`, "send ["},
+		"two batches":        {`[] []`, "unexpected data"},
+		"an unknown field":   {`[{"op":"put","key":"a","value":"","ttl":5}]`, "ttl"},
+		"no operation":       {`[{"key":"a","value":""}]`, "put, delete, renew or check"},
+		"another operation":  {`[{"op":"delete","key":"b"},{"op":"get","key":"a"}]`, "operation 1"},
+		"no key":             {`[{"op":"delete"}]`, "key"},
+		"a malformed key":    {`[{"op":"delete","key":"a%zz"}]`, "key"},
+		"no value":           {`[{"op":"put","key":"a"}]`, "one value"},
+		"two values":         {`[{"op":"put","key":"a","value":"","base64":"AA=="}]`, "one value"},
+		"a value to delete":  {`[{"op":"delete","key":"a","value":""}]`, "no value"},
+		"a bad base64":       {`[{"op":"put","key":"a","base64":"!"}]`, "base64"},
+		"not UTF-8":          {"[{\"op\":\"put\",\"key\":\"a\",\"value\":\"\xff\"}]", "UTF-8"},
+		"half of a pair":     {`[{"op":"put","key":"a","value":"x\ud83d"}]`, `\ud83d, an unpaired surrogate; send binary values as base64`},
+		"the other half":     {`[{"op":"put","key":"a","value":"\\\uDE00\ud83d\ude00"}]`, `\uDE00, an unpaired surrogate`},
+		"halves in disorder": {`[{"op":"put","key":"a","value":"\ude00\ud83d"}]`, `\ude00, an unpaired surrogate`},
+		"half, and text":     {`[{"op":"put","key":"a","value":"\ud83dude00"}]`, `\ud83d, an unpaired surrogate`},
+		"half in a key":      {`[{"op":"put","key":"a\ud800","value":""}]`, `\ud800, an unpaired surrogate`},
+		"a bad condition":    {`[{"op":"delete","key":"a","if_rev":-1}]`, "if_rev"},
+		"a condition twice":  {`[{"op":"delete","key":"b"},{"op":"delete","key":"a","if_rev":7,"if_rev":null}]`, `operation 1 of the batch has the field "if_rev" twice; specify it once`},
+		"one in other case":  {`[{"op":"delete","key":"a","if_rev":7,"IF_REV":null}]`, `operation 0 of the batch has the unknown field "IF_REV"; write "if_rev"`},
+		"other case alone":   {`[{"op":"delete","\u212aey":"a"}]`, `write "key"`},
+		"one in escapes":     {`[{"op":"delete","key":"a","if_rev":7 , "if\u005frev" : null}]`, `the field "if_rev" twice`},
+		"behind a quote":     {`[{"op":"put","key":"a","value":"\\\"{","base64":null,"if_rev":7,"if_rev":null}]`, `the field "if_rev" twice`},
+		"a condition's text": {`[{"op":"delete","key":"b"},{"op":"delete","key":"a","if_rev":"1"}]`, "operation 1: if_rev is a string, but should be a non-negative integer"},
+		"a value's number":   {`[{"op":"put","key":"a","value":1}]`, "value is a number, but should be a string"},
+		"a name alone":       {`["a"]`, "it is a string, but should be an object"},
+	} {
+		got := k.Request("kv.batch", c.payload, nil)
+		if got.Code != protocol.CodeBadRequest || !strings.Contains(got.Text, c.says) || strings.Contains(got.Text, "\n") {
+			t.Errorf("%s: got %+v, want 400 that says %s", name, got, c.says)
+		}
+	}
+	if got := k.Request("kv.batch", `[]`, nats.Header{protocol.HeaderIfRev: {"1"}}); got.Code != protocol.CodeBadRequest {
+		t.Errorf("a condition of all: %+v", got)
+	}
+	if calls := k.Backend.Writes(); len(calls) != 0 {
+		t.Errorf("proposed: %v", calls)
+	}
+	long := `[{"op":"delete","key":"` + strings.Repeat("k", 2000) + `"}]`
+	if got := k.Request("kv.batch", long, nil); got.Code != protocol.CodeTooLarge {
+		t.Errorf("a key too long: %+v", got)
+	}
+}
+
+// TestServiceKeepsOrder checks that requests from one client to one endpoint are proposed and
+// served in the order in which they were sent.
+func TestServiceKeepsOrder(t *testing.T) {
+	t.Parallel()
+	const n = 1000
+	k := kvtest.Start(t, kvtest.NewBackend())
+	r := k.Inbox(n)
+	for i := range n {
+		k.Send(r, i, fmt.Sprintf("kv.put.k%d", i), "v")
+	}
+	for want := range n {
+		i, got := k.Next(r)
+		if i != want || got.Revision != uint64(want+1) {
+			t.Fatalf("reply %d is for request %d and says %+v", want, i, got)
+		}
+	}
+	for i, call := range k.Backend.Writes() {
+		if want := fmt.Sprintf("put k%d", i); call != want {
+			t.Fatalf("write %d is %q, want %q", i, call, want)
+		}
+	}
+}
+
+// TestServiceBoundsWrites checks that while the backend hangs only a limited number of writes
+// waits. Further ones are rejected immediately with CodeBusy, and are not proposed.
+func TestServiceBoundsWrites(t *testing.T) {
+	t.Parallel()
+	const sent = service.MaxWrites + 500
+	const least = service.MaxWrites - 2 // that are accepted, because there must be room for each endpoint
+	backend := kvtest.NewBackend()
+	backend.Applied = make(chan struct{})
+	k := kvtest.Start(t, backend)
+	r := k.Inbox(sent)
+	for i := range sent {
+		k.Send(r, i, "kv.put.a", "v")
+	}
+	busy := 0
+	refused := func() {
+		t.Helper()
+		if i, got := k.Next(r); got.Code != protocol.CodeBusy || i < least {
+			t.Fatalf("the backend hangs, and request %d gets %+v", i, got)
+		}
+		busy++
+	}
+	for range sent - service.MaxWrites {
+		refused()
+	}
+	if got := k.Request("kv.get.none", "", nil); got.Code != protocol.CodeNotFound {
+		t.Errorf("a read had to wait for the writes: %+v", got)
+	}
+	k.Send(r, sent, "kv.delete.a", "")
+	refused()
+	close(backend.Applied)
+	done := 0
+	for done+busy < sent+1 {
+		if _, got := k.Next(r); got.Code == protocol.CodeBusy {
+			busy++
+		} else if done++; got.Revision != uint64(done) {
+			t.Fatalf("write %d is answered with %+v", done, got)
+		}
+	}
+	if writes, _ := backend.Count(); writes != done || done < least {
+		t.Errorf("%d writes were proposed and %d done, want %d", writes, done, service.MaxWrites)
+	}
+}
+
+// delayed is a backend whose writes do not hold up others.
+type delayed struct {
+	*kvtest.Backend
+	done chan struct{}
+}
+
+func (d delayed) Write(protocol.Operation, string) service.Pending { return d }
+
+func (d delayed) Wait() (uint64, error) { <-d.done; return 1, nil }
+
+func (d delayed) Delayed() {}
+
+// TestServiceBoundsDelayedWrites checks the same for writes that do not wait for each other.
+func TestServiceBoundsDelayedWrites(t *testing.T) {
+	t.Parallel()
+	k := kvtest.Start(t, kvtest.NewBackend())
+	k.Service.Stop()
+	b := delayed{k.Backend, make(chan struct{})}
+	s, err := service.Start(b, service.Options{Conn: natstest.Dial(t, "", protocol.InProcess(k.Broker)), Version: "1.2.3"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(s.Stop)
+	r := k.Inbox(service.MaxWrites + 1)
+	for i := range service.MaxWrites + 1 {
+		k.Send(r, i, "kv.put.a", "v")
+	}
+	if i, got := k.Next(r); got.Code != protocol.CodeBusy || i != service.MaxWrites {
+		t.Errorf("%d writes are in progress, and request %d gets %+v", service.MaxWrites, i, got)
+	}
+	close(b.done)
+	for range service.MaxWrites {
+		if i, got := k.Next(r); got.Revision != 1 {
+			t.Fatalf("request %d gets %+v", i, got)
+		}
+	}
+}
+
+// TestServiceSharesLeadershipChecks checks that all reads that arrive during a proof of leadership share
+// the next one. No read may be served by a proof that began before it arrived.
+func TestServiceSharesLeadershipChecks(t *testing.T) {
+	t.Parallel()
+	const sharing = 50
+	backend := kvtest.NewBackend()
+	backend.Proof = make(chan error)
+	backend.Entered = make(chan struct{}, 10)
+	backend.Entries["a"] = protocol.Entry{Value: []byte("old"), Revision: 1}
+	k := kvtest.Start(t, backend)
+	r := k.Inbox(sharing + 1)
+
+	k.Send(r, 0, "kv.get.a", "")
+	natstest.Receive(t, k.Ctx, "the first proof begins", backend.Entered)
+	for i := range sharing {
+		k.Send(r, i+1, "kv.get.a", "")
+	}
+	wait.Eventually(t, "the others wait", func() bool { return k.Service.WaitingReads() == sharing })
+	backend.Proof <- nil
+	if i, got := k.Next(r); i != 0 || got.Value != "old" {
+		t.Fatalf("request %d is answered by the first proof with %+v", i, got)
+	}
+	natstest.Receive(t, k.Ctx, "the second proof begins", backend.Entered)
+	natstest.Flush(t, k.Ctx, k.Client)
+	if len(r.Messages) > 0 {
+		t.Fatal("a read was answered by a proof that began before it came")
+	}
+	backend.Mu.Lock()
+	backend.Entries["a"] = protocol.Entry{Value: []byte("new"), Revision: 2}
+	backend.Mu.Unlock()
+	backend.Proof <- nil
+	for want := 1; want <= sharing; want++ {
+		if i, got := k.Next(r); i != want || got.Value != "new" {
+			t.Fatalf("reply %d is for request %d and says %+v", want, i, got)
+		}
+	}
+	if _, proofs := backend.Count(); proofs != 2 {
+		t.Errorf("%d proofs, want 2", proofs)
+	}
+
+	k.Send(r, 0, "kv.get.a", "")
+	backend.Proof <- &protocol.Error{Code: protocol.CodeUnavailable, Description: "another node leads"}
+	if _, got := k.Next(r); got.Code != protocol.CodeUnavailable {
+		t.Errorf("without a proof a read is answered with %+v", got)
+	}
+}
+
+func TestServiceBoundsReads(t *testing.T) {
+	t.Parallel()
+	const extra = 100
+	backend := kvtest.NewBackend()
+	backend.Proof = make(chan error)
+	backend.Entered = make(chan struct{}, 10)
+	k := kvtest.Start(t, backend)
+	r := k.Inbox(1 + service.MaxReads + extra)
+	k.Send(r, 0, "kv.get.a", "")
+	natstest.Receive(t, k.Ctx, "the proof begins", backend.Entered)
+	for i := range service.MaxReads + extra {
+		k.Send(r, 1+i, "kv.get.a", "")
+	}
+	for range extra {
+		if i, got := k.Next(r); got.Code != protocol.CodeBusy || i <= service.MaxReads {
+			t.Fatalf("the proof hangs, and request %d gets %+v", i, got)
+		}
+	}
+	backend.Proof <- nil
+	backend.Proof <- nil
+	for range 1 + service.MaxReads {
+		if i, got := k.Next(r); got.Code != protocol.CodeNotFound {
+			t.Fatalf("request %d gets %+v", i, got)
+		}
+	}
+}
+
+// TestServiceWithoutReply checks that requests without a reply subject are carried out and not
+// served.
+func TestServiceWithoutReply(t *testing.T) {
+	t.Parallel()
+	k := kvtest.Start(t, kvtest.NewBackend())
+	for _, subject := range []string{"kv.put.a", "kv.put", "kv.get", "kv.delete", "kv.get.a", "kv.get.none", "kv.delete.none", "kv.put.%zz"} {
+		if err := k.Client.PublishMsg(&nats.Msg{Subject: subject, Data: []byte("v")}); err != nil {
+			t.Fatal(err)
+		}
+		if err := k.Client.PublishMsg(&nats.Msg{Subject: subject, Header: kvtest.IfRev("x")}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, op := range []string{"put", "delete", "get"} { // each is processed after the earlier requests to its endpoint
+		k.Request("kv."+op+".b", "v", nil)
+	}
+	if got := k.Request("kv.get.a", "", nil); got.Value != "v" {
+		t.Errorf("the write without a reply subject was not made: %+v", got)
+	}
+}
+
+// TestServiceStopRepliesToWrites checks that Stop waits until the backend has results for all
+// proposed writes and they are served.
+func TestServiceStopRepliesToWrites(t *testing.T) {
+	const n = 10
+	backend := kvtest.NewBackend()
+	backend.Applied = make(chan struct{})
+	k := kvtest.Start(t, backend)
+	r := k.Inbox(n)
+	for i := range n {
+		k.Send(r, i, "kv.put.a", "v")
+	}
+	wait.Eventually(t, "all writes were proposed", func() bool { writes, _ := backend.Count(); return writes == n })
+	stopped := make(chan struct{})
+	go func() {
+		defer close(stopped)
+		k.Service.Stop()
+	}()
+	wait.Eventually(t, "clients get an error that there are no responders", func() bool {
+		_, err := k.Client.RequestWithContext(k.Ctx, "kv.get.a", nil)
+		return errors.Is(err, nats.ErrNoResponders)
+	})
+	select {
+	case <-stopped:
+		t.Fatal("Stop returned before the proposed writes were answered")
+	default:
+	}
+	close(backend.Applied)
+	for want := range n {
+		if i, got := k.Next(r); i != want || got.Revision != uint64(want+1) {
+			t.Fatalf("reply %d is for request %d and says %+v", want, i, got)
+		}
+	}
+	natstest.Receive(t, k.Ctx, "Stop returns", stopped)
+	natstest.WantNoGoroutineIn(t, "service.(*Service)")
+}
+
+// TestServiceStopRepliesToReads checks that reads that wait for a proof of leadership are rejected
+// when the service stops.
+func TestServiceStopRepliesToReads(t *testing.T) {
+	for range 10 { // a select among several ready channels chooses at random
+		stopWithWaitingReads(t)
+	}
+}
+
+func stopWithWaitingReads(t *testing.T) {
+	const n = 10
+	backend := kvtest.NewBackend()
+	backend.Proof = make(chan error)
+	backend.Entered = make(chan struct{}, n)
+	k := kvtest.Start(t, backend)
+	r := k.Inbox(n)
+	k.Send(r, 0, "kv.get.a", "")
+	natstest.Receive(t, k.Ctx, "the proof begins", backend.Entered)
+	for i := 1; i < n; i++ {
+		k.Send(r, i, "kv.get.a", "")
+	}
+	wait.Eventually(t, "the others wait", func() bool { return k.Service.WaitingReads() == n-1 })
+	k.Service.Stop()
+	for want := range n {
+		if i, got := k.Next(r); i != want || got.Code != protocol.CodeUnavailable {
+			t.Fatalf("reply %d is for request %d and says %+v, want 503", want, i, got)
+		}
+	}
+	if log := k.Log.String(); strings.Contains(log, "request failed") {
+		t.Errorf("stopping the service was logged as a failure:\n%s", log)
+	}
+	natstest.WantNoGoroutineIn(t, "service.(*Service)")
+}
+
+// TestServiceStopRejectsReads checks the same for reads that have arrived but were not
+// processed yet.
+func TestServiceStopRejectsReads(t *testing.T) {
+	t.Parallel()
+	const n = 50
+	backend := kvtest.NewBackend()
+	backend.Proof = make(chan error)
+	k := kvtest.Start(t, backend)
+	r := k.Inbox(n)
+	release := k.Service.Hold() // the handler has to wait
+	for i := range n {
+		k.Send(r, i, "kv.get.a", "")
+	}
+	natstest.Flush(t, k.Ctx, k.Client)
+	natstest.Flush(t, k.Ctx, k.Service.Conn()) // all requests have arrived
+	stopped := make(chan struct{})
+	go func() {
+		defer close(stopped)
+		k.Service.Stop()
+	}()
+	wait.Eventually(t, "the service is stopping", func() bool { return k.Service.Left() })
+	release()
+	natstest.Receive(t, k.Ctx, "Stop returns", stopped)
+	answered := make(map[int]bool)
+	for range n {
+		i, got := k.Next(r)
+		if answered[i] || got.Code != protocol.CodeUnavailable {
+			t.Fatalf("request %d gets %+v, want 503", i, got)
+		}
+		answered[i] = true
+	}
+}
+
+// TestServiceStopRejectsWaitingWrites checks that writes that were not proposed when the service
+// stops are rejected, and are not proposed later.
+func TestServiceStopRejectsWaitingWrites(t *testing.T) {
+	t.Parallel()
+	const n = 1000
+	backend := kvtest.NewBackend()
+	backend.Propose = make(chan struct{})
+	k := kvtest.Start(t, backend)
+	r := k.Inbox(n)
+	for i := range n {
+		k.Send(r, i, "kv.put.a", "v")
+	}
+	natstest.Flush(t, k.Ctx, k.Client)
+	natstest.Flush(t, k.Ctx, k.Service.Conn()) // all requests have arrived,
+	backend.Propose <- struct{}{}              // and one was proposed
+	if i, got := k.Next(r); i != 0 || got.Revision != 1 {
+		t.Fatalf("request %d gets %+v", i, got)
+	}
+	stopped := make(chan struct{})
+	go func() {
+		defer close(stopped)
+		k.Service.Stop()
+	}()
+	wait.Eventually(t, "the service is stopping", func() bool { return k.Service.Left() })
+	close(backend.Propose)
+	natstest.Receive(t, k.Ctx, "Stop returns", stopped)
+	proposed, _ := backend.Count()
+	answered := make(map[int]bool)
+	for range n - 1 {
+		i, got := k.Next(r)
+		if answered[i] || (got.Code != protocol.CodeUnavailable) != (i < proposed) {
+			t.Fatalf("%d were proposed; request %d gets %+v", proposed, i, got)
+		}
+		answered[i] = true
+	}
+	if after, _ := backend.Count(); after != proposed {
+		t.Errorf("%d writes were proposed when Stop returned, and %d later", proposed, after)
+	}
 }

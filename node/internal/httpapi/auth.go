@@ -19,17 +19,16 @@ const (
 	maxTokens    = 16
 )
 
-// tokens are the hashes of the tokens that requests may show. Hashes have the same length, which a
-// comparison in constant time needs.
+// tokens are the hashes of the accepted tokens. Hashes have equal lengths, which a constant-time comparison needs.
 type tokens [][sha256.Size]byte
 
-// ReadToken returns the first token in a file. That is the one which this node shows to other nodes.
+// ReadToken returns the first token in a file, with which this node authenticates to other nodes.
 func ReadToken(file string) (string, error) {
 	first, _, err := readTokens(file)
 	return first, err
 }
 
-// readTokens returns the tokens in a file, which has one in each line.
+// readTokens returns the tokens in a file, one per line.
 func readTokens(file string) (first string, all tokens, err error) {
 	data, err := textfile.Read(file)
 	if err != nil {
@@ -48,8 +47,7 @@ func readTokens(file string) (first string, all tokens, err error) {
 	return lines[0], all, nil
 }
 
-// has reports whether token is one of t. It takes the same time for every token, so that an attacker
-// learns nothing from the time.
+// has reports whether token is one of t, in constant time.
 func (t tokens) has(token string) bool {
 	shown, known := sha256.Sum256([]byte(token)), 0
 	for _, one := range t {
@@ -58,9 +56,9 @@ func (t tokens) has(token string) bool {
 	return known == 1
 }
 
-// guarded wraps next so that only authorized requests reach it. A request that names a user of the broker has the
-// rights of that user. Any other one needs a token or a client certificate if clients must show something. If not,
-// and only this machine reaches the node, it must use a local host name. Health checks always pass.
+// guarded wraps next so that only authorized requests reach it. A request that logs in as a NATS user has that user's
+// rights. Any other needs a token or a client certificate if the server is private. If it is not, and listens only on
+// loopback, the request must use a local host name. Health checks always pass.
 func (s *Server) guarded(next http.Handler) (http.Handler, error) {
 	known, err := s.knownTokens()
 	if err != nil {
@@ -81,7 +79,7 @@ func (s *Server) guarded(next http.Handler) (http.Handler, error) {
 		case user == nil && s.admits(r, name, known()):
 			anonymous.ServeHTTP(w, r)
 		default:
-			// This makes a browser ask its user for a name and a password, which can be a token.
+			// This makes a browser prompt for a name and a password, which can be a token.
 			w.Header().Set("WWW-Authenticate", `Basic realm="watchcast", charset="UTF-8"`)
 			body, status := errs.ToHTTP(errs.ErrUnauthorized)
 			WriteJSON(w, status, body)
@@ -89,13 +87,13 @@ func (s *Server) guarded(next http.Handler) (http.Handler, error) {
 	}), nil
 }
 
-// admits reports whether a request may do everything that is not limited to users. An unknown name may be that of a
-// removed user, so the request is refused, unless its password is a token.
+// admits reports whether a request without a known user gets full access. An unknown name may belong to a removed
+// user, so it is rejected unless its password is a token.
 func (s *Server) admits(r *http.Request, name string, known tokens) bool {
 	switch {
 	case s.options.UsersOnly:
 		return false
-	case known.has(shownToken(r)):
+	case known.has(tokenOf(r)):
 		return true
 	case name != "" && s.options.Users.Any():
 		return false
@@ -117,11 +115,11 @@ func (s *Server) knownTokens() (func() tokens, error) {
 	return reload.New("HTTP tokens", first, read, s.options.Logger).Get, err
 }
 
-// certified reports whether the request came with a certificate of the CA for clients.
+// certified reports whether the request came with a verified client certificate.
 func certified(r *http.Request) bool { return r.TLS != nil && len(r.TLS.VerifiedChains) > 0 }
 
-// shownToken returns the token of a request, which is a bearer token or a password.
-func shownToken(r *http.Request) string {
+// tokenOf returns the token of a request, which is a bearer token or a password.
+func tokenOf(r *http.Request) string {
 	if _, password, ok := r.BasicAuth(); ok {
 		return password
 	}

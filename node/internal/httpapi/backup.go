@@ -16,12 +16,12 @@ import (
 // /v1/backup is the state of the cluster as one document: GET reads it, PUT replaces it. It is PUT and
 // not POST because a web page cannot have a browser send a PUT to another site.
 const (
-	backupStart = 10 * time.Second // limit for finding the leader and proving its leadership
+	backupStart = 10 * time.Second // limit for finding the leader and confirming its leadership
 	backupStall = 30 * time.Second // limit for each read from, or write to, the client
 )
 
-// errBackupStart is the cause when a backup does not begin within backupStart: there is no leader, or
-// the node does not reach the revision that was requested.
+// errBackupStart is the cause when a backup does not start within backupStart: there is no leader, or the node has not
+// reached the requested revision.
 var errBackupStart = fmt.Errorf("the backup did not start within %v; retry, or try another node; if quorum is permanently lost, --stale saves a node's local state: %w", backupStart, context.DeadlineExceeded)
 
 // Headers of a backup over HTTP.
@@ -34,15 +34,14 @@ const (
 
 // Restored is the result of [Backend.Restore], and the body of the response.
 type Restored struct {
-	Cluster        string `json:"cluster"` // id of the cluster that was restored
+	Cluster        string `json:"cluster"` // ID of the cluster that was restored
 	Revision       uint64 `json:"revision"`
 	Keys           int    `json:"keys"`
 	BackupCluster  string `json:"backup_cluster"`
 	BackupRevision uint64 `json:"backup_revision"`
 }
 
-// backup streams the state. If it breaks off, the connection is closed and the backup lacks its
-// checksum.
+// backup streams the state. If it is interrupted, the connection closes and the backup lacks its checksum.
 func (s *Server) backup(w http.ResponseWriter, r *http.Request) {
 	stale, minRevision, err := backupOptions(r)
 	if err != nil {
@@ -76,7 +75,7 @@ func (s *Server) backup(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// backupOptions reads ?stale and ?min_revision. It refuses unknown parameters: to ignore a misspelt
+// backupOptions parses ?stale and ?min_revision. It rejects unknown parameters, because ignoring a misspelled
 // min_revision could return a backup that is too old.
 func backupOptions(r *http.Request) (stale bool, minRevision uint64, err error) {
 	query, err := url.ParseQuery(r.URL.RawQuery)
@@ -114,8 +113,7 @@ func backupOptions(r *http.Request) (stale bool, minRevision uint64, err error) 
 
 // restore replaces the state of the cluster with the backup in the body.
 func (s *Server) restore(w http.ResponseWriter, r *http.Request) {
-	// This comes before the body is read, so that a client that sent "Expect: 100-continue" need
-	// not send the body if it is refused.
+	// Check before reading the body, so that a client with "Expect: 100-continue" need not send it in vain.
 	ctx, cancel := context.WithTimeoutCause(r.Context(), backupStart, errBackupStart)
 	err := s.backend.Lead(ctx)
 	cancel()
@@ -165,8 +163,8 @@ func (m *deadlineReader) Read(b []byte) (int, error) {
 		return 0, err
 	}
 	n, err := m.r.Read(b)
-	// From here on the server reads to notice when the client disconnects. After any other error it reads the rest of the
-	// body before it answers, so the deadline has to stay.
+	// From here on, the server reads only to detect a disconnect. After any other error it reads the rest of the body
+	// before it responds, so the deadline must stay.
 	if err == io.EOF {
 		m.control.SetReadDeadline(time.Time{}) // an error means that the connection is gone
 	}

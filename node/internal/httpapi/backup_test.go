@@ -54,8 +54,8 @@ func serveBackups(t *testing.T, request string) (client net.Conn) {
 	return client
 }
 
-// TestRestoreStalls: a client that sends only a part of a backup gets an answer, and the node does not wait for the rest
-// for ever.
+// TestRestoreStalls: a client that sends only a part of a backup gets a response, and the node does not wait for the rest
+// forever.
 func TestRestoreStalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		client := serveBackups(t, "PUT /v1/backup HTTP/1.1\r\nHost: localhost\r\nContent-Length: 5\r\n\r\nbac")

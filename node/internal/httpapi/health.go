@@ -10,17 +10,16 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
-// readyWait is how long /readyz waits for the node to become ready before it answers 503. Two short
-// delays are normal, and should not take a healthy node out of service. A beacon may reach a follower's
-// broker some milliseconds before Raft lets the follower apply the changes that the beacon counts. And
-// an election takes about half a second.
+// readyWait is how long /readyz waits for the node to become ready before it returns 503. Two short delays are normal,
+// and should not take a healthy node out of service: a beacon may reach a follower's NATS server a few milliseconds
+// before Raft lets the follower apply the changes that it covers, and an election takes about half a second.
 const (
 	readyWait = time.Second
 	readyPoll = 20 * time.Millisecond
 )
 
-// isHealthCheck reports whether the request is a health check. The response has no other information,
-// so it needs no token.
+// isHealthCheck reports whether the request is a health check. Its response reveals nothing else, so it needs no
+// token.
 func isHealthCheck(r *http.Request) bool { return r.URL.Path == "/healthz" || r.URL.Path == "/readyz" }
 
 func healthy(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") }

@@ -9,15 +9,15 @@ import (
 	"sync/atomic"
 )
 
-// limit bounds the number of connections. On connections in the last quarter of the limit, at most 64,
-// requests get 503, except health checks. Above the limit, connections are closed at once.
+// limit bounds the number of connections. On the last quarter of them (at most 64), every request except a health
+// check gets 503. Connections above the limit are closed immediately.
 type limit struct {
 	most int
 	log  *slog.Logger
 	open atomic.Int64
 }
 
-// Requests returns on how many of at most most connections requests are answered.
+// Requests returns how many connections serve requests, given the limit for all of them.
 func Requests(most int) int { return most - min((most+3)/4, 64) }
 
 func (l *limit) refused(conn net.Conn) {
@@ -68,9 +68,9 @@ func (c *limitedConn) CloseWrite() error {
 	return nil
 }
 
-// refuseLate responds with 503 on connections in the last quarter of the limit, except to health
+// rejectLate responds with 503 on connections in the last quarter of the limit, except to health
 // checks.
-func (l *limit) refuseLate(next http.Handler) http.Handler {
+func (l *limit) rejectLate(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		conn, _ := r.Context().Value(connKey{}).(*limitedConn)
 		if conn == nil || !conn.late {

@@ -2,6 +2,7 @@ package httpapi
 
 import (
 	"fmt"
+	"net"
 	"net/http"
 	"net/url"
 	"slices"
@@ -10,8 +11,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
-// CheckOrigin returns an error if a browser would not write an origin like this. It would never match
-// then.
+// CheckOrigin returns an error unless origin is spelled as a browser would send it. Any other spelling would never
+// match.
 func CheckOrigin(origin string) error {
 	if strings.Contains(origin, "*") {
 		return fmt.Errorf("%q has a wildcard, which matches no origin; list each origin in full, such as https://a.example.com,https://b.example.com", origin)
@@ -24,10 +25,10 @@ func CheckOrigin(origin string) error {
 	return nil
 }
 
-// forPages decides what web pages may do with keys. Pages of the node itself and of Options.Origins may
-// do everything. A browser lets all others read nothing, and their writes are refused here. Requests for
-// anything but keys pass: their handlers refuse what a page of another site could send.
-func (s *Server) forPages(next http.Handler) http.Handler {
+// withCORS controls what web pages may do with keys. The node's own pages and those of Options.Origins may do
+// everything. For all others, the browser blocks reads, and writes are rejected here. Requests that are not about keys
+// pass, because their handlers reject whatever a cross-origin page could send.
+func (s *Server) withCORS(next http.Handler) http.Handler {
 	writes := http.NewCrossOriginProtection()
 	for _, origin := range s.options.Origins {
 		_ = writes.AddTrustedOrigin(origin) // CheckOrigin was called before
@@ -41,7 +42,7 @@ func (s *Server) forPages(next http.Handler) http.Handler {
 			h.Set("Access-Control-Allow-Origin", origin)
 			h.Set("Access-Control-Allow-Credentials", "true")
 			h.Set("Access-Control-Expose-Headers", "ETag, Kv-Ttl, Watch-Revision, Watch-Silence")
-			// The question of a browser whether it may send a request has no token.
+			// A CORS preflight request carries no token.
 			if method := r.Header.Get("Access-Control-Request-Method"); r.Method == http.MethodOptions && method != "" {
 				h.Set("Access-Control-Allow-Methods", method)
 				h.Set("Access-Control-Allow-Headers", r.Header.Get("Access-Control-Request-Headers"))
@@ -50,26 +51,48 @@ func (s *Server) forPages(next http.Handler) http.Handler {
 				return
 			}
 		case writes.Check(r) != nil:
-			s.tellOfPage(origin)
+			s.logBlockedOrigin(origin)
 			WriteJSON(w, http.StatusForbidden, errs.Body{Code: "forbidden", Text: fmt.Sprintf("cross-origin writes from %.100s are not allowed; if that is a proxy in front of the node, or a site that you trust, start the node with --http-origins %.100[1]s", origin)})
 			return
 		case origin != "" && strings.HasSuffix(r.Header.Get("Sec-Fetch-Site"), "-site"): // cross-site or same-site
-			s.tellOfPage(origin)
+			s.logBlockedOrigin(origin)
 		}
 		next.ServeHTTP(w, r)
 	})
 }
 
-// tellOfPage logs that a page may not use keys. Its author sees only that the browser has blocked a request.
-func (s *Server) tellOfPage(origin string) {
+// logBlockedOrigin logs that a page may not use keys. Its author sees only that the browser blocked a request.
+func (s *Server) logBlockedOrigin(origin string) {
 	s.options.Logger.With("origin", fmt.Sprintf("%.100s", origin)).Warn("the browser will block a cross-origin request for keys; if you trust the site, add its origin to --http-origins")
 }
 
-// ofOrigin reports whether a host name is that of an allowed origin. Then it belongs to a site that may
-// use the node.
-func (s *Server) ofOrigin(hostPort string) bool {
+// isAllowedHost reports whether a host name belongs to an allowed origin.
+func (s *Server) isAllowedHost(hostPort string) bool {
 	return slices.ContainsFunc(s.options.Origins, func(origin string) bool {
 		u, err := url.Parse(origin)
 		return err == nil && u.Hostname() == strings.ToLower((&url.URL{Host: hostPort}).Hostname())
 	})
+}
+
+// requireLocalName rejects requests whose Host is a name that another site could own. Such a site can point its name
+// at this host (DNS rebinding), and a browser would then let the site's pages read and write every key. Health, status
+// and metrics contain no keys, and are served under any name.
+func (s *Server) requireLocalName(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if localName(r.Host) || s.isAllowedHost(r.Host) || isHealthCheck(r) || r.URL.Path == "/metrics" || r.URL.Path == "/v1/status" {
+			next.ServeHTTP(w, r)
+			return
+		}
+		WriteJSON(w, http.StatusForbidden, errs.Body{Code: "forbidden", Text: "use this node's IP address or localhost; other host names are accepted only if the node requires a token, or if --http-origins lists them"})
+	})
+}
+
+// localName reports whether a request's Host is a name or address that no other site can own.
+func localName(hostPort string) bool {
+	host, _, err := net.SplitHostPort(hostPort)
+	if err != nil {
+		host = hostPort
+	}
+	host = strings.TrimSuffix(strings.ToLower(host), ".")
+	return host == "localhost" || strings.HasSuffix(host, ".localhost") || net.ParseIP(strings.Trim(host, "[]")) != nil
 }

@@ -1,18 +1,64 @@
 package httpapi
 
 import (
+	_ "embed"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
 	"strings"
 
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
+
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/node/internal/errs"
+	"github.com/watchcast/watchcast/node/internal/page"
 	"github.com/watchcast/watchcast/node/internal/rights"
 )
 
-// Routes returns mux for clients: with a 403 for what their user may not do, and with 404 and 405 as JSON for paths and
-// methods that it does not have.
+// Serve starts to serve all routes, once the node has started. add registers further routes, and
+// returns the handler for all of them.
+func (s *Server) Serve(metrics prometheus.Gatherer, add func(*http.ServeMux) http.Handler) {
+	mux := http.NewServeMux()
+	page.Route(mux, func(w http.ResponseWriter, _ *http.Request) {
+		fmt.Fprint(w, "Watchcast node "+s.options.ID+"\n\n"+
+			"/           in a browser: the web UI, to browse and edit keys and see changes, members and rates\n"+
+			"/v1/kv      GET all keys; /v1/kv/KEY: GET, PUT, DELETE one\n"+
+			"/v1/tree    the keys as a tree, with counts, JSON\n"+
+			"/v1/history/KEY  the versions of a key, JSON\n"+
+			"/v1/retention    GET or PUT the history settings, JSON\n"+
+			"/v1/batch   POST several changes; applied atomically\n"+
+			"/v1/watch   ?match=PATTERN  changes as server-sent events\n"+
+			"/v1/status  status of this node, JSON\n"+
+			"/v1/watchers slow watchers, JSON\n"+
+			"/v1/members members of the cluster, JSON\n"+
+			"/v1/backup  GET a backup of the state, PUT one to restore it\n"+
+			"/v1/openapi.yaml  OpenAPI description of this API\n"+
+			"/healthz    200 while the process is running\n"+
+			"/readyz     200 while this node can serve, otherwise 503 and the reason\n"+
+			"/metrics    Prometheus\n")
+	})
+	mux.HandleFunc("GET /v1/openapi.yaml", func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Type", "application/yaml")
+		_, _ = w.Write(openAPI)
+	})
+	mux.HandleFunc("GET /healthz", healthy)
+	mux.HandleFunc("GET /readyz", s.ready)
+	mux.HandleFunc("GET /v1/status", func(w http.ResponseWriter, _ *http.Request) { WriteJSON(w, http.StatusOK, s.backend.Status()) })
+	mux.HandleFunc("GET /v1/watchers", func(w http.ResponseWriter, _ *http.Request) { WriteJSON(w, http.StatusOK, s.backend.Watchers()) })
+	mux.HandleFunc("GET /v1/backup", s.backup)
+	mux.HandleFunc("PUT /v1/backup", s.restore)
+	mux.Handle("GET /metrics", promhttp.HandlerFor(metrics, promhttp.HandlerOpts{}))
+	s.serve(add(mux))
+}
+
+// openAPI describes all requests that clients can send to a node.
+//
+//go:embed openapi.yaml
+var openAPI []byte
+
+// Routes wraps mux for clients. It returns 403 for what the user may not do, and 404 and 405 as JSON.
 func Routes(mux *http.ServeMux) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		refuse, pattern := mux.Handler(r)
@@ -38,7 +84,7 @@ func Routes(mux *http.ServeMux) http.Handler {
 	})
 }
 
-// permit decides whether a user may use a route. One that is not listed here is only for requests that name no user.
+// permit checks whether a user may use a route. Routes that are not listed here are only for requests without a user.
 func permit(u *rights.User, pattern string) error {
 	method, path, _ := strings.Cut(pattern, " ")
 	switch {
@@ -68,6 +114,20 @@ type statusOnly struct {
 	status int
 }
 
-func (s *statusOnly) Header() http.Header         { return s.header }
-func (s *statusOnly) WriteHeader(status int)      { s.status = status }
+func (s *statusOnly) Header() http.Header { return s.header }
+
+func (s *statusOnly) WriteHeader(status int) { s.status = status }
+
 func (s *statusOnly) Write(p []byte) (int, error) { return len(p), nil }
+
+// WriteJSON responds with a status and a JSON body. It ignores write errors, which mean that the client
+// is gone.
+func WriteJSON(w http.ResponseWriter, status int, body any) {
+	w.Header().Set("Content-Type", "application/json")
+	w.WriteHeader(status)
+	encoder := json.NewEncoder(w)
+	if _, isError := body.(errs.Body); !isError { // an error is one line
+		encoder.SetIndent("", "  ")
+	}
+	_ = encoder.Encode(body)
+}

@@ -7,9 +7,7 @@ package httpapi
 import (
 	"context"
 	_ "embed"
-	"encoding/json"
 	"errors"
-	"fmt"
 	"io"
 	"log/slog"
 	"net"
@@ -18,20 +16,11 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/client_golang/prometheus/promhttp"
-
 	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/node/internal/errs"
 	"github.com/watchcast/watchcast/node/internal/listen"
-	"github.com/watchcast/watchcast/node/internal/page"
 	"github.com/watchcast/watchcast/node/internal/rights"
 )
-
-// openAPI describes all requests that clients can send to a node.
-//
-//go:embed openapi.yaml
-var openAPI []byte
 
 // Backend is the node as the HTTP server sees it.
 type Backend interface {
@@ -39,11 +28,11 @@ type Backend interface {
 	Status() any
 	// Watchers returns the body of /v1/watchers.
 	Watchers() any
-	// Unready returns one line that says why the node cannot serve requests, or "" if it can.
+	// Unready returns a one-line reason why the node cannot serve requests, or "" if it can.
 	Unready() string
 	// Closing reports whether the node is closing.
 	Closing() bool
-	// Lead waits until the node leads, as long as ctx allows, and returns an error if it does not.
+	// Lead waits until the node is ready to act as the leader, and returns an error if it is not the leader.
 	Lead(ctx context.Context) error
 	// Capture returns the state for a backup. A stale backup is at revision minRevision or later.
 	// It may end with log entries that are not committed; then term is the term of its last entry,
@@ -57,14 +46,14 @@ type Backend interface {
 
 // Options are the settings of a [Server].
 type Options struct {
-	ID             string // id of the node
+	ID             string // of the node
 	Listen         string // host:port
 	TLS            TLS
 	TokenFile      string                   // file with the tokens; empty: none
 	Private        bool                     // requests need a token, a certificate of the CA in TLS, or a user
-	Users          *rights.Users            // who have rights of their own
+	Users          *rights.Users            // users with their own permissions
 	UsersOnly      bool                     // requests need one of Users
-	LocalOnly      bool                     // only this machine can connect to Listen
+	LocalOnly      bool                     // only this host can connect to Listen
 	Origins        []string                 // other origins whose pages may read, watch and write keys; see [CheckOrigin]
 	ForKeys        func(*http.Request) bool // reports whether a request is about keys
 	MaxConnections int
@@ -92,9 +81,8 @@ const (
 	stopTime = time.Second     // time for requests to finish when the server stops
 	bodyTime = 5 * time.Second // time for the body of a request to arrive
 
-	// idleTime is how long a connection without requests stays open. It is longer than the 60 s of common
-	// proxies and the 90 s of Go's client, so that these close a connection first. A request that is sent
-	// while the node closes the connection would fail.
+	// idleTime is how long an idle connection stays open. It exceeds the 60 s of common proxies and the 90 s of Go's
+	// client, so that they close first: a request that is sent while the node closes the connection would fail.
 	idleTime = 2 * time.Minute
 
 	membersPath = "/v1/members"
@@ -106,7 +94,12 @@ func Start(o Options, b Backend) (*Server, error) {
 	if err != nil {
 		return nil, errs.Listen("HTTP", o.Listen, err)
 	}
-	s := &Server{options: o, backend: b, url: "http://" + l.Addr().String(), limit: limit{most: o.MaxConnections, log: o.Logger.With("at", "HTTP")}}
+	s := &Server{
+		options: o,
+		backend: b,
+		url:     "http://" + l.Addr().String(),
+		limit:   limit{most: o.MaxConnections, log: o.Logger.With("at", "HTTP")},
+	}
 	l = limitedListener{l, &s.limit}
 	s.serve(http.HandlerFunc(s.starting))
 	handler, err := s.guarded(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { (*s.handler.Load()).ServeHTTP(w, r) }))
@@ -124,7 +117,7 @@ func Start(o Options, b Backend) (*Server, error) {
 
 func (s *Server) serverFor(handler http.Handler) *http.Server {
 	return &http.Server{
-		Handler: forEventSource(s.forPages(s.limit.refuseLate(BodyInTime(handler)))),
+		Handler: forEventSource(s.withCORS(s.limit.rejectLate(BodyInTime(handler)))),
 		ConnContext: func(ctx context.Context, conn net.Conn) context.Context {
 			return context.WithValue(ctx, connKey{}, connOf(conn))
 		},
@@ -141,10 +134,10 @@ func (s *Server) URL() string { return s.url }
 // Connections returns the number of open connections.
 func (s *Server) Connections() int { return int(s.limit.open.Load()) }
 
-// BodyInTime sets a deadline for reading the body of a request. It matters also if no handler reads the
-// body, because the server then reads the rest itself. A handler for long bodies sets its own
-// deadlines; see deadlineReader. http.Server.ReadTimeout would not do: it would also run while a
-// handler works on a complete request, and cancel that.
+// BodyInTime sets a deadline for reading a request's body. It matters even if no handler reads the body, because the
+// server then reads the rest itself. A handler for large bodies sets its own deadlines; see deadlineReader.
+// http.Server.ReadTimeout is no substitute, because it would also cancel a handler that is working on a complete
+// request.
 func BodyInTime(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.ContentLength != 0 {
@@ -156,7 +149,7 @@ func BodyInTime(next http.Handler) http.Handler {
 
 func (s *Server) serve(handler http.Handler) { s.handler.Store(&handler) }
 
-// Stop stops the server. Only the first call does something.
+// Stop stops the server. It is idempotent.
 func (s *Server) Stop() (err error) {
 	s.ended.Do(func() { err = s.shutdown() })
 	return err
@@ -174,52 +167,4 @@ func (s *Server) shutdown() error {
 		err = errors.Join(err, s.err)
 	}
 	return err
-}
-
-// Serve starts to serve all routes, once the node has started. add registers further routes, and
-// returns the handler for all of them.
-func (s *Server) Serve(metrics prometheus.Gatherer, add func(*http.ServeMux) http.Handler) {
-	mux := http.NewServeMux()
-	page.Route(mux, func(w http.ResponseWriter, _ *http.Request) {
-		fmt.Fprint(w, "Watchcast node "+s.options.ID+"\n\n"+
-			"/           in a browser: the web UI, to browse and edit keys and see changes, members and rates\n"+
-			"/v1/kv      GET all keys; /v1/kv/KEY: GET, PUT, DELETE one\n"+
-			"/v1/tree    the keys as a tree, with counts, JSON\n"+
-			"/v1/history/KEY  the versions of a key, JSON\n"+
-			"/v1/retention    GET or PUT the history settings, JSON\n"+
-			"/v1/batch   POST several changes; applied atomically\n"+
-			"/v1/watch   ?match=PATTERN  changes as server-sent events\n"+
-			"/v1/status  status of this node, JSON\n"+
-			"/v1/watchers slow watchers, JSON\n"+
-			"/v1/members members of the cluster, JSON\n"+
-			"/v1/backup  GET a backup of the state, PUT one to restore it\n"+
-			"/v1/openapi.yaml  OpenAPI description of this API\n"+
-			"/healthz    200 while the process is running\n"+
-			"/readyz     200 while this node can serve, otherwise 503 and the reason\n"+
-			"/metrics    Prometheus\n")
-	})
-	mux.HandleFunc("GET /v1/openapi.yaml", func(w http.ResponseWriter, _ *http.Request) {
-		w.Header().Set("Content-Type", "application/yaml")
-		_, _ = w.Write(openAPI)
-	})
-	mux.HandleFunc("GET /healthz", healthy)
-	mux.HandleFunc("GET /readyz", s.ready)
-	mux.HandleFunc("GET /v1/status", func(w http.ResponseWriter, _ *http.Request) { WriteJSON(w, http.StatusOK, s.backend.Status()) })
-	mux.HandleFunc("GET /v1/watchers", func(w http.ResponseWriter, _ *http.Request) { WriteJSON(w, http.StatusOK, s.backend.Watchers()) })
-	mux.HandleFunc("GET /v1/backup", s.backup)
-	mux.HandleFunc("PUT /v1/backup", s.restore)
-	mux.Handle("GET /metrics", promhttp.HandlerFor(metrics, promhttp.HandlerOpts{}))
-	s.serve(add(mux))
-}
-
-// WriteJSON responds with a status and a JSON body. It ignores write errors, which mean that the client
-// is gone.
-func WriteJSON(w http.ResponseWriter, status int, body any) {
-	w.Header().Set("Content-Type", "application/json")
-	w.WriteHeader(status)
-	encoder := json.NewEncoder(w)
-	if _, isError := body.(errs.Body); !isError { // an error is one line
-		encoder.SetIndent("", "  ")
-	}
-	_ = encoder.Encode(body)
 }

@@ -15,7 +15,7 @@ import (
 type TLS struct {
 	Cert string // certificate, followed by its intermediate certificates
 	Key  string // private key of the certificate
-	CA   string // CA of certificates with which clients need no token; empty: none
+	CA   string // CA whose client certificates replace a token; empty: none
 }
 
 func (f TLS) on() bool { return f != TLS{} }
@@ -39,8 +39,8 @@ func (f TLS) read() (*tls.Config, error) {
 	return config, nil
 }
 
-// readAgain is read while the node runs. Then a certificate that clients refuse does not replace the last one.
-func (f TLS) readAgain() (*tls.Config, error) {
+// reread is read for a running node, where a certificate that clients would reject must not replace the previous one.
+func (f TLS) reread() (*tls.Config, error) {
 	config, err := f.read()
 	if err != nil {
 		return nil, err
@@ -51,7 +51,7 @@ func (f TLS) readAgain() (*tls.Config, error) {
 	return config, nil
 }
 
-// Check returns an error if the files cannot be used. It succeeds if none is given.
+// Check returns an error if the files cannot be used. It succeeds if none is set.
 func (f TLS) Check() error {
 	if !f.on() {
 		return nil
@@ -65,13 +65,13 @@ func (f TLS) Check() error {
 	return nil
 }
 
-// listener returns a listener whose connections use TLS. With an error it returns l, for the caller to close.
+// listener wraps l in TLS. On error it returns l, for the caller to close.
 func (f TLS) listener(l net.Listener, log *slog.Logger) (net.Listener, error) {
 	first, err := f.read()
 	if err != nil {
 		return l, errs.BadConfig("%s: %w", errs.Field("HTTPTLS"), err)
 	}
-	files := reload.New("HTTP TLS files", first, f.readAgain, log)
+	files := reload.New("HTTP TLS files", first, f.reread, log)
 	return tls.NewListener(l, &tls.Config{
 		MinVersion:         tls.VersionTLS12,
 		GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { return files.Get(), nil },

@@ -11,18 +11,18 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-// A body is held in memory until its value is written. The memory for short bodies is bounded by the
-// number of connections. Long bodies share the limit allBodies.
+// A body stays in memory until its value is written. The number of connections bounds the memory for small bodies, and
+// large ones share the limit allBodies.
 const (
-	shortBody = 16 << 10
+	smallBody = 16 << 10
 	allBodies = 256 << 20
 )
 
-// bodies counts the bytes of long bodies that are held in memory.
+// bodies counts the bytes of the large bodies in memory.
 type bodies struct{ held atomic.Int64 }
 
-// admit reserves memory for the body of a request; leave releases it. It refuses a body that is too
-// long or encoded. This happens before a client with "Expect: 100-continue" sends the body.
+// admit reserves memory for a request's body, and leave releases it. It rejects a body that is too large or encoded,
+// before a client with "Expect: 100-continue" has sent it.
 func (h *Handler) admit(r *http.Request) (leave func(), err error) {
 	leave = func() {}
 	limit := int64(h.store.MaxBody())
@@ -31,7 +31,7 @@ func (h *Handler) admit(r *http.Request) (leave func(), err error) {
 	case size == 0:
 		return leave, nil
 	case size > limit:
-		return nil, tooLong(limit)
+		return nil, tooLarge(limit)
 	case encoding != "" && encoding != "identity":
 		return nil, &protocol.Error{Code: http.StatusUnsupportedMediaType, Description: fmt.Sprintf("the body has Content-Encoding: %.40s, which is not supported; send the value without an encoding", encoding)}
 	case r.Header.Get("Content-Range") != "":
@@ -39,7 +39,7 @@ func (h *Handler) admit(r *http.Request) (leave func(), err error) {
 	case size < 0: // the length is unknown
 		size = limit
 	}
-	if size <= shortBody {
+	if size <= smallBody {
 		return leave, nil
 	}
 	leave = func() { h.bodies.held.Add(-size) }
@@ -50,7 +50,7 @@ func (h *Handler) admit(r *http.Request) (leave func(), err error) {
 	return leave, nil
 }
 
-func tooLong(limit int64) error {
+func tooLarge(limit int64) error {
 	return &protocol.Error{Code: protocol.CodeTooLarge, Description: fmt.Sprintf("the body is larger than %d bytes", limit)}
 }
 
@@ -58,22 +58,21 @@ func tooLong(limit int64) error {
 func (h *Handler) read(w http.ResponseWriter, r *http.Request) ([]byte, error) {
 	limit := int64(h.store.MaxBody())
 	control := http.NewResponseController(w)
-	control.SetReadDeadline(time.Now().Add(stallTime))
+	control.SetReadDeadline(time.Now().Add(stallTimeout))
 	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, limit))
 	if _, long := errors.AsType[*http.MaxBytesError](err); long {
-		return nil, tooLong(limit)
+		return nil, tooLarge(limit)
 	}
 	if err != nil {
-		return nil, bad("the body did not arrive within %v", stallTime)
+		return nil, bad("the body did not arrive within %v", stallTimeout)
 	}
-	control.SetReadDeadline(time.Time{}) // not after an error: the server reads the rest of the body before it answers
+	control.SetReadDeadline(time.Time{}) // not after an error, because the server reads the rest of the body before it responds
 	return body, nil
 }
 
-// lingerFor handles a client that is still sending a body that was refused. If the server closed the
-// connection at once, the client would get a connection error instead of the response. Reading one byte
-// too many makes net/http wait a moment before it closes. It does that by itself only for connections
-// that are kept alive.
+// lingerFor handles a client that is still sending a rejected body. If the server closed the connection immediately,
+// the client would get a connection error instead of the response. Reading one byte too many makes net/http wait
+// briefly before it closes, which it otherwise does only for keep-alive connections.
 func lingerFor(w http.ResponseWriter, r *http.Request) {
 	if r.Close && r.ContentLength != 0 && r.Header.Get("Expect") == "" {
 		http.MaxBytesReader(w, r.Body, 0).Read(make([]byte, 1)) // tells the server that there is more

@@ -18,7 +18,7 @@ func TestLongBodiesAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		_, h, _ := serve(t, 1)
 		put := func(body io.Reader) string {
-			// The unknown parameter is refused, but only after the body was admitted.
+			// The unknown parameter is rejected, but only after the body was admitted.
 			r := httptest.NewRequest("PUT", "/v1/kv/k?no", body)
 			w := httptest.NewRecorder()
 			h.ServeHTTP(w, r)
@@ -31,11 +31,11 @@ func TestLongBodiesAreBounded(t *testing.T) {
 			go h.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest("PUT", "/v1/kv/k", r))
 		}
 		synctest.Wait()
-		long := strings.Repeat("v", shortBody+1)
+		long := strings.Repeat("v", smallBody+1)
 		if said := put(strings.NewReader(long)); !strings.Contains(said, "too many requests with large bodies") {
 			t.Errorf("one more: %s", said)
 		}
-		for range ends { // those that are refused take no room
+		for range ends { // those that are rejected take no room
 			if said := put(io.MultiReader(strings.NewReader(long))); !strings.Contains(said, "too many requests with large bodies") {
 				t.Errorf("one of unknown length: %s", said)
 			}
@@ -53,7 +53,7 @@ func TestLongBodiesAreBounded(t *testing.T) {
 	})
 }
 
-// TestBodyStalls: a client that sends only a part of a value gets an answer, and the node does not wait for the rest for ever.
+// TestBodyStalls: a client that sends only a part of a value gets a response, and the node does not wait for the rest forever.
 func TestBodyStalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		_, _, p := serve(t, 1)
@@ -68,13 +68,13 @@ func TestBodyStalls(t *testing.T) {
 			t.Fatal(err)
 		}
 		if text, _ := io.ReadAll(resp.Body); resp.StatusCode != http.StatusBadRequest || !strings.Contains(string(text), "did not arrive within") {
-			t.Errorf("the answer is %s: %s", resp.Status, text)
+			t.Errorf("the response is %s: %s", resp.Status, text)
 		}
 	})
 }
 
-// TestAnswerStalls: a client that does not read an answer is disconnected, also after a short one.
-func TestAnswerStalls(t *testing.T) {
+// TestResponseStalls: a client that does not read a response is disconnected, also after a short one.
+func TestResponseStalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		_, _, p := serve(t, 1)
 		conn, server := net.Pipe()
@@ -83,7 +83,7 @@ func TestAnswerStalls(t *testing.T) {
 		if _, err := io.WriteString(conn, "GET /v1/kv/k?unknown HTTP/1.1\r\nHost: localhost\r\n\r\n"); err != nil {
 			t.Fatal(err)
 		}
-		time.Sleep(2 * stallTime)
+		time.Sleep(2 * stallTimeout)
 		if text, err := io.ReadAll(conn); len(text) > 0 || err != nil {
 			t.Errorf("the connection is still there: %q, %v", text, err)
 		}

@@ -48,9 +48,8 @@ func (c condition) holds(revision uint64) bool {
 // never is a revision that no key has.
 const never = ^uint64(0)
 
-// revision converts the condition to a revision that the key must have. It returns 0 if the key must
-// not exist, and nil if there is no condition. If the condition can hold at several revisions, one is
-// false.
+// revision converts the condition to the revision that the key must have: 0 if it must not exist, and nil if there is
+// no condition. one is false if the condition can hold at several revisions.
 func (c condition) revision() (only *uint64, one bool) {
 	switch {
 	case c.match == nil && c.none == nil:
@@ -70,15 +69,15 @@ func conditionOf(r *http.Request) (c condition, err error) {
 	return c, err
 }
 
-// tagsOf reads a list of entity tags. weakly says whether weak tags match: RFC 9110 has that for
-// If-None-Match, but not for If-Match.
+// tagsOf parses a list of entity tags. weakly lets weak tags match, which RFC 9110 specifies for If-None-Match but not
+// for If-Match.
 func tagsOf(r *http.Request, header string, weakly bool) (*tags, error) {
 	values := r.Header.Values(header)
 	if len(values) == 0 {
 		return nil, nil
 	}
-	// A header without a tag is a condition, too, which no revision matches. A program that has an empty
-	// variable for the ETag would otherwise overwrite what others have written.
+	// A header without a tag is a condition that no revision matches. Otherwise a script with an empty ETag variable
+	// would overwrite the writes of others.
 	text := strings.Join(values, ",")
 	t := &tags{}
 	for rest := strings.TrimLeft(text, " \t,"); rest != ""; rest = strings.TrimLeft(rest, " \t,") {
@@ -108,20 +107,19 @@ func tagsOf(r *http.Request, header string, weakly bool) (*tags, error) {
 	return t, nil
 }
 
-// ErrReused is returned by [Store.Write] if an earlier, different write had the same request id.
+// ErrReused is returned by [Store.Write] if an earlier, different write had the same request ID.
 var ErrReused = errors.New("kvapi: the request ID was used for another write")
 
-// errEarlier is the outcome of a write whose earlier attempt read another revision of the key. That
-// attempt may have been made at a leader that failed before it could answer.
+// errEarlier is the outcome of a write whose earlier attempt read another revision of the key. That attempt may have
+// reached a leader that failed before it could respond.
 var errEarlier error = &protocol.Error{Code: protocol.CodeUnknown, Description: "an earlier attempt of this request may have changed the key; read it to find out"}
 
-// writeIf returns a function that writes under a condition which can hold at several revisions. It
-// reads the revision of the key, and writes on condition that the key is still there.
+// writeIf returns a function that writes under a condition that can hold at several revisions. It reads the key's
+// revision, and writes on condition that the key still has it.
 //
-// If the outcome of an attempt is unknown, the caller repeats it with the same id. If an attempt was
-// refused because the key has changed in between, the next one reads again and gets a new id. It needs
-// a new one because the refusal is stored as the outcome of the first id. So if the client repeats its
-// request, that has no further effect.
+// If the outcome of an attempt is unknown, the caller retries with the same ID. If an attempt was rejected because the
+// key changed in between, the next one reads again. It needs a new ID, because the rejection is stored as the outcome
+// of the first one. For the same reason, a retry by the client has no further effect.
 func (h *Handler) writeIf(o protocol.Operation, c condition, id string) func(context.Context) (uint64, error) {
 	o.IfRevision = nil
 	return func(ctx context.Context) (uint64, error) {
@@ -133,8 +131,8 @@ func (h *Handler) writeIf(o protocol.Operation, c condition, id string) func(con
 				}
 				at := e.Revision
 				if !c.holds(at) {
-					// Let the state machine refuse the write: only it knows whether the request is a
-					// repetition that has succeeded before.
+					// Let the state machine reject the write, because only it knows whether this is a retry of one
+					// that succeeded.
 					at = never
 				}
 				o.IfRevision = &at

@@ -3,12 +3,17 @@ package kvapi
 import (
 	"context"
 	"errors"
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"strings"
 	"testing"
 
 	"github.com/watchcast/watchcast/nats/protocol"
+	"github.com/watchcast/watchcast/nats/service"
 )
 
-// oneKey is a Store with one key. It keeps the outcome of each request by its id, as a node does.
+// oneKey is a Store with one key. It keeps the outcome of each request by its ID, as a node does.
 type oneKey struct {
 	Store
 	revision uint64
@@ -73,7 +78,7 @@ func TestConditionBesideOthers(t *testing.T) {
 	}{
 		{"alone", exists, false, 0, 6, nil},
 		{"changed meanwhile", exists, false, 7, 8, nil},
-		{"changed to what is refused", condition{none: &tags{revisions: []uint64{7}}}, false, 7, 0, conflict},
+		{"changed to what is rejected", condition{none: &tags{revisions: []uint64{7}}}, false, 7, 0, conflict},
 		{"changed from what was wanted", condition{match: &tags{revisions: []uint64{4, 5}}}, false, 7, 0, conflict},
 		{"its answer is lost", exists, true, 0, 6, nil},
 		{"changed meanwhile, and its answer is lost", exists, true, 7, 8, nil},
@@ -95,7 +100,7 @@ func TestConditionBesideOthers(t *testing.T) {
 				t.Errorf("%d, %v; want %d, %v", revision, err, c.revision, c.err)
 			}
 			// The client or another node repeats the request. That must not change the key again, and a
-			// write that took effect must not be reported as refused.
+			// write that took effect must not be reported as rejected.
 			now, want := store.revision, errEarlier
 			if store.known["id"].at == never {
 				want = conflict
@@ -104,5 +109,34 @@ func TestConditionBesideOthers(t *testing.T) {
 				t.Errorf("the request once more: %d, %v; the key is at %d and was at %d", again, err, store.revision, now)
 			}
 		})
+	}
+}
+
+// TestWeakIfMatchNamesTheCause checks that a request with a weak ETag in If-Match fails, changes nothing, and explains
+// why. An ordinary conflict does not mention weak tags.
+func TestWeakIfMatchNamesTheCause(t *testing.T) {
+	for _, c := range []struct {
+		method, match string
+		status        int
+		explained     bool
+	}{
+		{http.MethodPut, `W/"5"`, http.StatusPreconditionFailed, true},
+		{http.MethodDelete, `W/"5"`, http.StatusPreconditionFailed, true},
+		{http.MethodGet, `W/"5"`, http.StatusPreconditionFailed, true},
+		{http.MethodPut, `"4", W/"5"`, http.StatusPreconditionFailed, true},
+		{http.MethodPut, `"4"`, http.StatusPreconditionFailed, false},
+		{http.MethodGet, `W/"4", "5"`, http.StatusOK, false},
+	} {
+		store := &oneKey{Store: &changes{}, revision: 5, known: make(map[string]outcome)}
+		forward := func(*http.Request) (*http.Response, error) { return nil, ErrElsewhere }
+		r := httptest.NewRequest(c.method, "/v1/kv/k", nil)
+		r.Header.Set("If-Match", c.match)
+		w := httptest.NewRecorder()
+		New(store, service.NewPace(), forward, 1, context.Background(), slog.New(slog.DiscardHandler)).ServeHTTP(w, r)
+		body := strings.ReplaceAll(w.Body.String(), `\"`, `"`)
+		explained := strings.Contains(body, `weak ETag W/"5"`) && strings.Contains(body, `send If-Match: "5"`)
+		if w.Code != c.status || explained != c.explained || store.revision != 5 {
+			t.Errorf("%s with If-Match: %s returns %d %s, and the key is at revision %d", c.method, c.match, w.Code, body, store.revision)
+		}
 	}
 }

@@ -16,42 +16,42 @@ import (
 // the leader cannot be reached.
 type Forward func(*http.Request) (*http.Response, error)
 
-// requestIDHeader holds the id of a request. A request that is repeated with the same id takes effect
-// once.
+// requestIDHeader holds a request's ID. Retries with the same ID take effect only once.
 const requestIDHeader = "Idempotency-Key"
 
-// errNoAnswer is the outcome of a write that was sent to the leader and not answered.
-var errNoAnswer error = &protocol.Error{Code: protocol.CodeUnknown, Description: "the leader did not respond and may have applied the change; read the key to find out"}
+// errNoResponse is the outcome of a write that was sent to the leader, which did not respond.
+var errNoResponse error = &protocol.Error{Code: protocol.CodeUnknown, Description: "the leader did not respond and may have applied the change; read the key to find out"}
 
-// forwardToLeader forwards the request to the leader, and copies the response. ctx limits the time until
-// the response begins. A long one may take longer, as long as it makes progress.
+// forwardToLeader forwards the request and copies the response. ctx limits the time until the response starts. A large
+// one may take longer, as long as it makes progress.
 //
-// The error is [ErrElsewhere] if no leader has answered, or errNoAnswer if one may have made the change.
+// The error is [ErrElsewhere] if no leader responded, or errNoResponse if one may have applied the change.
 func (h *Handler) forwardToLeader(ctx context.Context, w http.ResponseWriter, r *http.Request, body []byte, requestID string) error {
 	if r.Context().Value(forwardedKey{}) == nil {
 		return fmt.Errorf("%s needs the leader, but its route is not forwarded", r.URL.Path)
 	}
-	under, cancel := context.WithCancel(r.Context())
+	forwardCtx, cancel := context.WithCancel(r.Context())
 	defer cancel()
 	begun := context.AfterFunc(ctx, cancel)
 	outcome := ErrElsewhere
 	if requestID != "" {
-		under = httptrace.WithClientTrace(under, &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { outcome = errNoAnswer }})
+		connected := func(httptrace.GotConnInfo) { outcome = errNoResponse }
+		forwardCtx = httptrace.WithClientTrace(forwardCtx, &httptrace.ClientTrace{GotConn: connected})
 	}
-	on := r.Clone(under)
-	on.Body, on.ContentLength = http.NoBody, int64(len(body))
+	request := r.Clone(forwardCtx)
+	request.Body, request.ContentLength = http.NoBody, int64(len(body))
 	if len(body) > 0 { // with any other empty body the length would be sent as unknown
-		on.Body = io.NopCloser(bytes.NewReader(body))
+		request.Body = io.NopCloser(bytes.NewReader(body))
 	}
-	// Credentials, and what a browser says about the origin, are meant for this node.
+	// Credentials and a browser's origin headers are meant for this node.
 	for _, name := range []string{"Authorization", "Connection", "Cookie", "Origin", "Sec-Fetch-Site"} {
-		on.Header.Del(name)
+		request.Header.Del(name)
 	}
-	h.forwardAuthor(r, on.Header)
+	h.forwardAuthor(r, request.Header)
 	if requestID != "" {
-		on.Header.Set(requestIDHeader, requestID)
+		request.Header.Set(requestIDHeader, requestID)
 	}
-	resp, err := h.forward(on)
+	resp, err := h.forward(request)
 	if err != nil {
 		h.log.Debug("no response from the leader", "error", err)
 		return outcome
@@ -60,7 +60,7 @@ func (h *Handler) forwardToLeader(ctx context.Context, w http.ResponseWriter, r 
 	if resp.StatusCode == http.StatusMisdirectedRequest {
 		return ErrElsewhere
 	}
-	if !begun() { // ctx has ended, so the response breaks off
+	if !begun() { // ctx is done, so the response would be truncated
 		return outcome
 	}
 	for _, name := range []string{"Accept-Ranges", "Content-Length", "Content-Range", "Content-Type", "Etag", ttlHeader, RevisionHeader} {
@@ -75,13 +75,13 @@ func (h *Handler) forwardToLeader(ctx context.Context, w http.ResponseWriter, r 
 	return nil
 }
 
-// cancelingReader reads a response, and cancels it if nothing arrives for stallTime.
+// cancelingReader reads a response, and cancels it if nothing arrives for stallTimeout.
 type cancelingReader struct {
 	io.Reader
 	cancel context.CancelFunc
 }
 
 func (s cancelingReader) Read(p []byte) (int, error) {
-	defer time.AfterFunc(stallTime, s.cancel).Stop()
+	defer time.AfterFunc(stallTimeout, s.cancel).Stop()
 	return s.Reader.Read(p)
 }

@@ -80,9 +80,9 @@ func ask(t *testing.T, client *http.Client, method, path string) (status int, bo
 	return resp.StatusCode, string(data)
 }
 
-// TestLongAnswerThroughFollower: the time for an answer ends when the answer begins. A long one is
+// TestSlowResponseThroughFollower: the time for a response ends when the response begins. A long one is
 // complete, however long it takes.
-func TestLongAnswerThroughFollower(t *testing.T) {
+func TestSlowResponseThroughFollower(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const lines = 60
 		client := through(t, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -98,9 +98,9 @@ func TestLongAnswerThroughFollower(t *testing.T) {
 	})
 }
 
-// TestNoAnswerThroughFollower: a write that the leader may have made gets 504, and all else that was not
-// answered 503.
-func TestNoAnswerThroughFollower(t *testing.T) {
+// TestNoResponseThroughFollower: a write that the leader may have made gets 504, and all else that was not
+// served 503.
+func TestNoResponseThroughFollower(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		mute := http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
 		for _, c := range []struct {
@@ -129,7 +129,7 @@ func TestForwardingIsOptIn(t *testing.T) {
 	})
 }
 
-// successor is a Store of a node that is elected after its first answer, and cannot write yet.
+// successor is a Store of a node that is elected after its first response, and cannot write yet.
 type successor struct {
 	follower
 	elected bool
@@ -143,7 +143,7 @@ func (s *successor) Write(context.Context, protocol.Operation, string) (uint64, 
 	return 0, &protocol.Error{Code: protocol.CodeUnavailable, Description: "not yet"}
 }
 
-// TestUnknownOutcomeStaysUnknown: a write that the old leader may have made gets 504, also if later attempts were refused.
+// TestUnknownOutcomeStaysUnknown: a write that the old leader may have made gets 504, also if later attempts were rejected.
 func TestUnknownOutcomeStaysUnknown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		lost := func(r *http.Request) (*http.Response, error) {
@@ -153,13 +153,13 @@ func TestUnknownOutcomeStaysUnknown(t *testing.T) {
 		w := httptest.NewRecorder()
 		New(&successor{}, service.NewPace(), lost, 1, t.Context(), slog.New(slog.DiscardHandler)).ServeHTTP(w, httptest.NewRequest("PUT", "/v1/kv/k", nil))
 		if w.Code != http.StatusGatewayTimeout {
-			t.Errorf("the answer is %d %s", w.Code, w.Body)
+			t.Errorf("the response is %d %s", w.Code, w.Body)
 		}
 	})
 }
 
 // TestEmptyValueThroughFollower: the leader is told that a value is empty. For a body of unknown length it
-// would reserve memory for the longest one, and refuse it if many are under way.
+// would reserve memory for the longest one, and reject it if many are in flight.
 func TestEmptyValueThroughFollower(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, method := range []string{"PUT", "DELETE"} {

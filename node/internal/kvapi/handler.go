@@ -1,6 +1,6 @@
-// Package kvapi serves keys over HTTP: reads, writes, lists and watches. Each node takes each request,
-// and forwards it to the leader if only that can answer. The keys come from a [Store]. Package httpapi
-// has checked before whether the client is authorized, and whether a web page may send the request.
+// Package kvapi serves keys over HTTP: reads, writes, lists and watches. Every node accepts every request, and
+// forwards those that only the leader can serve; see [Route]. The keys come from a [Store]. Package httpapi has
+// already authenticated the client and rejected cross-origin requests that are not allowed.
 package kvapi
 
 import (
@@ -37,17 +37,17 @@ const (
 )
 
 const (
-	patience  = 10 * time.Second      // limit for an answer, also while there is no leader
-	retry     = 20 * time.Millisecond // pause before the next attempt to reach the leader
-	stallTime = 30 * time.Second      // limit for the whole body of a request, and for each write to a client
+	requestTimeout = 10 * time.Second      // until a response starts, including any wait for a leader
+	retryDelay     = 20 * time.Millisecond // pause before the next attempt to reach the leader
+	stallTimeout   = 30 * time.Second      // limit for the whole body of a request, and for each write to a client
 )
 
 // Store holds the keys. Its errors are [*protocol.Error] or [ErrElsewhere].
 type Store interface {
-	// Write makes one put or delete. Of several calls with the same requestID only the first takes
-	// effect, and all return its outcome. A different write with that id returns [ErrReused].
+	// Write applies one put or delete. Of several calls with the same requestID only the first takes effect, and all
+	// return its outcome. A different write with that ID returns [ErrReused].
 	Write(ctx context.Context, o protocol.Operation, requestID string) (revision uint64, err error)
-	// Batch makes all changes, or none.
+	// Batch applies all changes or none.
 	Batch(ctx context.Context, o []protocol.Operation, requestID string) (revision uint64, err error)
 	// Get and List return a state that includes every write acknowledged before the call. With
 	// stale they return what this node has. Only Get needs the leader: a follower catches up, and serves a list itself.
@@ -62,21 +62,22 @@ type Store interface {
 	SetRetention(ctx context.Context, r Retention) (Retention, error)
 	// Watch registers a watcher at this node.
 	Watch(ctx context.Context, pattern string, opts ...fanout.WatchOption) (*fanout.Watcher, error)
-	// Ahead reports whether the cluster has no such revision yet. It does not know that without a leader.
+	// Ahead reports whether the cluster has not reached a revision yet. Without a leader it cannot tell, and returns
+	// false.
 	Ahead(ctx context.Context, revision uint64) bool
-	// Gone returns the reason if a client whose watch began at a time should use another node, for
-	// example because this one was removed and will receive no more changes. It returns nil otherwise.
+	// Gone returns an error if a watch that started at the given time should move to another node, for example because
+	// this one was removed and will receive no more changes.
 	Gone(began time.Time) error
-	// Stale reports whether the node may lack changes, because it has heard from no leader for a while.
+	// Stale reports whether the node may be missing changes, because it has had no leader for a while.
 	Stale() bool
 	// MaxBody returns the limit for the body of a request, in bytes.
 	MaxBody() int
-	// Cluster returns the id of the cluster. It waits a moment if the node has just started, and fails if it then
-	// still has no data.
+	// Cluster returns the cluster's ID. On a node that has just started it waits briefly, and fails if the node still
+	// has no data.
 	Cluster(ctx context.Context) (string, error)
 }
 
-// ErrElsewhere is returned for a request that only the leader can answer, by a node that does not lead.
+// ErrElsewhere is returned by a follower for a request that only the leader can serve.
 var ErrElsewhere = errors.New("another node is the leader")
 
 // Handler serves requests for keys.
@@ -138,7 +139,7 @@ func New(store Store, pace *service.Pace, forward Forward, maxStreams int, closi
 		forward: forward,
 		closing: closing,
 		log:     log,
-		streams: streams{most: int64(maxStreams), pace: pace, turns: newTurns()},
+		streams: streams{limit: int64(maxStreams), pace: pace, turns: newTurns()},
 	}
 }
 
@@ -162,17 +163,16 @@ func cutKey(path string) (route, form string, ofKey bool) {
 }
 
 func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	// Values are the data of clients. These headers keep a browser from running them as a page or
-	// script.
+	// Values are untrusted. These headers keep a browser from running one as a page or script.
 	w.Header().Set("X-Content-Type-Options", "nosniff")
 	w.Header().Set("Content-Security-Policy", "default-src 'none'; sandbox")
 	w.Header().Set("Cache-Control", "no-store")
 	defer lingerFor(w, r)
-	// http.ServeMux would not do: it would clean the path of a key such as a/../b.
+	// Not http.ServeMux, which would clean the path of a key such as a/../b.
 	path, form, ofKey := cutKey(r.URL.EscapedPath())
 	i := slices.IndexFunc(Routes, func(route Route) bool { return route.Path == path && route.Method == r.Method })
 	if i < 0 || !h.offers(Routes[i]) {
-		h.refuseMethod(w, r, path)
+		h.rejectMethod(w, r, path)
 		return
 	}
 	var err error
@@ -184,7 +184,7 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		leave, err = h.admit(r)
 	}
 	if err != nil {
-		h.refuse(w, err)
+		h.reject(w, err)
 		return
 	}
 	defer leave()
@@ -207,8 +207,8 @@ func setKey(r *http.Request, form string) error {
 	return nil
 }
 
-// refuseMethod responds to OPTIONS, and to methods that the path does not have.
-func (h *Handler) refuseMethod(w http.ResponseWriter, r *http.Request, path string) {
+// rejectMethod responds to OPTIONS, and to methods that the path does not support.
+func (h *Handler) rejectMethod(w http.ResponseWriter, r *http.Request, path string) {
 	var methods []string
 	for _, route := range Routes {
 		if route.Path == path && h.offers(route) {
@@ -222,22 +222,22 @@ func (h *Handler) refuseMethod(w http.ResponseWriter, r *http.Request, path stri
 		w.WriteHeader(http.StatusNoContent)
 		return
 	}
-	h.refuse(w, &protocol.Error{Code: http.StatusMethodNotAllowed, Description: fmt.Sprintf("the method %.20s is not supported here; use %s", r.Method, allowed)})
+	h.reject(w, &protocol.Error{Code: http.StatusMethodNotAllowed, Description: fmt.Sprintf("the method %.20s is not supported here; use %s", r.Method, allowed)})
 }
 
-// refuse responds with an error.
-func (h *Handler) refuse(w http.ResponseWriter, err error) {
+// reject responds with an error.
+func (h *Handler) reject(w http.ResponseWriter, err error) {
 	coded, ok := errors.AsType[*protocol.Error](err)
 	if !ok {
 		coded = &protocol.Error{Code: protocol.CodeInternal, Description: err.Error()}
 	}
-	h.answer(w, int(coded.Code), struct {
+	h.respond(w, int(coded.Code), struct {
 		Code string `json:"code"`
 		Text string `json:"error"` // one line: what is wrong, and what to do
 	}{coded.Code.Name(), coded.Description})
 }
 
-func (h *Handler) answer(w http.ResponseWriter, status int, body any) {
+func (h *Handler) respond(w http.ResponseWriter, status int, body any) {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(status)
 	if err := newEncoder(newStallWriter(w)).Encode(body); err != nil {
@@ -245,8 +245,8 @@ func (h *Handler) answer(w http.ResponseWriter, status int, body any) {
 	}
 }
 
-// answerPaced is like answer for a body that is expensive to build.
-func (h *Handler) answerPaced(w http.ResponseWriter, r *http.Request, build func() any) {
+// respondPaced is like respond, for a body that is expensive to build.
+func (h *Handler) respondPaced(w http.ResponseWriter, r *http.Request, build func() any) {
 	w.Header().Set("Content-Type", "application/json")
 	err := h.pace.Stream(r.Context(), newStallWriter(w), func(out io.Writer) error { return newEncoder(out).Encode(build()) })
 	if err != nil {
@@ -263,12 +263,12 @@ func newEncoder(out io.Writer) *json.Encoder {
 // written responds to a successful write.
 func (h *Handler) written(w http.ResponseWriter, revision uint64) {
 	w.Header().Set("ETag", etag(revision))
-	h.answer(w, http.StatusOK, struct {
+	h.respond(w, http.StatusOK, struct {
 		Revision uint64 `json:"revision"`
 	}{revision})
 }
 
-// report calls Changed if a write was successful, here or at the leader. Only then the response has an ETag.
+// report calls Changed if a write succeeded, here or at the leader. Only successful responses have an ETag.
 func (h *Handler) report(w http.ResponseWriter, r *http.Request, changes []protocol.Operation) {
 	revision, err := strconv.ParseUint(strings.Trim(w.Header().Get("ETag"), `"`), 10, 64)
 	if h.Changed != nil && err == nil {
@@ -276,13 +276,14 @@ func (h *Handler) report(w http.ResponseWriter, r *http.Request, changes []proto
 	}
 }
 
-// onLeader answers a request that only the leader can answer. On the leader it calls do, and then
-// answer to send the response. On other nodes it forwards the request. It tries again while there is no
-// leader or the outcome is unknown. The requestID makes sure that a write takes effect only once.
-func (h *Handler) onLeader(w http.ResponseWriter, r *http.Request, body []byte, requestID string, do func(context.Context) error, answer func()) {
-	ctx, cancel := context.WithTimeout(r.Context(), patience)
+// attempt calls do, and then respond if it succeeded. If do needs the leader, a follower forwards the request instead.
+// It retries while there is no leader or the outcome is unknown; requestID makes retries of a write idempotent.
+func (h *Handler) attempt(w http.ResponseWriter, r *http.Request, body []byte, requestID string,
+	do func(context.Context) error, respond func(),
+) {
+	ctx, cancel := context.WithTimeout(r.Context(), requestTimeout)
 	defer cancel()
-	var refused error = &protocol.Error{Code: protocol.CodeUnavailable, Description: fmt.Sprintf("no leader responded within %v; is a quorum of the nodes up and connected?", patience)}
+	var rejected error = &protocol.Error{Code: protocol.CodeUnavailable, Description: fmt.Sprintf("no leader responded within %v; is a quorum of the nodes up and connected?", requestTimeout)}
 	for {
 		err := do(ctx)
 		if errors.Is(err, ErrElsewhere) && h.forward != nil {
@@ -292,26 +293,26 @@ func (h *Handler) onLeader(w http.ResponseWriter, r *http.Request, body []byte, 
 		}
 		switch {
 		case err == nil:
-			answer()
+			respond()
 			return
 		case errors.Is(err, ErrElsewhere) && h.forward == nil:
-			h.refuse(w, &protocol.Error{Code: http.StatusMisdirectedRequest, Description: "this node is no longer the leader"})
+			h.reject(w, &protocol.Error{Code: http.StatusMisdirectedRequest, Description: "this node is no longer the leader"})
 			return
 		case errors.Is(err, ErrElsewhere):
 		case !retryable(err):
-			h.refuse(w, err)
+			h.reject(w, err)
 			return
-		case !errors.Is(refused, errNoAnswer): // the outcome of an earlier attempt stays unknown
-			refused = err
+		case !errors.Is(rejected, errNoResponse): // the outcome of an earlier attempt stays unknown
+			rejected = err
 			if gone := h.store.Gone(time.Now()); gone != nil { // this node will not serve again
-				h.refuse(w, gone)
+				h.reject(w, gone)
 				return
 			}
 		}
 		select {
-		case <-time.After(retry):
+		case <-time.After(retryDelay):
 		case <-ctx.Done():
-			h.refuse(w, refused)
+			h.reject(w, rejected)
 			return
 		}
 	}
@@ -319,10 +320,13 @@ func (h *Handler) onLeader(w http.ResponseWriter, r *http.Request, body []byte, 
 
 // retryable reports whether the same request may succeed if it is tried again.
 func retryable(err error) bool {
-	return err != errEarlier && (errors.Is(err, &protocol.Error{Code: protocol.CodeUnavailable}) || errors.Is(err, &protocol.Error{Code: protocol.CodeUnknown}))
+	if err == errEarlier {
+		return false
+	}
+	return errors.Is(err, &protocol.Error{Code: protocol.CodeUnavailable}) || errors.Is(err, &protocol.Error{Code: protocol.CodeUnknown})
 }
 
-// stallWriter writes to a client, and fails if the client accepts no data for stallTime.
+// stallWriter writes to a client, and fails if the client accepts no data for stallTimeout.
 type stallWriter struct {
 	http.ResponseWriter
 	control *http.ResponseController
@@ -333,12 +337,11 @@ func newStallWriter(w http.ResponseWriter) *stallWriter {
 }
 
 func (t *stallWriter) Write(p []byte) (int, error) {
-	t.control.SetWriteDeadline(time.Now().Add(stallTime)) // an error means that the connection is gone
+	t.control.SetWriteDeadline(time.Now().Add(stallTimeout)) // an error means that the connection is gone
 	return t.ResponseWriter.Write(p)
 }
 
-// idOf returns the id of a request. A request without one gets a new id, so that the node can
-// repeat it.
+// idOf returns a request's ID, and generates one if it has none, so that the node can retry it.
 func idOf(r *http.Request) string {
 	if id := r.Header.Get(requestIDHeader); id != "" {
 		return id

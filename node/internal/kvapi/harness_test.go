@@ -117,7 +117,7 @@ func (p *pipes) watch(t *testing.T, query string, headers ...string) (net.Conn, 
 	r := bufio.NewReader(conn)
 	resp, err := http.ReadResponse(r, nil)
 	if err != nil || resp.StatusCode != http.StatusOK {
-		t.Fatalf("the answer is %+v, %v", resp, err)
+		t.Fatalf("the response is %+v, %v", resp, err)
 	}
 	return conn, bufio.NewReader(resp.Body)
 }

@@ -72,7 +72,7 @@ func (h *Handler) getAt(ctx context.Context, key string, revision *uint64, stale
 
 func (h *Handler) history(w http.ResponseWriter, r *http.Request) {
 	key := r.PathValue("key")
-	q, err := only(r, "stale")
+	q, err := parseQuery(r, "stale")
 	var stale bool
 	if err == nil {
 		stale, err = flagOf(q, "stale")
@@ -81,11 +81,11 @@ func (h *Handler) history(w http.ResponseWriter, r *http.Request) {
 		err = rights.Of(r.Context()).Get(key, stale)
 	}
 	if err != nil {
-		h.refuse(w, err)
+		h.reject(w, err)
 		return
 	}
 	var body []byte
-	h.onLeader(w, r, nil, "", func(ctx context.Context) error {
+	h.attempt(w, r, nil, "", func(ctx context.Context) error {
 		past, err := h.store.Historian(ctx, stale)
 		if err != nil {
 			return err
@@ -108,25 +108,25 @@ func (h *Handler) history(w http.ResponseWriter, r *http.Request) {
 }
 
 func (h *Handler) retention(w http.ResponseWriter, r *http.Request) {
-	_, err := only(r)
+	_, err := parseQuery(r)
 	if err == nil {
 		err = rights.Of(r.Context()).Do(rights.Status)
 	}
 	if err != nil {
-		h.refuse(w, err)
+		h.reject(w, err)
 		return
 	}
 	var now Retention
-	h.onLeader(w, r, nil, "", func(ctx context.Context) (err error) {
+	h.attempt(w, r, nil, "", func(ctx context.Context) (err error) {
 		now, err = h.store.Retention(ctx)
 		return err
-	}, func() { h.answer(w, http.StatusOK, now) })
+	}, func() { h.respond(w, http.StatusOK, now) })
 }
 
 // setRetention needs the permission to restore a backup, which can already discard the history and raise the
 // format. A new permission would be granted unnoticed by rules that allow kv.> with exceptions.
 func (h *Handler) setRetention(w http.ResponseWriter, r *http.Request) {
-	_, err := only(r)
+	_, err := parseQuery(r)
 	if err == nil {
 		err = rights.Of(r.Context()).Do(rights.Restore)
 	}
@@ -139,13 +139,13 @@ func (h *Handler) setRetention(w http.ResponseWriter, r *http.Request) {
 		wanted, err = decodeRetention(body)
 	}
 	if err != nil {
-		h.refuse(w, err)
+		h.reject(w, err)
 		return
 	}
-	h.onLeader(w, r, body, idOf(r), func(ctx context.Context) (err error) {
+	h.attempt(w, r, body, idOf(r), func(ctx context.Context) (err error) {
 		now, err = h.store.SetRetention(ctx, wanted)
 		return err
-	}, func() { h.answer(w, http.StatusOK, now) })
+	}, func() { h.respond(w, http.StatusOK, now) })
 }
 
 func decodeRetention(body []byte) (Retention, error) {

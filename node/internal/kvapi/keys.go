@@ -19,7 +19,7 @@ import (
 )
 
 const (
-	ttlHeader      = "Kv-Ttl"         // in the response for a key: the rest of its TTL
+	ttlHeader      = "Kv-Ttl"         // in the response for a key: its remaining TTL
 	RevisionHeader = "Watch-Revision" // in the response for a list: its revision
 )
 
@@ -42,9 +42,9 @@ func flagOf(q url.Values, name string) (bool, error) {
 	return on, nil
 }
 
-// only returns the parameters of a request, and refuses any that are not in names. To ignore a misspelt
-// one could write a value without its TTL.
-func only(r *http.Request, names ...string) (url.Values, error) {
+// parseQuery returns a request's parameters, and rejects any that are not in names. Ignoring a misspelled one could
+// write a value without its TTL.
+func parseQuery(r *http.Request, names ...string) (url.Values, error) {
 	q, err := url.ParseQuery(r.URL.RawQuery)
 	if err != nil {
 		return nil, bad("the query is malformed: %v", err)
@@ -67,7 +67,7 @@ func only(r *http.Request, names ...string) (url.Values, error) {
 }
 
 func (h *Handler) get(w http.ResponseWriter, r *http.Request) {
-	q, err := only(r, "rev", "stale")
+	q, err := parseQuery(r, "rev", "stale")
 	var at *uint64
 	if err == nil {
 		at, err = revisionOf(q)
@@ -80,18 +80,18 @@ func (h *Handler) get(w http.ResponseWriter, r *http.Request) {
 		err = rights.Of(r.Context()).Get(r.PathValue("key"), stale)
 	}
 	if err != nil {
-		h.refuse(w, err)
+		h.reject(w, err)
 		return
 	}
 	var e protocol.Entry
-	h.onLeader(w, r, nil, "", func(ctx context.Context) (err error) {
+	h.attempt(w, r, nil, "", func(ctx context.Context) (err error) {
 		e, err = h.getAt(ctx, r.PathValue("key"), at, stale)
 		return err
 	}, func() {
 		w.Header().Set("ETag", etag(e.Revision))
 		// http.ServeContent ignores an If-Match without a tag.
 		if match, err := tagsOf(r, "If-Match", false); err == nil && match != nil && !match.has(e.Revision) {
-			h.refuse(w, match.failed(fmt.Sprintf("conflict: key %q is at revision %d", fanout.SubjectForm(r.PathValue("key")), e.Revision)))
+			h.reject(w, match.failed(fmt.Sprintf("conflict: key %q is at revision %d", fanout.SubjectForm(r.PathValue("key")), e.Revision)))
 			return
 		}
 		if e.TTL != 0 {
@@ -104,7 +104,7 @@ func (h *Handler) get(w http.ResponseWriter, r *http.Request) {
 }
 
 func (h *Handler) put(w http.ResponseWriter, r *http.Request) {
-	q, err := only(r, "ttl")
+	q, err := parseQuery(r, "ttl")
 	o := protocol.Operation{Key: r.PathValue("key")}
 	if err == nil && q.Has("ttl") {
 		var ok bool
@@ -116,7 +116,7 @@ func (h *Handler) put(w http.ResponseWriter, r *http.Request) {
 }
 
 func (h *Handler) delete(w http.ResponseWriter, r *http.Request) {
-	q, err := only(r, "purge")
+	q, err := parseQuery(r, "purge")
 	o := protocol.Operation{Key: r.PathValue("key"), Delete: true}
 	if err == nil {
 		o.Purge, err = flagOf(q, "purge")
@@ -124,8 +124,8 @@ func (h *Handler) delete(w http.ResponseWriter, r *http.Request) {
 	h.write(w, r, o, err)
 }
 
-// write completes an operation with the headers and body of the request, and carries it out. If err is
-// not nil, it responds with that error instead.
+// write completes an operation with the request's headers and body, and applies it. If err is not nil, it responds
+// with that error instead.
 func (h *Handler) write(w http.ResponseWriter, r *http.Request, o protocol.Operation, err error) {
 	if err == nil {
 		err = rights.Of(r.Context()).Write(o)
@@ -144,7 +144,7 @@ func (h *Handler) write(w http.ResponseWriter, r *http.Request, o protocol.Opera
 		o.Value, err = h.read(w, r)
 	}
 	if err != nil {
-		h.refuse(w, err)
+		h.reject(w, err)
 		return
 	}
 	id := idOf(r)
@@ -154,7 +154,7 @@ func (h *Handler) write(w http.ResponseWriter, r *http.Request, o protocol.Opera
 		write = h.writeIf(o, c, id)
 	}
 	var revision uint64
-	h.onLeader(w, r, o.Value, id, func(ctx context.Context) (err error) {
+	h.attempt(w, r, o.Value, id, func(ctx context.Context) (err error) {
 		revision, err = write(ctx)
 		if conflict, ok := errors.AsType[*protocol.Error](err); ok && conflict.Code == protocol.CodeConflict {
 			return c.match.failed(conflict.Description)
@@ -164,8 +164,8 @@ func (h *Handler) write(w http.ResponseWriter, r *http.Request, o protocol.Opera
 	h.report(w, r, []protocol.Operation{o})
 }
 
-// checkNATSHeaders refuses headers that have an effect only over NATS. If they were ignored, a key
-// could live for ever, or replace a newer value.
+// checkNATSHeaders rejects headers that have an effect only over NATS. If they were ignored, a key could live forever
+// or replace a newer value.
 func checkNATSHeaders(r *http.Request) error {
 	for header, instead := range map[string]string{protocol.HeaderTTL: "?ttl=30s", protocol.HeaderIfRev: "If-Match", protocol.HeaderPurge: "?purge"} {
 		if r.Header.Get(header) != "" {
@@ -177,7 +177,7 @@ func checkNATSHeaders(r *http.Request) error {
 
 func (h *Handler) batch(w http.ResponseWriter, r *http.Request) {
 	var operations []protocol.Operation
-	_, err := only(r)
+	_, err := parseQuery(r)
 	var body []byte
 	if err == nil {
 		body, err = h.read(w, r)
@@ -193,7 +193,7 @@ func (h *Handler) batch(w http.ResponseWriter, r *http.Request) {
 		author, err = h.authorOf(r)
 	}
 	if err != nil {
-		h.refuse(w, err)
+		h.reject(w, err)
 		return
 	}
 	for i := range operations {
@@ -201,7 +201,7 @@ func (h *Handler) batch(w http.ResponseWriter, r *http.Request) {
 	}
 	id := idOf(r)
 	var revision uint64
-	h.onLeader(w, r, body, id, func(ctx context.Context) (err error) {
+	h.attempt(w, r, body, id, func(ctx context.Context) (err error) {
 		revision, err = h.store.Batch(ctx, operations, id)
 		return err
 	}, func() { h.written(w, revision) })
@@ -209,7 +209,7 @@ func (h *Handler) batch(w http.ResponseWriter, r *http.Request) {
 }
 
 func (h *Handler) list(w http.ResponseWriter, r *http.Request) {
-	q, err := only(r, "match", "stale")
+	q, err := parseQuery(r, "match", "stale")
 	pattern := ">"
 	if err == nil && q.Has("match") {
 		pattern = q.Get("match")
@@ -228,19 +228,18 @@ func (h *Handler) list(w http.ResponseWriter, r *http.Request) {
 		err = rights.Of(r.Context()).List(pattern, stale)
 	}
 	if err != nil {
-		h.refuse(w, err)
+		h.reject(w, err)
 		return
 	}
 	var l service.Listing
-	h.onLeader(w, r, nil, "", func(ctx context.Context) (err error) {
+	h.attempt(w, r, nil, "", func(ctx context.Context) (err error) {
 		l, err = h.store.List(ctx, filter, stale)
 		return err
 	}, func() { h.lines(w, r, l) })
 }
 
-// lines writes a list, with a line of JSON for each key. While a client reads, the node keeps the state
-// of the list's revision in memory. So it disconnects a client that is so slow that this takes more
-// than service.MaxHeldBytes, as it does over NATS.
+// lines writes a list, one line of JSON per key. The node keeps the list's revision in memory while the client reads,
+// so it disconnects a client once that takes more than service.MaxHeldBytes, as it does over NATS.
 func (h *Handler) lines(w http.ResponseWriter, r *http.Request, l service.Listing) {
 	w.Header().Set("Content-Type", "application/jsonl")
 	w.Header().Set(RevisionHeader, strconv.FormatUint(l.Revision, 10))

@@ -29,10 +29,10 @@ func (e *endless) List(context.Context, fanout.Filter, bool) (service.Listing, e
 	return service.Listing{Revision: 1, Next: func() (protocol.Change, bool) { return entry, true }, Held: e.held.Load}, nil
 }
 
-// TestSlowListIsCutOff: a client that reads a list slowly is disconnected when the list's state takes
+// TestSlowListIsDisconnected: a client that reads a list slowly is disconnected when the list's state takes
 // too much memory. A client that does not read is disconnected after a while. Both can tell that their
 // list is incomplete.
-func TestSlowListIsCutOff(t *testing.T) {
+func TestSlowListIsDisconnected(t *testing.T) {
 	for _, c := range []struct {
 		name  string
 		reads bool
@@ -50,7 +50,7 @@ func TestSlowListIsCutOff(t *testing.T) {
 				}
 				resp, err := http.ReadResponse(bufio.NewReader(conn), nil)
 				if err != nil || resp.StatusCode != http.StatusOK {
-					t.Fatalf("the answer is %+v, %v", resp, err)
+					t.Fatalf("the response is %+v, %v", resp, err)
 				}
 				if _, err := io.CopyN(io.Discard, resp.Body, 1<<20); err != nil {
 					t.Fatal(err)
@@ -58,7 +58,7 @@ func TestSlowListIsCutOff(t *testing.T) {
 				if c.reads {
 					list.held.Store(service.MaxHeldBytes + 1)
 				} else {
-					time.Sleep(stallTime + time.Second)
+					time.Sleep(stallTimeout + time.Second)
 				}
 				if _, err := io.Copy(io.Discard, resp.Body); !errors.Is(err, io.ErrUnexpectedEOF) {
 					t.Errorf("the list ends with %v; want that it broke off", err)

@@ -6,6 +6,7 @@ import (
 	"iter"
 	"net/http"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -17,8 +18,8 @@ import (
 )
 
 const (
-	mostBranches    = 1000   // limit for the entries of a response
-	defaultBranches = 100    // entries of a response without the parameter limit
+	maxBranches     = 1000   // per response
+	defaultBranches = 100    // per response, without the limit parameter
 	searchKeys      = 50_000 // keys that one request searches, in a single turn; the client continues with another request
 	previewBytes    = 160    // bytes of a value that the tree shows
 )
@@ -40,20 +41,20 @@ type branch struct {
 	Revision uint64    `json:"revision,omitempty"`
 	Time     time.Time `json:"time,omitzero"`
 	Size     *int      `json:"size,omitempty"`    // bytes of the value
-	Preview  string    `json:"preview,omitempty"` // the beginning of the value, if it is text
+	Preview  string    `json:"preview,omitempty"` // the start of the value, if it is text
 }
 
-// treeQuery is what a client wants to see of the tree.
+// treeQuery holds the parameters of a request for the tree.
 type treeQuery struct {
 	prefix string // of the keys; empty for all
 	start  string // lowest key
-	find   string // part of the keys in lower case; empty for the branches below prefix
+	find   string // substring to search for, in lower case; empty to browse
 	limit  int
 	stale  bool
 }
 
 func treeQueryOf(r *http.Request) (t treeQuery, err error) {
-	q, err := only(r, "match", "find", "after", "limit", "stale")
+	q, err := parseQuery(r, "match", "find", "after", "limit", "stale")
 	if err != nil {
 		return t, err
 	}
@@ -68,8 +69,8 @@ func treeQueryOf(r *http.Request) (t treeQuery, err error) {
 	}
 	t.limit = defaultBranches
 	if q.Has("limit") {
-		if t.limit, err = strconv.Atoi(q.Get("limit")); err != nil || t.limit < 1 || t.limit > mostBranches {
-			return t, bad("limit is %.40q; use a number from 1 to %d", q.Get("limit"), mostBranches)
+		if t.limit, err = strconv.Atoi(q.Get("limit")); err != nil || t.limit < 1 || t.limit > maxBranches {
+			return t, bad("limit is %.40q; use a number from 1 to %d", q.Get("limit"), maxBranches)
 		}
 	}
 	t.stale, err = flagOf(q, "stale")
@@ -113,7 +114,7 @@ func startOf(q url.Values) (string, error) {
 	return fsm.Branch{Entry: fsm.Entry{Key: key}}.End(), nil
 }
 
-// tree responds with a page of the keys as a tree, or of those whose name has a text.
+// tree responds with a page of the key tree, or of the keys whose names contain a string.
 func (h *Handler) tree(w http.ResponseWriter, r *http.Request) {
 	q, err := treeQueryOf(r)
 	var listed []string // the scopes that the user may see; nil: everything
@@ -124,14 +125,14 @@ func (h *Handler) tree(w http.ResponseWriter, r *http.Request) {
 		}
 	}
 	if err != nil && listed == nil {
-		h.refuse(w, err)
+		h.reject(w, err)
 		return
 	}
 	var all fsm.Outline
-	h.onLeader(w, r, nil, "", func(ctx context.Context) (err error) {
+	h.attempt(w, r, nil, "", func(ctx context.Context) (err error) {
 		all, err = h.store.Outline(ctx, q.stale)
 		return err
-	}, func() { h.answerPaced(w, r, func() any { return pageOf(all, q, listed) }) })
+	}, func() { h.respondPaced(w, r, func() any { return pageOf(all, q, listed) }) })
 }
 
 // pageOf returns the page that a query asks for. If scopes is not nil, the page shows only the keys in them.
@@ -145,14 +146,14 @@ func pageOf(all fsm.Outline, q treeQuery, scopes []string) treePage {
 	case q.find != "":
 		page.search(entries, q)
 	case scopes != nil:
-		page.browseOnly(all, q, scopes)
+		page.browseScopes(all, q, scopes)
 	default:
 		page.browse(all, q)
 	}
 	return page
 }
 
-// browse adds what is directly below the prefix.
+// browse adds the direct children of the prefix.
 func (p *treePage) browse(all fsm.Outline, q treeQuery) {
 	for b := range all.Branches(q.prefix, q.start) {
 		if len(p.Entries) == q.limit {
@@ -193,7 +194,7 @@ func patternOf(prefix string) string {
 	return strings.TrimSuffix(fanout.SubjectForm(prefix+"x"), "x") + ">"
 }
 
-// previewOf returns the beginning of a value, or "" if that is not text.
+// previewOf returns the start of a value, or "" if that is not text.
 func previewOf(value []byte) string {
 	if len(value) > previewBytes {
 		value = value[:previewBytes]
@@ -207,4 +208,81 @@ func previewOf(value []byte) string {
 		return ""
 	}
 	return string(value)
+}
+
+// The rest of this file builds the tree for a user who may list only some scopes. A scope is a key and all keys under
+// it. The scopes are in subject form and sorted, and none contains another.
+
+// browseScopes adds the branches directly under the prefix that lead to the scopes, and counts only the keys in them.
+// Scopes come from a user's permissions, so they are few, and there is no next page.
+func (p *treePage) browseScopes(all fsm.Outline, q treeQuery, scopes []string) {
+	if q.start != "" {
+		return
+	}
+	depth := strings.Count(patternOf(q.prefix), ".") + 1
+	for _, scope := range scopes {
+		key, _ := fanout.ParseSubjectForm(scope)
+		tokens, keys := strings.Split(scope, "."), all.Len(key+".")
+		switch own := entryOf(all, key); {
+		case own == nil:
+		case len(tokens) == depth:
+			p.Entries = append(p.Entries, branchOf(own))
+		default:
+			keys++
+		}
+		match := strings.Join(tokens[:depth], ".") + ".>"
+		if last := len(p.Entries) - 1; last >= 0 && p.Entries[last].Match == match {
+			p.Entries[last].Keys += keys
+		} else if keys > 0 {
+			p.Entries = append(p.Entries, branch{Match: match, Keys: keys})
+		}
+	}
+}
+
+// countIn returns the number of keys in the scopes.
+func countIn(all fsm.Outline, scopes []string) (keys int) {
+	for _, scope := range scopes {
+		key, _ := fanout.ParseSubjectForm(scope)
+		if keys += all.Len(key + "."); entryOf(all, key) != nil {
+			keys++
+		}
+	}
+	return keys
+}
+
+// entriesIn yields the entries in the scopes in key order, starting at the key start.
+func entriesIn(all fsm.Outline, scopes []string, start string) iter.Seq[*fsm.Entry] {
+	// A scope is two ranges, with other keys between them: "a" sorts before "a-b", and "a.b" after it.
+	var ranges []string
+	for _, scope := range scopes {
+		key, _ := fanout.ParseSubjectForm(scope)
+		ranges = append(ranges, key, key+".")
+	}
+	slices.Sort(ranges)
+	return func(yield func(*fsm.Entry) bool) {
+		for _, from := range ranges {
+			if !strings.HasSuffix(from, ".") {
+				if e := entryOf(all, from); e != nil && from >= start && !yield(e) {
+					return
+				}
+				continue
+			}
+			for e := range all.Entries(from, start) {
+				if !yield(e) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// entryOf returns the entry of a key, or nil.
+func entryOf(all fsm.Outline, key string) *fsm.Entry {
+	for e := range all.Entries("", key) {
+		if e.Key == key {
+			return e
+		}
+		break
+	}
+	return nil
 }

@@ -157,8 +157,8 @@ func TestTreeSearch(t *testing.T) {
 	}
 }
 
-// TestTreeRefuses: a bad parameter is explained.
-func TestTreeRefuses(t *testing.T) {
+// TestTreeRejectsBadParameters: a bad parameter is explained.
+func TestTreeRejectsBadParameters(t *testing.T) {
 	_, h := newTree(t)
 	for query, want := range map[string]string{
 		"match=app":       `match is \"app\"; use > for all keys`,

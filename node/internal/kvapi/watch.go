@@ -18,9 +18,9 @@ import (
 const (
 	streamBuffer = 1024            // changes that are buffered for a slow stream
 	streamBytes  = 256 << 20       // bytes that all slow streams together keep in memory; see fanout.WithBufferBytes
-	keepAlive    = 5 * time.Second // longest silence on a stream, so that clients notice soon when a machine has failed
+	keepAlive    = 5 * time.Second // longest silence on a stream, so that clients soon notice a failed host
 	silenceLimit = "12"            // seconds of silence after which they should use another node
-	sendBytes    = 32 << 10        // bytes that are collected before they are sent
+	sendBytes    = 32 << 10        // size of a chunk
 	chunkEvents  = 1024            // ends a turn in which nothing is sent, because the keys are hidden from the user
 )
 
@@ -28,11 +28,11 @@ const (
 // it.
 const SendBuffer = 64 << 10
 
-// watch streams the changes of the keys that match a pattern. With the parameter initial it sends their
-// current values first. The id of an event tells up to which revision the client has all changes. When
-// the client reconnects with this id, the stream continues from there.
+// watch streams the changes to the keys that match a pattern, preceded by their current values if the initial
+// parameter is set. An event's ID is the revision up to which the client has every change, so a client that reconnects
+// with that ID resumes from there.
 func (h *Handler) watch(w http.ResponseWriter, r *http.Request) {
-	q, err := only(r, "match", "initial")
+	q, err := parseQuery(r, "match", "initial")
 	if err == nil && !q.Has("match") {
 		err = bad("the parameter match is missing; pass a key, as in match=app.color, or a pattern, as in match=app.>")
 	}
@@ -63,32 +63,41 @@ func (h *Handler) watch(w http.ResponseWriter, r *http.Request) {
 	if err == nil {
 		err = h.store.Gone(began)
 	}
-	if err == nil && after != 0 && h.store.Ahead(r.Context(), after) { // the id is from data that are lost
+	if err == nil && after != 0 && h.store.Ahead(r.Context(), after) { // the ID refers to data that the cluster has lost
 		after, foreign = 0, true
 	}
 	if err == nil && !h.streams.enter() {
-		err = &protocol.Error{Code: protocol.CodeUnavailable, Description: fmt.Sprintf("this node has reached its limit of %d HTTP watches; use another node, or raise the open-file limit", h.streams.most)}
+		err = &protocol.Error{Code: protocol.CodeUnavailable, Description: fmt.Sprintf("this node has reached its limit of %d HTTP watches; use another node, or raise the open-file limit", h.streams.limit)}
 	} else if err == nil {
 		defer h.streams.leave()
 	}
 	if err != nil {
-		h.refuse(w, err)
+		h.reject(w, err)
 		return
 	}
-	s := &stream{streams: &h.streams, out: newStallWriter(w), store: h.store, began: began, cluster: cluster, hides: user.Hides(q.Get("match")), timer: time.NewTimer(keepAlive), spoke: time.Now()}
+	s := &stream{
+		streams:   &h.streams,
+		out:       newStallWriter(w),
+		store:     h.store,
+		began:     began,
+		cluster:   cluster,
+		hides:     user.Hides(q.Get("match")),
+		timer:     time.NewTimer(keepAlive),
+		lastWrite: time.Now(),
+	}
 	defer s.timer.Stop()
 	s.resumes = strings.Contains(r.Header.Get("Accept"), "text/event-stream")
 	if initial {
-		s.anew = errReset
+		s.afterReset = errReset
 	}
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
 	defer context.AfterFunc(h.closing, cancel)()
-	defer context.AfterFunc(user.Changed(), cancel)() // the client connects again if it still may
+	defer context.AfterFunc(user.Changed(), cancel)() // the client reconnects, and its rights are checked again
 	for first := true; ; first = false {
 		watcher, compacted, err := h.follow(ctx, q.Get("match"), initial, after)
 		if err != nil && first {
-			h.refuse(w, err)
+			h.reject(w, err)
 		}
 		if err != nil {
 			return // the client reconnects, and gets the error then
@@ -104,7 +113,7 @@ func (h *Handler) watch(w http.ResponseWriter, r *http.Request) {
 			return
 		}
 		if first {
-			err = s.tellIfStale(0)
+			err = s.reportStaleness(0)
 		}
 		if err == nil && (compacted || foreign) {
 			err = s.reset()
@@ -115,26 +124,26 @@ func (h *Handler) watch(w http.ResponseWriter, r *http.Request) {
 		watcher.Stop()
 		if errors.Is(err, os.ErrDeadlineExceeded) {
 			h.log.Warn("disconnected an HTTP watch because its client is not reading; it can resume when it reconnects",
-				"address", r.RemoteAddr, "match", q.Get("match"), "after", stallTime)
+				"address", r.RemoteAddr, "match", q.Get("match"), "after", stallTimeout)
 		}
 		if !errors.Is(err, errReset) {
 			return
 		}
-		after, foreign = 0, false // begin again with the current values
+		after, foreign = 0, false // restart with the current values
 	}
 }
 
-// An event id is a revision and the start of the cluster's id, as in 1234-5f0c2a91. The cluster is part
-// of it because a new cluster that replaces a lost one counts its revisions from the beginning.
+// An event ID is a revision and the start of the cluster's ID, as in 1234-5f0c2a91. It includes the cluster because a
+// new cluster that replaces a lost one starts its revisions from zero.
 
-const shownCluster = 8 // bytes of the cluster's id in an event id
+const shownCluster = 8 // bytes of the cluster's ID in an event ID
 
 func (s *stream) id(revision uint64) string {
 	return strconv.FormatUint(revision, 10) + "-" + s.cluster[:min(shownCluster, len(s.cluster))]
 }
 
-// positionOf returns the revision after which the client continues, or 0 for a new watch. foreign
-// reports that the id is from another cluster, or before all changes; then the watch starts anew, too, and says so.
+// positionOf returns the revision after which the client resumes, or 0 for a new watch. foreign reports that the ID is
+// from another cluster or precedes all changes; the watch then starts over with a reset.
 func positionOf(id, cluster string) (after uint64, foreign bool, err error) {
 	if id == "" {
 		return 0, false, nil
@@ -152,7 +161,12 @@ func positionOf(id, cluster string) (after uint64, foreign bool, err error) {
 // follow returns a watcher that starts after a revision, or with the next change if that is 0. If the
 // changes since then are no longer available, it starts a new watch and sets compacted.
 func (h *Handler) follow(ctx context.Context, pattern string, initial bool, after uint64) (w *fanout.Watcher, compacted bool, err error) {
-	opts := []fanout.WatchOption{fanout.WithProgress(), fanout.WithBuffer(streamBuffer), fanout.WithBufferBytes(streamBytes), fanout.WithPolicy(fanout.DropOldest)}
+	opts := []fanout.WatchOption{
+		fanout.WithProgress(),
+		fanout.WithBuffer(streamBuffer),
+		fanout.WithBufferBytes(streamBytes),
+		fanout.WithPolicy(fanout.DropOldest),
+	}
 	if after != 0 {
 		w, err = h.store.Watch(ctx, pattern, append(opts, fanout.FromRevision(after+1))...)
 		if _, compacted = errors.AsType[*fanout.CompactedError](err); !compacted {

@@ -2,12 +2,14 @@ package kvapi
 
 import (
 	"bufio"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"net"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -37,9 +39,9 @@ func TestIdleStreamIsNotSilent(t *testing.T) {
 	})
 }
 
-// TestStreamSaysThatItMayBeStale: while the node has no leader, a client knows that changes may be missing. So does one
+// TestStreamReportsStaleness: while the node has no leader, a client knows that changes may be missing. So does one
 // that comes only then.
-func TestStreamSaysThatItMayBeStale(t *testing.T) {
+func TestStreamReportsStaleness(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store, _, l := serve(t, 2)
 		_, early := l.watch(t, "match=a")
@@ -110,9 +112,9 @@ func (s *seen) until(t *testing.T, r *bufio.Reader, revision uint64) {
 	}
 }
 
-// TestSlowStreamIsTold: a client that pauses learns exactly which changes it has lost. One that does
-// not read for longer is disconnected. A healthy client beside them loses nothing and is not delayed.
-func TestSlowStreamIsTold(t *testing.T) {
+// TestSlowStreamReportsItsLosses: a client that pauses learns exactly which changes it has lost. One that does
+// not read for longer is disconnected. A healthy client next to them loses nothing and is not delayed.
+func TestSlowStreamReportsItsLosses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store, h, l := serve(t, 10)
 		_, slow := l.watch(t, "match=a.>")
@@ -131,13 +133,13 @@ func TestSlowStreamIsTold(t *testing.T) {
 		if all.lost > 0 || len(all.had) != changes {
 			t.Errorf("a healthy stream has %d changes of %d, and lost %d", len(all.had), changes, all.lost)
 		}
-		time.Sleep(stallTime / 2)
+		time.Sleep(stallTimeout / 2)
 		some := seen{had: map[uint64]bool{}}
 		some.until(t, slow, store.revision)
 		if some.lost == 0 || some.lost+len(some.had) != changes {
 			t.Errorf("a slow stream has %d changes and was told that it lost %d; there were %d", len(some.had), some.lost, changes)
 		}
-		time.Sleep(stallTime/2 + time.Second)
+		time.Sleep(stallTimeout/2 + time.Second)
 		synctest.Wait()
 		if open := h.streams.open.Load(); open != 2 {
 			t.Errorf("%d streams are open; want 2, without that which reads nothing", open)
@@ -150,7 +152,7 @@ func TestSlowStreamIsTold(t *testing.T) {
 }
 
 // TestSlowStreamsKeepFewBytes: clients that do not read lose large values before 1,024 of them wait,
-// and are told so. All streams share the limit.
+// and are notified. All streams share the limit.
 func TestSlowStreamsKeepFewBytes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store, _, l := serve(t, 10)
@@ -174,7 +176,7 @@ func TestSlowStreamsKeepFewBytes(t *testing.T) {
 	})
 }
 
-// TestStreamLimit: a watch above the limit is refused with advice, and the others continue.
+// TestStreamLimit: a watch above the limit is rejected with advice, and the others continue.
 func TestStreamLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store, _, l := serve(t, 1)
@@ -202,9 +204,9 @@ func TestStreamLimit(t *testing.T) {
 	})
 }
 
-// TestWatchGoesOn: a client that comes back gets what has changed since, and no present values, also if it has asked for
-// them at first. Each change has an id, to continue from.
-func TestWatchGoesOn(t *testing.T) {
+// TestWatchResumes: a client that comes back gets what has changed since, and no present values, also if it has asked for
+// them at first. Each change has an ID, to continue from.
+func TestWatchResumes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store, _, l := serve(t, 1)
 		store.put("a", "old")
@@ -218,7 +220,7 @@ func TestWatchGoesOn(t *testing.T) {
 	})
 }
 
-// TestPosition: an event id from a cluster that was replaced is not used as a revision of the new cluster.
+// TestPosition: an event ID from a cluster that was replaced is not used as a revision of the new cluster.
 func TestPosition(t *testing.T) {
 	const cluster = "5f0c2a91-1234"
 	for _, c := range []struct {
@@ -241,4 +243,84 @@ func TestPosition(t *testing.T) {
 			t.Errorf("%q: %d, %v, %v; want %+v", c.id, after, foreign, err, c)
 		}
 	}
+}
+
+const acceptEvents = "Accept: text/event-stream"
+
+// readEvents returns the events of a stream, up to the first one that contains last. Each has its lines joined by spaces.
+func readEvents(t *testing.T, r *bufio.Reader, last string) (events []string) {
+	t.Helper()
+	for event := ""; len(events) == 0 || !strings.Contains(events[len(events)-1], last); {
+		line, err := r.ReadString('\n')
+		if err != nil {
+			t.Fatalf("after %q: %v", events, err)
+		}
+		if event += line; line == "\n" {
+			events, event = append(events, strings.Join(strings.Fields(event), " ")), ""
+		}
+	}
+	return events
+}
+
+// TestEventSourceInterruptedInInitialValues checks that an EventSource has the ID 0 while it receives the current values,
+// and that reconnecting with that ID starts with a reset. Other clients get no ID before the values are complete.
+func TestEventSourceInterruptedInInitialValues(t *testing.T) {
+	const (
+		value  = `data: {"op":"put","key":"a","value":"1","revision":1}`
+		reset  = "event: reset data: {}"
+		synced = `event: synced data: {"revision":1} id: 1-5f0c2a91`
+	)
+	for name, c := range map[string]struct{ headers, want []string }{
+		"first connection": {[]string{acceptEvents}, []string{"id: 0", value, synced}},
+		"interrupted":      {[]string{acceptEvents, "Last-Event-ID: 0"}, []string{"id: 0 " + reset, "id: 0", value, synced}},
+		"another cluster":  {[]string{acceptEvents, "Last-Event-ID: 1-aaaaaaaa"}, []string{"id: 0 " + reset, "id: 0", value, synced}},
+		"other client":     {[]string{"Last-Event-ID: 1-aaaaaaaa"}, []string{reset, value, synced}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				store, _, l := serve(t, 1)
+				store.put("a", "1")
+				synctest.Wait()
+				_, r := l.watch(t, "match=a&initial", c.headers...)
+				if got := readEvents(t, r, syncedEvent); !slices.Equal(got, c.want) {
+					t.Errorf("the stream is %q; want %q", got, c.want)
+				}
+			})
+		})
+	}
+}
+
+// recordingStore passes on the watchers that it creates.
+type recordingStore struct {
+	Store
+	watchers chan *fanout.Watcher
+}
+
+func (s recordingStore) Watch(ctx context.Context, pattern string, o ...fanout.WatchOption) (*fanout.Watcher, error) {
+	w, err := s.Store.Watch(ctx, pattern, o...)
+	s.watchers <- w
+	return w, err
+}
+
+// TestStreamEndsWithinBatch checks that a stream that ends within a batch, as at a shutdown, does not send the batch's ID.
+// The client would show part of the batch, and resume after it.
+func TestStreamEndsWithinBatch(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store, h, l := serve(t, 1)
+		watchers := make(chan *fanout.Watcher, 1)
+		h.store = recordingStore{store, watchers}
+		_, r := l.watch(t, "match=>")
+		readEvents(t, r, "id: 0-")
+		store.ring.Push(&fanout.Event{Op: fanout.Put, Key: "a", Value: make([]byte, sendBytes), Revision: 1, BatchSize: 2})
+		store.ring.Push(&fanout.Event{Op: fanout.Put, Key: "b", Revision: 1, Batch: 1, BatchSize: 2})
+		store.ring.Flush()
+		synctest.Wait() // the stream is blocked in the first change
+		(<-watchers).Stop()
+		rest, err := io.ReadAll(r)
+		if text := string(rest); err != nil || !strings.Contains(text, `"key":"a"`) || strings.Contains(text, `"key":"b"`) {
+			t.Fatalf("the stream did not end within the batch: %d bytes, %v", len(rest), err)
+		} else if strings.Contains(text, "id: 1-") {
+			t.Error("the stream has the id of the incomplete batch")
+		}
+	})
 }

@@ -1,5 +1,5 @@
-// Package rights decides what a user may do over HTTP: what the same user may do over NATS, by the same
-// permissions. A request that names no user has no *[User], and may do everything.
+// Package rights applies a user's NATS permissions to HTTP requests. A request without a user has no *[User], and may
+// do everything.
 package rights
 
 import (
@@ -16,8 +16,8 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-// What a user may do with the node itself. NATS has no such requests, so these are permissions only: to
-// publish on kv.node.metrics, for example. The root kv is that of requests, on which no client can listen.
+// Permissions for the node's admin endpoints, such as publishing on kv.node.metrics. NATS has no such requests. They
+// are under the request root, to which no client can subscribe.
 const (
 	Status        = "node.status"
 	Metrics       = "node.metrics"
@@ -28,18 +28,18 @@ const (
 	Restore       = "node.restore"
 )
 
-// User is a user with a password in the file of --nats-config. All methods that decide accept a nil User,
-// which may do everything. Their errors are a [*protocol.Error] that names the missing permission.
+// User is a user with a password in the --nats-config file. The methods that check permissions accept a nil User,
+// which may do everything. Their errors are a [*protocol.Error] that identifies the missing permission.
 type User struct {
 	Name     string
 	subjects protocol.Subjects
 	may      *server.Permissions // nil: everything
 	login
-	changed context.Context // ends when the user is gone, or is another one
+	changed context.Context // done when the user is removed or changed
 	end     context.CancelFunc
 }
 
-// Do decides about a request without a key, such as batch or [Metrics].
+// Do checks a request without a key, such as batch or [Metrics].
 func (u *User) Do(op string) error {
 	if u == nil {
 		return nil
@@ -47,16 +47,16 @@ func (u *User) Do(op string) error {
 	return u.publish(u.subjects.KV + "." + op)
 }
 
-// Write decides about a change of a key.
+// Write checks a change to a key.
 func (u *User) Write(o protocol.Operation) error {
-	if o.Kind == protocol.OpCheck { // tells the revision of the key
+	if o.Kind == protocol.OpCheck { // reveals the key's revision
 		return u.request("get", o.Key)
 	}
 	return u.request(o.Name(), o.Key)
 }
 
-// Batch decides about several changes. The user needs the permission for batches in a scope that contains them all, or
-// the permission for each change.
+// Batch checks several changes. The user needs permission either for batches in a scope that contains them all, or for
+// each change.
 func (u *User) Batch(changes []protocol.Operation) error {
 	if u.scoped("batch", protocol.BatchScope(changes)) == nil {
 		return nil
@@ -76,14 +76,13 @@ func (u *User) request(op, key string) error {
 	return u.publish(u.subjects.Request(op, key))
 }
 
-// Get decides about reading a key. For a stale read either of two permissions is enough: that for stale reads, or
-// that for all.
+// Get checks a read of a key. Permission for linearizable reads also covers stale ones.
 func (u *User) Get(key string, stale bool) error {
 	return either(stale, func(op string) error { return u.request(op, key) }, "get")
 }
 
-// List decides about reading all keys that match a pattern, like Get. If that is a single key, the permission to get
-// it is enough.
+// List checks a read of all keys that match a pattern, like Get. If the pattern is a single key, permission to get it
+// is enough.
 func (u *User) List(pattern string, stale bool) error {
 	err := either(stale, func(op string) error { return u.scoped(op, pattern) }, "list")
 	if key, bad := fanout.ParseSubjectForm(pattern); err != nil && bad == nil && u.Get(key, stale) == nil {
@@ -99,11 +98,12 @@ func (u *User) Listed(pattern string, stale bool) (scopes []string) {
 		return nil
 	}
 	var all []string
+	prefix := strings.TrimSuffix(fanout.PlainBlanks(pattern), ">")
 	for _, allowed := range u.may.Publish.Allow {
 		for _, op := range []string{".list.", ".stale.list."} {
 			scope, ok := strings.CutPrefix(allowed, u.subjects.KV+op)
 			scope = fanout.PlainBlanks(scope)
-			if ok && strings.HasPrefix(scope, strings.TrimSuffix(fanout.PlainBlanks(pattern), ">")) && scope != allKeys && checkPrefix(scope) == nil && u.List(scope+".>", stale) == nil {
+			if ok && strings.HasPrefix(scope, prefix) && scope != allKeys && checkPrefix(scope) == nil && u.List(scope+".>", stale) == nil {
 				all = append(all, scope)
 			}
 		}
@@ -117,7 +117,7 @@ func (u *User) Listed(pattern string, stale bool) (scopes []string) {
 	return scopes
 }
 
-// Since decides about reading past changes of the keys that match a pattern.
+// Since checks a read of past changes to the keys that match a pattern.
 func (u *User) Since(pattern string) error {
 	return either(true, func(op string) error { return u.scoped(op, pattern) }, "since")
 }
@@ -130,8 +130,8 @@ func either(stale bool, decide func(op string) error, op string) error {
 	return err
 }
 
-// scoped decides about a list, since or batch request for a pattern. Over NATS such a request can have any scope that
-// contains the pattern, so one that the user may use is enough.
+// scoped checks a list, since or batch request for a pattern. Over NATS such a request can use any scope that contains
+// the pattern, so one permitted scope is enough.
 func (u *User) scoped(op, pattern string) error {
 	if u == nil {
 		return nil
@@ -157,7 +157,7 @@ func (u *User) publish(subject string) error {
 	return u.lacks("publish", subject)
 }
 
-// Watch decides about a watch of a pattern.
+// Watch checks a watch of a pattern.
 func (u *User) Watch(pattern string) error {
 	if u == nil || u.may == nil || permits(u.may.Subscribe, u.subjects.Events(pattern)) {
 		return nil
@@ -178,7 +178,7 @@ func (u *User) Hides(pattern string) func(key string) bool {
 	return func(key string) bool { return within(u.subjects.Event(key), u.may.Subscribe.Deny) }
 }
 
-// Changed returns a context that ends when the user is gone, or has another password or other permissions.
+// Changed returns a context that is done when the user is removed, or its password or permissions change.
 func (u *User) Changed() context.Context {
 	if u == nil {
 		return context.Background()
@@ -190,7 +190,7 @@ func (u *User) lacks(action, subject string) error {
 	return &protocol.Error{Code: http.StatusForbidden, Description: fmt.Sprintf("the user %q has no permission to %s on %s; add it in the --nats-config file", u.Name, action, subject)}
 }
 
-// permits decides as nats-server does: without a list of allowed subjects all are, and denied ones never.
+// permits follows nats-server: a missing allow list allows everything, and the deny list takes precedence.
 func permits(p *server.SubjectPermission, subject string) bool {
 	return p == nil || (p.Allow == nil || within(subject, p.Allow)) && !within(subject, p.Deny)
 }
@@ -208,7 +208,7 @@ type userKey struct{}
 // With returns a context for the requests of a user.
 func With(ctx context.Context, u *User) context.Context { return context.WithValue(ctx, userKey{}, u) }
 
-// Of returns the user who sent a request, or nil if it names none.
+// Of returns the user who sent a request, or nil.
 func Of(ctx context.Context) *User {
 	u, _ := ctx.Value(userKey{}).(*User)
 	return u

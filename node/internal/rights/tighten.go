@@ -97,7 +97,7 @@ func starGap(entry string, allow []string) (deeper string, deniable bool) {
 	deeper, deniable = subject+".>", true
 	for _, other := range allow {
 		other, otherQueue, _ := strings.Cut(other, " ")
-		// An entry with one more * allows the next level, and has a gap of its own for the rest.
+		// An entry with one more * allows the next level, and has its own gap for the rest.
 		if slices.Contains([]string{"", queue}, otherQueue) && (other == subject+".*" || server.SubjectMatchesFilter(deeper, other)) {
 			return "", false
 		}

@@ -26,9 +26,9 @@ type Login struct {
 	May            *server.Permissions // over NATS; nil: everything
 }
 
-// Replace sets the users. One without a name is left out, because no request names it.
+// Replace sets the users. It omits one without a name, which could never log in.
 func (u *Users) Replace(all []Login, subjects protocol.Subjects) {
-	_ = subjects.Check() // fills in the defaults; the node has refused bad ones
+	_ = subjects.Check() // fills in the defaults; the node has already rejected invalid roots
 	before, next := u.all(), make(map[string]*User, len(all))
 	for _, one := range all {
 		if one.Name == "" {

@@ -4,9 +4,13 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"runtime"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/nats/service"
 )
 
 // Names of events that are not changes.
@@ -15,25 +19,25 @@ const (
 	lostEvent   = "lost"   // changes were lost because the client was too slow
 	resetEvent  = "reset"  // the client must read everything again
 	staleEvent  = "stale"  // changes may be missing, until freshEvent
-	freshEvent  = "fresh"  // nothing is missing any more
+	freshEvent  = "fresh"  // nothing is missing anymore
 )
 
 // stream is one watch over HTTP, as server-sent events.
 type stream struct {
 	*streams
-	out     *stallWriter
-	store   Store
-	began   time.Time         // of the request; see Store.Gone
-	cluster string            // id of the cluster, for the ids of events
-	hides   func(string) bool // keys that the user may not watch; nil: none
-	text    *[]byte           // text that is not sent yet; nil: none
-	timer   *time.Timer
-	resumes bool      // the client is an EventSource, which reconnects with the last id whatever it has received since
-	synced  bool      // the current values are sent, and changes follow in the order of their revisions
-	anew    error     // errReset if a reset must be followed by the current values, otherwise nil
-	batch   uint64    // revision of a batch that may have more changes; 0: none
-	spoke   time.Time // time of the last write to the client
-	stale   bool      // staleEvent was the last to say whether changes may be missing
+	out        *stallWriter
+	store      Store
+	began      time.Time         // of the request; see Store.Gone
+	cluster    string            // for event IDs
+	hides      func(string) bool // keys that the user may not watch; nil: none
+	text       *[]byte           // text that is not sent yet; nil: none
+	timer      *time.Timer
+	resumes    bool      // the client is an EventSource, which reconnects with its last ID whatever it has received since
+	synced     bool      // the current values are sent, and changes follow in the order of their revisions
+	afterReset error     // errReset if a reset must be followed by the current values, otherwise nil
+	batch      uint64    // revision of a batch that may have more changes; 0: none
+	lastWrite  time.Time // time of the last write to the client
+	stale      bool      // the client has received staleEvent, and no freshEvent since
 
 	catchingUp bool   // the watcher has not yet delivered everything that preceded the request
 	release    func() // ends the turn of a stream that is catching up; nil if it has none
@@ -111,7 +115,7 @@ func (s *stream) take(e *fanout.Event) error {
 	case s.hides != nil && e.Key != "" && s.hides(e.Key):
 		return nil
 	case e.Op == fanout.Reset:
-		return errors.Join(s.reset(), s.send(), s.anew)
+		return errors.Join(s.reset(), s.send(), s.afterReset)
 	case e.Op == fanout.Lagged:
 		return s.event(lostEvent, e.Revision, struct {
 			From uint64 `json:"from"`
@@ -121,10 +125,10 @@ func (s *stream) take(e *fanout.Event) error {
 		if err := s.store.Gone(s.began); err != nil { // the client must reconnect to another node
 			return errors.Join(s.send(), err)
 		}
-		if err := s.tellIfStale(e.Revision); err != nil {
+		if err := s.reportStaleness(e.Revision); err != nil {
 			return err
 		}
-		if time.Since(s.spoke) >= keepAlive {
+		if time.Since(s.lastWrite) >= keepAlive {
 			s.at(e.Revision)
 		}
 		return nil
@@ -133,7 +137,7 @@ func (s *stream) take(e *fanout.Event) error {
 		return s.event(syncedEvent, e.Revision, struct {
 			Revision uint64 `json:"revision"`
 		}{e.Revision})
-	case !s.synced: // current values: they are not in the order of revisions, and no other stream sends them
+	case !s.synced: // current values are not in revision order, and no other stream shares them
 		s.write("data: ")
 		*s.text = lineOf(e).append(*s.text)
 		return s.endEvent(0)
@@ -145,22 +149,22 @@ func (s *stream) take(e *fanout.Event) error {
 	return s.add(s.data(e), revision)
 }
 
-// noPosition is the id of an EventSource while it receives the current values. If it is disconnected before it has all
-// of them, it reconnects with this id, and the next stream starts with a reset. Other clients do not get it, because
-// they may take any id to mean that the values are complete.
+// noPosition is the ID of an EventSource while it receives the current values. If it is disconnected before it has all
+// of them, it reconnects with this ID, and the next stream starts with a reset. Other clients do not get it, because
+// they may take any ID to mean that the values are complete.
 const noPosition = "id: 0\n"
 
 // reset adds the event that tells the client to discard what it has.
 func (s *stream) reset() error {
-	if s.resumes && s.anew != nil {
+	if s.resumes && s.afterReset != nil {
 		s.write(noPosition)
 	}
 	return s.event(resetEvent, 0, struct{}{})
 }
 
-// tellIfStale adds an event if changes may be missing, or may be missing no more, other than the client knows. The
-// client has all changes up to revision that this node has; 0: some will follow.
-func (s *stream) tellIfStale(revision uint64) error {
+// reportStaleness adds an event if the node has become stale or fresh since the last such event. The client has every
+// local change up to revision, which is 0 if more will follow.
+func (s *stream) reportStaleness(revision uint64) error {
 	if s.stale == s.store.Stale() {
 		return nil
 	}
@@ -190,7 +194,7 @@ func (s *stream) add(data []byte, revision uint64) error {
 	if len(data) < sendBytes {
 		s.write()
 		*s.text = append(*s.text, data...)
-	} else { // too long to copy: other streams send the same bytes
+	} else { // too large to copy, and other streams send the same bytes
 		if err := s.send(); err != nil {
 			return err
 		}
@@ -246,7 +250,7 @@ func (s *stream) send() error {
 	if cap(*s.text) <= 4*sendBytes { // otherwise it held a large value
 		buffers.Put(s.text)
 	}
-	s.text, s.spoke = nil, time.Now()
+	s.text, s.lastWrite = nil, time.Now()
 	if err != nil {
 		return err
 	}
@@ -256,7 +260,7 @@ func (s *stream) send() error {
 // wait returns when the watcher may have an event. After a long silence it adds a comment, so that
 // proxies do not close the connection.
 func (s *stream) wait(ctx context.Context, w *fanout.Watcher) error {
-	s.timer.Reset(time.Until(s.spoke.Add(keepAlive)))
+	s.timer.Reset(time.Until(s.lastWrite.Add(keepAlive)))
 	select {
 	case <-w.Ready():
 	case <-s.timer.C:
@@ -266,3 +270,70 @@ func (s *stream) wait(ctx context.Context, w *fanout.Watcher) error {
 	}
 	return nil
 }
+
+// streams is the state that all watches over HTTP share.
+type streams struct {
+	limit int64
+	open  atomic.Int64
+	turns chan struct{} // for live events; see turn
+	pace  *service.Pace // for streams that are catching up
+
+	// These cache encoded changes, so that each is encoded once for all streams. Large values have a smaller cache.
+	recent [1024]atomic.Pointer[encoded]
+	long   [4]atomic.Pointer[encoded]
+}
+
+type encoded struct {
+	event *fanout.Event
+	text  []byte // the "data:" line of the event
+}
+
+const largeValue = 8 << 10 // larger values go to the smaller cache
+
+// enter counts a new stream, and returns false if there are too many.
+func (s *streams) enter() bool {
+	if s.open.Add(1) <= s.limit {
+		return true
+	}
+	s.leave()
+	return false
+}
+
+func (s *streams) leave() { s.open.Add(-1) }
+
+// longTurn is how long a live stream may keep the others waiting, for example because its client reads slowly.
+const longTurn = time.Millisecond
+
+// newTurns returns a semaphore for streams that are sending live events, with one turn forevery second core.
+// Otherwise the thousands of streams that one change wakes would delay everything else that the node does.
+func newTurns() chan struct{} { return make(chan struct{}, max(1, runtime.GOMAXPROCS(0)/2)) }
+
+// turn waits until the stream may send live events, and returns the function that ends the turn.
+func (s *streams) turn() (over func()) {
+	s.turns <- struct{}{}
+	end := func() { <-s.turns }
+	late := time.AfterFunc(longTurn, end)
+	return func() {
+		if late.Stop() {
+			end()
+		}
+	}
+}
+
+// data returns the "data:" line for a change.
+func (s *streams) data(e *fanout.Event) []byte {
+	slots := s.recent[:]
+	if len(e.Value) > largeValue {
+		slots = s.long[:]
+	}
+	slot := &slots[(e.Revision+uint64(e.Batch))%uint64(len(slots))]
+	if known := slot.Load(); known != nil && known.event == e {
+		return known.text
+	}
+	text := lineOf(e).append([]byte("data: "))
+	slot.Store(&encoded{e, text})
+	return text
+}
+
+// buffers holds buffers for streams that are sending. An idle stream has none, which saves memory.
+var buffers = sync.Pool{New: func() any { return new([]byte) }}

@@ -8,7 +8,7 @@ import (
 
 // TestUnknownRequestIsBroken checks requests whose message cannot be found, as would happen if
 // package micro changed its types. It is then unknown whether there were headers, so the request
-// is refused.
+// is rejected.
 func TestUnknownRequestIsBroken(t *testing.T) {
 	type bare struct{ micro.Request }
 	type elsewhere struct {
