@@ -74,7 +74,7 @@ func (n *Node) hasNoLeader(ctx context.Context) bool {
 	if n.dir == nil || n.members.Removed.Load() || n.members.Joining.Load() || len(n.servers()) == 0 {
 		return false
 	}
-	for end := time.Now().Add(recoveryPatience + 2*n.config.ElectionTimeout); n.Leader() == ""; lifecycle.Pause(ctx, consensus.LeaderPoll) {
+	for end := time.Now().Add(recoveryTimeout + 2*n.config.ElectionTimeout); n.Leader() == ""; lifecycle.Pause(ctx, consensus.LeaderPoll) {
 		if ctx.Err() != nil {
 			return false
 		}

@@ -25,8 +25,8 @@ type recovery struct {
 
 func (r *recovery) end() { r.once.Do(func() { close(r.over) }) }
 
-// recoveryPatience is how long a stale read waits for recovery while there is no leader.
-const recoveryPatience = 2 * time.Second
+// recoveryTimeout is how long a stale read waits for recovery while there is no leader.
+const recoveryTimeout = 2 * time.Second
 
 // startRecovery waits in the background for recovery to end, unless there is nothing to apply.
 func (n *Node) startRecovery() {

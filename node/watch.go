@@ -46,7 +46,7 @@ func (n *Node) watch(ctx context.Context, register func() (*fanout.Watcher, erro
 	}
 	ctx, cancel := n.untilClose(ctx)
 	defer cancel()
-	if err := n.awaitRecovery(ctx, recoveryPatience); err != nil {
+	if err := n.awaitRecovery(ctx, recoveryTimeout); err != nil {
 		return nil, err
 	}
 	if w, err = register(); errors.Is(err, fanout.ErrClosed) {

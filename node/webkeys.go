@@ -144,7 +144,7 @@ func (s webKeys) Cluster(ctx context.Context) (string, error) {
 	if err := s.node.members.AwaitCluster(ctx); err != nil {
 		return "", serviceError(err)
 	}
-	if err := s.node.awaitRecovery(ctx, recoveryPatience); err != nil {
+	if err := s.node.awaitRecovery(ctx, recoveryTimeout); err != nil {
 		return "", serviceError(err)
 	}
 	cluster, _ := s.node.machine.Cluster()

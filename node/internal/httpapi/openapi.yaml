@@ -115,7 +115,7 @@ paths:
                 properties:
                   revision: {type: integer}
                   keys: {type: integer, description: Number of keys that match}
-                  next: {type: string, description: "Set if there may be more entries; pass it as after. A slow search may stop here without a match"}
+                  next: {type: string, description: "Set if there may be more entries; pass it as after. A search of many keys may stop here without a match"}
                   entries: {type: array, items: {$ref: "#/components/schemas/Branch"}}
         default: {$ref: "#/components/responses/error"}
   /v1/batch:
