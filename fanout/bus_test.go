@@ -216,9 +216,8 @@ func TestBusRejectsBadWrites(t *testing.T) {
 	_, none := b.PutAll(nil)
 	_, late := b.Watch(t.Context(), ">")
 	_, zero := new(fanout.Bus).Put("k", nil)
-	_, snapshot := fanout.NewBus(fanout.BusOptions{Registry: fanout.RegistryOptions{Snapshot: func(fanout.Filter) (s fanout.Snapshot, err error) {
-		return
-	}}})
+	ownSnapshot := func(fanout.Filter) (fanout.Snapshot, error) { return fanout.Snapshot{}, nil }
+	_, snapshot := fanout.NewBus(fanout.BusOptions{Registry: fanout.RegistryOptions{Snapshot: ownSnapshot}})
 	for name, c := range map[string]struct{ got, want error }{
 		"an empty key":          {empty, fanout.ErrBadKey},
 		"delete of no key":      {gone, kverr.ErrNotFound},

@@ -348,7 +348,7 @@ type postponed struct {
 
 const (
 	maxPostponed = 256 // watchers; those with an inbox do not count
-	smallRead    = 64  // events; about what Raft applies at once
+	smallRead    = 64  // events; about one batch of Raft entries
 )
 
 // serve delivers events and returns true if a consumer is waiting for them. Otherwise it postpones the delivery.
