@@ -14,9 +14,9 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// oneAway returns a cluster of which one node is stopped, and its leader and the other node. The
-// stopped node dials the routes to the others.
-func oneAway(t *testing.T) (r *routedCluster, away, leader, other *node.Node) {
+// startWithStoppedNode returns a cluster with one stopped node, along with its leader and the remaining node. The
+// stopped node is the one that dials the routes.
+func startWithStoppedNode(t *testing.T) (r *routedCluster, away, leader, other *node.Node) {
 	t.Helper()
 	r = newRoutedCluster(t)
 	away = r.nodes[2]
@@ -33,13 +33,13 @@ func oneAway(t *testing.T) (r *routedCluster, away, leader, other *node.Node) {
 	return r, away, leader, others[0]
 }
 
-// earlyClients are clients that connect to the broker of a node before that receives all events.
+// earlyClients connect to a node's NATS server before that server receives all events.
 type earlyClients struct {
 	t              *testing.T
 	watches, other *natsgo.Conn
 	bundles        *natsgo.Conn            // subscribes only to bundles of events
-	events         *clustertest.Subscriber // at watches
-	elsewhere      *clustertest.Subscriber // at the broker of another node
+	events         *clustertest.Subscriber // subscribed through watches
+	elsewhere      *clustertest.Subscriber // subscribed on another node's NATS server
 }
 
 func connectEarly(t *testing.T, n, another *node.Node) *earlyClients {
@@ -57,15 +57,15 @@ func connectEarly(t *testing.T, n, another *node.Node) *earlyClients {
 	return c
 }
 
-// told checks that the client which may have missed events is disconnected, and no other. Nobody else is told to
-// read again. Then it checks that later events arrive.
-func (c *earlyClients) told(leader *node.Node) {
+// wantReconnect checks that only the clients that may have missed events are disconnected, that nobody else gets a
+// reset, and that later events arrive.
+func (c *earlyClients) wantReconnect(leader *node.Node) {
 	c.t.Helper()
 	for _, conn := range []*natsgo.Conn{c.watches, c.bundles} {
 		wait.Eventually(c.t, "the client reconnects", func() bool { return conn.IsConnected() && conn.Stats().Reconnects > 0 })
 	}
 	first := clustertest.Put(c.t, leader, "later", "x")
-	wait.Eventually(c.t, "later events arrive", func() bool { // the first ones may come before the leader's broker knows the subscription
+	wait.Eventually(c.t, "later events arrive", func() bool { // the first ones may precede the subscription's propagation
 		clustertest.Put(c.t, leader, "later", "x")
 		c.events.Lock()
 		defer c.events.Unlock()
@@ -77,11 +77,11 @@ func (c *earlyClients) told(leader *node.Node) {
 	}
 }
 
-// TestClientBeforeRoutes: a node restarts, and a client connects to its broker before that has routes
-// to the others. The client misses events that are published meanwhile, and learns it.
-func TestClientBeforeRoutes(t *testing.T) {
+// TestEarlySubscriberReconnectsOnceRouted: a client connects to a restarted node before its NATS server has routes. The
+// client misses the events published in the meantime, and is notified.
+func TestEarlySubscriberReconnectsOnceRouted(t *testing.T) {
 	t.Parallel()
-	r, n, leader, _ := oneAway(t)
+	r, n, leader, _ := startWithStoppedNode(t)
 	hold := func(held bool) {
 		for name, k := range r.links {
 			if strings.HasPrefix(name, n.ID()+"-") {
@@ -95,15 +95,15 @@ func TestClientBeforeRoutes(t *testing.T) {
 	last := clustertest.Put(t, leader, "passed", "x")
 	wait.Eventually(t, "it is published", func() bool { s := leader.Status(); return s.Publish != nil && s.Publish.Confirmed >= last })
 	hold(false)
-	clients.told(leader)
+	clients.wantReconnect(leader)
 }
 
-// TestClientBeforeTerm: a node restarts, and a client connects to its broker before the node has heard
-// from the leader, which then fails. The client has missed events of that leader. The next leader,
-// which had a route, does not publish them again. The client learns that it may have missed them.
-func TestClientBeforeTerm(t *testing.T) {
+// TestEarlySubscriberReconnectsAfterFailover: a client connects to a restarted node before the node has heard from the
+// leader, which then fails. The client missed that leader's events, and the next leader does not republish them,
+// because it had a route. The client is notified that it may have missed them.
+func TestEarlySubscriberReconnectsAfterFailover(t *testing.T) {
 	t.Parallel()
-	r, n, leader, next := oneAway(t)
+	r, n, leader, next := startWithStoppedNode(t)
 	k := r.links[n.ID()+"-"+leader.ID()]
 	k.Hold(true, true)
 	again := clustertest.Start(t, clustertest.ConfigOf(n))
@@ -121,5 +121,5 @@ func TestClientBeforeTerm(t *testing.T) {
 	}
 	clustertest.Kill(t, leader, next)
 	clustertest.WaitReady(t, next)
-	clients.told(next)
+	clients.wantReconnect(next)
 }

@@ -15,23 +15,24 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestDeadLeaderIsReplacedAtOnce: if the process of a leader ends, another node leads long before the
-// election timeout.
-func TestDeadLeaderIsReplacedAtOnce(t *testing.T) {
+// TestDeadLeaderIsReplacedImmediately: if the leader's process exits, another node takes over long before the election
+// timeout.
+func TestDeadLeaderIsReplacedImmediately(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3, func(c *node.Config) { c.ElectionTimeout = time.Minute })
 	leader, others := clustertest.Split(t, nodes)
 	clustertest.Put(t, leader, "k", "v")
-	clustertest.Inside(leader).Consensus.Port.Close() // before its connections, as when a process ends
+	clustertest.Inside(leader).Consensus.Port.Close() // before its connections, as when a process exits
 	clustertest.Kill(t, leader, nil)
 	wait.Eventually(t, "another node leads", func() bool {
-		return others[0].Leader() != leader.ID() && others[0].Leader() != "" || others[1].Leader() != leader.ID() && others[1].Leader() != ""
+		return others[0].Leader() != leader.ID() && others[0].Leader() != "" ||
+			others[1].Leader() != leader.ID() && others[1].Leader() != ""
 	})
 	clustertest.Put(t, clustertest.AwaitLeader(t, others), "k", "w")
 }
 
-// TestLongerLogReplacesDeadLeader: a node stands for election itself if it refuses its vote to one that
-// replaces the leader, because that one lacks entries. It ignores a node that is no member.
+// TestLongerLogReplacesDeadLeader: a node that denies its vote to the leader's would-be successor, because that node
+// lacks entries, stands for election itself. It ignores requests from non-members.
 func TestLongerLogReplacesDeadLeader(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3, func(c *node.Config) { c.ElectionTimeout = time.Minute })
@@ -57,7 +58,7 @@ func TestLongerLogReplacesDeadLeader(t *testing.T) {
 	clustertest.Put(t, n, "k", "w")
 }
 
-// TestDeadLeaderAfterClosedConnections: another node replaces a dead leader at once although its idle connection
+// TestDeadLeaderAfterClosedConnections: a dead leader is replaced immediately even if the successor's idle connection
 // to the remaining node was closed, as after a restart of that node.
 func TestDeadLeaderAfterClosedConnections(t *testing.T) {
 	t.Parallel()
@@ -71,13 +72,14 @@ func TestDeadLeaderAfterClosedConnections(t *testing.T) {
 			if s.ID == clustertest.RaftID(leader) || s.ID == clustertest.RaftID(n) {
 				continue
 			}
-			if err := clustertest.Inside(n).Consensus.Transport.RequestVote(s.ID, s.Address, request, new(raft.RequestVoteResponse)); err != nil {
+			transport := clustertest.Inside(n).Consensus.Transport
+			if err := transport.RequestVote(s.ID, s.Address, request, new(raft.RequestVoteResponse)); err != nil {
 				t.Fatal(err)
 			}
 		}
 	}
 	clustertest.Inside(others[0]).Consensus.Layer.Disconnect(others[1].ID()) // closes the connections in both directions
-	clustertest.Inside(leader).Consensus.Port.Close()                        // before its connections, as when a process ends
+	clustertest.Inside(leader).Consensus.Port.Close()                        // before its connections, as when a process exits
 	clustertest.Kill(t, leader, nil)
 	wait.Eventually(t, "another node leads", func() bool {
 		return others[0].Leader() == others[0].ID() || others[1].Leader() == others[1].ID()
@@ -85,9 +87,8 @@ func TestDeadLeaderAfterClosedConnections(t *testing.T) {
 	clustertest.Put(t, clustertest.AwaitLeader(t, others), "k", "w")
 }
 
-// TestOnlyVoterLeadsAtOnce: a node without others does not wait for an election timeout when it starts
-// again.
-func TestOnlyVoterLeadsAtOnce(t *testing.T) {
+// TestOnlyVoterIsElectedImmediately: a single node does not wait for an election timeout after a restart.
+func TestOnlyVoterIsElectedImmediately(t *testing.T) {
 	t.Parallel()
 	config := clustertest.Single(t)
 	config.ElectionTimeout = time.Minute
@@ -98,18 +99,18 @@ func TestOnlyVoterLeadsAtOnce(t *testing.T) {
 	clustertest.WantValue(t, n, "k", "v", revision)
 }
 
-// TestTwoVoters: a cluster with two voters is allowed. The log says what it means, both when the
-// cluster is founded with two and when it gets to two.
-func TestTwoVoters(t *testing.T) {
+// TestTwoVotersLogAWarning: two voters are allowed, but the risk is logged, both when a cluster bootstraps with two and
+// when it shrinks to two.
+func TestTwoVotersLogAWarning(t *testing.T) {
 	t.Parallel()
 	log := &clustertest.Log{}
 	logs := func(c *node.Config) { c.Logger = slog.New(slog.NewTextHandler(log, nil)) }
 	said := func() int { return len(log.Lines("the cluster has two voters")) }
-	founded := clustertest.StartCluster(t, 2, logs, clustertest.WithHTTP)
+	nodes := clustertest.StartCluster(t, 2, logs, clustertest.WithHTTP)
 	if n := said(); n != 2 {
 		t.Errorf("a new cluster of two nodes has %d log lines; want one from each node", n)
 	}
-	leader, _ := clustertest.Split(t, founded)
+	leader, _ := clustertest.Split(t, nodes)
 	c := clustertest.JoinConfig(t, leader, "n3")
 	logs(&c)
 	third := clustertest.Join(t, c)
@@ -125,9 +126,9 @@ func TestTwoVoters(t *testing.T) {
 	}
 }
 
-// TestRareHeartbeats: only a leader has a longer heartbeat timeout, which it uses for the time between heartbeats.
-// With the longer timeout a follower would replace a dead leader later.
-func TestRareHeartbeats(t *testing.T) {
+// TestOnlyLeaderStretchesHeartbeatTimeout: only the leader uses the longer heartbeat timeout, which sets its heartbeat
+// interval. On a follower, it would delay the replacement of a dead leader.
+func TestOnlyLeaderStretchesHeartbeatTimeout(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3)
 	for range 2 {
@@ -147,9 +148,9 @@ func TestRareHeartbeats(t *testing.T) {
 	}
 }
 
-// TestHangingLeaderOverHTTP: a leader hangs before it has answered forwarded requests, and another node leads. That one
-// answers them.
-func TestHangingLeaderOverHTTP(t *testing.T) {
+// TestForwardedRequestsSurviveHungLeader: the leader hangs before responding to forwarded requests. Another node takes
+// over and serves them.
+func TestForwardedRequestsSurviveHungLeader(t *testing.T) {
 	t.Parallel()
 	peers, to := make(map[string]string), make(map[string]*faultnet.Link)
 	configs := clustertest.BootstrapConfigs(t, 3)

@@ -20,9 +20,9 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestTransferBesideStalledFollowers: a leader is asked repeatedly to hand leadership over, while the
-// followers answer but cannot store anything. It reports that it cannot, and still accepts writes.
-func TestTransferBesideStalledFollowers(t *testing.T) {
+// TestTransferFailsWithStalledFollowers: the followers respond but cannot store anything. Repeated transfer requests
+// fail with an error, and the leader keeps accepting writes.
+func TestTransferFailsWithStalledFollowers(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3, clustertest.ShortElectionTimeout)
 	leader, others := clustertest.Split(t, nodes)
@@ -46,16 +46,17 @@ func TestTransferBesideStalledFollowers(t *testing.T) {
 		wait.Eventually(t, what+" is in the leader's log", func() bool { return clustertest.Inside(leader).Consensus.Raft.LastIndex() > last })
 	}
 	write("a write")
-	write("a second write") // Raft sends it, and then nothing more before the first one is answered
+	write("a second write") // Raft sends this one, then waits for the response to the first
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
 	if err := wait.Within(t, "leave", func() error { return leader.Leave(ctx) }); !errors.Is(err, node.ErrNoTransfer) {
 		t.Errorf("leave: %v; want %v", err, node.ErrNoTransfer)
 	}
-	// Raft's own transfer gives its request to the goroutine that sends entries. That takes one request, a
-	// second one waits in a channel, and a third one would block, so that the leader refuses all writes.
+	// Raft's own transfer passes its request to the replication goroutine. That goroutine takes the first request and
+	// the second waits in a channel, but a third would block and make the leader reject all writes.
 	for range 2 {
-		if err := wait.Within(t, "a transfer", func() error { return clustertest.Inside(leader).Consensus.TransferLeadership(ctx, "") }); !errors.Is(err, node.ErrNoTransfer) {
+		err := wait.Within(t, "a transfer", func() error { return clustertest.Inside(leader).Consensus.TransferLeadership(ctx, "") })
+		if !errors.Is(err, node.ErrNoTransfer) {
 			t.Errorf("a transfer: %v; want %v", err, node.ErrNoTransfer)
 		}
 	}
@@ -70,9 +71,9 @@ func TestTransferBesideStalledFollowers(t *testing.T) {
 	}
 }
 
-// TestTransfersTakeTurns: several callers ask a leader to hand leadership over during writes. One
-// succeeds, and the others get the error that it no longer leads. No write has an unknown outcome.
-func TestTransfersTakeTurns(t *testing.T) {
+// TestConcurrentTransfersAreSerialized: several callers request a transfer during writes. One succeeds, and the others
+// get ErrNotLeader. No write has an unknown outcome.
+func TestConcurrentTransfersAreSerialized(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3)
 	leader, _ := clustertest.Split(t, nodes)
@@ -121,7 +122,7 @@ func TestTransfersTakeTurns(t *testing.T) {
 	})
 }
 
-// TestTransfer: each voter leads in turn, as asked, and a client's writes go on.
+// TestTransfer: each voter becomes the leader in turn, as requested, and a client's writes keep succeeding.
 func TestTransfer(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3, clustertest.ShortElectionTimeout)
@@ -148,14 +149,14 @@ func TestTransfer(t *testing.T) {
 	}
 }
 
-// TestTransferDuringLastWrites: a voter has the whole log when a transfer begins, and lacks the entries that come until
-// writes are held back. The one that has them becomes the leader; the other would not be elected.
+// TestTransferDuringLastWrites: a voter has the whole log when a transfer starts, but misses the entries added before
+// writes are held back. The voter that has them becomes the leader, because the other could not be elected.
 func TestTransferDuringLastWrites(t *testing.T) {
 	t.Parallel()
 	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3, clustertest.QuickClose))
 	backup, _ := clustertest.BackupOf(t, leader)
-	behind, next := others[0], others[1]                     // of two that have everything, the first would lead
-	leave, ok := clustertest.Inside(leader).Consensus.Stay() // as a write that is under way
+	behind, next := others[0], others[1]                     // if both had everything, the first would be chosen
+	leave, ok := clustertest.Inside(leader).Consensus.Stay() // simulates an in-flight write
 	if !ok {
 		t.Fatal("the leader hands over already")
 	}
@@ -174,7 +175,8 @@ func TestTransferDuringLastWrites(t *testing.T) {
 	disk := clustertest.Inside(behind).Consensus.Store.Writing() // each write to the disk takes this lock
 	disk.Lock()
 	works := sync.OnceFunc(disk.Unlock)
-	t.Cleanup(works)                                                       // cleanups run in reverse order, so this comes before the nodes close
+	// Cleanups run in reverse order, so this comes before the nodes close.
+	t.Cleanup(works)
 	if err := clustertest.Inside(leader).Consensus.Barrier(); err != nil { // adds an entry
 		t.Fatal(err)
 	}
@@ -185,8 +187,8 @@ func TestTransferDuringLastWrites(t *testing.T) {
 	wait.Eventually(t, next.ID()+" leads", func() bool { return next.Leader() == next.ID() })
 }
 
-// TestTransferWithoutRoute: a node does not get leadership if its broker is cut off from that of the leader, because
-// clients of the others would get no answers.
+// TestTransferWithoutRoute: leadership is not transferred to a node whose NATS server has no route to the leader's,
+// because the other nodes' clients would get no replies.
 func TestTransferWithoutRoute(t *testing.T) {
 	t.Parallel()
 	w := clustertest.StartNetwork(t, clustertest.ShortElectionTimeout)
@@ -207,15 +209,16 @@ func TestTransferWithoutRoute(t *testing.T) {
 	}
 }
 
-// TestTransferToSilentNode: a leader is asked to hand over to a voter that answers nothing. The error names that node.
-func TestTransferToSilentNode(t *testing.T) {
+// TestTransferToUnresponsiveNode: the error for a transfer to an unresponsive voter names that voter.
+func TestTransferToUnresponsiveNode(t *testing.T) {
 	t.Parallel()
 	nodes, links := clustertest.StartLinked(t, 3, clustertest.ShortElectionTimeout)
 	leader, others := clustertest.Split(t, nodes)
 	silent := others[0].ID()
 	links[silent].Hold(true, true)
 	wait.Eventually(t, "the leader misses it", func() bool {
-		return !clustertest.Inside(leader).Consensus.IsResponsive(raft.ServerID(silent), clustertest.Inside(leader).Consensus.Raft.CurrentTerm())
+		p := clustertest.Inside(leader).Consensus
+		return !p.IsResponsive(raft.ServerID(silent), p.Raft.CurrentTerm())
 	})
 	soon, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
@@ -226,13 +229,14 @@ func TestTransferToSilentNode(t *testing.T) {
 	}
 }
 
-// TestTransferThroughFollower: a follower has the leader try a transfer that fails. When the time is up, the follower
-// still gives the leader's reason, and does not say that the leader has not answered.
+// TestTransferThroughFollower: a follower forwards a transfer that keeps failing. At the deadline, it reports the
+// leader's reason instead of claiming that the leader did not respond.
 func TestTransferThroughFollower(t *testing.T) {
 	t.Parallel()
 	w := &clustertest.Network{Routes: make(map[string]*faultnet.Link)}
 	soon := func(c *node.Config) { clustertest.Tuning(c).ChangeTimeout = 3 * time.Second }
-	nodes := clustertest.StartCluster(t, 3, clustertest.LinkRoutes(t, w.Routes), clustertest.ShortElectionTimeout, clustertest.WithHTTP, soon)
+	nodes := clustertest.StartCluster(t, 3, clustertest.LinkRoutes(t, w.Routes),
+		clustertest.ShortElectionTimeout, clustertest.WithHTTP, soon)
 	leader, others := clustertest.Split(t, nodes)
 	to, asked := others[0].ID(), others[1]
 	w.RoutePath(leader, others[0]).Each((*faultnet.Link).Refuse)
@@ -243,10 +247,9 @@ func TestTransferThroughFollower(t *testing.T) {
 	}
 }
 
-// TestLeaderGoesWithinTransfer: a node becomes the target of a leadership transfer and then gets a
-// heartbeat of the old leader. The old leader fails, and the majority with it. Raft still names the old
-// leader, but the node reports that there is none.
-func TestLeaderGoesWithinTransfer(t *testing.T) {
+// TestLeaderFailsDuringTransfer: the target of a transfer receives one more heartbeat from the old leader, which then
+// fails and takes the quorum with it. Raft still reports the old leader, but the node reports none.
+func TestLeaderFailsDuringTransfer(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 2)
 	leader, others := clustertest.Split(t, nodes)
@@ -273,9 +276,9 @@ func TestLeaderGoesWithinTransfer(t *testing.T) {
 	}
 }
 
-// TestStopHandsOver: when a leader has closed, another node is about to lead. The others do not wait
-// for the election timeout, which is six seconds here.
-func TestStopHandsOver(t *testing.T) {
+// TestLeaderShutdownStartsNextTerm: by the time the leader has closed, the next election has started. The others do not
+// wait for the election timeout, which is six seconds here.
+func TestLeaderShutdownStartsNextTerm(t *testing.T) {
 	t.Parallel()
 	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3, func(c *node.Config) { c.ElectionTimeout = 6 * time.Second }))
 	clustertest.Put(t, leader, "k", "v")

@@ -1,11 +1,15 @@
 package failover_test
 
 import (
+	"fmt"
 	"path/filepath"
 	"slices"
 	"testing"
 	"time"
 
+	natsgo "github.com/nats-io/nats.go"
+
+	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/nats/publisher"
@@ -15,9 +19,9 @@ import (
 
 const stalledWrites = 50
 
-// TestFailOver kills the leader while its route to one of the other brokers is stalled. The next leader
-// publishes again what that broker has not received, whichever node leads.
-func TestFailOver(t *testing.T) {
+// TestFailoverRepublishesStalledEvents kills the leader while its route to one of the other NATS servers is stalled.
+// The next leader republishes what that NATS server has not received, whichever node takes over.
+func TestFailoverRepublishesStalledEvents(t *testing.T) {
 	t.Parallel()
 	for name, next := range map[string]func(*routedCluster) *node.Node{
 		"near": func(r *routedCluster) *node.Node { return r.near },
@@ -42,9 +46,9 @@ func TestFailOver(t *testing.T) {
 	}
 }
 
-// TestFailOverAfterLongStall: a route is stalled for so long that the leader no longer waits for the
-// node there. The subscribers at that node are told what they missed.
-func TestFailOverAfterLongStall(t *testing.T) {
+// TestFailoverAfterLongStallPublishesReset: a route stalls for so long that the leader stops waiting for that node. Its
+// subscribers get a reset for what they missed.
+func TestFailoverAfterLongStallPublishesReset(t *testing.T) {
 	t.Parallel()
 	r := newRoutedCluster(t)
 	r.stall()
@@ -56,17 +60,17 @@ func TestFailOverAfterLongStall(t *testing.T) {
 	})
 	r.crash(r.near)
 	r.finish()
-	r.heard[r.far].Until("a reset", func(s *clustertest.Subscriber) bool { return len(s.Resets) > 0 })
+	r.subscribers[r.far].Until("a reset", func(s *clustertest.Subscriber) bool { return len(s.Resets) > 0 })
 	r.wantNothingMissed()
 	if _, told := r.missedAt(r.far); !slices.Contains(told, first) || !slices.Contains(told, last) {
 		t.Errorf("the far subscriber was told of the loss of %d; want %d to %d, which it cannot have received", told, first, last)
 	}
-	wantARangeANode(t, r.heard[r.far].Losses())
+	wantOneRangePerNode(t, r.subscribers[r.far].Losses())
 }
 
-// wantARangeANode checks that losses are not announced again as new ones: there is at most one range
-// for each of the two followers.
-func wantARangeANode(t *testing.T, resets []protocol.Reset) {
+// wantOneRangePerNode checks that a loss is not announced again as a new one: there is at most one range for each of
+// the two followers.
+func wantOneRangePerNode(t *testing.T, resets []protocol.Reset) {
 	t.Helper()
 	ranges := make(map[protocol.Range]bool)
 	for _, r := range resets {
@@ -77,9 +81,9 @@ func wantARangeANode(t *testing.T, resets []protocol.Reset) {
 	}
 }
 
-// TestRouteReplaced: what was lost with a broken route is announced as lost, although the leader
-// stays. Nothing else is.
-func TestRouteReplaced(t *testing.T) {
+// TestBrokenRoutePublishesReset: the events lost with a broken route, and only those, are announced in a reset, even
+// without a leader change.
+func TestBrokenRoutePublishesReset(t *testing.T) {
 	t.Parallel()
 	r := newRoutedCluster(t)
 	for _, n := range r.nodes {
@@ -88,12 +92,13 @@ func TestRouteReplaced(t *testing.T) {
 		}
 	}
 	r.cut() // nothing was on the route, so there is nothing to announce
-	r.formed()
+	r.awaitNewRoute()
 	r.settle()
-	r.heard[r.far].NoResets()
+	r.subscribers[r.far].NoResets()
 
 	nearRoute := func() [2]uint64 {
-		return [2]uint64{clustertest.Inside(r.near).Publishing.Routes()[r.leader.ID()], clustertest.Inside(r.leader).Publishing.Routes()[r.near.ID()]}
+		return [2]uint64{clustertest.Inside(r.near).Publishing.Routes()[r.leader.ID()],
+			clustertest.Inside(r.leader).Publishing.Routes()[r.near.ID()]}
 	}
 	route := nearRoute()
 	r.stall()
@@ -101,8 +106,8 @@ func TestRouteReplaced(t *testing.T) {
 	last := r.put(r.leader, "stalled too", stalledWrites)
 	wait.Eventually(t, "all is published", func() bool { return clustertest.Inside(r.near).Publishing.PublishedRevision() >= last })
 	r.cut()
-	r.free()
-	r.heard[r.far].UntilLost("a reset of what was lost", first, last)
+	r.unstall()
+	r.subscribers[r.far].UntilLost("a reset of what was lost", first, last)
 	r.settle()
 	r.finish()
 	r.wantNothingMissed()
@@ -118,21 +123,21 @@ func TestRouteReplaced(t *testing.T) {
 	}
 }
 
-// TestStopOfLeader: when a leader stops cleanly, the next one publishes nothing again.
-func TestStopOfLeader(t *testing.T) {
+// TestLeaderShutdownPublishesNoDuplicates: after a clean shutdown of the leader, its successor republishes nothing.
+func TestLeaderShutdownPublishesNoDuplicates(t *testing.T) {
 	t.Parallel()
 	r := newRoutedCluster(t)
 	last := r.put(r.leader, "before", stalledWrites)
-	r.gone = true
+	r.leaderStopped = true
 	clustertest.Stop(t, r.leader)
 	went := time.Now()
 	r.finish()
 	r.wantNothingMissed()
 	r.noResets(went)
 	if went.Sub(r.began) >= publisher.AckPatience {
-		return // the leader did not wait for all nodes, so repeats are correct
+		return // the leader did not wait for all nodes, so duplicates are expected
 	}
-	for n, s := range r.heard {
+	for n, s := range r.subscribers {
 		s.Lock()
 		counts := make(map[uint64]int)
 		for _, e := range s.Events {
@@ -145,10 +150,10 @@ func TestStopOfLeader(t *testing.T) {
 	}
 }
 
-// TestDeadNodeHoldsUpNothing: the safe revision advances soon after a node has died. If the leader
+// TestDeadNodeDoesNotDelaySafeRevision: the safe revision advances soon after a node has died. If the leader
 // waited for AckPatience instead, and leaders failed every few seconds, each new one would publish all
 // events of the previous ones again.
-func TestDeadNodeHoldsUpNothing(t *testing.T) {
+func TestDeadNodeDoesNotDelaySafeRevision(t *testing.T) {
 	t.Parallel()
 	// The leader would wait at least this long: AckPatience since the node's last acknowledgement.
 	const waiting = publisher.AckPatience - protocol.BeaconPeriod
@@ -174,19 +179,19 @@ func TestNewLeaderWaitsForRoutes(t *testing.T) {
 	r.crash(r.near)
 	clustertest.WaitReady(t, r.near)
 	last := clustertest.Put(t, r.near, "meanwhile", "x")
-	r.heard[r.near].Seen(last)
+	r.subscribers[r.near].Seen(last)
 	if waited := time.Since(went); waited < publisher.MeetPatience {
 		t.Errorf("the first event came after %v; want no less than %v without a route", waited, publisher.MeetPatience)
 	}
 	k.Allow()
-	r.heard[r.far].UntilLost("a reset of what could not come", last, last)
+	r.subscribers[r.far].UntilLost("a reset of what could not come", last, last)
 	r.finish()
 	r.wantNothingMissed()
 }
 
-// TestStopOfLeaderBesideDeadNode: a leader that stops does not wait long for a dead node. It records
+// TestLeaderShutdownSkipsDeadNode: a leader that stops does not wait long for a dead node. It records
 // what has reached the live ones.
-func TestStopOfLeaderBesideDeadNode(t *testing.T) {
+func TestLeaderShutdownSkipsDeadNode(t *testing.T) {
 	t.Parallel()
 	r := newRoutedCluster(t)
 	clustertest.Kill(t, r.far, nil)
@@ -194,5 +199,201 @@ func TestStopOfLeaderBesideDeadNode(t *testing.T) {
 	clustertest.Stop(t, r.leader)
 	if got := clustertest.ReadRecord(t, node.Config{DataDir: filepath.Dir(clustertest.Inside(r.leader).Dir.Published())}); got.Revision != last {
 		t.Errorf("recorded %+v, want revision %d", got, last)
+	}
+}
+
+// routedCluster is a cluster of three nodes with a controllable link between each pair of NATS servers.
+type routedCluster struct {
+	t             *testing.T
+	nodes         []*node.Node
+	links         map[string]*faultnet.Link // "n2-n1": the route from n2 to n1
+	leader        *node.Node
+	far           *node.Node // the test disrupts its route to the leader
+	near          *node.Node // the third node
+	leaderStopped bool       // the test has stopped the leader
+	route         uint64     // ID of the last route cut between far and leader
+	began         time.Time  // when all nodes last had acknowledged everything
+	routes        [2]uint64  // routes between near and far
+	acked         map[uint64]string
+	subscribers   map[*node.Node]*clustertest.Subscriber
+
+	formedAt uint64 // revision at the end of newRoutedCluster
+}
+
+func newRoutedCluster(t *testing.T) *routedCluster {
+	t.Helper()
+	r := &routedCluster{t: t, links: make(map[string]*faultnet.Link), acked: make(map[uint64]string),
+		subscribers: make(map[*node.Node]*clustertest.Subscriber)}
+	r.nodes = clustertest.StartCluster(t, 3, clustertest.LinkRoutes(t, r.links), func(c *node.Config) {
+		c.ElectionTimeout = 3 * time.Second // long, so that the leader stays until the test is done
+	})
+	var others []*node.Node
+	r.leader, others = clustertest.Split(t, r.nodes)
+	r.far, r.near = others[0], others[1]
+	var streams []*clustertest.Subscriber
+	for _, n := range []*node.Node{r.far, r.near} {
+		r.subscribers[n] = clustertest.Subscribe(t, clustertest.Connect(t, n.NATSURL(), natsgo.IgnoreDiscoveredServers()), ">")
+		streams = append(streams, r.subscribers[n])
+	}
+	clustertest.AwaitSubscriptions(t, r.nodes, streams, nil)
+	r.settle()
+	r.began = time.Now()
+	r.settle() // a second time, because it is quick now
+	r.routes = r.between()
+	r.formedAt = r.leader.Revision()
+	return r
+}
+
+// between returns the IDs of the two routes between the near and the far node.
+func (r *routedCluster) between() [2]uint64 {
+	return [2]uint64{clustertest.Inside(r.near).Publishing.Routes()[r.far.ID()], clustertest.Inside(r.far).Publishing.Routes()[r.near.ID()]}
+}
+
+// noResets checks that no reset was published. It tolerates one if the host was so slow that a node had been silent for
+// too long when the leader stopped, or that another route broke.
+func (r *routedCluster) noResets(went time.Time) {
+	r.t.Helper()
+	if went.Sub(r.began) >= publisher.AckPatience || r.between() != r.routes {
+		r.t.Logf("the leader stopped %v after all nodes had acknowledged everything; the routes were %v and are %v", went.Sub(r.began), r.routes, r.between())
+		return
+	}
+	for n, s := range r.subscribers {
+		for _, reset := range s.Losses() {
+			if reset.To > r.formedAt { // the routes may break while the cluster is formed
+				r.t.Fatalf("at %s a reset was announced: %+v", n.ID(), reset)
+			}
+		}
+	}
+}
+
+// linkBetween returns the link between two NATS servers, and whether a is the one that dials.
+func (r *routedCluster) linkBetween(a, b *node.Node) (k *faultnet.Link, dialled bool) {
+	if k := r.links[a.ID()+"-"+b.ID()]; k != nil {
+		return k, true
+	}
+	return r.links[b.ID()+"-"+a.ID()], false
+}
+
+// stall holds what the leader's NATS server sends to the far one.
+func (r *routedCluster) stall() {
+	k, dialled := r.linkBetween(r.leader, r.far)
+	k.Hold(dialled, !dialled)
+}
+
+// cut closes the route between the leader and the far node, dropping any held data.
+func (r *routedCluster) cut() {
+	r.route = clustertest.Inside(r.far).Publishing.Routes()[r.leader.ID()]
+	k, _ := r.linkBetween(r.leader, r.far)
+	k.Cut()
+}
+
+func (r *routedCluster) unstall() {
+	k, _ := r.linkBetween(r.leader, r.far)
+	k.Hold(false, false)
+}
+
+// put makes a number of acknowledged changes through n, and returns the last revision.
+func (r *routedCluster) put(n *node.Node, what string, many int) (last uint64) {
+	r.t.Helper()
+	for i := range many {
+		key := fmt.Sprintf("%s.%d", what, i)
+		last = clustertest.Put(r.t, n, key, what)
+		r.acked[last] = key + "=" + what
+	}
+	return last
+}
+
+// settle waits until all nodes have acknowledged all events.
+func (r *routedCluster) settle() {
+	r.t.Helper()
+	last := r.put(r.leader, "settle", 1)
+	wait.Eventually(r.t, "every node has acknowledged everything", func() bool {
+		s := r.leader.Status()
+		return s.Publish != nil && s.Publish.Safe >= last
+	})
+}
+
+// crash kills the leader, dropping any data held on the way to the far node. If next is nil, the leader does not choose
+// its successor.
+func (r *routedCluster) crash(next *node.Node) {
+	r.t.Helper()
+	r.leaderStopped = true
+	r.cut()
+	clustertest.Kill(r.t, r.leader, next)
+	if next == nil {
+		clustertest.AwaitLeader(r.t, []*node.Node{r.far, r.near}) // hastens the election
+	}
+}
+
+// finish makes more writes through the current leader, and waits until both subscribers have them.
+func (r *routedCluster) finish() {
+	r.t.Helper()
+	var leader *node.Node
+	wait.Eventually(r.t, "there is a leader", func() bool {
+		i := slices.IndexFunc(r.nodes, func(n *node.Node) bool {
+			return n.Status().Publish != nil && n.Leader() == n.ID() && (n == r.far || n == r.near || !r.leaderStopped)
+		})
+		if i >= 0 {
+			leader = r.nodes[i]
+		}
+		return i >= 0
+	})
+	last := r.put(leader, "after", 20)
+	for _, s := range r.subscribers {
+		s.Seen(last)
+	}
+}
+
+// awaitNewRoute waits until the far node has a new route to the leader, and a beacon has arrived over it.
+func (r *routedCluster) awaitNewRoute() {
+	r.t.Helper()
+	r.subscribers[r.far].Until("a beacon comes over another route", func(s *clustertest.Subscriber) bool {
+		if len(s.Beacons) == 0 {
+			return false
+		}
+		now, last := clustertest.Inside(r.far).Publishing.Routes()[r.leader.ID()], s.Beacons[len(s.Beacons)-1]
+		return now != 0 && now != r.route && last.Routes[r.far.ID()] == now
+	})
+}
+
+// missed returns the acknowledged changes that a subscriber did not receive, split into those that no reset covers and
+// those that one does. The caller must lock s.
+func (r *routedCluster) missed(s *clustertest.Subscriber) (missed, told []uint64) {
+	seen := make(map[uint64]string)
+	for _, e := range s.Events {
+		seen[e.Revision] = e.Key + "=" + string(e.Value)
+	}
+	for revision, change := range r.acked {
+		if seen[revision] == change {
+			continue
+		}
+		if slices.ContainsFunc(s.Resets, func(l protocol.Reset) bool { return l.From <= revision && revision <= l.To }) {
+			told = append(told, revision)
+		} else {
+			missed = append(missed, revision)
+		}
+	}
+	slices.Sort(missed)
+	slices.Sort(told)
+	return missed, told
+}
+
+// missedAt returns the result of missed for the subscriber at a node.
+func (r *routedCluster) missedAt(n *node.Node) (missed, told []uint64) {
+	s := r.subscribers[n]
+	s.Lock()
+	defer s.Unlock()
+	return r.missed(s)
+}
+
+// wantNothingMissed checks that both subscribers received either each change or a reset that covers it. On a slow host,
+// the new leader may publish before a node has a route to it; that loss is announced later.
+func (r *routedCluster) wantNothingMissed() {
+	r.t.Helper()
+	for n, s := range r.subscribers {
+		s.Until("each acknowledged change, or notice of its loss, at "+n.ID(), func(s *clustertest.Subscriber) bool {
+			missed, _ := r.missed(s)
+			return len(missed) == 0
+		})
 	}
 }

@@ -24,8 +24,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/lifecycle"
 )
 
-// inProcess checks that a watcher received every acknowledged change, once and in order.
-func inProcess(t *testing.T, who string, w *fanout.Watcher, acked map[uint64]string, last uint64) {
+// wantAllChanges checks that a watcher received every acknowledged change, once and in order.
+func wantAllChanges(t *testing.T, who string, w *fanout.Watcher, acked map[uint64]string, last uint64) {
 	t.Helper()
 	seen := make(map[uint64]string)
 	for before := uint64(0); before != last; {
@@ -53,10 +53,10 @@ func tryPut(ctx context.Context, conn *natsgo.Conn, key, value string) (uint64, 
 	return clustertest.RevisionOf(reply)
 }
 
-// TestLeaderGoes closes the leader while clients of the other brokers write. Another node takes over.
-// Subscribers at the other brokers receive every acknowledged change, or are told which they may have
+// TestLeaderShutdownLosesNoWrites closes the leader while clients of the other NATS servers write. Another node takes over.
+// Subscribers at the other NATS servers receive every acknowledged change, or are told which they may have
 // missed.
-func TestLeaderGoes(t *testing.T) {
+func TestLeaderShutdownLosesNoWrites(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3)
 	leader, others := clustertest.Split(t, nodes)
@@ -149,7 +149,7 @@ func TestLeaderGoes(t *testing.T) {
 		t.Logf("%s: %d acknowledged, %d events, resets %+v", others[i].ID(), len(acked), received, resets)
 	}
 	for i, w := range watchers {
-		inProcess(t, others[i].ID(), w, acked, last)
+		wantAllChanges(t, others[i].ID(), w, acked, last)
 	}
 	for revision, change := range acked {
 		key, value, _ := strings.Cut(change, "=")
@@ -203,13 +203,13 @@ func (c *ensemble) count() int {
 	return len(c.acked)
 }
 
-// TestRollingRestart restarts three nodes one after the other, each when the previous one is ready,
-// while clients write. No acknowledged write is lost, each restart causes at most one election, for
-// the hand-over, and no node logs an error.
+// TestRollingRestart restarts three nodes one at a time while clients write, waiting for each to become ready. No
+// acknowledged write is lost, each restart causes at most the one election of its leadership transfer, and no node logs
+// an error.
 func TestRollingRestart(t *testing.T) {
 	t.Parallel()
 	const writers, between = 4, 100 // acknowledged writes between two restarts
-	// The test counts elections, so a pause of a busy machine must not cause one.
+	// The test counts elections, so a pause on a busy host must not cause one.
 	log := &clustertest.Log{}
 	patient := func(c *node.Config) {
 		c.ElectionTimeout, c.Logger = 6*time.Second, slog.New(slog.NewTextHandler(log, nil))
@@ -257,10 +257,9 @@ func TestRollingRestart(t *testing.T) {
 	}
 }
 
-// TestSeenOnceTheLeaderHasIt: while the leader's disk hangs, the followers store its entries. But no
-// write is answered, and no read or watcher sees the change, before the entry is on the leader's disk,
-// too.
-func TestSeenOnceTheLeaderHasIt(t *testing.T) {
+// TestWriteIsInvisibleUntilLeaderStoresIt: while the leader's disk hangs, the followers store its entries, but no write
+// returns and no read or watcher sees the change until the leader has also stored it.
+func TestWriteIsInvisibleUntilLeaderStoresIt(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3)
 	leader, others := clustertest.Split(t, nodes)
@@ -279,7 +278,8 @@ func TestSeenOnceTheLeaderHasIt(t *testing.T) {
 			answers <- err
 		}()
 		wait.Eventually(t, "the followers have the entry", func() bool {
-			return clustertest.Inside(others[0]).Consensus.Raft.LastIndex() > last && clustertest.Inside(others[1]).Consensus.Raft.LastIndex() > last
+			return clustertest.Inside(others[0]).Consensus.Raft.LastIndex() > last &&
+				clustertest.Inside(others[1]).Consensus.Raft.LastIndex() > last
 		})
 		if first == 0 {
 			first = last + 1
@@ -307,9 +307,8 @@ func TestSeenOnceTheLeaderHasIt(t *testing.T) {
 	}
 }
 
-// TestLeaderWithFailedDisk: the leader's disk fails while the followers store its entries. The leader
-// answers each write that is under way, and another node takes over, although the failed one is not
-// closed.
+// TestLeaderWithFailedDisk: the leader's disk fails while the followers store its entries. Every in-flight write
+// returns, and another node takes over even though the failed one is not closed.
 func TestLeaderWithFailedDisk(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3, clustertest.ShortElectionTimeout)
@@ -335,7 +334,8 @@ func TestLeaderWithFailedDisk(t *testing.T) {
 	clustertest.Inside(leader).Consensus.Store.FailWrite(syscall.ENOSPC)
 	wait.Within(t, "every put is answered", func() struct{} { writers.Wait(); return struct{}{} })
 	wait.Eventually(t, "another node leads", func() bool {
-		return clustertest.Inside(others[0]).Consensus.Raft.State() == raft.Leader || clustertest.Inside(others[1]).Consensus.Raft.State() == raft.Leader
+		return clustertest.Inside(others[0]).Consensus.Raft.State() == raft.Leader ||
+			clustertest.Inside(others[1]).Consensus.Raft.State() == raft.Leader
 	})
 	for _, n := range others {
 		for _, revision := range last { // the revisions were acknowledged

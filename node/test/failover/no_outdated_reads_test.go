@@ -16,8 +16,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// cutOff disconnects the leader from the other voters.
-func cutOff(leader *node.Node, links map[string]*faultnet.Link) {
+// partitionLeader disconnects the leader from the other voters.
+func partitionLeader(leader *node.Node, links map[string]*faultnet.Link) {
 	for id, k := range links {
 		if id != leader.ID() {
 			k.Hold(true, false)
@@ -25,8 +25,8 @@ func cutOff(leader *node.Node, links map[string]*faultnet.Link) {
 	}
 }
 
-// TestNonvotersProveNothing: a leader that has lost its voters answers no linearizable read, even if
-// non-voters follow it and Raft's VerifyLeader succeeds.
+// TestNonvotersProveNothing: a leader that has lost its voters serves no linearizable read, even if non-voters follow
+// it and Raft's VerifyLeader succeeds.
 func TestNonvotersProveNothing(t *testing.T) {
 	t.Parallel()
 	nodes, links := clustertest.StartLinked(t, 3, clustertest.ShortElectionTimeout)
@@ -40,7 +40,7 @@ func TestNonvotersProveNothing(t *testing.T) {
 	revision := clustertest.Put(t, leader, "k", "v")
 	clustertest.WantValue(t, leader, "k", "v", revision)
 
-	cutOff(leader, links)
+	partitionLeader(leader, links)
 	if err := clustertest.Inside(leader).Consensus.Raft.VerifyLeader().Error(); err != nil {
 		t.Fatalf("Raft does not count non-voters any more (%v); acks may be simpler", err)
 	}
@@ -50,18 +50,18 @@ func TestNonvotersProveNothing(t *testing.T) {
 	}
 }
 
-// TestLateAnswersProveNothing: the network delays responses to heartbeats from before a read until
-// after it has started. They do not prove that the node leads at the time of the read, although Raft's
-// VerifyLeader accepts them.
-func TestLateAnswersProveNothing(t *testing.T) {
+// TestLateResponsesProveNothing: responses to heartbeats sent before a read are delayed until after it starts. They do
+// not prove leadership at the time of the read, although Raft's VerifyLeader accepts them.
+func TestLateResponsesProveNothing(t *testing.T) {
 	t.Parallel()
-	nodes, links := clustertest.StartLinked(t, 3, func(c *node.Config) { c.ElectionTimeout = 1500 * time.Millisecond }) // the read ends when the lease does
+	// The read ends when the lease does.
+	nodes, links := clustertest.StartLinked(t, 3, func(c *node.Config) { c.ElectionTimeout = 1500 * time.Millisecond })
 	for ctx := wait.Bounded(t); ; {
 		if ctx.Err() != nil {
 			t.Fatal("on this machine no answer is late enough")
 		}
 		leader := clustertest.AwaitLeader(t, nodes)
-		verified, value, err := readWithLateAnswers(t, leader, links)
+		verified, value, err := readWithLateResponses(t, leader, links)
 		if !errors.Is(err, node.ErrNotLeader) {
 			t.Fatalf("a read with only old responses as proof: %q, %v; want %v", value, err, node.ErrNotLeader)
 		}
@@ -75,9 +75,9 @@ func TestLateAnswersProveNothing(t *testing.T) {
 	}
 }
 
-// readWithLateAnswers reads from a leader that is disconnected, and releases earlier responses once the
+// readWithLateResponses reads from a leader that is disconnected, and releases earlier responses once the
 // read has started. It also returns the result of Raft's VerifyLeader.
-func readWithLateAnswers(t *testing.T, leader *node.Node, links map[string]*faultnet.Link) (verified error, value string, err error) {
+func readWithLateResponses(t *testing.T, leader *node.Node, links map[string]*faultnet.Link) (verified error, value string, err error) {
 	t.Helper()
 	var others []*faultnet.Link
 	for id, k := range links {
@@ -88,7 +88,7 @@ func readWithLateAnswers(t *testing.T, leader *node.Node, links map[string]*faul
 	if revision, err := leader.Put(wait.Bounded(t), "k", []byte("v")); err == nil {
 		clustertest.WantValue(t, leader, "k", "v", revision)
 	}
-	leads := func() bool { return clustertest.Inside(leader).Consensus.Raft.State() == raft.Leader } // its lease may end in a pause of the machine
+	leads := func() bool { return clustertest.Inside(leader).Consensus.Raft.State() == raft.Leader } // a host pause may end its lease
 	for _, k := range others {
 		k.Hold(false, true)
 	}
@@ -119,8 +119,8 @@ func readWithLateAnswers(t *testing.T, leader *node.Node, links map[string]*faul
 	return verified, value, wait.Within(t, "the read", func() error { return <-read })
 }
 
-// TestReadsThroughPauses: a network that stalls for less than a lease delays reads, but they succeed.
-func TestReadsThroughPauses(t *testing.T) {
+// TestReadsSurviveBriefStalls: a network stall shorter than a lease delays reads but does not fail them.
+func TestReadsSurviveBriefStalls(t *testing.T) {
 	t.Parallel()
 	nodes, links := clustertest.StartLinked(t, 3)
 	leader, others := clustertest.Split(t, nodes)
@@ -154,15 +154,16 @@ func TestReadsThroughPauses(t *testing.T) {
 	}
 }
 
-// TestRefusedHeartbeats: a node in a later term answers a heartbeat of an earlier term, but does not
-// accept it.
-func TestRefusedHeartbeats(t *testing.T) {
+// TestRejectedHeartbeatIsNotAnAcknowledgement: a node in a later term responds to a heartbeat from an earlier term, but
+// rejects it.
+func TestRejectedHeartbeatIsNotAnAcknowledgement(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartSeed(t)
 	old, transport := clustertest.Participant(t)
 	var answer raft.AppendEntriesResponse
 	header := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte("n0"), Addr: []byte("n0")}
-	if err := transport.AppendEntries(clustertest.RaftID(n), clustertest.Inside(n).Consensus.Address(), &raft.AppendEntriesRequest{RPCHeader: header}, &answer); err != nil {
+	request := &raft.AppendEntriesRequest{RPCHeader: header}
+	if err := transport.AppendEntries(clustertest.RaftID(n), clustertest.Inside(n).Consensus.Address(), request, &answer); err != nil {
 		t.Fatal(err)
 	}
 	if answer.Term == 0 {
@@ -173,10 +174,10 @@ func TestRefusedHeartbeats(t *testing.T) {
 	}
 }
 
-// TestProofBesideRemoval: a read waits for a response of the only other voter, which is removed or demoted
-// meanwhile. The change waits for the read. Without a response both fail when the leader steps down, and
-// neither waits forever. When the other voter responds again, reads succeed.
-func TestProofBesideRemoval(t *testing.T) {
+// TestReadDuringVoterRemoval: a read is waiting for the only other voter when that voter is removed or demoted, so the
+// change waits for the read. Without a response, both fail when the leader steps down instead of hanging. Once the
+// voter responds again, reads succeed.
+func TestReadDuringVoterRemoval(t *testing.T) {
 	t.Parallel()
 	var cases longtest.Subtests
 	defer cases.Wait()
@@ -191,7 +192,7 @@ func TestProofBesideRemoval(t *testing.T) {
 			for i := range 2 {
 				c := clustertest.Single(t)
 				c.ID, c.Raft = fmt.Sprint("n", i+1), freeport.Address(t)
-				c.ElectionTimeout = 4 * time.Second // the lease must outlast a heartbeat without a response, so that another one begins
+				c.ElectionTimeout = 4 * time.Second // the lease must outlast an unanswered heartbeat, so that another one is sent
 				routedCluster[c.ID] = faultnet.NewLink(t, c.Raft)
 				peers[c.ID] = routedCluster[c.ID].Addr()
 				configs = append(configs, c)

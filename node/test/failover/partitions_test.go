@@ -16,9 +16,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestIsolatedNode: the network fails between one node and the others, but not between that node and its clients.
-// Within three seconds a subscriber and a writer work again, through another node. A watch over HTTP ends, so that
-// its client can use another node, too.
+// TestIsolatedNode: one node is partitioned from the others, but not from its clients. Within three seconds, a
+// subscriber and a writer recover through another node. An HTTP watch ends, so that its client can also move.
 func TestIsolatedNode(t *testing.T) { // not parallel with other tests, because it measures time
 	for _, who := range []string{"leader", "follower"} {
 		t.Run(who, func(t *testing.T) {
@@ -33,11 +32,11 @@ func TestIsolatedNode(t *testing.T) { // not parallel with other tests, because 
 
 // isolate partitions the leader or a follower of a new cluster, and returns how long that node's clients were out of service.
 func isolate(t *testing.T, who string) (took time.Duration) {
-	own := make(map[string]*faultnet.Link) // to each node, for all that have its address from itself
+	own := make(map[string]*faultnet.Link) // links to the address that each node advertises
 	var w *clustertest.Network
 	var isolated *node.Node
-	// The members have the addresses at which their first leader reaches them. If another node leads by
-	// now, its way to them cannot be cut alone.
+	// Raft's configuration holds the addresses at which the first leader reaches each member. If another node is the
+	// leader by now, its links to them cannot be cut separately.
 	for first := false; !first; {
 		w = clustertest.StartNetwork(t, clustertest.WithHTTP, clustertest.InMemory, func(c *node.Config) {
 			c.ElectionTimeout = 500 * time.Millisecond
@@ -46,7 +45,9 @@ func isolate(t *testing.T, who string) (took time.Duration) {
 			c.Peers[c.ID] = c.RaftAdvertise
 		})
 		isolated = clustertest.AwaitLeader(t, w.Nodes)
-		first = slices.ContainsFunc(clustertest.Inside(isolated).Consensus.Servers(), func(s raft.Server) bool { return string(s.Address) == own[isolated.ID()].Addr() })
+		first = slices.ContainsFunc(clustertest.Inside(isolated).Consensus.Servers(), func(s raft.Server) bool {
+			return string(s.Address) == own[isolated.ID()].Addr()
+		})
 	}
 	others := slices.DeleteFunc(slices.Clone(w.Nodes), func(n *node.Node) bool { return n == isolated })
 	if who == "follower" {
@@ -61,7 +62,7 @@ func isolate(t *testing.T, who string) (took time.Duration) {
 		t.Fatal(err)
 	}
 	t.Cleanup(program.Close)
-	// A subscriber misses events while it connects again, so there are writes until one reaches it.
+	// A subscriber misses events while it reconnects, so write until one arrives.
 	write := func() {
 		t.Helper()
 		wait.Eventually(t, "a write succeeds, and its event reaches the subscriber", func() bool {
@@ -92,7 +93,7 @@ func isolate(t *testing.T, who string) (took time.Duration) {
 		}
 		ended = !ok
 	}
-	clustertest.WatchHTTP(t, isolated.HTTPURL()+"/v1/watch?match=a", "") // a client without another node may come back
+	clustertest.WatchHTTP(t, isolated.HTTPURL()+"/v1/watch?match=a", "") // a client with no other node may reconnect
 	if program.Stats().Reconnects > 0 || !program.IsConnected() {
 		t.Error("the program that embeds the node was disconnected, although it has no other broker")
 	}
@@ -100,9 +101,9 @@ func isolate(t *testing.T, who string) (took time.Duration) {
 	return took
 }
 
-// TestWatchOverHTTPWithoutLeader: a node hears nothing from the others, but their brokers are connected. Clients of its
-// broker stay. Watches over HTTP end, so that their clients can use another node. Those that come back know that changes
-// may be missing, until the node has a leader again.
+// TestWatchOverHTTPWithoutLeader: a node loses its Raft connections but keeps its NATS routes. Its NATS clients stay
+// connected. HTTP watches end, so that their clients can use another node. Watches that reconnect are marked stale
+// until the node has a leader again.
 func TestWatchOverHTTPWithoutLeader(t *testing.T) {
 	t.Parallel()
 	w := clustertest.StartNetwork(t, clustertest.WithHTTP, clustertest.ShortElectionTimeout)
@@ -138,9 +139,9 @@ func TestWatchOverHTTPWithoutLeader(t *testing.T) {
 	}
 }
 
-// TestBrokerWithoutRoutes: a node whose NATS server has no route to the others is not ready, although Raft reaches them: its
-// clients would get no answers.
-func TestBrokerWithoutRoutes(t *testing.T) {
+// TestNodeWithoutRoutesIsNotReady: a node whose NATS server has no routes is not ready even if Raft is connected,
+// because its clients would get no replies.
+func TestNodeWithoutRoutesIsNotReady(t *testing.T) {
 	t.Parallel()
 	var nodes []*node.Node
 	wait.Eventually(t, "the cluster's ports are free", func() bool {

@@ -16,11 +16,11 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestMajorityLost stops two of three nodes, so that once the leader and once a follower is left.
-// Writes fail within their deadlines and report that there is no leader. Stale reads still work, by the
-// Go API and over NATS, and watchers stay. NATS clients have to reconnect once at most. When the other nodes are back, writes work again, watchers
-// receive them, and no acknowledged write is lost.
-func TestMajorityLost(t *testing.T) {
+// TestQuorumLossAndRecovery stops two of three nodes, leaving either the leader or a follower. Writes fail within their
+// deadlines and report that there is no leader. Stale reads still work through the Go API and over NATS, watchers stay
+// open, and NATS clients reconnect at most once. When the other nodes return, writes succeed, watchers receive them,
+// and no acknowledged write is lost.
+func TestQuorumLossAndRecovery(t *testing.T) {
 	t.Parallel()
 	var cases longtest.Subtests
 	defer cases.Wait()
@@ -47,7 +47,7 @@ func TestMajorityLost(t *testing.T) {
 			}
 
 			wait.Eventually(t, "writes fail for want of a leader", func() bool {
-				err := hastyPut(t, left)
+				err := putWithDeadline(t, left)
 				if err == nil {
 					t.Fatal("a write without a majority is acknowledged")
 				}
@@ -60,7 +60,7 @@ func TestMajorityLost(t *testing.T) {
 			if e, err := left.Get(wait.Bounded(t), "k49", node.Stale(last)); err != nil || e.Revision != last {
 				t.Errorf("a stale read: revision %d, %v; want %d", e.Revision, err, last)
 			}
-			// The broker may not have noticed yet that the others are stopped.
+			// The NATS server may not have noticed yet that the others are stopped.
 			wait.Eventually(t, "stale reads over NATS", func() bool {
 				reply, err := conn.Request("kv.stale.get.k49", nil, time.Second)
 				return err == nil && string(reply.Data) == "k49"
@@ -97,13 +97,14 @@ func TestMajorityLost(t *testing.T) {
 					t.Fatalf("the watcher received %+v; want only what was under way, and what came after", e)
 				}
 			}
-			// A node that loses the others sends its clients away once. They come back, and must stay.
+			// An isolated node disconnects its clients once. After they reconnect, it must keep them.
 			if n := conn.Stats().Reconnects; n > 1 {
 				t.Errorf("a NATS client of the last node was disconnected %d times", n)
 			}
 			for key, at := range acknowledged {
 				for _, n := range append(nodes[3:], left) {
-					if e, err := n.Get(wait.Bounded(t), key, node.Stale(revision)); err != nil || e.Revision != at || string(e.Value) != key {
+					e, err := n.Get(wait.Bounded(t), key, node.Stale(revision))
+					if err != nil || e.Revision != at || string(e.Value) != key {
 						t.Fatalf("the acknowledged write of %s at %d is lost on %s: %q at %d, %v", key, at, n.ID(), e.Value, e.Revision, err)
 					}
 				}
@@ -112,8 +113,8 @@ func TestMajorityLost(t *testing.T) {
 	}
 }
 
-// hastyPut writes with a short deadline. Without a leader, it is that deadline that must end the write.
-func hastyPut(t *testing.T, n *node.Node) error {
+// putWithDeadline writes with a short deadline. Without a leader, that deadline must be what ends the write.
+func putWithDeadline(t *testing.T, n *node.Node) error {
 	t.Helper()
 	late := errors.New("the caller's deadline")
 	ctx, cancel := context.WithTimeoutCause(t.Context(), 300*time.Millisecond, late)
@@ -128,9 +129,9 @@ func hastyPut(t *testing.T, n *node.Node) error {
 	return err
 }
 
-// TestMajorityGoes: a leader that has lost its majority refuses writes instead of hanging, and can be
+// TestLeaderWithoutQuorumRejectsWrites: a leader that has lost its quorum rejects writes instead of hanging, and can be
 // closed.
-func TestMajorityGoes(t *testing.T) {
+func TestLeaderWithoutQuorumRejectsWrites(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3, clustertest.ShortElectionTimeout)
 	leader, others := clustertest.Split(t, nodes)

@@ -32,8 +32,8 @@ func pipelineTo(t *testing.T, id raft.ServerID, address string) (raft.AppendPipe
 	}
 }
 
-// TestPipelineWithoutReader: after a refusal Raft reads no more responses of a pipeline. That blocks
-// neither sending nor closing. Responses that are read are in order.
+// TestPipelineWithoutReader: after a rejection, Raft stops reading a pipeline's responses. That blocks neither sending
+// nor closing, and the responses stay in order.
 func TestPipelineWithoutReader(t *testing.T) {
 	t.Parallel()
 	const sent = 50
@@ -55,9 +55,9 @@ func TestPipelineWithoutReader(t *testing.T) {
 	}
 }
 
-// TestPipelineBound: at most two requests are under way at a time. A third waits for the response to
+// TestPipelineLimitsRequestsInFlight: at most two requests are in flight at a time. A third waits for the response to
 // the first.
-func TestPipelineBound(t *testing.T) {
+func TestPipelineLimitsRequestsInFlight(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartSeed(t)
 	k := faultnet.NewLink(t, clustertest.ConfigOf(n).Raft)
@@ -93,9 +93,9 @@ func TestPipelineBound(t *testing.T) {
 	}
 }
 
-// TestPipelineStopsAtRefusal: when a follower refuses the first chunk of a request, the remaining
-// chunks are not sent.
-func TestPipelineStopsAtRefusal(t *testing.T) {
+// TestPipelineStopsAtRejection: when a follower rejects the first chunk of a request, the remaining chunks are not
+// sent.
+func TestPipelineStopsAtRejection(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartSeed(t)
 	p, _ := pipelineTo(t, clustertest.RaftID(n), clustertest.ConfigOf(n).Raft)
@@ -112,14 +112,14 @@ func TestPipelineStopsAtRefusal(t *testing.T) {
 	}); err != nil {
 		t.Fatal(err)
 	}
-	if sent := len(request.Entries); sent > 2 { // two chunks may be under way
+	if sent := len(request.Entries); sent > 2 { // two chunks may be in flight
 		t.Errorf("%d chunks were sent", sent)
 	}
 }
 
-// TestCommitBehindWhatIsSent: a leader reports a commit index beyond the entries that it has sent. The
-// node has entries of an older term there, which are not committed.
-func TestCommitBehindWhatIsSent(t *testing.T) {
+// TestCommitIndexIsCappedAtSentEntries: a leader reports a commit index beyond the entries that it has sent. At those
+// indexes, the node has uncommitted entries from an older term.
+func TestCommitIndexIsCappedAtSentEntries(t *testing.T) {
 	t.Parallel()
 	clustertest.OnDiskAndInMemory(t, func(t *testing.T, adjust func(*node.Config)) {
 		nodes := clustertest.StartCluster(t, 3, clustertest.KeepDeadLeader, adjust)
@@ -133,7 +133,8 @@ func TestCommitBehindWhatIsSent(t *testing.T) {
 		last, term := clustertest.LastEntry(t, n), clustertest.Inside(n).Consensus.Raft.CurrentTerm()
 		before, next := clustertest.Impersonate(t, leader), clustertest.Impersonate(t, others[1])
 		before.Append(n, term+1, last, 3)
-		if !next.Send(n, &raft.AppendEntriesRequest{RPCHeader: next.Header(), Term: term + 2, PrevLogEntry: last.Index, PrevLogTerm: last.Term, LeaderCommitIndex: last.Index + 1}) {
+		if !next.Send(n, &raft.AppendEntriesRequest{RPCHeader: next.Header(), Term: term + 2,
+			PrevLogEntry: last.Index, PrevLogTerm: last.Term, LeaderCommitIndex: last.Index + 1}) {
 			t.Fatal("the node refuses the request")
 		}
 		if got := clustertest.Inside(n).Consensus.Raft.CommitIndex(); got != last.Index {
@@ -142,10 +143,10 @@ func TestCommitBehindWhatIsSent(t *testing.T) {
 	})
 }
 
-// TestEndThatIsGone: a node has received a restored backup from a leader without a majority, and then
-// an older snapshot from the next leader. Its log no longer has the old end, though a later leader has
-// entries there.
-func TestEndThatIsGone(t *testing.T) {
+// TestDeletedLogEndIsNotMatched: a node receives a restored backup from a leader without a quorum, and then an older
+// snapshot from the next leader. A later leader's request that follows the old end of its log must be rejected, because
+// that entry is gone.
+func TestDeletedLogEndIsNotMatched(t *testing.T) {
 	t.Parallel()
 	clustertest.OnDiskAndInMemory(t, func(t *testing.T, adjust func(*node.Config)) {
 		nodes := clustertest.StartCluster(t, 3, clustertest.KeepDeadLeader, adjust)
@@ -179,7 +180,8 @@ func TestEndThatIsGone(t *testing.T) {
 		}
 		install(last.Index+1000, term+1)
 		install(snapshot.Index, snapshot.Term)
-		request := &raft.AppendEntriesRequest{RPCHeader: from.Header(), Term: term + 1, PrevLogEntry: last.Index, PrevLogTerm: last.Term, LeaderCommitIndex: last.Index}
+		request := &raft.AppendEntriesRequest{RPCHeader: from.Header(), Term: term + 1,
+			PrevLogEntry: last.Index, PrevLogTerm: last.Term, LeaderCommitIndex: last.Index}
 		if from.Send(member, request) {
 			t.Error("the node accepts a previous entry that its log does not have")
 		}
@@ -192,9 +194,9 @@ func TestEndThatIsGone(t *testing.T) {
 	})
 }
 
-// TestFollowerComesBack: a follower that was away gets entries as soon as it answers again, however often the
-// leader has tried to reach it. Raft's own pause grows with each attempt.
-func TestFollowerComesBack(t *testing.T) {
+// TestReconnectedFollowerCatchesUpPromptly: a follower gets entries as soon as it responds again, no matter how many
+// attempts failed. Raft's own backoff grows with each attempt.
+func TestReconnectedFollowerCatchesUpPromptly(t *testing.T) {
 	t.Parallel()
 	nodes, links := clustertest.StartLinked(t, 3, func(c *node.Config) { c.ElectionTimeout = 3 * time.Second })
 	var took time.Duration
@@ -208,7 +210,7 @@ func TestFollowerComesBack(t *testing.T) {
 		links[away.ID()].Refuse()
 		revision := clustertest.Put(t, leader, "k", "v")
 		leads := true
-		for i := 0; i < 10 && leads; i++ { // takes 3 s; Raft's pause has 2.5 s then
+		for i := 0; i < 10 && leads; i++ { // takes 3 s, by which time Raft's backoff is 2.5 s
 			leads = failed()
 		}
 		links[away.ID()].Heal()
@@ -226,8 +228,8 @@ func TestFollowerComesBack(t *testing.T) {
 	t.Errorf("in none of %d attempts the follower got the next entry within a second after it had answered; the last one took %v", clustertest.Attempts, took)
 }
 
-// observe returns a function that waits until the Raft of a leader has observed something again. It returns false if the
-// node does not lead any more.
+// observe returns a function that waits for the leader's next Raft observation of type T. That function returns false
+// if the node is no longer the leader.
 func observe[T any](t *testing.T, leader *node.Node) (again func() bool) {
 	seen := make(chan raft.Observation, 100)
 	r := clustertest.Inside(leader).Consensus.Raft

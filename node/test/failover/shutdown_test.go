@@ -157,7 +157,7 @@ func TestAfterClose(t *testing.T) {
 	}
 }
 
-// TestCloseEarly closes a node directly after its start.
+// TestCloseEarly closes a node right after it starts.
 func TestCloseEarly(t *testing.T) {
 	config := clustertest.Single(t)
 	for range 5 {
@@ -167,9 +167,9 @@ func TestCloseEarly(t *testing.T) {
 	clustertest.Put(t, n, "k", "v")
 }
 
-// TestCloseHandsOver: a leader that closes hands leadership over, so that the others need not wait for
-// an election timeout.
-func TestCloseHandsOver(t *testing.T) {
+// TestCloseTransfersLeadership: a closing leader transfers leadership, so that the others need not wait for an election
+// timeout.
+func TestCloseTransfersLeadership(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3)
 	leader, others := clustertest.Split(t, nodes)
@@ -195,10 +195,9 @@ func TestCloseHandsOver(t *testing.T) {
 	}
 }
 
-// TestCloseBesideStandingDisk: a leader closes, but the disk of the only running follower hangs. The
-// follower still answers heartbeats, so the leader stays leader. Close ends, and a write that is under
-// way gets an error.
-func TestCloseBesideStandingDisk(t *testing.T) {
+// TestCloseWithHungFollowerDisk: the leader closes while the only running follower's disk hangs. The follower still
+// responds to heartbeats, so the leader keeps its term. Close returns anyway, and the in-flight write gets an error.
+func TestCloseWithHungFollowerDisk(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3, clustertest.QuickClose)
 	leader, others := clustertest.Split(t, nodes)
@@ -222,9 +221,9 @@ func TestCloseBesideStandingDisk(t *testing.T) {
 	}
 }
 
-// TestCloseBesideSnapshot: nodes close quickly while one sends a snapshot to the other, which receives
+// TestCloseDuringSnapshotTransfer: nodes close quickly while one sends a snapshot to the other, which receives
 // it slowly or not at all.
-func TestCloseBesideSnapshot(t *testing.T) {
+func TestCloseDuringSnapshotTransfer(t *testing.T) {
 	t.Parallel()
 	var cases longtest.Subtests
 	defer cases.Wait()
@@ -236,7 +235,7 @@ func TestCloseBesideSnapshot(t *testing.T) {
 			// For a snapshot of 4 MB, Raft's timeout is half a minute. At this rate it takes 16 seconds, and the nodes
 			// close after half a second.
 			const slow, sent = 256 << 10, 128 << 10
-			// A node that waits for the snapshot when it closes does so for longer than stop allows.
+			// With these timeouts, a Close that waited for the snapshot would take longer than Stop allows.
 			nodes, links := clustertest.StartLinked(t, 3, func(c *node.Config) {
 				clustertest.Tuning(c).SnapshotStall, clustertest.Tuning(c).CloseTimeout = 2*wait.Patience, 2*wait.Patience
 			})
@@ -260,9 +259,9 @@ func TestCloseBesideSnapshot(t *testing.T) {
 	}
 }
 
-// TestOrderlyEndIsNoError: a follower that closes its connections logs nothing about them. If a
+// TestCleanShutdownLogsNoConnectionErrors: a follower that closes its connections logs nothing about them. If a
 // connection breaks, it does.
-func TestOrderlyEndIsNoError(t *testing.T) {
+func TestCleanShutdownLogsNoConnectionErrors(t *testing.T) {
 	t.Parallel()
 	logs := make(map[string]*clustertest.Log)
 	_, others := clustertest.Split(t, clustertest.StartCluster(t, 3, func(c *node.Config) {

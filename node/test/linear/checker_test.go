@@ -1,30 +1,35 @@
 package linear
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 
 	"github.com/anishathalye/porcupine"
+	"pgregory.net/rapid"
 )
 
-// told builds a history by hand, from requests with their times.
-type told struct {
+// timedOp is one operation of a handwritten history, with its call and return times.
+type timedOp struct {
 	call, back int64
 	in         input
 	out        output
 }
 
-func of(ops []told) *history {
+func historyOf(ops []timedOp) *history {
 	h := newHistory()
 	for i, o := range ops {
-		h.ops[o.in.key] = append(h.ops[o.in.key], porcupine.Operation{ClientId: i, Input: o.in, Call: o.call, Output: o.out, Return: o.back})
+		h.ops[o.in.key] = append(h.ops[o.in.key],
+			porcupine.Operation{ClientId: i, Input: o.in, Call: o.call, Output: o.out, Return: o.back})
 	}
 	return h
 }
 
 func putOf(key, value string) input { return input{operation: put, key: key, value: value} }
-func getOf(key string) input        { return input{operation: get, key: key} }
-func removeOf(key string) input     { return input{operation: remove, key: key} }
+
+func getOf(key string) input { return input{operation: get, key: key} }
+
+func removeOf(key string) input { return input{operation: remove, key: key} }
 
 func (in input) at(revision uint64) input {
 	in.condition, in.ifRevision = true, revision
@@ -32,6 +37,7 @@ func (in input) at(revision uint64) input {
 }
 
 func ok(revision uint64) output { return output{result: done, revision: revision} }
+
 func read(value string, revision uint64) output {
 	return output{result: done, value: value, revision: revision}
 }
@@ -44,79 +50,79 @@ var (
 
 const search = "the search must find it"
 
-// TestCheckerFindsWrongHistories: the checker refuses each of these histories, which have one error
-// each. Otherwise its results would prove nothing.
-func TestCheckerFindsWrongHistories(t *testing.T) {
+// TestCheckerRejectsInvalidHistories: each of these histories contains one error, which the checker must find.
+// Otherwise its verdicts would prove nothing.
+func TestCheckerRejectsInvalidHistories(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		want string
-		ops  []told
+		ops  []timedOp
 	}{
-		"stale read": {search, []told{
+		"stale read": {search, []timedOp{
 			{1, 2, putOf("k", "a"), ok(5)},
 			{3, 4, putOf("k", "b"), ok(6)},
 			{5, 6, getOf("k"), read("a", 5)}}},
-		"stale read beside a newer one": {search, []told{
+		"stale read beside a newer one": {search, []timedOp{
 			{1, 2, putOf("k", "a"), ok(5)},
 			{3, 20, putOf("k", "b"), ok(6)},
 			{4, 5, getOf("k"), read("b", 6)},
 			{6, 7, getOf("k"), read("a", 5)}}},
-		"lost write": {search, []told{
+		"lost write": {search, []timedOp{
 			{1, 2, putOf("k", "a"), ok(5)},
 			{3, 4, getOf("k"), gone}}},
-		"lost update": {search, []told{
+		"lost update": {search, []timedOp{
 			{1, 2, putOf("k", "a"), ok(5)},
 			{3, 6, putOf("k", "b").at(5), ok(6)},
 			{4, 7, putOf("k", "c").at(5), ok(7)}}},
-		"two put-if-absent": {search, []told{
+		"two put-if-absent": {search, []timedOp{
 			{1, 9, putOf("k", "a").at(0), ok(5)},
 			{1, 9, putOf("k", "b").at(0), ok(6)}}},
-		"a refused condition that held": {search, []told{
+		"a refused condition that held": {search, []timedOp{
 			{1, 2, putOf("k", "a"), ok(5)},
 			{3, 4, putOf("k", "b").at(5), refuse}}},
-		"a deleted value comes back": {search, []told{
+		"a deleted value comes back": {search, []timedOp{
 			{1, 2, putOf("k", "a"), ok(5)},
 			{3, 4, removeOf("k"), ok(6)},
 			{5, 6, getOf("k"), read("a", 5)}}},
-		"a delete of nothing": {search, []told{
+		"a delete of nothing": {search, []timedOp{
 			{1, 2, removeOf("k"), ok(6)}}},
-		"a value nobody put": {search, []told{
+		"a value nobody put": {search, []timedOp{
 			{1, 2, getOf("k"), read("x", 5)}}},
-		"the wrong revision": {search, []told{
+		"the wrong revision": {search, []timedOp{
 			{1, 2, putOf("k", "a"), ok(5)},
 			{3, 4, getOf("k"), read("a", 6)}}},
-		"revisions of a key go down": {search, []told{
+		"revisions of a key go down": {search, []timedOp{
 			{1, 2, putOf("k", "a"), ok(7)},
 			{3, 4, putOf("k", "b"), ok(6)}}},
-		"an unknown put is seen, and then not": {search, []told{
+		"an unknown put is seen, and then not": {search, []timedOp{
 			{1, 2, putOf("k", "a"), ok(5)},
 			{3, never, putOf("k", "b"), lost},
 			{4, 5, getOf("k"), read("b", 6)},
 			{6, 7, getOf("k"), read("a", 5)}}},
-		"an unknown put takes effect twice": {search, []told{
+		"an unknown put takes effect twice": {search, []timedOp{
 			{1, never, putOf("k", "b"), lost},
 			{2, 3, getOf("k"), read("b", 6)},
 			{4, 5, removeOf("k"), ok(7)},
 			{6, 7, getOf("k"), read("b", 8)}}},
-		"an unknown put takes effect before it was sent": {search, []told{
+		"an unknown put takes effect before it was sent": {search, []timedOp{
 			{1, 2, getOf("k"), read("b", 6)},
 			{3, never, putOf("k", "b"), lost}}},
-		"an unknown put whose condition never held": {search, []told{
+		"an unknown put whose condition never held": {search, []timedOp{
 			{1, 2, putOf("k", "a"), ok(5)},
 			{3, never, putOf("k", "b").at(4), lost},
 			{4, 5, getOf("k"), read("b", 6)}}},
-		"an unknown put of two revisions": {search, []told{
+		"an unknown put of two revisions": {search, []timedOp{
 			{1, never, putOf("k", "b"), lost},
 			{2, 3, getOf("k"), read("b", 6)},
 			{4, 5, getOf("k"), read("b", 7)}}},
-		"two changes of one revision": {"one revision", []told{
+		"two changes of one revision": {"one revision", []timedOp{
 			{1, 2, putOf("k", "a"), ok(5)},
 			{1, 2, putOf("l", "b"), ok(5)}}},
-		"revisions against time, across keys": {"began after", []told{
+		"revisions against time, across keys": {"began after", []timedOp{
 			{1, 2, putOf("k", "a"), ok(6)},
 			{3, 4, putOf("l", "b"), ok(5)}}},
 	} {
-		h := of(c.ops)
+		h := historyOf(c.ops)
 		err := h.check(t.TempDir())
 		if err == nil {
 			t.Errorf("%s: the checker finds nothing wrong", name)
@@ -134,10 +140,10 @@ func TestCheckerFindsWrongHistories(t *testing.T) {
 	}
 }
 
-// TestCheckerAllowsWhatMayBe: a write with an unknown outcome may take effect at once, later or never.
-func TestCheckerAllowsWhatMayBe(t *testing.T) {
+// TestCheckerAcceptsUnknownOutcomes: a write with an unknown outcome may take effect immediately, later or never.
+func TestCheckerAcceptsUnknownOutcomes(t *testing.T) {
 	t.Parallel()
-	for name, ops := range map[string][]told{
+	for name, ops := range map[string][]timedOp{
 		"never": {
 			{1, 2, putOf("k", "a"), ok(5)},
 			{3, never, putOf("k", "b"), lost},
@@ -176,8 +182,63 @@ func TestCheckerAllowsWhatMayBe(t *testing.T) {
 			{2, 3, getOf("k"), gone},
 			{4, 5, getOf("k"), read("a", 6)}},
 	} {
-		if err := of(ops).check(t.TempDir()); err != nil {
+		if err := historyOf(ops).check(t.TempDir()); err != nil {
 			t.Errorf("%s: the checker says %v", name, err)
 		}
+	}
+}
+
+// TestThinningPreservesVerdict: the search gives the same verdict for a history and its thinned form, whether or not it
+// is linearizable.
+func TestThinningPreservesVerdict(t *testing.T) {
+	t.Parallel()
+	right, fewer := 0, 0
+	rapid.Check(t, func(t *rapid.T) {
+		var ops []porcupine.Operation
+		puts := rapid.IntRange(1, 4).Draw(t, "puts")
+		draw := func(what string, least, most int) uint64 {
+			return uint64(rapid.IntRange(least, most).Draw(t, what))
+		}
+		add := func(in input, out output) {
+			call := rapid.Int64Range(0, 20).Draw(t, "call")
+			op := porcupine.Operation{ClientId: len(ops), Input: in, Call: call, Output: out,
+				Return: call + rapid.Int64Range(1, 20).Draw(t, "takes")}
+			if out.result == unknown {
+				op.Return = never
+			}
+			ops = append(ops, op)
+		}
+		for i := range puts {
+			in := putOf("k", fmt.Sprint("v", i))
+			if rapid.Bool().Draw(t, "conditional") {
+				in = in.at(draw("condition", 0, 3))
+			}
+			add(in, rapid.SampledFrom([]output{ok(uint64(i + 1)), lost, lost, refuse}).Draw(t, "answer"))
+			if rapid.IntRange(0, 3).Draw(t, "delete") == 0 {
+				add(removeOf("k"), rapid.SampledFrom([]output{ok(uint64(i + 1)), lost, gone}).Draw(t, "answer"))
+			}
+		}
+		for range rapid.IntRange(0, 5).Draw(t, "gets") {
+			i := rapid.IntRange(0, puts).Draw(t, "value")
+			if i == puts {
+				add(getOf("k"), gone)
+				continue
+			}
+			add(getOf("k"), read(fmt.Sprint("v", i), uint64(i+1)))
+		}
+		thinned := thin(ops)
+		want := porcupine.CheckOperations(model, ops)
+		if got := porcupine.CheckOperations(model, thinned); got != want {
+			t.Fatalf("%v before, %v after:\n%s\n%s", want, got, list(ops), list(thinned))
+		}
+		if want {
+			right++
+		}
+		if len(thinned) < len(ops) {
+			fewer++
+		}
+	})
+	if right == 0 || fewer == 0 {
+		t.Errorf("%d histories were right, %d got shorter; this test compares nothing", right, fewer)
 	}
 }

@@ -2,44 +2,51 @@ package linear
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
+	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	natsgo "github.com/nats-io/nats.go"
+
+	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats/protocol"
+	"github.com/watchcast/watchcast/node"
 )
 
-// api is one of the two APIs of the nodes. do returns false if the request has certainly changed and
-// read nothing.
+// api is one of a node's two APIs. do returns false if the request definitely changed nothing and read nothing.
 type api interface {
 	do(ctx context.Context, in input) (output, bool)
 }
 
-// load is a number of clients that make requests until it ends.
+// load is a group of clients that send requests until their context ends.
 type load struct {
 	t       *testing.T
 	history *history
-	spent   atomic.Uint64 // how much of the budget of all keys so far is spent; see key
+	spent   atomic.Uint64 // request budget used so far, across all keys; see key
 	done    atomic.Uint64 // requests that were answered
 }
 
 const (
-	keysAtOnce = 3
-	keyBudget  = 600 // requests on keysAtOnce keys before new keys replace them
-	unknownIs  = 100 // requests with an unknown outcome count as this many, because they make the search long
+	activeKeys  = 3
+	keyBudget   = 600 // requests before the active keys are replaced
+	unknownCost = 100 // cost of a request with an unknown outcome, which slows the search
 
-	retry = 10 * time.Millisecond // pause after a refused request
+	retry = 10 * time.Millisecond // pause after a rejected request
 )
 
 // key returns one of a few keys that all clients use for a while.
 func (l *load) key(rng *rand.Rand) string {
-	return fmt.Sprintf("k%d.%d", l.spent.Load()/keyBudget, rng.IntN(keysAtOnce))
+	return fmt.Sprintf("k%d.%d", l.spent.Load()/keyBudget, rng.IntN(activeKeys))
 }
 
-// client makes one request after the other until ctx ends.
+// client sends one request at a time until ctx ends.
 func (l *load) client(ctx context.Context, id int, seed uint64, a api) {
 	rng := rand.New(rand.NewPCG(seed, uint64(id)))
 	last := make(map[string]uint64) // last revision of each key that this client knows
@@ -83,12 +90,12 @@ func (l *load) client(ctx context.Context, id int, seed uint64, a api) {
 
 const (
 	readPeriod = 10 * time.Millisecond
-	readsAhead = 8 // reads under way at a time; with more, the search may not finish
+	readsAhead = 8 // reads in flight at a time; with more, the search may not finish
 )
 
-// reader reads at a steady pace, without waiting for responses, until ctx ends. So requests are on
-// their way to a node when it is paused, and some were sent after another node took over. The paused
-// node must not answer those from its old state.
+// reader sends reads at a steady rate, without waiting for responses, until ctx ends. Requests are therefore in flight
+// to a node when it is paused, and some are sent after another node has taken over. The paused node must not serve
+// those from its old state.
 func (l *load) reader(ctx context.Context, id int, seed uint64, a api) {
 	rng := rand.New(rand.NewPCG(seed, uint64(id)))
 	tick := time.NewTicker(readPeriod)
@@ -120,14 +127,14 @@ func (l *load) request(ctx context.Context, id int, a api, in input) (output, bo
 	call := l.history.now()
 	out, ok := a.do(ctx, in)
 	if !ok && in.operation != get {
-		l.history.turnedAway(call, in, out)
+		l.history.addRejected(call, in, out)
 	}
 	if !ok || out.result == unknown && in.operation == get {
 		return output{}, false
 	}
 	l.history.add(id, call, in, out)
 	if out.result == unknown {
-		l.spent.Add(unknownIs)
+		l.spent.Add(unknownCost)
 	} else {
 		l.spent.Add(1)
 		l.done.Add(1)
@@ -146,4 +153,139 @@ func (l *load) readAll(ctx context.Context, id int, a api) {
 			}
 		}
 	}
+}
+
+// goClient sends requests to in-process nodes. It usually uses the node that responded last, and sometimes another one,
+// which may believe that it is the leader.
+type goClient struct {
+	t     *testing.T
+	nodes func() []*node.Node // the running nodes
+	rng   *rand.Rand
+	limit time.Duration // limit for one request
+
+	mu   sync.Mutex
+	last *node.Node
+}
+
+func (c *goClient) pick() *node.Node {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.last != nil && c.rng.IntN(10) > 0 {
+		return c.last
+	}
+	nodes := c.nodes()
+	return nodes[c.rng.IntN(len(nodes))]
+}
+
+func (c *goClient) keep(n *node.Node) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.last = n
+}
+
+func (c *goClient) do(ctx context.Context, in input) (output, bool) {
+	// Not the context of the load: a request that has started is finished even if the load ends.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), c.limit)
+	defer cancel()
+	n := c.pick()
+	out, err := c.ask(ctx, n, in)
+	switch {
+	case err == nil:
+		c.keep(n)
+		return out, true
+	case errors.Is(err, fsm.ErrNotFound):
+		return output{result: absent}, true
+	case errors.Is(err, fsm.ErrConflict):
+		return output{result: conflict}, true
+	case errors.Is(err, node.ErrUnknownOutcome):
+		return output{result: unknown}, true
+	case errors.Is(err, node.ErrNotLeader), errors.Is(err, node.ErrNoLeader), errors.Is(err, node.ErrClosed), errors.Is(err, node.ErrBusy),
+		errors.Is(err, context.DeadlineExceeded): // also for a write whose deadline passed before it started
+		c.keep(nil)
+		return output{why: n.ID() + ": " + err.Error()}, false
+	}
+	c.t.Errorf("%s at %s: %v, which is none of the documented outcomes", in, n.ID(), err)
+	return output{}, false
+}
+
+func (c *goClient) ask(ctx context.Context, n *node.Node, in input) (out output, err error) {
+	var opts []node.WriteOption
+	if in.condition {
+		opts = append(opts, node.IfRevision(in.ifRevision))
+	}
+	switch in.operation {
+	case put:
+		out.revision, err = n.Put(ctx, in.key, []byte(in.value), opts...)
+	case remove:
+		out.revision, err = n.Delete(ctx, in.key, opts...)
+	case get:
+		var e fsm.Entry
+		e, err = n.Get(ctx, in.key)
+		out.revision, out.value = e.Revision, string(e.Value)
+	}
+	return out, err
+}
+
+// natsClient sends requests over NATS through one of the NATS servers, and through another one if that
+// fails.
+type natsClient struct {
+	t     *testing.T
+	conn  *natsgo.Conn
+	limit time.Duration // limit for one request
+}
+
+// newNATSClient connects to the first of these NATS servers, and to the others when that fails.
+func newNATSClient(t *testing.T, limit time.Duration, urls ...string) *natsClient {
+	t.Helper()
+	conn, err := natsgo.Connect(strings.Join(urls, ","),
+		natsgo.DontRandomize(),
+		natsgo.MaxReconnects(-1),
+		natsgo.ReconnectWait(50*time.Millisecond),
+		natsgo.PingInterval(time.Second),
+		natsgo.MaxPingsOutstanding(2),
+	)
+	if err != nil {
+		t.Fatalf("connect to %s: %v", urls, err)
+	}
+	t.Cleanup(conn.Close)
+	return &natsClient{t, conn, limit}
+}
+
+func (c *natsClient) do(ctx context.Context, in input) (output, bool) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), c.limit)
+	defer cancel()
+	m := natsgo.NewMsg([]string{"kv.put.", "kv.delete.", "kv.get."}[in.operation] + in.key)
+	m.Data = []byte(in.value)
+	if in.condition {
+		m.Header.Set(protocol.HeaderIfRev, strconv.FormatUint(in.ifRevision, 10))
+	}
+	reply, err := c.conn.RequestMsgWithContext(ctx, m)
+	switch {
+	case errors.Is(err, natsgo.ErrNoResponders):
+		return output{why: "no responders"}, false
+	case err != nil:
+		return output{result: unknown}, true
+	}
+	switch code := reply.Header.Get("Nats-Service-Error-Code"); code {
+	case "":
+	case "404":
+		return output{result: absent}, true
+	case "409":
+		return output{result: conflict}, true
+	case "504":
+		return output{result: unknown}, true
+	case "503":
+		// This reply is from a former leader. Its successor may have received the same request and applied it.
+		return output{result: unknown}, true
+	case "429":
+		return output{why: code}, false
+	default:
+		c.t.Errorf("%s: %s %s, which nothing here can cause", in, code, reply.Header.Get("Nats-Service-Error"))
+		return output{result: unknown}, true
+	}
+	revision, err := strconv.ParseUint(reply.Header.Get(protocol.HeaderRev), 10, 64)
+	if err != nil {
+		c.t.Errorf("%s: the answer has the revision %q", in, reply.Header.Get(protocol.HeaderRev))
+	}
+	return output{value: string(reply.Data), revision: revision}, true
 }

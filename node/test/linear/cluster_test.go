@@ -1,7 +1,9 @@
 package linear
 
 import (
+	"context"
 	"fmt"
+	"math/rand/v2"
 	"testing"
 	"time"
 
@@ -18,7 +20,7 @@ const (
 
 // cluster is a cluster to which faults can be applied. Only one goroutine uses it.
 type cluster interface {
-	leader() int // a node that believes that it leads; -1: none
+	leader() int // a node that believes that it is the leader, or -1
 	kill(i int)  // ends a node without a clean stop
 	restart(i int)
 	pause(i int) bool // suspends a node; false if this cluster cannot do that
@@ -39,8 +41,8 @@ func configs(t *testing.T) ([]node.Config, network) {
 // network holds the links of [clustertest.LinkRaft].
 type network map[string]*faultnet.Link
 
-// cut blocks everything that one node sends to another, both requests and responses. No connection is
-// closed, and the bytes wait, as in a network that loses packets and sends them again.
+// cut blocks everything that one node sends to another, both requests and responses. Connections stay open and the
+// bytes are queued, as with packet loss and retransmission.
 func (n network) cut(from, to int) {
 	n[id(from)+"-"+id(to)].Stall(faultnet.ToServer)
 	n[id(to)+"-"+id(from)].Stall(faultnet.ToClient)
@@ -57,3 +59,83 @@ func (n network) heal(deliver bool) {
 }
 
 func id(i int) string { return fmt.Sprintf("n%d", i+1) }
+
+// faults injects one fault at a time and repairs it.
+type faults struct {
+	t       *testing.T
+	cluster cluster
+	net     network
+	rng     *rand.Rand
+	counts  map[string]int
+}
+
+// run causes faults until ctx ends, and repairs the last one.
+func (f *faults) run(ctx context.Context) {
+	f.counts = make(map[string]int)
+	for f.wait(ctx, 0, electionTimeout/2) {
+		victim := f.cluster.leader()
+		if victim < 0 || f.rng.IntN(4) == 0 {
+			victim = f.rng.IntN(size)
+		}
+		name, mend := f.fault(victim)
+		f.counts[name]++
+		// Usually longer than the others need to elect another leader.
+		f.wait(ctx, electionTimeout/2, 4*electionTimeout)
+		mend()
+	}
+}
+
+// fault causes a random fault of a node. It returns the name of the fault, and a function that repairs
+// it.
+func (f *faults) fault(victim int) (name string, mend func()) {
+	deliver := f.rng.IntN(2) == 0
+	heal := func() { f.net.heal(deliver) }
+	other := (victim + 1 + f.rng.IntN(size-1)) % size
+	switch f.rng.IntN(7) {
+	case 0:
+		f.each(victim, func(i int) { f.net.cut(victim, i); f.net.cut(i, victim) })
+		return "isolated", heal
+	case 1:
+		f.each(victim, func(i int) { f.net.cut(victim, i) })
+		return "not heard", heal
+	case 2:
+		f.each(victim, func(i int) { f.net.cut(i, victim) })
+		return "deaf", heal
+	case 3:
+		f.net.cut(victim, other)
+		f.net.cut(other, victim)
+		return "one link cut", heal
+	case 4, 5:
+		if f.cluster.pause(victim) {
+			return "paused", func() { f.cluster.resume(victim) }
+		}
+		f.each(victim, func(i int) { f.net.cut(i, victim) })
+		return "deaf", heal
+	default:
+		f.cluster.kill(victim)
+		return "killed", func() {
+			heal()
+			f.cluster.restart(victim)
+		}
+	}
+}
+
+func (f *faults) each(victim int, do func(i int)) {
+	for i := range size {
+		if i != victim {
+			do(i)
+		}
+	}
+}
+
+// wait pauses for a random time. It returns false if ctx ends.
+func (f *faults) wait(ctx context.Context, least, most time.Duration) bool {
+	select {
+	case <-time.After(least + time.Duration(f.rng.Int64N(int64(most-least)))):
+		return ctx.Err() == nil
+	case <-ctx.Done():
+		return false
+	}
+}
+
+func (f *faults) String() string { return fmt.Sprint(f.counts) }

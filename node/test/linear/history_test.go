@@ -17,9 +17,9 @@ import (
 // never is the time of the response for a request whose outcome is unknown.
 const never = math.MaxInt64
 
-// checkTime limits the search for one key. A search that does not finish proves nothing, and fails the
+// checkTimeout limits the search for one key. A search that does not finish proves nothing, and fails the
 // test.
-const checkTime = 20 * time.Second
+const checkTimeout = 20 * time.Second
 
 // history records the requests and responses of all clients, with the time of this process's clock.
 type history struct {
@@ -27,13 +27,12 @@ type history struct {
 
 	mu  sync.Mutex
 	ops map[string][]porcupine.Operation // by key
-	// away has the refused writes, for the log. If one of them took effect after all, the history
-	// is wrong.
-	away map[string][]string // by key
+	// rejected holds the rejected writes, for the log. If one of them took effect anyway, the history is invalid.
+	rejected map[string][]string // by key
 }
 
 func newHistory() *history {
-	return &history{begun: time.Now(), ops: make(map[string][]porcupine.Operation), away: make(map[string][]string)}
+	return &history{begun: time.Now(), ops: make(map[string][]porcupine.Operation), rejected: make(map[string][]string)}
 }
 
 // now returns the time for the start of a request.
@@ -50,12 +49,12 @@ func (h *history) add(client int, call int64, in input, out output) {
 	h.ops[in.key] = append(h.ops[in.key], porcupine.Operation{ClientId: client, Input: in, Call: call, Output: out, Return: back})
 }
 
-// turnedAway records a write that was refused, and so must not change anything.
-func (h *history) turnedAway(call int64, in input, out output) {
+// addRejected records a rejected write, which must not have changed anything.
+func (h *history) addRejected(call int64, in input, out output) {
 	line := fmt.Sprintf("%v: %s → turned away: %s", time.Duration(call), in, out.why)
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.away[in.key] = append(h.away[in.key], line)
+	h.rejected[in.key] = append(h.rejected[in.key], line)
 }
 
 func (h *history) keys() []string {
@@ -92,15 +91,15 @@ func (h *history) check(dir string) error {
 	var all []porcupine.Operation
 	for _, ops := range h.ops {
 		all = append(all, ops...)
-		if err := growing(ops, func(input) bool { return true }); err != nil {
+		if err := checkRevisions(ops, func(input) bool { return true }); err != nil {
 			return err // the search would find this, too, but later and with a worse message
 		}
 	}
-	if err := growing(all, func(in input) bool { return in.operation != get }); err != nil {
+	if err := checkRevisions(all, func(in input) bool { return in.operation != get }); err != nil {
 		return err
 	}
 	for key, ops := range h.ops {
-		verdict, info := porcupine.CheckOperationsVerbose(model, thin(ops), checkTime)
+		verdict, info := porcupine.CheckOperationsVerbose(model, thin(ops), checkTimeout)
 		if verdict == porcupine.Ok {
 			continue
 		}
@@ -109,16 +108,17 @@ func (h *history) check(dir string) error {
 			path = err.Error()
 		}
 		if verdict == porcupine.Unknown {
-			return fmt.Errorf("the operations on %s were not checked within %v; see %s:\n%s", key, checkTime, path, list(ops))
+			return fmt.Errorf("the operations on %s were not checked within %v; see %s:\n%s", key, checkTimeout, path, list(ops))
 		}
-		return fmt.Errorf("no order explains the operations on %s; see %s:\n%s%s", key, path, list(ops), strings.Join(h.away[key], "\n"))
+		return fmt.Errorf("no order explains the operations on %s; see %s:\n%s%s", key, path, list(ops), strings.Join(h.rejected[key], "\n"))
 	}
 	return nil
 }
 
-// growing checks revisions. No two changes may share one. An operation for which counts is true must
-// not have a lower revision than one that had returned before it began; for a change it must be higher.
-func growing(ops []porcupine.Operation, counts func(input) bool) error {
+// checkRevisions checks that no two changes share a revision, and that revisions respect real time: an operation for
+// which counts is true must not have a lower revision than one that returned before it started. A change must have a
+// higher one.
+func checkRevisions(ops []porcupine.Operation, counts func(input) bool) error {
 	var told []porcupine.Operation // operations whose response has a revision
 	changes := make(map[uint64]porcupine.Operation)
 	for _, op := range ops {
@@ -181,4 +181,61 @@ func (h *history) mustHold(t *testing.T) {
 		t.Error(err)
 	}
 	t.Logf("checked in %v", time.Since(begun).Round(time.Millisecond))
+}
+
+// thin returns a shorter history of one key that is linearizable if and only if ops is. It removes the two causes of a
+// slow search.
+//
+// The first is writes with an unknown outcome, which can be placed anywhere. Every put has a unique value, so if that
+// value was read, the put took effect before the first such read returned, with the revision that the read reported.
+//
+// The second is many concurrent reads. Revisions are never reused, so a value and its revision are current for a single
+// interval. Each read shows that the interval started before the read returned and ended after the read started, so
+// only the first read to return and the last one to start are needed.
+func thin(ops []porcupine.Operation) []porcupine.Operation {
+	type change struct {
+		value    string
+		revision uint64
+	}
+	first, last := make(map[change]porcupine.Operation), make(map[change]porcupine.Operation)
+	read := make(map[string]porcupine.Operation) // by value: the read that returned first
+	for _, op := range ops {
+		out := op.Output.(output)
+		if op.Input.(input).operation != get || out.result != done {
+			continue
+		}
+		c := change{out.value, out.revision}
+		if f, ok := first[c]; !ok || op.Return < f.Return {
+			first[c] = op
+		}
+		if l, ok := last[c]; !ok || op.Call > l.Call {
+			last[c] = op
+		}
+		if r, ok := read[out.value]; !ok || op.Return < r.Return {
+			read[out.value] = op
+		}
+	}
+	var thinned []porcupine.Operation
+	for _, op := range ops {
+		in, out := op.Input.(input), op.Output.(output)
+		switch {
+		case in.operation == get && out.result == done:
+			c := change{out.value, out.revision}
+			if op != first[c] && op != last[c] {
+				continue
+			}
+		case in.operation == put && out.result == unknown:
+			// Otherwise the history is wrong, and the search will find that.
+			if r, ok := read[in.value]; ok && r.Return >= op.Call {
+				op.Output, op.Return = putOfRead(r), r.Return
+			}
+		}
+		thinned = append(thinned, op)
+	}
+	return thinned
+}
+
+// putOfRead returns the response that a put would have had, from a read of its value.
+func putOfRead(read porcupine.Operation) output {
+	return output{result: done, revision: read.Output.(output).revision}
 }

@@ -3,18 +3,16 @@ package linear
 import (
 	"errors"
 	"log/slog"
-	"math/rand/v2"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// here is a cluster in this process.
-type here struct {
+// inProcessCluster is a cluster whose nodes run in this process.
+type inProcessCluster struct {
 	t       *testing.T
 	configs []node.Config
 	net     network
@@ -23,10 +21,10 @@ type here struct {
 	nodes [size]*node.Node // nil while the node is killed
 }
 
-// startHere returns nil if another process has taken one of the free ports.
-func startHere(t *testing.T) *here {
+// startInProcess returns nil if another process has taken one of the free ports.
+func startInProcess(t *testing.T) *inProcessCluster {
 	t.Helper()
-	h := &here{t: t}
+	h := &inProcessCluster{t: t}
 	h.configs, h.net = configs(t)
 	t.Cleanup(func() {
 		for _, n := range h.running() {
@@ -43,9 +41,10 @@ func startHere(t *testing.T) *here {
 	return h
 }
 
-func (h *here) start(i int) error {
+func (h *inProcessCluster) start(i int) error {
 	c := h.configs[i]
-	c.Logger = slog.New(slog.NewTextHandler(h.t.Output(), &slog.HandlerOptions{Level: slog.LevelError + 1})) // faults cause many errors in the log
+	// Faults cause many errors in the log.
+	c.Logger = slog.New(slog.NewTextHandler(h.t.Output(), &slog.HandlerOptions{Level: slog.LevelError + 1}))
 	n, err := node.Start(h.t.Context(), c)
 	if err != nil {
 		return err
@@ -56,7 +55,7 @@ func (h *here) start(i int) error {
 	return nil
 }
 
-func (h *here) running() (nodes []*node.Node) {
+func (h *inProcessCluster) running() (nodes []*node.Node) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, n := range h.nodes {
@@ -67,7 +66,7 @@ func (h *here) running() (nodes []*node.Node) {
 	return nodes
 }
 
-func (h *here) leader() int {
+func (h *inProcessCluster) leader() int {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for i, n := range h.nodes {
@@ -78,9 +77,9 @@ func (h *here) leader() int {
 	return -1
 }
 
-// kill ends a node in this process, which cannot be killed like a process. But it first cuts all
-// connections between this node and the others, so the node can hand nothing over.
-func (h *here) kill(i int) {
+// kill approximates a crash, since an in-process node cannot be killed. It cuts all of the node's links before stopping
+// it, so that the node cannot transfer leadership.
+func (h *inProcessCluster) kill(i int) {
 	for j := range size {
 		if i != j {
 			h.net.cut(i, j)
@@ -94,7 +93,7 @@ func (h *here) kill(i int) {
 	clustertest.Stop(h.t, n)
 }
 
-func (h *here) restart(i int) {
+func (h *inProcessCluster) restart(i int) {
 	wait.Eventually(h.t, "the ports of "+id(i)+" are free again", func() bool {
 		err := h.start(i)
 		if err != nil && !errors.Is(err, node.ErrListen) {
@@ -104,32 +103,6 @@ func (h *here) restart(i int) {
 	})
 }
 
-func (h *here) pause(int) bool { return false }
-func (h *here) resume(int)     {}
+func (h *inProcessCluster) pause(int) bool { return false }
 
-// TestLinearizable runs clients of the Go API and the NATS API, while nodes in this process are
-// disconnected and restarted.
-func TestLinearizable(t *testing.T) {
-	t.Parallel()
-	var h *here
-	wait.Eventually(t, "the cluster's ports are free", func() bool {
-		h = startHere(t)
-		return h != nil
-	})
-	for _, n := range h.running() {
-		if err := n.WaitReady(t.Context()); err != nil {
-			t.Fatal(err)
-		}
-	}
-	client := func(i int) *goClient {
-		return &goClient{t: t, nodes: h.running, rng: rand.New(rand.NewPCG(uint64(i), 1)), limit: time.Duration(1+i) * electionTimeout / 2}
-	}
-	var clients []api
-	for i := range 4 {
-		clients = append(clients, client(i))
-	}
-	for i, n := range h.running() {
-		clients = append(clients, newNATSClient(t, time.Duration(1+i)*electionTimeout, n.NATSURL(), h.running()[(i+1)%size].NATSURL()))
-	}
-	torture(t, h, h.net, clients, nil, client(size))
-}
+func (h *inProcessCluster) resume(int) {}

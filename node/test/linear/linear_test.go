@@ -2,15 +2,63 @@ package linear
 
 import (
 	"context"
+	"errors"
 	"flag"
+	"fmt"
 	"math/rand/v2"
+	"strconv"
 	"sync"
 	"testing"
 	"time"
 
+	natsgo "github.com/nats-io/nats.go"
+
 	"github.com/watchcast/watchcast/internal/testing/longtest"
+	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats/protocol"
 )
+
+// TestLinearizable runs clients of the Go API and the NATS API, while nodes in this process are
+// disconnected and restarted.
+func TestLinearizable(t *testing.T) {
+	t.Parallel()
+	var h *inProcessCluster
+	wait.Eventually(t, "the cluster's ports are free", func() bool {
+		h = startInProcess(t)
+		return h != nil
+	})
+	for _, n := range h.running() {
+		if err := n.WaitReady(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+	}
+	client := func(i int) *goClient {
+		return &goClient{t: t, nodes: h.running, rng: rand.New(rand.NewPCG(uint64(i), 1)), limit: time.Duration(1+i) * electionTimeout / 2}
+	}
+	var clients []api
+	for i := range 4 {
+		clients = append(clients, client(i))
+	}
+	for i, n := range h.running() {
+		clients = append(clients, newNATSClient(t, time.Duration(1+i)*electionTimeout, n.NATSURL(), h.running()[(i+1)%size].NATSURL()))
+	}
+	torture(t, h, h.net, clients, nil, client(size))
+}
+
+// TestLinearizableProcesses runs clients at each NATS server, while nodes in their own processes are killed,
+// disconnected, and paused for longer than an election takes. Some readers wait until a paused node can
+// answer.
+func TestLinearizableProcesses(t *testing.T) {
+	t.Parallel()
+	a := startProcesses(t)
+	var clients, readers []api
+	for i := range size {
+		clients = append(clients, newNATSClient(t, electionTimeout, a.url(i), a.url((i+1)%size)))
+		readers = append(readers, newNATSClient(t, 5*electionTimeout, a.url(i)))
+	}
+	torture(t, a, a.net, clients, readers, newNATSClient(t, electionTimeout, a.url(0), a.url(1), a.url(2)))
+}
 
 var (
 	duration = flag.Duration("linear.time", longtest.Pick(2*time.Second, 8*time.Second), "how long each test of linearizability makes faults")
@@ -52,4 +100,68 @@ func torture(t *testing.T, c cluster, net network, clients, readers []api, last 
 	defer enough()
 	l.readAll(reading, len(clients)+len(readers), last)
 	l.history.mustHold(t)
+}
+
+const (
+	pausedRounds = 4
+	pausedReads  = 300
+)
+
+// TestPausedLeader pauses the leader until another node has taken over and acknowledged a write. It then queues many
+// reads of that key for the paused leader and resumes it. The old leader handles the reads before it hears of its
+// successor, and must not return anything older than the write. Random faults rarely produce this situation; here every
+// round does.
+func TestPausedLeader(t *testing.T) {
+	t.Parallel()
+	a := startProcesses(t)
+	for round := range pausedRounds {
+		ctx, cancel := context.WithTimeout(t.Context(), wait.Patience)
+		defer cancel()
+		var leader int
+		wait.Eventually(t, "there is a leader", func() bool { leader = a.leader(); return leader >= 0 })
+		// Without the frequent pings of newNATSClient, this connection outlasts a long pause. Requests have a
+		// short limit, because one may be lost with a route.
+		asker := &natsClient{t, natstest.Connect(t, a.url(leader)), electionTimeout}
+		write := func(c *natsClient, value string) (revision uint64) {
+			t.Helper()
+			wait.Eventually(t, value+" is written", func() bool {
+				out, ok := c.do(ctx, input{operation: put, key: "k", value: value})
+				revision = out.revision
+				return ok && out.result == done
+			})
+			return revision
+		}
+		write(newNATSClient(t, electionTimeout, a.url(leader)), fmt.Sprint("old ", round))
+
+		a.pause(leader)
+		other := newNATSClient(t, electionTimeout, a.url((leader+1)%size))
+		revision := write(other, fmt.Sprint("new ", round))
+		inbox := asker.conn.NewInbox()
+		answers := make(chan *natsgo.Msg, 4*pausedReads)
+		if _, err := asker.conn.ChanSubscribe(inbox, answers); err != nil {
+			t.Fatal(err)
+		}
+		for range pausedReads {
+			if err := asker.conn.PublishRequest("kv.get.k", inbox, nil); err != nil {
+				t.Fatal(err)
+			}
+		}
+		a.resume(leader)
+		// Now the NATS server has the requests, unless the node has found itself isolated and disconnected its clients.
+		if err := asker.conn.FlushWithContext(ctx); err != nil && !errors.Is(err, natsgo.ErrConnectionClosed) {
+			t.Fatal(err)
+		}
+		wait.Eventually(t, "reads at the broker of the paused node reach the new leader", func() bool {
+			out, ok := asker.do(ctx, input{operation: get, key: "k"})
+			return ok && out.revision >= revision
+		})
+		for len(answers) > 0 {
+			m := <-answers
+			// The revision may be higher, because an earlier attempt of the write may have
+			// taken effect.
+			if at, err := strconv.ParseUint(m.Header.Get(protocol.HeaderRev), 10, 64); err == nil && at < revision {
+				t.Fatalf("round %d: a leader that had been paused answered %q at %d, after %d had been acknowledged by another", round, m.Data, at, revision)
+			}
+		}
+	}
 }

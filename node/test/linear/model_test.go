@@ -42,9 +42,8 @@ type output struct {
 	why      string // error of a refused request, for the log
 }
 
-// state is the state of one key, with its revision if a response has told it. The change of a write
-// with an unknown outcome has a revision above all earlier ones. The first read of its value tells
-// which.
+// state is the state of one key, including its revision if a response has revealed it. A write with an unknown outcome
+// has a revision above all earlier ones, and the first read of its value reveals which.
 type state struct {
 	alive    bool
 	value    string

@@ -21,12 +21,12 @@ import (
 	"github.com/watchcast/watchcast/node"
 )
 
-// asNode is a variable with the settings with which the test binary runs as a node.
+// asNode is the environment variable that makes the test binary run as a node. It holds the node's settings.
 const asNode = "WATCHCAST_TEST_AS_NODE"
 
 func TestMain(m *testing.M) {
 	if config := os.Getenv(asNode); config != "" {
-		os.Exit(beNode(config))
+		os.Exit(runAsNode(config))
 	}
 	longtest.AtOnce(4)
 	os.Exit(m.Run())
@@ -42,8 +42,8 @@ type settings struct {
 
 const started = "started"
 
-// beNode runs a node until standard input ends, which happens at the latest with the test.
-func beNode(config string) int {
+// runAsNode runs a node until standard input ends, which happens at the latest with the test.
+func runAsNode(config string) int {
 	log := slog.New(slog.NewTextHandler(os.Stderr, nil))
 	var s settings
 	if err := json.Unmarshal([]byte(config), &s); err != nil {
@@ -64,19 +64,19 @@ func beNode(config string) int {
 	return 0 // ends as abruptly as a kill
 }
 
-// apart is a cluster with one process for each node.
-type apart struct {
+// processCluster is a cluster with one process per node.
+type processCluster struct {
 	t         *testing.T
 	configs   []node.Config
 	net       network
 	processes [size]*exec.Cmd // nil while the node is killed
-	asks      *natsgo.Conn
+	pings     *natsgo.Conn
 }
 
-// startApart returns nil if a process does not start because another one has taken a free port.
-func startApart(t *testing.T) *apart {
+// tryStartProcesses returns nil if a process does not start because another one has taken a free port.
+func tryStartProcesses(t *testing.T) *processCluster {
 	t.Helper()
-	a := &apart{t: t}
+	a := &processCluster{t: t}
 	a.configs, a.net = configs(t)
 	t.Cleanup(func() {
 		for i := range size {
@@ -94,7 +94,7 @@ func startApart(t *testing.T) *apart {
 }
 
 // start returns false if the process ends before its node has started.
-func (a *apart) start(i int) bool {
+func (a *processCluster) start(i int) bool {
 	a.t.Helper()
 	c := a.configs[i]
 	config, err := json.Marshal(settings{
@@ -133,15 +133,15 @@ func (a *apart) start(i int) bool {
 	return true
 }
 
-func (a *apart) signal(i int, s syscall.Signal) {
+func (a *processCluster) signal(i int, s syscall.Signal) {
 	if err := a.processes[i].Process.Signal(s); err != nil {
 		a.t.Errorf("%s to %s: %v", s, id(i), err)
 	}
 }
 
 // leader asks over NATS which node is the leader.
-func (a *apart) leader() int {
-	reply, err := a.asks.Request("$SRV.PING.watchcast", nil, 100*time.Millisecond)
+func (a *processCluster) leader() int {
+	reply, err := a.pings.Request("$SRV.PING.watchcast", nil, 100*time.Millisecond)
 	if err != nil {
 		return -1
 	}
@@ -157,22 +157,22 @@ func (a *apart) leader() int {
 	return -1
 }
 
-func (a *apart) kill(i int) {
+func (a *processCluster) kill(i int) {
 	a.signal(i, syscall.SIGKILL)
 	a.processes[i].Wait()
 	a.processes[i] = nil
 }
 
-func (a *apart) restart(i int) {
+func (a *processCluster) restart(i int) {
 	wait.Eventually(a.t, id(i)+" starts again", func() bool { return a.start(i) })
 }
 
-func (a *apart) pause(i int) bool {
+func (a *processCluster) pause(i int) bool {
 	a.signal(i, syscall.SIGSTOP)
 	return true
 }
 
-func (a *apart) resume(i int) { a.signal(i, syscall.SIGCONT) }
+func (a *processCluster) resume(i int) { a.signal(i, syscall.SIGCONT) }
 
 // lastLines keeps the last lines of a process's output.
 type lastLines struct {
@@ -194,16 +194,27 @@ func (l *lastLines) String() string {
 	return string(l.text)
 }
 
-// TestLinearizableProcesses runs clients at each broker, while nodes in their own processes are killed,
-// disconnected, and paused for longer than an election takes. Some readers wait until a paused node can
-// answer.
-func TestLinearizableProcesses(t *testing.T) {
-	t.Parallel()
-	a := startProcesses(t)
-	var clients, readers []api
-	for i := range size {
-		clients = append(clients, newNATSClient(t, electionTimeout, a.url(i), a.url((i+1)%size)))
-		readers = append(readers, newNATSClient(t, 5*electionTimeout, a.url(i)))
+func (a *processCluster) url(i int) string { return "nats://" + a.configs[i].NATS }
+
+// startProcesses returns a cluster whose NATS servers are connected.
+func startProcesses(t *testing.T) *processCluster {
+	t.Helper()
+	var a *processCluster
+	wait.Eventually(t, "the cluster starts", func() bool {
+		a = tryStartProcesses(t)
+		return a != nil
+	})
+	urls := make([]string, size)
+	for i := range urls {
+		urls[i] = a.url(i)
 	}
-	torture(t, a, a.net, clients, readers, newNATSClient(t, electionTimeout, a.url(0), a.url(1), a.url(2)))
+	a.pings = newNATSClient(t, wait.Patience, urls...).conn
+	for i := range size {
+		conn := newNATSClient(t, time.Second, a.url(i)).conn
+		wait.Eventually(t, "the broker of "+id(i)+" reaches the leader", func() bool {
+			_, err := conn.Request("kv.get.none", nil, time.Second)
+			return err == nil
+		})
+	}
+	return a
 }

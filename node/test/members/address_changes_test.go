@@ -33,14 +33,16 @@ import (
 	"github.com/watchcast/watchcast/node/internal/transport"
 )
 
-// wantAddresses waits until all nodes have the members with the configured addresses and with their
-// current data directories. It also checks that the exported addresses do not have the directory.
+// wantAddresses waits until every node lists every member with its configured address and current data directory. It
+// also checks that the exported addresses omit the directory.
 func wantAddresses(t *testing.T, nodes ...*node.Node) {
 	t.Helper()
 	for _, n := range nodes {
 		for _, m := range nodes {
 			want := transport.MemberAddress(clustertest.ConfigOf(m).Raft, clustertest.Inside(m).Members.Identity.Get().Directory)
-			wait.Eventually(t, n.ID()+" has "+m.ID()+" at "+string(want), func() bool { return clustertest.Inside(n).Members.AddressOf(m.ID()) == want })
+			wait.Eventually(t, n.ID()+" has "+m.ID()+" at "+string(want), func() bool {
+				return clustertest.Inside(n).Members.AddressOf(m.ID()) == want
+			})
 		}
 		for _, m := range n.Members() {
 			if strings.Contains(m.Raft, "/") || !transport.Dialable(m.Raft) {
@@ -50,9 +52,9 @@ func wantAddresses(t *testing.T, nodes ...*node.Node) {
 	}
 }
 
-// TestAllAddressesChanged: all nodes of a cluster restart with other addresses, which they get with
-// Peers. The cluster continues, and stores the new addresses.
-func TestAllAddressesChanged(t *testing.T) {
+// TestClusterSurvivesChangeOfAllAddresses: all nodes restart at new addresses, which are listed in Peers. The cluster
+// keeps working and stores the new addresses.
+func TestClusterSurvivesChangeOfAllAddresses(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3)
 	revision := clustertest.Put(t, clustertest.AwaitLeader(t, nodes), "k", "v")
@@ -71,8 +73,8 @@ func TestAllAddressesChanged(t *testing.T) {
 	wantAddresses(t, nodes...)
 }
 
-// bootstrapOld creates a data directory as version 704ce69 does when it founds a cluster: the addresses
-// in Raft's configuration have no data directory.
+// bootstrapOld bootstraps a data directory the way that release 0.1 does: the addresses in Raft's configuration include
+// no data directory.
 func bootstrapOld(t *testing.T, c node.Config) {
 	t.Helper()
 	if c.ID == "" {
@@ -96,7 +98,7 @@ func bootstrapOld(t *testing.T, c node.Config) {
 	})
 }
 
-// withRaftLog calls f with the data directory and the Raft log of a node that does not run.
+// withRaftLog calls f with the data directory and Raft log of a stopped node.
 func withRaftLog(t *testing.T, c node.Config, f func(*datadir.Dir, *wal.WAL) error) {
 	t.Helper()
 	dir, err := datadir.Open(c.DataDir)
@@ -112,9 +114,9 @@ func withRaftLog(t *testing.T, c node.Config, f func(*datadir.Dir, *wal.WAL) err
 	}
 }
 
-// TestMembersOfAnOlderVersion: members that version 704ce69 has added keep their votes. Once all nodes
-// run this version, the leader adds their data directories to their addresses. That causes no election.
-func TestMembersOfAnOlderVersion(t *testing.T) {
+// TestUpgradeAddsDirectoriesToAddresses: members added by release 0.1 keep their votes. Once all nodes are upgraded,
+// the leader adds their data directories to their addresses, without causing an election.
+func TestUpgradeAddsDirectoriesToAddresses(t *testing.T) {
 	t.Parallel()
 	configs := clustertest.BootstrapConfigs(t, 3)
 	var nodes []*node.Node
@@ -134,12 +136,14 @@ func TestMembersOfAnOlderVersion(t *testing.T) {
 	clustertest.WantValue(t, clustertest.AwaitLeader(t, nodes), "k", "v", revision)
 }
 
-// TestOldDiskOfAReplacedNode: a node was removed, and has joined again with a new data directory. If it
-// is started with the old directory, it says so, and has no vote.
-func TestOldDiskOfAReplacedNode(t *testing.T) {
+// TestOldDiskOfReplacedNodeHasNoVote: a node was removed and rejoined with a new data directory. If it is started with
+// the old one, it reports that and has no vote.
+func TestOldDiskOfReplacedNodeHasNoVote(t *testing.T) {
 	t.Parallel()
 	log := &clustertest.Log{}
-	nodes := clustertest.StartCluster(t, 3, clustertest.WithHTTP, func(c *node.Config) { c.Logger = slog.New(slog.NewTextHandler(log, nil)) })
+	nodes := clustertest.StartCluster(t, 3, clustertest.WithHTTP, func(c *node.Config) {
+		c.Logger = slog.New(slog.NewTextHandler(log, nil))
+	})
 	leader, others := clustertest.Split(t, nodes)
 	replaced, other := others[0], others[1]
 	clustertest.Put(t, leader, "k", "old")
@@ -153,9 +157,10 @@ func TestOldDiskOfAReplacedNode(t *testing.T) {
 	clustertest.AwaitMember(t, leader, anew.ID(), true)
 	revision := clustertest.Put(t, leader, "k", "new")
 	clustertest.Stop(t, anew)
-	// Until then, the others would take the old disk for a second process with the same ID, and shut it down.
+	// Until then, the others would mistake the old disk for a second process with the same ID, and shut it down.
 	wait.Eventually(t, "the others have noticed", func() bool {
-		return !clustertest.Inside(leader).Consensus.Auth.Connected(anew.ID()) && !clustertest.Inside(other).Consensus.Auth.Connected(anew.ID())
+		return !clustertest.Inside(leader).Consensus.Auth.Connected(anew.ID()) &&
+			!clustertest.Inside(other).Consensus.Auth.Connected(anew.ID())
 	})
 	soon := clustertest.ConfigOf(replaced)
 	soon.ElectionTimeout = 500 * time.Millisecond // it asks the others after twice this time without a leader
@@ -177,12 +182,13 @@ func TestOldDiskOfAReplacedNode(t *testing.T) {
 	}
 	clustertest.Stop(t, old)
 	from.Depose(leader, 0) // as a candidate it would ask again only after an election timeout
-	clustertest.WantValue(t, clustertest.AwaitLeader(t, []*node.Node{leader, clustertest.Restart(t, anew, clustertest.KeepDeadLeader)}), "k", "new", revision)
+	clustertest.WantValue(t, clustertest.AwaitLeader(t, []*node.Node{leader, clustertest.Restart(t, anew, clustertest.KeepDeadLeader)}),
+		"k", "new", revision)
 }
 
-// TestIdentityFromTheLog: the identity file is lost, and the node restores it from the Raft log. The
+// TestLostIdentityIsRecoveredFromLog: the identity file is lost, and the node restores it from the Raft log. The
 // member keeps its vote.
-func TestIdentityFromTheLog(t *testing.T) {
+func TestLostIdentityIsRecoveredFromLog(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3)
 	leader, others := clustertest.Split(t, nodes)
@@ -193,7 +199,8 @@ func TestIdentityFromTheLog(t *testing.T) {
 	if err := os.Remove(filepath.Join(clustertest.ConfigOf(others[0]).DataDir, "identity")); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := datadir.OpenIdentityFile(clustertest.Inside(others[0]).Dir.Identity(), others[0].ID()); err != nil { // as in a start that failed later
+	// As in a start that failed later.
+	if _, err := datadir.OpenIdentityFile(clustertest.Inside(others[0]).Dir.Identity(), others[0].ID()); err != nil {
 		t.Fatal(err)
 	}
 	again := clustertest.Start(t, clustertest.ConfigOf(others[0]))
@@ -203,11 +210,11 @@ func TestIdentityFromTheLog(t *testing.T) {
 	clustertest.WantValue(t, clustertest.AwaitLeader(t, []*node.Node{leader, again}), "k", "v", revision)
 }
 
-// TestNonvoterLosesItsDisk: a non-voter that lost its disk joins again by itself with an empty data
-// directory. That is safe because it has never voted.
-func TestNonvoterLosesItsDisk(t *testing.T) {
+// TestNonvoterRejoinsAfterDiskLoss: a non-voter that lost its disk rejoins automatically with an empty data directory.
+// That is safe because it has never voted.
+func TestNonvoterRejoinsAfterDiskLoss(t *testing.T) {
 	t.Parallel()
-	leader, _, config := takenIn(t)
+	leader, _, config := stoppedNonvoter(t)
 	config.DataDir = t.TempDir()
 	n := clustertest.Join(t, config)
 	revision := clustertest.Put(t, leader, "k", "again")
@@ -217,9 +224,9 @@ func TestNonvoterLosesItsDisk(t *testing.T) {
 	wantAddresses(t, leader, n)
 }
 
-// TestOlderVersionDoesNotJoin: a node of version 704ce69 cannot dial members whose addresses have a
-// data directory. It is refused with the reason.
-func TestOlderVersionDoesNotJoin(t *testing.T) {
+// TestOlderReleaseCannotJoin: a 0.1 node cannot dial addresses that include a data directory, so it is rejected with an
+// explanation.
+func TestOlderReleaseCannotJoin(t *testing.T) {
 	t.Parallel()
 	leader := clustertest.StartSeed(t)
 	old := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -233,10 +240,10 @@ func TestOlderVersionDoesNotJoin(t *testing.T) {
 	}
 }
 
-// TestOneNodeIsNoTwo: the addresses of two members lead to the same node, for example because it has
-// two names. The node has one vote, and its copy of an entry counts once. So two nodes of five are no
-// majority, and three are.
-func TestOneNodeIsNoTwo(t *testing.T) {
+// TestNodeWithTwoAddressesHasOneVote: two members' addresses lead to the same node, for example through two host names.
+// That node has one vote, and its copy of an entry counts once, so two nodes out of five are not a quorum, but three
+// are.
+func TestNodeWithTwoAddressesHasOneVote(t *testing.T) {
 	t.Parallel()
 	peers := make(map[string]string)
 	for _, id := range []string{"n1", "n2", "n4", "n5"} {
@@ -250,7 +257,7 @@ func TestOneNodeIsNoTwo(t *testing.T) {
 	run := func(id string) *node.Node {
 		c := clustertest.Single(t)
 		c.ID, c.Raft, c.Peers, c.ElectionTimeout = id, peers[id], peers, 500*time.Millisecond
-		bootstrapOld(t, c) // founding needs a separate address for each node; an address may change later
+		bootstrapOld(t, c) // bootstrapping needs a distinct address per node, but an address may change later
 		return clustertest.Start(t, c)
 	}
 	n1, n2 := run("n1"), run("n2")
@@ -260,22 +267,22 @@ func TestOneNodeIsNoTwo(t *testing.T) {
 		t.Fatalf("of two nodes of five, %q leads: %v; want %v", n1.Leader(), err, node.ErrNoLeader)
 	}
 	nodes := []*node.Node{n1, n2, run("n4")}
-	wait.Eventually(t, "three of five accept a write", func() bool { // on a busy machine they may elect another leader meanwhile
+	wait.Eventually(t, "three of five accept a write", func() bool { // on a busy host, the leader may change
 		_, err := clustertest.AwaitLeader(t, nodes).Put(wait.Bounded(t), "k", nil)
 		return err == nil
 	})
 }
 
-// TestStartedElsewhere: a member restarts with another Raft address, before or after it became a voter,
+// TestMemberRestartsAtNewAddress: a member restarts with another Raft address, before or after it became a voter,
 // and the leader finds it there. If the leader cannot reach the new address, the node reports which
 // address the leader has for it, and what to do.
-func TestStartedElsewhere(t *testing.T) {
+func TestMemberRestartsAtNewAddress(t *testing.T) {
 	t.Parallel()
 	var cases longtest.Subtests
 	defer cases.Wait()
 	for name, joins := range map[string]bool{"a member": false, "one that joins": true} {
 		cases.Run(t, name, func(t *testing.T) {
-			leader, n, config := takenIn(t)
+			leader, n, config := stoppedNonvoter(t)
 			if joins {
 				config.Nonvoter = false
 				if err := clustertest.Inside(n).Dir.RecordAdmitted(); err != nil {
@@ -310,9 +317,9 @@ func TestStartedElsewhere(t *testing.T) {
 	}
 }
 
-// TestMovedBesideItsOldPeers: a node starts with another Raft, and Peers still have its old address. The leader
-// finds it at the new one. The node keeps that address when it leads, and at its next start.
-func TestMovedBesideItsOldPeers(t *testing.T) {
+// TestMovedNodeKeepsAddressDespiteStalePeers: a node starts at a new Raft address while Peers still lists the old one.
+// The leader finds it at the new address, which the node keeps as the leader and after a restart.
+func TestMovedNodeKeepsAddressDespiteStalePeers(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3, func(c *node.Config) { c.ElectionTimeout = time.Second })
 	wantAddresses(t, nodes...)
@@ -336,7 +343,12 @@ func TestMovedBesideItsOldPeers(t *testing.T) {
 
 	wait.Eventually(t, "it leads", func() bool {
 		leader := clustertest.AwaitLeader(t, nodes)
-		return leader == moved || clustertest.Inside(leader).Consensus.Raft.LeadershipTransferToServer(clustertest.RaftID(moved), clustertest.Inside(moved).Members.AddressOf(moved.ID())).Error() == nil && moved.Leader() == moved.ID()
+		if leader == moved {
+			return true
+		}
+		address := clustertest.Inside(moved).Members.AddressOf(moved.ID())
+		transfer := clustertest.Inside(leader).Consensus.Raft.LeadershipTransferToServer(clustertest.RaftID(moved), address)
+		return transfer.Error() == nil && moved.Leader() == moved.ID()
 	})
 	for _, n := range nodes[:2] {
 		wait.Eventually(t, n.ID()+" has the leader's new address", func() bool {
@@ -351,9 +363,9 @@ func TestMovedBesideItsOldPeers(t *testing.T) {
 	}
 }
 
-// TestMovedNodeLeadsFirst: a node starts with another Raft address, and is elected before anybody notices. It leaves
-// leadership to a node that the others can reach, and they learn its new address.
-func TestMovedNodeLeadsFirst(t *testing.T) {
+// TestMovedLeaderTransfersLeadership: a node starts at a new Raft address and is elected before anyone notices. It
+// transfers leadership to a reachable node, and the others learn its new address.
+func TestMovedLeaderTransfersLeadership(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3)
 	for _, n := range nodes {
@@ -368,11 +380,12 @@ func TestMovedNodeLeadsFirst(t *testing.T) {
 	wantAddresses(t, nodes...)
 }
 
-// TestInterruptionMovesNobody: a follower that hears nothing lets its leader look for it at another address only after
-// a second answer. After a short interruption heartbeats come before that, and its address is right.
-func TestInterruptionMovesNobody(t *testing.T) {
+// TestBriefPartitionChangesNoAddress: a follower that hears nothing asks the leader to try another address only after a
+// second query. After a brief partition, heartbeats resume before that, which shows that its address is correct.
+func TestBriefPartitionChangesNoAddress(t *testing.T) {
 	t.Parallel()
-	w := clustertest.StartNetwork(t, func(c *node.Config) { clustertest.Tuning(c).ChangeTimeout, c.ElectionTimeout = 0, 3*time.Second }) // long, so that this leader stays
+	// A long election timeout keeps this leader in place.
+	w := clustertest.StartNetwork(t, func(c *node.Config) { clustertest.Tuning(c).ChangeTimeout, c.ElectionTimeout = 0, 3*time.Second })
 	leader, others := clustertest.Split(t, w.Nodes)
 	follower := others[0]
 	for _, n := range []*node.Node{leader, others[1]} { // the follower still reaches them

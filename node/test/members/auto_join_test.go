@@ -32,11 +32,11 @@ func startAll(t *testing.T, configs []node.Config) (nodes []*node.Node) {
 	return nodes
 }
 
-// awaitOutside waits until n is unready for a reason, and checks that it takes no part in any cluster.
+// awaitOutside waits until n reports reason for not being ready, and checks that it belongs to no cluster.
 func awaitOutside(t *testing.T, n *node.Node, reason string) {
 	t.Helper()
 	wait.Eventually(t, n.ID()+" reports: "+reason, func() bool {
-		if hearsRaft(n) || len(n.Members()) > 0 {
+		if acceptsRaft(n) || len(n.Members()) > 0 {
 			t.Fatalf("%s takes part in a cluster of %v", n.ID(), n.Members())
 		}
 		return strings.Contains(clustertest.Inside(n).Unready(), reason)
@@ -138,8 +138,8 @@ func TestAutoJoinBootstrapsNoSecondCluster(t *testing.T) {
 	}
 }
 
-// TestAutoJoinChoosesNoCluster: a node that finds two clusters joins neither.
-func TestAutoJoinChoosesNoCluster(t *testing.T) {
+// TestAutoJoinRejectsTwoClusters: a node that finds two clusters joins neither.
+func TestAutoJoinRejectsTwoClusters(t *testing.T) {
 	t.Parallel()
 	a, b := clustertest.StartSeed(t), clustertest.StartSeed(t)
 	c := clustertest.Single(t)

@@ -13,51 +13,51 @@ import (
 	"github.com/watchcast/watchcast/node/internal/membership"
 )
 
-// founders simulates the founding of a cluster without disks and connections. Nodes ask, decide and
-// store in steps. The steps are mixed at random with kills, starts and lost disks.
-type founders struct {
+// bootstrapSim simulates bootstrapping without disks or connections. Nodes query, decide and store in steps, which are
+// randomly interleaved with kills, starts and disk losses.
+type bootstrapSim struct {
 	t     *testing.T
 	rand  *rand.Rand
 	peers []string
-	nodes map[string]*candidate
+	nodes map[string]*simNode
 	disks int
 }
 
-// candidate is a simulated node. The fields directory and noted are its disk; a kill loses the others.
-type candidate struct {
-	directory string
-	noted     map[string]string
-	said      membership.Bootstrap
-	help      bool
-	step      func() (struct{}, bool) // nil while the node is stopped
-	kill      func()
+// simNode is a simulated node. directory and recorded are on its disk; a kill loses the other fields.
+type simNode struct {
+	directory     string
+	recorded      map[string]string
+	bootstrap     membership.Bootstrap
+	needsOperator bool
+	step          func() (struct{}, bool) // nil while the node is stopped
+	kill          func()
 }
 
-func newFounders(t *testing.T, seed uint64) *founders {
-	f := &founders{t: t, rand: rand.New(rand.NewPCG(seed, 0)), nodes: make(map[string]*candidate)}
+func newBootstrapSim(t *testing.T, seed uint64) *bootstrapSim {
+	f := &bootstrapSim{t: t, rand: rand.New(rand.NewPCG(seed, 0)), nodes: make(map[string]*simNode)}
 	for i := range 3 {
 		id := fmt.Sprintf("n%d", i+1)
 		f.peers = append(f.peers, id)
-		f.nodes[id] = &candidate{directory: f.disk()}
+		f.nodes[id] = &simNode{directory: f.disk()}
 	}
 	return f
 }
 
-func (f *founders) disk() string {
+func (f *bootstrapSim) disk() string {
 	f.disks++
 	return fmt.Sprintf("disk-%d", f.disks)
 }
 
-func (f *founders) start(id string) {
+func (f *bootstrapSim) start(id string) {
 	c := f.nodes[id]
-	c.said, c.help = membership.Bootstrap{Peers: f.peers}, false
+	c.bootstrap, c.needsOperator = membership.Bootstrap{Peers: f.peers}, false
 	c.step, c.kill = iter.Pull(f.run(id, c))
 }
 
-// run simulates Members.found. At each yield other nodes can continue, or the node can be killed.
-func (f *founders) run(id string, c *candidate) iter.Seq[struct{}] {
+// run simulates Members.bootstrap. At each yield, other nodes can run or this one can be killed.
+func (f *bootstrapSim) run(id string, c *simNode) iter.Seq[struct{}] {
 	return func(yield func(struct{}) bool) {
-		for c.noted == nil {
+		for c.recorded == nil {
 			answers := make(map[string]membership.Introduction)
 			for _, i := range f.rand.Perm(len(f.peers)) {
 				if !yield(struct{}{}) {
@@ -67,15 +67,15 @@ func (f *founders) run(id string, c *candidate) iter.Seq[struct{}] {
 					answers[f.peers[i]] = peer.introduce(f.peers[i])
 				}
 			}
-			d := c.said.Decide(datadir.Identity{Node: id, Directory: c.directory}, answers, nil)
+			d := c.bootstrap.Decide(datadir.Identity{Node: id, Directory: c.directory}, answers, nil)
 			if !yield(struct{}{}) {
 				return
 			}
-			c.help = d.NeedsOperator
+			c.needsOperator = d.NeedsOperator
 			if d.InitialMembers != nil {
-				c.noted = d.InitialMembers
+				c.recorded = d.InitialMembers
 			} else {
-				c.said.Directories = d.Propose
+				c.bootstrap.Directories = d.Propose
 			}
 		}
 		for yield(struct{}{}) {
@@ -83,50 +83,50 @@ func (f *founders) run(id string, c *candidate) iter.Seq[struct{}] {
 	}
 }
 
-func (c *candidate) introduce(id string) membership.Introduction {
-	i := membership.Introduction{ID: id, Directory: c.directory, InitialMembers: c.noted}
-	if c.noted != nil {
-		i.InCluster, i.Cluster = true, datadir.DeriveClusterID(c.noted)
+func (c *simNode) introduce(id string) membership.Introduction {
+	i := membership.Introduction{ID: id, Directory: c.directory, InitialMembers: c.recorded}
+	if c.recorded != nil {
+		i.InCluster, i.Cluster = true, datadir.DeriveClusterID(c.recorded)
 	} else {
-		i.Bootstrap = &c.said
+		i.Bootstrap = &c.bootstrap
 	}
 	return i
 }
 
-// stop kills a node. With disk it also loses its disk.
-func (f *founders) stop(id string, disk bool) {
+// stop kills a node. If disk is true, the node also loses its disk.
+func (f *bootstrapSim) stop(id string, disk bool) {
 	c := f.nodes[id]
 	if c.step != nil {
 		c.kill()
 	}
-	next := &candidate{directory: c.directory, noted: c.noted}
+	next := &simNode{directory: c.directory, recorded: c.recorded}
 	if disk {
-		next = &candidate{directory: f.disk()}
+		next = &simNode{directory: f.disk()}
 	}
 	f.nodes[id] = next
 }
 
-// agree checks that all remaining disks have founded the same cluster, if any.
-func (f *founders) agree() (founded map[string]string) {
+// agree checks that all remaining disks that bootstrapped a cluster bootstrapped the same one.
+func (f *bootstrapSim) agree() (cluster map[string]string) {
 	f.t.Helper()
 	for _, id := range f.peers {
-		switch noted := f.nodes[id].noted; {
-		case noted == nil:
-		case founded == nil:
-			founded = noted
-		case !maps.Equal(founded, noted):
-			f.t.Fatalf("two clusters are founded: of %v, and of %v", founded, noted)
+		switch recorded := f.nodes[id].recorded; {
+		case recorded == nil:
+		case cluster == nil:
+			cluster = recorded
+		case !maps.Equal(cluster, recorded):
+			f.t.Fatalf("two clusters were bootstrapped: of %v, and of %v", cluster, recorded)
 		}
 	}
-	return founded
+	return cluster
 }
 
-// TestFoundingProtocol founds clusters while nodes are killed and lose their disks at any time. There
-// is never more than one cluster, and in the end all disks that may belong to it do.
+// TestFoundingProtocol bootstraps clusters while nodes are killed and lose their disks at random. There is never more
+// than one cluster, and every eligible disk eventually belongs to it.
 func TestFoundingProtocol(t *testing.T) {
 	t.Parallel()
 	for seed := range uint64(3000) {
-		f := newFounders(t, seed)
+		f := newBootstrapSim(t, seed)
 		for range f.rand.IntN(300) {
 			id := f.peers[f.rand.IntN(len(f.peers))]
 			switch c := f.nodes[id]; {
@@ -151,14 +151,14 @@ func TestFoundingProtocol(t *testing.T) {
 				f.nodes[id].step()
 			}
 		}
-		founded := f.agree()
-		if founded == nil {
-			t.Fatalf("seed %d: no cluster was founded, although all nodes run", seed)
+		cluster := f.agree()
+		if cluster == nil {
+			t.Fatalf("seed %d: no cluster was bootstrapped, although all nodes are running", seed)
 		}
 		for _, id := range f.peers {
 			c := f.nodes[id]
-			if member := founded[id] == c.directory; member != (c.noted != nil) || !member && !c.help {
-				t.Errorf("seed %d: %s with directory %s has founded %v, and the cluster has %v; the node asks for help: %v", seed, id, c.directory, c.noted, founded, c.help)
+			if member := cluster[id] == c.directory; member != (c.recorded != nil) || !member && !c.needsOperator {
+				t.Errorf("seed %d: %s with directory %s has bootstrapped %v, and the cluster has %v; the node asks for help: %v", seed, id, c.directory, c.recorded, cluster, c.needsOperator)
 			}
 			c.kill()
 		}
@@ -168,8 +168,8 @@ func TestFoundingProtocol(t *testing.T) {
 	}
 }
 
-// TestFoundingReasons: a node that cannot found a cluster reports why, and which node is concerned.
-func TestFoundingReasons(t *testing.T) {
+// TestBootstrapReportsWhyItWaits: a node that cannot bootstrap reports why, and names the node that is responsible.
+func TestBootstrapReportsWhyItWaits(t *testing.T) {
 	t.Parallel()
 	peers := []string{"n1", "n2", "n3"}
 	waits := func(id string, peers ...string) membership.Introduction {
@@ -183,12 +183,13 @@ func TestFoundingReasons(t *testing.T) {
 		{"another node there", membership.Introduction{ID: "n3"}, []string{"n2", "is n3", "--peers"}},
 		{"a member of a cluster", membership.Introduction{ID: "n2", Cluster: "c", InCluster: true, Directory: "n2"}, []string{"empty", "n2 already belongs to a cluster", "watchcast remove n1", "--join"}},
 		{"a cluster without this node", membership.Introduction{ID: "n2", Cluster: "c", Members: []string{"n2", "n3"}}, []string{"n2 belongs to a cluster", "does not have n1 as a member", "--join"}},
-		{"a founder that lost this disk", membership.Introduction{ID: "n2", Cluster: "c", Directory: "n2", InitialMembers: map[string]string{"n1": "lost"}}, []string{"empty", "n2 already belongs to a cluster"}},
+		{"an initial member that lost this disk", membership.Introduction{ID: "n2", Cluster: "c", Directory: "n2", InitialMembers: map[string]string{"n1": "lost"}}, []string{"empty", "n2 already belongs to a cluster"}},
 		{"one that joins", membership.Introduction{ID: "n2", Directory: "n2"}, []string{"n2", "--join"}},
 		{"other peers", waits("n2", "n1", "n2"), []string{"n2", "for n1, n2,", "n1, n2, n3"}},
 		{"one is away", waits("n2", peers...), []string{"not reached yet: n3 (n3: refused)"}},
 	} {
-		d := membership.Bootstrap{Peers: peers}.Decide(datadir.Identity{Node: "n1", Directory: "n1"}, map[string]membership.Introduction{"n2": c.answer}, map[string]error{"n3": errors.New("refused")})
+		d := membership.Bootstrap{Peers: peers}.Decide(datadir.Identity{Node: "n1", Directory: "n1"},
+			map[string]membership.Introduction{"n2": c.answer}, map[string]error{"n3": errors.New("refused")})
 		if d.InitialMembers != nil || d.Propose != nil {
 			t.Errorf("%s: it decides for %v, and proposes %v", c.name, d.InitialMembers, d.Propose)
 		}

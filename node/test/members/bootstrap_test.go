@@ -24,8 +24,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/raftstore"
 )
 
-// hearsRaft reports whether a node's Raft port accepts connections.
-func hearsRaft(n *node.Node) bool {
+// acceptsRaft reports whether a node's Raft port accepts connections.
+func acceptsRaft(n *node.Node) bool {
 	select {
 	case <-clustertest.Inside(n).Consensus.Port.Raft.Opened:
 		return true
@@ -34,9 +34,9 @@ func hearsRaft(n *node.Node) bool {
 	}
 }
 
-// TestFoundingWaitsForAll: founders may start at any time. Until all have started, none takes part in
-// anything, and each reports which ones are missing.
-func TestFoundingWaitsForAll(t *testing.T) {
+// TestBootstrapWaitsForAllInitialMembers: initial members may start at any time. Until all are running, none
+// participates, and each reports which ones are missing.
+func TestBootstrapWaitsForAllInitialMembers(t *testing.T) {
 	t.Parallel()
 	configs := clustertest.BootstrapConfigs(t, 3)
 	first := clustertest.Start(t, configs[0])
@@ -44,7 +44,7 @@ func TestFoundingWaitsForAll(t *testing.T) {
 	second := clustertest.Start(t, configs[1])
 	for _, n := range []*node.Node{first, second} {
 		wait.Eventually(t, "it waits for the last one", func() bool { return strings.Contains(clustertest.Inside(n).Unready(), "not reached yet: n3 ") })
-		if hearsRaft(n) || len(n.Members()) > 0 {
+		if acceptsRaft(n) || len(n.Members()) > 0 {
 			t.Errorf("%s takes part already, with %v", n.ID(), n.Members())
 		}
 	}
@@ -52,14 +52,17 @@ func TestFoundingWaitsForAll(t *testing.T) {
 	clustertest.Put(t, clustertest.AwaitLeader(t, nodes), "k", "v")
 	for _, n := range nodes {
 		clustertest.WaitReady(t, n)
-		if got := clustertest.Inside(n).Members.Identity.InitialMembers(); len(got) != 3 || !maps.Equal(got, clustertest.Inside(first).Members.Identity.InitialMembers()) || clustertest.Inside(n).Members.ClusterID() != datadir.DeriveClusterID(got) {
-			t.Errorf("%s has founded %s with %v", n.ID(), clustertest.Inside(n).Members.ClusterID(), got)
+		if got := clustertest.Inside(n).Members.Identity.InitialMembers(); len(got) != 3 ||
+			!maps.Equal(got, clustertest.Inside(first).Members.Identity.InitialMembers()) ||
+			clustertest.Inside(n).Members.ClusterID() != datadir.DeriveClusterID(got) {
+			t.Errorf("%s has bootstrapped %s with %v", n.ID(), clustertest.Inside(n).Members.ClusterID(), got)
 		}
 	}
 }
 
-// TestFoundingWrongAddress: one founder has a wrong address for another one. All name the node to look at.
-func TestFoundingWrongAddress(t *testing.T) {
+// TestBootstrapReportsWrongAddress: one initial member has a wrong address for another. Every node names the node to
+// check.
+func TestBootstrapReportsWrongAddress(t *testing.T) {
 	t.Parallel()
 	configs := clustertest.BootstrapConfigs(t, 3)
 	configs[0].Peers = maps.Clone(configs[0].Peers)
@@ -70,9 +73,9 @@ func TestFoundingWrongAddress(t *testing.T) {
 	}
 }
 
-// TestFoundingTwice: a founder is started a second time, with another directory and another port. That process stops: the
-// other founders know only the first one.
-func TestFoundingTwice(t *testing.T) {
+// TestDuplicateInitialMemberStops: an initial member is started a second time, with a different directory and port. The
+// second process stops, because the other initial members know only the first.
+func TestDuplicateInitialMemberStops(t *testing.T) {
 	t.Parallel()
 	c := clustertest.BootstrapConfigs(t, 2)[0]
 	first := clustertest.Start(t, c)
@@ -85,9 +88,9 @@ func TestFoundingTwice(t *testing.T) {
 	}
 }
 
-// TestFoundingCutShort: a node is killed during its first start, while it founds the cluster. It founds
-// the cluster at the next start, because it has not voted yet.
-func TestFoundingCutShort(t *testing.T) {
+// TestInterruptedBootstrapResumes: a node is killed while bootstrapping. It has not voted yet, so it finishes the
+// bootstrap at its next start.
+func TestInterruptedBootstrapResumes(t *testing.T) {
 	t.Parallel()
 	store := func(set func(*datadir.Dir) error) func(*datadir.Dir) error {
 		return func(dir *datadir.Dir) error {
@@ -119,26 +122,27 @@ func TestFoundingCutShort(t *testing.T) {
 		cases.Run(t, c.name, func(t *testing.T) {
 			for _, size := range []int{1, 3} {
 				configs := clustertest.BootstrapConfigs(t, size)
-				founders := make(map[string]string)
+				initial := make(map[string]string)
 				for _, config := range configs {
 					i, err := datadir.OpenIdentityFile(filepath.Join(config.DataDir, "identity"), config.ID)
 					if err != nil {
 						t.Fatal(err)
 					}
-					founders[config.ID] = i.Get().Directory
+					initial[config.ID] = i.Get().Directory
 				}
-				cut := configs[0] // the other founders have recorded nothing yet
+				cut := configs[0] // the other initial members have recorded nothing yet
 				dir, err := datadir.Open(cut.DataDir)
 				if err != nil {
 					t.Fatal(err)
 				}
 				i, err := datadir.OpenIdentityFile(dir.Identity(), cut.ID)
-				if err := errors.Join(err, i.RecordBootstrap(founders), c.cut(dir), dir.Close()); err != nil {
+				if err := errors.Join(err, i.RecordBootstrap(initial), c.cut(dir), dir.Close()); err != nil {
 					t.Fatal(err)
 				}
 				var nodes []*node.Node
 				for _, config := range configs {
-					// The cut node stands for election before the others take part, and again after this time.
+					// The interrupted node stands for election before the others participate, and again after this
+					// timeout.
 					config.ElectionTimeout = time.Second
 					nodes = append(nodes, clustertest.Start(t, config))
 				}
@@ -156,10 +160,10 @@ func TestFoundingCutShort(t *testing.T) {
 	}
 }
 
-// TestEmptiedFounder: a founder that lost its disk starts with its usual configuration. It takes no
-// part, and reports what to do. If it voted, a node without the latest entries could become leader, and
-// an acknowledged write would be lost.
-func TestEmptiedFounder(t *testing.T) {
+// TestWipedInitialMemberStaysOut: an initial member that lost its disk starts with its usual configuration. It stays
+// out of the cluster and reports what to do. If it voted, a node without the latest entries could become the leader,
+// and an acknowledged write would be lost.
+func TestWipedInitialMemberStaysOut(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3)
 	leader, others := clustertest.Split(t, nodes)
@@ -177,7 +181,7 @@ func TestEmptiedFounder(t *testing.T) {
 		why := clustertest.Inside(emptied).Unready()
 		return strings.Contains(why, lags.ID()+" already belongs to a cluster") && strings.Contains(why, "watchcast remove "+emptied.ID())
 	})
-	if hearsRaft(emptied) {
+	if acceptsRaft(emptied) {
 		t.Error("its Raft accepts connections")
 	}
 	leader = clustertest.Start(t, clustertest.ConfigOf(leader))
@@ -187,10 +191,10 @@ func TestEmptiedFounder(t *testing.T) {
 	}
 }
 
-// TestRefusedOutsideCluster: a node that belongs to no cluster, because it lost its disk or because the other
-// founders do not run, does not make clients over HTTP wait for a leader. They need another node. Its own program may
-// wait.
-func TestRefusedOutsideCluster(t *testing.T) {
+// TestNodeOutsideClusterRejectsRequests: a node that belongs to no cluster, because it lost its disk or the other
+// initial members are down, rejects HTTP requests instead of waiting for a leader, so that clients can try another
+// node. The application that embeds it may still wait.
+func TestNodeOutsideClusterRejectsRequests(t *testing.T) {
 	t.Parallel()
 	emptied := func(t *testing.T) node.Config {
 		_, others := clustertest.Split(t, clustertest.StartCluster(t, 3, clustertest.WithHTTP))
@@ -231,9 +235,9 @@ func TestRefusedOutsideCluster(t *testing.T) {
 	}
 }
 
-// TestLostRaftLog: a data directory that may have voted does not start without its Raft log, with or
+// TestStartFailsWithoutRaftLog: a data directory that may have voted does not start without its Raft log, with or
 // without a snapshot. It is not changed, and starts again when the log is back.
-func TestLostRaftLog(t *testing.T) {
+func TestStartFailsWithoutRaftLog(t *testing.T) {
 	t.Parallel()
 	for _, name := range []string{"with a snapshot", "with a snapshot alone", "without one"} {
 		t.Run(name, func(t *testing.T) {
@@ -271,23 +275,23 @@ func TestLostRaftLog(t *testing.T) {
 	}
 }
 
-// TestFoundersThatLeft: all founders have left a running cluster. If they start again with empty data
-// directories, they do not found a second cluster at the same brokers, because both clusters would
-// answer requests. The same holds for a single node.
-func TestFoundersThatLeft(t *testing.T) {
+// TestFormerInitialMembersDoNotBootstrapAgain: all initial members have left a running cluster. Restarted with empty
+// data directories, they do not bootstrap a second cluster on the same NATS servers, where both would reply to
+// requests. The same holds for a single node.
+func TestFormerInitialMembersDoNotBootstrapAgain(t *testing.T) {
 	t.Parallel()
-	founder := clustertest.StartCluster(t, 1, clustertest.WithHTTP)[0]
-	config := clustertest.JoinConfig(t, founder, "n2")
+	first := clustertest.StartCluster(t, 1, clustertest.WithHTTP)[0]
+	config := clustertest.JoinConfig(t, first, "n2")
 	successor := clustertest.Join(t, config)
-	clustertest.AwaitMember(t, founder, "n2", true)
-	revision := clustertest.Put(t, founder, "k", "v")
-	if err := founder.Leave(wait.Bounded(t)); err != nil {
+	clustertest.AwaitMember(t, first, "n2", true)
+	revision := clustertest.Put(t, first, "k", "v")
+	if err := first.Leave(wait.Bounded(t)); err != nil {
 		t.Fatal(err)
 	}
-	clustertest.Stop(t, founder)
+	clustertest.Stop(t, first)
 	clustertest.WaitReady(t, successor)
 
-	again := clustertest.ConfigOf(founder)
+	again := clustertest.ConfigOf(first)
 	again.DataDir, clustertest.Tuning(&again).Listen = t.TempDir(), 0
 	for name, peers := range map[string]map[string]string{"with its peers": again.Peers, "alone": nil} {
 		again.Peers = peers
@@ -296,16 +300,16 @@ func TestFoundersThatLeft(t *testing.T) {
 			return strings.Contains(clustertest.Inside(n).Unready(), "led by n2") && strings.Contains(clustertest.Inside(n).Unready(), "--join")
 		})
 		if len(n.Members()) > 0 {
-			t.Errorf("%s it has founded a cluster", name)
+			t.Errorf("%s it has bootstrapped a cluster", name)
 		}
 		clustertest.Stop(t, n)
 	}
 	clustertest.WantValue(t, successor, "k", "v", revision)
 }
 
-// TestEmptyNodeAnswersNothing: a node runs beside its cluster without its data, perhaps because a disk is not mounted. It
-// does not tell clients of the other nodes, who allow stale reads, that there are no keys.
-func TestEmptyNodeAnswersNothing(t *testing.T) {
+// TestEmptyNodeServesNoStaleReads: a node is connected to its cluster but has no data, perhaps because a disk is not
+// mounted. It must not reply to stale reads from other nodes' clients, which would conclude that the keys do not exist.
+func TestEmptyNodeServesNoStaleReads(t *testing.T) {
 	t.Parallel()
 	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3))
 	clustertest.Put(t, leader, "k", "1")

@@ -19,9 +19,9 @@ import (
 	"github.com/watchcast/watchcast/node/internal/datadir"
 )
 
-// TestIdentityIsKnownWithTheFirstWrite: the id of the cluster is on the disk before a write is
+// TestClusterIDIsStoredBeforeFirstWrite: the ID of the cluster is on disk before a write is
 // acknowledged.
-func TestIdentityIsKnownWithTheFirstWrite(t *testing.T) {
+func TestClusterIDIsStoredBeforeFirstWrite(t *testing.T) {
 	t.Parallel()
 	config := clustertest.Single(t)
 	n := clustertest.StartReady(t, config)
@@ -32,9 +32,9 @@ func TestIdentityIsKnownWithTheFirstWrite(t *testing.T) {
 	}
 }
 
-// TestFailedStartClaimsNothing: a node that could not start, for example because its id was wrong and so
-// were its ports, leaves the data directory to a node with another id.
-func TestFailedStartClaimsNothing(t *testing.T) {
+// TestFailedStartDoesNotClaimDirectory: after a failed start, for example with the wrong ID and therefore the wrong
+// ports, the data directory can still be used with a different ID.
+func TestFailedStartDoesNotClaimDirectory(t *testing.T) {
 	t.Parallel()
 	running := clustertest.StartReady(t, clustertest.SingleWithHTTP(t))
 	config := clustertest.SingleWithHTTP(t)
@@ -52,26 +52,26 @@ func TestFailedStartClaimsNothing(t *testing.T) {
 	}
 }
 
-// lateEnd is a log handler that blocks the node just before it shuts Raft down, until end is closed.
-type lateEnd struct {
+// pausingWriter is a log writer that blocks the node just before it shuts Raft down, until end is closed.
+type pausingWriter struct {
 	io.Writer
 	end chan struct{}
 }
 
-func (l lateEnd) Write(b []byte) (int, error) {
+func (l pausingWriter) Write(b []byte) (int, error) {
 	if strings.Contains(string(b), "the node shut down after a failure") {
 		<-l.end
 	}
 	return l.Writer.Write(b)
 }
 
-// TestNoWriteWithoutIdentity: if the id of the cluster cannot be recorded, no write is acknowledged,
+// TestNoWriteWithoutIdentity: if the ID of the cluster cannot be recorded, no write is acknowledged,
 // even while Raft is still running.
 func TestNoWriteWithoutIdentity(t *testing.T) {
 	t.Parallel()
 	config := clustertest.Single(t)
 	dir := datadir.Dir{Path: config.DataDir}
-	bootstrapOld(t, config) // so the node learns the id from the log
+	bootstrapOld(t, config) // so the node learns the ID from the log
 	i, err := datadir.OpenIdentityFile(dir.Identity(), node.DefaultID)
 	if err == nil {
 		err = i.Begin()
@@ -83,7 +83,7 @@ func TestNoWriteWithoutIdentity(t *testing.T) {
 	if err := os.Mkdir(dir.Identity()+".new", 0o750); err != nil {
 		t.Fatal(err)
 	}
-	log := lateEnd{t.Output(), make(chan struct{})}
+	log := pausingWriter{t.Output(), make(chan struct{})}
 	config.Logger = slog.New(slog.NewTextHandler(log, nil))
 	n := clustertest.Start(t, config)
 	t.Cleanup(func() { close(log.end) })
@@ -96,7 +96,7 @@ func TestNoWriteWithoutIdentity(t *testing.T) {
 	}
 }
 
-// intrude connects a node of another cluster to the Raft port of n, with this id.
+// intrude connects a node of another cluster to the Raft port of n, with this ID.
 func intrude(t *testing.T, n *node.Node, id string) {
 	t.Helper()
 	other := clustertest.Stranger(t, id)
@@ -107,9 +107,9 @@ func intrude(t *testing.T, n *node.Node, id string) {
 	}
 }
 
-// TestOtherClusterStopsNoNode: a node with a majority continues, whichever nodes of another cluster
-// connect to it. They may have the ids of its own members, even of the leader, or other ids.
-func TestOtherClusterStopsNoNode(t *testing.T) {
+// TestOtherClusterCannotStopNodeWithQuorum: a node with a quorum keeps running no matter which nodes of another cluster
+// connect to it, even if they use the IDs of its members or its leader.
+func TestOtherClusterCannotStopNodeWithQuorum(t *testing.T) {
 	t.Parallel()
 	goOn := func(t *testing.T, nodes ...*node.Node) {
 		t.Helper()

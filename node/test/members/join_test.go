@@ -2,20 +2,28 @@ package members_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"log/slog"
 	"net"
 	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
+	wal "github.com/hashicorp/raft-wal"
+
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
+	"github.com/watchcast/watchcast/node/internal/datadir"
+	"github.com/watchcast/watchcast/node/internal/errs/errstest"
 	"github.com/watchcast/watchcast/node/internal/membership"
 	"github.com/watchcast/watchcast/node/internal/transport"
 )
@@ -28,9 +36,8 @@ func wantSnapshot(t *testing.T, n *node.Node) {
 	}
 }
 
-// TestJoin: a node with an empty data directory joins through any node of a cluster, receives all data
-// in a snapshot, and becomes a voter. When it is restarted with the same configuration it is still a
-// voter, even if no node answers at Join.
+// TestJoin: a node with an empty data directory joins through any member, receives all data in a snapshot, and becomes
+// a voter. After a restart with the same configuration it is still a voter, even if nothing responds at Join.
 func TestJoin(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3, clustertest.WithHTTP, clustertest.InMemory)
@@ -134,9 +141,9 @@ func TestDemotedStaysDemoted(t *testing.T) {
 	}
 }
 
-// takenIn returns a cluster of one, and a node that has become a member and was stopped before it asked
-// for its vote.
-func takenIn(t *testing.T) (leader, n *node.Node, config node.Config) {
+// stoppedNonvoter returns a single-voter cluster, and a node that joined it and was stopped before requesting
+// promotion.
+func stoppedNonvoter(t *testing.T) (leader, n *node.Node, config node.Config) {
 	t.Helper()
 	leader = clustertest.StartSeed(t)
 	config = clustertest.JoinConfig(t, leader, "n2")
@@ -155,7 +162,7 @@ func takenIn(t *testing.T) (leader, n *node.Node, config node.Config) {
 // the join at the next start.
 func TestJoinAfterCrash(t *testing.T) {
 	t.Parallel()
-	leader, n, config := takenIn(t)
+	leader, n, config := stoppedNonvoter(t)
 	config.Nonvoter = false
 	if err := clustertest.Inside(n).Dir.BeginJoin(); err != nil {
 		t.Fatal(err)
@@ -191,11 +198,11 @@ func TestJoinAfterCrashWithVote(t *testing.T) {
 	clustertest.AwaitMember(t, n, "n2", true)
 }
 
-// TestRemovedWhileJoining: a node is stopped before it has recorded the end of its join, and is removed
-// meanwhile. It notices that, and does not join again by itself.
+// TestRemovedWhileJoining: a node is stopped before it records the end of its join, and is then removed. It detects the
+// removal and does not rejoin automatically.
 func TestRemovedWhileJoining(t *testing.T) {
 	t.Parallel()
-	leader, n, config := takenIn(t)
+	leader, n, config := stoppedNonvoter(t)
 	if err := leader.Remove(wait.Bounded(t), "n2"); err != nil {
 		t.Fatal(err)
 	}
@@ -216,8 +223,8 @@ func TestRemovedWhileJoining(t *testing.T) {
 	}
 }
 
-// TestJoinWaitsForALeader: a node keeps asking to join while no node answers, as when all nodes start
-// at the same time.
+// TestJoinWaitsForALeader: a node keeps retrying its join while nothing responds, as when all nodes start
+// simultaneously.
 func TestJoinWaitsForALeader(t *testing.T) {
 	t.Parallel()
 	c := clustertest.SingleWithHTTP(t)
@@ -252,9 +259,9 @@ func TestJoinWaitsForALeader(t *testing.T) {
 	clustertest.AwaitMember(t, leader, "n2", true)
 }
 
-// TestGrowFromOne: a single node without a Raft address becomes part of a cluster of three, which
+// TestSingleNodeGrowsIntoCluster: a single node without a Raft address becomes part of a cluster of three, which
 // survives its loss. Its address in Raft's configuration is corrected.
-func TestGrowFromOne(t *testing.T) {
+func TestSingleNodeGrowsIntoCluster(t *testing.T) {
 	t.Parallel()
 	c := clustertest.SingleWithHTTP(t)
 	c.ID = "n1"
@@ -284,9 +291,9 @@ func TestGrowFromOne(t *testing.T) {
 	clustertest.WaitReady(t, n1)
 }
 
-// TestJoinThroughSilence: the connection on which a joining node has asked for its vote fails silently.
-// The node asks again.
-func TestJoinThroughSilence(t *testing.T) {
+// TestJoinRetriesAfterDeadConnection: the connection that carries a joining node's promotion request fails silently,
+// and the node retries.
+func TestJoinRetriesAfterDeadConnection(t *testing.T) {
 	t.Parallel()
 	c := clustertest.SingleWithHTTP(t)
 	c.ID, c.Raft = "n1", freeport.Address(t)
@@ -328,13 +335,13 @@ func TestJoinThroughSilence(t *testing.T) {
 	(<-dead).Close()
 }
 
-// TestJoinTogether: nodes that join at the same moment get their votes, and none takes itself for a removed one before its
-// log has its own membership.
-func TestJoinTogether(t *testing.T) {
+// TestConcurrentJoins: nodes that join simultaneously all become voters, and none concludes that it was removed while
+// its log does not list it yet.
+func TestConcurrentJoins(t *testing.T) {
 	t.Parallel()
 	log := &clustertest.Log{}
 	first := clustertest.AwaitLeader(t, clustertest.StartCluster(t, 3, clustertest.WithHTTP))
-	for i := range 300 { // the log is long enough to be behind for a moment
+	for i := range 300 { // a log long enough that new nodes lag briefly
 		clustertest.Put(t, first, "k", strings.Repeat("v", 100*i))
 	}
 	var all sync.WaitGroup
@@ -349,9 +356,8 @@ func TestJoinTogether(t *testing.T) {
 	}
 }
 
-// TestJoiningNodeTellsWhy: while nobody answers at the address to join, the node says so to those who ask whether it is
-// ready.
-func TestJoiningNodeTellsWhy(t *testing.T) {
+// TestJoiningNodeReportsWhyItIsNotReady: while nothing responds at the join address, /readyz reports that.
+func TestJoiningNodeReportsWhyItIsNotReady(t *testing.T) {
 	t.Parallel()
 	c := clustertest.SingleWithHTTP(t)
 	c.ID, c.HTTP, c.Raft, c.Join = "n2", freeport.Address(t), freeport.Address(t), "http://"+freeport.Address(t)
@@ -374,4 +380,197 @@ func TestJoiningNodeTellsWhy(t *testing.T) {
 		text, err := io.ReadAll(resp.Body)
 		return err == nil && strings.Contains(string(text), "not a member yet: ") && strings.Contains(string(text), "connection refused")
 	})
+}
+
+// TestRejectedJoinChangesNothing: if a node cannot join, Start returns a one-line error and the cluster is unchanged.
+// The same directory works once the configuration is corrected.
+func TestRejectedJoinChangesNothing(t *testing.T) {
+	t.Parallel()
+	leader := clustertest.StartSeed(t)
+	n2 := clustertest.Join(t, clustertest.JoinConfig(t, leader, "n2"))
+	clustertest.AwaitMember(t, leader, "n2", true)
+	other := httptest.NewServer(http.NotFoundHandler())
+	t.Cleanup(other.Close)
+	clustertest.Put(t, leader, "k", "v")
+
+	for _, c := range []struct {
+		name     string
+		set      func(*node.Config)
+		is       error
+		mentions []string
+	}{
+		{"id of another", func(c *node.Config) { c.ID = "n2" }, node.ErrDuplicateMember, []string{"rejected", "n2", clustertest.ConfigOf(n2).Raft}},
+		{"address of another", func(c *node.Config) {
+			c.RaftAdvertise = clustertest.ConfigOf(n2).Raft
+		}, node.ErrDuplicateMember, []string{"rejected", clustertest.ConfigOf(n2).Raft, "n2"}},
+		{"address without a node", func(c *node.Config) { c.RaftAdvertise = freeport.Address(t) }, node.ErrUnreachable, []string{"rejected", "n3", "is this its Raft address"}},
+		{"broker with short messages", func(c *node.Config) { c.MaxPayload = 64 << 10 }, node.ErrSmallPayload, []string{"rejected", "65536", "1044480", "MaxPayload of 1048576"}},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			config := clustertest.JoinConfig(t, leader, "n3")
+			wrong := config
+			c.set(&wrong)
+			wantRejected(t, leader, func() error {
+				n, err := node.Start(wait.Bounded(t), wrong)
+				if err == nil {
+					clustertest.Stop(t, n)
+				}
+				return err
+			}, node.ErrJoin, append(c.mentions, leader.HTTPURL())...)
+			n, err := node.Start(wait.Bounded(t), wrong)
+			if !errors.Is(err, c.is) {
+				t.Errorf("start: %v, %v; want %v", n, err, c.is)
+			}
+			if _, err := os.Stat(filepath.Join(config.DataDir, "joining")); err == nil {
+				t.Error("the directory is still joining")
+			}
+			n = clustertest.Join(t, config)
+			clustertest.AwaitMember(t, leader, "n3", true)
+			if err := leader.Remove(wait.Bounded(t), "n3"); err != nil {
+				t.Fatal(err)
+			}
+			clustertest.Stop(t, n)
+		})
+	}
+
+	// If the URL has no server, or one that is not a node, Start retries until its context ends and then reports the
+	// cause.
+	for url, mention := range map[string]string{
+		"http://user:secret@" + freeport.Address(t): "refused",
+		other.URL: "404",
+	} {
+		t.Run(mention, func(t *testing.T) {
+			log := &clustertest.Log{}
+			config := clustertest.JoinConfig(t, leader, "n4")
+			config.Join, config.Logger = url, slog.New(slog.NewTextHandler(log, &slog.HandlerOptions{Level: slog.LevelDebug}))
+			ctx, cancel := context.WithCancel(wait.Bounded(t))
+			defer cancel()
+			started := make(chan error, 1)
+			go func() { _, err := node.Start(ctx, config); started <- err }()
+			wait.Eventually(t, "it has asked twice", func() bool { return len(log.Lines("not admitted to the cluster yet")) >= 2 })
+			cancel()
+			err := wait.Within(t, "Start", func() error { return <-started })
+			errstest.OneLine(t, err, node.ErrJoin, mention, "is this its address")
+			if strings.Contains(err.Error(), "secret") {
+				t.Errorf("%v shows the password", err)
+			}
+		})
+	}
+}
+
+// TestJoinRejectsOtherClustersData: a directory that holds another cluster's data is rejected.
+func TestJoinRejectsOtherClustersData(t *testing.T) {
+	t.Parallel()
+	leader := clustertest.StartSeed(t)
+	clustertest.Put(t, leader, "k", "v")
+
+	config := clustertest.SingleWithHTTP(t)
+	config.ID, config.Raft = "n2", freeport.Address(t)
+	loner := clustertest.StartReady(t, config)
+	cluster := loner.Status().Cluster
+	clustertest.Put(t, loner, "k", "of another cluster")
+	clustertest.Stop(t, loner)
+	config.Join = leader.HTTPURL()
+	wantRejected(t, leader, func() error { _, err := node.Start(wait.Bounded(t), config); return err },
+		node.ErrOtherCluster, config.DataDir, cluster, leader.Status().Cluster, "new DataDir")
+	config.Join = ""
+	loner = clustertest.StartReady(t, config) // its data is unchanged
+	if e, err := loner.Get(wait.Bounded(t), "k"); err != nil || string(e.Value) != "of another cluster" {
+		t.Fatalf("get: %q, %v", e.Value, err)
+	}
+}
+
+// TestJoinRejectsUnlabeledForeignData: a directory holds another cluster's data without clearly recording that: a crash
+// lost its record of published events, it had started to join, or its cluster never had a leader to write an ID. In
+// each case the node is rejected, and neither cluster changes.
+func TestJoinRejectsUnlabeledForeignData(t *testing.T) {
+	t.Parallel()
+	leader := clustertest.StartSeed(t)
+	revision := clustertest.Put(t, leader, "k", "v")
+	foreign := func(t *testing.T) node.Config {
+		c := clustertest.SingleWithHTTP(t)
+		c.ID, c.Raft = "n2", freeport.Address(t)
+		n := clustertest.StartReady(t, c)
+		clustertest.Put(t, n, "k", "of another cluster")
+		clustertest.Stop(t, n)
+		return c
+	}
+	for _, c := range []struct {
+		name     string
+		prepare  func(t *testing.T) node.Config
+		mentions []string
+	}{
+		{"after a crash", func(t *testing.T) node.Config {
+			c := foreign(t)
+			if err := os.Remove(filepath.Join(c.DataDir, "announced")); err != nil {
+				t.Fatal(err)
+			}
+			return c
+		}, []string{leader.Status().Cluster, "new DataDir"}},
+		{"with a join begun", func(t *testing.T) node.Config {
+			c := foreign(t)
+			if err := os.WriteFile(filepath.Join(c.DataDir, "joining"), nil, 0o600); err != nil {
+				t.Fatal(err)
+			}
+			return c
+		}, []string{"n2", leader.Status().Cluster, "new data directory"}},
+		{"without a leader ever", func(t *testing.T) node.Config {
+			c := clustertest.SingleWithHTTP(t)
+			c.ID, c.Raft = "n2", freeport.Address(t)
+			c.Peers = map[string]string{"n2": c.Raft, "n8": freeport.Address(t)}
+			bootstrapOld(t, c)
+			clustertest.Stop(t, clustertest.Start(t, c))
+			c.Peers = nil
+			return c
+		}, []string{"an unnamed cluster", "n2 is not a member", "new DataDir"}},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			config := c.prepare(t)
+			before := clustertest.ReadImage(t, filepath.Join(config.DataDir, "snapshots"))
+			who, err := os.ReadFile(filepath.Join(config.DataDir, "identity"))
+			if err != nil {
+				t.Fatal(err)
+			}
+			joins := config
+			joins.Join = leader.HTTPURL()
+			wantRejected(t, leader, func() error {
+				n, err := node.Start(wait.Bounded(t), joins)
+				if err == nil {
+					clustertest.Stop(t, n)
+				}
+				return err
+			}, node.ErrOtherCluster, append(c.mentions, leader.HTTPURL())...)
+			before.WantUnchanged(t, filepath.Join(config.DataDir, "snapshots"), "")
+			if now, err := os.ReadFile(filepath.Join(config.DataDir, "identity")); err != nil || string(now) != string(who) {
+				t.Errorf("the identity is %s, %v; it was %s", now, err, who)
+			}
+			clustertest.WantValue(t, leader, "k", "v", revision)
+			if !strings.Contains(c.name, "leader") {
+				n := clustertest.StartReady(t, config)
+				if e, err := n.Get(wait.Bounded(t), "k"); err != nil || string(e.Value) != "of another cluster" {
+					t.Errorf("its own data: %q, %v", e.Value, err)
+				}
+				clustertest.Stop(t, n)
+			}
+		})
+	}
+}
+
+// TestInterruptedJoinDoesNotBootstrap: a node that started to join and is restarted without Join does not bootstrap its
+// own cluster.
+func TestInterruptedJoinDoesNotBootstrap(t *testing.T) {
+	t.Parallel()
+	config := clustertest.Single(t)
+	if err := os.WriteFile(filepath.Join(config.DataDir, "joining"), nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	_, err := node.Start(wait.Bounded(t), config)
+	errstest.OneLine(t, err, node.ErrDataDir, config.DataDir, "pass Join (--join) again")
+
+	// It has also stored the term of the leader, but crashed before it received an entry.
+	withRaftLog(t, config, func(_ *datadir.Dir, log *wal.WAL) error {
+		return log.SetUint64([]byte("CurrentTerm"), 2)
+	})
+	_, err = node.Start(wait.Bounded(t), config)
+	errstest.OneLine(t, err, node.ErrDataDir, config.DataDir, "pass Join (--join) again")
 }

@@ -1,8 +1,14 @@
 package members_test
 
 import (
+	"context"
 	"errors"
+	"fmt"
+	"log/slog"
 	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
 	"slices"
 	"strings"
 	"testing"
@@ -10,9 +16,12 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/watchcast/watchcast/internal/testing/longtest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
+	"github.com/watchcast/watchcast/node/internal/errs/errstest"
 )
 
 // wantUnavailable checks that a node rejects an HTTP request with 503 and the reason. It must not first wait 10 s for a leader,
@@ -21,15 +30,16 @@ func wantUnavailable(t *testing.T, n *node.Node, method, path, reason string) {
 	t.Helper()
 	wait.Faster(t, method+" "+path, 5*time.Second, func() time.Duration {
 		began := time.Now()
-		if resp, body := clustertest.Fetch(t, method, n.HTTPURL()+path); resp.StatusCode != http.StatusServiceUnavailable || !strings.Contains(body, reason) {
+		resp, body := clustertest.Fetch(t, method, n.HTTPURL()+path)
+		if resp.StatusCode != http.StatusServiceUnavailable || !strings.Contains(body, reason) {
 			t.Errorf("%s %s: %s %s; want 503 and %q", method, path, resp.Status, body, reason)
 		}
 		return time.Since(began)
 	})
 }
 
-// wantRemoved waits until a node reports that it was removed. Then it is not ready, and refuses writes
-// and linearizable reads at once.
+// wantRemoved waits until a node reports that it was removed. It must then be unready, and reject writes and
+// linearizable reads immediately.
 func wantRemoved(t *testing.T, n *node.Node, key string) {
 	t.Helper()
 	wait.Eventually(t, n.ID()+" knows that it was removed", func() bool { return clustertest.Inside(n).Members.Removed.Load() })
@@ -61,8 +71,8 @@ func wantData(t *testing.T, n *node.Node, key string) {
 	}
 }
 
-// TestRemoveFollower: a removed follower notices it, and does not disturb the others, also after a
-// restart. With an empty directory it can join again.
+// TestRemoveFollower: a removed follower detects its removal and does not disrupt the others, even after a restart. It
+// can rejoin with an empty directory.
 func TestRemoveFollower(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3, clustertest.WithHTTP)
@@ -95,8 +105,8 @@ func TestRemoveFollower(t *testing.T) {
 	clustertest.AwaitMember(t, leader, gone.ID(), true)
 }
 
-// TestRemoveLeader: a leader that is removed hands leadership over first. There is no election timeout,
-// and no write is lost.
+// TestRemoveLeader: a leader transfers leadership before it is removed, so there is no election timeout and no write is
+// lost.
 func TestRemoveLeader(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
@@ -131,7 +141,7 @@ func TestRemoveLeader(t *testing.T) {
 	}
 }
 
-// TestDemoteLeader: a leader that is demoted hands leadership over, and becomes a non-voter.
+// TestDemoteLeader: a demoted leader transfers leadership and becomes a non-voter.
 func TestDemoteLeader(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3)
@@ -169,8 +179,8 @@ func TestLeaveFromFollower(t *testing.T) {
 	}
 }
 
-// TestLeaveAfterALostAnswer: the leader has removed the node, which does not know that. When it asks again, it has left.
-func TestLeaveAfterALostAnswer(t *testing.T) {
+// TestLeaveAfterLostResponse: the leader has removed the node without its knowledge. Its next Leave succeeds.
+func TestLeaveAfterLostResponse(t *testing.T) {
 	t.Parallel()
 	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3))
 	if err := leader.Remove(wait.Bounded(t), others[0].ID()); err != nil {
@@ -184,9 +194,9 @@ func TestLeaveAfterALostAnswer(t *testing.T) {
 	}
 }
 
-// TestRemovedWhileAway: a node is removed while it is stopped or disconnected. Afterwards it asks the
-// others, and shuts its Raft down. Until then it causes no election.
-func TestRemovedWhileAway(t *testing.T) {
+// TestRemovedWhileOffline: a node is removed while it is stopped or partitioned. When it returns, it queries the others
+// and shuts Raft down, without causing an election.
+func TestRemovedWhileOffline(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3, clustertest.WithHTTP)
 	leader, others := clustertest.Split(t, nodes)
@@ -212,10 +222,10 @@ func TestRemovedWhileAway(t *testing.T) {
 	clustertest.Put(t, leader, "k", "goes on")
 }
 
-// TestRefoundedDoesNotRemove: at the address and id of a member there is now a node of another cluster,
-// which was founded again with an empty directory. That does not count as a removal. The node continues
-// when the rest of its own cluster is back.
-func TestRefoundedDoesNotRemove(t *testing.T) {
+// TestOtherClusterAtMemberAddressIsNotARemoval: a member's address and ID now belong to a new cluster, bootstrapped
+// from an empty directory. The node does not mistake that for its own removal, and resumes when the rest of its cluster
+// returns.
+func TestOtherClusterAtMemberAddressIsNotARemoval(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3)
 	revision := clustertest.Put(t, clustertest.AwaitLeader(t, nodes), "k", "v")
@@ -239,9 +249,9 @@ func TestRefoundedDoesNotRemove(t *testing.T) {
 	}
 }
 
-// TestRemovedByItsOwnLog: a node that finds its removal in its own log need not ask others. Its Raft
+// TestNodeFindsRemovalInItsOwnLog: a node that finds its removal in its own log need not ask others. Its Raft
 // keeps running, and if the removal is replaced in the log, the node is a member again.
-func TestRemovedByItsOwnLog(t *testing.T) {
+func TestNodeFindsRemovalInItsOwnLog(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3)
 	leader, others := clustertest.Split(t, nodes)
@@ -255,9 +265,9 @@ func TestRemovedByItsOwnLog(t *testing.T) {
 	clustertest.Put(t, clustertest.AwaitLeader(t, others), "k", "goes on")
 }
 
-// TestRemovedStays: once the leader has reported the removal, the node's own log cannot revoke it, even
+// TestCommittedRemovalIsFinal: once the leader has reported the removal, the node's own log cannot revoke it, even
 // while Raft is still shutting down.
-func TestRemovedStays(t *testing.T) {
+func TestCommittedRemovalIsFinal(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.Single(t))
 	clustertest.Inside(n).Consensus.Inflight.Enter()
@@ -278,9 +288,10 @@ func TestRemovedStays(t *testing.T) {
 func TestAddVoter(t *testing.T) {
 	t.Parallel()
 	var leader, n *node.Node
-	// On a busy machine the log entry of its removal may not reach the node. Then the node asks the leader,
-	// and ends its Raft, so that it cannot be added without a restart.
-	for n == nil || slices.ContainsFunc(clustertest.Inside(n).Consensus.Configuration(), func(s raft.Server) bool { return s.ID == clustertest.RaftID(n) }) {
+	// On a busy host, the removal's log entry may not reach the node. It then queries the leader and shuts Raft down,
+	// so it cannot be added without a restart.
+	isSelf := func(s raft.Server) bool { return s.ID == clustertest.RaftID(n) }
+	for n == nil || slices.ContainsFunc(clustertest.Inside(n).Consensus.Configuration(), isSelf) {
 		var others []*node.Node
 		leader, others = clustertest.Split(t, clustertest.StartCluster(t, 3, clustertest.WithHTTP))
 		n = others[0]
@@ -307,5 +318,170 @@ func TestAddVoter(t *testing.T) {
 	revision := clustertest.Put(t, leader, "k", "after")
 	if _, err := n.Get(wait.Bounded(t), "k", node.Stale(revision)); err != nil {
 		t.Fatal(err)
+	}
+}
+
+// TestWipedVoterStaysOut: a voter whose data directory was wiped tries to rejoin. It is rejected every time, responds
+// to no heartbeats and receives no log entries. It can join once it has been removed.
+func TestWipedVoterStaysOut(t *testing.T) {
+	t.Parallel()
+	log := &clustertest.Log{}
+	nodes := clustertest.StartCluster(t, 3, clustertest.WithHTTP, func(c *node.Config) {
+		c.Logger = slog.New(slog.NewTextHandler(log, nil))
+	})
+	leader, others := clustertest.Split(t, nodes)
+	emptied := others[0]
+	clustertest.Put(t, leader, "k", "v")
+	clustertest.Stop(t, emptied)
+	silent := func() int { return len(log.Lines("no valid handshake from")) }
+	before := silent()
+
+	through, err := url.Parse(leader.HTTPURL())
+	if err != nil {
+		t.Fatal(err)
+	}
+	forward, open := httputil.NewSingleHostReverseProxy(through), make(chan struct{})
+	slow := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		<-open
+		forward.ServeHTTP(w, r)
+	}))
+	t.Cleanup(slow.Close)
+	config := clustertest.ConfigOf(emptied)
+	config.DataDir, config.Peers = t.TempDir(), nil
+	joins := func(through string) <-chan error {
+		config.Join = through
+		config, result := config, make(chan error, 1)
+		go func() {
+			n, err := node.Start(wait.Bounded(t), config)
+			if err == nil {
+				err = n.Close()
+			}
+			result <- err
+		}()
+		return result
+	}
+	refused := func(result <-chan error) {
+		t.Helper()
+		err := wait.Within(t, "the join", func() error { return <-result })
+		errstest.OneLine(t, err, node.ErrDuplicateMember, emptied.ID(), "voter", "remove it first")
+	}
+
+	heartbeats := clustertest.Inside(leader).Consensus.Heartbeats
+	heartbeats.Mu.Lock()
+	stopped := heartbeats.Begun
+	heartbeats.Mu.Unlock()
+	first := joins(slow.URL)
+	wait.Eventually(t, "the leader has tried to reach it", func() bool {
+		k, ok := heartbeats.Of(clustertest.RaftID(emptied), clustertest.Inside(leader).Consensus.Raft.CurrentTerm())
+		heard := ok && k.Begun > stopped && k.LastIndex > 0
+		if heard {
+			t.Error("it has taken of the log")
+		}
+		return heard || silent() > before
+	})
+	close(open)
+	refused(first)
+	refused(joins(leader.HTTPURL()))
+	if err := leader.Remove(wait.Bounded(t), emptied.ID()); err != nil {
+		t.Fatal(err)
+	}
+	n := clustertest.Join(t, config)
+	clustertest.AwaitMember(t, leader, emptied.ID(), true)
+	clustertest.WaitReady(t, n)
+}
+
+// TestReplacedNodeIgnoresOldConfigurations: a node that lost its disk was removed, and rejoins under the same ID. While
+// it catches up, it sees itself as a voter in an old configuration and then sees its old removal. It must not act on
+// either.
+func TestReplacedNodeIgnoresOldConfigurations(t *testing.T) {
+	t.Parallel()
+	var cases longtest.Subtests
+	defer cases.Wait()
+	for _, nonvoter := range []bool{false, true} {
+		cases.Run(t, fmt.Sprintf("nonvoter=%v", nonvoter), func(t *testing.T) {
+			nodes, links := clustertest.StartLinked(t, 3, clustertest.InMemory)
+			leader, others := clustertest.Split(t, nodes)
+			lost := others[0]
+			fill := func() { // more entries than fit in one request
+				for i := range 300 {
+					clustertest.Put(t, leader, fmt.Sprint(i), strings.Repeat("x", 1000))
+				}
+			}
+			fill()
+			clustertest.Stop(t, lost)
+			if err := leader.Remove(wait.Bounded(t), lost.ID()); err != nil {
+				t.Fatal(err)
+			}
+			fill()
+			log := &clustertest.Log{}
+			config := clustertest.ConfigOf(lost)
+			config.Peers, config.Join, config.RaftAdvertise, config.Nonvoter = nil, leader.HTTPURL(), links[lost.ID()].Addr(), nonvoter
+			config.Logger = slog.New(slog.NewTextHandler(log, nil))
+			links[lost.ID()].Slow(400_000, 0) // the node keeps the old configuration for a while between requests
+			n := clustertest.Join(t, config)
+			wait.Eventually(t, "the join is over", func() bool { return !clustertest.Inside(n).Members.Joining.Load() })
+			clustertest.AwaitMember(t, leader, n.ID(), !nonvoter)
+			clustertest.AwaitMember(t, n, n.ID(), !nonvoter)
+			if said := log.Lines("removed"); len(said) > 0 {
+				t.Errorf("the node says %q", said)
+			}
+		})
+	}
+}
+
+// TestNodesOfAbandonedClusterStop: the quorum is permanently lost, and the remaining node bootstraps a new cluster.
+// When the lost nodes return with their old data, they shut down without accepting a write.
+func TestNodesOfAbandonedClusterStop(t *testing.T) {
+	t.Parallel()
+	old := clustertest.StartCluster(t, 3)
+	leader, _ := clustertest.Split(t, old)
+	clustertest.Put(t, leader, "k", "v")
+	for _, n := range old {
+		clustertest.Stop(t, n)
+	}
+	hasty := func(c *node.Config) { c.ElectionTimeout = 500 * time.Millisecond }
+	c := clustertest.ConfigOf(old[0])
+	hasty(&c)
+	c.DataDir, c.Peers = t.TempDir(), map[string]string{c.ID: c.Raft}
+	replacement := clustertest.StartReady(t, c)
+	beacons, err := clustertest.Connect(t, replacement.NATSURL()).SubscribeSync(c.Subjects.Beacon())
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, back := range [][]*node.Node{old[1:2], old[1:]} { // first one node, then both
+		var nodes []*node.Node
+		for _, n := range back {
+			// A Listen of 0 selects the default.
+			nodes = append(nodes, clustertest.Restart(t, n, hasty, func(c *node.Config) { clustertest.Tuning(c).Listen = 0 }))
+		}
+		wait.Eventually(t, "the lost nodes stop themselves", func() bool {
+			for _, n := range nodes {
+				ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
+				if _, err := n.Put(ctx, "k", nil); err == nil {
+					t.Fatalf("%s has taken a write", n.ID())
+				}
+				cancel()
+			}
+			return !slices.ContainsFunc(nodes, func(n *node.Node) bool { return !errors.Is(n.Err(), node.ErrOtherCluster) })
+		})
+		for _, n := range nodes {
+			clustertest.Stop(t, n)
+		}
+	}
+	// Anyone can publish to a NATS server without users, so a beacon without a cluster ID must not stop a node.
+	if err := clustertest.Inside(replacement).Consensus.Auth.LeftFor(""); err != nil {
+		t.Error(err)
+	}
+	clustertest.Put(t, replacement, "k", "v")
+	for waiting := true; waiting; {
+		m, err := beacons.NextMsgWithContext(wait.Bounded(t))
+		if err != nil {
+			t.Fatal(err)
+		}
+		b, err := protocol.DecodeBeacon(m)
+		if err != nil || b.Cluster != replacement.Status().Cluster {
+			t.Fatalf("there was a beacon of %s: %+v, %v", b.Node, b, err)
+		}
+		waiting = b.Published < replacement.Revision()
 	}
 }

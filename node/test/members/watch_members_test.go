@@ -35,8 +35,8 @@ func follow(t *testing.T, n *node.Node) (until func(what string, ok func(node.Me
 	}
 }
 
-// TestWatchMembers: watchers on the leader and on a follower receive the members, the leader and the format of the log at
-// once, and again after every lasting change.
+// TestWatchMembers: watchers on the leader and on a follower receive the members, the leader and the log format
+// immediately, and again after every lasting change.
 func TestWatchMembers(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3, clustertest.FirstFormat, clustertest.WithHTTP)
@@ -163,9 +163,8 @@ func TestMemberWithoutAddress(t *testing.T) {
 	}
 }
 
-// TestMembers: on the leader, Members has the last contact to the other nodes; on followers it does
-// not.
-func TestMembers(t *testing.T) {
+// TestOnlyLeaderReportsContacts: Members includes the last contact with each other node only on the leader.
+func TestOnlyLeaderReportsContacts(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3)
 	leader, others := clustertest.Split(t, nodes)
@@ -178,7 +177,8 @@ func TestMembers(t *testing.T) {
 				}
 				continue
 			}
-			if m.Leader || !m.Voter || m.Contact == nil || m.Contact.LastIndex < leader.Revision() || m.Contact.AgoMS > (2*time.Second).Milliseconds() {
+			if m.Leader || !m.Voter || m.Contact == nil || m.Contact.LastIndex < leader.Revision() ||
+				m.Contact.AgoMS > (2*time.Second).Milliseconds() {
 				return false
 			}
 		}

@@ -55,9 +55,9 @@ func TestLogIsBounded(t *testing.T) {
 	published.NoResets()
 }
 
-// TestDroppedEntriesAreGone: entries that were compacted are not sent to a follower, even if a file of
+// TestCompactedEntriesAreNotReturned: entries that were compacted are not sent to a follower, even if a file of
 // the log still has them.
-func TestDroppedEntriesAreGone(t *testing.T) {
+func TestCompactedEntriesAreNotReturned(t *testing.T) {
 	t.Parallel()
 	clustertest.OnDiskAndInMemory(t, func(t *testing.T, adjust func(*node.Config)) {
 		config := clustertest.Single(t)
@@ -82,8 +82,8 @@ func TestDroppedEntriesAreGone(t *testing.T) {
 	})
 }
 
-// snapshotBegun waits until a node starts a snapshot, and returns a channel for its result.
-func snapshotBegun(t *testing.T, n *node.Node) (ended <-chan error) {
+// startSnapshot waits until a node starts a snapshot, and returns a channel for its result.
+func startSnapshot(t *testing.T, n *node.Node) (ended <-chan error) {
 	t.Helper()
 	result := make(chan error, 1)
 	go func() { result <- clustertest.Inside(n).Consensus.Raft.Snapshot().Error() }()
@@ -94,9 +94,9 @@ func snapshotBegun(t *testing.T, n *node.Node) (ended <-chan error) {
 	return result
 }
 
-// TestSnapshotWaitsForTheRecord: a snapshot waits some time for the record of published events. If the
+// TestSnapshotWaitsForPublishedRecord: a snapshot waits some time for the record of published events. If the
 // node closes before that, the log keeps the entries.
-func TestSnapshotWaitsForTheRecord(t *testing.T) {
+func TestSnapshotWaitsForPublishedRecord(t *testing.T) {
 	t.Parallel()
 	var cases longtest.Subtests // each Close waits 4 s for events that cannot be published
 	defer cases.Wait()
@@ -106,7 +106,7 @@ func TestSnapshotWaitsForTheRecord(t *testing.T) {
 		n := clustertest.StartReady(t, config)
 		clustertest.Inside(n).Broker.Close() // stops publishing
 		last := clustertest.Put(t, n, "k", "v")
-		ended := snapshotBegun(t, n)
+		ended := startSnapshot(t, n)
 		n.Close() // returns an error about unpublished events
 		if err := wait.Within(t, "the snapshot", func() error { return <-ended }); err == nil {
 			t.Error("a snapshot is whole though what it has was not announced")
@@ -129,9 +129,9 @@ func TestSnapshotWaitsForTheRecord(t *testing.T) {
 	})
 }
 
-// TestSnapshotIsGivenUp: when the node closes, a running snapshot is cancelled, whatever its size and
+// TestCloseCancelsSnapshot: when the node closes, a running snapshot is cancelled, whatever its size and
 // whether or not its events were published.
-func TestSnapshotIsGivenUp(t *testing.T) {
+func TestCloseCancelsSnapshot(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.Single(t))
 	var last uint64
@@ -147,7 +147,8 @@ func TestSnapshotIsGivenUp(t *testing.T) {
 		}
 		return over()
 	}
-	if err := clustertest.Inside(n).Consensus.Raft.Snapshot().Error(); err == nil || !strings.Contains(err.Error(), node.ErrClosed.Error()) {
+	if err := clustertest.Inside(n).Consensus.Raft.Snapshot().Error(); err == nil ||
+		!strings.Contains(err.Error(), node.ErrClosed.Error()) {
 		t.Errorf("error is %v; want that the node closes", err)
 	}
 	if files, err := os.ReadDir(clustertest.Inside(n).Dir.Snapshots()); err != nil || len(files) > 0 {
@@ -158,9 +159,9 @@ func TestSnapshotIsGivenUp(t *testing.T) {
 	}
 }
 
-// TestRestoreBesideSnapshot: a backup is restored while a snapshot waits for the record. The leader can
+// TestRestoreDuringSnapshot: a backup is restored while a snapshot waits for the record. The leader can
 // send the restored state to a node that was stopped.
-func TestRestoreBesideSnapshot(t *testing.T) {
+func TestRestoreDuringSnapshot(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3, func(c *node.Config) { clustertest.Tuning(c).RecordTimeout = time.Hour })
 	leader, others := clustertest.Split(t, nodes)
@@ -173,7 +174,7 @@ func TestRestoreBesideSnapshot(t *testing.T) {
 	}
 	clustertest.Inside(leader).Broker.Publisher.Close() // stops publishing
 	clustertest.Put(t, leader, "not.announced", "x")
-	ended := snapshotBegun(t, leader)
+	ended := startSnapshot(t, leader)
 	clustertest.RestoreInto(t, leader, backup)
 	if err := wait.Within(t, "the snapshot", func() error { return <-ended }); err == nil {
 		t.Error("a snapshot of what was there before the restore is whole")

@@ -23,8 +23,8 @@ const (
 	corruptRounds = 5
 )
 
-// founded returns the directory of a node after a clean stop, and the revision of each key.
-func founded(t *testing.T, more func(*node.Node)) (clustertest.Image, [corruptKeys]uint64) {
+// populatedImage returns a cleanly stopped node's directory, and the revision of each key.
+func populatedImage(t *testing.T, more func(*node.Node)) (clustertest.Image, [corruptKeys]uint64) {
 	t.Helper()
 	config := clustertest.Single(t)
 	n := clustertest.StartReady(t, config)
@@ -44,11 +44,11 @@ func wantAll(t *testing.T, n *node.Node, revisions [corruptKeys]uint64) {
 	}
 }
 
-// TestCorruptLog: a node whose log has lost entries reports the damage. It changes nothing, so that the
-// log can still be repaired.
+// TestCorruptLog: a node whose log has lost entries reports the corruption. It changes nothing, so that the log can
+// still be repaired.
 func TestCorruptLog(t *testing.T) {
 	t.Parallel()
-	whole, revisions := founded(t, func(*node.Node) {})
+	whole, revisions := populatedImage(t, func(*node.Node) {})
 	cut := func(name string, size int) func(clustertest.Image) {
 		return func(files clustertest.Image) { files[name] = files[name][:size] }
 	}
@@ -101,7 +101,7 @@ func TestCorruptLog(t *testing.T) {
 // acknowledged.
 func TestTornWrite(t *testing.T) {
 	t.Parallel()
-	whole, revisions := founded(t, func(*node.Node) {})
+	whole, revisions := populatedImage(t, func(*node.Node) {})
 	for _, c := range []struct {
 		name   string
 		damage func(clustertest.Image)
@@ -128,11 +128,11 @@ func TestTornWrite(t *testing.T) {
 	}
 }
 
-// TestFlippedByte changes single bytes anywhere in the log. Entries have no checksums, so a changed
-// value may go unnoticed. But the node never panics: it either runs or reports the damage.
+// TestFlippedByte changes single bytes anywhere in the log. Entries have no checksums, so a changed value may go
+// unnoticed. But the node never panics: it either runs or reports the corruption.
 func TestFlippedByte(t *testing.T) {
 	t.Parallel()
-	whole, _ := founded(t, func(*node.Node) {})
+	whole, _ := populatedImage(t, func(*node.Node) {})
 	steps := longtest.Pick(10, 40)
 	for at := 3; at < len(whole[clustertest.SegmentFile]); at += len(whole[clustertest.SegmentFile]) / steps {
 		t.Run(fmt.Sprint(at), func(t *testing.T) {
@@ -157,10 +157,10 @@ func TestFlippedByte(t *testing.T) {
 	}
 }
 
-// TestCorruptSnapshot damages snapshots of a node whose log starts after them.
+// TestCorruptSnapshot corrupts snapshots of a node whose log starts after them.
 func TestCorruptSnapshot(t *testing.T) {
 	t.Parallel()
-	whole, revisions := founded(t, func(n *node.Node) {
+	whole, revisions := populatedImage(t, func(n *node.Node) {
 		clustertest.KeepNoLog(t, n)
 		clustertest.TakeSnapshot(t, n)
 	})

@@ -110,15 +110,17 @@ func twoSnapshots(t *testing.T, n *node.Node) (last uint64) {
 	return last
 }
 
-// TestDamagedSnapshotOfALeader: the leader's newest snapshot is damaged, and a follower needs one. The
+// TestLeaderReplacesCorruptSnapshot: the leader's newest snapshot is corrupt, and a follower needs one. The
 // leader logs it once and takes a new snapshot, and the follower catches up.
-func TestDamagedSnapshotOfALeader(t *testing.T) {
+func TestLeaderReplacesCorruptSnapshot(t *testing.T) {
 	t.Parallel()
 	for _, d := range longtest.Some(2, damages) {
 		t.Run(d.name, func(t *testing.T) {
 			t.Parallel()
 			log := &clustertest.Log{}
-			nodes := clustertest.StartCluster(t, 3, clustertest.NoWaitForRecord, func(c *node.Config) { c.Logger = slog.New(slog.NewTextHandler(log, nil)) })
+			nodes := clustertest.StartCluster(t, 3, clustertest.NoWaitForRecord, func(c *node.Config) {
+				c.Logger = slog.New(slog.NewTextHandler(log, nil))
+			})
 			leader, others := clustertest.Split(t, nodes)
 			down := others[0]
 			clustertest.Stop(t, down)
@@ -143,12 +145,14 @@ func TestDamagedSnapshotOfALeader(t *testing.T) {
 	}
 }
 
-// TestDamagedSnapshotIsTriedAgain: for some time the disk also accepts no new snapshot. The leader
-// keeps trying. Meanwhile it is ready and can make backups.
-func TestDamagedSnapshotIsTriedAgain(t *testing.T) {
+// TestSnapshotReplacementIsRetried: for a while, the disk also fails to store a new snapshot. The leader keeps
+// retrying, stays ready, and can take backups.
+func TestSnapshotReplacementIsRetried(t *testing.T) {
 	t.Parallel()
 	log := &clustertest.Log{}
-	nodes := clustertest.StartCluster(t, 3, clustertest.WithHTTP, func(c *node.Config) { c.Logger = slog.New(slog.NewTextHandler(log, nil)) })
+	nodes := clustertest.StartCluster(t, 3, clustertest.WithHTTP, func(c *node.Config) {
+		c.Logger = slog.New(slog.NewTextHandler(log, nil))
+	})
 	leader, others := clustertest.Split(t, nodes)
 	down := others[0]
 	clustertest.Stop(t, down)
@@ -178,7 +182,8 @@ func TestDamagedSnapshotIsTriedAgain(t *testing.T) {
 	if got := leader.Status().Log.Damaged; got != 1 {
 		t.Errorf("%d damaged snapshots are counted; want 1", got)
 	}
-	if err := errors.Join(os.Remove(dir), os.Rename(dir+".away", dir), flip(filepath.Join(newestDir(t, leader), raftstore.StateFile))); err != nil {
+	if err := errors.Join(os.Remove(dir), os.Rename(dir+".away", dir),
+		flip(filepath.Join(newestDir(t, leader), raftstore.StateFile))); err != nil {
 		t.Fatal(err)
 	}
 	wait.Eventually(t, "the node that was away has caught up", func() bool { return again.Revision() >= last })
@@ -187,9 +192,8 @@ func TestDamagedSnapshotIsTriedAgain(t *testing.T) {
 	}
 }
 
-// TestDamagedSnapshotsArePaced: on a disk that damages every snapshot, the node does not write them
-// without a pause.
-func TestDamagedSnapshotsArePaced(t *testing.T) {
+// TestSnapshotReplacementIsRateLimited: on a disk that corrupts every snapshot, the node pauses between replacements.
+func TestSnapshotReplacementIsRateLimited(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Single(t)
 	clustertest.Tuning(&c).ReplacePeriod = 2 * time.Second
@@ -202,7 +206,8 @@ func TestDamagedSnapshotsArePaced(t *testing.T) {
 		if err := flip(filepath.Join(dir, raftstore.StateFile)); err != nil {
 			t.Fatal(err)
 		}
-		if _, _, err := clustertest.Inside(n).Consensus.Store.Snapshots().Open(filepath.Base(dir)); !errors.Is(err, raftstore.ErrCorruptSnapshot) {
+		_, _, err := clustertest.Inside(n).Consensus.Store.Snapshots().Open(filepath.Base(dir))
+		if !errors.Is(err, raftstore.ErrCorruptSnapshot) {
 			t.Fatalf("error is %v; want that it is damaged", err)
 		}
 		wait.Eventually(t, "another one takes its place", func() bool { return newestDir(t, n) != dir })
@@ -215,9 +220,8 @@ func TestDamagedSnapshotsArePaced(t *testing.T) {
 	}
 }
 
-// TestStartFromOlderSnapshot: the newest snapshot is damaged, but the log reaches back to the previous
-// one. The node starts with everything that was acknowledged, logs the damage, and takes a new
-// snapshot.
+// TestStartFromOlderSnapshot: the newest snapshot is corrupt, but the log reaches back to the previous one. The node
+// starts with everything that was acknowledged, logs the corruption, and takes a new snapshot.
 func TestStartFromOlderSnapshot(t *testing.T) {
 	t.Parallel()
 	for _, d := range longtest.Some(3, append([]damage{{"another state", garble}}, damages...)) {
@@ -261,10 +265,10 @@ func TestStartFromOlderSnapshot(t *testing.T) {
 	}
 }
 
-// TestNoStartBehindAGap: the newest snapshot is damaged, and the log does not reach back to the
+// TestStartFailsWithGapAfterSnapshot: the newest snapshot is corrupt, and the log does not reach back to the
 // previous one. The node does not start with less than it has acknowledged, even if no log entry is
 // left that shows the gap.
-func TestNoStartBehindAGap(t *testing.T) {
+func TestStartFailsWithGapAfterSnapshot(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		name string
@@ -322,9 +326,9 @@ func dropLog(t *testing.T, config node.Config, first, last uint64) {
 	}
 }
 
-// TestSnapshotDamagedOnTheWay: a node refuses a snapshot that was damaged on the network, keeps no file
-// of it, and restarts with its old state.
-func TestSnapshotDamagedOnTheWay(t *testing.T) {
+// TestSnapshotCorruptedInTransitIsRejected: a node rejects a snapshot that was corrupted in transit, keeps none of its
+// files, and restarts with its old state.
+func TestSnapshotCorruptedInTransitIsRejected(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3)
 	leader, others := clustertest.Split(t, nodes)

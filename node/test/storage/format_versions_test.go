@@ -23,8 +23,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/raftstore"
 )
 
-// TestNewFormatWithADeadNode: the first renewal needs a format of the log that all members know. A dead node has told that it
-// does.
+// TestNewFormatWithADeadNode: the first renewal needs a log format that all members support. It succeeds while a node
+// is down, because that node reported its support earlier.
 func TestNewFormatWithADeadNode(t *testing.T) {
 	t.Parallel()
 	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3, clustertest.FirstFormat))
@@ -35,8 +35,8 @@ func TestNewFormatWithADeadNode(t *testing.T) {
 	}
 }
 
-// TestFormatAfterRestore: a restore does not take the cluster back to the format of an older backup, with which an older node
-// could join. A later format than the cluster's needs members that know it.
+// TestFormatAfterRestore: restoring an older backup does not lower the cluster's format, which would let an older node
+// join. A backup in a newer format requires that all members support it.
 func TestFormatAfterRestore(t *testing.T) {
 	t.Parallel()
 	config := clustertest.SingleInMemory(t)
@@ -84,8 +84,8 @@ func withSum(t *testing.T, path string, state []byte) []byte {
 	return state
 }
 
-// TestNewerData: data of a newer version are reported as such, with both formats, and not as damaged.
-// They are not changed.
+// TestNewerData: data from a newer release is reported as such, with both formats, instead of as corrupt. It is left
+// unchanged.
 func TestNewerData(t *testing.T) {
 	t.Parallel()
 	config := clustertest.Single(t)
@@ -132,7 +132,8 @@ func TestNewerData(t *testing.T) {
 			if err == nil {
 				clustertest.Stop(t, again)
 			}
-			if !errors.Is(err, node.ErrNewer) || !errors.Is(err, node.ErrCorrupt) || !strings.Contains(err.Error(), c.says) || strings.Contains(err.Error(), "corrupt") {
+			if !errors.Is(err, node.ErrNewer) || !errors.Is(err, node.ErrCorrupt) ||
+				!strings.Contains(err.Error(), c.says) || strings.Contains(err.Error(), "corrupt") {
 				t.Errorf("%v; want %q", err, c.says)
 			}
 			for file, was := range clustertest.DirState(t, clustertest.Inside(n).Dir.Raft()) {

@@ -28,8 +28,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/raftstore"
 )
 
-// wantFree waits until so many bytes are free. A process that another test starts inherits the open
-// files of this one until it runs its own program. Until then the space of removed files is not free.
+// wantFree waits until this many bytes are free. A process forked by another test inherits this one's open files until
+// it calls exec, which delays freeing the space of removed files.
 func wantFree(t *testing.T, disk *smalldisk.Disk, bytes int64) {
 	t.Helper()
 	wait.Eventually(t, fmt.Sprint(bytes, " bytes are free"), func() bool { return disk.Free() >= bytes })
@@ -72,10 +72,10 @@ func TestSnapshotOnFullDisk(t *testing.T) {
 	}
 }
 
-// TestSnapshotsEnd: if only the last part of a snapshot does not fit, its space is free again at once.
-// If a snapshot cannot be started, others stay. If a finished snapshot has its final name, a later
-// error does not remove it.
-func TestSnapshotsEnd(t *testing.T) {
+// TestFailedSnapshotCleanup: if only the last part of a snapshot does not fit, its space is freed immediately. A
+// snapshot that cannot be started leaves the others alone. Once a snapshot has its final name, a later error does not
+// remove it.
+func TestFailedSnapshotCleanup(t *testing.T) {
 	t.Parallel()
 	disk := smalldisk.New(t, 8*clustertest.MiB)
 	store, err := raftstore.OpenSnapshots(&datadir.Dir{Path: disk.Dir}, hclog.NewNullLogger())
@@ -100,7 +100,7 @@ func TestSnapshotsEnd(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		write(sink, 2*clustertest.MiB) // written at once
+		write(sink, 2*clustertest.MiB) // written immediately
 		disk.Fill(0)
 		write(sink, 1) // written only when the sink is closed
 		if other, err := begin(10); !errors.Is(err, syscall.ENOSPC) {
@@ -126,7 +126,7 @@ func TestSnapshotsEnd(t *testing.T) {
 		}
 		write(sink, 2*clustertest.MiB)
 		raftsOwn := &sink.(*raftstore.SnapshotSink).SnapshotSink
-		*raftsOwn = complaining{*raftsOwn, complains}
+		*raftsOwn = failingSink{*raftsOwn, complains}
 		if err := sink.Close(); !errors.Is(err, complains) {
 			t.Errorf("Close: %v; want %v", err, complains)
 		}
@@ -138,17 +138,16 @@ func TestSnapshotsEnd(t *testing.T) {
 	}
 }
 
-// complaining is a snapshot store that fails after its last step, as Raft's does if it cannot remove
-// older snapshots.
-type complaining struct {
+// failingSink fails after its last step, as Raft's sink does if it cannot remove older snapshots.
+type failingSink struct {
 	raft.SnapshotSink
 	err error
 }
 
-func (c complaining) Close() error { return errors.Join(c.SnapshotSink.Close(), c.err) }
+func (c failingSink) Close() error { return errors.Join(c.SnapshotSink.Close(), c.err) }
 
-// TestRestoreOnFullDisk: a backup that does not fit is refused. Nothing is changed, no file is left,
-// and the node continues.
+// TestRestoreOnFullDisk: a backup that does not fit is rejected. Nothing is changed, no file is left, and the node
+// continues.
 func TestRestoreOnFullDisk(t *testing.T) {
 	t.Parallel()
 	c, disk := clustertest.OnSmallDisk(t)
@@ -175,9 +174,9 @@ func TestRestoreOnFullDisk(t *testing.T) {
 	clustertest.RestoreInto(t, n, backup)
 }
 
-// TestLogOfRestoreOnFullDisk: a backup fits, but not the first segment of the new log. The node stops
-// by itself and reports it. With free space it has the state of the backup.
-func TestLogOfRestoreOnFullDisk(t *testing.T) {
+// TestNoRoomForLogAfterRestore: a backup fits, but the first segment of the new log does not. The node shuts down and
+// reports why. Once space is freed, it starts with the backup's state.
+func TestNoRoomForLogAfterRestore(t *testing.T) {
 	t.Parallel()
 	c, disk := clustertest.OnSmallDisk(t)
 	n := clustertest.StartReady(t, c)

@@ -3,6 +3,8 @@ package storage_test
 import (
 	"bytes"
 	"io"
+	"os"
+	"path/filepath"
 	"testing"
 	"time"
 
@@ -52,7 +54,8 @@ func TestLateSnapshot(t *testing.T) {
 func sendSnapshot(t *testing.T, leader, to *node.Node) {
 	t.Helper()
 	meta, data := clustertest.NewestSnapshot(t, leader)
-	if answer, err := clustertest.Impersonate(t, leader).Install(to, clustertest.Inside(leader).Consensus.Raft.CurrentTerm(), meta, data); err != nil || !answer.Success {
+	term := clustertest.Inside(leader).Consensus.Raft.CurrentTerm()
+	if answer, err := clustertest.Impersonate(t, leader).Install(to, term, meta, data); err != nil || !answer.Success {
 		t.Fatalf("%+v, %v", answer, err)
 	}
 }
@@ -89,11 +92,13 @@ func TestSnapshotSentTwice(t *testing.T) {
 	}
 }
 
-// TestLeaderGoesWithinSnapshot: a leader stalls while it sends a snapshot. The node that receives it
-// does not wait, and takes part in the next election.
-func TestLeaderGoesWithinSnapshot(t *testing.T) {
+// TestLeaderStallsDuringSnapshot: a leader stalls while it sends a snapshot. The node that receives it does not wait,
+// and participates in the next election.
+func TestLeaderStallsDuringSnapshot(t *testing.T) {
 	t.Parallel()
-	nodes := clustertest.StartCluster(t, 3, clustertest.ShortElectionTimeout, func(c *node.Config) { clustertest.Tuning(c).SnapshotStall = time.Second })
+	nodes := clustertest.StartCluster(t, 3, clustertest.ShortElectionTimeout, func(c *node.Config) {
+		clustertest.Tuning(c).SnapshotStall = time.Second
+	})
 	leader, others := clustertest.Split(t, nodes)
 	clustertest.Put(t, leader, "k", "v")
 	const size = 1 << 20
@@ -101,7 +106,8 @@ func TestLeaderGoesWithinSnapshot(t *testing.T) {
 	sent := make(chan error, 1)
 	meta := &raft.SnapshotMeta{Version: 1, Index: clustertest.Inside(leader).Consensus.Raft.LastIndex() + 1000, Term: 1, Size: size}
 	go func() {
-		_, err := clustertest.Impersonate(t, leader).Install(others[0], clustertest.Inside(leader).Consensus.Raft.CurrentTerm(), meta, io.MultiReader(bytes.NewReader(make([]byte, size/2)), rest))
+		_, err := clustertest.Impersonate(t, leader).Install(others[0], clustertest.Inside(leader).Consensus.Raft.CurrentTerm(),
+			meta, io.MultiReader(bytes.NewReader(make([]byte, size/2)), rest))
 		sent <- err
 	}()
 	wait.Eventually(t, "it is sent the first half", func() bool {
@@ -134,7 +140,9 @@ func TestNoVoteBelowSnapshot(t *testing.T) {
 		wait.Eventually(t, "it has all", func() bool { return clustertest.Inside(n).Consensus.Raft.AppliedIndex() >= end })
 		clustertest.Stop(t, leader)
 		clustertest.Stop(t, other)
-		from, candidate, last, term := clustertest.Impersonate(t, leader), clustertest.Impersonate(t, other), clustertest.LastEntry(t, n), clustertest.Inside(n).Consensus.Raft.CurrentTerm()
+		from, candidate := clustertest.Impersonate(t, leader), clustertest.Impersonate(t, other)
+		last, term :=
+			clustertest.LastEntry(t, n), clustertest.Inside(n).Consensus.Raft.CurrentTerm()
 
 		// An old leader sent it entries that are never committed. The next leader continues from a
 		// snapshot before them.
@@ -155,4 +163,284 @@ func TestNoVoteBelowSnapshot(t *testing.T) {
 			t.Error("it does not vote for a log like its own")
 		}
 	})
+}
+
+// divergedNode is a former leader that restored a backup without a quorum. The other nodes are stopped, and the test
+// impersonates one of them as the leader of the next term, with an older snapshot.
+type divergedNode struct {
+	t        *testing.T
+	node     *node.Node
+	from     clustertest.Impersonator
+	other    clustertest.Impersonator
+	term     uint64 // term of the simulated leader
+	snapshot *raft.SnapshotMeta
+	data     []byte
+	revision uint64   // revision of the snapshot
+	before   raft.Log // last entry that the node had stored before the restore
+}
+
+func newDivergedNode(t *testing.T, adjust func(*node.Config)) *divergedNode {
+	t.Helper()
+	nodes := clustertest.StartCluster(t, 3, clustertest.KeepDeadLeader, clustertest.NoWaitForRecord, adjust)
+	n, others := clustertest.Split(t, nodes)
+	s := &divergedNode{t: t, node: n, from: clustertest.Impersonate(t, others[0]),
+		other: clustertest.Impersonate(t, others[1]), revision: clustertest.Put(t, n, "k", "v")}
+	compact := func() {
+		t.Helper()
+		if err := clustertest.Inside(n).Consensus.Compact(consensus.MinTrailing); err != nil {
+			t.Fatal(err)
+		}
+	}
+	compact()
+	var in io.Reader
+	var err error
+	s.snapshot, in = clustertest.NewestSnapshot(t, n)
+	if s.data, err = io.ReadAll(in); err != nil {
+		t.Fatal(err)
+	}
+	for range raftstore.SnapshotsKept { // the node also takes newer snapshots of its own
+		clustertest.Put(t, n, "k", "w")
+		compact()
+	}
+	clustertest.Put(t, n, "k", "x")
+	s.before = clustertest.LastEntry(t, n)
+	clustertest.Stop(t, others[0])
+	clustertest.Stop(t, others[1])
+	clustertest.RestoreAlone(t, n, s.from)
+	s.term = clustertest.Inside(n).Consensus.Raft.CurrentTerm() + 1
+	return s
+}
+
+func (s *divergedNode) send() {
+	s.t.Helper()
+	if answer, err := s.from.Install(s.node, s.term, s.snapshot, bytes.NewReader(s.data)); err != nil || !answer.Success {
+		s.t.Fatalf("the snapshot: %+v, %v", answer, err)
+	}
+	if got := s.node.Revision(); got != s.revision {
+		s.t.Fatalf("the node is at revision %d; want %d", got, s.revision)
+	}
+}
+
+// follow sends n entries of a term after the entry behind, and returns the last of them.
+func (s *divergedNode) follow(behind raft.Log, term uint64, n int) (last raft.Log) {
+	s.t.Helper()
+	request := &raft.AppendEntriesRequest{RPCHeader: s.from.Header(), Term: s.term, PrevLogEntry: behind.Index, PrevLogTerm: behind.Term}
+	for range n {
+		behind = raft.Log{Index: behind.Index + 1, Term: term}
+		request.Entries = append(request.Entries, &raft.Log{Index: behind.Index, Term: term, Type: raft.LogNoop})
+	}
+	if !s.from.Send(s.node, request) {
+		s.t.Fatalf("%d entries after %d are refused", n, request.PrevLogEntry)
+	}
+	return behind
+}
+
+// end returns the entry at which the snapshot ends.
+func (s *divergedNode) end() raft.Log {
+	return raft.Log{Index: s.snapshot.Index, Term: s.snapshot.Term}
+}
+
+func (s *divergedNode) restart() {
+	s.t.Helper()
+	clustertest.Stop(s.t, s.node)
+	s.begin()
+}
+
+func (s *divergedNode) wantRevision(want uint64) {
+	s.t.Helper()
+	if got := s.node.Revision(); got != want {
+		s.t.Errorf("the node starts at revision %d; want %d", got, want)
+	}
+}
+
+// begin starts the stopped node.
+func (s *divergedNode) begin() {
+	s.t.Helper()
+	s.node = clustertest.Start(s.t, clustertest.ConfigOf(s.node))
+	s.from, s.other = clustertest.Impersonate(s.t, s.from.Of), clustertest.Impersonate(s.t, s.other.Of) // the old connections were closed
+}
+
+// TestOlderSnapshot: after a restore without a quorum, a node follows a leader that sends an older snapshot.
+func TestOlderSnapshot(t *testing.T) {
+	t.Parallel()
+	for name, test := range map[string]func(*testing.T, *divergedNode){
+		"entries after it":          entriesAfterSnapshot,
+		"a commit index beyond it":  commitBeyondSnapshot,
+		"a vote for less":           noVoteForShorterLog,
+		"the next leader's entries": nextLeaderAfterSnapshot,
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			clustertest.OnDiskAndInMemory(t, func(t *testing.T, adjust func(*node.Config)) { test(t, newDivergedNode(t, adjust)) })
+		})
+	}
+	for name, test := range map[string]func(*testing.T, *divergedNode){
+		"restarts":                crashesAroundSnapshot,
+		"a crash before removal":  crashBeforeRemoval,
+		"no log below a snapshot": noLogBelowSnapshot,
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			test(t, newDivergedNode(t, func(*node.Config) {}))
+		})
+	}
+}
+
+// entriesAfterSnapshot: the node accepts the snapshot, although it has newer ones, then a second one that is still
+// older than its former commit index, and entries after that. After a restart it has the entries that it has
+// acknowledged there.
+func entriesAfterSnapshot(t *testing.T, s *divergedNode) {
+	s.send()
+	s.snapshot.Index++
+	if committed := clustertest.Inside(s.node).Consensus.Raft.CommitIndex(); s.snapshot.Index > committed {
+		t.Fatalf("the snapshot is at index %d, above the commit index %d", s.snapshot.Index, committed)
+	}
+	s.send()
+	acknowledged := s.follow(s.end(), s.term, 3)
+	s.follow(acknowledged, s.term, 1)
+	if clustertest.ConfigOf(s.node).InMemory {
+		return
+	}
+	s.restart()
+	s.wantRevision(s.revision)
+	s.follow(acknowledged, s.term, 2)
+}
+
+// commitBeyondSnapshot: the leader reports a commit index beyond the entries that it has sent. The state machine gets
+// the committed entries only once they were sent.
+func commitBeyondSnapshot(t *testing.T, s *divergedNode) {
+	s.send()
+	above := clustertest.Inside(s.node).Consensus.Raft.CommitIndex() + 1 // beyond its own entries, because it was the leader
+	request := func(entries ...*raft.Log) {
+		t.Helper()
+		if !s.from.Send(s.node, &raft.AppendEntriesRequest{RPCHeader: s.from.Header(), Term: s.term, PrevLogEntry: s.end().Index,
+			PrevLogTerm: s.end().Term, Entries: entries, LeaderCommitIndex: above}) {
+			t.Fatalf("%d entries after the snapshot are refused", len(entries))
+		}
+	}
+	request()
+	if got := clustertest.Inside(s.node).Consensus.Raft.AppliedIndex(); got != s.end().Index {
+		t.Errorf("the node has applied entries that it was not sent, up to %d", got)
+	}
+	var entries []*raft.Log
+	for index := s.end().Index + 1; index <= above; index++ {
+		entries = append(entries, &raft.Log{Index: index, Term: s.term, Type: raft.LogNoop})
+	}
+	request(entries...)
+	if got := clustertest.Inside(s.node).Consensus.Raft.AppliedIndex(); got != above {
+		t.Errorf("the node has applied entries up to %d; want %d", got, above)
+	}
+}
+
+// crashesAroundSnapshot: the node is restarted before the snapshot, before the first entry after it, and later.
+func crashesAroundSnapshot(t *testing.T, s *divergedNode) {
+	restored := s.node.Revision()
+	s.restart()
+	s.send()
+	s.restart()
+	s.wantRevision(restored)
+	s.send()
+	acknowledged := s.follow(s.end(), s.term, 3)
+	s.restart()
+	s.wantRevision(s.revision)
+	s.follow(acknowledged, s.term, 2)
+	if left, err := filepath.Glob(filepath.Join(clustertest.Inside(s.node).Dir.Snapshots(), "*")); err != nil ||
+		len(left) > raftstore.SnapshotsKept {
+		t.Errorf("it keeps %q, %v", left, err)
+	}
+}
+
+// noVoteForShorterLog: the node has received an older snapshot and some of the entries after it, but had acknowledged
+// more before its restore. It denies its vote to a candidate that lacks those entries, even after a restart. It votes
+// again once it has everything that the new leader started with.
+func noVoteForShorterLog(t *testing.T, s *divergedNode) {
+	less := raft.Log{Index: s.before.Index - 1, Term: s.before.Term}
+	elections := s.term
+	wantNone := func(when string) {
+		t.Helper()
+		elections++
+		if s.other.Votes(s.node, elections, less) {
+			t.Errorf("%s: the node votes for a log without entry %d", when, s.before.Index)
+		}
+		s.term = elections + 1
+		elections++
+	}
+	s.send()
+	wantNone("with the snapshot")
+	last := s.follow(s.end(), s.snapshot.Term, 1)
+	wantNone("with one entry more")
+	if !clustertest.ConfigOf(s.node).InMemory {
+		s.restart()
+		wantNone("started again")
+		s.send()
+		wantNone("sent the snapshot again")
+		last = s.follow(s.end(), s.snapshot.Term, 1)
+	}
+	last = s.follow(last, s.snapshot.Term, int(s.before.Index-last.Index))
+	s.follow(last, s.term, 1)
+	if s.other.Votes(s.node, s.term+1, less) {
+		t.Errorf("it votes for a log that is older than its own")
+	}
+	if !s.other.Votes(s.node, s.term+2, raft.Log{Index: last.Index + 1, Term: s.term}) {
+		t.Error("it does not vote for a log like its own")
+	}
+}
+
+// crashBeforeRemoval: a received snapshot has superseded a newer one of the node's own. The log has
+// caught up with that, but the node crashes before it removes it. The node starts from its own snapshot,
+// and drops the log, which belongs to the received one.
+func crashBeforeRemoval(t *testing.T, s *divergedNode) {
+	restored := s.node.Revision()
+	superseded, _ := clustertest.NewestSnapshot(t, s.node)
+	aside := filepath.Join(t.TempDir(), superseded.ID)
+	path := filepath.Join(clustertest.Inside(s.node).Dir.Snapshots(), superseded.ID)
+	if err := os.CopyFS(aside, os.DirFS(path)); err != nil {
+		t.Fatal(err)
+	}
+	s.send()
+	s.follow(s.end(), s.term, int(superseded.Index-s.end().Index)+10)
+	if _, err := os.Stat(path); !os.IsNotExist(err) {
+		t.Fatalf("the superseded snapshot was not removed: %v", err)
+	}
+	clustertest.Stop(t, s.node)
+	if err := os.Rename(aside, path); err != nil {
+		t.Fatal(err)
+	}
+	s.begin()
+	s.wantRevision(restored)
+	if last, err := clustertest.Inside(s.node).Consensus.Store.Log.LastIndex(); err != nil || last > 0 {
+		t.Errorf("the log ends at %d, %v; want none", last, err)
+	}
+	s.send()
+	s.follow(s.end(), s.term, 1)
+}
+
+// noLogBelowSnapshot: the node has restored a backup without a quorum, and was restarted. It
+// accepts no entries from the start of the log, because its state would then differ from the leader's.
+func noLogBelowSnapshot(t *testing.T, s *divergedNode) {
+	b, above := clustertest.Inside(s.node).Machine.Backup(), clustertest.Inside(s.node).Consensus.Raft.LastIndex()+10
+	membership :=
+		clustertest.Inside(s.node).Consensus.Raft.GetConfiguration()
+	cluster, _ := clustertest.Inside(s.node).Machine.Cluster()
+	clustertest.Stop(t, s.node)
+	// A snapshot from another restore that a crash interrupted.
+	clustertest.StoreSnapshot(t, clustertest.ConfigOf(s.node), b, cluster, above, s.term-1, membership)
+	s.begin()
+	request := &raft.AppendEntriesRequest{RPCHeader: s.from.Header(), Term: s.term,
+		Entries: []*raft.Log{{Index: 1, Term: s.term, Type: raft.LogNoop}}}
+	if s.from.Send(s.node, request) {
+		t.Error("the node accepts the first log entry, although it has the state of the backup")
+	}
+	s.send()
+	s.follow(s.end(), s.term, 1)
+}
+
+// nextLeaderAfterSnapshot: the log of a node starts directly after a snapshot that it has
+// received. Entries of the next leader replace all entries after it; the node needs no new snapshot.
+func nextLeaderAfterSnapshot(t *testing.T, s *divergedNode) {
+	s.snapshot.Index, s.snapshot.Term = clustertest.Inside(s.node).Consensus.Raft.LastIndex()+10, s.term
+	s.send()
+	s.follow(s.end(), s.term, 5)
+	s.term++
+	s.follow(s.end(), s.term, 1)
 }

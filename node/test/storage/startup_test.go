@@ -5,11 +5,14 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io/fs"
 	"log/slog"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -20,6 +23,7 @@ import (
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 	"github.com/watchcast/watchcast/node/internal/consensus"
+	"github.com/watchcast/watchcast/node/internal/datadir"
 	"github.com/watchcast/watchcast/node/internal/errs/errstest"
 	"github.com/watchcast/watchcast/node/internal/lifecycle"
 )
@@ -42,7 +46,8 @@ func holdAt(t *testing.T, message string) (log *heldLog, reached <-chan struct{}
 	at, let := make(chan struct{}), make(chan struct{})
 	release = sync.OnceFunc(func() { close(let) })
 	t.Cleanup(release)
-	log = &heldLog{message: message, reached: sync.OnceFunc(func() { close(at) }), let: let, mu: new(sync.Mutex), lines: new(strings.Builder)}
+	log = &heldLog{message: message, reached: sync.OnceFunc(func() { close(at) }),
+		let: let, mu: new(sync.Mutex), lines: new(strings.Builder)}
 	log.Handler = slog.NewTextHandler(log, &slog.HandlerOptions{Level: slog.LevelDebug}) // Raft's messages have this level
 	return log, at, release
 }
@@ -73,9 +78,9 @@ func (h *heldLog) WithAttrs(attrs []slog.Attr) slog.Handler {
 	return &with
 }
 
-// TestStartIsSeen: a node that is reading a long log is healthy, and reports its progress over HTTP and
+// TestStartupReportsProgress: a node that is reading a long log is healthy, and reports its progress over HTTP and
 // in its log.
-func TestStartIsSeen(t *testing.T) {
+func TestStartupReportsProgress(t *testing.T) {
 	t.Parallel()
 	config := clustertest.Single(t)
 	config.HTTP = freeport.Address(t)
@@ -126,9 +131,9 @@ func TestStartIsSeen(t *testing.T) {
 	}
 }
 
-// TestStartIsStopped: if the context of Start ends while the node reads its log, Start returns, and the
+// TestStartupCanBeCancelled: if the context of Start ends while the node reads its log, Start returns, and the
 // next start succeeds.
-func TestStartIsStopped(t *testing.T) {
+func TestStartupCanBeCancelled(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct{ during, next string }{ // messages of Raft's log
 		{"starting restore from snapshot", "restored from snapshot"},
@@ -174,9 +179,8 @@ func TestStartIsStopped(t *testing.T) {
 	}
 }
 
-// TestStateChangesWhileItIsTold: the reason for which a node is not ready may disappear while unready
-// reads it.
-func TestStateChangesWhileItIsTold(t *testing.T) {
+// TestUnreadyReasonChangesConcurrently: the reason why a node is not ready may be cleared while it is being read.
+func TestUnreadyReasonChangesConcurrently(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
 	why := "waiting for the test"
@@ -203,9 +207,9 @@ func TestStateChangesWhileItIsTold(t *testing.T) {
 	wg.Wait()
 }
 
-// TestStartFailsBesideStandingDisk: Start fails after the node was elected. The disk of the only other
-// node hangs, but that still answers heartbeats, so the node stays leader. Start still returns.
-func TestStartFailsBesideStandingDisk(t *testing.T) {
+// TestFailedStartReturnsWithHungPeerDisk: Start fails after the node was elected. The only other node's disk hangs, but
+// it still responds to heartbeats, so this node remains the leader. Start must still return.
+func TestFailedStartReturnsWithHungPeerDisk(t *testing.T) {
 	t.Parallel()
 	other := clustertest.StartSeed(t)
 	c := clustertest.JoinConfig(t, other, "n2")
@@ -222,25 +226,26 @@ func TestStartFailsBesideStandingDisk(t *testing.T) {
 	}
 	wait.Eventually(t, "n2 has everything", level)
 	clustertest.Stop(t, n)
-	// After a restart the other node does not lead. Otherwise it would do so for nearly its election timeout.
+	// Restart the other node so that it steps down. Otherwise it would remain the leader for nearly an election
+	// timeout.
 	clustertest.Shutdown(t, other)
 	other = clustertest.Start(t, clustertest.ConfigOf(other))
 	disk := hungDisk{of: clustertest.Inside(other).Consensus.Store.Writing()}
 	observer := raft.NewObserver(nil, false, func(o *raft.Observation) bool {
 		if l, ok := o.Data.(raft.LeaderObservation); ok && l.LeaderID == "n2" { // the other node has voted for n2
-			disk.stand(true)
+			disk.hang(true)
 		}
 		return false
 	})
-	// The node learns that Join has another cluster only when it leads.
+	// The node discovers that Join points to another cluster only once it is the leader.
 	through := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		for leads := false; !leads && r.Context().Err() == nil; lifecycle.Pause(r.Context(), consensus.LeaderPoll) {
-			leads = disk.stands() && statusOf(r, c.HTTP).Leader == "n2"
+			leads = disk.isHung() && statusOf(r, c.HTTP).Leader == "n2"
 		}
 		json.NewEncoder(w).Encode(node.Status{Cluster: "another"})
 	}))
 	t.Cleanup(through.Close)
-	t.Cleanup(func() { disk.stand(false) }) // cleanups run in reverse order, so this comes before the nodes close
+	t.Cleanup(func() { disk.hang(false) }) // cleanups run in reverse order, so this comes before the nodes close
 	c.Join, c.ElectionTimeout = through.URL, 500*time.Millisecond
 	for range 10 {
 		wait.Eventually(t, "there is no leader", func() bool { return other.Leader() == "" })
@@ -254,7 +259,7 @@ func TestStartFailsBesideStandingDisk(t *testing.T) {
 			}
 			return
 		}
-		disk.stand(false) // the node was not elected during the join, so try again
+		disk.hang(false) // the node was not elected during the join, so try again
 		wait.Eventually(t, "n2 has everything", level)
 		clustertest.Stop(t, n)
 	}
@@ -265,26 +270,26 @@ func TestStartFailsBesideStandingDisk(t *testing.T) {
 type hungDisk struct {
 	of sync.Locker // each write to the disk takes this lock
 
-	mu    sync.Mutex
-	still bool
+	mu   sync.Mutex
+	hung bool
 }
 
-func (d *hungDisk) stand(still bool) {
+func (d *hungDisk) hang(still bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	switch {
-	case still && !d.still:
+	case still && !d.hung:
 		d.of.Lock()
-	case !still && d.still:
+	case !still && d.hung:
 		d.of.Unlock()
 	}
-	d.still = still
+	d.hung = still
 }
 
-func (d *hungDisk) stands() bool {
+func (d *hungDisk) isHung() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return d.still
+	return d.hung
 }
 
 // statusOf returns the status of a node, within the context of another request.
@@ -300,4 +305,56 @@ func statusOf(r *http.Request, addr string) (s node.Status) {
 	defer answer.Body.Close()
 	json.NewDecoder(answer.Body).Decode(&s)
 	return s
+}
+
+// TestPortInUse: the error for an address in use names the field. The failed start leaves nothing running or locked, so
+// the node starts immediately on a free address.
+func TestPortInUse(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		field string
+		set   func(c *node.Config, addr string)
+	}{
+		{"NATS", func(c *node.Config, addr string) { c.NATS = addr }},
+		{"HTTP", func(c *node.Config, addr string) { c.HTTP = addr }},
+		{"Routes", func(c *node.Config, addr string) { c.Routes, c.ClusterSecret = addr, "long enough" }},
+		{"Raft", func(c *node.Config, addr string) { c.Raft = addr }},
+	} {
+		t.Run(c.field, func(t *testing.T) {
+			t.Parallel()
+			l, err := net.Listen("tcp", "127.0.0.1:0")
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer l.Close()
+			config := clustertest.Single(t)
+			c.set(&config, l.Addr().String())
+			for range 2 {
+				_, err = node.Start(wait.Bounded(t), config)
+				errstest.OneLine(t, err, node.ErrListen, c.field, l.Addr().String())
+			}
+			c.set(&config, freeport.Address(t))
+			n := clustertest.StartReady(t, config)
+			revision := clustertest.Put(t, n, "k", "v")
+			clustertest.WantValue(t, n, "k", "v", revision)
+		})
+	}
+}
+
+// TestNonLocalListenAddressIsRejected: a node cannot listen on an address that this host does not have.
+func TestNonLocalListenAddressIsRejected(t *testing.T) {
+	t.Parallel()
+	config := clustertest.Single(t)
+	config.NATS, config.Insecure = "192.0.2.1:4222", true
+	_, err := node.Start(wait.Bounded(t), config)
+	errstest.OneLine(t, err, node.ErrListen, "NATS", "192.0.2.1:4222")
+}
+
+// TestTooManyOpenFilesAdvice: if the log's next segment cannot be opened for lack of file descriptors, the error
+// advises raising the limit, not checking the disk.
+func TestTooManyOpenFilesAdvice(t *testing.T) {
+	err := (&datadir.Dir{Path: "d"}).WriteFailed(&fs.PathError{Op: "open", Path: "d/raft/1.wal", Err: syscall.EMFILE})
+	if want := "too many open files; raise the open-file limit (ulimit -n)"; !errors.Is(err, node.ErrStorage) || !strings.Contains(err.Error(), want) {
+		t.Errorf("%v; want %q", err, want)
+	}
 }

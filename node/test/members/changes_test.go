@@ -2,14 +2,17 @@ package members_test
 
 import (
 	"context"
+	"errors"
 	"net"
 	"net/http"
 	"net/http/httptest"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
+	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
@@ -19,8 +22,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/membership"
 )
 
-// wantRefused checks that a change fails with the right error, and changes nothing.
-func wantRefused(t *testing.T, n *node.Node, change func() error, is error, mentions ...string) {
+// wantRejected checks that a change fails with the right error, and changes nothing.
+func wantRejected(t *testing.T, n *node.Node, change func() error, is error, mentions ...string) {
 	t.Helper()
 	before := clustertest.MemberNames(n)
 	err := wait.Within(t, "the change", change)
@@ -30,9 +33,8 @@ func wantRefused(t *testing.T, n *node.Node, change func() error, is error, ment
 	}
 }
 
-// TestRefusedChanges: each invalid change of the membership gets its own error of one line, and changes
-// nothing.
-func TestRefusedChanges(t *testing.T) {
+// TestInvalidChangesAreRejected: each invalid membership change gets its own one-line error, and changes nothing.
+func TestInvalidChangesAreRejected(t *testing.T) {
 	t.Parallel()
 	leader := clustertest.StartSeed(t)
 	n2 := clustertest.Join(t, clustertest.JoinConfig(t, leader, "n2"))
@@ -81,7 +83,8 @@ func TestRefusedChanges(t *testing.T) {
 		{"a server that does not respond", add("n4", mute.Addr().String()), node.ErrUnreachable, []string{"n4", mute.Addr().String()}},
 		{"another program", add("n4", other.Listener.Addr().String()), node.ErrUnreachable, []string{"n4", "404", "Watchcast node"}},
 		{"another id at the address", add("n4", clustertest.ConfigOf(stranger).Raft), node.ErrUnreachable, []string{"n4", "n9"}},
-		{"another cluster", add("n9", clustertest.ConfigOf(stranger).Raft), node.ErrOtherCluster, []string{"n9", stranger.Status().Cluster, leader.Status().Cluster, "new data directory"}},
+		{"another cluster", add("n9", clustertest.ConfigOf(stranger).Raft), node.ErrOtherCluster,
+			[]string{"n9", stranger.Status().Cluster, leader.Status().Cluster, "new data directory"}},
 		{"voter with a bad address", func() error { return leader.AddVoter(ctx, "n4", gone) }, node.ErrUnreachable, []string{"n4"}},
 		{"promote an unknown id", func() error { return leader.Promote(ctx, "n4") }, node.ErrUnknownMember, []string{`"n4"`, "n1, n2, n3"}},
 		{"demote an unknown id", func() error { return leader.Demote(ctx, "n4") }, node.ErrUnknownMember, []string{`"n4"`}},
@@ -92,10 +95,10 @@ func TestRefusedChanges(t *testing.T) {
 		{"on a non-voter", func() error { return n3.AddNonvoter(ctx, "n4", gone) }, node.ErrNotLeader, []string{"n1"}},
 		{"promote on a follower", func() error { return n2.Promote(ctx, "n3") }, node.ErrNotLeader, []string{"n1"}},
 	} {
-		t.Run(c.name, func(t *testing.T) { wantRefused(t, leader, c.change, c.is, c.mentions...) })
+		t.Run(c.name, func(t *testing.T) { wantRejected(t, leader, c.change, c.is, c.mentions...) })
 	}
 
-	// To add an existing member again is no error, and changes nothing.
+	// Adding an existing member again succeeds and changes nothing.
 	before := clustertest.MemberNames(leader)
 	for name, change := range map[string]func() error{
 		"non-voter": add("n3", own3),
@@ -111,16 +114,16 @@ func TestRefusedChanges(t *testing.T) {
 		t.Errorf("the members are %v; they were %v", after, before)
 	}
 
-	// One voter stops. The remaining ones must still be a majority.
+	// One voter stops, which leaves no quorum.
 	clustertest.Stop(t, n2)
 	wait.Eventually(t, "the leader has noticed", func() bool { return !clustertest.Inside(leader).Leads() })
 	short, cancel := context.WithTimeout(ctx, 100*time.Millisecond)
 	defer cancel()
-	wantRefused(t, leader, func() error { return leader.Remove(short, "n3") }, node.ErrNoLeader)
+	wantRejected(t, leader, func() error { return leader.Remove(short, "n3") }, node.ErrNoLeader)
 }
 
-// TestLastVoter: the only voter cannot be removed or demoted, even if there are non-voters.
-func TestLastVoter(t *testing.T) {
+// TestLastVoterCannotBeRemoved: the only voter cannot be removed or demoted, even if there are non-voters.
+func TestLastVoterCannotBeRemoved(t *testing.T) {
 	t.Parallel()
 	leader := clustertest.StartSeed(t)
 	c := clustertest.JoinConfig(t, leader, "n2")
@@ -133,23 +136,25 @@ func TestLastVoter(t *testing.T) {
 		"leave":  func() error { return leader.Leave(wait.Bounded(t)) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			wantRefused(t, leader, change, node.ErrLastVoter, "n1", "promote another node first")
+			wantRejected(t, leader, change, node.ErrLastVoter, "n1", "promote another node first")
 		})
 	}
 	clustertest.Put(t, leader, "k", "goes on")
 }
 
-// TestNoQuorum: one of three voters is stopped. Another one cannot be removed, but the stopped one can.
-func TestNoQuorum(t *testing.T) {
+// TestChangeThatLosesQuorumIsRejected: with one of three voters stopped, a running voter cannot be removed, but the
+// stopped one can.
+func TestChangeThatLosesQuorumIsRejected(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3, clustertest.ShortElectionTimeout)
 	leader, others := clustertest.Split(t, nodes)
 	clustertest.Stop(t, others[0])
-	// The test sets the last heartbeat of the stopped node to long ago. The leader would notice only after an
-	// election timeout that the node does not answer.
-	clustertest.Inside(leader).Consensus.Heartbeats.Note(clustertest.RaftID(others[0]), consensus.Heartbeat{Term: clustertest.Inside(leader).Consensus.Raft.CurrentTerm(), Begun: 1 << 40})
-	// The leader waits for answers until an election timeout has passed, or the context ends. Removing the
-	// other node tests the first, and all other changes the second.
+	// Backdate the stopped node's last heartbeat. Otherwise the leader would need an election timeout to notice that it
+	// is unresponsive.
+	clustertest.Inside(leader).Consensus.Heartbeats.Note(clustertest.RaftID(others[0]),
+		consensus.Heartbeat{Term: clustertest.Inside(leader).Consensus.Raft.CurrentTerm(), Begun: 1 << 40})
+	// The leader waits for responses until an election timeout passes or the context ends. Removing the other node
+	// tests the former, and all other changes test the latter.
 	brief := func() context.Context {
 		ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
 		t.Cleanup(cancel)
@@ -161,7 +166,7 @@ func TestNoQuorum(t *testing.T) {
 		"the leader":       func() error { return leader.Remove(brief(), leader.ID()) },
 		"the leader, asks": func() error { return leader.Leave(brief()) },
 	} {
-		t.Run(name, func(t *testing.T) { wantRefused(t, leader, change, node.ErrNoQuorum, "first restart one") })
+		t.Run(name, func(t *testing.T) { wantRejected(t, leader, change, node.ErrNoQuorum, "first restart one") })
 	}
 	if err := leader.Remove(wait.Bounded(t), others[0].ID()); err != nil {
 		t.Fatal(err)
@@ -169,10 +174,10 @@ func TestNoQuorum(t *testing.T) {
 	clustertest.Put(t, leader, "k", "v")
 }
 
-// TestNotCaughtUp: a non-voter that does not answer, or lacks too many entries, is not promoted.
-func TestNotCaughtUp(t *testing.T) {
+// TestLaggingNonvoterIsNotPromoted: a non-voter that is unresponsive or too far behind is not promoted.
+func TestLaggingNonvoterIsNotPromoted(t *testing.T) {
 	t.Parallel()
-	// The leader counts on an answer for one election timeout. It is the only voter, so it stays leader.
+	// The leader trusts a response for one election timeout. It is the only voter, so it remains the leader.
 	leader := clustertest.StartSeed(t, func(c *node.Config) { c.ElectionTimeout = 500 * time.Millisecond })
 	c := clustertest.JoinConfig(t, leader, "n2")
 	c.Nonvoter = true
@@ -183,10 +188,9 @@ func TestNotCaughtUp(t *testing.T) {
 	clustertest.Stop(t, n)
 	wait.Eventually(t, "the leader has noticed", func() bool { return !clustertest.Inside(leader).Consensus.IsResponsive("n2", term) })
 	promote := func() error { return leader.Promote(wait.Bounded(t), "n2") }
-	wantRefused(t, leader, promote, node.ErrNotCaughtUp, "n2", c.Raft, "is it running")
+	wantRejected(t, leader, promote, node.ErrNotCaughtUp, "n2", c.Raft, "is it running")
 
-	// A node that answers but is behind. The test sets its heartbeat, because on this machine a
-	// node catches up at once.
+	// A node that responds but is behind. The test fakes its heartbeat, because a local node catches up immediately.
 	behind := consensus.Heartbeat{Term: term, Begun: 1 << 40, Heard: time.Now().Add(wait.Patience), LastIndex: 1}
 	clustertest.Inside(leader).Consensus.Heartbeats.Note("n2", behind)
 	writers := make(chan error, membership.PromoteLag)
@@ -201,5 +205,106 @@ func TestNotCaughtUp(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	wantRefused(t, leader, promote, node.ErrNotCaughtUp, "n2", "up to 1 of")
+	wantRejected(t, leader, promote, node.ErrNotCaughtUp, "n2", "up to 1 of")
+}
+
+// abandonRemoval removes a member on a leader that cannot commit, and gives up once the removal is in the leader's log.
+func abandonRemoval(t *testing.T, leader *node.Node, id string) {
+	t.Helper()
+	ctx, giveUp := context.WithCancel(t.Context())
+	defer giveUp()
+	result := make(chan error, 1)
+	go func() { result <- leader.Remove(ctx, id) }()
+	clustertest.AwaitGone(t, leader, id)
+	giveUp()
+	if err := wait.Within(t, "Remove", func() error { return <-result }); !errors.Is(err, node.ErrUnknownOutcome) {
+		t.Fatalf("remove without a quorum: %v; want %v", err, node.ErrUnknownOutcome)
+	}
+}
+
+// TestUncommittedRemovalIsNotReported: the only other voter's disk hangs, so a node's removal is in the leader's log
+// but not committed. The node stops hearing from the leader and queries it. It must not learn of the removal and shut
+// Raft down yet, because the next leader may lack the removal and need this node for a quorum.
+func TestUncommittedRemovalIsNotReported(t *testing.T) {
+	t.Parallel()
+	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3, clustertest.QuickClose))
+	n, hung := others[0], others[1]
+	disk := clustertest.Inside(hung).Consensus.Store.Writing() // each write to the disk takes this lock
+	disk.Lock()
+	works := sync.OnceFunc(disk.Unlock)
+	t.Cleanup(works) // cleanups run in reverse order, so this comes before the nodes close
+	abandonRemoval(t, leader, n.ID())
+	asking, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
+	defer cancel()
+	if clustertest.Inside(n).Members.LeaderDeniesMembership(asking) {
+		t.Error("the leader tells of a removal that no majority has stored")
+	}
+	works()
+	wait.Eventually(t, "the leader tells of the removal", func() bool { return clustertest.Inside(n).Members.LeaderDeniesMembership(wait.Bounded(t)) })
+}
+
+// TestRetryOfUncommittedChangeIsBusy: the other voters' disks hang, so a membership change is in the leader's log but
+// not committed. A retry must not report success, because the next leader may lack the change.
+func TestRetryOfUncommittedChangeIsBusy(t *testing.T) {
+	t.Parallel()
+	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3, clustertest.QuickClose))
+	id := others[0].ID()
+	var move []func()
+	for _, n := range others {
+		disk := clustertest.Inside(n).Consensus.Store.Writing() // each write to the disk takes this lock
+		disk.Lock()
+		moves := sync.OnceFunc(disk.Unlock)
+		t.Cleanup(moves) // cleanups run in reverse order, so this comes before the nodes close
+		move = append(move, moves)
+	}
+	ctx, giveUp := context.WithCancel(t.Context())
+	answer := make(chan error, 1)
+	go func() { answer <- leader.Demote(ctx, id) }()
+	clustertest.AwaitMember(t, leader, id, false)
+	giveUp()
+	if err := wait.Within(t, "the first attempt", func() error { return <-answer }); !errors.Is(err, node.ErrUnknownOutcome) {
+		t.Errorf("the first attempt: %v; want %v", err, node.ErrUnknownOutcome)
+	}
+	soon, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+	defer cancel()
+	if err := leader.Demote(soon, id); !errors.Is(err, node.ErrBusy) {
+		t.Errorf("the second attempt: %v; want %v", err, node.ErrBusy)
+	}
+	for _, moves := range move {
+		moves()
+	}
+	if err := leader.Demote(wait.Bounded(t), id); err != nil {
+		t.Errorf("when the disks work again: %v", err)
+	}
+	clustertest.AwaitMember(t, others[1], id, false)
+}
+
+// TestUncommittedRemovalWhileJoining: a joining node asks for its vote when the leader has started to
+// remove it. The leader fails before the removal is committed. The node stays a member, and the next
+// leader promotes it.
+func TestUncommittedRemovalWhileJoining(t *testing.T) {
+	t.Parallel()
+	nodes, links := clustertest.StartLinked(t, 3)
+	leader, others := clustertest.Split(t, nodes)
+	clustertest.Put(t, leader, "k", "v")
+	asked := links[leader.ID()]
+	asked.Hold(true, false)
+	n := clustertest.Join(t, clustertest.JoinConfig(t, leader, "n4"))
+	wait.Eventually(t, "it asks for its vote", func() bool {
+		return asked.Held(faultnet.ToServer) > 0
+	})
+	for _, other := range others {
+		links[other.ID()].Refuse()
+	}
+	abandonRemoval(t, leader, "n4")
+	asked.Heal()
+	wait.Eventually(t, "the leader is lost", func() bool { return !clustertest.Inside(leader).Leads() })
+	clustertest.Stop(t, leader)
+	for _, other := range others {
+		links[other.ID()].Heal()
+	}
+	clustertest.AwaitMember(t, clustertest.AwaitLeader(t, others), "n4", true)
+	if clustertest.Inside(n).Members.Removed.Load() {
+		t.Error("it says that it was removed")
+	}
 }
