@@ -185,7 +185,7 @@ func TestCloseTransfersLeadership(t *testing.T) {
 	clustertest.Stop(t, leader)
 	select {
 	case <-handedOver:
-	case <-time.After(wait.Patience):
+	case <-time.After(wait.Timeout):
 		t.Fatal("the leader did not ask another node to stand for election")
 	}
 	for _, n := range others {
@@ -237,7 +237,7 @@ func TestCloseDuringSnapshotTransfer(t *testing.T) {
 			const slow, sent = 256 << 10, 128 << 10
 			// With these timeouts, a Close that waited for the snapshot would take longer than Stop allows.
 			nodes, links := clustertest.StartLinked(t, 3, func(c *node.Config) {
-				clustertest.Tuning(c).SnapshotStall, clustertest.Tuning(c).CloseTimeout = 2*wait.Patience, 2*wait.Patience
+				clustertest.Tuning(c).SnapshotStall, clustertest.Tuning(c).CloseTimeout = 2*wait.Timeout, 2*wait.Timeout
 			})
 			leader, others := clustertest.Split(t, nodes)
 			for i := range 4 {

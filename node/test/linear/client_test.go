@@ -149,7 +149,7 @@ func (l *load) readAll(ctx context.Context, id int, a api) {
 	for _, key := range l.history.keys() {
 		for ok := false; !ok; {
 			if _, ok = l.request(ctx, id, a, input{operation: get, key: key}); ctx.Err() != nil {
-				l.t.Fatalf("%s cannot be read within %v of the last fault", key, wait.Patience)
+				l.t.Fatalf("%s cannot be read within %v of the last fault", key, wait.Timeout)
 			}
 		}
 	}

@@ -96,7 +96,7 @@ func torture(t *testing.T, c cluster, net network, clients, readers []api, last 
 	wait.Eventually(t, "the clients get on again", func() bool { return l.done.Load() > mended+100 })
 	cancel()
 	wg.Wait()
-	reading, enough := context.WithTimeout(context.Background(), wait.Patience)
+	reading, enough := context.WithTimeout(context.Background(), wait.Timeout)
 	defer enough()
 	l.readAll(reading, len(clients)+len(readers), last)
 	l.history.mustHold(t)
@@ -115,7 +115,7 @@ func TestPausedLeader(t *testing.T) {
 	t.Parallel()
 	a := startProcesses(t)
 	for round := range pausedRounds {
-		ctx, cancel := context.WithTimeout(t.Context(), wait.Patience)
+		ctx, cancel := context.WithTimeout(t.Context(), wait.Timeout)
 		defer cancel()
 		var leader int
 		wait.Eventually(t, "there is a leader", func() bool { leader = a.leader(); return leader >= 0 })

@@ -28,7 +28,7 @@ func TestMain(m *testing.M) {
 	if config := os.Getenv(asNode); config != "" {
 		os.Exit(runAsNode(config))
 	}
-	longtest.AtOnce(4)
+	longtest.SetParallel(4)
 	os.Exit(m.Run())
 }
 
@@ -208,7 +208,7 @@ func startProcesses(t *testing.T) *processCluster {
 	for i := range urls {
 		urls[i] = a.url(i)
 	}
-	a.pings = newNATSClient(t, wait.Patience, urls...).conn
+	a.pings = newNATSClient(t, wait.Timeout, urls...).conn
 	for i := range size {
 		conn := newNATSClient(t, time.Second, a.url(i)).conn
 		wait.Eventually(t, "the broker of "+id(i)+" reaches the leader", func() bool {

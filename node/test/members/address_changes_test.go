@@ -374,7 +374,7 @@ func TestMovedLeaderTransfersLeadership(t *testing.T) {
 	config := clustertest.ConfigOf(nodes[2])
 	config.Raft, config.ElectionTimeout = freeport.Address(t), 250*time.Millisecond
 	for i, n := range nodes[:2] { // they start no election until the moved node has been the leader
-		nodes[i] = clustertest.Restart(t, n, func(c *node.Config) { c.ElectionTimeout = wait.Patience })
+		nodes[i] = clustertest.Restart(t, n, func(c *node.Config) { c.ElectionTimeout = wait.Timeout })
 	}
 	nodes[2] = clustertest.Start(t, config)
 	wantAddresses(t, nodes...)

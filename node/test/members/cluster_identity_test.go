@@ -101,7 +101,7 @@ func intrude(t *testing.T, n *node.Node, id string) {
 	t.Helper()
 	other := clustertest.Stranger(t, id)
 	defer other.Close()
-	if conn, err := other.Dial(raft.ServerAddress(clustertest.ConfigOf(n).Raft), wait.Patience); err == nil {
+	if conn, err := other.Dial(raft.ServerAddress(clustertest.ConfigOf(n).Raft), wait.Timeout); err == nil {
 		conn.Close()
 		t.Errorf("%s accepts %s, which belongs to another cluster", n.ID(), id)
 	}
