@@ -22,7 +22,7 @@ func ParseJSON(data []byte) (Node, error) {
 			return Node{}, jsonSyntaxError(data, err)
 		}
 	}
-	if half := jsonerr.HalfCharacter(data); half != "" {
+	if half := jsonerr.UnpairedSurrogate(data); half != "" {
 		return Node{}, fmt.Errorf(`%s is half of a surrogate pair; write binary data as {"$base64": …}`, half)
 	}
 	r := &jsonReader{data: data, decoder: json.NewDecoder(bytes.NewReader(data)), line: 1}
