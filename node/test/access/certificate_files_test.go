@@ -24,10 +24,10 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestBrokenFiles replaces the TLS files of a running node with broken ones, in several ways. New
-// connections still use the last valid files, and the node logs the file's name once per period. Valid
-// files are used again.
-func TestBrokenFiles(t *testing.T) {
+// TestBrokenTLSFilesAreIgnored breaks a running node's TLS files in several ways. New connections keep using
+// the last valid files, and the node logs the file's name once per period. Once the files are valid again, they
+// are used.
+func TestBrokenTLSFilesAreIgnored(t *testing.T) {
 	t.Parallel()
 	write := func(t *testing.T, path, text string) {
 		t.Helper()
@@ -52,7 +52,7 @@ func TestBrokenFiles(t *testing.T) {
 	type breakage struct {
 		name string
 		do   func(t *testing.T, f node.RaftTLS)
-		ca   bool // the CA file, which not every user of the files reads
+		ca   bool // the CA file, which only some of the cases read
 	}
 	breakages := []breakage{
 		{"certificate has expired", func(t *testing.T, f node.RaftTLS) {
@@ -164,7 +164,7 @@ func TestBrokenFiles(t *testing.T) {
 				periods := 1 + int(time.Since(began)/logging.Period)
 				named := filepath.Dir(files.Cert)
 				if config.NATSConfig != "" {
-					named = config.NATSConfig // nats-server names the line in this file, and the broken file
+					named = config.NATSConfig // nats-server reports the line in this file, and the broken file
 				}
 				if lines := log.Lines(c.said); len(lines) > periods || !strings.Contains(lines[0], named) || strings.Contains(lines[0], `\n`) {
 					t.Errorf("logged %q; want one line a period that names the file", lines)
@@ -193,8 +193,8 @@ func peerOf(addr string, config *tls.Config) (*x509.Certificate, error) {
 	return conn.ConnectionState().PeerCertificates[0], nil
 }
 
-// TestCertificateExpiry: the node reports when the first of its certificates expires, also after it was
-// replaced.
+// TestCertificateExpiry: the node reports its earliest certificate expiry, and updates it when the certificate
+// is replaced.
 func TestCertificateExpiry(t *testing.T) {
 	t.Parallel()
 	until := func(end time.Time) func(*x509.Certificate) {

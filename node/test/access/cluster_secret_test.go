@@ -20,7 +20,7 @@ const (
 	secretNew = "the new secret of the test"
 )
 
-// secretConfig returns the configuration of a node on the loopback interface.
+// secretConfig returns the configuration of a node on a loopback address.
 func secretConfig(t *testing.T, id, secret string, log *natstest.LogBuffer) node.Config {
 	c := node.Config{
 		ID: id, DataDir: t.TempDir(), NATS: "127.0.0.1:0", HTTP: "127.0.0.1:0", Raft: freeport.Address(t),

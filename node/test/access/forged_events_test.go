@@ -15,8 +15,8 @@ func TestAnonymousClients(t *testing.T) {
 	clustertest.WantClientRules(t, n, n.NATSURL())
 }
 
-// TestReaderCannotWrite: a user without permission to write cannot get around that with a reply subject
-// that is a write request.
+// TestReaderCannotWrite: a user without write permission cannot bypass that by using a write request's subject
+// as a reply subject.
 func TestReaderCannotWrite(t *testing.T) {
 	t.Parallel()
 	config := clustertest.Single(t)

@@ -21,7 +21,7 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// rightsFile has a user for each of the ways in which docs/security.md limits one.
+// rightsFile defines a user for each kind of restriction in docs/security.md.
 func rightsFile(t *testing.T) string {
 	t.Helper()
 	hash, err := bcrypt.GenerateFromPassword([]byte("secret"), bcrypt.MinCost)
@@ -37,9 +37,9 @@ func rightsFile(t *testing.T) string {
 	))
 }
 
-// TestRightsOverHTTP: a request over HTTP is allowed if the file of the broker's users allows it. A refusal names
-// the missing permission. Requests over NATS are decided in the same way.
-func TestRightsOverHTTP(t *testing.T) {
+// TestPermissionsOverHTTP: an HTTP request is allowed if the NATS users file allows it, just as over NATS. A
+// rejection states the missing permission.
+func TestPermissionsOverHTTP(t *testing.T) {
 	t.Parallel()
 	config := clustertest.SingleWithHTTP(t)
 	config.NATSConfig = rightsFile(t)
@@ -72,7 +72,7 @@ func TestRightsOverHTTP(t *testing.T) {
 		{"app", "PUT /v1/kv/app.k", ""},
 		{"app", "GET /v1/kv/app.k", ""},
 		{"app", "GET /v1/kv/shared.k", "publish on kv.get.shared.k"},
-		{"app", "POST /v1/batch", ""}, // it may do each of the changes
+		{"app", "POST /v1/batch", ""}, // it may make each of the changes
 		{"app", "DELETE /v1/kv/app.k", "publish on kv.delete.app.k"},
 		{"app", "GET /v1/kv?match=app.>", ""},
 		{"app", "GET /v1/kv?match=app.*.color", ""},
@@ -110,11 +110,11 @@ func TestRightsOverHTTP(t *testing.T) {
 		}
 		clustertest.WantRefusal(t, refused, action, subject)
 	}
-	// The stale read that the user may do, of a key that does not exist.
+	// A stale read that the user may make, of a key that does not exist.
 	if got := clustertest.Do(t, "GET", n.HTTPURL()+"/v1/kv/shared.k?stale", "", "Authorization", basic("app", "secret")); got.Code != http.StatusNotFound {
 		t.Errorf("a stale read is answered with %d %s", got.Code, got.Body)
 	}
-	// The tree has only the branches that the user may list.
+	// The tree contains only the branches that the user may list.
 	clustertest.Put(t, n, "other.k", "v")
 	if got := clustertest.Do(t, "GET", n.HTTPURL()+"/v1/tree", "", "Authorization", basic("app", "secret")); !strings.Contains(got.Body, `"keys":1,"entries":[{"match":"app.>","keys":1}]`) {
 		t.Errorf("the tree of app is %d %s", got.Code, got.Body)
@@ -129,7 +129,7 @@ func TestRightsOverHTTP(t *testing.T) {
 			t.Errorf("a batch with %s: %d %s; want %s", change, got.Code, got.Body, needs)
 		}
 	}
-	// Without any permission, only what says nothing about the cluster is left.
+	// A user without permissions can reach only endpoints that reveal nothing about the cluster.
 	for _, path := range strings.Fields("/ /v1/openapi.yaml /healthz /readyz /v1/kv /v1/kv/app.k /v1/tree /v1/watch?match=app.k /v1/status /v1/watchers /v1/members /v1/backup /metrics") {
 		public := path == "/" || path == "/v1/openapi.yaml" || path == "/healthz" || path == "/readyz"
 		if got := clustertest.Do(t, "GET", n.HTTPURL()+path, "", "Authorization", basic("nobody", "secret")); (got.Code == http.StatusOK) != public || !public && got.Code != http.StatusForbidden {
@@ -138,14 +138,14 @@ func TestRightsOverHTTP(t *testing.T) {
 	}
 }
 
-// TestWhoIsUser: a user needs the right password. A request that names no user is let in as before: with a token,
-// also as the password of a name that the file does not have, or on the loopback interface without one.
-func TestWhoIsUser(t *testing.T) {
+// TestHTTPAuthentication: a user needs the right password. A request without a user is admitted as before: with
+// a token, which may be sent as the password of an unknown user name, or without one on a loopback address.
+func TestHTTPAuthentication(t *testing.T) {
 	t.Parallel()
 	const (
 		all   = http.StatusOK
 		none  = http.StatusUnauthorized
-		rules = http.StatusForbidden // those of the user
+		rules = http.StatusForbidden // the user's permissions
 	)
 	for name, c := range map[string]struct {
 		set  func(*node.Config)
@@ -174,9 +174,9 @@ func TestWhoIsUser(t *testing.T) {
 	}
 }
 
-// TestWatchOfUser: a watch over HTTP shows only what its user may subscribe to, and ends when the user changes or is
-// gone. Other watches go on.
-func TestWatchOfUser(t *testing.T) {
+// TestHTTPWatchFollowsUserPermissions: an HTTP watch delivers only what its user may subscribe to, and ends
+// when that user is changed or removed. Other watches continue.
+func TestHTTPWatchFollowsUserPermissions(t *testing.T) {
 	t.Parallel()
 	config := clustertest.SingleWithHTTP(t)
 	config.NATSConfig = rightsFile(t)
@@ -230,10 +230,11 @@ func TestWatchOfUser(t *testing.T) {
 	}
 }
 
-// TestRightsAlike compares the decisions for HTTP with those of the broker, for permissions of all forms. There is one
-// difference: to nats-server the > of a subscription is a token, which the permission for a.* contains. It also checks
-// that users receive bundles of exactly those patterns of which they may receive all events.
-func TestRightsAlike(t *testing.T) {
+// TestHTTPPermissionsMatchNATS compares HTTP's decisions with the NATS server's, for permissions of every form.
+// There is one difference: nats-server treats the > in a subscription as a token, which a permission for a.*
+// covers. The test also checks that users receive bundles for exactly those patterns whose events they may all
+// receive.
+func TestHTTPPermissionsMatchNATS(t *testing.T) {
 	t.Parallel()
 	permissions := []string{
 		`{publish: "kv.put.a.*", subscribe: "watch.a.*"}`,

@@ -18,8 +18,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs/errstest"
 )
 
-// showing sends a request with this Authorization header, or none, and returns the status.
-func showing(t *testing.T, method, url, authorization string) (int, *http.Response) {
+// withAuthorization sends a request with this Authorization header, or none, and returns the status.
+func withAuthorization(t *testing.T, method, url, authorization string) (int, *http.Response) {
 	t.Helper()
 	req, err := http.NewRequestWithContext(wait.Bounded(t), method, url, nil)
 	if err != nil {
@@ -41,9 +41,9 @@ func basic(user, password string) string {
 	return "Basic " + base64.StdEncoding.EncodeToString([]byte(user+":"+password))
 }
 
-// TestToken: beyond the loopback interface, requests without a valid token get 401 on every path except
+// TestTokenIsRequired: on a non-loopback address, requests without a valid token get 401 on every path except
 // health checks, and change nothing.
-func TestToken(t *testing.T) {
+func TestTokenIsRequired(t *testing.T) {
 	t.Parallel()
 	config := clustertest.SingleWithHTTP(t)
 	config.HTTP = "0.0.0.0:0" // allowed without Insecure
@@ -51,7 +51,7 @@ func TestToken(t *testing.T) {
 	n := clustertest.StartReady(t, config)
 	url := strings.Replace(n.HTTPURL(), "[::]", "127.0.0.1", 1)
 	for _, path := range []string{"/healthz", "/readyz"} {
-		if status, _ := showing(t, "GET", url+path, ""); status != 200 {
+		if status, _ := withAuthorization(t, "GET", url+path, ""); status != 200 {
 			t.Errorf("%s without a token: %d; want 200", path, status)
 		}
 	}
@@ -60,7 +60,7 @@ func TestToken(t *testing.T) {
 		method, path, _ := strings.Cut(asked, " ")
 		for _, shown := range []string{"", "Bearer", "Bearer ", "Bearer " + clustertest.TokenOne + "x", "Bearer " + clustertest.TokenOne[1:], "Bearer " + clustertest.TokenOne + " " + clustertest.TokenTwo,
 			"Token " + clustertest.TokenOne, clustertest.TokenOne, basic(clustertest.TokenOne, ""), basic("", "wrong"), "Basic " + clustertest.TokenOne} {
-			status, resp := showing(t, method, url+path, shown)
+			status, resp := withAuthorization(t, method, url+path, shown)
 			if status != http.StatusUnauthorized || !strings.HasPrefix(resp.Header.Get("WWW-Authenticate"), "Basic ") {
 				t.Errorf("%s showing %q: %d; want 401", asked, shown, status)
 			}
@@ -68,15 +68,15 @@ func TestToken(t *testing.T) {
 	}
 	for _, shown := range []string{"Bearer " + clustertest.TokenOne, "bearer " + clustertest.TokenTwo, "Bearer  " + clustertest.TokenTwo, basic("", clustertest.TokenOne), basic("anyone", clustertest.TokenTwo)} {
 		for _, path := range []string{"/", "/v1/status", "/v1/members", "/v1/backup", "/metrics"} {
-			if status, _ := showing(t, "GET", url+path, shown); status != 200 {
+			if status, _ := withAuthorization(t, "GET", url+path, shown); status != 200 {
 				t.Errorf("%s showing %q: %d; want 200", path, shown, status)
 			}
 		}
 	}
 }
 
-// TestNewToken: replaced tokens are used without a restart, and an invalid file is ignored.
-func TestNewToken(t *testing.T) {
+// TestTokenReload: replaced tokens take effect without a restart, and an invalid file is ignored.
+func TestTokenReload(t *testing.T) {
 	t.Parallel()
 	log := &clustertest.Log{}
 	config := clustertest.SingleWithHTTP(t)
@@ -84,7 +84,7 @@ func TestNewToken(t *testing.T) {
 	config.Logger = slog.New(slog.NewTextHandler(log, nil))
 	n := clustertest.StartReady(t, config)
 	with := func(token string) int {
-		status, _ := showing(t, "GET", n.HTTPURL()+"/v1/status", "Bearer "+token)
+		status, _ := withAuthorization(t, "GET", n.HTTPURL()+"/v1/status", "Bearer "+token)
 		return status
 	}
 	if err := os.WriteFile(config.HTTPTokenFile, []byte(clustertest.TokenTwo), 0o600); err != nil {
@@ -105,8 +105,8 @@ func TestNewToken(t *testing.T) {
 	})
 }
 
-// TestBadHTTP: settings for HTTP that cannot work are refused at the start.
-func TestBadHTTP(t *testing.T) {
+// TestBadHTTPConfig: HTTP options that cannot work are rejected at startup.
+func TestBadHTTPConfig(t *testing.T) {
 	t.Parallel()
 	files := clustertest.NewAuthority(t).Issue()
 	other := clustertest.NewAuthority(t).Issue()
@@ -158,8 +158,8 @@ func TestBadHTTP(t *testing.T) {
 	}
 }
 
-// TestJoinWithToken: a node joins through the HTTPS URL of another one with a token. Without the CA or
-// the token it is refused at once, with the reason, and leaves no files.
+// TestJoinWithToken: a node joins through another node's HTTPS URL with a token. Without the CA or the token it
+// fails immediately, with the reason, and leaves no files.
 func TestJoinWithToken(t *testing.T) {
 	t.Parallel()
 	files := clustertest.NewAuthority(t).Issue()

@@ -44,8 +44,8 @@ func importKeys(t *testing.T, c *nats.Client, keys ...string) (int, error) {
 	}, nil)
 }
 
-// TestOneLineUser: a user with keys can use the whole client within its prefixes, without options and without a
-// complaint about permissions in the node's log.
+// TestOneLineUser: a user with keys can use the whole client within its prefixes, without options and without
+// permission errors in the node's log.
 func TestOneLineUser(t *testing.T) {
 	t.Parallel()
 	n, log := startWithUsers(t, shopUser)

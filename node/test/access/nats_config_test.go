@@ -12,9 +12,9 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs/errstest"
 )
 
-// TestNATSConfigRefused: settings that would be ignored, or that would weaken the restrictions, are
-// refused by name. Nothing is started.
-func TestNATSConfigRefused(t *testing.T) {
+// TestUnsupportedNATSConfigIsRejected: settings that would be ignored, or would weaken the restrictions, are
+// rejected by name. Nothing is started.
+func TestUnsupportedNATSConfigIsRejected(t *testing.T) {
 	t.Parallel()
 	const nkey = "UDXU4RCSJNZOIQHZNWXHXORDPRTGNJAHAHFRGZNEEJCPQTT2M7NLCNF4"
 	for _, c := range []struct {
@@ -97,8 +97,9 @@ func TestNATSConfigRefused(t *testing.T) {
 	})
 }
 
-// TestMarkedCertificate: nats-server reads certificates itself, and does not accept a byte order mark.
-func TestMarkedCertificate(t *testing.T) {
+// TestCertificateWithByteOrderMark: nats-server reads certificates itself, and does not accept a byte order
+// mark.
+func TestCertificateWithByteOrderMark(t *testing.T) {
 	t.Parallel()
 	files := clustertest.NewAuthority(t).Issue()
 	cert, err := os.ReadFile(files.Cert)
@@ -112,8 +113,8 @@ func TestMarkedCertificate(t *testing.T) {
 	errstest.OneLine(t, err, node.ErrConfig, "saved as UTF-8 without a byte order mark")
 }
 
-// TestLockedBrokerKey: a key with a passphrase is refused with this reason.
-func TestLockedBrokerKey(t *testing.T) {
+// TestEncryptedNATSKeyIsRejected: a key with a passphrase is rejected, and the error says why.
+func TestEncryptedNATSKeyIsRejected(t *testing.T) {
 	t.Parallel()
 	files := clustertest.NewAuthority(t).Issue()
 	files.Key = clustertest.WriteTemp(t, "locked.pem", []byte("-----BEGIN ENCRYPTED PRIVATE KEY-----\nAAAA\n-----END ENCRYPTED PRIVATE KEY-----\n"))

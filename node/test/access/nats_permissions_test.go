@@ -115,7 +115,7 @@ func TestNodeCannotBeMadeToForge(t *testing.T) {
 			}
 		}
 	}
-	// Requests of one client are answered in order, so all earlier ones are done.
+	// One client's requests are served in order, so all earlier ones are done.
 	if _, err := clustertest.RevisionOf(clustertest.Request(t, conn, "kv.put.x", []byte("x"))); err != nil {
 		t.Fatal(err)
 	}
@@ -179,8 +179,8 @@ func TestNodeUsers(t *testing.T) {
 	}
 }
 
-// TestUnknownUserIsRefused: a client with wrong credentials is refused, although one without
-// credentials is accepted.
+// TestUnknownUserIsRefused: a client with wrong credentials is refused, even though one without credentials is
+// accepted.
 func TestUnknownUserIsRefused(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.Single(t))
@@ -195,8 +195,8 @@ func TestUnknownUserIsRefused(t *testing.T) {
 	}
 }
 
-// TestOtherRoots: the permissions use the configured subject roots.
-func TestOtherRoots(t *testing.T) {
+// TestPermissionsUseCustomRoots: the permissions use the configured subject roots.
+func TestPermissionsUseCustomRoots(t *testing.T) {
 	t.Parallel()
 	config := clustertest.Single(t)
 	config.Subjects.Watch, config.Subjects.KV = "live.watch", "store"

@@ -20,7 +20,7 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// everyKind returns a configuration with a user of each kind. The file permits each of them everything.
+// everyKind returns a configuration with one user of each kind, each with full permissions.
 func everyKind(t *testing.T) (file string, users map[string]natsgo.Option) {
 	t.Helper()
 	keys := make([]nkeys.KeyPair, 2)
@@ -51,8 +51,8 @@ func everyKind(t *testing.T) (file string, users map[string]natsgo.Option) {
 	}
 }
 
-// TestUsersAreClients: the operator's users have the restrictions of all clients, whatever the
-// configuration permits. A client without credentials is refused.
+// TestUsersAreRestrictedLikeAllClients: the operator's users have the same restrictions as all clients,
+// whatever the configuration permits. A client without credentials is refused.
 func TestUsersAreClients(t *testing.T) {
 	t.Parallel()
 	file, users := everyKind(t)
@@ -79,7 +79,7 @@ func TestUsersAreClients(t *testing.T) {
 	}
 }
 
-// local returns the URL with which this machine connects to a node that listens on all addresses.
+// local returns the URL at which this host reaches a node that listens on all addresses.
 func local(t *testing.T, n *node.Node) string {
 	t.Helper()
 	u, err := url.Parse(n.NATSURL())
@@ -140,9 +140,9 @@ func TestSampleUsers(t *testing.T) {
 	}
 }
 
-// TestNewCertificate: the broker uses a replaced certificate without a restart, and ignores an invalid
-// one.
-func TestNewCertificate(t *testing.T) {
+// TestNATSCertificateReload: the NATS server picks up a replaced certificate without a restart, and ignores an
+// invalid one.
+func TestNATSCertificateReload(t *testing.T) {
 	t.Parallel()
 	authority := clustertest.NewAuthority(t)
 	numbered := func(number int64) func(*x509.Certificate) {
@@ -204,8 +204,8 @@ func TestClientCertificates(t *testing.T) {
 	}
 }
 
-// TestSecureRoutes: two nodes with certificates for routes forward events at addresses that other
-// machines can reach. A broker without a certificate cannot take part.
+// TestSecureRoutes: two nodes with route certificates forward events on non-loopback addresses. A NATS server
+// without a certificate cannot connect.
 func TestSecureRoutes(t *testing.T) {
 	t.Parallel()
 	authority := clustertest.NewAuthority(t)

@@ -16,7 +16,7 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// grantNode is a node with the users "admin" and "u". The test sets the permissions of the second.
+// grantNode is a node with the users "admin" and "u". The test sets u's permissions.
 type grantNode struct {
 	*node.Node
 	t    *testing.T

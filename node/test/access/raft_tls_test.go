@@ -49,8 +49,8 @@ func secureTransport(t *testing.T, secure *transport.TLS) *raft.NetworkTransport
 	return transport
 }
 
-// askVote requests a vote from another node, with these files. The error is that of the request, not a
-// refusal of the vote.
+// askVote requests a vote from another node, using these files. The error is for a failed request, not for a
+// denied vote.
 func askVote(t *testing.T, files *node.RaftTLS, addr string) error {
 	t.Helper()
 	var secure *transport.TLS
@@ -66,9 +66,9 @@ func askVote(t *testing.T, files *node.RaftTLS, addr string) error {
 	return transport.RequestVote("", raft.ServerAddress(addr), &raft.RequestVoteRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: 3}}, &reply)
 }
 
-// TestRaftTLSRefuses: a connection without a valid certificate gets no response at the Raft address.
-// The node logs the reason once per period.
-func TestRaftTLSRefuses(t *testing.T) {
+// TestRaftTLSRefusesInvalidCertificates: a connection without a valid certificate gets no response on the Raft
+// port. The node logs the reason once per period.
+func TestRaftTLSRefusesInvalidCertificates(t *testing.T) {
 	t.Parallel()
 	ours, theirs := clustertest.NewAuthority(t), clustertest.NewAuthority(t)
 	mixed := func(a *clustertest.Authority, changes ...func(*x509.Certificate)) *node.RaftTLS { // trusts our CA
@@ -156,8 +156,8 @@ func TestRaftTLSChecksDialledNode(t *testing.T) {
 	}
 }
 
-// TestRaftTLSSilence: a connection that sends nothing is closed.
-func TestRaftTLSSilence(t *testing.T) {
+// TestRaftTLSClosesIdleConnection: a connection that sends nothing is closed.
+func TestRaftTLSClosesIdleConnection(t *testing.T) {
 	t.Parallel()
 	files := clustertest.NewAuthority(t).Issue()
 	secure, err := transport.NewTLS(transport.TLSFiles(files), "", wait.Logger(t))
@@ -213,9 +213,9 @@ func TestRaftTLSCluster(t *testing.T) {
 	}
 }
 
-// TestRaftTLSNewFiles: new files apply to the next connection, without a restart. Invalid files do not,
+// TestRaftTLSReload: new files apply to the next connection, without a restart. Invalid files do not,
 // and are logged once.
-func TestRaftTLSNewFiles(t *testing.T) {
+func TestRaftTLSReload(t *testing.T) {
 	t.Parallel()
 	before, after := clustertest.NewAuthority(t), clustertest.NewAuthority(t)
 	files := before.Issue()

@@ -13,8 +13,9 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestOpenSecretFiles: at its start a node names each secret file that other users can change, and says what to do.
-func TestOpenSecretFiles(t *testing.T) {
+// TestExposedSecretFilesWarning: at startup, a node logs each secret file that other users can change, with the
+// remedy.
+func TestExposedSecretFilesWarning(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	save := func(name string, mode fs.FileMode) string {

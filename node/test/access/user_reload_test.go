@@ -18,7 +18,7 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// replace renames a new file into the place of an old one.
+// replace atomically replaces a file.
 func replace(t *testing.T, file, text string) {
 	t.Helper()
 	if err := os.WriteFile(file+".new", []byte(text), 0o600); err != nil {
@@ -33,7 +33,7 @@ func usersText(users ...string) string {
 	return "authorization { users = [\n" + strings.Join(users, "\n") + "\n] }\n"
 }
 
-// admits reports whether the broker lets a client in.
+// admits reports whether the NATS server accepts a client.
 func admits(n *node.Node, options ...natsgo.Option) bool {
 	conn, err := natsgo.Connect(n.NATSURL(), options...)
 	if err == nil {
@@ -42,9 +42,9 @@ func admits(n *node.Node, options ...natsgo.Option) bool {
 	return err == nil
 }
 
-// TestNewUsers: a node uses the users, passwords and permissions of a new file without a restart.
-// Clients whose user is gone or has another password are disconnected, all other connections stay.
-func TestNewUsers(t *testing.T) {
+// TestUserReload: a node applies changed users, passwords and permissions without a restart. Clients whose user
+// was removed or has a new password are disconnected, and all others stay connected.
+func TestUserReload(t *testing.T) {
 	t.Parallel()
 	log := &clustertest.Log{}
 	config, other := clustertest.Single(t), clustertest.Single(t)
@@ -67,7 +67,7 @@ func TestNewUsers(t *testing.T) {
 	stays, shrinks := client("stays"), client("shrinks", option)
 	client("goes")
 	client("changes")
-	everything, err := stays.SubscribeSync(">") // must not receive requests, also later
+	everything, err := stays.SubscribeSync(">") // must never receive requests
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -102,7 +102,7 @@ func TestNewUsers(t *testing.T) {
 		t.Errorf("other connections have ended: routes %v, before %v; own %s, before %s", clustertest.Inside(n).Broker.Routes(), routes, own(), before)
 	}
 
-	// The restrictions of all clients hold for the new users, too.
+	// The restrictions on all clients also apply to the new users.
 	if _, err := clustertest.RevisionOf(clustertest.Request(t, stays, "kv.put.app.k", []byte("v"))); err != nil {
 		t.Fatal(err)
 	}
@@ -121,7 +121,7 @@ func TestNewUsers(t *testing.T) {
 	}
 	clustertest.WantRefusal(t, refused, "publish", "watch.k")
 
-	// A bad file changes nothing, and the log says so once.
+	// An invalid file changes nothing, and is logged once.
 	for _, bad := range []struct{ text, reason string }{{clustertest.OneUser + "tsl {}", "tsl"}, {"", "no longer lists any users"}} {
 		replace(t, config.NATSConfig, bad.text)
 		wait.Eventually(t, "the log names the bad file", func() bool { return len(log.Lines(bad.reason)) == 1 })
@@ -145,8 +145,9 @@ func TestNewUsers(t *testing.T) {
 	wait.Eventually(t, "the log says that the file is good again", func() bool { return len(log.Lines("was reverted")) == 1 })
 }
 
-// TestFirstUsers: a file that had no users gets some. Clients without credentials are then refused.
-func TestFirstUsers(t *testing.T) {
+// TestReloadAddsFirstUsers: once users are added to a file that had none, clients without credentials are
+// refused.
+func TestReloadAddsFirstUsers(t *testing.T) {
 	t.Parallel()
 	config := clustertest.Single(t)
 	config.NATSConfig = clustertest.NATSConfigFile(t, "")
@@ -169,9 +170,9 @@ func TestFirstUsers(t *testing.T) {
 	}
 }
 
-// TestOneKeyIsForbidden: a watch of all keys gets its events in bundles. If its user may not receive the events of one key
-// any more, it goes on to follow the others.
-func TestOneKeyIsForbidden(t *testing.T) {
+// TestWatchSurvivesDeniedKey: a watch of all keys receives its events in bundles. If its user loses access to
+// one key, it keeps following the others.
+func TestWatchSurvivesDeniedKey(t *testing.T) {
 	t.Parallel()
 	config := clustertest.SingleInMemory(t)
 	user := func(permissions string) string {
@@ -209,8 +210,9 @@ func TestOneKeyIsForbidden(t *testing.T) {
 	events(10)
 }
 
-// TestNewUsersBesideHashes: while the broker takes new users, clients whose passwords are bcrypt hashes do not keep new
-// clients waiting. To check each of them again would take a minute here, longer than the test waits.
+// TestUserReloadWithBcryptIsFast: while the server reloads its users, clients with bcrypt passwords do not keep
+// new clients waiting. Checking each of them again would take a minute here, which is longer than the test
+// waits.
 func TestNewUsersBesideHashes(t *testing.T) {
 	t.Parallel()
 	hash := func(password string, cost int) string {
@@ -228,7 +230,7 @@ func TestNewUsersBesideHashes(t *testing.T) {
 	for i := range clients {
 		clients[i] = clustertest.Connect(t, n.NATSURL(), natsgo.UserInfo("a", "secret"), natsgo.NoReconnect())
 	}
-	// The same password with a hash that takes 70 ms or more: the clients stay.
+	// The same password, with a hash that takes at least 70 ms to check. The clients stay connected.
 	slow := fmt.Sprintf(`{user: a, password: "%s"}`, hash("secret", 10))
 	replace(t, config.NATSConfig, usersText(slow, `{user: b, password: secret}`))
 	soon := func(user, password string) {

@@ -17,8 +17,9 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestWriteLog: each change of a key is logged once in the cluster. Over HTTP that is where the client has asked, with
-// its user and address, also if another node leads. Over NATS it is at the leader, with the subject of the answer.
+// TestWriteLog: each change to a key is logged once in the cluster. An HTTP write is logged with its user and
+// address by the node that received it, even a follower. A NATS write is logged with its reply subject by the
+// leader.
 func TestWriteLog(t *testing.T) {
 	t.Parallel()
 	users := rightsFile(t)

@@ -34,8 +34,8 @@ func (g *gated) Write(b []byte) (int, error) {
 	return g.Buffer.Write(b)
 }
 
-// TestBackup: a backup has the state at its revision. It includes all writes that were acknowledged
-// before, and none that were made while it was written. Writes continue meanwhile.
+// TestBackup: a backup holds the state at its revision. It includes all writes that were acknowledged before it
+// started, and none that were made while it was being written. Writes are not blocked.
 func TestBackup(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.Single(t))
@@ -99,9 +99,9 @@ func TestBackupSeesWrites(t *testing.T) {
 	wg.Wait()
 }
 
-// TestBackupOfReplicas: only the leader gives a current backup. Other nodes give their own state, which
+// TestBackupOnFollowers: only the leader serves a linearizable backup. Followers serve their own state, which
 // is the same once they have caught up.
-func TestBackupOfReplicas(t *testing.T) {
+func TestBackupOnFollowers(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3)
 	leader, others := clustertest.Split(t, nodes)
@@ -118,8 +118,8 @@ func TestBackupOfReplicas(t *testing.T) {
 	}
 }
 
-// TestBackupEnds: a backup stops when its context ends or the node closes.
-func TestBackupEnds(t *testing.T) {
+// TestBackupIsCanceled: a backup stops when its context ends or the node closes.
+func TestBackupIsCanceled(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.Single(t))
 	clustertest.Put(t, n, "k", strings.Repeat("v", 200<<10)) // takes more than one write to out
@@ -148,8 +148,8 @@ func testBackupEnds(t *testing.T, n *node.Node, end func(context.CancelFunc), wa
 	}
 }
 
-// TestBackupOfNothing: a node that has never had a leader refuses a backup.
-func TestBackupOfNothing(t *testing.T) {
+// TestBackupWithoutStateIsRejected: a node that has never had a leader rejects a backup.
+func TestBackupWithoutStateIsRejected(t *testing.T) {
 	t.Parallel()
 	config := clustertest.Single(t)
 	config.Raft = freeport.Address(t)

@@ -19,9 +19,9 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestFromBackup: a lost cluster is replaced by one with the keys of its backup, while clients go on writing and watching.
-// No write that the new cluster has acknowledged is lost, and no watch is told that the keys were deleted. A later start
-// ignores the backup, and other nodes join.
+// TestFromBackup: a lost cluster is replaced by one bootstrapped from its backup, while clients keep writing
+// and watching. No write that the new cluster acknowledged is lost, and no watch sees the keys as deleted. A
+// later start ignores the backup, and other nodes join.
 func TestFromBackup(t *testing.T) {
 	t.Parallel()
 	config := clustertest.Single(t)
@@ -99,8 +99,9 @@ func TestFromBackup(t *testing.T) {
 	wait.Eventually(t, "another node has the keys", func() bool { return joined.Status().Keys == keys })
 }
 
-// TestFromBackupRefused: a wrong file, or a node that does not found a cluster alone, is refused before anything begins.
-func TestFromBackupRefused(t *testing.T) {
+// TestFromBackupRejected: an invalid file, or a node that is not the only initial member, is rejected before
+// anything starts.
+func TestFromBackupRejected(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
 	clustertest.Put(t, n, "a", "1")
@@ -140,9 +141,9 @@ func TestFromBackupRefused(t *testing.T) {
 	}
 }
 
-// TestFromBackupThatDoesNotFit: the broker takes no messages as long as a value in the backup. The node stops, instead of
-// leading a cluster without keys. With a broker that takes them, the next start has the keys.
-func TestFromBackupThatDoesNotFit(t *testing.T) {
+// TestFromBackupWithOversizedValue: a value in the backup exceeds the NATS server's maximum payload. The node
+// shuts down instead of leading an empty cluster. With a larger maximum, the next start restores the keys.
+func TestFromBackupWithOversizedValue(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
 	clustertest.Put(t, n, "long", strings.Repeat("v", 100<<10))
@@ -169,13 +170,13 @@ func TestFromBackupThatDoesNotFit(t *testing.T) {
 		t.Errorf("then there are %d keys", n.Status().Keys)
 	}
 	clustertest.Stop(t, n)
-	if n = clustertest.StartReady(t, gone); n.Status().Keys != 1 { // the file is not needed any more
+	if n = clustertest.StartReady(t, gone); n.Status().Keys != 1 { // the file is no longer needed
 		t.Errorf("after another start there are %d keys", n.Status().Keys)
 	}
 }
 
-// TestFromBackupKeepsTimeToLive: the new cluster goes on with the time of the backup, so its keys expire as they should.
-func TestFromBackupKeepsTimeToLive(t *testing.T) {
+// TestFromBackupKeepsTTLs: the new cluster continues from the backup's time, so its keys expire on schedule.
+func TestFromBackupKeepsTTLs(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
 	if err := clustertest.Inside(n).SetTime(time.Hour); err != nil {

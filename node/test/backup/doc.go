@@ -1,3 +1,3 @@
-// Package backup tests taking backups, on request and on a schedule, and restoring them, also while
-// nodes or the network fail.
+// Package backup tests on-demand and scheduled backups, and restores, including during node and network
+// failures.
 package backup

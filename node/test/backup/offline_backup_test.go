@@ -17,8 +17,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestBackupDir: a backup of a stopped node's directory has everything that was acknowledged, from the
-// snapshot and from the log after it. The directory is not changed.
+// TestBackupDir: a backup of a stopped node's directory contains every acknowledged write, from the snapshot
+// and from the log after it. The directory is not changed.
 func TestBackupDir(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3)
@@ -28,7 +28,7 @@ func TestBackupDir(t *testing.T) {
 		t.Fatal(err)
 	}
 	last := clustertest.Put(t, leader, "log", "v2")
-	for _, n := range append(others, leader) { // the leader last, when it has no majority
+	for _, n := range append(others, leader) { // the leader last, once it has no quorum
 		clustertest.Stop(t, n)
 	}
 	dir, scratch := clustertest.ConfigOf(leader).DataDir, t.TempDir()
@@ -56,8 +56,8 @@ func TestBackupDir(t *testing.T) {
 	}
 }
 
-// TestBackupDirRefused: a directory without a state is refused with the reason, and no file is left.
-func TestBackupDirRefused(t *testing.T) {
+// TestBackupDirRejected: a directory without state is rejected with the reason, and no file is left behind.
+func TestBackupDirRejected(t *testing.T) {
 	t.Parallel()
 	running := clustertest.StartReady(t, clustertest.Single(t))
 	clustertest.Put(t, running, "k", "v")

@@ -73,8 +73,8 @@ func TestBackupOverHTTP(t *testing.T) {
 	clustertest.WantValue(t, into, "k", "v", last)
 }
 
-// TestBackupOverHTTPRefused: each invalid request gets one line and a status, and changes nothing.
-func TestBackupOverHTTPRefused(t *testing.T) {
+// TestBackupOverHTTPRejected: each invalid request gets a status and a one-line error, and changes nothing.
+func TestBackupOverHTTPRejected(t *testing.T) {
 	t.Parallel()
 	config := clustertest.SingleWithHTTP(t)
 	config.MaxRestoreBytes = 1 << 10
@@ -130,8 +130,8 @@ func TestBackupOverHTTPRefused(t *testing.T) {
 	})
 }
 
-// TestBackupOverHTTPNotLeader: a follower refuses a backup and names the leader. With stale it returns
-// its own state.
+// TestBackupOverHTTPNotLeader: a follower rejects a backup request and identifies the leader. With stale it
+// returns its own state.
 func TestBackupOverHTTPNotLeader(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3)
@@ -159,9 +159,9 @@ func TestBackupOverHTTPNotLeader(t *testing.T) {
 	}
 }
 
-// TestBackupOverHTTPBreaksOff: if a backup ends early, the client gets a connection error, not a
-// shorter backup.
-func TestBackupOverHTTPBreaksOff(t *testing.T) {
+// TestBackupOverHTTPInterrupted: if a backup ends early, the client gets a connection error, not a truncated
+// backup.
+func TestBackupOverHTTPInterrupted(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.SingleWithHTTP(t))
 	for i := range 40 { // more than the buffers of a connection can hold

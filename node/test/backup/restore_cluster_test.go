@@ -21,8 +21,8 @@ import (
 )
 
 // TestRestoreIntoCluster restores a backup on the leader of three nodes during writes. Writes that are
-// acknowledged afterwards are on every node, and those from before are not. All in-process watchers and
-// NATS subscribers are told.
+// acknowledged afterwards are on every node, and earlier ones are not. All in-process watchers and NATS
+// subscribers are notified.
 func TestRestoreIntoCluster(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3)
@@ -72,7 +72,7 @@ func TestRestoreIntoCluster(t *testing.T) {
 					acked[key] = revision
 					mu.Unlock()
 				case errors.Is(err, natsgo.ErrTimeout):
-					// On a busy machine a route may break, and what was on its way is lost.
+					// On a busy host a route may break, and messages in flight are lost.
 				case !errors.Is(err, node.ErrRestoring) && !strings.Contains(err.Error(), "503"):
 					t.Errorf("put %s: %v; want it to be refused at most", key, err)
 					return
@@ -136,9 +136,9 @@ func TestRestoreIntoCluster(t *testing.T) {
 	}
 }
 
-// TestRestoreKeepsTimeToLive: after a restore a key has the same rest of its TTL as in the backup, even
-// if the cluster's time is far ahead of the backup's or far behind it.
-func TestRestoreKeepsTimeToLive(t *testing.T) {
+// TestRestoreKeepsTTLs: after a restore, a key has the same remaining TTL as in the backup, even if the
+// cluster's time is far ahead of or behind the backup's.
+func TestRestoreKeepsTTLs(t *testing.T) {
 	t.Parallel()
 	const ttl = 2 * time.Second
 	for name, c := range map[string]struct{ from, into time.Duration }{
@@ -185,9 +185,9 @@ func TestRestoreKeepsTimeToLive(t *testing.T) {
 	}
 }
 
-// TestGateUnderWriters: while a restore has closed the gate, all writes and linearizable reads are
-// refused, and change nothing. Afterwards they work again.
-func TestGateUnderWriters(t *testing.T) {
+// TestRestoreGateBlocksWrites: while a restore has closed the gate, all writes and linearizable reads are
+// rejected and change nothing. Afterwards they succeed again.
+func TestRestoreGateBlocksWrites(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.Single(t))
 	conn := clustertest.Connect(t, n.NATSURL())

@@ -16,8 +16,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs/errstest"
 )
 
-// TestRestoreReachesLaggingNode: a node is disconnected during a restore. When it is connected again it
-// gets the restored state, and its watchers are told.
+// TestRestoreReachesLaggingNode: a node is partitioned during a restore. When it reconnects it receives the
+// restored state, and its watchers are notified.
 func TestRestoreReachesLaggingNode(t *testing.T) {
 	t.Parallel()
 	nodes, links := clustertest.StartLinked(t, 3)
@@ -47,8 +47,8 @@ func TestRestoreReachesLaggingNode(t *testing.T) {
 	sameState(t, nodes)
 }
 
-// TestRestoreReachesNodeThatWasDown: the same for a node that was stopped. A watch that resumes from an
-// old revision receives a Reset or is refused.
+// TestRestoreReachesNodeThatWasDown: the same for a node that was stopped. A watch that resumes from an old
+// revision receives a Reset or is rejected.
 func TestRestoreReachesNodeThatWasDown(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3)
@@ -78,8 +78,8 @@ func TestRestoreReachesNodeThatWasDown(t *testing.T) {
 	sameState(t, []*node.Node{leader, others[1], back})
 }
 
-// TestRestoreNeedsMajority: a leader without a majority does not start a restore.
-func TestRestoreNeedsMajority(t *testing.T) {
+// TestRestoreNeedsQuorum: a leader without a quorum does not start a restore.
+func TestRestoreNeedsQuorum(t *testing.T) {
 	t.Parallel()
 	nodes, links := clustertest.StartLinked(t, 3)
 	leader, others := clustertest.Split(t, nodes)
@@ -97,17 +97,16 @@ func TestRestoreNeedsMajority(t *testing.T) {
 	}
 }
 
-// dropConnections makes nodes close their Raft connections. Otherwise a node could ask for a vote on a
-// connection that a link has cut. The request would fail, and the node would wait for an election timeout
-// before it asks again.
+// dropConnections makes nodes close their Raft connections. Otherwise a node could request a vote on a
+// connection that a link has cut, and then wait a whole election timeout before it retries.
 func dropConnections(nodes []*node.Node) {
 	for _, n := range nodes {
 		clustertest.Inside(n).Consensus.Transport.(consensus.Transport).CloseStreams()
 	}
 }
 
-// TestRestoreInterrupted: a leader loses all other nodes after it has replaced its own state. It
-// reports that the outcome is unknown. Another restore makes all nodes equal, whichever leads then.
+// TestRestoreInterrupted: a leader loses all other nodes after it has replaced its own state, and reports an
+// unknown outcome. A second restore makes all nodes converge, whichever one is the leader by then.
 func TestRestoreInterrupted(t *testing.T) {
 	t.Parallel()
 	nodes, links := clustertest.StartLinked(t, 3, clustertest.KeepDeadLeader)
@@ -157,8 +156,7 @@ func TestRestoreInterrupted(t *testing.T) {
 	}
 }
 
-// TestRestoreOutlivesLossOfLeadership: the same, but a node comes back in time, so no second restore is
-// needed.
+// TestRestoreOutlivesLossOfLeadership: the same, but a node rejoins in time, so no second restore is needed.
 func TestRestoreOutlivesLossOfLeadership(t *testing.T) {
 	t.Parallel()
 	nodes, links := clustertest.StartLinked(t, 3, clustertest.KeepDeadLeader)
@@ -193,9 +191,9 @@ func TestRestoreOutlivesLossOfLeadership(t *testing.T) {
 	}
 }
 
-// TestCrashWithinRestore: a node crashed after it had stored the snapshot of a restore, and before it
-// had removed the old log. It starts with the restored state, and accepts writes.
-func TestCrashWithinRestore(t *testing.T) {
+// TestCrashDuringRestore: a node crashes after storing a restore's snapshot, but before removing the old log.
+// It starts with the restored state, and accepts writes.
+func TestCrashDuringRestore(t *testing.T) {
 	t.Parallel()
 	config := clustertest.Single(t)
 	n := clustertest.StartReady(t, config)
@@ -245,7 +243,7 @@ func TestBadSnapshotDropsNothing(t *testing.T) {
 	}
 	_, err = node.Start(wait.Bounded(t), config)
 	errstest.OneLine(t, err, node.ErrCorrupt, "snapshot")
-	if err := os.RemoveAll(filepath.Dir(states[0])); err != nil { // an operator removes the damaged snapshot
+	if err := os.RemoveAll(filepath.Dir(states[0])); err != nil { // an operator removes the corrupt snapshot
 		t.Fatal(err)
 	}
 	clustertest.WantValue(t, clustertest.StartReady(t, config), "k", "v", revision)

@@ -35,7 +35,7 @@ func wantReset(t *testing.T, w *fanout.Watcher, revision uint64) {
 	}
 }
 
-// sameState waits until the nodes have the same state, byte by byte.
+// sameState waits until the nodes' states are byte-for-byte identical.
 func sameState(t *testing.T, nodes []*node.Node) {
 	t.Helper()
 	wait.Eventually(t, "the nodes have the same state", func() bool {
@@ -49,8 +49,8 @@ func sameState(t *testing.T, nodes []*node.Node) {
 	})
 }
 
-// TestRestore restores an older state of the same cluster, on a node with a disk and on one in memory.
-// Revisions still increase, all watchers are told to read again, and a restart does not repeat that.
+// TestRestore restores an older state of the same cluster, on disk and in memory. Revisions keep increasing,
+// all watchers are told to resync, and a restart does not tell them again.
 func TestRestore(t *testing.T) {
 	t.Parallel()
 	t.Run("on disk", func(t *testing.T) {
@@ -127,9 +127,9 @@ func testRestore(t *testing.T, config node.Config) {
 	}
 }
 
-// TestRestoreElsewhere restores a backup in a new cluster. The new cluster keeps its own id and limit
-// for values, and continues above the backup's revisions.
-func TestRestoreElsewhere(t *testing.T) {
+// TestRestoreIntoOtherCluster restores a backup into a new cluster, which keeps its own ID and value size
+// limit, and continues above the backup's revisions.
+func TestRestoreIntoOtherCluster(t *testing.T) {
 	t.Parallel()
 	old := clustertest.StartReady(t, clustertest.Single(t))
 	for i := range 100 {
@@ -160,9 +160,9 @@ func TestRestoreElsewhere(t *testing.T) {
 	}
 }
 
-// TestRestoreRefused: a damaged backup, or a restore that is not possible here, gets one line and
+// TestRestoreRejected: a corrupt backup, or one that this cluster cannot hold, gets a one-line error and
 // changes nothing.
-func TestRestoreRefused(t *testing.T) {
+func TestRestoreRejected(t *testing.T) {
 	t.Parallel()
 	large := clustertest.StartReady(t, clustertest.Single(t))
 	clustertest.Put(t, large, "large", strings.Repeat("v", 100<<10))
@@ -189,7 +189,7 @@ func TestRestoreRefused(t *testing.T) {
 	if _, err := last.WriteTo(&atTheEnd); err != nil {
 		t.Fatal(err)
 	}
-	if !clustertest.Inside(n).RestoreGate.Enter() { // a write that does not end: what is refused does not wait for writes, nor hold them back
+	if !clustertest.Inside(n).RestoreGate.Enter() { // a write that never finishes: a rejected restore neither waits for writes nor blocks them
 		t.Fatal("a backup is being restored")
 	}
 	for _, c := range []struct {
@@ -250,9 +250,9 @@ func TestRestoreWithoutLimit(t *testing.T) {
 	}
 }
 
-// TestSpoolLeftBehind: the next start removes files of a restore that a crash has left, and no other
-// files.
-func TestSpoolLeftBehind(t *testing.T) {
+// TestLeftoverSpoolIsRemoved: the next start removes the files of a restore that a crash interrupted, and no
+// others.
+func TestLeftoverSpoolIsRemoved(t *testing.T) {
 	t.Parallel()
 	config := clustertest.Single(t)
 	left, operators := filepath.Join(config.DataDir, "restore-123.part"), filepath.Join(config.DataDir, "restore-me.backup")
@@ -281,7 +281,7 @@ type broken struct{}
 
 func (broken) Read([]byte) (int, error) { return 0, clustertest.ErrBroken }
 
-// TestRestoreOneAtATime: a second restore is refused while the first one receives its backup.
+// TestRestoreOneAtATime: a second restore is rejected while the first is still receiving its backup.
 func TestRestoreOneAtATime(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.Single(t))

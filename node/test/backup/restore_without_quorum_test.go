@@ -14,9 +14,9 @@ import (
 	"github.com/watchcast/watchcast/node/internal/consensus"
 )
 
-// TestRestoreBelowOldLeader: a leader that has lost its majority gets ahead of the others, which restore a backup
-// meanwhile. When it is connected again it follows the new leader, although the restored snapshot is below the end of its
-// log.
+// TestRestoreBelowOldLeader: a leader that has lost its quorum gets ahead of the others, which restore a backup
+// in the meantime. When it reconnects it follows the new leader, even though the restored snapshot is below the
+// end of its log.
 func TestRestoreBelowOldLeader(t *testing.T) {
 	t.Parallel()
 	var cases longtest.Subtests
@@ -39,8 +39,8 @@ func TestRestoreBelowOldLeader(t *testing.T) {
 	}
 }
 
-// restoreBelow disconnects a leader, and calls alone to put it ahead of the others. The others restore a backup. Then
-// it connects the old leader again, and checks that it follows.
+// restoreBelow partitions a leader, and calls alone to put it ahead of the others, which then restore a backup.
+// It reconnects the old leader, and checks that it follows.
 func restoreBelow(t *testing.T, adjust func(*node.Config), alone func(t *testing.T, old *node.Node)) {
 	w := clustertest.StartNetwork(t, adjust)
 	old, others := clustertest.Split(t, w.Nodes)
@@ -68,10 +68,10 @@ func restoreBelow(t *testing.T, adjust func(*node.Config), alone func(t *testing
 	told(t, old, watcher, "again", "v")
 }
 
-// TestFollowsAfterARestoreAlone: a leader lost its majority during a restore. The next leader has all
-// entries since the first, but the old one cannot accept them after its restored state. So the new
-// leader takes a snapshot and sends that.
-func TestFollowsAfterARestoreAlone(t *testing.T) {
+// TestRejoinAfterRestoreWithoutQuorum: a leader lost its quorum during a restore. The next leader has the whole
+// log, but the old one cannot append it to its restored state, so the new leader takes a snapshot and sends
+// that.
+func TestRejoinAfterRestoreWithoutQuorum(t *testing.T) {
 	t.Parallel()
 	clustertest.OnDiskAndInMemory(t, func(t *testing.T, adjust func(*node.Config)) {
 		w := clustertest.StartNetwork(t, adjust)
@@ -88,7 +88,7 @@ func TestFollowsAfterARestoreAlone(t *testing.T) {
 			next, spare = spare, next
 		}
 		clustertest.Stop(t, spare)
-		last := clustertest.PutAtLeader(t, []*node.Node{old, next}, "after", "v") // needs the node that was behind for a majority
+		last := clustertest.PutAtLeader(t, []*node.Node{old, next}, "after", "v") // a quorum needs the node that was behind
 		if e, err := old.Get(wait.Bounded(t), "after", node.Stale(last)); err != nil || string(e.Value) != "v" {
 			t.Errorf("it has %+v, %v", e, err)
 		}

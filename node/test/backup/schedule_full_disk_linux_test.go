@@ -12,8 +12,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestBackupScheduleFullDisk: a node whose disk for backups is full or missing serves on, says what is wrong, and makes
-// backups again as soon as it can.
+// TestBackupScheduleFullDisk: a node whose backup disk is full or missing keeps serving, reports the problem,
+// and resumes backups as soon as it can.
 func TestBackupScheduleFullDisk(t *testing.T) {
 	t.Parallel()
 	disk := smalldisk.New(t, 8*clustertest.MiB)
@@ -42,7 +42,7 @@ func TestBackupScheduleFullDisk(t *testing.T) {
 	}
 }
 
-// TestBackupScheduleSparesData: a backup never takes the room that the node needs on the disk of its data.
+// TestBackupScheduleSparesData: a backup never uses the space that the node needs on its data disk.
 func TestBackupScheduleSparesData(t *testing.T) {
 	t.Parallel()
 	config, disk := clustertest.OnSmallDisk(t)

@@ -21,7 +21,7 @@ func everySecond(dir string) func(*node.Config) {
 
 const otherCluster = "00000000"
 
-// backupsIn returns the names of the backups in a directory that nodes of the test have made, the oldest first.
+// backupsIn returns the names of the backups that the test's nodes have written to a directory, oldest first.
 func backupsIn(t *testing.T, dir string) []string {
 	t.Helper()
 	return slices.DeleteFunc(clustertest.DirNames(t, dir), func(name string) bool {
@@ -30,7 +30,7 @@ func backupsIn(t *testing.T, dir string) []string {
 	})
 }
 
-// wantBackup waits for a backup that has a key with a value, and returns its name.
+// wantBackup waits for a backup in which a key has this value, and returns its name.
 func wantBackup(t *testing.T, dir, key, value string) (name string) {
 	t.Helper()
 	wait.Eventually(t, "there is a backup with "+key+"="+value, func() bool {
@@ -41,7 +41,7 @@ func wantBackup(t *testing.T, dir, key, value string) (name string) {
 		name = all[len(all)-1]
 		file, err := os.Open(filepath.Join(dir, name))
 		if err != nil {
-			return false // removed meanwhile
+			return false // removed in the meantime
 		}
 		defer file.Close()
 		into := clustertest.StartReady(t, clustertest.SingleInMemory(t))
@@ -55,8 +55,8 @@ func wantBackup(t *testing.T, dir, key, value string) (name string) {
 	return name
 }
 
-// TestBackupSchedule: a node keeps the newest backups and removes only its own old ones. It makes none while nothing
-// changes, and its status tells that the last one is up to date.
+// TestBackupSchedule: a node keeps the newest backups, and removes only its own old ones. It takes none while
+// nothing changes, and its status shows that the last one is current.
 func TestBackupSchedule(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -93,9 +93,9 @@ func TestBackupSchedule(t *testing.T) {
 	wait.Eventually(t, "the first backup and the second one of a state are removed, and nothing else", func() bool { return slices.Equal(clustertest.DirNames(t, dir), want) })
 }
 
-// TestBackupScheduleOfCluster: nodes with directories of their own have a copy each. Nodes that share one make one
-// backup in a period, also after the leader is gone.
-func TestBackupScheduleOfCluster(t *testing.T) {
+// TestBackupScheduleInCluster: nodes with separate directories each keep a copy. Nodes that share one take a
+// single backup per interval, even after the leader is lost.
+func TestBackupScheduleInCluster(t *testing.T) {
 	t.Parallel()
 	var directories longtest.Subtests
 	defer directories.Wait()
@@ -137,7 +137,8 @@ func TestBackupScheduleOfCluster(t *testing.T) {
 	})
 }
 
-// TestBackupScheduleAfterRestart: a restart begins no new period. The files tell when the next backup is due.
+// TestBackupScheduleAfterRestart: a restart does not reset the interval. The files determine when the next
+// backup is due.
 func TestBackupScheduleAfterRestart(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

@@ -15,9 +15,9 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestRoomForItself: the node loses a connection to its own broker, which is full, while refused
-// clients keep trying. The node gets its connection back, and serves.
-func TestRoomForItself(t *testing.T) {
+// TestNodeReconnectsToFullServer: the node loses a connection to its own NATS server, which is at its
+// connection limit while refused clients keep retrying. The node reconnects and serves.
+func TestNodeReconnectsToFullServer(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Single(t)
 	c.InMemory, c.DataDir, c.MaxClients = true, "", 20
@@ -56,9 +56,9 @@ func TestRoomForItself(t *testing.T) {
 	}
 }
 
-// TestRoomAtTheStart: a node starts although more clients than its broker accepts connect at once, as
-// after a restart.
-func TestRoomAtTheStart(t *testing.T) {
+// TestStartWithTooManyClients: a node starts even if more clients than its NATS server accepts connect
+// simultaneously, as after a restart.
+func TestStartWithTooManyClients(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Single(t)
 	c.InMemory, c.DataDir, c.MaxClients, c.NATS = true, "", 1, freeport.Address(t)

@@ -34,9 +34,9 @@ func newNKey(t *testing.T, create func() (nkeys.KeyPair, error)) (nkeys.KeyPair,
 	return key, public
 }
 
-// TestKeysAndCertificate: both connections log in with an NKey, and have a client certificate for a
-// broker that requires one.
-func TestKeysAndCertificate(t *testing.T) {
+// TestNKeysAndClientCertificate: both connections log in with an NKey, and present a client certificate to a
+// server that requires one.
+func TestNKeysAndClientCertificate(t *testing.T) {
 	t.Parallel()
 	authority := clustertest.NewAuthority(t)
 	broker, own := authority.Issue(), authority.Issue()
@@ -83,8 +83,8 @@ func wantServed(t *testing.T, n *node.Node, conn *natsgo.Conn) {
 	clustertest.WantValue(t, n, "k", "v", revision)
 }
 
-// TestCredentials: both connections log in with files that have a JWT and its seed. The broker knows
-// only the operator's key. A user whose JWT another account has signed is refused.
+// TestCredentials: both connections log in with files that hold a JWT and its seed. The server knows only the
+// operator's key. A user whose JWT was signed by another account is refused.
 func TestCredentials(t *testing.T) {
 	t.Parallel()
 	operator, operatorName := newNKey(t, nkeys.CreateOperator)
@@ -169,10 +169,10 @@ func TestCredentials(t *testing.T) {
 	}
 }
 
-// TestConnectionClosedForGood: after some errors of a broker, nats.go does not reconnect. In this test
-// a line of a reply is too long, although the request was short enough. The node stops by itself,
-// because otherwise it would stay leader without serving requests.
-func TestConnectionClosedForGood(t *testing.T) {
+// TestConnectionClosedPermanently: nats.go does not reconnect after some server errors. Here a reply's protocol
+// line is too long, although the request's was not. The node shuts down, because it would otherwise remain the
+// leader without serving requests.
+func TestConnectionClosedPermanently(t *testing.T) {
 	t.Parallel()
 	const longest = 1024
 	broker := oneBroker(t, 0, func(o *server.Options) { o.MaxControlLine = longest })
@@ -184,7 +184,7 @@ func TestConnectionClosedForGood(t *testing.T) {
 	}
 	client := clustertest.Connect(t, broker.ClientURL())
 	reply := strings.Repeat("r", longest-len("kv.list  0"))
-	// The broker's error may be lost with the connection, so try again.
+	// The server's error may be lost with the connection, so retry.
 	wait.Eventually(t, "the node stops by itself", func() bool {
 		if err := client.PublishRequest("kv.list", reply, nil); err != nil {
 			t.Fatal(err)
@@ -211,9 +211,9 @@ func TestConnectionClosedForGood(t *testing.T) {
 	}
 }
 
-// TestLoginRefusedForAWhile: the node keeps reconnecting while the broker refuses its credentials, and
-// continues when they are accepted again.
-func TestLoginRefusedForAWhile(t *testing.T) {
+// TestLoginRefusedTemporarily: the node keeps reconnecting while the server refuses its credentials, and
+// resumes once they are accepted again.
+func TestLoginRefusedTemporarily(t *testing.T) {
 	t.Parallel()
 	_, port, err := net.SplitHostPort(freeport.Address(t))
 	if err != nil {

@@ -21,7 +21,7 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// reloadable starts an external broker in this process whose configuration can be reloaded.
+// reloadable starts an in-process external NATS server whose configuration can be reloaded.
 func reloadable(t *testing.T, conf string) (addr string, reload func(conf string)) {
 	t.Helper()
 	addr = freeport.Address(t)
@@ -43,9 +43,9 @@ func reloadable(t *testing.T, conf string) (addr string, reload func(conf string
 	}
 }
 
-// TestReloadedPermissions: when a broker reloads its configuration, it may end the node's
-// subscriptions, and does not restore them later. The node reports that it receives no requests and is
-// not ready. It serves again as soon as the broker permits it.
+// TestReloadedPermissions: when a server reloads its configuration, it may cancel the node's subscriptions, and
+// does not restore them later. The node reports that it receives no requests and is not ready. It serves again
+// as soon as the server permits it.
 func TestReloadedPermissions(t *testing.T) {
 	t.Parallel()
 	users := func(service string) string {
@@ -98,9 +98,9 @@ func TestReloadedPermissions(t *testing.T) {
 	}
 }
 
-// TestOneBrokerRefuses: if one of several brokers does not let the node receive requests, the node
-// connects to another one.
-func TestOneBrokerRefuses(t *testing.T) {
+// TestNodeLeavesRejectingServer: if one of several servers does not let the node receive requests, the node
+// connects to another.
+func TestNodeLeavesRejectingServer(t *testing.T) {
 	t.Parallel()
 	users := func(service string) string {
 		return `authorization { users: [ {user: service, password: s, permissions: {subscribe: [` + service + `]}}, {user: publisher, password: s} ] }`
@@ -125,7 +125,7 @@ func TestOneBrokerRefuses(t *testing.T) {
 	wait.Eventually(t, "the node is ready", func() bool { return clustertest.Inside(n).Unready() == "" })
 }
 
-// TestTooFewSubscriptions: a node is not ready if the broker allows it too few subscriptions.
+// TestTooFewSubscriptions: a node is not ready if the server allows it too few subscriptions.
 func TestTooFewSubscriptions(t *testing.T) {
 	t.Parallel()
 	addr, _ := reloadable(t, "max_subscriptions: 20\n")
@@ -135,8 +135,8 @@ func TestTooFewSubscriptions(t *testing.T) {
 	wait.Eventually(t, "the node is not ready", func() bool { return strings.Contains(clustertest.Inside(n).Unready(), "raise max_subscriptions") })
 }
 
-// TestReloadedPublisher: a leader whose events the broker refuses is not ready. It publishes them when
-// the broker permits it again.
+// TestReloadedPublisher: a leader whose events the server rejects is not ready. It publishes them once the
+// server permits it again.
 func TestReloadedPublisher(t *testing.T) {
 	t.Parallel()
 	users := func(publisher string) string {
@@ -161,8 +161,8 @@ func TestReloadedPublisher(t *testing.T) {
 	wait.Eventually(t, "the node is ready", func() bool { return clustertest.Inside(n).Unready() == "" })
 }
 
-// TestReloadedWatcher: when a broker reloads its configuration, it may end the subscription of a watch.
-// The watch then reads from the leader, and receives events again when it is permitted.
+// TestReloadedWatcher: when a server reloads its configuration, it may cancel a watch's subscription. The watch
+// then reads from the leader, and receives events again once that is permitted.
 func TestReloadedWatcher(t *testing.T) {
 	t.Parallel()
 	users := func(denied string) string {
@@ -225,7 +225,7 @@ func TestReplacedNKey(t *testing.T) {
 	if err := os.WriteFile(config.NATSLogin.NKey, seeds[1], 0o600); err != nil {
 		t.Fatal(err)
 	}
-	reload(users(public[1])) // the broker closes connections with the old key
+	reload(users(public[1])) // the server closes connections with the old key
 	conn := clustertest.Connect(t, "nats://client:s@"+addr)
 	events := clustertest.Subscribe(t, conn, ">")
 	var revision uint64
@@ -244,9 +244,9 @@ func TestReplacedNKey(t *testing.T) {
 	}
 }
 
-// TestRefusedLeaderHandsOver: the broker does not accept the leader's password any more. The node says so, another one takes
-// over, and clients can write over NATS again.
-func TestRefusedLeaderHandsOver(t *testing.T) {
+// TestRefusedLeaderTransfersLeadership: the server no longer accepts the leader's password. The node reports
+// that, another node takes over, and clients can write over NATS again.
+func TestRefusedLeaderTransfersLeadership(t *testing.T) {
 	t.Parallel()
 	users := func(refused string) string {
 		text := "authorization { users: ["
@@ -280,7 +280,8 @@ func TestRefusedLeaderHandsOver(t *testing.T) {
 	})
 }
 
-// TestPublisherInAnotherAccount: the broker accepts the events, but in an account in which nobody hears them. The node says so.
+// TestPublisherInAnotherAccount: the server accepts the events, but in an account without subscribers. The node
+// reports that.
 func TestPublisherInAnotherAccount(t *testing.T) {
 	t.Parallel()
 	addr, _ := reloadable(t, "accounts: { A: {users: [{user: service, password: s}]}, B: {users: [{user: publisher, password: s}]} }")

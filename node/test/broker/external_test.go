@@ -23,8 +23,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs/errstest"
 )
 
-// threeBrokers runs the broker configuration of docs/external-nats.md: a cluster of three nats-server
-// processes with users and TLS.
+// threeBrokers runs the configuration in docs/external-nats.md: a cluster of three nats-server processes with
+// users and TLS.
 func threeBrokers(t *testing.T) (brokers []*clustertest.NATSServer, files node.RaftTLS) {
 	t.Helper()
 	run := clustertest.NATSServers(t)
@@ -55,7 +55,7 @@ func oneBroker(t *testing.T, maxPayload int32, change ...func(*server.Options)) 
 	return s
 }
 
-// TestStartNeedsNoDeadline: with an external broker, a node starts with a context without a deadline.
+// TestStartNeedsNoDeadline: with external NATS, a node starts with a context that has no deadline.
 func TestStartNeedsNoDeadline(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Single(t)
@@ -67,9 +67,9 @@ func TestStartNeedsNoDeadline(t *testing.T) {
 	clustertest.Stop(t, n)
 }
 
-// TestValuesFitTheBroker: a cluster that is founded at an external broker limits values to what that
-// broker accepts.
-func TestValuesFitTheBroker(t *testing.T) {
+// TestValueLimitFollowsExternalNATS: a cluster that is bootstrapped on external NATS limits values to what that
+// server accepts.
+func TestValueLimitFollowsExternalNATS(t *testing.T) {
 	t.Parallel()
 	const takes = 64 << 10
 	c := clustertest.Single(t)
@@ -83,7 +83,7 @@ func TestValuesFitTheBroker(t *testing.T) {
 	}
 }
 
-// as returns the URLs of brokers with the credentials of a user.
+// as returns the servers' URLs with a user's credentials.
 func as(user, password string, brokers ...*clustertest.NATSServer) string {
 	var urls []string
 	for _, b := range brokers {
@@ -102,10 +102,10 @@ func onBrokers(t *testing.T, brokers []*clustertest.NATSServer, files node.RaftT
 	return c
 }
 
-// TestBrokersOfOnesOwn: with external brokers, clients have the usual restrictions, and a user for one
-// prefix can use only that. When the node's broker is killed, the node continues at another one, and a
-// subscriber at a third broker receives its events.
-func TestBrokersOfOnesOwn(t *testing.T) {
+// TestExternalNATSFailover: with external NATS, clients have the usual restrictions, and a user for one prefix
+// can use only that prefix. When the node's server is killed, the node continues on another, and a subscriber
+// on a third receives its events.
+func TestExternalNATSFailover(t *testing.T) {
 	t.Parallel()
 	brokers, files := threeBrokers(t)
 	n := clustertest.StartReady(t, onBrokers(t, brokers, files))
@@ -138,7 +138,7 @@ func TestBrokersOfOnesOwn(t *testing.T) {
 	asked := func(key string) {
 		t.Helper()
 		var revision uint64
-		wait.Eventually(t, "a request is answered", func() bool { // a request to the killed broker may be lost
+		wait.Eventually(t, "a request is answered", func() bool { // a request to the killed server may be lost
 			reply, err := conn.Request("kv.put."+key, []byte("x"), time.Second)
 			if err == nil {
 				revision, err = clustertest.RevisionOf(reply)
@@ -150,7 +150,7 @@ func TestBrokersOfOnesOwn(t *testing.T) {
 	asked("two")
 	for i, b := range brokers {
 		if i != third {
-			b.Kill() // now no broker is left
+			b.Kill() // now no server is left
 		}
 	}
 	wait.Eventually(t, "both connections are at the last broker", func() bool {
@@ -160,8 +160,8 @@ func TestBrokersOfOnesOwn(t *testing.T) {
 	events.NoResets()
 }
 
-// TestSharedUser: with one user for both connections, the node runs and logs a warning once. The test
-// shows that the warning is right: a client can forge an event with a reply subject.
+// TestSharedUser: with one user for both connections, the node runs and logs a warning once. The test shows
+// that the warning is justified: a client can forge an event with a reply subject.
 func TestSharedUser(t *testing.T) {
 	t.Parallel()
 	broker := clustertest.ExternalBroker(t)
@@ -185,8 +185,8 @@ func TestSharedUser(t *testing.T) {
 	}
 }
 
-// TestRefusedLogin: if a broker refuses the credentials, the start fails with one line that names the
-// connection, without the password.
+// TestRefusedLogin: if a server refuses the credentials, Start fails with one line that identifies the
+// connection and omits the password.
 func TestRefusedLogin(t *testing.T) {
 	t.Parallel()
 	addr := freeport.Address(t)
@@ -215,9 +215,9 @@ func TestRefusedLogin(t *testing.T) {
 	}
 }
 
-// TestUserThatMayNotServe: a node does not start if its service user may not subscribe to requests. If
+// TestNodeUserLacksPermissions: a node does not start if its service user may not subscribe to requests. If
 // its publisher user may not publish, the node logs the subject.
-func TestUserThatMayNotServe(t *testing.T) {
+func TestNodeUserLacksPermissions(t *testing.T) {
 	t.Parallel()
 	addr := freeport.Address(t)
 	clustertest.NATSServers(t)(clustertest.NATSConfigFile(t, `listen: "`+addr+`", authorization { users: [

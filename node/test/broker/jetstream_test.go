@@ -16,9 +16,9 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestJetStream runs the documented configuration on a broker with JetStream. The account of the nodes
-// and clients does not have JetStream, so no client can make a stream publish events or receive
-// requests. Another account stores the events, and can do neither.
+// TestJetStream runs the documented configuration on a server with JetStream. The account of the nodes and
+// clients has no JetStream, so no client can make a stream publish events or receive requests. Another account
+// stores the events, and can do neither.
 func TestJetStream(t *testing.T) {
 	t.Parallel()
 	text := func(name string) string {
@@ -97,8 +97,8 @@ func TestJetStream(t *testing.T) {
 	}
 }
 
-// TestHistory: a JetStream stream of the events stores each change once, although the node publishes
-// some events twice.
+// TestHistory: a JetStream stream of the events stores each change once, even though the node publishes some
+// events twice.
 func TestHistory(t *testing.T) {
 	t.Parallel()
 	addr := freeport.Address(t)
@@ -126,7 +126,7 @@ func TestHistory(t *testing.T) {
 	written := events.Collect(23)
 	clustertest.Stop(t, n)
 
-	// As after a crash, the record has only half of what was published.
+	// As after a crash, the record covers only half of what was published.
 	known := clustertest.ReadRecord(t, config)
 	known.Revision = written[9].Revision
 	clustertest.SetRecord(t, config, clustertest.AsJSON(t, known))

@@ -21,8 +21,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/lifecycle"
 )
 
-// brokerCluster starts a cluster of three external brokers in this process. again restarts one of them
-// at the same addresses.
+// brokerCluster starts an in-process cluster of three external NATS servers. again restarts one of them on the
+// same addresses.
 func brokerCluster(t *testing.T) (brokers []*server.Server, again func(i int)) {
 	t.Helper()
 	const size = 3
@@ -57,10 +57,10 @@ func brokerCluster(t *testing.T) (brokers []*server.Server, again func(i int)) {
 	return brokers, again
 }
 
-// TestLameDucks: external brokers are restarted one after the other, as in an update. In lame duck mode
-// each one first disconnects its clients, including the node's connections. No write is lost or takes
-// effect twice. Watches have everything in the end, and a raw watch reports each loss.
-func TestLameDucks(t *testing.T) {
+// TestRollingRestartOfExternalNATS: the external servers restart one at a time, as in an upgrade. In lame duck
+// mode, each first disconnects its clients, including the node. No write is lost or applied twice. Watches end
+// up with everything, and a raw watch reports each loss.
+func TestRollingRestartOfExternalNATS(t *testing.T) {
 	t.Parallel()
 	brokers, again := brokerCluster(t)
 	var urls []string
@@ -90,7 +90,7 @@ func TestLameDucks(t *testing.T) {
 					return
 				}
 				at = revision
-				lifecycle.Pause(ctx, 2*time.Millisecond) // leaves processors to other tests
+				lifecycle.Pause(ctx, 2*time.Millisecond) // leaves CPU time for other tests
 			}
 		})
 	}

@@ -16,8 +16,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestRequestsAtAnyBroker: the leader answers requests at every broker.
-func TestRequestsAtAnyBroker(t *testing.T) {
+// TestRequestsAtAnyServer: the leader replies to requests sent to any NATS server.
+func TestRequestsAtAnyServer(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3)
 	clustertest.AwaitSubscriptions(t, nodes, nil, nil)
@@ -40,9 +40,9 @@ func TestRequestsAtAnyBroker(t *testing.T) {
 	}
 }
 
-// TestBrokersMeetAgain: all nodes stop, and none of the brokers that their configuration names exists any more.
-// The nodes know where the others' brokers listen.
-func TestBrokersMeetAgain(t *testing.T) {
+// TestRoutesRecoverFromStaleConfig: all nodes stop, and none of the route addresses in their configuration
+// exists any longer. The nodes remember where the other servers listen.
+func TestRoutesRecoverFromStaleConfig(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3)
 	for _, n := range nodes {
@@ -60,9 +60,9 @@ func TestBrokersMeetAgain(t *testing.T) {
 	clustertest.AwaitSubscriptions(t, nodes, nil, nil)
 }
 
-// TestWithoutRoutes: nodes whose brokers have no routes form a cluster that serves only the clients of
-// the leader's broker. Each node logs in one line what the other clients miss. A client that gets no
-// reply reports that, too.
+// TestWithoutRoutes: nodes whose NATS servers have no routes form a cluster that serves only the clients of the
+// leader's server. Each node logs one line about what the other clients miss, and so does a client that gets no
+// reply.
 func TestWithoutRoutes(t *testing.T) {
 	t.Parallel()
 	peers := map[string]string{"n1": freeport.Address(t), "n2": freeport.Address(t)}
@@ -96,7 +96,7 @@ func TestWithoutRoutes(t *testing.T) {
 	}
 	alone := client(others[0])
 	wait.Eventually(t, "a put at the other broker says what is missing", func() bool {
-		// If the timeout ends before the broker's response, the error does not mention routes.
+		// If the timeout expires before the server responds, the error does not mention routes.
 		ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 		defer cancel()
 		_, err := alone.Put(ctx, "k", []byte("v"))
@@ -109,9 +109,9 @@ func TestWithoutRoutes(t *testing.T) {
 	}
 }
 
-// TestLeaderHearsAgainSoon: the broker closes the connection on which the leader receives requests, as
-// after a pause of the process. The leader receives requests again quickly.
-func TestLeaderHearsAgainSoon(t *testing.T) {
+// TestLeaderReconnectsQuickly: the server closes the connection on which the leader receives requests, as after
+// a process pause. The leader soon receives requests again.
+func TestLeaderReconnectsQuickly(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.Single(t))
 	conn := clustertest.Connect(t, n.NATSURL())

@@ -13,9 +13,9 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestClustersAtOneBroker: two clusters at the same broker are independent if they have different
-// subjects. If they have the same, both log it in one line.
-func TestClustersAtOneBroker(t *testing.T) {
+// TestClustersSharingNATS: two clusters on one NATS server are independent if they use different subjects. If
+// they use the same ones, each logs a one-line error.
+func TestClustersSharingNATS(t *testing.T) {
 	t.Parallel()
 	broker := oneBroker(t, 0)
 	founded := func(subjects nats.Subjects) (*node.Node, *clustertest.Log) {

@@ -21,8 +21,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestLeafNode: clients of a leaf node can watch, read and write like clients of the brokers to which
-// it is connected. They have the restrictions of the leaf node's user.
+// TestLeafNode: clients of a leaf node can watch, read and write like clients of the servers that it connects
+// to. They have the restrictions of the leaf node's user.
 func TestLeafNode(t *testing.T) {
 	t.Parallel()
 	run := clustertest.NATSServers(t)
@@ -84,8 +84,8 @@ func TestSuperCluster(t *testing.T) {
 	wantFarClient(t, n, clustertest.Connect(t, "nats://"+clients[1]))
 }
 
-// TestAccounts: clients of another account, which imports the exports of the nodes' account, can watch,
-// read and write, whatever the length of a reply.
+// TestAccounts: clients in another account, which imports the exports of the nodes' account, can watch, read
+// and write, however large a reply is.
 func TestAccounts(t *testing.T) {
 	t.Parallel()
 	broker := freeport.Address(t)
@@ -117,7 +117,7 @@ func TestAccounts(t *testing.T) {
 			t.Errorf("%d entries were listed, want %d", listed, keys)
 		}
 	}
-	// In its own account a client may have replies sent to any subject. But a reply never becomes a
+	// Within its own account, a client may have replies sent to any subject, but a reply never becomes a
 	// request.
 	reader := clustertest.Connect(t, "nats://listed:s@"+broker)
 	for _, reply := range []string{"kv.delete.far", "kv.put.far"} {
@@ -142,10 +142,10 @@ func TestAccounts(t *testing.T) {
 	t.Errorf("the watch has ended: %v", w.Err())
 }
 
-// TestFarRegion: in a region with a leaf node and a non-voter of its own, clients read, list, watch and
-// verify there. The leader gets none of their requests, and neither does any other node. Only a get that takes longer
-// than its first attempt, on a busy machine, is sent elsewhere, too. Then the test begins again.
-func TestFarRegion(t *testing.T) {
+// TestRemoteRegionServesReads: in a region with its own leaf node and non-voter, clients read, list, watch and
+// verify locally, and no other node receives their requests. The exception is a get that outlasts its first
+// attempt on a busy host and is also sent elsewhere, in which case the test starts over.
+func TestRemoteRegionServesReads(t *testing.T) {
 	t.Parallel()
 	run := clustertest.NATSServers(t)
 	hub, leafs, edge := freeport.Address(t), freeport.Address(t), freeport.Address(t)
@@ -176,7 +176,7 @@ func TestFarRegion(t *testing.T) {
 	clustertest.WaitReady(t, far)
 	wait.Within(t, "the start of answers in the region", func() struct{} { return <-clustertest.Inside(far).ServesStale })
 
-	// elsewhere returns how many requests other nodes than the region's have received, by operation.
+	// elsewhere returns how many requests the nodes outside the region have received, by operation.
 	elsewhere := func() map[string]int {
 		all := requestsByNode(t, admin, "watchcast", 1)[leader.ID()]
 		for id, received := range requestsByNode(t, admin, "watchcast-replica", 4) {
@@ -216,7 +216,8 @@ func TestFarRegion(t *testing.T) {
 	})
 }
 
-// useRegion reads, lists, watches and verifies with a new client of the region's broker. It returns how long the get took.
+// useRegion reads, lists, watches and verifies with a new client of the region's server. It returns how long
+// the get took.
 func useRegion(t *testing.T, leader *node.Node, url string) (took time.Duration) {
 	t.Helper()
 	clustertest.Put(t, leader, "app.color", "blue")
@@ -253,8 +254,8 @@ func useRegion(t *testing.T, leader *node.Node, url string) (took time.Duration)
 	return took
 }
 
-// requestsByNode returns how many requests each node has received for a service, by operation. It asks again until all
-// nodes have answered: a broker can learn later than its leaf node that a service there listens.
+// requestsByNode returns how many requests each node has received for a service, by operation. It retries until
+// all nodes have replied, because a server may learn of a service later than the leaf node that hosts it.
 func requestsByNode(t *testing.T, conn *natsgo.Conn, service string, nodes int) map[string]map[string]int {
 	t.Helper()
 	replies, err := conn.SubscribeSync(conn.NewInbox())

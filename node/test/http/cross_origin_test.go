@@ -9,9 +9,9 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestPagesOfAllowedOrigins: pages of the origins in HTTPOrigins may use keys, also through a proxy that
-// passes on its own name or none. Those of others may not write, and are told what to do.
-func TestPagesOfAllowedOrigins(t *testing.T) {
+// TestAllowedOrigins: the origins in HTTPOrigins may use keys, including through a proxy that sends its own
+// host name or none. Other origins may not write, and are told what to do.
+func TestAllowedOrigins(t *testing.T) {
 	t.Parallel()
 	const site = "https://kv.example:8443"
 	config := clustertest.SingleWithHTTP(t)
@@ -46,9 +46,9 @@ func TestPagesOfAllowedOrigins(t *testing.T) {
 	}
 }
 
-// TestPagesOfOtherSites: requests that a browser sends for pages of other sites are refused, also with
-// a host name that points to this machine.
-func TestPagesOfOtherSites(t *testing.T) {
+// TestCrossSiteRequestsAreRejected: a browser's cross-origin requests are rejected, even with a host name that
+// resolves to this host.
+func TestCrossSiteRequestsAreRejected(t *testing.T) {
 	t.Parallel()
 	url := clustertest.StartReady(t, clustertest.SingleWithHTTP(t)).HTTPURL()
 	for _, c := range []struct {
@@ -69,9 +69,9 @@ func TestPagesOfOtherSites(t *testing.T) {
 	}
 }
 
-// TestLogNamesPagesOfOtherSites: the author of a page sees only that the browser has blocked its request, so the node's log
-// tells why.
-func TestLogNamesPagesOfOtherSites(t *testing.T) {
+// TestRejectedOriginIsLogged: a page's author sees only that the browser blocked the request, so the node logs
+// the reason.
+func TestRejectedOriginIsLogged(t *testing.T) {
 	t.Parallel()
 	log := &clustertest.Log{}
 	c := clustertest.SingleWithHTTP(t)

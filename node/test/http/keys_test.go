@@ -72,8 +72,8 @@ func TestKeysOverHTTP(t *testing.T) {
 	wait.Eventually(t, "this node has the key itself", func() bool { return clustertest.Do(t, "GET", url+"/v1/kv/short?stale", "").Body == "lived" })
 }
 
-// TestRepeatedRequestOverHTTP: a repeated request with the same id takes effect once.
-func TestRepeatedRequestOverHTTP(t *testing.T) {
+// TestRetriedRequestOverHTTP: a request that is retried with the same ID takes effect once.
+func TestRetriedRequestOverHTTP(t *testing.T) {
 	t.Parallel()
 	url := clustertest.StartReady(t, clustertest.SingleWithHTTP(t)).HTTPURL() + "/v1/kv/k"
 	first := clustertest.Do(t, "PUT", url, "v", "Idempotency-Key", "one", "If-None-Match", "*")
@@ -83,9 +83,9 @@ func TestRepeatedRequestOverHTTP(t *testing.T) {
 	}
 }
 
-// TestPutOverHTTPWhileTheLeaderGoes: a put at a follower succeeds although the leader fails; the next
-// leader answers it.
-func TestPutOverHTTPWhileTheLeaderGoes(t *testing.T) {
+// TestPutOverHTTPSurvivesFailover: a put sent to a follower succeeds although the leader fails, because the
+// next leader serves it.
+func TestPutOverHTTPSurvivesFailover(t *testing.T) {
 	t.Parallel()
 	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3, clustertest.WithHTTP))
 	url := others[0].HTTPURL() + "/v1/kv/k"

@@ -30,7 +30,7 @@ func connectAndSend(t *testing.T, addr, says string) net.Conn {
 	return conn
 }
 
-// TestUnknownConnectionsAreLimited: the number of connections that have not proved to be nodes is limited,
+// TestUnknownConnectionsAreLimited: the number of connections that have not authenticated as nodes is limited,
 // whatever they send. When they close, new ones are accepted. The node logs a refusal once.
 func TestUnknownConnectionsAreLimited(t *testing.T) {
 	t.Parallel()
@@ -58,17 +58,17 @@ func TestUnknownConnectionsAreLimited(t *testing.T) {
 	wait.Eventually(t, "the log says so", func() bool { return len(log.Lines("refused a connection: too many are open")) == 1 })
 }
 
-// TestNodesDoNotCount: connections between nodes do not count for this limit.
-func TestNodesDoNotCount(t *testing.T) {
+// TestPeerConnectionsAreNotLimited: connections between nodes do not count toward this limit.
+func TestPeerConnectionsAreNotLimited(t *testing.T) {
 	t.Parallel()
 	for _, n := range clustertest.StartCluster(t, 3, clustertest.InMemory) {
 		wait.Eventually(t, "no unknown connection is left at "+n.ID(), func() bool { return clustertest.Inside(n).Consensus.Port.Strangers.Count() == 0 })
 	}
 }
 
-// TestFullWeb: above the limit of HTTP connections, requests get 503, with and without TLS. Health
+// TestHTTPConnectionLimit: above the HTTP connection limit, requests get 503, with and without TLS. Health
 // checks still work.
-func TestFullWeb(t *testing.T) {
+func TestHTTPConnectionLimit(t *testing.T) {
 	t.Parallel()
 	for _, name := range []string{"http", "https"} {
 		t.Run(name, func(t *testing.T) {
@@ -125,9 +125,9 @@ func TestFullWeb(t *testing.T) {
 	}
 }
 
-// TestBodyThatDoesNotCome: a connection is closed if the client sends the headers of a request but not
-// its body, with and without a token.
-func TestBodyThatDoesNotCome(t *testing.T) {
+// TestMissingBodyTimesOut: a connection is closed if the client sends a request's headers but not its body,
+// with or without a token.
+func TestMissingBodyTimesOut(t *testing.T) {
 	t.Parallel()
 	c := clustertest.SingleWithHTTP(t)
 	c.HTTPTokenFile = clustertest.TokenFile(t, clustertest.TokenOne)

@@ -42,7 +42,7 @@ func ask(t *testing.T, method, url, kind, body string, header ...string) (int, s
 	return resp.StatusCode, string(data)
 }
 
-// TestMembersOverHTTP makes all changes of the membership through a follower.
+// TestMembersOverHTTP makes every kind of membership change through a follower.
 func TestMembersOverHTTP(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3, clustertest.WithHTTP)
@@ -145,7 +145,7 @@ func TestBadMembersRequests(t *testing.T) {
 	}
 }
 
-// TestRaftPort: the HTTP requests that the Raft port serves. Anything else there does no harm.
+// TestRaftPort covers the HTTP requests that the Raft port serves. Anything else sent there is harmless.
 func TestRaftPort(t *testing.T) {
 	t.Parallel()
 	c := clustertest.SingleWithHTTP(t)
@@ -168,7 +168,7 @@ func TestRaftPort(t *testing.T) {
 		conn.Write([]byte(garbage))
 		conn.Close()
 	}
-	// The number of connections that send nothing is limited. They are closed with the node.
+	// The number of idle connections is limited. They are closed with the node.
 	var quiet []net.Conn
 	wait.Eventually(t, "too many are turned away", func() bool { // each one has a few seconds to send something
 		conn, err := net.Dial("tcp", addr)

@@ -16,7 +16,7 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestMetricsAreDocumented: docs/monitoring.md has exactly the existing metrics.
+// TestMetricsAreDocumented: docs/monitoring.md lists exactly the metrics that exist.
 func TestMetricsAreDocumented(t *testing.T) {
 	t.Parallel()
 	leader, _ := clustertest.Split(t, clustertest.StartCluster(t, 2, clustertest.WithHTTP, func(c *node.Config) { c.DetailedMetrics = true }))
@@ -43,7 +43,8 @@ func TestMetricsAreDocumented(t *testing.T) {
 	}
 }
 
-// TestStatusIsDocumented: docs/monitoring.md has exactly the fields of /v1/status of a leader that keeps backups.
+// TestStatusIsDocumented: docs/monitoring.md lists exactly the fields in /v1/status of a leader that keeps
+// backups.
 func TestStatusIsDocumented(t *testing.T) {
 	t.Parallel()
 	config := clustertest.SingleWithHTTP(t)
@@ -80,7 +81,7 @@ func TestStatusIsDocumented(t *testing.T) {
 	}
 }
 
-// TestVotersAndDisk: a node reports the number of voters, and the room on its disk if it has one.
+// TestVotersAndDisk: a node reports the number of voters, and its free disk space if it has a disk.
 func TestVotersAndDisk(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3, clustertest.WithHTTP)
@@ -102,8 +103,8 @@ func TestVotersAndDisk(t *testing.T) {
 	}
 }
 
-// TestWriteMetrics: each write is measured once, as a whole and in its parts. Entries that a start
-// applies again are not measured as writes.
+// TestWriteMetrics: each write is measured once, in total and by stage. Entries that are replayed at startup
+// are not measured as writes.
 func TestWriteMetrics(t *testing.T) {
 	t.Parallel()
 	config := clustertest.SingleWithHTTP(t)

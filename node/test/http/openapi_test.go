@@ -16,8 +16,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestOpenAPI: the node serves all paths in the description, and the description has all paths that the
-// node lists in its text page.
+// TestOpenAPI: the node serves every path in the description, and the description includes every path on the
+// node's plain-text index page.
 func TestOpenAPI(t *testing.T) {
 	t.Parallel()
 	url := clustertest.StartReady(t, clustertest.SingleWithHTTP(t)).HTTPURL()
@@ -67,8 +67,8 @@ func TestOpenAPI(t *testing.T) {
 	}
 }
 
-// TestOpenAPIOfBatches: the description has all fields of an operation.
-func TestOpenAPIOfBatches(t *testing.T) {
+// TestOpenAPIBatchFields: the description includes every field of an operation.
+func TestOpenAPIBatchFields(t *testing.T) {
 	t.Parallel()
 	text := clustertest.Do(t, "GET", clustertest.StartReady(t, clustertest.SingleWithHTTP(t)).HTTPURL()+"/v1/openapi.yaml", "").Body
 	_, batch, _ := strings.Cut(text, "/v1/batch:")

@@ -16,8 +16,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestConditionsOverHTTP: If-Match and If-None-Match support every form in RFC 9110, also at a
-// follower. If a condition is false, nothing changes.
+// TestConditionsOverHTTP: If-Match and If-None-Match support every form in RFC 9110, including on a follower.
+// If a condition is false, nothing changes.
 func TestConditionsOverHTTP(t *testing.T) {
 	t.Parallel()
 	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3, clustertest.WithHTTP))
@@ -82,8 +82,7 @@ func TestConditionsOverHTTP(t *testing.T) {
 				t.Errorf("%s with If-Match %s, If-None-Match %s: %d, and the key has changed", c.method, c.match, c.none, got.Code)
 			}
 		}
-		// A repeated request with the same id changes nothing, although its condition would be true
-		// again.
+		// A retry with the same ID changes nothing, even though its condition is true again.
 		first := clustertest.Do(t, "PUT", url, "once", "If-Match", "*", "Idempotency-Key", n.ID())
 		again := clustertest.Do(t, "PUT", url, "once", "If-Match", "*", "Idempotency-Key", n.ID())
 		if now := clustertest.Do(t, "GET", url, ""); first.Code != 200 || again.Code != http.StatusGatewayTimeout || now.Head.Get("ETag") != first.Head.Get("ETag") {
@@ -92,7 +91,7 @@ func TestConditionsOverHTTP(t *testing.T) {
 	}
 }
 
-// TestMethodsOverHTTP: unsupported methods are refused, and the response lists the supported ones.
+// TestMethodsOverHTTP: unsupported methods are rejected, and the response lists the supported ones.
 func TestMethodsOverHTTP(t *testing.T) {
 	t.Parallel()
 	url := clustertest.StartReady(t, clustertest.SingleWithHTTP(t)).HTTPURL()
@@ -117,7 +116,7 @@ func TestMethodsOverHTTP(t *testing.T) {
 	}
 }
 
-// TestRangesOverHTTP: range requests return part of a value, also at a follower.
+// TestRangesOverHTTP: range requests return part of a value, including on a follower.
 func TestRangesOverHTTP(t *testing.T) {
 	t.Parallel()
 	_, others := clustertest.Split(t, clustertest.StartCluster(t, 3, clustertest.WithHTTP))
@@ -165,7 +164,7 @@ func raw(t *testing.T, n *node.Node, text string) (status string, rest *bufio.Re
 	return strings.TrimSpace(status), rest, conn
 }
 
-// TestExpectContinue: a client that sends "Expect: 100-continue" is refused before it sends the body.
+// TestExpectContinue: a client that sends "Expect: 100-continue" is rejected before it sends the body.
 func TestExpectContinue(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.SingleWithHTTP(t))
@@ -191,9 +190,9 @@ func TestExpectContinue(t *testing.T) {
 	}
 }
 
-// TestBrokenRequests: malformed requests get a status that says what is wrong, and their connection is
+// TestMalformedRequests: malformed requests get a status that says what is wrong, and their connection is
 // closed. The node keeps running.
-func TestBrokenRequests(t *testing.T) {
+func TestMalformedRequests(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.SingleWithHTTP(t))
 	for _, c := range []struct{ name, text, want string }{
@@ -219,8 +218,8 @@ func TestBrokenRequests(t *testing.T) {
 	}
 }
 
-// TestHostIsChecked: without tokens, a request with the host name of another site is refused on every
-// path, because of DNS rebinding. With a token any host name is accepted.
+// TestHostIsChecked: without tokens, a request with another site's host name is rejected on every path, to
+// prevent DNS rebinding. With a token, any host name is accepted.
 func TestHostIsChecked(t *testing.T) {
 	t.Parallel()
 	open := clustertest.StartReady(t, clustertest.SingleWithHTTP(t)).HTTPURL()

@@ -140,7 +140,7 @@ func TestStatus(t *testing.T) {
 	stuck.Stop()
 }
 
-// TestNotReady: a node without a majority is not ready.
+// TestNotReady: a node without a quorum is not ready.
 func TestNotReady(t *testing.T) {
 	t.Parallel()
 	config := clustertest.SingleWithHTTP(t)
@@ -161,7 +161,7 @@ func TestNotReady(t *testing.T) {
 	}
 }
 
-// TestReadyWhenUpToDate: a node that knows its leader, but also that it lacks changes, is not ready,
+// TestReadyWhenUpToDate: a node that knows its leader, but also knows that it is missing changes, is not ready
 // and reports its progress.
 func TestReadyWhenUpToDate(t *testing.T) {
 	t.Parallel()
@@ -192,9 +192,8 @@ func TestReadyWhenUpToDate(t *testing.T) {
 	}
 }
 
-// TestReadyNeedsTheBroker: a node whose external broker is stopped is not ready, because it cannot
-// serve.
-func TestReadyNeedsTheBroker(t *testing.T) {
+// TestReadyNeedsNATS: a node whose external NATS server is stopped is not ready, because it cannot serve.
+func TestReadyNeedsNATS(t *testing.T) {
 	t.Parallel()
 	broker, err := server.NewServer(&server.Options{Host: "127.0.0.1", Port: server.RANDOM_PORT, NoSigs: true, NoLog: true})
 	if err != nil {

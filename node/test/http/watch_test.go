@@ -18,8 +18,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestWatchOverHTTP: a watch returns the current values and then changes. After a disconnect it
-// continues at the last id, never within a batch.
+// TestWatchOverHTTP: a watch returns the current values and then changes. After a disconnect it resumes from
+// the last ID, never in the middle of a batch.
 func TestWatchOverHTTP(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.SingleWithHTTP(t))
@@ -54,7 +54,7 @@ func TestWatchOverHTTP(t *testing.T) {
 	clustertest.Put(t, n, "a.4", "y")
 	s.Wants("put a.4 y")
 
-	// A restore replaces the state: a watch with the current values starts again.
+	// A restore replaces the state, so a watch with initial values starts over.
 	var backup bytes.Buffer
 	if _, err := n.Backup(wait.Bounded(t), &backup); err != nil {
 		t.Fatal(err)
@@ -90,9 +90,9 @@ func TestWatchOverHTTPEnds(t *testing.T) {
 	}
 }
 
-// TestWatchOfLostRevision: a client has a revision that the cluster does not have, for example because its data were
-// lost. It gets the present values, and not only changes after that revision.
-func TestWatchOfLostRevision(t *testing.T) {
+// TestHTTPWatchFromUnknownRevision: a client resumes from a revision that the cluster does not have, for
+// example because its data was lost. It receives the current values, not just the changes after that revision.
+func TestHTTPWatchFromUnknownRevision(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3, clustertest.WithHTTP)
 	leader, others := clustertest.Split(t, nodes)
@@ -102,7 +102,7 @@ func TestWatchOfLostRevision(t *testing.T) {
 	}
 }
 
-// TestOldWatchOverHTTP: a client reconnects with an id that is older than the node's history. It
+// TestHTTPWatchFromCompactedRevision: a client reconnects with an ID that is older than the node's history. It
 // receives a reset and the current values.
 func TestOldWatchOverHTTP(t *testing.T) {
 	t.Parallel()
@@ -119,8 +119,8 @@ func TestOldWatchOverHTTP(t *testing.T) {
 	s.Wants("reset", "put a 99", "synced")
 }
 
-// TestThousandsOfStreams: a node has thousands of watches over HTTP. An idle one takes little memory,
-// each receives changes at once, and other requests are still served.
+// TestThousandsOfStreams: a node serves thousands of HTTP watches. An idle one uses little memory, each
+// receives changes immediately, and other requests are still served.
 func TestThousandsOfStreams(t *testing.T) { // not parallel, because it measures memory
 	c := clustertest.SingleInMemory(t)
 	c.HTTP = "127.0.0.1:0"
@@ -172,8 +172,8 @@ func TestThousandsOfStreams(t *testing.T) { // not parallel, because it measures
 	}
 }
 
-// TestWatchOverHTTPGoesOnElsewhere: a client loses its watch because its node restarts or the leader
-// fails. It continues at any node with its last event id, and misses nothing.
+// TestHTTPWatchResumesOnAnyNode: a client loses its watch because its node restarts or the leader fails. It
+// resumes on any node with its last event ID, and misses nothing.
 func TestWatchOverHTTPGoesOnElsewhere(t *testing.T) {
 	t.Parallel()
 	t.Run("restart", func(t *testing.T) {
@@ -228,9 +228,9 @@ func TestWatchOverHTTPGoesOnElsewhere(t *testing.T) {
 	})
 }
 
-// TestWatchOverHTTPOfARemovedNode: a removed node ends its watches, so that the clients use another
-// node, and refuses new ones.
-func TestWatchOverHTTPOfARemovedNode(t *testing.T) {
+// TestRemovedNodeEndsHTTPWatches: a removed node ends its watches, so that the clients move to another node,
+// and rejects new ones.
+func TestRemovedNodeEndsHTTPWatches(t *testing.T) {
 	t.Parallel()
 	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3, clustertest.WithHTTP))
 	gone := others[0]
@@ -257,9 +257,9 @@ func TestWatchOverHTTPOfARemovedNode(t *testing.T) {
 	}
 }
 
-// TestEventSourceComesBack: a watch of a browser that a node cannot take gets an empty stream, after which
-// an EventSource connects again. Other clients get 503.
-func TestEventSourceComesBack(t *testing.T) {
+// TestEventSourceReconnects: if a node cannot accept a browser's watch, it sends an empty stream, after which
+// EventSource reconnects. Other clients get 503.
+func TestEventSourceReconnects(t *testing.T) {
 	t.Parallel()
 	config := clustertest.SingleWithHTTP(t)
 	config.Watchers = fanout.RegistryOptions{MaxWatchers: 1}
