@@ -10,7 +10,8 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 )
 
-// TestRedirectGetsNoToken: a server that sends a command elsewhere gets its token, but the other one does not.
+// TestRedirectGetsNoToken: a server that redirects a command receives its token, but the redirect's target does
+// not.
 func TestRedirectGetsNoToken(t *testing.T) {
 	t.Parallel()
 	elsewhere := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
@@ -25,8 +26,8 @@ func TestRedirectGetsNoToken(t *testing.T) {
 	}
 }
 
-// TestNearby: an address that stands for all addresses becomes a loopback address.
-func TestNearby(t *testing.T) {
+// TestWildcardAddressBecomesLoopback covers the addresses that a command dials for a local listener.
+func TestWildcardAddressBecomesLoopback(t *testing.T) {
 	for listen, want := range map[string]string{
 		"": "127.0.0.1", "0.0.0.0": "127.0.0.1", "::": "127.0.0.1",
 		"127.0.0.2": "127.0.0.2", "::1": "::1", "n1": "n1", "192.0.2.7": "192.0.2.7",

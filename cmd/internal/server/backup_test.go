@@ -15,7 +15,8 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
-// TestSlowBackup: a backup may take longer than stallTimeout in all, if some bytes arrive in each such time.
+// TestSlowBackup: a backup may take longer than stallTimeout in total, as long as it never stalls for that
+// long.
 func TestSlowBackup(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		stalled := false
@@ -34,9 +35,9 @@ func TestSlowBackup(t *testing.T) {
 	})
 }
 
-// TestRestoreAsksFirst: a node that refuses a restore, because it does not lead, gets no byte of the backup, which may have
-// gigabytes.
-func TestRestoreAsksFirst(t *testing.T) {
+// TestRejectedRestoreUploadsNothing: a follower that rejects a restore receives none of the backup, which may
+// be gigabytes.
+func TestRejectedRestoreUploadsNothing(t *testing.T) {
 	t.Parallel()
 	n, file := nodetest.Start(t), filepath.Join(t.TempDir(), "state.backup")
 	if _, _, err := (&backupFlags{File: file, httpFlags: httpFlags{HTTP: n.HTTPURL()}}).run(t.Context()); err != nil {

@@ -14,7 +14,7 @@ import (
 	"github.com/watchcast/watchcast/node"
 )
 
-// settingsOf parses the flags of a node. It fails the test if they are refused.
+// settingsOf parses a node's flags. It fails the test if they are rejected.
 func settingsOf(t *testing.T, args ...string) *flags {
 	t.Helper()
 	var stdout, stderr strings.Builder
@@ -31,8 +31,8 @@ func inFile(t *testing.T, text string) *flags {
 	return settingsOf(t, "--config", clitest.TempFile(t, "config.yaml", text))
 }
 
-// TestTextInFile: text in the file is used as it is written, also if YAML would read it as a number,
-// a date or a truth value.
+// TestTextInFile: a string in the file is used as written, even if YAML would read it as a number, a date or a
+// boolean.
 func TestTextInFile(t *testing.T) {
 	if f := inFile(t, "# only a remark\n"); f.ID != node.DefaultID {
 		t.Errorf("without settings the id is %q", f.ID)
@@ -46,8 +46,7 @@ func TestTextInFile(t *testing.T) {
 	}
 }
 
-// TestNumbersInFile: whole numbers are decimal, as on the command line. Other forms that YAML has for
-// them keep their meaning.
+// TestNumbersInFile: integers are decimal, as on the command line. YAML's other forms keep their meaning.
 func TestNumbersInFile(t *testing.T) {
 	for text, want := range map[string]int{"0100": 100, `"0100"`: 100, "089": 89, "100": 100, "1_000": 1000, "1e3": 1000, "0x10": 16, "0o10": 8, "0": 0} {
 		if f := inFile(t, "max-clients: "+text); f.MaxClients != want {
@@ -79,9 +78,9 @@ func TestListsInFile(t *testing.T) {
 	}
 }
 
-// TestWrongFormInFile: a value that does not fit its setting gets one line, which says where it is and
-// what to write. The line has no secret.
-func TestWrongFormInFile(t *testing.T) {
+// TestWrongTypeInFile: a value of the wrong type gets a one-line error that says where it is and what to write,
+// and contains no secret.
+func TestWrongTypeInFile(t *testing.T) {
 	t.Parallel()
 	multiplying := "nats-url:\n- &a0 x\n"
 	for i := range 30 {
@@ -110,8 +109,7 @@ func TestWrongFormInFile(t *testing.T) {
 	}
 }
 
-// TestPeers: blanks around ids and addresses have no meaning, and neither has a comma at the end. The
-// flag can be given several times.
+// TestPeers: spaces around IDs and addresses are ignored, as is a trailing comma. The flag can be repeated.
 func TestPeers(t *testing.T) {
 	f := settingsOf(t, "--peers", " n1 = a:1, n2=b ,", "--peers", "n3=c,n1=a:1")
 	if want := (peers{"n1": "a:1", "n2": "b", "n3": "c"}); !maps.Equal(f.Peers, want) {

@@ -15,13 +15,13 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-// TestDemoWriteTakesAnotherID: the demo repeats a write with the same request id as long as the cluster
-// remembers it. Then it uses a new id, and says so.
-func TestDemoWriteTakesAnotherID(t *testing.T) {
+// TestDemoRenewsRequestID: the demo retries a write with the same request ID for as long as the cluster
+// remembers it. Then it generates a new ID, and reports that.
+func TestDemoRenewsRequestID(t *testing.T) {
 	t.Parallel()
 	broker, _ := natstest.Serve(t, &server.Options{})
 	for name, same := range map[string]time.Duration{"remembered": time.Hour, "forgotten": time.Nanosecond} {
-		// This subscriber stands for a leader that fails the first two attempts.
+		// This subscriber acts as a leader that fails the first two attempts.
 		conn, ids := clitest.Dial(t, broker.ClientURL()), make(chan string, 100)
 		_, err := conn.Subscribe(name+".put.demo.count", func(m *natsgo.Msg) {
 			reply := natsgo.NewMsg(m.Reply)

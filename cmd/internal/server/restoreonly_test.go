@@ -15,8 +15,8 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
-// TestRestoreOnlySpares: a key that somebody changes while others are put back keeps its new value.
-func TestRestoreOnlySpares(t *testing.T) {
+// TestRestoreOnlySkipsChangedKeys: a key that another client changes during the restore keeps its new value.
+func TestRestoreOnlySkipsChangedKeys(t *testing.T) {
 	t.Parallel()
 	n, ctx := nodetest.Start(t), t.Context()
 	var keys []string
@@ -73,9 +73,9 @@ func TestRestoreOnlySpares(t *testing.T) {
 	}
 }
 
-// TestRestoreOnlyTooLong: a value of the backup is too long for this cluster. The error names its key, and how many others
-// were put back.
-func TestRestoreOnlyTooLong(t *testing.T) {
+// TestRestoreOnlyValueTooLarge: a value in the backup is too large for this cluster. The error identifies its
+// key, and how many others were restored.
+func TestRestoreOnlyValueTooLarge(t *testing.T) {
 	t.Parallel()
 	n := nodetest.Start(t, func(c *node.Config) { c.MaxPayload = 64 << 10 })
 	f, d := &restoreFlags{httpFlags: httpFlags{HTTP: n.HTTPURL()}}, &keys.Differences{}
@@ -88,7 +88,7 @@ func TestRestoreOnlyTooLong(t *testing.T) {
 	}
 }
 
-// TestRestoreOnlyKeepsExpired: --delete keeps a key that exists, if the backup has it with a time to live that is over.
+// TestRestoreOnlyKeepsExpired: --delete keeps an existing key if the backup contains it with an expired TTL.
 func TestRestoreOnlyKeepsExpired(t *testing.T) {
 	t.Parallel()
 	n := nodetest.Start(t)
@@ -104,7 +104,8 @@ func TestRestoreOnlyKeepsExpired(t *testing.T) {
 	}
 }
 
-// TestAgeOfBackup: the name of a backup by schedule tells its age, whatever a copy has done to the time of the file.
+// TestAgeOfBackup: a scheduled backup's age comes from its name, whatever copying has done to the file's
+// modification time.
 func TestAgeOfBackup(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "watchcast-2026-12-21T09-00-00Z-6b3f1c2e-r1201.backup")

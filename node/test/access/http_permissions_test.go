@@ -166,7 +166,7 @@ func TestHTTPAuthentication(t *testing.T) {
 			c.set(&config)
 			n := clustertest.StartReady(t, config)
 			for shown, want := range c.want {
-				if status, resp := showing(t, "GET", n.HTTPURL()+"/v1/status", shown); status != want || (want == none) != (resp.Header.Get("WWW-Authenticate") != "") {
+				if status, resp := withAuthorization(t, "GET", n.HTTPURL()+"/v1/status", shown); status != want || (want == none) != (resp.Header.Get("WWW-Authenticate") != "") {
 					t.Errorf("showing %q: %d, want %d", shown, status, want)
 				}
 			}
@@ -221,7 +221,7 @@ func TestHTTPWatchFollowsUserPermissions(t *testing.T) {
 	if got := next(reader); got != "" {
 		t.Errorf("the watch of a user who is gone has %s", got)
 	}
-	if status, _ := showing(t, "GET", n.HTTPURL()+"/v1/kv", basic("reader", "secret")); status != http.StatusUnauthorized {
+	if status, _ := withAuthorization(t, "GET", n.HTTPURL()+"/v1/kv", basic("reader", "secret")); status != http.StatusUnauthorized {
 		t.Errorf("a user who is gone gets %d", status)
 	}
 	clustertest.Put(t, n, "last.k", "v")

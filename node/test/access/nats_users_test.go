@@ -53,7 +53,7 @@ func everyKind(t *testing.T) (file string, users map[string]natsgo.Option) {
 
 // TestUsersAreRestrictedLikeAllClients: the operator's users have the same restrictions as all clients,
 // whatever the configuration permits. A client without credentials is refused.
-func TestUsersAreClients(t *testing.T) {
+func TestUsersAreRestrictedLikeAllClients(t *testing.T) {
 	t.Parallel()
 	file, users := everyKind(t)
 	config := clustertest.Single(t)

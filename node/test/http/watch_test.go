@@ -104,7 +104,7 @@ func TestHTTPWatchFromUnknownRevision(t *testing.T) {
 
 // TestHTTPWatchFromCompactedRevision: a client reconnects with an ID that is older than the node's history. It
 // receives a reset and the current values.
-func TestOldWatchOverHTTP(t *testing.T) {
+func TestHTTPWatchFromCompactedRevision(t *testing.T) {
 	t.Parallel()
 	c := clustertest.SingleWithHTTP(t)
 	c.Ring = fanout.RingOptions{Slots: 16}
@@ -174,7 +174,7 @@ func TestThousandsOfStreams(t *testing.T) { // not parallel, because it measures
 
 // TestHTTPWatchResumesOnAnyNode: a client loses its watch because its node restarts or the leader fails. It
 // resumes on any node with its last event ID, and misses nothing.
-func TestWatchOverHTTPGoesOnElsewhere(t *testing.T) {
+func TestHTTPWatchResumesOnAnyNode(t *testing.T) {
 	t.Parallel()
 	t.Run("restart", func(t *testing.T) {
 		t.Parallel()

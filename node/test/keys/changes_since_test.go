@@ -12,8 +12,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestSinceABackup: after a restore, kv.since returns no changes from before it, also after a restart.
-func TestSinceABackup(t *testing.T) {
+// TestSinceAfterRestore: after a restore, kv.since returns no changes from before it, even after a restart.
+func TestSinceAfterRestore(t *testing.T) {
 	t.Parallel()
 	config := clustertest.Single(t)
 	n := clustertest.StartReady(t, config)
@@ -46,8 +46,8 @@ func TestSinceABackup(t *testing.T) {
 	refuses()
 }
 
-// TestSinceABackupOnFollowers: the same for followers that received the restored state as a snapshot.
-func TestSinceABackupOnFollowers(t *testing.T) {
+// TestSinceAfterRestoreOnFollowers: the same for followers that received the restored state as a snapshot.
+func TestSinceAfterRestoreOnFollowers(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3)
 	leader, _ := clustertest.Split(t, nodes)

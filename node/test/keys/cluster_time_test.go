@@ -12,7 +12,7 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// timed lets the cluster's time advance while a key has a TTL, and returns the time. Only a hand-over
+// timed lets the cluster's time advance while a key has a TTL, and returns the time. Only a leadership transfer
 // writes it to the log here.
 func timed(t *testing.T, leader *node.Node) time.Duration {
 	t.Helper()
@@ -40,8 +40,8 @@ func TestTimeSurvivesCleanStop(t *testing.T) {
 	}
 }
 
-// TestTimeSurvivesHandOver: a change of the leader does not extend the TTL of a key.
-func TestTimeSurvivesHandOver(t *testing.T) {
+// TestTimeSurvivesTransfer: a leader change does not extend a key's TTL.
+func TestTimeSurvivesTransfer(t *testing.T) {
 	t.Parallel()
 	for name, handOver := range map[string]func(testing.TB, *node.Node){
 		"a leader stops": clustertest.Stop,
@@ -63,8 +63,8 @@ func TestTimeSurvivesHandOver(t *testing.T) {
 	}
 }
 
-// TestTimeSurvivesCrash: a crash sets the cluster's time back by at most a second, because the log gets
-// the time once a second.
+// TestTimeSurvivesCrash: a crash sets the cluster's time back by at most a second, because the time is logged
+// once per second.
 func TestTimeSurvivesCrash(t *testing.T) {
 	t.Parallel()
 	config := clustertest.Single(t)
@@ -91,9 +91,9 @@ func TestTimeSurvivesCrash(t *testing.T) {
 	}
 }
 
-// TestTick: while a key has a TTL, the leader writes the cluster's time to the log, so that the next
-// leader continues from there. Without such a key it writes nothing.
-func TestTick(t *testing.T) {
+// TestLeaderLogsClusterTime: while a key has a TTL, the leader writes the cluster's time to the log, so that
+// the next leader continues from there. Without such a key it writes nothing.
+func TestLeaderLogsClusterTime(t *testing.T) {
 	t.Parallel()
 	config := clustertest.Single(t)
 	clustertest.Tuning(&config).Tick = 20 * time.Millisecond
@@ -117,9 +117,9 @@ func TestTick(t *testing.T) {
 	}
 }
 
-// TestTimeIsHandedOver: a leader that hands leadership over, or closes, writes the cluster's time to the log. So no key lives
-// longer because the leader changes as planned.
-func TestTimeIsHandedOver(t *testing.T) {
+// TestLeaderLogsTimeBeforeSteppingDown: a leader that transfers leadership or closes writes the cluster's time
+// to the log, so a planned leader change extends no TTL.
+func TestLeaderLogsTimeBeforeSteppingDown(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3, func(c *node.Config) { clustertest.Tuning(c).Tick = time.Hour }) // otherwise a tick may write it
 	leader, _ := clustertest.Split(t, nodes)
@@ -141,9 +141,9 @@ func TestTimeIsHandedOver(t *testing.T) {
 	}
 }
 
-// TestClockGoesOn: a leader continues from the cluster's time, which may be far ahead of its own
+// TestLeaderResumesClusterTime: a leader continues from the cluster's time, which may be far ahead of its own
 // monotonic clock.
-func TestClockGoesOn(t *testing.T) {
+func TestLeaderResumesClusterTime(t *testing.T) {
 	t.Parallel()
 	config := clustertest.Single(t)
 	n := clustertest.StartReady(t, config)

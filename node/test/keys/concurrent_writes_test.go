@@ -165,8 +165,8 @@ func TestCompareAndSwap(t *testing.T) {
 	}
 }
 
-// TestWritesLeave: a write that was answered, with any result, no longer counts as under way.
-func TestWritesLeave(t *testing.T) {
+// TestCompletedWritesAreNotInFlight: a write that has returned, with any result, no longer counts as in flight.
+func TestCompletedWritesAreNotInFlight(t *testing.T) {
 	n := clustertest.StartReady(t, clustertest.Single(t))
 	for i := range 2 * consensus.FreeWrites {
 		if _, err := n.CompareAndSet(t.Context(), "k", uint64(i%2*1_000_000), []byte("v")); i > 0 && err == nil {
@@ -176,9 +176,9 @@ func TestWritesLeave(t *testing.T) {
 	wait.Eventually(t, "nothing is under way", func() bool { return clustertest.Inside(n).Consensus.Inflight.Count() == 0 })
 }
 
-// TestFailsUnderLoad: a node whose disk fails during many writes answers each of them, and can be
-// closed. Raft alone would not answer those in its queues when it ends.
-func TestFailsUnderLoad(t *testing.T) {
+// TestDiskFailureUnderLoad: a node whose disk fails during many writes completes each of them, and can be
+// closed. Raft alone would never complete those in its queues when it shuts down.
+func TestDiskFailureUnderLoad(t *testing.T) {
 	t.Parallel()
 	for _, writers := range []int{8, 64, 300} {
 		n := clustertest.StartReady(t, clustertest.Single(t))
@@ -207,9 +207,9 @@ func TestFailsUnderLoad(t *testing.T) {
 	}
 }
 
-// TestFailsWhileApplying: a node's disk fails while its state machine is behind. The node answers the
+// TestDiskFailureWhileApplying: a node's disk fails while its state machine is behind. The node completes the
 // writes that are still to be applied, however long that takes.
-func TestFailsWhileApplying(t *testing.T) {
+func TestDiskFailureWhileApplying(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.Single(t))
 	r := clustertest.Inside(n).Consensus.Raft

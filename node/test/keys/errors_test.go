@@ -18,9 +18,9 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestOutcomes: programs can check the outcome of a request with the same errors, for a Node and for a
-// client of the cluster.
-func TestOutcomes(t *testing.T) {
+// TestNodeAndClientShareErrors: applications check the outcome of a request with the same errors for a Node and
+// for a client.
+func TestNodeAndClientShareErrors(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
 	c, err := n.Client()
@@ -67,7 +67,7 @@ func TestOutcomes(t *testing.T) {
 	}
 }
 
-// TestClientOfFollower: a program can write through the client of any node, also of a follower.
+// TestClientOfFollower: an application can write through any node's client, including a follower's.
 func TestClientOfFollower(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.TryStartCluster(t, 3)
@@ -89,8 +89,8 @@ func TestClientOfFollower(t *testing.T) {
 	}
 }
 
-// TestClientWithoutBroker: with an external broker, Client returns an error that says what to do.
-func TestClientWithoutBroker(t *testing.T) {
+// TestClientWithExternalNATS: with external NATS, Client returns an error that says what to do.
+func TestClientWithExternalNATS(t *testing.T) {
 	t.Parallel()
 	broker, _ := natstest.StartBroker(t)
 	config := clustertest.SingleInMemory(t)
@@ -100,8 +100,9 @@ func TestClientWithoutBroker(t *testing.T) {
 	}
 }
 
-// TestClientAfterItsNode: when the node has closed, its client fails at once, and so do its watches.
-func TestClientAfterItsNode(t *testing.T) {
+// TestClientFailsAfterNodeCloses: once the node has closed, its client fails immediately, and so do its
+// watches.
+func TestClientFailsAfterNodeCloses(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
 	c, err := n.Client()
@@ -125,7 +126,7 @@ func TestClientAfterItsNode(t *testing.T) {
 	}
 }
 
-// TestNilContext: each method refuses a nil context with an error that says so.
+// TestNilContext: each method rejects a nil context with an error that says so.
 func TestNilContext(t *testing.T) {
 	n := clustertest.StartReady(t, clustertest.Single(t))
 	var none context.Context

@@ -18,9 +18,9 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestClientBatchOfLongValues: a batch with binary values takes at most a third more than the values.
-// Written as JSON text they could take much more.
-func TestClientBatchOfLongValues(t *testing.T) {
+// TestClientBatchOfLargeValues: a batch of binary values is at most a third larger than the values. As JSON
+// strings they could be much larger.
+func TestClientBatchOfLargeValues(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.Single(t))
 	c := clustertest.NewClient(t, n.NATSURL())
@@ -156,7 +156,7 @@ func TestClientLists(t *testing.T) {
 	clustertest.WantCode(t, "a pattern with an empty token", err, nats.CodeBadRequest)
 }
 
-// TestClientGivesUp: without a leader, a request ends with its context or timeout. The error tells
+// TestClientGivesUp: without a leader, a request fails when its context or timeout expires. The error shows
 // whether the outcome is known.
 func TestClientGivesUp(t *testing.T) {
 	t.Parallel()
@@ -166,7 +166,7 @@ func TestClientGivesUp(t *testing.T) {
 		o.Timeout = 300 * time.Millisecond
 	})
 	wait.Eventually(t, "a put without a receiver fails with a known outcome", func() bool {
-		// The timeout may end while the last attempt is under way. Then the outcome is unknown.
+		// The timeout may expire while the last attempt is in flight, which makes the outcome unknown.
 		_, err := c.Put(context.Background(), "k", nil)
 		return errors.Is(err, &nats.Error{Code: nats.CodeUnavailable})
 	})

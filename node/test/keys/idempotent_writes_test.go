@@ -16,10 +16,9 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestRequestRepeatedAtTheNextLeader: a client loses the leader and the response to its write, and
-// repeats the request. The change is not made twice, and the response is the first one, also if that
-// was an error.
-func TestRequestRepeatedAtTheNextLeader(t *testing.T) {
+// TestRetryAtNextLeaderIsIdempotent: a client loses the leader and the reply to its write, and retries. The
+// change is not applied twice, and the reply is the original one, even if that was an error.
+func TestRetryAtNextLeaderIsIdempotent(t *testing.T) {
 	t.Parallel()
 	ctx := wait.Bounded(t)
 	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3))
@@ -62,7 +61,7 @@ func TestRequestRepeatedAtTheNextLeader(t *testing.T) {
 	}
 }
 
-// TestBadRequestID: an invalid request id is refused before it takes a log entry.
+// TestBadRequestID: an invalid request ID is rejected before it uses a log entry.
 func TestBadRequestID(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.Single(t))
@@ -82,9 +81,9 @@ func TestBadRequestID(t *testing.T) {
 	}
 }
 
-// TestClientOnce: several writers increment a counter while the leader fails. The client repeats
-// requests until they are answered, and no increment is counted twice.
-func TestClientOnce(t *testing.T) {
+// TestClientWritesApplyOnce: several writers increment a counter while the leader fails. The client retries
+// each request until it gets a reply, and no increment is counted twice.
+func TestClientWritesApplyOnce(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3)
 	leader, others := clustertest.Split(t, nodes)

@@ -52,7 +52,7 @@ func valuesOf(ctx context.Context, t *testing.T, c *nats.Client, pattern string)
 	return found
 }
 
-// TestImport: Import carries out operations of any number and length in their order.
+// TestImport: Import applies operations of any number and size, in order.
 func TestImport(t *testing.T) {
 	t.Parallel()
 	ctx, c := clientOfOne(t)
@@ -78,7 +78,7 @@ func TestImport(t *testing.T) {
 	}
 }
 
-// TestImportStops: an import that fails says how many operations have taken effect, and these are the first ones.
+// TestImportStops: a failed import reports how many operations took effect, and those are the first ones.
 func TestImportStops(t *testing.T) {
 	t.Parallel()
 	ctx, c := clientOfOne(t)
@@ -130,7 +130,7 @@ func TestDeleteAll(t *testing.T) {
 	}
 }
 
-// TestUpdate: no change is lost that several clients make at once.
+// TestUpdate: concurrent updates from several clients lose no change.
 func TestUpdate(t *testing.T) {
 	t.Parallel()
 	ctx, c := clientOfOne(t)
@@ -160,8 +160,8 @@ func TestUpdate(t *testing.T) {
 	}
 }
 
-// TestUpdateResults: nil stands for a key that does not exist, an equal value writes nothing, an error ends the
-// update, and a time to live goes on.
+// TestUpdateResults: nil stands for a missing key, an equal value writes nothing, an error aborts the update,
+// and a TTL is preserved.
 func TestUpdateResults(t *testing.T) {
 	t.Parallel()
 	ctx, c := clientOfOne(t)

@@ -32,7 +32,7 @@ func TestKeys(t *testing.T) {
 		t.Fatal(err)
 	}
 	k.sub = sub
-	if err := k.conn.Flush(); err != nil { // the broker has processed the subscription
+	if err := k.conn.Flush(); err != nil { // the server has processed the subscription
 		t.Fatal(err)
 	}
 	for _, key := range trickyKeys {
@@ -110,7 +110,7 @@ func (k keyProbe) check(t *testing.T, key string) error {
 	return received("by NATS", revision)
 }
 
-// TestMalformedSubjects: subjects that are not the escaped form of any key are refused.
+// TestMalformedSubjects: subjects that are not the escaped form of any key are rejected.
 func TestMalformedSubjects(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.Single(t))

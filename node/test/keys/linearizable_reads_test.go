@@ -16,9 +16,9 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestCurrentReadsAnywhere: every node answers a read that asks for the current state with every write
-// that was acknowledged before, although the leader does not get the read.
-func TestCurrentReadsAnywhere(t *testing.T) {
+// TestLinearizableReadsOnAnyNode: every node serves a linearizable read with every write that was acknowledged
+// before it, without forwarding the read to the leader.
+func TestLinearizableReadsOnAnyNode(t *testing.T) {
 	t.Parallel()
 	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3))
 	conns := []*natsgo.Conn{clustertest.Connect(t, others[0].NATSURL()), clustertest.Connect(t, others[1].NATSURL())}
@@ -51,12 +51,12 @@ func TestCurrentReadsAnywhere(t *testing.T) {
 	}
 }
 
-// TestFollowersLearnAtOnce: watchers on a follower receive a change as soon as the leader has committed
-// it, even if there are no other writes. With Raft alone that would take at least 50 ms more.
-func TestFollowersLearnAtOnce(t *testing.T) {
+// TestFollowersApplyImmediately: watchers on a follower receive a change as soon as the leader commits it, even
+// if there are no other writes. With Raft alone that would take at least 50 ms longer.
+func TestFollowersApplyImmediately(t *testing.T) {
 	t.Parallel()
 	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3, clustertest.InMemory))
-	wait.Eventually(t, "the followers apply a write within 40 ms of its start", func() bool { // a busy machine delays most
+	wait.Eventually(t, "the followers apply a write within 40 ms of its start", func() bool { // a busy host delays most of them
 		began := time.Now()
 		revision := clustertest.Put(t, leader, "k", "v")
 		for _, n := range others {
@@ -68,9 +68,9 @@ func TestFollowersLearnAtOnce(t *testing.T) {
 	})
 }
 
-// TestReadHasWhatWasSeen: a linearizable read waits while the leader applies slowly. So it includes
-// each change that a watcher on a follower has received before.
-func TestReadHasWhatWasSeen(t *testing.T) {
+// TestReadIncludesWatchedChanges: a linearizable read waits while the leader applies slowly, so it includes
+// every change that a watcher on a follower has already received.
+func TestReadIncludesWatchedChanges(t *testing.T) {
 	t.Parallel()
 	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3))
 	release := clustertest.Inside(leader).Consensus.Compaction.Hold()

@@ -104,8 +104,8 @@ func TestPipelinedRequests(t *testing.T) {
 	t.Errorf("this machine paused for too long, %d times", clustertest.Attempts)
 }
 
-// pipelinedRequests returns false if a reply is missing because the node had to reconnect to its
-// broker. NATS does not repeat requests, and neither does this client.
+// pipelinedRequests returns false if a reply is missing because the node had to reconnect to its NATS server.
+// NATS does not retry requests, and neither does this client.
 func pipelinedRequests(t *testing.T) (answered bool) {
 	t.Helper()
 	const requests = 1000

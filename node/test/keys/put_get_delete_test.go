@@ -97,7 +97,7 @@ func TestIfRevision(t *testing.T) {
 	}
 }
 
-func TestRefusedWrites(t *testing.T) {
+func TestRejectedWrites(t *testing.T) {
 	t.Parallel()
 	ctx := wait.Bounded(t)
 	config := clustertest.Single(t)
@@ -134,9 +134,9 @@ func TestRefusedWrites(t *testing.T) {
 	}
 }
 
-// TestValueLimitIsTheClusters: the limit for values is set when the cluster is founded. A restart with
-// another MaxPayload does not change it.
-func TestValueLimitIsTheClusters(t *testing.T) {
+// TestValueLimitIsFixedAtBootstrap: the value size limit is set when the cluster is bootstrapped. A restart
+// with another MaxPayload does not change it.
+func TestValueLimitIsFixedAtBootstrap(t *testing.T) {
 	t.Parallel()
 	config := clustertest.Single(t)
 	config.MaxPayload = 64 << 10
@@ -152,8 +152,8 @@ func TestValueLimitIsTheClusters(t *testing.T) {
 	}
 }
 
-// TestLargestValueIsPublished: the longest value fits in a message together with the longest key and
-// the headers.
+// TestLargestValueIsPublished: the largest value fits in a message together with the longest key and the
+// headers.
 func TestLargestValueIsPublished(t *testing.T) {
 	t.Parallel()
 	config := clustertest.Single(t)
@@ -219,8 +219,8 @@ func TestDeadlineWithoutLeader(t *testing.T) {
 	}
 }
 
-// TestWriteAfterItsContext: a write whose context has ended before the call changes nothing.
-func TestWriteAfterItsContext(t *testing.T) {
+// TestWriteWithCanceledContext: a write whose context was canceled before the call changes nothing.
+func TestWriteWithCanceledContext(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.Single(t))
 	ctx, cancel := context.WithCancelCause(t.Context())
@@ -237,8 +237,8 @@ func TestWriteAfterItsContext(t *testing.T) {
 	}
 }
 
-// TestCallersOwnTheirBytes: a caller modifies the bytes that it has written or read, and the store does not
-// change.
+// TestCallersOwnTheirBytes: a caller can modify the bytes that it has written or read without changing the
+// store.
 func TestCallersOwnTheirBytes(t *testing.T) {
 	t.Parallel()
 	ctx := wait.Bounded(t)

@@ -20,8 +20,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestStaleReads: followers, and nodes without a leader, answer stale reads with their own state. A
-// read with a minimum revision waits for it until its deadline.
+// TestStaleReads: followers, and nodes without a leader, serve stale reads from their own state. A read with a
+// minimum revision waits for it until its deadline.
 func TestStaleReads(t *testing.T) {
 	t.Parallel()
 	ctx := wait.Bounded(t)
@@ -72,7 +72,7 @@ func TestStaleReads(t *testing.T) {
 		t.Errorf("a stale read without a majority: %+v, %v", e, err)
 	}
 	wait.Eventually(t, "the node that is left answers stale reads over NATS", func() bool {
-		// The broker may send the request to a node that has just stopped.
+		// The NATS server may send the request to a node that has just stopped.
 		reply, err := conn.Request("kv.stale.get.k", nil, 100*time.Millisecond)
 		return err == nil && string(reply.Data) == "v"
 	})
@@ -139,8 +139,8 @@ var staleReads = map[string]func(context.Context, *node.Node) (bool, error){
 	},
 }
 
-// TestStaleReadsAfterStart: after a restart, a stale read waits until the node has applied again what
-// it had before, so that it finds existing keys.
+// TestStaleReadsAfterStart: after a restart, a stale read waits until the node has reapplied what it had
+// before, so that it finds existing keys.
 func TestStaleReadsAfterStart(t *testing.T) {
 	t.Parallel()
 	for name, read := range staleReads {
@@ -158,8 +158,8 @@ func TestStaleReadsAfterStart(t *testing.T) {
 	}
 }
 
-// TestLeaderAnswersStaleReads: once a restarted node leads, stale reads over NATS are answered.
-func TestLeaderAnswersStaleReads(t *testing.T) {
+// TestLeaderServesStaleReads: once a restarted node is the leader, it serves stale reads over NATS.
+func TestLeaderServesStaleReads(t *testing.T) {
 	t.Parallel()
 	config := clustertest.Single(t)
 	n := clustertest.StartReady(t, config)
@@ -173,9 +173,9 @@ func TestLeaderAnswersStaleReads(t *testing.T) {
 	}
 }
 
-// TestStaleReadsWithoutMajority: a restarted node without a leader cannot know which of its log entries
-// are committed. All stale reads report that, and succeed when the other nodes are back.
-func TestStaleReadsWithoutMajority(t *testing.T) {
+// TestStaleReadsWithoutQuorum: a restarted node without a leader cannot know which of its log entries are
+// committed. All stale reads report that, and succeed once the other nodes are back.
+func TestStaleReadsWithoutQuorum(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3)
 	leader, _ := clustertest.Split(t, nodes)
@@ -236,9 +236,9 @@ func TestStaleReadsWithoutMajority(t *testing.T) {
 	})
 }
 
-// TestRecoveryWithAnEndThatWasReplaced: a leader has stored entries that were never committed, and the
-// log of the next leader is shorter. The recovery does not wait for the replaced entries.
-func TestRecoveryWithAnEndThatWasReplaced(t *testing.T) {
+// TestRecoveryWithTruncatedLog: a leader has stored entries that were never committed, and the next leader's
+// log is shorter. Recovery does not wait for the discarded entries.
+func TestRecoveryWithTruncatedLog(t *testing.T) {
 	t.Parallel()
 	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3))
 	clustertest.Put(t, leader, "k", "v")

@@ -14,9 +14,9 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestRenewedKeysMakeNoEvents: a key whose time to live is renewed stays, and its watchers receive nothing. Without
+// TestRenewalsCauseNoEvents: a key whose TTL is renewed stays alive, and its watchers receive nothing. Without
 // renewals it expires.
-func TestRenewedKeysMakeNoEvents(t *testing.T) {
+func TestRenewalsCauseNoEvents(t *testing.T) {
 	t.Parallel()
 	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3, clustertest.StoppedClock))
 	c := clustertest.ClientOn(t, clustertest.Connect(t, others[0].NATSURL(), nats.ClientConn()...))
@@ -47,8 +47,8 @@ func TestRenewedKeysMakeNoEvents(t *testing.T) {
 	}
 }
 
-// TestRenewalsShareEntries: many renewals at once take few entries of the log, and each program learns whether its own
-// key exists.
+// TestRenewalsShareEntries: many concurrent renewals use few log entries, and each caller learns whether its
+// own key exists.
 func TestRenewalsShareEntries(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.Single(t))

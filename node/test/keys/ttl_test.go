@@ -49,8 +49,8 @@ func wantExpiryAfter(t *testing.T, leader *node.Node, key string, want time.Dura
 	}
 }
 
-// TestTTL: a key expires at the end of its TTL, for in-process watchers and over NATS. Until then reads
-// return the rest of the TTL.
+// TestTTL: a key expires at the end of its TTL, for in-process watchers and over NATS. Until then, reads return
+// the remaining TTL.
 func TestTTL(t *testing.T) {
 	t.Parallel()
 	ctx := wait.Bounded(t)
@@ -109,8 +109,8 @@ func TestTTL(t *testing.T) {
 
 func second[T any](_ T, err error) error { return err }
 
-// TestManyExpireAtOnce: more keys expire at once than one command removes.
-func TestManyExpireAtOnce(t *testing.T) {
+// TestManyKeysExpireTogether: more keys expire simultaneously than one command removes.
+func TestManyKeysExpireTogether(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.Single(t))
 	const batches = 5
@@ -170,8 +170,8 @@ func TestTTLSurvivesRestart(t *testing.T) {
 	}
 }
 
-// TestTTLSurvivesItsLeader: the next leader expires the key.
-func TestTTLSurvivesItsLeader(t *testing.T) {
+// TestTTLSurvivesFailover: the next leader expires the key.
+func TestTTLSurvivesFailover(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3)
 	leader, others := clustertest.Split(t, nodes)
@@ -188,9 +188,9 @@ func TestTTLSurvivesItsLeader(t *testing.T) {
 	wantExpiryAfter(t, clustertest.AwaitLeader(t, others), "k", ttl/2, watchers...)
 }
 
-// TestExpiryBesideRestore: a key expires while a restore holds writes back. It is removed afterwards, without a warning that
-// this was not possible.
-func TestExpiryBesideRestore(t *testing.T) {
+// TestExpiryDuringRestore: a key expires while a restore blocks writes. It is removed afterwards, without a
+// warning about the delay.
+func TestExpiryDuringRestore(t *testing.T) {
 	t.Parallel()
 	var log bytes.Buffer // the handler writes one line at a time
 	config := clustertest.SingleInMemory(t)

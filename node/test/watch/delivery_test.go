@@ -12,9 +12,9 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestCluster: watchers on each node and subscribers at each broker receive every change, in order and
-// once.
-func TestCluster(t *testing.T) {
+// TestClusterDeliversEveryChange: watchers on each node and subscribers on each NATS server receive every
+// change, in order and once.
+func TestClusterDeliversEveryChange(t *testing.T) {
 	t.Parallel()
 	const puts = 300
 	nodes := clustertest.StartCluster(t, 3)
@@ -94,8 +94,8 @@ func TestWatchBeginsWithState(t *testing.T) {
 	}
 }
 
-// TestWatchResumes: a watch can start at a revision from before a restart if the log still has it. If
-// the log starts with a snapshot after that revision, the watch is refused.
+// TestWatchResumes: a watch can start at a revision from before a restart if the log still contains it. If the
+// log starts with a snapshot after that revision, the watch is rejected.
 func TestWatchResumes(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Single(t)

@@ -88,9 +88,9 @@ func TestClientWatchLossy(t *testing.T) {
 	}
 }
 
-// TestClientWatchLosesTheLast: the last change of a key is lost. Only verification can find that, and
-// the next one does.
-func TestClientWatchLosesTheLast(t *testing.T) {
+// TestClientWatchFindsLostLastChange: the last change to a key is lost. Only a verification can detect that,
+// and the next one does.
+func TestClientWatchFindsLostLastChange(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.Single(t))
 	var lose atomic.Bool
@@ -120,8 +120,8 @@ func TestClientWatchLosesTheLast(t *testing.T) {
 	})
 }
 
-// TestClientWatchGap: an event names a previous revision that the watch has not received. The watch
-// then checks for other losses, too.
+// TestClientWatchGap: an event refers to a previous revision that the watch has not received. The watch then
+// also checks for other losses.
 func TestClientWatchGap(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.Single(t))
@@ -150,8 +150,8 @@ func TestClientWatchGap(t *testing.T) {
 	}
 }
 
-// TestClientWatchRaw: the network loses one event in ten. A raw watch reports exactly the keys of which
-// it has missed an event, provided that the key changes again.
+// TestClientWatchRaw: the network loses one event in ten. A raw watch reports exactly the keys for which it
+// missed an event, provided that the key changes again.
 func TestClientWatchRaw(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
@@ -237,9 +237,9 @@ func TestClientWatchRaw(t *testing.T) {
 	}
 }
 
-// TestClientWriteOnAConnectionGivenUp: a write was sent on a connection that the client has since
-// replaced. If its context ends, the error says that the write may have taken effect.
-func TestClientWriteOnAConnectionGivenUp(t *testing.T) {
+// TestWriteOnReplacedConnection: a write was sent on a connection that the client has since replaced. If its
+// context ends, the error says that the write may have taken effect.
+func TestWriteOnReplacedConnection(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.Single(t))
 	k := faultnet.NewLink(t, strings.TrimPrefix(n.NATSURL(), "nats://"), faultnet.Recording)
@@ -262,9 +262,9 @@ func TestClientWriteOnAConnectionGivenUp(t *testing.T) {
 	clustertest.WantCode(t, "the write", wait.Within(t, "Put", func() error { return <-done }), nats.CodeUnknown)
 }
 
-// TestClientWatchBeginsBesideACut: the connection breaks while a watch starts. The watch starts on the
+// TestClientWatchStartsDuringDisconnect: the connection breaks while a watch starts. The watch starts on the
 // next connection.
-func TestClientWatchBeginsBesideACut(t *testing.T) {
+func TestClientWatchStartsDuringDisconnect(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.Single(t))
 	clustertest.Put(t, n, "a", "1")

@@ -21,9 +21,9 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestMirrorsShowWholeRevisions: while batches are written and the leader dies, no reader of a mirror ever sees a part
-// of a batch, whether the pattern matches all of it or not. In the end each mirror equals the store. This holds for
-// mirrors over NATS and in the program of a node.
+// TestMirrorsShowWholeRevisions: while batches are written and the leader dies, no reader of a mirror ever sees
+// part of a batch, whether or not the pattern matches all of it. In the end each mirror equals the store. This
+// holds for mirrors over NATS and in-process.
 func TestMirrorsShowWholeRevisions(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3)
@@ -124,9 +124,9 @@ func TestMirrorIsCurrentSoon(t *testing.T) {
 	}
 }
 
-// TestMirrorTellsThatItIsStale: without its node a mirror keeps its keys and says that they may be old. When the node is
-// back, it is current again, and has lost the keys that were deleted meanwhile.
-func TestMirrorTellsThatItIsStale(t *testing.T) {
+// TestMirrorReportsStaleness: without its node, a mirror keeps its keys and reports that they may be stale.
+// When the node returns, the mirror is current again, and drops the keys that were deleted in the meantime.
+func TestMirrorReportsStaleness(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.Single(t))
 	clustertest.Put(t, n, "app.a", "1")
@@ -163,8 +163,8 @@ func TestMirrorTellsThatItIsStale(t *testing.T) {
 	wait.Eventually(t, "the last key is gone", func() bool { return m.State().Len() == 0 && m.Stale() == nil })
 }
 
-// TestMirrorOfAnotherCluster: when a node comes back with another data directory and without keys, a mirror keeps what it
-// has, and says so. When the other cluster has more keys than it lacks, they replace those of the first one.
+// TestMirrorOfAnotherCluster: if a node returns with another data directory and no keys, a mirror keeps its
+// keys and reports that. Once the new cluster has more keys than it is missing, they replace the old cluster's.
 func TestMirrorOfAnotherCluster(t *testing.T) {
 	t.Parallel()
 	config := clustertest.SingleInMemory(t)
@@ -179,7 +179,7 @@ func TestMirrorOfAnotherCluster(t *testing.T) {
 	}
 	t.Cleanup(m.Close)
 	beacons, err := clustertest.Connect(t, n.NATSURL()).SubscribeSync(clustertest.ConfigOf(n).Subjects.Beacon())
-	for range 3 { // after each of them the mirror looks whose keys it has
+	for range 3 { // after each one, the mirror checks which cluster its keys came from
 		if err == nil {
 			_, err = beacons.NextMsgWithContext(wait.Bounded(t))
 		}
@@ -241,9 +241,9 @@ func TestMirrorLeavesWrongNode(t *testing.T) {
 	})
 }
 
-// TestMirrorWaitsForRefusedWrites: a mirror reaches the revision of a write that has changed nothing, in the program of a
-// node and over NATS.
-func TestMirrorWaitsForRefusedWrites(t *testing.T) {
+// TestMirrorWaitsForRejectedWrites: a mirror reaches the revision of a write that changed nothing, in-process
+// and over NATS.
+func TestMirrorWaitsForRejectedWrites(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
 	clustertest.Put(t, n, "app.a", "1")
@@ -262,9 +262,9 @@ func TestMirrorWaitsForRefusedWrites(t *testing.T) {
 	}
 }
 
-// TestMirrorBeforeTheNode: a mirror that is asked for before a node runs waits for it, for longer than a request may take.
-// If its context ends, the error tells what is missing.
-func TestMirrorBeforeTheNode(t *testing.T) {
+// TestMirrorWaitsForNodeToStart: a mirror that is requested before any node runs waits for one, for longer than
+// the request timeout. If its context ends, the error says what is missing.
+func TestMirrorWaitsForNodeToStart(t *testing.T) {
 	t.Parallel()
 	config := clustertest.SingleInMemory(t)
 	config.NATS = freeport.Address(t)

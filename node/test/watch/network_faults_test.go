@@ -24,7 +24,7 @@ type fault struct {
 	begin func(clustertest.Path)
 	end   func(clustertest.Path) // called at the end, in addition to heal
 	quiet bool                   // nothing that the first end sends arrives in time
-	size  int                    // length of the longest value written meanwhile
+	size  int                    // size of the largest value written during the fault
 }
 
 const (
@@ -47,10 +47,9 @@ func kindsOfFault() []fault {
 	}
 }
 
-// TestFaults disturbs every kind of connection while clients write, and checks what each watcher
-// receives: first one fault after the other, then random pairs of faults. It also kills the leader
-// while one of its routes is stalled. By default only two random faults come before that; the long
-// tests run all of them.
+// TestFaults disturbs every kind of connection while clients write, and checks what each watcher receives:
+// first with one fault at a time, then with random pairs. It also kills the leader while one of its routes is
+// stalled. By default only two random faults precede that; the long run includes all of them.
 func TestFaults(t *testing.T) {
 	t.Parallel()
 	seed := *faultSeed
@@ -80,8 +79,8 @@ func TestFaults(t *testing.T) {
 	}
 }
 
-// killedLeaders kills leaders until the machine was fast enough once for a valid result. Before each
-// kill it calls before.
+// killedLeaders kills leaders until one attempt is fast enough to give a valid result. It calls before ahead of
+// each kill.
 func killedLeaders(t *testing.T, seed uint64, before func(*trial)) {
 	for i := range clustertest.Attempts {
 		told := false
@@ -200,10 +199,10 @@ func (r *trial) anyFaults(pairs int) {
 	}
 }
 
-// killedLeader kills the leader while its route to one follower is stalled, and has the other follower
-// elected. The new leader knows what was published, and must know what was not safe, so it should
-// announce no loss. It returns false if a loss would be correct because the machine was too slow: the
-// far node was silent for too long, another route broke, or the leader had lost leadership before.
+// killedLeader kills the leader while its route to one follower is stalled, and has the other follower elected.
+// The new leader knows what was published and what was not yet safe, so it should announce no loss. It returns
+// false if the host was so slow that a loss would be correct: the far node was silent for too long, another
+// route broke, or the leader had already lost leadership.
 func (r *trial) killedLeader() (told bool) {
 	leader, others := r.leader()
 	far, near := others[0], others[1]

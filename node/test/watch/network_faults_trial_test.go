@@ -28,9 +28,9 @@ type trial struct {
 	audiences []*audience
 	load      *load
 	bank      *bank
-	settler   *nats.Client // can connect to any broker
+	settler   *nats.Client // can connect to any NATS server
 	acks      *natsgo.Subscription
-	writes    int       // number of writes of the trial itself, apart from the load
+	writes    int       // the trial's own writes, not counting the load
 	start     uint64    // revision after which each watcher must receive everything, or a report of its loss
 	amid      func()    // called once during the last writes
 	agreed    time.Time // when the first node reported what told waited for
@@ -142,8 +142,9 @@ func (r *trial) stale(n *node.Node) {
 	wait.Eventually(r.t, "a watch at "+n.ID()+" is stale", func() bool { return m.Told(nats.Stale) > m.Told(nats.Fresh) })
 }
 
-// cutOff returns a function that waits until the broker has disconnected the subscriber at a node. It asks the
-// broker, because the subscriber learns of that much later: a slow link first carries what was on its way.
+// cutOff returns a function that waits until the NATS server has disconnected the subscriber at a node. It
+// queries the server, because the subscriber finds out much later: a slow link first delivers what was in
+// flight.
 func (r *trial) cutOff(n *node.Node) func() {
 	r.t.Helper()
 	id, err := r.audience(n).conn.GetClientID()
@@ -172,7 +173,7 @@ func (r *trial) behind(n, leader *node.Node) (seen bool) {
 	return r.whileLeads(leader, n.ID()+" is behind", func() bool { return n.Revision()+largeWrites < leader.Revision() })
 }
 
-// brokenRoute returns a function that waits until the leader's broker has closed a route.
+// brokenRoute returns a function that waits until the leader's NATS server has closed a route.
 func (r *trial) brokenRoute(leader, to *node.Node) func() (seen bool) {
 	before := clustertest.Inside(leader).Publishing.Routes()[to.ID()]
 	return func() bool {
@@ -181,9 +182,8 @@ func (r *trial) brokenRoute(leader, to *node.Node) func() (seen bool) {
 	}
 }
 
-// whileLeads waits until a condition is true, and returns true. It returns false if the leader changes
-// first, because a pause of the machine can cause an election, which removes the cause of the
-// condition.
+// whileLeads waits until a condition holds, and returns true. It returns false if the leader changes first,
+// because a pause on the host can cause an election, which removes the cause of the condition.
 func (r *trial) whileLeads(leader *node.Node, what string, condition func() bool) (seen bool) {
 	r.t.Helper()
 	wait.Eventually(r.t, what+", or "+leader.ID()+" does not lead any more", func() bool {
@@ -207,7 +207,7 @@ func (r *trial) underLeader(do func(leader, other *node.Node) (seen bool)) {
 	r.t.Fatalf("no leader stayed until a fault was seen, %d times: this machine pauses too often", clustertest.Attempts)
 }
 
-// newLeader waits until another node leads.
+// newLeader waits until another node is the leader.
 func (r *trial) newLeader(old *node.Node) {
 	r.t.Helper()
 	wait.Eventually(r.t, "another node leads", func() bool {
@@ -245,9 +245,9 @@ func (r *trial) told(last uint64) uint64 {
 
 func nothing() {}
 
-// lastWrites changes each repeatedly changed key once more, and returns the last revision. A raw watch
-// notices a loss with the next event of the key. If a connection breaks at that moment and this event
-// is lost, too, the key gets one more.
+// lastWrites changes each repeatedly changed key once more, and returns the last revision. A raw watch detects
+// a loss from the key's next event. If a connection breaks at that moment and loses this event too, the key is
+// written again.
 func (r *trial) lastWrites() (last uint64) {
 	r.t.Helper()
 	var keys []string
@@ -297,7 +297,7 @@ func (r *trial) unseen(last uint64, keys []string) (lacking []string) {
 	return lacking
 }
 
-// judge ends the load, and compares what each watcher received with what was committed.
+// judge stops the load, and compares what each watcher received with what was committed.
 func (r *trial) judge() {
 	r.t.Helper()
 	r.load.finish()

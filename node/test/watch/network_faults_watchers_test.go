@@ -19,8 +19,7 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// audience is a set of watchers at one node: one in its process, and several that are clients of its
-// broker.
+// audience is a set of watchers at one node: one in-process, and several clients of its NATS server.
 type audience struct {
 	t    *testing.T
 	node *node.Node
@@ -35,7 +34,7 @@ type audience struct {
 	within *localWatcher
 }
 
-// listen starts an audience at a node. Its clients reach the broker through a link.
+// listen starts an audience at a node. Its clients reach the NATS server through a link.
 func listen(t *testing.T, n *node.Node, k *faultnet.Link) *audience {
 	t.Helper()
 	a := &audience{t: t, node: n, conn: clustertest.LinkConn(t, k)}
@@ -157,7 +156,7 @@ func (i *localWatcher) check(log *fanouttest.Log, last uint64, gone bool) {
 
 var crowdSize = flag.Int("faults.watches", 60, "how many watches of a key each TestFaults has in addition")
 
-// crowd is many self-healing watches of one client, of a key each.
+// crowd is one client's many self-healing watches, of one key each.
 type crowd struct {
 	t   *testing.T
 	all []*keyWatch
@@ -173,7 +172,7 @@ type keyWatch struct {
 	alive bool
 }
 
-// crowdAt starts the watches, with the keys that the writers change again and again.
+// crowdAt starts the watches, on the keys that the writers change repeatedly.
 func crowdAt(t *testing.T, c *nats.Client, size int) *crowd {
 	t.Helper()
 	all := &crowd{t: t}
@@ -207,7 +206,7 @@ func (s *keyWatch) follow() {
 	}
 }
 
-// got waits until every watch has returned the present value of its key.
+// got waits until every watch has returned its key's current value.
 func (c *crowd) got(where string, want map[string]string) {
 	c.t.Helper()
 	for _, one := range c.all {

@@ -16,7 +16,7 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-// load is a number of clients that write continuously, each through one broker, and a record of the
+// load is a set of clients that write continuously, each through one NATS server, and a record of the
 // acknowledged writes.
 type load struct {
 	t      *testing.T
@@ -47,7 +47,7 @@ func newLoad(t *testing.T, seed uint64, clients []*nats.Client) *load {
 			for n := 0; ctx.Err() == nil; n++ {
 				all := l.next(rng, i, n)
 				l.write(ctx, c, all)
-				select { // leaves processors to the nodes and to other tests
+				select { // leaves CPU time for the nodes and other tests
 				case <-time.After(10*time.Millisecond + time.Duration(len(all)*len(all[0].Value)/4)*time.Microsecond):
 				case <-ctx.Done():
 				}

@@ -176,8 +176,8 @@ func testWithoutRecord(t *testing.T, tamper func(*testing.T, node.Config)) {
 	}
 }
 
-// TestOlderRecord: after a crash the record is older than what was published. The node publishes the
-// events after the record again, once and in order.
+// TestOlderRecord: after a crash, the record is behind what was published. The node republishes the events
+// after the record, once and in order.
 func TestOlderRecord(t *testing.T) {
 	t.Parallel()
 	const recorded, more = 50, 100
@@ -222,9 +222,9 @@ func TestOlderRecord(t *testing.T) {
 	}
 }
 
-// TestOlderRecordThanTheRing: the ring does not have all events after the record. The node announces
-// the missing ones as lost.
-func TestOlderRecordThanTheRing(t *testing.T) {
+// TestRecordOlderThanRing: the ring no longer holds all events after the record. The node announces the missing
+// ones as lost.
+func TestRecordOlderThanRing(t *testing.T) {
 	t.Parallel()
 	const slots, more = 16, 100
 	conn := clustertest.ExternalBroker(t)
@@ -256,9 +256,9 @@ func TestOlderRecordThanTheRing(t *testing.T) {
 	}
 }
 
-// TestRecordIsKeptUp: the record is at most about a second old, so a crash repeats few events. Once
-// there was a leader, a crash leads to no reset.
-func TestRecordIsKeptUp(t *testing.T) {
+// TestRecordStaysCurrent: the record is at most about a second old, so a crash duplicates few events. Once
+// there has been a leader, a crash causes no reset.
+func TestRecordStaysCurrent(t *testing.T) {
 	t.Parallel()
 	config := clustertest.Single(t)
 	n := clustertest.StartReady(t, config)
@@ -270,8 +270,8 @@ func TestRecordIsKeptUp(t *testing.T) {
 	wait.Eventually(t, "the revision is recorded", func() bool { return clustertest.ReadRecord(t, config).Revision == revision })
 }
 
-// TestRecordBetweenBeacons: the nodes learn between two beacons which events have reached all of them. If the
-// leader dies, the next one publishes only those of the last moment again.
+// TestRecordBetweenBeacons: the nodes learn between beacons which events have reached all of them. If the
+// leader dies, the next one republishes only the most recent events.
 func TestRecordBetweenBeacons(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3)

@@ -41,9 +41,9 @@ func TestClientWatchState(t *testing.T) {
 	}
 }
 
-// TestClientWatchCut: while a client is disconnected, keys are created, changed and deleted. The watch
-// reports within two beacons that it is out of date, and later has all changes.
-func TestClientWatchCut(t *testing.T) {
+// TestClientWatchDisconnect: while a client is disconnected, keys are created, changed and deleted. The watch
+// reports within two beacons that it is stale, and later has every change.
+func TestClientWatchDisconnect(t *testing.T) {
 	t.Parallel()
 	var cases longtest.Subtests
 	defer cases.Wait()
@@ -79,8 +79,8 @@ func TestClientWatchCut(t *testing.T) {
 	}
 }
 
-// TestClientWatchReconnects: after a reconnect the watch requests what was published meanwhile. It waits
-// neither for a beacon nor for another change or a verification.
+// TestClientWatchReconnects: after a reconnect, the watch requests what was published in the meantime. It does
+// not wait for a beacon, another change or a verification.
 func TestClientWatchReconnects(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.Single(t))
@@ -132,9 +132,9 @@ func TestClientWatchLarge(t *testing.T) {
 	m.Equals("in the end", clustertest.KeysOf(t, n, ">"))
 }
 
-// TestClientWatchLeaderGoes: the leader fails during changes. Watches at all brokers have the correct
-// state in the end.
-func TestClientWatchLeaderGoes(t *testing.T) {
+// TestClientWatchFailover: the leader fails during changes. Watches on all NATS servers end up with the correct
+// state.
+func TestClientWatchFailover(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3)
 	leader, others := clustertest.Split(t, nodes)
@@ -183,8 +183,8 @@ func TestClientWatchRestore(t *testing.T) {
 	m.Equals("behind the restore", old)
 }
 
-// TestRestoreAfterFirstWatch: a backup is restored before the first beacon has come to a new client. A raw watch reports
-// the loss, and a later one does not.
+// TestRestoreAfterFirstWatch: a backup is restored before a new client has received its first beacon. A raw
+// watch reports the loss, and a later one does not.
 func TestRestoreAfterFirstWatch(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.Single(t))
@@ -234,9 +234,9 @@ func TestRestoreAfterFirstWatch(t *testing.T) {
 	}
 }
 
-// TestClientWatchRestoreElsewhere: a backup of another cluster is restored, in which keys have the same
+// TestClientWatchRestoreFromOtherCluster: a backup of another cluster is restored, in which keys have the same
 // revisions as here but other values.
-func TestClientWatchRestoreElsewhere(t *testing.T) {
+func TestClientWatchRestoreFromOtherCluster(t *testing.T) {
 	t.Parallel()
 	other, n := clustertest.StartReady(t, clustertest.Single(t)), clustertest.StartReady(t, clustertest.Single(t))
 	there, here := clustertest.Put(t, other, "k", "theirs"), clustertest.Put(t, n, "k", "ours")
@@ -253,16 +253,16 @@ func TestClientWatchRestoreElsewhere(t *testing.T) {
 	m.Equals("behind the restore", map[string]string{"k": "theirs"})
 }
 
-// TestClientWatchPutBack: an operator replaces the node's files with an older copy. The new leader may
-// have a lower, the same or a higher term. A watch returns to the old state; a raw watch reports that
-// it may have missed anything.
-func TestClientWatchPutBack(t *testing.T) {
+// TestClientWatchAfterDataDirRollback: an operator replaces the node's files with an older copy. The new leader
+// may have a lower, equal or higher term. A watch returns to the old state, and a raw watch reports that it may
+// have missed anything.
+func TestClientWatchAfterDataDirRollback(t *testing.T) {
 	t.Parallel()
 	var cases longtest.Subtests
 	defer cases.Wait()
 	for _, c := range []struct {
 		name          string
-		before, after int // starts more than there must be
+		before, after int // extra starts
 	}{
 		{"an earlier term", 1, 0},
 		{"the same term", 0, 0},
@@ -273,7 +273,7 @@ func TestClientWatchPutBack(t *testing.T) {
 			config.NATS = freeport.Address(t)
 			again := func(starts int) (n *node.Node) {
 				for ; starts > 0; starts-- {
-					clustertest.Stop(t, clustertest.StartReady(t, config)) // each in a term of its own
+					clustertest.Stop(t, clustertest.StartReady(t, config)) // each in a new term
 				}
 				return clustertest.StartReady(t, config)
 			}

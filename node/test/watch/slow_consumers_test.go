@@ -22,7 +22,7 @@ import (
 
 const (
 	stuckPuts  = 1000
-	stuckValue = 24 << 10 // length of a value; all together exceed the buffers of the broker and the kernel for a connection
+	stuckValue = 24 << 10 // value size; in total they exceed the server's and the kernel's buffers for a connection
 )
 
 // TestStuckWatchers writes to a node with a watcher and a subscriber that never read. A write that waited for the
@@ -82,13 +82,13 @@ func TestStuckWatchers(t *testing.T) {
 
 const (
 	stuckClogs = 3
-	// clogged is how many bytes wait for each stuck subscriber. It is below the limit of the
-	// broker, with a margin for differences between the kernel's buffers.
+	// clogged is each stuck subscriber's backlog in bytes. It is below the server's limit, with a margin for
+	// differences in kernel buffers.
 	clogged = 8 << 20
 )
 
-// TestStuckSubscribersDelayNoOther: three subscribers do not read, with half as many bytes waiting as
-// the limit. A healthy subscriber receives each event, and the NATS server never stalls the publisher.
+// TestStuckSubscribersDelayNoOther: three subscribers stop reading, each with a backlog of half the limit. A
+// healthy subscriber receives every event, and the NATS server never stalls the publisher.
 func TestStuckSubscribersDelayNoOther(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
@@ -127,7 +127,7 @@ func besideStuck(t *testing.T, n *node.Node, f func()) {
 	})
 }
 
-// waitingFor returns the ids of the connections for which many bytes wait.
+// waitingFor returns the IDs of the connections with a large backlog.
 func waitingFor(t *testing.T, n *node.Node) (stuck []uint64) {
 	t.Helper()
 	z, err := clustertest.Inside(n).Broker.Server.(*server.Server).Connz(&server.ConnzOptions{Sort: server.ByCid})
@@ -144,7 +144,7 @@ func waitingFor(t *testing.T, n *node.Node) (stuck []uint64) {
 
 const stalledPuts = 1000
 
-// TestStalledBrokerDelaysNoWrite: while the broker accepts nothing from the publisher, writes and
+// TestStalledBrokerDelaysNoWrite: while the NATS server accepts nothing from the publisher, writes and
 // in-process watchers continue. Afterwards no event is missing.
 func TestStalledBrokerDelaysNoWrite(t *testing.T) {
 	n := clustertest.StartReady(t, clustertest.Single(t))
@@ -181,11 +181,11 @@ func TestStalledBrokerDelaysNoWrite(t *testing.T) {
 	remote.NoResets()
 }
 
-// TestSlowClientIsCutOff: a subscriber reads continuously, but less than is published. It receives every
-// event until the node closes its connection. nats-server alone would not close it before 128 MiB wait,
-// and would delay the publisher from 96 MiB on. No write to the subscriber times out, because
-// nats-server writes 1024 buffers at a time, which hold at most 4 MiB of short messages.
-func TestSlowClientIsCutOff(t *testing.T) {
+// TestSlowSubscriberIsDisconnected: a subscriber reads continuously, but slower than events are published. It
+// receives every event until the node closes its connection. nats-server alone would not close it before its
+// backlog reached 128 MiB, and would stall the publisher from 96 MiB. No write to the subscriber times out,
+// because nats-server writes 1024 buffers at a time, which hold at most 4 MiB of small messages.
+func TestSlowSubscriberIsDisconnected(t *testing.T) {
 	t.Parallel()
 	const (
 		rate  = 2 << 20 // a write takes 2 s; the deadline is 5 s
@@ -213,7 +213,7 @@ func TestSlowClientIsCutOff(t *testing.T) {
 	}
 	// On a busy machine the node's checks are late.
 	wait.Eventually(t, "the node has cut it off", func() bool { return n.Status().Slow > 0 })
-	k.Slow(0, 0) // what is on the way may arrive fast
+	k.Slow(0, 0) // data in flight may arrive quickly
 	select {
 	case <-cut: // all events before the end of the connection have arrived
 	case <-time.After(wait.Timeout):

@@ -17,8 +17,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/lifecycle"
 )
 
-// TestLargeValuesOverSlowLink: followers behind slow links store values that do not fit in a request of
-// two seconds. One of the followers was stopped meanwhile.
+// TestLargeValuesOverSlowLink: followers behind slow links store values that take more than two seconds to
+// send. One of the followers is stopped during the writes.
 func TestLargeValuesOverSlowLink(t *testing.T) {
 	t.Parallel()
 	const (
@@ -73,11 +73,11 @@ func putAnywhere(t *testing.T, nodes []*node.Node, key string, value []byte) (re
 	return 0
 }
 
-// TestClientOverASlowLink: a request or reply may take longer than the client waits before it repeats
-// the request. The late reply still counts.
+// TestClientOverASlowLink: a request or reply may take longer than the client waits before it retries. The late
+// reply still counts.
 func TestClientOverASlowLink(t *testing.T) {
 	t.Parallel()
-	const size, rate = 300 << 10, 100 << 10 // takes 3 s; the longest wait before a repeat is 2 s
+	const size, rate = 300 << 10, 100 << 10 // takes 3 s; the longest delay before a retry is 2 s
 	n := clustertest.StartReady(t, clustertest.Single(t))
 	value := strings.Repeat("x", size)
 	clustertest.Put(t, n, "a", value)
@@ -135,15 +135,15 @@ func TestClientWatchOverASlowLink(t *testing.T) {
 	m.Equals("over a slow link", clustertest.KeysOf(t, n, ">"))
 }
 
-// TestClientWatchOfLongValues: a watch over a slow link receives values that take longer than the
-// timeout for the broker's reply.
-func TestClientWatchOfLongValues(t *testing.T) {
+// TestClientWatchOfLargeValues: a watch over a slow link receives values that take longer than the timeout for
+// the server's reply.
+func TestClientWatchOfLargeValues(t *testing.T) {
 	t.Parallel()
 	type load struct{ values, size, rate int }
 	loads := map[string]load{"one": {1, 400 << 10, 70 << 10}} // takes 6 s; without progress the client reconnects after 4 s
 	if longtest.On() {
 		loads["one after another"] = load{2, 700 << 10, 100 << 10} // 7 s each
-		loads["short ones, slowly"] = load{60, 10 << 10, 30 << 10} // 20 s until the client hears the broker again
+		loads["short ones, slowly"] = load{60, 10 << 10, 30 << 10} // 20 s until the client hears from the server again
 	}
 	var cases longtest.Subtests
 	defer cases.Wait()
@@ -162,8 +162,8 @@ func TestClientWatchOfLongValues(t *testing.T) {
 	}
 }
 
-// TestClientPutsALongValueOnce: the client does not repeat a request that it is still sending.
-func TestClientPutsALongValueOnce(t *testing.T) {
+// TestClientSendsLargeValueOnce: the client does not retry a request that it is still sending.
+func TestClientSendsLargeValueOnce(t *testing.T) {
 	t.Parallel()
 	const size, rate = 600 << 10, 100 << 10 // takes 6 s
 	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
@@ -174,7 +174,7 @@ func TestClientPutsALongValueOnce(t *testing.T) {
 	if _, err := c.Put(wait.Bounded(t), "a", bytes.Repeat([]byte("x"), size)); err != nil {
 		t.Fatal(err)
 	}
-	// On a busy machine the node may respond so late that the client repeats the request once.
+	// On a busy host the node may reply so late that the client retries once.
 	if out := conn.Stats().OutBytes; out > size*5/2 {
 		t.Errorf("%d bytes were sent, for a value of %d", out, size)
 	}
@@ -183,13 +183,13 @@ func TestClientPutsALongValueOnce(t *testing.T) {
 	}
 }
 
-// TestManyWatchesOverASlowLink: many watches of one client request long lists at the same time, over a
-// slow link. The broker does not disconnect the client for the amount that waits, because all watches
-// would then request their lists again.
+// TestManyWatchesOverASlowLink: many watches of one client request long lists simultaneously over a slow link.
+// The server must not disconnect the client for its backlog, because all watches would then request their lists
+// again.
 func TestManyWatchesOverASlowLink(t *testing.T) {
 	t.Parallel()
-	// 38 MiB in total, which take 2.4 s. The broker disconnects a client for which more than 32 MiB
-	// wait, or more than 16 MiB for a second.
+	// 38 MiB in total, which takes 2.4 s. A client is disconnected if its backlog exceeds 32 MiB, or 16 MiB for
+	// a second.
 	const watches, size, rate = 60, 650 << 10, 16 << 20
 	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
 	revision := clustertest.Put(t, n, "k", strings.Repeat("x", size))
@@ -219,8 +219,8 @@ func TestManyWatchesOverASlowLink(t *testing.T) {
 	}
 }
 
-// TestSlowLinkStaysConnected: a client on a slow link has time to receive its events if less waits than
-// the limit.
+// TestSlowLinkStaysConnected: a client on a slow link has time to receive its events as long as its backlog is
+// below the limit.
 func TestSlowLinkStaysConnected(t *testing.T) {
 	t.Parallel()
 	const events, size, rate = 10, 1000 << 10, 2 << 20 // takes 5 s, of which the kernel's buffers hide 2 s
