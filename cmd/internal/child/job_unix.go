@@ -16,7 +16,9 @@ import (
 
 // Forwarded lists the signals that a caller should catch and pass on to its job. This package forwards the job control
 // signals itself.
-var Forwarded = []os.Signal{syscall.SIGHUP, syscall.SIGINT, syscall.SIGQUIT, syscall.SIGTERM, syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGWINCH}
+var Forwarded = []os.Signal{
+	syscall.SIGHUP, syscall.SIGINT, syscall.SIGQUIT, syscall.SIGTERM, syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGWINCH,
+}
 
 // ParseSignal returns the signal with a name such as HUP or sigusr1.
 func ParseSignal(name string) (syscall.Signal, error) {

@@ -32,8 +32,8 @@ func TestRollbackRestoresACL(t *testing.T) {
 			t.Fatal(err)
 		}
 		clitest.Delete(t, n, "app.secret")
-		if code, said := syncOnce(t, n, "app.>", dir, "--check", "false"); code != cli.Failed || files(t, dir) != "a=1 secret=2 " {
-			t.Fatalf("exit code %d: %s; the files are %s", code, said, files(t, dir))
+		if code, output := syncOnce(t, n, "app.>", dir, "--check", "false"); code != cli.Failed || files(t, dir) != "a=1 secret=2 " {
+			t.Fatalf("exit code %d: %s; the files are %s", code, output, files(t, dir))
 		}
 		got := make([]byte, 256)
 		size, _ := unix.Getxattr(dir+"/secret", access, got)

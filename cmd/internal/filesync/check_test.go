@@ -76,9 +76,9 @@ func TestCheckOfACopy(t *testing.T) {
 	clitest.Put(t, n, "app.a", "new")
 	clitest.WriteFile(t, "app.properties", "a=old\n")
 	clitest.WriteFile(t, "included", "neighbor\n")
-	code, said := syncOnce(t, n, "app.>", "app.properties", "--check", `{ basename {}; cat "{}" "$(dirname {})/included" app.properties; } > seen; false`)
+	code, output := syncOnce(t, n, "app.>", "app.properties", "--check", `{ basename {}; cat "{}" "$(dirname {})/included" app.properties; } > seen; false`)
 	if got := clitest.ReadFile("seen"); code != cli.Failed || got != "app.properties\na=new\nneighbor\na=old\n" || clitest.ReadFile("app.properties") != "a=old\n" {
-		t.Errorf("exit code %d: %s; the check saw %q", code, said, got)
+		t.Errorf("exit code %d: %s; the check saw %q", code, output, got)
 	}
 	if left, _ := os.ReadDir(temp); len(left) > 0 {
 		t.Errorf("left behind: %v", left)
@@ -131,8 +131,8 @@ func TestUnfinishedCheckRollsBack(t *testing.T) {
 	if s.Stop(); clitest.ReadFile(path) != "a=old\n" {
 		t.Errorf("after a stop the file contains %q", clitest.ReadFile(path))
 	}
-	if code, said := syncOnce(t, n, "app.>", path, "--check", "sleep 1000", "--command-timeout", "50ms"); code != cli.Failed || clitest.ReadFile(path) != "a=old\n" {
-		t.Errorf("after a timeout: exit code %d: %s; the file contains %q", code, said, clitest.ReadFile(path))
+	if code, output := syncOnce(t, n, "app.>", path, "--check", "sleep 1000", "--command-timeout", "50ms"); code != cli.Failed || clitest.ReadFile(path) != "a=old\n" {
+		t.Errorf("after a timeout: exit code %d: %s; the file contains %q", code, output, clitest.ReadFile(path))
 	}
 }
 
@@ -143,8 +143,8 @@ func TestUndoStaysInItsDirectory(t *testing.T) {
 	mustSync(t, n, "app.>", root+"/conf/")
 	clitest.WriteFile(t, root+"/outside", "kept")
 	clitest.WriteFile(t, root+"/conf/"+undoFile, `{"remove": ["../outside"]}`)
-	if code, said := syncOnce(t, n, "app.>", root+"/conf/"); code != cli.Failed || !strings.Contains(said, "corrupt") || clitest.ReadFile(root+"/outside") != "kept" {
-		t.Errorf("exit code %d: %s", code, said)
+	if code, output := syncOnce(t, n, "app.>", root+"/conf/"); code != cli.Failed || !strings.Contains(output, "corrupt") || clitest.ReadFile(root+"/outside") != "kept" {
+		t.Errorf("exit code %d: %s", code, output)
 	}
 }
 
@@ -153,13 +153,13 @@ func TestSyncOwner(t *testing.T) {
 	n, dir := clitest.StartNode(t), filepath.Join(t.TempDir(), "conf")+"/"
 	clitest.Put(t, n, "app.a", "1")
 	for _, bad := range []string{"no-such-user", ":no-such-group", ":", "-5"} {
-		if code, said := syncOnce(t, n, "app.>", dir, "--owner="+bad); code != cli.Usage {
-			t.Errorf("--owner %s: exit code %d: %s", bad, code, said)
+		if code, output := syncOnce(t, n, "app.>", dir, "--owner="+bad); code != cli.Usage {
+			t.Errorf("--owner %s: exit code %d: %s", bad, code, output)
 		}
 	}
 	if os.Geteuid() != 0 {
-		if code, said := syncOnce(t, n, "app.>", dir, "--owner", "root"); code != cli.Failed || !strings.Contains(said, "not permitted") {
-			t.Errorf("without the privilege: exit code %d: %s", code, said)
+		if code, output := syncOnce(t, n, "app.>", dir, "--owner", "root"); code != cli.Failed || !strings.Contains(output, "not permitted") {
+			t.Errorf("without the privilege: exit code %d: %s", code, output)
 		}
 		return
 	}
@@ -186,8 +186,8 @@ func TestUndoOfASingleFileLeavesItsNeighbors(t *testing.T) {
 	clitest.Put(t, n, "app.a", "1")
 	clitest.WriteFile(t, dir+"/neighbor", "kept")
 	clitest.WriteFile(t, dir+"/"+sideName(undoFile, "app.env"), `{"remove": ["neighbor"]}`)
-	if code, said := syncOnce(t, n, "app.>", dir+"/app.env"); code != cli.Failed || clitest.ReadFile(dir+"/neighbor") != "kept" {
-		t.Errorf("exit code %d: %s", code, said)
+	if code, output := syncOnce(t, n, "app.>", dir+"/app.env"); code != cli.Failed || clitest.ReadFile(dir+"/neighbor") != "kept" {
+		t.Errorf("exit code %d: %s", code, output)
 	}
 }
 
@@ -200,12 +200,12 @@ func TestRejectedKeyOwnsNoFile(t *testing.T) {
 			mustSync(t, n, "app.>", dir)
 		}
 		clitest.Put(t, n, "app.extra", "typo")
-		if code, said := syncOnce(t, n, "app.>", dir, "--check", "false"); code != cli.Failed {
-			t.Fatalf("exit code %d: %s", code, said)
+		if code, output := syncOnce(t, n, "app.>", dir, "--check", "false"); code != cli.Failed {
+			t.Fatalf("exit code %d: %s", code, output)
 		}
 		clitest.WriteFile(t, dir+"/extra", "mine")
-		if code, said := syncOnce(t, n, "app.>", dir, "--check", "true"); code != cli.Usage || !strings.Contains(said, "already exists") {
-			t.Errorf("exit code %d: %s", code, said)
+		if code, output := syncOnce(t, n, "app.>", dir, "--check", "true"); code != cli.Usage || !strings.Contains(output, "already exists") {
+			t.Errorf("exit code %d: %s", code, output)
 		}
 		clitest.Delete(t, n, "app.extra")
 		if mustSync(t, n, "app.>", dir, "--check", "true"); files(t, dir) != "a=1 extra=mine " {

@@ -11,10 +11,10 @@ import (
 	"github.com/watchcast/watchcast/internal/atomicfile"
 )
 
-// A directory also has the id of the cluster that its files are from. Without it, a sync that starts while only a node
-// with the wrong data directory answers would delete the files of all keys that this node lacks.
+// A directory records the ID of the cluster that its files came from. Otherwise, a sync that starts while only a node with
+// the wrong data directory is reachable would delete the files of all keys that this node lacks.
 
-// readCluster returns the id, which is empty if the directory has none.
+// readCluster returns the recorded ID, or "" if there is none.
 func readCluster(f *atomicfile.Dir) (string, error) {
 	data, err := f.ReadFile(ownCluster)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -23,7 +23,8 @@ func readCluster(f *atomicfile.Dir) (string, error) {
 	return strings.TrimSpace(string(data)), nil
 }
 
-// accepts returns an error from [follow.KeptErrorf] if the files are from another cluster, and this one lacks more of their keys than it has.
+// accepts returns an error from [follow.KeptErrorf] if the files came from another cluster, and this one lacks more than
+// half of their keys.
 func (d *syncedDir) accepts(s *fanout.State, cluster string) error {
 	f, err := atomicfile.Lock(d.path)
 	if errors.Is(err, fs.ErrNotExist) {

@@ -16,17 +16,17 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
-// nodeWithData returns functions that start a node with a data directory, always at the same address, and stop it.
-func nodeWithData(t *testing.T) (begin func(data string) *node.Node, stop func(*node.Node)) {
+// nodeWithData returns functions that start and stop a node with a given data directory, always at the same address.
+func nodeWithData(t *testing.T) (start func(data string) *node.Node, stop func(*node.Node)) {
 	t.Helper()
 	address, err := freeport.Find()
 	if err != nil {
 		t.Fatal(err)
 	}
-	begin = func(data string) *node.Node {
+	start = func(data string) *node.Node {
 		return nodetest.Start(t, func(c *node.Config) { c.InMemory, c.DataDir, c.NATS = false, data, address })
 	}
-	return begin, func(n *node.Node) {
+	return start, func(n *node.Node) {
 		t.Helper()
 		if err := n.Close(); err != nil {
 			t.Fatal(err)
@@ -34,14 +34,14 @@ func nodeWithData(t *testing.T) (begin func(data string) *node.Node, stop func(*
 	}
 }
 
-// TestAnotherClusterDeletesNothing: when the node is started with another data directory, without the keys, sync keeps its
-// files, and watch tells no deletion. That cluster had the same keys once, at higher revisions. If it has most of the
-// keys, it replaces the first one.
+// TestAnotherClusterDeletesNothing: if the node restarts with another data directory that lacks the keys, sync keeps its
+// files and watch reports no deletions, even though that cluster once had the same keys at higher revisions. Once it has
+// most of the keys, it replaces the first cluster.
 func TestAnotherClusterDeletesNothing(t *testing.T) {
 	t.Parallel()
-	begin, stop := nodeWithData(t)
+	start, stop := nodeWithData(t)
 	first, second, dir := t.TempDir(), t.TempDir(), filepath.Join(t.TempDir(), "conf")+"/"
-	n := begin(second)
+	n := start(second)
 	for range 10 {
 		for _, key := range []string{"app.a", "app.b"} {
 			clitest.Put(t, n, key, "old")
@@ -52,7 +52,7 @@ func TestAnotherClusterDeletesNothing(t *testing.T) {
 	}
 	stop(n)
 
-	n = begin(first)
+	n = start(first)
 	clitest.Put(t, n, "app.a", "1")
 	clitest.Put(t, n, "app.b", "2")
 	s := startSync(t, n.NATSURL(), "app.>", dir, "--settle", "10ms")
@@ -62,7 +62,7 @@ func TestAnotherClusterDeletesNothing(t *testing.T) {
 	w.AwaitStderr("changes follow")
 	stop(n)
 
-	n = begin(second)
+	n = start(second)
 	for _, c := range []*clitest.Command{s, w} {
 		c.AwaitStderr("the nodes now belong to another cluster")
 		c.AwaitStderr("that lacks many of the keys")
@@ -70,31 +70,31 @@ func TestAnotherClusterDeletesNothing(t *testing.T) {
 	clitest.Put(t, n, "app.c", "by hand")
 	w.Await("the new key", func() bool { return strings.Contains(w.Stdout.String(), "put app.c\n") })
 	if got := files(t, dir); got != "a=1 b=2 " {
-		t.Errorf("the directory has %s", got)
+		t.Errorf("the directory contains %s", got)
 	}
 	if now := clitest.ReadFile(dir + ".watchcast-cluster"); now != id {
-		t.Errorf("the directory names cluster %q, although it keeps the files of %q", now, id)
+		t.Errorf("the directory records cluster %q, although it keeps the files of %q", now, id)
 	}
 	stop(n)
 
-	n = begin(first)
+	n = start(first)
 	clitest.Put(t, n, "app.a", "3")
 	s.Await("the first cluster's keys", func() bool { return files(t, dir) == "a=3 b=2 " })
 	w.Await("the same", func() bool {
-		told := w.Stdout.String()
-		return strings.Count(told, "put app.a\n") == 2 && strings.Contains(told, "delete app.c\n")
+		printed := w.Stdout.String()
+		return strings.Count(printed, "put app.a\n") == 2 && strings.Contains(printed, "delete app.c\n")
 	})
 	if got := w.Stdout.String(); strings.Contains(got, "delete app.a") || strings.Contains(got, "delete app.b") {
-		t.Errorf("the command has run for %s", got)
+		t.Errorf("the command ran for %s", got)
 	}
 	stop(n)
 
-	n = begin(second)
+	n = start(second)
 	clitest.Put(t, n, "app.a", "4")
 	clitest.Put(t, n, "app.d", "5")
 	s.Await("the other cluster's keys", func() bool { return files(t, dir) == "a=4 c=by hand d=5 " })
 	if now := clitest.ReadFile(dir + ".watchcast-cluster"); now == id || now == "" {
-		t.Errorf("the directory names cluster %q, but has the files of another one", now)
+		t.Errorf("the directory records cluster %q, but has the files of another one", now)
 	}
 	w.Await("the deletion", func() bool { return strings.Contains(w.Stdout.String(), "delete app.b") })
 	w.Stop()
@@ -102,14 +102,14 @@ func TestAnotherClusterDeletesNothing(t *testing.T) {
 	stop(n)
 }
 
-// TestSyncStartsAtAnotherCluster: when sync starts while only a node with another data directory answers, which lacks
-// most of the keys, it keeps all files until the right node is back. It takes the keys of the other cluster if that has
-// most of them, or if the user has deleted the id of the first one.
+// TestSyncStartsAtAnotherCluster: if sync starts while the only reachable node has another data directory that lacks most
+// of the keys, it keeps all files until the right node is back. It adopts the other cluster if that has most of the keys,
+// or if the user has deleted the recorded cluster ID.
 func TestSyncStartsAtAnotherCluster(t *testing.T) {
 	t.Parallel()
-	begin, stop := nodeWithData(t)
+	start, stop := nodeWithData(t)
 	first, second, dir := t.TempDir(), t.TempDir(), filepath.Join(t.TempDir(), "conf")+"/"
-	n := begin(first)
+	n := start(first)
 	for _, key := range []string{"app.a", "app.b", "app.c"} {
 		clitest.Put(t, n, key, "1")
 	}
@@ -117,7 +117,7 @@ func TestSyncStartsAtAnotherCluster(t *testing.T) {
 	id := clitest.ReadFile(dir + ".watchcast-cluster")
 	stop(n)
 
-	n = begin(second)
+	n = start(second)
 	clitest.Put(t, n, "app.c", "2")
 	clitest.Put(t, n, "app.d", "2")
 	s := startSync(t, n.NATSURL(), "app.>", dir, "--settle", "10ms")
@@ -125,39 +125,39 @@ func TestSyncStartsAtAnotherCluster(t *testing.T) {
 	limit := 250 * time.Millisecond
 	wait.Eventually(t, "--once gives up because of the cluster", func() bool {
 		limit *= 2 // until it is long enough for this machine to get a reply
-		code, said := syncOnce(t, n, "app.>", dir, "--wait", limit.String())
+		code, output := syncOnce(t, n, "app.>", dir, "--wait", limit.String())
 		if code != cli.Failed {
-			t.Fatalf("with --once: exit code %d, said %q", code, said)
+			t.Fatalf("with --once: exit code %d, stderr %q", code, output)
 		}
-		return strings.Contains(said, "no node of the expected cluster replied within "+limit.String())
+		return strings.Contains(output, "no node of the expected cluster replied within "+limit.String())
 	})
 	if got := files(t, dir); got != "a=1 b=1 c=1 " {
-		t.Errorf("the directory has %s", got)
+		t.Errorf("the directory contains %s", got)
 	}
 	stop(n)
 
-	n = begin(first)
+	n = start(first)
 	clitest.Put(t, n, "app.a", "3")
 	s.Await("the first cluster's keys", func() bool { return files(t, dir) == "a=3 b=1 c=1 " })
 	s.Stop()
 	stop(n)
 
-	n = begin(second)
+	n = start(second)
 	if err := os.Remove(dir + ".watchcast-cluster"); err != nil {
 		t.Fatal(err)
 	}
 	mustSync(t, n, "app.>", dir)
 	if got := files(t, dir); got != "c=2 d=2 " {
-		t.Errorf("without the id of the first cluster, the directory has %s", got)
+		t.Errorf("without the ID of the first cluster, the directory contains %s", got)
 	}
 	other := clitest.ReadFile(dir + ".watchcast-cluster")
 	stop(n)
 
-	n = begin(first)
+	n = start(first)
 	clitest.Put(t, n, "app.d", "4")
 	mustSync(t, n, "app.>", dir)
 	if got := files(t, dir); got != "a=3 b=1 c=1 d=4 " {
-		t.Errorf("with a cluster that has all keys, the directory has %s", got)
+		t.Errorf("with a cluster that has all keys, the directory contains %s", got)
 	}
 	if now := clitest.ReadFile(dir + ".watchcast-cluster"); id == "" || other == id || now != id {
 		t.Errorf("the directory named the clusters %q, %q and %q", id, other, now)
@@ -165,13 +165,13 @@ func TestSyncStartsAtAnotherCluster(t *testing.T) {
 	stop(n)
 }
 
-// TestSyncKeepsFilesOfItsCluster: while sync runs, a node with another data directory gets more keys than the first one had.
-// The files of the first one stay. When its node is back, there are no others.
+// TestSyncKeepsFilesOfItsCluster: while sync runs, a node with another data directory gets more keys than the first
+// cluster had. The first cluster's files stay, and are the only ones once its node is back.
 func TestSyncKeepsFilesOfItsCluster(t *testing.T) {
 	t.Parallel()
-	begin, stop := nodeWithData(t)
+	start, stop := nodeWithData(t)
 	first, dir := t.TempDir(), filepath.Join(t.TempDir(), "conf")+"/"
-	n := begin(first)
+	n := start(first)
 	for _, key := range []string{"app.a", "app.b"} {
 		clitest.Put(t, n, key, "1")
 	}
@@ -179,17 +179,17 @@ func TestSyncKeepsFilesOfItsCluster(t *testing.T) {
 	s.Await("the keys", func() bool { return files(t, dir) == "a=1 b=1 " })
 	stop(n)
 
-	n = begin(t.TempDir())
+	n = start(t.TempDir())
 	for _, key := range []string{"app.f1", "app.f2", "app.f3"} {
 		clitest.Put(t, n, key, "2")
 	}
 	s.AwaitStderr("are from another cluster, and this one lacks 2 of their 2 keys, so they were left unchanged")
 	if got := files(t, dir); got != "a=1 b=1 " {
-		t.Errorf("the directory has %s", got)
+		t.Errorf("the directory contains %s", got)
 	}
 	stop(n)
 
-	n = begin(first)
+	n = start(first)
 	clitest.Put(t, n, "app.a", "3")
 	s.Await("a change of the first cluster", func() bool { return files(t, dir) == "a=3 b=1 " })
 }

@@ -19,26 +19,26 @@ import (
 	"github.com/watchcast/watchcast/internal/jsonerr"
 )
 
-// syncedDir is a directory with a file for each key. A list in the directory names the files that belong to keys. All
-// others stay as they are.
+// syncedDir is a directory with a file for each key. A list in the directory records which files belong to keys, and all
+// other files are left alone.
 type syncedDir struct {
-	path     string
-	pattern  string
-	mode     fs.FileMode       // of new files
-	marks    bool              // mark that the command is due before files change
-	mayEmpty bool              // delete also the last files
-	owner    *atomicfile.Owner // nil without --owner
-	checker  *checker          // nil without --check
-	index    *dirIndex         // nil before the first write, and after an error
+	path       string
+	pattern    string
+	mode       fs.FileMode       // of new files
+	marks      bool              // mark that the command is due before files change
+	allowEmpty bool              // delete even the last files
+	owner      *atomicfile.Owner // nil without --owner
+	checker    *checker          // nil without --check
+	index      *dirIndex         // nil before the first write, and after an error
 }
 
-// fileList is the content of the list. It has every file that belongs to a key, also one that is not written yet.
+// fileList is the content of that list. It includes every file that belongs to a key, even if it is not written yet.
 type fileList struct {
 	Pattern string   `json:"pattern"`
 	Files   []string `json:"files"`
 }
 
-// check refuses a directory that cannot be used with any keys.
+// check rejects a directory that is unusable whatever the keys are.
 func (d *syncedDir) check() error {
 	f, err := atomicfile.Lock(d.path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -95,12 +95,12 @@ func (d *syncedDir) list(f *atomicfile.Dir) (map[string]bool, error) {
 	return own, err
 }
 
-// setList writes the list, with the files of all keys and gone.
+// setList writes a list of the files in index and in gone.
 func (d *syncedDir) setList(ctx context.Context, f *atomicfile.Dir, index *dirIndex, gone []string) error {
 	return replaceIfChanged(ctx, f, ownFiles, index.encodeList(d.pattern, gone))
 }
 
-// restoreList puts back an earlier content of the list, which is nil if there was no list.
+// restoreList restores the list's earlier content, or removes the list if data is nil.
 func restoreList(ctx context.Context, f *atomicfile.Dir, data []byte) error {
 	if data == nil {
 		return f.Replace(ctx, nil, ownFiles)
@@ -126,7 +126,7 @@ func (d *syncedDir) names(s *fanout.State) (names []string) {
 // write makes the files match the keys, and describes what it did. If the error is one that the user must fix in the
 // keys or files, nothing has changed.
 func (d *syncedDir) write(ctx context.Context, s *fanout.State, cluster string) (done string, err error) {
-	if s.Len() == 0 && !d.mayEmpty {
+	if s.Len() == 0 && !d.allowEmpty {
 		return "", noKeys(d.pattern, d.path)
 	}
 	if err := d.create(); err != nil {
@@ -240,7 +240,7 @@ func (d *syncedDir) changed(f *atomicfile.Dir, delta delta, listed map[string]bo
 	return all, nil
 }
 
-// without returns the files in the list that belong to no key any more.
+// without returns the listed files that no longer belong to a key.
 func without(own map[string]bool, names []string) (gone []string) {
 	kept := make(map[string]bool, len(names))
 	for _, name := range names {

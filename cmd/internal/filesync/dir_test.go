@@ -12,7 +12,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 )
 
-// files returns the names of the files of keys in a directory, with their texts.
+// files returns the names and contents of the key files in a directory.
 func files(t *testing.T, dir string) string {
 	t.Helper()
 	all, err := os.ReadDir(dir)
@@ -28,8 +28,7 @@ func files(t *testing.T, dir string) string {
 	return b.String()
 }
 
-// TestSyncDirectory: a directory has a file for each key, also after a time without sync, and files that belong to no
-// key stay.
+// TestSyncDirectory: the directory gets a file for each key, catches up after sync was stopped, and keeps unrelated files.
 func TestSyncDirectory(t *testing.T) {
 	t.Parallel()
 	n, dir := clitest.StartNode(t), filepath.Join(t.TempDir(), "conf")+"/"
@@ -49,15 +48,14 @@ func TestSyncDirectory(t *testing.T) {
 	clitest.WriteFile(t, dir+".watchcast-tmp-X", "left by a killed process")
 	mustSync(t, n, "app.>", dir)
 	if got := files(t, dir); got != "c.conf=4 own.conf=mine " {
-		t.Errorf("after a time without sync the directory has %s", got)
+		t.Errorf("after a time without sync the directory contains %s", got)
 	}
 	if _, err := os.Stat(dir + ".watchcast-tmp-X"); err == nil {
 		t.Error("a temporary file of a killed process is still there")
 	}
 }
 
-// TestSyncRepairsDirectory: each change makes the whole directory equal to the keys, also files that somebody has edited or
-// removed.
+// TestSyncRepairsDirectory: each change also restores files that somebody has edited or removed.
 func TestSyncRepairsDirectory(t *testing.T) {
 	t.Parallel()
 	n, dir := clitest.StartNode(t), t.TempDir()
@@ -75,39 +73,39 @@ func TestSyncRepairsDirectory(t *testing.T) {
 	s.Stop()
 }
 
-// TestSyncKeepsForeignFiles: a file that sync has not written is never replaced, and nothing else changes then. If it has
-// the value of its key already, it belongs to the key from then on.
+// TestSyncKeepsForeignFiles: sync never replaces a file that it has not written, and changes nothing else in that case. It
+// adopts a file that already contains its key's value.
 func TestSyncKeepsForeignFiles(t *testing.T) {
 	t.Parallel()
 	n, dir := clitest.StartNode(t), t.TempDir()
 	clitest.WriteFile(t, filepath.Join(dir, "b"), "mine")
 	clitest.Put(t, n, "app.a", "1")
 	clitest.Put(t, n, "app.b", "2")
-	code, said := syncOnce(t, n, "app.>", dir)
-	if code != cli.Usage || !strings.Contains(said, filepath.Join(dir, "b")+" already exists and differs from the key app.b") {
-		t.Errorf("exit code %d, said %q", code, said)
+	code, output := syncOnce(t, n, "app.>", dir)
+	if code != cli.Usage || !strings.Contains(output, filepath.Join(dir, "b")+" already exists and differs from the key app.b") {
+		t.Errorf("exit code %d, stderr %q", code, output)
 	}
 	if got := files(t, dir); got != "b=mine " {
-		t.Errorf("the directory has %s", got)
+		t.Errorf("the directory contains %s", got)
 	}
 	clitest.Put(t, n, "app.b", "mine")
 	mustSync(t, n, "app.>", dir)
 	clitest.Put(t, n, "app.b", "3")
 	mustSync(t, n, "app.>", dir)
 	if got := files(t, dir); got != "a=1 b=3 " {
-		t.Errorf("the directory has %s", got)
+		t.Errorf("the directory contains %s", got)
 	}
-	if code, said := syncOnce(t, n, ">", dir); code != cli.Usage || !strings.Contains(said, `holds the keys of "app.>"`) {
-		t.Errorf("with another pattern: exit code %d, said %q", code, said)
+	if code, output := syncOnce(t, n, ">", dir); code != cli.Usage || !strings.Contains(output, `holds the keys of "app.>"`) {
+		t.Errorf("with another pattern: exit code %d, stderr %q", code, output)
 	}
 	clitest.Put(t, n, "app.c.json", "4")
 	mustSync(t, n, "app.>", dir)
-	if code, said := syncOnce(t, n, ">", filepath.Join(dir, "c.json")); code != cli.Usage || !strings.Contains(said, "c.json is a key's file") {
-		t.Errorf("for the file of a key: exit code %d, said %q", code, said)
+	if code, output := syncOnce(t, n, ">", filepath.Join(dir, "c.json")); code != cli.Usage || !strings.Contains(output, "c.json is a key's file") {
+		t.Errorf("for the file of a key: exit code %d, stderr %q", code, output)
 	}
 }
 
-// TestSyncStaysInItsDirectory: no key and no link leads to a file elsewhere.
+// TestSyncStaysInItsDirectory: neither a key nor a link can make sync write outside the directory.
 func TestSyncStaysInItsDirectory(t *testing.T) {
 	t.Parallel()
 	n, top := clitest.StartNode(t), t.TempDir()
@@ -132,13 +130,13 @@ func TestSyncStaysInItsDirectory(t *testing.T) {
 		t.Errorf("beside the directory are %v, %v", all, err)
 	}
 	if all, err := os.ReadDir(dir); err != nil || len(all) != 10 {
-		t.Errorf("the directory has %v, %v; want 8 keys, the list and the id of the cluster", all, err)
+		t.Errorf("the directory contains %v, %v; want 8 keys, the list and the ID of the cluster", all, err)
 	}
 }
 
-// TestSyncRenamesInCase: where Host and host are one file, a key that is renamed keeps its file. Two names of one file stand
-// for such a file system.
-func TestSyncRenamesInCase(t *testing.T) {
+// TestSyncRenameThatChangesOnlyCase: on a case-insensitive file system, renaming Host to host keeps the file. Two links
+// to one file simulate such a file system.
+func TestSyncRenameThatChangesOnlyCase(t *testing.T) {
 	t.Parallel()
 	n, dir := clitest.StartNode(t), t.TempDir()
 	clitest.Put(t, n, "app.Host", "1")
@@ -150,12 +148,12 @@ func TestSyncRenamesInCase(t *testing.T) {
 	clitest.Put(t, n, "app.host", "2")
 	mustSync(t, n, "app.>", dir)
 	if got := files(t, dir); got != "host=2 " {
-		t.Errorf("the directory has %s", got)
+		t.Errorf("the directory contains %s", got)
 	}
 }
 
-// TestSyncDeletesLater: a file that could not be deleted still belongs to sync, and goes the next time.
-func TestSyncDeletesLater(t *testing.T) {
+// TestSyncRetriesFailedDeletion: a file that could not be deleted still belongs to sync, and is deleted on the next run.
+func TestSyncRetriesFailedDeletion(t *testing.T) {
 	t.Parallel()
 	n, dir := clitest.StartNode(t), t.TempDir()+"/"
 	clitest.Put(t, n, "app.a", "1")
@@ -166,14 +164,14 @@ func TestSyncDeletesLater(t *testing.T) {
 		t.Fatal(err)
 	}
 	clitest.WriteFile(t, dir+"b/inside", "")
-	if code, said := syncOnce(t, n, "app.>", dir); code != cli.Failed || !strings.Contains(said, "cannot delete "+dir+"b: ") {
-		t.Errorf("exit code %d, said %q", code, said)
+	if code, output := syncOnce(t, n, "app.>", dir); code != cli.Failed || !strings.Contains(output, "cannot delete "+dir+"b: ") {
+		t.Errorf("exit code %d, stderr %q", code, output)
 	}
 	if err := os.Remove(dir + "b/inside"); err != nil {
 		t.Fatal(err)
 	}
 	mustSync(t, n, "app.>", dir)
 	if got := files(t, dir); got != "a=1 " {
-		t.Errorf("the directory has %s", got)
+		t.Errorf("the directory contains %s", got)
 	}
 }

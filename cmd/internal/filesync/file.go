@@ -18,25 +18,25 @@ import (
 	"github.com/watchcast/watchcast/internal/atomicfile"
 )
 
-// syncedFile is a single file that is made of all keys.
+// syncedFile is a single file that is rendered from all keys.
 type syncedFile struct {
-	dir, name string // a link was followed, so that it stays
-	mode      fs.FileMode
-	owner     *atomicfile.Owner // nil without --owner
-	checker   *checker          // nil without --check
-	marks     bool              // mark that the command is due before the file changes
-	render    func(*fanout.State) ([]byte, error)
-	pattern   string
-	mayEmpty  bool // replace the file also if no key matches, or it would have no text
-	template  bool // render may have text without keys, so it may make a new file
-	own       bool // this process has written the file, or found it equal
+	dir, name  string // with symbolic links resolved, so that they are kept
+	mode       fs.FileMode
+	owner      *atomicfile.Owner // nil without --owner
+	checker    *checker          // nil without --check
+	marks      bool              // mark that the command is due before the file changes
+	render     func(*fanout.State) ([]byte, error)
+	pattern    string
+	allowEmpty bool // replace the file even if no key matches or the output is empty
+	template   bool // render can produce output without keys, so it may create the file
+	own        bool // this process has written the file, or found it up to date
 }
 
 func noKeys(pattern, path string) error {
 	return follow.KeptErrorf("no key matches %q, so %s is left unchanged; correct the pattern, check that this is the right cluster, or pass --allow-empty", pattern, path)
 }
 
-// newSyncedFile refuses a path that cannot be written.
+// newSyncedFile rejects a path that cannot be written.
 func newSyncedFile(path string, t syncedFile) (*syncedFile, error) {
 	if isOpenFile(path) {
 		return nil, connect.UsageErrorf("%s is not a regular file; pass another name", path)
@@ -57,8 +57,8 @@ func newSyncedFile(path string, t syncedFile) (*syncedFile, error) {
 	return &t, err
 }
 
-// isOpenFile reports whether a path stands for a file that a process has open, as /dev/stdout does. To replace that
-// file would take from it what others write there.
+// isOpenFile reports whether a path refers to a process's open file, as /dev/stdout does. Replacing that file would lose
+// what other processes write to it.
 func isOpenFile(path string) bool {
 	for range 40 { // as many links as Linux follows
 		dir, _ := filepath.EvalSymlinks(filepath.Dir(path)) // if this fails, so does Readlink
@@ -111,7 +111,7 @@ func (t *syncedFile) write(ctx context.Context, s *fanout.State, _ string) (done
 	info, err := f.Lstat(t.name)
 	filled := err == nil && info.Size() > 0
 	switch {
-	case t.mayEmpty:
+	case t.allowEmpty:
 	case s.Len() == 0 && (filled || !t.template):
 		return "", noKeys(t.pattern, f.Path(t.name))
 	case filled && len(bytes.TrimSpace(data)) == 0:
@@ -131,8 +131,8 @@ func (t *syncedFile) write(ctx context.Context, s *fanout.State, _ string) (done
 	return done, nil
 }
 
-// hasOtherLines reports whether a file has lines that the new text lacks, so that somebody may have written them by
-// hand. Lines that differ only after = or : are mostly those of a key with a new value.
+// hasOtherLines reports whether old contains lines that text lacks, which somebody may have written by hand. Lines that
+// differ only after = or : usually belong to a key whose value has changed.
 func hasOtherLines(old, text []byte) bool {
 	name := func(line []byte) string {
 		if end := bytes.IndexAny(line, "=:"); end >= 0 {

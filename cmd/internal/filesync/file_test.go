@@ -10,21 +10,21 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 )
 
-// TestSyncKeepsOldText: what somebody has written into a single file by hand is kept beside it, and stays there. What
-// sync has written itself, also before a restart, is replaced when values change.
-func TestSyncKeepsOldText(t *testing.T) {
+// TestSyncBacksUpHandwrittenFile: a single file's handwritten content is saved next to it, and stays there. Content that
+// sync wrote itself, even before a restart, is simply replaced.
+func TestSyncBacksUpHandwrittenFile(t *testing.T) {
 	t.Parallel()
 	n, dir := clitest.StartNode(t), t.TempDir()
 	const mine = "# my settings\nDB_HOST=localhost\nDEBUG=1\n"
 	file, kept := filepath.Join(dir, "app.env"), filepath.Join(dir, backupName("app.env"))
 	clitest.WriteFile(t, file, mine)
 	clitest.Put(t, n, "app.db.host", "1")
-	if _, said := syncOnce(t, n, "app.>", file); !strings.Contains(said, file+" written (its previous content is now in "+kept+")") || strings.Count(said, "\n") != 1 {
-		t.Errorf("it said %q", said)
+	if _, output := syncOnce(t, n, "app.>", file); !strings.Contains(output, file+" written (its previous content is now in "+kept+")") || strings.Count(output, "\n") != 1 {
+		t.Errorf("it printed %q", output)
 	}
 	info, err := os.Stat(kept)
 	if err != nil || info.Mode() != 0o600 || clitest.ReadFile(kept) != mine || !strings.Contains(clitest.ReadFile(file), "DB_HOST=1\n") {
-		t.Errorf("the old text is %v, %v, %q; the file has %q", info, err, clitest.ReadFile(kept), clitest.ReadFile(file))
+		t.Errorf("the old text is %v, %v, %q; the file contains %q", info, err, clitest.ReadFile(kept), clitest.ReadFile(file))
 	}
 	clitest.Put(t, n, "app.other", "1")
 	mustSync(t, n, "app.>", file)
@@ -51,8 +51,8 @@ func TestSyncKeepsOldText(t *testing.T) {
 	}
 }
 
-// TestSyncStopsItsCommand: a command that sync has ended runs again at the next start, though it may exit with 0.
-func TestSyncStopsItsCommand(t *testing.T) {
+// TestSyncRerunsStoppedCommand: a command that sync has stopped runs again at the next start, even if it exited with 0.
+func TestSyncRerunsStoppedCommand(t *testing.T) {
 	t.Parallel()
 	n, dir := clitest.StartNode(t), t.TempDir()
 	clitest.Put(t, n, "app.a", "1")
@@ -65,17 +65,17 @@ func TestSyncStopsItsCommand(t *testing.T) {
 	}
 }
 
-// TestSyncCommandWithoutKeys: a command that has failed runs again, also if all keys are gone meanwhile and the file stays.
-func TestSyncCommandWithoutKeys(t *testing.T) {
+// TestSyncRetriesCommandWithoutKeys: a failed command is retried even if all keys have been deleted and the file is kept.
+func TestSyncRetriesCommandWithoutKeys(t *testing.T) {
 	t.Parallel()
 	n, dir := clitest.StartNode(t), t.TempDir()
 	clitest.Put(t, n, "app.a", "1")
-	if code, said := syncOnce(t, n, "app.>", dir+"/app.env", "--", "false"); code != cli.Failed {
-		t.Fatalf("exit code %d, said %q", code, said)
+	if code, output := syncOnce(t, n, "app.>", dir+"/app.env", "--", "false"); code != cli.Failed {
+		t.Fatalf("exit code %d, stderr %q", code, output)
 	}
 	clitest.Delete(t, n, "app.a")
-	if code, said := syncOnce(t, n, "app.>", dir+"/app.env", "--", "touch", dir+"/ran"); code != cli.Failed || !strings.Contains(said, "is left unchanged") {
-		t.Errorf("exit code %d, said %q", code, said)
+	if code, output := syncOnce(t, n, "app.>", dir+"/app.env", "--", "touch", dir+"/ran"); code != cli.Failed || !strings.Contains(output, "is left unchanged") {
+		t.Errorf("exit code %d, stderr %q", code, output)
 	}
 	if _, err := os.Stat(dir + "/ran"); err != nil {
 		t.Errorf("the command has not run: %v", err)

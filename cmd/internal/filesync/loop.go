@@ -22,22 +22,22 @@ type syncLoop struct {
 	target   syncTarget
 	keys     *follow.Source
 	command  []string
-	limit    time.Duration // time for one run of the command; 0: no limit
+	timeout  time.Duration // for one run of the command; 0 for none
 	stdout   io.Writer
 	reporter *connect.Reporter
 	path     string
 	template chan struct{} // signals an edited template
-	good     *fanout.State // the last state that was written; nil before
-	empty    bool          // it has said that no key matches
+	good     *fanout.State // the last state that was written; nil until then
+	empty    bool          // "no key matches" has been reported
 }
 
-// once makes the files equal to the keys, and runs the command if they have changed.
+// once syncs the files with the keys, and runs the command if they have changed.
 func (s *syncLoop) once(ctx context.Context) error {
 	state, cluster := s.keys.State(), s.keys.Cluster()
 	if err := s.target.restore(); err != nil {
 		return err
 	}
-	did, err := s.target.write(ctx, state, cluster)
+	summary, err := s.target.write(ctx, state, cluster)
 	if isRejected(err) {
 		err = fmt.Errorf("rejected revision %d and kept %s as it was: %w; %s", state.Revision(), s.path, err, suspects(s.good, state))
 	}
@@ -53,8 +53,8 @@ func (s *syncLoop) once(ctx context.Context) error {
 		return err
 	}
 	s.good = state
-	if did != "" {
-		s.reporter.Printf("%s, at revision %d", did, state.Revision())
+	if summary != "" {
+		s.reporter.Printf("%s, at revision %d", summary, state.Revision())
 	}
 	if state.Len() == 0 && !s.empty {
 		s.reporter.Printf("no key matches %q", s.keys.Pattern)
@@ -63,7 +63,7 @@ func (s *syncLoop) once(ctx context.Context) error {
 	return s.runDue(ctx)
 }
 
-// runDue runs the command if files have changed since it has last succeeded.
+// runDue runs the command if files have changed since it last succeeded.
 func (s *syncLoop) runDue(ctx context.Context) error {
 	if len(s.command) == 0 {
 		return nil
@@ -75,14 +75,14 @@ func (s *syncLoop) runDue(ctx context.Context) error {
 	if err := s.run(ctx); err != nil {
 		return fmt.Errorf("%s failed: %w", s.command[0], err)
 	}
-	if ctx.Err() != nil { // the command was ended, so it runs again after the next start
+	if ctx.Err() != nil { // the command was stopped, so it runs again after the next start
 		return context.Cause(ctx)
 	}
 	return s.target.done()
 }
 
-// follow does the same after each change, and again after an error, until ctx ends. It ends with an error only if the
-// flags are wrong for these keys from the beginning.
+// follow calls once after each change, and retries after errors, until ctx ends. It returns an error only if the first
+// attempt shows that the flags are wrong for these keys.
 func (s *syncLoop) follow(ctx context.Context) error {
 	retry, failed := firstRetry, false
 	for first := true; ; first = false {
@@ -109,7 +109,7 @@ func (s *syncLoop) follow(ctx context.Context) error {
 			retry = firstRetry
 			s.reporter.ClearWarning()
 			if failed {
-				s.reporter.Printf("%s", s.success())
+				s.reporter.Printf("%s", s.recoveryMessage())
 			}
 			failed = false
 		}
@@ -125,8 +125,8 @@ func (s *syncLoop) follow(ctx context.Context) error {
 	}
 }
 
-// success tells what holds after an error.
-func (s *syncLoop) success() string {
+// recoveryMessage returns the line that is printed after an error has cleared.
+func (s *syncLoop) recoveryMessage() string {
 	if len(s.command) == 0 {
 		return "the files match the keys again"
 	}
@@ -136,11 +136,11 @@ func (s *syncLoop) success() string {
 func (s *syncLoop) run(ctx context.Context) error {
 	c := exec.Command(s.command[0], s.command[1:]...)
 	c.Stdout, c.Stderr = connect.UnlessClosed(s.stdout), connect.UnlessClosed(s.reporter.Output)
-	return hook.Run(ctx, c, nil, s.limit, hook.SlowAfter, func() bool {
-		waits := len(s.keys.Changed) > 0
-		if waits {
+	return hook.Run(ctx, c, nil, s.timeout, hook.SlowAfter, func() bool {
+		pending := len(s.keys.Changed) > 0
+		if pending {
 			s.reporter.Printf("%s is still running, and changed keys are waiting for it; set --command-timeout to limit it", s.command[0])
 		}
-		return waits
+		return pending
 	})
 }

@@ -65,11 +65,11 @@ type syncFlags struct {
 	follow.Flags
 }
 
-// syncTarget are files that are kept equal to keys.
+// syncTarget is a file or directory that is kept in sync with keys.
 type syncTarget interface {
-	// write changes the files, and tells what it has done; nothing if they are equal. If it would empty them, it returns a
-	// [follow.KeptErrorf] error.
-	write(ctx context.Context, s *fanout.State, cluster string) (did string, err error)
+	// write updates the files, and returns a summary, which is empty if nothing changed. If it would empty them, it returns
+	// a [follow.KeptErrorf] error instead.
+	write(ctx context.Context, s *fanout.State, cluster string) (summary string, err error)
 	// restore brings back the last good files if a check was interrupted.
 	restore() error
 	// due reports whether files have changed since done was called.
@@ -77,7 +77,7 @@ type syncTarget interface {
 	done() error
 }
 
-// Sync is the command watchcast sync. It runs until ctx ends.
+// Sync implements watchcast sync. It runs until ctx ends.
 func Sync(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	const name = "watchcast sync"
 	stderr = connect.WithoutSIGPIPE(stderr)
@@ -122,7 +122,7 @@ func (f *syncFlags) run(ctx context.Context, command []string, stdout io.Writer,
 		return err
 	}
 	var accepts func(*fanout.State, string) error
-	if d, ok := target.(*syncedDir); ok { // a single file does not tell how many keys it has
+	if d, ok := target.(*syncedDir); ok { // a single file does not record which keys it holds
 		accepts = d.accepts
 	}
 	keys, err := f.Open(ctx, f.Pattern, accepts, reporter)
@@ -130,7 +130,10 @@ func (f *syncFlags) run(ctx context.Context, command []string, stdout io.Writer,
 		return err
 	}
 	defer keys.Close()
-	s := &syncLoop{target: target, keys: keys, command: command, limit: f.CommandTimeout, stdout: stdout, reporter: reporter, path: f.Path}
+	s := &syncLoop{
+		target: target, keys: keys, path: f.Path,
+		command: command, timeout: f.CommandTimeout, stdout: stdout, reporter: reporter,
+	}
 	if f.Once {
 		return s.once(ctx)
 	}
@@ -145,7 +148,8 @@ func (f *syncFlags) run(ctx context.Context, command []string, stdout io.Writer,
 	return s.follow(ctx)
 }
 
-// open checks the flags and returns the files, and the template if there is one. A path is a directory if it is one or ends with a slash.
+// open validates the flags, and returns the target and the template, if any. The target is a directory if the path is one
+// or ends with a slash.
 func (f *syncFlags) open(marks bool, checker *checker, reporter *connect.Reporter) (_ syncTarget, template *templateFile, _ error) {
 	if err := f.Check(f.Pattern); err != nil {
 		return nil, nil, err
@@ -173,7 +177,10 @@ func (f *syncFlags) open(marks bool, checker *checker, reporter *connect.Reporte
 	case f.Typed && directory:
 		return nil, nil, connect.UsageErrorf("%w", keyfile.ErrTypedDirectory)
 	case directory:
-		d := &syncedDir{path: f.Path, pattern: f.Pattern, mode: fs.FileMode(mode), owner: owner, checker: checker, marks: marks, mayEmpty: f.AllowEmpty}
+		d := &syncedDir{
+			path: f.Path, pattern: f.Pattern, mode: fs.FileMode(mode), owner: owner,
+			checker: checker, marks: marks, allowEmpty: f.AllowEmpty,
+		}
 		return d, nil, d.check()
 	}
 	var render func(*fanout.State) ([]byte, error)
@@ -190,6 +197,9 @@ func (f *syncFlags) open(marks bool, checker *checker, reporter *connect.Reporte
 	if err != nil {
 		return nil, nil, err
 	}
-	file, err := newSyncedFile(f.Path, syncedFile{mode: fs.FileMode(mode), owner: owner, checker: checker, marks: marks, mayEmpty: f.AllowEmpty, pattern: f.Pattern, template: f.Template != "", render: render})
+	file, err := newSyncedFile(f.Path, syncedFile{
+		mode: fs.FileMode(mode), owner: owner, checker: checker, marks: marks, allowEmpty: f.AllowEmpty,
+		pattern: f.Pattern, template: f.Template != "", render: render,
+	})
 	return file, template, err
 }

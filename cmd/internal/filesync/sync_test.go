@@ -21,8 +21,8 @@ func startSync(t *testing.T, url string, args ...string) *clitest.Command {
 	return clitest.Start(t, Sync, url, args...)
 }
 
-// syncOnce runs watchcast sync --once, and returns its exit code and what it said.
-func syncOnce(t *testing.T, n *node.Node, args ...string) (code int, said string) {
+// syncOnce runs watchcast sync --once, and returns its exit code and standard error.
+func syncOnce(t *testing.T, n *node.Node, args ...string) (code int, output string) {
 	t.Helper()
 	var stderr bytes.Buffer
 	code = Sync(t.Context(), append([]string{"-s", n.NATSURL(), "--once"}, args...), io.Discard, &stderr)
@@ -31,14 +31,14 @@ func syncOnce(t *testing.T, n *node.Node, args ...string) (code int, said string
 
 func mustSync(t *testing.T, n *node.Node, args ...string) {
 	t.Helper()
-	if code, said := syncOnce(t, n, args...); code != cli.OK {
-		t.Fatalf("exit code %d: %s", code, said)
+	if code, output := syncOnce(t, n, args...); code != cli.OK {
+		t.Fatalf("exit code %d: %s", code, output)
 	}
 }
 
-// TestSyncReplacesWhole: a file is replaced by another one, which has its mode, and only if the content changes. A link
-// stays. New files are for their owner only.
-func TestSyncReplacesWhole(t *testing.T) {
+// TestSyncReplacesFileAtomically: a file is replaced by a new one with the same mode, and only if its content changes. A
+// symbolic link is kept. New files are readable only by their owner.
+func TestSyncReplacesFileAtomically(t *testing.T) {
 	t.Parallel()
 	n, dir := clitest.StartNode(t), t.TempDir()
 	file, link := filepath.Join(dir, "app.env"), filepath.Join(dir, "link.env")
@@ -62,7 +62,7 @@ func TestSyncReplacesWhole(t *testing.T) {
 	if err := os.Symlink(file, link); err != nil {
 		t.Fatal(err)
 	}
-	clitest.Put(t, n, "app.db.host", "it's $HOME") // the same again
+	clitest.Put(t, n, "app.db.host", "it's $HOME") // the same value again
 	mustSync(t, n, "app.>", link)
 	if !os.SameFile(first, stat()) {
 		t.Error("the file was replaced without a change")
@@ -77,7 +77,8 @@ func TestSyncReplacesWhole(t *testing.T) {
 	if was, err := io.ReadAll(old); err != nil || !strings.Contains(string(was), "HOME") {
 		t.Errorf("a program that reads the old file gets %q, %v", was, err)
 	}
-	if info, err := os.Lstat(link); err != nil || info.Mode()&fs.ModeSymlink == 0 || stat().Mode() != 0o640 || !strings.Contains(clitest.ReadFile(file), "DB_HOST=new\n") {
+	if info, err := os.Lstat(link); err != nil || info.Mode()&fs.ModeSymlink == 0 ||
+		stat().Mode() != 0o640 || !strings.Contains(clitest.ReadFile(file), "DB_HOST=new\n") {
 		t.Errorf("the link is %v, %v; the file has mode %v and %s", info, err, stat().Mode(), clitest.ReadFile(file))
 	}
 	mustSync(t, n, "app.>", "--mode", "644", filepath.Join(dir, "app.json"))
@@ -86,8 +87,8 @@ func TestSyncReplacesWhole(t *testing.T) {
 	}
 }
 
-// TestSyncRunsOnceForAll: 10,000 keys that change at once cause one run of the command, which sees all of them.
-func TestSyncRunsOnceForAll(t *testing.T) {
+// TestSyncCoalescesChanges: 10,000 simultaneous changes cause one run of the command, which sees all of them.
+func TestSyncCoalescesChanges(t *testing.T) {
 	t.Parallel()
 	const keys, batch = 10_000, 100
 	n, dir := clitest.StartNode(t), t.TempDir()
@@ -96,7 +97,7 @@ func TestSyncRunsOnceForAll(t *testing.T) {
 	file, runs := filepath.Join(dir, "app.properties"), filepath.Join(dir, "runs")
 	s := startSync(t, proxy.URL(), "app.>", file, "--", "sh", "-c", `grep -c = "$0" >> "$1"`, file, runs)
 	s.Await("the first run", func() bool { return clitest.ReadFile(runs) == "1\n" })
-	proxy.Refuse() // so that all come at once, however long the disk takes to write them
+	proxy.Refuse() // so that all arrive together, however slow the disk is
 	for i := 0; i < keys; i += batch {
 		var all []node.Op
 		for k := range batch {
@@ -114,17 +115,17 @@ func TestSyncRunsOnceForAll(t *testing.T) {
 	}
 }
 
-// TestSyncCommandAgain: a command that fails runs again until it succeeds, also after a restart, though the files are
-// equal then.
-func TestSyncCommandAgain(t *testing.T) {
+// TestSyncRetriesCommand: a failed command is retried until it succeeds, even after a restart that finds the files up to
+// date.
+func TestSyncRetriesCommand(t *testing.T) {
 	t.Parallel()
 	n, dir := clitest.StartNode(t), t.TempDir()
 	clitest.Put(t, n, "app.a", "1")
 	for _, path := range []string{dir + "/conf/", dir + "/app.json"} {
 		ok, runs := path[:len(path)-1]+".ok", path[:len(path)-1]+".runs"
 		args := []string{"app.>", path, "--", "sh", "-c", `echo run >> "$0"; test -e "$1"`, runs, ok}
-		if code, said := syncOnce(t, n, args...); code != cli.Failed || !strings.Contains(said, "sh failed: exit status 1") {
-			t.Errorf("exit code %d, said %q", code, said)
+		if code, output := syncOnce(t, n, args...); code != cli.Failed || !strings.Contains(output, "sh failed: exit status 1") {
+			t.Errorf("exit code %d, stderr %q", code, output)
 		}
 		s := startSync(t, n.NATSURL(), args...)
 		s.Await("another two runs", func() bool { return strings.Count(clitest.ReadFile(runs), "run") > 2 })
@@ -141,8 +142,8 @@ func TestSyncCommandAgain(t *testing.T) {
 		clitest.Put(t, n, "app.a", path)
 		s.Await("a run after a change", func() bool { return strings.Count(s.Stderr.String(), "written") > 0 })
 		s.Stop()
-		if said := s.Stderr.String(); strings.Count(said, "succeeded") != 1 {
-			t.Errorf("it said %s", said)
+		if output := s.Stderr.String(); strings.Count(output, "succeeded") != 1 {
+			t.Errorf("it printed %s", output)
 		}
 		mustSync(t, n, args...)
 		before := clitest.ReadFile(runs)
@@ -153,7 +154,7 @@ func TestSyncCommandAgain(t *testing.T) {
 	}
 }
 
-// TestSyncWithoutNode: while no node answers, the files stay, and a sync that has started meanwhile works when one does.
+// TestSyncWithoutNode: the files stay while no node is reachable, and a sync that starts then catches up later.
 func TestSyncWithoutNode(t *testing.T) {
 	t.Parallel()
 	n, dir := clitest.StartNode(t), t.TempDir()
@@ -162,13 +163,14 @@ func TestSyncWithoutNode(t *testing.T) {
 	mustSync(t, n, "app.>", dir)
 	proxy.Refuse()
 	var stderr bytes.Buffer
-	if code := Sync(t.Context(), []string{"-s", proxy.URL(), "--wait", "50ms", "app.>", dir}, io.Discard, &stderr); code != cli.Failed || !strings.Contains(stderr.String(), "no node replied within 50ms") {
-		t.Errorf("exit code %d, said %q", code, &stderr)
+	code := Sync(t.Context(), []string{"-s", proxy.URL(), "--wait", "50ms", "app.>", dir}, io.Discard, &stderr)
+	if code != cli.Failed || !strings.Contains(stderr.String(), "no node replied within 50ms") {
+		t.Errorf("exit code %d, stderr %q", code, &stderr)
 	}
 	s := startSync(t, proxy.URL(), "app.>", dir)
 	s.AwaitStderr("waiting for a node")
 	if got := files(t, dir); got != "a=1 " {
-		t.Errorf("without a node the directory has %s", got)
+		t.Errorf("without a node the directory contains %s", got)
 	}
 	clitest.Put(t, n, "app.b", "2")
 	clitest.Delete(t, n, "app.a")
@@ -177,8 +179,9 @@ func TestSyncWithoutNode(t *testing.T) {
 	s.Stop()
 }
 
-// TestSyncSameName: two keys with one name are an error that names both, and the old file stays until one is gone.
-func TestSyncSameName(t *testing.T) {
+// TestSyncNameCollision: two keys that map to one name cause an error that lists both. The old file stays until one is
+// deleted.
+func TestSyncNameCollision(t *testing.T) {
 	t.Parallel()
 	n, file := clitest.StartNode(t), filepath.Join(t.TempDir(), "app.env")
 	clitest.Put(t, n, "app.db.host", "1")
@@ -187,15 +190,15 @@ func TestSyncSameName(t *testing.T) {
 	clitest.Put(t, n, "app.db-host", "2")
 	s.AwaitStderr("the keys db-host and db.host have the same name, DB_HOST")
 	if !strings.Contains(clitest.ReadFile(file), "DB_HOST=1\n") {
-		t.Errorf("the file has %s", clitest.ReadFile(file))
+		t.Errorf("the file contains %s", clitest.ReadFile(file))
 	}
 	clitest.Delete(t, n, "app.db.host")
 	s.Await("the other key", func() bool { return strings.Contains(clitest.ReadFile(file), "DB_HOST=2\n") })
 	s.Stop()
 }
 
-// TestSyncWrongUse: flags that cannot work are refused before anything is written or a node is asked.
-func TestSyncWrongUse(t *testing.T) {
+// TestSyncRejectsBadFlags: invalid flags are rejected before anything is written or a node is contacted.
+func TestSyncRejectsBadFlags(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	clitest.WriteFile(t, dir+"/bad.tmpl", "a\n{{ kex \"a\" }}")
@@ -233,13 +236,13 @@ func TestSyncWrongUse(t *testing.T) {
 		var stderr bytes.Buffer
 		code := Sync(t.Context(), append([]string{"-s", "nats://127.0.0.1:1"}, strings.Fields(c.args)...), io.Discard, &stderr)
 		if code != cli.Usage || !strings.Contains(stderr.String(), c.want) || strings.Count(stderr.String(), "\n") != 1 {
-			t.Errorf("%s: exit code %d, said %q; want %s", c.args, code, &stderr, c.want)
+			t.Errorf("%s: exit code %d, stderr %q; want %s", c.args, code, &stderr, c.want)
 		}
 	}
 }
 
-// TestSyncEmptiesNothing: when no key matches, as after a misspelt pattern, or a template gives no text, files stay, and the
-// command does not run. With --allow-empty they become empty.
+// TestSyncEmptiesNothing: if no key matches, as with a misspelled pattern, or a template produces no output, the files
+// stay and the command does not run. With --allow-empty, they are emptied.
 func TestSyncEmptiesNothing(t *testing.T) {
 	t.Parallel()
 	n, dir := clitest.StartNode(t), t.TempDir()
@@ -256,18 +259,19 @@ func TestSyncEmptiesNothing(t *testing.T) {
 		{"ap.> " + dir + "/new.json", `no key matches "ap.>", so `},
 		{"ap.> " + dir + "/new/", `no key matches "ap.>", so `},
 	} {
-		if code, said := syncOnce(t, n, append(strings.Fields(c.args), reload...)...); code != cli.Failed || !strings.Contains(said, c.want) || strings.Count(said, "\n") != 1 {
-			t.Errorf("%s: exit code %d, said %q; want %s", c.args, code, said, c.want)
+		code, output := syncOnce(t, n, append(strings.Fields(c.args), reload...)...)
+		if code != cli.Failed || !strings.Contains(output, c.want) || strings.Count(output, "\n") != 1 {
+			t.Errorf("%s: exit code %d, stderr %q; want %s", c.args, code, output, c.want)
 		}
 	}
 	if made, err := filepath.Glob(dir + "/new*"); err != nil || len(made) > 0 {
-		t.Errorf("a pattern without keys has made %v, %v", made, err)
+		t.Errorf("a pattern without keys created %v, %v", made, err)
 	}
 	s := startSync(t, n.NATSURL(), "app.>", conf)
 	clitest.Delete(t, n, "app.a")
 	s.AwaitStderr(`no key matches "app.>", so ` + conf + " is left unchanged")
 	if clitest.ReadFile(file) != "OLD=1\n" || files(t, conf) != "a=1 " || clitest.ReadFile(ran) == "" {
-		t.Errorf("the file has %q, the directory %s, the command %q", clitest.ReadFile(file), files(t, conf), clitest.ReadFile(ran))
+		t.Errorf("the file contains %q, the directory %s, the command %q", clitest.ReadFile(file), files(t, conf), clitest.ReadFile(ran))
 	}
 	clitest.Put(t, n, "app.b", "2")
 	s.Await("the next key", func() bool { return files(t, conf) == "b=2 " })
@@ -276,6 +280,6 @@ func TestSyncEmptiesNothing(t *testing.T) {
 	mustSync(t, n, "app.>", conf, "--allow-empty")
 	mustSync(t, n, "app.>", file, "--allow-empty")
 	if clitest.ReadFile(file) != "" || files(t, conf) != "" {
-		t.Errorf("with --allow-empty the file has %q, the directory %s", clitest.ReadFile(file), files(t, conf))
+		t.Errorf("with --allow-empty the file contains %q, the directory %s", clitest.ReadFile(file), files(t, conf))
 	}
 }

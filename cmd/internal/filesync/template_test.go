@@ -77,9 +77,10 @@ func TestTemplateFails(t *testing.T) {
 		`{{ range keys "late" }}{{end}}{{ .x`: "unclosed action",
 	} {
 		clitest.WriteFile(t, template, "first line\n"+line)
-		code, said := syncOnce(t, n, "app.>", path, "--template", template)
-		if code == cli.OK || !strings.Contains(said, "my.tmpl:2") || !strings.Contains(said, want) || strings.Count(said, "\n") != 1 || clitest.ReadFile(path) != "old" {
-			t.Errorf("%s: exit code %d, said %q, and the file has %q; want %q, old", line, code, said, clitest.ReadFile(path), want)
+		code, output := syncOnce(t, n, "app.>", path, "--template", template)
+		if code == cli.OK || !strings.Contains(output, "my.tmpl:2") || !strings.Contains(output, want) ||
+			strings.Count(output, "\n") != 1 || clitest.ReadFile(path) != "old" {
+			t.Errorf("%s: exit code %d, stderr %q, and the file contains %q; want %q, old", line, code, output, clitest.ReadFile(path), want)
 		}
 	}
 	clitest.WriteFile(t, template, `{{ key "late" }}`)

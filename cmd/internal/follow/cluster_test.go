@@ -17,7 +17,7 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
-// swappable is a node with the key app.ours, which can be replaced at the same address by a node of another cluster.
+// swappable is a node that holds the key app.ours. A node of another cluster can replace it at the same address.
 type swappable struct {
 	*node.Node
 	t       *testing.T
@@ -58,7 +58,7 @@ func TestClusterChangesDuringStartup(t *testing.T) {
 	n := startSwappable(t)
 	f := flagsFor(t, n.NATSURL())
 	k := &Source{Pattern: "app.>", accepts: acceptOnce(), reporter: connect.NewReporter("test", io.Discard), Changed: make(chan struct{}, 1)}
-	m, err := f.try(t.Context(), k)
+	m, err := f.connectAndLoad(t.Context(), k)
 	if err != nil {
 		t.Fatal(err)
 	}

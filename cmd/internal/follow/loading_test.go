@@ -20,7 +20,7 @@ func TestWaitDoesNotLimitLoading(t *testing.T) {
 		cause         error
 	}{
 		{0, time.Second, context.DeadlineExceeded},
-		{time.Minute, time.Second + time.Minute + stallLimit, errStalled},
+		{time.Minute, time.Second + time.Minute + stallTimeout, errStalled},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			start := time.Now()
@@ -50,7 +50,7 @@ func TestInitialKeysCountAsProgress(t *testing.T) {
 	}
 	defer client.Close()
 	k := &Source{Pattern: "app.>", session: &connect.Session{Client: client}, reporter: connect.NewReporter("test", io.Discard)}
-	m, err := k.begin(t.Context())
+	m, err := k.openMirror(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}

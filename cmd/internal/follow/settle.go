@@ -5,27 +5,27 @@ import (
 	"time"
 )
 
-// settle calls tell when nothing has changed for the time quiet, so that changes close to each other are told once. If
-// changes go on, it waits mostSettles times as long at most.
-func settle(ctx context.Context, changed <-chan struct{}, quiet time.Duration, tell func()) {
+// settle debounces changes: it calls notify once there has been no change for quiet. If changes keep coming, it waits at
+// most maxSettles times that long.
+func settle(ctx context.Context, changed <-chan struct{}, quiet time.Duration, notify func()) {
 	for {
 		select {
 		case <-changed:
 		case <-ctx.Done():
 			return
 		}
-		end := time.After(maxSettles * quiet)
+		deadline := time.After(maxSettles * quiet)
 		for more := true; more; {
 			select {
 			case <-changed:
 			case <-time.After(quiet):
 				more = false
-			case <-end:
+			case <-deadline:
 				more = false
 			case <-ctx.Done():
 				return
 			}
 		}
-		tell()
+		notify()
 	}
 }

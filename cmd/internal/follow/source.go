@@ -16,14 +16,14 @@ import (
 )
 
 const (
-	retryDelay    = 250 * time.Millisecond // pause before the next attempt while no node answers
-	rejectedDelay = 10 * retryDelay        // the same if one answers, but refuses or has the wrong data
-	slowStart     = 3 * time.Second        // after this time a line says that the keys are still missing
-	staleCheck    = time.Second            // time between checks whether the keys may be out of date
-	maxSettles    = 12                     // changes that go on are waited for at most this many times --settle
+	retryDelay         = 250 * time.Millisecond // between attempts while no node replies
+	rejectedDelay      = 10 * retryDelay        // between attempts if a node rejects us or has the wrong data
+	slowStart          = 3 * time.Second        // until we report that we are still waiting for a node
+	staleCheckInterval = time.Second            // between checks for stale keys
+	maxSettles         = 12                     // caps the delay under continuous changes, as a multiple of --settle
 )
 
-// Flags are the flags of commands that work with all keys of a pattern together.
+// Flags are shared by the commands that treat all keys under a pattern as one unit.
 type Flags struct {
 	Once   bool          `help:"Use the current values once, and do not follow changes."`
 	Wait   time.Duration `placeholder:"TIME" help:"How long to wait at the start for a node to respond (default: no limit, or 10s with --once). Loading the keys may take longer."`
@@ -55,13 +55,13 @@ func (f *Flags) Check(pattern string) error {
 	return nil
 }
 
-// Source has the keys that match a pattern, and keeps them current. While no node answers, it keeps what it has.
+// Source holds an up-to-date copy of the keys that match a pattern. It keeps them while no node is reachable.
 type Source struct {
 	Pattern  string
-	accepts  func(s *fanout.State, cluster string) error // refuses to begin with the keys of a cluster; may be nil
+	accepts  func(s *fanout.State, cluster string) error // can reject a cluster's initial keys; may be nil
 	reporter *connect.Reporter
 	session  *connect.Session
-	Changed  chan struct{} // one slot: keys have changed, and then nothing for a while
+	Changed  chan struct{} // signals that keys have changed and settled; holds one signal
 
 	mirror   atomic.Pointer[mirror]
 	keys     atomic.Pointer[fanout.State]
@@ -70,11 +70,11 @@ type Source struct {
 	wg       sync.WaitGroup
 }
 
-// mirror is a mirror with the id of the cluster that its keys are from.
+// mirror is a mirror and the ID of the cluster that its keys came from.
 type mirror struct {
 	*fanout.Mirror
-	cluster atomic.Pointer[string] // that has answered first; empty if unknown
-	moved   atomic.Bool            // another cluster has answered; set before its keys are shown
+	cluster atomic.Pointer[string] // the first to reply; empty if unknown
+	moved   atomic.Bool            // another cluster has replied; set before its keys become visible
 }
 
 // state returns the keys, or nil if another cluster may have changed them.
@@ -86,8 +86,8 @@ func (m *mirror) state() *fanout.State {
 	return s
 }
 
-// Open returns the keys that match pattern when it has all of them. It tries until --wait is over, unless the server
-// refuses this client. While accepts returns an error from [KeptErrorf], it looks for a node of the right cluster.
+// Open returns once it has loaded all keys that match pattern. It retries until --wait expires, unless the server rejects
+// this client. While accepts returns an error from [KeptErrorf], it looks for a node of the right cluster.
 func (f *Flags) Open(
 	ctx context.Context, pattern string, accepts func(*fanout.State, string) error, reporter *connect.Reporter,
 ) (*Source, error) {
@@ -103,11 +103,11 @@ func (f *Flags) Open(
 		}
 	})
 	defer slow.Stop()
-	stay := rejectedDelay
+	delay := rejectedDelay
 	for {
 		k.arriving.Store(false)
 		attempt, end := whileLoading(ctx, start, &k.arriving)
-		m, err := f.try(attempt, k)
+		m, err := f.connectAndLoad(attempt, k)
 		if end(); err != nil && errors.Is(context.Cause(attempt), errStalled) {
 			k.disconnect()
 			return nil, errStalled
@@ -124,14 +124,14 @@ func (f *Flags) Open(
 		if kept {
 			slow.Stop()
 			reporter.WarnOnce(err.Error())
-			stay = k.leave(start, stay)
+			delay = k.switchServer(start, delay)
 		} else if start.Err() == nil {
 			reporter.WarnOnce(fmt.Sprintf("waiting for a node: %v", err))
 			sleep(start, retryDelay)
 		}
 		if start.Err() != nil {
 			k.disconnect()
-			if kept { // a line has said why
+			if kept { // the reason has been printed
 				return nil, fmt.Errorf("no node of the expected cluster replied within %v, the --wait limit", f.Wait)
 			}
 			return nil, fmt.Errorf("no node replied within %v, the --wait limit: %w", f.Wait, err)
@@ -139,17 +139,17 @@ func (f *Flags) Open(
 	}
 }
 
-// leave waits, and then connects to another server if there are several. It returns how long to stay there.
-func (k *Source) leave(ctx context.Context, stay time.Duration) time.Duration {
-	sleep(ctx, stay)
+// switchServer waits, and then reconnects to another server if there are several. It returns the next delay.
+func (k *Source) switchServer(ctx context.Context, delay time.Duration) time.Duration {
+	sleep(ctx, delay)
 	if conn := k.session.Conn; ctx.Err() == nil && len(conn.Servers()) > 1 {
-		stay = min(2*stay, MaxRetryDelay)
+		delay = min(2*delay, MaxRetryDelay)
 		conn.ForceReconnect() // fails only if the connection is closed
 	}
-	return stay
+	return delay
 }
 
-func (f *Flags) try(ctx context.Context, k *Source) (*mirror, error) {
+func (f *Flags) connectAndLoad(ctx context.Context, k *Source) (*mirror, error) {
 	if k.session == nil {
 		s, err := connect.Open(f.ServerFlags, f.SubjectFlags, k.reporter, nats.ClientOptions{Logger: slog.New(k.reporter)})
 		if err != nil {
@@ -160,11 +160,11 @@ func (f *Flags) try(ctx context.Context, k *Source) (*mirror, error) {
 			k.reporter.Printf("connected to %s", s.URL)
 		}
 	}
-	return k.begin(ctx)
+	return k.openMirror(ctx)
 }
 
-// begin returns a mirror, unless accepts refuses its keys.
-func (k *Source) begin(ctx context.Context) (_ *mirror, err error) {
+// openMirror returns a new mirror, unless accepts rejects its keys.
+func (k *Source) openMirror(ctx context.Context) (_ *mirror, err error) {
 	m := &mirror{}
 	ctx = clusterid.WithCallback(ctx, func(cluster string) {
 		if !m.cluster.CompareAndSwap(nil, &cluster) && k.accepts != nil && *m.cluster.Load() != "" && *m.cluster.Load() != cluster {
@@ -190,7 +190,7 @@ func (k *Source) begin(ctx context.Context) (_ *mirror, err error) {
 	return m, nil
 }
 
-// follow tells news about changes of the mirror. If the mirror ends, because the server refuses it, it gets another one.
+// follow signals Changed whenever the mirror has changed and settled. If the server rejects the mirror, it opens a new one.
 func (k *Source) follow(ctx context.Context, m *mirror, quiet, splay time.Duration) {
 	ctx, k.cancel = context.WithCancel(ctx)
 	k.mirror.Store(m)
@@ -202,7 +202,7 @@ func (k *Source) follow(ctx context.Context, m *mirror, quiet, splay time.Durati
 				k.keys.Store(s)
 				connect.Notify(k.Changed)
 			} else {
-				m.Close() // another one begins, if accepts does not refuse the cluster
+				m.Close() // the loop below opens a new one, unless accepts rejects the cluster
 			}
 		}))
 	})
@@ -212,26 +212,26 @@ func (k *Source) follow(ctx context.Context, m *mirror, quiet, splay time.Durati
 			for range m.Changes(ctx) {
 				connect.Notify(changed)
 			}
-			why, stay, told := m.Err(), rejectedDelay, false
+			cause, delay, reported := m.Err(), rejectedDelay, false
 			m.Close()
 			for m = nil; m == nil; {
 				if ctx.Err() != nil {
 					return
 				}
-				if !errors.Is(why, fanout.ErrClosed) { // closed, because another cluster has answered
-					k.reporter.WarnOnce(fmt.Sprintf("not receiving changes: %v; retrying", why))
-					told = true
+				if !errors.Is(cause, fanout.ErrClosed) { // we close it when another cluster replies
+					k.reporter.WarnOnce(fmt.Sprintf("not receiving changes: %v; retrying", cause))
+					reported = true
 				}
-				if IsKept(why) {
-					stay = k.leave(ctx, stay)
+				if IsKept(cause) {
+					delay = k.switchServer(ctx, delay)
 				} else {
 					sleep(ctx, rejectedDelay)
 				}
-				m, why = k.begin(ctx)
+				m, cause = k.openMirror(ctx)
 			}
 			k.mirror.Store(m)
 			connect.Notify(changed)
-			if told {
+			if reported {
 				k.reporter.ClearWarning()
 				k.reporter.Printf("receiving changes again")
 			}
@@ -239,9 +239,9 @@ func (k *Source) follow(ctx context.Context, m *mirror, quiet, splay time.Durati
 	})
 }
 
-// reportStale says when the keys may be out of date, and when they are current again.
+// reportStale reports when the keys may be out of date, and when they are current again.
 func (k *Source) reportStale(ctx context.Context) {
-	tick := time.NewTicker(staleCheck)
+	tick := time.NewTicker(staleCheckInterval)
 	defer tick.Stop()
 	for stale := ""; ; {
 		select {
@@ -267,7 +267,7 @@ func (k *Source) reportStale(ctx context.Context) {
 // State returns the keys as of the latest notification on Changed.
 func (k *Source) State() *fanout.State { return k.keys.Load() }
 
-// Cluster returns the id of the cluster that the keys are from, or an empty text if no node has named it.
+// Cluster returns the ID of the cluster that the keys came from, or "" if no node has sent it.
 func (k *Source) Cluster() string { return *k.mirror.Load().cluster.Load() }
 
 // Close stops following the keys and disconnects.
@@ -284,7 +284,7 @@ func (k *Source) disconnect() {
 	}
 }
 
-// sleep waits for a time, or until ctx ends.
+// sleep waits for d, or until ctx ends.
 func sleep(ctx context.Context, d time.Duration) {
 	select {
 	case <-time.After(d):

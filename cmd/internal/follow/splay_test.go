@@ -14,7 +14,8 @@ func TestSplaySpreadsChanges(t *testing.T) {
 			start := time.Now()
 			splayed(t.Context(), time.Minute, func() { delays = append(delays, time.Since(start)) })()
 		}
-		if first, last := slices.Min(delays), slices.Max(delays); len(delays) != 200 || first > 15*time.Second || last < 45*time.Second || last >= time.Minute {
+		first, last := slices.Min(delays), slices.Max(delays)
+		if len(delays) != 200 || first > 15*time.Second || last < 45*time.Second || last >= time.Minute {
 			t.Errorf("%d delays from %v to %v; want 200, spread over a minute", len(delays), first, last)
 		}
 	})

@@ -16,19 +16,19 @@ import (
 // GracePeriod is the time between SIGTERM and SIGKILL for a command of watch or sync.
 const GracePeriod = 5 * time.Second
 
-// Run runs a command of watch or sync, and stops it when ctx ends or after limit, unless that is 0. While the command
-// runs, it calls remark at each interval until that returns true. Such a command often starts a server, so what it leaves
+// Run runs a command of watch or sync, and stops it when ctx ends or after timeout, unless that is 0. While the command
+// runs, it calls reportSlow at each interval until that returns true. Such a command often starts a server, so what it leaves
 // in the background keeps running.
-func Run(ctx context.Context, c *exec.Cmd, input []byte, limit, interval time.Duration, remark func() bool) error {
+func Run(ctx context.Context, c *exec.Cmd, input []byte, timeout, interval time.Duration, reportSlow func() bool) error {
 	job, err := child.Start(c, child.Options{Grace: GracePeriod, OrphanGrace: GracePeriod, KeepBackground: true, Input: input})
 	if err != nil {
 		return err
 	}
-	// Neither deadline may wait for remark, which blocks if nobody reads standard error.
+	// Neither deadline may wait for reportSlow, which blocks if nobody reads standard error.
 	limited, cancel := context.WithCancel(ctx)
 	defer cancel()
-	if limit > 0 {
-		defer time.AfterFunc(limit, cancel).Stop()
+	if timeout > 0 {
+		defer time.AfterFunc(timeout, cancel).Stop()
 	}
 	defer context.AfterFunc(limited, func() { stop(job) })()
 	slow := time.NewTicker(interval)
@@ -36,7 +36,7 @@ func Run(ctx context.Context, c *exec.Cmd, input []byte, limit, interval time.Du
 	for {
 		select {
 		case <-slow.C:
-			if limited.Err() != nil || remark() {
+			if limited.Err() != nil || reportSlow() {
 				slow.Stop()
 			}
 		case <-job.Done():
@@ -47,7 +47,7 @@ func Run(ctx context.Context, c *exec.Cmd, input []byte, limit, interval time.Du
 				}
 			}
 			if limited.Err() != nil && ctx.Err() == nil {
-				return fmt.Errorf("terminated after %v, the --command-timeout", limit)
+				return fmt.Errorf("terminated after %v, the --command-timeout", timeout)
 			}
 			return job.Err()
 		}
@@ -56,11 +56,11 @@ func Run(ctx context.Context, c *exec.Cmd, input []byte, limit, interval time.Du
 
 // stop stops a job. Another signal to this process kills it immediately.
 func stop(job *child.Job) {
-	impatient, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	signaled, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	job.Stop(GracePeriod)
 	select {
-	case <-impatient.Done():
+	case <-signaled.Done():
 		job.Stop(0)
 	case <-job.Done():
 	}

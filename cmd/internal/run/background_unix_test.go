@@ -20,11 +20,11 @@ func TestRunOnceKeepsBackgroundProcesses(t *testing.T) {
 	clitest.Put(t, n, "app.a", "1")
 	const script = `cd "$0"; (trap 'echo > stopped; exit' TERM; echo > ready; while :; do sleep 0.1; done) > /dev/null 2>&1 &
 		until [ -e ready ]; do sleep 0.01; done; echo $!`
-	var out, said clitest.Buffer
-	code := Run(t.Context(), []string{"-s", n.NATSURL(), "app.>", "--once", "--", "sh", "-c", script, dir}, nil, &out, &said)
+	var out, output clitest.Buffer
+	code := Run(t.Context(), []string{"-s", n.NATSURL(), "app.>", "--once", "--", "sh", "-c", script, dir}, nil, &out, &output)
 	pid, err := strconv.Atoi(strings.TrimSpace(out.String()))
 	if code != cli.OK || err != nil {
-		t.Fatalf("exit code %d, printed %q, said %q", code, &out, &said)
+		t.Fatalf("exit code %d, printed %q, stderr %q", code, &out, &output)
 	}
 	if _, err := os.Stat(dir + "/stopped"); err == nil {
 		t.Fatal("the background process was stopped")

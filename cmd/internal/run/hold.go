@@ -87,7 +87,7 @@ func Hold(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io
 				check.whilePassing(ctx, f.Key, reporter, hold)
 			}
 		})
-		release := sync.OnceFunc(func() { connect.WaitAtMost(releaseWait, stop) })
+		release := sync.OnceFunc(func() { connect.WaitAtMost(releaseTimeout, stop) })
 		defer release()
 		drain := func() {
 			if release(); f.Drain > 0 {

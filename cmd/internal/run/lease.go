@@ -21,14 +21,16 @@ type leaseFlags struct {
 
 const (
 	minTTL      = time.Second      // shortest --ttl
-	killTimeout = 10 * time.Second // how long the program may take to end after SIGTERM
+	killTimeout = 10 * time.Second // how long the program may take to exit after SIGTERM
 
-	releaseWait = 3 * time.Second // limit for deleting the key on exit; otherwise it expires
+	releaseTimeout = 3 * time.Second // limit for deleting the key on exit; otherwise it expires
 )
 
-// withClient connects, and calls do with a client and the time to live. Without a node, do has to wait for one. It returns the
-// exit code.
-func (f *leaseFlags) withClient(ctx context.Context, name string, stderr io.Writer, do func(*connect.Reporter, *nats.Client, time.Duration) (int, error)) int {
+// withClient connects, calls do with the client and the TTL, and returns the exit code. If no node is reachable, it still
+// calls do, which must wait for one.
+func (f *leaseFlags) withClient(
+	ctx context.Context, name string, stderr io.Writer, do func(*connect.Reporter, *nats.Client, time.Duration) (int, error),
+) int {
 	ttl, ok := protocol.ParseTTL(f.TTL)
 	err := error(nil)
 	if !ok || ttl < minTTL {

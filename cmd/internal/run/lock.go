@@ -37,7 +37,7 @@ type lockFlags struct {
 // tryTimeout is how long --wait 0 waits for a node. It covers an election.
 const tryTimeout = 10 * time.Second
 
-// Lock is the command watchcast lock. It returns the exit code of the program.
+// Lock implements watchcast lock. It returns the program's exit code.
 func Lock(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	const name = "watchcast lock"
 	args, command, err := connect.CutCommand(args)
@@ -55,47 +55,47 @@ func Lock(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io
 	if err != nil {
 		return connect.ExitCode(name, err, stderr)
 	}
-	patience, ok := protocol.ParseTTL(f.Wait)
+	timeout, ok := protocol.ParseTTL(f.Wait)
 	zero, err := time.ParseDuration(f.Wait)
 	try := err == nil && zero == 0
 	if try {
-		patience = tryTimeout
+		timeout = tryTimeout
 	} else if f.Wait != "" && !ok {
 		return connect.ExitCode(name, connect.UsageErrorf("--wait is %s; pass 0 or a duration such as 30s", f.Wait), stderr)
 	}
 	return f.withClient(ctx, name, stderr, func(reporter *connect.Reporter, c *nats.Client, ttl time.Duration) (int, error) {
-		inLine, heard := connect.CancelOnHangup(ctx) // later the program gets that signal
-		defer heard()
-		getting, stop := context.WithCancel(inLine)
+		queued, stopHangup := connect.CancelOnHangup(ctx) // once the program runs, it gets SIGHUP instead
+		defer stopHangup()
+		acquiring, stop := context.WithCancel(queued)
 		defer stop()
 		if f.Wait != "" {
-			getting, stop = context.WithTimeout(getting, patience)
+			acquiring, stop = context.WithTimeout(acquiring, timeout)
 		}
 		waiting := time.AfterFunc(time.Second, func() {
-			if why := whyWaiting(getting, c, key, f.Name); getting.Err() == nil && !try {
+			if why := whyWaiting(acquiring, c, key, f.Name); acquiring.Err() == nil && !try {
 				reporter.Printf("%s", why)
 			}
 		})
-		l, err := acquire(getting, c, key, ttl, try)
-		late := err != nil && getting.Err() != nil
+		l, err := acquire(acquiring, c, key, ttl, try)
+		expired := err != nil && acquiring.Err() != nil
 		waiting.Stop()
 		stop()
-		stopped := inLine.Err() != nil
-		heard()
+		stopped := queued.Err() != nil
+		stopHangup()
 		if errors.Is(err, lock.ErrHeld) {
 			reporter.Printf("%s is held by %s", f.Name, holder(ctx, c, key))
 			return cli.LockHeld, nil
 		}
-		if late && !stopped && try {
+		if expired && !stopped && try {
 			return 0, fmt.Errorf("cannot tell whether %s is free: no node replied within %v", f.Name, tryTimeout)
 		}
-		if late && !stopped {
+		if expired && !stopped {
 			reporter.Printf("%s was not acquired within %s", f.Name, f.Wait)
 			return cli.Failed, nil
 		}
 		if stopped {
 			if err == nil {
-				connect.WaitAtMost(releaseWait, l.Release)
+				connect.WaitAtMost(releaseTimeout, l.Release)
 			}
 			reporter.Printf("stopped before the lock was acquired")
 			return cli.Failed, nil
@@ -103,7 +103,7 @@ func Lock(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io
 		if err != nil {
 			return 0, err
 		}
-		defer connect.WaitAtMost(releaseWait, l.Release)
+		defer connect.WaitAtMost(releaseTimeout, l.Release)
 		p := &program{command: command, stdin: stdin, stdout: stdout, stderr: stderr, reporter: reporter, killAfter: killTimeout}
 		p.env = []string{"WATCHCAST_LOCK_KEY=" + fanout.SubjectForm(l.Key()), fmt.Sprint("WATCHCAST_LOCK_REVISION=", l.Revision())}
 		// A quarter of the TTL is left when the lease ends. Half of that is a margin for late timers and clock drift.
@@ -115,7 +115,7 @@ func Lock(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io
 				why = errors.New("no node has replied for too long")
 			}
 			reporter.Printf("the lock was lost: %v", why)
-			if code == cli.OK { // it has not finished its work, though it ended well after SIGTERM
+			if code == cli.OK { // it exited cleanly on SIGTERM, but did not finish its work
 				code = cli.Failed
 			}
 		}
@@ -123,7 +123,7 @@ func Lock(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io
 	})
 }
 
-// acquire takes the lock in the name of this process. It returns soon after ctx ends even if the connection is blocked.
+// acquire takes the lock on behalf of this process. It returns soon after ctx ends even if the connection is blocked.
 func acquire(ctx context.Context, c *nats.Client, key string, ttl time.Duration, try bool) (*lock.Lock, error) {
 	take := lock.Campaign
 	if try {
@@ -133,7 +133,7 @@ func acquire(ctx context.Context, c *nats.Client, key string, ttl time.Duration,
 	value := fmt.Appendf(nil, "pid %d on %s", os.Getpid(), cmp.Or(host, "an unknown host"))
 	var l *lock.Lock
 	var err error
-	if connect.Interruptible(ctx, releaseWait, cli.Failed, func() int {
+	if connect.Interruptible(ctx, releaseTimeout, cli.Failed, func() int {
 		l, err = take(ctx, c, key, value, ttl)
 		return cli.OK
 	}) != cli.OK {
@@ -158,7 +158,7 @@ func holder(ctx context.Context, c *nats.Client, key string) string {
 	return cmp.Or(connect.FormatValue(first.Value), "another process")
 }
 
-// whyWaiting says what a process waits for that has not got a lock yet.
+// whyWaiting describes what a contender is waiting for: a node, or the current holder.
 func whyWaiting(ctx context.Context, c *nats.Client, key, name string) string {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()

@@ -18,14 +18,14 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 )
 
-// signalDelay is how much later a signal may reach this package than the context that it ends.
+// signalDelay is how long a signal may take to arrive here after it has canceled the context.
 const signalDelay = 100 * time.Millisecond
 
 // program runs a program with keys in its environment.
 type program struct {
 	command   []string
-	signal    syscall.Signal // sent after a change, instead of a restart; 0: restart
-	killAfter time.Duration  // how long the program may take to end before a restart, or after SIGTERM
+	signal    syscall.Signal // sent after a change instead of a restart; 0 to restart
+	killAfter time.Duration  // how long the program may take to exit before a restart, or after SIGTERM
 	once      bool           // ignore changes
 	stdin     io.Reader
 	stdout    io.Writer
@@ -49,7 +49,7 @@ func (p *program) variables() ([]string, error) {
 	return environment(p.codec, p.keys.Pattern, p.keys.State())
 }
 
-// warnAboutPath warns of a key that is PATH for the program, which may then not find the programs that it starts.
+// warnAboutPath warns if a key replaces PATH, because the program may then fail to find other programs.
 func (p *program) warnAboutPath() {
 	if p.keys == nil {
 		return
@@ -65,7 +65,7 @@ func (p *program) warnAboutPath() {
 func (p *program) run(ctx context.Context) (code int, err error) {
 	signals := make(chan os.Signal, 16)
 	for _, s := range child.Forwarded {
-		if !signal.Ignored(s) { // by nohup
+		if !signal.Ignored(s) { // as under nohup
 			signal.Notify(signals, s)
 		}
 	}
@@ -111,11 +111,11 @@ type runningProgram struct {
 // supervise forwards signals and key changes until the job has finished.
 func (r *runningProgram) supervise(ctx context.Context, signals <-chan os.Signal) {
 	stop := ctx.Done()
-	var news, lost, ready <-chan struct{}
+	var changed, lost, ready <-chan struct{}
 	var pending syscall.Signal // delivered when ready is closed; 0 if only ctx has ended
-	var unheard <-chan time.Time
+	var noSignal <-chan time.Time
 	if r.keys != nil && !r.once {
-		news = r.keys.Changed
+		changed = r.keys.Changed
 	}
 	if r.lease != nil {
 		lost = r.lease.Done()
@@ -137,8 +137,8 @@ func (r *runningProgram) supervise(ctx context.Context, signals <-chan os.Signal
 				r.job.Interrupt(s, r.killAfter)
 			}
 		case <-stop: // usually because of a signal, which also arrives above
-			stop, unheard = nil, time.After(signalDelay)
-		case <-unheard:
+			stop, noSignal = nil, time.After(signalDelay)
+		case <-noSignal:
 			if !r.last {
 				ready = r.prepareStop()
 			}
@@ -155,7 +155,7 @@ func (r *runningProgram) supervise(ctx context.Context, signals <-chan os.Signal
 			} else {
 				r.job.Stop(r.leaseGrace)
 			}
-		case <-news:
+		case <-changed:
 			r.change()
 		}
 	}
@@ -180,7 +180,7 @@ func (r *runningProgram) prepareStop() <-chan struct{} {
 func (r *runningProgram) change() {
 	variables, err := r.program.variables()
 	if err == nil && len(variables) == 0 && len(r.variables) > 0 && r.signal == 0 {
-		err = fmt.Errorf("no key matches %q any more", r.keys.Pattern) // mostly somebody has deleted more than he wanted
+		err = fmt.Errorf("no key matches %q any more", r.keys.Pattern) // usually an accidental deletion
 	}
 	if err != nil {
 		r.reporter.WarnOnce(fmt.Sprintf("%v; %s keeps its current values", err, r.command[0]))

@@ -35,7 +35,7 @@ type runFlags struct {
 	follow.Flags
 }
 
-// Run is the command watchcast run. It returns the exit code of the program.
+// Run implements watchcast run. It returns the program's exit code.
 func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	const name = "watchcast run"
 	args, command, err := connect.CutCommand(args)
@@ -52,7 +52,7 @@ func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 		codec: keyfile.Codec{Format: keyfile.Env, Typed: f.Typed, KeepCase: f.KeepCase},
 		stdin: stdin, stdout: stdout, stderr: stderr, reporter: reporter,
 	}
-	if err := f.open(p); err != nil {
+	if err := f.configure(p); err != nil {
 		return connect.ExitCode(name, err, stderr)
 	}
 	code := connect.Interruptible(ctx, connect.StopTimeout, cli.Failed, func() int {
@@ -89,8 +89,8 @@ func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	return code
 }
 
-// open checks the flags.
-func (f *runFlags) open(p *program) (err error) {
+// configure validates the flags, and sets the signal of p.
+func (f *runFlags) configure(p *program) (err error) {
 	if err := f.Check(f.Pattern); err != nil {
 		return err
 	}
@@ -109,7 +109,7 @@ func (f *runFlags) open(p *program) (err error) {
 	return nil
 }
 
-// maxEnvironmentBytes limits the size of all variables together, in bytes. By default Linux allows 2 MiB with the arguments.
+// maxEnvironmentBytes limits the total size of the variables. By default, Linux allows 2 MiB including the arguments.
 const maxEnvironmentBytes = 1 << 20
 
 // environment returns the keys as variables.

@@ -10,8 +10,8 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 )
 
-// TestRunRefuses: what cannot work is one line, and the program does not start.
-func TestRunRefuses(t *testing.T) {
+// TestRunRejectsBadInput: each mistake causes a one-line error, and the program does not start.
+func TestRunRejectsBadInput(t *testing.T) {
 	t.Parallel()
 	n := clitest.StartNode(t)
 	clitest.Put(t, n, "same.db.host", "1")
@@ -46,7 +46,7 @@ func TestRunRefuses(t *testing.T) {
 		}
 		code := Run(t.Context(), args, nil, &stdout, &stderr)
 		if code != c.code || stdout.Len() > 0 || !strings.Contains(stderr.String(), c.want) {
-			t.Errorf("%s: exit code %d, printed %q, said %q; want %d, %s", c.args, code, &stdout, &stderr, c.code, c.want)
+			t.Errorf("%s: exit code %d, printed %q, stderr %q; want %d, %s", c.args, code, &stdout, &stderr, c.code, c.want)
 		}
 	}
 }
@@ -59,12 +59,12 @@ func TestRunPrints(t *testing.T) {
 	var stdout, stderr bytes.Buffer
 	code := Run(t.Context(), []string{"-s", n.NATSURL(), "--once", "app.>"}, nil, &stdout, &stderr)
 	if code != cli.OK || !strings.HasSuffix(stdout.String(), "DB_HOST='a b'\n") {
-		t.Errorf("exit code %d, printed %q, said %q", code, &stdout, &stderr)
+		t.Errorf("exit code %d, printed %q, stderr %q", code, &stdout, &stderr)
 	}
 }
 
-// TestRunTellsOfPath: a key that replaces PATH takes precedence, but not without a word.
-func TestRunTellsOfPath(t *testing.T) {
+// TestRunWarnsAboutPath: a key that replaces PATH takes precedence, but causes a warning.
+func TestRunWarnsAboutPath(t *testing.T) {
 	t.Parallel()
 	n := clitest.StartNode(t)
 	clitest.Put(t, n, "app.path", "/none")
@@ -72,7 +72,7 @@ func TestRunTellsOfPath(t *testing.T) {
 	var stdout, stderr bytes.Buffer
 	code := Run(t.Context(), []string{"-s", n.NATSURL(), "app.>", "--", "sh", "-c", "echo $PATH $DB_PATH"}, nil, &stdout, &stderr)
 	if code != cli.OK || stdout.String() != "/none /data\n" || !strings.Contains(stderr.String(), "the key app.path replaces PATH") || strings.Count(stderr.String(), "\n") != 1 {
-		t.Errorf("exit code %d, printed %q, said %q", code, &stdout, &stderr)
+		t.Errorf("exit code %d, printed %q, stderr %q", code, &stdout, &stderr)
 	}
 }
 

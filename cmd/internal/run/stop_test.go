@@ -8,8 +8,8 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 )
 
-// TestStopOwnerWhileConnecting: a signal ends hold and lock, too, before they give up a server that does not answer.
-func TestStopOwnerWhileConnecting(t *testing.T) {
+// TestStopHoldAndLockWhileConnecting: a signal stops hold and lock while the server is unresponsive.
+func TestStopHoldAndLockWhileConnecting(t *testing.T) {
 	t.Parallel()
 	mute, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -30,7 +30,7 @@ func TestStopOwnerWhileConnecting(t *testing.T) {
 	lock.Cancel()
 	for name, s := range map[string]*clitest.Command{"hold": hold, "lock": lock} {
 		if code, want := s.Wait(), "watchcast "+name+": stopped before a node replied\n"; code != cli.Failed || s.Stderr.String() != want {
-			t.Errorf("exit code %d, said %q; want %d, %q", code, s.Stderr, cli.Failed, want)
+			t.Errorf("exit code %d, stderr %q; want %d, %q", code, s.Stderr, cli.Failed, want)
 		}
 	}
 }

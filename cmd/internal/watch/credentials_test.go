@@ -17,36 +17,36 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
-// TestRefusedIsSaidOnce: a client whose credentials are refused keeps trying, and reports it once.
-func TestRefusedIsSaidOnce(t *testing.T) {
+// TestRejectedLoginIsReportedOnce: a client whose credentials are rejected keeps trying, and reports the error once.
+func TestRejectedLoginIsReportedOnce(t *testing.T) {
 	t.Parallel()
-	port := freeport.Port(t) // no other connection gets this port while the broker is down
-	begin := func(password string) (broker *server.Server, end func()) {
+	port := freeport.Port(t) // no other connection gets this port while the server is down
+	serve := func(password string) (broker *server.Server, stop func()) {
 		t.Helper()
 		return natstest.Serve(t, &server.Options{Port: port, Username: "u", Password: password})
 	}
-	broker, end := begin("p")
+	broker, stop := serve("p")
 	s := startSubscriber(t, "-s", "nats://u:p@"+broker.Addr().String(), "k")
-	s.saysEventually("may be out of date") // the watch has begun, and there is no leader
+	s.awaitStderr("may be out of date") // the watch has started, and there is no leader
 	for turn := 1; turn <= 2; turn++ {
-		end()
-		broker, end = begin("another")
+		stop()
+		broker, stop = serve("another")
 		wait.Eventually(t, "it tries", func() bool {
 			v, err := broker.Varz(nil)
 			return err == nil && v.TotalConnections > 3
 		})
-		end()
-		_, end = begin("p")
+		stop()
+		_, stop = serve("p")
 		wait.Eventually(t, "the subscriber reconnects", func() bool { return strings.Count(s.stderr.String(), "reconnected") == turn })
 		if n := strings.Count(s.stderr.String(), natsgo.ErrAuthorization.Error()); n != turn {
-			t.Errorf("turn %d: it was said %d times:\n%s", turn, n, s.stderr)
+			t.Errorf("turn %d: it was reported %d times:\n%s", turn, n, s.stderr)
 		}
 	}
 }
 
-// TestLeaderAnswersInstead: a user may read only from the leader. The client then asks that, and does not say that the
-// others have refused.
-func TestLeaderAnswersInstead(t *testing.T) {
+// TestSilentFallbackToLeader: if a user may read only from the leader, the client queries the leader without reporting
+// the denied request to the other nodes.
+func TestSilentFallbackToLeader(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "clients.conf")
 	if err := os.WriteFile(file, []byte(`authorization { users = [ {user: app, password: secret, permissions: {
@@ -59,8 +59,8 @@ func TestLeaderAnswersInstead(t *testing.T) {
 	if got := s.line(); !strings.HasSuffix(got, "  blue") {
 		t.Errorf("printed %q", got)
 	}
-	s.saysEventually("subscriber: at revision ")
-	if said := s.stderr.String(); strings.Contains(strings.ToLower(said), "violation") {
-		t.Errorf("said %s", said)
+	s.awaitStderr("subscriber: at revision ")
+	if output := s.stderr.String(); strings.Contains(strings.ToLower(output), "violation") {
+		t.Errorf("stderr: %s", output)
 	}
 }

@@ -19,78 +19,81 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 )
 
-// hookBacklog is the number of changed keys that may wait for the command.
+// hookBacklog is the maximum number of changed keys that can be queued for the command.
 const hookBacklog = 1 << 16
 
 // hookQueue runs a command for each change, one at a time. If a key changes several times while the command
 // runs, the command gets only the newest change.
 type hookQueue struct {
 	command  []string
-	limit    time.Duration // time for one run; 0: no limit
-	slow     time.Duration
+	timeout  time.Duration // for one run; 0 for none
+	slow     time.Duration // until a run is reported as slow
 	stdout   io.Writer
 	reporter *connect.Reporter
-	over     chan struct{}
+	done     chan struct{}
 
-	mu      sync.Mutex
-	waiting map[string]*fanout.Event // the newest change of each key
-	order   []string                 // their keys, in the order in which they first changed
-	last    bool                     // finish was called: no more changes come
-	news    chan struct{}            // signals a new change
-	room    chan struct{}            // signals that a change was taken
+	mu        sync.Mutex
+	waiting   map[string]*fanout.Event // the newest change of each key
+	order     []string                 // their keys, in the order in which they first changed
+	finishing bool                     // finish was called, so no more changes will be added
+	added     chan struct{}            // signals a new change
+	room      chan struct{}            // signals that a change was taken
 }
 
-func newHookQueue(command []string, limit time.Duration, stdout io.Writer, reporter *connect.Reporter) *hookQueue {
-	return &hookQueue{command: command, limit: limit, slow: hook.SlowAfter, stdout: stdout, reporter: reporter, over: make(chan struct{}),
-		waiting: make(map[string]*fanout.Event), news: make(chan struct{}, 1), room: make(chan struct{}, 1)}
+func newHookQueue(command []string, timeout time.Duration, stdout io.Writer, reporter *connect.Reporter) *hookQueue {
+	return &hookQueue{
+		command: command, timeout: timeout, slow: hook.SlowAfter, stdout: stdout, reporter: reporter,
+		waiting: make(map[string]*fanout.Event),
+		done:    make(chan struct{}), added: make(chan struct{}, 1), room: make(chan struct{}, 1),
+	}
 }
 
-// start runs the command for the changes that are added, until ctx ends or finish was called.
+// start runs the command for each queued change, until ctx ends or the queue is drained after finish.
 func (h *hookQueue) start(ctx context.Context) {
 	go func() {
-		defer close(h.over)
+		defer close(h.done)
 		for ctx.Err() == nil {
-			e, last := h.next()
+			e, finishing := h.next()
 			switch {
 			case e != nil:
-				if err := h.run(ctx, e); ctx.Err() != nil { // also without an error: it may have ended well after SIGTERM
-					h.dropped(e)
+				if err := h.run(ctx, e); ctx.Err() != nil { // even exit code 0 proves nothing after SIGTERM
+					h.reportDropped(e)
 					return
 				} else if err != nil {
 					// The next change may succeed.
 					h.reporter.Printf("%s failed for %s at revision %d: %v", h.command[0], fanout.SubjectForm(e.Key), e.Revision, err)
 				}
 				continue
-			case last:
+			case finishing:
 				return
 			}
 			select {
-			case <-h.news:
+			case <-h.added:
 			case <-ctx.Done():
 			}
 		}
-		h.dropped(nil)
+		h.reportDropped(nil)
 	}()
 }
 
-// add hands over a change. It blocks while hookBacklog keys wait. The watch then drops changes, and
-// later reads the current values.
+// add queues a change. It blocks while the queue is full, in which case the watch drops changes and later rereads the
+// current values.
 func (h *hookQueue) add(e *fanout.Event) error {
 	for !h.put(e) {
 		select {
 		case <-h.room:
-		case <-h.over:
+		case <-h.done:
 			return nil
 		}
 	}
-	connect.Notify(h.news)
+	connect.Notify(h.added)
 	return nil
 }
 
 func (h *hookQueue) put(e *fanout.Event) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if _, waits := h.waiting[e.Key]; !waits {
+	if _, queued := h.waiting[e.Key]; !queued {
 		if len(h.order) == hookBacklog {
 			return false
 		}
@@ -100,11 +103,11 @@ func (h *hookQueue) put(e *fanout.Event) bool {
 	return true
 }
 
-func (h *hookQueue) next() (e *fanout.Event, last bool) {
+func (h *hookQueue) next() (e *fanout.Event, finishing bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if len(h.order) == 0 {
-		return nil, h.last
+		return nil, h.finishing
 	}
 	key := h.order[0]
 	e, h.order = h.waiting[key], h.order[1:]
@@ -116,18 +119,18 @@ func (h *hookQueue) next() (e *fanout.Event, last bool) {
 // finish waits until the command has run for all changes.
 func (h *hookQueue) finish() {
 	h.mu.Lock()
-	h.last = true
+	h.finishing = true
 	h.mu.Unlock()
-	connect.Notify(h.news)
-	<-h.over
+	connect.Notify(h.added)
+	<-h.done
 }
 
-// run runs the command for a change. If ctx or the time limit ends first, it ends the command.
+// run runs the command for a change, and stops it if ctx ends or the timeout expires.
 func (h *hookQueue) run(ctx context.Context, e *fanout.Event) error {
-	return hook.Run(ctx, h.commandFor(e), e.Value, h.limit, h.slow, func() bool {
-		n := h.waits()
+	return hook.Run(ctx, h.commandFor(e), e.Value, h.timeout, h.slow, func() bool {
+		n := h.pending()
 		if n > 0 {
-			h.reporter.Printf("%s is still running for %s, and %s for it; set --command-timeout to limit it", h.command[0], fanout.SubjectForm(e.Key), waitFor(n))
+			h.reporter.Printf("%s is still running for %s, and %s for it; set --command-timeout to limit it", h.command[0], fanout.SubjectForm(e.Key), describePending(n))
 		}
 		return n > 0
 	})
@@ -137,7 +140,7 @@ func (h *hookQueue) run(ctx context.Context, e *fanout.Event) error {
 func (h *hookQueue) commandFor(e *fanout.Event) *exec.Cmd {
 	c := exec.Command(h.command[0], h.command[1:]...)
 	c.Stdout, c.Stderr = connect.UnlessClosed(h.stdout), connect.UnlessClosed(h.reporter.Output)
-	// The watch may itself be run by another one, and have the variables of its change.
+	// If this watch is itself the command of another watch, it has inherited the variables of that one's change.
 	c.Env = slices.DeleteFunc(os.Environ(), func(line string) bool {
 		name, _, _ := strings.Cut(line, "=")
 		return slices.Contains(cli.ChangeVariables, name)
@@ -153,46 +156,46 @@ func (h *hookQueue) commandFor(e *fanout.Event) *exec.Cmd {
 	return c
 }
 
-func (h *hookQueue) waits() int {
+func (h *hookQueue) pending() int {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return len(h.order)
 }
 
-func waitFor(keys int) string {
+func describePending(keys int) string {
 	if keys == 1 {
 		return "a changed key is waiting"
 	}
 	return fmt.Sprintf("%d changed keys are waiting", keys)
 }
 
-// dropped says for which changes the command has not run when the watch is stopped. Its run for the
-// change ended, if there is one, was cut short.
-func (h *hookQueue) dropped(ended *fanout.Event) {
+// reportDropped reports the changes that the command had not processed when the watch was stopped. That includes
+// interrupted, if a run was cut short.
+func (h *hookQueue) reportDropped(interrupted *fanout.Event) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	var all []*fanout.Event
-	if ended != nil {
-		all = append(all, ended)
+	if interrupted != nil {
+		all = append(all, interrupted)
 	}
 	for _, key := range h.order {
-		if ended == nil || key != ended.Key { // it is named once, with the earlier revision
+		if interrupted == nil || key != interrupted.Key { // list it once, with the earlier revision
 			all = append(all, h.waiting[key])
 		}
 	}
 	if len(all) == 0 {
 		return
 	}
-	const named = 3
+	const shown = 3
 	var keys []string
 	others, from := "", all[0].Revision
 	for _, e := range all {
 		from = min(from, e.Revision)
-		if len(keys) < named {
+		if len(keys) < shown {
 			keys = append(keys, fanout.SubjectForm(e.Key))
 		}
 	}
-	if more := len(all) - named; more > 0 {
+	if more := len(all) - shown; more > 0 {
 		others = fmt.Sprintf(" and %d more", more)
 	}
 	h.reporter.Printf("stopped before %s was done with %s%s; --from %d resumes there", h.command[0], strings.Join(keys, ", "), others, from)

@@ -24,7 +24,7 @@ func TestHookGetsTheNewest(t *testing.T) {
 		t.Helper()
 		got := make([]byte, len(want))
 		if _, err := io.ReadFull(out, got); err != nil || string(got) != want {
-			t.Fatalf("the command has printed %q, %v; want %q", got, err, want)
+			t.Fatalf("the command printed %q, %v; want %q", got, err, want)
 		}
 	}
 	add := func(op fanout.Op, key string, revision uint64) {
@@ -42,16 +42,16 @@ func TestHookGetsTheNewest(t *testing.T) {
 	h.finish()
 }
 
-// TestHookCannotRun: a command that does not exist is refused at once, not at the first change.
-func TestHookCannotRun(t *testing.T) {
-	var said strings.Builder
-	code := Watch(t.Context(), []string{"k", "--", "./no-such-command"}, io.Discard, &said)
-	if code != cli.Usage || !strings.Contains(said.String(), "./no-such-command") {
-		t.Errorf("exit code %d, %q", code, said.String())
+// TestMissingCommandIsRejected: a command that does not exist is rejected at startup, not at the first change.
+func TestMissingCommandIsRejected(t *testing.T) {
+	var output strings.Builder
+	code := Watch(t.Context(), []string{"k", "--", "./no-such-command"}, io.Discard, &output)
+	if code != cli.Usage || !strings.Contains(output.String(), "./no-such-command") {
+		t.Errorf("exit code %d, %q", code, output.String())
 	}
 }
 
-// hookWith returns a hook for which the keys a, b, … with revisions from 1 wait.
+// hookWith returns a queue that holds changes to the keys a, b, … at revisions 1, 2, …
 func hookWith(t *testing.T, keys int, command string, limit time.Duration, stdout io.Writer) (*hookQueue, *clitest.Buffer) {
 	t.Helper()
 	stderr := &clitest.Buffer{}
@@ -64,8 +64,8 @@ func hookWith(t *testing.T, keys int, command string, limit time.Duration, stdou
 	return h, stderr
 }
 
-// TestHangingCommand: a line says that others wait for a command, and the time limit ends it, so that
-// they have their turn.
+// TestHangingCommand: the watch reports that keys are waiting for a command, and --command-timeout stops it so that they
+// get their turn.
 func TestHangingCommand(t *testing.T) {
 	t.Parallel()
 	h, stderr := hookWith(t, 2, `sleep 1000; true`, 0, io.Discard)
@@ -85,13 +85,13 @@ func TestHangingCommand(t *testing.T) {
 	want := "watch: sh failed for a at revision 1: terminated after 200ms, the --command-timeout\n" +
 		"watch: sh failed for b at revision 2: terminated after 200ms, the --command-timeout\n"
 	if stderr.String() != want {
-		t.Errorf("said %q; want %q", stderr, want)
+		t.Errorf("stderr %q; want %q", stderr, want)
 	}
 }
 
-// TestStopSaysWhatWaited: a watch that is stopped says for which changes its command has not run to the
-// end, and how to go on. A command that ends well after SIGTERM may have left out its work, too.
-func TestStopSaysWhatWaited(t *testing.T) {
+// TestStopReportsPendingChanges: a stopped watch reports the changes that its command has not processed, and how to
+// resume. A command that exits with code 0 on SIGTERM may also have skipped its work.
+func TestStopReportsPendingChanges(t *testing.T) {
 	t.Parallel()
 	for _, command := range []string{`echo; exec sleep 1000`, `exec 2>/dev/null; trap "exit 0" TERM; echo; while :; do sleep 0.1; done`} {
 		out, stdout := io.Pipe()
@@ -104,13 +104,13 @@ func TestStopSaysWhatWaited(t *testing.T) {
 		stop()
 		h.finish()
 		if want := "watch: stopped before sh was done with a, b, c and 2 more; --from 1 resumes there\n"; stderr.String() != want {
-			t.Errorf("%s: said %q; want %q", command, stderr, want)
+			t.Errorf("%s: stderr %q; want %q", command, stderr, want)
 		}
 	}
 }
 
-// TestCommandOfAnInnerWatch: a command has nothing of the change for which the watch itself was run.
-func TestCommandOfAnInnerWatch(t *testing.T) {
+// TestNestedWatchHidesOuterChange: a command does not inherit the change for which the watch itself was run.
+func TestNestedWatchHidesOuterChange(t *testing.T) {
 	t.Setenv("WATCHCAST_VALUE", "of the outer watch")
 	h := newHookQueue([]string{"env"}, 0, io.Discard, connect.NewReporter("watch", io.Discard))
 	for _, line := range h.commandFor(&fanout.Event{Key: "k", Value: []byte("a\x00b")}).Env {

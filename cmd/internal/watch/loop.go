@@ -22,13 +22,13 @@ type watchLoop struct {
 	raw      bool // do not repair losses
 	json     bool
 	stats    bool // print statistics instead of changes
-	count    int  // stop after this many changes; 0: never
+	count    int  // stop after this many changes; 0 for no limit
 	maxKeys  int
-	news     bool          // leave out the current values
-	from     uint64        // begin with the changes since this revision; 0: with the current values
+	onlyNew  bool          // skip the current values
+	from     uint64        // start with the changes since this revision; 0 for the current values
 	verbose  bool          // print the URL of the server
 	command  []string      // run for each change, instead of printing it
-	limit    time.Duration // time for one run of the command; 0: no limit
+	timeout  time.Duration // for one run of the command; 0 for none
 }
 
 func (w *watchLoop) check() error {
@@ -41,14 +41,14 @@ func (w *watchLoop) check() error {
 	if w.json && w.stats {
 		return errors.New("--json and --stats are mutually exclusive; pass only one")
 	}
-	if w.news && w.from != 0 {
+	if w.onlyNew && w.from != 0 {
 		return errors.New("--new and --from are mutually exclusive; pass only one")
 	}
 	if len(w.command) > 0 && (w.json || w.stats) {
 		return errors.New("a command after -- cannot be combined with --json or --stats; pass only one")
 	}
-	if w.limit < 0 {
-		return fmt.Errorf("--command-timeout is %v; pass a positive duration", w.limit)
+	if w.timeout < 0 {
+		return fmt.Errorf("--command-timeout is %v; pass a positive duration", w.timeout)
 	}
 	for _, pattern := range w.patterns {
 		if err := connect.CheckPattern(pattern); err != nil {
@@ -103,8 +103,9 @@ func (w *watchLoop) run(ctx context.Context, stdout, stderr io.Writer) error {
 		if err != nil {
 			return connect.PrintError(err)
 		}
-		if pattern := w.patterns[u.watch]; u.Kind == nats.Synced && !w.raw && connect.IsKey(pattern) && s.watches[u.watch].Stats().Keys == 0 {
-			// To watch a key before it is set is fine, but people also expect this to be a directory.
+		pattern := w.patterns[u.watch]
+		if u.Kind == nats.Synced && !w.raw && connect.IsKey(pattern) && s.watches[u.watch].Stats().Keys == 0 {
+			// Watching a key that does not exist yet is fine, but the user may have meant it as a directory.
 			if text := connect.DescribeChildren(ctx, client.Client, pattern, nil); text != "" {
 				reporter.Printf("there is no key %q%s", pattern, text)
 			}
@@ -113,13 +114,13 @@ func (w *watchLoop) run(ctx context.Context, stdout, stderr io.Writer) error {
 	return connect.PrintError(out.end())
 }
 
-// since returns the revision after which changes are wanted, or nil to begin with the current values.
+// since returns the revision to resume after, or nil to start with the current values.
 func (w *watchLoop) since(ctx context.Context, client *nats.Client) (*uint64, error) {
 	if w.from != 0 {
 		before := w.from - 1
 		return &before, nil
 	}
-	if !w.news {
+	if !w.onlyNew {
 		return nil, nil
 	}
 	at, err := client.Revision(ctx)
@@ -135,7 +136,7 @@ func (w *watchLoop) since(ctx context.Context, client *nats.Client) (*uint64, er
 	return new(list.Revision()), nil
 }
 
-// advise adds to an error which flag would help.
+// advise adds to an error the flag that would help.
 func (w *watchLoop) advise(err error) error {
 	gone, _ := errors.AsType[*protocol.GoneError](err)
 	switch {

@@ -11,8 +11,8 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-// meter prints rates and delays of the last second, and totals since the start. It prints one line each
-// time. On a terminal it redraws the same lines, unless a message was printed below them.
+// meter prints the rate and delays of the last second, and totals since the start, as one line each time. On a terminal
+// it redraws its rows in place instead, unless a message was printed below them.
 type meter struct {
 	w        io.Writer
 	reporter *connect.Reporter
@@ -29,14 +29,14 @@ type meter struct {
 }
 
 const (
-	longestLag = time.Hour // longer delays count as this
-	lagDigits  = 3
+	maxLag    = time.Hour // longer delays are clamped to this
+	lagDigits = 3
 )
 
 func newMeter(w io.Writer, reporter *connect.Reporter, from *watchSet, redraw bool) *meter {
 	return &meter{
 		w: w, reporter: reporter, from: from, redraw: redraw, now: time.Now, since: time.Now(),
-		lag: hdrhistogram.New(1, longestLag.Microseconds(), lagDigits),
+		lag: hdrhistogram.New(1, maxLag.Microseconds(), lagDigits),
 	}
 }
 
@@ -44,9 +44,9 @@ func (m *meter) change(u nats.Update) {
 	m.count++
 	m.total++
 	if u.Asked {
-		return // read and not published: the time since the change is not a delay
+		return // the value was read, not published, so its age is not a delivery delay
 	}
-	lag := min(max(m.now().Sub(u.Event.Time), time.Microsecond), longestLag)
+	lag := min(max(m.now().Sub(u.Event.Time), time.Microsecond), maxLag)
 	m.lag.RecordValue(lag.Microseconds()) // lag is within the histogram's bounds, so there is no error
 }
 
@@ -81,7 +81,7 @@ func (m *meter) print() error {
 			fmt.Sprintf("losses    %d found, %d changes recovered, %d catch-ups", s.Losses, s.Healed, s.CatchUps),
 			fmt.Sprintf("keys      %d, %d updates pending, %s", s.Keys, s.Pending, state),
 		}
-		err = m.reporter.Draw(func(spoke bool) error { return m.draw(rows, spoke) })
+		err = m.reporter.Draw(func(interleaved bool) error { return m.draw(rows, interleaved) })
 	} else {
 		_, err = fmt.Fprintf(m.w, "changes %d rate %.0f/s delay p50 %s p99 %s max %s losses %d healed %d catch-ups %d keys %d waiting %d %s\n",
 			m.total, rate, at(50), at(99), at(100), s.Losses, s.Healed, s.CatchUps, s.Keys, s.Pending, state)
@@ -91,8 +91,8 @@ func (m *meter) print() error {
 	return err
 }
 
-func (m *meter) draw(rows []string, below bool) (err error) {
-	if m.drawn > 0 && !below {
+func (m *meter) draw(rows []string, interleaved bool) (err error) {
+	if m.drawn > 0 && !interleaved {
 		fmt.Fprintf(m.w, "\x1b[%dA", m.drawn)
 	}
 	for _, row := range rows {

@@ -15,34 +15,34 @@ import (
 
 // output prints changes, prints statistics about them, or runs a command for each.
 type output struct {
-	print func(*fanout.Event) error
-	hook  *hookQueue // nil without a command
-	meter *meter     // nil without --stats
-	clock *time.Ticker
+	print  func(*fanout.Event) error
+	hook   *hookQueue // nil without a command
+	meter  *meter     // nil without --stats
+	ticker *time.Ticker
 }
 
 func newOutput(ctx context.Context, f *watchLoop, w io.Writer, reporter *connect.Reporter, s *watchSet) *output {
 	if f.stats {
 		file, ok := w.(*os.File)
-		return &output{meter: newMeter(w, reporter, s, ok && term.IsTerminal(int(file.Fd()))), clock: time.NewTicker(time.Second)}
+		return &output{meter: newMeter(w, reporter, s, ok && term.IsTerminal(int(file.Fd()))), ticker: time.NewTicker(time.Second)}
 	}
 	if len(f.command) > 0 {
-		h := newHookQueue(f.command, f.limit, w, reporter)
+		h := newHookQueue(f.command, f.timeout, w, reporter)
 		h.start(ctx)
 		return &output{print: h.add, hook: h}
 	}
 	if f.json {
-		return &output{print: objects(w)}
+		return &output{print: jsonPrinter(w)}
 	}
-	return &output{print: lines(w)}
+	return &output{print: linePrinter(w)}
 }
 
-// tick returns the channel that tells when to print statistics, or nil without --stats.
+// tick returns the channel that fires when statistics are due, or nil without --stats.
 func (o *output) tick() <-chan time.Time {
-	if o.clock == nil {
+	if o.ticker == nil {
 		return nil
 	}
-	return o.clock.C
+	return o.ticker.C
 }
 
 func (o *output) change(u nats.Update) error {
@@ -69,6 +69,6 @@ func (o *output) end() error {
 	if o.meter == nil {
 		return nil
 	}
-	o.clock.Stop()
+	o.ticker.Stop()
 	return o.meter.print()
 }

@@ -11,8 +11,8 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 )
 
-// lines returns a function that prints an event for people: time, operation, key, revision, value.
-func lines(w io.Writer) func(*fanout.Event) error {
+// linePrinter returns a function that prints an event in readable form: time, operation, key, revision and value.
+func linePrinter(w io.Writer) func(*fanout.Event) error {
 	return func(e *fanout.Event) error {
 		value := ""
 		if e.Op == fanout.Put {
@@ -44,8 +44,8 @@ type object struct {
 	Batch        string    `json:"batch,omitempty"` // i/n for change i of n in a batch
 }
 
-// objects returns a function that prints an event for programs, as one line of JSON.
-func objects(w io.Writer) func(*fanout.Event) error {
+// jsonPrinter returns a function that prints an event as one line of JSON.
+func jsonPrinter(w io.Writer) func(*fanout.Event) error {
 	encoder := json.NewEncoder(w)
 	encoder.SetEscapeHTML(false)
 	return func(e *fanout.Event) error {

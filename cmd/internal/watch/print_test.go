@@ -16,16 +16,16 @@ type fullDisk struct{}
 
 func (fullDisk) Write([]byte) (int, error) { return 0, errors.New("no space left on device") }
 
-// TestCannotPrint: if standard output fails, the command ends with one line that says so. That holds
-// for the final statistics, too.
-func TestCannotPrint(t *testing.T) {
+// TestOutputErrorExits: if writing to standard output fails, the command exits with a one-line error. That also applies
+// to the final statistics.
+func TestOutputErrorExits(t *testing.T) {
 	n := clitest.StartNode(t)
 	clitest.Put(t, n, "k", "v")
 	for _, form := range []string{"--stats", "--json", "--state"} {
 		stderr := &clitest.Buffer{}
 		code := Subscriber(t.Context(), []string{"-s", n.NATSURL(), "--state", form, "--count", "1", "k"}, fullDisk{}, stderr)
 		if want := "subscriber: cannot print: no space left on device\n"; code != cli.Failed || stderr.String() != want {
-			t.Errorf("%s: exit code %d, said %q; want %d and %q", form, code, stderr, cli.Failed, want)
+			t.Errorf("%s: exit code %d, stderr %q; want %d and %q", form, code, stderr, cli.Failed, want)
 		}
 	}
 }
@@ -57,9 +57,9 @@ func (s *screen) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// TestFiguresBesideWhatIsSaid: on a terminal, statistics overwrite the previous ones, but no message
-// that was printed since.
-func TestFiguresBesideWhatIsSaid(t *testing.T) {
+// TestStatsDoNotOverwriteMessages: on a terminal, statistics overwrite the previous ones, but not a message that was
+// printed since.
+func TestStatsDoNotOverwriteMessages(t *testing.T) {
 	terminal := &screen{}
 	reporter := connect.NewReporter("subscriber", terminal)
 	m := newMeter(terminal, reporter, &watchSet{}, true)

@@ -33,7 +33,7 @@ func TestState(t *testing.T) {
 			t.Errorf("printed %q, want %q", got, want)
 		}
 	}
-	s.saysEventually("subscriber: at revision ")
+	s.awaitStderr("subscriber: at revision ")
 	clitest.Put(t, n, "other", "y")
 	clitest.Put(t, n, "app.color", "red")
 	if got := s.line(); !strings.HasSuffix(got, "  red") {
@@ -48,8 +48,7 @@ func TestState(t *testing.T) {
 	}
 }
 
-// TestTooManyKeys: above --max-keys the command ends and says how to raise the limit. With a higher
-// limit it works.
+// TestTooManyKeys: above --max-keys, the command exits and explains how to raise the limit. A higher limit works.
 func TestTooManyKeys(t *testing.T) {
 	n := clitest.StartNode(t)
 	for _, key := range []string{"a", "b", "c"} {
@@ -59,23 +58,22 @@ func TestTooManyKeys(t *testing.T) {
 	if code := s.exit(); code != cli.Failed {
 		t.Errorf("exit code %d", code)
 	}
-	s.saysEventually("subscriber: more than 2 keys match a pattern; raise --max-keys (each key takes about 200 bytes of memory), or watch fewer keys\n")
+	s.awaitStderr("subscriber: more than 2 keys match a pattern; raise --max-keys (each key takes about 200 bytes of memory), or watch fewer keys\n")
 	s = startSubscriber(t, "-s", n.NATSURL(), "--state", "--max-keys", "3", ">")
-	s.saysEventually("subscriber: at revision ")
+	s.awaitStderr("subscriber: at revision ")
 	s.cancel()
 	if code := s.exit(); code != cli.OK {
 		t.Errorf("with room for all: exit code %d: %s", code, s.stderr)
 	}
 }
 
-// TestStats: --stats prints statistics instead of changes. Without a terminal that is one line a
-// second.
+// TestStats: --stats prints statistics instead of changes, as one line per second without a terminal.
 func TestStats(t *testing.T) {
 	t.Parallel()
 	n := clitest.StartNode(t)
 	clitest.Put(t, n, "a", "1")
 	s := startSubscriber(t, "-s", n.NATSURL(), "--state", "--stats", ">")
-	s.saysEventually("subscriber: at revision ")
+	s.awaitStderr("subscriber: at revision ")
 	clitest.Put(t, n, "a", "2")
 	want := regexp.MustCompile(`^changes 2 rate \d+/s delay p50 \S+ p99 \S+ max \S+ losses 0 healed 0 catch-ups \d+ keys 1 waiting 0 fresh$`)
 	wait.Eventually(t, "it prints "+want.String(), func() bool { return want.MatchString(s.line()) })
@@ -85,19 +83,20 @@ func TestStats(t *testing.T) {
 	}
 }
 
-// TestMeter: the values in the statistics, and that a terminal shows them in one place.
+// TestMeter checks the values in the statistics, and that a terminal redraws them in place.
 func TestMeter(t *testing.T) {
 	now := at
 	var out bytes.Buffer
 	m := &meter{
-		w: &out, reporter: connect.NewReporter("subscriber", io.Discard), from: &watchSet{}, redraw: true, now: func() time.Time { return now }, since: at,
-		lag: hdrhistogram.New(1, longestLag.Microseconds(), lagDigits),
+		w: &out, reporter: connect.NewReporter("subscriber", io.Discard), from: &watchSet{}, redraw: true,
+		now: func() time.Time { return now }, since: at,
+		lag: hdrhistogram.New(1, maxLag.Microseconds(), lagDigits),
 	}
 	for i := range 100 {
 		now = at.Add(time.Duration(i+1) * time.Millisecond)
 		m.change(nats.Update{Event: &fanout.Event{Time: at}})
 	}
-	m.change(nats.Update{Event: &fanout.Event{}, Asked: true}) // was read: its age does not count as a delay
+	m.change(nats.Update{Event: &fanout.Event{}, Asked: true}) // read, not published, so its age is not a delay
 	m.note(nats.Update{Kind: nats.Stale})
 	now = at.Add(2 * time.Second)
 	if err := m.print(); err != nil {
@@ -130,7 +129,7 @@ func TestCredentials(t *testing.T) {
 
 	var stderr bytes.Buffer
 	code := Subscriber(t.Context(), []string{"-s", url, "k"}, io.Discard, &stderr)
-	if said := stderr.String(); code != cli.Failed || strings.Count(said, "\n") != 1 || !strings.Contains(said, "Authorization Violation; pass --user") {
-		t.Errorf("exit code %d, said %q", code, said)
+	if output := stderr.String(); code != cli.Failed || strings.Count(output, "\n") != 1 || !strings.Contains(output, "Authorization Violation; pass --user") {
+		t.Errorf("exit code %d, stderr %q", code, output)
 	}
 }

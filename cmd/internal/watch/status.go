@@ -13,20 +13,19 @@ func newStatus(watches int) *status {
 	return &status{watches: watches, synced: make(map[int]bool), stale: make(map[int]bool)}
 }
 
-// record records the state that a watch reports. It returns whether this changes the combined state. All
-// watches are synced when the last one is; they are stale when the first one is; they are fresh again
-// when the last one is.
-func (c *status) record(u update) (news bool) {
+// record records a watch's state, and reports whether that changes the combined state. The set is synced once all watches
+// are, and stale for as long as any of them is.
+func (s *status) record(u update) (changed bool) {
 	switch u.Kind {
 	case nats.Synced:
-		c.synced[u.watch] = true
-		return len(c.synced) == c.watches
+		s.synced[u.watch] = true
+		return len(s.synced) == s.watches
 	case nats.Stale:
-		c.stale[u.watch] = true
-		return len(c.stale) == 1
+		s.stale[u.watch] = true
+		return len(s.stale) == 1
 	case nats.Fresh:
-		delete(c.stale, u.watch)
-		return len(c.stale) == 0
+		delete(s.stale, u.watch)
+		return len(s.stale) == 0
 	}
 	return true
 }

@@ -25,8 +25,8 @@ func (w *stuckWriter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// startStopped starts a subscriber. stop ends it and returns its exit code.
-func startStopped(t *testing.T, stdout io.Writer, stderr *clitest.Buffer, args ...string) (stop func() int) {
+// startStoppable starts a subscriber. stop cancels it and returns its exit code.
+func startStoppable(t *testing.T, stdout io.Writer, stderr *clitest.Buffer, args ...string) (stop func() int) {
 	ctx, cancel := context.WithCancel(t.Context())
 	s := &subscriber{t: t, stderr: stderr, code: make(chan int, 1)}
 	go func() { s.code <- Subscriber(ctx, args, stdout, stderr) }()
@@ -36,15 +36,14 @@ func startStopped(t *testing.T, stdout io.Writer, stderr *clitest.Buffer, args .
 	}
 }
 
-// TestStopWhileNobodyReads: a signal ends the command while its output is blocked, for example by a
-// pager.
-func TestStopWhileNobodyReads(t *testing.T) {
+// TestStopWhileOutputIsBlocked: a signal stops the command even if its output is blocked, for example by a pager.
+func TestStopWhileOutputIsBlocked(t *testing.T) {
 	t.Parallel()
 	conn := startBroker(t)
 	w := &stuckWriter{entered: make(chan struct{}), released: make(chan struct{})}
 	t.Cleanup(func() { close(w.released) })
 	stderr := &clitest.Buffer{}
-	stop := startStopped(t, w, stderr, "-s", conn.ConnectedUrl(), "k")
+	stop := startStoppable(t, w, stderr, "-s", conn.ConnectedUrl(), "k")
 	e := &fanout.Event{Op: fanout.Put, Key: "k", Value: []byte("v"), Revision: 5, Time: at}
 	for deadline, printing := time.After(clitest.Timeout), false; !printing; e.Revision++ {
 		publish(t, conn, e)
@@ -61,8 +60,7 @@ func TestStopWhileNobodyReads(t *testing.T) {
 	}
 }
 
-// TestStopWhileConnecting: a signal ends the command while a server does not answer. That is not an
-// error.
+// TestStopWhileConnecting: a signal stops the command without an error while the server is unresponsive.
 func TestStopWhileConnecting(t *testing.T) {
 	t.Parallel()
 	mute, err := net.Listen("tcp", "127.0.0.1:0") // accepts connections, but never sends anything
@@ -71,13 +69,13 @@ func TestStopWhileConnecting(t *testing.T) {
 	}
 	t.Cleanup(func() { mute.Close() })
 	stderr := &clitest.Buffer{}
-	stop := startStopped(t, io.Discard, stderr, "-s", "nats://"+mute.Addr().String(), "k")
+	stop := startStoppable(t, io.Discard, stderr, "-s", "nats://"+mute.Addr().String(), "k")
 	conn, err := mute.Accept()
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { conn.Close() })
 	if code := stop(); code != cli.OK || stderr.String() != "" {
-		t.Errorf("exit code %d, said %q; want %d and nothing", code, stderr, cli.OK)
+		t.Errorf("exit code %d, stderr %q; want %d and nothing", code, stderr, cli.OK)
 	}
 }

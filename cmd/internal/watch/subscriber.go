@@ -37,7 +37,7 @@ type subscriberFlags struct {
 	connect.ServerFlags
 }
 
-// Subscriber is the command subscriber. It prints changes until ctx ends, and returns the exit code.
+// Subscriber implements the subscriber binary. It prints changes until ctx ends, and returns the exit code.
 func Subscriber(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	const name = "subscriber"
 	stderr = connect.WithoutSIGPIPE(stderr)
@@ -54,7 +54,8 @@ func Subscriber(ctx context.Context, args []string, stdout, stderr io.Writer) in
 
 func parseSubscriber(args []string, stdout, stderr io.Writer) (f *subscriberFlags, code int, done bool) {
 	f = &subscriberFlags{}
-	parser, code, done := cli.Parse(f, "subscriber", subscriberText, args, stdout, stderr, kong.Vars{"keys": strconv.Itoa(nats.DefaultMaxKeys), "server": connect.DefaultServer, "servers": connect.DefaultServer})
+	vars := kong.Vars{"keys": strconv.Itoa(nats.DefaultMaxKeys), "server": connect.DefaultServer, "servers": connect.DefaultServer}
+	parser, code, done := cli.Parse(f, "subscriber", subscriberText, args, stdout, stderr, vars)
 	if !done {
 		connect.WarnMisspelled("subscriber", parser, stderr)
 	}

@@ -29,8 +29,7 @@ func startBroker(t *testing.T) *natsgo.Conn {
 	return natstest.Connect(t, startBrokerWithUser(t, "", ""))
 }
 
-// startBrokerWithUser returns the URL of a broker that requires these credentials, or none if user is
-// empty.
+// startBrokerWithUser returns the URL of a NATS server that requires these credentials, or none if user is empty.
 func startBrokerWithUser(t *testing.T, user, password string) (url string) {
 	t.Helper()
 	s, _ := natstest.Serve(t, &server.Options{Username: user, Password: password})
@@ -90,8 +89,8 @@ func (s *subscriber) exit() int {
 	}
 }
 
-// publishUntilPrinted publishes an event as a node would, until the subscriber prints it. It repeats
-// this because the subscriber may not have subscribed yet. It returns the line of the last one.
+// publishUntilPrinted publishes an event as a node would, and retries until it is printed, because the subscriber may not
+// have subscribed yet. It returns the line for the last event.
 func (s *subscriber) publishUntilPrinted(conn *natsgo.Conn, e *fanout.Event) string {
 	s.t.Helper()
 	deadline := time.After(clitest.Timeout)
@@ -127,7 +126,7 @@ func publish(t *testing.T, conn *natsgo.Conn, e *fanout.Event) {
 
 var at = time.Date(2026, 11, 23, 12, 0, 0, 5e8, time.UTC)
 
-func TestLines(t *testing.T) {
+func TestLineOutput(t *testing.T) {
 	conn := startBroker(t)
 	s := startSubscriber(t, "-s", conn.ConnectedUrl(), "app.*", "app.>", "other")
 	first := s.publishUntilPrinted(conn, &fanout.Event{Op: fanout.Put, Key: "app.color", Value: []byte("blue"), Revision: 5, Time: at})
@@ -158,7 +157,7 @@ func TestLines(t *testing.T) {
 	}
 }
 
-func TestObjects(t *testing.T) {
+func TestJSONOutput(t *testing.T) {
 	conn := startBroker(t)
 	s := startSubscriber(t, "-s", conn.ConnectedUrl(), "--json", ">")
 	s.publishUntilPrinted(conn, &fanout.Event{Op: fanout.Put, Key: "k", Revision: 5, Time: at})
@@ -197,9 +196,9 @@ func TestCount(t *testing.T) {
 	}
 }
 
-// TestLossIsSaid: losses that the leader announces, and messages that are no events, are reported on
-// standard error. The subscriber continues.
-func TestLossIsSaid(t *testing.T) {
+// TestLossIsReported: announced losses and malformed events are reported on standard error, and the subscriber keeps
+// running.
+func TestLossIsReported(t *testing.T) {
 	conn := startBroker(t)
 	s := startSubscriber(t, "-s", conn.ConnectedUrl(), ">")
 	first := &fanout.Event{Op: fanout.Put, Key: "k", Revision: 5, Time: at}
@@ -224,12 +223,12 @@ func TestLossIsSaid(t *testing.T) {
 		fmt.Sprintf("changes to k were missed from revision %d to 900: ", first.Revision+1),
 		`message on "watch.k" is not an event: header Watch-Op`,
 	} {
-		s.saysEventually(want)
+		s.awaitStderr(want)
 	}
 }
 
-// saysEventually waits until standard error contains want.
-func (s *subscriber) saysEventually(want string) {
+// awaitStderr waits until standard error contains want.
+func (s *subscriber) awaitStderr(want string) {
 	s.t.Helper()
 	wait.Eventually(s.t, "standard error has "+want, func() bool { return strings.Contains(s.stderr.String(), want) })
 }
@@ -287,9 +286,9 @@ func TestBadInput(t *testing.T) {
 			if code := Subscriber(ctx, args, io.Discard, &stderr); code != c.code {
 				t.Errorf("exit code %d, want %d", code, c.code)
 			}
-			said := stderr.String()
-			if strings.Count(said, "\n") != 1 || !strings.HasPrefix(said, "subscriber: ") || !regexp.MustCompile(c.want).MatchString(said) {
-				t.Errorf("said %q; want one line with %q", said, c.want)
+			output := stderr.String()
+			if strings.Count(output, "\n") != 1 || !strings.HasPrefix(output, "subscriber: ") || !regexp.MustCompile(c.want).MatchString(output) {
+				t.Errorf("stderr %q; want one line with %q", output, c.want)
 			}
 		})
 	}

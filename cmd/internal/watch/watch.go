@@ -39,7 +39,7 @@ type watchFlags struct {
 	connect.ContextFlags
 }
 
-// Watch is the command watchcast watch. It runs until ctx ends.
+// Watch implements watchcast watch. It runs until ctx ends.
 func Watch(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	const name = "watchcast watch"
 	stderr = connect.WithoutSIGPIPE(stderr)
@@ -60,7 +60,7 @@ func Watch(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 			return code
 		}
 		if len(command) == 0 {
-			if err := f.missedCommand(name, stderr); err != nil {
+			if err := f.checkMissingDashes(name, stderr); err != nil {
 				return connect.ExitCode(name, err, stderr)
 			}
 		}
@@ -70,15 +70,15 @@ func Watch(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		w := &watchLoop{
 			name: name, ServerFlags: f.ServerFlags, SubjectFlags: f.SubjectFlags, patterns: f.Patterns, verbose: f.Verbose,
 			json: f.JSON, stats: f.Stats, count: f.Count, maxKeys: f.MaxKeys,
-			news: f.New, from: f.From, command: command, limit: f.CommandTimeout,
+			onlyNew: f.New, from: f.From, command: command, timeout: f.CommandTimeout,
 		}
 		return connect.ExitCode(name, w.run(ctx, stdout, stderr), stderr)
 	})
 }
 
-// missedCommand looks for a command without -- before it, which would be watched as keys. It refuses a
-// path that is no key, and warns about a key that is also the name of a program.
-func (f *watchFlags) missedCommand(name string, stderr io.Writer) error {
+// checkMissingDashes looks for a command without a preceding --, whose words would be watched as keys. It rejects a
+// relative path, which cannot be a key, and warns about a key that is also the name of a program.
+func (f *watchFlags) checkMissingDashes(name string, stderr io.Writer) error {
 	for i, pattern := range f.Patterns {
 		if strings.HasPrefix(pattern, "./") || strings.HasPrefix(pattern, "../") {
 			return connect.UsageErrorf("%q is not a key; put -- before a command, as in: %s mykey -- %s", pattern, name, pattern)

@@ -9,8 +9,8 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-// watchSet runs a watch for each pattern, and sends the updates of all to one channel. Each watch has a
-// goroutine; stop waits for them.
+// watchSet runs a watch for each pattern, and merges their updates into one channel. Each watch has a goroutine, which
+// stop waits for.
 type watchSet struct {
 	watches []*nats.Watch
 	updates chan update
@@ -19,15 +19,17 @@ type watchSet struct {
 	wg      sync.WaitGroup
 }
 
-// update is an update with the number of its watch.
+// update is an update and the index of its watch.
 type update struct {
 	nats.Update
 	watch int
 }
 
-// startWatches watches patterns. If since is nil, it begins with the current values. Otherwise it begins with
-// the changes after revision *since.
-func startWatches(ctx context.Context, client *nats.Client, patterns []string, since *uint64, o nats.WatchOptions) (_ *watchSet, err error) {
+// startWatches starts a watch for each pattern, with the changes after revision *since, or with the current values if
+// since is nil.
+func startWatches(
+	ctx context.Context, client *nats.Client, patterns []string, since *uint64, o nats.WatchOptions,
+) (_ *watchSet, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	f := &watchSet{updates: make(chan update), failed: make(chan error, len(patterns)), cancel: cancel}
 	defer func() {
@@ -35,14 +37,14 @@ func startWatches(ctx context.Context, client *nats.Client, patterns []string, s
 			f.stop()
 		}
 	}()
-	var before []fanout.Filter
+	var earlier []fanout.Filter
 	for i, pattern := range patterns {
 		w, err := client.Watch(ctx, pattern, o)
 		if err != nil {
 			return nil, err
 		}
 		f.watches = append(f.watches, w)
-		p := &forwarder{watchSet: f, watch: w, number: i, before: before[:i:i]}
+		p := &forwarder{watchSet: f, watch: w, index: i, earlier: earlier[:i:i]}
 		if since != nil {
 			p.changes = func() (*nats.Changes, error) { return client.Since(ctx, pattern, *since) }
 		}
@@ -51,20 +53,20 @@ func startWatches(ctx context.Context, client *nats.Client, patterns []string, s
 		if err != nil {
 			return nil, err
 		}
-		before = append(before, filter)
+		earlier = append(earlier, filter)
 	}
 	return f, nil
 }
 
-// forwarder forwards the updates of one watch. It leaves out keys that an earlier pattern also matches,
-// so that each change is printed once.
+// forwarder forwards the updates of one watch. It omits keys that an earlier pattern also matches, so that each change
+// is printed once.
 type forwarder struct {
 	*watchSet
-	watch  *nats.Watch
-	number int
-	before []fanout.Filter
+	watch   *nats.Watch
+	index   int
+	earlier []fanout.Filter
 
-	changes   func() (*nats.Changes, error) // changes to begin with; nil to begin with the current values
+	changes   func() (*nats.Changes, error) // the changes to start with; nil to start with the current values
 	forwarded uint64                        // revision up to which changes were forwarded
 }
 
@@ -76,7 +78,7 @@ func (p *forwarder) run(ctx context.Context) error {
 		}
 		switch {
 		case u.Kind == nats.Synced && p.changes != nil:
-			err = p.begin(ctx)
+			err = p.replay(ctx)
 			u.Revision = p.forwarded
 		case u.Kind == nats.Stale:
 			p.forwarded = 0 // the nodes may come back with lower revisions
@@ -92,9 +94,9 @@ func (p *forwarder) run(ctx context.Context) error {
 	}
 }
 
-// begin forwards the changes since the revision that was asked for. They include everything that the
-// watch has reported so far. Afterwards run skips updates up to that revision.
-func (p *forwarder) begin(ctx context.Context) error {
+// replay forwards the changes since the requested revision. They include everything that the watch has reported so
+// far, so run then skips updates up to their revision.
+func (p *forwarder) replay(ctx context.Context) error {
 	changes, err := p.changes()
 	if err != nil {
 		return err
@@ -114,11 +116,11 @@ func (p *forwarder) begin(ctx context.Context) error {
 }
 
 func (p *forwarder) forward(ctx context.Context, u nats.Update) error {
-	if u.Kind == nats.Changed && matches(p.before, u.Event.Key) || u.Kind == nats.Lost && u.Key != "" && matches(p.before, u.Key) {
+	if u.Kind == nats.Changed && matches(p.earlier, u.Event.Key) || u.Kind == nats.Lost && u.Key != "" && matches(p.earlier, u.Key) {
 		return nil
 	}
 	select {
-	case p.updates <- update{u, p.number}:
+	case p.updates <- update{u, p.index}:
 		return nil
 	case <-ctx.Done():
 		return context.Cause(ctx)
