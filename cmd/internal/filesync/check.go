@@ -128,7 +128,7 @@ func (c *checker) nextDelay(digest []byte) time.Duration {
 	} else {
 		c.rejected, c.delay = digest, minRecheckDelay
 	}
-	return c.delay/2 + rand.N(c.delay)
+	return min(c.delay/2+rand.N(c.delay), maxRecheckDelay)
 }
 
 // digest identifies an update and the command that checks it.
