@@ -5,6 +5,7 @@ import (
 	"net/url"
 	"os"
 	"os/user"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -14,25 +15,36 @@ import (
 	"github.com/watchcast/watchcast/internal/authorname"
 )
 
-// defaultAuthor returns the connection's user, or else login@host.
+// defaultAuthor returns the user that the connection logs in as, or else login@host. It also returns login@host
+// if the user depends on the server, because the connection can move between two writes.
 func defaultAuthor(o *nats.Options) string {
-	return authorname.Clean(cmp.Or(o.User, userInURLs(o), localAuthor()))
+	servers := o.Servers
+	if o.Url != "" || len(servers) == 0 {
+		servers = append([]string{o.Url}, servers...)
+	}
+	user := userAt(servers[0], o)
+	if slices.ContainsFunc(servers, func(server string) bool { return userAt(server, o) != user }) {
+		user = ""
+	}
+	return authorname.Clean(cmp.Or(user, localAuthor()))
 }
 
-// userInURLs returns the first user named in the server URLs. A name without a password is a token, which must
-// stay secret.
-func userInURLs(o *nats.Options) string {
-	for _, server := range append([]string{o.Url}, o.Servers...) {
-		if !strings.Contains(server, "://") {
-			server = "nats://" + server
-		}
-		if u, err := url.Parse(server); err == nil {
-			if password, _ := u.User.Password(); password != "" {
-				return u.User.Username()
-			}
-		}
+// userAt returns the name with which a connection logs in at a server, or "". As in nats.go, a login in the URL
+// takes precedence over the options.
+func userAt(server string, o *nats.Options) string {
+	if !strings.Contains(server, "://") {
+		server = "nats://" + server
 	}
-	return ""
+	if u, err := url.Parse(server); err == nil && u.User != nil {
+		if password, _ := u.User.Password(); password == "" {
+			return "" // a token, which must stay secret
+		}
+		return u.User.Username()
+	}
+	if o.Nkey != "" || o.UserJWT != nil { // the server goes by these, and ignores the name
+		return ""
+	}
+	return o.User
 }
 
 var localAuthor = sync.OnceValue(func() string {
