@@ -59,8 +59,8 @@ data: /var/lib/watchcast
 #nats-config: FILE
 
 # Maximum message size of the embedded NATS server. A new cluster limits values to 4 KiB less
-# (default: 1048576).
-#max-payload: 1048576
+# (default: 1MiB).
+#max-payload: 1MiB
 
 # Maximum number of clients of the embedded NATS server. A low open-file limit reduces the default
 # (default: 65536).
@@ -176,16 +176,17 @@ data: /var/lib/watchcast
 # --nats-config and --http-token-file.
 #insecure: false
 
-# Storage quota for keys and values, plus 200 bytes per key. Writes that would exceed it are
-# rejected. Use the same value on every node (default: about a quarter of available memory).
-#max-data-bytes: BYTES
+# Storage quota for keys and values, plus 200 bytes per key and the history's budget. Writes that
+# would exceed it are rejected. Use the same value on every node (default: about a quarter of
+# available memory).
+#max-data-bytes: SIZE
 
 # Raft log size that triggers a snapshot. Twice the size of the last snapshot applies if that is
-# larger. The default is lower on hosts with less than 512 MiB of memory (default: 134217728).
-#max-log-bytes: 134217728
+# larger. The default is lower on hosts with less than 512 MiB of memory (default: 128MiB).
+#max-log-bytes: 128MiB
 
-# Maximum size of a backup that can be restored (default: 8589934592).
-#max-restore-bytes: 8589934592
+# Maximum size of a backup that can be restored (default: 8GiB).
+#max-restore-bytes: 8GiB
 
 
 ### Backups
@@ -210,8 +211,8 @@ data: /var/lib/watchcast
 #ring-events: 65536
 
 # Maximum bytes of keys and values in those recent changes. The default is lower on hosts with less
-# than 512 MiB of memory (default: 67108864).
-#ring-bytes: 67108864
+# than 512 MiB of memory (default: 64MiB).
+#ring-bytes: 64MiB
 
 # Maximum number of in-process watchers (default: 1048576).
 #max-watchers: 1048576
@@ -219,7 +220,7 @@ data: /var/lib/watchcast
 # Number of changes buffered per in-process watcher, unless it sets its own size (default: 4096).
 #watch-buffer: 4096
 
-# Interval between progress events for in-process watchers that use WithProgress (default: 1s).
+# Interval between progress events for in-process watchers that request them (default: 1s).
 #progress-interval: 1s
 
 # Add histograms of in-process delivery to /metrics.

@@ -56,6 +56,7 @@ func Read(flags any, name, description string, args []string, stdout, stderr io.
 		kong.Writers(stdout, stderr),
 		VerbatimStrings(),
 		DecimalIntegers(),
+		Sizes(),
 		kong.Exit(func(c int) { code, done = c, true }),
 		kong.ConfigureHelp(kong.HelpOptions{Compact: true, WrapUpperBound: 100}),
 		kong.ValueFormatter(func(v *kong.Value) string { return v.Help }),

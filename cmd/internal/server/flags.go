@@ -50,7 +50,7 @@ Without flags, it starts a single node with data in ./watchcast-data, NATS on 12
 ` + settingsText
 
 // settingsText is the part of the help that both names of the command share.
-const settingsText = `Every flag can also be set in the environment (--nats-url as WATCHCAST_NATS_URL), or by name in the --config file. Flags override variables, and variables override the file. An empty variable counts as unset.
+const settingsText = `Every flag can also be set in the environment (--nats-url as WATCHCAST_NATS_URL), or by name in the --config file. Flags override variables, and variables override the file. An empty variable counts as unset. A SIZE is a number of bytes, or has a unit, as in 32MiB or 2GB.
 
 Exit codes: 0 stopped by a signal; 1 could not start or stop; 2 usage error; 3 shut down after a fatal error, such as a disk failure or another process with the same ID.`
 
@@ -75,7 +75,7 @@ type flags struct {
 
 	NATS       string `name:"nats" placeholder:"HOST:PORT" group:"Embedded NATS server" help:"Listen address for NATS clients. A bare port means 127.0.0.1 (default: 127.0.0.1:4222)."`
 	NATSConfig string `name:"nats-config" placeholder:"FILE" group:"Embedded NATS server" help:"Users and certificates for the embedded NATS server. The file holds the authorization, tls and websocket sections of a nats-server config. If it defines users, clients must authenticate; users can also log in over HTTP. Changes apply within a second. Use the same file on every node."`
-	MaxPayload int    `placeholder:"BYTES" default:"1048576" group:"Embedded NATS server" help:"Maximum message size of the embedded NATS server. A new cluster limits values to 4 KiB less (default: ${default})."`
+	MaxPayload int    `type:"size" placeholder:"SIZE" default:"1MiB" group:"Embedded NATS server" help:"Maximum message size of the embedded NATS server. A new cluster limits values to 4 KiB less (default: ${default})."`
 	MaxClients int    `placeholder:"N" group:"Embedded NATS server" help:"Maximum number of clients of the embedded NATS server. A low open-file limit reduces the default (default: 65536)."`
 
 	NATSURL            string `name:"nats-url" placeholder:"URL,..." group:"External NATS" help:"Use these external NATS servers instead of the embedded one. The URLs may include a user and password."`
@@ -109,9 +109,9 @@ type flags struct {
 	ElectionTimeout time.Duration `placeholder:"TIME" default:"250ms" group:"Cluster" help:"How long to go without a leader before starting an election. Raise it if the network or the hosts pause for longer (default: ${default})."`
 	Insecure        bool          `group:"Cluster" help:"Allow unauthenticated clients and unencrypted Raft and routes on non-loopback addresses. See --nats-config and --http-token-file."`
 
-	MaxDataBytes    int64 `placeholder:"BYTES" group:"Cluster" help:"Storage quota for keys and values, plus 200 bytes per key. Writes that would exceed it are rejected. Use the same value on every node (default: about a quarter of available memory)."`
-	MaxLogBytes     int64 `placeholder:"BYTES" group:"Cluster" help:"Raft log size that triggers a snapshot. Twice the size of the last snapshot applies if that is larger. The default is lower on hosts with less than 512 MiB of memory (default: 134217728)."`
-	MaxRestoreBytes int64 `placeholder:"BYTES" default:"8589934592" group:"Cluster" help:"Maximum size of a backup that can be restored (default: ${default})."`
+	MaxDataBytes    int64 `type:"size" placeholder:"SIZE" group:"Cluster" help:"Storage quota for keys and values, plus 200 bytes per key and the history's budget. Writes that would exceed it are rejected. Use the same value on every node (default: about a quarter of available memory)."`
+	MaxLogBytes     int64 `type:"size" placeholder:"SIZE" group:"Cluster" help:"Raft log size that triggers a snapshot. Twice the size of the last snapshot applies if that is larger. The default is lower on hosts with less than 512 MiB of memory (default: 128MiB)."`
+	MaxRestoreBytes int64 `type:"size" placeholder:"SIZE" default:"8GiB" group:"Cluster" help:"Maximum size of a backup that can be restored (default: ${default})."`
 
 	FromBackup  string        `placeholder:"FILE" group:"Backups" help:"Bootstrap a new cluster from this backup. Other nodes then join it. Ignored if the node already belongs to a cluster."`
 	BackupDir   string        `placeholder:"DIR" group:"Backups" help:"Write scheduled backups to this existing directory. Nodes that share a directory take turns."`
@@ -119,10 +119,10 @@ type flags struct {
 	BackupKeep  int           `placeholder:"N" default:"72" group:"Backups" help:"Number of backups to keep; the oldest are deleted (default: ${default})."`
 
 	RingEvents       int           `placeholder:"N" default:"65536" group:"Watch" help:"Number of recent changes kept for watchers that lag or resume (default: ${default})."`
-	RingBytes        int64         `placeholder:"BYTES" group:"Watch" help:"Maximum bytes of keys and values in those recent changes. The default is lower on hosts with less than 512 MiB of memory (default: 67108864)."`
+	RingBytes        int64         `type:"size" placeholder:"SIZE" group:"Watch" help:"Maximum bytes of keys and values in those recent changes. The default is lower on hosts with less than 512 MiB of memory (default: 64MiB)."`
 	MaxWatchers      int           `placeholder:"N" default:"1048576" group:"Watch" help:"Maximum number of in-process watchers (default: ${default})."`
 	WatchBuffer      int           `placeholder:"N" default:"4096" group:"Watch" help:"Number of changes buffered per in-process watcher, unless it sets its own size (default: ${default})."`
-	ProgressInterval time.Duration `placeholder:"TIME" default:"1s" group:"Watch" help:"Interval between progress events for in-process watchers that use WithProgress (default: ${default})."`
+	ProgressInterval time.Duration `placeholder:"TIME" default:"1s" group:"Watch" help:"Interval between progress events for in-process watchers that request them (default: ${default})."`
 	DetailedMetrics  bool          `group:"Watch" help:"Add histograms of in-process delivery to /metrics."`
 
 	LogLevel logLevel `enum:"debug,info,warn,error" default:"info" placeholder:"LEVEL" help:"Minimum level to log to standard error: ${enum} (default: ${default})."`
