@@ -68,7 +68,7 @@ test: ## the README's test command, with its long tests at full length
 # - long tests that use one goroutine, so there is no race to find.
 ALONE    := watchcast$$|/cmd/(test$$|internal/)|/internal/(archive|jsonerr|keytree|textfile)$$
 TOO_LONG := TestLongestEntries|TestEntryBeyondTheLimit|TestNewUsersBesideHashes|TestNoNextSegment
-NO_RACE  := TestTreeOfAMillionKeys|TestTreeModel|TestTickScansNothing|TestFoundingProtocol|TestKeyIndexModel|TestKeyIndexOracle|TestGroupingModel|TestLogCacheModel|TestATombstoneOutlivesExactlyItsDeletes|TestOutlineOfManyKeys
+NO_RACE  := TestTreeOfAMillionKeys|TestTreeModel|TestExpireDoesNotScanKeys|TestFoundingProtocol|TestKeyIndexModel|TestKeyIndexOracle|TestGroupingModel|TestLogCacheModel|TestTombstoneRetention|TestOutlineOfManyKeys
 TESTED   := go list -f '{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}}{{end}}' ./...
 race: export CGO_ENABLED := 1
 # A program with the race detector sleeps before it ends, by default for a second.
@@ -121,7 +121,8 @@ MODULE   := github.com/watchcast/watchcast
 # Differences that apidiff reports by mistake: it regards an alias to a type of another package as a change.
 # Package nats has many such aliases. nats/released_names_test.go checks its names instead.
 # node/linear, now node/test/linear, contained only tests and exported nothing.
-MOVED    := ^- \./nats\..*: changed from |^- \./node\.Config\.Subjects: changed from .*/nats\.Subjects to .*/nats/protocol\.Subjects$$|^- package $(MODULE)/node/linear: removed$$
+# fsm.LatestFormat is documented to increase.
+MOVED    := ^- \./nats\..*: changed from |^- \./node\.Config\.Subjects: changed from .*/nats\.Subjects to .*/nats/protocol\.Subjects$$|^- package $(MODULE)/node/linear: removed$$|^- \./fsm\.LatestFormat: value changed 
 
 $(BIN)/apidiff:
 	go build -modfile=tools/go.mod -o $@ golang.org/x/exp/cmd/apidiff

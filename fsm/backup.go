@@ -3,6 +3,7 @@ package fsm
 import (
 	"fmt"
 	"io"
+	"slices"
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
@@ -104,7 +105,8 @@ func (b *Backup) WriteTo(out io.Writer) (int64, error) {
 
 // MoveTo changes the cluster and the revision of the backup, so that it can be restored into another cluster,
 // or later into the same one. revision must not be below its current one. Keys keep the revisions of their
-// last changes. After the restore, [FSM.Since] rejects revisions below this one. The error wraps
+// last changes. After the restore, [FSM.Since] rejects revisions below this one, and from
+// [PrefixHistoryFormat] on, [FSM.GetAt] rejects those between the old revision and the new one. The error wraps
 // [ErrValueTooLarge] if a value exceeds the limit of that cluster; then the backup is unchanged.
 func (b *Backup) MoveTo(cluster Cluster, revision uint64) error {
 	if own := b.state.revision; revision < own {
@@ -116,10 +118,23 @@ func (b *Backup) MoveTo(cluster Cluster, revision uint64) error {
 		}
 	}
 	moved := *b.state
+	if revision > moved.revision {
+		moved.gaps = moved.gaps.add(gap{backup: moved.revision, restored: revision})
+	}
 	moved.cluster, moved.revision = cluster, revision
 	moved.floor = revision // changes below it are unknown: the restore undoes some of them
 	b.state = &moved
 	return nil
+}
+
+// SetRestoreTime records the wall-clock time of the restore that [Backup.MoveTo] has prepared.
+func (b *Backup) SetRestoreTime(t time.Time) {
+	stamped := *b.state
+	if n := len(stamped.gaps); n > 0 && stamped.gaps[n-1].restored == stamped.revision {
+		stamped.gaps = slices.Clone(stamped.gaps)
+		stamped.gaps[n-1].time = normalizeTime(t)
+	}
+	b.state = &stamped
 }
 
 // Upgrade moves the backup to the later format of the cluster that restores it.
@@ -139,7 +154,7 @@ func (b *Backup) SetHistoryLimits(limits HistoryLimits) error {
 		return err
 	}
 	limited := *b.state
-	h := limited.history.rebuild()
+	h := limited.history.rebuild(limited.format)
 	h.setLimits(limits, limited.revision, &limited.entries.tree)
 	limited.history, limited.format = h.copy(), max(limited.format, HistoryFormat)
 	b.state = &limited

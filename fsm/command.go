@@ -59,7 +59,8 @@ type Command struct {
 	RequestID string
 	// Cluster is the content of an init.
 	Cluster Cluster
-	// Format is the target of an upgrade, from 2 to [LatestFormat].
+	// Format is the target of an upgrade, from 2 to [LatestFormat]. An init may also set it, to start the
+	// cluster in [PrefixHistoryFormat] or later.
 	Format int
 	// Batch holds the operations of a batch, 1 to MaxBatch, with different keys. Their
 	// conditions apply to the state before the batch.
@@ -148,8 +149,10 @@ const (
 	fieldPurge      protowire.Number = 15 // varint, 1
 	fieldVersions   protowire.Number = 16 // varint, not 0: History.Versions
 	fieldMaxBytes   protowire.Number = 17 // varint, not 0: History.MaxBytes, with field 16
+	// An init does not reuse field 12, because release 0.4 would treat that as corrupt instead of newer.
+	fieldInitFormat protowire.Number = 18 // varint, not 0
 
-	lastField = fieldMaxBytes
+	lastField = fieldInitFormat
 )
 
 // stamped holds the fields of a command that may have a stamp and a request ID.
@@ -166,7 +169,7 @@ var commandFields = [...]struct {
 	required, optional fieldSet
 	format             int
 }{
-	CommandInit:    {setOf(fieldOp, fieldClusterID, fieldMaxValue), historyFields, FirstFormat},
+	CommandInit:    {setOf(fieldOp, fieldClusterID, fieldMaxValue), historyFields | setOf(fieldInitFormat), FirstFormat},
 	CommandPut:     {setOf(fieldOp, fieldKey, fieldValue), setOf(fieldIfRevision, fieldTTL) | stamped | authored, FirstFormat},
 	CommandDelete:  {setOf(fieldOp, fieldKey), setOf(fieldIfRevision, fieldPurge) | stamped | authored, FirstFormat},
 	CommandBatch:   {setOf(fieldOp, fieldBatch), stamped | authored, FirstFormat},
@@ -258,6 +261,9 @@ func (c Command) appendMessage(dst []byte) []byte {
 		dst = appendUnless0(dst, fieldVersions, uint64(c.History.Versions))
 		dst = appendUnless0(dst, fieldMaxBytes, uint64(c.History.MaxBytes))
 	}
+	if c.Op.has(fieldInitFormat) {
+		dst = appendUnless0(dst, fieldInitFormat, uint64(c.Format))
+	}
 	return dst
 }
 
@@ -333,7 +339,7 @@ func (c *Command) parseMessage(data []byte) error {
 			c.TTL = time.Duration(f.uint())
 		case fieldRequestID:
 			c.RequestID = string(f.bytes())
-		case fieldFormat:
+		case fieldFormat, fieldInitFormat:
 			format = f.uint()
 		case fieldAuthor:
 			c.Author.Name = string(f.bytes())
@@ -377,10 +383,13 @@ func (c *Command) parseMessage(data []byte) error {
 	switch c.Op {
 	case CommandInit:
 		c.Cluster, err = newCluster(id, limit)
+		if err == nil && f.seen.has(fieldInitFormat) {
+			c.Format, err = parseFormat(format, PrefixHistoryFormat)
+		}
 	case CommandBatch:
 		c.Batch, err = parseBatch(batch)
 	case CommandUpgrade:
-		c.Format, err = parseFormat(format)
+		c.Format, err = parseFormat(format, RenewFormat)
 	}
 	if err != nil {
 		return err

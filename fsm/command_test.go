@@ -18,6 +18,7 @@ import (
 // goldenCommands are encodings that must never change, because they are in logs.
 var goldenCommands = map[string]Command{
 	"0108012a047465737430808040":                    {Op: CommandInit, Cluster: Cluster{ID: "test", MaxValueBytes: 1 << 20}},
+	"0108012a04746573743001900104":                  {Op: CommandInit, Cluster: Cluster{ID: "test", MaxValueBytes: 1}, Format: PrefixHistoryFormat},
 	"0108021201611a0162":                            {Op: CommandPut, Key: "a", Value: []byte("b")},
 	"0108021201611a00":                              {Op: CommandPut, Key: "a", Value: []byte{}},
 	"0108021201611a00200e":                          put("a", "").at(14),

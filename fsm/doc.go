@@ -36,6 +36,7 @@
 //
 // With [HistoryLimits] set, the store keeps the replaced values of keys without a TTL, and who changed them.
 // See [FSM.History] and [FSM.GetAt]. Versions are part of the state, so they are in snapshots and backups.
+// What is kept depends on the format, so all replicas change their rules at the same log entry.
 //
 // # Failure
 //

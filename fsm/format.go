@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// Formats of the log and of snapshots. A cluster begins with [FirstFormat], or with [HistoryFormat] if its
-// CommandInit enables history. CommandUpgrade moves it to a later one, and nothing moves it back. A node that
+// Formats of the log and of snapshots. A cluster starts in the format that its CommandInit needs.
+// CommandUpgrade moves it to a later one, and nothing moves it back. A node that
 // does not support a format stops when it encounters one of its entries or snapshots, so a leader proposes
 // the upgrade, and any command that needs it, only once all members support it. Until then, every member can
 // be rolled back.
@@ -18,9 +18,12 @@ const (
 	RenewFormat = 2
 	// HistoryFormat adds CommandHistory, authors and purges, and versions in snapshots.
 	HistoryFormat = 3
+	// PrefixHistoryFormat changes what the history keeps. It evicts from the largest prefix, adds no version
+	// for a put of the current value, and records which revisions a restore has discarded.
+	PrefixHistoryFormat = 4
 
 	// LatestFormat is the latest format that this version supports. It increases with new releases.
-	LatestFormat = HistoryFormat
+	LatestFormat = PrefixHistoryFormat
 
 	// Format is the latest format of release 0.3. It keeps its value, so that recompiling an application
 	// that proposes it does not end that application's option to roll back.
@@ -38,19 +41,22 @@ func (c Command) Needs() int {
 	if c.Author.Name != "" || c.Purge || c.History.Enabled() {
 		format = max(format, HistoryFormat)
 	}
+	if c.Op == CommandInit {
+		format = max(format, c.Format)
+	}
 	for _, part := range c.Batch {
 		format = max(format, part.Needs())
 	}
 	return format
 }
 
-// parseFormat returns the format of an upgrade.
-func parseFormat(n uint64) (int, error) {
+// parseFormat returns the format of an upgrade or init, which must be at least lowest.
+func parseFormat(n, lowest uint64) (int, error) {
 	switch {
 	case n > LatestFormat && n < maxPlausible:
 		return 0, newerFormat("log entry", byte(n), LatestFormat, ErrBadCommand)
-	case n <= FirstFormat || n > LatestFormat:
-		return 0, fmt.Errorf("its format is %d; it must be %d to %d", n, FirstFormat+1, LatestFormat)
+	case n < lowest || n > LatestFormat:
+		return 0, fmt.Errorf("its format is %d; it must be %d to %d", n, lowest, LatestFormat)
 	}
 	return int(n), nil
 }
@@ -63,7 +69,12 @@ func (f *FSM) Format() int {
 }
 
 // upgrade moves the state to a later format.
-func (s *store) upgrade(format int) { s.format = max(s.format, format) }
+func (s *store) upgrade(format int) {
+	if s.format < PrefixHistoryFormat && format >= PrefixHistoryFormat {
+		s.history = s.history.copy().rebuild(format)
+	}
+	s.format = max(s.format, format)
+}
 
 // checkFormat rejects a command that the cluster's current format does not support.
 func (s *store) checkFormat(c *Command) error {

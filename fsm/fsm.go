@@ -44,6 +44,7 @@ type FSM struct {
 
 	replaced atomic.Uint64 // see Replaced
 	size     atomic.Int64  // copy of store.size
+	charged  atomic.Int64  // copy of store.charged
 
 	mu    sync.RWMutex // locked for writing to apply and to copy
 	store *store
@@ -175,6 +176,7 @@ func (f *FSM) Snapshot() (raft.FSMSnapshot, error) {
 		requests:   f.store.requests.clone(),
 		floor:      f.store.floor,
 		history:    f.store.history.copy(),
+		gaps:       f.store.gaps,
 	}, nil
 }
 
@@ -218,9 +220,10 @@ func (f *FSM) cacheCluster() {
 	f.cluster.Store(c)
 }
 
-// cacheSize updates the copies that [FSM.Size] and [FSM.HistoryLimits] return. The caller holds mu.
+// cacheSize updates the copies that [FSM.Size], [Quota.Used] and [FSM.HistoryLimits] return. The caller holds mu.
 func (f *FSM) cacheSize() {
 	f.size.Store(f.store.size())
+	f.charged.Store(f.store.charged())
 	if limits := f.store.history.limits; limits != f.HistoryLimits() {
 		f.historyLimits.Store(new(limits))
 	}

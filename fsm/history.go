@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
@@ -84,7 +85,8 @@ var (
 	errHistoryOff = fmt.Errorf("%w: history is off in this cluster; enable it with: watchcast retention on", ErrNoHistory)
 )
 
-// Version is one change of a key.
+// Version is one change of a key. From [PrefixHistoryFormat] on, a put of the current value is not a change,
+// so the newest version's revision can be lower than the key's.
 type Version struct {
 	Kind VersionKind
 	// Value is set for a [VersionPut]. It is shared with the store, like [Entry.Value].
@@ -93,6 +95,14 @@ type Version struct {
 	// Time is when the leader appended the change to the log, in UTC.
 	Time   time.Time
 	Author Author
+}
+
+// original returns the entry as of the put that set its value, ignoring later puts of the same value.
+func (e *Entry) original() *Entry {
+	if e.origin == nil {
+		return e
+	}
+	return &Entry{Key: e.Key, Value: e.Value, Revision: e.origin.revision, Time: e.origin.time, author: e.origin.author}
 }
 
 func (e *Entry) asVersion(kind VersionKind) Version {
@@ -127,7 +137,7 @@ func (f *FSM) History(key string) ([]Version, error) {
 	var versions []Version
 	e := s.entries.Get(key)
 	if e.permanent() {
-		versions = append(versions, e.asVersion(VersionPut))
+		versions = append(versions, e.original().asVersion(VersionPut))
 	}
 	for _, v := range slices.Backward(s.history.trails.Get(key).versions) {
 		versions = append(versions, v.entry.asVersion(v.kind))
@@ -145,7 +155,7 @@ func errHasTTL(key string) error {
 	return fmt.Errorf("%w: key %q has a TTL, and such keys have no history", ErrNoHistory, key)
 }
 
-// GetAt returns the entry that key had at a revision: that of its last put at or before it. The error wraps
+// GetAt returns the entry that key had at a revision, as of the [Version] that was current then. The error wraps
 // [ErrNotFound] if the key did not exist then, [ErrNoHistory] if that is no longer known, or
 // [ErrFutureRevision]. A key with a TTL leaves no trace, so after its end it counts as never having existed.
 // Any goroutine may call GetAt.
@@ -157,8 +167,8 @@ func (f *FSM) GetAt(key string, revision uint64) (Entry, error) {
 		return Entry{}, err
 	}
 	e := s.entries.Get(key)
-	if e.permanent() && e.Revision <= revision {
-		return *e, nil
+	if e.permanent() && e.original().Revision <= revision {
+		return *e.original(), nil
 	}
 	absent := kverr.New(fmt.Sprintf("%v: key %q did not exist at revision %d", ErrNotFound, key, revision), &NotFoundError{Key: key})
 	t := s.history.trails.Get(key)
@@ -173,15 +183,17 @@ func (f *FSM) GetAt(key string, revision uint64) (Entry, error) {
 			return Entry{}, absent
 		}
 	}
-	switch {
+	switch floor := s.history.floorOf(key); {
 	case t.versions == nil && e != nil && !e.permanent():
 		return Entry{}, errHasTTL(key)
 	case t.truncated && t.versions[0].kind == VersionPurge:
 		return Entry{}, fmt.Errorf("%w: key %q was purged at revision %d", ErrNoHistory, key, t.versions[0].added)
 	case t.truncated:
-		return Entry{}, fmt.Errorf("%w: key %q at revision %d is gone; its oldest version is at revision %d", ErrNoHistory, key, revision, t.versions[0].entry.Revision)
-	case revision < s.history.floor:
-		return Entry{}, fmt.Errorf("%w: key %q at revision %d is gone; the history is complete only from revision %d", ErrNoHistory, key, revision, s.history.floor)
+		return Entry{}, fmt.Errorf("%w: key %q at revision %d is gone; its oldest version is at revision %d",
+			ErrNoHistory, key, revision, t.versions[0].entry.Revision)
+	case revision < floor:
+		return Entry{}, fmt.Errorf("%w: key %q at revision %d is gone; the history is complete only from revision %d",
+			ErrNoHistory, key, revision, floor)
 	}
 	return Entry{}, absent
 }
@@ -193,12 +205,14 @@ func (s *store) checkHistoryAt(revision uint64) error {
 	case revision > s.revision:
 		return fmt.Errorf("%w: %d is in the future; the store is at revision %d", ErrFutureRevision, revision, s.revision)
 	}
-	return nil
+	return s.gaps.check(revision)
 }
 
 // HistorySince is like [FSM.Since], but answers from the history: it omits keys that have only had a TTL,
 // and it reaches back beyond a restore. These are the keys to revert in order to return to a revision. The
 // errors are those of [FSM.GetAt]; [ErrNoHistory] means that deleted keys could be missing from the result.
+//
+// At revision 0 no key existed, so none can be missing. The result is then every key that has a version.
 func (f *FSM) HistorySince(filter fanout.Filter, revision uint64) (Changes, error) {
 	f.lock() // locks for writing to copy; see Snapshot
 	defer f.mu.Unlock()
@@ -206,7 +220,10 @@ func (f *FSM) HistorySince(filter fanout.Filter, revision uint64) (Changes, erro
 	if err := s.checkHistoryAt(revision); err != nil {
 		return Changes{}, err
 	}
-	floor := s.history.floor
+	floor := s.history.floorUnder(filter.Prefix())
+	if revision == 0 {
+		floor = 0
+	}
 	if oldest := min(floor, s.floor); revision < oldest {
 		return Changes{}, fmt.Errorf("%w: the keys deleted since revision %d are no longer known; the oldest revision to return to is %d", ErrNoHistory, revision, oldest)
 	}
@@ -245,7 +262,7 @@ type version struct {
 	kind  VersionKind
 	added uint64 // revision at which it entered the history
 
-	// The eviction queue. Copies of the history share versions, so only the history that allocated a
+	// Links in an eviction queue. Copies of the history share versions, so only the history that allocated a
 	// version may use these two fields. The others are immutable.
 	older, newer *version
 }
@@ -264,26 +281,35 @@ func (t trail) endsWithTTL() bool {
 // history holds the past versions of keys that have no TTL. The caller must lock it.
 type history struct {
 	limits HistoryLimits
+	format int         // the cluster's format; it matters only whether this is at least PrefixHistoryFormat
 	trails tree[trail] // an item's revision is that of its last addition, but may lag while the key has a permanent value
 	bytes  int64
 	copies uint64 // number of calls of copy
 
-	// floor is the revision from which the history is complete, except in truncated trails: where it was
-	// enabled, or the last one whose versions were evicted for the byte budget.
+	// floor is the revision from which the history is complete, except in truncated trails and in the
+	// prefixes in floors. It starts where history was enabled, and eviction raises it.
 	floor uint64
+	// floors holds the last evicted revision of each prefix for which that is above floor.
+	floors tree[uint64]
 
-	oldest, newest *version // the eviction queue, ordered by version.added
+	queues queues
 }
 
-// recordPut updates the history after e has replaced old, which may be nil.
+// recordPut updates the history after e has replaced old, which may be nil. No reader has seen e yet.
 func (h *history) recordPut(old, e *Entry) {
 	switch {
 	case !h.limits.Enabled():
+	case e.Expires == 0 && old.permanent() && h.format >= PrefixHistoryFormat && bytes.Equal(old.Value, e.Value):
+		if e.origin = old.origin; e.origin == nil {
+			e.origin = &moment{old.Revision, old.Time, old.author}
+		}
 	case e.Expires == 0 && old.permanent():
-		h.extend(e.Key, 1, &version{entry: old, added: e.Revision})
+		h.extend(e.Key, 1, &version{entry: old.original(), added: e.Revision})
 	case e.Expires == 0 && old != nil && !h.trails.Get(e.Key).endsWithTTL():
 		// Without a marker the key would seem not to have existed before.
-		h.extend(e.Key, 1, &version{entry: &Entry{Key: e.Key, Revision: old.Revision, Time: old.Time, author: old.author}, kind: VersionTTL, added: e.Revision})
+		v := marker(e.Key, VersionTTL, moment{old.Revision, old.Time, old.author})
+		v.added = e.Revision
+		h.extend(e.Key, 1, v)
 	case e.Expires == 0:
 		h.extend(e.Key, 1)
 	default:
@@ -294,7 +320,7 @@ func (h *history) recordPut(old, e *Entry) {
 // recordEnd updates the history after old, which may be nil, was deleted or given a TTL.
 func (h *history) recordEnd(old *Entry, kind VersionKind, at moment) {
 	if h.limits.Enabled() && old.permanent() {
-		h.extend(old.Key, 0, &version{entry: old, added: at.revision}, marker(old.Key, kind, at))
+		h.extend(old.Key, 0, &version{entry: old.original(), added: at.revision}, marker(old.Key, kind, at))
 	}
 }
 
@@ -351,28 +377,12 @@ func (h *history) set(key string, t trail) {
 	h.trails.Set(key, t.versions[len(t.versions)-1].added, t)
 }
 
-// evict drops the oldest versions until the rest fits the budget. Everything added at one revision goes
-// together, so the result does not depend on the order within a batch, which snapshots do not record.
-func (h *history) evict() {
-	for h.oldest != nil && (h.bytes > h.limits.MaxBytes || h.oldest.added <= h.floor) {
-		h.floor = max(h.floor, h.oldest.added)
-		key := h.oldest.entry.Key
-		rest := h.trails.Get(key).versions
-		for len(rest) > 0 && rest[0].added <= h.floor {
-			h.unlink(rest[0])
-			rest = rest[1:]
-		}
-		// A clone does not keep the evicted versions alive. The floor now covers what was truncated.
-		h.set(key, trail{versions: slices.Clone(rest)})
-	}
-}
-
 // setLimits changes the limits at a revision, and drops the versions that exceed them.
 func (h *history) setLimits(l HistoryLimits, revision uint64, entries *tree[*Entry]) {
 	before := h.limits
 	switch h.limits = l; {
 	case !l.Enabled():
-		*h = history{}
+		*h = history{format: h.format}
 	case !before.Enabled():
 		h.floor = revision
 	case l.Versions < before.Versions:
@@ -388,47 +398,23 @@ func (h *history) setLimits(l HistoryLimits, revision uint64, entries *tree[*Ent
 	h.evict()
 }
 
-func (h *history) link(v *version) {
-	if v.older = h.newest; v.older != nil {
-		v.older.newer = v
-	} else {
-		h.oldest = v
-	}
-	h.newest = v
-	h.bytes += v.entry.size()
-}
-
-func (h *history) unlink(v *version) {
-	if v.older != nil {
-		v.older.newer = v.newer
-	} else {
-		h.oldest = v.newer
-	}
-	if v.newer != nil {
-		v.newer.older = v.older
-	} else {
-		h.newest = v.older
-	}
-	v.older, v.newer = nil, nil
-	h.bytes -= v.entry.size()
-}
-
 // historyCopy is the history at one revision. Any goroutine may read it without a lock.
 type historyCopy struct {
 	limits HistoryLimits
 	trails tree[trail]
 	floor  uint64
+	floors tree[uint64]
 }
 
 // copy needs the lock for writing; see [keytree.Tree].
 func (h *history) copy() historyCopy {
 	h.copies++
-	return historyCopy{h.limits, h.trails.Copy(), h.floor}
+	return historyCopy{h.limits, h.trails.Copy(), h.floor, h.floors.Copy()}
 }
 
-// rebuild returns a history with the same versions and an eviction queue of its own.
-func (c historyCopy) rebuild() history {
-	h := history{limits: c.limits, floor: c.floor}
+// rebuild returns a history with the same versions and its own eviction queues, under the rules of format.
+func (c historyCopy) rebuild(format int) history {
+	h := history{limits: c.limits, format: format, floor: c.floor, floors: c.floors.Copy()}
 	var queue []*version
 	for key, t := range c.trails.All("", "", 0) {
 		own := make([]*version, len(t.versions))
@@ -445,8 +431,13 @@ func (c historyCopy) rebuild() history {
 	return h
 }
 
-// write writes all versions and returns their number.
+// write writes the floors of the prefixes and all versions. It returns the number of versions.
 func (c historyCopy) write(w *snapshotWriter) (count uint64) {
+	for prefix, floor := range c.floors.All("", "", 0) {
+		w.record(recordFloor, func(dst []byte) []byte {
+			return appendUint(appendBytes(dst, floorPrefix, prefix), floorRevision, floor)
+		})
+	}
 	for _, t := range c.trails.All("", "", 0) {
 		for i, v := range t.versions {
 			w.record(recordVersion, func(dst []byte) []byte {
@@ -463,13 +454,48 @@ func (c historyCopy) write(w *snapshotWriter) (count uint64) {
 	return count
 }
 
-// Encoding of a version in a snapshot; see snapshot.go. It begins with the fields of an entry.
-
+// Fields of floors and versions in a snapshot; see snapshot.go. A version starts with the fields of an entry.
 const (
+	floorPrefix   protowire.Number = 1
+	floorRevision protowire.Number = 2
+
 	versionKind      protowire.Number = 8
 	versionAdded     protowire.Number = 9
 	versionTruncated protowire.Number = 10
 )
+
+func (r *snapshotReader) floor(f *fields) error {
+	var (
+		prefix string
+		floor  uint64
+	)
+	for f.next() {
+		switch f.num {
+		case floorPrefix:
+			prefix = string(f.bytes())
+		case floorRevision:
+			floor = f.uint()
+		default:
+			f.unknown()
+		}
+	}
+	if err := f.finish(setOf(floorPrefix, floorRevision), 0); err != nil {
+		return err
+	}
+	floors := &r.history.floors
+	switch {
+	case r.store.format < PrefixHistoryFormat || !r.history.limits.Enabled():
+		return errors.New("its history has no prefixes")
+	case floors.Len() == maxFloors:
+		return fmt.Errorf("more than %d prefixes have a floor", maxFloors)
+	case floors.Rank(prefix) != floors.Len():
+		return fmt.Errorf("prefix %q is out of order", prefix)
+	case floor <= r.history.floor || floor > r.store.revision:
+		return fmt.Errorf("prefix %q cannot have been evicted at revision %d", prefix, floor)
+	}
+	floors.Set(prefix, floor, floor)
+	return nil
+}
 
 func (r *snapshotReader) version(f *fields) error {
 	var (
@@ -489,7 +515,8 @@ func (r *snapshotReader) version(f *fields) error {
 			record.readField(f)
 		}
 	}
-	if err := f.finish(setOf(entryKey, entryValue, entryRevision, versionAdded), setOf(entryTime, entryAuthor, entryVerified, versionKind, versionTruncated)); err != nil {
+	optional := setOf(entryTime, entryAuthor, entryVerified, versionKind, versionTruncated)
+	if err := f.finish(setOf(entryKey, entryValue, entryRevision, versionAdded), optional); err != nil {
 		return err
 	}
 	e, err := r.entryOf(&record, f)
@@ -497,12 +524,19 @@ func (r *snapshotReader) version(f *fields) error {
 		return err
 	}
 	t, current := r.history.trails.Get(e.Key), r.store.entries.Get(e.Key)
+	evicted, latest := r.history.floor, r.store.revision
+	if r.store.format >= PrefixHistoryFormat { // versions may be older than the common floor; see raiseFloor
+		evicted = r.history.floors.Get(prefixOf(e.Key))
+	}
+	if current.permanent() {
+		latest = current.original().Revision
+	}
 	switch {
 	case !r.history.limits.Enabled():
 		return errors.New("it has a version, but history is off")
 	case kind > uint64(VersionTTL) || kind != 0 && len(record.value) > 0:
 		return fmt.Errorf("a version of key %q has kind %d and %d bytes", e.Key, kind, len(record.value))
-	case added < e.Revision || added <= r.history.floor || added > r.store.revision || current != nil && added > current.Revision && current.permanent():
+	case added < e.Revision || added <= evicted || added > latest:
 		return fmt.Errorf("key %q at revision %d cannot have been replaced at revision %d", e.Key, e.Revision, added)
 	case e.Key < r.lastVersioned:
 		return fmt.Errorf("the versions of key %q follow those of %q", e.Key, r.lastVersioned)

@@ -26,8 +26,45 @@ func (c Command) by(name string) Command {
 func withHistory(t tester, versions int, maxBytes int64) *machine {
 	t.Helper()
 	m := newMachine(t, 64)
+	m.must(t, Command{Op: CommandInit, Cluster: Cluster{"test", 1 << 20}, History: HistoryLimits{versions, maxBytes}, Format: LatestFormat})
+	return m
+}
+
+// withFormat3 returns a machine as release 0.4 starts it.
+func withFormat3(t tester, versions int, maxBytes int64) *machine {
+	t.Helper()
+	m := newMachine(t, 64)
 	m.must(t, Command{Op: CommandInit, Cluster: testCluster, History: HistoryLimits{versions, maxBytes}})
 	return m
+}
+
+// reloaded returns a replica that has loaded m's snapshot.
+func (m *machine) reloaded(t tester) *machine {
+	t.Helper()
+	return loaded(t, m.Backup())
+}
+
+func loaded(t tester, b *Backup) *machine {
+	t.Helper()
+	var file bytes.Buffer
+	into := newMachine(t, 64)
+	_, err := b.WriteTo(&file)
+	if err := errors.Join(err, restore(into.FSM, file.Bytes())); err != nil {
+		t.Fatal(err)
+	}
+	into.last = into.Revision()
+	return into
+}
+
+// restoredAt returns a replica that has restored m's backup at a later revision.
+func (m *machine) restoredAt(t tester, revision uint64) *machine {
+	t.Helper()
+	b := m.Backup()
+	if err := b.MoveTo(testCluster, revision); err != nil {
+		t.Fatal(err)
+	}
+	b.SetRestoreTime(timeAt(revision))
+	return loaded(t, b)
 }
 
 func (m *machine) must(t tester, commands ...Command) (revision uint64) {
@@ -89,6 +126,104 @@ func TestHistoryBudgetEvictsTheOldestFirst(t *testing.T) {
 	if m.HistorySize() != 2*size || m.Size() != 5*size {
 		t.Errorf("the history has %d bytes and the store %d; one version has %d", m.HistorySize(), m.Size(), size)
 	}
+}
+
+func TestHistoryEvictsFromTheLargestPrefix(t *testing.T) {
+	for name, junkKey := range map[string]string{"one prefix": "junk.%d", "keys without a prefix": "junk%d"} {
+		m := withHistory(t, 10, 4000)
+		before := m.must(t, put("app.host", "db1"), put("app.host", "typo"))
+		m.must(t, put("app.new", "x"), put("shop.new", "x"))
+		for i := range 50 {
+			key := fmt.Sprintf(junkKey, i)
+			m.must(t, putBytes(key, i*100), del(key)) // the last values exceed the whole budget
+		}
+		for _, m := range []*machine{m, m.reloaded(t)} {
+			wantHistory(t, m.FSM, "app.host", "3:put:typo 2:put:db1")
+			wantGone(t, m.FSM, fmt.Sprintf(junkKey, 0), 6, "complete only from")
+			for _, prefix := range []string{"app", "shop"} { // a revert must still be able to delete their new keys
+				_, absent := m.GetAt(prefix+".new", before)
+				if _, err := m.HistorySince(filterOf(t, prefix+".>"), before); err != nil || !errors.Is(absent, ErrNotFound) {
+					t.Errorf("%s: %s at revision %d: %v, %v", name, prefix, before, absent, err)
+				}
+			}
+		}
+	}
+}
+
+func TestHistoryBreaksTiesByName(t *testing.T) {
+	m := withHistory(t, 10, entrySize("a.k", []byte("1")))
+	m.must(t, put("b.k", "1"), put("a.k", "1"), put("b.k", "2"), put("a.k", "2"))
+	wantHistory(t, m.FSM, "a.k", "5:put:2")
+	wantHistory(t, m.FSM, "b.k", "4:put:2 2:put:1")
+}
+
+func TestHistoryBoundsTheFloorsOfPrefixes(t *testing.T) {
+	m := withHistory(t, 10, 1000)
+	m.must(t, put("app.k", "1"), put("app.k", "2"))
+	for i := range maxFloors + 1 {
+		key := fmt.Sprintf("p%d.k", i)
+		m.must(t, putBytes(key, 1000), del(key))
+	}
+	if n := m.store.history.floors.Len(); n > maxFloors {
+		t.Errorf("%d prefixes have a floor", n)
+	}
+	m = m.reloaded(t)
+	wantHistory(t, m.FSM, "app.k", "3:put:2 2:put:1")
+	for i := range maxFloors + 1 {
+		wantGone(t, m.FSM, fmt.Sprintf("p%d.k", i), uint64(4+2*i), "complete only from")
+	}
+}
+
+func TestUnchangedPutAddsNoVersion(t *testing.T) {
+	m := withHistory(t, 2, 1<<20)
+	m.must(t, put("k", "good"), put("k", "typo").by("ann"))
+	for range 12 {
+		m.must(t, put("k", "typo").by("cron"))
+	}
+	if e, _ := m.Get("k"); e.Revision != 15 || len(m.events()) != 14 {
+		t.Errorf("the key is at revision %d after %d events", e.Revision, len(m.events()))
+	}
+	m = m.reloaded(t)
+	wantHistory(t, m.FSM, "k", "3:put:typo:ann 2:put:good")
+	m.must(t, put("k", "fixed"))
+	wantHistory(t, m.FSM, "k", "16:put:fixed 3:put:typo:ann")
+}
+
+// Release 0.4 applies the same log until the upgrade, so nothing may differ before that entry.
+func TestHistoryRulesChangeWithTheFormat(t *testing.T) {
+	m := withFormat3(t, 10, 3*entrySize("app.k", []byte("1")))
+	churn := func() {
+		m.must(t, put("app.k", "1"), put("app.k", "2"))
+		for i := range 5 {
+			m.must(t, put("hot.k", fmt.Sprint(i)))
+		}
+		m.must(t, put("app.k", "2"))
+	}
+	churn()
+	wantHistory(t, m.FSM, "app.k", "9:put:2 3:put:2")
+	m.must(t, Command{Op: CommandUpgrade, Format: PrefixHistoryFormat}, purge("app.k"), setHistory(2, 1000))
+	churn()
+	wantHistory(t, m.FSM, "app.k", "14:put:2 13:put:1")
+}
+
+func TestRevisionsLostInARestoreAreGone(t *testing.T) {
+	m := withHistory(t, 10, 1<<20)
+	m.must(t, put("k", "1"), put("k", "2"))
+	m = m.restoredAt(t, 10)
+	m.must(t, setHistory(0, 0)) // the second restore happens while history is off
+	m = m.restoredAt(t, 20)
+	m.must(t, setHistory(10, 1<<20))
+	for revision := uint64(3); revision <= m.last; revision++ {
+		lost := revision > 3 && revision < 10 || revision > 11 && revision < 20
+		if e, err := m.GetAt("k", revision); errors.Is(err, ErrNoHistory) != lost || !lost && string(e.Value) != "2" {
+			t.Errorf("at revision %d: %q, %v", revision, e.Value, err)
+		}
+	}
+	for range maxGaps {
+		m = m.restoredAt(t, m.last+2)
+	}
+	wantGone(t, m.FSM, "k", 4, "a backup of revision 3 was restored")
+	wantGone(t, m.FSM, "k", m.last-1, "was restored")
 }
 
 func TestKeysWithTTLHaveNoHistory(t *testing.T) {
@@ -194,13 +329,14 @@ func TestBackupTakesTheLimitsOfTheCluster(t *testing.T) {
 // version, but it never reports a wrong one or hides a changed key. A replica that is restored from snapshots
 // along the way stays identical.
 func TestHistoryMatchesEveryPastState(t *testing.T) {
-	keys, all := []string{"a", "b", "c", "d"}, filterOf(t, ">")
+	keys, all := []string{"a.1", "a.2", "b.1", "c", "d"}, filterOf(t, ">")
 	rapid.Check(t, func(t *rapid.T) {
-		m, replica := withHistory(t, 3, 1500), withHistory(t, 3, 1500)
+		m, replica := withFormat3(t, 3, 1500), withFormat3(t, 3, 1500)
+		upgradeAt := rapid.Uint64Range(1, 40).Draw(t, "upgrade")
 		states := []map[string]string{{}, {}} // by revision, without keys that have a TTL
 		operation := func(key string) Command {
-			value := fmt.Sprint(m.last)
-			return rapid.SampledFrom([]Command{put(key, value), put(key, value), put(key, value), del(key), purge(key), put(key, value).ttl(5), renew(key, 5)}).Draw(t, "op")
+			set := put(key, fmt.Sprint(m.last))
+			return rapid.SampledFrom([]Command{set, set, put(key, "x"), put(key, "x"), del(key), purge(key), set.ttl(5), renew(key, 5)}).Draw(t, "op")
 		}
 		for range rapid.IntRange(1, 60).Draw(t, "steps") {
 			order := rapid.Permutation(keys).Draw(t, "keys")
@@ -215,7 +351,10 @@ func TestHistoryMatchesEveryPastState(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			if c.Author = (Author{order[1], order[2] == "a"}); c.NeedsStamp() {
+			if m.last == upgradeAt {
+				c = Command{Op: CommandUpgrade, Format: PrefixHistoryFormat}
+			}
+			if c.Author = (Author{order[1], order[2] == "c"}); c.NeedsStamp() {
 				c = c.when(0)
 			}
 			m.do(c)
@@ -223,7 +362,7 @@ func TestHistoryMatchesEveryPastState(t *testing.T) {
 			state := make(map[string]string)
 			for e := range m.List(all).Entries() {
 				if e.Expires == 0 {
-					state[e.Key] = fmt.Sprintf("%s@%d", e.Value, e.Revision)
+					state[e.Key] = string(e.Value)
 				}
 			}
 			states = append(states, state)
@@ -239,11 +378,12 @@ func TestHistoryMatchesEveryPastState(t *testing.T) {
 			}
 			for _, key := range keys {
 				e, err := m.GetAt(key, uint64(revision))
-				if got := fmt.Sprintf("%s@%d", e.Value, e.Revision); err == nil && got != state[key] || errors.Is(err, ErrNotFound) && state[key] != "" {
-					t.Fatalf("%s at %d: %s, %v; it was %q", key, revision, got, err, state[key])
+				right := string(e.Value) == state[key] && e.Revision <= uint64(revision) && states[e.Revision][key] == state[key]
+				if err == nil && !right || errors.Is(err, ErrNotFound) && state[key] != "" {
+					t.Fatalf("%s at %d: %s@%d, %v; it was %q", key, revision, e.Value, e.Revision, err, state[key])
 				}
 				now, _ := m.Get(key)
-				if changed[key] > 1 || sinceErr == nil && state[key] != states[m.last][key] && changed[key] == 0 && now.Expires == 0 {
+				if changed[key] > 1 || sinceErr == nil && revision > 0 && state[key] != states[m.last][key] && changed[key] == 0 && now.Expires == 0 {
 					t.Fatalf("%s changed since %d, and the changes are %v", key, revision, slices.Sorted(maps.Keys(changed)))
 				}
 			}

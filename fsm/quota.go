@@ -40,6 +40,13 @@ func NewQuota(f *FSM, limit int64) *Quota {
 	return &Quota{fsm: f, limit: limit, inFlight: make(map[string]keyInFlight)}
 }
 
+// Used returns the bytes that count toward the limit: the keys and values, plus the history's whole budget.
+// It omits writes in flight, and never blocks.
+func (q *Quota) Used() int64 { return q.fsm.charged.Load() }
+
+// charged returns the bytes that count toward a quota.
+func (s *store) charged() int64 { return s.entries.bytes + s.history.limits.MaxBytes }
+
 // Reservation is the share of a [Quota] that a write holds while it is in flight.
 type Reservation struct {
 	quota *Quota
@@ -60,7 +67,7 @@ func (q *Quota) Reserve(c Command) (Reservation, error) {
 	defer q.mu.Unlock()
 	trades := false
 	// Far from the limit there is no need to lock the store and look up what c replaces.
-	if q.fsm.Size()+q.fsm.HistoryLimits().MaxBytes+q.reserved+total > q.limit {
+	if q.Used()+q.reserved+total > q.limit {
 		q.fsm.mu.RLock()
 		defer q.fsm.mu.RUnlock()
 		s := q.fsm.read()
@@ -104,7 +111,7 @@ func (q *Quota) admit(s *store, growth int64) error {
 	if growth <= 0 {
 		return nil
 	}
-	used := s.entries.bytes + s.history.limits.MaxBytes
+	used := s.charged()
 	if used+growth <= q.limit {
 		for key, k := range q.inFlight {
 			used += max(0, k.size-s.keySize(key))

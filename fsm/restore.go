@@ -55,7 +55,7 @@ func (r *snapshotReader) readAll() (*store, error) {
 	newer, isNewer := errors.AsType[*NewerError](err)
 	switch {
 	case err == nil:
-		r.store.history = r.history.rebuild()
+		r.store.history = r.history.rebuild(r.store.format)
 		return r.store, nil
 	case isNewer:
 		return nil, newer
@@ -87,6 +87,10 @@ func (r *snapshotReader) read() error {
 			err = r.tombstone(f)
 		case recordRequest:
 			err = r.request(f)
+		case recordGap:
+			err = r.gap(f)
+		case recordFloor:
+			err = r.floor(f)
 		case recordVersion:
 			err = r.version(f)
 		case recordTrailer:
@@ -164,10 +168,10 @@ func (r *snapshotReader) limit(kind protowire.Number) uint64 {
 	case recordHeader:
 		return 2*recordOverhead + MaxClusterIDBytes
 	case recordEntry:
-		return recordOverhead + fanout.MaxKeyBytes + authorname.MaxBytes + uint64(r.store.cluster.MaxValueBytes)
+		return 2*(recordOverhead+authorname.MaxBytes) + fanout.MaxKeyBytes + uint64(r.store.cluster.MaxValueBytes)
 	case recordVersion: // it may come from the backup of a cluster with a higher limit for values
 		return recordOverhead + fanout.MaxKeyBytes + authorname.MaxBytes + MaxValueLimit
-	case recordTombstone:
+	case recordTombstone, recordFloor:
 		return recordOverhead + fanout.MaxKeyBytes
 	case recordRequest:
 		return recordOverhead + MaxRequestIDBytes + fanout.MaxKeyBytes
@@ -284,7 +288,7 @@ func (e *entryRecord) readField(f *fields) {
 	case entryRevision:
 		e.revision = f.uint()
 	case entryTime:
-		e.time = time.Unix(0, int64(f.fixed())).UTC()
+		e.time = f.time()
 	case entryExpires:
 		e.expires = time.Duration(f.notZero())
 	case entryAuthor:
@@ -317,11 +321,29 @@ func (r *snapshotReader) entryOf(record *entryRecord, f *fields) (*Entry, error)
 }
 
 func (r *snapshotReader) entry(f *fields) error {
-	var record entryRecord
+	var (
+		record entryRecord
+		origin moment
+		author Author // of origin
+	)
 	for f.next() {
-		record.readField(f)
+		switch f.num {
+		case originRevision:
+			origin.revision = f.notZero()
+		case originTime:
+			origin.time = f.time()
+		case originAuthor:
+			author.Name = string(f.bytes())
+		case originVerified:
+			author.Verified = f.flag()
+		default:
+			record.readField(f)
+		}
 	}
 	optional := setOf(entryTime, entryExpires, entryAuthor, entryVerified)
+	if origin.revision != 0 && record.expires == 0 && r.store.format >= PrefixHistoryFormat {
+		optional |= setOf(originRevision, originTime, originAuthor, originVerified)
+	}
 	if err := f.finish(setOf(entryKey, entryValue, entryRevision), optional); err != nil {
 		return err
 	}
@@ -329,7 +351,15 @@ func (r *snapshotReader) entry(f *fields) error {
 	if err != nil {
 		return err
 	}
+	if err := author.checkEncoding(f.seen, originAuthor); err != nil {
+		return err
+	}
+	if origin.revision != 0 {
+		e.origin = &moment{origin.revision, origin.time, author.intern()}
+	}
 	switch limit := r.store.cluster.MaxValueBytes; {
+	case origin.revision >= e.Revision:
+		return fmt.Errorf("key %q at revision %d cannot repeat the put at revision %d", e.Key, e.Revision, origin.revision)
 	case len(record.value) > limit:
 		return fmt.Errorf("a value is %d bytes; the limit is %d", len(record.value), limit)
 	case e.Key <= r.lastKey:

@@ -21,6 +21,8 @@ import (
 //	2  entry      message  each key that exists, keys ascending
 //	3  tombstone  message  each that is kept, sequence numbers ascending
 //	4  request    message  each that is kept, revisions ascending
+//	8  gap        message  each restore that is remembered, revisions ascending
+//	9  floor      message  each prefix with its own history floor, ascending
 //	7  version    message  each in the history, keys and then revisions ascending
 //	5  trailer    message  once
 //	6  checksum   fixed32  once: CRC-32C of every byte before its value
@@ -44,6 +46,13 @@ import (
 //	           5 expires varint       time of the cluster; absent if it does not
 //	           6 author bytes         absent if unknown
 //	           7 verified varint      1 or absent
+//	           11 to 14               revision, time, author and verified of the put
+//	                                  that set the value; absent unless it was repeated
+//	gap        1 backup varint        revision of the backup
+//	           2 restored varint      revision that the restore gave it
+//	           3 time sfixed64        of the restore; absent if unknown
+//	floor      1 prefix bytes         first token and dot; empty for keys with one token
+//	           2 revision varint      the last one evicted
 //	version    1 to 4, 6, 7           as in an entry
 //	           8 kind varint          VersionKind; absent for a put
 //	           9 added varint         revision at which it entered the history
@@ -68,6 +77,7 @@ import (
 // Early builds wrote no floor. The default is right for them: no changes before the snapshot are known.
 //
 // The version is the format of the cluster. Authors and everything about history need [HistoryFormat].
+// Gaps, floors and the fields 11 to 14 of an entry need [PrefixHistoryFormat].
 const snapshotMagic = "WCASTFSM"
 
 const (
@@ -78,6 +88,8 @@ const (
 	recordTrailer   protowire.Number = 5
 	recordChecksum  protowire.Number = 6
 	recordVersion   protowire.Number = 7
+	recordGap       protowire.Number = 8
+	recordFloor     protowire.Number = 9
 
 	headerRevision     protowire.Number = 1
 	headerDeletes      protowire.Number = 2
@@ -97,6 +109,11 @@ const (
 	entryAuthor   protowire.Number = 6
 	entryVerified protowire.Number = 7
 
+	originRevision protowire.Number = 11
+	originTime     protowire.Number = 12
+	originAuthor   protowire.Number = 13
+	originVerified protowire.Number = 14
+
 	tombstoneKey      protowire.Number = 1
 	tombstoneRevision protowire.Number = 2
 	tombstoneSequence protowire.Number = 3
@@ -108,7 +125,9 @@ const (
 )
 
 // recordOrder lists the kinds of records before the checksum, in the order in which they appear.
-var recordOrder = []protowire.Number{recordHeader, recordEntry, recordTombstone, recordRequest, recordVersion, recordTrailer}
+var recordOrder = []protowire.Number{
+	recordHeader, recordEntry, recordTombstone, recordRequest, recordGap, recordFloor, recordVersion, recordTrailer,
+}
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
@@ -127,6 +146,7 @@ type snapshot struct {
 	requests   []*request
 	floor      uint64
 	history    historyCopy
+	gaps       gaps
 }
 
 // Persist writes the snapshot to the sink and closes it, or cancels it after an error. It buffers one entry
@@ -150,11 +170,7 @@ func (s *snapshot) write(out io.Writer) error {
 	w.magic(s.format)
 	w.record(recordHeader, s.appendHeader)
 	for e := range s.entries.all {
-		if s.format < HistoryFormat && e.author != (authorRef{}) { // see Backup.DropHistory
-			e = new(*e)
-			e.author = authorRef{}
-		}
-		w.record(recordEntry, e.appendRecord)
+		w.record(recordEntry, e.inFormat(s.format).appendRecord)
 		if w.err != nil {
 			return w.err
 		}
@@ -166,6 +182,11 @@ func (s *snapshot) write(out io.Writer) error {
 	}
 	for _, q := range s.requests {
 		w.record(recordRequest, q.appendRecord)
+	}
+	if s.format >= PrefixHistoryFormat {
+		for _, g := range s.gaps {
+			w.record(recordGap, g.appendRecord)
+		}
 	}
 	versions := s.history.write(w)
 	w.record(recordTrailer, func(dst []byte) []byte {
@@ -193,15 +214,32 @@ func (s *snapshot) appendHeader(dst []byte) []byte {
 	return appendUnless0(dst, headerHistoryFloor, s.history.floor)
 }
 
+// inFormat returns e without the fields that a format lacks. Only [Backup.DropHistory] leaves such fields behind.
+func (e *Entry) inFormat(format int) *Entry {
+	if format < PrefixHistoryFormat && e.origin != nil {
+		e = new(*e)
+		e.origin = nil
+	}
+	if format < HistoryFormat && e.author != (authorRef{}) {
+		e = new(*e)
+		e.author = authorRef{}
+	}
+	return e
+}
+
 func (e *Entry) appendRecord(dst []byte) []byte {
 	dst = appendBytes(dst, entryKey, e.Key)
 	dst = appendBytes(dst, entryValue, e.Value)
 	dst = appendUint(dst, entryRevision, e.Revision)
-	if !e.Time.IsZero() {
-		dst = appendFixed(dst, entryTime, uint64(e.Time.UnixNano()))
-	}
+	dst = appendTime(dst, entryTime, e.Time)
 	dst = appendUnless0(dst, entryExpires, uint64(e.Expires))
-	return e.author.value().append(dst, entryAuthor)
+	dst = e.author.value().append(dst, entryAuthor)
+	if o := e.origin; o != nil {
+		dst = appendUint(dst, originRevision, o.revision)
+		dst = appendTime(dst, originTime, o.time)
+		dst = o.author.value().append(dst, originAuthor)
+	}
+	return dst
 }
 
 func (t *tombstone) appendRecord(dst []byte) []byte {

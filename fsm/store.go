@@ -22,6 +22,7 @@ type store struct {
 	tombstones tombstones
 	requests   requests
 	history    history
+	gaps       gaps
 
 	// floor is the oldest revision since which all changes are known: that of the last dropped tombstone,
 	// or of the last restore from a backup.
@@ -186,7 +187,7 @@ func (s *store) renew(c *Command, at moment) {
 	s.history.recordEnd(old, VersionTTL, at)
 	e := new(*old)
 	before := e.Expires
-	e.Expires = s.time + c.TTL
+	e.Expires, e.origin = s.time+c.TTL, nil
 	s.entries.set(e)
 	s.deadlines.move(e.Key, before, e.Expires)
 }
@@ -285,6 +286,9 @@ type Entry struct {
 	Expires time.Duration
 
 	author authorRef
+	// origin is the put that set the value, if later puts have only repeated it; otherwise nil. The history
+	// shows that put. Only entries without a TTL have one.
+	origin *moment
 }
 
 // Clone returns the entry with a copy of its value, which the caller may modify.

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"math/bits"
+	"time"
 
 	"google.golang.org/protobuf/encoding/protowire"
 )
@@ -54,6 +55,14 @@ func appendFixed32(dst []byte, num protowire.Number, v uint32) []byte {
 
 func appendFixed(dst []byte, num protowire.Number, v uint64) []byte {
 	return protowire.AppendFixed64(protowire.AppendTag(dst, num, protowire.Fixed64Type), v)
+}
+
+// appendTime appends nanoseconds since 1970. The field is absent for the zero time.
+func appendTime(dst []byte, num protowire.Number, t time.Time) []byte {
+	if t.IsZero() {
+		return dst
+	}
+	return appendFixed(dst, num, uint64(t.UnixNano()))
 }
 
 func appendBytes[T string | []byte](dst []byte, num protowire.Number, v T) []byte {
@@ -159,6 +168,9 @@ func (f *fields) notZero() uint64 {
 	}
 	return v
 }
+
+// time reads a field that appendTime wrote.
+func (f *fields) time() time.Time { return time.Unix(0, int64(f.fixed())).UTC() }
 
 // flag reads a field that appendFlag wrote.
 func (f *fields) flag() bool {

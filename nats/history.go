@@ -3,6 +3,7 @@ package nats
 import (
 	"context"
 	"errors"
+	"iter"
 	"strconv"
 	"strings"
 
@@ -82,6 +83,27 @@ func (c *Client) getWith(ctx context.Context, key, name, value string, opts []Re
 	header.Set(name, value)
 	reply, err := c.call(ctx, &nats.Msg{Subject: c.o.Subjects.Request(op, key), Header: header}, attempts{any: o.any})
 	return reply, explainOldNode(err, name)
+}
+
+// historySince yields the matching keys whose history has changed after revision. Revision 0 yields every key
+// that has a version.
+func (c *Client) historySince(ctx context.Context, pattern string, revision uint64) iter.Seq2[Change, error] {
+	return func(yield func(Change, error) bool) {
+		header := sinceHeader(revision)
+		header.Set(protocol.HeaderHistory, "true")
+		changes, err := c.read(ctx, "since", pattern, header, nil)
+		if err != nil {
+			yield(Change{}, explainOldNode(err, protocol.HeaderHistory))
+			return
+		}
+		changes.All()(yield)
+	}
+}
+
+// isHistoryOff reports whether a request failed because history is off. The code is the same as for an
+// evicted version, so only the text tells them apart.
+func isHistoryOff(err error) bool {
+	return errors.Is(err, ErrGone) && strings.Contains(err.Error(), "history is off")
 }
 
 // explainOldNode replaces the error with which a node without history rejects a header.

@@ -121,8 +121,45 @@ func (c *Client) importOne(ctx context.Context, o Operation) (err error) {
 // DeleteAll deletes the keys that match pattern (see [fanout.CheckPattern]), and returns how many it has deleted. It
 // deletes them in batches, so after an error some are left; call it again then.
 func (c *Client) DeleteAll(ctx context.Context, pattern string) (deleted int, err error) {
+	return c.deleteAll(ctx, pattern, false)
+}
+
+// PurgeAll is like [Client.DeleteAll], but also drops the history of the keys, as [Purge] does. It includes and
+// counts matching keys that are already deleted but still have versions, which needs the permission of [Client.Since].
+func (c *Client) PurgeAll(ctx context.Context, pattern string) (purged int, err error) {
+	if purged, err = c.purgeDeleted(ctx, pattern); err != nil {
+		return purged, err
+	}
+	live, err := c.deleteAll(ctx, pattern, true)
+	return purged + live, err
+}
+
+// purgeDeleted purges the matching keys that exist only in the history.
+func (c *Client) purgeDeleted(ctx context.Context, pattern string) (purged int, err error) {
+	var operations []Operation
+	for change, err := range c.historySince(ctx, pattern, 0) {
+		if isHistoryOff(err) {
+			return 0, nil
+		}
+		if err != nil {
+			return 0, err
+		}
+		if change.Op != fanout.Put {
+			operations = append(operations, Operation{Key: change.Key, Delete: true, Purge: true})
+		}
+	}
+	return c.Import(ctx, func(yield func(Operation, error) bool) {
+		for _, o := range operations {
+			if !yield(o, nil) {
+				return
+			}
+		}
+	}, nil)
+}
+
+func (c *Client) deleteAll(ctx context.Context, pattern string, purge bool) (deleted int, err error) {
 	for {
-		n, err := c.deleteListed(ctx, pattern)
+		n, err := c.deleteListed(ctx, pattern, purge)
 		deleted += n
 		if n == 0 || ctx.Err() != nil || !errors.Is(err, errReplyInterrupted) {
 			return deleted, err
@@ -130,7 +167,7 @@ func (c *Client) DeleteAll(ctx context.Context, pattern string) (deleted int, er
 	}
 }
 
-func (c *Client) deleteListed(ctx context.Context, pattern string) (deleted int, err error) {
+func (c *Client) deleteListed(ctx context.Context, pattern string, purge bool) (deleted int, err error) {
 	list, err := c.List(ctx, pattern)
 	if err != nil {
 		return 0, err
@@ -138,7 +175,7 @@ func (c *Client) deleteListed(ctx context.Context, pattern string) (deleted int,
 	defer list.Close()
 	return c.Import(ctx, func(yield func(Operation, error) bool) {
 		for e, err := range list.All() {
-			if !yield(Operation{Key: e.Key, Delete: true}, err) {
+			if !yield(Operation{Key: e.Key, Delete: true, Purge: purge}, err) {
 				return
 			}
 		}

@@ -9,7 +9,6 @@ import (
 	"strings"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/nats/protocol"
 )
 
 // Reversion is the write that returns one key to an earlier state. An [Entry] with revision 0 stands for a
@@ -47,73 +46,90 @@ func (e *MissingVersionsError) Error() string {
 // Unwrap returns [ErrGone].
 func (e *MissingVersionsError) Unwrap() error { return ErrGone }
 
-// PlanUndo returns the write that undoes the last change of key, or none if that change kept the value. If it
-// created the key, the write is a delete. Nothing changes until the plan is passed to [Client.Revert]. The
-// errors are those of [Client.History] and [Client.GetAt].
+// PlanUndo returns the write that undoes the last change of key. Puts that repeated the value do not count as
+// changes. If the change created the key, the write is a delete. Nothing changes until the plan is passed to
+// [Client.Revert]. The errors are those of [Client.History] and [Client.GetAt].
 func (c *Client) PlanUndo(ctx context.Context, key string) ([]Reversion, error) {
 	current, err := orAbsent(c.Get(ctx, key))
 	if err != nil {
 		return nil, err
 	}
+	versions, err := c.History(ctx, key)
+	if err != nil || len(versions) == 0 {
+		return nil, err
+	}
+	if current.TTL != 0 && versions[0].Kind != VersionTTL { // the history ends before the key was created again
+		return nil, &Error{Code: CodeGone, Description: fmt.Sprintf("key %q was created with a TTL, so its last change is not in the history; delete it, or revert to a revision", key)}
+	}
 	last := current.Revision
 	if last == 0 || current.TTL != 0 {
-		versions, err := c.History(ctx, key)
-		if err != nil || len(versions) == 0 {
-			return nil, err
+		return c.planKey(ctx, key, current, versions[0].Revision-1)
+	}
+	for _, v := range versions { // in log format 3, each repeated put is a version
+		if v.Kind != VersionPut || !bytes.Equal(v.Value, current.Value) {
+			break
 		}
-		if current.TTL != 0 && versions[0].Kind != VersionTTL { // the history ends before the key was created again
-			return nil, &Error{Code: CodeGone, Description: fmt.Sprintf("key %q was created with a TTL, so its last change is not in the history; delete it, or revert to a revision", key)}
-		}
-		last = versions[0].Revision
+		last = min(last, v.Revision)
 	}
 	return c.planKey(ctx, key, current, last-1)
 }
 
 // PlanRevert returns the writes that return the keys matching pattern to their state at a revision, in key
 // order: changed and deleted keys are restored, and keys created since are deleted. Keys that have only had
-// a TTL are left alone. Nothing changes until the plan is passed to [Client.Revert].
+// a TTL are left alone, and so are keys under a wildcard that were purged since; [Client.PlanRevertWithPurged]
+// lists those. Nothing changes until the plan is passed to [Client.Revert].
 //
 // If a needed version is gone, the error matches [ErrGone]; for a pattern with wildcards it is usually a
 // [*MissingVersionsError]. A single key needs the permission of [Client.Get], and a pattern also that of
 // [Client.Since].
 func (c *Client) PlanRevert(ctx context.Context, pattern string, revision uint64) ([]Reversion, error) {
+	plan, _, err := c.PlanRevertWithPurged(ctx, pattern, revision)
+	return plan, err
+}
+
+// PlanRevertWithPurged is like [Client.PlanRevert], and also returns the keys that the plan omits because they
+// were purged after revision. They stay deleted, or keep the value that they have been given since.
+func (c *Client) PlanRevertWithPurged(ctx context.Context, pattern string, revision uint64) (plan []Reversion, purged []string, err error) {
 	if key, err := fanout.ParseSubjectForm(pattern); err == nil {
 		current, err := orAbsent(c.Get(ctx, key))
-		if err != nil {
-			return nil, err
+		if err == nil {
+			plan, err = c.planKey(ctx, key, current, revision)
 		}
-		return c.planKey(ctx, key, current, revision)
+		return plan, nil, err
 	}
 	changed, err := c.changedInHistory(ctx, pattern, revision)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
-	var plan []Reversion
 	missing := &MissingVersionsError{Revision: revision}
 	for _, r := range changed {
 		step, err := c.planKey(ctx, r.Key, r.Current, revision)
-		if errors.Is(err, ErrGone) {
+		switch {
+		case err == nil:
+			plan = append(plan, step...)
+		case !errors.Is(err, ErrGone):
+			return nil, nil, err
+		case c.purgedAfter(ctx, r.Key, revision):
+			purged = append(purged, r.Key)
+		default:
 			missing.Keys = append(missing.Keys, r.Key)
-		} else if err != nil {
-			return nil, err
 		}
-		plan = append(plan, step...)
 	}
 	if missing.Keys != nil {
-		return nil, missing
+		return nil, nil, missing
 	}
-	return plan, nil
+	return plan, purged, nil
+}
+
+// purgedAfter reports whether the history shows a purge of key after revision.
+func (c *Client) purgedAfter(ctx context.Context, key string, revision uint64) bool {
+	versions, _ := c.History(ctx, key) // after an error, the key counts as missing, and nothing is reverted
+	return slices.ContainsFunc(versions, func(v Version) bool { return v.Kind == VersionPurge && v.Revision > revision })
 }
 
 // changedInHistory returns the current state of the matching keys that changed after revision, in key order.
 func (c *Client) changedInHistory(ctx context.Context, pattern string, revision uint64) (changed []Reversion, err error) {
-	header := sinceHeader(revision)
-	header.Set(protocol.HeaderHistory, "true")
-	changes, err := c.read(ctx, "since", pattern, header, nil)
-	if err != nil {
-		return nil, explainOldNode(err, protocol.HeaderHistory)
-	}
-	for change, err := range changes.All() {
+	for change, err := range c.historySince(ctx, pattern, revision) {
 		if err != nil {
 			return nil, err
 		}

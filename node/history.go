@@ -69,14 +69,15 @@ func (n *Node) historyStatus() HistoryStatus {
 // EnableHistory turns history on for the whole cluster, or changes its limits. A zero limit keeps its current
 // value, or gets the default if history is off. The budget may be at most half of Config.MaxDataBytes.
 //
-// The first call moves the cluster to [fsm.HistoryFormat], after which older versions can no longer join or be
-// rolled back to. It fails with [ErrOldMember] until all members support that format. Otherwise it works like
-// [Node.Put].
+// It also moves the cluster to [fsm.PrefixHistoryFormat], or to [fsm.HistoryFormat] while a member supports
+// only that. Older releases can then no longer join or be rolled back to. It fails with [ErrOldMember] if a
+// member supports neither. Otherwise it works like [Node.Put].
 func (n *Node) EnableHistory(ctx context.Context, limits fsm.HistoryLimits) error {
-	if _, err := n.lead(ctx); err != nil {
+	t, err := n.lead(ctx)
+	if err != nil {
 		return err
 	}
-	if most := n.config.MaxDataBytes / 2; limits.MaxBytes > most {
+	if most := n.maxHistoryBytes(); limits.MaxBytes > most {
 		return fmt.Errorf("%w: a budget of %d bytes is more than half of the quota; use at most %d, or raise --max-data-bytes", fsm.ErrBadHistoryLimits, limits.MaxBytes, most)
 	}
 	current := n.machine.HistoryLimits()
@@ -88,6 +89,12 @@ func (n *Node) EnableHistory(ctx context.Context, limits fsm.HistoryLimits) erro
 	}
 	if limits.MaxBytes == 0 {
 		limits.MaxBytes = current.MaxBytes
+	}
+	if err := limits.Check(); err != nil { // a rejected request must not end rollbacks
+		return err
+	}
+	if err := n.upgrade(ctx, t, fsm.PrefixHistoryFormat); err != nil && !errors.Is(err, ErrOldMember) {
+		return err
 	}
 	return n.setHistoryLimits(ctx, limits)
 }
@@ -114,17 +121,43 @@ func (n *Node) defaultHistoryLimits() fsm.HistoryLimits {
 	return fsm.HistoryLimits{Versions: fsm.DefaultHistoryVersions, MaxBytes: budget}
 }
 
-// initialHistoryLimits returns the limits of a new cluster. History starts off if an initial member may be
-// unable to read its format.
-func (n *Node) initialHistoryLimits(ctx context.Context) fsm.HistoryLimits {
+// maxHistoryBytes returns the largest budget that leaves enough of the quota for keys.
+func (n *Node) maxHistoryBytes() int64 { return max(1, n.config.MaxDataBytes/2) }
+
+// fitHistory lowers a budget that was set under a larger quota. The quota reserves the whole budget, so even
+// an empty store could otherwise be full.
+func (t *leaderTerm) fitHistory() error {
+	n := t.node
+	before := n.machine.HistoryLimits()
+	limits := fsm.HistoryLimits{Versions: before.Versions, MaxBytes: n.maxHistoryBytes()}
+	if before.MaxBytes <= limits.MaxBytes {
+		return nil
+	}
+	if _, err := n.apply(t, fsm.Command{Op: fsm.CommandHistory, History: limits}).Wait(); err != nil {
+		return fmt.Errorf("lower the history's budget: %w", err)
+	}
+	n.log.Warn("lowered the history's budget to half of this leader's quota; to change it, run: watchcast retention on --max-bytes SIZE",
+		"max_bytes", limits.MaxBytes, "previous", before.MaxBytes)
+	return nil
+}
+
+// initCommand returns the first command of a new cluster, in the newest format that all its members can read.
+func (n *Node) initCommand(ctx context.Context, cluster fsm.Cluster) fsm.Command {
+	c := fsm.Command{Op: fsm.CommandInit, Cluster: cluster}
 	if n.config.tuning.FirstFormat {
-		return fsm.HistoryLimits{}
+		return c
 	}
 	if err := n.members.AllKnow(ctx, fsm.HistoryFormat); err != nil {
 		n.log.Warn("the new cluster starts without history; once all nodes support it, run: watchcast retention on", "reason", err)
-		return fsm.HistoryLimits{}
+		return c
 	}
-	return n.defaultHistoryLimits()
+	c.History = n.defaultHistoryLimits()
+	if err := n.members.AllKnow(ctx, fsm.PrefixHistoryFormat); err != nil {
+		n.log.Warn("the new cluster starts in log format 3; once all nodes are upgraded, run: watchcast retention on", "reason", err)
+		return c
+	}
+	c.Format = fsm.PrefixHistoryFormat
+	return c
 }
 
 // withoutUnusedHistory removes the fields of a write that have no effect while history is off. They would

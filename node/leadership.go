@@ -144,6 +144,9 @@ func (t *leaderTerm) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if err := t.fitHistory(); err != nil {
+		return err
+	}
 	n.reads.recovery.end() // everything is applied
 	select {
 	case <-n.reads.recovery.serving: // wait until this node also serves stale reads, because it may be the only node
@@ -220,13 +223,13 @@ func (t *leaderTerm) initCluster(ctx context.Context) (fsm.Cluster, error) {
 		ID:            cmp.Or(n.members.Identity.Get().Cluster, uuid.NewString()),
 		MaxValueBytes: int(maxPayload) - valueHeadroom,
 	}
-	history := n.initialHistoryLimits(ctx)
+	first := n.initCommand(ctx, cluster)
 	if n.config.FromBackup != "" {
-		if err := n.bootstrapFromBackup(ctx, n.config.FromBackup, cluster, history); err != nil {
+		if err := n.bootstrapFromBackup(ctx, n.config.FromBackup, first); err != nil {
 			return fsm.Cluster{}, err
 		}
 		t.clock.set(n.machine.Time())
-	} else if _, err := n.apply(t, fsm.Command{Op: fsm.CommandInit, Cluster: cluster, History: history}).Wait(); err != nil {
+	} else if _, err := n.apply(t, first).Wait(); err != nil {
 		return fsm.Cluster{}, fmt.Errorf("set up the cluster: %w", err)
 	}
 	t.bootstrapped = true

@@ -19,8 +19,15 @@ const (
 	// garbage collector.
 	memoryPerDataByte = 4
 
-	quotaAdvice = "delete keys, or raise --max-data-bytes (Config.MaxDataBytes) on every node"
+	quotaAdvice = "delete keys, or raise --max-data-bytes on every node"
 )
+
+// RestartKey is the key with which watchcast restart takes turns. A full store still accepts it, with a TTL and
+// a short value, because raising the quota takes a restart.
+const RestartKey = "watchcast.restart"
+
+// maxRestartValue bounds how far [RestartKey] can exceed the quota.
+const maxRestartValue = 1 << 10
 
 // memoryDefaults sets the limits that are unset to fit a process with that much memory.
 func (c *Config) memoryDefaults(memory int64) {
@@ -57,6 +64,9 @@ func availableMemory() int64 {
 
 // reserve admits c under the quota. The caller must release the reservation.
 func (n *Node) reserve(c fsm.Command) (fsm.Reservation, error) {
+	if c.Op == fsm.CommandPut && c.Key == RestartKey && c.TTL != 0 && len(c.Value) <= maxRestartValue {
+		return fsm.Reservation{}, nil
+	}
 	r, err := n.quota.Reserve(c)
 	if err != nil {
 		n.warnFull()
@@ -67,5 +77,5 @@ func (n *Node) reserve(c fsm.Command) (fsm.Reservation, error) {
 
 // warnFull logs that the store is full. The logger limits how often the line appears.
 func (n *Node) warnFull() {
-	n.log.Warn("the store is full, and writes that grow it are rejected; "+quotaAdvice, "bytes", n.machine.Size(), "limit", n.config.MaxDataBytes)
+	n.log.Warn("the store is full, and writes that grow it are rejected; "+quotaAdvice, "bytes", n.quota.Used(), "limit", n.config.MaxDataBytes)
 }

@@ -98,8 +98,8 @@ func (n *Node) replace(ctx context.Context, b *fsm.Backup, into fsm.Cluster, his
 	if err := b.MoveTo(into, r.Backup.Revision); err != nil {
 		return Restored{}, err
 	}
-	// Only an operator moves an existing cluster to the history format, because that rules out a rollback.
-	if _, exists := n.machine.Cluster(); exists && r.Backup.Format >= fsm.HistoryFormat && n.machine.Format() < fsm.HistoryFormat {
+	// Only an operator moves an existing cluster to a newer history format, because that rules out a rollback.
+	if _, exists := n.machine.Cluster(); exists && r.Backup.Format >= fsm.HistoryFormat && r.Backup.Format > n.machine.Format() {
 		b.DropHistory(n.machine.Format())
 	}
 	if format := b.Info().Format; format > n.machine.Format() {
@@ -131,6 +131,7 @@ func (n *Node) replace(ctx context.Context, b *fsm.Backup, into fsm.Cluster, his
 	if err := b.MoveTo(into, r.Revision); err != nil {
 		return Restored{}, err
 	}
+	b.SetRestoreTime(time.Now())
 	b.Upgrade(n.machine.Format())
 	if err := b.SetHistoryLimits(history()); err != nil { // read only now that no other write can change them
 		return Restored{}, err
@@ -143,7 +144,7 @@ func (n *Node) replace(ctx context.Context, b *fsm.Backup, into fsm.Cluster, his
 	}
 	n.log.Info("restored a backup", "backup_cluster", r.Backup.Cluster.ID, "backup_revision", r.Backup.Revision,
 		"keys", r.Backup.Keys, "cluster", r.Cluster, "revision", r.Revision)
-	if n.machine.Size() > n.config.MaxDataBytes {
+	if n.quota.Used() > n.config.MaxDataBytes {
 		n.warnFull()
 	}
 	return r, nil
@@ -186,7 +187,7 @@ func (n *Node) checkFromBackup() error {
 	case n.config.FromBackup == "":
 		return nil
 	case n.hasState():
-		n.log.Info("the data directory already contains a cluster, so FromBackup (--from-backup) has no effect", "data", n.config.DataDir)
+		n.log.Info("the data directory already contains a cluster, so --from-backup has no effect", "data", n.config.DataDir)
 		return nil
 	}
 	return n.config.canBootstrapFromBackup()
@@ -224,19 +225,18 @@ func (c *Config) canBootstrapFromBackup() error {
 // bootstrapFromBackup makes a backup the initial state of a new cluster, of which this node is the leader.
 // Requests and watches are not served yet, so no client sees the cluster without those keys. If it fails, the
 // node shuts down.
-func (n *Node) bootstrapFromBackup(ctx context.Context, path string, cluster fsm.Cluster, history fsm.HistoryLimits) error {
+func (n *Node) bootstrapFromBackup(ctx context.Context, path string, first fsm.Command) error {
 	file, err := os.Open(path)
 	if err == nil {
 		defer file.Close()
 		var b *fsm.Backup
 		if b, err = readBackup(ctx, file); err == nil {
+			history := first.History
 			if b.Info().Format >= fsm.HistoryFormat { // the backup records what the operator chose
 				history = b.HistoryLimits()
-				// The quota reserves the whole budget, so a budget from a larger node could leave no room for
-				// writes.
-				history.MaxBytes = min(history.MaxBytes, max(1, n.config.MaxDataBytes/2))
 			}
-			_, err = n.replace(ctx, b, cluster, func() fsm.HistoryLimits { return history })
+			b.Upgrade(first.Needs())
+			_, err = n.replace(ctx, b, first.Cluster, func() fsm.HistoryLimits { return history })
 		}
 	}
 	if err != nil {

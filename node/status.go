@@ -29,10 +29,11 @@ type Status struct {
 	Backups *Backups   `json:"backups,omitempty"`   // only with Config.BackupDir
 }
 
-// DataSize is the size of the store and its quota, in bytes.
+// DataSize is the usage of the quota, in bytes.
 type DataSize struct {
-	Bytes int64 `json:"bytes"` // see [fsm.FSM.Size]
-	Limit int64 `json:"limit"` // Config.MaxDataBytes of this node; the leader's limit is the one enforced
+	Bytes    int64 `json:"bytes"`    // what counts toward Limit: the keys and values, plus Reserved
+	Reserved int64 `json:"reserved"` // the history's budget, whether or not it is in use
+	Limit    int64 `json:"limit"`    // Config.MaxDataBytes of this node; the leader's limit is the one enforced
 }
 
 // Clients are the NATS clients of the embedded NATS server.
@@ -70,7 +71,7 @@ func (n *Node) Status() Status {
 		Term:     n.consensus.Raft.CurrentTerm(),
 		Revision: n.machine.Revision(),
 		Keys:     n.machine.Len(),
-		Data:     DataSize{Bytes: n.machine.Size(), Limit: n.config.MaxDataBytes},
+		Data:     DataSize{Bytes: n.quota.Used(), Reserved: n.machine.HistoryLimits().MaxBytes, Limit: n.config.MaxDataBytes},
 		History:  n.historyStatus(),
 		Format:   n.machine.Format(),
 		NATS:     n.NATSURL(),

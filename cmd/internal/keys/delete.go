@@ -16,6 +16,7 @@ const deleteText = `Deletes a key, and prints the revision of the change.
     watchcast delete app.color
     watchcast delete --all 'app.>'           all keys under app.; prints the count
     watchcast delete --purge app.password    also drop its history
+    watchcast delete --all --purge 'tmp.>'   the same for all keys under tmp.; this cannot be undone
 
 A purged value remains in the Raft log and snapshots until they are replaced, and in existing backups, so rotate a leaked secret anyway.
 
@@ -24,7 +25,7 @@ Exit codes: 0 done; 1 failed; 2 usage error; 3 no such key, or no key matches; 4
 type deleteFlags struct {
 	ifRevision
 	All   bool   `env:"-" help:"Delete all keys that match a pattern."`
-	Purge bool   `env:"-" help:"Also drop the key's history, even if the key is already deleted."`
+	Purge bool   `env:"-" help:"Also drop the history, even of a key that is already deleted."`
 	Key   string `arg:"" help:"Key, or a pattern with --all."`
 	request
 }
@@ -61,14 +62,15 @@ func (f *deleteFlags) all(ctx context.Context, name string, stdout, stderr io.Wr
 	if err == nil && f.IfRev != nil {
 		err = errors.New("--if-rev applies to a single key; omit either it or --all")
 	}
-	if err == nil && f.Purge {
-		err = errors.New("--purge applies to a single key; purge each key, or drop the history of all keys with watchcast retention off")
-	}
 	if err != nil {
 		return connect.ExitCode(name, connect.UsageErrorf("%s", connect.ErrorText(err)), stderr)
 	}
 	return f.send(ctx, name, stderr, func(c *nats.Client) error {
-		deleted, err := c.DeleteAll(ctx, f.Key)
+		deleteAll := c.DeleteAll
+		if f.Purge {
+			deleteAll = c.PurgeAll
+		}
+		deleted, err := deleteAll(ctx, f.Key)
 		if err != nil {
 			return partialFailure(ctx, deleted, "deleted", err)
 		}

@@ -58,11 +58,11 @@ func TestFindAndUndoAMistake(t *testing.T) {
 		{"history app.conf", cli.OK, `VALUE\n\d+ +\S+ +put +\S+@\S+ +no +"listen 80;\\nreturn`},
 		{"revert app.> --to GOOD --json", cli.OK, `^{"key":"app.gone","op":"put","if_rev":0,"from_revision":\d+,"value":"kept"}\n{"key":"app.new","op":"delete","if_rev":\d+}\n$`},
 		{"revert app.> --to GOOD", cli.OK, `nothing to change`},
-		{"delete app.> --all --purge", cli.Usage, `--purge applies to a single key`},
 		{"delete app.gone --purge", cli.OK, `^\d+\n$`},
 		{"delete app.conf", cli.OK, `^\d+\n$`},
-		{"revert app.> --to GOOD", cli.Failed, `nothing was changed: .* revision GOOD of app.gone;`},
-		{"get app.conf", cli.NotFound, `no key`},
+		{"revert app.> --to GOOD", cli.OK, `^watchcast revert: app.gone was purged after revision GOOD, so it is not restored\nrestored app.conf `},
+		{"delete app.> --all --purge", cli.OK, `^3\n$`},
+		{"history app.conf", cli.OK, `VALUE\n\d+ +\S+ +purge .*\n$`},
 		{"revert app.gone", cli.Failed, `was purged`},
 	} {
 		fill := strings.NewReplacer("GOOD", fmt.Sprint(good)).Replace

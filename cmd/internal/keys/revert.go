@@ -20,7 +20,7 @@ const revertText = `Returns a key to its previous value, or all keys that match 
     watchcast revert 'app.>' --to 41 --dry-run     show the diff, and change nothing
     watchcast revert 'app.>' --to 41
 
-Keys that did not exist then are deleted. Keys that have only had a TTL are left alone. A revert is an ordinary conditional write, so watchers receive it, and it can be reverted in turn. If a needed version is gone, nothing is changed.
+Keys that did not exist then are deleted. Keys that have only had a TTL, or were purged since, are left alone. Puts of an unchanged value do not count as changes. A revert is an ordinary conditional write, so watchers receive it, and it can be reverted in turn. If a needed version is gone, nothing is changed.
 
 Exit codes: 0 done; 1 failed or a version is gone; 2 usage error; 3 no such key; 4 a key changed during the revert.`
 
@@ -46,9 +46,12 @@ func Revert(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		return connect.ExitCode(name, connect.UsageErrorf("%s", connect.ErrorText(err)), stderr)
 	}
 	return f.send(ctx, name, stderr, func(c *nats.Client) error {
-		plan, err := f.plan(ctx, c)
+		plan, purged, err := f.plan(ctx, c)
 		if err != nil {
 			return err
+		}
+		for _, key := range purged {
+			fmt.Fprintf(stderr, "%s: %s was purged after revision %d, so it is not restored\n", name, fanout.SubjectForm(key), *f.To)
 		}
 		if len(plan) == 0 {
 			fmt.Fprintf(stderr, "%s: nothing to change\n", name)
@@ -68,19 +71,19 @@ func Revert(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	})
 }
 
-func (f *revertFlags) plan(ctx context.Context, c *nats.Client) ([]nats.Reversion, error) {
+func (f *revertFlags) plan(ctx context.Context, c *nats.Client) (plan []nats.Reversion, purged []string, err error) {
 	if f.To == nil {
 		key, err := connect.ParseKey(f.Key)
-		if err != nil {
-			return nil, err
+		if err == nil {
+			plan, err = c.PlanUndo(ctx, key)
 		}
-		return c.PlanUndo(ctx, key)
+		return plan, nil, err
 	}
-	plan, err := c.PlanRevert(ctx, f.Key, *f.To)
+	plan, purged, err = c.PlanRevertWithPurged(ctx, f.Key, *f.To)
 	if _, missing := errors.AsType[*nats.MissingVersionsError](err); missing {
-		return nil, errors.New("nothing was changed: " + connect.ErrorText(err))
+		return nil, nil, errors.New("nothing was changed: " + connect.ErrorText(err))
 	}
-	return plan, err
+	return plan, purged, err
 }
 
 func (f *revertFlags) print(stdout io.Writer, plan []nats.Reversion) error {

@@ -3,6 +3,8 @@ package server
 import (
 	"log/slog"
 	"math"
+	"os"
+	"path/filepath"
 	"regexp"
 	"runtime/debug"
 	"strings"
@@ -17,20 +19,56 @@ import (
 func TestStatusShowsQuotaUsage(t *testing.T) {
 	t.Parallel()
 	var out strings.Builder
-	f, _, done := parseNode("node", "", []string{"--max-data-bytes", "4096"}, &out, &out)
+	f, _, done := parseNode("node", "", []string{"--max-data-bytes", "4KiB"}, &out, &out)
 	if done {
 		t.Fatal(&out)
 	}
 	n := nodetest.Start(t, func(c *node.Config) { c.MaxDataBytes = f.config(nil).MaxDataBytes })
-	if _, err := n.Put(t.Context(), "k", make([]byte, 1024-201)); err != nil {
+	if _, err := n.Put(t.Context(), "k", make([]byte, 1024-256-201)); err != nil {
 		t.Fatal(err)
 	}
 	Program("node").status(t.Context(), []string{"--http", n.HTTPURL()}, &out, &out)
-	if !regexp.MustCompile(`(?m)^data +1.0 KiB of 4.0 KiB \(25%\)$`).MatchString(out.String()) {
+	if !regexp.MustCompile(`(?m)^data +1.0 KiB of 4.0 KiB \(25%\), including 256 B reserved for history$`).MatchString(out.String()) {
 		t.Errorf("status prints:\n%s", &out)
 	}
 	if text := dataText(node.DataSize{}); !strings.Contains(text, "not reported") {
 		t.Errorf("for an older node, status prints %q", text)
+	}
+}
+
+func TestSizesAcceptUnits(t *testing.T) {
+	const rejected = -1
+	for text, want := range map[string]int64{
+		"4096": 4096, "0100": 100, "0x10": 16, "1_000": 1000, "32MiB": 32 << 20, "32 MiB": 32 << 20, "32Mi": 32 << 20, "1.5gib": 3 << 29,
+		"2GB": 2e9, "512B": 512,
+		"1,5GiB": rejected, "0.5": rejected, "0.5B": rejected, "MiB": rejected, "-1MiB": rejected, "32 apples": rejected, "9999999TiB": rejected,
+	} {
+		for _, name := range []string{"max-payload", "max-data-bytes", "max-log-bytes", "max-restore-bytes", "ring-bytes"} {
+			if want > math.MaxInt32 && name == "max-payload" { // an int
+				continue
+			}
+			check := func(source string, args ...string) {
+				var out strings.Builder
+				f, _, done := parseNode("node", "", args, &out, &out)
+				got := map[string]int64{
+					"max-payload": int64(f.MaxPayload), "max-data-bytes": f.MaxDataBytes, "max-log-bytes": f.MaxLogBytes,
+					"max-restore-bytes": f.MaxRestoreBytes, "ring-bytes": f.RingBytes,
+				}[name]
+				if done != (want == rejected) || done && !strings.Contains(out.String(), "32MiB") || !done && got != want {
+					t.Errorf("%s is %q in %s: %d, %s; want %d", name, text, source, got, &out, want)
+				}
+			}
+			check("a flag", "--"+name+"="+text)
+			file := filepath.Join(t.TempDir(), "watchcast.yaml")
+			if err := os.WriteFile(file, []byte(name+": "+text), 0o600); err != nil {
+				t.Fatal(err)
+			}
+			check("the config file", "--config", file)
+			variable := "WATCHCAST_" + strings.ToUpper(strings.ReplaceAll(name, "-", "_"))
+			t.Setenv(variable, text)
+			check("the environment")
+			t.Setenv(variable, "")
+		}
 	}
 }
 

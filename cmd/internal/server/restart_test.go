@@ -20,6 +20,7 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/nodetest"
 )
 
 // TestRestartAtOnce: three nodes are told to restart at the same moment, while a client writes. Each restarts, but
@@ -80,6 +81,20 @@ func TestRestartAtOnce(t *testing.T) {
 	}
 	commands.Wait()
 	c.WantAll(acknowledged)
+}
+
+// Raising the quota takes a restart, so a full store must not prevent one.
+func TestRestartGetsItsTurnInAFullStore(t *testing.T) {
+	t.Parallel()
+	nodes := nodetest.Cluster(t, 3, func(c *node.Config) { c.MaxDataBytes = 1 })
+	for _, n := range nodes {
+		mine := &turn{httpFlags: httpFlags{HTTP: n.HTTPURL()}, token: "1"}
+		wait.Eventually(t, "the node gets its turn", func() bool { return mine.take(t.Context()) == nil })
+		if mine.revision == 0 {
+			t.Error("the node does not hold the key")
+		}
+		mine.release(t.Context())
+	}
 }
 
 // wobbly is the node n1 of three, as far as turns need it.

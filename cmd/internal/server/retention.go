@@ -11,6 +11,7 @@ import (
 	"github.com/dustin/go-humanize"
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/node"
 )
 
@@ -21,14 +22,14 @@ const retentionText = `Shows or changes how much history the cluster keeps.
     {} retention on --versions 20    change a limit
     {} retention off                 stop, and drop all past versions
 
-New clusters start with history on. In an upgraded cluster, turning it on requires every node to support it, and permanently ends rollbacks to versions without history.
+New clusters start with history on. In an upgraded cluster, on also switches to the newest log format that every node supports, which permanently ends rollbacks to older releases.
 
 Exit codes: 0 done; 1 failed; 2 usage error.`
 
 type retentionFlags struct {
 	State        string `arg:"" optional:"" name:"on|off" help:"Turn history on or off."`
 	Versions     *int   `env:"-" placeholder:"N" help:"Versions to keep per key, including the current one: 2 to 100 (initially 10)."`
-	MaxBytes     *int64 `env:"-" placeholder:"BYTES" help:"Budget for all past versions, reserved in the quota (initially 64 MiB, or 1/16 of the quota if that is less)."`
+	MaxBytes     *int64 `env:"-" type:"size" placeholder:"SIZE" help:"Budget for all past versions, such as 128MiB, reserved in the quota (initially 64 MiB, or 1/16 of the quota if that is less)."`
 	JSON         bool   `name:"json" env:"-" help:"Print JSON."`
 	membersFlags `embed:""`
 }
@@ -77,7 +78,19 @@ func (p Program) retention(ctx context.Context, args []string, stdout, stderr io
 		fmt.Fprintf(stderr, "%s: %s\n", p.of("retention"), cli.OneLine(err))
 		return cli.Failed
 	}
+	if s.Enabled && f.logFormat(limited) == fsm.HistoryFormat {
+		fmt.Fprintf(stderr, "%s: the cluster still uses log format 3, in which one writer can displace all history; once every node is upgraded, run: %[1]s on\n", p.of("retention"))
+	}
 	return cli.OK
+}
+
+// logFormat returns the leader's log format, or 0 if the node does not report it to this user.
+func (f *retentionFlags) logFormat(ctx context.Context) int {
+	var members node.Membership
+	if askNode(ctx, http.MethodGet, f.httpFlags, "/v1/members?leader", nil, &members) != nil {
+		return 0
+	}
+	return members.Format
 }
 
 func historyText(s node.HistoryStatus) string {

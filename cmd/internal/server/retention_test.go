@@ -19,7 +19,7 @@ func TestRetentionShowsAndChangesTheSettings(t *testing.T) {
 	}{
 		{"retention", cli.OK, "history is on: 10 versions per key, 0 B of 1.0 MiB\n"},
 		{"retention on --versions 20", cli.OK, "on: 20 versions per key, 0 B of 1.0 MiB"},
-		{"retention on --max-bytes 2048 --json", cli.OK, `{"enabled":true,"versions":20,"max_bytes":2048,"bytes":0}`},
+		{"retention on --max-bytes 2KiB --json", cli.OK, `{"enabled":true,"versions":20,"max_bytes":2048,"bytes":0}`},
 		{"retention on --versions 101", cli.Failed, "use 2 to 100"},
 		{"retention on --versions 0", cli.Usage, "pass off"},
 		{"retention off --versions 5", cli.Usage, "need the argument on"},

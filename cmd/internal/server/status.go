@@ -78,7 +78,11 @@ func dataText(d node.DataSize) string {
 	if d.Limit == 0 {
 		return "not reported by this version"
 	}
-	return fmt.Sprintf("%s of %s (%d%%)", humanize.IBytes(uint64(d.Bytes)), humanize.IBytes(uint64(d.Limit)), 100*d.Bytes/d.Limit)
+	text := fmt.Sprintf("%s of %s (%d%%)", humanize.IBytes(uint64(d.Bytes)), humanize.IBytes(uint64(d.Limit)), 100*d.Bytes/d.Limit)
+	if d.Reserved > 0 {
+		text += fmt.Sprintf(", including %s reserved for history", humanize.IBytes(uint64(d.Reserved)))
+	}
+	return text
 }
 
 func printStatus(stdout io.Writer, s node.Status) error {

@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -16,7 +17,7 @@ const (
 	// turnPath is that of the key which a node holds while it restarts. The leader could grant turns without a key, but
 	// it restarts itself, and the next leader would not know of them. And nodes of release 979dd27 can write a key, so
 	// the first upgrade from that release is safe, too.
-	turnPath = "/v1/kv/watchcast.restart"
+	turnPath = "/v1/kv/" + node.RestartKey
 	// turnTime is how long the key lives if it is not deleted. The node must have ended by then. After that, the
 	// leader does not hear from it, which holds back the others as well.
 	turnTime = 2 * time.Minute
@@ -165,6 +166,9 @@ func (t *turn) send(ctx context.Context, method, path, body, header, value strin
 		return nil
 	case http.StatusPreconditionFailed:
 		return notYet("another node" + restarts)
+	case http.StatusInsufficientStorage:
+		return errors.New("the store is full, and a leader that runs 0.4 then rejects the key " + node.RestartKey +
+			"; delete some keys, or restart the nodes by hand, one at a time")
 	case http.StatusTooManyRequests, http.StatusServiceUnavailable, http.StatusGatewayTimeout:
 		text, _ := io.ReadAll(io.LimitReader(resp.Body, shownReason))
 		var failure struct{ Error string }

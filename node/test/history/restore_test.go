@@ -1,10 +1,14 @@
 package history_test
 
 import (
+	"errors"
+	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
@@ -24,7 +28,7 @@ func TestRestoreDoesNotRaiseTheFormatForHistory(t *testing.T) {
 	upgraded := clustertest.StartReady(t, config)
 	restored := clustertest.RestoreInto(t, upgraded, backup)
 	wantKeys(t, upgraded, map[string]string{"k": "2"})
-	if format := upgraded.Status().Format; format != fsm.FirstFormat || restored.Backup.Format != fsm.HistoryFormat {
+	if format := upgraded.Status().Format; format != fsm.FirstFormat || restored.Backup.Format != fsm.LatestFormat {
 		t.Errorf("the cluster has format %d after restoring a backup of format %d", format, restored.Backup.Format)
 	}
 }
@@ -41,4 +45,49 @@ func TestBootstrapFromBackupFitsTheHistoryIntoTheQuota(t *testing.T) {
 	config := clustertest.SingleInMemory(t)
 	config.MaxDataBytes, config.FromBackup = quota, clustertest.WriteTemp(t, "backup", backup)
 	clustertest.Put(t, clustertest.StartReady(t, config), "k", "v")
+}
+
+func TestLoweredQuotaLowersTheHistoryBudget(t *testing.T) {
+	t.Parallel()
+	const quota = 1 << 20
+	config := clustertest.SingleInMemory(t)
+	config.InMemory, config.DataDir, config.MaxDataBytes = false, t.TempDir(), 32*quota
+	n := clustertest.StartReady(t, config)
+	clustertest.Put(t, n, "k", "1")
+	clustertest.Put(t, n, "k", "2")
+	if err := n.Close(); err != nil {
+		t.Fatal(err)
+	}
+	config.MaxDataBytes = quota
+	n = clustertest.StartReady(t, config)
+	clustertest.Put(t, n, "new", "v")
+	wantVersions(t, clientOf(t, n, "ann"), "k", "put:2: put:1:")
+	if budget := n.Status().History.MaxBytes; budget != quota/2 {
+		t.Errorf("the budget is %d bytes", budget)
+	}
+}
+
+func TestRevisionsLostInARestoreAreRejected(t *testing.T) {
+	t.Parallel()
+	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3, clustertest.WithHTTP))
+	ctx, c := wait.Bounded(t), clientOf(t, leader, "ann")
+	kept := clustertest.Put(t, leader, "app.host", "old")
+	backup, _ := clustertest.BackupOf(t, leader)
+	lost := clustertest.Put(t, leader, "app.host", "new")
+	restored := clustertest.RestoreInto(t, leader, backup)
+
+	_, getErr := c.GetAt(ctx, "app.host", lost)
+	_, keyErr := c.PlanRevert(ctx, "app.host", lost)
+	_, patternErr := c.PlanRevert(ctx, "app.>", lost)
+	for _, err := range []error{getErr, keyErr, patternErr} {
+		if !errors.Is(err, nats.ErrGone) || !strings.Contains(err.Error(), "was restored") {
+			t.Errorf("at a lost revision: %v", err)
+		}
+	}
+	wantResponse(t, clustertest.Do(t, "GET", fmt.Sprintf("%s/v1/kv/app.host?rev=%d", others[0].HTTPURL(), lost), ""), 410, "was restored")
+	for _, revision := range []uint64{kept, restored.Revision} {
+		if e := must(c.GetAt(ctx, "app.host", revision))(t); string(e.Value) != "old" {
+			t.Errorf("at revision %d: %q", revision, e.Value)
+		}
+	}
 }

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node"
@@ -91,9 +92,72 @@ func TestRevertNamesMissingVersions(t *testing.T) {
 	must(c.Delete(ctx, "purged", nats.Purge()))(t)
 	plan, err := c.PlanRevert(ctx, ">", good)
 	missing, ok := errors.AsType[*nats.MissingVersionsError](err)
-	if plan != nil || !ok || !errors.Is(err, nats.ErrGone) || !slices.Equal(missing.Keys, []string{"hot", "purged"}) {
+	if plan != nil || !ok || !errors.Is(err, nats.ErrGone) || !slices.Equal(missing.Keys, []string{"hot"}) {
 		t.Errorf("%+v, %v", plan, err)
 	}
+}
+
+func TestRevertLeavesPurgedKeysAlone(t *testing.T) {
+	t.Parallel()
+	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
+	ctx, c := wait.Bounded(t), clientOf(t, n, "ann")
+	var good uint64
+	for _, key := range []string{"app.host", "app.leaked", "app.rotated"} {
+		good = clustertest.Put(t, n, key, "good")
+	}
+	clustertest.Put(t, n, "app.host", "bad")
+	must(c.Delete(ctx, "app.leaked", nats.Purge()))(t)
+	must(c.Delete(ctx, "app.rotated", nats.Purge()))(t)
+	clustertest.Put(t, n, "app.rotated", "new")
+	plan, purged, err := c.PlanRevertWithPurged(ctx, "app.>", good)
+	if err != nil || !slices.Equal(purged, []string{"app.leaked", "app.rotated"}) {
+		t.Fatalf("purged: %q, %v", purged, err)
+	}
+	must(c.Revert(ctx, plan))(t)
+	wantKeys(t, n, map[string]string{"app.host": "good", "app.rotated": "new"})
+}
+
+func TestUndoReturnsToTheLastDifferentValue(t *testing.T) {
+	t.Parallel()
+	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
+	ctx, c := wait.Bounded(t), clientOf(t, n, "ann")
+	clustertest.Put(t, n, "k", "good")
+	for range 12 {
+		clustertest.Put(t, n, "k", "typo")
+	}
+	must(c.Revert(ctx, must(c.PlanUndo(ctx, "k"))(t)))(t)
+	wantVersions(t, c, "k", "put:good:ann put:typo: put:good:")
+}
+
+func TestPurgeAllIncludesDeletedKeys(t *testing.T) {
+	t.Parallel()
+	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
+	ctx, c := wait.Bounded(t), clientOf(t, n, "ann")
+	// Eviction and a restore each put revision 0 out of reach.
+	if err := n.EnableHistory(ctx, fsm.HistoryLimits{MaxBytes: 3000}); err != nil {
+		t.Fatal(err)
+	}
+	clustertest.Put(t, n, "junk.evicted", strings.Repeat("x", 3000))
+	must(c.Delete(ctx, "junk.evicted"))(t)
+	backup, _ := clustertest.BackupOf(t, n)
+	clustertest.RestoreInto(t, n, backup)
+	for _, key := range []string{"junk.live", "junk.deleted", "app.k"} {
+		clustertest.Put(t, n, key, "1")
+		clustertest.Put(t, n, key, "2")
+	}
+	must(c.Delete(ctx, "junk.deleted"))(t)
+	if purged := must(c.PurgeAll(ctx, "junk.>"))(t); purged != 2 {
+		t.Errorf("%d keys were purged", purged)
+	}
+	wantVersions(t, c, "junk.live", "purge::ann")
+	wantVersions(t, c, "junk.deleted", "purge::ann")
+	wantVersions(t, c, "app.k", "put:2: put:1:")
+
+	if err := n.DisableHistory(ctx); err != nil {
+		t.Fatal(err)
+	}
+	must(c.PurgeAll(ctx, "app.>"))(t)
+	wantKeys(t, n, map[string]string{})
 }
 
 func TestRevertLargerThanABatch(t *testing.T) {

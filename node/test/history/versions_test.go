@@ -190,6 +190,9 @@ func TestOnlyAnOperatorRaisesTheFormat(t *testing.T) {
 	}
 
 	wantResponse(t, clustertest.Do(t, "PUT", retention, `{"enabled":true,"max_bytes":100000}`), 200, `{"enabled":true,"versions":10,"max_bytes":100000,"bytes":0}`)
+	if format := leader.Status().Format; format != fsm.PrefixHistoryFormat {
+		t.Errorf("with history on, the format is %d", format)
+	}
 	must(c.Put(ctx, "k", []byte("new")))(t)
 	wantVersions(t, c, "k", "put:new:ann put:old:")
 	wantResponse(t, clustertest.Do(t, "PUT", retention, `{"enabled":true,"versions":3}`), 200, `"versions":3,"max_bytes":100000`)

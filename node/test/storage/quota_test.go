@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node"
@@ -162,7 +163,7 @@ func TestDataAboveTheQuotaOpens(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	onDisk := func(c *node.Config) { c.InMemory, c.DataDir = false, dir }
-	n := startInMemory(t, onDisk)
+	n := startInMemory(t, onDisk, roomFor(5))
 	fill(t, n, 5)
 	if err := n.Close(); err != nil {
 		t.Fatal(err)
@@ -222,5 +223,33 @@ func TestNegativeQuotaIsRejected(t *testing.T) {
 	}
 	if !errors.Is(err, node.ErrConfig) || !strings.Contains(err.Error(), "MaxDataBytes is -1") {
 		t.Errorf("got %v", err)
+	}
+}
+
+func TestFullStoreAcceptsOnlyASmallExpiringRestartKey(t *testing.T) {
+	t.Parallel()
+	n := startInMemory(t, roomFor(2))
+	fill(t, n, 2)
+	ctx, client := wait.Bounded(t), clientOf(t, n)
+	_, err := client.Put(ctx, node.RestartKey, nil)
+	wantFull(t, "without a TTL", err)
+	_, err = client.Put(ctx, node.RestartKey, make([]byte, 2000), nats.TTL(time.Hour))
+	wantFull(t, "a large value", err)
+	if _, err := client.Put(ctx, node.RestartKey, []byte("n1"), nats.TTL(time.Hour)); err != nil {
+		t.Error(err)
+	}
+}
+
+func TestMetricsReportWhatTheQuotaEnforces(t *testing.T) {
+	t.Parallel()
+	n := startInMemory(t, func(c *node.Config) { c.MaxDataBytes = 6 * keySize })
+	if err := n.EnableHistory(wait.Bounded(t), fsm.HistoryLimits{MaxBytes: 3 * keySize}); err != nil {
+		t.Fatal(err)
+	}
+	fill(t, n, 3)
+	_, err := n.Put(wait.Bounded(t), "new", nil)
+	wantFull(t, "a put", err)
+	if _, metrics := clustertest.Fetch(t, "GET", n.HTTPURL()+"/metrics"); !strings.Contains(metrics, `watchcast_data_bytes{node="node-1"} 6000`) {
+		t.Errorf("the store is full, but its status is %+v", n.Status().Data)
 	}
 }

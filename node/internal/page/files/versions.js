@@ -30,9 +30,11 @@ async function load(mine) {
   try {
     const { versions } = await json(path(mine.entry.key).replace("v1/kv/", "v1/history/"));
     if (mine !== session) return;
+    // A put of the same value raises the key's revision without adding a version.
+    mine.current = versions.find(v => v.revision <= mine.entry.revision);
     const rows = versions.map(version => rowOf(mine, version));
     $("versions-list").replaceChildren(...rows);
-    const previous = versions.findIndex(v => v.op === "put" && v.revision !== mine.entry.revision);
+    const previous = versions.findIndex(v => v.op === "put" && v !== mine.current);
     if (previous < 0) clear("There is no earlier value to revert to.");
     else await select(mine, versions[previous], rows[previous]);
   } catch (e) {
@@ -48,7 +50,7 @@ function rowOf(mine, version) {
     make("td", {}, new Date(version.time).toLocaleString("en-GB")),
     make("td", { class: "author" }, version.author ?? "–"),
     make("td", {}, version.verified ? "yes" : "no"),
-    make("td", {}, isValue ? size(version.size) + (version.revision === mine.entry.revision ? ", current" : "") : changes[version.op]));
+    make("td", {}, isValue ? size(version.size) + (version === mine.current ? ", current" : "") : changes[version.op]));
   if (isValue) row.onclick = () => select(mine, version, row);
   return row;
 }

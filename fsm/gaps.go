@@ -1,0 +1,89 @@
+package fsm
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/encoding/protowire"
+)
+
+// gap is the range of revisions that a restore discarded: those above backup and below restored. The state
+// holds no trace of their changes, so without this record the history would report the backup's values for them.
+type gap struct {
+	backup, restored uint64
+	time             time.Time // of the restore; zero if unknown
+}
+
+// gaps lists the restores that led to a state, oldest first. It is kept even while history is off, because
+// history may be turned on later. The slice is immutable.
+type gaps []gap
+
+// maxGaps is the number of restores that a snapshot can record.
+const maxGaps = 64
+
+// add returns the gaps with a newer one. Beyond maxGaps it merges the two oldest, and so gives up the
+// revisions between them.
+func (all gaps) add(g gap) gaps {
+	all = append(slices.Clone(all), g)
+	if len(all) > maxGaps {
+		all[1].backup = all[0].backup
+		return all[1:]
+	}
+	return all
+}
+
+// check returns an error that wraps [ErrNoHistory] if a restore has discarded revision.
+func (all gaps) check(revision uint64) error {
+	for _, g := range all {
+		if g.backup < revision && revision < g.restored {
+			return fmt.Errorf("%w: revision %d is gone, because a backup of revision %d was restored at revision %d; only a later backup can bring it back",
+				ErrNoHistory, revision, g.backup, g.restored)
+		}
+	}
+	return nil
+}
+
+// Fields of a gap in a snapshot; see snapshot.go.
+const (
+	gapBackup   protowire.Number = 1
+	gapRestored protowire.Number = 2
+	gapTime     protowire.Number = 3
+)
+
+func (g gap) appendRecord(dst []byte) []byte {
+	dst = appendUint(dst, gapBackup, g.backup)
+	dst = appendUint(dst, gapRestored, g.restored)
+	return appendTime(dst, gapTime, g.time)
+}
+
+func (r *snapshotReader) gap(f *fields) error {
+	var g gap
+	for f.next() {
+		switch f.num {
+		case gapBackup:
+			g.backup = f.uint()
+		case gapRestored:
+			g.restored = f.uint()
+		case gapTime:
+			g.time = f.time()
+		default:
+			f.unknown()
+		}
+	}
+	if err := f.finish(setOf(gapBackup, gapRestored), setOf(gapTime)); err != nil {
+		return err
+	}
+	s := r.store
+	switch n := len(s.gaps); {
+	case s.format < PrefixHistoryFormat:
+		return errors.New("its format records no restores")
+	case n == maxGaps:
+		return fmt.Errorf("it records more than %d restores", maxGaps)
+	case g.backup >= g.restored || g.restored > s.revision || n > 0 && g.backup < s.gaps[n-1].restored:
+		return fmt.Errorf("revision %d cannot have been restored at revision %d", g.backup, g.restored)
+	}
+	s.gaps = append(s.gaps, g)
+	return nil
+}
