@@ -121,9 +121,9 @@ func (f *bootstrapSim) agree() (cluster map[string]string) {
 	return cluster
 }
 
-// TestFoundingProtocol bootstraps clusters while nodes are killed and lose their disks at random. There is never more
+// TestBootstrapProtocol bootstraps clusters while nodes are killed and lose their disks at random. There is never more
 // than one cluster, and every eligible disk eventually belongs to it.
-func TestFoundingProtocol(t *testing.T) {
+func TestBootstrapProtocol(t *testing.T) {
 	t.Parallel()
 	for seed := range uint64(3000) {
 		f := newBootstrapSim(t, seed)
