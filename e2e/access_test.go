@@ -11,7 +11,7 @@ import (
 	"testing"
 )
 
-// TestUsers types the session of docs/security.md in which a client shows a password.
+// TestUsers runs the session in docs/security.md in which a client authenticates with a password.
 func TestUsers(t *testing.T) {
 	page := readPage(t, "docs/security.md")
 	host := furnish(t, loopback(103), "n1") + "1"
@@ -22,7 +22,7 @@ func TestUsers(t *testing.T) {
 	ran[len(ran)-1].waitFor(`Watch-Rev: \d+`)
 }
 
-// TestTokens types the session of docs/security.md in which HTTP clients of other machines show a token.
+// TestTokens runs the session in docs/security.md in which remote HTTP clients authenticate with a token.
 func TestTokens(t *testing.T) {
 	page := readPage(t, "docs/security.md")
 	host := furnish(t, loopback(104), "n1") + "1"
@@ -33,8 +33,9 @@ func TestTokens(t *testing.T) {
 	ran[len(ran)-1].waitFor(`(?m)^watchcast_`)
 }
 
-// TestOwnBrokers types the sessions of docs/external-nats.md, at three brokers with the configuration that the page has.
-func TestOwnBrokers(t *testing.T) {
+// TestExternalNATSSessions runs the sessions in docs/external-nats.md, against three servers with that page's
+// configuration.
+func TestExternalNATSSessions(t *testing.T) {
 	page := readPage(t, "docs/external-nats.md")
 	names := []string{"b1", "b2", "b3"}
 	network := furnish(t, loopback(105), names...)
@@ -66,8 +67,9 @@ func TestOwnBrokers(t *testing.T) {
 	})
 }
 
-// furnish makes a new folder the current one, with what the pages assume: the programs are found, and each machine
-// of the network has a certificate in NAME.pem and NAME.key, by the CA in ca.pem. It returns the network.
+// furnish changes to a new directory that holds what the docs assume: the binaries are on the path, and each
+// host in the network has a certificate in NAME.pem and NAME.key, signed by the CA in ca.pem. It returns the
+// network.
 func furnish(t *testing.T, network string, names ...string) string {
 	t.Helper()
 	t.Chdir(t.TempDir())
@@ -93,7 +95,7 @@ func furnish(t *testing.T, network string, names ...string) string {
 	return network
 }
 
-// typeCommands types the commands of a session, one after the other, and returns their processes. Nodes go on.
+// typeCommands runs a session's commands in order, and returns their processes. Nodes keep running.
 func typeCommands(t *testing.T, text string) []*process {
 	t.Helper()
 	var typed []*process
@@ -116,7 +118,7 @@ func typeCommands(t *testing.T, text string) []*process {
 	return typed
 }
 
-// sessionWith returns the session of a page that has this text.
+// sessionWith returns the session on a page that contains this text.
 func sessionWith(t *testing.T, page, text string) string {
 	t.Helper()
 	for _, s := range session.FindAllStringSubmatch(page, -1) {

@@ -19,8 +19,8 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 )
 
-// project is the Compose project of these tests, so that they do not disturb a running demo. It is
-// always the same, so that a run removes what a killed one has left.
+// project is the Compose project of these tests, so that they do not disturb a running demo. Its name is fixed,
+// so that each run removes what a killed one left behind.
 const project = "watchcast-e2e"
 
 // cluster is a running compose.yaml with its own ports.
@@ -74,9 +74,9 @@ type output struct {
 
 func (o output) String() string { return strings.TrimSpace(o.text) }
 
-// command runs a program until it ends, within a generous limit.
+// command runs a program to completion, with a generous timeout.
 func (c *cluster) command(name string, args ...string) output {
-	ctx, cancel := context.WithTimeout(context.Background(), 2*patience) // also during Cleanup
+	ctx, cancel := context.WithTimeout(context.Background(), 2*waitTimeout) // also during Cleanup
 	defer cancel()
 	cmd := exec.CommandContext(ctx, name, args...)
 	cmd.Env = c.env
@@ -159,7 +159,7 @@ func (m member) status() (s status, ok bool) {
 // backup returns the state of this node. Equal states have equal bytes.
 func (m member) backup(t *testing.T) []byte {
 	t.Helper()
-	client := http.Client{Timeout: patience, Transport: &http.Transport{DisableKeepAlives: true}}
+	client := http.Client{Timeout: waitTimeout, Transport: &http.Transport{DisableKeepAlives: true}}
 	resp, err := client.Get(m.http + "/v1/backup?stale")
 	if err != nil {
 		t.Fatal(err)
@@ -206,7 +206,7 @@ func (c *cluster) urls() string {
 	return strings.Join(urls, ",")
 }
 
-// freePort returns a port that Docker can publish: no connection of another test takes it before.
+// freePort returns a port that Docker can publish, because no other test's connection can take it first.
 func freePort(t *testing.T) string {
 	t.Helper()
 	return strconv.Itoa(freeport.Port(t))

@@ -89,8 +89,8 @@ func (c *cluster) subscribe() map[string]*process {
 	return subs
 }
 
-// killLeader kills the leader. Writes continue, and the subscribers at the other brokers receive every
-// acknowledged write, or report a loss.
+// killLeader kills the leader. Writes continue, and the subscribers on the other NATS servers receive every
+// acknowledged write or report a loss.
 func (c *cluster) killLeader(w *writer, subs map[string]*process) {
 	c.t.Helper()
 	old := c.leader(c.nodes)
@@ -140,8 +140,8 @@ func (c *cluster) cutLeader(w *writer) {
 	c.awaitReady(old)
 }
 
-// restartEach stops and starts the nodes in turn. Each ends with exit code 0, also the leader, and
-// writes continue.
+// restartEach stops and starts the nodes in turn. Each exits with code 0, including the leader, and writes
+// continue.
 func (c *cluster) restartEach(w *writer) {
 	c.t.Helper()
 	for _, m := range c.nodes {

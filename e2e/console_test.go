@@ -28,7 +28,8 @@ func readPage(t *testing.T, name string) string {
 	return string(text)
 }
 
-// cutCommand returns the command of a step, and what it prints. The command goes on after a backslash and in quotes.
+// cutCommand returns a step's command and its output. The command continues after a backslash and within
+// quotes.
 func cutCommand(step string) (command, printed string) {
 	lines := strings.SplitAfter(remark.ReplaceAllString(step, ""), "\n")
 	for i, line := range lines {
@@ -40,7 +41,7 @@ func cutCommand(step string) (command, printed string) {
 	return command, ""
 }
 
-// wanted returns a pattern for lines that are printed in this order, with others between them.
+// wanted returns a pattern for lines that are printed in this order, possibly with others between them.
 func wanted(printed string) string {
 	var lines []string
 	for line := range strings.Lines(printed) {

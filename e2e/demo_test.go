@@ -13,14 +13,14 @@ import (
 )
 
 var (
-	// leads matches where a session shows which node leads.
+	// leads matches where a session shows which node is the leader.
 	leads = regexp.MustCompile(`(?m)"leader": "(n\d)"|^(n\d) .* leader$`)
 
 	columns = regexp.MustCompile(`  +`)
 )
 
-// TestDemoSessions types the sessions of the documentation that need the demo, and compares their output. Numbers and
-// the leader may differ. It also checks what the comments next to the commands promise.
+// TestDemoSessions runs the sessions in the docs that need the demo, and compares their output. Numbers and the
+// leader may differ. It also checks the claims in the comments next to the commands.
 func TestDemoSessions(t *testing.T) {
 	var text string
 	for _, page := range []string{"docs/cluster.md", "README.md", "docs/demo.md"} { // the last one removes the demo
@@ -77,8 +77,8 @@ func (c *cluster) typed(command string) string {
 	return c.must(c.command("bash", "-c", "cd .. && "+strings.NewReplacer(here...).Replace(command)))
 }
 
-// shows types a command until it prints what the page shows, with the leader in place of the one in the page. It
-// returns the command as typed.
+// shows reruns a command until it prints what the page shows, with the actual leader in place of the page's. It
+// returns the command as it was run.
 func (c *cluster) shows(command, printed, inPage, leader string) (typed string) {
 	c.t.Helper()
 	var out string
@@ -94,13 +94,14 @@ func (c *cluster) shows(command, printed, inPage, leader string) (typed string) 
 		if regexp.MustCompile(want).MatchString(out) {
 			return true
 		}
-		leader = c.leader(c.nodes).name // another one since the last try, perhaps
+		leader = c.leader(c.nodes).name // the leader may have changed since the last attempt
 		return false
 	})
 	return typed
 }
 
-// promises returns checks of what the page says beside commands. Each gets the command, which was typed.
+// promises returns checks for the claims that the page makes next to commands. Each check receives the command
+// after it has run.
 func (c *cluster) promises() map[string]func(command string) {
 	return map[string]func(string){
 		"both subscribers print it": func(string) {

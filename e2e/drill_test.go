@@ -12,8 +12,8 @@ import (
 	"time"
 )
 
-// drill is a cluster of containers. Each node has its settings and secrets in a directory of this machine, as it
-// would have them in /etc/watchcast.
+// drill is a cluster of containers. Each node's configuration and secrets are in a directory on this host, laid
+// out like /etc/watchcast.
 type drill struct {
 	*cluster
 	dir   string
@@ -22,12 +22,12 @@ type drill struct {
 
 const drillNetwork = project + "-drill"
 
-// drillPause is how long the cluster may acknowledge no write.
+// drillPause is the longest that the cluster may go without acknowledging a write.
 const drillPause = time.Second
 
-// TestDrill does in a minute what an operator does in a year, under a light load of writes and watches: the secret is
-// changed, certificates replace it, a user is added, all machines are replaced, and a prefix that somebody has deleted
-// is put back. No write waits for more than a second, and nothing is lost.
+// TestDrill does in a minute what an operator does in a year, under a light load of writes and watches: it
+// rotates the secret, replaces it with certificates, adds a user, replaces every host, and restores a deleted
+// prefix. No write waits for more than a second, and nothing is lost.
 func TestDrill(t *testing.T) {
 	c := startDrill(t)
 	load := c.startLoad()
@@ -217,7 +217,7 @@ func (c *drill) start(id string, settings ...string) {
 	c.awaitReady(id)
 }
 
-// restart restarts nodes, one after the other, with more settings.
+// restart restarts nodes one at a time, with extra settings.
 func (c *drill) restart(ids []string, more ...string) {
 	c.t.Helper()
 	for _, id := range ids {
@@ -249,7 +249,7 @@ func (c *drill) awaitLog(id, pattern string) {
 	})
 }
 
-// watchcast runs a command that asks a node over HTTP, as the administrator.
+// watchcast runs an HTTP admin command against a node, as the administrator.
 func (c *drill) watchcast(id string, args ...string) output {
 	args = append(args, "--http", "127.0.0.1:"+c.ports[id][1], "--user", "admin", "--password", "drill")
 	if _, err := os.Stat(filepath.Join(c.dir, id, "node.pem")); err == nil {

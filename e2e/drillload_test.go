@@ -14,7 +14,7 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-// load writes new keys all the time, and watches them.
+// load continuously writes new keys, and watches them.
 type load struct {
 	t      *testing.T
 	client *nats.Client
@@ -98,7 +98,7 @@ func (l *load) goesOn(n int) {
 	eventually(l.t, "writes go on", func() bool { return count() >= target })
 }
 
-// end ends the writes. The watch goes on.
+// end stops the writes. The watch keeps running.
 func (l *load) end() {
 	l.stop()
 	l.done.Wait()

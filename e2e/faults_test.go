@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// TestHealthWithoutNode types the session of docs/troubleshooting.md.
+// TestHealthWithoutNode runs the session in docs/troubleshooting.md.
 func TestHealthWithoutNode(t *testing.T) {
 	page := readPage(t, "docs/troubleshooting.md")
 	host := furnish(t, loopback(106)) + "1"
@@ -21,8 +21,8 @@ func TestHealthWithoutNode(t *testing.T) {
 	p.waitFor(wanted(printed))
 }
 
-// TestBackupWithoutMajority types the session of docs/backup.md at the only node that is left of three.
-func TestBackupWithoutMajority(t *testing.T) {
+// TestBackupWithoutQuorum runs the session in docs/backup.md on the last surviving node of three.
+func TestBackupWithoutQuorum(t *testing.T) {
 	page := readPage(t, "docs/backup.md")
 	network := furnish(t, loopback(107))
 	found := "watchcast node --id n1 --peers n1=" + network + "1,n2=" + network + "2,n3=" + network + "3"
@@ -35,7 +35,7 @@ func TestBackupWithoutMajority(t *testing.T) {
 	typeCommands(t, sessionWith(t, page, "backup --stale"))
 }
 
-// TestDeletedPrefix types the session of docs/backup.md that puts keys back from a backup by schedule.
+// TestDeletedPrefix runs the session in docs/backup.md that restores keys from a scheduled backup.
 func TestDeletedPrefix(t *testing.T) {
 	page := readPage(t, "docs/backup.md")
 	t.Chdir(t.TempDir())

@@ -35,7 +35,7 @@ func (p *process) signal(s syscall.Signal) {
 	}
 }
 
-// healed waits until the output of each subscriber adds up to the state of the store.
+// healed waits until each subscriber's output matches the state of the store.
 func (c *cluster) healed(subs map[string]*process) {
 	c.t.Helper()
 	want := c.listed("e2e.>")
@@ -51,7 +51,7 @@ func (c *cluster) listed(pattern string) map[string]string {
 	c.t.Helper()
 	conn := natstest.Connect(c.t, c.urls(), nats.ClientConn()...)
 	defer conn.Close()
-	client, err := nats.NewClient(nats.ClientOptions{Conn: conn, Timeout: patience})
+	client, err := nats.NewClient(nats.ClientOptions{Conn: conn, Timeout: waitTimeout})
 	if err != nil {
 		c.t.Fatal(err)
 	}

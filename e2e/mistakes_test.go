@@ -29,7 +29,7 @@ func succeed(t *testing.T, name string, args ...string) string {
 
 // fetch returns the body of a successful GET. It opens a new connection, so that nothing is retried.
 func fetch(url string) (string, error) {
-	client := http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: patience}
+	client := http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: waitTimeout}
 	response, err := client.Get(url)
 	if err != nil {
 		return "", err

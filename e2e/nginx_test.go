@@ -50,7 +50,7 @@ func startNginx(t *testing.T) *process {
 	return server
 }
 
-// TestNginx types the sessions of the nginx recipe.
+// TestNginx runs the sessions in the nginx recipe.
 func TestNginx(t *testing.T) {
 	_, recipe, _ := strings.Cut(readPage(t, "docs/recipes.md"), "## Reload nginx\n")
 	recipe, _, _ = strings.Cut(recipe, "\n## ")

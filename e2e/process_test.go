@@ -28,8 +28,8 @@ func mustMatch(t *testing.T, what, text, pattern string) []string {
 	return match
 }
 
-// patience bounds each wait. All should take milliseconds.
-const patience = wait.Timeout
+// waitTimeout bounds each wait. All of them should take milliseconds.
+const waitTimeout = wait.Timeout
 
 // bin is the directory of the binaries.
 var bin = os.Getenv("PROGRAMS")
@@ -41,8 +41,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// process is a running program, with its output so far. Standard output and standard error are
-// together.
+// process is a running program, with its combined standard output and standard error so far.
 type process struct {
 	t    *testing.T
 	cmd  *exec.Cmd
@@ -102,7 +101,7 @@ func (p *process) output() string {
 func (p *process) waitFor(pattern string) []string {
 	p.t.Helper()
 	re := regexp.MustCompile(pattern)
-	deadline := time.After(patience)
+	deadline := time.After(waitTimeout)
 	for {
 		p.mu.Lock()
 		match, printed := re.FindStringSubmatch(p.out.String()), p.printed
@@ -118,7 +117,7 @@ func (p *process) waitFor(pattern string) []string {
 			}
 			p.t.Fatalf("%s ended without printing %q", p.cmd.Path, pattern)
 		case <-deadline:
-			p.t.Fatalf("%s did not print %q within %v", p.cmd.Path, pattern, patience)
+			p.t.Fatalf("%s did not print %q within %v", p.cmd.Path, pattern, waitTimeout)
 		}
 	}
 }
@@ -128,8 +127,8 @@ func (p *process) exit() int {
 	p.t.Helper()
 	select {
 	case <-p.done:
-	case <-time.After(patience):
-		p.t.Fatalf("%s did not end within %v", p.cmd.Path, patience)
+	case <-time.After(waitTimeout):
+		p.t.Fatalf("%s did not end within %v", p.cmd.Path, waitTimeout)
 	}
 	return p.cmd.ProcessState.ExitCode()
 }
@@ -158,7 +157,7 @@ func startNode(t *testing.T, dir string, args ...string) node {
 	return startProgram(t, filepath.Join(bin, "node"), dir, args...)
 }
 
-// startProgram starts a node with the program of any version.
+// startProgram starts a node with the binary of any version.
 func startProgram(t *testing.T, program, dir string, args ...string) node {
 	t.Helper()
 	args = append([]string{"--data", dir, "--nats", "127.0.0.1:0", "--http", "127.0.0.1:0"}, args...)
@@ -170,13 +169,13 @@ func startProgram(t *testing.T, program, dir string, args ...string) node {
 // nats runs the nats command with the node as its server, and returns the output.
 func (n node) nats(args ...string) string {
 	n.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, natsCLI(), append([]string{"-s", n.url, "--no-context"}, args...)...)
 	cmd.Env = append(os.Environ(), "HOME="+n.t.TempDir(), "NO_COLOR=1")
 	out, err := cmd.CombinedOutput()
 	if ctx.Err() != nil {
-		n.t.Fatalf("nats %s did not end within %v:\n%s", strings.Join(args, " "), patience, out)
+		n.t.Fatalf("nats %s did not end within %v:\n%s", strings.Join(args, " "), waitTimeout, out)
 	}
 	if err != nil {
 		return string(out) + "\n" + err.Error()
@@ -189,7 +188,7 @@ func (n node) nats(args ...string) string {
 func (n node) watching(key string, name string, args ...string) *process {
 	n.t.Helper()
 	p := start(n.t, name, args...)
-	deadline := time.After(patience)
+	deadline := time.After(waitTimeout)
 	for {
 		n.nats("req", "kv.put."+key, "are-you-there")
 		p.mu.Lock()
@@ -202,7 +201,7 @@ func (n node) watching(key string, name string, args ...string) *process {
 		case <-printed:
 		case <-time.After(50 * time.Millisecond): // not subscribed yet: change the key again
 		case <-deadline:
-			n.t.Fatalf("%s saw no change of %s within %v", name, key, patience)
+			n.t.Fatalf("%s saw no change of %s within %v", name, key, waitTimeout)
 		}
 	}
 }

@@ -77,7 +77,7 @@ func fill(n node) {
 
 func (n node) client() *nats.Client {
 	n.t.Helper()
-	client, err := nats.NewClient(nats.ClientOptions{Conn: natstest.Connect(n.t, n.url, nats.ClientConn()...), Timeout: patience})
+	client, err := nats.NewClient(nats.ClientOptions{Conn: natstest.Connect(n.t, n.url, nats.ClientConn()...), Timeout: waitTimeout})
 	if err != nil {
 		n.t.Fatal(err)
 	}
@@ -156,8 +156,8 @@ func TestReleasedBackupRestores(t *testing.T) {
 
 var revisionOf = regexp.MustCompile(` revision \d+`)
 
-// TestWatchesOfReleasedNode: many watches of this version's client begin, receive changes and verify at a
-// released node, which knows no requests for several watches.
+// TestWatchesOfReleasedNode: this version's client starts many watches on a released node, which receive
+// changes and verify even though that node does not support requests for several watches.
 func TestWatchesOfReleasedNode(t *testing.T) {
 	t.Parallel()
 	n := startProgram(t, released(t, "node"), t.TempDir())
@@ -200,8 +200,8 @@ func TestWatchesOfReleasedNode(t *testing.T) {
 	})
 }
 
-// TestRollingUpgrade replaces the nodes of a released cluster one after the other, while a client keeps writing. What
-// released nodes do not know works when all of them are replaced, and they cannot read the log after that.
+// TestRollingUpgrade replaces a released cluster's nodes one at a time while a client keeps writing. Features
+// that the release lacks work once all nodes are replaced, after which the release can no longer read the log.
 func TestRollingUpgrade(t *testing.T) {
 	t.Parallel()
 	c := newMachines(t)
@@ -226,7 +226,7 @@ func TestRollingUpgrade(t *testing.T) {
 		nodes[i] = startMember(filepath.Join(bin, "node"), i)
 		awaitReady(i)
 		w.goesOn(5)
-		if i == 0 { // the way back is open
+		if i == 0 { // a rollback is still possible
 			nodes[i].stop()
 			nodes[i] = startMember(released(t, "node"), i)
 			awaitReady(i)
@@ -342,7 +342,7 @@ func TestReleasedHTTPRemains(t *testing.T) {
 	old := startProgram(t, released(t, "node"), t.TempDir(), "--detailed-metrics")
 	now := startNode(t, t.TempDir(), "--detailed-metrics")
 	get := func(n node, path string) []byte {
-		client := http.Client{Timeout: patience}
+		client := http.Client{Timeout: waitTimeout}
 		resp, err := client.Get(httpURL(n) + path)
 		if err != nil {
 			t.Fatal(err)

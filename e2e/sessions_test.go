@@ -13,36 +13,36 @@ import (
 )
 
 var (
-	// local are the commands that TestSessions types.
+	// local are the commands that TestSessions runs.
 	local = regexp.MustCompile(`^(watchcast (put|get|delete|list|watch|import|export|backup|restore|lock|hold) [^-]|` +
 		`watchcast (sync|run) .*--once|cat |curl .*localhost:8080|nats (sub|req) )`)
 
-	// clustered are the commands that TestClusterSessions types, on clusterPages.
+	// clustered are the commands that TestClusterSessions runs, on clusterPages.
 	clustered    = regexp.MustCompile(`^watchcast (certs|node) .*10\.0\.0\.|^openssl rand -hex 24$|^export WATCHCAST_CLUSTER_SECRET=`)
 	clusterPages = []string{"docs/cluster.md", "docs/security.md"}
 
-	// elsewhere are other tests, with what they type: a page and the beginning of a command. Some need containers,
-	// which have other build tags.
+	// elsewhere lists the other tests with what they run: a page and the start of a command. Some need
+	// containers, and so have other build tags.
 	elsewhere = map[string]string{
-		"TestNginx":                 `docs/recipes.md: (watchcast node$|watchcast sync 'nginx|watchcast (put|history|revert) nginx|curl localhost:8081$)`,
-		"TestUsers":                 `docs/security.md: (watchcast node --nats-config|nats -s tls:)`,
-		"TestTokens":                `docs/security.md: (sh -c .*openssl rand .* > http.token|watchcast node --http |curl --cacert)`,
-		"TestOwnBrokers":            `docs/external-nats.md: (export WATCHCAST_NATS_|watchcast node --nats-tlsca|nats --user history .* stream add)`,
-		"TestHealthWithoutNode":     `docs/troubleshooting.md: watchcast health$`,
-		"TestBackupWithoutMajority": `docs/backup.md: watchcast backup --stale`,
-		"TestDeletedPrefix":         `docs/backup.md: (ls backups|watchcast list .* --backup|watchcast restore --only)`,
-		"TestHistorySessions":       `docs/history.md: watchcast (history|get|revert|retention|delete --purge)\b`,
-		"TestClusterOnOneMachine":   `docs/cluster.md: for i in 1 2 3; do `,
-		"TestDemoSessions":          `(README.md: docker compose|docs/cluster.md: watchcast members|docs/demo.md: (docker compose|nats -s nats://127|curl -s 127))`,
-		"TestPackage":               `docs/(install.md: (apt install|systemctl enable|watchcast health$)|upgrading.md: watchcast restart -- )`,
+		"TestNginx":                `docs/recipes.md: (watchcast node$|watchcast sync 'nginx|watchcast (put|history|revert) nginx|curl localhost:8081$)`,
+		"TestUsers":                `docs/security.md: (watchcast node --nats-config|nats -s tls:)`,
+		"TestTokens":               `docs/security.md: (sh -c .*openssl rand .* > http.token|watchcast node --http |curl --cacert)`,
+		"TestExternalNATSSessions": `docs/external-nats.md: (export WATCHCAST_NATS_|watchcast node --nats-tlsca|nats --user history .* stream add)`,
+		"TestHealthWithoutNode":    `docs/troubleshooting.md: watchcast health$`,
+		"TestBackupWithoutQuorum":  `docs/backup.md: watchcast backup --stale`,
+		"TestDeletedPrefix":        `docs/backup.md: (ls backups|watchcast list .* --backup|watchcast restore --only)`,
+		"TestHistorySessions":      `docs/history.md: watchcast (history|get|revert|retention|delete --purge)\b`,
+		"TestClusterOnOneMachine":  `docs/cluster.md: for i in 1 2 3; do `,
+		"TestDemoSessions":         `(README.md: docker compose|docs/cluster.md: watchcast members|docs/demo.md: (docker compose|nats -s nats://127|curl -s 127))`,
+		"TestPackage":              `docs/(install.md: (apt install|systemctl enable|watchcast health$)|upgrading.md: watchcast restart -- )`,
 	}
 
-	// endless are commands that print what comes until they are interrupted.
+	// endless are commands that keep printing until they are interrupted.
 	endless = regexp.MustCompile(`^watchcast watch [^-]*$|^nats sub |^curl -N `)
 )
 
-// TestSessions types the sessions of README and the documentation that need one node, and compares what is
-// printed. Numbers may be others.
+// TestSessions runs the sessions in the README and the docs that need one node, and compares their output.
+// Numbers may differ.
 func TestSessions(t *testing.T) {
 	typed := 0
 	for _, page := range pages(t) {
@@ -63,13 +63,13 @@ func TestSessions(t *testing.T) {
 	}
 }
 
-// isLocal tells whether TestSessions types a session. It types whole ones only.
+// isLocal reports whether TestSessions runs a session. It runs only whole sessions.
 func isLocal(session string) bool {
 	others := func(step string) bool { return !local.MatchString(step) }
 	return !slices.ContainsFunc(prompt.Split(session, -1)[1:], others)
 }
 
-// TestEveryCommandIsTyped finds commands of README and the documentation that no test types.
+// TestEveryCommandIsTyped finds commands in the README and the docs that no test runs.
 func TestEveryCommandIsTyped(t *testing.T) {
 	var tests strings.Builder
 	for _, pattern := range []string{"*_test.go", "deb/*_test.go"} {
@@ -108,7 +108,7 @@ func TestEveryCommandIsTyped(t *testing.T) {
 	}
 }
 
-// typeSessions types sessions at a new node, one after the other.
+// typeSessions runs sessions in order, against a new node.
 func typeSessions(t *testing.T, sessions []string) {
 	n := startNode(t, t.TempDir())
 	http := n.waitFor(`http://(\S+)`)[1]
@@ -155,10 +155,10 @@ func typeSessions(t *testing.T, sessions []string) {
 					return strings.Contains(p.output(), "are-you-there")
 				})
 			}
-			if strings.Contains(command, "&initial") { // it prints the present values, so they have to stay until then
+			if strings.Contains(command, "&initial") { // it prints the current values, which must not change until then
 				p.waitFor("event: synced")
 			}
-			later = append(later, check) // what it prints may be of a command that follows
+			later = append(later, check) // its output may come from a later command
 		}
 	}
 	for _, check := range later {
@@ -166,8 +166,8 @@ func typeSessions(t *testing.T, sessions []string) {
 	}
 }
 
-// TestClusterSessions types the commands of the documentation that make a cluster, each as on its own
-// machine: loopback addresses stand for those of the machines.
+// TestClusterSessions runs the commands in the docs that bootstrap a cluster, each as if on its own host, with
+// loopback addresses in place of the hosts'.
 func TestClusterSessions(t *testing.T) {
 	for i, page := range clusterPages {
 		text := readPage(t, page)
@@ -209,8 +209,8 @@ func TestClusterSessions(t *testing.T) {
 	}
 }
 
-// TestClusterOnOneMachine types the loop of the documentation that starts three nodes on one machine. Each node can be
-// written to.
+// TestClusterOnOneMachine runs the loop in the docs that starts three nodes on one host. Each node accepts
+// writes.
 func TestClusterOnOneMachine(t *testing.T) {
 	loop := regexp.MustCompile(`(?s)\$ for i in 1 2 3; do (watchcast node .*?) & done`).FindStringSubmatch(readPage(t, "docs/cluster.md"))
 	if loop == nil {
@@ -233,8 +233,8 @@ func TestClusterOnOneMachine(t *testing.T) {
 	}
 }
 
-// startMachines runs the command of a node on its machine. If the command is for the first of three, it does the same
-// for the others. It returns the nodes when all are ready.
+// startMachines runs a node's command on its host. If the command is for the first of three nodes, it does the
+// same for the others. It returns the nodes once all are ready.
 func startMachines(t *testing.T, exports, command, network string) []*process {
 	ids := []string{"n1", "n2", "n3"}
 	id := regexp.MustCompile(`--id (\S+)`).FindStringSubmatch(command)[1]
@@ -267,5 +267,5 @@ func pages(t *testing.T) []string {
 	return append(found, "README.md")
 }
 
-// loopback returns the beginning of the addresses that stand for those of the machines. Each test has another number.
+// loopback returns the prefix of the addresses that stand in for the hosts'. Each test uses a different number.
 func loopback(number int) string { return fmt.Sprintf("127.%d.%d.", number, 1+os.Getpid()%250) }

@@ -29,7 +29,7 @@ func newMachines(t *testing.T) *machines {
 	return m
 }
 
-// start starts a node with the program of any version.
+// start starts a node with the binary of any version.
 func (m *machines) start(program string, i int) node {
 	m.t.Helper()
 	var peers []string
@@ -54,12 +54,12 @@ func (m *machines) all() node {
 	return node{&process{t: m.t}, "nats://" + strings.Join(m.nats, ",nats://")}
 }
 
-// TestUpgradeAtOnce: three machines with a released version are upgraded at the same moment, while a client writes.
-// Each gets the new program, but never two at a time.
-func TestUpgradeAtOnce(t *testing.T) {
+// TestSimultaneousUpgradesTakeTurns: three hosts with a released version are upgraded simultaneously while a
+// client writes. Each gets the new binary, but never two at a time.
+func TestSimultaneousUpgradesTakeTurns(t *testing.T) {
 	t.Parallel()
 	if release(t) == v01 {
-		return // it had no package, and its nodes do not know keys over HTTP
+		return // it had no package, and does not serve keys over HTTP
 	}
 	m := newMachines(t)
 	var nodes []node
@@ -69,7 +69,7 @@ func TestUpgradeAtOnce(t *testing.T) {
 	for i := range 3 {
 		m.awaitReady(i)
 	}
-	// The command of each machine says that its node may end, and waits until the test has replaced it.
+	// Each host's command signals that its node may stop, and waits until the test has replaced it.
 	dir := t.TempDir()
 	file := func(name string, i int) string { return filepath.Join(dir, fmt.Sprint(name, i)) }
 	exists := func(path string) bool { _, err := os.Stat(path); return err == nil }

@@ -12,8 +12,8 @@ import (
 	"testing"
 )
 
-// writer puts new keys with the nats command, one after the other, through any node that responds. It
-// records the acknowledged ones.
+// writer puts new keys one at a time with the nats CLI, through any node that responds, and records the
+// acknowledged ones.
 type writer struct {
 	t    *testing.T
 	stop chan struct{}
@@ -74,7 +74,7 @@ func (w *writer) goesOn(n int) {
 	eventually(w.t, "writes go on", func() bool { return len(w.acknowledged()) >= target })
 }
 
-// shown returns the state that a subscriber's output adds up to.
+// shown returns the state that results from a subscriber's output.
 func shown(out string) map[string]string {
 	state := make(map[string]string)
 	for line := range strings.Lines(out) {

@@ -15,9 +15,9 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
-// TestBackupCutOff: if the connection breaks or the command ends early, there is no file with the
-// backup's name. Only a killed command leaves a file, whose name ends in .part.
-func TestBackupCutOff(t *testing.T) {
+// TestBackupInterrupted: if the connection breaks or the command exits early, no file has the backup's name.
+// Only a killed command leaves a file behind, and its name ends in .part.
+func TestBackupInterrupted(t *testing.T) {
 	t.Parallel()
 	n := clitest.StartProcess(t, nil, clitest.NodeArgs(t.TempDir())...)
 	conn := clitest.Dial(t, n.NATSURL())

@@ -42,7 +42,7 @@ func wantKey(t *testing.T, conn *natsgo.Conn, key, value, revision string) {
 	}
 }
 
-// wantFiles fails the test if dir has other files than these.
+// wantFiles fails the test unless dir contains exactly these files.
 func wantFiles(t *testing.T, dir string, names ...string) {
 	t.Helper()
 	entries, err := os.ReadDir(dir)
@@ -58,8 +58,8 @@ func wantFiles(t *testing.T, dir string, names ...string) {
 	}
 }
 
-// TestBackupAndRestore backs up a running node, restores the backup in a new cluster, and kills and
-// restarts that.
+// TestBackupAndRestore backs up a running node, restores the backup into a new cluster, and kills and restarts
+// that cluster.
 func TestBackupAndRestore(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -135,8 +135,8 @@ func TestBackupAndRestore(t *testing.T) {
 	wantKey(t, conn, "after", "v", after)
 }
 
-// TestLastSurvivor: the data of the last node of a cluster can be restored in a new cluster. The node
-// makes the backup without a majority, running or stopped.
+// TestLastSurvivor: the data of a cluster's last node can be restored into a new cluster. The backup needs no
+// quorum, and works whether the node is running or stopped.
 func TestLastSurvivor(t *testing.T) {
 	t.Parallel()
 	c := clitest.NewCluster(t, 3, nil)
@@ -291,9 +291,9 @@ func TestBackupReplacesOnlyFiles(t *testing.T) {
 	}
 }
 
-// TestBackupBesideANewFile: a file that another program creates while the backup is made is not
+// TestBackupKeepsConcurrentlyCreatedFile: a file that another process creates during the backup is not
 // replaced.
-func TestBackupBesideANewFile(t *testing.T) {
+func TestBackupKeepsConcurrentlyCreatedFile(t *testing.T) {
 	t.Parallel()
 	n := clitest.StartProcess(t, nil, clitest.NodeArgs(t.TempDir())...)
 	n.AwaitReady()

@@ -12,8 +12,8 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/longtest"
 )
 
-// machines returns loopback addresses that stand for one machine each, because no other test uses their
-// ports. It needs Linux, where each 127.x.x.x is a loopback address.
+// machines returns loopback addresses that each stand in for a host, because no other test uses their ports. It
+// needs Linux, where every 127.x.x.x is a loopback address.
 func machines() (addresses [3]string) {
 	network := fmt.Sprintf("127.%d.%d", 1+rand.IntN(254), rand.IntN(256))
 	for i := range addresses {
@@ -22,14 +22,14 @@ func machines() (addresses [3]string) {
 	return addresses
 }
 
-// onMachine moves the addresses of a node's local services to a host of machines.
+// onMachine moves a node's local listeners to one of the addresses from machines.
 func onMachine(host string, args ...string) []string {
 	return append(args, "--nats", host+":4222", "--http", host+":8080")
 }
 
-// TestShortCommand: one short command on each machine and a secret are enough for a cluster. If other
-// machines can reach it, it is encrypted. A node with another secret cannot take part.
-func TestShortCommand(t *testing.T) {
+// TestMinimalClusterCommand: one short command per host and a secret are enough for a cluster. On non-loopback
+// addresses it is encrypted. A node with a different secret cannot join.
+func TestMinimalClusterCommand(t *testing.T) {
 	t.Parallel()
 	var cases longtest.Subtests
 	defer cases.Wait()
@@ -65,7 +65,7 @@ func TestShortCommand(t *testing.T) {
 			for _, n := range nodes {
 				n.AwaitReady()
 			}
-			// A write through a follower's broker also uses the routes.
+			// A write through a follower's NATS server also uses the routes.
 			for i, host := range hosts {
 				clitest.PutSome(t, clitest.Dial(t, "nats://"+host+":4222"), fmt.Sprint("k", i), 1)
 			}
@@ -81,7 +81,7 @@ func TestShortCommand(t *testing.T) {
 				return
 			}
 			nodes[2].Kill()
-			stranger := start(2, secret+"\r") // from a file of Windows
+			stranger := start(2, secret+"\r") // from a Windows file
 			stranger.AwaitStderr(`ClusterSecret has leading or trailing whitespace`)
 			stranger.AwaitStderr(`it has a different cluster secret`)
 			nodes[0].AwaitStderr(`refused a connection to the Raft address: it has a different cluster secret, or is not a node`)
@@ -100,9 +100,9 @@ func TestShortCommand(t *testing.T) {
 	}
 }
 
-// TestShortJoin: a new node needs the address of a member, and the same secret or a certificate of the
-// same CA. It uses HTTP only if --join is an HTTP URL.
-func TestShortJoin(t *testing.T) {
+// TestMinimalJoinCommand: a new node needs a member's address, and either the same secret or a certificate from
+// the same CA. It uses HTTP only if --join is an HTTP URL.
+func TestMinimalJoinCommand(t *testing.T) {
 	t.Parallel()
 	var cases longtest.Subtests
 	defer cases.Wait()

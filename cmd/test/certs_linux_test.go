@@ -17,8 +17,8 @@ import (
 	"github.com/watchcast/watchcast/internal/textfile"
 )
 
-// TestCertsCommand: the command makes a CA and a directory for each node. It adds nodes later, and
-// never replaces files.
+// TestCertsCommand: the command generates a CA and a directory for each node. It can add nodes later, and never
+// replaces files.
 func TestCertsCommand(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "certs")
@@ -72,7 +72,7 @@ func TestCertsCommand(t *testing.T) {
 	wantFiles(t, dir, "ca.key", "ca.pem", "n1", "n2", "n3")
 	unchanged()
 
-	// Somebody keeps the CA elsewhere. With another one, the new node could not talk to the others.
+	// The CA has been moved elsewhere. With a new CA, the new node could not connect to the others.
 	for _, name := range []string{"ca.key", "ca.pem"} {
 		if err := os.Remove(filepath.Join(dir, name)); err != nil {
 			t.Fatal(err)
@@ -84,8 +84,8 @@ func TestCertsCommand(t *testing.T) {
 	wantFiles(t, dir, "n1", "n2", "n3")
 }
 
-// TestRenewCommand: new certificates replace the old ones, for the same or for other addresses. Old and new ones are
-// valid with the old and with the new certificate of the CA. A copy of old ones stays as it is.
+// TestRenewCommand: new certificates replace the old ones, for the same or different addresses. Both old and
+// new ones are valid under both the old and the new CA certificate. A copy of the old ones is left alone.
 func TestRenewCommand(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "certs")
@@ -162,8 +162,8 @@ func TestRenewCommand(t *testing.T) {
 	wantFiles(t, empty)
 }
 
-// TestCertsCluster: nodes with certificates need no secret, even on the loopback interface. HTTP
-// requires a certificate or a token. A node with a certificate of another CA cannot take part.
+// TestCertsCluster: nodes with certificates need no secret, even on loopback addresses. HTTP requires a
+// certificate or a token. A node with a certificate from another CA cannot join.
 func TestCertsCluster(t *testing.T) {
 	t.Parallel()
 	dns, hosts := startDNS(t), machines()

@@ -37,7 +37,7 @@ func expired(t *testing.T) string {
 		string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: private})))
 }
 
-// TestCheck: --check reports all errors, one in each line. It neither starts nor changes anything.
+// TestCheck: --check reports all errors, one per line. It neither starts nor changes anything.
 func TestCheck(t *testing.T) {
 	t.Parallel()
 	of := t.TempDir()
@@ -104,8 +104,7 @@ func TestCheck(t *testing.T) {
 	})
 }
 
-// TestDocumentedSettings checks the settings files in the documentation. Loopback addresses stand for those of the
-// machines.
+// TestDocumentedSettings checks the config files in the docs, with loopback addresses in place of the hosts'.
 func TestDocumentedSettings(t *testing.T) {
 	t.Parallel()
 	pages, err := filepath.Glob("../../docs/*.md")

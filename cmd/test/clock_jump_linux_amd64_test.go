@@ -38,8 +38,8 @@ func eventOf(t *testing.T, events *natsgo.Subscription, key, op string) *natsgo.
 	}
 }
 
-// expiryOf records when the expiry of a key is published. It must be called before that. A test that
-// received the events of several keys one after the other could notice it late.
+// expiryOf records when a key's expiry is published, and must be called before it is. A test that waited for
+// several keys in turn could notice an expiry late.
 func expiryOf(t *testing.T, conn *natsgo.Conn, key string) (at func() time.Time) {
 	t.Helper()
 	expired := make(chan time.Time, 1)
@@ -65,10 +65,9 @@ func expiryOf(t *testing.T, conn *natsgo.Conn, key string) (at func() time.Time)
 	}
 }
 
-// TestWallClockJumps sets the wall clock of each node of a cluster days forward or back, while the
-// nodes elect leaders. Keys expire, but never early, where a wrong clock would be off by hours.
-// Revisions increase, and no write is lost. The times in the events show that the
-// nodes did see the changed clocks.
+// TestWallClockJumps moves each node's wall clock days forward or back while the cluster elects leaders. Keys
+// expire, but never early, which a wrong clock would cause by hours. Revisions increase, and no write is lost.
+// The events' timestamps prove that the nodes saw the changed clocks.
 func TestWallClockJumps(t *testing.T) {
 	t.Parallel()
 	c := clitest.NewCluster(t, 3, nil)

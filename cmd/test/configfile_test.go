@@ -10,8 +10,8 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 )
 
-// TestCommandsReadNodeSettings: beside a node the commands need only its settings file. Flags and variables win over
-// it, and settings that mean something else to a command are left out.
+// TestCommandsReadNodeSettings: on a node's host, the commands need only its config file. Flags and variables
+// override it, and settings that mean something else to a command are ignored.
 func TestCommandsReadNodeSettings(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

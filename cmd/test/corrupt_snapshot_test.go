@@ -11,9 +11,9 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 )
 
-// TestDamagedSnapshot: the newest snapshot of a stopped node is damaged, and its log does not reach
+// TestCorruptSnapshotPreventsStart: a stopped node's newest snapshot is corrupt, and its log does not reach
 // back to the previous one. The node does not start, prints one line, and changes nothing.
-func TestDamagedSnapshot(t *testing.T) {
+func TestCorruptSnapshotPreventsStart(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	args := clitest.NodeArgs(dir, "--max-log-bytes", "1048576")

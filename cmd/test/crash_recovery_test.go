@@ -66,9 +66,9 @@ func write(conn *natsgo.Conn, writer, many, size int, enough func()) map[string]
 	}
 }
 
-// TestCrash kills a node during writes, and starts it again. No acknowledged write is lost. Each was
-// published before or after the crash, or is in a range that was announced as lost. Nothing is
-// published again that the record had as published.
+// TestCrash kills a node during writes, and restarts it. No acknowledged write is lost. Each one is published
+// before or after the crash, or is in a range that is announced as lost. Nothing that the record shows as
+// published is published again.
 func TestCrash(t *testing.T) {
 	t.Parallel()
 	var cases longtest.Subtests
@@ -226,8 +226,8 @@ func TestCrashWithoutRecord(t *testing.T) {
 	}
 }
 
-// TestLogEndsBelowRecord: a log that has lost its end is reported as damaged, because the record has a
-// later revision.
+// TestLogEndsBelowRecord: a log that has lost its tail is reported as corrupt, because the record has a later
+// revision.
 func TestLogEndsBelowRecord(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

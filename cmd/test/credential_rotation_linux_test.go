@@ -20,8 +20,8 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
-// changeover is a cluster on three machines that takes writes through each of its brokers while it goes from
-// one way to secure its connections to another.
+// changeover is a three-host cluster that accepts writes through each of its NATS servers while it switches how
+// its connections are secured.
 type changeover struct {
 	*clitest.Cluster
 	secrets [3]string // files
@@ -58,7 +58,7 @@ func startChangeover(t *testing.T, settings func(c *changeover, i int) []string)
 			t.Fatal(err)
 		}
 		writers.Go(func() {
-			pace := time.NewTicker(50 * time.Millisecond) // leaves processors to the nodes
+			pace := time.NewTicker(50 * time.Millisecond) // leaves CPU time for the nodes
 			defer pace.Stop()
 			for n := 0; ctx.Err() == nil; n++ {
 				<-pace.C
@@ -97,7 +97,7 @@ func (c *changeover) step(name string) {
 	}
 }
 
-// restart restarts nodes, one after the other, with more arguments for each.
+// restart restarts nodes one at a time, with extra arguments for each.
 func (c *changeover) restart(name string, nodes []int, settings func(i int) []string) {
 	c.T.Helper()
 	for _, i := range nodes {
@@ -131,8 +131,8 @@ func (c *changeover) end() {
 
 var allThree = []int{0, 1, 2}
 
-// TestChangeSecurity: a running cluster gets another secret, or certificates instead of a secret, or a secret instead of
-// certificates.
+// TestChangeSecurity: a running cluster switches to a new secret, from a secret to certificates, or from
+// certificates to a secret.
 func TestChangeSecurity(t *testing.T) {
 	t.Parallel()
 	var cases longtest.Subtests
@@ -149,8 +149,8 @@ func TestChangeSecurity(t *testing.T) {
 	}
 }
 
-// changeSecret: one node has the secret in its settings at first, so it is restarted once. Then only the files change. After
-// that the old secret lets no node in.
+// changeSecret rotates the secret. One node starts with it in its configuration, and so is restarted once.
+// After that only the files change. In the end the old secret admits no node.
 func changeSecret(t *testing.T) {
 	const before, after = "the first secret of the test", "the second secret of the test"
 	c := startChangeover(t, func(c *changeover, i int) []string {
@@ -179,8 +179,8 @@ func changeSecret(t *testing.T) {
 	c.end()
 }
 
-// secretToCertificates: the nodes get certificates beside the secret, and then the secret is taken away, from one node by
-// a restart, from the others by their files.
+// secretToCertificates gives the nodes certificates in addition to the secret, and then removes the secret:
+// from one node by a restart, and from the others by changing their files.
 func secretToCertificates(t *testing.T) {
 	certs := threeCertificates(t)
 	c := startChangeover(t, func(c *changeover, i int) []string {
@@ -195,7 +195,7 @@ func secretToCertificates(t *testing.T) {
 	c.end()
 }
 
-// certificatesToSecret is the way back.
+// certificatesToSecret does the reverse.
 func certificatesToSecret(t *testing.T) {
 	certs := threeCertificates(t)
 	c := startChangeover(t, func(_ *changeover, i int) []string { return certs(i) })
@@ -209,7 +209,7 @@ func certificatesToSecret(t *testing.T) {
 // secret returns the settings of a node that reads the secret from its file.
 func (c *changeover) secret(i int) []string { return []string{"--cluster-secret-file", c.secrets[i]} }
 
-// threeCertificates makes certificates for the nodes. It returns the settings with them.
+// threeCertificates generates certificates for the nodes, and returns the flags that use them.
 func threeCertificates(t *testing.T) (settings func(i int) []string) {
 	t.Helper()
 	dir := t.TempDir()
@@ -219,8 +219,8 @@ func threeCertificates(t *testing.T) (settings func(i int) []string) {
 	return func(i int) []string { return []string{"--certs", filepath.Join(dir, fmt.Sprintf("n%d", i+1))} }
 }
 
-// TestRenewCertificates: the certificates of a running cluster are renewed, and then its CA is replaced by another one.
-// Only files change. Nodes are restarted to have them connect to all others.
+// TestRenewCertificates: a running cluster's certificates are renewed, and then its CA is replaced. Only files
+// change. The nodes are restarted to make them reconnect to all the others.
 func TestRenewCertificates(t *testing.T) {
 	t.Parallel()
 	ours, others := t.TempDir(), t.TempDir()

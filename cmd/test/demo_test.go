@@ -54,8 +54,8 @@ func TestDemo(t *testing.T) {
 	}
 }
 
-// TestDemoCommand: the command in its own process continues after a restart of the node, reports the
-// interruption, and ends on a signal.
+// TestDemoCommand: the command, in its own process, continues after the node restarts, reports the
+// interruption, and exits on a signal.
 func TestDemoCommand(t *testing.T) {
 	t.Parallel()
 	dir, addr := t.TempDir(), freeport.Address(t)
@@ -106,8 +106,8 @@ func TestSubjectRoots(t *testing.T) {
 	}
 }
 
-// TestDemoCommandWithoutNode: the command ends with one line of advice, which has no password, even if
-// the URL is malformed.
+// TestDemoCommandWithoutNode: the command exits with a one-line remedy, which contains no password even if the
+// URL is malformed.
 func TestDemoCommandWithoutNode(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {

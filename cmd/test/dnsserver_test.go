@@ -11,10 +11,10 @@ import (
 	"golang.org/x/net/dns/dnsmessage"
 )
 
-// dnsVariable is the variable with the DNS server that a process of the test binary uses.
+// dnsVariable is the environment variable that selects the DNS server for a child process of the test binary.
 const dnsVariable = "WATCHCAST_TEST_DNS"
 
-// useTestDNS makes the process use the server in askNames.
+// useTestDNS makes the process use the server in dnsVariable.
 func useTestDNS() {
 	server := os.Getenv(dnsVariable)
 	if server == "" {

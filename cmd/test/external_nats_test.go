@@ -14,9 +14,9 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
-// TestBrokerOfOnesOwn: with --nats-url the node uses an existing broker, and leaves it running when it
-// ends.
-func TestBrokerOfOnesOwn(t *testing.T) {
+// TestExternalNATSOutlivesNode: with --nats-url the node uses an existing server, and leaves it running when it
+// exits.
+func TestExternalNATSOutlivesNode(t *testing.T) {
 	t.Parallel()
 	broker, _ := natstest.Serve(t, &server.Options{})
 	n := clitest.StartProcess(t, nil, "--data", t.TempDir(), "--nats-url", broker.ClientURL(), "--http", "127.0.0.1:0")
@@ -43,9 +43,9 @@ func TestBrokerOfOnesOwn(t *testing.T) {
 	}
 }
 
-// TestBrokerClosesForGood: if the broker closes the node's connection because of a message, and nats.go
-// does not reconnect, the node ends with exit code 3 and one line.
-func TestBrokerClosesForGood(t *testing.T) {
+// TestExitOnPermanentlyClosedConnection: if the server closes the node's connection because of a message, and
+// nats.go does not reconnect, the node exits with code 3 and a one-line error.
+func TestExitOnPermanentlyClosedConnection(t *testing.T) {
 	t.Parallel()
 	const longest = 1024
 	broker, _ := natstest.Serve(t, &server.Options{MaxControlLine: longest})

@@ -12,11 +12,11 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
-// nobody is the user id for the node if root runs the tests, because permissions do not apply to root.
+// nobody is the user ID for the node if the tests run as root, to whom permissions do not apply.
 const nobody = 65534
 
-// publicDir returns a directory that belongs to nobody. Unlike t.TempDir it is below directories that
-// nobody can enter.
+// publicDir returns a directory owned by the user nobody. Unlike with t.TempDir, that user can also enter its
+// parents.
 func publicDir(t *testing.T) string {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "watchcast-test")
@@ -38,7 +38,7 @@ func publicDir(t *testing.T) string {
 // startAsNobody starts a node without root's privileges.
 func startAsNobody(t *testing.T, args ...string) *clitest.Process {
 	t.Helper()
-	// nobody cannot reach the test binary by its own path.
+	// The user nobody cannot reach the test binary at its original path.
 	cmd := exec.Command("/proc/self/exe", args...)
 	cmd.Dir = "/"
 	if os.Geteuid() == 0 {
@@ -47,8 +47,8 @@ func startAsNobody(t *testing.T, args ...string) *clitest.Process {
 	return clitest.StartCommand(t, cmd, nil)
 }
 
-// TestForbiddenDirectory: if the node may not read or write its data directory, it names the directory
-// and says what to check. It does not report damage. With corrected permissions it has its data.
+// TestForbiddenDirectory: if the node may not read or write its data directory, it identifies the directory and
+// says what to check. It does not report corruption. Once the permissions are fixed, its data is intact.
 func TestForbiddenDirectory(t *testing.T) {
 	t.Parallel()
 	chmod := func(name string, mode os.FileMode) func(t *testing.T, dir string) {

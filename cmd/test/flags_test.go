@@ -31,8 +31,8 @@ func TestHelpAndVersion(t *testing.T) {
 	}
 }
 
-// TestBadInput: each error gets one line that names it, and an exit code. Cases with environment variables
-// have a process of their own, which also shows that the process ends with the exit code.
+// TestBadInput: each error gets one line that identifies it, and an exit code. Cases with environment variables
+// run in their own process, which also shows that the process exits with that code.
 func TestBadInput(t *testing.T) {
 	t.Parallel()
 	busy, err := net.Listen("tcp", "127.0.0.1:0")
@@ -130,9 +130,9 @@ func TestBadInput(t *testing.T) {
 	}
 }
 
-// TestSettings: a flag takes precedence over the environment, and that over the file. An empty variable
-// counts as not set.
-func TestSettings(t *testing.T) {
+// TestSettingsPrecedence: a flag overrides the environment, which overrides the file. An empty variable counts
+// as unset.
+func TestSettingsPrecedence(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "config.yaml")
 	if err := os.WriteFile(file, []byte("\ufeffid: from-file\r\nhttp: \"off\"\ndev: true\nnats: 127.0.0.1:0\n"), 0o600); err != nil {
@@ -165,8 +165,8 @@ func TestSettings(t *testing.T) {
 	}
 }
 
-// TestMisspeltVariable: the node warns about variables that are almost its own. It does not warn about
-// those of other commands, or those that Kubernetes sets for a service called watchcast.
+// TestMisspeltVariable: the node warns about variables that are almost its own, but not about other commands'
+// variables, or those that Kubernetes sets for a service called watchcast.
 func TestMisspeltVariable(t *testing.T) {
 	t.Parallel()
 	p := clitest.StartProcess(t, []string{

@@ -15,7 +15,7 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
-// TestHealth asks a running node, with flags and with environment variables. The node may listen on all
+// TestHealth queries a running node, using flags and environment variables. The node may listen on all
 // addresses.
 func TestHealth(t *testing.T) {
 	t.Parallel()

@@ -17,7 +17,7 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-// rawWatcher is a raw watch through one broker.
+// rawWatcher is a raw watch through one NATS server.
 type rawWatcher struct {
 	t      *testing.T
 	name   string
@@ -36,7 +36,7 @@ type rawWatcher struct {
 	when   time.Time // time of the last event
 }
 
-// startRawWatcher subscribes at a broker, and returns when events arrive.
+// startRawWatcher subscribes on a NATS server, and returns once events arrive.
 func startRawWatcher(t *testing.T, name, url string, writer *nats.Client) *rawWatcher {
 	t.Helper()
 	conn := clitest.ConnectSoon(t, url, natsgo.IgnoreDiscoveredServers(), natsgo.MaxReconnects(-1), natsgo.ReconnectWait(10*time.Millisecond), natsgo.ReconnectJitter(0, 0))
@@ -115,8 +115,8 @@ func (t *tally) add(more tally) {
 	t.Breaks += more.Breaks
 }
 
-// end ends the watch. It checks that the watch has received every acknowledged change, or a report that
-// it may have missed it.
+// end stops the watch, and checks that it received every acknowledged change or a report that it may have
+// missed it.
 func (p *rawWatcher) end(l *ledger) tally {
 	p.t.Helper()
 	p.watch.Stop()
@@ -151,7 +151,7 @@ func (p *rawWatcher) end(l *ledger) tally {
 	return tally{len(p.seen), int(p.watch.Stats().Repeats), len(p.resets), p.breaks}
 }
 
-// healingWatcher is a self-healing watch, with the state that its updates add up to.
+// healingWatcher is a self-healing watch, with the state that results from its updates.
 type healingWatcher struct {
 	name   string
 	watch  *nats.Watch

@@ -26,7 +26,7 @@ func awaitMembers(t *testing.T, addr, pattern string) {
 	t.Helper()
 	re := regexp.MustCompile(pattern)
 	wait.Eventually(t, "node members prints "+pattern, func() bool {
-		_, out, _ := call(t, "members", "--http", addr) // it fails until a node that was added again knows that
+		_, out, _ := call(t, "members", "--http", addr) // this fails until a re-added node learns of it
 		return re.MatchString(out)
 	})
 }
@@ -86,8 +86,8 @@ func TestMembersCommands(t *testing.T) {
 	awaitMembers(t, second.HTTPAddr(), `^ID.*\nn2 .* leader *\n$`)
 }
 
-// TestAddRemovedWhileStopped: a node was removed while it was stopped. Once it knows that, it has ended its Raft.
-// The command that adds it says that it needs a restart, and after the restart the node takes part.
+// TestAddRemovedWhileStopped: a node was removed while it was stopped, and shuts down its Raft once it learns
+// that. The command that adds it back says that it needs a restart, after which the node participates again.
 func TestAddRemovedWhileStopped(t *testing.T) {
 	t.Parallel()
 	first := clitest.StartProcess(t, nil, clitest.MemberArgs(t, "n1")...)
@@ -120,8 +120,8 @@ func TestAddRemovedWhileStopped(t *testing.T) {
 	}
 }
 
-// TestMembersCommandsRefused: each error gets one line and an exit code.
-func TestMembersCommandsRefused(t *testing.T) {
+// TestMembersCommandsRejected: each error gets one line and an exit code.
+func TestMembersCommandsRejected(t *testing.T) {
 	t.Parallel()
 	n := clitest.StartProcess(t, nil, clitest.MemberArgs(t, "n1")...)
 	n.AwaitReady()
@@ -203,7 +203,7 @@ func TestMembersCommandsInterrupted(t *testing.T) {
 	}
 }
 
-// TestNodeHangsUp: a node that ends while it is asked may have made the change.
+// TestNodeHangsUp: a node that exits during a request may have made the change.
 func TestNodeHangsUp(t *testing.T) {
 	t.Parallel()
 	n := nodetest.Start(t)

@@ -14,8 +14,8 @@ import (
 	"github.com/watchcast/watchcast/fsm"
 )
 
-// TestStoppedBeforeReady: a node that stops by itself before it is ready says why, in a few lines. In
-// this test the end of its log comes from a newer version.
+// TestStoppedBeforeReady: a node that shuts down before it is ready says why, in a few lines. Here the end of
+// its log was written by a newer version.
 func TestStoppedBeforeReady(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

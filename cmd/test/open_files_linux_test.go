@@ -23,15 +23,15 @@ import (
 	"github.com/watchcast/watchcast/node"
 )
 
-// withFiles starts a node with a limit of open files.
+// withFiles starts a node with an open-file limit.
 func withFiles(t *testing.T, files int, args ...string) *clitest.Process {
 	t.Helper()
 	return clitest.StartAs(t, []string{"sh", "-c", fmt.Sprintf(`ulimit -n %d; exec "$0" "$@"`, files), os.Args[0]}, nil, args...)
 }
 
-// TestMoreClientsThanFiles: if more NATS and HTTP clients connect than the node may have open files,
-// the surplus is refused with a message. The node stays leader, starts new segments of its log, takes
-// snapshots, and is ready.
+// TestMoreClientsThanFiles: if more NATS and HTTP clients connect than the open-file limit allows, the surplus
+// is refused with a message. The node remains the leader, starts new log segments, takes snapshots, and is
+// ready.
 func TestMoreClientsThanFiles(t *testing.T) {
 	t.Parallel()
 	const files = 256
@@ -168,8 +168,8 @@ func statusOf(t *testing.T, p *clitest.Process) (s node.Status) {
 	return s
 }
 
-// TestTooFewFiles: a node whose limit of open files leaves no room for clients does not start, and says
-// in one line how many files it needs.
+// TestTooFewFiles: a node whose open-file limit leaves no room for clients does not start, and says in one line
+// how many files it needs.
 func TestTooFewFiles(t *testing.T) {
 	t.Parallel()
 	p := withFiles(t, 60, clitest.NodeArgs(t.TempDir())...)
@@ -184,9 +184,9 @@ func TestTooFewFiles(t *testing.T) {
 	p.WantErrorLine(`--max-clients is 250, .*\n$`)
 }
 
-// TestNoFileForAMoment: for a moment more connections are accepted than stay open, so the node has no
-// file for the next segment of its log. It waits for one and continues.
-func TestNoFileForAMoment(t *testing.T) {
+// TestTemporaryFileExhaustion: more connections are briefly accepted than stay open, so the node has no
+// descriptor for its next log segment. It waits for one and continues.
+func TestTemporaryFileExhaustion(t *testing.T) {
 	t.Parallel()
 	p := clitest.StartProcess(t, nil, clitest.NodeArgs(t.TempDir())...)
 	p.AwaitReady()

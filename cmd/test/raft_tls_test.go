@@ -35,7 +35,7 @@ func certificates(t *testing.T) []string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// A self-signed certificate is CA and node certificate at once.
+	// A self-signed certificate serves as both the CA and the node's certificate.
 	template := &x509.Certificate{
 		SerialNumber: big.NewInt(1), NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour),
 		IsCA: true, BasicConstraintsValid: true,
@@ -59,8 +59,8 @@ func certificates(t *testing.T) []string {
 	}
 }
 
-// TestRaftTLS: nodes with certificates of one CA form a cluster. A node that restarts with a
-// certificate of another CA cannot take part.
+// TestRaftTLS: nodes with certificates from one CA form a cluster. A node that restarts with a certificate from
+// another CA cannot rejoin.
 func TestRaftTLS(t *testing.T) {
 	t.Parallel()
 	ours, theirs := certificates(t), certificates(t)

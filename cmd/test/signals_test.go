@@ -40,9 +40,9 @@ func TestStop(t *testing.T) {
 	}
 }
 
-// TestNobodyReads: if the process that reads the node's log has ended, the node keeps running, and a
+// TestNodeSurvivesClosedLogPipe: if the process that reads the node's log exits, the node keeps running, and a
 // signal still stops it.
-func TestNobodyReads(t *testing.T) {
+func TestNodeSurvivesClosedLogPipe(t *testing.T) {
 	t.Parallel()
 	read, write, err := os.Pipe()
 	if err != nil {
@@ -70,7 +70,7 @@ func TestNobodyReads(t *testing.T) {
 	}
 }
 
-// TestHangup: SIGHUP does not end the node, which logs what it reloads by itself.
+// TestHangup: SIGHUP does not terminate the node, which logs what it reloads automatically.
 func TestHangup(t *testing.T) {
 	t.Parallel()
 	p := clitest.StartProcess(t, nil, clitest.NodeArgs(t.TempDir())...)

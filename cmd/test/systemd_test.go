@@ -14,9 +14,9 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
-// TestSupervisorIsTold: a node tells systemd that it has started, even while it waits for the other
-// founders. systemd may start those after it.
-func TestSupervisorIsTold(t *testing.T) {
+// TestSystemdIsNotified: a node notifies systemd that it has started, even while it waits for the other initial
+// members, which systemd may start later.
+func TestSystemdIsNotified(t *testing.T) {
 	t.Parallel()
 	dir, err := os.MkdirTemp("", "notify") // the path of a socket must be short
 	if err != nil {
@@ -44,9 +44,9 @@ func TestSupervisorIsTold(t *testing.T) {
 	}
 }
 
-// TestServiceTellsCrashFromSettings: the unit does not start a node with wrong settings again, but one that has
-// crashed. Go programs crash with exit code 2.
-func TestServiceTellsCrashFromSettings(t *testing.T) {
+// TestServiceRestartsOnlyAfterCrash: the unit restarts a node that crashed, but not one with an invalid
+// configuration. Go programs crash with exit code 2.
+func TestServiceRestartsOnlyAfterCrash(t *testing.T) {
 	t.Parallel()
 	unit, err := os.ReadFile("../../deploy/watchcast.service")
 	if err != nil {

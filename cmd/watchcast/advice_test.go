@@ -11,7 +11,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/watch"
 )
 
-// TestAdvice: for what people type who know other programs, the message names what to type instead.
+// TestAdvice: when users type what other tools expect, the error says what to type instead.
 func TestAdvice(t *testing.T) {
 	t.Setenv("XDG_CONFIG_HOME", t.TempDir())
 	t.Setenv("NATS_URL", startNode(t))

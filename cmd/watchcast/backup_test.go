@@ -20,7 +20,7 @@ func TestReadBackup(t *testing.T) {
 	n := nodetest.Start(t)
 	file := filepath.Join(t.TempDir(), "state.backup")
 	at := []string{"--server", n.NATSURL()}
-	silent, err := net.Listen("tcp", "127.0.0.1:0") // a command that asks it gets no answer
+	silent, err := net.Listen("tcp", "127.0.0.1:0") // a command that queried it would get no reply
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -51,8 +51,8 @@ func TestReadBackup(t *testing.T) {
 	}
 }
 
-// TestRestoreOnly: somebody deletes a prefix, and it is put back through any node. Watchers see ordinary changes, and
-// what the backup does not have stays as it is. Times to live end when they would have ended.
+// TestRestoreOnly: a deleted prefix is restored through any node. Watchers see ordinary changes, and keys that
+// are not in the backup are left alone. TTLs expire when they originally would have.
 func TestRestoreOnly(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
@@ -99,7 +99,7 @@ func TestRestoreOnly(t *testing.T) {
 	restore := func(want string, flags ...string) {
 		t.Helper()
 		out, said := program(t, cli.OK, append([]string{"restore", file, "--http", other.HTTPURL(), "--only", "app.>"}, flags...)...)
-		shown := strings.Split(out, "  (for ")[0] // without the rest of the time to live
+		shown := strings.Split(out, "  (for ")[0] // without the remaining TTL
 		if _, after, ok := strings.Cut(out, ")\n"); ok {
 			shown += "\n" + after
 		}

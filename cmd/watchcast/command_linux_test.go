@@ -32,7 +32,7 @@ func set(t *testing.T, url, value string) {
 	}
 }
 
-// wrote returns a condition: the file has this text.
+// wrote returns a condition that holds when the file contains this text.
 func wrote(dir, name, text string) func() bool {
 	return func() bool {
 		got, err := os.ReadFile(filepath.Join(dir, name))
@@ -40,8 +40,8 @@ func wrote(dir, name, text string) func() bool {
 	}
 }
 
-// running returns the processes with a value in a field of /proc/PID/stat, counted from the state as 0.
-// ended processes that nobody has reaped yet count only if zombies is true.
+// running returns the processes with a value in a field of /proc/PID/stat, counting the state as field 0.
+// Exited processes that have not been reaped count only if zombies is true.
 func running(t *testing.T, field, value int, zombies bool) (pids []int) {
 	t.Helper()
 	files, err := filepath.Glob("/proc/[0-9]*/stat")
@@ -66,11 +66,11 @@ func running(t *testing.T, field, value int, zombies bool) (pids []int) {
 
 const parent, group, session = 1, 2, 3 // fields of /proc/PID/stat
 
-// TestCommandEndsWithItsWatch: no process of the command outlives a watch that is stopped, also if the
-// command ignores that. The second signal, which this command sends itself, kills it at once.
+// TestCommandEndsWithItsWatch: none of the command's processes outlives a stopped watch, even if the command
+// ignores the signal. A second signal, which this command sends itself, kills it immediately.
 func TestCommandEndsWithItsWatch(t *testing.T) {
-	// Under nohup the watch would inherit that SIGHUP is ignored. A signal that is caught here has its default
-	// effect there.
+	// Under nohup, the watch would inherit an ignored SIGHUP. A signal that is caught here has its default
+	// effect in the child.
 	hangUps := make(chan os.Signal, 1)
 	signal.Notify(hangUps, syscall.SIGHUP)
 	defer signal.Stop(hangUps)
@@ -104,8 +104,8 @@ func TestCommandEndsWithItsWatch(t *testing.T) {
 	}
 }
 
-// TestWatchAsFirstProcess: as the first process of a container the watch reaps the processes that its
-// commands leave behind, whenever they end.
+// TestWatchAsFirstProcess: as PID 1 in a container, the watch reaps the processes that its commands leave
+// behind, whenever they exit.
 func TestWatchAsFirstProcess(t *testing.T) {
 	url, dir := startNode(t), t.TempDir()
 	watch := watchRuns(t, url, dir, `sleep 1000 & echo left > out`, func(cmd *exec.Cmd) {
@@ -123,9 +123,9 @@ func TestWatchAsFirstProcess(t *testing.T) {
 	wait.Eventually(t, "the process that was left behind is reaped", func() bool { return len(children()) == 0 })
 }
 
-// TestWatchWithoutItsLog: when nobody reads its output any more, the watch goes on, and so do its
-// commands, though both print something at each change.
-func TestWatchWithoutItsLog(t *testing.T) {
+// TestWatchSurvivesClosedOutput: when nothing reads its output any longer, the watch and its commands keep
+// running, even though both print something on each change.
+func TestWatchSurvivesClosedOutput(t *testing.T) {
 	url, dir := startNode(t), t.TempDir()
 	r, w, err := os.Pipe()
 	if err != nil {
@@ -141,9 +141,9 @@ func TestWatchWithoutItsLog(t *testing.T) {
 	}
 }
 
-// TestCommandAsksAtTheTerminal: a command of a watch in the foreground of a terminal can ask for
-// something there, as sudo does, and Ctrl-C ends both.
-func TestCommandAsksAtTheTerminal(t *testing.T) {
+// TestCommandPromptsOnTerminal: the command of a foreground watch can prompt on the terminal, as sudo does, and
+// Ctrl-C stops both.
+func TestCommandPromptsOnTerminal(t *testing.T) {
 	url, dir := startNode(t), t.TempDir()
 	keyboard, terminal := clitest.OpenTerminal(t)
 	watch := watchRuns(t, url, dir, `read answer < /dev/tty; echo "$answer" > out; exec sleep 1000`, func(cmd *exec.Cmd) {

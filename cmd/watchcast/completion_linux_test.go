@@ -73,7 +73,7 @@ func TestEveryCommandIsCompleted(t *testing.T) {
 	}
 }
 
-// TestCompletionBadInput: an unknown or missing shell is refused.
+// TestCompletionBadInput: an unknown or missing shell is rejected.
 func TestCompletionBadInput(t *testing.T) {
 	t.Parallel()
 	for _, args := range [][]string{{"completion"}, {"completion", "tcsh"}, {"completion", "bash", "zsh"}} {

@@ -19,7 +19,7 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-// drilled is a node in its own process, which makes a backup every second.
+// drilled is a node in its own process, which takes a backup every second.
 type drilled struct {
 	*clitest.Process
 	id, nats, http, backups string
@@ -42,7 +42,7 @@ func drill(t *testing.T) (nodes []drilled) {
 	return nodes
 }
 
-// before returns the newest backup of a node that was made before a moment.
+// before returns a node's newest backup from before a given time.
 func (n drilled) before(t *testing.T, moment time.Time) (file string) {
 	t.Helper()
 	entries, err := os.ReadDir(n.backups)
@@ -57,9 +57,9 @@ func (n drilled) before(t *testing.T, moment time.Time) (file string) {
 	return file
 }
 
-// TestSomebodyDeletedAPrefix is the story of docs/backup.md: nodes make backups by schedule, the leader crashes, somebody
-// deletes app.>, and a backup of another node puts it back, while others write and watch.
-func TestSomebodyDeletedAPrefix(t *testing.T) {
+// TestRecoverDeletedPrefix follows the scenario in docs/backup.md: nodes take scheduled backups, the leader
+// crashes, someone deletes app.>, and another node's backup restores it while other clients write and watch.
+func TestRecoverDeletedPrefix(t *testing.T) {
 	t.Parallel()
 	nodes := drill(t)
 	var status struct{ Leader string }

@@ -20,7 +20,7 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
-// program runs watchcast, and fails the test if the exit code is another one.
+// program runs watchcast, and fails the test on an unexpected exit code.
 func program(t *testing.T, want int, args ...string) (stdout, stderr string) {
 	t.Helper()
 	var out, said bytes.Buffer
@@ -37,8 +37,8 @@ func onDisk(t *testing.T) func(*node.Config) {
 	return func(c *node.Config) { c.InMemory, c.DataDir = false, t.TempDir() }
 }
 
-// TestManySettings: 2,000 settings are imported in a few batches. What is exported in any format and imported
-// elsewhere is equal, with bytes that are no text and times to live.
+// TestManySettings: 2,000 settings are imported in a few batches. Exporting them in any format and importing
+// them elsewhere preserves them, including binary values and TTLs.
 func TestManySettings(t *testing.T) {
 	t.Setenv("XDG_CONFIG_HOME", t.TempDir())
 	t.Setenv("NATS_URL", nodetest.Start(t, onDisk(t)).NATSURL())
@@ -215,7 +215,8 @@ func TestFilesComeBackAsTheyWentIn(t *testing.T) {
 	}
 }
 
-// TestImportNamesHiddenFiles: hidden files in a directory are left out and named, except those of watchcast sync.
+// TestImportNamesHiddenFiles: hidden files in a directory are skipped and reported, except those of watchcast
+// sync.
 func TestImportNamesHiddenFiles(t *testing.T) {
 	t.Setenv("XDG_CONFIG_HOME", t.TempDir())
 	t.Setenv("NATS_URL", startNode(t))
@@ -228,9 +229,9 @@ func TestImportNamesHiddenFiles(t *testing.T) {
 	}
 }
 
-// TestImportGoesOn: an import that fails or is interrupted says how much was written, and does the rest when it
-// is repeated.
-func TestImportGoesOn(t *testing.T) {
+// TestImportResumes: an import that fails or is interrupted reports how much was written, and writes the rest
+// when it is rerun.
+func TestImportResumes(t *testing.T) {
 	t.Setenv("XDG_CONFIG_HOME", t.TempDir())
 	t.Setenv("NATS_URL", startNode(t))
 	var lines strings.Builder
@@ -267,8 +268,8 @@ func TestImportGoesOn(t *testing.T) {
 	}
 }
 
-// TestWrongFiles: each mistake is one line that says what to do, and writes nothing.
-func TestWrongFiles(t *testing.T) {
+// TestBadImportFiles: each mistake gets one line that says what to do, and nothing is written.
+func TestBadImportFiles(t *testing.T) {
 	t.Setenv("XDG_CONFIG_HOME", t.TempDir())
 	t.Setenv("NATS_URL", startNode(t))
 	program(t, cli.OK, "put", "app.db.host", "\x00")

@@ -26,7 +26,8 @@ import (
 // to handle SIGTERM.
 const shortTTL = "--ttl=10s"
 
-// startOwner starts watchcast hold or lock with a shell command. Unless args set a TTL, it is too long to run out.
+// startOwner starts watchcast hold or lock with a shell command. Unless args set a TTL, it is too long to
+// expire.
 func startOwner(t *testing.T, dir, url string, args ...string) *runner {
 	t.Helper()
 	last := len(args) - 1
@@ -44,7 +45,8 @@ func dial(t *testing.T, url string) *nats.Client {
 	return c
 }
 
-// TestHold: a key exists for as long as the program runs, also if a signal ends that. The exit code is the program's.
+// TestHold: a key exists for as long as the program runs, even if a signal stops it. The exit code is the
+// program's.
 func TestHold(t *testing.T) {
 	t.Parallel()
 	url := startNode(t)
@@ -63,7 +65,8 @@ func TestHold(t *testing.T) {
 	}
 }
 
-// TestHoldWithoutProgram: the key goes at once when a signal ends the command, also that of a closed terminal.
+// TestHoldWithoutProgram: the key is deleted immediately when a signal stops the command, including the signal
+// from a closed terminal.
 func TestHoldWithoutProgram(t *testing.T) {
 	t.Parallel()
 	url := startNode(t)
@@ -79,8 +82,9 @@ func TestHoldWithoutProgram(t *testing.T) {
 	}
 }
 
-// TestHoldGoesOn: a held key comes when the first node does. If somebody else writes it, it is held again when it is gone.
-func TestHoldGoesOn(t *testing.T) {
+// TestHoldReacquiresKey: a held key appears once the first node starts. If another client overwrites it, it is
+// held again once that value is gone.
+func TestHoldReacquiresKey(t *testing.T) {
 	t.Parallel()
 	at := freeport.Address(t)
 	url := "nats://" + at
@@ -112,7 +116,7 @@ func TestHoldGoesOn(t *testing.T) {
 	wait.Eventually(t, "the key exists again", held)
 }
 
-// TestLock: the programs of several processes run one after the other, and each runs.
+// TestLock: the programs of several processes run one at a time, and all of them run.
 func TestLock(t *testing.T) {
 	t.Parallel()
 	url, dir := startNode(t), t.TempDir()
@@ -128,9 +132,9 @@ func TestLock(t *testing.T) {
 	}
 }
 
-// TestLockSaysThatItWaits: somebody who starts a program by hand sees why nothing happens. If he closes the terminal, others
-// do not wait for him.
-func TestLockSaysThatItWaits(t *testing.T) {
+// TestLockReportsWaiting: a user who starts a program by hand sees why nothing is happening. If the user closes
+// the terminal, others do not keep waiting for that process.
+func TestLockReportsWaiting(t *testing.T) {
 	t.Parallel()
 	url := startNode(t)
 	c := dial(t, url)
@@ -161,8 +165,9 @@ func TestLockSaysThatItWaits(t *testing.T) {
 	next.Release()
 }
 
-// TestHoldSaysThatItIsRefused: the program runs on, so it has to say at once that its key is missing.
-func TestHoldSaysThatItIsRefused(t *testing.T) {
+// TestHoldReportsRejection: the program keeps running, so the command must report immediately that its key is
+// missing.
+func TestHoldReportsRejection(t *testing.T) {
 	t.Parallel()
 	n := nodetest.Start(t, func(c *node.Config) { c.MaxPayload = 64 << 10 })
 	dir := t.TempDir()
@@ -182,8 +187,8 @@ func TestHoldSaysThatItIsRefused(t *testing.T) {
 	p.exits(0)
 }
 
-// TestLostLockEndsProgram: without an answer of a node the program is told to end, and killed before another one has the
-// lock.
+// TestLostLockEndsProgram: if no node responds, the program is told to stop, and is killed before another one
+// acquires the lock.
 func TestLostLockEndsProgram(t *testing.T) {
 	t.Parallel()
 	url, dir := startNode(t), t.TempDir()
@@ -197,9 +202,9 @@ func TestLostLockEndsProgram(t *testing.T) {
 	next.exits(0)
 }
 
-// TestLostLockIsNoSuccess: if a program ends well because its lock was lost, its work is not done, and the exit code
-// tells that.
-func TestLostLockIsNoSuccess(t *testing.T) {
+// TestLostLockIsAFailure: if a program exits cleanly because its lock was lost, its work is unfinished, and the
+// exit code shows that.
+func TestLostLockIsAFailure(t *testing.T) {
 	t.Parallel()
 	proxy := faultnet.NewLink(t, strings.TrimPrefix(startNode(t), "nats://"))
 	p := startOwner(t, t.TempDir(), proxy.URL(), "lock", "jobs", shortTTL, `trap 'exit 0' TERM; echo begins >> out; while :; do sleep 1000 & wait; done`)

@@ -18,7 +18,8 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// startSelf starts this program in dir, in its own process, which the test ends. How may change the command before.
+// startSelf starts this binary in dir, in its own process, which is stopped when the test ends. how may adjust
+// the command first.
 func startSelf(t *testing.T, dir string, how func(*exec.Cmd), args ...string) *exec.Cmd {
 	t.Helper()
 	cmd := exec.Command("/proc/self/exe", args...)
@@ -31,7 +32,7 @@ func startSelf(t *testing.T, dir string, how func(*exec.Cmd), args ...string) *e
 	return cmd
 }
 
-// saying lets the program write its standard error to the output of the test.
+// saying sends the program's standard error to the test's output.
 func saying(t *testing.T, how func(*exec.Cmd)) func(*exec.Cmd) {
 	return func(cmd *exec.Cmd) {
 		if cmd.Stderr = t.Output(); how != nil {

@@ -24,7 +24,7 @@ type runner struct {
 	dir string
 }
 
-// startRun starts watchcast run. The command begins when the key exists.
+// startRun starts watchcast run. The command starts once the key exists.
 func startRun(t *testing.T, url, command string, how func(*exec.Cmd), flags ...string) *runner {
 	t.Helper()
 	set(t, url, "first")
@@ -54,7 +54,7 @@ func (p *runner) exits(code int) {
 	}
 }
 
-// TestRunExitCode: the exit code is that of the program, or tells the signal that has ended it.
+// TestRunExitCode: the exit code is the program's, or identifies the signal that killed it.
 func TestRunExitCode(t *testing.T) {
 	t.Parallel()
 	url := startNode(t)
@@ -63,8 +63,8 @@ func TestRunExitCode(t *testing.T) {
 	startRun(t, url, `exit 0`, nil).exits(0)
 }
 
-// TestRunRestarts: a change restarts the program with the new value, when the old one and the processes that it has
-// started are gone. The same value again does not.
+// TestRunRestarts: a change restarts the program with the new value, once the old program and its children are
+// gone. Writing the same value again does not.
 func TestRunRestarts(t *testing.T) {
 	t.Parallel()
 	url := startNode(t)
@@ -100,7 +100,7 @@ func TestRunRestarts(t *testing.T) {
 	}
 }
 
-// TestRunKillsBeforeARestart: a program that does not end is killed after --kill-after, and starts again.
+// TestRunKillsBeforeARestart: a program that does not exit is killed after --kill-after, and restarted.
 func TestRunKillsBeforeARestart(t *testing.T) {
 	t.Parallel()
 	url := startNode(t)
@@ -124,10 +124,10 @@ func TestRunKillsWhenStopped(t *testing.T) {
 	}
 }
 
-// TestRunPassesSignalsOn: each signal reaches the program once, and a change can be one, too.
-func TestRunPassesSignalsOn(t *testing.T) {
+// TestRunForwardsSignals: each signal reaches the program once, and a change can also be delivered as a signal.
+func TestRunForwardsSignals(t *testing.T) {
 	handled := make(chan os.Signal, 1)
-	signal.Notify(handled, syscall.SIGHUP) // otherwise the program would inherit from nohup that it is ignored
+	signal.Notify(handled, syscall.SIGHUP) // otherwise the program would inherit an ignored signal from nohup
 	defer signal.Stop(handled)
 	url := startNode(t)
 	p := startRun(t, url, `
@@ -155,7 +155,8 @@ func TestRunPassesSignalsOn(t *testing.T) {
 // asCounter makes the test binary run countSignals.
 const asCounter = "TEST_AS_COUNTER"
 
-// countSignals writes a line to the file out for each SIGINT, until SIGTERM. A shell would take two at once for one.
+// countSignals writes a line to the file out for each SIGINT, until SIGTERM. A shell would merge two that
+// arrive together.
 func countSignals() {
 	signals := make(chan os.Signal, 10)
 	signal.Notify(signals, syscall.SIGINT, syscall.SIGTERM)
@@ -169,8 +170,8 @@ func countSignals() {
 	os.Exit(5)
 }
 
-// TestRunAtTheTerminal: a program in the foreground can read what is typed, and Ctrl-C reaches it once. A second one would
-// end some programs at once.
+// TestRunAtTheTerminal: a foreground program can read from the terminal, and Ctrl-C reaches it once. A second
+// one would kill some programs immediately.
 func TestRunAtTheTerminal(t *testing.T) {
 	url := startNode(t)
 	keyboard, terminal := clitest.OpenTerminal(t)
@@ -196,8 +197,8 @@ func TestRunAtTheTerminal(t *testing.T) {
 	}
 }
 
-// TestRunAsFirstProcess: as the first process of a container it reaps processes that have lost their parent, while the
-// program runs, and does not take the program's exit code.
+// TestRunAsFirstProcess: as PID 1 in a container, run reaps orphaned processes while the program runs, without
+// losing the program's exit code.
 func TestRunAsFirstProcess(t *testing.T) {
 	url := startNode(t)
 	p := startRun(t, url, `
@@ -222,8 +223,8 @@ func TestRunAsFirstProcess(t *testing.T) {
 	p.exits(5)
 }
 
-// TestRunWithoutNode: a program keeps running while no node answers, and gets the changes afterwards. It ends when
-// watchcast run is killed.
+// TestRunWithoutNode: a program keeps running while no node responds, and receives the changes afterwards. It
+// exits when watchcast run is killed.
 func TestRunWithoutNode(t *testing.T) {
 	t.Parallel()
 	url := startNode(t)

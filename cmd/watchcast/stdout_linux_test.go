@@ -47,7 +47,7 @@ func TestWatchEndsWithItsReader(t *testing.T) {
 	}
 }
 
-// TestWatchOntoAFullDisk: if the output fails, the watch ends with one line.
+// TestWatchOntoAFullDisk: if writing the output fails, the watch exits with a one-line error.
 func TestWatchOntoAFullDisk(t *testing.T) {
 	url := startNode(t)
 	if code := dispatch(t.Context(), []string{"put", "k", "v", "--server", url}, &bytes.Buffer{}, &bytes.Buffer{}); code != cli.OK {

@@ -8,8 +8,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 )
 
-// TestTTL: the command takes the same times to live as NATS and HTTP, and refuses 0, which would be for
-// ever.
+// TestTTL: the command accepts the same TTLs as NATS and HTTP, and rejects 0, which would mean forever.
 func TestTTL(t *testing.T) {
 	t.Setenv("XDG_CONFIG_HOME", t.TempDir())
 	t.Setenv("NATS_URL", startNode(t))

@@ -16,8 +16,8 @@ import (
 	"github.com/watchcast/watchcast/node"
 )
 
-// TestChanges: the page shows changes as they happen, and values as text, not HTML. A pattern that is watched
-// begins with the keys that are there.
+// TestChanges: the UI shows changes as they happen, and renders values as text, not HTML. A watched pattern
+// starts with the existing keys.
 func TestChanges(t *testing.T) {
 	n, ctx := open(t)
 	for _, key := range []string{"app.color", "app.size", "other"} {
@@ -52,8 +52,7 @@ func TestChanges(t *testing.T) {
 	}
 }
 
-// TestBusyPage: at 10,000 changes a second the page still responds quickly, and shows the newest
-// changes.
+// TestBusyPage: at 10,000 changes per second the UI stays responsive, and shows the newest changes.
 func TestBusyPage(t *testing.T) {
 	n, ctx := open(t)
 	const batches, size = 100, 100 // batches a second, and changes in each batch
@@ -105,9 +104,9 @@ func TestBusyPage(t *testing.T) {
 	}
 }
 
-// TestPageThatSleeps: a hidden tab has no connection. When it becomes visible again, it shows what has
-// changed meanwhile.
-func TestPageThatSleeps(t *testing.T) {
+// TestHiddenTabDisconnects: a hidden tab holds no connection. When it becomes visible again, it shows what
+// changed in the meantime.
+func TestHiddenTabDisconnects(t *testing.T) {
 	n, ctx := open(t)
 	show := func(value string) {
 		t.Helper()

@@ -1,2 +1,2 @@
-// Package browser tests the page of a node in headless Chromium.
+// Package browser tests a node's web UI in headless Chromium.
 package browser

@@ -13,9 +13,9 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
-// TestEventSourceOfAnotherSite: a page of a site in HTTPOrigins watches a key. Its EventSource comes back
-// although the node first has too many watches.
-func TestEventSourceOfAnotherSite(t *testing.T) {
+// TestCrossOriginEventSource: a page from an origin in HTTPOrigins watches a key. Its EventSource reconnects,
+// even though the node has too many watches at first.
+func TestCrossOriginEventSource(t *testing.T) {
 	_, ctx := open(t)
 	site := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, "a page") }))
 	t.Cleanup(site.Close)

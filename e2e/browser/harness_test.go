@@ -15,7 +15,7 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
-// chromium is the browser of all tests. Each of them has a profile of its own in it.
+// chromium is the browser that all tests share. Each test has its own profile.
 var chromium context.Context
 
 func TestMain(m *testing.M) {
@@ -88,16 +88,16 @@ func await(t *testing.T, ctx context.Context, what, expression string) {
 	})
 }
 
-// quote returns a text as JavaScript.
+// quote returns a string as a JavaScript literal.
 func quote(text string) string {
 	quoted, err := json.Marshal(text)
 	if err != nil {
-		panic(err) // a string always has JSON
+		panic(err) // encoding a string cannot fail
 	}
 	return string(quoted)
 }
 
-// fill types a text into a field of the page, in place of what it has.
+// fill replaces the content of a field by typing.
 func fill(t *testing.T, ctx context.Context, field, text string) {
 	t.Helper()
 	ask[bool](t, ctx, fmt.Sprintf(`(() => {
@@ -107,13 +107,13 @@ func fill(t *testing.T, ctx context.Context, field, text string) {
 	})()`, quote(field), quote(text)))
 }
 
-// visit opens an address of the page, which begins with #.
+// visit opens a URL fragment, which starts with #.
 func visit(t *testing.T, ctx context.Context, address string) {
 	t.Helper()
 	ask[string](t, ctx, `location.hash = `+quote(address))
 }
 
-// sure answers the question that the page asks, which must have this text.
+// sure responds to the UI's confirmation dialog, which must contain this text.
 func sure(t *testing.T, ctx context.Context, about string, yes bool) {
 	t.Helper()
 	await(t, ctx, "it asks about "+about, `document.querySelector("#sure").open && document.querySelector("#detail").textContent === `+quote(about))
@@ -124,7 +124,7 @@ func sure(t *testing.T, ctx context.Context, about string, yes bool) {
 	do(t, ctx, chromedp.Click(button))
 }
 
-// answers waits for what the page says about a key.
+// answers waits for the UI's message about a key.
 func answers(t *testing.T, ctx context.Context, want string) {
 	t.Helper()
 	await(t, ctx, "it answers: "+want, `document.querySelector("#answer").textContent.includes(`+quote(want)+`)`)

@@ -11,15 +11,15 @@ import (
 	"github.com/watchcast/watchcast/node"
 )
 
-// opens opens a key by its address, and waits for its value, as text with \n as line ends.
+// opens opens a key by its URL, and waits for its value, as text with \n newlines.
 func opens(t *testing.T, ctx context.Context, key, value string) {
 	t.Helper()
 	visit(t, ctx, "#keys/"+key)
 	await(t, ctx, "it opens "+key, `document.querySelector("#key").value === `+quote(key)+` && document.querySelector("#value").value === `+quote(value))
 }
 
-// TestPageKeepsWhatWasNotEdited: a value that is saved has the same bytes but for the edit, and lives no longer
-// than before.
+// TestPageKeepsWhatWasNotEdited: a saved value keeps the same bytes apart from the edit, and its TTL is not
+// extended.
 func TestPageKeepsWhatWasNotEdited(t *testing.T) {
 	n, ctx := open(t)
 	const pretty = "{\n  \"id\": 12345678901234567890,\n  \"on\": false\n}"
@@ -66,8 +66,8 @@ func TestPageKeepsWhatWasNotEdited(t *testing.T) {
 	}
 }
 
-// TestConflict: if somebody else has changed a key, nothing is overwritten. Both values are shown, and either can
-// be kept.
+// TestConflict: if another client has changed a key, nothing is overwritten. Both values are shown, and either
+// can be kept.
 func TestConflict(t *testing.T) {
 	n, ctx := open(t)
 	put := func(value string) {
@@ -114,7 +114,8 @@ func TestConflict(t *testing.T) {
 	is("mine again")
 }
 
-// TestCreateAndDelete: a new key does not replace one that exists. Before a key is deleted, the page asks.
+// TestCreateAndDelete: a new key does not replace an existing one. The UI asks for confirmation before it
+// deletes a key.
 func TestCreateAndDelete(t *testing.T) {
 	n, ctx := open(t)
 	if _, err := n.Put(ctx, "taken", []byte("theirs")); err != nil {
@@ -151,7 +152,7 @@ func TestCreateAndDelete(t *testing.T) {
 	if _, err := n.Get(ctx, "new"); err != nil {
 		t.Errorf("a key that was not to be deleted: %v", err)
 	}
-	// A no must not answer the next question, however soon that is asked.
+	// Declining must not also answer the next dialog, however soon it opens.
 	ask[any](t, ctx, `for (const id of ["delete", "no", "delete"]) document.getElementById(id).click()`)
 	sure(t, ctx, "new", true)
 	answers(t, ctx, "Deleted new")

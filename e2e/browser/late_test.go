@@ -10,7 +10,7 @@ import (
 	"github.com/watchcast/watchcast/node"
 )
 
-// hold keeps from the page the answers to requests that have a text in their path or body, until release.
+// hold withholds the responses to requests whose path or body contains a text, until release.
 func hold(t *testing.T, ctx context.Context, part string) {
 	t.Helper()
 	ask[any](t, ctx, `(() => {
@@ -26,15 +26,15 @@ func hold(t *testing.T, ctx context.Context, part string) {
 	})()`)
 }
 
-// release lets the page have the answers that were held, and returns when the page has taken them.
+// release delivers the withheld responses, and returns once the UI has processed them.
 func release(t *testing.T, ctx context.Context) {
 	t.Helper()
 	await(t, ctx, "an answer is held", `held.length > 0`)
 	ask[any](t, ctx, `new Promise(taken => { held.splice(0).forEach(have => have()); setTimeout(taken); })`)
 }
 
-// TestLateAnswers: an answer about a key that is no longer open does not change what the page shows.
-func TestLateAnswers(t *testing.T) {
+// TestLateResponses: a response about a key that is no longer open does not change what the UI shows.
+func TestLateResponses(t *testing.T) {
 	t.Parallel()
 	n, ctx := open(t)
 	for _, key := range []string{"late", "other"} {
@@ -93,7 +93,8 @@ func TestLateAnswers(t *testing.T) {
 	stays("a deletion")
 }
 
-// TestExpiredWhileEdited: a key that expires while it is edited can be created again, and lives as long as the page says.
+// TestExpiredWhileEdited: a key that expires while it is being edited can be recreated, with the TTL that the
+// UI shows.
 func TestExpiredWhileEdited(t *testing.T) {
 	t.Parallel()
 	n, ctx := open(t)
@@ -116,7 +117,7 @@ func TestExpiredWhileEdited(t *testing.T) {
 	}
 }
 
-// TestDeleteWhatWasSeen: a key that changes while the page asks whether to delete it stays.
+// TestDeleteWhatWasSeen: a key that changes while the delete dialog is open is not deleted.
 func TestDeleteWhatWasSeen(t *testing.T) {
 	t.Parallel()
 	n, ctx := open(t)
@@ -134,7 +135,7 @@ func TestDeleteWhatWasSeen(t *testing.T) {
 	answers(t, ctx, "Nothing was deleted")
 }
 
-// TestSaveTwice: a second click on Save, before the first one is answered, is no conflict with oneself.
+// TestSaveTwice: a second click on Save, before the first has completed, does not conflict with the first.
 func TestSaveTwice(t *testing.T) {
 	t.Parallel()
 	n, ctx := open(t)
@@ -158,7 +159,7 @@ func TestSaveTwice(t *testing.T) {
 	await(t, ctx, "it is saved again", `document.querySelector("#reset").hidden`)
 }
 
-// TestCopyWhileItChanges: the name for a copy of a key stays while somebody else changes that key.
+// TestCopyWhileItChanges: the name typed for a copy of a key is kept while another client changes that key.
 func TestCopyWhileItChanges(t *testing.T) {
 	t.Parallel()
 	n, ctx := open(t)

@@ -15,8 +15,8 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
-// TestPageComesBack: the page says when the node is gone, and continues when it is back.
-func TestPageComesBack(t *testing.T) {
+// TestPageReconnects: the UI reports when the node is gone, and resumes when it is back.
+func TestPageReconnects(t *testing.T) {
 	n, ctx := open(t)
 	address := strings.TrimPrefix(n.HTTPURL(), "http://")
 	if err := n.Close(); err != nil {
@@ -71,7 +71,7 @@ func TestPageByKeyboard(t *testing.T) {
 		t.Helper()
 		await(t, ctx, what+" has the focus", `document.activeElement`+expression)
 	}
-	// Not by chromedp.KeyEvent, which sends the character even if the page has used the key.
+	// chromedp.KeyEvent would send the character even if the page had handled the key.
 	if _, err := chromedp.Call(ctx, input.DispatchKeyEvent, input.DispatchKeyEventParams{Type: input.DispatchKeyEventTypeKeyDown, Key: "/", Text: "/"}); err != nil {
 		t.Fatal(err)
 	}
@@ -106,7 +106,7 @@ func TestPageByKeyboard(t *testing.T) {
 	}
 }
 
-// TestPageShowsDeadMember: a member that does not answer is red, and the state of the cluster says so.
+// TestPageShowsDeadMember: a member that does not respond is shown in red, and the cluster's status says so.
 func TestPageShowsDeadMember(t *testing.T) {
 	nodes := nodetest.Cluster(t, 3, func(c *node.Config) { c.HTTP = "127.0.0.1:0" })
 	ctx := browse(t, nodes[0].HTTPURL()+"#cluster")
@@ -140,9 +140,9 @@ const legible = `(() => {
 		.map(e => e.textContent).join(", ");
 })()`
 
-// TestPageInAnyLight: each view is readable with a light and a dark scheme, and fits any screen. On a phone there
-// is room for the values of changes.
-func TestPageInAnyLight(t *testing.T) {
+// TestPageInEveryThemeAndSize: each view is readable in the light and the dark scheme, and fits any screen. On
+// a phone there is still room for the values of changes.
+func TestPageInEveryThemeAndSize(t *testing.T) {
 	n, ctx := open(t)
 	long := strings.Repeat("long.", 40) + "key"
 	if _, err := n.Put(ctx, long, []byte(strings.Repeat("value ", 100))); err != nil {

@@ -10,7 +10,7 @@ import (
 const rows = `[...document.querySelectorAll("#tree a")].map(a =>
 	a.ariaLevel + a.querySelector(".name").textContent + (a.querySelector(".count")?.textContent ?? "")).join("|")`
 
-// TestTree: the keys are shown as a tree with counts, which follows changes. An address leads to a key in it.
+// TestTree: keys are shown as a tree with counts, which follows changes. A URL links to a key in it.
 func TestTree(t *testing.T) {
 	n, ctx := open(t)
 	put := func(key string) {
@@ -40,7 +40,7 @@ func TestTree(t *testing.T) {
 	await(t, ctx, "an empty branch goes", rows+` === "1app1|2color|1top"`)
 }
 
-// TestTreeSearch: a search shows the keys that have a text in their name.
+// TestTreeSearch: a search shows the keys whose name contains the text.
 func TestTreeSearch(t *testing.T) {
 	n, ctx := open(t)
 	for _, key := range []string{"app.color", "app.menu.Color", "other"} {
@@ -54,7 +54,7 @@ func TestTreeSearch(t *testing.T) {
 	await(t, ctx, "the tree comes back", rows+` === "1app2|1other"`)
 }
 
-// TestTreeHasEveryKey: a key in the tree looks like itself, whatever it is, and a click reads it.
+// TestTreeHasEveryKey: any key is displayed correctly in the tree, and a click reads it.
 func TestTreeHasEveryKey(t *testing.T) {
 	n, ctx := open(t)
 	for _, key := range []string{`<img src=x onerror="document.body.remove()">`, `a%2e..\b `, "a/../b", "..", "50%", "*", "é?#", "line\nend", "\xff"} {

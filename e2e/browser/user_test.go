@@ -11,9 +11,9 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
-// TestPageOfUser: the page of a user who may use a part of the keys shows that part, and changes it. Where something is
-// not allowed, the page names the missing permission.
-func TestPageOfUser(t *testing.T) {
+// TestPageOfRestrictedUser: a user with access to some of the keys sees and can change only those. If something
+// is not allowed, the UI states the missing permission.
+func TestPageOfRestrictedUser(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "clients.conf")
 	if err := os.WriteFile(file, []byte(`authorization { users = [ {user: app, password: secret, permissions: {

@@ -12,8 +12,8 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
-// patience bounds each step.
-const patience = time.Minute
+// stepTimeout bounds each step.
+const stepTimeout = time.Minute
 
 // machine is a container with Debian and systemd. Its only network interface is the loopback one.
 type machine struct {
@@ -48,7 +48,7 @@ func boot(t *testing.T) machine {
 }
 
 func (m machine) docker(args ...string) (string, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), patience) // also after the test
+	ctx, cancel := context.WithTimeout(context.Background(), stepTimeout) // also after the test
 	defer cancel()
 	out, err := exec.CommandContext(ctx, "docker", args...).CombinedOutput()
 	return strings.TrimSpace(string(out)), err

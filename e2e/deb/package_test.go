@@ -48,7 +48,7 @@ func TestPackage(t *testing.T) {
 	m.says(listening, "")
 	m.says("systemd-analyze verify watchcast.service watchcast-restart.service", "")
 
-	// The node has its own user, only that can read the data, and only this machine can connect.
+	// The node runs as its own user, only that user can read the data, and only this host can connect.
 	m.must(start)
 	m.eventually("the node is ready", health)
 	m.says(health, healthy)
@@ -66,7 +66,7 @@ func TestPackage(t *testing.T) {
 		zpty -r -m shell shown "*--if-rev*"'`)
 	m.must("bash -c '. /usr/share/bash-completion/completions/watchcast && complete -p watchcast'")
 
-	// systemd restarts a killed node, which has the new settings then.
+	// systemd restarts a killed node, which then has the new configuration.
 	m.must("sed -i 's/^#http:.*/http: 8081/; s/^#log-level:.*/log-level: debug/' /etc/watchcast/watchcast.yaml")
 	health += " --http 8081"
 	m.must("systemctl kill --signal=KILL watchcast")
@@ -92,11 +92,11 @@ func TestPackage(t *testing.T) {
 	}
 	m.says(typed[1], typed[2])
 
-	// A node that was stopped stays so.
+	// A stopped node stays stopped.
 	m.must("systemctl stop watchcast && systemctl start watchcast-restart")
 	m.says("systemctl is-active watchcast watchcast-restart", "inactive\ninactive")
 
-	// With wrong settings the service fails with a message, and is not restarted.
+	// With an invalid configuration, the service fails with a message and is not restarted.
 	m.must("echo 'natz: x' >>/etc/watchcast/watchcast.yaml")
 	if out, err := m.try("systemctl restart watchcast"); err == nil {
 		t.Errorf("a node with wrong settings starts: %s", out)

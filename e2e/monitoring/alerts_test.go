@@ -14,8 +14,8 @@ import (
 	"github.com/prometheus/prometheus/util/annotations"
 )
 
-// well has the metrics of a healthy cluster: one value a minute for two hours, in the notation of
-// Prometheus' own tests.
+// well holds the metrics of a healthy cluster: one value per minute for two hours, in the notation of
+// Prometheus's own tests.
 var well = map[string]string{
 	`watchcast_leader{job="c",node="n1"}`:                                 "1x120",
 	`watchcast_leader{job="c",node="n2"}`:                                 "0x120",
@@ -82,7 +82,7 @@ func TestAlertsFire(t *testing.T) {
 	}
 }
 
-// TestEveryNodeIsDead: an alert fires for as long as no node answers.
+// TestEveryNodeIsDead: an alert fires for as long as no node responds.
 func TestEveryNodeIsDead(t *testing.T) {
 	series := maps.Clone(well)
 	for name := range series {

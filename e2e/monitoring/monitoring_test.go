@@ -33,8 +33,8 @@ var (
 	leads     = regexp.MustCompile(`(?m)^watchcast_leader\{.*\} 1$`)
 )
 
-// cluster starts two nodes, and returns the addresses of their metrics. It runs the program, because a test that starts
-// nodes itself would compile everything in them again, with the dependencies of Prometheus.
+// cluster starts two nodes, and returns their metrics addresses. It runs the binary, because a test that
+// embedded the nodes would recompile all of their code with Prometheus's dependencies.
 func cluster(t *testing.T) (urls []string) {
 	t.Helper()
 	program := filepath.Join(t.TempDir(), "watchcast")
@@ -161,8 +161,8 @@ var (
 	notInNames = regexp.MustCompile(`[^\w\- ]`)
 )
 
-// TestAlertsLeadToAdvice: each alert has the address of a section in docs/ that exists. It is the one that the alert's
-// row in docs/monitoring.md links, or that table itself.
+// TestAlertsLeadToAdvice: each alert links to an existing section in docs/: either the one that its row in
+// docs/monitoring.md links to, or that table itself.
 func TestAlertsLeadToAdvice(t *testing.T) {
 	read := func(page string) string {
 		text, err := os.ReadFile("../../docs/" + page)
