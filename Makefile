@@ -67,7 +67,7 @@ test: ## the README's test command, with its long tests at full length
 #   longer than the test allows;
 # - long tests that use one goroutine, so there is no race to find.
 ALONE    := watchcast$$|/cmd/(test$$|internal/)|/internal/(archive|jsonerr|keytree|textfile)$$
-TOO_LONG := TestLongestEntries|TestEntryBeyondTheLimit|TestNewUsersBesideHashes|TestNoNextSegment
+TOO_LONG := TestLargestEntries|TestEntryBeyondTheLimit|TestUserReloadWithBcryptIsFast|TestNoNextSegment
 NO_RACE  := TestTreeOfAMillionKeys|TestTreeModel|TestExpireDoesNotScanKeys|TestBootstrapProtocol|TestKeyIndexModel|TestKeyIndexOracle|TestGroupingModel|TestLogCacheModel|TestTombstoneRetention|TestOutlineOfManyKeys
 TESTED   := go list -f '{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}}{{end}}' ./...
 race: export CGO_ENABLED := 1

@@ -24,7 +24,7 @@ var _ raft.MonotonicLogStore = (*raftstore.CoveredLog)(nil)
 
 // TestLargestEntries: the largest put and the largest batch survive a restart. One more byte is rejected, by
 // the Go API and over NATS, and changes nothing. Only the long run stores the batch.
-func TestLongestEntries(t *testing.T) {
+func TestLargestEntries(t *testing.T) {
 	t.Parallel()
 	config := single(t)
 	config.MaxPayload = 64 << 20

@@ -1,5 +1,4 @@
-// Package cli has what all commands share: exit codes, the parsing of flags, and the handling of
-// signals.
+// Package cli holds what all commands share: exit codes, flag parsing and signal handling.
 package cli
 
 import (
@@ -18,7 +17,7 @@ import (
 const (
 	OK       = 0
 	Failed   = 1 // standard error has the reason
-	Usage    = 2 // wrong flags, environment or configuration file
+	Usage    = 2 // invalid flags, environment or config file
 	NotFound = 3 // the key does not exist
 	Conflict = 4 // the key is not at the revision that the write requires
 
@@ -29,13 +28,14 @@ const (
 // Environment is the prefix of the environment variables for flags.
 const Environment = "WATCHCAST"
 
-// NodeSettings is the settings file of the node that the packages install.
+// NodeSettings is the node's config file, as installed by the packages.
 const NodeSettings = "/etc/watchcast/watchcast.yaml"
 
-// Parse fills flags, a pointer to a struct with kong's tags, from args and the environment. If done is
-// true, the command must end with the exit code code: either the user asked for help, or Parse has
-// printed an error.
-func Parse(flags any, name, description string, args []string, stdout, stderr io.Writer, options ...kong.Option) (parser *kong.Kong, code int, done bool) {
+// Parse fills flags, a pointer to a struct with kong's tags, from args and the environment. If done is true,
+// the command must exit with code, because either the user asked for help or Parse has printed an error.
+func Parse(
+	flags any, name, description string, args []string, stdout, stderr io.Writer, options ...kong.Option,
+) (parser *kong.Kong, code int, done bool) {
 	parser, code, done, err := Read(flags, name, description, args, stdout, stderr, options...)
 	if err != nil {
 		PrintUsageError(stderr, name, err)
@@ -45,9 +45,11 @@ func Parse(flags any, name, description string, args []string, stdout, stderr io
 }
 
 // Read is [Parse], but returns an error instead of printing it.
-func Read(flags any, name, description string, args []string, stdout, stderr io.Writer, options ...kong.Option) (parser *kong.Kong, code int, done bool, err error) {
-	// The cluster secret is taken as it is, with any white space. All nodes must have the same one,
-	// and older versions do not trim it.
+func Read(
+	flags any, name, description string, args []string, stdout, stderr io.Writer, options ...kong.Option,
+) (parser *kong.Kong, code int, done bool, err error) {
+	// The cluster secret keeps any whitespace. All nodes must have the same secret, and older versions do not
+	// trim it.
 	CleanEnvironment(Environment, "CLUSTER_SECRET")
 	parser, err = kong.New(flags, append(options,
 		kong.Name(name),
@@ -77,7 +79,7 @@ func Read(flags any, name, description string, args []string, stdout, stderr io.
 	return parser, OK, false, err
 }
 
-// PrintUsageError prints an error about the flags of a command, on one line.
+// PrintUsageError prints a one-line error about a command's flags.
 func PrintUsageError(stderr io.Writer, name string, err error) {
 	fmt.Fprintf(stderr, "%s: %s; see %s --help\n", name, OneLine(err), name)
 }
@@ -87,8 +89,8 @@ func OneLine(err error) string {
 	return strings.Join(strings.FieldsFunc(err.Error(), func(r rune) bool { return r == '\n' }), "; ")
 }
 
-// Main runs a command and exits with its exit code. The first SIGINT or SIGTERM cancels ctx, a second
-// one ends the process.
+// Main runs a command and exits with its exit code. The first SIGINT or SIGTERM cancels ctx, and a second one
+// kills the process.
 func Main(command func(ctx context.Context, args []string, stdout, stderr io.Writer) int) {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	context.AfterFunc(ctx, stop)

@@ -21,7 +21,7 @@ import (
 	"github.com/watchcast/watchcast/node"
 )
 
-const shownReason = 1 << 10 // how much of an error response is shown
+const maxErrorBytes = 1 << 10 // how much of an error response is shown
 
 // httpFlags are the flags for HTTP requests to a node. They share their environment variables with the node's
 // own flags.
@@ -174,8 +174,8 @@ func explainRequestError(addr string, err error) error {
 }
 
 // responseError returns the error that a response reports.
-func refusal(addr string, resp *http.Response) error {
-	body, err := io.ReadAll(io.LimitReader(resp.Body, shownReason))
+func responseError(addr string, resp *http.Response) error {
+	body, err := io.ReadAll(io.LimitReader(resp.Body, maxErrorBytes))
 	switch reason := strings.TrimSpace(string(body)); {
 	case err != nil:
 		return fmt.Errorf("the response from %s was interrupted: %w", addr, err)

@@ -101,7 +101,7 @@ func (f *backupFlags) run(ctx context.Context) (info node.DirBackup, size int64,
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode != http.StatusOK {
-		return info, 0, refusal(f.HTTP, resp)
+		return info, 0, responseError(f.HTTP, resp)
 	}
 	term := resp.Header.Get("Watchcast-Term")
 	info.BackupInfo, size, err = f.write(func(out io.Writer) error {

@@ -49,7 +49,7 @@ Without flags, it starts a single node with data in ./watchcast-data, NATS on 12
 
 ` + settingsText
 
-// settingsText is the part of the help that both names of the command share.
+// settingsText is the part of the help that "node" and "watchcast node" share.
 const settingsText = `Every flag can also be set in the environment (--nats-url as WATCHCAST_NATS_URL), or by name in the --config file. Flags override variables, and variables override the file. An empty variable counts as unset. A SIZE is a number of bytes, or has a unit, as in 32MiB or 2GB.
 
 Exit codes: 0 stopped by a signal; 1 could not start or stop; 2 usage error; 3 shut down after a fatal error, such as a disk failure or another process with the same ID.`
@@ -130,16 +130,16 @@ type flags struct {
 	misspelt []cli.Misspelt // environment variables
 }
 
-// otherVariables are variables of other commands that look like misspelt ones of the node.
+// otherVariables belong to other commands, but look like misspellings of the node's variables.
 var otherVariables = []string{"HTTP_CA", "HTTP_USER", "HTTP_PASSWORD"}
 
-// AfterApply looks for misspelt variables. kong calls it after parsing.
+// AfterApply looks for misspelled variables. kong calls it after parsing.
 func (f *flags) AfterApply(app *kong.Kong) error {
 	f.misspelt = cli.MisspeltIn(cli.Environment, app.Model, cli.Closest, otherVariables...)
 	return nil
 }
 
-// Validate refuses flags that do not fit together. kong calls it after parsing.
+// Validate rejects conflicting flags. kong calls it after parsing.
 func (f *flags) Validate() error {
 	if _, encrypted := httpAddress(f.HTTP); encrypted && f.HTTPCert == "" && f.Certs == "" {
 		return fmt.Errorf("--http is %s, but there is no certificate; pass --certs, or --http-tls-cert and --http-tls-key", f.HTTP)
@@ -147,14 +147,14 @@ func (f *flags) Validate() error {
 	return nil
 }
 
-// warn logs misspelt environment variables.
+// warn logs misspelled environment variables.
 func (f *flags) warn(log *slog.Logger) {
 	for _, m := range f.misspelt {
 		log.Warn("unknown environment variable", "variable", m.Variable, "meant", m.Meant)
 	}
 }
 
-// parseNode parses the settings of a node. Its results are those of [cli.Parse].
+// parseNode parses a node's configuration. It returns the same results as [cli.Parse].
 func parseNode(name, text string, args []string, stdout, stderr io.Writer) (f *flags, code int, done bool) {
 	f = &flags{}
 	_, code, done = cli.Parse(f, name, text, args, stdout, stderr, nodeOptions(loadConfig)...)
@@ -177,7 +177,7 @@ func (f *flags) config(log *slog.Logger) node.Config {
 		NATSLogin:       node.NATSLogin{Creds: f.NATSCreds, NKey: f.NATSNKey},
 		NATSTLS:         node.NATSTLS{Cert: f.NATSTLSCert, Key: f.NATSTLSKey, CA: f.NATSTLSCA},
 		Routes:          f.Routes,
-		JoinRoutes:      strings.Fields(strings.Join(f.JoinRoutes, " ")), // without blanks around commas
+		JoinRoutes:      strings.Fields(strings.Join(f.JoinRoutes, " ")), // trims spaces around commas
 		ClusterSecret:   f.ClusterSecret,
 		ElectionTimeout: f.ElectionTimeout,
 		MaxPayload:      f.MaxPayload,
@@ -221,7 +221,7 @@ func (f *flags) config(log *slog.Logger) node.Config {
 	}
 }
 
-// logLevel is a level in lower case. Other programs write it in capitals.
+// logLevel is a level in lower case. Upper case is also accepted, because other tools use it.
 type logLevel string
 
 // Decode reads a value of the flag. kong calls it.

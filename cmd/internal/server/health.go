@@ -59,7 +59,7 @@ func askReady(ctx context.Context, f httpFlags) error {
 		return err
 	}
 	defer resp.Body.Close()
-	body, err := io.ReadAll(io.LimitReader(resp.Body, shownReason))
+	body, err := io.ReadAll(io.LimitReader(resp.Body, maxErrorBytes))
 	if err != nil {
 		return fmt.Errorf("the response from %s was interrupted: %w", addr, err)
 	}

@@ -203,20 +203,20 @@ func askNode(ctx context.Context, method string, f httpFlags, path string, body,
 const leaderTimeout = 3 * time.Second
 
 // memberList is a node's response to a request for the members.
-type listed struct {
+type memberList struct {
 	node.Membership
 	Removed bool `json:"removed"` // the node was removed, so its list may be stale; older nodes omit this
 }
 
 // membersFromLeader returns the leader's member list, or the node's own if no leader responds.
-func membersFromLeader(ctx context.Context, f httpFlags) (m listed, err error) {
+func membersFromLeader(ctx context.Context, f httpFlags) (m memberList, err error) {
 	const path = "/v1/members"
 	soon, cancel := context.WithTimeout(ctx, leaderTimeout)
 	defer cancel()
 	if askNode(soon, http.MethodGet, f, path+"?leader", nil, &m) == nil {
 		return m, nil
 	}
-	m = listed{}
+	m = memberList{}
 	err = askNode(ctx, http.MethodGet, f, path, nil, &m)
 	return m, err
 }

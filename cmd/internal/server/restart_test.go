@@ -23,9 +23,10 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
-// TestRestartAtOnce: three nodes are told to restart at the same moment, while a client writes. Each restarts, but
-// never two at a time, and no acknowledged write is lost. Two commands for the same node take turns, too.
-func TestRestartAtOnce(t *testing.T) {
+// TestSimultaneousRestartsTakeTurns: three nodes are told to restart simultaneously while a client writes. Each
+// restarts, but never two at a time, and no acknowledged write is lost. Two commands for the same node also
+// take turns.
+func TestSimultaneousRestartsTakeTurns(t *testing.T) {
 	t.Parallel()
 	c := clitest.NewCluster(t, 3, nil)
 	var web []string
@@ -97,7 +98,7 @@ func TestRestartGetsItsTurnInAFullStore(t *testing.T) {
 	}
 }
 
-// wobbly is the node n1 of three, as far as turns need it.
+// wobbly fakes node n1 of three, as far as taking a turn needs.
 type wobbly struct {
 	down, lost, silent bool // n3 goes down when n1 has its turn; the first answer to a write is lost; there are no metrics
 
@@ -137,9 +138,9 @@ func (n *wobbly) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// TestTurnOfAFailingCluster: a node does not keep its turn if another one has gone down since the first check, or if it does
-// not restart. If only the answer was lost that gave it its turn, it has it.
-func TestTurnOfAFailingCluster(t *testing.T) {
+// TestTurnInFailingCluster: a node gives up its turn if another has gone down since the first check, or if it
+// does not restart. If only the response that granted its turn was lost, it keeps the turn.
+func TestTurnInFailingCluster(t *testing.T) {
 	t.Parallel()
 	take := func(f httpFlags) error { return (&turn{httpFlags: f, token: "1"}).take(t.Context()) }
 	restart := func(f httpFlags) error {
@@ -168,8 +169,9 @@ func TestTurnOfAFailingCluster(t *testing.T) {
 	}
 }
 
-// TestNotBack: a node whose process is missing for two minutes will not come back. One that answers may take longer.
-func TestNotBack(t *testing.T) {
+// TestNotReadyAfterRestart: a node whose process has been missing for two minutes is given up on. One that
+// responds may take longer.
+func TestNotReadyAfterRestart(t *testing.T) {
 	refused, busy := fmt.Errorf("no answer: %w", syscall.ECONNREFUSED), errors.New("it is not ready")
 	for _, c := range []struct {
 		err   error
@@ -183,8 +185,8 @@ func TestNotBack(t *testing.T) {
 	}
 }
 
-// TestMissed: whom a cluster needs before a node may restart.
-func TestMissed(t *testing.T) {
+// TestUnhealthyVoters covers which voters must be healthy before a node may restart.
+func TestUnhealthyVoters(t *testing.T) {
 	voter := func(id string, agoMS int64, last uint64) node.Member {
 		return node.Member{ID: id, Voter: true, Contact: &node.Contact{AgoMS: agoMS, LastIndex: last}}
 	}
@@ -205,14 +207,14 @@ func TestMissed(t *testing.T) {
 		{"two of five are down", []node.Member{self, leader, down, never, voter("c", 5, 9000)}, "down never"},
 		{"a non-voter restarts", []node.Member{{ID: "self"}, leader, voter("b", 5, 9000), down}, ""},
 	} {
-		if missing := strings.Join(missed(c.members, "self", 0), " "); missing != c.missing {
+		if missing := strings.Join(unhealthyVoters(c.members, "self", 0), " "); missing != c.missing {
 			t.Errorf("%s: misses %q; want %q", c.name, missing, c.missing)
 		}
 	}
 }
 
-// TestRestartCommand: a node without others restarts without a key that watchers would see. Wrong use has one
-// line and an exit code.
+// TestRestartCommand: a single node restarts without writing a key that watchers would see. A usage error gets
+// one line and an exit code.
 func TestRestartCommand(t *testing.T) {
 	t.Parallel()
 	n := clitest.StartProcess(t, nil, clitest.NodeArgs(t.TempDir())...)

@@ -99,7 +99,7 @@ func (f *restoreFlags) run(ctx context.Context) (r restored, err error) {
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode != http.StatusOK {
-		return r, refusal(f.HTTP, resp)
+		return r, responseError(f.HTTP, resp)
 	}
 	if err := json.NewDecoder(resp.Body).Decode(&r); err != nil {
 		return r, fmt.Errorf("the backup was restored, but the response from %s was interrupted: %w", f.HTTP, jsonerr.Plain(err))

@@ -266,10 +266,10 @@ func (f *restoreFlags) batch(ctx context.Context, batch []nats.Operation, skippe
 // keysError returns the code and the error in a response from the key endpoints.
 func (f *restoreFlags) keysError(resp *http.Response) (code string, err error) {
 	var failure struct{ Code, Error string }
-	body, err := io.ReadAll(io.LimitReader(resp.Body, shownReason))
+	body, err := io.ReadAll(io.LimitReader(resp.Body, maxErrorBytes))
 	if err == nil && json.Unmarshal(body, &failure) == nil && failure.Error != "" {
 		return failure.Code, fmt.Errorf("the node at %s rejected the request: %s", f.HTTP, failure.Error)
 	}
 	resp.Body = io.NopCloser(bytes.NewReader(body))
-	return "", refusal(f.HTTP, resp)
+	return "", responseError(f.HTTP, resp)
 }

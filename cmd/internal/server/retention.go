@@ -46,7 +46,7 @@ func (f *retentionFlags) Validate() error {
 	return f.membersFlags.Validate()
 }
 
-// retention is the command "retention".
+// retention implements the retention command.
 func (p Program) retention(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	f := &retentionFlags{}
 	if _, code, done := cli.Parse(f, p.of("retention"), p.text(retentionText), args, stdout, stderr); done {

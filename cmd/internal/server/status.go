@@ -28,7 +28,7 @@ type statusFlags struct {
 	JSON         bool `name:"json" env:"-" help:"Print the full status as JSON."`
 }
 
-// status is the command "status".
+// status implements the status command.
 func (p Program) status(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	f := &statusFlags{}
 	if _, code, done := cli.Parse(f, p.of("status"), statusText, args, stdout, stderr); done {
@@ -60,11 +60,11 @@ func (p Program) status(ctx context.Context, args []string, stdout, stderr io.Wr
 	return cli.OK
 }
 
-// backupText describes the newest backup by schedule, and what is wrong with the next one.
+// backupText describes the newest scheduled backup, and why backups are failing if they are.
 func backupText(b *node.Backups) string {
 	text := "none"
 	if b.File != "" {
-		until := b.Saved.Add(-time.Second) // the time of a file is rounded up
+		until := b.Saved.Add(-time.Second) // the time in a file name is rounded up
 		text = fmt.Sprintf("%s, includes every change until %s", b.File, until.UTC().Format(time.DateTime+" UTC"))
 	}
 	if b.Error != "" {

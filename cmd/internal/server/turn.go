@@ -14,29 +14,30 @@ import (
 )
 
 const (
-	// turnPath is that of the key which a node holds while it restarts. The leader could grant turns without a key, but
-	// it restarts itself, and the next leader would not know of them. And nodes of release 979dd27 can write a key, so
-	// the first upgrade from that release is safe, too.
+	// turnPath is the key that a node holds while it restarts. The leader could grant turns without a key, but
+	// it also restarts, and its successor would not know about them. Version 0.2 can write a key too, which
+	// makes the first upgrade from it safe.
 	turnPath = "/v1/kv/" + node.RestartKey
-	// turnTime is how long the key lives if it is not deleted. The node must have ended by then. After that, the
-	// leader does not hear from it, which holds back the others as well.
+	// turnTTL is how long the key lives if it is not deleted. The node must have exited by then. From then on
+	// it does not respond to the leader, which also holds back the other nodes.
 	turnTime = 2 * time.Minute
 	restarts = " restarts, and holds the key watchcast.restart for at most two minutes"
 
-	// A voter is well if it has answered the leader within lastHeard, and lacks at most lastLag log entries.
-	lastHeard = time.Second
-	lastLag   = 1024
+	// A voter is healthy if it has responded to the leader within maxSilence, and is at most maxLag log entries
+	// behind.
+	maxSilence = time.Second
+	maxLag     = 1024
 )
 
-// turn is the right of a command to restart its node. Only one command of a cluster has it at a time.
+// turn is a command's permission to restart its node. Only one command per cluster holds it at a time.
 type turn struct {
 	httpFlags
-	token    string // random; the value of the key is the node's id, a blank, and this
-	revision uint64 // of the key; 0 if this node does not hold it
+	token    string // random; the key's value is the node ID, a space, and this token
+	revision uint64 // the key's revision; 0 if this node does not hold it
 }
 
-// take gives this node its turn. It returns a [notYet] while another node has it, or while the cluster cannot do
-// without this one. A node without others needs no turn.
+// take acquires this node's turn. It returns a [notYet] while another node holds it, or while the cluster
+// cannot spare this one. A single node needs no turn.
 func (t *turn) take(ctx context.Context) error {
 	self, alone, err := t.spared(ctx)
 	if err != nil || alone {
@@ -49,7 +50,7 @@ func (t *turn) take(ctx context.Context) error {
 	err = t.send(ctx, http.MethodPut, path, value, "If-None-Match", "*", &written)
 	if err != nil {
 		switch holder, revision := t.holder(ctx); holder {
-		case value: // the answer to an earlier attempt was lost
+		case value: // the response to an earlier attempt was lost
 			err = t.send(ctx, http.MethodPut, path, value, "If-Match", revision, &written)
 		case "":
 		default:
@@ -61,21 +62,21 @@ func (t *turn) take(ctx context.Context) error {
 		return err
 	}
 	t.revision = written.Revision
-	// Another node may have ended after the first check, and had its turn. From here on, none ends.
+	// Another node may have taken its turn and stopped since the first check. From here on, none can.
 	if _, _, err = t.spared(ctx); err != nil {
 		t.release(ctx)
 	}
 	return err
 }
 
-// holder returns the value of the key, and its ETag; "" if there is none.
+// holder returns the key's value and ETag, or "" if it does not exist.
 func (t *turn) holder(ctx context.Context) (value, revision string) {
 	resp, err := t.ask(ctx, http.MethodGet, turnPath)
 	if err != nil {
 		return "", ""
 	}
 	defer resp.Body.Close()
-	text, err := io.ReadAll(io.LimitReader(resp.Body, shownReason))
+	text, err := io.ReadAll(io.LimitReader(resp.Body, maxErrorBytes))
 	if err != nil || resp.StatusCode != http.StatusOK {
 		return "", ""
 	}
@@ -92,35 +93,35 @@ func (t *turn) release(ctx context.Context) {
 	}
 }
 
-// spared returns nil if the cluster can do without this node, and its id. alone reports that no other node needs it: there
-// is none, or this one was removed.
+// spared returns this node's ID if the cluster can spare it, and otherwise an error. alone reports that no
+// other node depends on it, because there is none or because this one was removed.
 func (t *turn) spared(ctx context.Context) (id string, alone bool, err error) {
 	var self node.Status
 	if err := t.send(ctx, http.MethodGet, "/v1/status", "", "", "", &self); err != nil {
 		return "", false, err
 	}
-	var all listed
+	var all memberList
 	if err := t.send(ctx, http.MethodGet, "/v1/members?leader", "", "", "", &all); err != nil {
 		if t.send(ctx, http.MethodGet, "/v1/members", "", "", "", &all) == nil && all.Removed {
 			return self.ID, true, nil
 		}
 		return "", false, err
 	}
-	if missing := missed(all.Members, self.ID, self.Revision); len(missing) > 0 {
+	if missing := unhealthyVoters(all.Members, self.ID, self.Revision); len(missing) > 0 {
 		return "", false, notYet("the cluster needs this node because others are down or behind: " + strings.Join(missing, ", "))
 	}
 	return self.ID, len(all.Members) == 1, nil
 }
 
-// missed returns the voters that must be well before the node self restarts, and are not. members are from the leader,
-// and revision is one that the log has reached.
-func missed(members []node.Member, self string, revision uint64) (missing []string) {
+// unhealthyVoters returns the unhealthy voters that keep the node self from restarting. members comes from the
+// leader, and revision is one that the log has reached.
+func unhealthyVoters(members []node.Member, self string, revision uint64) (missing []string) {
 	for _, m := range members {
 		if m.Contact != nil {
 			revision = max(revision, m.Contact.LastIndex)
 		}
 	}
-	voters, well := 0, 0
+	voters, healthy := 0, 0
 	for _, m := range members {
 		if !m.Voter {
 			continue
@@ -128,20 +129,20 @@ func missed(members []node.Member, self string, revision uint64) (missing []stri
 		voters++
 		switch c := m.Contact; {
 		case m.ID == self:
-		case m.Leader, c != nil && c.AgoMS <= lastHeard.Milliseconds() && c.LastIndex+lastLag >= revision:
-			well++
+		case m.Leader, c != nil && c.AgoMS <= maxSilence.Milliseconds() && c.LastIndex+maxLag >= revision:
+			healthy++
 		default:
 			missing = append(missing, m.ID)
 		}
 	}
-	if well > voters/2 {
-		return nil // the others are a majority, even if one of them is down
+	if healthy > voters/2 {
+		return nil // the others form a quorum, even if some are down
 	}
-	return missing // none if there are only two voters: writes fail whenever one of them restarts
+	return missing // empty with two healthy voters, although writes fail while either restarts
 }
 
-// send sends a request to the node, and decodes the answer into answer unless that is nil. header is a condition; empty:
-// none.
+// send sends a request to the node, and decodes the response into answer unless that is nil. header and value
+// are an optional precondition.
 func (t *turn) send(ctx context.Context, method, path, body, header, value string, answer any) error {
 	req, err := t.request(ctx, method, path, strings.NewReader(body))
 	if err != nil {
@@ -170,12 +171,12 @@ func (t *turn) send(ctx context.Context, method, path, body, header, value strin
 		return errors.New("the store is full, and a leader that runs 0.4 then rejects the key " + node.RestartKey +
 			"; delete some keys, or restart the nodes by hand, one at a time")
 	case http.StatusTooManyRequests, http.StatusServiceUnavailable, http.StatusGatewayTimeout:
-		text, _ := io.ReadAll(io.LimitReader(resp.Body, shownReason))
+		text, _ := io.ReadAll(io.LimitReader(resp.Body, maxErrorBytes))
 		var failure struct{ Error string }
 		if json.Unmarshal(text, &failure) != nil {
 			failure.Error = strings.TrimSpace(string(text))
 		}
 		return notYet(failure.Error)
 	}
-	return refusal(t.HTTP, resp)
+	return responseError(t.HTTP, resp)
 }

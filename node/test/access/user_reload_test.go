@@ -213,7 +213,7 @@ func TestWatchSurvivesDeniedKey(t *testing.T) {
 // TestUserReloadWithBcryptIsFast: while the server reloads its users, clients with bcrypt passwords do not keep
 // new clients waiting. Checking each of them again would take a minute here, which is longer than the test
 // waits.
-func TestNewUsersBesideHashes(t *testing.T) {
+func TestUserReloadWithBcryptIsFast(t *testing.T) {
 	t.Parallel()
 	hash := func(password string, cost int) string {
 		h, err := bcrypt.GenerateFromPassword([]byte(password), cost)
