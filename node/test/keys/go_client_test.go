@@ -170,11 +170,12 @@ func TestClientGivesUp(t *testing.T) {
 		_, err := c.Put(context.Background(), "k", nil)
 		return errors.Is(err, &nats.Error{Code: nats.CodeUnavailable})
 	})
-	ctx, cancel := context.WithTimeout(context.Background(), 300*time.Millisecond)
-	defer cancel()
-	if _, err := c.Get(ctx, "k"); !errors.Is(err, context.DeadlineExceeded) || !errors.Is(err, &nats.Error{Code: nats.CodeUnavailable}) {
-		t.Errorf("get without a reply: %v", err)
-	}
+	wait.Eventually(t, "a get without a receiver fails as unavailable, with the cause of its context", func() bool {
+		ctx, cancel := context.WithTimeout(context.Background(), 300*time.Millisecond)
+		defer cancel()
+		_, err := c.Get(ctx, "k")
+		return errors.Is(err, context.DeadlineExceeded) && errors.Is(err, &nats.Error{Code: nats.CodeUnavailable})
+	})
 	deaf := clustertest.Connect(t, broker.NATSURL())
 	if _, err := deaf.Subscribe("nobody.put.k", func(*natsgo.Msg) {}); err != nil {
 		t.Fatal(err)

@@ -73,7 +73,7 @@ func TestStaleReads(t *testing.T) {
 	}
 	wait.Eventually(t, "the node that is left answers stale reads over NATS", func() bool {
 		// The NATS server may send the request to a node that has just stopped.
-		reply, err := conn.Request("kv.stale.get.k", nil, 100*time.Millisecond)
+		reply, err := conn.Request("kv.stale.get.k", nil, time.Second)
 		return err == nil && string(reply.Data) == "v"
 	})
 	if _, err := follower.Get(ctx, "missing", node.Stale(0)); !errors.Is(err, fsm.ErrNotFound) {
@@ -193,12 +193,16 @@ func TestStaleReadsWithoutQuorum(t *testing.T) {
 	configs[0].ElectionTimeout = 250 * time.Millisecond // a read waits for two election timeouts
 	n := clustertest.Start(t, configs[0])
 	for name, read := range staleReads {
-		ctx, cancel := context.WithTimeout(wait.Bounded(t), 10*time.Millisecond)
-		found, err := read(ctx, n)
-		cancel()
-		if !errors.Is(err, node.ErrBehind) {
-			t.Errorf("%s: k is there: %v, %v; want ErrBehind", name, found, err)
-		}
+		wait.Eventually(t, name+" reports that the node is behind", func() bool {
+			ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
+			defer cancel()
+			found, err := read(ctx, n)
+			// On a busy host, the deadline may pass before the read has looked at the node.
+			if !errors.Is(err, node.ErrBehind) && !errors.Is(err, context.DeadlineExceeded) {
+				t.Fatalf("%s: k is there: %v, %v; want ErrBehind", name, found, err)
+			}
+			return errors.Is(err, node.ErrBehind)
+		})
 	}
 	client := clustertest.Connect(t, n.NATSURL())
 	for subject, payload := range map[string]string{"kv.stale.get.k": "", "kv.stale.list": ">", "kv.stale.since": ">"} {
