@@ -96,10 +96,11 @@ func (c *Client) Revision(ctx context.Context, opts ...ReadOption) (uint64, erro
 // listRequest is a request for the keys that match one of several patterns, or for what has changed. Only
 // newer nodes accept more than one pattern.
 type listRequest struct {
-	op       string // list or since, or the same after "stale."
-	patterns []string
-	header   nats.Header
-	any      bool // any node may reply; see [AnyNode]
+	op         string // list or since, or the same after "stale."
+	patterns   []string
+	header     nats.Header
+	any        bool // any node may reply; see [AnyNode]
+	background bool // see [attempts]
 }
 
 func (r listRequest) message(s Subjects) *nats.Msg {
@@ -114,10 +115,13 @@ func (r listRequest) message(s Subjects) *nats.Msg {
 }
 
 func (c *Client) changes(ctx context.Context, r listRequest) (*Changes, error) {
-	first, cancel := c.withTimeout(ctx)
+	withTimeout := c.withTimeout
+	if r.background {
+		withTimeout = c.resyncer.withTimeout
+	}
+	first, cancel := withTimeout(ctx)
 	defer cancel()
-	// Start with a long timeout, so that a slow leader is not asked for a large reply repeatedly.
-	a, msg := &attempts{client: c, timeout: maxAttemptTimeout, any: r.any}, r.message(c.o.Subjects)
+	a, msg := &attempts{client: c, bulk: true, background: r.background, any: r.any}, r.message(c.o.Subjects)
 	return request(first, a, msg.Subject, func() (*Changes, error) {
 		connError := c.o.Conn.LastError()
 		o, m, err := c.exchange(first, a, msg)
@@ -356,7 +360,9 @@ func (l *Changes) resumeAfter(because error) error {
 	if r.op != "list" {
 		header[protocol.HeaderMinRev] = header[protocol.HeaderAt] // another node may reply, and it may lag behind
 	}
-	next, err := l.client.changes(l.ctx, listRequest{op: r.op, patterns: r.patterns, header: header, any: r.any})
+	rest := r.listRequest
+	rest.header = header
+	next, err := l.client.changes(l.ctx, rest)
 	if err != nil {
 		return err
 	}

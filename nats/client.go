@@ -60,12 +60,13 @@ type ClientOptions struct {
 type Client struct {
 	o               ClientOptions
 	monitor         *leaderMonitor
-	replies         replyMux      // receives the replies to all requests
-	leaderOnly      atomic.Uint64 // number of the last connection on which only the leader serves reads; see [AnyNode]
-	outstanding     atomic.Int64  // bytes of the requests in flight
-	probes          atomic.Int32  // number of running probes
-	reconnecting    sync.Mutex    // held while deciding to reconnect, so that a new connection is not dropped as well
+	replies         replyMux                  // receives the replies to all requests
+	leaderOnly      atomic.Uint64             // number of the last connection on which only the leader serves reads; see [AnyNode]
+	outstanding     atomic.Int64              // bytes of the requests in flight
+	probeDeadline   atomic.Pointer[time.Time] // when the most impatient running probe gives up; nil if there is none
+	reconnecting    sync.Mutex                // held while deciding to reconnect, so that a new connection is not dropped as well
 	servers         knownServers
+	congestion      congestion
 	permissionCheck chan struct{} // serializes probePermission, because nats.go keeps only the last error
 	resyncer        *resyncer
 	readLatency     movingAverage // of reads

@@ -15,7 +15,7 @@ import (
 
 // ClientConn returns the options that the connection of a [Client] needs. With them the connection
 //
-//   - reconnects without a limit, after a random pause;
+//   - reconnects without a limit, after a random pause that grows to a few seconds;
 //   - keeps a slow link that is busy with a large message;
 //   - closes itself when a write fails, because the write may have been a subscription;
 //   - rejects requests while it is disconnected. Buffered requests would be sent when their callers have
@@ -32,11 +32,31 @@ func ClientConn() []nats.Option {
 		nats.ReconnectBufSize(-1),
 		nats.ReconnectWait(200 * time.Millisecond),
 		nats.ReconnectJitter(200*time.Millisecond, 500*time.Millisecond),
+		withReconnectBackoff,
 		nats.PingInterval(15 * time.Second),
 		nats.MaxPingsOutstanding(4), // on a slow link, a pong is queued behind other messages
 		nats.FlusherTimeout(5 * time.Second),
 		quiet,
 	}
+}
+
+// maxReconnectJitter limits the random part of the pause between two rounds of connection attempts.
+const maxReconnectJitter = 3 * time.Second
+
+// withReconnectBackoff doubles the reconnect jitter after each round of failed attempts, so that a fleet does not swamp
+// the nodes while they restart. It reads o late, to honor the options that the application adds after [ClientConn].
+func withReconnectBackoff(o *nats.Options) error {
+	if o.CustomReconnectDelayCB != nil {
+		return nil
+	}
+	o.CustomReconnectDelayCB = func(rounds int) time.Duration {
+		spread := o.ReconnectJitter
+		if o.Secure || o.TLSConfig != nil {
+			spread = o.ReconnectJitterTLS
+		}
+		return o.ReconnectWait + jitter(max(spread, min(spread<<min(max(rounds-1, 0), 8), maxReconnectJitter)))
+	}
+	return nil
 }
 
 // quiet keeps nats.go from printing errors that the client already handles or returns. It does not replace the

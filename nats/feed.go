@@ -2,6 +2,7 @@ package nats
 
 import (
 	"context"
+	"errors"
 
 	"github.com/nats-io/nats.go"
 
@@ -65,7 +66,7 @@ func (w *Watch) subscribe(ctx context.Context, before error) (err error) {
 	if w.events, err = w.open(subject, w.receive); err != nil {
 		return subscribeError(subject, err)
 	}
-	if err = w.client.flush(ctx); err != nil {
+	if err = w.client.confirmSubscriptions(ctx); err != nil {
 		err = subscribeError(subject, err)
 	} else {
 		err = w.client.checkSubscriptions(ctx, before, subject)
@@ -74,6 +75,18 @@ func (w *Watch) subscribe(ctx context.Context, before error) (err error) {
 		w.unsubscribe()
 	}
 	return err
+}
+
+// confirmSubscriptions is flush, except that [ClientOptions.Timeout] limits only the wait for a connection. A slow server
+// is no reason to fail a watch, and a probe disconnects from a frozen one.
+func (c *Client) confirmSubscriptions(ctx context.Context) error {
+	for {
+		connected := c.o.Conn.IsConnected()
+		err := c.flush(ctx)
+		if !errors.Is(err, context.DeadlineExceeded) || ctx.Err() != nil || !connected && errors.Is(err, ErrNotSent) {
+			return err
+		}
+	}
 }
 
 // unsubscribe ends the subscriptions and waits until their last event was handled.

@@ -101,7 +101,7 @@ func (h *holder) create(ctx context.Context) error {
 // put puts the key. It retries until a node replies and, if h.retry is set, until the put is allowed.
 func (h *holder) put(ctx context.Context, o ...WriteOption) error {
 	o = append(o, TTL(h.ttl), RequestID(nuid.Next())) // the same ID each time, so that the put takes effect once
-	for backoff := maxBackoff; ; {
+	for backoff := steadyBackoff; ; {
 		revision, err := h.client.Put(ctx, h.key, h.value, o...)
 		if errors.Is(err, ErrUnknownOutcome) {
 			h.pendingPut = o
@@ -120,7 +120,7 @@ func (h *holder) put(ctx context.Context, o ...WriteOption) error {
 			sleep(ctx, backoff/2+rand.N(backoff/2))
 		case noLeader(err) || errors.Is(err, ErrUnknownOutcome):
 			h.setState(holdUnreachable, err)
-			sleep(ctx, maxBackoff)
+			sleep(ctx, steadyBackoff)
 		default:
 			return err
 		}
@@ -216,7 +216,7 @@ func (h *holder) awaitLeader(ctx context.Context) {
 		case ctx.Err() != nil:
 		case noLeader(err):
 			h.setState(holdUnreachable, err)
-			sleep(ctx, maxBackoff)
+			sleep(ctx, steadyBackoff)
 		default:
 			h.setState(holdOK, nil)
 			return

@@ -45,8 +45,6 @@ func (a *replyMux) expect(conn *nats.Conn) (*pendingReply, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.sub == nil {
-		a.open, a.connClosed = make(map[string]*pendingReply), make(chan struct{})
-		a.markConnClosed = sync.OnceFunc(func() { close(a.connClosed) })
 		if err := a.subscribe(conn); err != nil {
 			return nil, err
 		}
@@ -58,6 +56,10 @@ func (a *replyMux) expect(conn *nats.Conn) (*pendingReply, error) {
 }
 
 func (a *replyMux) subscribe(conn *nats.Conn) error {
+	if a.open == nil {
+		a.open, a.connClosed = make(map[string]*pendingReply), make(chan struct{})
+		a.markConnClosed = sync.OnceFunc(func() { close(a.connClosed) })
+	}
 	before := conn.LastError()
 	sub, err := conn.Subscribe(a.subject, a.receive)
 	if err != nil {
@@ -73,6 +75,31 @@ func (a *replyMux) subscribe(conn *nats.Conn) error {
 	}
 	a.sub, a.before = sub, before
 	return nil
+}
+
+// try creates the first subscription, to test the permission for it. It reports whether it did.
+func (a *replyMux) try(conn *nats.Conn) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.open == nil && !a.closing && a.subscribe(conn) == nil
+}
+
+// withdraw removes the subscription of a failed try, unless a request is using it.
+func (a *replyMux) withdraw() {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if len(a.open) == 0 {
+		a.sub.Unsubscribe() // fails only if the subscription has ended already
+		a.sub = nil
+	}
+}
+
+// mayBeRevoked reports whether the connection has had an error since the subscription was created.
+func (a *replyMux) mayBeRevoked(conn *nats.Conn) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	last := conn.LastError()
+	return last != nil && last != a.before
 }
 
 // inbox returns the subject of the subscription.
@@ -153,7 +180,7 @@ func (o *pendingReply) drop() {
 // there. The caller must hold permissionCheck.
 func (c *Client) findInbox(ctx context.Context) error {
 	current := c.replies.inbox()
-	denied, err := c.probePermission(ctx, toSubscribe, current)
+	denied, err := c.probeInbox(ctx, current)
 	if !denied {
 		return err
 	}
@@ -168,6 +195,21 @@ func (c *Client) findInbox(ctx context.Context) error {
 		c.replies.moveTo(c.o.Conn, other)
 	}
 	return err
+}
+
+// probeInbox is probePermission for the current inbox. The first probe is the real subscription, because every
+// subscription to a new subject, and its removal, is propagated to all NATS servers.
+func (c *Client) probeInbox(ctx context.Context, inbox string) (denied bool, err error) {
+	if before := c.o.Conn.LastError(); c.replies.try(c.o.Conn) {
+		if err = c.flush(ctx); err == nil && !c.deniedSince(before) {
+			return false, nil
+		}
+		c.replies.withdraw()
+		if err != nil || c.lastDenied(toSubscribe, inbox) {
+			return err == nil, err
+		}
+	}
+	return c.probePermission(ctx, toSubscribe, inbox)
 }
 
 // otherInbox returns a subject in the private inbox, or in the default one if current is already private. It returns ""

@@ -15,8 +15,10 @@ type keyTable struct {
 	highest  string     // no key in the table comes after it, so the next key of a list needs no lookup
 }
 
-// segmentKeys is the number of keys in a full segment. A table with fewer keys has no segment.
-const segmentKeys = 128
+const (
+	segmentKeys = 128 // in a full segment
+	minListed   = 8   // a table with fewer keys takes less memory without a segment
+)
 
 // segment holds keys that exist.
 type segment struct {
@@ -65,7 +67,7 @@ func (t *keyTable) set(key string, k keyState) {
 
 // addListed adds an entry of a list. The table must not have the key, and the revision must not be 0.
 func (t *keyTable) addListed(key string, k keyState) {
-	if t.len() < segmentKeys || len(t.segments) > 0 && (k.list != t.list || !t.follows(key)) {
+	if t.len() < minListed || len(t.segments) > 0 && (k.list != t.list || !t.follows(key)) {
 		t.set(key, k)
 		return
 	}

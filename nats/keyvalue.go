@@ -164,7 +164,7 @@ func (c *Client) Update(ctx context.Context, key string, change func(old []byte)
 	}
 	ctx, cancel := c.withTimeout(ctx)
 	defer cancel()
-	for pause := time.Millisecond; ; pause = min(2*pause, maxBackoff) {
+	for pause := time.Millisecond; ; pause = min(2*pause, steadyBackoff) {
 		e, err := c.Get(ctx, key)
 		exists := err == nil
 		if err != nil && !errors.Is(err, ErrNotFound) {

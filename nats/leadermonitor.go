@@ -43,6 +43,7 @@ type leaderMonitor struct {
 	wg            sync.WaitGroup
 
 	mu            sync.Mutex
+	recovered     chan struct{}   // see recovery; nil if nobody waits for it
 	lastBeaconAt  time.Time       // when the last valid beacon arrived, or when sub was created
 	reconnectedAt time.Time       // the client may have missed a beacon just before
 	lastBeacon    protocol.Beacon // last valid beacon
@@ -63,6 +64,7 @@ func (l *leaderMonitor) start() error {
 	if err := l.subscribe(); err != nil {
 		return subscribeError(l.c.o.Subjects.Beacon(), err)
 	}
+	l.c.congestion.expectBurst()
 	ctx, cancel := context.WithCancel(context.Background())
 	l.cancel = cancel
 	l.wg.Go(func() { l.watchConnection(ctx) })
@@ -92,7 +94,12 @@ func (l *leaderMonitor) receiveBeacon(m *nats.Msg) {
 		return
 	}
 	before := l.lastBeacon.Cluster // only this goroutine changes it
+	_, heard := l.state()
+	term := l.term.Load()
 	reason, replaced := l.observe(b, time.Now())
+	if _, hears := l.state(); hears && (!heard || l.term.Load() != term) {
+		l.announceRecovery()
+	}
 	switch {
 	case replaced:
 		if b.Cluster != before {
@@ -187,6 +194,7 @@ func (l *leaderMonitor) watchConnection(ctx context.Context) {
 			l.mu.Lock()
 			l.reconnectedAt = time.Now()
 			l.mu.Unlock()
+			l.announceRecovery()
 			l.c.resyncer.split.Store(together) // permissions and nodes may have changed
 			l.c.eachWatch(func(w *Watch) {
 				w.setRevoked("")
@@ -204,8 +212,9 @@ func (l *leaderMonitor) watchConnection(ctx context.Context) {
 		} else {
 			l.c.leavePartition()
 		}
-		if time.Now().After(l.silentAt()) && time.Since(probed) > probeInterval {
-			l.c.awaitProbe(ctx)
+		slack := l.c.congestion.slack()
+		if time.Since(l.silentAt()) > slack && time.Since(probed) > probeInterval+slack {
+			l.c.suspectServer(l.c.congestion.pingTimeout(ctx))
 			probed = time.Now()
 		}
 	}
@@ -235,6 +244,27 @@ func (l *leaderMonitor) checkWatches(ctx context.Context) {
 		}
 		wake(l.checkConn)
 		timer.Reset(max(time.Until(next), minCheckInterval))
+	}
+}
+
+// recovery returns a channel that is closed at the next reconnect, or when beacons start, resume or come from a new
+// leader. Failed requests are then worth retrying immediately. It is never closed for a client without watches.
+func (l *leaderMonitor) recovery() <-chan struct{} {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.recovered == nil {
+		l.recovered = make(chan struct{})
+	}
+	return l.recovered
+}
+
+func (l *leaderMonitor) announceRecovery() {
+	l.c.congestion.expectBurst() // every other client resyncs now as well
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.recovered != nil {
+		close(l.recovered)
+		l.recovered = nil
 	}
 }
 

@@ -42,10 +42,12 @@ func (c *Client) lastDenied(what, subject string) bool {
 // A newer permission error for something else may have overwritten the relevant one. In that case denied probes the
 // permission.
 func (c *Client) denied(ctx context.Context, before error, what, subject string) (denied bool) {
+	// An earlier denial of a subscription still applies, because nothing has renewed it. That of a publish does not.
+	isNew := c.deniedSince(before)
 	if c.lastDenied(what, subject) {
-		return true
+		return isNew || what == toSubscribe
 	}
-	if !c.deniedSince(before) {
+	if !isNew {
 		return false
 	}
 	if acquire(ctx, c.permissionCheck) {
@@ -200,7 +202,7 @@ func (t *revokedSubs) examine(ctx context.Context, c *Client, subject string) {
 // deniedSubjects returns the subjects that the user may not subscribe to. An error means that the server did not
 // reply.
 func (c *Client) deniedSubjects(ctx context.Context, subjects []string) (refused []string, err error) {
-	ctx, cancel := context.WithTimeout(ctx, pingTimeout)
+	ctx, cancel := context.WithTimeout(ctx, minPingTimeout)
 	defer cancel()
 	if !acquire(ctx, c.permissionCheck) {
 		return nil, context.Cause(ctx)

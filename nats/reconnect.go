@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"net"
 	"net/url"
+	"runtime"
 	"slices"
 	"sync"
 	"time"
@@ -15,8 +16,8 @@ import (
 )
 
 const (
-	// pingTimeout is how long the NATS server may take to reply to a ping.
-	pingTimeout = 2 * time.Second
+	// minPingTimeout is how long the NATS server may take to reply to a ping, unless there is [congestion].
+	minPingTimeout = 2 * time.Second
 
 	// minLinkRate is the lowest rate at which a link has to carry requests, in bytes per second. The operating
 	// system accepts a large request immediately, and does not report how much of it has been sent.
@@ -31,21 +32,38 @@ func (c *Client) connection() uint64 { return c.o.Conn.Stats().Reconnects + 1 }
 // everything that was sent before, or when the probe has given up.
 //
 // A probe takes no context. If it ended with the request that started it, a client whose deadlines are shorter than
-// pingTimeout would never leave a dead server.
-func (c *Client) probe() <-chan struct{} {
-	limit := pingTimeout + time.Duration(c.outstanding.Load())*time.Second/minLinkRate
+// the timeout would never leave a dead server.
+func (c *Client) probe(timeout time.Duration) <-chan struct{} {
+	began := time.Now()
+	deadline := began.Add(timeout)
+	if !c.probingUntil(deadline) {
+		c.probeDeadline.Store(&deadline)
+	}
+	upload := time.Duration(c.outstanding.Load()) * time.Second / minLinkRate
 	done := make(chan struct{})
-	c.probes.Add(1)
 	go func() {
 		defer close(done)
-		defer c.probes.Add(-1)
+		defer c.probeDeadline.CompareAndSwap(&deadline, nil)
 		conn := c.o.Conn
 		connection, before := c.connection(), linkProgress(conn)
-		ctx, cancel := context.WithTimeout(context.Background(), limit)
+		ctx, cancel := context.WithTimeout(context.Background(), timeout+upload)
 		defer cancel()
-		// On a slow link the reply may be queued behind other messages.
-		if conn.FlushWithContext(ctx) == nil || ctx.Err() == nil || linkProgress(conn) != before {
+		err := conn.FlushWithContext(ctx)
+		if err == nil {
+			c.congestion.observe(time.Since(began))
+		}
+		if err == nil || ctx.Err() == nil {
 			return
+		}
+		// Any received byte proves the server alive: on a slow link, the pong is queued behind other messages. If
+		// this process is starved, the bytes are still unread. Yielding lets the reader, and all else, run first.
+		for range graceTicks {
+			time.Sleep(graceTick)
+			runtime.Gosched()
+			if linkProgress(conn) != before {
+				c.congestion.observe(time.Since(began))
+				return
+			}
 		}
 		c.reconnecting.Lock()
 		defer c.reconnecting.Unlock()
@@ -57,18 +75,24 @@ func (c *Client) probe() <-chan struct{} {
 	return done
 }
 
+// probingUntil reports whether a probe is running that gives up by the deadline.
+func (c *Client) probingUntil(deadline time.Time) bool {
+	running := c.probeDeadline.Load()
+	return running != nil && !running.After(deadline)
+}
+
 // awaitProbe starts a probe and waits until it or ctx ends.
 func (c *Client) awaitProbe(ctx context.Context) {
 	select {
-	case <-c.probe():
+	case <-c.probe(c.congestion.pingTimeout(ctx)):
 	case <-ctx.Done():
 	}
 }
 
-// suspectServer starts a probe unless one is running.
-func (c *Client) suspectServer() {
-	if c.probes.Load() == 0 {
-		c.probe()
+// suspectServer starts a probe, unless a running one reaches its verdict in time.
+func (c *Client) suspectServer(timeout time.Duration) {
+	if !c.probingUntil(time.Now().Add(timeout)) {
+		c.probe(timeout)
 	}
 }
 

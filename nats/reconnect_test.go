@@ -42,7 +42,7 @@ func TestWriterLeavesVanishedHost(t *testing.T) {
 	vanished.Stall(faultnet.ToServer)
 	vanished.Stall(faultnet.ToClient)
 	put()
-	if noticed := firstAttemptTimeout + pingTimeout; noticed > 3*time.Second {
+	if noticed := firstAttemptTimeout + minPingTimeout; noticed > 3*time.Second {
 		t.Errorf("a client waits %v for a vanished host, want 3s at most", noticed)
 	}
 	if n := len(k.Backend.Writes()); n != 2 {
@@ -65,7 +65,7 @@ func frozenClient(t *testing.T, target string) (c *Client, freeze func()) {
 // TestShortDeadlinesLeaveFrozenServer checks that a client moves even if each request ends before a probe does.
 func TestShortDeadlinesLeaveFrozenServer(t *testing.T) {
 	t.Parallel()
-	for _, timeout := range []time.Duration{firstAttemptTimeout / 2, pingTimeout / 2} {
+	for _, timeout := range []time.Duration{firstAttemptTimeout / 2, minPingTimeout / 2} {
 		t.Run(timeout.String(), func(t *testing.T) {
 			t.Parallel()
 			k := kvtest.Start(t, kvtest.NewBackend())

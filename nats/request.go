@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io"
 	"maps"
-	"math/rand/v2"
 	"net"
 	"strings"
 	"sync/atomic"
@@ -28,8 +27,12 @@ const (
 	maxAttemptTimeout   = 2 * time.Second
 	latencyFactor       = 10
 
-	minBackoff = 20 * time.Millisecond // between attempts
-	maxBackoff = 250 * time.Millisecond
+	// The pause between two attempts doubles from minBackoff to steadyBackoff, which rides out an election. If the
+	// failures continue, it grows again; see [attempts.nextBackoff].
+	minBackoff         = 20 * time.Millisecond
+	steadyBackoff      = 250 * time.Millisecond
+	maxBackoff         = time.Second
+	maxOverloadBackoff = 8 * time.Second
 
 	// Nodes remember a request ID for five minutes. After that, a retried write could take effect twice.
 	maxRetry = 4 * time.Minute
@@ -37,18 +40,21 @@ const (
 
 // attempts is the retry state of one request.
 type attempts struct {
-	client    *Client
-	subject   string
-	connError error // the connection's last error before the request
-	writes    bool
-	batch     *batchSubjects // nil unless the request is a batch
-	any       bool           // any node may reply; see toAnyNode
-	leader    bool           // the next attempt goes to the leader, although any is set
-	timeout   time.Duration  // limit for the current attempt
-	backoff   time.Duration  // before the next attempt
-	last      error          // why the last attempt failed
-	sent      bool           // a failed attempt may have been applied
-	sending   *atomic.Bool   // set before the first attempt is handed to the connection; see request
+	client     *Client
+	subject    string
+	connError  error // the connection's last error before the request
+	writes     bool
+	bulk       bool           // a list or since request
+	background bool           // a resync: no caller is waiting, and the leaderMonitor is running
+	batch      *batchSubjects // nil unless the request is a batch
+	any        bool           // any node may reply; see toAnyNode
+	leader     bool           // the next attempt goes to the leader, although any is set
+	timeout    time.Duration  // limit for the current attempt
+	backoff    time.Duration  // before the next attempt
+	since      time.Time      // start of the current run of failures, or of the request
+	last       error          // why the last attempt failed
+	sent       bool           // a failed attempt may have been applied
+	sending    *atomic.Bool   // set before the first attempt is handed to the connection; see request
 }
 
 // call retries a request until it gets a reply, and returns the reply or the [*Error] that it contains. A write must
@@ -109,10 +115,11 @@ func (c *Client) exchange(ctx context.Context, a *attempts, m *nats.Msg) (o *pen
 	}
 	a.any = a.any && c.leaderOnly.Load() != c.connection()
 	a.connError = c.o.Conn.LastError()
+	pingTimeout := c.congestion.pingTimeout(ctx)
 	c.outstanding.Add(int64(len(m.Data)))
 	defer func() {
 		if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) { // perhaps too early for await to start a probe
-			c.suspectServer()
+			c.suspectServer(pingTimeout)
 		}
 		c.outstanding.Add(-int64(len(m.Data)))
 		if err != nil && o != nil {
@@ -120,7 +127,10 @@ func (c *Client) exchange(ctx context.Context, a *attempts, m *nats.Msg) (o *pen
 			o = nil
 		}
 	}()
+	a.since = time.Now()
+	waitingSince := a.since // for a node that is slow or busy, as opposed to absent
 	for {
+		recovered := c.monitor.recovery()
 		err := c.ready(ctx)
 		if err == nil && o == nil {
 			if o, err = c.replies.expect(c.o.Conn); err != nil {
@@ -132,13 +142,19 @@ func (c *Client) exchange(ctx context.Context, a *attempts, m *nats.Msg) (o *pen
 			msg = c.toAnyNode(m)
 		}
 		a.subject = msg.Subject
+		if a.nextTimeout(); a.bulk && msg != m { // to any node
+			msg.Header.Set(protocol.HeaderWait, (a.timeout / 2).Round(time.Millisecond).String())
+		}
 		began := time.Now()
 		if err == nil {
 			err = a.send(ctx, o, msg)
 		}
 		if err == nil {
-			if first, err = a.await(ctx, o); err == nil {
+			if first, err = a.await(ctx, o, recovered); err == nil {
 				a.latency().add(time.Since(began))
+				if !a.writes { // a write also waits for disks
+					c.congestion.observe(time.Since(waitingSince))
+				}
 				c.rememberServers()
 				return o, first, nil
 			}
@@ -146,17 +162,25 @@ func (c *Client) exchange(ctx context.Context, a *attempts, m *nats.Msg) (o *pen
 		if !a.fallBackToLeader(err) && !a.batch.switchAfter(err, a.timeout) && !a.mayRetry(err) {
 			return o, nil, a.failure(ctx)
 		}
-		if !errors.Is(err, &Error{Code: CodeBusy}) {
+		if isBusy(err) {
+			c.congestion.expectBurst()
+			if a.background { // the next attempt waits in the node's queue for as long as possible
+				a.timeout = maxSlack
+			}
+		} else {
 			c.leavePartition()
 		}
-		if !a.backOff(ctx) {
+		if !a.backOff(ctx, err, recovered) {
 			return o, nil, a.failure(ctx)
+		}
+		if !isBusy(err) && !errors.Is(err, nats.ErrTimeout) {
+			waitingSince = time.Now()
 		}
 	}
 }
 
 // ready returns an error if a request cannot be sent now, or if the user may not receive the reply. It checks the
-// permission before the first request, and again after an unanswered one.
+// permission before the first request, and again if the inbox may have been revoked.
 func (c *Client) ready(ctx context.Context) error {
 	if err := c.cannotSend(ctx); err != nil {
 		return err
@@ -204,14 +228,19 @@ func (a *attempts) send(ctx context.Context, o *pendingReply, m *nats.Msg) error
 	return o.send(a.client.o.Conn, m)
 }
 
-// connectionTick is how often a pending request checks that its connection still exists.
+// connectionTick is how often a pending request checks that its connection still exists. After a long wait it checks
+// less often.
 const connectionTick = 100 * time.Millisecond
 
 // await waits for the reply to any attempt so far. If the request must be resent, the error is [nats.ErrTimeout], or
 // [nats.ErrDisconnected] if it was lost with its connection or its node.
-func (a *attempts) await(ctx context.Context, o *pendingReply) (*nats.Msg, error) {
+func (a *attempts) await(ctx context.Context, o *pendingReply, recovered <-chan struct{}) (*nats.Msg, error) {
 	c, connection, term := a.client, a.client.connection(), a.client.monitor.term.Load()
-	late := time.Now().Add(a.nextTimeout())
+	began := time.Now()
+	late := began.Add(a.timeout)
+	if a.background {
+		late = late.Add(jitter(a.timeout / 4))
+	}
 	tick := time.NewTimer(min(time.Until(late), connectionTick))
 	defer tick.Stop()
 	for {
@@ -224,28 +253,35 @@ func (a *attempts) await(ctx context.Context, o *pendingReply) (*nats.Msg, error
 			}
 		case <-o.mux.connClosed:
 			if len(o.messages) == 0 {
-				return nil, c.explainNoReply(a.subject, c.connectionClosed())
+				return nil, a.explainNoReply(c.connectionClosed())
 			}
 		case <-ctx.Done():
-			return nil, c.explainNoReply(a.subject, ctx.Err())
+			return nil, a.explainNoReply(ctx.Err())
+		case <-recovered:
+			recovered = nil
+			tick.Reset(0)
 		case <-tick.C:
 			// Just after a node dies, other NATS servers may still route requests to it.
 			if c.connection() != connection || term > 0 && c.monitor.term.Load() > term {
 				return nil, nats.ErrDisconnected
 			}
-			if c.deniedSince(a.connError) && c.lastDenied(toPublish, a.subject) {
-				return nil, requestForbidden(a.subject)
+			if err := a.explainNoReply(nil); err != nil {
+				return nil, err
 			}
 			if time.Now().After(late) {
 				// On a slow link the request may still be in transit, and a retry would only queue up behind it, so
 				// measure the link first.
 				took, err := c.measureDelivery(ctx, a)
+				if err == nil && len(o.messages) > 0 { // the reply came ahead of the pong
+					tick.Reset(connectionTick)
+					continue
+				}
 				if took <= firstAttemptTimeout || err != nil {
 					return nil, cmp.Or(err, nats.ErrTimeout)
 				}
-				late = time.Now().Add(a.timeout) // the request has only just reached the NATS server
+				late = time.Now().Add(a.nextTimeout()) // the request has only just reached the NATS server
 			}
-			tick.Reset(min(time.Until(late), connectionTick))
+			tick.Reset(min(time.Until(late), max(connectionTick, time.Since(began)/2)))
 		}
 	}
 }
@@ -259,7 +295,9 @@ func (c *Client) measureDelivery(ctx context.Context, a *attempts) (took time.Du
 		return 0, nats.ErrDisconnected
 	}
 	if took = time.Since(began); took <= firstAttemptTimeout {
-		c.inboxAllowed.Store(false) // check again: permissions may have changed
+		if c.replies.mayBeRevoked(c.o.Conn) {
+			c.inboxAllowed.Store(false)
+		}
 		if c.denied(ctx, a.connError, toPublish, a.subject) {
 			return took, requestForbidden(a.subject)
 		}
@@ -268,10 +306,10 @@ func (c *Client) measureDelivery(ctx context.Context, a *attempts) (took time.Du
 	return took, nil
 }
 
-// explainNoReply returns a permission error if the NATS server has reported one for subject, and otherwise err.
-func (c *Client) explainNoReply(subject string, err error) error {
-	if c.lastDenied(toPublish, subject) {
-		return requestForbidden(subject)
+// explainNoReply returns a permission error if the NATS server has reported one for this request, and otherwise err.
+func (a *attempts) explainNoReply(err error) error {
+	if a.client.deniedSince(a.connError) && a.client.lastDenied(toPublish, a.subject) {
+		return requestForbidden(a.subject)
 	}
 	return err
 }
@@ -282,7 +320,15 @@ func (a *attempts) nextTimeout() time.Duration {
 	if usual := a.latency().get(); usual > 0 {
 		first = min(max(latencyFactor*usual, minAttemptTimeout), firstAttemptTimeout)
 	}
-	a.timeout = min(max(2*a.timeout, first), maxAttemptTimeout)
+	limit := maxAttemptTimeout
+	if a.bulk { // a duplicate costs a node as much as the original
+		first = max(maxAttemptTimeout, a.client.congestion.slack())
+		limit = first
+	}
+	if a.background {
+		limit = maxSlack
+	}
+	a.timeout = min(max(2*a.timeout, first), limit)
 	return a.timeout
 }
 
@@ -353,7 +399,9 @@ func (c *Client) toAnyNode(m *nats.Msg) *nats.Msg {
 // go straight to the leader.
 func (a *attempts) fallBackToLeader(err error) bool {
 	switch {
-	case !a.any || errors.Is(err, &Error{Code: CodeBusy}) || errors.Is(err, nats.ErrDisconnected):
+	case !a.any || errors.Is(err, nats.ErrDisconnected):
+	case isBusy(err): // spread the load
+		a.leader = false
 	case errors.Is(err, &Error{Code: CodeBadRequest}), // perhaps a late reply, while the leader already has the request
 		errors.Is(err, ErrRequestForbidden) && !a.leader:
 		a.client.leaderOnly.Store(a.client.connection())
@@ -365,11 +413,45 @@ func (a *attempts) fallBackToLeader(err error) bool {
 	return false
 }
 
-// backOff waits before the next attempt. It returns false if ctx has ended.
-func (a *attempts) backOff(ctx context.Context) bool {
-	a.backoff = min(max(2*a.backoff, minBackoff), maxBackoff)
-	sleep(ctx, a.backoff/2+rand.N(a.backoff)/2)
+func isBusy(err error) bool { return errors.Is(err, &Error{Code: CodeBusy}) }
+
+// backOff waits after an attempt that failed with err, or until the client has reconnected or found a leader. It returns
+// false if ctx has ended.
+func (a *attempts) backOff(ctx context.Context, err error, recovered <-chan struct{}) bool {
+	pause := a.nextBackoff(err, time.Since(a.since))
+	if deadline, ok := ctx.Deadline(); ok { // leave time for another attempt
+		pause = min(pause, max(steadyBackoff, time.Until(deadline)/2))
+	}
+	timer := time.NewTimer(pause/2 + jitter(pause/2))
+	defer timer.Stop()
+	select {
+	case <-timer.C:
+	case <-ctx.Done():
+	case <-recovered:
+		a.since, a.timeout = time.Now(), 0
+		sleep(ctx, jitter(minBackoff))
+	}
 	return ctx.Err() == nil
+}
+
+// nextBackoff returns the longest pause after an attempt that failed with err, when attempts have been failing for the
+// given time. The rate of requests keeps falling, so that a fleet's retries cannot sustain an overload.
+func (a *attempts) nextBackoff(err error, failing time.Duration) time.Duration {
+	least, limit := minBackoff, min(max(failing/4, steadyBackoff), maxBackoff)
+	switch {
+	case isBusy(err) && a.bulk:
+		least, limit = steadyBackoff, maxOverloadBackoff
+	case isBusy(err):
+		limit = maxOverloadBackoff
+	case errors.Is(err, nats.ErrTimeout): // the attempt has already waited
+		limit = steadyBackoff
+	case a.background: // a beacon or a reconnect ends the pause
+		limit = min(max(failing/2, steadyBackoff), maxOverloadBackoff)
+	case errors.Is(err, ErrNotSent): // costs the servers nothing
+		limit = steadyBackoff
+	}
+	a.backoff = min(max(2*a.backoff, least), limit)
+	return a.backoff
 }
 
 // failure returns the final error of a request: either ctx has ended, or the last attempt failed permanently.
@@ -435,12 +517,23 @@ func (a *attempts) unavailable(cause error, coded *Error) error {
 // flush waits until the NATS server has processed everything sent so far, in particular subscriptions. If the
 // connection is lost, flush retries on the next one, where nats.go has resubscribed.
 func (c *Client) flush(ctx context.Context) error {
+	timeout := c.congestion.pingTimeout(ctx)
 	ctx, cancel := c.withTimeout(ctx)
 	defer cancel()
-	defer time.AfterFunc(firstAttemptTimeout, c.suspectServer).Stop()
+	// The flush is itself a ping, so the probe needs to cover only the second half of the timeout.
+	probe := time.AfterFunc(timeout/2, func() { c.suspectServer(timeout / 2) })
+	defer func() {
+		if probe.Stop() && errors.Is(ctx.Err(), context.DeadlineExceeded) {
+			c.suspectServer(timeout)
+		}
+	}()
 	for {
+		began := time.Now()
 		err := c.o.Conn.FlushWithContext(ctx)
 		switch {
+		case err == nil:
+			c.congestion.observe(time.Since(began))
+			return nil
 		case ctx.Err() != nil && !c.o.Conn.IsConnected():
 			return notSent(fmt.Errorf("%w: %w", nats.ErrConnectionReconnecting, context.Cause(ctx)))
 		case !errors.Is(err, nats.ErrConnectionClosed) || c.o.Conn.IsClosed():

@@ -3,7 +3,6 @@ package nats
 import (
 	"cmp"
 	"errors"
-	"math/rand/v2"
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
@@ -146,7 +145,7 @@ func (w *Watch) nextTask(now time.Time, published uint64, heard bool) (t resyncT
 		w.verifyAt = w.client.resyncer.nextVerification()
 		w.gate.verified()
 		return t, false // no need to verify: nothing was published since the last resync
-	case heard && len(w.keys.deleted) <= keptDeleted:
+	case heard && len(w.keys.deleted) <= keptDeleted && !w.overdue:
 		t.until = max(published, w.keys.floor)
 	}
 	return t, true
@@ -329,7 +328,8 @@ func (w *Watch) finishResync(t resyncTask, revision uint64, healed int) {
 		w.listed, w.mustVerify = !w.keepsKeys, false
 		w.verifyAt = w.client.resyncer.nextVerification()
 		if t.wanted != w.done || healed > 0 {
-			w.verifyAt = time.Now().Add(verifySoon + rand.N(protocol.BeaconPeriod/4))
+			spread := min(w.client.congestion.slack(), w.client.o.Verify) // others may still be starting
+			w.verifyAt = time.Now().Add(verifySoon + jitter(protocol.BeaconPeriod/4+spread))
 		}
 		if !w.keys.settle(revision) {
 			w.scheduleResync()
@@ -341,7 +341,7 @@ func (w *Watch) finishResync(t resyncTask, revision uint64, healed int) {
 		w.replied(t, revision)
 		defer w.admit() // after Fresh, which another catch-up would postpone
 	}
-	w.done, w.failure, w.staleAt = t.wanted, nil, time.Time{}
+	w.done, w.failure, w.staleAt, w.overdue = t.wanted, nil, time.Time{}, false
 	if w.done != w.wanted {
 		w.staleAt = time.Now().Add(maxSilence)
 	}

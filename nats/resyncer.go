@@ -125,6 +125,28 @@ func (r *resyncer) resync(ctx context.Context, turns chan struct{}, watches []*W
 	}
 }
 
+// resyncTimeout limits the wait for the first chunk of a reply, if no other watch is waiting.
+const resyncTimeout = time.Minute
+
+// withTimeout limits the wait for the first chunk of a reply. A request that starts over forfeits its backoff and its
+// place in a node's queue, so it gives up after [ClientOptions.Timeout] only if it holds up other watches.
+func (r *resyncer) withTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
+	ctx, yield := context.WithCancelCause(ctx)
+	timer := time.AfterFunc(r.c.o.Timeout, func() {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		if len(r.waiting) > 0 || len(r.lists) == cap(r.lists) {
+			yield(context.DeadlineExceeded)
+		}
+	})
+	ctx, cancel := context.WithTimeout(ctx, max(resyncTimeout, r.c.o.Timeout))
+	return ctx, func() {
+		timer.Stop()
+		cancel()
+		yield(nil)
+	}
+}
+
 // member is one watch in a shared request.
 type member struct {
 	w      *Watch
@@ -199,7 +221,7 @@ func (r *resyncer) resyncGroup(ctx context.Context, group resyncGroup) error {
 // the revision, which shows whether the store was replaced. That request goes to the leader, whose NATS server has
 // the subscription by then, so the watch notices every loss above that revision.
 func (r *resyncer) fetch(ctx context.Context, group resyncGroup) error {
-	request := listRequest{op: "since", patterns: group.patterns, any: true}
+	request := listRequest{op: "since", patterns: group.patterns, any: true, background: true}
 	switch {
 	case group.raw():
 		request.patterns, request.any = group.patterns[:1], false

@@ -187,6 +187,7 @@ type Watch struct {
 	done       uint64    // value of wanted that the last resync has satisfied
 	resyncing  bool      // the watch is in the queue of resyncs, or a resync is running
 	staleAt    time.Time // when to report Stale unless a resync succeeds first; zero if none is due
+	overdue    bool      // staleAt has passed, so the watch stays stale until a resync succeeds
 	failure    error     // why the last resync failed
 	mustVerify bool      // the next verification is needed even if nothing was published
 	awaitsRoom bool      // the resync waits for room in the queue
@@ -205,8 +206,9 @@ type WatchStats struct {
 }
 
 // Watch starts a [Watch] for the keys that match pattern; see [fanout.CheckPattern]. It returns when the NATS
-// server has the subscription. It does not wait for a leader: the watch returns the initial state when there
-// is one. The watch ends with [Watch.Stop], with ctx, or with an error.
+// server has the subscription, however slow the server is; [ClientOptions.Timeout] limits only the wait for a
+// connection. It does not wait for a leader: the watch returns the initial state when there is one. The watch ends
+// with [Watch.Stop], with ctx, or with an error.
 //
 // The error wraps [fanout.ErrBadPattern], [fanout.ErrBadOption] or [ErrClientClosed], or comes from the
 // connection. It is [nats.ErrPermissionViolation] if the user may not subscribe to the events or to beacons,
@@ -520,7 +522,7 @@ func (w *Watch) notifyState() {
 		w.notify(Update{Kind: Stale, Cause: "the nodes belong to another cluster that lacks many of the keys; keeping the keys"})
 	case w.overflowed:
 		w.notify(Update{Kind: Stale, Cause: "the consumer was too slow"})
-	case w.stale && (w.settled || w.o.Raw) && w.done == w.wanted:
+	case w.stale && (w.settled || w.o.Raw) && w.done == w.wanted && !w.overdue:
 		u := Update{Kind: Fresh}
 		if !w.o.Raw {
 			u.Revision = w.keys.floor
@@ -546,9 +548,7 @@ func (w *Watch) check() (next time.Time) {
 		w.client.resyncer.add(w)
 	}
 	if !w.staleAt.IsZero() && time.Now().After(w.staleAt) && !w.overflowed {
-		if w.done == w.wanted {
-			w.wanted++ // this was a verification; the watch stays stale until a resync succeeds
-		}
+		w.overdue, w.mustVerify = true, true
 		why := w.failure
 		if why == nil {
 			why = fmt.Errorf("no reply to requests under %q for %v", w.client.o.Subjects.KV, maxSilence)

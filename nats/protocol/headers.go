@@ -47,7 +47,13 @@ const (
 	// HeaderEncoding is the [Encoding] of a chunk. In a request, [Binary] asks for chunks in that encoding or in
 	// [Snappy]. Older nodes ignore it, and reply with [Text].
 	HeaderEncoding = "Watch-Encoding"
+	// HeaderWait is how long a stale list or since request may be queued at a busy node, as a duration of at most
+	// [MaxWait]. The client must not resend the request during that time. Older nodes ignore it.
+	HeaderWait = "Watch-Wait"
 )
+
+// MaxWait is the longest time for which a node queues a request; see [HeaderWait].
+const MaxWait = 10 * time.Second
 
 // MaxPatterns is the maximum number of patterns in the payload of a list or since request, one per line.
 const MaxPatterns = 1024

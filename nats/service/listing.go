@@ -78,10 +78,9 @@ func (l *listings) admit() error {
 	}
 }
 
-// admitSoon is like admit, but waits for a slot. It gives up before the client would retry, because both requests
-// would then be served.
-func (l *listings) admitSoon(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, AwaitTime/2)
+// admitWithin is like admit, but waits for a slot, in the order of arrival.
+func (l *listings) admitWithin(ctx context.Context, wait time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
 	select {
 	case l.slots <- struct{}{}:

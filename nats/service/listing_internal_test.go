@@ -149,11 +149,11 @@ func TestListWaitsForASlot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := mutedListings(t, MaxListings)
 		time.AfterFunc(time.Second-1, l.release)
-		if err := l.admitSoon(t.Context()); err != nil {
+		if err := l.admitWithin(t.Context(), defaultWait); err != nil {
 			t.Fatalf("a place became free in time: %v", err)
 		}
 		began := time.Now()
-		err, _ := l.admitSoon(t.Context()).(*protocol.Error)
+		err, _ := l.admitWithin(t.Context(), defaultWait).(*protocol.Error)
 		if waited := time.Since(began); err == nil || err.Code != protocol.CodeBusy || waited != time.Second {
 			t.Errorf("without a free place: %v after %v, want 429 after 1s", err, waited)
 		}

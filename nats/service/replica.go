@@ -1,6 +1,7 @@
 package service
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -17,6 +18,16 @@ import (
 const (
 	MaxAwaiting = 1024            // reads that may wait for a revision at a time; further ones get CodeBusy
 	AwaitTime   = 2 * time.Second // how long a read waits for its revision before it gets CodeUnavailable
+)
+
+// A list that specifies [protocol.HeaderWait] is queued instead of rejected. A rejection costs about as much as a small
+// reply, and the client's backoff would leave the node idle.
+const (
+	maxQueued             = 8192
+	maxQueuedPatternBytes = 1 << 10 // bounds the queue's memory; larger requests count toward MaxAwaiting
+
+	// defaultWait applies to other lists. It ends before their clients retry, because both requests would be served.
+	defaultWait = time.Second
 )
 
 // ReplicaBackend is the local state of a node, which may lag behind the leader's. Its errors should be of
@@ -43,6 +54,7 @@ type Replica struct {
 	ctx     context.Context // canceled by Stop
 	cancel  context.CancelFunc
 	slots   chan struct{} // semaphore for reads that wait for a revision
+	queue   chan struct{} // semaphore for queued lists
 	wg      sync.WaitGroup
 
 	listings *listings
@@ -61,7 +73,7 @@ func StartReplica(b ReplicaBackend, o Options) (*Replica, error) {
 	if err != nil {
 		return nil, err
 	}
-	r := &Replica{responder: answers, backend: b, slots: make(chan struct{}, MaxAwaiting)}
+	r := &Replica{responder: answers, backend: b, slots: make(chan struct{}, MaxAwaiting), queue: make(chan struct{}, maxQueued)}
 	r.ctx, r.cancel = context.WithCancel(context.Background())
 	r.listings = newListings(&r.responder, o)
 	r.listings.cache = new(listCache)
@@ -143,7 +155,7 @@ func (r *Replica) get(req micro.Request) {
 		r.serveLookup(r.ctx, callerOf(req), r.backend, q)
 		return
 	}
-	if err := r.admitWaiting(); err != nil {
+	if err := admitWaiting(r.slots); err != nil {
 		r.reject(req, err)
 		return
 	}
@@ -154,13 +166,13 @@ func (r *Replica) get(req micro.Request) {
 	})
 }
 
-// admitWaiting takes one of the slots for reads that wait for a revision.
-func (r *Replica) admitWaiting() error {
+// admitWaiting takes a slot of a semaphore for waiting reads.
+func admitWaiting(slots chan<- struct{}) error {
 	select {
-	case r.slots <- struct{}{}:
+	case slots <- struct{}{}:
 		return nil
 	default:
-		return &protocol.Error{Code: protocol.CodeBusy, Description: fmt.Sprintf("%d reads are waiting for a revision; retry later", cap(r.slots))}
+		return &protocol.Error{Code: protocol.CodeBusy, Description: fmt.Sprintf("%d reads are waiting; retry later", cap(slots))}
 	}
 }
 
@@ -220,7 +232,7 @@ func (r *Replica) listing(req micro.Request, op string, list bool) {
 		r.reject(req, errLeaving)
 		return
 	}
-	if r.has(q.least) {
+	if r.has(q.least) && (q.wait == 0 || q.revisionOnly()) {
 		if q.revisionOnly() {
 			r.listings.replyWithRevision(q.caller, r.backend)
 			return
@@ -237,16 +249,20 @@ func (r *Replica) listing(req micro.Request, op string, list bool) {
 	}
 	// A request needs no slot among the open lists while it waits for the state, so many clients can check for missed
 	// changes simultaneously, even if the leader is far away.
-	if err := r.admitWaiting(); err != nil {
+	slots := r.slots
+	if q.wait > 0 && len(q.patterns) <= maxQueuedPatternBytes {
+		slots = r.queue
+	}
+	if err := admitWaiting(slots); err != nil {
 		r.reject(req, err)
 		return
 	}
 	r.wg.Go(func() {
 		err := r.awaitState(r.ctx, q.least)
 		if err == nil {
-			err = r.listings.admitSoon(r.ctx)
+			err = r.listings.admitWithin(r.ctx, cmp.Or(q.wait, defaultWait))
 		}
-		<-r.slots
+		<-slots
 		if err != nil {
 			r.fail(q.caller, err)
 			return

@@ -178,3 +178,49 @@ func TestReplicaAwaitsForMany(t *testing.T) {
 		}
 	}
 }
+
+// TestReplicaQueuesLists checks that lists whose clients offer to wait are queued beyond MaxAwaiting instead of rejected.
+func TestReplicaQueuesLists(t *testing.T) {
+	t.Parallel()
+	const requests = service.MaxAwaiting + 100
+	k := kvtest.Start(t, kvtest.NewBackend())
+	b := kvtest.NewReplicaBackend()
+	b.Backend.Fill(2*protocol.MaxOpenChunks, protocol.ChunkBytes)
+	kvtest.StartReplica(t, k.Broker, b)
+	// Unacknowledged lists occupy all slots.
+	open := make(chan *nats.Msg, 2*service.MaxListings*protocol.MaxOpenChunks)
+	if _, err := k.Client.ChanSubscribe("open.*", open); err != nil {
+		t.Fatal(err)
+	}
+	list := func(reply, pattern, wait string) {
+		t.Helper()
+		m := &nats.Msg{Subject: "kv.stale.list", Data: []byte(pattern), Reply: reply, Header: nats.Header{protocol.HeaderWait: {wait}}}
+		if err := k.Client.PublishMsg(m); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for i := range service.MaxListings {
+		list(fmt.Sprint("open.", i), ">", "1h")
+	}
+	acks := make(map[string]string)
+	for len(acks) < service.MaxListings {
+		m := natstest.Receive(t, k.Ctx, "each list is open", open)
+		acks[m.Subject] = m.Reply
+	}
+
+	in := k.Inbox(requests + 1)
+	for i := range requests {
+		list(fmt.Sprintf("%s.%d", in.Prefix, i), "none", "1h")
+	}
+	list(fmt.Sprintf("%s.%d", in.Prefix, requests), "none", "soon") // rejected only after the others were queued
+	for served := 0; served <= requests; served++ {
+		switch i, got := k.Next(in); {
+		case i < requests && got.Code != 0, i == requests && got.Code != protocol.CodeBadRequest:
+			t.Fatalf("request %d: %+v", i, got)
+		case i == requests:
+			if err := k.Client.Publish(acks["open.0"], []byte(protocol.AckEnough)); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+}

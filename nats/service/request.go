@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/micro"
@@ -277,6 +278,7 @@ type listingRequest struct {
 	since    *uint64           // revision of a since request; nil if the client asks only for the revision of the state
 	history  bool              // of a since request: reply from the history
 	least    minimum           // the state that a replica needs before it replies
+	wait     time.Duration     // how long the request may be queued at a replica; 0 if the client did not specify it
 	after    string            // of a resumed list: the last key that the client has received
 	at       uint64            // of a resumed list: its revision
 }
@@ -320,6 +322,13 @@ func (r *responder) parseListing(req micro.Request, op string, list bool, known 
 	q.patterns = strings.Join(patterns, "\n")
 	if req.Headers().Get(protocol.HeaderEncoding) == string(protocol.Binary) {
 		q.encoding = protocol.Binary
+	}
+	if text := req.Headers().Get(protocol.HeaderWait); text != "" {
+		if q.wait, err = time.ParseDuration(text); err != nil || q.wait <= 0 {
+			why := fmt.Sprintf("header %s is %.100q; send a positive duration such as 5s", protocol.HeaderWait, text)
+			return q, &protocol.Error{Code: protocol.CodeBadRequest, Description: why}
+		}
+		q.wait = min(q.wait, protocol.MaxWait)
 	}
 	return q, nil
 }

@@ -165,6 +165,9 @@ func ServerOptions(s *Options, public map[string]string) (*server.Options, error
 	o := serverOptions(e.File, s.Logger)
 	o.ServerName = s.ID
 	o.NoSigs = true
+	// Every wildcard subscription would scan the whole cache, on every server, and a watch starts with three. Each
+	// connection still caches the subjects that it publishes to.
+	o.NoSublistCache = true
 	o.MaxConn = e.MaxClients + ownConns
 	o.MaxPayload = int32(e.MaxPayload)
 	o.MaxPending = maxPending

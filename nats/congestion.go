@@ -1,0 +1,77 @@
+package nats
+
+import (
+	"context"
+	"math"
+	"math/rand/v2"
+	"sync"
+	"time"
+)
+
+const (
+	slackFactor   = 4                // how many times the recent delay a late reply may take
+	maxSlack      = 16 * time.Second // also limits the timeout of one attempt
+	delayHalfLife = 10 * time.Second // how quickly a delay is forgotten
+
+	// burstTime is how long a client expects load after a sign that a whole fleet may be starting or reconnecting.
+	// It is also the least time that the client then waits for a ping.
+	burstTime = 10 * time.Second
+)
+
+// congestion estimates how overloaded the path to the nodes is, whether in this process, the network or the servers.
+//
+// A late reply looks like a lost one, and every remedy for a loss adds load: a retry, a ping, a reconnect, a
+// verification. With fixed timeouts, a fleet that falls behind therefore never catches up. All of these timeouts grow
+// with the delays that the client has recently seen. See ADR 39.
+type congestion struct {
+	mu         sync.Mutex
+	delay      time.Duration // longest recent delay, as of measuredAt
+	measuredAt time.Time
+	burstUntil time.Time
+}
+
+// observe records how long a reply or a pong took.
+func (c *congestion) observe(delay time.Duration) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	now := time.Now()
+	c.delay, c.measuredAt = max(c.delayAt(now), min(delay, maxSlack/slackFactor)), now
+}
+
+func (c *congestion) delayAt(now time.Time) time.Duration {
+	return time.Duration(float64(c.delay) * math.Exp2(-now.Sub(c.measuredAt).Seconds()/delayHalfLife.Seconds()))
+}
+
+// slack returns how late a reply may be before it is presumed lost. It is close to 0 on an idle cluster.
+func (c *congestion) slack() time.Duration {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return slackFactor * c.delayAt(time.Now())
+}
+
+// expectBurst records an event that thousands of clients may share: a first watch, a reconnect, a busy reply or a late
+// beacon. The load that follows arrives before any delay can be measured.
+func (c *congestion) expectBurst() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.burstUntil = time.Now().Add(burstTime)
+}
+
+// pingTimeout returns how long the NATS server may take to reply to a ping on behalf of a call with this context. The
+// call keeps two thirds of its remaining time for another server, so a lock or held key is still renewed in time.
+func (c *congestion) pingTimeout(ctx context.Context) time.Duration {
+	timeout := c.slack()
+	c.mu.Lock()
+	if time.Now().Before(c.burstUntil) {
+		timeout = max(timeout, burstTime)
+	}
+	c.mu.Unlock()
+	timeout += jitter(timeout / 4)
+	if deadline, ok := ctx.Deadline(); ok {
+		timeout = min(timeout, time.Until(deadline)/3)
+	}
+	return max(timeout, minPingTimeout)
+}
+
+// jitter returns a random duration from 0 to limit.
+func jitter(limit time.Duration) time.Duration { return rand.N(max(limit, 0) + 1) }
