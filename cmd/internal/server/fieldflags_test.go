@@ -3,6 +3,11 @@ package server
 import (
 	"errors"
 	"fmt"
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"io/fs"
+	"path/filepath"
 	"reflect"
 	"regexp"
 	"slices"
@@ -46,5 +51,36 @@ func TestExplained(t *testing.T) {
 	_, err := node.Start(t.Context(), node.Config{InMemory: true, DataDir: "ID"})
 	if got, want := explain(fmt.Errorf("start: %w", err)), `--dev and --data "ID" are mutually exclusive`; got != want {
 		t.Errorf("%q; want %q, of: %v", got, want, err)
+	}
+}
+
+// Only a ConfigError can be translated, so every other message of a node must name the flag and not the field.
+func TestMessagesNameNoConfigFields(t *testing.T) {
+	names := []string{`Config\.[A-Z]`, `[A-Z]\w+ \(--`}
+	for field := range fieldFlags {
+		if regexp.MustCompile(`[a-z][A-Z]|[A-Z]{2}[a-z]`).MatchString(field) { // NATS or Peers could be a plain word
+			names = append(names, `\b`+field+`\b`)
+		}
+	}
+	goName, messages := regexp.MustCompile(strings.Join(names, "|")), 0
+	err := filepath.WalkDir("../../../node", func(path string, _ fs.DirEntry, err error) error {
+		if err != nil || !strings.HasSuffix(path, ".go") || strings.Contains(strings.TrimPrefix(path, "../../../"), "test") {
+			return err
+		}
+		file, err := parser.ParseFile(token.NewFileSet(), path, nil, 0)
+		if err != nil {
+			return err
+		}
+		for n := range ast.Preorder(file) {
+			if s, ok := n.(*ast.BasicLit); ok && strings.Contains(s.Value, " ") {
+				if messages++; goName.MatchString(s.Value) {
+					t.Errorf("%s: %s", path, s.Value)
+				}
+			}
+		}
+		return nil
+	})
+	if err != nil || messages == 0 {
+		t.Errorf("checked %d messages: %v", messages, err)
 	}
 }

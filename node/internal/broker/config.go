@@ -45,16 +45,16 @@ func natsOptions(c *Config) *server.Options { return c.options.(*server.Options)
 
 const maxConfig = 4 << 20 // maximum file size
 
-// replacedBy maps a setting in the file to the node option and flag that replace it.
+// replacedBy maps a setting in the file to the flag that replaces it.
 var replacedBy = map[string]string{
-	"listen":       "NATS (--nats)",
-	"host":         "NATS (--nats)",
-	"net":          "NATS (--nats)",
-	"port":         "NATS (--nats)",
-	"server_name":  "ID (--id)",
-	"max_payload":  "MaxPayload (--max-payload)",
+	"listen":       "--nats",
+	"host":         "--nats",
+	"net":          "--nats",
+	"port":         "--nats",
+	"server_name":  "--id",
+	"max_payload":  "--max-payload",
 	"no_auth_user": "no users to allow clients without credentials",
-	"cluster":      "Routes, JoinRoutes and ClusterSecret (--routes, --join-routes, --cluster-secret); only tls is read from cluster",
+	"cluster":      "--routes, --join-routes and --cluster-secret; only tls is read from cluster",
 }
 
 // ReadConfig reads the file, and expands the keys of its users into permissions for the subjects s. The error wraps
@@ -156,7 +156,7 @@ func rejectOtherSettings(tree map[string]any) error {
 		case replacedBy[name] != "":
 			return fmt.Errorf("it sets %q; remove it and use %s", key, replacedBy[name])
 		case !variable:
-			return fmt.Errorf("it sets %q; remove it: the embedded NATS server accepts only authorization, tls, websocket and cluster.tls. For other options, run an external NATS server and pass its URL as NATSURL (--nats-url)", key)
+			return fmt.Errorf("it sets %q; remove it: the embedded NATS server accepts only authorization, tls, websocket and cluster.tls. For other options, run an external NATS server and pass its URL as --nats-url", key)
 		}
 	}
 	return nil

@@ -163,7 +163,7 @@ func (p *Participant) Start(ctx context.Context, dir *datadir.Dir, state *fsm.FS
 	p.Joining = c.Join && (!hasState || dir.Joining())
 	if p.Store.Last == 0 && !c.Join { // it may have stored a term, but it has received nothing yet
 		if dir.Joining() {
-			return fmt.Errorf("%w %s: this node was about to join a cluster; pass Join (--join) again, or delete %s to bootstrap a new cluster", errs.ErrDataDir, dir.Path, dir.JoinFile())
+			return fmt.Errorf("%w %s: this node was about to join a cluster; pass --join again, or delete %s to bootstrap a new cluster", errs.ErrDataDir, dir.Path, dir.JoinFile())
 		}
 	}
 	if hasState && p.Store.Last == 0 && !p.Joining {

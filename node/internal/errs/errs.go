@@ -57,7 +57,7 @@ var (
 	ErrOtherCluster    = errors.New("node: data from another cluster")
 	ErrSmallPayload    = errors.New("node: maximum payload too small")
 	ErrNotCaughtUp     = errors.New("node: not caught up")
-	ErrRemoved         = errors.New("node: this node was removed from its cluster; stop it; to rejoin, add it (watchcast add) and restart it, or start it with a new data directory and Join (--join)")
+	ErrRemoved         = errors.New("node: this node was removed from its cluster; stop it; to rejoin, add it (watchcast add) and restart it, or start it with a new data directory and --join")
 	ErrJoin            = errors.New("node: cannot join")
 )
 
@@ -97,7 +97,7 @@ func Text(err error) string {
 
 // BackupTooLarge returns the error for a backup of more than limit bytes.
 func BackupTooLarge(limit int64) error {
-	return fmt.Errorf("%w: it is larger than %d bytes; raise the limit (MaxRestoreBytes, --max-restore-bytes)", ErrBackupTooLarge, limit)
+	return fmt.Errorf("%w: it is larger than %d bytes; raise --max-restore-bytes", ErrBackupTooLarge, limit)
 }
 
 // Listen returns the error for an address that cannot be listened on, with a remedy for the operator. field is

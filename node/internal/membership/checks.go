@@ -53,7 +53,7 @@ func (m *Members) checkTaken(id, address string) (known bool, err error) {
 // configuration would cost the cluster at least one vote.
 func (m *Members) checkCandidate(ctx context.Context, id, address string) (peer Introduction, err error) {
 	if m.Consensus.Port == nil || !transport.Dialable(string(m.Consensus.Address())) {
-		return peer, fmt.Errorf("%w: the leader, %s, has no Raft address that other nodes can reach; restart it with Raft or RaftAdvertise (Raft is %q)", errs.ErrUnreachable, m.options.ID, m.options.Raft)
+		return peer, fmt.Errorf("%w: the leader, %s, has no Raft address that other nodes can reach; restart it with --raft or --raft-advertise (--raft is %q)", errs.ErrUnreachable, m.options.ID, m.options.Raft)
 	}
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
@@ -73,7 +73,7 @@ func (m *Members) checkCandidate(ctx context.Context, id, address string) (peer 
 	case peer.Bootstrap != nil:
 		return peer, fmt.Errorf("%w: %s is waiting to bootstrap its own cluster; start it with --raft and --join instead of --peers", errs.ErrOtherCluster, id)
 	case peer.MaxPayload < int64(cluster.MaxValueBytes+m.options.Headroom):
-		return peer, fmt.Errorf("%w: values in this cluster can be up to %d bytes, and the NATS server of %s accepts messages of up to %d bytes; start that node with a MaxPayload of %d",
+		return peer, fmt.Errorf("%w: values in this cluster can be up to %d bytes, and the NATS server of %s accepts messages of up to %d bytes; start that node with --max-payload %d",
 			errs.ErrSmallPayload, cluster.MaxValueBytes, id, peer.MaxPayload, cluster.MaxValueBytes+m.options.Headroom)
 	}
 	return peer, m.checkSecret(peer)

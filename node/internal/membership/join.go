@@ -101,13 +101,13 @@ func (m *Members) requestMembership(ctx context.Context, client *http.Client, jo
 	self := newMember{ID: m.options.ID, Raft: string(m.Consensus.Address())}
 	err := transport.Call(ctx, client, http.MethodPost, join+membersPath, self, nil)
 	if errors.Is(err, errs.ErrUnauthorized) {
-		return fmt.Errorf("%w; pass its token file as HTTPTokenFile (--http-token-file)", err)
+		return fmt.Errorf("%w; pass its token file as --http-token-file", err)
 	}
 	if remote := (*errs.Remote)(nil); err == nil || errors.As(err, &remote) {
 		return err
 	}
 	if untrusted := (*tls.CertificateVerificationError)(nil); errors.As(err, &untrusted) {
-		return fmt.Errorf("%w; this node needs the CA of that certificate as JoinCA (--join-ca), or the Certs (--certs) of the cluster", untrusted)
+		return fmt.Errorf("%w; this node needs the CA of that certificate as --join-ca, or the --certs of the cluster", untrusted)
 	}
 	return fmt.Errorf("%w: %w", err, errNoResponse)
 }
@@ -206,7 +206,7 @@ func (m *Members) checkCluster(ctx context.Context, client *http.Client, join st
 	if err := transport.Call(ctx, client, http.MethodGet, join+"/v1/status", nil, &there); err != nil || there.Cluster == "" || there.Cluster == own {
 		return nil
 	}
-	return fmt.Errorf("%w %s: %w: %s has data from cluster %s, and the cluster to join is %s; use a new DataDir (--data) to join it, or omit Join (--join)",
+	return fmt.Errorf("%w %s: %w: %s has data from cluster %s, and the cluster to join is %s; use a new --data directory to join it, or omit --join",
 		errs.ErrJoin, redactURL(join), errs.ErrOtherCluster, m.options.DataDir, own, there.Cluster)
 }
 
@@ -219,7 +219,7 @@ func (m *Members) checkMembership(ctx context.Context, client *http.Client, join
 		slices.ContainsFunc(there.Members, func(member Member) bool { return member.ID == m.options.ID }) {
 		return nil
 	}
-	return fmt.Errorf("%w %s: %w: %s has data from an unnamed cluster, and %s is not a member of the one to join; use a new DataDir (--data) to join it, or omit Join (--join)",
+	return fmt.Errorf("%w %s: %w: %s has data from an unnamed cluster, and %s is not a member of the one to join; use a new --data directory to join it, or omit --join",
 		errs.ErrJoin, redactURL(join), errs.ErrOtherCluster, m.options.DataDir, m.options.ID)
 }
 

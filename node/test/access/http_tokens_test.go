@@ -176,10 +176,10 @@ func TestJoinWithToken(t *testing.T) {
 		ca, token string
 		mentions  []string
 	}{
-		{"no token", files.CA, "", []string{"rejected", "token", "HTTPTokenFile"}},
-		{"another token", files.CA, clustertest.TokenFile(t, clustertest.TokenTwo), []string{"rejected", "token", "HTTPTokenFile"}},
-		{"no CA", "", config.HTTPTokenFile, []string{"rejected", "certificate", "JoinCA"}},
-		{"another CA", clustertest.NewAuthority(t).Issue().CA, config.HTTPTokenFile, []string{"rejected", "certificate", "JoinCA"}},
+		{"no token", files.CA, "", []string{"rejected", "token", "--http-token-file"}},
+		{"another token", files.CA, clustertest.TokenFile(t, clustertest.TokenTwo), []string{"rejected", "token", "--http-token-file"}},
+		{"no CA", "", config.HTTPTokenFile, []string{"rejected", "certificate", "--join-ca"}},
+		{"another CA", clustertest.NewAuthority(t).Issue().CA, config.HTTPTokenFile, []string{"rejected", "certificate", "--join-ca"}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			config := clustertest.JoinConfig(t, leader, "n2")

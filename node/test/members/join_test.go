@@ -404,7 +404,7 @@ func TestRejectedJoinChangesNothing(t *testing.T) {
 			c.RaftAdvertise = clustertest.ConfigOf(n2).Raft
 		}, node.ErrDuplicateMember, []string{"rejected", clustertest.ConfigOf(n2).Raft, "n2"}},
 		{"address without a node", func(c *node.Config) { c.RaftAdvertise = freeport.Address(t) }, node.ErrUnreachable, []string{"rejected", "n3", "is this its Raft address"}},
-		{"broker with short messages", func(c *node.Config) { c.MaxPayload = 64 << 10 }, node.ErrSmallPayload, []string{"rejected", "65536", "1044480", "MaxPayload of 1048576"}},
+		{"broker with short messages", func(c *node.Config) { c.MaxPayload = 64 << 10 }, node.ErrSmallPayload, []string{"rejected", "65536", "1044480", "--max-payload 1048576"}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			config := clustertest.JoinConfig(t, leader, "n3")
@@ -472,7 +472,7 @@ func TestJoinRejectsOtherClustersData(t *testing.T) {
 	clustertest.Stop(t, loner)
 	config.Join = leader.HTTPURL()
 	wantRejected(t, leader, func() error { _, err := node.Start(wait.Bounded(t), config); return err },
-		node.ErrOtherCluster, config.DataDir, cluster, leader.Status().Cluster, "new DataDir")
+		node.ErrOtherCluster, config.DataDir, cluster, leader.Status().Cluster, "new --data directory")
 	config.Join = ""
 	loner = clustertest.StartReady(t, config) // its data is unchanged
 	if e, err := loner.Get(wait.Bounded(t), "k"); err != nil || string(e.Value) != "of another cluster" {
@@ -506,7 +506,7 @@ func TestJoinRejectsUnlabeledForeignData(t *testing.T) {
 				t.Fatal(err)
 			}
 			return c
-		}, []string{leader.Status().Cluster, "new DataDir"}},
+		}, []string{leader.Status().Cluster, "new --data directory"}},
 		{"with a join begun", func(t *testing.T) node.Config {
 			c := foreign(t)
 			if err := os.WriteFile(filepath.Join(c.DataDir, "joining"), nil, 0o600); err != nil {
@@ -522,7 +522,7 @@ func TestJoinRejectsUnlabeledForeignData(t *testing.T) {
 			clustertest.Stop(t, clustertest.Start(t, c))
 			c.Peers = nil
 			return c
-		}, []string{"an unnamed cluster", "n2 is not a member", "new DataDir"}},
+		}, []string{"an unnamed cluster", "n2 is not a member", "new --data directory"}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			config := c.prepare(t)
@@ -565,12 +565,12 @@ func TestInterruptedJoinDoesNotBootstrap(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, err := node.Start(wait.Bounded(t), config)
-	errstest.OneLine(t, err, node.ErrDataDir, config.DataDir, "pass Join (--join) again")
+	errstest.OneLine(t, err, node.ErrDataDir, config.DataDir, "pass --join again")
 
 	// It has also stored the term of the leader, but crashed before it received an entry.
 	withRaftLog(t, config, func(_ *datadir.Dir, log *wal.WAL) error {
 		return log.SetUint64([]byte("CurrentTerm"), 2)
 	})
 	_, err = node.Start(wait.Bounded(t), config)
-	errstest.OneLine(t, err, node.ErrDataDir, config.DataDir, "pass Join (--join) again")
+	errstest.OneLine(t, err, node.ErrDataDir, config.DataDir, "pass --join again")
 }
