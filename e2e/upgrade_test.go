@@ -3,6 +3,7 @@
 package e2e
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -11,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/watchcast/watchcast/internal/testing/freeport"
+	"github.com/watchcast/watchcast/nats"
 )
 
 // machines are the addresses and data directories of three nodes that form a cluster.
@@ -30,15 +32,15 @@ func newMachines(t *testing.T) *machines {
 }
 
 // start starts a node with the binary of any version.
-func (m *machines) start(program string, i int) node {
+func (m *machines) start(program string, i int, flags ...string) node {
 	m.t.Helper()
 	var peers []string
 	for i, raft := range m.raft {
 		peers = append(peers, fmt.Sprintf("n%d=%s", i+1, raft))
 	}
-	p := start(m.t, program, "--id", fmt.Sprintf("n%d", i+1), "--data", m.dirs[i], "--nats", m.nats[i], "--http", m.http[i],
+	p := start(m.t, program, append([]string{"--id", fmt.Sprintf("n%d", i+1), "--data", m.dirs[i], "--nats", m.nats[i], "--http", m.http[i],
 		"--raft", m.raft[i], "--peers", strings.Join(peers, ","),
-		"--routes", m.routes[i], "--join-routes", strings.Join(m.routes, ","), "--cluster-secret", "example-secret")
+		"--routes", m.routes[i], "--join-routes", strings.Join(m.routes, ","), "--cluster-secret", "example-secret"}, flags...)...)
 	return node{p, "nats://" + m.nats[i]}
 }
 
@@ -114,4 +116,31 @@ func TestSimultaneousUpgradesTakeTurns(t *testing.T) {
 			t.Errorf("%s is %q after the upgrade, but %q was acknowledged", key, got, value)
 		}
 	}
+}
+
+// TestUpgradeAboveTheQuota: a store from before quotas can exceed the new default. Once an upgraded node is the leader,
+// the released nodes must still get their turn.
+func TestUpgradeAboveTheQuota(t *testing.T) {
+	t.Parallel()
+	if release(t) == v01 {
+		return // watchcast restart does not support it
+	}
+	m, watchcast := newMachines(t), filepath.Join(bin, "watchcast")
+	var nodes []node
+	for i := range 3 {
+		nodes = append(nodes, m.start(released(t, "node"), i))
+	}
+	for i := range nodes {
+		m.awaitReady(i)
+	}
+	m.all().mustPut("large", strings.Repeat("x", 4096))
+	nodes[0].stop()
+	m.start(filepath.Join(bin, "node"), 0, "--max-data-bytes", "4KiB")
+	m.awaitReady(0)
+	run(t, watchcast, "transfer", "n1", "--http", m.http[0])
+	if _, err := m.all().client().Put(t.Context(), "new", nil); !errors.Is(err, nats.ErrQuotaExceeded) {
+		t.Fatalf("the store is not full: %v", err)
+	}
+	restart := start(t, watchcast, "restart", "--http", m.http[1], "--", "echo", "n2 may restart")
+	restart.waitFor(`n2 may restart`)
 }
