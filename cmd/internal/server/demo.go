@@ -54,7 +54,7 @@ func (p Program) demo(ctx context.Context, args []string, stdout, stderr io.Writ
 	if _, code, done := cli.Parse(f, p.of("demo"), demoDescription, args, stdout, stderr); done {
 		return code
 	}
-	say := func(format string, args ...any) { fmt.Fprintf(stderr, p.of("demo")+": "+format+"\n", args...) }
+	report := func(format string, args ...any) { fmt.Fprintf(stderr, p.of("demo")+": "+format+"\n", args...) }
 	conn, err := natsgo.Connect(f.Server,
 		natsgo.Name("watchcast demo"),
 		natsgo.MaxReconnects(-1),
@@ -62,19 +62,19 @@ func (p Program) demo(ctx context.Context, args []string, stdout, stderr io.Writ
 		natsgo.MaxPingsOutstanding(2),
 		natsgo.DisconnectErrHandler(func(_ *natsgo.Conn, err error) {
 			if err != nil {
-				say("disconnected: %v", err)
+				report("disconnected: %v", err)
 			}
 		}),
-		natsgo.ReconnectHandler(func(c *natsgo.Conn) { say("reconnected to %s", c.ConnectedUrlRedacted()) }),
+		natsgo.ReconnectHandler(func(c *natsgo.Conn) { report("reconnected to %s", c.ConnectedUrlRedacted()) }),
 	)
 	if err != nil {
 		err = nats.RedactError(f.Server, err)
-		say("cannot connect to %s: %v%s", nats.Redact(f.Server), err, hint(err))
+		report("cannot connect to %s: %v%s", nats.Redact(f.Server), err, hint(err))
 		return cli.Failed
 	}
 	defer conn.Close()
 	fmt.Fprintln(stdout, "Writing demo.time, demo.count and demo.color every second to", conn.ConnectedUrlRedacted())
-	writeDemo(ctx, remote{conn, f.KVRoot, say, reuseRequestID}.put)
+	writeDemo(ctx, remote{conn, f.KVRoot, report, reuseRequestID}.put)
 	return cli.OK
 }
 
@@ -93,7 +93,7 @@ func hint(err error) string {
 type remote struct {
 	conn    *natsgo.Conn
 	root    string // root of the request subjects
-	say     func(format string, args ...any)
+	report  func(format string, args ...any)
 	reuseID time.Duration // how long retries reuse a request ID
 }
 
@@ -110,15 +110,15 @@ func (r remote) put(ctx context.Context, key, value string) {
 		case ctx.Err() != nil:
 			return
 		case err == nil && failed:
-			r.say("writes succeed again")
+			r.report("writes succeed again")
 			return
 		case err == nil:
 			return
 		case !failed:
-			r.say("the write %s=%s was not acknowledged, retrying: %v", key, value, err)
+			r.report("the write %s=%s was not acknowledged, retrying: %v", key, value, err)
 		}
 		if time.Since(began) > r.reuseID {
-			r.say("the write %s=%s was not acknowledged within %v; retrying with a new request ID, so it may take effect twice", key, value, r.reuseID)
+			r.report("the write %s=%s was not acknowledged within %v; retrying with a new request ID, so it may take effect twice", key, value, r.reuseID)
 			m.Header.Set(protocol.HeaderRequestID, nuid.Next())
 			began = time.Now()
 		}

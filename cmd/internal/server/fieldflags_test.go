@@ -18,8 +18,7 @@ import (
 	"github.com/watchcast/watchcast/node"
 )
 
-// TestFieldsHaveFlags: fieldFlags has existing flags for each field of node.Config, except those
-// without a flag.
+// TestFieldsHaveFlags: fieldFlags maps every field of node.Config that has a flag to flags that exist.
 func TestFieldsHaveFlags(t *testing.T) {
 	var out, errs strings.Builder
 	if code := Node(t.Context(), []string{"--help"}, &out, &errs); code != cli.OK {
@@ -34,7 +33,7 @@ func TestFieldsHaveFlags(t *testing.T) {
 			}
 		}
 	}
-	// These cannot be wrong, or flags set parts of them.
+	// These cannot be invalid, or flags set only parts of them.
 	without := []string{"Logger", "Version", "DetailedMetrics", "Ring", "Watchers", "ProgressInterval"}
 	for field := range reflect.TypeFor[node.Config]().Fields() {
 		if field.IsExported() && fieldFlags[field.Name] == "" && !slices.Contains(without, field.Name) {
@@ -43,8 +42,8 @@ func TestFieldsHaveFlags(t *testing.T) {
 	}
 }
 
-// TestExplained: errors of the configuration name flags in place of fields. Others stay as they are.
-func TestExplained(t *testing.T) {
+// TestConfigErrorsNameFlags: configuration errors mention flags instead of fields. Other errors are unchanged.
+func TestConfigErrorsNameFlags(t *testing.T) {
 	if got := explain(errors.New("node: NATS is down")); got != "NATS is down" {
 		t.Errorf("another error: %q", got)
 	}

@@ -7,9 +7,9 @@ import (
 )
 
 const (
-	tryTime     = 15 * time.Second       // for one attempt
-	retryDelay  = 500 * time.Millisecond // between attempts
-	remindAfter = 10 * time.Second       // minimum time between two reports of why a command is waiting
+	attemptTimeout = 15 * time.Second       // for one attempt
+	retryDelay     = 500 * time.Millisecond // between attempts
+	remindAfter    = 10 * time.Second       // minimum time between two reports of why a command is waiting
 )
 
 // notYet is a reason to try again later.
@@ -19,9 +19,9 @@ func (e notYet) Error() string { return string(e) }
 
 // retry calls try until it returns something other than a [notYet], or ctx is done. It reports each new reason,
 // except within remindAfter of the last report.
-func repeat(ctx context.Context, lastReport time.Time, say func(error), try func(context.Context) error) error {
+func retry(ctx context.Context, lastReport time.Time, report func(error), try func(context.Context) error) error {
 	for last := ""; ; {
-		trying, cancel := context.WithTimeout(ctx, tryTime)
+		trying, cancel := context.WithTimeout(ctx, attemptTimeout)
 		err := try(trying)
 		cancel()
 		if errors.Is(err, context.DeadlineExceeded) {
@@ -31,7 +31,7 @@ func repeat(ctx context.Context, lastReport time.Time, say func(error), try func
 			return err
 		}
 		if err.Error() != last && time.Since(lastReport) > remindAfter {
-			say(err)
+			report(err)
 			last, lastReport = err.Error(), time.Now()
 		}
 		select {

@@ -31,7 +31,7 @@ type restartFlags struct {
 	Command   []string `arg:"" env:"-" help:"Command that restarts the node and then exits."`
 }
 
-// Validate refuses a missing command, before the node waits for its turn.
+// Validate rejects a missing command, before the node waits for its turn.
 func (f *restartFlags) Validate() error {
 	if len(f.Command) == 0 {
 		return errors.New("there is no command; put it after --, such as -- systemctl restart watchcast")
@@ -42,15 +42,15 @@ func (f *restartFlags) Validate() error {
 	return nil
 }
 
-// restart is the command "restart".
+// restart implements the restart command.
 func (p Program) restart(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	f := &restartFlags{}
 	if _, code, done := cli.Parse(f, p.of("restart"), p.text(restartText), args, stdout, stderr); done {
 		return code
 	}
-	say := func(err error) { fmt.Fprintln(stderr, p.of("restart")+":", cli.OneLine(err)) }
-	err := f.inTurn(ctx, say, func() error {
-		c := exec.Command(f.Command[0], f.Command[1:]...) // without ctx: a restart that has begun must end
+	report := func(err error) { fmt.Fprintln(stderr, p.of("restart")+":", cli.OneLine(err)) }
+	err := f.inTurn(ctx, report, func() error {
+		c := exec.Command(f.Command[0], f.Command[1:]...) // no ctx: a restart that has started must finish
 		c.Stdout, c.Stderr = stdout, stderr
 		if err := c.Run(); err != nil {
 			return fmt.Errorf("%s: %w", f.Command[0], err)
@@ -65,7 +65,7 @@ func (p Program) restart(ctx context.Context, args []string, stdout, stderr io.W
 			}
 			err = errors.New(text)
 		}
-		say(err)
+		report(err)
 		return cli.Failed
 	}
 	fmt.Fprintln(stdout, "the node has restarted and is ready")
@@ -73,10 +73,10 @@ func (p Program) restart(ctx context.Context, args []string, stdout, stderr io.W
 }
 
 // inTurn waits for the node's turn, calls restart, and waits until the node is ready.
-func (f httpFlags) inTurn(ctx context.Context, say func(error), restart func() error) error {
+func (f httpFlags) inTurn(ctx context.Context, report func(error), restart func() error) error {
 	t := &turn{httpFlags: f, token: rand.Text()}
 	before := ""
-	err := repeat(ctx, time.Time{}, say, func(ctx context.Context) (err error) {
+	err := retry(ctx, time.Time{}, report, func(ctx context.Context) (err error) {
 		if err := t.take(ctx); err != nil {
 			return err
 		}
@@ -90,15 +90,15 @@ func (f httpFlags) inTurn(ctx context.Context, say func(error), restart func() e
 	}
 	err = restart()
 	if ended := time.Now(); err == nil {
-		err = repeat(ctx, ended, say, func(ctx context.Context) error {
+		err = retry(ctx, ended, report, func(ctx context.Context) error {
 			if err := askReady(ctx, f); errors.Is(err, errNeedsTLS) {
-				return nil // it has restarted with certificates, which this command does not have
+				return nil // it restarted with TLS, for which this command has no certificates
 			} else if err != nil {
-				return notBack(err, time.Since(ended))
+				return notReadyError(err, time.Since(ended))
 			}
 			now, err := f.started(ctx)
 			switch same := now == before && now != ""; {
-			case err != nil, same && time.Since(ended) < endTime:
+			case err != nil, same && time.Since(ended) < exitTimeout:
 				return notYet(fmt.Sprintf("the node at %s has not restarted yet", f.HTTP))
 			case same:
 				return errors.New("the command exited, but the node has not restarted; pass one that restarts it")
@@ -110,36 +110,36 @@ func (f httpFlags) inTurn(ctx context.Context, say func(error), restart func() e
 		t.release(ctx)
 		return nil
 	}
-	asked, cancel := context.WithTimeout(context.WithoutCancel(ctx), tryTime)
+	asked, cancel := context.WithTimeout(context.WithoutCancel(ctx), attemptTimeout)
 	defer cancel()
 	if askReady(asked, f) == nil {
 		t.release(ctx)
-	} else { // it may be about to end, so it keeps its turn until the key expires
+	} else { // it may be about to exit, so it keeps its turn until the key expires
 		err = fmt.Errorf("%w%s", err, nodeDown)
 	}
 	return err
 }
 
-// notBack returns what to tell while a restarted node is not ready: a [notYet], unless there has been no process for so
-// long that none is to be expected.
-func notBack(err error, after time.Duration) error {
+// notReadyError returns the error for a restarted node that is not ready: a [notYet], unless no process has
+// been listening for so long that none is expected.
+func notReadyError(err error, after time.Duration) error {
 	switch {
 	case !errors.Is(err, syscall.ECONNREFUSED):
 		return notYet(err.Error())
-	case after < turnTime:
+	case after < turnTTL:
 		return notYet("the node has not started yet; if this persists, check its log: " + err.Error())
 	}
-	return fmt.Errorf("the node has not started within %v; check its log: %w", turnTime, err)
+	return fmt.Errorf("the node has not started within %v; check its log: %w", turnTTL, err)
 }
 
-// endTime is how long a node may go on after the command that restarts it has ended.
-const endTime = 5 * time.Second
+// exitTimeout is how long the old process may keep running after the restart command has exited.
+const exitTimeout = 5 * time.Second
 
 const nodeDown = "; the node is down or not ready: make sure that it starts, because other nodes are waiting for it"
 
 var startTime = regexp.MustCompile(`(?m)^process_start_time_seconds (\S+)$`)
 
-// started returns when the process of the node has started, or "" if its system does not tell.
+// started returns the start time of the node's process, or "" if its platform does not report one.
 func (f httpFlags) started(ctx context.Context) (string, error) {
 	resp, err := f.ask(ctx, http.MethodGet, "/metrics")
 	if err != nil {

@@ -177,8 +177,8 @@ func TestNotReadyAfterRestart(t *testing.T) {
 		err   error
 		after time.Duration
 		waits bool
-	}{{refused, turnTime - 1, true}, {refused, turnTime, false}, {busy, time.Hour, true}} {
-		err := notBack(c.err, c.after)
+	}{{refused, turnTTL - 1, true}, {refused, turnTTL, false}, {busy, time.Hour, true}} {
+		err := notReadyError(c.err, c.after)
 		if _, waits := errors.AsType[notYet](err); waits != c.waits {
 			t.Errorf("%v after %v: %v", c.err, c.after, err)
 		}

@@ -47,10 +47,10 @@ func (f *onlyFlags) Validate() error {
 
 // restoreOnly implements restore --only.
 func (f *restoreFlags) restoreOnly(ctx context.Context, name string, stdout, stderr io.Writer) int {
-	say := func(format string, args ...any) { fmt.Fprintf(stderr, name+": "+format+"\n", args...) }
+	report := func(format string, args ...any) { fmt.Fprintf(stderr, name+": "+format+"\n", args...) }
 	wanted, expired, err := f.wanted(time.Now())
 	if err == nil && len(wanted)+len(expired) == 0 {
-		say("no key in %s matches %s; nothing was changed", f.File, *f.Only)
+		report("no key in %s matches %s; nothing was changed", f.File, *f.Only)
 		return cli.NotFound
 	}
 	var d *keys.Differences
@@ -58,23 +58,23 @@ func (f *restoreFlags) restoreOnly(ctx context.Context, name string, stdout, std
 		d, err = f.compare(ctx, wanted, expired)
 	}
 	if err != nil {
-		say("%s", cli.OneLine(err))
+		report("%s", cli.OneLine(err))
 		return cli.Failed
 	}
 	if len(expired) > 0 {
-		say("keys skipped because their TTL has expired: %d", len(expired))
+		report("keys skipped because their TTL has expired: %d", len(expired))
 	}
-	d.Warn(say)
+	d.Warn(report)
 	if f.DryRun {
 		if len(d.Changes) == 0 {
-			say("nothing would change")
+			report("nothing would change")
 		}
 		err = d.Print(stdout)
-	} else if err = f.write(ctx, d, say); err == nil {
+	} else if err = f.write(ctx, d, report); err == nil {
 		err = d.Summary(stdout, false)
 	}
 	if err != nil {
-		say("%s", cli.OneLine(err))
+		report("%s", cli.OneLine(err))
 		return cli.Failed
 	}
 	return cli.OK
@@ -198,7 +198,7 @@ func (f *restoreFlags) list(ctx context.Context, pattern string, do func(nats.Ch
 const batchBytes = 256 << 10
 
 // write applies the changes, and removes from d those that it skipped because the key had changed.
-func (f *restoreFlags) write(ctx context.Context, d *keys.Differences, say func(string, ...any)) error {
+func (f *restoreFlags) write(ctx context.Context, d *keys.Differences, report func(string, ...any)) error {
 	skipped, made := make(map[string]bool), 0
 	for rest := d.Changes; len(rest) > 0; {
 		var batch []nats.Operation
@@ -219,7 +219,7 @@ func (f *restoreFlags) write(ctx context.Context, d *keys.Differences, say func(
 		}
 	}
 	if len(skipped) > 0 {
-		say("keys skipped because they changed during the restore: %d; rerun the command to restore them as well", len(skipped))
+		report("keys skipped because they changed during the restore: %d; rerun the command to restore them as well", len(skipped))
 		d.Changes = slices.DeleteFunc(d.Changes, func(c keys.Difference) bool { return skipped[c.Key] })
 	}
 	return nil

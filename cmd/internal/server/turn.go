@@ -20,7 +20,7 @@ const (
 	turnPath = "/v1/kv/" + node.RestartKey
 	// turnTTL is how long the key lives if it is not deleted. The node must have exited by then. From then on
 	// it does not respond to the leader, which also holds back the other nodes.
-	turnTime = 2 * time.Minute
+	turnTTL  = 2 * time.Minute
 	restarts = " restarts, and holds the key watchcast.restart for at most two minutes"
 
 	// A voter is healthy if it has responded to the leader within maxSilence, and is at most maxLag log entries
@@ -46,7 +46,7 @@ func (t *turn) take(ctx context.Context) error {
 	var written struct {
 		Revision uint64 `json:"revision"`
 	}
-	path, value := turnPath+"?ttl="+turnTime.String(), self+" "+t.token
+	path, value := turnPath+"?ttl="+turnTTL.String(), self+" "+t.token
 	err = t.send(ctx, http.MethodPut, path, value, "If-None-Match", "*", &written)
 	if err != nil {
 		switch holder, revision := t.holder(ctx); holder {
@@ -86,7 +86,7 @@ func (t *turn) holder(ctx context.Context) (value, revision string) {
 // release lets the next node have its turn. If that fails, the key expires.
 func (t *turn) release(ctx context.Context) {
 	if t.revision > 0 {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), tryTime)
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), attemptTimeout)
 		defer cancel()
 		t.send(ctx, http.MethodDelete, turnPath, "", "If-Match", fmt.Sprintf(`"%d"`, t.revision), nil)
 		t.revision = 0
