@@ -169,7 +169,7 @@ func TestLockCoversOtherProcessGroups(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	p := startOwner(t, dir, startNode(t), "lock", "jobs", `
-		timeout 1000 sh -c 'echo $PPID. > job; exec sleep 1000' &
+		timeout 1000 sh -c 'echo $PPID. > job; exec sleep 1000' 2>/dev/null &
 		until [ -s job ]; do sleep 0.01; done`)
 	worker := jobOf(t, dir)
 	if p.exits(0); !gone(t, worker)() {
