@@ -11,6 +11,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/internal/atomicfile"
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
@@ -129,6 +130,74 @@ func TestHoldThroughAnOutage(t *testing.T) {
 		return left == ttl
 	})
 	wait.Eventually(t, "it says that nodes are responding again", func() bool { return len(log.Lines("nodes are responding again")) == 1 })
+}
+
+// TestHoldThroughRejections: a key that has expired comes back once the store has room and the user has permission
+// again. Both changes of state are logged.
+func TestHoldThroughRejections(t *testing.T) {
+	t.Parallel()
+	const ttl, allowed = time.Second, `{publish: ">", subscribe: ">"}`
+	users := func(permissions string) string {
+		return `authorization { timeout: 30, users = [{user: app, password: secret, permissions: ` + permissions + `}] }`
+	}
+	value := make([]byte, 100_000)
+	for name, permissions := range map[string]string{
+		"full store":      "",
+		"may not publish": `{publish: {deny: ">"}, subscribe: ">"}`,
+		"no permissions":  `{publish: {deny: ">"}, subscribe: {deny: ">"}}`,
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			config := clustertest.SingleInMemory(t)
+			clustertest.StoppedClock(&config)
+			config.NATSConfig, config.MaxDataBytes = clustertest.NATSConfigFile(t, users(allowed)), 1_000_000
+			n, log := clustertest.StartReady(t, config), &clustertest.Log{}
+			permit := func(permissions string) {
+				if err := atomicfile.WriteFile(config.NATSConfig, []byte(users(permissions)), 0o600); err != nil {
+					t.Fatal(err)
+				}
+			}
+			conn := clustertest.Connect(t, strings.Replace(n.NATSURL(), "//", "//app:secret@", 1), nats.ClientConn()...)
+			c := clustertest.ClientOn(t, conn, func(o *nats.ClientOptions) { o.Logger = slog.New(slog.NewTextHandler(log, nil)) })
+			go c.Hold(t.Context(), "svc.a", value, ttl)
+			held := func() bool {
+				_, err := n.Get(wait.Bounded(t), "svc.a")
+				return err == nil
+			}
+			rejected := func() bool { return log.Lines("a held key was rejected") != nil }
+			wait.Eventually(t, "the key is held", held)
+
+			if permissions == "" {
+				// One batch takes the key's room, so that Hold cannot put it back in between.
+				for i := 0; ; i++ {
+					if _, err := n.Put(t.Context(), fmt.Sprint("junk.", i), value[:10_000]); err != nil {
+						break
+					}
+				}
+				swap := []nats.Operation{{Key: "svc.a", Delete: true}, {Key: "svc.b", Value: value[:90_000]}}
+				if _, err := c.Batch(t.Context(), swap); err != nil {
+					t.Fatal(err)
+				}
+			} else {
+				permit(permissions)
+			}
+			wait.Eventually(t, "the rejection is logged", rejected)
+			clustertest.Advance(t, n, 2*ttl)
+			wait.Eventually(t, "the key is gone", func() bool { return !held() })
+
+			if permit(allowed); permissions == "" {
+				for _, key := range []string{"svc.b", "junk.0", "junk.1"} {
+					if _, err := n.Delete(t.Context(), key); err != nil {
+						t.Fatal(err)
+					}
+				}
+			}
+			wait.Eventually(t, "the recovery is logged", func() bool { return log.Lines("the held key was accepted") != nil })
+			if !held() || log.Lines("rewritten repeatedly") != nil {
+				t.Errorf("held: %v; the log is %q", held(), log.Lines(""))
+			}
+		})
+	}
 }
 
 // TestHoldIsRefused: what can never be held is an error at once.
