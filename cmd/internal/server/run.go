@@ -70,6 +70,7 @@ func runNode(ctx context.Context, name, text string, how guide, args []string, s
 	log := slog.New(slog.NewTextHandler(stderr, &slog.HandlerOptions{Level: flags.level()}))
 	flags.warn(log)
 	limitMemory(log, memlimit.FromCgroup)
+	raiseTimerSlack()
 	ctx, ended := handleHangups(ctx, log)
 	defer ended()
 	if err := serve(ctx, flags, log, stdout, how); err != nil {
