@@ -36,6 +36,11 @@ func (c bareClient) put(_ context.Context, key string, value []byte) error {
 	return c.Publish(c.subjects.Event(key), value)
 }
 
+// load only subscribes, because NATS stores no keys.
+func (c bareClient) load(ctx context.Context, want int, received func([]byte)) (keys int, err error) {
+	return want, c.watch(ctx, fleetPrefix, received)
+}
+
 // subscriber is a plain NATS client that uses the subjects of Watchcast.
 type subscriber struct {
 	*natsgo.Conn
@@ -52,7 +57,7 @@ func dialSubscriber(url string) (*subscriber, error) {
 	return s, err
 }
 
-// put publishes the event of a put. The server does not answer.
+// put publishes the event of a put. There is no reply.
 func (s *subscriber) put(_ context.Context, key string, value []byte) error {
 	s.revision++
 	return s.PublishMsg(s.subjects.EncodeEvent(&fanout.Event{
@@ -64,7 +69,7 @@ func (s *subscriber) watch(_ context.Context, prefix string, received func([]byt
 	if _, err := s.Subscribe(s.subjects.Events(prefix+">"), func(m *natsgo.Msg) { received(m.Data) }); err != nil {
 		return err
 	}
-	return s.FlushTimeout(peerPatience)
+	return s.FlushTimeout(trialTimeout)
 }
 
 func (s *subscriber) close() { s.Close() }

@@ -38,7 +38,7 @@ const crowdPutPause = 20 * time.Millisecond
 // idleLeader returns which part of a core the leader uses before and after the watches start, in
 // percent.
 func idleLeader(ctx context.Context, dir string, s size) (alone, beside float64, err error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, keyWatchesPatience, errKeyWatches)
+	ctx, cancel := context.WithTimeoutCause(ctx, keyWatchesTimeout, errKeyWatches)
 	defer cancel()
 	p, err := watchcast.start(ctx, dir, 3)
 	if err != nil {

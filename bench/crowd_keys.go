@@ -12,7 +12,7 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-const keyWatchesPatience = 4 * time.Minute // for a sample on a busy machine
+const keyWatchesTimeout = 4 * time.Minute // for a sample on a busy machine
 
 var errKeyWatches = errors.New("the watches take too long")
 

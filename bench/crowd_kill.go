@@ -16,9 +16,9 @@ const (
 	crowdKeys        = 50 // below the watched prefix
 	crowdPrefix      = "crowd."
 
-	// changePatience is short, so that the time until watches have a change does not depend on a put
+	// changeTimeout is short, so that the time until watches have a change does not depend on a put
 	// that is lost with the leader.
-	changePatience = 250 * time.Millisecond
+	changeTimeout = 250 * time.Millisecond
 
 	// changeLimit is twice as long as the watches of JetStream need, the slowest.
 	changeLimit = 40 * time.Second
@@ -44,7 +44,7 @@ func (s *store) interrupt(ctx context.Context, members []*member, watches int, d
 	defer hangUp(putters)
 	writer, putters := putters[0], putters[1:]
 	for k := range crowdKeys {
-		if err := putUntilDone(ctx, writer, fmt.Sprint(crowdPrefix, k), make([]byte, peerValueBytes), putPatience); err != nil {
+		if err := putUntilDone(ctx, writer, fmt.Sprint(crowdPrefix, k), make([]byte, peerValueBytes), putTimeout); err != nil {
 			return i, err
 		}
 	}
@@ -66,7 +66,7 @@ func (s *store) interrupt(ctx context.Context, members []*member, watches int, d
 		defer wg.Wait()
 		defer cancel()
 		// The put may fail if it takes effect but is not answered in time. That does not matter.
-		wg.Go(func() { putUntilDone(putting, writer, crowdPrefix+"0", value, changePatience) })
+		wg.Go(func() { putUntilDone(putting, writer, crowdPrefix+"0", value, changeTimeout) })
 		for missing := watches; missing > 0; missing-- {
 			at, err := await(ctx, informed)
 			if err != nil {
@@ -91,9 +91,9 @@ func (s *store) interrupt(ctx context.Context, members []*member, watches int, d
 		return i, err
 	}
 	end := time.After(d)
-	patient, cancel := context.WithTimeoutCause(ctx, changeLimit, fmt.Errorf("%v have passed", changeLimit))
+	limited, cancel := context.WithTimeoutCause(ctx, changeLimit, fmt.Errorf("%v have passed", changeLimit))
 	defer cancel()
-	last, missed := change(patient, 2)
+	last, missed := change(limited, 2)
 	await(ctx, end)
 	puts, err := stop()
 	return interruption{

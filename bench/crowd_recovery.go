@@ -45,7 +45,7 @@ type recovery struct {
 
 // recoverWatches kills the leader after some time of rest, and changes all keys.
 func recoverWatches(ctx context.Context, dir string, watches int, rest time.Duration) (r recovery, err error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, keyWatchesPatience, errKeyWatches)
+	ctx, cancel := context.WithTimeoutCause(ctx, keyWatchesTimeout, errKeyWatches)
 	defer cancel()
 	p, err := watchcast.start(ctx, dir, 3)
 	if err != nil {

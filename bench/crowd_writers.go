@@ -47,7 +47,7 @@ func keepPutting(ctx context.Context, clients []client) (stop func() (timedPuts,
 		wg.Go(func() {
 			for n := 0; !ending.Load() && errs[w] == nil; n++ {
 				begun := time.Now()
-				errs[w] = putUntilDone(ctx, c, names[w*keysPerWriter+n%keysPerWriter], make([]byte, peerValueBytes), putPatience)
+				errs[w] = putUntilDone(ctx, c, names[w*keysPerWriter+n%keysPerWriter], make([]byte, peerValueBytes), putTimeout)
 				puts[w] = append(puts[w], timedPut{begun, time.Now()})
 			}
 		})

@@ -1,15 +1,17 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"path/filepath"
 	"strings"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
+	"google.golang.org/grpc"
 )
 
-// etcd syncs every write to its disk, as it does by default.
+// etcd syncs every write to disk, as it does by default.
 var etcd = &store{
 	name:    "etcd",
 	servers: etcdMembers,
@@ -33,9 +35,33 @@ var etcd = &store{
 	},
 }
 
-func dialEtcd(url string) (etcdClient, error) {
-	c, err := clientv3.New(clientv3.Config{Endpoints: strings.Split(url, ","), DialTimeout: peerPatience, Logger: zap.NewNop()})
-	return etcdClient{c}, err
+// etcdMap is etcd with clients that keep all values in a map, like a mirror.
+var etcdMap = &store{
+	name:    "etcd (map)",
+	servers: etcdMembers,
+	dial: func(_ context.Context, url string) (client, error) {
+		c, err := dialEtcd(url)
+		c.values = make(map[string][]byte)
+		return c, err
+	},
+}
+
+// etcdPinned is etcd with clients that connect to one server at a time, like NATS clients. By default they connect to
+// all servers, which takes three times as many open files.
+var etcdPinned = &store{
+	name:    etcd.name,
+	servers: etcdMembers,
+	leader:  etcd.leader,
+	dial: func(_ context.Context, url string) (client, error) {
+		return dialEtcd(url, grpc.WithDisableServiceConfig()) // replaces round_robin with pick_first
+	},
+}
+
+func dialEtcd(url string, options ...grpc.DialOption) (*etcdClient, error) {
+	c, err := clientv3.New(clientv3.Config{
+		Endpoints: strings.Split(url, ","), DialTimeout: trialTimeout, DialOptions: options, Logger: zap.NewNop(),
+	})
+	return &etcdClient{Client: c}, err
 }
 
 func etcdMembers(dir string, n int) ([]*member, error) {
@@ -58,32 +84,45 @@ func etcdMembers(dir string, n int) ([]*member, error) {
 	return members, nil
 }
 
-type etcdClient struct{ *clientv3.Client }
+type etcdClient struct {
+	*clientv3.Client
+	values map[string][]byte // nil if the client keeps nothing
+}
 
-func (c etcdClient) put(ctx context.Context, key string, value []byte) error {
+func (c *etcdClient) put(ctx context.Context, key string, value []byte) error {
 	_, err := c.Put(ctx, key, string(value))
 	return err
 }
 
-func (c etcdClient) watch(ctx context.Context, prefix string, received func([]byte)) error {
-	changes := c.Watch(ctx, prefix, clientv3.WithPrefix())
-	go func() {
-		for r := range changes {
-			for _, e := range r.Events {
-				received(e.Kv.Value)
-			}
-		}
-	}()
+func (c *etcdClient) watch(ctx context.Context, prefix string, received func([]byte)) error {
+	go forwardEtcd(c.Watch(ctx, prefix, clientv3.WithPrefix()), received)
 	return ctx.Err()
 }
 
-func (c etcdClient) load(ctx context.Context, prefix string) (keys int, err error) {
-	state, err := c.Get(ctx, prefix, clientv3.WithPrefix())
+func forwardEtcd(changes clientv3.WatchChan, received func([]byte)) {
+	for r := range changes {
+		for _, e := range r.Events {
+			received(e.Kv.Value)
+		}
+	}
+}
+
+func (c *etcdClient) load(ctx context.Context, _ int, received func([]byte)) (keys int, err error) {
+	state, err := c.Get(ctx, fleetPrefix, clientv3.WithPrefix())
 	if err != nil {
 		return 0, err
 	}
-	created := <-c.Watch(ctx, prefix, clientv3.WithPrefix(), clientv3.WithRev(state.Header.Revision+1), clientv3.WithCreatedNotify())
-	return len(state.Kvs), created.Err()
+	if c.values != nil {
+		c.values = make(map[string][]byte, len(state.Kvs))
+		for _, kv := range state.Kvs {
+			c.values[string(kv.Key)] = kv.Value
+		}
+	}
+	keys = len(state.Kvs)
+	changes := c.Watch(ctx, fleetPrefix, clientv3.WithPrefix(), clientv3.WithRev(state.Header.Revision+1), clientv3.WithCreatedNotify())
+	created := <-changes
+	go forwardEtcd(changes, received)
+	return keys, cmp.Or(created.Err(), ctx.Err())
 }
 
-func (c etcdClient) close() { c.Close() }
+func (c *etcdClient) close() { c.Close() }

@@ -42,8 +42,8 @@ var failover = &measure{
 }
 
 const (
-	failoverPause    = 2 * time.Millisecond
-	failoverPatience = 30 * time.Second
+	failoverPause   = 2 * time.Millisecond
+	failoverTimeout = 30 * time.Second
 )
 
 // failover kills the leader, returns the time until changes arrived again, and restarts the
@@ -61,7 +61,7 @@ func (p *processes) failover(ctx context.Context) (time.Duration, error) {
 
 // killLeader returns the time until changes arrived again, and the member that was killed.
 func (p *processes) killLeader(ctx context.Context) (took time.Duration, gone *member, err error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, failoverPatience, errors.New("no change arrives after the leader was killed"))
+	ctx, cancel := context.WithTimeoutCause(ctx, failoverTimeout, errors.New("no change arrives after the leader was killed"))
 	defer cancel()
 	var all closers
 	defer func() { all.close() }()

@@ -1,15 +1,16 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"time"
 )
 
-// These measures give each of several hundred watchers its own connection to one of three servers, as a fleet of
-// processes has. Package plot draws their results, and depends on the names of their figures.
+// These measures give each of several hundred watchers its own connection to one of three servers, like a fleet of
+// processes. Package plot depends on the names of their results.
 var (
-	fleetStart   = startComparison(100, 300, fleetSize)
+	fleetStart   = startComparison()
 	fleetLatency = latencyComparison(50, 100, 200)
 	fleetLarge   = fleetMeasure(comparison{
 		name:   "fleet-large",
@@ -28,12 +29,15 @@ var (
 		}},
 	}, size{duration: 5 * time.Second})
 
-	startStores   = []*store{watchcast, watchcastMirror, etcd, jetStreamSynced}
-	latencyStores = []*store{watchcast, watchcastPlain, etcd, jetStreamSynced, bareNATS}
+	startStores   = []*store{watchcast, watchcastMirror, httpWatch, httpList, httpResume, etcd, etcdMap, jetStreamSynced}
+	latencyStores = []*store{watchcast, watchcastPlain, httpWatch, etcd, jetStreamSynced, bareNATS}
 )
 
 // fleetSize stays below the 1,000 watches that JetStream allows by default.
 const fleetSize = 900
+
+// incidents is the unit of results that count something that should not happen.
+const incidents = "incidents"
 
 func nearBareNATS(factor float64) []ratio {
 	return []ratio{{watchcast, atMost(factor), bareNATS}, {watchcastPlain, atMost(factor), bareNATS}}
@@ -42,38 +46,63 @@ func nearBareNATS(factor float64) []ratio {
 func fleetMeasure(c comparison, full size) *measure {
 	m := c.measure()
 	m.group, m.full = "fleet", full
-	m.full.samples, m.full.watchers = 3, fleetSize
+	m.full.samples, m.full.watchers = 3, cmp.Or(full.watchers, fleetSize)
 	m.tiny = size{samples: 1, watchers: 4, count: 100, duration: 40 * time.Millisecond}
 	return m
 }
 
-// startComparison measures how long fleets of several sizes take to read 5,000 keys when they start at once.
-func startComparison(sizes ...int) *measure {
-	t := trial{run: func(ctx context.Context, s *store, members []*member, size size) (values []float64, err error) {
-		if err := s.fill(ctx, members, size.count); err != nil {
-			return nil, err
-		}
-		var took, longestPut time.Duration
-		for _, watchers := range sizes {
-			if took, longestPut, err = s.startFleet(ctx, members, min(watchers, size.watchers), size.count); err != nil {
-				return nil, err
-			}
-			values = append(values, took.Seconds())
-		}
-		return append(values, longestPut.Seconds()), nil
-	}}
-	for _, watchers := range sizes {
-		t.columns = append(t.columns, column{figure: fmt.Sprint(watchers), unit: "s", title: fmt.Sprintf("%d watchers, s", watchers)})
+// startComparison measures how long a fleet takes to read 5,000 keys, and how much that disturbs writes.
+func startComparison() *measure {
+	putGoals, electionGoals := []ratio{{watchcast, atMost(1), etcd}}, []ratio(nil)
+	for _, s := range []*store{watchcast, httpWatch, httpList, httpResume} {
+		putGoals = append(putGoals, ratio{s, atMost(0.3), nil})
+		electionGoals = append(electionGoals, ratio{s, atMost(0), nil})
 	}
-	t.columns[len(sizes)-1].goals = []ratio{{watchcast, atMost(0.5), etcd}}
-	t.columns = append(t.columns, column{"longest-put", "s", "longest put then, s", []ratio{{watchcast, atMost(1), etcd}}})
 	return fleetMeasure(comparison{
 		name:   "fleet-start",
-		title:  "Read 5,000 keys",
+		title:  "900 clients read 5,000 keys",
 		nodes:  3,
 		stores: startStores,
-		trials: []trial{t},
+		trials: []trial{{run: bulkRead, columns: []column{
+			{"time", "s", "time, s", []ratio{
+				{watchcast, atMost(0.5), etcd}, {watchcast, atMost(1), jetStreamSynced}, {watchcastMirror, atMost(0.8), etcdMap},
+			}},
+			{"longest-put", "s", "longest put, s", putGoals},
+			{"elections", incidents, "elections", electionGoals},
+		}}},
 	}, size{count: 5000})
+}
+
+func bulkRead(ctx context.Context, s *store, members []*member, size size) ([]float64, error) {
+	if err := s.fill(ctx, members, size.count); err != nil {
+		return nil, err
+	}
+	before, err := s.highestTerm(ctx, members)
+	if err != nil {
+		return nil, err
+	}
+	f, err := s.startFleet(ctx, members, size.watchers, size.count, 0)
+	if err != nil {
+		return nil, err
+	}
+	defer f.close()
+	after, err := s.highestTerm(ctx, members)
+	return []float64{f.took.Seconds(), f.longestPut.Seconds(), after - before}, cmp.Or(f.failure, err)
+}
+
+// highestTerm returns the highest Raft term of any member, or notApplicable. Every election raises it.
+func (s *store) highestTerm(ctx context.Context, members []*member) (highest float64, err error) {
+	if s.term == nil {
+		return notApplicable, nil
+	}
+	for _, m := range members {
+		term, err := s.term(ctx, m)
+		if err != nil {
+			return 0, err
+		}
+		highest = max(highest, float64(term))
+	}
+	return highest, nil
 }
 
 // latencyComparison measures the latency at several rates, in changes per second.

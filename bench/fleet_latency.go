@@ -7,16 +7,18 @@ import (
 	"errors"
 	"fmt"
 	"sync"
-	"sync/atomic"
 	"time"
 )
 
 const (
 	fleetPrefix = "app."
-	fleetKeys   = 64 // that the changes go to in turn
+	fleetKeys   = 64 // changes rotate through this many keys
 
-	// timerSlack is the delay up to which a late timer is not charged to the store.
-	timerSlack = 2 * time.Millisecond
+	// timerTolerance is how late a timer may fire before the delay counts as the store's latency.
+	timerTolerance = 2 * time.Millisecond
+
+	// audienceMark ends the audience's values. It is not valid UTF-8, so HTTP watches always receive them as base64.
+	audienceMark = 0xff
 )
 
 // audience is a fleet of watchers that record latencies. A value begins with the number of its phase, and the time at
@@ -25,19 +27,18 @@ type audience struct {
 	origin   time.Time
 	writers  []client
 	watchers []listener
-	phase    uint64       // the current one
-	reached  atomic.Int64 // sum of the watchers' phases
+	phase    uint64 // the current phase
 }
 
 // listener is the state of one watcher.
 type listener struct {
 	mu    sync.Mutex
-	phase uint64 // highest that it has seen
+	phase uint64 // the highest phase received
 	ms    []float64
 }
 
 // fleetLatencies returns the median and the 99th percentile of the latency in milliseconds, for each rate in changes per
-// second. The fleet first idles for the duration, so that its start is over. Each rate then runs for half the duration as a
+// second. The fleet first idles for the duration, to exclude the effects of its start. Each rate then runs for half the duration as a
 // warm-up, and for the duration.
 func (s *store) fleetLatencies(ctx context.Context, members []*member, size size, valueBytes int, rates ...int) (ms []float64, err error) {
 	all, err := s.clients(ctx, members, len(members)+size.watchers)
@@ -54,12 +55,12 @@ func (s *store) fleetLatencies(ctx context.Context, members []*member, size size
 	if err := a.catchUp(ctx); err != nil {
 		return nil, err
 	}
-	if _, err := await(ctx, time.After(size.duration)); err != nil { // a Go client verifies its state after 2.5 s
+	if _, err := await(ctx, time.After(size.duration)); err != nil {
 		return nil, err
 	}
 	for _, rate := range rates {
 		changes := max(2, int(size.duration.Seconds()*float64(rate)))
-		latencies, err := a.measure(ctx, size.duration/time.Duration(changes), changes, valueBytes)
+		latencies, err := a.measure(ctx, size.duration/time.Duration(changes), changes/2, changes, valueBytes)
 		if err != nil {
 			return nil, fmt.Errorf("%d changes/s: %w", rate, err)
 		}
@@ -69,14 +70,14 @@ func (s *store) fleetLatencies(ctx context.Context, members []*member, size size
 }
 
 func (a *audience) receive(l *listener, value []byte) {
+	if len(value) == 0 || value[len(value)-1] != audienceMark {
+		return // an initial value, sent again after a reconnect
+	}
 	now := time.Since(a.origin)
 	phase, due := binary.LittleEndian.Uint64(value), time.Duration(binary.LittleEndian.Uint64(value[8:]))
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if phase > l.phase {
-		a.reached.Add(int64(phase - l.phase))
-		l.phase = phase
-	}
+	l.phase = max(l.phase, phase)
 	if due > 0 {
 		l.ms = append(l.ms, (now-due).Seconds()*1000)
 	}
@@ -86,16 +87,30 @@ func (a *audience) value(size int, due time.Duration) []byte {
 	v := make([]byte, size)
 	binary.LittleEndian.PutUint64(v, a.phase)
 	binary.LittleEndian.PutUint64(v[8:], uint64(due))
+	v[size-1] = audienceMark
 	return v
 }
 
-// catchUp begins a new phase, and waits until every watcher has received a change of it. It repeats that change, because
+// behind returns the number of watchers that have not received a change of the current phase.
+func (a *audience) behind() (n int) {
+	for i := range a.watchers {
+		l := &a.watchers[i]
+		l.mu.Lock()
+		if l.phase < a.phase {
+			n++
+		}
+		l.mu.Unlock()
+	}
+	return n
+}
+
+// catchUp starts a new phase, and waits until every watcher has received a change of it. It resends that change, because
 // a server may not know all watchers yet.
 func (a *audience) catchUp(ctx context.Context) error {
 	a.phase++
 	poll := time.NewTicker(memberPoll)
 	defer poll.Stop()
-	for polls := 0; a.reached.Load() < int64(a.phase)*int64(len(a.watchers)); polls++ {
+	for polls := 0; a.behind() > 0; polls++ {
 		if polls%25 == 0 {
 			if err := a.writers[0].put(ctx, fleetPrefix+"phase", a.value(peerValueBytes, 0)); err != nil {
 				return err
@@ -109,15 +124,14 @@ func (a *audience) catchUp(ctx context.Context) error {
 }
 
 // measure makes changes at fixed times, whether or not earlier ones were acknowledged, and returns the time from when
-// each was due until each watcher had it. Half as many changes come first as a warm-up.
-func (a *audience) measure(ctx context.Context, period time.Duration, changes, valueBytes int) (ms []float64, err error) {
+// each was due until each watcher received it. The warm-up changes come first and are not measured.
+func (a *audience) measure(ctx context.Context, period time.Duration, warmUp, changes, valueBytes int) (ms []float64, err error) {
 	for i := range a.watchers {
 		l := &a.watchers[i]
 		l.mu.Lock()
 		l.ms = make([]float64, 0, changes)
 		l.mu.Unlock()
 	}
-	warmUp := changes / 2
 	errs := make([]error, warmUp+changes)
 	var puts sync.WaitGroup
 	begin := time.Since(a.origin)
@@ -126,7 +140,7 @@ func (a *audience) measure(ctx context.Context, period time.Duration, changes, v
 		time.Sleep(due - time.Since(a.origin))
 		if now := time.Since(a.origin); i < warmUp {
 			due = 0
-		} else if now-due < timerSlack {
+		} else if now-due < timerTolerance {
 			due = now
 		}
 		puts.Go(func() {

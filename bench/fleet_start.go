@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"context"
 	"fmt"
+	"math"
 	"math/rand/v2"
 	"os"
 	"os/signal"
@@ -12,14 +13,18 @@ import (
 	"time"
 )
 
+// startTimeout is how long a watch may take to start or recover before it counts as failed.
+const startTimeout = time.Minute
+
 // loader is a [client] that can start a watch with the existing keys.
 type loader interface {
-	// load watches the keys with a prefix until the client is closed. It returns their number when it has read them.
-	load(ctx context.Context, prefix string) (keys int, err error)
+	// load reads the keys under fleetPrefix and returns their number. want is the expected number, for streams that do
+	// not mark its end. The clients of [fleetScale] then pass changes to received until ctx ends.
+	load(ctx context.Context, want int, received func(value []byte)) (keys int, err error)
 }
 
-// serviceRecord returns the value of the nth key: JSON as a service registry might have it, which compresses to about
-// half of its size.
+// serviceRecord returns the value of the nth key: a JSON record like those in a service registry, which compresses to
+// about half its size.
 func serviceRecord(n int) []byte {
 	r := rand.New(rand.NewPCG(uint64(n), 0))
 	record := fmt.Appendf(nil, `{"host":"10.%d.%d.%d","port":%d,"zone":"eu-west-%d","version":"2.%d.%d","weight":%d,"id":"%016x"}`,
@@ -37,41 +42,86 @@ func (s *store) fill(ctx context.Context, members []*member, keys int) error {
 	return inParallel(keys, writers, func(i int) error { return c.put(ctx, fmt.Sprint(fleetPrefix, "k", i), serviceRecord(i)) })
 }
 
-// startFleet starts watchers at once on connections that are already open, and returns how long it takes until all have
-// read the keys. It also returns the longest put of another key meanwhile.
-func (s *store) startFleet(ctx context.Context, members []*member, watchers, keys int) (took, longestPut time.Duration, err error) {
-	fleet, err := s.clients(ctx, members, watchers)
-	if err != nil {
-		return 0, 0, err
+// fleet is a set of clients that started their watches simultaneously.
+type fleet struct {
+	audience
+	clients []client
+	cancel  context.CancelFunc
+
+	took       time.Duration // until every watch had read the keys or failed
+	longestPut time.Duration // of another key during that time
+	failed     int           // number of watches that failed to start or recover
+	failure    error         // why one of them failed to start
+}
+
+// startFleet connects the watchers, lets the servers idle, and then starts all watches simultaneously.
+func (s *store) startFleet(ctx context.Context, members []*member, watchers, keys int, idle time.Duration) (_ *fleet, err error) {
+	f := &fleet{audience: audience{origin: time.Now(), watchers: make([]listener, watchers)}}
+	if f.clients, err = s.clients(ctx, members, len(members)+watchers); err != nil {
+		return nil, err
 	}
-	defer hangUp(fleet)
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	debug.FreeOSMemory() // a process that starts has no warm heap
+	f.writers = f.clients[watchers:]
+	ctx, f.cancel = context.WithCancel(ctx)
+	defer func() {
+		if err != nil {
+			f.close()
+		}
+	}()
+	debug.FreeOSMemory() // a new process has no warm heap
+	if _, err := await(ctx, time.After(idle)); err != nil {
+		return nil, err
+	}
 	stopWriter, err := s.startWriter(members[0].url)
 	if err != nil {
-		return 0, 0, err
+		return nil, err
 	}
-	began := time.Now()
-	err = inParallel(watchers, watchers, func(i int) error {
-		got, err := fleet[i].(loader).load(ctx, fleetPrefix)
-		if err == nil && got != keys {
-			err = fmt.Errorf("a watcher has read %d of %d keys", got, keys)
-		}
-		return err
+	errs, began := make([]error, watchers), time.Now()
+	f.failure = inParallel(watchers, watchers, func(i int) error {
+		errs[i] = f.load(ctx, i, keys)
+		return errs[i]
 	})
-	took = time.Since(began)
-	longestPut, stopped := stopWriter()
-	if err == nil {
-		err = stopped
+	f.took = time.Since(began)
+	for i, err := range errs {
+		if err != nil {
+			f.giveUp(&f.watchers[i], math.MaxUint64)
+		}
 	}
-	return took, longestPut, err
+	if f.longestPut, err = stopWriter(); err != nil {
+		return nil, err
+	}
+	return f, nil
+}
+
+// load starts the watch of the ith client.
+func (f *fleet) load(ctx context.Context, i, keys int) error {
+	ctx, cancel := context.WithCancel(ctx) // not a deadline, because the watch must outlive its start
+	defer time.AfterFunc(startTimeout, cancel).Stop()
+	got, err := f.clients[i].(loader).load(ctx, keys, func(value []byte) { f.receive(&f.watchers[i], value) })
+	if err == nil && got != keys {
+		err = fmt.Errorf("a watcher read %d of %d keys", got, keys)
+	}
+	return err
+}
+
+// giveUp counts a watcher as failed if it has not reached the phase, and excludes it from later waits.
+func (f *fleet) giveUp(l *listener, phase uint64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.phase < phase {
+		l.phase = math.MaxUint64
+		f.failed++
+	}
+}
+
+func (f *fleet) close() {
+	f.cancel()
+	hangUp(f.clients)
 }
 
 // startWriter starts [serveWriter]. It is a separate process, so that its puts do not wait for the watchers' goroutines.
 func (s *store) startWriter(url string) (stop func() (longest time.Duration, err error), err error) {
-	writer, said := serverCommand("writer", s.name, url), &tail{}
-	writer.Stderr = said
+	writer, stderr := serverCommand("writer", s.name, url), &tail{}
+	writer.Stderr = stderr
 	if _, err := writer.StdinPipe(); err != nil { // see serve
 		return nil, err
 	}
@@ -88,7 +138,7 @@ func (s *store) startWriter(url string) (stop func() (longest time.Duration, err
 		writer.Process.Signal(os.Interrupt)
 		lines.Scan()
 		if err := writer.Wait(); err != nil {
-			return 0, fmt.Errorf("the writer has failed (%w); its last output is %q", err, said)
+			return 0, fmt.Errorf("the writer failed (%w); its last output was %q", err, stderr)
 		}
 		return time.ParseDuration(lines.Text())
 	}, nil
@@ -99,14 +149,15 @@ func (s *store) startWriter(url string) (stop func() (longest time.Duration, err
 func serveWriter(args []string) int {
 	interrupted, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
-	ctx, cancel := context.WithTimeout(context.Background(), peerPatience)
+	ctx, cancel := context.WithTimeout(context.Background(), trialTimeout)
 	defer cancel()
-	c, err := startStores[slices.IndexFunc(startStores, func(s *store) bool { return s.name == args[0] })].dial(ctx, args[1])
+	stores := slices.Concat(startStores, scaleStores)
+	c, err := stores[slices.IndexFunc(stores, func(s *store) bool { return s.name == args[0] })].dial(ctx, args[1])
 	if err != nil {
 		return fail(os.Stderr, err)
 	}
 	defer c.close()
-	put := func() error { return putUntilDone(ctx, c, "other", make([]byte, peerValueBytes), putPatience) }
+	put := func() error { return putUntilDone(ctx, c, "other", make([]byte, peerValueBytes), putTimeout) }
 	if err := put(); err != nil {
 		return fail(os.Stderr, err)
 	}

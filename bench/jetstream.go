@@ -85,7 +85,7 @@ func dialJetStream(ctx context.Context, url string) (*jetStreamClient, error) {
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, peerPatience) // instead of 5 s
+	ctx, cancel := context.WithTimeout(ctx, trialTimeout) // instead of 5 s
 	defer cancel()
 	js, err := jetstream.New(conn)
 	var bucket jetstream.KeyValue
@@ -154,8 +154,8 @@ func (c *jetStreamClient) watch(ctx context.Context, prefix string, received fun
 	return nil
 }
 
-func (c *jetStreamClient) load(ctx context.Context, prefix string) (keys int, err error) {
-	w, err := c.bucket.Watch(ctx, prefix+">")
+func (c *jetStreamClient) load(ctx context.Context, _ int, _ func([]byte)) (keys int, err error) {
+	w, err := c.bucket.Watch(ctx, fleetPrefix+">")
 	if err != nil {
 		return 0, err
 	}

@@ -78,13 +78,16 @@ func checkLine(t *testing.T, line string, f figure, samples int) {
 		t.Errorf("value %v of samples %v; want %d around it", r.Value, r.Samples, samples)
 	}
 	positive := r.Samples
-	if f.name == "crowd-idle-leader" { // a difference, which may be negative; what it is made of may not
+	if f.name == "crowd-idle-leader" { // a difference, which may be negative; its operands may not
 		positive = slices.Collect(maps.Values(r.Compare))
 	}
-	if f.name == "crowd-recovery" { // a few watches can have their changes before the writers hear of success
+	if f.name == "crowd-recovery" { // a few watches can receive their changes before the writers get their replies
 		positive = []float64{r.Compare["writing the keys took"]}
 	}
-	if slices.Min(positive) <= 0 {
+	if f.unit == incidents { // normally zero
+		positive = nil
+	}
+	if slices.ContainsFunc(positive, func(v float64) bool { return v <= 0 }) {
 		t.Errorf("%v; want positive values", positive)
 	}
 	if r.Compare == nil {

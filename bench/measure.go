@@ -23,6 +23,7 @@ var measures = []*measure{
 	peersThree,
 	peersOne,
 	fleetStart,
+	fleetScale,
 	fleetLatency,
 	fleetLarge,
 	millionKeys,

@@ -32,8 +32,12 @@ var millionKeys = &measure{
 		}
 		arm := func(store *store) func() (float64, error) {
 			return func() (float64, error) {
-				took, _, err := store.startFleet(ctx, node.members, 1, s.count)
-				return took.Seconds(), err
+				f, err := store.startFleet(ctx, node.members, 1, s.count, 0)
+				if err != nil {
+					return 0, err
+				}
+				defer f.close()
+				return f.took.Seconds(), f.failure
 			}
 		}
 		seconds, err := interleave(ctx, s.samples, arm(watchcast), arm(watchcastMirror))

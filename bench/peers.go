@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 	"strings"
 	"time"
@@ -26,7 +27,7 @@ var (
 				{"puts", "puts/s", "puts/s, 64 writers", []ratio{{watchcast, atLeast(3.5), etcd}, {watchcast, atLeast(2), jetStreamSynced}, {watchcast, atLeast(1), jetStreamDefault}}},
 			}},
 			{latency, storesOfThree, []column{
-				{"latency-p50", "ms", "put to watcher: p50, ms", []ratio{{watchcast, atMost(0.6), etcd}}},
+				{"latency-p50", "ms", "put to watcher: p50, ms", []ratio{{watchcast, atMost(0.6), etcd}, {watchcast, atMost(1), jetStreamSynced}}},
 				{"latency-p99", "ms", "p99, ms", nil},
 			}},
 			{deliveries(300), append(storesOfThree, watchcastPlain), []column{
@@ -52,7 +53,7 @@ var (
 				{"deliveries-200", "deliveries/s", "deliveries/s, 200 watchers", []ratio{{watchcast, atLeast(4), etcd}, {watchcastPlain, atLeast(1), coreNATS}}},
 			}},
 			{deliveries(1000), nil, []column{
-				{"deliveries-1000", "deliveries/s", "deliveries/s, 1,000 watchers", []ratio{{watchcast, atLeast(4), etcd}, {watchcastPlain, atLeast(1), coreNATS}}},
+				{"deliveries-1000", "deliveries/s", "deliveries/s, 1,000 watchers", []ratio{{watchcast, atLeast(4), etcd}, {watchcast, atLeast(1), jetStreamSynced}, {watchcastPlain, atLeast(1), coreNATS}}},
 			}},
 		},
 	}.measure()
@@ -76,21 +77,23 @@ type trial struct {
 
 func (t trial) has(s *store) bool { return t.only == nil || slices.Contains(t.only, s) }
 
-// workload returns one value or several. If a store does not reach all of them, it returns the first
-// ones with a noValue.
+// workload returns a value for each column, or notApplicable. If a store cannot finish, it returns the values so far
+// with a noValue error.
 type workload func(context.Context, *store, []*member, size) ([]float64, error)
 
-// noValue is the reason why a store has no value: it does not do what the workload needs. For
-// Watchcast it is an error like any other.
+// notApplicable leaves a store's cell empty.
+var notApplicable = math.NaN()
+
+// noValue explains why a store could not finish a workload. For Watchcast, it fails the benchmark like any other error.
 type noValue struct{ error }
 
-// reading is what a store has achieved for a figure.
+// reading is one store's result for one column.
 type reading struct {
 	value   float64
 	missing error // why there is no value, or nil
 }
 
-// column is a figure of Watchcast, with those of the other stores beside it.
+// column is one result, for Watchcast and the other stores.
 type column struct {
 	figure string // without the name of the measure
 	unit   string
@@ -98,7 +101,7 @@ type column struct {
 	goals  []ratio
 }
 
-// ratio is a goal for the figure of one store divided by that of another one.
+// ratio is a goal for one store's result divided by another's. If to is nil, the goal applies to the result itself.
 type ratio struct {
 	of   *store
 	goal goal
@@ -106,16 +109,26 @@ type ratio struct {
 }
 
 func (r ratio) String() string {
-	text := fmt.Sprintf("%v x %s", r.goal, r.to.name)
+	text := r.goal.String() + r.relativeTo()
 	if r.of != watchcast {
 		text += " by " + r.of.name
 	}
 	return text
 }
 
+func (r ratio) relativeTo() string {
+	if r.to == nil {
+		return ""
+	}
+	return " x " + r.to.name
+}
+
 // reached returns the ratio in each round, given the samples of all stores by name. It returns nil if one of the two
 // lacks a sample.
 func (r ratio) reached(samples map[string][]float64) []float64 {
+	if r.to == nil {
+		return samples[r.of.name]
+	}
 	of, to := samples[r.of.name], samples[r.to.name]
 	if len(of) == 0 || len(of) != len(to) {
 		return nil
@@ -241,7 +254,7 @@ func (c comparison) turn(ctx context.Context, dir string, s *store, trials []tri
 		if !t.has(s) {
 			continue
 		}
-		limited, cancel := context.WithTimeoutCause(ctx, peerPatience, errors.New("the trial takes too long"))
+		limited, cancel := context.WithTimeoutCause(ctx, trialTimeout, errors.New("the trial timed out"))
 		got, err := t.run(limited, s, p.members, size)
 		cancel()
 		var missing noValue
@@ -249,10 +262,10 @@ func (c comparison) turn(ctx context.Context, dir string, s *store, trials []tri
 			return nil, fmt.Errorf("%s: %w", t.columns[0].figure, err)
 		}
 		for i, col := range t.columns {
-			if i < len(got) {
-				readings[col.figure] = reading{value: got[i]}
-			} else {
+			if i >= len(got) {
 				readings[col.figure] = reading{missing: missing.error}
+			} else if !math.IsNaN(got[i]) {
+				readings[col.figure] = reading{value: got[i]}
 			}
 		}
 	}

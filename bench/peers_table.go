@@ -9,7 +9,7 @@ import (
 	"unicode/utf8"
 )
 
-// print prints the results as a Markdown table with a row for each store. Below the table it
+// print prints the results as a Markdown table with the median and range for each store. Below it, it
 // prints why stores have no value, and each goal with the median and range of the rounds' ratios.
 func (c comparison) print(w io.Writer, results []result) error {
 	found := make(map[string]result)
@@ -28,30 +28,28 @@ func (c comparison) print(w io.Writer, results []result) error {
 			if !ok {
 				continue
 			}
-			figures := maps.Clone(r.Compare)
-			figures[watchcast.name] = r.Value
+			samples := map[string][]float64{watchcast.name: r.Samples}
+			maps.Copy(samples, r.Rounds)
 			rows[0] = append(rows[0], col.title)
 			for i, s := range c.stores {
 				cell := ""
-				if v, ok := figures[s.name]; ok {
-					cell = short(v)
+				if v := samples[s.name]; len(v) > 0 {
+					cell = summary(v)
 				}
 				if why := r.Missing[s.name]; why != "" {
 					cell, reasons[s.name] = "none", why
 				}
 				rows[i+1] = append(rows[i+1], cell)
 			}
-			samples := map[string][]float64{watchcast.name: r.Samples}
-			maps.Copy(samples, r.Rounds)
 			for _, g := range col.goals {
 				pass, reached := "miss", "no value"
 				if g.met(samples) {
 					pass = "ok"
 				}
 				if v := g.reached(samples); v != nil {
-					reached = fmt.Sprintf("%s (%s..%s)", short(median(v)), short(slices.Min(v)), short(slices.Max(v)))
+					reached = summary(v)
 				}
-				fmt.Fprintf(&goals, "%-4s  %s: %s %s x %s, goal %v\n", pass, r.Name, g.of.name, reached, g.to.name, g.goal)
+				fmt.Fprintf(&goals, "%-4s  %s: %s %s%s, goal %v\n", pass, r.Name, g.of.name, reached, g.relativeTo(), g.goal)
 			}
 		}
 	}
@@ -61,6 +59,15 @@ func (c comparison) print(w io.Writer, results []result) error {
 	}
 	_, err := fmt.Fprintf(w, "%s\n%s%s\n", markdown(rows), below.String(), goals.String())
 	return err
+}
+
+// summary returns the median of the samples, and their range if they differ.
+func summary(samples []float64) string {
+	low, high := short(slices.Min(samples)), short(slices.Max(samples))
+	if low == high {
+		return low
+	}
+	return fmt.Sprintf("%s (%s..%s)", short(median(samples)), low, high)
 }
 
 // markdown returns a Markdown table with aligned columns. The first row is the header.

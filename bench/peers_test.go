@@ -15,7 +15,7 @@ func TestPeersTable(t *testing.T) {
 		trials: []trial{
 			{nil, []*store{watchcast, etcd}, []column{{"puts", "puts/s", "puts/s", []ratio{{watchcast, atLeast(2), etcd}}}}},
 			{nil, nil, []column{{"latency", "ms", "ms", []ratio{{watchcast, atMost(0.5), etcd}, {etcd, atLeast(1), coreNATS}}}}},
-			{nil, nil, []column{{"watches", "ms", "watches", nil}}},
+			{nil, nil, []column{{"watches", "ms", "watches", []ratio{{watchcast, atMost(4), nil}, {etcd, atMost(6), nil}}}}},
 			{nil, nil, []column{{"unwanted", "ms", "unwanted", nil}}},
 		},
 	}
@@ -23,20 +23,22 @@ func TestPeersTable(t *testing.T) {
 	if err := c.print(&text, []result{
 		{Name: "peers-2-puts", Value: 300, Compare: map[string]float64{"etcd": 100}, Samples: []float64{300, 100, 400}, Rounds: map[string][]float64{"etcd": {100, 100, 80}}},
 		{Name: "peers-2-latency", Value: 3, Compare: map[string]float64{"etcd": 4, "core NATS": 2}, Samples: []float64{3}, Rounds: map[string][]float64{"etcd": {4}, "core NATS": {2}}},
-		{Name: "peers-2-watches", Value: 5, Compare: map[string]float64{"etcd": 6}, Missing: map[string]string{"core NATS": "no room"}},
+		{Name: "peers-2-watches", Value: 5, Compare: map[string]float64{"etcd": 6}, Samples: []float64{5}, Rounds: map[string][]float64{"etcd": {6}}, Missing: map[string]string{"core NATS": "no room"}},
 	}); err != nil {
 		t.Fatal(err)
 	}
-	if want := `| Two nodes | puts/s | ms | watches |
-|-----------|-------:|---:|--------:|
-| Watchcast |    300 |  3 |       5 |
-| etcd      |    100 |  4 |       6 |
-| core NATS |        |  2 |    none |
+	if want := `| Two nodes |         puts/s | ms | watches |
+|-----------|---------------:|---:|--------:|
+| Watchcast | 300 (100..400) |  3 |       5 |
+| etcd      |  100 (80..100) |  4 |       6 |
+| core NATS |                |  2 |    none |
 
 core NATS: no room
 ok    peers-2-puts: Watchcast 3 (1..5) x etcd, goal >= 2
-miss  peers-2-latency: Watchcast 0.75 (0.75..0.75) x etcd, goal <= 0.5
-ok    peers-2-latency: etcd 2 (2..2) x core NATS, goal >= 1
+miss  peers-2-latency: Watchcast 0.75 x etcd, goal <= 0.5
+ok    peers-2-latency: etcd 2 x core NATS, goal >= 1
+miss  peers-2-watches: Watchcast 5, goal <= 4
+ok    peers-2-watches: etcd 6, goal <= 6
 
 `; text.String() != want {
 		t.Errorf("got:\n%s\nwant:\n%s", text.String(), want)
@@ -52,7 +54,7 @@ ok    peers-2-latency: etcd 2 (2..2) x core NATS, goal >= 1
 	} {
 		found := latency.judge(map[string][]float64{"Watchcast": x.ours, "etcd": x.theirs, "core NATS": x.core})
 		if found.missed != x.missed || len(found.compare) != 2 {
-			t.Errorf("%v: missed is %v, beside %v", x, found.missed, found.compare)
+			t.Errorf("%v: missed is %v, compared with %v", x, found.missed, found.compare)
 		}
 	}
 }

@@ -63,14 +63,14 @@ type regionCost struct {
 }
 
 const (
-	regionPatience = 2 * time.Minute // for a sample on a busy machine
+	regionTimeout  = 2 * time.Minute // for a sample on a busy machine
 	sharedKey      = "shared.key"
 	verifiedAtOnce = 1000 // keys in one request
 )
 
 // regionCosts takes one sample of each figure.
 func regionCosts(ctx context.Context, dir string, s size) ([]regionCost, error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, regionPatience, errors.New("the region takes too long"))
+	ctx, cancel := context.WithTimeoutCause(ctx, regionTimeout, errors.New("the region takes too long"))
 	defer cancel()
 	r, err := startRegion(ctx, dir)
 	if err != nil {

@@ -40,7 +40,7 @@ func settle(ctx context.Context) error {
 	counts := []metrics.Sample{{Name: "/gc/cleanups/queued:cleanups"}, {Name: "/gc/cleanups/executed:cleanups"}}
 	tick := time.NewTicker(time.Millisecond)
 	defer tick.Stop()
-	for patience := 5000; patience > 0; patience-- {
+	for tries := 5000; tries > 0; tries-- {
 		metrics.Read(counts)
 		if counts[1].Value.Uint64() >= counts[0].Value.Uint64() {
 			break // the counts are approximate, so the loop also ends after some time

@@ -74,6 +74,7 @@ func serve(args []string) int {
 var watchcastBinary = sync.OnceValues(func() (string, error) {
 	var stderr strings.Builder
 	build := exec.Command("go", "tool", "-n", "watchcast")
+	build.Env = append(os.Environ(), "CGO_ENABLED=0") // like the packages; with cgo, a node cannot set its timer slack
 	build.Stderr = &stderr
 	path, err := build.Output()
 	if err != nil {

@@ -17,7 +17,8 @@ type store struct {
 	servers layout
 	prepare func(context.Context, []*member) error                  // optional; called once when all servers are ready
 	dial    func(ctx context.Context, url string) (client, error)   // url may list several servers, separated by commas
-	leader  func(context.Context, []*member) (id string, err error) // optional; the id of the member that leads
+	leader  func(context.Context, []*member) (id string, err error) // optional; returns the leader's ID
+	term    func(context.Context, *member) (uint64, error)          // optional; returns the Raft term
 }
 
 // client has its own connection to one server.
@@ -30,13 +31,13 @@ type client interface {
 	close()
 }
 
-var errNoLeader = errors.New("no server leads")
+var errNoLeader = errors.New("there is no leader")
 
 const (
 	peerValueBytes = 128
 	dialsAtOnce    = 16
-	peerPatience   = 2 * time.Minute // for a trial on a busy machine
-	putPatience    = 5 * time.Second // for one attempt; the default of JetStream's client
+	trialTimeout   = 5 * time.Minute // generous, for a busy machine
+	putTimeout     = 5 * time.Second // for one attempt; the default of JetStream's client
 )
 
 // start starts n servers, prepares them, and waits until each accepts a write.
@@ -72,19 +73,19 @@ func (s *store) writable(ctx context.Context, m *member) error {
 		return err
 	}
 	defer c.close()
-	if err := putUntilDone(ctx, c, "ready", make([]byte, peerValueBytes), putPatience); err != nil {
+	if err := putUntilDone(ctx, c, "ready", make([]byte, peerValueBytes), putTimeout); err != nil {
 		return fmt.Errorf("%s accepts no write: %w", m.id, err)
 	}
 	return nil
 }
 
-// putUntilDone puts a key, and repeats the put if it fails or is not answered in time. A put that a
-// dead leader has received may never be answered.
-func putUntilDone(ctx context.Context, c client, key string, value []byte, patience time.Duration) error {
+// putUntilDone puts a key, and retries if the put fails or times out. A put that was sent to a dead
+// leader may never get a reply.
+func putUntilDone(ctx context.Context, c client, key string, value []byte, timeout time.Duration) error {
 	poll := time.NewTicker(memberPoll)
 	defer poll.Stop()
 	for {
-		limited, cancel := context.WithTimeout(ctx, patience)
+		limited, cancel := context.WithTimeout(ctx, timeout)
 		err := c.put(limited, key, value)
 		cancel()
 		if err == nil {
@@ -98,7 +99,7 @@ func putUntilDone(ctx context.Context, c client, key string, value []byte, patie
 	}
 }
 
-// findLeader returns the server that leads.
+// findLeader returns the leader.
 func (s *store) findLeader(ctx context.Context, members []*member) (*member, error) {
 	id, err := s.leader(ctx, members)
 	if err != nil {
@@ -152,7 +153,7 @@ func inParallel(n, atOnce int, do func(i int) error) error {
 	return cmp.Or(errs...)
 }
 
-// putsPerSecond returns the number of puts a second that 64 clients achieve in the time d.
+// putsPerSecond returns the throughput of 64 clients over the duration d.
 func (s *store) putsPerSecond(ctx context.Context, members []*member, d time.Duration) (float64, error) {
 	putters, err := s.clients(ctx, members, writers)
 	if err != nil {
@@ -169,7 +170,7 @@ func (s *store) putsPerSecond(ctx context.Context, members []*member, d time.Dur
 	return putRate(d, put)
 }
 
-// latencies puts keys for the time d, one after the other. It returns the milliseconds from the
+// latencies puts keys for the duration d, one at a time. It returns the milliseconds from the
 // start of each put until a watcher at the next server has received the change. The writer is
 // connected to each server for an equal part of the time.
 func (s *store) latencies(ctx context.Context, members []*member, d time.Duration) ([]float64, error) {
@@ -211,13 +212,12 @@ func (s *store) latenciesFrom(ctx context.Context, members []*member, i int, d t
 	return all[warmUp:], nil
 }
 
-// deliveriesPerSecond returns the number of changes a second that all watchers together receive.
+// deliveriesPerSecond returns the rate of changes that all watchers together receive.
 // 64 clients put, each to its own key, and every watcher watches all of these keys. The time ends
 // when each watcher has the last change of each key. A store may skip a change that a newer one
 // has replaced. Skipped changes are not counted.
 //
-// Before that, there are some changes for the time warmUp, so that each server knows all watchers, and each watcher has
-// settled.
+// A warm-up comes first, so that every server knows all watchers and every watcher has settled.
 func (s *store) deliveriesPerSecond(ctx context.Context, members []*member, watchers, deliveries int, warmUp time.Duration) (float64, error) {
 	putters, err := s.clients(ctx, members, writers)
 	if err != nil {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 
 	natsgo "github.com/nats-io/nats.go"
 
@@ -14,15 +15,16 @@ import (
 )
 
 var (
-	watchcast = &store{name: "Watchcast", servers: watchcastNodes, dial: dialWatchcast, leader: watchcastLeader}
+	watchcast = &store{name: "Watchcast", servers: watchcastNodes, dial: dialWatchcast, leader: watchcastLeader, term: watchcastTerm}
 
 	// watchcastMirror is Watchcast with clients that keep all values in a mirror.
 	watchcastMirror = &store{
 		name:    "Watchcast (Mirror)",
 		servers: watchcastNodes,
+		term:    watchcastTerm,
 		dial: func(ctx context.Context, url string) (client, error) {
-			c, err := nats.Dial(ctx, url)
-			return mirrorClient{watchcastClient{c}}, err
+			c, err := dialWatchcast(ctx, url)
+			return mirrorClient{c.(watchcastClient)}, err
 		},
 	}
 
@@ -81,11 +83,15 @@ func watchcastLeader(ctx context.Context, members []*member) (string, error) {
 }
 
 func dialWatchcast(ctx context.Context, url string) (client, error) {
-	c, err := nats.Dial(ctx, url)
-	return watchcastClient{c}, err
+	disconnected := new(atomic.Bool)
+	c, err := nats.Dial(ctx, url, natsgo.DisconnectErrHandler(func(*natsgo.Conn, error) { disconnected.Store(true) }))
+	return watchcastClient{c, disconnected}, err
 }
 
-type watchcastClient struct{ *nats.Client }
+type watchcastClient struct {
+	*nats.Client
+	disconnected *atomic.Bool // the client has left a server at least once
+}
 
 func (c watchcastClient) put(ctx context.Context, key string, value []byte) error {
 	_, err := c.Put(ctx, key, value)
@@ -93,30 +99,16 @@ func (c watchcastClient) put(ctx context.Context, key string, value []byte) erro
 }
 
 func (c watchcastClient) watch(ctx context.Context, prefix string, received func([]byte)) error {
-	w, err := c.Watch(ctx, prefix+">", nats.WatchOptions{})
-	if err != nil {
-		return err
-	}
-	for {
-		u, err := w.Next(ctx)
-		if err != nil {
-			return err
-		}
-		if u.Kind == nats.Synced {
-			break
-		}
-	}
-	go func() {
-		for u := range w.Updates() {
-			if u.Kind == nats.Changed {
-				received(u.Event.Value)
-			}
-		}
-	}()
-	return nil
+	_, err := c.follow(ctx, prefix, received)
+	return err
 }
 
-func (c watchcastClient) load(ctx context.Context, prefix string) (keys int, err error) {
+func (c watchcastClient) load(ctx context.Context, _ int, received func([]byte)) (keys int, err error) {
+	return c.follow(ctx, fleetPrefix, received)
+}
+
+// follow counts the existing keys, and then passes changes to received in the background.
+func (c watchcastClient) follow(ctx context.Context, prefix string, received func([]byte)) (keys int, err error) {
 	w, err := c.Watch(ctx, prefix+">", nats.WatchOptions{})
 	if err != nil {
 		return 0, err
@@ -126,18 +118,25 @@ func (c watchcastClient) load(ctx context.Context, prefix string) (keys int, err
 		case nats.Changed:
 			keys++
 		case nats.Synced:
+			go func() {
+				for u := range w.Updates() {
+					if u.Kind == nats.Changed {
+						received(u.Event.Value)
+					}
+				}
+			}()
 			return keys, nil
 		}
 	}
-	return 0, w.Err()
+	return keys, w.Err()
 }
 
 func (c watchcastClient) close() { c.Close() }
 
 type mirrorClient struct{ watchcastClient }
 
-func (c mirrorClient) load(ctx context.Context, prefix string) (keys int, err error) {
-	m, err := c.Mirror(ctx, prefix+">")
+func (c mirrorClient) load(ctx context.Context, _ int, _ func([]byte)) (keys int, err error) {
+	m, err := c.Mirror(ctx, fleetPrefix+">")
 	if err != nil {
 		return 0, err
 	}

@@ -30,15 +30,15 @@ var charts = []chart{
 		figures: regexp.MustCompile(`^fleet-latency-(\d+)-p50$`), logarithmic: true,
 	},
 	{
-		file: "fleet-start.svg", title: "A fleet starts and reads 5,000 keys (lower is better)",
-		x: "watchers that start at once", y: "time until all have the keys (s)",
-		figures: regexp.MustCompile(`^fleet-start-(\d+)$`),
+		file: "fleet-start.svg", title: "A fleet starts and reads 500 keys (lower is better)",
+		x: "clients that start simultaneously", y: "time until all have the keys (s)",
+		figures: regexp.MustCompile(`^fleet-scale-(\d+)$`),
 	},
 }
 
 const watchcast = "Watchcast"
 
-// stores has the same style for a store in all charts. Shapes tell the lines apart without color.
+// stores gives each store the same style in all charts. Shapes tell the lines apart without color.
 var stores = []struct {
 	name  string
 	color color.RGBA
@@ -46,7 +46,7 @@ var stores = []struct {
 }{
 	{"etcd", color.RGBA{213, 94, 0, 255}, draw.PyramidGlyph{}},
 	{"JetStream KV (synced)", color.RGBA{0, 158, 115, 255}, draw.BoxGlyph{}},
-	{"Watchcast (Mirror)", color.RGBA{86, 180, 233, 255}, draw.RingGlyph{}},
+	{"Watchcast (HTTP watch)", color.RGBA{204, 121, 167, 255}, draw.SquareGlyph{}},
 	{watchcast, color.RGBA{0, 90, 170, 255}, draw.CircleGlyph{}},
 	{"Watchcast (plain clients)", color.RGBA{86, 180, 233, 255}, draw.RingGlyph{}},
 	{"bare NATS", color.RGBA{110, 110, 110, 255}, draw.CrossGlyph{}},

@@ -12,8 +12,8 @@ const (
 {"name":"fleet-latency-50-p99","samples":[70,80,90]}
 {"name":"fleet-latency-200-p50","samples":[30,35,28],"rounds":{"bare NATS":[25,26,27]}}
 `
-	starts = `{"name":"fleet-start-900","samples":[3,4,5],"rounds":{"etcd":[6,7,8]}}
-{"name":"fleet-start-longest-put","samples":[0.1]}
+	starts = `{"name":"fleet-scale-900","samples":[3,4,5],"rounds":{"etcd":[6,7,8]}}
+{"name":"fleet-scale-longest-put","samples":[0.1]}
 `
 )
 
