@@ -17,6 +17,7 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs"
 	"github.com/watchcast/watchcast/node/internal/httpapi"
 	"github.com/watchcast/watchcast/node/internal/kvapi"
+	"github.com/watchcast/watchcast/node/internal/lifecycle"
 	"github.com/watchcast/watchcast/node/internal/transport"
 )
 
@@ -109,6 +110,28 @@ func (s webKeys) Watch(ctx context.Context, pattern string, opts ...fanout.Watch
 		return nil, &protocol.Error{Code: protocol.CodeUnavailable, Description: errs.Text(err)}
 	}
 	return w, serviceError(err)
+}
+
+const (
+	watchStartTimeout = 10 * time.Second      // a node without a leader is normally stale long before
+	watchStartPause   = 50 * time.Millisecond // between attempts during an election
+)
+
+func (s webKeys) CatchUp(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, watchStartTimeout)
+	defer cancel()
+	for !s.Stale() {
+		attempt, stop := context.WithTimeout(ctx, aheadTimeout) // a partitioned leader would wait for its quorum
+		err := s.node.linearize(attempt)
+		stop()
+		if err == nil {
+			break
+		}
+		if lifecycle.Pause(ctx, watchStartPause); ctx.Err() != nil || s.node.life.Closing() {
+			return &protocol.Error{Code: protocol.CodeUnavailable, Description: "this node cannot catch up with the leader; use another node"}
+		}
+	}
+	return nil
 }
 
 const aheadTimeout = 2 * time.Second // for the leader's revision, while a watch waits to start

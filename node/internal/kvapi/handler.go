@@ -62,6 +62,8 @@ type Store interface {
 	SetRetention(ctx context.Context, r Retention) (Retention, error)
 	// Watch registers a watcher at this node.
 	Watch(ctx context.Context, pattern string, opts ...fanout.WatchOption) (*fanout.Watcher, error)
+	// CatchUp waits until this node has every write that was acknowledged before the call, or is [Store.Stale].
+	CatchUp(ctx context.Context) error
 	// Ahead reports whether the cluster has not reached a revision yet. Without a leader it cannot tell, and returns
 	// false.
 	Ahead(ctx context.Context, revision uint64) bool

@@ -32,6 +32,7 @@ func (c *changes) Watch(ctx context.Context, pattern string, o ...fanout.WatchOp
 }
 
 func (c *changes) Cluster(context.Context) (string, error)       { return "5f0c2a91-and-more", nil }
+func (c *changes) CatchUp(context.Context) error                 { return nil }
 func (c *changes) Gone(time.Time) error                          { return nil }
 func (c *changes) Stale() bool                                   { return c.alone.Load() }
 func (c *changes) Ahead(_ context.Context, revision uint64) bool { return revision > c.revision }

@@ -38,6 +38,8 @@ type stream struct {
 	batch      uint64    // revision of a batch that may have more changes; 0: none
 	lastWrite  time.Time // time of the last write to the client
 	stale      bool      // the client has received staleEvent, and no freshEvent since
+	idleAt     uint64    // the revision of the last event if that was a Progress event, otherwise 0
+	resumed    bool      // the client has reconnected, and has not yet been told how far the node is
 
 	catchingUp bool   // the watcher has not yet delivered everything that preceded the request
 	release    func() // ends the turn of a stream that is catching up; nil if it has none
@@ -51,6 +53,7 @@ var errReset = errors.New("a different state was restored")
 // the watcher starts with the current values or with past changes.
 func (s *stream) run(ctx context.Context, w *fanout.Watcher, initial, resumed bool) error {
 	s.synced, s.batch, s.catchingUp = !initial, 0, initial || resumed
+	s.resumed = resumed
 	if s.synced {
 		s.at(w.Start())
 	} else if s.resumes {
@@ -111,6 +114,7 @@ func (s *stream) endBulkTurn() {
 
 // take adds an event of the watcher to the stream.
 func (s *stream) take(e *fanout.Event) error {
+	s.idleAt = 0
 	switch {
 	case s.hides != nil && e.Key != "" && s.hides(e.Key):
 		return nil
@@ -128,9 +132,10 @@ func (s *stream) take(e *fanout.Event) error {
 		if err := s.reportStaleness(e.Revision); err != nil {
 			return err
 		}
-		if time.Since(s.lastWrite) >= keepAlive {
+		if s.resumed {
 			s.at(e.Revision)
 		}
+		s.idleAt, s.resumed = e.Revision, false
 		return nil
 	case e.Op == fanout.Progress:
 		s.synced = true
@@ -257,14 +262,18 @@ func (s *stream) send() error {
 	return s.out.control.Flush()
 }
 
-// wait returns when the watcher may have an event. After a long silence it adds a comment, so that
-// proxies do not close the connection.
+// wait returns when the watcher may have an event. After a long silence it adds a keepalive, so that proxies do not
+// close the connection. That is an ID if possible, or the position of a quiet watch would fall out of the ring.
 func (s *stream) wait(ctx context.Context, w *fanout.Watcher) error {
 	s.timer.Reset(time.Until(s.lastWrite.Add(keepAlive)))
 	select {
 	case <-w.Ready():
 	case <-s.timer.C:
-		s.write(": nothing new\n\n")
+		if s.idleAt != 0 {
+			s.at(s.idleAt)
+		} else {
+			s.write(": nothing new\n\n")
+		}
 	case <-ctx.Done():
 		return ctx.Err()
 	}

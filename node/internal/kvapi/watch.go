@@ -71,6 +71,9 @@ func (h *Handler) watch(w http.ResponseWriter, r *http.Request) {
 	} else if err == nil {
 		defer h.streams.leave()
 	}
+	if err == nil && after == 0 { // a follower may lag, and a new watch must not start before the client's own writes
+		err = h.store.CatchUp(r.Context())
+	}
 	if err != nil {
 		h.reject(w, err)
 		return

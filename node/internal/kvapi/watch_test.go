@@ -39,6 +39,30 @@ func TestIdleStreamIsNotSilent(t *testing.T) {
 	})
 }
 
+// TestQuietStreamAdvances: the ID of a watch follows changes to other keys, so that its client can still resume after
+// they have filled the ring. A client that reconnects need not wait for a keepalive to get that ID.
+func TestQuietStreamAdvances(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store, _, l := serve(t, 2)
+		reaches := func(r *bufio.Reader, limit time.Duration) {
+			t.Helper()
+			for line, begun := "", time.Now(); line != "id: 2-5f0c2a91\n"; {
+				var err error
+				if line, err = r.ReadString('\n'); err != nil || time.Since(begun) > limit {
+					t.Fatalf("after %v the stream says %q, %v; want the ID 2", time.Since(begun), line, err)
+				}
+			}
+		}
+		store.put("a", "")
+		_, r := l.watch(t, "match=a")
+		store.put("other", "")
+		time.Sleep(fanout.DefaultProgressInterval / 2) // between two ticks
+		reaches(r, 2*keepAlive)
+		_, r = l.watch(t, "match=a", "Last-Event-ID: 1-5f0c2a91")
+		reaches(r, fanout.DefaultProgressInterval)
+	})
+}
+
 // TestStreamReportsStaleness: while the node has no leader, a client knows that changes may be missing. So does one
 // that comes only then.
 func TestStreamReportsStaleness(t *testing.T) {
