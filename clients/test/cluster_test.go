@@ -97,7 +97,7 @@ func (c cluster) connect(t *testing.T, l language) *driver {
 
 // connectAll starts a driver for each language.
 func (c cluster) connectAll(t *testing.T) []*driver {
-	return []*driver{c.connect(t, golang), c.connect(t, python), c.connect(t, javascript)}
+	return []*driver{c.connect(t, golang), c.connect(t, python), c.connect(t, asyncio), c.connect(t, javascript)}
 }
 
 // run runs a command in a directory, and fails the test unless it succeeds.

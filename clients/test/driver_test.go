@@ -17,9 +17,10 @@ import (
 //
 //	connect URLS OPTIONS
 //	get KEY, entries PATTERN, put KEY VALUE [TTL], cas KEY REVISION VALUE, delete KEY
-//	history KEY, purge KEY
+//	history KEY, purge KEY, clear PATTERN
 //	batch VALUES [LOCK]  null deletes a key; LOCK fences the batch
-//	mirror PATTERN, next  next waits for a change, and returns the state
+//	watch PATTERN [OPTIONS], event, position
+//	mirror PATTERN [OPTIONS], next, peek, wait REVISION [TIMEOUT], close  next waits for a change, and returns the state
 //	hold KEY VALUE TTL, lock NAME TTL [TIMEOUT], held NAME, release NAME
 //	lost NAME  waits until a hold or lock has ended, and fails with the reason
 type driver struct {
@@ -41,6 +42,14 @@ type (
 		Revision          uint64
 		Time              time.Time
 	}
+	event struct {
+		Op, Key, Value string
+		Revision       uint64
+	}
+	mirrored struct { // the result of peek
+		Values values
+		Stale  string
+	}
 	reply struct {
 		Result  json.RawMessage `json:"result"`
 		Error   string          `json:"error"`
@@ -54,7 +63,7 @@ func startDriver(t *testing.T, l language, o options, urls ...string) *driver {
 	if l == golang {
 		d.program = start(t, []string{asDriver + "=1"}, os.Args[:1])
 	} else {
-		d.program = start(t, nil, l.script("driver"))
+		d.program = start(t, nil, l.driver())
 	}
 	if o == nil {
 		o = options{}

@@ -117,6 +117,8 @@ func (d *goDriver) execute(ctx context.Context, command string, args []any) (_ a
 			operations = append(operations, d.locks[text(1)].Held())
 		}
 		return d.client.Batch(ctx, operations)
+	case "clear":
+		return d.client.DeleteAll(ctx, text(0))
 	case "mirror":
 		if d.mirror, err = d.client.Mirror(ctx, text(0)); err == nil {
 			d.change, _ = iter.Pull(d.mirror.Changes(ctx))

@@ -17,7 +17,11 @@ func lockContended(t *testing.T, c cluster, drivers []*driver) {
 	cli := start(t, nil, watchcast(t), "lock", "job", "--ttl", "10m", "--server", c[0].nats, "--", "sh", "-c", "echo held; read _")
 	cli.line()
 	for _, d := range drivers {
-		d.fails("TimeoutError", "lock", "job", longTTL, 0.2)
+		want := "TimeoutError" // of the context or signal
+		if d.language == python || d.language == asyncio {
+			want = "LockHeld"
+		}
+		d.fails(want, "lock", "job", longTTL, 0.2)
 	}
 	fmt.Fprintln(cli.stdin)
 	together(t, drivers, func(d *driver) {
@@ -27,8 +31,8 @@ func lockContended(t *testing.T, c cluster, drivers []*driver) {
 			d.do("release", "job")
 		}
 	})
-	if e := result[entry](drivers[0], "get", "count"); e.Value != strconv.Itoa(3*rounds) {
-		t.Errorf("the count is %s; want %d", e.Value, 3*rounds)
+	if e := result[entry](drivers[0], "get", "count"); e.Value != strconv.Itoa(len(drivers)*rounds) {
+		t.Errorf("the count is %s; want %d", e.Value, len(drivers)*rounds)
 	}
 	drivers[0].awaitKeys("job.>", 0)
 }
@@ -40,7 +44,7 @@ func lockQueue(t *testing.T, c cluster, drivers []*driver) {
 	holder := c.connect(t, golang)
 	holder.do("lock", name, longTTL)
 	holder.do("put", name+".lock.leaving", "")
-	queue := []*driver{drivers[1], drivers[2], drivers[0]}
+	queue := []*driver{drivers[1], drivers[2], drivers[3], drivers[0]}
 	for i, d := range queue {
 		d.send("lock", name, longTTL)
 		holder.awaitKeys(pattern, 3+i)
@@ -65,7 +69,7 @@ func lockKeyDeleted(t *testing.T, _ cluster, drivers []*driver) {
 	for i, d := range drivers {
 		key := result[string](d, "lock", "job", longTTL)
 		d.do("batch", values{"report": "in time"}, "job")
-		drivers[(i+1)%3].do("delete", key)
+		drivers[(i+1)%len(drivers)].do("delete", key)
 		d.fails("LockLost", "lost", "job")
 		d.fails("Conflict", "batch", values{"report": "too late"}, "job")
 	}
@@ -78,7 +82,7 @@ func lockHolderPaused(t *testing.T, c cluster, drivers []*driver) {
 		d.signal(syscall.SIGSTOP)
 	}
 	for i, next := range c.connectAll(t) {
-		d := drivers[(i+1)%3]
+		d := drivers[(i+1)%len(drivers)]
 		next.do("lock", d.key("job"), longTTL)
 		d.send("held", d.key("job"))
 		d.signal(syscall.SIGCONT)

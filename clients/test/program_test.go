@@ -23,6 +23,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
 )
 
@@ -32,8 +33,11 @@ type language string
 const (
 	golang     language = "go"
 	python     language = "python"
+	asyncio    language = "asyncio" // Python's AsyncClient
 	javascript language = "javascript"
 )
+
+var httpClients = []language{python, asyncio, javascript}
 
 // debianPython is the interpreter for which Debian's packages, such as pip and setuptools, are installed.
 const debianPython = "/usr/bin/python3"
@@ -46,6 +50,14 @@ func (l language) script(name string) []string {
 	return []string{"node", "testdata/" + name + ".mjs"}
 }
 
+// driver returns the command that runs the driver of an HTTP client.
+func (l language) driver() []string {
+	if class, ok := map[language]string{python: "Client", asyncio: "AsyncClient"}[l]; ok {
+		return append(python.script("driver"), class)
+	}
+	return l.script("driver")
+}
+
 // mirror returns the command that prints a mirror at each change.
 func (l language) mirror() []string {
 	if l == python {
@@ -55,9 +67,14 @@ func (l language) mirror() []string {
 }
 
 // each runs a test in Python and in JavaScript.
-func each(t *testing.T, test func(t *testing.T, l language)) {
+func each(t *testing.T, test func(t *testing.T, l language)) { eachOf(t, test, python, javascript) }
+
+// eachClient also runs it with asyncio.
+func eachClient(t *testing.T, test func(t *testing.T, l language)) { eachOf(t, test, httpClients...) }
+
+func eachOf(t *testing.T, test func(t *testing.T, l language), languages ...language) {
 	t.Parallel()
-	for _, l := range []language{python, javascript} {
+	for _, l := range languages {
 		t.Run(string(l), func(t *testing.T) {
 			t.Parallel()
 			test(t, l)
@@ -71,7 +88,31 @@ type program struct {
 	cmd    *exec.Cmd
 	stdin  io.WriteCloser
 	stdout *bufio.Reader
-	stderr bytes.Buffer
+	stderr output
+}
+
+// output collects what a program prints, and can be read while it runs.
+type output struct {
+	mu   sync.Mutex
+	text bytes.Buffer
+}
+
+func (o *output) Write(p []byte) (int, error) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.text.Write(p)
+}
+
+func (o *output) String() string {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.text.String()
+}
+
+// awaitLog waits until the program has printed a text on standard error.
+func (p *program) awaitLog(text string) {
+	p.t.Helper()
+	wait.Eventually(p.t, "the program logs "+text, func() bool { return strings.Contains(p.stderr.String(), text) })
 }
 
 func start(t *testing.T, env []string, command []string, args ...string) *program {
@@ -97,7 +138,7 @@ func start(t *testing.T, env []string, command []string, args ...string) *progra
 	t.Cleanup(func() {
 		cancel()
 		_ = p.cmd.Wait()
-		if t.Failed() && p.stderr.Len() > 0 {
+		if t.Failed() && p.stderr.String() != "" {
 			t.Logf("%v printed:\n%s", p.cmd.Args, &p.stderr)
 		}
 	})

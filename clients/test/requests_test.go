@@ -24,6 +24,10 @@ import (
 
 // intercept returns the URL of a server that passes each request to handle, along with a proxy to the node.
 func intercept(t *testing.T, n *node.Node, handle func(http.ResponseWriter, *http.Request, http.Handler)) string {
+	return interceptServer(t, n, handle).URL
+}
+
+func interceptServer(t *testing.T, n *node.Node, handle func(http.ResponseWriter, *http.Request, http.Handler)) *httptest.Server {
 	to, err := url.Parse(n.HTTPURL())
 	if err != nil {
 		t.Fatal(err)
@@ -34,7 +38,7 @@ func intercept(t *testing.T, n *node.Node, handle func(http.ResponseWriter, *htt
 		server.CloseClientConnections()
 		server.Close()
 	})
-	return server.URL
+	return server
 }
 
 // TestTypedValues: valid JSON means that JSON, anything else is a string, and a string is quoted only where necessary.
@@ -140,12 +144,32 @@ func TestFailedRequests(t *testing.T) {
 	})
 }
 
-func TestPythonExceptions(t *testing.T) {
-	t.Parallel()
-	p := start(t, nil, python.script("exceptions"), nodetest.Start(t).HTTPURL(), "http://"+freeport.Address(t))
-	if err := p.cmd.Wait(); err != nil {
-		t.Error(err)
-	}
+// TestLanguageFeatures runs the tests of what only one package has, such as forks, asyncio's cancellation and AbortSignal.
+func TestLanguageFeatures(t *testing.T) {
+	each(t, func(t *testing.T, l language) {
+		p := start(t, nil, l.script("api"), nodetest.Start(t).HTTPURL(), "http://"+freeport.Address(t))
+		if err := p.cmd.Wait(); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
+// TestDeleteAllWithVanishedKey: a key that is deleted between the list and the batch does not save the others.
+func TestDeleteAllWithVanishedKey(t *testing.T) {
+	each(t, func(t *testing.T, l language) {
+		n := nodetest.Start(t)
+		batch(t, n, node.OpPut("a", nil), node.OpPut("b", nil), node.OpPut("c", nil))
+		d := startDriver(t, l, nil, intercept(t, n, func(w http.ResponseWriter, r *http.Request, node http.Handler) {
+			if r.Method == http.MethodPost {
+				n.Delete(r.Context(), "b") // fails after the first time
+			}
+			node.ServeHTTP(w, r)
+		}))
+		if deleted := result[int](d, "clear", ">"); deleted != 2 {
+			t.Errorf("deleted %d keys; want 2", deleted)
+		}
+		d.awaitKeys(">", 0)
+	})
 }
 
 // TestUserRights: a user who is limited to a prefix can lock and fence there, and gets an error elsewhere.

@@ -20,8 +20,8 @@ import (
 // longTTL is for keys that must not expire during a test.
 const longTTL = 600
 
-// TestScenarios runs each scenario against the Go, Python and JavaScript clients together, with a process for each node
-// and each client.
+// TestScenarios runs each scenario against the Go, Python, asyncio and JavaScript clients together, with a process for
+// each node and each client.
 func TestScenarios(t *testing.T) {
 	t.Parallel()
 	for _, s := range []struct {
@@ -32,11 +32,14 @@ func TestScenarios(t *testing.T) {
 	}{
 		{"leader frozen", 3, leaderFrozen, ""},
 		{"leader killed", 3, leaderKilled, ""},
+		{"watch through failures", 3, watchThroughFailures, ""},
+		{"start at a follower", 3, startAtFollower, ""},
 		{"lock contended", 3, lockContended, ""},
 		{"sums over batches", 3, sumsOverBatches, ""},
 		{"restore", 3, restore, ""},
 		{"reads and writes", 1, readsAndWrites, "--max-data-bytes 500000"},
 		{"history", 1, history, ""},
+		{"delete a prefix", 1, deletePrefix, ""},
 		{"lock queue", 1, lockQueue, ""},
 		{"lock key deleted", 1, lockKeyDeleted, ""},
 		{"lock holder paused", 1, lockHolderPaused, ""},
@@ -162,7 +165,7 @@ func sumsOverBatches(t *testing.T, c cluster, readers []*driver) {
 	together(t, append(readers, writers[0]), func(d *driver) {
 		if d == writers[0] {
 			for n := 1; n <= batches; n++ {
-				if writers[n%3].do("batch", transfer(n)); n == batches/2 {
+				if writers[n%len(writers)].do("batch", transfer(n)); n == batches/2 {
 					c[0].signal(syscall.SIGKILL)
 				}
 			}
@@ -209,7 +212,7 @@ func readsAndWrites(t *testing.T, _ cluster, drivers []*driver) {
 		odd[key] = "\ufeff" + key
 	}
 	for i, d := range drivers {
-		other := drivers[(i+1)%3]
+		other := drivers[(i+1)%len(drivers)]
 		d.do("batch", odd)
 		if got := result[values](other, "entries", ">"); !maps.Equal(got, odd) {
 			t.Errorf("%s lists %q after a batch from %s", other.language, got, d.language)
@@ -237,6 +240,24 @@ func readsAndWrites(t *testing.T, _ cluster, drivers []*driver) {
 		d.do("delete", "k")
 		d.fails("NotFound", "get", "k")
 		d.fails("NotFound", "delete", "k")
+	}
+}
+
+// deletePrefix: each client deletes more keys than fit in a batch, and no others.
+func deletePrefix(t *testing.T, _ cluster, drivers []*driver) {
+	const batches, size = 3, 100
+	for _, d := range drivers {
+		for b := range batches {
+			keys := values{"kept": ""}
+			for i := range size {
+				keys[fmt.Sprintf("app.%d.%d *", b, i)] = ""
+			}
+			d.do("batch", keys)
+		}
+		deleted := result[int](d, "clear", "app.>")
+		if left := result[values](d, "entries", ">"); deleted != batches*size || !maps.Equal(left, values{"kept": ""}) {
+			t.Errorf("%s deleted %d keys, and left %v", d.language, deleted, left)
+		}
 	}
 }
 

@@ -1,15 +1,17 @@
 // The entry point of the package.
 
 import { encode } from "./encoding.js";
+import { rejectUnknown } from "./errors.js";
 import { Hold, Lock } from "./lease.js";
 import { Mirror } from "./mirror.js";
 import { Nodes } from "./nodes.js";
-import { Store, defaultPatience, rejectUnknown } from "./store.js";
+import { Store, defaultSilence } from "./store.js";
+import { Watch } from "./watch.js";
 
 const maxTimeout = 240_000; // nodes deduplicate retries for five minutes
 const defaultTTL = 15_000;
 
-/** Reads, writes, mirrors and locks keys. It connects on first use, and needs no closing. */
+/** Reads, writes, watches, mirrors and locks keys. It connects on first use, and needs no closing. */
 export class Client extends Store {
   #nodes;
   #typed;
@@ -24,29 +26,50 @@ export class Client extends Store {
       throw new RangeError(`the timeout is ${timeout} ms; pass more than 0 and at most ${maxTimeout}`);
     }
     const nodes = new Nodes(urls, { author, ...options });
-    super(nodes, typed, { timeout, patience: defaultPatience });
+    super(nodes, typed, { timeout, maxSilence: defaultSilence });
     this.#nodes = nodes;
     this.#typed = typed;
     this.#timeout = timeout;
   }
 
-  /** Returns a live copy of the keys that match a pattern, once it is complete. */
-  mirror(match = ">") {
-    return Mirror.open(this.#nodes, match, { timeout: this.#timeout, typed: this.#typed });
+  /**
+   * Follows every change to the keys that match a pattern. Pass the result to for await, or await it first to know
+   * that the watch has started.
+   * @param {string} match
+   * @param {import("./watch.js").WatchOptions} options
+   * @returns {Promise<Watch> & AsyncIterable<import("./watch.js").WatchEvent>}
+   */
+  watch(match = ">", options = {}) {
+    const opening = Watch.open(this.#nodes, match, options, { timeout: this.#timeout, typed: this.#typed });
+    return Object.assign(opening, {
+      async *[Symbol.asyncIterator]() {
+        yield* await opening;
+      },
+    });
+  }
+
+  /**
+   * Returns a live copy of the keys that match a pattern, once it is complete.
+   * @param {string} match
+   * @param {import("./mirror.js").MirrorOptions} options
+   */
+  async mirror(match = ">", options = {}) {
+    rejectUnknown(options, ["wait", "signal"]);
+    return Mirror.open(this.#nodes, match, { ...options, timeout: this.#timeout, typed: this.#typed });
   }
 
   /**
    * Puts a key and keeps it until it is released. If this process dies, the key expires after ttl.
    *
-   * A key that is deleted, or expires during an outage, is put again. If another client overwrites it, the hold ends
-   * with Conflict. An existing key is replaced only if it has a TTL.
+   * A key that is deleted or expires is put again, however long the cluster is down, full or rejects the user. If
+   * another client overwrites it, the hold ends with Conflict. An existing key is replaced only if it has a TTL.
    * @param {string} key
    * @param {unknown} value
-   * @param {{ttl?: number}} options
+   * @param {{ttl?: number, signal?: AbortSignal}} options the signal ends only the wait for the first put
    */
-  async hold(key, value, { ttl = defaultTTL, ...unknown } = {}) {
+  async hold(key, value, { ttl = defaultTTL, signal, ...unknown } = {}) {
     rejectUnknown(unknown);
-    return Hold.start(this.#nodes, key, encode(value, this.#typed), { ttl, timeout: this.#timeout });
+    return Hold.start(this.#nodes, key, encode(value, this.#typed), { ttl, timeout: this.#timeout, signal });
   }
 
   /**
@@ -55,12 +78,13 @@ export class Client extends Store {
    * @param {string} name
    * @param {object} options
    * @param {number} [options.ttl]
+   * @param {boolean} [options.wait] if false, tries once, and throws LockHeld or, if no node responds, Unavailable
    * @param {AbortSignal} [options.signal] ends the wait, for example AbortSignal.timeout(5000)
    * @param {unknown} [options.value] is stored in the contender's key, for example an address in an election
    */
-  async lock(name, { ttl = defaultTTL, signal, value = "", ...unknown } = {}) {
+  async lock(name, { ttl = defaultTTL, wait = true, signal, value = "", ...unknown } = {}) {
     rejectUnknown(unknown);
-    return Lock.acquire(this.#nodes, name, encode(value, this.#typed), { ttl, signal });
+    return Lock.acquire(this.#nodes, name, encode(value, this.#typed), { ttl, wait, signal });
   }
 }
 

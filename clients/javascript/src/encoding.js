@@ -6,6 +6,9 @@
 const lenient = new TextDecoder("utf-8", { ignoreBOM: true });
 const strict = new TextDecoder("utf-8", { ignoreBOM: true, fatal: true });
 
+// JSON.stringify turns most other built-in objects, such as a Map or a Blob, into {}.
+const plainKinds = ["Null", "Object", "Array", "Number", "String", "Boolean"];
+
 /** @type {Record<string, number>} */
 const milliseconds = { h: 3_600_000, m: 60_000, s: 1000, ms: 1 };
 
@@ -92,10 +95,14 @@ export function decode(stored, typed) {
  */
 export function encode(value, typed) {
   if (value instanceof Uint8Array) return value;
+  if (value instanceof ArrayBuffer) return new Uint8Array(value);
   if (typeof value === "string" && (!typed || decode(value, true) === value)) return value;
-  if (!typed) throw new TypeError(`the value is of type ${typeof value}; pass a string or Uint8Array, or set typed: true`);
+  if (!typed) throw new TypeError(`the value is of type ${typeof value}; pass a string or bytes, or set typed: true`);
   const json = JSON.stringify(value, (_, part) => {
     if (typeof part === "number" && !Number.isFinite(part)) throw new TypeError(`JSON cannot represent ${part}`);
+    const kind = Object.prototype.toString.call(part).slice(8, -1);
+    const opaque = typeof part === "object" && !plainKinds.includes(kind) && Object.keys(part).length === 0;
+    if (opaque || ArrayBuffer.isView(part)) throw new TypeError(`JSON cannot represent this ${kind}; convert it first`);
     return part;
   });
   if (json === undefined) throw new TypeError(`JSON cannot represent a value of type ${typeof value}`);

@@ -27,6 +27,8 @@ export class QuotaExceeded extends WatchcastError {}
 export class Unavailable extends WatchcastError {}
 /** No node confirmed the write in time, but it may have been applied, or still be. */
 export class UnknownOutcome extends WatchcastError {}
+/** Another process holds the lock. */
+export class LockHeld extends WatchcastError {}
 /** The lock was not renewed in time, or its key was deleted. */
 export class LockLost extends WatchcastError {}
 
@@ -69,4 +71,14 @@ export function isTransient(error) {
 export function describe(url, error) {
   if (error instanceof WatchcastError) return error.message;
   return `${url}: ${error.cause?.message || error.cause?.code || error.message}`;
+}
+
+/**
+ * A misspelled option would otherwise drop a condition or a TTL silently.
+ * @param {object} options
+ * @param {string[]} known
+ */
+export function rejectUnknown(options, known = []) {
+  const name = Object.keys(options).find(name => !known.includes(name));
+  if (name !== undefined) throw new TypeError(`there is no option "${name}" here; check its spelling`);
 }

@@ -2,13 +2,15 @@
 
 export { Client } from "./client.js";
 export {
-  BadRequest, Conflict, Forbidden, Gone, LockLost, NotFound, QuotaExceeded, TooLarge, Unauthorized, Unavailable,
-  UnknownOutcome, WatchcastError,
+  BadRequest, Conflict, Forbidden, Gone, LockHeld, LockLost, NotFound, QuotaExceeded, TooLarge, Unauthorized,
+  Unavailable, UnknownOutcome, WatchcastError,
 } from "./errors.js";
 export { Hold, Lock } from "./lease.js";
 export { Mirror } from "./mirror.js";
+export { Watch } from "./watch.js";
 
 /** @typedef {import("./nodes.js").Options} Options */
 /** @typedef {import("./store.js").Entry} Entry */
 /** @typedef {import("./store.js").Operation} Operation */
 /** @typedef {import("./store.js").Version} Version */
+/** @typedef {import("./watch.js").WatchEvent} WatchEvent */

@@ -1,15 +1,13 @@
 // Keys that live as long as this process renews them: held keys and locks.
 
-import { subjectForm } from "./encoding.js";
-import { Conflict, LockLost, NotFound, Unavailable, isTransient } from "./errors.js";
-import { sleep } from "./nodes.js";
-import { Store, defaultPatience, uniqueId } from "./store.js";
-import { Watch } from "./watch.js";
+import { Backoff, ProblemLog, maxDelay, sleep } from "./background.js";
+import { storedOf, subjectForm } from "./encoding.js";
+import { Conflict, LockHeld, LockLost, NotFound, QuotaExceeded, Unavailable, isTransient } from "./errors.js";
+import { Store, defaultSilence, uniqueId } from "./store.js";
+import { Stream } from "./stream.js";
 
 /** @typedef {import("./nodes.js").Nodes} Nodes */
 /** @typedef {import("./encoding.js").Stored} Stored */
-
-const maxDelay = 2 ** 31 - 1; // the longest that setTimeout supports
 
 /** A key with a TTL, and the requests that keep it. */
 class Lease {
@@ -27,17 +25,27 @@ class Lease {
     this.nodes = nodes;
     this.key = key;
     this.ttl = ttl;
-    this.patience = Math.min(defaultPatience, ttl / 8); // leaves time to try other nodes before the lease ends
+    this.maxSilence = Math.min(defaultSilence, ttl / 8); // leaves time to try other nodes before the lease ends
+    this.backoff = new Backoff({ ttl });
+    this.timeout = Math.min(ttl / 2, 30_000); // of each request
   }
 
-  /** Returns a store whose requests end with the lease. */
-  store(timeout = Math.min(this.ttl / 2, 30_000)) {
-    return new Store(this.nodes, false, { timeout, patience: this.patience, signal: this.signal });
+  /**
+   * Returns a store whose requests end with the lease.
+   * @param {Partial<import("./nodes.js").Limits>} limits
+   */
+  store(limits = {}) {
+    const { timeout, maxSilence, signal, backoff } = this;
+    return new Store(this.nodes, false, { timeout, maxSilence, signal, backoff, ...limits });
   }
 
-  /** Returns a store whose requests outlast the lease, by a few seconds at most. */
-  detachedStore() {
-    return new Store(this.nodes, false, { timeout: 2 * defaultPatience, patience: this.patience });
+  /**
+   * Creates the key. An attempt in flight outlasts the lease, because an abandoned key would remain until it expires.
+   * @param {Stored} stored
+   * @param {string} requestId
+   */
+  async create(stored, requestId) {
+    this.revision = await this.store({ finish: true }).put(this.key, stored, { ttl: this.ttl, ifRevision: 0, requestId });
   }
 
   /** Returns false if the key is gone or was overwritten. */
@@ -68,7 +76,8 @@ class Lease {
   async release() {
     this.end();
     if (!this.revision) return;
-    await this.detachedStore().delete(this.key, { ifRevision: this.revision }).catch(() => {}); // gone, or will expire
+    const store = new Store(this.nodes, false, { timeout: 2 * defaultSilence, maxSilence: this.maxSilence });
+    await store.delete(this.key, { ifRevision: this.revision }).catch(() => {}); // gone, or will expire
   }
 }
 
@@ -76,6 +85,8 @@ class Lease {
 export class Hold {
   #lease;
   #stored;
+  #log;
+  #putId = ""; // of a put in doubt, whose retry must not conflict with the put itself
 
   /**
    * @private
@@ -85,6 +96,7 @@ export class Hold {
   constructor(lease, stored) {
     this.#lease = lease;
     this.#stored = stored;
+    this.#log = new ProblemLog(`the held key ${lease.key} may be missing`, `the held key ${lease.key} is in the store again`);
     this.key = lease.key;
     /** Fires when the hold is released, or ends because of the error that is its reason. */
     this.signal = lease.signal;
@@ -95,11 +107,11 @@ export class Hold {
    * @param {Nodes} nodes
    * @param {string} key
    * @param {Stored} stored
-   * @param {{ttl: number, timeout: number}} options
+   * @param {{ttl: number, timeout: number, signal?: AbortSignal}} options
    */
-  static async start(nodes, key, stored, { ttl, timeout }) {
+  static async start(nodes, key, stored, { ttl, timeout, signal }) {
     const lease = new Lease(nodes, key, ttl);
-    const store = lease.store(timeout);
+    const store = lease.store({ timeout, signal, finish: true, backoff: undefined });
     try {
       lease.revision = await store.put(key, stored, { ttl, ifRevision: 0 });
     } catch (error) {
@@ -110,6 +122,8 @@ export class Hold {
       if (permanent) throw error; // so it is not left over from an earlier run
       lease.revision = await store.put(key, stored, { ttl });
     }
+    if (signal?.aborted) await lease.release();
+    signal?.throwIfAborted();
     const hold = new Hold(lease, stored);
     hold.#keep();
     return hold;
@@ -122,22 +136,36 @@ export class Hold {
 
   async #keep() {
     const lease = this.#lease;
-    let requestId; // of a put in doubt, whose retry must not conflict with the put itself
     for (let pause = lease.ttl / 4; await lease.pause(pause);) {
       try {
-        if (requestId || !await lease.renew()) {
-          requestId ??= uniqueId();
-          lease.revision = await lease.store().put(this.key, this.#stored, { ttl: lease.ttl, ifRevision: 0, requestId });
-          requestId = undefined;
-        }
+        await this.#renewOrPut();
+        this.#log.recover();
+        lease.backoff.reset();
         pause = lease.ttl / 4;
-      } catch (error) {
+      } catch (/** @type {any} */ error) { // an outage, a full store and a missing permission can all be repaired
         if (lease.signal.aborted) return;
-        if (pause || !isTransient(error)) console.warn(`the held key ${this.key} may be missing: ${error}`);
-        if (!isTransient(error)) lease.end(error);
-        pause = 0;
+        this.#log.fail(error.message, isTransient(error) ? "outage" : error.name);
+        if (error instanceof Conflict) lease.end(error);
+        if (!isTransient(error)) lease.backoff.fail();
+        pause = lease.backoff.remaining;
       }
     }
+  }
+
+  async #renewOrPut() {
+    if (!this.#putId) {
+      if (await this.#lease.renew()) return;
+      this.#putId = uniqueId();
+      this.#log.fail("it was deleted, has expired or was overwritten", "gone");
+    }
+    try {
+      await this.#lease.create(this.#stored, this.#putId);
+    } catch (error) {
+      if (error instanceof QuotaExceeded) this.#putId = uniqueId(); // the store would repeat its verdict for the same ID
+      throw error;
+    }
+    this.#putId = "";
+    if (this.signal.aborted) await this.release(); // released during the put
   }
 }
 
@@ -152,21 +180,24 @@ export class Lock {
   #lease;
   #expires = Infinity;
   #timer = 0;
-  /** @type {Watch | undefined} */
-  #watch;
+  #outages;
+  /** @type {Stream | undefined} */
+  #stream;
 
   /**
    * @private
    * @param {Lease} lease
+   * @param {ProblemLog} outages
    */
-  constructor(lease) {
+  constructor(lease, outages) {
     this.#lease = lease;
+    this.#outages = outages;
     this.key = lease.key;
     /** Fires when the lock is released, or with the reason LockLost when it is lost. */
     this.signal = lease.signal;
     this.signal.addEventListener("abort", () => {
       clearTimeout(this.#timer);
-      this.#watch?.close();
+      this.#stream?.close();
     });
   }
 
@@ -175,29 +206,30 @@ export class Lock {
    * @param {Nodes} nodes
    * @param {string} name
    * @param {Stored} stored
-   * @param {{ttl: number, signal?: AbortSignal}} options
+   * @param {{ttl: number, wait: boolean, signal?: AbortSignal}} options
    */
-  static async acquire(nodes, name, stored, { ttl, signal }) {
+  static async acquire(nodes, name, stored, { ttl, wait, signal }) {
     if (!name || typeof name !== "string") throw new TypeError("a lock needs a name; pass a key such as jobs.nightly");
-    while (!signal?.aborted) {
-      const lock = new Lock(new Lease(nodes, `${name}.lock.${uniqueId()}`, ttl));
+    const outages = new ProblemLog(`no node responds for the lock ${name}`, `a node responds again for the lock ${name}`);
+    while (!signal?.aborted) { // joins the queue again after an outage
+      const lock = new Lock(new Lease(nodes, `${name}.lock.${uniqueId()}`, ttl), outages);
+      if (!wait) lock.#lease.timeout = 2 * defaultSilence;
       const giveUp = () => lock.#lease.end();
       signal?.addEventListener("abort", giveUp);
       try {
-        await lock.#enter(stored);
-        if (await lock.#awaitTurn()) {
-          lock.#watchOwnKey();
-          return lock;
-        }
-      } catch (error) { // join the queue again after an outage
-        if (!lock.signal.aborted && !isTransient(error)) {
-          await lock.release();
-          throw error;
-        }
+        await lock.#enter(stored, wait);
+        await lock.#awaitTurn(name, wait);
+        lock.signal.throwIfAborted();
+        lock.#watchOwnKey();
+        return lock;
+      } catch (/** @type {any} */ error) {
+        const outage = lock.signal.aborted || isTransient(error);
+        await lock.release();
+        if (!outage) throw error;
+        if (!wait && !signal?.aborted) throw new Unavailable(`the lock ${name} was not acquired: ${error.message}`);
       } finally {
         signal?.removeEventListener("abort", giveUp);
       }
-      await lock.release();
     }
     throw signal.reason;
   }
@@ -234,19 +266,34 @@ export class Lock {
     this.#lease.end(new LockLost("the key of the lock was deleted or has expired"));
   }
 
-  /** @param {Stored} stored */
-  async #enter(stored) {
-    // An abandoned key would block the queue until it expires, so the put is never aborted, and retries are the same put.
-    const store = this.#lease.detachedStore();
-    const options = { ttl: this.#lease.ttl, ifRevision: 0, requestId: uniqueId() };
-    while (!this.revision) {
+  /**
+   * Retries a request through an outage, if wait is set.
+   * @template T
+   * @param {() => Promise<T>} request
+   * @param {boolean} wait
+   */
+  async #persist(request, wait) {
+    for (const { backoff } = this.#lease; ; await this.#lease.pause(backoff.remaining)) {
       try {
-        this.#lease.revision = await store.put(this.key, stored, options);
-      } catch (error) {
-        if (this.signal.aborted || !isTransient(error)) throw error;
+        const result = await request();
+        this.#outages.recover();
+        backoff.reset();
+        return result;
+      } catch (/** @type {any} */ error) {
+        if (!wait || this.signal.aborted || !isTransient(error)) throw error;
+        this.#outages.fail(error.message, "outage");
       }
     }
-    await this.#extend(); // the put may have waited for a node, so the lease starts here
+  }
+
+  /**
+   * @param {Stored} stored
+   * @param {boolean} wait
+   */
+  async #enter(stored, wait) {
+    const putId = uniqueId(); // retries the same put, because an abandoned key would block the queue until it expires
+    await this.#persist(() => this.#lease.create(stored, putId), wait);
+    await this.#persist(() => this.#extend(), wait); // the put may have waited for a node, so the lease starts here
     this.#keep();
   }
 
@@ -262,29 +309,29 @@ export class Lock {
   async #keep() {
     while (await this.#lease.pause(this.#expires - this.#lease.ttl / 2 - performance.now())) {
       try {
-        await this.#extend();
-        this.#watch?.followRequests();
+        await this.#persist(() => this.#extend(), true);
+        this.#stream?.followRequests();
       } catch (error) {
-        if (!isTransient(error)) this.#lease.end(new LockLost(`the lock cannot be renewed: ${error}`));
+        this.#lease.end(new LockLost(`the lock cannot be renewed: ${error}`));
       }
     }
   }
 
-  /** Waits until no earlier contender is left. Returns false if the lease ends first. */
-  async #awaitTurn() {
+  /**
+   * Waits until no earlier contender is left, or the lease ends.
+   * @param {string} name
+   * @param {boolean} wait
+   */
+  async #awaitTurn(name, wait) {
     const pattern = subjectForm(this.key).replace(/[^.]*$/, "*");
     while (this.held) {
-      try {
-        const contenders = (await this.#lease.store().list(pattern)).sort((a, b) => a.revision - b.revision);
-        const place = contenders.findIndex(entry => entry.key === this.key);
-        if (place === 0) return this.held;
-        if (place < 0) this.#deleted();
-        else await this.#awaitDeletion(contenders[place - 1]);
-      } catch (error) {
-        if (!(error instanceof Unavailable)) throw error;
-      }
+      const contenders = await this.#persist(() => this.#lease.store().list(pattern), wait);
+      const place = contenders.sort((a, b) => a.revision - b.revision).findIndex(entry => entry.key === this.key);
+      if (place === 0 && this.held) return;
+      if (place <= 0) this.#deleted();
+      else if (wait) await this.#awaitDeletion(contenders[place - 1]);
+      else throw new LockHeld(`another process holds the lock ${name}`);
     }
-    return false;
   }
 
   #watchOwnKey() {
@@ -297,11 +344,14 @@ export class Lock {
    */
   async #awaitDeletion({ key, revision }) {
     if (!this.held) return;
-    const watch = this.#watch = new Watch(this.#lease.nodes, subjectForm(key), this.#lease.patience);
+    const { nodes, maxSilence } = this.#lease;
+    const stream = this.#stream = new Stream(nodes, subjectForm(key), { maxSilence, quiet: true });
     let exists = false;
-    await watch.run(update => {
-      if (update.complete || update.changes.has(key)) exists = update.changes.get(key) !== undefined;
-      if (!exists && update.revision >= revision) watch.close(); // a node that lags has not seen the key yet
-    }, () => {});
+    while (!stream.closed) {
+      await stream.step(({ complete, changes, revision: reached }) => {
+        if (complete || changes.length > 0) exists = storedOf(changes.at(-1) ?? {}) !== undefined;
+        if (!exists && reached >= revision) stream.close(); // a node that lags has not seen the key yet
+      });
+    }
   }
 }

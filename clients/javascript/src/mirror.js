@@ -1,11 +1,21 @@
 // A live copy of keys in memory.
 
-import { decode, toBytes } from "./encoding.js";
-import { Unavailable } from "./errors.js";
-import { Nodes, sleep } from "./nodes.js";
-import { Watch } from "./watch.js";
+import { maxDelay, sleep } from "./background.js";
+import { decode, keyOf, storedOf, toBytes } from "./encoding.js";
+import { Unavailable, rejectUnknown } from "./errors.js";
+import { Nodes } from "./nodes.js";
+import { checkRevision } from "./store.js";
+import { Stream } from "./stream.js";
 
 /** @typedef {import("./encoding.js").Stored} Stored */
+
+/**
+ * @typedef {object} MirrorOptions
+ * @property {boolean} [wait] if false, the mirror opens immediately, and is empty and stale until a node sends the keys
+ * @property {AbortSignal | null} [signal] ends the wait for the keys
+ */
+
+const firstRefresh = 200; // how long wait expects a change to the mirror's keys before it asks for the node's revision
 
 /**
  * The keys that match a pattern, kept current until the mirror is closed.
@@ -14,60 +24,62 @@ import { Watch } from "./watch.js";
  * another cluster, unless that lacks most of them: a node may have been started with the wrong data directory.
  */
 export class Mirror {
-  /** The mirror contains all changes up to this revision. */
+  /** The mirror contains all changes up to this revision. It is 0 until the first values have arrived. */
   revision = 0;
-  /** Why the mirror may be out of date, or "" while it is current. */
-  stale = "";
 
-  #watch;
+  #stream;
+  #match;
   #typed;
-  /** @type {Map<string, Stored>} */
+  #timeout;
+  /** @type {Map<string, {stored: Stored, revision: number}>} */
   #values = new Map();
   #cluster = ""; // that the values came from
-  #logged = new Set(); // warnings since the mirror was last current
   /** @type {Set<Set<string>>} */
   #unseen = new Set(); // for each iterator of changes
-  /** @type {((value?: unknown) => void)[]} */
-  #waiting = [];
-  #closed = false;
+  /** @type {Set<() => void>} */
+  #waiting = new Set();
+  /** @type {unknown} */
+  #rejected;
 
   /**
    * @private
-   * @param {Watch} watch
+   * @param {Nodes} nodes
+   * @param {string} match
    * @param {boolean} typed
+   * @param {number} timeout
    */
-  constructor(watch, typed) {
-    this.#watch = watch;
+  constructor(nodes, match, typed, timeout) {
+    this.#stream = new Stream(nodes, match);
+    this.#match = match;
     this.#typed = typed;
+    this.#timeout = timeout;
   }
 
   /**
    * Opens a mirror without a Client, and returns it when it is complete.
    * @param {string | string[] | Nodes} urls
    * @param {string} [match]
-   * @param {import("./nodes.js").Options} options a timeout of null waits forever
+   * @param {import("./nodes.js").Options & MirrorOptions} options a timeout of null waits forever
    */
-  static async open(urls, match = ">", { timeout = 30_000, typed = false, ...options } = {}) {
-    const mirror = new Mirror(new Watch(urls instanceof Nodes ? urls : new Nodes(urls, options), match), typed);
-    let timer;
+  static async open(urls, match = ">", { timeout = 30_000, typed = false, wait = true, signal, ...options } = {}) {
+    const mirror = new Mirror(urls instanceof Nodes ? urls : new Nodes(urls, options), match, typed, timeout ?? Infinity);
+    mirror.#stream.persistent = !wait;
+    mirror.#run();
     try {
-      await new Promise((resolve, reject) => {
-        if (timeout !== null && Number.isFinite(timeout)) {
-          timer = setTimeout(() => {
-            const reason = mirror.stale || "values are still arriving";
-            reject(new Unavailable(`${match} is not complete after ${timeout} ms: ${reason}`));
-          }, timeout);
-        }
-        mirror.#waiting.push(resolve);
-        mirror.#watch.run(update => mirror.#apply(update), reason => mirror.#warn(reason)).catch(reject);
-      });
+      if (!await mirror.#until(() => mirror.#stream.persistent || mirror.#rejected, mirror.#timeout, signal)) {
+        throw new Unavailable(`${match} is not complete after ${timeout} ms: ${mirror.stale}`);
+      }
+      if (mirror.#rejected) throw mirror.#rejected;
     } catch (error) {
       mirror.close();
       throw error;
-    } finally {
-      clearTimeout(timer);
     }
     return mirror;
+  }
+
+  /** Why the mirror may be out of date, or "" while it is current. */
+  get stale() {
+    return this.#stream.stale;
   }
 
   /**
@@ -75,8 +87,8 @@ export class Mirror {
    * @param {string} key
    */
   get(key) {
-    const stored = this.#values.get(key);
-    return stored === undefined ? undefined : decode(stored, this.#typed);
+    const entry = this.#values.get(key);
+    return entry && decode(entry.stored, this.#typed);
   }
 
   /**
@@ -84,8 +96,8 @@ export class Mirror {
    * @param {string} key
    */
   bytes(key) {
-    const stored = this.#values.get(key);
-    return stored === undefined ? undefined : toBytes(stored).slice();
+    const entry = this.#values.get(key);
+    return entry && toBytes(entry.stored).slice();
   }
 
   /** Returns a snapshot of all keys and values. */
@@ -94,23 +106,40 @@ export class Mirror {
   }
 
   /**
+   * Waits until the mirror is current and includes a revision, such as one that a write returned. Throws Unavailable
+   * after the timeout, which is the client's by default.
+   * @param {number} revision
+   * @param {{timeout?: number, signal?: AbortSignal}} options
+   */
+  async wait(revision = 0, { timeout = this.#timeout, signal, ...unknown } = {}) {
+    rejectUnknown(unknown);
+    checkRevision(revision);
+    const deadline = performance.now() + timeout;
+    const reached = () => this.revision >= revision && !this.stale;
+    for (let pause = firstRefresh; ; pause *= 2) {
+      if (await this.#until(reached, Math.min(pause, deadline - performance.now()), signal)) return;
+      if (this.#stream.closed || !(deadline - performance.now() > 1)) break;
+      this.#stream.refresh();
+    }
+    const reason = this.stale || `it is at revision ${this.revision}`;
+    throw new Unavailable(`the mirror of ${this.#match} has not reached revision ${revision}: ${reason}`);
+  }
+
+  /**
    * Yields all keys, and then those that have changed or were deleted since, until the mirror is closed. A slow loop
    * receives the changes of several revisions together.
    */
   async *changes() {
+    if (!await this.#until(() => this.revision)) return;
     const unseen = new Set(this.#values.keys());
     this.#unseen.add(unseen);
     try {
-      for (let first = true; !this.#closed; first = false) {
-        if (first || unseen.size > 0) {
-          const keys = new Set(unseen);
-          unseen.clear();
-          yield keys;
-          await sleep(0); // lets other tasks run, and more changes arrive
-        } else {
-          await new Promise(resolve => this.#waiting.push(resolve));
-        }
-      }
+      do {
+        const keys = new Set(unseen);
+        unseen.clear();
+        yield keys;
+        await sleep(0); // lets other tasks run, and more changes arrive
+      } while (await this.#until(() => unseen.size));
     } finally {
       this.#unseen.delete(unseen);
     }
@@ -118,28 +147,53 @@ export class Mirror {
 
   /** Disconnects, which lets Node.js exit. The values remain readable. */
   close() {
-    this.#closed = true;
-    this.stale = "closed";
-    this.#watch.close();
+    this.#stream.close();
     this.#wake();
   }
 
-  #wake() {
-    for (const resolve of this.#waiting.splice(0)) resolve();
-  }
-
-  /** @param {string} reason */
-  #warn(reason) {
-    if (this.#closed) return;
-    this.stale = reason;
-    if (!this.#logged.has(reason) && this.#logged.size < 10) {
-      this.#logged.add(reason);
-      console.warn(`perhaps out of date: ${reason}`);
+  async #run() {
+    while (!this.#stream.closed && !this.#rejected) {
+      await this.#stream.step(update => this.#apply(update)).catch(error => (this.#rejected = error));
+      this.#wake();
     }
   }
 
-  /** @param {import("./watch.js").Update} update */
-  #apply({ changes, complete, revision, cluster, stale }) {
+  #wake() {
+    for (const check of this.#waiting) check();
+  }
+
+  /**
+   * Waits for a condition on the state. Resolves to false after the timeout, or if the mirror is closed.
+   * @param {() => unknown} ready
+   * @param {number} timeout
+   * @param {AbortSignal | null} [signal]
+   * @returns {Promise<boolean>}
+   */
+  #until(ready, timeout = Infinity, signal = null) {
+    return new Promise((resolve, reject) => {
+      const finish = () => {
+        clearTimeout(timer);
+        this.#waiting.delete(check);
+        signal?.removeEventListener("abort", finish);
+        if (signal?.aborted) reject(signal.reason);
+        else resolve(!this.#stream.closed && Boolean(ready()));
+      };
+      const check = () => {
+        if (signal?.aborted || this.#stream.closed || ready()) finish();
+      };
+      const timer = timeout <= maxDelay ? setTimeout(finish, Math.max(0, timeout)) : undefined;
+      this.#waiting.add(check);
+      signal?.addEventListener("abort", finish);
+      check();
+    });
+  }
+
+  /** @param {import("./stream.js").Update} update */
+  #apply({ changes: received, complete, revision, cluster }) {
+    const changes = new Map(received.map(change => {
+      const stored = storedOf(change);
+      return [keyOf(change), stored === undefined ? undefined : { stored, revision: change.revision }];
+    }));
     if (complete) {
       const missing = [...this.#values.keys()].filter(key => !changes.has(key));
       if (cluster !== this.#cluster && missing.length > changes.size) {
@@ -147,22 +201,13 @@ export class Mirror {
       }
       for (const key of missing) changes.set(key, undefined);
     }
-    for (const [key, stored] of changes) {
-      if (same(stored, this.#values.get(key))) continue;
-      if (stored === undefined) this.#values.delete(key);
-      else this.#values.set(key, stored);
-      for (const keys of this.#unseen) keys.add(key);
+    for (const [key, entry] of changes) {
+      if (!same(entry?.stored, this.#values.get(key)?.stored)) this.#unseen.forEach(keys => keys.add(key));
+      if (entry) this.#values.set(key, entry);
+      else this.#values.delete(key);
     }
     this.#cluster = cluster;
     this.revision = revision;
-    if (stale) {
-      this.#warn(stale);
-    } else {
-      this.stale = "";
-      if (this.#logged.size > 0) console.warn("current again");
-      this.#logged.clear();
-    }
-    this.#wake();
   }
 }
 

@@ -1,7 +1,8 @@
 // Connections to the nodes of a cluster: credentials, failover and retries.
 
+import { Backoff, sleep } from "./background.js";
 import { toBase64, toBinary } from "./encoding.js";
-import { Unavailable, UnknownOutcome, describe, fromResponse, isTransient } from "./errors.js";
+import { Unavailable, UnknownOutcome, describe, fromResponse, isTransient, rejectUnknown } from "./errors.js";
 
 /**
  * @typedef {object} OwnOptions
@@ -13,18 +14,27 @@ import { Unavailable, UnknownOutcome, describe, fromResponse, isTransient } from
  * @property {string} [author] appears in the history unless a user is logged in; login@host by default in Node.js
  */
 
-/** @typedef {OwnOptions & RequestInit} Options Other options, such as credentials and headers, are passed to fetch. */
+/** @typedef {OwnOptions & RequestInit} Options The options of fetch, such as credentials and headers, are passed on. */
 
 /**
  * @typedef {object} Limits
  * @property {number} timeout for a request, with its retries
- * @property {number} patience how long a node may be silent before the request moves to the next
+ * @property {number} maxSilence how long a node may be silent before the request moves to the next
  * @property {AbortSignal} [signal]
+ * @property {boolean} [finish] the signal lets an attempt in flight complete, so the caller learns of a write to undo
+ * @property {Backoff} [backoff] lets the pauses keep growing over a series of failed requests; its owner resets it
  */
 
 /** @typedef {{method?: string, headers?: Record<string, string>, body?: string | Uint8Array}} Request */
 
 const neverConnected = ["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN"]; // only Node.js reports these
+const busyAttempts = 3; // before a busy node is left; leaving at once would move a whole fleet, watches included
+
+// The standard options of fetch, and those that runtimes and frameworks add.
+const fetchOptions = [
+  "body", "cache", "credentials", "duplex", "headers", "integrity", "keepalive", "method", "mode", "priority", "redirect",
+  "referrer", "referrerPolicy", "signal", "window", "agent", "cf", "client", "dispatcher", "next", "proxy", "tls",
+];
 
 /** Sends everything to one node until it fails, and then to the next. */
 export class Nodes {
@@ -35,6 +45,7 @@ export class Nodes {
    * @param {Options} options
    */
   constructor(urls, { token, user, password = "", author, ...init }) {
+    rejectUnknown(init, fetchOptions);
     this.urls = [...new Set([urls].flat().map(url => String(url).replace(/\/+$/, "")))];
     if (this.urls.length === 0) throw new TypeError("the list of URLs is empty; pass one such as http://127.0.0.1:8080");
     for (const url of this.urls) {
@@ -80,19 +91,22 @@ export class Nodes {
   }
 
   /**
-   * Retries an idempotent request until a node serves or rejects it. The patience doubles with each round, in case
-   * all nodes are slow.
+   * Retries an idempotent request until a node serves or rejects it, or the timeout has passed.
+   *
+   * It pauses after each round of the nodes, and after each response that says that a node is busy. The silence that
+   * it tolerates doubles with each round, in case all nodes are slow.
    * @param {string} path
    * @param {Request} request
    * @param {Limits} limits
    */
-  async request(path, request, { timeout, patience, signal }) {
+  async request(path, request, { timeout, maxSilence, signal, finish, backoff = new Backoff() }) {
     const deadline = performance.now() + timeout;
     let maybeApplied = false;
-    for (let failures = 0; ;) {
+    for (let failures = 0, busy = 0; ;) {
+      signal?.throwIfAborted();
       const url = this.current;
       const growth = 2 ** Math.floor(failures / this.urls.length);
-      const attempt = new Attempt(Math.min(patience * growth, deadline - performance.now()), signal);
+      const attempt = new Attempt(Math.min(maxSilence * growth, deadline - performance.now()), finish ? undefined : signal);
       let reason;
       try {
         const response = await this.send(url, path, request, attempt);
@@ -104,12 +118,18 @@ export class Nodes {
         if (error.status && !isTransient(error)) throw error;
         maybeApplied ||= !(error instanceof Unavailable || neverConnected.includes(error.cause?.code));
         reason = describe(url, error);
+        busy = error.status === 429 ? busy + 1 : 0;
       } finally {
         attempt.end();
       }
-      this.leave(url);
-      if (++failures % this.urls.length === 0) {
-        await sleep(Math.min(jitter(Math.min(50 * growth, patience / 2)), deadline - performance.now()), signal);
+      if (busy % busyAttempts === 0) {
+        this.leave(url);
+        failures++;
+      }
+      if (busy || failures % this.urls.length === 0) {
+        backoff.fail();
+        await sleep(Math.min(backoff.remaining, deadline - performance.now()), signal);
+        signal?.throwIfAborted();
       }
       if (deadline - performance.now() > 1) continue;
       if (maybeApplied && request.method) {
@@ -126,13 +146,14 @@ export class Attempt {
   #outer;
   #timer = 0;
   signal = this.#controller.signal;
+  lastReceived = 0;
 
   /**
-   * @param {number} patience
+   * @param {number} maxSilence
    * @param {AbortSignal} [outer]
    */
-  constructor(patience, outer) {
-    this.patience = patience;
+  constructor(maxSilence, outer) {
+    this.maxSilence = maxSilence;
     this.#outer = outer;
     this.#restart();
     outer?.addEventListener("abort", this.end);
@@ -148,6 +169,8 @@ export class Attempt {
     while (reader) {
       this.#restart();
       const { done, value } = await reader.read();
+      clearTimeout(this.#timer); // a slow consumer is not the node's fault
+      this.lastReceived = performance.now();
       if (done) return;
       yield value;
     }
@@ -161,32 +184,9 @@ export class Attempt {
 
   #restart() {
     clearTimeout(this.#timer);
-    this.#timer = setTimeout(() => this.#controller.abort(new Error("timed out")), Math.max(0, this.patience));
+    this.#timer = setTimeout(() => {
+      // After the event loop was blocked, timers run before the data that has arrived is read.
+      this.#timer = setTimeout(() => this.#controller.abort(new Error("timed out")), 10);
+    }, Math.max(0, this.maxSilence));
   }
-}
-
-/**
- * Resolves after a time, or earlier when the signal fires.
- * @param {number} time
- * @param {AbortSignal} [signal]
- * @returns {Promise<void>}
- */
-export function sleep(time, signal) {
-  return new Promise(resolve => {
-    const wake = () => {
-      clearTimeout(timer);
-      signal?.removeEventListener("abort", wake);
-      resolve();
-    };
-    const timer = setTimeout(wake, signal?.aborted ? 0 : Math.max(0, time));
-    signal?.addEventListener("abort", wake);
-  });
-}
-
-/**
- * Spreads the retries of many clients.
- * @param {number} pause
- */
-export function jitter(pause) {
-  return pause * (0.5 + Math.random() / 2);
 }

@@ -1,7 +1,7 @@
 // Reads and writes.
 
 import { decode, encode, keyOf, parseDuration, pathForm, storedOf, subjectForm, toBase64, toBytes } from "./encoding.js";
-import { Gone, NotFound } from "./errors.js";
+import { Gone, NotFound, rejectUnknown } from "./errors.js";
 
 /**
  * @typedef {object} Entry
@@ -33,7 +33,9 @@ import { Gone, NotFound } from "./errors.js";
  */
 
 /** How long a node may be silent before a request moves to the next. */
-export const defaultPatience = 2000;
+export const defaultSilence = 2000;
+
+const maxBatch = 128; // operations
 
 /**
  * The keys of a cluster.
@@ -41,6 +43,8 @@ export const defaultPatience = 2000;
  * A read sees every write that was acknowledged before it. A write returns its revision, and is applied at most once
  * however often it is retried. With ifRevision it throws Conflict unless the key is at that revision; 0 means that the
  * key must not exist. Pass requestId to retry a write yourself after UnknownOutcome, within five minutes.
+ *
+ * Every call accepts a signal, and throws its reason when it fires. An aborted write may have been applied.
  */
 export class Store {
   #nodes;
@@ -61,13 +65,12 @@ export class Store {
   /**
    * Returns a key, now or as it was at a revision, or throws NotFound.
    * @param {string} key
-   * @param {{revision?: number}} options
+   * @param {{revision?: number, signal?: AbortSignal}} options
    * @returns {Promise<Entry>}
    */
-  async get(key, { revision: at, ...unknown } = {}) {
-    rejectUnknown(unknown);
+  async get(key, { revision: at, ...options } = {}) {
     const query = at === undefined ? "" : `?rev=${checkRevision(at)}`;
-    const { headers, body } = await this.#nodes.request(`/v1/kv/${pathForm(key)}${query}`, {}, this.#limits);
+    const { headers, body } = await this.#request(`/v1/kv/${pathForm(key)}${query}`, {}, options);
     const revision = Number(headers.get("ETag")?.replace(/\D/g, ""));
     return { key, value: decode(body, this.#typed), bytes: body, revision, ttl: parseDuration(headers.get("Kv-Ttl")) };
   }
@@ -75,15 +78,16 @@ export class Store {
   /**
    * Returns the versions of a key, newest first. Throws NotFound if there are none, or Gone if none are kept.
    * @param {string} key
+   * @param {{signal?: AbortSignal}} options
    * @returns {Promise<Version[]>}
    */
-  async history(key) {
-    const { body } = await this.#nodes.request(`/v1/history/${pathForm(key)}`, {}, this.#limits);
+  async history(key, options = {}) {
+    const { body } = await this.#request(`/v1/history/${pathForm(key)}`, {}, options);
     const versions = [];
     for (const { op, revision, time, author = "", verified = false, ...rest } of parseLines(body)[0].versions) {
       let stored = storedOf(rest);
       try {
-        if (op === "put") stored ??= (await this.get(key, { revision })).bytes; // the response omits large values
+        if (op === "put") stored ??= (await this.get(key, { ...options, revision })).bytes; // the response omits large values
       } catch (error) {
         if (error instanceof Gone || error instanceof NotFound) break; // dropped since, and so are all older versions
         throw error;
@@ -96,10 +100,12 @@ export class Store {
 
   /**
    * Returns the keys that match a pattern, in order, all read at one revision.
+   * @param {string} match
+   * @param {{signal?: AbortSignal}} options
    * @returns {Promise<Entry[] & {revision: number}>}
    */
-  async list(match = ">") {
-    const { headers, body } = await this.#nodes.request(`/v1/kv?${new URLSearchParams({ match })}`, {}, this.#limits);
+  async list(match = ">", options = {}) {
+    const { headers, body } = await this.#request(`/v1/kv?${new URLSearchParams({ match })}`, {}, options);
     const entries = parseLines(body).map(line => {
       const stored = storedOf(line) ?? "";
       const value = decode(stored, this.#typed);
@@ -112,7 +118,7 @@ export class Store {
    * Sets a key, which expires after ttl if there is one.
    * @param {string} key
    * @param {unknown} value
-   * @param {{ttl?: number, ifRevision?: number, requestId?: string}} options
+   * @param {{ttl?: number, ifRevision?: number, requestId?: string, signal?: AbortSignal}} options
    */
   async put(key, value, { ttl, ...options } = {}) {
     const query = ttl === undefined ? "" : `?ttl=${ttl}ms`;
@@ -124,7 +130,7 @@ export class Store {
    * @param {string} key
    * @param {number} revision
    * @param {unknown} value
-   * @param {{ttl?: number}} options
+   * @param {{ttl?: number, signal?: AbortSignal}} options
    */
   async compareAndSet(key, revision, value, options = {}) {
     return this.put(key, value, { ...options, ifRevision: checkRevision(revision) });
@@ -133,20 +139,43 @@ export class Store {
   /**
    * Deletes a key, or throws NotFound. With purge it also drops the history.
    * @param {string} key
-   * @param {{ifRevision?: number, purge?: boolean, requestId?: string}} options
+   * @param {{ifRevision?: number, purge?: boolean, requestId?: string, signal?: AbortSignal}} options
    */
   async delete(key, { purge, ...options } = {}) {
     return this.#write("DELETE", `/v1/kv/${pathForm(key)}${purge ? "?purge" : ""}`, undefined, options);
   }
 
   /**
+   * Deletes the keys that match a pattern, and returns their number. Only each batch of 128 keys is atomic.
+   * @param {string} match
+   * @param {{signal?: AbortSignal}} options
+   */
+  async deleteAll(match, options = {}) {
+    if (typeof match !== "string") throw new TypeError(`the pattern is ${match}; pass one such as "app.>"`);
+    const keys = (await this.list(match, options)).map(entry => entry.key);
+    /** @type {(some: string[]) => Promise<number>} */
+    const remove = some => this.batch(some.map(key => ({ op: "delete", key })), options).then(() => some.length, error => {
+      if (error instanceof NotFound) return 0; // one of them has gone since the list
+      throw error;
+    });
+    let deleted = 0;
+    while (keys.length > 0) {
+      const some = keys.splice(0, maxBatch);
+      const count = await remove(some);
+      deleted += count;
+      if (count === 0) for (const key of some) deleted += await remove([key]);
+    }
+    return deleted;
+  }
+
+  /**
    * Applies up to 128 operations on different keys atomically.
    * @param {Operation[]} operations
-   * @param {{requestId?: string}} options
+   * @param {{requestId?: string, signal?: AbortSignal}} options
    */
-  async batch(operations, { requestId, ...unknown } = {}) {
+  async batch(operations, { requestId, signal, ...unknown } = {}) {
     rejectUnknown(unknown);
-    return this.#write("POST", "/v1/batch", JSON.stringify(operations.map(o => this.#fields(o))), { requestId });
+    return this.#write("POST", "/v1/batch", JSON.stringify(operations.map(o => this.#fields(o))), { requestId, signal });
   }
 
   /** @param {{op: string, key: string, value?: unknown, ttl?: number, ifRevision?: number}} operation */
@@ -166,18 +195,27 @@ export class Store {
    * @param {string} method
    * @param {string} path
    * @param {string | Uint8Array | undefined} body
-   * @param {{ifRevision?: number, requestId?: string}} options
+   * @param {{ifRevision?: number, requestId?: string, signal?: AbortSignal}} options
    * @returns {Promise<number>}
    */
-  async #write(method, path, body, { ifRevision, requestId = uniqueId(), ...unknown }) {
-    rejectUnknown(unknown);
+  async #write(method, path, body, { ifRevision, requestId = uniqueId(), ...options }) {
     if (!/^[!-~]+$/.test(requestId)) throw new TypeError(`the request ID is "${requestId}"; use printable ASCII`);
     /** @type {Record<string, string>} */
     const headers = { "Idempotency-Key": requestId };
     if (ifRevision === 0) headers["If-None-Match"] = "*";
     else if (ifRevision !== undefined) headers["If-Match"] = `"${checkRevision(ifRevision)}"`;
-    const response = await this.#nodes.request(path, { method, headers, body }, this.#limits);
+    const response = await this.#request(path, { method, headers, body }, options);
     return parseLines(response.body)[0].revision;
+  }
+
+  /**
+   * @param {string} path
+   * @param {import("./nodes.js").Request} request
+   * @param {{signal?: AbortSignal}} options
+   */
+  #request(path, request, { signal = this.#limits.signal, ...unknown }) {
+    rejectUnknown(unknown);
+    return this.#nodes.request(path, request, { ...this.#limits, signal });
   }
 }
 
@@ -185,16 +223,8 @@ export function uniqueId() { // crypto.randomUUID is missing on pages without TL
   return Array.from(crypto.getRandomValues(new Uint8Array(12)), byte => byte.toString(16).padStart(2, "0")).join("");
 }
 
-/**
- * A misspelled option would otherwise drop a condition or a TTL silently.
- * @param {object} options
- */
-export function rejectUnknown(options) {
-  for (const name of Object.keys(options)) throw new TypeError(`there is no option "${name}" here; check its spelling`);
-}
-
 /** @param {number} revision */
-function checkRevision(revision) {
+export function checkRevision(revision) {
   if (Number.isSafeInteger(revision) && revision >= 0) return revision;
   throw new TypeError(`the revision is ${revision}; pass the revision of an entry, or 0 for a new key`);
 }

@@ -1,148 +1,140 @@
-// The stream of changes that mirrors and locks follow.
+// Every change to some keys, in order.
 
-import { keyOf, storedOf } from "./encoding.js";
-import { describe } from "./errors.js";
-import { Attempt, jitter, sleep } from "./nodes.js";
-
-const silence = 20_000; // how long a stream may be silent, unless the node specifies another time
-const firstPause = 100, longestPause = 5000; // between attempts to connect
+import { decode, keyOf, storedOf, toBytes } from "./encoding.js";
+import { Unavailable, rejectUnknown } from "./errors.js";
+import { checkRevision } from "./store.js";
+import { Stream } from "./stream.js";
 
 /**
- * Leads from one state of the store to a later one.
- * @typedef {object} Update
- * @property {Map<string, import("./encoding.js").Stored | undefined>} changes undefined for a deleted key
- * @property {boolean} complete the changes are the whole state, and replace what came before
- * @property {number} revision
- * @property {string} cluster
- * @property {string} stale why the node itself may be out of date
+ * A change to a key, or one of two notices, whose key is "".
+ *
+ * After "reset", changes are missing or the store was restored, so discard whatever you derived from earlier events.
+ * "synced" follows the current values of a watch with initial.
+ * @typedef {object} WatchEvent
+ * @property {"put" | "delete" | "expire" | "reset" | "synced"} op
+ * @property {string} key
+ * @property {any} [value] undefined unless op is "put"
+ * @property {Uint8Array} [bytes] the value as it is stored
+ * @property {number} revision the changes of a batch share one; 0 for a reset
  */
 
-/** Follows the keys that match a pattern, and resumes at the next node when one fails. */
+/**
+ * @typedef {object} WatchOptions
+ * @property {boolean} [initial] yields the current values first, and again after each reset
+ * @property {number} [after] starts after this revision instead of now
+ * @property {AbortSignal} [signal] closes the watch, whose iteration then throws the signal's reason
+ */
+
+/**
+ * The async iterator that Client.watch returns. It yields each change once, also across failovers, until it is closed
+ * or the loop is left. It reads from the node only when you request an event, so a slow loop uses no memory.
+ */
 export class Watch {
-  #nodes;
-  #path;
-  #patience;
-  #position = ""; // id of the last event; without one the node sends all values
-  #url = "";
-  /** @type {Attempt | undefined} */
-  #attempt;
-  #closed = new AbortController();
+  /** All changes up to this revision have been yielded. Pass it as after to resume. */
+  revision = 0;
+
+  #stream;
+  #typed;
+  #signal;
+  /** @type {import("./stream.js").Update | undefined} */
+  #pending;
+  #events = this.#iterate();
 
   /**
+   * @private
+   * @param {Stream} stream
+   * @param {boolean} typed
+   * @param {AbortSignal} [signal]
+   */
+  constructor(stream, typed, signal) {
+    this.#stream = stream;
+    this.#typed = typed;
+    this.#signal = signal;
+    signal?.addEventListener("abort", this.close);
+  }
+
+  /**
+   * Implements Client.watch.
    * @param {import("./nodes.js").Nodes} nodes
    * @param {string} match
+   * @param {WatchOptions} options
+   * @param {{typed: boolean, timeout: number}} client
    */
-  constructor(nodes, match, patience = 5000) {
-    this.#nodes = nodes;
-    this.#path = `/v1/watch?${new URLSearchParams({ match, initial: "true" })}`;
-    this.#patience = patience;
-  }
-
-  /**
-   * Calls apply for each update until the watch is closed, and warn whenever updates may be missing. If a node rejects
-   * the watch before the first update, this throws. After that it keeps trying.
-   * @param {(update: Update) => void} apply may throw to reject an update and try another node
-   * @param {(reason: string) => void} warn
-   */
-  async run(apply, warn) {
-    const { signal } = this.#closed;
-    let established = false;
-    for (let failures = 0; !signal.aborted; failures++) {
-      const url = this.#url = this.#nodes.current;
-      const attempt = this.#attempt = new Attempt(Math.min(this.#patience * 2 ** failures, silence), signal);
-      let reason = `${url}: the node closed the watch`;
-      try {
-        const request = this.#position ? { headers: { "Last-Event-ID": this.#position } } : {};
-        const response = await this.#nodes.send(url, this.#path, request, attempt);
-        attempt.patience = 1000 * Number(response.headers.get("Watch-Silence")) || silence;
-        for await (const update of this.#updates(attempt.read(response), warn)) {
-          if (signal.aborted) return;
-          apply(update);
-          established = true;
-          this.#position = `${update.revision}-${update.cluster}`;
-          if (!update.stale) failures = 0;
-          else if (this.#nodes.urls.length > 1) throw new Error(update.stale);
-        }
-      } catch (/** @type {any} */ error) {
-        if (!established && error.status >= 400 && error.status < 500 && error.status !== 429) throw error;
-        reason = describe(url, error);
-      } finally {
-        attempt.end();
-      }
-      if (signal.aborted) return;
-      this.#nodes.leave(url);
-      warn(reason);
-      await sleep(jitter(Math.min(firstPause * 2 ** failures, longestPause)), signal);
+  static async open(nodes, match, { initial = false, after, signal, ...unknown }, { typed, timeout }) {
+    rejectUnknown(unknown);
+    signal?.throwIfAborted();
+    const position = after === undefined ? "" : String(checkRevision(after));
+    const watch = new Watch(new Stream(nodes, match, { initial, position, everyChange: true }), typed, signal);
+    watch.revision = after ?? 0;
+    let reason = "";
+    const timer = setTimeout(() => {
+      reason = watch.stale;
+      watch.close();
+    }, timeout);
+    try {
+      if (await watch.#fill()) return watch;
+      throw new Unavailable(`no node served the watch within ${timeout} ms: ${reason}`);
+    } catch (error) {
+      watch.close();
+      throw error;
+    } finally {
+      clearTimeout(timer);
     }
   }
 
-  /** Leaves a node that requests have left, which is quicker than waiting for the stream to fall silent. */
-  followRequests() {
-    if (this.#url !== this.#nodes.current) this.#attempt?.end();
+  /** Why changes may be arriving late, or "" while the watch is current. */
+  get stale() {
+    return this.#stream.stale;
   }
 
-  close() {
-    this.#closed.abort();
+  /** Disconnects, which ends the iteration and lets Node.js exit. */
+  close = () => {
+    this.#signal?.removeEventListener("abort", this.close);
+    this.#stream.close();
+  };
+
+  next() {
+    return this.#events.next();
   }
 
-  /**
-   * Collects events up to each id, which a node sends only when a revision is complete.
-   * @param {AsyncIterable<Uint8Array>} chunks
-   * @param {(reason: string) => void} warn
-   * @returns {AsyncGenerator<Update>}
-   */
-  async *#updates(chunks, warn) {
-    let changes = new Map();
-    let complete = !this.#position;
-    let stale = "";
-    for await (const { event, data, id } of events(chunks)) {
-      if (event === "lost") {
-        this.#position = "";
-        throw new Error("changes were lost because this client was too slow");
-      }
-      if (event === "reset") {
-        this.#position = "";
-        changes = new Map();
-        complete = true;
-        warn("the state was replaced, and the new one is not complete yet");
-      } else if (event === "stale") {
-        stale = JSON.parse(data).error;
-      } else if (event === "fresh") {
-        stale = "";
-      } else if (!event && data) {
-        const change = JSON.parse(data);
-        changes.set(keyOf(change), storedOf(change));
-      }
-      if (id) {
-        const [revision, cluster] = id.split("-");
-        yield { changes, complete, revision: Number(revision), cluster, stale };
-        changes = new Map();
-        complete = false;
-      }
+  return() {
+    this.close();
+    return this.#events.return();
+  }
+
+  [Symbol.asyncIterator]() {
+    return this;
+  }
+
+  /** Waits until an update is pending. Returns false if the watch is closed. */
+  async #fill() {
+    while (!this.#pending && !this.#stream.closed) {
+      await this.#stream.step(update => {
+        this.#pending = update;
+        if (update.revision && !update.changes.length && !update.complete) this.revision = update.revision;
+      });
     }
+    this.#signal?.throwIfAborted();
+    return !this.#stream.closed;
   }
-}
 
-/**
- * Yields the fields of each server-sent event.
- * @param {AsyncIterable<Uint8Array>} chunks
- */
-async function* events(chunks) {
-  const decoder = new TextDecoder();
-  let rest = "";
-  /** @type {Record<string, string>} */
-  let event = {};
-  for await (const chunk of chunks) {
-    const lines = decoder.decode(chunk, { stream: true }).split("\n");
-    lines[0] = rest + lines[0];
-    rest = lines.pop() ?? "";
-    for (const line of lines) {
-      if (line === "") {
+  /** @returns {AsyncGenerator<WatchEvent, void>} */
+  async *#iterate() {
+    while (await this.#fill() && this.#pending) {
+      const { changes, complete, reset, revision } = this.#pending;
+      this.#pending = undefined;
+      /** @type {WatchEvent[]} */
+      const events = changes.map(change => {
+        const stored = storedOf(change);
+        const [value, bytes] = stored === undefined ? [] : [decode(stored, this.#typed), toBytes(stored)];
+        return { op: change.op, key: keyOf(change), value, bytes, revision: change.revision };
+      });
+      if (reset) events.unshift({ op: "reset", key: "", revision: 0 });
+      if (complete) events.push({ op: "synced", key: "", revision });
+      for (const event of events) {
+        if (this.#stream.closed) break;
+        if (event === events.at(-1)) this.revision = revision || this.revision;
         yield event;
-        event = {};
-      } else {
-        const colon = line.indexOf(": ");
-        event[line.slice(0, colon)] = line.slice(colon + 2);
       }
     }
   }

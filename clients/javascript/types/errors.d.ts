@@ -3,6 +3,7 @@ export function fromResponse(url: string, status: number, body: string): Watchca
 };
 export function isTransient(error: unknown): boolean;
 export function describe(url: string, error: any): string;
+export function rejectUnknown(options: object, known?: string[]): void;
 export class WatchcastError extends Error {
     status: number;
 }
@@ -25,6 +26,8 @@ export class QuotaExceeded extends WatchcastError {
 export class Unavailable extends WatchcastError {
 }
 export class UnknownOutcome extends WatchcastError {
+}
+export class LockHeld extends WatchcastError {
 }
 export class LockLost extends WatchcastError {
 }

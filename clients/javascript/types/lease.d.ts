@@ -1,7 +1,8 @@
 export class Hold {
-    static start(nodes: Nodes, key: string, stored: Stored, { ttl, timeout }: {
+    static start(nodes: Nodes, key: string, stored: Stored, { ttl, timeout, signal }: {
         ttl: number;
         timeout: number;
+        signal?: AbortSignal;
     }): Promise<Hold>;
     private constructor();
     key: string;
@@ -10,8 +11,9 @@ export class Hold {
     #private;
 }
 export class Lock {
-    static acquire(nodes: Nodes, name: string, stored: Stored, { ttl, signal }: {
+    static acquire(nodes: Nodes, name: string, stored: Stored, { ttl, wait, signal }: {
         ttl: number;
+        wait: boolean;
         signal?: AbortSignal;
     }): Promise<Lock>;
     private constructor();

@@ -1,14 +1,22 @@
 export class Mirror {
-    static open(urls: string | string[] | Nodes, match?: string | undefined, { timeout, typed, ...options }?: import("./nodes.js").Options): Promise<Mirror>;
+    static open(urls: string | string[] | Nodes, match?: string | undefined, { timeout, typed, wait, signal, ...options }?: import("./nodes.js").Options & MirrorOptions): Promise<Mirror>;
     private constructor();
     revision: number;
-    stale: string;
+    get stale(): string;
     get(key: string): any;
     bytes(key: string): Uint8Array | undefined;
     state(): Map<string, any>;
+    wait(revision?: number, { timeout, signal, ...unknown }?: {
+        timeout?: number;
+        signal?: AbortSignal;
+    }): Promise<void>;
     changes(): AsyncGenerator<Set<string>, void, unknown>;
     close(): void;
     #private;
 }
 export type Stored = import("./encoding.js").Stored;
+export type MirrorOptions = {
+    wait?: boolean | undefined;
+    signal?: AbortSignal | null | undefined;
+};
 import { Nodes } from "./nodes.js";

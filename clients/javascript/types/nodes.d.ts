@@ -1,21 +1,20 @@
-export function sleep(time: number, signal?: AbortSignal | undefined): Promise<void>;
-export function jitter(pause: number): number;
 export class Nodes {
     constructor(urls: string | string[], { token, user, password, author, ...init }: Options);
     urls: string[];
     current: string;
     leave(url: string): void;
     send(url: string, path: string, request: Request, attempt: Attempt): Promise<Response>;
-    request(path: string, request: Request, { timeout, patience, signal }: Limits): Promise<{
+    request(path: string, request: Request, { timeout, maxSilence, signal, finish, backoff }: Limits): Promise<{
         headers: Headers;
         body: Uint8Array;
     }>;
     #private;
 }
 export class Attempt {
-    constructor(patience: number, outer?: AbortSignal | undefined);
+    constructor(maxSilence: number, outer?: AbortSignal | undefined);
     signal: AbortSignal;
-    patience: number;
+    lastReceived: number;
+    maxSilence: number;
     read(response: Response): AsyncGenerator<Uint8Array, void, unknown>;
     end: () => void;
     #private;
@@ -31,11 +30,14 @@ export type OwnOptions = {
 export type Options = OwnOptions & RequestInit;
 export type Limits = {
     timeout: number;
-    patience: number;
+    maxSilence: number;
     signal?: AbortSignal | undefined;
+    finish?: boolean | undefined;
+    backoff?: Backoff | undefined;
 };
 export type Request = {
     method?: string;
     headers?: Record<string, string>;
     body?: string | Uint8Array;
 };
+import { Backoff } from "./background.js";

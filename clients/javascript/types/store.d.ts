@@ -1,30 +1,42 @@
 export function uniqueId(): string;
-export function rejectUnknown(options: object): void;
-export const defaultPatience: 2000;
+export function checkRevision(revision: number): number;
+export const defaultSilence: 2000;
 export class Store {
     constructor(nodes: import("./nodes.js").Nodes, typed: boolean, limits: import("./nodes.js").Limits);
-    get(key: string, { revision: at, ...unknown }?: {
+    get(key: string, { revision: at, ...options }?: {
         revision?: number | undefined;
+        signal?: AbortSignal | undefined;
     }): Promise<Entry>;
-    history(key: string): Promise<Version[]>;
-    list(match?: string): Promise<Entry[] & {
+    history(key: string, options?: {
+        signal?: AbortSignal;
+    }): Promise<Version[]>;
+    list(match?: string, options?: {
+        signal?: AbortSignal;
+    }): Promise<Entry[] & {
         revision: number;
     }>;
     put(key: string, value: unknown, { ttl, ...options }?: {
         ttl?: number;
         ifRevision?: number;
         requestId?: string;
+        signal?: AbortSignal;
     }): Promise<number>;
     compareAndSet(key: string, revision: number, value: unknown, options?: {
         ttl?: number;
+        signal?: AbortSignal;
     }): Promise<number>;
     delete(key: string, { purge, ...options }?: {
         ifRevision?: number;
         purge?: boolean;
         requestId?: string;
+        signal?: AbortSignal;
     }): Promise<number>;
-    batch(operations: Operation[], { requestId, ...unknown }?: {
+    deleteAll(match: string, options?: {
+        signal?: AbortSignal;
+    }): Promise<number>;
+    batch(operations: Operation[], { requestId, signal, ...unknown }?: {
         requestId?: string;
+        signal?: AbortSignal;
     }): Promise<number>;
     #private;
 }

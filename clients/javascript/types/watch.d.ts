@@ -1,14 +1,26 @@
 export class Watch {
-    constructor(nodes: import("./nodes.js").Nodes, match: string, patience?: number);
-    run(apply: (update: Update) => void, warn: (reason: string) => void): Promise<void>;
-    followRequests(): void;
-    close(): void;
+    static open(nodes: import("./nodes.js").Nodes, match: string, { initial, after, signal, ...unknown }: WatchOptions, { typed, timeout }: {
+        typed: boolean;
+        timeout: number;
+    }): Promise<Watch>;
+    private constructor();
+    revision: number;
+    get stale(): string;
+    close: () => void;
+    next(): Promise<IteratorResult<WatchEvent, void>>;
+    return(): Promise<IteratorResult<WatchEvent, void>>;
+    [Symbol.asyncIterator](): Watch;
     #private;
 }
-export type Update = {
-    changes: Map<string, import("./encoding.js").Stored | undefined>;
-    complete: boolean;
+export type WatchEvent = {
+    op: "put" | "delete" | "expire" | "reset" | "synced";
+    key: string;
+    value?: any;
+    bytes?: Uint8Array | undefined;
     revision: number;
-    cluster: string;
-    stale: string;
+};
+export type WatchOptions = {
+    initial?: boolean | undefined;
+    after?: number | undefined;
+    signal?: AbortSignal | undefined;
 };

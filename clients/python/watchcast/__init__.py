@@ -1,26 +1,28 @@
 """Client for Watchcast, over its HTTP API.
 
-    from watchcast import Client, Put
+    from watchcast import Client
 
-    client = Client("http://localhost:8080", typed=True)
-    settings = client.mirror("app.>")
-    with client.lock("jobs.report") as lock:
-        client.batch([Put("report.port", settings["app.port"]), lock.fence()])
+    client = Client("http://localhost:8080")
+    for event in client.watch("app.>"):
+        print(event.op, event.key, event.value)
 
-Times are in seconds. Every class may be used from several threads.
+Times are in seconds. Every class may be used from several threads. AsyncClient has the same calls for asyncio.
 """
 
+from .aio import AsyncClient, AsyncHold, AsyncLock, AsyncMirror, AsyncWatch
 from .client import Client
 from .errors import (
-    BadRequest, Conflict, Error, Forbidden, Gone, LockLost, NotFound, QuotaExceeded, TooLarge, Unauthorized,
+    BadRequest, Conflict, Error, Forbidden, Gone, LockHeld, LockLost, NotFound, QuotaExceeded, TooLarge, Unauthorized,
     Unavailable, UnknownOutcome,
 )
 from .lease import Hold, Lock
 from .mirror import Mirror
 from .store import Check, Delete, Entry, Listing, Operation, Put, Renew, Version
+from .watch import Event, Watch
 
 __all__ = [
-    "BadRequest", "Check", "Client", "Conflict", "Delete", "Entry", "Error", "Forbidden", "Gone", "Hold", "Listing",
-    "Lock", "LockLost", "Mirror", "NotFound", "Operation", "Put", "QuotaExceeded", "Renew", "TooLarge", "Unauthorized",
-    "Unavailable", "UnknownOutcome", "Version",
+    "AsyncClient", "AsyncHold", "AsyncLock", "AsyncMirror", "AsyncWatch", "BadRequest", "Check", "Client", "Conflict",
+    "Delete", "Entry", "Error", "Event", "Forbidden", "Gone", "Hold", "Listing", "Lock", "LockHeld", "LockLost",
+    "Mirror", "NotFound", "Operation", "Put", "QuotaExceeded", "Renew", "TooLarge", "Unauthorized", "Unavailable",
+    "UnknownOutcome", "Version", "Watch",
 ]

@@ -8,18 +8,20 @@ import ssl
 from collections.abc import Iterable
 from typing import Any
 
+from .background import Signal
 from .encoding import encode
 from .lease import Hold, Lock, OnLost
 from .mirror import Mirror
-from .nodes import Nodes
+from .nodes import Limits, Nodes
 from .store import Store
+from .watch import Watch
 
 MAX_TIMEOUT = 240  # nodes deduplicate retries for five minutes
 MAX_AUTHOR = 128  # bytes
 
 
 class Client(Store):
-    """Reads, writes, mirrors and locks keys. It connects on first use, and needs no closing."""
+    """Reads, writes, watches, mirrors and locks keys. It connects on first use, and needs no closing."""
 
     def __init__(
         self,
@@ -41,23 +43,34 @@ class Client(Store):
         """
         if not 0 < timeout <= MAX_TIMEOUT:
             raise ValueError(f"the timeout is {timeout} s; pass more than 0 and at most {MAX_TIMEOUT}")
-        super().__init__(Nodes(urls, token, user, password, tls), typed, timeout)
+        super().__init__(Nodes(urls, token, user, password, tls), typed, Limits(timeout))
         if author := _local_author() if author is None else author:
             if not author.isprintable() or len(author.encode()) > MAX_AUTHOR:
                 raise ValueError(f"the author is {author!r}; pass up to {MAX_AUTHOR} bytes of printable text")
             self._nodes.headers["Watch-Author"] = author.encode().decode("latin-1")  # http.client sends Latin-1
 
-    def mirror(self, match: str = ">") -> Mirror:
-        """Returns a live copy of the keys that match a pattern, once it is complete."""
-        return Mirror(self._nodes, match, timeout=self._timeout, typed=self._typed)
+    def watch(self, match: str = ">", *, initial: bool = False, after: int | None = None) -> Watch:
+        """Returns an iterator over every change to the keys that match a pattern, from now on or after a revision.
+
+        With initial it yields the current values first, and again after each reset.
+        """
+        return Watch(self._nodes, match, initial, after, self._typed, self._limits)
+
+    def mirror(self, match: str = ">", *, wait: bool = True) -> Mirror:
+        """Returns a live copy of the keys that match a pattern, once it is complete.
+
+        With wait=False it returns immediately, and the mirror is empty and stale until a node has sent the keys.
+        """
+        return Mirror(self._nodes, match, timeout=self._limits.timeout, typed=self._typed, wait=wait)
 
     def hold(self, key: str, value: Any, *, ttl: float = 15.0, on_lost: OnLost | None = None) -> Hold:
         """Puts a key and keeps it until it is released. If this process dies, the key expires after ttl.
 
-        A key that is deleted, or expires during an outage, is put again. If another client overwrites it, the hold
-        ends and calls on_lost with Conflict. An existing key is replaced only if it has a TTL.
+        A key that is deleted or expires is put again, however long the cluster is down, full or rejects the user.
+        If another client overwrites it, the hold ends and calls on_lost with Conflict. An existing key is replaced
+        only if it has a TTL.
         """
-        return Hold(self._nodes, key, encode(value, self._typed), ttl, self._timeout, on_lost)
+        return Hold(self._nodes, key, encode(value, self._typed), ttl, self._limits, on_lost)
 
     def lock(
         self, name: str, *, ttl: float = 15.0, timeout: float | None = None, value: Any = b"",
@@ -65,10 +78,12 @@ class Client(Store):
     ) -> Lock:
         """Waits for a lock, also through outages. Contenders acquire it in order of arrival.
 
-        Raises TimeoutError after timeout; 0 tries once. If this process dies, the lock is free after ttl. value is
-        stored in the contender's key, for example an address in an election. on_lost runs in another thread.
+        After timeout it raises LockHeld, or Unavailable if no node responds; 0 tries once. If this process dies, the
+        lock is free after ttl. value is stored in the contender's key, for example an address in an election. on_lost
+        runs in another thread.
         """
-        return Lock._acquire(self._nodes, name, encode(value, self._typed), ttl, timeout, on_lost)
+        signal = self._limits.signal or Signal()
+        return Lock._acquire(self._nodes, name, encode(value, self._typed), ttl, timeout, on_lost, signal)
 
 
 def _local_author() -> str:

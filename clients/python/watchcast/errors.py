@@ -6,7 +6,7 @@ import json
 
 
 class Error(Exception):
-    """Base class of all outcomes."""
+    """Base class of all failures."""
 
     status = 0
     """The HTTP status, or 0 if no response caused the error."""
@@ -56,6 +56,12 @@ class LockLost(Error):
     """The lock was not renewed in time, or its key was deleted."""
 
 
+class LockHeld(TimeoutError):
+    """Another process still held the lock at the timeout. It is not an Error, because nothing has failed."""
+
+
+TRANSIENT = (Unavailable, UnknownOutcome)
+
 _BY_STATUS: dict[int, type[Error]] = {
     400: BadRequest, 401: Unauthorized, 403: Forbidden, 409: Conflict, 410: Gone, 412: Conflict,
     413: TooLarge, 414: TooLarge, 431: TooLarge, 507: QuotaExceeded,
@@ -75,3 +81,8 @@ def from_response(url: str, status: int, body: bytes) -> Error:
     error = kind(f"{url}: {status} {text}")
     error.status = status
     return error
+
+
+def describe(url: str, error: Exception) -> str:
+    """Explains a failed attempt at a node."""
+    return str(error) if isinstance(error, Error) else f"{url}: {str(error) or type(error).__name__}"

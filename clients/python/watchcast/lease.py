@@ -2,29 +2,31 @@
 
 from __future__ import annotations
 
-import logging
 import math
 import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
 from typing import TypeVar
 
-from .encoding import subject_form
-from .errors import Conflict, Error, LockLost, NotFound, Unavailable, UnknownOutcome
-from .nodes import Nodes
-from .store import PATIENCE, Check, Renew, Store, unique_id
-from .watch import Update, Watch
-
-log = logging.getLogger("watchcast")
+from .background import Backoff, Cancelled, ProblemLog, Signal, deadline_after, log, spawn
+from .encoding import bytes_of, subject_form
+from .errors import TRANSIENT, Conflict, Error, LockHeld, LockLost, NotFound, QuotaExceeded, Unavailable
+from .nodes import MAX_SILENCE, Limits, Nodes
+from .store import Check, Renew, Store, unique_id
+from .stream import Stream, Update
 
 OnLost = Callable[[Error], object]
 Self = TypeVar("Self", bound="Lease")
-TRANSIENT = (Unavailable, UnknownOutcome)
+T = TypeVar("T")
 
 
 class Lease:
-    """A key with a TTL that a thread renews. Leaving a with block releases it."""
+    """A key with a TTL that a thread renews. Leaving a with block releases it.
+
+    In a forked child the lease has ended, and releasing it does nothing.
+    """
 
     revision = 0
     """The revision of the key. For a lock it is a fencing token: each later holder has a higher one."""
@@ -37,10 +39,11 @@ class Lease:
             raise ValueError(f"the TTL is {ttl} s; pass 1 or more")
         self.key = key
         self._nodes, self._ttl = nodes, ttl
-        self._patience = min(PATIENCE, ttl / 8)  # leaves time to try other nodes before the lease ends
+        self._max_silence = min(MAX_SILENCE, ttl / 8)  # leaves time to try other nodes before the lease ends
+        self._backoff = Backoff(ttl=ttl)
         self._on_lost: OnLost | None = None
-        self._ended = threading.Event()
-        self._ending = threading.Lock()
+        self._ended = Signal()
+        self._ending = threading.RLock()
 
     def wait(self, timeout: float | None = None) -> bool:
         """Waits until the key is lost or released. Returns False after timeout."""
@@ -60,40 +63,46 @@ class Lease:
         if self.error and kind is None:
             raise self.error
 
-    def _store(self, timeout: float = 30.0) -> Store:
-        return Store(self._nodes, False, min(timeout, 30.0), self._patience)
+    def _store(self, timeout: float) -> Store:
+        """Returns a store whose retries end with the lease."""
+        return Store(self._nodes, False, Limits(min(timeout, 30.0), self._max_silence, self._ended, self._backoff))
 
-    def _renew(self, timeout: float) -> None:
-        self._store(timeout).batch([Renew(self.key, self._ttl, self.revision)])
+    def _renew(self, store: Store) -> None:
+        store.batch([Renew(self.key, self._ttl, self.revision)])
 
     def _delete(self) -> None:
-        if self.revision:
+        if self.revision and not self._ended.inherited:
+            store = Store(self._nodes, False, Limits(2 * MAX_SILENCE, self._max_silence))
             with suppress(Error):
-                self._store(2 * PATIENCE).delete(self.key, if_revision=self.revision)
+                store.delete(self.key, if_revision=self.revision)
 
     def _end(self, error: Error | None) -> None:
+        if self._ended.inherited:
+            return
         with self._ending:
-            if self._ended.is_set():
+            if self._ended.fired:
                 return
             self.error, on_lost = error, self._on_lost
-            self._ended.set()
+            self._ended.fire()
         if error and on_lost:
-            _spawn(on_lost, error)
+            spawn(on_lost, error)
 
     def _report_to(self, on_lost: OnLost | None) -> bool:
         """Sets the callback, or returns False if the key is already lost."""
         with self._ending:
             self._on_lost = on_lost or (lambda error: log.warning("lost %s: %s", self.key, error))
-            return not self._ended.is_set()
+            return not self._ended.fired
 
 
 class Hold(Lease):
     """A key that Client.hold keeps in the store."""
 
-    def __init__(self, nodes: Nodes, key: str, data: bytes, ttl: float, timeout: float, on_lost: OnLost | None) -> None:
+    def __init__(self, nodes: Nodes, key: str, data: bytes, ttl: float, limits: Limits, on_lost: OnLost | None) -> None:
         super().__init__(nodes, key, ttl)
         self._data = data
-        store = Store(nodes, False, timeout, self._patience)
+        self._put_id = ""  # of a put in doubt, whose retry must not conflict with the put itself
+        self._log = ProblemLog(f"the held key {key} may be missing", f"the held key {key} is in the store again")
+        store = Store(nodes, False, replace(limits, max_silence=self._max_silence))
         try:
             self.revision = store.put(key, data, ttl=ttl, if_revision=0)
         except Conflict:
@@ -102,31 +111,41 @@ class Hold(Lease):
                     raise
             self.revision = store.put(key, data, ttl=ttl)
         self._report_to(on_lost)
-        _spawn(self._keep)
+        spawn(self._keep)
 
     def _keep(self) -> None:
-        put_id = None  # of a put in doubt, whose retry must not conflict with the put itself
         pause = self._ttl / 4
         while not self.wait(pause):
             try:
-                if not put_id:
-                    try:
-                        self._renew(self._ttl / 2)
-                    except (NotFound, Conflict):
-                        put_id = unique_id()
-                if put_id and not self._ended.is_set():
-                    store = self._store(self._ttl / 2)
-                    self.revision = store.put(self.key, self._data, ttl=self._ttl, if_revision=0, request_id=put_id)
-                    put_id = None
-                    if self._ended.is_set():  # released during the put
-                        self._delete()
-                pause = self._ttl / 4
-            except TRANSIENT as e:
-                if pause:
-                    log.warning("the held key %s may be missing: %s", self.key, e)
-                pause = 0
-            except Error as e:
+                self._renew_or_put()
+            except Conflict as e:
                 self._end(e)
+            except Error as e:  # an outage, a full store and a missing permission can all be repaired
+                self._log.fail(e, "outage" if isinstance(e, TRANSIENT) else type(e).__name__)
+                if not isinstance(e, TRANSIENT):
+                    self._backoff.fail()
+                pause = self._backoff.remaining
+            else:
+                self._log.recover()
+                self._backoff.reset()
+                pause = self._ttl / 4
+
+    def _renew_or_put(self) -> None:
+        store = self._store(self._ttl / 2)
+        if not self._put_id:
+            try:
+                return self._renew(store)
+            except (NotFound, Conflict):
+                self._put_id = unique_id()
+                self._log.fail("it was deleted, has expired or was overwritten", "gone")
+        try:
+            self.revision = store.put(self.key, self._data, ttl=self._ttl, if_revision=0, request_id=self._put_id)
+        except QuotaExceeded:
+            self._put_id = unique_id()  # the store would repeat its verdict for the same ID
+            raise
+        self._put_id = ""
+        if self._ended.fired:  # released during the put
+            self._delete()
 
 
 class Lock(Lease):
@@ -137,19 +156,20 @@ class Lock(Lease):
     which leaves the holder a quarter to stop before the key can expire.
     """
 
-    def __init__(self, nodes: Nodes, name: str, ttl: float) -> None:
+    def __init__(self, nodes: Nodes, name: str, ttl: float, outages: ProblemLog) -> None:
         if not name:
             raise ValueError("the name of the lock is empty; pass a key such as jobs.nightly")
         super().__init__(nodes, f"{name}.lock.{unique_id()}", ttl)
+        self._name, self._outages = name, outages
         self._expires = math.inf
-        self._watch: Watch | None = None
+        self._stream: Stream | None = None
 
     @property
     def held(self) -> bool:
         """Whether this process still holds the lock. Reads the clock, so it is also correct right after a pause."""
         if time.monotonic() >= self._expires:
             self._end(LockLost(f"the lock was not renewed for {self._ttl * 0.75:g} s"))
-        return not self._ended.is_set()
+        return not self._ended.fired
 
     def fence(self) -> Check:
         """Returns an operation that makes a batch fail with Conflict unless this process holds the lock."""
@@ -163,45 +183,58 @@ class Lock(Lease):
     @classmethod
     def _acquire(
         cls, nodes: Nodes, name: str, data: bytes, ttl: float, timeout: float | None, on_lost: OnLost | None,
+        signal: Signal,
     ) -> Lock:
-        deadline = math.inf if timeout is None else time.monotonic() + timeout
+        deadline = deadline_after(timeout)
+        outages = ProblemLog(f"no node responds for the lock {name}", f"a node responds again for the lock {name}")
         while True:
-            lock = cls(nodes, name, ttl)
+            lock = cls(nodes, name, ttl, outages)
             try:
-                lock._enter(data, deadline)
-                if lock._await_turn(deadline) and lock.held and lock._report_to(on_lost):
-                    _spawn(lock._watch_own_key)
+                with signal.calls(lambda: lock._end(None)):
+                    lock._enter(data, deadline)
+                    lock._await_turn(deadline)
+                if lock.held and lock._report_to(on_lost):
+                    spawn(lock._watch_own_key)
                     return lock
-                reason: object = lock.error or "another process holds it"
-            except (*TRANSIENT, LockLost) as e:  # join the queue again after an outage
-                reason = e
+                reason: object = lock.error
+            except (*TRANSIENT, LockLost, Cancelled) as e:  # join the queue again after an outage
+                reason = lock.error or e
             except BaseException:
                 lock.release()
                 raise
             lock.release()
+            signal.check()
             if time.monotonic() >= deadline:
-                raise TimeoutError(f"the lock {name} was not acquired within {timeout} s: {reason}")
+                raise Unavailable(f"the lock {name} was not acquired within {timeout} s: {reason}")
 
-    def _request_time(self, deadline: float) -> float:
-        return max(PATIENCE, min(self._ttl / 2, deadline - time.monotonic()))
+    def _persist(self, request: Callable[[Store], T], deadline: float) -> T:
+        """Retries a request through an outage, until the deadline."""
+        while True:
+            try:
+                result = request(self._store(max(MAX_SILENCE, min(self._ttl / 2, deadline - time.monotonic()))))
+            except TRANSIENT as e:
+                self._outages.fail(e, "outage")
+                self.wait(min(self._backoff.remaining, deadline - time.monotonic()))
+                if time.monotonic() >= deadline:
+                    raise
+            else:
+                self._outages.recover()
+                self._backoff.reset()
+                return result
 
     def _enter(self, data: bytes, deadline: float) -> None:
         put_id = unique_id()  # retries the same put, because an abandoned key would block the queue until it expires
-        while not self.revision:
-            try:
-                store = self._store(self._request_time(deadline))
-                self.revision = store.put(self.key, data, ttl=self._ttl, if_revision=0, request_id=put_id)
-            except TRANSIENT:
-                if time.monotonic() >= deadline:
-                    raise
-        self._extend(self._request_time(deadline))  # the put may have waited for a node, so the lease starts here
-        _spawn(self._keep)
-        _spawn(self._time_out)
+        self.revision = self._persist(
+            lambda store: store.put(self.key, data, ttl=self._ttl, if_revision=0, request_id=put_id), deadline,
+        )
+        self._persist(self._extend, deadline)  # the put may have waited for a node, so the lease starts here
+        spawn(self._keep)
+        spawn(self._time_out)
 
-    def _extend(self, timeout: float) -> None:
+    def _extend(self, store: Store) -> None:
         sent = time.monotonic()  # the store restarts the TTL no earlier than this
         try:
-            self._renew(timeout)
+            self._renew(store)
         except (NotFound, Conflict) as e:
             raise LockLost("the key of the lock was deleted or has expired") from e
         if self.held:
@@ -210,37 +243,30 @@ class Lock(Lease):
     def _keep(self) -> None:
         while not self.wait(self._expires - self._ttl / 2 - time.monotonic()):
             try:
-                self._extend(self._ttl / 2)
-            except TRANSIENT:
-                continue
+                self._persist(self._extend, math.inf)
             except Error as e:
                 self._end(e if isinstance(e, LockLost) else LockLost(f"the lock cannot be renewed: {e}"))
-            if watch := self._watch:
-                watch.follow_requests()
+            if stream := self._stream:
+                stream.follow_requests()
 
     def _time_out(self) -> None:
         """Ends the lease in a thread of its own, so that it does not depend on a request returning."""
         while self.held:
             self.wait(self._expires - time.monotonic())
 
-    def _await_turn(self, deadline: float) -> bool:
-        """Waits until no earlier contender is left. Returns False at the deadline, or if the key is lost."""
+    def _await_turn(self, deadline: float) -> None:
+        """Waits until no earlier contender is left, or the lease ends."""
         pattern = subject_form(self.key).rpartition(".")[0] + ".*"
         while self.held:
-            try:
-                contenders = self._store(self._request_time(deadline)).list(pattern)
-            except Unavailable:
-                if time.monotonic() >= deadline:
-                    raise
-                continue
+            contenders = self._persist(lambda store: store.list(pattern), deadline)
             if all(entry.key != self.key for entry in contenders):
                 raise LockLost("the key of the lock was deleted or has expired")
             earlier = [(entry.revision, entry.key) for entry in contenders if entry.revision < self.revision]
             if not earlier:
-                return True
-            if time.monotonic() >= deadline or not self._await_deletion(*max(earlier), deadline):
-                break
-        return False
+                return
+            if time.monotonic() >= deadline:  # only a list can tell a holder from an outage
+                raise LockHeld(f"another process holds the lock {self._name}")
+            self._await_deletion(*max(earlier), deadline)
 
     def _watch_own_key(self) -> None:
         with suppress(Error):  # the next renewal notices instead
@@ -249,33 +275,16 @@ class Lock(Lease):
 
     def _await_deletion(self, revision: int, key: str, deadline: float) -> bool:
         """Waits until the key written at a revision is gone. Returns False at the deadline or the end of the lease."""
-        watch = self._watch = Watch(self._nodes, subject_form(key), self._patience)
+        self._stream = Stream(self._nodes, subject_form(key), self._ended, max_silence=self._max_silence, quiet=True)
         exists = gone = False
 
         def apply(update: Update) -> None:
             nonlocal exists, gone
-            if update.complete or key in update.changes:
-                exists = update.changes.get(key) is not None
-            if not exists and update.revision >= revision:  # a node that lags has not seen the key yet
-                gone = True
-                watch.close()
+            if update.complete or update.changes:
+                exists = bool(update.changes) and bytes_of(update.changes[-1]) is not None
+            gone = not exists and update.revision >= revision  # a node that lags has not seen the key yet
 
-        timer = threading.Timer(min(deadline - time.monotonic(), threading.TIMEOUT_MAX), watch.close)
-        timer.daemon = True
-        if deadline < math.inf:
-            timer.start()
-        try:
-            if self.held:
-                watch.run(apply, log.debug)
-        finally:
-            timer.cancel()
+        while not gone and self.held and time.monotonic() < deadline:
+            self._stream.step(apply, deadline)
+        self._stream.disconnect()
         return gone
-
-    def _end(self, error: Error | None) -> None:
-        super()._end(error)
-        if watch := self._watch:
-            watch.close()
-
-
-def _spawn(target: Callable[..., object], *args: object) -> None:
-    threading.Thread(target=target, args=args, name="watchcast-lease", daemon=True).start()

@@ -2,39 +2,241 @@
 
 from __future__ import annotations
 
-import logging
+import math
 import os
 import ssl
 import threading
-import weakref
-from collections.abc import Iterable, Iterator
+import time
+from collections.abc import Callable, ItemsView, Iterable, Iterator, Mapping, ValuesView
+from contextlib import contextmanager
 from typing import Any
 
-from .encoding import decode
+from .background import Signal, deadline_after, spawn
+from .encoding import bytes_of, decode, key_of
 from .errors import Error, Unavailable
 from .nodes import Nodes
-from .watch import Update, Watch
+from .stream import Stream, Update
 
-log = logging.getLogger("watchcast")
+RELOAD_TIMEOUT = 2.0  # how long the first reads after a fork wait for the current values
+FIRST_REFRESH = 0.2  # how long wait expects a change to the mirror's keys before it asks for the node's revision
 
-# Guards the state of all mirrors. A fork waits for it, so that the child never inherits half an update.
-_guard = threading.RLock()
-_open: weakref.WeakSet[Mirror] = weakref.WeakSet()
+_adopting: dict[int, threading.RLock] = {}  # by process ID, because an inherited lock may be held forever
 
 
-class Mirror:
-    """The keys that match a pattern, kept current by a thread.
+class BaseMirror(Mapping[str, Any]):
+    """What Mirror and AsyncMirror share: the keys that match a pattern, kept current by a thread.
 
     A mirror moves from one state of the store to a later one, so it never shows part of a batch. It adopts the keys
     of another cluster, unless that lacks most of them: a node may have been started with the wrong data directory.
-    After a fork it follows the changes in both processes.
+
+    The thread and its connection belong to one process. A forked child starts its own when it first uses the mirror,
+    because servers such as uWSGI fork without running Python's hooks.
     """
 
-    revision = 0
-    """The mirror contains all changes up to this revision."""
+    def __init__(self, nodes: Nodes, match: str, typed: bool, timeout: float | None, wait: bool) -> None:
+        self._nodes, self._match, self._typed, self._timeout = nodes, match, typed, timeout
+        self._values: dict[str, tuple[bytes, int]] = {}  # with the revision of each
+        self._uncommitted: dict[str, tuple[bytes, int] | None] = {}  # lets a child finish the parent's last update
+        self._revision = 0
+        self._cluster = ""  # that the values came from
+        self._unseen: dict[object, set[str]] = {}  # for each iterator of changes
+        self._rejected: Error | None = None
+        self._closed = False
+        self._reloading_until = 0.0
+        self._start(persistent=not wait)
 
-    stale = ""
-    """Why the mirror may be out of date, or "" while it is current."""
+    @property
+    def revision(self) -> int:
+        """The mirror contains all changes up to this revision. It is 0 until the first values have arrived."""
+        with self._guard():
+            return self._revision
+
+    @property
+    def stale(self) -> str:
+        """Why the mirror may be out of date, or "" while it is current."""
+        self._guard()
+        return "closed" if self._closed else self._stream.stale
+
+    def __getitem__(self, key: str) -> Any:
+        with self._guard():
+            data, _ = self._values[key]
+        return decode(data, self._typed)
+
+    def __contains__(self, key: object) -> bool:
+        with self._guard():
+            return key in self._values
+
+    def __iter__(self) -> Iterator[str]:
+        with self._guard():
+            return iter(list(self._values))
+
+    def __len__(self) -> int:
+        with self._guard():
+            return len(self._values)
+
+    def items(self) -> ItemsView[str, Any]:
+        return self.state().items()
+
+    def values(self) -> ValuesView[Any]:
+        return self.state().values()
+
+    def state(self) -> dict[str, Any]:
+        """Returns all keys and values at one revision, for reads that belong together."""
+        with self._guard():
+            values = self._values.copy()
+        return {key: decode(data, self._typed) for key, (data, _) in values.items()}
+
+    # A mirror is also a handle, which programs test with "if mirror:" and keep in sets.
+
+    def __bool__(self) -> bool:
+        return True
+
+    def __eq__(self, other: object) -> bool:
+        return self is other if isinstance(other, BaseMirror) else super().__eq__(other)
+
+    __hash__ = object.__hash__
+
+    def _start(self, persistent: bool) -> None:
+        self._changed, stop = threading.Condition(), Signal()
+        self._stream = Stream(self._nodes, self._match, stop)
+        self._stream.persistent = persistent
+        self._stop = stop  # last, because it marks the mirror as this process's
+        if not self._closed:
+            spawn(self._run, self._stream, stop, self._changed)
+
+    def _guard(self) -> threading.Condition:
+        """Returns the lock for the mirror's state. After a fork it first restarts the mirror in this process."""
+        if self._stop.inherited:
+            with _adopting.setdefault(os.getpid(), threading.RLock()):
+                if self._stop.inherited:
+                    self._commit()
+                    self._reloading_until = time.monotonic() + RELOAD_TIMEOUT
+                    self._start(persistent=True)
+        if self._reloading_until:
+            with self._changed:
+                self._changed.wait_for(
+                    lambda: self._closed or self._stream.position or self._stream.failures >= len(self._nodes.urls),
+                    self._reloading_until - time.monotonic(),
+                )
+            self._reloading_until = 0
+        return self._changed
+
+    def _run(self, stream: Stream, stop: Signal, changed: threading.Condition) -> None:
+        try:
+            while not stop.fired:
+                stream.step(self._apply)
+                with changed:
+                    changed.notify_all()
+        except Error as e:
+            self._rejected = e
+        finally:
+            stream.disconnect()
+            with changed:
+                changed.notify_all()
+
+    def _apply(self, update: Update) -> None:
+        changes = {
+            key_of(change): None if (data := bytes_of(change)) is None else (data, change["revision"])
+            for change in update.changes
+        }
+        with self._changed:
+            if self._closed:
+                return
+            if update.complete:
+                missing = self._values.keys() - changes.keys()
+                if update.cluster != self._cluster and len(missing) > len(changes):
+                    raise ConnectionError("the node belongs to another cluster, which lacks many of the keys")
+                changes |= dict.fromkeys(missing)
+            changed = {key for key, new in changes.items() if _data(new) != _data(self._values.get(key))}
+            for keys in list(self._unseen.values()):
+                keys |= changed
+            self._uncommitted = changes
+            self._commit()
+            self._cluster, self._revision = update.cluster, update.revision
+
+    def _commit(self) -> None:
+        for key, new in self._uncommitted.items():
+            if new:
+                self._values[key] = new
+            else:
+                self._values.pop(key, None)
+        self._uncommitted = {}
+
+    def _wake(self) -> None:
+        with self._guard():
+            self._changed.notify_all()
+
+    def _await(self, ready: Callable[[], object], deadline: float = math.inf, signal: Signal | None = None) -> bool:
+        """Waits for a condition on the state. Returns False at the deadline, or if the mirror is closed."""
+        with (signal or Signal()).calls(self._wake):
+            while True:
+                with (changed := self._guard()):
+                    if self._closed or ready() or time.monotonic() >= deadline:
+                        return not self._closed and bool(ready())
+                    if signal:
+                        signal.check()
+                    changed.wait(min(deadline - time.monotonic(), threading.TIMEOUT_MAX))
+
+    def _open(self, signal: Signal | None = None) -> None:
+        """Waits for the first values, and closes the mirror if they do not arrive."""
+        deadline = deadline_after(self._timeout)
+        try:
+            if not self._await(lambda: self._stream.persistent or self._rejected, deadline, signal):
+                raise Unavailable(f"{self._match} is not complete after {self._timeout} s: {self.stale}")
+            if self._rejected:
+                raise self._rejected
+        except BaseException:
+            self._close()
+            raise
+
+    def _wait(self, revision: int, timeout: float | None, signal: Signal | None = None) -> None:
+        def reached() -> bool:
+            return self._revision >= revision and not self._stream.stale
+
+        deadline, pause = deadline_after(self._timeout if timeout is None else timeout), FIRST_REFRESH
+        while not self._await(reached, min(deadline, time.monotonic() + pause), signal):
+            if self._closed or time.monotonic() >= deadline:
+                reason = self.stale or f"it is at revision {self._revision}"
+                raise Unavailable(f"the mirror of {self._match} has not reached revision {revision}: {reason}")
+            self._stream.refresh()
+            pause *= 2
+
+    @contextmanager
+    def _subscribe(self) -> Iterator[_Changes]:
+        changes = _Changes(self)
+        self._unseen[changes] = changes.keys
+        try:
+            yield changes
+        finally:
+            del self._unseen[changes]  # without the guard, because the garbage collector may run this
+
+    def _close(self) -> None:
+        self._closed = True
+        self._stop.fire()
+        self._wake()
+
+
+class _Changes:
+    """The keys that one iterator of changes has not yielded yet."""
+
+    def __init__(self, mirror: BaseMirror) -> None:
+        self.keys: set[str] = set()
+        self._mirror, self._first = mirror, True
+
+    def next(self, signal: Signal | None = None) -> set[str] | None:
+        """Waits for changed keys. Returns None if the mirror is closed."""
+        mirror = self._mirror
+        if not mirror._await(lambda: mirror._revision if self._first else self.keys, signal=signal):
+            return None
+        with mirror._guard():
+            keys = set(mirror._values if self._first else self.keys)
+            self.keys.clear()
+            self._first = False
+        return keys
+
+
+class Mirror(BaseMirror):
+    """A read-only mapping of the keys that match a pattern, kept current until it is closed."""
 
     def __init__(
         self,
@@ -47,83 +249,40 @@ class Mirror:
         tls: ssl.SSLContext | None = None,
         timeout: float | None = 30.0,
         typed: bool = False,
+        wait: bool = True,
     ) -> None:
-        """Opens a mirror without a Client, and returns when it is complete. The arguments are those of Client.
+        """Opens a mirror without a Client. The arguments are those of Client and Client.mirror.
 
         Raises ConnectionError if a node rejects the watch, and TimeoutError after timeout.
         """
-        self._nodes = urls if isinstance(urls, Nodes) else Nodes(urls, token, user, password, tls)
-        self._match, self._typed = match, typed
-        self._values: dict[str, bytes] = {}
-        self._cluster = ""  # that the values came from
-        self._unseen: dict[object, set[str]] = {}  # for each iterator of changes
-        self._logged: set[str] = set()  # warnings since the mirror was last current
-        self._rejected: Error | None = None
-        self._closed = False
+        nodes = urls if isinstance(urls, Nodes) else Nodes(urls, token, user, password, tls)
+        super().__init__(nodes, match, typed, timeout, wait)
         try:
-            with _guard:
-                self._start()
-                if not self._changed.wait_for(lambda: self.revision or self._rejected, timeout):
-                    reason = self.stale or "values are still arriving"
-                    raise Unavailable(f"{match} is not complete after {timeout} s: {reason}")
-            if self._rejected and isinstance(urls, Nodes):
-                raise self._rejected
-            if self._rejected:
-                raise ConnectionError(str(self._rejected)) from self._rejected
-        except BaseException:
-            self.close()
-            raise
+            self._open()
+        except Error as e:
+            if nodes is urls or isinstance(e, Unavailable):
+                raise
+            raise ConnectionError(str(e)) from e
 
-    def __getitem__(self, key: str) -> Any:
-        with _guard:
-            data = self._values[key]
-        return decode(data, self._typed)
+    def wait(self, revision: int = 0, timeout: float | None = None) -> None:
+        """Waits until the mirror is current and includes a revision, such as one that a write returned.
 
-    def __contains__(self, key: str) -> bool:
-        with _guard:
-            return key in self._values
-
-    def __iter__(self) -> Iterator[str]:
-        with _guard:
-            return iter(list(self._values))
-
-    def get(self, key: str, default: Any = None) -> Any:
-        try:
-            return self[key]
-        except KeyError:
-            return default
-
-    def state(self) -> dict[str, Any]:
-        """Returns all keys and values at one revision, for reads that belong together."""
-        with _guard:
-            values = self._values.copy()
-        return {key: decode(data, self._typed) for key, data in values.items()}
+        Raises Unavailable after timeout, which is the client's by default.
+        """
+        self._wait(revision, timeout)
 
     def changes(self) -> Iterator[set[str]]:
         """Yields all keys, and then those that have changed or were deleted since, until the mirror is closed.
 
         A slow loop receives the changes of several revisions together.
         """
-        me = object()
-        with _guard:
-            self._unseen[me] = set()
-            keys = set(self._values)
-        try:
-            while not self._closed:
+        with self._subscribe() as changes:
+            while (keys := changes.next()) is not None:
                 yield keys
-                with _guard:
-                    self._changed.wait_for(lambda: self._unseen[me] or self._closed)
-                    keys, self._unseen[me] = self._unseen[me], set()
-        finally:
-            del self._unseen[me]  # without the guard, because the garbage collector may run this
 
     def close(self) -> None:
         """Disconnects. The values remain readable."""
-        with _guard:
-            self._closed, self.stale = True, "closed"
-            _open.discard(self)
-            self._watch.close()
-            self._changed.notify_all()
+        self._close()
 
     def __enter__(self) -> Mirror:
         return self
@@ -131,65 +290,6 @@ class Mirror:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _start(self) -> None:
-        self._changed = threading.Condition(_guard)
-        self._watch = Watch(self._nodes, self._match)
-        _open.add(self)
-        threading.Thread(target=self._run, name="watchcast-mirror", daemon=True).start()
 
-    def _run(self) -> None:
-        try:
-            self._watch.run(self._apply, self._warn, established=self.revision > 0)
-        except Error as e:
-            with _guard:
-                self._rejected = e
-                self._changed.notify_all()
-
-    def _warn(self, reason: str) -> None:
-        with _guard:
-            if self._closed:
-                return
-            self.stale = reason
-            if reason not in self._logged and len(self._logged) < 10:
-                self._logged.add(reason)
-                log.warning("perhaps out of date: %s", reason)
-
-    def _apply(self, update: Update) -> None:
-        with _guard:
-            if self._closed:
-                return
-            changes = update.changes
-            if update.complete:
-                missing = self._values.keys() - changes.keys()
-                if update.cluster != self._cluster and len(missing) > len(changes):
-                    raise ConnectionError("the node belongs to another cluster, which lacks many of the keys")
-                changes = dict.fromkeys(missing) | changes
-            changed = {key for key, data in changes.items() if data != self._values.get(key)}
-            for key in changed:
-                if (data := changes[key]) is None:
-                    del self._values[key]
-                else:
-                    self._values[key] = data
-            for keys in list(self._unseen.values()):
-                keys |= changed
-            self._cluster, self.revision = update.cluster, update.revision
-            if update.stale:
-                self._warn(update.stale)
-            else:
-                self.stale = ""
-                if self._logged:
-                    self._logged.clear()
-                    log.warning("current again")
-            self._changed.notify_all()
-
-
-def _restart_in_child() -> None:
-    """Replaces the threads that a fork has left behind, and the connections that belong to the parent."""
-    for mirror in list(_open):
-        mirror.stale = "the process was forked, and has not reconnected yet"
-        mirror._start()
-    _guard.release()
-
-
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(before=_guard.acquire, after_in_parent=_guard.release, after_in_child=_restart_in_child)
+def _data(stored: tuple[bytes, int] | None) -> bytes | None:
+    return stored[0] if stored else None

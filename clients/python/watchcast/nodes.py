@@ -3,21 +3,34 @@
 from __future__ import annotations
 
 import base64
-import itertools
-import os
-import random
 import ssl
 import time
-import weakref
 from collections import deque
 from collections.abc import Iterable
 from contextlib import suppress
-from http.client import HTTPConnection, HTTPException, HTTPMessage, HTTPSConnection
+from dataclasses import dataclass
+from http.client import HTTPException, HTTPMessage
 from urllib.parse import urlsplit
 
-from .errors import Unavailable, UnknownOutcome, from_response
+from .background import Backoff, Signal
+from .connection import Connection
+from .errors import TRANSIENT, Unavailable, UnknownOutcome, describe, from_response
 
 MAX_IDLE = 8  # connections kept for reuse
+MAX_SILENCE = 2.0  # how long a node may be silent before a request moves to the next
+BUSY_ATTEMPTS = 3  # before a busy node is left; leaving at once would move a whole fleet, watches included
+
+
+@dataclass(frozen=True)
+class Limits:
+    """How long a request is retried."""
+
+    timeout: float
+    max_silence: float = MAX_SILENCE
+    signal: Signal | None = None
+    """Stops the retries. An attempt in flight completes, so that the caller learns of a write that it must undo."""
+    backoff: Backoff | None = None
+    """Lets the pauses keep growing over a series of failed requests. Its owner resets it."""
 
 
 class Nodes:
@@ -43,84 +56,70 @@ class Nodes:
         elif user:
             self.headers["Authorization"] = "Basic " + base64.b64encode(f"{user}:{password}".encode()).decode()
         self._tls = tls
-        self._idle: deque[tuple[int, str, HTTPConnection]] = deque()  # by process, because a fork must not share them
-        weakref.finalize(self, _close_all, self._idle)
+        self._idle: deque[Connection] = deque(maxlen=MAX_IDLE)
 
     def leave(self, url: str) -> None:
         """Moves on from a node that has failed, unless another thread already has."""
         if self.current == url:
             self.current = self.urls[(self.urls.index(url) + 1) % len(self.urls)]
 
-    def connect(self, url: str, timeout: float) -> HTTPConnection:
-        to = urlsplit(url)
-        connection = HTTPConnection(to.netloc, timeout=timeout)
-        if to.scheme == "https":
-            connection = HTTPSConnection(to.netloc, timeout=timeout, context=self._tls)
-        connection.connect()
-        return connection
+    def connect(self, url: str, max_silence: float) -> Connection:
+        return Connection(url, self._tls, max_silence)
 
     def request(
-        self, method: str, path: str, headers: dict[str, str], body: bytes | None, timeout: float, patience: float,
+        self, method: str, path: str, headers: dict[str, str], body: bytes | None, limits: Limits,
     ) -> tuple[HTTPMessage, bytes]:
-        """Retries an idempotent request until a node serves or rejects it, for up to timeout.
+        """Retries an idempotent request until a node serves or rejects it, or the timeout has passed.
 
-        An attempt fails after patience without progress. That doubles with each round, in case all nodes are slow.
+        It pauses after each round of the nodes, and after each response that says that a node is busy. The silence
+        that it tolerates doubles with each round, in case all nodes are slow.
         """
-        deadline = time.monotonic() + timeout
-        maybe_applied = False
-        for attempt in itertools.count(1):
-            url, connection = self.current, None
-            rounds = min((attempt - 1) // len(self.urls), 10)
+        deadline = time.monotonic() + limits.timeout
+        signal, backoff = limits.signal or Signal(), limits.backoff or Backoff()
+        maybe_applied, failures, busy = False, 0, 0
+        while True:
+            signal.check()
+            url, connection, status = self.current, None, 0
+            max_silence = limits.max_silence * 2**min(failures // len(self.urls), 10)
             try:
-                connection = self._take(url, max(0.001, min(patience * 2**rounds, deadline - time.monotonic())))
-                connection.request(method, urlsplit(url).path + path, body, self.headers | headers)
-                response = connection.getresponse()
-                data = response.read()
+                connection = self._take(url, max(0.001, min(max_silence, deadline - time.monotonic())))
+                response = connection.request(method, path, self.headers | headers, body)
+                status, data = response.status, response.read()
             except (OSError, HTTPException) as e:
-                reason = f"{url}: {str(e) or type(e).__name__}"
+                reason = describe(url, e)
+                self._idle.clear()  # a firewall that has dropped one idle connection has dropped them all
                 if connection:
-                    connection.close()
+                    connection.disconnect()
                     maybe_applied = True
             else:
-                self._keep(url, connection)
-                if response.status == 200:
+                if not response.will_close:
+                    self._idle.append(connection)
+                if status == 200:
                     return response.headers, data
-                error = from_response(url, response.status, data)
-                if not isinstance(error, (Unavailable, UnknownOutcome)):
+                error = from_response(url, status, data)
+                if not isinstance(error, TRANSIENT):
                     raise error
                 reason = str(error)
                 maybe_applied |= isinstance(error, UnknownOutcome)
-            self.leave(url)
-            if attempt % len(self.urls) == 0:
-                time.sleep(max(0, min(jitter(min(0.05 * 2**rounds, patience / 2)), deadline - time.monotonic())))
+            busy = busy + 1 if status == 429 else 0
+            if busy % BUSY_ATTEMPTS == 0:
+                self.leave(url)
+                failures += 1
+            if busy or failures % len(self.urls) == 0:
+                backoff.fail()
+                signal.wait(min(backoff.remaining, deadline - time.monotonic()))
             if time.monotonic() >= deadline:
                 break
         if maybe_applied and method != "GET":
-            raise UnknownOutcome(f"no node confirmed the write within {timeout:g} s; read to find out: {reason}")
-        raise Unavailable(f"no node served the request within {timeout:g} s: {reason}")
+            raise UnknownOutcome(f"no node confirmed the write within {limits.timeout:g} s; read to find out: {reason}")
+        raise Unavailable(f"no node served the request within {limits.timeout:g} s: {reason}")
 
-    def _take(self, url: str, timeout: float) -> HTTPConnection:
+    def _take(self, url: str, max_silence: float) -> Connection:
         with suppress(IndexError):
             while True:
-                pid, to, connection = self._idle.pop()
-                if (pid, to) == (os.getpid(), url) and connection.sock:
-                    connection.sock.settimeout(timeout)
+                connection = self._idle.pop()
+                if connection.url == url and connection.reusable():
+                    connection.max_silence = max_silence
                     return connection
-                connection.close()
-        return self.connect(url, timeout)
-
-    def _keep(self, url: str, connection: HTTPConnection) -> None:
-        if len(self._idle) < MAX_IDLE:
-            self._idle.append((os.getpid(), url, connection))
-        else:
-            connection.close()
-
-
-def _close_all(idle: deque[tuple[int, str, HTTPConnection]]) -> None:
-    while idle:
-        idle.pop()[2].close()
-
-
-def jitter(pause: float) -> float:
-    """Spreads the retries of many clients."""
-    return pause * random.uniform(0.5, 1)
+                connection.disconnect()
+        return self.connect(url, max_silence)

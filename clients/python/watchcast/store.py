@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import secrets
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
 from http.client import HTTPMessage
@@ -15,9 +16,9 @@ from .encoding import (
     bytes_of, decode, encode, format_duration, key_of, parse_duration, parse_time, subject_form, value_fields,
 )
 from .errors import Gone, NotFound
-from .nodes import Nodes
+from .nodes import Limits, Nodes
 
-PATIENCE = 2.0  # how long a node may be silent before a request moves to the next
+MAX_BATCH = 128  # operations
 
 
 @dataclass(frozen=True)
@@ -100,8 +101,8 @@ class Store:
     the key must not exist. Pass request_id to retry a write yourself after UnknownOutcome, within five minutes.
     """
 
-    def __init__(self, nodes: Nodes, typed: bool, timeout: float, patience: float = PATIENCE) -> None:
-        self._nodes, self._typed, self._timeout, self._patience = nodes, typed, timeout, patience
+    def __init__(self, nodes: Nodes, typed: bool, limits: Limits) -> None:
+        self._nodes, self._typed, self._limits = nodes, typed, limits
 
     def get(self, key: str, *, revision: int | None = None) -> Entry:
         """Returns a key, now or as it was at a revision, or raises NotFound."""
@@ -153,6 +154,21 @@ class Store:
         """Deletes a key, or raises NotFound. With purge it also drops the history."""
         return self._write("DELETE", _path(key) + ("?purge" if purge else ""), None, if_revision, request_id)
 
+    def delete_all(self, match: str) -> int:
+        """Deletes the keys that match a pattern, and returns their number. Only each batch of 128 keys is atomic."""
+        keys, deleted = [entry.key for entry in self.list(match)], 0
+        for start in range(0, len(keys), MAX_BATCH):
+            some = keys[start:start + MAX_BATCH]
+            try:
+                self.batch(map(Delete, some))
+                deleted += len(some)
+            except NotFound:  # one of them has gone since the list
+                for key in some:
+                    with suppress(NotFound):
+                        self.batch([Delete(key)])
+                        deleted += 1
+        return deleted
+
     def batch(self, operations: Iterable[Operation], *, request_id: str | None = None) -> int:
         """Applies up to 128 operations on different keys atomically."""
         body = json.dumps([self._fields(o) for o in operations], ensure_ascii=False).encode()
@@ -169,7 +185,7 @@ class Store:
         return fields
 
     def _read(self, path: str) -> tuple[HTTPMessage, bytes]:
-        return self._nodes.request("GET", path, {}, None, self._timeout, self._patience)
+        return self._nodes.request("GET", path, {}, None, self._limits)
 
     def _write(self, method: str, path: str, body: bytes | None, revision: int | None, request_id: str | None) -> int:
         headers = {"Idempotency-Key": request_id or unique_id()}
@@ -177,7 +193,7 @@ class Store:
             headers["If-None-Match"] = "*"
         elif revision is not None:
             headers["If-Match"] = f'"{revision:d}"'
-        _, response = self._nodes.request(method, path, headers, body, self._timeout, self._patience)
+        _, response = self._nodes.request(method, path, headers, body, self._limits)
         return int(json.loads(response)["revision"])
 
 

@@ -1,142 +1,127 @@
-"""The stream of changes that mirrors and locks follow."""
+"""Every change to some keys, in order."""
 
 from __future__ import annotations
 
-import json
-import socket
 import threading
-from collections.abc import Callable, Generator, Iterable, Iterator
-from contextlib import closing, suppress
-from dataclasses import dataclass, field
-from http.client import HTTPException
-from urllib.parse import urlencode, urlsplit
+import time
+import weakref
+from collections import deque
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any, Literal
 
-from .encoding import bytes_of, key_of
-from .errors import Error, from_response
-from .nodes import Nodes, jitter
+from .background import Cancelled, Signal
+from .encoding import bytes_of, decode, key_of
+from .errors import Unavailable
+from .nodes import Limits, Nodes
+from .stream import Stream, Update
 
-SILENCE = 20.0  # how long a stream may be silent, unless the node specifies another time
-FIRST_PAUSE, LONGEST_PAUSE = 0.1, 5.0  # between attempts to connect
 
+@dataclass(frozen=True)
+class Event:
+    """A change to a key, or one of two notices, whose key is "".
 
-@dataclass
-class Update:
-    """Leads from one state of the store to a later one."""
+    After "reset", changes are missing or the store was restored, so discard whatever you derived from earlier events.
+    "synced" follows the current values of a watch with initial.
+    """
 
-    complete: bool
-    """The changes are the whole state, and replace what came before."""
-    changes: dict[str, bytes | None] = field(default_factory=dict)
-    """The new values, with None for a deleted key."""
+    op: Literal["put", "delete", "expire", "reset", "synced"]
+    key: str = ""
+    value: Any = None
+    """None unless op is put."""
+    data: bytes | None = None
+    """The value as it is stored."""
     revision: int = 0
-    cluster: str = ""
-    stale: str = ""
-    """Why the node itself may be out of date."""
+    """The changes of a batch share one. It is 0 for a reset."""
 
 
 class Watch:
-    """Follows the keys that match a pattern, and resumes at the next node when one fails."""
+    """The iterator that Client.watch returns. It yields each change once, also across failovers, until it is closed.
 
-    def __init__(self, nodes: Nodes, match: str, patience: float = 5.0) -> None:
-        self._nodes, self._patience = nodes, patience
-        self._path = "/v1/watch?" + urlencode({"match": match, "initial": "true"})
-        self._position = ""  # id of the last event; without one the node sends all values
-        self._failures = 0  # since the watch was last current
-        self._url = ""
-        self._socket: socket.socket | None = None
-        self._closed = threading.Event()
+    It reads from the node only when you request an event, so a slow loop uses no memory. After a fork, each process
+    continues from the same event.
+    """
 
-    def run(self, apply: Callable[[Update], None], warn: Callable[[str], None], established: bool = False) -> None:
-        """Calls apply for each update until the watch is closed, and warn whenever updates may be missing.
+    revision = 0
+    """All changes up to this revision have been yielded. Pass it as after to resume."""
 
-        apply may raise ConnectionError to reject an update and try another node. If a node rejects the watch before
-        it is established by a first update, run raises that error. After that it keeps trying.
-        """
-        while not self._closed.is_set():
-            url = self._url = self._nodes.current
-            try:
-                with closing(self._stream(url)) as lines:
-                    for update in self._updates(lines, warn):
-                        apply(update)
-                        established = True
-                        self._position = f"{update.revision}-{update.cluster}"
-                        if not update.stale:
-                            self._failures = 0
-                        elif len(self._nodes.urls) > 1:
-                            raise ConnectionError(update.stale)
-                reason = f"{url}: the node closed the watch"
-            except Error as e:
-                if not established and 400 <= e.status < 500 and e.status != 429:
-                    raise
-                reason = str(e)
-            except (OSError, ValueError, HTTPException) as e:
-                reason = f"{url}: {str(e) or type(e).__name__}"
-            if self._closed.is_set():
-                return
-            self._nodes.leave(url)
-            warn(reason)
-            self._closed.wait(jitter(min(FIRST_PAUSE * 2**self._failures, LONGEST_PAUSE)))
-            self._failures = min(self._failures + 1, 10)
+    def __init__(self, nodes: Nodes, match: str, initial: bool, after: int | None, typed: bool, limits: Limits) -> None:
+        if after is not None and (not isinstance(after, int) or after < 0):
+            raise TypeError(f"after is {after!r}; pass a revision, such as that of a watch or a list")
+        self._nodes, self._match, self._initial, self._typed = nodes, match, initial, typed
+        self._pending: deque[tuple[Event, int]] = deque()  # with the revision that each event completes, or 0
+        self.revision = after or 0
+        self._closed = False
+        self._start("" if after is None else f"{after:d}")
+        deadline = time.monotonic() + limits.timeout
+        with (limits.signal or Signal()).calls(self.close):
+            while not self._stream.persistent and not self._closed:
+                if time.monotonic() >= deadline:
+                    self._stream.disconnect()
+                    raise Unavailable(f"no node served the watch within {limits.timeout:g} s: {self.stale}")
+                self._stream.step(self._enqueue, deadline)
 
-    def follow_requests(self) -> None:
-        """Leaves a node that requests have left, which is quicker than waiting for the stream to fall silent."""
-        if self._url != self._nodes.current:
-            self._disconnect()
+    @property
+    def stale(self) -> str:
+        """Why changes may be arriving late, or "" while the watch is current."""
+        return "closed" if self._closed else self._stream.stale
+
+    def __iter__(self) -> Watch:
+        return self
+
+    def __next__(self) -> Event:
+        while not self._closed:
+            if event := self._take():
+                return event
+            self._fill()
+        raise StopIteration
 
     def close(self) -> None:
-        self._closed.set()
-        self._disconnect()
+        """Disconnects, and ends the iteration in any thread."""
+        self._closed = True
+        self._stop.fire()
+        self._stream.reconnect()  # shuts the socket down even if no thread is reading
 
-    def _disconnect(self) -> None:
-        if connected := self._socket:
-            with suppress(OSError):  # already closed
-                socket.socket.shutdown(connected, socket.SHUT_RDWR)  # wakes the reader, and leaves its TLS state alone
+    def __enter__(self) -> Watch:
+        return self
 
-    def _stream(self, url: str) -> Generator[bytes, None, None]:
-        """Yields the lines of one response."""
-        with closing(self._nodes.connect(url, min(self._patience * 2**self._failures, SILENCE))) as connection:
-            self._socket = connected = connection.sock
-            if self._closed.is_set():  # too early for close to see the socket
-                return
-            headers = self._nodes.headers | ({"Last-Event-ID": self._position} if self._position else {})
-            connection.request("GET", urlsplit(url).path + self._path, headers=headers)
-            with connection.getresponse() as response:
-                if response.status != 200:
-                    raise from_response(url, response.status, response.read(4096))
-                connected.settimeout(float(response.headers.get("Watch-Silence", SILENCE)))
-                yield from response
+    def __exit__(self, *_: object) -> None:
+        self.close()
 
-    def _updates(self, lines: Iterable[bytes], warn: Callable[[str], None]) -> Iterator[Update]:
-        """Collects events up to each id, which a node sends only when a revision is complete."""
-        update = Update(complete=not self._position)
-        for event in _events(lines):
-            name = event.get("event")
-            if name == "lost":
-                self._position = ""
-                raise ConnectionError("changes were lost because this client was too slow")
-            if name == "reset":
-                self._position, update = "", Update(complete=True, stale=update.stale)
-                warn("the state was replaced, and the new one is not complete yet")
-            elif name == "stale":
-                update.stale = json.loads(event["data"])["error"]
-            elif name == "fresh":
-                update.stale = ""
-            elif name is None and "data" in event:
-                change = json.loads(event["data"])
-                update.changes[key_of(change)] = bytes_of(change)
-            if "id" in event:
-                revision, _, update.cluster = event["id"].partition("-")
-                update.revision = int(revision)
-                yield update
-                update = Update(complete=False, stale=update.stale)
+    def _start(self, position: str) -> None:
+        self._stop, self._reading = Signal(), threading.Lock()
+        self._stream = Stream(
+            self._nodes, self._match, self._stop, initial=self._initial, position=position, every_change=True,
+        )
+        weakref.finalize(self, self._stream.disconnect).atexit = False  # for a loop that is left without close
 
+    def _take(self) -> Event | None:
+        try:
+            event, revision = self._pending.popleft()
+        except IndexError:
+            return None
+        self.revision = revision or self.revision
+        return event
 
-def _events(lines: Iterable[bytes]) -> Iterator[dict[str, str]]:
-    """Yields the fields of each server-sent event."""
-    event: dict[str, str] = {}
-    for line in lines:
-        if line == b"\n":
-            yield event
-            event = {}
-        else:
-            name, _, text = line.decode().rstrip("\n").partition(": ")
-            event[name] = text
+    def _fill(self) -> None:
+        """Waits until an event is pending, or the watch is closed."""
+        if self._stop.inherited:
+            self._start(self._stream.position or "0")  # without a position a reset is due, and 0 causes one
+            self._stream.persistent = True
+        with self._reading, suppress(Cancelled):  # by a fork during the wait
+            while not self._pending and not self._stop.fired:
+                self._stream.step(self._enqueue)
+
+    def _enqueue(self, update: Update) -> None:
+        events = [Event("reset")] if update.reset else []
+        for change in update.changes:
+            data = bytes_of(change)
+            value = None if data is None else decode(data, self._typed)
+            events.append(Event(change["op"], key_of(change), value, data, change["revision"]))
+        if update.complete:
+            events.append(Event("synced", revision=update.revision))
+        revision = update.revision or self.revision
+        if events:
+            self._pending += [(event, 0) for event in events[:-1]] + [(events[-1], revision)]
+        elif not self._pending:
+            self.revision = revision

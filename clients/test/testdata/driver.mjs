@@ -4,7 +4,7 @@ import { once } from "node:events";
 import { createInterface } from "node:readline";
 import { Client } from "../../javascript/src/index.js";
 
-let client, mirror, changes;
+let client, mirror, changes, watch;
 const leases = new Map();
 const ms = seconds => (seconds === undefined ? undefined : 1000 * seconds);
 
@@ -22,23 +22,33 @@ const commands = {
   put: (key, value, ttl) => client.put(key, value, { ttl: ms(ttl) }),
   cas: (key, revision, value) => client.compareAndSet(key, revision, value),
   delete: key => client.delete(key),
+  clear: match => client.deleteAll(match),
   batch(values, fence) {
     const operations = Object.entries(values).map(([key, value]) => ({ op: value === null ? "delete" : "put", key, value }));
     return client.batch(fence ? [...operations, leases.get(fence).fence()] : operations);
   },
-  async mirror(match) {
-    mirror = await client.mirror(match);
+  async watch(match, options) {
+    watch = await client.watch(match, options);
+  },
+  event: async () => ({ ...(await watch.next()).value, bytes: undefined }),
+  position: () => watch.revision,
+  async mirror(match, options) {
+    mirror = await client.mirror(match, options);
     changes = mirror.changes();
   },
   async next() {
     await changes.next();
     return Object.fromEntries(mirror.state());
   },
+  peek: () => ({ stale: mirror.stale, values: Object.fromEntries(mirror.state()) }),
+  wait: (revision, timeout) => mirror.wait(revision, { timeout: ms(timeout) }),
+  close: () => mirror.close(),
   async hold(key, value, ttl) {
     leases.set(key, await client.hold(key, value, { ttl: ms(ttl) }));
   },
   async lock(name, ttl, timeout) {
-    leases.set(name, await client.lock(name, { ttl: ms(ttl), signal: timeout && AbortSignal.timeout(ms(timeout)) }));
+    const signal = timeout ? AbortSignal.timeout(ms(timeout)) : undefined;
+    leases.set(name, await client.lock(name, { ttl: ms(ttl), wait: timeout !== 0, signal }));
     return leases.get(name).key;
   },
   held: name => leases.get(name).held,

@@ -1,94 +1,129 @@
-"""Executes one command for each line of JSON on standard input. See driver_test.go."""
+"""Executes one command for each line of JSON on standard input. See driver_test.go.
+
+The argument is the name of the client's class, Client or AsyncClient.
+"""
 
 from __future__ import annotations
 
+import asyncio
+import inspect
 import json
 import sys
 import threading
-from collections.abc import Iterator
 from typing import Any
 
 import watchcast
 
 
+async def done(result: Any) -> Any:
+    """Returns the result of a call to either client."""
+    return await result if inspect.isawaitable(result) else result
+
+
+async def following(iterator: Any) -> Any:
+    return await iterator.__anext__() if hasattr(iterator, "__anext__") else next(iterator)
+
+
 class Driver:
-    client: watchcast.Client
-    copy: watchcast.Mirror
-    changes: Iterator[set[str]]
-    leases: dict[str, watchcast.Hold | watchcast.Lock] = {}
+    client: Any
+    copy: Any
+    changes: Any
+    events: Any
+    leases: dict[str, Any] = {}
     losses: dict[str, threading.Event] = {}
 
     def connect(self, urls: list[str], options: dict[str, Any]) -> None:
-        self.client = watchcast.Client(urls, **options)
+        self.client = getattr(watchcast, sys.argv[1])(urls, **options)
 
-    def get(self, key: str) -> dict[str, Any]:
-        entry = self.client.get(key)
+    async def get(self, key: str) -> dict[str, Any]:
+        entry = await done(self.client.get(key))
         return {"key": entry.key, "value": entry.value, "revision": entry.revision, "ttl": entry.ttl}
 
-    def history(self, key: str) -> list[dict[str, Any]]:
+    async def history(self, key: str) -> list[dict[str, Any]]:
         return [
             {"op": v.op, "value": v.value, "revision": v.revision, "author": v.author,
              "time": v.time and v.time.isoformat()}
-            for v in self.client.history(key)
+            for v in await done(self.client.history(key))
         ]
 
-    def purge(self, key: str) -> int:
+    def purge(self, key: str) -> Any:
         return self.client.delete(key, purge=True)
 
-    def entries(self, match: str) -> dict[str, Any]:
-        return {entry.key: entry.value for entry in self.client.list(match)}
+    async def entries(self, match: str) -> dict[str, Any]:
+        return {entry.key: entry.value for entry in await done(self.client.list(match))}
 
-    def put(self, key: str, value: Any, ttl: float | None = None) -> int:
+    def put(self, key: str, value: Any, ttl: float | None = None) -> Any:
         return self.client.put(key, value, ttl=ttl)
 
-    def cas(self, key: str, revision: int, value: Any) -> int:
+    def cas(self, key: str, revision: int, value: Any) -> Any:
         return self.client.compare_and_set(key, revision, value)
 
-    def delete(self, key: str) -> int:
+    def delete(self, key: str) -> Any:
         return self.client.delete(key)
 
-    def batch(self, values: dict[str, Any], fence: str = "") -> int:
-        operations: list[watchcast.Operation] = []
-        for key, value in values.items():
-            operations.append(watchcast.Delete(key) if value is None else watchcast.Put(key, value))
-        if isinstance(lock := self.leases.get(fence), watchcast.Lock):
-            operations.append(lock.fence())
-        return self.client.batch(operations)
+    def clear(self, match: str) -> Any:
+        return self.client.delete_all(match)
 
-    def mirror(self, match: str) -> None:
-        self.copy = self.client.mirror(match)
+    def batch(self, values: dict[str, Any], fence: str = "") -> Any:
+        operations = [watchcast.Delete(k) if v is None else watchcast.Put(k, v) for k, v in values.items()]
+        return self.client.batch(operations + ([self.leases[fence].fence()] if fence else []))
+
+    async def watch(self, match: str, options: dict[str, Any] = {}) -> None:
+        self.events = await done(self.client.watch(match, **options))
+
+    async def event(self) -> dict[str, Any]:
+        event = await following(self.events)
+        return {"op": event.op, "key": event.key, "value": event.value, "revision": event.revision}
+
+    def position(self) -> Any:
+        return self.events.revision
+
+    async def mirror(self, match: str, options: dict[str, Any] = {}) -> None:
+        self.copy = await done(self.client.mirror(match, **options))
         self.changes = self.copy.changes()
 
-    def next(self) -> dict[str, Any]:
-        next(self.changes)
+    async def next(self) -> Any:
+        await following(self.changes)
         return self.copy.state()
 
-    def hold(self, key: str, value: str, ttl: float) -> None:
-        lost = self.losses[key] = threading.Event()
-        self.leases[key] = self.client.hold(key, value, ttl=ttl, on_lost=lambda _: lost.set())
+    def peek(self) -> dict[str, Any]:
+        return {"stale": self.copy.stale, "values": self.copy.state()}
 
-    def lock(self, name: str, ttl: float, timeout: float | None = None) -> str:
+    def wait(self, revision: int, timeout: float | None = None) -> Any:
+        return self.copy.wait(revision, timeout)
+
+    def close(self) -> Any:
+        return self.copy.close()
+
+    async def hold(self, key: str, value: str, ttl: float) -> None:
+        lost = self.losses[key] = threading.Event()
+        self.leases[key] = await done(self.client.hold(key, value, ttl=ttl, on_lost=lambda _: lost.set()))
+
+    async def lock(self, name: str, ttl: float, timeout: float | None = None) -> Any:
         lost = self.losses[name] = threading.Event()
-        self.leases[name] = self.client.lock(name, ttl=ttl, timeout=timeout, on_lost=lambda _: lost.set())
+        self.leases[name] = await done(self.client.lock(name, ttl=ttl, timeout=timeout, on_lost=lambda _: lost.set()))
         return self.leases[name].key
 
-    def held(self, name: str) -> bool:
-        lock = self.leases[name]
-        return isinstance(lock, watchcast.Lock) and lock.held
+    def held(self, name: str) -> Any:
+        return self.leases[name].held
 
-    def lost(self, name: str) -> None:
-        self.losses[name].wait()
+    async def lost(self, name: str) -> None:
+        await asyncio.to_thread(self.losses[name].wait)
         raise self.leases[name].error or AssertionError("there is no error")
 
-    def release(self, name: str) -> None:
-        self.leases[name].release()
+    def release(self, name: str) -> Any:
+        return self.leases[name].release()
 
 
-driver = Driver()
-for line in sys.stdin:
-    command, *arguments = json.loads(line)
-    try:
-        reply = {"result": getattr(driver, command)(*arguments)}
-    except (watchcast.Error, TimeoutError, TypeError) as e:
-        reply = {"error": type(e).__name__, "message": str(e)}
-    print(json.dumps(reply), flush=True)
+async def main() -> None:
+    driver = Driver()
+    while line := await asyncio.to_thread(sys.stdin.readline):
+        command, *arguments = json.loads(line)
+        try:
+            reply = {"result": await done(getattr(driver, command)(*arguments))}
+        except (watchcast.Error, TimeoutError, TypeError) as e:
+            reply = {"error": type(e).__name__, "message": str(e)}
+        print(json.dumps(reply), flush=True)
+
+
+asyncio.run(main())

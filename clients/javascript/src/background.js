@@ -1,0 +1,90 @@
+// What long-running work needs: pauses between retries, and a quiet log.
+
+const maxPause = 5000;
+
+/** The longest delay that setTimeout supports. */
+export const maxDelay = 2 ** 31 - 1;
+
+/** Pauses that double with each failure, with jitter, so that a fleet eases off a cluster that is struggling. */
+export class Backoff {
+  #first;
+  #ttl;
+  #pause;
+  #failingSince = Infinity;
+  #next = 0;
+
+  /** With the TTL of a lease, pauses stay below an eighth of it for as long as a retry can save the lease. */
+  constructor({ first = 50, ttl = 0 } = {}) {
+    this.#first = this.#pause = first;
+    this.#ttl = ttl;
+  }
+
+  reset() {
+    this.#pause = this.#first;
+    this.#failingSince = Infinity;
+    this.#next = 0;
+  }
+
+  fail() {
+    const now = performance.now();
+    this.#failingSince = Math.min(this.#failingSince, now);
+    const pause = Math.min(this.#pause, maxPause, now - this.#failingSince < this.#ttl ? this.#ttl / 8 : Infinity);
+    this.#pause = 2 * pause;
+    this.#next = now + pause * (0.5 + Math.random() / 2);
+  }
+
+  /** The time until the next attempt is due. */
+  get remaining() {
+    return Math.max(0, this.#next - performance.now());
+  }
+}
+
+/** Logs when a problem starts, changes and ends, but not each retry. */
+export class ProblemLog {
+  #problem;
+  #recovery;
+  #logged = new Set();
+
+  /**
+   * @param {string} problem
+   * @param {string} recovery
+   */
+  constructor(problem, recovery) {
+    this.#problem = problem;
+    this.#recovery = recovery;
+  }
+
+  /**
+   * Logs each reason once until the recovery or, if there is a kind, each change of kind.
+   * @param {string} reason
+   */
+  fail(reason, kind = "") {
+    if (this.#logged.has(kind || reason) || this.#logged.size >= 10) return;
+    if (kind) this.#logged.clear();
+    this.#logged.add(kind || reason);
+    console.warn(`${this.#problem}: ${reason}`);
+  }
+
+  recover() {
+    if (this.#logged.size > 0) console.warn(this.#recovery);
+    this.#logged.clear();
+  }
+}
+
+/**
+ * Resolves after a time, or earlier when the signal fires.
+ * @param {number} time
+ * @param {AbortSignal} [signal]
+ * @returns {Promise<void>}
+ */
+export function sleep(time, signal) {
+  return new Promise(resolve => {
+    const wake = () => {
+      clearTimeout(timer);
+      signal?.removeEventListener("abort", wake);
+      resolve();
+    };
+    const timer = setTimeout(wake, signal?.aborted ? 0 : Math.max(0, Math.min(time, maxDelay)));
+    signal?.addEventListener("abort", wake);
+  });
+}

@@ -1,0 +1,232 @@
+// The stream of revisions that watches, mirrors and locks follow.
+
+import { Backoff, ProblemLog, sleep } from "./background.js";
+import { describe } from "./errors.js";
+import { Attempt } from "./nodes.js";
+
+const defaultSilence = 20_000; // how long a stream may be silent, unless the node specifies another time
+const firstPause = 200; // before reconnecting
+const stable = 5000; // how long a connection must last for the pauses to start over
+const refreshInterval = 2000; // a node reports its revision within a second of a reconnect
+
+/** @typedef {{op: "put" | "delete" | "expire", key: string, value?: string, base64?: string, revision: number}} Change */
+
+/**
+ * Leads from one state of the store to a later one.
+ * @typedef {object} Update
+ * @property {Change[]} changes as the node sent them
+ * @property {boolean} complete the changes are the whole state, and replace what came before
+ * @property {boolean} reset changes before this update are missing
+ * @property {number} revision
+ * @property {string} cluster "" for a reset that is not followed by the current values, which has no position
+ * @property {string} stale why the node itself may be out of date
+ */
+
+/** The node has dropped changes because the client was too slow. */
+class FellBehind extends Error {}
+
+/** Follows the keys that match a pattern, and resumes at the next node when one fails. One caller drives it with step. */
+export class Stream {
+  /** Keep trying if a node rejects the watch. The first update sets it. */
+  persistent = false;
+
+  #nodes;
+  #path;
+  #initial;
+  #position; // ID of the last update; without one the node starts from its current state
+  #everyChange;
+  #maxSilence;
+  #log;
+  #problem;
+  #backoff = new Backoff({ first: firstPause });
+  #closed = new AbortController();
+  /** @type {{url: string, attempt: Attempt, updates?: AsyncGenerator<Update>, interrupted?: boolean} | undefined} */
+  #connection;
+  #failures = 0; // since the stream was last current
+  #freshUntil = 0;
+  #currentSince = Infinity;
+  #nextRefresh = 0;
+  #reset = false; // the next complete update follows a gap
+
+  /**
+   * Unless everyChange is set, a stream that has fallen behind skips to the current values.
+   * @param {import("./nodes.js").Nodes} nodes
+   * @param {string} match
+   */
+  constructor(nodes, match, { initial = true, position = "", everyChange = false, maxSilence = 5000, quiet = false } = {}) {
+    this.#nodes = nodes;
+    this.#path = `/v1/watch?${new URLSearchParams({ match })}${initial ? "&initial=true" : ""}`;
+    this.#initial = initial;
+    this.#position = position;
+    this.#everyChange = everyChange;
+    this.#maxSilence = maxSilence;
+    this.#log = quiet ? undefined : new ProblemLog("perhaps out of date", "current again");
+    this.#problem = initial ? "values are still arriving" : "no node has responded yet";
+  }
+
+  get closed() {
+    return this.#closed.signal.aborted;
+  }
+
+  /** Why changes may be missing, or "". Reads the clock, so it is also correct when timers are late. */
+  get stale() {
+    if (this.closed) return "closed";
+    const silent = performance.now() > this.#freshUntil;
+    return this.#problem || (silent ? "this process has received nothing from a node for too long" : "");
+  }
+
+  /**
+   * Waits for one update and applies it, or returns after a failure or when closed. Unless the stream is persistent,
+   * it throws the error of a node that rejects the watch.
+   * @param {(update: Update) => void} apply may throw to reject a complete update and try another node
+   */
+  async step(apply) {
+    const { signal } = this.#closed;
+    if (!this.#connection && this.#backoff.remaining) await sleep(this.#backoff.remaining, signal);
+    if (this.closed) return;
+    const connection = this.#connection ??= {
+      url: this.#nodes.current,
+      attempt: new Attempt(Math.min(this.#maxSilence * 2 ** this.#failures, defaultSilence), signal),
+    };
+    try {
+      connection.updates ??= this.#read(connection.url, connection.attempt);
+      const { value: update } = await connection.updates.next();
+      if (this.closed) return;
+      if (!update) throw new Error("the node closed the watch");
+      apply(update);
+      if (update.cluster) this.#advance(update);
+    } catch (/** @type {any} */ error) {
+      connection.attempt.end();
+      this.#connection = undefined;
+      if (!this.persistent && error.status >= 400 && error.status < 500 && error.status !== 429) throw error;
+      if (!this.closed && !connection.interrupted) this.#fail(connection.url, error);
+    }
+  }
+
+  /** Makes the node report its revision sooner than its next keepalive would. */
+  refresh() {
+    if (this.stale || performance.now() < this.#nextRefresh) return;
+    this.#nextRefresh = performance.now() + refreshInterval;
+    this.#reconnect();
+  }
+
+  /** Leaves a node that requests have left, which is quicker than waiting for the stream to fall silent. */
+  followRequests() {
+    if (this.#connection?.url !== this.#nodes.current) this.#reconnect();
+  }
+
+  close() {
+    this.#closed.abort();
+  }
+
+  /** Drops the connection without holding that against the node. */
+  #reconnect() {
+    if (!this.#connection) return;
+    this.#connection.interrupted = true;
+    this.#connection.attempt.end();
+  }
+
+  /** @param {Update} update */
+  #advance({ revision, cluster, stale }) {
+    this.#position = `${revision}-${cluster}`;
+    this.#reset = false;
+    this.persistent = true;
+    if (stale) {
+      this.#warn(stale);
+      if (this.#nodes.urls.length > 1) throw new Error(stale);
+      return;
+    }
+    this.#log?.recover();
+    this.#problem = "";
+    this.#failures = 0;
+    this.#currentSince = Math.min(this.#currentSince, performance.now());
+  }
+
+  /**
+   * @param {string} url
+   * @param {unknown} error
+   */
+  #fail(url, error) {
+    if (performance.now() - this.#currentSince >= stable) this.#backoff.reset();
+    this.#backoff.fail();
+    this.#currentSince = Infinity;
+    this.#warn(describe(url, error));
+    if (error instanceof FellBehind) return;
+    this.#nodes.leave(url);
+    this.#failures++;
+  }
+
+  /** @param {string} reason */
+  #warn(reason) {
+    this.#problem = reason;
+    this.#log?.fail(reason);
+  }
+
+  /**
+   * Collects events up to each ID, which a node sends only when a revision is complete.
+   * @param {string} url
+   * @param {Attempt} attempt
+   * @returns {AsyncGenerator<Update>}
+   */
+  async *#read(url, attempt) {
+    const request = this.#position ? { headers: { "Last-Event-ID": this.#position } } : {};
+    const response = await this.#nodes.send(url, this.#path, request, attempt);
+    attempt.maxSilence = 1000 * Number(response.headers.get("Watch-Silence")) || defaultSilence;
+    /** @type {Change[]} */
+    let changes = [];
+    let stale = "";
+    for await (const { event, data, id } of events(attempt.read(response))) {
+      this.#freshUntil = attempt.lastReceived + attempt.maxSilence;
+      if (event === "lost") { // the node's ring reaches further back than the backlog of a watch, so resume from it
+        if (!this.#everyChange) this.#position = "";
+        throw new FellBehind("this client was too slow, and is catching up");
+      }
+      if (event === "reset" && this.#initial) {
+        this.#position = "";
+        this.#reset = true;
+        changes = [];
+        this.#warn("the state was replaced, and the new one is not complete yet");
+      } else if (event === "reset") {
+        yield { changes: [], complete: false, reset: true, revision: 0, cluster: "", stale };
+      } else if (event === "stale") {
+        stale = JSON.parse(data).error;
+        if (!this.#position && this.#failures < this.#nodes.urls.length - 1) throw new Error(stale); // another may have a leader
+      } else if (event === "fresh") {
+        stale = "";
+      } else if (!event && data) {
+        changes.push(JSON.parse(data));
+      }
+      if (id) {
+        const [revision, cluster] = id.split("-");
+        const complete = this.#initial && !this.#position;
+        yield { changes, complete, reset: this.#reset, revision: Number(revision), cluster, stale };
+        changes = [];
+      }
+    }
+  }
+}
+
+/**
+ * Yields the fields of each server-sent event.
+ * @param {AsyncIterable<Uint8Array>} chunks
+ */
+async function* events(chunks) {
+  const decoder = new TextDecoder();
+  let rest = "";
+  /** @type {Record<string, string>} */
+  let event = {};
+  for await (const chunk of chunks) {
+    const lines = decoder.decode(chunk, { stream: true }).split("\n");
+    lines[0] = rest + lines[0];
+    rest = lines.pop() ?? "";
+    for (const line of lines) {
+      if (line === "") {
+        yield event;
+        event = {};
+      } else {
+        const colon = line.indexOf(": ");
+        event[line.slice(0, colon)] = line.slice(colon + 2);
+      }
+    }
+  }
+}

@@ -1,0 +1,18 @@
+export function sleep(time: number, signal?: AbortSignal | undefined): Promise<void>;
+export const maxDelay: number;
+export class Backoff {
+    constructor({ first, ttl }?: {
+        first?: number | undefined;
+        ttl?: number | undefined;
+    });
+    reset(): void;
+    fail(): void;
+    get remaining(): number;
+    #private;
+}
+export class ProblemLog {
+    constructor(problem: string, recovery: string);
+    fail(reason: string, kind?: string): void;
+    recover(): void;
+    #private;
+}

@@ -1,0 +1,32 @@
+export class Stream {
+    constructor(nodes: import("./nodes.js").Nodes, match: string, { initial, position, everyChange, maxSilence, quiet }?: {
+        initial?: boolean | undefined;
+        position?: string | undefined;
+        everyChange?: boolean | undefined;
+        maxSilence?: number | undefined;
+        quiet?: boolean | undefined;
+    });
+    persistent: boolean;
+    get closed(): boolean;
+    get stale(): string;
+    step(apply: (update: Update) => void): Promise<void>;
+    refresh(): void;
+    followRequests(): void;
+    close(): void;
+    #private;
+}
+export type Change = {
+    op: "put" | "delete" | "expire";
+    key: string;
+    value?: string;
+    base64?: string;
+    revision: number;
+};
+export type Update = {
+    changes: Change[];
+    complete: boolean;
+    reset: boolean;
+    revision: number;
+    cluster: string;
+    stale: string;
+};

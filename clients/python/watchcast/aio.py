@@ -1,0 +1,326 @@
+"""The client for asyncio: a thin layer that runs the blocking client in threads, and cancels it properly.
+
+Leases are renewed by threads, so a blocked event loop does not lose them. The loop's executor is not used, because a
+few watches and waiting locks would occupy all of it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import copy
+import ssl
+import weakref
+from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Iterable
+from concurrent.futures import Future
+from contextlib import AbstractAsyncContextManager, suppress
+from dataclasses import replace
+from typing import Any, Generic, TypeVar
+
+from .background import Signal, spawn
+from .client import Client
+from .errors import Error
+from .lease import Hold, Lease, Lock, OnLost
+from .mirror import BaseMirror
+from .store import Check, Entry, Listing, Operation, Version
+from .watch import Event, Watch
+
+MAX_REQUESTS = 32  # in flight for one client, each with a thread and a connection
+
+T = TypeVar("T")
+L = TypeVar("L", bound=Lease)
+Resource = TypeVar("Resource", bound=AbstractAsyncContextManager[Any])
+Self = TypeVar("Self", bound="AsyncLease[Any]")
+
+
+class AsyncClient:
+    """Has the arguments and calls of Client, as coroutines.
+
+    A cancelled write is not retried, but may have been applied. A cancelled lock, hold, watch or mirror leaves
+    nothing behind.
+    """
+
+    def __init__(
+        self,
+        urls: str | Iterable[str] = "http://127.0.0.1:8080",
+        *,
+        token: str | None = None,
+        user: str | None = None,
+        password: str = "",
+        tls: ssl.SSLContext | None = None,
+        timeout: float = 30.0,
+        typed: bool = False,
+        author: str | None = None,
+    ) -> None:
+        self._client = Client(
+            urls, token=token, user=user, password=password, tls=tls, timeout=timeout, typed=typed, author=author,
+        )
+        self._slots: tuple[asyncio.AbstractEventLoop, asyncio.Semaphore] | None = None
+
+    async def get(self, key: str, *, revision: int | None = None) -> Entry:
+        return await self._request(lambda c: c.get(key, revision=revision))
+
+    async def history(self, key: str) -> list[Version]:
+        return await self._request(lambda c: c.history(key))
+
+    async def list(self, match: str = ">") -> Listing:
+        return await self._request(lambda c: c.list(match))
+
+    async def put(
+        self, key: str, value: Any, *, ttl: float | None = None, if_revision: int | None = None,
+        request_id: str | None = None,
+    ) -> int:
+        return await self._request(lambda c: c.put(key, value, ttl=ttl, if_revision=if_revision, request_id=request_id))
+
+    async def compare_and_set(self, key: str, revision: int, value: Any, *, ttl: float | None = None) -> int:
+        return await self._request(lambda c: c.compare_and_set(key, revision, value, ttl=ttl))
+
+    async def delete(
+        self, key: str, *, if_revision: int | None = None, purge: bool = False, request_id: str | None = None,
+    ) -> int:
+        return await self._request(lambda c: c.delete(key, if_revision=if_revision, purge=purge, request_id=request_id))
+
+    async def delete_all(self, match: str) -> int:
+        return await self._request(lambda c: c.delete_all(match))
+
+    async def batch(self, operations: Iterable[Operation], *, request_id: str | None = None) -> int:
+        operations = tuple(operations)  # a generator must not run in another thread
+        return await self._request(lambda c: c.batch(operations, request_id=request_id))
+
+    def watch(self, match: str = ">", *, initial: bool = False, after: int | None = None) -> OpeningWatch:
+        """Use the result with async for, async with or await."""
+        async def start() -> AsyncWatch:
+            watch = await _run(lambda s: self._until(s).watch(match, initial=initial, after=after), Watch.close)
+            return AsyncWatch(watch)
+
+        return OpeningWatch(start())
+
+    def mirror(self, match: str = ">", *, wait: bool = True) -> Opening[AsyncMirror]:
+        """Use the result with async with or await."""
+        async def start() -> AsyncMirror:
+            client = self._client
+            mirror = AsyncMirror(client._nodes, match, client._typed, client._limits.timeout, wait)
+            await _run(mirror._open, lambda _: mirror._close())
+            return mirror
+
+        return Opening(start())
+
+    def hold(self, key: str, value: Any, *, ttl: float = 15.0, on_lost: OnLost | None = None) -> Opening[AsyncHold]:
+        """Use the result with async with or await. on_lost runs in the event loop."""
+        async def start() -> AsyncHold:
+            lost = _in_loop(on_lost)
+            return AsyncHold(await _run(lambda s: self._until(s).hold(key, value, ttl=ttl, on_lost=lost), Hold.release))
+
+        return Opening(start())
+
+    def lock(
+        self, name: str, *, ttl: float = 15.0, timeout: float | None = None, value: Any = b"",
+        on_lost: OnLost | None = None,
+    ) -> Opening[AsyncLock]:
+        """Use the result with async with or await. on_lost runs in the event loop."""
+        async def start() -> AsyncLock:
+            lost = _in_loop(on_lost)
+            return AsyncLock(await _run(
+                lambda s: self._until(s).lock(name, ttl=ttl, timeout=timeout, value=value, on_lost=lost), Lock.release,
+            ))
+
+        return Opening(start())
+
+    def _until(self, signal: Signal) -> Client:
+        """Returns a client whose calls end when the signal fires."""
+        client = copy.copy(self._client)
+        client._limits = replace(client._limits, signal=signal)
+        return client
+
+    async def _request(self, call: Callable[[Client], T]) -> T:
+        loop, slots = asyncio.get_running_loop(), self._slots
+        if not slots or slots[0] is not loop:  # a semaphore works in only one loop
+            slots = self._slots = loop, asyncio.Semaphore(MAX_REQUESTS)
+        async with slots[1]:
+            return await _run(lambda signal: call(self._until(signal)))
+
+
+class AsyncWatch:
+    """Is Watch for async for. Cancelling the wait for an event loses none."""
+
+    def __init__(self, watch: Watch) -> None:
+        self._watch = watch
+        self._filling: Future[None] | None = None
+        weakref.finalize(self, watch.close)  # a waiting thread keeps the blocking watch alive
+
+    @property
+    def revision(self) -> int:
+        return self._watch.revision
+
+    @property
+    def stale(self) -> str:
+        return self._watch.stale
+
+    def __aiter__(self) -> AsyncWatch:
+        return self
+
+    async def __anext__(self) -> Event:
+        while not self._watch._closed:
+            if event := self._watch._take():
+                return event
+            if not self._filling or self._filling.done():
+                self._filling = _start(self._watch._fill)
+            await asyncio.wrap_future(self._filling)
+        raise StopAsyncIteration
+
+    async def close(self) -> None:
+        self._watch.close()
+
+    async def __aenter__(self) -> AsyncWatch:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+
+class AsyncMirror(BaseMirror):
+    """Is Mirror for asyncio. Reads are not coroutines, because they come from memory."""
+
+    async def wait(self, revision: int = 0, timeout: float | None = None) -> None:
+        await _run(lambda signal: self._wait(revision, timeout, signal))
+
+    async def changes(self) -> AsyncIterator[set[str]]:
+        with self._subscribe() as changes:
+            while (keys := await _run(changes.next)) is not None:
+                yield keys
+
+    async def close(self) -> None:
+        await _run(lambda _: self._close())
+
+    async def __aenter__(self) -> AsyncMirror:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+
+class AsyncLease(Generic[L]):
+    """What AsyncHold and AsyncLock share."""
+
+    def __init__(self, lease: L) -> None:
+        self._lease, self.key = lease, lease.key
+
+    @property
+    def revision(self) -> int:
+        return self._lease.revision
+
+    @property
+    def error(self) -> Error | None:
+        return self._lease.error
+
+    async def wait(self, timeout: float | None = None) -> bool:
+        """Waits until the key is lost or released. Returns False after timeout."""
+        def wait(signal: Signal) -> bool:
+            with self._lease._ended.calls(signal.fire):
+                return signal.wait(timeout)
+
+        return await _run(wait)
+
+    async def release(self) -> None:
+        """Deletes the key, even if the task is cancelled in the meantime."""
+        await _run(lambda _: self._lease.release(), lambda _: None)
+
+    async def __aenter__(self: Self) -> Self:
+        return self
+
+    async def __aexit__(self, kind: object, *_: object) -> None:
+        """Raises the reason if the key was lost during the block."""
+        await self.release()
+        if self.error and kind is None:
+            raise self.error
+
+
+class AsyncHold(AsyncLease[Hold]):
+    """Is Hold for asyncio."""
+
+
+class AsyncLock(AsyncLease[Lock]):
+    """Is Lock for asyncio."""
+
+    @property
+    def held(self) -> bool:
+        return self._lease.held
+
+    def fence(self) -> Check:
+        return self._lease.fence()
+
+
+class Opening(Coroutine[Any, Any, Resource]):
+    """A coroutine that opens something, and can also be used with async with to close it again."""
+
+    def __init__(self, start: Coroutine[Any, Any, Resource]) -> None:
+        self._start = start
+
+    def __await__(self) -> Generator[Any, None, Resource]:
+        return self._start.__await__()
+
+    def send(self, value: Any) -> Any:
+        return self._start.send(value)
+
+    def throw(self, *error: Any) -> Any:
+        return self._start.throw(*error)
+
+    def close(self) -> None:
+        self._start.close()
+
+    async def __aenter__(self) -> Resource:
+        self._resource = await self._start
+        return self._resource
+
+    async def __aexit__(self, *error: Any) -> None:
+        await self._resource.__aexit__(*error)
+
+
+class OpeningWatch(Opening[AsyncWatch]):
+    """Can also be used with async for."""
+
+    async def __aiter__(self) -> AsyncIterator[Event]:
+        async with self as watch:
+            async for event in watch:
+                yield event
+
+
+def _start(work: Callable[[], T]) -> Future[T]:
+    future: Future[T] = Future()
+    future.set_running_or_notify_cancel()  # from now on, cancelling a waiter leaves the future alone
+
+    def run() -> None:
+        try:
+            future.set_result(work())
+        except BaseException as e:
+            future.set_exception(e)
+
+    spawn(run)
+    return future
+
+
+async def _run(work: Callable[[Signal], T], undo: Callable[[T], object] | None = None) -> T:
+    """Runs work in a thread, and fires its signal if the task is cancelled.
+
+    With undo, the cancellation waits until the work has stopped and any result is undone, because the process may exit
+    next. A second cancellation leaves that to the thread.
+    """
+    signal = Signal()
+    future = _start(lambda: work(signal))
+    try:
+        return await asyncio.wrap_future(future)
+    except asyncio.CancelledError:
+        signal.fire()
+        if undo is not None:
+            clean_up = undo
+            with suppress(Exception):  # the work failed, so there is nothing to undo
+                await asyncio.wrap_future(_start(lambda: clean_up(future.result())))
+        raise
+
+
+def _in_loop(on_lost: OnLost | None) -> OnLost | None:
+    if not on_lost:
+        return None
+    if asyncio.iscoroutinefunction(on_lost):
+        raise TypeError("on_lost is a coroutine function; pass a plain function, or await the lease's wait()")
+    loop, callback = asyncio.get_running_loop(), on_lost
+    return lambda error: loop.call_soon_threadsafe(callback, error)

@@ -1,0 +1,126 @@
+"""What long-running work needs: a thread, a way to stop it, pauses between retries, and a quiet log."""
+
+from __future__ import annotations
+
+import logging
+import math
+import os
+import random
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+
+log = logging.getLogger("watchcast")
+
+MAX_PAUSE = 5.0
+_random = random.SystemRandom()  # forked workers would share the state of a seeded generator, and retry in step
+
+
+class Cancelled(Exception):
+    """The work was stopped, or belongs to the process that this one was forked from."""
+
+
+class Signal:
+    """Stops work in other threads.
+
+    In a forked child every signal counts as fired. Threads do not survive a fork, but gevent's greenlets do, and this
+    keeps them from continuing the parent's work.
+    """
+
+    def __init__(self) -> None:
+        self._pid = os.getpid()
+        self._event = threading.Event()
+        self._listeners: dict[object, Callable[[], object]] = {}
+
+    @property
+    def inherited(self) -> bool:
+        return self._pid != os.getpid()
+
+    @property
+    def fired(self) -> bool:
+        return self.inherited or self._event.is_set()
+
+    def fire(self) -> None:
+        if not self.fired:
+            self._event.set()
+            for listener in list(self._listeners.values()):
+                listener()
+
+    def check(self) -> None:
+        if self.fired:
+            raise Cancelled
+
+    def wait(self, timeout: float | None = None) -> bool:
+        """Waits until the signal fires. Returns False after timeout."""
+        if not self.fired:
+            self._event.wait(None if timeout is None else min(timeout, threading.TIMEOUT_MAX))
+        return self.fired
+
+    @contextmanager
+    def calls(self, listener: Callable[[], object]) -> Iterator[None]:
+        """Calls listener, perhaps twice, if the signal has fired or fires during the block."""
+        key = object()
+        self._listeners[key] = listener
+        try:
+            if self.fired:
+                listener()
+            yield
+        finally:
+            del self._listeners[key]
+
+
+class Backoff:
+    """Pauses that double with each failure, with jitter, so that a fleet eases off a cluster that is struggling."""
+
+    def __init__(self, first: float = 0.05, *, ttl: float = 0) -> None:
+        """With the TTL of a lease, pauses stay below an eighth of it for as long as a retry can save the lease."""
+        self._first, self._ttl = first, ttl
+        self.reset()
+
+    def reset(self) -> None:
+        self._pause, self._failing_since, self._next = self._first, math.inf, 0.0
+
+    def fail(self) -> None:
+        now = time.monotonic()
+        self._failing_since = min(self._failing_since, now)
+        pause = min(self._pause, MAX_PAUSE, self._ttl / 8 if now - self._failing_since < self._ttl else math.inf)
+        self._pause, self._next = 2 * pause, now + pause * _random.uniform(0.5, 1)
+
+    @property
+    def remaining(self) -> float:
+        """The time until the next attempt is due."""
+        return max(0, self._next - time.monotonic())
+
+
+class ProblemLog:
+    """Logs when a problem starts, changes and ends, but not each retry."""
+
+    def __init__(self, problem: str, recovery: str) -> None:
+        self._problem, self._recovery = problem, recovery
+        self._logged: set[str] = set()
+
+    def fail(self, reason: object, kind: str = "") -> None:
+        """Logs each reason once until the recovery or, if there is a kind, each change of kind."""
+        key = kind or str(reason)
+        if key not in self._logged and len(self._logged) < 10:
+            self._logged = {key} if kind else self._logged | {key}
+            log.warning("%s: %s", self._problem, reason)
+
+    def recover(self) -> None:
+        if self._logged:
+            self._logged = set()
+            log.warning("%s", self._recovery)
+
+
+def deadline_after(timeout: float | None) -> float:
+    return math.inf if timeout is None else time.monotonic() + timeout
+
+
+def spawn(target: Callable[..., object], *args: object) -> None:
+    """Runs target in a thread that does not keep the process alive."""
+    def run() -> None:
+        with suppress(Cancelled):
+            target(*args)
+
+    threading.Thread(target=run, name="watchcast", daemon=True).start()

@@ -1,0 +1,111 @@
+"""An HTTP connection that belongs to one process."""
+
+from __future__ import annotations
+
+import io
+import math
+import os
+import select
+import socket
+import ssl
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from http.client import HTTPConnection, HTTPResponse, HTTPSConnection
+from typing import Any
+from urllib.parse import urlsplit
+
+from .background import Cancelled
+
+
+class Connection(io.RawIOBase):
+    """Stands between http.client and a socket, and checks the process ID before each read and write.
+
+    A check before a blocking read would not be enough: a greenlet that is waiting in one survives a fork, and would
+    take data that is meant for the parent. So the socket is non-blocking, and the waiting happens here.
+    """
+
+    _socket: socket.socket | None = None
+
+    def __init__(self, url: str, tls: ssl.SSLContext | None, max_silence: float) -> None:
+        self.url, self.max_silence, self.deadline = url, max_silence, math.inf
+        self.interrupted = False
+        self._pid, self._to = os.getpid(), urlsplit(url)
+        http = HTTPConnection(self._to.netloc, timeout=max_silence)
+        if self._to.scheme == "https":
+            http = HTTPSConnection(self._to.netloc, timeout=max_silence, context=tls)
+        http.connect()
+        http.sock.setblocking(False)
+        self._socket = http.sock
+        self.last_received = time.monotonic()
+
+    def request(self, method: str, path: str, headers: dict[str, str], body: bytes | None = None) -> HTTPResponse:
+        http = HTTPConnection(self._to.netloc)
+        http.sock = self
+        # A node rejects a body that is too large without reading it, so a response may be waiting after a failed send.
+        with suppress(ConnectionError, ssl.SSLError):
+            http.request(method, self._to.path + path, body, headers)
+        return http.getresponse()
+
+    def reusable(self) -> bool:
+        """Reports whether an idle connection is this process's, and the node has not closed it."""
+        return self._pid == os.getpid() and not self._ready(False, 0)
+
+    def interrupt(self) -> None:
+        """Makes a read in another thread fail."""
+        self.interrupted = True
+        if (connected := self._socket) and self._pid == os.getpid():
+            with suppress(OSError):  # already closed
+                socket.socket.shutdown(connected, socket.SHUT_RDWR)  # leaves the reader's TLS state alone
+
+    def disconnect(self) -> None:
+        if self._socket:
+            self._socket.close()
+
+    __del__ = disconnect
+
+    # The rest is what http.client needs of a socket and its file.
+
+    def close(self) -> None:
+        """Does nothing, because http.client calls it both for the socket and for each response."""
+
+    def makefile(self, mode: str) -> io.BufferedReader:
+        return io.BufferedReader(self, 64 << 10)
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any) -> int:
+        size = self._transfer(lambda connected: connected.recv_into(buffer), False)
+        self.last_received = time.monotonic()
+        return size
+
+    def sendall(self, data: bytes) -> None:
+        rest = memoryview(data)
+        while rest:
+            sent = self._transfer(lambda connected: connected.send(rest), True)
+            if not sent:  # gevent's TLS sockets return 0 instead of raising
+                self._wait(True)
+            rest = rest[sent:]
+
+    def _transfer(self, call: Callable[[socket.socket], int], write: bool) -> int:
+        while self._socket and self._pid == os.getpid():
+            try:
+                return call(self._socket)
+            except BlockingIOError:
+                self._wait(write)
+            except (ssl.SSLWantReadError, ssl.SSLWantWriteError) as e:
+                self._wait(isinstance(e, ssl.SSLWantWriteError))
+        raise Cancelled
+
+    def _wait(self, write: bool) -> None:
+        if not self._ready(write, max(0, min(self.max_silence, self.deadline - time.monotonic()))):
+            raise TimeoutError("timed out")
+
+    def _ready(self, write: bool, timeout: float) -> bool:
+        assert self._socket
+        if hasattr(select, "poll"):  # select.select fails for file descriptors above 1023
+            poll = select.poll()
+            poll.register(self._socket, select.POLLOUT if write else select.POLLIN)
+            return bool(poll.poll(1000 * timeout))
+        return any(select.select([] if write else [self._socket], [self._socket] if write else [], [], timeout))

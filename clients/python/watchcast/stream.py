@@ -1,0 +1,219 @@
+"""The stream of revisions that watches, mirrors and locks follow."""
+
+from __future__ import annotations
+
+import json
+import math
+import time
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass, field
+from http.client import HTTPException
+from typing import Any
+from urllib.parse import urlencode
+
+from .background import Backoff, ProblemLog, Signal
+from .connection import Connection
+from .errors import Error, describe, from_response
+from .nodes import Nodes
+
+MAX_SILENCE = 20.0  # how long a stream may be silent, unless the node specifies another time
+FIRST_PAUSE = 0.2  # before reconnecting
+STABLE = 5.0  # how long a connection must last for the pauses to start over
+REFRESH_INTERVAL = 2.0  # a node reports its revision within a second of a reconnect
+
+
+@dataclass
+class Update:
+    """Leads from one state of the store to a later one."""
+
+    complete: bool = False
+    """The changes are the whole state, and replace what came before."""
+    reset: bool = False
+    """Changes before this update are missing."""
+    changes: list[dict[str, Any]] = field(default_factory=list)
+    """As the node sent them."""
+    revision: int = 0
+    cluster: str = ""
+    """Empty for a reset that is not followed by the current values, which has no position."""
+    stale: str = ""
+    """Why the node itself may be out of date."""
+
+
+class FellBehind(Exception):
+    """The node has dropped changes because the client was too slow."""
+
+
+class Stream:
+    """Follows the keys that match a pattern, and resumes at the next node when one fails.
+
+    It has no thread: one caller at a time drives it with step.
+    """
+
+    def __init__(
+        self, nodes: Nodes, match: str, closed: Signal, *, initial: bool = True, position: str = "",
+        every_change: bool = False, max_silence: float = 5.0, quiet: bool = False,
+    ) -> None:
+        """Unless every_change is set, a stream that has fallen behind skips to the current values."""
+        self.position = position  # ID of the last update; without one the node starts from its current state
+        self.persistent = False  # keep trying if a node rejects the watch; set by the first update
+        self.failures = 0  # since the stream was last current
+        self._nodes, self._closed, self._initial, self._every_change = nodes, closed, initial, every_change
+        self._path = "/v1/watch?" + urlencode({"match": match} | ({"initial": "true"} if initial else {}))
+        self._max_silence = max_silence
+        self._log = None if quiet else ProblemLog("perhaps out of date", "current again")
+        self._backoff = Backoff(FIRST_PAUSE)
+        self._connection: Connection | None = None
+        self._updates: Iterator[Update] | None = None
+        self._problem = "values are still arriving" if initial else "no node has responded yet"
+        self._fresh_until = 0.0  # while there is no connection
+        self._current_since = math.inf
+        self._next_refresh = 0.0
+        self._reset = False  # the next complete update follows a gap
+
+    @property
+    def stale(self) -> str:
+        """Why changes may be missing, or "". Reads the clock, so it is also correct if the reader is stuck or dead."""
+        if not self._problem and time.monotonic() > self._silent_at():
+            return "this process has received nothing from a node for too long"
+        return self._problem
+
+    def step(self, apply: Callable[[Update], None], deadline: float = math.inf) -> None:
+        """Waits for one update and applies it, or returns after a failure, at the deadline or when closed.
+
+        apply may raise ConnectionError to reject a complete update and try another node. Unless the stream is
+        persistent, step raises the error of a node that rejects the watch.
+        """
+        if not self._updates:
+            self._closed.wait(min(self._backoff.remaining, deadline - time.monotonic()))
+        if self._closed.fired or time.monotonic() >= deadline:
+            return
+        url = self._connection.url if self._connection else self._nodes.current
+        try:
+            with self._closed.calls(self.reconnect):
+                self._updates = self._updates or self._connect(url, deadline)
+                assert self._connection
+                self._connection.deadline = deadline
+                update = next(self._updates, None)
+            if not update:
+                raise ConnectionError("the node closed the watch")
+            apply(update)
+            if update.cluster:
+                self._advance(update)
+        except (Error, OSError, ValueError, HTTPException, FellBehind) as e:
+            interrupted = self._connection and self._connection.interrupted
+            self.disconnect()
+            if isinstance(e, Error) and not self.persistent and 400 <= e.status < 500 and e.status != 429:
+                raise
+            if not interrupted and time.monotonic() < deadline:
+                self._fail(url, e)
+        except BaseException:
+            self.disconnect()
+            raise
+
+    def reconnect(self) -> None:
+        """Makes the reader drop its connection, without holding that against the node. Any thread may call it."""
+        if connection := self._connection:
+            connection.interrupt()
+
+    def refresh(self) -> None:
+        """Makes the node report its revision sooner than its next keepalive would."""
+        if not self.stale and time.monotonic() >= self._next_refresh:
+            self._next_refresh = time.monotonic() + REFRESH_INTERVAL
+            self.reconnect()
+
+    def follow_requests(self) -> None:
+        """Leaves a node that requests have left, which is quicker than waiting for the stream to fall silent."""
+        if (connection := self._connection) and connection.url != self._nodes.current:
+            connection.interrupt()
+
+    def disconnect(self) -> None:
+        self._fresh_until = self._silent_at()
+        connection, self._connection, self._updates = self._connection, None, None
+        if connection:
+            connection.disconnect()
+
+    def _silent_at(self) -> float:
+        connection = self._connection
+        return connection.last_received + connection.max_silence if connection else self._fresh_until
+
+    def _advance(self, update: Update) -> None:
+        self.position, self._reset = f"{update.revision}-{update.cluster}", False
+        if update.stale:
+            self._warn(update.stale)
+        else:
+            if self._log:
+                self._log.recover()
+            self._problem, self.failures = "", 0
+            self._current_since = min(self._current_since, time.monotonic())
+        self.persistent = True
+        if update.stale and len(self._nodes.urls) > 1:
+            raise ConnectionError(update.stale)
+
+    def _fail(self, url: str, error: Exception) -> None:
+        if time.monotonic() - self._current_since >= STABLE:
+            self._backoff.reset()
+        self._backoff.fail()
+        self._current_since = math.inf
+        self._warn(describe(url, error))
+        if not isinstance(error, FellBehind):
+            self._nodes.leave(url)
+            self.failures += 1
+
+    def _warn(self, reason: str) -> None:
+        self._problem = reason
+        if self._log and not self._closed.fired:
+            self._log.fail(reason)
+
+    def _connect(self, url: str, deadline: float) -> Iterator[Update]:
+        max_silence = min(self._max_silence * 2**min(self.failures, 10), MAX_SILENCE)
+        connection = self._nodes.connect(url, max(0.001, min(max_silence, deadline - time.monotonic())))
+        self._connection = connection
+        if self._closed.fired:  # too early for reconnect to see the connection
+            connection.interrupt()
+        headers = self._nodes.headers | ({"Last-Event-ID": self.position} if self.position else {})
+        response = connection.request("GET", self._path, headers)
+        if response.status != 200:
+            raise from_response(url, response.status, response.read(4096))
+        connection.max_silence = float(response.headers.get("Watch-Silence", MAX_SILENCE))
+        return self._parse(response)
+
+    def _parse(self, lines: Iterable[bytes]) -> Iterator[Update]:
+        """Collects events up to each ID, which a node sends only when a revision is complete."""
+        update = Update(complete=self._initial and not self.position, reset=self._reset)
+        for event in _events(lines):
+            name = event.get("event")
+            if name == "lost":  # the node's ring reaches further back than the backlog of a watch, so resume from it
+                if not self._every_change:
+                    self.position = ""
+                raise FellBehind("this client was too slow, and is catching up")
+            if name == "reset" and self._initial:
+                self.position, self._reset = "", True
+                update = Update(complete=True, reset=True, stale=update.stale)
+                self._warn("the state was replaced, and the new one is not complete yet")
+            elif name == "reset":
+                yield Update(reset=True)
+            elif name == "stale":
+                update.stale = json.loads(event["data"])["error"]
+                if not self.position and self.failures < len(self._nodes.urls) - 1:  # another node may have a leader
+                    raise ConnectionError(update.stale)
+            elif name == "fresh":
+                update.stale = ""
+            elif name is None and "data" in event:
+                update.changes.append(json.loads(event["data"]))
+            if "id" in event:
+                revision, _, update.cluster = event["id"].partition("-")
+                update.revision = int(revision)
+                yield update
+                update = Update(stale=update.stale)
+
+
+def _events(lines: Iterable[bytes]) -> Iterator[dict[str, str]]:
+    """Yields the fields of each server-sent event."""
+    event: dict[str, str] = {}
+    for line in lines:
+        if line == b"\n":
+            yield event
+            event = {}
+        else:
+            name, _, text = line.decode().rstrip("\n").partition(": ")
+            event[name] = text

@@ -1,0 +1,53 @@
+// Tests what only the JavaScript package has. The arguments are the URLs of a node and of a closed port.
+
+import assert from "node:assert/strict";
+import { Client, Mirror } from "../../javascript/src/index.js";
+
+const [node, nowhere] = process.argv.slice(2);
+const client = new Client(node, { typed: true });
+
+// Bytes are stored as they are, and what JSON would turn into {} is rejected.
+await client.put("bytes", await new Response("abc").arrayBuffer());
+assert.equal((await client.get("bytes")).value, "abc");
+const opaque = [new Blob(["a"]), new Map([[1, 2]]), new Set([1]), new Float32Array(1), Promise.resolve(), new Error()];
+for (const value of [...opaque, { nested: new Map() }, [new Uint8Array(1)], [new ArrayBuffer(1)]]) {
+  await assert.rejects(client.put("bytes", value), TypeError);
+}
+await client.put("plain", { when: new Date(0), empty: {}, instance: new class {}() });
+assert.deepEqual((await client.get("plain")).value, { when: "1970-01-01T00:00:00.000Z", empty: {}, instance: {} });
+
+// Every call ends when its signal fires, and rejects a misspelled option.
+const down = new Client(nowhere, { timeout: 240_000 });
+const empty = await down.mirror(">", { wait: false });
+const calls = [
+  o => down.get("a", o), o => down.history("a", o), o => down.list(">", o), o => down.put("a", "", o),
+  o => down.compareAndSet("a", 0, "", o), o => down.delete("a", o), o => down.deleteAll(">", o), o => down.batch([], o),
+  o => down.watch(">", o), o => down.mirror(">", o), o => down.hold("a", "", o), o => down.lock("a", o),
+  o => Mirror.open(nowhere, ">", o), o => empty.wait(0, o),
+];
+for (const call of calls) {
+  await assert.rejects(call({ signal: AbortSignal.timeout(20) }), { name: "TimeoutError" }, String(call));
+  await assert.rejects(call({ signal: AbortSignal.abort() }), { name: "AbortError" }, String(call));
+  await assert.rejects(call({ singal: undefined }), /no option "singal"/, String(call));
+}
+assert.throws(() => new Client(node, { tokn: "secret" }), /no option "tokn"/);
+empty.close();
+
+// Leaving a loop, close and a signal each end a watch. Node.js would not exit otherwise.
+for await (const event of client.watch("plain", { initial: true })) if (event.op === "synced") break;
+const closed = await client.watch("quiet");
+const pending = closed.next();
+closed.close();
+assert.equal((await pending).done, true);
+const controller = new AbortController();
+const aborted = (await client.watch("quiet", { signal: controller.signal })).next();
+controller.abort();
+await assert.rejects(aborted, { name: "AbortError" });
+
+// A mirror is stale after a long silence, even if no timer has run.
+const mirror = await client.mirror("quiet");
+assert.equal(mirror.stale, "");
+const later = performance.now() + 60_000;
+performance.now = () => later;
+assert.match(mirror.stale, /received nothing/);
+mirror.close();

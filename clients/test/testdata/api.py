@@ -1,0 +1,171 @@
+"""Tests what only the Python package has. The arguments are the URLs of a node and of a closed port."""
+
+import asyncio
+import ctypes
+import os
+import signal
+import sys
+import threading
+import time
+import unittest
+from collections.abc import Awaitable, Callable, Mapping
+from unittest import mock
+
+from watchcast import AsyncClient, Client, LockLost, Mirror, Unavailable
+
+node, nowhere = sys.argv[1:]
+client = Client(node)
+
+
+def eventually(condition: Callable[[], object]) -> None:
+    """Waits for a condition. The Go test ends the process if it never holds."""
+    while not condition():
+        time.sleep(0.01)
+
+
+def threads_have_ended() -> bool:
+    return all(thread.name != "watchcast" for thread in threading.enumerate())
+
+
+class Blocking(unittest.TestCase):
+    def test_mirror_raises_built_in_exceptions(self) -> None:
+        with self.assertRaises(ConnectionError):
+            Mirror(node, "a.>.b")
+        with self.assertRaises(TimeoutError):
+            Mirror(nowhere, timeout=0.1)
+
+    def test_with_block_reports_a_lost_lock(self) -> None:
+        with self.assertRaises(LockLost), client.lock("lost", ttl=600) as lock:
+            client.delete(lock.key)
+            lock.wait()
+
+    def test_held_lock_is_a_timeout(self) -> None:
+        with client.lock("once", ttl=600, timeout=0), self.assertRaises(TimeoutError):
+            client.lock("once", ttl=600, timeout=0)
+        self.assertEqual(client.list("once.>"), [])
+
+    def test_mirror_is_a_mapping(self) -> None:
+        with client.mirror("map.>") as mirror:
+            self.assertIsInstance(mirror, Mapping)
+            self.assertTrue(mirror and mirror in {mirror})
+            mirror.wait(client.put("map.a", "1"))
+            self.assertEqual((len(mirror), list(mirror.items()), mirror), (1, [("map.a", "1")], {"map.a": "1"}))
+
+    def test_silence_makes_a_mirror_stale(self) -> None:
+        with client.mirror("silent.>") as mirror:
+            self.assertEqual(mirror.stale, "")
+            with mock.patch("watchcast.stream.time", monotonic=lambda: time.monotonic() + 60):
+                self.assertIn("received nothing", mirror.stale)
+
+    def test_close_ends_a_watch_in_another_thread(self) -> None:
+        with client.watch("quiet.>") as watch:
+            reader = threading.Thread(target=list, args=[watch])
+            reader.start()
+        reader.join()
+        self.assertEqual(watch.stale, "closed")
+
+
+class Forks(unittest.TestCase):
+    def in_child(self, check: Callable[[], object]) -> None:
+        """Runs check after a fork in Python, and after one in C, which skips Python's hooks."""
+        forks: list[Callable[[], int]] = [os.fork, ctypes.PyDLL(None).fork]
+        for fork in forks:
+            if not (child := fork()):
+                signal.alarm(120)
+                try:
+                    os._exit(not check())
+                finally:
+                    os._exit(2)
+            self.assertEqual(os.waitpid(child, 0)[1], 0)
+
+    def test_child_leaves_leases_alone(self) -> None:
+        with client.lock("fork.job", ttl=600) as lock, client.hold("fork.svc", "up", ttl=600) as hold:
+            def leave() -> bool:
+                with lock, hold:
+                    return not lock.held and hold.wait()
+
+            self.in_child(leave)
+            self.assertEqual([entry.key for entry in client.list("fork.>")], [lock.key, hold.key])
+            self.assertTrue(lock.held)
+
+    def test_child_closes_only_its_own_copy(self) -> None:
+        with client.watch("closing.>") as watch, client.mirror("closing.>") as mirror, self.assertNoLogs("watchcast"):
+            def leave() -> bool:
+                with watch, mirror:
+                    return True
+
+            self.in_child(leave)
+            mirror.wait(client.put("closing.a", "1"))
+            self.assertEqual(next(watch).key, "closing.a")
+
+    def test_watch_continues_in_both_processes(self) -> None:
+        with client.watch("both.>") as watch:
+            client.put("both.a", "1")
+            client.put("both.a", "2")
+            self.in_child(lambda: [next(watch).value, next(watch).value] == ["1", "2"])
+            self.assertEqual([next(watch).value, next(watch).value], ["1", "2"])
+
+
+class Cancellation(unittest.IsolatedAsyncioTestCase):
+    def setUp(self) -> None:
+        self.client = AsyncClient(node)
+        self.addCleanup(eventually, threads_have_ended)
+
+    async def test_waiting_lock(self) -> None:
+        async with self.client.lock("waiting", ttl=600) as holder:
+            task = asyncio.create_task(self.client.lock("waiting", ttl=600))
+            while len(await self.client.list("waiting.>")) < 2:
+                pass
+            task.cancel()
+            await asyncio.wait([task])
+            self.assertEqual([entry.key for entry in client.list("waiting.>")], [holder.key])
+
+    async def test_lease_that_was_just_acquired(self) -> None:
+        calls: list[Awaitable[object]] = [self.client.lock("late.a", ttl=600), self.client.hold("late.b", "", ttl=600)]
+        for opening in calls:
+            task = asyncio.ensure_future(opening)
+            await asyncio.sleep(0)
+            eventually(lambda: client.list("late.>"))  # blocks the loop, so the task cannot receive its result
+            task.cancel()
+            await asyncio.wait([task])
+            self.assertEqual((task.cancelled(), client.list("late.>")), (True, []))
+
+    async def test_block_releases(self) -> None:
+        inside = asyncio.Event()
+
+        async def work() -> None:
+            async with self.client.lock("block", ttl=600), self.client.mirror("block.>"):
+                async for _ in self.client.watch("block.>", initial=True):
+                    inside.set()
+
+        task = asyncio.create_task(work())
+        await inside.wait()
+        task.cancel()
+        await asyncio.wait([task])
+        self.assertEqual(client.list("block.>"), [])
+
+    async def test_watch_loses_no_event(self) -> None:
+        async with self.client.watch("kept.>") as watch:
+            for i in range(20):
+                task = asyncio.create_task(watch.__anext__())
+                await asyncio.sleep(0)
+                client.put("kept.a", str(i))
+                task.cancel()
+                await asyncio.wait([task])
+                self.assertEqual((await watch.__anext__()).value, str(i))
+
+    async def test_outage(self) -> None:
+        down = AsyncClient(nowhere, timeout=240)
+        for call in down.put("a", ""), down.lock("a"), down.hold("a", ""), down.watch(), down.mirror():
+            with self.assertRaises(asyncio.TimeoutError) as raised:
+                await asyncio.wait_for(call, 0.1)
+            self.assertNotIsInstance(raised.exception, Unavailable)
+
+    async def test_waits_leave_room_for_requests(self) -> None:
+        watches = [await self.client.watch("many.>") for _ in range(40)]
+        events = asyncio.gather(*(watch.__anext__() for watch in watches))
+        await asyncio.gather(*(self.client.put("many.a", "1") for _ in range(100)))
+        self.assertEqual({event.key for event in await events}, {"many.a"})
+
+
+unittest.main(argv=sys.argv[:1], verbosity=2)

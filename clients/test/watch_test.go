@@ -1,0 +1,232 @@
+//go:build clients
+
+package clients_test
+
+import (
+	"bytes"
+	"fmt"
+	"maps"
+	"net/http"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/nodetest"
+)
+
+// expectEvents checks the next events of the driver's watch.
+func (d *driver) expectEvents(want ...event) {
+	d.t.Helper()
+	for i, w := range want {
+		if got := result[event](d, "event"); got != w {
+			d.t.Fatalf("%s: event %d is %.200s; want %.200s", d.language, i, fmt.Sprint(got), fmt.Sprint(w))
+		}
+	}
+}
+
+// write puts a key, and returns the event for that.
+func write(t *testing.T, n *node.Node, key, value string) event {
+	t.Helper()
+	revision, err := n.Put(t.Context(), key, []byte(value))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return event{"put", key, value, revision}
+}
+
+// watchThroughFailures: a watch receives every change exactly once and in order, while its first node is frozen and its
+// second, the leader, is killed. Go's self-healing watch may skip values that were overwritten, so it takes no part.
+func watchThroughFailures(t *testing.T, c cluster, _ []*driver) {
+	writer := c[2:].connect(t, python)
+	var watchers []*driver
+	for _, l := range httpClients {
+		d := cluster{c[1], c[0], c[2]}.connect(t, l)
+		d.do("watch", "app.>")
+		watchers = append(watchers, d)
+	}
+	for _, fault := range []func(){
+		func() { c[1].signal(syscall.SIGSTOP) },
+		func() {
+			c[1].signal(syscall.SIGCONT)
+			c[0].signal(syscall.SIGKILL)
+		},
+	} {
+		var want []event
+		for i := range 30 {
+			if i == 10 {
+				fault()
+			}
+			key := fmt.Sprint("app.", i%4)
+			want = append(want, event{"put", key, "same", result[uint64](writer, "put", key, "same")})
+			if i%5 == 0 {
+				want = append(want, event{"delete", key, "", result[uint64](writer, "delete", key)})
+			}
+		}
+		together(t, watchers, func(d *driver) { d.expectEvents(want...) })
+	}
+}
+
+// startAtFollower: a new mirror includes the writes before it, and a new watch starts right after them.
+func startAtFollower(t *testing.T, c cluster, drivers []*driver) {
+	for _, l := range httpClients {
+		d := c[1:2].connect(t, l)
+		for i := range 30 {
+			drivers[0].do("put", "app.n", fmt.Sprint(i))
+			d.do("mirror", "app.>")
+			if got := result[mirrored](d, "peek"); got.Values["app.n"] != fmt.Sprint(i) && got.Stale == "" {
+				t.Fatalf("%s: a new mirror has %v after the put of %d", l, got.Values, i)
+			}
+			d.do("close")
+		}
+		drivers[0].do("put", "app.n", "before")
+		d.do("watch", "app.>")
+		d.expectEvents(event{"put", "app.n", "after", result[uint64](drivers[0], "put", "app.n", "after")})
+	}
+}
+
+// TestWatchStart: a watch starts with the current values or after a revision, and its own revision never splits a batch.
+func TestWatchStart(t *testing.T) {
+	eachClient(t, func(t *testing.T, l language) {
+		n := nodetest.Start(t)
+		d := startDriver(t, l, nil, n.HTTPURL())
+		first, second := write(t, n, "app.a b", "1"), write(t, n, "app.a b", "2")
+		d.do("watch", "app.>", options{"initial": true})
+		d.expectEvents(second, event{Op: "synced", Revision: second.Revision})
+
+		d.do("watch", "app.>", options{"after": first.Revision})
+		batch(t, n, node.OpPut("app.b", nil), node.OpDelete("app.a b"))
+		both := n.Revision()
+		for _, step := range []struct {
+			event
+			position uint64
+		}{{second, second.Revision}, {event{"put", "app.b", "", both}, second.Revision}, {event{"delete", "app.a b", "", both}, both}} {
+			d.expectEvents(step.event)
+			if got := result[uint64](d, "position"); got != step.position {
+				t.Errorf("after %v the watch is at %d; want %d", step.event, got, step.position)
+			}
+		}
+		revision := result[uint64](d, "put", "app.c", "", 1)
+		d.expectEvents(event{"put", "app.c", "", revision}, event{"expire", "app.c", "", revision + 1})
+		d.fails("BadRequest", "watch", "a.>.b")
+		d.fails("TypeError", "watch", "a", options{"after": "1"})
+	})
+}
+
+// TestWatchReportsResets: a watch reports a gap that it cannot fill and a restore, and then continues.
+func TestWatchReportsResets(t *testing.T) {
+	eachClient(t, func(t *testing.T, l language) {
+		n := nodetest.Start(t, func(c *node.Config) { c.Ring = fanout.RingOptions{Slots: 16} })
+		g := newGate(t, n)
+		plain, initial := startDriver(t, l, nil, g.URL), startDriver(t, l, nil, g.URL)
+		plain.do("watch", "app.>")
+		initial.do("watch", "app.>", options{"initial": true})
+		initial.expectEvents(event{Op: "synced", Revision: n.Revision()})
+		g.cut()
+		var last event
+		for i := range 100 {
+			last = write(t, n, "app.a", fmt.Sprint(i))
+		}
+		var backup bytes.Buffer
+		if _, err := n.Backup(t.Context(), &backup); err != nil {
+			t.Fatal(err)
+		}
+		g.open(t, n)
+		reset := event{Op: "reset"}
+		plain.expectEvents(reset)
+		initial.expectEvents(reset, last, event{Op: "synced", Revision: last.Revision})
+
+		if _, err := n.Restore(t.Context(), &backup); err != nil {
+			t.Fatal(err)
+		}
+		plain.expectEvents(reset)
+		for _, op := range []string{"reset", "put", "synced"} {
+			if e := result[event](initial, "event"); e.Op != op {
+				t.Fatalf("after a restore the watch yields %v; want %s", e, op)
+			}
+		}
+		last = write(t, n, "app.a", "new")
+		plain.expectEvents(last)
+		initial.expectEvents(last)
+	})
+}
+
+// TestSlowWatch: a loop that falls behind by more than the node's backlog for a watch still receives every change.
+func TestSlowWatch(t *testing.T) {
+	each(t, func(t *testing.T, l language) {
+		n := nodetest.Start(t)
+		g := newGate(t, n)
+		d := startDriver(t, l, nil, g.URL)
+		d.do("watch", "app.>")
+		g.flow.Lock()
+		var want []event
+		for range 4 { // fills the buffers of the connection
+			want = append(want, write(t, n, "app.large", strings.Repeat("x", 1<<20-8<<10)))
+		}
+		for i := range 1500 {
+			want = append(want, write(t, n, "app.n", fmt.Sprint(i)))
+		}
+		g.flow.Unlock()
+		d.expectEvents(want...)
+		d.awaitLog("too slow")
+	})
+}
+
+// TestMirrorWithoutWaiting: a mirror can be opened during an outage, and filled later.
+func TestMirrorWithoutWaiting(t *testing.T) {
+	eachClient(t, func(t *testing.T, l language) {
+		n := nodetest.Start(t)
+		put(t, n, "app.a", "1")
+		g := newGate(t, n)
+		g.cut()
+		d := startDriver(t, l, nil, g.URL)
+		d.do("mirror", "app.>", options{"wait": false})
+		if got := result[mirrored](d, "peek"); got.Stale == "" || len(got.Values) > 0 {
+			t.Errorf("the new mirror is %+v; want it empty and stale", got)
+		}
+		d.fails("Unavailable", "wait", 0, 0.1)
+		d.send("next")
+		g.open(t, n)
+		if got := string(d.succeeded()); !strings.Contains(got, "app.a") {
+			t.Errorf("the first state is %s", got)
+		}
+		wait.Eventually(t, "the mirror is current", func() bool { return result[mirrored](d, "peek").Stale == "" })
+	})
+}
+
+// TestMirrorWait: wait returns once the mirror includes a revision, even if that did not change any of its keys.
+func TestMirrorWait(t *testing.T) {
+	eachClient(t, func(t *testing.T, l language) {
+		n := nodetest.Start(t)
+		g := newGate(t, n)
+		d := startDriver(t, l, nil, g.URL)
+		d.do("mirror", "app.>")
+		g.flow.Lock()
+		revision := write(t, n, "app.a", "1").Revision
+		d.fails("Unavailable", "wait", revision, 0.1)
+		g.flow.Unlock()
+		d.do("wait", revision)
+		if got := result[mirrored](d, "peek"); got.Values["app.a"] != "1" {
+			t.Errorf("after the wait the mirror is %+v", got)
+		}
+		d.do("wait", write(t, n, "other", "1").Revision)
+	})
+}
+
+// TestMirrorPrefersNodeWithLeader: a new mirror does not settle for the old state of a partitioned node.
+func TestMirrorPrefersNodeWithLeader(t *testing.T) {
+	each(t, func(t *testing.T, l language) {
+		n := nodetest.Start(t)
+		put(t, n, "app.a", "1")
+		partitioned := intercept(t, n, func(w http.ResponseWriter, _ *http.Request, _ http.Handler) {
+			fmt.Fprint(w, "event: stale\ndata: {\"error\":\"no leader\"}\n\nevent: synced\ndata: {}\nid: 1-5f0c2a91\n\n")
+		})
+		d := startDriver(t, l, nil, partitioned, n.HTTPURL())
+		d.do("mirror", "app.>")
+		if got := result[mirrored](d, "peek"); !maps.Equal(got.Values, values{"app.a": "1"}) || got.Stale != "" {
+			t.Errorf("the new mirror is %+v", got)
+		}
+	})
+}
