@@ -36,8 +36,9 @@ var layers = []string{
 	"cmd/internal/child cmd/internal/cli cmd/internal/document cmd/internal/linediff",
 	"cmd/internal/keyfile",
 	"cmd/internal/connect",
+	"cmd/internal/report",
 	"cmd/internal/follow cmd/internal/hook",
-	"cmd/internal/filesync cmd/internal/keys cmd/internal/run cmd/internal/watch",
+	"cmd/internal/filesync cmd/internal/keys cmd/internal/rollout cmd/internal/run cmd/internal/watch",
 	"cmd/internal/server",
 	"cmd/node cmd/subscriber cmd/watchcast",
 }
@@ -89,7 +90,7 @@ func TestHeavyDependencies(t *testing.T) {
 		"raftwatch":      {broker},
 		"cmd/subscriber": {broker, raft},
 	}
-	for _, name := range []string{"filesync", "keys", "run", "watch"} {
+	for _, name := range []string{"filesync", "keys", "rollout", "run", "watch"} {
 		banned["cmd/internal/"+name] = []string{broker, raft}
 	}
 	for pkg, list := range banned {

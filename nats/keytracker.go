@@ -3,6 +3,7 @@ package nats
 import (
 	"hash/crc32"
 	"hash/maphash"
+	"time"
 
 	"github.com/watchcast/watchcast/fanout"
 )
@@ -37,16 +38,16 @@ type keyTracker struct {
 // keyState describes the last change seen of a key.
 type keyState struct {
 	revision uint64
-	sum      uint64 // hash of the value and the revision
+	sum      uint64 // hash of the value, the revision and the time
 	list     uint32 // number of the last list that contained the key
 	alive    bool   // the key exists
 }
 
-// sumOf returns a hash of a value and its revision. Revisions alone do not show whether a value has changed,
-// because the backup of another cluster may have been restored, in which the same revisions
-// belong to other changes.
-func (t *keyTracker) sumOf(value []byte, revision uint64) uint64 {
-	sum := revision * 0x9e3779b97f4a7c15
+// sumOf returns a hash of a put. Revisions alone do not show whether a key has changed, because the backup of another
+// cluster may have been restored, in which the same revisions belong to other changes. The time counts because a report's
+// digest depends on it.
+func (t *keyTracker) sumOf(value []byte, revision uint64, at time.Time) uint64 {
+	sum := revision*0x9e3779b97f4a7c15 + uint64(at.Nanosecond())
 	if len(value) >= 4<<10 { // a CRC is several times as fast for large values
 		return sum + uint64(len(value))<<32 + uint64(crc32.ChecksumIEEE(value))
 	}
@@ -85,7 +86,7 @@ func (t *keyTracker) applyEvent(e *fanout.Event) (isNew bool, lost *Range, befor
 		// The deletion of the key was lost, and the store has already forgotten it.
 		lost = &Range{From: k.revision + 1, To: e.Revision - 1}
 	}
-	t.set(e.Key, keyState{revision: e.Revision, sum: t.sumOf(e.Value, e.Revision), list: k.list, alive: e.Op == fanout.Put})
+	t.set(e.Key, keyState{revision: e.Revision, sum: t.sumOf(e.Value, e.Revision, e.Time), list: k.list, alive: e.Op == fanout.Put})
 	return true, lost, k
 }
 
@@ -113,7 +114,7 @@ func (t *keyTracker) applyChange(c Change) (isNew bool, before keyState) {
 	if c.Revision <= k.revision {
 		return false, keyState{}
 	}
-	t.set(c.Key, keyState{revision: c.Revision, sum: t.sumOf(c.Value, c.Revision), list: k.list, alive: alive})
+	t.set(c.Key, keyState{revision: c.Revision, sum: t.sumOf(c.Value, c.Revision, c.Time), list: k.list, alive: alive})
 	return alive || k.alive, k
 }
 
@@ -129,7 +130,7 @@ func (t *keyTracker) beginList(at uint64) {
 // differ.
 func (t *keyTracker) applyListed(c Change, at uint64) (isNew bool, before keyState) {
 	t.existing++
-	k, sum := t.keys.get(c.Key), t.sumOf(c.Value, c.Revision)
+	k, sum := t.keys.get(c.Key), t.sumOf(c.Value, c.Revision, c.Time)
 	if k.revision > at || k.alive && k.sum == sum {
 		k.list, k.revision = t.lists, max(k.revision, c.Revision)
 		t.keys.set(c.Key, k)

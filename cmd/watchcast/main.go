@@ -11,6 +11,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/filesync"
 	"github.com/watchcast/watchcast/cmd/internal/keys"
+	"github.com/watchcast/watchcast/cmd/internal/rollout"
 	"github.com/watchcast/watchcast/cmd/internal/run"
 	"github.com/watchcast/watchcast/cmd/internal/server"
 	"github.com/watchcast/watchcast/cmd/internal/watch"
@@ -30,6 +31,7 @@ Keys
   history, revert                 list past versions of a key, and undo changes
   sync                            keep files in sync with keys, and run a command when they change
   run                             run a program with keys in its environment
+  rollout                         show which consumers have applied a change, and wait for the rest
   hold                            keep a key for as long as a program runs
   lock                            run a program on one host at a time
   import, export                  load keys from a file, or write them to one
@@ -94,7 +96,7 @@ func dispatch(ctx context.Context, args []string, stdout, stderr io.Writer) int 
 }
 
 // commands are the names that [commandOf] accepts.
-var commands = strings.Fields("node put get delete list history revert watch sync run hold lock import export status health members add promote demote remove leave transfer restart backup restore retention demo certs completion")
+var commands = strings.Fields("node put get delete list history revert watch sync run rollout hold lock import export status health members add promote demote remove leave transfer restart backup restore retention demo certs completion")
 
 // synonyms maps other tools' names for these commands to ours.
 var synonyms = map[string]string{
@@ -145,6 +147,8 @@ func commandOf(name string) server.Command {
 		return filesync.Sync
 	case "run":
 		return reading(run.Run)
+	case "rollout":
+		return rollout.Rollout
 	case "hold":
 		return reading(run.Hold)
 	case "lock":

@@ -22,6 +22,8 @@ const (
 	Conflict = 4 // the key is not at the revision that the write requires
 
 	Differs  = 5  // a dry run with --exit-code found changes
+	Failing  = 6  // a consumer has rejected a change, or is unhealthy
+	Behind   = 7  // not all consumers are current
 	LockHeld = 75 // EX_TEMPFAIL of sysexits.h; a low code would be mistaken for the job's own
 )
 

@@ -20,6 +20,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/cmd/internal/hook"
 	"github.com/watchcast/watchcast/cmd/internal/keyfile"
+	"github.com/watchcast/watchcast/cmd/internal/report"
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/atomicfile"
 )
@@ -57,6 +58,14 @@ type rejectedError struct {
 	recheckAt time.Time // until then, the same update is not checked again
 }
 
+func (e rejectedError) Unwrap() error { return e.error }
+
+// checkFailure is the cause of a [rejectedError] if the check has run.
+type checkFailure struct {
+	error
+	output string // an excerpt; empty without --report
+}
+
 func isRejected(err error) bool { return errors.As(err, new(rejectedError)) }
 
 // checker applies updates that pass the --check command. A nil checker applies every update.
@@ -64,6 +73,7 @@ type checker struct {
 	command        string
 	timeout        time.Duration
 	stdout, stderr io.Writer
+	capture        bool // keep an excerpt of the output, which then goes through a pipe
 
 	rejection rejectedError // of the last rejected update
 	rejected  []byte        // its digest; nil after an update was accepted
@@ -79,6 +89,7 @@ func (f *syncFlags) newChecker(stdout, stderr io.Writer) (*checker, error) {
 		return nil, connect.UsageErrorf("--check is blank; pass a command such as 'nginx -t'")
 	}
 	c := &checker{command: f.CheckCommand, timeout: cmp.Or(f.CommandTimeout, checkTimeout), stdout: stdout, stderr: stderr}
+	c.capture = f.Report != ""
 	if !f.Once {
 		// At boot the server starts together with sync, and must not find files in place that are known to be broken.
 		c.rejection = rejectedError{errors.New("the check rejected the same files earlier"), time.Now().Add(maxRecheckDelay)}
@@ -238,12 +249,16 @@ func shellQuote(path string) string {
 func (c *checker) run(ctx context.Context, line string) error {
 	cmd := child.Shell(line)
 	cmd.Stdout, cmd.Stderr = connect.UnlessClosed(c.stdout), connect.UnlessClosed(c.stderr)
+	var output report.Excerpt
+	if c.capture {
+		cmd.Stdout, cmd.Stderr = output.Tee(cmd.Stdout), output.Tee(cmd.Stderr)
+	}
 	err := hook.Run(ctx, cmd, nil, c.timeout, hook.SlowAfter, func() bool { return true })
 	switch {
 	case ctx.Err() != nil: // even exit code 0 proves nothing after SIGTERM
 		return context.Cause(ctx)
 	case err != nil:
-		return rejectedError{error: fmt.Errorf("the check failed: %w", err)}
+		return rejectedError{error: checkFailure{fmt.Errorf("the check failed: %w", err), output.String()}}
 	}
 	return nil
 }

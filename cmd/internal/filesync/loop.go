@@ -33,7 +33,25 @@ type syncLoop struct {
 
 // once syncs the files with the keys, and runs the command if they have changed.
 func (s *syncLoop) once(ctx context.Context) error {
-	state, cluster := s.keys.State(), s.keys.Cluster()
+	state := s.keys.State()
+	err := s.apply(ctx, state, s.keys.Cluster())
+	if ctx.Err() == nil {
+		s.keys.Report.Applied(s.keys.Pattern, state, reasonFor(err))
+	}
+	return err
+}
+
+// reasonFor returns the error for a report. That of a failed check includes its output, which the log already shows.
+func reasonFor(err error) error {
+	if failure, ok := errors.AsType[checkFailure](err); ok && failure.output != "" {
+		return fmt.Errorf("%w: %s", failure.error, failure.output)
+	} else if ok {
+		return failure
+	}
+	return err
+}
+
+func (s *syncLoop) apply(ctx context.Context, state *fanout.State, cluster string) error {
 	if err := s.target.restore(); err != nil {
 		return err
 	}

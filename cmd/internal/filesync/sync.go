@@ -36,6 +36,8 @@ In a directory, sync removes the files of deleted keys and leaves unrelated file
 
 The command runs once per batch of changes, and is retried until it succeeds, even across restarts. When sync is stopped, the command gets SIGTERM, followed by SIGKILL after 5 s.
 
+With --report, sync reports when the files are written and the command has succeeded, or why not; see watchcast rollout --help.
+
 Templates use Go's text/template, and are reloaded when edited. Key names omit the part of the pattern before its first wildcard:
 
     {{ key "db.host" }}              the value; an error if there is no such key

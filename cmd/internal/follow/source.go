@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/cmd/internal/report"
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/clusterid"
 	"github.com/watchcast/watchcast/nats"
@@ -29,6 +30,7 @@ type Flags struct {
 	Wait   time.Duration `placeholder:"TIME" help:"How long to wait at the start for a node to respond (default: no limit, or 10s with --once). Loading the keys may take longer."`
 	Settle time.Duration `placeholder:"TIME" default:"250ms" help:"Wait until no change has arrived for this long, but at most 12 times this long (default: ${default})."`
 	Splay  time.Duration `placeholder:"TIME" help:"Delay each change by a random time up to this, so that hosts do not all act simultaneously (default: 0s)."`
+	report.Options
 	connect.SubjectFlags
 	connect.ContextFlags
 }
@@ -42,12 +44,17 @@ func (f *Flags) Check(pattern string) error {
 		return connect.UsageErrorf("--splay is %v; pass a duration of 0 or more", f.Splay)
 	case f.Settle < 0:
 		return connect.UsageErrorf("--settle is %v; pass a positive duration", f.Settle)
+	case f.Once && f.Report != "":
+		return connect.UsageErrorf("--report needs a process that keeps running; omit --once, and use its exit code instead")
 	}
 	if f.Once && f.Wait == 0 {
 		f.Wait = 10 * time.Second
 	}
 	if err := connect.CheckPattern(pattern); err != nil {
 		return connect.UsageErrorf("%s", connect.ErrorText(err))
+	}
+	if err := f.CheckReport(pattern); err != nil {
+		return err
 	}
 	if err := f.Locate(); err != nil {
 		return connect.UsageErrorf("%w", err)
@@ -61,7 +68,8 @@ type Source struct {
 	accepts  func(s *fanout.State, cluster string) error // can reject a cluster's initial keys; may be nil
 	reporter *connect.Reporter
 	session  *connect.Session
-	Changed  chan struct{} // signals that keys have changed and settled; holds one signal
+	Report   *nats.Reporter // nil without --report
+	Changed  chan struct{}  // signals that keys have changed and settled; holds one signal
 
 	mirror   atomic.Pointer[mirror]
 	keys     atomic.Pointer[fanout.State]
@@ -156,6 +164,9 @@ func (f *Flags) connectAndLoad(ctx context.Context, k *Source) (*mirror, error) 
 			return nil, err
 		}
 		k.session = s
+		if k.Report, err = f.StartReport(s.Client, k.Pattern); err != nil {
+			return nil, err
+		}
 		if f.Verbose {
 			k.reporter.Printf("connected to %s", s.URL)
 		}

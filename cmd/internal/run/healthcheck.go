@@ -13,6 +13,8 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/child"
 	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/nats/protocol"
 )
 
 // healthFlags are the flags of hold's health check.
@@ -68,9 +70,15 @@ func (f *healthFlags) healthCheck() (*healthCheck, error) {
 	return h, nil
 }
 
+// reasonEvery is the number of failed checks after which a report gets the latest reason. A check's output often contains
+// the time, so reporting each one would cause a put per check.
+const reasonEvery = 10
+
 // whilePassing starts hold when the check passes, and cancels it after maxFailures consecutive failures. It returns when
 // ctx ends and hold has returned.
-func (h *healthCheck) whilePassing(ctx context.Context, key string, reporter *connect.Reporter, hold func(context.Context)) {
+func (h *healthCheck) whilePassing(
+	ctx context.Context, key string, reporter *connect.Reporter, health *nats.Reporter, hold func(context.Context),
+) {
 	var release func() // nil while the key is not held
 	failures := 0
 	for first := true; ctx.Err() == nil; first = false {
@@ -91,6 +99,11 @@ func (h *healthCheck) whilePassing(ctx context.Context, key string, reporter *co
 			reporter.Printf("the check failed, so %s is removed: %v", key, err)
 		case err != nil && first:
 			reporter.Printf("waiting for the check to pass before registering %s: %v", key, err)
+		}
+		if release != nil {
+			health.Send(protocol.Report{State: protocol.ReportOK})
+		} else if ctx.Err() == nil && (first || failures == h.maxFailures || failures%reasonEvery == 0) {
+			health.Send(protocol.Report{State: protocol.ReportFailing, Reason: err.Error()})
 		}
 		select {
 		case <-time.After(h.interval):

@@ -1,6 +1,7 @@
 package run
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/cmd/internal/report"
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/nats"
 )
@@ -23,7 +25,7 @@ const holdText = `Keeps a key in the store while a program runs, such as the add
 
 The key is deleted when the program exits, and expires after --ttl if this host dies. It is restored after an outage, and hold keeps trying while the store is full or the user lacks permission; without a program, it exits if the first put is rejected. If another client writes the key, or it exists without a TTL, hold waits until it is gone. Watchers are not notified of renewals.
 
-With --check, the key exists only while the check passes: an HTTP status of 200 to 399, an accepted TCP connection, or a command's exit code 0. The key is deleted after --check-failures consecutive failures.
+With --check, the key exists only while the check passes: an HTTP status of 200 to 399, an accepted TCP connection, or a command's exit code 0. The key is deleted after --check-failures consecutive failures. --report also reports the result, with the reason for a failure; see watchcast rollout --help.
 
 On SIGTERM or SIGINT, hold deletes the key, waits for --drain, and then passes the signal to the program and the processes that it has started, followed by SIGKILL after 10 s. A second signal skips the wait. Other signals go to the program immediately.
 
@@ -34,6 +36,7 @@ type holdFlags struct {
 	Value string `arg:"" help:"Value."`
 	healthFlags
 	Drain time.Duration `placeholder:"TIME" help:"On SIGTERM, wait this long between deleting the key and stopping the program (default: 0s)."`
+	report.Options
 	leaseFlags
 }
 
@@ -56,7 +59,10 @@ func Hold(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io
 	if err == nil && f.Drain < 0 {
 		err = connect.UsageErrorf("--drain is %v; pass a duration of 0 or more", f.Drain)
 	}
-	if err != nil {
+	if err == nil && f.Report != "" && check == nil {
+		err = connect.UsageErrorf("--report reports the result of a health check; also pass --check")
+	}
+	if err = cmp.Or(err, f.CheckReport()); err != nil {
 		return connect.ExitCode(name, err, stderr)
 	}
 	if len(command) == 0 { // otherwise SIGHUP is forwarded to the program
@@ -65,6 +71,10 @@ func Hold(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io
 		defer stop()
 	}
 	return f.withClient(ctx, name, stderr, func(reporter *connect.Reporter, c *nats.Client, ttl time.Duration) (int, error) {
+		health, err := f.StartReport(c)
+		if err != nil {
+			return 0, err
+		}
 		rejected := make(chan error, 1)
 		// Exiting is a way to report a rejection, but not while a program runs or once the key has been held.
 		h := &heldKey{client: c, key: key, value: []byte(f.Value), ttl: ttl, reporter: reporter, retry: len(command) > 0}
@@ -84,7 +94,8 @@ func Hold(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io
 			if check == nil {
 				hold(ctx)
 			} else {
-				check.whilePassing(ctx, f.Key, reporter, hold)
+				check.whilePassing(ctx, f.Key, reporter, health, hold)
+				health.Close() // a server that is draining is no longer healthy
 			}
 		})
 		release := sync.OnceFunc(func() { connect.WaitAtMost(releaseTimeout, stop) })

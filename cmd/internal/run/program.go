@@ -21,6 +21,10 @@ import (
 // signalDelay is how long a signal may take to arrive here after it has canceled the context.
 const signalDelay = 100 * time.Millisecond
 
+// startupTime is how long a program must have run before it is reported as current. Most exit sooner if they cannot use
+// their configuration.
+const startupTime = time.Second
+
 // program runs a program with keys in its environment.
 type program struct {
 	command   []string
@@ -34,6 +38,9 @@ type program struct {
 	keys      *follow.Source // nil if the environment has no keys
 	codec     keyfile.Codec  // names the variables
 
+	state     *fanout.State // the latest keys; nil if the environment has none
+	rejection error         // why the program does not get them; nil if it does
+
 	env        []string // additional variables
 	beforeStop func()   // if not nil, a request to stop reaches the program only when this has returned
 
@@ -41,12 +48,13 @@ type program struct {
 	leaseGrace time.Duration   // time between SIGTERM and SIGKILL after that
 }
 
-// variables returns the keys as variables.
+// variables returns the latest keys as variables.
 func (p *program) variables() ([]string, error) {
 	if p.keys == nil {
 		return nil, nil
 	}
-	return environment(p.codec, p.keys.Pattern, p.keys.State())
+	p.state = p.keys.State()
+	return environment(p.codec, p.keys.Pattern, p.state)
 }
 
 // warnAboutPath warns if a key replaces PATH, because the program may then fail to find other programs.
@@ -103,6 +111,7 @@ type runningProgram struct {
 	*program
 	job       *child.Job
 	variables []string // from the latest keys that it was notified of
+	started   bool     // it has run for startupTime
 	outdated  bool     // the keys cannot be turned into variables, which was reported
 	restart   bool     // it is being stopped because of a change
 	last      bool     // it is being stopped permanently
@@ -113,9 +122,9 @@ func (r *runningProgram) supervise(ctx context.Context, signals <-chan os.Signal
 	stop := ctx.Done()
 	var changed, lost, ready <-chan struct{}
 	var pending syscall.Signal // delivered when ready is closed; 0 if only ctx has ended
-	var noSignal <-chan time.Time
+	var noSignal, started <-chan time.Time
 	if r.keys != nil && !r.once {
-		changed = r.keys.Changed
+		changed, started = r.keys.Changed, time.After(startupTime)
 	}
 	if r.lease != nil {
 		lost = r.lease.Done()
@@ -157,7 +166,18 @@ func (r *runningProgram) supervise(ctx context.Context, signals <-chan os.Signal
 			}
 		case <-changed:
 			r.change()
+			r.report()
+		case <-started:
+			r.started = true
+			r.report()
 		}
+	}
+}
+
+// report reports the latest keys, unless the program is starting or stopping.
+func (r *runningProgram) report() {
+	if r.started && !r.restart && !r.last {
+		r.keys.Report.Applied(r.keys.Pattern, r.state, r.rejection)
 	}
 }
 
@@ -182,7 +202,7 @@ func (r *runningProgram) change() {
 	if err == nil && len(variables) == 0 && len(r.variables) > 0 && r.signal == 0 {
 		err = fmt.Errorf("no key matches %q any more", r.keys.Pattern) // usually an accidental deletion
 	}
-	if err != nil {
+	if r.rejection = err; err != nil {
 		r.reporter.WarnOnce(fmt.Sprintf("%v; %s keeps its current values", err, r.command[0]))
 		r.outdated = true
 		return

@@ -2,6 +2,7 @@ package run
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -23,6 +24,8 @@ const runText = `Runs a program with the values of keys in its environment, and 
     watchcast run 'app.>' --once                     prints the variables
 
 The program starts once a node has replied, and keeps running if no node is reachable. It also keeps running, with the last values, when all keys are deleted. A key takes precedence over a variable of the same name. Signals to this command go to the program. To restart or stop it, the program and the processes that it has started get SIGTERM, and SIGKILL after --kill-after. When the program exits, so does this command. Without --once, it first stops the remaining processes.
+
+With --report, run reports a change once the restarted program has run for a second, or was sent the signal. If the program fails, the report says so for another 30 s. See watchcast rollout --help.
 
 Exit codes: the program's, or 128 plus the number of the signal that killed it; 0 variables printed; 1 no node, rejected by the server, or a key that cannot be a variable; 2 usage error.`
 
@@ -83,7 +86,12 @@ func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 		}
 		return connect.ExitCode(name, err, stderr)
 	}
-	if code, err = p.run(ctx); err != nil {
+	code, err = p.run(ctx)
+	if (code != cli.OK || err != nil) && ctx.Err() == nil && p.state != nil {
+		p.keys.Report.Applied(f.Pattern, p.state, cmp.Or(err, fmt.Errorf("%s exited with code %d", command[0], code)))
+		connect.WaitAtMost(releaseTimeout, p.keys.Report.CloseAndKeep)
+	}
+	if err != nil {
 		return connect.ExitCode(name, err, stderr)
 	}
 	return code

@@ -30,6 +30,7 @@ type hookQueue struct {
 	slow     time.Duration // until a run is reported as slow
 	stdout   io.Writer
 	reporter *connect.Reporter
+	results  *results // nil without --report
 	done     chan struct{}
 
 	mu        sync.Mutex
@@ -56,10 +57,13 @@ func (h *hookQueue) start(ctx context.Context) {
 			e, finishing := h.next()
 			switch {
 			case e != nil:
-				if err := h.run(ctx, e); ctx.Err() != nil { // even exit code 0 proves nothing after SIGTERM
+				err := h.run(ctx, e)
+				if ctx.Err() != nil { // even exit code 0 proves nothing after SIGTERM
 					h.reportDropped(e)
 					return
-				} else if err != nil {
+				}
+				h.results.record(e, err)
+				if err != nil {
 					// The next change may succeed.
 					h.reporter.Printf("%s failed for %s at revision %d: %v", h.command[0], fanout.SubjectForm(e.Key), e.Revision, err)
 				}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/cmd/internal/report"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
@@ -18,6 +19,7 @@ type watchLoop struct {
 	name string
 	connect.ServerFlags
 	connect.SubjectFlags
+	report.Options
 	patterns []string
 	raw      bool // do not repair losses
 	json     bool
@@ -50,12 +52,18 @@ func (w *watchLoop) check() error {
 	if w.timeout < 0 {
 		return fmt.Errorf("--command-timeout is %v; pass a positive duration", w.timeout)
 	}
+	if w.Report != "" && len(w.command) == 0 {
+		return errors.New("--report reports the result of a command; put one after --")
+	}
+	if w.Report != "" && (w.onlyNew || w.from != 0) {
+		return errors.New("--report needs the command to get the current values; omit --new and --from")
+	}
 	for _, pattern := range w.patterns {
 		if err := connect.CheckPattern(pattern); err != nil {
 			return err
 		}
 	}
-	return nil
+	return w.CheckReport(w.patterns...)
 }
 
 // run watches until ctx ends or count changes were printed.
@@ -84,7 +92,11 @@ func (w *watchLoop) run(ctx context.Context, stdout, stderr io.Writer) error {
 		return w.advise(err)
 	}
 	defer s.stop()
-	out, all := newOutput(ctx, w, stdout, reporter, s), newStatus(len(w.patterns))
+	results, err := w.newResults(client.Client)
+	if err != nil {
+		return err
+	}
+	out, all := newOutput(ctx, w, stdout, reporter, results, s), newStatus(len(w.patterns))
 	for printed := 0; w.count == 0 || printed < w.count; {
 		u, err := s.next(ctx, out.tick())
 		switch {
@@ -98,6 +110,7 @@ func (w *watchLoop) run(ctx context.Context, stdout, stderr io.Writer) error {
 		case u.Kind == nats.Synced && w.raw: // a raw watch has no current values, so there is nothing to report
 		case all.record(u):
 			out.note(u.Update)
+			results.note(u.Update)
 			reporter.PrintUpdate(u.Update)
 		}
 		if err != nil {

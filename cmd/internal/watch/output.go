@@ -21,13 +21,14 @@ type output struct {
 	ticker *time.Ticker
 }
 
-func newOutput(ctx context.Context, f *watchLoop, w io.Writer, reporter *connect.Reporter, s *watchSet) *output {
+func newOutput(ctx context.Context, f *watchLoop, w io.Writer, reporter *connect.Reporter, results *results, s *watchSet) *output {
 	if f.stats {
 		file, ok := w.(*os.File)
 		return &output{meter: newMeter(w, reporter, s, ok && term.IsTerminal(int(file.Fd()))), ticker: time.NewTicker(time.Second)}
 	}
 	if len(f.command) > 0 {
 		h := newHookQueue(f.command, f.timeout, w, reporter)
+		h.results = results
 		h.start(ctx)
 		return &output{print: h.add, hook: h}
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/cmd/internal/hook"
+	"github.com/watchcast/watchcast/cmd/internal/report"
 )
 
 const watchText = `Prints the current values of all keys that match one of the patterns, and then each change.
@@ -24,6 +25,8 @@ The watch is self-healing: if a change is lost in transit, it rereads the key an
 
 A command after -- runs for each change, one at a time. If a key changes several times during a run, the command gets only the latest change. When the watch is stopped, the command gets SIGTERM, followed by SIGKILL after 5 s. It receives the value on standard input, and WATCHCAST_KEY, WATCHCAST_OP (put, delete or expire) and WATCHCAST_REVISION in its environment. WATCHCAST_VALUE is also set if the value is at most 100 KiB and contains no NUL bytes.
 
+With --report, the watch reports the changes that the command has processed. It is failing while the last run for any key has failed. See watchcast rollout --help.
+
 Exit codes: 0 stopped, or --count reached; 1 no connection, rejected by the server, or cannot print; 2 usage error.`
 
 type watchFlags struct {
@@ -35,6 +38,7 @@ type watchFlags struct {
 	CommandTimeout time.Duration `name:"command-timeout" placeholder:"TIME" help:"Stop a command that runs longer than this, with SIGTERM and then SIGKILL after 5 s (default: no limit)."`
 	MaxKeys        int           `placeholder:"N" default:"${keys}" help:"Exit if a pattern matches more than this many keys. Each takes about 200 bytes of memory (default: ${keys})."`
 	Patterns       []string      `arg:"" name:"pattern" help:"Keys to watch; * and > are NATS wildcards."`
+	report.Options
 	connect.SubjectFlags
 	connect.ContextFlags
 }
@@ -70,7 +74,7 @@ func Watch(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		w := &watchLoop{
 			name: name, ServerFlags: f.ServerFlags, SubjectFlags: f.SubjectFlags, patterns: f.Patterns, verbose: f.Verbose,
 			json: f.JSON, stats: f.Stats, count: f.Count, maxKeys: f.MaxKeys,
-			onlyNew: f.New, from: f.From, command: command, timeout: f.CommandTimeout,
+			onlyNew: f.New, from: f.From, command: command, timeout: f.CommandTimeout, Options: f.Options,
 		}
 		return connect.ExitCode(name, w.run(ctx, stdout, stderr), stderr)
 	})

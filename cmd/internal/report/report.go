@@ -1,0 +1,115 @@
+// Package report contains what the commands with --report share: the flags, a running digest of keys, and the part of a
+// check's output that goes into a report. [nats.Reporter] writes the reports, and package rollout reads them.
+package report
+
+import (
+	"io"
+	"strings"
+	"sync"
+
+	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/nats/protocol"
+)
+
+// Options are the flags that make a command report. --report has no environment variable, because the commands that a
+// consumer starts would inherit it.
+type Options struct {
+	Report     string `env:"-" placeholder:"PREFIX" help:"Report the result to a key under this prefix, for watchcast rollout."`
+	ReportName string `name:"report-name" placeholder:"NAME" help:"Name in the report (default: the host name)."`
+}
+
+// CheckReport validates the flags for a consumer of patterns.
+func (o Options) CheckReport(patterns ...string) error {
+	if o.Report == "" {
+		return nil
+	}
+	if err := protocol.CheckReportPrefix(o.Report, patterns...); err != nil {
+		return connect.UsageErrorf("--report: %w", err)
+	}
+	return nil
+}
+
+// StartReport returns a reporter that runs until the client is closed. Without --report it is nil, and does nothing.
+func (o Options) StartReport(c *nats.Client, patterns ...string) (*nats.Reporter, error) {
+	if o.Report == "" {
+		return nil, nil
+	}
+	return c.NewReporter(nats.ReportOptions{Prefix: o.Report, Name: o.ReportName}, patterns...)
+}
+
+// RunningDigest follows the digest of a set of keys through their changes. The zero value has no keys.
+type RunningDigest struct {
+	checksums map[string]uint32
+	sum       uint32
+}
+
+// Apply records a put, a deletion or an expiry.
+func (d *RunningDigest) Apply(e *fanout.Event) {
+	d.sum -= d.checksums[e.Key]
+	if e.Op != fanout.Put {
+		delete(d.checksums, e.Key)
+		return
+	}
+	if d.checksums == nil {
+		d.checksums = make(map[string]uint32)
+	}
+	checksum := protocol.WriteChecksum(e)
+	d.checksums[e.Key] = checksum
+	d.sum += checksum
+}
+
+// String returns the digest as it appears in a report.
+func (d *RunningDigest) String() string {
+	return protocol.Digest{Keys: len(d.checksums), Sum: d.sum}.String()
+}
+
+// excerptEnd is how many bytes an [Excerpt] keeps at each end. Both ends fit in a reason, after a few words of ours.
+const excerptEnd = 120
+
+// Excerpt keeps the start and the end of a command's output. Compilers and nginx print the cause of a
+// failure first, and Python prints it last.
+type Excerpt struct {
+	mu         sync.Mutex
+	head, tail []byte
+	cut        bool
+}
+
+// Tee returns a writer that adds to the excerpt, and copies to w unless that is nil. It ignores w's errors, so that a
+// closed log does not fail the command.
+func (e *Excerpt) Tee(w io.Writer) io.Writer { return tee{e, w} }
+
+type tee struct {
+	excerpt *Excerpt
+	copy    io.Writer
+}
+
+func (t tee) Write(p []byte) (int, error) {
+	t.excerpt.add(p)
+	if t.copy != nil {
+		t.copy.Write(p)
+	}
+	return len(p), nil
+}
+
+func (e *Excerpt) add(p []byte) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	n := min(len(p), excerptEnd-len(e.head))
+	e.head, e.tail = append(e.head, p[:n]...), append(e.tail, p[n:]...)
+	if extra := len(e.tail) - excerptEnd; extra > 0 {
+		e.tail, e.cut = e.tail[extra:], true
+	}
+}
+
+// String returns the excerpt on one line.
+func (e *Excerpt) String() string {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	gap := ""
+	if e.cut {
+		gap = " … "
+	}
+	return strings.Join(strings.Fields(strings.ToValidUTF8(string(e.head)+gap+string(e.tail), "")), " ")
+}

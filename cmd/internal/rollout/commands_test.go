@@ -1,0 +1,181 @@
+//go:build unix
+
+package rollout
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/clitest"
+	"github.com/watchcast/watchcast/cmd/internal/filesync"
+	"github.com/watchcast/watchcast/cmd/internal/run"
+	"github.com/watchcast/watchcast/cmd/internal/watch"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/node"
+)
+
+type command = func(context.Context, []string, io.Writer, io.Writer) int
+
+func withoutInput(c clitest.ReadingCommand) command {
+	return func(ctx context.Context, args []string, stdout, stderr io.Writer) int {
+		return c(ctx, args, nil, stdout, stderr)
+	}
+}
+
+// startConsumer starts a command that reports under the name web.
+func startConsumer(t *testing.T, n *node.Node, c command, args ...string) *clitest.Command {
+	return clitest.Start(t, c, n.NATSURL(), append([]string{"--report", prefix, "--report-name", "web"}, args...)...)
+}
+
+func wantFile(t *testing.T, path, want string) {
+	t.Helper()
+	if got := clitest.ReadFile(path); got != want {
+		t.Fatalf("the consumer is reported as current, but %s contains %q, want %q", filepath.Base(path), got, want)
+	}
+}
+
+// gate is a shell command that blocks while the gate is closed.
+type gate struct {
+	t    *testing.T
+	path string
+}
+
+func newGate(t *testing.T) gate { return gate{t, clitest.TempFile(t, "gate", "open")} }
+func (g gate) set(state string) { clitest.WriteFile(g.t, g.path, state) }
+func (g gate) String() string {
+	return fmt.Sprintf("until grep -q open '%s'; do echo waiting >&2; sleep 0.05; done", g.path)
+}
+
+func TestSyncReports(t *testing.T) {
+	t.Parallel()
+	n, dir, g := clitest.StartNode(t), t.TempDir(), newGate(t)
+	loaded := filepath.Join(t.TempDir(), "loaded")
+	clitest.Put(t, n, "cfg.a", "1")
+	c := startConsumer(t, n, filesync.Sync, "cfg.>", dir, "--settle", "0s", "--check", "! grep typo {}/a",
+		"--", "sh", "-c", fmt.Sprintf("%v; ! grep -q crash '%s/a' && cp '%[2]s/a' '%s'", g, dir, loaded))
+	wantRollout(t, n, "--wait 1h", cli.OK)
+	wantFile(t, loaded, "1")
+
+	g.set("closed")
+	clitest.Put(t, n, "cfg.a", "2")
+	c.AwaitStderr("waiting")
+	wantRollout(t, n, "--wait 2s", cli.Behind)
+	g.set("open")
+	wantRollout(t, n, "--wait 1h", cli.OK)
+	wantFile(t, loaded, "2")
+
+	clitest.Put(t, n, "cfg.a", "a typo")
+	wantRollout(t, n, "--wait 1h", cli.Failing, "web  failing", "rejected: the check failed: exit status 1: a typo\n")
+	clitest.Put(t, n, "cfg.a", "2") // alters no file
+	wantRollout(t, n, "--wait 1h", cli.OK)
+	clitest.Put(t, n, "cfg.a", "crash")
+	wantRollout(t, n, "--wait 1h", cli.Failing, "rejected: sh failed: exit status 1")
+	clitest.Put(t, n, "cfg.a", "3")
+	wantRollout(t, n, "--wait 1h", cli.OK)
+	clitest.Delete(t, n, "cfg.a") // sync keeps its last file
+	wantRollout(t, n, "--wait 1h", cli.Failing, "--allow-empty")
+	c.Stop()
+	wantRollout(t, n, "", cli.NotFound)
+}
+
+func TestRunReports(t *testing.T) {
+	t.Parallel()
+	n, g := clitest.StartNode(t), newGate(t)
+	loaded := filepath.Join(t.TempDir(), "loaded")
+	clitest.Put(t, n, "cfg.a", "1")
+	c := startConsumer(t, n, withoutInput(run.Run), "cfg.>", "--settle", "0s", "--kill-after", "1h", "--", "sh", "-c",
+		fmt.Sprintf(`[ $A = crash ] && exit 9; trap "%v; exit" TERM; printf $A > '%s'; while :; do sleep 0.05; done`, g, loaded))
+	awaitValue := func(value string) {
+		wait.Eventually(t, "the program has "+value, func() bool { return clitest.ReadFile(loaded) == value })
+	}
+	awaitValue("1")
+	wantRollout(t, n, "--wait 1h", cli.OK)
+
+	g.set("closed") // the old program takes its time to exit
+	clitest.Put(t, n, "cfg.a", "2")
+	c.AwaitStderr("waiting")
+	wantRollout(t, n, "--wait 2s", cli.Behind)
+	g.set("open")
+	awaitValue("2")
+	wantRollout(t, n, "--wait 1h", cli.OK)
+
+	clitest.Put(t, n, "cfg.a", "\x00")
+	wantRollout(t, n, "--wait 1h", cli.Failing, "contains a NUL byte")
+	clitest.Put(t, n, "cfg.a", "2") // needs no restart
+	wantRollout(t, n, "--wait 1h", cli.OK)
+	clitest.Put(t, n, "cfg.a", "crash")
+	if code := c.Wait(); code != 9 {
+		t.Errorf("exit code %d", code)
+	}
+	wantRollout(t, n, "", cli.Failing, "rejected: sh exited with code 9")
+}
+
+func TestWatchReports(t *testing.T) {
+	t.Parallel()
+	n, dir, g := clitest.StartNode(t), t.TempDir(), newGate(t)
+	c := startConsumer(t, n, watch.Watch, "cfg.>", "cfg.a", "more.*", "--", "sh", "-c",
+		fmt.Sprintf(`%v; [ "$WATCHCAST_VALUE" != bad ] && cat > '%s'/$WATCHCAST_KEY`, g, dir))
+	wantRollout(t, n, "--wait 1h", cli.OK) // without keys
+
+	g.set("closed")
+	clitest.Put(t, n, "cfg.a", "1")
+	clitest.Put(t, n, "more.a", "2")
+	c.AwaitStderr("waiting")
+	wantRollout(t, n, "--wait 2s", cli.Behind)
+	g.set("open")
+	wantRollout(t, n, "--wait 1h", cli.OK)
+	wantFile(t, filepath.Join(dir, "cfg.a"), "1")
+	wantFile(t, filepath.Join(dir, "more.a"), "2")
+
+	clitest.Put(t, n, "cfg.a", "bad")
+	clitest.Put(t, n, "cfg.b", "3") // a success for another key does not repair cfg.a
+	wantRollout(t, n, "--wait 1h", cli.Failing, "rejected: sh failed for cfg.a: exit status 1")
+	clitest.Delete(t, n, "cfg.a")
+	wantRollout(t, n, "--wait 1h", cli.OK)
+}
+
+func TestHoldReportsItsHealth(t *testing.T) {
+	t.Parallel()
+	n, health := clitest.StartNode(t), clitest.TempFile(t, "health", "no database")
+	c := startConsumer(t, n, withoutInput(run.Hold), "svc.web", "here", "--check", fmt.Sprintf("! grep no '%s'", health),
+		"--check-interval", "50ms", "--check-timeout", "1m")
+	o := observe(t, n)
+	if s := o.await(0, "failing"); s.rejected {
+		t.Error("a service that is still starting would end the wait")
+	}
+	wantRollout(t, n, "", cli.Failing, "web  failing  unhealthy: exit status 1: no database")
+	clitest.WriteFile(t, health, "")
+	wantRollout(t, n, "--wait 1h", cli.OK)
+	clitest.WriteFile(t, health, "no disk")
+	o.await(0, "failing")
+	wantRollout(t, n, "", cli.Failing, "no disk")
+	c.Stop()
+	wantRollout(t, n, "", cli.NotFound)
+}
+
+func TestReportFlagErrors(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	for _, c := range []struct {
+		command    command
+		args, want string
+	}{
+		{filesync.Sync, "> " + t.TempDir(), "matches the reports"},
+		{filesync.Sync, "cfg.> --once " + t.TempDir(), "omit --once"},
+		{withoutInput(run.Run), "status.> -- true", "matches the reports"},
+		{withoutInput(run.Hold), "svc.web here", "also pass --check"},
+		{watch.Watch, "cfg.> *.web.> -- true", "matches the reports"},
+		{watch.Watch, "cfg.>", "put one after --"},
+		{watch.Watch, "cfg.> --new -- true", "omit --new"},
+	} {
+		started := startConsumer(t, n, c.command, strings.Fields(c.args)...)
+		if code := started.Wait(); code != cli.Usage || !strings.Contains(started.Stderr.String(), c.want) {
+			t.Errorf("%s: exit code %d: %s", c.args, code, started.Stderr)
+		}
+	}
+}

@@ -1,0 +1,345 @@
+package rollout
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/cmd/internal/report"
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/nats/protocol"
+)
+
+const (
+	maxReports  = 100_000 // including those that have expired while we wait
+	maxPatterns = 10_000
+	maxShownKey = 80      // characters of a key that stands in for a name
+	maxDigests  = 1 << 16 // that are remembered for a pattern, besides its first
+	// renewalStep is how much the remaining TTL of a report must grow to count as a renewal. The nodes' estimates of it
+	// differ by about a second.
+	renewalStep = 2 * time.Second
+)
+
+// status is the verdict on a consumer. The constants are in the order in which they are listed.
+type status string
+
+const (
+	failing   status = "failing"
+	malformed status = "malformed"
+	unknown   status = "unknown" // its keys cannot be read
+	gone      status = "gone"    // its report expired while it was behind
+	behind    status = "behind"
+	current   status = "current"
+)
+
+var statusOrder = []status{failing, malformed, unknown, gone, behind, current}
+
+// fleet follows the reports under a prefix, and the keys that they describe. The web UI applies the same rule in
+// rollout.js, and both are tested on package reportcases.
+type fleet struct {
+	client   *nats.Client
+	prefix   string
+	reporter *connect.Reporter
+	changed  chan struct{} // one slot: a verdict may have changed
+	watches  sync.WaitGroup
+
+	mu        sync.Mutex
+	loaded    bool  // the initial reports have arrived
+	err       error // why reports no longer arrive
+	consumers map[string]*consumer
+	patterns  map[string]*patternHistory
+	floor     uint64 // reports below this revision may have come back with a backup
+	firstLook uint64 // revision at which TTLs were first read, with no restore since; 0 if they were not
+}
+
+// consumer is the latest report under one key.
+type consumer struct {
+	protocol.Report
+	invalid  error
+	revision uint64 // of the report's key
+	expired  bool
+
+	lowestTTL time.Duration // that was seen since fleet.firstLook; 0 if none
+	renewed   bool          // since then
+}
+
+// patternHistory is what a pattern has matched since the command started. A consumer with any of these states has every
+// change that was made before, so a rollout also ends while keys keep changing.
+type patternHistory struct {
+	digest report.RunningDigest
+	first  string // empty until the keys are loaded
+	later  map[string]bool
+	newest uint64 // highest revision of a change
+	loaded uint64 // revision of the first state
+	err    error
+}
+
+// follow returns a fleet that is kept up to date until stop is called.
+func follow(ctx context.Context, client *nats.Client, prefix string, reporter *connect.Reporter) (f *fleet, stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	f = &fleet{
+		client: client, prefix: prefix, reporter: reporter, changed: make(chan struct{}, 1),
+		consumers: make(map[string]*consumer), patterns: make(map[string]*patternHistory),
+	}
+	f.watch(ctx, prefix+".>", maxReports, &f.err, func(u nats.Update) {
+		switch u.Kind {
+		case nats.Changed:
+			f.record(ctx, u.Event)
+		case nats.Synced:
+			f.loaded = true
+		default:
+			reporter.PrintUpdate(u)
+		}
+	})
+	return f, func() {
+		cancel()
+		f.watches.Wait()
+	}
+}
+
+// watch calls handle for each update of a pattern, and finally sets *failed. It holds f.mu for both.
+func (f *fleet) watch(ctx context.Context, pattern string, maxKeys int, failed *error, handle func(nats.Update)) {
+	f.watches.Go(func() {
+		w, err := f.client.Watch(ctx, pattern, nats.WatchOptions{MaxKeys: maxKeys})
+		if err == nil {
+			for u := range w.Updates() {
+				f.mu.Lock()
+				handle(u)
+				f.mu.Unlock()
+				connect.Notify(f.changed)
+			}
+			err = w.Err()
+		}
+		if errors.Is(err, nats.ErrTooManyKeys) {
+			err = fmt.Errorf("it matches more than %d keys", maxKeys)
+		}
+		f.mu.Lock()
+		*failed = fmt.Errorf("cannot read %s: %s", pattern, connect.ErrorText(err))
+		f.mu.Unlock()
+		connect.Notify(f.changed)
+	})
+}
+
+// record handles a change of a report. The caller must hold f.mu.
+func (f *fleet) record(ctx context.Context, e *fanout.Event) {
+	if e.Op != fanout.Put {
+		// A frozen consumer must not turn a rollout into a success by expiring. One that was failing has exited on purpose.
+		c := f.consumers[e.Key]
+		if c != nil && e.Op == fanout.Expire && c.State != protocol.ReportFailing && len(f.consumers) < maxReports {
+			if status, _ := f.judge(c); status == behind {
+				c.expired = true
+				return
+			}
+		}
+		delete(f.consumers, e.Key)
+		return
+	}
+	c := &consumer{revision: e.Revision}
+	c.Report, c.invalid = protocol.ParseReport(f.prefix, e.Value)
+	f.consumers[e.Key] = c
+	for pattern := range c.Digests {
+		if f.patterns[pattern] == nil && len(f.patterns) < maxPatterns {
+			h := &patternHistory{later: make(map[string]bool)}
+			f.patterns[pattern] = h
+			f.watch(ctx, pattern, nats.DefaultMaxKeys, &h.err, h.record)
+		}
+	}
+}
+
+func (h *patternHistory) record(u nats.Update) {
+	switch u.Kind {
+	case nats.Synced:
+		h.first, h.loaded = h.digest.String(), u.Revision
+	case nats.Changed:
+		h.digest.Apply(u.Event)
+		h.newest = max(h.newest, u.Event.Revision)
+		if len(h.later) == maxDigests {
+			clear(h.later)
+		}
+		if h.first != "" {
+			h.later[h.digest.String()] = true
+		}
+	}
+}
+
+// Details of verdicts that are about to change.
+const (
+	stillLoading = "its keys have not been loaded"
+	unconfirmed  = "its report may come from a backup, and has not been renewed yet"
+)
+
+// judge applies the rule to one consumer. The caller must hold f.mu.
+func (f *fleet) judge(c *consumer) (_ status, detail string) {
+	switch {
+	case c.invalid != nil:
+		return malformed, c.invalid.Error()
+	case c.expired:
+		return gone, "its report expired before it had the change"
+	case c.State == protocol.ReportPending:
+		return behind, "is starting"
+	}
+	for _, pattern := range slices.Sorted(maps.Keys(c.Digests)) {
+		switch h, digest := f.patterns[pattern], c.Digests[pattern]; {
+		case h == nil:
+			return unknown, fmt.Sprintf("the reports contain more than %d patterns", maxPatterns)
+		case h.err != nil:
+			return unknown, protocol.Printable(h.err.Error(), protocol.MaxReportReason)
+		case h.first == "":
+			return unknown, stillLoading
+		case digest != h.first && !h.later[digest]:
+			return behind, h.describeLag(c)
+		}
+	}
+	switch {
+	case c.revision < f.floor && !c.renewed:
+		return behind, unconfirmed
+	case c.State == protocol.ReportOK:
+		return current, ""
+	case len(c.Digests) == 0:
+		return failing, "unhealthy: " + c.Reason
+	}
+	return failing, fmt.Sprintf("revision %d rejected: %s", c.Revision, c.Reason)
+}
+
+func (h *patternHistory) describeLag(c *consumer) string {
+	has := fmt.Sprintf("has revision %d", c.Revision)
+	if c.State == protocol.ReportFailing {
+		has = fmt.Sprintf("rejected revision %d", c.Revision)
+	}
+	switch {
+	case h.newest > c.Revision:
+		return fmt.Sprintf("%s, needs %d", has, h.newest)
+	case h.loaded > c.Revision: // no key has the revision of a deletion or a restore
+		return has + ", needs a later one"
+	}
+	return has + ", but not the store's keys"
+}
+
+// confirm finds the reports that may have come back with a backup. Such a report matches the restored keys, although its
+// consumer may have moved on since. The store rejects a request for the changes since a revision before the last restore,
+// but also since one before many deletions. So an old report counts again once its consumer has renewed it.
+func (f *fleet) confirm(ctx context.Context) error {
+	f.mu.Lock()
+	oldest, doubtful := uint64(0), false
+	for _, c := range f.consumers {
+		oldest = min(cmp.Or(oldest, c.revision), c.revision)
+		doubtful = doubtful || c.revision < f.floor && !c.renewed
+	}
+	f.mu.Unlock()
+	if oldest == 0 {
+		return nil
+	}
+	var reports []nats.Change
+	var listed uint64
+	if doubtful { // before the floor is read, so that a restore in between is not mistaken for a renewal
+		list, err := f.client.List(ctx, f.prefix+".>")
+		if err != nil {
+			return err
+		}
+		defer list.Close()
+		listed = list.Revision()
+		for c, err := range list.All() {
+			if err != nil {
+				return err
+			}
+			reports = append(reports, nats.Change{Key: c.Key, Revision: c.Revision, TTL: c.TTL})
+		}
+	}
+	changes, err := f.client.Since(ctx, f.prefix+".>", oldest)
+	tooOld, ok := errors.AsType[*protocol.GoneError](err)
+	if !ok {
+		if err == nil {
+			changes.Close()
+		}
+		return err
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.recordTTLs(tooOld.Oldest, listed, reports)
+	return nil
+}
+
+// recordTTLs notes which reports have been renewed, from a list at revision listed. The caller must hold f.mu.
+func (f *fleet) recordTTLs(floor, listed uint64, reports []nats.Change) {
+	f.floor, f.firstLook = floor, cmp.Or(f.firstLook, listed)
+	if floor > f.firstLook { // a restore moves the floor above all earlier revisions, whereas deletions only nudge it
+		f.firstLook = 0
+		for _, c := range f.consumers {
+			c.lowestTTL, c.renewed = 0, false
+		}
+		return
+	}
+	for _, r := range reports {
+		if c := f.consumers[r.Key]; c != nil && c.revision == r.Revision && r.TTL > 0 {
+			c.lowestTTL = min(cmp.Or(c.lowestTTL, r.TTL), r.TTL)
+			c.renewed = c.renewed || r.TTL > c.lowestTTL+renewalStep
+		}
+	}
+}
+
+// verdict is the result for one consumer.
+type verdict struct {
+	Name     string `json:"name"`
+	Key      string `json:"key"`
+	Status   status `json:"status"`
+	Revision uint64 `json:"revision,omitempty"`
+	Detail   string `json:"detail,omitempty"`
+}
+
+// summary is the result for all consumers.
+type summary struct {
+	Current   int       `json:"current"`
+	Total     int       `json:"total"`   // including the missing ones
+	Missing   int       `json:"missing"` // expected, but without a report
+	Consumers []verdict `json:"consumers"`
+
+	loaded    bool
+	unsettled bool // a verdict is about to change
+	failing   bool
+	rejected  bool // a consumer is failing because of its keys, not its health
+}
+
+// summarize judges all consumers, of which at least expect must have a report.
+func (f *fleet) summarize(expect int) (summary, error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	s := summary{Consumers: []verdict{}, loaded: f.loaded, unsettled: !f.loaded}
+	names := make(map[string]int)
+	for key, c := range f.consumers {
+		if c.expired && expect > 0 { // it may have been replaced, and the count shows whether it was
+			continue
+		}
+		v := verdict{Name: c.Name, Key: fanout.SubjectForm(key), Revision: c.Revision}
+		v.Status, v.Detail = f.judge(c)
+		s.Consumers = append(s.Consumers, v)
+		names[c.Name]++
+		if v.Status == current {
+			s.Current++
+		}
+		s.unsettled = s.unsettled || v.Detail == stillLoading || v.Detail == unconfirmed
+		s.failing = s.failing || v.Status == failing
+		s.rejected = s.rejected || v.Status == failing && len(c.Digests) > 0
+	}
+	for i, v := range s.Consumers {
+		if v.Name == "" || names[v.Name] > 1 {
+			s.Consumers[i].Name = protocol.Printable(strings.TrimPrefix(v.Key, f.prefix+"."), maxShownKey)
+		}
+	}
+	slices.SortFunc(s.Consumers, func(a, b verdict) int {
+		byStatus := slices.Index(statusOrder, a.Status) - slices.Index(statusOrder, b.Status)
+		return cmp.Or(byStatus, cmp.Compare(a.Name, b.Name), cmp.Compare(a.Key, b.Key))
+	})
+	s.Total = max(expect, len(s.Consumers))
+	s.Missing = s.Total - len(s.Consumers)
+	return s, f.err
+}
+
+func (s summary) allCurrent() bool { return s.loaded && s.Total > 0 && s.Current == s.Total }

@@ -1,0 +1,242 @@
+package rollout
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/clitest"
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/testing/faultnet"
+	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/reportcases"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/nodetest"
+)
+
+// application uses the value of cfg.a, and rejects the value bad.
+type application struct {
+	*nats.ReportingMirror
+	value atomic.Value
+}
+
+func startApplication(t *testing.T, client *nats.Client, name string) *application {
+	t.Helper()
+	a := &application{}
+	var err error
+	a.ReportingMirror, err = client.ReportingMirror(wait.Bounded(t), "cfg.>", nats.ReportOptions{Prefix: prefix, Name: name},
+		func(s *fanout.State) error {
+			value, _ := s.Get("cfg.a")
+			if string(value) == "bad" {
+				return errors.New("cfg.a is bad")
+			}
+			a.value.Store(string(value))
+			return nil
+		})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(a.Close)
+	return a
+}
+
+// wantCurrent waits for the rollout, and checks that the application has the value by then.
+func (a *application) wantCurrent(t *testing.T, n *node.Node, value string) {
+	t.Helper()
+	wantRollout(t, n, "--wait 1h", cli.OK)
+	if got := a.value.Load(); got != value {
+		t.Fatalf("the application is reported as current with %q, want %q", got, value)
+	}
+}
+
+func TestMirrorReportsAndRejects(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	a := startApplication(t, dial(t, n.NATSURL()), "app 1")
+	a.wantCurrent(t, n, "")
+	clitest.Put(t, n, "cfg.a", "bad")
+	wantRollout(t, n, "--wait 1h", cli.Failing, "app 1  failing  revision", "rejected: cfg.a is bad\n")
+	for range 2 { // the second put changes no value
+		clitest.Put(t, n, "cfg.a", "good")
+		a.wantCurrent(t, n, "good")
+	}
+	clitest.Delete(t, n, "cfg.a")
+	a.wantCurrent(t, n, "")
+	a.Close()
+	wantRollout(t, n, "", cli.NotFound)
+}
+
+func TestMirrorIsBehindUntilApplyReturns(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	entered, proceed := make(chan struct{}), make(chan struct{})
+	m, err := dial(t, n.NATSURL()).ReportingMirror(t.Context(), "cfg.>", nats.ReportOptions{Prefix: prefix}, func(s *fanout.State) error {
+		if s.Len() > 0 {
+			close(entered)
+			<-proceed
+		}
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer m.Close()
+	release := sync.OnceFunc(func() { close(proceed) })
+	defer release()
+	wantRollout(t, n, "--wait 1h", cli.OK)
+	clitest.Put(t, n, "cfg.a", "1")
+	natstest.Receive(t, wait.Bounded(t), "apply is called", entered)
+	wantRollout(t, n, "--wait 2s", cli.Behind)
+	release()
+	wantRollout(t, n, "--wait 1h", cli.OK)
+}
+
+func TestPartitionedMirrorIsBehind(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	link := faultnet.NewLink(t, strings.TrimPrefix(n.NATSURL(), "nats://"))
+	a := startApplication(t, dial(t, link.URL()), "far")
+	a.wantCurrent(t, n, "")
+	link.Refuse()
+	clitest.Put(t, n, "cfg.a", "1")
+	wantRollout(t, n, "", cli.Behind, "far  behind  has revision")
+	link.Allow()
+	a.wantCurrent(t, n, "1")
+}
+
+func TestRolloutAfterFailover(t *testing.T) {
+	t.Parallel()
+	nodes := nodetest.Cluster(t, 3)
+	i := slices.IndexFunc(nodes, func(n *node.Node) bool { return n.Status().ID == n.Leader() })
+	leader, survivor := nodes[i], nodes[(i+1)%3]
+	a := startApplication(t, dial(t, survivor.NATSURL()), "live")
+	a.wantCurrent(t, survivor, "")
+	reportcases.Report(t, leader, "frozen", "cfg.>")
+	leader.Close()
+	if _, err := dial(t, survivor.NATSURL()).Put(wait.Bounded(t), "cfg.a", []byte("1")); err != nil {
+		t.Fatal(err)
+	}
+	if s := observe(t, survivor).await(0, "behind current"); s.Consumers[0].Name != "frozen" || a.value.Load() != "1" {
+		t.Errorf("got %+v, and the application has %q", s.Consumers, a.value.Load())
+	}
+}
+
+// In the backup of another cluster, the same keys can have the same revisions, with the same values or with others.
+func TestRolloutAfterRestoringAnotherCluster(t *testing.T) {
+	t.Parallel()
+	for _, value := range []string{"ours", "theirs"} {
+		n, other := clitest.StartNode(t), clitest.StartNode(t)
+		if ours, theirs := reportcases.Put(t, n, "cfg.a", "ours"), reportcases.Put(t, other, "cfg.a", value); ours != theirs {
+			t.Fatalf("the test needs equal revisions, got %d and %d", ours, theirs)
+		}
+		a := startApplication(t, dial(t, n.NATSURL()), "live")
+		a.wantCurrent(t, n, "ours")
+		before := reportcases.Digest(t, n, "cfg.>")
+		reportcases.Backup(t, other)(n)
+		a.wantCurrent(t, n, value)
+		reportcases.Put(t, n, prefix+".stuck", fmt.Sprintf(`{"state":"ok","revision":9999,"digests":{"cfg.>":%q}}`, before))
+		wantRollout(t, n, "", cli.Behind, "stuck  behind")
+	}
+}
+
+func TestBurstCausesFewReports(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	reports, err := n.Watch(t.Context(), prefix+".>", fanout.WithBuffer(1000))
+	if err != nil {
+		t.Fatal(err)
+	}
+	began := time.Now()
+	a := startApplication(t, dial(t, n.NATSURL()), "a")
+	for i := range 200 {
+		if err := a.Wait(t.Context(), reportcases.Put(t, n, "cfg.a", fmt.Sprint(i))); err != nil {
+			t.Fatal(err)
+		}
+	}
+	a.wantCurrent(t, n, "199")
+	puts := 0
+	for _, ok := reports.TryNext(); ok; _, ok = reports.TryNext() {
+		puts++
+	}
+	if elapsed := time.Since(began); puts == 0 || puts > 1+int(elapsed/time.Second) {
+		t.Errorf("%d reports in %v, want at most one per second", puts, elapsed)
+	}
+}
+
+func TestIdleReportIsRenewedWithoutEvents(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	client := dial(t, n.NATSURL())
+	startApplication(t, client, "a").wantCurrent(t, n, "")
+	key := observe(t, n).await(0, "current").Consumers[0].Key
+	first, err := client.Get(t.Context(), key)
+	if err != nil {
+		t.Fatal(err)
+	}
+	lowest := first.TTL
+	wait.Eventually(t, "the report is renewed", func() bool {
+		e, err := client.Get(t.Context(), key)
+		if err != nil || e.Revision != first.Revision {
+			t.Fatalf("the report was at revision %d, and now: %+v, %v", first.Revision, e, err)
+		}
+		lowest = min(lowest, e.TTL)
+		return e.TTL > lowest+renewalStep
+	})
+}
+
+func TestRejectedReportDoesNotStopTheConsumer(t *testing.T) {
+	t.Parallel()
+	const quota = 1 << 20
+	n := nodetest.Start(t, func(c *node.Config) { c.MaxDataBytes = quota })
+	clitest.Put(t, n, "cfg.a", "1")
+	for i, size := 0, quota/2; size > 0; i++ {
+		if _, err := n.Put(t.Context(), fmt.Sprint("filler.", i), make([]byte, size)); err != nil {
+			size /= 2
+		}
+	}
+	link := faultnet.NewLink(t, strings.TrimPrefix(n.NATSURL(), "nats://"), faultnet.Recording)
+	log := &clitest.Buffer{}
+	client, err := nats.NewClient(nats.ClientOptions{Conn: natstest.Connect(t, link.URL()), Logger: slog.New(slog.NewTextHandler(log, nil))})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(client.Close)
+	a := startApplication(t, client, "a")
+	wait.Eventually(t, "a warning", func() bool { return strings.Contains(log.String(), "cannot write the report") })
+	for _, value := range []string{"2", "3"} { // the second attempt starts after the first has been handled
+		clitest.Put(t, n, "cfg.a", value)
+		digest := reportcases.Digest(t, n, "cfg.>")
+		wait.Eventually(t, "the change is applied, and the report retried", func() bool { return a.value.Load() == value && link.Saw(digest) })
+	}
+	clitest.Delete(t, n, "filler.0")
+	a.wantCurrent(t, n, "3")
+	if warnings := strings.Count(log.String(), "cannot write the report"); warnings != 1 {
+		t.Errorf("want one warning:\n%s", log)
+	}
+}
+
+func TestPatternMustNotCoverItsReport(t *testing.T) {
+	t.Parallel()
+	client := dial(t, clitest.StartNode(t).NATSURL())
+	for pattern, covers := range map[string]bool{
+		">": true, "status.>": true, "*.web.>": true, "status.web.*.*": true, "*.*.*.*": true,
+		"status.web": false, "*.*": false, "status.db.>": false, "status.website.>": false,
+	} {
+		m, err := client.ReportingMirror(t.Context(), pattern, nats.ReportOptions{Prefix: prefix}, nil)
+		if errors.Is(err, fanout.ErrBadOption) != covers {
+			t.Errorf("%s: got %v", pattern, err)
+		}
+		if err == nil {
+			m.Close()
+		}
+	}
+}

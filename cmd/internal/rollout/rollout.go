@@ -1,0 +1,196 @@
+// Package rollout implements watchcast rollout, which shows the consumers that have not applied a change.
+package rollout
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"golang.org/x/term"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/nats/protocol"
+)
+
+const rolloutText = `Shows how many consumers have applied the current keys, and lists the others.
+
+    watchcast rollout status.web                         now
+    watchcast rollout status.web --wait 1m --expect 40   until all 40 are current, or one has rejected the change
+
+Consumers report under the prefix if you pass --report to sync, run, watch or hold, or use a reporting mirror. A consumer is current once it has applied every change to its keys that was made before this command started.
+
+The report of a consumer that has died expires after 30 s. Pass --expect to notice that it is missing.
+
+Exit codes: 0 all are current; 1 no node, rejected by the server, or interrupted; 2 usage error; 3 no reports; 6 a consumer is failing; 7 a consumer is behind or missing, or its report is malformed.`
+
+const (
+	judgeInterval   = 50 * time.Millisecond  // the shortest time between two passes over all reports
+	confirmInterval = 500 * time.Millisecond // between looks for renewals, which cause no events
+)
+
+type rolloutFlags struct {
+	Prefix  string        `arg:"" help:"Prefix under which the consumers report."`
+	Wait    time.Duration `env:"-" placeholder:"TIME" help:"Wait up to this long until all consumers are current, or one has rejected the change."`
+	Expect  int           `env:"-" placeholder:"N" help:"Succeed only if at least this many consumers report."`
+	JSON    bool          `name:"json" help:"Print JSON, which also lists the current consumers."`
+	Timeout time.Duration `placeholder:"TIME" default:"15s" help:"Timeout for connecting, and for reading the reports and their keys (default: ${default})."`
+	connect.SubjectFlags
+	connect.ContextFlags
+}
+
+// Rollout implements watchcast rollout.
+func Rollout(ctx context.Context, args []string, stdout, stderr io.Writer) int {
+	const name = "watchcast rollout"
+	f := &rolloutFlags{}
+	if code, done := connect.ParseFlags(f, name, rolloutText, "see --help", args, stdout, stderr); done {
+		return code
+	}
+	if err := f.check(); err != nil {
+		return connect.ExitCode(name, connect.UsageErrorf("%w", err), stderr)
+	}
+	return connect.Interruptible(ctx, connect.StopTimeout, cli.Failed, func() int {
+		reporter := connect.NewReporter(name, stderr)
+		s, err := f.run(ctx, reporter)
+		if s.loaded && (err == nil || ctx.Err() != nil) {
+			err = connect.PrintError(f.print(stdout, s))
+		}
+		switch {
+		case ctx.Err() != nil:
+			reporter.Printf("interrupted")
+			return cli.Failed
+		case err != nil:
+			return connect.ExitCode(name, err, stderr)
+		case len(s.Consumers) == 0:
+			reporter.Printf("there are no reports under %s; start the consumers with --report %[1]s", f.Prefix)
+			return cli.NotFound
+		case s.failing:
+			return cli.Failing
+		case !s.allCurrent():
+			return cli.Behind
+		}
+		return cli.OK
+	})
+}
+
+func (f *rolloutFlags) check() error {
+	switch {
+	case f.Wait < 0:
+		return fmt.Errorf("--wait is %v; pass a positive duration", f.Wait)
+	case f.Timeout <= 0:
+		return fmt.Errorf("--timeout is %v; pass a positive duration", f.Timeout)
+	case f.Expect < 0:
+		return fmt.Errorf("--expect is %d; pass a positive number", f.Expect)
+	}
+	if err := protocol.CheckReportPrefix(f.Prefix); err != nil {
+		return err
+	}
+	return f.Locate()
+}
+
+// run returns the final summary, or the latest one if ctx ends.
+func (f *rolloutFlags) run(ctx context.Context, reporter *connect.Reporter) (summary, error) {
+	began := time.Now()
+	f.ConnectTimeout = f.Timeout
+	session, err := connect.Open(f.ServerFlags, f.SubjectFlags, reporter, nats.ClientOptions{Timeout: f.Timeout})
+	if err != nil {
+		return summary{}, err
+	}
+	defer session.Close()
+	if f.Verbose {
+		reporter.Printf("connected to %s", session.URL)
+	}
+	all, stop := follow(ctx, session.Client, f.Prefix, reporter)
+	defer stop()
+	progress := func(string) {}
+	if file, ok := reporter.Output.(*os.File); ok && f.Wait > 0 && term.IsTerminal(int(file.Fd())) {
+		progress = func(line string) { fmt.Fprintf(file, "\x1b[K%s\r", line) } // a warning overwrites it
+		defer progress("")
+	}
+	for {
+		s, err := all.summarize(f.Expect)
+		if err == nil && s.loaded && (f.isFinal(s, time.Since(began)) || s.unsettled) {
+			if err = f.confirm(ctx, all); err == nil {
+				s, err = all.summarize(f.Expect)
+			}
+			if err == nil && f.isFinal(s, time.Since(began)) {
+				return s, nil
+			}
+		}
+		switch {
+		case err != nil:
+			return s, err
+		case s.loaded:
+			progress(fmt.Sprintf("%s after %v", s.headline(), time.Since(began).Truncate(time.Second)))
+		case time.Since(began) >= max(f.Wait, f.Timeout):
+			return s, fmt.Errorf("no node replied within %v", max(f.Wait, f.Timeout))
+		}
+		select {
+		case <-all.changed:
+			time.Sleep(judgeInterval)
+		case <-time.After(confirmInterval):
+		case <-ctx.Done():
+			return s, context.Cause(ctx)
+		}
+	}
+}
+
+// isFinal reports whether there is no reason to wait any longer. A failing health check is no rejection: the service may
+// still be starting.
+func (f *rolloutFlags) isFinal(s summary, elapsed time.Duration) bool {
+	switch {
+	case s.allCurrent(), s.rejected && f.Wait > 0:
+		return true
+	case s.unsettled:
+		return elapsed >= max(f.Wait, f.Timeout)
+	}
+	return elapsed >= f.Wait
+}
+
+func (f *rolloutFlags) confirm(ctx context.Context, all *fleet) error {
+	limited, cancel := context.WithTimeout(ctx, f.Timeout)
+	defer cancel()
+	if err := all.confirm(limited); err != nil {
+		return errors.New("cannot read the reports: " + connect.ErrorText(err))
+	}
+	return nil
+}
+
+func (s summary) headline() string {
+	if s.Current == 1 {
+		return fmt.Sprintf("1 of %d is current", s.Total)
+	}
+	return fmt.Sprintf("%d of %d are current", s.Current, s.Total)
+}
+
+func (f *rolloutFlags) print(stdout io.Writer, s summary) error {
+	if f.JSON {
+		encoder := json.NewEncoder(stdout)
+		encoder.SetEscapeHTML(false)
+		return encoder.Encode(s)
+	}
+	if len(s.Consumers) == 0 {
+		return nil
+	}
+	var text strings.Builder
+	fmt.Fprintln(&text, s.headline())
+	table := tabwriter.NewWriter(&text, 0, 0, 2, ' ', 0)
+	for _, v := range s.Consumers {
+		if v.Status != current {
+			fmt.Fprintf(table, "%s\t%s\t%s\n", v.Name, v.Status, v.Detail)
+		}
+	}
+	table.Flush()
+	if s.Missing > 0 {
+		fmt.Fprintf(&text, "no report from %d of the %d expected\n", s.Missing, s.Total)
+	}
+	_, err := io.WriteString(stdout, text.String())
+	return err
+}

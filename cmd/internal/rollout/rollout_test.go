@@ -1,0 +1,239 @@
+package rollout
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/clitest"
+	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/internal/testing/longtest"
+	"github.com/watchcast/watchcast/internal/testing/reportcases"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/nats/protocol"
+	"github.com/watchcast/watchcast/node"
+)
+
+func TestMain(m *testing.M) {
+	longtest.SetParallel(8)
+	os.Exit(m.Run())
+}
+
+const prefix = reportcases.Prefix
+
+// wantRollout runs the command, checks its exit code, and checks that its output contains each text.
+func wantRollout(t *testing.T, n *node.Node, flags string, code int, texts ...string) (stdout string) {
+	t.Helper()
+	c := clitest.Start(t, Rollout, n.NATSURL(), append(strings.Fields(flags), prefix)...)
+	got, output := c.Wait(), c.Stdout.String()+c.Stderr.String()
+	if got != code || slices.ContainsFunc(texts, func(text string) bool { return !strings.Contains(output, text) }) {
+		t.Fatalf("rollout %s: exit code %d, want %d and %q:\n%s", flags, got, code, texts, output)
+	}
+	return c.Stdout.String()
+}
+
+func dial(t *testing.T, url string) *nats.Client {
+	t.Helper()
+	client, err := nats.Dial(wait.Bounded(t), url)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(client.Close)
+	return client
+}
+
+// observer is the fleet of a rollout that is waiting, for tests that must act at a known point of the wait.
+type observer struct {
+	*fleet
+	t *testing.T
+}
+
+func observe(t *testing.T, n *node.Node) observer {
+	f, stop := follow(context.Background(), dial(t, n.NATSURL()), prefix, connect.NewReporter("rollout", t.Output()))
+	t.Cleanup(stop)
+	return observer{f, t}
+}
+
+// await waits for the statuses of all consumers, separated by spaces.
+func (o observer) await(expect int, statuses string) (s summary) {
+	o.t.Helper()
+	wait.Eventually(o.t, "the consumers are: "+statuses, func() bool {
+		err := o.confirm(o.t.Context())
+		s, _ = o.summarize(expect)
+		var got []string
+		for _, v := range s.Consumers {
+			got = append(got, string(v.Status))
+		}
+		return err == nil && s.loaded && strings.Join(got, " ") == statuses
+	})
+	return s
+}
+
+// TestVerdicts runs the cases that TestRolloutViewAgreesWithTheCommand runs in the web UI.
+func TestVerdicts(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	want := reportcases.Load(t, n)
+	var got struct{ Consumers []reportcases.Verdict }
+	if err := json.Unmarshal([]byte(wantRollout(t, n, "--json", cli.Failing)), &got); err != nil {
+		t.Fatal(err)
+	}
+	if !slices.Equal(got.Consumers, want) {
+		t.Errorf("got\n%q\nwant\n%q", got.Consumers, want)
+	}
+	text := wantRollout(t, n, "", cli.Failing, fmt.Sprintf("5 of %d are current\n", len(want)), "failing    revision 7 rejected: bad port\n")
+	if lines := strings.Count(text, "\n"); lines != 1+len(want)-5 || strings.ContainsAny(text, "\x1b\u009b\u202e") {
+		t.Errorf("want one line of plain text for each consumer that is not current, got %d:\n%q", lines, text)
+	}
+}
+
+func TestNoReportsIsNoSuccess(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	wantRollout(t, n, "", cli.NotFound, "there are no reports under status.web")
+	wantRollout(t, n, "--wait 100ms --json", cli.NotFound, `"consumers":[]`)
+	reportcases.Report(t, n, "a", "cfg.>")
+	wantRollout(t, n, "", cli.OK, "1 of 1 is current\n")
+	wantRollout(t, n, "--wait 100ms --expect 3", cli.Behind, "1 of 3 is current\nno report from 2 of the 3 expected\n")
+}
+
+func TestInterruptedWaitIsNoSuccess(t *testing.T) {
+	t.Parallel()
+	c := clitest.Start(t, Rollout, clitest.StartNode(t).NATSURL(), prefix, "--wait", "1h", "--verbose")
+	c.AwaitStderr("connected")
+	if c.Cancel(); c.Wait() != cli.Failed {
+		t.Error("want exit code 1")
+	}
+}
+
+func TestUsageErrors(t *testing.T) {
+	t.Parallel()
+	for args, want := range map[string]string{
+		"status.>": "not a valid report prefix", "status.": "not a valid report prefix",
+		"a --wait=-1s": "--wait is", "a --expect=-1": "--expect is", "a --timeout=0s": "--timeout is",
+	} {
+		c := clitest.Start(t, Rollout, clitest.StartNode(t).NATSURL(), strings.Fields(args)...)
+		if code := c.Wait(); code != cli.Usage || !strings.Contains(c.Stderr.String(), want) {
+			t.Errorf("%s: exit code %d: %s", args, code, c.Stderr)
+		}
+	}
+}
+
+// A report that never changes is what a frozen or partitioned consumer leaves.
+func TestFrozenConsumerIsNeverCurrent(t *testing.T) {
+	t.Parallel()
+	for name, change := range map[string]func(*testing.T, *node.Node){
+		"put":             func(t *testing.T, n *node.Node) { clitest.Put(t, n, "cfg.a", "2") },
+		"deletion":        func(t *testing.T, n *node.Node) { clitest.Delete(t, n, "cfg.a") },
+		"all are deleted": func(t *testing.T, n *node.Node) { clitest.Delete(t, n, "cfg.a"); clitest.Delete(t, n, "cfg.b") },
+	} {
+		t.Run(name, func(t *testing.T) {
+			n := clitest.StartNode(t)
+			clitest.Put(t, n, "cfg.a", "1")
+			clitest.Put(t, n, "cfg.b", "1")
+			reportcases.Report(t, n, "frozen", "cfg.>")
+			change(t, n)
+			reportcases.Report(t, n, "live", "cfg.>")
+			wantRollout(t, n, "--wait 100ms", cli.Behind, "1 of 2 is current\nfrozen  behind")
+		})
+	}
+}
+
+func TestExpiryOfAFrozenConsumerIsNoSuccess(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	reportcases.Report(t, n, "frozen", "cfg.>")
+	reportcases.Report(t, n, "stopped", "cfg.>")
+	clitest.Put(t, n, "cfg.a", "1")
+	reportcases.Report(t, n, "live", "cfg.>")
+	o := observe(t, n)
+	o.await(0, "behind behind current")
+	clitest.Delete(t, n, prefix+".stopped")
+	if err := o.client.Renew(t.Context(), prefix+".frozen", time.Millisecond); err != nil {
+		t.Fatal(err)
+	}
+	if s := o.await(0, "gone current"); s.allCurrent() {
+		t.Error("all are current")
+	}
+	if o.await(2, "current").allCurrent() || !o.await(1, "current").allCurrent() {
+		t.Error("with --expect, the count must decide")
+	}
+}
+
+// The report in the backup matches the restored keys, but its consumer has applied later ones.
+func TestReportFromABackupIsNotTrusted(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	clitest.Put(t, n, "cfg.a", "1")
+	reportcases.Report(t, n, "frozen", "cfg.>")
+	reportcases.Report(t, n, "idle", "other.>")
+	restore := reportcases.Backup(t, n)
+	clitest.Put(t, n, "cfg.a", "2")
+	reportcases.Report(t, n, "frozen", "cfg.>")
+	restore(n)
+	wantRollout(t, n, "--timeout 3s", cli.Behind, "0 of 2 are current")
+
+	o := observe(t, n)
+	o.await(0, "behind behind")
+	o.await(0, "behind behind") // reads the TTLs
+	if err := o.client.Renew(t.Context(), prefix+".idle", 2*time.Hour); err != nil {
+		t.Fatal(err)
+	}
+	if s := o.await(0, "behind current"); s.Consumers[0].Name != "frozen" {
+		t.Errorf("got %+v", s.Consumers)
+	}
+}
+
+// Deletions make the store forget old revisions, as a restore does, and they keep moving the limit.
+func TestIdleConsumerIsCurrent(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	client := dial(t, n.NATSURL())
+	clitest.Put(t, n, "cfg.a", "1")
+	reportcases.Report(t, n, "idle", "cfg.>")
+	churn := func(round int) {
+		var puts, deletes []nats.Operation
+		for i := range 128 {
+			key := fmt.Sprintf("churn.%d.%d", round, i)
+			puts, deletes = append(puts, nats.Operation{Key: key}), append(deletes, nats.Operation{Key: key, Delete: true})
+		}
+		for _, batch := range [][]nats.Operation{puts, deletes} {
+			if _, err := client.Batch(t.Context(), batch); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+	round := 0
+	for ; round < 520; round++ {
+		churn(round)
+	}
+	o := observe(t, n)
+	o.await(0, "behind") // the report is too old to be trusted immediately
+	o.await(0, "behind")
+	churn(round)
+	if err := client.Renew(t.Context(), prefix+".idle", 2*time.Hour); err != nil {
+		t.Fatal(err)
+	}
+	o.await(0, "current")
+}
+
+func TestWaitEndsWhileKeysKeepChanging(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	reportcases.Report(t, n, "a", "cfg.>")
+	clitest.Put(t, n, "cfg.a", "1")
+	o := observe(t, n)
+	o.await(0, "behind")
+	clitest.Put(t, n, "cfg.a", "2")
+	between := protocol.Report{State: protocol.ReportOK, Digests: map[string]string{"cfg.>": reportcases.Digest(t, n, "cfg.>")}}
+	clitest.Put(t, n, "cfg.a", "3")
+	reportcases.Put(t, n, prefix+".a", string(between.Encode()))
+	o.await(0, "current")
+}

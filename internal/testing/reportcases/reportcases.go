@@ -1,0 +1,131 @@
+// Package reportcases contains reports, and the verdict that both watchcast rollout and the web UI must reach on each.
+package reportcases
+
+import (
+	"bytes"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats/protocol"
+	"github.com/watchcast/watchcast/node"
+)
+
+// Prefix is the prefix of the reports.
+const Prefix = "status.web"
+
+// Verdict is one row of the result.
+type Verdict struct{ Name, Status, Detail string }
+
+// Digest returns the current digest of a pattern.
+func Digest(t *testing.T, n *node.Node, pattern string) string {
+	t.Helper()
+	m, err := n.Mirror(wait.Bounded(t), pattern)
+	must(t, err)
+	defer m.Close()
+	return protocol.DigestOf(m.State()).String()
+}
+
+// Put writes a key that outlives the test, and returns its revision.
+func Put(t *testing.T, n *node.Node, key, value string) uint64 {
+	t.Helper()
+	revision, err := n.Put(wait.Bounded(t), key, []byte(value), node.TTL(time.Hour))
+	must(t, err)
+	return revision
+}
+
+// Report writes the report of a consumer that has applied the current keys of a pattern.
+func Report(t *testing.T, n *node.Node, name, pattern string) {
+	t.Helper()
+	r := protocol.Report{State: protocol.ReportOK, Digests: map[string]string{pattern: Digest(t, n, pattern)}}
+	Put(t, n, Prefix+"."+name, string(r.Encode()))
+}
+
+// Backup takes a backup, and returns a function that restores it into a node.
+func Backup(t *testing.T, n *node.Node) (restore func(*node.Node)) {
+	t.Helper()
+	var backup bytes.Buffer
+	_, err := n.Backup(wait.Bounded(t), &backup)
+	must(t, err)
+	return func(into *node.Node) {
+		t.Helper()
+		_, err := into.Restore(wait.Bounded(t), bytes.NewReader(backup.Bytes()))
+		must(t, err)
+	}
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// Load writes keys and reports, and returns the verdicts in the order in which they must be listed.
+func Load(t *testing.T, n *node.Node) []Verdict {
+	t.Helper()
+	Put(t, n, "idle.a b.\xff", "1")
+	Put(t, n, "cfg.a", "1")
+	Put(t, n, "shrunk.a", "1")
+	Put(t, n, "shrunk.b", "1")
+	beforePut, beforeDelete := Digest(t, n, "cfg.>"), Digest(t, n, "shrunk.>")
+	put := Put(t, n, "cfg.a", "1") // the same value
+	deleted, err := n.Delete(wait.Bounded(t), "shrunk.a")
+	must(t, err)
+	values := strings.NewReplacer(
+		"$NOW", fmt.Sprintf(`"cfg.>":%q`, Digest(t, n, "cfg.>")),
+		"$OLD", fmt.Sprintf(`"cfg.>":%q`, beforePut),
+		"$IDLE", fmt.Sprintf(`"idle.>":%q`, Digest(t, n, "idle.>")),
+	)
+	const notJSON, invalid = "the report is not a JSON object", "a digest or its pattern is invalid"
+	needsPut := fmt.Sprintf("revision 1, needs %d", put)
+	cases := []struct {
+		key, value string
+		Verdict
+	}{
+		{"f1", `{"state":"failing","revision":7,"digests":{$NOW},"reason":"bad port"}`, Verdict{"", "failing", "revision 7 rejected: bad port"}},
+		{"f2", `{"state":"failing","digests":{},"reason":"HTTP status 500"}`, Verdict{"", "failing", "unhealthy: HTTP status 500"}},
+		{
+			"f3", `{"name":"f3<b>\u001b[2J","state":"failing","digests":{},"reason":"<img src=x>\n\u202e\u009b` + strings.Repeat("😀", 400) + `"}`,
+			Verdict{"f3<b>\ufffd[2J", "failing", "unhealthy: <img src=x> \ufffd\ufffd" + strings.Repeat("😀", 286)},
+		},
+		{"m1", "ok", Verdict{"", "malformed", notJSON}},
+		{"m2", "null", Verdict{"", "malformed", notJSON}},
+		{"m3", "[]", Verdict{"", "malformed", notJSON}},
+		{"m4", `{"state":"ok","digests":{},"name":"` + "\xff" + `"}`, Verdict{"", "malformed", notJSON}},
+		{"m5", `{"state":"ok","digests":{},"x":"` + strings.Repeat("é", 2048) + `"}`, Verdict{"", "malformed", "the report is larger than 4096 bytes"}},
+		{"m6", `{"State":"ok","digests":{$NOW}}`, Verdict{"", "malformed", "the state is not ok, failing or pending"}},
+		{"m7", `{"state":"ok","digest":{$OLD}}`, Verdict{"", "malformed", "the field digests is missing"}},
+		{"m8", `{"state":"ok","digests":[]}`, Verdict{"", "malformed", "the field digests has the wrong type"}},
+		{"m9", `{"state":"ok","revision":-1,"digests":{$NOW}}`, Verdict{"", "malformed", "the field revision has the wrong type"}},
+		{"ma", `{"state":"ok","digests":{"cfg.>":"1"}}`, Verdict{"", "malformed", invalid}},
+		{"mb", `{"state":"ok","digests":{"cfg.>.a":"0-00000000"}}`, Verdict{"", "malformed", invalid}},
+		{"mc", `{"state":"ok","digests":{"*.web.*.*":"0-00000000"}}`, Verdict{"", "malformed", invalid}},
+		{"md", `{"state":"ok","digests":{"a%zz":"0-00000000"}}`, Verdict{"", "malformed", invalid}},
+		{"b1", `{"state":"pending"}`, Verdict{"", "behind", "is starting"}},
+		{"b2", `{"state":"ok","revision":1,"digests":{$OLD}}`, Verdict{"", "behind", "has " + needsPut}},
+		{"b3", `{"state":"failing","revision":1,"digests":{$OLD},"reason":"old"}`, Verdict{"", "behind", "rejected " + needsPut}},
+		{"b4", `{"state":"ok","revision":1,"digests":{$IDLE,$OLD}}`, Verdict{"", "behind", "has " + needsPut}},
+		{"b5", `{"state":"ok","revision":9999,"digests":{$OLD}}`, Verdict{"", "behind", "has revision 9999, but not the store's keys"}},
+		{
+			"b6", fmt.Sprintf(`{"state":"ok","revision":%d,"digests":{"shrunk.>":%q}}`, deleted-1, beforeDelete),
+			Verdict{"", "behind", fmt.Sprintf("has revision %d, needs a later one", deleted-1)},
+		},
+		{"c1", `{"state":"ok","digests":{$NOW},"later field":1}`, Verdict{"", "current", ""}},
+		{"c2", `{"state":"ok","revision":1,"digests":{$IDLE},"reason":null}`, Verdict{"", "current", ""}},
+		{"c3", `{"name":"twin","state":"ok","digests":{"none.*":"0-00000000"}}`, Verdict{"", "current", ""}},
+		{"c4", `{"name":"twin","state":"ok","digests":{}}`, Verdict{"", "current", ""}},
+		{"c5", `{"name":"` + strings.Repeat("x", 99) + `","state":"ok","digests":{}}`, Verdict{strings.Repeat("x", 63), "current", ""}},
+	}
+	var all []Verdict
+	for _, c := range cases {
+		Put(t, n, Prefix+"."+c.key, values.Replace(c.value))
+		if c.Name == "" {
+			c.Name = c.key
+		}
+		all = append(all, c.Verdict)
+	}
+	return all
+}

@@ -1,0 +1,179 @@
+package protocol
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"regexp"
+	"strconv"
+	"strings"
+	"time"
+	"unicode"
+	"unicode/utf8"
+
+	"github.com/watchcast/watchcast/fanout"
+)
+
+// Limits of a [Report]. Names and reasons are cut to these numbers of characters.
+const (
+	MaxReportBytes  = 4096
+	MaxReportName   = 63
+	MaxReportReason = 300
+)
+
+// ReportState is what a consumer has done with the keys that its [Report] describes.
+type ReportState string
+
+// The states of a report.
+const (
+	ReportPending ReportState = "pending" // nothing has been applied yet
+	ReportOK      ReportState = "ok"      // the keys have taken effect
+	ReportFailing ReportState = "failing" // the keys were rejected, or a health check fails
+)
+
+// Report is the JSON value of the key that a consumer holds to show which state it has applied. It is an ordinary value,
+// which nodes do not interpret.
+type Report struct {
+	Name     string      `json:"name,omitempty"` // for display
+	State    ReportState `json:"state"`
+	Revision uint64      `json:"revision,omitempty"` // of the keys; only for display
+	// Digests maps each pattern to the [Digest] of the keys that were applied or rejected. It is empty in the report of a
+	// health check.
+	Digests map[string]string `json:"digests"`
+	Reason  string            `json:"reason,omitempty"` // of a failure
+}
+
+// Encode returns the JSON of r, with its name and reason as printable text within their limits.
+func (r Report) Encode() []byte {
+	r.Name, r.Reason = Printable(r.Name, MaxReportName), Printable(r.Reason, MaxReportReason)
+	if r.Digests == nil {
+		r.Digests = map[string]string{}
+	}
+	var b strings.Builder
+	encoder := json.NewEncoder(&b)
+	encoder.SetEscapeHTML(false) // most patterns end with >
+	encoder.Encode(r)            // cannot fail for these types
+	return []byte(strings.TrimSuffix(b.String(), "\n"))
+}
+
+var digestSyntax = regexp.MustCompile(`^(0|[1-9][0-9]*)-[0-9a-f]{8}$`)
+
+// ParseReport decodes the value of a key under prefix. The name and the reason of the result are single lines of
+// printable text within their limits. The error never quotes the value.
+func ParseReport(prefix string, value []byte) (Report, error) {
+	if len(value) > MaxReportBytes {
+		return Report{}, fmt.Errorf("the report is larger than %d bytes", MaxReportBytes)
+	}
+	var fields map[string]json.RawMessage // a struct would match names in any case, which the web UI does not
+	if !utf8.Valid(value) || json.Unmarshal(value, &fields) != nil || fields == nil {
+		return Report{}, errors.New("the report is not a JSON object")
+	}
+	var r Report
+	for _, field := range []struct {
+		name   string
+		target any
+	}{{"name", &r.Name}, {"state", &r.State}, {"revision", &r.Revision}, {"digests", &r.Digests}, {"reason", &r.Reason}} {
+		if raw, ok := fields[field.name]; ok && json.Unmarshal(raw, field.target) != nil {
+			return Report{}, fmt.Errorf("the field %s has the wrong type", field.name)
+		}
+	}
+	switch {
+	case r.State != ReportOK && r.State != ReportFailing && r.State != ReportPending:
+		return Report{}, errors.New("the state is not ok, failing or pending")
+	case r.Digests == nil && r.State != ReportPending: // a misspelled field must not pass for a health report
+		return Report{}, errors.New("the field digests is missing")
+	}
+	for pattern, digest := range r.Digests {
+		if !digestSyntax.MatchString(digest) || fanout.CheckPattern(pattern) != nil || coversReports(pattern, prefix) {
+			return Report{}, errors.New("a digest or its pattern is invalid")
+		}
+	}
+	r.Name, r.Reason = Printable(r.Name, MaxReportName), Printable(r.Reason, MaxReportReason)
+	return r, nil
+}
+
+// Printable returns the first limit characters of text, on one line and without control characters.
+func Printable(text string, limit int) string {
+	var kept []rune
+	for _, c := range text {
+		switch {
+		case len(kept) == limit:
+			return string(kept)
+		case c == '\n' || c == '\r' || c == '\t':
+			c = ' '
+		case !unicode.IsGraphic(c):
+			c = unicode.ReplacementChar
+		}
+		kept = append(kept, c)
+	}
+	return string(kept)
+}
+
+// maxReportPrefix leaves room in a key for the consumer's name and process.
+const maxReportPrefix = fanout.MaxKeyBytes - 2*MaxReportName
+
+// CheckReportPrefix returns an error unless a consumer of patterns can report under prefix, which is a key in subject
+// form.
+func CheckReportPrefix(prefix string, patterns ...string) error {
+	if _, err := fanout.ParseSubjectForm(prefix); err != nil || fanout.CheckPattern(prefix+".>") != nil || len(prefix) > maxReportPrefix {
+		return fmt.Errorf("%q is not a valid report prefix; pass a key without wildcards, such as status.web", prefix)
+	}
+	largest := Report{Digests: make(map[string]string)}
+	for _, pattern := range patterns {
+		if coversReports(pattern, prefix) {
+			return fmt.Errorf("the pattern %q matches the reports under %s, so each report would cause another; choose a prefix outside it",
+				pattern, prefix)
+		}
+		largest.Digests[pattern] = "16777216-00000000"
+	}
+	if len(largest.Encode()) > MaxReportBytes/2 { // the other half is for the name and the reason
+		return errors.New("the patterns do not fit in a report; use fewer or shorter ones")
+	}
+	return nil
+}
+
+// coversReports reports whether pattern can match a key under prefix.
+func coversReports(pattern, prefix string) bool {
+	tokens, fixed := strings.Split(pattern, "."), strings.Split(prefix, ".")
+	for i, token := range tokens {
+		switch {
+		case token == ">" || i == len(fixed):
+			return true
+		case token != "*" && token != fixed[i]:
+			return false
+		}
+	}
+	return false
+}
+
+// Digest identifies a set of keys by the last write to each. A key's revision and time identify that write in any cluster,
+// so digests remain comparable after a restore. Values are left out, so that a report reveals nothing about a secret.
+//
+// The zero value is the digest of no keys.
+type Digest struct {
+	Keys int
+	Sum  uint32 // of the [WriteChecksum] of each key
+}
+
+// DigestOf returns the digest of a mirror's state.
+func DigestOf(s *fanout.State) Digest {
+	d := Digest{Keys: s.Len()}
+	for e := range s.All() {
+		d.Sum += WriteChecksum(e)
+	}
+	return d
+}
+
+// String returns the digest as it appears in a report.
+func (d Digest) String() string { return fmt.Sprintf("%d-%08x", d.Keys, d.Sum) }
+
+// WriteChecksum returns the CRC-32 of a put's key, revision and time, spelled as in the HTTP API and separated by spaces.
+func WriteChecksum(e *fanout.Event) uint32 {
+	text := append(make([]byte, 0, 128), fanout.SubjectForm(e.Key)...)
+	text = append(strconv.AppendUint(append(text, ' '), e.Revision, 10), ' ')
+	if !e.Time.IsZero() {
+		text = e.Time.UTC().AppendFormat(text, time.RFC3339Nano)
+	}
+	return crc32.ChecksumIEEE(text)
+}
