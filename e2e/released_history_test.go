@@ -39,7 +39,7 @@ func (n node) wantHistory(key string, want ...string) {
 	}
 }
 
-// TestMigrationToHistory takes the data of a release to format 3. Until history is enabled, writes with authors
+// TestMigrationToHistory takes the data of a release to the latest format. Until history is enabled, writes with authors
 // and purges leave the data readable by that release.
 func TestMigrationToHistory(t *testing.T) {
 	t.Parallel()
@@ -83,7 +83,7 @@ func TestMigrationToHistory(t *testing.T) {
 	if release(t) > v01 { // 0.1 skips log entries that it does not understand instead of stopping
 		tooOld := start(t, released(t, "node"), "--data", dir, "--nats", "127.0.0.1:0", "--http", "127.0.0.1:0")
 		if code := tooOld.exit(); code == 0 {
-			t.Error("the release accepts format 3")
+			t.Error("the release accepts a newer format")
 		}
 		mustMatch(t, "the released node", tooOld.output(), `newer version`)
 	}

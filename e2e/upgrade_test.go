@@ -122,8 +122,8 @@ func TestSimultaneousUpgradesTakeTurns(t *testing.T) {
 // the released nodes must still get their turn.
 func TestUpgradeAboveTheQuota(t *testing.T) {
 	t.Parallel()
-	if release(t) == v01 {
-		return // watchcast restart does not support it
+	if release(t) < v03 {
+		return // its leader cannot be asked to transfer leadership
 	}
 	m, watchcast := newMachines(t), filepath.Join(bin, "watchcast")
 	var nodes []node

@@ -226,6 +226,29 @@ func TestRevisionsLostInARestoreAreGone(t *testing.T) {
 	wantGone(t, m.FSM, "k", m.last-1, "was restored")
 }
 
+// format4Machine returns a state with a repeated put, an evicted prefix and a restore.
+func format4Machine(t tester) *machine {
+	m := withHistory(t, 10, 500)
+	m.must(t, put("a.k", "1"), put("a.k", "2").by("ann"), put("a.k", "2"), putBytes("b.k", 100), del("b.k"))
+	return m.restoredAt(t, 10)
+}
+
+// A cluster in format 3 may restore a newer backup, and its 0.4 nodes must be able to load the result.
+func TestBackupWithoutHistoryFitsFormat3(t *testing.T) {
+	b := format4Machine(t).Backup()
+	b.DropHistory(HistoryFormat)
+	b.Upgrade(HistoryFormat)
+	if err := b.SetHistoryLimits(HistoryLimits{10, 500}); err != nil {
+		t.Fatal(err)
+	}
+	m := loaded(t, b) // fails on any field that format 3 lacks
+	if m.Format() != HistoryFormat {
+		t.Errorf("the format is %d", m.Format())
+	}
+	wantHistory(t, m.FSM, "a.k", "4:put:2")
+	wantGone(t, m.FSM, "a.k", 3, "complete only from revision 10")
+}
+
 func TestKeysWithTTLHaveNoHistory(t *testing.T) {
 	m := withHistory(t, 10, 1<<20)
 	m.must(t, put("lease", "1").ttl(5).when(0), put("lease", "2").ttl(5).when(0))

@@ -115,7 +115,7 @@ func TestRestoreDoesNotTrustClaimedSizes(t *testing.T) {
 // FuzzRestore modifies snapshots, and corrects their checksum if asked to. If a snapshot is
 // accepted, the restored state must write the same bytes.
 func FuzzRestore(f *testing.F) {
-	for _, m := range []*machine{newMachine(f, 4), smallMachine(f)} {
+	for _, m := range []*machine{newMachine(f, 4), smallMachine(f), format4Machine(f)} {
 		snapshot := snapshotOf(f, m.FSM)
 		f.Add(snapshot, false)
 		f.Add(snapshot[:len(snapshot)-4], true)
