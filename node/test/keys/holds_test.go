@@ -30,8 +30,8 @@ func startForHolds(t *testing.T) *node.Node {
 	return clustertest.StartReady(t, config)
 }
 
-// TestHeldKeys: held keys stay without an event, come back after an outage, and go with their owner. One that somebody
-// else has written is left alone.
+// TestHeldKeys: held keys are renewed without events, restored after an outage, and deleted when their owner stops. A key
+// that another client has written is left alone.
 func TestHeldKeys(t *testing.T) {
 	t.Parallel()
 	const services, ttl = 100, 3 * time.Second
@@ -99,7 +99,7 @@ func TestHeldKeys(t *testing.T) {
 	}
 }
 
-// TestHoldThroughAnOutage: an outage that is shorter than the time to live makes no event.
+// TestHoldThroughAnOutage: an outage that is shorter than the TTL causes no event.
 func TestHoldThroughAnOutage(t *testing.T) {
 	t.Parallel()
 	const ttl = 12 * time.Second
@@ -200,8 +200,8 @@ func TestHoldThroughRejections(t *testing.T) {
 	}
 }
 
-// TestHoldIsRefused: what can never be held is an error at once.
-func TestHoldIsRefused(t *testing.T) {
+// TestHoldIsRejected: Hold fails immediately for a key that can never be held.
+func TestHoldIsRejected(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.Single(t))
 	clustertest.Put(t, n, "permanent", "of somebody else")
@@ -226,9 +226,9 @@ func TestHoldIsRefused(t *testing.T) {
 	}
 }
 
-// TestListGoesOnAfterACut: a list whose connection breaks continues on the next one, without waiting
-// until the next chunk is overdue.
-func TestListGoesOnAfterACut(t *testing.T) {
+// TestListResumesAfterDisconnect: an interrupted list continues on the next connection, without waiting until the next
+// chunk is overdue.
+func TestListResumesAfterDisconnect(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.Single(t))
 	const keys = 2000
