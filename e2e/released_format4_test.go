@@ -68,6 +68,8 @@ func TestUpgradeToFormat4(t *testing.T) {
 		}
 	}
 	mustMatch(t, "a small budget", retention(m.http[0], "on", "--versions", "3", "--max-bytes", "8KiB"), `history is on`)
+	_, err := all.client().Timeline(t.Context(), "app.>", nats.TimelineQuery{})
+	mustMatch(t, "the history of a pattern at a released leader", fmt.Sprint(err), `older version.*upgrade all nodes`)
 	file := filepath.Join(t.TempDir(), "backup")
 	run(t, watchcast, "backup", "--stale", "--http", m.http[0], file)
 	for i := range nodes {

@@ -108,8 +108,14 @@ func isHistoryOff(err error) bool {
 
 // explainOldNode replaces the error with which a node without history rejects a header.
 func explainOldNode(err error, header string) error {
-	if e, ok := errors.AsType[*Error](err); ok && e.Code == CodeBadRequest && strings.HasPrefix(e.Description, "header "+strconv.Quote(header)+" is not") {
+	if rejectsHeader(err, header) {
 		return &Error{Code: CodeOldMember, Description: "the node runs an older version, which has no history; upgrade all nodes"}
 	}
 	return err
+}
+
+// rejectsHeader reports whether a request failed because the node does not support a header.
+func rejectsHeader(err error, header string) bool {
+	e, ok := errors.AsType[*Error](err)
+	return ok && e.Code == CodeBadRequest && strings.HasPrefix(e.Description, "header "+strconv.Quote(header)+" is not")
 }

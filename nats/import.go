@@ -134,23 +134,31 @@ func (c *Client) PurgeAll(ctx context.Context, pattern string) (purged int, err 
 	return purged + live, err
 }
 
-// purgeDeleted purges the matching keys that exist only in the history.
-func (c *Client) purgeDeleted(ctx context.Context, pattern string) (purged int, err error) {
-	var operations []Operation
+// DeletedKeys returns the matching keys that are deleted but still have versions. It returns none if history is off, and
+// needs the permission of [Client.Since].
+func (c *Client) DeletedKeys(ctx context.Context, pattern string) (keys []string, err error) {
 	for change, err := range c.historySince(ctx, pattern, 0) {
 		if isHistoryOff(err) {
-			return 0, nil
+			return nil, nil
 		}
 		if err != nil {
-			return 0, err
+			return nil, err
 		}
 		if change.Op != fanout.Put {
-			operations = append(operations, Operation{Key: change.Key, Delete: true, Purge: true})
+			keys = append(keys, change.Key)
 		}
 	}
+	return keys, nil
+}
+
+func (c *Client) purgeDeleted(ctx context.Context, pattern string) (purged int, err error) {
+	keys, err := c.DeletedKeys(ctx, pattern)
+	if err != nil {
+		return 0, err
+	}
 	return c.Import(ctx, func(yield func(Operation, error) bool) {
-		for _, o := range operations {
-			if !yield(o, nil) {
+		for _, key := range keys {
+			if !yield(Operation{Key: key, Delete: true, Purge: true}, nil) {
 				return
 			}
 		}

@@ -88,9 +88,13 @@ func (r *responder) sendHistory(ctx context.Context, c caller, past Historian, k
 	data, err := protocol.EncodeHistory(key, versions, int(min(protocol.InlineBytes, r.conn.MaxPayload()/12)))
 	release()
 	if err == nil && errors.Is(r.send(c, nil, data), nats.ErrMaxPayload) {
-		return &protocol.Error{Code: protocol.CodeTooLarge, Description: fmt.Sprintf("the history is %d bytes, more than this NATS server accepts; read it over HTTP", len(data))}
+		return errHistoryTooLarge(len(data))
 	}
 	return err
+}
+
+func errHistoryTooLarge(size int) error {
+	return &protocol.Error{Code: protocol.CodeTooLarge, Description: fmt.Sprintf("the history is %d bytes, more than this NATS server accepts; read it over HTTP", size)}
 }
 
 func historySince(b Lister, filter fanout.Filter, revision uint64) (Listing, error) {

@@ -166,6 +166,9 @@ func (l *listings) chunks(b Lister, q *listingRequest, state Listing) chunkSourc
 // send opens a list and sends it. If the list is interrupted, its state is kept so that it can
 // be resumed.
 func (l *listings) send(ctx context.Context, b Lister, q *listingRequest) error {
+	if q.timeline != nil {
+		return l.sendTimeline(ctx, b, q)
+	}
 	state, err := q.open(b, l)
 	if err != nil {
 		return err

@@ -281,6 +281,8 @@ type listingRequest struct {
 	wait     time.Duration     // how long the request may be queued at a replica; 0 if the client did not specify it
 	after    string            // of a resumed list: the last key that the client has received
 	at       uint64            // of a resumed list: its revision
+
+	timeline *protocol.TimelineQuery // of a since request for a timeline; otherwise nil
 }
 
 // parseListing parses a list request, or a since request if list is false. known lists the headers that are valid in
@@ -293,7 +295,7 @@ func (r *responder) parseListing(req micro.Request, op string, list bool, known 
 	if list {
 		known = append(known, protocol.HeaderAfter, protocol.HeaderAt)
 	} else {
-		known = append(known, protocol.HeaderSince, protocol.HeaderHistory)
+		known = append(known, protocol.HeaderSince, protocol.HeaderHistory, protocol.HeaderTimeline)
 	}
 	h, err := headersOf(req, known...)
 	if err != nil {
@@ -303,6 +305,9 @@ func (r *responder) parseListing(req micro.Request, op string, list bool, known 
 		return q, err
 	}
 	if q.history, err = h.flag(protocol.HeaderHistory); err != nil {
+		return q, err
+	}
+	if q.timeline, err = h.timeline(); err != nil {
 		return q, err
 	}
 	if q.least, err = h.minimum(); err != nil {
@@ -369,4 +374,4 @@ func patternInScope(scope, pattern string) (string, error) {
 }
 
 // revisionOnly reports whether the reply is a single chunk without entries.
-func (q *listingRequest) revisionOnly() bool { return !q.list && q.since == nil }
+func (q *listingRequest) revisionOnly() bool { return !q.list && q.since == nil && q.timeline == nil }

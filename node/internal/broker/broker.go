@@ -72,6 +72,7 @@ type Broker struct {
 
 	passwords map[string]string // verified passwords by bcrypt hash; see resolvePasswords
 	rejected  rejectedSubscriptions
+	rights    atomic.Pointer[map[string][]byte] // replies to rights requests, by private inbox
 
 	disconnected atomic.Uint64 // clients that the node has disconnected as slow consumers
 	routeBase    uint64        // added to route IDs, which restart from the same number in each new server
@@ -110,6 +111,9 @@ func Start(ctx context.Context, o Options) (_ *Broker, err error) {
 		b.tasks.Go(func() { b.disconnectSlow(b.alive) })
 		if file := o.Embedded.File; file != nil {
 			file.logWarnings(o.Subjects, b.log)
+			if err := b.serveRights(file); err != nil {
+				return nil, err
+			}
 			b.tasks.Go(func() { b.followFile(b.alive, file) })
 		}
 		return b, nil

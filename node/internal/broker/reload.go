@@ -80,6 +80,7 @@ func (f *reloader) use(next *Config) error {
 			return err
 		}
 		f.started.http.Replace(logins(next), f.broker.options.Subjects)
+		f.broker.storeRights(next)
 		next.logWarnings(f.broker.options.Subjects, f.broker.log)
 		f.log.Info("reloaded the NATS users", "file", next.file, "users", len(natsOptions(next).Users)+len(natsOptions(next).Nkeys))
 	}

@@ -64,6 +64,29 @@ paths:
       responses:
         "200": {$ref: "#/components/responses/written"}
         default: {$ref: "#/components/responses/error"}
+  /v1/history:
+    get:
+      summary: List the recent changes of the keys that match a pattern, newest first
+      parameters:
+        - {name: match, in: query, schema: {type: string, default: ">"}, description: Key or pattern}
+        - {name: limit, in: query, schema: {type: integer, minimum: 1, maximum: 1000, default: 20}, description: "Maximum number of revisions; a page of large revisions has fewer"}
+        - {name: before, in: query, schema: {type: integer, minimum: 1}, description: "Pagination cursor: the last revision of the previous page"}
+        - {name: at, in: query, schema: {type: string, format: date-time}, description: "List nothing, and return the revision at which the keys had the state of this time"}
+        - {$ref: "#/components/parameters/stale"}
+      responses:
+        "200":
+          description: A page. The response is 410 if history is off, or does not cover the time
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [revision, floor, revisions, more]
+                properties:
+                  revision: {type: integer, description: "The store's revision, or the result for at"}
+                  floor: {type: integer, description: Changes up to this revision may be missing}
+                  more: {type: boolean, description: There are older revisions}
+                  revisions: {type: array, items: {$ref: "#/components/schemas/Revision"}}
+        default: {$ref: "#/components/responses/error"}
   /v1/history/{key}:
     parameters:
       - {name: key, in: path, required: true, schema: {type: string}, example: app.color}
@@ -81,6 +104,18 @@ paths:
                 properties:
                   key: {type: string}
                   versions: {type: array, items: {$ref: "#/components/schemas/Version"}}
+        default: {$ref: "#/components/responses/error"}
+  /v1/rights:
+    get:
+      summary: Find out whether the user may change a key, or some of the keys that match a pattern
+      parameters:
+        - {name: match, in: query, schema: {type: string, default: ">"}, description: Key or pattern}
+      responses:
+        "200":
+          description: What the user may do
+          content:
+            application/json:
+              schema: {type: object, required: [put, delete], properties: {put: {type: boolean}, delete: {type: boolean}}}
         default: {$ref: "#/components/responses/error"}
   /v1/retention:
     get:
@@ -323,6 +358,25 @@ components:
         size: {type: integer, description: Size of the value in bytes}
         value: {type: string, description: "Omitted once the values exceed 64 KiB in total; read those with ?rev="}
         base64: {type: string, description: "The value, if it is not valid UTF-8"}
+    Revision:
+      description: What one write or batch did to the matching keys
+      type: object
+      required: [revision, changes]
+      properties:
+        revision: {type: integer}
+        time: {type: string, format: date-time}
+        author: {type: string}
+        verified: {type: boolean, description: A node authenticated the author}
+        changes:
+          type: array
+          items:
+            type: object
+            required: [key, op, size]
+            properties:
+              key: {type: string}
+              op: {enum: [put, delete, purge, ttl]}
+              size: {type: integer, description: Size of the value in bytes}
+              preview: {type: string, description: "The start of the value, if it is text"}
     Retention:
       type: object
       required: [enabled]

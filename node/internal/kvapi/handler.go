@@ -34,6 +34,7 @@ const (
 
 	HistoryPath   = "/v1/history"
 	RetentionPath = "/v1/retention"
+	RightsPath    = "/v1/rights"
 )
 
 const (
@@ -57,6 +58,8 @@ type Store interface {
 	Outline(ctx context.Context, stale bool) (fsm.Outline, error)
 	// Historian returns the history. It is as recent as a List.
 	Historian(ctx context.Context, stale bool) (service.Historian, error)
+	// Timeline returns the history to search by pattern. Like a List, it is served by this node.
+	Timeline(ctx context.Context, stale bool) (service.TimelineReader, error)
 	// Retention returns the history settings, and SetRetention changes them and returns the result.
 	Retention(ctx context.Context) (Retention, error)
 	SetRetention(ctx context.Context, r Retention) (Retention, error)
@@ -120,6 +123,8 @@ var Routes = []Route{
 	{Method: http.MethodHead, Path: TreePath, serve: (*Handler).tree},
 	{Method: http.MethodGet, Path: WatchPath, serve: (*Handler).watch},
 	{Method: http.MethodHead, Path: WatchPath, serve: (*Handler).watch},
+	{Method: http.MethodGet, Path: RightsPath, serve: (*Handler).rights},
+	{Method: http.MethodGet, Path: HistoryPath, serve: (*Handler).timeline},
 	{Method: http.MethodGet, Path: HistoryPath + "/", serve: (*Handler).history, forwarded: true},
 	{Method: http.MethodHead, Path: HistoryPath + "/", serve: (*Handler).history, forwarded: true},
 	{Method: http.MethodGet, Path: RetentionPath, serve: (*Handler).retention, forwarded: true},

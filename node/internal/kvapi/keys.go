@@ -210,19 +210,14 @@ func (h *Handler) batch(w http.ResponseWriter, r *http.Request) {
 
 func (h *Handler) list(w http.ResponseWriter, r *http.Request) {
 	q, err := parseQuery(r, "match", "stale")
-	pattern := ">"
-	if err == nil && q.Has("match") {
-		pattern = q.Get("match")
-	}
 	var stale bool
 	if err == nil {
 		stale, err = flagOf(q, "stale")
 	}
+	var pattern string
 	var filter fanout.Filter
 	if err == nil {
-		if filter, err = fanout.PatternFilter(pattern); err != nil {
-			err = protocol.KeyError(err)
-		}
+		pattern, filter, err = matchOf(q)
 	}
 	if err == nil {
 		err = rights.Of(r.Context()).List(pattern, stale)

@@ -30,6 +30,7 @@ var (
 		"tree":           "/v1/tree?limit=1000 HTTP/1.1",
 		"search":         "/v1/tree?limit=1000&find=e HTTP/1.1",
 		"history":        "/v1/history/k HTTP/1.1",
+		"timeline":       "/v1/history HTTP/1.1",
 	}
 )
 
@@ -55,7 +56,15 @@ func (s *bulkStore) Historian(context.Context, bool) (service.Historian, error) 
 	return bulkHistory{}, nil
 }
 
+func (s *bulkStore) Timeline(context.Context, bool) (service.TimelineReader, error) {
+	return bulkHistory{}, nil
+}
+
 type bulkHistory struct{ service.Historian }
+
+func (bulkHistory) Timeline(service.TimelineRequest, func(func()) error) (protocol.Timeline, error) {
+	return protocol.Timeline{Revisions: []protocol.TimelineRevision{{Author: string(bulkValue)}}}, nil
+}
 
 func (bulkHistory) History(string) ([]protocol.Version, error) {
 	return []protocol.Version{{Kind: protocol.VersionPut, Value: bulkValue, Revision: 3}}, nil

@@ -10,10 +10,10 @@ import (
 	"strconv"
 	"strings"
 	"time"
-	"unicode/utf8"
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/node/internal/rights"
 )
 
@@ -21,7 +21,6 @@ const (
 	maxBranches     = 1000   // per response
 	defaultBranches = 100    // per response, without the limit parameter
 	searchKeys      = 50_000 // keys that one request searches, in a single turn; the client continues with another request
-	previewBytes    = 160    // bytes of a value that the tree shows
 )
 
 // treePage is the response for a part of the tree of keys.
@@ -185,29 +184,13 @@ func (p *treePage) search(entries iter.Seq[*fsm.Entry], q treeQuery) {
 
 func branchOf(e *fsm.Entry) branch {
 	size := len(e.Value)
-	return branch{Key: fanout.SubjectForm(e.Key), Revision: e.Revision, Time: e.Time, Size: &size, Preview: previewOf(e.Value)}
+	return branch{Key: fanout.SubjectForm(e.Key), Revision: e.Revision, Time: e.Time, Size: &size, Preview: protocol.Preview(e.Value)}
 }
 
 // patternOf returns the pattern that matches the keys with a prefix of whole tokens.
 func patternOf(prefix string) string {
 	// Without a token after it, the dot at the end would be escaped.
 	return strings.TrimSuffix(fanout.SubjectForm(prefix+"x"), "x") + ">"
-}
-
-// previewOf returns the start of a value, or "" if that is not text.
-func previewOf(value []byte) string {
-	if len(value) > previewBytes {
-		value = value[:previewBytes]
-		for range utf8.UTFMax - 1 { // drop a character that is cut in two
-			if r, size := utf8.DecodeLastRune(value); r == utf8.RuneError && size == 1 {
-				value = value[:len(value)-1]
-			}
-		}
-	}
-	if !utf8.Valid(value) {
-		return ""
-	}
-	return string(value)
 }
 
 // The rest of this file builds the tree for a user who may list only some scopes. A scope is a key and all keys under

@@ -16,6 +16,7 @@ import (
 
 	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/internal/testing/longtest"
+	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/nats/service"
 )
 
@@ -120,9 +121,9 @@ func TestTreeOfValues(t *testing.T) {
 		{"", ""},
 		{"blue", "blue"},
 		{"\x89PNG", ""},
-		{strings.Repeat("é", 100), strings.Repeat("é", previewBytes/2)},
-		{"x" + strings.Repeat("é", 100), "x" + strings.Repeat("é", previewBytes/2-1)},
-		{strings.Repeat("x", 1000), strings.Repeat("x", previewBytes)},
+		{strings.Repeat("é", 100), strings.Repeat("é", protocol.PreviewBytes/2)},
+		{"x" + strings.Repeat("é", 100), "x" + strings.Repeat("é", protocol.PreviewBytes/2-1)},
+		{strings.Repeat("x", 1000), strings.Repeat("x", protocol.PreviewBytes)},
 	} {
 		m.set(t, "k")
 		m.apply(t, fsm.Command{Op: fsm.CommandPut, Key: "k", Value: []byte(c.value)})

@@ -35,7 +35,7 @@ func (k Keys) Permissions(user string, s protocol.Subjects, extra *server.Permis
 		}
 	}
 	// Neither allow list is ever empty, which nats-server would read as "everything".
-	publish := &server.SubjectPermission{Allow: []string{s.KV + ".ack.>"}}
+	publish := &server.SubjectPermission{Allow: []string{s.KV + ".ack.>", s.Rights()}}
 	subscribe := &server.SubjectPermission{Allow: []string{"_" + s.Watch + ".>", protocol.PrivateInbox(user) + ".>"}}
 	for _, request := range readRequests {
 		publish.Allow = append(publish.Allow, covering(s.KV+"."+request, readable)...)
@@ -49,6 +49,25 @@ func (k Keys) Permissions(user string, s protocol.Subjects, extra *server.Permis
 		merge(subscribe, extra.Subscribe)
 	}
 	return &server.Permissions{Publish: publish, Subscribe: subscribe}, nil
+}
+
+// Prefixes is the inverse of [Keys.Permissions]. It reports false for a user without keys.
+func Prefixes(p *server.Permissions, s protocol.Subjects) (protocol.Rights, bool) {
+	_ = s.Check() // fills in the defaults
+	if p == nil || p.Publish == nil || !slices.Contains(p.Publish.Allow, s.Rights()) {
+		return protocol.Rights{}, false
+	}
+	allowed := func(request string) []string {
+		prefixes := []string{}
+		for _, subject := range p.Publish.Allow {
+			if keys, ok := strings.CutPrefix(subject, s.KV+"."+request+"."); ok {
+				prefixes = append(prefixes, fanout.PlainBlanks(strings.TrimSuffix(keys, ".>")))
+			}
+		}
+		slices.Sort(prefixes)
+		return slices.Compact(prefixes)
+	}
+	return protocol.Rights{Read: allowed("get"), Write: allowed("put")}, true
 }
 
 func checkPrefix(prefix string) error {

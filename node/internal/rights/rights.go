@@ -69,6 +69,21 @@ func (u *User) Batch(changes []protocol.Operation) error {
 	return nil
 }
 
+// MayChange reports whether the user may put or delete at least some of the keys that match a pattern.
+func (u *User) MayChange(op, pattern string) bool {
+	if u.scoped("batch", pattern) == nil {
+		return true
+	}
+	subject := u.subjects.KV + "." + op + "." + fanout.PlainBlanks(pattern)
+	allow, deny := u.may.Publish.Allow, u.may.Publish.Deny // not nil, or batches would be allowed
+	if allow == nil {
+		allow = []string{">"}
+	}
+	return !within(subject, deny) && slices.ContainsFunc(allow, func(allowed string) bool {
+		return server.SubjectsCollide(allowed, subject) && !within(allowed, deny)
+	})
+}
+
 func (u *User) request(op, key string) error {
 	if u == nil {
 		return nil
@@ -187,6 +202,11 @@ func (u *User) Changed() context.Context {
 }
 
 func (u *User) lacks(action, subject string) error {
+	if prefixes, ok := Prefixes(u.may, u.subjects); ok {
+		if reason := prefixes.Explain(u.subjects, subject); reason != "" {
+			return &protocol.Error{Code: http.StatusForbidden, Description: reason}
+		}
+	}
 	return &protocol.Error{Code: http.StatusForbidden, Description: fmt.Sprintf("the user %q has no permission to %s on %s; add it in the --nats-config file", u.Name, action, subject)}
 }
 

@@ -198,3 +198,34 @@ func TestTreeOfScopedUser(t *testing.T) {
 		}
 	}
 }
+
+// TestRightsAreExplainedAsPrefixes: a user with keys learns its own prefixes, and no one else's, also after a reload.
+func TestRightsAreExplainedAsPrefixes(t *testing.T) {
+	t.Parallel()
+	n, _ := startWithUsers(t, shopUser, `{user: viewer, password: p, keys: {read: flags}}`, `{user: admin, password: p}`)
+	for _, c := range []struct{ user, method, path, want string }{
+		{"shop", "PUT", "/v1/kv/flags.dark", "you may write only under shop and team.a"},
+		{"shop", "GET", "/v1/history?match=svc.>", "you may read only under flags, shop, svc.db and team.a"},
+		{"shop", "GET", "/v1/watch?match=other", "you may read only under flags,"},
+		{"shop", "GET", "/v1/status", "kv.node.status"},
+		{"viewer", "DELETE", "/v1/kv/flags.dark", "you may not write any keys"},
+	} {
+		got := clustertest.Do(t, c.method, n.HTTPURL()+c.path, "", "Authorization", basic(c.user, "p"))
+		if got.Code != http.StatusForbidden || !strings.Contains(got.Body, c.want) {
+			t.Errorf("%s %s as %s: %d %s", c.method, c.path, c.user, got.Code, got.Body)
+		}
+	}
+	ctx := wait.Bounded(t)
+	if r, err := clientAs(t, n, "admin").Rights(ctx); !errors.Is(err, nats.ErrNotFound) {
+		t.Errorf("a user without keys has the rights %v, %v", r, err)
+	}
+	viewer := clientAs(t, n, "viewer")
+	if r, err := viewer.Rights(ctx); fmt.Sprint(r) != "{[flags] []}" || err != nil {
+		t.Errorf("the viewer has the rights %v, %v", r, err)
+	}
+	replace(t, clustertest.ConfigOf(n).NATSConfig, usersText(`{user: viewer, password: p, keys: {write: ">"}}`))
+	wait.Eventually(t, "the new rights are served", func() bool {
+		r, _ := viewer.Rights(ctx)
+		return fmt.Sprint(r) == "{[>] [>]}"
+	})
+}

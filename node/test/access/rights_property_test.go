@@ -165,8 +165,8 @@ func (u *reader) received(route, request, text string, rights ...right) {
 
 // checkComplete omits live HTTP watches, which can be idle before the keys are written.
 func (u *reader) checkComplete() {
-	for _, route := range []string{"events", "get", "history", "old value", "list", "since", "history since",
-		"HTTP get", "HTTP history", "HTTP old value", "HTTP list", "HTTP search", "HTTP watch", "HTTP resumed watch", "bundles"} {
+	for _, route := range []string{"events", "get", "history", "old value", "list", "since", "history since", "timeline",
+		"HTTP timeline", "HTTP get", "HTTP history", "HTTP old value", "HTTP list", "HTTP search", "HTTP watch", "HTTP resumed watch", "bundles"} {
 		for _, key := range modelKeys {
 			// Deleted keys are not on every route, and a bundle omits the key that equals its prefix.
 			expected := u.may(getRight, key) && !strings.Contains(key, "gone") && (route != "bundles" || strings.Contains(key, "~"))
@@ -265,6 +265,7 @@ func (u *reader) requestAll(start, last uint64) {
 			request("list", listRight, suffix, payload, natsgo.Header{protocol.HeaderAfter: {"0"}, protocol.HeaderAt: {fmt.Sprint(last)}})
 			request("since", sinceRight, suffix, payload, natsgo.Header{protocol.HeaderSince: since})
 			request("history since", sinceRight, suffix, payload, natsgo.Header{protocol.HeaderSince: since, protocol.HeaderHistory: {"true"}})
+			request("timeline", sinceRight, suffix, payload, natsgo.Header{protocol.HeaderTimeline: {"limit=1000"}})
 		}
 	}
 }
@@ -302,6 +303,16 @@ var probes = map[string]func(u *reader, stale string, last uint64){
 	"GET /v1/history/": func(u *reader, stale string, _ uint64) {
 		for _, key := range modelKeys {
 			u.fetch("HTTP history", "/v1/history/"+inPath(key)+"?"+stale, getRight)
+		}
+	},
+	"GET /v1/history": func(u *reader, stale string, _ uint64) {
+		for _, pattern := range patterns() {
+			u.fetch("HTTP timeline", "/v1/history?limit=1000&match="+url.QueryEscape(pattern)+"&"+stale, sinceRight)
+		}
+	},
+	"GET /v1/rights": func(u *reader, _ string, _ uint64) {
+		if got := u.fetch("HTTP rights", "/v1/rights?match=z.>", getRight); u.hasKeys && strings.Contains(got, "true") {
+			u.t.Errorf("%v is told that it may write under z: %s", u.modelUser, got)
 		}
 	},
 	"GET /v1/kv": func(u *reader, stale string, _ uint64) {

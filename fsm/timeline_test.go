@@ -1,0 +1,146 @@
+package fsm
+
+import (
+	"errors"
+	"fmt"
+	"reflect"
+	"slices"
+	"testing"
+
+	"pgregory.net/rapid"
+
+	"github.com/watchcast/watchcast/fanout"
+)
+
+func inline(work func()) error {
+	work()
+	return nil
+}
+
+func (m *machine) timeline(t tester, pattern string) Timeline {
+	t.Helper()
+	filter, err := fanout.PatternFilter(pattern)
+	if err != nil {
+		t.Fatal(err)
+	}
+	timeline, err := m.Timeline(filter)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return timeline
+}
+
+var timelineKeys = []string{"a", "a.x", "a.x.1", "a.y", "b.x"}
+
+// randomHistory applies random writes with limits that truncate and evict. It returns the values after each revision.
+func randomHistory(t *rapid.T) (*machine, map[uint64]map[string]string) {
+	m := withHistory(t, 3, rapid.SampledFrom([]int64{1000, 1 << 20}).Draw(t, "budget"))
+	states := map[uint64]map[string]string{}
+	for range rapid.IntRange(1, 30).Draw(t, "writes") {
+		var batch []Command
+		for _, key := range rapid.SliceOfNDistinct(rapid.SampledFrom(timelineKeys), 1, 3, rapid.ID).Draw(t, "keys") {
+			batch = append(batch, rapid.SampledFrom([]Command{put(key, "1"), put(key, "2"), del(key), purge(key)}).Draw(t, "change"))
+		}
+		m.do(batchOf(batch...)) // deleting a missing key rejects the batch
+		states[m.last] = map[string]string{}
+		for _, key := range timelineKeys {
+			if e, err := m.Get(key); err == nil {
+				states[m.last][key] = string(e.Value)
+			}
+		}
+	}
+	return m, states
+}
+
+// TestTimelinePagesHoldEveryVersion: the pages together are the histories of the matching keys, and each keeps its limits.
+func TestTimelinePagesHoldEveryVersion(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		m, _ := randomHistory(t)
+		timeline := m.timeline(t, rapid.SampledFrom([]string{">", "a.>", "*.x", "a"}).Draw(t, "pattern"))
+		var want, got []KeyVersion
+		for _, key := range timelineKeys {
+			versions, _ := m.History(key)
+			for _, v := range versions {
+				if timeline.filter.Match(key) {
+					want = append(want, KeyVersion{key, v})
+				}
+			}
+		}
+		slices.SortStableFunc(want, func(a, b KeyVersion) int { return int(b.Revision) - int(a.Revision) })
+		m.must(t, put("a.x", "later"), put("a.x", "later still"))
+		page := Page{Revisions: rapid.IntRange(1, 5).Draw(t, "limit"), MaxBytes: rapid.IntRange(1, 8).Draw(t, "bytes"), Size: func(KeyVersion) int { return 1 }}
+		for {
+			revisions, more, _ := timeline.Recent(page, inline)
+			versions := slices.Concat(revisions...)
+			if len(revisions) > page.Revisions || len(revisions) > 1 && len(versions) > page.MaxBytes {
+				t.Fatalf("%+v returns %d revisions with %d versions", page, len(revisions), len(versions))
+			}
+			if got = append(got, versions...); !more {
+				break
+			}
+			page.Before = got[len(got)-1].Revision
+		}
+		if !reflect.DeepEqual(got, want) {
+			t.Fatalf("got  %v\nwant %v", got, want)
+		}
+	})
+}
+
+// TestRevisionAtNeverYieldsAnotherState: at the revision for a time, a key has its value of that time, or is reported as gone.
+func TestRevisionAtNeverYieldsAnotherState(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		m, states := randomHistory(t)
+		timeline := m.timeline(t, "a.>")
+		for then, state := range states {
+			revision, err := timeline.RevisionAt(timeAt(then), inline)
+			if errors.Is(err, ErrNoHistory) {
+				continue
+			}
+			for _, key := range []string{"a.x", "a.x.1", "a.y"} {
+				if e, err := m.GetAt(key, revision); !errors.Is(err, ErrNoHistory) && string(e.Value) != state[key] {
+					t.Fatalf("the time of revision %d gives revision %d, where %s is %q, not %q", then, revision, key, e.Value, state[key])
+				}
+			}
+		}
+	})
+}
+
+func TestRevisionAt(t *testing.T) {
+	m := withHistory(t, 10, 1<<20)
+	floor := m.last
+	other := m.must(t, put("other", "1"))
+	first, second := m.must(t, put("app.k", "1")), m.must(t, put("app.k", "2"))
+	const restored = 100
+	m = m.restoredAt(t, restored)
+	later := m.must(t, put("app.k", "3"))
+	for at, want := range map[uint64]uint64{ // 0: not known
+		floor: 0, other: floor, first: first, second: 0, restored - 1: 0, restored: restored, later: later, later + 9: later,
+	} {
+		got, err := m.timeline(t, "app.>").RevisionAt(timeAt(at), inline)
+		if got != want || errors.Is(err, ErrNoHistory) != (want == 0) {
+			t.Errorf("the time of revision %d: %d, %v; want %d", at, got, err, want)
+		}
+	}
+}
+
+func TestTimelineSearchesInTurns(t *testing.T) {
+	m := withHistory(t, 10, 1<<20)
+	for i := range 3 * keysPerTurn {
+		m.must(t, put(fmt.Sprint("k.", i), ""))
+	}
+	page, stop := Page{Revisions: 1, MaxBytes: 1, Size: func(KeyVersion) int { return 0 }}, errors.New("stop")
+	if revisions, _, err := m.timeline(t, ">").Recent(page, inline); err != nil || revisions[0][0].Revision != m.last {
+		t.Errorf("the newest version is %v, %v; want revision %d", revisions, err, m.last)
+	}
+	seen, turns := 0, 0
+	page.Revisions, page.Size = 3*keysPerTurn, func(KeyVersion) int { seen++; return 0 }
+	_, _, err := m.timeline(t, ">").Recent(page, func(work func()) error {
+		if turns++; turns > 1 {
+			return stop
+		}
+		return inline(work)
+	})
+	if err != stop || seen != keysPerTurn {
+		t.Errorf("one turn visited %d keys, and the search returned %v", seen, err)
+	}
+}

@@ -1,0 +1,62 @@
+package node
+
+import (
+	"context"
+	"errors"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/nats/protocol"
+	"github.com/watchcast/watchcast/nats/service"
+)
+
+// Timeline implements [kvapi.Store]. A follower searches its own history, which keeps the work away from the leader.
+func (s webKeys) Timeline(ctx context.Context, stale bool) (service.TimelineReader, error) {
+	return s.localState(ctx, stale)
+}
+
+// Timeline implements [service.TimelineReader].
+func (b backend) Timeline(q service.TimelineRequest, turn func(work func()) error) (protocol.Timeline, error) {
+	t, err := readState(b, func() (fsm.Timeline, error) { return b.node.machine.Timeline(q.Filter) })
+	if err != nil {
+		return protocol.Timeline{}, err
+	}
+	page := protocol.Timeline{Revision: t.Revision, Floor: t.Floor, Revisions: []protocol.TimelineRevision{}}
+	if !q.At.IsZero() {
+		if page.Revision, err = t.RevisionAt(q.At, turn); errors.Is(err, fsm.ErrNoHistory) {
+			err = serviceError(err)
+		}
+		return page, err
+	}
+	revisions, more, err := t.Recent(fsm.Page{Before: q.Before, Revisions: q.Limit, MaxBytes: q.MaxBytes, Size: timelineSize}, turn)
+	if err != nil {
+		return page, err
+	}
+	page.More = more
+	err = turn(func() {
+		for _, versions := range revisions {
+			page.Revisions = append(page.Revisions, timelineRevision(versions))
+		}
+	})
+	return page, err
+}
+
+// timelineSize returns what a version counts toward [service.TimelineBytes].
+func timelineSize(v fsm.KeyVersion) int {
+	const otherFields = 24
+	return len(v.Key) + min(len(v.Value), protocol.PreviewBytes) + len(v.Author.Name) + otherFields
+}
+
+func timelineRevision(versions []fsm.KeyVersion) protocol.TimelineRevision {
+	first := versions[0]
+	r := protocol.TimelineRevision{Revision: first.Revision, Time: first.Time, Author: first.Author.Name, Verified: first.Author.Verified}
+	for _, v := range versions {
+		r.Changes = append(r.Changes, protocol.TimelineChange{
+			Key:     fanout.SubjectForm(v.Key),
+			Op:      protocol.VersionKind(v.Kind.String()),
+			Size:    len(v.Value),
+			Preview: protocol.Preview(v.Value),
+		})
+	}
+	return r
+}
