@@ -1,5 +1,5 @@
-// Package page serves a web page to browse and change keys, and to watch the state of a node. The page only
-// sends requests that any HTTP client of the node can send.
+// Package page serves the web UI, which browses and changes keys and shows the state of a node. It uses only the
+// public HTTP API.
 package page
 
 import (
@@ -27,7 +27,7 @@ func Route(mux *http.ServeMux, text http.HandlerFunc) {
 	})
 	parts, err := files.ReadDir("files")
 	if err != nil {
-		panic("page: bug: " + err.Error()) // the files are in the program
+		panic("page: bug: " + err.Error()) // the files are embedded
 	}
 	for _, part := range parts {
 		if name := part.Name(); name != "index.html" {

@@ -1,13 +1,13 @@
-// Requests to the node. Paths are relative, so that the page also works below a path of a proxy.
+// Requests to the node. Paths are relative, so that the page also works under a proxy's path prefix.
 
 export const $ = id => document.getElementById(id);
 
-// ask returns the response to a request. If the node refuses, it throws an Error with the node's reason; its status
-// is 0 if there was no response.
+// ask returns the response to a request. If the node rejects it, ask throws an Error with the node's reason, whose
+// status is 0 if there was no response.
 export async function ask(path, init) {
   let answer, body;
   try {
-    // A browser refuses relative paths on a page whose address has a user and a password.
+    // Browsers reject relative paths on a page whose URL contains credentials.
     answer = await fetch(new URL(path, location.origin + location.pathname), { signal: AbortSignal.timeout(15000), ...init });
     if (answer.ok || answer.status === 304) return answer;
     body = await answer.text();
@@ -16,14 +16,14 @@ export async function ask(path, init) {
     throw Object.assign(new Error("No response. Is the node running?"), { status: 0 });
   }
   let why = "The node responded with status " + answer.status;
-  try { why = JSON.parse(body).error; } catch { /* it is not from the node */ }
+  try { why = JSON.parse(body).error; } catch { /* the response is not from the node */ }
   throw Object.assign(new Error(why), { status: answer.status });
 }
 
 export const json = async (path, init) => (await ask(path, init)).json();
 
-// seen returns when the page is visible. A hidden page asks nothing and closes its connections: a browser has only
-// six for each node, and the visible pages need them.
+// seen resolves when the page is visible. A hidden tab sends no requests and closes its connections, because a browser
+// allows only six per host, and the visible tabs need them.
 export const seen = () => new Promise(done => {
   const look = () => {
     if (document.hidden) return;
@@ -44,7 +44,14 @@ export function size(bytes) {
   return bytes < 1e6 ? (bytes / 1024).toFixed(bytes < 10240 ? 1 : 0) + " KiB" : (bytes / 1048576).toFixed(1) + " MiB";
 }
 
-// span returns a length of time in its one or two largest units.
+// valueText describes a value in one line. start is its beginning as text, and is missing for a binary or empty value.
+export function valueText(start, bytes) {
+  if (!bytes) return "(empty)";
+  if (!start) return `(binary, ${size(bytes)})`;
+  return start + (new TextEncoder().encode(start).length < bytes ? "…" : "");
+}
+
+// span formats a duration in its one or two largest units.
 export function span(ms) {
   const s = Math.max(0, Math.round(ms / 1000));
   if (s < 60) return s + " s";

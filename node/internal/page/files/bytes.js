@@ -1,5 +1,5 @@
 // Three ways to show and edit the bytes of a value: as text, as formatted JSON, and in hexadecimal. An edit changes
-// only what a person has edited: line ends, a byte order mark and the style of JSON stay.
+// only what the user typed: it preserves line endings, a byte order mark and the JSON style.
 
 const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 const encode = text => new TextEncoder().encode(text);
@@ -23,7 +23,7 @@ export function toJSON(bytes) {
   return { base64: btoa(binary) };
 }
 
-// ---- Text. A text field has only one kind of line ends, so an edit gets those that the value had.
+// ---- Text. A textarea normalizes line endings, so an edit restores the original ones.
 
 function lineEnds(text) {
   if (!text.includes("\r")) return "\n";
@@ -40,7 +40,7 @@ const text = {
   },
 };
 
-// ---- JSON. It is laid out token by token: JSON.parse would change long numbers and drop repeated names.
+// ---- JSON. It is formatted token by token, because JSON.parse would round large numbers and drop duplicate names.
 
 const styles = [
   { indent: "", colon: ":", comma: "," },
@@ -75,7 +75,7 @@ function parsed(source) {
 }
 
 const json = {
-  // Only objects and lists: a number or a word looks the same as text.
+  // Only objects and arrays, because a scalar looks the same as text.
   fits(bytes) {
     const source = textOf(bytes) ?? "";
     return /^\s*[{[]/.test(source) && parsed(source) !== undefined;
@@ -92,9 +92,9 @@ const json = {
 
 // ---- Hexadecimal.
 
-const width = matchMedia("(max-width: 760px)").matches ? 8 : 16; // bytes in a line; page.css has room for as many
+const width = matchMedia("(max-width: 760px)").matches ? 8 : 16; // bytes per line; must match page.css
 
-export const shownHex = 64 << 10; // bytes; longer values are cut there, and cannot be edited as hex
+export const shownHex = 64 << 10; // bytes; larger values are truncated, and cannot be edited as hex
 
 const inLines = (bytes, show, between) => Array.from({ length: Math.ceil(bytes.length / width) }, (_, line) =>
   Array.from(bytes.subarray(line * width, (line + 1) * width), show).join(between)).join("\n");
@@ -111,14 +111,14 @@ const hex = {
   },
 };
 
-// forms have these functions: fits tells whether they can show a value, show returns it as text for a text field,
-// and read returns the bytes for an edited text. Read needs the bytes before the edit.
+// Each form has three functions: fits reports whether it can show a value, show returns the text for the textarea,
+// and read converts edited text back to bytes, given the bytes before the edit.
 export const forms = { text, json, hex };
 
-// characters returns the text beside hexadecimal lines.
+// characters returns the ASCII column of a hex dump.
 export const characters = bytes => inLines(bytes, b => b >= 0x20 && b < 0x7f ? String.fromCharCode(b) : "·", "");
 
-// colored returns JSON as pieces of text with the kind of each.
+// colored splits JSON into [kind, text] pieces for syntax highlighting.
 export function colored(source) {
   const pieces = [];
   let end = 0;

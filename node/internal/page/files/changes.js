@@ -1,12 +1,13 @@
-// Changes as they happen. They may arrive faster than a person can read. So the page keeps only the newest ones, and
-// draws them a few times a second.
+// The live feed of changes. They may arrive faster than anyone can read, so the page keeps only the newest ones, and
+// renders them a few times per second.
 
-import { $, ask, count, json, make, pause, seen } from "./ask.js";
+import { $, ask, count, make, pause, seen } from "./ask.js";
 import { address, plain } from "./names.js";
+import { firstBranch } from "./rights.js";
 
 const shown = 200; // rows
 const longest = 300; // characters of a value
-const mostPresent = 4 << 20; // bytes of the list of present values that are read
+const mostPresent = 4 << 20; // bytes to read from the list of current values
 
 let stop = null, waiting = [], skipped = 0, paused = false, drawing = false, pattern = "";
 
@@ -18,7 +19,7 @@ function row(c) {
     make("td", { class: "time", title: time?.toLocaleString("en-GB") ?? "" }, time?.toLocaleTimeString("en-GB") ?? ""),
     make("td", { class: "op" }, c.op === "present" ? "present" : c.op),
     make("td", { class: "key" }, key),
-    make("td", { class: "revision" }, count(c.revision)),
+    make("td", { class: "revision" }, c.revision),
     make("td", { class: "value" }, value));
 }
 
@@ -42,7 +43,7 @@ function tell(text, bad) {
   $("told").dataset.state = bad ? "bad" : "";
 }
 
-// Only the beginning of a long value is kept.
+// shortened keeps only the start of a large value.
 function shortened(data) {
   const c = JSON.parse(data);
   if (c.value) c.value = c.value.slice(0, longest);
@@ -64,8 +65,8 @@ function schedule() {
   setTimeout(() => requestAnimationFrame(draw), waiting.length < shown / 10 ? 0 : 200);
 }
 
-// present reads the first keys that match, and returns the revision from which on changes follow. It does not read
-// the whole list, which may be long.
+// present reads the first keys that match, and returns the revision from which to watch. It does not read the
+// whole list, which may be large.
 async function present(signal) {
   const list = new AbortController();
   const answer = await ask("v1/kv?" + new URLSearchParams({ match: pattern, stale: true }), { signal: AbortSignal.any([signal, list.signal]) });
@@ -104,7 +105,7 @@ function take(event) {
   return at;
 }
 
-// follow reads events until the connection ends. position.at is the id of the last event, to continue from.
+// follow reads events until the connection ends. position.at is the id of the last event, to resume from.
 async function follow(answer, position) {
   const reader = answer.body.pipeThrough(new TextDecoderStream()).getReader();
   for (let rest = ""; ;) {
@@ -115,12 +116,6 @@ async function follow(answer, position) {
     for (const event of events) position.at = take(event) || position.at;
     schedule();
   }
-}
-
-// firstBranch returns the pattern of the first branch under match that the user can see, if there is one.
-async function firstBranch(match) {
-  const tree = await json("v1/tree?" + new URLSearchParams({ stale: true, match })).catch(() => null);
-  return tree?.entries.find(entry => entry.match)?.match;
 }
 
 // watch shows the current values of a pattern, and then its changes, until it is called again. With narrow, a user who
@@ -145,7 +140,7 @@ export async function watch(wanted, narrow) {
     try {
       position.at ||= await present(signal).catch(e => {
         if (e.status !== 403) throw e;
-        return ""; // this user may perhaps see what is new
+        return ""; // the user may still be allowed to watch
       });
       await follow(await ask("v1/watch?match=" + encodeURIComponent(pattern), { signal, headers: { "Last-Event-ID": position.at } }), position);
     } catch (e) {
@@ -162,7 +157,7 @@ export async function watch(wanted, narrow) {
 $("filter").onsubmit = e => {
   e.preventDefault();
   const wanted = $("match").value || ">";
-  pattern = ""; // the same pattern begins again, too
+  pattern = ""; // restart even if the pattern is unchanged
   location.hash = address("changes", wanted);
   watch(wanted);
 };

@@ -1,15 +1,15 @@
-// The state of the node and its cluster, once a second: rates, members, slow watchers.
+// The state of the node and its cluster, updated every second: rates, members, slow watchers.
 
 import { $, count, json, make, pause, seen, size, span } from "./ask.js";
 
-const points = 60; // seconds in a line
-const silent = 3000; // milliseconds without an answer after which a member counts as down
+const points = 60; // seconds in a sparkline
+const silent = 3000; // milliseconds without a response after which a member counts as down
 
 const lines = { writes: [], deliveries: [], losses: [] };
 let before = null;
 let down = [];
 
-// rate adds a point to a line. The line always has the full width, also in the first minute.
+// rate adds a point to a sparkline, which spans the full width even in the first minute.
 function rate(name, value) {
   const line = lines[name];
   line.push(value);
@@ -44,7 +44,7 @@ function figures(s) {
   document.title = s.id + " – Watchcast";
   $("keys").textContent = count(s.keys);
   $("data").textContent = `${size(s.data.bytes)} of ${size(s.data.limit)} (${percentFull(s)}%)`;
-  $("revision").textContent = count(s.revision);
+  $("revision").textContent = s.revision;
   $("clients").textContent = count(s.clients.connected);
   $("watchers").textContent = count(s.events.watchers);
   $("slow").textContent = count(s.slow_clients);
@@ -56,7 +56,7 @@ const row = (attributes, ...cells) => make("tr", attributes, ...cells.map(cell =
 
 function members(m) {
   const newest = Math.max(before ? before.writes : 0, ...m.members.map(n => n.contact ? n.contact.last_index : 0));
-  const led = m.members.some(n => n.contact); // only the leader knows when it has heard the others
+  const led = m.members.some(n => n.contact); // only the leader tracks its last contact with the others
   const isDown = n => led && !n.leader && !(n.contact?.ago_ms < silent);
   down = m.members.filter(isDown).map(n => n.id);
   $("members").replaceChildren(...m.members.map(n => row({ "data-state": isDown(n) ? "bad" : n.leader ? "leader" : "good" },
@@ -75,8 +75,8 @@ function health(s) {
   return down.length ? ["wait", `${role}, ${down.join(", ")} ${down.length > 1 ? "are" : "is"} down`] : ["good", role];
 }
 
-// Slow watchers are those that have lost changes, or have many waiting. To find them is more work for the
-// node than its status, so the page asks only every few seconds.
+// A slow watcher has lost changes, or has a large backlog. Finding them costs the node more than its status does, so
+// the page polls only every few seconds.
 function slow(s) {
   const rows = [
     ...s.watchers.map(w => row({}, w.filter, "in-process or HTTP", count(w.dropped), count(w.pending) + " changes")),
@@ -100,7 +100,7 @@ export async function lookForSlow() {
   }
 }
 
-// withoutStatus is for a user who may not see the state of the node, but perhaps keys.
+// withoutStatus is for a user who may not see the node's status, but may still see keys.
 async function withoutStatus(e, reached) {
   refused("members", e);
   try {
@@ -126,7 +126,7 @@ export async function look(reached) {
       if (e.status === 403) state = await withoutStatus(e, reached);
     }
     $("state").dataset.state = state[0];
-    if ($("state").textContent !== state[1]) $("state").textContent = state[1]; // a screen reader reads it out at each assignment
+    if ($("state").textContent !== state[1]) $("state").textContent = state[1]; // screen readers announce every assignment
     await pause(1000);
   }
 }

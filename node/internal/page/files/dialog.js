@@ -1,8 +1,8 @@
 import { $ } from "./ask.js";
 
-let answer = () => {}; // answers the last question, unless it is answered already
+let answer = () => {}; // resolves the last question, if it is still pending
 
-// sure asks a question, and returns whether the person says yes. Escape is a no.
+// sure asks for confirmation, and returns whether the user gave it. Escape cancels.
 export function sure(question, detail, yes) {
   answer(false);
   $("question").textContent = question;
@@ -20,5 +20,5 @@ function end(yes) {
 
 $("yes").onclick = () => end(true);
 $("no").onclick = () => end(false);
-// The browser sends this event some time after the dialog has closed. By then it may show the next question.
+// The browser fires this event some time after the dialog has closed, when it may already show the next question.
 $("sure").onclose = () => { if (!$("sure").open) answer(false); };

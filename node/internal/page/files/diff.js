@@ -1,5 +1,7 @@
 // Line diffs of values.
 
+import { make } from "./ask.js";
+
 const maxCells = 1e6; // of the table for the longest common subsequence; larger changes are shown as one block
 const context = 3; // unchanged lines around a change
 
@@ -12,6 +14,9 @@ export function diff(before, after) {
   const middle = align(a.slice(first, a.length - last), b.slice(first, b.length - last));
   return shorten([...signed(" ", a.slice(0, first)), ...middle, ...signed(" ", a.slice(a.length - last))]);
 }
+
+// diffLine returns the element for a line of a diff.
+export const diffLine = ([sign, line]) => make({ "-": "del", "+": "ins" }[sign] ?? "span", {}, sign + line + "\n");
 
 const signed = (sign, lines) => lines.map(line => [sign, line]);
 

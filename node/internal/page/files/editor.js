@@ -1,19 +1,22 @@
-// The text field for a value, with its three forms. Under the text field lies the same text in color, which also
-// gives the field its height. A long text does without.
+// The value editor, with its three forms. A highlighted copy of the text lies behind the transparent textarea, and sets
+// its height. Large values are not highlighted.
 
 import { $, make } from "./ask.js";
 import { characters, colored, forms, same, shownHex } from "./bytes.js";
 
-const mostQuick = 50_000; // characters; with more, each key that is typed would take long
+const mostQuick = 50_000; // characters; highlighting more would slow down every keystroke
 
-let bytes = new Uint8Array(); // the value without the edits since shown
-let shown = ""; // the text of bytes in the present form
+let bytes = new Uint8Array(); // the value when it was last displayed
+let shown = ""; // the text of bytes in the current form
 let form = "text";
 let original = bytes; // the value before all edits
+let locked = false; // the user may not save the value
+
+const isCut = () => form === "hex" && bytes.length > shownHex;
 
 const touched = () => $("value").value !== shown;
 
-// current returns the value with all edits. It throws an Error if what was typed has no bytes in this form.
+// current returns the value with all edits. It throws an Error if the text is not valid in this form.
 export const current = () => touched() ? forms[form].read($("value").value, bytes) : bytes;
 
 export const edited = () => touched() || !same(bytes, original);
@@ -31,7 +34,7 @@ function paint() {
     const now = current();
     if (form === "hex") $("characters").textContent = characters(now.subarray(0, shownHex));
     offer(now);
-  } catch { /* a byte, or some JSON, is half typed */ }
+  } catch { /* the hex or JSON input is incomplete */ }
 }
 
 // offer enables the forms that can show a value.
@@ -47,26 +50,32 @@ function display(as) {
   form = as;
   const text = forms[form].show(bytes);
   if ($("value").value !== text) $("value").value = text;
-  shown = $("value").value; // with the line ends of a text field
-  $("value").readOnly = form === "hex" && bytes.length > shownHex;
-  $("cut").hidden = !$("value").readOnly;
+  shown = $("value").value; // with the textarea's line endings
+  lock(locked);
+  $("cut").hidden = !isCut();
   $("editor").dataset.form = form;
   for (const button of $("forms").children) button.setAttribute("aria-pressed", button.value === form);
   offer(bytes);
   paint();
 }
 
-// fill shows a value, in the present form or in the one that suits it best.
+// fill shows a value, in the current form or in the one that suits it best.
 export function fill(value, keepForm) {
   original = bytes = value;
   display(keepForm && forms[form].fits(value) ? form : forms.json.fits(value) ? "json" : forms.text.fits(value) ? "text" : "hex");
 }
 
-// settle notes that a value is saved whose text was this. What was typed since then stays.
+// settle records that a value was saved from this text. Later edits are kept.
 export function settle(value, text) {
   original = bytes = value;
   shown = text;
   paint();
+}
+
+// lock makes the value read-only, or editable again.
+export function lock(readOnly) {
+  locked = readOnly;
+  $("value").readOnly = locked || isCut();
 }
 
 export const reset = () => fill(original, true);

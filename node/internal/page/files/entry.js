@@ -1,20 +1,22 @@
-// A key with its value: reading, changing, creating and deleting it. Each change is made on condition that the key is
-// still at the revision that is shown here. It is sent as a batch, whose JSON can have every key and value, while a
-// browser changes some keys in a path, such as "..".
+// Reading, changing, creating and deleting one key. Every write is conditional on the revision that is shown. It is sent
+// as a batch, because JSON can hold any key, whereas a browser rewrites some keys in a path, such as "..".
 
-import { $, ask, count, json, make, size, span } from "./ask.js";
+import { $, ask, json, make, size, span } from "./ask.js";
 import { forms, fromJSON, textOf, toJSON } from "./bytes.js";
 import { sure } from "./dialog.js";
-import { current, edited, fill, reset, settle } from "./editor.js";
+import { current, edited, fill, lock, reset, settle } from "./editor.js";
 import { address, path, place, plain, subjectForm } from "./names.js";
+import { allRights, rightsFor } from "./rights.js";
 import { refresh } from "./tree.js";
 import { chooseVersion } from "./versions.js";
 
 const none = { key: "", revision: 0, bytes: new Uint8Array(), ttl: 0 };
 let entry = none; // what was read or written last; at revision 0 the key does not exist
-let theirs = null; // what somebody else has written meanwhile, while a person decides
+let theirs = null; // a conflicting write, until the user resolves the conflict
 let typed = { form: "", text: "" }; // the key that was opened, and its text in the page
-let opened = {}; // another object each time a key is opened; see here
+let opened = {}; // a new object each time a key is opened; see here
+let may = allRights; // for the open key
+let mayCreate = true; // the user may put some key
 
 // chosen returns the key in the page, in its subject form.
 const chosen = () => $("key").value === typed.text ? typed.form : subjectForm($("key").value);
@@ -29,7 +31,7 @@ function say(text, state = "good") {
   $("answer").dataset.state = state;
 }
 
-// connected takes back what was said about a lost connection.
+// connected clears the message about a lost connection.
 export function connected() {
   if ($("answer").dataset.lost) say("");
   delete $("answer").dataset.lost;
@@ -40,20 +42,20 @@ function fail(e) {
   if (e.status === 0) $("answer").dataset.lost = true;
 }
 
-// here returns an answer for the open key, or its error. It never does if another key was opened meanwhile, because
-// what follows would change that one.
+// here awaits a response for the open key. If another key is opened in the meantime, it never settles, because the
+// caller would go on to change the wrong key.
 async function here(answer) {
   const mine = opened;
   try { return await answer; } finally { if (mine !== opened) await new Promise(() => {}); }
 }
 
-// ---- Time to live, as in 1h30m0.5s.
+// ---- TTLs, as in 1h30m0.5s.
 
 const units = { h: 3600000, m: 60000, s: 1000, ms: 1, µs: 0.001, ns: 0.000001 };
 const milliseconds = text => [...text.matchAll(/([\d.]+)(h|ms|m|s|µs|ns)/g)].reduce((sum, [, n, unit]) => sum + n * units[unit], 0);
 const left = e => e.ttl - (performance.now() - e.seen);
 
-// ttl returns the time to live for a change. What was not edited goes on running, unless the key is gone.
+// ttl returns the TTL for a write. One that was not edited keeps counting down, unless the key is gone.
 function ttl() {
   if ($("ttl").value !== entry.ttlText || theirs?.revision === 0) return $("ttl").value.trim() || undefined;
   return entry.ttl ? Math.max(1, Math.round(left(entry))) + "ms" : undefined;
@@ -68,7 +70,7 @@ async function get(key) {
   return { key, revision, bytes: fromJSON({ value, base64 }), time, ttl: milliseconds(ttl), ttlText: ttl.replace(/\.\d+s$/, "s"), seen: performance.now() };
 }
 
-// show puts an entry into the page. The form of the value stays, unless it is another key.
+// show displays an entry. It keeps the value's form, unless the key is a different one.
 function show(e, keepForm = e.key === entry.key) {
   entry = { ttlText: "", ...e };
   theirs = null;
@@ -90,26 +92,28 @@ export const isOpen = key => key === entry.key;
 export async function read(key) {
   opened = {};
   try {
-    const e = await get(key);
+    const [e, rights] = await here(Promise.all([get(key), rightsFor(key)]));
+    may = rights;
     show(e);
-    say(e.revision ? "" : "This key does not exist. You can create it.", "wait");
+    say(e.revision ? "" : "This key does not exist." + (may.put ? " You can create it." : ""), "wait");
   } catch (e) {
-    if (key !== entry.key) show(none); // not another key's value below this name
+    if (key !== entry.key) show(none); // do not leave another key's value under this name
     setKey(key);
     fail(e);
   }
 }
 
-// create prepares a new key, which begins with a text.
+// create opens an empty key, with the start of its name filled in.
 export function create(begin = "") {
   opened = {};
+  may = allRights;
   show(none);
   $("key").value = begin;
   $("key").focus();
   say("");
 }
 
-// ---- What stands around the value.
+// ---- Metadata and buttons.
 
 function ago(time) {
   const ms = Date.now() - Date.parse(time);
@@ -120,7 +124,7 @@ export function tell() {
   const exists = entry.revision && chosen() === entry.key;
   const facts = [];
   if (exists) {
-    facts.push(["Revision", count(entry.revision)], ["Changed", ago(entry.time)], ["Size", size(entry.bytes.length)]);
+    facts.push(["Revision", entry.revision], ["Changed", ago(entry.time)], ["Size", size(entry.bytes.length)]);
     if (entry.ttl) facts.push(["Expires in", span(left(entry))]);
     const text = textOf(entry.bytes);
     if (text?.startsWith("\ufeff")) facts.push(["Starts with", "byte order mark"]);
@@ -133,7 +137,11 @@ export function tell() {
     if (exists) $("facts").children[1].title = new Date(entry.time).toLocaleString("en-GB");
   }
   $("hint").hidden = facts.length > 0;
-  $("delete").hidden = !exists;
+  const writable = entry.key && chosen() === entry.key ? may.put : mayCreate; // another name would create a copy
+  $("put").hidden = !writable;
+  $("ttl").readOnly = !writable;
+  lock(!writable);
+  $("delete").hidden = !exists || !may.delete;
   $("history").hidden = !entry.key || chosen() !== entry.key || !path(entry.key); // a deleted key has versions too
   $("download").hidden = !exists || !path(entry.key);
   $("download").href = path(entry.key);
@@ -142,9 +150,9 @@ export function tell() {
   $("read").hidden = !$("key").value || chosen() === entry.key;
 }
 
-// ---- Conflicts. Their value stands beside the editor, which has yours: so either can be kept, or both be merged.
+// ---- Conflicts. Their value is shown next to yours, so that you can keep either one, or merge them.
 
-// lines marks the lines of a text that differ from another one, between the first and the last.
+// lines highlights text from the first to the last line that differs from other.
 function lines(text, other) {
   const a = text.split("\n"), b = other.split("\n");
   let first = 0, last = 0;
@@ -159,7 +167,7 @@ function compare() {
   if (!theirs) return;
   const exists = theirs.revision > 0;
   $("theirs-title").textContent = exists ? "Someone else changed this key" : "Someone else deleted this key, or it expired";
-  $("theirs-facts").textContent = exists ? `at revision ${count(theirs.revision)}, ${ago(theirs.time)}` : "";
+  $("theirs-facts").textContent = exists ? `at revision ${theirs.revision}, ${ago(theirs.time)}` : "";
   $("theirs-value").hidden = !exists;
   const form = forms.json.fits(theirs.bytes) ? forms.json : forms.text.fits(theirs.bytes) ? forms.text : forms.hex;
   if (exists) $("theirs-value").replaceChildren(...lines(form.show(theirs.bytes), $("value").value));
@@ -179,7 +187,7 @@ $("take").onclick = () => {
   say(taken.revision ? "This is their value." : "");
 };
 
-// follow looks whether the key has changed since, when the node has reached a new revision.
+// follow checks whether the open key has changed, whenever the node reaches a new revision.
 export async function follow(revision) {
   const { key } = entry, known = theirs ?? entry;
   if (!entry.revision || theirs && !theirs.revision || revision <= known.revision || !path(key)) return;
@@ -195,7 +203,7 @@ export async function follow(revision) {
   if (changed() || theirs) {
     theirs = e;
     compare();
-  } else if (chosen() === key) { // otherwise a person has typed the name of a copy
+  } else if (chosen() === key) { // otherwise the user has typed the name of a copy
     show(e);
     say(e.revision ? `Someone else changed it at ${new Date(e.time).toLocaleTimeString("en-GB")}.` : "The key was deleted, or has expired.", "wait");
   }
@@ -217,9 +225,10 @@ async function put() {
   try {
     const bytes = current(), text = $("value").value;
     const revision = await change({ op: "put", key, if_rev: at, ttl: ttl(), ...toJSON(bytes) });
+    if (!known) may = await here(rightsFor(key));
     const e = await get(key);
     if (e.revision === revision && $("value").value === text) show(e, true);
-    else { // somebody has typed or written meanwhile
+    else { // the user has typed more, or someone else has written
       entry = { ...e, revision, bytes };
       theirs = e.revision === revision ? null : e;
       setKey(key);
@@ -228,7 +237,7 @@ async function put() {
       compare();
       tell();
     }
-    say((at ? "Saved" : "Created") + " at revision " + count(revision) + ".");
+    say((at ? "Saved" : "Created") + " at revision " + revision + ".");
     if (place().what !== key) history.pushState(null, "", address("keys", key));
   } catch (e) {
     if (e.status !== 409) { fail(e); return; }
@@ -239,7 +248,7 @@ async function put() {
 }
 
 async function remove() {
-  const { key } = entry, { revision } = theirs ?? entry; // what the person has seen, also if it changes meanwhile
+  const { key } = entry, { revision } = theirs ?? entry; // what the user has seen, even if it changes during the dialog
   if (!await sure("Delete this key?", plain(key), "Delete")) return;
   try {
     await change({ op: "delete", key, if_rev: revision });
@@ -248,18 +257,18 @@ async function remove() {
     history.replaceState(null, "", address("keys"));
   } catch (e) {
     if (e.status !== 409 && e.status !== 404) { fail(e); return; }
-    await conflict(key, `Nothing was deleted: the key is no longer at revision ${count(revision)}.`).catch(fail);
+    await conflict(key, `Nothing was deleted: the key is no longer at revision ${revision}.`).catch(fail);
   }
 }
 
 async function revert() {
   const seen = theirs ?? entry, { key } = entry; // the diff is against this state, so the write depends on it
-  const version = await here(chooseVersion(seen));
+  const version = await here(chooseVersion(seen, may.put));
   if (!version || !await mayLeave()) return;
   try {
     await change({ op: "put", key, if_rev: seen.revision, ...toJSON(version.bytes) });
     show(await get(key), false);
-    say(`Reverted to revision ${count(version.revision)}.`);
+    say(`Reverted to revision ${version.revision}.`);
   } catch (e) {
     if (e.status !== 409) { fail(e); return; }
     await conflict(key, "Nothing was reverted: the key has changed in the meantime.").catch(fail);
@@ -274,7 +283,8 @@ $("form").onsubmit = async e => {
 };
 $("put").onclick = async () => {
   const mine = opened;
-  if (mine.saving) return; // a second click would be a conflict with the first one
+  if ($("put").hidden) return; // the shortcut clicks it regardless
+  if (mine.saving) return; // a second click would conflict with the first
   mine.saving = true;
   await put();
   mine.saving = false;
@@ -284,3 +294,8 @@ $("history").onclick = revert;
 $("reset").onclick = () => { reset(); $("ttl").value = entry.ttlText ?? ""; say(""); tell(); };
 $("key").oninput = tell;
 addEventListener("beforeunload", e => { if (changed()) e.preventDefault(); });
+rightsFor(">").then(anywhere => {
+  mayCreate = anywhere.put;
+  $("new").hidden = !mayCreate;
+  tell();
+});

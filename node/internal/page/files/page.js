@@ -1,10 +1,11 @@
-// The page: which view is shown, and what the address and the keyboard do.
+// The entry point: routing between views, and keyboard shortcuts.
 
 import { $ } from "./ask.js";
 import { watch } from "./changes.js";
 import { look, lookForSlow } from "./cluster.js";
 import { connected, create, follow, isOpen, mayLeave, read, tell } from "./entry.js";
-import { address, place, plain } from "./names.js";
+import { address, parents, place, plain } from "./names.js";
+import { showTimeline } from "./timeline.js";
 import { refresh, reveal } from "./tree.js";
 
 async function route(event) {
@@ -16,15 +17,24 @@ async function route(event) {
     }
     read(what);
   }
-  const known = ["keys", "changes", "cluster"].includes(view) ? view : "keys";
+  const known = ["keys", "changes", "history", "cluster"].includes(view) ? view : "keys";
   document.body.dataset.view = known;
   document.body.dataset.pane = known === "keys" && what && !what.endsWith(".") ? "entry" : "tree";
   for (const link of document.querySelectorAll("nav a")) link.setAttribute("aria-current", link.hash === "#" + known ? "page" : "false");
   if (known === "keys") reveal(what.replace(/\.$/, ".>"));
   if (known === "changes" && what) watch(what);
+  if (known === "history") showTimeline(what || branchOf(event?.oldURL), null, !what);
+}
+
+// branchOf returns the pattern of the branch that was open at a URL, or else of all keys.
+function branchOf(url = location.href) {
+  const { view, what } = place(new URL(url).hash);
+  if (view !== "keys") return ">";
+  return what.endsWith(".") ? what + ">" : parents(what).at(-1) ?? ">";
 }
 
 function newKey() {
+  if ($("new").hidden) return;
   const { what } = place();
   mayLeave().then(leave => {
     if (!leave) return;
@@ -45,6 +55,7 @@ $("back").onclick = e => {
 const keys = {
   "/": () => { location.hash = address("keys"); $("find").focus(); $("find").select(); },
   n: newKey,
+  h: () => { location.hash = "#history"; },
   1: () => { location.hash = "#keys"; },
   2: () => { location.hash = "#changes"; },
   3: () => { location.hash = "#cluster"; },

@@ -1,5 +1,5 @@
-// The keys as a tree, by their tokens. The page asks only for what is open, some hundred entries of each branch at
-// a time, so it is as quick with a million keys.
+// The key tree, split at dots. The page loads only the open branches, a few hundred entries at a time, so it stays fast
+// with a million keys.
 
 import { $, ask, count, icon, json, make, pause } from "./ask.js";
 import { address, addressOf, parents, place, plain } from "./names.js";
@@ -8,9 +8,9 @@ const step = 200; // entries of a branch that are added at a time
 const most = 1000; // entries in a response
 const everything = ">";
 
-const branches = new Map(); // what the node has answered, by pattern: entries, keys, revision, next
+const branches = new Map(); // the node's responses, by pattern: entries, keys, revision, next
 const open = new Set([everything]);
-const rows = new Map(); // elements by id, so that focus and position stay when the tree is drawn again
+const rows = new Map(); // elements by id, so that a redraw keeps the focus and scroll position
 let selected = ""; // id of an entry: its key or its pattern
 let found = null; // result of a search
 
@@ -29,7 +29,7 @@ async function load(match, want) {
 
 // ---- Rows.
 
-// name returns a part of a key. Blanks at its ends are marked, because nobody would see them.
+// name renders a part of a key. It marks leading or trailing spaces, which would be invisible.
 function name(text, find) {
   const span = make("span", { class: /^\s|\s$/.test(text) ? "name blank" : "name" });
   const at = find ? text.toLowerCase().indexOf(find.toLowerCase()) : -1;
@@ -117,8 +117,8 @@ function tell() {
     if (found.busy) text = n ? text + ", searching…" : "Searching…";
   }
   delete $("found").dataset.state;
-  $("found").ariaLive = found ? "polite" : "off"; // nobody wants to hear each change of the number of keys
-  if ($("found").textContent !== text) $("found").textContent = text; // a screen reader reads out each assignment
+  $("found").ariaLive = found ? "polite" : "off"; // do not announce every change of the key count
+  if ($("found").textContent !== text) $("found").textContent = text; // screen readers announce every assignment
 }
 
 // ---- Opening and refreshing.
@@ -128,7 +128,7 @@ async function unfold(match) {
   if (!branches.has(match)) await load(match, step);
 }
 
-// reveal opens the branches above a key or branch, and marks it.
+// reveal opens the branches above a key or branch, and selects it.
 export async function reveal(form) {
   selected = form;
   try {
@@ -141,11 +141,11 @@ export async function reveal(form) {
 let refreshing = false;
 let newest = 0; // revision
 
-// refresh asks again for the open branches if they are older than a revision, which the node may reach later.
+// refresh reloads the open branches that are older than a revision, which the node may not have reached yet.
 export async function refresh(revision) {
   if (refreshing) return;
   refreshing = true;
-  if (revision < newest) branches.clear(); // another state has taken the place of this one
+  if (revision < newest) branches.clear(); // the node's state was replaced
   newest = revision;
   try {
     for (const match of [...open]) {
@@ -156,10 +156,10 @@ export async function refresh(revision) {
       }
     }
     draw();
-  } catch { /* the state of the node is shown elsewhere */ } finally { refreshing = false; }
+  } catch { /* the header reports connection problems */ } finally { refreshing = false; }
 }
 
-// shown tells whether a branch still has keys and all above it are open.
+// shown reports whether a branch still has keys, and all its parents are open.
 function shown(match) {
   const above = parents(match.slice(0, -2)).at(-1) ?? everything;
   return open.has(above) && branches.get(above)?.entries.some(e => e.match === match);
@@ -175,7 +175,7 @@ async function toggle(match) {
   draw();
 }
 
-// ---- Search. The node answers after a moment with what it has found, and the page asks on.
+// ---- Search. Each request searches a limited number of keys, so the page continues until it has enough matches.
 
 let searching = null;
 
@@ -211,7 +211,7 @@ $("find").oninput = () => {
   typed = setTimeout(() => search($("find").value), 120);
 };
 
-// ---- Keyboard, as in the trees of desktop programs.
+// ---- Keyboard navigation, as in a desktop tree view.
 
 function to(link) {
   if (!link) return;
@@ -249,7 +249,7 @@ $("tree").onclick = e => {
   const link = e.target.closest("[role=treeitem]");
   if (!link?.entry || e.ctrlKey || e.metaKey || e.shiftKey) return;
   to(link);
-  if (!link.entry.match) return; // the address leads to the key
+  if (!link.entry.match) return; // the link opens the key
   e.preventDefault();
   toggle(link.entry.match);
 };

@@ -1,17 +1,19 @@
 // The history of a key: a dialog that lists its versions, compares one with the current value, and offers to revert to it.
 
-import { $, ask, count, json, make, size } from "./ask.js";
+import { $, ask, count, json, make, size, valueText } from "./ask.js";
 import { fromJSON, same, textOf } from "./bytes.js";
-import { diff } from "./diff.js";
+import { diff, diffLine } from "./diff.js";
 import { path, plain } from "./names.js";
 
 const maxLines = 2000; // of a diff
+const shownCharacters = 160; // of a value in the list
 const changes = { delete: "deleted", purge: "purged", ttl: "given a TTL" };
 
 let session = null; // the open dialog: { entry, done, selected, target }
 
 // chooseVersion shows the history of an entry's key. It returns the version to revert to, as { revision, bytes }, or null.
-export function chooseVersion(entry) {
+export function chooseVersion(entry, writable) {
+  $("revert").hidden = !writable;
   session?.done(null);
   $("versions-key").textContent = plain(entry.key);
   $("versions-list").replaceChildren();
@@ -44,15 +46,20 @@ async function load(mine) {
 
 function rowOf(mine, version) {
   const isValue = version.op === "put";
-  const button = make("button", { type: "button", class: "quiet", "aria-pressed": "false", disabled: isValue ? undefined : "" }, count(version.revision));
+  const button = make("button", { type: "button", class: "quiet", "aria-pressed": "false", disabled: isValue ? undefined : "" }, version.revision);
   const row = make("tr", {},
-    make("td", {}, button),
-    make("td", {}, new Date(version.time).toLocaleString("en-GB")),
+    make("td", {}, button, version === mine.current ? make("span", { class: "note" }, "current") : ""),
+    make("td", { class: "time" }, new Date(version.time).toLocaleString("en-GB")),
     make("td", { class: "author" }, version.author ?? "–"),
-    make("td", {}, version.verified ? "yes" : "no"),
-    make("td", {}, isValue ? size(version.size) + (version === mine.current ? ", current" : "") : changes[version.op]));
+    make("td", { class: "verified" }, version.verified ? "yes" : "no"),
+    make("td", { class: isValue ? "value" : "value note" }, isValue ? summary(version) : changes[version.op]));
   if (isValue) row.onclick = () => select(mine, version, row);
   return row;
+}
+
+// summary returns the start of a version's value. One that is too large for the list has only a size until it is selected.
+function summary({ value, base64, size: bytes }) {
+  return value === undefined && !base64 ? `(${size(bytes)})` : valueText(value?.slice(0, shownCharacters), bytes);
 }
 
 async function valueOf(key, version) {
@@ -68,6 +75,7 @@ async function select(mine, version, row) {
   try {
     const bytes = await valueOf(mine.entry.key, version);
     if (outdated()) return;
+    row.querySelector(".value").textContent = valueText(textOf(bytes)?.slice(0, shownCharacters), bytes.length);
     mine.target = { revision: version.revision, bytes };
     compare(mine.entry, mine.target);
   } catch (e) {
@@ -76,13 +84,13 @@ async function select(mine, version, row) {
 }
 
 function compare(entry, target) {
-  const name = "revision " + count(target.revision);
+  const name = "revision " + target.revision;
   if (entry.revision && !entry.ttl && same(entry.bytes, target.bytes)) { clear(`The value of ${name} is the current one.`); return; }
   const before = textOf(entry.bytes), after = textOf(target.bytes);
   if (typeof before === "string" && typeof after === "string") {
     const lines = diff(before, after);
     clear(`Reverting to ${name} makes these changes${lines.length > maxLines ? ` (the first ${count(maxLines)} lines)` : ""}:`);
-    $("versions-diff").append(...lines.slice(0, maxLines).map(([sign, line]) => make({ "-": "del", "+": "ins" }[sign] ?? "span", {}, sign + line + "\n")));
+    $("versions-diff").append(...lines.slice(0, maxLines).map(diffLine));
   } else {
     clear(`Reverting to ${name} replaces ${size(entry.bytes.length)} with ${size(target.bytes.length)}. Binary values have no diff.`);
   }
@@ -97,5 +105,5 @@ function end(result) {
 
 $("revert").onclick = () => end(session.target);
 $("versions-close").onclick = () => end(null);
-// The browser sends this event some time after the dialog has closed. By then it may be open again.
+// The browser fires this event some time after the dialog has closed, when it may be open again.
 $("versions").onclose = () => { if (!$("versions").open) end(null); };

@@ -1,0 +1,162 @@
+package browser
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/chromedp/chromedp"
+
+	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/nodetest"
+)
+
+func awaitText(t *testing.T, ctx context.Context, selector, want string) {
+	t.Helper()
+	await(t, ctx, selector+" shows "+want, `document.querySelector(`+quote(selector)+`)?.textContent.includes(`+quote(want)+`)`)
+}
+
+func visible(selector string) string {
+	return `Boolean(document.querySelector(` + quote(selector) + `)?.checkVisibility())`
+}
+
+func importAll(t *testing.T, n *node.Node, operations []nats.Operation) {
+	t.Helper()
+	c, err := n.Client()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	_, err = c.Import(t.Context(), func(yield func(nats.Operation, error) bool) {
+		for _, o := range operations {
+			if !yield(o, nil) {
+				return
+			}
+		}
+	}, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestUndoABadImport(t *testing.T) {
+	n, ctx := open(t)
+	const markup = "<img src=x onerror=alert(1)>"
+	for _, key := range []string{"shop.a", "shop.b", "shop.secret", "other.k"} {
+		putBy(t, n, key, "good", "ann")
+	}
+	bad := []nats.Operation{{Key: "shop.a", Value: []byte(markup)}, {Key: "shop.b", Delete: true}, {Key: "shop.secret", Delete: true, Purge: true}}
+	for i := range 200 {
+		bad = append(bad, nats.Operation{Key: fmt.Sprint("shop.new.", i), Value: []byte("bad")})
+	}
+	importAll(t, n, bad)
+	putBy(t, n, "other.k", "later", "bob")
+
+	visit(t, ctx, "#keys/shop.")
+	do(t, ctx, chromedp.Click(`nav a[href="#history"]`))
+	awaitText(t, ctx, "#timeline article", "putshop.a"+markup+"deleteshop.b")
+	awaitText(t, ctx, "#timeline article", "and 193 more")
+	do(t, ctx, chromedp.Click("#timeline article:first-child button"))
+	awaitText(t, ctx, "#plan-diff", "restore shop.a\n-"+markup+"\n+good\nrestore shop.b\n+good\ndelete shop.new.0\n-bad\n")
+	awaitText(t, ctx, "#plan-note", "not restored: shop.secret")
+	wantStored(t, n, "shop.a", markup)
+	if ask[bool](t, ctx, `document.querySelector("img") !== null`) {
+		t.Error("a value became markup")
+	}
+	do(t, ctx, chromedp.Click("#plan-apply"))
+	awaitText(t, ctx, "#timeline-note", "Reverted 202 keys")
+	for key, want := range map[string]string{"shop.a": "good", "shop.b": "good", "other.k": "later"} {
+		wantStored(t, n, key, want)
+	}
+	if keys := n.Status().Keys; keys != 3 {
+		t.Errorf("%d keys are left, want 3", keys)
+	}
+}
+
+func TestPrefixRevertChangesNothingItHasNotShown(t *testing.T) {
+	n, ctx := open(t)
+	putBy(t, n, "shop.busy", "good", "ann")
+	putBy(t, n, "shop.a", "bad", "bob")
+	visit(t, ctx, "#history/shop.>")
+	awaitText(t, ctx, "#timeline article", "bob")
+	do(t, ctx, chromedp.Click("#timeline article:first-child button"))
+	awaitText(t, ctx, "#plan-diff", "delete shop.a")
+	putBy(t, n, "shop.a", "hotfix", "cem")
+	do(t, ctx, chromedp.Click("#plan-apply"))
+	awaitText(t, ctx, "#timeline-note", "Nothing was reverted")
+	wantStored(t, n, "shop.a", "hotfix")
+
+	for i := range 10 {
+		putBy(t, n, "shop.busy", fmt.Sprint(i), "job")
+	}
+	do(t, ctx, chromedp.Click("#timeline article:first-child button"))
+	awaitText(t, ctx, "#plan-note", "no longer holds that state of shop.busy")
+	if !ask[bool](t, ctx, `document.querySelector("#plan-apply").disabled`) {
+		t.Error("a partial revert is offered")
+	}
+}
+
+func TestValuesAndRevisionsOnAPhone(t *testing.T) {
+	n, ctx := open(t)
+	do(t, ctx, chromedp.EmulateViewport(390, 844))
+	for n.Revision() < 1000 {
+		putBy(t, n, "filler", "", "job")
+	}
+	putBy(t, n, "shop.host", "db1.example.com", "deploy@ci.example.com")
+	revision := fmt.Sprint(putBy(t, n, "shop.host", strings.Repeat("long ", 100), "deploy@ci.example.com"))
+	onScreen := func(selector, want string) {
+		t.Helper()
+		awaitText(t, ctx, selector, want)
+		if !ask[bool](t, ctx, `(box => box.width > 150 && box.right <= innerWidth)(document.querySelector(`+quote(selector)+`).getBoundingClientRect())`) {
+			t.Errorf("%s does not fit the screen", selector)
+		}
+	}
+	visit(t, ctx, "#history/shop.>")
+	awaitText(t, ctx, "#timeline", "Revision "+revision)
+	onScreen("#timeline .value", "long long")
+	visit(t, ctx, "#keys/shop.host")
+	awaitText(t, ctx, "#facts", revision)
+	do(t, ctx, chromedp.Click("#history"))
+	awaitText(t, ctx, "#versions-list", revision)
+	onScreen("#versions-list tr:last-child .value", "db1.example.com")
+}
+
+func TestOnlyPermittedWritesAreOffered(t *testing.T) {
+	t.Parallel()
+	file := filepath.Join(t.TempDir(), "clients.conf")
+	if err := os.WriteFile(file, []byte(`authorization { users = [ {user: viewer, password: p, keys: {read: [flags, shop]}}
+		{user: shop, password: p, keys: {read: flags, write: shop}} ] }`), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	n := nodetest.Start(t, func(c *node.Config) { c.HTTP, c.NATSConfig, c.HTTPUsersOnly = "127.0.0.1:0", file, true })
+	for _, prefix := range []string{"flags", "shop"} {
+		putBy(t, n, prefix+".k", "old", "ann")
+		putBy(t, n, prefix+".k", prefix, "ann")
+	}
+	for _, user := range []string{"viewer", "shop"} {
+		ctx := browse(t, strings.Replace(n.HTTPURL(), "://", "://"+user+":p@", 1))
+		await(t, ctx, "New key matches the rights", fmt.Sprint(visible("#new"), " === ", user == "shop"))
+		for _, prefix := range []string{"flags", "shop"} {
+			offered := func(selector string) {
+				t.Helper()
+				if got := ask[bool](t, ctx, visible(selector)); got != (user == prefix) {
+					t.Errorf("%s is offered %s under %s: %v", user, selector, prefix, got)
+				}
+			}
+			opens(t, ctx, prefix+".k", prefix)
+			offered("#put")
+			offered("#delete")
+			do(t, ctx, chromedp.Click("#history"))
+			awaitDiff(t, ctx, "-"+prefix+"\n+old\n")
+			offered("#revert")
+			do(t, ctx, chromedp.Click("#versions-close"))
+			visit(t, ctx, "#history/"+prefix+".>")
+			awaitText(t, ctx, "#timeline", prefix+".k")
+			offered("#timeline button")
+		}
+	}
+}
