@@ -224,7 +224,7 @@ func TestImportNamesHiddenFiles(t *testing.T) {
 	dir := filepath.Dir(clitest.TempFile(t, ".htaccess", "Deny from all"))
 	program(t, cli.OK, "sync", "app.>", dir, "--once")
 	out, said := program(t, cli.OK, "import", dir, "--prefix", "copy")
-	if want := "watchcast import: skipped hidden files in " + dir + ": .htaccess; "; out != "1 key written, 0 deleted, 0 unchanged\n" || !strings.HasPrefix(said, want) || strings.Count(said, "\n") != 1 {
+	if want := "watchcast import: skipped hidden files in " + dir + ": .htaccess; "; out != "1 key written, 0 deleted, 0 unchanged\n" || !strings.HasPrefix(said, want) || strings.Count(said, "skipped") != 1 {
 		t.Errorf("printed %q, said %q", out, said)
 	}
 }

@@ -150,6 +150,7 @@ func (c *ServerFlags) connect(reporter *Reporter) (*natsgo.Conn, error) {
 			refused := errors.Is(err, natsgo.ErrPermissionViolation) && strings.Contains(err.Error(), "Publish to ")
 			// The client also probes the default inbox before it uses the private one, and a request fails if it has neither.
 			refused = refused || errors.Is(err, natsgo.ErrPermissionViolation) && strings.Contains(err.Error(), `Subscription to "`+defaultInbox)
+			refused = refused || errors.Is(err, natsgo.ErrPermissionViolation) && strings.Contains(err.Error(), "."+probeToken+`"`)
 			if !refused && !errors.Is(err, natsgo.ErrSlowConsumer) {
 				reporter.WarnOnce(err.Error())
 			}

@@ -12,6 +12,8 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/internal/jsonerr"
 	"github.com/watchcast/watchcast/internal/textfile"
+	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/nats/protocol"
 )
 
 // ContextFlags are the connection flags, and the nats CLI context that may supply their values.
@@ -81,6 +83,33 @@ func (c *ContextFlags) Locate() error {
 
 // isVariable reports whether a flag's environment variable has this value, and so is probably its source.
 func isVariable(flag, value string) bool { return os.Getenv(cli.Environment+"_"+flag) == value }
+
+// Words returns the connection flags of the command line, quoted for a shell, so that a suggested command reaches the same
+// cluster as the same user. It omits passwords and tokens. Call it before [ContextFlags.Locate].
+func (c *ContextFlags) Words(s SubjectFlags) (words []string) {
+	add := func(flag, value, usual string) {
+		if value != "" && value != usual && !isVariable(strings.ToUpper(strings.ReplaceAll(flag, "-", "_")), value) {
+			words = append(words, "--"+flag, cli.ShellQuote(value))
+		}
+	}
+	if !isVariable("SERVER", c.Server) {
+		add("server", nats.Redact(c.Server), "")
+	}
+	add("context", c.Context, "")
+	if c.Password != "" { // otherwise it is a token
+		add("user", c.User, "")
+	}
+	add("creds", c.Creds, "")
+	add("nkey", c.Nkey, "")
+	add("tlscert", c.TLSCert, "")
+	add("tlskey", c.TLSKey, "")
+	add("tlsca", c.TLSCA, "")
+	add("certs", c.Certs, "")
+	add("inbox-prefix", c.InboxPrefix, defaultInbox)
+	add("watch-root", s.WatchRoot, protocol.DefaultWatchRoot)
+	add("kv-root", s.KVRoot, protocol.DefaultKVRoot)
+	return words
+}
 
 // contextDir returns the nats CLI's config directory.
 func contextDir() (string, error) {

@@ -21,6 +21,9 @@ type Session struct {
 	*nats.Client
 	Conn *natsgo.Conn
 	URL  string // the server's URL, without credentials
+
+	subjects nats.Subjects
+	loggedIn bool // with credentials, so the user may have limited rights
 }
 
 // Close closes the client and its connection.
@@ -49,5 +52,6 @@ func Open(c ServerFlags, s SubjectFlags, reporter *Reporter, o nats.ClientOption
 		conn.Close()
 		return nil, UsageErrorf("%s", strings.ReplaceAll(ErrorText(err), "ClientOptions.Timeout", "--timeout"))
 	}
-	return &Session{client, conn, conn.ConnectedUrlRedacted()}, nil
+	loggedIn := c.User+c.Creds+c.Nkey+c.TLSCert != "" || strings.Contains(c.Server, "@")
+	return &Session{client, conn, conn.ConnectedUrlRedacted(), roots, loggedIn}, nil
 }

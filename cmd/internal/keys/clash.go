@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/cmd/internal/keyfile"
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/typed"
@@ -34,12 +35,15 @@ func parents(key string) iter.Seq[string] {
 	}
 }
 
-// clashAbove looks for a stored value among the parents of key that are shorter than limit bytes. A read that fails
-// counts as no clash, because the user may have no right to read that far up.
-func clashAbove(ctx context.Context, c *nats.Client, key string, limit int) (clash, bool) {
+// clashAbove looks for a stored value among the parents of key that are shorter than limit bytes. It stops where the
+// user's rights end. A read that fails counts as no clash.
+func clashAbove(ctx context.Context, c *connect.Session, key string, limit int) (clash, bool) {
 	for parent := range parents(key) {
 		if len(parent) >= limit {
 			continue
+		}
+		if !c.MayRead(ctx, parent) {
+			break
 		}
 		e, err := c.Get(ctx, parent)
 		if err == nil && !typed.IsPlaceholder(e.Value) {
@@ -66,7 +70,7 @@ func clashBelow(ctx context.Context, c *nats.Client, key string) (clash, bool) {
 }
 
 // clashes returns the clashes between the wanted keys and the stored keys that an import would leave in place.
-func (d *Differences) clashes(ctx context.Context, c *nats.Client, wanted map[string]keyfile.Entry) (found []clash) {
+func (d *Differences) clashes(ctx context.Context, c *connect.Session, wanted map[string]keyfile.Entry) (found []clash) {
 	keys := slices.Sorted(maps.Keys(wanted))
 	if len(keys) == 0 {
 		return nil

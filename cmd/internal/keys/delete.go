@@ -1,6 +1,7 @@
 package keys
 
 import (
+	"bufio"
 	"context"
 	"encoding/json"
 	"errors"
@@ -8,6 +9,7 @@ import (
 	"io"
 
 	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/nats"
 )
 
@@ -15,18 +17,20 @@ const deleteText = `Deletes a key, and prints the revision of the change.
 
     watchcast delete app.color
     watchcast delete --all 'app.>'           all keys under app.; prints the count
+    watchcast delete --all 'app.>' --dry-run list them, and delete nothing
     watchcast delete --purge app.password    also drop its history
     watchcast delete --all --purge 'tmp.>'   the same for all keys under tmp.; this cannot be undone
 
-A purged value remains in the Raft log and snapshots until they are replaced, and in existing backups, so rotate a leaked secret anyway.
+With --all, it prints the command that undoes it on standard error. A purged value remains in the Raft log and snapshots until they are replaced, and in existing backups, so rotate a leaked secret anyway.
 
 Exit codes: 0 done; 1 failed; 2 usage error; 3 no such key, or no key matches; 4 the key is not at the revision of --if-rev.`
 
 type deleteFlags struct {
 	ifRevision
-	All   bool   `env:"-" help:"Delete all keys that match a pattern."`
-	Purge bool   `env:"-" help:"Also drop the history, even of a key that is already deleted."`
-	Key   string `arg:"" help:"Key, or a pattern with --all."`
+	All    bool   `env:"-" help:"Delete all keys that match a pattern."`
+	DryRun bool   `name:"dry-run" short:"n" env:"-" help:"With --all, print the matching keys instead of deleting them."`
+	Purge  bool   `env:"-" help:"Also drop the history, even of a key that is already deleted."`
+	Key    string `arg:"" help:"Key, or a pattern with --all."`
 	request
 }
 
@@ -41,6 +45,9 @@ func Delete(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		return f.all(ctx, name, stdout, stderr)
 	}
 	key, err := connect.ParseKeyOrSuggest(f.Key, "watchcast delete --all")
+	if err == nil && f.DryRun {
+		err = connect.UsageErrorf("--dry-run needs --all")
+	}
 	if err != nil {
 		return connect.ExitCode(name, err, stderr)
 	}
@@ -66,21 +73,13 @@ func (f *deleteFlags) all(ctx context.Context, name string, stdout, stderr io.Wr
 		return connect.ExitCode(name, connect.UsageErrorf("%s", connect.ErrorText(err)), stderr)
 	}
 	return f.send(ctx, name, stderr, func(c *nats.Client) error {
-		deleteAll := c.DeleteAll
-		if f.Purge {
-			deleteAll = c.PurgeAll
+		run := f.deleteAll
+		if f.DryRun {
+			run = f.printMatches
 		}
-		deleted, err := deleteAll(ctx, f.Key)
-		if err != nil {
-			return partialFailure(ctx, deleted, "deleted", err)
-		}
-		if f.JSON {
-			err = json.NewEncoder(stdout).Encode(map[string]int{"deleted": deleted})
-		} else {
-			_, err = fmt.Fprintln(stdout, deleted)
-		}
-		if err != nil || deleted > 0 {
-			return connect.PrintError(err)
+		matched, err := run(ctx, c, stdout, connect.NewReporter(name, stderr))
+		if err != nil || matched > 0 {
+			return err
 		}
 		none := fmt.Sprintf("no key matches %q", f.Key)
 		if connect.IsKey(f.Key) {
@@ -88,4 +87,84 @@ func (f *deleteFlags) all(ctx context.Context, name string, stdout, stderr io.Wr
 		}
 		return &nats.Error{Code: nats.CodeNotFound, Description: none}
 	})
+}
+
+func (f *deleteFlags) deleteAll(ctx context.Context, c *nats.Client, stdout io.Writer, reporter *connect.Reporter) (deleted int, err error) {
+	if f.Purge {
+		deleted, err = c.PurgeAll(ctx, f.Key)
+	} else {
+		var first string
+		var before uint64
+		if first, before, err = firstPermanentKey(ctx, c, f.Key); err != nil {
+			return 0, err
+		}
+		if deleted, err = c.DeleteAll(ctx, f.Key); deleted > 0 && first != "" {
+			defer f.printUndoIfKept(ctx, c, reporter, f.Key, first, before)
+		}
+	}
+	switch {
+	case err != nil:
+		return deleted, partialFailure(ctx, deleted, "deleted", err)
+	case f.JSON:
+		err = json.NewEncoder(stdout).Encode(map[string]int{"deleted": deleted})
+	default:
+		_, err = fmt.Fprintln(stdout, deleted)
+	}
+	return deleted, connect.PrintError(err)
+}
+
+// firstPermanentKey returns the first matching key that has no TTL, or "", and the store's revision.
+func firstPermanentKey(ctx context.Context, c *nats.Client, pattern string) (key string, revision uint64, err error) {
+	list, err := c.List(ctx, pattern)
+	if err != nil {
+		return "", 0, err
+	}
+	defer list.Close()
+	for e, err := range list.All() {
+		if err != nil || e.TTL == 0 {
+			return e.Key, list.Revision(), err
+		}
+	}
+	return "", list.Revision(), nil
+}
+
+// printMatches prints the keys that deleteAll would delete or purge.
+func (f *deleteFlags) printMatches(ctx context.Context, c *nats.Client, stdout io.Writer, reporter *connect.Reporter) (matched int, err error) {
+	op, out := "delete", bufio.NewWriter(stdout) // keeps the first error for Flush
+	defer out.Flush()
+	encoder := json.NewEncoder(out)
+	encoder.SetEscapeHTML(false)
+	show := func(key string) {
+		if matched++; f.JSON {
+			_ = encoder.Encode(map[string]string{"key": fanout.SubjectForm(key), "op": op}) // only the writer can fail
+		} else {
+			fmt.Fprintf(out, "would %s %s\n", op, fanout.SubjectForm(key))
+		}
+	}
+	var deleted []string
+	if f.Purge {
+		op = "purge"
+		if deleted, err = c.DeletedKeys(ctx, f.Key); err != nil {
+			return 0, err
+		}
+	}
+	list, err := c.List(ctx, f.Key)
+	if err != nil {
+		return 0, err
+	}
+	defer list.Close()
+	for e, err := range list.All() {
+		if err != nil {
+			return matched, err
+		}
+		show(e.Key)
+	}
+	for _, key := range deleted {
+		show(key)
+	}
+	if err := out.Flush(); err != nil || matched == 0 {
+		return matched, connect.PrintError(err)
+	}
+	reporter.Printf("would %s %s; nothing was changed", op, count(matched, "key"))
+	return matched, nil
 }

@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"iter"
+	"maps"
 	"slices"
 	"strings"
 
@@ -17,7 +19,7 @@ type Differences struct {
 	Changes   []Difference
 	Unchanged int      // keys that already match
 	Locks     int      // lock keys that were skipped
-	Expiring  []string // deleted keys that have a TTL
+	Expiring  []string // deleted keys that have a TTL, in key order
 
 	pattern  string // of the keys that were compared
 	revision uint64 // of the store at the time of the comparison
@@ -39,7 +41,7 @@ type Difference struct {
 //
 // Unless root is empty, unwanted keys under it are deleted. Lock keys are skipped.
 func compare(ctx context.Context, c *nats.Client, wanted map[string]keyfile.Entry, root string, p *progress) (*Differences, error) {
-	d, pattern := &Differences{keptValues: make(map[string]bool)}, commonPattern(wanted)
+	d, pattern := &Differences{keptValues: make(map[string]bool)}, commonPattern(maps.Keys(wanted))
 	if root != "" {
 		pattern = fanout.SubjectForm(root) + ".>"
 	}
@@ -112,10 +114,10 @@ func putOf(e keyfile.Entry) nats.Operation {
 	return nats.Operation{Key: e.Key, Value: e.Value, TTL: e.TTL}
 }
 
-// commonPattern returns a pattern that matches all wanted keys, and few others.
-func commonPattern(wanted map[string]keyfile.Entry) string {
+// commonPattern returns a pattern that matches all the keys, and few others.
+func commonPattern(keys iter.Seq[string]) string {
 	var shared []string // the leading tokens that all keys share, excluding the last token of each
-	for key := range wanted {
+	for key := range keys {
 		tokens := strings.Split(fanout.SubjectForm(key), ".")
 		tokens = tokens[:len(tokens)-1]
 		if shared == nil {

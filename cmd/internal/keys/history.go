@@ -5,32 +5,55 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"text/tabwriter"
 	"time"
 	"unicode/utf8"
 
+	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/cmd/internal/linediff"
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-const historyText = `Prints the last versions of a key, newest first: revision, time, author and value. Deletes are included.
+const historyText = `Prints the last versions of a key, or the recent changes under a pattern, newest first, with their times and authors. Deletes are included.
 
     watchcast history app.db.host
     watchcast history --diff nginx.conf       what each change did, line by line
+    watchcast history 'app.>'                 all keys under app., grouped by revision
+
+For a pattern, it shows up to 20 keys of each write, and the --to with which revert undoes that write and all later ones. --json lists every key.
 
 The author is the client's claim, unless it is marked as verified. Keys with a TTL have no history.
 
-Exit codes: 0 done; 1 failed or history is off; 2 usage error; 3 the key has no versions.`
+Exit codes: 0 done; 1 failed or history is off; 2 usage error; 3 there are no versions.`
 
 type historyFlags struct {
-	Diff  bool   `env:"-" help:"Print each change as a diff against the version before it."`
-	Stale bool   `help:"Read from any node, even while there is no leader."`
-	Key   string `arg:"" help:"Key, in NATS subject form."`
+	Diff   bool   `env:"-" help:"Print each change of a key as a diff against the version before it."`
+	Limit  int    `env:"-" placeholder:"N" default:"20" help:"For a pattern, print at most this many writes (default: ${default})."`
+	Before uint64 `env:"-" placeholder:"REVISION" help:"For a pattern, print only changes before this revision."`
+	Stale  bool   `help:"Read from any node, even while there is no leader."`
+	Key    string `arg:"" help:"Key or pattern."`
 	request
+}
+
+func (f *historyFlags) check() error {
+	err := connect.CheckPattern(f.Key)
+	switch isKey := connect.IsKey(f.Key); {
+	case err != nil:
+		return connect.UsageErrorf("%s", connect.ErrorText(err))
+	case f.Limit < 1 || f.Limit > protocol.MaxTimelineRevisions:
+		return connect.UsageErrorf("--limit is %d; pass 1 to %d", f.Limit, protocol.MaxTimelineRevisions)
+	case isKey && (f.Before != 0 || f.Limit != protocol.DefaultTimelineRevisions):
+		return connect.UsageErrorf("--limit and --before apply to a pattern; omit them for a single key")
+	case !isKey && f.Diff:
+		return connect.UsageErrorf("--diff applies to a single key; for a pattern, use: watchcast revert %s --to REVISION --dry-run", cli.ShellQuote(f.Key))
+	}
+	return nil
 }
 
 // History is the command watchcast history.
@@ -40,12 +63,23 @@ func History(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	if code, done := connect.ParseFlags(f, name, historyText, connect.KeyAdvice, args, stdout, stderr); done {
 		return code
 	}
+	if err := f.check(); err != nil {
+		return connect.ExitCode(name, err, stderr)
+	}
+	if !connect.IsKey(f.Key) {
+		return f.send(ctx, name, stderr, func(c *nats.Client) error {
+			return f.timeline(ctx, c, stdout, connect.NewReporter(name, stderr))
+		})
+	}
 	key, err := connect.ParseKey(f.Key)
 	if err != nil {
 		return connect.ExitCode(name, err, stderr)
 	}
 	return f.send(ctx, name, stderr, func(c *nats.Client) error {
 		versions, err := c.History(ctx, key, readOptions(f.Stale)...)
+		if absent, ok := errors.AsType[*nats.Error](err); ok && absent.Code == nats.CodeNotFound {
+			absent.Description += "; for the keys under it, pass " + cli.ShellQuote(f.Key+".>")
+		}
 		if err != nil {
 			return err
 		}
@@ -74,12 +108,12 @@ func printVersionTable(out io.Writer, versions []nats.Version) {
 		if v.Kind == nats.VersionPut {
 			value = connect.FormatValue(v.Value)
 		}
-		fmt.Fprintf(w, "%d\t%s\t%s\t%s\t%s\t%s\n", v.Revision, v.Time.Format(time.RFC3339), v.Kind, authorName(v), verified, value)
+		fmt.Fprintf(w, "%d\t%s\t%s\t%s\t%s\t%s\n", v.Revision, v.Time.Format(time.RFC3339), v.Kind, authorName(v.Author.Name), verified, value)
 	}
 }
 
-func authorName(v nats.Version) string {
-	return cmp.Or(connect.FormatValue([]byte(v.Author.Name)), "-")
+func authorName(name string) string {
+	return cmp.Or(connect.FormatValue([]byte(name)), "-")
 }
 
 func printVersionDiffs(out io.Writer, versions []nats.Version) {
@@ -91,7 +125,7 @@ func printVersionDiffs(out io.Writer, versions []nats.Version) {
 		if v.Author.Verified {
 			role = "verified author"
 		}
-		fmt.Fprintf(out, "revision %d, %s, %s, %s: %s\n%s", v.Revision, v.Time.Format(time.RFC3339), v.Kind, role, authorName(v), diffOf(versions, i))
+		fmt.Fprintf(out, "revision %d, %s, %s, %s: %s\n%s", v.Revision, v.Time.Format(time.RFC3339), v.Kind, role, authorName(v.Author.Name), diffOf(versions, i))
 	}
 }
 

@@ -29,7 +29,7 @@ const importText = `Imports keys from a file, from a directory with one file per
     watchcast import app.yaml --prefix app --typed     keeps types, for sync --typed
     consul kv export app/ | watchcast import -         app/db/host sets app.db.host
 
-If an import fails partway, it reports how much was written. Rerun it to write the rest.
+It prints the command that undoes it on standard error. If an import fails partway, it reports how much was written. Rerun it to write the rest.
 
 Exit codes: 0 done; 1 failed; 2 usage error, unreadable file, or with --typed a key that would be both a value and a map, and nothing was written; 4 keys have changed since --if-rev; 5 a dry run with --exit-code found changes.`
 
@@ -79,7 +79,7 @@ func Import(ctx context.Context, args []string, stdin io.Reader, stdout, stderr 
 		}
 		p.end()
 		d.Warn(reporter.Printf)
-		if err := f.checkTypes(root, d, d.clashes(ctx, c, wanted), reporter); err != nil {
+		if err := f.checkTypes(root, d, d.clashes(ctx, f.session, wanted), reporter); err != nil {
 			return err
 		}
 		if f.IfRev != nil {
@@ -96,6 +96,9 @@ func Import(ctx context.Context, args []string, stdin io.Reader, stdout, stderr 
 		}
 		written, err := c.Import(ctx, d.operations(), func(n int) { p.show("%d of %d changes written", n, len(d.Changes)) })
 		p.end()
+		if written > 0 { // also after a failure
+			defer f.printUndoOfImport(ctx, c, d, reporter)
+		}
 		if errors.Is(err, nats.ErrConflict) {
 			return lateConflict(err, written, len(d.Changes))
 		}
@@ -113,6 +116,24 @@ func Import(ctx context.Context, args []string, stdin io.Reader, stdout, stderr 
 		return cli.Differs
 	}
 	return code
+}
+
+// printUndoOfImport suggests the narrowest pattern that covers the changes, so that little else is reverted with them.
+func (f *importFlags) printUndoOfImport(ctx context.Context, c *nats.Client, d *Differences, reporter *connect.Reporter) {
+	var keys []string
+	for _, change := range d.Changes {
+		if _, expiring := slices.BinarySearch(d.Expiring, change.Key); change.TTL == 0 && !expiring { // keys with a TTL have no history
+			keys = append(keys, change.Key)
+		}
+	}
+	if len(keys) == 0 {
+		return
+	}
+	pattern := fanout.SubjectForm(keys[0])
+	if len(keys) > 1 {
+		pattern = commonPattern(slices.Values(keys))
+	}
+	f.printUndoIfKept(ctx, c, reporter, pattern, keys[0], d.revision)
 }
 
 // checkTypes protects typed readers from an import. A typed import fails if it would leave a clash under its prefix.

@@ -27,7 +27,7 @@ func TestImportFormatOfStdin(t *testing.T) {
 	} {
 		var out bytes.Buffer
 		code := Import(t.Context(), strings.Fields("-s "+n.NATSURL()+" - "+c.flags), strings.NewReader(c.text), &out, &out)
-		if code != c.code || !strings.Contains(out.String(), c.want) || strings.Count(out.String(), "\n") != 1 {
+		if code != c.code || !strings.Contains(out.String(), c.want) || code != cli.OK && strings.Count(out.String(), "\n") != 1 {
 			t.Errorf("%q %s: exit code %d, printed %q; want %d, %q", c.text, c.flags, code, &out, c.code, c.want)
 		}
 	}

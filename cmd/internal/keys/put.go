@@ -80,6 +80,9 @@ func (f *putFlags) adviceTimeout() time.Duration { return f.Timeout / 4 }
 func (f *putFlags) previous(ctx context.Context, c *nats.Client, key string) (nats.Entry, error) {
 	ctx, cancel := context.WithTimeout(ctx, f.adviceTimeout())
 	defer cancel()
+	if !f.session.MayRead(ctx, key) {
+		return nats.Entry{}, nats.ErrRequestForbidden
+	}
 	return c.Get(ctx, key)
 }
 
@@ -91,7 +94,7 @@ func (f *putFlags) warn(ctx context.Context, c *nats.Client, key string, old nat
 	ctx, cancel := context.WithTimeout(ctx, f.adviceTimeout())
 	defer cancel()
 	if old.Revision == 0 {
-		if above, ok := clashAbove(ctx, c, key, len(key)); ok {
+		if above, ok := clashAbove(ctx, f.session, key, len(key)); ok {
 			reporter.Printf("%s", above.warning())
 			return
 		}

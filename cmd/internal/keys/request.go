@@ -20,6 +20,10 @@ type request struct {
 	Timeout time.Duration `placeholder:"TIME" default:"10s" help:"Timeout for the whole request, including retries while there is no leader (default: ${default})."`
 	connect.SubjectFlags
 	connect.ContextFlags
+
+	// Set by send.
+	session         *connect.Session
+	connectionFlags []string // for commands that this one suggests
 }
 
 // ifRevision is the condition of a write.
@@ -37,7 +41,7 @@ func (c ifRevision) options() (all []nats.WriteOption) {
 // send connects, calls do with a client, reports an error, and returns the exit code.
 func (r *request) send(ctx context.Context, name string, stderr io.Writer, do func(*nats.Client) error) int {
 	return connect.Interruptible(ctx, connect.StopTimeout, cli.Failed, func() int {
-		err := r.try(name, stderr, do)
+		err := r.try(ctx, name, stderr, do)
 		rejection, ok := errors.AsType[*nats.Error](err)
 		switch {
 		case ctx.Err() != nil && !errors.As(err, new(partialError)):
@@ -59,7 +63,8 @@ func (r *request) send(ctx context.Context, name string, stderr io.Writer, do fu
 	})
 }
 
-func (r *request) try(name string, stderr io.Writer, do func(*nats.Client) error) error {
+func (r *request) try(ctx context.Context, name string, stderr io.Writer, do func(*nats.Client) error) error {
+	r.connectionFlags = r.Words(r.SubjectFlags)
 	if err := r.Locate(); err != nil {
 		return connect.UsageErrorf("%w", err)
 	}
@@ -73,7 +78,8 @@ func (r *request) try(name string, stderr io.Writer, do func(*nats.Client) error
 	if r.Verbose {
 		reporter.Printf("connected to %s", client.URL)
 	}
-	return do(client.Client)
+	r.session = client
+	return client.Explain(ctx, do(client.Client))
 }
 
 // printWritten prints the result of a write.

@@ -7,27 +7,34 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
 
+	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/cmd/internal/linediff"
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/nats"
 )
 
-const revertText = `Returns a key to its previous value, or all keys that match a pattern to their state at a revision.
+const revertText = `Returns a key to its previous value, or all keys that match a pattern to their state at a revision or time.
 
     watchcast revert app.db.host                   undo the last change, even a delete
     watchcast revert 'app.>' --to 41 --dry-run     show the diff, and change nothing
     watchcast revert 'app.>' --to 41
+    watchcast revert 'app.>' --to 15m              the state of 15 minutes ago
+    watchcast revert 'app.>' --to '2026-12-21 10:00'
 
-Keys that did not exist then are deleted. Keys that have only had a TTL, or were purged since, are left alone. Puts of an unchanged value do not count as changes. A revert is an ordinary conditional write, so watchers receive it, and it can be reverted in turn. If a needed version is gone, nothing is changed.
+Keys that did not exist then are deleted. Keys that have only had a TTL, or were purged since, are left alone. Puts of an unchanged value do not count as changes. A revert is an ordinary conditional write, so watchers receive it, and it prints the command that undoes it on standard error. If a needed version is gone, nothing is changed.
 
 Exit codes: 0 done; 1 failed or a version is gone; 2 usage error; 3 no such key; 4 a key changed during the revert.`
 
 type revertFlags struct {
-	To     *uint64 `env:"-" placeholder:"REVISION" help:"Return to the state at this revision. Required for a pattern."`
-	DryRun bool    `env:"-" help:"Print the changes as a diff instead of making them."`
-	Key    string  `arg:"" help:"Key or pattern."`
+	To     string `env:"-" placeholder:"REVISION|TIME" help:"Return to the state at this revision or time. A time without a zone is local, and a duration means that long ago. Required for a pattern."`
+	DryRun bool   `env:"-" help:"Print the changes as a diff instead of making them."`
+	Key    string `arg:"" help:"Key or pattern."`
 	request
 }
 
@@ -39,28 +46,48 @@ func Revert(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		return code
 	}
 	err := connect.CheckPattern(f.Key)
-	if err == nil && f.To == nil && !connect.IsKey(f.Key) {
-		err = errors.New("a pattern needs --to REVISION; watchcast history KEY lists revisions")
+	var to point
+	switch {
+	case err != nil:
+	case f.To != "":
+		to, err = parsePoint(f.To, time.Now())
+	case !connect.IsKey(f.Key):
+		err = fmt.Errorf("a pattern needs --to with a revision or a time; to find one, run: watchcast history %s", cli.ShellQuote(f.Key))
 	}
 	if err != nil {
 		return connect.ExitCode(name, connect.UsageErrorf("%s", connect.ErrorText(err)), stderr)
 	}
 	return f.send(ctx, name, stderr, func(c *nats.Client) error {
-		plan, purged, err := f.plan(ctx, c)
+		reporter := connect.NewReporter(name, stderr)
+		if !to.time.IsZero() {
+			if to.revision, err = c.RevisionAt(ctx, f.Key, to.time); err != nil {
+				return err
+			}
+			reporter.Printf("the state at %s is that of revision %d", to.time.UTC().Format(time.RFC3339), to.revision)
+		}
+		plan, purged, err := f.plan(ctx, c, to.revision)
 		if err != nil {
 			return err
 		}
 		for _, key := range purged {
-			fmt.Fprintf(stderr, "%s: %s was purged after revision %d, so it is not restored\n", name, fanout.SubjectForm(key), *f.To)
+			reporter.Printf("%s was purged after revision %d, so it is not restored", fanout.SubjectForm(key), to.revision)
 		}
 		if len(plan) == 0 {
-			fmt.Fprintf(stderr, "%s: nothing to change\n", name)
+			reporter.Printf("nothing to change")
+			return nil
 		}
 		if f.DryRun {
 			return f.print(stdout, plan)
 		}
+		before := plan[0].Current.Revision
+		if !connect.IsKey(f.Key) {
+			if before, err = c.RevisionAt(ctx, f.Key, time.Time{}); err != nil {
+				return err
+			}
+		}
 		written, err := c.Revert(ctx, plan)
 		printed := f.print(stdout, plan[:written])
+		f.printUndoOfRevert(reporter, plan[:written], before)
 		if written == 0 && (errors.Is(err, nats.ErrConflict) || errors.Is(err, nats.ErrNotFound)) {
 			return &nats.Error{Code: nats.CodeConflict, Description: "a key changed during the revert, so nothing was written; check it and try again (" + connect.ErrorText(err) + ")"}
 		}
@@ -71,15 +98,58 @@ func Revert(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	})
 }
 
-func (f *revertFlags) plan(ctx context.Context, c *nats.Client) (plan []nats.Reversion, purged []string, err error) {
-	if f.To == nil {
+// point is the value of --to: a time, or if that is zero, a revision.
+type point struct {
+	revision uint64
+	time     time.Time
+}
+
+// localLayouts are the accepted forms of a time without a zone.
+var localLayouts = []string{"2006-01-02T15:04:05", "2006-01-02T15:04", time.DateOnly}
+
+func parsePoint(text string, now time.Time) (point, error) {
+	if revision, err := strconv.ParseUint(text, 10, 64); err == nil {
+		return point{revision: revision}, nil
+	}
+	if ago, err := time.ParseDuration(text); err == nil && ago > 0 {
+		return point{time: now.Add(-ago)}, nil
+	}
+	for _, layout := range localLayouts {
+		for _, zone := range []string{"", "Z07:00"} {
+			at, err := time.ParseInLocation(layout+zone, strings.Replace(text, " ", "T", 1), now.Location())
+			switch {
+			case err != nil || at.IsZero():
+			case at.After(now):
+				return point{}, fmt.Errorf("--to is %s, which is in the future; pass an earlier time, or check its zone", at.Format(time.RFC3339))
+			default:
+				return point{time: at}, nil
+			}
+		}
+	}
+	return point{}, fmt.Errorf("--to is %q; pass a revision such as 41, a time such as 2026-12-21T10:00:00Z, or a duration such as 15m", text)
+}
+
+// printUndoOfRevert prints the command that undoes the written steps. before is a revision just before them, or 0 for a
+// single key that did not exist.
+func (f *revertFlags) printUndoOfRevert(reporter *connect.Reporter, written []nats.Reversion, before uint64) {
+	switch hadTTL := func(r nats.Reversion) bool { return r.Current.TTL != 0 }; {
+	case len(written) == 0 || slices.ContainsFunc(written, hadTTL): // the history does not keep such values
+	case before == 0:
+		reporter.Printf("to undo this: %s", f.revertCommand(f.Key, ""))
+	default:
+		f.printUndo(reporter, f.Key, before)
+	}
+}
+
+func (f *revertFlags) plan(ctx context.Context, c *nats.Client, to uint64) (plan []nats.Reversion, purged []string, err error) {
+	if f.To == "" {
 		key, err := connect.ParseKey(f.Key)
 		if err == nil {
 			plan, err = c.PlanUndo(ctx, key)
 		}
 		return plan, nil, err
 	}
-	plan, purged, err = c.PlanRevertWithPurged(ctx, f.Key, *f.To)
+	plan, purged, err = c.PlanRevertWithPurged(ctx, f.Key, to)
 	if _, missing := errors.AsType[*nats.MissingVersionsError](err); missing {
 		return nil, nil, errors.New("nothing was changed: " + connect.ErrorText(err))
 	}

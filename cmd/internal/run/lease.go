@@ -64,7 +64,7 @@ func (f *leaseFlags) withClient(
 	}
 	code, err := do(reporter, s.Client, ttl)
 	if err != nil {
-		return connect.ExitCode(name, err, stderr)
+		return connect.ExitCode(name, s.Explain(ctx, err), stderr)
 	}
 	return code
 }

@@ -13,11 +13,13 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"os"
 	"strconv"
 	"strings"
 	"syscall"
 	"time"
 
+	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/node"
 )
 
@@ -30,7 +32,7 @@ type httpFlags struct {
 	HTTP      string       `name:"http" placeholder:"HOST:PORT" default:"127.0.0.1:8080" help:"HTTP address or URL of the node (default: ${default})."`
 	Certs     string       `name:"certs" placeholder:"DIR" help:"The node's --certs directory. Enables TLS with a client certificate."`
 	TokenFile string       `name:"http-token-file" placeholder:"FILE" help:"File containing the token, such as the node's --http-token-file."`
-	User      string       `env:"WATCHCAST_HTTP_USER" placeholder:"NAME" help:"Authenticate as this user of the node's --nats-config, instead of with a token."`
+	User      string       `env:"WATCHCAST_HTTP_USER" placeholder:"NAME" help:"Authenticate as this user of the node's --nats-config, instead of with a token (default: WATCHCAST_USER, if the node requires a login)."`
 	Password  string       `env:"WATCHCAST_HTTP_PASSWORD" placeholder:"TEXT" help:"Password for --user. Prefer WATCHCAST_HTTP_PASSWORD, which other users cannot see."`
 	Cert      string       `name:"http-tls-cert" placeholder:"FILE" help:"The node's --http-tls-cert. Enables TLS and accepts only this certificate."`
 	CA        string       `name:"http-ca" placeholder:"FILE" help:"CA of the node's certificate, which must be valid for the host in --http. Enables TLS."`
@@ -73,6 +75,9 @@ func (f httpFlags) request(ctx context.Context, method, path string, body io.Rea
 	if err != nil {
 		return nil, fmt.Errorf("--http is %q; pass the host:port of the node's --http", f.HTTP)
 	}
+	if path != readyPath {
+		f.User, f.Password = f.login(ctx)
+	}
 	switch {
 	case (f.User == "") != (f.Password == "") && path != readyPath:
 		return nil, errors.New("--user and --password (WATCHCAST_HTTP_USER and WATCHCAST_HTTP_PASSWORD) must be used together")
@@ -88,6 +93,43 @@ func (f httpFlags) request(ctx context.Context, method, path string, body io.Rea
 	return req, nil
 }
 
+// login returns the user and password for a request. It falls back to the variables of the key commands, but only if the
+// node rejects the request without them, because they may belong to a user with fewer rights than the token has.
+func (f httpFlags) login(ctx context.Context) (user, password string) {
+	user, password = os.Getenv(cli.Environment+"_USER"), os.Getenv(cli.Environment+"_PASSWORD")
+	switch {
+	case f.User != "":
+		return f.User, cmp.Or(f.Password, password)
+	case user == "":
+	case f.Password != "":
+		return user, f.Password
+	case password != "" && f.needsLogin(ctx):
+		return user, password
+	}
+	return f.User, f.Password
+}
+
+// needsLogin reports whether the node rejects the token and the certificate, or their absence.
+func (f httpFlags) needsLogin(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+	defer cancel()
+	url, _ := f.url("/") // already checked
+	req, err := http.NewRequestWithContext(ctx, http.MethodHead, url, nil)
+	if err != nil {
+		return false
+	}
+	if token, err := node.ReadHTTPToken(f.TokenFile); err == nil {
+		req.Header.Set("Authorization", "Bearer "+token)
+	} else if f.TokenFile != "" {
+		return true // typically the node's own file, which this user may not read
+	}
+	resp, err := f.do(req)
+	if err == nil {
+		resp.Body.Close()
+	}
+	return errors.Is(err, errNeedsToken)
+}
+
 // do sends a request from [httpFlags.request].
 func (f httpFlags) do(req *http.Request) (*http.Response, error) {
 	tlsConfig, err := f.tlsConfig()
@@ -101,10 +143,10 @@ func (f httpFlags) do(req *http.Request) (*http.Response, error) {
 	switch resp.StatusCode {
 	case http.StatusUnauthorized:
 		resp.Body.Close()
-		if f.User != "" {
-			return nil, fmt.Errorf("the node at %s rejected the user %s or its password; see its --nats-config", f.HTTP, f.User)
+		if user, _, ok := req.BasicAuth(); ok {
+			return nil, fmt.Errorf("the node at %s rejected the user %s or its password; see its --nats-config", f.HTTP, user)
 		}
-		return nil, fmt.Errorf("the node at %s requires a valid token; pass its --http-token-file, or its --certs, or --user and --password", f.HTTP)
+		return nil, fmt.Errorf("the node at %s %w; pass its --http-token-file, or its --certs, or --user and --password", f.HTTP, errNeedsToken)
 	case http.StatusBadRequest: // net/http's response to a request without TLS
 		start := bufio.NewReader(resp.Body)
 		if head, _ := start.Peek(len(wantsTLS)); string(head) == wantsTLS {
@@ -120,8 +162,9 @@ func (f httpFlags) do(req *http.Request) (*http.Response, error) {
 }
 
 var (
-	errNeedsTLS = errors.New("requires TLS")
-	errHungUp   = errors.New("hung up before it responded") // the request may have been applied
+	errNeedsToken = errors.New("requires a valid token")
+	errNeedsTLS   = errors.New("requires TLS")
+	errHungUp     = errors.New("hung up before it responded") // the request may have been applied
 )
 
 const wantsTLS = "Client sent an HTTP request to an HTTPS server."

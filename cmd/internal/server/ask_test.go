@@ -8,6 +8,8 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
+	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/nodetest"
 )
 
 // TestRedirectGetsNoToken: a server that redirects a command receives its token, but the redirect's target does
@@ -23,6 +25,30 @@ func TestRedirectGetsNoToken(t *testing.T) {
 	f := httpFlags{HTTP: s.URL, TokenFile: clitest.TempFile(t, "token", "a-token-of-more-than-16-bytes")}
 	if err := askNode(t.Context(), http.MethodGet, f, "/v1/status", nil, nil); err == nil || !strings.Contains(err.Error(), "307 Temporary Redirect; is this a Watchcast node") {
 		t.Errorf("the error is %v", err)
+	}
+}
+
+// TestLoginFallsBackToTheKeyCommandsVariables: the fallback never replaces a token that works, or anonymous access.
+func TestLoginFallsBackToTheKeyCommandsVariables(t *testing.T) {
+	t.Setenv("WATCHCAST_USER", "ops")
+	t.Setenv("WATCHCAST_PASSWORD", "secret")
+	token := clitest.TempFile(t, "token", "a-token-of-more-than-16-bytes")
+	users := clitest.TempFile(t, "users.conf", `authorization { users = [{user: ops, password: secret}, {user: ann, password: secret}] }`)
+	private := nodetest.Start(t, func(c *node.Config) { c.HTTP, c.NATSConfig, c.HTTPTokenFile = "127.0.0.1:0", users, token }).HTTPURL()
+	open := nodetest.Start(t, func(c *node.Config) { c.HTTP, c.NATSConfig = "127.0.0.1:0", users }).HTTPURL()
+	for f, want := range map[httpFlags]string{
+		{HTTP: private}: "ops",
+		{HTTP: private, TokenFile: token + ".absent"}: "ops",
+		{HTTP: private, User: "ann"}:                  "ann",
+		{HTTP: private, TokenFile: token}:             "",
+		{HTTP: open}:                                  "",
+	} {
+		if user, _ := f.login(t.Context()); user != want {
+			t.Errorf("%+v logs in as %q, want %q", f, user, want)
+		}
+		if err := askNode(t.Context(), http.MethodGet, f, "/v1/status", nil, new(node.Status)); err != nil {
+			t.Errorf("%+v: %v", f, err)
+		}
 	}
 }
 

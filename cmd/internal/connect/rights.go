@@ -1,0 +1,66 @@
+package connect
+
+import (
+	"context"
+	"errors"
+	"regexp"
+	"strings"
+	"time"
+
+	natsgo "github.com/nats-io/nats.go"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/kverr"
+)
+
+// denial matches the client's message for a forbidden subject, also inside the text of another error.
+var denial = regexp.MustCompile(`(?:nats: )?this user may not (?:request|subscribe to) (\S+): ` + regexp.QuoteMeta(natsgo.ErrPermissionViolation.Error()))
+
+// rightsTimeout limits the request for the user's rights, to which older nodes and external NATS do not reply.
+const rightsTimeout = 2 * time.Second
+
+// Explain restates a permission error in terms of key prefixes, if the user has keys. It returns other errors unchanged.
+func (s *Session) Explain(ctx context.Context, err error) error {
+	if err == nil {
+		return nil
+	}
+	match := denial.FindStringSubmatch(err.Error())
+	if match == nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, rightsTimeout)
+	defer cancel()
+	rights, unknown := s.Rights(ctx)
+	reason := rights.Explain(s.subjects, match[1])
+	if unknown != nil || reason == "" {
+		return err
+	}
+	return kverr.New(strings.Replace(err.Error(), match[0], reason, 1), err)
+}
+
+// MayRead reports whether the user can probably read a key and all keys under it, for reads that are only advisory.
+//
+// Trying the read would cost a timeout, and the node would log the violation as an error. MayRead tests the subscription to
+// the key's bundles instead. Clients have a fallback for that, so the node does not log it, and the result takes one round trip.
+func (s *Session) MayRead(ctx context.Context, key string) bool {
+	if !s.loggedIn {
+		return true
+	}
+	subject := strings.TrimSuffix(s.subjects.AllBundles(), ">") + fanout.EscapeBlanks(fanout.SubjectForm(key)) + "." + probeToken
+	before := s.Conn.LastError()
+	sub, err := s.Conn.SubscribeSync(subject)
+	if err != nil {
+		return false
+	}
+	defer sub.Unsubscribe() // fails only if the connection is closed
+	ctx, cancel := context.WithTimeout(ctx, rightsTimeout)
+	defer cancel()
+	if s.Conn.FlushWithContext(ctx) != nil {
+		return false
+	}
+	after := s.Conn.LastError()
+	return after == before || !errors.Is(after, natsgo.ErrPermissionViolation)
+}
+
+// probeToken ends the subjects that [Session.MayRead] subscribes to. Nothing is published to them.
+const probeToken = "_probe"

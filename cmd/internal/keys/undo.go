@@ -1,0 +1,43 @@
+package keys
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/nats"
+)
+
+// revertCommand returns the command that reverts a pattern on the cluster that r connects to. An empty to is omitted.
+func (r *request) revertCommand(pattern, to string) string {
+	words := []string{"watchcast", "revert"}
+	var flags []string
+	if to != "" {
+		flags = []string{"--to", to}
+	}
+	flags = append(flags, r.connectionFlags...)
+	if strings.HasPrefix(pattern, "-") {
+		return strings.Join(append(append(words, flags...), "--", cli.ShellQuote(pattern)), " ")
+	}
+	return strings.Join(append(append(words, cli.ShellQuote(pattern)), flags...), " ")
+}
+
+// printUndo prints the command that returns a pattern to the revision before this command's writes.
+func (r *request) printUndo(reporter *connect.Reporter, pattern string, revision uint64) {
+	what := "this"
+	if !connect.IsKey(pattern) {
+		what += ", and any later change to " + pattern
+	}
+	reporter.Printf("to undo %s: %s", what, r.revertCommand(pattern, fmt.Sprint(revision)))
+}
+
+// printUndoIfKept is like printUndo, but first checks that the history covers key, which should be the first one that was
+// written, and so the first to be evicted. It prints nothing if history is off, or after an interruption.
+func (r *request) printUndoIfKept(ctx context.Context, c *nats.Client, reporter *connect.Reporter, pattern, key string, revision uint64) {
+	if _, err := c.GetAt(ctx, key, revision); err == nil || errors.Is(err, nats.ErrNotFound) {
+		r.printUndo(reporter, pattern, revision)
+	}
+}
