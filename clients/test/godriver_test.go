@@ -6,9 +6,11 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"iter"
 	"os"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -59,11 +61,13 @@ func errorName(err error) string {
 }
 
 type goDriver struct {
-	client *nats.Client
-	mirror *fanout.Mirror
-	change func() ([]*fanout.Event, bool)
-	locks  map[string]*lock.Lock
-	holds  map[string]goHold
+	client  *nats.Client
+	mirror  *fanout.Mirror
+	change  func() ([]*fanout.Event, bool)
+	report  *nats.ReportingMirror
+	applied atomic.Value // values
+	locks   map[string]*lock.Lock
+	holds   map[string]goHold
 }
 
 type goHold struct {
@@ -125,11 +129,13 @@ func (d *goDriver) execute(ctx context.Context, command string, args []any) (_ a
 		}
 	case "next":
 		d.change()
-		state := values{}
-		for e := range d.mirror.State().All() {
-			state[e.Key] = string(e.Value)
-		}
-		return state, nil
+		return valuesOf(d.mirror.State()), nil
+	case "report":
+		d.report, err = d.client.ReportingMirror(ctx, text(0), nats.ReportOptions{Prefix: text(1), Name: text(2)}, d.apply)
+	case "applied":
+		return d.applied.Load(), nil
+	case "close":
+		d.report.Close()
 	case "hold":
 		ctx, stop := context.WithCancel(ctx)
 		h := goHold{stop, make(chan error, 1)}
@@ -163,6 +169,29 @@ func (d *goDriver) execute(ctx context.Context, command string, args []any) (_ a
 		err = errors.New("unknown command " + command)
 	}
 	return nil, err
+}
+
+func (d *goDriver) apply(s *fanout.State) error {
+	state := valuesOf(s)
+	for key, value := range state {
+		switch value {
+		case "bad":
+			return errors.New(key + " is bad")
+		case "hang":
+			fmt.Fprintln(os.Stderr, "hanging")
+			select {}
+		}
+	}
+	d.applied.Store(state)
+	return nil
+}
+
+func valuesOf(s *fanout.State) values {
+	state := values{}
+	for e := range s.All() {
+		state[e.Key] = string(e.Value)
+	}
+	return state
 }
 
 func (d *goDriver) entries(ctx context.Context, pattern string) (values, error) {

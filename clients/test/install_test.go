@@ -5,7 +5,6 @@ package clients_test
 import (
 	"os"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"testing"
 
@@ -23,27 +22,19 @@ func repository(t *testing.T) string {
 	return dir
 }
 
-// checkExample runs the first example of a manual page in a directory where the package is installed.
+// checkExample runs the first example of a manual page, a watch, in a directory where the package is installed.
 func checkExample(t *testing.T, l language, dir, file string, interpreter ...string) {
-	page, err := os.ReadFile("../../docs/" + string(l) + ".md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	block := regexp.MustCompile("(?ms)^```" + string(l) + "\n(.*?)^```$").FindSubmatch(page)
-	if block == nil || strings.Count(string(block[1]), "\n") > 10 {
-		t.Fatalf("the first example is missing, or longer than ten lines: %q", block)
-	}
 	n := nodetest.Start(t)
 	put(t, n, "app.workers", "4")
-	code := strings.ReplaceAll(string(block[1]), "http://localhost:8080", n.HTTPURL())
-	if err := os.WriteFile(filepath.Join(dir, file), []byte(code), 0o600); err != nil {
+	file = filepath.Join(dir, file)
+	if err := os.WriteFile(file, []byte(examples(t, l, "docs/"+string(l)+".md", n.HTTPURL())[0]), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if out := run(t, dir, interpreter, file); out != "5\n" {
-		t.Errorf("the example printed %q; want 5", out)
-	}
-	if e, err := n.Get(t.Context(), "report.status"); err != nil || string(e.Value) != `{"done":true}` {
-		t.Errorf("the example wrote %q, %v", e.Value, err)
+	p := start(t, []string{"PYTHONPATH=", "PYTHONUNBUFFERED=1"}, interpreter, file)
+	first, second := p.line(), p.line()
+	put(t, n, "app.workers", "5")
+	if third := p.line(); first != "put app.workers 4" || !strings.HasPrefix(second, "synced") || third != "put app.workers 5" {
+		t.Errorf("the example printed %q, %q and %q", first, second, third)
 	}
 }
 

@@ -37,6 +37,8 @@ func TestScenarios(t *testing.T) {
 		{"lock contended", 3, lockContended, ""},
 		{"sums over batches", 3, sumsOverBatches, ""},
 		{"restore", 3, restore, ""},
+		{"reports", 3, reports, ""},
+		{"report after apply", 1, reportAfterApply, ""},
 		{"reads and writes", 1, readsAndWrites, "--max-data-bytes 500000"},
 		{"history", 1, history, ""},
 		{"delete a prefix", 1, deletePrefix, ""},

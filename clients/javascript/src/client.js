@@ -5,6 +5,7 @@ import { rejectUnknown } from "./errors.js";
 import { Hold, Lock } from "./lease.js";
 import { Mirror } from "./mirror.js";
 import { Nodes } from "./nodes.js";
+import { hostName } from "./report.js";
 import { Store, defaultSilence } from "./store.js";
 import { Watch } from "./watch.js";
 
@@ -54,7 +55,7 @@ export class Client extends Store {
    * @param {import("./mirror.js").MirrorOptions} options
    */
   async mirror(match = ">", options = {}) {
-    rejectUnknown(options, ["wait", "signal"]);
+    rejectUnknown(options, ["wait", "signal", "apply", "report", "name"]);
     return Mirror.open(this.#nodes, match, { ...options, timeout: this.#timeout, typed: this.#typed });
   }
 
@@ -88,10 +89,10 @@ export class Client extends Store {
   }
 }
 
-/** Returns login@host, or "" in a browser and before Node.js 20.16. An import of node:os would upset bundlers. */
+/** Returns login@host, or "" in a browser and before Node.js 20.16. */
 function localAuthor() {
   const { process } = /** @type {any} */ (globalThis);
-  const host = process?.getBuiltinModule?.("node:os").hostname();
+  const host = hostName();
   const parts = host ? [process.env.USER ?? process.env.USERNAME, host] : [];
   return parts.filter(Boolean).join("@").replace(/\p{C}/gu, "").slice(0, 100);
 }

@@ -4,6 +4,7 @@ import { maxDelay, sleep } from "./background.js";
 import { decode, keyOf, storedOf, toBytes } from "./encoding.js";
 import { Unavailable, rejectUnknown } from "./errors.js";
 import { Nodes } from "./nodes.js";
+import { Reporter, checksum } from "./report.js";
 import { checkRevision } from "./store.js";
 import { Stream } from "./stream.js";
 
@@ -13,6 +14,10 @@ import { Stream } from "./stream.js";
  * @typedef {object} MirrorOptions
  * @property {boolean} [wait] if false, the mirror opens immediately, and is empty and stale until a node sends the keys
  * @property {AbortSignal | null} [signal] ends the wait for the keys
+ * @property {(state: Map<string, any>) => unknown} [apply] receives the first state and then the newest after each change;
+ *   it may be async, and throws to reject a state
+ * @property {string} [report] a prefix under which the outcome is kept in a key, for watchcast rollout
+ * @property {string} [name] of this process in the report; the host's name by default
  */
 
 const firstRefresh = 200; // how long wait expects a change to the mirror's keys before it asks for the node's revision
@@ -31,8 +36,13 @@ export class Mirror {
   #match;
   #typed;
   #timeout;
-  /** @type {Map<string, {stored: Stored, revision: number}>} */
+  /** @type {Map<string, {stored: Stored, checksum: number}>} */
   #values = new Map();
+  #sum = 0; // of the checksums
+  /** @type {{digest: string, revision: number} | undefined} the last state that was accepted or rejected, if tracked */
+  #applied;
+  /** @type {Reporter | undefined} */
+  #reporter;
   #cluster = ""; // that the values came from
   /** @type {Set<Set<string>>} */
   #unseen = new Set(); // for each iterator of changes
@@ -61,8 +71,12 @@ export class Mirror {
    * @param {string} [match]
    * @param {import("./nodes.js").Options & MirrorOptions} options a timeout of null waits forever
    */
-  static async open(urls, match = ">", { timeout = 30_000, typed = false, wait = true, signal, ...options } = {}) {
-    const mirror = new Mirror(urls instanceof Nodes ? urls : new Nodes(urls, options), match, typed, timeout ?? Infinity);
+  static async open(urls, match = ">", options = {}) {
+    const { timeout = 30_000, typed = false, wait = true, signal, apply, report, name, ...others } = options;
+    const nodes = urls instanceof Nodes ? urls : new Nodes(urls, others);
+    const mirror = new Mirror(nodes, match, typed, timeout ?? Infinity);
+    if (report !== undefined) mirror.#reporter = new Reporter(nodes, report, name, match);
+    if (apply || report) mirror.#consume(apply);
     mirror.#stream.persistent = !wait;
     mirror.#run();
     try {
@@ -70,6 +84,7 @@ export class Mirror {
         throw new Unavailable(`${match} is not complete after ${timeout} ms: ${mirror.stale}`);
       }
       if (mirror.#rejected) throw mirror.#rejected;
+      if (wait) await mirror.#until(() => mirror.#consumed(0), Infinity, signal);
     } catch (error) {
       mirror.close();
       throw error;
@@ -106,7 +121,7 @@ export class Mirror {
   }
 
   /**
-   * Waits until the mirror is current and includes a revision, such as one that a write returned. Throws Unavailable
+   * Waits until the mirror is current and includes a revision, and apply has returned for that state. Throws Unavailable
    * after the timeout, which is the client's by default.
    * @param {number} revision
    * @param {{timeout?: number, signal?: AbortSignal}} options
@@ -115,11 +130,11 @@ export class Mirror {
     rejectUnknown(unknown);
     checkRevision(revision);
     const deadline = performance.now() + timeout;
-    const reached = () => this.revision >= revision && !this.stale;
+    const reached = () => this.revision >= revision && !this.stale && this.#consumed(revision);
     for (let pause = firstRefresh; ; pause *= 2) {
       if (await this.#until(reached, Math.min(pause, deadline - performance.now()), signal)) return;
       if (this.#stream.closed || !(deadline - performance.now() > 1)) break;
-      this.#stream.refresh();
+      if (this.revision < revision) this.#stream.refresh();
     }
     const reason = this.stale || `it is at revision ${this.revision}`;
     throw new Unavailable(`the mirror of ${this.#match} has not reached revision ${revision}: ${reason}`);
@@ -145,10 +160,52 @@ export class Mirror {
     }
   }
 
-  /** Disconnects, which lets Node.js exit. The values remain readable. */
-  close() {
+  /** Disconnects, which lets Node.js exit. The values remain readable. Resolves when the report, if any, is deleted. */
+  async close() {
     this.#stream.close();
     this.#wake();
+    await this.#reporter?.close();
+  }
+
+  get #digest() {
+    return `${this.#values.size}-${this.#sum.toString(16).padStart(8, "0")}`;
+  }
+
+  /**
+   * Reports whether the application is done with a revision that the mirror has reached.
+   * @param {number} revision
+   */
+  #consumed(revision) {
+    return !this.#applied || this.#applied.digest === this.#digest || this.#applied.revision >= Math.max(revision, 1);
+  }
+
+  /**
+   * Passes the newest state to the application, and only then reports it, so a report is never ahead.
+   * @param {MirrorOptions["apply"]} apply
+   */
+  async #consume(apply) {
+    const unseen = new Set([""]); // not empty, because the first state is applied even if it has no keys
+    this.#unseen.add(unseen);
+    this.#applied = { digest: "", revision: 0 };
+    let rejection;
+    while (await this.#until(() => this.revision && this.#applied?.digest !== this.#digest)) {
+      const digest = this.#digest, revision = this.revision;
+      const changed = unseen.size > 0; // a put of the same value changes only the digest
+      unseen.clear();
+      try {
+        if (changed && apply) {
+          await apply(this.state());
+          rejection = undefined;
+        }
+      } catch (/** @type {any} */ error) {
+        rejection = String(error?.message || error);
+        console.warn(`rejected revision ${revision} of ${this.#match}: ${rejection}`);
+      }
+      this.#reporter?.send(digest, revision, rejection);
+      this.#applied = { digest, revision };
+      this.#wake();
+      await sleep(0); // lets more changes arrive
+    }
   }
 
   async #run() {
@@ -192,7 +249,7 @@ export class Mirror {
   #apply({ changes: received, complete, revision, cluster }) {
     const changes = new Map(received.map(change => {
       const stored = storedOf(change);
-      return [keyOf(change), stored === undefined ? undefined : { stored, revision: change.revision }];
+      return [keyOf(change), stored === undefined ? undefined : { stored, checksum: this.#applied ? checksum(change) : 0 }];
     }));
     if (complete) {
       const missing = [...this.#values.keys()].filter(key => !changes.has(key));
@@ -202,7 +259,9 @@ export class Mirror {
       for (const key of missing) changes.set(key, undefined);
     }
     for (const [key, entry] of changes) {
-      if (!same(entry?.stored, this.#values.get(key)?.stored)) this.#unseen.forEach(keys => keys.add(key));
+      const old = this.#values.get(key);
+      this.#sum = (this.#sum + (entry?.checksum ?? 0) - (old?.checksum ?? 0)) >>> 0;
+      if (!same(entry?.stored, old?.stored)) this.#unseen.forEach(keys => keys.add(key));
       if (entry) this.#values.set(key, entry);
       else this.#values.delete(key);
     }

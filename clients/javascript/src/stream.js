@@ -9,7 +9,10 @@ const firstPause = 200; // before reconnecting
 const stable = 5000; // how long a connection must last for the pauses to start over
 const refreshInterval = 2000; // a node reports its revision within a second of a reconnect
 
-/** @typedef {{op: "put" | "delete" | "expire", key: string, value?: string, base64?: string, revision: number}} Change */
+/**
+ * @typedef {{op: "put" | "delete" | "expire", key: string, value?: string, base64?: string, revision: number, time?: string}}
+ *   Change
+ */
 
 /**
  * Leads from one state of the store to a later one.

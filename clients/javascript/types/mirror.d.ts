@@ -1,5 +1,5 @@
 export class Mirror {
-    static open(urls: string | string[] | Nodes, match?: string | undefined, { timeout, typed, wait, signal, ...options }?: import("./nodes.js").Options & MirrorOptions): Promise<Mirror>;
+    static open(urls: string | string[] | Nodes, match?: string | undefined, options?: import("./nodes.js").Options & MirrorOptions): Promise<Mirror>;
     private constructor();
     revision: number;
     get stale(): string;
@@ -11,12 +11,15 @@ export class Mirror {
         signal?: AbortSignal;
     }): Promise<void>;
     changes(): AsyncGenerator<Set<string>, void, unknown>;
-    close(): void;
+    close(): Promise<void>;
     #private;
 }
 export type Stored = import("./encoding.js").Stored;
 export type MirrorOptions = {
     wait?: boolean | undefined;
     signal?: AbortSignal | null | undefined;
+    apply?: ((state: Map<string, any>) => unknown) | undefined;
+    report?: string | undefined;
+    name?: string | undefined;
 };
 import { Nodes } from "./nodes.js";

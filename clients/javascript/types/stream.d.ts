@@ -21,6 +21,7 @@ export type Change = {
     value?: string;
     base64?: string;
     revision: number;
+    time?: string;
 };
 export type Update = {
     changes: Change[];

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import copy
+import inspect
 import ssl
 import weakref
 from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Iterable
@@ -20,7 +21,7 @@ from .background import Signal, spawn
 from .client import Client
 from .errors import Error
 from .lease import Hold, Lease, Lock, OnLost
-from .mirror import BaseMirror
+from .mirror import Apply, BaseMirror, Consumer
 from .store import Check, Entry, Listing, Operation, Version
 from .watch import Event, Watch
 
@@ -94,12 +95,16 @@ class AsyncClient:
 
         return OpeningWatch(start())
 
-    def mirror(self, match: str = ">", *, wait: bool = True) -> Opening[AsyncMirror]:
-        """Use the result with async with or await."""
+    def mirror(
+        self, match: str = ">", *, wait: bool = True, apply: Apply | None = None, report: str | None = None,
+        name: str = "",
+    ) -> Opening[AsyncMirror]:
+        """Use the result with async with or await. apply runs in the event loop, and may be a coroutine function."""
         async def start() -> AsyncMirror:
-            client = self._client
-            mirror = AsyncMirror(client._nodes, match, client._typed, client._limits.timeout, wait)
-            await _run(mirror._open, lambda _: mirror._close())
+            client, consumer = self._client, Consumer(apply and _apply_in_loop(apply), report, name)
+            mirror = AsyncMirror(client._nodes, match, client._typed, client._limits.timeout, wait, consumer)
+            if wait:
+                await _run(mirror._open, lambda _: mirror._close())
             return mirror
 
         return Opening(start())
@@ -189,7 +194,7 @@ class AsyncMirror(BaseMirror):
                 yield keys
 
     async def close(self) -> None:
-        await _run(lambda _: self._close())
+        await _run(lambda _: self._close(), lambda _: None)
 
     async def __aenter__(self) -> AsyncMirror:
         return self
@@ -317,10 +322,19 @@ async def _run(work: Callable[[Signal], T], undo: Callable[[T], object] | None =
         raise
 
 
+def _apply_in_loop(apply: Apply) -> Apply:
+    async def run(state: dict[str, Any]) -> None:
+        if inspect.isawaitable(result := apply(state)):
+            await result
+
+    loop = asyncio.get_running_loop()
+    return lambda state: asyncio.run_coroutine_threadsafe(run(state), loop).result()
+
+
 def _in_loop(on_lost: OnLost | None) -> OnLost | None:
     if not on_lost:
         return None
-    if asyncio.iscoroutinefunction(on_lost):
+    if inspect.iscoroutinefunction(on_lost):
         raise TypeError("on_lost is a coroutine function; pass a plain function, or await the lease's wait()")
     loop, callback = asyncio.get_running_loop(), on_lost
     return lambda error: loop.call_soon_threadsafe(callback, error)

@@ -85,7 +85,7 @@ class Backoff:
         now = time.monotonic()
         self._failing_since = min(self._failing_since, now)
         pause = min(self._pause, MAX_PAUSE, self._ttl / 8 if now - self._failing_since < self._ttl else math.inf)
-        self._pause, self._next = 2 * pause, now + pause * _random.uniform(0.5, 1)
+        self._pause, self._next = 2 * pause, now + jitter(pause)
 
     @property
     def remaining(self) -> float:
@@ -111,6 +111,10 @@ class ProblemLog:
         if self._logged:
             self._logged = set()
             log.warning("%s", self._recovery)
+
+
+def jitter(pause: float) -> float:
+    return pause * _random.uniform(0.5, 1)
 
 
 def deadline_after(timeout: float | None) -> float:

@@ -11,7 +11,7 @@ from typing import Any
 from .background import Signal
 from .encoding import encode
 from .lease import Hold, Lock, OnLost
-from .mirror import Mirror
+from .mirror import Apply, Mirror
 from .nodes import Limits, Nodes
 from .store import Store
 from .watch import Watch
@@ -56,12 +56,22 @@ class Client(Store):
         """
         return Watch(self._nodes, match, initial, after, self._typed, self._limits)
 
-    def mirror(self, match: str = ">", *, wait: bool = True) -> Mirror:
+    def mirror(
+        self, match: str = ">", *, wait: bool = True, apply: Apply | None = None, report: str | None = None,
+        name: str = "",
+    ) -> Mirror:
         """Returns a live copy of the keys that match a pattern, once it is complete.
 
         With wait=False it returns immediately, and the mirror is empty and stale until a node has sent the keys.
+
+        apply receives the first state and then the newest after each change, in another thread, and raises an
+        exception to reject one. With report, the outcome is kept in a key under that prefix for watchcast rollout,
+        which lists this process by name, or by its host's name.
         """
-        return Mirror(self._nodes, match, timeout=self._limits.timeout, typed=self._typed, wait=wait)
+        return Mirror(
+            self._nodes, match, timeout=self._limits.timeout, typed=self._typed, wait=wait, apply=apply, report=report,
+            name=name,
+        )
 
     def hold(self, key: str, value: Any, *, ttl: float = 15.0, on_lost: OnLost | None = None) -> Hold:
         """Puts a key and keeps it until it is released. If this process dies, the key expires after ttl.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import math
 import os
 import ssl
@@ -9,18 +10,31 @@ import threading
 import time
 from collections.abc import Callable, ItemsView, Iterable, Iterator, Mapping, ValuesView
 from contextlib import contextmanager
+from dataclasses import dataclass
 from typing import Any
 
-from .background import Signal, deadline_after, spawn
+from .background import Signal, deadline_after, log, spawn
 from .encoding import bytes_of, decode, key_of
 from .errors import Error, Unavailable
 from .nodes import Nodes
+from .report import Reporter, check_prefix, checksum
 from .stream import Stream, Update
 
 RELOAD_TIMEOUT = 2.0  # how long the first reads after a fork wait for the current values
 FIRST_REFRESH = 0.2  # how long wait expects a change to the mirror's keys before it asks for the node's revision
 
 _adopting: dict[int, threading.RLock] = {}  # by process ID, because an inherited lock may be held forever
+
+Apply = Callable[[dict[str, Any]], object]
+
+
+@dataclass(frozen=True)
+class Consumer:
+    """The arguments of Client.mirror that say who applies each state, and where that is reported."""
+
+    apply: Apply | None
+    report: str | None
+    name: str
 
 
 class BaseMirror(Mapping[str, Any]):
@@ -33,9 +47,15 @@ class BaseMirror(Mapping[str, Any]):
     because servers such as uWSGI fork without running Python's hooks.
     """
 
-    def __init__(self, nodes: Nodes, match: str, typed: bool, timeout: float | None, wait: bool) -> None:
+    def __init__(
+        self, nodes: Nodes, match: str, typed: bool, timeout: float | None, wait: bool, consumer: Consumer,
+    ) -> None:
+        if consumer.report is not None:
+            check_prefix(consumer.report, match)
+        self._consumer = consumer
         self._nodes, self._match, self._typed, self._timeout = nodes, match, typed, timeout
-        self._values: dict[str, tuple[bytes, int]] = {}  # with the revision of each
+        self._values: dict[str, tuple[bytes, int]] = {}  # with the checksum of each write
+        self._sum = 0  # of the checksums
         self._uncommitted: dict[str, tuple[bytes, int] | None] = {}  # lets a child finish the parent's last update
         self._revision = 0
         self._cluster = ""  # that the values came from
@@ -100,9 +120,15 @@ class BaseMirror(Mapping[str, Any]):
         self._changed, stop = threading.Condition(), Signal()
         self._stream = Stream(self._nodes, self._match, stop)
         self._stream.persistent = persistent
+        self._applied, self._applied_revision = "", 0  # the last state that the consumer has accepted or rejected
+        self._reporter = None
+        if self._consumer.report and not self._closed:
+            self._reporter = Reporter(self._nodes, self._consumer.report, self._consumer.name, self._match, stop)
         self._stop = stop  # last, because it marks the mirror as this process's
         if not self._closed:
             spawn(self._run, self._stream, stop, self._changed)
+            if self._has_consumer():
+                spawn(self._consume, stop, self._reporter)
 
     def _guard(self) -> threading.Condition:
         """Returns the lock for the mirror's state. After a fork it first restarts the mirror in this process."""
@@ -136,7 +162,7 @@ class BaseMirror(Mapping[str, Any]):
 
     def _apply(self, update: Update) -> None:
         changes = {
-            key_of(change): None if (data := bytes_of(change)) is None else (data, change["revision"])
+            key_of(change): None if (data := bytes_of(change)) is None else (data, checksum(change))
             for change in update.changes
         }
         with self._changed:
@@ -152,15 +178,47 @@ class BaseMirror(Mapping[str, Any]):
                 keys |= changed
             self._uncommitted = changes
             self._commit()
+            if update.complete:  # a fork may have interrupted the running sum
+                self._sum = sum(part for _, part in self._values.values())
             self._cluster, self._revision = update.cluster, update.revision
 
     def _commit(self) -> None:
         for key, new in self._uncommitted.items():
+            self._sum -= self._values.get(key, (b"", 0))[1]
             if new:
                 self._values[key] = new
+                self._sum += new[1]
             else:
                 self._values.pop(key, None)
         self._uncommitted = {}
+
+    def _digest(self) -> str:
+        return f"{len(self._values)}-{self._sum % 2**32:08x}"
+
+    def _has_consumer(self) -> bool:
+        return bool(self._consumer.apply or self._consumer.report)
+
+    def _consumed(self, revision: int) -> bool:
+        """Reports whether the consumer is done with a revision that the mirror has reached."""
+        return not self._has_consumer() or self._applied == self._digest() or self._applied_revision >= max(revision, 1)
+
+    def _consume(self, stop: Signal, reporter: Reporter | None) -> None:
+        """Passes the newest state to the application, and only then reports it, so a report is never ahead."""
+        apply, previous, rejection = self._consumer.apply, None, None
+        while self._await(lambda: self._stream.position and self._applied != self._digest(), signal=stop):
+            stop.check()
+            with self._changed:
+                digest, revision = self._digest(), self._revision
+                values = {key: data for key, (data, _) in self._values.items()} if apply else {}
+            if apply and values != previous:  # a put of the same value changes only the digest
+                previous, rejection = values, _rejection(apply, values, self._typed)
+                if rejection is not None:
+                    log.warning("rejected revision %d of %s: %s", revision, self._match, rejection)
+            stop.check()
+            if reporter:
+                reporter.send(digest, revision, rejection)
+            self._applied, self._applied_revision = digest, revision
+            self._wake()
 
     def _wake(self) -> None:
         with self._guard():
@@ -178,27 +236,29 @@ class BaseMirror(Mapping[str, Any]):
                     changed.wait(min(deadline - time.monotonic(), threading.TIMEOUT_MAX))
 
     def _open(self, signal: Signal | None = None) -> None:
-        """Waits for the first values, and closes the mirror if they do not arrive."""
+        """Waits until the first values are applied, and closes the mirror if they do not arrive."""
         deadline = deadline_after(self._timeout)
         try:
             if not self._await(lambda: self._stream.persistent or self._rejected, deadline, signal):
                 raise Unavailable(f"{self._match} is not complete after {self._timeout} s: {self.stale}")
             if self._rejected:
                 raise self._rejected
+            self._await(lambda: self._consumed(0), signal=signal)
         except BaseException:
             self._close()
             raise
 
     def _wait(self, revision: int, timeout: float | None, signal: Signal | None = None) -> None:
         def reached() -> bool:
-            return self._revision >= revision and not self._stream.stale
+            return self._revision >= revision and not self._stream.stale and self._consumed(revision)
 
         deadline, pause = deadline_after(self._timeout if timeout is None else timeout), FIRST_REFRESH
         while not self._await(reached, min(deadline, time.monotonic() + pause), signal):
             if self._closed or time.monotonic() >= deadline:
                 reason = self.stale or f"it is at revision {self._revision}"
                 raise Unavailable(f"the mirror of {self._match} has not reached revision {revision}: {reason}")
-            self._stream.refresh()
+            if self._revision < revision:
+                self._stream.refresh()
             pause *= 2
 
     @contextmanager
@@ -214,6 +274,8 @@ class BaseMirror(Mapping[str, Any]):
         self._closed = True
         self._stop.fire()
         self._wake()
+        if self._reporter:
+            self._reporter.join()
 
 
 class _Changes:
@@ -250,22 +312,26 @@ class Mirror(BaseMirror):
         timeout: float | None = 30.0,
         typed: bool = False,
         wait: bool = True,
+        apply: Apply | None = None,
+        report: str | None = None,
+        name: str = "",
     ) -> None:
         """Opens a mirror without a Client. The arguments are those of Client and Client.mirror.
 
         Raises ConnectionError if a node rejects the watch, and TimeoutError after timeout.
         """
         nodes = urls if isinstance(urls, Nodes) else Nodes(urls, token, user, password, tls)
-        super().__init__(nodes, match, typed, timeout, wait)
+        super().__init__(nodes, match, typed, timeout, wait, Consumer(apply, report, name))
         try:
-            self._open()
+            if wait:
+                self._open()
         except Error as e:
             if nodes is urls or isinstance(e, Unavailable):
                 raise
             raise ConnectionError(str(e)) from e
 
     def wait(self, revision: int = 0, timeout: float | None = None) -> None:
-        """Waits until the mirror is current and includes a revision, such as one that a write returned.
+        """Waits until the mirror is current and includes a revision, and apply has returned for that state.
 
         Raises Unavailable after timeout, which is the client's by default.
         """
@@ -281,7 +347,7 @@ class Mirror(BaseMirror):
                 yield keys
 
     def close(self) -> None:
-        """Disconnects. The values remain readable."""
+        """Disconnects, and deletes the report. The values remain readable."""
         self._close()
 
     def __enter__(self) -> Mirror:
@@ -289,6 +355,16 @@ class Mirror(BaseMirror):
 
     def __exit__(self, *_: object) -> None:
         self.close()
+
+
+def _rejection(apply: Apply, values: dict[str, bytes], typed: bool) -> str | None:
+    """Passes a state to the application. Returns the reason if it rejects the state."""
+    try:
+        if inspect.isawaitable(apply({key: decode(data, typed) for key, data in values.items()})):
+            return "apply returned an awaitable, which only AsyncClient awaits"
+    except (Exception, SystemExit) as e:
+        return repr(e) if isinstance(e, (KeyError, SystemExit)) or not str(e) else str(e)
+    return None
 
 
 def _data(stored: tuple[bytes, int] | None) -> bytes | None:

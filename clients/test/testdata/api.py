@@ -98,6 +98,21 @@ class Forks(unittest.TestCase):
             mirror.wait(client.put("closing.a", "1"))
             self.assertEqual(next(watch).key, "closing.a")
 
+    def test_child_reports_under_its_own_key(self) -> None:
+        states: list[object] = []
+        with client.mirror("own.>", report="reports", apply=states.append) as mirror:
+            eventually(lambda: client.list("reports.>"))
+            parent = client.list("reports.>")[0].key
+
+            def report() -> bool:
+                with mirror:
+                    mirror.wait(client.put("own.a", str(os.getpid())))
+                    eventually(lambda: len(client.list("reports.>")) == 2)
+                return states[-1] == {"own.a": str(os.getpid())}
+
+            self.in_child(report)
+            eventually(lambda: [entry.key for entry in client.list("reports.>")] == [parent])
+
     def test_watch_continues_in_both_processes(self) -> None:
         with client.watch("both.>") as watch:
             client.put("both.a", "1")

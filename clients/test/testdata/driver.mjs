@@ -4,7 +4,7 @@ import { once } from "node:events";
 import { createInterface } from "node:readline";
 import { Client } from "../../javascript/src/index.js";
 
-let client, mirror, changes, watch;
+let client, mirror, changes, watch, applied;
 const leases = new Map();
 const ms = seconds => (seconds === undefined ? undefined : 1000 * seconds);
 
@@ -36,6 +36,18 @@ const commands = {
     mirror = await client.mirror(match, options);
     changes = mirror.changes();
   },
+  report: (match, report, name) => commands.mirror(match, {
+    report,
+    name,
+    async apply(state) {
+      for (const [key, value] of state) {
+        if (value === "bad") throw new Error(`${key} is bad`);
+        if (value === "hang") await new Promise(() => console.error("hanging"));
+      }
+      applied = Object.fromEntries(state);
+    },
+  }),
+  applied: () => applied,
   async next() {
     await changes.next();
     return Object.fromEntries(mirror.state());

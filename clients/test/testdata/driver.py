@@ -29,6 +29,7 @@ class Driver:
     copy: Any
     changes: Any
     events: Any
+    accepted: dict[str, str]
     leases: dict[str, Any] = {}
     losses: dict[str, threading.Event] = {}
 
@@ -82,6 +83,32 @@ class Driver:
         self.copy = await done(self.client.mirror(match, **options))
         self.changes = self.copy.changes()
 
+    async def report(self, match: str, prefix: str, name: str) -> None:
+        def check(state: dict[str, str]) -> bool:
+            for key, value in state.items():
+                if value == "bad":
+                    raise ValueError(f"{key} is bad")
+                if value == "hang":
+                    print("hanging", file=sys.stderr, flush=True)
+                    return False
+            self.accepted = state
+            return True
+
+        def apply(state: dict[str, str]) -> None:
+            if not check(state):
+                threading.Event().wait()
+
+        async def apply_async(state: dict[str, str]) -> None:
+            if not check(state):
+                await never.wait()
+
+        never = asyncio.Event()
+        blocking = isinstance(self.client, watchcast.Client)
+        await self.mirror(match, {"report": prefix, "name": name, "apply": apply if blocking else apply_async})
+
+    def applied(self) -> dict[str, str]:
+        return self.accepted
+
     async def next(self) -> Any:
         await following(self.changes)
         return self.copy.state()
@@ -121,7 +148,7 @@ async def main() -> None:
         command, *arguments = json.loads(line)
         try:
             reply = {"result": await done(getattr(driver, command)(*arguments))}
-        except (watchcast.Error, TimeoutError, TypeError) as e:
+        except (watchcast.Error, TimeoutError, TypeError, ValueError) as e:
             reply = {"error": type(e).__name__, "message": str(e)}
         print(json.dumps(reply), flush=True)
 

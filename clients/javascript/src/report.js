@@ -1,0 +1,126 @@
+// Reports which state a mirror has applied, for watchcast rollout. docs/rollout.md defines the format.
+
+import { Backoff, ProblemLog, sleep } from "./background.js";
+import { subjectForm, toBytes } from "./encoding.js";
+import { Store, defaultSilence, uniqueId } from "./store.js";
+
+const ttl = 30_000;
+const minInterval = 1000; // between writes, so that a burst of changes does not multiply into writes
+const renewInterval = 10_000;
+const closeTimeout = 2000;
+const maxName = 63, maxReason = 300; // characters
+
+const { process } = /** @type {any} */ (globalThis);
+
+/** Returns "" in a browser and before Node.js 20.16. An import of node:os would upset bundlers. */
+export function hostName() {
+  return /** @type {string} */ (process?.getBuiltinModule?.("node:os").hostname() ?? "");
+}
+
+/**
+ * Identifies a write by a CRC-32. The digest of a state is the sum of these over its keys.
+ * @param {import("./stream.js").Change} change
+ */
+export function checksum({ key, revision, time = "" }) {
+  let crc = -1;
+  for (const byte of toBytes(`${key} ${revision} ${time}`)) {
+    crc ^= byte;
+    for (let bit = 0; bit < 8; bit++) crc = (crc >>> 1) ^ (-(crc & 1) & 0xedb88320);
+  }
+  return ~crc >>> 0;
+}
+
+/** Keeps the newest report in a key with a TTL, until it is closed. */
+export class Reporter {
+  #nodes;
+  #match;
+  #name;
+  #key;
+  #newest = "";
+  #news = new AbortController();
+  #closed = new AbortController();
+  /** @type {Promise<void> | undefined} */
+  #running;
+
+  /**
+   * @param {import("./nodes.js").Nodes} nodes
+   * @param {string} prefix
+   * @param {string | undefined} name
+   * @param {string} match
+   */
+  constructor(nodes, prefix, name, match) {
+    const tokens = subjectForm(prefix).split("."), pattern = match.split(".");
+    if (prefix.split(".").some(token => ["", "*", ">"].includes(token))) {
+      throw new TypeError(`the report prefix is "${prefix}"; pass a key without wildcards, such as status.web`);
+    }
+    const covers = pattern.slice(0, tokens.length).every((wanted, i) => [tokens[i], "*", ">"].includes(wanted));
+    if (covers && (pattern.length > tokens.length || pattern.at(-1) === ">")) {
+      throw new TypeError(`${match} matches the reports under ${prefix}, so each would cause another; use another prefix`);
+    }
+    this.#nodes = nodes;
+    this.#match = match;
+    this.#name = truncate(name || hostName() || "javascript", maxName);
+    const instance = process?.pid ? `${process.pid}-${uniqueId().slice(0, 4)}` : uniqueId().slice(0, 8);
+    this.#key = `${prefix}.${this.#name.replace(/[^\w-]/gu, "-")}.${instance}`;
+  }
+
+  /**
+   * @param {string} digest
+   * @param {number} revision
+   * @param {string | undefined} rejection
+   */
+  send(digest, revision, rejection) {
+    if (this.#closed.signal.aborted) return;
+    const verdict = rejection === undefined ? { state: "ok" } : { state: "failing", reason: truncate(rejection, maxReason) };
+    this.#newest = JSON.stringify({ name: this.#name, ...verdict, revision, digests: { [this.#match]: digest } });
+    this.#news.abort();
+    this.#running ??= this.#run();
+  }
+
+  /** Resolves when the key is deleted, or left to expire. */
+  async close() {
+    this.#closed.abort();
+    this.#news.abort();
+    await this.#running;
+  }
+
+  async #run() {
+    const { signal } = this.#closed, key = this.#key;
+    const backoff = new Backoff({ first: minInterval });
+    const limits = { timeout: renewInterval, maxSilence: defaultSilence, signal, finish: true, backoff };
+    const store = new Store(this.#nodes, false, limits);
+    const log = new ProblemLog(`cannot write the report ${key}`, `the report ${key} is being written again`);
+    let written = "", ifRevision = 0;
+    // This fails if the key has expired, or a restore has replaced it with an older report.
+    const renew = () => store.batch([{ op: "renew", key, ttl, ifRevision }]).then(() => true, () => false);
+    while (!signal.aborted) {
+      this.#news = new AbortController();
+      const report = this.#newest;
+      try {
+        if (report !== written || !await renew()) {
+          written = "";
+          ifRevision = await store.put(key, report, { ttl });
+          written = report;
+        }
+        log.recover();
+        backoff.reset();
+        await sleep(minInterval, signal);
+        await sleep(renewInterval - minInterval - 2000 * Math.random(), this.#news.signal);
+      } catch (/** @type {any} */ error) {
+        if (!signal.aborted) log.fail(error.message, "failed");
+        backoff.fail();
+        await sleep(backoff.remaining, signal);
+      }
+    }
+    await new Store(this.#nodes, false, { timeout: closeTimeout, maxSilence: closeTimeout }).delete(key).catch(() => {});
+  }
+}
+
+/**
+ * Keeps the first characters of a text, and replaces halves of surrogate pairs.
+ * @param {string} text
+ * @param {number} length
+ */
+function truncate(text, length) {
+  return [...text.slice(0, 2 * length)].slice(0, length).join("").replace(/\p{Cs}/gu, "?");
+}

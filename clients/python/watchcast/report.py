@@ -1,0 +1,103 @@
+"""Reports which state a mirror has applied, for watchcast rollout. docs/rollout.md defines the format."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import secrets
+import socket
+import threading
+import zlib
+from contextlib import suppress
+from typing import Any
+
+from .background import Backoff, ProblemLog, Signal, jitter, spawn
+from .encoding import subject_form
+from .errors import Error
+from .nodes import Limits, Nodes
+from .store import Renew, Store
+
+TTL = 30.0
+MIN_INTERVAL = 1.0  # between writes, so that a burst of changes does not multiply into writes
+RENEW_INTERVAL = 10.0
+CLOSE_TIMEOUT = 2.0
+MAX_NAME, MAX_REASON = 63, 300  # characters
+
+
+def checksum(change: dict[str, Any]) -> int:
+    """Identifies a write. The digest of a state is the sum of these over its keys."""
+    return zlib.crc32(f"{change['key']} {change['revision']} {change.get('time', '')}".encode())
+
+
+def check_prefix(prefix: str, match: str) -> None:
+    tokens, pattern = subject_form(prefix).split("."), match.split(".")
+    if {"", "*", ">"} & set(prefix.split(".")):
+        raise ValueError(f"the report prefix is {prefix!r}; pass a key without wildcards, such as status.web")
+    covers = all(wanted in (token, "*", ">") for wanted, token in zip(pattern, tokens))
+    if covers and (len(pattern) > len(tokens) or pattern[-1] == ">"):
+        raise ValueError(f"{match} matches the reports under {prefix}, so each would cause another; use another prefix")
+
+
+class Reporter:
+    """Keeps the newest report in a key with a TTL, from a thread of its own, until a signal fires."""
+
+    def __init__(self, nodes: Nodes, prefix: str, name: str, match: str, stop: Signal) -> None:
+        self._nodes, self._match, self._stop = nodes, match, stop
+        self._name = (name or socket.gethostname())[:MAX_NAME]
+        self._key = f"{prefix}.{re.sub('[^A-Za-z0-9_-]', '-', self._name)}.{os.getpid()}-{secrets.token_hex(2)}"
+        self._newest = b""
+        self._news, self._done = threading.Event(), threading.Event()
+        spawn(self._run)
+
+    def send(self, digest: str, revision: int, rejection: str | None) -> None:
+        report = {"name": self._name, "state": "ok", "revision": revision, "digests": {self._match: digest}}
+        if rejection is not None:
+            report |= {"state": "failing", "reason": rejection[:MAX_REASON]}
+        self._newest = json.dumps(report, ensure_ascii=False, separators=(",", ":")).encode(errors="replace")
+        self._news.set()
+
+    def join(self) -> None:
+        """Waits briefly until the key is deleted, after the signal has fired."""
+        self._done.wait(CLOSE_TIMEOUT)
+
+    def _run(self) -> None:
+        try:
+            with self._stop.calls(self._news.set):
+                self._news.wait()
+                self._keep()
+        finally:
+            if self._newest and not self._stop.inherited:
+                with suppress(Error):
+                    Store(self._nodes, False, Limits(CLOSE_TIMEOUT)).delete(self._key)
+            self._done.set()
+
+    def _keep(self) -> None:
+        backoff = Backoff(MIN_INTERVAL)
+        store = Store(self._nodes, False, Limits(RENEW_INTERVAL, signal=self._stop, backoff=backoff))
+        log = ProblemLog(f"cannot write the report {self._key}", f"the report {self._key} is being written again")
+        written, revision = b"", 0
+        while True:
+            self._news.clear()
+            self._stop.check()
+            report = self._newest
+            try:
+                if report != written or not self._renew(store, revision):
+                    written = b""
+                    revision, written = store.put(self._key, report, ttl=TTL), report
+            except Error as e:
+                log.fail(e, "failed")
+                backoff.fail()
+                self._stop.wait(backoff.remaining)
+                continue
+            log.recover()
+            backoff.reset()
+            self._stop.wait(MIN_INTERVAL)
+            self._news.wait(RENEW_INTERVAL - MIN_INTERVAL - jitter(2))
+
+    def _renew(self, store: Store, revision: int) -> bool:
+        """Returns False if the key has expired, or a restore has replaced it with an older report."""
+        with suppress(Error):
+            store.batch([Renew(self._key, TTL, revision)])
+            return True
+        return False

@@ -1,0 +1,73 @@
+//go:build clients
+
+package clients_test
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/watchcast/watchcast/node/nodetest"
+)
+
+// examples returns the code blocks of a language in a page, with the URL of a node in place of the default.
+func examples(t *testing.T, l language, page, url string) (blocks []string) {
+	text, err := os.ReadFile(filepath.Join("../..", page))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, block := range regexp.MustCompile("(?ms)^```"+string(l)+"\n(.*?)^```$").FindAllSubmatch(text, -1) {
+		blocks = append(blocks, strings.ReplaceAll(string(block[1]), "http://localhost:8080", url))
+	}
+	if len(blocks) == 0 {
+		t.Fatalf("%s has no example in %s", page, l)
+	}
+	return blocks
+}
+
+// TestManualExamples runs every example of the clients' pages and the README until it ends or prints a line, with stand-ins
+// for the application around it. An endless loop must print, or change the cache, when a key changes.
+func TestManualExamples(t *testing.T) {
+	each(t, func(t *testing.T, l language) {
+		n := nodetest.Start(t)
+		put(t, n, "app.workers", "4")
+		source, err := filepath.Abs("../javascript/src/index.js")
+		if err != nil {
+			t.Fatal(err)
+		}
+		blocks := examples(t, l, "docs/"+string(l)+".md", n.HTTPURL())
+		command, prelude := []string{"node", "--input-type=module", "--eval"}, `
+			globalThis.Client = (await import("watchcast")).Client;
+			Object.assign(globalThis, { client: new globalThis.Client(URL), url: URL + "/healthz", password: "" });
+			Object.assign(globalThis, { cache: { delete: console.log }, pool: { resize() {} }, runJob: async () => {} });
+			setInterval(writer => writer.batch(["app.n", "rows.1"].map(key => ({ op: "put", key, value: "" }))), 50, globalThis.client);
+			EXAMPLE; console.log("done");`
+		if l == python {
+			blocks = append(blocks, examples(t, l, "README.md", n.HTTPURL())...)
+			command, prelude = []string{debianPython, "-u", "-c"}, strings.ReplaceAll(`
+				import threading, time, types
+				from watchcast import Client, Put
+				client, password, items = Client(URL), "", ["item"]
+				cache, pool = types.SimpleNamespace(pop=print), types.SimpleNamespace(resize=int)
+				serve = run_job = lambda: None
+				def write(writer):
+				    while writer.batch([Put("app.n", ""), Put("rows.1", "")]):
+				        time.sleep(0.05)
+				threading.Thread(target=write, args=[client], daemon=True).start()
+				EXAMPLE
+				print("done")`, "\t", "")
+		}
+		for i, block := range blocks {
+			t.Run(fmt.Sprint(i), func(t *testing.T) {
+				code := strings.NewReplacer("URL", fmt.Sprintf("%q", n.HTTPURL()), "EXAMPLE", block).Replace(prelude)
+				p := start(t, nil, command, strings.ReplaceAll(code, `"watchcast"`, fmt.Sprintf("%q", source)))
+				if p.line(); strings.Contains(p.stderr.String(), "rejected") {
+					t.Errorf("the example rejects its state:\n%s", block)
+				}
+			})
+		}
+	})
+}
