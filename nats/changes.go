@@ -170,8 +170,9 @@ func (l *Changes) All() iter.Seq2[Change, error] {
 	}
 }
 
-// batchEntries is the maximum length of the slices that batches yields.
-const batchEntries = 32
+// batchEntries is the maximum length of the slices that batches yields. A watch allocates their events together, and
+// 31 events plus the allocator's header just fit into 4 KiB.
+const batchEntries = 31
 
 // batches is All for several entries at a time, in a slice that it reuses. An error comes last, with the entries
 // before it.

@@ -6,6 +6,8 @@ import (
 	"math/rand/v2"
 	"sync"
 	"time"
+
+	"github.com/watchcast/watchcast/nats/protocol"
 )
 
 const (
@@ -13,9 +15,9 @@ const (
 	maxSlack      = 16 * time.Second // also limits the timeout of one attempt
 	delayHalfLife = 10 * time.Second // how quickly a delay is forgotten
 
-	// burstTime is how long a client expects load after a sign that a whole fleet may be starting or reconnecting.
-	// It is also the least time that the client then waits for a ping.
-	burstTime = 10 * time.Second
+	burstTime        = 30 * time.Second       // how long a client expects load after a sign of it
+	burstDelay       = 500 * time.Millisecond // a reply that takes longer is such a sign
+	burstPingTimeout = 10 * time.Second       // the least ping timeout during that time
 )
 
 // congestion estimates how overloaded the path to the nodes is, whether in this process, the network or the servers.
@@ -36,6 +38,19 @@ func (c *congestion) observe(delay time.Duration) {
 	defer c.mu.Unlock()
 	now := time.Now()
 	c.delay, c.measuredAt = max(c.delayAt(now), min(delay, maxSlack/slackFactor)), now
+	if delay > burstDelay {
+		c.burstUntil = now.Add(burstTime)
+	}
+}
+
+// observeBeacon records the time since the previous beacon. A punctual beacon shows that the queues have drained, so
+// a request that is lost with a node soon after an overload is retried as quickly as usual.
+func (c *congestion) observeBeacon(gap time.Duration) {
+	if (gap - protocol.BeaconPeriod).Abs() < protocol.BeaconPeriod/10 {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.delay /= 2
+	}
 }
 
 func (c *congestion) delayAt(now time.Time) time.Duration {
@@ -63,7 +78,7 @@ func (c *congestion) pingTimeout(ctx context.Context) time.Duration {
 	timeout := c.slack()
 	c.mu.Lock()
 	if time.Now().Before(c.burstUntil) {
-		timeout = max(timeout, burstTime)
+		timeout = max(timeout, burstPingTimeout)
 	}
 	c.mu.Unlock()
 	timeout += jitter(timeout / 4)

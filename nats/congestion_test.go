@@ -139,6 +139,11 @@ func TestTimeoutsFollowCongestion(t *testing.T) {
 		check("after a very late reply", 16*time.Second, 16*time.Second)
 		time.Sleep(31 * time.Second)
 		check("half a minute later", 2*time.Second, 2*time.Second)
+		c.congestion.observe(time.Hour)
+		for _, gap := range []time.Duration{3 * time.Second, time.Millisecond, time.Second} {
+			c.congestion.observeBeacon(gap)
+		}
+		check("after one punctual beacon", 10*time.Second, 8*time.Second)
 	})
 }
 

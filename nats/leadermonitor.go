@@ -93,12 +93,14 @@ func (l *leaderMonitor) receiveBeacon(m *nats.Msg) {
 		l.c.logMalformed(err)
 		return
 	}
-	before := l.lastBeacon.Cluster // only this goroutine changes it
+	before := l.lastBeacon.Cluster // only this goroutine changes lastBeacon and lastBeaconAt
 	_, heard := l.state()
-	term := l.term.Load()
-	reason, replaced := l.observe(b, time.Now())
+	term, previous, now := l.term.Load(), l.lastBeaconAt, time.Now()
+	reason, replaced := l.observe(b, now)
 	if _, hears := l.state(); hears && (!heard || l.term.Load() != term) {
 		l.announceRecovery()
+	} else {
+		l.c.congestion.observeBeacon(now.Sub(previous))
 	}
 	switch {
 	case replaced:
@@ -233,13 +235,24 @@ func (l *leaderMonitor) checkWatches(ctx context.Context) {
 		case <-timer.C:
 		}
 		silent := l.silentAt()
-		next := silent
-		l.c.eachWatch(func(w *Watch) {
-			if at := w.check(); !at.IsZero() && at.Before(next) {
+		now := time.Now()
+		// Deadlines that have passed need no more checks, which would only add to the load that made them pass.
+		next := now.Add(protocol.BeaconPeriod)
+		if silent.After(now) {
+			next = silent
+		}
+		checkAt := func(at time.Time) {
+			if at.After(now) && at.Before(next) {
 				next = at
 			}
+		}
+		checkAt(silent.Add(l.c.congestion.slack())) // when watchConnection pings
+		l.c.eachWatch(func(w *Watch) {
+			verifyAt, staleAt := w.check()
+			checkAt(verifyAt)
+			checkAt(staleAt)
 		})
-		if !time.Now().Before(silent) {
+		if !now.Before(silent) {
 			l.reportSilence("no beacons from the leader", false)
 		}
 		wake(l.checkConn)

@@ -532,13 +532,13 @@ func (w *Watch) notifyState() {
 }
 
 // check detects events that nats.go has dropped, starts verifications that are due, and reports Stale if no resync
-// succeeds. It returns when the next verification or reply is due, or zero. It locks w.mu.
-func (w *Watch) check() (next time.Time) {
+// succeeds. It returns when the next verification and reply are due, or zero. It locks w.mu.
+func (w *Watch) check() (verifyAt, staleAt time.Time) {
 	_, heard := w.client.monitor.state()
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.err != nil {
-		return next
+		return verifyAt, staleAt
 	}
 	if heard {
 		w.silence = ""
@@ -556,10 +556,7 @@ func (w *Watch) check() (next time.Time) {
 		w.notify(Update{Kind: Stale, Cause: "cannot resync: " + why.Error()})
 	}
 	w.notifyState()
-	if next = w.verifyAt; next.IsZero() || !w.staleAt.IsZero() && w.staleAt.Before(next) {
-		next = w.staleAt
-	}
-	return next
+	return w.verifyAt, w.staleAt
 }
 
 // leaderSilent marks the watch stale because beacons have stopped. It locks w.mu.
