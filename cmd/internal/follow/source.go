@@ -171,7 +171,8 @@ func (f *Flags) connectAndLoad(ctx context.Context, k *Source) (*mirror, error) 
 			k.reporter.Printf("connected to %s", s.URL)
 		}
 	}
-	return k.openMirror(ctx)
+	m, err := k.openMirror(ctx)
+	return m, k.session.Explain(ctx, err)
 }
 
 // openMirror returns a new mirror, unless accepts rejects its keys.

@@ -85,11 +85,11 @@ func (w *watchLoop) run(ctx context.Context, stdout, stderr io.Writer) error {
 	}
 	since, err := w.since(ctx, client.Client)
 	if err != nil {
-		return err
+		return client.Explain(ctx, err)
 	}
 	s, err := startWatches(ctx, client.Client, w.patterns, since, nats.WatchOptions{Raw: w.raw, MaxKeys: w.maxKeys, KeepKeys: true})
 	if err != nil {
-		return w.advise(err)
+		return w.advise(client.Explain(ctx, err))
 	}
 	defer s.stop()
 	results, err := w.newResults(client.Client)
