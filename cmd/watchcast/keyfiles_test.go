@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -193,7 +194,7 @@ func TestFilesComeBackAsTheyWentIn(t *testing.T) {
 		"env":  "NO_PROXY=a\nTF_VAR_region=b\nno_proxy=c\n",
 	} {
 		in, out := clitest.TempFile(t, "in."+format, text), filepath.Join(t.TempDir(), "out."+format)
-		if _, said := program(t, cli.OK, "import", in, "--prefix", format, "--typed"); said != "" {
+		if _, said := program(t, cli.OK, "import", in, "--prefix", format, "--typed"); !onlyUndo.MatchString(said) {
 			t.Errorf("%s: import said %q", format, said)
 		}
 		program(t, cli.OK, "sync", format+".>", out, "--once", "--typed", "--keep-case")
@@ -319,3 +320,6 @@ func TestBadImportFiles(t *testing.T) {
 		t.Errorf("%v was written, %v", files, err)
 	}
 }
+
+// onlyUndo matches the standard error of an import without warnings.
+var onlyUndo = regexp.MustCompile(`^watchcast import: to undo .*\n$`)
