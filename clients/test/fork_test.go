@@ -89,3 +89,11 @@ func TestPreforkServers(t *testing.T) {
 		})
 	}
 }
+
+// TestUWSGIWithoutThreads: the client warns when its threads cannot run between requests.
+func TestUWSGIWithoutThreads(t *testing.T) {
+	t.Parallel()
+	env := []string{"NODE_URL=" + nodetest.Start(t).HTTPURL(), "PYTHONPATH=../python:testdata"}
+	uwsgi := start(t, env, strings.Fields("uwsgi --plugin python3 --module wsgi --http-socket"), freeport.Address(t))
+	uwsgi.awaitLog("pass --enable-threads")
+}

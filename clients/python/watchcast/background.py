@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import functools
 import logging
 import math
 import os
 import random
+import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -127,4 +129,11 @@ def spawn(target: Callable[..., object], *args: object) -> None:
         with suppress(Cancelled):
             target(*args)
 
+    _check_threads()
     threading.Thread(target=run, name="watchcast", daemon=True).start()
+
+
+@functools.cache
+def _check_threads() -> None:
+    if not getattr(sys.modules.get("uwsgi"), "has_threads", True):
+        log.warning("uWSGI runs threads only during requests, so mirrors lag and leases expire; pass --enable-threads")
