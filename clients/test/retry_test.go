@@ -32,8 +32,7 @@ func TestRejectedClientsSlowDown(t *testing.T) {
 	hangUp := func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, "id: 1-5f0c2a91\n\n") }
 	each(t, func(t *testing.T, l language) {
 		n := nodetest.Start(t)
-		var drivers []*driver
-		results := map[*driver]chan error{}
+		var outcomes []chan error
 		for name, c := range map[string]struct {
 			before, during []any
 			reject         http.HandlerFunc
@@ -78,10 +77,10 @@ func TestRejectedClientsSlowDown(t *testing.T) {
 			if c.during != nil {
 				d.send(c.during...)
 			}
-			drivers, results[d] = append(drivers, d), outcome
+			outcomes = append(outcomes, outcome)
 		}
-		for _, d := range drivers {
-			if err := wait.Within(t, "the client pauses", func() error { return <-results[d] }); err != nil {
+		for _, outcome := range outcomes {
+			if err := wait.Within(t, "the client pauses", func() error { return <-outcome }); err != nil {
 				t.Error(err)
 			}
 		}
