@@ -38,34 +38,34 @@ func TestDrill(t *testing.T) {
 		t.Logf("%s: %v, longest pause %v", what, time.Since(began).Round(time.Millisecond), load.longestPause())
 		began = time.Now()
 	}
-	founders := []string{"n1", "n2", "n3"}
+	initial := []string{"n1", "n2", "n3"}
 	for i := range 10 {
 		load.put(fmt.Sprintf("app.%d", i), "kept")
 	}
 	did("started, and wrote")
 
-	c.secrets(founders, "the first secret of the drill", "another secret of the drill")
-	for _, id := range founders {
+	c.secrets(initial, "the first secret of the drill", "another secret of the drill")
+	for _, id := range initial {
 		c.awaitLog(id, `reloaded the cluster secrets.* secrets=2`)
 	}
-	c.secrets(founders, "another secret of the drill")
-	for _, id := range founders {
+	c.secrets(initial, "another secret of the drill")
+	for _, id := range initial {
 		c.awaitLog(id, `reloaded the cluster secrets.* secrets=1`)
 	}
 	did("changed the secret")
 
 	c.certificates("n1", "n2", "n3")
-	c.restart(founders, "certs: /etc/watchcast")
-	c.secrets(founders, "")
+	c.restart(initial, "certs: /etc/watchcast")
+	c.secrets(initial, "")
 	did("went from the secret to certificates")
 
-	c.users(founders, `{user: late, password: "a new password"}`)
+	c.users(initial, `{user: late, password: "a new password"}`)
 	c.eventually("the new user writes", func() bool {
 		return c.command(natsCLI(), "-s", "nats://late:a%20new%20password@"+c.nats("n2"), "--no-context", "req", "kv.put.late", "x").err == nil
 	})
 	did("added a user")
 
-	for i, old := range founders {
+	for i, old := range initial {
 		id := fmt.Sprintf("n%d", i+4)
 		c.prepare(id)
 		c.certificates(id)
@@ -116,15 +116,15 @@ func startDrill(t *testing.T) *drill {
 	remove() // what a killed run has left
 	t.Cleanup(remove)
 	c.must(c.docker("network", "create", drillNetwork))
-	founders := []string{"n1", "n2", "n3"}
-	for _, id := range founders {
+	initial := []string{"n1", "n2", "n3"}
+	for _, id := range initial {
 		c.prepare(id)
 	}
-	c.secrets(founders, "the first secret of the drill")
-	for _, id := range founders {
+	c.secrets(initial, "the first secret of the drill")
+	for _, id := range initial {
 		c.run(id, "peers: {n1: n1, n2: n2, n3: n3}")
 	}
-	for _, id := range founders {
+	for _, id := range initial {
 		c.awaitReady(id)
 	}
 	return c

@@ -31,7 +31,7 @@ func movingPair(t *testing.T) (c *slowConn, other net.Conn) {
 // the whole, and that the write fails if no bytes move for that time.
 func TestLongWriteOnASlowLink(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const patience, pause, piece = 5 * time.Second, 2 * time.Second, 1 << 10
+		const timeout, pause, piece = 5 * time.Second, 2 * time.Second, 1 << 10
 		c, other := movingPair(t)
 		data := bytes.Repeat([]byte("0123456789abcdef"), 10*piece/16)
 		var came bytes.Buffer
@@ -42,11 +42,11 @@ func TestLongWriteOnASlowLink(t *testing.T) {
 			}
 		}()
 		began := time.Now()
-		if err := c.SetWriteDeadline(began.Add(patience)); err != nil {
+		if err := c.SetWriteDeadline(began.Add(timeout)); err != nil {
 			t.Fatal(err)
 		}
 		n, err := c.Write(data)
-		if took := time.Since(began); n != len(data) || err != nil || took < 2*patience {
+		if took := time.Since(began); n != len(data) || err != nil || took < 2*timeout {
 			t.Errorf("%d bytes were written within %v, %v", n, took, err)
 		}
 		synctest.Wait()
@@ -56,7 +56,7 @@ func TestLongWriteOnASlowLink(t *testing.T) {
 		before := c.progress.Load()
 		began = time.Now()
 		n, err = c.Write(data)
-		if took := time.Since(began); n != 0 || !errors.Is(err, os.ErrDeadlineExceeded) || took != patience {
+		if took := time.Since(began); n != 0 || !errors.Is(err, os.ErrDeadlineExceeded) || took != timeout {
 			t.Errorf("without progress: %d bytes were written within %v, %v", n, took, err)
 		}
 		if before == 0 || c.progress.Load() != before {

@@ -40,7 +40,7 @@ func TestSystemdIsNotified(t *testing.T) {
 		t.Fatalf("systemd received %q, %v", said[:n], err)
 	}
 	if out := p.Stdout.String(); out != "" {
-		t.Fatalf("the node has a leader without the other founder: %s", out)
+		t.Fatalf("the node has a leader without the other initial member: %s", out)
 	}
 }
 

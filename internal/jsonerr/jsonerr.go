@@ -126,6 +126,3 @@ func unicodeEscape(data []byte) (rune, bool) {
 	unit, err := strconv.ParseUint(string(data[2:6]), 16, 16)
 	return rune(unit), err == nil
 }
-
-// HalfCharacter is the former name of UnpairedSurrogate.
-func HalfCharacter(data []byte) string { return UnpairedSurrogate(data) }

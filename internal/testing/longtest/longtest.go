@@ -46,6 +46,3 @@ type Subtests struct{ sync.WaitGroup }
 func (s *Subtests) Run(t *testing.T, name string, f func(*testing.T)) {
 	s.Go(func() { t.Run(name, f) })
 }
-
-// AtOnce is the former name of SetParallel.
-func AtOnce(perCore int) { SetParallel(perCore) }

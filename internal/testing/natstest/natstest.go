@@ -169,6 +169,3 @@ func (l *LogBuffer) String() string {
 	defer l.mu.Unlock()
 	return l.b.String()
 }
-
-// Patience is the former name of Timeout.
-const Patience = Timeout

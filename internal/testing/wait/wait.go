@@ -82,6 +82,3 @@ func Faster(t testing.TB, what string, limit time.Duration, attempt func() time.
 		return nil
 	})
 }
-
-// Patience is the former name of Timeout.
-const Patience = Timeout

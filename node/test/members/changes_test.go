@@ -191,7 +191,7 @@ func TestLaggingNonvoterIsNotPromoted(t *testing.T) {
 	wantRejected(t, leader, promote, node.ErrNotCaughtUp, "n2", c.Raft, "is it running")
 
 	// A node that responds but is behind. The test fakes its heartbeat, because a local node catches up immediately.
-	behind := consensus.Heartbeat{Term: term, Begun: 1 << 40, Heard: time.Now().Add(wait.Patience), LastIndex: 1}
+	behind := consensus.Heartbeat{Term: term, Begun: 1 << 40, Heard: time.Now().Add(wait.Timeout), LastIndex: 1}
 	clustertest.Inside(leader).Consensus.Heartbeats.Note("n2", behind)
 	writers := make(chan error, membership.PromoteLag)
 	for range membership.PromoteLag {
