@@ -5,6 +5,7 @@ import { watch } from "./changes.js";
 import { look, lookForSlow } from "./cluster.js";
 import { connected, create, follow, isOpen, mayLeave, read, tell } from "./entry.js";
 import { address, parents, place, plain } from "./names.js";
+import { showRollout } from "./rollout.js";
 import { showTimeline } from "./timeline.js";
 import { refresh, reveal } from "./tree.js";
 
@@ -17,12 +18,13 @@ async function route(event) {
     }
     read(what);
   }
-  const known = ["keys", "changes", "history", "cluster"].includes(view) ? view : "keys";
+  const known = ["keys", "changes", "history", "rollout", "cluster"].includes(view) ? view : "keys";
   document.body.dataset.view = known;
   document.body.dataset.pane = known === "keys" && what && !what.endsWith(".") ? "entry" : "tree";
   for (const link of document.querySelectorAll("nav a")) link.setAttribute("aria-current", link.hash === "#" + known ? "page" : "false");
   if (known === "keys") reveal(what.replace(/\.$/, ".>"));
   if (known === "changes" && what) watch(what);
+  showRollout(known === "rollout" ? what : null);
   if (known === "history") showTimeline(what || branchOf(event?.oldURL), null, !what);
 }
 
@@ -56,6 +58,7 @@ const keys = {
   "/": () => { location.hash = address("keys"); $("find").focus(); $("find").select(); },
   n: newKey,
   h: () => { location.hash = "#history"; },
+  r: () => { location.hash = "#rollout"; },
   1: () => { location.hash = "#keys"; },
   2: () => { location.hash = "#changes"; },
   3: () => { location.hash = "#cluster"; },
