@@ -1,15 +1,20 @@
-// Command settings decodes live settings into a struct. Here they come from an in-process [fanout.Bus]; the mirror of a
-// client (nats.Dial) or of an embedded node works the same way.
+// Command settings decodes live settings into a struct, keeps the last good ones, and reports which it has applied.
 //
-//	go run -C examples ./settings
+//	watchcast node                                        # in one terminal
+//	go run -C examples ./settings nats://127.0.0.1:4222   # in another
+//	watchcast put app.workers many                        # in a third
+//	watchcast rollout status.app --wait 10s               # shows why that was rejected
 package main
 
 import (
 	"context"
 	"fmt"
 	"log"
+	"os"
+	"os/signal"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/nats"
 )
 
 type settings struct {
@@ -18,39 +23,40 @@ type settings struct {
 }
 
 func main() {
-	if err := run(context.Background()); err != nil {
+	if len(os.Args) != 2 {
+		fmt.Fprintln(os.Stderr, "usage: settings URL")
+		os.Exit(2)
+	}
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
+	defer stop()
+	if err := run(ctx, os.Args[1], func(s settings) { fmt.Printf("%d workers, level %s\n", s.Workers, s.Level) }); err != nil {
 		log.Fatal(err)
 	}
 }
 
-func run(ctx context.Context) error {
-	bus, err := fanout.NewBus(fanout.BusOptions{})
+// run calls use with each valid version of the settings, until ctx ends.
+func run(ctx context.Context, url string, use func(settings)) error {
+	client, err := nats.Dial(ctx, url)
 	if err != nil {
 		return err
 	}
-	defer bus.Close()
-	m, err := bus.Mirror(ctx, "app.>")
+	defer client.Close()
+
+	m, err := client.ReportingMirror(ctx, "app.>", nats.ReportOptions{Prefix: "status.app"}, func(state *fanout.State) error {
+		s := settings{Level: "info", Workers: 4} // the defaults
+		if err := state.Decode("app", &s); err != nil {
+			return err // the previous settings stay in use
+		}
+		if s.Workers < 1 {
+			return fmt.Errorf("app.workers is %d; it must be at least 1", s.Workers)
+		}
+		use(s)
+		return nil
+	})
 	if err != nil {
 		return err
 	}
 	defer m.Close()
-
-	edits := [][2]string{{"app.level", "debug"}, {"app.workers", "8"}} // as an operator would make them
-	for range m.Changes(ctx) {
-		s := settings{Level: "info", Workers: 4} // the defaults
-		if err := m.State().Decode("app", &s); err != nil {
-			log.Printf("keeping the previous settings: %v", err)
-			continue
-		}
-		fmt.Printf("%d workers, level %s\n", s.Workers, s.Level)
-
-		if len(edits) == 0 {
-			return nil
-		}
-		if _, err := bus.Put(edits[0][0], []byte(edits[0][1])); err != nil {
-			return err
-		}
-		edits = edits[1:]
-	}
-	return m.Err()
+	<-ctx.Done()
+	return nil
 }
