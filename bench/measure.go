@@ -26,6 +26,7 @@ var measures = []*measure{
 	fleetScale,
 	fleetLatency,
 	fleetLarge,
+	rollout,
 	millionKeys,
 	startSnapshot,
 	keyMemory,

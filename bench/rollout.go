@@ -1,0 +1,129 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"os/exec"
+	"strconv"
+	"time"
+
+	"github.com/watchcast/watchcast/nats"
+)
+
+// rollout measures how long watchcast rollout waits for a fleet of reporting mirrors, and what their reports cost in
+// between.
+var rollout = func() *measure {
+	m := comparison{
+		name:   "rollout",
+		title:  "900 reporting consumers",
+		nodes:  3,
+		stores: []*store{watchcast},
+		trials: []trial{{run: rollOut, columns: []column{
+			{"time", "s", "put to exit, s", []ratio{{watchcast, atMost(2), nil}}},
+			{"longest-put", "s", "longest other put, s", []ratio{{watchcast, atMost(0.3), nil}}},
+			{"idle-cpu", "ms/s", "idle CPU of all nodes, ms/s", nil},
+			{"idle-cpu-without", "ms/s", "without reports, ms/s", nil},
+			{"idle-entries", "entries/s", "idle log entries/s", nil},
+		}}},
+	}.measure()
+	m.group = ""
+	m.full = size{samples: 3, watchers: fleetSize, count: 100, duration: 18 * time.Second} // two rounds of renewals
+	m.tiny = size{samples: 1, watchers: 4, count: 2, duration: 1200 * time.Millisecond}
+	return m
+}()
+
+const reportPrefix = "status.fleet"
+
+func rollOut(ctx context.Context, s *store, members []*member, size size) ([]float64, error) {
+	if err := s.fill(ctx, members, size.count); err != nil {
+		return nil, err
+	}
+	clients, err := s.clients(ctx, members, size.watchers)
+	if err != nil {
+		return nil, err
+	}
+	defer hangUp(clients)
+	client := func(i int) *nats.Client { return clients[i].(watchcastClient).Client }
+
+	// The baseline has the same mirrors, without reports.
+	stops := make([]func(), len(clients))
+	err = inParallel(len(clients), dialsAtOnce, func(i int) error {
+		m, err := client(i).Mirror(ctx, fleetPrefix+">")
+		stops[i] = m.Close
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	baseline, _, err := idleCost(ctx, members, client(0), size.duration)
+	if err != nil {
+		return nil, err
+	}
+	err = inParallel(len(clients), dialsAtOnce, func(i int) error {
+		stops[i]()
+		_, err := client(i).ReportingMirror(ctx, fleetPrefix+">", nats.ReportOptions{Prefix: reportPrefix, Name: fmt.Sprint("web-", i)}, nil)
+		return err
+	})
+	if err == nil {
+		err = awaitRollout(ctx, members[0], len(clients))
+	}
+	if err != nil {
+		return nil, err
+	}
+	cpu, entries, err := idleCost(ctx, members, client(0), size.duration)
+	if err != nil {
+		return nil, err
+	}
+
+	stopWriter, err := s.startWriter(members[0].url)
+	if err != nil {
+		return nil, err
+	}
+	began := time.Now()
+	if _, err = client(0).Put(ctx, fleetPrefix+"k0", serviceRecord(1)); err == nil {
+		err = awaitRollout(ctx, members[0], len(clients))
+	}
+	took := time.Since(began)
+	longestPut, stopped := stopWriter()
+	return []float64{took.Seconds(), longestPut.Seconds(), cpu, baseline, entries}, cmp.Or(err, stopped)
+}
+
+// awaitRollout runs watchcast rollout, which must find all consumers current.
+func awaitRollout(ctx context.Context, m *member, consumers int) error {
+	binary, err := watchcastBinary()
+	if err != nil {
+		return err
+	}
+	command := exec.CommandContext(ctx, binary, "rollout", reportPrefix, "-s", m.url, "--wait", "1m", "--expect", strconv.Itoa(consumers))
+	if output, err := command.CombinedOutput(); err != nil {
+		return fmt.Errorf("watchcast rollout: %w: %.500s", err, output)
+	}
+	return nil
+}
+
+// idleCost lets the cluster settle for half of d. It then returns the CPU time of all members, in milliseconds, and the
+// number of log entries, both per second over d.
+func idleCost(ctx context.Context, members []*member, client *nats.Client, d time.Duration) (cpu, entries float64, err error) {
+	for _, step := range []struct {
+		wait time.Duration
+		sign float64
+	}{{d / 2, -1}, {d, 1}} {
+		if _, err := await(ctx, time.After(step.wait)); err != nil {
+			return 0, 0, err
+		}
+		revision, err := client.Revision(ctx)
+		if err != nil {
+			return 0, 0, err
+		}
+		entries += step.sign * float64(revision)
+		for _, m := range members {
+			seconds, err := m.processorSeconds()
+			if err != nil {
+				return 0, 0, err
+			}
+			cpu += step.sign * seconds * 1000
+		}
+	}
+	return cpu / d.Seconds(), entries / d.Seconds(), nil
+}
