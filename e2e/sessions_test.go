@@ -25,6 +25,7 @@ var (
 	// containers, and so have other build tags.
 	elsewhere = map[string]string{
 		"TestNginx":                `docs/recipes.md: (watchcast node$|watchcast sync 'nginx|watchcast (put|history|revert) nginx|curl localhost:8081$)`,
+		"TestRolloutWithNginx":     `(README|docs/rollout).md: watchcast (sync .* --report|import site/|rollout|revert shop)`,
 		"TestUsers":                `docs/security.md: (watchcast node --nats-config|nats -s tls:)`,
 		"TestTokens":               `docs/security.md: (sh -c .*openssl rand .* > http.token|watchcast node --http |curl --cacert)`,
 		"TestExternalNATSSessions": `docs/external-nats.md: (export WATCHCAST_NATS_|watchcast node --nats-tlsca|nats --user history .* stream add)`,

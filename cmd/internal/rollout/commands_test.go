@@ -17,6 +17,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/watch"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/nodetest"
 )
 
 type command = func(context.Context, []string, io.Writer, io.Writer) int
@@ -177,5 +178,38 @@ func TestReportFlagErrors(t *testing.T) {
 		if code := started.Wait(); code != cli.Usage || !strings.Contains(started.Stderr.String(), c.want) {
 			t.Errorf("%s: exit code %d: %s", c.args, code, started.Stderr)
 		}
+	}
+}
+
+func TestReportsWithKeyRights(t *testing.T) {
+	t.Parallel()
+	users := clitest.TempFile(t, "users.conf", `authorization { users = [
+		{user: host, password: p, keys: {read: [cfg], write: [status.web]}}
+		{user: mute, password: p, keys: {read: [cfg]}}
+		{user: operator, password: p, keys: {read: [cfg, status.web]}}
+		{user: outsider, password: p, keys: {read: [status.web]}}
+	] }`)
+	n := nodetest.Start(t, func(c *node.Config) { c.NATSConfig = users })
+	as := func(user string, c command, args ...string) *clitest.Command {
+		return clitest.Start(t, c, strings.Replace(n.NATSURL(), "//", "//"+user+":p@", 1), args...)
+	}
+	want := func(c *clitest.Command, code int, text string) {
+		t.Helper()
+		if got, output := c.Wait(), c.Stdout.String()+c.Stderr.String(); got != code || !strings.Contains(output, text) {
+			t.Errorf("exit code %d, want %d and %q:\n%s", got, code, text, output)
+		}
+	}
+	dir := t.TempDir()
+	as("host", filesync.Sync, "cfg.>", t.TempDir(), "--report", prefix)
+	mute := as("mute", filesync.Sync, "cfg.>", dir, "--report", prefix)
+	mute.AwaitStderr("cannot write the report")
+	clitest.Put(t, n, "cfg.a", "1")
+	mute.Await("it works without a report", func() bool { return clitest.ReadFile(filepath.Join(dir, "a")) == "1" })
+	want(as("operator", Rollout, prefix, "--wait", "1h"), cli.OK, "1 of 1 is current")
+	want(as("operator", Rollout, prefix, "--wait", "4s", "--expect", "2"), cli.Behind, "no report from 1")
+	want(as("outsider", Rollout, prefix), cli.Behind, "unknown  cannot read cfg.>")
+	want(as("mute", Rollout, prefix), cli.Failed, "cannot read status.web.>")
+	if log := mute.Stderr.String(); strings.Count(log, prefix) > 2 || strings.Count(log, "cannot write the report") != 1 {
+		t.Errorf("want one warning:\n%s", log)
 	}
 }

@@ -1,0 +1,130 @@
+//go:build cli
+
+package e2e
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/watchcast/watchcast/internal/testing/freeport"
+)
+
+// webHost is an nginx with its own directory and address, and the sync that configures it.
+type webHost struct {
+	address, dir string
+	sync         *process
+}
+
+// startWebHost starts nginx, and runs a sync command in its directory. A site listens with "include listen.inc".
+func startWebHost(t *testing.T, name, sync string) webHost {
+	t.Helper()
+	dir := t.TempDir()
+	h := webHost{address: freeport.Address(t), dir: dir}
+	writeExecutable(t, filepath.Join(dir, "nginx.conf"), nginxConfig("include conf.d/*.conf;"))
+	writeExecutable(t, filepath.Join(dir, "listen.inc"), "listen "+h.address+";")
+	writeExecutable(t, filepath.Join(dir, "nginx"), "#!/bin/sh\nexec "+nginxProgram+" -p "+dir+" -c nginx.conf \"$@\"\n")
+	server := start(t, filepath.Join(dir, "nginx"))
+	server.waitFor("start worker process")
+	t.Cleanup(func() { server.stop() }) // SIGKILL would leave its workers running
+	h.sync = start(t, "bash", "-c", fmt.Sprintf("cd %s && PATH=$PWD:$PATH WATCHCAST_REPORT_NAME=%s exec %s", dir, name, sync))
+	return h
+}
+
+// awaitServes waits for a response, because nginx -s reload returns before the new workers run.
+func (h webHost) awaitServes(t *testing.T, want string) {
+	t.Helper()
+	eventually(t, h.address+" serves "+want, func() bool {
+		out, err := exec.Command("curl", "-s", h.address).Output()
+		return err == nil && string(out) == want
+	})
+}
+
+// startDeploying starts a node, and changes to a new directory from which watchcast reaches it.
+func startDeploying(t *testing.T) {
+	t.Helper()
+	n := startNode(t, t.TempDir())
+	t.Chdir(t.TempDir())
+	t.Setenv("PATH", bin+":"+os.Getenv("PATH"))
+	t.Setenv("NATS_URL", n.url)
+	t.Setenv("XDG_CONFIG_HOME", t.TempDir())
+}
+
+func writeSite(t *testing.T, directives string) {
+	t.Helper()
+	writeExecutable(t, "site/hello.conf", "server { include listen.inc; "+directives+"; }")
+}
+
+func wantExit(t *testing.T, command string, code int, printed string) {
+	t.Helper()
+	p := start(t, "bash", "-c", command)
+	if got := p.exit(); got != code {
+		t.Fatalf("%s: exit code %d, want %d:\n%s", command, got, code, p.output())
+	}
+	p.waitFor(wanted(printed))
+}
+
+// TestRolloutWithNginx runs the sessions about rollouts on two hosts, one of which is frozen during the push.
+func TestRolloutWithNginx(t *testing.T) {
+	for _, page := range []string{"README.md", "docs/rollout.md"} {
+		text := strings.ReplaceAll(readPage(t, page), "--expect 40", "--expect 2")
+		steps := prompt.Split(mustMatch(t, page, text, "(?s)```console\n([^`]*watchcast rollout .*?)```")[1], -1)[1:]
+		t.Run(filepath.Base(page), func(t *testing.T) {
+			startDeploying(t)
+			sync, _ := cutCommand(steps[0])
+			push, _ := cutCommand(steps[1])
+			live, frozen := startWebHost(t, "web-07", sync), startWebHost(t, "web-31", sync)
+			writeSite(t, "return 200 hello")
+			wantExit(t, push+" && watchcast rollout status.web --wait 1m --expect 2", 0, "2 of 2 are current")
+			frozen.awaitServes(t, "hello")
+
+			frozen.sync.cmd.Process.Signal(syscall.SIGSTOP)
+			writeSite(t, "retrun 200 hi")
+			for _, step := range steps[1:] {
+				command, printed := cutCommand(step)
+				if !strings.Contains(printed, "failing") {
+					wantExit(t, command, 0, printed)
+					continue
+				}
+				wantExit(t, command, 6, printed)
+				frozen.sync.cmd.Process.Signal(syscall.SIGCONT)
+			}
+			live.awaitServes(t, "hello")
+		})
+	}
+}
+
+// TestCanaryRecipe runs the recipe's script with a good change, one that the canary rejects, and one that only the other
+// host rejects.
+func TestCanaryRecipe(t *testing.T) {
+	recipe := mustMatch(t, "the recipe", readPage(t, "docs/recipes.md"), "(?s)## Deploy to a canary first\n.*?```sh\n(.*?)```.*?```sh\n(.*?)```")
+	syncs := strings.Split(strings.ReplaceAll(recipe[1], "/etc/nginx/", ""), "\n")
+	startDeploying(t)
+	writeExecutable(t, "deploy", strings.NewReplacer("status.canary 2", "status.canary 1", "status.web 38", "status.web 1").Replace(recipe[2]))
+	canary, rest := startWebHost(t, "canary", syncs[0]), startWebHost(t, "web", syncs[1])
+	wantAllServe := func(want string) {
+		t.Helper()
+		wantExit(t, "watchcast rollout status --wait 1m --expect 2", 0, "2 of 2 are current")
+		canary.awaitServes(t, want)
+		rest.awaitServes(t, want)
+	}
+	writeSite(t, "return 200 first")
+	wantExit(t, "./deploy site/", 0, "1 of 1 is current\n1 of 1 is current")
+	wantAllServe("first")
+
+	writeSite(t, "retrun 200 second")
+	wantExit(t, "./deploy site/", 1, `canary  failing  … unknown directive "retrun"`)
+	wantAllServe("first")
+	if log := rest.sync.output(); strings.Contains(log, "retrun") {
+		t.Errorf("the change went beyond the canary:\n%s", log)
+	}
+
+	writeSite(t, "include extra.inc")
+	writeExecutable(t, filepath.Join(canary.dir, "extra.inc"), "return 200 third;")
+	wantExit(t, "./deploy site/", 1, "1 of 1 is current\nweb  failing  …extra.inc")
+	wantAllServe("first")
+}
