@@ -17,7 +17,7 @@ const (
 
 	burstTime        = 30 * time.Second       // how long a client expects load after a sign of it
 	burstDelay       = 500 * time.Millisecond // a reply that takes longer is such a sign
-	burstPingTimeout = 10 * time.Second       // the least ping timeout during that time
+	burstPingTimeout = 15 * time.Second       // the least ping timeout during that time
 )
 
 // congestion estimates how overloaded the path to the nodes is, whether in this process, the network or the servers.

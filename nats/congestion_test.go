@@ -131,10 +131,10 @@ func TestTimeoutsFollowCongestion(t *testing.T) {
 		}
 		check("when idle", 2*time.Second, 2*time.Second)
 		c.congestion.expectBurst()
-		check("in a burst", 10*time.Second, 2*time.Second)
+		check("in a burst", 15*time.Second, 2*time.Second)
 		c.congestion.observe(3 * time.Second)
 		c.congestion.observe(time.Millisecond)
-		check("after a late reply", 12*time.Second, 12*time.Second)
+		check("after a late reply", 15*time.Second, 12*time.Second)
 		c.congestion.observe(time.Hour)
 		check("after a very late reply", 16*time.Second, 16*time.Second)
 		time.Sleep(31 * time.Second)
@@ -143,7 +143,7 @@ func TestTimeoutsFollowCongestion(t *testing.T) {
 		for _, gap := range []time.Duration{3 * time.Second, time.Millisecond, time.Second} {
 			c.congestion.observeBeacon(gap)
 		}
-		check("after one punctual beacon", 10*time.Second, 8*time.Second)
+		check("after one punctual beacon", 15*time.Second, 8*time.Second)
 	})
 }
 
@@ -191,6 +191,29 @@ func TestWatchOutwaitsSlowServer(t *testing.T) {
 	awaitSynced(t, k.Ctx, w)
 	if n := conn.Stats().Reconnects; n > 0 {
 		t.Errorf("the client reconnected %d times", n)
+	}
+}
+
+// TestWatchOutwaitsReconnect checks that a watch does not fail if its connection is lost, for longer than the client's
+// timeout, before the subscription is confirmed.
+func TestWatchOutwaitsReconnect(t *testing.T) {
+	t.Parallel()
+	k := kvtest.Start(t, kvtest.NewBackend())
+	link := faultnet.NewLink(t, k.Broker.Addr().String())
+	const timeout = 200 * time.Millisecond
+	c, err := NewClient(ClientOptions{Conn: natstest.Dial(t, link.URL(), ClientConn()...), Timeout: timeout})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(c.Close)
+	link.Stall(faultnet.ToClient)
+	started := make(chan error, 1)
+	go func() { started <- errorOf(c.Watch(t.Context(), ">", WatchOptions{})) }()
+	wait.Eventually(t, "the client waits for a pong", func() bool { return link.Held(faultnet.ToClient) > 0 })
+	link.Refuse()
+	defer time.AfterFunc(5*timeout, link.Heal).Stop()
+	if err := natstest.Receive(t, k.Ctx, "Watch returns", started); err != nil {
+		t.Error(err)
 	}
 }
 

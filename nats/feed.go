@@ -77,13 +77,14 @@ func (w *Watch) subscribe(ctx context.Context, before error) (err error) {
 	return err
 }
 
-// confirmSubscriptions is flush, except that [ClientOptions.Timeout] limits only the wait for a connection. A slow server
-// is no reason to fail a watch, and a probe disconnects from a frozen one.
+// confirmSubscriptions is flush, except that [ClientOptions.Timeout] applies only to a client without a connection. A
+// slow server is no reason to fail a watch, and neither is the reconnect with which a probe leaves a frozen one.
 func (c *Client) confirmSubscriptions(ctx context.Context) error {
+	connected := c.o.Conn.IsConnected()
 	for {
-		connected := c.o.Conn.IsConnected()
 		err := c.flush(ctx)
-		if !errors.Is(err, context.DeadlineExceeded) || ctx.Err() != nil || !connected && errors.Is(err, ErrNotSent) {
+		connected = connected || !errors.Is(err, ErrNotSent)
+		if !connected || !errors.Is(err, context.DeadlineExceeded) || ctx.Err() != nil {
 			return err
 		}
 	}

@@ -206,7 +206,7 @@ type WatchStats struct {
 }
 
 // Watch starts a [Watch] for the keys that match pattern; see [fanout.CheckPattern]. It returns when the NATS
-// server has the subscription, however slow the server is; [ClientOptions.Timeout] limits only the wait for a
+// server has the subscription, however slow the server is; [ClientOptions.Timeout] applies only if there is no
 // connection. It does not wait for a leader: the watch returns the initial state when there is one. The watch ends
 // with [Watch.Stop], with ctx, or with an error.
 //
