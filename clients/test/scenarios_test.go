@@ -269,11 +269,10 @@ func history(t *testing.T, _ cluster, drivers []*driver) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var want []version
-	for _, d := range drivers {
-		for _, value := range []string{strings.Repeat(string(d.language), 8000), ""} {
-			want = append(want, version{Op: "put", Value: value, Revision: result[uint64](d, "put", "a/b c", value)})
-		}
+	want := []version{{Op: "put", Revision: result[uint64](drivers[0], "put", "a/b c", "")}}
+	for _, d := range drivers { // nine versions in all, and a key keeps ten
+		value := strings.Repeat(string(d.language), 12_000)
+		want = append(want, version{Op: "put", Value: value, Revision: result[uint64](d, "put", "a/b c", value)})
 		want = append(want, version{Op: "delete", Revision: result[uint64](d, "delete", "a/b c")})
 	}
 	slices.Reverse(want)
