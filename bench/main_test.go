@@ -84,7 +84,7 @@ func checkLine(t *testing.T, line string, f figure, samples int) {
 	if f.name == "crowd-recovery" { // a few watches can receive their changes before the writers get their replies
 		positive = []float64{r.Compare["writing the keys took"]}
 	}
-	if f.unit == incidents { // normally zero
+	if f.unit == incidents || strings.HasPrefix(f.name, "rollout-idle") { // normally zero, or too small to measure
 		positive = nil
 	}
 	if slices.ContainsFunc(positive, func(v float64) bool { return v <= 0 }) {

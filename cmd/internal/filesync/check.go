@@ -89,7 +89,9 @@ func (f *syncFlags) newChecker(stdout, stderr io.Writer) (*checker, error) {
 		return nil, connect.UsageErrorf("--check is blank; pass a command such as 'nginx -t'")
 	}
 	c := &checker{command: f.CheckCommand, timeout: cmp.Or(f.CommandTimeout, checkTimeout), stdout: stdout, stderr: stderr}
-	c.capture = f.Report != ""
+	if c.capture = f.Report != ""; c.capture {
+		c.stdout = connect.WithoutSIGPIPE(stdout) // this process copies the output
+	}
 	if !f.Once {
 		// At boot the server starts together with sync, and must not find files in place that are known to be broken.
 		c.rejection = rejectedError{errors.New("the check rejected the same files earlier"), time.Now().Add(maxRecheckDelay)}
