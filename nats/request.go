@@ -142,11 +142,12 @@ func (c *Client) exchange(ctx context.Context, a *attempts, m *nats.Msg) (o *pen
 			msg = c.toAnyNode(m)
 		}
 		a.subject = msg.Subject
-		if a.nextTimeout(); a.bulk && msg != m { // to any node
-			msg.Header.Set(protocol.HeaderWait, (a.timeout / 2).Round(time.Millisecond).String())
-		}
 		began := time.Now()
 		if err == nil {
+			timeout := a.nextTimeout()
+			if a.bulk && msg != m { // to any node
+				msg.Header.Set(protocol.HeaderWait, (timeout / 2).Round(time.Millisecond).String())
+			}
 			err = a.send(ctx, o, msg)
 		}
 		if err == nil {
@@ -163,6 +164,7 @@ func (c *Client) exchange(ctx context.Context, a *attempts, m *nats.Msg) (o *pen
 			return o, nil, a.failure(ctx)
 		}
 		if isBusy(err) {
+			recovered = nil // beacons come and go during an overload
 			c.congestion.expectBurst()
 			if a.background { // the next attempt waits in the node's queue for as long as possible
 				a.timeout = maxSlack
@@ -175,6 +177,9 @@ func (c *Client) exchange(ctx context.Context, a *attempts, m *nats.Msg) (o *pen
 		}
 		if !isBusy(err) && !errors.Is(err, nats.ErrTimeout) {
 			waitingSince = time.Now()
+			if a.bulk { // an outage is no reason to wait longer for the next reply
+				a.timeout = 0
+			}
 		}
 	}
 }
