@@ -49,7 +49,7 @@ func TestLateResponses(t *testing.T) {
 			t.Fatalf("after %s the page shows %s", after, shown)
 		}
 	}
-	hold(t, ctx, "match=late")
+	hold(t, ctx, "kv?match=late")
 	visit(t, ctx, "#keys/late")
 	await(t, ctx, "the key is read", `held.length === 1`)
 	opens(t, ctx, "other", "value of other")
@@ -65,7 +65,7 @@ func TestLateResponses(t *testing.T) {
 		hold(t, ctx, "nothing")
 		opens(t, ctx, "late", before)
 		fill(t, ctx, "#value", after)
-		hold(t, ctx, "match=late") // which is also read after a write
+		hold(t, ctx, "kv?match=late") // which is also read after a write
 	}
 	edit("value of late", "edited")
 	do(t, ctx, chromedp.Click("#put"))
@@ -168,7 +168,7 @@ func TestCopyWhileItChanges(t *testing.T) {
 	}
 	opens(t, ctx, "k", "old")
 	fill(t, ctx, "#key", "copy")
-	hold(t, ctx, "match=k")
+	hold(t, ctx, "kv?match=k")
 	if _, err := n.Put(ctx, "k", []byte("new")); err != nil {
 		t.Fatal(err)
 	}
