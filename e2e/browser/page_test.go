@@ -149,7 +149,7 @@ func TestPageInEveryThemeAndSize(t *testing.T) {
 		t.Fatal(err)
 	}
 	await(t, ctx, "a change is shown", `document.querySelector("#changes").textContent.includes("long.")`)
-	for _, view := range []string{"keys", "keys/" + long, "changes", "cluster"} {
+	for _, view := range []string{"keys", "keys/" + long, "changes", "history", "cluster"} {
 		visit(t, ctx, "#"+view)
 		await(t, ctx, "the view is shown", fmt.Sprintf(`location.hash === "#%s" && document.body.dataset.view === %q`, view, strings.Split(view, "/")[0]))
 		var backs []string
