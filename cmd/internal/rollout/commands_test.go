@@ -125,9 +125,9 @@ func TestWatchReports(t *testing.T) {
 
 	g.set("closed")
 	clitest.Put(t, n, "cfg.a", "1")
-	clitest.Put(t, n, "more.a", "2")
 	c.AwaitStderr("waiting")
 	wantRollout(t, n, "--wait 2s", cli.Behind)
+	clitest.Put(t, n, "more.a", "2")
 	g.set("open")
 	wantRollout(t, n, "--wait 1h", cli.OK)
 	wantFile(t, filepath.Join(dir, "cfg.a"), "1")
