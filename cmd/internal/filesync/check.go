@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/cmd/internal/child"
+	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/cmd/internal/hook"
 	"github.com/watchcast/watchcast/cmd/internal/keyfile"
@@ -182,7 +183,7 @@ func (c *checker) checkCopy(ctx context.Context, dir *atomicfile.Dir, u update) 
 	if err != nil {
 		return fmt.Errorf("cannot copy the files for --check: %w", err)
 	}
-	path := shellQuote(filepath.Join(temp, u.file))
+	path := quotePath(filepath.Join(temp, u.file))
 	return c.run(ctx, strings.NewReplacer(`"{}"`, path, `'{}'`, path, pathPlaceholder, path).Replace(c.command))
 }
 
@@ -240,12 +241,13 @@ func stageFile(temp string, dir *atomicfile.Dir, f atomicfile.File) error {
 	return nil
 }
 
-// shellQuote quotes a path if it needs that. Without quotes, a simple command needs no shell.
-func shellQuote(path string) string {
+// quotePath quotes a path only if it contains shell syntax. Unlike [cli.ShellQuote], it leaves non-ASCII names alone,
+// because a simple command without quotes runs even where there is no shell.
+func quotePath(path string) string {
 	if runtime.GOOS == "windows" || !strings.ContainsAny(path, " \t\n\"#$&'()*;<>?[\\]`{|}~") {
 		return path
 	}
-	return "'" + strings.ReplaceAll(path, "'", `'\''`) + "'"
+	return cli.ShellQuote(path)
 }
 
 func (c *checker) run(ctx context.Context, line string) error {
