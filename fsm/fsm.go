@@ -24,7 +24,7 @@ type Options struct {
 }
 
 // FSM is the state machine, a [raft.BatchingFSM]. Create one with [New]. The zero FSM works, without a ring.
-// The package comment says which goroutine may call which method.
+// The package comment specifies which goroutine may call which method.
 type FSM struct {
 	ring   *fanout.Ring
 	logger *slog.Logger
@@ -305,7 +305,7 @@ func (f *FSM) Await(ctx context.Context, revision uint64) error {
 // waits, notify is a single load.
 //
 // A waiting goroutine first gets the channel, then checks its condition. The apply goroutine first
-// changes the state, then looks for a channel. So either the waiting goroutine sees the change, or
+// changes the state, then looks for a channel, so either the waiting goroutine sees the change, or
 // the apply goroutine sees the channel.
 type notifier struct {
 	waiting atomic.Pointer[chan struct{}]

@@ -76,7 +76,7 @@ func (k VersionKind) String() string {
 }
 
 var (
-	// ErrNoHistory means that the history cannot answer: it is off, the key has a TTL, or the version was
+	// ErrNoHistory means that a version is unavailable: the history is off, the key has a TTL, or the version was
 	// dropped. It matches the ErrGone of package nats.
 	ErrNoHistory = kverr.New("fsm: not in the history", kverr.ErrGone)
 	// ErrFutureRevision rejects a revision that the state has not reached.
@@ -208,7 +208,7 @@ func (s *store) checkHistoryAt(revision uint64) error {
 	return s.gaps.check(revision)
 }
 
-// HistorySince is like [FSM.Since], but answers from the history: it omits keys that have only had a TTL,
+// HistorySince is like [FSM.Since], but reads from the history: it omits keys that have only had a TTL,
 // and it reaches back beyond a restore. These are the keys to revert in order to return to a revision. The
 // errors are those of [FSM.GetAt]; [ErrNoHistory] means that deleted keys could be missing from the result.
 //

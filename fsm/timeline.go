@@ -151,7 +151,7 @@ func (t Timeline) RevisionAt(at time.Time, turn Turn) (uint64, error) {
 		}
 	})
 	if err == nil && (last == 0 || last < t.Floor) {
-		// The floor has no time of its own, but any key that was written between it and that time proves that it is earlier.
+		// The floor has no timestamp, but any key that was written between it and that time proves that it is earlier.
 		lowest = t.Floor
 		everyKey, _ := fanout.PatternFilter(">")
 		err = t.scan(everyKey, &lowest, turn, func(v KeyVersion) {

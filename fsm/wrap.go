@@ -213,7 +213,7 @@ func (s configurationStore) StoreConfiguration(index uint64, c raft.Configuratio
 // announcer turns the changes of a wrapped state machine into events. Only Raft's apply goroutine
 // uses it.
 //
-// Revisions in a ring must increase. So do the indexes that Raft applies, except after an old snapshot is
+// Revisions in a ring must increase, as do the indexes that Raft applies, except after an old snapshot is
 // restored. A snapshot normally lies between the last entry and the next, whether the leader installs it or
 // an operator restores a backup. But Raft also installs a snapshot that arrives late or twice, and then
 // reapplies entries whose revisions the ring has already published. The announcer reports those as

@@ -12,7 +12,7 @@ import (
 )
 
 // Reasons for which a request can fail, for [errors.Is]. The errors of packages node and fsm
-// match them, too.
+// also match them.
 var (
 	ErrNotFound    = kverr.ErrNotFound    // the key does not exist
 	ErrConflict    = kverr.ErrConflict    // the key is not at the revision given with [IfRevision]

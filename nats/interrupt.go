@@ -21,7 +21,7 @@ var errConnBlocked = errors.New("the connection is blocked by a reconnect or a s
 // running 100 ms after ctx has ended. If an abandoned call succeeds later, its result is passed to discard, which may be nil.
 //
 // Nearly every method of a nats.go connection takes one mutex, and nats.go holds it for seconds while it dials, waits for a
-// handshake or writes to a full socket. So code that has to honor a context uses the connection only inside interruptible.
+// handshake or writes to a full socket, so code that has to honor a context uses the connection only inside interruptible.
 // Because call may outlive its caller, the two must not share mutable memory.
 func interruptible[T any](ctx context.Context, call func() (T, error), discard func(T)) (T, error) {
 	if ctx == nil {

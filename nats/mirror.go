@@ -25,7 +25,7 @@ const maxMirrorKeys = 1 << 24
 // The initial values share memory, about 64 KiB at a time, which is freed when all of them have been replaced.
 //
 // A change appears about a millisecond after its write is acknowledged. If the pattern matches only part of a
-// batch, the mirror cannot tell whether the rest was lost, so it asks a node first. That takes up to 100 ms.
+// batch, the mirror cannot tell whether the rest was lost, so it queries a node first. That takes up to 100 ms.
 //
 // The mirror never shows part of a batch, and it moves from one state of the store to a later one. Whenever
 // events may be missing, it keeps its state until it has caught up: after a reconnect, while no beacon
@@ -149,7 +149,7 @@ type gate struct {
 	timer    *time.Timer // limits the wait for the rest of a batch; nil until it is needed
 
 	// The first event on a connection may follow a gap, even after a catch-up: the subscription takes a moment to
-	// reach the other NATS servers. So it causes another catch-up, unless a verification has come first.
+	// reach the other NATS servers. It therefore causes another catch-up, unless a verification has come first.
 	trusted   uint64 // number of the connection whose events need no such catch-up; 0 for none
 	repliedOn uint64 // number of the connection on which the last reply was requested
 }

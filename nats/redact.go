@@ -9,7 +9,7 @@ import (
 )
 
 // Redact removes the credentials from a comma-separated list of server URLs, so that the list
-// can be shown. It works on the text, because an invalid URL may contain credentials, too.
+// can be shown. It works on the text, because an invalid URL may also contain credentials.
 //
 // A comma ends a URL, even if it is part of a password, where it should be written as %2C. So
 // Redact also removes pieces that do not look like a server, if the next credentials come

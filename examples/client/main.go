@@ -51,7 +51,7 @@ func run(ctx context.Context, url string) error {
 	return w.Err()
 }
 
-// count adds one to the counter. If another program has changed it meanwhile, count tries again.
+// count adds one to the counter. If another program has changed it in the meantime, count retries.
 func count(ctx context.Context, client *nats.Client) (revision uint64, err error) {
 	for {
 		visits, err := client.Get(ctx, "visits")

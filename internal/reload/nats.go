@@ -56,7 +56,7 @@ func NKey(path string) (natsgo.Option, error) {
 			return err
 		}
 		// For each connection the client library asks for a signature, but not for the public
-		// key. So the public key in its options has to be replaced before it reconnects.
+		// key, so the public key in its options has to be replaced before it reconnects.
 		var connected atomic.Pointer[natsgo.Conn]
 		o.ConnectedCB = func(conn *natsgo.Conn) { connected.Store(conn) }
 		// The client library calls this function before each attempt to reconnect, and holds the

@@ -148,7 +148,7 @@ func coversReports(pattern, prefix string) bool {
 }
 
 // Digest identifies a set of keys by the last write to each. A key's revision and time identify that write in any cluster,
-// so digests remain comparable after a restore. Values are left out, so that a report reveals nothing about a secret.
+// so digests remain comparable after a restore. Values are omitted, so that a report reveals nothing about a secret.
 //
 // The zero value is the digest of no keys.
 type Digest struct {

@@ -15,8 +15,8 @@ const (
 	cacheTime  = 5 * time.Second
 )
 
-// listCache keeps the encoded chunks of recent lists, because a fleet that starts asks for the same list hundreds of
-// times. Each reply still has its own state, and continues from there when the cache lacks the next chunk. So the cache
+// listCache keeps the encoded chunks of recent lists, because a fleet that starts requests the same list hundreds of
+// times. Each reply still has its own state, and continues from there when the cache lacks the next chunk, so the cache
 // may drop any list, or stop adding to it, at any time.
 type listCache struct {
 	mu    sync.Mutex

@@ -65,7 +65,7 @@ func Start(cmd *exec.Cmd, o Options) (*Job, error) {
 	cmd.WaitDelay = pipeWait
 	var input *os.File
 	if o.Input != nil {
-		// With a pipe of its own, exec.Cmd would wait for a daemon that inherits it and never reads.
+		// With its own pipe, exec.Cmd would wait for a daemon that inherits it and never reads.
 		r, w, err := os.Pipe()
 		if err != nil {
 			return nil, err

@@ -60,7 +60,7 @@ func startWatchdog() error {
 		return err
 	}
 	defer r.Close()
-	// In a session of its own, it receives neither the terminal's signals nor those sent to our group.
+	// In its own session, it receives neither the terminal's signals nor those sent to our group.
 	cmd := &exec.Cmd{Path: self, Args: []string{watchdogName}, Stdin: r, SysProcAttr: &syscall.SysProcAttr{Setsid: true}}
 	if err := cmd.Start(); err != nil {
 		w.Close()

@@ -22,7 +22,7 @@ type File struct {
 	Entries []Entry
 	// Warnings report where the file is ambiguous and may have been read differently than intended.
 	Warnings []string
-	// Lost describes the types and names that would need [Codec.Typed] to come back unchanged. It is empty if there are none.
+	// Lost describes the types and names that would need [Codec.Typed] to survive a round trip. It is empty if there are none.
 	Lost string
 	// Altered is set if a warning is about something that survives only if the file is stored as a single value.
 	Altered bool

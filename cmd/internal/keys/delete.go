@@ -89,7 +89,9 @@ func (f *deleteFlags) all(ctx context.Context, name string, stdout, stderr io.Wr
 	})
 }
 
-func (f *deleteFlags) deleteAll(ctx context.Context, c *nats.Client, stdout io.Writer, reporter *connect.Reporter) (deleted int, err error) {
+func (f *deleteFlags) deleteAll(
+	ctx context.Context, c *nats.Client, stdout io.Writer, reporter *connect.Reporter,
+) (deleted int, err error) {
 	if f.Purge {
 		deleted, err = c.PurgeAll(ctx, f.Key)
 	} else {
@@ -129,7 +131,9 @@ func firstPermanentKey(ctx context.Context, c *nats.Client, pattern string) (key
 }
 
 // printMatches prints the keys that deleteAll would delete or purge.
-func (f *deleteFlags) printMatches(ctx context.Context, c *nats.Client, stdout io.Writer, reporter *connect.Reporter) (matched int, err error) {
+func (f *deleteFlags) printMatches(
+	ctx context.Context, c *nats.Client, stdout io.Writer, reporter *connect.Reporter,
+) (matched int, err error) {
 	op, out := "delete", bufio.NewWriter(stdout) // keeps the first error for Flush
 	defer out.Flush()
 	encoder := json.NewEncoder(out)

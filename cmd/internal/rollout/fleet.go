@@ -56,7 +56,7 @@ type fleet struct {
 	err       error // why reports no longer arrive
 	consumers map[string]*consumer
 	patterns  map[string]*patternHistory
-	floor     uint64 // reports below this revision may have come back with a backup
+	floor     uint64 // reports below this revision may have been restored from a backup
 	firstLook uint64 // revision at which TTLs were first read, with no restore since; 0 if they were not
 }
 
@@ -223,9 +223,9 @@ func (h *patternHistory) describeLag(c *consumer) string {
 	return has + ", but not the store's keys"
 }
 
-// confirm finds the reports that may have come back with a backup. Such a report matches the restored keys, although its
+// confirm finds the reports that may have been restored from a backup. Such a report matches the restored keys, although its
 // consumer may have moved on since. The store rejects a request for the changes since a revision before the last restore,
-// but also since one before many deletions. So an old report counts again once its consumer has renewed it.
+// but also since one before many deletions, so an old report counts again once its consumer has renewed it.
 func (f *fleet) confirm(ctx context.Context) error {
 	f.mu.Lock()
 	oldest, doubtful := uint64(0), false

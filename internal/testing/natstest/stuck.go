@@ -50,7 +50,7 @@ func (c *stuckConn) StickNext() {
 	c.stick = true
 }
 
-// StuckDialer creates stuckConns, over TCP or to an in-process server, and remembers the last one.
+// StuckDialer creates connections that can get stuck, over TCP or to an in-process server, and remembers the last one.
 type StuckDialer struct {
 	Pipes nats.InProcessConnProvider
 

@@ -88,9 +88,9 @@ func (h *holder) do(what string, size int64, at string) error {
 // New mounts a disk with the given size in bytes, which exists until the test ends.
 //
 // The disk is mounted in the mount namespace of another process, the holder, and is accessed
-// through that process's root directory. So other processes do not see the mount, and it
+// through that process's root directory, so other processes do not see the mount, and it
 // disappears with the holder, even if the test is killed. For an ordinary user the holder needs
-// a user namespace. If the system does not allow that, the test fails and says what is missing.
+// a user namespace. If the system does not allow that, the test fails and reports what is missing.
 func New(t testing.TB, size int64) *Disk {
 	t.Helper()
 	at := t.TempDir()

@@ -73,7 +73,7 @@ func (k *KV) Restart() {
 	k.errors = 0
 }
 
-// WaitInterrupted waits until the service has answered one more list request with an error, as
+// WaitInterrupted waits until the service has replied to one more list request with an error, as
 // happens when the client acknowledges nothing.
 func (k *KV) WaitInterrupted() {
 	k.T.Helper()
@@ -162,7 +162,7 @@ func (k *KV) Send(r *Inbox, i int, subject, value string) {
 	}
 }
 
-// SendRaw sends a request with the given header line unchanged, on a connection of its own.
+// SendRaw sends a request with the given header line unchanged, on a separate connection.
 func (k *KV) SendRaw(subject, reply, line string) {
 	k.T.Helper()
 	conn, err := net.Dial("tcp", k.Broker.Addr().String())

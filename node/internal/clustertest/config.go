@@ -18,7 +18,7 @@ const Attempts = 5
 // it, AwaitLeader triggers an election immediately.
 const ElectionTimeout = 5 * time.Second
 
-// routePing keeps routes up even if a busy host answers pings late.
+// routePing keeps routes up even if a busy host replies to pings late.
 const routePing = 5 * time.Second
 
 // ShortElectionTimeout is for clusters that must notice a lost quorum quickly.

@@ -121,7 +121,7 @@ func (p Path) Heal() { p.Each((*faultnet.Link).Heal) }
 // other only through the links.
 const Nowhere = "127.0.0.1:1"
 
-// LinkRaft makes each node of a cluster reach the others through links of its own. It adds the links to
+// LinkRaft makes each node of a cluster reach the others through its own links. It adds the links to
 // the map, as "n1-n2" for the connections that n1 dials to n2.
 func LinkRaft(t *testing.T, links map[string]*faultnet.Link) func(*node.Config) {
 	return func(c *node.Config) {

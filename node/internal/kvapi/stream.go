@@ -76,7 +76,7 @@ func (s *stream) run(ctx context.Context, w *fanout.Watcher, initial, resumed bo
 // sendChunk waits for a turn, and takes events until it has written to the client once. It reports whether the watcher
 // has no more events.
 //
-// A stream that is catching up is a bulk read. Live events have turns of their own, so they never queue behind those.
+// A stream that is catching up is a bulk read. Live events have separate turns, so they never queue behind those.
 func (s *stream) sendChunk(ctx context.Context, w *fanout.Watcher) (drained bool, err error) {
 	if s.catchingUp {
 		if s.release, err = s.pace.Take(ctx); err != nil {

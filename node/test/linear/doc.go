@@ -17,6 +17,6 @@
 // changes have the same revision.
 //
 // A write with an unknown outcome may have taken effect at any time since it was sent, may still do so
-// later, or may never; see model_test.go. Some errors promise that nothing was changed. Such writes are
-// left out of the history, so the checker notices if one took effect.
+// later, or may never; see model_test.go. Some errors guarantee that nothing was changed. Such writes are
+// omitted from the history, so the checker notices if one took effect.
 package linear
