@@ -8,6 +8,7 @@ import (
 	"maps"
 	"net/http"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 
@@ -212,6 +213,28 @@ func TestMirrorWait(t *testing.T) {
 			t.Errorf("after the wait the mirror is %+v", got)
 		}
 		d.do("wait", write(t, n, "other", "1").Revision)
+	})
+}
+
+// TestMirrorWaitAtFrozenNode: wait reconnects to learn the node's revision. The host of a frozen node still accepts
+// connections, and they must not count as signs of life.
+func TestMirrorWaitAtFrozenNode(t *testing.T) {
+	each(t, func(t *testing.T, l language) {
+		var frozen atomic.Bool
+		d := startDriver(t, l, nil, intercept(t, nodetest.Start(t), func(w http.ResponseWriter, r *http.Request, _ http.Handler) {
+			if !frozen.Load() {
+				w.Header().Set("Watch-Silence", "2")
+				fmt.Fprint(w, "event: synced\ndata: {}\nid: 1-5f0c2a91\n\n")
+				_ = http.NewResponseController(w).Flush()
+			}
+			<-r.Context().Done()
+		}))
+		d.do("mirror", "app.>")
+		frozen.Store(true)
+		wait.Eventually(t, "the mirror is stale", func() bool {
+			d.fails("Unavailable", "wait", 2, 0.5)
+			return result[mirrored](d, "peek").Stale != ""
+		})
 	})
 }
 

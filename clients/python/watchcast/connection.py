@@ -37,7 +37,7 @@ class Connection(io.RawIOBase):
         http.connect()
         http.sock.setblocking(False)
         self._socket = http.sock
-        self.last_received = time.monotonic()
+        self.last_received = -math.inf  # the host of a frozen node still accepts connections
 
     def request(self, method: str, path: str, headers: dict[str, str], body: bytes | None = None) -> HTTPResponse:
         http = HTTPConnection(self._to.netloc)

@@ -65,7 +65,7 @@ class Stream:
         self._connection: Connection | None = None
         self._updates: Iterator[Update] | None = None
         self._problem = "values are still arriving" if initial else "no node has responded yet"
-        self._fresh_until = 0.0  # while there is no connection
+        self._fresh_until = 0.0  # as of the last connection
         self._current_since = math.inf
         self._next_refresh = 0.0
         self._reset = False  # the next complete update follows a gap
@@ -134,7 +134,7 @@ class Stream:
 
     def _silent_at(self) -> float:
         connection = self._connection
-        return connection.last_received + connection.max_silence if connection else self._fresh_until
+        return max(self._fresh_until, connection.last_received + connection.max_silence if connection else 0)
 
     def _advance(self, update: Update) -> None:
         self.position, self._reset = f"{update.revision}-{update.cluster}", False
