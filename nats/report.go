@@ -22,6 +22,9 @@ const (
 	reportInterval   = time.Second     // the shortest time between two puts of a report
 	reportTimeout    = 5 * time.Second // for one put or renewal, after which a newer report may take its place
 	maxReportBackoff = 8 * time.Second
+
+	// noDigest matches no set of keys, because the sum of no keys is 0.
+	noDigest = "0-ffffffff"
 )
 
 // ReportOptions specifies where a consumer reports what it has applied.
@@ -74,6 +77,9 @@ func (c *Client) ReportingMirror(
 		defer close(m.done)
 		for range m.Changes(context.Background()) {
 			if s := m.State(); s != last {
+				if s.Len() > last.Len() {
+					reporter.AddingKeys()
+				}
 				last = s
 				reporter.Applied(pattern, s, apply(s))
 			}
@@ -101,6 +107,8 @@ type Reporter struct {
 	newest    atomic.Pointer[func() protocol.Report] // deferred, because a digest takes time in proportion to the keys
 	changed   chan struct{}                          // one slot: newest was replaced
 	keep      atomic.Bool                            // leave the key to expire
+	outdated  atomic.Pointer[func() protocol.Report] // newest, as of the last call of AddingKeys
+	slow      *time.Timer                            // calls withdraw
 	stop      context.CancelFunc
 	done      chan struct{}
 }
@@ -133,6 +141,7 @@ func (c *Client) NewReporter(o ReportOptions, patterns ...string) (*Reporter, er
 		return nil, err
 	}
 	ctx, r.stop = context.WithCancel(ctx)
+	r.slow = time.AfterFunc(reportInterval, r.withdraw) // does nothing until AddingKeys is called
 	go func() {
 		defer close(r.done)
 		defer unregister()
@@ -152,6 +161,32 @@ func (r *Reporter) Applied(pattern string, s *fanout.State, err error) {
 		report.Digests = map[string]string{pattern: protocol.DigestOf(s).String()}
 		return report
 	}))
+}
+
+// AddingKeys announces that the consumer is about to apply keys that its report does not include. If they are deleted
+// again, that report matches the store although the consumer has moved on. So it is withdrawn unless another one follows
+// within a second. AddingKeys does not block.
+func (r *Reporter) AddingKeys() {
+	if r != nil && r.outdated.Load() != r.newest.Load() {
+		r.slow.Reset(reportInterval)
+		r.outdated.Store(r.newest.Load())
+	}
+}
+
+// withdraw makes an outdated report match no keys, unless it has been replaced.
+func (r *Reporter) withdraw() {
+	outdated := r.outdated.Swap(nil)
+	if outdated != r.newest.Load() {
+		return
+	}
+	report := (*outdated)()
+	report.Digests = maps.Clone(report.Digests)
+	for pattern := range report.Digests {
+		report.Digests[pattern] = noDigest
+	}
+	if r.newest.CompareAndSwap(outdated, new(func() protocol.Report { return report })) {
+		wake(r.changed)
+	}
 }
 
 // Send replaces the report. It is for consumers without a mirror, and does not block. Do not modify the digests afterwards.

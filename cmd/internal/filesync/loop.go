@@ -29,11 +29,16 @@ type syncLoop struct {
 	template chan struct{} // signals an edited template
 	good     *fanout.State // the last state that was written; nil until then
 	empty    bool          // "no key matches" has been reported
+	lastLen  int           // number of keys in the last attempt
 }
 
 // once syncs the files with the keys, and runs the command if they have changed.
 func (s *syncLoop) once(ctx context.Context) error {
 	state := s.keys.State()
+	if state.Len() > s.lastLen {
+		s.keys.Report.AddingKeys()
+	}
+	s.lastLen = state.Len()
 	err := s.apply(ctx, state, s.keys.Cluster())
 	if ctx.Err() == nil {
 		s.keys.Report.Applied(s.keys.Pattern, state, reasonFor(err))

@@ -60,6 +60,12 @@ func (d *RunningDigest) Apply(e *fanout.Event) {
 	d.sum += checksum
 }
 
+// Has reports whether key exists.
+func (d *RunningDigest) Has(key string) bool {
+	_, ok := d.checksums[key]
+	return ok
+}
+
 // String returns the digest as it appears in a report.
 func (d *RunningDigest) String() string {
 	return protocol.Digest{Keys: len(d.checksums), Sum: d.sum}.String()

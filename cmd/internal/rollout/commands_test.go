@@ -3,9 +3,11 @@
 package rollout
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"io"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -15,7 +17,9 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/filesync"
 	"github.com/watchcast/watchcast/cmd/internal/run"
 	"github.com/watchcast/watchcast/cmd/internal/watch"
+	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/nodetest"
 )
@@ -82,6 +86,58 @@ func TestSyncReports(t *testing.T) {
 	wantRollout(t, n, "--wait 1h", cli.Failing, "--allow-empty")
 	c.Stop()
 	wantRollout(t, n, "", cli.NotFound)
+}
+
+// TestBusyConsumerIsBehindAfterItsNewKeyIsDeleted: the store is back at the keys of the last report, but the consumer is not.
+func TestBusyConsumerIsBehindAfterItsNewKeyIsDeleted(t *testing.T) {
+	t.Parallel()
+	for name, start := range map[string]func(*testing.T, *node.Node, gate){
+		"sync": func(t *testing.T, n *node.Node, g gate) {
+			startConsumer(t, n, filesync.Sync, "cfg.>", t.TempDir(), "--", "sh", "-c", g.String())
+		},
+		"run": func(t *testing.T, n *node.Node, g gate) {
+			startConsumer(t, n, withoutInput(run.Run), "cfg.>", "--kill-after", "1h", "--", "sh", "-c",
+				fmt.Sprintf(`trap "%v; exit" TERM; while :; do sleep 0.05; done`, g))
+		},
+		"watch": func(t *testing.T, n *node.Node, g gate) {
+			startConsumer(t, n, watch.Watch, "cfg.>", "--", "sh", "-c", g.String())
+		},
+		"mirror": func(t *testing.T, n *node.Node, g gate) {
+			m, err := dial(t, n.NATSURL()).ReportingMirror(t.Context(), "cfg.>", nats.ReportOptions{Prefix: prefix}, func(*fanout.State) error {
+				return exec.CommandContext(t.Context(), "sh", "-c", g.String()).Run()
+			})
+			if err != nil {
+				t.Fatal(err)
+			}
+			t.Cleanup(m.Close)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			n, g := clitest.StartNode(t), newGate(t)
+			clitest.Put(t, n, "cfg.a", "1")
+			start(t, n, g)
+			reports, err := dial(t, n.NATSURL()).Mirror(t.Context(), prefix+".>")
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer reports.Close()
+			wantRollout(t, n, "--wait 1h", cli.OK)
+			g.set("closed")
+			defer g.set("open")
+			clitest.Put(t, n, "cfg.b", "2")
+			wait.Eventually(t, "the report is withdrawn", func() bool {
+				for e := range reports.State().All() {
+					return bytes.Contains(e.Value, []byte("0-ffffffff"))
+				}
+				return false
+			})
+			clitest.Delete(t, n, "cfg.b")
+			wantRollout(t, n, "", cli.Behind)
+			g.set("open")
+			wantRollout(t, n, "--wait 1h", cli.OK)
+		})
+	}
 }
 
 func TestRunReports(t *testing.T) {

@@ -165,7 +165,10 @@ func (r *runningProgram) supervise(ctx context.Context, signals <-chan os.Signal
 				r.job.Stop(r.leaseGrace)
 			}
 		case <-changed:
-			r.change()
+			before := r.state
+			if r.change(); r.state.Len() > before.Len() {
+				r.keys.Report.AddingKeys()
+			}
 			r.report()
 		case <-started:
 			r.started = true

@@ -57,6 +57,7 @@ func (h *hookQueue) start(ctx context.Context) {
 			e, finishing := h.next()
 			switch {
 			case e != nil:
+				h.results.begin(e)
 				err := h.run(ctx, e)
 				if ctx.Err() != nil { // even exit code 0 proves nothing after SIGTERM
 					h.reportDropped(e)

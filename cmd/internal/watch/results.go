@@ -59,6 +59,20 @@ func (r *results) note(u nats.Update) {
 	r.send()
 }
 
+// begin is called before the command runs for a change.
+func (r *results) begin(e *fanout.Event) {
+	if r == nil || e.Op != fanout.Put {
+		return
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for i, filter := range r.filters {
+		if filter.Match(e.Key) && !r.digests[i].Has(e.Key) {
+			r.reporter.AddingKeys()
+		}
+	}
+}
+
 // record reports the result of the command for a change.
 func (r *results) record(e *fanout.Event, err error) {
 	if r == nil {
