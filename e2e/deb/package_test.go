@@ -97,6 +97,7 @@ func TestPackage(t *testing.T) {
 	m.says("systemctl is-active watchcast watchcast-restart", "inactive\ninactive")
 
 	// With an invalid configuration, the service fails with a message and is not restarted.
+	m.must("systemctl reset-failed watchcast") // on a fast host, this test exceeds systemd's five starts in 10 s
 	m.must("echo 'natz: x' >>/etc/watchcast/watchcast.yaml")
 	if out, err := m.try("systemctl restart watchcast"); err == nil {
 		t.Errorf("a node with wrong settings starts: %s", out)
