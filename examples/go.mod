@@ -7,7 +7,7 @@ replace github.com/watchcast/watchcast => ../
 require (
 	github.com/hashicorp/raft v1.8.0
 	github.com/nats-io/nats-server/v2 v2.15.2
-	github.com/nats-io/nats.go v1.55.0
+	github.com/nats-io/nats.go v1.56.0
 	github.com/watchcast/watchcast v0.0.0
 )
 
