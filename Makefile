@@ -113,9 +113,9 @@ clients-lint:
 	rm -rf $(BIN)/types && tsc -p clients/javascript --outDir $(BIN)/types && diff -ru clients/javascript/types $(BIN)/types
 
 # The released versions. This one must stay compatible with them: see e2e/released_test.go.
-RELEASED := 704ce69 979dd27 31491a2 f38ae014
+RELEASED := 704ce69 979dd27 31491a2 f38ae014 4ea64c6c
 # The releases that have Python and JavaScript packages.
-PACKAGED := f38ae014
+PACKAGED := f38ae014 4ea64c6c
 WAS      := $(BIN)/released
 MODULE   := github.com/watchcast/watchcast
 # Differences that apidiff reports by mistake: it regards an alias to a type of another package as a change.
@@ -153,10 +153,10 @@ clients-of-%: $(WAS)/%/names build
 	cd $(WAS)/$*/source && go test -c -tags clients -o ../clients.test ./clients/test
 	cd $(WAS)/$*/source/clients/test && $(CLIENT_TESTS) -test.run '^TestScenarios$$'
 	rm -rf $(WAS)/$*/upgraded && mkdir -p $(WAS)/$*/upgraded
-	git archive $* clients/test docs go.mod | tar -x -C $(WAS)/$*/upgraded
+	git archive $* clients/test docs README.md go.mod | tar -x -C $(WAS)/$*/upgraded
 	tar -c package.json clients/python clients/javascript | tar -x -C $(WAS)/$*/upgraded
-	# The driver prints the name of an exception's class. LockHeld is a later subclass of TimeoutError.
-	sed -i 's/type(e).__name__/&.replace("LockHeld", "TimeoutError")/' $(WAS)/$*/upgraded/clients/test/testdata/driver.py
+	# The driver prints the name of an exception's class. Release 0.4 expects TimeoutError instead of its later subclass LockHeld.
+	[ $* != f38ae014 ] || sed -i 's/type(e).__name__/&.replace("LockHeld", "TimeoutError")/' $(WAS)/$*/upgraded/clients/test/testdata/driver.py
 	cd $(WAS)/$*/upgraded/clients && /usr/bin/python3 -m mypy --strict --cache-dir ../mypy python/watchcast test/testdata/*.py
 	cd $(WAS)/$*/upgraded/clients/test && $(CLIENT_TESTS)
 

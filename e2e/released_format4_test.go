@@ -35,8 +35,47 @@ func (m *machines) wantSameState(when string, format int) {
 	}
 }
 
-// TestUpgradeToFormat4 makes the writes that formats 3 and 4 treat differently at every step of a rolling upgrade
-// from 0.4, under both an old and a new leader. The nodes never differ, and only retention on changes the rules.
+// churn makes the writes that formats 3 and 4 treat differently, given a history budget of 8 KiB.
+func (n node) churn() {
+	n.t.Helper()
+	for _, value := range []string{"good", "typo", "typo"} {
+		n.mustPut("app.k", value)
+	}
+	for i := range 8 {
+		n.mustPut(fmt.Sprintf("junk.%d", i%2), strings.Repeat(fmt.Sprint(i), 2000))
+	}
+	if _, err := n.client().Delete(n.t.Context(), "junk.0", nats.Purge()); err != nil {
+		n.t.Fatal(err)
+	}
+}
+
+// TestFormat4KeepsItsRules: this version and a release with format 4 derive the same state from the same log,
+// whichever of them is the leader.
+func TestFormat4KeepsItsRules(t *testing.T) {
+	t.Parallel()
+	if release(t) < v05 {
+		return // it does not support format 4; see TestUpgradeToFormat4
+	}
+	m, watchcast := newMachines(t), filepath.Join(bin, "watchcast")
+	for i, program := range []string{filepath.Join(bin, "node"), released(t, "node"), released(t, "node")} {
+		m.start(program, i)
+	}
+	for i := range 3 {
+		m.awaitReady(i)
+	}
+	mustMatch(t, "a small budget", retention(m.http[0], "on", "--versions", "3", "--max-bytes", "8KiB"), `history is on`)
+	file := filepath.Join(t.TempDir(), "backup")
+	run(t, watchcast, "backup", "--stale", "--http", m.http[0], file)
+	for leader := range 2 {
+		run(t, watchcast, "transfer", fmt.Sprintf("n%d", leader+1), "--http", m.http[leader])
+		run(t, watchcast, "restore", file, "--http", m.http[leader])
+		m.all().churn()
+		m.wantSameState(fmt.Sprintf("under n%d", leader+1), fsm.PrefixHistoryFormat)
+	}
+}
+
+// TestUpgradeToFormat4 calls churn at every step of a rolling upgrade from 0.4, under both an old and a new leader.
+// The nodes never differ, and only retention on changes the rules.
 func TestUpgradeToFormat4(t *testing.T) {
 	t.Parallel()
 	if release(t) != v04 {
@@ -56,17 +95,6 @@ func TestUpgradeToFormat4(t *testing.T) {
 		m.awaitReady(i)
 	}
 	all := m.all()
-	churn := func() {
-		for _, value := range []string{"good", "typo", "typo"} {
-			all.mustPut("app.k", value)
-		}
-		for i := range 8 {
-			all.mustPut(fmt.Sprintf("junk.%d", i%2), strings.Repeat(fmt.Sprint(i), 2000))
-		}
-		if _, err := all.client().Delete(t.Context(), "junk.0", nats.Purge()); err != nil {
-			t.Fatal(err)
-		}
-	}
 	mustMatch(t, "a small budget", retention(m.http[0], "on", "--versions", "3", "--max-bytes", "8KiB"), `history is on`)
 	_, err := all.client().Timeline(t.Context(), "app.>", nats.TimelineQuery{})
 	mustMatch(t, "the history of a pattern at a released leader", fmt.Sprint(err), `older version.*upgrade all nodes`)
@@ -77,7 +105,7 @@ func TestUpgradeToFormat4(t *testing.T) {
 		for _, leader := range []int{2, 0} { // n3 is upgraded last
 			run(t, watchcast, "transfer", fmt.Sprintf("n%d", leader+1), "--http", m.http[leader])
 			run(t, watchcast, "restore", file, "--http", m.http[leader])
-			churn()
+			all.churn()
 			m.wantSameState(fmt.Sprintf("with %d upgraded, under n%d", i+1, leader+1), fsm.HistoryFormat)
 		}
 		if i < 2 {
@@ -92,7 +120,7 @@ func TestUpgradeToFormat4(t *testing.T) {
 		t.Fatalf("retention on prints %q", out)
 	}
 	all.mustPut("app.k", "first")
-	churn()
+	all.churn()
 	all.wantHistory("app.k", "typo", "good", "first")
 	m.wantSameState("after the switch", fsm.PrefixHistoryFormat)
 

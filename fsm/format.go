@@ -14,12 +14,12 @@ import (
 // be rolled back.
 const (
 	FirstFormat = 1 // of releases 0.1 and 0.2
-	// RenewFormat adds CommandRenew and CommandCheck.
+	// RenewFormat, of release 0.3, adds CommandRenew and CommandCheck.
 	RenewFormat = 2
-	// HistoryFormat adds CommandHistory, authors and purges, and versions in snapshots.
+	// HistoryFormat, of release 0.4, adds CommandHistory, authors and purges, and versions in snapshots.
 	HistoryFormat = 3
-	// PrefixHistoryFormat changes what the history keeps. It evicts from the largest prefix, adds no version
-	// for a put of the current value, and records which revisions a restore has discarded.
+	// PrefixHistoryFormat, of release 0.5, changes what the history keeps. It evicts from the largest prefix, adds
+	// no version for a put of the current value, and records which revisions a restore has discarded.
 	PrefixHistoryFormat = 4
 
 	// LatestFormat is the latest format that this version supports. It increases with new releases.
