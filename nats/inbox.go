@@ -1,9 +1,11 @@
 package nats
 
 import (
-	"cmp"
 	"context"
+	"encoding/base64"
+	"encoding/json"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -27,6 +29,8 @@ type replyMux struct {
 	connClosed     chan struct{}            // closed by markConnClosed
 	markConnClosed func()
 	closing        bool // the subscription ends with the last open request
+
+	unwanted func(*nats.Msg) // optional; gets the messages that no request will read, and must not block
 }
 
 // pendingReply receives the reply to one request. Each attempt has its own reply subject. Only one goroutine uses a
@@ -138,6 +142,8 @@ func (a *replyMux) receive(m *nats.Msg) {
 		case o.messages <- m:
 		default:
 		}
+	} else if a.unwanted != nil {
+		a.unwanted(m)
 	}
 }
 
@@ -172,6 +178,9 @@ func (o *pendingReply) drop() {
 	o.mux.mu.Lock()
 	defer o.mux.mu.Unlock()
 	delete(o.mux.open, o.id)
+	for len(o.messages) > 0 && o.mux.unwanted != nil {
+		o.mux.unwanted(<-o.messages)
+	}
 	o.mux.unsubscribeIfDone()
 }
 
@@ -184,17 +193,17 @@ func (c *Client) findInbox(ctx context.Context) error {
 	if !denied {
 		return err
 	}
-	other := c.otherInbox(current)
-	if other == "" {
-		return inboxForbidden(current)
+	tried := current
+	for _, other := range c.otherInboxes(current) {
+		if denied, err = c.probePermission(ctx, toSubscribe, other); !denied {
+			if err == nil {
+				c.replies.moveTo(c.o.Conn, other)
+			}
+			return err
+		}
+		tried += " or " + other
 	}
-	if denied, err = c.probePermission(ctx, toSubscribe, other); denied {
-		return inboxForbidden(current + " or " + other)
-	}
-	if err == nil {
-		c.replies.moveTo(c.o.Conn, other)
-	}
-	return err
+	return inboxForbidden(tried)
 }
 
 // probeInbox is probePermission for the current inbox. The first probe is the real subscription, because every
@@ -212,23 +221,30 @@ func (c *Client) probeInbox(ctx context.Context, inbox string) (denied bool, err
 	return c.probePermission(ctx, toSubscribe, inbox)
 }
 
-// otherInbox returns a subject in the private inbox, or in the default one if current is already private. It returns ""
-// if the application has chosen a prefix, or if the connection has no user name.
-func (c *Client) otherInbox(current string) string {
-	if prefix := c.o.Conn.Opts.InboxPrefix; prefix != "" && prefix+"." != nats.InboxPrefix {
-		return ""
+// otherInboxes returns a subject in each of the user's private inboxes and in the default one, except for the inbox of
+// current. It returns none if the application has chosen a prefix.
+func (c *Client) otherInboxes(current string) (subjects []string) {
+	conn := c.o.Conn
+	if prefix := conn.Opts.InboxPrefix; prefix != "" && prefix+"." != nats.InboxPrefix {
+		return nil
 	}
-	user := userOf(c.o.Conn)
-	if user == "" {
-		return ""
+	// With an auth callout, a connection has both a user and a JWT. Either may determine its permissions.
+	name, key := jwtUserOf(conn)
+	var prefixes []string
+	for _, user := range []string{userOf(conn), conn.Opts.Nkey, name, key} {
+		if user != "" {
+			prefixes = append(prefixes, protocol.PrivateInbox(user)+".")
+		}
 	}
-	if private := protocol.PrivateInbox(user) + "."; !strings.HasPrefix(current, private) {
-		return private + nuid.Next() + ".*"
+	for _, prefix := range append(slices.Compact(prefixes), nats.InboxPrefix) {
+		if !strings.HasPrefix(current, prefix) {
+			subjects = append(subjects, prefix+nuid.Next()+".*")
+		}
 	}
-	return nats.NewInbox() + ".*"
+	return subjects
 }
 
-// userOf returns the name or public NKey that a connection logs in with, or "". As in nats.go, the URL takes precedence.
+// userOf returns the user name that a connection logs in with, or "". As in nats.go, the URL takes precedence.
 func userOf(conn *nats.Conn) string {
 	if u, err := url.Parse(conn.ConnectedUrl()); err == nil && u.User != nil {
 		if _, ok := u.User.Password(); !ok {
@@ -240,7 +256,25 @@ func userOf(conn *nats.Conn) string {
 		user, _ := conn.Opts.UserInfo()
 		return user
 	}
-	return cmp.Or(conn.Opts.User, conn.Opts.Nkey)
+	return conn.Opts.User
+}
+
+// jwtUserOf returns the name and the public key in the JWT that a connection logs in with, if it has one. It need not verify
+// the JWT, because the NATS server decides which inbox is allowed.
+func jwtUserOf(conn *nats.Conn) (name, key string) {
+	if conn.Opts.UserJWT == nil {
+		return "", ""
+	}
+	token, err := conn.Opts.UserJWT()
+	parts := strings.Split(token, ".")
+	if err != nil || len(parts) != 3 {
+		return "", ""
+	}
+	var claims struct{ Name, Sub string }
+	if payload, err := base64.RawURLEncoding.DecodeString(parts[1]); err != nil || json.Unmarshal(payload, &claims) != nil {
+		return "", ""
+	}
+	return claims.Name, claims.Sub
 }
 
 // isInbox reports whether a subject is in the default inbox or a private one.
