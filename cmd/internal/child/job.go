@@ -1,8 +1,9 @@
 // Package child supervises the commands that lock, hold, run, sync and watch start.
 //
 // A job is a command's process group and, on Linux, the groups that its descendants create. Stopping it sends a signal to
-// those groups, and SIGKILL at one deadline, which later calls can only bring forward. Timers enforce that deadline, so it
-// holds even if the caller is blocked. A process that starts a new session is a daemon, and is left alone.
+// the command's group, and to each other group once its parent is gone. All get SIGKILL at one deadline, which later calls
+// can only bring forward. Timers enforce that deadline, so it holds even if the caller is blocked. A process that starts a
+// new session is a daemon, and is left alone.
 //
 // The first job changes the calling process permanently. From then on this package handles SIGCHLD and the job control
 // signals, reaps orphans if the process is PID 1, and keeps a watchdog process that stops the jobs if this one is killed.
@@ -154,7 +155,7 @@ func (j *Job) Interrupt(s syscall.Signal, grace time.Duration) {
 func (j *Job) stop(s syscall.Signal, grace time.Duration) {
 	j.terminated = j.terminated || s == syscall.SIGTERM
 	j.limit(grace)
-	j.signalAll(s)
+	j.askToStop(s)
 	if !j.suspended {
 		j.wake() // a paused process cannot handle the signal
 	}

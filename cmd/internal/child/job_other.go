@@ -39,6 +39,8 @@ func (j *Job) signalAll(s syscall.Signal) {
 	}
 }
 
+func (j *Job) askToStop(s syscall.Signal) { j.signalAll(s) }
+
 func (j *Job) alive() bool { return false }
 func (j *Job) wake()       {}
 

@@ -83,7 +83,7 @@ func (j *Job) start() error {
 		return err
 	}
 	j.pid = j.cmd.Process.Pid
-	j.tree.Groups[j.pid] = false
+	j.tree.setCommand(j.pid)
 	jobs[j.pid] = j
 	updateWatchdog()
 	return nil
@@ -126,7 +126,7 @@ func collect(which int) {
 		case err == syscall.EINTR:
 		case pid <= 0:
 			return
-		case j == nil: // an orphan
+		case j == nil || j.reaped: // an orphan
 		case status.Exited():
 			if j.code = status.ExitStatus(); j.code != 0 {
 				j.err = fmt.Errorf("exit status %d", j.code)
@@ -167,7 +167,7 @@ func (j *Job) signalCommand(s syscall.Signal) {
 
 // signalGroup sends s to the command's process group, as a terminal does.
 func (j *Job) signalGroup(s syscall.Signal) {
-	if j.finished {
+	if j.finished || j.reaped && !j.tree.commandGroupExists() {
 		return
 	}
 	syscall.Kill(-j.pid, s)
@@ -177,13 +177,30 @@ func (j *Job) signalGroup(s syscall.Signal) {
 }
 
 // signalAll sends s to the whole job.
-func (j *Job) signalAll(s syscall.Signal) {
+func (j *Job) signalAll(s syscall.Signal) { j.signalTree(s, j.tree.signal) }
+
+// askToStop sends s to the command's process group, and to each other group once its parent is gone.
+func (j *Job) askToStop(s syscall.Signal) {
+	if j.tree.Stopping == 0 {
+		soon(j.pollUntilExit)
+	}
+	j.signalTree(s, j.tree.stop)
+}
+
+// pollUntilExit covers the time in which the command is stopping. [Job.stopRest] polls from then on.
+func (j *Job) pollUntilExit() {
+	if !j.reaped {
+		j.poll()
+		soon(j.pollUntilExit)
+	}
+}
+
+func (j *Job) signalTree(s syscall.Signal, send func(syscall.Signal)) {
 	if j.finished {
 		return
 	}
-	j.tree.signal(s)
-	group, err := unix.Getpgid(j.pid)
-	if _, reached := j.tree.Groups[group]; err == nil && !reached { // the command has joined a foreign group
+	send(s)
+	if group, err := unix.Getpgid(j.pid); err == nil && j.tree.Groups[group] == nil { // the command has joined a foreign group
 		j.signalCommand(s)
 	}
 	updateWatchdog() // it could not find the descendants whose parents have just died
@@ -195,5 +212,14 @@ func (j *Job) wake() { j.signalAll(syscall.SIGCONT) }
 func (j *Job) alive() bool {
 	mu.Lock()
 	defer mu.Unlock()
-	return j.tree.alive()
+	return j.poll()
+}
+
+// poll is [Job.alive] for a caller that holds mu. It also passes a request to stop on to newly orphaned groups.
+func (j *Job) poll() bool {
+	alive := j.tree.alive()
+	if j.tree.relay() {
+		updateWatchdog()
+	}
+	return alive
 }

@@ -12,38 +12,85 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// discover adds the groups of the command's descendants. It recognizes a descendant by jobVariable or, if that was
-// cleared or is unreadable, by its parent. For each group in the session, it returns whether that contains more than
-// zombies.
-func (t *tree) discover() (running map[int]bool) {
+// refresh replaces t.Groups with the groups that belong to the job now. The ID of a finished group can be reused at any
+// time, so each must prove that again: by a process that was in it before, by jobVariable, or by its parent.
+func (t *tree) refresh() {
 	processes := processesIn(t.Session)
-	isNew := func(p process) bool {
-		_, known := t.Groups[p.group]
-		return !known && !p.zombie && p.group != t.Supervisor
+	groups := make(map[int]*group)
+	add := func(id int, nested []string) {
+		groups[id] = &group{Nested: nested, Asked: t.Groups[id] != nil && t.Groups[id].Asked}
 	}
-	running = make(map[int]bool)
+	// A group of zombies has finished. PID 1 of some containers never reaps them.
+	isNew := func(p process) bool { return groups[p.group] == nil && !p.zombie && p.group != t.Supervisor }
+
+	commandVisible := false
+	for _, p := range processes {
+		commandVisible = commandVisible || p.group == t.Command
+		if known := t.Groups[p.group]; known != nil && isNew(p) {
+			leader, led := processes[p.group]
+			// The command's group needs no proof unless another process has the command's PID; see commandGroupExists.
+			if p.start <= known.Newest || led && leader.start <= known.Newest || !led && p.group == t.Command {
+				add(p.group, known.Nested)
+			}
+		}
+	}
+	if !commandVisible && t.commandGroupExists() { // /proc is missing, or hides the processes of other users
+		groups[t.Command] = t.Groups[t.Command]
+	}
 	for pid, p := range processes {
-		running[p.group] = running[p.group] || !p.zombie
 		if isNew(p) {
-			if ids := jobIDs(pid); slices.Contains(ids, t.ID) {
-				t.Groups[p.group] = ids[len(ids)-1] != t.ID
+			ids := jobIDs(pid)
+			if i := slices.Index(ids, t.ID); i >= 0 {
+				add(p.group, ids[i+1:])
 			}
 		}
 	}
 	for found := true; found; {
 		found = false
 		for _, p := range processes {
-			if nested, ours := t.Groups[processes[p.parent].group]; ours && isNew(p) {
-				t.Groups[p.group], found = nested, true
+			if parent := groups[processes[p.parent].group]; parent != nil && isNew(p) {
+				add(p.group, parent.Nested)
+				found = true
 			}
 		}
 	}
-	return running
+	t.Groups = groups
+	t.describe(processes)
+}
+
+// describe fills in what the processes reveal about their groups.
+func (t *tree) describe(processes map[int]process) {
+	for pid, p := range processes {
+		g := t.Groups[p.group]
+		if g == nil {
+			continue
+		}
+		if g.Newest = max(g.Newest, p.start); p.zombie {
+			continue
+		}
+		parent := processes[p.parent]
+		g.hasParent = g.hasParent || parent.group != p.group && t.Groups[parent.group] != nil && !parent.zombie
+		g.isTimeout = g.isTimeout || pid == p.group && p.name == "timeout"
+	}
+	for _, g := range t.Groups {
+		g.supervised = slices.ContainsFunc(g.Nested, isSupervised)
+	}
+}
+
+// isSupervised reports whether the supervisor or the watchdog of a job is still running.
+func isSupervised(jobID string) bool {
+	return slices.ContainsFunc(strings.Split(jobID, ".")[1:], func(text string) bool {
+		pid, _ := strconv.Atoi(text)
+		p, ok := readProcess(pid)
+		return ok && !p.zombie
+	})
 }
 
 type process struct {
-	parent, group int
-	zombie        bool
+	name                   string
+	parent, group, session int
+	start                  uint64 // in clock ticks since boot
+	zombie                 bool
 }
 
 // processesIn returns the processes of a session by PID.
@@ -61,23 +108,38 @@ func processesIn(session int) map[int]process {
 		if s, err := unix.Getsid(pid); err != nil || s != session { // much cheaper than reading every stat file
 			continue
 		}
-		const state, parent, group, sid, threads = 0, 1, 2, 3, 17 // fields after the name, which may contain anything
-		stat := readProc(pid, "stat")
-		fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
-		number := func(field int) int {
-			n, _ := strconv.Atoi(fields[field])
-			return n
-		}
-		if len(fields) <= threads || number(sid) != session {
-			continue // it has just exited, or become a daemon
-		}
-		// A process shows as a zombie once its main thread has exited, while other threads still hold its sockets.
-		zombie := (fields[state] == "Z" || fields[state] == "X") && number(threads) <= 1
-		if number(group) > 1 { // kill(2) gives other meanings to groups 0 and 1
-			processes[pid] = process{number(parent), number(group), zombie}
+		// It may just have exited, or become a daemon. kill(2) gives other meanings to groups 0 and 1.
+		if p, ok := readProcess(pid); ok && p.session == session && p.group > 1 {
+			processes[pid] = p
 		}
 	}
 	return processes
+}
+
+// readProcess reports false if the process does not exist.
+func readProcess(pid int) (process, bool) {
+	const state, parent, group, session, threads, start = 0, 1, 2, 3, 17, 19 // fields after the name
+	stat := readProc(pid, "stat")
+	nameEnd := bytes.LastIndexByte(stat, ')') // the name may contain anything
+	fields := strings.Fields(string(stat[nameEnd+1:]))
+	if len(fields) <= start {
+		return process{}, false
+	}
+	number := func(field int) int {
+		n, _ := strconv.Atoi(fields[field])
+		return n
+	}
+	p := process{parent: number(parent), group: number(group), session: number(session)}
+	p.name = string(stat[bytes.IndexByte(stat, '(')+1 : nameEnd])
+	p.start, _ = strconv.ParseUint(fields[start], 10, 64)
+	// A process shows as a zombie once its main thread has exited, while other threads still hold its sockets.
+	p.zombie = (fields[state] == "Z" || fields[state] == "X") && number(threads) <= 1
+	return p, true
+}
+
+func startTime(pid int) uint64 {
+	p, _ := readProcess(pid)
+	return p.start
 }
 
 // jobIDs returns the value of jobVariable with which a process was started.

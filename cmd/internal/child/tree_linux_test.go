@@ -22,10 +22,34 @@ func TestZombiesAreNotAlive(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { c.Wait() })
-	tree.Groups[c.Process.Pid] = false
+	tree.setCommand(c.Process.Pid)
 	if !tree.alive() {
 		t.Error("a running process counts as a zombie")
 	}
 	in.Close()
 	wait.Eventually(t, "a process that has exited counts as a zombie", func() bool { return !tree.alive() })
+}
+
+// TestReusedGroupIDIsNotSignaled: the job remembers a group that has finished, and an unrelated process now has its ID.
+func TestReusedGroupIDIsNotSignaled(t *testing.T) {
+	t.Parallel()
+	for where, attr := range map[string]*syscall.SysProcAttr{"the same session": {Setpgid: true}, "another session": {Setsid: true}} {
+		for _, wasCommand := range []bool{false, true} {
+			unrelated := exec.Command("sleep", "1000")
+			unrelated.SysProcAttr = attr
+			if err := unrelated.Start(); err != nil {
+				t.Fatal(err)
+			}
+			id, tree := unrelated.Process.Pid, newTree(exec.Command("true"))
+			tree.Groups[id] = &group{Newest: startTime(id) - 1}
+			if wasCommand {
+				tree.Command = id
+			}
+			tree.signal(syscall.SIGKILL)
+			unrelated.Process.Signal(syscall.SIGTERM)
+			if err := unrelated.Wait(); err == nil || err.Error() != "signal: terminated" {
+				t.Errorf("a process in %s (ID of the command: %v) exited with %v, want the test's SIGTERM", where, wasCommand, err)
+			}
+		}
+	}
 }

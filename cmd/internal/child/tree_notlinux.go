@@ -2,5 +2,11 @@
 
 package child
 
-// discover finds nothing without Linux's /proc, so a job consists of the command's process group.
-func (t *tree) discover() (running map[int]bool) { return nil }
+// refresh finds no new groups without Linux's /proc, so a job consists of the command's process group.
+func (t *tree) refresh() {
+	if !t.commandGroupExists() {
+		clear(t.Groups)
+	}
+}
+
+func startTime(int) uint64 { return 0 }

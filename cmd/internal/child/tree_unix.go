@@ -4,6 +4,7 @@ package child
 
 import (
 	"crypto/rand"
+	"fmt"
 	"os"
 	"os/exec"
 	"strings"
@@ -19,30 +20,75 @@ const jobVariable = "WATCHCAST_JOB_IDS"
 // tree tracks the process groups of a job: the command's own and, on Linux, those that its descendants create within the
 // session, as timeout(1) does. The fields are exported because the watchdog receives a copy as JSON.
 type tree struct {
-	ID         string
+	ID         string // random text and the PIDs of the job's supervisor and watchdog, separated by dots
 	Session    int
 	Supervisor int // the supervisor's process group, which is never part of the job
-	// Groups is true for the groups of a nested job, as in "lock -- hold -- server". That job's own supervisor decides
-	// when to ask it to stop, so it gets no signal from us that it could handle.
-	Groups map[int]bool
+	Command    int // the command's process group; 0 before it has started
+	Groups     map[int]*group
+	Stopping   syscall.Signal // the last request to stop; 0 if there was none
+}
+
+// group is a process group of a job.
+type group struct {
+	// Newest is the start time of the youngest process seen in the group. If a group with this ID contains only younger
+	// ones, the ID may have been reused.
+	Newest uint64
+	// Nested lists the IDs of the jobs within this one that the group belongs to, as in "lock -- hold -- server".
+	Nested []string
+	Asked  bool // it was sent tree.Stopping
+
+	// Set by each refresh.
+	hasParent  bool // a running process in another group of the job started it
+	supervised bool // the supervisor or watchdog of a nested job is still responsible for it
+	isTimeout  bool // its leader is timeout(1)
 }
 
 // newTree returns an empty tree, and marks cmd as its root.
 func newTree(cmd *exec.Cmd) *tree {
 	session, _ := unix.Getsid(0)
-	t := &tree{ID: rand.Text(), Session: session, Supervisor: ownGroup(), Groups: make(map[int]bool)}
-	cmd.Env = append(cmd.Environ(), jobVariable+"="+strings.TrimSpace(os.Getenv(jobVariable)+" "+t.ID))
-	return t
+	id := fmt.Sprintf("%s.%d.%d", rand.Text(), os.Getpid(), watchdogPID)
+	cmd.Env = append(cmd.Environ(), jobVariable+"="+strings.TrimSpace(os.Getenv(jobVariable)+" "+id))
+	return &tree{ID: id, Session: session, Supervisor: ownGroup(), Groups: make(map[int]*group)}
 }
 
-// signal sends s to the job's groups.
+// setCommand adds the group of the command, which must not have been reaped yet.
+func (t *tree) setCommand(pid int) {
+	t.Command, t.Groups[pid] = pid, &group{Newest: startTime(pid)}
+}
+
+// signal sends s to all groups. It is for the signals that a process cannot handle, and SIGCONT.
 func (t *tree) signal(s syscall.Signal) {
 	t.refresh() // first, because s may kill the parents through which descendants are found
-	for group, nested := range t.Groups {
-		if !nested || s == syscall.SIGKILL || s == syscall.SIGSTOP || s == syscall.SIGCONT {
-			syscall.Kill(-group, s)
+	for id := range t.Groups {
+		syscall.Kill(-id, s)
+	}
+}
+
+// stop sends s to the command's group. The other groups get it from [tree.relay] once their parent is gone, because a
+// wrapper such as tini forwards the signal itself, and many servers skip their cleanup on a second one.
+func (t *tree) stop(s syscall.Signal) {
+	t.refresh()
+	t.Stopping = s
+	for id, g := range t.Groups {
+		// timeout leaves its script's group unasked, so the script will not forward anything. A shell even postpones its
+		// trap until timeout has exited. timeout passes the signal on to its own group.
+		if g.Asked = g.isTimeout && !g.supervised && id != t.Command; g.Asked {
+			syscall.Kill(id, s)
 		}
 	}
+	t.relay()
+}
+
+// relay passes the request to stop to the groups that nobody else will pass it to, as of the last refresh. It reports
+// whether there were any.
+func (t *tree) relay() (sent bool) {
+	for id, g := range t.Groups {
+		if t.Stopping != 0 && !g.Asked && (id == t.Command || !g.hasParent && !g.supervised) {
+			syscall.Kill(-id, t.Stopping)
+			g.Asked, sent = true, true
+		}
+	}
+	return sent
 }
 
 // alive reports whether any process of the job is still running.
@@ -51,13 +97,14 @@ func (t *tree) alive() bool {
 	return len(t.Groups) > 0
 }
 
-// refresh adds new groups, and forgets those that have finished, because their IDs can be reused.
-func (t *tree) refresh() {
-	running := t.discover()
-	for group := range t.Groups {
-		// A group of zombies has finished too. PID 1 of some containers never reaps them.
-		if runs, seen := running[group]; seen && !runs || syscall.Kill(-group, 0) == syscall.ESRCH {
-			delete(t.Groups, group)
-		}
+// commandGroupExists judges the command's group without /proc. That is safe because its ID stays reserved until the
+// command is reaped, and the group is polled from then on.
+func (t *tree) commandGroupExists() bool {
+	if t.Groups[t.Command] == nil {
+		return false
 	}
+	if session, err := unix.Getsid(t.Command); err == nil && session != t.Session {
+		return false
+	}
+	return syscall.Kill(-t.Command, 0) != syscall.ESRCH
 }

@@ -40,8 +40,10 @@ type guarded struct {
 	Deadline time.Time // zero unless the job is already stopping
 }
 
-// watchdog is the supervisor's end of the pipe, or nil if no watchdog is running.
-var watchdog *os.File
+var (
+	watchdog    *os.File // the supervisor's end of the pipe, or nil if no watchdog is running
+	watchdogPID int
+)
 
 func startWatchdog() error {
 	if watchdog != nil || os.Getpid() == 1 { // the kernel kills a whole container with its PID 1
@@ -66,7 +68,7 @@ func startWatchdog() error {
 		w.Close()
 		return err
 	}
-	watchdog = w
+	watchdog, watchdogPID = w, cmd.Process.Pid
 	go func() {
 		cmd.Wait()
 		time.Sleep(settle) // do not spin if it cannot run
@@ -113,15 +115,16 @@ func watchOver(supervisor io.Reader) {
 func (g guarded) stop() {
 	grace := g.Grace
 	if g.Deadline.IsZero() {
-		g.Tree.signal(syscall.SIGTERM)
+		g.Tree.stop(syscall.SIGTERM)
 		g.Tree.signal(syscall.SIGCONT)
 	} else {
 		grace = min(grace, time.Until(g.Deadline))
 	}
 	for deadline := time.Now().Add(max(grace, 0)); g.Tree.alive(); {
+		g.Tree.relay()
 		left := time.Until(deadline)
 		if left > 0 {
-			time.Sleep(min(left, settle))
+			time.Sleep(min(left, settle/2))
 			continue
 		}
 		g.Tree.signal(syscall.SIGKILL)
