@@ -164,6 +164,110 @@ func TestJobIncludesOtherProcessGroups(t *testing.T) {
 	}
 }
 
+// TestWrappedServerIsLeftToItsWrapper: like tini, the wrapper starts its server in another process group and forwards
+// the request to stop, here as USR1 so that the sender is known. A worker that it forgets gets SIGTERM once it has exited.
+func TestWrappedServerIsLeftToItsWrapper(t *testing.T) {
+	t.Parallel()
+	url := startNode(t)
+	set(t, url, "first")
+	const wrapper = `set -m
+		sh -c 'trap "echo worker TERM >> out; exit" TERM; echo $$. > job; while :; do sleep 0.05; done' &
+		trap 'kill -USR1 $(cat server)' TERM
+		sh -c 'trap "echo server TERM >> out" TERM; trap "echo draining >> out" USR1; echo $$ > server
+			until [ -e drained ] || [ ! -e server ]; do sleep 0.05; done; echo drained >> out' &
+		until wait $!; do :; done`
+	for _, s := range []syscall.Signal{syscall.SIGTERM, syscall.SIGKILL} { // the watchdog follows the same rules
+		dir := t.TempDir()
+		p := startSelf(t, dir, func(cmd *exec.Cmd) { cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} },
+			"run", "k", "--kill-after", "1m", "--server", url, "--", "bash", "-c", wrapper)
+		worker := jobOf(t, dir)
+		wait.Eventually(t, "the server starts", wrote(dir, "server", "\n"))
+		p.Process.Signal(s)
+		wait.Eventually(t, "the server drains", wrote(dir, "out", "draining"))
+		if err := os.WriteFile(filepath.Join(dir, "drained"), nil, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		wait.Eventually(t, "the worker exits", gone(t, worker))
+		if got, want := clitest.ReadFile(filepath.Join(dir, "out")), "draining\ndrained\nworker TERM\n"; got != want {
+			t.Errorf("signal %d: the job wrote %q, want %q", s, got, want)
+		}
+	}
+}
+
+// TestStepUnderTimeoutIsStopped: a shell runs its trap only after the current step, so the step cannot wait for the shell
+// to exit. A step that the trap starts is not interrupted.
+func TestStepUnderTimeoutIsStopped(t *testing.T) {
+	t.Parallel()
+	p := startRun(t, startNode(t), `trap 'timeout 1000 sleep 0.3; exit $?' TERM
+		timeout 1000 sh -c 'echo $PPID. > job; exec sleep 1000'`, nil, "--kill-after", "30s")
+	jobOf(t, p.dir)
+	p.send(syscall.SIGTERM)
+	p.exits(0)
+}
+
+// TestLeftoverOfNestedJobGetsSIGTERM: run --once leaves its background processes to the enclosing lock.
+func TestLeftoverOfNestedJobGetsSIGTERM(t *testing.T) {
+	t.Parallel()
+	url, dir := startNode(t), t.TempDir()
+	set(t, url, "first")
+	p := startOwner(t, dir, url, "lock", "jobs", `/proc/$PPID/exe run k --once --server `+url+` -- sh -c '
+		(trap "echo TERM >> out; exit" TERM; echo $$. > job; while :; do sleep 0.05; done) 2>/dev/null &
+		until [ -s job ]; do sleep 0.01; done'`)
+	jobOf(t, dir)
+	if p.exits(0); !wrote(dir, "out", "TERM")() {
+		t.Error("the worker was killed without SIGTERM")
+	}
+}
+
+// TestJobInheritsOnlyWhatMeansTheSame: a variable that configured a command reaches the commands in its job only if it
+// has the same meaning for them.
+func TestJobInheritsOnlyWhatMeansTheSame(t *testing.T) {
+	t.Parallel()
+	url := startNode(t)
+	set(t, url, "first")
+	c := dial(t, url)
+	self, err := os.Executable()
+	if err != nil {
+		t.Fatal(err)
+	}
+	shell := func(line string) string {
+		t.Helper()
+		cmd := exec.Command("sh", "-c", line)
+		p := clitest.StartCommand(t, cmd, []string{"W=" + self, "WATCHCAST_SERVER=" + url, "XDG_CONFIG_HOME=" + t.TempDir()})
+		if code := p.Wait(); code != 0 {
+			t.Fatalf("%s: exit code %d: %s", line, code, p.Stderr)
+		}
+		return p.Stdout.String()
+	}
+	for line, expires := range map[string]bool{
+		`WATCHCAST_TTL=1h $W lock j -- $W put done v`:                      false,
+		`WATCHCAST_TTL=1h $W hold h v -- $W run k --once -- $W put done v`: false,
+		`WATCHCAST_TTL=1h $W put done v`:                                   true,
+		`WATCHCAST_TTL=1h $W run k --once -- $W put done v`:                true,
+		`WATCHCAST_TTL=1h $W lock j --ttl 1m -- $W put done v`:             true,
+		`WATCHCAST_TTL=1h $W lock j -- env WATCHCAST_TTL=1h $W put done v`: true,
+	} {
+		shell(line)
+		if e, err := c.Get(t.Context(), "done"); err != nil || (e.TTL != 0) != expires {
+			t.Errorf("%s: TTL = %v, %v; want a TTL: %v", line, e.TTL, err, expires)
+		}
+	}
+	const show = ` -- sh -c 'echo $WATCHCAST_WAIT/$WATCHCAST_LOCK_WAIT/$WATCHCAST_NODE_WAIT'`
+	const hourlyLease = ` -- sh -c '$W get --json $WATCHCAST_LOCK_KEY | grep -cE "ttl.: *.?(59m|1h|3[56][0-9][0-9])"; true'`
+	for line, want := range map[string]string{
+		`WATCHCAST_WAIT=1h $W lock j` + show:                                         "/1h/\n",
+		`WATCHCAST_WAIT=1h $W run k --once` + show:                                   "//1h\n",
+		`WATCHCAST_WAIT=1h $W sync k k.env --once` + show:                            "//1h\n",
+		`WATCHCAST_WAIT=0 $W lock j -- sh -c '$W lock j -- true; echo $?'`:           "75\n",
+		`WATCHCAST_TTL=1h $W lock j -- $W lock i` + hourlyLease:                      "1\n",
+		`WATCHCAST_TTL=1h $W lock j -- env WATCHCAST_TTL=1m $W lock i` + hourlyLease: "0\n",
+	} {
+		if got := shell(line); got != want {
+			t.Errorf("%s printed %q, want %q", line, got, want)
+		}
+	}
+}
+
 // TestLockCoversOtherProcessGroups: a script that exits on its own leaves nothing behind for the next holder to run into.
 func TestLockCoversOtherProcessGroups(t *testing.T) {
 	t.Parallel()

@@ -57,6 +57,7 @@ func Read(
 		kong.Name(name),
 		kong.Description(description),
 		kong.DefaultEnvars(Environment),
+		kong.Resolvers(kong.ResolverFunc(ambiguous[name].resolve)),
 		kong.Writers(stdout, stderr),
 		VerbatimStrings(),
 		DecimalIntegers(),
@@ -76,6 +77,7 @@ func Read(
 		return nil, code, true, nil
 	}
 	if err == nil {
+		ambiguous[name].rename(parsed)
 		err = CheckFlags(parsed)
 	}
 	return parser, OK, false, err
