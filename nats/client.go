@@ -157,7 +157,7 @@ func NewClient(o ClientOptions) (*Client, error) {
 		o.Logger.Warn("the connection closes permanently after a limited number of reconnect attempts; add the options of ClientConn to nats.Connect", "attempts", o.Conn.Opts.MaxReconnect)
 	}
 	c := &Client{o: o, watches: make(map[*Watch]struct{}), permissionCheck: make(chan struct{}, 1)}
-	c.replies.subject = o.Conn.NewInbox() + ".*"
+	c.replies.subject, c.replies.unwanted = o.Conn.NewInbox()+".*", c.endUnwanted
 	c.closing, c.close = context.WithCancel(context.Background())
 	c.monitor, c.resyncer = newLeaderMonitor(c), newResyncer(c)
 	go c.rememberServers() // would block while the connection is being established

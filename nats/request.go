@@ -146,7 +146,7 @@ func (c *Client) exchange(ctx context.Context, a *attempts, m *nats.Msg) (o *pen
 		if err == nil {
 			timeout := a.nextTimeout()
 			if a.bulk && msg != m { // to any node
-				msg.Header.Set(protocol.HeaderWait, (timeout / 2).Round(time.Millisecond).String())
+				msg.Header.Set(protocol.HeaderWait, queueTime(ctx, timeout).String())
 			}
 			err = a.send(ctx, o, msg)
 		}
@@ -181,6 +181,23 @@ func (c *Client) exchange(ctx context.Context, a *attempts, m *nats.Msg) (o *pen
 				a.timeout = 0
 			}
 		}
+	}
+}
+
+// queueTime returns how long a node may queue a list whose attempt has the given timeout.
+func queueTime(ctx context.Context, timeout time.Duration) time.Duration {
+	wait := timeout / 2
+	if deadline, ok := ctx.Deadline(); ok {
+		wait = min(wait, time.Until(deadline))
+	}
+	return max(wait.Round(time.Millisecond), time.Millisecond)
+}
+
+// endUnwanted ends the list that m starts, because its request was given up. The node would otherwise wait for an
+// acknowledgement. Later chunks need no reply: either the first one has ended the list, or [Changes.Close] has.
+func (c *Client) endUnwanted(m *nats.Msg) {
+	if m.Header.Get(protocol.HeaderChunk) == "1" && strings.HasPrefix(m.Reply, c.o.Subjects.KV+".ack.") {
+		go c.o.Conn.Publish(m.Reply, []byte(protocol.AckEnough)) // the connection may be blocked
 	}
 }
 

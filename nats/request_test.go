@@ -223,6 +223,43 @@ func TestDuplicateListIsCanceled(t *testing.T) {
 	}
 }
 
+// TestAbandonedListIsEnded checks that the client ends a list whose first chunk arrives after the caller has given up,
+// and that the node is not asked to queue a list beyond the caller's deadline.
+func TestAbandonedListIsEnded(t *testing.T) {
+	t.Parallel()
+	ctx := natstest.Context(t)
+	c, node := forUser(t, []string{">"}, []string{">"})
+	requests, acks := make(chan *nats.Msg, 64), make(chan *nats.Msg, 64)
+	for subject, to := range map[string]chan *nats.Msg{"kv.stale.list": requests, "kv.list": requests, "kv.ack.>": acks} {
+		if _, err := node.ChanSubscribe(subject, to); err != nil {
+			t.Fatal(err)
+		}
+	}
+	natstest.Flush(t, ctx, node)
+	listing, cancel := context.WithCancel(ctx)
+	defer cancel()
+	failed := make(chan error, 1)
+	go func() { failed <- errorOf(c.List(listing, ">", AnyNode())) }()
+	request := natstest.Receive(t, ctx, "the request", requests)
+	cancel()
+	if err := natstest.Receive(t, ctx, "List returns", failed); !errors.Is(err, context.Canceled) {
+		t.Fatalf("List = %v, want %v", err, context.Canceled)
+	}
+	first := &nats.Msg{Subject: request.Reply, Reply: "kv.ack.n.list.1", Header: protocol.Chunk{Revision: 7, Number: 1}.Header()}
+	if err := node.PublishMsg(first); err != nil {
+		t.Fatal(err)
+	}
+	if got := natstest.Receive(t, ctx, "the list is ended", acks); string(got.Data) != protocol.AckEnough {
+		t.Errorf("acknowledgement = %q, want %q", got.Data, protocol.AckEnough)
+	}
+
+	short, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	if got := queueTime(short, maxSlack); got <= 0 || got > time.Second {
+		t.Errorf("queueTime with a deadline in 1s = %v, want at most 1s", got)
+	}
+}
+
 // TestCancelKeepsNodeError cancels a request during the attempt after a busy reply. The error still includes the
 // node's reason.
 func TestCancelKeepsNodeError(t *testing.T) {

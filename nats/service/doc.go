@@ -14,8 +14,8 @@
 //
 // # Goroutines
 //
-// A Service has one goroutine for writes, one for reads, and one for each open list, up to [MaxListings]. A
-// Replica also has one for each open list, and one for each read that waits for a revision, up to
-// [MaxAwaiting], and one for each queued list, up to 8,192. Both also have one for each history that waits for its
-// turn in the [Pace]. Stop waits for all of them.
+// A Service has one goroutine for writes, one for reads, and one for each open list: up to [MaxListings] that are
+// being sent, and about 20 times as many that wait for a silent client. A Replica also has one for each open
+// list, one for each read that waits for a revision, up to [MaxAwaiting], and one for each queued list, up to 8,192.
+// Both also have one for each history that waits for its turn in the [Pace]. Stop waits for all of them.
 package service

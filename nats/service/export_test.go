@@ -26,8 +26,8 @@ func (r *responder) Conn() *nats.Conn { return r.conn }
 // WaitingReads returns how many reads wait for a proof of leadership.
 func (s *Service) WaitingReads() int { return len(s.reads) }
 
-// OpenListings returns how many replies to list and since requests are open.
-func (s *Service) OpenListings() int { return len(s.listings.slots) }
+// OpenListings returns how many replies to list and since requests hold a slot.
+func (s *Service) OpenListings() int { return s.listings.slots.count() }
 
 // Occupy takes every turn until release is called.
 func (p *Pace) Occupy() (release func()) {

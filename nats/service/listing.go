@@ -20,7 +20,7 @@ import (
 
 // Limits for the replies to list and since requests.
 const (
-	MaxListings = 64 // open replies of a service; further requests get CodeBusy
+	MaxListings = 64 // replies that a service sends at a time; further requests get CodeBusy
 	// MaxHeldBytes is how much memory a reply may retain for values that the store has since replaced. A reply that
 	// retains more ends after [protocol.ListingTime].
 	MaxHeldBytes = 256 << 20
@@ -34,7 +34,7 @@ const (
 // goroutine.
 type listings struct {
 	*responder
-	slots   chan struct{} // semaphore for open replies
+	slots   slots
 	ackTime time.Duration
 	cluster func() string // nil if it is not known
 	cache   *listCache    // nil for the leader's lists, in which a renewal changes a TTL without changing the revision
@@ -49,7 +49,6 @@ type listings struct {
 func newListings(r *responder, o Options) *listings {
 	return &listings{
 		responder: r,
-		slots:     make(chan struct{}, MaxListings),
 		ackTime:   cmp.Or(o.AckTime, protocol.AckTime),
 		cluster:   o.Cluster,
 		open:      make(map[string]*listing),
@@ -68,35 +67,11 @@ func (l *listings) subscribe() error {
 	return nil
 }
 
-// admit takes a slot for an open reply, which release frees.
-func (l *listings) admit() error {
-	select {
-	case l.slots <- struct{}{}:
-		return nil
-	default:
-		return &protocol.Error{Code: protocol.CodeBusy, Description: fmt.Sprintf("%d lists are open; retry later", cap(l.slots))}
-	}
-}
-
-// admitWithin is like admit, but waits for a slot, in the order of arrival.
-func (l *listings) admitWithin(ctx context.Context, wait time.Duration) error {
-	ctx, cancel := context.WithTimeout(ctx, wait)
-	defer cancel()
-	select {
-	case l.slots <- struct{}{}:
-		return nil
-	case <-ctx.Done():
-		return l.admit()
-	}
-}
-
-func (l *listings) release() { <-l.slots }
-
 // window returns how many bytes of a reply may be unacknowledged. It shrinks when many replies are open: they keep the
 // connections busy anyway, and writes and events would queue behind their chunks.
 func (l *listings) window() int {
 	const allReplies = MaxListings * 4 * protocol.ChunkBytes
-	return min(allReplies/max(len(l.slots), 1), protocol.MaxOpenBytes)
+	return min(allReplies/max(l.slots.count(), 1), protocol.MaxOpenBytes)
 }
 
 // acknowledge handles an acknowledgement. It ignores late ones, and those for chunks that were
@@ -273,14 +248,23 @@ func (reply *listing) sendCached(ctx context.Context, c chunk) error {
 
 var errHeldTooLong = &protocol.Error{Code: protocol.CodeUnavailable, Description: "too many values were replaced while the list was sent; resume it after the last key, or request fewer keys"}
 
-// await waits until a chunk of the given size may be sent.
+// idleShare is the part of the time for an acknowledgement after which a reply releases its slot: 500 ms by default.
+// A reply thus holds a slot for at least that share of its life, which bounds the number of open replies.
+const idleShare = 20
+
+// await waits until a chunk of the given size may be sent. A client that has given up looks like one that is slow, so
+// the reply stays open for both, but lets another request have its slot while it waits.
 func (reply *listing) await(ctx context.Context, size int) error {
-	late := time.NewTimer(reply.owner.ackTime)
+	late, idle := time.NewTimer(reply.owner.ackTime), time.NewTimer(reply.owner.ackTime/idleShare)
 	defer late.Stop()
+	defer idle.Stop()
 	for !reply.room(size) {
 		select {
 		case <-reply.ackSignal:
 			late.Reset(reply.owner.ackTime)
+		case <-idle.C:
+			reply.owner.slots.release()
+			defer reply.owner.slots.retake() // also after an error, for the caller of serve to release
 		case <-late.C:
 			return &protocol.Error{Code: protocol.CodeUnavailable, Description: fmt.Sprintf("chunk %d was not acknowledged within %v; publish an empty message to the reply subject of each chunk, and retry",
 				reply.settled+1, reply.owner.ackTime)}

@@ -7,6 +7,8 @@ import (
 	"maps"
 	"net"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -58,7 +60,7 @@ func TestSlowListing(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				l := mutedListings(t, 0)
+				l := mutedListings(t, 1)
 				given, ended, began := 0, make(chan struct{}), time.Now()
 				go func() {
 					defer close(ended)
@@ -110,7 +112,7 @@ func mutedListings(t *testing.T, taken int) *listings {
 	l := newListings(&responder{conn: conn, pace: NewPace(), errStopped: errStopped, logger: slog.New(slog.DiscardHandler)}, Options{})
 	l.prefix = "kv.ack.x."
 	for range taken {
-		if err := l.admit(); err != nil {
+		if err := l.slots.take(t.Context(), 0); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -148,14 +150,55 @@ func TestListWaitsForASlot(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		l := mutedListings(t, MaxListings)
-		time.AfterFunc(time.Second-1, l.release)
-		if err := l.admitWithin(t.Context(), defaultWait); err != nil {
+		time.AfterFunc(time.Second-1, l.slots.release)
+		if err := l.slots.take(t.Context(), defaultWait); err != nil {
 			t.Fatalf("a place became free in time: %v", err)
 		}
 		began := time.Now()
-		err, _ := l.admitWithin(t.Context(), defaultWait).(*protocol.Error)
+		err, _ := l.slots.take(t.Context(), defaultWait).(*protocol.Error)
 		if waited := time.Since(began); err == nil || err.Code != protocol.CodeBusy || waited != time.Second {
 			t.Errorf("without a free place: %v after %v, want 429 after 1s", err, waited)
 		}
 	})
+}
+
+// TestAbandonedListsDoNotJam simulates released clients, which neither acknowledge nor end a list that they have given
+// up. After a burst of such lists, callers that wait for only 2 s are served again, however many there are.
+func TestAbandonedListsDoNotJam(t *testing.T) {
+	t.Parallel()
+	const burst, patience, recovery, seconds = 3000, 2 * time.Second, 3, 20
+	for _, perSecond := range []int{20, 500} {
+		synctest.Test(t, func(t *testing.T) {
+			l := mutedListings(t, 0)
+			var callers sync.WaitGroup
+			var served atomic.Int64
+			call := func(patience time.Duration, counted bool) {
+				began := time.Now()
+				if l.slots.take(t.Context(), protocol.MaxWait) != nil {
+					return
+				}
+				defer l.slots.release()
+				if time.Since(began) >= patience {
+					unacknowledged := &listing{owner: l, pending: make([]int, protocol.MaxOpenChunks)}
+					unacknowledged.await(t.Context(), 1)
+				} else if counted {
+					served.Add(1)
+				}
+			}
+			for range burst {
+				callers.Go(func() { call(0, false) })
+			}
+			for i := range seconds * perSecond {
+				time.Sleep(time.Second / time.Duration(perSecond))
+				callers.Go(func() { call(patience, i >= recovery*perSecond) })
+			}
+			callers.Wait()
+			if got, want := served.Load(), int64((seconds-recovery)*perSecond); got != want {
+				t.Errorf("at %d lists/s, lists served in time = %d, want %d", perSecond, got, want)
+			}
+			if got := l.slots.count(); got != 0 {
+				t.Errorf("slots taken at the end = %d, want 0", got)
+			}
+		})
+	}
 }

@@ -417,12 +417,32 @@ func TestBulkReadsOverNATSShareOneLimit(t *testing.T) {
 	}
 }
 
-// TestListingsAreBounded checks the limits for the number of open lists and for the time without
-// an acknowledgement.
+// TestSilentClientsReleaseTheirSlots checks that lists without acknowledgements make room for others, and continue when
+// their clients do.
+func TestSilentClientsReleaseTheirSlots(t *testing.T) {
+	t.Parallel()
+	backend := kvtest.NewBackend()
+	k := kvtest.StartWith(t, backend, service.Options{AckTime: 30 * time.Second})
+	backend.Fill(2*protocol.MaxOpenChunks, protocol.ChunkBytes)
+	var silent []*kvtest.ListReader
+	for i := range service.MaxListings {
+		reader := k.Ask("kv.list", "", nil)
+		if _, _, failure := reader.Next(); failure != nil {
+			t.Fatalf("list %d: %v", i, failure)
+		}
+		silent = append(silent, reader)
+	}
+	wait.Eventually(t, "another list is served", func() bool { return k.Ask("kv.list", "", nil).All() == nil })
+	if failure := silent[0].All(); failure != nil {
+		t.Errorf("the oldest list ended with %v, want all of its entries", failure)
+	}
+}
+
+// TestListingsAreBounded checks the limit for the number of lists that are sent at a time.
 func TestListingsAreBounded(t *testing.T) {
 	t.Parallel()
 	backend := kvtest.NewBackend()
-	k := kvtest.Start(t, backend)
+	k := kvtest.StartWith(t, backend, service.Options{AckTime: time.Hour})
 	backend.Fill(2000, 1000)
 	var open []*kvtest.ListReader
 	for i := range service.MaxListings {

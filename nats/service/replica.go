@@ -237,12 +237,12 @@ func (r *Replica) listing(req micro.Request, op string, list bool) {
 			r.listings.replyWithRevision(q.caller, r.backend)
 			return
 		}
-		if err := r.listings.admit(); err != nil {
+		if err := r.listings.slots.take(r.ctx, 0); err != nil {
 			r.reject(req, err)
 			return
 		}
 		r.wg.Go(func() {
-			defer r.listings.release()
+			defer r.listings.slots.release()
 			r.listings.serve(r.ctx, r.backend, &q)
 		})
 		return
@@ -260,14 +260,14 @@ func (r *Replica) listing(req micro.Request, op string, list bool) {
 	r.wg.Go(func() {
 		err := r.awaitState(r.ctx, q.least)
 		if err == nil {
-			err = r.listings.admitWithin(r.ctx, cmp.Or(q.wait, defaultWait))
+			err = r.listings.slots.take(r.ctx, cmp.Or(q.wait, defaultWait))
 		}
 		<-slots
 		if err != nil {
 			r.fail(q.caller, err)
 			return
 		}
-		defer r.listings.release()
+		defer r.listings.slots.release()
 		r.listings.serve(r.ctx, r.backend, &q)
 	})
 }

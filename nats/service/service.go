@@ -303,7 +303,7 @@ func (s *Service) listing(req micro.Request, op string, list bool) {
 		return
 	}
 	if !q.revisionOnly() {
-		if err := s.listings.admit(); err != nil {
+		if err := s.listings.slots.take(context.Background(), 0); err != nil {
 			s.reject(req, err)
 			return
 		}
@@ -323,7 +323,7 @@ func (s *Service) tooManyReads() *protocol.Error {
 // releaseSlot frees the request's slot among the open lists, if it took one.
 func (s *Service) releaseSlot(q *listingRequest) {
 	if !q.revisionOnly() {
-		s.listings.release()
+		s.listings.slots.release()
 	}
 }
 

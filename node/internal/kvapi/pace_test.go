@@ -14,6 +14,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/nats/service"
 )
@@ -173,6 +174,34 @@ func TestStuckReaderHoldsNoTurn(t *testing.T) {
 				synctest.Wait()
 				if !arrives(findNeedle(l.get(t, request))) {
 					t.Error("the read waited for clients that do not read")
+				}
+			})
+		})
+	}
+}
+
+// TestAbandonedReadsLeaveTheQueue: a read whose client disconnects stops waiting, so it costs later ones nothing.
+func TestAbandonedReadsLeaveTheQueue(t *testing.T) {
+	for name, request := range bulkReads {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				_, h, l := serveBulk(t)
+				for range max(1, runtime.GOMAXPROCS(0)/2) {
+					release, err := h.pace.Take(t.Context())
+					if err != nil {
+						t.Fatal(err)
+					}
+					defer release()
+				}
+				conn := l.get(t, request)
+				synctest.Wait()
+				if !natstest.GoroutineIn("(*Pace).Take") {
+					t.Fatal("the read did not wait for a turn")
+				}
+				conn.Close()
+				synctest.Wait()
+				if natstest.GoroutineIn("(*Pace).Take") {
+					t.Error("the read still waits for a turn, although its client has disconnected")
 				}
 			})
 		})
