@@ -96,13 +96,14 @@ var ErrClientClosed = errors.New("nats: the client is closed")
 // If no node is running, Dial fails immediately. With the option nats.RetryOnFailedConnect(true) of package
 // nats.go it succeeds, and requests and mirrors wait for a node.
 //
-// The context limits only the initial connection attempt.
+// A server that does not respond may just be busy with a starting fleet, so Dial retries after a timeout, for up to
+// 20 s by default. The context limits only this initial connection.
 func Dial(ctx context.Context, url string, options ...nats.Option) (*Client, error) {
 	if ctx == nil {
 		return nil, fmt.Errorf("%w: the context is nil", fanout.ErrBadOption)
 	}
 	conn, err := interruptible(ctx, func() (*nats.Conn, error) {
-		return nats.Connect(url, append(ClientConn(), options...)...)
+		return connect(ctx, url, append(ClientConn(), options...))
 	}, (*nats.Conn).Close)
 	if ctx.Err() != nil {
 		conn.Close() // accepts nil

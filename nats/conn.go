@@ -1,9 +1,13 @@
 package nats
 
 import (
+	"cmp"
+	"context"
 	"errors"
 	"net"
 	"os"
+	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -16,13 +20,15 @@ import (
 // ClientConn returns the options that the connection of a [Client] needs. With them the connection
 //
 //   - reconnects without a limit, after a random pause that grows to a few seconds;
+//   - skips a server that stays silent for [nats.Timeout], but gives one that has responded ten times as long, at most
+//     20 s, to complete the handshake;
 //   - keeps a slow link that is busy with a large message;
 //   - closes itself when a write fails, because the write may have been a subscription;
 //   - rejects requests while it is disconnected. Buffered requests would be sent when their callers have
 //     given up, and a write could take effect twice.
 //
 // The dialer is one of these options. If you replace it ([nats.SetCustomDialer]), large values may not get
-// through a slow link. A client that waits for a reply, or has a [Watch], notices within seconds that a NATS
+// through a slow link, and handshakes with a busy server may time out. A client that waits for a reply, or has a [Watch], notices within seconds that a NATS
 // server has disappeared; a connection without either takes a minute.
 func ClientConn() []nats.Option {
 	return []nats.Option{
@@ -37,6 +43,26 @@ func ClientConn() []nats.Option {
 		nats.MaxPingsOutstanding(4), // on a slow link, a pong is queued behind other messages
 		nats.FlusherTimeout(5 * time.Second),
 		quiet,
+	}
+}
+
+// connect is nats.Connect, but retries while a server may only be too busy to respond in time.
+func connect(ctx context.Context, url string, options []nats.Option) (*nats.Conn, error) {
+	var timeout time.Duration
+	options = append(options, func(o *nats.Options) error {
+		timeout = cmp.Or(o.Timeout, nats.DefaultTimeout)
+		return nil
+	})
+	for began := time.Now(); ; {
+		conn, err := nats.Connect(url, options...)
+		late, _ := errors.AsType[*net.OpError](err)
+		busy := late != nil && late.Timeout() && !strings.HasPrefix(url, "http") // an HTTP server never speaks first
+		if !busy || time.Since(began)+timeout > busyTimeout(timeout) {
+			return conn, err
+		}
+		if sleep(ctx, jitter(timeout/2)); ctx.Err() != nil {
+			return nil, err
+		}
 	}
 }
 
@@ -73,26 +99,60 @@ func quiet(o *nats.Options) error {
 // not mention the file.
 func CheckCreds(path string) error { return reload.CheckCreds(path) }
 
-// withSlowDialer is the option that sets the dialer. Each connection gets its own progress counter, even if several
-// share the same options.
+// withSlowDialer is the option that sets the dialer. Each connection gets its own, even if several share the same
+// options.
 func withSlowDialer(o *nats.Options) error {
-	o.CustomDialer = protocol.FailStopDialer{Dialer: slowDialer{net.Dialer{Timeout: nats.DefaultTimeout}, new(atomic.Uint64)}}
+	o.CustomDialer = protocol.FailStopDialer{Dialer: new(slowDialer)}
 	return nil
 }
 
+// minDialTimeout is the least time that a host gets to accept a connection.
+const minDialTimeout = 250 * time.Millisecond
+
 // slowDialer dials the successive connections of one client.
 type slowDialer struct {
-	net.Dialer
-	progress *atomic.Uint64 // shared by the connections
+	progress atomic.Uint64 // shared by the connections
+	worked   atomic.Bool   // the last connection has received data after its handshake
+
+	mu         sync.Mutex
+	took       time.Duration // by the last successful dial
+	hurryUntil time.Time
 }
 
 // Dial implements [nats.CustomDialer].
-func (d slowDialer) Dial(network, address string) (net.Conn, error) {
-	c, err := d.Dialer.Dial(network, address)
+func (d *slowDialer) Dial(network, address string) (net.Conn, error) {
+	began := time.Now()
+	c, err := net.DialTimeout(network, address, d.timeout(began))
 	if err != nil {
 		return nil, err
 	}
-	return &slowConn{Conn: c, progress: d.progress}, nil
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.took = time.Since(began)
+	return &slowConn{Conn: c, dialer: d}, nil
+}
+
+// timeout returns the limit for a dial that starts now. Just after a working connection is lost, it skips hosts that
+// take much longer than the last one did. nats.go tries all other addresses before the one that worked, and behind a
+// load balancer or NAT, none of those that the servers advertise may be reachable.
+func (d *slowDialer) timeout(now time.Time) time.Duration {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.worked.Swap(false) {
+		d.hurryUntil = now.Add(nats.DefaultTimeout)
+	}
+	if now.Before(d.hurryUntil) {
+		return min(max(slackFactor*d.took, minDialTimeout), nats.DefaultTimeout)
+	}
+	return nats.DefaultTimeout
+}
+
+// maxHandshakeTimeout matches the time that a node gives its clients.
+const maxHandshakeTimeout = 20 * time.Second
+
+// busyTimeout returns how long connecting to a busy server may take, given [nats.Timeout].
+func busyTimeout(timeout time.Duration) time.Duration {
+	return max(timeout, min(10*timeout, maxHandshakeTimeout))
 }
 
 // writeTick is the interval at which a blocked write checks whether some bytes were sent.
@@ -102,9 +162,17 @@ const writeTick = protocol.BeaconPeriod / 4
 //
 // nats.go drops a connection if a write misses its deadline. On a slow link, a large value would then fail again on
 // every new connection.
+//
+// Its handshake also gets more time once the server has sent something. When a fleet connects, TLS handshakes queue up
+// for many seconds, and starting over would only lengthen the queue. A frozen server accepts connections too, but it
+// sends nothing.
 type slowConn struct {
 	net.Conn
-	progress *atomic.Uint64 // grows when bytes are received, and when a blocked write sends some
+	dialer *slowDialer // its progress grows when bytes are received, and when a blocked write sends some
+
+	mu       sync.Mutex // orders the changes of the deadline, because nats.go starts its reader before it clears that
+	extendTo time.Time  // the deadline once data arrives; zero if there is none, or it was extended
+	ready    bool       // the handshake is over
 
 	// stallTimeout is nats.go's write timeout, or 0 for none. Only the writing goroutine uses it.
 	stallTimeout time.Duration
@@ -112,13 +180,36 @@ type slowConn struct {
 
 func (c *slowConn) Read(p []byte) (n int, err error) {
 	if n, err = c.Conn.Read(p); n > 0 {
-		c.progress.Add(1)
+		c.received()
 	}
 	return n, err
 }
 
-// Write restarts the timeout whenever part of p is sent. Bytes that the kernel accepts immediately are not added to
-// c.progress.
+func (c *slowConn) received() {
+	c.dialer.progress.Add(1)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.ready {
+		c.dialer.worked.Store(true)
+	} else if !c.extendTo.IsZero() {
+		c.Conn.SetDeadline(c.extendTo) // fails only if the connection is closed
+		c.extendTo = time.Time{}
+	}
+}
+
+// SetDeadline implements [net.Conn]. nats.go sets this deadline only for the handshake.
+func (c *slowConn) SetDeadline(at time.Time) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.ready = at.IsZero()
+	if !c.ready {
+		c.extendTo = time.Now().Add(busyTimeout(time.Until(at)))
+	}
+	return c.Conn.SetDeadline(at)
+}
+
+// Write restarts the timeout whenever part of p is sent. Bytes that the kernel accepts immediately do not count as
+// progress.
 func (c *slowConn) Write(p []byte) (n int, err error) {
 	if c.stallTimeout <= 0 {
 		return c.Conn.Write(p)
@@ -133,7 +224,7 @@ func (c *slowConn) Write(p []byte) (n int, err error) {
 		if m > 0 {
 			moved = time.Now()
 			if waited {
-				c.progress.Add(1)
+				c.dialer.progress.Add(1)
 			}
 		}
 		if !errors.Is(err, os.ErrDeadlineExceeded) || time.Since(moved) >= c.stallTimeout {
@@ -156,7 +247,7 @@ func (c *slowConn) SetWriteDeadline(at time.Time) error {
 // another dialer, it changes only when messages are received.
 func linkProgress(c *nats.Conn) uint64 {
 	if d, ok := c.Opts.CustomDialer.(protocol.FailStopDialer); ok {
-		if d, ok := d.Dialer.(slowDialer); ok {
+		if d, ok := d.Dialer.(*slowDialer); ok {
 			return d.progress.Load()
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"io"
+	"math"
 	"net"
 	"os"
 	"sync/atomic"
@@ -11,8 +12,10 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
 
+	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats/protocol"
@@ -24,7 +27,7 @@ func movingPair(t *testing.T) (c *slowConn, other net.Conn) {
 	t.Helper()
 	near, other := net.Pipe()
 	t.Cleanup(func() { near.Close(); other.Close() })
-	return &slowConn{Conn: near, progress: new(atomic.Uint64)}, other
+	return &slowConn{Conn: near, dialer: new(slowDialer)}, other
 }
 
 // TestLongWriteOnASlowLink checks that the deadline of a write applies to its next part, not to
@@ -53,16 +56,114 @@ func TestLongWriteOnASlowLink(t *testing.T) {
 		if !bytes.Equal(came.Bytes(), data) {
 			t.Errorf("%d bytes arrived, and they are not those that were written", came.Len())
 		}
-		before := c.progress.Load()
+		before := c.dialer.progress.Load()
 		began = time.Now()
 		n, err = c.Write(data)
 		if took := time.Since(began); n != 0 || !errors.Is(err, os.ErrDeadlineExceeded) || took != timeout {
 			t.Errorf("without progress: %d bytes were written within %v, %v", n, took, err)
 		}
-		if before == 0 || c.progress.Load() != before {
-			t.Errorf("without progress the counter changed from %d to %d", before, c.progress.Load())
+		if before == 0 || c.dialer.progress.Load() != before {
+			t.Errorf("without progress the counter changed from %d to %d", before, c.dialer.progress.Load())
 		}
 	})
+}
+
+// TestHandshakeTimeout checks that only a server that has sent something gets more time, and that the limit ends with
+// the handshake.
+func TestHandshakeTimeout(t *testing.T) {
+	for _, test := range []struct {
+		name          string
+		timeout, want time.Duration
+		greets, ends  bool
+	}{
+		{"frozen server", 2 * time.Second, 2 * time.Second, false, false},
+		{"busy server", 2 * time.Second, 20 * time.Second, true, false},
+		{"short timeout", 100 * time.Millisecond, time.Second, true, false},
+		{"long timeout", time.Minute, time.Minute, true, false},
+		{"after the handshake", 2 * time.Second, time.Hour, true, true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			c, peer := movingPair(t)
+			began := time.Now()
+			c.SetDeadline(began.Add(test.timeout))
+			if test.ends {
+				c.SetDeadline(time.Time{})
+			}
+			if test.greets {
+				go peer.Write([]byte("INFO"))
+			}
+			defer time.AfterFunc(time.Hour, func() { peer.Close() }).Stop()
+			io.Copy(io.Discard, c)
+			if got := time.Since(began); got != test.want {
+				t.Errorf("%s: the connection lasted %v, want %v", test.name, got, test.want)
+			}
+		})
+	}
+}
+
+// TestBusyServerCompletesHandshake checks that nats.go stays with a server whose handshake outlasts [nats.Timeout], and
+// skips a frozen one on the way.
+func TestBusyServerCompletesHandshake(t *testing.T) {
+	t.Parallel()
+	const timeout = 300 * time.Millisecond
+	broker, _ := natstest.StartBroker(t, func(o *server.Options) { o.AuthTimeout = natstest.Timeout.Seconds() })
+	frozen, busy := faultnet.NewLink(t, broker.Addr().String()), faultnet.NewLink(t, broker.Addr().String())
+	frozen.Stall(faultnet.ToClient)
+	busy.Delay(2*timeout, 0)
+	wait.Retry(t, func() error {
+		conn, err := nats.Connect(frozen.URL()+","+busy.URL(), append(ClientConn(), nats.DontRandomize(), nats.Timeout(timeout))...)
+		conn.Close() // accepts nil
+		return err
+	})
+}
+
+// scriptedDialer is a dialer whose first attempts time out.
+type scriptedDialer struct{ timeouts, attempts int }
+
+func (d *scriptedDialer) Dial(network, address string) (net.Conn, error) {
+	if d.attempts++; d.attempts <= d.timeouts {
+		return nil, &net.OpError{Op: "dial", Err: os.ErrDeadlineExceeded}
+	}
+	return net.Dial(network, address)
+}
+
+// TestDialRetriesTimeouts checks that Dial outwaits a server that is too busy to respond, but not forever.
+func TestDialRetriesTimeouts(t *testing.T) {
+	t.Parallel()
+	ctx := natstest.Context(t)
+	broker, _ := natstest.StartBroker(t)
+	c, err := Dial(ctx, broker.ClientURL(), nats.SetCustomDialer(&scriptedDialer{timeouts: 1}))
+	if err != nil {
+		t.Fatalf("Dial after one timeout: %v", err)
+	}
+	c.Close()
+	_, err = Dial(ctx, broker.ClientURL(), nats.SetCustomDialer(&scriptedDialer{timeouts: math.MaxInt}), nats.Timeout(10*time.Millisecond))
+	if !errors.Is(err, os.ErrDeadlineExceeded) {
+		t.Errorf("Dial to a server that never responds = %v, want its timeout", err)
+	}
+}
+
+// TestDialerHurriesAfterALoss checks that unreachable addresses cost little just after a working connection is lost, and
+// that a distant host still gets its time later.
+func TestDialerHurriesAfterALoss(t *testing.T) {
+	t.Parallel()
+	broker, _ := natstest.StartBroker(t)
+	conn := natstest.Dial(t, broker.ClientURL(), ClientConn()...)
+	natstest.Flush(t, natstest.Context(t), conn)
+	d, now := conn.Opts.CustomDialer.(protocol.FailStopDialer).Dialer.(*slowDialer), time.Now()
+	for _, step := range []struct{ took, after, want time.Duration }{
+		{time.Millisecond, 0, minDialTimeout},
+		{200 * time.Millisecond, time.Second, 800 * time.Millisecond},
+		{time.Millisecond, nats.DefaultTimeout, nats.DefaultTimeout},
+	} {
+		d.took = step.took
+		if got := d.timeout(now.Add(step.after)); got != step.want {
+			t.Errorf("timeout %v after the loss, if the last dial took %v = %v, want %v", step.after, step.took, got, step.want)
+		}
+	}
+	if got := new(slowDialer).timeout(now); got != nats.DefaultTimeout {
+		t.Errorf("timeout of the first dial = %v, want %v", got, nats.DefaultTimeout)
+	}
 }
 
 // TestProgressOfEachConnection checks that two connections made with the same options are

@@ -3,7 +3,9 @@ package nats
 import (
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"net/url"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -11,6 +13,7 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
 
+	"github.com/watchcast/watchcast/internal/certs"
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
@@ -197,6 +200,44 @@ func TestOnlyAPartitionRestoresServers(t *testing.T) {
 		if got := k.beyondPartition(after, len(after)-1); len(got) != test.want {
 			t.Errorf("%s: restores %v, want %d servers", test.name, got, test.want)
 		}
+	}
+}
+
+// TestDiscoveredServersKeepTheTLSName checks that a client verifies advertised IP addresses against the host name that it
+// was given, also those that it learns from a server that it has itself discovered.
+func TestDiscoveredServersKeepTheTLSName(t *testing.T) {
+	t.Parallel()
+	ca, err := certs.OpenAuthority(t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+	cert, err := ca.Issue("n", "localhost") // not valid for 127.0.0.1
+	if err != nil {
+		t.Fatal(err)
+	}
+	start := func(route *server.Server) *server.Server {
+		s, _ := natstest.StartBroker(t, func(o *server.Options) {
+			o.TLSConfig, o.TLSTimeout = &tls.Config{Certificates: []tls.Certificate{cert}}, natstest.Timeout.Seconds()
+			o.Cluster = server.ClusterOpts{Name: "c", Host: "127.0.0.1", Port: -1}
+			if route != nil {
+				o.Routes = server.RoutesFromStr("nats://" + route.ClusterAddr().String())
+			}
+		})
+		return s
+	}
+	roots := x509.NewCertPool()
+	roots.AddCert(ca.Cert)
+	current := start(nil)
+	given := strings.Replace(current.Addr().String(), "127.0.0.1", "tls://localhost", 1)
+	conn := natstest.Dial(t, given, append(ClientConn(), nats.Secure(&tls.Config{RootCAs: roots}))...)
+	for range 2 {
+		next := start(current)
+		wait.Eventually(t, "the next server is discovered", func() bool {
+			return slices.ContainsFunc(conn.ServerPool(), func(s nats.Server) bool { return s.URL.Host == next.Addr().String() })
+		})
+		current.Shutdown()
+		wait.Eventually(t, "the client connects to it", func() bool { return conn.ConnectedServerId() == next.ID() })
+		current = next
 	}
 }
 
