@@ -8,15 +8,15 @@ export const maxDelay = 2 ** 31 - 1;
 /** Pauses that double with each failure, with jitter, so that a fleet eases off a cluster that is struggling. */
 export class Backoff {
   #first;
-  #ttl;
+  #urgent;
   #pause;
   #failingSince = Infinity;
   #next = 0;
 
-  /** With the TTL of a lease, pauses stay below an eighth of it for as long as a retry can save the lease. */
-  constructor({ first = 50, ttl = 0 } = {}) {
+  /** For the time that a retry is urgent, such as the TTL of a lease, pauses stay below an eighth of that time. */
+  constructor({ first = 50, urgent = 0 } = {}) {
     this.#first = this.#pause = first;
-    this.#ttl = ttl;
+    this.#urgent = urgent;
   }
 
   reset() {
@@ -28,7 +28,7 @@ export class Backoff {
   fail() {
     const now = performance.now();
     this.#failingSince = Math.min(this.#failingSince, now);
-    const pause = Math.min(this.#pause, maxPause, now - this.#failingSince < this.#ttl ? this.#ttl / 8 : Infinity);
+    const pause = Math.min(this.#pause, maxPause, now - this.#failingSince < this.#urgent ? this.#urgent / 8 : Infinity);
     this.#pause = 2 * pause;
     this.#next = now + pause * (0.5 + Math.random() / 2);
   }

@@ -32,34 +32,58 @@ export class LockHeld extends WatchcastError {}
 /** The lock was not renewed in time, or its key was deleted. */
 export class LockLost extends WatchcastError {}
 
-/** @type {Record<number, typeof WatchcastError>} */
-const byStatus = {
-  400: BadRequest, 401: Unauthorized, 403: Forbidden, 409: Conflict, 410: Gone, 412: Conflict,
-  413: TooLarge, 414: TooLarge, 431: TooLarge, 507: QuotaExceeded,
-  429: Unavailable, 503: Unavailable, 502: UnknownOutcome, 504: UnknownOutcome,
-};
+/** @typedef {Record<number, typeof WatchcastError>} Kinds */
+
+/** @type {Kinds} A proxy may send these on purpose, for example if it checks logins or limits the size of requests. */
+const rejections = { 400: BadRequest, 401: Unauthorized, 403: Forbidden, 413: TooLarge, 414: TooLarge, 431: TooLarge };
+/** @type {Kinds} */
+const outages = { 429: Unavailable, 503: Unavailable, 502: UnknownOutcome, 504: UnknownOutcome };
+/** @type {Kinds} */
+const verdicts = { 404: NotFound, 409: Conflict, 410: Gone, 412: Conflict, 507: QuotaExceeded };
+
+const proxyErrors = new WeakSet();
 
 /**
- * Returns the error for a response from a node, or from a proxy in front of it.
+ * Returns the error for a response from a node, or from a proxy, whose response says nothing about a key.
  * @param {string} url
  * @param {number} status
  * @param {string} body
  */
 export function fromResponse(url, status, body) {
-  let text;
+  const text = nodeError(body);
+  let Kind = rejections[status] ?? outages[status];
+  if (text === undefined) Kind ??= status >= 300 && status < 500 ? WatchcastError : UnknownOutcome;
+  else Kind ??= verdicts[status] ?? WatchcastError;
+  const error = new Kind(`${url}: ${status} ${text ?? body.slice(0, 300).trim().replace(/\s+/g, " ")}`);
+  if (text === undefined) proxyErrors.add(error);
+  return Object.assign(error, { status });
+}
+
+/**
+ * Returns the text of a node's error, or undefined if the request did not reach a node's API.
+ * @param {string} body
+ */
+function nodeError(body) {
   try {
-    text = JSON.parse(body).error;
-  } catch { /* not from a node */ }
-  const Kind = status === 404 && text ? NotFound : byStatus[status] ?? WatchcastError; // a proxy's 404 is not about the key
-  return Object.assign(new Kind(`${url}: ${status} ${text ?? body.slice(0, 1000).trim()}`), { status });
+    const { code, error } = JSON.parse(body);
+    if (typeof code !== "string" || typeof error !== "string") return undefined;
+    return error.startsWith("there is nothing at ") ? undefined : error; // a proxy has not removed its path prefix
+  } catch {
+    return undefined;
+  }
+}
+
+/** @param {any} error */
+export function isFromProxy(error) {
+  return proxyErrors.has(error);
 }
 
 /**
  * Reports whether the same request may succeed later.
- * @param {unknown} error
+ * @param {any} error
  */
-export function isTransient(error) {
-  return error instanceof Unavailable || error instanceof UnknownOutcome;
+export function isOutage(error) {
+  return error instanceof Unavailable || error instanceof UnknownOutcome || (isFromProxy(error) && !rejections[error.status]);
 }
 
 /**

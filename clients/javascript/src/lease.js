@@ -2,7 +2,7 @@
 
 import { Backoff, ProblemLog, maxDelay, sleep } from "./background.js";
 import { storedOf, subjectForm } from "./encoding.js";
-import { Conflict, LockHeld, LockLost, NotFound, QuotaExceeded, Unavailable, isTransient } from "./errors.js";
+import { Conflict, LockHeld, LockLost, NotFound, QuotaExceeded, Unavailable, isFromProxy, isOutage } from "./errors.js";
 import { Store, defaultSilence, uniqueId } from "./store.js";
 import { Stream } from "./stream.js";
 
@@ -26,7 +26,7 @@ class Lease {
     this.key = key;
     this.ttl = ttl;
     this.maxSilence = Math.min(defaultSilence, ttl / 8); // leaves time to try other nodes before the lease ends
-    this.backoff = new Backoff({ ttl });
+    this.backoff = new Backoff({ urgent: ttl });
     this.timeout = Math.min(ttl / 2, 30_000); // of each request
   }
 
@@ -144,9 +144,9 @@ export class Hold {
         pause = lease.ttl / 4;
       } catch (/** @type {any} */ error) { // an outage, a full store and a missing permission can all be repaired
         if (lease.signal.aborted) return;
-        this.#log.fail(error.message, isTransient(error) ? "outage" : error.name);
+        this.#log.fail(error.message, isOutage(error) ? "outage" : error.name);
         if (error instanceof Conflict) lease.end(error);
-        if (!isTransient(error)) lease.backoff.fail();
+        if (!isOutage(error)) lease.backoff.fail();
         pause = lease.backoff.remaining;
       }
     }
@@ -223,7 +223,7 @@ export class Lock {
         lock.#watchOwnKey();
         return lock;
       } catch (/** @type {any} */ error) {
-        const outage = lock.signal.aborted || isTransient(error);
+        const outage = lock.signal.aborted || isOutage(error);
         await lock.release();
         if (!outage) throw error;
         if (!wait && !signal?.aborted) throw new Unavailable(`the lock ${name} was not acquired: ${error.message}`);
@@ -280,7 +280,8 @@ export class Lock {
         backoff.reset();
         return result;
       } catch (/** @type {any} */ error) {
-        if (!wait || this.signal.aborted || !isTransient(error)) throw error;
+        const outage = isOutage(error) || (isFromProxy(error) && this.#expires < Infinity); // a proxy cannot end a lease
+        if (!wait || this.signal.aborted || !outage) throw error;
         this.#outages.fail(error.message, "outage");
       }
     }

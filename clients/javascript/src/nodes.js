@@ -2,7 +2,8 @@
 
 import { Backoff, sleep } from "./background.js";
 import { toBase64, toBinary } from "./encoding.js";
-import { Unavailable, UnknownOutcome, describe, fromResponse, isTransient, rejectUnknown } from "./errors.js";
+import { Endpoint } from "./endpoint.js";
+import { Unavailable, UnknownOutcome, describe, fromResponse, isFromProxy, isOutage, rejectUnknown } from "./errors.js";
 
 /**
  * @typedef {object} OwnOptions
@@ -26,9 +27,11 @@ import { Unavailable, UnknownOutcome, describe, fromResponse, isTransient, rejec
  */
 
 /** @typedef {{method?: string, headers?: Record<string, string>, body?: string | Uint8Array}} Request */
+/** @typedef {{endpoint: Endpoint, address: string | undefined}} Node */
 
 const neverConnected = ["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN"]; // only Node.js reports these
 const busyAttempts = 3; // before a busy node is left; leaving at once would move a whole fleet, watches included
+const failover = 4000; // how long a cluster may take to replace its leader; pauses stay short until then
 
 // The standard options of fetch, and those that runtimes and frameworks add.
 const fetchOptions = [
@@ -39,6 +42,8 @@ const fetchOptions = [
 /** Sends everything to one node until it fails, and then to the next. */
 export class Nodes {
   #init;
+  #endpoints;
+  #index = 0;
 
   /**
    * @param {string | string[]} urls
@@ -46,15 +51,9 @@ export class Nodes {
    */
   constructor(urls, { token, user, password = "", author, ...init }) {
     rejectUnknown(init, fetchOptions);
-    this.urls = [...new Set([urls].flat().map(url => String(url).replace(/\/+$/, "")))];
-    if (this.urls.length === 0) throw new TypeError("the list of URLs is empty; pass one such as http://127.0.0.1:8080");
-    for (const url of this.urls) {
-      if (/^\w+:\/\/[^/]*@/.test(url)) throw new TypeError("a URL contains a user; pass the options user and password instead");
-      if (!/^https?:\/\/[^/,][^,]*$/.test(url) || !new URL(url).host) {
-        throw new TypeError(`"${url}" is not the URL of a node; pass one such as http://127.0.0.1:8080, or an array`);
-      }
-    }
-    this.current = this.urls[0];
+    const distinct = new Set([urls].flat().map(url => String(url).replace(/\/+$/, "")));
+    if (distinct.size === 0) throw new TypeError("the list of URLs is empty; pass one such as http://127.0.0.1:8080");
+    this.#endpoints = [...distinct].map(url => new Endpoint(url));
     const headers = new Headers(init.headers);
     if (token) headers.set("Authorization", `Bearer ${token.trim()}`);
     else if (user) headers.set("Authorization", `Basic ${toBase64(`${user}:${password}`)}`);
@@ -67,26 +66,44 @@ export class Nodes {
     this.#init = { ...init, headers };
   }
 
+  /** The number of nodes, as far as it is known. */
+  get size() {
+    return this.#endpoints.reduce((sum, endpoint) => sum + endpoint.size, 0);
+  }
+
+  /** @returns {Node} */
+  get current() {
+    const endpoint = this.#endpoints[this.#index];
+    return { endpoint, address: endpoint.address };
+  }
+
+  /** @param {Node} node */
+  isCurrent({ endpoint, address }) {
+    return endpoint === this.#endpoints[this.#index] && address === endpoint.address;
+  }
+
   /**
    * Moves on from a node that has failed, unless another request already has.
-   * @param {string} url
+   * @param {Node} node
    */
-  leave(url) {
-    if (this.current === url) this.current = this.urls[(this.urls.indexOf(url) + 1) % this.urls.length];
+  leave({ endpoint, address }) {
+    if (endpoint === this.#endpoints[this.#index]) this.#index = (this.#index + 1) % this.#endpoints.length;
+    return endpoint.leave(address);
   }
 
   /**
    * Sends a request once. Throws unless the response is a success.
-   * @param {string} url
+   * @param {Node} node
    * @param {string} path
    * @param {Request} request
    * @param {Attempt} attempt
    */
-  async send(url, path, request, attempt) {
+  async send({ endpoint, address }, path, request, attempt) {
     const headers = new Headers(this.#init.headers);
     for (const [name, value] of Object.entries(request.headers ?? {})) headers.set(name, value);
-    const response = await fetch(url + path, { ...this.#init, ...request, headers, signal: attempt.signal });
-    if (!response.ok) throw fromResponse(url, response.status, await response.text());
+    const route = endpoint.route(address, /** @type {any} */ (this.#init).dispatcher);
+    const response = await fetch(endpoint.url + path, { ...this.#init, ...route, ...request, headers, signal: attempt.signal });
+    if (!response.ok) throw fromResponse(endpoint.url, response.status, await response.text());
     return response;
   }
 
@@ -94,39 +111,51 @@ export class Nodes {
    * Retries an idempotent request until a node serves or rejects it, or the timeout has passed.
    *
    * It pauses after each round of the nodes, and after each response that says that a node is busy. The silence that
-   * it tolerates doubles with each round, in case all nodes are slow.
+   * it tolerates grows with each round, in case all nodes are slow. A proxy's rejection is believed the second time.
+   * @template T
    * @param {string} path
    * @param {Request} request
    * @param {Limits} limits
+   * @param {(body: Uint8Array, headers: Headers) => T} parse throws if the response is not from a node
    */
-  async request(path, request, { timeout, maxSilence, signal, finish, backoff = new Backoff() }) {
-    const deadline = performance.now() + timeout;
-    let maybeApplied = false;
+  async request(path, request, { timeout, maxSilence, signal, finish, backoff = new Backoff({ urgent: failover }) }, parse) {
+    const started = performance.now(), deadline = started + timeout;
+    let maybeApplied = false, rejected = false;
+    let lastError; // of the last response
     for (let failures = 0, busy = 0; ;) {
       signal?.throwIfAborted();
-      const url = this.current;
-      const growth = 2 ** Math.floor(failures / this.urls.length);
-      const attempt = new Attempt(Math.min(maxSilence * growth, deadline - performance.now()), finish ? undefined : signal);
+      const node = this.current, { url } = node.endpoint, now = performance.now();
+      const silence = Math.max(maxSilence, failures >= this.size ? now - started : 0);
+      const attempt = new Attempt(Math.min(silence, deadline - now), finish ? undefined : signal);
       let reason;
       try {
-        const response = await this.send(url, path, request, attempt);
+        const response = await this.send(node, path, request, attempt);
         const chunks = [];
         for await (const chunk of attempt.read(response)) chunks.push(chunk);
-        return { headers: response.headers, body: new Uint8Array(await new Blob(chunks).arrayBuffer()) };
+        const body = new Uint8Array(await new Blob(chunks).arrayBuffer());
+        try {
+          return parse(body, response.headers);
+        } catch {
+          throw fromResponse(url, response.status, "the response is not from a node; check the URL and the proxy");
+        }
       } catch (/** @type {any} */ error) {
         if (signal?.aborted) throw signal.reason;
-        if (error.status && !isTransient(error)) throw error;
-        maybeApplied ||= !(error instanceof Unavailable || neverConnected.includes(error.cause?.code));
+        if (error.status && !isOutage(error)) {
+          if (rejected || !isFromProxy(error)) throw error;
+          rejected = true;
+        }
+        if (error.status) lastError = error;
+        maybeApplied ||= error.status ? error instanceof UnknownOutcome : !neverConnected.includes(error.cause?.code);
         reason = describe(url, error);
         busy = error.status === 429 ? busy + 1 : 0;
       } finally {
         attempt.end();
       }
       if (busy % busyAttempts === 0) {
-        this.leave(url);
+        await this.leave(node);
         failures++;
       }
-      if (busy || failures % this.urls.length === 0) {
+      if (busy || failures % this.size === 0) {
         backoff.fail();
         await sleep(Math.min(backoff.remaining, deadline - performance.now()), signal);
         signal?.throwIfAborted();
@@ -135,6 +164,8 @@ export class Nodes {
       if (maybeApplied && request.method) {
         throw new UnknownOutcome(`no node confirmed the write within ${timeout} ms; read to find out: ${reason}`);
       }
+      // A proxy's 404 that lasts suggests a wrong URL.
+      if (lastError && !(lastError instanceof Unavailable || lastError instanceof UnknownOutcome)) throw lastError;
       throw new Unavailable(`no node served the request within ${timeout} ms: ${reason}`);
     }
   }

@@ -36,6 +36,7 @@ import { Gone, NotFound, rejectUnknown } from "./errors.js";
 export const defaultSilence = 2000;
 
 const maxBatch = 128; // operations
+const etag = /^(?:W\/)?"(\d+)(?:-(?:gzip|br|zstd|deflate))?"$/; // a proxy that compresses adds W/ or a suffix
 
 /**
  * The keys of a cluster.
@@ -70,9 +71,10 @@ export class Store {
    */
   async get(key, { revision: at, ...options } = {}) {
     const query = at === undefined ? "" : `?rev=${checkRevision(at)}`;
-    const { headers, body } = await this.#request(`/v1/kv/${pathForm(key)}${query}`, {}, options);
-    const revision = Number(headers.get("ETag")?.replace(/\D/g, ""));
-    return { key, value: decode(body, this.#typed), bytes: body, revision, ttl: parseDuration(headers.get("Kv-Ttl")) };
+    return this.#request(`/v1/kv/${pathForm(key)}${query}`, {}, options, (body, headers) => {
+      const revision = checkRevision(Number(etag.exec(headers.get("ETag") ?? "")?.[1]));
+      return { key, value: decode(body, this.#typed), bytes: body, revision, ttl: parseDuration(headers.get("Kv-Ttl")) };
+    });
   }
 
   /**
@@ -82,9 +84,9 @@ export class Store {
    * @returns {Promise<Version[]>}
    */
   async history(key, options = {}) {
-    const { body } = await this.#request(`/v1/history/${pathForm(key)}`, {}, options);
+    const listed = await this.#request(`/v1/history/${pathForm(key)}`, {}, options, body => [...parseLines(body)[0].versions]);
     const versions = [];
-    for (const { op, revision, time, author = "", verified = false, ...rest } of parseLines(body)[0].versions) {
+    for (const { op, revision, time, author = "", verified = false, ...rest } of listed) {
       let stored = storedOf(rest);
       try {
         if (op === "put") stored ??= (await this.get(key, { ...options, revision })).bytes; // the response omits large values
@@ -105,13 +107,14 @@ export class Store {
    * @returns {Promise<Entry[] & {revision: number}>}
    */
   async list(match = ">", options = {}) {
-    const { headers, body } = await this.#request(`/v1/kv?${new URLSearchParams({ match })}`, {}, options);
-    const entries = parseLines(body).map(line => {
-      const stored = storedOf(line) ?? "";
-      const value = decode(stored, this.#typed);
-      return { key: keyOf(line), value, bytes: toBytes(stored), revision: line.revision, ttl: parseDuration(line.ttl) };
+    return this.#request(`/v1/kv?${new URLSearchParams({ match })}`, {}, options, (body, headers) => {
+      const entries = parseLines(body).map(line => {
+        const stored = storedOf(line) ?? "";
+        const value = decode(stored, this.#typed);
+        return { key: keyOf(line), value, bytes: toBytes(stored), revision: line.revision, ttl: parseDuration(line.ttl) };
+      });
+      return Object.assign(entries, { revision: checkRevision(Number(headers.get("Watch-Revision") ?? NaN)) });
     });
-    return Object.assign(entries, { revision: Number(headers.get("Watch-Revision")) });
   }
 
   /**
@@ -204,18 +207,19 @@ export class Store {
     const headers = { "Idempotency-Key": requestId };
     if (ifRevision === 0) headers["If-None-Match"] = "*";
     else if (ifRevision !== undefined) headers["If-Match"] = `"${checkRevision(ifRevision)}"`;
-    const response = await this.#request(path, { method, headers, body }, options);
-    return parseLines(response.body)[0].revision;
+    return this.#request(path, { method, headers, body }, options, response => checkRevision(parseLines(response)[0].revision));
   }
 
   /**
+   * @template T
    * @param {string} path
    * @param {import("./nodes.js").Request} request
    * @param {{signal?: AbortSignal}} options
+   * @param {(body: Uint8Array, headers: Headers) => T} parse
    */
-  #request(path, request, { signal = this.#limits.signal, ...unknown }) {
+  #request(path, request, { signal = this.#limits.signal, ...unknown }, parse) {
     rejectUnknown(unknown);
-    return this.#nodes.request(path, request, { ...this.#limits, signal });
+    return this.#nodes.request(path, request, { ...this.#limits, signal }, parse);
   }
 }
 

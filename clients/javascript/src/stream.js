@@ -1,12 +1,12 @@
 // The stream of revisions that watches, mirrors and locks follow.
 
 import { Backoff, ProblemLog, sleep } from "./background.js";
-import { describe } from "./errors.js";
+import { describe, isFromProxy, isOutage } from "./errors.js";
 import { Attempt } from "./nodes.js";
 
 const defaultSilence = 20_000; // how long a stream may be silent, unless the node specifies another time
 const firstPause = 200; // before reconnecting
-const stable = 5000; // how long a connection must last for the pauses to start over
+const stable = 5000; // how long a connection must last for the pauses to start over, and how long a stale one is kept
 const refreshInterval = 2000; // a node reports its revision within a second of a reconnect
 
 /**
@@ -23,6 +23,15 @@ const refreshInterval = 2000; // a node reports its revision within a second of 
  * @property {number} revision
  * @property {string} cluster "" for a reset that is not followed by the current values, which has no position
  * @property {string} stale why the node itself may be out of date
+ */
+
+/**
+ * @typedef {object} Connection
+ * @property {import("./nodes.js").Node} node
+ * @property {Attempt} attempt
+ * @property {AsyncGenerator<Update>} [updates]
+ * @property {number} [staleSince]
+ * @property {boolean} [interrupted]
  */
 
 /** The node has dropped changes because the client was too slow. */
@@ -43,11 +52,11 @@ export class Stream {
   #problem;
   #backoff = new Backoff({ first: firstPause });
   #closed = new AbortController();
-  /** @type {{url: string, attempt: Attempt, updates?: AsyncGenerator<Update>, interrupted?: boolean} | undefined} */
+  /** @type {Connection | undefined} */
   #connection;
   #failures = 0; // since the stream was last current
   #freshUntil = 0;
-  #currentSince = Infinity;
+  #servedSince = Infinity;
   #nextRefresh = 0;
   #reset = false; // the next complete update follows a gap
 
@@ -87,22 +96,25 @@ export class Stream {
     const { signal } = this.#closed;
     if (!this.#connection && this.#backoff.remaining) await sleep(this.#backoff.remaining, signal);
     if (this.closed) return;
+    const rounds = Math.floor(this.#failures / this.#nodes.size);
+    /** @type {Connection} */
     const connection = this.#connection ??= {
-      url: this.#nodes.current,
-      attempt: new Attempt(Math.min(this.#maxSilence * 2 ** this.#failures, defaultSilence), signal),
+      node: this.#nodes.current,
+      attempt: new Attempt(Math.min(this.#maxSilence * 2 ** rounds, defaultSilence), signal),
     };
     try {
-      connection.updates ??= this.#read(connection.url, connection.attempt);
+      connection.updates ??= this.#read(connection);
       const { value: update } = await connection.updates.next();
       if (this.closed) return;
       if (!update) throw new Error("the node closed the watch");
       apply(update);
-      if (update.cluster) this.#advance(update);
+      if (update.cluster) this.#advance(connection, update);
     } catch (/** @type {any} */ error) {
       connection.attempt.end();
       this.#connection = undefined;
-      if (!this.persistent && error.status >= 400 && error.status < 500 && error.status !== 429) throw error;
-      if (!this.closed && !connection.interrupted) this.#fail(connection.url, error);
+      const rejected = error.status < 500 && !isOutage(error) && (this.#failures > 0 || !isFromProxy(error));
+      if (rejected && !this.persistent) throw error;
+      if (!this.closed && !connection.interrupted) this.#fail(connection.node, error);
     }
   }
 
@@ -115,7 +127,7 @@ export class Stream {
 
   /** Leaves a node that requests have left, which is quicker than waiting for the stream to fall silent. */
   followRequests() {
-    if (this.#connection?.url !== this.#nodes.current) this.#reconnect();
+    if (this.#connection && !this.#nodes.isCurrent(this.#connection.node)) this.#reconnect();
   }
 
   close() {
@@ -129,33 +141,38 @@ export class Stream {
     this.#connection.attempt.end();
   }
 
-  /** @param {Update} update */
-  #advance({ revision, cluster, stale }) {
+  /**
+   * @param {Connection} connection
+   * @param {Update} update
+   */
+  #advance(connection, { revision, cluster, stale }) {
     this.#position = `${revision}-${cluster}`;
     this.#reset = false;
     this.persistent = true;
+    this.#servedSince = Math.min(this.#servedSince, performance.now());
     if (stale) {
-      this.#warn(stale);
-      if (this.#nodes.urls.length > 1) throw new Error(stale);
+      this.#warn(`${connection.node.endpoint.url}: ${stale}`);
+      connection.staleSince ??= performance.now();
+      if (this.#nodes.size > 1) throw new Error(stale);
       return;
     }
     this.#log?.recover();
     this.#problem = "";
     this.#failures = 0;
-    this.#currentSince = Math.min(this.#currentSince, performance.now());
+    connection.staleSince = undefined;
   }
 
   /**
-   * @param {string} url
+   * @param {import("./nodes.js").Node} node
    * @param {unknown} error
    */
-  #fail(url, error) {
-    if (performance.now() - this.#currentSince >= stable) this.#backoff.reset();
+  #fail(node, error) {
+    if (performance.now() - this.#servedSince >= stable) this.#backoff.reset();
     this.#backoff.fail();
-    this.#currentSince = Infinity;
-    this.#warn(describe(url, error));
+    this.#servedSince = Infinity;
+    this.#warn(describe(node.endpoint.url, error));
     if (error instanceof FellBehind) return;
-    this.#nodes.leave(url);
+    this.#nodes.leave(node);
     this.#failures++;
   }
 
@@ -167,13 +184,14 @@ export class Stream {
 
   /**
    * Collects events up to each ID, which a node sends only when a revision is complete.
-   * @param {string} url
-   * @param {Attempt} attempt
+   * @param {Connection} connection
    * @returns {AsyncGenerator<Update>}
    */
-  async *#read(url, attempt) {
-    const request = this.#position ? { headers: { "Last-Event-ID": this.#position } } : {};
-    const response = await this.#nodes.send(url, this.#path, request, attempt);
+  async *#read(connection) {
+    const { node, attempt } = connection;
+    // A proxy that compresses would hold events back. Browsers drop this header, so nodes also ask proxies not to.
+    const headers = { "Accept-Encoding": "identity", ...(this.#position && { "Last-Event-ID": this.#position }) };
+    const response = await this.#nodes.send(node, this.#path, { headers }, attempt);
     attempt.maxSilence = 1000 * Number(response.headers.get("Watch-Silence")) || defaultSilence;
     /** @type {Change[]} */
     let changes = [];
@@ -193,7 +211,7 @@ export class Stream {
         yield { changes: [], complete: false, reset: true, revision: 0, cluster: "", stale };
       } else if (event === "stale") {
         stale = JSON.parse(data).error;
-        if (!this.#position && this.#failures < this.#nodes.urls.length - 1) throw new Error(stale); // another may have a leader
+        if (this.#failures < this.#nodes.size - 1) throw new Error(stale); // another node may be healthy
       } else if (event === "fresh") {
         stale = "";
       } else if (!event && data) {
@@ -204,6 +222,9 @@ export class Stream {
         const complete = this.#initial && !this.#position;
         yield { changes, complete, reset: this.#reset, revision: Number(revision), cluster, stale };
         changes = [];
+      }
+      if (performance.now() - (connection.staleSince ?? Infinity) >= stable && this.#position && changes.length === 0) {
+        throw new Error(stale); // a load balancer may know a healthy node
       }
     }
   }

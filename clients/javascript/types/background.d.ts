@@ -1,9 +1,9 @@
 export function sleep(time: number, signal?: AbortSignal | undefined): Promise<void>;
 export const maxDelay: number;
 export class Backoff {
-    constructor({ first, ttl }?: {
+    constructor({ first, urgent }?: {
         first?: number | undefined;
-        ttl?: number | undefined;
+        urgent?: number | undefined;
     });
     reset(): void;
     fail(): void;

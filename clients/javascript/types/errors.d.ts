@@ -1,7 +1,8 @@
 export function fromResponse(url: string, status: number, body: string): WatchcastError & {
     status: number;
 };
-export function isTransient(error: unknown): boolean;
+export function isFromProxy(error: any): boolean;
+export function isOutage(error: any): boolean;
 export function describe(url: string, error: any): string;
 export function rejectUnknown(options: object, known?: string[]): void;
 export class WatchcastError extends Error {
@@ -31,3 +32,4 @@ export class LockHeld extends WatchcastError {
 }
 export class LockLost extends WatchcastError {
 }
+export type Kinds = Record<number, typeof WatchcastError>;

@@ -1,13 +1,11 @@
 export class Nodes {
     constructor(urls: string | string[], { token, user, password, author, ...init }: Options);
-    urls: string[];
-    current: string;
-    leave(url: string): void;
-    send(url: string, path: string, request: Request, attempt: Attempt): Promise<Response>;
-    request(path: string, request: Request, { timeout, maxSilence, signal, finish, backoff }: Limits): Promise<{
-        headers: Headers;
-        body: Uint8Array;
-    }>;
+    get size(): number;
+    get current(): Node;
+    isCurrent({ endpoint, address }: Node): boolean;
+    leave({ endpoint, address }: Node): Promise<void>;
+    send({ endpoint, address }: Node, path: string, request: Request, attempt: Attempt): Promise<Response>;
+    request<T>(path: string, request: Request, { timeout, maxSilence, signal, finish, backoff }: Limits, parse: (body: Uint8Array, headers: Headers) => T): Promise<T>;
     #private;
 }
 export class Attempt {
@@ -40,4 +38,9 @@ export type Request = {
     headers?: Record<string, string>;
     body?: string | Uint8Array;
 };
+export type Node = {
+    endpoint: Endpoint;
+    address: string | undefined;
+};
 import { Backoff } from "./background.js";
+import { Endpoint } from "./endpoint.js";

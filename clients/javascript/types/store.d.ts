@@ -4,8 +4,8 @@ export const defaultSilence: 2000;
 export class Store {
     constructor(nodes: import("./nodes.js").Nodes, typed: boolean, limits: import("./nodes.js").Limits);
     get(key: string, { revision: at, ...options }?: {
-        revision?: number | undefined;
-        signal?: AbortSignal | undefined;
+        revision?: number;
+        signal?: AbortSignal;
     }): Promise<Entry>;
     history(key: string, options?: {
         signal?: AbortSignal;

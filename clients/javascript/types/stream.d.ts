@@ -31,3 +31,11 @@ export type Update = {
     cluster: string;
     stale: string;
 };
+export type Connection = {
+    node: import("./nodes.js").Node;
+    attempt: Attempt;
+    updates?: AsyncGenerator<Update, any, any> | undefined;
+    staleSince?: number | undefined;
+    interrupted?: boolean | undefined;
+};
+import { Attempt } from "./nodes.js";

@@ -75,9 +75,9 @@ class Signal:
 class Backoff:
     """Pauses that double with each failure, with jitter, so that a fleet eases off a cluster that is struggling."""
 
-    def __init__(self, first: float = 0.05, *, ttl: float = 0) -> None:
-        """With the TTL of a lease, pauses stay below an eighth of it for as long as a retry can save the lease."""
-        self._first, self._ttl = first, ttl
+    def __init__(self, first: float = 0.05, *, urgent: float = 0) -> None:
+        """For the time that a retry is urgent, such as the TTL of a lease, pauses stay below an eighth of that time."""
+        self._first, self._urgent = first, urgent
         self.reset()
 
     def reset(self) -> None:
@@ -86,7 +86,8 @@ class Backoff:
     def fail(self) -> None:
         now = time.monotonic()
         self._failing_since = min(self._failing_since, now)
-        pause = min(self._pause, MAX_PAUSE, self._ttl / 8 if now - self._failing_since < self._ttl else math.inf)
+        longest = self._urgent / 8 if now - self._failing_since < self._urgent else math.inf
+        pause = min(self._pause, MAX_PAUSE, longest)
         self._pause, self._next = 2 * pause, now + jitter(pause)
 
     @property

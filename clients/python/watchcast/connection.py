@@ -11,11 +11,13 @@ import ssl
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from http.client import HTTPConnection, HTTPResponse, HTTPSConnection
+from http.client import HTTPConnection, HTTPResponse
 from typing import Any
 from urllib.parse import urlsplit
 
 from .background import Cancelled
+
+Address = tuple[Any, ...]  # as getaddrinfo returns it
 
 
 class Connection(io.RawIOBase):
@@ -27,17 +29,19 @@ class Connection(io.RawIOBase):
 
     _socket: socket.socket | None = None
 
-    def __init__(self, url: str, tls: ssl.SSLContext | None, max_silence: float) -> None:
-        self.url, self.max_silence, self.deadline = url, max_silence, math.inf
+    def __init__(self, url: str, address: Address, connected: socket.socket, max_silence: float) -> None:
+        self.url, self.address, self.max_silence, self.deadline = url, address, max_silence, math.inf
         self.interrupted = False
         self._pid, self._to = os.getpid(), urlsplit(url)
-        http = HTTPConnection(self._to.netloc, timeout=max_silence)
-        if self._to.scheme == "https":
-            http = HTTPSConnection(self._to.netloc, timeout=max_silence, context=tls)
-        http.connect()
-        http.sock.setblocking(False)
-        self._socket = http.sock
+        self._socket = connected
+        connected.setblocking(False)
         self.last_received = -math.inf  # the host of a frozen node still accepts connections
+
+    def start_tls(self, tls: ssl.SSLContext) -> None:
+        assert self._socket
+        self._socket.settimeout(self.max_silence)
+        self._socket = tls.wrap_socket(self._socket, server_hostname=self._to.hostname)
+        self._socket.setblocking(False)
 
     def request(self, method: str, path: str, headers: dict[str, str], body: bytes | None = None) -> HTTPResponse:
         http = HTTPConnection(self._to.netloc)

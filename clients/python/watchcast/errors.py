@@ -11,6 +11,8 @@ class Error(Exception):
     status = 0
     """The HTTP status, or 0 if no response caused the error."""
 
+    _from_proxy = False
+
 
 class BadRequest(Error):
     """A key, pattern or operation is malformed."""
@@ -62,25 +64,43 @@ class LockHeld(TimeoutError):
 
 TRANSIENT = (Unavailable, UnknownOutcome)
 
-_BY_STATUS: dict[int, type[Error]] = {
-    400: BadRequest, 401: Unauthorized, 403: Forbidden, 409: Conflict, 410: Gone, 412: Conflict,
-    413: TooLarge, 414: TooLarge, 431: TooLarge, 507: QuotaExceeded,
-    429: Unavailable, 503: Unavailable, 502: UnknownOutcome, 504: UnknownOutcome,
+# A proxy may send these on purpose, for example if it checks logins or limits the size of requests.
+_REJECTIONS: dict[int, type[Error]] = {
+    400: BadRequest, 401: Unauthorized, 403: Forbidden, 413: TooLarge, 414: TooLarge, 431: TooLarge,
 }
+_OUTAGES: dict[int, type[Error]] = {429: Unavailable, 503: Unavailable, 502: UnknownOutcome, 504: UnknownOutcome}
+_VERDICTS: dict[int, type[Error]] = {404: NotFound, 409: Conflict, 410: Gone, 412: Conflict, 507: QuotaExceeded}
 
 
 def from_response(url: str, status: int, body: bytes) -> Error:
-    """Returns the error for a response from a node, or from a proxy in front of it."""
-    kind = _BY_STATUS.get(status, Error)
-    try:
-        text = json.loads(body)["error"]
-        if status == 404:  # a proxy's 404 says nothing about the key
-            kind = NotFound
-    except (ValueError, KeyError, TypeError):
-        text = body[:1000].decode(errors="replace").strip()
+    """Returns the error for a response from a node, or from a proxy, whose response says nothing about a key."""
+    text = _node_error(body)
+    from_proxy = text is None
+    if from_proxy:
+        text = " ".join(body[:300].decode(errors="replace").split())
+        kind = (_REJECTIONS | _OUTAGES).get(status, Error if 300 <= status < 500 else UnknownOutcome)
+    else:
+        kind = (_REJECTIONS | _OUTAGES | _VERDICTS).get(status, Error)
     error = kind(f"{url}: {status} {text}")
-    error.status = status
+    error.status, error._from_proxy = status, from_proxy
     return error
+
+
+def _node_error(body: bytes) -> str | None:
+    """Returns the text of a node's error, or None if the request did not reach a node's API."""
+    try:
+        fields = json.loads(body)
+        code, text = fields["code"], fields["error"]
+    except (ValueError, KeyError, TypeError, RecursionError):
+        return None
+    if not isinstance(code, str) or not isinstance(text, str):
+        return None
+    return None if text.startswith("there is nothing at ") else text  # a proxy has not removed its path prefix
+
+
+def is_outage(error: Error) -> bool:
+    """Reports whether the same request may succeed later."""
+    return isinstance(error, TRANSIENT) or error._from_proxy and error.status not in _REJECTIONS
 
 
 def describe(url: str, error: Exception) -> str:

@@ -12,7 +12,7 @@ from typing import TypeVar
 
 from .background import Backoff, Cancelled, ProblemLog, Signal, deadline_after, log, spawn
 from .encoding import bytes_of, subject_form
-from .errors import TRANSIENT, Conflict, Error, LockHeld, LockLost, NotFound, QuotaExceeded, Unavailable
+from .errors import Conflict, Error, LockHeld, LockLost, NotFound, QuotaExceeded, Unavailable, is_outage
 from .nodes import MAX_SILENCE, Limits, Nodes
 from .store import Check, Renew, Store, unique_id
 from .stream import Stream, Update
@@ -40,7 +40,7 @@ class Lease:
         self.key = key
         self._nodes, self._ttl = nodes, ttl
         self._max_silence = min(MAX_SILENCE, ttl / 8)  # leaves time to try other nodes before the lease ends
-        self._backoff = Backoff(ttl=ttl)
+        self._backoff = Backoff(urgent=ttl)
         self._on_lost: OnLost | None = None
         self._ended = Signal()
         self._ending = threading.RLock()
@@ -121,8 +121,8 @@ class Hold(Lease):
             except Conflict as e:
                 self._end(e)
             except Error as e:  # an outage, a full store and a missing permission can all be repaired
-                self._log.fail(e, "outage" if isinstance(e, TRANSIENT) else type(e).__name__)
-                if not isinstance(e, TRANSIENT):
+                self._log.fail(e, "outage" if is_outage(e) else type(e).__name__)
+                if not is_outage(e):
                     self._backoff.fail()
                 pause = self._backoff.remaining
             else:
@@ -197,11 +197,11 @@ class Lock(Lease):
                     spawn(lock._watch_own_key)
                     return lock
                 reason: object = lock.error
-            except (*TRANSIENT, LockLost, Cancelled) as e:  # join the queue again after an outage
-                reason = lock.error or e
-            except BaseException:
-                lock.release()
-                raise
+            except BaseException as e:
+                if not (isinstance(e, (LockLost, Cancelled)) or isinstance(e, Error) and is_outage(e)):
+                    lock.release()
+                    raise
+                reason = lock.error or e  # join the queue again after an outage
             lock.release()
             signal.check()
             if time.monotonic() >= deadline:
@@ -212,7 +212,9 @@ class Lock(Lease):
         while True:
             try:
                 result = request(self._store(max(MAX_SILENCE, min(self._ttl / 2, deadline - time.monotonic()))))
-            except TRANSIENT as e:
+            except Error as e:
+                if not (is_outage(e) or e._from_proxy and self._expires < math.inf):  # a proxy cannot end a lease
+                    raise
                 self._outages.fail(e, "outage")
                 self.wait(min(self._backoff.remaining, deadline - time.monotonic()))
                 if time.monotonic() >= deadline:

@@ -141,7 +141,7 @@ class BaseMirror(Mapping[str, Any]):
         if self._reloading_until:
             with self._changed:
                 self._changed.wait_for(
-                    lambda: self._closed or self._stream.position or self._stream.failures >= len(self._nodes.urls),
+                    lambda: self._closed or self._stream.position or self._stream.failures >= self._nodes.size,
                     self._reloading_until - time.monotonic(),
                 )
             self._reloading_until = 0

@@ -6,19 +6,23 @@ import base64
 import ssl
 import time
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from http.client import HTTPException, HTTPMessage
-from urllib.parse import urlsplit
+from typing import TypeVar
 
 from .background import Backoff, Signal
 from .connection import Connection
-from .errors import TRANSIENT, Unavailable, UnknownOutcome, describe, from_response
+from .endpoint import Endpoint
+from .errors import TRANSIENT, Error, Unavailable, UnknownOutcome, describe, from_response, is_outage
 
 MAX_IDLE = 8  # connections kept for reuse
 MAX_SILENCE = 2.0  # how long a node may be silent before a request moves to the next
 BUSY_ATTEMPTS = 3  # before a busy node is left; leaving at once would move a whole fleet, watches included
+FAILOVER = 4.0  # how long a cluster may take to replace its leader; pauses stay short until then
+
+T = TypeVar("T")
 
 
 @dataclass(frozen=True)
@@ -39,50 +43,58 @@ class Nodes:
     def __init__(
         self, urls: str | Iterable[str], token: str | None, user: str | None, password: str, tls: ssl.SSLContext | None,
     ) -> None:
-        self.urls = [url.rstrip("/") for url in ([urls] if isinstance(urls, str) else urls)]
-        if not self.urls:
+        urls = [url.rstrip("/") for url in ([urls] if isinstance(urls, str) else urls)]
+        if not urls:
             raise ValueError("the list of URLs is empty; pass one such as http://127.0.0.1:8080")
-        for url in self.urls:
-            parts = urlsplit(url)
-            if parts.username:
-                raise ValueError("a URL contains a user; pass the arguments user and password instead")
-            if parts.scheme not in ("http", "https") or not parts.hostname or "," in url or parts.port == 0:
-                raise ValueError(f"{url!r} is not the URL of a node; pass one such as http://127.0.0.1:8080, or a list")
-        self.urls = list(dict.fromkeys(self.urls))
-        self.current = self.urls[0]
+        self._endpoints = {url: Endpoint(url, tls) for url in urls}
+        self.current = urls[0]
         self.headers = {}
         if token:
             self.headers["Authorization"] = f"Bearer {token.strip()}"
         elif user:
             self.headers["Authorization"] = "Basic " + base64.b64encode(f"{user}:{password}".encode()).decode()
-        self._tls = tls
         self._idle: deque[Connection] = deque(maxlen=MAX_IDLE)
 
-    def leave(self, url: str) -> None:
+    @property
+    def size(self) -> int:
+        """The number of nodes, as far as it is known."""
+        return sum(endpoint.size for endpoint in self._endpoints.values())
+
+    def leave(self, url: str, connection: Connection | None) -> None:
         """Moves on from a node that has failed, unless another thread already has."""
+        if connection:
+            self._endpoints[url].leave(connection.address)
         if self.current == url:
-            self.current = self.urls[(self.urls.index(url) + 1) % len(self.urls)]
+            urls = list(self._endpoints)
+            self.current = urls[(urls.index(url) + 1) % len(urls)]
+
+    def is_current(self, connection: Connection) -> bool:
+        return connection.url == self.current and self._endpoints[connection.url].prefers(connection.address)
 
     def connect(self, url: str, max_silence: float) -> Connection:
-        return Connection(url, self._tls, max_silence)
+        return self._endpoints[url].connect(max_silence)
 
     def request(
         self, method: str, path: str, headers: dict[str, str], body: bytes | None, limits: Limits,
-    ) -> tuple[HTTPMessage, bytes]:
+        parse: Callable[[HTTPMessage, bytes], T],
+    ) -> T:
         """Retries an idempotent request until a node serves or rejects it, or the timeout has passed.
 
         It pauses after each round of the nodes, and after each response that says that a node is busy. The silence
-        that it tolerates doubles with each round, in case all nodes are slow.
+        that it tolerates grows with each round, in case all nodes are slow. If parse fails, the response was not from
+        a node. A proxy's rejection is believed the second time.
         """
-        deadline = time.monotonic() + limits.timeout
-        signal, backoff = limits.signal or Signal(), limits.backoff or Backoff()
-        maybe_applied, failures, busy = False, 0, 0
+        started = time.monotonic()
+        deadline = started + limits.timeout
+        signal, backoff = limits.signal or Signal(), limits.backoff or Backoff(urgent=FAILOVER)
+        maybe_applied, rejected, failures, busy = False, False, 0, 0
+        last_error: Error | None = None  # of the last response
         while True:
             signal.check()
-            url, connection, status = self.current, None, 0
-            max_silence = limits.max_silence * 2**min(failures // len(self.urls), 10)
+            url, connection, status, now = self.current, None, 0, time.monotonic()
+            max_silence = max(limits.max_silence, now - started if failures >= self.size else 0)
             try:
-                connection = self._take(url, max(0.001, min(max_silence, deadline - time.monotonic())))
+                connection = self._take(url, max(0.001, min(max_silence, deadline - now)))
                 response = connection.request(method, path, self.headers | headers, body)
                 status, data = response.status, response.read()
             except (OSError, HTTPException) as e:
@@ -95,30 +107,36 @@ class Nodes:
                 if not response.will_close:
                     self._idle.append(connection)
                 if status == 200:
-                    return response.headers, data
-                error = from_response(url, status, data)
-                if not isinstance(error, TRANSIENT):
-                    raise error
-                reason = str(error)
-                maybe_applied |= isinstance(error, UnknownOutcome)
+                    with suppress(ValueError, KeyError, TypeError):
+                        return parse(response.headers, data)
+                    data = b"the response is not from a node; check the URL and the proxy"
+                last_error = from_response(url, status, data)
+                if not is_outage(last_error):
+                    if rejected or not last_error._from_proxy:
+                        raise last_error
+                    rejected = True
+                reason = str(last_error)
+                maybe_applied |= isinstance(last_error, UnknownOutcome)
             busy = busy + 1 if status == 429 else 0
             if busy % BUSY_ATTEMPTS == 0:
-                self.leave(url)
+                self.leave(url, connection)
                 failures += 1
-            if busy or failures % len(self.urls) == 0:
+            if busy or failures % self.size == 0:
                 backoff.fail()
                 signal.wait(min(backoff.remaining, deadline - time.monotonic()))
             if time.monotonic() >= deadline:
                 break
         if maybe_applied and method != "GET":
             raise UnknownOutcome(f"no node confirmed the write within {limits.timeout:g} s; read to find out: {reason}")
+        if last_error and not isinstance(last_error, TRANSIENT):  # a proxy's 404 that lasts suggests a wrong URL
+            raise last_error
         raise Unavailable(f"no node served the request within {limits.timeout:g} s: {reason}")
 
     def _take(self, url: str, max_silence: float) -> Connection:
         with suppress(IndexError):
             while True:
                 connection = self._idle.pop()
-                if connection.url == url and connection.reusable():
+                if connection.url == url and self.is_current(connection) and connection.reusable():
                     connection.max_silence = max_silence
                     return connection
                 connection.disconnect()

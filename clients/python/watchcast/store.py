@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import json
+import re
 import secrets
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
 from http.client import HTTPMessage
-from typing import Any, Literal, Union
+from typing import Any, Literal, TypeVar, Union
 from urllib.parse import quote, urlencode
 
 from .encoding import (
@@ -19,6 +20,10 @@ from .errors import Gone, NotFound
 from .nodes import Limits, Nodes
 
 MAX_BATCH = 128  # operations
+
+_ETAG = re.compile(r'(?:W/)?"(\d+)(?:-(?:gzip|br|zstd|deflate))?"')  # a proxy that compresses adds W/ or a suffix
+
+T = TypeVar("T")
 
 
 @dataclass(frozen=True)
@@ -106,14 +111,18 @@ class Store:
 
     def get(self, key: str, *, revision: int | None = None) -> Entry:
         """Returns a key, now or as it was at a revision, or raises NotFound."""
-        headers, data = self._read(_path(key) + ("" if revision is None else f"?rev={revision:d}"))
-        revision = int(headers["ETag"].strip('W/"'))  # a proxy that compresses adds W/
-        return Entry(key, decode(data, self._typed), data, revision, parse_duration(headers["Kv-Ttl"]))
+        def parse(headers: HTTPMessage, data: bytes) -> Entry:
+            etag = _ETAG.fullmatch(headers.get("ETag", ""))
+            if not etag:
+                raise ValueError("the response has no revision")
+            return Entry(key, decode(data, self._typed), data, int(etag[1]), parse_duration(headers["Kv-Ttl"]))
+
+        return self._read(_path(key) + ("" if revision is None else f"?rev={revision:d}"), parse)
 
     def history(self, key: str) -> list[Version]:
         """Returns the versions of a key, newest first. Raises NotFound if there are none, or Gone if none are kept."""
         versions = []
-        for v in json.loads(self._read(_path(key, "history"))[1])["versions"]:
+        for v in self._read(_path(key, "history"), lambda _, body: list(json.loads(body)["versions"])):
             data = bytes_of(v)
             if v["op"] == "put" and data is None:  # the response omits large values
                 try:
@@ -126,13 +135,15 @@ class Store:
 
     def list(self, match: str = ">") -> Listing:
         """Returns the keys that match a pattern."""
-        headers, body = self._read("/v1/kv?" + urlencode({"match": match}))
-        listing = Listing()
-        listing.revision = int(headers["Watch-Revision"])
-        for line in map(json.loads, body.splitlines()):
-            data, ttl = bytes_of(line) or b"", parse_duration(line.get("ttl"))
-            listing.append(Entry(key_of(line), decode(data, self._typed), data, line["revision"], ttl))
-        return listing
+        def parse(headers: HTTPMessage, body: bytes) -> Listing:
+            listing = Listing()
+            listing.revision = int(headers["Watch-Revision"])
+            for line in map(json.loads, body.splitlines()):
+                data, ttl = bytes_of(line) or b"", parse_duration(line.get("ttl"))
+                listing.append(Entry(key_of(line), decode(data, self._typed), data, line["revision"], ttl))
+            return listing
+
+        return self._read("/v1/kv?" + urlencode({"match": match}), parse)
 
     def put(
         self, key: str, value: Any, *, ttl: float | None = None, if_revision: int | None = None,
@@ -184,8 +195,8 @@ class Store:
             fields["if_rev"] = operation.if_revision
         return fields
 
-    def _read(self, path: str) -> tuple[HTTPMessage, bytes]:
-        return self._nodes.request("GET", path, {}, None, self._limits)
+    def _read(self, path: str, parse: Callable[[HTTPMessage, bytes], T]) -> T:
+        return self._nodes.request("GET", path, {}, None, self._limits, parse)
 
     def _write(self, method: str, path: str, body: bytes | None, revision: int | None, request_id: str | None) -> int:
         headers = {"Idempotency-Key": request_id or unique_id()}
@@ -193,8 +204,9 @@ class Store:
             headers["If-None-Match"] = "*"
         elif revision is not None:
             headers["If-Match"] = f'"{revision:d}"'
-        _, response = self._nodes.request(method, path, headers, body, self._limits)
-        return int(json.loads(response)["revision"])
+        return self._nodes.request(
+            method, path, headers, body, self._limits, lambda _, response: int(json.loads(response)["revision"]),
+        )
 
 
 def unique_id() -> str:

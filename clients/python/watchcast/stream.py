@@ -13,12 +13,12 @@ from urllib.parse import urlencode
 
 from .background import Backoff, ProblemLog, Signal
 from .connection import Connection
-from .errors import Error, describe, from_response
+from .errors import Error, describe, from_response, is_outage
 from .nodes import Nodes
 
 MAX_SILENCE = 20.0  # how long a stream may be silent, unless the node specifies another time
 FIRST_PAUSE = 0.2  # before reconnecting
-STABLE = 5.0  # how long a connection must last for the pauses to start over
+STABLE = 5.0  # how long a connection must last for the pauses to start over, and how long a stale one is kept
 REFRESH_INTERVAL = 2.0  # a node reports its revision within a second of a reconnect
 
 
@@ -66,7 +66,7 @@ class Stream:
         self._updates: Iterator[Update] | None = None
         self._problem = "values are still arriving" if initial else "no node has responded yet"
         self._fresh_until = 0.0  # as of the last connection
-        self._current_since = math.inf
+        self._served_since = self._stale_since = math.inf  # of the connection
         self._next_refresh = 0.0
         self._reset = False  # the next complete update follows a gap
 
@@ -98,14 +98,15 @@ class Stream:
                 raise ConnectionError("the node closed the watch")
             apply(update)
             if update.cluster:
-                self._advance(update)
+                self._advance(url, update)
         except (Error, OSError, ValueError, HTTPException, FellBehind) as e:
-            interrupted = self._connection and self._connection.interrupted
+            connection = self._connection
             self.disconnect()
-            if isinstance(e, Error) and not self.persistent and 400 <= e.status < 500 and e.status != 429:
-                raise
-            if not interrupted and time.monotonic() < deadline:
-                self._fail(url, e)
+            if isinstance(e, Error) and not self.persistent and e.status < 500 and not is_outage(e):
+                if self.failures or not e._from_proxy:
+                    raise
+            if not (connection and connection.interrupted) and time.monotonic() < deadline:
+                self._fail(url, connection, e)
         except BaseException:
             self.disconnect()
             raise
@@ -123,11 +124,11 @@ class Stream:
 
     def follow_requests(self) -> None:
         """Leaves a node that requests have left, which is quicker than waiting for the stream to fall silent."""
-        if (connection := self._connection) and connection.url != self._nodes.current:
+        if (connection := self._connection) and not self._nodes.is_current(connection):
             connection.interrupt()
 
     def disconnect(self) -> None:
-        self._fresh_until = self._silent_at()
+        self._fresh_until, self._stale_since = self._silent_at(), math.inf
         connection, self._connection, self._updates = self._connection, None, None
         if connection:
             connection.disconnect()
@@ -136,27 +137,28 @@ class Stream:
         connection = self._connection
         return max(self._fresh_until, connection.last_received + connection.max_silence if connection else 0)
 
-    def _advance(self, update: Update) -> None:
+    def _advance(self, url: str, update: Update) -> None:
         self.position, self._reset = f"{update.revision}-{update.cluster}", False
+        self._served_since = min(self._served_since, time.monotonic())
         if update.stale:
-            self._warn(update.stale)
+            self._warn(f"{url}: {update.stale}")
+            self._stale_since = min(self._stale_since, time.monotonic())
         else:
             if self._log:
                 self._log.recover()
-            self._problem, self.failures = "", 0
-            self._current_since = min(self._current_since, time.monotonic())
+            self._problem, self.failures, self._stale_since = "", 0, math.inf
         self.persistent = True
-        if update.stale and len(self._nodes.urls) > 1:
+        if update.stale and self._nodes.size > 1:
             raise ConnectionError(update.stale)
 
-    def _fail(self, url: str, error: Exception) -> None:
-        if time.monotonic() - self._current_since >= STABLE:
+    def _fail(self, url: str, connection: Connection | None, error: Exception) -> None:
+        if time.monotonic() - self._served_since >= STABLE:
             self._backoff.reset()
         self._backoff.fail()
-        self._current_since = math.inf
+        self._served_since = math.inf
         self._warn(describe(url, error))
         if not isinstance(error, FellBehind):
-            self._nodes.leave(url)
+            self._nodes.leave(url, connection)
             self.failures += 1
 
     def _warn(self, reason: str) -> None:
@@ -165,7 +167,7 @@ class Stream:
             self._log.fail(reason)
 
     def _connect(self, url: str, deadline: float) -> Iterator[Update]:
-        max_silence = min(self._max_silence * 2**min(self.failures, 10), MAX_SILENCE)
+        max_silence = min(self._max_silence * 2**min(self.failures // self._nodes.size, 10), MAX_SILENCE)
         connection = self._nodes.connect(url, max(0.001, min(max_silence, deadline - time.monotonic())))
         self._connection = connection
         if self._closed.fired:  # too early for reconnect to see the connection
@@ -194,7 +196,7 @@ class Stream:
                 yield Update(reset=True)
             elif name == "stale":
                 update.stale = json.loads(event["data"])["error"]
-                if not self.position and self.failures < len(self._nodes.urls) - 1:  # another node may have a leader
+                if self.failures < self._nodes.size - 1:  # another node may be healthy
                     raise ConnectionError(update.stale)
             elif name == "fresh":
                 update.stale = ""
@@ -205,6 +207,8 @@ class Stream:
                 update.revision = int(revision)
                 yield update
                 update = Update(stale=update.stale)
+            if time.monotonic() - self._stale_since >= STABLE and not (update.complete or update.changes):
+                raise ConnectionError(update.stale)  # a load balancer may know a healthy node
 
 
 def _events(lines: Iterable[bytes]) -> Iterator[dict[str, str]]:

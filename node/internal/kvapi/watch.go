@@ -108,6 +108,10 @@ func (h *Handler) watch(w http.ResponseWriter, r *http.Request) {
 		if first {
 			w.Header().Set("Content-Type", "text/event-stream")
 			w.Header().Set("X-Accel-Buffering", "no") // otherwise nginx would buffer the events
+			// A proxy that compresses holds events back until it has a full block. Caddy ignores no-transform, but leaves
+			// a response alone if it has an encoding.
+			w.Header().Set("Cache-Control", "no-store, no-transform")
+			w.Header().Set("Content-Encoding", "identity")
 			w.Header().Set("Watch-Silence", silenceLimit)
 			w.WriteHeader(http.StatusOK)
 		}

@@ -1,0 +1,15 @@
+export class Endpoint {
+    constructor(url: string);
+    size: number;
+    address: string | undefined;
+    url: string;
+    leave(address: string | undefined): Promise<void>;
+    route(address: string | undefined, dispatcher?: any): {
+        dispatcher?: undefined;
+    } | {
+        dispatcher: {
+            dispatch: (request: any, handler: unknown) => boolean;
+        };
+    };
+    #private;
+}

@@ -1,0 +1,75 @@
+"""A URL, and the addresses that its host name stands for."""
+
+from __future__ import annotations
+
+import socket
+import ssl
+import time
+from urllib.parse import urlsplit
+
+from .connection import Address, Connection
+
+
+class Endpoint:
+    """Connects to the address that has gone longest without a failure, because one name may stand for all nodes.
+
+    Trying them in order would not do: the host of a frozen node still accepts connections.
+    """
+
+    def __init__(self, url: str, tls: ssl.SSLContext | None) -> None:
+        parts = urlsplit(url)
+        if parts.username:
+            raise ValueError("a URL contains a user; pass the arguments user and password instead")
+        if parts.scheme not in ("http", "https") or not parts.hostname or "," in url or parts.port == 0:
+            raise ValueError(f"{url!r} is not the URL of a node; pass one such as http://127.0.0.1:8080, or a list")
+        self.url = url
+        self.size = 1  # the number of nodes behind the name
+        self._secure, self._tls = parts.scheme == "https", tls
+        self._host, self._port = parts.hostname, parts.port or (443 if self._secure else 80)
+        self._failed: dict[Address, float] = {}  # when each address last failed, or 0
+
+    def connect(self, max_silence: float) -> Connection:
+        connection = self._dial(max_silence)
+        try:
+            if self._secure:
+                connection.start_tls(self._tls or ssl._create_default_https_context())
+        except OSError:
+            self.leave(connection.address)
+            connection.disconnect()
+            raise
+        return connection
+
+    def leave(self, address: Address) -> None:
+        self._failed = self._failed | {address: time.monotonic()}
+
+    def prefers(self, address: Address) -> bool:
+        failed = self._failed
+        return self.size == 1 or address in failed and failed[address] == min(failed.values())
+
+    def _dial(self, max_silence: float) -> Connection:
+        found = socket.getaddrinfo(self._host, self._port, 0, socket.SOCK_STREAM)
+        families: dict[Address, int] = {entry[4]: entry[0] for entry in found}
+        failed = self._failed = {address: self._failed.get(address, 0) for address in families}
+        error = OSError(f"{self._host} has no address")
+        for address in sorted(failed, key=failed.__getitem__):
+            try:
+                connected = _open_socket(families[address], address, max_silence)
+            except OSError as e:
+                self.leave(address)
+                error = e
+                continue
+            self.size = list(families.values()).count(families[address])  # a node may have both IPv4 and IPv6
+            return Connection(self.url, address, connected, max_silence)
+        raise error
+
+
+def _open_socket(family: int, address: Address, timeout: float) -> socket.socket:
+    opened = socket.socket(family, socket.SOCK_STREAM)
+    try:
+        opened.settimeout(timeout)
+        opened.connect(address)
+        opened.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    except BaseException:
+        opened.close()
+        raise
+    return opened
