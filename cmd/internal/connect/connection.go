@@ -2,6 +2,7 @@ package connect
 
 import (
 	"cmp"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
@@ -26,19 +27,23 @@ const defaultInbox = "_INBOX"
 
 // ServerFlags are the flags for the NATS connection. They have the same names as in the nats CLI.
 type ServerFlags struct {
-	Server      string `short:"s" placeholder:"URL,..." default:"${server}" help:"NATS server URLs (default: ${servers})."`
-	User        string `placeholder:"NAME" help:"User name, or a token if there is no password."`
-	Password    string `placeholder:"TEXT" help:"Password. Prefer WATCHCAST_PASSWORD, which other users cannot see."`
-	Creds       string `placeholder:"FILE" help:"NATS credentials file."`
-	Nkey        string `placeholder:"FILE" help:"NKey seed file."`
-	TLSCert     string `name:"tlscert" placeholder:"FILE" help:"Client certificate. Requires --tlskey."`
-	TLSKey      string `name:"tlskey" placeholder:"FILE" help:"Private key for --tlscert."`
-	TLSCA       string `name:"tlsca" placeholder:"FILE" help:"CA certificates to trust instead of the system's."`
-	Certs       string `name:"certs" env:"-" placeholder:"DIR" help:"Directory from watchcast certs, instead of --tlscert, --tlskey and --tlsca."`
-	InboxPrefix string `name:"inbox-prefix" placeholder:"SUBJECT" default:"_INBOX" help:"Prefix of reply subjects, for users restricted to their own inbox (default: ${default})."`
+	Server       string `short:"s" placeholder:"URL,..." default:"${server}" help:"NATS server URLs (default: ${servers})."`
+	User         string `placeholder:"NAME" help:"User name, or a token if there is no password."`
+	Password     string `placeholder:"TEXT" help:"Password. Prefer --password-file or WATCHCAST_PASSWORD, which other users cannot see."`
+	PasswordFile string `placeholder:"FILE" help:"File containing the password. It is read again on every reconnect."`
+	Creds        string `placeholder:"FILE" help:"NATS credentials file."`
+	Nkey         string `placeholder:"FILE" help:"NKey seed file."`
+	TLSCert      string `name:"tlscert" placeholder:"FILE" help:"Client certificate. Requires --tlskey."`
+	TLSKey       string `name:"tlskey" placeholder:"FILE" help:"Private key for --tlscert."`
+	TLSCA        string `name:"tlsca" placeholder:"FILE" help:"CA certificates to trust instead of the system's."`
+	TLSFirst     bool   `name:"tlsfirst" help:"Start TLS before the server's greeting, as a load balancer that terminates TLS expects."`
+	Certs        string `name:"certs" env:"-" placeholder:"DIR" help:"Directory from watchcast certs, instead of --tlscert, --tlskey and --tlsca."`
+	InboxPrefix  string `name:"inbox-prefix" placeholder:"SUBJECT" default:"_INBOX" help:"Prefix of reply subjects, for users restricted to their own inbox (default: ${default})."`
 
 	RetryConnect   bool          `kong:"-"` // wait for a server that is not running yet
 	ConnectTimeout time.Duration `kong:"-"` // for one connection attempt; 0 selects the default
+
+	giveUp func(error) // see [ServerFlags.UntilRejected]
 }
 
 // check rejects mutually exclusive flags, missing files, and an unusable inbox prefix.
@@ -47,11 +52,18 @@ func (c *ServerFlags) check(subjects nats.Subjects) error {
 		cert, key, ca := certs.Files(c.Certs)
 		c.TLSCert, c.TLSKey, c.TLSCA = cmp.Or(c.TLSCert, cert), cmp.Or(c.TLSKey, key), cmp.Or(c.TLSCA, ca)
 	}
+	if err := ChoosePassword(&c.Password, &c.PasswordFile, "PASSWORD"); err != nil {
+		return err
+	}
 	switch {
 	case strings.Trim(c.Server, ", ") == "":
 		return errors.New("--server is empty; pass the URL of a server")
 	case c.Password != "" && c.User == "":
 		return errors.New("--password needs --user")
+	case c.PasswordFile != "" && c.User == "":
+		return errors.New("--password-file needs --user")
+	case c.PasswordFile != "" && strings.Contains(c.Server, "@"):
+		return errors.New("the credentials in --server would override --password-file; remove them from the URL")
 	case (c.TLSCert == "") != (c.TLSKey == ""):
 		return errors.New("--tlscert and --tlskey must be used together")
 	case c.Creds != "" && c.Nkey != "":
@@ -92,6 +104,12 @@ func (c *ServerFlags) checkInbox(subjects nats.Subjects) error {
 func (c *ServerFlags) options(reporter *Reporter) ([]natsgo.Option, error) {
 	options := append(nats.ClientConn(), natsgo.Name("watchcast "+reporter.name), natsgo.CustomInboxPrefix(c.InboxPrefix))
 	switch {
+	case c.PasswordFile != "":
+		login, err := passwordFromFile(c.User, c.PasswordFile, reporter)
+		if err != nil {
+			return nil, err
+		}
+		options = append(options, login)
 	case c.Password != "":
 		options = append(options, natsgo.UserInfo(c.User, c.Password))
 	case c.User != "":
@@ -109,6 +127,9 @@ func (c *ServerFlags) options(reporter *Reporter) ([]natsgo.Option, error) {
 	}
 	if c.TLSCert != "" || c.TLSCA != "" {
 		options = append(options, reload.TLS(c.TLSCert, c.TLSKey, c.TLSCA))
+	}
+	if c.TLSFirst {
+		options = append(options, nats.TLSFirst())
 	}
 	return options, nil
 }
@@ -132,14 +153,17 @@ func (c *ServerFlags) connect(reporter *Reporter) (*natsgo.Conn, error) {
 	if err != nil {
 		return nil, UsageErrorf("%s", ErrorText(err))
 	}
+	rejected := &rejections{reporter: reporter, file: c.credentialsFile(), giveUp: c.giveUp}
 	options = append(options,
 		natsgo.RetryOnFailedConnect(c.RetryConnect),
 		natsgo.Timeout(c.attemptTimeout()),
 		natsgo.DisconnectErrHandler(func(_ *natsgo.Conn, err error) {
+			rejected.connected() // until now
 			if err != nil {
 				reporter.Printf("disconnected: %v", err)
 			}
 		}),
+		natsgo.ReconnectErrHandler(func(_ *natsgo.Conn, err error) { rejected.failed(err, time.Now()) }),
 		natsgo.ReconnectHandler(func(conn *natsgo.Conn) {
 			reporter.ClearWarning()
 			reporter.Printf("reconnected to %s", conn.ConnectedUrlRedacted())
@@ -151,12 +175,16 @@ func (c *ServerFlags) connect(reporter *Reporter) (*natsgo.Conn, error) {
 			// The client also probes the default inbox before it uses the private one, and a request fails if it has neither.
 			refused = refused || errors.Is(err, natsgo.ErrPermissionViolation) && strings.Contains(err.Error(), `Subscription to "`+defaultInbox)
 			refused = refused || errors.Is(err, natsgo.ErrPermissionViolation) && strings.Contains(err.Error(), "."+probeToken+`"`)
-			if !refused && !errors.Is(err, natsgo.ErrSlowConsumer) {
+			// A rejected login also fails the next attempt to reconnect.
+			if !refused && !errors.Is(err, natsgo.ErrSlowConsumer) && !errors.Is(err, natsgo.ErrAuthorization) {
 				reporter.WarnOnce(err.Error())
 			}
 		}),
 	)
 	conn, err := natsgo.Connect(c.Server, options...)
+	if errors.Is(err, natsgo.ErrSecureConnWanted) {
+		err = natsgo.ErrSecureConnWanted // without the names of Go options
+	}
 	if err != nil {
 		err = nats.RedactError(c.Server, err)
 		return nil, fmt.Errorf("cannot connect to %s: %w%s", nats.Redact(c.Server), err, c.hint(err))
@@ -173,10 +201,14 @@ func (c *ServerFlags) hint(err error) string {
 		return advice
 	}
 	silent, ok := errors.AsType[*net.OpError](err)
-	if ok && silent.Op == "read" && silent.Timeout() || errors.Is(err, io.EOF) { // an HTTP server waits for a request, then hangs up
-		return "; something is listening there, but it is not a NATS server, or it is stuck; is that the node's --nats port (4222 by default)?"
+	// An HTTP server waits for a request, and a balancer that terminates TLS for a handshake. Then they hang up.
+	switch noGreeting := ok && silent.Op == "read" && silent.Timeout() || errors.Is(err, io.EOF); {
+	case !noGreeting:
+		return "; is a node running there?"
+	case c.TLSFirst:
+		return "; does the load balancer forward to the --nats port of a running node, and is that port without TLS?"
 	}
-	return "; is a node running there?"
+	return "; something is listening there, but it is not a NATS server, or it is stuck; is that the node's --nats port (4222 by default)? for a load balancer that terminates TLS, pass --tlsfirst"
 }
 
 // rejectionAdvice returns a remedy if the error means that a server was reached but rejected this client,
@@ -185,6 +217,8 @@ func rejectionAdvice(err error) string {
 	switch {
 	case errors.Is(err, natsgo.ErrSecureConnWanted):
 		return "; the server does not use TLS: omit --certs, --tlsca and --tlscert"
+	case errors.As(err, new(tls.RecordHeaderError)):
+		return "; the server does not start with TLS: omit --tlsfirst"
 	case errors.Is(err, natsgo.ErrAuthorization), errors.Is(err, natsgo.ErrAuthExpired):
 		return "; pass --user and --password, --creds or --nkey"
 	case strings.Contains(err.Error(), "certificate"), strings.Contains(err.Error(), "tls:"):

@@ -34,13 +34,13 @@ type contextFile struct {
 	Cert        string `json:"cert"`
 	Key         string `json:"key"`
 	CA          string `json:"ca"`
+	TLSFirst    bool   `json:"tls_first"`
 	InboxPrefix string `json:"inbox_prefix"`
 
 	NSC         string `json:"nsc"`
 	UserJWT     string `json:"user_jwt"`
 	UserSeed    string `json:"user_seed"`
 	SOCKS       string `json:"socks_proxy"`
-	TLSFirst    bool   `json:"tls_first"`
 	WindowsCert string `json:"windows_cert_store"`
 }
 
@@ -96,14 +96,18 @@ func (c *ContextFlags) Words(s SubjectFlags) (words []string) {
 		add("server", nats.Redact(c.Server), "")
 	}
 	add("context", c.Context, "")
-	if c.Password != "" { // otherwise it is a token
+	if c.Password != "" || c.PasswordFile != "" { // otherwise it is a token
 		add("user", c.User, "")
 	}
+	add("password-file", c.PasswordFile, "")
 	add("creds", c.Creds, "")
 	add("nkey", c.Nkey, "")
 	add("tlscert", c.TLSCert, "")
 	add("tlskey", c.TLSKey, "")
 	add("tlsca", c.TLSCA, "")
+	if c.TLSFirst {
+		words = append(words, "--tlsfirst")
+	}
 	add("certs", c.Certs, "")
 	add("inbox-prefix", c.InboxPrefix, defaultInbox)
 	add("watch-root", s.WatchRoot, protocol.DefaultWatchRoot)
@@ -145,8 +149,8 @@ func (c *ContextFlags) read(path, name string) error {
 	if err := json.Unmarshal(data, &f); err != nil {
 		return fmt.Errorf("the nats CLI context %q, %s, is not valid JSON: %w", name, path, jsonerr.Plain(err))
 	}
-	if f.NSC != "" || f.UserJWT != "" || f.UserSeed != "" || f.SOCKS != "" || f.TLSFirst || f.WindowsCert != "" {
-		return fmt.Errorf("the nats CLI context %q uses nsc, a JWT, a SOCKS proxy, TLS first or a certificate store, which this command does not support; pass --server, and --creds or --nkey", name)
+	if f.NSC != "" || f.UserJWT != "" || f.UserSeed != "" || f.SOCKS != "" || f.WindowsCert != "" {
+		return fmt.Errorf("the nats CLI context %q uses nsc, a JWT, a SOCKS proxy or a certificate store, which this command does not support; pass --server, and --creds or --nkey", name)
 	}
 	if f.User == "" && f.Token != "" {
 		f.User = f.Token
@@ -154,6 +158,10 @@ func (c *ContextFlags) read(path, name string) error {
 	if c.User != "" || c.Creds != "" || c.Nkey != "" { // do not mix credentials of the flags and the context
 		f.User, f.Password, f.Creds, f.NKey = "", "", "", ""
 	}
+	if c.PasswordFile != "" {
+		f.Password = ""
+	}
+	c.TLSFirst = c.TLSFirst || f.TLSFirst
 	if c.TLSCert != "" || c.TLSKey != "" {
 		f.Cert, f.Key = "", ""
 	}

@@ -65,9 +65,11 @@ func Hold(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io
 	if err = cmp.Or(err, f.CheckReport()); err != nil {
 		return connect.ExitCode(name, err, stderr)
 	}
-	if len(command) == 0 { // otherwise SIGHUP is forwarded to the program
+	if len(command) == 0 { // a program gets SIGHUP instead, and keeps running if the server rejects this process
 		var stop context.CancelFunc
 		ctx, stop = connect.CancelOnHangup(ctx)
+		defer stop()
+		ctx, stop = f.UntilRejected(ctx)
 		defer stop()
 	}
 	return f.withClient(ctx, name, stderr, func(reporter *connect.Reporter, c *nats.Client, ttl time.Duration) (int, error) {
@@ -117,6 +119,9 @@ func Hold(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io
 		case err := <-rejected:
 			return 0, err
 		case <-ctx.Done():
+			if err := connect.Rejection(ctx); err != nil {
+				return 0, err
+			}
 			drain()
 			return cli.OK, nil
 		}

@@ -63,8 +63,10 @@ func Lock(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io
 	} else if f.Wait != "" && !ok {
 		return connect.ExitCode(name, connect.UsageErrorf("--wait is %s; pass 0 or a duration such as 30s", f.Wait), stderr)
 	}
+	accepted, cancel := f.UntilRejected(ctx) // only for the wait: a holder that is rejected loses its lock
+	defer cancel()
 	return f.withClient(ctx, name, stderr, func(reporter *connect.Reporter, c *nats.Client, ttl time.Duration) (int, error) {
-		queued, stopHangup := connect.CancelOnHangup(ctx) // once the program runs, it gets SIGHUP instead
+		queued, stopHangup := connect.CancelOnHangup(accepted) // once the program runs, it gets SIGHUP instead
 		defer stopHangup()
 		acquiring, stop := context.WithCancel(queued)
 		defer stop()
@@ -82,6 +84,9 @@ func Lock(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io
 		stop()
 		stopped := queued.Err() != nil
 		stopHangup()
+		if rejection := connect.Rejection(accepted); rejection != nil {
+			return 0, rejection
+		}
 		if errors.Is(err, lock.ErrHeld) {
 			reporter.Printf("%s is held by %s", f.Name, holder(ctx, c, key))
 			return cli.LockHeld, nil
