@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/node"
 )
 
@@ -28,14 +29,15 @@ const maxErrorBytes = 1 << 10 // how much of an error response is shown
 // httpFlags are the flags for HTTP requests to a node. They share their environment variables with the node's
 // own flags.
 type httpFlags struct {
-	Config    nodeSettings `placeholder:"FILE" default:"/etc/watchcast/watchcast.yaml" help:"Node config file, which supplies defaults for the flags below (default: ${default}, if it exists)."`
-	HTTP      string       `name:"http" placeholder:"HOST:PORT" default:"127.0.0.1:8080" help:"HTTP address or URL of the node (default: ${default})."`
-	Certs     string       `name:"certs" placeholder:"DIR" help:"The node's --certs directory. Enables TLS with a client certificate."`
-	TokenFile string       `name:"http-token-file" placeholder:"FILE" help:"File containing the token, such as the node's --http-token-file."`
-	User      string       `env:"WATCHCAST_HTTP_USER" placeholder:"NAME" help:"Authenticate as this user of the node's --nats-config, instead of with a token (default: WATCHCAST_USER, if the node requires a login)."`
-	Password  string       `env:"WATCHCAST_HTTP_PASSWORD" placeholder:"TEXT" help:"Password for --user. Prefer WATCHCAST_HTTP_PASSWORD, which other users cannot see."`
-	Cert      string       `name:"http-tls-cert" placeholder:"FILE" help:"The node's --http-tls-cert. Enables TLS and accepts only this certificate."`
-	CA        string       `name:"http-ca" placeholder:"FILE" help:"CA of the node's certificate, which must be valid for the host in --http. Enables TLS."`
+	Config       nodeSettings `placeholder:"FILE" default:"/etc/watchcast/watchcast.yaml" help:"Node config file, which supplies defaults for the flags below (default: ${default}, if it exists)."`
+	HTTP         string       `name:"http" placeholder:"HOST:PORT" default:"127.0.0.1:8080" help:"HTTP address or URL of the node, or of a proxy with its path prefix (default: ${default})."`
+	Certs        string       `name:"certs" placeholder:"DIR" help:"The node's --certs directory. Enables TLS with a client certificate."`
+	TokenFile    string       `name:"http-token-file" placeholder:"FILE" help:"File containing the token, such as the node's --http-token-file."`
+	User         string       `env:"WATCHCAST_HTTP_USER" placeholder:"NAME" help:"Authenticate as this user of the node's --nats-config, instead of with a token (default: WATCHCAST_USER, if the node requires a login)."`
+	Password     string       `env:"WATCHCAST_HTTP_PASSWORD" placeholder:"TEXT" help:"Password for --user. Prefer --password-file or WATCHCAST_HTTP_PASSWORD, which other users cannot see."`
+	PasswordFile string       `env:"WATCHCAST_HTTP_PASSWORD_FILE" placeholder:"FILE" help:"File containing the password for --user."`
+	Cert         string       `name:"http-tls-cert" placeholder:"FILE" help:"The node's --http-tls-cert. Enables TLS and accepts only this certificate."`
+	CA           string       `name:"http-ca" placeholder:"FILE" help:"CA of the node's certificate, which must be valid for the host in --http. Enables TLS."`
 }
 
 // checkTimeout rejects a --timeout that is not positive. example is a valid value for the message.
@@ -51,7 +53,8 @@ func (f httpFlags) url(path string) (string, error) {
 	if f.HTTP == node.Off {
 		return "", errors.New("--http is off, so the node accepts no requests; enable HTTP, on a loopback address to keep other hosts out")
 	}
-	address, encrypted := httpAddress(f.HTTP)
+	server, prefix := cutPathPrefix(f.HTTP)
+	address, encrypted := httpAddress(server)
 	host, port, err := net.SplitHostPort(address)
 	if n, bad := strconv.ParseUint(port, 10, 16); err != nil || bad != nil || n == 0 {
 		return "", fmt.Errorf("--http is %q; pass the host:port of the node's --http", f.HTTP)
@@ -60,7 +63,7 @@ func (f httpFlags) url(path string) (string, error) {
 	if encrypted || f.Cert != "" || f.CA != "" || f.Certs != "" {
 		scheme = "https://"
 	}
-	return scheme + net.JoinHostPort(dialHost(host), port) + path, nil
+	return scheme + net.JoinHostPort(dialHost(host), port) + prefix + path, nil
 }
 
 const readyPath = "/readyz"
@@ -76,7 +79,9 @@ func (f httpFlags) request(ctx context.Context, method, path string, body io.Rea
 		return nil, fmt.Errorf("--http is %q; pass the host:port of the node's --http", f.HTTP)
 	}
 	if path != readyPath {
-		f.User, f.Password = f.login(ctx)
+		if f.User, f.Password, err = f.login(ctx); err != nil {
+			return nil, err
+		}
 	}
 	switch {
 	case (f.User == "") != (f.Password == "") && path != readyPath:
@@ -95,18 +100,19 @@ func (f httpFlags) request(ctx context.Context, method, path string, body io.Rea
 
 // login returns the user and password for a request. It falls back to the variables of the key commands, but only if the
 // node rejects the request without them, because they may belong to a user with fewer rights than the token has.
-func (f httpFlags) login(ctx context.Context) (user, password string) {
-	user, password = os.Getenv(cli.Environment+"_USER"), os.Getenv(cli.Environment+"_PASSWORD")
-	switch {
-	case f.User != "":
-		return f.User, cmp.Or(f.Password, password)
-	case user == "":
-	case f.Password != "":
-		return user, f.Password
-	case password != "" && f.needsLogin(ctx):
-		return user, password
+func (f httpFlags) login(ctx context.Context) (user, password string, err error) {
+	user = cmp.Or(f.User, os.Getenv(cli.Environment+"_USER"))
+	password, file, variable := f.Password, f.PasswordFile, "HTTP_PASSWORD"
+	if password == "" && file == "" {
+		password, file, variable = os.Getenv(cli.Environment+"_PASSWORD"), os.Getenv(cli.Environment+"_PASSWORD_FILE"), "PASSWORD"
+		if f.User == "" && (user == "" || password+file == "" || !f.needsLogin(ctx)) {
+			return "", "", nil
+		}
 	}
-	return f.User, f.Password
+	if err = connect.ChoosePassword(&password, &file, variable); err == nil && file != "" {
+		password, err = connect.ReadPassword(file)
+	}
+	return user, password, err
 }
 
 // needsLogin reports whether the node rejects the token and the certificate, or their absence.

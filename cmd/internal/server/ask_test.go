@@ -43,11 +43,40 @@ func TestLoginFallsBackToTheKeyCommandsVariables(t *testing.T) {
 		{HTTP: private, TokenFile: token}:             "",
 		{HTTP: open}:                                  "",
 	} {
-		if user, _ := f.login(t.Context()); user != want {
+		if user, _, _ := f.login(t.Context()); user != want {
 			t.Errorf("%+v logs in as %q, want %q", f, user, want)
 		}
 		if err := askNode(t.Context(), http.MethodGet, f, "/v1/status", nil, new(node.Status)); err != nil {
 			t.Errorf("%+v: %v", f, err)
+		}
+	}
+}
+
+// TestAdminPasswordFile: the password may come from a file, also through the variable of the key commands.
+func TestAdminPasswordFile(t *testing.T) {
+	t.Setenv("WATCHCAST_USER", "ops")
+	t.Setenv("WATCHCAST_PASSWORD_FILE", clitest.TempFile(t, "password", "of-ops\n"))
+	users := clitest.TempFile(t, "users.conf", `authorization { users = [{user: ops, password: of-ops}, {user: ann, password: of-ann}] }`)
+	url := nodetest.Start(t, func(c *node.Config) { c.HTTP, c.NATSConfig, c.HTTPUsersOnly = "127.0.0.1:0", users, true }).HTTPURL()
+	for _, f := range []httpFlags{{HTTP: url}, {HTTP: url, User: "ann", PasswordFile: clitest.TempFile(t, "password", "of-ann\n")}} {
+		if err := askNode(t.Context(), http.MethodGet, f, "/v1/status", nil, new(node.Status)); err != nil {
+			t.Errorf("%+v: %v", f, err)
+		}
+	}
+}
+
+func TestURLMayHaveAPathPrefix(t *testing.T) {
+	t.Parallel()
+	for flag, want := range map[string]string{
+		"https://example.com/kv":       "https://example.com:443/kv/readyz",
+		"http://[::1]:81/a%2Fb/c/":     "http://[::1]:81/a%2Fb/c/readyz",
+		"http://example.com/":          "http://example.com:80/readyz",
+		"8080":                         "http://127.0.0.1:8080/readyz",
+		"http://example.com/kv?a=b":    "",
+		"http://u:p@example.com:80/kv": "",
+	} {
+		if got, err := (httpFlags{HTTP: flag}).url(readyPath); got != want {
+			t.Errorf("URL for --http %s = %q (%v), want %q", flag, got, err, want)
 		}
 	}
 }

@@ -30,6 +30,18 @@ func httpAddress(text string) (address string, encrypted bool) {
 	return net.JoinHostPort(u.Hostname(), port), u.Scheme == "https"
 }
 
+// cutPathPrefix splits a URL with a path, under which a reverse proxy serves a node, into the URL without it and the path.
+// It returns any other value of --http unchanged.
+func cutPathPrefix(text string) (rest, prefix string) {
+	u, err := url.Parse(text)
+	if err != nil || u.Scheme != "http" && u.Scheme != "https" {
+		return text, ""
+	}
+	prefix = strings.TrimRight(u.EscapedPath(), "/")
+	u.Path, u.RawPath = "", ""
+	return u.String(), prefix
+}
+
 // withHost turns a bare port into a loopback address. It returns anything else unchanged.
 func withHost(text string) string {
 	if _, err := strconv.ParseUint(text, 10, 16); err != nil {
