@@ -16,6 +16,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/clusterid"
 	"github.com/watchcast/watchcast/internal/kverr"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
@@ -32,7 +33,7 @@ const chunkBuffer = 4 * protocol.MaxOpenChunks
 // size needs little memory. Only one goroutine at a time may use it.
 type Changes struct {
 	revision  uint64
-	cluster   string // cluster ID, if it was requested and the node reports it
+	cluster   string // cluster ID, if the node reports it
 	client    *Client
 	connError error     // the connection's last error before the request
 	ack       string    // subject of the last acknowledgement
@@ -58,9 +59,26 @@ func (c *Client) List(ctx context.Context, pattern string, opts ...ReadOption) (
 
 // Since returns the newest change of each key that matches pattern and has changed after
 // revision, in no particular order. It fails with [ErrGone] if the changes since then are no
-// longer known; then use List.
+// longer known; then use List. A revision means nothing to a cluster that was rebuilt in the meantime, so
+// use [Client.SincePosition] to resume after a pause.
 func (c *Client) Since(ctx context.Context, pattern string, revision uint64, opts ...ReadOption) (*Changes, error) {
 	return c.read(ctx, "since", pattern, sinceHeader(revision), opts)
+}
+
+// SincePosition is [Client.Since] for a position from [Changes.Position], from the other clients, or from an HTTP event ID.
+// It also fails with [ErrGone] if the position belongs to another cluster, such as the one that a rebuilt cluster has replaced.
+// It cannot detect that if the position is a plain revision, or if the node is too old to report its cluster.
+func (c *Client) SincePosition(ctx context.Context, pattern, position string, opts ...ReadOption) (*Changes, error) {
+	after, err := clusterid.ParsePosition(position)
+	if err != nil {
+		return nil, &Error{Code: CodeBadRequest, Description: err.Error()}
+	}
+	l, err := c.Since(ctx, pattern, after.Revision, opts...)
+	if err == nil && after.IsForeign(l.cluster) {
+		l.Close()
+		return nil, &Error{Code: CodeGone, Description: "the position " + position + " belongs to another cluster; list the keys instead"}
+	}
+	return l, err
 }
 
 func sinceHeader(revision uint64) nats.Header {
@@ -78,6 +96,7 @@ func (c *Client) read(ctx context.Context, op, pattern string, header nats.Heade
 	o := with[readOptions](opts)
 	op, more := o.on(op)
 	maps.Copy(header, more)
+	header[protocol.HeaderCluster] = []string{"?"}
 	return c.changes(ctx, listRequest{op: op, patterns: []string{pattern}, header: header, any: o.any})
 }
 
@@ -145,6 +164,10 @@ func (c *Client) changes(ctx context.Context, r listRequest) (*Changes, error) {
 // Revision returns the revision of the state that the entries show. A result of List is complete
 // at that revision, and a result of Since includes all changes up to it.
 func (l *Changes) Revision() uint64 { return l.revision }
+
+// Position returns the revision together with its cluster, such as 1234-5f0c2a91. Save it once all entries are processed,
+// and pass it to [Client.SincePosition].
+func (l *Changes) Position() string { return clusterid.At(l.revision, l.cluster).String() }
 
 // All yields the entries. It can be called only once. If an error occurs, it is yielded last:
 // the entries before it are valid, but not complete. The error is an [*Error], the cause of the

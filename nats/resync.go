@@ -183,6 +183,7 @@ func (w *Watch) beginReply(t resyncTask, revision uint64, cluster, heard string)
 		w.switchCluster(cluster)
 		return false
 	}
+	w.reportCluster()
 	if revision < t.newest {
 		w.restart()
 		return false

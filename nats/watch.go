@@ -13,6 +13,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/clusterid"
 )
 
 // Defaults of [WatchOptions].
@@ -598,7 +599,15 @@ func (w *Watch) switchCluster(cluster string) {
 		w.formerCluster = cmp.Or(w.formerCluster, w.cluster)
 	}
 	w.cluster = cluster
+	w.reportCluster()
 	w.restart()
+}
+
+// reportCluster passes the cluster's ID to a command, before any of that cluster's changes. A mirror does this itself.
+func (w *Watch) reportCluster() {
+	if w.gate == nil {
+		clusterid.Report(w.running, w.cluster)
+	}
 }
 
 // restart forgets all revisions, because a store with different ones has replaced the known store.

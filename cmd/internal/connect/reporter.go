@@ -79,11 +79,9 @@ func (s *Reporter) WithAttrs([]slog.Attr) slog.Handler { return s }
 
 func (s *Reporter) WithGroup(string) slog.Handler { return s }
 
-// PrintUpdate prints a change in a watch's state.
+// PrintUpdate prints that a watch is stale, is fresh again, or has lost changes.
 func (s *Reporter) PrintUpdate(u nats.Update) {
 	switch u.Kind {
-	case nats.Synced:
-		s.Printf("at revision %d; changes follow", u.Revision)
 	case nats.Stale:
 		s.Printf("may be out of date: %s", u.Cause)
 	case nats.Fresh:

@@ -17,6 +17,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/cmd/internal/hook"
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/clusterid"
 )
 
 // hookBacklog is the maximum number of changed keys that can be queued for the command.
@@ -36,6 +37,7 @@ type hookQueue struct {
 	mu        sync.Mutex
 	waiting   map[string]*fanout.Event // the newest change of each key
 	order     []string                 // their keys, in the order in which they first changed
+	cluster   string                   // of the newest change
 	finishing bool                     // finish was called, so no more changes will be added
 	added     chan struct{}            // signals a new change
 	room      chan struct{}            // signals that a change was taken
@@ -83,8 +85,8 @@ func (h *hookQueue) start(ctx context.Context) {
 
 // add queues a change. It blocks while the queue is full, in which case the watch drops changes and later rereads the
 // current values.
-func (h *hookQueue) add(e *fanout.Event) error {
-	for !h.put(e) {
+func (h *hookQueue) add(e *fanout.Event, cluster string) error {
+	for !h.put(e, cluster) {
 		select {
 		case <-h.room:
 		case <-h.done:
@@ -95,7 +97,7 @@ func (h *hookQueue) add(e *fanout.Event) error {
 	return nil
 }
 
-func (h *hookQueue) put(e *fanout.Event) bool {
+func (h *hookQueue) put(e *fanout.Event, cluster string) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if _, queued := h.waiting[e.Key]; !queued {
@@ -104,7 +106,7 @@ func (h *hookQueue) put(e *fanout.Event) bool {
 		}
 		h.order = append(h.order, e.Key)
 	}
-	h.waiting[e.Key] = e
+	h.waiting[e.Key], h.cluster = e, cluster
 	return true
 }
 
@@ -203,5 +205,9 @@ func (h *hookQueue) reportDropped(interrupted *fanout.Event) {
 	if more := len(all) - shown; more > 0 {
 		others = fmt.Sprintf(" and %d more", more)
 	}
-	h.reporter.Printf("stopped before %s was done with %s%s; --from %d resumes there", h.command[0], strings.Join(keys, ", "), others, from)
+	resume := strconv.FormatUint(from, 10)
+	if h.cluster != "" {
+		resume = clusterid.At(from-1, h.cluster).String()
+	}
+	h.reporter.Printf("stopped before %s was done with %s%s; --from %s resumes there", h.command[0], strings.Join(keys, ", "), others, resume)
 }

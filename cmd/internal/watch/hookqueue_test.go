@@ -28,7 +28,7 @@ func TestHookGetsTheNewest(t *testing.T) {
 		}
 	}
 	add := func(op fanout.Op, key string, revision uint64) {
-		if err := h.add(&fanout.Event{Op: op, Key: key, Revision: revision}); err != nil {
+		if err := h.add(&fanout.Event{Op: op, Key: key, Revision: revision}, "5f0c2a91"); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -57,7 +57,7 @@ func hookWith(t *testing.T, keys int, command string, limit time.Duration, stdou
 	stderr := &clitest.Buffer{}
 	h := newHookQueue([]string{"sh", "-c", command}, limit, stdout, connect.NewReporter("watch", stderr))
 	for i := range keys {
-		if err := h.add(&fanout.Event{Key: string(rune('a' + i)), Op: fanout.Put, Revision: uint64(i + 1)}); err != nil {
+		if err := h.add(&fanout.Event{Key: string(rune('a' + i)), Op: fanout.Put, Revision: uint64(i + 1)}, "5f0c2a91"); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -103,7 +103,7 @@ func TestStopReportsPendingChanges(t *testing.T) {
 		}
 		stop()
 		h.finish()
-		if want := "watch: stopped before sh was done with a, b, c and 2 more; --from 1 resumes there\n"; stderr.String() != want {
+		if want := "watch: stopped before sh was done with a, b, c and 2 more; --from 0-5f0c2a91 resumes there\n"; stderr.String() != want {
 			t.Errorf("%s: stderr %q; want %q", command, stderr, want)
 		}
 	}

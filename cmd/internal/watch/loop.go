@@ -1,6 +1,7 @@
 package watch
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/cmd/internal/report"
+	"github.com/watchcast/watchcast/internal/clusterid"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
@@ -26,11 +28,11 @@ type watchLoop struct {
 	stats    bool // print statistics instead of changes
 	count    int  // stop after this many changes; 0 for no limit
 	maxKeys  int
-	onlyNew  bool          // skip the current values
-	from     uint64        // start with the changes since this revision; 0 for the current values
-	verbose  bool          // print the URL of the server
-	command  []string      // run for each change, instead of printing it
-	timeout  time.Duration // for one run of the command; 0 for none
+	onlyNew  bool                // skip the current values
+	from     *clusterid.Position // start with the changes after it; nil for the current values
+	verbose  bool                // print the URL of the server
+	command  []string            // run for each change, instead of printing it
+	timeout  time.Duration       // for one run of the command; 0 for none
 }
 
 func (w *watchLoop) check() error {
@@ -43,7 +45,7 @@ func (w *watchLoop) check() error {
 	if w.json && w.stats {
 		return errors.New("--json and --stats are mutually exclusive; pass only one")
 	}
-	if w.onlyNew && w.from != 0 {
+	if w.onlyNew && w.from != nil {
 		return errors.New("--new and --from are mutually exclusive; pass only one")
 	}
 	if len(w.command) > 0 && (w.json || w.stats) {
@@ -55,7 +57,7 @@ func (w *watchLoop) check() error {
 	if w.Report != "" && len(w.command) == 0 {
 		return errors.New("--report reports the result of a command; put one after --")
 	}
-	if w.Report != "" && (w.onlyNew || w.from != 0) {
+	if w.Report != "" && (w.onlyNew || w.from != nil) {
 		return errors.New("--report needs the command to get the current values; omit --new and --from")
 	}
 	for _, pattern := range w.patterns {
@@ -71,6 +73,13 @@ func (w *watchLoop) run(ctx context.Context, stdout, stderr io.Writer) error {
 	if err := w.check(); err != nil {
 		return connect.UsageErrorf("%s", connect.ErrorText(err))
 	}
+	ctx, cancel := w.UntilRejected(ctx)
+	defer cancel()
+	err := w.watch(ctx, stdout, stderr)
+	return cmp.Or(connect.Rejection(ctx), err)
+}
+
+func (w *watchLoop) watch(ctx context.Context, stdout, stderr io.Writer) error {
 	if len(w.command) == 0 {
 		defer connect.ExitWithReader(stdout)()
 	}
@@ -104,14 +113,18 @@ func (w *watchLoop) run(ctx context.Context, stdout, stderr io.Writer) error {
 			return errors.Join(w.advise(err), out.end())
 		case u.Kind == nats.Changed:
 			printed++
-			err = out.change(u.Update)
+			err = out.change(u)
 		case u.Kind == 0: // tick
 			err = out.printStats()
 		case u.Kind == nats.Synced && w.raw: // a raw watch has no current values, so there is nothing to report
 		case all.record(u):
 			out.note(u.Update)
 			results.note(u.Update)
-			reporter.PrintUpdate(u.Update)
+			if u.Kind == nats.Synced {
+				reporter.Printf("at revision %d; changes follow (position %s)", u.Revision, u.position)
+			} else {
+				reporter.PrintUpdate(u.Update)
+			}
 		}
 		if err != nil {
 			return connect.PrintError(err)
@@ -127,18 +140,14 @@ func (w *watchLoop) run(ctx context.Context, stdout, stderr io.Writer) error {
 	return connect.PrintError(out.end())
 }
 
-// since returns the revision to resume after, or nil to start with the current values.
-func (w *watchLoop) since(ctx context.Context, client *nats.Client) (*uint64, error) {
-	if w.from != 0 {
-		before := w.from - 1
-		return &before, nil
-	}
+// since returns the position to resume after, or nil to start with the current values.
+func (w *watchLoop) since(ctx context.Context, client *nats.Client) (*clusterid.Position, error) {
 	if !w.onlyNew {
-		return nil, nil
+		return w.from, nil
 	}
 	at, err := client.Revision(ctx)
 	if !errors.Is(err, nats.ErrRequestForbidden) {
-		return &at, err
+		return &clusterid.Position{Revision: at}, err
 	}
 	// A user who is limited to some prefixes learns the revision from a list within them.
 	list, err := client.List(ctx, w.patterns[0])
@@ -146,15 +155,19 @@ func (w *watchLoop) since(ctx context.Context, client *nats.Client) (*uint64, er
 		return nil, err
 	}
 	defer list.Close()
-	return new(list.Revision()), nil
+	return &clusterid.Position{Revision: list.Revision()}, nil
 }
 
 // advise adds to an error the flag that would help.
 func (w *watchLoop) advise(err error) error {
 	gone, _ := errors.AsType[*protocol.GoneError](err)
 	switch {
-	case gone != nil:
-		return fmt.Errorf("--from %d is too old; pass %d or later, or omit it to start with the current values", w.from, gone.Oldest+1)
+	case errors.Is(err, errOtherCluster):
+		return fmt.Errorf("--from %s %w; omit it to start with the current values", w.from, err)
+	case gone != nil && w.from != nil && w.from.Cluster != "":
+		return fmt.Errorf("the changes after --from %s are no longer available; omit it to start with the current values", w.from)
+	case gone != nil && w.from != nil:
+		return fmt.Errorf("--from %d is too old; pass %d or later, or omit it to start with the current values", w.from.Revision+1, gone.Oldest+1)
 	case errors.Is(err, nats.ErrTooManyKeys):
 		return fmt.Errorf("more than %d keys match a pattern; raise --max-keys (each key takes about 200 bytes of memory), or watch fewer keys", w.maxKeys)
 	case errors.Is(err, nats.ErrInboxForbidden):

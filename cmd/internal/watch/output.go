@@ -9,13 +9,12 @@ import (
 	"golang.org/x/term"
 
 	"github.com/watchcast/watchcast/cmd/internal/connect"
-	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/nats"
 )
 
 // output prints changes, prints statistics about them, or runs a command for each.
 type output struct {
-	print  func(*fanout.Event) error
+	print  func(update) error
 	hook   *hookQueue // nil without a command
 	meter  *meter     // nil without --stats
 	ticker *time.Ticker
@@ -30,12 +29,17 @@ func newOutput(ctx context.Context, f *watchLoop, w io.Writer, reporter *connect
 		h := newHookQueue(f.command, f.timeout, w, reporter)
 		h.results = results
 		h.start(ctx)
-		return &output{print: h.add, hook: h}
+		return &output{print: func(u update) error { return h.add(u.Event, u.position.Cluster) }, hook: h}
 	}
 	if f.json {
-		return &output{print: jsonPrinter(w)}
+		printJSON := jsonPrinter(w)
+		if f.raw { // it may have lost changes, so it has no position
+			return &output{print: func(u update) error { return printJSON(u.Event, "") }}
+		}
+		return &output{print: func(u update) error { return printJSON(u.Event, u.position.String()) }}
 	}
-	return &output{print: linePrinter(w)}
+	printLine := linePrinter(w)
+	return &output{print: func(u update) error { return printLine(u.Event) }}
 }
 
 // tick returns the channel that fires when statistics are due, or nil without --stats.
@@ -46,12 +50,12 @@ func (o *output) tick() <-chan time.Time {
 	return o.ticker.C
 }
 
-func (o *output) change(u nats.Update) error {
+func (o *output) change(u update) error {
 	if o.meter != nil {
-		o.meter.change(u)
+		o.meter.change(u.Update)
 		return nil
 	}
-	return o.print(u.Event)
+	return o.print(u)
 }
 
 // note records a change of a watch's state.

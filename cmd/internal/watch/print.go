@@ -40,21 +40,23 @@ type object struct {
 	ValueBase64  []byte    `json:"value_base64,omitempty"` // of a put, otherwise
 	Revision     uint64    `json:"revision"`
 	PrevRevision uint64    `json:"prev_revision"`
-	Time         time.Time `json:"time,omitzero"`   // missing for a deletion that was only noticed later
-	Batch        string    `json:"batch,omitempty"` // i/n for change i of n in a batch
+	Time         time.Time `json:"time,omitzero"`      // missing for a deletion that was only noticed later
+	Batch        string    `json:"batch,omitempty"`    // i/n for change i of n in a batch
+	Position     string    `json:"position,omitempty"` // for --from
 }
 
 // jsonPrinter returns a function that prints an event as one line of JSON.
-func jsonPrinter(w io.Writer) func(*fanout.Event) error {
+func jsonPrinter(w io.Writer) func(e *fanout.Event, position string) error {
 	encoder := json.NewEncoder(w)
 	encoder.SetEscapeHTML(false)
-	return func(e *fanout.Event) error {
+	return func(e *fanout.Event, position string) error {
 		o := object{
 			Key:          fanout.SubjectForm(e.Key),
 			Op:           e.Op.String(),
 			Revision:     e.Revision,
 			PrevRevision: e.PrevRevision,
 			Time:         e.Time,
+			Position:     position,
 		}
 		if e.Op == fanout.Put {
 			if text := string(e.Value); utf8.ValidString(text) {

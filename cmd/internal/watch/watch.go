@@ -12,6 +12,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/cmd/internal/hook"
 	"github.com/watchcast/watchcast/cmd/internal/report"
+	"github.com/watchcast/watchcast/internal/clusterid"
 )
 
 const watchText = `Prints the current values of all keys that match one of the patterns, and then each change.
@@ -23,15 +24,17 @@ const watchText = `Prints the current values of all keys that match one of the p
 
 The watch is self-healing: if a change is lost in transit, it rereads the key and prints its latest value. This takes seconds, or half a minute if only the last change to a key was lost. A warning on standard error shows when the output may be out of date.
 
+To resume later, pass --from the position that the watch prints, such as 1234-5f0c2a91; with --json, each change includes one. Unlike a plain revision, a position identifies the cluster, so the watch fails instead of skipping changes if the cluster was rebuilt.
+
 A command after -- runs for each change, one at a time. If a key changes several times during a run, the command gets only the latest change. When the watch is stopped, the command gets SIGTERM, followed by SIGKILL after 5 s. It receives the value on standard input, and WATCHCAST_KEY, WATCHCAST_OP (put, delete or expire) and WATCHCAST_REVISION in its environment. WATCHCAST_VALUE is also set if the value is at most 100 KiB and contains no NUL bytes.
 
 With --report, the watch reports the changes that the command has processed. It is failing while the last run for any key has failed. See watchcast rollout --help.
 
-Exit codes: 0 stopped, or --count reached; 1 no connection, rejected by the server, or cannot print; 2 usage error.`
+Exit codes: 0 stopped, or --count reached; 1 no connection, rejected by the server, cannot resume, or cannot print; 2 usage error.`
 
 type watchFlags struct {
 	New            bool          `help:"Skip the current values, and print only new changes."`
-	From           uint64        `placeholder:"REVISION" help:"Instead of the current values, start with the latest change to each key that changed at or after this revision."`
+	From           string        `placeholder:"POSITION" help:"Instead of the current values, start with the latest change to each key that changed after this position, or at or after a plain revision."`
 	JSON           bool          `name:"json" help:"Print one JSON object per line."`
 	Stats          bool          `help:"Print rate, delay, losses and catch-ups every second instead of the changes."`
 	Count          int           `placeholder:"N" help:"Stop after N changes."`
@@ -71,13 +74,35 @@ func Watch(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		if err := f.Locate(); err != nil {
 			return connect.ExitCode(name, connect.UsageErrorf("%w", err), stderr)
 		}
+		from, err := parseFrom(f.From)
+		if err != nil {
+			return connect.ExitCode(name, err, stderr)
+		}
 		w := &watchLoop{
 			name: name, ServerFlags: f.ServerFlags, SubjectFlags: f.SubjectFlags, patterns: f.Patterns, verbose: f.Verbose,
 			json: f.JSON, stats: f.Stats, count: f.Count, maxKeys: f.MaxKeys,
-			onlyNew: f.New, from: f.From, command: command, timeout: f.CommandTimeout, Options: f.Options,
+			onlyNew: f.New, from: from, command: command, timeout: f.CommandTimeout, Options: f.Options,
 		}
 		return connect.ExitCode(name, w.run(ctx, stdout, stderr), stderr)
 	})
+}
+
+// parseFrom returns the position after which --from resumes, or nil to start with the current values.
+func parseFrom(text string) (*clusterid.Position, error) {
+	if text == "" {
+		return nil, nil
+	}
+	from, err := clusterid.ParsePosition(text)
+	switch {
+	case err != nil:
+		return nil, connect.UsageErrorf("--from: %w", err)
+	case from.Cluster != "":
+	case from.Revision == 0:
+		return nil, nil
+	default:
+		from.Revision-- // a plain revision is the first one to print
+	}
+	return &from, nil
 }
 
 // checkMissingDashes looks for a command without a preceding --, whose words would be watched as keys. It rejects a

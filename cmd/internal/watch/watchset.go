@@ -2,10 +2,13 @@ package watch
 
 import (
 	"context"
+	"errors"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/clusterid"
 	"github.com/watchcast/watchcast/nats"
 )
 
@@ -17,21 +20,27 @@ type watchSet struct {
 	failed  chan error
 	cancel  context.CancelFunc
 	wg      sync.WaitGroup
+
+	positions []clusterid.Position // of each watch, as of the last update that next has returned
 }
 
 // update is an update and the index of its watch.
 type update struct {
 	nats.Update
-	watch int
+	watch    int
+	position clusterid.Position // where to resume once this update is processed; next makes it valid for the whole set
 }
 
-// startWatches starts a watch for each pattern, with the changes after revision *since, or with the current values if
+var errOtherCluster = errors.New("belongs to another cluster, so changes would be skipped")
+
+// startWatches starts a watch for each pattern, with the changes after *since, or with the current values if
 // since is nil.
 func startWatches(
-	ctx context.Context, client *nats.Client, patterns []string, since *uint64, o nats.WatchOptions,
+	ctx context.Context, client *nats.Client, patterns []string, since *clusterid.Position, o nats.WatchOptions,
 ) (_ *watchSet, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	f := &watchSet{updates: make(chan update), failed: make(chan error, len(patterns)), cancel: cancel}
+	f.positions = make([]clusterid.Position, len(patterns))
 	defer func() {
 		if err != nil {
 			f.stop()
@@ -39,14 +48,21 @@ func startWatches(
 	}()
 	var earlier []fanout.Filter
 	for i, pattern := range patterns {
-		w, err := client.Watch(ctx, pattern, o)
+		p := &forwarder{watchSet: f, index: i, earlier: earlier[:i:i]}
+		p.cluster.Store(new(""))
+		p.watch, err = client.Watch(clusterid.WithCallback(ctx, func(id string) { p.cluster.Store(&id) }), pattern, o)
 		if err != nil {
 			return nil, err
 		}
-		f.watches = append(f.watches, w)
-		p := &forwarder{watchSet: f, watch: w, index: i, earlier: earlier[:i:i]}
+		f.watches = append(f.watches, p.watch)
 		if since != nil {
-			p.changes = func() (*nats.Changes, error) { return client.Since(ctx, pattern, *since) }
+			f.positions[i], p.progress.at = *since, *since
+			p.changes = func() (*nats.Changes, error) {
+				if since.IsForeign(*p.cluster.Load()) {
+					return nil, errOtherCluster
+				}
+				return client.SincePosition(ctx, pattern, since.String())
+			}
 		}
 		f.wg.Go(func() { f.failed <- p.run(ctx) })
 		filter, err := fanout.PatternFilter(pattern)
@@ -68,6 +84,11 @@ type forwarder struct {
 
 	changes   func() (*nats.Changes, error) // the changes to start with; nil to start with the current values
 	forwarded uint64                        // revision up to which changes were forwarded
+
+	cluster  atomic.Pointer[string] // ID of the cluster that the watch follows
+	progress progress
+	synced   bool
+	held     *update // the latest change before Synced; see forward
 }
 
 func (p *forwarder) run(ctx context.Context) error {
@@ -115,12 +136,33 @@ func (p *forwarder) replay(ctx context.Context) error {
 	return nil
 }
 
+// forward passes an update on. Before Synced it stays one change behind, so that the last one can carry the position of the
+// complete state.
 func (p *forwarder) forward(ctx context.Context, u nats.Update) error {
 	if u.Kind == nats.Changed && matches(p.earlier, u.Event.Key) || u.Kind == nats.Lost && u.Key != "" && matches(p.earlier, u.Key) {
 		return nil
 	}
+	p.progress.record(u, *p.cluster.Load())
+	p.synced = p.synced || u.Kind == nats.Synced
+	if held := p.held; held != nil {
+		if p.held = nil; p.synced {
+			held.position = p.progress.at
+		}
+		if err := p.send(ctx, *held); err != nil {
+			return err
+		}
+	}
+	next := update{u, p.index, p.progress.at}
+	if u.Kind == nats.Changed && u.Asked && !p.synced {
+		p.held = &next
+		return nil
+	}
+	return p.send(ctx, next)
+}
+
+func (p *forwarder) send(ctx context.Context, u update) error {
 	select {
-	case p.updates <- update{u, p.index}:
+	case p.updates <- u:
 		return nil
 	case <-ctx.Done():
 		return context.Cause(ctx)
@@ -140,6 +182,8 @@ func matches(filters []fanout.Filter, key string) bool {
 func (f *watchSet) next(ctx context.Context, tick <-chan time.Time) (update, error) {
 	select {
 	case u := <-f.updates:
+		f.positions[u.watch] = u.position
+		u.position = earliest(f.positions, u.position.Cluster)
 		return u, nil
 	case <-tick:
 		return update{}, nil

@@ -1,0 +1,44 @@
+package watch
+
+import (
+	"github.com/watchcast/watchcast/internal/clusterid"
+	"github.com/watchcast/watchcast/nats"
+)
+
+// progress tracks the position from which one watch could be resumed. If in doubt it stays behind, so that a
+// resumed watch repeats changes instead of skipping them.
+type progress struct {
+	at      clusterid.Position
+	ordered bool // changes arrive in the order of their revisions, which they do not at the start or while the watch is stale
+}
+
+// record records an update of a watch that currently follows the cluster with this ID.
+func (p *progress) record(u nats.Update, cluster string) {
+	if p.at.Cluster == "" {
+		p.at = clusterid.At(p.at.Revision, cluster)
+	}
+	switch {
+	case u.Kind == nats.Synced || u.Kind == nats.Fresh:
+		p.at, p.ordered = clusterid.At(u.Revision, cluster), true
+	case u.Kind == nats.Stale:
+		p.ordered = false
+	case u.Kind == nats.Changed && p.ordered && !u.Asked && !p.at.IsForeign(cluster):
+		revision := u.Event.Revision
+		if u.Event.Batch+1 < u.Event.BatchSize { // more changes of this revision may follow
+			revision--
+		}
+		p.at.Revision = max(p.at.Revision, revision)
+	}
+}
+
+// earliest returns the position from which all watches of a set can be resumed.
+func earliest(positions []clusterid.Position, cluster string) clusterid.Position {
+	first := clusterid.At(positions[0].Revision, cluster)
+	for _, p := range positions {
+		if p.IsForeign(cluster) { // the watches have not all moved to the same cluster, so resuming must fail
+			return p
+		}
+		first.Revision = min(first.Revision, p.Revision)
+	}
+	return first
+}

@@ -1,0 +1,163 @@
+package watch
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/clitest"
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/clusterid"
+	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/nodetest"
+)
+
+// changesOf waits for a watch with --json and --count, and returns the sorted keys and the positions that it has printed.
+func changesOf(t *testing.T, s *clitest.Command) (keys string, positions []string) {
+	t.Helper()
+	if code := s.Wait(); code != cli.OK {
+		t.Fatalf("exit code = %d, want 0", code)
+	}
+	var all []string
+	for line := range strings.Lines(s.Stdout.String()) {
+		var o object
+		if err := json.Unmarshal([]byte(line), &o); err != nil {
+			t.Fatal(err)
+		}
+		all, positions = append(all, o.Key), append(positions, o.Position)
+	}
+	slices.Sort(all)
+	return strings.Join(all, " "), positions
+}
+
+// TestResumeFromPosition: each printed position resumes without a gap, and is the ID that an HTTP watch has at that point.
+func TestResumeFromPosition(t *testing.T) {
+	t.Parallel()
+	n := nodetest.Start(t, func(c *node.Config) { c.HTTP = "127.0.0.1:0" })
+	watch := func(count int, args ...string) *clitest.Command {
+		return clitest.Start(t, Watch, n.NATSURL(), append(args, "app.>", "--json", "--count", fmt.Sprint(count))...)
+	}
+	clitest.Put(t, n, "app.b", "1")
+	clitest.Put(t, n, "app.a", "1")
+	s := watch(4)
+	s.AwaitStderr("changes follow")
+	if _, err := n.Batch(t.Context(), []node.Op{node.OpPut("app.c", nil), node.OpPut("app.d", nil)}); err != nil {
+		t.Fatal(err)
+	}
+	_, positions := changesOf(t, s)
+	s.AwaitStderr("(position " + positions[1] + ")")
+
+	response, err := http.Get(n.HTTPURL() + "/v1/watch?match=app.a")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer response.Body.Close()
+	var id string
+	if _, err := fmt.Fscanf(response.Body, "id: %s", &id); err != nil || !strings.HasSuffix(id, positions[3][strings.Index(positions[3], "-"):]) {
+		t.Errorf("HTTP event ID = %q (%v), want the cluster of %s", id, err, positions[3])
+	}
+
+	clitest.Put(t, n, "app.e", "1")
+	for from, want := range map[string]string{
+		positions[0]:             "app.a app.b app.c app.d app.e", // within the current values, which are not in revision order
+		positions[1]:             "app.c app.d app.e",
+		positions[2]:             "app.c app.d app.e", // within a batch
+		positions[3]:             "app.e",
+		id:                       "app.e",
+		fmt.Sprint(n.Revision()): "app.e",
+	} {
+		if got, _ := changesOf(t, watch(len(strings.Fields(want)), "--from", from)); got != want {
+			t.Errorf("--from %s printed %s, want %s", from, got, want)
+		}
+	}
+	for _, from := range []string{"x", "5-", "5-5f0c2a91a", "18446744073709551616"} {
+		if code := watch(1, "--from", from).Wait(); code != cli.Usage {
+			t.Errorf("--from %s: exit code = %d, want %d", from, code, cli.Usage)
+		}
+	}
+}
+
+// TestPositionOfLostClusterIsRejected: a cluster that was rebuilt from a backup reuses revisions, so neither the command nor
+// the Go client resumes there.
+func TestPositionOfLostClusterIsRejected(t *testing.T) {
+	t.Parallel()
+	ctx, lost := wait.Bounded(t), clitest.StartNode(t)
+	dial := func(n *node.Node) *nats.Client {
+		c, err := nats.NewClient(nats.ClientOptions{Conn: natstest.Connect(t, n.NATSURL(), nats.ClientConn()...)})
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { c.Close() })
+		return c
+	}
+	var backup bytes.Buffer
+	if _, err := lost.Backup(ctx, &backup); err != nil {
+		t.Fatal(err)
+	}
+	for i := range 5 {
+		clitest.Put(t, lost, fmt.Sprint("app.lost", i), "")
+	}
+	list, err := dial(lost).List(ctx, "app.>")
+	if err != nil {
+		t.Fatal(err)
+	}
+	list.Close()
+	position := list.Position()
+	if changes, err := dial(lost).SincePosition(ctx, "app.>", position); err != nil {
+		t.Errorf("SincePosition(%s) in the same cluster: %v", position, err)
+	} else {
+		changes.Close()
+	}
+
+	rebuilt := nodetest.Start(t, func(c *node.Config) { c.FromBackup = clitest.TempFile(t, "backup", backup.String()) })
+	for i := range 20 {
+		clitest.Put(t, rebuilt, fmt.Sprint("app.new", i), "")
+	}
+	if _, err := dial(rebuilt).SincePosition(ctx, "app.>", position); !errors.Is(err, nats.ErrGone) {
+		t.Errorf("SincePosition(%s) = %v, want %v", position, err, nats.ErrGone)
+	}
+	s := clitest.Start(t, Watch, rebuilt.NATSURL(), "app.>", "--from", position, "--count", "1")
+	if code := s.Wait(); code != cli.Failed || !strings.Contains(s.Stderr.String(), "belongs to another cluster") {
+		t.Errorf("exit code = %d, want %d and the reason", code, cli.Failed)
+	}
+}
+
+// TestPositionStaysBehind: the position does not pass changes that may be missing.
+func TestPositionStaysBehind(t *testing.T) {
+	t.Parallel()
+	change := func(revision uint64, asked bool) nats.Update {
+		return nats.Update{Kind: nats.Changed, Event: &fanout.Event{Revision: revision}, Asked: asked}
+	}
+	var p progress
+	for i, step := range []struct {
+		update        nats.Update
+		cluster, want string
+	}{
+		{nats.Update{Kind: nats.Synced, Revision: 5}, "a", "5-a"},
+		{change(6, false), "a", "6-a"},
+		{change(9, true), "a", "6-a"},
+		{change(10, false), "b", "6-a"},
+		{nats.Update{Kind: nats.Stale}, "a", "6-a"},
+		{change(11, false), "a", "6-a"},
+		{nats.Update{Kind: nats.Fresh, Revision: 3}, "b", "3-b"},
+		{change(4, false), "b", "4-b"},
+	} {
+		if p.record(step.update, step.cluster); p.at.String() != step.want {
+			t.Errorf("position after step %d = %s, want %s", i, p.at, step.want)
+		}
+	}
+	for want, other := range map[string]clusterid.Position{"2-b": clusterid.At(2, "b"), "4-b": clusterid.At(7, "b"), "7-a": clusterid.At(7, "a")} {
+		if got := earliest([]clusterid.Position{p.at, other}, "b"); got.String() != want {
+			t.Errorf("earliest of %s and %s = %s, want %s", p.at, other, got, want)
+		}
+	}
+}
