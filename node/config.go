@@ -90,6 +90,9 @@ type Config struct {
 	// changes that need a restart. If the new file is invalid, the previous users stay in effect. Use the
 	// same file on every node. By default, clients need no credentials.
 	NATSConfig string
+	// NoAdvertise keeps the embedded NATS server from telling its clients the addresses of the nodes. Set it on
+	// every node if clients connect through a load balancer and cannot reach those addresses.
+	NoAdvertise bool
 	// Routes is the address on which the embedded NATS server accepts routes from the other nodes. It
 	// defaults to port 6222 on the host of Raft if Raft comes from Peers, or if ClusterSecret or Certs is
 	// set. Otherwise there are no routes, so in a cluster only the leader's NATS clients can write and
@@ -488,6 +491,7 @@ func (c *Config) brokerOptions(log *slog.Logger, failed func(error)) broker.Opti
 			RoutesTLS:       c.routesTLS,
 			MaxPayload:      c.MaxPayload,
 			MaxClients:      c.shares.clients,
+			NoAdvertise:     c.NoAdvertise,
 			File:            c.clients,
 			RoutePing:       c.tuning.RoutePing,
 		},

@@ -78,6 +78,8 @@ type flags struct {
 	MaxPayload int    `type:"size" placeholder:"SIZE" default:"1MiB" group:"Embedded NATS server" help:"Maximum message size of the embedded NATS server. A new cluster limits values to 4 KiB less (default: ${default})."`
 	MaxClients int    `placeholder:"N" group:"Embedded NATS server" help:"Maximum number of clients of the embedded NATS server. A low open-file limit reduces the default (default: 65536)."`
 
+	NoAdvertise bool `group:"Embedded NATS server" help:"Do not tell NATS clients the addresses of the nodes. Set it on every node if clients can reach only a load balancer."`
+
 	NATSURL            string `name:"nats-url" placeholder:"URL,..." group:"External NATS" help:"Use these external NATS servers instead of the embedded one. The URLs may include a user and password."`
 	NATSCreds          string `name:"nats-creds" placeholder:"FILE" group:"External NATS" help:"Credentials file for --nats-url, instead of a user and password."`
 	NATSNKey           string `name:"nats-nkey" placeholder:"FILE" group:"External NATS" help:"NKey seed file for --nats-url, instead of a user and password."`
@@ -182,6 +184,7 @@ func (f *flags) config(log *slog.Logger) node.Config {
 		ElectionTimeout: f.ElectionTimeout,
 		MaxPayload:      f.MaxPayload,
 		MaxClients:      f.MaxClients,
+		NoAdvertise:     f.NoAdvertise,
 		Raft:            f.Raft,
 		Certs:           f.Certs,
 		RaftTLS:         node.RaftTLS{Cert: f.RaftCert, Key: f.RaftKey, CA: f.RaftCA},

@@ -70,9 +70,9 @@ type Broker struct {
 	public  map[string]string // public keys, by user
 	running any               // *server.Options of Server; see [NATSServer]
 
-	passwords map[string]string // verified passwords by bcrypt hash; see resolvePasswords
-	rejected  rejectedSubscriptions
-	rights    atomic.Pointer[map[string][]byte] // replies to rights requests, by private inbox
+	auth     *clientAuth // nil without a config file
+	rejected rejectedSubscriptions
+	rights   atomic.Pointer[map[string][]byte] // replies to rights requests, by private inbox
 
 	disconnected atomic.Uint64 // clients that the node has disconnected as slow consumers
 	routeBase    uint64        // added to route IDs, which restart from the same number in each new server

@@ -14,7 +14,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 	"unicode/utf8"
 
 	"github.com/nats-io/nats-server/v2/conf"
@@ -37,6 +36,8 @@ type Config struct {
 	options  any            // *server.Options with only the supported settings; see natsOptions
 	settings map[string]any // the same settings, as written in the file
 	http     rights.Users   // see HTTPUsers
+
+	passwords map[string]*rights.Password // by user; NATS and HTTP share them
 }
 
 // natsOptions returns the nats-server options in a file. It is not a method, and the field is untyped, for the
@@ -119,7 +120,11 @@ func parseConfig(file string, s nats.Subjects) (*Config, error) {
 			return nil, err
 		}
 	}
-	return &Config{file: file, subjects: s, text: data, options: o, settings: settings}, nil
+	passwords := make(map[string]*rights.Password)
+	for _, u := range o.Users {
+		passwords[u.Username] = rights.NewPassword(u.Password)
+	}
+	return &Config{file: file, subjects: s, text: data, options: o, settings: settings, passwords: passwords}, nil
 }
 
 // configReaders returns nats-server's two parsers for the file: one into a tree of settings, and one into
@@ -287,7 +292,7 @@ func (c *Config) HTTPUsers(s nats.Subjects) *rights.Users {
 func logins(c *Config) (all []rights.Login) {
 	for _, u := range natsOptions(c).Users {
 		if _, standard := u.AllowedConnectionTypes["STANDARD"]; u.Password != "" && (len(u.AllowedConnectionTypes) == 0 || standard) {
-			all = append(all, rights.Login{Name: u.Username, Password: u.Password, May: u.Permissions})
+			all = append(all, rights.Login{Name: u.Username, Password: c.passwords[u.Username], May: u.Permissions})
 		}
 	}
 	return all
@@ -332,6 +337,9 @@ func serverOptions(c *Config, log *slog.Logger) *server.Options {
 	if !c.HasUsers() && natsOptions(c).TLSConfig == nil && !c.SecuresRoutes() && c.Websocket() == "" {
 		log.Warn("the --nats-config file configures nothing, so NATS clients need no credentials", "file", c.file)
 	}
+	if slices.ContainsFunc(natsOptions(c).Users, func(u *server.User) bool { return u.Password != "" && !rights.Hashed(u.Password) }) {
+		log.Warn("the --nats-config file contains plaintext passwords; replace them with bcrypt hashes or NKeys", "file", c.file)
+	}
 	if natsOptions(c).TLSConfig != nil {
 		files := reload.New("NATS TLS files", natsOptions(c).TLSConfig.Clone(), c.readTLS, log)
 		natsOptions(c).TLSConfig.GetConfigForClient = func(*tls.ClientHelloInfo) (*tls.Config, error) { return files.Get(), nil }
@@ -356,9 +364,6 @@ func (c *Config) readTLS() (*tls.Config, error) {
 	return natsOptions(now).TLSConfig, nil
 }
 
-// websocketHandshake is the default timeout for a browser's handshake.
-const websocketHandshake = 5 * time.Second
-
 // checkWebsocket rejects a WebSocket listener that would admit clients that the NATS listener does not.
 func checkWebsocket(o *server.Options) error {
 	w := &o.Websocket
@@ -373,7 +378,7 @@ func checkWebsocket(o *server.Options) error {
 		return errors.New(`websocket has no allowed_origins, and clients need no credentials: every web page open in a browser on this host could write; list users, or set the origins, such as allowed_origins: ["http://127.0.0.1:8080"]`)
 	}
 	w.NoTLS = w.TLSConfig == nil // as for NATS clients
-	w.HandshakeTimeout = cmp.Or(w.HandshakeTimeout, websocketHandshake)
+	w.HandshakeTimeout = cmp.Or(w.HandshakeTimeout, handshakeTimeout)
 	return nil
 }
 

@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -95,10 +96,11 @@ func bundlesWith(subject string, s nats.Subjects) []string {
 // operator defines none, clients without credentials become the user anonymous. file may be nil.
 func setUsers(o *server.Options, file *Config, own []*server.NkeyUser, anonymous string, s nats.Subjects) {
 	o.Users, o.Nkeys, o.NoAuthUser = nil, nil, ""
+	o.AuthTimeout = handshakeTimeout.Seconds()
 	if !file.HasUsers() {
 		o.NoAuthUser = anonymous
 	} else {
-		o.AuthTimeout = natsOptions(file).AuthTimeout
+		o.AuthTimeout = cmp.Or(natsOptions(file).AuthTimeout, o.AuthTimeout)
 		for _, u := range natsOptions(file).Users {
 			restricted := *u
 			restricted.Permissions = restrict(u.Permissions, s)

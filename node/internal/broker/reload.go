@@ -8,14 +8,13 @@ import (
 	"os"
 	"reflect"
 	"strings"
+	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
-	"golang.org/x/crypto/bcrypt"
 
 	"github.com/watchcast/watchcast/internal/logging"
 	"github.com/watchcast/watchcast/internal/reload"
 	"github.com/watchcast/watchcast/node/internal/lifecycle"
-	"github.com/watchcast/watchcast/node/internal/rights"
 )
 
 // reloader applies changes to the users in the config file to the running server.
@@ -75,6 +74,11 @@ func (f *reloader) use(next *Config) error {
 	if natsOptions(next).TLSMap != natsOptions(f.started).TLSMap {
 		return errors.New("tls.verify_and_map has changed; restart the node to apply it and the new users")
 	}
+	for name, password := range next.passwords {
+		if known := f.seen.passwords[name]; password.Same(known) {
+			next.passwords[name] = known // keeps the results of bcrypt
+		}
+	}
 	if !reflect.DeepEqual(next.settings["authorization"], f.seen.settings["authorization"]) {
 		if err := f.broker.replaceUsers(next); err != nil {
 			return err
@@ -114,52 +118,27 @@ func (c *Config) needRestart(started *Config) (names []string) {
 func (b *Broker) replaceUsers(file *Config) error {
 	o := *b.running.(*server.Options) // the other options are unchanged, so nats-server leaves them alone
 	setUsers(&o, file, users(b.options.Subjects, b.public), b.public[anonymousUser], b.options.Subjects)
-	resolvePasswords(b, o.Users)
-	if err := natsServer(b).ReloadOptions(&o); err != nil {
+	if o.TLSConfig != nil {
+		defer b.cutHandshakes()()
+	}
+	if err := b.auth.reload(&o, file); err != nil {
 		return err
 	}
 	b.running = &o
 	return nil
 }
 
-// resolvePasswords replaces each user's bcrypt hash with the plaintext password that a connected client of that
-// user presented, if there is one. On a reload, nats-server checks every client's password again, and accepts
-// no new clients until it is done. With bcrypt, ten clients would take a second and thousands many minutes, so
-// each password is checked once here instead.
-func resolvePasswords(b *Broker, users []*server.User) {
-	wanted := make(map[string]*server.User)
-	known := make(map[string]string) // drops the hashes of earlier files
-	for _, u := range users {
-		if password, ok := b.passwords[u.Password]; ok {
-			known[u.Password], u.Password = password, password
-		} else if rights.Hashed(u.Password) {
-			wanted[u.Username] = u
+// reloadPatience is how long a reload waits for TLS handshakes.
+const reloadPatience = time.Second
+
+// cutHandshakes disconnects clients that are slow to finish their TLS handshake, until stop is called. A reload waits for
+// all handshakes and blocks new ones, so one silent connection would delay every login by handshakeTimeout.
+func (b *Broker) cutHandshakes() (stop func()) {
+	ctx, stop := context.WithCancel(context.Background()) // Close also waits for the reload
+	b.tasks.Go(func() {
+		for lifecycle.Tick(ctx, reloadPatience) {
+			disconnect(b, func(c *server.ConnInfo) bool { return c.Type == "nats" && c.Port != 0 && c.TLSVersion == "" })
 		}
-	}
-	b.passwords = known
-	if len(wanted) == 0 {
-		return
-	}
-	z, err := natsServer(b).Connz(&server.ConnzOptions{Username: true, Limit: b.Server.NumClients() + 1})
-	if err != nil {
-		b.log.Error("cannot list the clients of the NATS server", "error", err)
-		return
-	}
-	wrong := make(map[[2]string]bool) // by user and password
-	for _, c := range z.Conns {
-		u, client := wanted[c.AuthorizedUser], natsServer(b).GetClient(c.Cid)
-		if u == nil || client == nil {
-			continue
-		}
-		presented := client.GetOpts().Password
-		try := [2]string{u.Username, presented}
-		switch {
-		case presented == u.Password: // already resolved
-		case !wrong[try] && !rights.Hashed(presented) && bcrypt.CompareHashAndPassword([]byte(u.Password), []byte(presented)) == nil:
-			known[u.Password], u.Password = presented, presented
-		default: // the user has a new password, or the client is about to be rejected
-			wrong[try] = true
-			_ = b.Server.DisconnectClientByID(c.Cid) // an error means that it has already left
-		}
-	}
+	})
+	return stop
 }

@@ -33,12 +33,13 @@ type Embedded struct {
 	RoutesAdvertise string   // address that other servers dial, if it differs from Routes
 	JoinRoutes      []string // the other servers' Routes addresses
 	// Secrets returns the route passwords that this server accepts. It sends the first one itself.
-	Secrets    func() ([]string, error)
-	RoutesTLS  *tls.Config // for both ends of a route; if nil, File's TLS applies
-	MaxPayload int         // largest message, in bytes
-	MaxClients int
-	File       *Config       // users and certificates; may be nil
-	RoutePing  time.Duration // ping interval on routes; 0 means routePing
+	Secrets     func() ([]string, error)
+	RoutesTLS   *tls.Config // for both ends of a route; if nil, File's TLS applies
+	MaxPayload  int         // largest message, in bytes
+	MaxClients  int
+	NoAdvertise bool          // do not tell clients the addresses of the servers
+	File        *Config       // users and certificates; may be nil
+	RoutePing   time.Duration // ping interval on routes; 0 means routePing
 }
 
 // Write deadlines: how long a connection may take to accept one flush from the server. clientWrite is enough
@@ -48,6 +49,11 @@ const (
 	clientWrite = 5 * time.Second
 	routeWrite  = 2 * time.Second
 )
+
+// handshakeTimeout is the default time for each step of a client's login: the TLS handshake, the WebSocket handshake and
+// the credentials. When thousands of clients connect together, they take turns on the same cores, and all finish late.
+// nats-server's 2 s would discard that work, and make them start over.
+const handshakeTimeout = 30 * time.Second
 
 // routePing is the ping interval on routes. A route is closed after two unanswered pings.
 const routePing = 500 * time.Millisecond
@@ -111,9 +117,17 @@ func (b *Broker) tryServer() error {
 	if err != nil {
 		return err
 	}
+	if e.File != nil {
+		if b.auth, err = installClientAuth(b.alive, o, e.File); err != nil {
+			return err
+		}
+	}
 	s, err := server.NewServer(o)
 	if err != nil {
 		return fmt.Errorf("node: set up the NATS server: %w", err)
+	}
+	if b.auth != nil {
+		b.auth.server = s
 	}
 	fatal := make(chan string, 1)
 	s.SetLoggerV2(logger{
@@ -171,6 +185,7 @@ func ServerOptions(s *Options, public map[string]string) (*server.Options, error
 	o.MaxConn = e.MaxClients + ownConns
 	o.MaxPayload = int32(e.MaxPayload)
 	o.MaxPending = maxPending
+	o.TLSTimeout = cmp.Or(o.TLSTimeout, handshakeTimeout.Seconds())
 	o.WriteDeadline, o.Cluster.WriteDeadline = clientWrite, routeWrite
 	setUsers(o, e.File, users(s.Subjects, public), public[anonymousUser], s.Subjects)
 	var err error
@@ -194,6 +209,7 @@ func ServerOptions(s *Options, public map[string]string) (*server.Options, error
 	o.Cluster.MaxPingsOut = 2
 	o.Cluster.PoolSize = -1 // a single route per server keeps events in order; see ADR 14
 	o.Cluster.Advertise = e.RoutesAdvertise
+	o.Cluster.NoAdvertise = e.NoAdvertise
 	// Servers discover each other by gossip. By default nats-server retries a gossiped route only once, which
 	// would leave this server isolated after a network fault. With these options it retries every second, even
 	// for removed members, and logs the failure once an hour.

@@ -3,6 +3,7 @@ package httpapi
 import (
 	"crypto/sha256"
 	"crypto/subtle"
+	"errors"
 	"fmt"
 	"net/http"
 	"strings"
@@ -64,21 +65,31 @@ func (s *Server) guarded(next http.Handler) (http.Handler, error) {
 	if err != nil {
 		return nil, errs.BadConfig("%s: %w", errs.Field("HTTPTokenFile"), err)
 	}
-	anonymous := next
+	anonymous, throttle := next, rights.NewThrottle()
 	if !s.options.Private && s.options.LocalOnly {
 		anonymous = s.requireLocalName(next)
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if isHealthCheck(r) {
+			next.ServeHTTP(w, r)
+			return
+		}
 		name, password, _ := r.BasicAuth()
 		user := s.options.Users.Find(name)
+		err := errs.ErrUnauthorized
+		if user != nil {
+			err = user.Password.Check(r.Context(), password, r.RemoteAddr)
+		}
 		switch {
-		case isHealthCheck(r):
-			next.ServeHTTP(w, r)
-		case user != nil && user.Accepts(password):
+		case user != nil && err == nil:
 			next.ServeHTTP(w, r.WithContext(rights.With(r.Context(), user)))
 		case user == nil && s.admits(r, name, known()):
 			anonymous.ServeHTTP(w, r)
+		case errors.Is(err, rights.ErrUnchecked):
+			w.Header().Set("Retry-After", "1")
+			WriteJSON(w, http.StatusServiceUnavailable, errs.Body{Code: "unavailable", Text: err.Error()})
 		default:
+			throttle.Wait(r.Context())
 			// This makes a browser prompt for a name and a password, which can be a token.
 			w.Header().Set("WWW-Authenticate", `Basic realm="watchcast", charset="UTF-8"`)
 			body, status := errs.ToHTTP(errs.ErrUnauthorized)

@@ -81,6 +81,11 @@ const (
 	stopTime = time.Second     // time for requests to finish when the server stops
 	bodyTime = 5 * time.Second // time for the body of a request to arrive
 
+	headerTime = 5 * time.Second // time for the headers of a request to arrive
+	// handshakeTime replaces headerTime with TLS, where it also limits the handshake. When thousands of clients connect
+	// together, they take turns on the same cores, and all finish late.
+	handshakeTime = 30 * time.Second
+
 	// idleTime is how long an idle connection stays open. It exceeds the 60 s of common proxies and the 90 s of Go's
 	// client, so that they close first: a request that is sent while the node closes the connection would fail.
 	idleTime = 2 * time.Minute
@@ -116,12 +121,16 @@ func Start(o Options, b Backend) (*Server, error) {
 }
 
 func (s *Server) serverFor(handler http.Handler) *http.Server {
+	timeout := headerTime
+	if s.options.TLS.on() {
+		timeout = handshakeTime
+	}
 	return &http.Server{
 		Handler: forEventSource(s.withCORS(s.limit.rejectLate(BodyInTime(handler)))),
 		ConnContext: func(ctx context.Context, conn net.Conn) context.Context {
 			return context.WithValue(ctx, connKey{}, connOf(conn))
 		},
-		ReadHeaderTimeout: 5 * time.Second,
+		ReadHeaderTimeout: timeout,
 		MaxHeaderBytes:    64 << 10,
 		IdleTimeout:       idleTime,
 		ErrorLog:          slog.NewLogLogger(s.options.Logger.Handler(), slog.LevelDebug), // such as failed TLS handshakes

@@ -1,5 +1,5 @@
-// Package rights applies a user's NATS permissions to HTTP requests. A request without a user has no *[User], and may
-// do everything.
+// Package rights checks passwords for NATS and HTTP, and applies a user's NATS permissions to HTTP requests. A request
+// without a user has no *[User], and may do everything.
 package rights
 
 import (
@@ -32,11 +32,11 @@ const (
 // which may do everything. Their errors are a [*protocol.Error] that identifies the missing permission.
 type User struct {
 	Name     string
+	Password *Password
 	subjects protocol.Subjects
 	may      *server.Permissions // nil: everything
-	login
-	changed context.Context // done when the user is removed or changed
-	end     context.CancelFunc
+	changed  context.Context     // done when the user is removed or changed
+	end      context.CancelFunc
 }
 
 // Do checks a request without a key, such as batch or [Metrics].

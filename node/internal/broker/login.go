@@ -1,0 +1,224 @@
+package broker
+
+import (
+	"context"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+
+	"github.com/nats-io/jwt/v2"
+	"github.com/nats-io/nats-server/v2/server"
+	"github.com/nats-io/nkeys"
+
+	"github.com/watchcast/watchcast/node/internal/rights"
+)
+
+// clientAuth authenticates the clients of an embedded server that has a config file. It follows the rules of
+// nats-server's own check, which would run bcrypt for every connection, and again on every reload. See ADR 45.
+type clientAuth struct {
+	server    any             // *server.Server; see [NATSServer]
+	alive     context.Context // ends logins that are waiting
+	throttle  rights.Throttle
+	reloading atomic.Bool
+
+	// Listener settings, which a reload does not change.
+	websocket                 bool
+	mapStandard, mapWebsocket bool // verify_and_map
+
+	// mu is held while a client is registered with the permissions in users. A reload therefore rechecks every client
+	// that was admitted under the previous users.
+	mu    sync.RWMutex
+	users *userTable
+}
+
+// userTable is one version of the users. It is immutable.
+type userTable struct {
+	byName    map[string]*server.User
+	byNKey    map[string]*server.NkeyUser
+	subjects  []subjectUser
+	passwords map[string]*rights.Password
+	anonymous *server.NkeyUser // for clients without credentials, or nil
+}
+
+// newUserTable indexes the users in o, which come from file.
+func newUserTable(o *server.Options, file *Config) *userTable {
+	t := &userTable{
+		byName:    make(map[string]*server.User),
+		byNKey:    make(map[string]*server.NkeyUser),
+		subjects:  subjectUsers(o.Users),
+		passwords: file.passwords,
+	}
+	for _, u := range o.Users {
+		t.byName[u.Username] = u
+	}
+	for _, u := range o.Nkeys {
+		t.byNKey[u.Nkey] = u
+	}
+	if o.NoAuthUser != "" {
+		t.anonymous = t.byNKey[o.NoAuthUser]
+	}
+	return t
+}
+
+// installClientAuth makes the server with the options o use a new clientAuth. The caller sets its server field.
+func installClientAuth(alive context.Context, o *server.Options, file *Config) (*clientAuth, error) {
+	a := &clientAuth{
+		alive:        alive,
+		throttle:     rights.NewThrottle(),
+		websocket:    o.Websocket.Port != 0,
+		mapStandard:  o.TLSMap,
+		mapWebsocket: o.Websocket.TLSMap,
+		users:        newUserTable(o, file),
+	}
+	// On a reload, nats-server disconnects every client that is not in its own user table, which is empty with custom
+	// authentication. It skips that step if it trusts an operator. This one's private key is discarded, and Check
+	// ignores JWTs anyway.
+	operator, err := nkeys.CreateOperator()
+	if err != nil {
+		return nil, fmt.Errorf("node: generate a key for the NATS server: %w", err)
+	}
+	public, err := operator.PublicKey()
+	if err != nil {
+		return nil, fmt.Errorf("node: generate a key for the NATS server: %w", err)
+	}
+	o.CustomClientAuthentication, o.AlwaysEnableNonce, o.TrustedKeys = a, true, []string{public}
+	// Otherwise the server pings a client 2 s into its login, which nats.go treats as a protocol error.
+	o.DisableShortFirstPing = true
+	return a, nil
+}
+
+// reload replaces the users with those in o. The server then calls Check for each client, disconnects those that fail,
+// and cancels the subscriptions that are no longer permitted.
+func (a *clientAuth) reload(o *server.Options, file *Config) error {
+	a.reloading.Store(true)
+	defer a.reloading.Store(false)
+	previous := a.swap(newUserTable(o, file))
+	err := a.server.(*server.Server).ReloadOptions(o)
+	if err != nil {
+		a.swap(previous)
+	}
+	return err
+}
+
+func (a *clientAuth) swap(next *userTable) (previous *userTable) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	previous, a.users = a.users, next
+	return previous
+}
+
+// Check implements [server.Authentication].
+func (a *clientAuth) Check(c server.ClientAuthentication) bool {
+	for {
+		a.mu.RLock()
+		users := a.users
+		a.mu.RUnlock()
+		user, err := a.identify(c, users)
+		switch {
+		case errors.Is(err, rights.ErrUnchecked), errors.Is(err, errTooEarly):
+			// An authorization error would tell the client that its credentials are wrong, and it might stop retrying.
+			_ = a.server.(*server.Server).DisconnectClientByID(c.GetID()) // an error means that it has already left
+			return false
+		case err != nil:
+			if !a.reloading.Load() { // a reload checks one client at a time
+				a.throttle.Wait(a.alive)
+			}
+			return false
+		case a.register(c, user, users):
+			return true
+		}
+	}
+}
+
+// register gives a client the permissions of a user, unless users has been replaced.
+func (a *clientAuth) register(c server.ClientAuthentication, user *server.User, users *userTable) bool {
+	a.mu.RLock()
+	defer a.mu.RUnlock()
+	if a.users != users {
+		return false
+	}
+	c.RegisterUser(user)
+	return true
+}
+
+var (
+	errNoUser   = errors.New("the credentials match no user")
+	errTooEarly = errors.New("a reload has reached a client that is still connecting")
+)
+
+// beforeConnect is the options of a client that has not sent any.
+var beforeConnect = server.ClientOpts{Verbose: true, Pedantic: true, Echo: true}
+
+// identify returns the user whose credentials a client has presented.
+func (a *clientAuth) identify(c server.ClientAuthentication, users *userTable) (*server.User, error) {
+	shown, address := c.GetOpts(), c.RemoteAddress()
+	name, password, nkey := shown.Username, shown.Password, shown.Nkey
+	if address == nil { // the connection is closed
+		return nil, errNoUser
+	}
+	kind := sync.OnceValue(func() string { return a.connectionType(c) })
+	allowed := func(types map[string]struct{}) bool {
+		if len(types) == 0 {
+			return true
+		}
+		_, ok := types[kind()]
+		return ok
+	}
+
+	if nkey != "" {
+		u := users.byNKey[nkey]
+		if u == nil || !allowed(u.AllowedConnectionTypes) || !signed(nkey, c.GetNonce(), shown.Sig) {
+			return nil, errNoUser
+		}
+		return &server.User{Permissions: u.Permissions}, nil
+	}
+	if users.anonymous != nil && name == "" && password == "" && shown.Token == "" {
+		return &server.User{Permissions: users.anonymous.Permissions}, nil
+	}
+	if a.reloading.Load() && *shown == beforeConnect {
+		return nil, errTooEarly
+	}
+
+	var u *server.User
+	switch {
+	case a.mapStandard && a.mapWebsocket,
+		a.mapStandard && kind() == jwt.ConnectionTypeStandard,
+		a.mapWebsocket && kind() == jwt.ConnectionTypeWebsocket:
+		u = users.mapCertificate(c.GetTLSConnectionState(), allowed)
+	case (a.mapStandard || a.mapWebsocket) && kind() == "": // it may need a certificate
+	case name != "" && users.byName[name] != nil && users.byName[name].Password != "": // a user without one needs a certificate
+		u = users.byName[name]
+	}
+	if u == nil || !allowed(u.AllowedConnectionTypes) {
+		return nil, errNoUser
+	}
+	return u, users.passwords[u.Username].Check(a.alive, password, address.String())
+}
+
+// connectionType returns a client's type as in allowed_connection_types, or "" if the client has left. It takes time
+// proportional to the number of clients. Only built-in users connect in-process, and they allow every type.
+func (a *clientAuth) connectionType(c server.ClientAuthentication) string {
+	if !a.websocket {
+		return jwt.ConnectionTypeStandard
+	}
+	z, err := a.server.(*server.Server).Connz(&server.ConnzOptions{CID: c.GetID()})
+	if err != nil || len(z.Conns) != 1 {
+		return ""
+	}
+	return map[string]string{"nats": jwt.ConnectionTypeStandard, "websocket": jwt.ConnectionTypeWebsocket}[z.Conns[0].Type]
+}
+
+// signed reports whether signature, in either form of base64 that clients use, is an NKey's signature of nonce.
+func signed(nkey string, nonce []byte, signature string) bool {
+	raw, err := base64.RawURLEncoding.DecodeString(signature)
+	if err != nil {
+		raw, err = base64.StdEncoding.DecodeString(signature)
+	}
+	if err != nil {
+		return false
+	}
+	key, err := nkeys.FromPublicKey(nkey)
+	return err == nil && key.Verify(nonce, raw) == nil
+}
