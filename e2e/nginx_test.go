@@ -3,6 +3,8 @@
 package e2e
 
 import (
+	"fmt"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -15,9 +17,12 @@ import (
 // nginxProgram is where Debian installs nginx.
 const nginxProgram = "/usr/sbin/nginx"
 
+// deployDir contains watchcast-reload-nginx. It is resolved before any test changes the directory.
+var deployDir, _ = filepath.Abs("../deploy")
+
 // nginxConfig returns the main configuration of an nginx that writes only to its own directory.
 func nginxConfig(http string) string {
-	return "daemon off; pid nginx.pid; error_log stderr notice; events {} http { access_log off; client_body_temp_path tmp; " +
+	return "daemon off; pid nginx.pid; error_log error.log; error_log stderr notice; events {} http { access_log off; client_body_temp_path tmp; " +
 		"proxy_temp_path tmp; fastcgi_temp_path tmp; uwsgi_temp_path tmp; scgi_temp_path tmp; " + http + " }"
 }
 
@@ -32,7 +37,7 @@ func writeExecutable(t *testing.T, path, text string) {
 }
 
 // startNginx changes to a new directory, and starts an nginx that includes conf.d/*.conf from there. It puts watchcast,
-// and an nginx command for this instance, in PATH.
+// the reload script, and an nginx command for this instance in PATH.
 func startNginx(t *testing.T) *process {
 	t.Helper()
 	if _, err := os.Stat(nginxProgram); err != nil {
@@ -42,7 +47,7 @@ func startNginx(t *testing.T) *process {
 	t.Chdir(dir)
 	writeExecutable(t, "nginx.conf", nginxConfig("include conf.d/*.conf;"))
 	writeExecutable(t, "bin/nginx", "#!/bin/sh\nexec "+nginxProgram+" -p "+dir+" -c nginx.conf \"$@\"\n")
-	t.Setenv("PATH", filepath.Join(dir, "bin")+":"+bin+":"+os.Getenv("PATH"))
+	t.Setenv("PATH", filepath.Join(dir, "bin")+":"+bin+":"+deployDir+":"+os.Getenv("PATH"))
 	t.Setenv("XDG_CONFIG_HOME", dir)
 	server := start(t, "nginx")
 	server.waitFor("start worker process")
@@ -91,4 +96,47 @@ func TestNginx(t *testing.T) {
 		t.Errorf("typed %d commands; want the eight of the recipe", typed)
 	}
 	syncer.waitFor("match the keys again")
+}
+
+// TestReloadScript: the script succeeds only once nginx serves the new configuration.
+func TestReloadScript(t *testing.T) {
+	server, site := startNginx(t), freeport.Address(t)
+	taken, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer taken.Close()
+	configure := func(body, more string) {
+		writeExecutable(t, "conf.d/a.conf", fmt.Sprintf("server { listen %s; return 200 %s; %s }", site, body, more))
+	}
+	wantServed := func(want string) {
+		t.Helper()
+		if got, err := exec.Command("curl", "-s", site).Output(); string(got) != want {
+			t.Fatalf("response = %q, %v; want %q", got, err, want)
+		}
+	}
+	for _, body := range []string{"first", "second"} {
+		configure(body, "")
+		wantExit(t, "watchcast-reload-nginx", 0, "")
+		wantServed(body)
+	}
+
+	configure("third", "typo;")
+	wantExit(t, "watchcast-reload-nginx", 1, `unknown directive "typo"`)
+	configure("third", "listen "+taken.Addr().String()+";")
+	wantExit(t, "watchcast-reload-nginx", 1, "nginx keeps its old configuration: bind() to "+taken.Addr().String())
+	if err := os.Remove("error.log"); err != nil { // as if nginx logged to syslog
+		t.Fatal(err)
+	}
+	wantExit(t, "NGINX_RELOAD_TIMEOUT=1 watchcast-reload-nginx", 1, "has not replaced its workers within 1 s")
+	wantServed("second")
+
+	// The options of nginx are passed on, and relative paths do not depend on the working directory.
+	configure("fourth", "")
+	wantExit(t, fmt.Sprintf(`cd conf.d && PATH=%s:$PATH watchcast-reload-nginx -p "$OLDPWD" -c nginx.conf`, filepath.Dir(nginxProgram)), 0, "")
+	wantServed("fourth")
+
+	wantExit(t, "NGINX_RELOAD_TIMEOUT=1m watchcast-reload-nginx", 1, "set it to a number of seconds")
+	server.stop()
+	wantExit(t, "watchcast-reload-nginx", 1, "nginx is not running")
 }

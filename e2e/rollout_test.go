@@ -49,7 +49,7 @@ func startDeploying(t *testing.T) {
 	t.Helper()
 	n := startNode(t, t.TempDir())
 	t.Chdir(t.TempDir())
-	t.Setenv("PATH", bin+":"+os.Getenv("PATH"))
+	t.Setenv("PATH", bin+":"+deployDir+":"+os.Getenv("PATH"))
 	t.Setenv("NATS_URL", n.url)
 	t.Setenv("XDG_CONFIG_HOME", t.TempDir())
 }
