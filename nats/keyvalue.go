@@ -28,6 +28,7 @@ type writeOptions struct {
 	id         string
 	batch      *batchSubjects // set by Client.Batch
 	purge      bool
+	patient    bool // retry only after seconds, or when the leader or the connection has changed
 }
 
 // IfRevision makes a write conditional: the key must be at this revision, or must not exist if
@@ -214,7 +215,11 @@ func (c *Client) propose(ctx context.Context, m *nats.Msg, o writeOptions) (uint
 	if o.purge {
 		m.Header[protocol.HeaderPurge] = []string{"true"}
 	}
-	reply, err := c.call(ctx, m, attempts{writes: true, batch: o.batch})
+	a := attempts{writes: true, batch: o.batch}
+	if o.patient {
+		a.background, a.timeout = true, maxAttemptTimeout
+	}
+	reply, err := c.call(ctx, m, a)
 	if err != nil {
 		return 0, err
 	}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"maps"
 	"math/rand/v2"
 	"os"
@@ -19,9 +20,13 @@ import (
 
 const (
 	reportTTL        = 30 * time.Second
-	reportInterval   = time.Second     // the shortest time between two puts of a report
-	reportTimeout    = 5 * time.Second // for one put or renewal, after which a newer report may take its place
+	reportInterval   = time.Second      // the shortest time between two puts of a report
+	reportTimeout    = 20 * time.Second // for one put or renewal: the rest of the TTL; see patient
 	maxReportBackoff = 8 * time.Second
+
+	// The pause before a failed apply is retried doubles from minApplyBackoff to maxApplyBackoff.
+	minApplyBackoff = 250 * time.Millisecond
+	maxApplyBackoff = 30 * time.Second
 
 	// noDigest matches no set of keys, because the sum of no keys is 0.
 	noDigest = "0-ffffffff"
@@ -33,6 +38,10 @@ type ReportOptions struct {
 	Prefix string
 	// Name identifies the consumer in the output of watchcast rollout. It need not be unique. Default: the host name.
 	Name string
+	// ID identifies the consumer on its host across restarts, such as the name of its service. After a crash, the new process
+	// then replaces the old report, which otherwise counts as a second consumer until it expires. Leave it empty for
+	// workers that run side by side: they are counted one by one either way, but with a shared ID that takes up to 10 s.
+	ID string
 }
 
 // ReportingMirror is a mirror whose consumer reports which state it has applied; see [Client.ReportingMirror].
@@ -48,7 +57,8 @@ type ReportingMirror struct {
 // every state counts as applied.
 //
 // The first call of apply ends before ReportingMirror returns, and its error is only reported. Later calls come from one
-// goroutine, and skip the states that were replaced in the meantime.
+// goroutine, and skip the states that were replaced in the meantime. Until a new state arrives, a failed call is retried
+// after a pause that doubles from 250 ms to 30 s.
 //
 // Reporting never blocks the mirror; see [Reporter]. The error wraps [fanout.ErrBadOption] if the prefix is invalid or
 // pattern matches keys under it.
@@ -71,21 +81,47 @@ func (c *Client) ReportingMirror(
 		apply = func(*fanout.State) error { return nil }
 	}
 	m := &ReportingMirror{Mirror: mirror, reporter: reporter, done: make(chan struct{})}
-	last := m.State()
-	reporter.Applied(pattern, last, apply(last))
+	first := m.State()
+	failure := apply(first)
+	reporter.Applied(pattern, first, failure)
+	go m.follow(pattern, apply, first, failure)
+	return m, nil
+}
+
+// follow applies each new state, and retries the last one while it fails, until the mirror is closed.
+func (m *ReportingMirror) follow(pattern string, apply func(*fanout.State) error, last *fanout.State, failure error) {
+	defer close(m.done)
+	changed := make(chan struct{}, 1)
 	go func() {
-		defer close(m.done)
+		defer close(changed)
 		for range m.Changes(context.Background()) {
-			if s := m.State(); s != last {
-				if s.Len() > last.Len() {
-					reporter.AddingKeys()
-				}
-				last = s
-				reporter.Applied(pattern, s, apply(s))
-			}
+			wake(changed)
 		}
 	}()
-	return m, nil
+	var retry <-chan time.Time // nil unless the last call has failed
+	for backoff := minApplyBackoff; ; {
+		if failure != nil && retry == nil {
+			retry = time.After(backoff)
+		}
+		select {
+		case _, open := <-changed:
+			if !open {
+				return
+			}
+			if m.State() == last {
+				continue
+			}
+			backoff = minApplyBackoff
+		case <-retry:
+			backoff = min(2*backoff, maxApplyBackoff)
+		}
+		s := m.State()
+		if s.Len() > last.Len() {
+			m.reporter.AddingKeys()
+		}
+		last, failure, retry = s, apply(s), nil
+		m.reporter.Applied(pattern, s, failure)
+	}
 }
 
 // Close stops the mirror, waits for apply to return, and deletes the report. It is idempotent, but apply must not call it.
@@ -102,16 +138,30 @@ func (m *ReportingMirror) Close() {
 //
 // Any goroutine may call its methods. Those of a nil Reporter do nothing.
 type Reporter struct {
-	client    *Client
-	key, name string
-	newest    atomic.Pointer[func() protocol.Report] // deferred, because a digest takes time in proportion to the keys
-	changed   chan struct{}                          // one slot: newest was replaced
-	keep      atomic.Bool                            // leave the key to expire
-	outdated  atomic.Pointer[func() protocol.Report] // newest, as of the last call of AddingKeys
-	slow      *time.Timer                            // calls withdraw
-	stop      context.CancelFunc
-	done      chan struct{}
+	client   *Client
+	name     string
+	started  time.Time
+	newest   atomic.Pointer[func() protocol.Report] // deferred, because a digest takes time in proportion to the keys
+	changed  chan struct{}                          // one slot: newest was replaced
+	keep     atomic.Bool                            // leave the key to expire
+	outdated atomic.Pointer[func() protocol.Report] // newest, as of the last call of AddingKeys
+	slow     *time.Timer                            // calls withdraw
+	stop     context.CancelFunc
+	done     chan struct{}
+
+	// Used only by run.
+	key      string // ownKey, or one that all processes with the same ID share
+	ownKey   string // unique to this reporter
+	revision uint64 // of the last put; 0 if the key may hold something else
 }
+
+// processStart is the start time of the first reporter. If the time that it takes to connect counted, hosts that start
+// together could seem to replace each other.
+var processStart = func() *atomic.Pointer[time.Time] {
+	var start atomic.Pointer[time.Time]
+	start.Store(new(time.Now()))
+	return &start
+}()
 
 var notInHostToken = regexp.MustCompile(`[^A-Za-z0-9_-]`)
 
@@ -130,11 +180,16 @@ func (c *Client) NewReporter(o ReportOptions, patterns ...string) (*Reporter, er
 		return nil, fmt.Errorf("%w: %w", fanout.ErrBadOption, err)
 	}
 	prefix, _ := fanout.ParseSubjectForm(o.Prefix) // checked above
-	host, _ := os.Hostname()                       // the name is only for display
+	host, _ := os.Hostname()                       // without it, consumers are still counted one by one
 	r := &Reporter{client: c, name: cmp.Or(o.Name, host, "unknown"), changed: make(chan struct{}, 1), done: make(chan struct{})}
+	r.started = *cmp.Or(processStart.Swap(nil), new(time.Now()))
+	prefix += fmt.Sprintf(".%.*s.", protocol.MaxReportName, notInHostToken.ReplaceAllString(r.name, "-"))
 	// Containers can share both a host name and a process ID, and one process can have several reporters.
-	r.key = fmt.Sprintf("%s.%.*s.%d-%04x",
-		prefix, protocol.MaxReportName, notInHostToken.ReplaceAllString(r.name, "-"), os.Getpid(), rand.N(1<<16))
+	r.ownKey = fmt.Sprintf("%s%d-%04x", prefix, os.Getpid(), rand.N(1<<16))
+	r.key = r.ownKey
+	if o.ID != "" {
+		r.key = fmt.Sprintf("%s%08x", prefix, crc32.ChecksumIEEE(fmt.Appendf(nil, "%q %q %q %q", host, r.name, o.ID, patterns)))
+	}
 	r.newest.Store(new(func() protocol.Report { return protocol.Report{State: protocol.ReportPending} }))
 	ctx, unregister, err := c.registerHold(context.Background())
 	if err != nil {
@@ -221,7 +276,6 @@ func (r *Reporter) CloseAndKeep() {
 func (r *Reporter) run(ctx context.Context) {
 	var (
 		written  protocol.Report
-		revision uint64 // of the put of written; 0 if the key may hold something else
 		renewAt  time.Time
 		mayExist bool
 		backoff  time.Duration // 0 unless the last put failed
@@ -229,19 +283,18 @@ func (r *Reporter) run(ctx context.Context) {
 	r.await(ctx, reportInterval) // the first real report usually comes sooner, which saves the put of a pending one
 	for ctx.Err() == nil {
 		report := r.report()
-		unchanged := revision != 0 && report.State == written.State && report.Reason == written.Reason &&
+		unchanged := r.revision != 0 && report.State == written.State && report.Reason == written.Reason &&
 			maps.Equal(report.Digests, written.Digests)
 		if unchanged && time.Now().Before(renewAt) {
 			r.await(ctx, time.Until(renewAt))
 			continue
 		}
-		renewAt = time.Now().Add(reportTTL/4 + rand.N(reportTTL/12))
-		if unchanged && r.renew(ctx, revision) == nil {
+		renewAt = time.Now().Add(r.renewalInterval())
+		if unchanged && r.renew(ctx) == nil {
 			continue
 		}
-		var err error
 		written = report
-		revision, err = r.put(ctx, report)
+		err := r.put(ctx, report)
 		mayExist = mayExist || err == nil || errors.Is(err, ErrUnknownOutcome) || ctx.Err() != nil
 		switch {
 		case err == nil:
@@ -257,10 +310,22 @@ func (r *Reporter) run(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), maxAttemptTimeout)
 	defer cancel()
 	if r.keep.Load() { // if either request fails, the key expires
-		r.put(ctx, r.report())
+		report := r.report()
+		report.Exited = true
+		r.client.Put(ctx, r.key, r.encode(report), TTL(reportTTL), r.ifOurs())
 	} else if mayExist {
-		r.client.Delete(ctx, r.key)
+		r.client.Delete(ctx, r.key, r.ifOurs())
 	}
+}
+
+// renewalInterval returns the time until the next renewal. A young process with a shared key renews sooner, because that is
+// how it notices another one that has started with it.
+func (r *Reporter) renewalInterval() time.Duration {
+	interval := reportTTL/4 + rand.N(reportTTL/12)
+	if r.key != r.ownKey {
+		return min(interval, max(time.Since(r.started), reportInterval))
+	}
+	return interval
 }
 
 func (r *Reporter) report() protocol.Report {
@@ -278,14 +343,43 @@ func (r *Reporter) await(ctx context.Context, d time.Duration) {
 	}
 }
 
-func (r *Reporter) put(ctx context.Context, report protocol.Report) (revision uint64, err error) {
+// put writes a report. The first put takes a shared key over from any earlier process. If a later process has taken it,
+// both are running, so this one moves to its own key.
+func (r *Reporter) put(ctx context.Context, report protocol.Report) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()
-	return r.client.Put(ctx, r.key, report.Encode(), TTL(reportTTL))
+	last := r.revision
+	r.revision, err = r.client.Put(ctx, r.key, r.encode(report), TTL(reportTTL), patient, r.ifOurs())
+	if !errors.Is(err, ErrConflict) {
+		return err
+	}
+	// The key may also have expired, or a restore may have brought back an older report.
+	if e, err := r.client.Get(ctx, r.key); !errors.Is(err, ErrNotFound) && (err != nil || e.Revision > last) {
+		r.key = r.ownKey
+	}
+	r.revision, err = r.client.Put(ctx, r.key, r.encode(report), TTL(reportTTL), patient)
+	return err
 }
 
-func (r *Reporter) renew(ctx context.Context, revision uint64) error {
+func (r *Reporter) encode(report protocol.Report) []byte {
+	report.UptimeMillis = max(time.Since(r.started).Milliseconds(), 1)
+	return report.Encode()
+}
+
+// ifOurs returns the condition that a shared key still holds this reporter's last put, or nil if there is none.
+func (r *Reporter) ifOurs() WriteOption {
+	if r.key == r.ownKey || r.revision == 0 {
+		return nil
+	}
+	return IfRevision(r.revision)
+}
+
+func (r *Reporter) renew(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()
-	return r.client.Renew(ctx, r.key, reportTTL, IfRevision(revision))
+	return r.client.Renew(ctx, r.key, reportTTL, IfRevision(r.revision), patient)
 }
+
+// patient is the option for writes that a whole fleet sends together, and whose replies are therefore late. The usual early
+// retries would multiply the load. So would a short deadline, which also makes the client give up on its server sooner.
+func patient(o *writeOptions) { o.patient = true }

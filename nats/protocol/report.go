@@ -41,7 +41,12 @@ type Report struct {
 	// Digests maps each pattern to the [Digest] of the keys that were applied or rejected. It is empty in the report of a
 	// health check.
 	Digests map[string]string `json:"digests"`
-	Reason  string            `json:"reason,omitempty"` // of a failure
+	Reason  string            `json:"reason,omitempty"` // of a failure, or why the report is still pending
+	// UptimeMillis is how long the consumer had been running when it wrote the report, or 0 if that is unknown. Readers subtract
+	// it from the time of the put, so the consumer's clock does not matter.
+	UptimeMillis int64 `json:"uptime_ms,omitempty"`
+	// Exited marks the last report of a consumer that has failed, and has left it to expire.
+	Exited bool `json:"exited,omitempty"`
 }
 
 // Encode returns the JSON of r, with its name and reason as printable text within their limits.
@@ -56,6 +61,9 @@ func (r Report) Encode() []byte {
 	encoder.Encode(r)            // cannot fail for these types
 	return []byte(strings.TrimSuffix(b.String(), "\n"))
 }
+
+// maxUptimeMillis is over 30 years, and fits in a [time.Duration].
+const maxUptimeMillis = 1e12
 
 var digestSyntax = regexp.MustCompile(`^(0|[1-9][0-9]*)-[0-9a-f]{8}$`)
 
@@ -78,6 +86,11 @@ func ParseReport(prefix string, value []byte) (Report, error) {
 			return Report{}, fmt.Errorf("the field %s has the wrong type", field.name)
 		}
 	}
+	// Release 0.5 ignored these two, so a value of another type is no error.
+	if json.Unmarshal(fields["uptime_ms"], &r.UptimeMillis) != nil || r.UptimeMillis < 0 || r.UptimeMillis > maxUptimeMillis {
+		r.UptimeMillis = 0
+	}
+	r.Exited = string(fields["exited"]) == "true"
 	switch {
 	case r.State != ReportOK && r.State != ReportFailing && r.State != ReportPending:
 		return Report{}, errors.New("the state is not ok, failing or pending")

@@ -3,7 +3,9 @@
 package report
 
 import (
+	"fmt"
 	"io"
+	"os"
 	"strings"
 	"sync"
 
@@ -18,6 +20,15 @@ import (
 type Options struct {
 	Report     string `env:"-" placeholder:"PREFIX" help:"Report the result to a key under this prefix, for watchcast rollout."`
 	ReportName string `name:"report-name" placeholder:"NAME" help:"Name in the report (default: the host name)."`
+
+	id string
+}
+
+// Identify sets the name of the command, and what it acts on, such as its target or its program. If it is restarted with the same
+// ones, in the same directory and with the same patterns, it replaces its own report.
+func (o *Options) Identify(command string, what ...string) {
+	dir, _ := os.Getwd() // without it, consumers are still counted one by one
+	o.id = fmt.Sprintf("%q %q %q", command, dir, what)
 }
 
 // CheckReport validates the flags for a consumer of patterns.
@@ -36,7 +47,7 @@ func (o Options) StartReport(c *nats.Client, patterns ...string) (*nats.Reporter
 	if o.Report == "" {
 		return nil, nil
 	}
-	return c.NewReporter(nats.ReportOptions{Prefix: o.Report, Name: o.ReportName}, patterns...)
+	return c.NewReporter(nats.ReportOptions{Prefix: o.Report, Name: o.ReportName, ID: o.id}, patterns...)
 }
 
 // RunningDigest follows the digest of a set of keys through their changes. The zero value has no keys.
