@@ -149,6 +149,8 @@ func (d *syncedDir) write(ctx context.Context, s *fanout.State, cluster string) 
 			return "", err
 		}
 		index = &dirIndex{byFold: make(map[string]string, s.Len())}
+	} else {
+		index.inspect(&inspector{path: d.path, dir: f}, d.owner, verifyPerChange)
 	}
 	delta := index.advance(d.pattern, s)
 	if fresh {
@@ -252,6 +254,18 @@ func without(own map[string]bool, names []string) (gone []string) {
 		}
 	}
 	return gone
+}
+
+func (d *syncedDir) drift() (paths []string) {
+	if d.index == nil {
+		return nil
+	}
+	in := &inspector{path: d.path}
+	defer in.close()
+	for _, name := range d.index.inspect(in, d.owner, max(driftFiles, len(d.index.files)/driftPolls+1)) {
+		paths = append(paths, filepath.Join(d.path, name))
+	}
+	return paths
 }
 
 func (d *syncedDir) restore() error { return undoInterrupted(d.path, "") }

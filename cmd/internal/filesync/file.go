@@ -30,6 +30,9 @@ type syncedFile struct {
 	allowEmpty bool // replace the file even if no key matches or the output is empty
 	template   bool // render can produce output without keys, so it may create the file
 	own        bool // this process has written the file, or found it up to date
+
+	content  *atomicfile.File // as of the last write; nil if that has failed
+	verified stamp            // with which the file last held content
 }
 
 func noKeys(pattern, path string) error {
@@ -83,6 +86,7 @@ func sameFile(a, b string) bool {
 }
 
 func (t *syncedFile) write(ctx context.Context, s *fanout.State, _ string) (done string, err error) {
+	t.content, t.verified = nil, stamp{}
 	data, err := t.render(s)
 	if err != nil {
 		return "", err
@@ -105,7 +109,7 @@ func (t *syncedFile) write(ctx context.Context, s *fanout.State, _ string) (done
 	}
 	c := atomicfile.File{Name: t.name, Data: data, Mode: t.mode, Owner: t.owner}
 	if f.Contains(c) {
-		t.own = true
+		t.own, t.content = true, &c
 		return "", nil
 	}
 	info, err := f.Lstat(t.name)
@@ -127,7 +131,7 @@ func (t *syncedFile) write(ctx context.Context, s *fanout.State, _ string) (done
 	if err := t.checker.apply(ctx, f, update{file: t.name, write: []atomicfile.File{c}, marks: t.marks}); err != nil {
 		return "", err
 	}
-	t.own = true
+	t.own, t.content = true, &c
 	return done, nil
 }
 
@@ -150,6 +154,15 @@ func hasOtherLines(old, text []byte) bool {
 		}
 	}
 	return false
+}
+
+func (t *syncedFile) drift() []string {
+	in := &inspector{path: t.dir}
+	defer in.close()
+	if t.content == nil || in.intact(*t.content, &t.verified) {
+		return nil
+	}
+	return []string{filepath.Join(t.dir, t.name)}
 }
 
 func (t *syncedFile) restore() error { return undoInterrupted(t.dir, t.name) }

@@ -8,16 +8,19 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/keyfile"
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/atomicfile"
 )
 
-// verifyPerChange is the number of unchanged files that each change compares with their keys, to revert local edits. A
-// larger directory is covered over several changes.
+// verifyPerChange is the number of files that each change inspects for drift, so that in a small directory the check and the
+// command never see any.
 const verifyPerChange = 200
 
-// keyFile is a key and the name of its file.
+// keyFile is a key and its file.
 type keyFile struct {
-	event *fanout.Event
-	name  string
+	event    *fanout.Event
+	name     string
+	verified stamp // with which the file last held the value of event
+	drifted  bool
 }
 
 // dirIndex remembers the state that a directory was last synced to, so that a change touches only its own files. What
@@ -26,7 +29,7 @@ type dirIndex struct {
 	files  []keyFile         // in key order
 	byFold map[string]string // a key for each file name in lower case
 	list   fs.FileInfo       // the list as this process left it
-	cursor int               // position of the next file to verify
+	cursor int               // position of the file that was inspected last
 
 	spare  []keyFile // buffers that are reused, to keep the garbage collector idle
 	buffer []byte
@@ -35,7 +38,7 @@ type dirIndex struct {
 // delta is what may differ between a directory and a new state.
 type delta struct {
 	added    []keyFile
-	existing []keyFile       // changed, or due for verification
+	existing []keyFile       // changed or drifted
 	gone     []string        // names of the files of deleted keys
 	folded   map[string]bool // keys whose file names differ only in case
 }
@@ -45,6 +48,19 @@ func (x *dirIndex) current(list fs.FileInfo) bool {
 	return x != nil && list != nil && os.SameFile(x.list, list) && x.list.ModTime().Equal(list.ModTime()) && x.list.Size() == list.Size()
 }
 
+// inspect looks for drift in the next n files, marks the affected ones for advance, and returns their names. If it finds
+// any, it continues with all others, so that the command runs once for a mistake that has hit many.
+func (x *dirIndex) inspect(in *inspector, owner *atomicfile.Owner, n int) (drifted []string) {
+	for i := 0; i < len(x.files) && (i < n || drifted != nil); i++ {
+		x.cursor = (x.cursor + 1) % len(x.files)
+		f := &x.files[x.cursor]
+		if !f.drifted && !in.intact(atomicfile.File{Name: f.name, Data: f.event.Value, Owner: owner}, &f.verified) {
+			f.drifted, drifted = true, append(drifted, f.name)
+		}
+	}
+	return drifted
+}
+
 // advance moves the index to s and returns the difference. An unchanged key has the same event in both states.
 func (x *dirIndex) advance(pattern string, s *fanout.State) (d delta) {
 	old, next := x.files, x.spare[:0]
@@ -52,17 +68,17 @@ func (x *dirIndex) advance(pattern string, s *fanout.State) (d delta) {
 		d.gone = append(d.gone, f.name)
 		delete(x.byFold, strings.ToLower(f.name))
 	}
-	if x.cursor >= s.Len() {
-		x.cursor = 0
-	}
 	for e := range s.All() {
 		for ; len(old) > 0 && old[0].event != e && old[0].event.Key < e.Key; old = old[1:] {
 			remove(old[0])
 		}
 		f := keyFile{event: e}
 		if len(old) > 0 && (old[0].event == e || old[0].event.Key == e.Key) {
-			if f.name = old[0].name; old[0].event != e || x.cursor <= len(next) && len(next) < x.cursor+verifyPerChange {
+			f.name = old[0].name
+			if old[0].event != e || old[0].drifted {
 				d.existing = append(d.existing, f)
+			} else {
+				f.verified = old[0].verified
 			}
 			old = old[1:]
 		} else {
@@ -76,9 +92,6 @@ func (x *dirIndex) advance(pattern string, s *fanout.State) (d delta) {
 	}
 	clear(x.files) // releases replaced values
 	x.files, x.spare = next, x.files
-	if x.cursor += verifyPerChange; len(next) == len(d.added) { // all files are compared anyway
-		x.cursor = 0
-	}
 	d.folded = make(map[string]bool)
 	for _, f := range d.added {
 		fold := strings.ToLower(f.name)

@@ -28,6 +28,7 @@ type syncLoop struct {
 	path     string
 	template chan struct{} // signals an edited template
 	good     *fanout.State // the last state that was written; nil until then
+	reported *fanout.State // that of the last attempt, if it has succeeded
 	empty    bool          // "no key matches" has been reported
 	lastLen  int           // number of keys in the last attempt
 }
@@ -35,11 +36,15 @@ type syncLoop struct {
 // once syncs the files with the keys, and runs the command if they have changed.
 func (s *syncLoop) once(ctx context.Context) error {
 	state := s.keys.State()
-	if state.Len() > s.lastLen {
+	if state.Len() > s.lastLen || state == s.reported { // in a repair the report also matches the store, but not the files
 		s.keys.Report.AddingKeys()
 	}
 	s.lastLen = state.Len()
 	err := s.apply(ctx, state, s.keys.Cluster())
+	s.reported = nil
+	if err == nil {
+		s.reported = state
+	}
 	if ctx.Err() == nil {
 		s.keys.Report.Applied(s.keys.Pattern, state, reasonFor(err))
 	}
@@ -104,10 +109,12 @@ func (s *syncLoop) runDue(ctx context.Context) error {
 	return s.target.done()
 }
 
-// follow calls once after each change, and retries after errors, until ctx ends. It returns an error only if the first
+// follow calls once after each change or drift, and retries after errors, until ctx ends. It returns an error only if the first
 // attempt shows that the flags are wrong for these keys.
 func (s *syncLoop) follow(ctx context.Context) error {
 	retry, failed := firstRetry, false
+	poll := time.NewTicker(driftInterval)
+	defer poll.Stop()
 	for first := true; ; first = false {
 		var again <-chan time.Time
 		err := s.once(ctx)
@@ -136,14 +143,36 @@ func (s *syncLoop) follow(ctx context.Context) error {
 			}
 			failed = false
 		}
+		if s.await(ctx, again, poll.C) {
+			retry = firstRetry
+		}
+		if ctx.Err() != nil {
+			return nil
+		}
+	}
+}
+
+// await waits for a reason to sync, and reports whether it is a change of the keys or the template.
+func (s *syncLoop) await(ctx context.Context, again, poll <-chan time.Time) (changed bool) {
+	for {
 		select {
 		case <-s.keys.Changed:
-			retry = firstRetry
+			return true
 		case <-s.template:
-			retry = firstRetry
+			return true
 		case <-again:
+			return false
 		case <-ctx.Done():
-			return nil
+			return false
+		case <-poll:
+		}
+		if paths := s.target.drift(); len(paths) > 0 {
+			what := paths[0]
+			if len(paths) > 1 {
+				what += fmt.Sprintf(" and %d more", len(paths)-1)
+			}
+			s.reporter.Printf("restoring %s, which something else has changed or deleted", what)
+			return false
 		}
 	}
 }

@@ -1,6 +1,7 @@
 package filesync
 
 import (
+	"cmp"
 	"context"
 	"io"
 	"io/fs"
@@ -20,15 +21,15 @@ import (
 
 const syncText = `Keeps files in sync with the keys that match a pattern, and runs a command when they change.
 
-    watchcast sync 'app.>' conf/ -- nginx -s reload   one file per key: app.site.conf is conf/site.conf
-    watchcast sync 'app.>' app.env                    one file; also .json, .yaml, .toml and .properties
-    watchcast sync 'app.>' nginx.conf --template nginx.tmpl -- nginx -s reload
-    watchcast sync 'app.>' conf/ --check 'nginx -t' -- nginx -s reload
+    watchcast sync 'app.>' conf/ -- ./reload   one file per key: app.site.conf is conf/site.conf
+    watchcast sync 'app.>' app.env             one file; also .json, .yaml, .toml and .properties
+    watchcast sync 'app.>' nginx.conf --template nginx.tmpl -- watchcast-reload-nginx
+    watchcast sync 'app.>' conf/ --check 'nginx -t' -- watchcast-reload-nginx
     watchcast sync 'app.>' app.json --check './validate {}'
 
 In .json, .yaml and .toml files, app.db.host is the field host of db. All values are strings unless you pass --typed.
 
-A file is replaced atomically, only when its content changes, and keeps its mode, owner, group and ACL. If a single file had other content before the first sync, it is saved as .watchcast-old-NAME.saved. Files are left unchanged while no node is reachable or no key matches; --allow-empty lets them become empty.
+A file is replaced atomically, only when its content changes, and keeps its mode, owner, group and ACL. If a single file had other content before the first sync, it is saved as .watchcast-old-NAME.saved. Files are left unchanged while no node is reachable or no key matches; --allow-empty lets them become empty. If something else changes or deletes a file, sync restores it within 30 s, and runs the command.
 
 In a directory, sync removes the files of deleted keys and leaves unrelated files alone. It lists its own files in .watchcast-files, and records the cluster ID in .watchcast-cluster. If it starts against another cluster that lacks most of the keys, it changes nothing. To adopt that cluster's keys, stop sync, delete .watchcast-cluster, and start it again.
 
@@ -72,6 +73,9 @@ type syncTarget interface {
 	// write updates the files, and returns a summary, which is empty if nothing changed. If it would empty them, it returns
 	// a [follow.KeptErrorf] error instead.
 	write(ctx context.Context, s *fanout.State, cluster string) (summary string, err error)
+	// drift returns the paths of files that something else has changed or deleted since write succeeded. In a large directory
+	// it takes up to driftPolls calls to find them.
+	drift() []string
 	// restore brings back the last good files if a check was interrupted.
 	restore() error
 	// due reports whether files have changed since done was called.
@@ -100,7 +104,10 @@ func Sync(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	}
 	return connect.Interruptible(ctx, connect.StopTimeout+hook.GracePeriod, stopped, func() int {
 		reporter := connect.NewReporter(name, stderr)
-		err := f.run(ctx, command, stdout, reporter)
+		accepted, cancel := f.UntilRejected(ctx)
+		defer cancel()
+		err := f.run(accepted, command, stdout, reporter)
+		err = cmp.Or(connect.Rejection(accepted), err)
 		if ctx.Err() != nil {
 			if parent.Err() == nil {
 				reporter.Printf("exiting on SIGHUP; sync reloads an edited template without a signal")
@@ -127,6 +134,7 @@ func (f *syncFlags) run(ctx context.Context, command []string, stdout io.Writer,
 	if d, ok := target.(*syncedDir); ok { // a single file does not record which keys it holds
 		accepts = d.accepts
 	}
+	f.Identify("sync", f.Path)
 	keys, err := f.Open(ctx, f.Pattern, accepts, reporter)
 	if err != nil {
 		return err
