@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"os"
 	"regexp"
 	"strings"
 	"time"
@@ -17,19 +18,19 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-// healthFlags are the flags of hold's health check.
+// healthFlags are the flags of the health check of hold and run.
 type healthFlags struct {
-	Check         string        `env:"-" placeholder:"CHECK" help:"Hold the key only while this check passes: an http://, https:// or tcp:// address, or a shell command."`
+	Check         string        `env:"-" placeholder:"CHECK" help:"Health check: an http://, https:// or tcp:// address, or a shell command."`
 	CheckInterval time.Duration `name:"check-interval" placeholder:"TIME" default:"1s" help:"Time between checks (default: ${default})."`
 	CheckTimeout  time.Duration `name:"check-timeout" placeholder:"TIME" default:"5s" help:"Fail a check that takes longer than this (default: ${default})."`
-	CheckFailures int           `name:"check-failures" placeholder:"N" default:"1" help:"Delete the key after this many consecutive failed checks (default: ${default})."`
+	CheckFailures int           `name:"check-failures" placeholder:"N" default:"1" help:"Count as unhealthy after this many consecutive failed checks (default: ${default})."`
 }
 
 // healthCheck repeatedly tests whether a server is serving.
 type healthCheck struct {
-	probe             func(context.Context) error
+	probe             func(ctx context.Context, variables []string) error // a command also gets the variables
 	interval, timeout time.Duration
-	maxFailures       int // consecutive failures that delete the key
+	maxFailures       int // consecutive failures that make it unhealthy
 }
 
 var (
@@ -54,15 +55,15 @@ func (f *healthFlags) healthCheck() (*healthCheck, error) {
 	case bareAddress.MatchString(f.Check):
 		return nil, connect.UsageErrorf("--check is %q; put http:// or tcp:// before an address", f.Check)
 	case !urlScheme.MatchString(f.Check):
-		h.probe = func(ctx context.Context) error { return probeCommand(ctx, f.Check) }
+		h.probe = func(ctx context.Context, variables []string) error { return probeCommand(ctx, f.Check, variables) }
 		return h, nil
 	}
 	switch u, err := url.Parse(f.Check); {
 	case err != nil:
 	case u.Scheme == "tcp" && u.Port() != "" && strings.Trim(u.Path, "/") == "":
-		h.probe = func(ctx context.Context) error { return probeTCP(ctx, u.Host) }
+		h.probe = func(ctx context.Context, _ []string) error { return probeTCP(ctx, u.Host) }
 	case (u.Scheme == "http" || u.Scheme == "https") && u.Host != "":
-		h.probe = func(ctx context.Context) error { return probeHTTP(ctx, f.Check) }
+		h.probe = func(ctx context.Context, _ []string) error { return probeHTTP(ctx, f.Check) }
 	}
 	if h.probe == nil {
 		return nil, connect.UsageErrorf("--check is not a valid address; pass one such as http://localhost:8000/health or tcp://localhost:5432")
@@ -82,7 +83,7 @@ func (h *healthCheck) whilePassing(
 	var release func() // nil while the key is not held
 	failures := 0
 	for first := true; ctx.Err() == nil; first = false {
-		err := h.run(ctx)
+		err := h.run(ctx, nil)
 		if failures++; err == nil {
 			failures = 0
 		}
@@ -115,10 +116,51 @@ func (h *healthCheck) whilePassing(
 	}
 }
 
-func (h *healthCheck) run(ctx context.Context) error {
+// health is the verdict of the checks so far.
+type health struct {
+	started bool  // a check has passed
+	err     error // nil while it is healthy
+}
+
+// monitor checks a program from startupTime on, and sends each new verdict, until ctx ends. If h is nil, the program
+// is healthy from then on.
+func (h *healthCheck) monitor(ctx context.Context, variables []string, verdicts chan<- health) {
+	if h == nil {
+		h = &healthCheck{probe: func(context.Context, []string) error { return nil }, interval: time.Hour}
+	}
+	var last health
+	for pause, failures := startupTime, 0; ; pause = h.interval {
+		select {
+		case <-time.After(pause):
+		case <-ctx.Done():
+			return
+		}
+		err := h.run(ctx, variables)
+		if failures++; err == nil {
+			failures = 0
+		}
+		switch {
+		case ctx.Err() != nil:
+			return
+		case err == nil && last == (health{started: true}):
+			continue
+		case err != nil && last.err == nil && last.started && failures < h.maxFailures:
+			continue
+		case err != nil && last.err != nil && failures%reasonEvery != 0:
+			continue
+		}
+		last = health{started: last.started || err == nil, err: err}
+		select {
+		case verdicts <- last:
+		case <-ctx.Done():
+		}
+	}
+}
+
+func (h *healthCheck) run(ctx context.Context, variables []string) error {
 	ctx, cancel := context.WithTimeout(ctx, h.timeout)
 	defer cancel()
-	err := h.probe(ctx)
+	err := h.probe(ctx, variables)
 	if err != nil && ctx.Err() != nil {
 		return fmt.Errorf("no result within %v, the --check-timeout", h.timeout)
 	}
@@ -156,9 +198,9 @@ func probeHTTP(ctx context.Context, address string) error {
 	return nil
 }
 
-func probeCommand(ctx context.Context, line string) error {
+func probeCommand(ctx context.Context, line string, variables []string) error {
 	c, output := child.Shell(line), new(outputHead)
-	c.Stdout, c.Stderr = output, output
+	c.Stdout, c.Stderr, c.Env = output, output, append(os.Environ(), variables...)
 	job, err := child.Start(c, child.Options{})
 	if err != nil {
 		return err

@@ -16,13 +16,14 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/follow"
 	"github.com/watchcast/watchcast/cmd/internal/keyfile"
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/nats/protocol"
 )
 
 // signalDelay is how long a signal may take to arrive here after it has canceled the context.
 const signalDelay = 100 * time.Millisecond
 
-// startupTime is how long a program must have run before it is reported as current. Most exit sooner if they cannot use
-// their configuration.
+// startupTime is how long a program must have run before it is checked, or reported as current. Most exit sooner if they
+// cannot use their configuration, and an earlier check might pass because of what the previous run has left behind.
 const startupTime = time.Second
 
 // program runs a program with keys in its environment.
@@ -37,6 +38,7 @@ type program struct {
 	reporter  *connect.Reporter
 	keys      *follow.Source // nil if the environment has no keys
 	codec     keyfile.Codec  // names the variables
+	check     *healthCheck   // nil without run's --check
 
 	state     *fanout.State // the latest keys; nil if the environment has none
 	rejection error         // why the program does not get them; nil if it does
@@ -111,10 +113,13 @@ type runningProgram struct {
 	*program
 	job       *child.Job
 	variables []string // from the latest keys that it was notified of
-	started   bool     // it has run for startupTime
 	outdated  bool     // the keys cannot be turned into variables, which was reported
 	restart   bool     // it is being stopped because of a change
 	last      bool     // it is being stopped permanently
+
+	health      health // since its start, or with a check since the last signal
+	verdicts    chan health
+	stopMonitor func() // stops the sender of verdicts
 }
 
 // supervise forwards signals and key changes until the job has finished.
@@ -122,9 +127,11 @@ func (r *runningProgram) supervise(ctx context.Context, signals <-chan os.Signal
 	stop := ctx.Done()
 	var changed, lost, ready <-chan struct{}
 	var pending syscall.Signal // delivered when ready is closed; 0 if only ctx has ended
-	var noSignal, started <-chan time.Time
+	var noSignal <-chan time.Time
 	if r.keys != nil && !r.once {
-		changed, started = r.keys.Changed, time.After(startupTime)
+		changed = r.keys.Changed
+		r.monitor()
+		defer func() { r.stopMonitor() }()
 	}
 	if r.lease != nil {
 		lost = r.lease.Done()
@@ -170,17 +177,45 @@ func (r *runningProgram) supervise(ctx context.Context, signals <-chan os.Signal
 				r.keys.Report.AddingKeys()
 			}
 			r.report()
-		case <-started:
-			r.started = true
+		case verdict := <-r.verdicts:
+			r.logHealth(verdict)
+			r.health = verdict
 			r.report()
 		}
 	}
 }
 
-// report reports the latest keys, unless the program is starting or stopping.
+// monitor starts to find out whether the program works with its variables.
+func (r *runningProgram) monitor() {
+	check, variables, verdicts := r.check, r.variables, make(chan health)
+	r.health, r.verdicts = health{}, verdicts
+	r.stopMonitor = background(context.Background(), func(ctx context.Context) { check.monitor(ctx, variables, verdicts) })
+}
+
+func (r *runningProgram) logHealth(next health) {
+	switch {
+	case r.restart || r.last || (next.err == nil) == (r.health.err == nil):
+	case next.err == nil:
+		r.reporter.Printf("the check passes")
+	case next.started:
+		r.reporter.Printf("the check failed: %v", next.err)
+	default:
+		r.reporter.Printf("waiting for the check to pass: %v", next.err)
+	}
+}
+
+// report reports the latest keys, unless the program is stopping or has only just started.
 func (r *runningProgram) report() {
-	if r.started && !r.restart && !r.last {
-		r.keys.Report.Applied(r.keys.Pattern, r.state, r.rejection)
+	failure := r.rejection
+	if failure == nil && r.health.err != nil {
+		failure = fmt.Errorf("the check failed: %w", r.health.err)
+	}
+	switch {
+	case r.restart || r.last:
+	case r.health.started || r.rejection != nil:
+		r.keys.Report.Applied(r.keys.Pattern, r.state, failure)
+	case failure != nil: // not a rejection, because the program may be slow to start
+		r.keys.Report.Send(protocol.Report{State: protocol.ReportPending, Reason: failure.Error()})
 	}
 }
 
@@ -223,6 +258,10 @@ func (r *runningProgram) change() {
 	switch {
 	case r.signal != 0:
 		r.job.Signal(r.signal)
+		if r.check != nil {
+			r.stopMonitor()
+			r.monitor()
+		}
 	case !r.restart:
 		r.reporter.Printf("restarting %s because keys have changed", r.command[0])
 		r.restart = true

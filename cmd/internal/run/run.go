@@ -25,7 +25,7 @@ const runText = `Runs a program with the values of keys in its environment, and 
 
 The program starts once a node has replied, and keeps running if no node is reachable. It also keeps running, with the last values, when all keys are deleted. A key takes precedence over a variable of the same name. Signals to this command go to the program. To restart or stop it, the program and the processes that it has started get SIGTERM, and SIGKILL after --kill-after. When the program exits, so does this command. Without --once, it first stops the remaining processes.
 
-With --report, run reports a change once the restarted program has run for a second, or was sent the signal. If the program fails, the report says so for another 30 s. See watchcast rollout --help.
+With --report, run reports a change once the restarted program has run for a second, or was sent the signal. With --check, it also waits until the check passes, and reports a failure if it stops passing. A check is an HTTP status of 200 to 399, an accepted TCP connection, or exit code 0 of a command, which gets the program's variables. If the program fails, the report says so for another 30 s. See watchcast rollout --help.
 
 Exit codes: the program's, or 128 plus the number of the signal that killed it; 0 variables printed; 1 no node, rejected by the server, or a key that cannot be a variable; 2 usage error.`
 
@@ -35,6 +35,7 @@ type runFlags struct {
 	Typed     bool          `env:"-" help:"Pass strings without their JSON quotes, and null as an empty value. Use it for keys from import --typed."`
 	KeepCase  bool          `name:"keep-case" env:"-" help:"Do not convert the names of variables to upper case."`
 	Pattern   string        `arg:"" help:"Key pattern; * and > are NATS wildcards."`
+	healthFlags
 	follow.Flags
 }
 
@@ -97,9 +98,9 @@ func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	return code
 }
 
-// configure validates the flags, and sets the signal of p.
+// configure validates the flags, and sets the check and the signal of p.
 func (f *runFlags) configure(p *program) (err error) {
-	if err := f.Check(f.Pattern); err != nil {
+	if err := f.Flags.Check(f.Pattern); err != nil {
 		return err
 	}
 	if f.KillAfter < 0 {
@@ -108,6 +109,13 @@ func (f *runFlags) configure(p *program) (err error) {
 	if len(p.command) == 0 && !f.Once {
 		return connect.UsageErrorf("there is no program; put it after --, or pass --once to print the variables")
 	}
+	if p.check, err = f.healthCheck(); err != nil {
+		return err
+	}
+	if p.check != nil && f.Report == "" {
+		return connect.UsageErrorf("--check decides when a change is reported as current; also pass --report")
+	}
+	f.Identify("run", p.command...)
 	if f.Signal == "" {
 		return nil
 	}
