@@ -109,3 +109,15 @@ func TestRolloutViewDistrustsReportsFromABackup(t *testing.T) {
 	}
 	awaitSummary(t, openAfter, "1 of 2 is current")
 }
+
+// TestRolloutViewNamesLostConsumers runs the cases that TestLostConsumerIsNamedUntilReplaced runs with watchcast rollout.
+func TestRolloutViewNamesLostConsumers(t *testing.T) {
+	n, ctx := open(t)
+	visit(t, ctx, "#rollout/"+reportcases.Prefix)
+	reportcases.Lose(t, n, func(want string) {
+		t.Helper()
+		await(t, ctx, "the rows are: "+want, `[...document.querySelector("#rollout-rows").rows].map(({ cells: [name, status] }) =>
+			name.textContent + " " + status.textContent).join(", ") === `+quote(want))
+	})
+	awaitSummary(t, ctx, "3 of 4 are current")
+}

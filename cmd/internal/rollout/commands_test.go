@@ -18,6 +18,8 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/run"
 	"github.com/watchcast/watchcast/cmd/internal/watch"
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/testing/faultnet"
+	"github.com/watchcast/watchcast/internal/testing/reportcases"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node"
@@ -172,6 +174,164 @@ func TestRunReports(t *testing.T) {
 	wantRollout(t, n, "", cli.Failing, "rejected: sh exited with code 9")
 }
 
+// The program takes its time to start, and to find out that it cannot.
+func TestRunReportsItsCheck(t *testing.T) {
+	t.Parallel()
+	n, g, up := clitest.StartNode(t), newGate(t), filepath.Join(t.TempDir(), "up")
+	clitest.Put(t, n, "cfg.a", "1")
+	c := startConsumer(t, n, withoutInput(run.Run), "cfg.>", "--settle", "0s",
+		"--check", fmt.Sprintf(`grep -qx "$A" '%s' || { echo "no $A"; false; }`, up), "--check-interval", "50ms", "--check-timeout", "1m",
+		"--", "sh", "-c", fmt.Sprintf(`%v; [ $A = crash ] && exit 9; printf $A > '%s'; exec sleep 3600`, g, up))
+	wantRollout(t, n, "--wait 1h", cli.OK)
+	wantFile(t, up, "1")
+	o := observe(t, n)
+	start := func(value string) {
+		t.Helper()
+		g.set("closed")
+		clitest.Put(t, n, "cfg.a", value)
+		wait.Eventually(t, "the failed check is reported", func() bool {
+			s, _ := o.summarize(0)
+			return len(s.Consumers) == 1 && s.Consumers[0].Detail == "is starting: the check failed: exit status 1: no "+value
+		})
+		wantRollout(t, n, "", cli.Behind)
+		g.set("open")
+	}
+	start("2")
+	wantRollout(t, n, "--wait 1h", cli.OK)
+	wantFile(t, up, "2")
+
+	clitest.WriteFile(t, up, "down")
+	o.await(0, "failing")
+	clitest.WriteFile(t, up, "2")
+	o.await(0, "current")
+
+	start("crash")
+	wantRollout(t, n, "--wait 1h", cli.Failing, "sh exited with code 9")
+	c.Wait()
+}
+
+func TestRunChecksAfterItsSignal(t *testing.T) {
+	t.Parallel()
+	n, loaded := clitest.StartNode(t), clitest.TempFile(t, "loaded", "1")
+	clitest.Put(t, n, "cfg.a", "1")
+	c := startConsumer(t, n, withoutInput(run.Run), "cfg.>", "--signal", "CONT",
+		"--check", fmt.Sprintf(`grep -qx "$A" '%s'`, loaded), "--check-interval", "50ms", "--check-timeout", "1m", "--", "sleep", "3600")
+	wantRollout(t, n, "--wait 1h", cli.OK)
+	clitest.Put(t, n, "cfg.a", "2")
+	c.AwaitStderr("waiting for the check to pass")
+	wantRollout(t, n, "", cli.Behind)
+	clitest.WriteFile(t, loaded, "2")
+	wantRollout(t, n, "--wait 1h", cli.OK)
+}
+
+// A command that is stopped while it is cut off leaves its report behind, as one that is killed does.
+func TestRestartReplacesItsOwnReport(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		command command
+		args    []string
+	}{
+		"sync": {filesync.Sync, []string{"cfg.>", t.TempDir()}},
+		"run":  {withoutInput(run.Run), []string{"cfg.>", "--", "sleep", "3600"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			n := clitest.StartNode(t)
+			clitest.Put(t, n, "cfg.a", "1")
+			link := faultnet.NewLink(t, strings.TrimPrefix(n.NATSURL(), "nats://"))
+			killed := clitest.Start(t, c.command, link.URL(), append([]string{"--report", prefix, "--report-name", "web"}, c.args...)...)
+			o := observe(t, n)
+			o.await(0, "current")
+			link.Refuse()
+			killed.Cancel()
+			killed.Wait()
+			before := o.await(0, "current").Consumers[0]
+
+			startConsumer(t, n, c.command, c.args...)
+			wait.Eventually(t, "the new process reports", func() bool {
+				s, _ := o.summarize(2)
+				if len(s.Consumers) > 1 {
+					t.Fatalf("one consumer is counted twice: %+v", s.Consumers)
+				}
+				return len(s.Consumers) == 1 && s.Consumers[0].consumer.revision > before.consumer.revision
+			})
+		})
+	}
+}
+
+func TestEqualCommandsAreCountedOneByOne(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	clitest.Put(t, n, "cfg.a", "1")
+	var workers []*clitest.Command
+	for range 3 {
+		workers = append(workers, startConsumer(t, n, withoutInput(run.Run), "cfg.>", "--", "sleep", "3600"))
+	}
+	o := observe(t, n)
+	o.await(0, "current current current")
+	for i, c := range workers {
+		c.Cancel()
+		c.Wait()
+		o.await(0, strings.TrimSpace(strings.Repeat("current ", 2-i)))
+	}
+}
+
+// A supervisor restarts the program under the same name, and an orchestrator under new ones.
+func TestRolloutDoesNotWaitForACrashLoop(t *testing.T) {
+	t.Parallel()
+	for _, names := range [][]string{{"web", "web", "web"}, {"pod1", "pod2", "pod3"}} {
+		t.Run(names[0], func(t *testing.T) {
+			t.Parallel()
+			n := clitest.StartNode(t)
+			start := func(name string) *clitest.Command {
+				return clitest.Start(t, withoutInput(run.Run), n.NATSURL(), "cfg.>", "--report", prefix, "--report-name", name,
+					"--", "sh", "-c", `[ $A = crash ] && exit 9; exec sleep 3600`)
+			}
+			clitest.Put(t, n, "cfg.a", "crash")
+			start(names[0]).Wait()
+			start(names[1]).Wait()
+			clitest.Put(t, n, "cfg.a", "1")
+			wantRollout(t, n, "", cli.Behind, "0 of 1 are current\n"+names[1]+"  gone  failed at revision")
+			start(names[2])
+			wantRollout(t, n, "--wait 1h --expect 1", cli.OK, "1 of 1 is current")
+		})
+	}
+}
+
+func TestNewConsumerReplacesALostOne(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	clitest.Put(t, n, "cfg.a", "1")
+	start := func(name string) {
+		clitest.Start(t, filesync.Sync, n.NATSURL(), "cfg.>", t.TempDir(), "--report", prefix, "--report-name", name)
+	}
+	start("early")
+	wantRollout(t, n, "--wait 1h", cli.OK)
+	reportcases.Report(t, n, "lost", "cfg.>")
+	clitest.Put(t, n, "cfg.a", "2")
+	o := observe(t, n)
+	o.await(1, "behind current")
+	reportcases.Expire(t, n, "lost")
+	o.await(1, "gone current")
+	start("late")
+	o.await(1, "current current")
+}
+
+func TestSyncIsNotCurrentUntilItHasRepairedAFile(t *testing.T) {
+	t.Parallel()
+	n, dir, g := clitest.StartNode(t), t.TempDir(), newGate(t)
+	clitest.Put(t, n, "cfg.a", "1")
+	startConsumer(t, n, filesync.Sync, "cfg.>", dir, "--", "sh", "-c", g.String())
+	o := observe(t, n)
+	o.await(0, "current")
+	g.set("closed")
+	clitest.WriteFile(t, filepath.Join(dir, "a"), "2")
+	o.await(0, "behind")
+	g.set("open")
+	o.await(0, "current")
+	wantFile(t, filepath.Join(dir, "a"), "1")
+}
+
 func TestWatchReports(t *testing.T) {
 	t.Parallel()
 	n, dir, g := clitest.StartNode(t), t.TempDir(), newGate(t)
@@ -225,6 +385,7 @@ func TestReportFlagErrors(t *testing.T) {
 		{filesync.Sync, "> " + t.TempDir(), "matches the reports"},
 		{filesync.Sync, "cfg.> --once " + t.TempDir(), "omit --once"},
 		{withoutInput(run.Run), "status.> -- true", "matches the reports"},
+		{withoutInput(run.Run), "cfg.> --check localhost:80 -- true", "put http:// or tcp://"},
 		{withoutInput(run.Hold), "svc.web here", "also pass --check"},
 		{watch.Watch, "cfg.> *.web.> -- true", "matches the reports"},
 		{watch.Watch, "cfg.>", "put one after --"},
@@ -234,6 +395,10 @@ func TestReportFlagErrors(t *testing.T) {
 		if code := started.Wait(); code != cli.Usage || !strings.Contains(started.Stderr.String(), c.want) {
 			t.Errorf("%s: exit code %d: %s", c.args, code, started.Stderr)
 		}
+	}
+	c := clitest.Start(t, withoutInput(run.Run), n.NATSURL(), "cfg.>", "--check", "true", "--", "true")
+	if code := c.Wait(); code != cli.Usage || !strings.Contains(c.Stderr.String(), "also pass --report") {
+		t.Errorf("--check without --report: exit code %d: %s", code, c.Stderr)
 	}
 }
 

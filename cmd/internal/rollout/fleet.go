@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -21,7 +20,6 @@ import (
 const (
 	maxReports  = 100_000 // including those that have expired while we wait
 	maxPatterns = 10_000
-	maxShownKey = 80      // characters of a key that stands in for a name
 	maxDigests  = 1 << 16 // that are remembered for a pattern, besides its first
 	// renewalStep is how much the remaining TTL of a report must grow to count as a renewal. The nodes' estimates of it
 	// differ by about a second.
@@ -35,7 +33,7 @@ const (
 	failing   status = "failing"
 	malformed status = "malformed"
 	unknown   status = "unknown" // its keys cannot be read
-	gone      status = "gone"    // its report expired while it was behind
+	gone      status = "gone"    // its report has expired, or it has exited after a failure
 	behind    status = "behind"
 	current   status = "current"
 )
@@ -55,6 +53,7 @@ type fleet struct {
 	loaded    bool  // the initial reports have arrived
 	err       error // why reports no longer arrive
 	consumers map[string]*consumer
+	left      map[host]start // consumers that have deleted their reports
 	patterns  map[string]*patternHistory
 	floor     uint64 // reports below this revision may have been restored from a backup
 	firstLook uint64 // revision at which TTLs were first read, with no restore since; 0 if they were not
@@ -66,6 +65,10 @@ type consumer struct {
 	invalid  error
 	revision uint64 // of the report's key
 	expired  bool
+
+	group, id string // parts of the key; see place
+	start     start
+	lastHeard time.Time // the time of the put, until an expiry shows that it was renewed
 
 	lowestTTL time.Duration // that was seen since fleet.firstLook; 0 if none
 	renewed   bool          // since then
@@ -87,7 +90,7 @@ func follow(ctx context.Context, client *nats.Client, prefix string, reporter *c
 	ctx, cancel := context.WithCancel(ctx)
 	f = &fleet{
 		client: client, prefix: prefix, reporter: reporter, changed: make(chan struct{}, 1),
-		consumers: make(map[string]*consumer), patterns: make(map[string]*patternHistory),
+		consumers: make(map[string]*consumer), left: make(map[host]start), patterns: make(map[string]*patternHistory),
 	}
 	f.watch(ctx, prefix+".>", maxReports, &f.err, func(u nats.Update) {
 		switch u.Kind {
@@ -131,19 +134,13 @@ func (f *fleet) watch(ctx context.Context, pattern string, maxKeys int, failed *
 // record handles a change of a report. The caller must hold f.mu.
 func (f *fleet) record(ctx context.Context, e *fanout.Event) {
 	if e.Op != fanout.Put {
-		// A frozen consumer must not turn a rollout into a success by expiring. One that was failing has exited on purpose.
-		c := f.consumers[e.Key]
-		if c != nil && e.Op == fanout.Expire && c.State != protocol.ReportFailing && len(f.consumers) < maxReports {
-			if status, _ := f.judge(c); status == behind {
-				c.expired = true
-				return
-			}
-		}
-		delete(f.consumers, e.Key)
+		f.remove(e)
 		return
 	}
-	c := &consumer{revision: e.Revision}
+	c := &consumer{revision: e.Revision, lastHeard: e.Time}
 	c.Report, c.invalid = protocol.ParseReport(f.prefix, e.Value)
+	c.group, c.id = place(fanout.SubjectForm(e.Key), c.Name, f.prefix)
+	c.start = f.startOf(e.Key, c)
 	f.consumers[e.Key] = c
 	for pattern := range c.Digests {
 		if f.patterns[pattern] == nil && len(f.patterns) < maxPatterns {
@@ -182,7 +179,9 @@ func (f *fleet) judge(c *consumer) (_ status, detail string) {
 	case c.invalid != nil:
 		return malformed, c.invalid.Error()
 	case c.expired:
-		return gone, "its report expired before it had the change"
+		return gone, "has stopped reporting"
+	case c.State == protocol.ReportPending && c.Reason != "":
+		return behind, "is starting: " + c.Reason
 	case c.State == protocol.ReportPending:
 		return behind, "is starting"
 	}
@@ -194,7 +193,10 @@ func (f *fleet) judge(c *consumer) (_ status, detail string) {
 			return unknown, protocol.Printable(h.err.Error(), protocol.MaxReportReason)
 		case h.first == "":
 			return unknown, stillLoading
-		case digest != h.first && !h.later[digest]:
+		case digest == h.first || h.later[digest]:
+		case c.Exited:
+			return gone, fmt.Sprintf("failed at revision %d: %s", c.Revision, c.Reason)
+		default:
 			return behind, h.describeLag(c)
 		}
 	}
@@ -292,6 +294,8 @@ type verdict struct {
 	Status   status `json:"status"`
 	Revision uint64 `json:"revision,omitempty"`
 	Detail   string `json:"detail,omitempty"`
+
+	consumer *consumer // its report, group and ID may be read without fleet.mu
 }
 
 // summary is the result for all consumers.
@@ -300,6 +304,7 @@ type summary struct {
 	Total     int       `json:"total"`   // including the missing ones
 	Missing   int       `json:"missing"` // expected, but without a report
 	Consumers []verdict `json:"consumers"`
+	Expired   []expiry  `json:"expired,omitempty"` // hints at the missing ones that are not among Consumers
 
 	loaded    bool
 	unsettled bool // a verdict is about to change
@@ -311,35 +316,37 @@ type summary struct {
 func (f *fleet) summarize(expect int) (summary, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	s := summary{Consumers: []verdict{}, loaded: f.loaded, unsettled: !f.loaded}
-	names := make(map[string]int)
+	s := summary{Consumers: make([]verdict, 0, len(f.consumers)), loaded: f.loaded, unsettled: !f.loaded}
 	for key, c := range f.consumers {
-		if c.expired && expect > 0 { // it may have been replaced, and the count shows whether it was
-			continue
-		}
-		v := verdict{Name: c.Name, Key: fanout.SubjectForm(key), Revision: c.Revision}
+		v := verdict{Name: c.Name, Key: fanout.SubjectForm(key), Revision: c.Revision, consumer: c}
 		v.Status, v.Detail = f.judge(c)
 		s.Consumers = append(s.Consumers, v)
-		names[c.Name]++
+	}
+	s.Consumers = withoutReplaced(s.Consumers, expect > 0) // the count then guards against a wrong guess
+	reporting := 0
+	for _, v := range s.Consumers {
+		if !v.consumer.expired {
+			reporting++
+		}
 		if v.Status == current {
 			s.Current++
 		}
 		s.unsettled = s.unsettled || v.Detail == stillLoading || v.Detail == unconfirmed
 		s.failing = s.failing || v.Status == failing
-		s.rejected = s.rejected || v.Status == failing && len(c.Digests) > 0
+		s.rejected = s.rejected || v.Status == failing && len(v.consumer.Digests) > 0
 	}
-	for i, v := range s.Consumers {
-		if v.Name == "" || names[v.Name] > 1 {
-			s.Consumers[i].Name = protocol.Printable(strings.TrimPrefix(v.Key, f.prefix+"."), maxShownKey)
-		}
-	}
+	s.Total = max(expect, len(s.Consumers))
+	s.Missing = max(expect-reporting, 0)
+	return s, f.err
+}
+
+// arrange names and sorts the verdicts for display. That takes longer than judging, so summarize leaves it out.
+func (s summary) arrange(prefix string) {
+	label(s.Consumers, prefix)
 	slices.SortFunc(s.Consumers, func(a, b verdict) int {
 		byStatus := slices.Index(statusOrder, a.Status) - slices.Index(statusOrder, b.Status)
 		return cmp.Or(byStatus, cmp.Compare(a.Name, b.Name), cmp.Compare(a.Key, b.Key))
 	})
-	s.Total = max(expect, len(s.Consumers))
-	s.Missing = s.Total - len(s.Consumers)
-	return s, f.err
 }
 
 func (s summary) allCurrent() bool { return s.loaded && s.Total > 0 && s.Current == s.Total }

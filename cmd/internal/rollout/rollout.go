@@ -27,13 +27,14 @@ const rolloutText = `Shows how many consumers have applied the current keys, and
 
 Consumers report under the prefix if you pass --report to sync, run, watch or hold, or use a reporting mirror. A consumer is current once it has applied every change to its keys that was made before this command started.
 
-The report of a consumer that has died expires after 30 s. Pass --expect to notice that it is missing.
+The report of a consumer that has died expires after 30 s. If that happens during the wait, the consumer is listed as gone until another one replaces it. Pass --expect to also notice those that were lost earlier.
 
-Exit codes: 0 all are current; 1 no node, rejected by the server, or interrupted; 2 usage error; 3 no reports; 6 a consumer is failing; 7 a consumer is behind or missing, or its report is malformed.`
+Exit codes: 0 all are current; 1 no node, rejected by the server, or interrupted; 2 usage error; 3 no reports; 6 a consumer is failing; 7 a consumer is behind, gone or missing, or its report is malformed.`
 
 const (
-	judgeInterval   = 50 * time.Millisecond  // the shortest time between two passes over all reports
-	confirmInterval = 500 * time.Millisecond // between looks for renewals, which cause no events
+	judgeInterval          = 50 * time.Millisecond  // the shortest time between two passes over all reports
+	judgeIntervalPerReport = 20 * time.Microsecond  // lengthens that, so that the passes take about a tenth of a core
+	confirmInterval        = 500 * time.Millisecond // between looks for renewals, which cause no events
 )
 
 type rolloutFlags struct {
@@ -121,6 +122,11 @@ func (f *rolloutFlags) run(ctx context.Context, reporter *connect.Reporter) (sum
 				s, err = all.summarize(f.Expect)
 			}
 			if err == nil && f.isFinal(s, time.Since(began)) {
+				if unnamed := s.Total - len(s.Consumers); unnamed > 0 {
+					limited, cancel := context.WithTimeout(ctx, f.Timeout)
+					s.Expired, _ = all.earlierExpiries(limited, unnamed) // the result holds without them
+					cancel()
+				}
 				return s, nil
 			}
 		}
@@ -134,7 +140,7 @@ func (f *rolloutFlags) run(ctx context.Context, reporter *connect.Reporter) (sum
 		}
 		select {
 		case <-all.changed:
-			time.Sleep(judgeInterval)
+			time.Sleep(max(judgeInterval, time.Duration(len(s.Consumers))*judgeIntervalPerReport))
 		case <-time.After(confirmInterval):
 		case <-ctx.Done():
 			return s, context.Cause(ctx)
@@ -171,6 +177,7 @@ func (s summary) headline() string {
 }
 
 func (f *rolloutFlags) print(stdout io.Writer, s summary) error {
+	s.arrange(f.Prefix)
 	if f.JSON {
 		encoder := json.NewEncoder(stdout)
 		encoder.SetEscapeHTML(false)
@@ -189,7 +196,10 @@ func (f *rolloutFlags) print(stdout io.Writer, s summary) error {
 	}
 	table.Flush()
 	if s.Missing > 0 {
-		fmt.Fprintf(&text, "no report from %d of the %d expected\n", s.Missing, s.Total)
+		fmt.Fprintf(&text, "no report from %d of the %d expected\n", s.Missing, f.Expect)
+	}
+	for _, e := range s.Expired {
+		fmt.Fprintf(&text, "the report %s expired at %s\n", shortKey(e.Key, f.Prefix), e.Time.Local().Format(time.DateTime))
 	}
 	_, err := io.WriteString(stdout, text.String())
 	return err

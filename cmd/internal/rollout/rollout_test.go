@@ -13,6 +13,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/testing/longtest"
 	"github.com/watchcast/watchcast/internal/testing/reportcases"
 	"github.com/watchcast/watchcast/internal/testing/wait"
@@ -67,6 +68,7 @@ func (o observer) await(expect int, statuses string) (s summary) {
 	wait.Eventually(o.t, "the consumers are: "+statuses, func() bool {
 		err := o.confirm(o.t.Context())
 		s, _ = o.summarize(expect)
+		s.arrange(prefix)
 		var got []string
 		for _, v := range s.Consumers {
 			got = append(got, string(v.Status))
@@ -156,14 +158,55 @@ func TestExpiryOfAFrozenConsumerIsNoSuccess(t *testing.T) {
 	o := observe(t, n)
 	o.await(0, "behind behind current")
 	clitest.Delete(t, n, prefix+".stopped")
-	if err := o.client.Renew(t.Context(), prefix+".frozen", time.Millisecond); err != nil {
-		t.Fatal(err)
-	}
+	reportcases.Expire(t, n, "frozen")
 	if s := o.await(0, "gone current"); s.allCurrent() {
 		t.Error("all are current")
 	}
+	// These reports have no uptime, like those of release 0.5, so the later one may come from a replacement.
 	if o.await(2, "current").allCurrent() || !o.await(1, "current").allCurrent() {
 		t.Error("with --expect, the count must decide")
+	}
+	wantRollout(t, n, "--expect 2", cli.Behind, "no report from 1 of the 2 expected\nthe report frozen expired at 2")
+}
+
+// TestLostConsumerIsNamedUntilReplaced runs the cases that TestRolloutViewNamesLostConsumers runs in the web UI.
+func TestLostConsumerIsNamedUntilReplaced(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	o := observe(t, n)
+	reportcases.Lose(t, n, func(want string) {
+		t.Helper()
+		for _, expect := range []int{0, 1} {
+			var s summary
+			wait.Eventually(t, "the consumers are: "+want, func() bool {
+				s, _ = o.summarize(expect)
+				s.arrange(prefix)
+				var got []string
+				for _, v := range s.Consumers {
+					got = append(got, v.Name+" "+string(v.Status))
+				}
+				return strings.Join(got, ", ") == want
+			})
+			if s.allCurrent() == strings.Contains(want, "gone") {
+				t.Fatalf("with --expect %d and %s, success = %v", expect, want, s.allCurrent())
+			}
+		}
+	})
+}
+
+// A consumer that started before the lost one's last renewal has run next to it.
+func TestRenewalRulesOutAReplacement(t *testing.T) {
+	t.Parallel()
+	for renewed, want := range map[time.Duration]string{10 * time.Second: "current", 30 * time.Second: "gone current"} {
+		o := observe(t, clitest.StartNode(t))
+		o.await(1, "")
+		began, report := time.Now(), []byte(`{"state":"ok","digests":{},"uptime_ms":1}`)
+		o.mu.Lock()
+		o.record(t.Context(), &fanout.Event{Op: fanout.Put, Key: prefix + ".a", Value: report, Time: began})
+		o.record(t.Context(), &fanout.Event{Op: fanout.Put, Key: prefix + ".b", Value: report, Time: began.Add(20 * time.Second)})
+		o.record(t.Context(), &fanout.Event{Op: fanout.Expire, Key: prefix + ".a", Time: began.Add(renewed + 30*time.Second)})
+		o.mu.Unlock()
+		o.await(1, want)
 	}
 }
 

@@ -91,6 +91,7 @@ func Load(t *testing.T, n *node.Node) []Verdict {
 			"f3", `{"name":"f3<b>\u001b[2J","state":"failing","digests":{},"reason":"<img src=x>\n\u202e\u009b` + strings.Repeat("😀", 400) + `"}`,
 			Verdict{"f3<b>\ufffd[2J", "failing", "unhealthy: <img src=x> \ufffd\ufffd" + strings.Repeat("😀", 286)},
 		},
+		{"f4", `{"state":"failing","revision":7,"digests":{$NOW},"reason":"crash","exited":true}`, Verdict{"", "failing", "revision 7 rejected: crash"}},
 		{"m1", "ok", Verdict{"", "malformed", notJSON}},
 		{"m2", "null", Verdict{"", "malformed", notJSON}},
 		{"m3", "[]", Verdict{"", "malformed", notJSON}},
@@ -104,6 +105,10 @@ func Load(t *testing.T, n *node.Node) []Verdict {
 		{"mb", `{"state":"ok","digests":{"cfg.>.a":"0-00000000"}}`, Verdict{"", "malformed", invalid}},
 		{"mc", `{"state":"ok","digests":{"*.web.*.*":"0-00000000"}}`, Verdict{"", "malformed", invalid}},
 		{"md", `{"state":"ok","digests":{"a%zz":"0-00000000"}}`, Verdict{"", "malformed", invalid}},
+		{
+			"g1", `{"state":"failing","revision":1,"digests":{$OLD},"reason":"app exited with code 1","exited":true}`,
+			Verdict{"", "gone", "failed at revision 1: app exited with code 1"},
+		},
 		{"b1", `{"state":"pending"}`, Verdict{"", "behind", "is starting"}},
 		{"b2", `{"state":"ok","revision":1,"digests":{$OLD}}`, Verdict{"", "behind", "has " + needsPut}},
 		{"b3", `{"state":"failing","revision":1,"digests":{$OLD},"reason":"old"}`, Verdict{"", "behind", "rejected " + needsPut}},
@@ -113,7 +118,13 @@ func Load(t *testing.T, n *node.Node) []Verdict {
 			"b6", fmt.Sprintf(`{"state":"ok","revision":%d,"digests":{"shrunk.>":%q}}`, deleted-1, beforeDelete),
 			Verdict{"", "behind", fmt.Sprintf("has revision %d, needs a later one", deleted-1)},
 		},
-		{"c1", `{"state":"ok","digests":{$NOW},"later field":1}`, Verdict{"", "current", ""}},
+		{"b7", `{"state":"pending","reason":"no socket"}`, Verdict{"", "behind", "is starting: no socket"}},
+		{"h.1", `{"name":"h","state":"pending"}`, Verdict{"h", "behind", "is starting"}},
+		{"db.h.1", `{"name":"h","state":"pending"}`, Verdict{"h (db)", "behind", "is starting"}},
+		{"eu.web.h.1", `{"name":"h","state":"pending","digests":{$NOW}}`, Verdict{"h (eu.web, cfg.>, 1)", "behind", "is starting"}},
+		{"eu.web.h.2", `{"name":"h","state":"pending","digests":{$NOW}}`, Verdict{"h (eu.web, cfg.>, 2)", "behind", "is starting"}},
+		{"eu.web.h.3", `{"name":"h","state":"pending","digests":{$IDLE}}`, Verdict{"h (eu.web, idle.>)", "behind", "is starting"}},
+		{"c1", `{"state":"ok","digests":{$NOW},"later field":1,"uptime_ms":"1h","exited":1}`, Verdict{"", "current", ""}},
 		{"c2", `{"state":"ok","revision":1,"digests":{$IDLE},"reason":null}`, Verdict{"", "current", ""}},
 		{"c3", `{"name":"twin","state":"ok","digests":{"none.*":"0-00000000"}}`, Verdict{"", "current", ""}},
 		{"c4", `{"name":"twin","state":"ok","digests":{}}`, Verdict{"", "current", ""}},
@@ -128,4 +139,53 @@ func Load(t *testing.T, n *node.Node) []Verdict {
 		all = append(all, c.Verdict)
 	}
 	return all
+}
+
+// Expire makes the report under a key, without the prefix, expire now.
+func Expire(t *testing.T, n *node.Node, key string) {
+	t.Helper()
+	must(t, n.Renew(wait.Bounded(t), Prefix+"."+key, time.Millisecond))
+}
+
+// Lose lets consumers leave, restart, expire and replace each other. await must wait until the result lists these names and
+// statuses, as in "web3 gone, web1 current".
+func Lose(t *testing.T, n *node.Node, await func(want string)) {
+	t.Helper()
+	const old, young = time.Hour, time.Millisecond
+	report := func(key string, uptime time.Duration) {
+		t.Helper()
+		began := time.Now() // the web UI compares times in milliseconds
+		wait.Eventually(t, "the clock has advanced", func() bool { return time.Since(began) > 3*young })
+		tokens := strings.Split(key, ".")
+		r := protocol.Report{Name: tokens[len(tokens)-2], State: protocol.ReportOK, UptimeMillis: uptime.Milliseconds()}
+		Put(t, n, Prefix+"."+key, string(r.Encode()))
+	}
+	leave := func(key string) {
+		t.Helper()
+		_, err := n.Delete(wait.Bounded(t), Prefix+"."+key)
+		must(t, err)
+	}
+	for _, key := range []string{"web3.1", "web1.1", "web2.1", "spare.1"} {
+		report(key, old)
+	}
+	await("spare current, web1 current, web2 current, web3 current")
+	leave("spare.1")
+	Expire(t, n, "web3.1")
+	await("web3 gone, web1 current, web2 current")
+
+	// Neither a restart nor a consumer of another group replaces it.
+	report("web1.1", young)
+	leave("web2.1")
+	report("web2.2", young)
+	report("db.db1.1", young)
+	await("web3 gone, db1 current, web1 current, web2 current")
+	report("web4.1", young)
+	await("db1 current, web1 current, web2 current, web4 current")
+
+	// A new consumer replaces only one, preferably that with its name.
+	Expire(t, n, "web1.1")
+	Expire(t, n, "web4.1")
+	await("web1 gone, web4 gone, db1 current, web2 current")
+	report("web4.2", young)
+	await("web1 gone, db1 current, web2 current, web4 current")
 }

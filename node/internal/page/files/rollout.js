@@ -10,7 +10,9 @@ import { address } from "./names.js";
 const maxRows = 200;
 const maxReportBytes = 4096, maxName = 63, maxReason = 300, maxShownKey = 80;
 const renewalStep = 2; // seconds by which a TTL must grow to count as a renewal
-const statuses = ["failing", "malformed", "unknown", "behind", "current"];
+const lastHeardBeforeExpiry = 30250; // milliseconds: the TTL of a report, and a margin for a late expiry
+const maxReports = 100000, maxUptime = 1e12;
+const statuses = ["failing", "malformed", "unknown", "gone", "behind", "current"];
 const invalidDigest = "a digest or its pattern is invalid";
 
 const utf8 = new TextEncoder();
@@ -67,12 +69,14 @@ async function readPattern(pattern, signal) {
   }
 }
 
-// noRestoreBetween reports whether the node can show that no backup was restored between two revisions.
-async function noRestoreBetween(from, to, prefix, signal) {
+// replay passes the changes of reports between two revisions to take. It returns whether the node can show that there were
+// no others, and that no backup was restored.
+async function replay(from, to, prefix, signal, take) {
   if (from >= to) return true;
   const response = await request("v1/watch?match=" + encodeURIComponent(prefix + ".>"), signal, { "Last-Event-ID": from });
   for await (const line of lines(response)) {
     if (line === "event: reset" || line === "event: lost") break;
+    if (line.startsWith('data: {"op":')) take(JSON.parse(line.slice(6)));
     if (line.startsWith("id: ") && parseInt(line.slice(4)) >= to) return true;
   }
   return false;
@@ -114,18 +118,30 @@ function parse(entry, prefix) {
     !/^(0|[1-9]\d*)-[0-9a-f]{8}$/.test(digest) || !pattern || !pattern.isWellFormed() || coversReports(pattern, prefix);
   if (digests.some(isBad)) return { invalid: invalidDigest };
   const name = printable(r.name ?? "", maxName), reason = printable(r.reason ?? "", maxReason);
-  return { name, reason, digests, state: r.state, revision: r.revision ?? 0 };
+  const uptime = Number.isInteger(r.uptime_ms) && r.uptime_ms > 0 && r.uptime_ms <= maxUptime ? r.uptime_ms : 0;
+  return { name, reason, digests, uptime, exited: r.exited === true, state: r.state, revision: r.revision ?? 0 };
 }
 
+// place splits a key of the form PREFIX.GROUP.NAME.ID, in which the group may be empty. Other keys have no ID.
+function place(key, name, prefix) {
+  const tokens = key.slice(prefix.length + 1).split(".");
+  if (!name || tokens.at(-2) !== name.replace(/[^\w-]/gu, "-")) return { group: "", id: "" };
+  return { group: tokens.slice(0, -2).join("."), id: tokens.at(-1) };
+}
+
+const hostOf = c => c.group + " " + (c.report.name ?? "");
+
 // judge returns the status of a consumer, and a detail.
-function judge({ report: r, trusted }, patterns) {
+function judge({ report: r, trusted, expired }, patterns) {
   if (r.invalid) return ["malformed", r.invalid];
+  if (expired) return ["gone", "has stopped reporting"];
   if (r.digests.some(([pattern]) => patterns.get(pattern).error?.status === 400)) return ["malformed", invalidDigest];
-  if (r.state === "pending") return ["behind", "is starting"];
+  if (r.state === "pending") return ["behind", "is starting" + (r.reason && ": " + r.reason)];
   for (const [pattern, digest] of r.digests) {
     const keys = patterns.get(pattern);
     if (keys.error) return ["unknown", printable(`cannot read ${pattern}: ${keys.error.message}`, maxReason)];
     if (keys.digest === digest) continue;
+    if (r.exited) return ["gone", `failed at revision ${r.revision}: ${r.reason}`];
     const has = `${r.state === "failing" ? "rejected" : "has"} revision ${r.revision}`;
     if (keys.newest > r.revision) return ["behind", `${has}, needs ${keys.newest}`];
     return ["behind", has + (keys.revision > r.revision ? ", needs a later one" : ", but not the store's keys")];
@@ -144,7 +160,10 @@ async function readFleet(prefix, before, signal) {
   let oldest = Infinity;
   const revision = await list(prefix + ".>", signal, entry => {
     const report = parse(entry, prefix);
-    consumers.set(entry.key, { report, revision: entry.revision, ttl: entry.ttl ? seconds(entry.ttl) : NaN });
+    consumers.set(entry.key, {
+      report, revision: entry.revision, ttl: entry.ttl ? seconds(entry.ttl) : NaN, lastHeard: Date.parse(entry.time),
+      ...place(entry.key, report.name, prefix),
+    });
     for (const [pattern] of report.digests ?? []) patterns.set(pattern, null);
     oldest = Math.min(oldest, entry.revision);
   });
@@ -154,27 +173,95 @@ async function readFleet(prefix, before, signal) {
   }));
   const latest = [...patterns.values()].reduce((highest, keys) => Math.max(highest, keys.revision ?? 0), revision);
   const from = before?.revision ?? oldest;
-  const continuous = !(before?.revision > revision) && await noRestoreBetween(from, latest, prefix, signal);
+  const removals = new Map();
+  const continuous = !(before?.revision > revision) && await replay(from, latest, prefix, signal, e => {
+    if (e.op !== "put" && e.revision <= revision) removals.set(e.key, e);
+  });
   for (const [key, c] of consumers) {
     const old = continuous && before?.consumers.get(key);
     const same = old && old.revision === c.revision;
     c.trusted = continuous && (!same || old.trusted || c.ttl > old.ttl + renewalStep);
     if (same) c.ttl = Math.min(c.ttl, old.ttl);
   }
-  return { consumers, patterns, revision };
+  const left = before?.left ?? new Map();
+  if (before) keepLost(consumers, before.consumers, removals, left);
+  noteStarts(consumers, before?.consumers, left);
+  return { consumers, patterns, revision, left };
+}
+
+// keepLost adds the earlier consumers whose reports are missing although they were not deleted. The start of each other one
+// goes into left.
+function keepLost(consumers, earlier, removals, left) {
+  for (const [key, c] of earlier) {
+    const removal = removals.get(key);
+    if (consumers.has(key) || c.report.invalid || consumers.size + left.size >= maxReports) continue;
+    if (removal?.op === "delete") {
+      left.set(hostOf(c), c.started);
+      continue;
+    }
+    if (removal && !c.report.exited) c.lastHeard = Math.max(c.lastHeard, Date.parse(removal.time) - lastHeardBeforeExpiry);
+    c.expired = true;
+    consumers.set(key, c);
+  }
+}
+
+// noteStarts sets the time at which each consumer started, or -Infinity if that is unknown. A consumer that was restarted keeps
+// its first start, because it replaces only itself.
+function noteStarts(consumers, earlier, left) {
+  for (const [key, c] of consumers) {
+    const old = earlier?.get(key);
+    c.started = Math.min(
+      c.report.uptime || earlier ? c.lastHeard - (c.report.uptime ?? 0) : -Infinity,
+      (old ? old.started : left.get(hostOf(c))) ?? Infinity);
+    if (!old) left.delete(hostOf(c));
+  }
+}
+
+// withoutReplaced omits each lost consumer for which another one of its group started after it was last heard from. Those
+// with the same name are paired first.
+function withoutReplaced(all) {
+  const lost = all.filter(v => v.status === "gone").sort((a, b) => a.c.lastHeard - b.c.lastHeard);
+  if (!lost.length) return all;
+  const successors = new Set(all.filter(v => v.c.started > lost[0].c.lastHeard).sort((a, b) => a.c.started - b.c.started));
+  for (const kind of [hostOf, c => c.group]) {
+    const queues = Map.groupBy(lost.filter(v => !v.replaced), v => kind(v.c));
+    for (const next of successors) {
+      const queue = queues.get(kind(next.c));
+      if (!(queue?.[0]?.c.lastHeard < next.c.started)) continue;
+      queue.shift().replaced = true;
+      successors.delete(next);
+    }
+  }
+  return all.filter(v => !v.replaced);
+}
+
+// label names each row after its consumer. Where names are equal it adds the group, the patterns and the ID, as far as needed.
+function label(all, prefix) {
+  const qualifiers = [c => c.group, c => c.report.digests.map(([pattern]) => pattern).join(" "), c => c.id];
+  const refine = (rows, shown, depth) => {
+    if (rows.length === 1 && depth > 0 || depth === qualifiers.length) {
+      for (const v of rows) v.name += shown.length ? ` (${shown.map(text => printable(text, maxShownKey)).join(", ")})` : "";
+      return;
+    }
+    const parts = Map.groupBy(rows, v => qualifiers[depth](v.c));
+    for (const [text, part] of parts) refine(part, text && (parts.size > 1 || depth === 0) ? [...shown, text] : shown, depth + 1);
+  };
+  for (const [name, rows] of Map.groupBy(all, v => v.name)) {
+    if (name && rows.length === 1) continue;
+    for (const v of rows) if (!name || !v.c.id) v.name = printable(v.key.slice(prefix.length + 1), maxShownKey);
+    if (name) refine(rows.filter(v => v.c.id), [], 0);
+  }
 }
 
 // verdictsOf returns a row for each consumer, starting with those that need attention.
 function verdictsOf({ consumers, patterns }, prefix) {
-  const names = new Map();
-  const all = [...consumers].map(([key, c]) => {
+  const all = withoutReplaced([...consumers].map(([key, c]) => {
     const [status, detail] = judge(c, patterns);
-    const name = status === "malformed" ? "" : c.report.name;
-    names.set(name, (names.get(name) ?? 0) + 1);
-    return { key, name, status, detail };
-  });
-  for (const v of all) if (!v.name || names.get(v.name) > 1) v.name = printable(v.key.slice(prefix.length + 1), maxShownKey);
-  return all.sort((a, b) => statuses.indexOf(a.status) - statuses.indexOf(b.status) || (a.name < b.name ? -1 : Number(a.name > b.name)));
+    return { key, c, name: status === "malformed" ? "" : c.report.name, status, detail };
+  }));
+  label(all, prefix);
+  return all.map(({ key, name, status, detail }) => ({ key, name, status, detail }))
+    .sort((a, b) => statuses.indexOf(a.status) - statuses.indexOf(b.status) || (a.name < b.name ? -1 : Number(a.name > b.name)));
 }
 
 let verdicts = [], drawn = "", stop = null;

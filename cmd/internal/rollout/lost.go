@@ -1,0 +1,135 @@
+package rollout
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/nats/protocol"
+)
+
+// A consumer that deletes its report has left. One whose report expires is lost, and stands in the way of a success until
+// another one replaces it. All times here are the leader's.
+
+// lastHeardBeforeExpiry is the TTL of a report, and a margin for a late expiry. Renewals cause no events, so the expiry is
+// what shows when the last one was.
+const lastHeardBeforeExpiry = 30*time.Second + 250*time.Millisecond
+
+// start is when a consumer started.
+type start struct {
+	time time.Time
+	// guessed means that time is only that of a report. Consumers of release 0.5 do not report their uptime.
+	guessed bool
+}
+
+// host is a name in a group. Several consumers can share it.
+type host struct{ group, name string }
+
+func (c *consumer) host() host { return host{c.group, c.Name} }
+
+// startOf returns the start of the consumer that has just written c. One that was restarted keeps its first start, because it
+// replaces only itself. The caller must hold f.mu.
+func (f *fleet) startOf(key string, c *consumer) start {
+	s := start{c.lastHeard.Add(-time.Duration(c.UptimeMillis) * time.Millisecond), c.UptimeMillis == 0 && !f.loaded}
+	earlier, known := f.left[c.host()]
+	if old := f.consumers[key]; old != nil {
+		earlier, known = old.start, true
+	} else {
+		delete(f.left, c.host())
+	}
+	if known && earlier.time.Before(s.time) {
+		return earlier
+	}
+	return s
+}
+
+// remove handles the deletion or expiry of a report. The caller must hold f.mu.
+func (f *fleet) remove(e *fanout.Event) {
+	c := f.consumers[e.Key]
+	switch {
+	case c == nil || c.invalid != nil || len(f.consumers)+len(f.left) >= maxReports:
+		delete(f.consumers, e.Key)
+	case e.Op == fanout.Expire:
+		c.expired = true
+		if renewed := e.Time.Add(-lastHeardBeforeExpiry); renewed.After(c.lastHeard) && !c.Exited {
+			c.lastHeard = renewed
+		}
+	default:
+		f.left[c.host()] = c.start
+		delete(f.consumers, e.Key)
+	}
+}
+
+// withoutReplaced omits each lost consumer for which another one of its group started after it was last heard from. Those with
+// the same name are paired first. Guessed starts count only if trustGuesses is set.
+func withoutReplaced(all []verdict, trustGuesses bool) []verdict {
+	var lost, successors []*consumer
+	for _, v := range all {
+		if v.Status == gone {
+			lost = append(lost, v.consumer)
+		}
+	}
+	if len(lost) == 0 {
+		return all
+	}
+	slices.SortFunc(lost, func(a, b *consumer) int { return a.lastHeard.Compare(b.lastHeard) })
+	for _, v := range all {
+		if s := v.consumer.start; s.time.After(lost[0].lastHeard) && (trustGuesses || !s.guessed) {
+			successors = append(successors, v.consumer)
+		}
+	}
+	slices.SortFunc(successors, func(a, b *consumer) int { return a.start.time.Compare(b.start.time) })
+	replaced := make(map[*consumer]bool)
+	for _, kind := range []func(*consumer) host{(*consumer).host, func(c *consumer) host { return host{group: c.group} }} {
+		queues := make(map[host][]*consumer)
+		for _, c := range lost {
+			if !replaced[c] {
+				queues[kind(c)] = append(queues[kind(c)], c)
+			}
+		}
+		var unpaired []*consumer
+		for _, next := range successors {
+			if queue := queues[kind(next)]; len(queue) > 0 && queue[0].lastHeard.Before(next.start.time) {
+				replaced[queue[0]], queues[kind(next)] = true, queue[1:]
+			} else {
+				unpaired = append(unpaired, next)
+			}
+		}
+		successors = unpaired
+	}
+	return slices.DeleteFunc(all, func(v verdict) bool { return replaced[v.consumer] })
+}
+
+// expiry is a report that had expired before the command started.
+type expiry struct {
+	Key  string    `json:"key"`
+	Time time.Time `json:"time"`
+}
+
+// earlierExpiries returns the latest n reports that expired before the command started, newest first. Their values are gone,
+// so they can only hint at who is missing.
+func (f *fleet) earlierExpiries(ctx context.Context, n int) ([]expiry, error) {
+	changes, err := f.client.Since(ctx, f.prefix+".>", 1)
+	if tooOld, ok := errors.AsType[*protocol.GoneError](err); ok {
+		changes, err = f.client.Since(ctx, f.prefix+".>", tooOld.Oldest)
+	}
+	if err != nil {
+		return nil, err
+	}
+	defer changes.Close()
+	var all []expiry
+	for c, err := range changes.All() {
+		if err != nil {
+			return nil, err
+		}
+		f.mu.Lock()
+		if c.Op == fanout.Expire && f.consumers[c.Key] == nil {
+			all = append(all, expiry{fanout.SubjectForm(c.Key), c.Time})
+		}
+		f.mu.Unlock()
+	}
+	slices.SortFunc(all, func(a, b expiry) int { return b.Time.Compare(a.Time) })
+	return all[:min(n, len(all))], nil
+}

@@ -1,0 +1,81 @@
+package rollout
+
+import (
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/watchcast/watchcast/nats/protocol"
+)
+
+const maxShownKey = 80 // characters of a key, or of a part of it
+
+var notInNameToken = regexp.MustCompile(`[^\w-]`)
+
+// place splits a key of the form PREFIX.GROUP.NAME.ID, in which the group may be empty. Other keys have no ID.
+func place(key, name, prefix string) (group, id string) {
+	tokens := strings.Split(strings.TrimPrefix(key, prefix+"."), ".")
+	n := len(tokens)
+	if name == "" || n < 2 || tokens[n-2] != notInNameToken.ReplaceAllString(name, "-") {
+		return "", ""
+	}
+	return strings.Join(tokens[:n-2], "."), tokens[n-1]
+}
+
+// shortKey returns a report's key for display.
+func shortKey(key, prefix string) string {
+	return protocol.Printable(strings.TrimPrefix(key, prefix+"."), maxShownKey)
+}
+
+// label makes names unique. Where they are equal it adds the group, the patterns and the ID, as far as needed.
+func label(all []verdict, prefix string) {
+	byName := make(map[string][]*verdict, len(all))
+	for i, v := range all {
+		byName[v.Name] = append(byName[v.Name], &all[i])
+	}
+	for name, same := range byName {
+		if name != "" && len(same) == 1 {
+			continue
+		}
+		var placed []*verdict
+		for _, v := range same {
+			if v.consumer.id == "" {
+				v.Name = shortKey(v.Key, prefix)
+			} else {
+				placed = append(placed, v)
+			}
+		}
+		qualify(placed, nil, 0)
+	}
+}
+
+var qualifiers = []func(*consumer) string{
+	func(c *consumer) string { return c.group },
+	func(c *consumer) string { return strings.Join(slices.Sorted(maps.Keys(c.Digests)), " ") },
+	func(c *consumer) string { return c.id },
+}
+
+// qualify tells apart verdicts that agree in their name and in the qualifiers before depth, of which shown are displayed.
+func qualify(same []*verdict, shown []string, depth int) {
+	if len(same) == 1 && depth > 0 || depth == len(qualifiers) {
+		for _, v := range same {
+			if len(shown) > 0 {
+				v.Name += " (" + strings.Join(shown, ", ") + ")"
+			}
+		}
+		return
+	}
+	parts := make(map[string][]*verdict)
+	for _, v := range same {
+		text := qualifiers[depth](v.consumer)
+		parts[text] = append(parts[text], v)
+	}
+	for text, part := range parts {
+		if text != "" && (len(parts) > 1 || depth == 0) {
+			qualify(part, append(slices.Clip(shown), protocol.Printable(text, maxShownKey)), depth+1)
+		} else {
+			qualify(part, shown, depth+1)
+		}
+	}
+}
