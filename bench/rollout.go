@@ -16,7 +16,7 @@ import (
 var rollout = func() *measure {
 	m := comparison{
 		name:   "rollout",
-		title:  "900 reporting consumers",
+		title:  "900 and 9,000 reporting consumers",
 		nodes:  3,
 		stores: []*store{watchcast},
 		trials: []trial{{run: rollOut, columns: []column{
@@ -25,6 +25,9 @@ var rollout = func() *measure {
 			{"idle-cpu", "ms/s", "idle CPU of all nodes, ms/s", nil},
 			{"idle-cpu-without", "ms/s", "without reports, ms/s", nil},
 			{"idle-entries", "entries/s", "idle log entries/s", nil},
+		}}, {run: rollOutLarge, columns: []column{
+			{"9000-time", "s", "9,000: put to exit, s", []ratio{{watchcast, atMost(5), nil}}},
+			{"9000-longest-put", "s", "longest other put, s", []ratio{{watchcast, atMost(0.3), nil}}},
 		}}},
 	}.measure()
 	m.group = ""
@@ -60,33 +63,66 @@ func rollOut(ctx context.Context, s *store, members []*member, size size) ([]flo
 	if err != nil {
 		return nil, err
 	}
-	err = inParallel(len(clients), dialsAtOnce, func(i int) error {
-		stops[i]()
-		_, err := client(i).ReportingMirror(ctx, fleetPrefix+">", nats.ReportOptions{Prefix: reportPrefix, Name: fmt.Sprint("web-", i)}, nil)
-		return err
-	})
-	if err == nil {
-		err = awaitRollout(ctx, members[0], len(clients))
+	for _, stop := range stops {
+		stop()
 	}
-	if err != nil {
+	if err := startReporting(ctx, members, clients); err != nil {
 		return nil, err
 	}
 	cpu, entries, err := idleCost(ctx, members, client(0), size.duration)
 	if err != nil {
 		return nil, err
 	}
+	took, longestPut, err := timeRollout(ctx, s, members, clients)
+	return []float64{took.Seconds(), longestPut.Seconds(), cpu, baseline, entries}, err
+}
 
-	stopWriter, err := s.startWriter(members[0].url)
+// rollOutLarge times one change in a fleet of ten times the size.
+func rollOutLarge(ctx context.Context, s *store, members []*member, size size) ([]float64, error) {
+	if err := s.fill(ctx, members, size.count); err != nil {
+		return nil, err
+	}
+	clients, err := s.clients(ctx, members, 10*size.watchers)
 	if err != nil {
 		return nil, err
 	}
+	defer hangUp(clients)
+	if err := startReporting(ctx, members, clients); err != nil {
+		return nil, err
+	}
+	if _, err := await(ctx, time.After(size.duration/2)); err != nil { // until renewals have started
+		return nil, err
+	}
+	took, longestPut, err := timeRollout(ctx, s, members, clients)
+	return []float64{took.Seconds(), longestPut.Seconds()}, err
+}
+
+// startReporting opens a reporting mirror on each client, and waits until all are current.
+func startReporting(ctx context.Context, members []*member, clients []client) error {
+	err := inParallel(len(clients), dialsAtOnce, func(i int) error {
+		o := nats.ReportOptions{Prefix: reportPrefix, Name: fmt.Sprint("web-", i)}
+		_, err := clients[i].(watchcastClient).ReportingMirror(ctx, fleetPrefix+">", o, nil)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	return awaitRollout(ctx, members[0], len(clients))
+}
+
+// timeRollout changes a key, and waits until all clients are current.
+func timeRollout(ctx context.Context, s *store, members []*member, clients []client) (took, longestPut time.Duration, err error) {
+	stopWriter, err := s.startWriter(members[0].url)
+	if err != nil {
+		return 0, 0, err
+	}
 	began := time.Now()
-	if _, err = client(0).Put(ctx, fleetPrefix+"k0", serviceRecord(1)); err == nil {
+	if err = clients[0].put(ctx, fleetPrefix+"k0", serviceRecord(1)); err == nil {
 		err = awaitRollout(ctx, members[0], len(clients))
 	}
-	took := time.Since(began)
+	took = time.Since(began)
 	longestPut, stopped := stopWriter()
-	return []float64{took.Seconds(), longestPut.Seconds(), cpu, baseline, entries}, cmp.Or(err, stopped)
+	return took, longestPut, cmp.Or(err, stopped)
 }
 
 // awaitRollout runs watchcast rollout, which must find all consumers current.
