@@ -9,6 +9,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/watchcast/watchcast/internal/testing/freeport"
@@ -125,10 +126,6 @@ func TestReloadScript(t *testing.T) {
 	wantExit(t, "watchcast-reload-nginx", 1, `unknown directive "typo"`)
 	configure("third", "listen "+taken.Addr().String()+";")
 	wantExit(t, "watchcast-reload-nginx", 1, "nginx keeps its old configuration: bind() to "+taken.Addr().String())
-	if err := os.Remove("error.log"); err != nil { // as if nginx logged to syslog
-		t.Fatal(err)
-	}
-	wantExit(t, "NGINX_RELOAD_TIMEOUT=1 watchcast-reload-nginx", 1, "has not replaced its workers within 1 s")
 	wantServed("second")
 
 	// The options of nginx are passed on, and relative paths do not depend on the working directory.
@@ -136,7 +133,9 @@ func TestReloadScript(t *testing.T) {
 	wantExit(t, fmt.Sprintf(`cd conf.d && PATH=%s:$PATH watchcast-reload-nginx -p "$OLDPWD" -c nginx.conf`, filepath.Dir(nginxProgram)), 0, "")
 	wantServed("fourth")
 
+	server.cmd.Process.Signal(syscall.SIGSTOP)
+	wantExit(t, "NGINX_RELOAD_TIMEOUT=1 watchcast-reload-nginx", 1, "has not replaced its workers within 1 s")
+	server.cmd.Process.Signal(syscall.SIGCONT)
 	wantExit(t, "NGINX_RELOAD_TIMEOUT=1m watchcast-reload-nginx", 1, "set it to a number of seconds")
-	server.stop()
-	wantExit(t, "watchcast-reload-nginx", 1, "nginx is not running")
+	wantExit(t, "rm nginx.pid; watchcast-reload-nginx", 1, "nginx is not running")
 }

@@ -51,6 +51,7 @@ func TestRolloutViewAgreesWithTheCommand(t *testing.T) {
 	n, ctx := open(t)
 	want := reportcases.Load(t, n)
 	do(t, ctx, chromedp.Click(`nav a[href="#rollout"]`))
+	await(t, ctx, "the view is open", `document.querySelector("#rollout-prefix").value === "status"`)
 	fill(t, ctx, "#rollout-prefix", reportcases.Prefix)
 	do(t, ctx, chromedp.Click("#rollout-filter [type=submit]"))
 	await(t, ctx, "the prefix is shown", `document.querySelector("#rollout-rows a")?.textContent === "f1"`)
