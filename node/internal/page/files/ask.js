@@ -15,9 +15,12 @@ export async function ask(path, init) {
     if (init?.signal?.aborted) throw e;
     throw Object.assign(new Error("No response. Is the node running?"), { status: 0 });
   }
-  let why = "The node responded with status " + answer.status;
-  try { why = JSON.parse(body).error; } catch { /* the response is not from the node */ }
-  throw Object.assign(new Error(why), { status: answer.status });
+  let error;
+  try { error = JSON.parse(body); } catch { /* the response is not from the node */ }
+  if (typeof error?.code === "string" && typeof error.error === "string") throw Object.assign(new Error(error.error), { status: answer.status });
+  // A proxy's 404 or 409 says nothing about a key.
+  const status = [404, 409, 410, 412].includes(answer.status) ? 0 : answer.status;
+  throw Object.assign(new Error("The server responded with status " + answer.status), { status });
 }
 
 export const json = async (path, init) => (await ask(path, init)).json();
