@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"sort"
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
@@ -51,18 +52,25 @@ func (f *FSM) Timeline(filter fanout.Filter) (Timeline, error) {
 // scan calls visit for each version of the keys that match filter. It skips keys that have no version at or above
 // *lowest, which visit may raise.
 func (t Timeline) scan(filter fanout.Filter, lowest *uint64, turn Turn, visit func(KeyVersion)) error {
-	versionsOf := func(key string, current *Entry) {
-		if current.permanent() {
-			visit(KeyVersion{key, current.original().asVersion(VersionPut)})
-		}
-		for _, v := range slices.Backward(t.trails.Get(key).versions) {
-			visit(KeyVersion{key, v.entry.asVersion(v.kind)})
-		}
+	return t.scanKeys(filter, lowest, turn, func(key string, current *Entry) { t.versionsOf(key, current, visit) })
+}
+
+// versionsOf calls visit for each version of a key, newest first.
+func (t Timeline) versionsOf(key string, current *Entry, visit func(KeyVersion)) {
+	if current.permanent() {
+		visit(KeyVersion{key, current.original().asVersion(VersionPut)})
 	}
+	for _, v := range slices.Backward(t.trails.Get(key).versions) {
+		visit(KeyVersion{key, v.entry.asVersion(v.kind)})
+	}
+}
+
+// scanKeys is like scan, but visits each key once, with its current entry if that is permanent.
+func (t Timeline) scanKeys(filter fanout.Filter, lowest *uint64, turn Turn, visit func(key string, current *Entry)) error {
 	// The revision of a trail may lag while its key has a permanent value, so such keys are found by their entries.
 	err := walk(&t.entries, filter, lowest, turn, func(key string, e *Entry) {
 		if e.permanent() {
-			versionsOf(key, e)
+			visit(key, e)
 		}
 	})
 	if err != nil {
@@ -70,7 +78,7 @@ func (t Timeline) scan(filter fanout.Filter, lowest *uint64, turn Turn, visit fu
 	}
 	return walk(&t.trails, filter, lowest, turn, func(key string, _ trail) {
 		if !t.entries.Get(key).permanent() {
-			versionsOf(key, nil)
+			visit(key, nil)
 		}
 	})
 }
@@ -138,17 +146,80 @@ func (t Timeline) Recent(p Page, turn Turn) (revisions [][]KeyVersion, more bool
 	return revisions, lowest > 0, nil
 }
 
+// Truncation is a key whose versions before a revision were dropped by the limit per key.
+type Truncation struct {
+	Key      string
+	Revision uint64 // of its oldest version
+}
+
+// truncatedAt returns the oldest version of a key if the limit per key has dropped earlier ones, and otherwise nil.
+func (t Timeline) truncatedAt(key string) *Entry {
+	if past := t.trails.Get(key); past.truncated && past.versions[0].kind != VersionPurge {
+		return past.versions[0].entry
+	}
+	return nil
+}
+
+// Losses reports what the history lacks around a result of [Timeline.Recent]. truncated lists up to limit keys that lack
+// changes before their oldest version, newest first, unless that version is older than all the revisions. noUndo is true
+// for each of the revisions before which the state of some key is unknown, apart from keys that were purged since.
+func (t Timeline) Losses(revisions [][]KeyVersion, limit int, turn Turn) (truncated []Truncation, noUndo []bool, err error) {
+	if len(revisions) == 0 {
+		return nil, nil, nil
+	}
+	// unknownFrom[i] is the lowest start of the ranges of unknown states whose newest affected revision is revisions[i].
+	unknownFrom := slices.Repeat([]uint64{math.MaxUint64}, len(revisions))
+	unknown := func(from, before uint64) {
+		i := sort.Search(len(revisions), func(i int) bool { return revisions[i][0].Revision <= before })
+		if i < len(revisions) {
+			unknownFrom[i] = min(unknownFrom[i], from)
+		}
+	}
+	unknown(0, t.Floor)
+	for _, g := range t.gaps {
+		unknown(g.backup+1, g.restored)
+	}
+	lowest := revisions[len(revisions)-1][0].Revision
+	err = t.scanKeys(t.filter, &lowest, turn, func(key string, current *Entry) {
+		if oldest := t.truncatedAt(key); oldest != nil && oldest.Revision >= lowest {
+			unknown(0, oldest.Revision)
+			i := sort.Search(len(truncated), func(i int) bool { return truncated[i].Revision < oldest.Revision })
+			truncated = slices.Insert(truncated, i, Truncation{key, oldest.Revision})
+			truncated = truncated[:min(len(truncated), limit)]
+		}
+		var next uint64
+		t.versionsOf(key, current, func(v KeyVersion) {
+			if v.Kind == VersionTTL { // a revert leaves the key alone only if it has no later version
+				unknown(v.Revision, next)
+			}
+			next = v.Revision
+		})
+	})
+	from := uint64(math.MaxUint64)
+	for i, r := range revisions {
+		from = min(from, unknownFrom[i])
+		noUndo = append(noUndo, from < r[0].Revision)
+	}
+	return truncated, noUndo, err
+}
+
 // RevisionAt returns a revision at which the matching keys had the state that they had at a time. The error wraps
-// [ErrNoHistory] if the history starts later, or if a restore has discarded that time.
+// [ErrNoHistory] if the history of one of them starts later, or if a restore has discarded that time.
 func (t Timeline) RevisionAt(at time.Time, turn Turn) (uint64, error) {
 	var lowest, last uint64        // last is the newest change up to that time
 	next := uint64(math.MaxUint64) // the oldest change after it
-	err := t.scan(t.filter, &lowest, turn, func(v KeyVersion) {
-		if v.Time.After(at) {
-			next = min(next, v.Revision)
-		} else {
-			last = max(last, v.Revision)
+	var lost *Entry                // the latest start of a truncated history, if it is after that time
+	err := t.scanKeys(t.filter, &lowest, turn, func(key string, current *Entry) {
+		if oldest := t.truncatedAt(key); oldest != nil && oldest.Time.After(at) && (lost == nil || oldest.Revision > lost.Revision) {
+			lost = oldest
 		}
+		t.versionsOf(key, current, func(v KeyVersion) {
+			if v.Time.After(at) {
+				next = min(next, v.Revision)
+			} else {
+				last = max(last, v.Revision)
+			}
+		})
 	})
 	if err == nil && (last == 0 || last < t.Floor) {
 		// The floor has no timestamp, but any key that was written between it and that time proves that it is earlier.
@@ -164,6 +235,10 @@ func (t Timeline) RevisionAt(at time.Time, turn Turn) (uint64, error) {
 		return 0, err
 	}
 	when := at.UTC().Format(time.RFC3339)
+	if lost != nil { // the last change before that time may be among the dropped ones
+		return 0, fmt.Errorf("%w: it does not reach back to %s for key %q, whose oldest version is at revision %d; choose a later time or a narrower pattern",
+			ErrNoHistory, when, lost.Key, lost.Revision)
+	}
 	if last == 0 {
 		return 0, fmt.Errorf("%w: it does not reach back to %s; choose a later time, or a revision", ErrNoHistory, when)
 	}

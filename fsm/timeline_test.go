@@ -6,6 +6,7 @@ import (
 	"reflect"
 	"slices"
 	"testing"
+	"time"
 
 	"pgregory.net/rapid"
 
@@ -142,5 +143,63 @@ func TestTimelineSearchesInTurns(t *testing.T) {
 	})
 	if err != stop || seen != keysPerTurn {
 		t.Errorf("one turn visited %d keys, and the search returned %v", seen, err)
+	}
+}
+
+// canRevert reports whether a client finds every version that it needs to revert a timeline's keys to a revision.
+func canRevert(m *machine, timeline Timeline, revision uint64) bool {
+	changes, err := m.HistorySince(timeline.filter, revision)
+	if err != nil {
+		return false
+	}
+	for change := range changes.All() {
+		versions, _ := m.History(change.Entry.Key)
+		purged := slices.ContainsFunc(versions, func(v Version) bool { return v.Kind == VersionPurge && v.Revision > revision })
+		if _, err := m.GetAt(change.Entry.Key, revision); errors.Is(err, ErrNoHistory) && !purged {
+			return false
+		}
+	}
+	return true
+}
+
+// TestLossesPredictReverts: on every page, a revision is marked if a revert to before it would fail. Above the floor, no
+// other is marked.
+func TestLossesPredictReverts(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		m, _ := randomHistory(t)
+		for range rapid.IntRange(0, 8).Draw(t, "later writes") {
+			write := put(rapid.SampledFrom(timelineKeys).Draw(t, "key"), "3")
+			if rapid.Bool().Draw(t, "TTL") {
+				write = write.ttl(time.Hour).when(0)
+			}
+			m.must(t, write)
+		}
+		timeline := m.timeline(t, rapid.SampledFrom([]string{">", "a.>", "*.x"}).Draw(t, "pattern"))
+		page := Page{Revisions: rapid.IntRange(1, 9).Draw(t, "limit"), Size: func(KeyVersion) int { return 0 }}
+		for more := true; more; {
+			var revisions [][]KeyVersion
+			revisions, more, _ = timeline.Recent(page, inline)
+			_, noUndo, _ := timeline.Losses(revisions, 1, inline)
+			for i, r := range revisions {
+				page.Before = r[0].Revision
+				if want := page.Before <= timeline.Floor || !canRevert(m, timeline, page.Before-1); noUndo[i] != want {
+					t.Fatalf("noUndo of revision %d = %v, want %v", page.Before, noUndo[i], want)
+				}
+			}
+		}
+	})
+}
+
+// TestRevisionAtInsideAGap: the last change before such a time may have been dropped, so its revision is unknown.
+func TestRevisionAtInsideAGap(t *testing.T) {
+	m := withHistory(t, 2, 1<<20)
+	m.must(t, put("app.quiet", "1"))
+	dropped, kept := m.must(t, put("app.busy", "1")), m.must(t, put("app.busy", "2"))
+	m.must(t, put("app.busy", "3"))
+	if got, err := m.timeline(t, "app.>").RevisionAt(timeAt(dropped), inline); !errors.Is(err, ErrNoHistory) {
+		t.Errorf("RevisionAt(a dropped version) = %d, %v, want ErrNoHistory", got, err)
+	}
+	if got, err := m.timeline(t, "app.>").RevisionAt(timeAt(kept), inline); got != kept || err != nil {
+		t.Errorf("RevisionAt(the oldest version) = %d, %v, want %d", got, err, kept)
 	}
 }

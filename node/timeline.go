@@ -21,7 +21,7 @@ func (b backend) Timeline(q service.TimelineRequest, turn func(work func()) erro
 	if err != nil {
 		return protocol.Timeline{}, err
 	}
-	page := protocol.Timeline{Revision: t.Revision, Floor: t.Floor, Revisions: []protocol.TimelineRevision{}}
+	page := protocol.Timeline{Revision: t.Revision, Floor: t.Floor, Revisions: []protocol.TimelineRevision{}, Gaps: []protocol.TimelineGap{}}
 	if !q.At.IsZero() {
 		if page.Revision, err = t.RevisionAt(q.At, turn); errors.Is(err, fsm.ErrNoHistory) {
 			err = serviceError(err)
@@ -33,9 +33,18 @@ func (b backend) Timeline(q service.TimelineRequest, turn func(work func()) erro
 		return page, err
 	}
 	page.More = more
+	truncated, noUndo, err := t.Losses(revisions, protocol.MaxTimelineGaps, turn)
+	if err != nil {
+		return page, err
+	}
+	for _, k := range truncated {
+		page.Gaps = append(page.Gaps, protocol.TimelineGap{Key: fanout.SubjectForm(k.Key), Before: k.Revision})
+	}
 	err = turn(func() {
-		for _, versions := range revisions {
-			page.Revisions = append(page.Revisions, timelineRevision(versions))
+		for i, versions := range revisions {
+			r := timelineRevision(versions)
+			r.NoUndo = noUndo[i]
+			page.Revisions = append(page.Revisions, r)
 		}
 	})
 	return page, err

@@ -100,6 +100,27 @@ func TestPrefixRevertChangesNothingItHasNotShown(t *testing.T) {
 	}
 }
 
+func TestHistoryShowsChangesAndGaps(t *testing.T) {
+	n, ctx := open(t)
+	header := strings.Repeat("# Managed by the platform team.\n", 10)
+	putBy(t, n, "shop.quiet", "a", "ann")
+	for port := range 12 {
+		putBy(t, n, "shop.conf", fmt.Sprintf("%slisten <b>%d</b>;\n", header, port), "bob")
+	}
+	const lastChange = "-listen <b>10</b>;\n+listen <b>11</b>;\n"
+	visit(t, ctx, "#history/shop.>")
+	awaitText(t, ctx, "#timeline .value", lastChange)
+	awaitText(t, ctx, "#timeline article:nth-child(10)", "the previous version is gone")
+	awaitText(t, ctx, "#timeline .gap:nth-child(11)", "Changes to shop.conf before revision")
+	if got := ask[int](t, ctx, `document.querySelectorAll("#timeline button").length`); got != 9 {
+		t.Errorf("%d reverts are offered, want 9", got)
+	}
+	visit(t, ctx, "#keys/shop.conf")
+	awaitText(t, ctx, "#facts", fmt.Sprint(n.Revision()))
+	do(t, ctx, chromedp.Click("#history"))
+	awaitText(t, ctx, "#versions-list .value", lastChange)
+}
+
 func TestValuesAndRevisionsOnAPhone(t *testing.T) {
 	n, ctx := open(t)
 	do(t, ctx, chromedp.EmulateViewport(390, 844))
@@ -139,6 +160,9 @@ func TestOnlyPermittedWritesAreOffered(t *testing.T) {
 	}
 	for _, user := range []string{"viewer", "shop"} {
 		ctx := browse(t, strings.Replace(n.HTTPURL(), "://", "://"+user+":p@", 1))
+		if got := ask[string](t, ctx, `document.querySelector("#state").textContent`); got != "connected" {
+			t.Errorf("the state for %s = %q, want connected", user, got)
+		}
 		await(t, ctx, "New key matches the rights", fmt.Sprint(visible("#new"), " === ", user == "shop"))
 		for _, prefix := range []string{"flags", "shop"} {
 			offered := func(selector string) {

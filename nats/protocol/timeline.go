@@ -16,6 +16,7 @@ const HeaderTimeline = "Kv-Timeline"
 const (
 	DefaultTimelineRevisions = 20
 	MaxTimelineRevisions     = 1000
+	MaxTimelineGaps          = 10
 	PreviewBytes             = 160 // of each value
 )
 
@@ -79,6 +80,16 @@ type Timeline struct {
 	Revisions []TimelineRevision `json:"revisions"`
 	// More means that there are older revisions. Pass the last one as [TimelineQuery].Before to get them.
 	More bool `json:"more"`
+	// Gaps lists the keys whose own limit has dropped changes from this page or the following ones: the newest
+	// MaxTimelineGaps, newest first. It is nil only if the node runs version 0.5, which reports neither gaps nor
+	// [TimelineRevision].NoUndo.
+	Gaps []TimelineGap `json:"gaps"`
+}
+
+// TimelineGap means that the changes to a key before a revision are missing.
+type TimelineGap struct {
+	Key    string `json:"key"`    // in its subject form
+	Before uint64 `json:"before"` // the revision of its oldest version
 }
 
 // TimelineRevision is what one write or batch did to the matching keys.
@@ -88,6 +99,8 @@ type TimelineRevision struct {
 	Author   string           `json:"author,omitempty"`
 	Verified bool             `json:"verified,omitempty"`
 	Changes  []TimelineChange `json:"changes"` // in key order
+	// NoUndo means that the matching keys cannot be reverted to the revision before this one, because a version is gone.
+	NoUndo bool `json:"no_undo,omitempty"`
 }
 
 // TimelineChange is one version of a key, with only the start of its value.

@@ -26,14 +26,14 @@ const historyText = `Prints the last versions of a key, or the recent changes un
     watchcast history --diff nginx.conf       what each change did, line by line
     watchcast history 'app.>'                 all keys under app., grouped by revision
 
-For a pattern, it shows up to 20 keys of each write, and the --to with which revert undoes that write and all later ones. --json lists every key.
+For a pattern, it shows up to 20 keys of each write, with the first changed lines of each large value, and the --to with which revert undoes that write and all later ones. It marks where changes are missing from the history. --json lists every key.
 
 The author is the client's claim, unless it is marked as verified. Keys with a TTL have no history.
 
 Exit codes: 0 done; 1 failed or history is off; 2 usage error; 3 there are no versions.`
 
 type historyFlags struct {
-	Diff   bool   `env:"-" help:"Print each change of a key as a diff against the version before it."`
+	Diff   bool   `env:"-" help:"Print each change as a diff against the version before it."`
 	Limit  int    `env:"-" placeholder:"N" default:"20" help:"For a pattern, print at most this many writes (default: ${default})."`
 	Before uint64 `env:"-" placeholder:"REVISION" help:"For a pattern, print only changes before this revision."`
 	Stale  bool   `help:"Read from any node, even while there is no leader."`
@@ -50,8 +50,6 @@ func (f *historyFlags) check() error {
 		return connect.UsageErrorf("--limit is %d; pass 1 to %d", f.Limit, protocol.MaxTimelineRevisions)
 	case isKey && (f.Before != 0 || f.Limit != protocol.DefaultTimelineRevisions):
 		return connect.UsageErrorf("--limit and --before apply to a pattern; omit them for a single key")
-	case !isKey && f.Diff:
-		return connect.UsageErrorf("--diff applies to a single key; for a pattern, use: watchcast revert %s --to REVISION --dry-run", cli.ShellQuote(f.Key))
 	}
 	return nil
 }

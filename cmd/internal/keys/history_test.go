@@ -49,7 +49,7 @@ func TestFindAndUndoAMistake(t *testing.T) {
 		{"history app.> --limit 2", cli.OK, `^revision \d+  20\S+Z  -  \(undo with --to \d+\)\n  delete  app.gone  -\nrevision .* ann .*\n  put  app.new  "\\x1b\[2J"\n.*pass --before \d+\n`},
 		{"history app.> --before GOOD --json", cli.OK, `^{"revision":\d+,"time":"\S+","author":"ann","changes":\[{"key":"app.gone","op":"put","size":4,"preview":"kept"}]}\n$`},
 		{"history none.>", cli.NotFound, `no changes`},
-		{"history app.> --diff", cli.Usage, `single key`},
+		{"history app.> --diff", cli.OK, `(?s)^revision .*\n  delete  app.gone\n@@ -1 \+0,0 @@\n-kept\n.*  put  app.conf\n@@.*\n-return 200;\n\+retrun 200;\n`},
 		{"get app.conf --rev GOOD", cli.OK, `^listen 80;\nreturn 200;\n$`},
 		{"get app.new --rev GOOD", cli.NotFound, `did not exist at revision GOOD`},
 		{"get app.new --rev 9999", cli.Usage, `in the future`},

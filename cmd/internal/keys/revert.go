@@ -63,11 +63,13 @@ func Revert(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 			if to.revision, err = c.RevisionAt(ctx, f.Key, to.time); err != nil {
 				return err
 			}
-			reporter.Printf("the state at %s is that of revision %d", to.time.UTC().Format(time.RFC3339), to.revision)
 		}
-		plan, purged, err := f.plan(ctx, c, to.revision)
+		plan, purged, err := f.plan(ctx, c, to)
 		if err != nil {
 			return err
+		}
+		if !to.time.IsZero() {
+			reporter.Printf("the state at %s is that of revision %d", to.time.UTC().Format(time.RFC3339), to.revision)
 		}
 		for _, key := range purged {
 			reporter.Printf("%s was purged after revision %d, so it is not restored", fanout.SubjectForm(key), to.revision)
@@ -141,7 +143,7 @@ func (f *revertFlags) printUndoOfRevert(reporter *connect.Reporter, written []na
 	}
 }
 
-func (f *revertFlags) plan(ctx context.Context, c *nats.Client, to uint64) (plan []nats.Reversion, purged []string, err error) {
+func (f *revertFlags) plan(ctx context.Context, c *nats.Client, to point) (plan []nats.Reversion, purged []string, err error) {
 	if f.To == "" {
 		key, err := connect.ParseKey(f.Key)
 		if err == nil {
@@ -149,8 +151,21 @@ func (f *revertFlags) plan(ctx context.Context, c *nats.Client, to uint64) (plan
 		}
 		return plan, nil, err
 	}
-	plan, purged, err = c.PlanRevertWithPurged(ctx, f.Key, to)
-	if _, missing := errors.AsType[*nats.MissingVersionsError](err); missing {
+	plan, purged, err = c.PlanRevertWithPurged(ctx, f.Key, to.revision)
+	missing, isMissing := errors.AsType[*nats.MissingVersionsError](err)
+	if errors.Is(err, nats.ErrGone) && !to.time.IsZero() {
+		// Omit the revision. It was derived from the versions that are left, so it may not be the one of that time.
+		what := f.Key
+		if isMissing {
+			what = fanout.SubjectForm(missing.Keys[0])
+		}
+		if isMissing && len(missing.Keys) > 1 {
+			what += " and " + count(len(missing.Keys)-1, "other key")
+		}
+		return nil, nil, fmt.Errorf("nothing was changed: the history no longer holds the state of %s at %s; choose a later time",
+			what, to.time.UTC().Format(time.RFC3339))
+	}
+	if isMissing {
 		return nil, nil, errors.New("nothing was changed: " + connect.ErrorText(err))
 	}
 	return plan, purged, err

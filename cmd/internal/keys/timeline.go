@@ -6,10 +6,10 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"math"
 	"slices"
-	"strings"
-	"text/tabwriter"
 	"time"
+	"unicode/utf8"
 
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/nats"
@@ -26,7 +26,7 @@ const (
 // write is one revision, or the consecutive batches of a large import, delete or revert.
 type write struct {
 	first, last protocol.TimelineRevision
-	shown       []protocol.TimelineChange
+	shown       []change
 	changes     int
 }
 
@@ -35,101 +35,163 @@ func (w *write) continues(earlier protocol.TimelineRevision) bool {
 	return len(earlier.Changes) == nats.MaxOperations && earlier.Author == w.first.Author && w.first.Time.Sub(earlier.Time) < batchGap
 }
 
-func (w *write) add(r protocol.TimelineRevision) {
-	w.first, w.changes = r, w.changes+len(r.Changes)
-	w.shown = slices.Concat(r.Changes, w.shown)
-	w.shown = w.shown[:min(len(w.shown), shownChanges)]
+// add adds an earlier revision, and keeps up to limit changes.
+func (w *write) add(r protocol.TimelineRevision, limit int) {
+	var changes []change
+	for _, c := range r.Changes {
+		changes = append(changes, change{TimelineChange: c, revision: r.Revision})
+	}
+	w.first, w.changes = r, w.changes+len(changes)
+	w.shown = slices.Concat(changes, w.shown)
+	w.shown = w.shown[:min(len(w.shown), limit)]
+}
+
+// listing is the part of a pattern's history that one command prints.
+type listing struct {
+	writes  []*write // newest first
+	more    bool     // there are older writes
+	floor   uint64
+	gaps    []protocol.TimelineGap
+	oldNode bool // it reports neither gaps nor which writes can be undone
 }
 
 // timeline prints the recent changes under a pattern.
 func (f *historyFlags) timeline(ctx context.Context, c *nats.Client, stdout io.Writer, reporter *connect.Reporter) error {
-	writes, more, floor, err := f.readWrites(ctx, c)
+	l, err := f.readListing(ctx, c)
 	if err != nil {
 		return err
 	}
-	if len(writes) == 0 {
+	if len(l.writes) == 0 {
 		return &nats.Error{Code: nats.CodeNotFound, Description: fmt.Sprintf("the history holds no changes to %s", f.Key)}
 	}
 	out := bufio.NewWriter(stdout) // keeps the first error for Flush
-	for _, w := range writes {
-		if f.JSON {
-			encoder := json.NewEncoder(out)
-			encoder.SetEscapeHTML(false)
-			_ = encoder.Encode(w.last) // only the writer can fail
-		} else {
-			w.print(out)
+	mark := func(notes []string) {
+		for _, note := range notes {
+			if f.JSON {
+				reporter.Printf("%s", note)
+			} else {
+				fmt.Fprintf(out, "… %s\n", note)
+			}
 		}
 	}
-	if err := out.Flush(); err != nil || f.JSON {
-		return connect.PrintError(err)
+	newest, oldest := l.writes[0].first, l.writes[len(l.writes)-1].first
+	for _, w := range l.writes {
+		if err := f.compare(ctx, c, w.shown); err != nil {
+			return err
+		}
+		mark(l.takeGapsAbove(w.last.Revision))
+		if f.JSON {
+			w.printJSON(out)
+		} else {
+			w.print(out, f.Diff, !l.oldNode)
+		}
+		mark(l.takeKeyGaps(w.first.Revision))
+		w.shown = nil // diffs can be large
+		if err := out.Flush(); err != nil {
+			return connect.PrintError(err)
+		}
 	}
-	if oldest := writes[len(writes)-1].first.Revision; more {
-		reporter.Printf("for older changes, pass --before %d", oldest)
-	} else if oldest <= floor {
-		reporter.Printf("changes up to revision %d may be missing from the history", floor)
+	if f.JSON {
+		return nil
 	}
-	if f.Before == 0 {
-		reporter.Printf("to undo the newest of these: %s", f.revertCommand(f.Key, fmt.Sprint(writes[0].first.Revision-1)))
+	if l.more {
+		reporter.Printf("for older changes, pass --before %d", oldest.Revision)
+	}
+	switch {
+	case l.oldNode:
+		reporter.Printf("the node runs an older version, which does not report missing changes; to check an undo, run revert with --dry-run")
+	case f.Before == 0 && !newest.NoUndo:
+		reporter.Printf("to undo the newest of these: %s", f.revertCommand(f.Key, fmt.Sprint(newest.Revision-1)))
 	}
 	return nil
 }
 
-// readWrites returns up to --limit writes, newest first, and whether there are older ones.
-func (f *historyFlags) readWrites(ctx context.Context, c *nats.Client) (writes []*write, more bool, floor uint64, err error) {
-	// One more revision shows whether the last write has earlier batches.
-	q := nats.TimelineQuery{Limit: min(f.Limit+1, protocol.MaxTimelineRevisions), Before: f.Before}
-	for read := 0; read < maxRevisions; q.Limit = protocol.MaxTimelineRevisions {
-		page, err := c.Timeline(ctx, f.Key, q, readOptions(f.Stale)...)
-		if err != nil {
-			return nil, false, 0, err
-		}
-		for _, r := range page.Revisions {
-			if n := len(writes); n == 0 || f.JSON || !writes[n-1].continues(r) {
-				if n == f.Limit {
-					return writes, true, page.Floor, nil
-				}
-				writes = append(writes, &write{last: r})
-			}
-			writes[len(writes)-1].add(r)
-			q.Before = r.Revision
-		}
-		if read += len(page.Revisions); !page.More {
-			return writes, false, page.Floor, nil
-		}
+// takeGapsAbove describes the gaps that start above a revision, each only once.
+func (l *listing) takeGapsAbove(revision uint64) []string {
+	notes := l.takeKeyGaps(revision + 1)
+	if revision <= l.floor {
+		notes, l.floor = append(notes, fmt.Sprintf("changes up to revision %d may be missing from the history", l.floor)), 0
 	}
-	return writes, true, 0, nil
+	return notes
 }
 
-func (w *write) print(out io.Writer) {
-	revisions, author := fmt.Sprint("revision ", w.last.Revision), authorName(w.last.Author)
+// takeKeyGaps describes the keys whose oldest version is at or above a revision, each only once.
+func (l *listing) takeKeyGaps(revision uint64) (notes []string) {
+	for ; len(l.gaps) > 0 && l.gaps[0].Before >= revision; l.gaps = l.gaps[1:] {
+		notes = append(notes, fmt.Sprintf("changes to %s before revision %d are missing from the history", l.gaps[0].Key, l.gaps[0].Before))
+	}
+	return notes
+}
+
+// readListing returns up to --limit writes.
+func (f *historyFlags) readListing(ctx context.Context, c *nats.Client) (*listing, error) {
+	l, shown := &listing{more: true}, shownChanges
+	if f.JSON {
+		shown = math.MaxInt
+	}
+	// One more revision shows whether the last write has earlier batches.
+	q := nats.TimelineQuery{Limit: min(f.Limit+1, protocol.MaxTimelineRevisions), Before: f.Before}
+	for read := 0; l.more && read < maxRevisions; q.Limit = protocol.MaxTimelineRevisions {
+		page, err := c.Timeline(ctx, f.Key, q, readOptions(f.Stale)...)
+		if err != nil {
+			return nil, err
+		}
+		l.floor, l.oldNode = page.Floor, l.oldNode || page.Gaps == nil
+		for _, gap := range page.Gaps {
+			if !slices.ContainsFunc(l.gaps, func(known protocol.TimelineGap) bool { return known.Key == gap.Key }) {
+				l.gaps = append(l.gaps, gap)
+			}
+		}
+		for _, r := range page.Revisions {
+			if n := len(l.writes); n == 0 || f.JSON || !l.writes[n-1].continues(r) {
+				if n == f.Limit {
+					return l, nil
+				}
+				l.writes = append(l.writes, &write{last: r})
+			}
+			l.writes[len(l.writes)-1].add(r, shown)
+			q.Before = r.Revision
+		}
+		read, l.more = read+len(page.Revisions), page.More
+	}
+	return l, nil
+}
+
+func (w *write) printJSON(out io.Writer) {
+	encoder := json.NewEncoder(out)
+	encoder.SetEscapeHTML(false)
+	_ = encoder.Encode(struct { // only the writer can fail, and the caller checks it
+		protocol.TimelineRevision
+		Changes []change `json:"changes"`
+	}{w.last, w.shown})
+}
+
+func (w *write) print(out io.Writer, withDiff, withUndo bool) {
+	revisions, author, undo := fmt.Sprint("revision ", w.last.Revision), authorName(w.last.Author), ""
 	if w.first.Revision != w.last.Revision {
 		revisions = fmt.Sprintf("revisions %d to %d", w.first.Revision, w.last.Revision)
 	}
 	if w.last.Verified {
 		author += " (verified)"
 	}
-	fmt.Fprintf(out, "%s  %s  %s  (undo with --to %d)\n", revisions, w.first.Time.Format(time.RFC3339), author, w.first.Revision-1)
-	table := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	for _, c := range w.shown {
-		fmt.Fprintf(table, "  %s\t%s\t%s\n", c.Op, c.Key, previewText(c))
+	if w.first.NoUndo {
+		undo = "  (no undo: a needed version is gone)"
+	} else if withUndo {
+		undo = fmt.Sprintf("  (undo with --to %d)", w.first.Revision-1)
 	}
-	table.Flush()
+	fmt.Fprintf(out, "%s  %s  %s%s\n", revisions, w.first.Time.Format(time.RFC3339), author, undo)
+	opWidth, keyWidth := 0, 0 // a tabwriter would align the tabs in diffs as well
+	for _, c := range w.shown {
+		opWidth, keyWidth = max(opWidth, len(c.Op)), max(keyWidth, utf8.RuneCountInString(c.Key))
+	}
+	for _, c := range w.shown {
+		if c.Diff != "" {
+			fmt.Fprintf(out, "  %-*s  %s\n%s", opWidth, c.Op, c.Key, c.Diff)
+		} else {
+			fmt.Fprintf(out, "  %-*s  %-*s  %s\n", opWidth, c.Op, keyWidth, c.Key, c.text(withDiff))
+		}
+	}
 	if rest := w.changes - len(w.shown); rest > 0 {
 		fmt.Fprintf(out, "  and %d more\n", rest)
 	}
-}
-
-func previewText(c protocol.TimelineChange) string {
-	text := connect.FormatValue([]byte(c.Preview))
-	switch {
-	case c.Op != nats.VersionPut:
-		return "-"
-	case c.Size == 0:
-		return `""`
-	case c.Preview == "":
-		return fmt.Sprintf("(binary, %s)", count(c.Size, "byte"))
-	case len(c.Preview) < c.Size:
-		return fmt.Sprintf("%s… (%d bytes)", strings.TrimSpace(text), c.Size)
-	}
-	return text
 }

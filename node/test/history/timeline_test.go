@@ -53,6 +53,33 @@ func TestTimelineIsTheSameOnEveryRoute(t *testing.T) {
 	}
 }
 
+func TestTimelineReportsGaps(t *testing.T) {
+	t.Parallel()
+	n := clustertest.StartReady(t, clustertest.SingleWithHTTP(t))
+	ctx, c := wait.Bounded(t), clustertest.ClientOn(t, clustertest.Connect(t, n.NATSURL()))
+	if page := must(c.Timeline(ctx, ">", nats.TimelineQuery{}))(t); page.Gaps == nil {
+		t.Error("Gaps = nil, which clients take for an older node")
+	}
+	var revisions []uint64
+	for i := range 11 {
+		revisions = append(revisions, must(n.Put(ctx, "app.a b", fmt.Append(nil, i)))(t))
+	}
+	var overHTTP nats.Timeline
+	if err := json.Unmarshal([]byte(clustertest.Do(t, "GET", n.HTTPURL()+"/v1/history?match=app.>", "").Body), &overHTTP); err != nil {
+		t.Fatal(err)
+	}
+	for route, page := range map[string]nats.Timeline{"HTTP": overHTTP, "NATS": must(c.Timeline(ctx, "app.>", nats.TimelineQuery{}))(t)} {
+		if want := []protocol.TimelineGap{{Key: "app.a%20b", Before: revisions[1]}}; !reflect.DeepEqual(page.Gaps, want) {
+			t.Errorf("%s: Gaps = %v, want %v", route, page.Gaps, want)
+		}
+		for _, r := range page.Revisions {
+			if want := r.Revision == revisions[1]; r.NoUndo != want {
+				t.Errorf("%s: NoUndo of revision %d = %v, want %v", route, r.Revision, r.NoUndo, want)
+			}
+		}
+	}
+}
+
 // TestTimelinePagesFitAMessage uses keys and values that grow the most in JSON.
 func TestTimelinePagesFitAMessage(t *testing.T) {
 	t.Parallel()

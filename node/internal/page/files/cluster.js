@@ -106,7 +106,7 @@ async function withoutStatus(e, reached) {
   try {
     reached((await json("v1/tree?stale=true&limit=1")).revision);
   } catch { /* the tree says why */ }
-  return ["good", "connected, node status unavailable"];
+  return ["good", "connected"];
 }
 
 // look shows the state of the node once a second. It calls reached with the node's revision.

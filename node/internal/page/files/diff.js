@@ -1,9 +1,12 @@
 // Line diffs of values.
 
-import { make } from "./ask.js";
+import { count, make, size, valueText } from "./ask.js";
 
 const maxCells = 1e6; // of the table for the longest common subsequence; larger changes are shown as one block
 const context = 3; // unchanged lines around a change
+const summaryLines = 3; // of each kind
+const summaryWidth = 100; // characters of a line
+const summaryLead = 30; // characters that a shortened line keeps before its first difference
 
 // diff returns the lines of a unified diff as [sign, line]. The sign is "-", "+", " ", or "…" for omitted lines.
 export function diff(before, after) {
@@ -17,6 +20,37 @@ export function diff(before, after) {
 
 // diffLine returns the element for a line of a diff.
 export const diffLine = ([sign, line]) => make({ "-": "del", "+": "ins" }[sign] ?? "span", {}, sign + line + "\n");
+
+// needsSummary reports whether a value is more than one short line, given its start as text and its size.
+export const needsSummary = (start, bytes) => Boolean(start) && (isMultiline(start) || isCut(start, bytes));
+
+const isMultiline = text => text.trim().includes("\n");
+const isCut = (start, bytes) => new TextEncoder().encode(start).length < bytes;
+
+// withoutSummary describes a value that cannot be compared with its previous version. The start of a file is usually a
+// comment, so a remark takes its place.
+export const withoutSummary = (start, bytes, remark) =>
+  start && isMultiline(start) && isCut(start, bytes) ? `(${size(bytes)}${remark ? ", " + remark : ""})` : valueText(start, bytes);
+
+// summary returns elements for the first few removed and added lines, or null if there are none.
+export function summary(before, after) {
+  const lines = diff(before, after);
+  const [removed, added] = ["-", "+"].map(wanted => lines.filter(([sign]) => sign === wanted).map(([, line]) => line));
+  const shown = [...signed("-", excerpts(removed, added)), ...signed("+", excerpts(added, removed))];
+  const rest = removed.length + added.length - shown.length;
+  if (rest) shown.push(["", `and ${count(rest)} more`]);
+  return shown.length ? shown.map(diffLine) : null;
+}
+
+// excerpts returns the first lines. It shortens a long one to the part where it starts to differ from its counterpart.
+function excerpts(lines, others) {
+  return lines.slice(0, summaryLines).map((line, i) => {
+    let common = 0;
+    while (common < line.length && line[common] === others[i]?.[common]) common++;
+    if (common > summaryWidth - summaryLead) line = "…" + line.slice(common - summaryLead);
+    return line.length > summaryWidth ? line.slice(0, summaryWidth) + "…" : line;
+  });
+}
 
 const signed = (sign, lines) => lines.map(line => [sign, line]);
 

@@ -73,7 +73,7 @@ async function currentOf(key) {
 }
 
 // valueAt returns the value that a key had at a revision, or null if it did not exist.
-async function valueAt(key, revision) {
+export async function valueAt(key, revision) {
   if (!path(key)) throw useCommand(`A browser cannot read the history of the key ${plain(key)}`);
   try {
     return new Uint8Array(await (await ask(path(key) + "?rev=" + revision)).arrayBuffer());

@@ -1,8 +1,10 @@
 // The History view: the recent changes under a pattern, grouped by revision.
 
-import { $, count, json, make, valueText } from "./ask.js";
+import { $, count, json, make } from "./ask.js";
+import { textOf } from "./bytes.js";
+import { needsSummary, summary, withoutSummary } from "./diff.js";
 import { address, plain } from "./names.js";
-import { revertTo } from "./revert.js";
+import { revertTo, valueAt } from "./revert.js";
 import { firstBranch, rightsFor } from "./rights.js";
 
 const pageWrites = 20; // added by each click on "Show older"
@@ -10,8 +12,9 @@ const maxPages = 50; // requested for one click, however many batches a write ha
 const shownChanges = 10; // of each write
 const fullBatch = 128; // changes
 const batchGap = 2000; // longest pause between two batches of one write, in milliseconds
+const parallel = 4; // requests for values; the browser's other two connections stay free for the watch and the status
 
-let current = null; // { pattern, writes, before, more, floor, writable }
+let current = null; // { pattern, writes, before, more, floor, gaps, writable }
 
 function note(text, state = "") {
   $("timeline-note").textContent = text;
@@ -30,6 +33,7 @@ async function load(timeline) {
     const query = { match: timeline.pattern, limit: pages ? 1000 : pageWrites + 1, ...timeline.before && { before: timeline.before } };
     const page = await json("v1/history?" + new URLSearchParams(query));
     timeline.floor = page.floor;
+    for (const gap of page.gaps ?? []) timeline.gaps.set(gap.key, gap.before); // version 0.5 reports none
     for (const r of page.revisions) {
       if (!writes.length || !continues(writes.at(-1), r)) {
         if (writes.length === wanted) return;
@@ -38,18 +42,49 @@ async function load(timeline) {
       const write = writes.at(-1);
       write.first = timeline.before = r.revision;
       write.time = r.time;
+      write.no_undo = r.no_undo;
       write.total += r.changes.length;
-      write.changes = [...r.changes, ...write.changes].slice(0, shownChanges);
+      write.changes = [...r.changes.map(change => ({ ...change, revision: r.revision })), ...write.changes].slice(0, shownChanges);
     }
     timeline.more = page.more;
   }
 }
 
+// compare replaces the start of a large value with what the change did. A page of the history holds only that start, so
+// this reads both versions, and the user's permission to do so applies.
+async function compare(change) {
+  let remark = "";
+  try {
+    const before = await valueAt(change.key, change.revision - 1);
+    const after = before && await valueAt(change.key, change.revision);
+    const texts = after && [before, after].map(textOf);
+    const lines = texts && !texts.includes(null) && summary(...texts);
+    if (lines) return change.cell.replaceChildren(...lines);
+    if (!before) remark = "new";
+  } catch (e) {
+    remark = { 403: "you may not read its versions", 410: "the previous version is gone" }[e.status];
+  }
+  change.cell.textContent = withoutSummary(change.preview, change.size, remark);
+}
+
+function compareAll(timeline) {
+  const pending = timeline.writes.flatMap(write => write.changes).filter(change => needsSummary(change.preview, change.size)).values();
+  const work = async () => {
+    for (const change of pending) { // all workers share one iterator
+      if (timeline !== current) return;
+      change.compared ??= compare(change);
+      await change.compared;
+    }
+  };
+  for (let i = 0; i < parallel; i++) work();
+}
+
 function changeRow(change) {
+  change.cell ??= make("span", { class: "value" }, change.op === "put" ? withoutSummary(change.preview, change.size) : "");
   return make("li", { "data-op": change.op },
     make("span", { class: "op" }, change.op),
     make("a", { href: address("keys", change.key), title: plain(change.key) }, plain(change.key)),
-    make("span", { class: "value" }, change.op === "put" ? valueText(change.preview, change.size) : ""));
+    change.cell);
 }
 
 function card(timeline, write) {
@@ -64,23 +99,30 @@ function card(timeline, write) {
   return make("article", {},
     make("div", { class: "bar" },
       make("p", {}, make("b", {}, title), " ", make("span", { class: "note" }, facts.filter(Boolean).join(" · "))),
-      ...timeline.writable ? [button] : []),
+      ...timeline.writable ? [write.no_undo ? make("span", { class: "note" }, "No undo: a needed version is gone") : button] : []),
     make("ul", {}, ...write.changes.map(changeRow)),
     ...rest ? [make("p", { class: "note" }, `and ${count(rest)} more`)] : []);
 }
 
 function draw(timeline) {
   const { writes, more, floor } = timeline;
-  $("timeline").replaceChildren(...writes.map(write => card(timeline, write)));
+  const gap = text => make("p", { class: "gap" }, text);
+  const entries = writes.map(write => ({ position: write.first, element: card(timeline, write) }));
+  const oldest = writes.at(-1)?.first;
+  for (const [key, before] of timeline.gaps) {
+    if (before >= oldest) entries.push({ position: before - 0.5, element: gap(`Changes to ${plain(key)} before revision ${before} are missing.`) });
+  }
+  if (floor >= oldest) entries.push({ position: floor + 0.5, element: gap(`Changes up to revision ${floor} may be missing.`) });
+  $("timeline").replaceChildren(...entries.sort((a, b) => b.position - a.position).map(entry => entry.element));
   $("older").hidden = !more;
-  if (!writes.length) note("The history holds no changes to these keys.");
-  else note(!more && writes.at(-1).first <= floor ? `Changes up to revision ${floor} may be missing.` : "");
+  note(writes.length ? "" : "The history holds no changes to these keys.");
+  compareAll(timeline);
 }
 
 // showTimeline lists the history of a pattern, below the result of a revert if there is one. With narrow, a user who may
 // not read the whole pattern gets the first permitted branch of it.
 export async function showTimeline(pattern, result, narrow) {
-  const timeline = current = { pattern, writes: [], more: true };
+  const timeline = current = { pattern, writes: [], more: true, gaps: new Map() };
   $("timeline-match").value = pattern;
   $("timeline").replaceChildren();
   $("older").hidden = true;

@@ -1,8 +1,8 @@
 // The history of a key: a dialog that lists its versions, compares one with the current value, and offers to revert to it.
 
-import { $, ask, count, json, make, size, valueText } from "./ask.js";
-import { fromJSON, same, textOf } from "./bytes.js";
-import { diff, diffLine } from "./diff.js";
+import { $, ask, count, json, make, size } from "./ask.js";
+import { fromJSON, same, textOf, toJSON } from "./bytes.js";
+import { diff, diffLine, needsSummary, summary, withoutSummary } from "./diff.js";
 import { path, plain } from "./names.js";
 
 const maxLines = 2000; // of a diff
@@ -34,7 +34,7 @@ async function load(mine) {
     if (mine !== session) return;
     // A put of the same value raises the key's revision without adding a version.
     mine.current = versions.find(v => v.revision <= mine.entry.revision);
-    const rows = versions.map(version => rowOf(mine, version));
+    const rows = versions.map((version, i) => rowOf(mine, Object.assign(version, { previous: versions[i + 1] })));
     $("versions-list").replaceChildren(...rows);
     const previous = versions.findIndex(v => v.op === "put" && v !== mine.current);
     if (previous < 0) clear("There is no earlier value to revert to.");
@@ -52,14 +52,18 @@ function rowOf(mine, version) {
     make("td", { class: "time" }, new Date(version.time).toLocaleString("en-GB")),
     make("td", { class: "author" }, version.author ?? "–"),
     make("td", { class: "verified" }, version.verified ? "yes" : "no"),
-    make("td", { class: isValue ? "value" : "value note" }, isValue ? summary(version) : changes[version.op]));
+    make("td", { class: isValue ? "value" : "value note" }, ...isValue ? describe(version) : [changes[version.op]]));
   if (isValue) row.onclick = () => select(mine, version, row);
   return row;
 }
 
-// summary returns the start of a version's value. One that is too large for the list has only a size until it is selected.
-function summary({ value, base64, size: bytes }) {
-  return value === undefined && !base64 ? `(${size(bytes)})` : valueText(value?.slice(0, shownCharacters), bytes);
+// describe returns a short value, or what a version changed in a larger one. A value that is too large for the list has
+// only a size until it is selected.
+function describe({ value, base64, size: bytes, previous }) {
+  if (value === undefined && !base64) return [`(${size(bytes)})`];
+  const start = value?.slice(0, shownCharacters);
+  const lines = needsSummary(start, bytes) && previous?.value !== undefined && summary(previous.value, value);
+  return lines || [withoutSummary(start, bytes)];
 }
 
 async function valueOf(key, version) {
@@ -75,7 +79,7 @@ async function select(mine, version, row) {
   try {
     const bytes = await valueOf(mine.entry.key, version);
     if (outdated()) return;
-    row.querySelector(".value").textContent = valueText(textOf(bytes)?.slice(0, shownCharacters), bytes.length);
+    row.querySelector(".value").replaceChildren(...describe({ ...version, ...toJSON(bytes) }));
     mine.target = { revision: version.revision, bytes };
     compare(mine.entry, mine.target);
   } catch (e) {

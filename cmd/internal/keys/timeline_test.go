@@ -1,0 +1,105 @@
+package keys
+
+import (
+	"fmt"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	natsgo "github.com/nats-io/nats.go"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/clitest"
+	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/nodetest"
+)
+
+// TestHistoryMarksGaps: one key has changed more often than the history keeps, so writes are missing from the middle.
+func TestHistoryMarksGaps(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	term := terminal{t, []string{"-s", n.NATSURL()}}
+	clitest.Put(t, n, "app.quiet", "a")
+	var inGap string
+	for i := range 14 {
+		clitest.Put(t, n, "app.busy", fmt.Sprint(i))
+		if i == 2 {
+			inGap = time.Now().Format(time.RFC3339Nano)
+		}
+	}
+	const gap = `changes to app.busy before revision \d+ are missing from the history\n`
+	listed := term.run(cli.OK, "history", "app.>")
+	term.want(listed, `\(no undo: .*\n  put  app.busy  4\n… `+gap+`revision .*\(no undo: .*\n  put  app.quiet  a\n`)
+	offered := regexp.MustCompile(`undo with --to (\d+)`).FindAllStringSubmatch(listed, -1)
+	if len(offered) != 9 {
+		t.Fatalf("%d undos are offered, want 9:\n%s", len(offered), listed)
+	}
+	for _, to := range offered {
+		term.run(cli.OK, "revert", "app.>", "--to", to[1], "--dry-run")
+	}
+	term.want(term.run(cli.OK, "history", "app.>", "--before", offered[8][1]), `^… `+gap+`revision .*no undo`)
+	term.want(term.run(cli.OK, "history", "app.>", "--json"), `(?s)`+gap+`.*"no_undo":true`)
+	term.want(term.run(cli.Failed, "revert", "app.>", "--to", inGap), `^[^\n]*does not reach back to \S+ for key "app.busy".*\n$`)
+
+	// A value with a TTL is not kept either.
+	term.run(cli.OK, "put", "app.lease", "v", "--ttl", "1h")
+	clitest.Put(t, n, "app.lease", "permanent")
+	if listed := term.run(cli.OK, "history", "app.>", "--limit", "1"); strings.Contains(listed, "--to") {
+		t.Errorf("an undo to a value with a TTL is offered:\n%s", listed)
+	}
+}
+
+// TestRevertNamesNoDoubtfulRevision: after a purge, the last change before a time is unknown.
+func TestRevertNamesNoDoubtfulRevision(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	term := terminal{t, []string{"-s", n.NATSURL()}}
+	clitest.Put(t, n, "other", "v")
+	clitest.Put(t, n, "app.k", "v")
+	then := time.Now().Format(time.RFC3339Nano)
+	term.run(cli.OK, "delete", "--purge", "app.k")
+	term.want(term.run(cli.Failed, "revert", "app.k", "--to", then), `^watchcast revert: nothing was changed: .* state of app.k at \S+; choose a later time\n$`)
+}
+
+// TestHistoryFromAnOlderNode replies as version 0.5 does, which cannot tell whether an undo would work.
+func TestHistoryFromAnOlderNode(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	conn := clitest.Dial(t, n.NATSURL())
+	_, err := conn.Subscribe("old.since.>", func(m *natsgo.Msg) {
+		m.Respond([]byte(`{"revision":9,"floor":3,"revisions":[{"revision":9,"changes":[{"key":"app.k","op":"put","size":1,"preview":"v"}]}]}`))
+	})
+	if err != nil || conn.Flush() != nil {
+		t.Fatal("cannot subscribe: ", err)
+	}
+	term := terminal{t, []string{"-s", n.NATSURL(), "--kv-root", "old"}}
+	term.want(term.run(cli.OK, "history", "app.>"), `^revision 9  \S+  -\n  put  app.k  v\n.*older version.*--dry-run\n$`)
+}
+
+func TestHistoryShowsWhatChanged(t *testing.T) {
+	t.Parallel()
+	n := nodetest.Start(t, func(c *node.Config) {
+		c.NATSConfig = clitest.TempFile(t, "users.conf", `authorization { timeout: 30, users = [
+			{user: reader, password: secret, keys: {read: app}}
+			{user: follower, password: secret, permissions: {publish: "kv.since.app", subscribe: "_INBOX_follower.>"}} ] }`)
+	})
+	header := strings.Repeat("# Managed by the platform team.\n", 10)
+	for _, port := range []string{"80", "81"} {
+		clitest.Put(t, n, "app.conf", header+"listen "+port+";\n")
+	}
+	login := func(user string) terminal {
+		return terminal{t, []string{"-s", n.NATSURL(), "--user", user, "--password", "secret"}}
+	}
+	reader, follower := login("reader"), login("follower")
+	const rows = `  put  app.conf  \(331 bytes, lines: -1 \+1\)\n    -listen 80;\n    \+listen 81;\nrevision .*\n  put  app.conf  \(331 bytes, new\)\n`
+	reader.want(reader.run(cli.OK, "history", "app.>"), rows)
+	reader.want(reader.run(cli.OK, "history", "app.>", "--stale"), rows)
+	reader.want(reader.run(cli.OK, "history", "app.>", "--diff", "--json"), `"diff":"@@ .*-listen 80;\\n\+listen 81;\\n"`)
+	for _, flag := range []string{"--diff=false", "--diff"} {
+		listed := follower.run(cli.OK, "history", "app.>", flag)
+		if follower.want(listed, `you may not read its versions`); strings.Contains(listed, "listen") {
+			t.Errorf("a user without get sees old values:\n%s", listed)
+		}
+	}
+}
