@@ -4,8 +4,10 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"io"
 	"net"
 	"os"
+	"runtime"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -46,18 +48,26 @@ func ClientConn() []nats.Option {
 	}
 }
 
-// connect is nats.Connect, but retries while a server may only be too busy to respond in time.
+// maxHangUps is how often a first connection is retried after a server has closed it without a reason. A node does that
+// when it reloads its users, or has too many passwords to check. So does a proxy without a backend, which should not take
+// long to report.
+const maxHangUps = 2
+
+// connect is nats.Connect, but retries while a server may only be busy.
 func connect(ctx context.Context, url string, options []nats.Option) (*nats.Conn, error) {
 	var timeout time.Duration
 	options = append(options, func(o *nats.Options) error {
 		timeout = cmp.Or(o.Timeout, nats.DefaultTimeout)
 		return nil
 	})
-	for began := time.Now(); ; {
+	for began, hangUps := time.Now(), 0; ; {
 		conn, err := nats.Connect(url, options...)
-		late, _ := errors.AsType[*net.OpError](err)
-		busy := late != nil && late.Timeout() && !strings.HasPrefix(url, "http") // an HTTP server never speaks first
-		if !busy || time.Since(began)+timeout > busyTimeout(timeout) {
+		switch failed, _ := errors.AsType[*net.OpError](err); {
+		case strings.HasPrefix(url, "http"), time.Since(began)+timeout > busyTimeout(timeout): // an HTTP server never speaks first
+			return conn, err
+		case errors.Is(err, io.EOF) && hangUps < maxHangUps:
+			hangUps++
+		case failed == nil || !failed.Timeout():
 			return conn, err
 		}
 		if sleep(ctx, jitter(timeout/2)); ctx.Err() != nil {
@@ -122,7 +132,7 @@ type slowDialer struct {
 // Dial implements [nats.CustomDialer].
 func (d *slowDialer) Dial(network, address string) (net.Conn, error) {
 	began := time.Now()
-	c, err := net.DialTimeout(network, address, d.timeout(began))
+	c, err := dialWithin(d.timeout(began), network, address)
 	if err != nil {
 		return nil, err
 	}
@@ -130,6 +140,24 @@ func (d *slowDialer) Dial(network, address string) (net.Conn, error) {
 	defer d.mu.Unlock()
 	d.took = time.Since(began)
 	return &slowConn{Conn: c, dialer: d}, nil
+}
+
+// dialWithin is [net.DialTimeout], except that it keeps a connection that was established in time while this process was
+// too busy to notice.
+func dialWithin(timeout time.Duration, network, address string) (net.Conn, error) {
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	defer time.AfterFunc(timeout, func() {
+		for range graceTicks {
+			runtime.Gosched() // the dial goes first if it can continue
+		}
+		cancel()
+	}).Stop()
+	c, err := new(net.Dialer).DialContext(ctx, network, address)
+	if failed, ok := errors.AsType[*net.OpError](err); ok && errors.Is(err, context.Canceled) {
+		failed.Err = os.ErrDeadlineExceeded
+	}
+	return c, err
 }
 
 // timeout returns the limit for a dial that starts now. Just after a working connection is lost, it skips hosts that
@@ -147,7 +175,7 @@ func (d *slowDialer) timeout(now time.Time) time.Duration {
 	return nats.DefaultTimeout
 }
 
-// maxHandshakeTimeout matches the time that a node gives its clients.
+// maxHandshakeTimeout is less than the time that a node gives its clients.
 const maxHandshakeTimeout = 20 * time.Second
 
 // busyTimeout returns how long connecting to a busy server may take, given [nats.Timeout].
@@ -246,7 +274,11 @@ func (c *slowConn) SetWriteDeadline(at time.Time) error {
 // linkProgress returns a number that changes when bytes are received or sent. If the connection has
 // another dialer, it changes only when messages are received.
 func linkProgress(c *nats.Conn) uint64 {
-	if d, ok := c.Opts.CustomDialer.(protocol.FailStopDialer); ok {
+	dialer := c.Opts.CustomDialer
+	if d, ok := dialer.(tlsFirstDialer); ok {
+		dialer = d.CustomDialer
+	}
+	if d, ok := dialer.(protocol.FailStopDialer); ok {
 		if d, ok := d.Dialer.(*slowDialer); ok {
 			return d.progress.Load()
 		}

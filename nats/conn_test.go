@@ -117,29 +117,35 @@ func TestBusyServerCompletesHandshake(t *testing.T) {
 	})
 }
 
-// scriptedDialer is a dialer whose first attempts time out.
-type scriptedDialer struct{ timeouts, attempts int }
+// failingDialer is a dialer whose first attempts fail.
+type failingDialer struct {
+	err      error
+	failures int
+}
 
-func (d *scriptedDialer) Dial(network, address string) (net.Conn, error) {
-	if d.attempts++; d.attempts <= d.timeouts {
-		return nil, &net.OpError{Op: "dial", Err: os.ErrDeadlineExceeded}
+func (d *failingDialer) Dial(network, address string) (net.Conn, error) {
+	if d.failures > 0 {
+		d.failures--
+		return nil, &net.OpError{Op: "dial", Err: d.err}
 	}
 	return net.Dial(network, address)
 }
 
-// TestDialRetriesTimeouts checks that Dial outwaits a server that is too busy to respond, but not forever.
-func TestDialRetriesTimeouts(t *testing.T) {
+// TestDialRetries checks that Dial outwaits a server that is too busy to respond, but not forever.
+func TestDialRetries(t *testing.T) {
 	t.Parallel()
 	ctx := natstest.Context(t)
 	broker, _ := natstest.StartBroker(t)
-	c, err := Dial(ctx, broker.ClientURL(), nats.SetCustomDialer(&scriptedDialer{timeouts: 1}))
-	if err != nil {
-		t.Fatalf("Dial after one timeout: %v", err)
-	}
-	c.Close()
-	_, err = Dial(ctx, broker.ClientURL(), nats.SetCustomDialer(&scriptedDialer{timeouts: math.MaxInt}), nats.Timeout(10*time.Millisecond))
-	if !errors.Is(err, os.ErrDeadlineExceeded) {
-		t.Errorf("Dial to a server that never responds = %v, want its timeout", err)
+	for _, failure := range []error{os.ErrDeadlineExceeded, io.EOF} {
+		c, err := Dial(ctx, broker.ClientURL(), nats.SetCustomDialer(&failingDialer{failure, 1}))
+		if err != nil {
+			t.Fatalf("Dial after one %q = %v, want a client", failure, err)
+		}
+		c.Close()
+		_, err = Dial(ctx, broker.ClientURL(), nats.SetCustomDialer(&failingDialer{failure, math.MaxInt}), nats.Timeout(10*time.Millisecond))
+		if !errors.Is(err, failure) {
+			t.Errorf("Dial while every attempt fails = %v, want %v", err, failure)
+		}
 	}
 }
 
