@@ -231,8 +231,10 @@ func TestRestartReplacesItsOwnReport(t *testing.T) {
 		command command
 		args    []string
 	}{
-		"sync": {filesync.Sync, []string{"cfg.>", t.TempDir()}},
-		"run":  {withoutInput(run.Run), []string{"cfg.>", "--", "sleep", "3600"}},
+		"sync":  {filesync.Sync, []string{"cfg.>", t.TempDir()}},
+		"run":   {withoutInput(run.Run), []string{"cfg.>", "--", "sleep", "3600"}},
+		"watch": {watch.Watch, []string{"cfg.>", "--", "true"}},
+		"hold":  {withoutInput(run.Hold), []string{"svc.web", "here", "--check", "true", "--check-timeout", "1m"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
