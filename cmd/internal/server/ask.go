@@ -154,17 +154,39 @@ func (f httpFlags) do(req *http.Request) (*http.Response, error) {
 		}
 		return nil, fmt.Errorf("the node at %s %w; pass its --http-token-file, or its --certs, or --user and --password", f.HTTP, errNeedsToken)
 	case http.StatusBadRequest: // net/http's response to a request without TLS
-		start := bufio.NewReader(resp.Body)
-		if head, _ := start.Peek(len(wantsTLS)); string(head) == wantsTLS {
+		if bodyStartsWith(resp, wantsTLS) {
 			resp.Body.Close()
 			return nil, fmt.Errorf("the server at %s %w; pass the node's --http-tls-cert, its --http-ca, or its --certs", f.HTTP, errNeedsTLS)
 		}
-		resp.Body = struct {
-			io.Reader
-			io.Closer
-		}{start, resp.Body}
 	}
 	return resp, nil
+}
+
+// bodyStartsWith reports whether a response's body starts with prefix, without consuming it.
+func bodyStartsWith(resp *http.Response, prefix string) bool {
+	start := bufio.NewReader(resp.Body)
+	resp.Body = struct {
+		io.Reader
+		io.Closer
+	}{start, resp.Body}
+	head, _ := start.Peek(len(prefix))
+	return string(head) == prefix
+}
+
+// leaderAttempts is enough for a load balancer that chooses among five nodes at random.
+const leaderAttempts = 50
+
+// untilLeader sends a request that only the leader accepts. It retries while followers reject it, which changes nothing,
+// because --http may be a load balancer that chooses another node each time.
+func untilLeader(send func() (*http.Response, error)) (*http.Response, error) {
+	for attempt := 1; ; attempt++ {
+		resp, err := send()
+		if err != nil || attempt == leaderAttempts ||
+			resp.StatusCode != http.StatusServiceUnavailable || !bodyStartsWith(resp, "another node is the leader") {
+			return resp, err
+		}
+		resp.Body.Close()
+	}
 }
 
 var (
@@ -228,6 +250,8 @@ func responseError(addr string, resp *http.Response) error {
 	switch reason := strings.TrimSpace(string(body)); {
 	case err != nil:
 		return fmt.Errorf("the response from %s was interrupted: %w", addr, err)
+	case resp.StatusCode == http.StatusBadGateway || resp.StatusCode > 500 && strings.HasPrefix(resp.Header.Get("Content-Type"), "text/html"):
+		return fmt.Errorf("the proxy at %s responded with %s; check that it reaches a ready node, or use a node's own address", addr, resp.Status)
 	case resp.StatusCode == http.StatusNotFound || reason == "":
 		return fmt.Errorf("%s responded with %s; is this a Watchcast node's --http?", addr, resp.Status)
 	default:

@@ -22,7 +22,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 )
 
-const backupDescription = `Saves a consistent snapshot of a running cluster to FILE, without blocking writes. The node at --http must be the leader, unless you pass --stale.
+const backupDescription = `Saves a consistent snapshot of a running cluster to FILE, without blocking writes. The node at --http must be the leader or a load balancer, unless you pass --stale.
 
 FILE appears only once it is complete and verified. If this command is killed, it may leave a .part file next to FILE, which you can delete.
 
@@ -95,7 +95,7 @@ func (f *backupFlags) run(ctx context.Context) (info node.DirBackup, size int64,
 	defer cancel(nil)
 	stall := time.AfterFunc(stallTimeout, func() { cancel(errStalled) })
 	defer stall.Stop()
-	resp, err := f.ask(ctx, http.MethodGet, path)
+	resp, err := untilLeader(func() (*http.Response, error) { return f.ask(ctx, http.MethodGet, path) })
 	if err != nil {
 		return info, 0, causeOr(ctx, err)
 	}
