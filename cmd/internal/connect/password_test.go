@@ -101,7 +101,7 @@ func TestCommandsWithAnOldPasswordExit(t *testing.T) {
 	n, change := nodeWithPassword(t)
 	c := startCommands(t, n, "--password", "old")
 	change()
-	for name, s := range map[string]*clitest.Command{"watch": c.watch, "hold": c.hold, "lock": c.waiter} {
+	for name, s := range map[string]*clitest.Command{"sync": c.sync, "watch": c.watch, "hold": c.hold, "lock": c.waiter} {
 		if code := s.Wait(); code != cli.Failed || !strings.Contains(s.Stderr.String(), "has rejected the credentials") {
 			t.Errorf("%s exited with code %d, want %d and the reason:\n%s", name, code, cli.Failed, s.Stderr)
 		}
