@@ -73,6 +73,7 @@ func Hold(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io
 		defer stop()
 	}
 	return f.withClient(ctx, name, stderr, func(reporter *connect.Reporter, c *nats.Client, ttl time.Duration) (int, error) {
+		f.Identify("hold", f.Key, f.Value)
 		health, err := f.StartReport(c)
 		if err != nil {
 			return 0, err

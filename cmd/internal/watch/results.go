@@ -31,6 +31,7 @@ type results struct {
 
 // newResults returns nil without --report.
 func (w *watchLoop) newResults(client *nats.Client) (*results, error) {
+	w.Identify("watch", w.command...)
 	reporter, err := w.StartReport(client, w.patterns...)
 	if reporter == nil {
 		return nil, err
