@@ -128,25 +128,36 @@ func (o *observer) awaitClients() error {
 	}
 }
 
-// observe returns the longest outages of any writer and of any watcher during d.
+// observe returns the longest outages of any writer and of any watcher during d. It follows an outage beyond that
+// time, until the outage ends or has itself lasted for d, but for at most 2d in total.
 func (o *observer) observe(d time.Duration) (outage, error) {
-	writes, silent := observedPoll, observedPoll
-	for end := time.Now().Add(d); time.Now().Before(end); {
+	longestWrites, longestSilent := observedPoll, observedPoll
+	pending := func(outage time.Duration) bool { return outage > attemptTimeout && outage < d }
+	for begun := time.Now(); ; {
 		if _, err := await(o.ctx, time.After(observedPoll)); err != nil {
 			return outage{}, err
 		}
-		o.mu.Lock()
-		for writer, acked := range o.acked {
-			writes = max(writes, time.Since(acked[len(acked)-1]))
-			for _, w := range o.watchers {
-				if missing := w.received[writer]; !w.stale && missing < len(acked) {
-					silent = max(silent, min(time.Since(acked[missing]), time.Since(w.fresh)))
-				}
+		writes, silent := o.outages()
+		longestWrites, longestSilent = max(longestWrites, writes), max(longestSilent, silent)
+		if elapsed := time.Since(begun); elapsed > 2*d || elapsed > d && !pending(writes) && !pending(silent) {
+			return outage{min(longestWrites, d).Seconds(), min(longestSilent, d).Seconds()}, nil
+		}
+	}
+}
+
+// outages returns for how long the worst writer has had no success, and the worst watcher has silently lacked a change.
+func (o *observer) outages() (writes, silent time.Duration) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	for writer, acked := range o.acked {
+		writes = max(writes, time.Since(acked[len(acked)-1]))
+		for _, w := range o.watchers {
+			if next := w.received[writer]; !w.stale && next < len(acked) {
+				silent = max(silent, min(time.Since(acked[next]), time.Since(w.fresh)))
 			}
 		}
-		o.mu.Unlock()
 	}
-	return outage{writes.Seconds(), silent.Seconds()}, nil
+	return writes, silent
 }
 
 func allURLs(members []*member) string { return failoverURLs(members)[0].url }

@@ -73,11 +73,11 @@ func Cut(a, b Host) (Repair, error) {
 // Block drops the packets of a host's TCP connections that have one of the ports at either end.
 func Block(h Host, ports ...string) (Repair, error) {
 	set := "{ " + strings.Join(ports, ", ") + " }"
-	return drop(fmt.Sprint("meta skgid ", h), "ct original protocol tcp ct original proto-dst "+set)
+	return drop(fmt.Sprint("meta skgid ", h), "tcp dport "+set)
 }
 
-// drop drops the packets of every connection that has sent a packet matching each of two nft expressions. They are
-// dropped on arrival, because the sender would otherwise notice. A connection can be subject to only one such filter.
+// drop drops the packets of a connection once each of two nft expressions has matched one of them, in either direction.
+// They are dropped on arrival, because the sender would otherwise notice. A connection can be subject to only one filter.
 func drop(first, second string) (Repair, error) {
 	if !inside() {
 		return nil, errors.New("call hostfault.Enter first, to keep packet filters away from the real network")
