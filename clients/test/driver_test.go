@@ -19,9 +19,9 @@ import (
 //	get KEY, entries PATTERN, put KEY VALUE [TTL], cas KEY REVISION VALUE, delete KEY
 //	history KEY, purge KEY, clear PATTERN
 //	batch VALUES [LOCK]  null deletes a key; LOCK fences the batch
-//	watch PATTERN [OPTIONS], event, position
+//	watch PATTERN [OPTIONS], event, revision, position
 //	mirror PATTERN [OPTIONS], next, peek, wait REVISION [TIMEOUT], close  next waits for a change, and returns the state
-//	report PATTERN PREFIX NAME, applied  a mirror that rejects the value "bad" and never returns from "hang"
+//	report PATTERN PREFIX NAME, applied  a mirror that rejects "bad", fails twice on "flaky" and never returns from "hang"
 //	hold KEY VALUE TTL, lock NAME TTL [TIMEOUT], held NAME, release NAME
 //	lost NAME  waits until a hold or lock has ended, and fails with the reason
 type driver struct {

@@ -212,7 +212,9 @@ func TestStaleNodeBehindBalancer(t *testing.T) {
 		fault := make(chan struct{})
 		var first sync.Once
 		d := startDriver(t, l, nil, intercept(t, n, func(w http.ResponseWriter, r *http.Request, node http.Handler) {
-			first.Do(func() { node = http.HandlerFunc(func(http.ResponseWriter, *http.Request) { turnStale(t, n, w, fault) }) })
+			first.Do(func() {
+				node = http.HandlerFunc(func(http.ResponseWriter, *http.Request) { turnStale(t, n, w, fault) })
+			})
 			node.ServeHTTP(w, r)
 		}))
 		d.do("mirror", "app.>")

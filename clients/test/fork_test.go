@@ -30,6 +30,14 @@ func TestMirrorAfterAFork(t *testing.T) {
 	}
 }
 
+// TestThreadsImportNothing: a fork during an import leaves the child with a broken module, or with its lock held.
+func TestThreadsImportNothing(t *testing.T) {
+	t.Parallel()
+	if got := start(t, nil, python.script("imports"), nodetest.Start(t).HTTPURL()).line(); got != "[]" {
+		t.Errorf("imported modules = %s, want none", got)
+	}
+}
+
 // TestPreforkServers: every worker follows the store with a mirror that was opened before the fork, and so does a worker
 // that replaces one later. No worker can release the key that the master holds.
 func TestPreforkServers(t *testing.T) {

@@ -42,7 +42,7 @@ func TestManualExamples(t *testing.T) {
 		command, prelude := []string{"node", "--input-type=module", "--eval"}, `
 			globalThis.Client = (await import("watchcast")).Client;
 			Object.assign(globalThis, { client: new globalThis.Client(URL), url: URL + "/healthz", password: "" });
-			Object.assign(globalThis, { cache: { delete: console.log }, pool: { resize() {} }, runJob: async () => {} });
+			Object.assign(globalThis, { cache: { delete: console.log, clear() {} }, pool: { resize() {} }, runJob: async () => {} });
 			setInterval(writer => writer.batch(["app.n", "rows.1"].map(key => ({ op: "put", key, value: "" }))), 50, globalThis.client);
 			EXAMPLE; console.log("done");`
 		if l == python {
@@ -51,7 +51,7 @@ func TestManualExamples(t *testing.T) {
 				import threading, time, types
 				from watchcast import Client, Put
 				client, password, items = Client(URL), "", ["item"]
-				cache, pool = types.SimpleNamespace(pop=print), types.SimpleNamespace(resize=int)
+				cache, pool = types.SimpleNamespace(pop=print, clear=list), types.SimpleNamespace(resize=int)
 				serve = run_job = lambda: None
 				def write(writer):
 				    while writer.batch([Put("app.n", ""), Put("rows.1", "")]):

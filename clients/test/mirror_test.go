@@ -154,25 +154,43 @@ func TestMirrorOfReplacedState(t *testing.T) {
 	})
 }
 
-// TestMirrorOfAnotherCluster: if a node comes back without the keys, because it was started with another data directory, a
-// mirror keeps what it has, also when somebody writes a new key there. The keys of a new cluster replace those of a lost
-// one when it has most of them.
+// TestMirrorOfAnotherCluster: while another cluster lacks most of the keys, perhaps because a node was started with the
+// wrong data directory, a mirror follows the keys that it has, keeps the others and is stale.
 func TestMirrorOfAnotherCluster(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		n, other := nodetest.Start(t), nodetest.Start(t)
-		put(t, n, "app.a", "1")
-		put(t, n, "app.b", "1")
-		put(t, other, "app.c", "1")
+		batch(t, n, node.OpPut("a", nil), node.OpPut("b", nil), node.OpPut("c", nil), node.OpPut("d", nil))
+		put(t, other, "a", "1")
 		g := newGate(t, n)
-		p := start(t, nil, l.mirror(), g.URL, "app.>")
-		p.expect(state{"app.a": "1", "app.b": "1"})
+		d := startDriver(t, l, nil, g.URL)
+		d.do("mirror", ">")
 		g.cut()
 		g.open(t, other)
-		for range 3 { // the first time to n, and the last one after it has seen the other cluster
-			g.await(t)
+		d.awaitState(values{"a": "1", "b": "", "c": "", "d": ""})
+		put(t, other, "e", "2")
+		d.awaitState(values{"a": "1", "b": "", "c": "", "d": "", "e": "2"})
+		batch(t, other, node.OpDelete("e"))
+		d.awaitState(values{"a": "1", "b": "", "c": "", "d": ""})
+		if got := result[mirrored](d, "peek").Stale; !strings.Contains(got, "another cluster") {
+			t.Errorf("stale = %q, want it to mention the other cluster", got)
 		}
-		put(t, other, "app.b", "2")
-		p.expect(state{"app.b": "2", "app.c": "1"})
+		d.do("wait", write(t, other, "b", "3").Revision) // now it has half of the keys
+		d.awaitState(values{"a": "1", "b": "3"})
+	})
+}
+
+// TestMirrorPrefersItsOwnCluster: one node with the wrong data directory changes nothing while another has the keys.
+func TestMirrorPrefersItsOwnCluster(t *testing.T) {
+	each(t, func(t *testing.T, l language) {
+		n, wrong := nodetest.Start(t), nodetest.Start(t)
+		batch(t, n, node.OpPut("app.a", nil), node.OpPut("app.b", nil))
+		put(t, wrong, "app.c", "")
+		g := newGate(t, n)
+		p := start(t, nil, l.mirror(), g.URL+","+wrong.HTTPURL()+","+n.HTTPURL(), "app.>")
+		p.expect(state{"app.a": "", "app.b": ""})
+		g.cut()
+		put(t, n, "app.a", "1")
+		p.expect(state{"app.a": "1", "app.b": ""})
 	})
 }
 
@@ -291,7 +309,7 @@ func TestMirrorSaysHowCurrentItIs(t *testing.T) {
 		if err := p.cmd.Wait(); err != nil {
 			t.Error(err)
 		}
-		for _, want := range []string{"perhaps out of date: " + g.URL + ": 503 the gate is closed", "current again"} {
+		for _, want := range []string{"app.> is perhaps out of date: " + g.URL + ": 503 the gate is closed", "app.> is current again"} {
 			if n := strings.Count(p.stderr.String(), want); n != 1 {
 				t.Errorf("%d times %q on standard error:\n%s", n, want, &p.stderr)
 			}

@@ -135,6 +135,52 @@ func TestRejectedReport(t *testing.T) {
 	})
 }
 
+// TestApplyIsRetried: a consumer recovers from a transient error without another change, and logs its origin once.
+func TestApplyIsRetried(t *testing.T) {
+	eachClient(t, func(t *testing.T, l language) {
+		n := nodetest.Start(t)
+		put(t, n, "app.a", "flaky")
+		d := startDriver(t, l, nil, n.HTTPURL())
+		d.do("report", "app.>", "status", "web")
+		var report struct {
+			State  string
+			Uptime int `json:"uptime_ms"`
+		}
+		wait.Eventually(t, "the state is reported as applied", func() bool {
+			for _, value := range result[values](d, "entries", "status.>") {
+				return json.Unmarshal([]byte(value), &report) == nil && report.State == "ok"
+			}
+			return false
+		})
+		if report.Uptime < 750 {
+			t.Errorf("uptime_ms = %d, want at least the pauses of 250 and 500 ms", report.Uptime)
+		}
+		d.awaitLog("after a retry")
+		if log := d.stderr.String(); strings.Count(log, "rejected revision") != 1 || !strings.Contains(log, "testdata/driver.") {
+			t.Errorf("log = %q, want one rejection with its traceback", log)
+		}
+	})
+}
+
+// TestReportAtExit: a Python process that exits normally deletes its report, and one that crashes says so in it.
+func TestReportAtExit(t *testing.T) {
+	t.Parallel()
+	for ending, want := range map[string]int{"return": 0, "exit": 0, "worker": 0, "fork": 0, "crash": 1} {
+		t.Run(ending, func(t *testing.T) {
+			t.Parallel()
+			n := nodetest.Start(t)
+			p := start(t, nil, python.script("exit"), n.HTTPURL(), ending)
+			if err := p.cmd.Wait(); (err != nil) != (ending == "crash") {
+				t.Errorf("Wait = %v", err)
+			}
+			got := result[values](startDriver(t, python, nil, n.HTTPURL()), "entries", "status.>")
+			if len(got) != want || strings.Count(fmt.Sprint(got), `"exited":true`) != want {
+				t.Errorf("reports = %v, want %d that say that the process has exited", got, want)
+			}
+		})
+	}
+}
+
 // TestReportsAreBounded: a burst of changes causes at most one write per second, and a long name or reason is cut.
 func TestReportsAreBounded(t *testing.T) {
 	each(t, func(t *testing.T, l language) {

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"net/http"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -105,7 +106,7 @@ func TestWatchStart(t *testing.T) {
 			position uint64
 		}{{second, second.Revision}, {event{"put", "app.b", "", both}, second.Revision}, {event{"delete", "app.a b", "", both}, both}} {
 			d.expectEvents(step.event)
-			if got := result[uint64](d, "position"); got != step.position {
+			if got := result[uint64](d, "revision"); got != step.position {
 				t.Errorf("after %v the watch is at %d; want %d", step.event, got, step.position)
 			}
 		}
@@ -113,6 +114,9 @@ func TestWatchStart(t *testing.T) {
 		d.expectEvents(event{"put", "app.c", "", revision}, event{"expire", "app.c", "", revision + 1})
 		d.fails("BadRequest", "watch", "a.>.b")
 		d.fails("TypeError", "watch", "a", options{"after": "1"})
+		for _, command := range []string{"watch", "mirror", "entries"} {
+			d.fails("TypeError", command, []string{"a", "b"})
+		}
 	})
 }
 
@@ -151,6 +155,100 @@ func TestWatchReportsResets(t *testing.T) {
 		last = write(t, n, "app.a", "new")
 		plain.expectEvents(last)
 		initial.expectEvents(last)
+	})
+}
+
+// TestWatchPosition: a saved position resumes without a gap in its own cluster, and with a reset in another one, even if
+// that has passed its revision.
+func TestWatchPosition(t *testing.T) {
+	eachClient(t, func(t *testing.T, l language) {
+		lost, rebuilt := nodetest.Start(t), nodetest.Start(t)
+		before, after := startDriver(t, l, nil, lost.HTTPURL()), startDriver(t, l, nil, rebuilt.HTTPURL())
+		expectPosition := func(d *driver, want string) {
+			t.Helper()
+			if got := result[string](d, "position"); got != want {
+				t.Fatalf("position = %q, want %q", got, want)
+			}
+		}
+		before.do("watch", "app.>")
+		before.expectEvents(write(t, lost, "app.a", "1"))
+		saved := positionOf(t, lost)
+		expectPosition(before, saved)
+		missed := write(t, lost, "app.a", "2")
+		before.do("watch", "app.>", options{"after": saved})
+		before.expectEvents(missed)
+
+		before.do("watch", "app.>", options{"initial": true})
+		before.expectEvents(missed)
+		before.do("watch", "app.>", options{"after": result[string](before, "position")}) // saved before synced
+		before.expectEvents(event{Op: "reset"})
+
+		for rebuilt.Revision() <= missed.Revision {
+			put(t, rebuilt, "app.b", "")
+		}
+		after.do("watch", "app.>", options{"after": saved})
+		expectPosition(after, saved)
+		after.expectEvents(event{Op: "reset"})
+		expectPosition(after, positionOf(t, rebuilt))
+		after.expectEvents(write(t, rebuilt, "app.c", ""))
+	})
+}
+
+// TestStaleEvents: a watch that asks for it is told of an outage, and is fresh only after the changes that it has missed.
+// Other watches receive only the changes.
+func TestStaleEvents(t *testing.T) {
+	eachClient(t, func(t *testing.T, l language) {
+		n := nodetest.Start(t)
+		put(t, n, "app.a", "0") // a cluster without any change has no position to resume from
+		g := newGate(t, n)
+		told, plain := startDriver(t, l, nil, g.URL), startDriver(t, l, nil, g.URL)
+		told.do("watch", "app.>", options{"staleEvents": true})
+		plain.do("watch", "app.>")
+		for range 2 {
+			g.cut()
+			if e := result[event](told, "event"); e.Op != "stale" || !strings.Contains(e.Value, g.URL) {
+				t.Fatalf("event = %v, want stale with the reason", e)
+			}
+			first, second := write(t, n, "app.a", "1"), write(t, n, "app.a", "2")
+			g.open(t, n)
+			told.expectEvents(first, second, event{Op: "fresh", Revision: second.Revision})
+			plain.expectEvents(first, second)
+		}
+	})
+}
+
+// TestStaleEventsFromNode: a watch passes on that its only node is stale.
+func TestStaleEventsFromNode(t *testing.T) {
+	eachClient(t, func(t *testing.T, l language) {
+		n := nodetest.Start(t)
+		g := newGate(t, n)
+		g.before = staleEvent + "\n"
+		d := startDriver(t, l, nil, g.URL)
+		d.do("watch", "app.>", options{"staleEvents": true})
+		d.expectEvents(event{Op: "stale", Value: g.URL + ": the disk does not respond"})
+	})
+}
+
+// TestOutageIsLoggedBriefly: warnings name their pattern, and many streams log little more than one.
+func TestOutageIsLoggedBriefly(t *testing.T) {
+	each(t, func(t *testing.T, l language) {
+		const mirrors = 20
+		n := nodetest.Start(t)
+		g := newGate(t, n)
+		g.cut()
+		d := startDriver(t, l, nil, g.URL)
+		for i := range mirrors {
+			d.do("mirror", fmt.Sprint("app.", i), options{"wait": false})
+		}
+		d.awaitLog("further watches with this problem are not logged")
+		g.open(t, n)
+		wait.Eventually(t, "the outage is over", func() bool {
+			return g.watches.Load() >= mirrors && strings.Count(d.stderr.String(), " is current again") >= 3
+		})
+		lines := strings.Split(strings.TrimSpace(d.stderr.String()), "\n")
+		if len(lines) > mirrors/2 || slices.ContainsFunc(lines, func(line string) bool { return !strings.HasPrefix(line, "app.") }) {
+			t.Errorf("log = %q, want a few lines that each start with a pattern", lines)
+		}
 	})
 }
 

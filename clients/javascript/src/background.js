@@ -71,6 +71,43 @@ export class ProblemLog {
   }
 }
 
+const maxNamed = 3; // streams that log the same reason
+
+/** @type {Map<StreamLog, Set<string>>} for each stream that has logged a problem, and has not recovered or closed */
+const streamProblems = new Map();
+
+/** Logs the problems of one stream, unless other streams have, because one outage affects all of them. */
+export class StreamLog {
+  #match;
+  #failing = false;
+
+  /** @param {string} match */
+  constructor(match) {
+    this.#match = match;
+  }
+
+  /** @param {string} reason */
+  fail(reason) {
+    const own = streamProblems.get(this) ?? new Set();
+    const named = [...streamProblems.values()].filter(reasons => reasons.has(reason)).length;
+    if (named < (this.#failing ? 1 : maxNamed) && own.size < 10) {
+      streamProblems.set(this, own.add(reason));
+      const rest = named === maxNamed - 1 ? "; further watches with this problem are not logged" : "";
+      console.warn(`${this.#match} is perhaps out of date: ${reason}${rest}`);
+    }
+    this.#failing = true;
+  }
+
+  recover() {
+    if (streamProblems.delete(this)) console.warn(`${this.#match} is current again`);
+    this.#failing = false;
+  }
+
+  close() {
+    streamProblems.delete(this);
+  }
+}
+
 /**
  * Resolves after a time, or earlier when the signal fires.
  * @param {number} time

@@ -43,9 +43,14 @@ export class Client extends Store {
   watch(match = ">", options = {}) {
     const opening = Watch.open(this.#nodes, match, options, { timeout: this.#timeout, typed: this.#typed });
     return Object.assign(opening, {
-      async *[Symbol.asyncIterator]() {
-        yield* await opening;
-      },
+      // Not a generator, whose return would wait for a pending next.
+      [Symbol.asyncIterator]: () => ({
+        next: async () => (await opening).next(),
+        return: async () => (await opening).return(),
+        [Symbol.asyncIterator]() {
+          return this;
+        },
+      }),
     });
   }
 

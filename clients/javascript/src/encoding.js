@@ -33,6 +33,12 @@ export function pathForm(key) {
   return encodeURIComponent(subjectForm(key)).replaceAll("%25", "%");
 }
 
+/** @param {string} match */
+export function checkPattern(match) {
+  if (typeof match === "string") return match;
+  throw new TypeError(`the pattern is ${JSON.stringify(match)}; pass one string, such as "app.>"`);
+}
+
 /**
  * Returns the key of a list entry or event.
  * @param {{key: string}} line

@@ -15,23 +15,27 @@ import { Stream } from "./stream.js";
  * @property {boolean} [wait] if false, the mirror opens immediately, and is empty and stale until a node sends the keys
  * @property {AbortSignal | null} [signal] ends the wait for the keys
  * @property {(state: Map<string, any>) => unknown} [apply] receives the first state and then the newest after each change;
- *   it may be async, and throws to reject a state
+ *   it may be async, and throws to reject a state, which is then retried with growing pauses
  * @property {string} [report] a prefix under which the outcome is kept in a key, for watchcast rollout
  * @property {string} [name] of this process in the report; the host's name by default
  */
 
 const firstRefresh = 200; // how long wait expects a change to the mirror's keys before it asks for the node's revision
+const firstRetry = 250, maxRetry = 30_000; // pauses before a rejected state is applied again
+const minRefusals = 3; // attempts to find the mirror's own cluster before it follows one that lacks most of the keys
 
 /**
  * The keys that match a pattern, kept current until the mirror is closed.
  *
  * A mirror moves from one state of the store to a later one, so it never shows part of a batch. It adopts the keys of
- * another cluster, unless that lacks most of them: a node may have been started with the wrong data directory.
+ * another cluster. While that lacks most of them, the mirror also keeps its own and is stale, because a node may have
+ * been started with the wrong data directory.
  */
 export class Mirror {
   /** The mirror contains all changes up to this revision. It is 0 until the first values have arrived. */
   revision = 0;
 
+  #nodes;
   #stream;
   #match;
   #typed;
@@ -44,6 +48,9 @@ export class Mirror {
   /** @type {Reporter | undefined} */
   #reporter;
   #cluster = ""; // that the values came from
+  /** @type {Set<string>} keys from that cluster, while the mirror follows one that lacks them */
+  #kept = new Set();
+  #refusals = 0;
   /** @type {Set<Set<string>>} */
   #unseen = new Set(); // for each iterator of changes
   /** @type {Set<() => void>} */
@@ -59,6 +66,7 @@ export class Mirror {
    * @param {number} timeout
    */
   constructor(nodes, match, typed, timeout) {
+    this.#nodes = nodes;
     this.#stream = new Stream(nodes, match);
     this.#match = match;
     this.#typed = typed;
@@ -143,9 +151,36 @@ export class Mirror {
   /**
    * Yields all keys, and then those that have changed or were deleted since, until the mirror is closed. A slow loop
    * receives the changes of several revisions together.
+   * @param {{signal?: AbortSignal}} options the signal ends the iteration with its reason, and leaves the mirror open
+   * @returns {AsyncGenerator<Set<string>, void, unknown>}
    */
-  async *changes() {
-    if (!await this.#until(() => this.revision)) return;
+  changes({ signal, ...unknown } = {}) {
+    rejectUnknown(unknown);
+    const loop = { left: false };
+    const iterator = this.#changes(loop, signal), finish = iterator.return.bind(iterator);
+    iterator.return = value => { // a generator's own return would wait for a pending next
+      loop.left = true;
+      this.#wake();
+      return finish(value);
+    };
+    return iterator;
+  }
+
+  /** Disconnects, which lets Node.js exit. The values remain readable. Resolves when the report, if any, is deleted. */
+  async close() {
+    this.#stream.close();
+    this.#wake();
+    await this.#reporter?.close();
+  }
+
+  /**
+   * @param {{left: boolean}} loop
+   * @param {AbortSignal} [signal]
+   */
+  async *#changes(loop, signal) {
+    /** @type {(ready: () => unknown) => Promise<boolean>} */
+    const until = async ready => await this.#until(() => loop.left || ready(), Infinity, signal) && !loop.left;
+    if (!await until(() => this.revision)) return;
     const unseen = new Set(this.#values.keys());
     this.#unseen.add(unseen);
     try {
@@ -154,17 +189,10 @@ export class Mirror {
         unseen.clear();
         yield keys;
         await sleep(0); // lets other tasks run, and more changes arrive
-      } while (await this.#until(() => unseen.size));
+      } while (await until(() => unseen.size));
     } finally {
       this.#unseen.delete(unseen);
     }
-  }
-
-  /** Disconnects, which lets Node.js exit. The values remain readable. Resolves when the report, if any, is deleted. */
-  async close() {
-    this.#stream.close();
-    this.#wake();
-    await this.#reporter?.close();
   }
 
   get #digest() {
@@ -187,24 +215,39 @@ export class Mirror {
     const unseen = new Set([""]); // not empty, because the first state is applied even if it has no keys
     this.#unseen.add(unseen);
     this.#applied = { digest: "", revision: 0 };
-    let rejection;
-    while (await this.#until(() => this.revision && this.#applied?.digest !== this.#digest)) {
+    let rejection, retryAt = Infinity, pause = firstRetry;
+    for (;;) {
+      await this.#until(() => this.revision && this.#applied?.digest !== this.#digest, retryAt - performance.now());
+      if (this.#stream.closed) return;
       const digest = this.#digest, revision = this.revision;
-      const changed = unseen.size > 0; // a put of the same value changes only the digest
+      const isNew = unseen.size > 0; // a put of the same value changes only the digest
       unseen.clear();
-      try {
-        if (changed && apply) {
-          await apply(this.state());
-          rejection = undefined;
-        }
-      } catch (/** @type {any} */ error) {
-        rejection = String(error?.message || error);
-        console.warn(`rejected revision ${revision} of ${this.#match}: ${rejection}`);
+      if (apply && (isNew || performance.now() >= retryAt)) {
+        rejection = await this.#call(apply, isNew ? undefined : rejection);
+        pause = isNew ? firstRetry : Math.min(2 * pause, maxRetry);
+        retryAt = rejection === undefined ? Infinity : performance.now() + pause;
       }
       this.#reporter?.send(digest, revision, rejection);
       this.#applied = { digest, revision };
       this.#wake();
       await sleep(0); // lets more changes arrive
+    }
+  }
+
+  /**
+   * Passes the state to the application. Returns the reason if it rejects the state.
+   * @param {NonNullable<MirrorOptions["apply"]>} apply
+   * @param {string | undefined} logged why it has rejected the same state before
+   */
+  async #call(apply, logged) {
+    const subject = `revision ${this.revision} of ${this.#match}`;
+    try {
+      await apply(this.state());
+      if (logged !== undefined) console.warn(`applied ${subject} after a retry`);
+    } catch (/** @type {any} */ error) {
+      const reason = String(error?.message || error);
+      if (reason !== logged) console.warn(`rejected ${subject}: ${reason}${error?.stack ? `\n${error.stack}` : ""}`);
+      return reason;
     }
   }
 
@@ -246,18 +289,12 @@ export class Mirror {
   }
 
   /** @param {import("./stream.js").Update} update */
-  #apply({ changes: received, complete, revision, cluster }) {
-    const changes = new Map(received.map(change => {
+  #apply(update) {
+    const changes = new Map(update.changes.map(change => {
       const stored = storedOf(change);
       return [keyOf(change), stored === undefined ? undefined : { stored, checksum: this.#applied ? checksum(change) : 0 }];
     }));
-    if (complete) {
-      const missing = [...this.#values.keys()].filter(key => !changes.has(key));
-      if (cluster !== this.#cluster && missing.length > changes.size) {
-        throw new Error("the node belongs to another cluster, which lacks many of the keys");
-      }
-      for (const key of missing) changes.set(key, undefined);
-    }
+    for (const key of this.#obsolete(update, changes)) changes.set(key, undefined);
     for (const [key, entry] of changes) {
       const old = this.#values.get(key);
       this.#sum = (this.#sum + (entry?.checksum ?? 0) - (old?.checksum ?? 0)) >>> 0;
@@ -265,8 +302,30 @@ export class Mirror {
       if (entry) this.#values.set(key, entry);
       else this.#values.delete(key);
     }
-    this.#cluster = cluster;
-    this.revision = revision;
+    if (this.#applied && update.revision < this.revision) this.#applied.revision = 0; // another cluster's
+    this.revision = update.revision;
+  }
+
+  /**
+   * Returns the keys that an update deletes without listing them.
+   * @param {import("./stream.js").Update} update
+   * @param {Map<string, unknown>} changes
+   */
+  #obsolete(update, changes) {
+    if (!update.complete && this.#kept.size === 0) return [];
+    const missing = [...(update.complete ? this.#values : this.#kept).keys()].filter(key => !changes.has(key));
+    let present = this.#values.size - missing.length;
+    for (const [key, entry] of changes) present += Number(Boolean(entry)) - Number(this.#values.has(key));
+    if (update.cluster === this.#cluster || missing.length <= present) {
+      this.#cluster = update.cluster;
+      this.#kept.clear();
+      this.#refusals = 0;
+      return missing;
+    }
+    update.doubt = "the node belongs to another cluster, which lacks many of the keys";
+    if (this.#refusals++ < Math.max(minRefusals, this.#nodes.size)) throw new Error(update.doubt);
+    this.#kept = new Set(missing);
+    return [];
   }
 }
 

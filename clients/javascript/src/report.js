@@ -37,6 +37,7 @@ export class Reporter {
   #name;
   #key;
   #newest = "";
+  #started = performance.now();
   #news = new AbortController();
   #closed = new AbortController();
   /** @type {Promise<void> | undefined} */
@@ -99,7 +100,8 @@ export class Reporter {
       try {
         if (report !== written || !await renew()) {
           written = "";
-          ifRevision = await store.put(key, report, { ttl });
+          const uptime = Math.max(1, Math.floor(performance.now() - this.#started));
+          ifRevision = await store.put(key, JSON.stringify({ ...JSON.parse(report), uptime_ms: uptime }), { ttl });
           written = report;
         }
         log.recover();

@@ -1,6 +1,8 @@
 // Reads and writes.
 
-import { decode, encode, keyOf, parseDuration, pathForm, storedOf, subjectForm, toBase64, toBytes } from "./encoding.js";
+import {
+  checkPattern, decode, encode, keyOf, parseDuration, pathForm, storedOf, subjectForm, toBase64, toBytes,
+} from "./encoding.js";
 import { Gone, NotFound, rejectUnknown } from "./errors.js";
 
 /**
@@ -107,6 +109,7 @@ export class Store {
    * @returns {Promise<Entry[] & {revision: number}>}
    */
   async list(match = ">", options = {}) {
+    checkPattern(match);
     return this.#request(`/v1/kv?${new URLSearchParams({ match })}`, {}, options, (body, headers) => {
       const entries = parseLines(body).map(line => {
         const stored = storedOf(line) ?? "";
@@ -154,8 +157,7 @@ export class Store {
    * @param {{signal?: AbortSignal}} options
    */
   async deleteAll(match, options = {}) {
-    if (typeof match !== "string") throw new TypeError(`the pattern is ${match}; pass one such as "app.>"`);
-    const keys = (await this.list(match, options)).map(entry => entry.key);
+    const keys = (await this.list(checkPattern(match), options)).map(entry => entry.key);
     /** @type {(some: string[]) => Promise<number>} */
     const remove = some => this.batch(some.map(key => ({ op: "delete", key })), options).then(() => some.length, error => {
       if (error instanceof NotFound) return 0; // one of them has gone since the list

@@ -1,6 +1,7 @@
 // The stream of revisions that watches, mirrors and locks follow.
 
-import { Backoff, ProblemLog, sleep } from "./background.js";
+import { Backoff, StreamLog, sleep } from "./background.js";
+import { checkPattern } from "./encoding.js";
 import { describe, isFromProxy, isOutage } from "./errors.js";
 import { Attempt } from "./nodes.js";
 
@@ -23,6 +24,7 @@ const refreshInterval = 2000; // a node reports its revision within a second of 
  * @property {number} revision
  * @property {string} cluster "" for a reset that is not followed by the current values, which has no position
  * @property {string} stale why the node itself may be out of date
+ * @property {string} [doubt] why the consumer is out of date even after this update; the consumer sets it
  */
 
 /**
@@ -37,10 +39,17 @@ const refreshInterval = 2000; // a node reports its revision within a second of 
 /** The node has dropped changes because the client was too slow. */
 class FellBehind extends Error {}
 
+/** The node has been stale for a while, and a load balancer may know a healthy one. */
+class StillStale extends Error {}
+
 /** Follows the keys that match a pattern, and resumes at the next node when one fails. One caller drives it with step. */
 export class Stream {
   /** Keep trying if a node rejects the watch. The first update sets it. */
   persistent = false;
+  /** Why changes may be missing as of the last step, or "". */
+  problem;
+  /** The node may still be sending changes that preceded the connection. */
+  replaying = false;
 
   #nodes;
   #path;
@@ -49,7 +58,6 @@ export class Stream {
   #everyChange;
   #maxSilence;
   #log;
-  #problem;
   #backoff = new Backoff({ first: firstPause });
   #closed = new AbortController();
   /** @type {Connection | undefined} */
@@ -58,6 +66,7 @@ export class Stream {
   #freshUntil = 0;
   #servedSince = Infinity;
   #nextRefresh = 0;
+  #cluster = ""; // of the last update, even if that was rejected
   #reset = false; // the next complete update follows a gap
 
   /**
@@ -67,13 +76,13 @@ export class Stream {
    */
   constructor(nodes, match, { initial = true, position = "", everyChange = false, maxSilence = 5000, quiet = false } = {}) {
     this.#nodes = nodes;
-    this.#path = `/v1/watch?${new URLSearchParams({ match })}${initial ? "&initial=true" : ""}`;
+    this.#path = `/v1/watch?${new URLSearchParams({ match: checkPattern(match) })}${initial ? "&initial=true" : ""}`;
     this.#initial = initial;
     this.#position = position;
     this.#everyChange = everyChange;
     this.#maxSilence = maxSilence;
-    this.#log = quiet ? undefined : new ProblemLog("perhaps out of date", "current again");
-    this.#problem = initial ? "values are still arriving" : "no node has responded yet";
+    this.#log = quiet ? undefined : new StreamLog(match);
+    this.problem = initial ? "values are still arriving" : "no node has responded yet";
   }
 
   get closed() {
@@ -84,7 +93,7 @@ export class Stream {
   get stale() {
     if (this.closed) return "closed";
     const silent = performance.now() > this.#freshUntil;
-    return this.#problem || (silent ? "this process has received nothing from a node for too long" : "");
+    return this.problem || (silent ? "this process has received nothing from a node for too long" : "");
   }
 
   /**
@@ -107,6 +116,10 @@ export class Stream {
       const { value: update } = await connection.updates.next();
       if (this.closed) return;
       if (!update) throw new Error("the node closed the watch");
+      if (update.cluster && update.cluster !== this.#cluster) { // the outage is over, whatever apply decides
+        this.#cluster = update.cluster;
+        this.#backoff.reset();
+      }
       apply(update);
       if (update.cluster) this.#advance(connection, update);
     } catch (/** @type {any} */ error) {
@@ -132,6 +145,7 @@ export class Stream {
 
   close() {
     this.#closed.abort();
+    this.#log?.close();
   }
 
   /** Drops the connection without holding that against the node. */
@@ -145,19 +159,19 @@ export class Stream {
    * @param {Connection} connection
    * @param {Update} update
    */
-  #advance(connection, { revision, cluster, stale }) {
+  #advance(connection, { revision, cluster, stale, doubt }) {
     this.#position = `${revision}-${cluster}`;
     this.#reset = false;
     this.persistent = true;
     this.#servedSince = Math.min(this.#servedSince, performance.now());
-    if (stale) {
-      this.#warn(`${connection.node.endpoint.url}: ${stale}`);
+    if (stale || doubt) {
+      this.#warn(`${connection.node.endpoint.url}: ${stale || doubt}`);
       connection.staleSince ??= performance.now();
-      if (this.#nodes.size > 1) throw new Error(stale);
+      if (stale && this.#nodes.size > 1) throw new Error(stale);
       return;
     }
     this.#log?.recover();
-    this.#problem = "";
+    this.problem = "";
     this.#failures = 0;
     connection.staleSince = undefined;
   }
@@ -170,7 +184,7 @@ export class Stream {
     if (performance.now() - this.#servedSince >= stable) this.#backoff.reset();
     this.#backoff.fail();
     this.#servedSince = Infinity;
-    this.#warn(describe(node.endpoint.url, error));
+    if (!(error instanceof StillStale)) this.#warn(describe(node.endpoint.url, error));
     if (error instanceof FellBehind) return;
     this.#nodes.leave(node);
     this.#failures++;
@@ -178,8 +192,8 @@ export class Stream {
 
   /** @param {string} reason */
   #warn(reason) {
-    this.#problem = reason;
-    this.#log?.fail(reason);
+    this.problem = reason;
+    if (!this.closed) this.#log?.fail(reason);
   }
 
   /**
@@ -195,7 +209,8 @@ export class Stream {
     attempt.maxSilence = 1000 * Number(response.headers.get("Watch-Silence")) || defaultSilence;
     /** @type {Change[]} */
     let changes = [];
-    let stale = "";
+    let stale = "", first = true, reset = this.#reset;
+    this.replaying = Boolean(this.#position);
     for await (const { event, data, id } of events(attempt.read(response))) {
       this.#freshUntil = attempt.lastReceived + attempt.maxSilence;
       if (event === "lost") { // the node's ring reaches further back than the backlog of a watch, so resume from it
@@ -204,9 +219,11 @@ export class Stream {
       }
       if (event === "reset" && this.#initial) {
         this.#position = "";
-        this.#reset = true;
+        this.#reset = reset = true;
         changes = [];
         this.#warn("the state was replaced, and the new one is not complete yet");
+      } else if (event === "reset" && first) { // the new position follows immediately
+        reset = true;
       } else if (event === "reset") {
         yield { changes: [], complete: false, reset: true, revision: 0, cluster: "", stale };
       } else if (event === "stale") {
@@ -220,11 +237,13 @@ export class Stream {
       if (id) {
         const [revision, cluster] = id.split("-");
         const complete = this.#initial && !this.#position;
-        yield { changes, complete, reset: this.#reset, revision: Number(revision), cluster, stale };
+        if (reset || !(first || changes.length)) this.replaying = false; // the node sends a bare ID when it has caught up
+        yield { changes, complete, reset, revision: Number(revision), cluster, stale };
         changes = [];
+        first = reset = false;
       }
       if (performance.now() - (connection.staleSince ?? Infinity) >= stable && this.#position && changes.length === 0) {
-        throw new Error(stale); // a load balancer may know a healthy node
+        throw new StillStale();
       }
     }
   }

@@ -2,26 +2,27 @@
 
 import { decode, keyOf, storedOf, toBytes } from "./encoding.js";
 import { Unavailable, rejectUnknown } from "./errors.js";
-import { checkRevision } from "./store.js";
 import { Stream } from "./stream.js";
 
 /**
- * A change to a key, or one of two notices, whose key is "".
+ * A change to a key, or a notice, whose key is "".
  *
  * After "reset", changes are missing or the store was restored, so discard whatever you derived from earlier events.
- * "synced" follows the current values of a watch with initial.
+ * "synced" follows the current values of a watch with initial. With staleEvents, "stale" means that changes may be
+ * arriving late, and "fresh" that the watch has caught up again.
  * @typedef {object} WatchEvent
- * @property {"put" | "delete" | "expire" | "reset" | "synced"} op
+ * @property {"put" | "delete" | "expire" | "reset" | "synced" | "stale" | "fresh"} op
  * @property {string} key
- * @property {any} [value] undefined unless op is "put"
+ * @property {any} [value] the value of a "put", or the reason for "stale"
  * @property {Uint8Array} [bytes] the value as it is stored
- * @property {number} revision the changes of a batch share one; 0 for a reset
+ * @property {number} revision the changes of a batch share one; 0 for "reset" and "stale"
  */
 
 /**
  * @typedef {object} WatchOptions
  * @property {boolean} [initial] yields the current values first, and again after each reset
- * @property {number} [after] starts after this revision instead of now
+ * @property {number | string} [after] starts after this position or revision instead of now
+ * @property {boolean} [staleEvents] yields "stale" when the watch loses contact with the cluster, and later "fresh"
  * @property {AbortSignal} [signal] closes the watch, whose iteration then throws the signal's reason
  */
 
@@ -30,12 +31,16 @@ import { Stream } from "./stream.js";
  * or the loop is left. It reads from the node only when you request an event, so a slow loop uses no memory.
  */
 export class Watch {
-  /** All changes up to this revision have been yielded. Pass it as after to resume. */
+  /** All changes up to this revision have been yielded. */
   revision = 0;
+  /** The revision with the cluster that it belongs to. Pass it as after to resume. */
+  position = "";
 
   #stream;
   #typed;
   #signal;
+  #staleEvents = false;
+  #toldStale = false;
   /** @type {import("./stream.js").Update | undefined} */
   #pending;
   #events = this.#iterate();
@@ -60,20 +65,22 @@ export class Watch {
    * @param {WatchOptions} options
    * @param {{typed: boolean, timeout: number}} client
    */
-  static async open(nodes, match, { initial = false, after, signal, ...unknown }, { typed, timeout }) {
+  static async open(nodes, match, { initial = false, after, staleEvents = false, signal, ...unknown }, { typed, timeout }) {
     rejectUnknown(unknown);
     signal?.throwIfAborted();
-    const position = after === undefined ? "" : String(checkRevision(after));
+    const position = after === undefined ? "" : checkPosition(after);
     const watch = new Watch(new Stream(nodes, match, { initial, position, everyChange: true }), typed, signal);
-    watch.revision = after ?? 0;
+    if (position.includes("-")) watch.#moveTo(position);
     let reason = "";
     const timer = setTimeout(() => {
       reason = watch.stale;
       watch.close();
     }, timeout);
     try {
-      if (await watch.#fill()) return watch;
-      throw new Unavailable(`no node served the watch within ${timeout} ms: ${reason}`);
+      if (!await watch.#fill()) throw new Unavailable(`no node served the watch within ${timeout} ms: ${reason}`);
+      watch.position ||= `0-${watch.#pending?.cluster}`; // resuming from here causes a reset, like the pending events
+      watch.#staleEvents = staleEvents;
+      return watch;
     } catch (error) {
       watch.close();
       throw error;
@@ -106,12 +113,24 @@ export class Watch {
     return this;
   }
 
-  /** Waits until an update is pending. Returns false if the watch is closed. */
+  /** @param {string} position */
+  #moveTo(position) {
+    this.position = position;
+    this.revision = parseInt(position, 10);
+  }
+
+  /** Reports whether "stale" or "fresh" is due. */
+  get #staleChanged() {
+    const { problem, replaying } = this.#stream;
+    return this.#staleEvents && (this.#toldStale ? !problem && !replaying : Boolean(problem));
+  }
+
+  /** Waits until an update is pending or a notice is due. Returns false if the watch is closed. */
   async #fill() {
-    while (!this.#pending && !this.#stream.closed) {
+    while (!this.#pending && !this.#staleChanged && !this.#stream.closed) {
       await this.#stream.step(update => {
         this.#pending = update;
-        if (update.revision && !update.changes.length && !update.complete) this.revision = update.revision;
+        if (!update.reset && !update.changes.length && !update.complete) this.#moveTo(`${update.revision}-${update.cluster}`);
       });
     }
     this.#signal?.throwIfAborted();
@@ -120,8 +139,14 @@ export class Watch {
 
   /** @returns {AsyncGenerator<WatchEvent, void>} */
   async *#iterate() {
-    while (await this.#fill() && this.#pending) {
-      const { changes, complete, reset, revision } = this.#pending;
+    while (await this.#fill()) {
+      if (!this.#pending) {
+        this.#toldStale = !this.#toldStale;
+        if (this.#toldStale) yield { op: "stale", key: "", value: this.#stream.problem, revision: 0 };
+        else yield { op: "fresh", key: "", revision: this.revision };
+        continue;
+      }
+      const { changes, complete, reset, revision, cluster } = this.#pending;
       this.#pending = undefined;
       /** @type {WatchEvent[]} */
       const events = changes.map(change => {
@@ -133,9 +158,16 @@ export class Watch {
       if (complete) events.push({ op: "synced", key: "", revision });
       for (const event of events) {
         if (this.#stream.closed) break;
-        if (event === events.at(-1)) this.revision = revision || this.revision;
+        if (event === events.at(-1) && cluster) this.#moveTo(`${revision}-${cluster}`);
         yield event;
       }
     }
   }
+}
+
+/** @param {number | string} after */
+function checkPosition(after) {
+  const valid = typeof after === "string" ? /^\d{1,19}-[!-~]+$/.test(after) : Number.isSafeInteger(after) && after >= 0;
+  if (valid) return String(after);
+  throw new TypeError(`after is ${JSON.stringify(after)}; pass the position of a watch, or a revision as a number`);
 }

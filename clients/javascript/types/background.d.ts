@@ -16,3 +16,10 @@ export class ProblemLog {
     recover(): void;
     #private;
 }
+export class StreamLog {
+    constructor(match: string);
+    fail(reason: string): void;
+    recover(): void;
+    close(): void;
+    #private;
+}

@@ -1,5 +1,6 @@
 export function subjectForm(key: string): string;
 export function pathForm(key: string): string;
+export function checkPattern(match: string): string;
 export function keyOf({ key }: {
     key: string;
 }): string;

@@ -10,7 +10,9 @@ export class Mirror {
         timeout?: number;
         signal?: AbortSignal;
     }): Promise<void>;
-    changes(): AsyncGenerator<Set<string>, void, unknown>;
+    changes({ signal, ...unknown }?: {
+        signal?: AbortSignal;
+    }): AsyncGenerator<Set<string>, void, unknown>;
     close(): Promise<void>;
     #private;
 }

@@ -7,6 +7,8 @@ export class Stream {
         quiet?: boolean | undefined;
     });
     persistent: boolean;
+    problem: string;
+    replaying: boolean;
     get closed(): boolean;
     get stale(): string;
     step(apply: (update: Update) => void): Promise<void>;
@@ -30,6 +32,7 @@ export type Update = {
     revision: number;
     cluster: string;
     stale: string;
+    doubt?: string | undefined;
 };
 export type Connection = {
     node: import("./nodes.js").Node;

@@ -1,10 +1,11 @@
 export class Watch {
-    static open(nodes: import("./nodes.js").Nodes, match: string, { initial, after, signal, ...unknown }: WatchOptions, { typed, timeout }: {
+    static open(nodes: import("./nodes.js").Nodes, match: string, { initial, after, staleEvents, signal, ...unknown }: WatchOptions, { typed, timeout }: {
         typed: boolean;
         timeout: number;
     }): Promise<Watch>;
     private constructor();
     revision: number;
+    position: string;
     get stale(): string;
     close: () => void;
     next(): Promise<IteratorResult<WatchEvent, void>>;
@@ -13,7 +14,7 @@ export class Watch {
     #private;
 }
 export type WatchEvent = {
-    op: "put" | "delete" | "expire" | "reset" | "synced";
+    op: "put" | "delete" | "expire" | "reset" | "synced" | "stale" | "fresh";
     key: string;
     value?: any;
     bytes?: Uint8Array | undefined;
@@ -21,6 +22,7 @@ export type WatchEvent = {
 };
 export type WatchOptions = {
     initial?: boolean | undefined;
-    after?: number | undefined;
+    after?: string | number | undefined;
+    staleEvents?: boolean | undefined;
     signal?: AbortSignal | undefined;
 };

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import copy
+import functools
 import inspect
 import ssl
-import weakref
 from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Iterable
 from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, suppress
@@ -87,11 +87,15 @@ class AsyncClient:
         operations = tuple(operations)  # a generator must not run in another thread
         return await self._request(lambda c: c.batch(operations, request_id=request_id))
 
-    def watch(self, match: str = ">", *, initial: bool = False, after: int | None = None) -> OpeningWatch:
+    def watch(
+        self, match: str = ">", *, initial: bool = False, after: int | str | None = None, stale_events: bool = False,
+    ) -> OpeningWatch:
         """Use the result with async for, async with or await."""
         async def start() -> AsyncWatch:
-            watch = await _run(lambda s: self._until(s).watch(match, initial=initial, after=after), Watch.close)
-            return AsyncWatch(watch)
+            return AsyncWatch(await _run(
+                lambda s: self._until(s).watch(match, initial=initial, after=after, stale_events=stale_events),
+                Watch.close,
+            ))
 
         return OpeningWatch(start())
 
@@ -149,8 +153,10 @@ class AsyncWatch:
 
     def __init__(self, watch: Watch) -> None:
         self._watch = watch
-        self._filling: Future[None] | None = None
-        weakref.finalize(self, watch.close)  # a waiting thread keeps the blocking watch alive
+
+    @property
+    def position(self) -> str:
+        return self._watch.position
 
     @property
     def revision(self) -> int:
@@ -164,12 +170,13 @@ class AsyncWatch:
         return self
 
     async def __anext__(self) -> Event:
-        while not self._watch._closed:
-            if event := self._watch._take():
+        feed = self._watch._feed
+        while not feed.closed:
+            if event := feed.take():
                 return event
-            if not self._filling or self._filling.done():
-                self._filling = _start(self._watch._fill)
-            await asyncio.wrap_future(self._filling)
+            ready = asyncio.get_running_loop().create_future()
+            with feed.calls(functools.partial(_wake, ready)):
+                await ready
         raise StopAsyncIteration
 
     async def close(self) -> None:
@@ -287,6 +294,16 @@ class OpeningWatch(Opening[AsyncWatch]):
         async with self as watch:
             async for event in watch:
                 yield event
+
+
+def _wake(waiter: asyncio.Future[None]) -> None:
+    """Resolves a future from any thread."""
+    def resolve() -> None:
+        if not waiter.done():
+            waiter.set_result(None)
+
+    with suppress(RuntimeError):  # the loop is closed
+        waiter.get_loop().call_soon_threadsafe(resolve)
 
 
 def _start(work: Callable[[], T]) -> Future[T]:

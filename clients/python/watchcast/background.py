@@ -116,6 +116,35 @@ class ProblemLog:
             log.warning("%s", self._recovery)
 
 
+class StreamLog:
+    """Logs the problems of one stream, unless other streams have, because one outage affects all of them."""
+
+    MAX_NAMED = 3  # streams that log the same reason
+
+    _logged: dict[Signal, set[str]] = {}  # for each stream that has logged and not recovered, by its closing signal
+
+    def __init__(self, match: str, closed: Signal) -> None:
+        self._match, self._closed, self._failing = match, closed, False
+
+    def fail(self, reason: str) -> None:
+        for closed in list(self._logged):
+            if closed.fired:
+                self._logged.pop(closed, None)
+        own = self._logged.get(self._closed, set())
+        named = sum(reason in reasons for reasons in list(self._logged.values()))
+        if named < (1 if self._failing else self.MAX_NAMED) and len(own) < 10:
+            self._logged[self._closed] = own | {reason}
+            rest = "; further watches with this problem are not logged" if named == self.MAX_NAMED - 1 else ""
+            log.warning("%s is perhaps out of date: %s%s", self._match, reason, rest)
+        self._failing = True
+
+    def recover(self) -> None:
+        if self._failing and self._closed in self._logged:
+            self._logged.pop(self._closed, None)
+            log.warning("%s is current again", self._match)
+        self._failing = False
+
+
 def jitter(pause: float) -> float:
     return pause * _random.uniform(0.5, 1)
 

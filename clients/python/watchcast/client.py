@@ -14,7 +14,7 @@ from .lease import Hold, Lock, OnLost
 from .mirror import Apply, Mirror
 from .nodes import Limits, Nodes
 from .store import Store
-from .watch import Watch
+from .watch import Feed, Watch
 
 MAX_TIMEOUT = 240  # nodes deduplicate retries for five minutes
 MAX_AUTHOR = 128  # bytes
@@ -49,12 +49,16 @@ class Client(Store):
                 raise ValueError(f"the author is {author!r}; pass up to {MAX_AUTHOR} bytes of printable text")
             self._nodes.headers["Watch-Author"] = author.encode().decode("latin-1")  # http.client sends Latin-1
 
-    def watch(self, match: str = ">", *, initial: bool = False, after: int | None = None) -> Watch:
-        """Returns an iterator over every change to the keys that match a pattern, from now on or after a revision.
+    def watch(
+        self, match: str = ">", *, initial: bool = False, after: int | str | None = None, stale_events: bool = False,
+    ) -> Watch:
+        """Returns an iterator over every change to the keys that match a pattern, from now on or after a position.
 
-        With initial it yields the current values first, and again after each reset.
+        With initial it yields the current values first, and again after each reset. With stale_events it also yields
+        stale when it loses contact with the cluster, and fresh when it has caught up.
         """
-        return Watch(self._nodes, match, initial, after, self._typed, self._limits)
+        feed = Feed(self._nodes, match, self._typed, initial=initial, after=after, stale_events=stale_events)
+        return Watch(feed, self._limits)
 
     def mirror(
         self, match: str = ">", *, wait: bool = True, apply: Apply | None = None, report: str | None = None,
@@ -65,8 +69,8 @@ class Client(Store):
         With wait=False it returns immediately, and the mirror is empty and stale until a node has sent the keys.
 
         apply receives the first state and then the newest after each change, in another thread, and raises an
-        exception to reject one. With report, the outcome is kept in a key under that prefix for watchcast rollout,
-        which lists this process by name, or by its host's name.
+        exception to reject one, which is then retried with growing pauses. With report, the outcome is kept in a key
+        under that prefix for watchcast rollout, which lists this process by name, or by its host's name.
         """
         return Mirror(
             self._nodes, match, timeout=self._limits.timeout, typed=self._typed, wait=wait, apply=apply, report=report,

@@ -23,6 +23,12 @@ def subject_form(key: str) -> str:
     return _EMPTY_TOKEN.sub(lambda m: m[0][:-1] + "%2E", escaped)
 
 
+def check_pattern(match: str) -> str:
+    if not isinstance(match, str):
+        raise TypeError(f'the pattern is {match!r}; pass one string, such as "app.>"')
+    return match
+
+
 def key_of(line: dict[str, Any]) -> str:
     """Returns the key of a list entry or event."""
     return unquote(line["key"], errors="surrogateescape")

@@ -8,6 +8,7 @@ import time
 from urllib.parse import urlsplit
 
 from .connection import Address, Connection
+from .fork import delays_forks
 
 
 class Endpoint:
@@ -28,6 +29,7 @@ class Endpoint:
         self._host, self._port = parts.hostname, parts.port or (443 if self._secure else 80)
         self._failed: dict[Address, float] = {}  # when each address last failed, or 0
 
+    @delays_forks()
     def connect(self, max_silence: float) -> Connection:
         connection = self._dial(max_silence)
         try:

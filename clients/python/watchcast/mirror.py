@@ -14,14 +14,16 @@ from dataclasses import dataclass
 from typing import Any
 
 from .background import Signal, deadline_after, log, spawn
-from .encoding import bytes_of, decode, key_of
+from .encoding import bytes_of, check_pattern, decode, key_of
 from .errors import Error, Unavailable
 from .nodes import Nodes
-from .report import Reporter, check_prefix, checksum
+from .report import CLOSE_TIMEOUT, Reporter, check_prefix, checksum
 from .stream import Stream, Update
 
 RELOAD_TIMEOUT = 2.0  # how long the first reads after a fork wait for the current values
 FIRST_REFRESH = 0.2  # how long wait expects a change to the mirror's keys before it asks for the node's revision
+FIRST_RETRY, MAX_RETRY = 0.25, 30.0  # pauses before a rejected state is applied again
+MIN_REFUSALS = 3  # attempts to find the mirror's own cluster before it follows one that lacks most of the keys
 
 _adopting: dict[int, threading.RLock] = {}  # by process ID, because an inherited lock may be held forever
 
@@ -41,7 +43,8 @@ class BaseMirror(Mapping[str, Any]):
     """What Mirror and AsyncMirror share: the keys that match a pattern, kept current by a thread.
 
     A mirror moves from one state of the store to a later one, so it never shows part of a batch. It adopts the keys
-    of another cluster, unless that lacks most of them: a node may have been started with the wrong data directory.
+    of another cluster. While that lacks most of them, the mirror also keeps its own and is stale, because a node may
+    have been started with the wrong data directory.
 
     The thread and its connection belong to one process. A forked child starts its own when it first uses the mirror,
     because servers such as uWSGI fork without running Python's hooks.
@@ -50,6 +53,7 @@ class BaseMirror(Mapping[str, Any]):
     def __init__(
         self, nodes: Nodes, match: str, typed: bool, timeout: float | None, wait: bool, consumer: Consumer,
     ) -> None:
+        check_pattern(match)
         if consumer.report is not None:
             check_prefix(consumer.report, match)
         self._consumer = consumer
@@ -59,6 +63,8 @@ class BaseMirror(Mapping[str, Any]):
         self._uncommitted: dict[str, tuple[bytes, int] | None] = {}  # lets a child finish the parent's last update
         self._revision = 0
         self._cluster = ""  # that the values came from
+        self._kept: set[str] = set()  # keys from that cluster, while the mirror follows one that lacks them
+        self._refusals = 0
         self._unseen: dict[object, set[str]] = {}  # for each iterator of changes
         self._rejected: Error | None = None
         self._closed = False
@@ -168,11 +174,7 @@ class BaseMirror(Mapping[str, Any]):
         with self._changed:
             if self._closed:
                 return
-            if update.complete:
-                missing = self._values.keys() - changes.keys()
-                if update.cluster != self._cluster and len(missing) > len(changes):
-                    raise ConnectionError("the node belongs to another cluster, which lacks many of the keys")
-                changes |= dict.fromkeys(missing)
+            changes |= dict.fromkeys(self._obsolete(update, changes))
             changed = {key for key, new in changes.items() if _data(new) != _data(self._values.get(key))}
             for keys in list(self._unseen.values()):
                 keys |= changed
@@ -180,7 +182,29 @@ class BaseMirror(Mapping[str, Any]):
             self._commit()
             if update.complete:  # a fork may have interrupted the running sum
                 self._sum = sum(part for _, part in self._values.values())
-            self._cluster, self._revision = update.cluster, update.revision
+            if update.revision < self._revision:  # another cluster's
+                self._applied_revision = 0
+            self._revision = update.revision
+
+    def _obsolete(self, update: Update, changes: Mapping[str, object]) -> set[str]:
+        """Returns the keys that an update deletes without listing them."""
+        if update.complete:
+            missing, present = self._values.keys() - changes.keys(), len(changes)
+        elif self._kept:
+            missing = self._kept - changes.keys()
+            added = sum(bool(new) - (key in self._values) for key, new in changes.items())
+            present = len(self._values) + added - len(missing)
+        else:
+            return set()
+        if update.cluster == self._cluster or len(missing) <= present:
+            self._cluster, self._kept, self._refusals = update.cluster, set(), 0
+            return missing
+        update.doubt = "the node belongs to another cluster, which lacks many of the keys"
+        if self._refusals < max(MIN_REFUSALS, self._nodes.size):
+            self._refusals += 1
+            raise ConnectionError(update.doubt)
+        self._kept = missing
+        return set()
 
     def _commit(self) -> None:
         for key, new in self._uncommitted.items():
@@ -205,15 +229,24 @@ class BaseMirror(Mapping[str, Any]):
     def _consume(self, stop: Signal, reporter: Reporter | None) -> None:
         """Passes the newest state to the application, and only then reports it, so a report is never ahead."""
         apply, previous, rejection = self._consumer.apply, None, None
-        while self._await(lambda: self._stream.position and self._applied != self._digest(), signal=stop):
-            stop.check()
+        retry_at, pause = math.inf, FIRST_RETRY
+        while True:
+            self._await(lambda: self._stream.position and self._applied != self._digest(), retry_at, stop)
+            if self._closed or stop.fired:
+                return
             with self._changed:
                 digest, revision = self._digest(), self._revision
                 values = {key: data for key, (data, _) in self._values.items()} if apply else {}
-            if apply and values != previous:  # a put of the same value changes only the digest
-                previous, rejection = values, _rejection(apply, values, self._typed)
-                if rejection is not None:
-                    log.warning("rejected revision %d of %s: %s", revision, self._match, rejection)
+            is_new = values != previous  # a put of the same value changes only the digest
+            if apply and (is_new or time.monotonic() >= retry_at):
+                error, logged = _call(apply, values, self._typed), None if is_new else rejection
+                previous, rejection = values, None if error is None else _reason(error)
+                if rejection is not None and rejection != logged:
+                    log.warning("rejected revision %d of %s: %s", revision, self._match, rejection, exc_info=error)
+                elif rejection is None and logged is not None:
+                    log.warning("applied revision %d of %s after a retry", revision, self._match)
+                pause = FIRST_RETRY if is_new else min(2 * pause, MAX_RETRY)
+                retry_at = math.inf if rejection is None else time.monotonic() + pause
             stop.check()
             if reporter:
                 reporter.send(digest, revision, rejection)
@@ -275,7 +308,7 @@ class BaseMirror(Mapping[str, Any]):
         self._stop.fire()
         self._wake()
         if self._reporter:
-            self._reporter.join()
+            self._reporter.join(CLOSE_TIMEOUT)
 
 
 class _Changes:
@@ -357,14 +390,18 @@ class Mirror(BaseMirror):
         self.close()
 
 
-def _rejection(apply: Apply, values: dict[str, bytes], typed: bool) -> str | None:
-    """Passes a state to the application. Returns the reason if it rejects the state."""
+def _call(apply: Apply, values: dict[str, bytes], typed: bool) -> BaseException | None:
+    """Passes a state to the application. Returns the error if it rejects the state."""
     try:
         if inspect.isawaitable(apply({key: decode(data, typed) for key, data in values.items()})):
-            return "apply returned an awaitable, which only AsyncClient awaits"
+            return TypeError("apply returned an awaitable, which only AsyncClient awaits")
     except (Exception, SystemExit) as e:
-        return repr(e) if isinstance(e, (KeyError, SystemExit)) or not str(e) else str(e)
+        return e
     return None
+
+
+def _reason(error: BaseException) -> str:
+    return repr(error) if isinstance(error, (KeyError, SystemExit)) or not str(error) else str(error)
 
 
 def _data(stored: tuple[bytes, int] | None) -> bytes | None:

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import atexit
+import functools
 import json
 import os
 import re
 import secrets
 import socket
+import sys
 import threading
+import time
 import zlib
 from contextlib import suppress
 from typing import Any
@@ -23,6 +27,8 @@ MIN_INTERVAL = 1.0  # between writes, so that a burst of changes does not multip
 RENEW_INTERVAL = 10.0
 CLOSE_TIMEOUT = 2.0
 MAX_NAME, MAX_REASON = 63, 300  # characters
+
+_running: set[Reporter] = set()
 
 
 def checksum(change: dict[str, Any]) -> int:
@@ -46,20 +52,25 @@ class Reporter:
         self._nodes, self._match, self._stop = nodes, match, stop
         self._name = (name or socket.gethostname())[:MAX_NAME]
         self._key = f"{prefix}.{re.sub('[^A-Za-z0-9_-]', '-', self._name)}.{os.getpid()}-{secrets.token_hex(2)}"
-        self._newest = b""
+        self._newest: dict[str, object] = {}
+        self._crash = ""  # why the process is exiting, if that is an error
+        self._started = time.monotonic()
         self._news, self._done = threading.Event(), threading.Event()
+        _running.add(self)
+        if util := sys.modules.get("multiprocessing.util"):  # its workers exit without calling atexit's functions
+            _finalize_worker(util, os.getpid())
         spawn(self._run)
 
     def send(self, digest: str, revision: int, rejection: str | None) -> None:
         report = {"name": self._name, "state": "ok", "revision": revision, "digests": {self._match: digest}}
         if rejection is not None:
             report |= {"state": "failing", "reason": rejection[:MAX_REASON]}
-        self._newest = json.dumps(report, ensure_ascii=False, separators=(",", ":")).encode(errors="replace")
+        self._newest = report
         self._news.set()
 
-    def join(self) -> None:
-        """Waits briefly until the key is deleted, after the signal has fired."""
-        self._done.wait(CLOSE_TIMEOUT)
+    def join(self, timeout: float) -> None:
+        """Waits until the report is withdrawn, after the signal has fired."""
+        self._done.wait(timeout)
 
     def _run(self) -> None:
         try:
@@ -69,22 +80,24 @@ class Reporter:
         finally:
             if self._newest and not self._stop.inherited:
                 with suppress(Error):
-                    Store(self._nodes, False, Limits(CLOSE_TIMEOUT)).delete(self._key)
+                    self._withdraw(Store(self._nodes, False, Limits(CLOSE_TIMEOUT)))
+            _running.discard(self)
             self._done.set()
 
     def _keep(self) -> None:
         backoff = Backoff(MIN_INTERVAL)
         store = Store(self._nodes, False, Limits(RENEW_INTERVAL, signal=self._stop, backoff=backoff))
         log = ProblemLog(f"cannot write the report {self._key}", f"the report {self._key} is being written again")
-        written, revision = b"", 0
+        written: dict[str, object] = {}
+        revision = 0
         while True:
             self._news.clear()
             self._stop.check()
             report = self._newest
             try:
                 if report != written or not self._renew(store, revision):
-                    written = b""
-                    revision, written = store.put(self._key, report, ttl=TTL), report
+                    written = {}
+                    revision, written = store.put(self._key, self._encode(report), ttl=TTL), report
             except Error as e:
                 log.fail(e, "failed")
                 backoff.fail()
@@ -95,9 +108,40 @@ class Reporter:
             self._stop.wait(MIN_INTERVAL)
             self._news.wait(RENEW_INTERVAL - MIN_INTERVAL - jitter(2))
 
+    def _withdraw(self, store: Store) -> None:
+        """Deletes the report. After a crash it remains until it expires, so that a rollout sees a lost consumer."""
+        if self._crash:
+            last = self._newest | {"state": "failing", "reason": self._crash[:MAX_REASON], "exited": True}
+            store.put(self._key, self._encode(last), ttl=TTL)
+        else:
+            store.delete(self._key)
+
+    def _encode(self, report: dict[str, object]) -> bytes:
+        uptime = {"uptime_ms": max(1, int(1000 * (time.monotonic() - self._started)))}
+        return json.dumps(report | uptime, ensure_ascii=False, separators=(",", ":")).encode(errors="replace")
+
     def _renew(self, store: Store, revision: int) -> bool:
         """Returns False if the key has expired, or a restore has replaced it with an older report."""
         with suppress(Error):
             store.batch([Renew(self._key, TTL, revision)])
             return True
         return False
+
+
+@atexit.register
+def _withdraw_reports() -> None:
+    uncaught = None if hasattr(sys, "ps1") else getattr(sys, "last_value", None)  # a console survives its errors
+    own = [reporter for reporter in list(_running) if not reporter._stop.inherited]
+    for reporter in own:
+        reporter._crash = f"exited with {uncaught!r}" if isinstance(uncaught, Exception) else ""
+        reporter._stop.fire()
+    deadline = time.monotonic() + CLOSE_TIMEOUT
+    for reporter in own:
+        reporter.join(deadline - time.monotonic())
+
+
+@functools.cache
+def _finalize_worker(util: Any, pid: int) -> None:
+    """Is cached, so that it runs once in each process."""
+    if util.process.parent_process():
+        util.Finalize(None, _withdraw_reports, exitpriority=0)

@@ -14,7 +14,8 @@ from typing import Any, Literal, TypeVar, Union
 from urllib.parse import quote, urlencode
 
 from .encoding import (
-    bytes_of, decode, encode, format_duration, key_of, parse_duration, parse_time, subject_form, value_fields,
+    bytes_of, check_pattern, decode, encode, format_duration, key_of, parse_duration, parse_time, subject_form,
+    value_fields,
 )
 from .errors import Gone, NotFound
 from .nodes import Limits, Nodes
@@ -143,7 +144,7 @@ class Store:
                 listing.append(Entry(key_of(line), decode(data, self._typed), data, line["revision"], ttl))
             return listing
 
-        return self._read("/v1/kv?" + urlencode({"match": match}), parse)
+        return self._read("/v1/kv?" + urlencode({"match": check_pattern(match)}), parse)
 
     def put(
         self, key: str, value: Any, *, ttl: float | None = None, if_revision: int | None = None,

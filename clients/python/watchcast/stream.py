@@ -11,8 +11,9 @@ from http.client import HTTPException
 from typing import Any
 from urllib.parse import urlencode
 
-from .background import Backoff, ProblemLog, Signal
+from .background import Backoff, Signal, StreamLog
 from .connection import Connection
+from .encoding import check_pattern
 from .errors import Error, describe, from_response, is_outage
 from .nodes import Nodes
 
@@ -37,10 +38,20 @@ class Update:
     """Empty for a reset that is not followed by the current values, which has no position."""
     stale: str = ""
     """Why the node itself may be out of date."""
+    doubt: str = ""
+    """Why the consumer is out of date even after this update. The consumer sets it."""
+
+    @property
+    def position(self) -> str:
+        return self.cluster and f"{self.revision}-{self.cluster}"
 
 
 class FellBehind(Exception):
     """The node has dropped changes because the client was too slow."""
+
+
+class StillStale(ConnectionError):
+    """The node has been stale for a while, and a load balancer may know a healthy one."""
 
 
 class Stream:
@@ -57,25 +68,27 @@ class Stream:
         self.position = position  # ID of the last update; without one the node starts from its current state
         self.persistent = False  # keep trying if a node rejects the watch; set by the first update
         self.failures = 0  # since the stream was last current
+        self.problem = "values are still arriving" if initial else "no node has responded yet"  # as of the last step
+        self.replaying = False  # the node may still be sending changes that preceded the connection
         self._nodes, self._closed, self._initial, self._every_change = nodes, closed, initial, every_change
-        self._path = "/v1/watch?" + urlencode({"match": match} | ({"initial": "true"} if initial else {}))
+        self._path = "/v1/watch?" + urlencode({"match": check_pattern(match)}) + ("&initial=true" if initial else "")
         self._max_silence = max_silence
-        self._log = None if quiet else ProblemLog("perhaps out of date", "current again")
+        self._log = None if quiet else StreamLog(match, closed)
         self._backoff = Backoff(FIRST_PAUSE)
         self._connection: Connection | None = None
         self._updates: Iterator[Update] | None = None
-        self._problem = "values are still arriving" if initial else "no node has responded yet"
         self._fresh_until = 0.0  # as of the last connection
         self._served_since = self._stale_since = math.inf  # of the connection
         self._next_refresh = 0.0
+        self._cluster = ""  # of the last update, even if that was rejected
         self._reset = False  # the next complete update follows a gap
 
     @property
     def stale(self) -> str:
         """Why changes may be missing, or "". Reads the clock, so it is also correct if the reader is stuck or dead."""
-        if not self._problem and time.monotonic() > self._silent_at():
+        if not self.problem and time.monotonic() > self._silent_at():
             return "this process has received nothing from a node for too long"
-        return self._problem
+        return self.problem
 
     def step(self, apply: Callable[[Update], None], deadline: float = math.inf) -> None:
         """Waits for one update and applies it, or returns after a failure, at the deadline or when closed.
@@ -96,6 +109,9 @@ class Stream:
                 update = next(self._updates, None)
             if not update:
                 raise ConnectionError("the node closed the watch")
+            if update.cluster and update.cluster != self._cluster:  # the outage is over, whatever apply decides
+                self._cluster = update.cluster
+                self._backoff.reset()
             apply(update)
             if update.cluster:
                 self._advance(url, update)
@@ -138,15 +154,15 @@ class Stream:
         return max(self._fresh_until, connection.last_received + connection.max_silence if connection else 0)
 
     def _advance(self, url: str, update: Update) -> None:
-        self.position, self._reset = f"{update.revision}-{update.cluster}", False
+        self.position, self._reset = update.position, False
         self._served_since = min(self._served_since, time.monotonic())
-        if update.stale:
-            self._warn(f"{url}: {update.stale}")
+        if update.stale or update.doubt:
+            self._warn(f"{url}: {update.stale or update.doubt}")
             self._stale_since = min(self._stale_since, time.monotonic())
         else:
             if self._log:
                 self._log.recover()
-            self._problem, self.failures, self._stale_since = "", 0, math.inf
+            self.problem, self.failures, self._stale_since = "", 0, math.inf
         self.persistent = True
         if update.stale and self._nodes.size > 1:
             raise ConnectionError(update.stale)
@@ -156,13 +172,14 @@ class Stream:
             self._backoff.reset()
         self._backoff.fail()
         self._served_since = math.inf
-        self._warn(describe(url, error))
+        if not isinstance(error, StillStale):
+            self._warn(describe(url, error))
         if not isinstance(error, FellBehind):
             self._nodes.leave(url, connection)
             self.failures += 1
 
     def _warn(self, reason: str) -> None:
-        self._problem = reason
+        self.problem = reason
         if self._log and not self._closed.fired:
             self._log.fail(reason)
 
@@ -182,6 +199,7 @@ class Stream:
     def _parse(self, lines: Iterable[bytes]) -> Iterator[Update]:
         """Collects events up to each ID, which a node sends only when a revision is complete."""
         update = Update(complete=self._initial and not self.position, reset=self._reset)
+        self.replaying, first = bool(self.position), True
         for event in _events(lines):
             name = event.get("event")
             if name == "lost":  # the node's ring reaches further back than the backlog of a watch, so resume from it
@@ -192,6 +210,8 @@ class Stream:
                 self.position, self._reset = "", True
                 update = Update(complete=True, reset=True, stale=update.stale)
                 self._warn("the state was replaced, and the new one is not complete yet")
+            elif name == "reset" and first:  # the new position follows immediately
+                update.reset = True
             elif name == "reset":
                 yield Update(reset=True)
             elif name == "stale":
@@ -205,10 +225,13 @@ class Stream:
             if "id" in event:
                 revision, _, update.cluster = event["id"].partition("-")
                 update.revision = int(revision)
+                if update.reset or not (first or update.changes):  # the node sends a bare ID when it has caught up
+                    self.replaying = False
+                first = False
                 yield update
                 update = Update(stale=update.stale)
             if time.monotonic() - self._stale_since >= STABLE and not (update.complete or update.changes):
-                raise ConnectionError(update.stale)  # a load balancer may know a healthy node
+                raise StillStale
 
 
 def _events(lines: Iterable[bytes]) -> Iterator[dict[str, str]]:

@@ -2,37 +2,45 @@
 
 from __future__ import annotations
 
+import re
 import threading
 import time
 import weakref
 from collections import deque
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Any, Literal
 
-from .background import Cancelled, Signal
+from .background import Cancelled, Signal, deadline_after, spawn
 from .encoding import bytes_of, decode, key_of
 from .errors import Unavailable
 from .nodes import Limits, Nodes
 from .stream import Stream, Update
 
+MAX_BACKLOG = 1 << 20  # bytes that a thread reads ahead
+EVENT_SIZE = 500  # bytes, without the value
+
+_POSITION = re.compile(r"[0-9]{1,19}-[!-~]+")
+
 
 @dataclass(frozen=True)
 class Event:
-    """A change to a key, or one of two notices, whose key is "".
+    """A change to a key, or a notice, whose key is "".
 
     After "reset", changes are missing or the store was restored, so discard whatever you derived from earlier events.
-    "synced" follows the current values of a watch with initial.
+    "synced" follows the current values of a watch with initial. With stale_events, "stale" means that changes may be
+    arriving late, and "fresh" that the watch has caught up again.
     """
 
-    op: Literal["put", "delete", "expire", "reset", "synced"]
+    op: Literal["put", "delete", "expire", "reset", "synced", "stale", "fresh"]
     key: str = ""
     value: Any = None
-    """None unless op is put."""
+    """The value of a put, or the reason for stale. Otherwise None."""
     data: bytes | None = None
     """The value as it is stored."""
     revision: int = 0
-    """The changes of a batch share one. It is 0 for a reset."""
+    """The changes of a batch share one. It is 0 for reset and stale."""
 
 
 class Watch:
@@ -42,45 +50,56 @@ class Watch:
     continues from the same event.
     """
 
-    revision = 0
-    """All changes up to this revision have been yielded. Pass it as after to resume."""
+    def __init__(self, feed: Feed, limits: Limits) -> None:
+        self._feed = feed
+        weakref.finalize(self, feed.close).atexit = False  # for a loop that is left without close
+        try:
+            feed.open(limits)
+        except BaseException:
+            feed.close()
+            raise
 
-    def __init__(self, nodes: Nodes, match: str, initial: bool, after: int | None, typed: bool, limits: Limits) -> None:
-        if after is not None and (not isinstance(after, int) or after < 0):
-            raise TypeError(f"after is {after!r}; pass a revision, such as that of a watch or a list")
-        self._nodes, self._match, self._initial, self._typed = nodes, match, initial, typed
-        self._pending: deque[tuple[Event, int]] = deque()  # with the revision that each event completes, or 0
-        self.revision = after or 0
-        self._closed = False
-        self._start("" if after is None else f"{after:d}")
-        deadline = time.monotonic() + limits.timeout
-        with (limits.signal or Signal()).calls(self.close):
-            while not self._stream.persistent and not self._closed:
-                if time.monotonic() >= deadline:
-                    self._stream.disconnect()
-                    raise Unavailable(f"no node served the watch within {limits.timeout:g} s: {self.stale}")
-                self._stream.step(self._enqueue, deadline)
+    @property
+    def position(self) -> str:
+        """The revision with the cluster that it belongs to. Pass it as after to resume."""
+        return self._feed.position
+
+    @property
+    def revision(self) -> int:
+        """All changes up to this revision have been yielded."""
+        return int(self._feed.position.partition("-")[0])
 
     @property
     def stale(self) -> str:
         """Why changes may be arriving late, or "" while the watch is current."""
-        return "closed" if self._closed else self._stream.stale
+        return "closed" if self._feed.closed else self._feed.stream.stale
 
     def __iter__(self) -> Watch:
         return self
 
     def __next__(self) -> Event:
-        while not self._closed:
-            if event := self._take():
-                return event
-            self._fill()
+        if event := self.next():
+            return event
         raise StopIteration
+
+    def next(self, timeout: float | None = None) -> Event | None:
+        """Returns the next event, or None if the watch is closed. Raises TimeoutError after timeout, and stays open."""
+        feed, deadline = self._feed, deadline_after(timeout)
+        while not feed.closed:
+            if event := feed.take():
+                return event
+            if timeout is None and not feed.reads_ahead:
+                feed.read()
+                continue
+            ready = threading.Event()
+            with feed.calls(ready.set):
+                if not ready.wait(min(deadline - time.monotonic(), threading.TIMEOUT_MAX)):
+                    raise TimeoutError(f"no event arrived within {timeout} s")
+        return None
 
     def close(self) -> None:
         """Disconnects, and ends the iteration in any thread."""
-        self._closed = True
-        self._stop.fire()
-        self._stream.reconnect()  # shuts the socket down even if no thread is reading
+        self._feed.close()
 
     def __enter__(self) -> Watch:
         return self
@@ -88,40 +107,146 @@ class Watch:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _start(self, position: str) -> None:
-        self._stop, self._reading = Signal(), threading.Lock()
-        self._stream = Stream(
-            self._nodes, self._match, self._stop, initial=self._initial, position=position, every_change=True,
-        )
-        weakref.finalize(self, self._stream.disconnect).atexit = False  # for a loop that is left without close
 
-    def _take(self) -> Event | None:
+class Feed:
+    """Turns the updates of a stream into a queue of events.
+
+    A consumer that can block fills the queue itself, with read. One that cannot, because it has a timeout or an event
+    loop, leaves that to a thread, with calls. The thread refers only to the feed, so an abandoned Watch is finalized.
+    """
+
+    def __init__(
+        self, nodes: Nodes, match: str, typed: bool, *, initial: bool, after: int | str | None, stale_events: bool,
+    ) -> None:
+        if isinstance(after, int) and after >= 0:
+            after = f"{after:d}"
+        elif after is not None and not (isinstance(after, str) and _POSITION.fullmatch(after)):
+            raise TypeError(f"after is {after!r}; pass the position of a watch, or a revision as an int")
+        self._nodes, self._match, self._typed = nodes, match, typed
+        self._initial, self._stale_events = initial, stale_events
+        self.position = after or "0"
+        self.closed = self.reads_ahead = False
+        # An entry has an event, the position that it completes, or both.
+        self._pending: deque[tuple[Event | None, str]] = deque()
+        self._backlog = 0  # bytes added since the queue was last empty
+        self._told_stale = False
+        self._failure: Exception | None = None  # of the thread
+        self._start(after or "")
+
+    def open(self, limits: Limits) -> None:
+        """Waits for the first update."""
+        deadline = time.monotonic() + limits.timeout
+        with (limits.signal or Signal()).calls(self.close):
+            while not self.stream.persistent and not self.closed:
+                if time.monotonic() >= deadline:
+                    raise Unavailable(f"no node served the watch within {limits.timeout:g} s: {self.stream.stale}")
+                self.stream.step(self._enqueue, deadline)
+        if "-" not in self.position:  # resuming from here must cause a reset, like the events that are pending
+            self.position = "0-" + self.stream.position.partition("-")[2]
+        if self._pending and not self._pending[0][0]:
+            self.position = self._pending.popleft()[1]
+        self._report_staleness()
+
+    def take(self) -> Event | None:
+        """Returns the next event if one is pending."""
         try:
-            event, revision = self._pending.popleft()
+            while True:
+                event, position = self._pending.popleft()
+                self.position = position or self.position
+                if event:
+                    return event
         except IndexError:
             return None
-        self.revision = revision or self.revision
-        return event
 
-    def _fill(self) -> None:
-        """Waits until an event is pending, or the watch is closed."""
-        if self._stop.inherited:
-            self._start(self._stream.position or "0")  # without a position a reset is due, and 0 causes one
-            self._stream.persistent = True
+    def read(self) -> None:
+        """Waits until something is pending, or the feed is closed."""
+        self._adopt()
         with self._reading, suppress(Cancelled):  # by a fork during the wait
             while not self._pending and not self._stop.fired:
-                self._stream.step(self._enqueue)
+                self._step()
+
+    @contextmanager
+    def calls(self, wake: Callable[[], object]) -> Iterator[None]:
+        """Calls wake, perhaps from another thread, if it is worth calling take again before the block ends."""
+        self._adopt()
+        self.reads_ahead = True
+        self._waiting.add(wake)
+        try:
+            if failure := self._failure:
+                self._failure = None
+                raise failure
+            if self._pending or self.closed:
+                wake()
+            elif self._running.acquire(blocking=False):
+                spawn(self._read_ahead, self._stop, self._running)
+            yield
+        finally:
+            self._waiting.discard(wake)
+
+    def close(self) -> None:
+        self.closed = True
+        if not self._stop.inherited:
+            self._stop.fire()
+            self.stream.reconnect()  # shuts the socket down even if no thread is reading
+            self._wake()
+
+    def _start(self, position: str) -> None:
+        self._stop, self._reading, self._running = Signal(), threading.Lock(), threading.Lock()
+        self._waiting: set[Callable[[], object]] = set()
+        self.stream = Stream(
+            self._nodes, self._match, self._stop, initial=self._initial, position=position, every_change=True,
+        )
+        weakref.finalize(self, self.stream.disconnect).atexit = False
+
+    def _adopt(self) -> None:
+        """After a fork, resumes behind the pending events. The parent's stream may have been in mid-step."""
+        if self._stop.inherited:
+            self._start(next((position for _, position in reversed(self._pending) if position), self.position))
+            self.stream.persistent = True
+
+    def _read_ahead(self, stop: Signal, running: threading.Lock) -> None:
+        try:
+            with self._reading, suppress(Cancelled):
+                while not stop.fired and (self._backlog < MAX_BACKLOG or not self._pending):
+                    self._step()
+        except Exception as e:
+            self._failure = e
+        finally:
+            running.release()
+            self._wake()
+
+    def _step(self) -> None:
+        self.stream.step(self._enqueue)
+        self._report_staleness()
+        if self._waiting and self._pending:
+            self._wake()
+
+    def _wake(self) -> None:
+        with suppress(KeyError):
+            while True:
+                self._waiting.pop()()
 
     def _enqueue(self, update: Update) -> None:
-        events = [Event("reset")] if update.reset else []
+        events: list[Event | None] = [Event("reset")] if update.reset else []
+        size = EVENT_SIZE
         for change in update.changes:
             data = bytes_of(change)
             value = None if data is None else decode(data, self._typed)
             events.append(Event(change["op"], key_of(change), value, data, change["revision"]))
+            size += EVENT_SIZE + 2 * len(data or b"")
         if update.complete:
             events.append(Event("synced", revision=update.revision))
-        revision = update.revision or self.revision
-        if events:
-            self._pending += [(event, 0) for event in events[:-1]] + [(events[-1], revision)]
-        elif not self._pending:
-            self.revision = revision
+        last = events.pop() if events else None
+        self._backlog = size + (self._backlog if self._pending else 0)
+        self._pending += [(event, "") for event in events] + [(last, update.position)]
+
+    def _report_staleness(self) -> None:
+        if not self._stale_events or self._stop.fired:
+            return
+        reason = self.stream.problem
+        if reason and not self._told_stale:
+            self._told_stale = True
+            self._pending.append((Event("stale", value=reason), ""))
+        elif self._told_stale and not reason and not self.stream.replaying:
+            self._told_stale = False
+            self._pending.append((Event("fresh", revision=int(self.stream.position.partition("-")[0])), ""))

@@ -23,7 +23,7 @@ const calls = [
   o => down.get("a", o), o => down.history("a", o), o => down.list(">", o), o => down.put("a", "", o),
   o => down.compareAndSet("a", 0, "", o), o => down.delete("a", o), o => down.deleteAll(">", o), o => down.batch([], o),
   o => down.watch(">", o), o => down.mirror(">", o), o => down.hold("a", "", o), o => down.lock("a", o),
-  o => Mirror.open(nowhere, ">", o), o => empty.wait(0, o),
+  o => Mirror.open(nowhere, ">", o), o => empty.wait(0, o), async o => empty.changes(o).next(),
 ];
 for (const call of calls) {
   await assert.rejects(call({ signal: AbortSignal.timeout(20) }), { name: "TimeoutError" }, String(call));
@@ -43,6 +43,21 @@ const controller = new AbortController();
 const aborted = (await client.watch("quiet", { signal: controller.signal })).next();
 controller.abort();
 await assert.rejects(aborted, { name: "AbortError" });
+
+// An iterator can be left while it waits, and a signal ends a loop over changes. The mirror stays open.
+const quiet = await client.mirror("quiet");
+const stop = new AbortController(), signaled = quiet.changes({ signal: stop.signal }), changes = quiet.changes();
+await Promise.all([signaled.next(), changes.next()]);
+for (const iterator of [changes, client.watch("quiet")[Symbol.asyncIterator]()]) {
+  const waiting = iterator.next();
+  assert.equal((await iterator.return()).done, true);
+  assert.equal((await waiting).done, true);
+}
+const interrupted = signaled.next();
+stop.abort();
+await assert.rejects(interrupted, { name: "AbortError" });
+assert.equal(quiet.stale, "");
+quiet.close();
 
 // A mirror is stale after a long silence, even if no timer has run.
 const mirror = await client.mirror("quiet");

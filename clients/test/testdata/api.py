@@ -2,13 +2,17 @@
 
 import asyncio
 import ctypes
+import gc
 import os
 import signal
+import socket
 import sys
 import threading
 import time
 import unittest
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from typing import Any
 from unittest import mock
 
 from watchcast import AsyncClient, Client, LockLost, Mirror, Unavailable
@@ -63,6 +67,33 @@ class Blocking(unittest.TestCase):
             reader.start()
         reader.join()
         self.assertEqual(watch.stale, "closed")
+
+    def test_watch_with_timeout(self) -> None:
+        with client.watch("timed.>") as watch:
+            with mock.patch("socket.getaddrinfo") as resolve:
+                for timeout in 0, 0.01, 0.01:
+                    self.assertRaises(TimeoutError, watch.next, timeout)
+            resolve.assert_not_called()  # the connection is kept
+            client.put("timed.a", "1")
+            client.put("timed.a", "2")
+            self.assertEqual([getattr(watch.next(60), "value"), next(watch).value], ["1", "2"])
+        self.assertIsNone(watch.next(60))
+
+    def test_watch_reads_ahead_within_bounds(self) -> None:
+        eventually(threads_have_ended)
+        with client.watch("ahead.>") as watch:
+            self.assertRaises(TimeoutError, watch.next, 0)
+            revisions = [client.put("ahead.a", "x" * 200_000) for _ in range(8)]
+            eventually(threads_have_ended)
+            self.assertEqual([next(watch).revision for _ in revisions], revisions)
+
+    def test_abandoned_watch_ends_its_thread(self) -> None:
+        watch = client.watch("quiet.>")
+        with suppress(TimeoutError):
+            watch.next(0)
+        self.assertFalse(threads_have_ended())
+        del watch
+        eventually(threads_have_ended)
 
 
 class Forks(unittest.TestCase):
@@ -120,6 +151,29 @@ class Forks(unittest.TestCase):
             self.in_child(lambda: [next(watch).value, next(watch).value] == ["1", "2"])
             self.assertEqual([next(watch).value, next(watch).value], ["1", "2"])
 
+    def test_watch_that_reads_ahead_continues_in_both_processes(self) -> None:
+        with client.watch("threaded.>") as watch:
+            self.assertRaises(TimeoutError, watch.next, 0)
+            client.put("threaded.a", "1")
+            self.in_child(lambda: client.put("threaded.a", "2") and next(watch).value + next(watch).value == "12")
+            self.assertEqual([next(watch).value for _ in range(3)], ["1", "2", "2"])
+
+    def test_fork_waits_for_the_resolver(self) -> None:
+        resolve = socket.getaddrinfo
+        entered, forking, resolved = threading.Event(), threading.Event(), threading.Event()
+
+        def slowly(*arguments: Any) -> object:
+            entered.set()
+            forking.wait()
+            resolved.set()
+            return resolve(*arguments)
+
+        with mock.patch("socket.getaddrinfo", slowly), mock.patch("watchcast.fork.MAX_DELAY", 60):
+            with client.mirror("resolving.>", wait=False):
+                entered.wait()
+                os.register_at_fork(before=forking.set)  # runs before the package's hook
+                self.in_child(resolved.is_set)
+
 
 class Cancellation(unittest.IsolatedAsyncioTestCase):
     def setUp(self) -> None:
@@ -168,6 +222,23 @@ class Cancellation(unittest.IsolatedAsyncioTestCase):
                 task.cancel()
                 await asyncio.wait([task])
                 self.assertEqual((await watch.__anext__()).value, str(i))
+
+    async def test_watch_needs_one_thread(self) -> None:
+        async with self.client.watch("live.>") as watch:
+            with mock.patch("threading.Thread", wraps=threading.Thread) as thread:
+                for _ in range(20):
+                    waiting = asyncio.create_task(watch.__anext__())
+                    await asyncio.sleep(0)
+                    self.assertEqual(client.put("live.a", ""), (await waiting).revision)
+            self.assertEqual(thread.call_count, 1)
+
+    async def test_cancelled_waits_leave_nothing_behind(self) -> None:
+        async with self.client.watch("quiet.>") as watch:
+            for _ in range(200):
+                with suppress(asyncio.TimeoutError):
+                    await asyncio.wait_for(watch.__anext__(), 0.0001)
+            gc.collect()
+            self.assertLess(sum(isinstance(o, asyncio.Future) for o in gc.get_objects()), 20)
 
     async def test_outage(self) -> None:
         down = AsyncClient(nowhere, timeout=240)

@@ -5,6 +5,7 @@ import { createInterface } from "node:readline";
 import { Client } from "../../javascript/src/index.js";
 
 let client, mirror, changes, watch, applied;
+let failures = 2;
 const leases = new Map();
 const ms = seconds => (seconds === undefined ? undefined : 1000 * seconds);
 
@@ -31,7 +32,8 @@ const commands = {
     watch = await client.watch(match, options);
   },
   event: async () => ({ ...(await watch.next()).value, bytes: undefined }),
-  position: () => watch.revision,
+  revision: () => watch.revision,
+  position: () => watch.position,
   async mirror(match, options) {
     mirror = await client.mirror(match, options);
     changes = mirror.changes();
@@ -42,6 +44,7 @@ const commands = {
     async apply(state) {
       for (const [key, value] of state) {
         if (value === "bad") throw new Error(`${key} is bad`);
+        if (value === "flaky" && failures-- > 0) throw new Error("the database is down");
         if (value === "hang") await new Promise(() => console.error("hanging"));
       }
       applied = Object.fromEntries(state);

@@ -70,24 +70,32 @@ class Driver:
         return self.client.batch(operations + ([self.leases[fence].fence()] if fence else []))
 
     async def watch(self, match: str, options: dict[str, Any] = {}) -> None:
+        options = {name.replace("staleEvents", "stale_events"): value for name, value in options.items()}
         self.events = await done(self.client.watch(match, **options))
 
     async def event(self) -> dict[str, Any]:
         event = await following(self.events)
         return {"op": event.op, "key": event.key, "value": event.value, "revision": event.revision}
 
-    def position(self) -> Any:
+    def revision(self) -> Any:
         return self.events.revision
+
+    def position(self) -> Any:
+        return self.events.position
 
     async def mirror(self, match: str, options: dict[str, Any] = {}) -> None:
         self.copy = await done(self.client.mirror(match, **options))
         self.changes = self.copy.changes()
 
     async def report(self, match: str, prefix: str, name: str) -> None:
+        failures = iter([True, True])
+
         def check(state: dict[str, str]) -> bool:
             for key, value in state.items():
                 if value == "bad":
                     raise ValueError(f"{key} is bad")
+                if value == "flaky" and next(failures, False):
+                    raise ConnectionError("the database is down")
                 if value == "hang":
                     print("hanging", file=sys.stderr, flush=True)
                     return False
