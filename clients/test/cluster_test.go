@@ -22,6 +22,23 @@ import (
 type member struct {
 	*program
 	http, nats string
+	front      *front // nil if clients connect directly
+}
+
+// front is a proxy in front of a cluster.
+type front struct {
+	url, nats string // nats is empty if it forwards only HTTP
+	ca        string // file
+	noNUL     bool   // it rejects a URL that contains %00
+}
+
+// connect starts a driver that uses the proxy.
+func (p *front) connect(t *testing.T, l language) *driver {
+	url := p.url
+	if l == golang {
+		url = "tls://" + p.nats
+	}
+	return startDriverWith(t, l, []string{"SSL_CERT_FILE=" + p.ca, "NODE_EXTRA_CA_CERTS=" + p.ca}, nil, url)
 }
 
 // cluster lists the nodes, with the one that was the leader at startup first.
@@ -82,8 +99,11 @@ func (m member) get(path string, into any) bool {
 	return response.StatusCode == http.StatusOK && (into == nil || json.NewDecoder(response.Body).Decode(into) == nil)
 }
 
-// connect starts a driver that uses the nodes in their order.
+// connect starts a driver that uses the nodes in their order, or the proxy in front of them.
 func (c cluster) connect(t *testing.T, l language) *driver {
+	if p := c[0].front; p != nil && (l != golang || p.nats != "") {
+		return p.connect(t, l)
+	}
 	var urls []string
 	for _, m := range c {
 		if l == golang {

@@ -60,11 +60,17 @@ type (
 
 func startDriver(t *testing.T, l language, o options, urls ...string) *driver {
 	t.Helper()
+	return startDriverWith(t, l, nil, o, urls...)
+}
+
+// startDriverWith is startDriver with additional environment variables.
+func startDriverWith(t *testing.T, l language, env []string, o options, urls ...string) *driver {
+	t.Helper()
 	d := &driver{language: l}
 	if l == golang {
-		d.program = start(t, []string{asDriver + "=1"}, os.Args[:1])
+		d.program = start(t, append(env, asDriver+"=1"), os.Args[:1])
 	} else {
-		d.program = start(t, nil, l.driver())
+		d.program = start(t, env, l.driver())
 	}
 	if o == nil {
 		o = options{}

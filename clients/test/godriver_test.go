@@ -84,7 +84,11 @@ func (d *goDriver) execute(ctx context.Context, command string, args []any) (_ a
 		for _, url := range args[0].([]any) {
 			urls = append(urls, url.(string))
 		}
-		d.client, err = nats.Dial(ctx, strings.Join(urls, ","), natsgo.DontRandomize())
+		options := []natsgo.Option{natsgo.DontRandomize()}
+		if strings.HasPrefix(urls[0], "tls://") { // a proxy
+			options = append(options, nats.TLSFirst())
+		}
+		d.client, err = nats.Dial(ctx, strings.Join(urls, ","), options...)
 	case "get":
 		e, err := d.client.Get(ctx, text(0))
 		return entry{text(0), string(e.Value), e.Revision, e.TTL.Seconds()}, err

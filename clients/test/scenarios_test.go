@@ -20,34 +20,37 @@ import (
 // longTTL is for keys that must not expire during a test.
 const longTTL = 600
 
+// scenarios are what every client must do, directly and through a proxy.
+var scenarios = []struct {
+	name  string
+	nodes int
+	run   func(*testing.T, cluster, []*driver)
+	flags string
+}{
+	{"leader frozen", 3, leaderFrozen, ""},
+	{"leader killed", 3, leaderKilled, ""},
+	{"watch through failures", 3, watchThroughFailures, ""},
+	{"start at a follower", 3, startAtFollower, ""},
+	{"lock contended", 3, lockContended, ""},
+	{"sums over batches", 3, sumsOverBatches, ""},
+	{"restore", 3, restore, ""},
+	{"reports", 3, reports, ""},
+	{"report after apply", 1, reportAfterApply, ""},
+	{"reads and writes", 1, readsAndWrites, "--max-data-bytes 500000"},
+	{"history", 1, history, ""},
+	{"delete a prefix", 1, deletePrefix, ""},
+	{"lock queue", 1, lockQueue, ""},
+	{"lock key deleted", 1, lockKeyDeleted, ""},
+	{"lock holder paused", 1, lockHolderPaused, ""},
+	{"cluster frozen", 1, clusterFrozen, ""},
+	{"held keys", 1, heldKeys, ""},
+}
+
 // TestScenarios runs each scenario against the Go, Python, asyncio and JavaScript clients together, with a process for
 // each node and each client.
 func TestScenarios(t *testing.T) {
 	t.Parallel()
-	for _, s := range []struct {
-		name  string
-		nodes int
-		run   func(*testing.T, cluster, []*driver)
-		flags string
-	}{
-		{"leader frozen", 3, leaderFrozen, ""},
-		{"leader killed", 3, leaderKilled, ""},
-		{"watch through failures", 3, watchThroughFailures, ""},
-		{"start at a follower", 3, startAtFollower, ""},
-		{"lock contended", 3, lockContended, ""},
-		{"sums over batches", 3, sumsOverBatches, ""},
-		{"restore", 3, restore, ""},
-		{"reports", 3, reports, ""},
-		{"report after apply", 1, reportAfterApply, ""},
-		{"reads and writes", 1, readsAndWrites, "--max-data-bytes 500000"},
-		{"history", 1, history, ""},
-		{"delete a prefix", 1, deletePrefix, ""},
-		{"lock queue", 1, lockQueue, ""},
-		{"lock key deleted", 1, lockKeyDeleted, ""},
-		{"lock holder paused", 1, lockHolderPaused, ""},
-		{"cluster frozen", 1, clusterFrozen, ""},
-		{"held keys", 1, heldKeys, ""},
-	} {
+	for _, s := range scenarios {
 		t.Run(s.name, func(t *testing.T) {
 			t.Parallel()
 			c := startCluster(t, s.nodes, strings.Fields(s.flags)...)
@@ -208,9 +211,12 @@ func restore(t *testing.T, c cluster, drivers []*driver) {
 }
 
 // readsAndWrites: all clients agree on keys, values and errors.
-func readsAndWrites(t *testing.T, _ cluster, drivers []*driver) {
+func readsAndWrites(t *testing.T, c cluster, drivers []*driver) {
 	odd := values{}
 	for _, key := range []string{"a b/../c?#%20", "*", ">.x", ".a", "a.", "a..b", "a...b", "...", "Größe\u00a0\u009b😀", "\n\x00'", "__proto__"} {
+		if p := c[0].front; p != nil && p.noNUL {
+			key = strings.ReplaceAll(key, "\x00", "")
+		}
 		odd[key] = "\ufeff" + key
 	}
 	for i, d := range drivers {
