@@ -74,7 +74,7 @@ type Config struct {
 	// user for each. A request chooses its reply subject, so the user that replies should not be allowed to
 	// publish events.
 	NATSURL string
-	// NATSLogin holds the credentials for NATSURL, if the URL has none.
+	// NATSLogin holds the credentials for NATSURL.
 	NATSLogin NATSLogin
 	// NATSPublisherURL and NATSPublisherLogin are the same for the connection that publishes events. By
 	// default both connections use the same user, and the node logs a warning.
@@ -175,7 +175,10 @@ type Config struct {
 	// reloaded while the node runs. When the node joins a cluster through an HTTP URL, it sends the first
 	// token. Default: HTTP needs no token.
 	HTTPTokenFile string
-	// HTTPUsersOnly requires a user of NATSConfig for HTTP, except for /healthz and /readyz. Tokens and
+	// HTTPUsersFile lists the users of HTTP for a node with NATSURL. It is like a NATSConfig file that contains
+	// only authorization, and is reloaded in the same way. It has no effect on the external NATS servers.
+	HTTPUsersFile string
+	// HTTPUsersOnly requires a user for HTTP, except for /healthz and /readyz. Tokens and
 	// certificates are then not enough. Default: a request that logs in as a user gets that user's
 	// permissions, and others need a token or a certificate as HTTPTokenFile and Certs describe.
 	HTTPUsersOnly bool
@@ -254,7 +257,7 @@ type Config struct {
 	tuning    inside.Tuning
 	shares    fileShares     // how the open-file limit is divided
 	joinRaft  bool           // Join was a Raft address, and has been converted to a URL
-	clients   *broker.Config // the parsed NATSConfig, or nil
+	clients   *broker.Config // the parsed NATSConfig or HTTPUsersFile, or nil
 	raftTLS   *transport.TLS // set by [Node.secure]
 	routesTLS *tls.Config
 	sharedTLS *transport.TLS // from Certs or the cluster secrets; nil if unused
@@ -262,8 +265,8 @@ type Config struct {
 	peerSecrets *transport.Secrets // set by [Node.secure] if Raft has no TLS
 }
 
-// NATSLogin holds the node's credentials for [Config.NATSURL], if the URL contains none. Set one of the two
-// files. It is reread for each connection.
+// NATSLogin holds the node's credentials for [Config.NATSURL]. Set one of the two files. It is reread for
+// each connection. The URL may also contain a password or token if Creds holds the sentinel of an auth callout.
 type NATSLogin struct {
 	Creds string // file with a user's JWT and its seed, as nsc writes it
 	NKey  string // file with the seed of a user's NKey
@@ -516,6 +519,7 @@ func (c *Config) external() broker.External {
 		URL:            c.NATSURL,
 		Login:          broker.Login(c.NATSLogin),
 		TLS:            broker.TLS(c.NATSTLS),
+		HTTPUsers:      c.clients,
 		PublisherURL:   c.NATSPublisherURL,
 		PublisherLogin: broker.Login(c.NATSPublisherLogin),
 	}

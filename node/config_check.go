@@ -71,7 +71,7 @@ func (c Config) Warnings() (lines []string) {
 	c.defaults()
 	c.problems() // reads NATSConfig
 	for _, line := range c.clients.Warnings(c.Subjects) {
-		lines = append(lines, c.NATSConfig+": "+line)
+		lines = append(lines, cmp.Or(c.NATSConfig, c.HTTPUsersFile)+": "+line)
 	}
 	if line := c.openRaftWarning(); line != "" {
 		lines = append(lines, line)
@@ -159,7 +159,17 @@ func (c *Config) checkBroker(found *problems) {
 		found.add("%s is %d; use %d to %d bytes", errs.Field("MaxPayload"), c.MaxPayload, 64<<10, 64<<20)
 	}
 	if c.NATSURL != "" && (c.NATS != "" || c.NATSConfig != "" || c.Routes != "" || len(c.JoinRoutes) > 0) {
-		found.add("%s selects external NATS; omit %s, %s, %s and %s, which apply only to the embedded NATS server", errs.Field("NATSURL"), errs.Field("NATS"), errs.Field("NATSConfig"), errs.Field("Routes"), errs.Field("JoinRoutes"))
+		found.add("%s selects external NATS; omit %s, %s, %s and %s, which apply only to the embedded NATS server, and list any HTTP users in %s", errs.Field("NATSURL"), errs.Field("NATS"), errs.Field("NATSConfig"), errs.Field("Routes"), errs.Field("JoinRoutes"), errs.Field("HTTPUsersFile"))
+	}
+	if c.NATSURL != "" && c.NoAdvertise {
+		found.add("%s applies only to the embedded NATS server; omit it, and set no_advertise on the servers in %s", errs.Field("NoAdvertise"), errs.Field("NATSURL"))
+	}
+	if c.HTTPUsersFile != "" && c.NATSURL == "" {
+		found.add("%s applies only with %s; list the users in %s, which covers both NATS and HTTP", errs.Field("HTTPUsersFile"), errs.Field("NATSURL"), errs.Field("NATSConfig"))
+	} else if c.HTTPUsersFile != "" {
+		var err error
+		c.clients, err = broker.ReadHTTPUsers(c.HTTPUsersFile, c.Subjects)
+		found.note(err)
 	}
 	external := c.external()
 	found.note(external.Check())
@@ -391,7 +401,11 @@ func (c *Config) checkHTTP(found *problems) {
 		}
 	}
 	if c.HTTPUsersOnly && !c.clients.HTTPUsers(c.Subjects).Any() {
-		found.add("%s needs users with passwords; list them in the %s file", errs.Field("HTTPUsersOnly"), errs.Field("NATSConfig"))
+		file := errs.Field("NATSConfig")
+		if c.NATSURL != "" {
+			file = "HTTPUsersFile"
+		}
+		found.add("%s needs users with passwords; list them in the %s file", errs.Field("HTTPUsersOnly"), file)
 	}
 	if _, err := os.Stat(filepath.Dir(c.WriteLog)); err != nil {
 		found.add("%s: %w", errs.Field("WriteLog"), err)

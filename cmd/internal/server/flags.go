@@ -65,7 +65,7 @@ type flags struct {
 	Demo      bool   `group:"Node" help:"Update a few demo keys every second."`
 	HTTP      string `name:"http" placeholder:"HOST:PORT" default:"127.0.0.1:8080" group:"Node" help:"Listen address for the HTTP API, health checks and metrics. A bare port means 127.0.0.1, and off disables HTTP (default: ${default})."`
 	HTTPToken string `name:"http-token-file" placeholder:"FILE" group:"Node" help:"File of HTTP tokens, one per line. All requests except /healthz and /readyz must send one, as a bearer token or a password."`
-	HTTPUsers bool   `name:"http-users-only" group:"Node" help:"Require a user from --nats-config for HTTP requests. Tokens and certificates no longer suffice; /healthz and /readyz stay open."`
+	HTTPUsers bool   `name:"http-users-only" group:"Node" help:"Require a user from --nats-config or --http-users-file for HTTP requests. Tokens and certificates no longer suffice; /healthz and /readyz stay open."`
 	HTTPCert  string `name:"http-tls-cert" placeholder:"FILE" group:"Node" help:"Serve HTTPS with this certificate (PEM). Requires --http-tls-key."`
 	HTTPKey   string `name:"http-tls-key" placeholder:"FILE" group:"Node" help:"Private key for --http-tls-cert."`
 
@@ -81,7 +81,7 @@ type flags struct {
 	NoAdvertise bool `group:"Embedded NATS server" help:"Do not tell NATS clients the addresses of the nodes. Set it on every node if clients can reach only a load balancer."`
 
 	NATSURL            string `name:"nats-url" placeholder:"URL,..." group:"External NATS" help:"Use these external NATS servers instead of the embedded one. The URLs may include a user and password."`
-	NATSCreds          string `name:"nats-creds" placeholder:"FILE" group:"External NATS" help:"Credentials file for --nats-url, instead of a user and password."`
+	NATSCreds          string `name:"nats-creds" placeholder:"FILE" group:"External NATS" help:"Credentials file for --nats-url. With an auth callout, pass the sentinel's file and keep the password in the URL."`
 	NATSNKey           string `name:"nats-nkey" placeholder:"FILE" group:"External NATS" help:"NKey seed file for --nats-url, instead of a user and password."`
 	NATSPublisherURL   string `name:"nats-publisher-url" placeholder:"URL,..." group:"External NATS" help:"The same servers, with the user and password for publishing events. Use a separate user: the one that serves requests should not be allowed to publish events."`
 	NATSPublisherCreds string `name:"nats-publisher-creds" placeholder:"FILE" group:"External NATS" help:"Credentials file for the connection that publishes events."`
@@ -89,6 +89,7 @@ type flags struct {
 	NATSTLSCert        string `name:"nats-tlscert" placeholder:"FILE" group:"External NATS" help:"Client certificate (PEM), if the NATS servers require one."`
 	NATSTLSKey         string `name:"nats-tlskey" placeholder:"FILE" group:"External NATS" help:"Private key for --nats-tlscert."`
 	NATSTLSCA          string `name:"nats-tlsca" placeholder:"FILE" group:"External NATS" help:"CA of the NATS servers' certificates, if the system does not trust it."`
+	HTTPUsersFile      string `name:"http-users-file" placeholder:"FILE" group:"External NATS" help:"Users for the HTTP API and the web UI, written as the authorization section of --nats-config. Changes apply without a restart."`
 
 	WatchRoot string `placeholder:"SUBJECT" default:"watch" group:"Subjects" help:"Root of the event subjects. Use the same value on every node and client. Clusters that share NATS servers must differ in both roots (default: ${default})."`
 	KVRoot    string `name:"kv-root" placeholder:"SUBJECT" default:"kv" group:"Subjects" help:"Root of the request subjects (default: ${default})."`
@@ -133,7 +134,7 @@ type flags struct {
 }
 
 // otherVariables belong to other commands, but look like misspellings of the node's variables.
-var otherVariables = []string{"HTTP_CA", "HTTP_USER", "HTTP_PASSWORD"}
+var otherVariables = []string{"HTTP_CA", "HTTP_USER", "HTTP_PASSWORD", "HTTP_PASSWORD_FILE", "PASSWORD_FILE"}
 
 // AfterApply looks for misspelled variables. kong calls it after parsing.
 func (f *flags) AfterApply(app *kong.Kong) error {
@@ -197,6 +198,7 @@ func (f *flags) config(log *slog.Logger) node.Config {
 		HTTP:            http,
 		HTTPTLS:         node.HTTPTLS{Cert: f.HTTPCert, Key: f.HTTPKey},
 		HTTPTokenFile:   f.HTTPToken,
+		HTTPUsersFile:   f.HTTPUsersFile,
 		HTTPUsersOnly:   f.HTTPUsers,
 		HTTPOrigins:     f.HTTPOrigins,
 		WriteLog:        f.WriteLog,

@@ -122,6 +122,10 @@ func Start(ctx context.Context, o Options) (_ *Broker, err error) {
 		return nil, err
 	}
 	b.rejected.follow(b.Service)
+	if file := o.External.HTTPUsers; file != nil {
+		file.logWarnings(o.Subjects, b.log)
+		b.tasks.Go(func() { b.followFile(b.alive, file) })
+	}
 	b.tasks.Go(func() { b.retrySubscriptions(b.alive) })
 	return b, nil
 }

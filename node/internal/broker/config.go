@@ -31,6 +31,7 @@ import (
 // rejected, because the node would ignore it.
 type Config struct {
 	file     string
+	httpOnly bool           // from ReadHTTPUsers
 	subjects nats.Subjects  // the subjects that the permissions in options refer to
 	text     []byte         // the file's content, without included files
 	options  any            // *server.Options with only the supported settings; see natsOptions
@@ -65,6 +66,32 @@ func ReadConfig(file string, s nats.Subjects) (*Config, error) {
 	if err != nil {
 		return nil, errs.BadConfig("%s %s: %s", errs.Field("NATSConfig"), file, oneLine(err))
 	}
+	return c, nil
+}
+
+// ReadHTTPUsers is like [ReadConfig] for a node with external NATS, whose file lists only the users of HTTP.
+func ReadHTTPUsers(file string, s nats.Subjects) (*Config, error) {
+	c, err := parseHTTPUsers(file, s)
+	if err != nil {
+		return nil, errs.BadConfig("%s %s: %s", errs.Field("HTTPUsersFile"), file, oneLine(err))
+	}
+	return c, nil
+}
+
+func parseHTTPUsers(file string, s nats.Subjects) (*Config, error) {
+	c, err := parseConfig(file, s)
+	if err != nil {
+		return nil, err
+	}
+	for _, name := range []string{"tls", "websocket", "cluster"} {
+		if len(lookup(c.settings, name)) > 0 {
+			return nil, fmt.Errorf("it sets %q, which does not apply to HTTP; keep only authorization", name)
+		}
+	}
+	if o := natsOptions(c); len(o.Users) == 0 || len(logins(c)) < len(o.Users)+len(o.Nkeys) {
+		return nil, errors.New("it must list users, each with a name and a password; NKeys and allowed_connection_types do not apply to HTTP")
+	}
+	c.httpOnly = true
 	return c, nil
 }
 
@@ -274,6 +301,14 @@ func checkUser(name string, p *server.Permissions, proxied bool) error {
 	return nil
 }
 
+// flag returns the flag that specifies the file.
+func (c *Config) flag() string {
+	if c.httpOnly {
+		return "--http-users-file"
+	}
+	return "--nats-config"
+}
+
 // HasUsers reports whether clients need credentials.
 func (c *Config) HasUsers() bool {
 	return c != nil && len(natsOptions(c).Users)+len(natsOptions(c).Nkeys) > 0
@@ -292,7 +327,7 @@ func (c *Config) HTTPUsers(s nats.Subjects) *rights.Users {
 func logins(c *Config) (all []rights.Login) {
 	for _, u := range natsOptions(c).Users {
 		if _, standard := u.AllowedConnectionTypes["STANDARD"]; u.Password != "" && (len(u.AllowedConnectionTypes) == 0 || standard) {
-			all = append(all, rights.Login{Name: u.Username, Password: c.passwords[u.Username], May: u.Permissions})
+			all = append(all, rights.Login{Name: u.Username, Password: c.passwords[u.Username], May: u.Permissions, Flag: c.flag()})
 		}
 	}
 	return all
@@ -307,17 +342,21 @@ func (c *Config) Certificates() (all []tls.Certificate) {
 		return nil
 	}
 	for _, config := range []*tls.Config{natsOptions(c).TLSConfig, natsOptions(c).Websocket.TLSConfig, natsOptions(c).Cluster.TLSConfig} {
-		if config == nil {
-			continue
+		if config != nil {
+			all = append(all, currentTLS(config).Certificates...)
 		}
-		if config.GetConfigForClient != nil {
-			if latest, err := config.GetConfigForClient(nil); err == nil && latest != nil {
-				config = latest
-			}
-		}
-		all = append(all, config.Certificates...)
 	}
 	return all
+}
+
+// currentTLS returns the latest version of config, which may be nil.
+func currentTLS(config *tls.Config) *tls.Config {
+	if config != nil && config.GetConfigForClient != nil {
+		if latest, err := config.GetConfigForClient(nil); err == nil && latest != nil {
+			return latest
+		}
+	}
+	return config
 }
 
 // CAFiles returns the CA files that the configuration specifies for clients, browsers and routes.

@@ -27,9 +27,11 @@ type External struct {
 	// so both connections share one user.
 	PublisherURL   string
 	PublisherLogin Login
+
+	HTTPUsers *Config // from [ReadHTTPUsers], to be reloaded; may be nil
 }
 
-// Login is a file with the node's credentials, if the URL has none. It is reread for each connection.
+// Login is a file with the node's credentials. It is reread for each connection.
 type Login struct {
 	Creds string // file with a user's JWT and its seed, as nsc writes it
 	NKey  string // file with the seed of a user's NKey
@@ -71,7 +73,8 @@ func (e *External) Check() error {
 		if err := l.login.check(); err != nil {
 			return errs.BadConfig("%s: %w", l.field, err)
 		}
-		if l.login.on() && strings.Contains(l.urls, "@") {
+		// Creds and a password go together: an auth callout in operator mode needs both.
+		if l.login.NKey != "" && strings.Contains(l.urls, "@") {
 			return errs.BadConfig("%s and the URL %s both contain credentials; use only one", l.field, nats.Redact(l.urls))
 		}
 	}

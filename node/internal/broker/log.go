@@ -43,6 +43,10 @@ const connectionLost = "Error flushing: "
 // events instead of bundles, and the private inbox instead of the default one.
 var expectedRejection = regexp.MustCompile(`Subscription Violation.*(_bundles\.|"_INBOX\.\w+\.\*")`)
 
+// healthCheck matches the errors for a connection that is closed before its TLS handshake, as by the TCP health check of
+// a load balancer. A client that rejects the certificate sends an alert, which is still logged.
+var healthCheck = regexp.MustCompile(`TLS (route )?handshake error( from \S+)?: (EOF|(read|write) tcp \S+ (read|write): (connection reset by peer|broken pipe))\s*$`)
+
 func (l logger) write(level slog.Level, format string, v []any) {
 	// nats-server puts the client's address before " - ". The rest is the same for all clients, and is the key
 	// by which repeated lines are suppressed.
@@ -51,7 +55,7 @@ func (l logger) write(level slog.Level, format string, v []any) {
 		level = slog.LevelWarn
 	}
 	text := fmt.Sprintf(format, v...)
-	if expectedRejection.MatchString(text) {
+	if expectedRejection.MatchString(text) || healthCheck.MatchString(text) {
 		level = slog.LevelDebug
 	}
 	l.log.Log(logging.Kind(context.Background(), kind), level, text)

@@ -2,6 +2,8 @@ package broker
 
 import (
 	"context"
+	"crypto/tls"
+	"crypto/x509"
 	"encoding/base64"
 	"errors"
 	"fmt"
@@ -24,6 +26,7 @@ type clientAuth struct {
 	reloading atomic.Bool
 
 	// Listener settings, which a reload does not change.
+	tls                       *tls.Config // may be nil
 	websocket                 bool
 	mapStandard, mapWebsocket bool // verify_and_map
 
@@ -67,6 +70,7 @@ func installClientAuth(alive context.Context, o *server.Options, file *Config) (
 	a := &clientAuth{
 		alive:        alive,
 		throttle:     rights.NewThrottle(),
+		tls:          o.TLSConfig,
 		websocket:    o.Websocket.Port != 0,
 		mapStandard:  o.TLSMap,
 		mapWebsocket: o.Websocket.TLSMap,
@@ -167,6 +171,14 @@ func (a *clientAuth) identify(c server.ClientAuthentication, users *userTable) (
 		return ok
 	}
 
+	if a.reloading.Load() && users.anonymous == nil && *shown == beforeConnect {
+		return nil, errTooEarly
+	}
+	// The WebSocket listener has its own CAs, which are not reloaded. In-process connections have no TLS.
+	if cas, state := clientCAs(a.tls), c.GetTLSConnectionState(); cas != nil && state != nil && !rights.Trusted(state, cas) && kind() != jwt.ConnectionTypeWebsocket {
+		return nil, errNoUser
+	}
+
 	if nkey != "" {
 		u := users.byNKey[nkey]
 		if u == nil || !allowed(u.AllowedConnectionTypes) || !signed(nkey, c.GetNonce(), shown.Sig) {
@@ -176,9 +188,6 @@ func (a *clientAuth) identify(c server.ClientAuthentication, users *userTable) (
 	}
 	if users.anonymous != nil && name == "" && password == "" && shown.Token == "" {
 		return &server.User{Permissions: users.anonymous.Permissions}, nil
-	}
-	if a.reloading.Load() && *shown == beforeConnect {
-		return nil, errTooEarly
 	}
 
 	var u *server.User
@@ -195,6 +204,14 @@ func (a *clientAuth) identify(c server.ClientAuthentication, users *userTable) (
 		return nil, errNoUser
 	}
 	return u, users.passwords[u.Username].Check(a.alive, password, address.String())
+}
+
+// clientCAs returns the CAs from which clients currently need a certificate, or nil.
+func clientCAs(config *tls.Config) *x509.CertPool {
+	if config = currentTLS(config); config == nil || config.ClientAuth != tls.RequireAndVerifyClientCert {
+		return nil
+	}
+	return config.ClientCAs
 }
 
 // connectionType returns a client's type as in allowed_connection_types, or "" if the client has left. It takes time

@@ -3,6 +3,8 @@ package broker
 import (
 	"bytes"
 	"context"
+	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"log/slog"
 	"os"
@@ -17,22 +19,39 @@ import (
 	"github.com/watchcast/watchcast/node/internal/lifecycle"
 )
 
-// reloader applies changes to the users in the config file to the running server.
+// reloader applies changes to the users in the config file to the running node.
 type reloader struct {
 	broker       *Broker
 	log          *slog.Logger
-	started      *Config // the file as it was when the server started
-	seen         *Config // the newest valid version
-	rejected     string  // why the current file was rejected, or ""
-	needsRestart string  // changed settings that need a restart
+	started      *Config        // the file as it was when the server started
+	seen         *Config        // the newest valid version
+	cas          *x509.CertPool // the CAs against which the clients were last checked
+	rejected     string         // why the current file was rejected, or ""
+	needsRestart string         // changed settings that need a restart
 }
 
 // followFile polls the file once per [reload.Period].
 func (b *Broker) followFile(ctx context.Context, file *Config) {
 	f := reloader{broker: b, log: logging.Unlimited(b.log), started: file, seen: file}
+	if config := natsOptions(file).TLSConfig; config != nil && config.ClientAuth == tls.RequireAndVerifyClientCert {
+		f.cas = config.ClientCAs // as at startup, although the files may have changed since
+	}
 	for lifecycle.Tick(ctx, reload.Period) {
 		f.poll()
+		f.pollCAs()
 	}
+}
+
+// pollCAs disconnects the clients whose certificates are no longer trusted, if the CAs for clients have changed.
+func (f *reloader) pollCAs() {
+	cas := clientCAs(natsOptions(f.started).TLSConfig)
+	if cas.Equal(f.cas) {
+		return
+	}
+	if err := f.broker.replaceUsers(f.seen); err != nil { // checks every client again
+		f.log.Error("cannot apply the new CAs to connected NATS clients", "file", f.seen.file, "error", err)
+	}
+	f.cas = cas
 }
 
 // poll applies the file if it has changed. An invalid file is retried on every poll, because files that it
@@ -44,7 +63,7 @@ func (f *reloader) poll() {
 	}
 	if err == nil {
 		if f.rejected != "" && next == nil {
-			f.log.Info("the --nats-config file was reverted; its users are in use", "file", f.seen.file)
+			f.log.Info("the "+f.seen.flag()+" file was reverted; its users are in use", "file", f.seen.file)
 		}
 		f.rejected = ""
 		return
@@ -52,8 +71,16 @@ func (f *reloader) poll() {
 	text, _ := os.ReadFile(f.seen.file) // log again after another invalid edit, because the operator expects a response
 	if reason := oneLine(err); reason+string(text) != f.rejected {
 		f.rejected = reason + string(text)
-		f.log.Error("cannot use the new NATS users; keeping the previous ones", "file", f.seen.file, "error", reason)
+		f.log.Error("cannot use the new "+f.seen.kind()+" users; keeping the previous ones", "file", f.seen.file, "error", reason)
 	}
+}
+
+// kind returns the kind of the file's users, for the log.
+func (c *Config) kind() string {
+	if c.httpOnly {
+		return "HTTP"
+	}
+	return "NATS"
 }
 
 // changed returns the content of the file if it may have changed since c was read, otherwise nil.
@@ -61,6 +88,9 @@ func (c *Config) changed() (*Config, error) {
 	text, err := os.ReadFile(c.file)
 	if err == nil && bytes.Equal(text, c.text) && !bytes.Contains(text, []byte("include")) {
 		return nil, nil
+	}
+	if c.httpOnly {
+		return parseHTTPUsers(c.file, c.subjects)
 	}
 	return parseConfig(c.file, c.subjects)
 }
@@ -80,13 +110,15 @@ func (f *reloader) use(next *Config) error {
 		}
 	}
 	if !reflect.DeepEqual(next.settings["authorization"], f.seen.settings["authorization"]) {
-		if err := f.broker.replaceUsers(next); err != nil {
-			return err
+		if !next.httpOnly {
+			if err := f.broker.replaceUsers(next); err != nil {
+				return err
+			}
+			f.broker.storeRights(next)
 		}
 		f.started.http.Replace(logins(next), f.broker.options.Subjects)
-		f.broker.storeRights(next)
 		next.logWarnings(f.broker.options.Subjects, f.broker.log)
-		f.log.Info("reloaded the NATS users", "file", next.file, "users", len(natsOptions(next).Users)+len(natsOptions(next).Nkeys))
+		f.log.Info("reloaded the "+next.kind()+" users", "file", next.file, "users", len(natsOptions(next).Users)+len(natsOptions(next).Nkeys))
 	}
 	f.seen = next
 	if needsRestart := strings.Join(next.needRestart(f.started), ", "); needsRestart != f.needsRestart {

@@ -3,6 +3,7 @@ package httpapi
 import (
 	"crypto/sha256"
 	"crypto/subtle"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"net/http"
@@ -59,7 +60,8 @@ func (t tokens) has(token string) bool {
 
 // guarded wraps next so that only authorized requests reach it. A request that logs in as a NATS user has that user's
 // rights. Any other needs a token or a client certificate if the server is private. If it is not, and listens only on
-// loopback, the request must use a local host name. Health checks always pass.
+// loopback, the request must use a local host name. Health checks always pass. A request is aborted when its
+// credentials are revoked.
 func (s *Server) guarded(next http.Handler) (http.Handler, error) {
 	known, err := s.knownTokens()
 	if err != nil {
@@ -75,16 +77,17 @@ func (s *Server) guarded(next http.Handler) (http.Handler, error) {
 			return
 		}
 		name, password, _ := r.BasicAuth()
-		user := s.options.Users.Find(name)
+		user, token, state := s.options.Users.Find(name), tokenOf(r), r.TLS
+		admits := func() bool { return s.admits(name, token, state, known()) }
 		err := errs.ErrUnauthorized
 		if user != nil {
 			err = user.Password.Check(r.Context(), password, r.RemoteAddr)
 		}
 		switch {
 		case user != nil && err == nil:
-			next.ServeHTTP(w, r.WithContext(rights.With(r.Context(), user)))
-		case user == nil && s.admits(r, name, known()):
-			anonymous.ServeHTTP(w, r)
+			s.admitted.serve(next, w, r.WithContext(rights.With(r.Context(), user)), func() bool { return user.Changed().Err() == nil })
+		case user == nil && admits():
+			s.admitted.serve(anonymous, w, r, admits)
 		case errors.Is(err, rights.ErrUnchecked):
 			w.Header().Set("Retry-After", "1")
 			WriteJSON(w, http.StatusServiceUnavailable, errs.Body{Code: "unavailable", Text: err.Error()})
@@ -100,16 +103,16 @@ func (s *Server) guarded(next http.Handler) (http.Handler, error) {
 
 // admits reports whether a request without a known user gets full access. An unknown name may belong to a removed
 // user, so it is rejected unless its password is a token.
-func (s *Server) admits(r *http.Request, name string, known tokens) bool {
+func (s *Server) admits(name, token string, state *tls.ConnectionState, known tokens) bool {
 	switch {
 	case s.options.UsersOnly:
 		return false
-	case known.has(tokenOf(r)):
+	case known.has(token):
 		return true
 	case name != "" && s.options.Users.Any():
 		return false
 	}
-	return !s.options.Private || certified(r)
+	return !s.options.Private || s.certified(state)
 }
 
 // knownTokens returns a function with the tokens that are currently in the file.
@@ -126,8 +129,10 @@ func (s *Server) knownTokens() (func() tokens, error) {
 	return reload.New("HTTP tokens", first, read, s.options.Logger).Get, err
 }
 
-// certified reports whether the request came with a verified client certificate.
-func certified(r *http.Request) bool { return r.TLS != nil && len(r.TLS.VerifiedChains) > 0 }
+// certified reports whether a connection has a client certificate from a CA that is currently trusted.
+func (s *Server) certified(state *tls.ConnectionState) bool {
+	return state != nil && len(state.VerifiedChains) > 0 && rights.Trusted(state, s.tls.Get().ClientCAs)
+}
 
 // tokenOf returns the token of a request, which is a bearer token or a password.
 func tokenOf(r *http.Request) string {

@@ -6,6 +6,7 @@ package httpapi
 
 import (
 	"context"
+	"crypto/tls"
 	_ "embed"
 	"errors"
 	"io"
@@ -17,6 +18,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/internal/reload"
 	"github.com/watchcast/watchcast/node/internal/errs"
 	"github.com/watchcast/watchcast/node/internal/listen"
 	"github.com/watchcast/watchcast/node/internal/rights"
@@ -74,7 +76,9 @@ type Server struct {
 	err     error // result of Serve; read only after wg.Wait
 	ended   sync.Once
 
-	handler atomic.Pointer[http.Handler]
+	handler  atomic.Pointer[http.Handler]
+	tls      *reload.Value[*tls.Config] // nil without TLS
+	admitted admitted
 }
 
 const (
@@ -100,23 +104,29 @@ func Start(o Options, b Backend) (*Server, error) {
 		return nil, errs.Listen("HTTP", o.Listen, err)
 	}
 	s := &Server{
-		options: o,
-		backend: b,
-		url:     "http://" + l.Addr().String(),
-		limit:   limit{most: o.MaxConnections, log: o.Logger.With("at", "HTTP")},
+		options:  o,
+		backend:  b,
+		admitted: admitted{requests: make(map[*request]struct{})},
+		url:      "http://" + l.Addr().String(),
+		limit:    limit{most: o.MaxConnections, log: o.Logger.With("at", "HTTP")},
 	}
 	l = limitedListener{l, &s.limit}
 	s.serve(http.HandlerFunc(s.starting))
 	handler, err := s.guarded(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { (*s.handler.Load()).ServeHTTP(w, r) }))
 	if err == nil && o.TLS.on() {
 		s.url = "https://" + l.Addr().String()
-		l, err = o.TLS.listener(l, o.Logger)
+		l, err = s.withTLS(l)
 	}
 	if err != nil {
 		return nil, errors.Join(err, l.Close())
 	}
 	s.server = s.serverFor(handler)
-	s.wg.Go(func() { s.err = s.server.Serve(l) })
+	serving, stopped := context.WithCancel(context.Background())
+	s.wg.Go(func() {
+		defer stopped()
+		s.err = s.server.Serve(l)
+	})
+	s.wg.Go(func() { s.admitted.abortRevoked(serving) })
 	return s, nil
 }
 

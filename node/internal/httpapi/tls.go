@@ -3,7 +3,6 @@ package httpapi
 import (
 	"crypto/tls"
 	"fmt"
-	"log/slog"
 	"net"
 
 	"github.com/watchcast/watchcast/internal/reload"
@@ -65,15 +64,15 @@ func (f TLS) Check() error {
 	return nil
 }
 
-// listener wraps l in TLS. On error it returns l, for the caller to close.
-func (f TLS) listener(l net.Listener, log *slog.Logger) (net.Listener, error) {
-	first, err := f.read()
+// withTLS wraps l in TLS. On error it returns l, for the caller to close.
+func (s *Server) withTLS(l net.Listener) (net.Listener, error) {
+	first, err := s.options.TLS.read()
 	if err != nil {
 		return l, errs.BadConfig("%s: %w", errs.Field("HTTPTLS"), err)
 	}
-	files := reload.New("HTTP TLS files", first, f.reread, log)
+	s.tls = reload.New("HTTP TLS files", first, s.options.TLS.reread, s.options.Logger)
 	return tls.NewListener(l, &tls.Config{
 		MinVersion:         tls.VersionTLS12,
-		GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { return files.Get(), nil },
+		GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { return s.tls.Get(), nil },
 	}), nil
 }

@@ -28,14 +28,15 @@ const (
 	Restore       = "node.restore"
 )
 
-// User is a user with a password in the --nats-config file. The methods that check permissions accept a nil User,
+// User is a user with a password in the node's file of users. The methods that check permissions accept a nil User,
 // which may do everything. Their errors are a [*protocol.Error] that identifies the missing permission.
 type User struct {
 	Name     string
 	Password *Password
 	subjects protocol.Subjects
 	may      *server.Permissions // nil: everything
-	changed  context.Context     // done when the user is removed or changed
+	flag     string
+	changed  context.Context // done when the user is removed or changed
 	end      context.CancelFunc
 }
 
@@ -207,7 +208,7 @@ func (u *User) lacks(action, subject string) error {
 			return &protocol.Error{Code: http.StatusForbidden, Description: reason}
 		}
 	}
-	return &protocol.Error{Code: http.StatusForbidden, Description: fmt.Sprintf("the user %q has no permission to %s on %s; add it in the --nats-config file", u.Name, action, subject)}
+	return &protocol.Error{Code: http.StatusForbidden, Description: fmt.Sprintf("the user %q has no permission to %s on %s; add it in the %s file", u.Name, action, subject, u.flag)}
 }
 
 // permits follows nats-server: a missing allow list allows everything, and the deny list takes precedence.

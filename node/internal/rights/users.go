@@ -20,6 +20,7 @@ type Login struct {
 	Name     string
 	Password *Password
 	May      *server.Permissions // over NATS; nil: everything
+	Flag     string              // the flag whose file lists the user
 }
 
 // Replace sets the users. It omits one without a name, which could never log in.
@@ -34,7 +35,7 @@ func (u *Users) Replace(all []Login, subjects protocol.Subjects) {
 			next[one.Name] = known
 			continue
 		}
-		user := &User{Name: one.Name, Password: one.Password, subjects: subjects, may: one.May}
+		user := &User{Name: one.Name, Password: one.Password, subjects: subjects, may: one.May, flag: one.Flag}
 		user.changed, user.end = context.WithCancel(context.Background())
 		next[one.Name] = user
 	}
