@@ -23,6 +23,7 @@ import (
 	"github.com/watchcast/watchcast/internal/textfile"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node/internal/errs"
+	"github.com/watchcast/watchcast/node/internal/listen"
 	"github.com/watchcast/watchcast/node/internal/rights"
 )
 
@@ -381,7 +382,12 @@ func serverOptions(c *Config, log *slog.Logger) *server.Options {
 	}
 	if natsOptions(c).TLSConfig != nil {
 		files := reload.New("NATS TLS files", natsOptions(c).TLSConfig.Clone(), c.readTLS, log)
-		natsOptions(c).TLSConfig.GetConfigForClient = func(*tls.ClientHelloInfo) (*tls.Config, error) { return files.Get(), nil }
+		natsOptions(c).TLSConfig.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+			if hello != nil { // not currentTLS
+				listen.YieldBeforeHandshake()
+			}
+			return files.Get(), nil
+		}
 	}
 	o := *natsOptions(c) // a copy, because the caller replaces the users
 	return &o

@@ -85,6 +85,10 @@ paths:
                   revision: {type: integer, description: "The store's revision, or the result for at"}
                   floor: {type: integer, description: Changes up to this revision may be missing}
                   more: {type: boolean, description: There are older revisions}
+                  gaps:
+                    description: The newest 10 keys whose changes before a revision were dropped by the limit per key
+                    type: array
+                    items: {type: object, required: [key, before], properties: {key: {type: string}, before: {type: integer}}}
                   revisions: {type: array, items: {$ref: "#/components/schemas/Revision"}}
         default: {$ref: "#/components/responses/error"}
   /v1/history/{key}:
@@ -312,7 +316,7 @@ paths:
 components:
   securitySchemes:
     bearer: {type: http, scheme: bearer, description: A token from --http-token-file}
-    password: {type: http, scheme: basic, description: "A --nats-config user, or any other user name with a token as the password"}
+    password: {type: http, scheme: basic, description: "A user from --nats-config or --http-users-file, or any other user name with a token as the password"}
   parameters:
     stale: {name: stale, in: query, allowEmptyValue: true, schema: {type: boolean}, description: "Read this node's local state, even without a leader"}
     author: {name: Watch-Author, in: header, schema: {type: string, maxLength: 128}, description: "Author for the history and the write log. For an authenticated user, the user's name is recorded instead"}
@@ -367,6 +371,7 @@ components:
         time: {type: string, format: date-time}
         author: {type: string}
         verified: {type: boolean, description: A node authenticated the author}
+        no_undo: {type: boolean, description: "The keys cannot be reverted to just before this revision, because a version is gone"}
         changes:
           type: array
           items:

@@ -105,7 +105,7 @@ func permit(u *rights.User, pattern string) error {
 	case path == "/v1/backup":
 		return u.Do(rights.Restore)
 	}
-	return &protocol.Error{Code: http.StatusForbidden, Description: "this endpoint is not available to --nats-config users"}
+	return &protocol.Error{Code: http.StatusForbidden, Description: "this endpoint is not available to users; use a token or a certificate"}
 }
 
 // statusOnly keeps the status of a response, and drops the rest.

@@ -8,6 +8,7 @@ import (
 	"github.com/watchcast/watchcast/internal/reload"
 	"github.com/watchcast/watchcast/internal/textfile"
 	"github.com/watchcast/watchcast/node/internal/errs"
+	"github.com/watchcast/watchcast/node/internal/listen"
 )
 
 // TLS are PEM files. They are reloaded while the node runs.
@@ -72,7 +73,10 @@ func (s *Server) withTLS(l net.Listener) (net.Listener, error) {
 	}
 	s.tls = reload.New("HTTP TLS files", first, s.options.TLS.reread, s.options.Logger)
 	return tls.NewListener(l, &tls.Config{
-		MinVersion:         tls.VersionTLS12,
-		GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { return s.tls.Get(), nil },
+		MinVersion: tls.VersionTLS12,
+		GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
+			listen.YieldBeforeHandshake()
+			return s.tls.Get(), nil
+		},
 	}), nil
 }
