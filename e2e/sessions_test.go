@@ -29,6 +29,7 @@ var (
 		"TestUsers":                `docs/security.md: (watchcast node --nats-config|nats -s tls:)`,
 		"TestTokens":               `docs/security.md: (sh -c .*openssl rand .* > http.token|watchcast node --http |curl --cacert)`,
 		"TestExternalNATSSessions": `docs/external-nats.md: (export WATCHCAST_NATS_|watchcast node --nats-tlsca|nats --user history .* stream add)`,
+		"TestOperatorMode":         `docs/external-nats.md: (nats auth |watchcast node .* --nats-creds|watchcast put .* --creds)`,
 		"TestHealthWithoutNode":    `docs/troubleshooting.md: watchcast health$`,
 		"TestBackupWithoutQuorum":  `docs/backup.md: watchcast backup --stale`,
 		"TestDeletedPrefix":        `docs/backup.md: (ls backups|watchcast list .* --backup|watchcast restore --only)`,
