@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/internal/reload"
-	"github.com/watchcast/watchcast/node/internal/lifecycle"
 )
 
 // admitted holds the requests in flight, so that watches, downloads and uploads do not outlive their credentials.
@@ -50,7 +49,12 @@ func (a *admitted) serve(next http.Handler, w http.ResponseWriter, r *http.Reque
 // abortRevoked checks the requests once per [reload.Period] until ctx is done. It lets short ones finish, so that a
 // change to a user's permissions does not leave a write with an unknown outcome.
 func (a *admitted) abortRevoked(ctx context.Context) {
-	for lifecycle.Tick(ctx, reload.Period) {
+	for tick := time.Tick(reload.Period); ; {
+		select {
+		case <-tick:
+		case <-ctx.Done():
+			return
+		}
 		a.mu.Lock()
 		all := maps.Clone(a.requests) // valid may read files
 		a.mu.Unlock()
