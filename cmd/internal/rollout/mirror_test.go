@@ -19,6 +19,7 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/reportcases"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/nodetest"
 )
@@ -221,6 +222,37 @@ func TestBurstCausesFewReports(t *testing.T) {
 	}
 	if elapsed := time.Since(began); puts == 0 || puts > 1+int(elapsed/time.Second) {
 		t.Errorf("%d reports in %v, want at most one per second", puts, elapsed)
+	}
+}
+
+// When a whole fleet reports, the leader replies late, and each early retry would make it later still.
+func TestUnansweredReportIsNotRetriedEarly(t *testing.T) {
+	t.Parallel()
+	server, _ := natstest.StartBroker(t)
+	leader := natstest.Connect(t, server.ClientURL())
+	puts, err := leader.SubscribeSync("kv.put." + prefix + ".>")
+	if err != nil {
+		t.Fatal(err)
+	}
+	natstest.Flush(t, wait.Bounded(t), leader)
+	client, err := nats.NewClient(nats.ClientOptions{Conn: natstest.Connect(t, server.ClientURL())})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
+	began := time.Now()
+	reporter, err := client.NewReporter(nats.ReportOptions{Prefix: prefix})
+	if err != nil {
+		t.Fatal(err)
+	}
+	reporter.Send(protocol.Report{State: protocol.ReportOK})
+	for range 2 {
+		if _, err := puts.NextMsgWithContext(wait.Bounded(t)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if elapsed := time.Since(began); elapsed < 4*time.Second {
+		t.Errorf("time until the retry = %v, want at least 4s", elapsed)
 	}
 }
 
