@@ -35,13 +35,12 @@ func startWebHost(t *testing.T, name, sync string) webHost {
 	return h
 }
 
-// awaitServes waits for a response, because nginx -s reload returns before the new workers run.
-func (h webHost) awaitServes(t *testing.T, want string) {
+// wantServes does not wait, because the host is current only once nginx serves the change.
+func (h webHost) wantServes(t *testing.T, want string) {
 	t.Helper()
-	eventually(t, h.address+" serves "+want, func() bool {
-		out, err := exec.Command("curl", "-s", h.address).Output()
-		return err == nil && string(out) == want
-	})
+	if got, err := exec.Command("curl", "-s", h.address).Output(); string(got) != want {
+		t.Fatalf("response of %s = %q, %v; want %q", h.address, got, err, want)
+	}
 }
 
 // startDeploying starts a node, and changes to a new directory from which watchcast reaches it.
@@ -80,7 +79,7 @@ func TestRolloutWithNginx(t *testing.T) {
 			live, frozen := startWebHost(t, "web-07", sync), startWebHost(t, "web-31", sync)
 			writeSite(t, "return 200 hello")
 			wantExit(t, push+" && watchcast rollout status.web --wait 1m --expect 2", 0, "2 of 2 are current")
-			frozen.awaitServes(t, "hello")
+			frozen.wantServes(t, "hello")
 
 			frozen.sync.cmd.Process.Signal(syscall.SIGSTOP)
 			writeSite(t, "retrun 200 hi")
@@ -93,13 +92,17 @@ func TestRolloutWithNginx(t *testing.T) {
 				wantExit(t, command, 6, printed)
 				frozen.sync.cmd.Process.Signal(syscall.SIGCONT)
 			}
-			live.awaitServes(t, "hello")
+			live.wantServes(t, "hello")
+
+			writeSite(t, "return 200 hi; listen "+strings.TrimPrefix(os.Getenv("NATS_URL"), "nats://")) // the port is taken
+			frozen.sync.cmd.Process.Signal(syscall.SIGCONT)
+			wantExit(t, push+" && watchcast rollout status.web --wait 1m --expect 2", 6, "watchcast-reload-nginx failed")
 		})
 	}
 }
 
-// TestCanaryRecipe runs the recipe's script with a good change, one that the canary rejects, and one that only the other
-// host rejects.
+// TestCanaryRecipe runs the recipe's script with a good change, one that the canary rejects, one that only the other host
+// rejects, a renamed file, and two deploys that overlap.
 func TestCanaryRecipe(t *testing.T) {
 	recipe := mustMatch(t, "the recipe", readPage(t, "docs/recipes.md"), "(?s)## Deploy to a canary first\n.*?```sh\n(.*?)```.*?```sh\n(.*?)```")
 	syncs := strings.Split(strings.ReplaceAll(recipe[1], "/etc/nginx/", ""), "\n")
@@ -109,8 +112,8 @@ func TestCanaryRecipe(t *testing.T) {
 	wantAllServe := func(want string) {
 		t.Helper()
 		wantExit(t, "watchcast rollout status --wait 1m --expect 2", 0, "2 of 2 are current")
-		canary.awaitServes(t, want)
-		rest.awaitServes(t, want)
+		canary.wantServes(t, want)
+		rest.wantServes(t, want)
 	}
 	writeSite(t, "return 200 first")
 	wantExit(t, "./deploy site/", 0, "1 of 1 is current\n1 of 1 is current")
@@ -127,4 +130,22 @@ func TestCanaryRecipe(t *testing.T) {
 	writeExecutable(t, filepath.Join(canary.dir, "extra.inc"), "return 200 third;")
 	wantExit(t, "./deploy site/", 1, "1 of 1 is current\nweb  failing  …extra.inc")
 	wantAllServe("first")
+
+	writeSite(t, "return 200 fourth")
+	wantExit(t, "mv site/hello.conf site/renamed.conf && ./deploy site/", 0, "") // nginx prefers the first file
+	wantAllServe("fourth")
+
+	// The good deploy waits for the frozen canary, and the bad one starts in the meantime.
+	canary.sync.cmd.Process.Signal(syscall.SIGSTOP)
+	writeExecutable(t, "good/renamed.conf", "server { include listen.inc; return 200 fifth; }")
+	writeExecutable(t, "bad/renamed.conf", "retrun")
+	good := start(t, "./deploy", "good/")
+	wantExit(t, "until watchcast get canary.nginx.renamed.conf | grep fifth; do sleep 0.05; done", 0, "")
+	bad := start(t, "./deploy", "bad/")
+	bad.waitFor("waiting for")
+	canary.sync.cmd.Process.Signal(syscall.SIGCONT)
+	if good.exit() != 0 || bad.exit() != 1 {
+		t.Fatalf("want exit codes 0 and 1:\n%s\n%s", good.output(), bad.output())
+	}
+	wantAllServe("fifth")
 }
