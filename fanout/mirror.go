@@ -438,7 +438,12 @@ func (m *MirrorWriter) follow(ctx context.Context, watch WatchFunc, pattern stri
 		case e.Op == Lagged, e.Op == Reset:
 			return errStateReplaced
 		case e.Op == Progress: // everything up to its revision has arrived; the first one ends the initial state
+			stale := w.Stale()
+			if stale != nil { // the first Commit returns the mirror, which must be marked by then
+				m.Stale(stale)
+			}
 			m.Commit(e.Revision)
+			m.Stale(stale)
 			revision, applied, complete = e.Revision, 0, true
 			continue
 		case complete && e.Revision > revision:

@@ -28,10 +28,11 @@ type Registry struct {
 
 	byteLimits byteLimits // for watchers created with WithBufferBytes and DropOldest
 
-	count            atomic.Int64         // watchers, including those being registered
-	keyWatchers      atomic.Int64         // watchers of one key
-	progressWatchers atomic.Int64         // watchers created with WithProgress
-	feed             atomic.Pointer[feed] // set by NewDispatcher
+	count            atomic.Int64          // watchers, including those being registered
+	keyWatchers      atomic.Int64          // watchers of one key
+	progressWatchers atomic.Int64          // watchers created with WithProgress
+	feed             atomic.Pointer[feed]  // set by NewDispatcher
+	stale            atomic.Pointer[error] // see SetStale
 	stats            counters
 
 	closeMu sync.RWMutex // read-locked by each registration
@@ -392,4 +393,12 @@ func (c *contexts) remove(w *watcher) {
 		g.release()
 		delete(c.groups, g.done)
 	}
+}
+
+// SetStale records why the source of the events may be missing changes, or nil if it is up to date again. It is for
+// packages that feed a registry from a replica. [Watcher.Stale] and the mirrors of [MirrorOf] report it, and watchers
+// created with [WithProgress] receive a [Progress] event soon.
+func (r *Registry) SetStale(why error) {
+	r.stale.Store(&why)
+	r.requestProgress()
 }

@@ -149,6 +149,16 @@ func (w *Watcher) Err() error {
 	return inner.endError()
 }
 
+// Stale returns nil unless the source of the events may be missing changes, and then the reason. A node is stale while it
+// has no leader or lags behind it, and the changes arrive once it has caught up. With [WithProgress], a [Progress] event
+// follows each change of the result.
+func (w *Watcher) Stale() error {
+	if why := w.watcher().registry.stale.Load(); why != nil {
+		return *why
+	}
+	return nil
+}
+
 // Dropped returns how many events were lost because the buffer was full. Events that the policy [Conflate]
 // replaced are not lost. Events that the dispatcher missed are not known to the watcher; [Stats] counts them
 // as Lost.
