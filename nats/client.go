@@ -66,6 +66,7 @@ type Client struct {
 	probeDeadline   atomic.Pointer[time.Time] // when the most impatient running probe gives up; nil if there is none
 	reconnecting    sync.Mutex                // held while deciding to reconnect, so that a new connection is not dropped as well
 	servers         knownServers
+	deadEnd         deadEnd
 	congestion      congestion
 	permissionCheck chan struct{} // serializes probePermission, because nats.go keeps only the last error
 	resyncer        *resyncer

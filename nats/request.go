@@ -157,6 +157,7 @@ func (c *Client) exchange(ctx context.Context, a *attempts, m *nats.Msg) (o *pen
 					c.congestion.observe(time.Since(waitingSince))
 				}
 				c.rememberServers()
+				c.deadEnd.served()
 				return o, first, nil
 			}
 		}
@@ -171,6 +172,7 @@ func (c *Client) exchange(ctx context.Context, a *attempts, m *nats.Msg) (o *pen
 			}
 		} else {
 			c.leavePartition()
+			c.leaveDeadEnd(err)
 		}
 		if !a.backOff(ctx, err, recovered) {
 			return o, nil, a.failure(ctx)
