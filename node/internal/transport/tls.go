@@ -165,6 +165,11 @@ func (c *serverConn) handshake() {
 	if notTLS := (tls.RecordHeaderError{}); errors.As(err, &notTLS) {
 		hint = c.tls.noTLS
 	}
+	// crypto/tls also reports the peer's alerts as an OpError, but those have the operation "remote error".
+	if broken, ok := errors.AsType[*net.OpError](err); ok && (broken.Op == "read" || broken.Op == "write") ||
+		errors.Is(err, context.DeadlineExceeded) || errors.Is(err, io.ErrUnexpectedEOF) {
+		hint = "the handshake timed out or was interrupted; check the network, and the load on both nodes"
+	}
 	c.tls.log.Warn("refused a connection to the Raft address: "+hint,
 		"remote", c.RemoteAddr().String(), "error", err)
 }
