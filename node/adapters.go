@@ -151,6 +151,8 @@ func (n membersNode) MembersChanged() { n.publishing.MembersChanged() }
 
 func (n membersNode) Serves() bool { return n.broker.Unready() == "" }
 
+func (n membersNode) ProblemOf(member string) string { return n.problemOf(member) }
+
 func (n membersNode) Unrouted() bool { return n.unrouted() }
 
 func (n membersNode) NewestRoute() time.Time { return n.broker.NewestRoute() }

@@ -35,6 +35,7 @@ func (n *Node) parts() inside.Parts {
 
 		Leads:     func() bool { term, _ := n.currentTerm(); return term != nil },
 		Unready:   n.unready,
+		Verdict:   n.verdict,
 		Time:      n.clusterTime,
 		SetTime:   n.setClusterTime,
 		Linearize: n.linearize,

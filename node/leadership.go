@@ -189,9 +189,7 @@ func (t *leaderTerm) run(ctx context.Context) error {
 	// Run fails only if it was stopped or its connection was closed, and a closed connection stops the node.
 	wg.Go(func() { t.publisher.Run(running) })
 	wg.Go(func() { t.expire(ctx) })
-	if n.broker.Server == nil {
-		wg.Go(func() { t.transferIfRejected(ctx) })
-	}
+	wg.Go(func() { t.transferIfUnfit(ctx) })
 	n.leadership.set(t)
 	if t.bootstrapped {
 		n.log.Info("bootstrapped a new cluster", "cluster", cluster.ID, "data", n.config.DataDir)
@@ -199,6 +197,9 @@ func (t *leaderTerm) run(ctx context.Context) error {
 	n.log.Info("leading", "term", t.term, "revision", n.machine.Revision())
 	<-ctx.Done()
 	n.leadership.set(nil)
+	if !n.life.Closing() {
+		stopPublishing() // Stop waits for the writes in flight, and those may wait for a hung disk
+	}
 	service.Stop()
 	if n.life.Closing() {
 		t.handOverTime()
@@ -237,33 +238,23 @@ func (t *leaderTerm) initCluster(ctx context.Context) (fsm.Cluster, error) {
 	return cluster, nil
 }
 
-// transferAfter is how long NATS may reject a leader before it transfers leadership. A NATS server restarts
-// faster than that.
-const transferAfter = 5 * time.Second
+// transferRetry is the pause after a failed transfer, because each attempt may hold up writes.
+const transferRetry = time.Second
 
-// transferIfRejected transfers leadership if external NATS keeps this node from serving, but accepts another
-// voter. Otherwise no client could write over NATS even though a quorum is healthy. An embedded NATS server
-// never rejects its own node.
-func (t *leaderTerm) transferIfRejected(ctx context.Context) {
+// transferIfUnfit transfers leadership if this node cannot serve the cluster's clients, but another voter could.
+func (t *leaderTerm) transferIfUnfit(ctx context.Context) {
 	n := t.node
-	for served := time.Now(); lifecycle.Tick(ctx, time.Second); {
-		why := n.broker.Unready()
-		if why == "" {
-			served = time.Now()
-		}
-		if time.Since(served) < transferAfter {
+	for lifecycle.Tick(ctx, healthPoll) {
+		v := n.verdict()
+		if v.Successor == "" {
 			continue
 		}
-		served = time.Now() // also delays the next attempt
-		to := n.members.Serving(ctx)
-		if to == "" {
-			continue
-		}
-		n.log.Warn("this leader cannot serve clients over NATS, so it is transferring leadership", "leader", to, "reason", why)
+		n.log.Warn("this leader cannot serve clients, so it is transferring leadership", "leader", v.Successor, "reason", v.Problem)
 		t.handOverTime()
-		if err := n.consensus.TransferLeadership(ctx, to); err != nil && ctx.Err() == nil {
+		if err := n.consensus.TransferLeadership(ctx, v.Successor); err != nil && ctx.Err() == nil {
 			n.log.Warn("leadership transfer failed; retrying", "error", err)
 		}
+		lifecycle.Pause(ctx, transferRetry)
 	}
 }
 

@@ -15,6 +15,7 @@ import (
 	"github.com/watchcast/watchcast/internal/certs"
 	"github.com/watchcast/watchcast/internal/textfile"
 	"github.com/watchcast/watchcast/node/internal/errs"
+	"github.com/watchcast/watchcast/node/internal/health"
 	"github.com/watchcast/watchcast/node/internal/httpapi"
 	"github.com/watchcast/watchcast/node/internal/membership"
 	"github.com/watchcast/watchcast/node/internal/transport"
@@ -28,6 +29,8 @@ type Member struct {
 	Leader bool   `json:"leader"` // according to the node that was queried
 	// Contact is set only by the leader, for the other nodes, once they have responded.
 	Contact *Contact `json:"contact,omitempty"`
+	// Problem is what the member itself reports as wrong, such as a hung disk. Like Contact, it is set only by the leader.
+	Problem string `json:"problem,omitempty"`
 }
 
 // Contact describes a member's last response to the leader's heartbeats.
@@ -47,7 +50,7 @@ type Membership struct {
 func membersOf(all []membership.Member) []Member {
 	members := make([]Member, len(all))
 	for i, m := range all {
-		members[i] = Member{ID: m.ID, Raft: m.Raft, Voter: m.Voter, Leader: m.Leader, Contact: (*Contact)(m.Contact)}
+		members[i] = Member{ID: m.ID, Raft: m.Raft, Voter: m.Voter, Leader: m.Leader, Contact: (*Contact)(m.Contact), Problem: m.Problem}
 	}
 	return members
 }
@@ -140,6 +143,9 @@ func (n *Node) startPeers() {
 			n.members.NoteCopy(at)
 		}
 		httpapi.WriteJSON(w, http.StatusOK, n.members.Introduce())
+	})
+	mux.HandleFunc("GET "+health.Path, func(w http.ResponseWriter, _ *http.Request) {
+		httpapi.WriteJSON(w, http.StatusOK, n.report())
 	})
 	n.members.RegisterHTTP(mux, n.members.Apply) // the sender has already chosen the leader, so do not forward
 	s := &peerServer{server: &http.Server{

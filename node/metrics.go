@@ -43,6 +43,15 @@ func newMetrics(n *Node) *metrics {
 		}
 		return 0
 	})
+	add(gauge, "stale", "1 while the node may be missing changes, because it has no leader or lags behind it.", func(Status) float64 {
+		if n.verdict().Stale {
+			return 1
+		}
+		return 0
+	})
+	add(gauge, "log_write_pending_seconds", "How long the write to the Raft log that is in progress has taken; 0 if there is none.", func(Status) float64 {
+		return n.consensus.Store.Activity().Writing.Seconds()
+	})
 	add(gauge, "voters", "Voting members known to this node.", func(Status) float64 { return float64(transport.Voters(n.servers())) })
 	add(gauge, "term", "Raft term.", func(s Status) float64 { return float64(s.Term) })
 	add(gauge, "revision", "Revision of the last applied command.", func(s Status) float64 { return float64(s.Revision) })

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"sync/atomic"
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
@@ -26,26 +25,24 @@ type Node struct {
 	config Config
 	log    *slog.Logger
 
-	dir         *datadir.Dir // nil if the node keeps its data in memory
-	ring        *fanout.Ring
-	registry    *fanout.Registry
-	machine     *fsm.FSM
-	quota       *fsm.Quota
-	broker      *broker.Broker
-	consensus   *consensus.Participant
-	web         *httpapi.Server // nil if HTTP is off
-	startup     startup
-	reads       reads
-	restore     restore
-	publishing  *publishing.Publishing
-	leadership  leadership
-	natsClients isolation      // when to disconnect NATS clients
-	httpWatches isolation      // when to end HTTP watches
-	stale       atomic.Bool    // the node may be missing changes; see updateStale
-	upgrading   consensus.Turn // serializes format upgrades
-	renewals    renewals
-	writes      *writelog.Log     // nil without Config.WriteLog
-	backups     *backups.Schedule // nil without Config.BackupDir
+	dir        *datadir.Dir // nil if the node keeps its data in memory
+	ring       *fanout.Ring
+	registry   *fanout.Registry
+	machine    *fsm.FSM
+	quota      *fsm.Quota
+	broker     *broker.Broker
+	consensus  *consensus.Participant
+	web        *httpapi.Server // nil if HTTP is off
+	startup    startup
+	reads      reads
+	restore    restore
+	publishing *publishing.Publishing
+	leadership leadership
+	health     condition
+	upgrading  consensus.Turn // serializes format upgrades
+	renewals   renewals
+	writes     *writelog.Log     // nil without Config.WriteLog
+	backups    *backups.Schedule // nil without Config.BackupDir
 
 	members *membership.Members
 	life    *lifecycle.Life

@@ -183,6 +183,9 @@ func (n *Node) catchUpWithLeader() error {
 	if err != nil {
 		return fmt.Errorf("%w: it responded with %s", errs.ErrNotLeader, resp.Status)
 	}
+	if v := n.verdict(); v.Disk && revision > n.Revision() { // the client is better off at another node
+		return fmt.Errorf("%w: %s", ErrBehind, v.Problem)
+	}
 	return n.await(ctx, revision)
 }
 

@@ -19,6 +19,7 @@ import (
 	"github.com/watchcast/watchcast/node/internal/broker"
 	"github.com/watchcast/watchcast/node/internal/consensus"
 	"github.com/watchcast/watchcast/node/internal/datadir"
+	"github.com/watchcast/watchcast/node/internal/health"
 	"github.com/watchcast/watchcast/node/internal/lifecycle"
 	"github.com/watchcast/watchcast/node/internal/membership"
 	"github.com/watchcast/watchcast/node/internal/publishing"
@@ -157,13 +158,13 @@ func (n *Node) openStores() (err error) {
 		ReplacePeriod:   c.tuning.ReplacePeriod,
 		SnapshotStall:   c.tuning.SnapshotStall,
 		KeepDeadLeader:  c.tuning.KeepDeadLeader,
+		Via:             c.tuning.Via,
 		RouteTo:         n.routeTo,
 		Auth:            n.newPeerAuth(),
 		Logger:          c.Logger,
 	})
 	n.life.OnClose("raft", n.consensus.Stop)
-	n.members.Dir, n.members.Consensus, n.members.Peers = n.dir, n.consensus, transport.NewClient(n.consensus.TLS)
-	n.members.Peers.Secrets = c.peerSecrets
+	n.members.Dir, n.members.Consensus, n.members.Peers = n.dir, n.consensus, n.newPeerClient()
 	// raftstore cannot distinguish a corrupt tail of the log from an entry torn by a crash, and drops both. On
 	// a single node the record proves corruption, because no other node can have published more than this log
 	// held.
@@ -235,6 +236,7 @@ func (n *Node) startConsensus(ctx context.Context) error {
 	n.consensus.Auth.SetFindOther(n.members.FindOther)
 	n.life.OnClose("raft", n.consensus.Shutdown)
 	n.members.Start()
+	n.prepareHealth()
 	n.startPeers()
 	if err := n.publishing.Start(n.broker, publishingCluster{n}); err != nil {
 		return err
@@ -251,8 +253,8 @@ func (n *Node) startConsensus(ctx context.Context) error {
 	n.life.Spawn("reads", n.reads.run)
 	n.reads.follower = newReadGate(n.catchUpWithLeader)
 	n.life.Spawn("follower reads", n.reads.follower.run)
-	n.life.Spawn("isolation", n.disconnectWhenIsolated)
 	n.startRecovery()
+	n.startHealth()
 	n.startBackups()
 	if err := n.startReplica(); err != nil {
 		return err
@@ -261,6 +263,13 @@ func (n *Node) startConsensus(ctx context.Context) error {
 	n.life.Spawn("leadership", n.followLeadership)
 	n.life.OnClose("writes", func() error { n.life.AwaitCalls(); return nil })
 	return nil
+}
+
+// newPeerClient returns a client for HTTP requests to the other nodes' Raft ports.
+func (n *Node) newPeerClient() *transport.Client {
+	client := transport.NewClient(n.consensus.TLS)
+	client.Secrets, client.Via = n.config.peerSecrets, n.config.tuning.Via
+	return client
 }
 
 // newPeerAuth returns the authenticator that decides which nodes may connect to the Raft port.
@@ -308,7 +317,7 @@ func (n *Node) reportStartup(ctx context.Context) {
 	var at time.Time
 	for {
 		lifecycle.Pause(ctx, n.config.tuning.StartupReport)
-		if ctx.Err() != nil || n.life.Closing() || n.members.Removed.Load() || n.Err() != nil { // these are logged follower
+		if ctx.Err() != nil || n.life.Closing() || n.members.Removed.Load() || n.Err() != nil { // these are logged elsewhere
 			return
 		}
 		switch state := n.unready(); {
@@ -319,7 +328,7 @@ func (n *Node) reportStartup(ctx context.Context) {
 			return
 		case state == reported && time.Since(at) < startupRepeat:
 			continue
-		case state == noLeader:
+		case state == health.NoLeader:
 			n.log.Warn("waiting for a leader; is a quorum of the nodes up and connected?")
 			reported, at = state, time.Now()
 		default:

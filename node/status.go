@@ -27,6 +27,8 @@ type Status struct {
 	Slow    uint64     `json:"slow_clients"`
 	Publish *Published `json:"published,omitempty"` // only on the leader
 	Backups *Backups   `json:"backups,omitempty"`   // only with Config.BackupDir
+	// Problem is a fault that has lasted, such as a hung disk or a lost link, with the remedy. It is empty on a healthy node.
+	Problem string `json:"problem,omitempty"`
 }
 
 // DataSize is the usage of the quota, in bytes.
@@ -78,6 +80,7 @@ func (n *Node) Status() Status {
 		Events:   n.registry.Stats(),
 		Slow:     n.broker.SlowClients(),
 		Backups:  (*Backups)(n.backups.Status()),
+		Problem:  n.verdict().Problem,
 	}
 	s.Clients.Connected, s.Clients.Limit = n.broker.Clients()
 	s.Log.Weight, s.Log.Limit, s.Log.Snapshot = n.consensus.Compaction.LogSize()

@@ -14,6 +14,8 @@ import (
 // until the node has replayed its log; without a leader it fails with [ErrBehind] after a few seconds. After
 // [Node.Close] it fails with [ErrClosed].
 //
+// The watcher receives what this node applies. [fanout.Watcher.Stale] reports when the node may be missing changes.
+//
 // Do not modify the events or their values: watchers share them with each other and with the store of the
 // node.
 func (n *Node) Watch(ctx context.Context, pattern string, opts ...fanout.WatchOption) (*fanout.Watcher, error) {
@@ -26,8 +28,8 @@ func (n *Node) WatchKey(ctx context.Context, key string, opts ...fanout.WatchOpt
 	return n.watch(ctx, func() (*fanout.Watcher, error) { return n.registry.WatchKey(ctx, key, opts...) })
 }
 
-// Mirror implements [fanout.Source]. The mirror follows the state of this node. It does not notice if the
-// node is partitioned, whereas a mirror from [Node.Client] does.
+// Mirror implements [fanout.Source]. The mirror follows the state of this node, and is stale while the node has no
+// leader or lags behind it.
 func (n *Node) Mirror(ctx context.Context, pattern string) (*fanout.Mirror, error) {
 	return fanout.MirrorOf(ctx, n.Watch, pattern)
 }

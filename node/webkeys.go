@@ -158,10 +158,10 @@ func (s webKeys) Gone(began time.Time) error {
 	if err := s.node.members.Outside(); err != nil {
 		return serviceError(err)
 	}
-	return serviceError(errors.Join(s.node.Err(), s.node.httpWatches.since(began)))
+	return serviceError(errors.Join(s.node.Err(), s.node.health.httpWatches.since(began)))
 }
 
-func (s webKeys) Stale() bool { return s.node.stale.Load() }
+func (s webKeys) Stale() bool { return s.node.verdict().Stale }
 
 func (s webKeys) Cluster(ctx context.Context) (string, error) {
 	if err := s.node.members.AwaitCluster(ctx); err != nil {
@@ -214,6 +214,9 @@ func (n *Node) askLeader(r *http.Request) (*http.Response, error) {
 // have forwarded.
 func (n *Node) withKeys(next http.Handler, forward kvapi.Forward) http.Handler {
 	keys := kvapi.New(webKeys{node: n, forPeers: forward == nil}, n.reads.pace, forward, n.config.shares.streams(), n.life.Context(), n.log)
+	if forward != nil {
+		keys.Admission = func() context.Context { return n.health.requests.Load().ctx }
+	}
 	if forward != nil && n.writes != nil { // otherwise the other node logs the request
 		keys.Changed = n.changedByHTTP
 	}

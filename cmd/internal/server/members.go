@@ -18,7 +18,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 )
 
-const membersDescription = `Lists the members of the cluster. HEARD is when a node last responded to the leader, and LOG is its last Raft log index at that time. Without a leader, both are empty and the list is the view of the node at --http. The number of voters goes to standard error.
+const membersDescription = `Lists the members of the cluster. HEARD is when a node last responded to the leader, and LOG is its last Raft log index at that time. Without a leader, both are empty and the list is the view of the node at --http. The number of voters, and the problem of each unhealthy node, go to standard error.
 
 ` + membersNotes
 
@@ -253,6 +253,11 @@ func listMembers(ctx context.Context, f httpFlags, stdout, stderr io.Writer) err
 	err = w.Flush()
 	if voters > 0 {
 		fmt.Fprintf(stderr, "Voters: %d. Quorum: %d. Log format: %d.\n", voters, voters/2+1, max(m.Format, 1)) // older nodes omit the format
+	}
+	for _, member := range m.Members {
+		if member.Problem != "" {
+			fmt.Fprintf(stderr, "%s is unhealthy: %s\n", member.ID, member.Problem)
+		}
 	}
 	if !hasLeader { // either the cluster has no leader, or this node has no cluster
 		why := "There is no leader, so writes fail; check that a quorum of voters is running and connected."

@@ -17,7 +17,7 @@ import (
 	"github.com/watchcast/watchcast/node"
 )
 
-const statusText = `Prints the status of the local node: its cluster and leader, revision, quota usage and addresses.
+const statusText = `Prints the status of the local node: its cluster and leader, revision, quota usage and addresses, and its problem if it is unhealthy.
 
 The node's address comes from the environment or the config file, so no flags are needed on the node's host.
 
@@ -111,6 +111,9 @@ func printStatus(stdout io.Writer, s node.Status) error {
 	}
 	if b := s.Backups; b != nil {
 		fmt.Fprintf(w, "newest backup\t%s\n", backupText(b))
+	}
+	if s.Problem != "" {
+		fmt.Fprintf(w, "problem\t%s\n", s.Problem)
 	}
 	return w.Flush()
 }

@@ -40,8 +40,33 @@ type Network struct {
 	Clients map[string]*faultnet.Link // clients of a node's NATS server
 }
 
-// StartNetwork starts the cluster and waits for a leader.
+// StartNetwork starts the cluster and waits for a leader. Each node knows the others by the addresses of its own links,
+// until the first leader replicates its addresses.
 func StartNetwork(t *testing.T, adjust ...func(*node.Config)) *Network {
+	t.Helper()
+	return startNetwork(t, LinkRaft, adjust)
+}
+
+// StartTransparentNetwork is like [StartNetwork], but the nodes do not see the Raft links. Each link therefore carries
+// exactly the traffic of its two nodes, including their HTTP requests, whichever node is the leader.
+func StartTransparentNetwork(t *testing.T, adjust ...func(*node.Config)) *Network {
+	t.Helper()
+	return startNetwork(t, detourRaft, adjust)
+}
+
+func detourRaft(t *testing.T, links map[string]*faultnet.Link) func(*node.Config) {
+	return func(c *node.Config) {
+		Tuning(c).Via = make(map[string]string)
+		for id, addr := range c.Peers {
+			if id != c.ID {
+				k := faultnet.NewLink(t, addr)
+				links[c.ID+"-"+id], Tuning(c).Via[addr] = k, k.Addr()
+			}
+		}
+	}
+}
+
+func startNetwork(t *testing.T, linkRaft func(*testing.T, map[string]*faultnet.Link) func(*node.Config), adjust []func(*node.Config)) *Network {
 	t.Helper()
 	w := &Network{
 		t:       t,
@@ -49,7 +74,7 @@ func StartNetwork(t *testing.T, adjust ...func(*node.Config)) *Network {
 		Routes:  make(map[string]*faultnet.Link),
 		Clients: make(map[string]*faultnet.Link),
 	}
-	w.Nodes = StartCluster(t, 3, append([]func(*node.Config){LinkRoutes(t, w.Routes), LinkRaft(t, w.Raft), func(c *node.Config) {
+	w.Nodes = StartCluster(t, 3, append([]func(*node.Config){LinkRoutes(t, w.Routes), linkRaft(t, w.Raft), func(c *node.Config) {
 		// Long enough to survive pauses on a busy host, but short enough for quick elections.
 		c.ElectionTimeout = 1500 * time.Millisecond
 		// The default, so that the NATS servers notice a partition as soon as in production.

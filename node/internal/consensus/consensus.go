@@ -49,6 +49,7 @@ type Options struct {
 	// every one.
 	ReplacePeriod time.Duration
 	SnapshotStall time.Duration // see [transport.LayerOptions]
+	Via           transport.Detours
 	// KeepDeadLeader makes the node wait for the election timeout even if the leader's process has exited. It is for
 	// tests that simulate a leader.
 	KeepDeadLeader bool
@@ -78,6 +79,7 @@ type Participant struct {
 	restoring sync.Mutex
 	proving   sync.Mutex // held by Prove and Change
 	transfers transfers
+	resigned  resignation
 
 	Raft        *raft.Raft
 	Transport   raft.Transport // as Raft uses it
@@ -210,6 +212,7 @@ func (p *Participant) Listen(logger hclog.Logger) (raft.Transport, error) {
 		Auth:          p.Auth,
 		Peers:         c.Peers,
 		SnapshotStall: c.SnapshotStall,
+		Via:           c.Via,
 	})
 	transport := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 		Stream:          p.Layer,
@@ -221,7 +224,7 @@ func (p *Participant) Listen(logger hclog.Logger) (raft.Transport, error) {
 	p.filter = newRPCFilter(p.Layer, p.Store.Log, transport.Consumer())
 	p.filter.stand = p.standForElection
 	p.closers = append(p.closers, transport, p.notices, p.filter, port)
-	t := Transport{transport, p.Heartbeats, p.notices, p.filter, p.Store, p.logRejected, p.LeadsIn, p.Configuration, p.Address}
+	t := Transport{transport, p.Heartbeats, p.notices, p.filter, p.Store, p.logRejected, &p.resigned, p.LeadsIn, p.Configuration, p.Address}
 	p.notices.leads = p.LeadsIn
 	p.notices.send = func(id raft.ServerID, address raft.ServerAddress, notice *raft.AppendEntriesRequest) {
 		// If this fails, Raft sends the commit index itself after its CommitTimeout.
@@ -359,7 +362,7 @@ func (p *Participant) Leader() string {
 	_, id := p.Raft.LeaderWithID()
 	// A candidate has no leader, but Raft may still report the previous one if its last heartbeat raced with a
 	// leadership transfer to this node.
-	if p.Raft.State() == raft.Candidate {
+	if p.Raft.State() == raft.Candidate || id == p.self() && p.resigned.covers(p.Raft.CurrentTerm()) {
 		return ""
 	}
 	return string(id)
@@ -367,7 +370,7 @@ func (p *Participant) Leader() string {
 
 // LeadsIn reports whether this node is currently the leader in term.
 func (p *Participant) LeadsIn(term uint64) bool {
-	return p.Raft.State() == raft.Leader && p.Raft.CurrentTerm() == term
+	return p.Raft.State() == raft.Leader && p.Raft.CurrentTerm() == term && !p.resigned.covers(term)
 }
 
 // Servers returns the members, with plain host:port addresses. A change takes effect as soon as it is in the log, even

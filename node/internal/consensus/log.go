@@ -82,11 +82,11 @@ func notConnected(arg any) bool {
 	return ok && e.Op == "dial"
 }
 
-// loggedByNode reports whether a log argument is an error that the node reports itself: an interrupted startup, or a
-// corrupt snapshot, which Raft keeps trying to read (see [Participant.replaceCorrupt]).
+// loggedByNode reports whether a log argument is an error that the node reports itself: an interrupted startup, a
+// resignation, or a corrupt snapshot, which Raft keeps trying to read (see [Participant.replaceCorrupt]).
 func loggedByNode(arg any) bool {
 	err, ok := arg.(error)
-	return ok && (errors.Is(err, raftstore.ErrCorruptSnapshot) || errors.Is(err, raftstore.ErrStartStopped))
+	return ok && (errors.Is(err, raftstore.ErrCorruptSnapshot) || errors.Is(err, raftstore.ErrStartStopped) || errors.Is(err, errResigned))
 }
 
 // closedHere reports whether a log argument is an error from a connection that this node closed.

@@ -24,6 +24,7 @@ type Transport struct {
 	filter      *rpcFilter
 	store       *raftstore.Store // supplies the content of entries
 	logRejected chan<- struct{}
+	resigned    *resignation
 	leads       func(term uint64) bool // whether this node is currently the leader in that term
 	members     func() []raft.Server
 	address     func() raft.ServerAddress // this node's advertised address
@@ -93,6 +94,9 @@ func (t Transport) appendEntries(
 func (t Transport) appendChunk(
 	id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
 ) error {
+	if t.resigned.covers(args.Term) {
+		return errResigned
+	}
 	t.notices.noteSent(id, args)
 	begun := t.Acks.begin()
 	err := t.NetworkTransport.AppendEntries(id, target, args, resp)
@@ -122,6 +126,9 @@ func (t Transport) InstallSnapshot(
 	id raft.ServerID, target raft.ServerAddress, args *raft.InstallSnapshotRequest,
 	resp *raft.InstallSnapshotResponse, data io.Reader,
 ) error {
+	if t.resigned.covers(args.Term) {
+		return errResigned
+	}
 	err := t.NetworkTransport.InstallSnapshot(id, target, args, resp, data)
 	if err != nil {
 		if file, ok := data.(io.Closer); ok {
@@ -224,7 +231,7 @@ type pipeline struct {
 //
 // Raft handles each chunk's response separately, and continues after the last entry left in args.
 func (p *pipeline) AppendEntries(args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) (f raft.AppendFuture, err error) {
-	if p.timedOut.Load() {
+	if p.timedOut.Load() || p.transport.resigned.covers(args.Term) {
 		return nil, raft.ErrPipelineShutdown // Raft closes the pipeline
 	}
 	args.LeaderCommitIndex = p.transport.store.Stored(args.LeaderCommitIndex)

@@ -15,6 +15,7 @@ import (
 	"github.com/watchcast/watchcast/node/internal/broker"
 	"github.com/watchcast/watchcast/node/internal/consensus"
 	"github.com/watchcast/watchcast/node/internal/datadir"
+	"github.com/watchcast/watchcast/node/internal/health"
 	"github.com/watchcast/watchcast/node/internal/httpapi"
 	"github.com/watchcast/watchcast/node/internal/lifecycle"
 	"github.com/watchcast/watchcast/node/internal/membership"
@@ -23,20 +24,21 @@ import (
 
 // Tuning holds the settings of a node that users cannot change. A zero field selects the default.
 type Tuning struct {
-	OpenFiles       int           // open-file limit; default: the process's
-	Tick            time.Duration // how often the leader advances the cluster's time while keys have a TTL
-	StoppedClock    bool          // the cluster's time changes only by [Parts.SetTime]
-	StartupReport   time.Duration // how often a slow startup is logged
-	Listen          time.Duration // how long to listen for an existing cluster before bootstrapping one
-	RecordTimeout   time.Duration // how long a snapshot waits for the record of published events
-	CloseTimeout    time.Duration // how long Close waits for followers that store nothing
-	RoutePing       time.Duration // see broker.Embedded
-	RoutesAdvertise string        // address that other NATS servers dial for routes; default: Config.Routes
-	KeepDeadLeader  bool          // see consensus.Options
-	ReplacePeriod   time.Duration // default: consensus.ReplacePeriod
-	SnapshotStall   time.Duration // default: transport.SnapshotStall
-	ChangeTimeout   time.Duration // default: membership.ChangeTimeout
-	FirstFormat     bool          // bootstrap the cluster in the log format of version 0.1, without history
+	OpenFiles       int               // open-file limit; default: the process's
+	Tick            time.Duration     // how often the leader advances the cluster's time while keys have a TTL
+	StoppedClock    bool              // the cluster's time changes only by [Parts.SetTime]
+	StartupReport   time.Duration     // how often a slow startup is logged
+	Listen          time.Duration     // how long to listen for an existing cluster before bootstrapping one
+	RecordTimeout   time.Duration     // how long a snapshot waits for the record of published events
+	CloseTimeout    time.Duration     // how long Close waits for followers that store nothing
+	RoutePing       time.Duration     // see broker.Embedded
+	RoutesAdvertise string            // address that other NATS servers dial for routes; default: Config.Routes
+	KeepDeadLeader  bool              // see consensus.Options
+	ReplacePeriod   time.Duration     // default: consensus.ReplacePeriod
+	SnapshotStall   time.Duration     // default: transport.SnapshotStall
+	ChangeTimeout   time.Duration     // default: membership.ChangeTimeout
+	Via             map[string]string // see transport.Detours
+	FirstFormat     bool              // bootstrap the cluster in the log format of version 0.1, without history
 }
 
 // Parts holds the components of a started node.
@@ -61,6 +63,7 @@ type Parts struct {
 
 	Leads     func() bool                                                      // reports whether the node is the leader and accepts writes
 	Unready   func() string                                                    // returns why /readyz fails, or ""
+	Verdict   func() health.Verdict                                            // returns the latest verdict on the node's health
 	Time      func() time.Duration                                             // returns the cluster's time
 	SetTime   func(time.Duration) error                                        // sets the cluster's time on the leader, and commits it
 	Linearize func(context.Context) error                                      // waits until the node has applied every acknowledged write

@@ -73,7 +73,7 @@ type Store interface {
 	// Gone returns an error if a watch that started at the given time should move to another node, for example because
 	// this one was removed and will receive no more changes.
 	Gone(began time.Time) error
-	// Stale reports whether the node may be missing changes, because it has had no leader for a while.
+	// Stale reports whether the node may be missing changes, because it has no leader or lags behind it.
 	Stale() bool
 	// MaxBody returns the limit for the body of a request, in bytes.
 	MaxBody() int
@@ -89,6 +89,9 @@ var ErrElsewhere = errors.New("another node is the leader")
 type Handler struct {
 	// Changed is called after each write that a client has sent to this node. It must not block. nil: none.
 	Changed func(r *http.Request, changes []protocol.Operation, revision uint64)
+	// Admission returns a context that is done while requests that need the leader should go to another node. Its cause
+	// is the response. nil: never.
+	Admission func() context.Context
 
 	store   Store
 	pace    *service.Pace
@@ -291,6 +294,12 @@ func (h *Handler) attempt(w http.ResponseWriter, r *http.Request, body []byte, r
 	ctx, cancel := context.WithTimeout(r.Context(), requestTimeout)
 	defer cancel()
 	var rejected error = &protocol.Error{Code: protocol.CodeUnavailable, Description: fmt.Sprintf("no leader responded within %v; is a quorum of the nodes up and connected?", requestTimeout)}
+	admission := h.admission(r)
+	if admission.Err() != nil {
+		h.reject(w, context.Cause(admission))
+		return
+	}
+	defer context.AfterFunc(admission, cancel)()
 	for {
 		err := do(ctx)
 		if errors.Is(err, ErrElsewhere) && h.forward != nil {
@@ -319,10 +328,21 @@ func (h *Handler) attempt(w http.ResponseWriter, r *http.Request, body []byte, r
 		select {
 		case <-time.After(retryDelay):
 		case <-ctx.Done():
+			if admission.Err() != nil && !errors.Is(rejected, errNoResponse) {
+				rejected = context.Cause(admission)
+			}
 			h.reject(w, rejected)
 			return
 		}
 	}
+}
+
+// admission returns the context of [Handler.Admission] for a request. A stale read needs no leader.
+func (h *Handler) admission(r *http.Request) context.Context {
+	if stale, _ := flagOf(r.URL.Query(), "stale"); stale || h.Admission == nil {
+		return context.Background()
+	}
+	return h.Admission()
 }
 
 // retryable reports whether the same request may succeed if it is tried again.

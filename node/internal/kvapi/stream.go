@@ -177,7 +177,7 @@ func (s *stream) reportStaleness(revision uint64) error {
 	if s.stale {
 		return s.event(staleEvent, revision, struct {
 			Error string `json:"error"`
-		}{"this node has no leader, so changes may be missing"})
+		}{"this node has no leader or lags behind it, so changes may be missing"})
 	}
 	return s.event(freshEvent, revision, struct {
 		Revision uint64 `json:"revision"`
@@ -313,7 +313,7 @@ func (s *streams) leave() { s.open.Add(-1) }
 // longTurn is how long a live stream may keep the others waiting, for example because its client reads slowly.
 const longTurn = time.Millisecond
 
-// newTurns returns a semaphore for streams that are sending live events, with one turn forevery second core.
+// newTurns returns a semaphore for streams that are sending live events, with one turn for every second core.
 // Otherwise the thousands of streams that one change wakes would delay everything else that the node does.
 func newTurns() chan struct{} { return make(chan struct{}, max(1, runtime.GOMAXPROCS(0)/2)) }
 

@@ -223,22 +223,6 @@ func (m *Members) awaitLeader(ctx context.Context, id string) error {
 	return fmt.Errorf("%w: %w", errs.ErrNoTransfer, context.Cause(ctx))
 }
 
-// Serving returns another voter whose NATS server permits it to reply to requests and publish events, or "" if there is
-// none.
-func (m *Members) Serving(ctx context.Context) (id string) {
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
-	defer cancel()
-	for _, s := range m.servers() {
-		if s.ID == m.self() || s.Suffrage != raft.Voter {
-			continue
-		}
-		if peer, err := m.queryAndRecordFormat(ctx, s); err == nil && peer.Serves {
-			return string(s.ID)
-		}
-	}
-	return ""
-}
-
 // leadership is a term in which this node is the leader. over is closed when the term ends.
 type leadership struct {
 	term uint64

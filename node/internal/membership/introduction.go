@@ -48,7 +48,8 @@ type Introduction struct {
 	// Left is set if the node knows that it was removed and has shut Raft down. If it is added again, it needs a
 	// restart to participate.
 	Left bool `json:"left,omitempty"`
-	// Serves is set if the node's NATS server permits it to reply to requests and publish events.
+	// Serves is set if the node's NATS server permits it to reply to requests and publish events. Only releases up
+	// to 0.5 read it.
 	Serves bool `json:"serves,omitempty"`
 	// ChecksSecret reports whether the node rejects peers with a different cluster secret; see [transport.Secrets].
 	// Releases up to 0.3 do not send it.

@@ -21,6 +21,8 @@ type Member struct {
 	Leader bool   `json:"leader"` // according to the responding node
 	// Contact is set only by the leader, for each other node that has responded.
 	Contact *Contact `json:"contact,omitempty"`
+	// Problem is what the member reports as wrong. It is also set only by the leader.
+	Problem string `json:"problem,omitempty"`
 }
 
 // Contact describes a member's latest response to the leader's heartbeats.
@@ -41,7 +43,8 @@ func (m Membership) equal(other Membership) bool {
 	return m.Leader == other.Leader && m.Term == other.Term && m.Format == other.Format && slices.Equal(m.Members, other.Members)
 }
 
-// Members returns the members sorted by ID; see node.Node.Members. On the leader, they include their Contact.
+// Members returns the members sorted by ID; see node.Node.Members. On the leader, they include their Contact and
+// Problem.
 func (m *Members) Members() []Member {
 	members := m.membership().Members
 	term := m.Consensus.Raft.CurrentTerm()
@@ -50,6 +53,7 @@ func (m *Members) Members() []Member {
 	}
 	for i := range members {
 		member := &members[i]
+		member.Problem = m.host.ProblemOf(member.ID)
 		if k, ok := m.Consensus.Heartbeats.Of(raft.ServerID(member.ID), term); ok && member.ID != m.options.ID {
 			member.Contact = &Contact{AgoMS: time.Since(k.Heard).Milliseconds(), LastIndex: k.LastIndex}
 		}

@@ -52,10 +52,11 @@ type Host interface {
 	WhyEnded() error          // why Raft has shut down, or is about to
 	// MembersChanged is called whenever the members or the leader may have changed.
 	MembersChanged()
-	Serves() bool           // the node's NATS server permits it to reply to requests and publish events
-	Unrouted() bool         // the node's NATS server has no routes to the other nodes' servers
-	NewestRoute() time.Time // when the newest route was established; zero if there is none
-	RoutesAddress() string  // route address of the node's NATS server; empty if it has none
+	Serves() bool                   // the node's NATS server permits it to reply to requests and publish events
+	ProblemOf(member string) string // what that member reports as wrong, or ""
+	Unrouted() bool                 // the node's NATS server has no routes to the other nodes' servers
+	NewestRoute() time.Time         // when the newest route was established; zero if there is none
+	RoutesAddress() string          // route address of the node's NATS server; empty if it has none
 }
 
 // Members tracks the cluster's membership as this node sees it, and this node's own status in it.

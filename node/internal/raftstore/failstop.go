@@ -25,6 +25,9 @@ type failStop struct {
 
 	delay atomic.Int64 // see [Store.SlowDown]
 
+	pending  atomic.Pointer[pendingWrite] // nil between writes
+	lastTook atomic.Int64                 // duration of the last completed write
+
 	mu         sync.Mutex
 	err        error // the first write error
 	segmentErr error // why the next segment could not be created
@@ -77,6 +80,22 @@ func (s *failStop) write(what string, do func() error) error {
 	return err
 }
 
+// pendingWrite is a write in progress that Raft is waiting for.
+type pendingWrite struct {
+	began time.Time
+	index uint64 // its last entry; 0 for a term or a vote
+}
+
+// timedWrite is like write, and lets [Store.Activity] observe it. Raft makes only one such write at a time.
+func (s *failStop) timedWrite(what string, index uint64, do func() error) error {
+	w := &pendingWrite{time.Now(), index}
+	s.pending.Store(w)
+	err := s.write(what, do)
+	s.lastTook.Store(int64(time.Since(w.began)))
+	s.pending.CompareAndSwap(w, nil)
+	return err
+}
+
 // GetLog implements [raft.LogStore].
 //
 // WORKAROUND(hashicorp/raft-wal): remove when raft-wal stops returning entries that were deleted from the start of the
@@ -92,12 +111,15 @@ func (s *failStop) GetLog(index uint64, l *raft.Log) error {
 
 // StoreLog implements [raft.LogStore].
 func (s *failStop) StoreLog(l *raft.Log) error {
-	return s.write("append to the Raft log", func() error { return s.WAL.StoreLog(l) })
+	return s.timedWrite("append to the Raft log", l.Index, func() error { return s.WAL.StoreLog(l) })
 }
 
 // StoreLogs implements [raft.LogStore].
 func (s *failStop) StoreLogs(l []*raft.Log) error {
-	return s.write("append to the Raft log", func() error { return storeInParts(s.WAL, l) })
+	if len(l) == 0 {
+		return nil
+	}
+	return s.timedWrite("append to the Raft log", l[len(l)-1].Index, func() error { return storeInParts(s.WAL, l) })
 }
 
 const (
@@ -136,14 +158,14 @@ func (s *failStop) DeleteRange(from, to uint64) error {
 
 // Set implements [raft.StableStore].
 func (s *failStop) Set(key, value []byte) error {
-	return s.write("store Raft's vote", func() error { return s.WAL.Set(key, value) })
+	return s.timedWrite("store Raft's vote", 0, func() error { return s.WAL.Set(key, value) })
 }
 
 // SetUint64 implements [raft.StableStore]. It hides a failure to store the term, because Raft would panic. The new term
 // then exists only in memory, which is safe: a stored term is needed only to vote and to append entries, and both fail
 // from now on.
 func (s *failStop) SetUint64(key []byte, value uint64) error {
-	err := s.write("store Raft's term", func() error { return s.WAL.SetUint64(key, value) })
+	err := s.timedWrite("store Raft's term", 0, func() error { return s.WAL.SetUint64(key, value) })
 	if string(key) == CurrentTerm {
 		return nil
 	}

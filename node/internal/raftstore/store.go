@@ -165,6 +165,25 @@ func (s *Store) Stored(index uint64) uint64 {
 	return s.disk.stored(index)
 }
 
+// Activity describes the writes of log entries, terms and votes to the disk. It is zero for a store in memory.
+type Activity struct {
+	Writing   time.Duration // how long the write in progress has taken; 0 if there is none
+	Index     uint64        // its last entry; 0 if it has none
+	LastWrite time.Duration // how long the previous write took
+}
+
+// Activity returns what the disk is doing. It does not block, even if the disk hangs.
+func (s *Store) Activity() (a Activity) {
+	if s.disk == nil {
+		return a
+	}
+	if w := s.disk.pending.Load(); w != nil {
+		a.Writing, a.Index = time.Since(w.began), w.index
+	}
+	a.LastWrite = time.Duration(s.disk.lastTook.Load())
+	return a
+}
+
 // LastCommand returns the index of the last command in the log up to index. It returns 0 if there
 // is none, because a snapshot has replaced them all.
 func (s *Store) LastCommand(index uint64) (uint64, error) {
@@ -220,5 +239,5 @@ func (s *Store) FailWrite(err error) {
 	_ = s.disk.failStop.write("append to the Raft log", func() error { return err })
 }
 
-// SlowDown makes each write to the disk take this much longer. It is for benchmarks.
+// SlowDown makes each write to the disk take this much longer. It is for tests and benchmarks.
 func (s *Store) SlowDown(by time.Duration) { s.disk.failStop.delay.Store(int64(by)) }

@@ -25,6 +25,7 @@ const PeerIdle = 10 * time.Second
 // Client sends HTTP requests to the Raft addresses of other nodes.
 type Client struct {
 	Secrets *Secrets // a proof is sent with each request; set this before the first one
+	Via     Detours  // likewise
 
 	client *http.Client
 	pooled *http.Client // reuses connections
@@ -48,7 +49,7 @@ func NewClient(secure *TLS) *Client {
 			ctx, cancel := context.WithTimeout(ctx, Timeout)
 			defer cancel()
 			defer context.AfterFunc(c.running, cancel)()
-			conn, err := new(net.Dialer).DialContext(ctx, network, address)
+			conn, err := new(net.Dialer).DialContext(ctx, network, c.Via.to(address))
 			if err != nil || secure == nil {
 				return conn, err
 			}

@@ -50,10 +50,17 @@ type LayerOptions struct {
 	TLS       *TLS              // nil if connections are not encrypted
 	Auth      *PeerAuth         // nil if all peers are accepted
 	Peers     map[string]string // fallback addresses by node ID; see [Layer.Dial]
+	Via       Detours
 	// SnapshotStall is how long a snapshot transfer may stall before it is aborted. It defaults to the constant
 	// [SnapshotStall].
 	SnapshotStall time.Duration
 }
+
+// Detours maps the addresses of other nodes to those that this node dials instead. Tests use it to put a faulty link
+// between two nodes, without affecting a third.
+type Detours map[string]string
+
+func (d Detours) to(hostPort string) string { return cmp.Or(d[hostPort], hostPort) }
 
 // NewLayer returns a layer that accepts connections from l.
 func NewLayer(l net.Listener, o LayerOptions) *Layer {
@@ -134,7 +141,7 @@ func (s *Layer) dial(hostPort string, at raft.ServerAddress, timeout time.Durati
 func (s *Layer) connect(hostPort string, timeout time.Duration) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
-	conn, err := new(net.Dialer).DialContext(ctx, "tcp", hostPort)
+	conn, err := new(net.Dialer).DialContext(ctx, "tcp", s.Via.to(hostPort))
 	if err != nil || s.TLS == nil {
 		return conn, err
 	}

@@ -7,10 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hashicorp/raft"
 	natsgo "github.com/nats-io/nats.go"
 
-	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
@@ -32,23 +30,10 @@ func TestIsolatedNode(t *testing.T) { // not parallel with other tests, because 
 
 // isolate partitions the leader or a follower of a new cluster, and returns how long that node's clients were out of service.
 func isolate(t *testing.T, who string) (took time.Duration) {
-	own := make(map[string]*faultnet.Link) // links to the address that each node advertises
-	var w *clustertest.Network
-	var isolated *node.Node
-	// Raft's configuration holds the addresses at which the first leader reaches each member. If another node is the
-	// leader by now, its links to them cannot be cut separately.
-	for first := false; !first; {
-		w = clustertest.StartNetwork(t, clustertest.WithHTTP, clustertest.InMemory, func(c *node.Config) {
-			c.ElectionTimeout = 500 * time.Millisecond
-			own[c.ID] = faultnet.NewLink(t, c.Raft)
-			c.RaftAdvertise = own[c.ID].Addr()
-			c.Peers[c.ID] = c.RaftAdvertise
-		})
-		isolated = clustertest.AwaitLeader(t, w.Nodes)
-		first = slices.ContainsFunc(clustertest.Inside(isolated).Consensus.Servers(), func(s raft.Server) bool {
-			return string(s.Address) == own[isolated.ID()].Addr()
-		})
-	}
+	w := clustertest.StartTransparentNetwork(t, clustertest.WithHTTP, clustertest.InMemory, func(c *node.Config) {
+		c.ElectionTimeout = 500 * time.Millisecond
+	})
+	isolated := clustertest.AwaitLeader(t, w.Nodes)
 	others := slices.DeleteFunc(slices.Clone(w.Nodes), func(n *node.Node) bool { return n == isolated })
 	if who == "follower" {
 		isolated, others[0] = others[0], isolated
@@ -78,7 +63,7 @@ func isolate(t *testing.T, who string) (took time.Duration) {
 	}
 	write()
 
-	cut := append(w.Apart(isolated), clustertest.Hop{Link: own[isolated.ID()]})
+	cut := w.Apart(isolated)
 	for _, n := range others {
 		cut = append(cut, w.RoutePath(isolated, n)...)
 	}

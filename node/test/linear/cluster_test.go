@@ -11,6 +11,7 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
+	"github.com/watchcast/watchcast/node/internal/health"
 )
 
 const (
@@ -25,6 +26,7 @@ type cluster interface {
 	restart(i int)
 	pause(i int) bool // suspends a node; false if this cluster cannot do that
 	resume(i int)
+	hangDisk(i int) (resume func()) // nil if this cluster cannot do that
 }
 
 // configs returns the configurations of a new cluster, and the network for its Raft traffic.
@@ -77,7 +79,7 @@ func (f *faults) run(ctx context.Context) {
 		if victim < 0 || f.rng.IntN(4) == 0 {
 			victim = f.rng.IntN(size)
 		}
-		name, mend := f.fault(victim)
+		name, mend := f.fault(ctx, victim)
 		f.counts[name]++
 		// Usually longer than the others need to elect another leader.
 		f.wait(ctx, electionTimeout/2, 4*electionTimeout)
@@ -87,11 +89,11 @@ func (f *faults) run(ctx context.Context) {
 
 // fault causes a random fault of a node. It returns the name of the fault, and a function that repairs
 // it.
-func (f *faults) fault(victim int) (name string, mend func()) {
+func (f *faults) fault(ctx context.Context, victim int) (name string, mend func()) {
 	deliver := f.rng.IntN(2) == 0
 	heal := func() { f.net.heal(deliver) }
 	other := (victim + 1 + f.rng.IntN(size-1)) % size
-	switch f.rng.IntN(7) {
+	switch f.rng.IntN(9) {
 	case 0:
 		f.each(victim, func(i int) { f.net.cut(victim, i); f.net.cut(i, victim) })
 		return "isolated", heal
@@ -111,6 +113,13 @@ func (f *faults) fault(victim int) (name string, mend func()) {
 		}
 		f.each(victim, func(i int) { f.net.cut(i, victim) })
 		return "deaf", heal
+	case 6, 7:
+		if resume := f.cluster.hangDisk(victim); resume != nil {
+			// The usual wait follows, so the disk may resume before, during or after the leader's resignation.
+			f.wait(ctx, health.Tolerance(electionTimeout)-electionTimeout, health.Tolerance(electionTimeout))
+			return "disk hung", resume
+		}
+		fallthrough
 	default:
 		f.cluster.kill(victim)
 		return "killed", func() {

@@ -106,3 +106,11 @@ func (h *inProcessCluster) restart(i int) {
 func (h *inProcessCluster) pause(int) bool { return false }
 
 func (h *inProcessCluster) resume(int) {}
+
+func (h *inProcessCluster) hangDisk(i int) (resume func()) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	disk := clustertest.Inside(h.nodes[i]).Consensus.Store.Writing()
+	disk.Lock()
+	return disk.Unlock
+}

@@ -174,6 +174,8 @@ func (a *processCluster) pause(i int) bool {
 
 func (a *processCluster) resume(i int) { a.signal(i, syscall.SIGCONT) }
 
+func (a *processCluster) hangDisk(int) (resume func()) { return nil }
+
 // lastLines keeps the last lines of a process's output.
 type lastLines struct {
 	mu   sync.Mutex

@@ -1,0 +1,298 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/watchcast/watchcast/nats/protocol"
+	"github.com/watchcast/watchcast/node/internal/consensus"
+	"github.com/watchcast/watchcast/node/internal/errs"
+	"github.com/watchcast/watchcast/node/internal/health"
+	"github.com/watchcast/watchcast/node/internal/lifecycle"
+	"github.com/watchcast/watchcast/node/internal/transport"
+)
+
+const (
+	healthPoll = 200 * time.Millisecond
+	natsPing   = 600 * time.Millisecond // between two pings to external NATS
+)
+
+// condition is the node's health. Readiness, stale marks, metrics and stepping aside all follow from its verdict, which
+// only followHealth changes.
+type condition struct {
+	survey    *health.Survey
+	verdict   atomic.Pointer[health.Verdict]
+	confirmed atomic.Pointer[time.Time] // see [health.Facts]
+	pinged    atomic.Pointer[time.Time] // since when external NATS owes a reply to a ping; nil if it does not
+	requests  atomic.Pointer[admission]
+
+	natsClients isolation // when to disconnect NATS clients if no other node responds
+	httpWatches isolation // when to end HTTP watches
+
+	wasServing bool // until then, reportStartup logs what the node is waiting for
+}
+
+// admission is a context that ends while HTTP requests that need the leader should go to another node.
+type admission struct {
+	ctx    context.Context
+	reject context.CancelCauseFunc
+}
+
+func newAdmission() *admission {
+	ctx, reject := context.WithCancelCause(context.Background())
+	return &admission{ctx, reject}
+}
+
+// verdict returns the latest verdict, which is zero until the first one.
+func (n *Node) verdict() health.Verdict {
+	if v := n.health.verdict.Load(); v != nil {
+		return *v
+	}
+	return health.Verdict{}
+}
+
+// prepareHealth must be called before the node responds to its peers or over HTTP.
+func (n *Node) prepareHealth() {
+	n.health.survey = health.NewSurvey(n.newPeerClient(), n.config.ElectionTimeout, n.log)
+	n.health.confirmed.Store(new(time.Time))
+	n.health.requests.Store(newAdmission())
+	n.life.OnClose("survey", func() error { n.health.survey.Close(); return nil })
+}
+
+func (n *Node) startHealth() {
+	n.life.Spawn("health", n.followHealth)
+	n.life.Spawn("freshness", n.confirmFreshness)
+	if n.broker.Server == nil {
+		n.life.Spawn("NATS pings", n.pingNATS)
+	}
+}
+
+// followHealth judges the node's health and acts on it. Nothing in it may wait for the disk, a peer or Raft.
+func (n *Node) followHealth(ctx context.Context) {
+	monitor := health.NewMonitor(n.config.ID, n.config.ElectionTimeout)
+	for lifecycle.Tick(ctx, healthPoll) {
+		now, term, before := time.Now(), n.consensus.Raft.CurrentTerm(), n.verdict()
+		facts := n.healthFacts(term)
+		v := monitor.Judge(now, facts, n.health.survey.Peers())
+		n.health.verdict.Store(&v)
+		n.health.survey.Poll(ctx, n.members.ClusterID(), n.surveyed(), v.Troubled)
+		if facts.Active {
+			n.logHealth(before, v)
+		}
+		if v.Stale != before.Stale || v.Stale && v.Problem != before.Problem {
+			n.registry.SetStale(staleError(v))
+		}
+		if v.Resign {
+			n.resign(term)
+		}
+		n.moveClients(now, v)
+	}
+}
+
+func staleError(v health.Verdict) error {
+	if !v.Stale {
+		return nil
+	}
+	return fmt.Errorf("%w: %s", errs.ErrBehind, v.Problem)
+}
+
+func (n *Node) healthFacts(term uint64) health.Facts {
+	disk, routes, servers := n.consensus.Store.Activity(), n.broker.Routes(), n.servers()
+	direct := routes == nil || n.unrouted() // external NATS, or no routes by choice
+	routed := func(id raft.ServerID) bool { return direct || id == n.self() || routes[string(id)] != 0 }
+	return health.Facts{
+		Active:     n.isMember() && !n.life.Closing() && n.hasServedReads(),
+		Leader:     n.Leader(),
+		Voters:     transport.Voters(servers),
+		Revision:   n.machine.Revision(),
+		Published:  n.publishing.PublishedRevision(),
+		Confirmed:  *n.health.confirmed.Load(),
+		Writing:    disk.Writing,
+		LastWrite:  disk.LastWrite,
+		Replicated: disk.Writing > 0 && n.consensus.StoredByOthers(term, disk.Index),
+		NATS:       n.natsProblem(),
+		RouteTo: func(leader string) bool {
+			return routed(raft.ServerID(leader)) && (direct || leader != n.config.ID || !n.missingRoute(leader))
+		},
+		RoutedQuorum: consensus.Majority(servers, routed),
+	}
+}
+
+// isMember reports whether the node still takes part in its cluster.
+func (n *Node) isMember() bool { return !n.members.Removed.Load() && n.Err() == nil }
+
+// hasServedReads reports whether recovery has ended. Unlike [Node.recovering], it never reads the disk.
+func (n *Node) hasServedReads() bool {
+	select {
+	case <-n.reads.recovery.over:
+		return true
+	default:
+		return false
+	}
+}
+
+// surveyed returns the members whose reports this node needs: the other voters, and on the leader also the non-voters.
+func (n *Node) surveyed() []raft.Server {
+	if !n.isMember() {
+		return nil
+	}
+	leads := n.Leader() == n.config.ID
+	return slices.DeleteFunc(slices.Clone(n.servers()), func(s raft.Server) bool {
+		return s.ID == n.self() || s.Suffrage != raft.Voter && !leads
+	})
+}
+
+// report returns what this node tells its peers.
+func (n *Node) report() health.Report {
+	r := n.verdict().Report
+	r.Node, r.Cluster = n.config.ID, n.members.ClusterID()
+	return r
+}
+
+// problemOf returns the problem that a member has reported, or "".
+func (n *Node) problemOf(member string) string {
+	if member == n.config.ID {
+		return n.verdict().Problem
+	}
+	for _, p := range n.health.survey.Peers() {
+		if p.ID == member {
+			return p.Problem
+		}
+	}
+	return ""
+}
+
+func (n *Node) logHealth(before, v health.Verdict) {
+	switch {
+	case !n.health.wasServing:
+		n.health.wasServing = v.Serving
+	case v.Problem == before.Problem:
+	case v.Problem == "":
+		n.log.Info("healthy again")
+	default:
+		n.log.Warn("unhealthy: " + v.Problem) // in the message, so that the log does not suppress another problem as a repeat
+	}
+}
+
+// confirmFreshness ends a stale period once its cause is gone, by checking that the node has every acknowledged write.
+func (n *Node) confirmFreshness(ctx context.Context) {
+	for lifecycle.Tick(ctx, healthPoll) {
+		if !n.verdict().Unverified {
+			continue
+		}
+		began := time.Now()
+		attempt, cancel := context.WithTimeout(ctx, catchUpTimeout+2*n.config.ElectionTimeout)
+		if n.linearize(attempt) == nil {
+			n.health.confirmed.Store(&began)
+		}
+		cancel()
+	}
+}
+
+// pingNATS detects an external NATS server that has gone silent. The connection's own pings take much longer, because a
+// false alarm there costs a reconnect.
+func (n *Node) pingNATS(ctx context.Context) {
+	for lifecycle.Tick(ctx, natsPing) {
+		n.health.pinged.CompareAndSwap(nil, new(time.Now()))
+		attempt, cancel := context.WithTimeout(ctx, health.Tolerance(n.config.ElectionTimeout))
+		if !n.broker.Service.IsConnected() || n.broker.Service.FlushWithContext(attempt) == nil {
+			n.health.pinged.Store(nil)
+		}
+		cancel()
+	}
+}
+
+// natsProblem returns why the node's own NATS connections do not work, or "".
+func (n *Node) natsProblem() string {
+	// This comes first, because a write to a silent server holds the lock that Unready needs.
+	if since := n.health.pinged.Load(); since != nil && time.Since(*since) > health.Tolerance(n.config.ElectionTimeout)/2 {
+		return "the NATS server at " + n.NATSURL() + " does not respond; check that server, and this node's link to it"
+	}
+	return n.broker.Unready()
+}
+
+// resign ends this node's leadership because its disk hangs.
+func (n *Node) resign(term uint64) {
+	n.log.Warn("this leader is stepping down, because its disk is slow or hangs and those of the other nodes do not", "term", term)
+	n.consensus.Resign(term)
+	if t, _ := n.currentTerm(); t != nil && t.term == term {
+		t.cancel() // Raft may not notice for as long as the disk hangs
+	}
+}
+
+// moveClients sends clients away that another node can serve better. NATS clients stay as long as their server has a
+// route to the leader's, because routes carry events and requests. HTTP watches end at their next progress event; see
+// [webKeys.Gone].
+func (n *Node) moveClients(now time.Time, v health.Verdict) {
+	h := &n.health
+	led := v.Leader != ""
+	h.httpWatches.due(now, led && !v.MoveWatches, func() bool { return v.Stale })
+
+	if requests := h.requests.Load(); v.RejectRequests {
+		requests.reject(&protocol.Error{Code: protocol.CodeUnavailable, Description: "use another node: " + v.Problem})
+	} else if requests.ctx.Err() != nil {
+		h.requests.Store(newAdmission())
+	}
+
+	switch {
+	case v.MoveNATSClients: // every time, because new clients keep arriving
+		if count := n.broker.DisconnectClients(); count > 0 {
+			n.log.Warn("disconnected the NATS clients so that they move, because this node has no route to the leader and another node has", "clients", count)
+		}
+	case n.broker.Server != nil && !n.broker.Alone() && h.natsClients.due(now, led, n.isolated):
+		n.log.Warn("disconnected the clients because this node cannot reach a quorum; they reconnect if no other node responds",
+			"clients", n.broker.DisconnectClients())
+	}
+}
+
+// isolated reports whether the NATS server lacks routes to a quorum of the voters. Only then could they have a
+// leader that this node's clients cannot reach.
+func (n *Node) isolated() bool {
+	routes := n.broker.Routes()
+	return consensus.Majority(n.servers(), func(id raft.ServerID) bool { return id != n.self() && routes[string(id)] == 0 })
+}
+
+const (
+	isolationPause    = 30 * time.Second // delay before clients are disconnected again; it doubles each time
+	isolationMaxPause = 10 * time.Minute // upper limit of that delay
+)
+
+// isolation decides when to disconnect clients that may have nowhere else to go. They then reconnect here, and the delay
+// before the next disconnect grows.
+type isolation struct {
+	next  time.Time     // earliest time of the next disconnect
+	pause time.Duration // delay between that disconnect and the following one
+
+	sent atomic.Pointer[time.Time] // time of the last disconnect, or nil
+}
+
+// due reports whether to disconnect clients now. It calls isolated only once the node has not been serving for longer
+// than an election takes.
+func (i *isolation) due(now time.Time, serving bool, isolated func() bool) bool {
+	switch {
+	case serving:
+		i.next, i.pause = now.Add(health.ElectionTime), isolationPause
+		return false
+	case i.pause == 0: // the node has just started, and the other nodes may start later
+		i.next, i.pause = now.Add(isolationPause), isolationPause
+		return false
+	case now.Before(i.next) || !isolated():
+		return false
+	}
+	i.next, i.pause = now.Add(i.pause), min(2*i.pause, isolationMaxPause)
+	i.sent.Store(&now)
+	return true
+}
+
+// since returns an error if clients were disconnected after the given start time.
+func (i *isolation) since(began time.Time) error {
+	if sent := i.sent.Load(); sent != nil && sent.After(began) {
+		return errs.ErrNoLeader
+	}
+	return nil
+}

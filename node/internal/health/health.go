@@ -1,0 +1,254 @@
+// Package health judges in one place whether a node is healthy, and what it should do if it is not.
+//
+// A node cannot tell its own fault from one that the whole cluster shares: a missing leader may be an election, and a
+// slow disk may be a busy host. So nodes exchange a [Report] in a [Survey], and a node steps aside only if its peers can
+// do better. A [Monitor] turns the node's own [Facts] and those reports into a [Verdict]. Package node gathers the facts
+// and acts on the verdict.
+package health
+
+import (
+	"fmt"
+	"slices"
+	"time"
+)
+
+const (
+	// ElectionTime is the least time without a leader that counts as a fault. Most elections are faster.
+	ElectionTime = time.Second
+	// minTolerance is the least time that any other fault must last. It rides out a route's reconnect and the brief
+	// pauses of cloud disks, and leaves enough of five seconds for an election and for clients to move.
+	minTolerance = 1500 * time.Millisecond
+)
+
+// Tolerance returns how long a fault other than a missing leader must last to count.
+func Tolerance(electionTimeout time.Duration) time.Duration {
+	return max(minTolerance, 2*electionTimeout)
+}
+
+// Descriptions of faults that a node also reports before they have lasted.
+const (
+	NoLeader = "no leader; is a quorum of the nodes up and connected?"
+	NoRoute  = "this node's NATS server has no route to the other nodes' servers, so its clients get no replies or events; check that it can reach the leader's route port, and see its log"
+)
+
+// Facts is what a node observes about itself at one moment.
+type Facts struct {
+	Active    bool   // it has recovered its state, and has not been removed, failed or started to close
+	Leader    string // empty if it knows none
+	Voters    int
+	Revision  uint64    // applied by this node
+	Published uint64    // by the leader, as far as this node knows
+	Confirmed time.Time // start of the last successful check that this node has every acknowledged write
+
+	Writing    time.Duration // how long the disk write in progress has taken; 0 if there is none
+	LastWrite  time.Duration // how long the previous one took
+	Replicated bool          // this node is the leader, and the others have committed that write's entries without it
+
+	NATS         string                 // why the node's own NATS connections do not work; empty if they do
+	RouteTo      func(node string) bool // whether this node's NATS clients would be served if that node were the leader
+	RoutedQuorum bool                   // its NATS server is connected to those of a quorum, counting itself
+}
+
+// Report is what a node tells its peers. The zero value, which stands for no report, qualifies a node for nothing.
+type Report struct {
+	Node     string `json:"node"`
+	Cluster  string `json:"cluster"`
+	Leader   string `json:"leader,omitempty"`
+	Revision uint64 `json:"revision"`
+	Problem  string `json:"problem,omitempty"`
+
+	Serving  bool `json:"serving,omitempty"`   // clients of another node would be served here
+	CanLead  bool `json:"can_lead,omitempty"`  // it would serve a quorum's clients as the leader
+	FastDisk bool `json:"fast_disk,omitempty"` // its recent disk writes were far from slow
+	CutOff   bool `json:"cut_off,omitempty"`   // it hears from Leader, but its own requests to it go unanswered
+}
+
+// Verdict is a node's condition, and what it should do about it.
+type Verdict struct {
+	Report // for the peers; Node and Cluster are not set
+
+	Disk       bool // Problem is about the disk
+	Leaderless bool // the node has had no leader for longer than an election takes
+	Stale      bool // the node may be missing changes; Problem says why
+	Unverified bool // it is stale only until Facts.Confirmed advances
+	Troubled   bool // something may be wrong, so fresh reports are worth their cost
+
+	// The node steps aside in these ways, and only if another node can do better.
+	MoveWatches     bool   // end HTTP watches
+	MoveNATSClients bool   // disconnect NATS clients
+	RejectRequests  bool   // fail HTTP requests that need the leader
+	Resign          bool   // stop being the leader, without the disk
+	Successor       string // transfer leadership to this voter
+}
+
+// Monitor tracks how long each fault has lasted. Only one goroutine may use it.
+type Monitor struct {
+	self          string
+	electionLimit time.Duration
+	tolerance     time.Duration
+
+	leader      string // the last one known
+	leaderSince time.Time
+
+	leaderless, unrouted, disconnected, unfit timer
+
+	slowWrite, stalledWrite time.Time // when a write was last seen to take half the tolerance, and all of it
+
+	awaited uint64 // a revision that another node has applied and this one has not
+	lagging timer  // since awaited was set
+
+	missedAt time.Time // when the node was last seen to miss changes
+	missed   string    // why
+}
+
+// NewMonitor returns a Monitor for the node with ID self.
+func NewMonitor(self string, electionTimeout time.Duration) *Monitor {
+	return &Monitor{self: self, electionLimit: max(ElectionTime, 2*electionTimeout), tolerance: Tolerance(electionTimeout)}
+}
+
+// Judge returns the verdict at time now. It must be called several times per second.
+func (m *Monitor) Judge(now time.Time, f Facts, peers []Peer) (v Verdict) {
+	if f.Leader != "" && f.Leader != m.leader {
+		m.leader, m.leaderSince = f.Leader, now
+	}
+	serving := find(peers, func(p Peer) bool { return p.Serving })
+	hung, slow := m.judgeDisk(now, f, &v)
+	v.CutOff = f.Leader != "" && now.Sub(m.leaderSince) > m.tolerance &&
+		find(peers, func(p Peer) bool { return p.ID == f.Leader }).Unanswered > m.tolerance
+
+	leaderless := m.leaderless.run(now, f.Leader == "") > m.electionLimit
+	lagging := m.lag(now, f, peers) > m.tolerance
+	switch {
+	case leaderless:
+		m.missedAt, m.missed = now, m.explainNoLeader(serving, peers)
+	case lagging:
+		m.missedAt, m.missed = now, fmt.Sprintf("catching up: this node is more than %v behind the leader; check its disk, its CPU and its link to the leader", m.tolerance)
+	}
+	v.Stale = m.missedAt.After(f.Confirmed)
+	// A slow disk catches up between two writes, which must not make the node fresh each time.
+	v.Unverified = v.Stale && !leaderless && !lagging && !slow && f.Leader != ""
+
+	routed := m.isRouted(f, serving)
+	unrouted := m.unrouted.run(now, !routed) > m.tolerance
+	disconnected := m.disconnected.run(now, f.NATS != "") > m.tolerance
+
+	switch {
+	case hung, slow && v.Stale:
+		v.Disk, v.Problem = true, fmt.Sprintf("this node's disk is slow or hangs: a write to the Raft log takes more than %v; check the disk", m.tolerance)
+	case v.Stale:
+		v.Problem = m.missed
+	case v.CutOff:
+		v.Problem = fmt.Sprintf("the leader, %s, does not respond to this node's requests; check that this node can reach its Raft port", f.Leader)
+	case disconnected:
+		v.Problem = f.NATS
+	case unrouted:
+		v.Problem = NoRoute
+	}
+	v.Leader, v.Revision, v.Leaderless = f.Leader, f.Revision, leaderless
+	v.Serving = f.Active && v.Problem == "" && f.Leader != "" && routed && f.NATS == ""
+	v.CanLead = f.Active && v.FastDisk && !v.Stale && f.RoutedQuorum && f.NATS == ""
+	v.Troubled = !v.Serving || f.Writing > m.tolerance/2
+
+	if serving.Serving {
+		v.MoveWatches = v.Stale && (!v.Unverified || v.CutOff)
+		v.RejectRequests = leaderless || v.CutOff
+		// A route may be about to reconnect, unless Raft has lost the leader as well.
+		v.MoveNATSClients = (unrouted || leaderless) && serving.Leader != m.self && !f.RouteTo(serving.Leader)
+	}
+	m.judgeLeadership(now, f, peers, hung, !routed || f.NATS != "", &v)
+	return v
+}
+
+// judgeDisk sets v.FastDisk. It reports whether the write in progress is overdue, and whether a recent one was.
+func (m *Monitor) judgeDisk(now time.Time, f Facts, v *Verdict) (hung, slow bool) {
+	if f.Writing > m.tolerance/2 {
+		m.slowWrite = now
+	}
+	hung = f.Writing > m.tolerance
+	if hung {
+		m.stalledWrite = now
+	}
+	v.FastDisk = f.LastWrite <= m.tolerance/2 && now.Sub(m.slowWrite) > 2*m.tolerance
+	return hung, now.Sub(m.stalledWrite) <= 2*m.tolerance
+}
+
+// lag returns how long this node has been waiting for a revision that another node has applied. It follows one revision
+// at a time, because a busy follower is always slightly behind.
+func (m *Monitor) lag(now time.Time, f Facts, peers []Peer) time.Duration {
+	newest := f.Published
+	for _, p := range peers {
+		newest = max(newest, p.Revision)
+	}
+	if f.Revision >= m.awaited || f.Leader == m.self { // the leader has every committed entry
+		m.awaited, m.lagging = newest, timer{}
+	}
+	return m.lagging.run(now, f.Revision < m.awaited)
+}
+
+// isRouted reports whether this node's NATS clients can reach the leader. If the node knows none, it asks about the
+// leader of a serving peer.
+func (m *Monitor) isRouted(f Facts, serving Peer) bool {
+	switch {
+	case f.Leader != "":
+		return f.RouteTo(f.Leader)
+	case serving.Serving:
+		return f.RouteTo(serving.Leader)
+	}
+	return !m.unrouted.running() // nothing new is known during an election
+}
+
+// judgeLeadership decides whether a leader gives up its office. unfit means that it cannot serve over NATS.
+func (m *Monitor) judgeLeadership(now time.Time, f Facts, peers []Peer, hung, unfit bool, v *Verdict) {
+	leads := f.Leader == m.self
+	isQuorum := func(has func(Peer) bool) bool {
+		return len(slices.DeleteFunc(slices.Clone(peers), func(p Peer) bool { return !p.Voter || !has(p) })) > f.Voters/2
+	}
+	// If all disks are slow, the next leader would be no better, and an election needs several more writes.
+	v.Resign = leads && hung && f.Replicated && isQuorum(func(p Peer) bool { return p.FastDisk })
+
+	// The successor must be fit for the whole time. After NATS has restarted, it may just be the first to reconnect.
+	successor := find(peers, func(p Peer) bool { return p.Voter && p.CanLead })
+	replaceable := m.unfit.run(now, leads && unfit && successor.CanLead) > m.tolerance
+	unreachable := leads && isQuorum(func(p Peer) bool { return p.CutOff && p.Leader == m.self })
+	if unreachable && v.Problem == "" {
+		v.Problem, v.Serving = "the other nodes cannot reach this node's Raft port; check its firewall and --raft-advertise", false
+	}
+	if replaceable || unreachable {
+		v.Successor = successor.ID
+	}
+}
+
+// explainNoLeader returns the most specific reason for a missing leader.
+func (m *Monitor) explainNoLeader(serving Peer, peers []Peer) string {
+	if serving.Serving && serving.Leader != m.self {
+		return fmt.Sprintf("no leader: %s is the leader, but this node does not hear from it; check the link between their Raft ports", serving.Leader)
+	}
+	if slices.ContainsFunc(peers, func(p Peer) bool { return p.Distant }) {
+		return "no leader: the nodes may be too far apart for --election-timeout; see this node's log"
+	}
+	return NoLeader
+}
+
+// find returns the first peer that matches, or the zero Peer.
+func find(peers []Peer, matches func(Peer) bool) Peer {
+	if i := slices.IndexFunc(peers, matches); i >= 0 {
+		return peers[i]
+	}
+	return Peer{}
+}
+
+// timer measures how long a condition has held without interruption.
+type timer struct{ since time.Time }
+
+func (t *timer) run(now time.Time, holds bool) time.Duration {
+	switch {
+	case !holds:
+		t.since = time.Time{}
+		return 0
+	case !t.running():
+		t.since = now
+	}
+	return now.Sub(t.since)
+}
+
+func (t *timer) running() bool { return !t.since.IsZero() }
