@@ -117,6 +117,7 @@ func (s *syncLoop) follow(ctx context.Context) error {
 	defer poll.Stop()
 	for first := true; ; first = false {
 		var again <-chan time.Time
+		polls := poll.C
 		err := s.once(ctx)
 		if ctx.Err() != nil {
 			return nil
@@ -126,7 +127,7 @@ func (s *syncLoop) follow(ctx context.Context) error {
 		}
 		if follow.IsKept(err) {
 			s.reporter.WarnOnce(err.Error())
-			retry = firstRetry
+			retry, polls = firstRetry, nil // there are no keys to repair the files with
 		} else if rejection, ok := errors.AsType[rejectedError](err); ok {
 			s.reporter.WarnOnce(err.Error())
 			failed, again = true, time.After(time.Until(rejection.recheckAt))
@@ -143,7 +144,7 @@ func (s *syncLoop) follow(ctx context.Context) error {
 			}
 			failed = false
 		}
-		if s.await(ctx, again, poll.C) {
+		if s.await(ctx, again, polls) {
 			retry = firstRetry
 		}
 		if ctx.Err() != nil {
