@@ -88,6 +88,14 @@ groups:
           summary: "The disk of {{ $labels.node }} takes {{ $value | humanizeDuration }} to store log entries"
           runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/monitoring.md#disk
 
+      - alert: WatchcastDiskHangs
+        # The histogram of WatchcastDiskSlow counts a write only once it has finished.
+        expr: watchcast_log_write_pending_seconds > 5
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of {{ $labels.node }} has not finished a write for {{ $value | humanizeDuration }}"
+          runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/cluster.md#when-a-node-half-works
+
       - alert: WatchcastDiskAlmostFull
         expr: watchcast_disk_free_bytes < watchcast_log_limit_bytes + 2 * watchcast_snapshot_bytes
         for: 1m

@@ -139,6 +139,20 @@ func TestTLSRequiresSameSecret(t *testing.T) {
 	}
 }
 
+// TestHandshakeTimeoutDoesNotBlameTheSecret: a peer that stalls in the handshake has shown nothing about its secret.
+func TestHandshakeTimeoutDoesNotBlameTheSecret(t *testing.T) {
+	var log bytes.Buffer
+	ours := secretTLS(t, &log, ourSecret)
+	ours.HandshakeTimeout = time.Millisecond
+	exchange(t, ours, func(conn net.Conn, _ string) (net.Conn, error) {
+		_, _ = io.ReadAll(conn) // until the node gives up
+		return nil, io.EOF
+	})
+	if got := log.String(); !strings.Contains(got, "timed out") || strings.Contains(got, "secret") {
+		t.Errorf("logged %q; want a timeout, and no mention of the secret", got)
+	}
+}
+
 // TestSecretCertificates: the certificates are valid whatever the clocks of the nodes show, and
 // each process has its own key.
 func TestSecretCertificates(t *testing.T) {
