@@ -99,7 +99,7 @@ function take(event) {
   }
   if (name === "lost") tell("Changes arrived too fast, and some were dropped.");
   else if (name === "reset") tell("The state was replaced, or this tab was disconnected for too long.");
-  else if (name === "stale") tell("This node has no leader, so changes may be missing.");
+  else if (name === "stale") tell("This node has no leader or lags behind it, so changes may be missing.");
   else if (name === "fresh") tell("This node has a leader again, and nothing is missing.");
   else if (data && !name) keep(data);
   return at;
