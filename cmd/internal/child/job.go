@@ -1,9 +1,9 @@
 // Package child supervises the commands that lock, hold, run, sync and watch start.
 //
 // A job is a command's process group and, on Linux, the groups that its descendants create. Stopping it sends a signal to
-// the command's group, and to each other group once its parent is gone. All get SIGKILL at one deadline, which later calls
-// can only bring forward. Timers enforce that deadline, so it holds even if the caller is blocked. A process that starts a
-// new session is a daemon, and is left alone.
+// the command's group, and to each other group once its parent is gone or time is running out. All get SIGKILL at one
+// deadline, which later calls can only bring forward. Timers enforce that deadline, so it holds even if the caller is
+// blocked. A process that starts a new session is a daemon, and is left alone.
 //
 // The first job changes the calling process permanently. From then on this package handles SIGCHLD and the job control
 // signals, reaps orphans if the process is PID 1, and keeps a watchdog process that stops the jobs if this one is killed.
@@ -26,6 +26,12 @@ const (
 	// pipeWait is how long background processes can use the command's pipes after the job has finished.
 	pipeWait = 5 * time.Second
 )
+
+// lastCall returns the time at which a job that is stopped now no longer relies on wrappers to forward the signal. It is
+// late, because for a server whose wrapper did forward it, this is a second one.
+func lastCall(grace time.Duration) time.Time {
+	return time.Now().Add(grace - min(grace/5, 2*time.Second))
+}
 
 // mu guards all jobs, the terminal and the watchdog. Nothing waits for a job while holding it.
 var mu sync.Mutex
@@ -52,6 +58,7 @@ type Job struct {
 	err     error
 
 	deadline    time.Time // of SIGKILL; zero until the job is stopped
+	lastCall    time.Time // shortly before the deadline
 	kill        *time.Timer
 	terminated  bool // the job was sent SIGTERM
 	finished    bool // the group's ID may belong to somebody else by now
@@ -167,7 +174,8 @@ func (j *Job) limit(grace time.Duration) {
 	if j.finished || !j.deadline.IsZero() && j.deadline.Before(deadline) {
 		return
 	}
-	if j.deadline = deadline; j.kill != nil {
+	j.deadline, j.lastCall = deadline, lastCall(grace)
+	if j.kill != nil {
 		j.kill.Stop()
 	}
 	j.kill = time.AfterFunc(grace, func() {

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync"
 	"syscall"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -215,10 +216,10 @@ func (j *Job) alive() bool {
 	return j.poll()
 }
 
-// poll is [Job.alive] for a caller that holds mu. It also passes a request to stop on to newly orphaned groups.
+// poll is [Job.alive] for a caller that holds mu. It also passes a request to stop on to the groups that are due.
 func (j *Job) poll() bool {
 	alive := j.tree.alive()
-	if j.tree.relay() {
+	if j.tree.relay(time.Now().After(j.lastCall)) {
 		updateWatchdog()
 	}
 	return alive

@@ -76,14 +76,14 @@ func (t *tree) stop(s syscall.Signal) {
 			syscall.Kill(id, s)
 		}
 	}
-	t.relay()
+	t.relay(false)
 }
 
-// relay passes the request to stop to the groups that nobody else will pass it to, as of the last refresh. It reports
-// whether there were any.
-func (t *tree) relay() (sent bool) {
+// relay passes the request to stop to the groups that nobody else will pass it to, as of the last refresh. After the
+// job's [lastCall], that includes those whose parent is still running. It reports whether there were any.
+func (t *tree) relay(late bool) (sent bool) {
 	for id, g := range t.Groups {
-		if t.Stopping != 0 && !g.Asked && (id == t.Command || !g.hasParent && !g.supervised) {
+		if t.Stopping != 0 && !g.Asked && (id == t.Command || (late || !g.hasParent) && !g.supervised) {
 			syscall.Kill(-id, t.Stopping)
 			g.Asked, sent = true, true
 		}

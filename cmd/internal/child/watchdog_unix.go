@@ -120,8 +120,9 @@ func (g guarded) stop() {
 	} else {
 		grace = min(grace, time.Until(g.Deadline))
 	}
+	late := lastCall(grace)
 	for deadline := time.Now().Add(max(grace, 0)); g.Tree.alive(); {
-		g.Tree.relay()
+		g.Tree.relay(time.Now().After(late))
 		left := time.Until(deadline)
 		if left > 0 {
 			time.Sleep(min(left, settle/2))
