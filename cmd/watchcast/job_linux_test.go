@@ -194,6 +194,30 @@ func TestWrappedServerIsLeftToItsWrapper(t *testing.T) {
 	}
 }
 
+// TestForgottenWorkerGetsSIGTERM: the wrapper neither forwards the signal nor exits.
+func TestForgottenWorkerGetsSIGTERM(t *testing.T) {
+	t.Parallel()
+	url := startNode(t)
+	set(t, url, "first")
+	const wrapper = `set -m; trap : TERM
+		sh -c 'trap "echo TERM >> out; exit" TERM; echo $$. > job; while :; do sleep 0.05; done' &
+		until wait; do :; done`
+	for _, s := range []syscall.Signal{syscall.SIGTERM, syscall.SIGKILL} { // the watchdog follows the same rules
+		t.Run(s.String(), func(t *testing.T) {
+			t.Parallel()
+			dir := t.TempDir()
+			p := startSelf(t, dir, func(cmd *exec.Cmd) { cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} },
+				"run", "k", "--server", url, "--", "bash", "-c", wrapper)
+			worker := jobOf(t, dir)
+			p.Process.Signal(s)
+			wait.Eventually(t, "the worker exits", gone(t, worker))
+			if !wrote(dir, "out", "TERM")() {
+				t.Error("the worker was killed without SIGTERM")
+			}
+		})
+	}
+}
+
 // TestStepUnderTimeoutIsStopped: a shell runs its trap only after the current step, so the step cannot wait for the shell
 // to exit. A step that the trap starts is not interrupted.
 func TestStepUnderTimeoutIsStopped(t *testing.T) {
@@ -219,8 +243,8 @@ func TestLeftoverOfNestedJobGetsSIGTERM(t *testing.T) {
 	}
 }
 
-// TestJobInheritsOnlyWhatMeansTheSame: a variable that configured a command reaches the commands in its job only if it
-// has the same meaning for them.
+// TestJobInheritsOnlyWhatMeansTheSame: a variable that configured a command applies to the commands in its job only if it
+// has the same meaning for them. Scripts can still read it.
 func TestJobInheritsOnlyWhatMeansTheSame(t *testing.T) {
 	t.Parallel()
 	url := startNode(t)
@@ -245,22 +269,25 @@ func TestJobInheritsOnlyWhatMeansTheSame(t *testing.T) {
 		`WATCHCAST_TTL=1h $W put done v`:                                   true,
 		`WATCHCAST_TTL=1h $W run k --once -- $W put done v`:                true,
 		`WATCHCAST_TTL=1h $W lock j --ttl 1m -- $W put done v`:             true,
-		`WATCHCAST_TTL=1h $W lock j -- env WATCHCAST_TTL=1h $W put done v`: true,
+		`WATCHCAST_TTL=1h $W lock j -- env WATCHCAST_TTL=2h $W put done v`: true,
+		`WATCHCAST_TTL=1h $W lock j -- $W put done v --ttl 1h`:             true,
 	} {
 		shell(line)
 		if e, err := c.Get(t.Context(), "done"); err != nil || (e.TTL != 0) != expires {
 			t.Errorf("%s: TTL = %v, %v; want a TTL: %v", line, e.TTL, err, expires)
 		}
 	}
-	const show = ` -- sh -c 'echo $WATCHCAST_WAIT/$WATCHCAST_LOCK_WAIT/$WATCHCAST_NODE_WAIT'`
+	const notices = ` 2>&1 | grep -o 'watchcast.*ignoring [A-Z_]*'; true`
 	const hourlyLease = ` -- sh -c '$W get --json $WATCHCAST_LOCK_KEY | grep -cE "ttl.: *.?(59m|1h|3[56][0-9][0-9])"; true'`
 	for line, want := range map[string]string{
-		`WATCHCAST_WAIT=1h $W lock j` + show:                                         "/1h/\n",
-		`WATCHCAST_WAIT=1h $W run k --once` + show:                                   "//1h\n",
-		`WATCHCAST_WAIT=1h $W sync k k.env --once` + show:                            "//1h\n",
-		`WATCHCAST_WAIT=0 $W lock j -- sh -c '$W lock j -- true; echo $?'`:           "75\n",
-		`WATCHCAST_TTL=1h $W lock j -- $W lock i` + hourlyLease:                      "1\n",
-		`WATCHCAST_TTL=1h $W lock j -- env WATCHCAST_TTL=1m $W lock i` + hourlyLease: "0\n",
+		`WATCHCAST_TTL=1h WATCHCAST_WAIT=2h $W lock j -- printenv WATCHCAST_TTL WATCHCAST_WAIT`: "1h\n2h\n",
+		`WATCHCAST_TTL=1h $W lock j -- $W put done v` + notices:                                 "watchcast put: ignoring WATCHCAST_TTL\n",
+		`WATCHCAST_TTL=1h $W lock j -- $W put done v --ttl 1h` + notices:                        "",
+		`WATCHCAST_WAIT=1h $W lock j -- $W run k --once -- $W lock i -- true` + notices:         "watchcast run: ignoring WATCHCAST_WAIT\n",
+		`WATCHCAST_WAIT=1h $W sync k k.env --once -- $W lock j -- true` + notices:               "watchcast lock: ignoring WATCHCAST_WAIT\n",
+		`WATCHCAST_WAIT=0 $W lock j -- sh -c '$W lock j -- true; echo $?'`:                      "75\n",
+		`WATCHCAST_TTL=1h $W lock j -- $W lock i` + hourlyLease:                                 "1\n",
+		`WATCHCAST_TTL=1h $W lock j -- env WATCHCAST_TTL=1m $W lock i` + hourlyLease:            "0\n",
 	} {
 		if got := shell(line); got != want {
 			t.Errorf("%s printed %q, want %q", line, got, want)

@@ -53,11 +53,12 @@ func Read(
 	// The cluster secret keeps any whitespace. All nodes must have the same secret, and older versions do not
 	// trim it.
 	CleanEnvironment(Environment, "CLUSTER_SECRET")
+	inherited := newInheritance(name)
 	parser, err = kong.New(flags, append(options,
 		kong.Name(name),
 		kong.Description(description),
 		kong.DefaultEnvars(Environment),
-		kong.Resolvers(kong.ResolverFunc(ambiguous[name].resolve)),
+		kong.PostBuild(inherited.ignore),
 		kong.Writers(stdout, stderr),
 		VerbatimStrings(),
 		DecimalIntegers(),
@@ -77,7 +78,7 @@ func Read(
 		return nil, code, true, nil
 	}
 	if err == nil {
-		ambiguous[name].rename(parsed)
+		inherited.record(parsed)
 		err = CheckFlags(parsed)
 	}
 	return parser, OK, false, err

@@ -1,46 +1,71 @@
 package cli
 
 import (
+	"fmt"
+	"net/url"
 	"os"
 	"slices"
+	"strings"
 
 	"github.com/alecthomas/kong"
 )
 
-// ambiguous lists the flags whose variables would mean something else to a command in the job. For example,
-// WATCHCAST_TTL is a lease for lock, but makes put write a key that expires. The job inherits such a value under the name
-// in this table, which only the flags with the same meaning read.
-var ambiguous = map[string]inherited{
-	"watchcast hold": {"ttl": "WATCHCAST_LEASE_TTL"},
-	"watchcast lock": {"ttl": "WATCHCAST_LEASE_TTL", "wait": "WATCHCAST_LOCK_WAIT"},
-	"watchcast run":  {"wait": "WATCHCAST_NODE_WAIT"},
-	"watchcast sync": {"wait": "WATCHCAST_NODE_WAIT"},
+// meanings lists, for each command, the flags whose variables mean something else to another command. For example,
+// WATCHCAST_TTL is a lease for lock, but makes put write a key that expires.
+var meanings = map[string]map[string]string{
+	"watchcast hold": {"ttl": "lease"},
+	"watchcast lock": {"ttl": "lease", "wait": "lock"},
+	"watchcast put":  {"ttl": "expiry"},
+	"watchcast run":  {"wait": "node"},
+	"watchcast sync": {"wait": "node"},
 }
 
-// inherited maps the names of a command's flags to their unambiguous variables.
-type inherited map[string]string
+// usedVariable tells the commands in a job which of those variables the enclosing commands have used. It is a URL query
+// that maps a flag to "meaning:value". The variables themselves stay as they are, because scripts may read them.
+const usedVariable = "WATCHCAST_JOB_FLAGS"
 
-// resolve gives a flag the value from an enclosing command, unless the job has set the flag's usual variable.
-func (in inherited) resolve(_ *kong.Context, _ *kong.Path, f *kong.Flag) (any, error) {
-	value := os.Getenv(in[f.Name])
-	if value == "" || os.Getenv(f.Envs[0]) != "" {
-		return nil, nil
+// inheritance keeps a command from using a variable that was meant for an enclosing command.
+type inheritance struct {
+	command string
+	used    url.Values
+	ignored []*kong.Flag
+}
+
+func newInheritance(command string) *inheritance {
+	used, _ := url.ParseQuery(os.Getenv(usedVariable)) // it skips what is malformed
+	return &inheritance{command: command, used: used}
+}
+
+// ignore detaches each flag from its variable if an enclosing command has used the same value with another meaning.
+func (in *inheritance) ignore(k *kong.Kong) error {
+	for _, f := range k.Model.Flags {
+		own := meanings[in.command][f.Name]
+		meaning, value, ok := strings.Cut(in.used.Get(f.Name), ":")
+		if ok && own != "" && own != meaning && value == os.Getenv(variableOf(f)) {
+			f.Tag.Envs, in.ignored = nil, append(in.ignored, f)
+		}
 	}
-	return value, nil
+	return nil
 }
 
-// rename moves the variables that this command has used to their unambiguous names. A variable that the command line
-// overrides stays, because it can only be meant for the job.
-func (in inherited) rename(parsed *kong.Context) {
+// record notes for the job which variables this command has used, and reports those that it has ignored. A variable that
+// the command line overrides is neither, because it can only be meant for the job.
+func (in *inheritance) record(parsed *kong.Context) {
 	for _, f := range parsed.Flags() {
-		passed := func(p *kong.Path) bool { return p.Flag == f && !p.Resolved }
-		if in[f.Name] == "" || slices.ContainsFunc(parsed.Path, passed) {
+		meaning := meanings[in.command][f.Name]
+		if meaning == "" || slices.ContainsFunc(parsed.Path, func(p *kong.Path) bool { return p.Flag == f }) {
 			continue
 		}
-		if value := os.Getenv(f.Envs[0]); value != "" {
-			// These calls fail only for an invalid variable name.
-			os.Setenv(in[f.Name], value)
-			os.Unsetenv(f.Envs[0])
+		switch value := os.Getenv(variableOf(f)); {
+		case slices.Contains(in.ignored, f):
+			fmt.Fprintf(parsed.Stderr, "%s: ignoring %s, which was set for an enclosing command; to use it here, pass --%s\n",
+				in.command, variableOf(f), f.Name)
+		case value != "":
+			in.used.Set(f.Name, meaning+":"+value)
+			os.Setenv(usedVariable, in.used.Encode()) // fails only for an invalid name
 		}
 	}
 }
+
+// variableOf also works for a flag that was detached from its variable.
+func variableOf(f *kong.Flag) string { return Environment + "_" + strings.ToUpper(f.Name) }
