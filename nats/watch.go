@@ -146,6 +146,8 @@ type Watch struct {
 	o       WatchOptions
 	gate    *gate // nil unless the consumer is a mirror
 
+	onCluster func(id string) // see reportCluster; nil for a mirror, which reports the cluster itself
+
 	running context.Context // ends with the watch
 	cancel  context.CancelFunc
 	ended   chan struct{} // closed when the subscription has ended
@@ -247,6 +249,8 @@ func (c *Client) watch(ctx context.Context, pattern string, o WatchOptions, mirr
 	}
 	if mirror {
 		w.gate = &gate{held: w.backlog, oneKey: !strings.ContainsAny(pattern, "*>")}
+	} else {
+		w.onCluster = func(id string) { clusterid.Report(ctx, id) }
 	}
 	before := c.o.Conn.LastError()
 	err := c.startMonitor()
@@ -603,10 +607,10 @@ func (w *Watch) switchCluster(cluster string) {
 	w.restart()
 }
 
-// reportCluster passes the cluster's ID to a command, before any of that cluster's changes. A mirror does this itself.
+// reportCluster passes the cluster's ID to a command, before any of that cluster's changes.
 func (w *Watch) reportCluster() {
-	if w.gate == nil {
-		clusterid.Report(w.running, w.cluster)
+	if w.onCluster != nil {
+		w.onCluster(w.cluster)
 	}
 }
 

@@ -130,7 +130,7 @@ func TestHTTPAddress(t *testing.T) {
 			t.Errorf("with %s the node listens on %s, want %s", text, got, host)
 		}
 	}
-	for _, text := range []string{"n1", "http://", "ftp://n1:80", "http://n1/path", "70000"} {
+	for _, text := range []string{"n1", "http://", "ftp://n1:80", "http://n1/path?query", "70000"} {
 		if _, err := (httpFlags{HTTP: text}).url("/"); err == nil || !strings.Contains(err.Error(), "pass the host:port") {
 			t.Errorf("%s: %v", text, err)
 		}
