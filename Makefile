@@ -18,7 +18,7 @@ VCS := $(if $(shell git rev-parse HEAD 2>/dev/null),auto,false)
 
 .DELETE_ON_ERROR:
 .PRECIOUS: $(CURDIR)/bin/released/%/names
-.PHONY: $(BESIDE:%=%/test) help build check tests format lint test race fuzz torture modules cli clients clients-lint released released-clients natscli nats-server engine image compose-image release debian package-test demo demo-down e2e containers drill kubernetes bench clean
+.PHONY: $(BESIDE:%=%/test) help build check tests format lint test race fuzz torture modules cli degraded clients clients-lint released released-clients natscli nats-server engine image compose-image release debian package-test demo demo-down e2e containers drill kubernetes bench clean
 
 BUILD := go build -buildvcs=$(VCS) -ldflags='-s -w'
 
@@ -42,6 +42,7 @@ tests:
 	$(MAKE) test race
 	$(MAKE) --jobs=5 --output-sync=recurse containers modules cli released PACKAGED=
 	$(MAKE) clients released-clients
+	$(MAKE) degraded
 	$(MAKE) kubernetes
 	$(MAKE) drill
 
@@ -53,7 +54,7 @@ format: ## fails if a file is not formatted
 lint: export GOGC := 400
 lint: ## staticcheck and go vet for all modules, and the types for a 32-bit processor
 	go build -C tools -o $(BIN)/ ./lint ./check32
-	for m in $(MODULES); do (cd $$m && $(BIN)/lint -tags cli,clients,docker,released,deb ./...) || exit 1; done
+	for m in $(MODULES); do (cd $$m && $(BIN)/lint -tags cli,clients,degraded,docker,released,deb ./...) || exit 1; done
 	$(BIN)/check32 ./...
 
 test: export WATCHCAST_TEST_LONG := 1
@@ -100,6 +101,9 @@ nats-server: # the version in go.mod; same flags as in build, so that most of it
 
 cli: build natscli nats-server ## the binaries, driven from outside with the real nats command
 	PROGRAMS=$(BIN) NATS_CLI=$(BIN)/nats go test -count=1 -tags cli -v ./e2e
+
+degraded: build natscli ## hung disks and broken links against every kind of consumer; needs root, strace, nft and ip
+	PROGRAMS=$(BIN) NATS_CLI=$(BIN)/nats go test -count=1 -tags degraded -parallel 3 -v ./e2e
 
 clients: build clients-lint ## the Python and JavaScript clients: linters, tests, and scenarios shared with the Go client
 	PROGRAMS=$(BIN) go test -count=1 -tags clients -parallel 6 ./clients/test

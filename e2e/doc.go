@@ -2,5 +2,5 @@
 // command. The tests need the path of the nats command in NATS_CLI, and a build tag. The tag cli is for
 // tests with plain processes (make cli). The tag docker is for tests with compose.yaml, a Docker engine
 // and the image (make e2e). The tag released is for tests against the programs of the released version
-// (make released).
+// (make released). The tag degraded is for tests that hang disks and drop packets, which need root (make degraded).
 package e2e

@@ -1,4 +1,4 @@
-//go:build cli || docker || released
+//go:build cli || degraded || docker || released
 
 package e2e
 
@@ -36,7 +36,7 @@ var bin = os.Getenv("PROGRAMS")
 
 func TestMain(m *testing.M) {
 	if bin == "" || natsCLI() == "" {
-		panic("PROGRAMS or NATS_CLI is not set; run make cli, make e2e or make released")
+		panic("PROGRAMS or NATS_CLI is not set; run make cli, make degraded, make e2e or make released")
 	}
 	os.Exit(m.Run())
 }
