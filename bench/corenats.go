@@ -36,11 +36,6 @@ func (c bareClient) put(_ context.Context, key string, value []byte) error {
 	return c.Publish(c.subjects.Event(key), value)
 }
 
-// load only subscribes, because NATS stores no keys.
-func (c bareClient) load(ctx context.Context, want int, received func([]byte)) (keys int, err error) {
-	return want, c.watch(ctx, fleetPrefix, received)
-}
-
 // subscriber is a plain NATS client that uses the subjects of Watchcast.
 type subscriber struct {
 	*natsgo.Conn
@@ -52,7 +47,7 @@ func dialSubscriber(url string) (*subscriber, error) {
 	s := &subscriber{}
 	err := s.subjects.Check()
 	if err == nil {
-		s.Conn, err = natsgo.Connect(url)
+		s.Conn, err = natsgo.Connect(url, trusting(url))
 	}
 	return s, err
 }
@@ -70,6 +65,11 @@ func (s *subscriber) watch(_ context.Context, prefix string, received func([]byt
 		return err
 	}
 	return s.FlushTimeout(trialTimeout)
+}
+
+// load only subscribes, because NATS stores no keys.
+func (s *subscriber) load(ctx context.Context, want int, received func([]byte)) (keys int, err error) {
+	return want, s.watch(ctx, fleetPrefix, received)
 }
 
 func (s *subscriber) close() { s.Close() }

@@ -78,7 +78,8 @@ func etcdMembers(dir string, n int) ([]*member, error) {
 			return []string{"--name", id, "--data-dir", filepath.Join(dir, id),
 				"--listen-client-urls", url, "--advertise-client-urls", url,
 				"--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
-				"--initial-cluster", strings.Join(cluster, ",")}
+				"--initial-cluster", strings.Join(cluster, ","),
+				"--log-level", "error"} // under load, it would log each slow read with a trace
 		})
 	}
 	return members, nil

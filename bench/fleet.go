@@ -53,14 +53,11 @@ func fleetMeasure(c comparison, full size) *measure {
 
 // startComparison measures how long a fleet takes to read 5,000 keys, and how much that disturbs writes.
 func startComparison() *measure {
-	putGoals, electionGoals := []ratio{{watchcast, atMost(1), etcd}}, []ratio(nil)
-	for _, s := range []*store{watchcast, httpWatch, httpList, httpResume} {
-		putGoals = append(putGoals, ratio{s, atMost(0.3), nil})
-		electionGoals = append(electionGoals, ratio{s, atMost(0), nil})
-	}
+	ours := []*store{watchcast, httpWatch, httpList, httpResume}
+	putGoals, electionGoals := append([]ratio{{watchcast, atMost(1), etcd}}, limitFor(0.3, ours...)...), limitFor(0, ours...)
 	return fleetMeasure(comparison{
 		name:   "fleet-start",
-		title:  "900 clients read 5,000 keys",
+		title:  "900 clients connect and read 5,000 keys",
 		nodes:  3,
 		stores: startStores,
 		trials: []trial{{run: bulkRead, columns: []column{
@@ -81,7 +78,7 @@ func bulkRead(ctx context.Context, s *store, members []*member, size size) ([]fl
 	if err != nil {
 		return nil, err
 	}
-	f, err := s.startFleet(ctx, members, size.watchers, size.count, 0)
+	f, err := s.startFleet(ctx, members, fleetUser, size.watchers, size.count)
 	if err != nil {
 		return nil, err
 	}

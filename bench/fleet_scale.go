@@ -3,68 +3,101 @@ package main
 import (
 	"context"
 	"fmt"
+	"strconv"
 	"sync"
 	"time"
 )
 
-// fleetScale starts ever larger fleets. The largest then receives changes, loses the leader, and loses all servers. One
-// workload does all of this, because starting that fleet takes most of the time.
+// fleetScale starts ever larger fleets, each on new servers. The largest then receives changes, loses the leader, and
+// loses all servers. One workload does all of this, because starting that fleet takes most of the time.
 var fleetScale = fleetMeasure(comparison{
-	name:   "fleet-scale",
-	title:  "Clients read 500 keys",
-	nodes:  3,
-	stores: scaleStores,
-	trials: []trial{{run: scale, columns: []column{
-		{"900", "s", "900, s", nil},
-		{"3000", "s", "3,000, s", nil},
-		{"6000", "s", "6,000, s", nil},
-		{"9000", "s", "9,000, s", []ratio{{watchcast, atMost(0.7), etcdPinned}}},
+	name:     "fleet-scale",
+	title:    "Clients connect and read 500 keys",
+	nodes:    3,
+	stores:   scaleStores,
+	isolated: true,
+	trials: []trial{smallerFleet(900, "900"), smallerFleet(3000, "3,000"), smallerFleet(6000, "6,000"), {run: scale, columns: []column{
+		{"9000", "s", "9,000, s", []ratio{{watchcast, atMost(0.7), etcdPinned}, {watchcastTLS, atMost(1.5), watchcast}}},
 		{"growth", "x", "9,000 / 900", []ratio{{watchcast, atMost(12), nil}}},
-		{"longest-put", "s", "longest put, s", []ratio{{watchcast, atMost(0.5), nil}}},
+		{"longest-put", "s", "longest put, s", limitFor(0.5, watchcast, watchcastTLS)},
+		{"elections", incidents, "elections", limitFor(0, watchcast, watchcastTLS, httpWatch, httpWatchTLS)},
 		{"latency", "ms", "then p50, ms", []ratio{{watchcast, atMost(1.3), bareNATS}}},
-		{"left", incidents, "left a node", []ratio{{watchcast, atMost(0), nil}}},
+		{"left", incidents, "left a node", limitFor(0, watchcast, watchcastTLS)},
 		{"kill", "s", "leader killed, s", nil},
 		{"restart", "s", "all restarted, s", nil},
-		{"recovery", "x", "slower of both / start", []ratio{{watchcast, atMost(1), nil}}},
-		{"failed", incidents, "failed watches", []ratio{{watchcast, atMost(0), nil}}},
+		{"recovery", "x", "slower of both / start", limitFor(1, watchcast, watchcastTLS)},
+		{"refused", incidents, "failed connections", limitFor(0, watchcast, watchcastTLS)},
+		{"failed", incidents, "failed watches", limitFor(0, watchcast, watchcastTLS, httpWatch, httpWatchTLS)},
 	}}},
 }, size{watchers: 9000, count: 500, duration: 10 * time.Second})
 
-var scaleStores = []*store{watchcast, httpWatch, etcdPinned, bareNATS}
+var scaleStores = []*store{watchcast, watchcastTLS, httpWatch, httpWatchTLS, etcdPinned, bareNATS}
+
+// limitFor returns the same goal for each of the stores.
+func limitFor(limit float64, stores ...*store) (goals []ratio) {
+	for _, s := range stores {
+		goals = append(goals, ratio{s, atMost(limit), nil})
+	}
+	return goals
+}
+
+// knownTo returns the servers as the store's clients know them: all of them, if the clients can fail over.
+func knownTo(s *store, members []*member) []*member {
+	if s.leader == nil {
+		return members
+	}
+	return failoverURLs(members)
+}
+
+// smallerFleet measures only the start of a fleet.
+func smallerFleet(watchers int, title string) trial {
+	return trial{
+		only:    []*store{watchcast, httpWatch, etcdPinned},
+		columns: []column{{strconv.Itoa(watchers), "s", title + ", s", nil}},
+		run: func(ctx context.Context, s *store, members []*member, size size) ([]float64, error) {
+			if err := s.fill(ctx, members, size.count); err != nil {
+				return nil, err
+			}
+			seconds, err := s.timeStart(ctx, members, min(watchers, size.watchers), size.count)
+			return []float64{seconds}, err
+		},
+	}
+}
+
+// timeStart returns the seconds that a fleet takes to start.
+func (s *store) timeStart(ctx context.Context, members []*member, watchers, keys int) (float64, error) {
+	f, err := s.startFleet(ctx, knownTo(s, members), fleetUser, watchers, keys)
+	if err != nil {
+		return 0, err
+	}
+	f.close()
+	return f.took.Seconds(), f.failure
+}
 
 func scale(ctx context.Context, s *store, members []*member, size size) ([]float64, error) {
 	if err := s.fill(ctx, members, size.count); err != nil {
 		return nil, err
 	}
-	servers, canFailOver := members, s.leader != nil
-	if canFailOver {
-		servers = failoverURLs(members)
-	}
-	idle := size.duration / 10
-
-	starts, failed := []float64{notApplicable, notApplicable, notApplicable, notApplicable}, 0
-	for i, watchers := range []int{900, 3000, 6000} {
-		if s == bareNATS { // it has no keys to read
-			break
-		}
-		f, err := s.startFleet(ctx, servers, min(watchers, size.watchers), size.count, idle)
-		if err != nil {
-			return nil, err
-		}
-		f.close()
-		starts[i], failed = f.took.Seconds(), failed+f.failed
-	}
-	f, err := s.startFleet(ctx, servers, size.watchers, size.count, idle)
+	before, err := s.highestTerm(ctx, members)
 	if err != nil {
 		return nil, err
 	}
-	defer f.close()
+	f, err := s.startFleet(ctx, knownTo(s, members), fleetUser, size.watchers, size.count)
+	if err != nil {
+		return nil, err
+	}
+	closeFleet := sync.OnceFunc(f.close)
+	defer closeFleet()
 	if f.failed == size.watchers {
 		return nil, f.failure
 	}
-	longestPut := notApplicable
-	if s != bareNATS {
-		starts[3], longestPut = f.took.Seconds(), f.longestPut.Seconds()
+	start, longestPut := f.took.Seconds(), f.longestPut.Seconds()
+	if s == bareNATS { // it has no keys to read
+		start, longestPut = notApplicable, notApplicable
+	}
+	after, err := s.highestTerm(ctx, members)
+	if err != nil {
+		return nil, err
 	}
 
 	const changes = 10
@@ -75,13 +108,23 @@ func scale(ctx context.Context, s *store, members []*member, size size) ([]float
 	left := f.disconnected()
 
 	kill, restart := notApplicable, notApplicable
-	if canFailOver {
-		if kill, restart, err = f.outages(ctx, s, members, 3*idle); err != nil {
+	if s.leader != nil {
+		if kill, restart, err = f.outages(ctx, s, members, size.duration*3/10); err != nil {
 			return nil, err
 		}
 	}
-	growth, recovery := starts[3]/starts[0], max(kill, restart)/starts[3]
-	return append(starts, growth, longestPut, median(ms), left, kill, restart, recovery, float64(failed+f.failed)), nil
+	closeFleet()
+	small := notApplicable
+	if s == watchcast { // last, on the restarted servers, so that it cannot affect the other results
+		keys := size.count + changes + 1 // each change has added a key, and so have the phases
+		if small, err = s.timeStart(ctx, members, min(fleetSize, size.watchers), keys); err != nil {
+			return nil, err
+		}
+	}
+	return []float64{
+		start, start / small, longestPut, after - before, median(ms), left,
+		kill, restart, max(kill, restart) / start, float64(f.refused.Load()), float64(f.failed),
+	}, nil
 }
 
 // disconnected returns the number of Watchcast's Go clients that have left a server, or notApplicable for other clients.

@@ -10,6 +10,7 @@ import (
 	"os/signal"
 	"runtime/debug"
 	"slices"
+	"sync/atomic"
 	"time"
 )
 
@@ -42,7 +43,7 @@ func (s *store) fill(ctx context.Context, members []*member, keys int) error {
 	return inParallel(keys, writers, func(i int) error { return c.put(ctx, fmt.Sprint(fleetPrefix, "k", i), serviceRecord(i)) })
 }
 
-// fleet is a set of clients that started their watches simultaneously.
+// fleet is a set of clients that connected and started their watches simultaneously.
 type fleet struct {
 	audience
 	clients []client
@@ -50,17 +51,18 @@ type fleet struct {
 
 	took       time.Duration // until every watch had read the keys or failed
 	longestPut time.Duration // of another key during that time
+	refused    atomic.Int64  // attempts to connect that returned an error
 	failed     int           // number of watches that failed to start or recover
 	failure    error         // why one of them failed to start
 }
 
-// startFleet connects the watchers, lets the servers idle, and then starts all watches simultaneously.
-func (s *store) startFleet(ctx context.Context, members []*member, watchers, keys int, idle time.Duration) (_ *fleet, err error) {
-	f := &fleet{audience: audience{origin: time.Now(), watchers: make([]listener, watchers)}}
-	if f.clients, err = s.clients(ctx, members, len(members)+watchers); err != nil {
+// startFleet lets all watchers connect and start their watches simultaneously. If the servers have users, the watchers
+// log in as user.
+func (s *store) startFleet(ctx context.Context, members []*member, user string, watchers, keys int) (_ *fleet, err error) {
+	f := &fleet{audience: audience{origin: time.Now(), watchers: make([]listener, watchers)}, clients: make([]client, watchers)}
+	if f.writers, err = s.clients(ctx, members, len(members)); err != nil {
 		return nil, err
 	}
-	f.writers = f.clients[watchers:]
 	ctx, f.cancel = context.WithCancel(ctx)
 	defer func() {
 		if err != nil {
@@ -68,16 +70,14 @@ func (s *store) startFleet(ctx context.Context, members []*member, watchers, key
 		}
 	}()
 	debug.FreeOSMemory() // a new process has no warm heap
-	if _, err := await(ctx, time.After(idle)); err != nil {
-		return nil, err
-	}
 	stopWriter, err := s.startWriter(members[0].url)
 	if err != nil {
 		return nil, err
 	}
+	members = loggedInAs(members, user, password)
 	errs, began := make([]error, watchers), time.Now()
 	f.failure = inParallel(watchers, watchers, func(i int) error {
-		errs[i] = f.load(ctx, i, keys)
+		errs[i] = f.load(ctx, s, members[i%len(members)].url, i, keys)
 		return errs[i]
 	})
 	f.took = time.Since(began)
@@ -92,11 +92,19 @@ func (s *store) startFleet(ctx context.Context, members []*member, watchers, key
 	return f, nil
 }
 
-// load starts the watch of the ith client.
-func (f *fleet) load(ctx context.Context, i, keys int) error {
+// load connects the ith client and starts its watch. A client that cannot connect is restarted, as by a supervisor.
+func (f *fleet) load(ctx context.Context, s *store, url string, i, keys int) error {
 	ctx, cancel := context.WithCancel(ctx) // not a deadline, because the watch must outlive its start
 	defer time.AfterFunc(startTimeout, cancel).Stop()
-	got, err := f.clients[i].(loader).load(ctx, keys, func(value []byte) { f.receive(&f.watchers[i], value) })
+	c, err := s.dial(ctx, url)
+	for ; err != nil; c, err = s.dial(ctx, url) {
+		f.refused.Add(1)
+		if _, ended := await(ctx, time.After(time.Second+rand.N(2*time.Second))); ended != nil {
+			return err
+		}
+	}
+	f.clients[i] = c
+	got, err := c.(loader).load(ctx, keys, func(value []byte) { f.receive(&f.watchers[i], value) })
 	if err == nil && got != keys {
 		err = fmt.Errorf("a watcher read %d of %d keys", got, keys)
 	}
@@ -116,12 +124,13 @@ func (f *fleet) giveUp(l *listener, phase uint64) {
 func (f *fleet) close() {
 	f.cancel()
 	hangUp(f.clients)
+	hangUp(f.writers)
 }
 
 // startWriter starts [serveWriter]. It is a separate process, so that its puts do not wait for the watchers' goroutines.
 func (s *store) startWriter(url string) (stop func() (longest time.Duration, err error), err error) {
 	writer, stderr := serverCommand("writer", s.name, url), &tail{}
-	writer.Stderr = stderr
+	writer.Stderr, writer.Env = stderr, append(os.Environ(), caVariable+"="+trustedCA())
 	if _, err := writer.StdinPipe(); err != nil { // see serve
 		return nil, err
 	}
@@ -151,7 +160,7 @@ func serveWriter(args []string) int {
 	defer stop()
 	ctx, cancel := context.WithTimeout(context.Background(), trialTimeout)
 	defer cancel()
-	stores := slices.Concat(startStores, scaleStores)
+	stores := slices.Concat(startStores, scaleStores, latencyStores)
 	c, err := stores[slices.IndexFunc(stores, func(s *store) bool { return s.name == args[0] })].dial(ctx, args[1])
 	if err != nil {
 		return fail(os.Stderr, err)

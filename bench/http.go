@@ -15,28 +15,26 @@ import (
 
 // These are Watchcast with HTTP clients, which differ in how they read the existing keys.
 var (
-	httpWatch  = httpStore("Watchcast (HTTP watch)", httpClient.loadInitial)
-	httpList   = httpStore("Watchcast (HTTP list)", httpClient.loadList)
-	httpResume = httpStore("Watchcast (HTTP resume)", httpClient.loadResumed)
+	httpWatch    = httpStore("Watchcast (HTTP watch)", watchcastNodes, httpClient.loadInitial)
+	httpList     = httpStore("Watchcast (HTTP list)", watchcastNodes, httpClient.loadList)
+	httpResume   = httpStore("Watchcast (HTTP resume)", watchcastNodes, httpClient.loadResumed)
+	httpWatchTLS = httpStore("Watchcast (HTTP watch, TLS)", secureNodes, httpClient.loadInitial)
 )
 
 type httpLoad func(c httpClient, ctx context.Context, want int, received func([]byte)) (keys int, err error)
 
-func httpStore(name string, load httpLoad) *store {
+func httpStore(name string, nodes layout, load httpLoad) *store {
 	return &store{
 		name: name,
 		term: watchcastTerm,
 		servers: func(dir string, n int) ([]*member, error) {
-			members, err := watchcastNodes(dir, n)
+			members, err := nodes(dir, n)
 			for _, m := range members {
 				m.url = httpURL(m)
 			}
 			return members, err
 		},
-		dial: func(ctx context.Context, url string) (client, error) {
-			c := httpClient{url, &http.Transport{MaxIdleConnsPerHost: writers}, load}
-			return c, c.exchange(ctx, http.MethodGet, "/healthz", nil, io.Discard) // opens the connection
-		},
+		dial: func(_ context.Context, url string) (client, error) { return newHTTPClient(url, load), nil },
 	}
 }
 
@@ -44,7 +42,7 @@ func httpStore(name string, load httpLoad) *store {
 func httpURL(m *member) string { return strings.TrimSuffix(m.health, "/readyz") }
 
 func watchcastTerm(ctx context.Context, m *member) (uint64, error) {
-	c := httpClient{url: httpURL(m), transport: &http.Transport{}}
+	c := newHTTPClient(httpURL(m), nil)
 	defer c.close()
 	var body bytes.Buffer
 	if err := c.exchange(ctx, http.MethodGet, "/v1/status", nil, &body); err != nil {
@@ -66,6 +64,11 @@ type httpClient struct {
 	loadKeys  httpLoad
 }
 
+// newHTTPClient returns a client that connects with its first request. It uses HTTP/1.1, like Python and Node.js.
+func newHTTPClient(url string, load httpLoad) httpClient {
+	return httpClient{url, &http.Transport{MaxIdleConnsPerHost: writers, TLSClientConfig: clientTLS()}, load}
+}
+
 func (c httpClient) open(ctx context.Context, method, path string, header http.Header, body []byte) (io.ReadCloser, error) {
 	request, err := http.NewRequestWithContext(ctx, method, c.url+path, bytes.NewReader(body))
 	if err != nil {
@@ -73,6 +76,10 @@ func (c httpClient) open(ctx context.Context, method, path string, header http.H
 	}
 	if header != nil {
 		request.Header = header
+	}
+	if user := request.URL.User; user != nil {
+		secret, _ := user.Password()
+		request.SetBasicAuth(user.Username(), secret)
 	}
 	r, err := c.transport.RoundTrip(request)
 	if err != nil {

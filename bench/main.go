@@ -37,6 +37,7 @@ type flags struct {
 	JSON   bool     `name:"json" help:"Print one JSON object a line."`
 	Strict bool     `help:"Exit with 1 if a goal is missed."`
 	Tiny   bool     `help:"Run very short measurements, to check that they work; the figures mean nothing."`
+	Rounds uint8    `placeholder:"N" help:"Take this many samples of each result (default: depends on the benchmark)."`
 	Dir    string   `placeholder:"DIR" help:"Keep the files of Raft logs below this directory, which should be on a real disk (default: the system's directory for temporary files)."`
 	Sample string   `hidden:"" help:"Take one sample of this measure and print it. Measures use this flag to take a sample in a new process."`
 	Names  []string `arg:"" optional:"" name:"name" help:"Measures or figures to take."`
@@ -57,7 +58,7 @@ func run(ctx context.Context, all []*measure, args []string, stdout, stderr io.W
 	if done {
 		return code
 	}
-	e := env{tiny: f.Tiny, dir: f.Dir}
+	e := env{tiny: f.Tiny, rounds: int(f.Rounds), dir: f.Dir}
 	if f.Sample != "" {
 		return fail(stderr, printSample(ctx, all, f.Sample, e, stdout))
 	}

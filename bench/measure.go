@@ -24,6 +24,7 @@ var measures = []*measure{
 	peersOne,
 	fleetStart,
 	fleetScale,
+	fleetLogins,
 	fleetLatency,
 	fleetLarge,
 	rollout,
@@ -31,6 +32,7 @@ var measures = []*measure{
 	startSnapshot,
 	keyMemory,
 	failover,
+	degraded,
 	region,
 	crowdPuts,
 	crowdKilled,
@@ -120,6 +122,7 @@ type size struct {
 // env holds the options of a run.
 type env struct {
 	tiny    bool
+	rounds  int      // 0 for each measure's own number
 	dir     string   // directory for files; empty for the system's default
 	figures []string // the wanted figures of the measure
 }
@@ -147,10 +150,12 @@ type result struct {
 }
 
 func (m *measure) size(e env) size {
+	s := m.full
 	if e.tiny {
-		return m.tiny
+		s = m.tiny
 	}
-	return m.full
+	s.samples = cmp.Or(e.rounds, s.samples)
+	return s
 }
 
 // called reports whether name is that of the measure or of its group.

@@ -32,7 +32,7 @@ var millionKeys = &measure{
 		}
 		arm := func(store *store) func() (float64, error) {
 			return func() (float64, error) {
-				f, err := store.startFleet(ctx, node.members, 1, s.count, 0)
+				f, err := store.startFleet(ctx, node.members, fleetUser, 1, s.count)
 				if err != nil {
 					return 0, err
 				}

@@ -66,6 +66,8 @@ type comparison struct {
 	nodes  int // servers of each store
 	stores []*store
 	trials []trial
+
+	isolated bool // each trial gets new servers
 }
 
 // trial is a workload for several stores, of which one is Watchcast.
@@ -244,6 +246,20 @@ func (c comparison) storesOf(trials []trial) (all []*store) {
 
 // turn starts the servers of a store and runs its trials. It returns the readings by figure.
 func (c comparison) turn(ctx context.Context, dir string, s *store, trials []trial, size size) (map[string]reading, error) {
+	if c.isolated && len(trials) > 1 {
+		all := make(map[string]reading)
+		for _, t := range trials {
+			readings, err := c.turn(ctx, dir, s, []trial{t}, size)
+			if err != nil {
+				return nil, err
+			}
+			maps.Copy(all, readings)
+		}
+		return all, nil
+	}
+	if !slices.ContainsFunc(trials, func(t trial) bool { return t.has(s) }) {
+		return nil, nil
+	}
 	p, err := s.start(ctx, dir, c.nodes)
 	if err != nil {
 		return nil, err

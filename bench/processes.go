@@ -144,6 +144,8 @@ func (m *member) processorSeconds() (float64, error) {
 	return s.CPUTime(), err
 }
 
+var healthChecks = &http.Client{Transport: &http.Transport{TLSClientConfig: clientTLS()}}
+
 // ready waits until the server reports that it is ready. It returns an error if the process ends
 // first.
 func (m *member) ready(ctx context.Context) error {
@@ -156,7 +158,7 @@ func (m *member) ready(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if r, err := http.DefaultClient.Do(request); err == nil {
+		if r, err := healthChecks.Do(request); err == nil {
 			r.Body.Close()
 			if r.StatusCode == http.StatusOK {
 				return nil

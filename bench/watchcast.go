@@ -17,6 +17,8 @@ import (
 var (
 	watchcast = &store{name: "Watchcast", servers: watchcastNodes, dial: dialWatchcast, leader: watchcastLeader, term: watchcastTerm}
 
+	watchcastTLS = &store{name: "Watchcast (TLS)", servers: secureNodes, dial: dialWatchcast, leader: watchcastLeader, term: watchcastTerm}
+
 	// watchcastMirror is Watchcast with clients that keep all values in a mirror.
 	watchcastMirror = &store{
 		name:    "Watchcast (Mirror)",
@@ -65,7 +67,7 @@ func watchcastNodes(dir string, n int) ([]*member, error) {
 
 // watchcastLeader returns the node that sends the next beacon.
 func watchcastLeader(ctx context.Context, members []*member) (string, error) {
-	conn, err := natsgo.Connect(members[0].url)
+	conn, err := natsgo.Connect(members[0].url, trusting(members[0].url))
 	if err != nil {
 		return "", err
 	}
@@ -84,7 +86,7 @@ func watchcastLeader(ctx context.Context, members []*member) (string, error) {
 
 func dialWatchcast(ctx context.Context, url string) (client, error) {
 	disconnected := new(atomic.Bool)
-	c, err := nats.Dial(ctx, url, natsgo.DisconnectErrHandler(func(*natsgo.Conn, error) { disconnected.Store(true) }))
+	c, err := nats.Dial(ctx, url, trusting(url), natsgo.DisconnectErrHandler(func(*natsgo.Conn, error) { disconnected.Store(true) }))
 	return watchcastClient{c, disconnected}, err
 }
 

@@ -30,7 +30,7 @@ var charts = []chart{
 		figures: regexp.MustCompile(`^fleet-latency-(\d+)-p50$`), logarithmic: true,
 	},
 	{
-		file: "fleet-start.svg", title: "A fleet starts and reads 500 keys (lower is better)",
+		file: "fleet-start.svg", title: "A fleet connects and reads 500 keys (lower is better)",
 		x: "clients that start simultaneously", y: "time until all have the keys (s)",
 		figures: regexp.MustCompile(`^fleet-scale-(\d+)$`),
 	},
