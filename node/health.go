@@ -18,8 +18,9 @@ import (
 )
 
 const (
-	healthPoll = 200 * time.Millisecond
-	natsPing   = 600 * time.Millisecond // between two pings to external NATS
+	healthPoll   = 200 * time.Millisecond
+	natsPing     = 600 * time.Millisecond // between two pings to external NATS
+	pendingLines = 16
 )
 
 // condition is the node's health. Readiness, stale marks, metrics and stepping aside all follow from its verdict, which
@@ -29,7 +30,9 @@ type condition struct {
 	verdict   atomic.Pointer[health.Verdict]
 	confirmed atomic.Pointer[time.Time] // see [health.Facts]
 	pinged    atomic.Pointer[time.Time] // since when external NATS owes a reply to a ping; nil if it does not
+	natsError atomic.Pointer[string]    // why external NATS rejects the node; nil or empty if it does not
 	requests  atomic.Pointer[admission]
+	lines     chan func() // log calls; see logLater
 
 	natsClients isolation // when to disconnect NATS clients if no other node responds
 	httpWatches isolation // when to end HTTP watches
@@ -58,13 +61,15 @@ func (n *Node) verdict() health.Verdict {
 
 // prepareHealth must be called before the node responds to its peers or over HTTP.
 func (n *Node) prepareHealth() {
-	n.health.survey = health.NewSurvey(n.newPeerClient(), n.config.ElectionTimeout, n.log)
+	n.health.survey = health.NewSurvey(n.newPeerClient(), n.config.ElectionTimeout, n.warnLater)
+	n.health.lines = make(chan func(), pendingLines)
 	n.health.confirmed.Store(new(time.Time))
 	n.health.requests.Store(newAdmission())
 	n.life.OnClose("survey", func() error { n.health.survey.Close(); return nil })
 }
 
 func (n *Node) startHealth() {
+	n.life.Spawn("health log", n.writeHealthLog)
 	n.life.Spawn("health", n.followHealth)
 	n.life.Spawn("freshness", n.confirmFreshness)
 	if n.broker.Server == nil {
@@ -72,7 +77,8 @@ func (n *Node) startHealth() {
 	}
 }
 
-// followHealth judges the node's health and acts on it. Nothing in it may wait for the disk, a peer or Raft.
+// followHealth judges the node's health and acts on it. Nothing in it may wait for the disk, the log, a peer,
+// NATS or Raft.
 func (n *Node) followHealth(ctx context.Context) {
 	monitor := health.NewMonitor(n.config.ID, n.config.ElectionTimeout)
 	for lifecycle.Tick(ctx, healthPoll) {
@@ -106,16 +112,17 @@ func (n *Node) healthFacts(term uint64) health.Facts {
 	direct := routes == nil || n.unrouted() // external NATS, or no routes by choice
 	routed := func(id raft.ServerID) bool { return direct || id == n.self() || routes[string(id)] != 0 }
 	return health.Facts{
-		Active:     n.isMember() && !n.life.Closing() && n.hasServedReads(),
-		Leader:     n.Leader(),
-		Voters:     transport.Voters(servers),
-		Revision:   n.machine.Revision(),
-		Published:  n.publishing.PublishedRevision(),
-		Confirmed:  *n.health.confirmed.Load(),
-		Writing:    disk.Writing,
-		LastWrite:  disk.LastWrite,
-		Replicated: disk.Writing > 0 && n.consensus.StoredByOthers(term, disk.Index),
-		NATS:       n.natsProblem(),
+		Active:      n.isMember() && !n.life.Closing() && n.hasServedReads(),
+		Leader:      n.Leader(),
+		Voters:      transport.Voters(servers),
+		Revision:    n.machine.Revision(),
+		Published:   n.publishing.PublishedRevision(),
+		Confirmed:   *n.health.confirmed.Load(),
+		Writing:     disk.Writing,
+		LastWrite:   disk.LastWrite,
+		Replicated:  disk.Writing > 0 && n.consensus.StoredByOthers(term, disk.Index),
+		NATS:        n.natsProblem(),
+		Unpublished: n.publishingProblem(),
 		RouteTo: func(leader string) bool {
 			return routed(raft.ServerID(leader)) && (direct || leader != n.config.ID || !n.missingRoute(leader))
 		},
@@ -173,9 +180,31 @@ func (n *Node) logHealth(before, v health.Verdict) {
 		n.health.wasServing = v.Serving
 	case v.Problem == before.Problem:
 	case v.Problem == "":
-		n.log.Info("healthy again")
+		n.logLater(func() { n.log.Info("healthy again") })
 	default:
-		n.log.Warn("unhealthy: " + v.Problem) // in the message, so that the log does not suppress another problem as a repeat
+		n.warnLater("unhealthy: " + v.Problem) // in the message, so that the log does not suppress another problem as a repeat
+	}
+}
+
+// logLater logs in the background, because the log may be a file on the disk that hangs. It drops the line if many are
+// waiting.
+func (n *Node) logLater(line func()) {
+	select {
+	case n.health.lines <- line:
+	default:
+	}
+}
+
+func (n *Node) warnLater(msg string, args ...any) { n.logLater(func() { n.log.Warn(msg, args...) }) }
+
+func (n *Node) writeHealthLog(ctx context.Context) {
+	for {
+		select {
+		case line := <-n.health.lines:
+			line()
+		case <-ctx.Done():
+			return
+		}
 	}
 }
 
@@ -194,31 +223,36 @@ func (n *Node) confirmFreshness(ctx context.Context) {
 	}
 }
 
-// pingNATS detects an external NATS server that has gone silent. The connection's own pings take much longer, because a
-// false alarm there costs a reconnect.
+// pingNATS checks the connections to external NATS. Their own pings take much longer to detect a silent server, because a
+// false alarm there costs a reconnect. Any call may block here, while nats.go writes to such a server or dials it.
 func (n *Node) pingNATS(ctx context.Context) {
 	for lifecycle.Tick(ctx, natsPing) {
 		n.health.pinged.CompareAndSwap(nil, new(time.Now()))
+		why := n.broker.Unready()
+		n.health.natsError.Store(&why)
 		attempt, cancel := context.WithTimeout(ctx, health.Tolerance(n.config.ElectionTimeout))
-		if !n.broker.Service.IsConnected() || n.broker.Service.FlushWithContext(attempt) == nil {
+		if why != "" || n.broker.Service.FlushWithContext(attempt) == nil {
 			n.health.pinged.Store(nil)
 		}
 		cancel()
 	}
 }
 
-// natsProblem returns why the node's own NATS connections do not work, or "".
+// natsProblem returns why the node's connections to external NATS do not work, or "". An embedded server never rejects
+// its own node.
 func (n *Node) natsProblem() string {
-	// This comes first, because a write to a silent server holds the lock that Unready needs.
 	if since := n.health.pinged.Load(); since != nil && time.Since(*since) > health.Tolerance(n.config.ElectionTimeout)/2 {
 		return "the NATS server at " + n.NATSURL() + " does not respond; check that server, and this node's link to it"
 	}
-	return n.broker.Unready()
+	if why := n.health.natsError.Load(); why != nil {
+		return *why
+	}
+	return ""
 }
 
 // resign ends this node's leadership because its disk hangs.
 func (n *Node) resign(term uint64) {
-	n.log.Warn("this leader is stepping down, because its disk is slow or hangs and those of the other nodes do not", "term", term)
+	n.warnLater("this leader is stepping down, because its disk is slow or hangs and those of the other nodes do not", "term", term)
 	n.consensus.Resign(term)
 	if t, _ := n.currentTerm(); t != nil && t.term == term {
 		t.cancel() // Raft may not notice for as long as the disk hangs
@@ -242,10 +276,10 @@ func (n *Node) moveClients(now time.Time, v health.Verdict) {
 	switch {
 	case v.MoveNATSClients: // every time, because new clients keep arriving
 		if count := n.broker.DisconnectClients(); count > 0 {
-			n.log.Warn("disconnected the NATS clients so that they move, because this node has no route to the leader and another node has", "clients", count)
+			n.warnLater("disconnected the NATS clients so that they move, because this node has no route to the leader and another node has", "clients", count)
 		}
 	case n.broker.Server != nil && !n.broker.Alone() && h.natsClients.due(now, led, n.isolated):
-		n.log.Warn("disconnected the clients because this node cannot reach a quorum; they reconnect if no other node responds",
+		n.warnLater("disconnected the clients because this node cannot reach a quorum; they reconnect if no other node responds",
 			"clients", n.broker.DisconnectClients())
 	}
 }

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -62,12 +63,19 @@ func (n *Node) unready() string {
 		return n.broker.Unready()
 	case !n.unrouted() && n.missingRoute(leader):
 		return health.NoRoute
+	}
+	return cmp.Or(n.publishingProblem(), verdict.Problem)
+}
+
+// publishingProblem returns why the events that this node publishes as the leader may reach nobody, or "".
+func (n *Node) publishingProblem() string {
+	switch {
 	case n.publishing.Interrupted():
 		return fmt.Sprintf("events are not published: the NATS server at %s rejects them or does not respond; see this node's log", n.NATSURL())
 	case n.publishing.Unheard():
 		return "events may reach no one: this node does not receive its own; check that the users of its two connections are in the same account, and that the NATS servers have routes to each other"
 	}
-	return verdict.Problem
+	return ""
 }
 
 // missingRoute reports whether the embedded NATS server has no route to the leader's server, although Raft

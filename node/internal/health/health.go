@@ -45,6 +45,7 @@ type Facts struct {
 	Replicated bool          // this node is the leader, and the others have committed that write's entries without it
 
 	NATS         string                 // why the node's own NATS connections do not work; empty if they do
+	Unpublished  string                 // why the events of this leader reach nobody; every leader may share that fault
 	RouteTo      func(node string) bool // whether this node's NATS clients would be served if that node were the leader
 	RoutedQuorum bool                   // its NATS server is connected to those of a quorum, counting itself
 }
@@ -90,11 +91,11 @@ type Monitor struct {
 	leader      string // the last one known
 	leaderSince time.Time
 
-	leaderless, unrouted, disconnected, unfit timer
+	leaderless, unrouted, disconnected, unpublished, unfit timer
 
 	slowWrite, stalledWrite time.Time // when a write was last seen to take half the tolerance, and all of it
 
-	awaited uint64 // a revision that another node has applied and this one has not
+	awaited uint64 // a revision that the leader has applied and this node has not
 	lagging timer  // since awaited was set
 
 	missedAt time.Time // when the node was last seen to miss changes
@@ -131,6 +132,7 @@ func (m *Monitor) Judge(now time.Time, f Facts, peers []Peer) (v Verdict) {
 	routed := m.isRouted(f, serving)
 	unrouted := m.unrouted.run(now, !routed) > m.tolerance
 	disconnected := m.disconnected.run(now, f.NATS != "") > m.tolerance
+	unpublished := m.unpublished.run(now, f.Unpublished != "") > m.tolerance
 
 	switch {
 	case hung, slow && v.Stale:
@@ -143,10 +145,12 @@ func (m *Monitor) Judge(now time.Time, f Facts, peers []Peer) (v Verdict) {
 		v.Problem = f.NATS
 	case unrouted:
 		v.Problem = NoRoute
+	case unpublished:
+		v.Problem = f.Unpublished
 	}
 	v.Leader, v.Revision, v.Leaderless = f.Leader, f.Revision, leaderless
 	v.Serving = f.Active && v.Problem == "" && f.Leader != "" && routed && f.NATS == ""
-	v.CanLead = f.Active && v.FastDisk && !v.Stale && f.RoutedQuorum && f.NATS == ""
+	v.CanLead = f.Active && !slow && !v.Stale && f.RoutedQuorum && f.NATS == ""
 	v.Troubled = !v.Serving || f.Writing > m.tolerance/2
 
 	if serving.Serving {
@@ -172,13 +176,11 @@ func (m *Monitor) judgeDisk(now time.Time, f Facts, v *Verdict) (hung, slow bool
 	return hung, now.Sub(m.stalledWrite) <= 2*m.tolerance
 }
 
-// lag returns how long this node has been waiting for a revision that another node has applied. It follows one revision
-// at a time, because a busy follower is always slightly behind.
+// lag returns how long this node has been waiting for a revision that the leader has applied. It follows one revision at a
+// time, because a busy follower is always slightly behind.
 func (m *Monitor) lag(now time.Time, f Facts, peers []Peer) time.Duration {
-	newest := f.Published
-	for _, p := range peers {
-		newest = max(newest, p.Revision)
-	}
+	newest := max(f.Published, find(peers, func(p Peer) bool { return p.ID == f.Leader }).Revision)
+	m.awaited = min(m.awaited, newest)                 // a deposed leader may have announced a restore that was never committed
 	if f.Revision >= m.awaited || f.Leader == m.self { // the leader has every committed entry
 		m.awaited, m.lagging = newest, timer{}
 	}

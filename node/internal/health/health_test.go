@@ -92,6 +92,7 @@ func TestVerdicts(t *testing.T) {
 		}, "no route", "transfer to n3"},
 		{"no node has routes", "n1", func(s *scene) { s.unrouted["n1"], s.n2.Report, s.n3.Report = true, Report{}, Report{} }, "no route", ""},
 		{"external NATS rejects the leader", "n1", func(s *scene) { s.NATS = "rejected" }, "rejected", "transfer to n2"},
+		{"the leader's events reach nobody", "n1", func(s *scene) { s.Unpublished = "unheard" }, "unheard", ""},
 		{"the leader does not respond", "n2", func(s *scene) { s.n2.Report = Report{}; s.n2.Unanswered += tick }, "does not respond", "reject"},
 		{"one follower cannot reach the leader", "n1", func(s *scene) { s.n2.CutOff = true }, "", ""},
 	} {
@@ -133,6 +134,32 @@ func TestSlowDiskStaysStale(t *testing.T) {
 	s.Confirmed = s.now
 	if v := s.run(tick, nil)[0]; v.Stale || !v.Serving {
 		t.Errorf("after the check, the verdict is %+v; want fresh and serving", v)
+	}
+}
+
+// TestOldSlowWriteDoesNotDisqualify: an idle node whose last write was slow can still become the leader. Its clients may
+// be unable to write until it does.
+func TestOldSlowWriteDoesNotDisqualify(t *testing.T) {
+	t.Parallel()
+	s := newScene("n2")
+	s.LastWrite = time.Minute
+	if v := s.run(tick, nil)[0]; !v.CanLead {
+		t.Errorf("verdict = %+v; want CanLead", v)
+	}
+}
+
+// TestWithdrawnRevisionIsNotAwaited: a leader announces a restore, and is deposed before it is committed. The follower must
+// not wait for that revision.
+func TestWithdrawnRevisionIsNotAwaited(t *testing.T) {
+	t.Parallel()
+	s := newScene("n2")
+	s.Published, s.n2.Revision = 500, 500
+	s.run(time.Second, nil)
+	s.Leader, s.Published = "n3", 0
+	for _, v := range s.run(time.Minute, nil) {
+		if v.Stale {
+			t.Fatalf("verdict = %+v; want a fresh node", v)
+		}
 	}
 }
 

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"io"
-	"log/slog"
 	"maps"
 	"net/http"
 	"slices"
@@ -39,7 +38,7 @@ type Peer struct {
 type Survey struct {
 	client          *transport.Client
 	electionTimeout time.Duration
-	log             *slog.Logger
+	warn            func(msg string, args ...any)
 	requests        sync.WaitGroup
 
 	mu    sync.Mutex
@@ -57,9 +56,10 @@ type polled struct {
 	distant    bool
 }
 
-// NewSurvey returns a Survey that owns client. A shared client's connections could all be busy under load.
-func NewSurvey(client *transport.Client, electionTimeout time.Duration, log *slog.Logger) *Survey {
-	return &Survey{client: client, electionTimeout: electionTimeout, log: log, peers: make(map[string]*polled)}
+// NewSurvey returns a Survey that owns client. A shared client's connections could all be busy under load. warn logs a
+// warning, and must not block.
+func NewSurvey(client *transport.Client, electionTimeout time.Duration, warn func(msg string, args ...any)) *Survey {
+	return &Survey{client: client, electionTimeout: electionTimeout, warn: warn, peers: make(map[string]*polled)}
 }
 
 // Poll starts the requests that are due, which with urgent is all that are not in flight. It forgets all other nodes.
@@ -134,7 +134,7 @@ func (s *Survey) noteRoundTrip(id string, p *polled, took time.Duration) {
 	p.roundTrips = p.roundTrips[:0]
 	distant := shortest > s.electionTimeout/2
 	if distant && !p.distant {
-		s.log.Warn("another node is too far away for the election timeout, so leaders may keep changing; raise --election-timeout on every node",
+		s.warn("another node is too far away for the election timeout, so leaders may keep changing; raise --election-timeout on every node",
 			"member", id, "round_trip", shortest.Round(time.Millisecond), "election_timeout", s.electionTimeout,
 			"suggested", (4 * shortest).Round(100*time.Millisecond))
 	}

@@ -299,7 +299,9 @@ func (h *Handler) attempt(w http.ResponseWriter, r *http.Request, body []byte, r
 		h.reject(w, context.Cause(admission))
 		return
 	}
-	defer context.AfterFunc(admission, cancel)()
+	ctx, abort := context.WithCancelCause(ctx)
+	defer abort(nil)
+	defer context.AfterFunc(admission, func() { abort(errNotAdmitted) })()
 	for {
 		err := do(ctx)
 		if errors.Is(err, ErrElsewhere) && h.forward != nil {
@@ -336,6 +338,8 @@ func (h *Handler) attempt(w http.ResponseWriter, r *http.Request, body []byte, r
 		}
 	}
 }
+
+var errNotAdmitted = errors.New("this node has lost the leader; use another node")
 
 // admission returns the context of [Handler.Admission] for a request. A stale read needs no leader.
 func (h *Handler) admission(r *http.Request) context.Context {

@@ -59,13 +59,13 @@ type Publishing struct {
 	broker  *broker.Broker
 	cluster Cluster
 
-	beaconMu  sync.Mutex               // serializes beacons and progress messages, which arrive on separate goroutines
-	received  *publisher.BeaconTracker // which of the leader's events this node's NATS server has received
-	others    *publisher.AckTracker    // which events the other nodes have received
-	since     routeTimes               // used until the first beacon is accepted
-	before    uint64                   // revision in the record at startup
-	began     time.Time                // when the leader's term started, according to its last beacon
-	announced atomic.Uint64            // highest published revision in a leader's beacon
+	beaconMu  sync.Mutex                   // serializes beacons and progress messages, which arrive on separate goroutines
+	received  *publisher.BeaconTracker     // which of the leader's events this node's NATS server has received
+	others    *publisher.AckTracker        // which events the other nodes have received
+	since     routeTimes                   // used until the first beacon is accepted
+	before    uint64                       // revision in the record at startup
+	began     time.Time                    // when the leader's term started, according to its last beacon
+	announced atomic.Pointer[announcement] // nil until the first beacon
 	current   atomic.Pointer[publisher.Publisher]
 	heard     atomic.Pointer[time.Time] // when the last beacon arrived, or when this node became the leader if later
 
@@ -128,14 +128,17 @@ func (p *Publishing) MembersChanged() {
 // NodeStopped must be called when another node's process has exited.
 func (p *Publishing) NodeStopped(node string) { p.others.NodeStopped(node) }
 
-// PublishedRevision returns the highest revision that this node knows to be published.
+// PublishedRevision returns the revision that the latest leader has published, or until its first beacon the revision in
+// the record.
 func (p *Publishing) PublishedRevision() uint64 {
-	announced := p.announced.Load()
+	if a := p.announced.Load(); a != nil {
+		return a.revision
+	}
 	cluster, _ := p.cluster.Cluster()
 	if known, _ := p.Record.Get(); known.Cluster == cluster.ID {
-		announced = max(announced, known.Revision)
+		return known.Revision
 	}
-	return announced
+	return 0
 }
 
 // HearsLeader reports whether a beacon of the current leader has arrived.
@@ -190,7 +193,7 @@ func (p *Publishing) receiveBeacon(m *natsgo.Msg) {
 	defer p.beaconMu.Unlock()
 	p.began = termStart(b)
 	p.Record.Note(datadir.Position{Cluster: b.Cluster, Term: b.Term, Revision: b.Safe})
-	p.noteAnnounced(b.Published)
+	p.noteAnnounced(b)
 	routes, known := p.Routes(), p.received.Known()
 	if !known {
 		p.since.note(routes, time.Now())
@@ -226,12 +229,14 @@ func (p *Publishing) leaderIsNewer(b protocol.Beacon) bool {
 	return p.began.IsZero() || p.began.After(termStart(b))
 }
 
-func (p *Publishing) noteAnnounced(revision uint64) {
-	for {
-		known := p.announced.Load()
-		if revision <= known || p.announced.CompareAndSwap(known, revision) {
-			return
-		}
+// announcement is the highest published revision in the beacons of a term.
+type announcement struct{ term, revision uint64 }
+
+// noteAnnounced records a beacon. The caller holds beaconMu. A later term may announce a lower revision, because its
+// predecessor may have published a restore that was never committed.
+func (p *Publishing) noteAnnounced(b protocol.Beacon) {
+	if a := p.announced.Load(); a == nil || b.Term > a.term || b.Term == a.term && b.Published > a.revision {
+		p.announced.Store(&announcement{b.Term, b.Published})
 	}
 }
 

@@ -193,3 +193,16 @@ func TestBeginning(t *testing.T) {
 		}
 	}
 }
+
+// TestLaterTermMayPublishLess: a leader may publish a restore that is never committed. Once there is another leader, a
+// node must not wait for that revision.
+func TestLaterTermMayPublishLess(t *testing.T) {
+	p := started(t, "", &singleNode{id: "own"})
+	p.Record.Note(datadir.Position{Cluster: "own", Term: 2, Revision: 500})
+	for _, step := range []struct{ term, published, want uint64 }{{2, 500, 500}, {3, 24, 24}, {2, 501, 24}, {3, 23, 24}} {
+		p.noteAnnounced(protocol.Beacon{Term: step.term, Published: step.published})
+		if got := p.PublishedRevision(); got != step.want {
+			t.Errorf("after revision %d in term %d, PublishedRevision() = %d; want %d", step.published, step.term, got, step.want)
+		}
+	}
+}

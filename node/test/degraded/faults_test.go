@@ -111,14 +111,62 @@ func TestSlowDisksCauseNoElection(t *testing.T) {
 	for _, n := range c.Nodes {
 		defer slowDisk(n)()
 	}
-	clustertest.PutAtLeader(t, c.Nodes, key, "v")
-	if lines := c.logs[c.leader.ID()].Lines("disk is slow or hangs: a write"); len(lines) == 0 {
-		t.Error("the leader's log does not mention its disk")
-	}
+	wait.Eventually(t, "the leader's log mentions its disk", func() bool {
+		clustertest.PutAtLeader(t, c.Nodes, key, "v")
+		return len(c.logs[c.leader.ID()].Lines("disk is slow or hangs: a write")) > 0
+	})
 	for id, log := range c.logs {
 		if lines := log.Lines("stepping down, because"); len(lines) > 0 {
 			t.Errorf("%s stepped down: %s", id, lines[0])
 		}
+	}
+}
+
+// TestLogOnTheHungDisk: the leader also steps down if its log blocks along with its disk.
+func TestLogOnTheHungDisk(t *testing.T) {
+	t.Parallel()
+	files := make(map[string]*blockingFile)
+	c := startCluster(t, func(config *node.Config) {
+		files[config.ID] = new(blockingFile)
+		config.Logger = slog.New(slog.NewTextHandler(files[config.ID], nil))
+	})
+	files[c.leader.ID()].Lock()
+	defer files[c.leader.ID()].Unlock()
+	defer hangDisk(c.leader)()
+	c.write()
+	wait.Eventually(t, "the former leader is stale", func() bool { return clustertest.Inside(c.leader).Verdict().Stale })
+}
+
+// blockingFile discards what is written, and blocks while it is locked.
+type blockingFile struct{ sync.RWMutex }
+
+func (f *blockingFile) Write(b []byte) (int, error) {
+	f.RLock()
+	defer f.RUnlock()
+	return len(b), nil
+}
+
+// TestLeaderLosesExternalNATS: the leader's link to external NATS goes silent, and another node takes over.
+func TestLeaderLosesExternalNATS(t *testing.T) {
+	t.Parallel()
+	conn := clustertest.ExternalBroker(t)
+	links := make(map[string]*faultnet.Link)
+	var nodes []*node.Node
+	wait.Eventually(t, "the cluster's ports are free", func() bool {
+		nodes = clustertest.TryStartCluster(t, 3, func(c *node.Config) {
+			links[c.ID] = faultnet.NewLink(t, conn.ConnectedAddr())
+			c.NATS, c.Routes, c.JoinRoutes, c.NATSURL, c.ElectionTimeout = "", "", nil, links[c.ID].URL(), electionTimeout
+		})
+		return nodes != nil
+	})
+	leader := clustertest.AwaitLeader(t, nodes)
+	defer hold(clustertest.Path{{Link: links[leader.ID()]}})()
+	wait.Eventually(t, "the leader reports the silent server", func() bool {
+		return strings.Contains(leader.Status().Problem, "does not respond")
+	})
+	writer := clustertest.ClientOn(t, conn)
+	if _, err := writer.Put(wait.Bounded(t), key, nil); err != nil {
+		t.Errorf("Put over NATS: %v", err)
 	}
 }
 
