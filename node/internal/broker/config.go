@@ -380,13 +380,16 @@ func serverOptions(c *Config, log *slog.Logger) *server.Options {
 	if slices.ContainsFunc(natsOptions(c).Users, func(u *server.User) bool { return u.Password != "" && !rights.Hashed(u.Password) }) {
 		log.Warn("the --nats-config file contains plaintext passwords; replace them with bcrypt hashes or NKeys", "file", c.file)
 	}
-	if natsOptions(c).TLSConfig != nil {
-		files := reload.New("NATS TLS files", natsOptions(c).TLSConfig.Clone(), c.readTLS, log)
-		natsOptions(c).TLSConfig.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-			if hello != nil { // not currentTLS
-				listen.YieldBeforeHandshake()
+	if listener := natsOptions(c).TLSConfig; listener != nil {
+		files := reload.New("NATS TLS files", listener.Clone(), c.readTLS, log)
+		listener.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+			if hello == nil { // currentTLS
+				return files.Get(), nil
 			}
-			return files.Get(), nil
+			listen.YieldBeforeHandshake()
+			latest := files.Get().Clone()
+			latest.VerifyConnection = listener.VerifyConnection // nats-server sets it for ocsp_peer
+			return latest, nil
 		}
 	}
 	o := *natsOptions(c) // a copy, because the caller replaces the users

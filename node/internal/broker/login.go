@@ -2,9 +2,11 @@ package broker
 
 import (
 	"context"
+	"crypto/sha256"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/base64"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"sync"
@@ -42,7 +44,8 @@ type userTable struct {
 	byNKey    map[string]*server.NkeyUser
 	subjects  []subjectUser
 	passwords map[string]*rights.Password
-	anonymous *server.NkeyUser // for clients without credentials, or nil
+	anonymous *server.NkeyUser     // for clients without credentials, or nil
+	pins      server.PinnedCertSet // pinned_certs; nil allows every certificate
 }
 
 // newUserTable indexes the users in o, which come from file.
@@ -52,6 +55,7 @@ func newUserTable(o *server.Options, file *Config) *userTable {
 		byNKey:    make(map[string]*server.NkeyUser),
 		subjects:  subjectUsers(o.Users),
 		passwords: file.passwords,
+		pins:      natsOptions(file).TLSPinnedCerts,
 	}
 	for _, u := range o.Users {
 		t.byName[u.Username] = u
@@ -90,6 +94,8 @@ func installClientAuth(alive context.Context, o *server.Options, file *Config) (
 	o.CustomClientAuthentication, o.AlwaysEnableNonce, o.TrustedKeys = a, true, []string{public}
 	// Otherwise the server pings a client 2 s into its login, which nats.go treats as a protocol error.
 	o.DisableShortFirstPing = true
+	// Check enforces the pins. If the server reloaded them, it would close the node's own connections.
+	o.TLSPinnedCerts = nil
 	return a, nil
 }
 
@@ -174,8 +180,9 @@ func (a *clientAuth) identify(c server.ClientAuthentication, users *userTable) (
 	if a.reloading.Load() && users.anonymous == nil && *shown == beforeConnect {
 		return nil, errTooEarly
 	}
-	// The WebSocket listener has its own CAs, which are not reloaded. In-process connections have no TLS.
-	if cas, state := clientCAs(a.tls), c.GetTLSConnectionState(); cas != nil && state != nil && !rights.Trusted(state, cas) && kind() != jwt.ConnectionTypeWebsocket {
+	// The WebSocket listener has its own CAs and pins, which are not reloaded. In-process connections have no TLS.
+	state := c.GetTLSConnectionState()
+	if state != nil && !acceptsCertificate(state, clientCAs(a.tls), users.pins) && kind() != jwt.ConnectionTypeWebsocket {
 		return nil, errNoUser
 	}
 
@@ -195,7 +202,7 @@ func (a *clientAuth) identify(c server.ClientAuthentication, users *userTable) (
 	case a.mapStandard && a.mapWebsocket,
 		a.mapStandard && kind() == jwt.ConnectionTypeStandard,
 		a.mapWebsocket && kind() == jwt.ConnectionTypeWebsocket:
-		u = users.mapCertificate(c.GetTLSConnectionState(), allowed)
+		u = users.mapCertificate(state, allowed)
 	case (a.mapStandard || a.mapWebsocket) && kind() == "": // it may need a certificate
 	case name != "" && users.byName[name] != nil && users.byName[name].Password != "": // a user without one needs a certificate
 		u = users.byName[name]
@@ -204,6 +211,22 @@ func (a *clientAuth) identify(c server.ClientAuthentication, users *userTable) (
 		return nil, errNoUser
 	}
 	return u, users.passwords[u.Username].Check(a.alive, password, address.String())
+}
+
+// acceptsCertificate reports whether a client's certificate is from one of cas, and has a key in pins. If either is nil,
+// it is not checked.
+func acceptsCertificate(state *tls.ConnectionState, cas *x509.CertPool, pins server.PinnedCertSet) bool {
+	switch {
+	case cas != nil && !rights.Trusted(state, cas):
+		return false
+	case pins == nil:
+		return true
+	case len(state.PeerCertificates) == 0:
+		return false
+	}
+	key := sha256.Sum256(state.PeerCertificates[0].RawSubjectPublicKeyInfo)
+	_, pinned := pins[hex.EncodeToString(key[:])]
+	return pinned
 }
 
 // clientCAs returns the CAs from which clients currently need a certificate, or nil.

@@ -7,6 +7,7 @@ import (
 	"crypto/x509"
 	"errors"
 	"log/slog"
+	"maps"
 	"os"
 	"reflect"
 	"strings"
@@ -109,7 +110,11 @@ func (f *reloader) use(next *Config) error {
 			next.passwords[name] = known // keeps the results of bcrypt
 		}
 	}
-	if !reflect.DeepEqual(next.settings["authorization"], f.seen.settings["authorization"]) {
+	if natsOptions(next).TLSConfig == nil { // the listener keeps its TLS until a restart
+		natsOptions(next).TLSPinnedCerts = natsOptions(f.seen).TLSPinnedCerts
+	}
+	samePins := maps.Equal(natsOptions(next).TLSPinnedCerts, natsOptions(f.seen).TLSPinnedCerts)
+	if !samePins || !reflect.DeepEqual(next.settings["authorization"], f.seen.settings["authorization"]) {
 		if !next.httpOnly {
 			if err := f.broker.replaceUsers(next); err != nil {
 				return err
@@ -140,6 +145,8 @@ func (c *Config) needRestart(started *Config) (names []string) {
 	}
 	if (natsOptions(c).TLSConfig == nil) != (natsOptions(started).TLSConfig == nil) {
 		names = append(names, "tls")
+	} else if !reflect.DeepEqual(lookup(c.settings["tls"], "ocsp_peer"), lookup(started.settings["tls"], "ocsp_peer")) {
+		names = append(names, "tls.ocsp_peer")
 	}
 	return names
 }
