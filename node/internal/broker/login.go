@@ -163,7 +163,11 @@ var beforeConnect = server.ClientOpts{Verbose: true, Pedantic: true, Echo: true}
 
 // identify returns the user whose credentials a client has presented.
 func (a *clientAuth) identify(c server.ClientAuthentication, users *userTable) (*server.User, error) {
-	shown, address := c.GetOpts(), c.RemoteAddress()
+	// GetOpts takes no lock, and a reload may check a client just as its options arrive. They are therefore copied once,
+	// between two calls that take the client's lock.
+	address := c.RemoteAddress()
+	shown := *c.GetOpts()
+	state := c.GetTLSConnectionState()
 	name, password, nkey := shown.Username, shown.Password, shown.Nkey
 	if address == nil { // the connection is closed
 		return nil, errNoUser
@@ -177,11 +181,10 @@ func (a *clientAuth) identify(c server.ClientAuthentication, users *userTable) (
 		return ok
 	}
 
-	if a.reloading.Load() && users.anonymous == nil && *shown == beforeConnect {
+	if a.reloading.Load() && users.anonymous == nil && shown == beforeConnect {
 		return nil, errTooEarly
 	}
 	// The WebSocket listener has its own CAs and pins, which are not reloaded. In-process connections have no TLS.
-	state := c.GetTLSConnectionState()
 	if state != nil && !acceptsCertificate(state, clientCAs(a.tls), users.pins) && kind() != jwt.ConnectionTypeWebsocket {
 		return nil, errNoUser
 	}
