@@ -81,6 +81,25 @@ func TestBeaconPace(t *testing.T) {
 	})
 }
 
+// TestBeaconRestartsTheEventCount checks that events cause no beacon while others are frequent enough.
+func TestBeaconRestartsTheEventCount(t *testing.T) {
+	t.Parallel()
+	b := newBridge(t, bridgeOptions{inProcess: true})
+	b.publisher.beaconPeriod = time.Hour
+	b.run()
+	const rounds = 6
+	for range rounds {
+		b.push(protocol.BeaconEvents / 2)
+		b.listener.untilCovered(b.ctx, b.revision)
+		if err := b.publisher.publishBeacon(false); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if got := b.publisher.sentSeq.Load(); got != 1+rounds {
+		t.Errorf("beacons = %d, want %d", got, 1+rounds)
+	}
+}
+
 // TestBeaconsAcrossConnections checks the first beacon after a lost connection. It names the
 // last confirmed beacon as the previous one, and comes before the events that are published
 // again.

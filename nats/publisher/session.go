@@ -59,11 +59,16 @@ func (s *session) publishEvents(ctx context.Context) error {
 	cursor := p.o.Ring.Cursor(after)
 	defer cursor.Close()
 	buf := make([]*fanout.Event, 0, publishBatch)
-	since := 0
+	since, beacon := 0, p.sentSeq.Load() // the events since that beacon
 	for {
 		events, err := cursor.Next(ctx, buf[:0])
 		if err != nil {
 			return err
+		}
+		// Every beacon restarts the count. Each goes to all clients, so extra ones for a fleet's own writes would cost the
+		// square of its size.
+		if seq := p.sentSeq.Load(); seq != beacon {
+			since, beacon = 0, seq
 		}
 		s.noteSent(events[len(events)-1].Revision)
 		s.bundling = p.bundling()
