@@ -57,6 +57,35 @@ func TestSyncRepairsDrift(t *testing.T) {
 	}
 }
 
+// A command that edits or moves a synced file must not run forever, and other changes must still be repaired.
+func TestSyncKeepsTheEditsOfItsCommand(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct{ target, file, edit string }{
+		"directory": {"conf/", "conf/a", `printf edited >> "$1"`},
+		"file":      {"app.json", "app.json", `mv "$1" "$1.moved"`},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			n, dir := clitest.StartNode(t), t.TempDir()
+			file, runs := filepath.Join(dir, c.file), filepath.Join(dir, "runs")
+			clitest.Put(t, n, "app.a", "1")
+			s := startSync(t, n.NATSURL(), "app.>", dir+"/"+c.target, "--", "sh", "-c", c.edit+`; printf x >> "$0"`, runs, file)
+			s.AwaitStderr("each time it runs")
+			began, want := time.Now(), len(clitest.ReadFile(runs))
+			s.Await("two polls are over", func() bool { return time.Since(began) > 2*driftInterval })
+			if got := len(clitest.ReadFile(runs)); got != want {
+				t.Fatalf("runs = %d, want %d", got, want)
+			}
+			clitest.WriteFile(t, file, "foreign")
+			s.Await("the file is repaired", func() bool { return len(clitest.ReadFile(runs)) > want })
+			if got := clitest.ReadFile(file); strings.Contains(got, "foreign") {
+				t.Errorf("content = %q, want it restored", got)
+			}
+			s.Stop()
+		})
+	}
+}
+
 // A poll inspects a part of a large directory, and reads no file whose stamp it knows. Reading takes many allocations.
 func TestDriftInALargeDirectory(t *testing.T) {
 	const keys = 3 * driftFiles

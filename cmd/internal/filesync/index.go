@@ -54,7 +54,7 @@ func (x *dirIndex) inspect(in *inspector, owner *atomicfile.Owner, n int) (drift
 	for i := 0; i < len(x.files) && (i < n || drifted != nil); i++ {
 		x.cursor = (x.cursor + 1) % len(x.files)
 		f := &x.files[x.cursor]
-		if !f.drifted && !in.intact(atomicfile.File{Name: f.name, Data: f.event.Value, Owner: owner}, &f.verified) {
+		if !in.intact(atomicfile.File{Name: f.name, Data: f.event.Value, Owner: owner}, &f.verified) {
 			f.drifted, drifted = true, append(drifted, f.name)
 		}
 	}

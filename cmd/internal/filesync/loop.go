@@ -30,6 +30,7 @@ type syncLoop struct {
 	good     *fanout.State // the last state that was written; nil until then
 	reported *fanout.State // that of the last attempt, if it has succeeded
 	empty    bool          // "no key matches" has been reported
+	edits    commandEdits  // nil unless there is a command and sync is following the keys
 	lastLen  int           // number of keys in the last attempt
 }
 
@@ -100,8 +101,12 @@ func (s *syncLoop) runDue(ctx context.Context) error {
 	if err != nil || !due {
 		return err
 	}
-	if err := s.run(ctx); err != nil {
+	edited, err := s.edits.observe(func() error { return s.run(ctx) })
+	if err != nil {
 		return fmt.Errorf("%s failed: %w", s.command[0], err)
+	}
+	if len(edited) > 0 {
+		s.reporter.Printf("%s changes %s each time it runs, so sync keeps those changes; let it work on a copy", s.command[0], firstOf(edited))
 	}
 	if ctx.Err() != nil { // the command was stopped, so it runs again after the next start
 		return context.Cause(ctx)
@@ -113,6 +118,9 @@ func (s *syncLoop) runDue(ctx context.Context) error {
 // attempt shows that the flags are wrong for these keys.
 func (s *syncLoop) follow(ctx context.Context) error {
 	retry, failed := firstRetry, false
+	if len(s.command) > 0 {
+		s.edits = make(commandEdits)
+	}
 	poll := time.NewTicker(driftInterval)
 	defer poll.Stop()
 	for first := true; ; first = false {
@@ -167,15 +175,23 @@ func (s *syncLoop) await(ctx context.Context, again, poll <-chan time.Time) (cha
 			return false
 		case <-poll:
 		}
-		if paths := s.target.drift(); len(paths) > 0 {
-			what := paths[0]
-			if len(paths) > 1 {
-				what += fmt.Sprintf(" and %d more", len(paths)-1)
-			}
-			s.reporter.Printf("restoring %s, which something else has changed or deleted", what)
+		paths := s.target.drift()
+		if s.edits != nil {
+			paths = s.edits.toRepair(paths)
+		}
+		if len(paths) > 0 {
+			s.reporter.Printf("restoring %s, which something else has changed or deleted", firstOf(paths))
 			return false
 		}
 	}
+}
+
+// firstOf names the first of paths, and counts the others.
+func firstOf(paths []string) string {
+	if len(paths) == 1 {
+		return paths[0]
+	}
+	return fmt.Sprintf("%s and %d more", paths[0], len(paths)-1)
 }
 
 // recoveryMessage returns the line that is printed after an error has cleared.
