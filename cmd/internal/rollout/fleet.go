@@ -54,6 +54,7 @@ type fleet struct {
 	err       error // why reports no longer arrive
 	consumers map[string]*consumer
 	left      map[host]start // consumers that have deleted their reports
+	earlier   []expiry       // newest first; see recall
 	patterns  map[string]*patternHistory
 	floor     uint64 // reports below this revision may have been restored from a backup
 	firstLook uint64 // revision at which TTLs were first read, with no restore since; 0 if they were not
@@ -304,7 +305,7 @@ type summary struct {
 	Total     int       `json:"total"`   // including the missing ones
 	Missing   int       `json:"missing"` // expected, but without a report
 	Consumers []verdict `json:"consumers"`
-	Expired   []expiry  `json:"expired,omitempty"` // hints at the missing ones that are not among Consumers
+	Expired   []expiry  `json:"expired,omitempty"` // earlier losses that are not among Consumers
 
 	loaded    bool
 	unsettled bool // a verdict is about to change

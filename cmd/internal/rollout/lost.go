@@ -1,13 +1,10 @@
 package rollout
 
 import (
-	"context"
-	"errors"
 	"slices"
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/nats/protocol"
 )
 
 // A consumer that deletes its report has left. One whose report expires is lost, and stands in the way of a success until
@@ -100,36 +97,4 @@ func withoutReplaced(all []verdict, trustGuesses bool) []verdict {
 		successors = unpaired
 	}
 	return slices.DeleteFunc(all, func(v verdict) bool { return replaced[v.consumer] })
-}
-
-// expiry is a report that had expired before the command started.
-type expiry struct {
-	Key  string    `json:"key"`
-	Time time.Time `json:"time"`
-}
-
-// earlierExpiries returns the latest n reports that expired before the command started, newest first. Their values are gone,
-// so they can only hint at who is missing.
-func (f *fleet) earlierExpiries(ctx context.Context, n int) ([]expiry, error) {
-	changes, err := f.client.Since(ctx, f.prefix+".>", 1)
-	if tooOld, ok := errors.AsType[*protocol.GoneError](err); ok {
-		changes, err = f.client.Since(ctx, f.prefix+".>", tooOld.Oldest)
-	}
-	if err != nil {
-		return nil, err
-	}
-	defer changes.Close()
-	var all []expiry
-	for c, err := range changes.All() {
-		if err != nil {
-			return nil, err
-		}
-		f.mu.Lock()
-		if c.Op == fanout.Expire && f.consumers[c.Key] == nil {
-			all = append(all, expiry{fanout.SubjectForm(c.Key), c.Time})
-		}
-		f.mu.Unlock()
-	}
-	slices.SortFunc(all, func(a, b expiry) int { return b.Time.Compare(a.Time) })
-	return all[:min(n, len(all))], nil
 }

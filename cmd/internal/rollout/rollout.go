@@ -27,7 +27,7 @@ const rolloutText = `Shows how many consumers have applied the current keys, and
 
 Consumers report under the prefix if you pass --report to sync, run, watch or hold, or use a reporting mirror. A consumer is current once it has applied every change to its keys that was made before this command started.
 
-The report of a consumer that has died expires after 30 s. If that happens during the wait, the consumer is listed as gone until another one replaces it. Pass --expect to also notice those that were lost earlier.
+The report of a consumer that has died expires after 30 s. If that happens during the wait, or if it has missed the latest change in that time, the consumer is listed as gone until another one replaces it. Other losses cause only a warning, so pass --expect in scripts.
 
 Exit codes: 0 all are current; 1 no node, rejected by the server, or interrupted; 2 usage error; 3 no reports; 6 a consumer is failing; 7 a consumer is behind, gone or missing, or its report is malformed.`
 
@@ -61,7 +61,7 @@ func Rollout(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		reporter := connect.NewReporter(name, stderr)
 		s, err := f.run(ctx, reporter)
 		if s.loaded && (err == nil || ctx.Err() != nil) {
-			err = connect.PrintError(f.print(stdout, s))
+			err = connect.PrintError(f.print(stdout, reporter, s))
 		}
 		switch {
 		case ctx.Err() != nil:
@@ -115,18 +115,19 @@ func (f *rolloutFlags) run(ctx context.Context, reporter *connect.Reporter) (sum
 		progress = func(line string) { fmt.Fprintf(file, "\x1b[K%s\r", line) } // a warning overwrites it
 		defer progress("")
 	}
-	for {
+	for recalled := false; ; {
 		s, err := all.summarize(f.Expect)
+		if err == nil && s.loaded && !recalled {
+			if err, recalled = f.read(ctx, all.recall), true; err == nil {
+				continue
+			}
+		}
 		if err == nil && s.loaded && (f.isFinal(s, time.Since(began)) || s.unsettled) {
-			if err = f.confirm(ctx, all); err == nil {
+			if err = f.read(ctx, all.confirm); err == nil {
 				s, err = all.summarize(f.Expect)
 			}
 			if err == nil && f.isFinal(s, time.Since(began)) {
-				if unnamed := s.Total - len(s.Consumers); unnamed > 0 {
-					limited, cancel := context.WithTimeout(ctx, f.Timeout)
-					s.Expired, _ = all.earlierExpiries(limited, unnamed) // the result holds without them
-					cancel()
-				}
+				s.Expired = all.earlierLosses(s.Total - len(s.Consumers))
 				return s, nil
 			}
 		}
@@ -160,10 +161,11 @@ func (f *rolloutFlags) isFinal(s summary, elapsed time.Duration) bool {
 	return elapsed >= f.Wait
 }
 
-func (f *rolloutFlags) confirm(ctx context.Context, all *fleet) error {
+// read runs the requests of one step within --timeout.
+func (f *rolloutFlags) read(ctx context.Context, step func(context.Context) error) error {
 	limited, cancel := context.WithTimeout(ctx, f.Timeout)
 	defer cancel()
-	if err := all.confirm(limited); err != nil {
+	if err := step(limited); err != nil {
 		return errors.New("cannot read the reports: " + connect.ErrorText(err))
 	}
 	return nil
@@ -176,7 +178,7 @@ func (s summary) headline() string {
 	return fmt.Sprintf("%d of %d are current", s.Current, s.Total)
 }
 
-func (f *rolloutFlags) print(stdout io.Writer, s summary) error {
+func (f *rolloutFlags) print(stdout io.Writer, reporter *connect.Reporter, s summary) error {
 	s.arrange(f.Prefix)
 	if f.JSON {
 		encoder := json.NewEncoder(stdout)
@@ -199,7 +201,12 @@ func (f *rolloutFlags) print(stdout io.Writer, s summary) error {
 		fmt.Fprintf(&text, "no report from %d of the %d expected\n", s.Missing, f.Expect)
 	}
 	for _, e := range s.Expired {
-		fmt.Fprintf(&text, "the report %s expired at %s\n", shortKey(e.Key, f.Prefix), e.Time.Local().Format(time.DateTime))
+		line := fmt.Sprintf("the report %s expired at %s", shortKey(e.Key, f.Prefix), e.Time.Local().Format(time.DateTime))
+		if s.Total > len(s.Consumers) {
+			fmt.Fprintln(&text, line)
+		} else {
+			reporter.Printf("%s, and nothing has replaced it; if that consumer should be running, count it in --expect", line)
+		}
 	}
 	_, err := io.WriteString(stdout, text.String())
 	return err

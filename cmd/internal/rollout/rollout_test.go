@@ -194,6 +194,47 @@ func TestLostConsumerIsNamedUntilReplaced(t *testing.T) {
 	})
 }
 
+// Running rollout late, or a second time, must not turn a failure into a success.
+func TestConsumerThatWasLostBeforeTheStart(t *testing.T) {
+	t.Parallel()
+	for name, change := range map[string]func(*testing.T, *node.Node){
+		"put":      func(t *testing.T, n *node.Node) { clitest.Put(t, n, "cfg.a", "2") },
+		"deletion": func(t *testing.T, n *node.Node) { clitest.Delete(t, n, "cfg.a") },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			n := clitest.StartNode(t)
+			report := func(name string, uptime time.Duration) {
+				digests := map[string]string{"cfg.>": reportcases.Digest(t, n, "cfg.>")}
+				r := protocol.Report{Name: name, State: protocol.ReportOK, Digests: digests, UptimeMillis: uptime.Milliseconds()}
+				reportcases.Put(t, n, prefix+"."+name+".1", string(r.Encode()))
+			}
+			clitest.Put(t, n, "cfg.a", "1")
+			report("web2", time.Hour)
+			o := observe(t, n)
+			o.await(0, "current")
+			change(t, n)
+			reportcases.Expire(t, n, "web2.1")
+			report("web1", time.Hour)
+			o.await(0, "gone current")
+			for _, flags := range []string{"", "--expect 1", "--expect 2"} {
+				wantRollout(t, n, flags, cli.Behind, "1 of 2 is current\nweb2  gone")
+			}
+
+			// It may have been retired, so it does not stand in the way of later changes.
+			clitest.Put(t, n, "cfg.b", "1")
+			report("web1", time.Hour)
+			wantRollout(t, n, "", cli.OK, "the report web2.1 expired at", "nothing has replaced it")
+			wantRollout(t, n, "--expect 2", cli.Behind, "the report web2.1 expired at")
+
+			report("web3", time.Millisecond)
+			if out := wantRollout(t, n, "--json --expect 2", cli.OK); strings.Contains(out, "web2") {
+				t.Errorf("the replaced consumer is still named: %s", out)
+			}
+		})
+	}
+}
+
 // A consumer that started before the lost one's last renewal has run next to it.
 func TestRenewalRulesOutAReplacement(t *testing.T) {
 	t.Parallel()

@@ -1,0 +1,162 @@
+package rollout
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/nats/protocol"
+)
+
+// expiry is a report that had expired before the command started. The store remembers its key, but not its value.
+type expiry struct {
+	Key  string    `json:"key"`
+	Time time.Time `json:"time"`
+
+	// unreplaced means that no consumer of its group has started since it was last heard from. Pairing them one by one would
+	// need the starts of the lost ones, which may have replaced each other.
+	unreplaced bool
+}
+
+// group is what the consumers with one report prefix have in common.
+type group struct {
+	lastStart time.Time
+	patterns  map[string]bool
+}
+
+// recall finds the consumers that were lost before the command started, once the reports are loaded.
+//
+// One that was silent but still counted when its group's keys last changed is added as gone, so that the verdict on a change does
+// not depend on when the command starts. The others are only named: they may have been retired, and nothing would clear them.
+func (f *fleet) recall(ctx context.Context) error {
+	var expired []nats.Change
+	err := f.eachChange(ctx, f.prefix+".>", func(c nats.Change) {
+		if c.Op == fanout.Expire {
+			expired = append(expired, c)
+		}
+	})
+	if err != nil || len(expired) == 0 {
+		return err
+	}
+	slices.SortFunc(expired, func(a, b nats.Change) int { return b.Time.Compare(a.Time) })
+	groups, changed := f.groups(), make(map[string]time.Time)
+	for _, e := range expired {
+		key, c := fanout.SubjectForm(e.Key), f.lostConsumer(e)
+		g := groups[c.group]
+		unreplaced, missed := !g.lastStart.After(c.lastHeard), false
+		if unreplaced {
+			last, err := f.lastChange(ctx, g.patterns, changed)
+			if err != nil {
+				return err
+			}
+			missed = last.After(c.lastHeard) && last.Before(e.Time)
+		}
+		f.mu.Lock()
+		if missed && f.consumers[e.Key] == nil {
+			f.consumers[e.Key] = c
+		} else {
+			f.earlier = append(f.earlier, expiry{key, e.Time, unreplaced})
+		}
+		f.mu.Unlock()
+	}
+	return nil
+}
+
+// lostConsumer returns what the expiry of a report shows about its consumer.
+func (f *fleet) lostConsumer(e nats.Change) *consumer {
+	c, key := &consumer{revision: e.Revision, expired: true, lastHeard: e.Time.Add(-lastHeardBeforeExpiry)}, fanout.SubjectForm(e.Key)
+	if tokens := strings.Split(strings.TrimPrefix(key, f.prefix+"."), "."); len(tokens) > 1 {
+		c.Name = protocol.Printable(tokens[len(tokens)-2], protocol.MaxReportName)
+	}
+	c.group, c.id = place(key, c.Name, f.prefix)
+	return c
+}
+
+func (f *fleet) groups() map[string]group {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	groups := make(map[string]group)
+	for _, c := range f.consumers {
+		g, known := groups[c.group]
+		if !known {
+			g.patterns = make(map[string]bool)
+		}
+		if c.start.time.After(g.lastStart) {
+			g.lastStart = c.start.time
+		}
+		for pattern := range c.Digests {
+			if f.patterns[pattern] != nil {
+				g.patterns[pattern] = true
+			}
+		}
+		groups[c.group] = g
+	}
+	return groups
+}
+
+// lastChange returns the time of the newest change that matches any of patterns. cache holds it for each pattern.
+func (f *fleet) lastChange(ctx context.Context, patterns map[string]bool, cache map[string]time.Time) (last time.Time, err error) {
+	for pattern := range patterns {
+		newest, known := cache[pattern]
+		if !known {
+			err := f.eachChange(ctx, pattern, func(c nats.Change) {
+				if c.Time.After(newest) {
+					newest = c.Time
+				}
+			})
+			if errors.Is(err, nats.ErrUnavailable) || ctx.Err() != nil { // after other errors, its consumers are listed as unknown
+				return last, errors.Join(err, ctx.Err())
+			}
+			cache[pattern] = newest
+		}
+		if newest.After(last) {
+			last = newest
+		}
+	}
+	return last, nil
+}
+
+// eachChange calls visit with the last change of each key that matches pattern, as far back as the store remembers.
+func (f *fleet) eachChange(ctx context.Context, pattern string, visit func(nats.Change)) error {
+	changes, err := f.client.Since(ctx, pattern, 0)
+	for _, margin := range []uint64{0, 256, 4096} { // deletions can keep moving the limit
+		if tooOld, ok := errors.AsType[*protocol.GoneError](err); ok {
+			changes, err = f.client.Since(ctx, pattern, tooOld.Oldest+margin)
+		}
+	}
+	if errors.Is(err, nats.ErrGone) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	defer changes.Close()
+	for c, err := range changes.All() {
+		if err != nil {
+			return err
+		}
+		visit(c)
+	}
+	return nil
+}
+
+// maxNamedLosses limits the earlier losses that are named although no consumer is missing.
+const maxNamedLosses = 10
+
+// earlierLosses returns the latest expiries from before the command started, newest first: one for each missing consumer, or
+// if there are none, those that nothing has replaced.
+func (f *fleet) earlierLosses(missing int) (named []expiry) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for _, e := range f.earlier {
+		key, _ := fanout.ParseSubjectForm(e.Key) // it came from SubjectForm
+		if f.consumers[key] == nil && (len(named) < missing || missing == 0 && e.unreplaced && len(named) < maxNamedLosses) {
+			named = append(named, e)
+		}
+	}
+	return named
+}
