@@ -179,7 +179,7 @@ func (f *fleet) judge(c *consumer) (_ status, detail string) {
 	switch {
 	case c.invalid != nil:
 		return malformed, c.invalid.Error()
-	case c.expired:
+	case c.expired, c.Exited && c.State == protocol.ReportOK:
 		return gone, "has stopped reporting"
 	case c.State == protocol.ReportPending && c.Reason != "":
 		return behind, "is starting: " + c.Reason

@@ -109,6 +109,7 @@ func Load(t *testing.T, n *node.Node) []Verdict {
 			"g1", `{"state":"failing","revision":1,"digests":{$OLD},"reason":"app exited with code 1","exited":true}`,
 			Verdict{"", "gone", "failed at revision 1: app exited with code 1"},
 		},
+		{"g2", `{"state":"ok","digests":{$NOW},"exited":true}`, Verdict{"", "gone", "has stopped reporting"}},
 		{"b1", `{"state":"pending"}`, Verdict{"", "behind", "is starting"}},
 		{"b2", `{"state":"ok","revision":1,"digests":{$OLD}}`, Verdict{"", "behind", "has " + needsPut}},
 		{"b3", `{"state":"failing","revision":1,"digests":{$OLD},"reason":"old"}`, Verdict{"", "behind", "rejected " + needsPut}},

@@ -134,7 +134,7 @@ const hostOf = c => c.group + " " + (c.report.name ?? "");
 // judge returns the status of a consumer, and a detail.
 function judge({ report: r, trusted, expired }, patterns) {
   if (r.invalid) return ["malformed", r.invalid];
-  if (expired) return ["gone", "has stopped reporting"];
+  if (expired || r.exited && r.state === "ok") return ["gone", "has stopped reporting"];
   if (r.digests.some(([pattern]) => patterns.get(pattern).error?.status === 400)) return ["malformed", invalidDigest];
   if (r.state === "pending") return ["behind", "is starting" + (r.reason && ": " + r.reason)];
   for (const [pattern, digest] of r.digests) {
