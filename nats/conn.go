@@ -30,8 +30,8 @@ import (
 //     given up, and a write could take effect twice.
 //
 // The dialer is one of these options. If you replace it ([nats.SetCustomDialer]), large values may not get
-// through a slow link, and handshakes with a busy server may time out. A client that waits for a reply, or has a [Watch], notices within seconds that a NATS
-// server has disappeared; a connection without either takes a minute.
+// through a slow link, and handshakes with a busy server may time out. A client that waits for a reply, or has a
+// [Watch], notices within seconds that a NATS server has disappeared; a connection without either takes a minute.
 func ClientConn() []nats.Option {
 	return []nats.Option{
 		withSlowDialer,
@@ -55,16 +55,19 @@ const maxHangUps = 2
 
 // connect is nats.Connect, but retries while a server may only be busy.
 func connect(ctx context.Context, url string, options []nats.Option) (*nats.Conn, error) {
+	web := strings.HasPrefix(url, "http://") || strings.HasPrefix(url, "https://") // an HTTP server never speaks first
 	var timeout time.Duration
+	var dialer *slowDialer
 	options = append(options, func(o *nats.Options) error {
-		timeout = cmp.Or(o.Timeout, nats.DefaultTimeout)
+		timeout, dialer = cmp.Or(o.Timeout, nats.DefaultTimeout), slowDialerOf(o)
 		return nil
 	})
 	for began, hangUps := time.Now(), 0; ; {
 		conn, err := nats.Connect(url, options...)
 		switch failed, _ := errors.AsType[*net.OpError](err); {
-		case strings.HasPrefix(url, "http"), time.Since(began)+timeout > busyTimeout(timeout): // an HTTP server never speaks first
+		case web, time.Since(began)+timeout > busyTimeout(timeout):
 			return conn, err
+		case errors.Is(err, nats.ErrNoServers) && dialer != nil && dialer.timedOut.Load(): // only the last server is down
 		case errors.Is(err, io.EOF) && hangUps < maxHangUps:
 			hangUps++
 		case failed == nil || !failed.Timeout():
@@ -123,6 +126,7 @@ const minDialTimeout = 250 * time.Millisecond
 type slowDialer struct {
 	progress atomic.Uint64 // shared by the connections
 	worked   atomic.Bool   // the last connection has received data after its handshake
+	timedOut atomic.Bool   // a dial or a read has timed out
 
 	mu         sync.Mutex
 	took       time.Duration // by the last successful dial
@@ -134,12 +138,19 @@ func (d *slowDialer) Dial(network, address string) (net.Conn, error) {
 	began := time.Now()
 	c, err := dialWithin(d.timeout(began), network, address)
 	if err != nil {
+		d.noteTimeout(err)
 		return nil, err
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.took = time.Since(began)
 	return &slowConn{Conn: c, dialer: d}, nil
+}
+
+func (d *slowDialer) noteTimeout(err error) {
+	if errors.Is(err, os.ErrDeadlineExceeded) {
+		d.timedOut.Store(true)
+	}
 }
 
 // dialWithin is [net.DialTimeout], except that it keeps a connection that was established in time while this process was
@@ -210,6 +221,7 @@ func (c *slowConn) Read(p []byte) (n int, err error) {
 	if n, err = c.Conn.Read(p); n > 0 {
 		c.received()
 	}
+	c.dialer.noteTimeout(err)
 	return n, err
 }
 
@@ -274,14 +286,19 @@ func (c *slowConn) SetWriteDeadline(at time.Time) error {
 // linkProgress returns a number that changes when bytes are received or sent. If the connection has
 // another dialer, it changes only when messages are received.
 func linkProgress(c *nats.Conn) uint64 {
-	dialer := c.Opts.CustomDialer
+	if d := slowDialerOf(&c.Opts); d != nil {
+		return d.progress.Load()
+	}
+	return c.Stats().InBytes
+}
+
+// slowDialerOf returns the dialer of [ClientConn], or nil if the application has replaced it.
+func slowDialerOf(o *nats.Options) *slowDialer {
+	dialer := o.CustomDialer
 	if d, ok := dialer.(tlsFirstDialer); ok {
 		dialer = d.CustomDialer
 	}
-	if d, ok := dialer.(protocol.FailStopDialer); ok {
-		if d, ok := d.Dialer.(*slowDialer); ok {
-			return d.progress.Load()
-		}
-	}
-	return c.Stats().InBytes
+	outer, _ := dialer.(protocol.FailStopDialer)
+	d, _ := outer.Dialer.(*slowDialer)
+	return d
 }

@@ -149,6 +149,28 @@ func TestDialRetries(t *testing.T) {
 	}
 }
 
+// TestDialRetriesWhileAServerIsDown checks that a refused connection to the last server does not hide that another was
+// merely busy.
+func TestDialRetriesWhileAServerIsDown(t *testing.T) {
+	t.Parallel()
+	broker, _ := natstest.StartBroker(t)
+	down, stop := natstest.StartBroker(t)
+	refusing := down.ClientURL()
+	stop()
+	wait.Retry(t, func() error {
+		busy, rounds := faultnet.NewLink(t, broker.Addr().String()), 0
+		busy.Stall(faultnet.ToClient)
+		c, err := Dial(natstest.Context(t), busy.URL()+","+refusing, nats.DontRandomize(), nats.Timeout(300*time.Millisecond), func(*nats.Options) error {
+			if rounds++; rounds == 2 {
+				busy.Resume(faultnet.ToClient)
+			}
+			return nil
+		})
+		c.Close() // accepts nil
+		return err
+	})
+}
+
 // TestDialerHurriesAfterALoss checks that unreachable addresses cost little just after a working connection is lost, and
 // that a distant host still gets its time later.
 func TestDialerHurriesAfterALoss(t *testing.T) {
