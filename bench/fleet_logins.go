@@ -51,8 +51,11 @@ func oldPasswords(ctx context.Context, s *store, members []*member, size size) (
 	if err := s.fill(ctx, members, size.count); err != nil {
 		return nil, err
 	}
+	if _, err := s.timeStart(ctx, members, size.watchers, size.count); err != nil { // so that both starts find warm servers
+		return nil, err
+	}
 	members = failoverURLs(members)
-	alone, err := s.startFleet(ctx, members, fleetUser, size.watchers, size.count)
+	alone, err := s.startFleet(ctx, members, secondUser, size.watchers, size.count)
 	if err != nil {
 		return nil, err
 	}

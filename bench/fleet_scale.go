@@ -116,6 +116,9 @@ func scale(ctx context.Context, s *store, members []*member, size size) ([]float
 	closeFleet()
 	small := notApplicable
 	if s == watchcast { // last, on the restarted servers, so that it cannot affect the other results
+		if _, err := await(ctx, time.After(size.duration*3/10)); err != nil { // the servers close the old connections
+			return nil, err
+		}
 		keys := size.count + changes + 1 // each change has added a key, and so have the phases
 		if small, err = s.timeStart(ctx, members, min(fleetSize, size.watchers), keys); err != nil {
 			return nil, err

@@ -51,7 +51,7 @@ type fleet struct {
 
 	took       time.Duration // until every watch had read the keys or failed
 	longestPut time.Duration // of another key during that time
-	refused    atomic.Int64  // attempts to connect that returned an error
+	refused    atomic.Int64  // attempts in which a client could not connect to any server
 	failed     int           // number of watches that failed to start or recover
 	failure    error         // why one of them failed to start
 }
@@ -104,6 +104,9 @@ func (f *fleet) load(ctx context.Context, s *store, url string, i, keys int) err
 		}
 	}
 	f.clients[i] = c
+	if c, ok := c.(watchcastClient); ok {
+		f.refused.Add(c.retries)
+	}
 	got, err := c.(loader).load(ctx, keys, func(value []byte) { f.receive(&f.watchers[i], value) })
 	if err == nil && got != keys {
 		err = fmt.Errorf("a watcher read %d of %d keys", got, keys)

@@ -23,6 +23,7 @@ import (
 const (
 	operator    = "operator" // prepares the cluster, and puts while a fleet starts
 	fleetUser   = "fleet"
+	secondUser  = "second"
 	rotatedUser = "rotated" // some clients still use its old password
 	password    = "measured"
 
@@ -75,8 +76,9 @@ func secureNodes(dir string, n int) ([]*member, error) {
 	}
 	files, config := filepath.Join(dir, "tls"), filepath.Join(dir, "clients.conf")
 	cert, key, _ := certs.Files(files)
+	const keyRights = ", keys: {write: [app]}"
 	var users string
-	for user, rights := range map[string]string{operator: "", fleetUser: ", keys: {write: [app]}", rotatedUser: ", keys: {write: [app]}"} {
+	for user, rights := range map[string]string{operator: "", fleetUser: keyRights, secondUser: keyRights, rotatedUser: keyRights} {
 		hash, err := bcrypt.GenerateFromPassword([]byte(password), bcryptCost)
 		if err != nil {
 			return nil, err

@@ -85,14 +85,19 @@ func watchcastLeader(ctx context.Context, members []*member) (string, error) {
 }
 
 func dialWatchcast(ctx context.Context, url string) (client, error) {
-	disconnected := new(atomic.Bool)
-	c, err := nats.Dial(ctx, url, trusting(url), natsgo.DisconnectErrHandler(func(*natsgo.Conn, error) { disconnected.Store(true) }))
-	return watchcastClient{c, disconnected}, err
+	disconnected, attempts := new(atomic.Bool), new(atomic.Int64)
+	count := func(*natsgo.Options) error { // Dial applies the options for each attempt
+		attempts.Add(1)
+		return nil
+	}
+	c, err := nats.Dial(ctx, url, trusting(url), count, natsgo.DisconnectErrHandler(func(*natsgo.Conn, error) { disconnected.Store(true) }))
+	return watchcastClient{c, disconnected, attempts.Load() - 1}, err
 }
 
 type watchcastClient struct {
 	*nats.Client
 	disconnected *atomic.Bool // the client has left a server at least once
+	retries      int64        // within Dial
 }
 
 func (c watchcastClient) put(ctx context.Context, key string, value []byte) error {
