@@ -98,6 +98,51 @@ func TestLastingResponseNotFromNode(t *testing.T) {
 	})
 }
 
+// TestRejectedRetry: a write whose response was lost stays in doubt if the login of its retry is rejected.
+func TestRejectedRetry(t *testing.T) {
+	each(t, func(t *testing.T, l language) {
+		for _, rejection := range []http.HandlerFunc{
+			respond(403, "from the proxy"),
+			respond(401, `{"code":"unauthorized","error":"the token is wrong"}`),
+		} {
+			var applied atomic.Bool
+			d := startDriver(t, l, nil, intercept(t, nodetest.Start(t), func(w http.ResponseWriter, r *http.Request, node http.Handler) {
+				if applied.Swap(true) {
+					rejection(w, r)
+					return
+				}
+				node.ServeHTTP(httptest.NewRecorder(), r)
+				w.WriteHeader(http.StatusBadGateway)
+			}))
+			d.fails("UnknownOutcome", "put", "a", "")
+		}
+	})
+}
+
+// TestRejectedRenewalsPause: a lock that knows several addresses does not flood a proxy that rejects its renewals.
+func TestRejectedRenewalsPause(t *testing.T) {
+	each(t, func(t *testing.T, l language) {
+		n := nodetest.Start(t)
+		var rejecting atomic.Bool
+		var rejected atomic.Int64
+		proxy := func(w http.ResponseWriter, r *http.Request, node http.Handler) {
+			if rejecting.Load() && r.Method == http.MethodPost {
+				rejected.Add(1)
+				respond(403, "from the proxy")(w, r)
+				return
+			}
+			node.ServeHTTP(w, r)
+		}
+		d := startDriver(t, l, nil, intercept(t, n, proxy), intercept(t, n, proxy))
+		d.do("lock", "job", 4)
+		rejecting.Store(true)
+		d.fails("LockLost", "lost", "job")
+		if got := rejected.Load(); got > 30 {
+			t.Errorf("rejected renewals = %d, want at most 30", got)
+		}
+	})
+}
+
 // TestLockThroughProxyErrors: a proxy's responses to renewals do not end a lock.
 func TestLockThroughProxyErrors(t *testing.T) {
 	each(t, func(t *testing.T, l language) {

@@ -111,7 +111,8 @@ export class Nodes {
    * Retries an idempotent request until a node serves or rejects it, or the timeout has passed.
    *
    * It pauses after each round of the nodes, and after each response that says that a node is busy. The silence that
-   * it tolerates grows with each round, in case all nodes are slow. A proxy's rejection is believed the second time.
+   * it tolerates grows with each round, in case all nodes are slow. A proxy's rejection is believed the second time,
+   * after a pause.
    * @template T
    * @param {string} path
    * @param {Request} request
@@ -141,8 +142,13 @@ export class Nodes {
       } catch (/** @type {any} */ error) {
         if (signal?.aborted) throw signal.reason;
         if (error.status && !isOutage(error)) {
-          if (rejected || !isFromProxy(error)) throw error;
-          rejected = true;
+          if (isFromProxy(error) && !rejected) {
+            rejected = true;
+          } else if (maybeApplied && request.method && [401, 403].includes(error.status)) {
+            throw new UnknownOutcome(`the write was not confirmed, and its retry was rejected: ${error.message}`);
+          } else {
+            throw error;
+          }
         }
         if (error.status) lastError = error;
         maybeApplied ||= error.status ? error instanceof UnknownOutcome : !neverConnected.includes(error.cause?.code);
@@ -155,7 +161,7 @@ export class Nodes {
         await this.leave(node);
         failures++;
       }
-      if (busy || failures % this.size === 0) {
+      if (busy || rejected || failures % this.size === 0) {
         backoff.fail();
         await sleep(Math.min(backoff.remaining, deadline - performance.now()), signal);
         signal?.throwIfAborted();

@@ -82,7 +82,7 @@ class Nodes:
 
         It pauses after each round of the nodes, and after each response that says that a node is busy. The silence
         that it tolerates grows with each round, in case all nodes are slow. If parse fails, the response was not from
-        a node. A proxy's rejection is believed the second time.
+        a node. A proxy's rejection is believed the second time, after a pause.
         """
         started = time.monotonic()
         deadline = started + limits.timeout
@@ -112,16 +112,19 @@ class Nodes:
                     data = b"the response is not from a node; check the URL and the proxy"
                 last_error = from_response(url, status, data)
                 if not is_outage(last_error):
-                    if rejected or not last_error._from_proxy:
+                    if last_error._from_proxy and not rejected:
+                        rejected = True
+                    elif maybe_applied and method != "GET" and status in (401, 403):
+                        raise UnknownOutcome(f"the write was not confirmed, and its retry was rejected: {last_error}")
+                    else:
                         raise last_error
-                    rejected = True
                 reason = str(last_error)
                 maybe_applied |= isinstance(last_error, UnknownOutcome)
             busy = busy + 1 if status == 429 else 0
             if busy % BUSY_ATTEMPTS == 0:
                 self.leave(url, connection)
                 failures += 1
-            if busy or failures % self.size == 0:
+            if busy or rejected or failures % self.size == 0:
                 backoff.fail()
                 signal.wait(min(backoff.remaining, deadline - time.monotonic()))
             if time.monotonic() >= deadline:
