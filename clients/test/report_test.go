@@ -165,7 +165,9 @@ func TestApplyIsRetried(t *testing.T) {
 // TestReportAtExit: a Python process that exits normally deletes its report, and one that crashes says so in it.
 func TestReportAtExit(t *testing.T) {
 	t.Parallel()
-	for ending, want := range map[string]int{"return": 0, "exit": 0, "worker": 0, "fork": 0, "crash": 1} {
+	for ending, want := range map[string]int{
+		"return": 0, "exit": 0, "fork": 0, "crash": 1, "worker": 0, "worker's thread": 0, "worker's crash": 1,
+	} {
 		t.Run(ending, func(t *testing.T) {
 			t.Parallel()
 			n := nodetest.Start(t)

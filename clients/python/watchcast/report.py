@@ -128,9 +128,7 @@ class Reporter:
         return False
 
 
-@atexit.register
-def _withdraw_reports() -> None:
-    uncaught = None if hasattr(sys, "ps1") else getattr(sys, "last_value", None)  # a console survives its errors
+def _withdraw_reports(uncaught: BaseException | None) -> None:
     own = [reporter for reporter in list(_running) if not reporter._stop.inherited]
     for reporter in own:
         reporter._crash = f"exited with {uncaught!r}" if isinstance(uncaught, Exception) else ""
@@ -140,8 +138,36 @@ def _withdraw_reports() -> None:
         reporter.join(deadline - time.monotonic())
 
 
+@atexit.register
+def _exit_process() -> None:
+    _withdraw_reports(None if hasattr(sys, "ps1") else getattr(sys, "last_value", None))  # a console survives errors
+
+
 @functools.cache
 def _finalize_worker(util: Any, pid: int) -> None:
     """Is cached, so that it runs once in each process."""
     if util.process.parent_process():
-        util.Finalize(None, _withdraw_reports, exitpriority=0)
+        util.Finalize(None, _exit_worker, exitpriority=0)
+
+
+def _exit_worker() -> None:
+    """Runs when a worker's function has ended, but before the worker waits for its threads, which may use mirrors."""
+    _, error, traceback = sys.exc_info()
+    if not traceback or traceback.tb_frame.f_globals.get("__name__") != "multiprocessing.process":
+        error = None  # the parent was handling it at the fork
+
+    def finish() -> None:
+        while thread := _unfinished_thread():
+            thread.join()
+        _withdraw_reports(error)
+
+    if _unfinished_thread():
+        threading.Thread(target=finish, name="watchcast", daemon=False).start()
+    else:
+        finish()
+
+
+def _unfinished_thread() -> threading.Thread | None:
+    """Returns another thread that keeps the process alive."""
+    own = threading.main_thread(), threading.current_thread()
+    return next((t for t in threading.enumerate() if t.is_alive() and not t.daemon and t not in own), None)

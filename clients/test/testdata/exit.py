@@ -3,6 +3,8 @@
 import multiprocessing
 import os
 import sys
+import threading
+import traceback
 
 from watchcast import Client
 
@@ -17,11 +19,35 @@ def await_reports(count: int) -> list[str]:
     return [report.key for report in reports]
 
 
+def outlive_main_thread() -> None:
+    threading.main_thread().join()
+    try:
+        assert len(client.list("status.>")) == 2, "the report must last as long as the worker's threads"
+        settings.wait(client.put("app.a", ""))
+    except Exception:
+        traceback.print_exc()
+        os._exit(1)
+
+
+def work() -> None:
+    await_reports(2)
+    if ending == "worker's thread":
+        threading.Thread(target=outlive_main_thread).start()
+    elif ending == "worker's crash":
+        raise RuntimeError("crashed")
+
+
 own = await_reports(1)
-if ending == "worker":
-    worker = multiprocessing.get_context("fork").Process(target=await_reports, args=[2])
-    worker.start()
+if ending.startswith("worker"):
+    worker = multiprocessing.get_context("fork").Process(target=work)
+    try:
+        raise RuntimeError("the worker inherits this error, but does not fail with it")
+    except RuntimeError:
+        worker.start()
     worker.join()
+    if ending == "worker's crash":
+        sys.exit()
+    assert worker.exitcode == 0
 elif ending == "fork":
     if not os.fork():
         await_reports(2)
