@@ -4,7 +4,25 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"github.com/nats-io/nats-server/v2/server"
+	"github.com/nats-io/nats.go"
+
+	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/nats/internal/kvtest"
 )
+
+// TestClientLeavesDeadEnd: a client connects to a partitioned node's server, which never disconnects it. Its write succeeds
+// at the other server that it knows.
+func TestClientLeavesDeadEnd(t *testing.T) {
+	t.Parallel()
+	k := kvtest.Start(t, kvtest.NewBackend())
+	partitioned, _ := natstest.Serve(t, &server.Options{Cluster: server.ClusterOpts{Name: embeddedCluster, Host: "127.0.0.1", Port: server.RANDOM_PORT}})
+	conn := natstest.Dial(t, partitioned.ClientURL()+","+k.Broker.ClientURL(), append(ClientConn(), nats.DontRandomize())...)
+	if _, err := clientOn(t, conn).Put(k.Ctx, "k", []byte("v")); err != nil {
+		t.Errorf("Put: %v", err)
+	}
+}
 
 // TestDeadEndBacksOff: a client gets past a minority of the servers quickly, but does not keep circling while no node
 // has a leader. A reply resets the pause.

@@ -65,9 +65,8 @@ func isHonest(k client, written uint64) bool {
 }
 
 // await waits until each client has written successfully and meets a condition. It keeps writing, because a plain
-// subscriber misses what is published while it moves.
+// subscriber misses what is published while it moves, and a consumer that trails the writes is not current.
 func (c *cluster) await(clients []client, what string, condition func(k client, written uint64) bool) {
-	written := c.write()
 	for _, k := range clients {
 		wait.Eventually(c.t, k.name+" can write", func() bool {
 			ctx, cancel := context.WithTimeout(c.t.Context(), attemptTimeout)
@@ -75,12 +74,15 @@ func (c *cluster) await(clients []client, what string, condition func(k client, 
 			return k.put == nil || k.put(ctx) == nil
 		})
 	}
+	written, at := c.write(), time.Now()
 	for _, k := range clients {
 		wait.Eventually(c.t, k.name+" "+what, func() bool {
 			if condition(k, written) {
 				return true
 			}
-			c.write()
+			if time.Since(at) > attemptTimeout {
+				written, at = c.write(), time.Now()
+			}
 			return false
 		})
 	}
