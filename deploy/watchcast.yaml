@@ -29,8 +29,8 @@ data: /var/lib/watchcast
 # bearer token or a password.
 #http-token-file: FILE
 
-# Require a user from --nats-config for HTTP requests. Tokens and certificates no longer suffice;
-# /healthz and /readyz stay open.
+# Require a user from --nats-config or --http-users-file for HTTP requests. Tokens and certificates
+# no longer suffice; /healthz and /readyz stay open.
 #http-users-only: false
 
 # Serve HTTPS with this certificate (PEM). Requires --http-tls-key.
@@ -66,6 +66,10 @@ data: /var/lib/watchcast
 # (default: 65536).
 #max-clients: 65536
 
+# Do not tell NATS clients the addresses of the nodes. Set it on every node if clients can reach
+# only a load balancer.
+#no-advertise: false
+
 
 ### External NATS
 
@@ -73,7 +77,8 @@ data: /var/lib/watchcast
 # password.
 #nats-url: URL,...
 
-# Credentials file for --nats-url, instead of a user and password.
+# Credentials file for --nats-url. With an auth callout, pass the sentinel's file and keep the
+# password in the URL.
 #nats-creds: FILE
 
 # NKey seed file for --nats-url, instead of a user and password.
@@ -97,6 +102,10 @@ data: /var/lib/watchcast
 
 # CA of the NATS servers' certificates, if the system does not trust it.
 #nats-tlsca: FILE
+
+# Users for the HTTP API and the web UI, written as the authorization section of --nats-config.
+# Changes apply without a restart.
+#http-users-file: FILE
 
 
 ### Subjects
