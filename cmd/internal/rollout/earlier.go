@@ -88,7 +88,7 @@ func (f *fleet) groups() map[string]group {
 		if c.start.time.After(g.lastStart) {
 			g.lastStart = c.start.time
 		}
-		for pattern := range c.Digests {
+		for _, pattern := range c.patterns {
 			if f.patterns[pattern] != nil {
 				g.patterns[pattern] = true
 			}

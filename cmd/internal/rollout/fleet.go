@@ -66,6 +66,7 @@ type consumer struct {
 	invalid  error
 	revision uint64 // of the report's key
 	expired  bool
+	patterns []string // of its digests, sorted
 
 	group, id string // parts of the key; see place
 	start     start
@@ -143,7 +144,8 @@ func (f *fleet) record(ctx context.Context, e *fanout.Event) {
 	c.group, c.id = place(fanout.SubjectForm(e.Key), c.Name, f.prefix)
 	c.start = f.startOf(e.Key, c)
 	f.consumers[e.Key] = c
-	for pattern := range c.Digests {
+	c.patterns = slices.Sorted(maps.Keys(c.Digests))
+	for _, pattern := range c.patterns {
 		if f.patterns[pattern] == nil && len(f.patterns) < maxPatterns {
 			h := &patternHistory{later: make(map[string]bool)}
 			f.patterns[pattern] = h
@@ -186,7 +188,7 @@ func (f *fleet) judge(c *consumer) (_ status, detail string) {
 	case c.State == protocol.ReportPending:
 		return behind, "is starting"
 	}
-	for _, pattern := range slices.Sorted(maps.Keys(c.Digests)) {
+	for _, pattern := range c.patterns {
 		switch h, digest := f.patterns[pattern], c.Digests[pattern]; {
 		case h == nil:
 			return unknown, fmt.Sprintf("the reports contain more than %d patterns", maxPatterns)

@@ -1,7 +1,6 @@
 package rollout
 
 import (
-	"maps"
 	"regexp"
 	"slices"
 	"strings"
@@ -52,7 +51,7 @@ func label(all []verdict, prefix string) {
 
 var qualifiers = []func(*consumer) string{
 	func(c *consumer) string { return c.group },
-	func(c *consumer) string { return strings.Join(slices.Sorted(maps.Keys(c.Digests)), " ") },
+	func(c *consumer) string { return strings.Join(c.patterns, " ") },
 	func(c *consumer) string { return c.id },
 }
 
