@@ -2,11 +2,13 @@ package nats
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/tls"
 	"io"
 	"net"
 	"net/url"
 	"strings"
+	"time"
 
 	"github.com/nats-io/nats.go"
 )
@@ -45,7 +47,7 @@ func (d tlsFirstDialer) Dial(network, address string) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &tlsFirstConn{Conn: tls.Client(c, config)}, nil
+	return &tlsFirstConn{Conn: tls.Client(c, config), timeout: cmp.Or(d.options.Timeout, nats.DefaultTimeout)}, nil
 }
 
 // config returns the TLS configuration for one connection.
@@ -92,17 +94,25 @@ func tlsName(address string, servers []string) string {
 
 // tlsFirstConn is a TLS connection that adds the offer of TLS to the server's greeting.
 type tlsFirstConn struct {
-	net.Conn
-	reader io.Reader // nil before the first read
+	*tls.Conn
+	timeout time.Duration // for the greeting
+	reader  io.Reader     // nil before the first read
 }
 
 func (c *tlsFirstConn) Read(p []byte) (int, error) {
 	if c.reader == nil {
+		if err := c.Handshake(); err != nil {
+			return 0, err
+		}
+		// A balancer completes the handshake even if its server is frozen, so only the greeting earns the extra time
+		// that a slowConn gives.
+		c.SetReadDeadline(time.Now().Add(c.timeout)) // fails only if the connection is closed
 		const greeting = "INFO {"
 		start := make([]byte, len(greeting))
 		if _, err := io.ReadFull(c.Conn, start); err != nil {
 			return 0, err
 		}
+		c.SetReadDeadline(time.Now().Add(busyTimeout(c.timeout)))
 		if string(start) == greeting { // not over WebSocket, which needs no offer
 			start = append(start, `"tls_available":true,`...)
 		}
