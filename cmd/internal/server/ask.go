@@ -21,6 +21,7 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/internal/kverr"
 	"github.com/watchcast/watchcast/node"
 )
 
@@ -147,6 +148,16 @@ func (f httpFlags) do(req *http.Request) (*http.Response, error) {
 		return nil, explainRequestError(f.HTTP, err)
 	}
 	switch resp.StatusCode {
+	case http.StatusOK:
+		if fromProxy(resp) { // its default route may accept anything
+			resp.Body.Close()
+			return nil, fmt.Errorf("the response from %s is not from a node; is this a Watchcast node's --http, and is the path prefix right?", f.HTTP)
+		}
+	case http.StatusBadGateway, http.StatusGatewayTimeout:
+		if resp.StatusCode == http.StatusBadGateway || fromProxy(resp) {
+			resp.Body.Close()
+			return nil, kverr.New(proxyError(f.HTTP, resp).Error(), errHungUp)
+		}
 	case http.StatusUnauthorized:
 		resp.Body.Close()
 		if user, _, ok := req.BasicAuth(); ok {
@@ -160,6 +171,16 @@ func (f httpFlags) do(req *http.Request) (*http.Response, error) {
 		}
 	}
 	return resp, nil
+}
+
+// fromProxy reports whether a response is empty or a web page. Nodes send neither to a command.
+func fromProxy(resp *http.Response) bool {
+	contentType := resp.Header.Get("Content-Type")
+	return contentType == "" || strings.HasPrefix(contentType, "text/html")
+}
+
+func proxyError(addr string, resp *http.Response) error {
+	return fmt.Errorf("the proxy at %s responded with %s; check that it reaches a ready node, or use a node's own address", addr, resp.Status)
 }
 
 // bodyStartsWith reports whether a response's body starts with prefix, without consuming it.
@@ -250,8 +271,8 @@ func responseError(addr string, resp *http.Response) error {
 	switch reason := strings.TrimSpace(string(body)); {
 	case err != nil:
 		return fmt.Errorf("the response from %s was interrupted: %w", addr, err)
-	case resp.StatusCode == http.StatusBadGateway || resp.StatusCode > 500 && strings.HasPrefix(resp.Header.Get("Content-Type"), "text/html"):
-		return fmt.Errorf("the proxy at %s responded with %s; check that it reaches a ready node, or use a node's own address", addr, resp.Status)
+	case resp.StatusCode > 500 && strings.HasPrefix(resp.Header.Get("Content-Type"), "text/html"):
+		return proxyError(addr, resp)
 	case resp.StatusCode == http.StatusNotFound || reason == "":
 		return fmt.Errorf("%s responded with %s; is this a Watchcast node's --http?", addr, resp.Status)
 	default:

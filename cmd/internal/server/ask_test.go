@@ -1,8 +1,10 @@
 package server
 
 import (
+	"io"
 	"net/http"
 	"net/http/httptest"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -25,6 +27,43 @@ func TestRedirectGetsNoToken(t *testing.T) {
 	f := httpFlags{HTTP: s.URL, TokenFile: clitest.TempFile(t, "token", "a-token-of-more-than-16-bytes")}
 	if err := askNode(t.Context(), http.MethodGet, f, "/v1/status", nil, nil); err == nil || !strings.Contains(err.Error(), "307 Temporary Redirect; is this a Watchcast node") {
 		t.Errorf("the error is %v", err)
+	}
+}
+
+// TestProxyResponseIsNotANodes: a command does not take a proxy's default route for success, nor its gateway error for a
+// rejection.
+func TestProxyResponseIsNotANodes(t *testing.T) {
+	t.Parallel()
+	n := nodetest.Start(t, func(c *node.Config) { c.HTTP = "127.0.0.1:0" })
+	clitest.Put(t, n, "app.color", "blue")
+	backup := filepath.Join(t.TempDir(), "backup")
+	if _, _, err := (&backupFlags{File: backup, httpFlags: httpFlags{HTTP: n.HTTPURL()}}).run(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	const page = "<html><body>Hello</body></html>"
+	for _, c := range []struct {
+		status int
+		body   string
+		args   []string
+		want   string
+	}{
+		{http.StatusOK, "", []string{"health"}, "is not from a node"},
+		{http.StatusOK, page, []string{"health"}, "is not from a node"},
+		{http.StatusOK, "", []string{"restore", backup, "--only", "app.>"}, "is not from a node"},
+		{http.StatusOK, "", []string{"restore", backup}, "is not from a node"},
+		{http.StatusBadGateway, "", []string{"restore", backup}, "may or may not have been restored"},
+		{http.StatusGatewayTimeout, page, []string{"remove", "n2"}, "may have been made"},
+	} {
+		proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			io.Copy(io.Discard, r.Body)
+			w.WriteHeader(c.status)
+			io.WriteString(w, c.body)
+		}))
+		t.Cleanup(proxy.Close)
+		code, _, said := clitest.Run(t, append(c.args, "--http", proxy.URL)...)
+		if code != cli.Failed || !strings.Contains(said, c.want) {
+			t.Errorf("%q after status %d: exit code %d and %q, want %d and %q", c.args, c.status, code, said, cli.Failed, c.want)
+		}
 	}
 }
 
