@@ -3,6 +3,7 @@ package connect
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"strings"
@@ -40,6 +41,9 @@ func Rejection(ctx context.Context) error {
 // credentialsFile returns the file that holds the credentials, or "" if they cannot change while the command runs.
 func (c *ServerFlags) credentialsFile() string {
 	if c.User != "" || strings.Contains(c.Server, "@") {
+		if _, piped := pipedPasswords.Load(c.PasswordFile); piped {
+			return ""
+		}
 		return c.PasswordFile
 	}
 	return cmp.Or(c.Creds, c.Nkey, c.TLSCert)
@@ -64,6 +68,9 @@ func (r *rejections) failed(err error, now time.Time) {
 	advice := rejectionAdvice(err)
 	if advice == "" {
 		return
+	}
+	if errors.As(err, new(tls.RecordHeaderError)) { // TLS has worked with the balancer, so this is another address
+		advice = "; if that is a node behind the load balancer, start the nodes with --no-advertise"
 	}
 	if errors.Is(err, natsgo.ErrAuthorization) {
 		err = natsgo.ErrAuthorization // servers differ in their spelling

@@ -1,8 +1,11 @@
 package connect
 
 import (
+	"crypto/tls"
 	"errors"
+	"fmt"
 	"io"
+	"os"
 	"strings"
 	"testing"
 	"time"
@@ -39,5 +42,38 @@ func TestRejectionIsRepeatedEveryMinute(t *testing.T) {
 	}
 	if r.failed(natsgo.ErrAuthorization, start.Add(2*time.Hour+rejectionTimeout)); reason == nil {
 		t.Error("did not give up")
+	}
+}
+
+// TestPipedPasswordCannotChange: a command does not wait for a new password in a pipe that it has already read.
+func TestPipedPasswordCannotChange(t *testing.T) {
+	t.Parallel()
+	r, w, err := os.Pipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer r.Close()
+	fmt.Fprintln(w, "secret")
+	w.Close()
+	c := ServerFlags{User: "app", PasswordFile: fmt.Sprint("/dev/fd/", r.Fd())}
+	defer pipedPasswords.Delete(c.PasswordFile)
+	for range 2 {
+		if got, err := ReadPassword(c.PasswordFile); got != "secret" {
+			t.Fatalf("ReadPassword = %q, %v, want secret", got, err)
+		}
+	}
+	if got := c.credentialsFile(); got != "" {
+		t.Errorf("credentialsFile = %q, want none", got)
+	}
+}
+
+// TestReconnectDoesNotAdviseAgainstTLS: behind a balancer, a command also tries the nodes' own addresses, which lack TLS.
+func TestReconnectDoesNotAdviseAgainstTLS(t *testing.T) {
+	t.Parallel()
+	var out strings.Builder
+	r := &rejections{reporter: NewReporter("sync", &out)}
+	r.failed(tls.RecordHeaderError{Msg: "first record does not look like a TLS handshake"}, time.Now())
+	if got := out.String(); strings.Contains(got, "omit") || !strings.Contains(got, "--no-advertise") {
+		t.Errorf("warning = %q, want the advice to set --no-advertise", got)
 	}
 }
