@@ -174,9 +174,7 @@ func TestProxiesPassCommands(t *testing.T) {
 		}
 		backup := filepath.Join(t.TempDir(), "backup")
 		keys("put", "app.color", "blue")
-		for range 2 { // at least one starts at a follower
-			admin("backup", backup, "--force")
-		}
+		admin("backup", backup)
 		keys("put", "app.color", "green")
 		admin("restore", backup, "--only", "app.>")
 		if got := keys("get", "app.color"); strings.TrimSpace(got) != "blue" {
@@ -207,6 +205,29 @@ func TestProxiesPassCommands(t *testing.T) {
 			if !lines.Scan() {
 				t.Fatalf("the watch ended before the change: %v", lines.Err())
 			}
+		}
+
+		// A proxy that prefers idle nodes must still reach the leader. Each new watch changes which nodes those are, and
+		// the other requests change which node gets that watch.
+		for i := range 3 * len(c) {
+			admin("backup", backup, "--force")
+			for range i / len(c) {
+				admin("health")
+			}
+			another, err := p.client.Get(p.url + "/v1/watch?match=app.color")
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer another.Body.Close()
+		}
+
+		outside, err := p.client.Get(strings.TrimSuffix(p.url, "/watchcast") + "/readyz")
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer outside.Body.Close()
+		if outside.StatusCode != http.StatusNotFound {
+			t.Errorf("status of a request without the path prefix = %s, want 404", outside.Status)
 		}
 	})
 }
