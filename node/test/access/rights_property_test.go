@@ -34,9 +34,12 @@ import (
 // keys must also receive all others.
 func TestNoRouteLeaksKeys(t *testing.T) {
 	t.Parallel()
+	running := make(chan struct{}, 3) // each seed holds over 3,000 sockets
 	for seed := range longtest.Pick[uint64](1, 6) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			t.Parallel()
+			running <- struct{}{}
+			t.Cleanup(func() { <-running })
 			r, entries := rand.New(rand.NewPCG(seed, 0)), []string{"{user: admin, password: p}"}
 			var users []*modelUser
 			for i := range 12 {
