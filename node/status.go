@@ -28,7 +28,7 @@ type Status struct {
 	Publish *Published `json:"published,omitempty"` // only on the leader
 	Backups *Backups   `json:"backups,omitempty"`   // only with Config.BackupDir
 	// Problem is a fault that has lasted, such as a hung disk or a lost link, with the remedy. It is empty on a healthy node.
-	Problem string `json:"problem,omitempty"`
+	Problem string `json:"problem"`
 }
 
 // DataSize is the usage of the quota, in bytes.

@@ -13,6 +13,7 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
@@ -167,26 +168,38 @@ func TestReadyWhenUpToDate(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.SingleWithHTTP(t))
 	revision := clustertest.Put(t, n, "k", "v")
-	wait.Eventually(t, "the change is announced", func() bool {
-		known, _ := clustertest.Inside(n).Publishing.Record.Get()
-		return known.Revision == revision
+	beacons := clustertest.Subscribe(t, clustertest.Connect(t, n.NATSURL()), "k")
+	var beacon protocol.Beacon
+	beacons.Until("a beacon arrives", func(s *clustertest.Subscriber) bool {
+		if len(s.Beacons) > 0 {
+			beacon = s.Beacons[0]
+		}
+		return len(s.Beacons) > 0
 	})
 	if resp, body := clustertest.Fetch(t, "GET", n.HTTPURL()+"/readyz"); resp.StatusCode != 200 {
 		t.Fatalf("/readyz: %s %q; want 200", resp.Status, body)
 	}
-	known, _ := clustertest.Inside(n).Publishing.Record.Get()
-	known.Revision += 1000 // as if a beacon had reported changes that the node lacks
-	clustertest.Inside(n).Publishing.Record.Note(known)
-	want := fmt.Sprintf("catching up with %s: revision %d of %d", n.ID(), revision, known.Revision)
+	beacon.Published = revision + 3 // changes that the node lacks
+	data, err := json.Marshal(beacon)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := clustertest.Inside(n).Broker.Publisher.Publish(beacons.Subjects.Beacon(), data); err != nil {
+		t.Fatal(err)
+	}
+	wait.Eventually(t, "the node receives the beacon", func() bool {
+		return clustertest.Inside(n).Publishing.PublishedRevision() == beacon.Published
+	})
+	want := fmt.Sprintf("catching up with %s: revision %d of %d", n.ID(), revision, beacon.Published)
 	if resp, body := clustertest.Fetch(t, "GET", n.HTTPURL()+"/readyz"); resp.StatusCode != 503 || !strings.Contains(body, want) {
 		t.Errorf("/readyz: %s %q; want 503 with %q", resp.Status, body, want)
 	}
 	if resp, _ := clustertest.Fetch(t, "GET", n.HTTPURL()+"/healthz"); resp.StatusCode != 200 {
 		t.Errorf("/healthz: %s; want 200", resp.Status)
 	}
-	known.Revision = revision // a lower revision is accepted only after Forget
-	clustertest.Inside(n).Publishing.Record.Forget()
-	clustertest.Inside(n).Publishing.Record.Note(known)
+	for n.Revision() < beacon.Published {
+		clustertest.Put(t, n, "k", "v")
+	}
 	if resp, body := clustertest.Fetch(t, "GET", n.HTTPURL()+"/readyz"); resp.StatusCode != 200 {
 		t.Errorf("/readyz: %s %q; want 200", resp.Status, body)
 	}
