@@ -144,12 +144,14 @@ func (n *Node) startPeers() {
 		}
 		httpapi.WriteJSON(w, http.StatusOK, n.members.Introduce())
 	})
-	mux.HandleFunc("GET "+health.Path, func(w http.ResponseWriter, _ *http.Request) {
+	mux.HandleFunc("GET "+health.Path, func(w http.ResponseWriter, r *http.Request) {
+		transport.LeaveLimit(r.Context())
 		httpapi.WriteJSON(w, http.StatusOK, n.report())
 	})
 	n.members.RegisterHTTP(mux, n.members.Apply) // the sender has already chosen the leader, so do not forward
 	s := &peerServer{server: &http.Server{
 		Handler:           httpapi.BodyInTime(n.config.peerSecrets.Guard(n.withKeys(mux, nil))),
+		ConnContext:       transport.WithConn,
 		IdleTimeout:       transport.PeerIdle,
 		ReadHeaderTimeout: 5 * time.Second,
 		ErrorLog:          slog.NewLogLogger(n.log.Handler(), slog.LevelDebug),

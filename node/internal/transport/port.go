@@ -2,6 +2,7 @@ package transport
 
 import (
 	"bufio"
+	"context"
 	"errors"
 	"log/slog"
 	"net"
@@ -219,6 +220,21 @@ func (c *peekedConn) leaveLimit() { c.once.Do(c.leave) }
 func (c *peekedConn) Close() error {
 	c.leaveLimit()
 	return c.Conn.Close()
+}
+
+type connKey struct{}
+
+// WithConn is the ConnContext of an HTTP server on [Port.HTTP]. It enables [LeaveLimit].
+func WithConn(ctx context.Context, conn net.Conn) context.Context {
+	return context.WithValue(ctx, connKey{}, conn)
+}
+
+// LeaveLimit exempts the connection of an HTTP request from the port's limit. It is for the connection that each peer
+// keeps open, like its Raft connections.
+func LeaveLimit(ctx context.Context) {
+	if conn, ok := ctx.Value(connKey{}).(*peekedConn); ok {
+		conn.leaveLimit()
+	}
 }
 
 // ConnLimit limits the number of open connections on an address. [Port] uses it for connections that have not

@@ -62,6 +62,7 @@ func TestUnknownConnectionsAreLimited(t *testing.T) {
 func TestPeerConnectionsAreNotLimited(t *testing.T) {
 	t.Parallel()
 	for _, n := range clustertest.StartCluster(t, 3, clustertest.InMemory) {
+		wait.Eventually(t, n.ID()+" has started to exchange health reports", func() bool { return clustertest.Inside(n).Verdict().Serving })
 		wait.Eventually(t, "no unknown connection is left at "+n.ID(), func() bool { return clustertest.Inside(n).Consensus.Port.Strangers.Count() == 0 })
 	}
 }
