@@ -17,15 +17,24 @@ type expiry struct {
 	Key  string    `json:"key"`
 	Time time.Time `json:"time"`
 
-	// unreplaced means that no consumer of its group has started since it was last heard from. Pairing them one by one would
-	// need the starts of the lost ones, which may have replaced each other.
+	// unreplaced means that fewer consumers of its group have started since it was last heard from than were lost. That is no
+	// proof, because the lost ones may have replaced each other.
 	unreplaced bool
 }
 
 // group is what the consumers with one report prefix have in common.
 type group struct {
-	lastStart time.Time
-	patterns  map[string]bool
+	starts   []time.Time
+	patterns map[string]bool
+}
+
+func (g group) startedAfter(t time.Time) (count int) {
+	for _, start := range g.starts {
+		if start.After(t) {
+			count++
+		}
+	}
+	return count
 }
 
 // recall finds the consumers that were lost before the command started, once the reports are loaded.
@@ -44,11 +53,13 @@ func (f *fleet) recall(ctx context.Context) error {
 	}
 	slices.SortFunc(expired, func(a, b nats.Change) int { return b.Time.Compare(a.Time) })
 	groups, changed := f.groups(), make(map[string]time.Time)
+	lost := make(map[string]int) // by group, from the newest loss to this one
 	for _, e := range expired {
 		key, c := fanout.SubjectForm(e.Key), f.lostConsumer(e)
 		g := groups[c.group]
-		unreplaced, missed := !g.lastStart.After(c.lastHeard), false
-		if unreplaced {
+		lost[c.group]++
+		started, missed := g.startedAfter(c.lastHeard), false
+		if started == 0 {
 			last, err := f.lastChange(ctx, g.patterns, changed)
 			if err != nil {
 				return err
@@ -59,7 +70,7 @@ func (f *fleet) recall(ctx context.Context) error {
 		if missed && f.consumers[e.Key] == nil {
 			f.consumers[e.Key] = c
 		} else {
-			f.earlier = append(f.earlier, expiry{key, e.Time, unreplaced})
+			f.earlier = append(f.earlier, expiry{key, e.Time, started < lost[c.group]})
 		}
 		f.mu.Unlock()
 	}
@@ -85,9 +96,7 @@ func (f *fleet) groups() map[string]group {
 		if !known {
 			g.patterns = make(map[string]bool)
 		}
-		if c.start.time.After(g.lastStart) {
-			g.lastStart = c.start.time
-		}
+		g.starts = append(g.starts, c.start.time)
 		for _, pattern := range c.patterns {
 			if f.patterns[pattern] != nil {
 				g.patterns[pattern] = true

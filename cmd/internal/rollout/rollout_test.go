@@ -235,6 +235,25 @@ func TestConsumerThatWasLostBeforeTheStart(t *testing.T) {
 	}
 }
 
+// One new consumer must not hide that two were lost.
+func TestOneStartExplainsOnlyOneEarlierLoss(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	clitest.Put(t, n, "cfg.a", "1")
+	for _, name := range []string{"web1", "web2", "web3"} {
+		digests := map[string]string{"cfg.>": reportcases.Digest(t, n, "cfg.>")}
+		r := protocol.Report{Name: name, State: protocol.ReportOK, Digests: digests, UptimeMillis: 1}
+		reportcases.Put(t, n, prefix+"."+name+".1", string(r.Encode()))
+		if name != "web3" {
+			o := observe(t, n)
+			o.await(0, "current")
+			reportcases.Expire(t, n, name+".1")
+			o.await(0, "gone")
+		}
+	}
+	wantRollout(t, n, "", cli.OK, "the report web1.1 expired at", "nothing has replaced it")
+}
+
 // A consumer that started before the lost one's last renewal has run next to it.
 func TestRenewalRulesOutAReplacement(t *testing.T) {
 	t.Parallel()
