@@ -19,7 +19,8 @@ export async function ask(path, init) {
   try { error = JSON.parse(body); } catch { /* the response is not from the node */ }
   if (typeof error?.code === "string" && typeof error.error === "string") throw Object.assign(new Error(error.error), { status: answer.status });
   // A proxy's 404 or 409 says nothing about a key.
-  const status = [404, 409, 410, 412].includes(answer.status) ? 0 : answer.status;
+  const fromNode = init?.method === "HEAD" && answer.headers.get("Content-Type") === "application/json"; // it has no body
+  const status = !fromNode && [404, 409, 410, 412].includes(answer.status) ? 0 : answer.status;
   throw Object.assign(new Error("The server responded with status " + answer.status), { status });
 }
 
