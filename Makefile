@@ -34,13 +34,15 @@ check: format build ## what CI runs
 	nice -n 19 $(MAKE) lint & lint=$$!; $(MAKE) tests; tests=$$?; wait $$lint && exit $$tests
 
 # - modules, cli, released and containers mostly wait.
+# - bench runs alone, because the other systems that it starts time out on an overloaded host.
 # - clients and released-clients start many processes, and their locks must be renewed in time.
 # - drill runs alone, because it allows no write to wait for a second.
 # - fuzz is not needed, because go test already runs the seeds of all fuzz tests.
 tests:
 	$(MAKE) package-test
 	$(MAKE) test race
-	$(MAKE) --jobs=5 --output-sync=recurse containers modules cli released PACKAGED=
+	$(MAKE) --jobs=5 --output-sync=recurse containers $(filter-out bench/test,$(BESIDE:%=%/test)) cli released PACKAGED=
+	$(MAKE) bench/test
 	$(MAKE) clients released-clients
 	$(MAKE) degraded
 	$(MAKE) kubernetes
