@@ -166,19 +166,19 @@ func TestListWaitsForASlot(t *testing.T) {
 // up. After a burst of such lists, callers that wait for only 2 s are served again, however many there are.
 func TestAbandonedListsDoNotJam(t *testing.T) {
 	t.Parallel()
-	const burst, patience, recovery, seconds = 3000, 2 * time.Second, 3, 20
+	const burst, timeout, recovery, seconds = 3000, 2 * time.Second, 3, 20
 	for _, perSecond := range []int{20, 500} {
 		synctest.Test(t, func(t *testing.T) {
 			l := mutedListings(t, 0)
 			var callers sync.WaitGroup
 			var served atomic.Int64
-			call := func(patience time.Duration, counted bool) {
+			call := func(timeout time.Duration, counted bool) {
 				began := time.Now()
 				if l.slots.take(t.Context(), protocol.MaxWait) != nil {
 					return
 				}
 				defer l.slots.release()
-				if time.Since(began) >= patience {
+				if time.Since(began) >= timeout {
 					unacknowledged := &listing{owner: l, pending: make([]int, protocol.MaxOpenChunks)}
 					unacknowledged.await(t.Context(), 1)
 				} else if counted {
@@ -190,7 +190,7 @@ func TestAbandonedListsDoNotJam(t *testing.T) {
 			}
 			for i := range seconds * perSecond {
 				time.Sleep(time.Second / time.Duration(perSecond))
-				callers.Go(func() { call(patience, i >= recovery*perSecond) })
+				callers.Go(func() { call(timeout, i >= recovery*perSecond) })
 			}
 			callers.Wait()
 			if got, want := served.Load(), int64((seconds-recovery)*perSecond); got != want {

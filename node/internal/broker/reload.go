@@ -167,15 +167,15 @@ func (b *Broker) replaceUsers(file *Config) error {
 	return nil
 }
 
-// reloadPatience is how long a reload waits for TLS handshakes.
-const reloadPatience = time.Second
+// handshakeGrace is how long a reload waits for TLS handshakes.
+const handshakeGrace = time.Second
 
 // cutHandshakes disconnects clients that are slow to finish their TLS handshake, until stop is called. A reload waits for
 // all handshakes and blocks new ones, so one silent connection would delay every login by handshakeTimeout.
 func (b *Broker) cutHandshakes() (stop func()) {
 	ctx, stop := context.WithCancel(context.Background()) // Close also waits for the reload
 	b.tasks.Go(func() {
-		for lifecycle.Tick(ctx, reloadPatience) {
+		for lifecycle.Tick(ctx, handshakeGrace) {
 			disconnect(b, func(c *server.ConnInfo) bool { return c.Type == "nats" && c.Port != 0 && c.TLSVersion == "" })
 		}
 	})
