@@ -55,6 +55,10 @@ type attempts struct {
 	last       error          // why the last attempt failed
 	sent       bool           // a failed attempt may have been applied
 	sending    *atomic.Bool   // set before the first attempt is handed to the connection; see request
+
+	// Read before the current attempt is sent, so that await notices a change that follows immediately.
+	connection uint64 // see [Client.connection]
+	term       uint64 // of the leader; 0 if unknown
 }
 
 // call retries a request until it gets a reply, and returns the reply or the [*Error] that it contains. A write must
@@ -245,6 +249,7 @@ func (c *Client) cannotSend(ctx context.Context) error {
 
 // send sends one attempt, unless ctx has ended.
 func (a *attempts) send(ctx context.Context, o *pendingReply, m *nats.Msg) error {
+	a.connection, a.term = a.client.connection(), a.client.monitor.term.Load()
 	a.sending.Store(true)
 	if ctx.Err() != nil {
 		return notSent(context.Cause(ctx))
@@ -259,8 +264,7 @@ const connectionTick = 100 * time.Millisecond
 // await waits for the reply to any attempt so far. If the request must be resent, the error is [nats.ErrTimeout], or
 // [nats.ErrDisconnected] if it was lost with its connection or its node.
 func (a *attempts) await(ctx context.Context, o *pendingReply, recovered <-chan struct{}) (*nats.Msg, error) {
-	c, connection, term := a.client, a.client.connection(), a.client.monitor.term.Load()
-	began := time.Now()
+	c, began := a.client, time.Now()
 	late := began.Add(a.timeout)
 	if a.background {
 		late = late.Add(jitter(a.timeout / 4))
@@ -286,7 +290,7 @@ func (a *attempts) await(ctx context.Context, o *pendingReply, recovered <-chan 
 			tick.Reset(0)
 		case <-tick.C:
 			// Just after a node dies, other NATS servers may still route requests to it.
-			if c.connection() != connection || term > 0 && c.monitor.term.Load() > term {
+			if c.connection() != a.connection || a.term > 0 && c.monitor.term.Load() > a.term {
 				return nil, nats.ErrDisconnected
 			}
 			if err := a.explainNoReply(nil); err != nil {
