@@ -9,6 +9,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/clusterid"
+	"github.com/watchcast/watchcast/internal/observe"
 )
 
 // maxMirrorKeys is the maximum number of keys of a mirror.
@@ -39,6 +40,20 @@ const maxMirrorKeys = 1 << 24
 // [ClientOptions.Verify]. Likewise, writes that directly follow a restore can appear on top of the old state
 // until the beacon that announces the restore arrives.
 func (c *Client) Mirror(ctx context.Context, pattern string) (*fanout.Mirror, error) {
+	return c.observedMirror(ctx, pattern, observe.Hooks{
+		Cluster:  func(id string) { clusterid.Report(ctx, id) },
+		Progress: func() { clusterid.ReportProgress(ctx) },
+	})
+}
+
+func init() {
+	observe.Mirror = func(ctx context.Context, client any, pattern string, hooks observe.Hooks) (*fanout.Mirror, error) {
+		return client.(*Client).observedMirror(ctx, pattern, hooks)
+	}
+}
+
+// observedMirror is [Client.Mirror] with hooks.
+func (c *Client) observedMirror(ctx context.Context, pattern string, hooks observe.Hooks) (*fanout.Mirror, error) {
 	return newMirror(ctx, func(ctx context.Context, m *fanout.MirrorWriter) error {
 		w, err := c.watchWhenConnected(ctx, m, pattern)
 		if err != nil {
@@ -47,7 +62,7 @@ func (c *Client) Mirror(ctx context.Context, pattern string) (*fanout.Mirror, er
 		defer w.Stop()
 		m.Stale(nil)
 		m.OnWait(w.requestResync)
-		return (&mirrorFeed{MirrorWriter: m, watch: w}).run(ctx)
+		return (&mirrorFeed{MirrorWriter: m, watch: w, hooks: hooks}).run(ctx)
 	})
 }
 
@@ -62,7 +77,7 @@ func (c *Client) watchWhenConnected(ctx context.Context, m *fanout.MirrorWriter,
 		if c.o.Conn != nil && !c.o.Conn.IsConnected() {
 			m.Stale(errors.New("nats: not connected to a NATS server"))
 		}
-		w, err := c.watch(ctx, pattern, WatchOptions{MaxKeys: maxMirrorKeys, KeepKeys: true}, true)
+		w, err := c.watch(ctx, pattern, WatchOptions{MaxKeys: maxMirrorKeys, KeepKeys: true}, true, nil)
 		if late := errors.Is(err, nats.ErrConnectionReconnecting) || errors.Is(err, context.DeadlineExceeded); !late || ctx.Err() != nil {
 			return w, err
 		}
@@ -78,6 +93,7 @@ const commitEvery = 256
 type mirrorFeed struct {
 	*fanout.MirrorWriter
 	watch       *Watch
+	hooks       observe.Hooks
 	complete    bool   // the applied changes add up to the store's state at revision
 	revision    uint64 // valid while complete
 	uncommitted int    // number of updates since the last commit
@@ -98,14 +114,18 @@ func (f *mirrorFeed) run(ctx context.Context) error {
 		switch u.Kind {
 		case Changed:
 			if u.Asked {
-				clusterid.ReportProgress(ctx)
+				if f.hooks.Progress != nil {
+					f.hooks.Progress()
+				}
 				f.commit() // the rest of the reply may take a long time
 			}
 			f.Apply(u.Event)
 			f.complete, f.revision = u.Revision != 0, u.Revision
 			f.uncommitted++
 		case replyApplied:
-			clusterid.Report(ctx, f.watch.clusterID())
+			if f.hooks.Cluster != nil {
+				f.hooks.Cluster(f.watch.clusterID())
+			}
 			f.complete, f.revision = true, u.Revision
 			f.uncommitted++
 		case Stale:

@@ -13,7 +13,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/clusterid"
+	"github.com/watchcast/watchcast/internal/observe"
 )
 
 // Defaults of [WatchOptions].
@@ -219,10 +219,21 @@ type WatchStats struct {
 // The latter is returned only once, because the NATS server does not identify the subscription, and the
 // client library keeps its last error.
 func (c *Client) Watch(ctx context.Context, pattern string, o WatchOptions) (*Watch, error) {
-	return interruptible(ctx, func() (*Watch, error) { return c.watch(ctx, pattern, o, false) }, (*Watch).Stop)
+	return c.observedWatch(ctx, pattern, o, observe.Hooks{})
 }
 
-func (c *Client) watch(ctx context.Context, pattern string, o WatchOptions, mirror bool) (*Watch, error) {
+func init() {
+	observe.Watch = func(ctx context.Context, client any, pattern string, o any, hooks observe.Hooks) (any, error) {
+		return client.(*Client).observedWatch(ctx, pattern, o.(WatchOptions), hooks)
+	}
+}
+
+// observedWatch is [Client.Watch] with hooks.
+func (c *Client) observedWatch(ctx context.Context, pattern string, o WatchOptions, hooks observe.Hooks) (*Watch, error) {
+	return interruptible(ctx, func() (*Watch, error) { return c.watch(ctx, pattern, o, false, hooks.Cluster) }, (*Watch).Stop)
+}
+
+func (c *Client) watch(ctx context.Context, pattern string, o WatchOptions, mirror bool, onCluster func(string)) (*Watch, error) {
 	if err := fanout.CheckPattern(pattern); err != nil {
 		return nil, err
 	}
@@ -243,14 +254,12 @@ func (c *Client) watch(ctx context.Context, pattern string, o WatchOptions, mirr
 	}
 	running, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	w := &Watch{
-		client: c, pattern: pattern, o: o, keys: newKeyTracker(o.Raw), running: running, cancel: cancel,
+		client: c, pattern: pattern, o: o, keys: newKeyTracker(o.Raw), running: running, cancel: cancel, onCluster: onCluster,
 		backlog: backlog{maxItems: o.MaxPending, maxBytes: o.MaxPendingBytes},
 		ended:   make(chan struct{}), room: make(chan struct{}, 1), ready: make(chan struct{}, 1),
 	}
 	if mirror {
 		w.gate = &gate{held: w.backlog, oneKey: !strings.ContainsAny(pattern, "*>")}
-	} else {
-		w.onCluster = func(id string) { clusterid.Report(ctx, id) }
 	}
 	before := c.o.Conn.LastError()
 	err := c.startMonitor()

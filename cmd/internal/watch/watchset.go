@@ -9,6 +9,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/clusterid"
+	"github.com/watchcast/watchcast/internal/observe"
 	"github.com/watchcast/watchcast/nats"
 )
 
@@ -50,10 +51,11 @@ func startWatches(
 	for i, pattern := range patterns {
 		p := &forwarder{watchSet: f, index: i, earlier: earlier[:i:i]}
 		p.cluster.Store(new(""))
-		p.watch, err = client.Watch(clusterid.WithCallback(ctx, func(id string) { p.cluster.Store(&id) }), pattern, o)
+		w, err := observe.Watch(ctx, client, pattern, o, observe.Hooks{Cluster: func(id string) { p.cluster.Store(&id) }})
 		if err != nil {
 			return nil, err
 		}
+		p.watch = w.(*nats.Watch)
 		f.watches = append(f.watches, p.watch)
 		if since != nil {
 			f.positions[i], p.progress.at = *since, *since
@@ -145,7 +147,8 @@ func (p *forwarder) forward(ctx context.Context, u nats.Update) error {
 	p.progress.record(u, *p.cluster.Load())
 	p.synced = p.synced || u.Kind == nats.Synced
 	if held := p.held; held != nil {
-		if p.held = nil; p.synced {
+		p.held = nil
+		if p.synced {
 			held.position = p.progress.at
 		}
 		if err := p.send(ctx, *held); err != nil {
