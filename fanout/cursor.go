@@ -151,7 +151,8 @@ func (c *Cursor) accept(buf []*Event, e *Event) []*Event {
 func (c *Cursor) load(pos uint64) *Event {
 	if number := pos >> c.ring.shift; c.block == nil || c.number != number {
 		c.leave()
-		if c.block = c.ring.enter(pos); c.block == nil {
+		c.block = c.ring.enter(pos)
+		if c.block == nil {
 			return nil
 		}
 		c.number = number

@@ -87,7 +87,8 @@ func (g *grouping) prepare(n int) []groupSlot {
 	for size < 2*n {
 		size *= 2
 	}
-	if g.read++; size > len(g.slots) || g.read == 0 {
+	g.read++
+	if size > len(g.slots) || g.read == 0 {
 		all := max(size, len(g.slots), 64)
 		g.slots, g.read = make([]groupSlot, all), 1
 		g.links = make([]int32, all/2)

@@ -87,7 +87,8 @@ func (d *Dispatcher) reportGaps() {
 			d.cancel(w, cause)
 		}
 	}
-	if d.gaps.end = end; end == 0 {
+	d.gaps.end = end
+	if end == 0 {
 		d.gaps.forget()
 	}
 }

@@ -111,7 +111,8 @@ func (p *Producer) Flush() {
 	}
 	p.front.publish(events)
 	clear(events)
-	if *p.staged = events[:0]; cap(events) > maxKept {
+	*p.staged = events[:0]
+	if cap(events) > maxKept {
 		*p.staged = nil
 	}
 }

@@ -230,7 +230,8 @@ func (r *Ring) Push(e *Event) {
 	r.slots[at] = e
 	r.last = e.Revision
 	r.next = pos + 1
-	if r.pushedBytes += e.bytes(); r.pushedBytes > r.byteLimit {
+	r.pushedBytes += e.bytes()
+	if r.pushedBytes > r.byteLimit {
 		r.evictToFit()
 	}
 }

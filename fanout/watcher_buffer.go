@@ -261,7 +261,8 @@ const inlineSlots = 11
 // newQueue returns an empty queue with at least the given number of slots.
 func newQueue(slots int) *queue {
 	q := new(queue)
-	if q.ring = q.inline[:]; slots > inlineSlots {
+	q.ring = q.inline[:]
+	if slots > inlineSlots {
 		q.ring = make([]*Event, slots)
 	}
 	return q
@@ -270,7 +271,8 @@ func newQueue(slots int) *queue {
 func (q *queue) slot(i uint32) **Event { return &q.ring[q.index(i)] }
 
 func (q *queue) index(i uint32) uint32 {
-	if i += q.head; i >= uint32(len(q.ring)) {
+	i += q.head
+	if i >= uint32(len(q.ring)) {
 		i -= uint32(len(q.ring))
 	}
 	return i
@@ -389,7 +391,8 @@ func (q *queue) dropFront() (changes uint32) {
 		e := *q.slot(end)
 		switch {
 		case e.Op == Lagged:
-			if marker = e; from == 0 {
+			marker = e
+			if from == 0 {
 				from = e.PrevRevision
 			}
 			to = e.Revision

@@ -362,7 +362,8 @@ func (w *watcher) gatherHistory() {
 func (c *replay) readToHead() bool {
 	for head := c.cursor.ring.head.Load(); c.cursor.pos < head; {
 		clear(c.buf)
-		if c.buf = c.cursor.Poll(c.buf[:0]); len(c.buf) == 0 && c.cursor.pos < head {
+		c.buf = c.cursor.Poll(c.buf[:0])
+		if len(c.buf) == 0 && c.cursor.pos < head {
 			return false
 		}
 		for i, e := range c.buf {

@@ -85,7 +85,8 @@ func (h *history) floorUnder(start string) uint64 {
 // link appends v to its eviction queue.
 func (h *history) link(v *version) {
 	q := h.queues.open(h.queueOf(v.entry.Key))
-	if v.older = q.newest; v.older != nil {
+	v.older = q.newest
+	if v.older != nil {
 		v.older.newer = v
 	} else {
 		q.oldest = v
@@ -143,7 +144,8 @@ func (s *queues) open(prefix string) *queue {
 
 // resize adds delta to the size of q, and removes q if it is empty.
 func (s *queues) resize(q *queue, delta int64) {
-	if q.bytes += delta; q.bytes > 0 {
+	q.bytes += delta
+	if q.bytes > 0 {
 		heap.Fix(&s.bySize, q.index)
 		return
 	}

@@ -151,7 +151,8 @@ func (f *FSM) reportBadCommands(responses []any) {
 		if !ok || r.Err == nil || !errors.Is(r.Err, ErrBadCommand) {
 			continue
 		}
-		if f.badCommands++; bits.OnesCount64(f.badCommands) == 1 {
+		f.badCommands++
+		if bits.OnesCount64(f.badCommands) == 1 {
 			f.logger.Error("rejected a command that this version does not support",
 				"revision", r.Revision, "refused", f.badCommands, "error", r.Err)
 		}

@@ -300,7 +300,8 @@ func (h *history) recordPut(old, e *Entry) {
 	switch {
 	case !h.limits.Enabled():
 	case e.Expires == 0 && old.permanent() && h.format >= PrefixHistoryFormat && bytes.Equal(old.Value, e.Value):
-		if e.origin = old.origin; e.origin == nil {
+		e.origin = old.origin
+		if e.origin == nil {
 			e.origin = &moment{old.Revision, old.Time, old.author}
 		}
 	case e.Expires == 0 && old.permanent():
@@ -380,7 +381,8 @@ func (h *history) set(key string, t trail) {
 // setLimits changes the limits at a revision, and drops the versions that exceed them.
 func (h *history) setLimits(l HistoryLimits, revision uint64, entries *tree[*Entry]) {
 	before := h.limits
-	switch h.limits = l; {
+	h.limits = l
+	switch {
 	case !l.Enabled():
 		*h = history{format: h.format}
 	case !before.Enabled():

@@ -138,7 +138,8 @@ func (r Reservation) Release() {
 	defer q.mu.Unlock()
 	for _, key := range r.keys {
 		k := q.inFlight[key]
-		if k.writes--; k.writes > 0 {
+		k.writes--
+		if k.writes > 0 {
 			q.inFlight[key] = k
 			continue
 		}

@@ -90,7 +90,8 @@ func walk[V any](items *tree[V], filter fanout.Filter, lowest *uint64, turn Turn
 			more = false
 			left := keysPerTurn
 			for key, value := range items.All(filter.Prefix(), start, *lowest) {
-				if left--; left < 0 {
+				left--
+				if left < 0 {
 					start, more = key, true
 					return
 				}

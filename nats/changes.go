@@ -216,7 +216,8 @@ func (l *Changes) batches(yield func([]Change, error) bool) {
 			if l.current.Encoding != protocol.Text && !l.shareValues {
 				c.Value = bytes.Clone(c.Value)
 			}
-			if batch = append(batch, c); len(batch) == batchEntries {
+			batch = append(batch, c)
+			if len(batch) == batchEntries {
 				if !yield(batch, nil) {
 					return
 				}
@@ -286,7 +287,8 @@ func (l *Changes) processed(m *nats.Msg) {
 	if m.Reply == "" {
 		return
 	}
-	if l.unacked++; l.unacked >= protocol.MaxOpenChunks/2 || time.Since(l.acked) >= ackDelay {
+	l.unacked++
+	if l.unacked >= protocol.MaxOpenChunks/2 || time.Since(l.acked) >= ackDelay {
 		l.acknowledge()
 	}
 	runtime.Gosched() // so that a watch's consumer takes the entries while they are in the CPU cache, before more pile up

@@ -73,7 +73,8 @@ func (h *holder) run(ctx context.Context) error {
 	defer done()
 	err = h.create(ctx)
 	for err == nil {
-		if sleep(ctx, ttl/4+rand.N(ttl/12+1)); ctx.Err() != nil {
+		sleep(ctx, ttl/4+rand.N(ttl/12+1))
+		if ctx.Err() != nil {
 			break
 		}
 		err = h.renew(ctx)

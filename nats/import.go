@@ -34,7 +34,8 @@ func (c *Client) Import(ctx context.Context, operations iter.Seq2[Operation, err
 	size, keys := 0, make(map[string]struct{}, MaxOperations)
 	flush := func() error {
 		n, err := c.importBatch(ctx, batch)
-		if written += n; n > 0 && progress != nil {
+		written += n
+		if n > 0 && progress != nil {
 			progress(written)
 		}
 		clear(batch)

@@ -59,7 +59,8 @@ func RedactError(urls string, err error) error {
 		_, same, _ := strings.Cut(u, "://")
 		return same == host
 	}
-	if _, err = url.Parse(server); slices.ContainsFunc(strings.Split(Redact(urls), ","), shown) {
+	_, err = url.Parse(server)
+	if slices.ContainsFunc(strings.Split(Redact(urls), ","), shown) {
 		if same, ok := errors.AsType[*url.Error](err); ok {
 			return same.Err
 		}

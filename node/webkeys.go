@@ -127,7 +127,8 @@ func (s webKeys) CatchUp(ctx context.Context) error {
 		if err == nil {
 			break
 		}
-		if lifecycle.Pause(ctx, watchStartPause); ctx.Err() != nil || s.node.life.Closing() {
+		lifecycle.Pause(ctx, watchStartPause)
+		if ctx.Err() != nil || s.node.life.Closing() {
 			return &protocol.Error{Code: protocol.CodeUnavailable, Description: "this node cannot catch up with the leader; use another node"}
 		}
 	}

@@ -130,7 +130,8 @@ type steadyWriter struct {
 
 func (w *steadyWriter) Write(b []byte) (int, error) {
 	n, err := w.file.Write(b)
-	if w.written += n; err == nil && w.written >= syncEvery {
+	w.written += n
+	if err == nil && w.written >= syncEvery {
 		w.written = 0
 		err = w.file.Sync()
 	}

@@ -72,7 +72,8 @@ func (j *Job) start() error {
 		return fmt.Errorf("starting its watchdog: %w", err)
 	}
 	attr := &syscall.SysProcAttr{Setpgid: true}
-	if j.wantsTerminal = interactive(j.cmd); j.wantsTerminal && inForeground() {
+	j.wantsTerminal = interactive(j.cmd)
+	if j.wantsTerminal && inForeground() {
 		attr.Foreground, attr.Ctty, j.hasTerminal = true, terminal(), true
 	}
 	j.cmd.SysProcAttr = attr
@@ -129,7 +130,8 @@ func collect(which int) {
 			return
 		case j == nil || j.reaped: // an orphan
 		case status.Exited():
-			if j.code = status.ExitStatus(); j.code != 0 {
+			j.code = status.ExitStatus()
+			if j.code != 0 {
 				j.err = fmt.Errorf("exit status %d", j.code)
 			}
 			j.exit()

@@ -65,7 +65,8 @@ func (t *tree) describe(processes map[int]process) {
 		if g == nil {
 			continue
 		}
-		if g.Newest = max(g.Newest, p.start); p.zombie {
+		g.Newest = max(g.Newest, p.start)
+		if p.zombie {
 			continue
 		}
 		parent := processes[p.parent]

@@ -72,7 +72,8 @@ func (t *tree) stop(s syscall.Signal) {
 	for id, g := range t.Groups {
 		// timeout leaves its script's group unasked, so the script will not forward anything. A shell even postpones its
 		// trap until timeout has exited. timeout passes the signal on to its own group.
-		if g.Asked = g.isTimeout && !g.supervised && id != t.Command; g.Asked {
+		g.Asked = g.isTimeout && !g.supervised && id != t.Command
+		if g.Asked {
 			syscall.Kill(id, s)
 		}
 	}

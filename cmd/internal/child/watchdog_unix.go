@@ -75,7 +75,8 @@ func startWatchdog() error {
 		mu.Lock()
 		defer mu.Unlock()
 		w.Close()
-		if watchdog = nil; len(jobs) > 0 && startWatchdog() == nil {
+		watchdog = nil
+		if len(jobs) > 0 && startWatchdog() == nil {
 			updateWatchdog()
 		}
 	}()

@@ -106,7 +106,8 @@ const (
 type budget struct{ values, listed int }
 
 func (b *budget) spend(line int32, inList bool) error {
-	if b.values++; inList {
+	b.values++
+	if inList {
 		b.listed++
 	}
 	switch {

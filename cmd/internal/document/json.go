@@ -63,7 +63,8 @@ func standardize(data []byte) []byte {
 			i += comment - 1
 			continue
 		}
-		if comma = -1; c == ',' && last != '[' && last != '{' {
+		comma = -1
+		if c == ',' && last != '[' && last != '{' {
 			comma = i
 		}
 		last = c
@@ -138,7 +139,8 @@ func (r *jsonReader) value(name string, depth int, inList bool) (Node, error) {
 	case bool:
 		n.Kind, n.Text = Bool, strconv.FormatBool(t)
 	case json.Delim:
-		if n.Kind = List; t == '{' {
+		n.Kind = List
+		if t == '{' {
 			n.Kind = Map
 		}
 		err = r.children(&n, depth, inList)
@@ -154,7 +156,8 @@ func (r *jsonReader) children(n *Node, depth int, inList bool) error {
 		name := ""
 		if n.Kind == Map {
 			token, err := r.token()
-			if name, _ = token.(string); err == nil {
+			name, _ = token.(string)
+			if err == nil {
 				err = seen.add(name, r.line)
 			}
 			if err != nil {

@@ -74,7 +74,8 @@ func tomlNode(value any, b *budget, depth int, inList bool) (n Node, err error) 
 	case int64:
 		n.Kind, n.Text = Number, strconv.FormatInt(v, 10)
 	case float64:
-		if n.Kind, n.Text = Number, formatFloat(v); math.IsInf(v, 0) || math.IsNaN(v) {
+		n.Kind, n.Text = Number, formatFloat(v)
+		if math.IsInf(v, 0) || math.IsNaN(v) {
 			n.Text = strings.ToLower(strings.TrimPrefix(fmt.Sprint(v), "+"))
 		}
 	case time.Time:

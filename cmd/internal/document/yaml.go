@@ -96,7 +96,8 @@ func (r *yamlReader) node(y *yaml.Node, flow bool) (n Node, err error) {
 
 // expand accounts for a node that an alias repeats.
 func (r *yamlReader) expand(y *yaml.Node) error {
-	if r.room -= 64 + len(y.Value); r.room < 0 {
+	r.room -= 64 + len(y.Value)
+	if r.room < 0 {
 		return Errorf(y.Line, "the aliases expand to more than %d MiB; write the values out", maxAliasBytes>>20)
 	}
 	return nil

@@ -37,7 +37,8 @@ func (c *yamlCounter) count(line []byte) error {
 	if indent == len(line) || c.block >= 0 && indent > c.block {
 		return nil
 	}
-	if c.block = -1; line[indent] != '#' && indent <= c.list {
+	c.block = -1
+	if line[indent] != '#' && indent <= c.list {
 		c.list = -1
 	}
 	parent, last := indent, byte('-') // the column of the current key or dash; the last byte other than a space
@@ -55,7 +56,8 @@ func (c *yamlCounter) count(line []byte) error {
 		case (b == '|' || b == '>') && startsValue && !flow:
 			c.block = parent
 		case b == '-' && beforeSpace && startsValue:
-			if counts = true; c.list < 0 {
+			counts = true
+			if c.list < 0 {
 				c.list = indent
 			}
 		case b == ':' && beforeSpace && !flow:
@@ -71,7 +73,8 @@ func (c *yamlCounter) count(line []byte) error {
 		case b == ',':
 			counts = flow
 		}
-		if last = b; counts {
+		last = b
+		if counts {
 			if err := c.spend(c.line, c.list >= 0 || c.brackets > 0); err != nil {
 				return err
 			}

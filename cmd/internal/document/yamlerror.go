@@ -67,7 +67,8 @@ func yamlAdvice(message, previous, line, start string) string {
 // lineOf returns a line by its number, or "".
 func lineOf(data []byte, number int) string {
 	for line := range bytes.Lines(data) {
-		if number--; number == 0 {
+		number--
+		if number == 0 {
 			return strings.TrimRight(string(line), "\r\n")
 		}
 	}

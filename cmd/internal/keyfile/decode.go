@@ -104,7 +104,8 @@ func (d *decoder) json(data []byte) error {
 	if err != nil {
 		return err
 	}
-	if d.Foreign = isConsulExport(root) || isEtcdExport(root); d.Foreign {
+	d.Foreign = isConsulExport(root) || isEtcdExport(root)
+	if d.Foreign {
 		return d.foreign(root)
 	}
 	if root.Kind == document.List {
@@ -174,7 +175,8 @@ func (d *decoder) add(line int32, e Entry) error {
 		d.profile = e.Key
 	}
 	first, twice := d.seen[e.Key]
-	switch d.size += len(e.Key) + len(e.Value); {
+	d.size += len(e.Key) + len(e.Value)
+	switch {
 	case e.Key == "":
 		return emptyName(line)
 	case len(e.Key) > fanout.MaxKeyBytes:

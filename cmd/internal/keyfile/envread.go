@@ -38,7 +38,8 @@ func (d *decoder) env(data []byte) error {
 		rest = strings.TrimPrefix(rest, byteOrderMark)
 		first, after, _ := strings.Cut(rest, "\n")
 		if trimmed := strings.TrimSpace(first); trimmed == "" || trimmed[0] == '#' {
-			if comment = trimmed; strings.Contains(comment, "\r") {
+			comment = trimmed
+			if strings.Contains(comment, "\r") {
 				return document.Errorf(line, "%w", errMixedNewlines)
 			}
 		} else {
@@ -159,7 +160,8 @@ func (r *envReader) resolve(ref string) (string, error) {
 	if value == "" && parts[3] == ":-" {
 		value = parts[4]
 	}
-	if r.expanded += len(value); r.expanded > maxExpansion {
+	r.expanded += len(value)
+	if r.expanded > maxExpansion {
 		return "", fmt.Errorf("the references expand to more than %d MiB; write out the values", maxExpansion>>20)
 	}
 	return value, nil

@@ -28,7 +28,8 @@ func appendIndented(data []byte, n document.Node, newline string) []byte {
 		if i > 0 {
 			data = append(data, ',')
 		}
-		if data = append(data, inner...); n.Kind == document.Map {
+		data = append(data, inner...)
+		if n.Kind == document.Map {
 			data = append(append(data, quote(child.Name)...), ": "...)
 		}
 		data = appendIndented(data, child, inner)

@@ -119,7 +119,8 @@ func (c Codec) encodeLines(entries []Entry) (data []byte, warnings []string, err
 			if name, err = c.EnvName(e.Key); err != nil {
 				return nil, nil, err
 			}
-			if line = c.envEntry; misreadEnv(e.Value) != "" {
+			line = c.envEntry
+			if misreadEnv(e.Value) != "" {
 				warnings = append(warnings, misreadWarning(e))
 			}
 		}

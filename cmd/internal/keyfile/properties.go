@@ -72,7 +72,8 @@ func (d *decoder) properties(data []byte) error {
 		raw := strings.TrimPrefix(all[i], byteOrderMark)
 		line, text := int32(i+1), strings.TrimLeft(raw, " \t\f")
 		if trimmed := strings.TrimSpace(text); trimmed == "" || text[0] == '#' || text[0] == '!' {
-			if comment = text; len(raw) == len(text) && (trimmed == "#---" || trimmed == "!---") { // Spring's separator
+			comment = text
+			if len(raw) == len(text) && (trimmed == "#---" || trimmed == "!---") { // Spring's separator
 				d.document++
 			}
 			continue
@@ -84,7 +85,8 @@ func (d *decoder) properties(data []byte) error {
 		var whole strings.Builder
 		for ; continued(text); text = strings.TrimLeft(all[i], " \t\f") {
 			whole.WriteString(text[:len(text)-1])
-			if i++; i == len(all) {
+			i++
+			if i == len(all) {
 				text = ""
 				break
 			}
@@ -106,7 +108,8 @@ func (d *decoder) properties(data []byte) error {
 		if value, err = unescapeProperty(value); err != nil {
 			return document.Errorf(line, "%w", err)
 		}
-		if e.Value = []byte(value); len(value) > 1 && value[0] == '"' && strings.IndexByte(value[1:], '"') == len(value)-2 {
+		e.Value = []byte(value)
+		if len(value) > 1 && value[0] == '"' && strings.IndexByte(value[1:], '"') == len(value)-2 {
 			d.warn(line, "%.60q keeps its quotes, which are part of the value in a .properties file", key)
 		}
 		full, ttl := parseKeyComment(comment)

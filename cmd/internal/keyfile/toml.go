@@ -44,8 +44,10 @@ func tomlValue(n document.Node, path string) (value any, err error) {
 	case document.Bool:
 		return n.Text == "true", nil
 	case document.Number:
-		if value, err = strconv.ParseInt(n.Text, 10, 64); strings.ContainsAny(n.Text, ".eE") {
+		if strings.ContainsAny(n.Text, ".eE") {
 			value, err = strconv.ParseFloat(n.Text, 64)
+		} else {
+			value, err = strconv.ParseInt(n.Text, 10, 64)
 		}
 		if err != nil {
 			return nil, fmt.Errorf("the number in %q is too large for TOML; store it in quotes, or use .json or .yaml", path[1:])

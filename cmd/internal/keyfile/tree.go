@@ -94,7 +94,9 @@ func (d *decoder) wrapper(key string, n document.Node) error {
 		ok := m.Kind < document.Map
 		switch m.Name {
 		case valueName:
-			if e.Value, values = []byte(m.Text), values+1; d.Typed {
+			values++
+			e.Value = []byte(m.Text)
+			if d.Typed {
 				e.Value, ok = d.typedValue(key, m), true
 			}
 		case base64Name:
@@ -118,7 +120,8 @@ func (d *decoder) wrapper(key string, n document.Node) error {
 
 // wrap returns the node to write for an entry: value itself, or a wrapper.
 func wrap(e Entry, value document.Node) document.Node {
-	if value.Name = valueName; !utf8.Valid(e.Value) {
+	value.Name = valueName
+	if !utf8.Valid(e.Value) {
 		value = stringNode(base64Name, base64.StdEncoding.EncodeToString(e.Value))
 	} else if e.TTL == 0 {
 		return value

@@ -17,7 +17,8 @@ func (d *decoder) typedValue(key string, n document.Node) []byte {
 	if n.Kind == document.Binary && !utf8.ValidString(n.Text) {
 		return []byte(n.Text)
 	}
-	if d.normalize(key, &n); n.Kind == document.String && !typed.IsJSON([]byte(n.Text)) {
+	d.normalize(key, &n)
+	if n.Kind == document.String && !typed.IsJSON([]byte(n.Text)) {
 		return []byte(n.Text)
 	}
 	return appendCompact(nil, n)
@@ -87,7 +88,8 @@ func typedTree(entries []Entry) (document.Node, error) {
 		if n.Exists {
 			return document.Node{}, &SameNameError{e.Key, [2]string{e.Key, e.Key}}
 		}
-		if n.Set(e.Value); e.TTL != 0 {
+		n.Set(e.Value)
+		if e.TTL != 0 {
 			ttls[e.Key] = e.TTL
 		}
 	}
@@ -99,7 +101,8 @@ func typedNode(t *typed.Node, ttls map[string]time.Duration) (n document.Node, e
 		return n, fmt.Errorf("%s; delete one of them, or omit --typed", DescribeClash(t.Key, under))
 	}
 	if t.Exists && len(t.Members) == 0 {
-		if n = stringNode("", string(t.Value)); typed.IsJSON(t.Value) {
+		n = stringNode("", string(t.Value))
+		if typed.IsJSON(t.Value) {
 			if n, err = document.ParseJSON(t.Value); err != nil {
 				return n, fmt.Errorf("the JSON in %s: %w", fanout.SubjectForm(t.Key), err)
 			}

@@ -16,7 +16,8 @@ const maxYAMLNameBytes = 1000
 func appendYAML(data []byte, n document.Node, indent string) []byte {
 	inner := indent + "  "
 	for _, child := range n.Children {
-		if data = append(data, indent...); n.Kind == document.List {
+		data = append(data, indent...)
+		if n.Kind == document.List {
 			data = append(data, '-')
 		} else {
 			data = append(data, yamlName(child.Name, indent)+":"...)
@@ -50,7 +51,8 @@ func appendYAMLValue(data []byte, n document.Node, indent string) []byte {
 		return append(data, n.Text...)
 	case n.Kind == document.String && blockYAML(n.Text):
 		body, newline := strings.CutSuffix(n.Text, "\n")
-		if data = append(data, '|'); !newline {
+		data = append(data, '|')
+		if !newline {
 			data = append(data, '-')
 		}
 		return append(data, strings.ReplaceAll("\n"+body, "\n", "\n"+indent)...)

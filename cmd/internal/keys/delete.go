@@ -139,7 +139,8 @@ func (f *deleteFlags) printMatches(
 	encoder := json.NewEncoder(out)
 	encoder.SetEscapeHTML(false)
 	show := func(key string) {
-		if matched++; f.JSON {
+		matched++
+		if f.JSON {
 			_ = encoder.Encode(map[string]string{"key": fanout.SubjectForm(key), "op": op}) // only the writer can fail
 		} else {
 			fmt.Fprintf(out, "would %s %s\n", op, fanout.SubjectForm(key))

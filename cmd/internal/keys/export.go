@@ -128,7 +128,8 @@ func (f *exportFlags) read(ctx context.Context, c *nats.Client, p *progress) (en
 		if err != nil {
 			return nil, 0, err
 		}
-		if size += len(e.Key) + len(e.Value); size > keyfile.MaxBytes {
+		size += len(e.Key) + len(e.Value)
+		if size > keyfile.MaxBytes {
 			return nil, 0, connect.UsageErrorf("the keys that match %s total more than %d MiB; export them in parts, or see watchcast backup", f.Pattern, keyfile.MaxBytes>>20)
 		}
 		entries = append(entries, keyfile.Entry{Key: keyfile.Short(f.Pattern, e.Key), Value: e.Value, TTL: e.TTL})

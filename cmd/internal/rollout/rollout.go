@@ -118,7 +118,8 @@ func (f *rolloutFlags) run(ctx context.Context, reporter *connect.Reporter) (sum
 	for recalled := false; ; {
 		s, err := all.summarize(f.Expect)
 		if err == nil && s.loaded && !recalled {
-			if err, recalled = f.read(ctx, all.recall), true; err == nil {
+			recalled = true
+			if err = f.read(ctx, all.recall); err == nil {
 				continue
 			}
 		}

@@ -25,7 +25,8 @@ func (p *peers) Decode(ctx *kong.DecodeContext) error {
 			continue // a trailing comma
 		}
 		id, address, ok := strings.Cut(item, "=")
-		if id, address = strings.TrimSpace(id), strings.TrimSpace(address); !ok {
+		id, address = strings.TrimSpace(id), strings.TrimSpace(address)
+		if !ok {
 			return fmt.Errorf("%q has no ID; write it as ID=ADDRESS, such as n1=10.0.0.1", item)
 		}
 		if other, twice := (*p)[id]; twice && other != address {

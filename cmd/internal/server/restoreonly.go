@@ -95,7 +95,8 @@ func (f *restoreFlags) wanted(now time.Time) (wanted map[string]nats.Change, exp
 	wanted, expired = make(map[string]nats.Change), make(map[string]bool)
 	for e := range saved {
 		if e.TTL != 0 {
-			if e.TTL = (e.TTL - age).Truncate(time.Millisecond); e.TTL <= 0 {
+			e.TTL = (e.TTL - age).Truncate(time.Millisecond)
+			if e.TTL <= 0 {
 				expired[e.Key] = true
 				continue
 			}
@@ -204,7 +205,8 @@ func (f *restoreFlags) write(ctx context.Context, d *keys.Differences, report fu
 		var batch []nats.Operation
 		for size := 0; len(batch) < min(len(rest), nats.MaxOperations); {
 			o := rest[len(batch)].Operation
-			if size += len(o.Key) + len(o.Value); size > batchBytes && len(batch) > 0 {
+			size += len(o.Key) + len(o.Value)
+			if size > batchBytes && len(batch) > 0 {
 				break
 			}
 			batch = append(batch, o)

@@ -120,7 +120,8 @@ func (t *ListReader) Next() (m *nats.Msg, c protocol.Chunk, failure *protocol.Er
 	if err != nil {
 		t.k.T.Fatal(err)
 	}
-	if t.Chunks++; c.Number != uint64(t.Chunks) || t.Chunks > 1 && c.Revision != t.Revision || c.Last != (m.Reply == "") {
+	t.Chunks++
+	if c.Number != uint64(t.Chunks) || t.Chunks > 1 && c.Revision != t.Revision || c.Last != (m.Reply == "") {
 		t.k.T.Fatalf("message %d is chunk %+v with reply subject %q; chunk 1 was at revision %d", t.Chunks, c, m.Reply, t.Revision)
 	}
 	t.Revision, t.last = c.Revision, m

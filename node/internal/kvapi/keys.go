@@ -150,7 +150,8 @@ func (h *Handler) write(w http.ResponseWriter, r *http.Request, o protocol.Opera
 	id := idOf(r)
 	write := func(ctx context.Context) (uint64, error) { return h.store.Write(ctx, o, id) }
 	at, one := c.revision()
-	if o.IfRevision = at; !one {
+	o.IfRevision = at
+	if !one {
 		write = h.writeIf(o, c, id)
 	}
 	var revision uint64

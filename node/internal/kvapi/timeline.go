@@ -55,7 +55,8 @@ func timelineRequestOf(r *http.Request) (t service.TimelineRequest, stale bool, 
 
 // matchOf returns the parameter match, which defaults to all keys.
 func matchOf(q url.Values) (pattern string, filter fanout.Filter, err error) {
-	if pattern = ">"; q.Has("match") {
+	pattern = ">"
+	if q.Has("match") {
 		pattern = q.Get("match")
 	}
 	if filter, err = fanout.PatternFilter(pattern); err != nil {

@@ -63,7 +63,8 @@ func treeQueryOf(r *http.Request) (t treeQuery, err error) {
 	if t.start, err = startOf(q); err != nil {
 		return t, err
 	}
-	if t.find = strings.ToLower(q.Get("find")); len(t.find) > fanout.MaxKeyBytes {
+	t.find = strings.ToLower(q.Get("find"))
+	if len(t.find) > fanout.MaxKeyBytes {
 		return t, bad("find is %d bytes, but no key is longer than %d", len(t.find), fanout.MaxKeyBytes)
 	}
 	t.limit = defaultBranches
@@ -175,7 +176,8 @@ func (p *treePage) search(entries iter.Seq[*fsm.Entry], q treeQuery) {
 		if strings.Contains(strings.ToLower(e.Key), q.find) {
 			p.Entries = append(p.Entries, branchOf(e))
 		}
-		if seen++; len(p.Entries) == q.limit || seen == searchKeys {
+		seen++
+		if len(p.Entries) == q.limit || seen == searchKeys {
 			p.Next = fanout.SubjectForm(e.Key)
 			return
 		}
@@ -226,7 +228,8 @@ func (p *treePage) browseScopes(all fsm.Outline, q treeQuery, scopes []string) {
 func countIn(all fsm.Outline, scopes []string) (keys int) {
 	for _, scope := range scopes {
 		key, _ := fanout.ParseSubjectForm(scope)
-		if keys += all.Len(key + "."); entryOf(all, key) != nil {
+		keys += all.Len(key + ".")
+		if entryOf(all, key) != nil {
 			keys++
 		}
 	}

@@ -50,7 +50,8 @@ func (m *Members) addNonvoter(ctx context.Context, id, address string) error {
 	}
 	directory := ""
 	if m.allHaveDirectories() {
-		if directory = peer.Directory; directory == "" {
+		directory = peer.Directory
+		if directory == "" {
 			return fmt.Errorf("%w: %s runs an older version than this cluster; start it with the same version as the other nodes", errs.ErrBadMember, id)
 		}
 	}

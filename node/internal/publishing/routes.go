@@ -79,7 +79,8 @@ func (t *routeTimes) note(routes map[string]uint64, now time.Time) {
 	defer t.mu.Unlock()
 	next := make(map[string]route, len(routes))
 	for node, number := range routes {
-		if next[node] = t.routes[node]; next[node].number != number {
+		next[node] = t.routes[node]
+		if next[node].number != number {
 			next[node] = route{number, now}
 		}
 	}
