@@ -52,7 +52,8 @@ func sendRequests(t *testing.T, url string) (served func(body string) bool, stop
 		sent := 0
 		for tick := time.Tick(2 * time.Millisecond); ctx.Err() == nil; <-tick {
 			body, err := fetch(url)
-			if sent++; err != nil {
+			sent++
+			if err != nil {
 				t.Errorf("request %d failed: %v", sent, err)
 				return
 			}

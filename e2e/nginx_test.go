@@ -86,7 +86,8 @@ func TestNginx(t *testing.T) {
 				if p.exit() != 0 {
 					t.Fatalf("%s: %s", command, p.output())
 				}
-				if p.waitFor(wanted(printed)); strings.Contains(command, "retrun") {
+				p.waitFor(wanted(printed))
+				if strings.Contains(command, "retrun") {
 					syncer.waitFor(`rejected revision .* nginx\.hello\.conf`)
 				}
 			}

@@ -92,7 +92,8 @@ func TestBusModel(t *testing.T) {
 						fmt.Sscan(string(e.Value), &count)
 					}
 					_, err := b.CompareAndSet("count", at, fmt.Append(nil, count+1))
-					if done = err == nil; err != nil && !errors.Is(err, kverr.ErrConflict) {
+					done = err == nil
+					if err != nil && !errors.Is(err, kverr.ErrConflict) {
 						t.Errorf("compare and set: %v", err)
 						return
 					}

@@ -114,7 +114,8 @@ func TestDispatcherParksDespiteBusyWriter(t *testing.T) {
 	h.watchKey(t, "a").Stop()
 	end := time.Now().Add(hangTimeout)
 	for parked := 0; parked < 1000; runtime.Gosched() {
-		if parked++; !h.dispatcher.cursor.parked.Load() {
+		parked++
+		if !h.dispatcher.cursor.parked.Load() {
 			parked = 0
 		}
 		if time.Now().After(end) {

@@ -342,7 +342,8 @@ func TestKeyIndexModel(t *testing.T) {
 					}
 					return v
 				})
-				if model[key] = v; v == nil {
+				model[key] = v
+				if v == nil {
 					delete(model, key)
 				}
 			}

@@ -99,7 +99,8 @@ func TestMirrorEqualsStore(t *testing.T) {
 						got := make(map[string]string)
 						for changes := range m.Changes(t.Context()) {
 							for _, e := range changes {
-								if delete(got, e.Key); e.Op == fanout.Put {
+								delete(got, e.Key)
+								if e.Op == fanout.Put {
 									got[e.Key] = string(e.Value)
 								}
 							}

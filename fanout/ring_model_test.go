@@ -162,7 +162,8 @@ func (m *ringModel) keptFrom(t *rapid.T, r *Ring) int {
 	early, fit, bytes := 0, 0, int64(0)
 	for i, group := range m.groups[fits:] {
 		fit += len(group)
-		if i += fits; i >= kept-1 {
+		i += fits
+		if i >= kept-1 {
 			continue
 		}
 		for _, e := range group {

@@ -525,7 +525,8 @@ func TestBetweenHammer(t *testing.T) {
 	for revision := uint64(1); revision <= last; revision++ {
 		ring.Push(&Event{Op: Put, Key: "k", Revision: revision})
 		ring.Flush()
-		if published.Store(revision); revision == 100 { // otherwise the readers may not run until all is evicted
+		published.Store(revision)
+		if revision == 100 { // otherwise the readers may not run until all is evicted
 			wait.Eventually(t, "a reader has visited events", func() bool { return whole.Load() > 0 })
 		}
 	}

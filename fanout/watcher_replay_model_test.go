@@ -162,7 +162,8 @@ func TestHandOffModel(t *testing.T) {
 				if e.Revision <= f.watcher.Start() || !f.match(e.Key) || f.got.covers(e.Revision) {
 					continue
 				}
-				if f.seen[e.Revision]--; f.seen[e.Revision] < 0 {
+				f.seen[e.Revision]--
+				if f.seen[e.Revision] < 0 {
 					t.Fatalf("revision %d was neither received nor reported as lost; the start is %d", e.Revision, f.watcher.Start())
 				}
 			}

@@ -152,7 +152,8 @@ func TestStopBeforeSnapshotIsRead(t *testing.T) {
 	var stop sync.WaitGroup
 	read, closed := 0, 0
 	next := func() *Event {
-		switch read++; {
+		read++
+		switch {
 		case read == 2:
 			stop.Go(w.Stop)
 			for w.Err() == nil {

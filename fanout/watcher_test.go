@@ -99,7 +99,8 @@ func TestEvents(t *testing.T) {
 		h.put("a", "a", "a")
 		var got []*Event
 		for e := range w.Events() {
-			if got = append(got, e); len(got) == 2 {
+			got = append(got, e)
+			if len(got) == 2 {
 				break
 			}
 		}

@@ -326,7 +326,8 @@ func TestQuotaReservesTheHistoryBudget(t *testing.T) {
 		if err == nil {
 			m.must(t, step.c)
 		}
-		if r.Release(); m.Size() > 4*size {
+		r.Release()
+		if m.Size() > 4*size {
 			t.Fatalf("step %d: the store has %d bytes", i, m.Size())
 		}
 	}
@@ -377,7 +378,8 @@ func TestHistoryMatchesEveryPastState(t *testing.T) {
 			if m.last == upgradeAt {
 				c = Command{Op: CommandUpgrade, Format: PrefixHistoryFormat}
 			}
-			if c.Author = (Author{order[1], order[2] == "c"}); c.NeedsStamp() {
+			c.Author = Author{order[1], order[2] == "c"}
+			if c.NeedsStamp() {
 				c = c.when(0)
 			}
 			m.do(c)

@@ -62,7 +62,8 @@ func TestOutlineModel(t *testing.T) {
 		}
 		look("")
 		slices.Sort(found)
-		if slices.Sort(keys); !slices.Equal(found, keys) {
+		slices.Sort(keys)
+		if !slices.Equal(found, keys) {
 			t.Fatalf("the outline has %q, want %q", found, keys)
 		}
 	})
@@ -84,7 +85,8 @@ func TestOutlineOfManyKeys(t *testing.T) {
 		paging = fastest(func() {
 			found := 0
 			for b := range o.Branches("", "") {
-				if found++; b.Keys != keys {
+				found++
+				if b.Keys != keys {
 					t.Fatalf("%s has %d keys, want %d", b.Prefix, b.Keys, keys)
 				}
 			}

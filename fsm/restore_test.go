@@ -261,7 +261,8 @@ func TestRollbackPublishesResets(t *testing.T) {
 	m.do(put("k", "2"))
 	restore() // again, while the log is still below
 	before := m.ring.Revision()
-	if m.do(del("none")); m.ring.Revision() != before {
+	m.do(del("none"))
+	if m.ring.Revision() != before {
 		t.Error("watchers receive a Reset although nothing has changed")
 	}
 	resets, puts, shown := 0, 0, last
@@ -284,7 +285,8 @@ func TestRollbackPublishesResets(t *testing.T) {
 			if e.Revision <= shown {
 				t.Fatalf("received %v at revision %d after revision %d", e.Op, e.Revision, shown)
 			}
-			if shown = e.Revision; e.Op == fanout.Put {
+			shown = e.Revision
+			if e.Op == fanout.Put {
 				puts++
 			} else {
 				resets++

@@ -242,7 +242,8 @@ func TestSinceHammer(t *testing.T) {
 						delete(state, c.Key)
 					}
 				}
-				if at = changes.Revision; !maps.Equal(state, states[at]) {
+				at = changes.Revision
+				if !maps.Equal(state, states[at]) {
 					t.Errorf("at revision %d it is %v, want %v", at, state, states[at])
 					return
 				}
@@ -398,7 +399,8 @@ func TestSinceOfOverlappingPatterns(t *testing.T) {
 	for c := range changes.All() {
 		keys = append(keys, c.Key)
 	}
-	if slices.Sort(keys); !slices.Equal(keys, []string{"a.b", "a.c", "a.gone.b", "d.b"}) {
+	slices.Sort(keys)
+	if !slices.Equal(keys, []string{"a.b", "a.c", "a.gone.b", "d.b"}) {
 		t.Errorf("it reports %q", keys)
 	}
 }

@@ -76,7 +76,8 @@ func TestTimelinePagesHoldEveryVersion(t *testing.T) {
 			if len(revisions) > page.Revisions || len(revisions) > 1 && len(versions) > page.MaxBytes {
 				t.Fatalf("%+v returns %d revisions with %d versions", page, len(revisions), len(versions))
 			}
-			if got = append(got, versions...); !more {
+			got = append(got, versions...)
+			if !more {
 				break
 			}
 			page.Before = got[len(got)-1].Revision
@@ -136,7 +137,8 @@ func TestTimelineSearchesInTurns(t *testing.T) {
 	seen, turns := 0, 0
 	page.Revisions, page.Size = 3*keysPerTurn, func(KeyVersion) int { seen++; return 0 }
 	_, _, err := m.timeline(t, ">").Recent(page, func(work func()) error {
-		if turns++; turns > 1 {
+		turns++
+		if turns > 1 {
 			return stop
 		}
 		return inline(work)

@@ -547,7 +547,8 @@ func TestWrapView(t *testing.T) {
 			"restore": func(t *rapid.T) {
 				state := rapid.SampledFrom([]string{`{}`, `{"a":"1","d":"2"}`, `{"a":"3"}`, `{"a`}).Draw(t, "snapshot")
 				err := f.Restore(io.NopCloser(strings.NewReader(state)))
-				if unknown = err != nil; !unknown {
+				unknown = err != nil
+				if !unknown {
 					last = uint64(max(0, int(last)+rapid.IntRange(-12, 3).Draw(t, "stands")))
 				}
 			},

@@ -46,7 +46,8 @@ func TestClientResumesList(t *testing.T) {
 		if err != nil {
 			t.Fatalf("after %d entries: %v", len(keys), err)
 		}
-		if keys = append(keys, e.Key); len(keys) == 700 || len(keys) == 1400 {
+		keys = append(keys, e.Key)
+		if len(keys) == 700 || len(keys) == 1400 {
 			backend.Write(Operation{Key: "k.000000", Value: []byte("new")}, "")
 			k.WaitInterrupted()
 		}
@@ -83,7 +84,8 @@ func TestClientAcknowledgesBeforeItWaits(t *testing.T) {
 	}
 	entries := 0
 	for _, err := range l.All() {
-		if entries++; err != nil {
+		entries++
+		if err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -115,7 +117,8 @@ func TestWatchResumesList(t *testing.T) {
 			continue
 		}
 		values[u.Event.Key] = len(u.Event.Value)
-		if changes++; changes == 700 {
+		changes++
+		if changes == 700 {
 			k.WaitInterrupted()
 			backend.Write(Operation{Key: "k.000000", Value: []byte("new")}, "")
 			k.Restart()
@@ -142,7 +145,8 @@ func TestNodeWithoutResume(t *testing.T) {
 	}
 	came := 0
 	for _, err = range l.All() {
-		if came++; came == 1 {
+		came++
+		if came == 1 {
 			k.WaitInterrupted()
 		}
 	}
@@ -162,7 +166,8 @@ func TestNodeWithoutResume(t *testing.T) {
 		if u.Kind != Changed {
 			continue
 		}
-		if changes++; u.Event.Key != fmt.Sprintf("k.%06d", changes-1) {
+		changes++
+		if u.Event.Key != fmt.Sprintf("k.%06d", changes-1) {
 			t.Fatalf("change %d has key %s", changes, u.Event.Key)
 		}
 		if changes == 700 {
@@ -196,10 +201,12 @@ func TestListOfTwoClusters(t *testing.T) {
 		if u.Kind != Changed {
 			continue
 		}
-		if keys[u.Event.Key] = true; u.Event.Op != fanout.Put {
+		keys[u.Event.Key] = true
+		if u.Event.Op != fanout.Put {
 			delete(keys, u.Event.Key)
 		}
-		if changes++; changes == 700 {
+		changes++
+		if changes == 700 {
 			k.WaitInterrupted()
 			backend.Write(Operation{Key: "k.000000", Delete: true}, "")
 			cluster.Store("second")

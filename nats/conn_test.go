@@ -161,7 +161,8 @@ func TestDialRetriesWhileAServerIsDown(t *testing.T) {
 		busy, rounds := faultnet.NewLink(t, broker.Addr().String()), 0
 		busy.Stall(faultnet.ToClient)
 		c, err := Dial(natstest.Context(t), busy.URL()+","+refusing, nats.DontRandomize(), nats.Timeout(300*time.Millisecond), func(*nats.Options) error {
-			if rounds++; rounds == 2 {
+			rounds++
+			if rounds == 2 {
 				busy.Resume(faultnet.ToClient)
 			}
 			return nil

@@ -39,7 +39,8 @@ func TestBatchFindsItsSubject(t *testing.T) {
 				mu.Lock()
 				defer mu.Unlock()
 				if m.Reply != "" {
-					if subjects = append(subjects, m.Subject); c.slow && len(subjects) == 1 {
+					subjects = append(subjects, m.Subject)
+					if c.slow && len(subjects) == 1 {
 						return
 					}
 					m.RespondMsg(&nats.Msg{Header: nats.Header{protocol.HeaderRev: {"7"}}})

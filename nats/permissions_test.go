@@ -224,7 +224,8 @@ func TestRefusedConnectionIsOneLoss(t *testing.T) {
 			t.Fatal(err)
 		}
 		if u.Kind == Lost {
-			if lost++; lost > 1 {
+			lost++
+			if lost > 1 {
 				t.Fatalf("the loss was reported twice: %+v", u)
 			}
 			if conn.IsConnected() {
@@ -333,7 +334,8 @@ func TestPublishAndSubscribePermissions(t *testing.T) {
 	wait.Eventually(t, "the subscription is refused", refused)
 	asked := 0
 	if _, err := all.Subscribe("kv.get.k", func(m *nats.Msg) {
-		if asked++; asked > 1 { // do not reply the first request
+		asked++
+		if asked > 1 { // do not reply the first request
 			m.RespondMsg(&nats.Msg{Header: nats.Header{protocol.HeaderRev: {"7"}}})
 		}
 	}); err != nil {

@@ -33,7 +33,8 @@ func TestBackupIsABulkRead(t *testing.T) {
 		var out bytes.Buffer
 		done := make(chan error, 1)
 		go func() { done <- n.writeBackup(t.Context(), state, &out) }()
-		if synctest.Wait(); len(done) > 0 {
+		synctest.Wait()
+		if len(done) > 0 {
 			t.Error("the backup did not wait for a turn")
 		}
 		for _, release := range turns {

@@ -68,7 +68,8 @@ func (l *ledger) checkStore(t *testing.T, store map[string]nats.Change) {
 		if kept || replaced {
 			continue
 		}
-		if lost++; lost <= 5 {
+		lost++
+		if lost <= 5 {
 			t.Errorf("the acknowledged write %s=%q at revision %d is lost: the store has %q at revision %d", key, want, revision, got.Value, got.Revision)
 		}
 	}

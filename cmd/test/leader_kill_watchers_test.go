@@ -140,7 +140,8 @@ func (p *rawWatcher) end(l *ledger) tally {
 		if excused {
 			told++
 		} else {
-			if missed++; missed < 5 {
+			missed++
+			if missed < 5 {
 				p.t.Errorf("%s, from revision %d to %d, missed %v without a word; interruptions %d, up to %d, resets %v", p.name, p.from, p.last, c, p.breaks, p.missed, p.resets)
 			}
 		}

@@ -218,7 +218,8 @@ func TestNodeHangsUp(t *testing.T) {
 	} {
 		words := strings.Fields(args)
 		_, said := clitest.MustRun(t, nil, cli.Failed, append(words, "--http", s.URL)...)
-		if want = "node " + words[0] + ": the node at " + s.URL + " hung up before it responded; has it exited? see its log" + want + "\n"; said != want {
+		want = "node " + words[0] + ": the node at " + s.URL + " hung up before it responded; has it exited? see its log" + want + "\n"
+		if said != want {
 			t.Errorf("said %q; want %q", said, want)
 		}
 	}

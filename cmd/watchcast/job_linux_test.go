@@ -86,7 +86,8 @@ func TestLostLockKillsTheWholeJob(t *testing.T) {
 			dir, proxy := t.TempDir(), faultnet.NewLink(t, strings.TrimPrefix(url, "nats://"))
 			p := startSelf(t, dir, how, "lock", "jobs", shortTTL, "--server", proxy.URL(), "--", "sh", "-c", stubbornJob)
 			job := jobOf(t, dir)
-			if proxy.Refuse(); stopping {
+			proxy.Refuse()
+			if stopping {
 				p.Process.Signal(syscall.SIGTERM)
 			}
 			next := startOwner(t, t.TempDir(), url, "lock", "jobs", "true")
@@ -154,7 +155,8 @@ func TestJobIncludesOtherProcessGroups(t *testing.T) {
 				p, dir := start(t, script)
 				worker := jobOf(t, dir)
 				p.Process.Signal(s)
-				if p.Wait(); s == syscall.SIGTERM && !gone(t, worker)() {
+				p.Wait()
+				if s == syscall.SIGTERM && !gone(t, worker)() {
 					t.Fatal("the worker outlived its supervisor")
 				}
 				wait.Eventually(t, "the worker gets SIGTERM", wrote(dir, "out", "TERM"))
@@ -238,7 +240,8 @@ func TestLeftoverOfNestedJobGetsSIGTERM(t *testing.T) {
 		(trap "echo TERM >> out; exit" TERM; echo $$. > job; while :; do sleep 0.05; done) 2>/dev/null &
 		until [ -s job ]; do sleep 0.01; done'`)
 	jobOf(t, dir)
-	if p.exits(0); !wrote(dir, "out", "TERM")() {
+	p.exits(0)
+	if !wrote(dir, "out", "TERM")() {
 		t.Error("the worker was killed without SIGTERM")
 	}
 }
@@ -303,7 +306,8 @@ func TestLockCoversOtherProcessGroups(t *testing.T) {
 		timeout 1000 sh -c 'echo $PPID. > job; exec sleep 1000' 2>/dev/null &
 		until [ -s job ]; do sleep 0.01; done`)
 	worker := jobOf(t, dir)
-	if p.exits(0); !gone(t, worker)() {
+	p.exits(0)
+	if !gone(t, worker)() {
 		t.Error("the worker outlived the lock")
 	}
 }

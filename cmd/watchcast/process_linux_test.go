@@ -35,7 +35,8 @@ func startSelf(t *testing.T, dir string, how func(*exec.Cmd), args ...string) *e
 // saying sends the program's standard error to the test's output.
 func saying(t *testing.T, how func(*exec.Cmd)) func(*exec.Cmd) {
 	return func(cmd *exec.Cmd) {
-		if cmd.Stderr = t.Output(); how != nil {
+		cmd.Stderr = t.Output()
+		if how != nil {
 			how(cmd)
 		}
 	}

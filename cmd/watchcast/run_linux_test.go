@@ -49,7 +49,8 @@ func (p *runner) send(s syscall.Signal) {
 // exits waits until the process ends with an exit code.
 func (p *runner) exits(code int) {
 	p.t.Helper()
-	if p.Wait(); p.ProcessState.ExitCode() != code {
+	p.Wait()
+	if p.ProcessState.ExitCode() != code {
 		p.t.Errorf("it ended with %v; want exit code %d", p.ProcessState, code)
 	}
 }

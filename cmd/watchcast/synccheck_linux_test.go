@@ -32,7 +32,8 @@ func TestSyncReportsSIGHUP(t *testing.T) {
 	p := &runner{startSelf(t, dir, func(c *exec.Cmd) { c.Stderr = stderr }, "sync", "k", "k.env", "--server", url), t, dir}
 	wait.Eventually(t, "the file exists", wrote(dir, "k.env", "K=first"))
 	p.send(syscall.SIGHUP)
-	if p.exits(0); !strings.Contains(stderr.String(), "exiting on SIGHUP") {
+	p.exits(0)
+	if !strings.Contains(stderr.String(), "exiting on SIGHUP") {
 		t.Errorf("sync printed: %s", stderr)
 	}
 }

@@ -126,7 +126,8 @@ func drawHistory(t *rapid.T) *history {
 		t.Fatal(err)
 	}
 	h.start = rapid.Uint64Range(0, h.last).Draw(t, "start")
-	if h.conflated = rapid.Bool().Draw(t, "conflated"); h.conflated {
+	h.conflated = rapid.Bool().Draw(t, "conflated")
+	if h.conflated {
 		h.options = append(h.options, Conflated())
 	}
 	wide := rapid.Bool().Draw(t, "wide")

@@ -363,7 +363,8 @@ func TestTryAcquire(t *testing.T) {
 				}
 			})
 		}
-		if wg.Wait(); len(winners) != 1 {
+		wg.Wait()
+		if len(winners) != 1 {
 			t.Fatalf("%d contenders got the lock", len(winners))
 		}
 		l := <-winners
@@ -475,7 +476,8 @@ func TestFencedWrites(t *testing.T) {
 		if u.Kind != nats.Changed || u.Event.Op != fanout.Put {
 			continue
 		}
-		if revision = u.Event.Revision; revision == last {
+		revision = u.Event.Revision
+		if revision == last {
 			break
 		}
 		var by uint64
@@ -485,7 +487,8 @@ func TestFencedWrites(t *testing.T) {
 		if by < holder {
 			t.Fatalf("at revision %d writes holder %d, after holder %d", revision, by, holder)
 		}
-		if writes++; by > holder {
+		writes++
+		if by > holder {
 			holder, holders = by, holders+1
 		}
 	}
@@ -533,7 +536,8 @@ func TestLongOutage(t *testing.T) {
 		l.ctx, l.end = context.WithCancelCause(t.Context())
 		renewed, requests := time.Now(), 0
 		l.keepAlive(func(ctx context.Context) error {
-			if requests++; requests == 5 {
+			requests++
+			if requests == 5 {
 				renewed = time.Now()
 				return nil
 			}
@@ -559,7 +563,8 @@ func TestLeaseEndsWhileARenewalHangs(t *testing.T) {
 			until := renewed.Add(l.lease())
 			l.renewing.Go(func() {
 				l.keepAlive(func(context.Context) error {
-					if requests++; requests > successes {
+					requests++
+					if requests > successes {
 						time.Sleep(time.Hour)
 						return errors.New("stuck")
 					}

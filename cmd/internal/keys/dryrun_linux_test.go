@@ -24,7 +24,8 @@ func TestDryRunAdvisesAtATerminal(t *testing.T) {
 		}
 	}
 	var captured clitest.Buffer
-	if dryRun(&captured); captured.String() != "+ port  1\n" {
+	dryRun(&captured)
+	if captured.String() != "+ port  1\n" {
 		t.Errorf("a script gets %q", &captured)
 	}
 

@@ -98,7 +98,8 @@ func TestHistoryShowsWhatChanged(t *testing.T) {
 	reader.want(reader.run(cli.OK, "history", "app.>", "--diff", "--json"), `"diff":"@@ .*-listen 80;\\n\+listen 81;\\n"`)
 	for _, flag := range []string{"--diff=false", "--diff"} {
 		listed := follower.run(cli.OK, "history", "app.>", flag)
-		if follower.want(listed, `you may not read its versions`); strings.Contains(listed, "listen") {
+		follower.want(listed, `you may not read its versions`)
+		if strings.Contains(listed, "listen") {
 			t.Errorf("a user without get sees old values:\n%s", listed)
 		}
 	}

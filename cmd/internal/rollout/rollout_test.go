@@ -110,7 +110,8 @@ func TestInterruptedWaitIsNoSuccess(t *testing.T) {
 	t.Parallel()
 	c := clitest.Start(t, Rollout, clitest.StartNode(t).NATSURL(), prefix, "--wait", "1h", "--verbose")
 	c.AwaitStderr("connected")
-	if c.Cancel(); c.Wait() != cli.Failed {
+	c.Cancel()
+	if c.Wait() != cli.Failed {
 		t.Error("want exit code 1")
 	}
 }

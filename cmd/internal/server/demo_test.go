@@ -25,7 +25,8 @@ func TestDemoRenewsRequestID(t *testing.T) {
 		conn, ids := clitest.Dial(t, broker.ClientURL()), make(chan string, 100)
 		_, err := conn.Subscribe(name+".put.demo.count", func(m *natsgo.Msg) {
 			reply := natsgo.NewMsg(m.Reply)
-			if ids <- m.Header.Get(protocol.HeaderRequestID); len(ids) <= 2 {
+			ids <- m.Header.Get(protocol.HeaderRequestID)
+			if len(ids) <= 2 {
 				reply.Header.Set("Nats-Service-Error-Code", "504")
 				reply.Header.Set("Nats-Service-Error", "unknown outcome")
 			}

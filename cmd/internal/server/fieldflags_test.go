@@ -72,7 +72,8 @@ func TestMessagesNameNoConfigFields(t *testing.T) {
 		}
 		for n := range ast.Preorder(file) {
 			if s, ok := n.(*ast.BasicLit); ok && strings.Contains(s.Value, " ") {
-				if messages++; goName.MatchString(s.Value) {
+				messages++
+				if goName.MatchString(s.Value) {
 					t.Errorf("%s: %s", path, s.Value)
 				}
 			}

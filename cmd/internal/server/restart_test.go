@@ -127,7 +127,8 @@ func (n *wobbly) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("ETag", `"7"`)
 		io.WriteString(w, n.holder)
 	case n.holder == "":
-		if n.holder = string(body); n.lost {
+		n.holder = string(body)
+		if n.lost {
 			panic(http.ErrAbortHandler) // closes the connection without an answer
 		}
 		io.WriteString(w, `{"revision": 7}`)

@@ -151,7 +151,8 @@ func TestPositionStaysBehind(t *testing.T) {
 		{nats.Update{Kind: nats.Fresh, Revision: 3}, "b", "3-b"},
 		{change(4, false), "b", "4-b"},
 	} {
-		if p.record(step.update, step.cluster); p.at.String() != step.want {
+		p.record(step.update, step.cluster)
+		if p.at.String() != step.want {
 			t.Errorf("position after step %d = %s, want %s", i, p.at, step.want)
 		}
 	}

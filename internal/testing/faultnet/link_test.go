@@ -91,7 +91,8 @@ func TestLinkThrottles(t *testing.T) {
 		defer close(read)
 		for buffer := make([]byte, 64<<10); ; {
 			n, err := c.Read(buffer)
-			if came.Add(int64(n)); err != nil {
+			came.Add(int64(n))
+			if err != nil {
 				return
 			}
 		}
@@ -102,7 +103,8 @@ func TestLinkThrottles(t *testing.T) {
 			t.Fatal(err)
 		}
 		n, err := c.Write(chunk)
-		if sent += n; err != nil {
+		sent += n
+		if err != nil {
 			break
 		}
 	}

@@ -165,7 +165,8 @@ func TestEmptyValueThroughFollower(t *testing.T) {
 		for _, method := range []string{"PUT", "DELETE"} {
 			length := int64(-1)
 			client := through(t, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { length = r.ContentLength }))
-			if ask(t, client, method, "/v1/kv/k"); length != 0 {
+			ask(t, client, method, "/v1/kv/k")
+			if length != 0 {
 				t.Errorf("%s: the length is %d", method, length)
 			}
 		}

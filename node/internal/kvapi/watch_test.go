@@ -279,7 +279,8 @@ func readEvents(t *testing.T, r *bufio.Reader, last string) (events []string) {
 		if err != nil {
 			t.Fatalf("after %q: %v", events, err)
 		}
-		if event += line; line == "\n" {
+		event += line
+		if line == "\n" {
 			events, event = append(events, strings.Join(strings.Fields(event), " ")), ""
 		}
 	}

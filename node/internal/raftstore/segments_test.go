@@ -39,7 +39,8 @@ func TestLogIsReadInPieces(t *testing.T) {
 	log, end := open()
 	var logs []*raft.Log
 	for i := range uint64(entries) {
-		if logs = append(logs, entry(i+1, 1, size)); len(logs) == 500 {
+		logs = append(logs, entry(i+1, 1, size))
+		if len(logs) == 500 {
 			if err := log.StoreLogs(logs); err != nil {
 				t.Fatal(err)
 			}

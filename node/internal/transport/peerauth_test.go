@@ -348,7 +348,8 @@ func TestCopyIsRefused(t *testing.T) {
 	found := "" // where the member is found
 	asked := 0
 	self.Auth.SetFindOther(func(_ context.Context, p Process) string {
-		if asked++; p.Node != "n2" || p.Directory != "d2" || p.Run == "" || !Dialable(p.At) {
+		asked++
+		if p.Node != "n2" || p.Directory != "d2" || p.Run == "" || !Dialable(p.At) {
 			t.Errorf("asked about %+v", p)
 		}
 		return found

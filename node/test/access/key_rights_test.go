@@ -189,7 +189,8 @@ func TestTreeOfScopedUser(t *testing.T) {
 		page := treeOf(t, clustertest.Do(t, "GET", n.HTTPURL()+"/v1/tree?"+query, "", "Authorization", basic("shop", "p")).Body)
 		got := fmt.Sprint(page.Keys, ":")
 		for _, e := range page.Entries {
-			if got += " " + e.Key; e.Match != "" {
+			got += " " + e.Key
+			if e.Match != "" {
 				got += fmt.Sprint(e.Match, "=", e.Keys)
 			}
 		}

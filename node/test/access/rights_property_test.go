@@ -122,7 +122,8 @@ func writeModelKeys(t *testing.T, n *node.Node, all map[string]*node.Node) (last
 		if err != nil {
 			t.Fatal(err)
 		}
-		if clustertest.Put(t, n, key, modelValue(i)); strings.Contains(key, "gone") {
+		clustertest.Put(t, n, key, modelValue(i))
+		if strings.Contains(key, "gone") {
 			if _, err := n.Delete(ctx, key); err != nil {
 				t.Fatal(err)
 			}
@@ -229,7 +230,8 @@ func (u *reader) checkSubscriptions() {
 func (u *reader) requestAll(start, last uint64) {
 	ctx, conn, inbox := wait.Bounded(u.t), u.connect(), protocol.PrivateInbox(u.name)+".replies"
 	replies, err := conn.SubscribeSync(inbox)
-	if natstest.Flush(u.t, ctx, conn); err != nil || conn.LastError() != nil {
+	natstest.Flush(u.t, ctx, conn)
+	if err != nil || conn.LastError() != nil {
 		u.t.Fatalf("%v cannot subscribe to its inbox: %v, %v", u.modelUser, err, conn.LastError())
 	}
 	denied := make(map[string]bool)
@@ -243,7 +245,8 @@ func (u *reader) requestAll(start, last uint64) {
 				u.t.Fatal(err)
 			}
 			natstest.Flush(u.t, ctx, conn)
-			if denied[subject] = conn.LastError() != before; denied[subject] {
+			denied[subject] = conn.LastError() != before
+			if denied[subject] {
 				continue
 			}
 			m, err := replies.NextMsgWithContext(ctx) // the store fits in one chunk

@@ -111,7 +111,8 @@ func TestUserReload(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if subject = m.Subject; strings.HasPrefix(subject, "kv.") {
+		subject = m.Subject
+		if strings.HasPrefix(subject, "kv.") {
 			t.Errorf("a client that subscribes to everything received the request %s", subject)
 		}
 	}

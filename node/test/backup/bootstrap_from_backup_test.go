@@ -76,7 +76,8 @@ func TestFromBackup(t *testing.T) {
 			t.Fatal(err)
 		}
 		if u.Kind == nats.Changed {
-			if last = u.Event.Key == "app.last"; !last {
+			last = u.Event.Key == "app.last"
+			if !last {
 				t.Errorf("the watch gets %s %s", u.Event.Op, u.Event.Key)
 			}
 		}

@@ -224,7 +224,8 @@ func useRegion(t *testing.T, leader *node.Node, url string) (took time.Duration)
 	reader := clustertest.NewClient(t, url, func(o *nats.ClientOptions) { o.Verify = time.Second })
 	began := time.Now()
 	e, err := reader.Get(wait.Bounded(t), "app.color", nats.AnyNode())
-	if took = time.Since(began); err != nil || string(e.Value) != "blue" {
+	took = time.Since(began)
+	if err != nil || string(e.Value) != "blue" {
 		t.Errorf("get: %q, %v", e.Value, err)
 	}
 	l, err := reader.List(wait.Bounded(t), "app.>", nats.AnyNode())

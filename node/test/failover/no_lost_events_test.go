@@ -141,7 +141,8 @@ func TestLeaderShutdownPublishesNoDuplicates(t *testing.T) {
 		s.Lock()
 		counts := make(map[uint64]int)
 		for _, e := range s.Events {
-			if counts[e.Revision]++; counts[e.Revision] > 1 && e.Revision <= last {
+			counts[e.Revision]++
+			if counts[e.Revision] > 1 && e.Revision <= last {
 				t.Errorf("%s: %s of revision %d came again", n.ID(), e.Key, e.Revision)
 				break
 			}

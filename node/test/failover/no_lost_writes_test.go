@@ -94,7 +94,8 @@ func TestLeaderShutdownLosesNoWrites(t *testing.T) {
 				mu.Lock()
 				acked[revision] = key + "=" + value
 				mu.Unlock()
-				if done++; done == before {
+				done++
+				if done == before {
 					warm <- struct{}{}
 				}
 				select {

@@ -34,7 +34,8 @@ func TestTimelineIsTheSameOnEveryRoute(t *testing.T) {
 		for _, r := range page.Revisions {
 			got += fmt.Sprintf("%d %q %v ", r.Revision, r.Author, r.Changes)
 		}
-		if got += fmt.Sprint(page.More); got != want {
+		got += fmt.Sprint(page.More)
+		if got != want {
 			t.Errorf("%s: %s\nwant %s", route, got, want)
 		}
 	}

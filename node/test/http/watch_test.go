@@ -142,7 +142,8 @@ func TestThousandsOfStreams(t *testing.T) { // not parallel, because it measures
 		var said []byte
 		for b := make([]byte, 1024); !strings.Contains(string(said), text); {
 			k, err := conn.Read(b)
-			if said = append(said, b[:k]...); err != nil {
+			said = append(said, b[:k]...)
+			if err != nil {
 				t.Fatalf("%v, after %q; want %q", err, said, text)
 			}
 		}

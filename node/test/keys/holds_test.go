@@ -185,7 +185,8 @@ func TestHoldThroughRejections(t *testing.T) {
 			clustertest.Advance(t, n, 2*ttl)
 			wait.Eventually(t, "the key is gone", func() bool { return !held() })
 
-			if permit(allowed); permissions == "" {
+			permit(allowed)
+			if permissions == "" {
 				for _, key := range []string{"svc.b", "junk.0", "junk.1"} {
 					if _, err := n.Delete(t.Context(), key); err != nil {
 						t.Fatal(err)
@@ -253,7 +254,8 @@ func TestListResumesAfterDisconnect(t *testing.T) {
 			if err != nil {
 				t.Fatalf("after %d entries: %v", count, err)
 			}
-			if count++; count == keys/10 {
+			count++
+			if count == keys/10 {
 				k.Cut()
 			}
 		}

@@ -97,7 +97,8 @@ func listOver(t *testing.T, conn *natsgo.Conn, subject, pattern string, header n
 		if err != nil {
 			return l, fmt.Errorf("%w (%s)", err, m.Header.Get(protocol.HeaderOldest))
 		}
-		if l.chunks++; m.Header.Get(protocol.HeaderChunk) != strconv.Itoa(l.chunks) || l.revision > 0 && l.revision != revision {
+		l.chunks++
+		if m.Header.Get(protocol.HeaderChunk) != strconv.Itoa(l.chunks) || l.revision > 0 && l.revision != revision {
 			t.Fatalf("%s: chunk %d at %d has %v", subject, l.chunks, l.revision, m.Header)
 		}
 		l.revision = revision

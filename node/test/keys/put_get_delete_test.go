@@ -285,7 +285,8 @@ func TestCallersOwnTheirBytes(t *testing.T) {
 	}
 	keys := 0
 	for e := range every.Entries() {
-		if keys++; string(e.Value) != "secret" {
+		keys++
+		if string(e.Value) != "secret" {
 			t.Errorf("%s is %q after callers have modified their bytes", e.Key, e.Value)
 		}
 	}

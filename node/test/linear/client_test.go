@@ -148,7 +148,8 @@ func (l *load) readAll(ctx context.Context, id int, a api) {
 	l.t.Helper()
 	for _, key := range l.history.keys() {
 		for ok := false; !ok; {
-			if _, ok = l.request(ctx, id, a, input{operation: get, key: key}); ctx.Err() != nil {
+			_, ok = l.request(ctx, id, a, input{operation: get, key: key})
+			if ctx.Err() != nil {
 				l.t.Fatalf("%s cannot be read within %v of the last fault", key, wait.Timeout)
 			}
 		}

@@ -28,7 +28,8 @@ func follow(t *testing.T, n *node.Node) (until func(what string, ok func(node.Me
 			if !more {
 				t.Fatalf("%s: not before the end; the last is %+v", what, last)
 			}
-			if last = m; ok(m) {
+			last = m
+			if ok(m) {
 				return
 			}
 		}
@@ -134,7 +135,8 @@ func TestWatchMembersEnds(t *testing.T) {
 			if reflect.DeepEqual(m, last) {
 				repeats++
 			}
-			if last = m; m.Leader == "n1" {
+			last = m
+			if m.Leader == "n1" {
 				select {
 				case leads <- struct{}{}:
 				default:

@@ -141,7 +141,8 @@ func TestCloseCancelsSnapshot(t *testing.T) {
 	wait.Eventually(t, "all is announced", func() bool { known, _ := clustertest.Inside(n).Publishing.Record.Get(); return known.Revision >= last })
 	asked, over := 0, clustertest.Inside(n).Consensus.Compaction.Over
 	clustertest.Inside(n).Consensus.Compaction.Over = func() error {
-		if asked++; asked == 3 {
+		asked++
+		if asked == 3 {
 			go n.Close()
 			<-clustertest.Inside(n).Life.Context().Done()
 		}

@@ -121,7 +121,8 @@ func TestStartupReportsProgress(t *testing.T) {
 		t.Error("the log blames the other nodes")
 	}
 	release()
-	if n = <-started; n == nil {
+	n = <-started
+	if n == nil {
 		return
 	}
 	defer clustertest.Stop(t, n)

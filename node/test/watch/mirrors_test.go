@@ -60,7 +60,8 @@ func TestMirrorsShowWholeRevisions(t *testing.T) {
 				s := m.State()
 				a, _ := s.Get("app.a")
 				b, _ := s.Get("app.b")
-				if looks.Add(1); string(a) != string(b) {
+				looks.Add(1)
+				if string(a) != string(b) {
 					t.Errorf("mirror %d shows %s and %s at revision %d", i, a, b, s.Revision())
 					return
 				}
