@@ -1,0 +1,84 @@
+// Package lastgood keeps the last keys that an application accepted in a file, from which it can start while no node
+// responds or while a bad value is stored. The Python and JavaScript clients read and write the same format.
+package lastgood
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/clusterid"
+)
+
+// Patience is how long a process waits for the cluster before it starts from the file.
+const Patience = 3 * time.Second
+
+// Snapshot is a state of the keys, and where it came from.
+type Snapshot struct {
+	*fanout.State
+	Cluster string    // ID of the cluster, or its start; empty if it is unknown
+	Saved   time.Time // zero unless it was loaded from a file
+}
+
+// NewState returns the state that consists of these puts.
+func NewState(revision uint64, puts []*fanout.Event) *fanout.State {
+	m, _ := fanout.NewMirror(context.Background(), func(ctx context.Context, w *fanout.MirrorWriter) error {
+		for _, e := range puts {
+			w.Apply(e)
+		}
+		w.Commit(revision)
+		<-ctx.Done()
+		return nil
+	}) // fails only if the feed or the context ends before the commit
+	defer m.Close()
+	return m.State()
+}
+
+// clusterPrefix returns the part of the ID that is saved and compared, because HTTP clients never learn the rest.
+func (s *Snapshot) clusterPrefix() string { return clusterid.At(0, s.Cluster).Cluster }
+
+// Precedes reports whether next is known to be a later state of the same cluster. Only then may keys that no leader has
+// confirmed replace s.
+func (s *Snapshot) Precedes(next *Snapshot) bool {
+	return s.Cluster != "" && s.clusterPrefix() == next.clusterPrefix() && s.Revision() < next.Revision()
+}
+
+// CheckSuccessor returns an error if next comes from another cluster that lacks most of the keys of s, as it does if a node
+// was started with the wrong data directory. A running mirror keeps its keys in that case, so a restarted one must too.
+func (s *Snapshot) CheckSuccessor(next *Snapshot) error {
+	if s.Cluster == "" || next.Cluster == "" || s.clusterPrefix() == next.clusterPrefix() {
+		return nil
+	}
+	missing := 0
+	for e := range s.All() {
+		if next.Entry(e.Key) == nil {
+			missing++
+		}
+	}
+	if missing <= next.Len() {
+		return nil
+	}
+	return fmt.Errorf("the cached keys are from another cluster, and this one lacks %d of the %d", missing, s.Len())
+}
+
+// String describes a loaded snapshot for a log: "the keys of revision 812, saved 3 hours ago".
+func (s *Snapshot) String() string {
+	return fmt.Sprintf("the keys of revision %d, saved %s ago", s.Revision(), age(time.Since(s.Saved)))
+}
+
+// age rounds d down to the largest unit that it contains at least twice.
+func age(d time.Duration) string {
+	const day = 24 * time.Hour
+	switch {
+	case d >= 2*day:
+		return fmt.Sprintf("%d days", d/day)
+	case d >= 2*time.Hour:
+		return fmt.Sprintf("%d hours", d/time.Hour)
+	case d >= 2*time.Minute:
+		return fmt.Sprintf("%d minutes", d/time.Minute)
+	case d >= 2*time.Second:
+		return fmt.Sprintf("%d seconds", d/time.Second)
+	}
+	return "a moment"
+}
