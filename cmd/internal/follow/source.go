@@ -12,7 +12,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/cmd/internal/report"
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/clusterid"
+	"github.com/watchcast/watchcast/internal/observe"
 	"github.com/watchcast/watchcast/nats"
 )
 
@@ -178,13 +178,15 @@ func (f *Flags) connectAndLoad(ctx context.Context, k *Source) (*mirror, error) 
 // openMirror returns a new mirror, unless accepts rejects its keys.
 func (k *Source) openMirror(ctx context.Context) (_ *mirror, err error) {
 	m := &mirror{}
-	ctx = clusterid.WithCallback(ctx, func(cluster string) {
-		if !m.cluster.CompareAndSwap(nil, &cluster) && k.accepts != nil && *m.cluster.Load() != "" && *m.cluster.Load() != cluster {
-			m.moved.Store(true)
-		}
-	})
-	ctx = clusterid.WithProgress(ctx, func() { k.arriving.Store(true) })
-	if m.Mirror, err = k.session.Mirror(ctx, k.Pattern); err != nil {
+	hooks := observe.Hooks{
+		Cluster: func(cluster string) {
+			if !m.cluster.CompareAndSwap(nil, &cluster) && k.accepts != nil && *m.cluster.Load() != "" && *m.cluster.Load() != cluster {
+				m.moved.Store(true)
+			}
+		},
+		Progress: func() { k.arriving.Store(true) },
+	}
+	if m.Mirror, err = observe.Mirror(ctx, k.session.Client, k.Pattern, hooks); err != nil {
 		return nil, err
 	}
 	// The mirror may move on to another cluster at any time, so only the state that was checked here may be used.
