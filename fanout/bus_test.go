@@ -115,7 +115,7 @@ func TestBusModel(t *testing.T) {
 				} else if e.Op == fanout.Delete {
 					delete(seen[i], e.Key)
 				} else if e.Op != fanout.Progress {
-					t.Errorf("watcher %d received %+v", i, e)
+					t.Errorf("watcher %d received %+v, want a put, a delete or progress", i, e)
 				}
 			}
 		})
@@ -132,7 +132,7 @@ func TestBusModel(t *testing.T) {
 	want["count"] = fmt.Sprint(writers * changes)
 	for i, got := range seen {
 		if !maps.Equal(got, want) {
-			t.Errorf("watcher %d ends with %v, the bus with %v", i, got, want)
+			t.Errorf("watcher %d ended with the state %v, want %v", i, got, want)
 		}
 	}
 }
@@ -150,7 +150,7 @@ func TestBusUnderSynctest(t *testing.T) {
 			b.Put("a", nil)
 			synctest.Wait()
 			if e, ok := w.TryNext(); !ok || e.Key != "a" {
-				t.Fatalf("got %+v, %v", e, ok)
+				t.Fatalf("TryNext() = %+v, %v; want the event of key a", e, ok)
 			}
 		}
 	})
@@ -233,11 +233,11 @@ func TestBusRejectsBadWrites(t *testing.T) {
 		"a snapshot of its own": {snapshot, fanout.ErrBadOption},
 	} {
 		if !errors.Is(c.got, c.want) {
-			t.Errorf("%s: %v; want %v", name, c.got, c.want)
+			t.Errorf("%s: got %v, want %v", name, c.got, c.want)
 		}
 	}
 	if e, err := b.Get("k"); err != nil || string(e.Value) != "v" || e.Revision != at {
-		t.Errorf("the key is now %+v, %v", e, err)
+		t.Errorf("Get(k) = %+v, %v; want the value v at revision %d", e, err, at)
 	}
 }
 
@@ -260,11 +260,11 @@ func TestBusCopies(t *testing.T) {
 	for _, key := range []string{"a", "b"} {
 		e, err := b.Get(key)
 		if err != nil || string(e.Value) != "secret" {
-			t.Fatalf("after the writer has modified its slice, %s is %q, %v", key, e.Value, err)
+			t.Fatalf("after the writer modified its slice, Get(%s) = %q, %v; want secret", key, e.Value, err)
 		}
 		e.Value[0], e.Revision = '*', 0
 		if e, err = b.Get(key); err != nil || string(e.Value) != "secret" || e.Revision == 0 {
-			t.Errorf("after a reader has modified its event, %s is %q at revision %d, %v", key, e.Value, e.Revision, err)
+			t.Errorf("after a reader modified its event, Get(%s) = %q at revision %d, %v; want it unchanged", key, e.Value, e.Revision, err)
 		}
 	}
 }
@@ -291,7 +291,7 @@ func TestBusBulkLoadLosesNothing(t *testing.T) {
 	puts := 0
 	for e := range w.Events() {
 		if e.Op != fanout.Put {
-			t.Fatalf("received %v after %d puts", e.Op, puts)
+			t.Fatalf("received %v after %d puts, want only puts", e.Op, puts)
 		}
 		puts++
 	}

@@ -48,12 +48,12 @@ func TestCursorNextWaits(t *testing.T) {
 		r.Push(change("a", 1))
 		synctest.Wait()
 		if got != nil {
-			t.Fatalf("Next gave %v, which was not flushed", revisions(got))
+			t.Fatalf("Next returned %v before Flush, want it to wait", revisions(got))
 		}
 		r.Flush()
 		synctest.Wait()
 		if len(got) != 1 || got[0].Revision != 1 || err != nil {
-			t.Fatalf("Next gave %v, %v", revisions(got), err)
+			t.Fatalf("Next() = %v, %v; want revision 1", revisions(got), err)
 		}
 
 		go next()
@@ -61,10 +61,10 @@ func TestCursorNextWaits(t *testing.T) {
 		cancel(enough)
 		synctest.Wait()
 		if len(got) != 0 || !errors.Is(err, enough) {
-			t.Fatalf("Next gave %v, %v, want the context's cause", revisions(got), err)
+			t.Fatalf("Next() = %v, %v; want the context's cause", revisions(got), err)
 		}
 		if r.parked.Load() != 0 {
-			t.Fatalf("%d readers are parked after all have left", r.parked.Load())
+			t.Fatalf("%d readers are parked after Next returned, want 0", r.parked.Load())
 		}
 	})
 }
@@ -81,13 +81,13 @@ func TestCursorSurvivesSpuriousSignal(t *testing.T) {
 		go func() { got, _ = c.Next(t.Context(), make([]*Event, 0, 4)) }()
 		synctest.Wait()
 		if got != nil || r.parked.Load() != 1 {
-			t.Fatalf("Next gave %v with %d parked, want it to wait", revisions(got), r.parked.Load())
+			t.Fatalf("Next returned %v with %d readers parked, want it to wait", revisions(got), r.parked.Load())
 		}
 		r.Push(change("a", 1))
 		r.Flush()
 		synctest.Wait()
 		if len(got) != 1 || r.parked.Load() != 0 {
-			t.Fatalf("Next gave %v with %d parked", revisions(got), r.parked.Load())
+			t.Fatalf("Next returned %v with %d readers parked, want one event and none parked", revisions(got), r.parked.Load())
 		}
 	})
 }
@@ -118,7 +118,7 @@ func TestParkedCountIncludesFlags(t *testing.T) {
 		}
 		count := r.parked.Load()
 		if c.parked.Load() && call == calls.Load() && call%2 == 1 && count != 1 {
-			t.Errorf("a cursor is parked, and %d are counted", count)
+			t.Errorf("the parked count is %d while a cursor is parked, want 1", count)
 			break
 		}
 	}
@@ -131,12 +131,12 @@ func TestClosedCursorIsForgotten(t *testing.T) {
 	a, b := r.Cursor(0), r.Cursor(0)
 	a.Close()
 	if list := *r.cursors.Load(); len(list) != 1 || list[0] != b {
-		t.Fatalf("the ring knows %d cursors, want the other one", len(list))
+		t.Fatalf("the ring lists %d cursors, want only the open one", len(list))
 	}
 	b.Close()
 	b.Close()
 	if list := *r.cursors.Load(); len(list) != 0 {
-		t.Fatalf("the ring knows %d cursors, want none", len(list))
+		t.Fatalf("the ring lists %d cursors, want none", len(list))
 	}
 }
 
@@ -190,7 +190,7 @@ func TestSpinning(t *testing.T) {
 	for _, n := range []int{1, 2} {
 		before := runtime.GOMAXPROCS(n)
 		if c.spinWait(t.Context()) {
-			t.Errorf("with %d processors it found something in an empty ring", n)
+			t.Errorf("with GOMAXPROCS=%d, spinWait found an event in an empty ring", n)
 		}
 		runtime.GOMAXPROCS(before)
 	}
@@ -199,7 +199,7 @@ func TestSpinning(t *testing.T) {
 	for _, n := range []int{1, 2} {
 		before := runtime.GOMAXPROCS(n)
 		if found := c.spinWait(t.Context()); found != (n > 1) {
-			t.Errorf("with %d processors it looked: %v", n, found)
+			t.Errorf("with GOMAXPROCS=%d, spinWait() = %v, want %v", n, found, n > 1)
 		}
 		runtime.GOMAXPROCS(before)
 	}

@@ -51,17 +51,17 @@ func TestGroupingModel(t *testing.T) {
 			}
 			for i, got := range [][]group{g.split(events, first), g.splitDeferred()} {
 				if !slices.EqualFunc(got, want[i], func(a group, b []*Event) bool { return slices.Equal(a.events, b) }) {
-					t.Fatalf("part %d: %d events of %d keys came in %d groups, want %d", i, n, keys, len(got), len(want[i]))
+					t.Fatalf("part %d: %d events of %d keys were split into %d groups, want %d groups that match the model", i, n, keys, len(got), len(want[i]))
 				}
 				for _, of := range got {
 					if of.hash != g.hash(of.events[0].Key) {
-						t.Fatalf("key %q has another's hash", of.events[0].Key)
+						t.Fatalf("the group of key %q carries the wrong hash", of.events[0].Key)
 					}
 				}
 			}
 			g.release()
 			if len(g.slots) > 4*maxRead {
-				t.Fatalf("%d slots are kept", len(g.slots))
+				t.Fatalf("release kept %d slots, want at most %d", len(g.slots), 4*maxRead)
 			}
 		}
 	})
@@ -88,11 +88,11 @@ func TestDeferredKeysAreNotLookedUp(t *testing.T) {
 	first := func(hash uintptr) bool { return hash == expected }
 	g.split([]*Event{change("other", 1), change("expected", 2), change("other", 3)}, first)
 	if want := []uintptr{expected}; !slices.Equal(lookedUp, want) {
-		t.Errorf("before the expected ones: %v, want %v", lookedUp, want)
+		t.Errorf("split looked up the hashes %v, want %v", lookedUp, want)
 	}
 	g.splitDeferred()
 	if want := []uintptr{expected, other, other}; !slices.Equal(lookedUp, want) {
-		t.Errorf("in all: %v, want %v", lookedUp, want)
+		t.Errorf("split and splitDeferred looked up the hashes %v, want %v", lookedUp, want)
 	}
 }
 
@@ -105,17 +105,17 @@ func TestGroupingForgets(t *testing.T) {
 	}
 	g.split(events, func(hash uintptr) bool { return hash == g.hash("k") })
 	if len(g.splitDeferred()) != 1 {
-		t.Fatal("nothing was set aside")
+		t.Fatal("splitDeferred did not return exactly one group")
 	}
 	g.release()
 	for _, e := range append(g.sorted[:cap(g.sorted)], g.deferred[:cap(g.deferred)]...) {
 		if e != nil {
-			t.Fatal("an event is still referred to")
+			t.Fatal("an event is still referenced after release")
 		}
 	}
 	for _, of := range g.groups[:cap(g.groups)] {
 		if of.events != nil || of.watchers != nil {
-			t.Fatal("a group is still referred to")
+			t.Fatal("a group's events or watchers are still referenced after release")
 		}
 	}
 }
@@ -128,7 +128,7 @@ func TestGroupingAllocatesNothing(t *testing.T) {
 	}
 	odd := func(hash uintptr) bool { return hash>>1&1 == 1 }
 	if allocs := testing.AllocsPerRun(50, func() { g.split(events, odd); g.splitDeferred(); g.release() }); allocs != 0 {
-		t.Errorf("grouping %d events allocates %v times", len(events), allocs)
+		t.Errorf("grouping %d events allocates %v times, want 0", len(events), allocs)
 	}
 }
 
@@ -159,7 +159,7 @@ func TestLargeBatchInInboxes(t *testing.T) {
 	}
 	for _, w := range watchers {
 		if e, err := w.Next(t.Context()); err != nil || e.Op != Lagged {
-			t.Errorf("received %+v, %v", e, err)
+			t.Errorf("Next() = %+v, %v; want a Lagged event", e, err)
 		}
 	}
 }

@@ -27,7 +27,7 @@ func TestIdleDispatcher(t *testing.T) {
 			}
 			synctest.Wait()
 			if s := h.registry.Stats(); s.Events != events || s.Gaps != 0 {
-				t.Fatalf("the idle dispatcher has read %d events and lost %d ranges", s.Events-events, s.Gaps)
+				t.Fatalf("the idle dispatcher read %d events and lost %d ranges, want none", s.Events-events, s.Gaps)
 			}
 			if got := h.dispatcher.Revision(); got != h.revision {
 				t.Fatalf("Revision is %d, want %d", got, h.revision)
@@ -54,7 +54,7 @@ func TestIdleDispatcherKeepsHistory(t *testing.T) {
 		h.run(t)
 		synctest.Wait()
 		if got := h.dispatcher.Revision(); got != 0 {
-			t.Fatalf("Revision is %d before the first event", got)
+			t.Fatalf("Revision is %d before the first event, want 0", got)
 		}
 		h.put("a", "a")
 		synctest.Wait()
@@ -131,11 +131,11 @@ func TestRevisionOfIdleDispatcher(t *testing.T) {
 		synctest.Wait() // until it is parked
 		h.put("a", "b")
 		if at := h.dispatcher.Revision(); at != 2 {
-			t.Fatalf("Revision of the idle dispatcher is %d", at)
+			t.Fatalf("Revision of the idle dispatcher is %d, want 2", at)
 		}
 		h.stop()
 		if at := h.dispatcher.Revision(); at != 2 {
-			t.Errorf("Revision after the end is %d", at)
+			t.Errorf("Revision of the stopped dispatcher is %d, want 2", at)
 		}
 	})
 }
@@ -159,7 +159,7 @@ func TestSkipWakeup(t *testing.T) {
 			}
 			synctest.Wait()
 			if s := h.registry.Stats(); s.Events != before.Events || s.Gaps != 0 {
-				t.Fatalf("round %d: the parked dispatcher has read %d events and lost %d ranges", round, s.Events-before.Events, s.Gaps)
+				t.Fatalf("round %d: the parked dispatcher read %d events and lost %d ranges, want none", round, s.Events-before.Events, s.Gaps)
 			}
 			if got := h.dispatcher.Revision(); got != h.revision {
 				t.Fatalf("round %d: Revision is %d, want %d", round, got, h.revision)
@@ -204,7 +204,7 @@ func TestWatchedEventsWakeDispatcher(t *testing.T) {
 				c.publish(h)
 				synctest.Wait()
 				if e, ok := w.TryNext(); !ok || e.Revision <= w.Start() {
-					t.Fatalf("received %+v, %v", e, ok)
+					t.Fatalf("TryNext() = %+v, %v; want an event after revision %d", e, ok, w.Start())
 				}
 				if got := h.dispatcher.Revision(); got != h.revision {
 					t.Errorf("Revision is %d, want %d", got, h.revision)
@@ -280,7 +280,7 @@ func TestSkipWakeupOnlyAfterDelivery(t *testing.T) {
 	c.parked.Store(true)
 	h.put("b")
 	if c.parked.Load() || h.dispatcher.Revision() > 0 {
-		t.Errorf("the dispatcher stays parked at revision %d although an event is not delivered", h.dispatcher.Revision())
+		t.Errorf("the dispatcher skipped an undelivered event: parked %v at revision %d, want false at 0", c.parked.Load(), h.dispatcher.Revision())
 	}
 }
 
@@ -292,7 +292,7 @@ func TestNoSkipOfEvictedEvents(t *testing.T) {
 	defer w.Stop()
 	c := h.dispatcher.cursor
 	if !c.park() {
-		t.Fatal("the ring has something")
+		t.Fatal("park() = false on an empty ring, want true")
 	}
 	h.put(append([]string{"a"}, numbered(20)...)...)
 	if c.parked.Load() {

@@ -136,7 +136,7 @@ func TestResetOnce(t *testing.T) {
 			l.add(t, e)
 		}
 		if l.through != h.revision {
-			t.Fatalf("the last Reset received is of revision %d, want %d", l.through, h.revision)
+			t.Fatalf("the last Reset received has revision %d, want %d", l.through, h.revision)
 		}
 	}
 }
@@ -172,7 +172,7 @@ func TestSilentWatchersAreNotified(t *testing.T) {
 			t.Fatalf("Stats are %+v, want 2 gaps of 3 revisions", s)
 		}
 		if busy.Dropped() != 0 {
-			t.Fatal("Dropped includes a loss of the dispatcher")
+			t.Fatal("Dropped counts events that the dispatcher lost")
 		}
 	})
 }
@@ -236,7 +236,7 @@ func TestRunEndsUnderLoad(t *testing.T) {
 		t.Errorf("Run returned %v, want the cause of its context", err)
 	}
 	if n := h.registry.Stats().Events; n > maxRead {
-		t.Errorf("Run read %d events after its end", n)
+		t.Errorf("Run read %d events after its context was canceled, want at most %d", n, maxRead)
 	}
 }
 
@@ -261,7 +261,7 @@ func TestBufferBytes(t *testing.T) {
 			t.Helper()
 			synctest.Wait()
 			if n := w.inner.buf.pending(); n < least || n > most {
-				t.Errorf("%d changes wait; want %d to %d", n, least, most)
+				t.Errorf("%d changes are pending, want %d to %d", n, least, most)
 			}
 		}
 		wantPending(a, 8, 8)
@@ -376,7 +376,7 @@ func TestLossReportTimer(t *testing.T) {
 				d.deliver(d.cursor.Poll(make([]*Event, 0, 16)))
 				d.report.update(d)
 				if got := d.report.timer != nil; got != want || (d.cursor.reportDue != nil) != want {
-					t.Errorf("a timer runs: %v, want %v; %s", got, want, when)
+					t.Errorf("the report timer is running: %v, want %v (%s)", got, want, when)
 				}
 			}
 			h.put("a")

@@ -49,13 +49,13 @@ func (s *subscriber) deliver(e *Event) {
 func (s *subscriber) receive(t *rapid.T) bool {
 	got, _ := s.watcher.TryNext()
 	if want := s.want.take(); !same(got, want) {
-		t.Fatalf("the watcher of %q gave %+v, want %+v", s.watcher.inner.filter, got, want)
+		t.Fatalf("watcher of %q: TryNext() = %+v, want %+v", s.watcher.inner.filter, got, want)
 	}
 	if got == nil {
 		return false
 	}
 	if got.Revision <= s.watcher.Start() {
-		t.Fatalf("received revision %d, the start was %d", got.Revision, s.watcher.Start())
+		t.Fatalf("received revision %d, want one after the start, %d", got.Revision, s.watcher.Start())
 	}
 	s.got.add(t, got)
 	return true
@@ -67,10 +67,10 @@ func (s *subscriber) checkStats(t *rapid.T) {
 		t.Fatalf("Dropped is %d, want %d", s.watcher.Dropped(), s.dropped)
 	}
 	if !s.stopped && s.matched != s.got.received+s.dropped+s.conflated {
-		t.Fatalf("%d events matched, %d were received, %d dropped and %d conflated", s.matched, s.got.received, s.dropped, s.conflated)
+		t.Fatalf("%d events matched, want the sum of %d received, %d dropped and %d conflated", s.matched, s.got.received, s.dropped, s.conflated)
 	}
 	if err := s.watcher.Err(); s.want.ended != errors.Is(err, ErrLagged) {
-		t.Fatalf("the watcher's end is %v; cancelled: %v", err, s.want.ended)
+		t.Fatalf("Err() = %v; want ErrLagged: %v", err, s.want.ended)
 	}
 }
 

@@ -76,7 +76,7 @@ func TestProgress(t *testing.T) {
 		wantNext(t, withProgress, Put, 6) // it replaces the Progress event
 		wantNothing(t, withProgress)
 		if s := h.registry.Stats(); s.Matched != s.Delivered+s.Pending {
-			t.Fatalf("progress is counted: %+v", s)
+			t.Fatalf("Stats() = %+v, want Matched = Delivered + Pending, without progress events", s)
 		}
 	})
 }
@@ -88,11 +88,11 @@ func TestProgressWakes(t *testing.T) {
 		begun := time.Now()
 		for range 3 {
 			if e, err := w.Next(t.Context()); err != nil || e.Op != Progress {
-				t.Fatalf("got %+v, %v", e, err)
+				t.Fatalf("Next() = %+v, %v; want a Progress event", e, err)
 			}
 		}
 		if took := time.Since(begun); took != 3*DefaultProgressInterval {
-			t.Fatalf("three came within %v", took)
+			t.Fatalf("three Progress events took %v, want %v", took, 3*DefaultProgressInterval)
 		}
 		ready := h.watchKey(t, "a", WithProgress())
 		<-ready.Ready()
@@ -149,7 +149,7 @@ func TestProgressAfterLoss(t *testing.T) {
 		h.put("b", "b", "b", "b", "b")
 		passIntervals(1)
 		if err := cancelled.Err(); !errors.Is(err, ErrLagged) {
-			t.Fatalf("the watcher has ended with %v, want ErrLagged", err)
+			t.Fatalf("Err() = %v, want ErrLagged", err)
 		}
 	})
 }
@@ -158,7 +158,7 @@ func mustTake(t *testing.T, w *Watcher) *Event {
 	t.Helper()
 	e, ok := w.TryNext()
 	if !ok {
-		t.Fatal("there is nothing to take")
+		t.Fatal("TryNext returned no event")
 	}
 	return e
 }

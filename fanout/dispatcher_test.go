@@ -23,7 +23,7 @@ func TestStuckWatcher(t *testing.T) {
 		h.put("a")
 		wantDrain(t, stuck, 1001)
 		if stuck.Dropped() != 997 || healthy.Dropped() != 0 {
-			t.Fatalf("dropped %d and %d, want 997 and none", stuck.Dropped(), healthy.Dropped())
+			t.Fatalf("the stuck watcher dropped %d events and the healthy one %d, want 997 and 0", stuck.Dropped(), healthy.Dropped())
 		}
 	})
 }
@@ -54,7 +54,7 @@ func TestAdjacentLossesAreMerged(t *testing.T) {
 		h.put("a", "a", "a", "a", "a", "a") // 4 and 5 are evicted
 		wantDrain(t, w, 1, 2, -3, -9)
 		if w.Dropped() != 5 {
-			t.Fatalf("dropped %d, want 3 and 6 to 9", w.Dropped())
+			t.Fatalf("Dropped() = %d, want 5 (revisions 3 and 6 to 9)", w.Dropped())
 		}
 	})
 }
@@ -107,7 +107,7 @@ func TestDispatcherParks(t *testing.T) {
 		for range 3 {
 			synctest.Wait()
 			if n := h.ring.parked.Load(); n != 1 {
-				t.Fatalf("%d readers are parked, want the dispatcher", n)
+				t.Fatalf("%d readers are parked, want 1 (the dispatcher)", n)
 			}
 			h.put("a")
 		}
@@ -136,10 +136,10 @@ func TestDispatcherOptions(t *testing.T) {
 		t.Errorf("Run without a context: %v, want ErrBadOption", err)
 	}
 	if err != nil || d.cursor.spin != DefaultSpin {
-		t.Errorf("with defaults: %v, spin %v", err, d.cursor.spin)
+		t.Errorf("NewDispatcher with default options: error %v, spin %v; want nil and DefaultSpin", err, d.cursor.spin)
 	}
 	if _, err := NewDispatcher(ring, registry, DispatcherOptions{}); !errors.Is(err, ErrBadOption) {
-		t.Errorf("a second one for the registry: %v, want ErrBadOption", err)
+		t.Errorf("a second dispatcher for the registry: %v, want ErrBadOption", err)
 	}
 }
 
@@ -168,20 +168,20 @@ func TestDispatcherEnd(t *testing.T) {
 		<-w.Ready()
 		for want := uint64(1); want <= 2; want++ {
 			if e, err := w.Next(t.Context()); err != nil || e.Revision != want {
-				t.Fatalf("Next gave %+v, %v, want revision %d", e, err, want)
+				t.Fatalf("Next() = %+v, %v; want revision %d", e, err, want)
 			}
 		}
 		if e, err := w.Next(t.Context()); !errors.Is(err, ErrClosed) {
-			t.Fatalf("Next gave %+v, %v, want ErrClosed", e, err)
+			t.Fatalf("Next() = %+v, %v; want ErrClosed", e, err)
 		}
 		stopped.Stop()
 		wantDrain(t, stopped)
 
 		if _, err := h.registry.WatchKey(t.Context(), "a"); !errors.Is(err, ErrClosed) {
-			t.Errorf("WatchKey after the end: %v, want ErrClosed", err)
+			t.Errorf("WatchKey after Run returned: %v, want ErrClosed", err)
 		}
 		if _, err := h.registry.Watch(t.Context(), ">"); !errors.Is(err, ErrClosed) {
-			t.Errorf("Watch after the end: %v, want ErrClosed", err)
+			t.Errorf("Watch after Run returned: %v, want ErrClosed", err)
 		}
 		if err := h.dispatcher.Run(t.Context()); !errors.Is(err, ErrClosed) {
 			t.Errorf("a second Run: %v, want ErrClosed", err)
@@ -274,7 +274,7 @@ func TestYieldToConsumers(t *testing.T) {
 			}
 		}
 		if late > rounds/2 {
-			t.Errorf("%d times of %d the consumer was served after watchers that %s", late, rounds, name)
+			t.Errorf("in %d of %d rounds the consumer was served after watchers that %s, want at most half", late, rounds, name)
 		}
 	}
 }
@@ -323,7 +323,7 @@ func TestPostponedIsBounded(t *testing.T) {
 	}
 	p := &h.dispatcher.priority
 	if len(p.postponed) != 0 || cap(p.postponed) > 2*maxPostponed {
-		t.Errorf("%d are left for later, of %d", len(p.postponed), cap(p.postponed))
+		t.Errorf("postponed has length %d and capacity %d, want 0 and at most %d", len(p.postponed), cap(p.postponed), 2*maxPostponed)
 	}
 	for _, l := range p.postponed[:cap(p.postponed)] {
 		if l.watcher != nil || l.events != nil {
@@ -340,7 +340,7 @@ func TestAwaitedFlag(t *testing.T) {
 			t.Helper()
 			synctest.Wait()
 			if w.inner.flags.has(awaited) != want {
-				t.Errorf("awaited is %v %s", !want, when)
+				t.Errorf("the awaited flag is %v %s, want %v", !want, when, want)
 			}
 		}
 		next := func(ctx context.Context) (ended chan struct{}) {
@@ -357,7 +357,7 @@ func TestAwaitedFlag(t *testing.T) {
 		polled := h.watch(t, "*")
 		polled.TryNext()
 		if polled.inner.flags.has(awaited) {
-			t.Error("TryNext alone sets the flag awaited")
+			t.Error("TryNext set the awaited flag")
 		}
 		polled.Stop()
 		w.Ready()
@@ -409,7 +409,7 @@ func TestPredictedFirst(t *testing.T) {
 		h.dispatcher.deliver([]*Event{change("stalled", 1), change("waiting", 2)})
 		consumer.Wait()
 		if !guess("waiting") || guess("stalled") {
-			t.Errorf("waiting is predicted to wait: %v, stalled: %v", guess("waiting"), guess("stalled"))
+			t.Errorf("predicted to be awaited: key waiting %v, key stalled %v; want true and false", guess("waiting"), guess("stalled"))
 		}
 		groups := h.dispatcher.keys.split([]*Event{change("stalled", 3), change("waiting", 4)}, h.dispatcher.likelyAwaited)
 		if len(groups) != 1 || groups[0].events[0].Key != "waiting" {
@@ -434,11 +434,11 @@ func TestPredictorCollision(t *testing.T) {
 	const a, b = 1, 1 | predictorBits<<1
 	p.learn(a, true)
 	if !p.waits(b) {
-		t.Fatal("these two do not share a bit; choose others")
+		t.Fatal("hashes a and b do not collide; choose two that share a bit")
 	}
 	p.learn(b, false)
 	if p.waits(a) || p != (predictor{}) {
-		t.Error("the bit is still set")
+		t.Error("the shared bit is still set after learn(b, false)")
 	}
 }
 
@@ -484,14 +484,14 @@ func TestObserverPanics(t *testing.T) {
 		func() {
 			defer func() {
 				if p := recover(); p != "boom" {
-					t.Errorf("Run panics with %v", p)
+					t.Errorf("Run panicked with %v, want boom", p)
 				}
 			}()
 			h.dispatcher.Run(t.Context())
 		}()
 		wantDrain(t, w, 1)
 		if w.Err() != ErrClosed {
-			t.Errorf("Err is %v", w.Err())
+			t.Errorf("Err() = %v, want ErrClosed", w.Err())
 		}
 		h.wantLen(t, 0)
 	})

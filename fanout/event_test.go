@@ -13,18 +13,18 @@ func TestOpNames(t *testing.T) {
 		Lagged: "lagged", Reset: "reset", Progress: "progress",
 	} {
 		if op.String() != name {
-			t.Errorf("%d is called %q, want %q", op, op, name)
+			t.Errorf("Op(%d).String() = %q, want %q", op, op, name)
 		}
 		if back, ok := ParseOp(name); !ok || back != op {
-			t.Errorf("ParseOp(%q) = %v, %v", name, back, ok)
+			t.Errorf("ParseOp(%q) = %v, %v; want %v, true", name, back, ok, op)
 		}
 		if control := op >= Lagged; (&Event{Op: op}).Control() != control {
-			t.Errorf("Control of %v is not %v", op, control)
+			t.Errorf("Control() of a %v event = %v, want %v", op, !control, control)
 		}
 	}
 	for _, name := range []string{"", "Put", "op(0)", Op(99).String()} {
 		if op, ok := ParseOp(name); ok {
-			t.Errorf("ParseOp(%q) = %v", name, op)
+			t.Errorf("ParseOp(%q) = %v, true; want false", name, op)
 		}
 	}
 }

@@ -76,7 +76,7 @@ func wantBadOption(t *testing.T, err error, names ...string) {
 	}
 	for _, name := range names {
 		if !strings.Contains(err.Error(), name) {
-			t.Errorf("%q does not say %q", err, name)
+			t.Errorf("the error %q does not mention %q", err, name)
 		}
 	}
 }
@@ -113,7 +113,7 @@ func TestFrontNumbersItsProducers(t *testing.T) {
 // start from one.
 func TestFrontRejectsReplay(t *testing.T) {
 	snapshot := func(Filter) (Snapshot, error) {
-		t.Error("a state was asked for")
+		t.Error("the snapshot function was called")
 		return Snapshot{}, nil
 	}
 	h := newHarness(t, 4, RegistryOptions{Snapshot: snapshot})
@@ -236,7 +236,7 @@ func TestFrontAllocatesNothing(t *testing.T) {
 	}
 	push()
 	if n := testing.AllocsPerRun(runs, push); n != 0 {
-		t.Errorf("a burst of %d pushes and a flush allocates %v times", burst, n)
+		t.Errorf("a burst of %d pushes and a flush allocates %v times, want 0", burst, n)
 	}
 }
 
@@ -250,7 +250,7 @@ func TestFrontKeepsNoEvent(t *testing.T) {
 		p.Flush()
 		kept := (*p.staged)[:cap(*p.staged)]
 		if len(kept) > maxKept || slices.ContainsFunc(kept, func(e *Event) bool { return e != nil }) {
-			t.Errorf("after a batch of %d it keeps %d slots, not all empty", n, len(kept))
+			t.Errorf("after a batch of %d the producer keeps %d slots, want at most %d and all of them nil", n, len(kept), maxKept)
 		}
 	}
 }
@@ -272,7 +272,7 @@ func TestFrontResetOfOneProducer(t *testing.T) {
 	two.put(6)
 	one.put(3)
 	if oldest := r.oldestStart(); oldest != 4 {
-		t.Errorf("the ring is whole from %d on, want 4", oldest)
+		t.Errorf("oldestStart() = %d, want 4", oldest)
 	}
 	wantOrigins(t, late, "lagged 0.0", "reset 2.5", "1.2", "2.6", "1.3")
 }
@@ -312,10 +312,10 @@ func TestFrontNumbersLaggedEvents(t *testing.T) {
 		synctest.Wait()
 		got := drain(w)
 		if len(got) != 3 || got[1].Op != Lagged || got[1].PrevRevision != 2 || got[1].Revision != 2 {
-			t.Errorf("received %v", got)
+			t.Errorf("received %v, want 3 events with a Lagged event for revision 2 in the middle", got)
 		}
 		if lost := h.registry.Stats().Lost; lost != 1 {
-			t.Errorf("%d revisions are counted as lost", lost)
+			t.Errorf("Stats().Lost = %d, want 1", lost)
 		}
 	})
 }
@@ -334,7 +334,7 @@ func TestFrontHammer(t *testing.T) {
 func hammerFront(t *testing.T, slots int) {
 	const producers = 4
 	ctx, cancel := context.WithTimeoutCause(t.Context(), hangTimeout,
-		fmt.Errorf("the reader sleeps although there is something to read"))
+		fmt.Errorf("the reader is still waiting although events are available"))
 	defer cancel()
 	r := newTestRing(t, slots)
 	f := newTestFront(t, r)
@@ -358,7 +358,7 @@ func hammerFront(t *testing.T, slots int) {
 				if t.Failed() {
 					return
 				}
-				t.Errorf("at revision %d of %d: %v", order.through, r.Revision(), err)
+				t.Errorf("Next failed at revision %d of %d: %v", order.through, r.Revision(), err)
 				return
 			}
 			for _, e := range events {
@@ -412,7 +412,7 @@ func hammerFront(t *testing.T, slots int) {
 		}
 		wg.Wait()
 		if r.Revision() != f.revision {
-			t.Fatalf("the ring is published up to %d of %d", r.Revision(), f.revision)
+			t.Fatalf("the ring's revision is %d, want %d", r.Revision(), f.revision)
 		}
 		for lossless && through.Load() < f.revision && ctx.Err() == nil {
 			runtime.Gosched()
@@ -431,7 +431,7 @@ func hammerFront(t *testing.T, slots int) {
 	}
 	received := uint64(order.events - origin.markers)
 	if lossless && (received != pushed.Load() || origin.markers > 0) {
-		t.Errorf("received %d events of %d, and %d markers", received, pushed.Load(), origin.markers)
+		t.Errorf("received %d of %d events and %d loss markers, want every event and no marker", received, pushed.Load(), origin.markers)
 	}
 	if received > pushed.Load() {
 		t.Errorf("received %d events, and only %d were pushed", received, pushed.Load())
@@ -476,9 +476,9 @@ func (s *sourceOrders) reach(source uint16, revision, step uint64) error {
 	}
 	switch {
 	case revision < old.through+step:
-		return fmt.Errorf("producer %d goes from revision %d back to %d", source, old.through, revision)
+		return fmt.Errorf("producer %d went from revision %d back to %d", source, old.through, revision)
 	case revision > old.through+step && s.markers == old.markers:
-		return fmt.Errorf("producer %d goes from revision %d to %d, and no marker says that anything was lost", source, old.through, revision)
+		return fmt.Errorf("producer %d skipped from revision %d to %d without a loss marker", source, old.through, revision)
 	}
 	*old = sourceOrder{revision, s.markers}
 	return nil

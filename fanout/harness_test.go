@@ -171,7 +171,7 @@ func (h *harness) wantLen(t testT, want int) {
 		patterns++
 	}
 	if r.keys.len() != 0 || patterns != 0 || r.patterns.matcher.Count() != 0 || len(r.contexts.groups) != 0 {
-		t.Fatalf("with no watcher left there are %d keys, %d patterns, %d in the matcher, %d contexts",
+		t.Fatalf("without watchers the registry holds %d keys, %d patterns, %d matcher entries and %d contexts, want none",
 			r.keys.len(), patterns, r.patterns.matcher.Count(), len(r.contexts.groups))
 	}
 }

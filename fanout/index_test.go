@@ -66,13 +66,13 @@ func (x *keyIndex[V]) check(t interface{ Fatalf(string, ...any) }, n int) (bucke
 		sum += keys
 		buckets += b
 		if rate := table.FillRate(); rate != 50 {
-			t.Fatalf("fill rate %d of a table with %d buckets, %d keys", rate, b, keys)
+			t.Fatalf("FillRate() = %d for a table with %d buckets and %d keys, want 50", rate, b, keys)
 		}
 		if table.Len() != b+keys {
 			t.Fatalf("%d entries, want %d sentinels and %d keys", table.Len(), b, keys)
 		}
 		if keys > 2*b || b > minBuckets && keys < b/4 {
-			t.Fatalf("%d keys in %d buckets", keys, b)
+			t.Fatalf("a table holds %d keys in %d buckets, want 1/4 to 2 keys per bucket", keys, b)
 		}
 		table.Range(func(_ string, v *V) bool {
 			if v == nil {
@@ -90,12 +90,12 @@ func (x *keyIndex[V]) check(t interface{ Fatalf(string, ...any) }, n int) (bucke
 		s := &x.shards[i]
 		s.mu.Lock()
 		if s.removed > s.buckets {
-			t.Fatalf("a filter has the bits of %d removed keys, for %d buckets", s.removed, s.buckets)
+			t.Fatalf("a filter keeps the bits of %d removed keys, want at most %d (its buckets)", s.removed, s.buckets)
 		}
 		if table := s.table.Load(); table != nil {
 			table.Range(func(key string, v *V) bool {
 				if v != nil && (!x.mayHave(x.hash(key)) || !x.has(key)) {
-					t.Fatalf("the filter denies key %q, which is there", key)
+					t.Fatalf("the filter rejects key %q, which is in the index", key)
 				}
 				return true
 			})
@@ -124,19 +124,19 @@ func TestKeyIndexBasics(t *testing.T) {
 	}
 	x.set("absent", nil)
 	if b := x.check(t, 0); b != 0 {
-		t.Fatalf("an empty index has %d buckets", b)
+		t.Fatalf("an empty index has %d buckets, want 0", b)
 	}
 	for _, key := range []string{"", "a", "a.b", "\xff\x00"} {
 		v := &indexed{key: key}
 		x.set(key, v)
 		x.update(key, func(old *indexed) *indexed {
 			if old != v {
-				t.Errorf("update of %q has old value %v", key, old)
+				t.Errorf("update(%q) passed the old value %v, want %v", key, old, v)
 			}
 			return old
 		})
 		if x.get(key) != v {
-			t.Errorf("get(%q) does not find it", key)
+			t.Errorf("get(%q) did not return the value that was set", key)
 		}
 	}
 	func() {
@@ -145,7 +145,7 @@ func TestKeyIndexBasics(t *testing.T) {
 	}()
 	x.set("a", nil)
 	if x.get("a") != nil {
-		t.Error("a deleted key is found")
+		t.Error("get(a) returned a value after the key was deleted")
 	}
 	x.check(t, 3)
 }
@@ -212,7 +212,7 @@ func TestKeyIndexForgetsDeletedValues(t *testing.T) {
 	runtime.GC()
 	for i, v := range values {
 		if i%3 == 0 && v.Value() != nil {
-			t.Fatalf("the value of key %d is held after its deletion", i)
+			t.Fatalf("the value of key %d is still reachable after its deletion", i)
 		}
 	}
 	runtime.KeepAlive(x)
@@ -227,14 +227,14 @@ func TestKeyIndexShrinks(t *testing.T) {
 		x.set(strconv.Itoa(i), v)
 	}
 	if b := x.check(t, keys); b < keys/2 || b > keys {
-		t.Errorf("%d buckets for %d keys", b, keys)
+		t.Errorf("the index has %d buckets for %d keys, want %d to %d", b, keys, keys/2, keys)
 	}
 	for i := 10; i < keys; i++ {
 		x.set(strconv.Itoa(i), nil)
 	}
 	// Above the minimum size, a shard has at most four buckets for each key.
 	if b := x.check(t, 10); b > keyShards*minBuckets+4*10 {
-		t.Errorf("%d buckets for 10 keys", b)
+		t.Errorf("the index has %d buckets for 10 keys, want at most %d", b, keyShards*minBuckets+4*10)
 	}
 }
 
@@ -266,7 +266,7 @@ func TestKeyFilterRejectsAbsentKeys(t *testing.T) {
 				}
 			}
 			if passed > looks/10 {
-				t.Errorf("with %d keys, round %d: %d of %d absent keys pass", n, round, passed, looks)
+				t.Errorf("with %d keys, round %d: %d of %d absent keys passed the filter, want at most 10%%", n, round, passed, looks)
 			}
 			for range 3 * n {
 				x.set(strconv.Itoa(first), nil)
@@ -302,7 +302,7 @@ func TestKeyIndexOracle(t *testing.T) {
 					}
 					x.update(key, func(old *indexed) *indexed {
 						if old != oracle[key] {
-							t.Fatalf("round %d: update of %s has %v, want %v", round, key, old, oracle[key])
+							t.Fatalf("round %d: update(%s) passed the old value %v, want %v", round, key, old, oracle[key])
 						}
 						return v
 					})
@@ -338,7 +338,7 @@ func TestKeyIndexModel(t *testing.T) {
 				v := value(key)
 				x.update(key, func(old *indexed) *indexed {
 					if old != model[key] {
-						t.Fatalf("update of %s has %v, want %v", key, old, model[key])
+						t.Fatalf("update(%s) passed the old value %v, want %v", key, old, model[key])
 					}
 					return v
 				})
@@ -383,14 +383,14 @@ func (k *tracked) read(x *keyIndex[indexed]) error {
 	switch {
 	case v == nil:
 		if k.held || begun == done && done&1 == 1 {
-			return fmt.Errorf("get misses %q (held: %v), present in version %d", k.key, k.held, done>>1)
+			return fmt.Errorf("get(%q) = nil (held: %v), but the key is present in version %d", k.key, k.held, done>>1)
 		}
 	case v.key != k.key:
-		return fmt.Errorf("get(%q) finds the value of %q", k.key, v.key)
+		return fmt.Errorf("get(%q) returned the value of %q", k.key, v.key)
 	case v.version < done>>1 || v.version > begun>>1:
-		return fmt.Errorf("get(%q) finds version %d; it is at %d to %d", k.key, v.version, done>>1, begun>>1)
+		return fmt.Errorf("get(%q) returned version %d, want %d to %d", k.key, v.version, done>>1, begun>>1)
 	case v.version == done>>1 && done&1 == 0:
-		return fmt.Errorf("get(%q) finds version %d, which deleted it", k.key, v.version)
+		return fmt.Errorf("get(%q) returned a value of version %d, which was a deletion", k.key, v.version)
 	}
 	return nil
 }
@@ -405,7 +405,7 @@ func (k *tracked) write(x *keyIndex[indexed], last *indexed, present bool) (v *i
 	k.begun.Store(state)
 	x.update(k.key, func(old *indexed) *indexed {
 		if old != last {
-			err = fmt.Errorf("update of %q has %v, want %v", k.key, old, last)
+			err = fmt.Errorf("update(%q) passed the old value %v, want %v", k.key, old, last)
 		}
 		return v
 	})

@@ -51,7 +51,7 @@ func TestSubjectForm(t *testing.T) {
 		}
 	}
 	if form := SubjectForm(""); form != "" {
-		t.Errorf("the form of an empty key is %q, want it empty", form)
+		t.Errorf("SubjectForm of an empty key = %q, want an empty string", form)
 	}
 }
 
@@ -82,19 +82,19 @@ func FuzzSubjectForm(f *testing.F) {
 		}
 		form := SubjectForm(key)
 		if back, err := ParseSubjectForm(form); err != nil || back != key {
-			t.Fatalf("%q became %q, which reads as %q, %v", key, form, back, err)
+			t.Fatalf("SubjectForm(%q) = %q, which parses as %q, %v", key, form, back, err)
 		}
 		if !literalSubject(form) {
-			t.Fatalf("%q became %q, which is not a literal subject", key, form)
+			t.Fatalf("SubjectForm(%q) = %q, which is not a literal subject", key, form)
 		}
 		if len(form) > maxPatternBytes {
-			t.Fatalf("the form of %d bytes has %d, more than a pattern may have", len(key), len(form))
+			t.Fatalf("the subject form of a %d-byte key is %d bytes, want at most %d", len(key), len(form), maxPatternBytes)
 		}
 		if literalSubject(key) && !strings.Contains(key, "%") && form != key {
-			t.Fatalf("%q is a valid subject and became %q", key, form)
+			t.Fatalf("SubjectForm(%q) = %q, want a valid subject to stay unchanged", key, form)
 		}
 		if otherForm := SubjectForm(other); (form == otherForm) != (key == other) {
-			t.Fatalf("%q and %q became %q and %q", key, other, form, otherForm)
+			t.Fatalf("the keys %q and %q have the subject forms %q and %q, want equal forms only for equal keys", key, other, form, otherForm)
 		}
 	})
 }
@@ -146,7 +146,7 @@ func TestParseSubjectFormRejects(t *testing.T) {
 	} {
 		_, err := ParseSubjectForm(c.form)
 		if !errors.Is(err, ErrBadKey) || !strings.Contains(err.Error(), c.mend) {
-			t.Errorf("ParseSubjectForm(%.20q): %v, want ErrBadKey that says %s", c.form, err, c.mend)
+			t.Errorf("ParseSubjectForm(%.20q): %v, want an ErrBadKey that mentions %s", c.form, err, c.mend)
 		}
 	}
 }
@@ -159,7 +159,7 @@ func TestCheckKey(t *testing.T) {
 		strings.Repeat("a", MaxKeyBytes+1): false,
 	} {
 		if err := CheckKey(key); (err == nil) != good || (err != nil && !errors.Is(err, ErrBadKey)) {
-			t.Errorf("CheckKey of %d bytes: %v", len(key), err)
+			t.Errorf("CheckKey(a key of %d bytes) = %v; want accepted: %v, otherwise ErrBadKey", len(key), err, good)
 		}
 	}
 }
@@ -190,11 +190,11 @@ func TestNonASCIIWhitespace(t *testing.T) {
 		key := "a" + string(r) + "b"
 		escaped := EscapeBlanks(SubjectForm(key))
 		if strings.ContainsFunc(escaped, func(r rune) bool { return r >= 0x80 }) {
-			t.Errorf("U+%04X: the subject is %q", r, escaped)
+			t.Errorf("U+%04X: EscapeBlanks returned %q, want only ASCII", r, escaped)
 		}
 		for _, form := range []string{SubjectForm(key), escaped} {
 			if got, err := ParseSubjectForm(form); err != nil || got != key {
-				t.Errorf("%q is key %q, %v; want %q", form, got, err, key)
+				t.Errorf("ParseSubjectForm(%q) = %q, %v; want %q", form, got, err, key)
 			}
 			for _, pattern := range []string{form, form + ".*", "*." + form} {
 				filter, err := PatternFilter(pattern)
@@ -209,10 +209,10 @@ func TestNonASCIIWhitespace(t *testing.T) {
 	}
 	for _, same := range []string{"", "Größe", "a%20b", "%25C2%A0", "\u200b"} {
 		if got := EscapeBlanks(same); got != same {
-			t.Errorf("%q became %q", same, got)
+			t.Errorf("EscapeBlanks(%q) = %q, want it unchanged", same, got)
 		}
 		if got := PlainBlanks(same); got != same {
-			t.Errorf("%q became %q", same, got)
+			t.Errorf("PlainBlanks(%q) = %q, want it unchanged", same, got)
 		}
 	}
 }

@@ -25,7 +25,7 @@ func TestMirrorIgnoresStaleSignal(t *testing.T) {
 		for changes := range m.Changes(t.Context()) {
 			if begun {
 				if len(changes) != 1 {
-					t.Errorf("the loop gets %d changes, want 1", len(changes))
+					t.Errorf("Changes yielded %d changes, want 1", len(changes))
 				}
 				break
 			}

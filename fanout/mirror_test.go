@@ -109,11 +109,11 @@ func TestMirrorEqualsStore(t *testing.T) {
 							}
 						}
 						if !maps.Equal(got, contents(m.State())) {
-							t.Errorf("the changes lead to %d keys, the mirror has %d", len(got), m.State().Len())
+							t.Errorf("applying the changes yields %d keys, which differ from the mirror's %d", len(got), m.State().Len())
 						}
 						delete(got, "a.over")
 						if !maps.Equal(got, want) {
-							t.Errorf("the mirror has %d keys, the bus %d, or values differ", len(got), len(want))
+							t.Errorf("the mirror's %d keys differ from the bus's %d", len(got), len(want))
 						}
 					})
 				}
@@ -148,15 +148,15 @@ func TestMirrorSlowLoop(t *testing.T) {
 			}
 		case 2:
 			if got := contents(m.State()); len(changes) != 2 || got["k.0"] != "998" || string(changes[1].Value) != "999" {
-				t.Errorf("the loop gets %d changes, the mirror has %v", len(changes), got)
+				t.Errorf("Changes yielded %d changes and the mirror holds %v; want 2 changes, with the values 998 and 999", len(changes), got)
 			}
 		}
 	}
 	if len(rounds) != 2 || rounds[0] != 0 {
-		t.Errorf("the loop got %v changes; want none, and then 2", rounds)
+		t.Errorf("Changes yielded batches of %v changes, want 0 and then 2", rounds)
 	}
 	if !errors.Is(m.Err(), fanout.ErrClosed) || !errors.Is(m.Stale(), fanout.ErrClosed) {
-		t.Errorf("the mirror of a closed bus: %v, %v", m.Err(), m.Stale())
+		t.Errorf("after the bus closed, Err() = %v and Stale() = %v; want ErrClosed from both", m.Err(), m.Stale())
 	}
 }
 
@@ -171,7 +171,7 @@ func TestMirrorValuesAreCopies(t *testing.T) {
 	for range 2 {
 		v, ok := m.Get("k")
 		if !ok || !bytes.Equal(v, []byte("value")) {
-			t.Fatalf("the value is %q, %v", v, ok)
+			t.Fatalf("Get(k) = %q, %v; want value, true", v, ok)
 		}
 		v[0] = 'X'
 	}
@@ -185,11 +185,11 @@ func TestMirrorRejectsBadPatternOrSource(t *testing.T) {
 	t.Parallel()
 	b := newBus(t, fanout.BusOptions{})
 	if _, err := b.Mirror(t.Context(), "a..b"); !errors.Is(err, fanout.ErrBadPattern) {
-		t.Errorf("a wrong pattern: %v", err)
+		t.Errorf("Mirror with an invalid pattern = %v, want ErrBadPattern", err)
 	}
 	b.Close()
 	if _, err := b.Mirror(t.Context(), "a"); !errors.Is(err, fanout.ErrClosed) {
-		t.Errorf("a closed bus: %v", err)
+		t.Errorf("Mirror of a closed bus = %v, want ErrClosed", err)
 	}
 	var zero fanout.Mirror
 	if _, ok := zero.Get("k"); ok || zero.State().Len() != 0 {
@@ -214,18 +214,18 @@ func TestMirrorWaits(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := contents(m.State()); got["a.x"] != string(value) || got["a.y"] != string(value) || len(got) != 2 {
-			t.Fatalf("after change %d the mirror has %v", i, got)
+			t.Fatalf("after change %d the mirror holds %v, want a.x and a.y set to %s", i, got, value)
 		}
 	}
 	revision := m.State().Revision()
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	if err := m.Wait(ctx, revision+1); !errors.Is(err, context.Canceled) {
-		t.Errorf("waiting for a revision that does not come: %v", err)
+		t.Errorf("Wait for a future revision = %v, want context.Canceled", err)
 	}
 	b.Close()
 	if err := m.Wait(t.Context(), revision+1); !errors.Is(err, fanout.ErrClosed) {
-		t.Errorf("waiting at a closed bus: %v", err)
+		t.Errorf("Wait after the bus closed = %v, want ErrClosed", err)
 	}
 }
 
@@ -247,7 +247,7 @@ func TestMirrorWaitNeedsNoTick(t *testing.T) {
 			}
 		}
 		if took := time.Since(began); took >= fanout.DefaultProgressInterval {
-			t.Errorf("five waits took %v", took)
+			t.Errorf("five calls of Wait took %v, want less than one progress interval", took)
 		}
 	})
 }
@@ -259,7 +259,7 @@ func TestChangesWithCanceledContext(t *testing.T) {
 	cancel()
 	m := mirrorOf(t, newBus(t, fanout.BusOptions{}), ">")
 	for range m.Changes(ended) {
-		t.Error("the loop runs")
+		t.Error("Changes yielded although its context was canceled")
 	}
 	times := 0
 	var none context.Context // as context.Background
@@ -268,7 +268,7 @@ func TestChangesWithCanceledContext(t *testing.T) {
 		m.Close()
 	}
 	if times != 1 {
-		t.Errorf("without a context the loop runs %d times", times)
+		t.Errorf("Changes with a nil context yielded %d times, want 1", times)
 	}
 }
 
@@ -304,6 +304,6 @@ func TestStaleMirrorWait(t *testing.T) {
 		t.Fatal(err)
 	}
 	if v, _ := m.Get("k"); string(v) != "new" {
-		t.Errorf("after Wait the value is %q", v)
+		t.Errorf("Get(k) after Wait = %q, want new", v)
 	}
 }

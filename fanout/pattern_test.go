@@ -69,9 +69,9 @@ func TestCheckPattern(t *testing.T) {
 		case c.wantError == "" && err != nil:
 			t.Errorf("CheckPattern(%.20q): %v", c.pattern, err)
 		case c.wantError != "" && (!errors.Is(err, ErrBadPattern) || !strings.Contains(err.Error(), c.wantError)):
-			t.Errorf("CheckPattern(%.20q): %v, want ErrBadPattern that says %s", c.pattern, err, c.wantError)
+			t.Errorf("CheckPattern(%.20q): %v, want an ErrBadPattern that mentions %s", c.pattern, err, c.wantError)
 		case errors.Is(err, ErrBadKey):
-			t.Errorf("CheckPattern(%.20q): %v wraps a second outcome", c.pattern, err)
+			t.Errorf("CheckPattern(%.20q): %v also wraps ErrBadKey", c.pattern, err)
 		}
 	}
 }
@@ -90,10 +90,10 @@ func FuzzCheckPattern(f *testing.F) {
 		if err == nil {
 			matcher := gsl.NewSublist[int]()
 			if err := matcher.Insert(pattern, 1); err != nil {
-				t.Fatalf("the matcher refuses %q: %v", pattern, err)
+				t.Fatalf("the matcher rejects %q: %v", pattern, err)
 			}
 			if err := matcher.Remove(pattern, 1); err != nil || matcher.Count() != 0 {
-				t.Fatalf("the matcher does not find %q again: %v", pattern, err)
+				t.Fatalf("removing %q did not leave the matcher empty: %v", pattern, err)
 			}
 		}
 		shortest := strings.NewReplacer("*", "a", ">", "a").Replace(pattern)
@@ -102,7 +102,7 @@ func FuzzCheckPattern(f *testing.F) {
 		}
 		if literal(pattern) {
 			if _, keyErr := ParseSubjectForm(pattern); (keyErr == nil) != (err == nil) {
-				t.Fatalf("%.80q as a pattern: %v; as a key: %v", pattern, err, keyErr)
+				t.Fatalf("CheckPattern(%.80q) = %v, but ParseSubjectForm returned %v; want them to agree", pattern, err, keyErr)
 			}
 		}
 	})
@@ -158,14 +158,14 @@ func TestWidenedPatternMatches(t *testing.T) {
 		key, other := rapid.OneOf(anyKey, longKey).Draw(t, "key"), anyKey.Draw(t, "other")
 		pattern := widen(t, key)
 		if err := CheckPattern(pattern); err != nil {
-			t.Fatalf("the pattern of %q: %v", key, err)
+			t.Fatalf("CheckPattern rejects a pattern derived from %q: %v", key, err)
 		}
 		matcher := gsl.NewSublist[int]()
 		if err := matcher.Insert(pattern, 1); err != nil {
-			t.Fatalf("the matcher refuses %q: %v", pattern, err)
+			t.Fatalf("the matcher rejects %q: %v", pattern, err)
 		}
 		if !matcher.HasInterest(SubjectForm(key)) {
-			t.Fatalf("%q does not match %q, from which it was made", pattern, key)
+			t.Fatalf("%q does not match %q, from which it was derived", pattern, key)
 		}
 		if got, want := matcher.HasInterest(SubjectForm(other)), matches(pattern, other); got != want {
 			t.Fatalf("%q matches %q: %v, want %v", pattern, other, got, want)
@@ -199,16 +199,16 @@ func TestUnionFilter(t *testing.T) {
 				}
 			}
 			if union.Match(key) != want || (parts > 0) != want || keys > 1 || keys == 1 && parts > 1 {
-				t.Fatalf("%s matches %s: %v, %d parts, of which %d are keys; want %v", patterns, key, union.Match(key), parts, keys, want)
+				t.Fatalf("union of %s: Match(%s) = %v and %d parts match, %d of them keys; want %v, and a key only as the sole match", patterns, key, union.Match(key), parts, keys, want)
 			}
 			if want && key[:len(union.Prefix())] != union.Prefix() {
-				t.Fatalf("%s has prefix %q, and matches %s", patterns, union.Prefix(), key)
+				t.Fatalf("the union of %s matches a key outside its prefix %q: %s", patterns, union.Prefix(), key)
 			}
 		}
 	})
 	for _, patterns := range [][]string{nil, {"a", "b..c"}} {
 		if _, err := UnionFilter(patterns...); !errors.Is(err, ErrBadPattern) {
-			t.Errorf("%q: %v", patterns, err)
+			t.Errorf("UnionFilter(%q) = %v, want ErrBadPattern", patterns, err)
 		}
 	}
 }

@@ -46,7 +46,7 @@ func TestRegistryRejectsBadWatches(t *testing.T) {
 		}
 	}
 	if r.Len() != 0 {
-		t.Errorf("%d watchers are registered after all were refused or stopped", r.Len())
+		t.Errorf("%d watchers are registered after all were rejected or stopped, want 0", r.Len())
 	}
 }
 
@@ -86,13 +86,13 @@ func TestMaxWatchers(t *testing.T) {
 		}
 		wg.Wait()
 		if len(watchers) != limit || refused.Load() != tries-limit || r.Len() != limit {
-			t.Fatalf("%d watchers, %d refused, Len %d; want %d and %d", len(watchers), refused.Load(), r.Len(), limit, tries-limit)
+			t.Fatalf("%d watchers were accepted and %d rejected, with Len %d; want %d accepted and %d rejected", len(watchers), refused.Load(), r.Len(), limit, tries-limit)
 		}
 		for range limit {
 			(<-watchers).Stop()
 		}
 		if r.Len() != 0 {
-			t.Fatalf("Len is %d after all were stopped", r.Len())
+			t.Fatalf("Len is %d after all watchers were stopped, want 0", r.Len())
 		}
 	}
 }
@@ -131,7 +131,7 @@ func TestOneRegistrationPerContext(t *testing.T) {
 		}
 	}
 	if n, all := ctx.registered.Load(), ctx.all.Load(); n != 1 || all != 1 {
-		t.Fatalf("the context has %d registrations, and had %d", n, all)
+		t.Fatalf("the context has %d registrations now and had %d in total, want 1 and 1", n, all)
 	}
 	for _, w := range watchers {
 		w.Stop()
@@ -154,13 +154,13 @@ func TestContextsThatEndTogether(t *testing.T) {
 		}
 	}
 	if n := len(r.contexts.groups); n != 1 {
-		t.Fatalf("the watchers stand in %d groups, want 1", n)
+		t.Fatalf("the watchers are in %d context groups, want 1", n)
 	}
 	cancel()
 	r.waitEmpty(t)
 	for _, w := range watchers {
 		if !errors.Is(w.Err(), context.Canceled) {
-			t.Errorf("Err is %v, want the context's end", w.Err())
+			t.Errorf("Err() = %v, want context.Canceled", w.Err())
 		}
 	}
 }
@@ -197,7 +197,7 @@ func TestContextEnds(t *testing.T) {
 		}
 		for _, w := range ending {
 			if e, ok := w.TryNext(); ok || !errors.Is(w.Err(), enough) {
-				t.Errorf("after its context: TryNext gave %+v, Err %v", e, w.Err())
+				t.Errorf("after cancellation, TryNext() = %+v and Err() = %v; want no event and the context's cause", e, w.Err())
 			}
 		}
 		h.wantLen(t, 1)
@@ -242,7 +242,7 @@ func TestContextEndsDuringSnapshotRead(t *testing.T) {
 	defer giveUp()
 	for i, w := range watchers[1:] {
 		if _, err := w.Next(late); !errors.Is(err, context.Canceled) {
-			t.Fatalf("watcher %d: %v, want the end of its context", i+1, err)
+			t.Fatalf("watcher %d: Next() = %v, want context.Canceled", i+1, err)
 		}
 	}
 }
@@ -266,7 +266,7 @@ func TestContextEndsWhileRegistering(t *testing.T) {
 						return
 					}
 					if _, err := w.Next(context.Background()); !errors.Is(err, context.Canceled) {
-						t.Errorf("Next gave %v, want the context's end", err)
+						t.Errorf("Next() = %v, want context.Canceled", err)
 					}
 				})
 			}
@@ -292,7 +292,7 @@ func TestContextEndsDuringWatch(t *testing.T) {
 			err = w.Err()
 		}
 		if !errors.Is(err, context.Canceled) {
-			t.Fatalf("the watcher ends with %v", err)
+			t.Fatalf("the watch ended with %v, want context.Canceled", err)
 		}
 	}
 }
@@ -340,7 +340,7 @@ func TestWatchClonesPattern(t *testing.T) {
 	for _, pattern := range []string{"literal.key", "with.*", ">"} {
 		w := h.watch(t, pattern)
 		if unsafe.StringData(w.inner.filter) == unsafe.StringData(pattern) {
-			t.Errorf("%s: it does", pattern)
+			t.Errorf("the watcher of %s shares the caller's string, want a copy", pattern)
 		}
 		w.Stop()
 	}
@@ -375,7 +375,7 @@ func TestStart(t *testing.T) {
 func TestStartHammer(t *testing.T) {
 	eachGOMAXPROCS(t, func(t *testing.T) {
 		const registrars, rounds = 3, 600
-		ctx, cancel := context.WithTimeoutCause(t.Context(), hangTimeout, fmt.Errorf("an event does not come"))
+		ctx, cancel := context.WithTimeoutCause(t.Context(), hangTimeout, fmt.Errorf("timed out waiting for an event"))
 		defer cancel()
 		h := newHarness(t, 256, RegistryOptions{})
 		h.run(t)

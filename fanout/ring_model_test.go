@@ -153,11 +153,11 @@ func (m *ringModel) keptFrom(t *rapid.T, r *Ring) int {
 		kept++
 	}
 	if pos != r.oldest {
-		t.Fatalf("the tail is %d, within the batch that ends at %d", r.oldest, pos)
+		t.Fatalf("the tail is at %d, in the middle of the batch that ends at %d", r.oldest, pos)
 	}
 	fits := m.fits()
 	if kept < fits {
-		t.Fatalf("the ring keeps all from revision %d on, which is too much", m.groups[kept][0].Revision)
+		t.Fatalf("the ring keeps everything from revision %d on, which exceeds its limits", m.groups[kept][0].Revision)
 	}
 	early, fit, bytes := 0, 0, int64(0)
 	for i, group := range m.groups[fits:] {
@@ -172,7 +172,7 @@ func (m *ringModel) keptFrom(t *rapid.T, r *Ring) int {
 		}
 	}
 	if crowded := fit > m.slots-int(r.evictStride); early >= int(r.evictStride) || !crowded && bytes > r.maxBytes/64 {
-		t.Fatalf("%d events of %d bytes were evicted for no reason; %d would fit", early, bytes, fit)
+		t.Fatalf("%d events (%d bytes) were evicted too early; %d events would fit", early, bytes, fit)
 	}
 	return kept
 }
@@ -237,10 +237,10 @@ func testRingModel(t *rapid.T, m *ringModel, most int) {
 			readable := rd.cursor.readable()
 			got := rd.cursor.Poll(make([]*Event, 0, room))
 			if !slices.EqualFunc(got, want, same) {
-				t.Fatalf("after %d it read %v, want %v", from, revisions(got), revisions(want))
+				t.Fatalf("Poll after revision %d = %v, want %v", from, revisions(got), revisions(want))
 			}
 			if len(got) > 0 && !readable {
-				t.Fatal("there was something to read, and a waiting cursor would not have known")
+				t.Fatal("readable() = false, but Poll returned events")
 			}
 			if rd.cursor.Last() != rd.last {
 				t.Fatalf("the cursor is at revision %d, want %d", rd.cursor.Last(), rd.last)
@@ -275,13 +275,13 @@ func (m *ringModel) check(t *rapid.T, r *Ring) {
 		counted += r.bytes(&r.blockInfos[i])
 	}
 	if held := r.pushedBytes - (r.byteLimit - r.maxBytes); held != bytes || counted != bytes {
-		t.Fatalf("the ring counts %d bytes, and %d in its blocks; its slots hold %d", held, counted, bytes)
+		t.Fatalf("the ring counts %d bytes and its blocks count %d, want the %d that its slots hold", held, counted, bytes)
 	}
 	if bytes > r.maxBytes && r.oldest < r.newestStart {
 		t.Fatalf("the ring holds %d bytes, the limit is %d", bytes, r.maxBytes)
 	}
 	if held != r.next-r.oldest || held > r.size {
-		t.Fatalf("%d slots hold an event, those of %d..%d should; the ring has %d", held, r.oldest, r.next, r.size)
+		t.Fatalf("%d slots hold an event, want those of positions %d..%d and at most %d", held, r.oldest, r.next, r.size)
 	}
 }
 
@@ -298,7 +298,7 @@ func (s *tally) add(e *Event) error {
 	s.events++
 	if s.batch < s.batchLen {
 		if e.Revision != s.through || e.Batch != s.batch {
-			return fmt.Errorf("within the batch of revision %d: got %v of revision %d, number %d of the batch", s.through, e.Op, e.Revision, e.Batch)
+			return fmt.Errorf("within the batch of revision %d: got %v of revision %d with batch index %d", s.through, e.Op, e.Revision, e.Batch)
 		}
 		s.batch++
 		return nil
@@ -311,7 +311,7 @@ func (s *tally) add(e *Event) error {
 		s.received++
 	}
 	if from != s.through+1 || e.Revision < from || e.Batch != 0 {
-		return fmt.Errorf("after revision %d: got %v of %d..%d, number %d of its batch", s.through, e.Op, from, e.Revision, e.Batch)
+		return fmt.Errorf("after revision %d: got %v of %d..%d with batch index %d", s.through, e.Op, from, e.Revision, e.Batch)
 	}
 	s.through = e.Revision
 	s.batch, s.batchLen = min(1, e.BatchSize), e.BatchSize
@@ -321,10 +321,10 @@ func (s *tally) add(e *Event) error {
 // whole checks that every revision up to last was received or reported as lost.
 func (s *tally) whole(last uint64) error {
 	if s.batch < s.batchLen {
-		return fmt.Errorf("the batch of revision %d ends after %d of %d", s.through, s.batch, s.batchLen)
+		return fmt.Errorf("the batch of revision %d ends after %d of %d events", s.through, s.batch, s.batchLen)
 	}
 	if s.received+s.lost != last || s.through != last {
-		return fmt.Errorf("received %d and lost %d revisions, %d in all and up to %d; want %d", s.received, s.lost, s.received+s.lost, s.through, last)
+		return fmt.Errorf("received %d and lost %d revisions, %d in total, through revision %d; want %d", s.received, s.lost, s.received+s.lost, s.through, last)
 	}
 	return nil
 }
@@ -335,7 +335,7 @@ func TestRingHammer(t *testing.T) {
 	eachGOMAXPROCS(t, func(t *testing.T) {
 		const readers, last = 3, 20_000
 		ctx, cancel := context.WithTimeoutCause(t.Context(), hangTimeout,
-			fmt.Errorf("a reader sleeps although there is something to read"))
+			fmt.Errorf("a reader is still waiting although events are available"))
 		defer cancel()
 		r := newTestRing(t, 16)
 		var reached [readers]atomic.Uint64
@@ -377,7 +377,7 @@ func TestRingHammer(t *testing.T) {
 			}
 			r.Flush()
 			if parked := r.parked.Load(); parked < 0 {
-				t.Fatalf("%d readers are parked: one that is would not be woken", parked)
+				t.Fatalf("the parked count is %d, so a parked reader would not be woken", parked)
 			}
 			if rand.N(2) == 0 {
 				continue
@@ -390,7 +390,7 @@ func TestRingHammer(t *testing.T) {
 		}
 		wg.Wait()
 		if parked := r.parked.Load(); parked != 0 {
-			t.Errorf("%d readers count as parked after all have ended", parked)
+			t.Errorf("the parked count is %d after all readers returned, want 0", parked)
 		}
 	})
 }
@@ -502,7 +502,7 @@ func TestRingMovesTailFirst(t *testing.T) {
 		tail, head := r.tail.Load(), r.head.Load()
 		for pos := tail; pos < head; pos++ {
 			if c.load(pos) == nil && r.tail.Load() <= pos {
-				t.Fatalf("the slot of position %d was changed, but the tail is %d", pos, r.tail.Load())
+				t.Fatalf("the slot of position %d was cleared while the tail was still %d", pos, r.tail.Load())
 			}
 		}
 	}

@@ -91,7 +91,7 @@ func wantPoll(t *testing.T, c *Cursor, want ...int64) {
 	t.Helper()
 	from := c.Last()
 	if got := revisions(c.pollAll()); !slices.Equal(got, append([]int64{}, want...)) {
-		t.Fatalf("a cursor that stood at %d read %v, want %v", from, got, want)
+		t.Fatalf("a cursor at revision %d read %v, want %v", from, got, want)
 	}
 }
 
@@ -151,7 +151,7 @@ func TestZeroRing(t *testing.T) {
 				}
 				h.ring.Flush()
 				if n := h.ring.Len(); n > DefaultSlots || n < DefaultSlots/2 {
-					t.Errorf("it holds %d events, want about %d", n, DefaultSlots)
+					t.Errorf("the zero Ring holds %d events, want about %d", n, DefaultSlots)
 				}
 			})
 		})
@@ -166,7 +166,7 @@ func TestRingHidesWhatIsStaged(t *testing.T) {
 	c := r.Cursor(0)
 	r.pushAll(1, 2)
 	if got := c.Poll(make([]*Event, 0, 4)); len(got) != 0 || r.Len() != 0 || r.Revision() != 0 {
-		t.Fatalf("before Flush: read %v, Len %d, Revision %d", revisions(got), r.Len(), r.Revision())
+		t.Fatalf("before Flush: read %v, Len %d, Revision %d; want nothing, 0 and 0", revisions(got), r.Len(), r.Revision())
 	}
 	r.Flush()
 	if r.Len() != 2 || r.Revision() != 2 {
@@ -273,7 +273,7 @@ func TestRingWriterAllocatesNothing(t *testing.T) {
 		r.Flush()
 	}
 	if n := testing.AllocsPerRun(runs, push); n != 0 {
-		t.Errorf("a burst of %d pushes and a flush allocates %v times", burst, n)
+		t.Errorf("a burst of %d pushes and a flush allocates %v times, want 0", burst, n)
 	}
 }
 
@@ -301,7 +301,7 @@ func TestEvictionInStrides(t *testing.T) {
 		got := c.Poll(make([]*Event, 0, slots))
 		c.Close()
 		if !slices.Equal(got, group) {
-			t.Fatalf("of %d events of revision %d the ring gives %d", size, revision, len(got))
+			t.Fatalf("Poll returned %d events of revision %d, want the %d that were pushed", len(got), revision, size)
 		}
 	}
 	single := newTestRing(t, slots)
@@ -309,7 +309,7 @@ func TestEvictionInStrides(t *testing.T) {
 		single.Push(change("k", revision))
 		single.Flush()
 		if n := single.Len(); revision > slots && n < slots-stride+1 {
-			t.Fatalf("the ring holds %d events of %d", n, slots)
+			t.Fatalf("Len() = %d, want at least %d", n, slots-stride+1)
 		}
 	}
 }
@@ -333,17 +333,17 @@ func TestReaderKeepsItsBlock(t *testing.T) {
 	slow := r.Cursor(0)
 	first := push(1)
 	if got := slow.load(0); got != first {
-		t.Fatalf("the first position holds %v", got)
+		t.Fatalf("load(0) = %v, want the first event", got)
 	}
 	second := push(2)
 	push(3)
 	push(4)
 	push(5) // 1 and 2 are evicted from the block in which the reader is
 	if got := slow.load(0); got != first {
-		t.Fatal("an event vanished under its reader")
+		t.Fatal("the first event was cleared while a reader was in its block")
 	}
 	if got := slow.block.slots[1]; got != second {
-		t.Fatal("an event vanished under its reader")
+		t.Fatal("the second event was cleared while a reader was in its block")
 	}
 	wantPoll(t, r.Cursor(0), -1, -2, 3, 4, 5)
 	if held := r.blocks[0].Load(); held == slow.block || held.slots[0] != nil || held.slots[1] != nil {
@@ -363,12 +363,12 @@ func TestReaderKeepsItsBlock(t *testing.T) {
 	}
 	for i, e := range seen {
 		if e != nil && mine.slots[i] != e {
-			t.Fatal("a block was used again while it was read")
+			t.Fatal("a block was reused while a reader was in it")
 		}
 	}
 	slow.leave()
 	if n := len(r.Cursor(0).pollAll()); n < slots-block {
-		t.Fatalf("the ring gives %d events of %d", n, slots)
+		t.Fatalf("a new cursor read %d events, want at least %d", n, slots-block)
 	}
 }
 
@@ -383,7 +383,7 @@ func TestMaxBytesWithoutBound(t *testing.T) {
 		r.Flush()
 	}
 	if r.Len() < 1024-1024/16 {
-		t.Errorf("a ring of 1024 slots holds %d events", r.Len())
+		t.Errorf("a ring of 1024 slots holds %d events, want at least 960", r.Len())
 	}
 }
 
@@ -429,10 +429,10 @@ func TestBetweenModel(t *testing.T) {
 				}
 				complete := ring.Between(after, through, func(e *Event) { got = append(got, e) })
 				if complete && !slices.Equal(got, want) {
-					t.Fatalf("between %d and %d: %d events, want %d", after, through, len(got), len(want))
+					t.Fatalf("Between(%d, %d) visited %d events, want the model's %d", after, through, len(got), len(want))
 				}
 				if complete && after < floor && through >= floor {
-					t.Fatalf("between %d and %d: a reset at %d is passed over", after, through, floor)
+					t.Fatalf("Between(%d, %d) = true across a reset at revision %d", after, through, floor)
 				}
 				// The number of events that the ring must still have: fewer than its slots, and
 				// none from before a Reset.
@@ -443,7 +443,7 @@ func TestBetweenModel(t *testing.T) {
 					}
 				}
 				if !complete && after >= floor && later < slots/2 {
-					t.Fatalf("between %d and %d: not all, though only %d events came since, of %d slots", after, through, later, slots)
+					t.Fatalf("Between(%d, %d) = false, although only %d events followed in a ring of %d slots", after, through, later, slots)
 				}
 				if complete {
 					whole++
@@ -454,7 +454,7 @@ func TestBetweenModel(t *testing.T) {
 		})
 	})
 	if whole == 0 || cut == 0 {
-		t.Errorf("%d answers were whole and %d not", whole, cut)
+		t.Errorf("Between returned true %d times and false %d times, want both outcomes", whole, cut)
 	}
 }
 
@@ -487,7 +487,7 @@ func TestBetweenWithoutVisit(t *testing.T) {
 	}
 	ring.Flush()
 	if !ring.Between(3, 4, nil) || ring.Between(0, 4, nil) {
-		t.Error("without visit another answer than with it")
+		t.Error("Between with a nil visit function: want true for (3, 4) and false for (0, 4)")
 	}
 }
 
@@ -516,7 +516,7 @@ func TestBetweenHammer(t *testing.T) {
 				}
 				whole.Add(int64(through - after))
 				if !ordered || next != through+1 {
-					t.Errorf("between %d and %d: in order %v, up to %d", after, through, ordered, next-1)
+					t.Errorf("Between(%d, %d): in order %v, last revision %d; want every revision in order", after, through, ordered, next-1)
 					return
 				}
 			}

@@ -42,7 +42,7 @@ func testBufferModel(t *rapid.T, policy Policy) {
 		gotDropped, gotConflated, cancel := b.put(group)
 		wantDropped, wantConflated := m.put(group)
 		if int(gotDropped) != wantDropped || int(gotConflated) != wantConflated || cancel != m.ended {
-			t.Fatalf("put of revision %d dropped %d and conflated %d, cancels: %v; want %d, %d, %v",
+			t.Fatalf("put(revision %d) = %d dropped, %d conflated, cancel %v; want %d, %d, %v",
 				group[0].Revision, gotDropped, gotConflated, cancel, wantDropped, wantConflated, m.ended)
 		}
 		if cancel {
@@ -57,7 +57,7 @@ func testBufferModel(t *rapid.T, policy Policy) {
 		ready := b.ready()
 		got, want := b.take(), m.take()
 		if !same(got, want) || ready != (got != nil) {
-			t.Fatalf("take gave %+v, want %+v; ready said %v", got, want, ready)
+			t.Fatalf("take() = %+v, want %+v; ready() was %v", got, want, ready)
 		}
 		if got != nil {
 			l.add(t, got)
@@ -85,7 +85,7 @@ func testBufferModel(t *rapid.T, policy Policy) {
 			through := revision - min(revision, rapid.Uint64Range(0, 30).Draw(t, "age"))
 			got, want := b.dropUpTo(through), m.dropUpTo(through)
 			if int(got) != want {
-				t.Fatalf("up to revision %d, %d were dropped; want %d", through, got, want)
+				t.Fatalf("dropUpTo(%d) = %d, want %d", through, got, want)
 			}
 			dropped += want
 		},
@@ -93,7 +93,7 @@ func testBufferModel(t *rapid.T, policy Policy) {
 		"": func(t *rapid.T) {
 			checkSlots(t, b)
 			if matched != l.received+dropped+conflated+int(b.pending()) {
-				t.Fatalf("%d matched, %d were received, %d dropped, %d conflated, %d wait", matched, l.received, dropped, conflated, b.pending())
+				t.Fatalf("%d events matched, want the sum of %d received, %d dropped, %d conflated and %d pending", matched, l.received, dropped, conflated, b.pending())
 			}
 		},
 	})
@@ -110,7 +110,7 @@ func testBufferModel(t *rapid.T, policy Policy) {
 		}
 	}
 	if lost != dropped {
-		t.Fatalf("%d were dropped, the markers cover %d", dropped, lost)
+		t.Fatalf("%d events were dropped, but the markers cover %d", dropped, lost)
 	}
 }
 
@@ -123,7 +123,7 @@ func checkSlots(t rapid.TB, b *buffer) {
 		return
 	}
 	if b.single != nil {
-		t.Fatal("an event is held beside the slots")
+		t.Fatal("the buffer holds a single event although it has a queue")
 	}
 	used, events, bytes := uint32(0), uint32(0), int64(0)
 	for _, e := range q.ring {
@@ -139,13 +139,13 @@ func checkSlots(t rapid.TB, b *buffer) {
 		t.Fatalf("the changes take %d bytes; the queue counts %d", bytes, q.bytes)
 	}
 	if used != q.n || events != q.events {
-		t.Fatalf("%d slots hold %d changes; the queue says %d and %d", used, events, q.n, q.events)
+		t.Fatalf("%d slots hold %d changes, but the queue counts %d and %d", used, events, q.n, q.events)
 	}
 	if b.policy != Conflate && (events > b.limit || used > 2*b.limit+1) {
-		t.Fatalf("%d changes in %d slots, the limit is %d", events, used, b.limit)
+		t.Fatalf("the queue holds %d changes in %d slots, too many for the limit of %d", events, used, b.limit)
 	}
 	if b.policy == Conflate && q.n > 3*(2*uint32(len(modelKeys))+1) {
-		t.Fatalf("%d slots for %d keys", q.n, len(modelKeys))
+		t.Fatalf("the queue uses %d slots, too many for %d keys", q.n, len(modelKeys))
 	}
 	if q.n == 0 {
 		checkDrained(t, b)
@@ -180,7 +180,7 @@ func TestConflateStuck(t *testing.T) {
 		}
 	}
 	if most > 4*keys {
-		t.Fatalf("%d slots for %d keys", most, keys)
+		t.Fatalf("the queue used %d slots for %d keys, want at most %d", most, keys, 4*keys)
 	}
 	for want := revision - keys + 1; b.pending() > 0; {
 		e := b.take()

@@ -57,15 +57,15 @@ func TestFirstErrorWins(t *testing.T) {
 			<-begun
 			end(s)
 			if err := s.w.Err(); err != ErrClosed {
-				t.Errorf("Err is %v", err)
+				t.Errorf("Err() = %v, want ErrClosed", err)
 			}
 			close(release)
 			<-done
 			if err := s.w.Err(); !errors.Is(err, want) {
-				t.Errorf("Err has become %v, want %v", err, want)
+				t.Errorf("Err changed to %v, want %v", err, want)
 			}
 			if s.closed.Load() != 1 || s.registry.Stats().Cancelled != 0 {
-				t.Errorf("the state was closed %d times, and Stats are %+v", s.closed.Load(), s.registry.Stats())
+				t.Errorf("the snapshot was closed %d times and Stats() = %+v; want once, and Cancelled 0", s.closed.Load(), s.registry.Stats())
 			}
 			s.wantLen(t, 0)
 		}
@@ -84,7 +84,7 @@ func TestFirstErrorWins(t *testing.T) {
 		w.Stop()
 		w.inner.releaseReplay(c, laggedFrom(1))
 		if w.Err() != ErrClosed || h.registry.Stats().Cancelled != 0 {
-			t.Errorf("Err has become %v, and Stats are %+v", w.Err(), h.registry.Stats())
+			t.Errorf("Err() = %v and Stats() = %+v; want ErrClosed, and Cancelled 0", w.Err(), h.registry.Stats())
 		}
 		h.wantLen(t, 0)
 	})
@@ -121,7 +121,7 @@ func TestFirstErrorWinsHammer(t *testing.T) {
 			<-done
 			w.Stop()
 			if w.Err() != why {
-				t.Fatalf("Err was %v, and has become %v", why, w.Err())
+				t.Fatalf("Err changed from %v to %v", why, w.Err())
 			}
 			cancel(nil)
 		}
@@ -150,7 +150,7 @@ func TestContextEndsDespiteSlowSnapshotClose(t *testing.T) {
 		synctest.Wait()
 		for _, w := range watchers {
 			if !errors.Is(w.Err(), context.Canceled) {
-				t.Errorf("Err is %v while a state is being closed", w.Err())
+				t.Errorf("Err() = %v while a snapshot is being closed, want context.Canceled", w.Err())
 			}
 		}
 		close(release)
@@ -168,12 +168,12 @@ func TestReadyAfterClose(t *testing.T) {
 		<-ready
 		h.stop()
 		if _, ok := w.TryNext(); !ok {
-			t.Fatal("there is no event")
+			t.Fatal("TryNext returned no event after the dispatcher stopped")
 		}
 		select {
 		case <-ready:
 		default:
-			t.Error("there is no value")
+			t.Error("Ready was not signaled after the dispatcher stopped")
 		}
 	})
 }
@@ -206,7 +206,7 @@ func TestAbandonedWatchers(t *testing.T) {
 			h.put("a")
 			if i%4 < 3 {
 				if e, err := w.Next(t.Context()); err != nil || e.Revision != h.revision {
-					t.Fatalf("Next gave %+v, %v", e, err)
+					t.Fatalf("Next() = %+v, %v; want revision %d", e, err, h.revision)
 				}
 			}
 			h.watchKey(t, "a")
@@ -263,7 +263,7 @@ func (h *harness) awaitCollection(t *testing.T, left int) {
 	})
 	runtime.GC()
 	if n := h.registry.Len(); n != left {
-		t.Fatalf("%d watchers are registered, want %d: one was taken from its consumer", n, left)
+		t.Fatalf("%d watchers are registered, want %d: one was collected while in use", n, left)
 	}
 }
 
@@ -278,7 +278,7 @@ func TestMatchesAreForgotten(t *testing.T) {
 	h.dispatcher.deliver([]*Event{change("a.b", 1), change("b.b", 2)})
 	for _, w := range h.dispatcher.matches[:cap(h.dispatcher.matches)] {
 		if w != nil {
-			t.Fatalf("a watcher of %s is still referred to", w.filter)
+			t.Fatalf("a watcher of %s is still referenced", w.filter)
 		}
 	}
 }

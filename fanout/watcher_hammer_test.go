@@ -64,7 +64,7 @@ func TestStopHammer(t *testing.T) {
 func TestWatcherChurnHammer(t *testing.T) {
 	eachGOMAXPROCS(t, func(t *testing.T) {
 		const last = 4000
-		ctx, cancel := context.WithTimeoutCause(t.Context(), hangTimeout, fmt.Errorf("an event does not come"))
+		ctx, cancel := context.WithTimeoutCause(t.Context(), hangTimeout, fmt.Errorf("timed out waiting for an event"))
 		defer cancel()
 		h := newHarness(t, 1024, RegistryOptions{Buffer: 64}).run(t)
 		filters := []string{"a.b", "a.b", "a.b", "*.b", "a.>", ">"}
@@ -82,7 +82,7 @@ func TestWatcherChurnHammer(t *testing.T) {
 						err = s.add(e)
 					}
 					if err != nil || s.lost > 0 {
-						t.Errorf("watcher %d after revision %d: %v, %d lost", i, s.through, err, s.lost)
+						t.Errorf("watcher %d after revision %d: error %v and %d revisions lost, want neither", i, s.through, err, s.lost)
 						cancel()
 						return
 					}
@@ -139,7 +139,7 @@ func TestWatcherChurnHammer(t *testing.T) {
 func TestOvertakenHammer(t *testing.T) {
 	eachGOMAXPROCS(t, func(t *testing.T) {
 		last := uint64(long(200_000))
-		ctx, cancel := context.WithTimeoutCause(t.Context(), hangTimeout, fmt.Errorf("an event or a marker does not come"))
+		ctx, cancel := context.WithTimeoutCause(t.Context(), hangTimeout, fmt.Errorf("timed out waiting for an event or a loss marker"))
 		defer cancel()
 		h := newHarness(t, 16, RegistryOptions{}).run(t)
 		witness := h.watch(t, ">", WithBuffer(MaxBuffer)) // loses only what the dispatcher misses
@@ -168,7 +168,7 @@ func TestOvertakenHammer(t *testing.T) {
 					t.Errorf("watcher %d: %v", i, err)
 				}
 				if lost := h.registry.Stats().Lost; s.lost != lost+w.Dropped() {
-					t.Errorf("watcher %d: markers cover %d, the dispatcher lost %d and the watcher %d", i, s.lost, lost, w.Dropped())
+					t.Errorf("watcher %d: markers cover %d revisions, want the %d that the dispatcher lost plus the %d that the watcher dropped", i, s.lost, lost, w.Dropped())
 				}
 			})
 		}
@@ -304,7 +304,7 @@ func TestConsumersShareSnapshot(t *testing.T) {
 			wait()
 			cancel()
 			if n := received.Load(); n != entries+2+live || s.closed.Load() != 1 || s.read != entries+1 {
-				t.Fatalf("%d events were received, %d entries read, the state closed %d times", n, s.read, s.closed.Load())
+				t.Fatalf("received %d events, read %d entries and closed the snapshot %d times; want %d, %d and 1", n, s.read, s.closed.Load(), entries+2+live, entries+1)
 			}
 			s.stop()
 		}
@@ -329,7 +329,7 @@ func TestConsumersShareReplay(t *testing.T) {
 			h, w := inReplay(t)
 			h.run(t)
 			var received atomic.Int64
-			ctx, cancel := context.WithTimeoutCause(t.Context(), hangTimeout, errors.New("an event does not come"))
+			ctx, cancel := context.WithTimeoutCause(t.Context(), hangTimeout, errors.New("timed out waiting for an event"))
 			wait := share(ctx, t, w, &received, ways...)
 			for want := int64(1); want <= events && ctx.Err() == nil; want++ {
 				h.put("a")
@@ -342,7 +342,7 @@ func TestConsumersShareReplay(t *testing.T) {
 			cancel()
 			h.stop()
 			if n := received.Load(); n != events {
-				t.Fatalf("%v received %d events of %d", ways, n, events)
+				t.Fatalf("the consumers %v received %d events, want %d", ways, n, events)
 			}
 		}
 	})
@@ -393,7 +393,7 @@ func TestSignalTakenByAnother(t *testing.T) {
 			w.Stop()
 			wait()
 			if intercepted < times || received.Load() != want {
-				t.Errorf("%d signals were taken, %d events of %d received", intercepted, received.Load(), want)
+				t.Errorf("intercepted %d signals and received %d events, want at least %d and exactly %d", intercepted, received.Load(), times, want)
 			}
 		})
 	}

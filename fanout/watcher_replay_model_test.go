@@ -3,7 +3,6 @@ package fanout
 import (
 	"context"
 	"errors"
-	"fmt"
 	"math"
 	"runtime"
 	"sync"
@@ -31,7 +30,7 @@ func (f *follower) take(t *rapid.T) bool {
 	if f.initial != nil {
 		if e.Op == Progress {
 			if len(f.initial) > 0 || e.Revision != f.watcher.Start() {
-				t.Fatalf("the state at %d ends with %d and lacks %d keys", f.watcher.Start(), e.Revision, len(f.initial))
+				t.Fatalf("the initial state at revision %d ends with progress %d and lacks %d keys, want the same revision and every key", f.watcher.Start(), e.Revision, len(f.initial))
 			}
 			f.initial = nil
 			return true
@@ -43,7 +42,7 @@ func (f *follower) take(t *rapid.T) bool {
 		return true
 	}
 	if e.Revision <= f.watcher.Start() {
-		t.Fatalf("received revision %d, the start was %d", e.Revision, f.watcher.Start())
+		t.Fatalf("received revision %d, want one after the start, %d", e.Revision, f.watcher.Start())
 	}
 	f.got.add(t, e)
 	if e.Op != Lagged {
@@ -107,10 +106,10 @@ func TestHandOffModel(t *testing.T) {
 				var compacted *CompactedError
 				if errors.As(err, &compacted) {
 					if slots == 4096 || compacted.Oldest <= from {
-						t.Fatalf("from %d: %v", from, err)
+						t.Fatalf("FromRevision(%d): unexpected error: %v", from, err)
 					}
 					if f, err = follow(t, FromRevision(compacted.Oldest)); err != nil {
-						t.Fatalf("from the oldest: %v", err)
+						t.Fatalf("FromRevision(Oldest): %v", err)
 					}
 					from = compacted.Oldest
 				}
@@ -118,7 +117,7 @@ func TestHandOffModel(t *testing.T) {
 					t.Fatal(err)
 				}
 				if f.watcher.Start() != max(from, 1)-1 {
-					t.Fatalf("from %d: starts at %d", from, f.watcher.Start())
+					t.Fatalf("FromRevision(%d): Start() = %d, want %d", from, f.watcher.Start(), max(from, 1)-1)
 				}
 			},
 			"initial": func(t *rapid.T) {
@@ -127,7 +126,7 @@ func TestHandOffModel(t *testing.T) {
 					t.Fatal(err)
 				}
 				if f.watcher.Start() != s.at {
-					t.Fatalf("the state has revision %d, want %d", f.watcher.Start(), s.at)
+					t.Fatalf("Start() = %d, want the snapshot's revision, %d", f.watcher.Start(), s.at)
 				}
 				f.initial = make(map[string]*Event)
 				for key, e := range s.state {
@@ -156,7 +155,7 @@ func TestHandOffModel(t *testing.T) {
 			for f.take(t) {
 			}
 			if f.watcher.inner.replaying() != nil {
-				t.Fatal("the consumer has read everything, and the watcher is not live")
+				t.Fatal("the watcher is still replaying after the consumer read everything")
 			}
 			for _, e := range s.written {
 				if e.Revision <= f.watcher.Start() || !f.match(e.Key) || f.got.covers(e.Revision) {
@@ -168,7 +167,7 @@ func TestHandOffModel(t *testing.T) {
 				}
 			}
 			if slots == 4096 && !f.lossy && len(f.got.ranges) > 0 {
-				t.Fatalf("%v were lost, with room for everything", f.got.ranges)
+				t.Fatalf("the ranges %v were lost although the ring had room for everything", f.got.ranges)
 			}
 			st := f.watcher.inner.stats()
 			if st.Matched != st.Delivered+st.Dropped+st.Pending {
@@ -181,7 +180,7 @@ func TestHandOffModel(t *testing.T) {
 		}
 		s.wantLen(t, 0)
 		if n := len(*s.ring.cursors.Load()); n != 1 {
-			t.Fatalf("the ring knows %d cursors, want the dispatcher's", n)
+			t.Fatalf("the ring lists %d cursors, want only the dispatcher's", n)
 		}
 	})
 }
@@ -298,7 +297,7 @@ func TestConflateReplayModel(t *testing.T) {
 				l.got[e.Key] = e.Revision
 				return true
 			case e.Revision < l.last || e.Revision <= l.Start():
-				t.Fatalf("received %v %d after %d, from %d", e.Op, e.Revision, l.last, l.Start())
+				t.Fatalf("received %v %d out of order: the last revision was %d and the start %d", e.Op, e.Revision, l.last, l.Start())
 			}
 			l.last = e.Revision
 			if e.Op == Lagged {
@@ -345,7 +344,7 @@ func TestConflateReplayModel(t *testing.T) {
 			}
 			for _, e := range s.written {
 				if e.Revision > l.Start() && l.got[e.Key] < e.Revision && !l.lost.covers(e.Revision) {
-					t.Fatal(fmt.Sprintf("%q changed at %d; received %d, lost %v", e.Key, e.Revision, l.got[e.Key], l.lost.ranges))
+					t.Fatalf("%q changed at revision %d, but the consumer only received revision %d and the lost ranges %v", e.Key, e.Revision, l.got[e.Key], l.lost.ranges)
 				}
 			}
 			l.Stop()
@@ -355,7 +354,7 @@ func TestConflateReplayModel(t *testing.T) {
 			t.Fatalf("%d snapshots were not closed", n)
 		}
 		if n := len(*s.ring.cursors.Load()); n != 1 {
-			t.Fatalf("the ring knows %d cursors, want the dispatcher's", n)
+			t.Fatalf("the ring lists %d cursors, want only the dispatcher's", n)
 		}
 	})
 }

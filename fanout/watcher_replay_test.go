@@ -83,7 +83,7 @@ func TestCatchUpReady(t *testing.T) {
 		w.Stop()
 		<-w.Ready()
 		if w.Err() != ErrClosed {
-			t.Errorf("Err is %v", w.Err())
+			t.Errorf("Err() = %v, want ErrClosed", w.Err())
 		}
 	})
 }
@@ -112,10 +112,10 @@ func TestCatchUpEnds(t *testing.T) {
 		byStop.Stop()
 		synctest.Wait()
 		if e, ok := byContext.TryNext(); ok || byContext.Err() != cause {
-			t.Errorf("after its context: %+v, %v", e, byContext.Err())
+			t.Errorf("after cancellation, TryNext() = %+v and Err() = %v; want no event and the context's cause", e, byContext.Err())
 		}
 		if e, ok := byStop.TryNext(); ok || byStop.Err() != ErrClosed {
-			t.Errorf("after Stop: %+v, %v", e, byStop.Err())
+			t.Errorf("after Stop, TryNext() = %+v and Err() = %v; want no event and ErrClosed", e, byStop.Err())
 		}
 		if n := s.open.Load(); n != 0 {
 			t.Errorf("%d snapshots were not closed", n)
@@ -123,7 +123,7 @@ func TestCatchUpEnds(t *testing.T) {
 		s.stop()
 		wantEvents(t, drain(byDispatcher), 3, 4, 5) // consumers can still receive the rest of the history
 		if _, err := byDispatcher.Next(t.Context()); err != ErrClosed {
-			t.Errorf("after the dispatcher's end: %v", err)
+			t.Errorf("Next after the dispatcher stopped = %v, want ErrClosed", err)
 		}
 	})
 }
@@ -169,11 +169,11 @@ func TestStopBeforeSnapshotIsRead(t *testing.T) {
 	}})
 	w = h.watchKey(t, "a", WithInitial())
 	if n := len(drain(w)); n != 1 {
-		t.Errorf("%d entries were received, stopped while the second was read", n)
+		t.Errorf("received %d entries, want 1: Stop was called while the second was read", n)
 	}
 	stop.Wait()
 	if read != 2 || closed != 1 {
-		t.Errorf("%d of %d entries were read, and the state was closed %d times", read, keys, closed)
+		t.Errorf("read %d of %d entries and closed the snapshot %d times, want 2 entries and one Close", read, keys, closed)
 	}
 }
 
@@ -219,12 +219,12 @@ func TestBadStartOptionsAreRejected(t *testing.T) {
 		}
 	}
 	if closed != 1 {
-		t.Errorf("a Snapshot without Next was closed %d times", closed)
+		t.Errorf("a Snapshot without Next was closed %d times, want once", closed)
 	}
 	_, err := h.registry.WatchKey(t.Context(), "a", FromRevision(2))
 	var compacted *CompactedError
 	if !errors.As(err, &compacted) || *compacted != (CompactedError{Revision: 2, Oldest: 3}) {
-		t.Errorf("from 2: %v", err)
+		t.Errorf("WatchKey from revision 2 = %v, want a CompactedError with Oldest 3", err)
 	}
 	h.wantLen(t, 0)
 }
@@ -239,7 +239,7 @@ func TestResumeAfterReset(t *testing.T) {
 		_, err := h.registry.WatchKey(t.Context(), "a", FromRevision(10))
 		var compacted *CompactedError
 		if !errors.As(err, &compacted) || compacted.Oldest != 11 {
-			t.Errorf("from 10: %v", err)
+			t.Errorf("WatchKey from revision 10 = %v, want a CompactedError with Oldest 11", err)
 		}
 		wantDrain(t, h.watchKey(t, "a", FromRevision(11)), 11)
 	})
@@ -256,7 +256,7 @@ func TestResumeFromAnEarlierRun(t *testing.T) {
 		_, err := h.registry.WatchKey(t.Context(), "a", FromRevision(5))
 		var compacted *CompactedError
 		if !errors.As(err, &compacted) || compacted.Oldest != 11 {
-			t.Errorf("from 5: %v", err)
+			t.Errorf("WatchKey from revision 5 = %v, want a CompactedError with Oldest 11", err)
 		}
 	})
 }
@@ -301,7 +301,7 @@ func TestResumeWhereRevisionsRestart(t *testing.T) {
 func TestResumeAhead(t *testing.T) {
 	bubble(t, 16, func(t *testing.T, h *harness) {
 		if !h.ring.Replicated() || h.ring.Replicated() {
-			t.Error("a second call of Replicated returns true")
+			t.Error("Replicated must return true on the first call and false on the second")
 		}
 		early := h.watchKey(t, "a", FromRevision(5))
 		h.put("a", "a")
@@ -359,7 +359,7 @@ func TestOps(t *testing.T) {
 		wantDrain(t, past, 1)
 		for _, s := range h.registry.Slowest(10) {
 			if s.Matched != 1 || s.Delivered != 1 {
-				t.Errorf("Stats are %+v", s)
+				t.Errorf("the watcher's stats are %+v, want 1 matched and 1 delivered", s)
 			}
 		}
 	})
@@ -381,7 +381,7 @@ func TestInitialWhileAllIsEvicted(t *testing.T) {
 	h.put("a")
 	w := h.watchKey(t, "a", WithInitial())
 	if e, ok := w.TryNext(); !ok || e.Op != Progress || e.Revision != 1 {
-		t.Fatalf("the state ends with %+v", e)
+		t.Fatalf("TryNext() = %+v, want the Progress event of revision 1 that ends the initial state", e)
 	}
 	wantEvents(t, drain(w))
 	h.ring.Flush()
@@ -431,7 +431,7 @@ func TestCancelAfterDispatcherStops(t *testing.T) {
 		h.run(t)
 		h.stop()
 		if e, err := w.Next(t.Context()); !errors.Is(err, ErrLagged) {
-			t.Fatalf("Next gave %+v, %v, want ErrLagged", e, err)
+			t.Fatalf("Next() = %+v, %v; want ErrLagged", e, err)
 		}
 		if !errors.Is(w.Err(), ErrLagged) {
 			t.Fatalf("Err is %v, want ErrLagged", w.Err())
@@ -451,7 +451,7 @@ func TestLaggedRangeIsAboveStart(t *testing.T) {
 		w := h.watchKey(t, "a", FromRevision(7))
 		got := drain(w)
 		if len(got) != 2 || got[0].Op != Lagged || got[0].PrevRevision != 7 || got[0].Revision != 10 {
-			t.Errorf("received %v", got)
+			t.Errorf("received %v, want 2 events, starting with a Lagged event for 7..10", got)
 		}
 	})
 }
@@ -486,15 +486,15 @@ func TestConflateLateConsumer(t *testing.T) {
 				newest := make(map[string]uint64)
 				for _, e := range drain(w) {
 					if e.Op == Lagged {
-						t.Errorf("%d to %d were lost", e.PrevRevision, e.Revision)
+						t.Errorf("revisions %d to %d were lost, want them conflated", e.PrevRevision, e.Revision)
 					}
 					newest[e.Key] = e.Revision
 				}
 				if newest["once"] != 4 || newest["often"] != s.revision {
-					t.Errorf("received %v, want once at 4 and often at %d", newest, s.revision)
+					t.Errorf("the newest revisions received are %v, want key once at 4 and key often at %d", newest, s.revision)
 				}
 				if start != nil && newest["past"] != 3 {
-					t.Errorf("received %v, want past at 3", newest)
+					t.Errorf("the newest revisions received are %v, want key past at 3", newest)
 				}
 			})
 		})

@@ -91,7 +91,7 @@ func finishes[T any](t *testing.T, f func() T) (result T) {
 	select {
 	case result = <-done:
 	case <-time.After(hangTimeout):
-		t.Fatal("it waits for ever")
+		t.Fatal("the call did not return")
 	}
 	return result
 }
@@ -104,19 +104,19 @@ func TestSnapshotCallsItsWatcher(t *testing.T) {
 			s := newScripted(t, 3)
 			calls := func() {
 				if e, ok := s.w.TryNext(); ok {
-					t.Errorf("TryNext gives %+v", e)
+					t.Errorf("TryNext() = %+v inside the snapshot, want no event", e)
 				}
 				if e, err := s.w.Next(context.Background()); !errors.Is(err, ErrWithinSnapshot) {
-					t.Errorf("Next gives %+v, %v", e, err)
+					t.Errorf("Next() = %+v, %v; want ErrWithinSnapshot", e, err)
 				}
 				if err := s.w.Err(); err != nil {
-					t.Errorf("Err is %v", err)
+					t.Errorf("Err() = %v, want nil", err)
 				}
 				if s.w.Dropped() != 0 || s.w.Start() != 1 {
-					t.Errorf("Dropped is %d, Start %d", s.w.Dropped(), s.w.Start())
+					t.Errorf("Dropped() = %d and Start() = %d, want 0 and 1", s.w.Dropped(), s.w.Start())
 				}
 				if n := s.registry.Stats().Watchers; n != 1 || len(s.registry.Slowest(9)) != 1 || s.registry.Len() != 1 {
-					t.Errorf("%d watchers", n)
+					t.Errorf("Stats().Watchers = %d; want 1, as from Slowest and Len", n)
 				}
 				s.watchKey(t, "b").Stop()
 			}
@@ -129,7 +129,7 @@ func TestSnapshotCallsItsWatcher(t *testing.T) {
 			})
 			wantEvents(t, got, 1, 1, 1, 1, 2)
 			if got[3].Op != Progress || s.closed.Load() != 1 {
-				t.Errorf("the state ends with %v, and was closed %d times", got[3].Op, s.closed.Load())
+				t.Errorf("the snapshot ended with %v and was closed %d times, want progress and one Close", got[3].Op, s.closed.Load())
 			}
 			s.w.Stop()
 			s.wantLen(t, 0)
@@ -148,7 +148,7 @@ func TestNextWithinAnotherSnapshot(t *testing.T) {
 			writer.Go(func() { s.put("b") })
 			defer writer.Wait()
 			if e, err := other.Next(context.Background()); err != nil || e.Revision != 2 {
-				t.Errorf("received %+v, %v", e, err)
+				t.Errorf("Next() = %+v, %v; want revision 2", e, err)
 			}
 		}
 	}
@@ -177,7 +177,7 @@ func TestNextOutsideSnapshotWaits(t *testing.T) {
 		c := readHistory(other)
 		s.next = func(int) {
 			if _, err := other.Next(ctx); err != cause {
-				t.Errorf("Next gives %v", err)
+				t.Errorf("Next() = %v, want the context's cause", err)
 			}
 		}
 		wantEvents(t, finishes(t, func() []*Event { return drain(s.w) }), 1, 1)
@@ -189,7 +189,7 @@ func TestNextOutsideSnapshotWaits(t *testing.T) {
 		h := newHarness(t, 4, RegistryOptions{Snapshot: func(Filter) (Snapshot, error) {
 			if first != nil {
 				if _, err := first.Next(ctx); err != cause {
-					t.Errorf("Next gives %v", err)
+					t.Errorf("Next() = %v, want the context's cause", err)
 				}
 			}
 			return Snapshot{Next: func() *Event {
@@ -223,7 +223,7 @@ func TestStopWithinSnapshot(t *testing.T) {
 					if at == map[int]string{1: "first", 2: "second", 3: "end"}[entry] {
 						stop()
 						if n := s.closed.Load(); n != 0 {
-							t.Errorf("the state was closed %d times while it is read", n)
+							t.Errorf("the snapshot was closed %d times while it was being read, want 0", n)
 						}
 					}
 				}
@@ -232,11 +232,11 @@ func TestStopWithinSnapshot(t *testing.T) {
 				}
 				wantEvents(t, finishes(t, func() []*Event { return consume(s.w, 9) }), want...)
 				if s.w.Err() != ErrClosed {
-					t.Errorf("Err is %v", s.w.Err())
+					t.Errorf("Err() = %v, want ErrClosed", s.w.Err())
 				}
 				finishes(t, func() any { s.w.Stop(); return nil }) // waits for the goroutine of Chan
 				if n := s.closed.Load(); n != 1 {
-					t.Errorf("the state was closed %d times", n)
+					t.Errorf("the snapshot was closed %d times, want once", n)
 				}
 				s.wantLen(t, 0)
 			})
@@ -269,11 +269,11 @@ func TestStopDuringSnapshotRead(t *testing.T) {
 			cause := errors.New("gone")
 			cancel(cause)
 			if err := finishes(t, func() error { return <-other }); err != cause {
-				t.Errorf("another consumer gets %v, want the cause of its context", err)
+				t.Errorf("another consumer got %v, want the cause of its context", err)
 			}
 			finishes(t, func() any { s.w.Stop(); return nil })
 			if n := s.closed.Load(); n != 0 {
-				t.Errorf("the state was closed %d times while it is read", n)
+				t.Errorf("the snapshot was closed %d times while it was being read, want 0", n)
 			}
 			close(release)
 			wantEvents(t, finishes(t, func() []*Event { return <-got }), 1)
@@ -284,7 +284,7 @@ func TestStopDuringSnapshotRead(t *testing.T) {
 				return nil
 			})
 			if n := s.closed.Load(); n != 1 {
-				t.Errorf("the state was closed %d times", n)
+				t.Errorf("the snapshot was closed %d times, want once", n)
 			}
 		})
 	}
@@ -354,10 +354,10 @@ func TestSnapshotPanics(t *testing.T) {
 		t.Helper()
 		var p *PanicError
 		if !errors.Is(err, ErrSnapshot) || !errors.As(err, &p) || p.Value != "boom" || !strings.Contains(string(p.Stack), "TestSnapshotPanics") {
-			t.Fatalf("the error is %v", err)
+			t.Fatalf("got %v, want an ErrSnapshot that wraps a PanicError with the value and the stack", err)
 		}
 		if text := err.Error(); !strings.Contains(text, place) || !strings.Contains(text, "boom") || strings.Contains(text, "\n") {
-			t.Errorf("the error is %q", text)
+			t.Errorf("the error is %q, want one line that mentions %s and boom", text, place)
 		}
 	}
 	for name, consume := range consumers {
@@ -379,7 +379,7 @@ func TestSnapshotPanics(t *testing.T) {
 				finishes(t, func() any { s.w.Stop(); return nil })
 				wantPanic(t, s.w.Err(), at)
 				if s.closed.Load() != 1 || s.registry.Stats().Cancelled != 0 {
-					t.Errorf("the state was closed %d times, and Stats are %+v", s.closed.Load(), s.registry.Stats())
+					t.Errorf("the snapshot was closed %d times and Stats() = %+v; want once, and Cancelled 0", s.closed.Load(), s.registry.Stats())
 				}
 				s.put("a")
 				wantEvents(t, finishes(t, func() []*Event { return consumers["Next"](other, 1) }), 2)
@@ -392,7 +392,7 @@ func TestSnapshotPanics(t *testing.T) {
 		s.close = func() { panic("boom") }
 		s.w.Stop()
 		if s.w.Err() != ErrClosed || s.closed.Load() != 1 {
-			t.Errorf("Err is %v, the state was closed %d times", s.w.Err(), s.closed.Load())
+			t.Errorf("Err() = %v and the snapshot was closed %d times, want ErrClosed and once", s.w.Err(), s.closed.Load())
 		}
 	})
 	t.Run("RegistryOptions.Snapshot", func(t *testing.T) {
@@ -413,7 +413,7 @@ func TestSnapshotPanics(t *testing.T) {
 		consumer.Wait()
 		_, err := s.w.Next(t.Context())
 		if !errors.Is(err, ErrSnapshot) || s.closed.Load() != 1 {
-			t.Errorf("Next gives %v, the state was closed %d times", err, s.closed.Load())
+			t.Errorf("Next() = %v and the snapshot was closed %d times, want ErrSnapshot and once", err, s.closed.Load())
 		}
 		s.wantLen(t, 0)
 	})
@@ -432,7 +432,7 @@ func TestStopSnapshotHammer(t *testing.T) {
 			var busy atomic.Bool // until Close, or forever
 			return Snapshot{Next: func() *Event {
 				if !busy.CompareAndSwap(false, true) {
-					t.Error("Next runs at the same time as another call, or after Close")
+					t.Error("the snapshot's Next was called concurrently or after Close")
 				}
 				defer busy.Store(false)
 				read++
@@ -446,7 +446,7 @@ func TestStopSnapshotHammer(t *testing.T) {
 				return change("a", 1)
 			}, Close: func() {
 				if !busy.CompareAndSwap(false, true) {
-					t.Error("the state is closed while it is read, or twice")
+					t.Error("the snapshot was closed twice, or while it was being read")
 				}
 				closed.Add(1)
 			}}, nil
@@ -483,7 +483,7 @@ func TestStopSnapshotHammer(t *testing.T) {
 			consumers.Wait()
 		}
 		if opened.Load() != closed.Load() {
-			t.Errorf("%d states were opened, %d closed", opened.Load(), closed.Load())
+			t.Errorf("%d snapshots were opened, but %d were closed", opened.Load(), closed.Load())
 		}
 		h.wantLen(t, 0)
 	})

@@ -21,12 +21,12 @@ func TestNextWaits(t *testing.T) {
 		h.put("b")
 		synctest.Wait()
 		if got != nil || err != nil {
-			t.Fatalf("Next gave %+v, %v before its key changed", got, err)
+			t.Fatalf("Next returned %+v, %v before its key changed", got, err)
 		}
 		h.put("a")
 		synctest.Wait()
 		if got == nil || got.Revision != 2 || err != nil {
-			t.Fatalf("Next gave %+v, %v, want revision 2", got, err)
+			t.Fatalf("Next() = %+v, %v; want revision 2", got, err)
 		}
 
 		enough := errors.New("enough")
@@ -36,10 +36,10 @@ func TestNextWaits(t *testing.T) {
 		cancel(enough)
 		synctest.Wait()
 		if got != nil || !errors.Is(err, enough) {
-			t.Fatalf("Next gave %+v, %v, want the cause of its context", got, err)
+			t.Fatalf("Next() = %+v, %v; want the cause of its context", got, err)
 		}
 		if w.Err() != nil {
-			t.Fatalf("the context of a Next ended the watcher: %v", w.Err())
+			t.Fatalf("canceling a call of Next ended the watcher: %v", w.Err())
 		}
 		h.put("a")
 		wantDrain(t, w, 3)
@@ -50,7 +50,7 @@ func TestTryNextDoesNotWait(t *testing.T) {
 	bubble(t, 16, func(t *testing.T, h *harness) {
 		w := h.watchKey(t, "a")
 		if e, ok := w.TryNext(); ok {
-			t.Fatalf("TryNext gave %+v", e)
+			t.Fatalf("TryNext() = %+v, want no event", e)
 		}
 		h.put("a", "a")
 		wantDrain(t, w, 1, 2)
@@ -68,7 +68,7 @@ func TestReady(t *testing.T) {
 			<-ready
 			wantDrain(t, w, revision)
 			if w.Ready() != ready {
-				t.Fatal("Ready returned another channel")
+				t.Fatal("a second call of Ready returned a different channel")
 			}
 			h.put("a")
 			synctest.Wait()
@@ -76,7 +76,7 @@ func TestReady(t *testing.T) {
 		w.Stop()
 		<-ready
 		if e, ok := w.TryNext(); ok || w.Err() == nil {
-			t.Fatalf("after Stop: TryNext gave %+v, Err %v", e, w.Err())
+			t.Fatalf("after Stop, TryNext() = %+v and Err() = %v; want no event and an error", e, w.Err())
 		}
 		<-w.Ready() // also for consumers that call Ready after the end
 	})
@@ -154,7 +154,7 @@ func TestStopDiscards(t *testing.T) {
 		w.Stop()
 		wantDrain(t, w)
 		if e, err := w.Next(t.Context()); e != nil || !errors.Is(err, ErrClosed) {
-			t.Fatalf("Next gave %+v, %v, want ErrClosed", e, err)
+			t.Fatalf("Next() = %+v, %v; want ErrClosed", e, err)
 		}
 		h.put("a")
 		wantDrain(t, w)
@@ -181,7 +181,7 @@ func TestConsumersForwardTheSignal(t *testing.T) {
 		h.put("b", "b", "b", "a")
 		synctest.Wait()
 		if len(got) != cap(got) {
-			t.Errorf("%d of %d consumers got something", len(got), cap(got))
+			t.Errorf("%d of %d consumers received an event, want all", len(got), cap(got))
 		}
 		w.Stop()
 	})
@@ -279,7 +279,7 @@ func TestStopWakesEveryConsumer(t *testing.T) {
 		w.Stop()
 		synctest.Wait()
 		if len(ends) != consumers {
-			t.Fatalf("%d of %d consumers noticed the end", len(ends), consumers)
+			t.Fatalf("%d of %d consumers returned after Stop, want all", len(ends), consumers)
 		}
 		for range consumers {
 			if err := <-ends; !errors.Is(err, ErrClosed) {
@@ -299,7 +299,7 @@ func TestNextHonorsContext(t *testing.T) {
 		ctx, cancel := context.WithCancelCause(t.Context())
 		cancel(cause)
 		if e, err := w.Next(ctx); err != cause {
-			t.Errorf("%v, %v", e, err)
+			t.Errorf("Next() = %v, %v; want the context's cause", e, err)
 		}
 		wantEvents(t, drain(w), 1)
 	})
@@ -311,21 +311,21 @@ func TestZeroWatcher(t *testing.T) {
 	_, err := w.Next(t.Context())
 	for _, err := range []error{err, w.Err()} {
 		if !errors.Is(err, ErrClosed) || !strings.Contains(err.Error(), "Registry.Watch") {
-			t.Errorf("the error is %v", err)
+			t.Errorf("got %v, want an ErrClosed that mentions Registry.Watch", err)
 		}
 	}
 	if e, ok := w.TryNext(); ok {
-		t.Errorf("TryNext gives %+v", e)
+		t.Errorf("TryNext() = %+v, want no event", e)
 	}
 	for e := range w.Events() {
-		t.Errorf("Events gives %+v", e)
+		t.Errorf("Events yielded %+v, want no event", e)
 	}
 	for e := range w.Chan() {
-		t.Errorf("Chan gives %+v", e)
+		t.Errorf("Chan delivered %+v, want no event", e)
 	}
 	<-w.Ready()
 	if w.Start() != 0 || w.Dropped() != 0 {
-		t.Errorf("Start is %d, Dropped %d", w.Start(), w.Dropped())
+		t.Errorf("Start() = %d and Dropped() = %d, want 0 and 0", w.Start(), w.Dropped())
 	}
 	w.Stop()
 }
@@ -338,11 +338,11 @@ func TestChan(t *testing.T) {
 		w := h.watchKey(t, "a", WithBuffer(2))
 		ch := w.Chan()
 		if w.Chan() != ch {
-			t.Fatal("Chan returned another channel")
+			t.Fatal("a second call of Chan returned a different channel")
 		}
 		h.put("a")
 		if e := <-ch; e.Revision != 1 {
-			t.Fatalf("received %+v", e)
+			t.Fatalf("received %+v, want revision 1", e)
 		}
 		for range 5 { // the goroutine has one, the buffer two
 			h.put("a")
@@ -355,7 +355,7 @@ func TestChan(t *testing.T) {
 		}
 		wantEvents(t, got, 2, 3, 4, -5, -6)
 		if !errors.Is(w.Err(), ErrClosed) {
-			t.Fatalf("Err is %v", w.Err())
+			t.Fatalf("Err() = %v, want ErrClosed", w.Err())
 		}
 	})
 }
@@ -398,13 +398,13 @@ func TestChanStop(t *testing.T) {
 			inside.Stop()
 		}
 		if n != 1 {
-			t.Fatalf("received %d events, stopped after the first", n)
+			t.Fatalf("received %d events, want 1: Stop was called after the first", n)
 		}
 
 		late := h.watchKey(t, "a")
 		late.Stop()
 		if _, ok := <-late.Chan(); ok {
-			t.Fatal("received an event of a stopped watcher")
+			t.Fatal("received an event from a stopped watcher")
 		}
 	})
 }
@@ -450,7 +450,7 @@ func TestChanContext(t *testing.T) {
 		cancel(cause)
 		synctest.Wait() // TestMain checks that no goroutine is left
 		if _, ok := <-ch; ok {
-			t.Fatal("received an event after the end")
+			t.Fatal("received an event after the context was canceled")
 		}
 		if !errors.Is(w.Err(), cause) {
 			t.Fatalf("Err is %v, want the cause", w.Err())
@@ -487,10 +487,10 @@ func TestChanContextEndsAfterClose(t *testing.T) {
 				cancel()
 				synctest.Wait()
 				if _, ok := <-ch; ok {
-					t.Error("received an event after the end of the context")
+					t.Error("received an event after the context was canceled")
 				}
 				if !errors.Is(w.Err(), c.want) {
-					t.Errorf("Err has become %v", w.Err())
+					t.Errorf("Err changed to %v, want %v", w.Err(), c.want)
 				}
 				h.wantLen(t, 0)
 				w.Stop()
@@ -518,7 +518,7 @@ func TestChanStopDuringReplay(t *testing.T) {
 		select {
 		case <-w.inner.extra.adapter.done:
 		default:
-			t.Fatal("the goroutine is at work after Stop")
+			t.Fatal("the goroutine of Chan is still running after Stop")
 		}
 	}
 }

@@ -21,7 +21,7 @@ func backupOf(t tester, b *Backup) []byte {
 	var out bytes.Buffer
 	n, err := b.WriteTo(&out)
 	if err != nil || n != int64(out.Len()) {
-		t.Fatalf("wrote %d of %d bytes: %v", n, out.Len(), err)
+		t.Fatalf("WriteTo() = %d, %v; want %d, nil", n, err, out.Len())
 	}
 	return out.Bytes()
 }
@@ -41,17 +41,17 @@ func TestBackupRoundTrip(t *testing.T) {
 		t.Fatalf("the backup is\n%x, want the snapshot\n%x", got, want)
 	}
 	if b.Info() != info {
-		t.Errorf("it is of %+v, want %+v", b.Info(), info)
+		t.Errorf("Info() = %+v, want %+v", b.Info(), info)
 	}
 	again, err := ReadBackup(bytes.NewReader(got))
 	if err != nil {
 		t.Fatal(err)
 	}
 	if again.Info() != info || !bytes.Equal(backupOf(t, again), want) {
-		t.Errorf("read, it is of %+v, and written again it is another", again.Info())
+		t.Errorf("after ReadBackup, Info() = %+v; want %+v, and the same bytes from WriteTo", again.Info(), info)
 	}
 	if checked, err := CheckBackup(bytes.NewReader(got)); err != nil || checked != info {
-		t.Errorf("checked, it is of %+v, %v", checked, err)
+		t.Errorf("CheckBackup() = %+v, %v; want %+v", checked, err, info)
 	}
 }
 
@@ -62,7 +62,7 @@ func wantBackupRejected(t *testing.T, what string, b []byte) {
 	_, err := readBackup(bytes.NewReader(b), limits{4, 4})
 	_, checked := checkBackup(bytes.NewReader(b), limits{4, 4})
 	if !errors.Is(err, ErrCorruptSnapshot) || checked == nil || checked.Error() != err.Error() || strings.Contains(err.Error(), "\n") {
-		t.Errorf("%s: read %v, checked %v; want one line twice that wraps %v", what, err, checked, ErrCorruptSnapshot)
+		t.Errorf("%s: readBackup returned %v and checkBackup %v; want the same one-line error, wrapping %v", what, err, checked, ErrCorruptSnapshot)
 	}
 }
 
@@ -83,15 +83,15 @@ func TestBackupRejectsCorruption(t *testing.T) {
 	later[len(snapshotMagic)] = 99
 	wantBackupRejected(t, "version 99", later)
 	if _, err := CheckBackup(bytes.NewReader(later)); !strings.Contains(err.Error(), "it has format 99") {
-		t.Errorf("of version 99: %v", err)
+		t.Errorf("CheckBackup(format 99) = %v, want an error that specifies the format", err)
 	}
 	foreign := []byte("SQLite format 3\x00 and so on")
 	wantBackupRejected(t, "another program's", foreign)
 	if _, err := CheckBackup(bytes.NewReader(foreign)); !strings.Contains(err.Error(), "not a snapshot of a watchcast store") {
-		t.Errorf("of another program: %v", err)
+		t.Errorf("CheckBackup(another program's snapshot) = %v, want it to report a foreign snapshot", err)
 	}
 	if _, err := CheckBackup(strings.NewReader("hello\n")); !strings.Contains(err.Error(), "or is not a snapshot") {
-		t.Errorf("of a short text: %v", err)
+		t.Errorf("CheckBackup(a short text file) = %v, want it to suggest that this is not a snapshot", err)
 	}
 	var compressed bytes.Buffer
 	packer := gzip.NewWriter(&compressed)
@@ -99,7 +99,7 @@ func TestBackupRejectsCorruption(t *testing.T) {
 	packer.Close()
 	wantBackupRejected(t, "compressed", compressed.Bytes())
 	if _, err := CheckBackup(&compressed); !strings.Contains(err.Error(), "was compressed with gzip; decompress it first") {
-		t.Errorf("compressed: %v", err)
+		t.Errorf("CheckBackup(a gzip file) = %v, want advice to decompress it", err)
 	}
 	wantBackupRejected(t, "two in one file", append(slices.Clone(whole), whole...))
 }
@@ -117,7 +117,7 @@ func TestBackupRejectsClusterTimeNearOverflow(t *testing.T) {
 		_, read := ReadBackup(bytes.NewReader(data.Bytes()))
 		_, checked := CheckBackup(bytes.NewReader(data.Bytes()))
 		if errors.Is(read, ErrCorruptSnapshot) != refused || errors.Is(checked, ErrCorruptSnapshot) != refused {
-			t.Errorf("at %d ns: read %v, checked %v", when, read, checked)
+			t.Errorf("cluster time %d ns: ReadBackup returned %v and CheckBackup %v; want ErrCorruptSnapshot: %v", when, read, checked, refused)
 		}
 	}
 }
@@ -137,12 +137,12 @@ func TestBackupMovesToAnotherCluster(t *testing.T) {
 	own := Cluster{ID: "another", MaxValueBytes: longest - 1}
 	switch err := b.MoveTo(own, 100); {
 	case !errors.Is(err, ErrValueTooLarge) || !strings.Contains(err.Error(), `key "d"`):
-		t.Errorf("into a cluster of shorter values: %v", err)
+		t.Errorf("MoveTo a cluster with a lower value limit = %v, want ErrValueTooLarge for key d", err)
 	case b.Info() != before:
-		t.Errorf("a refused move made %+v of %+v", b.Info(), before)
+		t.Errorf("after a rejected MoveTo, Info() = %+v, want %+v", b.Info(), before)
 	}
 	if err := b.MoveTo(Cluster{ID: "another", MaxValueBytes: longest}, before.Revision-1); err == nil || b.Info() != before {
-		t.Errorf("back in time: %v, %+v", err, b.Info())
+		t.Errorf("MoveTo an earlier revision = %v with Info %+v, want an error and no change", err, b.Info())
 	}
 	own.MaxValueBytes = longest
 	if err := b.MoveTo(own, 100); err != nil {
@@ -156,16 +156,16 @@ func TestBackupMovesToAnotherCluster(t *testing.T) {
 		t.Fatal(err)
 	}
 	if cluster, _ := m.Cluster(); cluster != own || m.Revision() != 100 || m.Len() != source.Len() {
-		t.Errorf("restored is %+v at %d with %d keys", cluster, m.Revision(), m.Len())
+		t.Errorf("restored cluster %+v at revision %d with %d keys, want %+v at 100 with %d", cluster, m.Revision(), m.Len(), own, source.Len())
 	}
 	for e := range source.store.entries.copy().all {
 		if got, err := m.Get(e.Key); err != nil || string(got.Value) != string(e.Value) || got.Revision != e.Revision || !got.Time.Equal(e.Time) {
-			t.Errorf("%s is %+v, %v; want %+v", e.Key, got, err, e)
+			t.Errorf("Get(%s) = %+v, %v; want %+v", e.Key, got, err, e)
 		}
 	}
 	m.last = 101
 	if r := m.do(put("gone", "")); r.Err != nil || r.PrevRevision != 4 {
-		t.Errorf("a deleted key is put again: %+v; want the revision of its delete, 4", r)
+		t.Errorf("put of a deleted key = %+v, want PrevRevision 4, that of the delete", r)
 	}
 }
 
@@ -173,7 +173,7 @@ func TestBackupMovesToAnotherCluster(t *testing.T) {
 func TestBackupOfEmptyState(t *testing.T) {
 	b := New(Options{}).Backup()
 	if b.Info() != (BackupInfo{Format: FirstFormat}) {
-		t.Errorf("it is of %+v", b.Info())
+		t.Errorf("Info() = %+v, want only Format set, to FirstFormat", b.Info())
 	}
 	if _, err := ReadBackup(bytes.NewReader(backupOf(t, b))); err != nil {
 		t.Error(err)
@@ -199,17 +199,17 @@ func TestBackupMemory(t *testing.T) {
 	}
 	const most = 2_000_000 // of 20,000,000 bytes
 	if got := allocated(func() { b.WriteTo(io.Discard) }); got > most {
-		t.Errorf("writing %d bytes allocated %d", whole.Len(), got)
+		t.Errorf("writing %d bytes allocated %d, want at most %d", whole.Len(), got, most)
 	}
 	if got := allocated(func() { CheckBackup(whole) }); got > most {
-		t.Errorf("checking %d bytes allocated %d", whole.Size(), got)
+		t.Errorf("checking %d bytes allocated %d, want at most %d", whole.Size(), got, most)
 	}
 }
 
 func TestBackupWriteFails(t *testing.T) {
 	m := smallMachine(t)
 	if _, err := m.Backup().WriteTo(&failingSink{room: 10}); !errors.Is(err, errDisk) {
-		t.Errorf("error is %v", err)
+		t.Errorf("WriteTo() = %v, want errDisk", err)
 	}
 }
 
@@ -229,10 +229,10 @@ func FuzzCheckBackup(f *testing.F) {
 		switch {
 		case err == nil && checked == nil:
 			if b.Info() != info {
-				t.Fatalf("read %+v, checked %+v", b.Info(), info)
+				t.Fatalf("reading the backup returned %+v, but checking it returned %+v", b.Info(), info)
 			}
 		case err == nil || checked == nil || err.Error() != checked.Error():
-			t.Fatalf("read %v, checked %v", err, checked)
+			t.Fatalf("reading the backup returned %v, but checking it returned %v", err, checked)
 		}
 	})
 }

@@ -49,7 +49,7 @@ func TestCommandEncoding(t *testing.T) {
 		}
 	}
 	if got := string(del("a").Append([]byte("before"))); got != "before"+string(del("a").Append(nil)) {
-		t.Errorf("Append does not append: %q", got)
+		t.Errorf("Append(before) = %q, want the command after the existing bytes", got)
 	}
 }
 
@@ -61,12 +61,12 @@ func TestCommandIsAllocatedOnce(t *testing.T) {
 		put("a", long).ttl(MaxTTL).id(long).when(math.MaxInt64), del("a").at(1 << 40).id("id").when(1 << 50),
 	} {
 		if n := testing.AllocsPerRun(10, func() { c.Append(nil) }); n != 1 {
-			t.Errorf("op %v, key of %d bytes, request id %q: %v allocations", c.Op, len(c.Key), c.RequestID, n)
+			t.Errorf("op %v, key of %d bytes, request ID %q: Append allocates %v times, want 1", c.Op, len(c.Key), c.RequestID, n)
 		}
 	}
 	batch := Command{Op: CommandBatch, Batch: []Command{put(long, long), del("a"), put(long, long).at(1)}, RequestID: long}
 	if n := testing.AllocsPerRun(10, func() { batch.Append(nil) }); n > 4 { // the result, the batch, and a buffer that grows once
-		t.Errorf("a batch: %v allocations", n)
+		t.Errorf("Append of a batch allocates %v times, want at most 4", n)
 	}
 }
 
@@ -154,7 +154,7 @@ func TestBadCommands(t *testing.T) {
 	}
 	for name, data := range cases {
 		if c, err := ParseCommand(data); !errors.Is(err, ErrBadCommand) || !reflect.DeepEqual(c, Command{}) {
-			t.Errorf("%s: %+v, %v", name, c, err)
+			t.Errorf("%s: ParseCommand() = %+v, %v; want a zero Command and ErrBadCommand", name, c, err)
 		}
 		m := newMachine(t, 8)
 		m.init()
@@ -162,15 +162,15 @@ func TestBadCommands(t *testing.T) {
 		before := snapshotOf(t, m.FSM)
 		r := m.Apply(logOfData(3, data)).(Result)
 		if r.Revision != 3 || !errors.Is(r.Err, ErrBadCommand) || m.Revision() != 3 {
-			t.Errorf("%s: %+v at revision %d", name, r, m.Revision())
+			t.Errorf("%s: Apply() = %+v at revision %d, want ErrBadCommand at revision 3", name, r, m.Revision())
 		}
 		m.store.revision = 2 // a failed command changes only this
 		if !bytes.Equal(before, snapshotOf(t, m.FSM)) || len(m.events()) != 1 {
-			t.Errorf("%s: changed the state", name)
+			t.Errorf("%s: a bad command changed the state", name)
 		}
 	}
 	if _, err := ParseCommand(initOf(strings.Repeat("x", MaxClusterIDBytes), MaxValueLimit)); err != nil {
-		t.Errorf("the largest cluster: %v", err)
+		t.Errorf("ParseCommand rejected the longest cluster ID with the highest value limit: %v", err)
 	}
 }
 
@@ -238,7 +238,7 @@ func TestCommandRoundTrip(t *testing.T) {
 		c := commandGenerator().Draw(t, "command")
 		got, err := ParseCommand(c.Append(nil))
 		if err != nil || !reflect.DeepEqual(got, c) {
-			t.Fatalf("%+v came back as %+v, %v", c, got, err)
+			t.Fatalf("a round trip of %+v returned %+v, %v", c, got, err)
 		}
 	})
 }
@@ -252,12 +252,12 @@ func FuzzParseCommand(f *testing.F) {
 		c, err := ParseCommand(data)
 		if err != nil {
 			if !errors.Is(err, ErrBadCommand) {
-				t.Fatalf("%x: %v", data, err)
+				t.Fatalf("ParseCommand(%x) = %v, want ErrBadCommand", data, err)
 			}
 			return
 		}
 		if again := c.Append(nil); !bytes.Equal(again, data) {
-			t.Fatalf("%x is accepted and written as %x", data, again)
+			t.Fatalf("ParseCommand accepted %x, but Append encodes the result as %x", data, again)
 		}
 	})
 }

@@ -34,17 +34,17 @@ func TestKeyNeverExpiresEarly(t *testing.T) {
 	value := m.do(put("k", "v").ttl(ttl).when(t0))
 	m.do(expire().when(t0 + ttl - 1))
 	if e, err := m.Get("k"); err != nil || e.Expires != t0+ttl || len(m.expired()) != 0 {
-		t.Fatalf("before its time: %+v, %v, expired %q", e, err, m.expired())
+		t.Fatalf("just before the deadline, Get(k) = %+v, %v and %q have expired; want the key to exist", e, err, m.expired())
 	}
 	r := m.do(expire().when(t0 + ttl))
 	if _, err := m.Get("k"); !errors.Is(err, ErrNotFound) {
-		t.Errorf("after its time: %v", err)
+		t.Errorf("at the deadline, Get(k) = %v, want ErrNotFound", err)
 	}
 	last := m.events()[1]
 	want := &fanout.Event{Op: fanout.Expire, Key: "k", PrevValue: []byte("v"), Revision: r.Revision, PrevRevision: value.Revision}
 	if last.Op != want.Op || last.Key != want.Key || last.Value != nil || string(last.PrevValue) != "v" ||
 		last.Revision != want.Revision || last.PrevRevision != want.PrevRevision || last.BatchSize != 0 {
-		t.Errorf("the event is %+v", last)
+		t.Errorf("the event is %+v, want %+v", last, want)
 	}
 	if again := m.do(put("k", "")); again.PrevRevision != r.Revision {
 		t.Errorf("PrevRevision of the new key is %d, want %d", again.PrevRevision, r.Revision)
@@ -81,7 +81,7 @@ func TestReplacedDeadlineDoesNotFire(t *testing.T) {
 			}
 		}
 		if m.Len() != 1 {
-			t.Errorf("%d keys are left", m.Len())
+			t.Errorf("%d keys are left, want 1", m.Len())
 		}
 	}
 }
@@ -111,7 +111,7 @@ func TestExpireIsBounded(t *testing.T) {
 		}
 		for i, e := range made {
 			if e.Revision != r.Revision || int(e.Batch) != i || int(e.BatchSize) != n {
-				t.Fatalf("event %d of %d is %+v", i, n, e)
+				t.Fatalf("event %d of %d is %+v, want that position in the batch of revision %d", i, n, e, r.Revision)
 			}
 		}
 	}
@@ -158,7 +158,7 @@ func TestNextExpiry(t *testing.T) {
 		_, changed := m.NextExpiry()
 		s.do()
 		if at, _ := m.NextExpiry(); at != s.at || closed(changed) != s.wakes {
-			t.Errorf("%s: next at %d, woken: %v; want %d, %v", s.name, at, closed(changed), s.at, s.wakes)
+			t.Errorf("%s: NextExpiry() = %d, woken: %v; want %d, %v", s.name, at, closed(changed), s.at, s.wakes)
 		}
 	}
 }
@@ -174,13 +174,13 @@ func TestStaleStamp(t *testing.T) {
 			c = c.when(1000)
 			c.Stamp.Term = term
 			if r := m.do(c); !errors.Is(r.Err, ErrStaleStamp) || r.Revision != m.last {
-				t.Errorf("%+v of term %d: %+v", c, term, r)
+				t.Errorf("command %+v of term %d = %+v, want ErrStaleStamp at revision %d", c, term, r, m.last)
 			}
 		}
 	}
 	m.store.revision = 2
 	if string(snapshotOf(t, m.FSM)) != string(before) {
-		t.Error("a refused command changed the state")
+		t.Error("a rejected command changed the state")
 	}
 }
 
@@ -192,10 +192,10 @@ func TestTimeNeverGoesBack(t *testing.T) {
 	m.do(put("a", "").ttl(10).when(100))
 	m.do(put("b", "").ttl(10).when(50))
 	if b, err := m.Get("b"); err != nil || b.Expires != 110 || m.Time() != 100 {
-		t.Errorf("at %d: %+v, %v", m.Time(), b, err)
+		t.Errorf("Time() = %d and Get(b) = %+v, %v; want time 100 and expiry at 110", m.Time(), b, err)
 	}
 	if r := m.do(put("c", strings17).ttl(1).when(200)); !errors.Is(r.Err, ErrValueTooLarge) || m.Time() != 200 {
-		t.Errorf("a refused command: %+v, time %d", r, m.Time())
+		t.Errorf("an oversized put = %+v at time %d, want ErrValueTooLarge at time 200", r, m.Time())
 	}
 }
 
@@ -247,7 +247,7 @@ func fastest(f func()) time.Duration {
 func TestExpireDoesNotScanKeys(t *testing.T) {
 	few, many := ticking(t, 1000), ticking(t, 300_000)
 	if one, other := fastest(few), fastest(many); other > 20*one {
-		t.Errorf("a tick takes %v with 1,000 keys and %v with 300,000", one, other)
+		t.Errorf("a tick takes %v with 1,000 keys and %v with 300,000, want at most 20 times as long", one, other)
 	}
 }
 
@@ -264,22 +264,22 @@ func TestClockJumps(t *testing.T) {
 			moved.AppendedAt = time.Unix(rapid.Int64Range(-1<<32, 1<<33).Draw(rt, "clock"), 0).UTC()
 			times[l.Index] = moved.AppendedAt
 			if want, got := steady.Apply(l), jumping.Apply(&moved); !sameResponse(want, got) {
-				rt.Fatalf("entry %d: %+v and %+v", l.Index, want, got)
+				rt.Fatalf("entry %d: Apply() = %+v with a steady clock, but %+v with a jumping one", l.Index, want, got)
 			}
 		}
 		same := slices.EqualFunc(steady.events(), jumping.events(), func(a, b *fanout.Event) bool {
 			if !b.Time.Equal(times[b.Revision]) {
-				rt.Fatalf("the event of revision %d is of %v; its entry was appended at %v", b.Revision, b.Time, times[b.Revision])
+				rt.Fatalf("the event of revision %d has the time %v, want that of its entry, %v", b.Revision, b.Time, times[b.Revision])
 			}
 			c := *b
 			c.Time = a.Time
 			return reflect.DeepEqual(a, &c)
 		})
 		if !same {
-			rt.Fatalf("events %v and %v", steady.events(), jumping.events())
+			rt.Fatalf("the events are %v with a steady clock, but %v with a jumping one", steady.events(), jumping.events())
 		}
 		if a, b := listed(rt, steady), listed(rt, jumping); !slices.Equal(a, b) {
-			rt.Fatalf("states %v and %v", a, b)
+			rt.Fatalf("the state is %v with a steady clock, but %v with a jumping one", a, b)
 		}
 	})
 }

@@ -29,31 +29,31 @@ func TestRenew(t *testing.T) {
 		t.Fatal(r.Err)
 	}
 	if n := len(m.events()); n != events {
-		t.Errorf("a renewal makes %d events", n-events)
+		t.Errorf("a renewal published %d events, want none", n-events)
 	}
 	after, err := m.Get("a")
 	if err != nil || after.Expires != 18 || after.Revision != first || string(after.Value) != "v" {
-		t.Errorf("after the renewal: %+v, %v", after, err)
+		t.Errorf("after the renewal, Get(a) = %+v, %v; want expiry at 18 with the same value and revision", after, err)
 	}
 	for e := range listed.Entries() {
 		if e.Expires != before.Expires {
-			t.Error("a renewal changes a listing that was made before")
+			t.Error("a renewal changed an earlier listing")
 		}
 	}
 	if c, err := m.Since(filterOf(t, ">"), first); err != nil {
 		t.Error(err)
 	} else {
 		for k := range c.All() {
-			t.Errorf("a renewal counts as a change: %+v", k)
+			t.Errorf("Since reported a renewal as a change: %+v", k)
 		}
 	}
 	m.do(expire().when(17))
 	if _, err := m.Get("a"); err != nil {
-		t.Errorf("the key expires before its new deadline: %v", err)
+		t.Errorf("before the new deadline, Get(a) = %v, want the key", err)
 	}
 	m.do(expire().when(18))
 	if _, err := m.Get("a"); !errors.Is(err, ErrNotFound) {
-		t.Errorf("after its new deadline the key exists: %v", err)
+		t.Errorf("at the new deadline, Get(a) = %v, want ErrNotFound", err)
 	}
 	for name, c := range map[string]struct {
 		command Command
@@ -90,15 +90,15 @@ func TestCheck(t *testing.T) {
 		events := m.events()[before:]
 		written, oneEvent := string(e.Value) == c.name, len(events) == 1 && events[0].BatchSize == 0
 		if !errors.Is(r.Err, c.want) || written != (c.want == nil) || written && !oneEvent {
-			t.Errorf("%s: %v, %d events, the key is %q", c.name, r.Err, len(events), e.Value)
+			t.Errorf("%s: got error %v, %d events and the value %q; want error %v, and one write only on success", c.name, r.Err, len(events), e.Value, c.want)
 		}
 	}
 	before := len(m.events())
 	if r := m.do(batchOf(checkOf("lock").at(lock))); r.Err != nil || len(m.events()) != before {
-		t.Errorf("a batch of checks: %v", r.Err)
+		t.Errorf("a batch of only checks = %v, want success and no event", r.Err)
 	}
 	if r := m.do(checkOf("lock").at(lock)); !errors.Is(r.Err, ErrBadBatch) {
-		t.Errorf("a check alone: %v", r.Err)
+		t.Errorf("a check outside a batch = %v, want ErrBadBatch", r.Err)
 	}
 }
 
@@ -109,11 +109,11 @@ func TestFormat(t *testing.T) {
 	m.do(put("a", "v").ttl(10).when(0))
 	for _, c := range []Command{renew("a", 10).when(1), batchOf(put("b", ""), checkOf("a").at(1))} {
 		if r := m.do(c); !errors.Is(r.Err, ErrOldFormat) {
-			t.Errorf("before the upgrade: %v", r.Err)
+			t.Errorf("a newer command before the upgrade = %v, want ErrOldFormat", r.Err)
 		}
 	}
 	if version := snapshotOf(t, m.FSM)[len(snapshotMagic)]; version != FirstFormat || m.Format() != FirstFormat {
-		t.Errorf("before the upgrade snapshots have version %d", version)
+		t.Errorf("before the upgrade, snapshots have format %d; want FirstFormat, also from Format", version)
 	}
 	for range 2 { // a second one does no harm
 		if r := m.do(Command{Op: CommandUpgrade, Format: RenewFormat}); r.Err != nil {
@@ -125,7 +125,7 @@ func TestFormat(t *testing.T) {
 		t.Fatal(err)
 	}
 	if again.Format() != RenewFormat {
-		t.Errorf("after a restore the format is %d", again.Format())
+		t.Errorf("after a restore, Format() = %d, want RenewFormat", again.Format())
 	}
 }
 
@@ -171,7 +171,7 @@ func TestNewerCommand(t *testing.T) {
 		_, err := ParseCommand(c.data)
 		newer, ok := errors.AsType[*NewerError](err)
 		if ok != (c.has != "") || ok && newer.Has != c.has || c.has != "" && !errors.Is(err, ErrBadCommand) {
-			t.Errorf("%s: %v; want a newer one: %q", name, err, c.has)
+			t.Errorf("%s: ParseCommand() = %v, want a NewerError with Has %q (none if empty)", name, err, c.has)
 		}
 	}
 }

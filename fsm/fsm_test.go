@@ -29,33 +29,33 @@ func TestWithoutRing(t *testing.T) {
 	for i, c := range []Command{{Op: CommandInit, Cluster: testCluster}, put("k", "v")} {
 		l := &raft.Log{Index: uint64(i + 1), Data: c.Append(nil)}
 		if r := f.Apply(l).(Result); r.Err != nil {
-			t.Errorf("%v: %+v", c.Op, r)
+			t.Errorf("Apply(%v) = %+v, want success", c.Op, r)
 		}
 	}
 	if err := f.Restore(io.NopCloser(bytes.NewReader(snapshotOf(t, f)))); err != nil {
 		t.Fatal(err)
 	}
 	if e, err := f.Get("k"); err != nil || string(e.Value) != "v" {
-		t.Errorf("after a restore: %+v, %v", e, err)
+		t.Errorf("after a restore, Get(k) = %+v, %v; want the value v", e, err)
 	}
 }
 
 func TestInitSetsTheClusterOnce(t *testing.T) {
 	m := newMachine(t, 8)
 	if c, ok := m.Cluster(); ok {
-		t.Errorf("before init, the cluster is %+v", c)
+		t.Errorf("before init, Cluster() = %+v, want none", c)
 	}
 	if r := m.init(); r != (Result{Revision: 1}) {
-		t.Errorf("first init: %+v", r)
+		t.Errorf("the first init = %+v, want success at revision 1", r)
 	}
 	if r := m.do(Command{Op: CommandInit, Cluster: Cluster{ID: "other", MaxValueBytes: 1}}); r != (Result{Revision: 2}) {
-		t.Errorf("second init: %+v", r)
+		t.Errorf("the second init = %+v, want success at revision 2", r)
 	}
 	if c, ok := m.Cluster(); !ok || c != testCluster {
-		t.Errorf("cluster is %+v, %v", c, ok)
+		t.Errorf("Cluster() = %+v, %v; want %+v", c, ok, testCluster)
 	}
 	if ev := m.events(); len(ev) != 0 {
-		t.Errorf("init made events: %v", ev)
+		t.Errorf("init published the events %v, want none", ev)
 	}
 }
 
@@ -63,11 +63,11 @@ func TestNothingBeforeInit(t *testing.T) {
 	m := newMachine(t, 8)
 	for _, c := range []Command{put("k", "v"), del("k")} {
 		if r := m.do(c); !errors.Is(r.Err, ErrNotInitialized) {
-			t.Errorf("%v: %+v", c.Op, r)
+			t.Errorf("%v before init = %+v, want ErrNotInitialized", c.Op, r)
 		}
 	}
 	if m.Len() != 0 || m.Revision() != 2 {
-		t.Errorf("%d keys at revision %d", m.Len(), m.Revision())
+		t.Errorf("the store has %d keys at revision %d, want 0 at revision 2", m.Len(), m.Revision())
 	}
 }
 
@@ -108,10 +108,10 @@ func TestCommandsOneByOne(t *testing.T) {
 		r := m.do(s.c)
 		want := uint64(i + 2)
 		if r.Revision != want || r.PrevRevision != s.prev || !errors.Is(r.Err, s.err) {
-			t.Fatalf("revision %d: %+v, want previous %d and error %v", want, r, s.prev, s.err)
+			t.Fatalf("command %d = %+v, want PrevRevision %d and error %v", want, r, s.prev, s.err)
 		}
 		if m.Revision() != want {
-			t.Fatalf("revision is %d after command %d", m.Revision(), want)
+			t.Fatalf("Revision() = %d, want %d", m.Revision(), want)
 		}
 		var conflict *ConflictError
 		if errors.As(r.Err, &conflict) != (s.err == ErrConflict) || conflict != nil && *conflict != (ConflictError{"k", s.at}) {
@@ -120,7 +120,7 @@ func TestCommandsOneByOne(t *testing.T) {
 		if s.err != nil {
 			after, errAfter := m.Get("k")
 			if !reflect.DeepEqual(before, after) || !reflect.DeepEqual(errBefore, errAfter) || len(m.events()) != events {
-				t.Fatalf("revision %d failed and changed something: %+v, %+v", want, before, after)
+				t.Fatalf("command %d failed, but published an event or changed the entry: before %+v, after %+v", want, before, after)
 			}
 		}
 	}
@@ -160,7 +160,7 @@ func TestEventsAreExactlyTheChanges(t *testing.T) {
 		t.Errorf("Get: %+v, %v; want %+v", e, err, want)
 	}
 	if _, err := m.Get("missing"); !errors.Is(err, ErrNotFound) {
-		t.Errorf("Get of a missing key: %v", err)
+		t.Errorf("Get of a missing key = %v, want ErrNotFound", err)
 	}
 }
 
@@ -186,10 +186,10 @@ func TestApplyBatchSkipsNonCommands(t *testing.T) {
 		t.Errorf("responses %+v, want %+v", got, want)
 	}
 	if m.Revision() != 3 {
-		t.Errorf("revision is %d; a configuration is no command", m.Revision())
+		t.Errorf("Revision() = %d, want 3: a configuration entry is not a command", m.Revision())
 	}
 	if got := m.ApplyBatch(nil); len(got) != 0 {
-		t.Errorf("responses to nothing: %v", got)
+		t.Errorf("ApplyBatch(nil) = %v, want no responses", got)
 	}
 }
 
@@ -205,10 +205,10 @@ func TestApplyRetainsNoLogData(t *testing.T) {
 	}
 	e, err := m.Get("key")
 	if err != nil || string(e.Value) != "value" || e.Key != "key" {
-		t.Errorf("entry is %+v, %v", e, err)
+		t.Errorf("Get(key) = %+v, %v; want the original key and value", e, err)
 	}
 	if cap(e.Value) != len(e.Value) {
-		t.Errorf("value of %d bytes has room for %d: receivers that append would share it", len(e.Value), cap(e.Value))
+		t.Errorf("a value of %d bytes has capacity %d, so receivers that append would share memory", len(e.Value), cap(e.Value))
 	}
 }
 
@@ -242,7 +242,7 @@ func TestBadCommandsAreLoggedSparingly(t *testing.T) {
 		m.Apply(logOf(2*i+2, del("missing"))) // is understood
 	}
 	if n := strings.Count(out.String(), "rejected a command"); n != 7 { // 1, 2, 4, … 64
-		t.Errorf("%d lines for 100 refused commands:\n%s", n, out.String())
+		t.Errorf("logged %d lines for 100 rejected commands, want 7:\n%s", n, out.String())
 	}
 }
 
@@ -279,7 +279,7 @@ func TestAnEventComesAfterItsChange(t *testing.T) {
 			continue
 		}
 		if end := events[len(events)-1].Revision; (end-1)%size != 0 {
-			t.Fatalf("published up to revision %d, within a batch", end)
+			t.Fatalf("published up to revision %d, in the middle of a batch", end)
 		}
 		for _, e := range events {
 			if e.Op == fanout.Lagged {
@@ -296,7 +296,7 @@ func TestAnEventComesAfterItsChange(t *testing.T) {
 				t.Fatalf("received the event of revision %d while the store is at revision %d", e.Revision, r)
 			}
 			if entry, err := m.Get(e.Key); err != nil || entry.Revision < e.Revision {
-				t.Fatalf("event of revision %d; the store has %+v, %v", e.Revision, entry, err)
+				t.Fatalf("received the event of revision %d while Get returns %+v, %v", e.Revision, entry, err)
 			}
 		}
 	}
@@ -315,7 +315,7 @@ func TestAResetComesAfterItsState(t *testing.T) {
 	go func() { restored <- restore(m.FSM, snapshot) }()
 	for range 10_000 {
 		if events := c.Poll(make([]*fanout.Event, 0, 8)); len(events) > 0 {
-			t.Errorf("received %+v beside a reader of the old state", events[0])
+			t.Errorf("received %+v while a reader still held the old state", events[0])
 			break
 		}
 		runtime.Gosched()
@@ -364,10 +364,10 @@ func TestReadersSeeWholeBatches(t *testing.T) {
 		a, errA := m.Get("a")
 		b, errB := m.Get("b")
 		if errA == nil && (errB != nil || b.Revision <= a.Revision) {
-			t.Fatalf("a is at %d, b at %d (%v)", a.Revision, b.Revision, errB)
+			t.Fatalf("a is at revision %d and b at %d (%v), want b to be newer", a.Revision, b.Revision, errB)
 		}
 		if errB == nil && m.Revision() < b.Revision {
-			t.Fatalf("b is at %d, the store at %d", b.Revision, m.Revision())
+			t.Fatalf("b is at revision %d, ahead of the store at %d", b.Revision, m.Revision())
 		}
 	}
 }
@@ -399,7 +399,7 @@ func TestProgressWithoutAnEvent(t *testing.T) {
 		for reached := uint64(0); reached < m.last; {
 			e, err := w.Next(ctx)
 			if err != nil {
-				t.Fatalf("after revision %d of %d: %v", reached, m.last, err)
+				t.Fatalf("Next failed after revision %d of %d: %v", reached, m.last, err)
 			}
 			reached = e.Revision
 		}
@@ -424,12 +424,12 @@ func TestAwait(t *testing.T) {
 		m.do(put("a", "")) // 2
 		synctest.Wait()
 		if len(at2) != 1 || len(at4) != 0 {
-			t.Fatal("want only the callers that wait for revision 2 to return")
+			t.Fatal("at revision 2, want Await(2) to return and Await(4) to keep waiting")
 		}
 		m.do(del("missing")) // 3
 		synctest.Wait()
 		if len(at4) != 0 {
-			t.Fatal("a call that waits for revision 4 returns at revision 3")
+			t.Fatal("Await(4) returned at revision 3")
 		}
 		m.do(del("missing")) // 4: a command that failed counts
 		if err := errors.Join(<-at2, <-at4, <-also4); err != nil {
@@ -442,7 +442,7 @@ func TestAwait(t *testing.T) {
 		cause := errors.New("gone")
 		cancel(cause)
 		if err := <-hasty; !errors.Is(err, cause) {
-			t.Fatalf("the call whose context ended returns %v", err)
+			t.Fatalf("Await with a canceled context = %v, want its cause", err)
 		}
 		other := newMachine(t, 8)
 		other.init()
@@ -477,7 +477,7 @@ func TestAwaitHammer(t *testing.T) {
 		}
 		m.do(put("a", ""))
 		if err := <-through; err != nil {
-			t.Fatalf("revision %d was slept through: %v", m.last, err)
+			t.Fatalf("Await missed revision %d: %v", m.last, err)
 		}
 	}
 }
@@ -519,7 +519,7 @@ func TestZeroFSM(t *testing.T) {
 			f.Apply(&raft.Log{Index: uint64(100 + i), Data: c.Append(nil)})
 		}
 		if e, err := f.Get("a"); err != nil || string(e.Value) != "1" {
-			t.Errorf("after %s: a is %q, %v", name, e.Value, err)
+			t.Errorf("after %s, Get(a) = %q, %v; want 1", name, e.Value, err)
 		}
 	}
 }
@@ -528,12 +528,12 @@ func TestZeroFSM(t *testing.T) {
 func TestZeroLists(t *testing.T) {
 	for _, l := range []Listing{{}, Listing{}.Clone()} {
 		for e := range l.Entries() {
-			t.Errorf("a listing has %+v", e)
+			t.Errorf("Entries yielded %+v, want nothing", e)
 		}
 	}
 	for _, all := range []Changes{{}, Changes{}.Clone()} {
 		for c := range all.All() {
-			t.Errorf("changes have %+v", c)
+			t.Errorf("All yielded %+v, want nothing", c)
 		}
 	}
 }
@@ -551,7 +551,7 @@ func TestReplicasAgree(t *testing.T) {
 			got := two.ApplyBatch(rest[:n])
 			for i, l := range rest[:n] {
 				if want := one.Apply(l); !sameResponse(want, got[i]) {
-					rt.Fatalf("entry %d: %+v and %+v", l.Index, want, got[i])
+					rt.Fatalf("entry %d: the response is %+v on one replica, but %+v on the other", l.Index, want, got[i])
 				}
 			}
 			if rapid.Bool().Draw(rt, "restore") {
@@ -678,7 +678,7 @@ func (n *node) propose(t *testing.T, c Command) Result {
 	}
 	r := future.Response().(Result)
 	if r.Revision != future.Index() {
-		t.Fatalf("result is of revision %d, the entry of index %d", r.Revision, future.Index())
+		t.Fatalf("the result has revision %d, want the entry's index, %d", r.Revision, future.Index())
 	}
 	return r
 }
@@ -694,7 +694,7 @@ func TestUnderRaft(t *testing.T) {
 	}
 	n := startNode(t, log, files)
 	if r := n.Revision(); r != 0 {
-		t.Errorf("a new cluster is at revision %d without any command", r)
+		t.Errorf("a new cluster is at revision %d before any command, want 0", r)
 	}
 	n.propose(t, Command{Op: CommandInit, Cluster: testCluster})
 	for i := range 100 {
@@ -708,17 +708,17 @@ func TestUnderRaft(t *testing.T) {
 	saved := snapshotOf(t, n.FSM)
 	deleted := n.propose(t, del("8")).Revision
 	if r := n.propose(t, put("9", "x").at(1)); !errors.Is(r.Err, ErrConflict) {
-		t.Errorf("conflicting put: %+v", r)
+		t.Errorf("a conflicting put = %+v, want ErrConflict", r)
 	}
 	want := snapshotOf(t, n.FSM)
 	n.stop()
 
 	n = startNode(t, log, files)
 	if !bytes.Equal(snapshotOf(t, n.FSM), want) {
-		t.Error("after a restart the state is another")
+		t.Error("the state changed across a restart")
 	}
 	if r := n.propose(t, put("8", "")); r.PrevRevision != deleted {
-		t.Errorf("put after the restart: %+v, want previous %d", r, deleted)
+		t.Errorf("put after the restart = %+v, want PrevRevision %d", r, deleted)
 	}
 
 	meta, in, err := backup.Open()
@@ -730,7 +730,7 @@ func TestUnderRaft(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !bytes.Equal(snapshotOf(t, n.FSM), saved) {
-		t.Error("after the operator's restore the state is another")
+		t.Error("the state after the operator's restore differs from the saved one")
 	}
 }
 

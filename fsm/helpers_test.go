@@ -137,7 +137,7 @@ func persisted(t tester, s raft.FSMSnapshot) []byte {
 		t.Fatal(err)
 	}
 	if sink.closed != 1 || sink.cancelled != 0 {
-		t.Fatalf("sink was closed %d times and cancelled %d times", sink.closed, sink.cancelled)
+		t.Fatalf("the sink was closed %d times and canceled %d times, want 1 and 0", sink.closed, sink.cancelled)
 	}
 	return sink.Bytes()
 }

@@ -85,7 +85,7 @@ func wantHistory(t *testing.T, f *FSM, key, want string) {
 	for _, v := range versions {
 		got = append(got, strings.TrimRight(fmt.Sprintf("%d:%v:%s:%s", v.Revision, v.Kind, v.Value, v.Author.Name), ":"))
 		if !v.Time.Equal(timeAt(v.Revision)) {
-			t.Errorf("revision %d has the time %v", v.Revision, v.Time)
+			t.Errorf("revision %d has the time %v, want %v", v.Revision, v.Time, timeAt(v.Revision))
 		}
 	}
 	if strings.Join(got, " ") != want {
@@ -96,7 +96,7 @@ func wantHistory(t *testing.T, f *FSM, key, want string) {
 func wantGone(t *testing.T, f *FSM, key string, revision uint64, text string) {
 	t.Helper()
 	if e, err := f.GetAt(key, revision); !errors.Is(err, ErrNoHistory) || !strings.Contains(err.Error(), text) {
-		t.Errorf("%s at %d: %q, %v; want an error with %q", key, revision, e.Value, err, text)
+		t.Errorf("GetAt(%s, %d) = %q, %v; want an ErrNoHistory that mentions %q", key, revision, e.Value, err, text)
 	}
 }
 
@@ -110,7 +110,7 @@ func TestHistoryKeepsTheLastVersionsOfEachKey(t *testing.T) {
 	wantHistory(t, m.FSM, "hot", "24:put:19 23:put:18 22:put:17")
 	wantGone(t, m.FSM, "hot", 21, "oldest version is at revision 22")
 	if _, err := m.GetAt("hot", 25); !errors.Is(err, ErrFutureRevision) {
-		t.Errorf("a future revision: %v", err)
+		t.Errorf("GetAt a future revision = %v, want ErrFutureRevision", err)
 	}
 	m.must(t, setHistory(2, 1<<20))
 	wantHistory(t, m.FSM, "cold", "4:put:b 3:delete::bob")
@@ -124,7 +124,7 @@ func TestHistoryBudgetEvictsTheOldestFirst(t *testing.T) {
 	wantHistory(t, m.FSM, "a", "6:put:2 2:put:1")
 	wantGone(t, m.FSM, "b", 4, "complete only from revision 5")
 	if m.HistorySize() != 2*size || m.Size() != 5*size {
-		t.Errorf("the history has %d bytes and the store %d; one version has %d", m.HistorySize(), m.Size(), size)
+		t.Errorf("HistorySize() = %d and Size() = %d, want %d and %d", m.HistorySize(), m.Size(), 2*size, 5*size)
 	}
 }
 
@@ -143,7 +143,7 @@ func TestHistoryEvictsFromTheLargestPrefix(t *testing.T) {
 			for _, prefix := range []string{"app", "shop"} { // a revert must still be able to delete their new keys
 				_, absent := m.GetAt(prefix+".new", before)
 				if _, err := m.HistorySince(filterOf(t, prefix+".>"), before); err != nil || !errors.Is(absent, ErrNotFound) {
-					t.Errorf("%s: %s at revision %d: %v, %v", name, prefix, before, absent, err)
+					t.Errorf("%s: prefix %s at revision %d: GetAt returned %v and HistorySince %v, want ErrNotFound and nil", name, prefix, before, absent, err)
 				}
 			}
 		}
@@ -165,7 +165,7 @@ func TestHistoryBoundsTheFloorsOfPrefixes(t *testing.T) {
 		m.must(t, putBytes(key, 1000), del(key))
 	}
 	if n := m.store.history.floors.Len(); n > maxFloors {
-		t.Errorf("%d prefixes have a floor", n)
+		t.Errorf("%d prefixes have a floor, want at most %d", n, maxFloors)
 	}
 	m = m.reloaded(t)
 	wantHistory(t, m.FSM, "app.k", "3:put:2 2:put:1")
@@ -181,7 +181,7 @@ func TestUnchangedPutAddsNoVersion(t *testing.T) {
 		m.must(t, put("k", "typo").by("cron"))
 	}
 	if e, _ := m.Get("k"); e.Revision != 15 || len(m.events()) != 14 {
-		t.Errorf("the key is at revision %d after %d events", e.Revision, len(m.events()))
+		t.Errorf("the key is at revision %d after %d events, want 15 and 14", e.Revision, len(m.events()))
 	}
 	m = m.reloaded(t)
 	wantHistory(t, m.FSM, "k", "3:put:typo:ann 2:put:good")
@@ -216,7 +216,7 @@ func TestRevisionsLostInARestoreAreGone(t *testing.T) {
 	for revision := uint64(3); revision <= m.last; revision++ {
 		lost := revision > 3 && revision < 10 || revision > 11 && revision < 20
 		if e, err := m.GetAt("k", revision); errors.Is(err, ErrNoHistory) != lost || !lost && string(e.Value) != "2" {
-			t.Errorf("at revision %d: %q, %v", revision, e.Value, err)
+			t.Errorf("GetAt(k, %d) = %q, %v; want ErrNoHistory: %v, otherwise the value 2", revision, e.Value, err, lost)
 		}
 	}
 	for range maxGaps {
@@ -243,7 +243,7 @@ func TestBackupWithoutHistoryFitsFormat3(t *testing.T) {
 	}
 	m := loaded(t, b) // fails on any field that format 3 lacks
 	if m.Format() != HistoryFormat {
-		t.Errorf("the format is %d", m.Format())
+		t.Errorf("Format() = %d, want HistoryFormat", m.Format())
 	}
 	wantHistory(t, m.FSM, "a.k", "4:put:2")
 	wantGone(t, m.FSM, "a.k", 3, "complete only from revision 10")
@@ -253,7 +253,7 @@ func TestKeysWithTTLHaveNoHistory(t *testing.T) {
 	m := withHistory(t, 10, 1<<20)
 	m.must(t, put("lease", "1").ttl(5).when(0), put("lease", "2").ttl(5).when(0))
 	if _, err := m.History("lease"); !errors.Is(err, ErrNoHistory) || m.HistorySize() != 0 {
-		t.Errorf("%v, with %d bytes of history", err, m.HistorySize())
+		t.Errorf("History(lease) = %v with %d bytes of history, want ErrNoHistory and 0", err, m.HistorySize())
 	}
 	// A TTL that was set by mistake can be undone.
 	m.must(t, put("a", "kept"), put("a", "x").ttl(5).when(0), put("b", "kept"), renew("b", 5).when(0), expire().when(5))
@@ -277,11 +277,11 @@ func TestPurgeAndOffRemoveValuesFromSnapshots(t *testing.T) {
 		m.must(t, put("k", "secret1"), put("k", "secret2"))
 		m.must(t, c.commands...)
 		if bytes.Contains(snapshotOf(t, m.FSM), []byte("secret")) || len(m.events()) != 2+c.events {
-			t.Errorf("%s: %d events, and the snapshot is %q", name, len(m.events()), snapshotOf(t, m.FSM))
+			t.Errorf("%s: got %d events and the snapshot %q, want %d events and no secret", name, len(m.events()), snapshotOf(t, m.FSM), 2+c.events)
 		}
 		wantGone(t, m.FSM, "k", 2, map[bool]string{true: "history is off", false: "purged"}[name == "off"])
 		if r := m.do(purge("other")); !errors.Is(r.Err, ErrNotFound) {
-			t.Errorf("%s: purging an unknown key: %v", name, r.Err)
+			t.Errorf("%s: purging an unknown key = %v, want ErrNotFound", name, r.Err)
 		}
 	}
 }
@@ -291,7 +291,7 @@ func TestHistoryNeedsFormat3(t *testing.T) {
 	m.must(t, Command{Op: CommandUpgrade, Format: RenewFormat}, put("k", "1"), put("k", "2"))
 	for _, c := range []Command{put("k", "3").by("ann"), batchOf(purge("k")), setHistory(10, 1000)} {
 		if r := m.do(c); !errors.Is(r.Err, ErrOldFormat) {
-			t.Errorf("%+v: %v", c, r.Err)
+			t.Errorf("command %+v = %v, want ErrOldFormat", c, r.Err)
 		}
 	}
 	m.must(t, Command{Op: CommandInit, Cluster: testCluster, History: HistoryLimits{10, 1000}})
@@ -307,7 +307,7 @@ func TestRetryByAnotherAuthorIsTheSameRequest(t *testing.T) {
 	m := withHistory(t, 10, 1000)
 	first := m.do(put("k", "v").id("r").when(0).by("ann"))
 	if again := m.do(put("k", "v").id("r").when(0).by("bob")); again != first {
-		t.Errorf("%+v, then %+v", first, again)
+		t.Errorf("the retry returned %+v, want the first result, %+v", again, first)
 	}
 }
 
@@ -321,14 +321,14 @@ func TestQuotaReservesTheHistoryBudget(t *testing.T) {
 	}{{put("a", "1"), false}, {put("b", "1"), false}, {put("c", "1"), true}, {put("a", "2"), false}, {del("b"), false}, {put("c", "1"), false}} {
 		r, err := q.Reserve(step.c)
 		if errors.Is(err, ErrQuotaExceeded) != step.full {
-			t.Fatalf("step %d: %v", i, err)
+			t.Fatalf("step %d: Reserve() = %v; want ErrQuotaExceeded: %v", i, err, step.full)
 		}
 		if err == nil {
 			m.must(t, step.c)
 		}
 		r.Release()
 		if m.Size() > 4*size {
-			t.Fatalf("step %d: the store has %d bytes", i, m.Size())
+			t.Fatalf("step %d: Size() = %d, want at most %d", i, m.Size(), 4*size)
 		}
 	}
 }
@@ -342,7 +342,7 @@ func TestBackupTakesTheLimitsOfTheCluster(t *testing.T) {
 		err := b.SetHistoryLimits(limits)
 		_, written := b.WriteTo(&file)
 		if err := errors.Join(err, written, restore(into.FSM, file.Bytes())); err != nil || into.HistoryLimits() != limits {
-			t.Fatalf("%+v: %v, %+v", limits, err, into.HistoryLimits())
+			t.Fatalf("after the move and restore: error %v and limits %+v, want %+v", err, into.HistoryLimits(), limits)
 		}
 		wantHistory(t, into.FSM, "k", want)
 	}
@@ -392,7 +392,7 @@ func TestHistoryMatchesEveryPastState(t *testing.T) {
 			}
 			states = append(states, state)
 			if m.HistorySize() > m.HistoryLimits().MaxBytes || m.Size() != replica.Size() || !bytes.Equal(snapshotOf(t, m.FSM), snapshotOf(t, replica.FSM)) {
-				t.Fatalf("revision %d: the history has %d bytes, and that of the replica %d", m.last, m.HistorySize(), replica.HistorySize())
+				t.Fatalf("revision %d: the history is %d bytes and the replica's %d; want identical replicas within the budget", m.last, m.HistorySize(), replica.HistorySize())
 			}
 		}
 		for revision, state := range states {
@@ -405,11 +405,11 @@ func TestHistoryMatchesEveryPastState(t *testing.T) {
 				e, err := m.GetAt(key, uint64(revision))
 				right := string(e.Value) == state[key] && e.Revision <= uint64(revision) && states[e.Revision][key] == state[key]
 				if err == nil && !right || errors.Is(err, ErrNotFound) && state[key] != "" {
-					t.Fatalf("%s at %d: %s@%d, %v; it was %q", key, revision, e.Value, e.Revision, err, state[key])
+					t.Fatalf("GetAt(%s, %d) = %s@%d, %v; want %q", key, revision, e.Value, e.Revision, err, state[key])
 				}
 				now, _ := m.Get(key)
 				if changed[key] > 1 || sinceErr == nil && revision > 0 && state[key] != states[m.last][key] && changed[key] == 0 && now.Expires == 0 {
-					t.Fatalf("%s changed since %d, and the changes are %v", key, revision, slices.Sorted(maps.Keys(changed)))
+					t.Fatalf("want %s exactly once in the changes since revision %d, whose keys are %v", key, revision, slices.Sorted(maps.Keys(changed)))
 				}
 			}
 		}

@@ -42,7 +42,7 @@ func TestStateIsStableWhileRead(t *testing.T) {
 		}
 		s, err := m.State(filter)
 		if err != nil || s.Revision != m.Revision() {
-			t.Fatalf("%s: revision %d, %v; want %d", c.pattern, s.Revision, err, m.Revision())
+			t.Fatalf("State(%s) = revision %d, %v; want revision %d", c.pattern, s.Revision, err, m.Revision())
 		}
 		before := m.Revision()
 		for _, key := range []string{"a.x", "a.y", "b", "c"} {
@@ -163,7 +163,7 @@ func TestReplaced(t *testing.T) {
 			t.Fatal(r.Err)
 		}
 		if got := m.Replaced() - before; got != step.adds {
-			t.Errorf("%+v adds %d, want %d", step.c, got, step.adds)
+			t.Errorf("command %+v increased Replaced by %d, want %d", step.c, got, step.adds)
 		}
 	}
 }

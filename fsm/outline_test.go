@@ -34,7 +34,7 @@ func TestOutlineModel(t *testing.T) {
 				if rest := slices.Collect(o.Branches(prefix, b.End())); !slices.EqualFunc(rest, all[i+1:], func(a, b Branch) bool {
 					return a.Prefix == b.Prefix && a.Keys == b.Keys && a.Entry.Key == b.Entry.Key
 				}) {
-					t.Fatalf("after %+v come %+v, want %+v", b, rest, all[i+1:])
+					t.Fatalf("the branches after %+v are %+v, want %+v", b, rest, all[i+1:])
 				}
 				if b.Prefix == "" {
 					found = append(found, b.Entry.Key)
@@ -55,7 +55,7 @@ func TestOutlineModel(t *testing.T) {
 					below = append(below, e.Key)
 				}
 				if !slices.Equal(below, matched) || b.Keys != len(matched) {
-					t.Fatalf("below %s are %d keys, %q; %v matches %q", b.Prefix, b.Keys, below, filter, matched)
+					t.Fatalf("branch %s counts %d keys and holds %q, but %v matches %q", b.Prefix, b.Keys, below, filter, matched)
 				}
 				look(b.Prefix)
 			}
@@ -95,16 +95,16 @@ func TestOutlineOfManyKeys(t *testing.T) {
 			}
 		})
 		if n := o.Len(""); n != regions*keys {
-			t.Errorf("there are %d keys, want %d", n, regions*keys)
+			t.Errorf("Len() = %d, want %d", n, regions*keys)
 		}
 		return copying, paging
 	}
 	copyFew, pageFew := measure(1)
 	copyMany, pageMany := measure(2000)
 	if copyMany > 20*copyFew {
-		t.Errorf("the copy takes %v with 100 keys and %v with 200,000", copyFew, copyMany)
+		t.Errorf("the copy takes %v with 100 keys and %v with 200,000, want at most 20 times as long", copyFew, copyMany)
 	}
 	if pageMany > 20*pageFew {
-		t.Errorf("a page takes %v with 100 keys and %v with 200,000", pageFew, pageMany)
+		t.Errorf("a page takes %v with 100 keys and %v with 200,000, want at most 20 times as long", pageFew, pageMany)
 	}
 }

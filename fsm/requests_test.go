@@ -29,7 +29,7 @@ func TestRetryIsAppliedOnce(t *testing.T) {
 	}
 	for id, want := range map[string]error{"no longer absent": ErrConflict, "not there": ErrNotFound, "put again": nil} {
 		if !errors.Is(first[id].Err, want) {
-			t.Fatalf("%s: %+v", id, first[id])
+			t.Fatalf("%s: the first attempt = %+v, want error %v", id, first[id], want)
 		}
 	}
 	if first["put again"].PrevRevision == 0 {
@@ -47,11 +47,11 @@ func TestRetryIsAppliedOnce(t *testing.T) {
 		events := len(m.events())
 		for id, want := range first {
 			if got := m.do(cases[id].id(id).when(2)); !reflect.DeepEqual(got, want) {
-				t.Errorf("%s: %+v, at first %+v", id, got, want)
+				t.Errorf("%s: the retry returned %+v, want the first result, %+v", id, got, want)
 			}
 		}
 		if n := len(m.events()); n != events {
-			t.Errorf("%d events of requests that were repeated", n-events)
+			t.Errorf("the retries published %d events, want none", n-events)
 		}
 	}
 }
@@ -64,11 +64,11 @@ func TestRequestReused(t *testing.T) {
 	for _, c := range []Command{put("a", "2"), put("b", "1"), put("a", "1").at(2), put("a", "1").ttl(1), del("a"), batchOf(put("a", "1"))} {
 		r := m.do(c.id("x").when(1))
 		if !errors.Is(r.Err, ErrRequestReused) || r.Revision != m.last {
-			t.Errorf("%+v: %+v", c, r)
+			t.Errorf("command %+v with a reused ID = %+v, want ErrRequestReused at revision %d", c, r, m.last)
 		}
 	}
 	if a, err := m.Get("a"); err != nil || a.Revision != 2 || m.Len() != 1 {
-		t.Errorf("a is %+v, %v", a, err)
+		t.Errorf("Get(a) = %+v, %v; want the only key, still at revision 2", a, err)
 	}
 }
 
@@ -89,10 +89,10 @@ func TestRequestIsForgotten(t *testing.T) {
 		}
 		r := m.do(put("a", "").id("x").when(7 + c.after))
 		if (r.Revision != first.Revision) != c.again {
-			t.Errorf("after %d others and %v: %+v, at first %+v", c.later, c.after, r, first)
+			t.Errorf("after %d other requests and %v, the retry returned %+v and the first attempt %+v; want it applied again: %v", c.later, c.after, r, first, c.again)
 		}
 		if n := len(m.store.requests.byID); n > keep || n != len(m.store.requests.list) {
-			t.Errorf("%d outcomes are kept, %d found", len(m.store.requests.list), n)
+			t.Errorf("%d outcomes are listed and %d indexed, want the same number and at most %d", len(m.store.requests.list), n, keep)
 		}
 	}
 }
@@ -106,6 +106,6 @@ func TestInvalidRequestsAreNotRemembered(t *testing.T) {
 	m.do(put("a", strings17).id("y").when(1))
 	m.do(put("", "").id("z").when(1))
 	if r := m.do(put("a", "").id("x").when(1)); r != first {
-		t.Errorf("%+v, at first %+v", r, first)
+		t.Errorf("the retry returned %+v, want the first result, %+v", r, first)
 	}
 }

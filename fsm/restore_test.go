@@ -24,10 +24,10 @@ func wantRejected(t *testing.T, m *machine, in io.Reader, want error) {
 	before, events := snapshotOf(t, m.FSM), len(m.events())
 	err := m.Restore(io.NopCloser(in))
 	if !errors.Is(err, want) {
-		t.Errorf("error is %v, want %v", err, want)
+		t.Errorf("Restore() = %v, want %v", err, want)
 	}
 	if !bytes.Equal(snapshotOf(t, m.FSM), before) || len(m.events()) != events {
-		t.Error("a refused snapshot changed the state")
+		t.Error("a rejected snapshot changed the state")
 	}
 }
 
@@ -42,15 +42,15 @@ func TestRestoreReplacesEverything(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !bytes.Equal(snapshotOf(t, m.FSM), snapshot) {
-		t.Error("the restored state is another")
+		t.Error("the restored state differs from the snapshot")
 	}
 	ev := m.events()
 	if n := len(ev); n != 2 || ev[0].Op != fanout.Lagged || ev[1].Op != fanout.Reset || ev[1].Revision != source.Revision() {
-		t.Errorf("events are %+v, want the loss of those before and a reset at revision %d", ev, source.Revision())
+		t.Errorf("the events are %+v, want a Lagged event and then a reset at revision %d", ev, source.Revision())
 	}
 	m.last = source.last
 	if r := m.do(put("gone", "")); r.Err != nil || r.PrevRevision != 4 {
-		t.Errorf("put after the restore: %+v", r)
+		t.Errorf("put after the restore = %+v, want success with PrevRevision 4", r)
 	}
 }
 
@@ -85,7 +85,7 @@ func TestRestoreReportsUnsupportedFormat(t *testing.T) {
 	snapshot[len(snapshotMagic)] = LatestFormat + 1
 	err := restore(smallMachine(t).FSM, snapshot)
 	if !errors.Is(err, ErrCorruptSnapshot) || !strings.Contains(err.Error(), fmt.Sprint("it has format ", LatestFormat+1)) {
-		t.Errorf("error is %v", err)
+		t.Errorf("Restore() = %v, want an ErrCorruptSnapshot that specifies the format", err)
 	}
 }
 
@@ -105,10 +105,10 @@ func TestRestoreDoesNotTrustClaimedSizes(t *testing.T) {
 	err := restore(m.FSM, out.Bytes())
 	runtime.ReadMemStats(&after)
 	if !errors.Is(err, ErrCorruptSnapshot) || !strings.Contains(err.Error(), errTruncated.Error()) {
-		t.Errorf("error is %v", err)
+		t.Errorf("Restore() = %v, want an ErrCorruptSnapshot that reports truncation", err)
 	}
 	if got := after.TotalAlloc - before.TotalAlloc; got > 1<<20 {
-		t.Errorf("allocated %d bytes for a snapshot of %d", got, out.Len())
+		t.Errorf("Restore allocated %d bytes for a %d-byte snapshot, want at most 1 MiB", got, out.Len())
 	}
 }
 
@@ -132,11 +132,11 @@ func FuzzRestore(f *testing.F) {
 		after := snapshotOf(t, m.FSM)
 		switch {
 		case err == nil && !bytes.Equal(after, in):
-			t.Fatalf("accepted %x and wrote %x", in, after)
+			t.Fatalf("Restore accepted %x, but the next snapshot is %x", in, after)
 		case err != nil && !errors.Is(err, ErrCorruptSnapshot):
-			t.Fatalf("error is %v", err)
+			t.Fatalf("Restore() = %v, want ErrCorruptSnapshot", err)
 		case err != nil && !bytes.Equal(after, before):
-			t.Fatal("a refused snapshot changed the state")
+			t.Fatal("a rejected snapshot changed the state")
 		}
 	})
 }
@@ -228,7 +228,7 @@ func TestRestoreOfAStateBeforeInit(t *testing.T) {
 		t.Fatal(err)
 	}
 	if c, ok := m.Cluster(); ok {
-		t.Errorf("before Init the cluster is %+v", c)
+		t.Errorf("before init, Cluster() = %+v, want none", c)
 	}
 	m.last++
 	another := Cluster{ID: "another", MaxValueBytes: 8}
@@ -273,11 +273,11 @@ func TestRollbackPublishesResets(t *testing.T) {
 		for name, r := range map[string]*fanout.Cursor{"an earlier reader": known, "a new reader": begun} {
 			events := r.Poll(make([]*fanout.Event, 0, 8))
 			if len(events) == 0 {
-				t.Fatalf("%s saw nothing of the changes up to %d", name, m.last)
+				t.Fatalf("%s received no event for the changes up to revision %d", name, m.last)
 			}
 			e := events[len(events)-1]
 			if e.Op == fanout.Put && e.Revision != m.last || e.Op != fanout.Put && (e.Op != fanout.Reset || puts > 0 && r == known) {
-				t.Fatalf("%s saw %v at %d of the changes up to %d", name, e.Op, e.Revision, m.last)
+				t.Fatalf("%s: unexpected last event, %v at revision %d, for the changes up to revision %d", name, e.Op, e.Revision, m.last)
 			}
 			if r != known {
 				continue
@@ -295,7 +295,7 @@ func TestRollbackPublishesResets(t *testing.T) {
 		begun.Close()
 	}
 	if resets < 3 || puts < 3 {
-		t.Errorf("there were %d resets and %d batches of changes", resets, puts)
+		t.Errorf("the test covered %d resets and %d batches of changes, want at least 3 of each", resets, puts)
 	}
 }
 
@@ -306,7 +306,7 @@ func TestSinceAcrossARestore(t *testing.T) {
 	m.do(put("k", ""))
 	m.store.floor = m.last // as after a restore
 	if _, err := m.copySince(filterOf(t, ">"), 1); !errors.Is(err, ErrGone) {
-		t.Errorf("the changes since before the restore: %v", err)
+		t.Errorf("copySince a revision before the restore = %v, want ErrGone", err)
 	}
 }
 
@@ -352,7 +352,7 @@ func TestRestoreChecksContent(t *testing.T) {
 		ended(w, 2, 2, 2)
 	})
 	if err := restore(newMachine(t, 4).FSM, sound); err != nil {
-		t.Fatalf("a sound snapshot: %v", err)
+		t.Fatalf("Restore rejected a valid snapshot: %v", err)
 	}
 
 	cases := map[string]func(writer){

@@ -66,12 +66,12 @@ func (p *past) check(t tester, f *FSM, pattern string, since uint64) {
 	if since < p.floor || since > at {
 		var gone *GoneError
 		if !errors.Is(err, ErrGone) || !errors.As(err, &gone) || *gone != (GoneError{since, p.floor, at}) {
-			t.Fatalf("since %d at %d: %v; want a GoneError with Oldest %d", since, at, err, p.floor)
+			t.Fatalf("Since(%d) at revision %d = %v, want a GoneError with Oldest %d", since, at, err, p.floor)
 		}
 		return
 	}
 	if err != nil || changes.Revision != at {
-		t.Fatalf("since %d at %d: through %d, %v", since, at, changes.Revision, err)
+		t.Fatalf("Since(%d) = revision %d, %v; want revision %d", since, changes.Revision, err, at)
 	}
 	then := since
 	for p.states[then] == nil {
@@ -81,7 +81,7 @@ func (p *past) check(t tester, f *FSM, pattern string, since uint64) {
 	seen := map[string]bool{}
 	for c := range changes.All() {
 		if seen[c.Key] || !filter.Match(c.Key) || c.Revision <= since || c.Revision > at {
-			t.Fatalf("since %d at %d of %s: %+v, which is a repeat: %v", since, at, pattern, c, seen[c.Key])
+			t.Fatalf("Since(%d) at revision %d for %s returned %+v, which is out of range, unmatched or a duplicate (duplicate: %v)", since, at, pattern, c, seen[c.Key])
 		}
 		seen[c.Key] = true
 		if c.Op == fanout.Put {
@@ -92,19 +92,19 @@ func (p *past) check(t tester, f *FSM, pattern string, since uint64) {
 		i := slices.IndexFunc(p.deletes, func(d *pastDelete) bool { return d.key == c.Key && d.revision == c.Revision })
 		if i < 0 || c.Op != p.deletes[i].op && c.Op != fanout.Delete || c.Op == fanout.Expire && c.Time.IsZero() ||
 			!c.Time.IsZero() && !c.Time.Equal(timeAt(c.Revision)) || c.Value != nil || c.Expires != 0 {
-			t.Fatalf("since %d at %d: %+v, which did not happen", since, at, c)
+			t.Fatalf("Since(%d) at revision %d returned %+v, which matches no past deletion", since, at, c)
 		}
 	}
 	for key, want := range p.states[at] {
 		have, ok := got[key] // the deadline of a key that was only renewed is not among the changes
 		same := ok && have.Revision == want.Revision && bytes.Equal(have.Value, want.Value) && have.Time.Equal(want.Time)
 		if filter.Match(key) && (!same || seen[key] && have.Expires != want.Expires) {
-			t.Fatalf("since %d at %d of %s: key %q is %+v, want %+v", since, at, pattern, key, have, want)
+			t.Fatalf("after applying Since(%d) at revision %d for %s, key %q is %+v, want %+v", since, at, pattern, key, have, want)
 		}
 	}
 	for key := range got {
 		if _, exists := p.states[at][key]; filter.Match(key) && !exists {
-			t.Fatalf("since %d at %d of %s: key %q is still there", since, at, pattern, key)
+			t.Fatalf("after applying Since(%d) at revision %d for %s, the deleted key %q still exists", since, at, pattern, key)
 		}
 	}
 }
@@ -178,7 +178,7 @@ func TestSinceModel(t *testing.T) {
 		})
 	})
 	if results == 0 || refusals == 0 {
-		t.Errorf("%d results and %d errors", results, refusals)
+		t.Errorf("Since succeeded %d times and failed %d times, want both outcomes", results, refusals)
 	}
 }
 
@@ -232,7 +232,7 @@ func TestSinceHammer(t *testing.T) {
 					continue
 				}
 				if err != nil || changes.Revision < at {
-					t.Errorf("since %d: through %d, %v", at, changes.Revision, err)
+					t.Errorf("Since(%d) = revision %d, %v; want that revision or a later one", at, changes.Revision, err)
 					return
 				}
 				for c := range changes.All() {
@@ -244,7 +244,7 @@ func TestSinceHammer(t *testing.T) {
 				}
 				at = changes.Revision
 				if !maps.Equal(state, states[at]) {
-					t.Errorf("at revision %d it is %v, want %v", at, state, states[at])
+					t.Errorf("the state at revision %d is %v, want %v", at, state, states[at])
 					return
 				}
 			}
@@ -290,14 +290,14 @@ func TestSinceCostDependsOnlyOnChanges(t *testing.T) {
 		}
 		s := newSearch(m.store.entries.tree, m.store.tombstones.byKey, filter, since, shortSearch)
 		if changes, complete := s.short(); !complete || len(changes) != 2 || changes[0].Key != "app.77" || changes[1].Key != "app.78" {
-			t.Errorf("%s: %+v, complete: %v, %d steps left", patterns, changes, complete, s.steps)
+			t.Errorf("%s: short() = %+v, %v with %d steps left; want app.77 and app.78, true", patterns, changes, complete, s.steps)
 		}
 	}
 	all := filterOf(t, ">")
 	set := func() { m.store.entries.set(&Entry{Key: "app.0"}) }
 	some := func() {
 		if c, err := m.Since(all, m.last-2); err != nil || len(slices.Collect(c.All())) != 2 {
-			t.Errorf("changes: %v", err)
+			t.Errorf("Since() = %v, want 2 changes and no error", err)
 		}
 	}
 	alone, after := testing.AllocsPerRun(10, set), testing.AllocsPerRun(10, func() { some(); set() })-testing.AllocsPerRun(10, some)
@@ -321,7 +321,7 @@ func TestChangesAreStableWhileRead(t *testing.T) {
 		m.do(del("c"))
 		c, err := m.Since(filterOf(t, ">"), 1)
 		if err != nil || c.Revision != 5 {
-			t.Fatalf("through %d, %v", c.Revision, err)
+			t.Fatalf("Since(1) = revision %d, %v; want revision 5", c.Revision, err)
 		}
 		m.do(del("a"))
 		m.do(put("b", "later"))
@@ -365,13 +365,13 @@ func TestFloorOfAnOlderSnapshot(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := m.Since(filterOf(t, ">"), 8); !errors.Is(err, ErrGone) {
-		t.Errorf("since 8: %v", err)
+		t.Errorf("Since(8) = %v, want ErrGone", err)
 	}
 	m.last = 9
 	m.do(put("k", ""))
 	c, err := m.Since(filterOf(t, ">"), 9)
 	if err != nil || len(slices.Collect(c.All())) != 1 {
-		t.Errorf("since 9: %v", err)
+		t.Errorf("Since(9) = %v, want one change and no error", err)
 	}
 	if got := snapshotOf(t, m.FSM); !strings.Contains(string(got), string(appendUint(nil, headerFloor, 9))) {
 		t.Errorf("the next snapshot has lost the floor: %x", got)
@@ -401,6 +401,6 @@ func TestSinceOfOverlappingPatterns(t *testing.T) {
 	}
 	slices.Sort(keys)
 	if !slices.Equal(keys, []string{"a.b", "a.c", "a.gone.b", "d.b"}) {
-		t.Errorf("it reports %q", keys)
+		t.Errorf("Since reported %q, want a.b, a.c, a.gone.b and d.b once each", keys)
 	}
 }

@@ -103,7 +103,7 @@ func TestSnapshotThroughRaftsFileStore(t *testing.T) {
 		t.Errorf("%d keys at revision %d, want 2001 at %d", other.Len(), other.Revision(), m.Revision())
 	}
 	if !bytes.Equal(snapshotOf(t, m.FSM), snapshotOf(t, other.FSM)) {
-		t.Error("the restored state is another")
+		t.Error("the restored state differs from the original")
 	}
 }
 
@@ -144,10 +144,10 @@ func TestPersistCancelsOnAnError(t *testing.T) {
 		}
 		sink := &failingSink{room: room, failClose: room == size}
 		if err := s.Persist(sink); !errors.Is(err, errDisk) {
-			t.Errorf("room for %d of %d bytes: %v", room, size, err)
+			t.Errorf("with room for %d of %d bytes, Persist() = %v, want errDisk", room, size, err)
 		}
 		if sink.cancelled != 1 || sink.closed != 0 {
-			t.Errorf("room for %d of %d bytes: cancelled %d times, closed %d times", room, size, sink.cancelled, sink.closed)
+			t.Errorf("with room for %d of %d bytes, the sink was canceled %d times and closed %d times, want 1 and 0", room, size, sink.cancelled, sink.closed)
 		}
 	}
 }
@@ -203,21 +203,21 @@ func TestChecked(t *testing.T) {
 	for name, pieces := range readers {
 		read := func(b []byte) ([]byte, error) { return io.ReadAll(Checked(pieces(bytes.NewReader(b)))) }
 		if got, err := read(whole); err != nil || !bytes.Equal(got, whole) {
-			t.Errorf("%s: %d of %d bytes, %v", name, len(got), len(whole), err)
+			t.Errorf("%s: read %d of %d bytes with error %v, want the whole snapshot", name, len(got), len(whole), err)
 		}
 		for at := range whole {
 			if _, err := read(whole[:at]); !errors.Is(err, ErrCorruptSnapshot) {
-				t.Errorf("%s: cut after %d bytes: %v", name, at, err)
+				t.Errorf("%s: truncated to %d bytes: got %v, want ErrCorruptSnapshot", name, at, err)
 			}
 			bad := bytes.Clone(whole)
 			bad[at] ^= 1
 			if got, err := read(bad); !errors.Is(err, ErrCorruptSnapshot) || len(got) != len(bad) {
-				t.Errorf("%s: byte %d flipped: %d bytes, %v", name, at, len(got), err)
+				t.Errorf("%s: byte %d flipped: read %d bytes with error %v, want all bytes and ErrCorruptSnapshot", name, at, len(got), err)
 			}
 		}
 	}
 	failing := errors.New("broken")
 	if _, err := io.ReadAll(Checked(iotest.ErrReader(failing))); !errors.Is(err, failing) {
-		t.Errorf("error is %v; want that of the reader", err)
+		t.Errorf("got %v, want the reader's error", err)
 	}
 }

@@ -259,7 +259,7 @@ func TestStoreAgainstAModel(t *testing.T) {
 				r := m.do(c)
 				made, w := want.apply(c, m.last)
 				if !errors.Is(r.Err, w.Err) || r.Revision != w.Revision || r.PrevRevision != w.PrevRevision {
-					t.Fatalf("%+v: %+v, want %+v", c, r, w)
+					t.Fatalf("command %+v = %+v, want %+v", c, r, w)
 				}
 				events = append(events, made...)
 			},
@@ -331,16 +331,16 @@ func TestBatchIsAllOrNothing(t *testing.T) {
 		m.do(put("a", "old"))
 		r := m.do(batchOf(c.batch...))
 		if !errors.Is(r.Err, c.err) || !strings.Contains(r.Err.Error(), c.says) || r.Revision != 3 {
-			t.Errorf("%s: %+v, want %v that says %s", c.name, r, c.err, c.says)
+			t.Errorf("%s: got %+v, want %v that mentions %s", c.name, r, c.err, c.says)
 		}
 		if e, err := m.Get("a"); m.Len() != 1 || len(m.events()) != 1 || err != nil || string(e.Value) != "old" {
-			t.Errorf("%s: there are %d keys and %d events; the old one is %+v, %v", c.name, m.Len(), len(m.events()), e, err)
+			t.Errorf("%s: %d keys, %d events and Get(a) = %+v, %v; want only the old key and its event", c.name, m.Len(), len(m.events()), e, err)
 		}
 	}
 	m := newMachine(t, 8)
 	m.init()
 	if r := m.do(batchOf(many...)); r.Err != nil || m.Len() != MaxBatch || len(m.events()) != MaxBatch {
-		t.Errorf("the largest batch: %+v, %d keys", r, m.Len())
+		t.Errorf("the largest batch = %+v with %d keys, want %d keys and as many events", r, m.Len(), MaxBatch)
 	}
 }
 
@@ -351,10 +351,10 @@ func TestBatchIsOneRevision(t *testing.T) {
 	m.init()              // 1
 	m.do(put("a", "old")) // 2
 	if r := m.do(batchOf(put("b", "1").at(0), del("a").at(2), put("c", "2"))); r != (Result{Revision: 3}) {
-		t.Fatalf("%+v", r)
+		t.Fatalf("a batch of three = %+v, want success at revision 3", r)
 	}
 	if r := m.do(batchOf(put("b", "3"))); r != (Result{Revision: 4, PrevRevision: 3}) {
-		t.Fatalf("a batch of one: %+v", r)
+		t.Fatalf("a batch of one = %+v, want revision 4 with PrevRevision 3", r)
 	}
 	var got []string
 	for _, e := range m.events() {
@@ -430,10 +430,10 @@ func TestTombstoneRetention(t *testing.T) {
 				want = 0
 			}
 			if got := m.do(put("k", "")).PrevRevision; got != want {
-				t.Errorf("of %d kept, after %d later deletes: previous revision %d, want %d", keep, later, got, want)
+				t.Errorf("with %d tombstones kept and %d later deletes, PrevRevision = %d, want %d", keep, later, got, want)
 			}
 			if n := m.store.tombstones.byKey.Len(); n > keep {
-				t.Errorf("%d tombstones indexed, %d kept", n, keep)
+				t.Errorf("%d tombstones are indexed, want at most %d", n, keep)
 			}
 		}
 	}
@@ -455,6 +455,6 @@ func TestPutsForgetNoTombstones(t *testing.T) {
 		t.Errorf("previous revision %d, want %d", got, deleted)
 	}
 	if n := m.store.tombstones.byKey.Len(); n != 0 {
-		t.Errorf("%d tombstones of keys that exist", n)
+		t.Errorf("%d tombstones remain for keys that exist, want 0", n)
 	}
 }

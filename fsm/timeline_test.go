@@ -74,7 +74,7 @@ func TestTimelinePagesHoldEveryVersion(t *testing.T) {
 			revisions, more, _ := timeline.Recent(page, inline)
 			versions := slices.Concat(revisions...)
 			if len(revisions) > page.Revisions || len(revisions) > 1 && len(versions) > page.MaxBytes {
-				t.Fatalf("%+v returns %d revisions with %d versions", page, len(revisions), len(versions))
+				t.Fatalf("Recent(%+v) returned %d revisions with %d versions, which exceeds the page's limits", page, len(revisions), len(versions))
 			}
 			got = append(got, versions...)
 			if !more {
@@ -100,7 +100,7 @@ func TestRevisionAtNeverYieldsAnotherState(t *testing.T) {
 			}
 			for _, key := range []string{"a.x", "a.x.1", "a.y"} {
 				if e, err := m.GetAt(key, revision); !errors.Is(err, ErrNoHistory) && string(e.Value) != state[key] {
-					t.Fatalf("the time of revision %d gives revision %d, where %s is %q, not %q", then, revision, key, e.Value, state[key])
+					t.Fatalf("the time of revision %d resolves to revision %d, where %s is %q, want %q", then, revision, key, e.Value, state[key])
 				}
 			}
 		}
@@ -120,7 +120,7 @@ func TestRevisionAt(t *testing.T) {
 	} {
 		got, err := m.timeline(t, "app.>").RevisionAt(timeAt(at), inline)
 		if got != want || errors.Is(err, ErrNoHistory) != (want == 0) {
-			t.Errorf("the time of revision %d: %d, %v; want %d", at, got, err, want)
+			t.Errorf("RevisionAt(the time of revision %d) = %d, %v; want %d", at, got, err, want)
 		}
 	}
 }
@@ -144,7 +144,7 @@ func TestTimelineSearchesInTurns(t *testing.T) {
 		return inline(work)
 	})
 	if err != stop || seen != keysPerTurn {
-		t.Errorf("one turn visited %d keys, and the search returned %v", seen, err)
+		t.Errorf("the search visited %d keys and returned %v, want %d keys (one turn) and %v", seen, err, keysPerTurn, stop)
 	}
 }
 

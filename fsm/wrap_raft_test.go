@@ -59,7 +59,7 @@ func TestWrapUnderRaft(t *testing.T) {
 			const events = 800
 			results, _ := apply(t, r, words...)
 			if !reflect.DeepEqual(results, bare) {
-				t.Error("with a watch Raft returns other results")
+				t.Error("Raft returned different results with the wrapper than without it")
 			}
 			for i, e := range next(t, w, events) {
 				want := [][2]string{
@@ -86,11 +86,11 @@ func wasCalled(t *testing.T, inner raft.FSM, r *raft.Raft) {
 	case *configurations:
 		latest := r.GetConfiguration() // the first entry of the log
 		if latest.Error() != nil || !slices.Equal(inner.indexes, []uint64{1}) || !reflect.DeepEqual(inner.latest, latest.Configuration()) {
-			t.Errorf("stored %v of entries %v, want %v of the first", inner.latest, inner.indexes, latest.Configuration())
+			t.Errorf("the FSM stored the configuration %v from entries %v, want %v from entry 1", inner.latest, inner.indexes, latest.Configuration())
 		}
 	case *fullLedger: // for such a machine Raft sends configurations to ApplyBatch
 		if slices.Max(inner.batches.sizes) < 2 || len(inner.indexes) > 0 {
-			t.Errorf("batches of %v, configurations %v", inner.batches.sizes, inner.indexes)
+			t.Errorf("the FSM received batches of %v entries and stored configurations at %v, want a batch of several and no configuration", inner.batches.sizes, inner.indexes)
 		}
 	}
 }
@@ -126,7 +126,7 @@ func TestWrapRestoreUnderRaft(t *testing.T) {
 		t.Errorf("after the restore: %s, want %s", got[0], want)
 	}
 	if values := inner.state(); values["a"] != "1" {
-		t.Errorf("a is %q when the reset is received", values["a"])
+		t.Errorf("a is %q when the reset is received, want 1", values["a"])
 	}
 	_, third := apply(t, r, "a=3")
 	wantLines(t, next(t, w, 1), fmt.Sprintf(`%d put a=3 was "1" of 0`, third))
@@ -169,7 +169,7 @@ func TestWrapSnapshotFromLeader(t *testing.T) {
 		there.Connect(here, transport)
 		wantLines(t, next(t, w, 1), fmt.Sprintf(`%d reset`, seen+1))
 		if values := inner.state(); values["a"] != "5" {
-			t.Errorf("a is %q when the reset is received", values["a"])
+			t.Errorf("a is %q when the reset is received, want 5", values["a"])
 		}
 		_, last := apply(t, leader, "a=6")
 		wantLines(t, next(t, w, 1), fmt.Sprintf(`%d put a=6 was "5" of 0`, last))
@@ -230,12 +230,12 @@ func TestWrapSnapshotTwice(t *testing.T) {
 		there.Connect(here, transport)
 		nextUntil(t, w, fmt.Sprintf(`%d reset`, seen+2))
 		if !network.lost.Load() {
-			t.Fatal("no answer was lost")
+			t.Fatal("the transport dropped no response")
 		}
 		apply(t, leader, "a=3") // at the revision seen+2
 		nextUntil(t, w, fmt.Sprintf(`%d reset`, seen+3))
 		if values := inner.state(); values["a"] != "3" {
-			t.Errorf("a is %q when the reset is received", values["a"])
+			t.Errorf("a is %q when the reset is received, want 3", values["a"])
 		}
 		// Entries that change nothing also take indexes, so the log catches up.
 		_, last := apply(t, leader, "", "a=4")
@@ -251,7 +251,7 @@ func nextUntil(t *testing.T, w *fanout.Watcher, reset string) {
 		case e == reset:
 			return
 		case !strings.Contains(e, " reset") && !strings.Contains(e, " lagged "):
-			t.Fatalf("%s comes before %s", e, reset)
+			t.Fatalf("received %s before %s", e, reset)
 		}
 	}
 }
@@ -282,7 +282,7 @@ func (l fakeLeader) install(index uint64, state string) {
 	}
 	var answer raft.InstallSnapshotResponse
 	if err := l.transport.InstallSnapshot("n2", l.to, request, &answer, strings.NewReader(state)); err != nil || !answer.Success {
-		l.t.Fatalf("a snapshot at %d: %v, taken: %v", index, err, answer.Success)
+		l.t.Fatalf("InstallSnapshot at index %d: error %v, success %v", index, err, answer.Success)
 	}
 }
 
@@ -297,7 +297,7 @@ func (l fakeLeader) commit(after uint64, words ...string) {
 	request.LeaderCommitIndex = after
 	var answer raft.AppendEntriesResponse
 	if err := l.transport.AppendEntries("n2", l.to, request, &answer); err != nil || !answer.Success {
-		l.t.Fatalf("entries up to %d: %v, taken: %v", after, err, answer.Success)
+		l.t.Fatalf("AppendEntries through index %d: error %v, success %v", after, err, answer.Success)
 	}
 }
 
@@ -339,7 +339,7 @@ func TestWrapRollbackUnderRaft(t *testing.T) {
 				leader.commit(6, "a=7") // 5 and 6 are applied again
 				nextUntil(t, w, c.again)
 				if s := stateOf(t, f); s != `{"a":"7"}`+"\n" {
-					t.Errorf("when the last reset is received, the state is %s", s)
+					t.Errorf("the state at the last reset is %s, want a=7", s)
 				}
 				leader.commit(7, "", "nonsense", "", "b=1") // 8 to 11
 				wantLines(t, next(t, w, 1), c.ahead[0])
@@ -349,7 +349,7 @@ func TestWrapRollbackUnderRaft(t *testing.T) {
 					t.Fatal(err)
 				}
 				if n := strings.Count(log.String(), "\n"); n != 1 || !strings.Contains(log.String(), "an old snapshot was restored") {
-					t.Errorf("logged:\n%s", &log)
+					t.Errorf("want one log line about an old snapshot, got:\n%s", &log)
 				}
 			})
 		})
@@ -432,7 +432,7 @@ func TestWrapRollback(t *testing.T) {
 	batch(5, "") // the state of inner is unknown
 	saw(`6 reset`)
 	if !strings.Contains(log.String(), "could not be restored") {
-		t.Errorf("logged:\n%s", &log)
+		t.Errorf("want a log line about a failed restore, got:\n%s", &log)
 	}
 	batch(6, "x=1") // its changes are unknown
 	saw(`7 reset`)

@@ -97,7 +97,7 @@ func TestWrapEvents(t *testing.T) {
 	defer c.Close()
 	e := c.Poll(make([]*fanout.Event, 0, 1))[0]
 	if !e.Time.Equal(timeAt(1)) {
-		t.Errorf("the event is of %v, the entry of %v", e.Time, timeAt(1))
+		t.Errorf("the event has the time %v, want that of its entry, %v", e.Time, timeAt(1))
 	}
 }
 
@@ -120,7 +120,7 @@ func TestWrapEventAfterItsChange(t *testing.T) {
 			done := uint64(0)
 			inner.look = func() {
 				if r := ring.Revision(); r > done {
-					t.Errorf("an event of revision %d can be read; done is %d", r, done)
+					t.Errorf("revision %d was published while only %d had been applied", r, done)
 				}
 			}
 			for i := uint64(1); i < 10; i += 3 {
@@ -138,7 +138,7 @@ func TestWrapEventAfterItsChange(t *testing.T) {
 				}
 				done = i + 2
 				if r := ring.Revision(); r != done {
-					t.Errorf("revision %d can be read, done is %d", r, done)
+					t.Errorf("the ring is at revision %d, want %d", r, done)
 				}
 			}
 		})
@@ -155,7 +155,7 @@ func TestWrapKeepsOptionalMethods(t *testing.T) {
 		_, batches := f.(raft.BatchingFSM)
 		_, stores := f.(raft.ConfigurationStore)
 		if batches != innerBatches || stores != innerStores {
-			t.Errorf("%T: batching %v, storing configurations %v; wrapped %v, %v", inner, innerBatches, innerStores, batches, stores)
+			t.Errorf("%T: the wrapper is a BatchingFSM: %v, a ConfigurationStore: %v; want %v, %v", inner, batches, stores, innerBatches, innerStores)
 		}
 	}
 }
@@ -227,7 +227,7 @@ func TestWrapBadOptions(t *testing.T) {
 		"used ring":       second(Wrap(newLedger(), postings, WrapOptions{Ring: used})),
 	} {
 		if !errors.Is(err, fanout.ErrBadOption) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: Wrap() = %v, want ErrBadOption", name, err)
 		}
 	}
 }
@@ -257,7 +257,7 @@ func TestWrapBadChanges(t *testing.T) {
 			})
 			f.Apply(entry(1, "a=1"))
 			if r, ok := f.Apply(entry(2, "a=2")).([]posting); !ok || len(r) != 1 {
-				t.Errorf("result is %v", r)
+				t.Errorf("Apply() = %v, want the inner FSM's one posting", r)
 			}
 			f.Apply(entry(3, "a=3"))
 			f.Apply(entry(4, "a=4"))
@@ -340,7 +340,7 @@ func next(t *testing.T, w *fanout.Watcher, n int) (all []string) {
 	for range n {
 		e, err := w.Next(ctx)
 		if err != nil {
-			t.Fatalf("%v, after:\n%s", err, strings.Join(all, "\n"))
+			t.Fatalf("Next failed with %v after these events:\n%s", err, strings.Join(all, "\n"))
 		}
 		all = append(all, line(e))
 	}
@@ -363,11 +363,11 @@ func TestWrapRateLimitsLossLog(t *testing.T) {
 		f.Apply(entry(1001, "a=1"))
 		got := strings.Split(strings.TrimSpace(log.String()), "\n")
 		if len(got) != 2 || !strings.Contains(got[0], "entries=1 ") || !strings.Contains(got[1], "revision=1001 entries=1000 ") {
-			t.Fatalf("logged:\n%s", &log)
+			t.Fatalf("want two log lines, for 1 and 1000 entries, got:\n%s", &log)
 		}
 		for _, l := range got {
 			if !strings.Contains(l, "bad news") || !strings.Contains(l, "wrap_test.go") {
-				t.Errorf("no reason, or no place: %s", l)
+				t.Errorf("the log line lacks the reason or the source file: %s", l)
 			}
 		}
 	})
@@ -417,7 +417,7 @@ func TestWrapResumeAfterRestore(t *testing.T) {
 	wantLines(t, waiting(early), `9 reset`)
 	var compacted *fanout.CompactedError
 	if _, err := registry.WatchKey(t.Context(), "a", fanout.FromRevision(6)); !errors.As(err, &compacted) || compacted.Oldest != 10 {
-		t.Errorf("a watch from revision 6, where a snapshot ends at 9: %v", err)
+		t.Errorf("WatchKey from revision 6 after a snapshot at 9 = %v, want a CompactedError with Oldest 10", err)
 	}
 }
 
@@ -474,7 +474,7 @@ func TestWrapRestoreFails(t *testing.T) {
 		t.Helper()
 		err := f.Restore(io.NopCloser(io.MultiReader(strings.NewReader(`{"a`), failing{broken})))
 		if !errors.Is(err, broken) {
-			t.Errorf("error is %v", err)
+			t.Errorf("Restore() = %v, want the reader's error", err)
 		}
 	}
 	f.Apply(entry(1, "a=1"))
@@ -569,19 +569,19 @@ func TestWrapView(t *testing.T) {
 						continue
 					}
 					if known := at[e.Key]; e.PrevRevision != 0 && e.PrevRevision != known && known != 0 || e.PrevRevision >= e.Revision {
-						t.Fatalf("%s, and it changed last at %d", line(e), known)
+						t.Fatalf("received %s, whose PrevRevision is wrong: the key last changed at %d", line(e), known)
 					}
 					at[e.Key] = e.Revision
 				}
 				if state := inner.state(); !unknown && !maps.Equal(view, state) {
 					have, _ := json.Marshal(view)
-					t.Fatalf("the consumer has %s, but the machine %s", have, fmt.Sprint(state))
+					t.Fatalf("the consumer's view is %s, want the FSM's state, %s", have, fmt.Sprint(state))
 				}
 			},
 		})
 	})
 	if resets == 0 || puts == 0 {
-		t.Errorf("%d resets and %d puts were seen", resets, puts)
+		t.Errorf("the test covered %d resets and %d puts, want some of each", resets, puts)
 	}
 }
 
@@ -650,7 +650,7 @@ func TestWrapModel(t *testing.T) {
 				wantLines(t, lines(m.reader.Poll(make([]*fanout.Event, 0, 1024))), m.want...)
 				m.want = nil
 				if a, b := stateOf(t, m.bare), stateOf(t, m.f); a != b {
-					t.Fatalf("with a watch the state is %s, without one %s", b, a)
+					t.Fatalf("the state is %s with the wrapper, but %s without it", b, a)
 				}
 			},
 		})
@@ -704,7 +704,7 @@ func (m *wrapModel) batch(t *rapid.T) {
 		}
 	}
 	if !reflect.DeepEqual(got, want) {
-		t.Fatalf("with a watch the results are %v, without one %v", got, want)
+		t.Fatalf("the results are %v with the wrapper, but %v without it", got, want)
 	}
 	for i, l := range logs {
 		m.expect(l, want[i])
@@ -745,7 +745,7 @@ func (m *wrapModel) restore(t *rapid.T) {
 	errBare := m.bare.Restore(io.NopCloser(strings.NewReader(snapshot)))
 	err := m.f.Restore(io.NopCloser(strings.NewReader(snapshot)))
 	if fmt.Sprint(err) != fmt.Sprint(errBare) {
-		t.Fatalf("with a watch the error is %v, without one %v", err, errBare)
+		t.Fatalf("Restore returned %v with the wrapper, but %v without it", err, errBare)
 	}
 	if err != nil {
 		// What follows a failed restore is tested by TestWrapRestoreFails. Here Raft finds a valid
@@ -793,7 +793,7 @@ func TestRevisionsModel(t *testing.T) {
 			truth[key] = uint64(i + 1)
 			order = append(order, key)
 			if len(r.young)+len(r.old) > 2*keep {
-				t.Fatalf("%d keys are kept", len(r.young)+len(r.old))
+				t.Fatalf("%d keys are kept, want at most %d", len(r.young)+len(r.old), 2*keep)
 			}
 		}
 	})

@@ -69,11 +69,11 @@ func TestChainAfterRead(t *testing.T) {
 	see := func(key string, revision, prev uint64, want Verdict) {
 		t.Helper()
 		if got := chain.See(&fanout.Event{Key: key, Op: fanout.Put, Revision: revision, PrevRevision: prev}); got != want {
-			t.Errorf("%s at %d after %d is %v, want %v", key, revision, prev, got, want)
+			t.Errorf("See(%s at revision %d, previous %d) = %v, want %v", key, revision, prev, got, want)
 		}
 	}
 	if got := chain.See(nil); got != Fresh {
-		t.Errorf("no event is %v", got)
+		t.Errorf("See(nil) = %v, want Fresh", got)
 	}
 	see("a", 3, 0, Fresh)
 	see("b", 9, 0, Fresh)
@@ -129,7 +129,7 @@ func TestChained(t *testing.T) {
 			want = "chain"
 		}
 		if err := r.Chained(); broken(err) != want {
-			t.Errorf("%s: %v", c.name, err)
+			t.Errorf("%s: Chained() = %v; want a broken chain: %v", c.name, err, c.broken)
 		}
 		if conflated.Chained() != nil || puts.Chained() != nil {
 			t.Errorf("%s: the chain is checked although the receiver may miss changes", c.name)

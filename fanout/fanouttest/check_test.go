@@ -348,7 +348,7 @@ func TestCheckReports(t *testing.T) {
 	var got recordedErrors
 	r.Check(&got, 12)
 	if len(got) != 4 { // foreign, repeat, lost, diverged
-		t.Fatalf("%d reports: %q", len(got), got)
+		t.Fatalf("Check reported %d errors, want 4: %q", len(got), got)
 	}
 	for _, want := range []string{`"the reader"`, "k.*", `> put "k.a" at 3`, `put "k.b" at 2`, `want "3"`} {
 		if !strings.Contains(got[0], want) {
@@ -356,7 +356,7 @@ func TestCheckReports(t *testing.T) {
 		}
 	}
 	if !strings.Contains(got[2], `"k.a" at 5, 1 of 4 was neither`) || !strings.Contains(got[2], `> put "k.b" at 8`) {
-		t.Errorf("the report of a loss lacks the event or its place: %s", got[2])
+		t.Errorf("the report of a loss lacks the event or its position: %s", got[2])
 	}
 }
 
@@ -365,7 +365,7 @@ func TestReceiveNil(t *testing.T) {
 	r := NewLog().Receiver("nil", pattern(t, ">"), 0)
 	r.Receive(nil)
 	if err := r.Genuine(); broken(err) != "foreign" {
-		t.Errorf("Genuine gives %v", err)
+		t.Errorf("Genuine() = %v, want it to report a foreign event", err)
 	}
 }
 
@@ -385,13 +385,13 @@ func TestThrough(t *testing.T) {
 		s.play(t, r, line)
 		r.End(fanout.ErrClosed)
 		if got := r.Through(); got != want {
-			t.Errorf("%q is through %d, want %d", line, got, want)
+			t.Errorf("%q: Through() = %d, want %d", line, got, want)
 		}
 		if line == "1 L2-4" {
 			continue // it has not read the state again
 		}
 		if err := r.Verify(r.Through()); err != nil {
-			t.Errorf("%q: %v", line, err)
+			t.Errorf("%q: Verify(Through()) = %v, want nil", line, err)
 		}
 	}
 }

@@ -328,7 +328,7 @@ func (w *world) consume(ctx context.Context, t *testing.T, k kind, watch *fanout
 		case errors.Is(err, fanout.ErrClosed):
 			return
 		case !errors.Is(err, fanout.ErrLagged):
-			t.Errorf("%+v ended: %v", k, err)
+			t.Errorf("the watcher %+v ended with %v, want ErrClosed or ErrLagged", k, err)
 			return
 		}
 		watch, r = w.watch(t, k)

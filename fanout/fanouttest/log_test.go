@@ -84,16 +84,16 @@ func TestLogRejectsInvalidChanges(t *testing.T) {
 		}
 		err := l.Err()
 		if c.wrong == "" && err != nil {
-			t.Errorf("%s: %v", c.name, err)
+			t.Errorf("%s: Err() = %v, want nil", c.name, err)
 		}
 		if c.wrong == "" {
 			continue
 		}
 		if broken(err) != "history" || !strings.Contains(err.Error(), c.wrong) {
-			t.Errorf("%s: Err is %v, want one that says %q", c.name, err, c.wrong)
+			t.Errorf("%s: Err() = %v, want an invalid history that mentions %q", c.name, err, c.wrong)
 		}
 		if r := l.Receiver("innocent", pattern(t, ">"), 0); broken(r.Verify(100)) != "history" {
-			t.Errorf("%s: the receiver is blamed: %v", c.name, r.Verify(100))
+			t.Errorf("%s: Verify() = %v, want it to blame the history, not the receiver", c.name, r.Verify(100))
 		}
 	}
 }
@@ -129,7 +129,7 @@ func TestLogState(t *testing.T) {
 			}
 		}
 		if strings.Join(got, " ") != want {
-			t.Errorf("at %d there are %q, want %q", revision, got, want)
+			t.Errorf("the state at revision %d is %q, want %q", revision, got, want)
 		}
 	}
 	if a.log.Last() != 12 || NewLog().Last() != 0 {
@@ -164,7 +164,7 @@ func TestRecordsAreCopies(t *testing.T) {
 		r.Receive(a.events[revision][0])
 	}
 	if got := broken(r.Verify(12)); got != "foreign" {
-		t.Errorf("an event that was written to breaks %q, want foreign", got)
+		t.Errorf("an event modified after it was recorded breaks %q, want foreign", got)
 	}
 }
 

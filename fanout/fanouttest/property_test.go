@@ -19,7 +19,7 @@ func TestProperty(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		h := drawHistory(t)
 		if err := h.receiver().Verify(h.last); err != nil {
-			t.Fatalf("a history that is right: %v", err)
+			t.Fatalf("Verify rejected a correct history: %v", err)
 		}
 		for _, name := range slices.Sorted(maps.Keys(damages)) {
 			m := &damage{history: h, steps: slices.Clone(h.steps)}
@@ -31,13 +31,13 @@ func TestProperty(t *testing.T) {
 			r := h.log.Receiver(name, h.filter, h.start, h.options...)
 			record(r, m.steps)
 			if got := r.Verify(h.last); !slices.Contains(brokenList(got), nameOf(want)) {
-				t.Fatalf("%s: %v, want %v", name, got, want)
+				t.Fatalf("%s: Verify() = %v, want %v", name, got, want)
 			}
 		}
 	})
 	for name := range damages {
 		if done[name] == 0 {
-			t.Errorf("%s: there was never anything to do it to", name)
+			t.Errorf("%s: no generated history had a place for this fault", name)
 		}
 	}
 	t.Logf("damages done: %v", done)
