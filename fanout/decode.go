@@ -16,6 +16,10 @@ import (
 //   - A name matches a field regardless of case, underscores and hyphens, so max_conns sets MaxConns.
 //   - A [time.Duration] is a string such as 30s.
 //   - A string or []byte field also accepts a number or a boolean, as it is spelled. Bytes are not decoded from base64.
+//   - An element of a map starts from its current value, as a field does, and not from zero.
+//
+// A type with its own UnmarshalJSON or UnmarshalText method starts from a copy of its current value, and applies its own
+// rules instead of these.
 //
 // Fields without a key keep their values, so set the defaults first. To have a deleted key return to its default, decode
 // each state into a new copy of the defaults. Decode never modifies the maps, slices and pointers that such a copy shares.

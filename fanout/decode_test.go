@@ -1,6 +1,9 @@
 package fanout_test
 
 import (
+	"bytes"
+	"io"
+	"log/slog"
 	"net/netip"
 	"reflect"
 	"strings"
@@ -31,6 +34,7 @@ type appSettings struct {
 	Addr     netip.Addr
 	Cert     []byte
 	Extra    any
+	Retries  map[int]time.Duration
 	Skipped  string `json:"-"`
 }
 
@@ -91,6 +95,35 @@ func TestDecode(t *testing.T) {
 	}
 }
 
+// client is a section that decodes itself, and refers to things that are not settings.
+type client struct {
+	Host   string
+	Log    *slog.Logger
+	Output io.Writer
+	Since  time.Time
+	Self   *client
+}
+
+func (c *client) UnmarshalText(text []byte) error {
+	c.Host = string(text)
+	return nil
+}
+
+func TestDecodeKeepsDependencies(t *testing.T) {
+	defaults := &client{Log: slog.Default(), Output: new(bytes.Buffer), Since: time.Now()}
+	defaults.Self = defaults
+	got := struct{ Client *client }{defaults}
+	if err := stateWith(t, "client=db1").Decode("", &got); err != nil {
+		t.Fatal(err)
+	}
+	if c := got.Client; c.Host != "db1" || c.Log != defaults.Log || c.Output != defaults.Output || c.Since.Location() != time.Local {
+		t.Errorf("got %+v; want %+v with the host db1", c, defaults)
+	}
+	if defaults.Host != "" {
+		t.Errorf("the default host became %q", defaults.Host)
+	}
+}
+
 func TestDecodeErrorNamesTheKey(t *testing.T) {
 	for pairs, want := range map[string]string{
 		"app.db.port=many":                `key "app.db.port": it is a string, but should be an integer`,
@@ -98,6 +131,8 @@ func TestDecodeErrorNamesTheKey(t *testing.T) {
 		"app.max_conns=300":               `key "app.max_conns": it is the number 300`,
 		"app.debug=yes":                   `key "app.debug": it is a string, but should be true or false`,
 		"app.db.timeout=30":               `key "app.db.timeout": it should be a duration with a unit`,
+		"app.retries.often=1s":            `key "app.retries.often": the name "often" is not a valid int`,
+		"app.retries.429=1":               `key "app.retries.429": it should be a duration`,
 		"app.addr=nowhere":                `key "app.addr": ParseAddr`,
 		"app.db=postgres":                 `key "app.db": it is a string, but should be an object`,
 		"app.tag.a=1":                     `key "app.tag": it is an object, but should be a string`,

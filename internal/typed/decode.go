@@ -2,15 +2,14 @@ package typed
 
 import (
 	"bytes"
-	"cmp"
 	"encoding"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"reflect"
 	"slices"
 	"strconv"
-	"strings"
 	"time"
 	"unicode/utf8"
 
@@ -37,15 +36,6 @@ func (n *Node) Decode(target any) error {
 	return nil
 }
 
-// copyOf returns a settable shallow copy of v, or the zero value of t if v is invalid.
-func copyOf(t reflect.Type, v reflect.Value) reflect.Value {
-	c := reflect.New(t).Elem()
-	if v.IsValid() {
-		c.Set(v)
-	}
-	return c
-}
-
 // decode sets v. It copies whatever v refers to before changing it.
 func (n *Node) decode(v reflect.Value) error {
 	if err := n.checkClash(); err != nil {
@@ -57,13 +47,14 @@ func (n *Node) decode(v reflect.Value) error {
 	}
 	switch {
 	case kind == Null:
-		if slices.Contains([]reflect.Kind{reflect.Pointer, reflect.Map, reflect.Slice, reflect.Interface}, t.Kind()) {
-			v.SetZero()
-		}
-		return nil
 	case t.Kind() == reflect.Pointer:
 		v.Set(copyOf(t.Elem(), v.Elem()).Addr())
 		return n.decode(v.Elem())
+	case t.Kind() == reflect.Interface && v.Elem().Kind() == reflect.Pointer && !v.Elem().IsNil():
+		pointer := copyOf(v.Elem().Type(), v.Elem())
+		err := n.decode(pointer)
+		v.Set(pointer)
+		return err
 	case t == reflect.TypeFor[time.Duration]():
 		d, err := time.ParseDuration(string(Text(n.Value)))
 		if err != nil {
@@ -71,12 +62,12 @@ func (n *Node) decode(v reflect.Value) error {
 		}
 		v.SetInt(int64(d))
 		return nil
-	case decodesItself(t):
+	case decodesItself(t), t == reflect.TypeFor[json.Number]():
 	case kind == Map && t.Kind() == reflect.Struct:
-		return decodeFields(n.members(), v)
-	case kind == Map && t.Kind() == reflect.Map && t.Key().Kind() == reflect.String:
+		return n.decodeStruct(v)
+	case kind == Map && t.Kind() == reflect.Map:
 		return n.decodeMap(v)
-	case kind == List && t.Kind() == reflect.Slice && t.Elem().Kind() != reflect.Uint8:
+	case kind == List && (t.Kind() == reflect.Array || t.Kind() == reflect.Slice && t.Elem().Kind() != reflect.Uint8):
 		return n.decodeList(v)
 	case kind != Map && kind != List && t.Kind() == reflect.String:
 		v.SetString(string(Text(n.Value)))
@@ -89,11 +80,10 @@ func (n *Node) decode(v reflect.Value) error {
 	if err != nil {
 		return err
 	}
-	fresh := reflect.New(t)
-	if err := json.Unmarshal(data, fresh.Interface()); err != nil {
+	cloner{}.unshare(v, false)
+	if err := json.Unmarshal(data, v.Addr().Interface()); err != nil {
 		return fmt.Errorf("%s: %w", n.describe(), jsonerr.Plain(err))
 	}
-	v.Set(fresh.Elem())
 	return nil
 }
 
@@ -104,9 +94,10 @@ func (n *Node) checkClash() error {
 	return nil
 }
 
-func decodesItself(t reflect.Type) bool {
-	pointer := reflect.PointerTo(t)
-	return pointer.Implements(reflect.TypeFor[json.Unmarshaler]()) || pointer.Implements(reflect.TypeFor[encoding.TextUnmarshaler]())
+func decodesItself(t reflect.Type) bool { return isUnmarshaler(reflect.PointerTo(t)) }
+
+func isUnmarshaler(t reflect.Type) bool {
+	return t.Implements(reflect.TypeFor[json.Unmarshaler]()) || t.Implements(reflect.TypeFor[encoding.TextUnmarshaler]())
 }
 
 // members returns the members of a map, whether they are keys or parts of a JSON value.
@@ -122,50 +113,6 @@ func (n *Node) members() []*Node {
 	return members
 }
 
-var nameSeparators = strings.NewReplacer("_", "", "-", "")
-
-func decodeFields(members []*Node, v reflect.Value) error {
-	for field, value := range v.Fields() {
-		tag, _, _ := strings.Cut(field.Tag.Get("json"), ",")
-		var err error
-		switch embedded := field.Anonymous && tag == ""; {
-		case field.Tag.Get("json") == "-":
-		case embedded && value.Kind() == reflect.Struct:
-			err = decodeFields(members, value)
-		case !field.IsExported():
-		case embedded && value.Kind() == reflect.Pointer && field.Type.Elem().Kind() == reflect.Struct:
-			value.Set(copyOf(field.Type.Elem(), value.Elem()).Addr())
-			err = decodeFields(members, value.Elem())
-		default:
-			err = decodeField(members, cmp.Or(tag, field.Name), value)
-		}
-		if err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// decodeField decodes the member with a name, or else the one whose name differs only in case and separators.
-func decodeField(members []*Node, name string, v reflect.Value) error {
-	var similar []*Node
-	for _, m := range members {
-		if m.Name == name {
-			return m.decode(v)
-		}
-		if strings.EqualFold(nameSeparators.Replace(m.Name), nameSeparators.Replace(name)) {
-			similar = append(similar, m)
-		}
-	}
-	switch len(similar) {
-	case 0:
-		return nil
-	case 1:
-		return similar[0].decode(v)
-	}
-	return fmt.Errorf("%s and %s both match the field %s; delete one of them", similar[0].describe(), similar[1].describe(), name)
-}
-
 func (n *Node) decodeMap(v reflect.Value) error {
 	t := v.Type()
 	merged := reflect.MakeMap(t)
@@ -173,7 +120,10 @@ func (n *Node) decodeMap(v reflect.Value) error {
 		merged.SetMapIndex(name, value)
 	}
 	for _, m := range n.members() {
-		name := reflect.ValueOf(m.Name).Convert(t.Key())
+		name, err := m.mapKey(t.Key())
+		if err != nil {
+			return err
+		}
 		value := copyOf(t.Elem(), merged.MapIndex(name))
 		if err := m.decode(value); err != nil {
 			return err
@@ -184,14 +134,40 @@ func (n *Node) decodeMap(v reflect.Value) error {
 	return nil
 }
 
+// mapKey returns the name of n as a map key of type t. It leaves integers and unmarshal methods to encoding/json.
+func (n *Node) mapKey(t reflect.Type) (reflect.Value, error) {
+	if t.Kind() == reflect.String && !decodesItself(t) {
+		return reflect.ValueOf(n.Name).Convert(t), nil
+	}
+	parsed := reflect.New(reflect.MapOf(t, reflect.TypeFor[bool]()))
+	data, err := json.Marshal(map[string]bool{n.Name: true})
+	if err == nil {
+		err = json.Unmarshal(data, parsed.Interface())
+	}
+	if _, mistyped := errors.AsType[*json.UnmarshalTypeError](err); mistyped {
+		return reflect.Value{}, fmt.Errorf("%s: the name %q is not a valid %v", n.describe(), n.Name, t)
+	}
+	if err != nil {
+		return reflect.Value{}, fmt.Errorf("%s: %w", n.describe(), err)
+	}
+	return parsed.Elem().MapKeys()[0], nil
+}
+
+// decodeList replaces a slice. An array keeps its length, so surplus items are dropped and missing ones are zero.
 func (n *Node) decodeList(v reflect.Value) error {
 	var items []json.RawMessage
 	if err := json.Unmarshal(n.Value, &items); err != nil {
 		return fmt.Errorf("%s: %w", n.describe(), err)
 	}
-	v.Set(reflect.MakeSlice(v.Type(), len(items), len(items)))
-	for i, value := range items {
-		item := Node{Key: n.Key, Value: value, Exists: true, part: n.part + "[" + strconv.Itoa(i) + "]"}
+	if v.Kind() == reflect.Slice {
+		v.Set(reflect.MakeSlice(v.Type(), len(items), len(items)))
+	}
+	for i := range v.Len() {
+		if i >= len(items) {
+			v.Index(i).SetZero()
+			continue
+		}
+		item := Node{Key: n.Key, Value: items[i], Exists: true, part: n.part + "[" + strconv.Itoa(i) + "]"}
 		if err := item.decode(v.Index(i)); err != nil {
 			return err
 		}

@@ -1,0 +1,114 @@
+package typed
+
+import (
+	"cmp"
+	"fmt"
+	"reflect"
+	"slices"
+	"strings"
+)
+
+// field is a field of a struct, or of a struct that it embeds, that encoding/json would set.
+type field struct {
+	name   string
+	index  []int // see [reflect.Value.FieldByIndex]
+	tagged bool  // the name comes from a json tag
+	quoted bool  // the tag has the option "string"
+}
+
+// fieldsOf returns the fields of a struct in the order of their declaration. As in encoding/json, the least nested
+// field of a name hides the others, a tag breaks a tie, and a name that is still ambiguous is ignored.
+func fieldsOf(t reflect.Type) []field {
+	all := appendFields(nil, []reflect.Type{t}, nil)
+	return slices.DeleteFunc(slices.Clone(all), func(f field) bool {
+		return slices.ContainsFunc(all, func(rival field) bool {
+			if rival.name != f.name || slices.Equal(rival.index, f.index) {
+				return false
+			}
+			return len(rival.index) < len(f.index) || len(rival.index) == len(f.index) && (rival.tagged || !f.tagged)
+		})
+	})
+}
+
+// appendFields appends the fields of the last struct in path, in which each struct embeds the next. index leads to it.
+func appendFields(fields []field, path []reflect.Type, index []int) []field {
+	for f := range path[len(path)-1].Fields() {
+		t, tag := f.Type, f.Tag.Get("json")
+		if t.Kind() == reflect.Pointer {
+			t = t.Elem()
+		}
+		name, options, _ := strings.Cut(tag, ",")
+		embedded, at := f.Anonymous && t.Kind() == reflect.Struct, slices.Concat(index, f.Index)
+		switch {
+		case tag == "-", !f.IsExported() && !embedded:
+		case !embedded || name != "":
+			fields = append(fields, field{cmp.Or(name, f.Name), at, name != "", slices.Contains(strings.Split(options, ","), "string")})
+		case !slices.Contains(path, t):
+			fields = appendFields(fields, append(path, t), at)
+		}
+	}
+	return fields
+}
+
+var nameSeparators = strings.NewReplacer("_", "", "-", "")
+
+// findField returns the position of the field with a name, or else of the first whose name differs only in case and
+// separators, or -1.
+func findField(fields []field, name string) int {
+	if i := slices.IndexFunc(fields, func(f field) bool { return f.name == name }); i >= 0 {
+		return i
+	}
+	name = nameSeparators.Replace(name)
+	return slices.IndexFunc(fields, func(f field) bool { return strings.EqualFold(nameSeparators.Replace(f.name), name) })
+}
+
+func (n *Node) decodeStruct(v reflect.Value) error {
+	fields := fieldsOf(v.Type())
+	matches := make([][]*Node, len(fields))
+	for _, m := range n.members() {
+		if i := findField(fields, m.Name); i >= 0 {
+			matches[i] = append(matches[i], m)
+		}
+	}
+	for i, f := range fields {
+		members := matches[i]
+		exact := slices.IndexFunc(members, func(m *Node) bool { return m.Name == f.name })
+		switch {
+		case len(members) == 0:
+			continue
+		case len(members) > 1 && exact < 0:
+			return fmt.Errorf("%s and %s both match the field %s; delete one of them", members[0].describe(), members[1].describe(), f.name)
+		}
+		if err := members[max(exact, 0)].decodeField(f, v); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// decodeField sets a field of the struct v. It copies or allocates the embedded structs on the way there.
+func (n *Node) decodeField(f field, v reflect.Value) error {
+	for _, i := range f.index {
+		if v.Kind() == reflect.Pointer {
+			v.Set(copyOf(v.Type().Elem(), v.Elem()).Addr())
+			v = v.Elem()
+		}
+		v = settable(v.Field(i))
+	}
+	if f.quoted && KindOf(n.Value) == String && isQuotable(v.Type(), Text(n.Value)) {
+		unquoted := *n
+		unquoted.Value = Text(n.Value)
+		n = &unquoted
+	}
+	return n.decode(v)
+}
+
+// isQuotable reports whether the tag option "string" applies to a value for a field of type t.
+func isQuotable(t reflect.Type, value []byte) bool {
+	if t.Kind() == reflect.Pointer {
+		t = t.Elem()
+	}
+	zero := reflect.Zero(t)
+	return zero.CanInt() || zero.CanUint() || zero.CanFloat() || t.Kind() == reflect.Bool ||
+		t.Kind() == reflect.String && KindOf(value) == String
+}
