@@ -8,7 +8,6 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/clusterid"
 	"github.com/watchcast/watchcast/internal/observe"
 )
 
@@ -40,10 +39,7 @@ const maxMirrorKeys = 1 << 24
 // [ClientOptions.Verify]. Likewise, writes that directly follow a restore can appear on top of the old state
 // until the beacon that announces the restore arrives.
 func (c *Client) Mirror(ctx context.Context, pattern string) (*fanout.Mirror, error) {
-	return c.observedMirror(ctx, pattern, observe.Hooks{
-		Cluster:  func(id string) { clusterid.Report(ctx, id) },
-		Progress: func() { clusterid.ReportProgress(ctx) },
-	})
+	return c.observedMirror(ctx, pattern, observe.Hooks{})
 }
 
 func init() {

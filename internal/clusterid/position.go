@@ -1,3 +1,4 @@
+// Package clusterid defines positions: revisions together with the ID of their cluster.
 package clusterid
 
 import (
