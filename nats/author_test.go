@@ -11,7 +11,7 @@ import (
 func TestDefaultAuthorIsTheUserButNeverASecret(t *testing.T) {
 	host, err := os.Hostname()
 	if err != nil || !strings.HasSuffix(localAuthor(), "@"+host) {
-		t.Fatalf("the local author is %q on the host %q: %v", localAuthor(), host, err)
+		t.Fatalf("localAuthor() = %q, want it to end in @%s (Hostname error: %v)", localAuthor(), host, err)
 	}
 	for _, c := range []struct {
 		options nats.Options
@@ -31,7 +31,7 @@ func TestDefaultAuthorIsTheUserButNeverASecret(t *testing.T) {
 		{nats.Options{User: strings.Repeat("€", 50)}, strings.Repeat("€", 42)},
 	} {
 		if got := defaultAuthor(&c.options); got != c.want {
-			t.Errorf("got %q; want %q", got, c.want)
+			t.Errorf("defaultAuthor() = %q, want %q", got, c.want)
 		}
 	}
 }

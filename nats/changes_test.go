@@ -44,7 +44,7 @@ func TestClientResumesList(t *testing.T) {
 	var keys []string
 	for e, err := range l.All() {
 		if err != nil {
-			t.Fatalf("after %d entries: %v", len(keys), err)
+			t.Fatalf("the list failed after %d entries: %v", len(keys), err)
 		}
 		keys = append(keys, e.Key)
 		if len(keys) == 700 || len(keys) == 1400 {
@@ -53,7 +53,7 @@ func TestClientResumesList(t *testing.T) {
 		}
 	}
 	if len(keys) != 2000 || !slices.IsSorted(keys) || len(slices.Compact(keys)) != 2000 {
-		t.Errorf("%d entries were received", len(keys))
+		t.Errorf("received %d entries, want 2000 in order and without duplicates", len(keys))
 	}
 	wantResumed(t, k)
 }
@@ -67,7 +67,7 @@ func wantResumed(t *testing.T, k *kvtest.KV) {
 	requests := int64(k.Backend.Listed) + k.Backend.Resumed.Load()
 	k.Backend.Mu.Unlock()
 	if sent := k.Backend.Sent.Load(); sent > 2000+(requests-1)*window {
-		t.Errorf("%d entries were sent for %d requests", sent, requests)
+		t.Errorf("the node sent %d entries for %d requests, want 2000 plus at most one window per resumption", sent, requests)
 	}
 }
 
@@ -90,7 +90,7 @@ func TestClientAcknowledgesBeforeItWaits(t *testing.T) {
 		}
 	}
 	if resumed := backend.Resumed.Load(); entries != 5 || resumed > 0 {
-		t.Errorf("%d of 5 entries arrived, and the list was resumed %d times", entries, resumed)
+		t.Errorf("received %d entries and resumed %d times, want 5 entries without resuming", entries, resumed)
 	}
 }
 
@@ -125,7 +125,7 @@ func TestWatchResumesList(t *testing.T) {
 		}
 	}
 	if changes != 2001 {
-		t.Errorf("%d changes were given, want 2001", changes)
+		t.Errorf("the watch delivered %d changes, want 2001", changes)
 	}
 	wantResumed(t, k)
 }
@@ -151,7 +151,7 @@ func TestNodeWithoutResume(t *testing.T) {
 		}
 	}
 	if want := (&Error{Code: CodeUnavailable}); !errors.Is(err, want) || !strings.Contains(err.Error(), "was not acknowledged") || came < 2 || came > 1000 {
-		t.Errorf("after %d entries: %v", came, err)
+		t.Errorf("the list ended after %d entries with %v, want 2 to 1000 entries and an error about the missing acknowledgement", came, err)
 	}
 	w, err := c.Watch(k.Ctx, ">", WatchOptions{MaxPending: 100})
 	if err != nil {
@@ -168,7 +168,7 @@ func TestNodeWithoutResume(t *testing.T) {
 		}
 		changes++
 		if u.Event.Key != fmt.Sprintf("k.%06d", changes-1) {
-			t.Fatalf("change %d has key %s", changes, u.Event.Key)
+			t.Fatalf("change %d has key %s, want k.%06d", changes, u.Event.Key, changes-1)
 		}
 		if changes == 700 {
 			k.WaitInterrupted()
@@ -214,7 +214,7 @@ func TestListOfTwoClusters(t *testing.T) {
 		}
 	}
 	if len(keys) != 1999 || keys["k.000000"] {
-		t.Errorf("the watch has %d keys; the second cluster has 1999", len(keys))
+		t.Errorf("the watch has %d keys, want the second cluster's 1999, without k.000000", len(keys))
 	}
 }
 
@@ -242,7 +242,7 @@ func TestListOfTwoStates(t *testing.T) {
 	for _, err = range l.All() {
 	}
 	if !errors.Is(err, ErrUnavailable) {
-		t.Errorf("the list ends with %v", err)
+		t.Errorf("the list ended with %v, want ErrUnavailable", err)
 	}
 }
 
@@ -281,6 +281,6 @@ func TestStaleListResumesOnAnotherNode(t *testing.T) {
 		}
 	}
 	if first, second := <-asked, <-asked; first != nil || !slices.Equal(second, []string{"7"}) {
-		t.Errorf("the nodes are asked for revisions %q and %q; want none and 7", first, second)
+		t.Errorf("the two requests specified the revisions %q and %q, want none and 7", first, second)
 	}
 }

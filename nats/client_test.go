@@ -47,12 +47,12 @@ func TestClientOptions(t *testing.T) {
 			client.Close()
 		}
 		if c.says == nil && err != nil || c.says != nil && !errors.Is(err, fanout.ErrBadOption) {
-			t.Errorf("%+v: error is %v", c.o, err)
+			t.Errorf("NewClient(%+v) = %v; want ErrBadOption: %t", c.o, err, c.says != nil)
 			continue
 		}
 		for _, part := range c.says {
 			if !strings.Contains(err.Error(), part) {
-				t.Errorf("%+v: the error is %q, without %q", c.o, err, part)
+				t.Errorf("NewClient(%+v) = %q, want an error that mentions %q", c.o, err, part)
 			}
 		}
 	}
@@ -78,11 +78,11 @@ func TestConnectionOptions(t *testing.T) {
 		}
 		client.Close()
 		if got := strings.Count(log.String(), "ClientConn"); got != len(c.warnings) {
-			t.Errorf("%s: %d warnings: %s", name, got, &log)
+			t.Errorf("%s: logged %d warnings, want %d: %s", name, got, len(c.warnings), &log)
 		}
 		for _, warning := range c.warnings {
 			if !strings.Contains(log.String(), warning) {
-				t.Errorf("%s: no warning with %q: %s", name, warning, &log)
+				t.Errorf("%s: no warning mentions %q: %s", name, warning, &log)
 			}
 		}
 	}
@@ -104,7 +104,7 @@ func TestClientCloses(t *testing.T) {
 	}
 	closing.Wait()
 	if _, err := w.Next(ctx); !errors.Is(err, ErrClientClosed) {
-		t.Errorf("the watch has ended with %v", err)
+		t.Errorf("Next after Close = %v, want ErrClientClosed", err)
 	}
 }
 
@@ -122,15 +122,15 @@ func TestDial(t *testing.T) {
 		t.Errorf("put: %v", err)
 	}
 	if e, err := c.Get(ctx, "k"); err != nil || string(e.Value) != "v" {
-		t.Errorf("get: %q, %v", e.Value, err)
+		t.Errorf("Get(k) = %q, %v; want v", e.Value, err)
 	}
 	c.Close()
 	wait.Eventually(t, "the client's connection is closed", func() bool { return kv.Broker.NumClients() == before })
 	if _, err := c.Watch(ctx, "k", WatchOptions{}); !errors.Is(err, ErrClientClosed) {
-		t.Errorf("a closed client watches: %v", err)
+		t.Errorf("Watch after Close = %v, want ErrClientClosed", err)
 	}
 	if _, err := c.Put(ctx, "k", nil); !errors.Is(err, ErrClientClosed) {
-		t.Errorf("put after Close: error is %v", err)
+		t.Errorf("Put after Close = %v, want ErrClientClosed", err)
 	}
 }
 
@@ -147,22 +147,22 @@ func TestDialFails(t *testing.T) {
 	enough := errors.New("enough")
 	cancel(enough)
 	if c, err := Dial(brief, silent.URL()); !errors.Is(err, enough) || c != nil {
-		t.Errorf("canceled context: %v", err)
+		t.Errorf("Dial with a canceled context = %v, want its cause and no client", err)
 	}
 	web := httptest.NewServer(http.NotFoundHandler())
 	defer web.Close()
 	if _, err := Dial(ctx, web.URL); err == nil || !strings.Contains(err.Error(), "NATS address, not its HTTP address") {
-		t.Errorf("the address for HTTP: %v", err)
+		t.Errorf("Dial with an HTTP address = %v, want advice to use the NATS address", err)
 	}
 	at := broker.Addr().String()
 	stop()
 	_, err := Dial(ctx, "nats://me:secret@"+at)
 	if !errors.Is(err, nats.ErrNoServers) || !strings.Contains(err.Error(), at) || strings.Contains(err.Error(), "secret") {
-		t.Errorf("no broker at that address: %v", err)
+		t.Errorf("Dial without a server = %v, want ErrNoServers with the address but not the password", err)
 	}
 	var none context.Context
 	if _, err := Dial(none, at); err == nil || !strings.Contains(err.Error(), "context is nil") {
-		t.Errorf("nil context: %v", err)
+		t.Errorf("Dial with a nil context = %v, want an error about the context", err)
 	}
 }
 
@@ -182,7 +182,7 @@ func TestRequestWithoutLeader(t *testing.T) {
 		defer cancel()
 		_, err := c.Get(ctx, "k")
 		if err == nil || errors.Is(err, ErrNotFound) {
-			t.Fatalf("the error is %v; want ErrUnavailable", err)
+			t.Fatalf("Get() = %v, want ErrUnavailable", err)
 		}
 		return errors.Is(err, ErrUnavailable)
 	})
@@ -201,10 +201,10 @@ func TestZeroClient(t *testing.T) {
 	var none context.Context
 	for name, ask := range methods {
 		if err := ask(t.Context(), new(Client)); !errors.Is(err, fanout.ErrBadOption) || !strings.Contains(err.Error(), "NewClient") {
-			t.Errorf("%s of a zero Client: %v", name, err)
+			t.Errorf("%s on a zero Client = %v, want an ErrBadOption that mentions NewClient", name, err)
 		}
 		if err := ask(none, new(Client)); !errors.Is(err, fanout.ErrBadOption) || !strings.Contains(err.Error(), "context") {
-			t.Errorf("%s with a nil context: %v", name, err)
+			t.Errorf("%s with a nil context = %v, want an ErrBadOption that mentions the context", name, err)
 		}
 	}
 }
@@ -213,10 +213,10 @@ func TestZeroClient(t *testing.T) {
 func TestZeroWatch(t *testing.T) {
 	var none context.Context
 	if _, err := new(Watch).Next(none); !errors.Is(err, fanout.ErrBadOption) || !strings.Contains(err.Error(), "context") {
-		t.Errorf("Next with a nil context: %v", err)
+		t.Errorf("Next with a nil context = %v, want an ErrBadOption that mentions the context", err)
 	}
 	if _, err := new(Watch).Next(t.Context()); !errors.Is(err, fanout.ErrBadOption) || !strings.Contains(err.Error(), "Client.Watch") {
-		t.Errorf("Next of a zero Watch: %v", err)
+		t.Errorf("Next on a zero Watch = %v, want an ErrBadOption that mentions Client.Watch", err)
 	}
 	new(Watch).Stop()
 	new(Client).Close()
@@ -225,10 +225,10 @@ func TestZeroWatch(t *testing.T) {
 // TestNilClientOption checks that nil options are ignored.
 func TestNilClientOption(t *testing.T) {
 	if o := with[writeOptions]([]WriteOption{nil, RequestID("x"), nil}); o.id != "x" {
-		t.Errorf("the options are %+v", o)
+		t.Errorf("the write options are %+v, want the request ID x", o)
 	}
 	if o := with[readOptions]([]ReadOption{nil, StaleRead(7)}); o.min != 7 {
-		t.Errorf("the options are %+v", o)
+		t.Errorf("the read options are %+v, want the minimum revision 7", o)
 	}
 }
 
@@ -259,12 +259,12 @@ func TestCheckCreds(t *testing.T) {
 			t.Fatal(err)
 		}
 		if err := CheckCreds(path); c.says == "" && err != nil || c.says != "" && (err == nil || !regexp.MustCompile(c.says).MatchString(err.Error())) {
-			t.Errorf("%s: error is %v, want %q", name, err, c.says)
+			t.Errorf("CheckCreds(%s) = %v, want an error matching %q (none if empty)", name, err, c.says)
 		}
 	}
 	for path, says := range map[string]string{dir: "is a directory", filepath.Join(dir, "none"): "no such file"} {
 		if err := CheckCreds(path); err == nil || !regexp.MustCompile(regexp.QuoteMeta(path)+": "+says).MatchString(err.Error()) {
-			t.Errorf("%s: error is %v, want that it %s", path, err, says)
+			t.Errorf("CheckCreds(%s) = %v, want the path followed by %q", path, err, says)
 		}
 	}
 }

@@ -50,20 +50,20 @@ func TestLongWriteOnASlowLink(t *testing.T) {
 		}
 		n, err := c.Write(data)
 		if took := time.Since(began); n != len(data) || err != nil || took < 2*timeout {
-			t.Errorf("%d bytes were written within %v, %v", n, took, err)
+			t.Errorf("Write() = %d, %v after %v; want %d, nil after at least %v", n, err, took, len(data), 2*timeout)
 		}
 		synctest.Wait()
 		if !bytes.Equal(came.Bytes(), data) {
-			t.Errorf("%d bytes arrived, and they are not those that were written", came.Len())
+			t.Errorf("the %d bytes received differ from those written", came.Len())
 		}
 		before := c.dialer.progress.Load()
 		began = time.Now()
 		n, err = c.Write(data)
 		if took := time.Since(began); n != 0 || !errors.Is(err, os.ErrDeadlineExceeded) || took != timeout {
-			t.Errorf("without progress: %d bytes were written within %v, %v", n, took, err)
+			t.Errorf("a stalled Write() = %d, %v after %v; want 0, ErrDeadlineExceeded after %v", n, err, took, timeout)
 		}
 		if before == 0 || c.dialer.progress.Load() != before {
-			t.Errorf("without progress the counter changed from %d to %d", before, c.dialer.progress.Load())
+			t.Errorf("the progress counter went from %d to %d during a stall, want it positive and unchanged", before, c.dialer.progress.Load())
 		}
 	})
 }
@@ -187,7 +187,7 @@ func TestDialerHurriesAfterALoss(t *testing.T) {
 	} {
 		d.took = step.took
 		if got := d.timeout(now.Add(step.after)); got != step.want {
-			t.Errorf("timeout %v after the loss, if the last dial took %v = %v, want %v", step.after, step.took, got, step.want)
+			t.Errorf("%v after the loss, with a last dial of %v: timeout() = %v, want %v", step.after, step.took, got, step.want)
 		}
 	}
 	if got := new(slowDialer).timeout(now); got != nats.DefaultTimeout {
@@ -244,7 +244,7 @@ func subscriptionAfterDroppedWrite(t *testing.T, options []nats.Option) {
 	}
 	whole, ok := o.CustomDialer.(protocol.FailStopDialer)
 	if !ok {
-		t.Fatalf("the dialer is a %T", o.CustomDialer)
+		t.Fatalf("the dialer is a %T, want a FailStopDialer", o.CustomDialer)
 	}
 	d := new(natstest.StuckDialer)
 	whole.Dialer = d
@@ -316,6 +316,6 @@ func TestSilenceDuringLongWrite(t *testing.T) {
 	go conn.Publish("long", nil) // blocks if a write of the client is held before it
 	natstest.Receive(t, l.ctx, "a write is blocked", held.holding)
 	if u, err := l.w.Next(l.ctx); err != nil || u.Kind != Stale {
-		t.Errorf("update %+v, %v; want Stale", u, err)
+		t.Errorf("Next() = %+v, %v; want Stale", u, err)
 	}
 }

@@ -180,12 +180,12 @@ type Replica = service.Replica
 // Deprecated: use [service.ReplicaBackend].
 type ReplicaBackend = service.ReplicaBackend
 
-// StartService subscribes to requests and replies them until Stop is called.
+// StartService subscribes to requests and serves them until Stop is called.
 //
 // Deprecated: use [service.Start].
 func StartService(b Backend, o ServiceOptions) (*Service, error) { return service.Start(b, o) }
 
-// StartReplica subscribes to stale reads and replies them until Stop is called.
+// StartReplica subscribes to stale reads and serves them until Stop is called.
 //
 // Deprecated: use [service.StartReplica].
 func StartReplica(b ReplicaBackend, o ServiceOptions) (*Replica, error) {

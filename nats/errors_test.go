@@ -77,7 +77,7 @@ func wantIs(t *testing.T, what string, err error, want ...error) {
 		}
 	}
 	if errors.Is(err, &Error{Code: CodeUnknown}) {
-		t.Errorf("%s: %v; want no error that says that the outcome is unknown", what, err)
+		t.Errorf("%s: %v; want an error other than an unknown outcome", what, err)
 	}
 }
 
@@ -120,7 +120,7 @@ func TestForbiddenInbox(t *testing.T) {
 			natstest.Flush(t, ctx, c.o.Conn)
 			natstest.Flush(t, ctx, all)
 			if n, _, _ := asked.Pending(); n > 0 {
-				t.Errorf("%d writes were requested", n)
+				t.Errorf("the client sent %d write requests, want none", n)
 			}
 		})
 	}
@@ -155,11 +155,11 @@ func TestInboxPermissionRevoked(t *testing.T) {
 	}
 	allow("nothing")
 	if _, err := c.Get(ctx, "k"); !errors.Is(err, ErrInboxForbidden) {
-		t.Errorf("a read: %v", err)
+		t.Errorf("Get after the permission was revoked = %v, want ErrInboxForbidden", err)
 	}
 	allow("_INBOX.>")
 	if _, err := c.Get(ctx, "k"); err != nil {
-		t.Errorf("a read when it is allowed again: %v", err)
+		t.Errorf("Get after the permission was restored = %v, want nil", err)
 	}
 }
 
@@ -185,12 +185,12 @@ func TestForbiddenAcknowledgement(t *testing.T) {
 	c := clientOf(t, natstest.Dial(t, k.Broker.ClientURL(), append(ClientConn(), nats.UserInfo("some", "x"))...))
 	backend.Fill(8, protocol.ChunkBytes)
 	if err := readAll(c.List(k.Ctx, ">")); err != nil {
-		t.Errorf("a short list: %v", err)
+		t.Errorf("a list that needs no acknowledgement failed: %v", err)
 	}
 	backend.Fill(40, protocol.ChunkBytes)
 	for _, name := range []string{"List", "Since", "Watch"} {
 		if err := methods[name](k.Ctx, c); !errors.Is(err, ErrAckForbidden) || !errors.Is(err, nats.ErrPermissionViolation) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s = %v, want ErrAckForbidden and ErrPermissionViolation", name, err)
 		}
 	}
 }
@@ -231,7 +231,7 @@ func TestNothingSent(t *testing.T) {
 		wantFrom(t, ctx, c, ErrNotSent, why)
 		for name, ask := range methods {
 			if err := ask(ctx, c); errors.Is(err, ErrUnavailable) {
-				t.Errorf("%s: %v matches ErrUnavailable, so a program that tries again on that error never ends", name, err)
+				t.Errorf("%s: %v matches ErrUnavailable, so an application that retries on that error would loop forever", name, err)
 			}
 		}
 	})
@@ -314,10 +314,10 @@ func TestNoConnection(t *testing.T) {
 			}
 			p.Allow()
 			if e, err := c.Get(ctx, "k"); !errors.Is(err, &Error{Code: CodeNotFound}) {
-				t.Errorf("the key is %+v, %v afterwards", e, err)
+				t.Errorf("Get(k) after reconnecting = %+v, %v; want CodeNotFound", e, err)
 			}
 			if n := len(k.Backend.Writes()); n > 0 {
-				t.Errorf("%d writes were carried out", n)
+				t.Errorf("the node applied %d writes, want none", n)
 			}
 		})
 	}
@@ -338,7 +338,7 @@ func TestUnknownOutcomeWasSent(t *testing.T) {
 				a := &attempts{writes: true, sent: sent, last: last}
 				err := a.failure(ctx)
 				if unknown := errors.Is(err, ErrUnknownOutcome); unknown && errors.Is(err, ErrNotSent) || unknown && !sent {
-					t.Errorf("after %v, with an earlier attempt that was sent: %t: %v", last, sent, err)
+					t.Errorf("last error %v, earlier attempt sent: %t: failure() = %v; want an unknown outcome only for a request that was sent", last, sent, err)
 				}
 			}
 		}
@@ -380,11 +380,11 @@ func TestCloseEndsPendingCalls(t *testing.T) {
 	go func() { _, err := c.Mirror(ctx, "a"); ended <- err }()
 	wait.Eventually(t, "the mirror subscribes", func() bool { return c.o.Conn.NumSubscriptions() > 1 })
 	go func() { _, err := c.Get(ctx, "a"); ended <- err }()
-	wait.Eventually(t, "the read has begun", func() bool { return len(c.permissionCheck) > 0 })
+	wait.Eventually(t, "the read has started", func() bool { return len(c.permissionCheck) > 0 })
 	c.Close()
 	for range 2 {
 		if err := natstest.Receive(t, ctx, "Mirror and Get return", ended); !errors.Is(err, ErrClientClosed) {
-			t.Errorf("one of them ends with %v", err)
+			t.Errorf("a pending Mirror or Get returned %v, want ErrClientClosed", err)
 		}
 	}
 }

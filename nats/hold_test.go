@@ -54,14 +54,14 @@ func TestHoldEndsBetweenTwoPuts(t *testing.T) {
 	answers.Store(true)
 	end()
 	if err := natstest.Receive(t, ctx, "Hold ends", ended); !errors.Is(err, context.Canceled) {
-		t.Errorf("it returns %v", err)
+		t.Errorf("Hold() = %v, want context.Canceled", err)
 	}
 	select {
 	case at := <-deleted:
 		if at != "7" {
-			t.Errorf("the key is deleted at revision %q; want 7", at)
+			t.Errorf("the delete was conditional on revision %q, want 7", at)
 		}
 	default:
-		t.Error("the key stays")
+		t.Error("Hold did not delete the key")
 	}
 }

@@ -27,7 +27,7 @@ func TestImportOfOneRenewal(t *testing.T) {
 	at := uint64(3)
 	for _, o := range []Operation{{Kind: OpRenew, Key: "k", TTL: time.Minute}, {Kind: OpCheck, Key: "k", IfRevision: &at}} {
 		if n, err := c.Import(ctx, func(yield func(Operation, error) bool) { yield(o, nil) }, nil); n != 1 || err != nil {
-			t.Errorf("%s: %d written, %v", o.Name(), n, err)
+			t.Errorf("Import(%s) = %d, %v; want 1, nil", o.Name(), n, err)
 		}
 		batch, err := protocol.EncodeBatch([]Operation{o})
 		if err != nil {

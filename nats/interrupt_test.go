@@ -70,7 +70,7 @@ func TestCallsReturnWhileTheConnectionIsBlocked(t *testing.T) {
 		err := natstest.Receive(t, k.Ctx, name+" returns", returned)
 		cancel()
 		if !errors.Is(err, context.DeadlineExceeded) || name == "Put" && (!errors.Is(err, ErrNotSent) || errors.Is(err, ErrUnknownOutcome)) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s = %v, want DeadlineExceeded, and for Put also ErrNotSent but not ErrUnknownOutcome", name, err)
 		}
 	}
 
@@ -84,7 +84,7 @@ func TestCallsReturnWhileTheConnectionIsBlocked(t *testing.T) {
 		t.Fatal(err)
 	}
 	if writes := strings.Join(k.Backend.Writes(), "\n"); strings.Contains(writes, "late") || !strings.Contains(writes, "last") {
-		t.Errorf("the writes are\n%s", writes)
+		t.Errorf("want the write of last but none of late, got:\n%s", writes)
 	}
 }
 
@@ -104,7 +104,7 @@ func TestAbandonedWriteHasUnknownOutcome(t *testing.T) {
 	natstest.Receive(t, k.Ctx, "the write is blocked", held.holding)
 	cancel()
 	if err := natstest.Receive(t, k.Ctx, "Put returns", returned); !errors.Is(err, ErrUnknownOutcome) || errors.Is(err, ErrNotSent) {
-		t.Errorf("Put returned %v", err)
+		t.Errorf("Put() = %v, want ErrUnknownOutcome but not ErrNotSent", err)
 	}
 	clear(value)
 	free()

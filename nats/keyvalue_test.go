@@ -57,7 +57,7 @@ func TestBatchFindsItsSubject(t *testing.T) {
 			for range 2 {
 				_, err := client.Batch(ctx, []Operation{{Key: "shop.a"}, {Key: "shop.b.c"}})
 				if c.want == "" && (!errors.Is(err, ErrRequestForbidden) || !strings.Contains(err.Error(), "kv.batch.shop")) || c.want != "" && err != nil {
-					t.Fatalf("the batch returned %v", err)
+					t.Fatalf("Batch() = %v; want ErrRequestForbidden for kv.batch.shop: %t", err, c.want == "")
 				}
 			}
 			mu.Lock()

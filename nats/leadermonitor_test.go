@@ -49,7 +49,7 @@ func TestLeaderMonitor(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			p := newLeaderMonitor(&Client{})
 			if d, replaced := p.observe(first, now); d.cause != "" || replaced {
-				t.Fatalf("the first beacon: %+v, %v", d, replaced)
+				t.Fatalf("observe(the first beacon) = %+v, %v; want no cause and false", d, replaced)
 			}
 			if c.ignored {
 				p.observe(protocol.Beacon{Cluster: "c", Term: 3, Seq: 1}, now)
@@ -62,7 +62,7 @@ func TestLeaderMonitor(t *testing.T) {
 			at := now.Add(max(c.after, time.Millisecond))
 			d, replaced := p.observe(b, at)
 			if d.cause != c.cause || replaced != c.replaced {
-				t.Errorf("cause %q, replaced %v; want %q, %v", d.cause, replaced, c.cause, c.replaced)
+				t.Errorf("observe() = cause %q, replaced %v; want %q, %v", d.cause, replaced, c.cause, c.replaced)
 			}
 			if heard := p.lastBeaconAt.Equal(at); heard != c.heard {
 				t.Errorf("the beacon was accepted: %v; want %v", heard, c.heard)
@@ -79,7 +79,7 @@ func TestBeaconMissedBeforeReconnect(t *testing.T) {
 	m.observe(protocol.Beacon{Cluster: "c", Term: 1, Seq: 1}, now.Add(-protocol.BeaconPeriod))
 	m.reconnectedAt = time.Now()
 	if at := m.silentAt(); at.Before(now.Add(maxSilence)) {
-		t.Errorf("the watches are stale %v after the client has reconnected; want %v", at.Sub(now), maxSilence)
+		t.Errorf("the watches become stale %v after the reconnect, want at least %v", at.Sub(now), maxSilence)
 	}
 }
 
@@ -106,7 +106,7 @@ func TestReconnectBeforeTheMonitorRuns(t *testing.T) {
 	t.Cleanup(monitor.stop)
 	wait.Eventually(t, "the loss is reported", func() bool { return w.Stats().Losses == 1 })
 	if u, ok, err := w.take(); !ok || u.Kind != Lost || u.Cause != "the connection was lost" {
-		t.Errorf("the first update is %+v, %v", u, err)
+		t.Errorf("the first update is %+v, %v; want Lost because the connection was lost", u, err)
 	}
 }
 
@@ -139,12 +139,12 @@ func TestSilenceIsNoticedInTime(t *testing.T) {
 		synctest.Wait()
 		verify(time.Time{}) // it has verified
 		if got := w.taken(); len(got) > 0 {
-			t.Errorf("while beacons come, the consumer gets %q", got)
+			t.Errorf("the consumer received %q while beacons were arriving, want nothing", got)
 		}
 		time.Sleep(protocol.BeaconPeriod)
 		synctest.Wait()
 		if got := w.taken(); !slices.Equal(got, []string{"stale"}) {
-			t.Errorf("two seconds after the last beacon the consumer has %q; want stale", got)
+			t.Errorf("two seconds after the last beacon the consumer received %q, want stale", got)
 		}
 		cancel()
 		m.wg.Wait()

@@ -49,7 +49,7 @@ func TestWriterLeavesVanishedHost(t *testing.T) {
 		t.Errorf("a client waits %v for a vanished host, want 3s at most", noticed)
 	}
 	if n := len(k.Backend.Writes()); n != 2 {
-		t.Errorf("%d writes were made, want 2", n)
+		t.Errorf("the node applied %d writes, want 2", n)
 	}
 	vanished.Cut()
 }
@@ -264,14 +264,14 @@ func TestWrongClusterBackoff(t *testing.T) {
 		began := now
 		for !c.due(now, true) {
 			if now = now.Add(time.Second); now.Sub(began) > time.Hour {
-				t.Fatal("it stays for ever")
+				t.Fatal("the client never leaves the wrong cluster")
 			}
 		}
 		if got := now.Sub(began); got < want || got > want+time.Second {
-			t.Errorf("it stays for %v; want %v", got, want)
+			t.Errorf("the client stayed for %v, want %v", got, want)
 		}
 	}
 	if c.due(now.Add(time.Hour), false) || c != (wrongCluster{}) {
-		t.Error("it leaves a node that has its keys")
+		t.Error("the client leaves a node that has its keys, or keeps its backoff")
 	}
 }

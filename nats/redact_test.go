@@ -27,7 +27,7 @@ func TestRedact(t *testing.T) {
 		"nats://u:secret@a:4222,u:secret@b":         "nats://a:4222,nats://b",
 	} {
 		if got := Redact(urls); got != want {
-			t.Errorf("%q is shown as %q; want %q", urls, got, want)
+			t.Errorf("Redact(%q) = %q, want %q", urls, got, want)
 		}
 	}
 }
@@ -51,13 +51,13 @@ func TestRedactError(t *testing.T) {
 			continue
 		}
 		if said := RedactError("nats://b, "+url+" ", err).Error(); !strings.Contains(said, says) || strings.Contains(said, "user:") || strings.Contains(said, "sec") || strings.Contains(said, "%cr") {
-			t.Errorf("%s: %q; want %s in it, and no secret", url, said, says)
+			t.Errorf("RedactError(%s) = %q, want it to mention %s but no secret", url, said, says)
 		}
 	}
 	bare := "127.0.0.1:bad" // nats.go adds a scheme
 	_, err := nats.Connect(bare, nats.Secure(&tls.Config{}))
 	if said := RedactError(bare, err); said == nil || !strings.Contains(said.Error(), "port") {
-		t.Errorf("%s: %v; want the port in it", bare, said)
+		t.Errorf("RedactError(%s) = %v, want it to mention the port", bare, said)
 	}
 	if err := RedactError("nats://b", nats.ErrNoServers); !errors.Is(err, nats.ErrNoServers) {
 		t.Errorf("an error without a URL was changed to %v", err)

@@ -49,10 +49,10 @@ func TestLateReplyIsAccepted(t *testing.T) {
 	natstest.Flush(t, ctx, leader)
 	c := clientOn(t, natstest.Dial(t, broker.ClientURL(), ClientConn()...))
 	if revision, err := c.Put(ctx, "a", nil); err != nil || revision != 7 {
-		t.Errorf("put returns revision %d, %v; want 7", revision, err)
+		t.Errorf("Put() = %d, %v; want 7", revision, err)
 	}
 	if revision, err := c.Revision(ctx); err != nil || revision != 7 {
-		t.Errorf("the leader's revision is %d, %v; want 7", revision, err)
+		t.Errorf("Revision() = %d, %v; want 7", revision, err)
 	}
 }
 
@@ -107,7 +107,7 @@ func TestFirstAttemptTimeout(t *testing.T) {
 			a.latency().add(c.usual)
 		}
 		if first, second := a.nextTimeout(), a.nextTimeout(); first != c.want || second != 2*c.want {
-			t.Errorf("if answers take %v, the first two attempts last %v and %v; want %v and twice that", c.usual, first, second, c.want)
+			t.Errorf("if replies take %v, the first two attempts last %v and %v; want %v and twice that", c.usual, first, second, c.want)
 		}
 	}
 }
@@ -130,7 +130,7 @@ func TestTimeoutKeepsNodeError(t *testing.T) {
 		defer cancel()
 		_, err := c.Get(ctx, "a", StaleRead(9))
 		if !errors.Is(err, context.DeadlineExceeded) || !errors.Is(err, ErrUnavailable) || !strings.Contains(err.Error(), "not there yet") {
-			return fmt.Errorf("the error is %v", err)
+			return fmt.Errorf("Get() = %v, want DeadlineExceeded and ErrUnavailable with the node's description", err)
 		}
 		return nil
 	})
@@ -166,7 +166,7 @@ func TestNewLeaderTriggersRetry(t *testing.T) {
 	}
 	natstest.Flush(t, ctx, c.o.Conn)
 	lead(1)
-	wait.Eventually(t, "the client hears the first leader", func() bool { return c.monitor.term.Load() == 1 })
+	wait.Eventually(t, "the client receives the first leader's beacon", func() bool { return c.monitor.term.Load() == 1 })
 	l, err := c.List(ctx, "app.>", AnyNode())
 	if err != nil {
 		t.Fatal(err)
@@ -216,10 +216,10 @@ func TestDuplicateListIsCanceled(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, err := range l.All() {
-		t.Errorf("the list has an entry, %v", err)
+		t.Errorf("the list yielded an entry or an error (%v), want it empty", err)
 	}
-	if got := natstest.Receive(t, ctx, "the other answer is acknowledged", ended); got != protocol.AckEnough {
-		t.Errorf("the other answer is acknowledged with %q", got)
+	if got := natstest.Receive(t, ctx, "the duplicate reply is acknowledged", ended); got != protocol.AckEnough {
+		t.Errorf("the duplicate reply was acknowledged with %q, want %q", got, protocol.AckEnough)
 	}
 }
 
@@ -280,7 +280,7 @@ func TestCancelKeepsNodeError(t *testing.T) {
 	}
 	natstest.Flush(t, ctx, node)
 	if _, err := c.Get(ctx, "a"); !errors.Is(err, context.Canceled) || !strings.Contains(err.Error(), "not there yet") {
-		t.Errorf("the error is %v", err)
+		t.Errorf("Get() = %v, want context.Canceled with the node's description", err)
 	}
 }
 
@@ -302,14 +302,14 @@ func TestLateRejectionByFormerLeader(t *testing.T) {
 	natstest.Flush(t, ctx, leaders)
 	began := time.Now()
 	if revision, err := c.Put(ctx, "a", nil); err != nil || revision != 7 {
-		t.Errorf("revision %d, %v; want 7", revision, err)
+		t.Errorf("Put() = %d, %v; want 7", revision, err)
 	}
 	took := time.Since(began)
 	natstest.Flush(t, ctx, c.o.Conn)
 	natstest.Flush(t, ctx, leaders)
 	// If the machine itself has paused for both attempts, the client is right to send the write again.
 	if len(requests) != 2 && took < 3*firstAttemptTimeout {
-		t.Errorf("the write was sent %d times", len(requests))
+		t.Errorf("the write was sent %d times, want 2", len(requests))
 	}
 }
 
@@ -339,7 +339,7 @@ func TestLargeRequestWithFullSocket(t *testing.T) {
 		t.Error("the socket was never full")
 	}
 	if e, err := c.Get(ctx, "long"); err != nil || string(e.Value) != value {
-		t.Errorf("%d bytes, %v; want %d", len(e.Value), err, len(value))
+		t.Errorf("Get returned %d bytes, %v; want the %d bytes that were put", len(e.Value), err, len(value))
 	}
 }
 
@@ -375,10 +375,10 @@ func TestWriteTooLargeForNextServer(t *testing.T) {
 	first.Shutdown()
 	tooLong := &Error{Code: CodeTooLarge}
 	if err := <-written; !errors.Is(err, &Error{Code: CodeUnknown}) || errors.Is(err, tooLong) || !strings.Contains(err.Error(), "8192 bytes") {
-		t.Errorf("error of the write that was sent: %v", err)
+		t.Errorf("the write that was sent returned %v, want CodeUnknown and a mention of 8192 bytes, but not CodeTooLarge", err)
 	}
 	if _, err := c.Put(ctx, "a", make([]byte, 8192)); !errors.Is(err, tooLong) {
-		t.Errorf("error of the write that was not sent: %v", err)
+		t.Errorf("the write that was not sent returned %v, want CodeTooLarge", err)
 	}
 }
 
@@ -399,7 +399,7 @@ func TestLateRejectionIsFinal(t *testing.T) {
 		first.RespondMsg(&nats.Msg{Header: nats.Header{micro.ErrorCodeHeader: {"413"}, micro.ErrorHeader: {"the value is too long"}}})
 	}()
 	if _, err := c.Put(ctx, "k", nil); !errors.Is(err, ErrTooLarge) || errors.Is(err, ErrUnknownOutcome) {
-		t.Errorf("the error of the refused write is %v", err)
+		t.Errorf("the rejected write returned %v, want ErrTooLarge but not ErrUnknownOutcome", err)
 	}
 }
 
@@ -421,7 +421,7 @@ func TestCanceledWrite(t *testing.T) {
 		stop()
 	}()
 	if _, err := c.Put(giveUp, "k", nil); !errors.Is(err, &Error{Code: CodeUnknown}) || !errors.Is(err, context.Canceled) {
-		t.Errorf("the error of the canceled write is %v", err)
+		t.Errorf("the canceled write returned %v, want CodeUnknown and context.Canceled", err)
 	}
 }
 
@@ -447,7 +447,7 @@ func TestFailedWriteIsNotSentLater(t *testing.T) {
 	p.Refuse()
 	wait.Eventually(t, "the client is disconnected", func() bool { return !conn.IsConnected() })
 	if _, err := c.Put(context.Background(), "late", nil); !errors.Is(err, &Error{Code: CodeUnavailable}) {
-		t.Errorf("a put without a connection: %v", err)
+		t.Errorf("Put while disconnected = %v, want CodeUnavailable", err)
 	}
 	p.Allow()
 	wait.Eventually(t, "the client has reconnected", conn.IsConnected)
@@ -456,7 +456,7 @@ func TestFailedWriteIsNotSentLater(t *testing.T) {
 		t.Fatal(err)
 	}
 	if m, err := sub.NextMsgWithContext(ctx); err != nil || m.Subject != "kv.put.end" {
-		t.Errorf("received %v, %v", m, err)
+		t.Errorf("received %v, %v; want kv.put.end and no earlier write", m, err)
 	}
 }
 
@@ -483,14 +483,14 @@ func TestLateRejectionByOldNode(t *testing.T) {
 	}
 	natstest.Flush(t, ctx, nodes)
 	if e, err := c.Get(ctx, "a", AnyNode()); err != nil || e.Revision != 7 {
-		t.Fatalf("revision %d, %v; want 7", e.Revision, err)
+		t.Fatalf("Get() = revision %d, %v; want 7", e.Revision, err)
 	}
 	if _, err := c.Get(ctx, "b", AnyNode()); err != nil {
 		t.Fatal(err)
 	}
 	natstest.Flush(t, ctx, nodes)
 	if want := []string{"kv.stale.get.a", "kv.get.a"}; !slices.Equal(requests[:2], want) || requests[len(requests)-1] != "kv.get.b" || slices.Contains(requests, "kv.stale.get.b") {
-		t.Errorf("the nodes got %q", requests)
+		t.Errorf("the nodes received %q, want %q first, kv.get.b last and no kv.stale.get.b", requests, want)
 	}
 }
 
@@ -515,7 +515,7 @@ func TestRequestNeedsLittleMemory(t *testing.T) {
 	}
 	runtime.ReadMemStats(&after)
 	if each := (after.TotalAlloc - before.TotalAlloc) / requests; each > limit {
-		t.Errorf("a request needs %d bytes; want %d at most", each, limit)
+		t.Errorf("a request allocates %d bytes, want at most %d", each, limit)
 	} else {
 		t.Logf("a request needs %d bytes", each)
 	}

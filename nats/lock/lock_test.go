@@ -85,13 +85,13 @@ func TestMutualExclusionInArrivalOrder(t *testing.T) {
 		})
 	}
 	if len(order) > 0 {
-		t.Error("somebody else has the lock")
+		t.Error("a contender acquired the lock while it was held")
 	}
 	first.Release()
 	working.Wait()
 	for i, who := range order {
 		if who != i {
-			t.Errorf("the contenders had the lock in the order %v", order)
+			t.Errorf("the contenders acquired the lock in the order %v, want the order of arrival", order)
 			break
 		}
 	}
@@ -132,13 +132,13 @@ func TestLostLock(t *testing.T) {
 	}
 	defer next.Release()
 	if !errors.Is(context.Cause(l.Context()), ErrLost) {
-		t.Errorf("another program has the lock, and the context of the first one: %v", context.Cause(l.Context()))
+		t.Errorf("another process holds the lock, but the first holder's context has the cause %v; want ErrLost", context.Cause(l.Context()))
 	}
 	if _, err := other.Batch(ctx, []nats.Operation{{Key: "a"}, held}); !errors.Is(err, nats.ErrConflict) {
-		t.Errorf("a write under the lost lock: %v", err)
+		t.Errorf("a write under the lost lock = %v, want ErrConflict", err)
 	}
 	if _, err := other.Batch(ctx, []nats.Operation{{Key: "a"}, next.Held()}); err != nil {
-		t.Errorf("a write under the present lock: %v", err)
+		t.Errorf("a write under the current lock = %v, want nil", err)
 	}
 	wait.Eventually(t, "everybody sees the new leader", func() bool {
 		who, _ := Leader(m.State())
@@ -170,7 +170,7 @@ func TestLeaseEndsBeforeTTL(t *testing.T) {
 		has := time.Now()
 		next.Release()
 		if left := has.Sub(natstest.Receive(t, ctx, "the context ends", ended)); left <= ttl/8 {
-			return fmt.Errorf("the next holder had the lock %v after the context ended; want %v", left, ttl/4)
+			return fmt.Errorf("the next holder acquired the lock %v after the context ended, want about %v", left, ttl/4)
 		}
 		return nil
 	})
@@ -191,7 +191,7 @@ func TestDeletedLock(t *testing.T) {
 	}
 	natstest.Receive(t, ctx, "the context ends", l.Context().Done())
 	if !errors.Is(context.Cause(l.Context()), ErrLost) {
-		t.Errorf("the cause is %v", context.Cause(l.Context()))
+		t.Errorf("the context's cause is %v, want ErrLost", context.Cause(l.Context()))
 	}
 	l.Release()
 }
@@ -249,7 +249,7 @@ func TestStandby(t *testing.T) {
 	next := natstest.Receive(t, ctx, "the standby has the lock", got)
 	stop()
 	if cause := context.Cause(next.Context()); cause != nil && !errors.Is(cause, ErrLost) { // a busy host may lose it
-		t.Errorf("the lock ends with the context of Acquire: %v", cause)
+		t.Errorf("canceling the context of Acquire ended the lock: %v", cause)
 	}
 	next.Release()
 }
@@ -267,7 +267,7 @@ func TestDeletedWaiterDoesNotAcquire(t *testing.T) {
 		t.Fatal(err)
 	}
 	if before, err := l.predecessor(ctx, "jobs"); !errors.Is(err, ErrLost) {
-		t.Errorf("before it is %q, %v", before, err)
+		t.Errorf("predecessor() = %q, %v; want ErrLost", before, err)
 	}
 }
 
@@ -281,7 +281,7 @@ func TestLockRejectsBadArguments(t *testing.T) {
 		"no name":   second(Acquire(t.Context(), c, "", time.Minute)),
 	} {
 		if !errors.Is(err, fanout.ErrBadOption) && !errors.Is(err, fanout.ErrBadKey) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want ErrBadOption or ErrBadKey", name, err)
 		}
 	}
 }
@@ -305,7 +305,7 @@ func TestCanceledAcquireLeavesNoKey(t *testing.T) {
 			t.Fatal(err)
 		}
 		for e := range list.All() {
-			t.Fatalf("attempt %d: there is %s after %v", i, e.Key, gaveUp)
+			t.Fatalf("attempt %d left the key %s behind; Acquire returned %v", i, e.Key, gaveUp)
 		}
 	}
 }
@@ -316,7 +316,7 @@ func TestAnyKeyIsALockName(t *testing.T) {
 	c, ctx := clientOf(t, nodetest.Start(t).NATSURL()), natstest.Context(t)
 	for _, name := range []string{"a", "a.", ".a", "a..b", "a b", "a*", "a.>", "%"} {
 		if l, err := Acquire(ctx, c, name, time.Second); err != nil {
-			t.Errorf("%q: %v", name, err)
+			t.Errorf("Acquire(%q) = %v, want the lock", name, err)
 		} else {
 			l.Release()
 		}
@@ -339,7 +339,7 @@ func TestAcquireRejectsBadNameOrTTL(t *testing.T) {
 		want string
 	}{{"jobs", time.Second - 1, "1s or more"}, {"", time.Second, fanout.ErrBadKey.Error()}} {
 		if _, err := Acquire(t.Context(), new(nats.Client), c.name, c.ttl); err == nil || !strings.Contains(err.Error(), c.want) {
-			t.Errorf("%q for %v: %v", c.name, c.ttl, err)
+			t.Errorf("Acquire(%q, %v) = %v, want an error that mentions %q", c.name, c.ttl, err, c.want)
 		}
 	}
 }
@@ -365,11 +365,11 @@ func TestTryAcquire(t *testing.T) {
 		}
 		wg.Wait()
 		if len(winners) != 1 {
-			t.Fatalf("%d contenders got the lock", len(winners))
+			t.Fatalf("%d contenders acquired the lock, want 1", len(winners))
 		}
 		l := <-winners
 		if e, err := c.Get(ctx, l.Key()); err != nil || string(e.Value) != "me" || e.Revision != l.Revision() || e.Revision <= previous {
-			t.Errorf("the holder's key is %+v, %v; the lock's revision is %d, the previous one %d", e, err, l.Revision(), previous)
+			t.Errorf("Get(the holder's key) = %+v, %v; want the value me at the lock's revision, %d, which must be above %d", e, err, l.Revision(), previous)
 		}
 		previous = l.Revision()
 		l.Release()
@@ -485,7 +485,7 @@ func TestFencedWrites(t *testing.T) {
 			t.Fatal(err)
 		}
 		if by < holder {
-			t.Fatalf("at revision %d writes holder %d, after holder %d", revision, by, holder)
+			t.Fatalf("revision %d was written by holder %d, after a write by the later holder %d", revision, by, holder)
 		}
 		writes++
 		if by > holder {
@@ -493,7 +493,7 @@ func TestFencedWrites(t *testing.T) {
 		}
 	}
 	if holders < 2 {
-		t.Errorf("%d holders have written", holders)
+		t.Errorf("%d holders wrote, want at least 2", holders)
 	}
 	t.Logf("%d holders have made %d writes", holders, writes)
 }
@@ -547,7 +547,7 @@ func TestLongOutage(t *testing.T) {
 			return nats.ErrUnknownOutcome
 		}, renewed.Add(l.lease()))
 		if held := time.Since(renewed); requests <= 5 || held != l.lease() {
-			t.Errorf("the lock has ended %v after its last renewal, after %d requests: %v", held, requests, context.Cause(l.ctx))
+			t.Errorf("the lock ended %v after its last renewal and after %d requests, want %v and more than 5; cause: %v", held, requests, l.lease(), context.Cause(l.ctx))
 		}
 	})
 }
@@ -577,7 +577,7 @@ func TestLeaseEndsWhileARenewalHangs(t *testing.T) {
 			ended := time.Now()
 			l.renewing.Wait()
 			if held, cause := ended.Sub(renewed), context.Cause(l.ctx); held != 12*time.Second || !errors.Is(cause, ErrLost) {
-				t.Errorf("after %d renewals the context ended %v after the last one, want 12s: %v", successes, held, cause)
+				t.Errorf("after %d renewals the context ended %v after the last one with %v, want 12s and ErrLost", successes, held, cause)
 			}
 		})
 	}
@@ -620,7 +620,7 @@ func TestLockOnABlockedConnection(t *testing.T) {
 	d.blocked.Store(true)
 	natstest.Receive(t, ctx, "the context ends", l.Context().Done())
 	if cause := context.Cause(l.Context()); !errors.Is(cause, ErrLost) {
-		t.Errorf("the cause is %v", cause)
+		t.Errorf("the context's cause is %v, want ErrLost", cause)
 	}
 	released := make(chan struct{})
 	go func() { l.Release(); close(released) }()

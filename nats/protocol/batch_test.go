@@ -23,7 +23,7 @@ func TestBatchFileEncodings(t *testing.T) {
 	want := []Operation{{Key: "a", Value: []byte("€")}, {Key: "b", Delete: true}}
 	for how, saved := range map[string]string{"clean": text, "byte order mark": "\ufeff" + text, "UTF-16": string(wide)} {
 		if got, err := DecodeBatch([]byte(saved)); err != nil || !reflect.DeepEqual(got, want) {
-			t.Errorf("%s: %+v, %v; want %+v", how, got, err, want)
+			t.Errorf("%s: DecodeBatch() = %+v, %v; want %+v", how, got, err, want)
 		}
 	}
 }
@@ -33,11 +33,11 @@ func TestBatchDecodingStopsAtLimit(t *testing.T) {
 	one := `{"op":"delete","key":"a"},`
 	if got, err := DecodeBatch([]byte("[" + strings.TrimSuffix(strings.Repeat(one, MaxOperations), ",") + "]")); err != nil ||
 		len(got) != MaxOperations {
-		t.Errorf("%d operations: %d, %v", MaxOperations, len(got), err)
+		t.Errorf("DecodeBatch(%d operations) returned %d, %v; want all of them", MaxOperations, len(got), err)
 	}
 	_, err := DecodeBatch([]byte("[" + strings.Repeat(one, MaxOperations) + "{ this is no JSON"))
 	if !errors.Is(err, &Error{Code: CodeBadRequest}) || !strings.Contains(err.Error(), "more than 128 operations") {
-		t.Errorf("with one operation more, which is malformed: %v", err)
+		t.Errorf("DecodeBatch with a malformed operation past the limit = %v, want an error about the limit", err)
 	}
 }
 
@@ -70,9 +70,9 @@ func TestBatchEscapesModel(t *testing.T) {
 		text := slices.Equal(utf16.Encode(want), units)
 		switch got, err := DecodeBatch([]byte(`[{"op":"put","key":"k","value":"` + escapes.String() + `"}]`)); {
 		case text && (err != nil || string(got[0].Value) != string(want)):
-			t.Fatalf("%s: %+v, %v; want %q", &escapes, got, err, string(want))
+			t.Fatalf("DecodeBatch of the value %s = %+v, %v; want %q", &escapes, got, err, string(want))
 		case !text && !errors.Is(err, &Error{Code: CodeBadRequest}):
-			t.Fatalf("%s is not text: %+v, %v", &escapes, got, err)
+			t.Fatalf("DecodeBatch of the invalid UTF-16 %s = %+v, %v; want CodeBadRequest", &escapes, got, err)
 		}
 	})
 }
@@ -102,7 +102,7 @@ func TestBatchFieldsModel(t *testing.T) {
 			text += fmt.Sprintf(`, %q :%s`, f, map[string]string{"op": `"put"`, "key": `"a"`, "value": `"\\\""`, "if_rev": "7", "ttl": `"1s"`}[strings.ToLower(f)])
 		}
 		if _, err := DecodeBatch([]byte(text + "}]")); wrong != errors.Is(err, &Error{Code: CodeBadRequest}) {
-			t.Fatalf("%s}]: %v", text, err)
+			t.Fatalf("DecodeBatch(%s}]) = %v; want CodeBadRequest: %t", text, err, wrong)
 		}
 	})
 }
@@ -116,13 +116,13 @@ func FuzzParseOperations(f *testing.F) {
 		got, err := DecodeBatch(data)
 		if err != nil {
 			if coded := (*Error)(nil); !errors.As(err, &coded) || coded.Code == 0 || got != nil {
-				t.Fatalf("%q: %v, %v", data, got, err)
+				t.Fatalf("decoding %q returned %v, %v; want no operations and an error with a code", data, got, err)
 			}
 			return
 		}
 		for _, o := range got {
 			if o.Key == "" || o.Delete != (o.Value == nil) {
-				t.Fatalf("%q has %+v", data, o)
+				t.Fatalf("decoding %q returned the malformed operation %+v", data, o)
 			}
 		}
 		if again, err := DecodeBatch(data); err != nil || !reflect.DeepEqual(again, got) {

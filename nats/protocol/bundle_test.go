@@ -23,11 +23,11 @@ func TestBundleSubjects(t *testing.T) {
 		published, ok1 := s.Bundle(pattern)
 		subscribed, ok2 := s.Bundles(pattern)
 		if ok1 != (want != "") || ok2 != ok1 || ok1 && (published != want+"all" || subscribed != want+"*") {
-			t.Errorf("the bundles of %q are on %q, %v; the subscription is to %q, %v", pattern, published, ok1, subscribed, ok2)
+			t.Errorf("pattern %q: Bundle() = %q, %v and Bundles() = %q, %v; want the prefix %q (false if empty)", pattern, published, ok1, subscribed, ok2, want)
 		}
 	}
 	if got, _ := (Subjects{Watch: "my.events"}).Bundle("app.>"); got != "_my.events_bundles.app.all" {
-		t.Errorf("with another root they are on %q", got)
+		t.Errorf("Bundle with a custom root = %q, want _my.events_bundles.app.all", got)
 	}
 }
 
@@ -51,7 +51,7 @@ func TestBundleRoundTrip(t *testing.T) {
 		}
 		got, err := decodeAll(data)
 		if err != nil || len(got) != len(want) {
-			t.Fatalf("%d events were decoded as %d, %v", len(want), len(got), err)
+			t.Fatalf("a bundle of %d events decoded to %d, with error %v", len(want), len(got), err)
 		}
 		clear(data) // events must not share memory with the message
 		for i, e := range got {
@@ -81,12 +81,12 @@ func TestBadBundle(t *testing.T) {
 		spoil(&bad)
 		events, err := decodeAll(AppendEvent(begin[:len(begin):len(begin)], &bad))
 		if len(events) != 1 || err == nil || !strings.HasSuffix(err.Error(), `"_watch_bundles.all" is not a bundle: event 2: `+want) {
-			t.Errorf("%d events, then %v; want %s", len(events), err, want)
+			t.Errorf("decoded %d events and then failed with %v, want 1 event and then %s", len(events), err, want)
 		}
 	}
 	for end := 1; end < len(begin); end++ {
 		if events, err := decodeAll(begin[:end]); len(events) > 0 || err == nil {
-			t.Errorf("the first %d bytes of an event are decoded as %d events, %v", end, len(events), err)
+			t.Errorf("the first %d bytes of an event decoded to %d events, %v; want only an error", end, len(events), err)
 		}
 	}
 }
@@ -102,7 +102,7 @@ func FuzzDecodeBundle(f *testing.F) {
 		}
 		back, err := decodeAll(again)
 		if err != nil || len(back) != len(events) {
-			t.Fatalf("%d events are encoded so that %d can be decoded, %v", len(events), len(back), err)
+			t.Fatalf("re-encoding %d events produced a bundle that decodes to %d, with error %v", len(events), len(back), err)
 		}
 		for i, e := range back {
 			wantSameEvent(t, e, events[i])

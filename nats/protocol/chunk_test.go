@@ -45,7 +45,7 @@ func wantSameChange(t rapid.TB, got, want Change) {
 		t.Fatalf("got %+v, want %+v", got, want)
 	}
 	if isPut := want.Op == fanout.Put; (got.Value != nil) != isPut {
-		t.Fatalf("%v has value %#v", want.Op, got.Value)
+		t.Fatalf("a %v has the value %#v, want a non-nil value exactly for puts", want.Op, got.Value)
 	}
 }
 
@@ -83,7 +83,7 @@ func TestChangeOnTheWire(t *testing.T) {
 		{Change{Op: fanout.Expire, Key: "k", Revision: 10, Time: at}, "expire 10 2026-02-03T04:05:06.0000007Z - 0 k\n\n"},
 	} {
 		if got := string(AppendChange(nil, c.change)); got != c.want {
-			t.Errorf("%+v: %q, want %q", c.change, got, c.want)
+			t.Errorf("AppendChange(%+v) = %q, want %q", c.change, got, c.want)
 		}
 	}
 }
@@ -94,7 +94,7 @@ func TestValuesAreCopies(t *testing.T) {
 	for c := range DecodeChanges(data) {
 		clear(data)
 		if string(c.Value) != "v" || cap(c.Value) != 1 {
-			t.Errorf("value %q with room for %d bytes", c.Value, cap(c.Value))
+			t.Errorf("the value is %q with capacity %d, want v with capacity 1", c.Value, cap(c.Value))
 		}
 	}
 }
@@ -131,14 +131,14 @@ func TestBadChunks(t *testing.T) {
 		entries, last := 0, error(nil)
 		for _, err := range DecodeChanges([]byte(good + c.data)) {
 			if last != nil {
-				t.Fatalf("%q: the error %v is not the last element", c.data, last)
+				t.Fatalf("%q: DecodeChanges continued after the error %v", c.data, last)
 			}
 			if last = err; err == nil {
 				entries++
 			}
 		}
 		if last == nil || !strings.HasPrefix(last.Error(), "nats: entry 2 of the chunk: ") || !strings.Contains(last.Error(), c.want) || entries != 1 {
-			t.Errorf("%q: %d entries, then %v; want %q", c.data, entries, last, c.want)
+			t.Errorf("%q: decoded %d entries and then failed with %v, want 1 entry and then %q", c.data, entries, last, c.want)
 		}
 	}
 }
@@ -157,7 +157,7 @@ func FuzzParseChanges(f *testing.F) {
 			back = AppendChange(back, c)
 		}
 		if !bytes.Equal(back, data) {
-			t.Errorf("%q was decoded and encoded as %q", data, back)
+			t.Errorf("a round trip changed %q to %q", data, back)
 		}
 	})
 }
@@ -176,7 +176,7 @@ func TestChunkHeaders(t *testing.T) {
 			m := &nats.Msg{Header: Chunk{Revision: 7, Number: 1}.Header()}
 			m.Header.Set(name, bad)
 			if _, err := DecodeChunk(m); err == nil || !strings.Contains(err.Error(), name) {
-				t.Errorf("%s %q: %v", name, bad, err)
+				t.Errorf("DecodeChunk with %s set to %q = %v, want an error that mentions the header", name, bad, err)
 			}
 		}
 	}
@@ -237,7 +237,7 @@ func TestEncodingsAgree(t *testing.T) {
 	}
 	for encoding, data := range map[Encoding][]byte{Text: text, Binary: binary, Snappy: compressed} {
 		if got, err := decodeChunk(encoding, data); err != nil || !reflect.DeepEqual(got, want) {
-			t.Errorf("encoding %q: got %+v, %v", encoding, got, err)
+			t.Errorf("encoding %q: got %+v, %v; want %+v", encoding, got, err, want)
 		}
 	}
 }

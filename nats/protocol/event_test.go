@@ -59,7 +59,7 @@ func wantSameEvent(t rapid.TB, got, want *fanout.Event) {
 		t.Fatalf("got time %v, want %v in UTC", got.Time, want.Time)
 	}
 	if isPut := want.Op == fanout.Put; (got.Value != nil) != isPut {
-		t.Fatalf("%v has value %#v", want.Op, got.Value)
+		t.Fatalf("a %v has the value %#v, want a non-nil value exactly for puts", want.Op, got.Value)
 	}
 }
 
@@ -106,16 +106,16 @@ func TestEventEmptyValue(t *testing.T) {
 	for _, value := range [][]byte{nil, {}} {
 		m := s.EncodeEvent(&fanout.Event{Op: fanout.Put, Key: "a", Revision: 1, Value: value})
 		if e, err := s.DecodeEvent(m); err != nil || e.Value == nil || len(e.Value) > 0 {
-			t.Errorf("an empty put arrives as %+v, %v", e, err)
+			t.Errorf("an empty put decodes to %+v, %v; want an empty, non-nil value", e, err)
 		}
 	}
 	m := s.EncodeEvent(&fanout.Event{Op: fanout.Delete, Key: "a", Revision: 2, PrevRevision: 1})
 	if len(m.Data) > 0 {
-		t.Errorf("a delete has payload %q", m.Data)
+		t.Errorf("a delete has the payload %q, want none", m.Data)
 	}
 	m.Data = []byte("x")
 	if e, err := s.DecodeEvent(m); err != nil || e.Value != nil {
-		t.Errorf("a delete arrives as %+v, %v", e, err)
+		t.Errorf("a delete decodes to %+v, %v; want a nil value", e, err)
 	}
 }
 
@@ -130,7 +130,7 @@ func TestEventValueIsACopy(t *testing.T) {
 	}
 	m.Data[0] = 'V'
 	if string(e.Value) != "value" {
-		t.Errorf("the value became %q", e.Value)
+		t.Errorf("modifying the message changed the event's value to %q", e.Value)
 	}
 }
 
@@ -140,7 +140,7 @@ func TestEventOnTheWire(t *testing.T) {
 		Time: time.Date(2024, 2, 29, 1, 2, 3, 45, time.FixedZone("", 3600)),
 	})
 	if m.Subject != "watch.a%20b.%2Ec" || m.Reply != "" || string(m.Data) != "v" || len(m.Header) != 6 {
-		t.Errorf("the message is %+v", m)
+		t.Errorf("EncodeEvent() = %+v, want the escaped subject, the payload v, 6 headers and no reply subject", m)
 	}
 	for name, want := range map[string]string{
 		"Watch-Op":    "put",
@@ -170,15 +170,15 @@ func TestMessageID(t *testing.T) {
 	} {
 		id := s.EncodeEvent(e).Header.Get("Nats-Msg-Id")
 		if other := ids[id]; id == "" || other != nil {
-			t.Errorf("%+v and %+v both have the id %q", e, other, id)
+			t.Errorf("%+v and %+v both have the ID %q", e, other, id)
 		}
 		ids[id] = e
 		if again := s.EncodeEvent(e).Header.Get("Nats-Msg-Id"); again != id {
-			t.Errorf("the id was %q and is %q", id, again)
+			t.Errorf("encoding the event again changed its ID from %q to %q", id, again)
 		}
 	}
 	if ids["12.0"] == nil || ids["13.1"] == nil {
-		t.Errorf("the ids are %v", ids)
+		t.Errorf("the IDs are %v, want 12.0 and 13.1 among them", ids)
 	}
 }
 
@@ -198,7 +198,7 @@ func TestDecodeEventNamesTheHeader(t *testing.T) {
 		if e, err := s.DecodeEvent(m); err == nil {
 			t.Errorf("%s %q was accepted as %+v", bad.header, bad.value, e)
 		} else if !strings.Contains(err.Error(), bad.header) || !strings.Contains(err.Error(), m.Subject) {
-			t.Errorf("%s %q: the error is %q, which names not both header and subject", bad.header, bad.value, err)
+			t.Errorf("%s %q: the error is %q, want it to mention the header and the subject", bad.header, bad.value, err)
 		}
 	}
 	if e, err := s.DecodeEvent(&nats.Msg{Subject: "watch.a"}); err == nil {
@@ -220,19 +220,19 @@ func FuzzDecodeEvent(f *testing.F) {
 		if err != nil {
 			named := strings.Contains(err.Error(), "Watch-") || strings.HasPrefix(err.Error(), fanout.ErrBadKey.Error())
 			if e != nil || !named {
-				t.Fatalf("got %+v and %q, which names neither header nor key", e, err)
+				t.Fatalf("DecodeEvent() = %+v, %q; want no event and an error that mentions a header or the key", e, err)
 			}
 			return
 		}
 		if e.Control() || e.Revision == 0 || e.PrevRevision >= e.Revision || (e.BatchSize > 0 && (e.BatchSize < 2 || e.Batch >= e.BatchSize)) {
-			t.Fatalf("%v decodes to %+v", m, e)
+			t.Fatalf("%v decodes to the invalid event %+v", m, e)
 		}
 		if _, err := e.Time.MarshalJSON(); err != nil {
 			t.Fatalf("%q was accepted as a time, but is not valid RFC 3339: %v", at, err)
 		}
 		again, err := s.DecodeEvent(s.EncodeEvent(e))
 		if err != nil {
-			t.Fatalf("%+v was decoded and does not decode again: %v", e, err)
+			t.Fatalf("a round trip of the decoded event %+v failed: %v", e, err)
 		}
 		wantSameEvent(t, again, e)
 	})
@@ -251,7 +251,7 @@ func TestTimeOnTheWire(t *testing.T) {
 		want, err := time.Parse(time.RFC3339Nano, string(text))
 		valid := err == nil && want.UTC().Format(time.RFC3339Nano) == string(text)
 		if got, ok := parseTime(string(text)); ok != valid || ok && (!got.Equal(want) || got.Location() != time.UTC) {
-			t.Fatalf("%s: %v, %v; want %v, %v", text, got, ok, want, valid)
+			t.Fatalf("parseTime(%s) = %v, %v; want %v, %v", text, got, ok, want, valid)
 		}
 	})
 }

@@ -30,7 +30,7 @@ func FuzzReportIsValid(f *testing.F) {
 		}
 		r, err := ParseReport("status", Report{Name: name, State: ReportFailing, Reason: reason, Digests: digests}.Encode())
 		if err != nil || strings.ContainsAny(r.Name+r.Reason, "\n\x1b") {
-			t.Errorf("got %+v, %v", r, err)
+			t.Errorf("ParseReport() = %+v, %v; want a report without newlines or escape characters", r, err)
 		}
 	})
 }

@@ -27,7 +27,7 @@ func TestSubjectsCheck(t *testing.T) {
 	for _, root := range []string{"watch", "a", "a.b.c", "Größe", "w-1", "a%20b", "watch_", "INBOXES", strings.Repeat("r", maxRootBytes)} {
 		s := Subjects{Watch: root, KV: "kv"}
 		if err := s.Check(); err != nil {
-			t.Errorf("root %q is refused: %v", root, err)
+			t.Errorf("Check rejected the root %q: %v", root, err)
 		}
 	}
 	for _, root := range []string{
@@ -36,7 +36,7 @@ func TestSubjectsCheck(t *testing.T) {
 	} {
 		for _, s := range []Subjects{{Watch: root}, {KV: root}, {Watch: root, KV: "other"}, {Watch: "other", KV: root}} {
 			if err := s.Check(); !errors.Is(err, fanout.ErrBadOption) {
-				t.Errorf("%+v: error is %v, want ErrBadOption", s, err)
+				t.Errorf("%+v: Check() = %v, want ErrBadOption", s, err)
 			}
 		}
 	}
@@ -47,12 +47,12 @@ func TestSubjectsCheck(t *testing.T) {
 		{Watch: "INBOX"}, {Watch: "INBOX.x"}, {Watch: "GR_"}, {Watch: "GR_.x"},
 	} {
 		if err := s.Check(); !errors.Is(err, fanout.ErrBadOption) {
-			t.Errorf("%+v: error is %v, want ErrBadOption", s, err)
+			t.Errorf("%+v: Check() = %v, want ErrBadOption", s, err)
 		}
 	}
 	for _, s := range []Subjects{{Watch: "a", KV: "ab"}, {Watch: "ab", KV: "a"}, {Watch: "a.b", KV: "a.c"}} {
 		if err := s.Check(); err != nil {
-			t.Errorf("%+v is refused: %v", s, err)
+			t.Errorf("Check rejected %+v: %v", s, err)
 		}
 	}
 }
@@ -64,7 +64,7 @@ func TestZeroSubjects(t *testing.T) {
 	wire := func(s Subjects) []string {
 		key, err := s.Key("watch.a")
 		if err != nil {
-			t.Errorf("%+v: %v", s, err)
+			t.Errorf("%+v: Key(watch.a) failed: %v", s, err)
 		}
 		return slices.Concat(s.PublishedByNodes(), s.AnsweredByNodes(), []string{
 			s.Event("a"), s.Events("a.>"), s.Beacon(), s.Ack(), s.Reset(), s.Request("put", "a"), key,
@@ -72,7 +72,7 @@ func TestZeroSubjects(t *testing.T) {
 		})
 	}
 	if zero, want := wire(Subjects{}), wire(checked(t)); !slices.Equal(zero, want) {
-		t.Errorf("the zero value gives %q; want %q", zero, want)
+		t.Errorf("the zero value uses the subjects %q, want %q", zero, want)
 	}
 }
 
@@ -101,7 +101,7 @@ func TestSubjectsOnTheWire(t *testing.T) {
 	}
 	for _, subject := range []string{"", "watch", "watch.", "watcha.b", "xwatch.a", "kv.put.a", "watch..a", "watch.a.", "watch.*", "watch.a b", "watch.%41", "watch.%2e"} {
 		if key, err := s.Key(subject); !errors.Is(err, fanout.ErrBadKey) {
-			t.Errorf("%q is the subject of key %q, %v; want ErrBadKey", subject, key, err)
+			t.Errorf("Key(%q) = %q, %v; want ErrBadKey", subject, key, err)
 		}
 	}
 }

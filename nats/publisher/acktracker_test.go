@@ -28,7 +28,7 @@ func newTestAckTracker(now time.Time) *AckTracker {
 func TestAckTrackerUnreached(t *testing.T) {
 	a := newTestAckTracker(time.Unix(1, 0))
 	if got := a.unreached(func(node string) bool { return node != "c" }); !slices.Equal(got, []string{"b"}) {
-		t.Errorf("it waits for %q", got)
+		t.Errorf("unreached() = %q, want only b", got)
 	}
 }
 
@@ -68,7 +68,7 @@ func TestSafe(t *testing.T) {
 	ack(time.Minute, ackOf("d", 9, 81))
 	at(time.Minute, 90, 81)
 	if len(a.members) != 3 {
-		t.Errorf("%d nodes are remembered, want the members", len(a.members))
+		t.Errorf("the tracker remembers %d nodes, want the 3 members", len(a.members))
 	}
 }
 
@@ -83,7 +83,7 @@ func TestSafeWithoutStoppedNodes(t *testing.T) {
 			t.Errorf("with %d confirmed: safe revision %d, want %d", confirmed, got, safe)
 		}
 		if a.acknowledged(7, now) != acknowledged {
-			t.Errorf("acknowledged is %v", !acknowledged)
+			t.Errorf("acknowledged() = %v, want %v", !acknowledged, acknowledged)
 		}
 	}
 	a.Ack(ackOf("b", 7, 40), now)
@@ -167,7 +167,7 @@ func TestAckTrackerLost(t *testing.T) {
 		k.Lost = &lost
 		got, _ := a.receive(k, 50, began.Add(after))
 		if want && (got == nil || *got != lost) || !want && got != nil {
-			t.Fatalf("%v after the term began node %s reports the loss of %v: reset for %v", after, node, lost, got)
+			t.Fatalf("%v into the term, node %s reported the loss of %v: got a reset for %v; want one: %t", after, node, lost, got, want)
 		}
 	}
 	tell(0, "b", protocol.Range{From: 20, To: 51}, false) // 51 was not published yet
@@ -218,7 +218,7 @@ func TestAckTrackerAcknowledged(t *testing.T) {
 	want := func(after time.Duration, acknowledged bool) {
 		t.Helper()
 		if a.acknowledged(5, began.Add(after)) != acknowledged {
-			t.Fatalf("%v after the term began acknowledged is %v", after, !acknowledged)
+			t.Fatalf("%v into the term, acknowledged() = %v, want %v", after, !acknowledged, acknowledged)
 		}
 	}
 	want(0, false)
@@ -251,7 +251,7 @@ func TestReceivedByAll(t *testing.T) {
 	} {
 		a.Ack(step.ack, time.Unix(1, 0))
 		if got, ok := a.ReceivedByAll(testTerm); got != step.want || ok != (step.want > 0) {
-			t.Errorf("after %+v: %d, %v; want %d", step.ack, got, ok, step.want)
+			t.Errorf("after %+v, ReceivedByAll() = %d, %v; want %d", step.ack, got, ok, step.want)
 		}
 	}
 }
@@ -265,10 +265,10 @@ func TestAckTrackerBundles(t *testing.T) {
 	tell := func(node string, bundles, changed, allowed bool) {
 		t.Helper()
 		if _, got := a.receive(protocol.Ack{Term: 1, Node: node, Bundles: bundles}, 0, now); got != changed {
-			t.Errorf("that node %s knows bundles: %v, is news: %v", node, bundles, got)
+			t.Errorf("node %s acknowledged with Bundles %v: changed = %v, want %v", node, bundles, got, changed)
 		}
 		if got := a.allowBundles(now); got != allowed {
-			t.Errorf("after node %s: bundles are allowed: %v", node, got)
+			t.Errorf("after the acknowledgement of %s, allowBundles() = %v, want %v", node, got, allowed)
 		}
 	}
 	tell("b", true, false, true)

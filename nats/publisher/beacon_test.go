@@ -39,7 +39,7 @@ func TestBeaconContent(t *testing.T) {
 		}
 		if least := time.Duration(i) * protocol.BeaconPeriod * 9 / 10; beacon.Age < uint64(least.Milliseconds()) ||
 			beacon.Age > uint64(time.Since(began).Milliseconds()) {
-			t.Errorf("beacon %d has age %d ms, %v after the beginning of the term", i, beacon.Age, time.Since(began))
+			t.Errorf("beacon %d has an implausible age of %d ms, %v into the term", i, beacon.Age, time.Since(began))
 		}
 	}
 }
@@ -57,7 +57,7 @@ func TestBeaconsOfOneTerm(t *testing.T) {
 	b.run()
 	first, err := protocol.DecodeBeacon(natstest.Receive(t, b.ctx, "a beacon", beacons))
 	if err != nil || first.Seq != 8 || first.After != 7 {
-		t.Errorf("after 7 beacons comes %+v, %v", first, err)
+		t.Errorf("the beacon after 7 earlier ones is %+v, %v; want Seq 8 and After 7", first, err)
 	}
 }
 
@@ -68,7 +68,7 @@ func TestBeaconPace(t *testing.T) {
 	b := newBridge(t, bridgeOptions{inProcess: true}).run()
 	b.listener.until(b.ctx, "beacons arrive although there are no events", func() bool { return len(b.listener.beacons) == 3 })
 	if took := time.Since(began); took < 2*protocol.BeaconPeriod*9/10 {
-		t.Errorf("3 beacons arrived within %v, want one each %v", took, protocol.BeaconPeriod)
+		t.Errorf("3 beacons arrived within %v, want one every %v", took, protocol.BeaconPeriod)
 	}
 	// Subtract the beacons that are sent in each period. The others were sent because of events.
 	byEvents := func() int { return len(b.listener.beacons) - int(time.Since(began)/protocol.BeaconPeriod) - 1 }
@@ -122,7 +122,7 @@ func TestBeaconsAcrossConnections(t *testing.T) {
 			if lose == faultnet.ToClient {
 				b.listener.until(b.ctx, "beacons arrive", func() bool { return len(b.listener.beacons) >= int(swapped) })
 				if last := b.listener.beacons[swapped-1]; last.After != swapped-1 || last.Published != 10 || last.Sent != 110 {
-					t.Errorf("while the broker does not answer, beacon %d is %+v", swapped, last)
+					t.Errorf("while the server does not respond, beacon %d is %+v; want it to follow the previous one, with Published 10 and Sent 110", swapped, last)
 				}
 			}
 			b.proxy.Cut()
@@ -133,12 +133,12 @@ func TestBeaconsAcrossConnections(t *testing.T) {
 			b.listener.until(b.ctx, "a beacon arrives on the next connection", func() bool { return len(b.listener.beacons) > beacons })
 			first := b.listener.beacons[beacons]
 			if first.Seq <= swapped || first.After != confirmed || first.Published != 10 || first.Sent != 10 || len(b.listener.events) != events {
-				t.Errorf("after %d beacons, of which %d are confirmed, the next one is %+v, and %d events arrived before it", swapped, confirmed, first, len(b.listener.events)-events)
+				t.Errorf("after %d beacons, %d of them confirmed, the next is %+v and %d events preceded it; want it to follow the confirmed one at revision 10, before any event", swapped, confirmed, first, len(b.listener.events)-events)
 			}
 			b.waitConfirmed(110)
-			b.listener.until(b.ctx, "a beacon calls everything published", func() bool { return b.listener.beacons[len(b.listener.beacons)-1].Published == 110 })
+			b.listener.until(b.ctx, "a beacon reports everything as published", func() bool { return b.listener.beacons[len(b.listener.beacons)-1].Published == 110 })
 			if next := b.listener.beacons[beacons+1]; next.After != first.Seq || next.Seq != first.Seq+1 {
-				t.Errorf("%+v follows %+v", next, first)
+				t.Errorf("beacon %+v does not directly follow %+v", next, first)
 			}
 		})
 	}
@@ -149,10 +149,10 @@ func TestBeaconsAcrossConnections(t *testing.T) {
 func TestProgressBetweenBeacons(t *testing.T) {
 	t.Parallel()
 	b := newLeaderBridge(t, 0).run()
-	b.listener.until(b.ctx, "the nodes are told between two beacons", func() bool {
+	b.listener.until(b.ctx, "the nodes are notified between two beacons", func() bool {
 		n := len(b.listener.beacons)
 		b.push(1)
-		b.listener.until(b.ctx, "the nodes are told", func() bool { return b.listener.told == b.revision || len(b.listener.beacons) > n })
+		b.listener.until(b.ctx, "the nodes are notified", func() bool { return b.listener.told == b.revision || len(b.listener.beacons) > n })
 		return len(b.listener.beacons) == n
 	})
 }
@@ -165,11 +165,11 @@ func TestProgressBeforePause(t *testing.T) {
 	told := func(beacons int) func() bool {
 		return func() bool { return b.listener.told == b.revision || len(b.listener.beacons) > beacons }
 	}
-	b.listener.until(b.ctx, "the nodes are told of both between two beacons", func() bool {
+	b.listener.until(b.ctx, "the nodes are notified of both events between two beacons", func() bool {
 		n := len(b.listener.beacons)
 		for range 2 {
 			b.push(1)
-			b.listener.until(b.ctx, "the nodes are told", told(n))
+			b.listener.until(b.ctx, "the nodes are notified", told(n))
 		}
 		return len(b.listener.beacons) == n
 	})
@@ -226,7 +226,7 @@ func (b *bridge) heardAgo(d time.Duration) {
 // untilSafe waits for a beacon that calls revision safe.
 func (b *bridge) untilSafe(revision uint64) {
 	b.t.Helper()
-	b.listener.until(b.ctx, "a beacon calls the revision safe", func() bool {
+	b.listener.until(b.ctx, "a beacon reports the revision as safe", func() bool {
 		n := len(b.listener.beacons)
 		return n > 0 && b.listener.beacons[n-1].Safe >= revision
 	})
@@ -258,7 +258,7 @@ func TestPublisherSafe(t *testing.T) {
 	b.untilSafe(25)
 	for i, beacon := range b.listener.beacons {
 		if beacon.Safe > beacon.Published || i > 0 && beacon.Safe < b.listener.beacons[i-1].Safe {
-			t.Errorf("beacon %+v follows %+v", beacon, b.listener.beacons[i-1])
+			t.Errorf("beacon %+v follows %+v, want Safe to be at most Published and never to decrease", beacon, b.listener.beacons[i-1])
 		}
 	}
 	b.mu.Lock()
@@ -358,7 +358,7 @@ func TestNewRouteTriggersBeacon(t *testing.T) {
 		k := ackOf("b", seq, 0)
 		k.Routes = map[string]uint64{testNode: 100 + seq, "c": 1}
 		b.publisher.Acknowledge(k)
-		b.listener.until(b.ctx, "a beacon names the route", func() bool {
+		b.listener.until(b.ctx, "a beacon lists the route", func() bool {
 			n := len(b.listener.beacons)
 			return n > 0 && b.listener.beacons[n-1].Routes["b"] == 100+seq
 		})
@@ -385,7 +385,7 @@ func TestPublisherDrainWaitsForNodes(t *testing.T) {
 	}
 	newest := func() uint64 { return b.listener.beacons[len(b.listener.beacons)-1].Seq }
 	drain()
-	b.listener.until(b.ctx, "a beacon calls everything published", func() bool {
+	b.listener.until(b.ctx, "a beacon reports everything as published", func() bool {
 		n := len(b.listener.beacons)
 		return n > 0 && b.listener.beacons[n-1].Published == b.revision
 	})
@@ -422,6 +422,6 @@ func TestPublisherDrainWaitsForNodes(t *testing.T) {
 	ctx, cancel := context.WithTimeoutCause(b.ctx, 10*time.Millisecond, errOwnerStopped)
 	defer cancel()
 	if err := b.publisher.Drain(ctx, b.revision); !errors.Is(err, errOwnerStopped) {
-		t.Errorf("error is %v, want the cause of the context", err)
+		t.Errorf("Drain() = %v, want the context's cause", err)
 	}
 }

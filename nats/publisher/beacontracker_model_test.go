@@ -461,6 +461,6 @@ func (sim *simulation) wantSafe(t *rapid.T, c *leader) {
 		return
 	}
 	if r := sim.missing(c.from, safe, sim.last.Lost); r != 0 {
-		t.Fatalf("revision %d is called safe, but event %d has not reached the third broker", safe, r)
+		t.Fatalf("revision %d is reported as safe, but event %d has not reached the third server", safe, r)
 	}
 }

@@ -103,10 +103,10 @@ func TestBeaconTrackerIgnores(t *testing.T) {
 		t.Errorf("the beacon of an earlier term was acknowledged with %+v", a)
 	}
 	if a, ok := h.Beacon(beaconOf(2, 2, 1, 20, 20), nil); ok {
-		t.Errorf("without a route to the leader the acknowledgement is %+v", a)
+		t.Errorf("a beacon was acknowledged with %+v although there is no route to the leader", a)
 	}
 	if a, ok := h.Beacon(beaconOf(2, 3, 2, 10, 10), routes); !ok || a.Received != 10 || a.Lost != nil {
-		t.Errorf("then the acknowledgement is %+v, %v; want 10 received and nothing lost", a, ok)
+		t.Errorf("the next beacon's acknowledgement is %+v, %v; want 10 received and nothing lost", a, ok)
 	}
 }
 
@@ -152,16 +152,16 @@ func TestBeaconTrackerReset(t *testing.T) {
 	want := protocol.Range{From: 11, To: 20}
 	for _, r := range []protocol.Range{{From: 1, To: 10}, {From: 12, To: 20}, {From: 11, To: 19}, {From: 21, To: 30}} {
 		if got := lost(); got == nil || *got != want {
-			t.Fatalf("lost is %v, want %v", got, want)
+			t.Fatalf("the lost range is %v, want %v", got, want)
 		}
 		h.Reset(r)
 	}
 	if got := lost(); got == nil || *got != want {
-		t.Fatalf("after resets that do not cover it lost is %v, want %v", got, want)
+		t.Fatalf("after resets that do not cover it, the lost range is %v, want %v", got, want)
 	}
 	h.Reset(protocol.Range{From: 5, To: 25})
 	if got := lost(); got != nil {
-		t.Fatalf("after a reset that covers it lost is %v", got)
+		t.Fatalf("after a reset that covers it, the lost range is %v, want none", got)
 	}
 }
 
@@ -187,11 +187,11 @@ func TestBeaconTrackerGuests(t *testing.T) {
 		early := beaconOf(1, 1, 0, 15, 15)
 		early.Routes = nil
 		if a, _ := h.Beacon(early, routes); a.Lost != nil || a.Proven || h.Known() {
-			t.Errorf("%s: a beacon over an unknown route was considered: %+v", c.name, a)
+			t.Errorf("%s: a beacon over an unknown route was not ignored: %+v", c.name, a)
 		}
 		a, ok := h.Beacon(beaconOf(1, 2, 1, 20, 20), routes)
 		if !ok || !h.Known() || !a.Proven || a.Received != 20 || !reflect.DeepEqual(a.Lost, c.lost) {
-			t.Errorf("%s: %+v; want lost %+v", c.name, a, c.lost)
+			t.Errorf("%s: the acknowledgement is %+v, want it proven, with 20 received and %+v lost", c.name, a, c.lost)
 		}
 	}
 }

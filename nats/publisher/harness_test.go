@@ -150,7 +150,7 @@ func (b *bridge) push(n int) {
 func (b *bridge) waitConfirmed(revision uint64) {
 	b.t.Helper()
 	if err := b.publisher.WaitConfirmed(b.ctx, revision); err != nil {
-		b.t.Fatalf("revision %d is not confirmed, only %d: %v", revision, b.publisher.Confirmed(), err)
+		b.t.Fatalf("WaitConfirmed(%d) = %v; the confirmed revision is %d", revision, err, b.publisher.Confirmed())
 	}
 }
 
@@ -296,10 +296,10 @@ func (l *listener) receive(m *nats.Msg) {
 		}
 		progress := m.Subject == l.subjects.Progress()
 		if n := len(l.beacons); n > 0 && !progress && !l.overtaken && (b.Seq <= l.beacons[n-1].Seq || b.Published < l.beacons[n-1].Published) {
-			l.t.Errorf("beacon %+v follows %+v", b, l.beacons[n-1])
+			l.t.Errorf("beacon %+v arrived out of order, after %+v", b, l.beacons[n-1])
 		}
 		if b.Published > l.through {
-			l.t.Errorf("beacon %+v arrived, but only changes up to %d", b, l.through)
+			l.t.Errorf("beacon %+v overtook its events, which have only arrived up to revision %d", b, l.through)
 		}
 		if k, ok := l.tracker.Beacon(b, nil); !ok || k.Lost != nil || k.Received < b.Published || k.Received > max(l.through, b.Sent) {
 			l.t.Errorf("beacon %+v was acknowledged with %+v after changes up to %d", b, k, l.through)

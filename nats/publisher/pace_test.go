@@ -61,16 +61,16 @@ func TestPauseWhileBusy(t *testing.T) {
 	} {
 		answers(step.n, step.every, step.took)
 		if got := p.pause(writes(3)); got < step.least || got > step.most {
-			t.Errorf("%s: it pauses for %v; want %v to %v", step.what, got, step.least, step.most)
+			t.Errorf("%s: pause() = %v, want %v to %v", step.what, got, step.least, step.most)
 		}
 	}
 	answers(20, pingPause, late)
 	if got := p.pause(writes(publishBatch)); got != 0 {
-		t.Errorf("it pauses for %v although there are more events", got)
+		t.Errorf("pause() = %v while more events are pending, want 0", got)
 	}
 	p.o.Interest = nil
 	if got := p.pause(writes(3)); got != 0 {
-		t.Errorf("it pauses for %v because of a broker that may be far away", got)
+		t.Errorf("pause() = %v for a server that may be remote, want 0", got)
 	}
 }
 
@@ -97,7 +97,7 @@ func TestPauseBetweenPublications(t *testing.T) {
 			return
 		}
 		if b.ctx.Err() != nil {
-			t.Fatal("it never paused")
+			t.Fatal("the publisher never paused")
 		}
 	}
 }

@@ -37,7 +37,7 @@ func TestPublisherChecksOptions(t *testing.T) {
 		o := good()
 		change(&o)
 		if _, err := New(o); !errors.Is(err, fanout.ErrBadOption) {
-			t.Errorf("%s: error is %v, want ErrBadOption", name, err)
+			t.Errorf("%s: New() = %v, want ErrBadOption", name, err)
 		}
 	}
 	o := good()
@@ -47,7 +47,7 @@ func TestPublisherChecksOptions(t *testing.T) {
 		t.Fatal(err)
 	}
 	if p.Confirmed() != 9 {
-		t.Errorf("revisions in Lost must not be confirmed, but %d is", p.Confirmed())
+		t.Errorf("Confirmed() = %d, want 9, the revision before Lost", p.Confirmed())
 	}
 }
 
@@ -63,10 +63,10 @@ func TestPublisherInOrder(t *testing.T) {
 			b.wantRevisions(b.listener.revisions(), 6, 5+n)
 			b.wantConfirmedGrew(5 + n)
 			if len(b.listener.resets) > 0 || b.publisher.Events() != n {
-				t.Errorf("%d resets and %d events, want 0 resets", len(b.listener.resets), b.publisher.Events())
+				t.Errorf("got %d resets and %d events, want 0 and %d", len(b.listener.resets), b.publisher.Events(), n)
 			}
 			if e := b.listener.events[0]; e.Key != "key.6" || string(e.Value) != "value" || !e.Time.Equal(time.Unix(0, 6)) {
-				t.Errorf("the first event is %+v", e)
+				t.Errorf("the first event is %+v, want key.6 with its value and time", e)
 			}
 		})
 	}
@@ -84,12 +84,12 @@ func TestPublisherConfirmsOnlyAfterPong(t *testing.T) {
 	b.push(5000)
 	b.listener.untilCovered(b.ctx, 5010)
 	if got := b.publisher.Confirmed(); got != 10 {
-		t.Fatalf("without an answer revision %d is confirmed, want 10", got)
+		t.Fatalf("before the pong, Confirmed() = %d, want 10", got)
 	}
 	n := len(b.listener.beacons)
 	b.listener.until(b.ctx, "beacons arrive", func() bool { return len(b.listener.beacons) > n+1 })
 	if got := b.listener.beacons[n+1].Published; got != 10 {
-		t.Errorf("without an answer a beacon calls revision %d published, want 10", got)
+		t.Errorf("before the pong, a beacon has Published %d, want 10", got)
 	}
 	ctx, cancel := context.WithCancelCause(b.ctx)
 	cancel(errOwnerStopped)
@@ -123,7 +123,7 @@ func TestPublisherStalledBrokerDelaysNoWrite(t *testing.T) {
 		b.ring.Flush()
 	}
 	if got := b.publisher.Confirmed(); got != 10 {
-		t.Fatalf("the broker received nothing, but revision %d is confirmed, want 10", got)
+		t.Fatalf("while the server receives nothing, Confirmed() = %d, want 10", got)
 	}
 	b.proxy.Resume(faultnet.ToServer)
 	b.waitConfirmed(b.revision)
@@ -240,7 +240,7 @@ func TestPublisherAnnouncesLostUntilConfirmed(t *testing.T) {
 			t.Fatalf("session %d: announced %v, want %v in each session", session, b.listener.resets, want)
 		}
 		if got := b.publisher.Confirmed(); got != 19 {
-			t.Fatalf("revision %d is confirmed without an answer, want 19", got)
+			t.Fatalf("before the pong, Confirmed() = %d, want 19", got)
 		}
 		if session < 3 {
 			b.proxy.Cut()
@@ -267,13 +267,13 @@ func TestPublisherBeaconConfirmsNothing(t *testing.T) {
 	b.run()
 	b.waitConfirmed(50)
 	b.listener.untilCovered(b.ctx, 50)
-	b.listener.until(b.ctx, "a beacon says that the range was announced", func() bool {
+	b.listener.until(b.ctx, "a beacon reports that the range was announced", func() bool {
 		n := len(b.listener.beacons)
 		return n > 0 && b.listener.beacons[n-1].Sent == 50
 	})
 	b.wantConfirmedGrew(50)
 	if len(b.confirmed) != 1 {
-		t.Errorf("Safe was called with %v", b.confirmed)
+		t.Errorf("Safe was called with %v, want one call", b.confirmed)
 	}
 }
 
@@ -285,7 +285,7 @@ func TestPublisherConnBuffersNothing(t *testing.T) {
 	b.proxy.Refuse()
 	wait.Eventually(t, "the client has noticed the lost connection", func() bool { return !b.conn.IsConnected() })
 	if err := b.conn.Publish("watch.a", nil); !errors.Is(err, nats.ErrReconnectBufExceeded) {
-		t.Errorf("error is %v, want ErrReconnectBufExceeded", err)
+		t.Errorf("Publish while disconnected = %v, want ErrReconnectBufExceeded", err)
 	}
 }
 
@@ -301,7 +301,7 @@ func TestPingFailsAfterReconnect(t *testing.T) {
 	b.proxy.Cut()
 	wait.Eventually(t, "the connection was replaced", func() bool { return b.conn.Stats().Reconnects == 1 && b.conn.IsConnected() })
 	if err := s.ping(b.ctx); !errors.Is(err, errDisconnected) {
-		t.Errorf("error is %v, want errDisconnected", err)
+		t.Errorf("ping after a reconnect = %v, want errDisconnected", err)
 	}
 }
 
@@ -449,7 +449,7 @@ func TestPublisherWithoutPermission(t *testing.T) {
 	}
 	wait.Eventually(t, "the publisher has tried several times", func() bool { return b.conn.Stats().Reconnects > 3 })
 	if got := b.publisher.Confirmed(); got >= 50 {
-		t.Fatalf("event 50 was refused, but revision %d is confirmed", got)
+		t.Fatalf("event 50 was rejected, but revision %d is confirmed", got)
 	}
 	options.Port = b.broker.Addr().(*net.TCPAddr).Port
 	options.Users = user()
@@ -511,7 +511,7 @@ func TestPublisherSkipsWithoutSubscription(t *testing.T) {
 	}
 	b.waitConfirmed(100)
 	if p.Events() != 0 || p.Skipped() != 100 {
-		t.Fatalf("%d events were published and %d skipped, without any subscription", p.Events(), p.Skipped())
+		t.Fatalf("without subscriptions, %d events were published and %d skipped; want 0 and 100", p.Events(), p.Skipped())
 	}
 	const rounds = 300
 	for i := range rounds {
@@ -523,7 +523,7 @@ func TestPublisherSkipsWithoutSubscription(t *testing.T) {
 		}
 		natstest.Flush(t, ctx, client)
 		put(key)
-		if m := natstest.Receive(t, ctx, "the event of "+key+" comes", messages); m.Subject != "watch."+key {
+		if m := natstest.Receive(t, ctx, "the event of "+key+" arrives", messages); m.Subject != "watch."+key {
 			t.Fatalf("%s arrived instead of %s", m.Subject, key)
 		}
 		if err := sub.Unsubscribe(); err != nil {
@@ -551,7 +551,7 @@ func TestPublisherDrain(t *testing.T) {
 		b.listener.settle(b.ctx)
 		n := len(b.listener.beacons)
 		if n == 0 || b.listener.beacons[n-1].Published != b.revision {
-			t.Fatalf("%d beacons, but none calls revision %d published", n, b.revision)
+			t.Fatalf("the last of %d beacons does not report revision %d as published", n, b.revision)
 		}
 	}
 	b.proxy.Stall(faultnet.ToClient)
@@ -559,7 +559,7 @@ func TestPublisherDrain(t *testing.T) {
 	ctx, cancel := context.WithTimeoutCause(b.ctx, 10*time.Millisecond, errOwnerStopped)
 	defer cancel()
 	if err := b.publisher.Drain(ctx, b.revision); !errors.Is(err, errOwnerStopped) {
-		t.Errorf("error is %v, want the cause of the context", err)
+		t.Errorf("Drain() = %v, want the context's cause", err)
 	}
 }
 
@@ -579,7 +579,7 @@ func TestPublisherAbandonsSilentServer(t *testing.T) {
 	b.push(10)
 	given(b.conn.Stats().Reconnects + 2)
 	if got := b.publisher.Confirmed(); got != 0 {
-		t.Fatalf("without an answer revision %d is confirmed", got)
+		t.Fatalf("without a pong, Confirmed() = %d, want 0", got)
 	}
 	b.proxy.Resume(faultnet.ToClient)
 	b.waitConfirmed(10)
@@ -604,7 +604,7 @@ func TestPublisherEndsWhileStalled(t *testing.T) {
 		return natstest.GoroutineIn("protocol.failStopConn.Write") || disconnected.Load()
 	})
 	b.cancel(errOwnerStopped)
-	natstest.Receive(t, b.ctx, "Run returns although the broker is stalled", b.ended)
+	natstest.Receive(t, b.ctx, "Run returns although the server is stalled", b.ended)
 	if !errors.Is(b.err, errOwnerStopped) {
 		t.Errorf("Run returned %v, want the cause of its context", b.err)
 	}
@@ -619,11 +619,11 @@ func TestPublisherStopKeepsConnectionOpen(t *testing.T) {
 	b.waitConfirmed(1)
 	b.proxy.Stall(faultnet.ToClient)
 	b.push(1)
-	wait.Eventually(b.t, "it waits for an answer", func() bool { return natstest.GoroutineIn("publisher.(*session).ping") })
+	wait.Eventually(b.t, "the publisher waits for a pong", func() bool { return natstest.GoroutineIn("publisher.(*session).ping") })
 	b.cancel(errOwnerStopped)
 	natstest.Receive(t, b.ctx, "Run returns", b.ended)
 	if !b.conn.IsConnected() || b.conn.Stats().Reconnects > 0 {
-		t.Errorf("the connection is %v, after %d others", b.conn.Status(), b.conn.Stats().Reconnects)
+		t.Errorf("the connection is %v after %d reconnects, want it connected without any", b.conn.Status(), b.conn.Stats().Reconnects)
 	}
 }
 
@@ -642,6 +642,6 @@ func TestPublisherEndsUnderLoad(t *testing.T) {
 	b.run()
 	natstest.Receive(t, b.ctx, "Run returns", b.ended)
 	if events > publishBatch {
-		t.Errorf("it has published %d events after its end", events)
+		t.Errorf("Run published %d events after its context was canceled, want at most %d", events, publishBatch)
 	}
 }

@@ -28,7 +28,7 @@ func TestPingsArePaced(t *testing.T) {
 		b.waitConfirmed(b.revision)
 	}
 	if took := time.Since(begun); took < (rounds-1)*pingPause {
-		t.Errorf("%d events were confirmed one after the other within %v", rounds, took)
+		t.Errorf("%d events were confirmed one at a time within %v, want at least %v", rounds, took, (rounds-1)*pingPause)
 	}
 }
 
@@ -88,11 +88,11 @@ func TestBundles(t *testing.T) {
 			t.Errorf("the bundles of %s have %d events, want %d: %q", pattern, len(got), len(want[i]), got)
 		}
 		if messages > len(want[i])/2 {
-			t.Errorf("%d events of %s came in %d messages", len(got), pattern, messages)
+			t.Errorf("%d events of %s arrived in %d messages, want at most half as many messages", len(got), pattern, messages)
 		}
 	}
 	if p.Events() != 1000 || p.Skipped() != 0 {
-		t.Errorf("%d events count as published and %d as skipped", p.Events(), p.Skipped())
+		t.Errorf("%d events were published and %d skipped, want 1000 and 0", p.Events(), p.Skipped())
 	}
 
 	subject, _ := p.o.Subjects.Bundles("x.>")
@@ -127,7 +127,7 @@ func TestBundles(t *testing.T) {
 		b.waitConfirmed(b.revision)
 		natstest.Flush(t, ctx, client)
 		if n := len(bundles[0]); n != map[bool]int{true: 1}[known] {
-			t.Errorf("%d bundles came, although the other node's broker knows their permissions: %v", n, known)
+			t.Errorf("received %d bundles, want one only if the other node's server supports their permissions (it does: %v)", n, known)
 		}
 		for len(bundles[0]) > 0 {
 			<-bundles[0]
@@ -165,7 +165,7 @@ func TestLargeValuesInBundles(t *testing.T) {
 		}
 	}
 	if !slices.Equal(got, sizes) || b.publisher.Resets() > 0 {
-		t.Errorf("values of %d bytes came, and %d resets; want %d", got, b.publisher.Resets(), sizes)
+		t.Errorf("received values of %d bytes and %d resets, want %d and no reset", got, b.publisher.Resets(), sizes)
 	}
 }
 
@@ -185,6 +185,6 @@ func TestBundleTooLarge(t *testing.T) {
 	b.run()
 	b.waitConfirmed(100)
 	if lost := b.publisher.resets.Load().last; lost == nil || *lost != (protocol.Range{From: 1, To: 100}) {
-		t.Errorf("announced as lost: %+v", lost)
+		t.Errorf("the range announced as lost is %+v, want 1..100", lost)
 	}
 }

@@ -130,7 +130,7 @@ func ReadAnswer(m *nats.Msg) (a Answer, err error) {
 		n, err := strconv.ParseUint(rev, 10, 64)
 		return Answer{Value: string(m.Data), Revision: n}, err
 	}
-	return Answer{}, fmt.Errorf("the reply is neither an answer nor an error: %q, %v", m.Data, m.Header)
+	return Answer{}, fmt.Errorf("the reply is neither a result nor an error: %q, %v", m.Data, m.Header)
 }
 
 // IfRev returns the headers of a conditional write.

@@ -112,7 +112,7 @@ func (t *ListReader) Next() (m *nats.Msg, c protocol.Chunk, failure *protocol.Er
 	if code := m.Header.Get(micro.ErrorCodeHeader); code != "" {
 		n, _ := strconv.Atoi(code)
 		if m.Reply != "" || len(m.Data) > 0 || strings.Contains(m.Header.Get(micro.ErrorHeader), "\n") {
-			t.k.T.Fatalf("an error is %q, %v", m.Data, m.Header)
+			t.k.T.Fatalf("the error reply has the payload %q and headers %v, want a one-line description, no payload and no reply subject", m.Data, m.Header)
 		}
 		return m, protocol.Chunk{}, &protocol.Error{Code: protocol.Code(n), Description: m.Header.Get(micro.ErrorHeader)}
 	}
