@@ -37,6 +37,7 @@ type Mirror struct {
 	ended chan struct{} // closed when the feed has returned
 
 	refresh atomic.Pointer[func()] // see [MirrorWriter.OnWait]
+	relayed atomic.Pointer[Mirror] // see [MirrorWriter.Relay]
 
 	mu        sync.Mutex
 	moved     chan struct{} // closed by the next Commit; nil if nobody is waiting
@@ -105,16 +106,13 @@ func (m *Mirror) Wait(ctx context.Context, revision uint64) error {
 	}
 	soon := time.NewTimer(refreshDelay)
 	defer soon.Stop()
-	for current := m.stale.Load() == nil; ; {
+	for current := m.whyStale() == nil; ; {
 		m.mu.Lock()
 		if current && m.State().Revision() >= revision {
 			m.mu.Unlock()
 			return nil
 		}
-		if m.moved == nil {
-			m.moved = make(chan struct{})
-		}
-		moved := m.moved
+		moved := m.nextCommit()
 		m.mu.Unlock()
 		select {
 		case <-moved:
@@ -132,11 +130,26 @@ func (m *Mirror) Wait(ctx context.Context, revision uint64) error {
 	}
 }
 
+// nextCommit returns a channel that the next commit closes. The caller must hold m.mu.
+func (m *Mirror) nextCommit() <-chan struct{} {
+	if m.moved == nil {
+		m.moved = make(chan struct{})
+	}
+	return m.moved
+}
+
 // Stale returns nil if the mirror is up to date, and otherwise the reason that changes may be missing. The
 // mirror catches up automatically unless it is closed.
 func (m *Mirror) Stale() error {
 	if err := m.Err(); err != nil {
 		return err
+	}
+	return m.whyStale()
+}
+
+func (m *Mirror) whyStale() error {
+	if source := m.relayed.Load(); source != nil {
+		return source.Stale()
 	}
 	if err := m.stale.Load(); err != nil {
 		return *err
@@ -339,9 +352,15 @@ func (w *MirrorWriter) Commit(revision uint64) {
 		w.changes = difference(w.before, &w.entries, revision)
 		w.before = nil
 	}
-	m, entries := w.mirror, w.entries.Copy()
+	w.publish(&State{revision, new(w.entries.Copy())}, nil)
+}
+
+// publish shows s to the readers, and passes w.changes to the followers. source is nil unless s is relayed.
+func (w *MirrorWriter) publish(s *State, source *Mirror) {
+	m := w.mirror
 	m.mu.Lock()
-	m.state.Store(&State{revision, &entries})
+	m.state.Store(s)
+	m.relayed.Store(source) // after the state, so that the old one never counts as current
 	if m.moved != nil {
 		close(m.moved)
 		m.moved = nil
@@ -359,6 +378,36 @@ func (w *MirrorWriter) Commit(revision uint64) {
 	if !w.begun {
 		w.begun = true
 		close(w.complete)
+	}
+}
+
+// Relay hands a committed mirror over to source. Its readers get the differences to the keys of source, and from then on
+// the states of source and whether they are stale. Relay returns when ctx ends or source closes, and the feed must then
+// return too. It does not close source.
+func (w *MirrorWriter) Relay(ctx context.Context, source *Mirror) error {
+	f, _ := source.follow()
+	defer source.unfollow(f)
+	for first := true; ; first = false {
+		source.mu.Lock() // so that the changes lead exactly to the state
+		s, moved, err := source.State(), source.nextCommit(), source.err
+		w.changes = f.take()
+		source.mu.Unlock()
+		if first {
+			none := new(keytree.Tree[*Event])
+			w.changes = difference(cmp.Or(w.mirror.State().entries, none), cmp.Or(s.entries, none), s.revision)
+			w.entries = keytree.Tree[*Event]{}
+		}
+		w.mirror.refresh.Store(source.refresh.Load())
+		w.publish(s, source)
+		if err != nil {
+			return err
+		}
+		select {
+		case <-moved:
+		case <-source.ended:
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
 	}
 }
 
