@@ -1,13 +1,13 @@
 package nats
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -42,7 +42,10 @@ type ClientOptions struct {
 	Verify time.Duration
 	// Logger receives, at debug level, the reasons why watches request changes. At warn level it receives
 	// malformed messages on the nodes' subjects (at most one per minute), problems with the options of Conn,
-	// and outages during which a key of [Client.Hold] may be missing. By default nothing is logged.
+	// and outages during which a key of [Client.Hold] may be missing. By default none of this is logged.
+	//
+	// It also receives warnings about rejected states, cache files and reports that cannot be written. By default these
+	// go to [slog.Default], because nothing else would tell the process.
 	Logger *slog.Logger
 	// Author is sent with each write, for the history and the write log. It is at most 128 bytes of
 	// printable UTF-8. Default: the connection's user name, or else login@host.
@@ -59,6 +62,8 @@ type ClientOptions struct {
 // A request returns within about 100 ms of the end of its context, even if the connection is blocked.
 type Client struct {
 	o               ClientOptions
+	warnings        *slog.Logger // the Logger, or else the default one
+	dialing         *dialing     // nil without [AllowOffline]
 	monitor         *leaderMonitor
 	replies         replyMux                  // receives the replies to all requests
 	leaderOnly      atomic.Uint64             // number of the last connection on which only the leader serves reads; see [AnyNode]
@@ -89,39 +94,6 @@ type Client struct {
 // ended.
 var ErrClientClosed = errors.New("nats: the client is closed")
 
-// Dial connects to one of the NATS servers that url lists, separated by commas, and returns a client with
-// default options. Options for the connection, such as [nats.UserCredentials], are applied after those of
-// [ClientConn]. It reconnects automatically. [Client.Close] closes it. For other options of the client use
-// [NewClient].
-//
-// If no node is running, Dial fails immediately. With the option nats.RetryOnFailedConnect(true) of package
-// nats.go it succeeds, and requests and mirrors wait for a node.
-//
-// A server that does not respond may just be busy with a starting fleet, so Dial retries after a timeout, for up to
-// 20 s by default. The context limits only this initial connection.
-func Dial(ctx context.Context, url string, options ...nats.Option) (*Client, error) {
-	if ctx == nil {
-		return nil, fmt.Errorf("%w: the context is nil", fanout.ErrBadOption)
-	}
-	conn, err := interruptible(ctx, func() (*nats.Conn, error) {
-		return connect(ctx, url, append(ClientConn(), options...))
-	}, (*nats.Conn).Close)
-	if ctx.Err() != nil {
-		conn.Close() // accepts nil
-		err = context.Cause(ctx)
-	}
-	if err != nil {
-		err = RedactError(url, err)
-		if errors.Is(err, nats.ErrNoServers) {
-			err = fmt.Errorf("%w; is a node running there?", err)
-		} else if strings.HasPrefix(url, "http") {
-			err = fmt.Errorf("%w; use the node's NATS address, not its HTTP address", err)
-		}
-		return nil, fmt.Errorf("nats: cannot connect to %s: %w", Redact(url), err)
-	}
-	return NewClient(ClientOptions{Conn: conn, CloseConn: true})
-}
-
 // NewClient returns a client that uses the connection in o. The error wraps
 // [fanout.ErrBadOption].
 func NewClient(o ClientOptions) (*Client, error) {
@@ -149,6 +121,7 @@ func NewClient(o ClientOptions) (*Client, error) {
 	if err := authorname.Check(o.Author); err != nil {
 		return nil, fmt.Errorf("%w: ClientOptions.Author: %v", fanout.ErrBadOption, err)
 	}
+	warnings := cmp.Or(o.Logger, slog.Default())
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}
@@ -158,7 +131,7 @@ func NewClient(o ClientOptions) (*Client, error) {
 	if o.Conn.Opts.MaxReconnect >= 0 {
 		o.Logger.Warn("the connection closes permanently after a limited number of reconnect attempts; add the options of ClientConn to nats.Connect", "attempts", o.Conn.Opts.MaxReconnect)
 	}
-	c := &Client{o: o, watches: make(map[*Watch]struct{}), permissionCheck: make(chan struct{}, 1)}
+	c := &Client{o: o, warnings: warnings, watches: make(map[*Watch]struct{}), permissionCheck: make(chan struct{}, 1)}
 	c.replies.subject, c.replies.unwanted = o.Conn.NewInbox()+".*", c.endUnwanted
 	c.closing, c.close = context.WithCancel(context.Background())
 	c.monitor, c.resyncer = newLeaderMonitor(c), newResyncer(c)

@@ -127,6 +127,7 @@ type slowDialer struct {
 	progress atomic.Uint64 // shared by the connections
 	worked   atomic.Bool   // the last connection has received data after its handshake
 	timedOut atomic.Bool   // a dial or a read has timed out
+	postpone atomic.Bool   // dials fail with errPostponed; see dialing.inBackground
 
 	mu         sync.Mutex
 	took       time.Duration // by the last successful dial
@@ -135,6 +136,9 @@ type slowDialer struct {
 
 // Dial implements [nats.CustomDialer].
 func (d *slowDialer) Dial(network, address string) (net.Conn, error) {
+	if d.postpone.Load() {
+		return nil, errPostponed
+	}
 	began := time.Now()
 	c, err := dialWithin(d.timeout(began), network, address)
 	if err != nil {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"log/slog"
 	"maps"
 	"math/rand/v2"
 	"os"
@@ -13,6 +14,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/nats/protocol"
@@ -23,10 +26,6 @@ const (
 	reportInterval   = time.Second      // the shortest time between two puts of a report
 	reportTimeout    = 20 * time.Second // for one put or renewal: the rest of the TTL; see patient
 	maxReportBackoff = 8 * time.Second
-
-	// The pause before a failed apply is retried doubles from minApplyBackoff to maxApplyBackoff.
-	minApplyBackoff = 250 * time.Millisecond
-	maxApplyBackoff = 30 * time.Second
 
 	// noDigest matches no set of keys, because the sum of no keys is 0.
 	noDigest = "0-ffffffff"
@@ -44,94 +43,7 @@ type ReportOptions struct {
 	ID string
 }
 
-// ReportingMirror is a mirror whose consumer reports which state it has applied; see [Client.ReportingMirror].
-type ReportingMirror struct {
-	*fanout.Mirror
-	reporter *Reporter
-	done     chan struct{} // closed when apply has returned for the last time
-}
-
-// ReportingMirror is like [Client.Mirror], but also calls apply with each new state and reports the result, so that
-// watchcast rollout and the web UI can show whether a change has taken effect. To reject a state, apply returns an error,
-// whose text everyone with access to the report can read. The mirror itself always shows the store's state. If apply is nil,
-// every state counts as applied.
-//
-// The first call of apply ends before ReportingMirror returns, and its error is only reported. Later calls come from one
-// goroutine, and skip the states that were replaced in the meantime. Until a new state arrives, a failed call is retried
-// after a pause that doubles from 250 ms to 30 s.
-//
-// Reporting never blocks the mirror; see [Reporter]. The error wraps [fanout.ErrBadOption] if the prefix is invalid or
-// pattern matches keys under it.
-func (c *Client) ReportingMirror(
-	ctx context.Context, pattern string, o ReportOptions, apply func(*fanout.State) error,
-) (*ReportingMirror, error) {
-	if err := c.check(ctx); err != nil {
-		return nil, err
-	}
-	reporter, err := c.NewReporter(o, pattern)
-	if err != nil {
-		return nil, err
-	}
-	mirror, err := c.Mirror(ctx, pattern)
-	if err != nil {
-		reporter.Close()
-		return nil, err
-	}
-	if apply == nil {
-		apply = func(*fanout.State) error { return nil }
-	}
-	m := &ReportingMirror{Mirror: mirror, reporter: reporter, done: make(chan struct{})}
-	first := m.State()
-	failure := apply(first)
-	reporter.Applied(pattern, first, failure)
-	go m.follow(pattern, apply, first, failure)
-	return m, nil
-}
-
-// follow applies each new state, and retries the last one while it fails, until the mirror is closed.
-func (m *ReportingMirror) follow(pattern string, apply func(*fanout.State) error, last *fanout.State, failure error) {
-	defer close(m.done)
-	changed := make(chan struct{}, 1)
-	go func() {
-		defer close(changed)
-		for range m.Changes(context.Background()) {
-			wake(changed)
-		}
-	}()
-	var retry <-chan time.Time // nil unless the last call has failed
-	for backoff := minApplyBackoff; ; {
-		if failure != nil && retry == nil {
-			retry = time.After(backoff)
-		}
-		select {
-		case _, open := <-changed:
-			if !open {
-				return
-			}
-			if m.State() == last {
-				continue
-			}
-			backoff = minApplyBackoff
-		case <-retry:
-			backoff = min(2*backoff, maxApplyBackoff)
-		}
-		s := m.State()
-		if s.Len() > last.Len() {
-			m.reporter.AddingKeys()
-		}
-		last, failure, retry = s, apply(s), nil
-		m.reporter.Applied(pattern, s, failure)
-	}
-}
-
-// Close stops the mirror, waits for apply to return, and deletes the report. It is idempotent, but apply must not call it.
-func (m *ReportingMirror) Close() {
-	m.Mirror.Close()
-	<-m.done
-	m.reporter.Close()
-}
-
-// Reporter holds the key with a consumer's [protocol.Report]. Most applications use it through [Client.ReportingMirror].
+// Reporter holds the key with a consumer's [protocol.Report]. Most applications use it through [MirrorOptions.Report].
 //
 // A goroutine writes the newest report, at most once per second, and renews it while nothing changes. If the store rejects
 // it, the reporter warns once on [ClientOptions.Logger] and keeps trying. If the process dies, the key expires after 30 s.
@@ -139,6 +51,7 @@ func (m *ReportingMirror) Close() {
 // Any goroutine may call its methods. Those of a nil Reporter do nothing.
 type Reporter struct {
 	client   *Client
+	log      *slog.Logger
 	name     string
 	started  time.Time
 	newest   atomic.Pointer[func() protocol.Report] // deferred, because a digest takes time in proportion to the keys
@@ -169,6 +82,10 @@ var notInHostToken = regexp.MustCompile(`[^A-Za-z0-9_-]`)
 // and runs until it or the client is closed. The error wraps [fanout.ErrBadPattern], [fanout.ErrBadOption] or
 // [ErrClientClosed].
 func (c *Client) NewReporter(o ReportOptions, patterns ...string) (*Reporter, error) {
+	return c.newReporter(o, c.warnings, patterns...)
+}
+
+func (c *Client) newReporter(o ReportOptions, log *slog.Logger, patterns ...string) (*Reporter, error) {
 	err := c.check(context.Background())
 	for _, pattern := range patterns {
 		err = cmp.Or(err, fanout.CheckPattern(pattern))
@@ -181,7 +98,7 @@ func (c *Client) NewReporter(o ReportOptions, patterns ...string) (*Reporter, er
 	}
 	prefix, _ := fanout.ParseSubjectForm(o.Prefix) // checked above
 	host, _ := os.Hostname()                       // without it, consumers are still counted one by one
-	r := &Reporter{client: c, name: cmp.Or(o.Name, host, "unknown"), changed: make(chan struct{}, 1), done: make(chan struct{})}
+	r := &Reporter{client: c, log: log, name: cmp.Or(o.Name, host, "unknown"), changed: make(chan struct{}, 1), done: make(chan struct{})}
 	r.started = *cmp.Or(processStart.Swap(nil), new(time.Now()))
 	prefix += fmt.Sprintf(".%.*s.", protocol.MaxReportName, notInHostToken.ReplaceAllString(r.name, "-"))
 	// Containers can share both a host name and a process ID, and one process can have several reporters.
@@ -278,6 +195,7 @@ func (r *Reporter) run(ctx context.Context) {
 		written  protocol.Report
 		renewAt  time.Time
 		mayExist bool
+		denied   bool          // a put since the last successful one was denied
 		backoff  time.Duration // 0 unless the last put failed
 	)
 	r.await(ctx, reportInterval) // the first real report usually comes sooner, which saves the put of a pending one
@@ -296,11 +214,13 @@ func (r *Reporter) run(ctx context.Context) {
 		written = report
 		err := r.put(ctx, report)
 		mayExist = mayExist || err == nil || errors.Is(err, ErrUnknownOutcome) || ctx.Err() != nil
+		wasDenied := denied
+		denied = errors.Is(err, nats.ErrPermissionViolation) || denied && err != nil
 		switch {
 		case err == nil:
 			backoff = 0
-		case backoff == 0 && ctx.Err() == nil:
-			r.client.o.Logger.Warn("cannot write the report; retrying", "key", r.key, "reason", err)
+		case ctx.Err() == nil && (backoff == 0 || denied && !wasDenied): // the warning about an outage must not hide a denial
+			r.log.Warn("cannot write the report; retrying", "key", r.key, "reason", err)
 			fallthrough
 		default:
 			backoff = min(max(2*backoff, reportInterval), maxReportBackoff)

@@ -1,0 +1,199 @@
+package nats
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"net"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/lastgood"
+)
+
+// Dial connects to one of the NATS servers that url lists, separated by commas, and returns a client. It reconnects
+// automatically. [Client.Close] closes it.
+//
+// The options are [WithLogger], [AllowOffline], and those of nats.go, such as [nats.UserCredentials], which are applied
+// after those of [ClientConn]. For other options of the client use [NewClient].
+//
+// If no node is running, Dial fails immediately, unless you pass [AllowOffline]. A server that does not respond may just be
+// busy with a starting fleet, so Dial retries after a timeout, for up to 20 s by default. The context limits only this
+// initial connection.
+func Dial(ctx context.Context, url string, options ...nats.Option) (*Client, error) {
+	if ctx == nil {
+		return nil, fmt.Errorf("%w: the context is nil", fanout.ErrBadOption)
+	}
+	d := &dialing{began: time.Now()}
+	conn, err := interruptible(ctx, func() (*nats.Conn, error) { return d.connect(ctx, url, options) }, (*nats.Conn).Close)
+	if ctx.Err() != nil {
+		conn.Close() // accepts nil
+		err = context.Cause(ctx)
+	}
+	if err != nil {
+		err = RedactError(url, err)
+		if errors.Is(err, nats.ErrNoServers) {
+			err = fmt.Errorf("%w; is a node running there?", err)
+		} else if strings.HasPrefix(url, "http") {
+			err = fmt.Errorf("%w; use the node's NATS address, not its HTTP address", err)
+		}
+		return nil, fmt.Errorf("nats: cannot connect to %s: %w", Redact(url), err)
+	}
+	c, err := NewClient(ClientOptions{Conn: conn, CloseConn: true, Logger: d.logger})
+	if err == nil && d.allowOffline {
+		c.dialing = d
+	}
+	return c, err
+}
+
+// WithLogger returns the option for [Dial] that sets [ClientOptions.Logger].
+func WithLogger(logger *slog.Logger) nats.Option {
+	return func(*nats.Options) error { return dialOption(func(d *dialing) { d.logger = logger }) }
+}
+
+// AllowOffline returns the option that lets [Dial] succeed while no node responds, after at most 3 s. The client keeps
+// trying to connect, and requests and mirrors wait for a node or start from [MirrorOptions.Cache]. Dial still fails if a
+// server rejects the login, or if TLS is misconfigured.
+func AllowOffline() nats.Option {
+	return func(*nats.Options) error { return dialOption(func(d *dialing) { d.allowOffline = true }) }
+}
+
+// dialOption is an option of Dial itself. A [nats.Option] can only change the options of nats.go or return an error, so this
+// travels as the error. Dial catches it, and nats.Connect reports it.
+type dialOption func(*dialing)
+
+func (dialOption) Error() string {
+	return "nats: WithLogger and AllowOffline work only with Dial; use ClientOptions.Logger and RetryOnFailedConnect instead"
+}
+
+// dialing is one call of Dial.
+type dialing struct {
+	began        time.Time
+	logger       *slog.Logger
+	allowOffline bool
+
+	// Used only with allowOffline.
+	servers   int
+	dialer    *slowDialer // nil if the application has replaced it
+	attempts  chan error  // the results of the first attempts to connect
+	connected atomic.Bool // there has been a connection
+}
+
+func (d *dialing) connect(ctx context.Context, url string, options []nats.Option) (*nats.Conn, error) {
+	all := ClientConn()
+	for _, option := range options {
+		if option == nil {
+			continue
+		}
+		all = append(all, func(o *nats.Options) error {
+			err := option(o)
+			if own, ok := errors.AsType[dialOption](err); ok {
+				own(d)
+				return nil
+			}
+			return err
+		})
+	}
+	conn, err := connect(ctx, url, append(all, d.inBackground))
+	if err != nil || !d.allowOffline {
+		return conn, err
+	}
+	if err := d.awaitFirstRound(ctx); err != nil {
+		conn.Close()
+		return nil, err
+	}
+	return conn, nil
+}
+
+// errPostponed fails the attempts that nats.Connect makes before it returns, each of which a frozen node would block for 2 s.
+var errPostponed = errors.New("nats: the connection is made in the background")
+
+// inBackground is the last option. With allowOffline, it leaves all attempts to the reconnect loop of nats.go.
+func (d *dialing) inBackground(o *nats.Options) error {
+	if !d.allowOffline {
+		return nil
+	}
+	o.RetryOnFailedConnect = true
+	d.servers = max(len(o.Servers), 1)
+	d.attempts = make(chan error, d.servers+1)
+	note := func(err error) {
+		select {
+		case d.attempts <- err:
+		default:
+		}
+	}
+	onConnect, onError, delay := o.ConnectedCB, o.ReconnectErrCB, o.CustomReconnectDelayCB
+	o.ConnectedCB = func(conn *nats.Conn) {
+		d.connected.Store(true)
+		note(nil)
+		if onConnect != nil {
+			onConnect(conn)
+		}
+	}
+	o.ReconnectErrCB = func(conn *nats.Conn, err error) {
+		if errors.Is(err, errPostponed) {
+			return
+		}
+		note(err)
+		if onError != nil {
+			onError(conn, err)
+		}
+	}
+	if d.dialer = slowDialerOf(o); d.dialer != nil && delay != nil {
+		d.dialer.postpone.Store(true)
+		var paused atomic.Bool
+		o.CustomReconnectDelayCB = func(rounds int) time.Duration {
+			if paused.Swap(true) {
+				return delay(rounds)
+			}
+			d.dialer.postpone.Store(false)
+			return 0 // no server has been tried yet
+		}
+	}
+	return nil
+}
+
+// awaitFirstRound waits until there is a connection, every server has failed once, or that takes too long. It returns an
+// error only if a server has rejected this client and none has accepted it.
+func (d *dialing) awaitFirstRound(ctx context.Context) (rejection error) {
+	if d.dialer != nil {
+		d.dialer.postpone.Store(false)
+	}
+	timeout := time.After(lastgood.PatienceFor(ctx))
+	for range d.servers {
+		select {
+		case err := <-d.attempts:
+			if err == nil {
+				return nil
+			}
+			if isRejection(err) {
+				rejection = err
+			}
+		case <-timeout:
+			return rejection
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+	}
+	return rejection
+}
+
+// isRejection reports whether an attempt to connect has failed because of the login or TLS, so that waiting would not help.
+func isRejection(err error) bool {
+	failed, _ := errors.AsType[*net.OpError](err)
+	return failed != nil && failed.Op == "remote error" || // a TLS alert
+		errors.As(err, new(*tls.CertificateVerificationError)) || errors.As(err, new(tls.RecordHeaderError)) ||
+		errors.As(err, new(*fs.PathError)) || // of a file with credentials
+		slices.ContainsFunc([]error{
+			nats.ErrAuthorization, nats.ErrAuthExpired, nats.ErrAuthRevoked, nats.ErrAccountAuthExpired,
+			nats.ErrSecureConnRequired, nats.ErrSecureConnWanted,
+		}, func(target error) bool { return errors.Is(err, target) })
+}

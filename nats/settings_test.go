@@ -1,0 +1,305 @@
+package nats
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"reflect"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/testing/natstest"
+)
+
+type appSettings struct {
+	Workers int
+	Limits  map[string]int
+	Hosts   []string
+	Retry   *struct{ Count int }
+}
+
+func (s appSettings) validate() error {
+	if s.Workers < 1 {
+		return errors.New("too few workers")
+	}
+	return nil
+}
+
+// settingsFixture is a bus, and the options of a service that reads it. It is for use with synctest.
+type settingsFixture struct {
+	t   *testing.T
+	bus *fanout.Bus
+	log natstest.LogBuffer
+	o   MirrorOptions
+}
+
+func newSettingsFixture(t *testing.T) *settingsFixture {
+	bus, err := fanout.NewBus(fanout.BusOptions{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(bus.Close)
+	f := &settingsFixture{t: t, bus: bus}
+	f.o = MirrorOptions{
+		Cache: filepath.Join(t.TempDir(), "keys"), Report: ReportOptions{Prefix: "status.app"},
+		Logger: slog.New(slog.NewTextHandler(&f.log, nil)),
+	}
+	return f
+}
+
+// put waits until the change has been handled.
+func (f *settingsFixture) put(key, value string) {
+	f.t.Helper()
+	if _, err := f.bus.Put(key, []byte(value)); err != nil {
+		f.t.Fatal(err)
+	}
+	time.Sleep(10 * time.Millisecond)
+	synctest.Wait()
+}
+
+func (f *settingsFixture) open(ctx context.Context, source fanout.Source) (*Settings[appSettings], error) {
+	s, err := OpenSettings(ctx, source, "app", appSettings{Workers: 4}, appSettings.validate, f.o)
+	if err == nil {
+		f.t.Cleanup(s.Close)
+	}
+	return s, err
+}
+
+func (f *settingsFixture) mustOpen(source fanout.Source, workers int) *Settings[appSettings] {
+	f.t.Helper()
+	s, err := f.open(f.t.Context(), source)
+	if err != nil {
+		f.t.Fatal(err)
+	}
+	if got := s.Get().Workers; got != workers {
+		f.t.Fatalf("the service starts with %d workers, want %d; log: %s", got, workers, f.log.String())
+	}
+	return s
+}
+
+func (f *settingsFixture) wantLogged(text string, times int) {
+	f.t.Helper()
+	if got := strings.Count(f.log.String(), text); got != times {
+		f.t.Errorf("%q is logged %d times, want %d:\n%s", text, got, times, f.log.String())
+	}
+}
+
+// lateSource is a source that does not respond until up is closed.
+type lateSource struct {
+	fanout.Source
+	up chan struct{}
+}
+
+func (s lateSource) Mirror(ctx context.Context, pattern string) (*fanout.Mirror, error) {
+	select {
+	case <-s.up:
+		return s.Source.Mirror(ctx, pattern)
+	case <-ctx.Done():
+		return nil, context.Cause(ctx)
+	}
+}
+
+func TestSettingsKeepTheLastGoodValue(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newSettingsFixture(t)
+		s := f.mustOpen(f.bus, 4)
+		var seen []int
+		go func() {
+			for v := range s.Changes(t.Context()) {
+				seen = append(seen, v.Workers)
+			}
+		}()
+		synctest.Wait()
+		for _, bad := range []string{"many", "0"} {
+			f.put("app.workers", bad)
+			time.Sleep(time.Minute) // retries are not logged
+			if got, stale := s.Get().Workers, s.Stale(); got != 4 || stale == nil {
+				t.Errorf("with the value %s: %d workers, and Stale = %v; want 4 and an error", bad, got, stale)
+			}
+		}
+		f.put("app.workers", "8")
+		f.put("app.unknown", "no field changes")
+		if err := s.Stale(); err != nil {
+			t.Errorf("Stale = %v after a good value", err)
+		}
+		if _, err := f.bus.Delete("app.workers"); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(time.Second)
+		s.Close()
+		synctest.Wait()
+		if want := []int{4, 8, 4}; !reflect.DeepEqual(seen, want) {
+			t.Errorf("Changes yielded %v, want %v", seen, want)
+		}
+		f.wantLogged("rejected the stored keys", 2)
+		f.wantLogged("\n", 2)
+	})
+}
+
+func TestSettingsShareNothingWithTheirDefaults(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newSettingsFixture(t)
+		fresh := func() appSettings {
+			return appSettings{4, map[string]int{"a": 1}, []string{"x"}, &struct{ Count int }{3}}
+		}
+		scribble := func(s appSettings) { s.Limits["a"], s.Hosts[0], s.Retry.Count = 0, "", 0 }
+		defaults := fresh()
+		s, err := OpenSettings(t.Context(), f.bus, "app.>", defaults, nil, f.o)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer s.Close()
+		scribble(s.Get())
+		if !reflect.DeepEqual(defaults, fresh()) {
+			t.Errorf("changing a version changed the defaults to %+v", defaults)
+		}
+		scribble(defaults)
+		f.put("app.workers", "4")
+		if got := s.Get(); !reflect.DeepEqual(got, fresh()) {
+			t.Errorf("the next version is %+v, want the original defaults", got)
+		}
+	})
+}
+
+func TestSettingsFailOnlyWithoutAGoodValue(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newSettingsFixture(t)
+		f.put("app.workers", "many")
+		if _, err := f.open(t.Context(), f.bus); err == nil || !strings.Contains(err.Error(), "app.workers") {
+			t.Fatalf("without a file: %v, want an error that names the key", err)
+		}
+		f.put("app.workers", "8")
+		f.mustOpen(f.bus, 8).Close()
+		f.put("app.workers", "0")
+		s := f.mustOpen(f.bus, 8)
+		if s.Stale() == nil {
+			t.Error("settings from the file are not stale")
+		}
+		s.Close()
+		f.mustOpen(f.bus, 8).Close()
+
+		stricter := func(s appSettings) error { return fmt.Errorf("%d is wrong", s.Workers) }
+		if _, err := OpenSettings(t.Context(), f.bus, "app", appSettings{}, stricter, f.o); err == nil || !strings.Contains(err.Error(), "0 is wrong") {
+			t.Errorf("with a rejected file: %v, want the rejection of the stored value", err)
+		}
+		f.wantLogged("8 is wrong", 1)
+	})
+}
+
+func TestSettingsWaitWithoutAUsableFile(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newSettingsFixture(t)
+		if err := os.WriteFile(f.o.Cache, []byte("{"), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		late := lateSource{f.bus, make(chan struct{})}
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		if _, err := f.open(ctx, late); !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("OpenSettings returned %v, want the context's error", err)
+		}
+		f.wantLogged("ignoring the cache file", 1)
+		f.wantLogged("waiting for a node", 1)
+		time.AfterFunc(time.Hour, func() { close(late.up) })
+		f.mustOpen(late, 4)
+	})
+}
+
+func TestCacheIsUsedBeforeTheDeadline(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newSettingsFixture(t)
+		f.mustOpen(f.bus, 4).Close()
+		for deadline, want := range map[time.Duration]time.Duration{time.Second: time.Second / 2, time.Hour: 3 * time.Second} {
+			ctx, cancel := context.WithTimeout(t.Context(), deadline)
+			began := time.Now()
+			_, err := f.open(ctx, lateSource{})
+			cancel()
+			if took := time.Since(began); err != nil || took != want {
+				t.Errorf("with a deadline of %v, OpenSettings returned %v after %v, want nil after %v", deadline, err, took, want)
+			}
+		}
+	})
+}
+
+func TestCachedMirrorCatchesUpWithOnlyTheDifferences(t *testing.T) {
+	for name, want := range map[string]string{"unchanged": "", "changed": "put app.b, delete app.c"} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				f := newSettingsFixture(t)
+				for _, key := range []string{"app.a", "app.b", "app.c"} {
+					f.put(key, "1")
+				}
+				f.mustOpen(f.bus, 4).Close()
+				wantApplied := 1
+				if want != "" {
+					wantApplied++
+					f.put("app.b", "2")
+					if _, err := f.bus.Delete("app.c"); err != nil {
+						t.Fatal(err)
+					}
+				}
+				late, applied := lateSource{f.bus, make(chan struct{})}, make(chan struct{}, 10)
+				m, err := OpenMirror(t.Context(), late, "app.>", func(*fanout.State) error {
+					applied <- struct{}{}
+					return nil
+				}, f.o)
+				if err != nil {
+					t.Fatal(err)
+				}
+				defer m.Close()
+				next, stop := iter.Pull(m.Changes(t.Context()))
+				defer stop()
+				if all, _ := next(); len(all) != 3 || m.Stale() == nil {
+					t.Fatalf("the mirror has %d keys, and Stale = %v; want 3 and an error", len(all), m.Stale())
+				}
+				f.wantLogged("no node responds; starting with the keys of revision 3", 1)
+
+				close(late.up)
+				time.Sleep(time.Second)
+				if len(applied) != wantApplied || m.Stale() != nil {
+					t.Errorf("apply was called %d times, and Stale = %v; want %d and nil", len(applied), m.Stale(), wantApplied)
+				}
+				revision, err := f.bus.Put("other", nil)
+				if err != nil || m.Wait(t.Context(), revision) != nil {
+					t.Fatalf("the mirror does not reach revision %d: %v", revision, err)
+				}
+				f.put("app.last", "1")
+				changes, _ := next()
+				var got []string
+				for _, e := range changes {
+					got = append(got, fmt.Sprint(e.Op, " ", e.Key))
+				}
+				if want := strings.TrimPrefix(want+", put app.last", ", "); strings.Join(got, ", ") != want {
+					t.Errorf("Changes yielded %q, want %s", got, want)
+				}
+				f.bus.Close()
+				if _, more := next(); more || !errors.Is(m.Err(), fanout.ErrClosed) {
+					t.Errorf("after its source has closed, the mirror's error is %v", m.Err())
+				}
+			})
+		})
+	}
+}
+
+func TestOpenSettingsRejectsBadArguments(t *testing.T) {
+	_, wildcard := OpenSettings(t.Context(), lateSource{}, "app.*", appSettings{}, nil, MirrorOptions{})
+	_, noSource := OpenSettings(t.Context(), nil, "app", appSettings{}, nil, MirrorOptions{})
+	_, zeroClient := OpenSettings(t.Context(), new(Client), "app", appSettings{}, nil, MirrorOptions{})
+	for _, err := range []error{wildcard, noSource, zeroClient} {
+		if !errors.Is(err, fanout.ErrBadOption) {
+			t.Errorf("OpenSettings returned %v, want ErrBadOption", err)
+		}
+	}
+	if err := AllowOffline()(new(nats.Options)); err == nil || !strings.Contains(err.Error(), "only with Dial") {
+		t.Errorf("as an option of nats.go, AllowOffline returned %v", err)
+	}
+}
