@@ -1,9 +1,10 @@
-// Command settings decodes live settings into a struct, keeps the last good ones, and reports which it has applied.
+// Command settings is a service with typed settings. It keeps the last good ones, reports which it has applied, and starts
+// with them even while all nodes are down or a bad value is stored.
 //
-//	watchcast node                                        # in one terminal
-//	go run -C examples ./settings nats://127.0.0.1:4222   # in another
-//	watchcast put app.workers many                        # in a third
-//	watchcast rollout status.app --wait 10s               # shows why that was rejected
+//	watchcast node                                                      # in one terminal
+//	go run -C examples ./settings nats://127.0.0.1:4222 /tmp/app.keys   # in another
+//	watchcast put app.workers many                                      # in a third
+//	watchcast rollout status.app --wait 10s                             # shows why that was rejected
 package main
 
 import (
@@ -22,41 +23,51 @@ type settings struct {
 	Workers int
 }
 
+var defaults = settings{Level: "info", Workers: 4}
+
+func (s settings) validate() error {
+	if s.Workers < 1 {
+		return fmt.Errorf("app.workers is %d; it must be at least 1", s.Workers)
+	}
+	return nil
+}
+
 func main() {
-	if len(os.Args) != 2 {
-		fmt.Fprintln(os.Stderr, "usage: settings URL")
+	if len(os.Args) != 3 {
+		fmt.Fprintln(os.Stderr, "usage: settings URL CACHE-FILE")
 		os.Exit(2)
 	}
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
-	defer stop()
-	if err := run(ctx, os.Args[1], func(s settings) { fmt.Printf("%d workers, level %s\n", s.Workers, s.Level) }); err != nil {
+	if err := run(os.Args[1], os.Args[2]); err != nil {
 		log.Fatal(err)
 	}
 }
 
-// run calls use with each valid version of the settings, until ctx ends.
-func run(ctx context.Context, url string, use func(settings)) error {
-	client, err := nats.Dial(ctx, url)
+func run(url, cache string) error {
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
+	defer stop()
+	client, err := nats.Dial(ctx, url, nats.AllowOffline())
 	if err != nil {
 		return err
 	}
 	defer client.Close()
+	return serve(ctx, client, cache, func(s settings) { fmt.Printf("%d workers, level %s\n", s.Workers, s.Level) })
+}
 
-	m, err := client.ReportingMirror(ctx, "app.>", nats.ReportOptions{Prefix: "status.app"}, func(state *fanout.State) error {
-		s := settings{Level: "info", Workers: 4} // the defaults
-		if err := state.Decode("app", &s); err != nil {
-			return err // the previous settings stay in use
-		}
-		if s.Workers < 1 {
-			return fmt.Errorf("app.workers is %d; it must be at least 1", s.Workers)
-		}
-		use(s)
-		return nil
+// serve calls use with each good version of the settings, until ctx ends. In a unit test, source is a fanout.Bus.
+func serve(ctx context.Context, source fanout.Source, cache string, use func(settings)) error {
+	live, err := nats.OpenSettings(ctx, source, "app", defaults, settings.validate, nats.MirrorOptions{
+		Cache:  cache,
+		Report: nats.ReportOptions{Prefix: "status.app", ID: "settings"},
 	})
 	if err != nil {
 		return err
 	}
-	defer m.Close()
-	<-ctx.Done()
-	return nil
+	defer live.Close()
+	for s := range live.Changes(ctx) { // a request handler would call live.Get instead
+		use(s)
+	}
+	if ctx.Err() != nil {
+		return nil
+	}
+	return live.Stale() // why the source has ended
 }
