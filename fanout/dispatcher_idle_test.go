@@ -79,7 +79,7 @@ func TestIdleDispatcherHammer(t *testing.T) {
 func watchRepeatedly(t *testing.T, watch func(registrar int) *Watcher) {
 	const registrars = 2
 	rounds := long(5000)
-	ctx, cancel := context.WithTimeoutCause(t.Context(), hangTimeout, errors.New("an event does not come"))
+	ctx, cancel := context.WithTimeoutCause(t.Context(), hangTimeout, errors.New("timed out waiting for an event"))
 	defer cancel()
 	var wg sync.WaitGroup
 	for i := range registrars {
@@ -238,7 +238,7 @@ func TestSkipWakeupHammer(t *testing.T) {
 // overlooked, however their steps interleave. The event is the last one, so nothing else wakes the
 // dispatcher. WATCHCAST_TEST_LONG=1 makes the test ten times as long.
 func TestSkipWakeupSeesEveryWatcher(t *testing.T) {
-	ctx, cancel := context.WithTimeoutCause(t.Context(), hangTimeout, errors.New("an event does not come"))
+	ctx, cancel := context.WithTimeoutCause(t.Context(), hangTimeout, errors.New("timed out waiting for an event"))
 	defer cancel()
 	h := newHarness(t, 64, RegistryOptions{}).run(t)
 	elsewhere := h.watchKey(t, "elsewhere")

@@ -289,7 +289,7 @@ func TestConsumersShareSnapshot(t *testing.T) {
 			s := newScripted(t, entries)
 			s.next = func(int) { runtime.Gosched() }
 			var received atomic.Int64
-			ctx, cancel := context.WithTimeoutCause(t.Context(), hangTimeout, errors.New("an event does not come"))
+			ctx, cancel := context.WithTimeoutCause(t.Context(), hangTimeout, errors.New("timed out waiting for an event"))
 			wait := share(ctx, t, s.w, &received, "Ready", "Next", "Next")
 			for want := int64(entries + 1); want <= entries+1+live; want++ { // one more for Progress
 				for received.Load() < want && ctx.Err() == nil {
@@ -357,7 +357,7 @@ func TestSignalTakenByAnother(t *testing.T) {
 			h, w := inReplay(t) // the test is the dispatcher, which would have to wait for the lock
 			inner := w.inner
 			var received atomic.Int64
-			ctx, cancel := context.WithTimeoutCause(t.Context(), hangTimeout, errors.New("an event does not come"))
+			ctx, cancel := context.WithTimeoutCause(t.Context(), hangTimeout, errors.New("timed out waiting for an event"))
 			defer cancel()
 			wait := share(ctx, t, w, &received, way)
 			// This window lasts only nanoseconds. But a mutex is handed over in FIFO order once a goroutine has

@@ -191,7 +191,7 @@ func TestHandOffModel(t *testing.T) {
 func TestHandOffHammer(t *testing.T) {
 	eachGOMAXPROCS(t, func(t *testing.T) {
 		const followers, rounds, history, live, buffer = 3, 150, 50, 20, 4096
-		ctx, cancel := context.WithTimeoutCause(t.Context(), hangTimeout, errors.New("an event does not come"))
+		ctx, cancel := context.WithTimeoutCause(t.Context(), hangTimeout, errors.New("timed out waiting for an event"))
 		defer cancel()
 		s := newStateful(t, DefaultSlots)
 		s.run(t)

@@ -18,7 +18,8 @@ func TestBacklogKeepsOrder(t *testing.T) {
 		}
 		seen := 0
 		for i, u := range b.all() {
-			if seen++; u.Revision != popped+uint64(i) {
+			seen++
+			if u.Revision != popped+uint64(i) {
 				t.Fatalf("position %d has update %d, want %d", i, u.Revision, popped+uint64(i))
 			}
 		}

@@ -59,7 +59,8 @@ func (t *keyTable) get(key string) keyState {
 // set replaces the state of a key.
 func (t *keyTable) set(key string, k keyState) {
 	before := len(t.changed)
-	if t.changed[key] = k; len(t.changed) > before {
+	t.changed[key] = k
+	if len(t.changed) > before {
 		t.highest = max(t.highest, key)
 		t.removeListed(key)
 	}
@@ -131,7 +132,8 @@ func (t *keyTable) find(key string) (*segment, int) {
 func (t *keyTable) removeListed(key string) {
 	if s, i := t.find(key); s != nil {
 		s.revisions[i] = 0
-		if t.listed--; t.listed == 0 {
+		t.listed--
+		if t.listed == 0 {
 			t.segments = nil
 		}
 	}

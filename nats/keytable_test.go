@@ -41,14 +41,16 @@ func TestKeyTableIsAMap(t *testing.T) {
 			}
 		}
 		all := table.where(func(keyState) bool { return true })
-		if slices.Sort(all); !slices.Equal(all, slices.Sorted(maps.Keys(want))) || table.len() != len(want) {
+		slices.Sort(all)
+		if !slices.Equal(all, slices.Sorted(maps.Keys(want))) || table.len() != len(want) {
 			t.Fatalf("list %d: the table yields %d keys and counts %d, want %d", list, len(all), table.len(), len(want))
 		}
 		if list%2 == 0 {
 			for _, key := range all {
 				table.remove(key)
 			}
-			if clear(want); table.segments != nil {
+			clear(want)
+			if table.segments != nil {
 				t.Fatal("an empty table keeps its segments")
 			}
 		}

@@ -152,7 +152,8 @@ func TestNewLeaderTriggersRetry(t *testing.T) {
 	}
 	var requests []string
 	if _, err := nodes.Subscribe("kv.>", func(m *nats.Msg) {
-		if requests = append(requests, m.Subject); len(requests) == 1 {
+		requests = append(requests, m.Subject)
+		if len(requests) == 1 {
 			lead(2)
 		} else if err := m.RespondMsg(&nats.Msg{Header: protocol.Chunk{Revision: 7, Number: 1, Last: true}.Header()}); err != nil {
 			t.Error(err)
@@ -292,7 +293,8 @@ func TestLateRejectionByFormerLeader(t *testing.T) {
 	c, leaders := forUser(t, []string{">"}, []string{">"})
 	var requests []*nats.Msg
 	if _, err := leaders.Subscribe("kv.put.a", func(m *nats.Msg) {
-		if requests = append(requests, m); len(requests) == 2 {
+		requests = append(requests, m)
+		if len(requests) == 2 {
 			requests[0].RespondMsg(&nats.Msg{Header: nats.Header{micro.ErrorCodeHeader: {"503"}, micro.ErrorHeader: {"this node is no longer the leader"}}})
 			m.RespondMsg(&nats.Msg{Header: nats.Header{protocol.HeaderRev: {"7"}}})
 		}

@@ -129,7 +129,7 @@ func (t *leaderTerm) run(ctx context.Context) error {
 		return err
 	}
 	if !leads {
-		<-ctx.Done() // followLeadership is about to end this leaderTerm
+		<-ctx.Done() // followLeadership is about to end this term
 		return nil
 	}
 	if !n.publishing.HearsLeader() && n.consensus.Auth.MissesMember() {

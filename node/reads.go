@@ -92,7 +92,7 @@ func optionsOf(opts []ReadOption) (o readOptions) {
 type reads struct {
 	*readGate               // for linearizable reads on the leader
 	follower  *readGate     // for linearizable reads on a follower
-	lastQuery time.Time     // when the leader was last queried; used only by follower
+	lastQuery time.Time     // when the leader was last queried; used only by follower.run
 	recovery  recovery      // for all reads after a start
 	pace      *service.Pace // shared by all bulk reads
 }

@@ -211,7 +211,8 @@ func TestWaiterWatches(t *testing.T) {
 		if _, err := n.Delete(t.Context(), "job.lock.holder"); err != nil {
 			t.Fatal(err)
 		}
-		if d.succeeded(); lists.Load() > 4 { // allows for retries on a busy machine
+		d.succeeded()
+		if lists.Load() > 4 { // allows for retries on a busy machine
 			t.Errorf("the contender listed the queue %d times; want 2", lists.Load())
 		}
 	})

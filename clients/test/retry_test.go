@@ -99,7 +99,8 @@ func TestBusyNodeIsNotLeft(t *testing.T) {
 			}
 			node.ServeHTTP(w, r)
 		})
-		if startDriver(t, l, nil, busy, n.HTTPURL()).do("put", "a", ""); requests.Load() < 2 {
+		startDriver(t, l, nil, busy, n.HTTPURL()).do("put", "a", "")
+		if requests.Load() < 2 {
 			t.Error("the client left the node")
 		}
 	})
@@ -111,7 +112,8 @@ func TestHoldThroughAFullStore(t *testing.T) {
 		n := nodetest.Start(t, func(c *node.Config) { c.MaxDataBytes = 1_000_000 })
 		var puts atomic.Int64
 		d := startDriver(t, l, nil, intercept(t, n, func(w http.ResponseWriter, r *http.Request, node http.Handler) {
-			if node.ServeHTTP(w, r); r.Method == http.MethodPut {
+			node.ServeHTTP(w, r)
+			if r.Method == http.MethodPut {
 				puts.Add(1)
 			}
 		}))
@@ -195,7 +197,8 @@ func TestClosedIdleConnections(t *testing.T) {
 		d := startDriver(t, python, nil, first.URL, second)
 		d.do("put", "a", "")
 		first.CloseClientConnections()
-		if d.do("get", "a"); moved.Load() {
+		d.do("get", "a")
+		if moved.Load() {
 			return errors.New("the client left the node")
 		}
 		return nil

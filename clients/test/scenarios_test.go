@@ -84,7 +84,8 @@ func together(t *testing.T, drivers []*driver, f func(*driver)) {
 	for _, d := range drivers {
 		running.Go(func() { f(d) })
 	}
-	if running.Wait(); t.Failed() {
+	running.Wait()
+	if t.Failed() {
 		t.FailNow()
 	}
 }
@@ -170,7 +171,8 @@ func sumsOverBatches(t *testing.T, c cluster, readers []*driver) {
 	together(t, append(readers, writers[0]), func(d *driver) {
 		if d == writers[0] {
 			for n := 1; n <= batches; n++ {
-				if writers[n%len(writers)].do("batch", transfer(n)); n == batches/2 {
+				writers[n%len(writers)].do("batch", transfer(n))
+				if n == batches/2 {
 					c[0].signal(syscall.SIGKILL)
 				}
 			}

@@ -39,7 +39,7 @@ const (
 )
 
 func testEndToEnd(t *testing.T) {
-	ctx, cancel := context.WithTimeoutCause(t.Context(), hangTimeout, errors.New("a consumer or the writer waits for ever"))
+	ctx, cancel := context.WithTimeoutCause(t.Context(), hangTimeout, errors.New("timed out waiting for a consumer or the writer"))
 	defer cancel()
 	w := newWorld(t)
 	running, stop := context.WithCancel(ctx)

@@ -74,7 +74,8 @@ func DecodeChunk(m *nats.Msg) (c Chunk, err error) {
 	default:
 		return Chunk{}, badChunk(m, HeaderLast)
 	}
-	switch c.Encoding = Encoding(m.Header.Get(HeaderEncoding)); c.Encoding {
+	c.Encoding = Encoding(m.Header.Get(HeaderEncoding))
+	switch c.Encoding {
 	case Text, Binary, Snappy:
 	default:
 		return Chunk{}, badChunk(m, HeaderEncoding)
@@ -229,7 +230,8 @@ func (c *Change) parseLine(line []byte) (length uint64, err error) {
 		return 0, fmt.Errorf("its line has %d fields, not 6", len(fields))
 	}
 	op, known := fanout.ParseOp(string(fields[0]))
-	if c.Op = op; !known || op > fanout.Expire {
+	c.Op = op
+	if !known || op > fanout.Expire {
 		return 0, badField("operation", fields[0])
 	}
 	if c.Revision, err = parseDecimal(fields[1]); err != nil || c.Revision == 0 {

@@ -133,7 +133,8 @@ func TestBadChunks(t *testing.T) {
 			if last != nil {
 				t.Fatalf("%q: DecodeChanges continued after the error %v", c.data, last)
 			}
-			if last = err; err == nil {
+			last = err
+			if err == nil {
 				entries++
 			}
 		}

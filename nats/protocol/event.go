@@ -70,7 +70,8 @@ func (s Subjects) DecodeEvent(m *nats.Msg) (*fanout.Event, error) {
 	}
 	e := &fanout.Event{Key: key}
 	op, ok := fanout.ParseOp(m.Header.Get(HeaderOp))
-	if e.Op = op; !ok || e.Control() {
+	e.Op = op
+	if !ok || e.Control() {
 		return nil, badHeader(m, HeaderOp)
 	}
 	if e.Revision, err = strconv.ParseUint(m.Header.Get(HeaderRev), 10, 64); err != nil || e.Revision == 0 {

@@ -24,7 +24,8 @@ func (r Rights) Explain(s Subjects, denied string) string {
 	if !isWatch {
 		request, _ := strings.CutPrefix(denied, s.kvRoot()+".")
 		var op string
-		switch op, keys, _ = strings.Cut(strings.TrimPrefix(request, "stale."), "."); op {
+		op, keys, _ = strings.Cut(strings.TrimPrefix(request, "stale."), ".")
+		switch op {
 		case "get", "list", "since":
 		case "put", "delete", "renew", "batch":
 			verb, prefixes = "write", r.Write

@@ -62,7 +62,8 @@ func (a *AckTracker) SetMembers(ids []string) {
 	defer a.mu.Unlock()
 	members := make(map[string]*nodeState, len(ids))
 	for _, id := range ids {
-		if members[id] = a.members[id]; members[id] == nil {
+		members[id] = a.members[id]
+		if members[id] == nil {
 			members[id] = new(nodeState)
 		}
 	}

@@ -409,7 +409,7 @@ func TestPublisherDrainWaitsForNodes(t *testing.T) {
 	b.listener.untilCovered(b.ctx, b.revision)
 	held("no node has acknowledged a beacon")
 	b.silence()
-	if err := natstest.Receive(t, b.ctx, "Drain returns although no node answers", drained); err != nil {
+	if err := natstest.Receive(t, b.ctx, "Drain returns although no node acknowledges", drained); err != nil {
 		t.Fatal(err)
 	}
 	b.listener.settle(b.ctx)

@@ -82,7 +82,8 @@ func (t *BeaconTracker) Beacon(b protocol.Beacon, routes map[string]uint64) (pro
 	t.term = b.Term
 	route, proven := uint64(0), true
 	if t.local && b.Node != t.node {
-		if route = routes[b.Node]; route == 0 {
+		route = routes[b.Node]
+		if route == 0 {
 			return protocol.Ack{}, false
 		}
 		proven = b.Routes[t.node] == route

@@ -633,7 +633,8 @@ func TestPublisherEndsUnderLoad(t *testing.T) {
 	b := newBridge(t, bridgeOptions{inProcess: true})
 	events := 0
 	b.publisher.o.Interest = func(string) bool {
-		if events++; events == 1 {
+		events++
+		if events == 1 {
 			b.cancel(errOwnerStopped)
 		}
 		return true

@@ -84,7 +84,8 @@ func (s *session) publishEvents(ctx context.Context) error {
 		pause := p.pause(events)
 		clear(events)
 		signal(s.dirty)
-		if since += len(events); since >= protocol.BeaconEvents {
+		since += len(events)
+		if since >= protocol.BeaconEvents {
 			since = 0
 			signal(s.beacons)
 		}
@@ -270,7 +271,8 @@ func (s *session) publishBundle(b *bundle) error {
 		return nil
 	}
 	err := s.p.o.Conn.Publish(b.subject, b.data)
-	if b.data = b.data[:0]; cap(b.data) > 2*maxBundle {
+	b.data = b.data[:0]
+	if cap(b.data) > 2*maxBundle {
 		b.data = nil
 	}
 	if errors.Is(err, nats.ErrMaxPayload) {

@@ -104,7 +104,7 @@ func TestBundles(t *testing.T) {
 	b.revision++
 	ring.Push(&fanout.Event{Op: fanout.Put, Key: "x.y", Revision: b.revision})
 	ring.Flush()
-	natstest.Receive(t, ctx, "who subscribes later receives the next event", late)
+	natstest.Receive(t, ctx, "a late subscriber receives the next event", late)
 	for i := range bundles {
 		for len(bundles[i]) > 0 {
 			<-bundles[i]
