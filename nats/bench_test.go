@@ -42,7 +42,7 @@ func BenchmarkWatchEvent(b *testing.B) {
 		revision++
 		e.PrevRevision, e.Revision = e.Revision, revision
 		m := w.client.o.Subjects.EncodeEvent(e)
-		w.receive(m)
+		w.sub.receive(m)
 		if _, ok, _ := w.take(); !ok {
 			b.Fatal("no update")
 		}

@@ -97,7 +97,7 @@ func TestBundleOvertakesEvents(t *testing.T) {
 		l.publish("k")
 	}
 	wait.Eventually(t, "a bundle has arrived", func() bool {
-		n, err := l.w.bundles.Delivered()
+		n, err := l.w.sub.bundles.Delivered()
 		return err == nil && n > 0
 	})
 	l.w.mu.Unlock()
@@ -113,17 +113,17 @@ func TestBundleOvertakesEvents(t *testing.T) {
 func TestSwitchAfterSkippedBundle(t *testing.T) {
 	t.Parallel()
 	w := newTestWatch(t, 10)
-	w.bundles = &feed{}
+	w.sub.bundles = &feed{}
 	event := func(key string, revision uint64) *fanout.Event {
 		return &fanout.Event{Op: fanout.Put, Key: key, Revision: revision, Time: time.Now()}
 	}
-	w.receiveBundle(&nats.Msg{Data: protocol.AppendEvent(nil, event("b", 2))})
-	w.receive(w.client.o.Subjects.EncodeEvent(event("a", 1)))
-	if w.bundled {
+	w.sub.receiveBundle(&nats.Msg{Data: protocol.AppendEvent(nil, event("b", 2))})
+	w.sub.receive(w.client.o.Subjects.EncodeEvent(event("a", 1)))
+	if w.sub.source != fromEvents {
 		t.Fatal("the watch has switched, although the change of the skipped bundle is still missing")
 	}
-	w.receive(w.client.o.Subjects.EncodeEvent(event("b", 2)))
-	w.receiveBundle(&nats.Msg{Data: protocol.AppendEvent(nil, event("c", 3))})
+	w.sub.receive(w.client.o.Subjects.EncodeEvent(event("b", 2)))
+	w.sub.receiveBundle(&nats.Msg{Data: protocol.AppendEvent(nil, event("c", 3))})
 	if got := strings.Join(w.taken(), " "); got != "a b c" {
 		t.Errorf("got %q, want a b c", got)
 	}

@@ -153,7 +153,7 @@ func TestMirrorShowsOnlyStatesOfTheStore(t *testing.T) {
 			m.c.remove(m.w)
 			m.t.Cleanup(m.w.Stop)
 			m.c.o.Conn.SetErrorHandler(func(*nats.Conn, *nats.Subscription, error) {})
-			if err := m.w.events.SetPendingLimits(100, 500); err != nil {
+			if err := m.w.sub.events.SetPendingLimits(100, 500); err != nil {
 				m.t.Fatal(err)
 			}
 			large := m.batch("a")

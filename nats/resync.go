@@ -310,9 +310,7 @@ func (w *Watch) finishResync(t resyncTask, revision uint64, healed int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.stats.CatchUps++
-	// If a verification finds changes although no bundle has arrived, the watch returns to events.
-	w.bundlesLost = w.bundled && t.wanted == w.done && healed > 0 && w.stats.Events == w.eventsAtResync
-	w.eventsAtResync = w.stats.Events
+	w.sub.checkBundles(t.wanted == w.done && healed > 0)
 	if w.epoch != t.epoch {
 		return
 	}

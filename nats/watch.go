@@ -155,16 +155,12 @@ type Watch struct {
 
 	room chan struct{} // one slot, wakes the watch's own list: the backlog has room
 
-	mu          sync.Mutex
-	err         error         // why the watch has ended; nil while it runs
-	events      *feed         // nil while bundles replace it
-	bundles     *feed         // nil if there are none
-	bundled     bool          // changes come in bundles, and events are ignored
-	skipped     *fanout.Event // last event of the bundles that were ignored; nil if there is none
-	bundlesLost bool          // there were changes, but no bundle arrived
-	keys        *keyTracker
-	backlog     backlog
-	stats       WatchStats
+	mu      sync.Mutex
+	err     error // why the watch has ended; nil while it runs
+	sub     subscription
+	keys    *keyTracker
+	backlog backlog
+	stats   WatchStats
 
 	// What was reported to the consumer.
 	synced         bool
@@ -173,17 +169,16 @@ type Watch struct {
 	lossUnreported bool  // of a raw watch: the backlog had no room for a change or a loss
 
 	// What the watch knows.
-	listed         bool   // a list was completed, so changes since keys.floor are enough
-	settled        bool   // all changes up to keys.floor are known
-	newest         uint64 // highest revision of an event since the store was last replaced
-	eventsAtResync uint64 // number of events until the last resync
-	epoch          uint64 // incremented when the store is replaced or deleted keys are forgotten, which invalidates replies in flight
-	overflowed     bool   // the backlog was full; events are dropped until it is empty and a resync starts
-	silence        string // why beacons have stopped; empty while they arrive
-	revoked        string // why the NATS server revoked the event subscription; otherwise empty
-	cluster        string // ID of the cluster that the revisions belong to; empty until a reply or a beacon arrives
-	formerCluster  string // with KeepKeys: ID of an earlier cluster whose keys the consumer may still have
-	keepsKeys      bool   // the cluster lacks many keys of the former one, and their deletion is withheld
+	listed        bool   // a list was completed, so changes since keys.floor are enough
+	settled       bool   // all changes up to keys.floor are known
+	newest        uint64 // highest revision of an event since the store was last replaced
+	epoch         uint64 // incremented when the store is replaced or deleted keys are forgotten, which invalidates replies in flight
+	overflowed    bool   // the backlog was full; events are dropped until it is empty and a resync starts
+	silence       string // why beacons have stopped; empty while they arrive
+	revoked       string // why the NATS server revoked the event subscription; otherwise empty
+	cluster       string // ID of the cluster that the revisions belong to; empty until a reply or a beacon arrives
+	formerCluster string // with KeepKeys: ID of an earlier cluster whose keys the consumer may still have
+	keepsKeys     bool   // the cluster lacks many keys of the former one, and their deletion is withheld
 
 	// A resync is due while wanted and done differ, and at verifyAt.
 	wanted     uint64    // number of reasons to resync so far
@@ -258,27 +253,28 @@ func (c *Client) watch(ctx context.Context, pattern string, o WatchOptions, mirr
 		backlog: backlog{maxItems: o.MaxPending, maxBytes: o.MaxPendingBytes},
 		ended:   make(chan struct{}), room: make(chan struct{}, 1), ready: make(chan struct{}, 1),
 	}
+	w.sub.w = w
 	if mirror {
 		w.gate = &gate{held: w.backlog, oneKey: !strings.ContainsAny(pattern, "*>")}
 	}
 	before := c.o.Conn.LastError()
 	err := c.startMonitor()
 	if err == nil {
-		err = w.subscribe(ctx, before)
+		err = w.sub.start(ctx, before)
 	}
 	if err != nil {
 		cancel()
 		return nil, cmp.Or(c.checkOpen(), err) // Close may have closed the connection
 	}
 	if err := c.add(w); err != nil {
-		w.unsubscribe()
+		w.sub.close()
 		cancel()
 		return nil, err
 	}
 	unhook := context.AfterFunc(ctx, func() { w.fail(context.Cause(ctx)) })
 	context.AfterFunc(running, func() {
 		unhook()
-		w.unsubscribe()
+		w.sub.close()
 		c.remove(w)
 		close(w.ended)
 	})
@@ -571,6 +567,19 @@ func (w *Watch) check() (verifyAt, staleAt time.Time) {
 	}
 	w.notifyState()
 	return w.verifyAt, w.staleAt
+}
+
+// checkDropped reacts to messages that nats.go has dropped.
+func (w *Watch) checkDropped() {
+	if !w.sub.lost() {
+		return
+	}
+	w.stats.Losses++
+	if w.o.Raw {
+		w.notify(Update{Kind: Lost, Cause: "the client library dropped an event because its buffer was full"})
+	} else {
+		w.scheduleResync()
+	}
 }
 
 // leaderSilent marks the watch stale because beacons have stopped. It locks w.mu.

@@ -31,11 +31,13 @@ func newTestWatch(t testing.TB, room int) *Watch {
 	c := &Client{o: o, watches: make(map[*Watch]struct{})}
 	c.monitor, c.resyncer = newLeaderMonitor(c), newResyncer(c)
 	c.resyncer.lists, c.resyncer.ended = make(chan struct{}, 1), true
-	return &Watch{
+	w := &Watch{
 		client: c, pattern: ">", o: WatchOptions{MaxKeys: 1000}, keys: newKeyTracker(false), cancel: func() {},
 		backlog: backlog{maxItems: room, maxBytes: 1 << 20},
 		room:    make(chan struct{}, 1), ready: make(chan struct{}, 1), wanted: 1,
 	}
+	w.sub.w = w
+	return w
 }
 
 // due returns the next resync of the watch, and whether it is due, and begins it if it is.
@@ -91,7 +93,7 @@ func TestResyncWaitsForConsumer(t *testing.T) {
 	w := newTestWatch(t, 4)
 	w.wanted, w.done = 2, 1
 	for i := range uint64(5) {
-		w.receive(w.client.o.Subjects.EncodeEvent(&fanout.Event{Op: fanout.Put, Key: string('a' + rune(i)), Revision: i + 1, Time: time.Now()}))
+		w.sub.receive(w.client.o.Subjects.EncodeEvent(&fanout.Event{Op: fanout.Put, Key: string('a' + rune(i)), Revision: i + 1, Time: time.Now()}))
 	}
 	if !w.overflowed {
 		t.Fatal("the queue has not overflowed")
@@ -105,7 +107,7 @@ func TestResyncWaitsForConsumer(t *testing.T) {
 	if !w.resyncing {
 		t.Error("the watch does not ask for a resync when the consumer has emptied the queue")
 	}
-	w.receive(w.client.o.Subjects.EncodeEvent(&fanout.Event{Op: fanout.Put, Key: "f", Revision: 6, Time: time.Now()}))
+	w.sub.receive(w.client.o.Subjects.EncodeEvent(&fanout.Event{Op: fanout.Put, Key: "f", Revision: 6, Time: time.Now()}))
 	if w.taken() != nil {
 		t.Error("the queue fills again while the watch waits for its turn to resync")
 	}
@@ -133,7 +135,7 @@ func TestOverflowDuringResync(t *testing.T) {
 	}
 	apply(task, 20, putAt("a", 6), putAt("b", 7), putAt("c", 8), putAt("d", 9))
 	for revision := range uint64(3) {
-		w.receive(w.client.o.Subjects.EncodeEvent(&fanout.Event{
+		w.sub.receive(w.client.o.Subjects.EncodeEvent(&fanout.Event{
 			Op: fanout.Put, Key: "x", Revision: 21 + revision,
 			PrevRevision: 20 + revision, Time: time.Now(),
 		}))
@@ -176,7 +178,7 @@ func TestLateEventAfterList(t *testing.T) {
 	}
 	for _, e := range []fanout.Event{{Op: fanout.Put, Key: "k", Revision: 10}, {Op: fanout.Delete, Key: "k", Revision: 11, PrevRevision: 10}} {
 		e.Time = time.Now()
-		w.receive(w.client.o.Subjects.EncodeEvent(&e))
+		w.sub.receive(w.client.o.Subjects.EncodeEvent(&e))
 	}
 	w.finishResync(task, 20, 0)
 	wantTaken(t, w, "synced")
@@ -232,7 +234,7 @@ func TestDeletedKeysAreBounded(t *testing.T) {
 	}
 	key := func(i uint64) string { return fmt.Sprintf("k%d", i) }
 	event := func(op fanout.Op, i, revision, previous uint64) {
-		w.receive(w.client.o.Subjects.EncodeEvent(&fanout.Event{
+		w.sub.receive(w.client.o.Subjects.EncodeEvent(&fanout.Event{
 			Op: op, Key: key(i), Revision: revision,
 			PrevRevision: previous, Time: time.Now(),
 		}))
@@ -301,11 +303,11 @@ func TestLateEventDuringAList(t *testing.T) {
 	if _, err := w.applyChange(task, Change{Op: fanout.Put, Key: "k", Value: []byte("restored"), Revision: 50}, restored); err != nil {
 		t.Fatal(err)
 	}
-	w.receive(w.client.o.Subjects.EncodeEvent(&fanout.Event{
+	w.sub.receive(w.client.o.Subjects.EncodeEvent(&fanout.Event{
 		Op: fanout.Put, Key: "k", Value: []byte("before"), Revision: 100,
 		PrevRevision: 50,
 	}))
-	w.receive(w.client.o.Subjects.EncodeEvent(&fanout.Event{
+	w.sub.receive(w.client.o.Subjects.EncodeEvent(&fanout.Event{
 		Op: fanout.Put, Key: "k", Value: []byte("after"), Revision: 106,
 		PrevRevision: 50,
 	}))
@@ -372,7 +374,7 @@ func TestExistingKeysAreBounded(t *testing.T) {
 			w := newTestWatch(t, 100)
 			w.o.MaxKeys = most
 			event := func(c Change) {
-				w.receive(w.client.o.Subjects.EncodeEvent(&fanout.Event{Op: c.Op, Key: c.Key, Revision: c.Revision, Time: time.Now()}))
+				w.sub.receive(w.client.o.Subjects.EncodeEvent(&fanout.Event{Op: c.Op, Key: c.Key, Revision: c.Revision, Time: time.Now()}))
 			}
 			answer := func(revision uint64, changes, during []Change) {
 				task, due := w.due()
@@ -654,7 +656,7 @@ func TestEventsOfTooManyKeys(t *testing.T) {
 	w := newTestWatch(t, 100)
 	w.o.MaxKeys = 3
 	for i := range uint64(10) {
-		w.receive(w.client.o.Subjects.EncodeEvent(&fanout.Event{Op: fanout.Put, Key: fmt.Sprint(i), Revision: i + 1, Time: time.Now()}))
+		w.sub.receive(w.client.o.Subjects.EncodeEvent(&fanout.Event{Op: fanout.Put, Key: fmt.Sprint(i), Revision: i + 1, Time: time.Now()}))
 	}
 	if n := w.Stats().Keys; w.err != nil || n > 2*w.o.MaxKeys+1 {
 		t.Fatalf("the watch remembers %d keys, and has ended with %v", n, w.err)
