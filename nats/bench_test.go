@@ -30,7 +30,7 @@ func BenchmarkPut(b *testing.B) {
 // BenchmarkWatchEvent measures what a watch that repairs itself does with an event, without nats.go.
 func BenchmarkWatchEvent(b *testing.B) {
 	w := newTestWatch(b, 1000)
-	w.listed, w.settled = true, true
+	w.resync.kind, w.phase = fetchChanges, settled
 	events := make([]*fanout.Event, 1000)
 	for i := range events {
 		events[i] = &fanout.Event{Op: fanout.Put, Key: fmt.Sprintf("app.%d", i), Value: make([]byte, 128), Time: time.Now()}

@@ -114,7 +114,7 @@ func (s *subscription) receiveBundle(m *nats.Msg) {
 	if s.source == fromEvents {
 		// Start with a bundle that continues the events without a gap. The changes in earlier bundles also arrive as
 		// events.
-		if first := events[0]; first.Batch > 0 || first.Revision > w.newest {
+		if first := events[0]; first.Batch > 0 || first.Revision > w.origin.newest {
 			s.skipped = events[len(events)-1]
 			return
 		}

@@ -128,7 +128,7 @@ func TestSilenceIsNoticedInTime(t *testing.T) {
 		verify := func(at time.Time) {
 			w.mu.Lock()
 			defer w.mu.Unlock()
-			w.verifyAt = at
+			w.resync.verifyAt = at
 		}
 		for n := range uint64(5) {
 			time.Sleep(protocol.BeaconPeriod) // of the test's own clock

@@ -219,7 +219,7 @@ func (w *Watch) hold(e *fanout.Event) {
 }
 
 // gateOpen reports whether held events may be admitted.
-func (w *Watch) gateOpen() bool { return w.err == nil && w.wanted == w.done && !w.gate.replying }
+func (w *Watch) gateOpen() bool { return w.err == nil && !w.resync.pending() && !w.gate.replying }
 
 // admit queues held revisions for the mirror until one is incomplete or may follow a gap.
 func (w *Watch) admit() {
@@ -306,7 +306,7 @@ func (w *Watch) awaitBatch() {
 func (w *Watch) replied(t resyncTask, revision uint64) {
 	g := w.gate
 	g.replying, g.repliedOn = false, t.connection
-	if t.wanted == w.done {
+	if t.verification {
 		g.verified()
 	}
 	if w.keys.mustReach <= revision { // otherwise a resumed list has mixed two states, and a catch-up follows

@@ -103,7 +103,7 @@ func (m *mirrored) idle() {
 	wait.Eventually(m.t, "the watch is idle", func() bool {
 		m.w.mu.Lock()
 		defer m.w.mu.Unlock()
-		return m.w.gateOpen() && !m.w.resyncing
+		return m.w.gateOpen() && !m.w.resync.queued
 	})
 }
 
@@ -216,7 +216,7 @@ func TestMirrorNeedsNoRequestsWithoutLoss(t *testing.T) {
 		w.handle(&fanout.Event{Op: fanout.Put, Key: "b", Revision: 2, Batch: 1, BatchSize: 2})
 		w.handle(&fanout.Event{Op: fanout.Delete, Key: "a", Revision: 5, PrevRevision: 2})
 	}
-	if w.wanted != w.done {
+	if w.resync.pending() {
 		t.Error("the watch catches up")
 	}
 	w.mu.Unlock()

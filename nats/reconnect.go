@@ -228,7 +228,7 @@ func (c *wrongCluster) leave(client *Client) {
 	client.eachWatch(func(w *Watch) {
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		kept = kept || w.keepsKeys
+		kept = kept || w.origin.keepsKeys
 	})
 	if conn := client.o.Conn; c.due(time.Now(), kept) && len(conn.Servers()) > 1 {
 		client.o.Logger.Warn("disconnecting to look for the cluster that has the keys on another server", "server", conn.ConnectedUrlRedacted())

@@ -44,8 +44,8 @@ type resyncReason struct {
 
 // scheduleResync queues a resync. The caller must hold w.mu.
 func (w *Watch) scheduleResync() {
-	w.wanted++
-	w.expectReply()
+	w.resync.wanted++
+	w.resync.expectReply()
 	w.client.resyncer.add(w)
 }
 
@@ -53,15 +53,8 @@ func (w *Watch) scheduleResync() {
 func (w *Watch) requestResync() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.wanted == w.done {
+	if !w.resync.pending() {
 		w.scheduleResync()
-	}
-}
-
-// expectReply arranges for the watch to become stale if no reply arrives within maxSilence.
-func (w *Watch) expectReply() {
-	if w.staleAt.IsZero() {
-		w.staleAt = time.Now().Add(maxSilence)
 	}
 }
 
@@ -70,10 +63,10 @@ func (w *Watch) expectReply() {
 func (w *Watch) listAgain(full bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.listed = false
+	w.resync.needList()
 	if !full {
 		w.scheduleResync()
-	} else if !w.overflowed {
+	} else if w.phase != overflowed {
 		w.overflow()
 	}
 }
@@ -85,18 +78,18 @@ func (w *Watch) resyncFor(d resyncReason) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.silence = ""
-	if d.mayPredate && w.settled && w.keys.floor >= d.lostRange.To {
+	if d.mayPredate && w.phase == settled && w.keys.floor >= d.lostRange.To {
 		return
 	}
 	if d.canWait {
-		w.mustVerify = true
-		if w.verifyAt.IsZero() {
-			w.verifyAt = w.client.resyncer.nextVerification()
+		w.resync.urgency = max(w.resync.urgency, required)
+		if w.resync.verifyAt.IsZero() {
+			w.resync.verifyAt = w.client.resyncer.nextVerification()
 		}
 		return
 	}
-	if w.o.Raw && d.mayPredate && !w.settled {
-		w.epoch++ // the watch starts after the loss, with the reply to its next request
+	if w.o.Raw && d.mayPredate && w.phase != settled {
+		w.resync.discardReplies() // the watch starts after the loss, with the reply to its next request
 		w.scheduleResync()
 		return
 	}
@@ -110,42 +103,26 @@ func (w *Watch) resyncFor(d resyncReason) {
 	w.scheduleResync()
 }
 
-// resyncTask describes a resync that is due.
-type resyncTask struct {
-	wanted uint64 // value of Watch.wanted that the resync will satisfy
-	epoch  uint64 // value of Watch.epoch; the reply is obsolete in a later epoch
-	first  bool   // the first resync of the watch
-	list   bool   // request a list, not the changes since floor
-	floor  uint64
-	until  uint64 // of a verification: events after this revision may still be in flight; otherwise 0
-	newest uint64 // highest revision seen; a reply below it comes from another store
-
-	connection uint64 // number of the connection just before the request was sent
-}
-
-// inFlight reports whether the event of a change that a verification has found may still arrive.
-func (t resyncTask) inFlight(c Change) bool { return t.until > 0 && c.Revision > t.until }
-
 // nextTask returns the next resync and whether it is due. published and heard come from [leaderMonitor.state]. The
 // caller must hold w.mu.
 func (w *Watch) nextTask(now time.Time, published uint64, heard bool) (t resyncTask, due bool) {
 	t = resyncTask{
-		wanted: w.wanted, epoch: w.epoch, first: w.done == 0, list: !w.o.Raw && !w.listed,
-		floor: w.keys.floor, newest: max(w.newest, w.keys.floor),
+		kind: w.resync.kind, wanted: w.resync.wanted, epoch: w.resync.epoch, first: w.resync.done == 0, verification: !w.resync.pending(),
+		floor: w.keys.floor, newest: max(w.origin.newest, w.keys.floor),
 	}
 	switch {
 	case w.resyncBlocked():
 		return t, false
-	case w.wanted != w.done:
+	case w.resync.pending():
 		return t, true
-	case w.verifyAt.IsZero() || now.Before(w.verifyAt):
+	case w.resync.verifyAt.IsZero() || now.Before(w.resync.verifyAt):
 		return t, false
 	case w.o.Raw:
-	case heard && published <= w.keys.floor && len(w.keys.deleted) == 0 && !w.mustVerify:
-		w.verifyAt = w.client.resyncer.nextVerification()
+	case heard && published <= w.keys.floor && len(w.keys.deleted) == 0 && w.resync.urgency == routine:
+		w.resync.verifyAt = w.client.resyncer.nextVerification()
 		w.gate.verified()
 		return t, false // no need to verify: nothing was published since the last resync
-	case heard && len(w.keys.deleted) <= keptDeleted && !w.overdue:
+	case heard && len(w.keys.deleted) <= keptDeleted && w.resync.urgency != overdue:
 		t.until = max(published, w.keys.floor)
 	}
 	return t, true
@@ -153,18 +130,24 @@ func (w *Watch) nextTask(now time.Time, published uint64, heard bool) (t resyncT
 
 // resyncBlocked reports whether the watch has ended, or must wait for its consumer to empty the backlog. The caller
 // must hold w.mu.
-func (w *Watch) resyncBlocked() bool { return w.err != nil || w.overflowed && w.backlog.len() > 0 }
+func (w *Watch) resyncBlocked() bool {
+	return w.err != nil || w.phase == overflowed && w.backlog.len() > 0
+}
 
 // beginResync is nextTask for a request that is about to be sent. After an overflow, events are accepted again from
 // here on. Any earlier, and the backlog could fill up again before the request.
 func (w *Watch) beginResync(published uint64, heard bool) (t resyncTask, due bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if t, due = w.nextTask(time.Now(), published, heard); due {
-		w.overflowed = false
-		w.expectReply()
+	t, due = w.nextTask(time.Now(), published, heard)
+	if !due {
+		return t, false
 	}
-	return t, due
+	if w.phase == overflowed {
+		w.phase = unsettled
+	}
+	w.resync.expectReply()
+	return t, true
 }
 
 // beginReply prepares the watch for a reply with the state of a cluster at a revision. heard is the cluster of the
@@ -175,15 +158,15 @@ func (w *Watch) beginResync(published uint64, heard bool) (t resyncTask, due boo
 func (w *Watch) beginReply(t resyncTask, revision uint64, cluster, heard string) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.epoch != t.epoch {
+	if w.resync.obsolete(t) {
 		return false
 	}
-	w.cluster = cmp.Or(w.cluster, heard, cluster)
-	if cluster != "" && cluster != w.cluster {
+	w.origin.cluster = cmp.Or(w.origin.cluster, heard, cluster)
+	if cluster != "" && cluster != w.origin.cluster {
 		w.switchCluster(cluster)
 		return false
 	}
-	w.reportCluster()
+	w.origin.report()
 	if revision < t.newest {
 		w.restart()
 		return false
@@ -192,28 +175,25 @@ func (w *Watch) beginReply(t resyncTask, revision uint64, cluster, heard string)
 		w.gate.replying = true
 	}
 	w.keys.existing = 0
-	if t.list {
+	if t.kind == fetchList {
 		w.keys.beginList(revision)
 	}
 	return true
 }
 
-// clusterID returns the ID of the cluster that replied last, or "" if no node has reported one.
-func (w *Watch) clusterID() string {
+// awaitRoom returns a channel that is closed when the backlog is at most half full, or nil if it already is.
+func (w *Watch) awaitRoom(t resyncTask) (room <-chan struct{}, err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.cluster
-}
-
-// awaitRoom reports whether the backlog is at most half full. If not, w.room is signaled when it is.
-func (w *Watch) awaitRoom(t resyncTask) (roomy bool, err error) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.epoch != t.epoch {
-		return false, errObsolete
+	if w.resync.obsolete(t) {
+		return nil, errObsolete
 	}
-	w.awaitsRoom, w.staleAt = !w.backlog.halfEmpty(), time.Time{}
-	return !w.awaitsRoom, nil
+	w.resync.staleAt = time.Time{}
+	if w.backlog.halfEmpty() {
+		return nil, nil
+	}
+	w.room = make(chan struct{})
+	return w.room, nil
 }
 
 // errFull means that the backlog has no room for a change.
@@ -231,12 +211,12 @@ func (w *Watch) applyChanges(t resyncTask, changes []Change, revision uint64) (r
 	defer w.mu.Unlock()
 	for i, c := range changes {
 		switch {
-		case w.epoch != t.epoch || w.err != nil:
+		case w.resync.obsolete(t) || w.err != nil:
 			return changes[i:], healed, errObsolete
 		case w.backlog.full():
 			return changes[i:], healed, errFull
 		case i == 0:
-			w.staleAt = time.Now().Add(maxSilence)
+			w.resync.staleAt = time.Now().Add(maxSilence)
 		}
 		if isNew, before := w.track(t, c, revision); isNew {
 			var e *fanout.Event
@@ -247,7 +227,7 @@ func (w *Watch) applyChanges(t resyncTask, changes []Change, revision uint64) (r
 			}
 			setEvent(e, c, before)
 			w.push(Update{Kind: Changed, Event: e, Asked: true})
-			if t.list || !t.inFlight(c) {
+			if !t.inFlight(c) {
 				healed++
 			}
 		}
@@ -262,9 +242,9 @@ func (w *Watch) track(t resyncTask, c Change, revision uint64) (isNew bool, befo
 		w.keys.mustReach = max(w.keys.mustReach, revision) // a resumed list may continue at a later revision
 	}
 	switch {
-	case t.list && c.Op == fanout.Delete:
+	case t.kind == fetchList && c.Op == fanout.Delete:
 		return w.keys.applyUnlisted(c.Key, revision)
-	case t.list:
+	case t.kind == fetchList:
 		return w.keys.applyListed(c, revision)
 	case t.inFlight(c) && w.gate == nil:
 		// Applying it now would skip earlier changes that are also in flight. If its event is lost, the next
@@ -287,19 +267,19 @@ func setEvent(e *fanout.Event, c Change, before keyState) {
 func (w *Watch) unlisted(t resyncTask, revision uint64) []string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.epoch != t.epoch {
+	if w.resync.obsolete(t) {
 		return nil
 	}
 	// Ignore late events for keys that were deleted again before the list, because those deletions may be dropped if
 	// the backlog is full.
 	w.keys.floor = revision
 	missing := w.keys.missingFromList(revision)
-	before, present := w.keepsKeys, w.keys.countLive()-len(missing)
-	if w.keepsKeys = w.formerCluster != "" && w.formerCluster != w.cluster && len(missing) > present; !w.keepsKeys {
-		w.formerCluster = ""
+	keptBefore := w.origin.keepsKeys
+	w.origin.judgeList(len(missing), w.keys.countLive()-len(missing))
+	if !w.origin.keepsKeys {
 		return missing
 	}
-	if !before && !w.backlog.full() {
+	if !keptBefore && !w.backlog.full() {
 		w.stale = false // report Stale again, with the new cause
 	}
 	return nil
@@ -310,40 +290,42 @@ func (w *Watch) finishResync(t resyncTask, revision uint64, healed int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.stats.CatchUps++
-	w.sub.checkBundles(t.wanted == w.done && healed > 0)
-	if w.epoch != t.epoch {
+	w.sub.checkBundles(t.verification && healed > 0)
+	if w.resync.obsolete(t) {
 		return
 	}
 	if w.o.Raw {
-		if !w.settled && revision > 0 {
+		if w.phase != settled && revision > 0 {
 			w.keys.settle(revision)
-			w.settled = true
+			w.phase = settled
 		}
-		w.verifyAt = time.Time{}
+		w.resync.verifyAt = time.Time{}
 	} else {
 		if !t.first {
 			w.stats.Healed += uint64(healed)
 		}
-		w.listed, w.mustVerify = !w.keepsKeys, false
-		w.verifyAt = w.client.resyncer.nextVerification()
-		if t.wanted != w.done || healed > 0 {
+		w.resync.kind = fetchChanges
+		if w.origin.keepsKeys {
+			w.resync.needList() // only a list shows when the cluster has enough keys
+		}
+		w.resync.verifyAt = w.client.resyncer.nextVerification()
+		if !t.verification || healed > 0 {
 			spread := min(w.client.congestion.slack(), w.client.o.Verify) // others may still be starting
-			w.verifyAt = time.Now().Add(verifySoon + jitter(protocol.BeaconPeriod/4+spread))
+			w.resync.verifyAt = time.Now().Add(verifySoon + jitter(protocol.BeaconPeriod/4+spread))
 		}
 		if !w.keys.settle(revision) {
 			w.scheduleResync()
 		}
-		w.settled = !w.overflowed
+		if w.phase == unsettled {
+			w.phase = settled
+		}
 		w.checkKeyLimit(revision)
 	}
 	if w.gate != nil {
 		w.replied(t, revision)
 		defer w.admit() // after Fresh, which another catch-up would postpone
 	}
-	w.done, w.failure, w.staleAt, w.overdue = t.wanted, nil, time.Time{}, false
-	if w.done != w.wanted {
-		w.staleAt = time.Now().Add(maxSilence)
-	}
+	w.resync.succeeded(t)
 	w.notifyState()
 }
 
@@ -351,7 +333,7 @@ func (w *Watch) finishResync(t resyncTask, revision uint64, healed int) {
 // later changes exceed the limit, it schedules another resync.
 func (w *Watch) checkKeyLimit(revision uint64) {
 	switch {
-	case w.keys.countLive() <= w.o.MaxKeys, w.keepsKeys && w.keys.existing <= w.o.MaxKeys:
+	case w.keys.countLive() <= w.o.MaxKeys, w.origin.keepsKeys && w.keys.existing <= w.o.MaxKeys:
 	case w.keys.countLiveAt(revision) > w.o.MaxKeys:
 		w.endWith(ErrTooManyKeys)
 	default:
@@ -363,12 +345,12 @@ func (w *Watch) checkKeyLimit(revision uint64) {
 func (w *Watch) resynced(err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.resyncing, w.failure = false, err
+	w.resync.queued, w.resync.failure = false, err
 	switch {
 	case w.resyncBlocked():
-	case err != nil || w.wanted != w.done:
+	case err != nil || w.resync.pending():
 		w.client.resyncer.add(w)
 	default:
-		w.staleAt = time.Time{}
+		w.resync.staleAt = time.Time{}
 	}
 }

@@ -280,7 +280,7 @@ func TestRawWatchBeginsAfterALoss(t *testing.T) {
 	wait.Eventually(t, "the watch hears of the loss", func() bool {
 		l.w.mu.Lock()
 		defer l.w.mu.Unlock()
-		return l.w.wanted > 1
+		return l.w.resync.wanted > 1
 	})
 	answer(beforeLoss, "6")
 	answer(natstest.Receive(t, l.ctx, "a request after the loss", requests), "8")

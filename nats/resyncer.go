@@ -69,15 +69,15 @@ func (r *resyncer) nextVerification() time.Time {
 
 // add queues a watch that may need a resync. The caller must hold w.mu.
 func (r *resyncer) add(w *Watch) {
-	if w.resyncing {
+	if w.resync.queued {
 		return
 	}
-	w.resyncing = true
+	w.resync.queued = true
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	switch {
 	case r.ended:
-	case w.o.Raw || w.listed || !strings.ContainsAny(w.pattern, "*>"):
+	case w.resync.kind != fetchList || !strings.ContainsAny(w.pattern, "*>"):
 		r.waiting = append(r.waiting, w)
 		wake(r.wakeup)
 	default: // it needs the state of a pattern
@@ -165,9 +165,9 @@ func (r *resyncer) resyncAll(ctx context.Context, turns chan struct{}, watches [
 		t, due := w.beginResync(published, heard)
 		switch p := (&member{w: w, task: t}); {
 		case !due:
-		case w.o.Raw:
+		case t.kind == fetchRevision:
 			raw = append(raw, p)
-		case t.list:
+		case t.kind == fetchList:
 			if turns == r.lists {
 				p.lists = turns
 			}
@@ -225,7 +225,7 @@ func (r *resyncer) fetch(ctx context.Context, group resyncGroup) error {
 	switch {
 	case group.raw():
 		request.patterns, request.any = group.patterns[:1], false
-	case group.members[0].task.list:
+	case group.members[0].task.kind == fetchList:
 		request.op = "list"
 	default:
 		request.header = sinceHeader(group.floor())
@@ -295,11 +295,12 @@ func (p *member) waitForRoom(ctx context.Context) error {
 	<-p.lists
 	defer func() { p.lists <- struct{}{} }()
 	for {
-		if roomy, err := p.w.awaitRoom(p.task); roomy || err != nil {
+		room, err := p.w.awaitRoom(p.task)
+		if room == nil {
 			return err
 		}
 		select {
-		case <-p.w.room:
+		case <-room:
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}
@@ -307,7 +308,7 @@ func (p *member) waitForRoom(ctx context.Context) error {
 }
 
 func (p *member) finish(ctx context.Context, revision uint64) {
-	if p.task.list && !p.done {
+	if p.task.kind == fetchList && !p.done {
 		for _, key := range p.w.unlisted(p.task, revision) {
 			p.apply(ctx, []Change{{Op: fanout.Delete, Key: key, Revision: revision}}, revision)
 		}
@@ -328,7 +329,7 @@ type resyncGroup struct {
 	split    int32    // value of sharing.split when the group was formed
 }
 
-func (g *resyncGroup) raw() bool { return g.members[0].w.o.Raw }
+func (g *resyncGroup) raw() bool { return g.members[0].task.kind == fetchRevision }
 
 // floor returns the revision up to which all watches of the group have every change.
 func (g *resyncGroup) floor() uint64 {

@@ -146,51 +146,45 @@ type Watch struct {
 	o       WatchOptions
 	gate    *gate // nil unless the consumer is a mirror
 
-	onCluster func(id string) // see reportCluster; nil for a mirror, which reports the cluster itself
-
 	running context.Context // ends with the watch
 	cancel  context.CancelFunc
 	ended   chan struct{} // closed when the subscription has ended
 	ready   chan struct{} // one slot, wakes the consumer: there is an update, or the watch has ended
 
-	room chan struct{} // one slot, wakes the watch's own list: the backlog has room
+	mu     sync.Mutex
+	err    error // why the watch has ended; nil while it runs
+	phase  watchPhase
+	sub    subscription
+	resync schedule
+	origin origin
+	keys   *keyTracker
+	stats  WatchStats
 
-	mu      sync.Mutex
-	err     error // why the watch has ended; nil while it runs
-	sub     subscription
-	keys    *keyTracker
+	silence string // why beacons have stopped; empty while they arrive
+	revoked string // why the NATS server revoked the event subscription; otherwise empty
+
 	backlog backlog
-	stats   WatchStats
+	room    chan struct{} // closed when the backlog is at most half full; nil unless a list waits for that
+	synced  bool          // Synced was queued
+	stale   bool          // Stale was queued, and Fresh has not followed
 
-	// What was reported to the consumer.
-	synced         bool
-	stale          bool
 	reportedLost   Range // of a raw watch: the last loss that was reported for all keys
 	lossUnreported bool  // of a raw watch: the backlog had no room for a change or a loss
-
-	// What the watch knows.
-	listed        bool   // a list was completed, so changes since keys.floor are enough
-	settled       bool   // all changes up to keys.floor are known
-	newest        uint64 // highest revision of an event since the store was last replaced
-	epoch         uint64 // incremented when the store is replaced or deleted keys are forgotten, which invalidates replies in flight
-	overflowed    bool   // the backlog was full; events are dropped until it is empty and a resync starts
-	silence       string // why beacons have stopped; empty while they arrive
-	revoked       string // why the NATS server revoked the event subscription; otherwise empty
-	cluster       string // ID of the cluster that the revisions belong to; empty until a reply or a beacon arrives
-	formerCluster string // with KeepKeys: ID of an earlier cluster whose keys the consumer may still have
-	keepsKeys     bool   // the cluster lacks many keys of the former one, and their deletion is withheld
-
-	// A resync is due while wanted and done differ, and at verifyAt.
-	wanted     uint64    // number of reasons to resync so far
-	done       uint64    // value of wanted that the last resync has satisfied
-	resyncing  bool      // the watch is in the queue of resyncs, or a resync is running
-	staleAt    time.Time // when to report Stale unless a resync succeeds first; zero if none is due
-	overdue    bool      // staleAt has passed, so the watch stays stale until a resync succeeds
-	failure    error     // why the last resync failed
-	mustVerify bool      // the next verification is needed even if nothing was published
-	awaitsRoom bool      // the resync waits for room in the queue
-	verifyAt   time.Time // when to verify; zero for never
 }
+
+// watchPhase is how far a watch can rely on what it knows.
+//
+//	unsettled  -> settled     a resync succeeds
+//	settled    -> unsettled   the store is replaced
+//	any        -> overflowed  the backlog has no room for a change; a raw watch reports a loss instead
+//	overflowed -> unsettled   the consumer has emptied the backlog, and a resync starts
+type watchPhase uint8
+
+const (
+	unsettled  watchPhase = iota // changes below keyTracker.floor may be unknown, so a gap before an event is no loss
+	settled                      // all changes up to keyTracker.floor are known
+	overflowed                   // events are dropped
+)
 
 // WatchStats counts what a watch has done.
 type WatchStats struct {
@@ -249,11 +243,14 @@ func (c *Client) watch(ctx context.Context, pattern string, o WatchOptions, mirr
 	}
 	running, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	w := &Watch{
-		client: c, pattern: pattern, o: o, keys: newKeyTracker(o.Raw), running: running, cancel: cancel, onCluster: onCluster,
+		client: c, pattern: pattern, o: o, keys: newKeyTracker(o.Raw), running: running, cancel: cancel, origin: origin{onCluster: onCluster},
 		backlog: backlog{maxItems: o.MaxPending, maxBytes: o.MaxPendingBytes},
-		ended:   make(chan struct{}), room: make(chan struct{}, 1), ready: make(chan struct{}, 1),
+		ended:   make(chan struct{}), ready: make(chan struct{}, 1),
 	}
 	w.sub.w = w
+	if o.Raw {
+		w.resync.kind = fetchRevision
+	}
 	if mirror {
 		w.gate = &gate{held: w.backlog, oneKey: !strings.ContainsAny(pattern, "*>")}
 	}
@@ -325,7 +322,7 @@ func (w *Watch) take() (u Update, ok bool, err error) {
 	case !ok && w.err != nil:
 		return Update{}, false, w.err
 	}
-	if w.overflowed && w.backlog.len() == 0 {
+	if w.phase == overflowed && w.backlog.len() == 0 {
 		w.client.resyncer.add(w)
 	}
 	return u, ok, nil
@@ -393,8 +390,8 @@ func (w *Watch) Stats() WatchStats {
 // handle processes a published event. The caller must hold w.mu.
 func (w *Watch) handle(e *fanout.Event) {
 	w.stats.Events++
-	w.newest = max(w.newest, e.Revision)
-	if w.err != nil || w.overflowed {
+	w.origin.newest = max(w.origin.newest, e.Revision)
+	if w.err != nil || w.phase == overflowed {
 		return
 	}
 	switch {
@@ -418,7 +415,7 @@ func (w *Watch) handle(e *fanout.Event) {
 		w.stats.Repeats++
 		return
 	}
-	if lost != nil && (w.settled || w.o.Raw && before.revision > 0) {
+	if lost != nil && (w.phase == settled || w.o.Raw && before.revision > 0) {
 		w.stats.Losses++
 		if w.o.Raw {
 			w.push(Update{Kind: Lost, Key: e.Key, Range: *lost, Cause: "the previous change of the key did not arrive"})
@@ -433,8 +430,8 @@ func (w *Watch) handle(e *fanout.Event) {
 // keysChanged is called after events have been queued. The caller must hold w.mu.
 func (w *Watch) keysChanged() {
 	w.limitKeys()
-	if w.keepsKeys && time.Until(w.verifyAt) > verifySoon {
-		w.verifyAt = time.Now().Add(verifySoon) // the cluster may have enough keys now
+	if w.origin.keepsKeys && time.Until(w.resync.verifyAt) > verifySoon {
+		w.resync.verifyAt = time.Now().Add(verifySoon) // the cluster may have enough keys now
 	}
 }
 
@@ -447,7 +444,7 @@ func (w *Watch) limitKeys() {
 	case living > w.o.MaxKeys:
 		// Deletions may have been lost, or may arrive after the new keys. A resync will show
 		// that.
-		if w.done == w.wanted {
+		if !w.resync.pending() {
 			w.scheduleResync()
 		}
 	case dead <= keptDeleted:
@@ -455,11 +452,11 @@ func (w *Watch) limitKeys() {
 		w.keys.forgetDeleted()
 	case dead > max(2*keptDeleted, w.o.MaxKeys-living):
 		w.keys.forgetDeleted()
-		w.listed = false
-		w.epoch++ // invalidates the replies in flight
+		w.resync.needList()
+		w.resync.discardReplies()
 		w.scheduleResync()
-	case w.verifyAt.After(time.Now()):
-		w.verifyAt = time.Now()
+	case w.resync.verifyAt.After(time.Now()):
+		w.resync.verifyAt = time.Now()
 		w.client.resyncer.add(w)
 	}
 }
@@ -475,16 +472,15 @@ func (w *Watch) push(u Update) {
 // backlog, and then a resync returns the difference. Queued updates are kept, and a reply is queued to its end.
 // Otherwise a slow consumer would get the first keys over and over, and never the last ones.
 func (w *Watch) overflow() {
-	w.overflowed = true
-	w.settled = false // later events refer to changes that were dropped here, which are not losses
+	w.phase = overflowed
 	w.scheduleResync()
 }
 
 // roomFreed is called when the consumer has taken an update and the backlog is at most half full.
 func (w *Watch) roomFreed() {
-	if w.awaitsRoom {
-		w.awaitsRoom = false
-		wake(w.room)
+	if w.room != nil {
+		close(w.room)
+		w.room = nil
 	}
 	if w.lossUnreported {
 		w.lossUnreported = false
@@ -520,7 +516,7 @@ func (w *Watch) notifyState() {
 	if w.err != nil {
 		return
 	}
-	if !w.synced && (w.settled || w.listed) {
+	if !w.synced && (w.phase == settled || w.resync.kind == fetchChanges) {
 		w.notify(Update{Kind: Synced, Revision: w.keys.floor})
 	}
 	switch {
@@ -528,11 +524,11 @@ func (w *Watch) notifyState() {
 		w.notify(Update{Kind: Stale, Cause: w.silence})
 	case w.revoked != "":
 		w.notify(Update{Kind: Stale, Cause: w.revoked})
-	case w.keepsKeys:
+	case w.origin.keepsKeys:
 		w.notify(Update{Kind: Stale, Cause: "the nodes belong to another cluster that lacks many of the keys; keeping the keys"})
-	case w.overflowed:
+	case w.phase == overflowed:
 		w.notify(Update{Kind: Stale, Cause: "the consumer was too slow"})
-	case w.stale && (w.settled || w.o.Raw) && w.done == w.wanted && !w.overdue:
+	case w.stale && (w.phase == settled || w.o.Raw) && !w.resync.pending() && w.resync.urgency != overdue:
 		u := Update{Kind: Fresh}
 		if !w.o.Raw {
 			u.Revision = w.keys.floor
@@ -554,19 +550,19 @@ func (w *Watch) check() (verifyAt, staleAt time.Time) {
 		w.silence = ""
 	}
 	w.checkDropped()
-	if !w.verifyAt.IsZero() && time.Now().After(w.verifyAt) {
+	if !w.resync.verifyAt.IsZero() && time.Now().After(w.resync.verifyAt) {
 		w.client.resyncer.add(w)
 	}
-	if !w.staleAt.IsZero() && time.Now().After(w.staleAt) && !w.overflowed {
-		w.overdue, w.mustVerify = true, true
-		why := w.failure
+	if !w.resync.staleAt.IsZero() && time.Now().After(w.resync.staleAt) && w.phase != overflowed {
+		w.resync.urgency = overdue
+		why := w.resync.failure
 		if why == nil {
 			why = fmt.Errorf("no reply to requests under %q for %v", w.client.o.Subjects.KV, maxSilence)
 		}
 		w.notify(Update{Kind: Stale, Cause: "cannot resync: " + why.Error()})
 	}
 	w.notifyState()
-	return w.verifyAt, w.staleAt
+	return w.resync.verifyAt, w.resync.staleAt
 }
 
 // checkDropped reacts to messages that nats.go has dropped.
@@ -598,51 +594,4 @@ func (w *Watch) setRevoked(cause string) {
 	if w.revoked = cause; cause != "" {
 		w.notifyState()
 	}
-}
-
-// storeReplaced restarts the watch because a beacon came from a different store, in the same cluster or another one.
-// The watch may already know the other cluster. It locks w.mu.
-func (w *Watch) storeReplaced(before, cluster string) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.silence = ""
-	w.cluster = cmp.Or(w.cluster, before)
-	switch {
-	case cluster != w.cluster:
-		w.switchCluster(cluster)
-	case cluster == before:
-		w.restart()
-	}
-}
-
-// switchCluster restarts the watch with another cluster.
-func (w *Watch) switchCluster(cluster string) {
-	if w.o.KeepKeys {
-		w.formerCluster = cmp.Or(w.formerCluster, w.cluster)
-	}
-	w.cluster = cluster
-	w.reportCluster()
-	w.restart()
-}
-
-// reportCluster passes the cluster's ID to a command, before any of that cluster's changes.
-func (w *Watch) reportCluster() {
-	if w.onCluster != nil {
-		w.onCluster(w.cluster)
-	}
-}
-
-// restart forgets all revisions, because a store with different ones has replaced the known store.
-func (w *Watch) restart() {
-	w.newest, w.settled = 0, false
-	w.epoch++
-	if w.o.Raw {
-		w.keys = newKeyTracker(true)
-		w.notify(Update{Kind: Lost, Cause: "the store was replaced, or restored from older files"})
-	} else {
-		w.keys.restart()
-		w.listed = false
-	}
-	w.gate.restart()
-	w.scheduleResync()
 }

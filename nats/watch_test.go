@@ -34,7 +34,7 @@ func newTestWatch(t testing.TB, room int) *Watch {
 	w := &Watch{
 		client: c, pattern: ">", o: WatchOptions{MaxKeys: 1000}, keys: newKeyTracker(false), cancel: func() {},
 		backlog: backlog{maxItems: room, maxBytes: 1 << 20},
-		room:    make(chan struct{}, 1), ready: make(chan struct{}, 1), wanted: 1,
+		ready:   make(chan struct{}, 1), resync: schedule{wanted: 1},
 	}
 	w.sub.w = w
 	return w
@@ -91,27 +91,27 @@ func wantTaken(t *testing.T, w *Watch, want ...string) {
 // not fill again before the request is sent.
 func TestResyncWaitsForConsumer(t *testing.T) {
 	w := newTestWatch(t, 4)
-	w.wanted, w.done = 2, 1
+	w.resync.wanted, w.resync.done = 2, 1
 	for i := range uint64(5) {
 		w.sub.receive(w.client.o.Subjects.EncodeEvent(&fanout.Event{Op: fanout.Put, Key: string('a' + rune(i)), Revision: i + 1, Time: time.Now()}))
 	}
-	if !w.overflowed {
+	if w.phase != overflowed {
 		t.Fatal("the queue has not overflowed")
 	}
 	if _, due := w.due(); due {
 		t.Error("the watch resyncs before the consumer has emptied the queue")
 	}
-	w.resyncing = true
+	w.resync.queued = true
 	w.resynced(nil)
 	w.taken()
-	if !w.resyncing {
+	if !w.resync.queued {
 		t.Error("the watch does not ask for a resync when the consumer has emptied the queue")
 	}
 	w.sub.receive(w.client.o.Subjects.EncodeEvent(&fanout.Event{Op: fanout.Put, Key: "f", Revision: 6, Time: time.Now()}))
 	if w.taken() != nil {
 		t.Error("the queue fills again while the watch waits for its turn to resync")
 	}
-	if _, due := w.due(); !due || w.overflowed {
+	if _, due := w.due(); !due || w.phase == overflowed {
 		t.Error("the watch does not resync after the consumer has emptied the queue")
 	}
 }
@@ -151,7 +151,7 @@ func TestOverflowDuringResync(t *testing.T) {
 	w.finishResync(task, 20, 5)
 	wantTaken(t, w, "e", "synced")
 	again, due := w.due()
-	if !due || again.list || again.floor != 20 {
+	if !due || again.kind == fetchList || again.floor != 20 {
 		t.Fatalf("the next task is %+v, due: %v; want the changes since revision 20", again, due)
 	}
 	if !w.beginReply(again, 1<<40, "c", "") {
@@ -443,8 +443,8 @@ func TestSlowLogger(t *testing.T) {
 		w.mu.Unlock()
 	}})
 	w.resyncFor(resyncReason{cause: "something"})
-	if !logged || w.wanted != 2 {
-		t.Errorf("logged: %v; %d reasons to resync", logged, w.wanted)
+	if !logged || w.resync.wanted != 2 {
+		t.Errorf("logged: %v; %d reasons to resync", logged, w.resync.wanted)
 	}
 }
 
@@ -635,7 +635,7 @@ func TestLongResyncBecomesList(t *testing.T) {
 	wait.Eventually(t, "the backlog overflows", func() bool {
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		return w.overflowed
+		return w.phase == overflowed
 	})
 	for keys := make(map[string]bool); len(keys) < 2000; {
 		if u := next(); u.Kind == Changed {

@@ -1,0 +1,82 @@
+package nats
+
+import "cmp"
+
+// origin is the store that a watch's revisions belong to. Another cluster can replace it, or the same cluster after a
+// restore from older files. It is guarded by Watch.mu.
+type origin struct {
+	cluster   string          // ID of the cluster; empty until a reply or a beacon arrives
+	onCluster func(id string) // see [observe.Hooks]; may be nil
+	newest    uint64          // highest revision of an event from this store
+
+	// For [WatchOptions.KeepKeys].
+	former    string // ID of an earlier cluster whose keys the consumer may still have
+	keepsKeys bool   // the cluster lacks most of those keys, and their deletion is withheld
+}
+
+// report passes the cluster's ID to a command, before any of that cluster's changes.
+func (o *origin) report() {
+	if o.onCluster != nil {
+		o.onCluster(o.cluster)
+	}
+}
+
+// judgeList decides whether to keep the known keys that are missing from a list.
+func (o *origin) judgeList(missing, present int) {
+	o.keepsKeys = o.former != "" && o.former != o.cluster && missing > present
+	if !o.keepsKeys {
+		o.former = ""
+	}
+}
+
+// clusterID returns the ID of the cluster that replied last, or "" if no node has reported one. It locks w.mu.
+func (w *Watch) clusterID() string {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.origin.cluster
+}
+
+// storeReplaced restarts the watch because a beacon came from a different store, in the same cluster or another one.
+// The watch may already know the other cluster. It locks w.mu.
+func (w *Watch) storeReplaced(before, cluster string) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.silence = ""
+	w.origin.cluster = cmp.Or(w.origin.cluster, before)
+	switch {
+	case cluster != w.origin.cluster:
+		w.switchCluster(cluster)
+	case cluster == before:
+		w.restart()
+	}
+}
+
+// switchCluster restarts the watch with another cluster. The caller must hold w.mu.
+func (w *Watch) switchCluster(cluster string) {
+	o := &w.origin
+	if w.o.KeepKeys {
+		o.former = cmp.Or(o.former, o.cluster)
+	}
+	o.cluster = cluster
+	o.report()
+	w.restart()
+}
+
+// restart forgets all revisions, because a store with different ones has replaced the known store. The caller must
+// hold w.mu.
+func (w *Watch) restart() {
+	w.origin.newest = 0
+	if w.phase == settled {
+		w.phase = unsettled
+	}
+	w.resync.discardReplies()
+	if w.o.Raw {
+		w.keys = newKeyTracker(true)
+		w.notify(Update{Kind: Lost, Cause: "the store was replaced, or restored from older files"})
+	} else {
+		w.keys.restart()
+		w.resync.needList()
+	}
+	w.gate.restart()
+	w.scheduleResync()
+}
