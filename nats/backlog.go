@@ -94,9 +94,11 @@ func (b *backlog) pop() (u Update, ok bool) {
 	u, b.first.items[b.head] = b.first.items[b.head], Update{}
 	b.count--
 	b.bytes -= u.bytes()
-	if b.head++; b.head == blockSize || b.count == 0 {
+	b.head++
+	if b.head == blockSize || b.count == 0 {
 		used := b.first
-		if b.first, b.head, used.next = used.next, 0, nil; b.first == nil {
+		b.first, b.head, used.next = used.next, 0, nil
+		if b.first == nil {
 			b.last = nil
 		}
 		freeBlocks.Put(used)

@@ -18,6 +18,7 @@ import (
 // events. That way it delivers each change once, and misses nothing if the user may not receive bundles.
 type subscription struct {
 	w              *Watch
+	bundleSubject  string // empty if the watch stays with events; constant once the watch runs
 	source         feedSource
 	events         *feed         // nil while bundles replace it
 	bundles        *feed         // nil if there are none
@@ -33,6 +34,21 @@ const (
 	fromBundles                  // until the beacons no longer announce them
 	fromSilentBundles            // there were changes, but no bundle arrived, so the next beacon returns to events
 )
+
+// A bundle holds up to 256 changes or 64 KiB. A watch whose backlog cannot hold several bundles stays with events.
+const (
+	minBundlePending      = 1024
+	minBundlePendingBytes = 1 << 20
+)
+
+func newSubscription(w *Watch) subscription {
+	s := subscription{w: w}
+	subject, ok := w.client.o.Subjects.Bundles(w.pattern)
+	if ok && w.o.MaxPending >= minBundlePending && w.o.MaxPendingBytes >= minBundlePendingBytes {
+		s.bundleSubject = subject
+	}
+	return s
+}
 
 // start subscribes to events and waits until the NATS server has the subscription. before is the connection's last
 // error before the call.
@@ -84,7 +100,7 @@ func (s *subscription) receive(m *nats.Msg) {
 		w.client.logMalformed(err)
 		return
 	}
-	w.lockForEvents()
+	w.mode.lockForEvents()
 	defer w.mu.Unlock()
 	if s.source != fromEvents {
 		return
@@ -109,7 +125,7 @@ func (s *subscription) receiveBundle(m *nats.Msg) {
 	if len(events) == 0 {
 		return
 	}
-	w.lockForEvents()
+	w.mode.lockForEvents()
 	defer w.mu.Unlock()
 	if s.source == fromEvents {
 		// Start with a bundle that continues the events without a gap. The changes in earlier bundles also arrive as
@@ -162,32 +178,25 @@ func (s *subscription) checkBundles(missed bool) {
 	s.eventsAtResync = received
 }
 
-// A bundle holds up to 256 changes or 64 KiB. A watch whose backlog cannot hold several bundles stays with events.
-const (
-	minBundlePending      = 1024
-	minBundlePendingBytes = 1 << 20
-)
-
-// chooseFeed is called after each beacon, with whether bundles are available. It locks w.mu.
-func (w *Watch) chooseFeed(available bool) {
-	subject, ok := w.client.o.Subjects.Bundles(w.pattern)
-	if !ok || w.o.Raw || w.o.MaxPending < minBundlePending || w.o.MaxPendingBytes < minBundlePendingBytes {
-		return // a raw watch would lose changes when the bundles stop
+// chooseFeed is called after each beacon, with whether bundles are available. It locks Watch.mu.
+func (s *subscription) chooseFeed(available bool) {
+	if s.bundleSubject == "" {
+		return
 	}
-	s := &w.sub
+	w := s.w
 	w.mu.Lock()
 	events, bundles := s.events, s.bundles
 	available = available && s.source != fromSilentBundles
 	if !available {
 		if s.source != fromEvents {
-			w.gate.resubscribed()
+			w.mode.resubscribed()
 		}
 		s.source, s.bundles, s.skipped = fromEvents, nil, nil
 	}
 	w.mu.Unlock()
 	switch {
 	case available && bundles == nil:
-		s.add(subject, &s.bundles, s.receiveBundle)
+		s.add(s.bundleSubject, &s.bundles, s.receiveBundle)
 	case !available:
 		bundles.close()
 		if events != nil {

@@ -206,7 +206,7 @@ func (l *leaderMonitor) watchConnection(ctx context.Context) {
 		} else {
 			revoked.check(ctx, l.c)
 			bundles := l.bundles() && !revoked.bundles
-			l.c.eachWatch(func(w *Watch) { w.chooseFeed(bundles) })
+			l.c.eachWatch(func(w *Watch) { w.sub.chooseFeed(bundles) })
 			wrong.leave(l.c)
 		}
 		if _, leads := l.cluster(); leads {

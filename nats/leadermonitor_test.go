@@ -91,7 +91,7 @@ func TestReconnectBeforeTheMonitorRuns(t *testing.T) {
 	broker, _ := natstest.StartBroker(t)
 	proxy := faultnet.NewLink(t, broker.Addr().String())
 	w := newTestWatch(t, 100)
-	w.o.Raw = true
+	w.mode = newRawMode(w)
 	w.client.o.Conn = natstest.Dial(t, proxy.URL(), ClientConn()...)
 	w.client.watches[w] = struct{}{}
 	monitor := w.client.monitor

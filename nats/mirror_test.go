@@ -32,7 +32,7 @@ func startMirrored(t *testing.T, o WatchOptions) *mirrored {
 	m.history = append(m.history, nil)
 	m.batch("a", "b", "c", "d")
 	var err error
-	if m.w, err = m.c.watch(m.ctx, ">", o, true, nil); err != nil {
+	if m.w, err = m.c.watch(m.ctx, ">", o, newMirrorMode, nil); err != nil {
 		t.Fatal(err)
 	}
 	m.await()
@@ -97,13 +97,15 @@ func (m *mirrored) await() {
 	}
 }
 
+func (m *mirrored) mode() *mirrorMode { return m.w.mode.(*mirrorMode) }
+
 // idle waits until no catch-up is due.
 func (m *mirrored) idle() {
 	m.t.Helper()
 	wait.Eventually(m.t, "the watch is idle", func() bool {
 		m.w.mu.Lock()
 		defer m.w.mu.Unlock()
-		return m.w.gateOpen() && !m.w.resync.queued
+		return m.mode().gateOpen() && !m.w.resync.queued
 	})
 }
 
@@ -193,7 +195,7 @@ func TestMirrorHoldsEventsDuringCatchUp(t *testing.T) {
 		}
 		m.w.mu.Lock()
 		defer m.w.mu.Unlock()
-		if n := m.w.gate.held.len(); n > room {
+		if n := m.mode().held.len(); n > room {
 			t.Errorf("%d events are held; the limit is %d", n, room)
 		}
 	}()
@@ -205,7 +207,7 @@ func TestMirrorHoldsEventsDuringCatchUp(t *testing.T) {
 func TestMirrorNeedsNoRequestsWithoutLoss(t *testing.T) {
 	t.Parallel()
 	w := newTestWatch(t, 100)
-	w.gate = &gate{held: w.backlog}
+	w.mode = newMirrorMode(w)
 	task, _ := w.due()
 	w.beginReply(task, 1, "c", "")
 	w.finishResync(task, 1, 0)
@@ -227,7 +229,7 @@ func TestMirrorNeedsNoRequestsWithoutLoss(t *testing.T) {
 func TestMirrorWaitsAfterResumedList(t *testing.T) {
 	t.Parallel()
 	w := newTestWatch(t, 100)
-	w.gate = &gate{held: w.backlog}
+	w.mode = newMirrorMode(w)
 	task, _ := w.due()
 	w.beginReply(task, 1, "c", "")
 	for revision, key := range []string{"a", "b"} {

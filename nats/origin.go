@@ -70,13 +70,6 @@ func (w *Watch) restart() {
 		w.phase = unsettled
 	}
 	w.resync.discardReplies()
-	if w.o.Raw {
-		w.keys = newKeyTracker(true)
-		w.notify(Update{Kind: Lost, Cause: "the store was replaced, or restored from older files"})
-	} else {
-		w.keys.restart()
-		w.resync.needList()
-	}
-	w.gate.restart()
+	w.mode.restart()
 	w.scheduleResync()
 }

@@ -6,16 +6,6 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/nats/protocol"
-)
-
-const (
-	// verifySoon is the delay from a resync to the next verification, a little over two beacon periods. By then the
-	// subscription has reached all NATS servers, and a beacon covers everything that was published before it did.
-	verifySoon = 2*protocol.BeaconPeriod + protocol.BeaconPeriod/4
-
-	minResyncPause    = 50 * time.Millisecond  // between two resyncs of a watch
-	failedResyncPause = 500 * time.Millisecond // after a resync that has failed
 )
 
 // errObsolete ends a resync whose reply is useless, because the store was replaced, deleted keys were forgotten, or
@@ -30,8 +20,9 @@ var (
 	errUnknownCluster = errors.New("nats: a node running an older version replied, and no beacon from its leader has arrived yet")
 )
 
-// The methods in this file decide when a watch resyncs, and apply the reply; [resyncer] sends the requests. They must
-// not block, because they run on the goroutines of nats.go and the leaderMonitor.
+// The methods in this file are the steps of a resync that all modes share. [resyncer] sends the request, and calls them in
+// this order: beginResync, beginReply, applyChanges for each chunk, unlisted after a list, finishResync, and resynced,
+// which also follows a failure. They must not block, because some run on the goroutines of nats.go and the leaderMonitor.
 
 // resyncReason is a reason to request the changes that a watch may have missed.
 type resyncReason struct {
@@ -72,60 +63,22 @@ func (w *Watch) listAgain(full bool) {
 }
 
 // resyncFor schedules a resync for a reason that the leaderMonitor has found. It locks w.mu.
-func (w *Watch) resyncFor(d resyncReason) {
+func (w *Watch) resyncFor(reason resyncReason) {
 	// Log before w.mu is locked: the logger's handler may be slow, or call the watch.
-	w.client.o.Logger.Debug("watch has to resync", "pattern", w.pattern, "cause", d.cause)
+	w.client.o.Logger.Debug("watch has to resync", "pattern", w.pattern, "cause", reason.cause)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.silence = ""
-	if d.mayPredate && w.phase == settled && w.keys.floor >= d.lostRange.To {
-		return
-	}
-	if d.canWait {
+	switch {
+	case reason.mayPredate && w.phase == settled && w.keys.floor >= reason.lostRange.To:
+	case reason.canWait:
 		w.resync.urgency = max(w.resync.urgency, required)
 		if w.resync.verifyAt.IsZero() {
 			w.resync.verifyAt = w.client.resyncer.nextVerification()
 		}
-		return
+	default:
+		w.mode.suspect(reason)
 	}
-	if w.o.Raw && d.mayPredate && w.phase != settled {
-		w.resync.discardReplies() // the watch starts after the loss, with the reply to its next request
-		w.scheduleResync()
-		return
-	}
-	if d.loss {
-		w.stats.Losses++
-	}
-	if w.o.Raw && d.loss && (d.lostRange == Range{} || d.lostRange != w.reportedLost) {
-		w.reportedLost = d.lostRange
-		w.notify(Update{Kind: Lost, Range: d.lostRange, Cause: d.cause})
-	}
-	w.scheduleResync()
-}
-
-// nextTask returns the next resync and whether it is due. published and heard come from [leaderMonitor.state]. The
-// caller must hold w.mu.
-func (w *Watch) nextTask(now time.Time, published uint64, heard bool) (t resyncTask, due bool) {
-	t = resyncTask{
-		kind: w.resync.kind, wanted: w.resync.wanted, epoch: w.resync.epoch, first: w.resync.done == 0, verification: !w.resync.pending(),
-		floor: w.keys.floor, newest: max(w.origin.newest, w.keys.floor),
-	}
-	switch {
-	case w.resyncBlocked():
-		return t, false
-	case w.resync.pending():
-		return t, true
-	case w.resync.verifyAt.IsZero() || now.Before(w.resync.verifyAt):
-		return t, false
-	case w.o.Raw:
-	case heard && published <= w.keys.floor && len(w.keys.deleted) == 0 && w.resync.urgency == routine:
-		w.resync.verifyAt = w.client.resyncer.nextVerification()
-		w.gate.verified()
-		return t, false // no need to verify: nothing was published since the last resync
-	case heard && len(w.keys.deleted) <= keptDeleted && w.resync.urgency != overdue:
-		t.until = max(published, w.keys.floor)
-	}
-	return t, true
 }
 
 // resyncBlocked reports whether the watch has ended, or must wait for its consumer to empty the backlog. The caller
@@ -134,19 +87,30 @@ func (w *Watch) resyncBlocked() bool {
 	return w.err != nil || w.phase == overflowed && w.backlog.len() > 0
 }
 
-// beginResync is nextTask for a request that is about to be sent. After an overflow, events are accepted again from
-// here on. Any earlier, and the backlog could fill up again before the request.
+// beginResync returns the next resync, and whether it is due. If so, the caller must send its request. published and
+// heard come from [leaderMonitor.state]. It locks w.mu.
 func (w *Watch) beginResync(published uint64, heard bool) (t resyncTask, due bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	t, due = w.nextTask(time.Now(), published, heard)
+	s := &w.resync
+	t = resyncTask{
+		kind: s.kind, wanted: s.wanted, epoch: s.epoch, first: s.done == 0, verification: !s.pending(),
+		floor: w.keys.floor, newest: max(w.origin.newest, w.keys.floor),
+	}
+	switch {
+	case w.resyncBlocked():
+	case s.pending():
+		due = true
+	case !s.verifyAt.IsZero() && !time.Now().Before(s.verifyAt):
+		t.until, due = w.mode.planVerification(published, heard)
+	}
 	if !due {
 		return t, false
 	}
 	if w.phase == overflowed {
-		w.phase = unsettled
+		w.phase = unsettled // any earlier, and events could fill the backlog again before the request
 	}
-	w.resync.expectReply()
+	s.expectReply()
 	return t, true
 }
 
@@ -171,13 +135,7 @@ func (w *Watch) beginReply(t resyncTask, revision uint64, cluster, heard string)
 		w.restart()
 		return false
 	}
-	if w.gate != nil {
-		w.gate.replying = true
-	}
-	w.keys.existing = 0
-	if t.kind == fetchList {
-		w.keys.beginList(revision)
-	}
+	w.mode.beginReply(t, revision)
 	return true
 }
 
@@ -218,7 +176,7 @@ func (w *Watch) applyChanges(t resyncTask, changes []Change, revision uint64) (r
 		case i == 0:
 			w.resync.staleAt = time.Now().Add(maxSilence)
 		}
-		if isNew, before := w.track(t, c, revision); isNew {
+		if isNew, before := w.mode.track(t, c, revision); isNew {
 			var e *fanout.Event
 			if events != nil {
 				e = &events[i]
@@ -231,27 +189,8 @@ func (w *Watch) applyChanges(t resyncTask, changes []Change, revision uint64) (r
 				healed++
 			}
 		}
-		w.limitKeys()
 	}
 	return nil, healed, nil
-}
-
-// track passes a change to the keyTracker, and reports whether the consumer gets it. The caller must hold w.mu.
-func (w *Watch) track(t resyncTask, c Change, revision uint64) (isNew bool, before keyState) {
-	if w.gate != nil {
-		w.keys.mustReach = max(w.keys.mustReach, revision) // a resumed list may continue at a later revision
-	}
-	switch {
-	case t.kind == fetchList && c.Op == fanout.Delete:
-		return w.keys.applyUnlisted(c.Key, revision)
-	case t.kind == fetchList:
-		return w.keys.applyListed(c, revision)
-	case t.inFlight(c) && w.gate == nil:
-		// Applying it now would skip earlier changes that are also in flight. If its event is lost, the next
-		// verification finds it. A mirror applies it anyway, because it needs the complete state.
-		return false, keyState{}
-	}
-	return w.keys.applyChange(c)
 }
 
 // setEvent fills a zero event with a change. before is the last known state of the key.
@@ -291,54 +230,15 @@ func (w *Watch) finishResync(t resyncTask, revision uint64, healed int) {
 	defer w.mu.Unlock()
 	w.stats.CatchUps++
 	w.sub.checkBundles(t.verification && healed > 0)
-	if w.resync.obsolete(t) {
-		return
+	if !w.resync.obsolete(t) {
+		w.mode.finishReply(t, revision, healed)
 	}
-	if w.o.Raw {
-		if w.phase != settled && revision > 0 {
-			w.keys.settle(revision)
-			w.phase = settled
-		}
-		w.resync.verifyAt = time.Time{}
-	} else {
-		if !t.first {
-			w.stats.Healed += uint64(healed)
-		}
-		w.resync.kind = fetchChanges
-		if w.origin.keepsKeys {
-			w.resync.needList() // only a list shows when the cluster has enough keys
-		}
-		w.resync.verifyAt = w.client.resyncer.nextVerification()
-		if !t.verification || healed > 0 {
-			spread := min(w.client.congestion.slack(), w.client.o.Verify) // others may still be starting
-			w.resync.verifyAt = time.Now().Add(verifySoon + jitter(protocol.BeaconPeriod/4+spread))
-		}
-		if !w.keys.settle(revision) {
-			w.scheduleResync()
-		}
-		if w.phase == unsettled {
-			w.phase = settled
-		}
-		w.checkKeyLimit(revision)
-	}
-	if w.gate != nil {
-		w.replied(t, revision)
-		defer w.admit() // after Fresh, which another catch-up would postpone
-	}
-	w.resync.succeeded(t)
-	w.notifyState()
 }
 
-// checkKeyLimit ends the watch if at the given revision it had more keys than its limit. If only
-// later changes exceed the limit, it schedules another resync.
-func (w *Watch) checkKeyLimit(revision uint64) {
-	switch {
-	case w.keys.countLive() <= w.o.MaxKeys, w.origin.keepsKeys && w.keys.existing <= w.o.MaxKeys:
-	case w.keys.countLiveAt(revision) > w.o.MaxKeys:
-		w.endWith(ErrTooManyKeys)
-	default:
-		w.scheduleResync()
-	}
+// resyncSucceeded satisfies the task's reasons to resync, and notifies the consumer. The caller must hold w.mu.
+func (w *Watch) resyncSucceeded(t resyncTask) {
+	w.resync.succeeded(t)
+	w.notifyState()
 }
 
 // resynced records the result of a resync, and queues the watch again if another one is needed.

@@ -42,6 +42,11 @@ type resyncer struct {
 // with more than 16 MiB pending for a second, and then every watch would have to start over.
 const maxLists = 12
 
+const (
+	minResyncPause    = 50 * time.Millisecond  // between two resyncs of a watch
+	failedResyncPause = 500 * time.Millisecond // after a resync that has failed
+)
+
 // Limits for shared requests. Watches that arrive while a limit is reached share the next request.
 const (
 	maxShared   = 2   // in flight
@@ -163,7 +168,8 @@ func (r *resyncer) resyncAll(ctx context.Context, turns chan struct{}, watches [
 	var raw, lists, changes []*member
 	for _, w := range watches {
 		t, due := w.beginResync(published, heard)
-		switch p := (&member{w: w, task: t}); {
+		p := &member{w: w, task: t}
+		switch {
 		case !due:
 		case t.kind == fetchRevision:
 			raw = append(raw, p)
@@ -313,13 +319,9 @@ func (p *member) finish(ctx context.Context, revision uint64) {
 			p.apply(ctx, []Change{{Op: fanout.Delete, Key: key, Revision: revision}}, revision)
 		}
 	}
-	if p.done {
-		return
+	if !p.done {
+		p.w.finishResync(p.task, revision, p.healed)
 	}
-	if p.task.until > 0 && p.w.gate == nil {
-		revision = min(revision, p.task.until)
-	}
-	p.w.finishResync(p.task, revision, p.healed)
 }
 
 // resyncGroup is a set of watches that share one request.
@@ -380,12 +382,14 @@ func (s *sharing) groups(all []*member, maxBytes int) (groups []resyncGroup) {
 	for i, p := range all {
 		token, _, _ := strings.Cut(p.w.pattern, ".")
 		repeated := i > 0 && p.w.pattern == all[i-1].w.pattern
-		if bytes += len(p.w.pattern) + 1; i == 0 || !repeated && (split == oneByOne || split == byFirstToken && token != first ||
-			len(groups[len(groups)-1].patterns) == protocol.MaxPatterns || bytes > maxBytes) {
+		bytes += len(p.w.pattern) + 1
+		apart := split == oneByOne || split == byFirstToken && token != first
+		if i == 0 || !repeated && (apart || len(groups[len(groups)-1].patterns) == protocol.MaxPatterns || bytes > maxBytes) {
 			groups, first, bytes = append(groups, resyncGroup{split: split}), token, len(p.w.pattern)+1
 		}
 		g := &groups[len(groups)-1]
-		if g.members = append(g.members, p); !repeated {
+		g.members = append(g.members, p)
+		if !repeated {
 			g.patterns = append(g.patterns, p.w.pattern)
 		}
 	}

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"iter"
-	"strings"
 	"sync"
 	"time"
 
@@ -144,7 +143,7 @@ type Watch struct {
 	client  *Client
 	pattern string
 	o       WatchOptions
-	gate    *gate // nil unless the consumer is a mirror
+	mode    watchMode
 
 	running context.Context // ends with the watch
 	cancel  context.CancelFunc
@@ -167,9 +166,46 @@ type Watch struct {
 	room    chan struct{} // closed when the backlog is at most half full; nil unless a list waits for that
 	synced  bool          // Synced was queued
 	stale   bool          // Stale was queued, and Fresh has not followed
+}
 
-	reportedLost   Range // of a raw watch: the last loss that was reported for all keys
-	lossUnreported bool  // of a raw watch: the backlog had no room for a change or a loss
+// watchMode is everything in which the kinds of watches differ:
+//
+//   - [rawMode] passes events on, and reports losses.
+//   - [healingMode] passes events on, and requests the changes that were lost.
+//   - [mirrorMode] is a healingMode that holds events back until they lead to a complete state.
+//
+// All of them get events from a [subscription], keep revisions in a [keyTracker], resync on a [schedule], and queue
+// updates in a [backlog]. Watch.mu guards these and the mode, and is held during every call except lockForEvents. No
+// method may block, because they run on the goroutines of nats.go and the leaderMonitor.
+type watchMode interface {
+	// lockForEvents locks Watch.mu before the events of a message are handled.
+	lockForEvents()
+	// handle processes a published event.
+	handle(e *fanout.Event)
+	// dropped is called when nats.go has dropped a message.
+	dropped()
+	// suspect is called when the leaderMonitor has found that events may be missing.
+	suspect(reason resyncReason)
+	// resubscribed is called before the subscription returns from bundles to events.
+	resubscribed()
+	// restart forgets the revisions of a store that was replaced.
+	restart()
+
+	// planVerification reports whether a verification whose time has come is needed, and returns its
+	// resyncTask.until. The arguments come from [leaderMonitor.state].
+	planVerification(published uint64, heard bool) (until uint64, needed bool)
+	// beginReply is called before the first change of a reply with the state at a revision.
+	beginReply(t resyncTask, revision uint64)
+	// track records a change of that reply, and reports whether the consumer gets it.
+	track(t resyncTask, c Change, revision uint64) (isNew bool, before keyState)
+	// finishReply is called after the last change, of which the watch had missed healed. It must call
+	// [Watch.resyncSucceeded].
+	finishReply(t resyncTask, revision uint64, healed int)
+
+	// roomFreed is called when the consumer has taken an update and the backlog is at most half full.
+	roomFreed()
+	// fresh reports whether a stale watch that needs no resync is up to date, and returns the revision for [Fresh].
+	fresh() (revision uint64, ok bool)
 }
 
 // watchPhase is how far a watch can rely on what it knows.
@@ -219,10 +255,29 @@ func init() {
 
 // observedWatch is [Client.Watch] with hooks.
 func (c *Client) observedWatch(ctx context.Context, pattern string, o WatchOptions, hooks observe.Hooks) (*Watch, error) {
-	return interruptible(ctx, func() (*Watch, error) { return c.watch(ctx, pattern, o, false, hooks.Cluster) }, (*Watch).Stop)
+	newMode := newHealingMode
+	if o.Raw {
+		newMode = newRawMode
+	}
+	return interruptible(ctx, func() (*Watch, error) { return c.watch(ctx, pattern, o, newMode, hooks.Cluster) }, (*Watch).Stop)
 }
 
-func (c *Client) watch(ctx context.Context, pattern string, o WatchOptions, mirror bool, onCluster func(string)) (*Watch, error) {
+// newWatch returns a watch that has not started yet.
+func newWatch(ctx context.Context, c *Client, pattern string, o WatchOptions, newMode func(*Watch) watchMode) *Watch {
+	w := &Watch{
+		client: c, pattern: pattern, o: o, ended: make(chan struct{}), ready: make(chan struct{}, 1),
+		backlog: backlog{maxItems: o.MaxPending, maxBytes: o.MaxPendingBytes},
+	}
+	w.running, w.cancel = context.WithCancel(context.WithoutCancel(ctx))
+	w.sub = newSubscription(w)
+	w.mode = newMode(w)
+	return w
+}
+
+// watch starts a watch. onCluster is [observe.Hooks.Cluster].
+func (c *Client) watch(
+	ctx context.Context, pattern string, o WatchOptions, newMode func(*Watch) watchMode, onCluster func(id string),
+) (*Watch, error) {
 	if err := fanout.CheckPattern(pattern); err != nil {
 		return nil, err
 	}
@@ -241,35 +296,24 @@ func (c *Client) watch(ctx context.Context, pattern string, o WatchOptions, mirr
 	if c.o.Conn.IsDraining() {
 		return nil, notSent(nats.ErrConnectionDraining)
 	}
-	running, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	w := &Watch{
-		client: c, pattern: pattern, o: o, keys: newKeyTracker(o.Raw), running: running, cancel: cancel, origin: origin{onCluster: onCluster},
-		backlog: backlog{maxItems: o.MaxPending, maxBytes: o.MaxPendingBytes},
-		ended:   make(chan struct{}), ready: make(chan struct{}, 1),
-	}
-	w.sub.w = w
-	if o.Raw {
-		w.resync.kind = fetchRevision
-	}
-	if mirror {
-		w.gate = &gate{held: w.backlog, oneKey: !strings.ContainsAny(pattern, "*>")}
-	}
+	w := newWatch(ctx, c, pattern, o, newMode)
+	w.origin.onCluster = onCluster
 	before := c.o.Conn.LastError()
 	err := c.startMonitor()
 	if err == nil {
 		err = w.sub.start(ctx, before)
 	}
 	if err != nil {
-		cancel()
+		w.cancel()
 		return nil, cmp.Or(c.checkOpen(), err) // Close may have closed the connection
 	}
 	if err := c.add(w); err != nil {
 		w.sub.close()
-		cancel()
+		w.cancel()
 		return nil, err
 	}
 	unhook := context.AfterFunc(ctx, func() { w.fail(context.Cause(ctx)) })
-	context.AfterFunc(running, func() {
+	context.AfterFunc(w.running, func() {
 		unhook()
 		w.sub.close()
 		c.remove(w)
@@ -391,73 +435,8 @@ func (w *Watch) Stats() WatchStats {
 func (w *Watch) handle(e *fanout.Event) {
 	w.stats.Events++
 	w.origin.newest = max(w.origin.newest, e.Revision)
-	if w.err != nil || w.phase == overflowed {
-		return
-	}
-	switch {
-	case w.gate != nil:
-		w.hold(e)
-		return
-	case w.backlog.full() && w.o.Raw:
-		w.lossUnreported = true
-		return
-	case w.backlog.full():
-		w.overflow()
-		return
-	case !w.o.Raw && w.keys.countLive()-w.o.MaxKeys > w.o.MaxKeys:
-		// Many of these keys may have been deleted by changes that the watch has missed. Only the
-		// leader knows how many exist.
-		w.scheduleResync()
-		return
-	}
-	isNew, lost, before := w.keys.applyEvent(e)
-	if !isNew {
-		w.stats.Repeats++
-		return
-	}
-	if lost != nil && (w.phase == settled || w.o.Raw && before.revision > 0) {
-		w.stats.Losses++
-		if w.o.Raw {
-			w.push(Update{Kind: Lost, Key: e.Key, Range: *lost, Cause: "the previous change of the key did not arrive"})
-		} else {
-			w.scheduleResync()
-		}
-	}
-	w.push(Update{Kind: Changed, Event: e})
-	w.keysChanged()
-}
-
-// keysChanged is called after events have been queued. The caller must hold w.mu.
-func (w *Watch) keysChanged() {
-	w.limitKeys()
-	if w.origin.keepsKeys && time.Until(w.resync.verifyAt) > verifySoon {
-		w.resync.verifyAt = time.Now().Add(verifySoon) // the cluster may have enough keys now
-	}
-}
-
-// limitKeys enforces the limits for the number of remembered keys.
-func (w *Watch) limitKeys() {
-	living, dead := w.keys.countLive(), len(w.keys.deleted)
-	switch {
-	case living > w.o.MaxKeys && w.o.Raw, w.keys.existing-w.o.MaxKeys > w.o.MaxKeys:
-		w.endWith(ErrTooManyKeys)
-	case living > w.o.MaxKeys:
-		// Deletions may have been lost, or may arrive after the new keys. A resync will show
-		// that.
-		if !w.resync.pending() {
-			w.scheduleResync()
-		}
-	case dead <= keptDeleted:
-	case w.o.Raw:
-		w.keys.forgetDeleted()
-	case dead > max(2*keptDeleted, w.o.MaxKeys-living):
-		w.keys.forgetDeleted()
-		w.resync.needList()
-		w.resync.discardReplies()
-		w.scheduleResync()
-	case w.resync.verifyAt.After(time.Now()):
-		w.resync.verifyAt = time.Now()
-		w.client.resyncer.add(w)
+	if w.err == nil && w.phase != overflowed {
+		w.mode.handle(e)
 	}
 }
 
@@ -482,19 +461,13 @@ func (w *Watch) roomFreed() {
 		close(w.room)
 		w.room = nil
 	}
-	if w.lossUnreported {
-		w.lossUnreported = false
-		w.stats.Losses++
-		w.notify(Update{Kind: Lost, Cause: "the consumer was too slow"})
-	}
+	w.mode.roomFreed()
 	w.notifyState()
 }
 
-// notify queues an update about the watch itself. If the backlog is full, a raw watch reports a loss later, and
-// notifyState retries the other kinds.
+// notify queues Synced, Stale or Fresh. If the backlog is full, notifyState retries later.
 func (w *Watch) notify(u Update) {
 	if w.backlog.full() {
-		w.lossUnreported = w.lossUnreported || u.Kind == Lost // only raw watches report losses
 		return
 	}
 	switch u.Kind {
@@ -528,12 +501,10 @@ func (w *Watch) notifyState() {
 		w.notify(Update{Kind: Stale, Cause: "the nodes belong to another cluster that lacks many of the keys; keeping the keys"})
 	case w.phase == overflowed:
 		w.notify(Update{Kind: Stale, Cause: "the consumer was too slow"})
-	case w.stale && (w.phase == settled || w.o.Raw) && !w.resync.pending() && w.resync.urgency != overdue:
-		u := Update{Kind: Fresh}
-		if !w.o.Raw {
-			u.Revision = w.keys.floor
+	case w.stale && !w.resync.pending() && w.resync.urgency != overdue:
+		if revision, ok := w.mode.fresh(); ok {
+			w.notify(Update{Kind: Fresh, Revision: revision})
 		}
-		w.notify(u)
 	}
 }
 
@@ -555,26 +526,27 @@ func (w *Watch) check() (verifyAt, staleAt time.Time) {
 	}
 	if !w.resync.staleAt.IsZero() && time.Now().After(w.resync.staleAt) && w.phase != overflowed {
 		w.resync.urgency = overdue
-		why := w.resync.failure
-		if why == nil {
-			why = fmt.Errorf("no reply to requests under %q for %v", w.client.o.Subjects.KV, maxSilence)
+		if !w.stale { // otherwise every beacon would format a cause that nobody gets
+			w.notify(Update{Kind: Stale, Cause: "cannot resync: " + w.resyncFailure().Error()})
 		}
-		w.notify(Update{Kind: Stale, Cause: "cannot resync: " + why.Error()})
 	}
 	w.notifyState()
 	return w.resync.verifyAt, w.resync.staleAt
 }
 
+// resyncFailure returns why an overdue resync has not succeeded.
+func (w *Watch) resyncFailure() error {
+	if w.resync.failure != nil {
+		return w.resync.failure
+	}
+	return fmt.Errorf("no reply to requests under %q for %v", w.client.o.Subjects.KV, maxSilence)
+}
+
 // checkDropped reacts to messages that nats.go has dropped.
 func (w *Watch) checkDropped() {
-	if !w.sub.lost() {
-		return
-	}
-	w.stats.Losses++
-	if w.o.Raw {
-		w.notify(Update{Kind: Lost, Cause: "the client library dropped an event because its buffer was full"})
-	} else {
-		w.scheduleResync()
+	if w.sub.lost() {
+		w.stats.Losses++
+		w.mode.dropped()
 	}
 }
 
@@ -591,7 +563,8 @@ func (w *Watch) leaderSilent(cause string) {
 func (w *Watch) setRevoked(cause string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.revoked = cause; cause != "" {
+	w.revoked = cause
+	if cause != "" {
 		w.notifyState()
 	}
 }

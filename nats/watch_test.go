@@ -31,12 +31,8 @@ func newTestWatch(t testing.TB, room int) *Watch {
 	c := &Client{o: o, watches: make(map[*Watch]struct{})}
 	c.monitor, c.resyncer = newLeaderMonitor(c), newResyncer(c)
 	c.resyncer.lists, c.resyncer.ended = make(chan struct{}, 1), true
-	w := &Watch{
-		client: c, pattern: ">", o: WatchOptions{MaxKeys: 1000}, keys: newKeyTracker(false), cancel: func() {},
-		backlog: backlog{maxItems: room, maxBytes: 1 << 20},
-		ready:   make(chan struct{}, 1), resync: schedule{wanted: 1},
-	}
-	w.sub.w = w
+	w := newWatch(t.Context(), c, ">", WatchOptions{MaxKeys: 1000, MaxPending: room, MaxPendingBytes: 1 << 20}, newHealingMode)
+	w.resync.wanted = 1
 	return w
 }
 

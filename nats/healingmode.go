@@ -1,0 +1,191 @@
+package nats
+
+import (
+	"time"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/nats/protocol"
+)
+
+// verifySoon is the delay from a resync to the next verification, a little over two beacon periods. By then the
+// subscription has reached all NATS servers, and a beacon covers everything that was published before it did.
+const verifySoon = 2*protocol.BeaconPeriod + protocol.BeaconPeriod/4
+
+// healingMode is the [watchMode] of a self-healing watch. It starts with a list, and passes each new event on
+// immediately. When events may be missing, and periodically as a verification, it requests the changes since
+// keyTracker.floor and passes on those that it had missed.
+type healingMode struct{ w *Watch }
+
+func newHealingMode(w *Watch) watchMode {
+	w.keys = newKeyTracker(false)
+	return &healingMode{w}
+}
+
+func (h *healingMode) lockForEvents() { h.w.mu.Lock() }
+
+func (h *healingMode) handle(e *fanout.Event) {
+	w := h.w
+	switch {
+	case w.backlog.full():
+		w.overflow()
+		return
+	case w.keys.countLive()-w.o.MaxKeys > w.o.MaxKeys:
+		// Many of these keys may have been deleted by changes that the watch has missed. Only the
+		// leader knows how many exist.
+		w.scheduleResync()
+		return
+	}
+	isNew, lost, _ := w.keys.applyEvent(e)
+	if !isNew {
+		w.stats.Repeats++
+		return
+	}
+	if lost != nil && w.phase == settled {
+		w.stats.Losses++
+		w.scheduleResync()
+	}
+	w.push(Update{Kind: Changed, Event: e})
+	h.keysChanged()
+}
+
+// keysChanged is called after events have been queued.
+func (h *healingMode) keysChanged() {
+	w := h.w
+	h.limitKeys()
+	if w.origin.keepsKeys && time.Until(w.resync.verifyAt) > verifySoon {
+		w.resync.verifyAt = time.Now().Add(verifySoon) // the cluster may have enough keys now
+	}
+}
+
+// limitKeys enforces the limits for the number of remembered keys.
+func (h *healingMode) limitKeys() {
+	w := h.w
+	living, dead := w.keys.countLive(), len(w.keys.deleted)
+	switch {
+	case w.keys.existing-w.o.MaxKeys > w.o.MaxKeys:
+		w.endWith(ErrTooManyKeys)
+	case living > w.o.MaxKeys:
+		// Deletions may have been lost, or may arrive after the new keys. A resync will show that.
+		if !w.resync.pending() {
+			w.scheduleResync()
+		}
+	case dead <= keptDeleted:
+	case dead > max(2*keptDeleted, w.o.MaxKeys-living):
+		w.keys.forgetDeleted()
+		w.resync.needList()
+		w.resync.discardReplies()
+		w.scheduleResync()
+	case w.resync.verifyAt.After(time.Now()):
+		w.resync.verifyAt = time.Now()
+		w.client.resyncer.add(w)
+	}
+}
+
+func (h *healingMode) dropped() { h.w.scheduleResync() }
+
+func (h *healingMode) suspect(reason resyncReason) {
+	if reason.loss {
+		h.w.stats.Losses++
+	}
+	h.w.scheduleResync()
+}
+
+func (h *healingMode) resubscribed() {}
+
+func (h *healingMode) restart() {
+	h.w.keys.restart()
+	h.w.resync.needList()
+}
+
+func (h *healingMode) planVerification(published uint64, heard bool) (until uint64, needed bool) {
+	w := h.w
+	switch {
+	case heard && published <= w.keys.floor && len(w.keys.deleted) == 0 && w.resync.urgency == routine:
+		w.resync.verifyAt = w.client.resyncer.nextVerification()
+		return 0, false // nothing was published since the last resync
+	case heard && len(w.keys.deleted) <= keptDeleted && w.resync.urgency != overdue:
+		return max(published, w.keys.floor), true
+	}
+	return 0, true
+}
+
+func (h *healingMode) beginReply(t resyncTask, revision uint64) {
+	h.w.keys.existing = 0
+	if t.kind == fetchList {
+		h.w.keys.beginList(revision)
+	}
+}
+
+func (h *healingMode) track(t resyncTask, c Change, revision uint64) (isNew bool, before keyState) {
+	if t.inFlight(c) {
+		// Applying it now would skip earlier changes that are also in flight. If its event is lost, the next
+		// verification finds it.
+		h.limitKeys()
+		return false, keyState{}
+	}
+	return h.apply(t, c, revision)
+}
+
+// apply passes a change of a reply to the keyTracker, and reports whether it is new.
+func (h *healingMode) apply(t resyncTask, c Change, revision uint64) (isNew bool, before keyState) {
+	keys := h.w.keys
+	switch {
+	case t.kind == fetchChanges:
+		isNew, before = keys.applyChange(c)
+	case c.Op == fanout.Delete:
+		isNew, before = keys.applyUnlisted(c.Key, revision)
+	default:
+		isNew, before = keys.applyListed(c, revision)
+	}
+	h.limitKeys()
+	return isNew, before
+}
+
+func (h *healingMode) finishReply(t resyncTask, revision uint64, healed int) {
+	if t.until > 0 {
+		revision = min(revision, t.until) // track has skipped the later changes
+	}
+	h.settle(t, revision, healed)
+	h.w.resyncSucceeded(t)
+}
+
+// settle records that all changes up to a revision are known, and plans the next resync.
+func (h *healingMode) settle(t resyncTask, revision uint64, healed int) {
+	w := h.w
+	if !t.first {
+		w.stats.Healed += uint64(healed)
+	}
+	w.resync.kind = fetchChanges
+	if w.origin.keepsKeys {
+		w.resync.needList() // only a list shows when the cluster has enough keys
+	}
+	w.resync.verifyAt = w.client.resyncer.nextVerification()
+	if !t.verification || healed > 0 {
+		spread := min(w.client.congestion.slack(), w.client.o.Verify) // others may still be starting
+		w.resync.verifyAt = time.Now().Add(verifySoon + jitter(protocol.BeaconPeriod/4+spread))
+	}
+	if !w.keys.settle(revision) {
+		w.scheduleResync()
+	}
+	if w.phase == unsettled {
+		w.phase = settled
+	}
+	h.checkKeyLimit(revision)
+}
+
+// checkKeyLimit ends the watch if at the given revision it had more keys than its limit. If only
+// later changes exceed the limit, it schedules another resync.
+func (h *healingMode) checkKeyLimit(revision uint64) {
+	w := h.w
+	switch {
+	case w.keys.countLive() <= w.o.MaxKeys, w.origin.keepsKeys && w.keys.existing <= w.o.MaxKeys:
+	case w.keys.countLiveAt(revision) > w.o.MaxKeys:
+		w.endWith(ErrTooManyKeys)
+	default:
+		w.scheduleResync()
+	}
+}
+
+func (h *healingMode) roomFreed() {}
+
+func (h *healingMode) fresh() (revision uint64, ok bool) { return h.w.keys.floor, h.w.phase == settled }

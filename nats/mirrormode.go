@@ -1,0 +1,194 @@
+package nats
+
+import (
+	"strings"
+	"time"
+
+	"github.com/watchcast/watchcast/fanout"
+)
+
+// batchTimeout is how long the gate waits for the next event of a batch before the watch catches up instead.
+const batchTimeout = 20 * time.Millisecond
+
+// mirrorMode is the [watchMode] of a mirror's watch. It is a [healingMode] behind a gate, which holds back events until
+// they are known to lead from one state of the store to the next.
+//
+// The gate admits one complete revision at a time, and only if nothing suggests a gap before it. Otherwise the watch
+// catches up. The gate is closed while a catch-up is due or a reply is being applied, so the reply alone brings the
+// watch to the state at its revision. A mirror therefore advances with every reply, even if events keep getting lost.
+// Held events above that revision are admitted afterwards.
+//
+// The revisions that match a pattern are not consecutive, so one loss is invisible here; see [Client.Mirror].
+type mirrorMode struct {
+	healingMode
+
+	held     backlog
+	oneKey   bool        // the pattern has no wildcard, so every event is a complete revision
+	admitted uint64      // last revision that was admitted
+	replying bool        // a reply has been applied in part
+	timer    *time.Timer // limits the wait for the rest of a batch; nil until it is needed
+
+	// The first event on a connection may follow a gap, even after a catch-up: the subscription takes a moment to
+	// reach the other NATS servers. It therefore causes another catch-up, unless a verification has come first.
+	trusted   uint64 // number of the connection whose events need no such catch-up; 0 for none
+	repliedOn uint64 // number of the connection on which the last reply was requested
+}
+
+func newMirrorMode(w *Watch) watchMode {
+	w.keys = newKeyTracker(false)
+	return &mirrorMode{
+		healingMode: healingMode{w}, oneKey: !strings.ContainsAny(w.pattern, "*>"),
+		held: backlog{maxItems: w.o.MaxPending, maxBytes: w.o.MaxPendingBytes},
+	}
+}
+
+// lockForEvents also looks for gaps before the message that only the client library knows about. The leaderMonitor
+// finds these too, but later than the message arrives.
+func (m *mirrorMode) lockForEvents() {
+	w := m.w
+	connection := w.client.connection() // may block, so w.mu must not be held yet
+	w.mu.Lock()
+	w.checkDropped()
+	if m.trusted != connection {
+		m.trusted = connection
+		w.scheduleResync()
+	}
+}
+
+func (m *mirrorMode) handle(e *fanout.Event) {
+	if m.held.full() {
+		m.held.clear()
+		m.w.scheduleResync()
+	}
+	m.held.push(Update{Kind: Changed, Event: e})
+	m.admit()
+}
+
+// gateOpen reports whether held events may be admitted.
+func (m *mirrorMode) gateOpen() bool { return m.w.err == nil && !m.w.resync.pending() && !m.replying }
+
+// admit queues held revisions for the mirror until one is incomplete or may follow a gap.
+func (m *mirrorMode) admit() {
+	w := m.w
+	for m.held.len() > 0 && m.gateOpen() {
+		held := m.held.len()
+		first, size := m.held.oldest().Event, 1
+		if !m.oneKey {
+			size = max(1, int(first.BatchSize))
+		}
+		switch {
+		case w.keys.knows(first):
+			w.stats.Repeats++
+			m.held.pop()
+		case w.backlog.full():
+			w.overflow()
+		case held < size && inBatch(m.held.newest().Event, first.Revision, held-1):
+			m.awaitBatch()
+			return
+		case held < size || !m.continues(size):
+			w.scheduleResync()
+		default:
+			m.admitRevision(size)
+		}
+	}
+}
+
+// inBatch reports whether e has the given position in the batch at a revision.
+func inBatch(e *fanout.Event, revision uint64, position int) bool {
+	return e.Revision == revision && int(e.Batch) == position
+}
+
+// continues reports whether the first n held events are one complete revision, with no sign of a gap before it.
+func (m *mirrorMode) continues(n int) bool {
+	w := m.w
+	revision := m.held.oldest().Event.Revision
+	if w.silence != "" || revision < m.admitted { // without beacons, nothing would announce a loss
+		return false
+	}
+	for i, u := range m.held.all() {
+		if i == n {
+			break
+		}
+		if n > 1 && !inBatch(u.Event, revision, i) {
+			return false
+		}
+		if !w.keys.follows(u.Event) {
+			w.stats.Losses++
+			return false
+		}
+	}
+	return true
+}
+
+// admitRevision queues the first n held events. The last update carries their revision, which tells the mirror that
+// the state is complete.
+func (m *mirrorMode) admitRevision(n int) {
+	for i := range n {
+		u, _ := m.held.pop()
+		m.w.keys.applyEvent(u.Event)
+		if i == n-1 {
+			u.Revision, m.admitted = u.Event.Revision, u.Event.Revision
+		}
+		m.w.push(u)
+	}
+	m.keysChanged()
+}
+
+// awaitBatch catches up unless the rest of a batch arrives soon. It may be lost, or the pattern may not match it.
+func (m *mirrorMode) awaitBatch() {
+	if m.timer != nil {
+		m.timer.Reset(batchTimeout)
+		return
+	}
+	m.timer = time.AfterFunc(batchTimeout, func() {
+		m.w.mu.Lock()
+		defer m.w.mu.Unlock()
+		if m.held.len() > 0 && m.gateOpen() {
+			m.w.scheduleResync()
+		}
+	})
+}
+
+func (m *mirrorMode) resubscribed() { m.trusted, m.repliedOn = 0, 0 }
+
+// verified notes that the subscription has been in place for long enough to reach every server.
+func (m *mirrorMode) verified() { m.trusted = max(m.trusted, m.repliedOn) }
+
+func (m *mirrorMode) restart() {
+	m.healingMode.restart()
+	m.held.clear()
+	m.admitted = 0
+}
+
+func (m *mirrorMode) planVerification(published uint64, heard bool) (until uint64, needed bool) {
+	until, needed = m.healingMode.planVerification(published, heard)
+	if !needed {
+		m.verified()
+	}
+	return until, needed
+}
+
+func (m *mirrorMode) beginReply(t resyncTask, revision uint64) {
+	m.replying = true
+	m.healingMode.beginReply(t, revision)
+}
+
+// track also applies the changes whose events may still arrive, because a mirror needs the complete state.
+func (m *mirrorMode) track(t resyncTask, c Change, revision uint64) (isNew bool, before keyState) {
+	m.w.keys.mustReach = max(m.w.keys.mustReach, revision) // a resumed list may continue at a later revision
+	return m.apply(t, c, revision)
+}
+
+func (m *mirrorMode) finishReply(t resyncTask, revision uint64, healed int) {
+	w := m.w
+	m.settle(t, revision, healed)
+	m.replying, m.repliedOn = false, t.connection
+	if t.verification {
+		m.verified()
+	}
+	if w.keys.mustReach <= revision { // otherwise a resumed list has mixed two states, and a catch-up follows
+		w.push(Update{Kind: replyApplied, Revision: max(revision, m.admitted)})
+	}
+	w.resyncSucceeded(t)
+	m.admit() // after Fresh, which another catch-up would postpone
+}
