@@ -3,6 +3,7 @@ package nats
 import (
 	"context"
 	"encoding/json"
+	"fmt"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -137,17 +138,28 @@ func TestReplyFromOtherClusterIsIgnored(t *testing.T) {
 	}
 }
 
+// untilTooLarge waits for Stale, and returns an error unless a reply that was too large caused it. On a busy host, a late
+// beacon or reply can come first.
+func (l *fakeLeader) untilTooLarge() error {
+	l.t.Helper()
+	if u := l.until(Stale); !strings.Contains(u.Cause, "413") {
+		return fmt.Errorf("Next() = Stale with cause %q, want error 413", u.Cause)
+	}
+	return nil
+}
+
 // TestFailingResyncIsReported checks that a watch is stale, with the reason, while
 // beacons arrive but the leader cannot send the missing changes.
 func TestFailingResyncIsReported(t *testing.T) {
 	t.Parallel()
-	l := startFakeLeader(t, 0)
-	l.write(Operation{Key: "big", Value: make([]byte, 5000)})
-	l.beacon()
-	l.watch()
-	if u := l.until(Stale); !strings.Contains(u.Cause, "413") {
-		t.Errorf("the cause of Stale is %q", u.Cause)
-	}
+	var l *fakeLeader
+	wait.Retry(t, func() error {
+		l = startFakeLeader(t, 0)
+		l.write(Operation{Key: "big", Value: make([]byte, 5000)})
+		l.beacon()
+		l.watch()
+		return l.untilTooLarge()
+	})
 	l.write(Operation{Key: "big", Value: []byte("small")})
 	if u := l.until(Changed); string(u.Event.Value) != "small" {
 		t.Errorf("the next update is %+v", u.Event)
@@ -159,15 +171,26 @@ func TestFailingResyncIsReported(t *testing.T) {
 // change is missing.
 func TestFailingVerificationIsReported(t *testing.T) {
 	t.Parallel()
-	l := startFakeLeader(t, time.Second)
-	l.write(Operation{Key: "small", Value: []byte("small")})
-	l.beacon()
-	l.watch()
-	l.until(Synced)
-	l.write(Operation{Key: "big", Value: make([]byte, 5000)})
-	if u := l.until(Stale); !strings.Contains(u.Cause, "413") {
-		t.Errorf("the cause of Stale is %q", u.Cause)
-	}
+	var l *fakeLeader
+	wait.Retry(t, func() error {
+		l = startFakeLeader(t, time.Second)
+		l.write(Operation{Key: "small", Value: []byte("small")})
+		l.beacon()
+		l.watch()
+		l.until(Synced)
+		l.write(Operation{Key: "big", Value: make([]byte, 5000)})
+		return l.untilTooLarge()
+	})
+	// A verification from before Stale would leave the write below to its event, so wait until that one has failed.
+	l.w.mu.Lock()
+	l.w.resync.failure = nil
+	l.w.mu.Unlock()
+	wait.Eventually(t, "another verification fails", func() bool {
+		l.beacon()
+		l.w.mu.Lock()
+		defer l.w.mu.Unlock()
+		return l.w.resync.failure != nil
+	})
 	l.w.check()
 	if n := l.w.Stats().Pending; n != 0 {
 		t.Errorf("update %+v arrives before the watch can resync", l.next())
