@@ -371,7 +371,8 @@ func (w *MirrorWriter) publish(s *State, source *Mirror) {
 		}
 	}
 	m.mu.Unlock()
-	if clear(w.changes); cap(w.changes) > 4*mirrorCommitEvery {
+	clear(w.changes)
+	if cap(w.changes) > 4*mirrorCommitEvery {
 		w.changes = nil // release the memory of a large reload
 	}
 	w.changes = w.changes[:0]

@@ -73,7 +73,8 @@ func connect(ctx context.Context, url string, options []nats.Option) (*nats.Conn
 		case failed == nil || !failed.Timeout():
 			return conn, err
 		}
-		if sleep(ctx, jitter(timeout/2)); ctx.Err() != nil {
+		sleep(ctx, jitter(timeout/2))
+		if ctx.Err() != nil {
 			return nil, err
 		}
 	}
@@ -281,7 +282,8 @@ func (c *slowConn) Write(p []byte) (n int, err error) {
 // SetWriteDeadline implements [net.Conn]. The time until the deadline limits how long a write
 // may make no progress.
 func (c *slowConn) SetWriteDeadline(at time.Time) error {
-	if c.stallTimeout = 0; !at.IsZero() {
+	c.stallTimeout = 0
+	if !at.IsZero() {
 		c.stallTimeout = time.Until(at)
 	}
 	return c.Conn.SetWriteDeadline(at)

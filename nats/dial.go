@@ -147,7 +147,8 @@ func (d *dialing) inBackground(o *nats.Options) error {
 			onError(conn, err)
 		}
 	}
-	if d.dialer = slowDialerOf(o); d.dialer != nil && delay != nil {
+	d.dialer = slowDialerOf(o)
+	if d.dialer != nil && delay != nil {
 		d.dialer.postpone.Store(true)
 		var paused atomic.Bool
 		o.CustomReconnectDelayCB = func(rounds int) time.Duration {
