@@ -1,14 +1,29 @@
-// Package nats is the Go client for Watchcast. It reads, writes and watches keys over NATS. Most applications
-// need no other package of the module. Other languages can use any NATS client, as docs/protocol.md
-// describes.
+// Package nats is the Go client for Watchcast. It reads, writes and watches keys over NATS. Other languages can use
+// any NATS client, as docs/protocol.md describes.
 //
 //	import "github.com/watchcast/watchcast/nats"
 //
 //	client, err := nats.Dial(ctx, "nats://127.0.0.1:4222")
 //	revision, err := client.Put(ctx, "app.color", []byte("blue"))
 //	if _, err = client.CompareAndSet(ctx, "app.color", revision, []byte("red")); errors.Is(err, nats.ErrConflict) { … }
+//	s, err := nats.OpenSettings(ctx, client, "app", defaults, validate, nats.MirrorOptions{}) // a struct that stays valid
 //	m, err := client.Mirror(ctx, "app.>") // a local copy that stays up to date
 //	w, err := client.Watch(ctx, "app.>", nats.WatchOptions{}) // every change, one at a time
+//
+// # Where to start
+//
+// Most applications need only these names:
+//
+//   - [Dial] returns a [Client], whose methods read and write keys.
+//   - [OpenSettings] returns [Settings], the last good value of a struct. With [MirrorOptions] and [AllowOffline], a
+//     service also starts while all nodes are down.
+//   - [Client.Mirror] keeps a copy of keys in memory, and [Client.Watch] returns each change as an [Update].
+//   - [Client.Get] returns an [Entry], whose fields are Value, Revision and TTL.
+//   - [Client.Batch] applies a list of [Operation] values atomically.
+//   - [ErrNotFound] and [ErrConflict] are the errors to expect.
+//
+// Mirrors and watches also need package [fanout], which defines [fanout.Mirror], [fanout.State] and [fanout.Event]. So do
+// unit tests, in which a [fanout.Bus] can stand in for the client as a [fanout.Source].
 //
 // Where the documentation mentions nats.Option, nats.Conn, nats.UserCredentials or nats.ErrConnectionClosed,
 // it means the client library, github.com/nats-io/nats.go.
@@ -26,7 +41,8 @@
 // # Goroutines
 //
 // A [Client] starts three goroutines with its first watch, one for each request of its watches, and one for
-// each mirror, in addition to those of the client library. [Client.Close] waits for them.
+// each mirror, in addition to those of the client library. [Client.Close] waits for them. [OpenSettings] and
+// [OpenMirror] start a few more, so close their results before the client.
 //
 // # Old names
 //

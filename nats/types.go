@@ -2,15 +2,27 @@ package nats
 
 import "github.com/watchcast/watchcast/nats/protocol"
 
-// Types of package protocol that client programs use.
+// Entry is the result of [Client.Get]. It is an alias of [protocol.Entry], with these fields:
+//
+//	Value    []byte
+//	Revision uint64        // of the key's last change
+//	TTL      time.Duration // remaining; 0 if the key does not expire or the time is not known
+type Entry = protocol.Entry
+
+// Operation is one operation of a [Client.Batch]. It is an alias of [protocol.Operation], whose main fields are:
+//
+//	Key        string
+//	Value      []byte        // of a put
+//	Delete     bool          // true for a delete, false for a put
+//	IfRevision *uint64       // revision that the key must have, 0 if it must not exist; nil for no condition
+//	TTL        time.Duration // of a put or renewal; 0 if the key does not expire
+//	Kind       OperationKind // for operations other than puts and deletes
+type Operation = protocol.Operation
+
+// Other types of package protocol that client programs use.
 type (
 	// Subjects are the roots of the subjects that the nodes use. The fields are Watch and KV.
 	Subjects = protocol.Subjects
-	// Entry is the result of [Client.Get]: the Value of a key, its Revision, and its remaining TTL, TTL.
-	Entry = protocol.Entry
-	// Operation is one operation of a [Client.Batch]: a put of Value at Key, or a delete of Key if Delete is
-	// true. IfRevision is its condition, and TTL the TTL. Other operations have a Kind.
-	Operation = protocol.Operation
 	// OperationKind is the kind of an [Operation]: OpWrite, OpRenew or OpCheck.
 	OperationKind = protocol.OperationKind
 	// Change is an entry of [Changes]: the operation Op (a put, delete or expiry) of Key, with
