@@ -6,6 +6,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/internal/private"
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/nats/service"
 )
@@ -33,7 +34,7 @@ func (b backend) Timeline(q service.TimelineRequest, turn func(work func()) erro
 		return page, err
 	}
 	page.More = more
-	truncated, noUndo, err := t.Losses(revisions, protocol.MaxTimelineGaps, turn)
+	truncated, noUndo, err := private.TimelineLosses(t, revisions, protocol.MaxTimelineGaps, turn)
 	if err != nil {
 		return page, err
 	}
