@@ -174,7 +174,7 @@ func TestLeaderServesStaleReads(t *testing.T) {
 }
 
 // TestStaleReadsWithoutQuorum: a restarted node without a leader cannot know which of its log entries are
-// committed. All stale reads report that, and succeed once the other nodes are back.
+// committed. All stale reads report that, and succeed once the other nodes are back. A mirror waits for them.
 func TestStaleReadsWithoutQuorum(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3)
@@ -222,6 +222,22 @@ func TestStaleReadsWithoutQuorum(t *testing.T) {
 			return true
 		})
 	}
+	soon, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
+	defer cancel()
+	if _, err := n.Mirror(soon, ">"); !errors.Is(err, node.ErrBehind) || !errors.Is(err, context.DeadlineExceeded) {
+		t.Errorf("a mirror with a deadline: %v; want ErrBehind when it has passed", err)
+	}
+	mirrored := make(chan error, 1)
+	go func() {
+		m, err := n.Mirror(t.Context(), ">")
+		if err == nil {
+			if _, found := m.Get("k"); !found {
+				err = errors.New("it started without k")
+			}
+			m.Close()
+		}
+		mirrored <- err
+	}()
 	if _, err := n.Get(context.Background(), "k", node.Stale(0)); !errors.Is(err, node.ErrBehind) {
 		t.Errorf("a read without a deadline: %v; want ErrBehind", err)
 	}
@@ -229,6 +245,9 @@ func TestStaleReadsWithoutQuorum(t *testing.T) {
 		clustertest.Start(t, c)
 	}
 	clustertest.WaitReady(t, n)
+	if err := wait.Within(t, "the mirror starts", func() error { return <-mirrored }); err != nil {
+		t.Errorf("a mirror that was requested without a leader: %v", err)
+	}
 	for name, read := range staleReads {
 		if found, err := read(wait.Bounded(t), n); err != nil || !found {
 			t.Errorf("%s with a leader: k is there: %v, %v", name, found, err)
