@@ -319,7 +319,7 @@ func (c *Config) defaults() {
 		def(&c.NATS, DefaultNATS)
 	}
 	if c.MaxPayload == 0 {
-		c.MaxPayload = 1 << 20
+		c.MaxPayload = defaultMaxPayload
 	}
 	if c.tuning.Tick == 0 {
 		c.tuning.Tick = tickPeriod

@@ -254,6 +254,7 @@ func (n *Node) startConsensus(ctx context.Context) error {
 	n.reads.follower = newReadGate(n.catchUpWithLeader)
 	n.life.Spawn("follower reads", n.reads.follower.run)
 	n.startRecovery()
+	n.life.Spawn("value limit", n.reportValueLimit)
 	n.startHealth()
 	n.startBackups()
 	if err := n.startReplica(); err != nil {

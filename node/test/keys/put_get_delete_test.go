@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"strings"
 	"testing"
 
@@ -135,14 +136,20 @@ func TestRejectedWrites(t *testing.T) {
 }
 
 // TestValueLimitIsFixedAtBootstrap: the value size limit is set when the cluster is bootstrapped. A restart
-// with another MaxPayload does not change it.
+// with another MaxPayload does not change it, and logs how to raise it.
 func TestValueLimitIsFixedAtBootstrap(t *testing.T) {
 	t.Parallel()
 	config := clustertest.Single(t)
 	config.MaxPayload = 64 << 10
+	var log clustertest.Log
+	config.Logger = slog.New(slog.NewTextHandler(&log, nil))
 	clustertest.Stop(t, clustertest.StartReady(t, config))
+	if lines := log.Lines("value_limit"); len(lines) > 0 {
+		t.Errorf("the first start logged %q", lines)
+	}
 	config.MaxPayload = 1 << 20
 	n := clustertest.StartReady(t, config)
+	wait.Eventually(t, "the node logs that the limit stays", func() bool { return len(log.Lines("value_limit=61440")) == 1 })
 	before := n.Revision()
 	if _, err := n.Put(wait.Bounded(t), "k", make([]byte, 64<<10)); !errors.Is(err, fsm.ErrValueTooLarge) {
 		t.Fatalf("put over the cluster's limit: %v; want %v", err, fsm.ErrValueTooLarge)
