@@ -38,20 +38,39 @@ type keyTracker struct {
 // keyState describes the last change seen of a key.
 type keyState struct {
 	revision uint64
-	sum      uint64 // hash of the value, the revision and the time
+	sum      uint64 // see sumOf
 	list     uint32 // number of the last list that contained the key
 	alive    bool   // the key exists
 }
+
+// Layout of keyState.sum, from the highest bit: a hash of the value, a hash of the revision and the time, and sumHasTime.
+const (
+	sumValueShift = 24
+	sumHasTime    = 1
+)
 
 // sumOf returns a hash of a put. Revisions alone do not show whether a key has changed, because the backup of another
 // cluster may have been restored, in which the same revisions belong to other changes. The time counts because a report's
 // digest depends on it.
 func (t *keyTracker) sumOf(value []byte, revision uint64, at time.Time) uint64 {
-	sum := revision*0x9e3779b97f4a7c15 + uint64(at.Nanosecond())
-	if len(value) >= 4<<10 { // a CRC is several times as fast for large values
-		return sum + uint64(len(value))<<32 + uint64(crc32.ChecksumIEEE(value))
+	sum := (revision<<30 + uint64(at.Nanosecond())) * 0x9e3779b97f4a7c15 >> (64 - sumValueShift) &^ sumHasTime
+	if !at.IsZero() {
+		sum |= sumHasTime
 	}
-	return sum + maphash.Bytes(t.seed, value)
+	if len(value) >= 4<<10 { // a CRC is several times as fast for large values
+		return sum | (uint64(len(value))<<32|uint64(crc32.ChecksumIEEE(value)))<<sumValueShift
+	}
+	return sum | maphash.Bytes(t.seed, value)<<sumValueShift
+}
+
+// isSamePut reports whether a listed entry is the put that k describes. Package raftwatch lists a key that it has
+// restored from a snapshot without a time, and with only an upper bound for its revision, so then the value decides.
+func (k keyState) isSamePut(revision, sum uint64) bool {
+	if k.sum == sum {
+		return true
+	}
+	estimated := sum&sumHasTime == 0 || k.sum&sumHasTime == 0 && revision <= k.revision
+	return estimated && k.revision > 0 && k.sum>>sumValueShift == sum>>sumValueShift
 }
 
 func newKeyTracker(raw bool) *keyTracker {
@@ -131,7 +150,7 @@ func (t *keyTracker) beginList(at uint64) {
 func (t *keyTracker) applyListed(c Change, at uint64) (isNew bool, before keyState) {
 	t.existing++
 	k, sum := t.keys.get(c.Key), t.sumOf(c.Value, c.Revision, c.Time)
-	if k.revision > at || k.alive && k.sum == sum {
+	if k.revision > at || k.alive && k.isSamePut(c.Revision, sum) {
 		k.list, k.revision = t.lists, max(k.revision, c.Revision)
 		t.keys.set(c.Key, k)
 		return false, keyState{}

@@ -1,10 +1,12 @@
 package nats
 
 import (
+	"bytes"
 	"fmt"
 	"maps"
 	"slices"
 	"testing"
+	"time"
 
 	"pgregory.net/rapid"
 
@@ -28,6 +30,39 @@ func TestRestoredValueAtTheSameRevision(t *testing.T) {
 		}
 		if entry.Value[size-1]++; !isNew() {
 			t.Errorf("%d bytes: a value whose last byte differs is not reported", size)
+		}
+	}
+}
+
+// TestListedWithoutTime: an entry without a time has an estimated revision, so only its value shows whether it is new.
+func TestListedWithoutTime(t *testing.T) {
+	t.Parallel()
+	for _, size := range []int{1, 4 << 10} {
+		exact := func(revision uint64, value string) Change {
+			return Change{Op: fanout.Put, Key: "k", Value: bytes.Repeat([]byte(value), size), Revision: revision, Time: time.Unix(int64(revision), 0)}
+		}
+		estimated := func(revision uint64, value string) Change {
+			c := exact(revision, value)
+			c.Time = time.Time{}
+			return c
+		}
+		for name, test := range map[string]struct {
+			known, listed Change
+			want          bool
+		}{
+			"restored":                {exact(5, "a"), estimated(8, "a"), false},
+			"restored again":          {estimated(5, "a"), estimated(8, "a"), false},
+			"changed in the snapshot": {exact(5, "a"), estimated(8, "b"), true},
+			"exact again":             {estimated(8, "a"), exact(5, "a"), false},
+			"put after the snapshot":  {estimated(5, "a"), exact(8, "a"), true},
+			"put again":               {exact(5, "a"), exact(8, "a"), true},
+		} {
+			keys := newKeyTracker(false)
+			keys.applyChange(test.known)
+			keys.beginList(9)
+			if isNew, _ := keys.applyListed(test.listed, 9); isNew != test.want {
+				t.Errorf("%s, %d bytes: new = %v, want %v", name, size, isNew, test.want)
+			}
 		}
 	}
 }
