@@ -39,6 +39,8 @@ type listings struct {
 	cluster func() string // nil if it is not known
 	cache   *listCache    // nil for the leader's lists, in which a renewal changes a TTL without changing the revision
 
+	oversized oversized
+
 	prefix string // of acknowledgement subjects: kv.ack.<service instance ID>.
 
 	mu   sync.Mutex
@@ -303,7 +305,9 @@ func (reply *listing) send(c chunk) error {
 	reply.bytes += len(data)
 	switch err := reply.owner.conn.PublishMsg(m); {
 	case errors.Is(err, nats.ErrMaxPayload):
-		return &protocol.Error{Code: protocol.CodeTooLarge, Description: fmt.Sprintf("an entry is %d bytes, more than this NATS server accepts", len(data))}
+		e := oversizedEntry{c.lastKey, c.lastRevision, c.encoding, len(data), reply.owner.conn.MaxPayload()} // its only entry
+		reply.owner.oversized.add(e)
+		return e.err()
 	case err != nil:
 		return &protocol.Error{Code: protocol.CodeUnavailable, Description: fmt.Sprintf("chunk %d could not be sent; retry", n)}
 	}
@@ -312,11 +316,12 @@ func (reply *listing) send(c chunk) error {
 
 // chunk is the payload of one message of a reply.
 type chunk struct {
-	data     []byte
-	encoding protocol.Encoding
-	lastKey  string
-	more     bool // it is not the last chunk
-	hasTTL   bool // an entry has a remaining TTL, so the chunk must not be cached
+	data         []byte
+	encoding     protocol.Encoding
+	lastKey      string
+	lastRevision uint64
+	more         bool // it is not the last chunk
+	hasTTL       bool // an entry has a remaining TTL, so the chunk must not be cached
 }
 
 // chunkFormat is what the chunks of a reply depend on, besides its entries.
@@ -377,7 +382,7 @@ func (c *chunker) encode() (out chunk) {
 			c.buf = c.buf[:n]
 			break
 		}
-		out.lastKey, out.hasTTL = c.entry.Key, out.hasTTL || c.entry.TTL > 0
+		out.lastKey, out.lastRevision, out.hasTTL = c.entry.Key, c.entry.Revision, out.hasTTL || c.entry.TTL > 0
 	}
 	out.data, out.encoding, out.more = c.buf, c.encoding, c.more
 	return out

@@ -302,6 +302,10 @@ func (s *Service) listing(req micro.Request, op string, list bool) {
 		s.reject(req, errStopped)
 		return
 	}
+	if err := s.listings.oversized.check(s.backend, &q, s.conn.MaxPayload()); err != nil {
+		s.reject(req, err)
+		return
+	}
 	if !q.revisionOnly() {
 		if err := s.listings.slots.take(context.Background(), 0); err != nil {
 			s.reject(req, err)
