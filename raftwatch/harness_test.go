@@ -144,7 +144,8 @@ type node struct {
 	options PublishOptions // Cluster and Node are set by start
 
 	machineOptions func(*Options)
-	again          int // number of times that the snapshot is restored before Raft starts
+	again          int  // number of times that the snapshot is restored before Raft starts
+	startsIsolated bool // start does not call connect
 
 	// The stores remain when the node is restarted.
 	store interface {
@@ -283,7 +284,9 @@ func (n *node) startRaft() {
 		restore(t, n.machine, "{}")
 	}
 	_, n.transport = raft.NewInmemTransport(n.address)
-	n.connect()
+	if !n.startsIsolated {
+		n.connect()
+	}
 	conf := n.config()
 	if err := raft.BootstrapCluster(conf, n.store, n.store, n.snapshots, n.transport,
 		n.cluster.members); err != nil && err != raft.ErrCantBootstrap {
@@ -336,6 +339,14 @@ func (n *node) stop() {
 	n.machine.Close()
 	n.transport.Close()
 	n.transport, n.cancel = nil, nil
+}
+
+// snapshot makes the node take a snapshot and compact its log.
+func (n *node) snapshot() {
+	n.cluster.t.Helper()
+	if err := n.raft.Load().Snapshot().Error(); err != nil {
+		n.cluster.t.Fatal(err)
+	}
 }
 
 // leads reports whether the node believes that it is the leader.
@@ -598,6 +609,7 @@ type mirror struct {
 
 	mu        sync.Mutex
 	addresses map[string]string
+	changes   []string // every change, as a word
 	stale     bool
 	err       error
 }
@@ -633,6 +645,7 @@ func (m *mirror) follow() {
 		m.mu.Lock()
 		switch u.Kind {
 		case nats.Changed:
+			m.changes = append(m.changes, wordOf(u.Event))
 			name := u.Event.Key[len("service."):]
 			if u.Event.Op == fanout.Put {
 				m.addresses[name] = string(u.Event.Value)

@@ -2,11 +2,9 @@ package raftwatch
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"iter"
 	"log/slog"
-	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -55,6 +53,7 @@ type Machine struct {
 	index    *index
 
 	fsmTaken atomic.Bool // the method FSM was called
+	restart  restart
 
 	// Used only by Raft's apply goroutine.
 	entryChanges []fsm.Change // of one entry
@@ -90,6 +89,7 @@ func New(inner raft.FSM, o Options) (*Machine, error) {
 		ring:    ring,
 		index:   newIndex(o.State, ring, keptDeleted),
 		checks:  make(chan comparison, 1),
+		restart: restart{window: catchUpWindow},
 	}
 	if o.State != nil {
 		inner = m.withChecks(inner)
@@ -132,12 +132,13 @@ func (m *Machine) checkFSM() error {
 
 // Watch returns a watcher of all keys that match pattern; see [fanout.Registry.Watch]. It works on every node, not
 // only on the leader. With [fanout.WithInitial] it starts with the current state. Do not modify the events:
-// watchers share them, and their values are those from Options.Changes and Options.State.
+// watchers share them, and their values are those from Options.Changes and Options.State. After a restart, call
+// [Machine.AwaitReplay] first.
 func (m *Machine) Watch(ctx context.Context, pattern string, options ...fanout.WatchOption) (*fanout.Watcher, error) {
 	if m.registry == nil {
 		return nil, errZeroMachine
 	}
-	return m.registry.Watch(ctx, pattern, options...)
+	return m.registry.Watch(ctx, pattern, m.restart.withStart(options)...)
 }
 
 // WatchKey returns a watcher of one key; see [fanout.Registry.WatchKey].
@@ -145,7 +146,7 @@ func (m *Machine) WatchKey(ctx context.Context, key string, options ...fanout.Wa
 	if m.registry == nil {
 		return nil, errZeroMachine
 	}
-	return m.registry.WatchKey(ctx, key, options...)
+	return m.registry.WatchKey(ctx, key, m.restart.withStart(options)...)
 }
 
 // Mirror implements [fanout.Source]. It needs Options.State. Pass [fanout.Mirror.Wait] the index from a
@@ -188,6 +189,7 @@ func (m *Machine) changesOf(l *raft.Log, result any) []fsm.Change {
 		m.entryChanges = append(m.entryChanges, c)
 	}
 	m.entryChanges = lastChanges(m.entryChanges)
+	m.restart.noteEntry(l, m.index)
 	m.index.apply(l, m.entryChanges)
 	return m.entryChanges
 }
@@ -214,63 +216,4 @@ func lastChanges(changes []fsm.Change) []fsm.Change {
 		}
 	}
 	return kept
-}
-
-// replayPollInterval is how often AwaitReplay checks the applied index.
-const replayPollInterval = 10 * time.Millisecond
-
-// AwaitReplay returns when the state machine has applied the log entries that this node had at the time of the
-// call. After a restart, Raft replays the entries after the last snapshot as soon as there is a leader, so call
-// AwaitReplay on every node after [raft.NewRaft], with the same log store. A watcher that starts afterward does
-// not receive these changes again, and [fanout.WithInitial] includes them. It does receive changes that the other
-// nodes made while this one was down.
-//
-// The error is the cause of ctx, [raft.ErrRaftShutdown], an error of logs, or wraps [fanout.ErrBadOption].
-func (m *Machine) AwaitReplay(ctx context.Context, r *raft.Raft, logs raft.LogStore) error {
-	if ctx == nil || r == nil || logs == nil {
-		return fmt.Errorf("%w: AwaitReplay needs a context, the Raft that raft.NewRaft returned, and its log store", fanout.ErrBadOption)
-	}
-	if err := m.checkFSM(); err != nil {
-		return err
-	}
-	last := r.LastIndex()
-	for {
-		var err error
-		if last, err = lastCommand(r, logs, last); err != nil {
-			return fmt.Errorf("raftwatch: read the log: %w", err)
-		}
-		// A change reaches the ring shortly after the index. A watcher that starts before that
-		// would receive it.
-		if applied, changed := m.index.applied(); applied >= last && m.ring.Revision() >= changed {
-			return nil
-		}
-		if r.State() == raft.Shutdown {
-			return raft.ErrRaftShutdown
-		}
-		if pause(ctx, replayPollInterval); ctx.Err() != nil {
-			return context.Cause(ctx)
-		}
-	}
-}
-
-// lastCommand returns the index of the last command in the log up to last, or 0 if the state
-// machine has all of them from a snapshot. It ignores other entries, because the state machine does
-// not receive them.
-//
-// The log may change during the call: a leader replaces uncommitted entries, and compaction removes old ones. If
-// an entry is missing for this reason, lastCommand returns its index, and the caller tries again.
-func lastCommand(r *raft.Raft, logs raft.LogStore, last uint64) (uint64, error) {
-	snapshot, err := strconv.ParseUint(r.Stats()["last_snapshot_index"], 10, 64)
-	if err != nil {
-		return 0, err
-	}
-	for i := min(last, r.LastIndex()); i > snapshot; i-- {
-		var l raft.Log
-		if err := logs.GetLog(i, &l); err != nil && !errors.Is(err, raft.ErrLogNotFound) {
-			return 0, err
-		} else if err != nil || l.Type == raft.LogCommand {
-			return i, nil
-		}
-	}
-	return 0, nil
 }

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/hashicorp/raft"
 
@@ -369,10 +370,9 @@ func TestAwaitReplayOfReplacedEntries(t *testing.T) {
 	}
 	c.leader(c.nodes[1:]...)
 	old.changed = c.nodes[1].changed
-	old.start()
-	old.awaitReplay()
+	last = c.apply("a=3", c.nodes[1:]...) // in place of one of the uncommitted entries
+	old.restartAndCatchUp(last)
 	w := watch(t, old.machine)
-	last = c.apply("a=3")
 	if e, err := w.Next(c.ctx); err != nil || e.Revision != last {
 		t.Errorf("the first event is %v, %v; want the change at %d", e, err, last)
 	}
@@ -410,5 +410,119 @@ func TestAwaitReplayEnds(t *testing.T) {
 	other, _ := newMachine(t)
 	if err := other.AwaitReplay(c.ctx, r.Raft, n.store); !errors.Is(err, fanout.ErrBadOption) {
 		t.Errorf("if Raft has another state machine, AwaitReplay returns %v", err)
+	}
+}
+
+// restartAndCatchUp starts a stopped node, and returns when its ring has reached the revision last. The node
+// reaches the others only after AwaitReplay has read its log.
+func (n *node) restartAndCatchUp(last uint64) {
+	n.cluster.t.Helper()
+	n.startsIsolated = true
+	n.start()
+	n.machine.restart.window = time.Hour
+	n.machine.restart.begin(n.raft.Load().Raft, n.machine.index)
+	n.connect()
+	n.awaitReplay()
+	wait.Eventually(n.cluster.t, "the node has caught up", func() bool { return n.machine.ring.Revision() >= last })
+}
+
+// wordsUntilEnd returns what a watcher receives before the change of the service "end".
+func (c *cluster) wordsUntilEnd(w *fanout.Watcher) string {
+	c.t.Helper()
+	var words []string
+	for {
+		switch e, err := w.Next(c.ctx); {
+		case err != nil:
+			c.t.Fatalf("after %v: %v", words, err)
+		case e.Control():
+			words = append(words, e.Op.String())
+		case e.Key == "service.end":
+			return strings.Join(words, " ")
+		default:
+			words = append(words, wordOf(e))
+		}
+	}
+}
+
+// TestWatchersReceiveMissedChanges: watchers that follow AwaitReplay receive what changed while their node was down,
+// although the node has already applied it. A watcher that starts much later does not.
+func TestWatchersReceiveMissedChanges(t *testing.T) {
+	t.Parallel()
+	for name, test := range map[string]struct {
+		ownSnapshot, leaderSnapshot bool
+		slots                       int
+		want                        string
+	}{
+		"log":               {want: "b=1 c=1 d=1 -a"},
+		"own snapshot":      {ownSnapshot: true, want: "b=1 c=1 d=1 -a"},
+		"leader's snapshot": {leaderSnapshot: true, want: "reset"},
+		"both snapshots":    {ownSnapshot: true, leaderSnapshot: true, want: "reset"},
+		"small ring":        {slots: 2, want: "lagged"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			broker, _ := natstest.StartBroker(t)
+			c := newCluster(t, 3, broker.ClientURL())
+			leader, n := c.makeFirstLeader(), c.nodes[1]
+			c.start()
+			c.applyOnAll("a=1", "a=2")
+			if test.ownSnapshot {
+				n.snapshot()
+			}
+			n.stop()
+			var last uint64
+			for _, words := range []string{"b=1", "c=1", "d=1", "-a"} {
+				last = c.apply(words)
+			}
+			if test.leaderSnapshot {
+				leader.snapshot()
+				last = 1 // the revision of the Reset, because the node does not learn the snapshot's index
+				if test.ownSnapshot {
+					last++
+				}
+			}
+			n.machineOptions = func(o *Options) { o.Ring.Slots = test.slots }
+			n.restartAndCatchUp(last)
+			first, second, initial := watch(t, n.machine), watch(t, n.machine, fanout.WithBuffer(100)), watch(t, n.machine, fanout.WithInitial())
+			key, err := n.machine.WatchKey(c.ctx, "service.b")
+			if err != nil {
+				t.Fatal(err)
+			}
+			expired := *n.machine.restart.catchUp.Load()
+			expired.until = time.Time{}
+			n.machine.restart.catchUp.Store(&expired)
+			late := watch(t, n.machine)
+			c.apply("end=1")
+			for _, w := range []*fanout.Watcher{first, second} {
+				if got := c.wordsUntilEnd(w); got != test.want && (test.slots == 0 || !strings.HasPrefix(got, test.want)) {
+					t.Errorf("a watcher received %q, want %q", got, test.want)
+				}
+			}
+			if e, err := key.Next(c.ctx); err != nil || e.Control() == (test.want[0] == 'b') {
+				t.Errorf("the watcher of a key received %v, %v; want the start of %q", e, err, test.want)
+			}
+			if got := c.wordsUntilEnd(initial); got != "b=1 c=1 d=1 progress" {
+				t.Errorf("the watcher with initial values received %q", got)
+			}
+			if got := c.wordsUntilEnd(late); got != "" {
+				t.Errorf("the late watcher received %q", got)
+			}
+		})
+	}
+}
+
+// TestLeaderHasMissedNothing: after a restart, a watcher does not receive what its own node wrote before it started.
+func TestLeaderHasMissedNothing(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 1)
+	n := c.nodes[0]
+	last := c.applyOnAll("a=1")
+	n.stop()
+	n.restartAndCatchUp(last)
+	c.apply("a=2")
+	w := watch(t, n.machine)
+	c.apply("end=1")
+	if got := c.wordsUntilEnd(w); got != "" {
+		t.Errorf("the watcher received %q", got)
 	}
 }

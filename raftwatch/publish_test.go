@@ -10,6 +10,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -125,6 +126,92 @@ func TestUnpublishedInASnapshot(t *testing.T) {
 		t.Errorf("revision %d is not announced as lost: %v", last, l.resets)
 	}
 	l.mu.Unlock()
+}
+
+// TestNoDuplicatesAfterSnapshot: a follower installs a snapshot and becomes leader, so it lists keys without knowing
+// their revisions. A self-healing watch reports none of them again.
+func TestNoDuplicatesAfterSnapshot(t *testing.T) {
+	t.Parallel()
+	broker, _ := natstest.StartBroker(t)
+	c := newCluster(t, 3, broker.ClientURL())
+	leader, next := c.makeFirstLeader(), c.nodes[1]
+	link := faultnet.NewLink(t, broker.Addr().String())
+	c.url = link.URL() // only for the client
+	c.start()
+	c.applyOnAll("a=1", "b=1", "c=1")
+	next.isolate()
+	c.apply("d=1", leader)
+	m := c.mirror()
+	m.equals(leader)
+
+	link.Refuse()
+	for _, words := range []string{"b=2", "-c", "e=1"} {
+		c.apply(words, leader)
+	}
+	leader.snapshot()
+	next.connect()
+	wait.Eventually(t, "the snapshot was restored", func() bool { return next.machine.index.restored() > 0 })
+	next.takeOver(leader)
+	c.apply("f=1", next)
+	link.Allow()
+	m.equals(next)
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if got, want := strings.Join(slices.Sorted(slices.Values(m.changes)), " "), "-c a=1 b=1 b=2 c=1 d=1 e=1 f=1"; got != want {
+		t.Errorf("the watch reported %q, want %q", got, want)
+	}
+}
+
+// TestOversizedValue: a value that exceeds max_payload makes a mirror stale with an error that names the key. Repeated
+// requests add nothing to the log, and the mirror recovers when the value shrinks.
+func TestOversizedValue(t *testing.T) {
+	t.Parallel()
+	broker, _ := natstest.StartBroker(t, func(o *server.Options) { o.MaxPayload = 64 << 10 })
+	c := newCluster(t, 1, broker.ClientURL())
+	n := c.makeFirstLeader()
+	c.start()
+	before := c.apply("a=1")
+	client := c.client()
+	m, err := client.Mirror(c.ctx, "service.>")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer m.Close()
+	c.apply("huge=" + strings.Repeat("x", 64<<10))
+	wait.Eventually(t, "the mirror names the key", func() bool {
+		why := m.Stale()
+		return why != nil && strings.Contains(why.Error(), `"service.huge"`)
+	})
+	c.apply("a=2")
+	read := func(changes *nats.Changes, err error) error {
+		if err != nil {
+			return err
+		}
+		for _, err = range changes.All() {
+		}
+		return err
+	}
+	wait.Retry(t, func() error { // a request from before the first failure may still append a barrier
+		last := n.raft.Load().LastIndex()
+		for _, err := range []error{read(client.List(c.ctx, "service.>")), read(client.Since(c.ctx, ">", before))} {
+			if !errors.Is(err, nats.ErrTooLarge) || !strings.Contains(err.Error(), `"service.huge"`) {
+				return fmt.Errorf("a read failed with %v, want an error that names the key", err)
+			}
+		}
+		if grown := n.raft.Load().LastIndex() - last; grown > 0 {
+			return fmt.Errorf("the failed reads added %d entries to the log", grown)
+		}
+		return nil
+	})
+	if err := errors.Join(read(client.List(c.ctx, "service.a")), read(client.Since(c.ctx, ">", n.machine.ring.Revision()))); err != nil {
+		t.Errorf("reads without the large value: %v", err)
+	}
+	if err := m.Wait(c.ctx, c.apply("huge=small")); err != nil {
+		t.Fatal(err)
+	}
+	if a, _ := m.Get("service.a"); string(a) != "2" {
+		t.Errorf("the mirror has a=%s after the value has shrunk, want 2", a)
+	}
 }
 
 // TestOperatorRestores: after an operator has restored a snapshot, all subscribers are notified,
