@@ -20,21 +20,21 @@ func TestBacklogKeepsOrder(t *testing.T) {
 		for i, u := range b.all() {
 			seen++
 			if u.Revision != popped+uint64(i) {
-				t.Fatalf("position %d has update %d, want %d", i, u.Revision, popped+uint64(i))
+				t.Fatalf("all() yielded update %d at position %d, want %d", u.Revision, i, popped+uint64(i))
 			}
 		}
 		if seen != int(pushed-popped) || seen > 0 && (b.oldest().Revision != popped || b.newest().Revision != pushed-1) {
-			t.Fatalf("the backlog has %d updates, want %d to %d", seen, popped, pushed-1)
+			t.Fatalf("all() yielded %d updates, want those from %d to %d", seen, popped, pushed-1)
 		}
 		for range random.IntN(4 * blockSize) {
 			u, ok := b.pop()
 			if ok != (popped < pushed) || ok && u.Revision != popped {
-				t.Fatalf("popped %d, %v; want %d of %d", u.Revision, ok, popped, pushed)
+				t.Fatalf("pop() = %d, %v; want %d, %v", u.Revision, ok, popped, popped < pushed)
 			}
 			popped = min(popped+1, pushed)
 		}
 		if popped == pushed && b.first != nil {
-			t.Fatal("an empty backlog keeps a block")
+			t.Fatal("the empty backlog holds a block, want none")
 		}
 	}
 }

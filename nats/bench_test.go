@@ -27,7 +27,7 @@ func BenchmarkPut(b *testing.B) {
 	}
 }
 
-// BenchmarkWatchEvent measures what a watch that repairs itself does with an event, without nats.go.
+// BenchmarkWatchEvent measures what a self-healing watch does with an event, without nats.go.
 func BenchmarkWatchEvent(b *testing.B) {
 	w := newTestWatch(b, 1000)
 	w.resync.kind, w.phase = fetchChanges, settled
@@ -44,7 +44,7 @@ func BenchmarkWatchEvent(b *testing.B) {
 		m := w.client.o.Subjects.EncodeEvent(e)
 		w.sub.receive(m)
 		if _, ok, _ := w.take(); !ok {
-			b.Fatal("no update")
+			b.Fatal("take() returned nothing, want an update")
 		}
 	}
 }

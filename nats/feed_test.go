@@ -41,14 +41,14 @@ func (l *fakeLeader) changes(events, bundles bool) {
 		l.publish("k")
 		u := l.until(Changed)
 		if last > 0 && u.Event.Revision != last+1 {
-			l.t.Fatalf("revision %d follows %d", u.Event.Revision, last)
+			l.t.Fatalf("Next() returned revision %d, want %d", u.Event.Revision, last+1)
 		}
 		last = u.Event.Revision
 		select {
 		case <-l.beat.C:
 			l.beacon()
 		case <-l.ctx.Done():
-			l.t.Fatalf("there are not: events %v, bundles %v", events, bundles)
+			l.t.Fatalf("subscribed to events: %v, to bundles: %v; want %v, %v", interest("watch.k"), interest("_watch_bundles.all"), events, bundles)
 		default:
 		}
 	}
@@ -66,13 +66,13 @@ func TestWatchSwitchesToBundles(t *testing.T) {
 	l.changes(true, true)
 	l.changes(false, true)
 	if s := l.w.Stats(); s.Losses > 0 || s.Healed > 0 {
-		t.Errorf("nothing was lost, but the watch counts %+v", s)
+		t.Errorf("Stats() = %+v, want no losses and no healed changes", s)
 	}
 	l.bundles = false
 	l.publish("k")
 	l.beacon()
 	if u := l.until(Changed); !u.Asked || u.Event.Revision != l.Backend.Revision() {
-		t.Errorf("the change without a bundle came as %+v; want it by a resync", u)
+		t.Errorf("Next() = %+v after bundles stopped, want the last change from a resync", u)
 	}
 	l.changes(true, false)
 }
@@ -103,7 +103,7 @@ func TestBundleOvertakesEvents(t *testing.T) {
 	l.w.mu.Unlock()
 	for revision := uint64(1); revision <= all; revision++ {
 		if u := l.until(Changed); u.Event.Revision != revision || u.Asked {
-			t.Fatalf("revision %d came, by a resync: %v; want %d as an event", u.Event.Revision, u.Asked, revision)
+			t.Fatalf("Next() returned revision %d with Asked = %v, want %d from an event", u.Event.Revision, u.Asked, revision)
 		}
 	}
 }
@@ -120,12 +120,12 @@ func TestSwitchAfterSkippedBundle(t *testing.T) {
 	w.sub.receiveBundle(&nats.Msg{Data: protocol.AppendEvent(nil, event("b", 2))})
 	w.sub.receive(w.client.o.Subjects.EncodeEvent(event("a", 1)))
 	if w.sub.source != fromEvents {
-		t.Fatal("the watch has switched, although the change of the skipped bundle is still missing")
+		t.Fatalf("source = %d before the skipped bundle's change has arrived, want fromEvents", w.sub.source)
 	}
 	w.sub.receive(w.client.o.Subjects.EncodeEvent(event("b", 2)))
 	w.sub.receiveBundle(&nats.Msg{Data: protocol.AppendEvent(nil, event("c", 3))})
 	if got := strings.Join(w.taken(), " "); got != "a b c" {
-		t.Errorf("got %q, want a b c", got)
+		t.Errorf("taken() = %q, want a b c", got)
 	}
 }
 
@@ -204,6 +204,6 @@ func TestValueLargerThanBacklog(t *testing.T) {
 		t.Fatal(err)
 	}
 	if u := l.next(); u.Kind != Changed || len(u.Event.Value) != 3000 {
-		t.Errorf("the first update is %v %s", u.Kind, u.Cause)
+		t.Errorf("Next() = %v with cause %q, want a change of 3000 bytes", u.Kind, u.Cause)
 	}
 }

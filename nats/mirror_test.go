@@ -90,7 +90,7 @@ func (m *mirrored) await() {
 		}
 		if u.Kind == replyApplied || u.Kind == Changed && u.Revision != 0 {
 			if u.Revision < m.shown || !maps.Equal(m.applied, m.history[u.Revision]) {
-				m.t.Fatalf("after revision %d the mirror shows %v as revision %d; the store had %v", m.shown, m.applied, u.Revision, m.history[u.Revision])
+				m.t.Fatalf("after revision %d the mirror shows %v as revision %d, want %v and no earlier revision", m.shown, m.applied, u.Revision, m.history[u.Revision])
 			}
 			m.shown = u.Revision
 		}
@@ -196,7 +196,7 @@ func TestMirrorHoldsEventsDuringCatchUp(t *testing.T) {
 		m.w.mu.Lock()
 		defer m.w.mu.Unlock()
 		if n := m.mode().held.len(); n > room {
-			t.Errorf("%d events are held; the limit is %d", n, room)
+			t.Errorf("the gate holds %d events, want at most %d", n, room)
 		}
 	}()
 	m.await()
@@ -219,7 +219,7 @@ func TestMirrorNeedsNoRequestsWithoutLoss(t *testing.T) {
 		w.handle(&fanout.Event{Op: fanout.Delete, Key: "a", Revision: 5, PrevRevision: 2})
 	}
 	if w.resync.pending() {
-		t.Error("the watch catches up")
+		t.Error("pending() = true after complete revisions, want false")
 	}
 	w.mu.Unlock()
 	wantTaken(t, w, "a", "b", "delete a")
@@ -240,7 +240,7 @@ func TestMirrorWaitsAfterResumedList(t *testing.T) {
 	w.finishResync(task, 1, 0)
 	wantTaken(t, w, "a", "b", "synced")
 	if next, due := w.due(); !due || next.floor != 1 {
-		t.Errorf("the next task is %+v, due: %v; want the changes since revision 1", next, due)
+		t.Errorf("due() = %+v, %v; want the changes since revision 1", next, due)
 	}
 }
 
@@ -274,7 +274,8 @@ func TestMirrorKeepsTheSum(t *testing.T) {
 				Op: fanout.Put, Key: o.Key, Value: o.Value, Revision: revision,
 				PrevRevision: previous[i], Batch: uint32(position), BatchSize: uint32(len(changed)),
 			}
-			if previous[i] = revision; err == nil && random.IntN(3) > 0 {
+			previous[i] = revision
+			if err == nil && random.IntN(3) > 0 {
 				err = l.Client.PublishMsg(l.c.o.Subjects.EncodeEvent(e))
 			}
 		}
@@ -318,6 +319,6 @@ func TestMirrorKeepsTheSum(t *testing.T) {
 	}
 	cancel()
 	if sums := <-wrong; len(sums) > 0 {
-		t.Errorf("the sum is always %d, but the mirror has shown %s", total, strings.Join(sums, ", "))
+		t.Errorf("the mirror showed the sums %s, want always %d", strings.Join(sums, ", "), total)
 	}
 }

@@ -100,7 +100,7 @@ func (l *fakeLeader) next() Update {
 		case <-l.beat.C:
 			l.beacon()
 		case <-l.ctx.Done():
-			l.t.Fatal("no update arrives")
+			l.t.Fatal("take() returned nothing before the timeout, want an update")
 		}
 	}
 }
@@ -130,11 +130,11 @@ func TestReplyFromOtherClusterIsIgnored(t *testing.T) {
 	l.write(Operation{Key: "k"})
 	l.w.requestResync()
 	if u := l.next(); u.Kind != Stale || !strings.Contains(u.Cause, "another cluster with the same subjects replied") {
-		t.Errorf("the watch returns %+v", u)
+		t.Errorf("Next() = %+v, want Stale because another cluster replied", u)
 	}
 	l.answersAs.Store("c")
 	if u := l.next(); u.Kind != Changed || u.Event.Key != "k" {
-		t.Errorf("then the watch returns %+v", u)
+		t.Errorf("Next() = %+v after the right cluster replied, want the change of k", u)
 	}
 }
 
@@ -162,7 +162,7 @@ func TestFailingResyncIsReported(t *testing.T) {
 	})
 	l.write(Operation{Key: "big", Value: []byte("small")})
 	if u := l.until(Changed); string(u.Event.Value) != "small" {
-		t.Errorf("the next update is %+v", u.Event)
+		t.Errorf("Next() returned %+v, want the small value", u.Event)
 	}
 	l.until(Fresh)
 }
@@ -193,14 +193,14 @@ func TestFailingVerificationIsReported(t *testing.T) {
 	})
 	l.w.check()
 	if n := l.w.Stats().Pending; n != 0 {
-		t.Errorf("update %+v arrives before the watch can resync", l.next())
+		t.Errorf("Next() = %+v while verifications fail, want no update", l.next())
 	}
 	l.write(Operation{Key: "big", Value: []byte("medium")})
 	if u := l.next(); u.Kind != Changed || string(u.Event.Value) != "medium" {
-		t.Errorf("the next update is %+v", u)
+		t.Errorf("Next() = %+v, want the change to medium", u)
 	}
 	if u := l.next(); u.Kind != Fresh || u.Revision != l.Backend.Revision() {
-		t.Errorf("the next update is %+v", u)
+		t.Errorf("Next() = %+v, want Fresh at revision %d", u, l.Backend.Revision())
 	}
 }
 
@@ -252,12 +252,12 @@ func unansweredResync(t *testing.T, o WatchOptions, fresh uint64) {
 		t.Fatal(err)
 	}
 	if u := l.next(); u.Kind != Stale || !strings.Contains(u.Cause, `no reply to requests under "silent"`) {
-		t.Fatalf("without an answer the update is %+v", u)
+		t.Fatalf("Next() = %+v, want Stale because there is no reply", u)
 	}
 	speaks.Store(true)
 	for _, want := range []Update{{Kind: Synced, Revision: 7}, {Kind: Fresh, Revision: fresh}} {
 		if u := l.next(); u != want {
-			t.Errorf("after the answer the update is %+v; want %+v", u, want)
+			t.Errorf("Next() = %+v after the reply, want %+v", u, want)
 		}
 	}
 }
@@ -308,7 +308,7 @@ func TestRawWatchBeginsAfterALoss(t *testing.T) {
 	answer(beforeLoss, "6")
 	answer(natstest.Receive(t, l.ctx, "a request after the loss", requests), "8")
 	if u, err := l.w.Next(l.ctx); err != nil || u != (Update{Kind: Synced, Revision: 8}) {
-		t.Errorf("the first update is %+v, %v; want Synced at 8", u, err)
+		t.Errorf("Next() = %+v, %v; want Synced at revision 8", u, err)
 	}
 }
 
@@ -336,10 +336,10 @@ func TestVerificationWaitsForEvents(t *testing.T) {
 		t.Fatal(err)
 	}
 	if u := l.until(Changed); u.Asked || u.Event.Revision != 3 {
-		t.Fatalf("the next change is %+v; want the one at revision 3, by its event", u.Event)
+		t.Fatalf("Next() returned %+v, want revision 3 from its event", u.Event)
 	}
 	l.late = 0
 	if u := l.until(Changed); !u.Asked || u.Event.Revision != 5 {
-		t.Fatalf("the next change is %+v; want the one at revision 5, by a verification", u.Event)
+		t.Fatalf("Next() returned %+v, want revision 5 from a verification", u.Event)
 	}
 }

@@ -40,7 +40,7 @@ func TestListsTakeTurns(t *testing.T) {
 		time.Sleep(2 * maxSilence) // of the test's own clock
 		w.check()
 		if u, ok, err := w.take(); !ok || u.Kind != Stale {
-			t.Fatalf("while others list: %+v, %v", u, err)
+			t.Fatalf("take() = %+v, %v while other watches list, want Stale", u, err)
 		}
 		cancel()
 		r.wg.Wait() // a watch that has ended does not list
@@ -53,13 +53,13 @@ func TestListsTakeTurns(t *testing.T) {
 		go func() { went <- (&member{w: w, task: k, lists: lists}).waitForRoom(t.Context()) }()
 		synctest.Wait()
 		if len(lists) != 0 {
-			t.Error("the watch keeps others from listing while it waits for its consumer")
+			t.Errorf("%d list slots are taken during waitForRoom(), want 0", len(lists))
 		}
 		if got := w.taken(); !slices.Equal(got, []string{"a", "b"}) {
-			t.Errorf("the consumer received %q", got)
+			t.Errorf("taken() = %q, want a and b", got)
 		}
 		if err := <-went; err != nil || len(lists) != 1 {
-			t.Errorf("then %d watches list, want 1; error is %v", len(lists), err)
+			t.Errorf("waitForRoom() = %v with %d list slots taken, want nil and 1", err, len(lists))
 		}
 	})
 }
@@ -134,7 +134,7 @@ func TestRawWatchAsksTheLeader(t *testing.T) {
 		t.Fatal(err)
 	}
 	if m, err := anyNode.NextMsg(0); err == nil {
-		t.Errorf("any node was asked on %s", m.Subject)
+		t.Errorf("the watch sent a request to %s, want requests only to the leader", m.Subject)
 	}
 }
 
@@ -152,7 +152,7 @@ func TestSharing(t *testing.T) {
 			watches += len(g.members)
 		}
 		if watches != len(patterns) {
-			t.Errorf("%d watches are in groups, want %d", watches, len(patterns))
+			t.Errorf("groups() contains %d watches, want %d", watches, len(patterns))
 		}
 		return got
 	}
@@ -164,13 +164,13 @@ func TestSharing(t *testing.T) {
 		{"*.x", "a", "a.>", "b", "b.c"},
 	} {
 		if got := group("b.c", "a", "a.>", "a", "*.x", "b"); !slices.Equal(got, want) {
-			t.Errorf("groups are %q, want %q", got, want)
+			t.Errorf("groups() = %q, want %q", got, want)
 		}
 		if s.divide(resyncGroup{patterns: []string{"a", "b"}}, &Error{Code: CodeUnavailable}) || s.divide(resyncGroup{patterns: []string{"a"}}, refused) {
-			t.Error("groups are divided without need")
+			t.Error("divide() = true for an unavailable node or a single pattern, want false")
 		}
 		if !s.divide(resyncGroup{patterns: []string{"a", "b"}, split: s.split.Load()}, refused) {
-			t.Error("a refused group is not divided")
+			t.Error("divide() = false for a rejected group, want true")
 		}
 	}
 	s.split.Store(together)
@@ -179,7 +179,7 @@ func TestSharing(t *testing.T) {
 		many = append(many, fmt.Sprintf("k%04d", i))
 	}
 	if got := group(many...); len(got) != 3 {
-		t.Errorf("%d patterns are in %d groups", len(many), len(got))
+		t.Errorf("groups() of %d patterns returned %d groups, want 3", len(many), len(got))
 	}
 }
 
@@ -221,12 +221,12 @@ func TestWatchesShareRequests(t *testing.T) {
 				for synced := false; !synced; {
 					u, err := w.Next(k.Ctx)
 					if err != nil || u.Kind == Changed && u.Event.Key != w.pattern {
-						t.Fatalf("watch %d: %+v, %v", i, u, err)
+						t.Fatalf("watch %d: Next() = %+v, %v; want no error, and no key but %s", i, u, err, w.pattern)
 					}
 					synced = u.Kind == Synced
 				}
 				if w.Stats().Keys != 1 {
-					t.Fatalf("watch %d has %d keys", i, w.Stats().Keys)
+					t.Fatalf("watch %d: Stats().Keys = %d, want 1", i, w.Stats().Keys)
 				}
 			}
 			requests := 0
@@ -254,7 +254,7 @@ func TestSharedRequestFits(t *testing.T) {
 	const payload = 64 << 10
 	for _, g := range s.groups(all, maxPatternBytes(payload)) {
 		if n := len(strings.Join(g.patterns, "\n")); n > payload-2<<10 {
-			t.Errorf("a request has patterns of %d bytes", n)
+			t.Errorf("groups() returned a group with %d bytes of patterns, want at most %d", n, payload-2<<10)
 		}
 	}
 }

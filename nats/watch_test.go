@@ -71,14 +71,8 @@ func (w *Watch) taken() (all []string) {
 
 func wantTaken(t *testing.T, w *Watch, want ...string) {
 	t.Helper()
-	got := w.taken()
-	if len(got) != len(want) {
-		t.Fatalf("the consumer received %q; want %q", got, want)
-	}
-	for i := range got {
-		if got[i] != want[i] {
-			t.Fatalf("the consumer received %q; want %q", got, want)
-		}
+	if got := w.taken(); !slices.Equal(got, want) {
+		t.Fatalf("taken() = %q, want %q", got, want)
 	}
 }
 
@@ -92,23 +86,23 @@ func TestResyncWaitsForConsumer(t *testing.T) {
 		w.sub.receive(w.client.o.Subjects.EncodeEvent(&fanout.Event{Op: fanout.Put, Key: string('a' + rune(i)), Revision: i + 1, Time: time.Now()}))
 	}
 	if w.phase != overflowed {
-		t.Fatal("the queue has not overflowed")
+		t.Fatalf("phase = %d after five events with room for four, want overflowed", w.phase)
 	}
 	if _, due := w.due(); due {
-		t.Error("the watch resyncs before the consumer has emptied the queue")
+		t.Error("due() = true before the consumer has emptied the backlog, want false")
 	}
 	w.resync.queued = true
 	w.resynced(nil)
 	w.taken()
 	if !w.resync.queued {
-		t.Error("the watch does not ask for a resync when the consumer has emptied the queue")
+		t.Error("queued = false after the consumer has emptied the backlog, want true")
 	}
 	w.sub.receive(w.client.o.Subjects.EncodeEvent(&fanout.Event{Op: fanout.Put, Key: "f", Revision: 6, Time: time.Now()}))
-	if w.taken() != nil {
-		t.Error("the queue fills again while the watch waits for its turn to resync")
+	if got := w.taken(); got != nil {
+		t.Errorf("taken() = %q while the watch waits to resync, want nothing", got)
 	}
 	if _, due := w.due(); !due || w.phase == overflowed {
-		t.Error("the watch does not resync after the consumer has emptied the queue")
+		t.Errorf("due() = %v in phase %d with an empty backlog, want true and the end of the overflow", due, w.phase)
 	}
 }
 
@@ -119,7 +113,7 @@ func TestOverflowDuringResync(t *testing.T) {
 	w := newTestWatch(t, 4)
 	task, _ := w.due()
 	if !w.beginReply(task, 1<<40, "c", "") {
-		t.Fatal("the answer is void")
+		t.Fatal("beginReply() = false, want true")
 	}
 	apply := func(task resyncTask, revision uint64, changes ...Change) {
 		t.Helper()
@@ -137,10 +131,10 @@ func TestOverflowDuringResync(t *testing.T) {
 		}))
 	}
 	if _, err := w.applyChange(task, putAt("e", 10), 20); !errors.Is(err, errFull) {
-		t.Fatalf("a change is queued although there is no room: %v", err)
+		t.Fatalf("applyChange() with a full backlog = %v, want errFull", err)
 	}
 	if _, due := w.due(); due {
-		t.Error("another resync is due before the consumer has emptied the queue")
+		t.Error("due() = true before the consumer has emptied the backlog, want false")
 	}
 	wantTaken(t, w, "a", "b", "c", "d", "stale")
 	apply(task, 20, putAt("e", 10))
@@ -148,16 +142,16 @@ func TestOverflowDuringResync(t *testing.T) {
 	wantTaken(t, w, "e", "synced")
 	again, due := w.due()
 	if !due || again.kind == fetchList || again.floor != 20 {
-		t.Fatalf("the next task is %+v, due: %v; want the changes since revision 20", again, due)
+		t.Fatalf("due() = %+v, %v; want the changes since revision 20", again, due)
 	}
 	if !w.beginReply(again, 1<<40, "c", "") {
-		t.Fatal("the answer is void")
+		t.Fatal("beginReply() = false, want true")
 	}
 	apply(again, 23, putAt("x", 23))
 	w.finishResync(again, 23, 1)
 	wantTaken(t, w, "x", "fresh")
 	if n := w.Stats().Losses; n != 0 {
-		t.Errorf("%d losses are counted, although nothing was lost on the way", n)
+		t.Errorf("Stats().Losses = %d after an overflow, want 0", n)
 	}
 }
 
@@ -167,10 +161,10 @@ func TestLateEventAfterList(t *testing.T) {
 	w := newTestWatch(t, 1)
 	task, _ := w.due()
 	if !w.beginReply(task, 1<<40, "c", "") {
-		t.Fatal("the answer is void")
+		t.Fatal("beginReply() = false, want true")
 	}
 	if keys := w.unlisted(task, 20); len(keys) != 0 {
-		t.Fatalf("%q are deleted", keys)
+		t.Fatalf("unlisted() = %q, want no keys", keys)
 	}
 	for _, e := range []fanout.Event{{Op: fanout.Put, Key: "k", Revision: 10}, {Op: fanout.Delete, Key: "k", Revision: 11, PrevRevision: 10}} {
 		e.Time = time.Now()
@@ -185,7 +179,7 @@ func TestNoRoomForSynced(t *testing.T) {
 	w := newTestWatch(t, 2)
 	task, _ := w.due()
 	if !w.beginReply(task, 1<<40, "c", "") {
-		t.Fatal("the answer is void")
+		t.Fatal("beginReply() = false, want true")
 	}
 	for i, key := range []string{"a", "b"} {
 		if _, err := w.applyChange(task, putAt(key, uint64(6+i)), 20); err != nil {
@@ -212,7 +206,7 @@ func TestBeaconDuringSilenceReport(t *testing.T) {
 	w.check()
 	task, due := w.due()
 	if !due {
-		t.Fatal("the watch does not resync")
+		t.Fatal("due() = false after a missing beacon, want true")
 	}
 	w.finishResync(task, 5, 0)
 	wantTaken(t, w, "stale", "synced", "fresh")
@@ -226,7 +220,7 @@ func TestDeletedKeysAreBounded(t *testing.T) {
 	w := newTestWatch(t, 10)
 	before, _ := w.due()
 	if !w.beginReply(before, 1<<40, "c", "") {
-		t.Fatal("the answer is void")
+		t.Fatal("beginReply() = false, want true")
 	}
 	key := func(i uint64) string { return fmt.Sprintf("k%d", i) }
 	event := func(op fanout.Op, i, revision, previous uint64) {
@@ -243,34 +237,34 @@ func TestDeletedKeysAreBounded(t *testing.T) {
 	event(fanout.Delete, last, 2*last+2, 2*last+1)
 	wantTaken(t, w, key(last), "delete "+key(last))
 	if w.err != nil {
-		t.Fatalf("the watch has ended: %v", w.err)
+		t.Fatalf("Err() = %v, want nil", w.err)
 	}
 	if n := len(w.keys.deleted); n > 2*keptDeleted {
-		t.Errorf("%d deleted keys are remembered", n)
+		t.Errorf("the watch remembers %d deleted keys, want at most %d", n, 2*keptDeleted)
 	}
 	event(fanout.Put, 0, 1, 0)
 	wantTaken(t, w)
 	if _, err := w.applyChange(before, putAt(key(0), 1), 1); !errors.Is(err, errObsolete) {
-		t.Errorf("the reply to an earlier request is not void: %v", err)
+		t.Errorf("applyChange() for an earlier request = %v, want errObsolete", err)
 	}
 	again, due := w.due()
 	if !due {
-		t.Fatal("the watch does not resync")
+		t.Fatal("due() = false after deleted keys were forgotten, want true")
 	}
 	w.finishResync(again, 2*last+2, 0)
 	if n := w.Stats().Keys; n != 0 {
-		t.Errorf("%d keys are remembered after the resync", n)
+		t.Errorf("Stats().Keys = %d after the resync, want 0", n)
 	}
 	for i := range uint64(w.o.MaxKeys + 1) {
 		event(fanout.Put, i, 3*last+i, 0)
 		w.taken()
 	}
 	if again, due = w.due(); !due {
-		t.Fatal("a watch with too many keys does not resync")
+		t.Fatal("due() = false with too many keys, want true")
 	}
 	w.finishResync(again, 4*last, 0)
 	if !errors.Is(w.err, ErrTooManyKeys) {
-		t.Errorf("a watch with too many keys ends with %v", w.err)
+		t.Errorf("Err() = %v, want ErrTooManyKeys", w.err)
 	}
 }
 
@@ -282,7 +276,7 @@ func TestNextWithEndedContext(t *testing.T) {
 	ended, end := context.WithCancelCause(t.Context())
 	end(why)
 	if u, err := w.Next(ended); err != why {
-		t.Errorf("Next returns %v, %v", u, err)
+		t.Errorf("Next() = %v, %v; want the context's cause", u, err)
 	}
 	wantTaken(t, w, Synced.String())
 }
@@ -294,7 +288,7 @@ func TestLateEventDuringAList(t *testing.T) {
 	task, _ := w.due()
 	const restored = 105
 	if !w.beginReply(task, restored, "c", "") {
-		t.Fatal("the watch does not take the list")
+		t.Fatal("beginReply() = false, want true")
 	}
 	if _, err := w.applyChange(task, Change{Op: fanout.Put, Key: "k", Value: []byte("restored"), Revision: 50}, restored); err != nil {
 		t.Fatal(err)
@@ -314,7 +308,7 @@ func TestLateEventDuringAList(t *testing.T) {
 		}
 	}
 	if !slices.Equal(got, []string{"restored", "after"}) {
-		t.Errorf("the consumer gets %q", got)
+		t.Errorf("take() returned the values %q, want restored and after", got)
 	}
 }
 
@@ -334,12 +328,12 @@ func TestReplacedStore(t *testing.T) {
 		return got
 	}
 	if got := list(); len(got) != 3 {
-		t.Errorf("the first list has %q", got)
+		t.Errorf("applyListed() reported %q as new in the first list, want all three keys", got)
 	}
 	k.restart()
 	value.Value, revision.Revision = []byte("another"), 8
 	if got := list(); !slices.Equal(got, []string{"value", "revision"}) {
-		t.Errorf("new in the other store: %q", got)
+		t.Errorf("applyListed() reported %q as new after restart(), want value and revision", got)
 	}
 }
 
@@ -375,14 +369,14 @@ func TestExistingKeysAreBounded(t *testing.T) {
 			answer := func(revision uint64, changes, during []Change) {
 				task, due := w.due()
 				if !due {
-					t.Fatal("the watch does not resync")
+					t.Fatal("due() = false, want true")
 				}
 				if !w.beginReply(task, 1<<40, "c", "") {
-					t.Fatal("the answer is void")
+					t.Fatal("beginReply() = false, want true")
 				}
 				for _, c := range changes {
 					if _, err := w.applyChange(task, c, revision); err != nil {
-						t.Fatalf("key %s of the reply: %v, %v", c.Key, err, w.err)
+						t.Fatalf("applyChange(%s) = %v with Err() = %v, want nil", c.Key, err, w.err)
 					}
 				}
 				for _, c := range during {
@@ -392,7 +386,7 @@ func TestExistingKeysAreBounded(t *testing.T) {
 			}
 			answer(3, []Change{putAt("a", 1), putAt("b", 2), putAt("c", 3)}, nil)
 			if w.err != nil {
-				t.Fatalf("with as many keys as allowed the watch ended: %v", w.err)
+				t.Fatalf("Err() = %v with exactly MaxKeys keys, want nil", w.err)
 			}
 			for _, c := range c.events {
 				event(c) // one key too many is a reason to resync
@@ -404,10 +398,10 @@ func TestExistingKeysAreBounded(t *testing.T) {
 				answer(8, c.answer, c.during)
 			}
 			if !errors.Is(w.err, c.err) {
-				t.Errorf("the watch ended with %v; want %v", w.err, c.err)
+				t.Errorf("Err() = %v, want %v", w.err, c.err)
 			}
 			if _, due := w.due(); due != c.again {
-				t.Errorf("another resync is due: %v", due)
+				t.Errorf("due() = %v after the reply, want %v", due, c.again)
 			}
 		})
 	}
@@ -434,13 +428,13 @@ func TestSlowLogger(t *testing.T) {
 	w.client.o.Logger = slog.New(askingHandler{slog.DiscardHandler, func() {
 		logged = true
 		if !w.mu.TryLock() {
-			t.Fatal("a call of the watch from its log handler blocks")
+			t.Fatal("TryLock() in the log handler = false, want the watch to be unlocked")
 		}
 		w.mu.Unlock()
 	}})
 	w.resyncFor(resyncReason{cause: "something"})
 	if !logged || w.resync.wanted != 2 {
-		t.Errorf("logged: %v; %d reasons to resync", logged, w.resync.wanted)
+		t.Errorf("after resyncFor(), logged = %v and wanted = %d; want true and 2", logged, w.resync.wanted)
 	}
 }
 
@@ -503,7 +497,7 @@ func (s *busyStore) takeDuring(write func()) {
 		}
 		u, ok, err := s.w.take()
 		if err != nil {
-			s.t.Fatalf("the watch has ended: %v; %+v", err, s.w.Stats())
+			s.t.Fatalf("take() = %v with stats %+v, want no error", err, s.w.Stats())
 		}
 		if ok {
 			s.took(u)
@@ -559,12 +553,12 @@ func TestSlowConsumerGetsEveryKey(t *testing.T) {
 					s.write(Operation{Key: "k.last", Value: []byte("new")})
 				}
 				if taken == 30*busy {
-					t.Fatalf("after %d updates the last key is %q; the consumer was told %v", taken, s.given["k.last"], s.told)
+					t.Fatalf("k.last = %q after %d updates (%v), want Synced and the new value", s.given["k.last"], taken, s.told)
 				}
 				s.takeDuring(write)
 			}
 			if s.told[Stale] == 0 {
-				t.Error("the consumer was not told that it is behind")
+				t.Errorf("the consumer received %v, want at least one Stale", s.told)
 			}
 			s.takeRest()
 		})
@@ -636,13 +630,13 @@ func TestLongResyncBecomesList(t *testing.T) {
 	for keys := make(map[string]bool); len(keys) < 2000; {
 		if u := next(); u.Kind == Changed {
 			if keys[u.Event.Key] {
-				t.Fatalf("key %s is returned again", u.Event.Key)
+				t.Fatalf("Next() returned key %s twice, want once", u.Event.Key)
 			}
 			keys[u.Event.Key] = true
 		}
 	}
 	if after := lists(); after == before {
-		t.Error("the watch has not requested a list")
+		t.Errorf("the service counts %d list requests, want more than %d", after, before)
 	}
 }
 
@@ -655,14 +649,14 @@ func TestEventsOfTooManyKeys(t *testing.T) {
 		w.sub.receive(w.client.o.Subjects.EncodeEvent(&fanout.Event{Op: fanout.Put, Key: fmt.Sprint(i), Revision: i + 1, Time: time.Now()}))
 	}
 	if n := w.Stats().Keys; w.err != nil || n > 2*w.o.MaxKeys+1 {
-		t.Fatalf("the watch remembers %d keys, and has ended with %v", n, w.err)
+		t.Fatalf("Stats().Keys = %d and Err() = %v, want at most %d and nil", n, w.err, 2*w.o.MaxKeys+1)
 	}
 	task, due := w.due()
 	if !due {
-		t.Fatal("the watch does not ask the leader")
+		t.Fatal("due() = false with too many keys, want true")
 	}
 	if !w.beginReply(task, 1<<40, "c", "") {
-		t.Fatal("the answer is void")
+		t.Fatal("beginReply() = false, want true")
 	}
 	for i := range uint64(10) {
 		if _, err := w.applyChange(task, putAt(fmt.Sprint(i), i+1), 10); err != nil {
@@ -670,6 +664,6 @@ func TestEventsOfTooManyKeys(t *testing.T) {
 		}
 	}
 	if !errors.Is(w.err, ErrTooManyKeys) {
-		t.Errorf("with ten keys in the leader's reply the watch has ended with %v", w.err)
+		t.Errorf("Err() = %v after a reply with ten keys, want ErrTooManyKeys", w.err)
 	}
 }
