@@ -29,9 +29,7 @@ spec:
           env:
             - {name: WATCHCAST_SERVER, value: "nats://watchcast:4222"}
             - {name: WATCHCAST_USER, value: app}
-            - name: WATCHCAST_PASSWORD
-              valueFrom:
-                secretKeyRef: {name: app-watchcast, key: password}
+            - {name: WATCHCAST_PASSWORD_FILE, value: /secrets/password}
           resources:
             requests: {cpu: 10m, memory: 64Mi}
             limits: {memory: 64Mi}
@@ -41,6 +39,7 @@ spec:
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: config, mountPath: /config}
+            - {name: password, mountPath: /secrets, readOnly: true}
       containers:
         # Replace this with your application. The key app.greeting is the file /config/greeting.
         - name: app
@@ -63,9 +62,7 @@ spec:
           env:
             - {name: WATCHCAST_SERVER, value: "nats://watchcast:4222"}
             - {name: WATCHCAST_USER, value: app}
-            - name: WATCHCAST_PASSWORD
-              valueFrom:
-                secretKeyRef: {name: app-watchcast, key: password}
+            - {name: WATCHCAST_PASSWORD_FILE, value: /secrets/password}
           resources:
             requests: {cpu: 10m, memory: 64Mi}
             limits: {memory: 64Mi}
@@ -75,6 +72,10 @@ spec:
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: config, mountPath: /config}
+            - {name: password, mountPath: /secrets, readOnly: true}
       volumes:
         - name: config
           emptyDir: {}
+        # Unlike a variable, the file follows the Secret, and sync reads it again when it reconnects.
+        - name: password
+          secret: {secretName: app-watchcast, defaultMode: 0440}
