@@ -33,7 +33,7 @@ With --report, the watch reports the changes that the command has processed. It 
 Exit codes: 0 stopped, or --count reached; 1 no connection, rejected by the server, cannot resume, or cannot print; 2 usage error.`
 
 type watchFlags struct {
-	New            bool          `help:"Skip the current values, and print only new changes."`
+	New            bool          `help:"Print only new changes. The current values are still loaded, so that lost changes can be detected."`
 	From           string        `placeholder:"POSITION" help:"Instead of the current values, start with the latest change to each key that changed after this position, or at or after a plain revision."`
 	JSON           bool          `name:"json" help:"Print one JSON object per line."`
 	Stats          bool          `help:"Print rate, delay, losses and catch-ups every second instead of the changes."`
