@@ -1,6 +1,7 @@
 package lastgood
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -87,10 +88,16 @@ func (f *File) read() (*Snapshot, fs.FileInfo, error) {
 // Save schedules a state that the application has accepted to be written, and does not block. It trusts the caller that
 // a lower revision than before is not merely a node that lags; see [Snapshot.Precedes].
 func (f *File) Save(s *fanout.State, cluster string) {
+	f.Restore(&Snapshot{State: s, Cluster: cluster})
+}
+
+// Restore is like Save, for an earlier snapshot that replaces one that has turned out to be bad. The snapshot keeps its age,
+// and the zero Snapshot removes the file.
+func (f *File) Restore(s *Snapshot) {
 	if f == nil {
 		return
 	}
-	f.pending.Store(&Snapshot{State: s, Cluster: cluster})
+	f.pending.Store(s)
 	select {
 	case f.changed <- struct{}{}:
 	default:
@@ -141,16 +148,22 @@ func (f *File) run(closing <-chan struct{}) {
 }
 
 func (f *File) write(s *Snapshot) error {
-	data, err := encode(f.pattern, s, time.Now())
+	path := f.path
+	if target, err := filepath.EvalSymlinks(path); err == nil {
+		path = target
+	}
+	if s.State == nil {
+		if _, _, err := f.read(); err != nil { // it was never written
+			return nil
+		}
+		return os.Remove(path)
+	}
+	data, err := encode(f.pattern, s, cmp.Or(s.Saved, time.Now()))
 	if err != nil {
 		return err
 	}
 	if len(data) > maxBytes {
 		return errTooLarge
-	}
-	path := f.path
-	if target, err := filepath.EvalSymlinks(path); err == nil {
-		path = target
 	}
 	dir, err := atomicfile.Lock(filepath.Dir(path))
 	if err != nil {

@@ -37,7 +37,8 @@ func stateAt(revision uint64, keys ...string) *fanout.State {
 func wantRevision(t *testing.T, path string, want uint64) {
 	t.Helper()
 	f, s, log := open(t, path)
-	if f.Close(); s == nil || s.Revision() != want {
+	f.Close()
+	if s == nil || s.Revision() != want {
 		t.Fatalf("the file holds %v, want revision %d; log: %s", s, want, log)
 	}
 }
@@ -117,7 +118,8 @@ func TestOversizedAndIrregularFiles(t *testing.T) {
 	}
 	f, s, log := open(t, dir)
 	f.Save(stateAt(1), "c")
-	if f.Close(); s != nil || strings.Count(log.String(), "not a regular file") != 2 {
+	f.Close()
+	if s != nil || strings.Count(log.String(), "not a regular file") != 2 {
 		t.Errorf("got %v and the log %q, want a warning each for reading and writing", s, log)
 	}
 }
@@ -154,7 +156,8 @@ func TestFailedSaveWarnsOnceAndIsRetried(t *testing.T) {
 		must(t, os.Mkdir(filepath.Dir(path), 0o700))
 		time.Sleep(time.Minute)
 		wantRevision(t, path, 1)
-		if f.Close(); strings.Count(log.String(), "\n") != 1 {
+		f.Close()
+		if strings.Count(log.String(), "\n") != 1 {
 			t.Errorf("got the log %q, want one warning", log)
 		}
 	})

@@ -268,6 +268,11 @@ func (d *syncedDir) drift() (paths []string) {
 	return paths
 }
 
+func (d *syncedDir) exists() bool {
+	_, err := os.Lstat(filepath.Join(d.path, ownFiles))
+	return !errors.Is(err, fs.ErrNotExist)
+}
+
 func (d *syncedDir) restore() error { return undoInterrupted(d.path, "") }
 
 func (d *syncedDir) due() (bool, error) { return commandDue(d.path, "") }

@@ -72,7 +72,8 @@ func isOpenFile(path string) bool {
 		if err != nil {
 			return false
 		}
-		if path = link; !filepath.IsAbs(link) {
+		path = link
+		if !filepath.IsAbs(link) {
 			path = filepath.Join(dir, link)
 		}
 	}
@@ -165,6 +166,11 @@ func (t *syncedFile) drift() []string {
 	return []string{filepath.Join(t.dir, t.name)}
 }
 
+func (t *syncedFile) exists() bool {
+	info, err := os.Stat(filepath.Join(t.dir, t.name))
+	return !errors.Is(err, fs.ErrNotExist) && (err != nil || info.Size() > 0 || t.allowEmpty)
+}
+
 func (t *syncedFile) restore() error { return undoInterrupted(t.dir, t.name) }
 
 func (t *syncedFile) due() (bool, error) { return commandDue(t.dir, t.name) }
@@ -178,7 +184,8 @@ func encoded(codec keyfile.Codec, pattern string, reporter *connect.Reporter) fu
 		data, warnings, err := codec.Encode(follow.Entries(pattern, s))
 		current := make(map[string]bool, len(warnings))
 		for _, warning := range warnings {
-			if current[warning] = true; !warned[warning] {
+			current[warning] = true
+			if !warned[warning] {
 				reporter.Printf("%s", warning)
 			}
 		}

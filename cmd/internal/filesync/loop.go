@@ -29,6 +29,7 @@ type syncLoop struct {
 	template chan struct{} // signals an edited template
 	good     *fanout.State // the last state that was written; nil until then
 	reported *fanout.State // that of the last attempt, if it has succeeded
+	keep     bool          // the files may be newer than keys that no leader has confirmed
 	empty    bool          // "no key matches" has been reported
 	edits    commandEdits  // nil unless there is a command and sync is following the keys
 	lastLen  int           // number of keys in the last attempt
@@ -36,18 +37,25 @@ type syncLoop struct {
 
 // once syncs the files with the keys, and runs the command if they have changed.
 func (s *syncLoop) once(ctx context.Context) error {
-	state := s.keys.State()
+	keys := s.keys.Keys()
+	state := keys.State
+	if !keys.Confirmed {
+		if s.keep {
+			return s.runDue(ctx)
+		}
+		return s.apply(ctx, state, "") // a directory records its cluster once a leader has confirmed it
+	}
 	if state.Len() > s.lastLen || state == s.reported { // in a repair the report also matches the store, but not the files
-		s.keys.Report.AddingKeys()
+		s.keys.Report().AddingKeys()
 	}
 	s.lastLen = state.Len()
-	err := s.apply(ctx, state, s.keys.Cluster())
+	err := s.apply(ctx, state, keys.Cluster)
 	s.reported = nil
 	if err == nil {
 		s.reported = state
 	}
 	if ctx.Err() == nil {
-		s.keys.Report.Applied(s.keys.Pattern, state, reasonFor(err))
+		s.keys.Report().Applied(s.keys.Pattern, state, reasonFor(err))
 	}
 	return err
 }

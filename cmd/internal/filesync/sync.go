@@ -31,6 +31,8 @@ In .json, .yaml and .toml files, app.db.host is the field host of db. All values
 
 A file is replaced atomically, only when its content changes, and keeps its mode, owner, group and ACL. If a single file had other content before the first sync, it is saved as .watchcast-old-NAME.saved. Files are left unchanged while no node is reachable or no key matches; --allow-empty lets them become empty. If something else changes or deletes a file, sync restores it within 30 s, and runs the command.
 
+With --stale, sync also starts from a node without quorum. That node's keys may be older than existing files, so sync uses them only if there are none yet.
+
 In a directory, sync removes the files of deleted keys and leaves unrelated files alone. It lists its own files in .watchcast-files, and records the cluster ID in .watchcast-cluster. If it starts against another cluster that lacks most of the keys, it changes nothing. To adopt that cluster's keys, stop sync, delete .watchcast-cluster, and start it again.
 
 --check validates new files. If it fails, the last good files stay, and the command does not run. {} stands for the path of a temporary copy; without {}, the new files are in place during the check, and are rolled back if it fails.
@@ -76,6 +78,8 @@ type syncTarget interface {
 	// drift returns the paths of files that something else has changed or deleted since write succeeded. In a large directory
 	// it takes up to driftPolls calls to find them.
 	drift() []string
+	// exists reports whether the files may hold keys from before this process started.
+	exists() bool
 	// restore brings back the last good files if a check was interrupted.
 	restore() error
 	// due reports whether files have changed since done was called.
@@ -143,6 +147,10 @@ func (f *syncFlags) run(ctx context.Context, command []string, stdout io.Writer,
 	s := &syncLoop{
 		target: target, keys: keys, path: f.Path,
 		command: command, timeout: f.CommandTimeout, stdout: stdout, reporter: reporter,
+	}
+	s.keep = !keys.Keys().Confirmed && target.exists()
+	if s.keep {
+		reporter.Printf("%s may be newer, so it is left unchanged until a leader responds", f.Path)
 	}
 	if f.Once {
 		return s.once(ctx)

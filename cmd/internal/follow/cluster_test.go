@@ -65,9 +65,9 @@ func TestClusterChangesDuringStartup(t *testing.T) {
 	n.swap()
 	clitest.Put(t, n.Node, "app.theirs", "1")
 	wait.Eventually(t, "the mirror has the other cluster's key", func() bool { _, ok := m.Get("app.theirs"); return ok })
-	k.follow(t.Context(), m, 0, 0)
+	f.follow(t.Context(), k, m)
 	defer k.Close()
-	if _, ok := k.State().Get("app.theirs"); ok {
+	if _, ok := k.Keys().Get("app.theirs"); ok {
 		t.Error("the source starts with a key of the other cluster")
 	}
 }
@@ -106,7 +106,7 @@ func TestEventsOfAnotherClusterAreNotShown(t *testing.T) {
 	onlyEvents.Store(false)
 	wait.Eventually(t, "the other cluster is rejected", func() bool {
 		rejected := strings.Contains(stderr.String(), "wrong cluster")
-		if _, ok := k.State().Get("app.theirs"); ok {
+		if _, ok := k.Keys().Get("app.theirs"); ok {
 			t.Fatal("the source has a key of the other cluster")
 		}
 		return rejected
@@ -118,7 +118,8 @@ func acceptOnce() func(*fanout.State, string) error {
 	var once sync.Once
 	var first string
 	return func(_ *fanout.State, cluster string) error {
-		if once.Do(func() { first = cluster }); cluster != first {
+		once.Do(func() { first = cluster })
+		if cluster != first {
 			return KeptErrorf("wrong cluster")
 		}
 		return nil

@@ -6,7 +6,14 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/keyfile"
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/lastgood"
 )
+
+// Keys are a state of the keys that match a pattern.
+type Keys struct {
+	lastgood.Snapshot
+	Confirmed bool // by a leader; the others come from a cache file or a node without quorum, and are never reported as current
+}
 
 type keptError struct{ error }
 

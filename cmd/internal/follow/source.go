@@ -12,6 +12,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/cmd/internal/report"
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/lastgood"
 	"github.com/watchcast/watchcast/internal/observe"
 	"github.com/watchcast/watchcast/nats"
 )
@@ -28,6 +29,7 @@ const (
 type Flags struct {
 	Once   bool          `help:"Use the current values once, and do not follow changes."`
 	Wait   time.Duration `placeholder:"TIME" help:"How long to wait at the start for a node to respond (default: no limit, or 10s with --once). Loading the keys may take longer."`
+	Stale  bool          `env:"-" help:"If no leader responds within 3s, start with the keys of any node. They never replace keys on this host that may be newer."`
 	Settle time.Duration `placeholder:"TIME" default:"250ms" help:"Wait until no change has arrived for this long, but at most 12 times this long (default: ${default})."`
 	Splay  time.Duration `placeholder:"TIME" help:"Delay each change by a random time up to this, so that hosts do not all act simultaneously (default: 0s)."`
 	report.Options
@@ -66,16 +68,27 @@ func (f *Flags) Check(pattern string) error {
 type Source struct {
 	Pattern  string
 	accepts  func(s *fanout.State, cluster string) error // can reject a cluster's initial keys; may be nil
+	cached   *Keys                                       // to start with if no leader responds; may be nil
 	reporter *connect.Reporter
 	session  *connect.Session
-	Report   *nats.Reporter // nil without --report
-	Changed  chan struct{}  // signals that keys have changed and settled; holds one signal
+	dialing  chan dialed   // receives the result of a pending attempt to connect; nil if there is none
+	Changed  chan struct{} // signals that keys have changed and settled; holds one signal
 
-	mirror   atomic.Pointer[mirror]
-	keys     atomic.Pointer[fanout.State]
+	report   atomic.Pointer[nats.Reporter]
+	mirror   atomic.Pointer[mirror] // nil until a leader has responded
+	keys     atomic.Pointer[Keys]
 	arriving atomic.Bool // the mirror has received keys that it requested; see whileLoading
 	cancel   context.CancelFunc
 	wg       sync.WaitGroup
+}
+
+type dialed struct {
+	session *connect.Session
+	err     error
+}
+
+func newSource(pattern string, reporter *connect.Reporter) *Source {
+	return &Source{Pattern: pattern, reporter: reporter, Changed: make(chan struct{}, 1)}
 }
 
 // mirror is a mirror and the ID of the cluster that its keys came from.
@@ -85,13 +98,13 @@ type mirror struct {
 	moved   atomic.Bool            // another cluster has replied; set before its keys become visible
 }
 
-// state returns the keys, or nil if another cluster may have changed them.
-func (m *mirror) state() *fanout.State {
+// keys returns the keys, or nil if another cluster may have changed them.
+func (m *mirror) keys() *Keys {
 	s := m.State()
 	if m.moved.Load() {
 		return nil
 	}
-	return s
+	return &Keys{Snapshot: lastgood.Snapshot{State: s, Cluster: *m.cluster.Load()}, Confirmed: true}
 }
 
 // Open returns once it has loaded all keys that match pattern. It retries until --wait expires, unless the server rejects
@@ -99,50 +112,79 @@ func (m *mirror) state() *fanout.State {
 func (f *Flags) Open(
 	ctx context.Context, pattern string, accepts func(*fanout.State, string) error, reporter *connect.Reporter,
 ) (*Source, error) {
+	k := newSource(pattern, reporter)
+	k.accepts = accepts
+	return f.open(ctx, k)
+}
+
+func (f *Flags) open(ctx context.Context, k *Source) (*Source, error) {
 	start, cancel := context.WithCancel(ctx)
 	if f.Wait > 0 {
 		start, cancel = context.WithTimeout(ctx, f.Wait)
 	}
 	defer cancel()
-	k := &Source{Pattern: pattern, accepts: accepts, reporter: reporter, Changed: make(chan struct{}, 1)}
+	for {
+		m, err := f.awaitMirror(ctx, start, k)
+		if err == nil {
+			f.follow(ctx, k, m)
+			return k, nil
+		}
+		if ctx.Err() == nil && (IsKept(err) || !connect.IsPermanent(err)) {
+			if keys := f.fallback(ctx, k, err); keys != nil {
+				k.keys.Store(keys)
+				f.follow(ctx, k, nil)
+				return k, nil
+			}
+			switch {
+			case errors.Is(err, errStalled):
+			case start.Err() == nil:
+				continue
+			case IsKept(err): // the reason has been printed
+				err = fmt.Errorf("no node of the expected cluster replied within %v, the --wait limit", f.Wait)
+			default:
+				err = fmt.Errorf("no node replied within %v, the --wait limit: %w", f.Wait, err)
+			}
+		}
+		k.disconnect()
+		return nil, err
+	}
+}
+
+// awaitMirror tries to open the first mirror until wait ends, or until it is time for a fallback. It returns the last error.
+func (f *Flags) awaitMirror(ctx, wait context.Context, k *Source) (*mirror, error) {
 	slow := time.AfterFunc(slowStart, func() {
-		if !k.arriving.Load() {
-			reporter.WarnOnce("waiting for a node to reply")
+		if !k.arriving.Load() && k.cached == nil && !f.Stale {
+			k.reporter.WarnOnce("waiting for a node to reply")
 		}
 	})
 	defer slow.Stop()
-	delay := rejectedDelay
-	for {
+	if k.cached != nil || f.Stale {
+		var cancel context.CancelFunc
+		wait, cancel = context.WithTimeout(wait, lastgood.Patience)
+		defer cancel()
+	}
+	for delay := rejectedDelay; ; {
 		k.arriving.Store(false)
-		attempt, end := whileLoading(ctx, start, &k.arriving)
+		attempt, end := whileLoading(ctx, wait, &k.arriving)
 		m, err := f.connectAndLoad(attempt, k)
-		if end(); err != nil && errors.Is(context.Cause(attempt), errStalled) {
-			k.disconnect()
+		end()
+		switch {
+		case err == nil:
+			return m, nil
+		case errors.Is(context.Cause(attempt), errStalled):
 			return nil, errStalled
-		}
-		if err == nil {
-			k.follow(ctx, m, f.Settle, f.Splay)
-			return k, nil
-		}
-		kept := IsKept(err)
-		if ctx.Err() != nil || !kept && connect.IsPermanent(err) {
-			k.disconnect()
-			return nil, err
-		}
-		if kept {
+		case IsKept(err):
 			slow.Stop()
-			reporter.WarnOnce(err.Error())
-			delay = k.switchServer(start, delay)
-		} else if start.Err() == nil {
-			reporter.WarnOnce(fmt.Sprintf("waiting for a node: %v", err))
-			sleep(start, retryDelay)
+			k.reporter.WarnOnce(err.Error())
+			delay = k.switchServer(wait, delay)
+		case connect.IsPermanent(err):
+			return nil, err
+		case wait.Err() == nil:
+			k.reporter.WarnOnce(fmt.Sprintf("waiting for a node: %v", err))
+			sleep(wait, retryDelay)
 		}
-		if start.Err() != nil {
-			k.disconnect()
-			if kept { // the reason has been printed
-				return nil, fmt.Errorf("no node of the expected cluster replied within %v, the --wait limit", f.Wait)
-			}
-			return nil, fmt.Errorf("no node replied within %v, the --wait limit: %w", f.Wait, err)
+		if wait.Err() != nil {
+			return nil, err
 		}
 	}
 }
@@ -159,20 +201,45 @@ func (k *Source) switchServer(ctx context.Context, delay time.Duration) time.Dur
 
 func (f *Flags) connectAndLoad(ctx context.Context, k *Source) (*mirror, error) {
 	if k.session == nil {
-		s, err := connect.Open(f.ServerFlags, f.SubjectFlags, k.reporter, nats.ClientOptions{Logger: slog.New(k.reporter)})
+		s, err := f.dial(ctx, k)
 		if err != nil {
 			return nil, err
 		}
 		k.session = s
-		if k.Report, err = f.StartReport(s.Client, k.Pattern); err != nil {
+		reporter, err := f.StartReport(s.Client, k.Pattern)
+		if err != nil {
 			return nil, err
 		}
+		k.report.Store(reporter)
 		if f.Verbose {
 			k.reporter.Printf("connected to %s", s.URL)
 		}
 	}
 	m, err := k.openMirror(ctx)
 	return m, k.session.Explain(ctx, err)
+}
+
+// dial connects to a server. A frozen one holds up the attempt for seconds, so with cached keys to start from, dial returns
+// when ctx ends, and its next call resumes the wait. Otherwise it waits for the attempt's error, which explains more.
+func (f *Flags) dial(ctx context.Context, k *Source) (*connect.Session, error) {
+	if k.dialing == nil {
+		result := make(chan dialed, 1)
+		k.dialing = result
+		go func() {
+			s, err := connect.Open(f.ServerFlags, f.SubjectFlags, k.reporter, nats.ClientOptions{Logger: slog.New(k.reporter)})
+			result <- dialed{s, err}
+		}()
+	}
+	if k.cached == nil {
+		ctx = context.WithoutCancel(ctx)
+	}
+	select {
+	case d := <-k.dialing:
+		k.dialing = nil
+		return d.session, d.err
+	case <-ctx.Done():
+		return nil, context.Cause(ctx)
+	}
 }
 
 // openMirror returns a new mirror, unless accepts rejects its keys.
@@ -190,11 +257,11 @@ func (k *Source) openMirror(ctx context.Context) (_ *mirror, err error) {
 		return nil, err
 	}
 	// The mirror may move on to another cluster at any time, so only the state that was checked here may be used.
-	s := m.state()
+	s := m.keys()
 	if s == nil {
 		err = errors.New("another cluster replied while the keys were loading")
 	} else if k.accepts != nil {
-		err = k.accepts(s, *m.cluster.Load())
+		err = k.accepts(s.State, s.Cluster)
 	}
 	if err != nil {
 		m.Close()
@@ -205,14 +272,18 @@ func (k *Source) openMirror(ctx context.Context) (_ *mirror, err error) {
 }
 
 // follow signals Changed whenever the mirror has changed and settled. If the server rejects the mirror, it opens a new one.
-func (k *Source) follow(ctx context.Context, m *mirror, quiet, splay time.Duration) {
+// m is nil if the source starts with other keys.
+func (f *Flags) follow(ctx context.Context, k *Source, m *mirror) {
 	ctx, k.cancel = context.WithCancel(ctx)
+	if m == nil && f.Once {
+		return
+	}
 	k.mirror.Store(m)
 	changed := make(chan struct{}, 1)
 	k.wg.Go(func() {
-		settle(ctx, changed, quiet, splayed(ctx, splay, func() {
+		settle(ctx, changed, f.Settle, splayed(ctx, f.Splay, func() {
 			m := k.mirror.Load()
-			if s := m.state(); s != nil {
+			if s := m.keys(); s != nil {
 				k.keys.Store(s)
 				connect.Notify(k.Changed)
 			} else {
@@ -222,6 +293,12 @@ func (k *Source) follow(ctx context.Context, m *mirror, quiet, splay time.Durati
 	})
 	k.wg.Go(func() { k.reportStale(ctx) })
 	k.wg.Go(func() {
+		if m == nil {
+			if m = f.catchUp(ctx, k); m == nil {
+				return
+			}
+			k.mirror.Store(m)
+		}
 		for {
 			for range m.Changes(ctx) {
 				connect.Notify(changed)
@@ -264,7 +341,7 @@ func (k *Source) reportStale(ctx context.Context) {
 			return
 		}
 		m := k.mirror.Load()
-		if m.Err() != nil {
+		if m == nil || m.Err() != nil {
 			continue // follow reports it
 		}
 		switch err := m.Stale(); {
@@ -278,23 +355,32 @@ func (k *Source) reportStale(ctx context.Context) {
 	}
 }
 
-// State returns the keys as of the latest notification on Changed.
-func (k *Source) State() *fanout.State { return k.keys.Load() }
+// Keys returns the keys as of the latest notification on Changed.
+func (k *Source) Keys() *Keys { return k.keys.Load() }
 
-// Cluster returns the ID of the cluster that the keys came from, or "" if no node has sent it.
-func (k *Source) Cluster() string { return *k.mirror.Load().cluster.Load() }
+// Report returns the reporter. It is nil, and does nothing, without --report and before the first connection.
+func (k *Source) Report() *nats.Reporter { return k.report.Load() }
 
 // Close stops following the keys and disconnects.
 func (k *Source) Close() {
 	k.cancel()
 	k.wg.Wait()
-	k.mirror.Load().Close()
+	if m := k.mirror.Load(); m != nil {
+		m.Close()
+	}
 	k.disconnect()
 }
 
 func (k *Source) disconnect() {
 	if k.session != nil {
 		k.session.Close()
+	}
+	if k.dialing != nil { // it cannot be interrupted, and must not delay the exit
+		go func() {
+			if d := <-k.dialing; d.err == nil {
+				d.session.Close()
+			}
+		}()
 	}
 }
 

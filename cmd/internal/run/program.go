@@ -1,6 +1,7 @@
 package run
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -37,11 +38,15 @@ type program struct {
 	stderr    io.Writer
 	reporter  *connect.Reporter
 	keys      *follow.Source // nil if the environment has no keys
-	codec     keyfile.Codec  // names the variables
-	check     *healthCheck   // nil without run's --check
+	pattern   string
+	codec     keyfile.Codec // names the variables
+	check     *healthCheck  // nil without run's --check
+	cache     *cache        // nil without --cache
+	probation time.Duration // how long after its start a failure of the program is blamed on new settings
 
-	state     *fanout.State // the latest keys; nil if the environment has none
-	rejection error         // why the program does not get them; nil if it does
+	state     *follow.Keys // the latest keys; nil if the environment has none
+	rejection error        // why the program does not get them; nil if it does
+	failed    settings     // the latest settings, if the program has failed with them
 
 	env        []string // additional variables
 	beforeStop func()   // if not nil, a request to stop reaches the program only when this has returned
@@ -50,22 +55,41 @@ type program struct {
 	leaseGrace time.Duration   // time between SIGTERM and SIGKILL after that
 }
 
-// variables returns the latest keys as variables.
-func (p *program) variables() ([]string, error) {
-	if p.keys == nil {
-		return nil, nil
-	}
-	p.state = p.keys.State()
-	return environment(p.codec, p.keys.Pattern, p.state)
+// convert turns keys into variables.
+func (p *program) convert(keys *follow.Keys) (settings, error) {
+	variables, err := environment(p.codec, p.pattern, keys.State)
+	return settings{keys, variables}, err
 }
 
-// warnAboutPath warns if a key replaces PATH, because the program may then fail to find other programs.
-func (p *program) warnAboutPath() {
+// firstSettings returns the latest keys, or the last good ones if convert rejects those or none are left.
+func (p *program) firstSettings(convert func(*follow.Keys) (settings, error)) (settings, error) {
 	if p.keys == nil {
+		return settings{}, nil
+	}
+	p.state = p.keys.Keys()
+	s, err := convert(p.state)
+	good := p.cache.last()
+	if good.keys == nil || err == nil && (p.state.Len() > 0 || good.keys.Len() == 0) {
+		if p.state.Len() == 0 {
+			p.reporter.Printf("no key matches %q", p.pattern)
+		}
+		return s, err
+	}
+	p.rejection = cmp.Or(err, p.errNoKeys())
+	p.reporter.Printf("%v; starting with %s", p.rejection, &good.keys.Snapshot)
+	return good, nil
+}
+
+// errNoKeys rejects the deletion of all keys, which is usually an accident.
+func (p *program) errNoKeys() error { return fmt.Errorf("no key matches %q any more", p.pattern) }
+
+// warnAboutPath warns if a key replaces PATH, because the program may then fail to find other programs.
+func (p *program) warnAboutPath(keys *follow.Keys) {
+	if keys == nil {
 		return
 	}
-	for e := range p.keys.State().All() {
-		if name, _ := p.codec.EnvName(keyfile.Short(p.keys.Pattern, e.Key)); name == "PATH" {
+	for e := range keys.All() {
+		if name, _ := p.codec.EnvName(keyfile.Short(p.pattern, e.Key)); name == "PATH" {
 			p.reporter.Printf("the key %s replaces PATH, in which %s looks for programs; if that is unintended, rename the key", fanout.SubjectForm(e.Key), p.command[0])
 		}
 	}
@@ -87,35 +111,39 @@ func (p *program) run(ctx context.Context) (code int, err error) {
 	if ctx.Err() != nil || p.lease != nil && p.lease.Err() != nil {
 		return 0, fmt.Errorf("stopped before %s was started", p.command[0])
 	}
-	variables, err := p.variables()
+	next, err := p.firstSettings(p.convert)
 	if err != nil {
 		return 0, err
 	}
 	for {
-		p.warnAboutPath()
+		p.warnAboutPath(next.keys)
 		c := exec.Command(p.command[0], p.command[1:]...)
 		c.Stdin, c.Stdout, c.Stderr = p.stdin, p.stdout, p.stderr
-		c.Env = slices.Concat(os.Environ(), p.env, variables)
+		c.Env = slices.Concat(os.Environ(), p.env, next.variables)
 		job, err := child.Start(c, o)
 		if err != nil {
 			return 0, fmt.Errorf("%s cannot start: %w", p.command[0], err)
 		}
-		r := &runningProgram{program: p, job: job, variables: variables}
-		if r.supervise(ctx, signals); !r.restart || r.last || job.Interrupted() || ctx.Err() != nil {
+		r := &runningProgram{program: p, job: job, started: next, latest: next}
+		r.supervise(ctx, signals)
+		r.last = r.last || job.Interrupted() || ctx.Err() != nil
+		r.judgeExit()
+		if !r.restart || r.last {
 			return job.ExitCode(), nil
 		}
-		variables = r.variables
+		next = r.latest
 	}
 }
 
 // runningProgram is one run of a program.
 type runningProgram struct {
 	*program
-	job       *child.Job
-	variables []string // from the latest keys that it was notified of
-	outdated  bool     // the keys cannot be turned into variables, which was reported
-	restart   bool     // it is being stopped because of a change
-	last      bool     // it is being stopped permanently
+	job     *child.Job
+	started settings // in its environment
+	latest  settings // that it was notified of, or will be restarted with
+	tried   bool     // its probation is over
+	restart bool     // it is being stopped because of a change
+	last    bool     // it is being stopped permanently
 
 	health      health // since its start, or with a check since the last signal
 	verdicts    chan health
@@ -127,9 +155,14 @@ func (r *runningProgram) supervise(ctx context.Context, signals <-chan os.Signal
 	stop := ctx.Done()
 	var changed, lost, ready <-chan struct{}
 	var pending syscall.Signal // delivered when ready is closed; 0 if only ctx has ended
-	var noSignal <-chan time.Time
+	var noSignal, tried <-chan time.Time
 	if r.keys != nil && !r.once {
 		changed = r.keys.Changed
+	}
+	if r.cache != nil {
+		tried = time.After(r.probation)
+	}
+	if changed != nil || r.cache != nil {
 		r.monitor()
 		defer func() { r.stopMonitor() }()
 	}
@@ -159,7 +192,8 @@ func (r *runningProgram) supervise(ctx context.Context, signals <-chan os.Signal
 				ready = r.prepareStop()
 			}
 		case <-ready:
-			if ready = nil; pending != 0 {
+			ready = nil
+			if pending != 0 {
 				r.job.Interrupt(pending, r.killAfter)
 			} else {
 				r.job.Stop(r.killAfter)
@@ -173,21 +207,27 @@ func (r *runningProgram) supervise(ctx context.Context, signals <-chan os.Signal
 			}
 		case <-changed:
 			before := r.state
-			if r.change(); r.state.Len() > before.Len() {
-				r.keys.Report.AddingKeys()
+			r.change()
+			if r.state.Len() > before.Len() {
+				r.keys.Report().AddingKeys()
 			}
+			r.judge()
 			r.report()
 		case verdict := <-r.verdicts:
 			r.logHealth(verdict)
 			r.health = verdict
+			r.judge()
 			r.report()
+		case <-tried:
+			r.tried = true
+			r.judge()
 		}
 	}
 }
 
 // monitor starts to find out whether the program works with its variables.
 func (r *runningProgram) monitor() {
-	check, variables, verdicts := r.check, r.variables, make(chan health)
+	check, variables, verdicts := r.check, r.latest.variables, make(chan health)
 	r.health, r.verdicts = health{}, verdicts
 	r.stopMonitor = background(context.Background(), func(ctx context.Context) { check.monitor(ctx, variables, verdicts) })
 }
@@ -212,11 +252,58 @@ func (r *runningProgram) report() {
 	}
 	switch {
 	case r.restart || r.last:
+	case !r.state.Confirmed:
+		r.keys.Report().Send(protocol.Report{State: protocol.ReportPending, Reason: "started with keys that no leader has confirmed"})
 	case r.health.started || r.rejection != nil:
-		r.keys.Report.Applied(r.keys.Pattern, r.state, failure)
+		r.keys.Report().Applied(r.pattern, r.state.State, failure)
 	case failure != nil: // not a rejection, because the program may be slow to start
-		r.keys.Report.Send(protocol.Report{State: protocol.ReportPending, Reason: failure.Error()})
+		r.keys.Report().Send(protocol.Report{State: protocol.ReportPending, Reason: failure.Error()})
 	}
+}
+
+// judge updates the cache with the program's health. If the check fails at the end of the probation, it stops the program
+// in order to return to the last good settings.
+func (r *runningProgram) judge() {
+	switch {
+	case r.cache == nil || r.restart || r.last:
+	case r.health.err == nil && r.health.started:
+		r.cache.accept(r.started, r.tried)
+	case r.health.err != nil:
+		if good, ok := r.cache.withdraw(r.started); ok && r.tried && !r.once {
+			r.fallBack(good, fmt.Errorf("the check failed after %v, the --probation: %w", r.probation, r.health.err))
+			r.job.Stop(r.killAfter)
+		}
+	}
+}
+
+// judgeExit updates the cache once the program has exited, and schedules a restart if new settings have made it fail.
+func (r *runningProgram) judgeExit() {
+	if r.cache == nil {
+		return
+	}
+	switch code := r.job.ExitCode(); {
+	case r.restart || r.last || code == 128+int(syscall.SIGTERM) || code == 128+int(syscall.SIGINT): // it was stopped
+		if r.check == nil && r.cache.last().keys == nil { // untried settings are better than none
+			r.cache.accept(r.started, false)
+		}
+	case code == 0:
+		if r.check == nil {
+			r.cache.accept(r.started, true)
+		}
+	default:
+		if good, ok := r.cache.withdraw(r.started); ok && !r.once {
+			r.fallBack(good, fmt.Errorf("%s exited with code %d", r.command[0], code))
+		}
+	}
+}
+
+// fallBack rejects the settings that the program was started with, and schedules a restart with good.
+func (r *runningProgram) fallBack(good settings, why error) {
+	r.reporter.Printf("%v; restarting with the last good keys, of revision %d", why, good.keys.Revision())
+	if r.rejection == nil { // otherwise the latest keys have failed before, and these were a fallback themselves
+		r.failed, r.rejection = r.latest, why
+	}
+	r.latest, r.restart = good, true
 }
 
 // prepareStop rules out further restarts, and returns a channel that is closed when the program may be stopped.
@@ -236,25 +323,32 @@ func (r *runningProgram) prepareStop() <-chan struct{} {
 
 // change restarts the program or sends the signal, if its variables have changed.
 func (r *runningProgram) change() {
-	variables, err := r.program.variables()
-	if err == nil && len(variables) == 0 && len(r.variables) > 0 && r.signal == 0 {
-		err = fmt.Errorf("no key matches %q any more", r.keys.Pattern) // usually an accidental deletion
+	r.state = r.keys.Keys()
+	next, err := r.convert(r.state)
+	if r.failed.keys != nil && err == nil && r.failed.same(next) {
+		return // still rejected
 	}
-	if r.rejection = err; err != nil {
+	if err == nil && len(next.variables) == 0 && len(r.latest.variables) > 0 && r.signal == 0 {
+		err = r.errNoKeys()
+	}
+	outdated := r.rejection != nil
+	r.failed, r.rejection = (settings{}), err
+	if err != nil {
 		r.reporter.WarnOnce(fmt.Sprintf("%v; %s keeps its current values", err, r.command[0]))
-		r.outdated = true
 		return
 	}
 	r.reporter.ClearWarning()
-	if r.last || slices.Equal(variables, r.variables) {
-		if r.outdated {
+	if next.same(r.started) {
+		r.started = next // so that the cache gets the later revision
+	}
+	unchanged := r.last || next.same(r.latest)
+	r.latest = next
+	if unchanged {
+		if outdated {
 			r.reporter.Printf("%s is up to date with the keys again", r.command[0])
 		}
-		r.outdated = false
 		return
 	}
-	r.outdated = false
-	r.variables = variables
 	switch {
 	case r.signal != 0:
 		r.job.Signal(r.signal)

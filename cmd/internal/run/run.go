@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"log/slog"
 	"time"
 
 	"github.com/watchcast/watchcast/cmd/internal/child"
@@ -20,10 +21,13 @@ const runText = `Runs a program with the values of keys in its environment, and 
 
     watchcast run 'app.>' -- ./server                app.db.host is DB_HOST
     watchcast run 'app.>' --signal HUP -- ./server   a signal instead of a restart; the environment is unchanged
+    watchcast run 'app.>' --cache keys -- ./server   also starts during an outage or a bad push
     watchcast run 'app.>' --once -- ./migrate        no restart
     watchcast run 'app.>' --once                     prints the variables
 
 The program starts once a node has replied, and keeps running if no node is reachable. It also keeps running, with the last values, when all keys are deleted. A key takes precedence over a variable of the same name. Signals to this command go to the program. To restart or stop it, the program and the processes that it has started get SIGTERM, and SIGKILL after --kill-after. When the program exits, so does this command. Without --once, it first stops the remaining processes.
+
+With --cache, run saves the keys once the program has run for a second and has passed --check, if any. It starts with the saved keys if no node responds within 3 s, or if the stored keys cannot be variables, and catches up later. If the program fails with new keys during --probation, run restarts it with the saved ones, except with --once. With --stale, run also starts from a node without quorum, unless the saved keys may be newer.
 
 With --report, run reports a change once the restarted program has run for a second, or was sent the signal. With --check, it also waits until the check passes, and reports a failure if it stops passing. A check is an HTTP status of 200 to 399, an accepted TCP connection, or exit code 0 of a command, which gets the program's variables. If the program fails, the report says so for another 30 s. See watchcast rollout --help.
 
@@ -32,6 +36,8 @@ Exit codes: the program's, or 128 plus the number of the signal that killed it; 
 type runFlags struct {
 	Signal    string        `placeholder:"NAME" help:"Send this signal, such as HUP, instead of restarting the program."`
 	KillAfter time.Duration `name:"kill-after" placeholder:"TIME" default:"10s" help:"How long the program may take to exit after SIGTERM before it is killed (default: ${default})."`
+	Cache     string        `env:"-" placeholder:"FILE" help:"Save the last keys that the program has worked with, and start with them while no node responds or a bad value is stored."`
+	Probation time.Duration `env:"-" placeholder:"TIME" default:"20s" help:"With --cache, return to the last good keys if the program fails this soon after its start, or fails --check by then (default: ${default})."`
 	Typed     bool          `env:"-" help:"Pass strings without their JSON quotes, and null as an empty value. Use it for keys from import --typed."`
 	KeepCase  bool          `name:"keep-case" env:"-" help:"Do not convert the names of variables to upper case."`
 	Pattern   string        `arg:"" help:"Key pattern; * and > are NATS wildcards."`
@@ -52,15 +58,28 @@ func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	}
 	reporter := connect.NewReporter(name, connect.WithoutSIGPIPE(stderr))
 	p := &program{
-		command: command, killAfter: f.KillAfter, once: f.Once,
+		command: command, pattern: f.Pattern, killAfter: f.KillAfter, probation: f.Probation, once: f.Once,
 		codec: keyfile.Codec{Format: keyfile.Env, Typed: f.Typed, KeepCase: f.KeepCase},
 		stdin: stdin, stdout: stdout, stderr: stderr, reporter: reporter,
 	}
 	if err := f.configure(p); err != nil {
 		return connect.ExitCode(name, err, stderr)
 	}
+	convert := p.convert
+	if len(command) == 0 {
+		convert = p.printable
+	}
+	if f.Cache != "" {
+		p.cache = openCache(f.Cache, f.Pattern, convert, slog.New(reporter))
+		defer p.cache.file.Close()
+	}
 	code := connect.Interruptible(ctx, connect.StopTimeout, cli.Failed, func() int {
-		if p.keys, err = f.Open(ctx, f.Pattern, nil, reporter); err != nil && ctx.Err() == nil {
+		if p.cache != nil {
+			p.keys, err = f.OpenCached(ctx, f.Pattern, f.Cache, p.cache.last().keys, reporter)
+		} else {
+			p.keys, err = f.Open(ctx, f.Pattern, nil, reporter)
+		}
+		if err != nil && ctx.Err() == nil {
 			return connect.ExitCode(name, err, stderr)
 		}
 		return cli.OK
@@ -73,29 +92,41 @@ func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 		return code
 	}
 	defer connect.WaitAtMost(connect.StopTimeout, p.keys.Close)
-	if p.keys.State().Len() == 0 {
-		reporter.Printf("no key matches %q", f.Pattern)
-	}
 	if len(command) == 0 {
-		data, warnings, err := p.codec.Encode(follow.Entries(f.Pattern, p.keys.State()))
-		for _, warning := range warnings {
-			reporter.Printf("%s", warning)
-		}
-		if err == nil {
-			_, err = stdout.Write(data)
-			err = connect.PrintError(err)
-		}
-		return connect.ExitCode(name, err, stderr)
+		return connect.ExitCode(name, p.print(), stderr)
 	}
 	code, err = p.run(ctx)
-	if (code != cli.OK || err != nil) && ctx.Err() == nil && p.state != nil {
-		p.keys.Report.Applied(f.Pattern, p.state, cmp.Or(err, fmt.Errorf("%s exited with code %d", command[0], code)))
-		connect.WaitAtMost(releaseTimeout, p.keys.Report.CloseAndKeep)
+	if (code != cli.OK || err != nil) && ctx.Err() == nil && p.state != nil && p.state.Confirmed {
+		p.keys.Report().Applied(f.Pattern, p.state.State, cmp.Or(err, fmt.Errorf("%s exited with code %d", command[0], code)))
+		connect.WaitAtMost(releaseTimeout, p.keys.Report().CloseAndKeep)
 	}
 	if err != nil {
 		return connect.ExitCode(name, err, stderr)
 	}
 	return code
+}
+
+// printable is [program.convert] for keys that are printed, to which the limits of an environment do not apply.
+func (p *program) printable(keys *follow.Keys) (settings, error) {
+	_, _, err := p.codec.Encode(follow.Entries(p.pattern, keys.State))
+	return settings{keys: keys}, err
+}
+
+// print prints the variables as a .env file.
+func (p *program) print() error {
+	s, err := p.firstSettings(p.printable)
+	if err != nil {
+		return err
+	}
+	data, warnings, _ := p.codec.Encode(follow.Entries(p.pattern, s.keys.State)) // printable has checked them
+	for _, warning := range warnings {
+		p.reporter.Printf("%s", warning)
+	}
+	if p.cache != nil {
+		p.cache.accept(s, true)
+	}
+	_, err = p.stdout.Write(data)
+	return connect.PrintError(err)
 }
 
 // configure validates the flags, and sets the check and the signal of p.
@@ -106,14 +137,17 @@ func (f *runFlags) configure(p *program) (err error) {
 	if f.KillAfter < 0 {
 		return connect.UsageErrorf("--kill-after is %v; pass a positive duration", f.KillAfter)
 	}
+	if f.Probation <= 0 {
+		return connect.UsageErrorf("--probation is %v; pass a positive duration", f.Probation)
+	}
 	if len(p.command) == 0 && !f.Once {
 		return connect.UsageErrorf("there is no program; put it after --, or pass --once to print the variables")
 	}
 	if p.check, err = f.healthCheck(); err != nil {
 		return err
 	}
-	if p.check != nil && f.Report == "" {
-		return connect.UsageErrorf("--check decides when a change is reported as current; also pass --report")
+	if p.check != nil && f.Report == "" && f.Cache == "" {
+		return connect.UsageErrorf("--check decides when a change is reported as current, or cached; also pass --report or --cache")
 	}
 	f.Identify("run", p.command...)
 	if f.Signal == "" {
@@ -149,7 +183,8 @@ func environment(codec keyfile.Codec, pattern string, s *fanout.State) ([]string
 			return nil, fmt.Errorf("the value of %s is %d bytes, but a variable holds at most %d; use watchcast sync", key, len(value), child.MaxVariableBytes)
 		}
 		variable := name + "=" + string(value)
-		if size += len(variable) + 1; size > maxEnvironmentBytes {
+		size += len(variable) + 1
+		if size > maxEnvironmentBytes {
 			return nil, fmt.Errorf("the values exceed the %d bytes that fit in an environment; use watchcast sync", maxEnvironmentBytes)
 		}
 		all = append(all, variable)

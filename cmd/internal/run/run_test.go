@@ -8,6 +8,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/child"
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
+	"github.com/watchcast/watchcast/internal/testing/freeport"
 )
 
 // TestRunRejectsBadInput: each mistake causes a one-line error, and the program does not start.
@@ -36,8 +37,9 @@ func TestRunRejectsBadInput(t *testing.T) {
 		{"same.> --", cli.Usage, "there is no command after --"},
 		{"same.> -- ./none", cli.Usage, "the command after -- cannot run"},
 		{"same.> --signal NONE -- echo started", cli.Usage, "--signal is NONE; pass a name such as HUP"},
+		{"same.> --probation 0s -- echo started", cli.Usage, "--probation is 0s"},
 		{"same. -- echo started", cli.Usage, "write 'same.>'"},
-		{"same.> --wait 10ms -s nats://127.0.0.1:1 -- echo started", cli.Failed, "no node replied within 10ms"},
+		{"same.> --wait 10ms -s " + freeport.Address(t) + " -- echo started", cli.Failed, "no node replied within 10ms"},
 	} {
 		var stdout, stderr bytes.Buffer
 		args := strings.Fields(c.args)

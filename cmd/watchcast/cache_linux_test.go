@@ -1,0 +1,308 @@
+package main
+
+import (
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/clitest"
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/lastgood"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/nats/protocol"
+	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/nodetest"
+)
+
+// colorServer prints its color, creates a file of that name, and keeps running unless the color is "bad".
+const colorServer = `echo "$COLOR"; : > "$COLOR"; test "$COLOR" != bad || exit 3; exec sleep 1000`
+
+// cachingHost is a host with a cache file for app.>, and the cluster whose first node it uses.
+type cachingHost struct {
+	*clitest.Cluster
+	t      *testing.T
+	client *nats.Client
+	cache  string
+}
+
+// newCachingHost starts a cluster in which app.color is blue, and saves that in the cache file.
+func newCachingHost(t *testing.T, nodes int) *cachingHost {
+	h := &cachingHost{Cluster: clitest.NewCluster(t, nodes, nil), t: t, cache: filepath.Join(t.TempDir(), "keys")}
+	for i := range nodes {
+		h.Args[i] = slices.Insert(h.Args[i], 0, "node")
+		h.Nodes[i] = clitest.StartProcess(t, h.Env, h.Args[i]...)
+	}
+	for _, n := range h.Nodes {
+		n.AwaitReady()
+	}
+	var err error
+	if h.client, err = nats.NewClient(nats.ClientOptions{Conn: h.Dial(), Timeout: wait.Timeout}); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(h.client.Close)
+	h.put("blue")
+	h.once("blue", "--cache", h.cache, "--wait", wait.Timeout.String())
+	h.awaitCached("blue")
+	return h
+}
+
+func (h *cachingHost) put(color string) {
+	h.t.Helper()
+	if _, err := h.client.Put(h.t.Context(), "app.color", []byte(color)); err != nil {
+		h.t.Fatal(err)
+	}
+}
+
+// start starts a command for app.>.
+func (h *cachingHost) start(command string, args ...string) *clitest.Process {
+	args = slices.Concat([]string{command, "--server", h.NATS[0], "app.>"}, args)
+	return clitest.StartProcess(h.t, []string{"XDG_CONFIG_HOME=" + h.t.TempDir()}, args...)
+}
+
+// run runs a shell script with the cache file, and reports under status.
+func (h *cachingHost) run(script string, flags ...string) *clitest.Process {
+	return h.start("run", append(flags, "--cache", h.cache, "--report", "status", "--", "sh", "-c", script)...)
+}
+
+// once checks the color that run --once passes to its program, and returns its standard error.
+func (h *cachingHost) once(want string, flags ...string) string {
+	h.t.Helper()
+	p := h.start("run", append(flags, "--once", "--", "printenv", "COLOR")...)
+	if code := p.Wait(); code != cli.OK || p.Stdout.String() != want+"\n" {
+		h.t.Fatalf("%q: exit code %d, printed %q; want %s", flags, code, p.Stdout, want)
+	}
+	return p.Stderr.String()
+}
+
+func (h *cachingHost) cached() *lastgood.Snapshot {
+	file, saved := lastgood.Open(h.cache, "app.>", wait.Logger(h.t))
+	file.Close()
+	return saved
+}
+
+func (h *cachingHost) awaitCached(color string) {
+	h.t.Helper()
+	wait.Eventually(h.t, "the cache file holds "+color, func() bool {
+		saved := h.cached()
+		return saved != nil && saved.Len() > 0 && string(saved.Entry("app.color").Value) == color
+	})
+}
+
+// awaitReport waits for a report with this state, whose reason contains a text.
+func (h *cachingHost) awaitReport(state protocol.ReportState, reason string) {
+	h.t.Helper()
+	m, err := h.client.Mirror(wait.Bounded(h.t), "status.>")
+	if err != nil {
+		h.t.Fatal(err)
+	}
+	defer m.Close()
+	wait.Eventually(h.t, "the report is "+string(state)+" "+reason, func() bool {
+		return slices.ContainsFunc(slices.Collect(m.State().All()), func(e *fanout.Event) bool {
+			r, err := protocol.ParseReport("status", e.Value)
+			return err == nil && r.State == state && strings.Contains(r.Reason, reason)
+		})
+	})
+}
+
+// terminate stops run, and checks the colors that its program has printed.
+func (h *cachingHost) terminate(p *clitest.Process, want string) {
+	h.t.Helper()
+	p.AwaitStdout(want + "$")
+	p.Signal(syscall.SIGTERM)
+	p.Wait()
+	// On a busy host, run may first start from the file.
+	if strings.TrimPrefix(p.Stdout.String(), "blue\n") != strings.TrimPrefix(want, "blue\n") {
+		h.t.Errorf("the program was started with %q, want %q", p.Stdout, want)
+	}
+}
+
+// TestRunStartsWithoutNodes: run starts from the file while the nodes are down or frozen, catches up, and restarts its
+// program only if a value has changed.
+func TestRunStartsWithoutNodes(t *testing.T) {
+	t.Parallel()
+	h := newCachingHost(t, 1)
+	h.Nodes[0].Kill()
+	p := h.run(colorServer)
+	p.AwaitStderr(`no node responds; starting with the keys of revision \d+, saved .* ago`)
+	h.once("blue", "--cache", h.cache, "--wait", "10ms")
+	printed := h.start("run", "--cache", h.cache, "--wait", "10ms", "--once")
+	if printed.Wait() != cli.OK || !strings.HasSuffix(printed.Stdout.String(), "COLOR=blue\n") {
+		t.Errorf("without a program, run printed %q", printed.Stdout)
+	}
+	h.Restart(0)
+	h.awaitReport(protocol.ReportOK, "")
+	h.terminate(p, "blue\n")
+
+	h.put("green")
+	h.Nodes[0].Signal(syscall.SIGSTOP)
+	p = h.run(colorServer)
+	p.AwaitStdout("blue")
+	h.Nodes[0].Signal(syscall.SIGCONT)
+	p.AwaitStdout("green")
+	h.awaitCached("green")
+	h.terminate(p, "blue\ngreen\n")
+}
+
+// TestRunStartsDuringBadPush: keys that cannot be variables, or with which the program fails, are reported and never
+// replace the last good ones, whether run is starting or running.
+func TestRunStartsDuringBadPush(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		name, value, reason, starts string
+		flags                       []string
+	}{
+		{name: "no variable", value: "a\x00b", reason: "NUL byte", starts: "blue\n"},
+		{name: "crash", value: "bad", reason: "sh exited with code 3", starts: "bad\nblue\n"},
+		{
+			name: "check", value: "ill", reason: "the --probation", starts: "ill\nblue\n",
+			flags: []string{
+				"--check", `until test -e "$COLOR"; do sleep 0.05; done; test "$COLOR" != ill`, "--check-timeout", "10m", "--probation", "2s",
+			},
+		},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
+			h := newCachingHost(t, 1)
+			first := h.run(colorServer, c.flags...)
+			h.awaitReport(protocol.ReportOK, "")
+			h.put(c.value)
+			h.awaitReport(protocol.ReportFailing, c.reason)
+			first.AwaitStdout(c.starts + "$")
+			first.Signal(syscall.SIGTERM)
+			first.Wait()
+			h.awaitCached("blue")
+
+			second := h.run(colorServer, c.flags...)
+			second.AwaitStderr(c.reason + `.*(starting|keeps its current values)`)
+			second.AwaitStdout(c.starts + "$")
+			h.awaitReport(protocol.ReportFailing, c.reason)
+			h.put("green")
+			second.AwaitStdout("green")
+			h.awaitReport(protocol.ReportOK, "")
+			h.awaitCached("green")
+		})
+	}
+}
+
+// TestRunWithdrawsKeysAfterLateCrash: keys that were saved because the program seemed to work are taken out of the file if it
+// fails during its probation. --once never starts it again.
+func TestRunWithdrawsKeysAfterLateCrash(t *testing.T) {
+	t.Parallel()
+	h := newCachingHost(t, 1)
+	crash := filepath.Join(t.TempDir(), "crash")
+	script := `echo "$COLOR"; until test "$COLOR" = late -a -e ` + crash + `; do sleep 0.05; done; rm ` + crash + `; exit 3`
+	h.put("late")
+	p := h.run(script, "--probation", "1h")
+	h.awaitCached("late")
+	clitest.WriteFile(t, crash, "")
+	p.AwaitStdout("late\nblue\n")
+	h.awaitCached("blue")
+	h.terminate(p, "late\nblue\n")
+
+	os.Remove(h.cache)
+	p = h.start("run", "--once", "--wait", "10m", "--cache", h.cache, "--probation", "1h", "--", "sh", "-c", script)
+	h.awaitCached("late")
+	clitest.WriteFile(t, crash, "")
+	if code := p.Wait(); code != 3 || p.Stdout.String() != "late\n" || h.cached() != nil {
+		t.Errorf("exit code %d, printed %q, cached %v; want 3, one start and no file", code, p.Stdout, h.cached())
+	}
+}
+
+// TestRunKeepsCacheFromEmptyCluster: neither the deletion of all keys nor an empty replacement cluster wipes the file.
+func TestRunKeepsCacheFromEmptyCluster(t *testing.T) {
+	t.Parallel()
+	h := newCachingHost(t, 1)
+	if _, err := h.client.Delete(t.Context(), "app.color"); err != nil {
+		t.Fatal(err)
+	}
+	h.once("blue", "--cache", h.cache)
+	h.Nodes[0].Kill()
+	if err := os.RemoveAll(h.Dirs[0]); err != nil {
+		t.Fatal(err)
+	}
+	h.Restart(0)
+	p := h.run(colorServer)
+	p.AwaitStderr("from another cluster, and this one lacks 1 of the 1")
+	p.AwaitStdout("blue")
+	h.awaitReport(protocol.ReportPending, "no leader has confirmed")
+	h.awaitCached("blue")
+	h.put("green")
+	h.awaitCached("green")
+	h.terminate(p, "blue\ngreen\n")
+}
+
+// TestRunWithCacheIsStillRejected: a wrong password or a missing right is no outage.
+func TestRunWithCacheIsStillRejected(t *testing.T) {
+	t.Parallel()
+	users := clitest.TempFile(t, "users.conf", `authorization { users = [{user: db, password: right, keys: {read: [db]}}] }`)
+	n := nodetest.Start(t, func(c *node.Config) { c.NATSConfig = users })
+	cache := clitest.TempFile(t, "keys",
+		`{"format":1,"pattern":"app.>","revision":1,"saved":"2026-01-01T00:00:00Z","keys":[{"key":"app.color","value":"blue"}]}`)
+	for password, want := range map[string]string{"wrong": "the password or key is wrong", "right": "you may read only under db"} {
+		// On a busy host the rejection may take longer than run waits.
+		wait.Eventually(t, "run fails with the "+password+" password", func() bool {
+			code, stdout, stderr := clitest.Run(t, "run", "app.>", "-s", n.NATSURL(), "--user", "db", "--password", password,
+				"--cache", cache, "--stale", "--once")
+			return code == cli.Failed && stdout == "" && strings.Contains(stderr, want) && !strings.Contains(stderr, "ignoring")
+		})
+	}
+}
+
+// TestStartWithoutQuorum: with --stale, run and sync start from the remaining node, but its keys never replace newer ones.
+func TestStartWithoutQuorum(t *testing.T) {
+	t.Parallel()
+	h := newCachingHost(t, 3)
+	h.put("green")
+	wait.Eventually(t, "the first node has the change", func() bool {
+		_, value, _ := clitest.Run(t, "get", "--stale", "--server", h.NATS[0], "app.color")
+		return value == "green\n"
+	})
+	h.Nodes[1].Kill()
+	h.Nodes[2].Kill()
+	stale := []string{"--stale", "--wait", wait.Timeout.String()}
+	dir := t.TempDir()
+	newer, fresh, newerDir := filepath.Join(dir, "newer.env"), filepath.Join(dir, "fresh.env"), t.TempDir()
+	clitest.WriteFile(t, newer, "COLOR=red\n")
+	clitest.WriteFile(t, filepath.Join(newerDir, "color"), "red")
+	clitest.WriteFile(t, filepath.Join(newerDir, ".watchcast-files"), `{"pattern":"app.>","files":["color"]}`)
+	following := h.start("sync", append(stale, newer)...)
+	var syncs []*clitest.Process
+	for _, path := range []string{fresh, dir + "/fresh/", newerDir} {
+		syncs = append(syncs, h.start("sync", append(stale, path, "--once")...))
+	}
+	h.once("green", stale...)
+	following.AwaitStderr("may be newer")
+	for _, p := range syncs {
+		if code := p.Wait(); code != cli.OK {
+			t.Errorf("%q: exit code %d", p.Cmd.Args, code)
+		}
+	}
+
+	wait.Eventually(t, "the node's keys replace older cached ones", func() bool { // on a busy host, run may not wait for them
+		p := h.start("run", "--stale", "--cache", h.cache, "--once")
+		return p.Wait() == cli.OK && strings.HasSuffix(p.Stdout.String(), "COLOR=green\n")
+	})
+	h.awaitCached("green")
+	file, saved := lastgood.Open(h.cache, "app.>", wait.Logger(t))
+	file.Save(lastgood.NewState(saved.Revision()+1000, []*fanout.Event{{Op: fanout.Put, Key: "app.color", Value: []byte("red")}}), saved.Cluster)
+	file.Close()
+	p := h.run(colorServer, "--stale")
+	p.AwaitStdout("^red\n")
+	for path, want := range map[string]string{
+		fresh: "# key: color\nCOLOR=green\n", dir + "/fresh/color": "green", newer: "COLOR=red\n", newerDir + "/color": "red",
+	} {
+		if got := clitest.ReadFile(path); got != want {
+			t.Errorf("%s contains %q, want %q", path, got, want)
+		}
+	}
+
+	h.Restart(1) // what a leader confirms wins, even with a lower revision
+	p.AwaitStdout("^red\ngreen\n")
+	h.awaitCached("green")
+	wait.Eventually(t, "sync catches up", func() bool { return strings.Contains(clitest.ReadFile(newer), "green") })
+}
