@@ -124,7 +124,7 @@ func TestTimeoutsFollowCongestion(t *testing.T) {
 			for _, deadline := range []time.Duration{time.Second, 6 * time.Second, 12 * time.Second} {
 				ctx, cancel := context.WithTimeout(t.Context(), deadline)
 				if got := c.congestion.pingTimeout(ctx); got > max(minPingTimeout, deadline/3) {
-					t.Errorf("%s: the ping timeout is %v for a deadline of %v", when, got, deadline)
+					t.Errorf("%s: the ping timeout is %v, too long for a deadline of %v", when, got, deadline)
 				}
 				cancel()
 			}
@@ -163,7 +163,7 @@ func TestReconnectBackoff(t *testing.T) {
 		return pause
 	}
 	if first, late := longest(1), longest(1000); first > 400*time.Millisecond || late < 2*time.Second || late > 4*time.Second {
-		t.Errorf("the longest pause is %v at first, and %v later", first, late)
+		t.Errorf("the longest pause is %v at first and %v later, want at most 400ms and then 2s to 4s", first, late)
 	}
 	if got := longest(1000, nats.ReconnectWait(time.Millisecond), nats.ReconnectJitter(0, 0)); got != time.Millisecond {
 		t.Errorf("with the application's options, the pause is %v; want 1ms", got)
@@ -190,7 +190,7 @@ func TestWatchOutwaitsSlowServer(t *testing.T) {
 	}
 	awaitSynced(t, k.Ctx, w)
 	if n := conn.Stats().Reconnects; n > 0 {
-		t.Errorf("the client reconnected %d times", n)
+		t.Errorf("the client reconnected %d times, want 0", n)
 	}
 }
 

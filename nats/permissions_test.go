@@ -101,7 +101,7 @@ func TestPermissionErrorsOfOtherSubjects(t *testing.T) {
 			c, all := forUser(t, test.publish, test.subscribe, nats.SetCustomDialer(d))
 			var asked atomic.Int32
 			if _, err := all.Subscribe("kv.*.k", func(m *nats.Msg) {
-				if m.Reply != "" && asked.Add(1) > 1 { // do not reply the first request
+				if m.Reply != "" && asked.Add(1) > 1 { // do not reply to the first request
 					m.RespondMsg(&nats.Msg{Header: nats.Header{protocol.HeaderRev: {"7"}}})
 				}
 			}); err != nil {
@@ -109,7 +109,7 @@ func TestPermissionErrorsOfOtherSubjects(t *testing.T) {
 			}
 			natstest.Flush(t, natstest.Context(t), all)
 			if err := test.do(natstest.Context(t), c); !errors.Is(err, test.want) {
-				t.Errorf("error is %v, want %v", err, test.want)
+				t.Errorf("got %v, want %v", err, test.want)
 			}
 		})
 	}
@@ -129,12 +129,12 @@ func TestConcurrentDenials(t *testing.T) {
 		})
 		wg.Go(func() {
 			if _, err := c.Watch(ctx, fmt.Sprintf("no.%d", i), WatchOptions{Raw: true}); !errors.Is(err, nats.ErrPermissionViolation) {
-				t.Errorf("watch %d without permission: %v", i, err)
+				t.Errorf("watch %d without permission = %v, want ErrPermissionViolation", i, err)
 			}
 		})
 		wg.Go(func() {
 			if _, err := c.Put(ctx, fmt.Sprintf("no.%d", i), nil); !errors.Is(err, nats.ErrPermissionViolation) {
-				t.Errorf("put %d: %v", i, err)
+				t.Errorf("put %d without permission = %v, want ErrPermissionViolation", i, err)
 			}
 		})
 	}
@@ -158,10 +158,10 @@ func TestPermissionCheckHasNoEffect(t *testing.T) {
 		k.Request(subject, ">", nil) // when this is answered, the other request was processed
 	}
 	if n := len(k.Backend.Writes()); n != 2 { // a put and a delete, from the requests above
-		t.Errorf("%d writes were carried out", n)
+		t.Errorf("the node applied %d writes, want 2", n)
 	}
 	if log := k.Log.String(); log != "" {
-		t.Errorf("the service has logged\n%s", log)
+		t.Errorf("want an empty service log, got:\n%s", log)
 	}
 }
 
@@ -175,7 +175,7 @@ func TestTooManySubscriptions(t *testing.T) {
 	}
 	t.Cleanup(c.Close)
 	if _, err := c.Watch(natstest.Context(t), "k", WatchOptions{Raw: true}); !errors.Is(err, nats.ErrMaxSubscriptionsExceeded) {
-		t.Errorf("the watch: %v", err)
+		t.Errorf("Watch() = %v, want ErrMaxSubscriptionsExceeded", err)
 	}
 }
 
@@ -215,7 +215,7 @@ func TestRefusedConnectionIsOneLoss(t *testing.T) {
 	// The leaderMonitor observes the connection in the meantime, at each attempt and each tick.
 	wait.Eventually(t, "the client has tried to connect many times", func() bool { return conn.Stats().Reconnects > 20 })
 	if n := w.Stats().Losses; n > 1 {
-		t.Errorf("%d losses were counted while disconnected", n)
+		t.Errorf("%d losses were counted while disconnected, want at most 1", n)
 	}
 	letIn("x")
 	for lost := 0; ; {
@@ -270,17 +270,17 @@ func TestClientPermissions(t *testing.T) {
 		t.Fatal(err)
 	}
 	if u, err := w.Next(ctx); err != nil || u.Kind != Changed || u.Event.Revision != 5 {
-		t.Errorf("the first update is %+v, %v", u, err)
+		t.Errorf("Next() = %+v, %v; want a change at revision 5", u, err)
 	}
 	wait.Eventually(t, "the watch has requested the leader's revision", func() bool { return w.Stats().CatchUps > 0 })
 	if err := w.Err(); err != nil {
 		t.Errorf("the watch has ended: %v", err)
 	}
 	if _, err := c.Watch(ctx, "other.>", WatchOptions{Raw: true}); !errors.Is(err, nats.ErrPermissionViolation) {
-		t.Errorf("a watch without permission: %v", err)
+		t.Errorf("Watch without permission = %v, want ErrPermissionViolation", err)
 	}
 	if _, err := c.Put(ctx, "app.k", nil); !errors.Is(err, nats.ErrPermissionViolation) {
-		t.Errorf("a put without permission: %v", err)
+		t.Errorf("Put without permission = %v, want ErrPermissionViolation", err)
 	}
 }
 
@@ -298,7 +298,7 @@ func TestWatchWithoutInboxPermission(t *testing.T) {
 		_, err = healing.Next(ctx)
 	}
 	if !errors.Is(err, nats.ErrPermissionViolation) || !strings.Contains(err.Error(), "inbox prefix") {
-		t.Errorf("the watch ends with %v", err)
+		t.Errorf("Next() = %v, want an ErrPermissionViolation that mentions the inbox prefix", err)
 	}
 	raw, err := c.Watch(ctx, ">", WatchOptions{Raw: true})
 	if err != nil {
@@ -321,7 +321,7 @@ func TestPublishAndSubscribePermissions(t *testing.T) {
 	if err := conn.Publish("watch.k", nil); err != nil {
 		t.Fatal(err)
 	}
-	wait.Eventually(t, "the publish is refused", refused)
+	wait.Eventually(t, "the publish is rejected", refused)
 	if _, err := c.Watch(ctx, "k", WatchOptions{Raw: true}); err != nil {
 		t.Errorf("a watch with permission: %v", err)
 	}
@@ -331,11 +331,11 @@ func TestPublishAndSubscribePermissions(t *testing.T) {
 	if _, err := conn.SubscribeSync("kv.get.k"); err != nil {
 		t.Fatal(err)
 	}
-	wait.Eventually(t, "the subscription is refused", refused)
+	wait.Eventually(t, "the subscription is rejected", refused)
 	asked := 0
 	if _, err := all.Subscribe("kv.get.k", func(m *nats.Msg) {
 		asked++
-		if asked > 1 { // do not reply the first request
+		if asked > 1 { // do not reply to the first request
 			m.RespondMsg(&nats.Msg{Header: nats.Header{protocol.HeaderRev: {"7"}}})
 		}
 	}); err != nil {
@@ -343,7 +343,7 @@ func TestPublishAndSubscribePermissions(t *testing.T) {
 	}
 	natstest.Flush(t, ctx, all)
 	if e, err := c.Get(ctx, "k"); err != nil || e.Revision != 7 {
-		t.Errorf("a get with permission: %+v, %v", e, err)
+		t.Errorf("Get with permission = %+v, %v; want revision 7", e, err)
 	}
 }
 
@@ -406,7 +406,7 @@ func TestRevokedTogether(t *testing.T) {
 			select {
 			case <-l.beat.C:
 			case <-l.ctx.Done():
-				t.Fatalf("%s is stale: %v; %s is refused: %v", p, stale, other, refused)
+				t.Fatalf("timed out: the watch of %s is stale: %v, and that of %s is revoked: %v; want false and true", p, stale, other, refused)
 			}
 			stale, _ = state(watches[p])
 			_, refused = state(watches[other])

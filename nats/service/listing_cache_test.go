@@ -74,7 +74,7 @@ func (s *cachedStore) open(patterns string) (read func(n int)) {
 				want = want[1:]
 			}
 			if more = next.more; more != (len(want) > 0) {
-				s.t.Fatalf("more is %v with %d entries left", more, len(want))
+				s.t.Fatalf("more = %v with %d entries left, want %v", more, len(want), !more)
 			}
 		}
 	}
@@ -110,7 +110,7 @@ func TestListIsEncodedOnce(t *testing.T) {
 		<-time.After(cacheTime)
 		synctest.Wait()
 		if s.cache.bytes != 0 || len(s.cache.lists) != 0 {
-			t.Errorf("%d lists with %d bytes have not expired", len(s.cache.lists), s.cache.bytes)
+			t.Errorf("the cache still holds %d lists with %d bytes, want all to have expired", len(s.cache.lists), s.cache.bytes)
 		}
 		s.entries[0].TTL = time.Minute
 		s.wantEncoded("with a TTL", "k.>", 50)

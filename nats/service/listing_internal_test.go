@@ -86,7 +86,7 @@ func TestSlowListing(t *testing.T) {
 				}
 				<-ended
 				if done := given > chunks; done != c.done {
-					t.Errorf("the list ended after %v at entry %d of %d", time.Since(began), given, chunks)
+					t.Errorf("the list ended after %v at entry %d of %d; want it complete: %t", time.Since(began), given, chunks, c.done)
 				}
 			})
 		})
@@ -152,12 +152,12 @@ func TestListWaitsForASlot(t *testing.T) {
 		l := mutedListings(t, MaxListings)
 		time.AfterFunc(time.Second-1, l.slots.release)
 		if err := l.slots.take(t.Context(), defaultWait); err != nil {
-			t.Fatalf("a place became free in time: %v", err)
+			t.Fatalf("take() = %v, want the slot that was released in time", err)
 		}
 		began := time.Now()
 		err, _ := l.slots.take(t.Context(), defaultWait).(*protocol.Error)
 		if waited := time.Since(began); err == nil || err.Code != protocol.CodeBusy || waited != time.Second {
-			t.Errorf("without a free place: %v after %v, want 429 after 1s", err, waited)
+			t.Errorf("without a free slot, take() = %v after %v, want 429 after 1s", err, waited)
 		}
 	})
 }

@@ -88,17 +88,17 @@ func TestListing(t *testing.T) {
 		switch {
 		case c.code != 0:
 			if failure == nil || failure.Code != c.code || !strings.Contains(failure.Description, c.says) {
-				t.Errorf("%s: %v, want %d that says %q", name, failure, c.code, c.says)
+				t.Errorf("%s: got %v, want a %d that mentions %q", name, failure, c.code, c.says)
 			}
 			if oldest := m.Header.Get(protocol.HeaderOldest); (oldest == "2") != (c.code == protocol.CodeGone) {
-				t.Errorf("%s: header %s is %q", name, protocol.HeaderOldest, oldest)
+				t.Errorf("%s: header %s is %q, want 2 with CodeGone and only then", name, protocol.HeaderOldest, oldest)
 			}
 		case failure != nil || !chunk.Last || reader.Revision != 5 || !slices.Equal(reader.Keys(), c.want):
 			t.Errorf("%s: %q at %d, last %v, %v; want %q at 5", name, reader.Keys(), reader.Revision, chunk.Last, failure, c.want)
 		}
 	}
 	if log := k.Log.String(); log != "" {
-		t.Errorf("the service has logged\n%s", log)
+		t.Errorf("want an empty log, got:\n%s", log)
 	}
 }
 
@@ -119,7 +119,7 @@ func TestListingChunks(t *testing.T) {
 			t.Fatal(failure)
 		}
 		if len(m.Data) > protocol.ChunkBytes && len(m.Data) < len(long) {
-			t.Errorf("chunk %d has %d bytes", c.Number, len(m.Data))
+			t.Errorf("chunk %d is %d bytes, want at most %d", c.Number, len(m.Data), protocol.ChunkBytes)
 		}
 		if c.Number == 2 {
 			backend.Fill(n, 10) // these changes must not be visible
@@ -129,7 +129,7 @@ func TestListingChunks(t *testing.T) {
 		}
 	}
 	if reader.Revision != n+1 || len(reader.Changes) != n+1 {
-		t.Fatalf("%d entries at revision %d", len(reader.Changes), reader.Revision)
+		t.Fatalf("got %d entries at revision %d, want %d for both", len(reader.Changes), reader.Revision, n+1)
 	}
 	at := 0
 	for i := range n {
@@ -137,12 +137,12 @@ func TestListingChunks(t *testing.T) {
 			at++ // skip the long entry
 		}
 		if c := reader.Changes[at]; c.Key != fmt.Sprintf("k.%06d", i) || len(c.Value) != 100 || c.Revision != uint64(i+1) {
-			t.Fatalf("entry %d is %s with %d bytes at %d", at, c.Key, len(c.Value), c.Revision)
+			t.Fatalf("entry %d is %s with %d bytes at revision %d, want k.%06d with 100 bytes at %d", at, c.Key, len(c.Value), c.Revision, i, i+1)
 		}
 		at++
 	}
 	if most := n*200/protocol.ChunkBytes + 3; reader.Chunks > most {
-		t.Errorf("it came in %d chunks, want %d at most", reader.Chunks, most)
+		t.Errorf("the list arrived in %d chunks, want at most %d", reader.Chunks, most)
 	}
 }
 
@@ -162,9 +162,9 @@ func TestUnacknowledgedChunks(t *testing.T) {
 		backend.Fill(c.entries, c.size)
 		chunks, bytes, failure := k.Ask("kv.list", "", nil).UntilFailure()
 		if chunks != c.chunks || failure == nil || failure.Code != protocol.CodeUnavailable || !strings.Contains(failure.Description, "chunk 1 was not acknowledged within 100ms") {
-			t.Errorf("%+v: %d chunks with %d bytes, then %v", c, chunks, bytes, failure)
+			t.Errorf("%+v: got %d chunks with %d bytes and then %v, want %d chunks and then a timeout for chunk 1", c, chunks, bytes, failure, c.chunks)
 		}
-		wait.Eventually(t, "the place of the list is free", func() bool { return k.Service.OpenListings() == 0 })
+		wait.Eventually(t, "the list's slot is free", func() bool { return k.Service.OpenListings() == 0 })
 	}
 }
 
@@ -204,7 +204,7 @@ func TestAcknowledgements(t *testing.T) {
 	natstest.Flush(t, k.Ctx, k.Client)
 	k.Service.Stop()
 	if chunks, _, failure := reader.UntilFailure(); chunks != protocol.MaxOpenChunks+3 || failure == nil {
-		t.Errorf("%d chunks, then %v; want %d", chunks, failure, protocol.MaxOpenChunks+3)
+		t.Errorf("got %d chunks and then %v, want %d and then an error", chunks, failure, protocol.MaxOpenChunks+3)
 	}
 }
 
@@ -231,14 +231,14 @@ func TestListingsShareALeadershipCheck(t *testing.T) {
 	backend.Proof <- nil
 	for i, reader := range later {
 		if failure := reader.All(); failure != nil || reader.Revision != 1 || len(reader.Changes) != []int{1, 1, 0}[i] {
-			t.Errorf("listing %d: %q at %d, %v", i, reader.Keys(), reader.Revision, failure)
+			t.Errorf("listing %d: got %q at revision %d, %v; want %d entries at revision 1", i, reader.Keys(), reader.Revision, failure, []int{1, 1, 0}[i])
 		}
 	}
 	if _, a := k.Next(r); a.Value != "v" {
-		t.Errorf("the reply to the get is %+v", a)
+		t.Errorf("the reply to the get is %+v, want the value v", a)
 	}
 	if _, proofs := backend.Count(); proofs != 2 {
-		t.Errorf("%d proofs, want 2", proofs)
+		t.Errorf("leadership was checked %d times, want 2", proofs)
 	}
 }
 
@@ -252,7 +252,7 @@ func TestListingWithoutLeadership(t *testing.T) {
 	for range service.MaxListings + 1 {
 		backend.Proof <- &protocol.Error{Code: protocol.CodeUnavailable, Description: "no proof"}
 		if failure := k.Ask("kv.list", "", nil).All(); failure == nil || failure.Description != "no proof" {
-			t.Fatalf("the list ends with %v", failure)
+			t.Fatalf("the list ended with %v, want the error of the leadership check", failure)
 		}
 	}
 	backend.Proof <- nil
@@ -270,11 +270,11 @@ func TestListingIsTooLargeForTheBroker(t *testing.T) {
 	backend.Fill(100, 8000)
 	reader := k.Ask("kv.list", "", nil)
 	if failure := reader.All(); failure != nil || len(reader.Changes) != 100 {
-		t.Errorf("%d entries arrived, then %v", len(reader.Changes), failure)
+		t.Errorf("received %d entries and then %v, want 100 and no error", len(reader.Changes), failure)
 	}
 	backend.Write(protocol.Operation{Key: "large", Value: make([]byte, 16<<10)}, "")
 	if failure := k.Ask("kv.list", "", nil).All(); failure == nil || failure.Code != protocol.CodeTooLarge {
-		t.Errorf("a value that is too large: %v", failure)
+		t.Errorf("a list with an oversized value ended with %v, want CodeTooLarge", failure)
 	}
 }
 
@@ -295,7 +295,7 @@ func TestListingWithoutReply(t *testing.T) {
 	backend.Mu.Lock()
 	defer backend.Mu.Unlock()
 	if backend.Listed != 1 {
-		t.Errorf("the state was read %d times for one listing", backend.Listed)
+		t.Errorf("the state was read %d times, want once", backend.Listed)
 	}
 }
 
@@ -326,17 +326,17 @@ func TestReplicaListings(t *testing.T) {
 		switch {
 		case c.code != 0:
 			if failure == nil || failure.Code != c.code || !strings.Contains(failure.Description, c.says) {
-				t.Errorf("%s %v: %v, want %d that says %q", c.subject, c.header, failure, c.code, c.says)
+				t.Errorf("%s %v: got %v, want a %d that mentions %q", c.subject, c.header, failure, c.code, c.says)
 			}
 		case failure != nil || !slices.Equal(reader.Keys(), []string{"k=v@1"}):
-			t.Errorf("%s %v: %q, %v", c.subject, c.header, reader.Keys(), failure)
+			t.Errorf("%s %v: got %q, %v; want k=v@1", c.subject, c.header, reader.Keys(), failure)
 		}
 	}
 	waiting := k.Ask("kv.stale.since", "", nats.Header{protocol.HeaderMinRev: {"7"}})
 	natstest.Receive(t, k.Ctx, "the list waits for its revision", b.Waiting)
 	b.Reach(7)
 	if failure := waiting.All(); failure != nil || waiting.Revision != 7 {
-		t.Errorf("the list is at revision %d, %v", waiting.Revision, failure)
+		t.Errorf("the list is at revision %d, %v; want revision 7", waiting.Revision, failure)
 	}
 }
 
@@ -357,13 +357,13 @@ func TestReplyIncludesClusterID(t *testing.T) {
 				t.Fatal(err)
 			}
 			if chunk, err := protocol.DecodeChunk(reply); err != nil || chunk.Cluster != want {
-				t.Errorf("%s, asked %v: cluster %q, %v; want %q", op, asked, chunk.Cluster, err, want)
+				t.Errorf("%s, cluster ID requested: %v: got %q, %v; want %q", op, asked, chunk.Cluster, err, want)
 			}
 		}
 	}
 }
 
-// historian is a backend with an empty history forevery key.
+// historian is a backend with an empty history for every key.
 type historian struct {
 	*kvtest.ReplicaBackend
 	service.Historian
@@ -404,7 +404,7 @@ func TestBulkReadsOverNATSShareOneLimit(t *testing.T) {
 		wait.Eventually(t, c.name+" waits for a turn", func() bool { return pace.Readers() == 1 })
 		for _, get := range []string{"kv.stale.get.k", "leader.get.k"} {
 			if got := k.Request(get, "", nil); got.Value != "v" {
-				t.Errorf("%s behind %s returns %+v", get, c.name, got)
+				t.Errorf("%s while %s waits = %+v, want the value v", get, c.name, got)
 			}
 		}
 		release()
@@ -413,7 +413,7 @@ func TestBulkReadsOverNATSShareOneLimit(t *testing.T) {
 				t.Errorf("%s: %v", c.name, err)
 			}
 		}
-		wait.Eventually(t, c.name+" has had its turns", func() bool { return pace.Readers() == 0 })
+		wait.Eventually(t, c.name+" has finished its turns", func() bool { return pace.Readers() == 0 })
 	}
 }
 
@@ -464,7 +464,7 @@ func TestListingsAreBounded(t *testing.T) {
 	if failure := open[0].All(); failure != nil {
 		t.Fatal(failure)
 	}
-	wait.Eventually(t, "the place of the list is free", func() bool { return k.Service.OpenListings() < service.MaxListings })
+	wait.Eventually(t, "the list's slot is free", func() bool { return k.Service.OpenListings() < service.MaxListings })
 	if failure := k.Ask("kv.list", "", nil).All(); failure != nil {
 		t.Error(failure)
 	}
@@ -500,7 +500,7 @@ func TestListingEndsWithItsService(t *testing.T) {
 	}
 	for i, reader := range append(open, waiting) {
 		if _, _, failure := reader.Next(); failure == nil || failure.Code != protocol.CodeUnavailable || !strings.HasPrefix(failure.Description, "this node ") {
-			t.Errorf("listing %d ends with %v", i, failure)
+			t.Errorf("listing %d ended with %v, want CodeUnavailable from this node", i, failure)
 		}
 	}
 }
@@ -522,7 +522,7 @@ func TestListingAfterStop(t *testing.T) {
 					return
 				}
 			}
-			t.Error("ten times, all requests were processed before the service stopped")
+			t.Error("in all ten attempts, every request was processed before the service stopped")
 		})
 	}
 }
@@ -593,14 +593,14 @@ func TestResumeList(t *testing.T) {
 	}
 	k.Restart()
 	if now := rest("k.001997", fmt.Sprint(first.Revision)); now.Revision != first.Revision+2 || len(now.Changes) != 2 || now.Changes[0].Key != "k.001999" {
-		t.Errorf("with the state dropped: keys %q at revision %d", now.Keys(), now.Revision)
+		t.Errorf("with the state dropped: got the keys %q at revision %d, want 2 keys from k.001999 at %d", now.Keys(), now.Revision, first.Revision+2)
 	}
 	if end := rest("z%20%C3%A9%25", "0"); len(end.Changes) != 0 {
 		t.Errorf("after the last key: %q, want none", end.Keys())
 	}
 	for name, value := range map[string]string{protocol.HeaderAfter: "%zz", protocol.HeaderAt: "7"} {
 		if failure := k.Ask("kv.list", "", nats.Header{name: {value}}).All(); failure == nil || failure.Code != protocol.CodeBadRequest {
-			t.Errorf("%s is %s: %v", name, value, failure)
+			t.Errorf("a list with %s set to %s ended with %v, want CodeBadRequest", name, value, failure)
 		}
 	}
 }
@@ -618,5 +618,5 @@ func TestClientCanEndAList(t *testing.T) {
 	if err := k.Client.Publish(first.Reply, []byte("enough")); err != nil {
 		t.Fatal(err)
 	}
-	wait.Eventually(t, "the place of the list is free", func() bool { return k.Service.OpenListings() == 0 })
+	wait.Eventually(t, "the list's slot is free", func() bool { return k.Service.OpenListings() == 0 })
 }

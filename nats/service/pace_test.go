@@ -41,7 +41,7 @@ func TestPace(t *testing.T) {
 			p.Do(t.Context(), func() { time.Sleep(takes) })
 		}
 		if took := time.Since(began); took != chunks*takes {
-			t.Errorf("with a single list, %v of work took %v", chunks*takes, took)
+			t.Errorf("with a single list, %v of work took %v, want no pauses", chunks*takes, took)
 		}
 	})
 }

@@ -20,14 +20,14 @@ func TestReplicaChecksOptions(t *testing.T) {
 	broker, _ := natstest.StartBroker(t)
 	conn := natstest.Dial(t, broker.ClientURL())
 	if _, err := service.StartReplica(nil, service.Options{Conn: conn, Version: "1.0.0"}); !errors.Is(err, fanout.ErrBadOption) {
-		t.Errorf("no backend: error is %v, want ErrBadOption", err)
+		t.Errorf("StartReplica without a backend = %v, want ErrBadOption", err)
 	}
 	for name, o := range map[string]service.Options{
 		"no connection": {Version: "1.0.0"},
 		"bad root":      {Conn: conn, Version: "1.0.0", Subjects: protocol.Subjects{KV: ">"}},
 	} {
 		if _, err := service.StartReplica(kvtest.NewReplicaBackend(), o); !errors.Is(err, fanout.ErrBadOption) {
-			t.Errorf("%s: error is %v, want ErrBadOption", name, err)
+			t.Errorf("%s: StartReplica() = %v, want ErrBadOption", name, err)
 		}
 	}
 	if _, err := service.StartReplica(kvtest.NewReplicaBackend(), service.Options{Conn: conn, Version: "one"}); err == nil {
@@ -61,7 +61,7 @@ func TestReplicaReads(t *testing.T) {
 	} {
 		got := k.Request(c.subject, "", c.header)
 		if text := got.Text; !strings.Contains(text, c.says) {
-			t.Errorf("%.40s %v: the error is %q, want one that says %s", c.subject, c.header, text, c.says)
+			t.Errorf("%.40s %v: the error is %q, want one that mentions %s", c.subject, c.header, text, c.says)
 		}
 		if got.Text = ""; got != c.want {
 			t.Errorf("%.40s %v: got %+v, want %+v", c.subject, c.header, got, c.want)
@@ -88,16 +88,16 @@ func TestReplicaAwaits(t *testing.T) {
 	send(in, 0, "7")
 	natstest.Receive(t, k.Ctx, "the read waits", b.Waiting)
 	if got := k.Request("kv.stale.get.k", "", nil); got.Value != "v" {
-		t.Fatalf("a read while another one waits: %+v", got)
+		t.Fatalf("a read while another one waits = %+v, want the value v", got)
 	}
 	b.Reach(7)
 	if i, got := k.Next(in); i != 0 || got != (kvtest.Answer{Value: "v", Revision: 1}) {
-		t.Fatalf("read %d was answered %+v", i, got)
+		t.Fatalf("read %d got %+v, want read 0 to get v at revision 1", i, got)
 	}
 
 	send(in, 1, "8")
 	if _, got := k.Next(in); got.Code != protocol.CodeUnavailable || !strings.Contains(got.Text, "revision 8") {
-		t.Fatalf("a revision that is not reached: %+v", got)
+		t.Fatalf("a read of an unreached revision = %+v, want a 503 that mentions revision 8", got)
 	}
 	<-b.Waiting
 
@@ -105,7 +105,7 @@ func TestReplicaAwaits(t *testing.T) {
 		send(in, i, "9")
 	}
 	if i, got := k.Next(in); got.Code != protocol.CodeBusy || i != service.MaxAwaiting {
-		t.Fatalf("read %d while %d others wait: %+v", i, service.MaxAwaiting, got)
+		t.Fatalf("read %d, with %d others waiting, got %+v; want 429 for the last read only", i, service.MaxAwaiting, got)
 	}
 	for range service.MaxAwaiting {
 		natstest.Receive(t, k.Ctx, "all reads wait", b.Waiting)
@@ -114,7 +114,7 @@ func TestReplicaAwaits(t *testing.T) {
 	go func() { defer close(stopped); r.Stop() }()
 	for range service.MaxAwaiting {
 		if i, got := k.Next(in); got.Code != protocol.CodeUnavailable {
-			t.Fatalf("read %d of a replica that stops: %+v", i, got)
+			t.Fatalf("read %d got %+v from a stopping replica, want 503", i, got)
 		}
 	}
 	natstest.Receive(t, k.Ctx, "Stop returns", stopped)
@@ -146,7 +146,7 @@ func TestReplicasShareRequests(t *testing.T) {
 	}
 	natstest.Flush(t, k.Ctx, k.Client)
 	if n := len(in.Messages); n != 0 {
-		t.Errorf("%d answers are too many", n)
+		t.Errorf("received %d extra replies", n)
 	}
 }
 
@@ -174,7 +174,7 @@ func TestReplicaAwaitsForMany(t *testing.T) {
 	b.Reach(9)
 	for range requests {
 		if i, got := k.Next(in); got != (kvtest.Answer{Revision: 9}) {
-			t.Fatalf("request %d is answered %+v", i, got)
+			t.Fatalf("request %d got %+v, want revision 9", i, got)
 		}
 	}
 }
@@ -216,7 +216,7 @@ func TestReplicaQueuesLists(t *testing.T) {
 	for served := 0; served <= requests; served++ {
 		switch i, got := k.Next(in); {
 		case i < requests && got.Code != 0, i == requests && got.Code != protocol.CodeBadRequest:
-			t.Fatalf("request %d: %+v", i, got)
+			t.Fatalf("request %d got %+v, want success, or 400 for the last request", i, got)
 		case i == requests:
 			if err := k.Client.Publish(acks["open.0"], []byte(protocol.AckEnough)); err != nil {
 				t.Fatal(err)

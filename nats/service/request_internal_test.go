@@ -22,7 +22,7 @@ func TestUnknownRequestIsBroken(t *testing.T) {
 		}
 	}
 	if brokenHeaders(headless{h: micro.Headers{"X-Other": {"y"}}}) {
-		t.Error("headers that were parsed were refused")
+		t.Error("brokenHeaders rejected headers that were parsed")
 	}
 }
 

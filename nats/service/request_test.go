@@ -26,42 +26,42 @@ func TestServiceTTL(t *testing.T) {
 	} {
 		for _, name := range []string{protocol.HeaderTTL, "kv-ttl"} {
 			if got := k.Request("kv.put.a", "v", nats.Header{name: {text}}); got.Code != 0 {
-				t.Fatalf("%s: %+v", text, got)
+				t.Fatalf("put with the TTL %s = %+v, want success", text, got)
 			}
 			if e, _ := k.Backend.Get("a"); e.TTL != want {
-				t.Errorf("%s: %v, want %v", text, e.TTL, want)
+				t.Errorf("put with the TTL %s stored %v, want %v", text, e.TTL, want)
 			}
 			m, err := k.Client.RequestWithContext(k.Ctx, "kv.get.a", nil)
 			if err != nil || m.Header.Get(protocol.HeaderTTL) != want.String() {
-				t.Errorf("%s: the reply to a get has %v, %v", text, m.Header, err)
+				t.Errorf("get after a put with the TTL %s returned the headers %v, %v; want the TTL %v", text, m.Header, err, want)
 			}
 		}
 	}
 	if got := k.Request("kv.batch", `[{"op":"put","key":"a","value":""},{"op":"put","key":"b","value":"","ttl":"5m"}]`, nil); got.Code != 0 {
-		t.Fatalf("a batch: %+v", got)
+		t.Fatalf("a batch with a TTL = %+v, want success", got)
 	}
 	for key, want := range map[string]string{"a": "", "b": "5m0s"} {
 		m, err := k.Client.RequestWithContext(k.Ctx, "kv.get."+key, nil)
 		if err != nil || m.Header.Get(protocol.HeaderTTL) != want {
-			t.Errorf("%s: %v, %v; want %q", key, m.Header, err, want)
+			t.Errorf("get %s returned the headers %v, %v; want the TTL %q", key, m.Header, err, want)
 		}
 	}
 	k.Backend.Mu.Lock()
 	k.Backend.Entries["due"] = protocol.Entry{TTL: 1}
 	k.Backend.Mu.Unlock()
 	if m, err := k.Client.RequestWithContext(k.Ctx, "kv.get.due", nil); err != nil || m.Header.Get(protocol.HeaderTTL) != "1ms" {
-		t.Errorf("a key that is about to expire: %v, %v", m, err)
+		t.Errorf("get of a key that is about to expire = %v, %v; want the TTL 1ms", m, err)
 	}
 
 	before := k.Backend.Writes()
 	for _, text := range []string{"", "0", "0s", "-1s", "1 h", "forever", "5000000000", "1e3", "9223372036854775808ns"} {
 		got := k.Request("kv.put.a", "v", nats.Header{protocol.HeaderTTL: {text}})
 		if got.Code != protocol.CodeBadRequest || !strings.Contains(got.Text, protocol.HeaderTTL) || !strings.Contains(got.Text, "30s") {
-			t.Errorf("%q: %+v", text, got)
+			t.Errorf("put with the TTL %q = %+v, want a 400 with the header's name and an example", text, got)
 		}
 		got = k.Request("kv.batch", `[{"op":"put","key":"a","value":"","ttl":"`+text+`"}]`, nil)
 		if got.Code != protocol.CodeBadRequest || !strings.Contains(got.Text, "ttl") || !strings.Contains(got.Text, "30s") {
-			t.Errorf("%q in a batch: %+v", text, got)
+			t.Errorf("a batch with the TTL %q = %+v, want a 400 with the field's name and an example", text, got)
 		}
 	}
 	for what, got := range map[string]kvtest.Answer{
@@ -72,11 +72,11 @@ func TestServiceTTL(t *testing.T) {
 		"of a delete in it": k.Request("kv.batch", `[{"op":"delete","key":"a","ttl":"1s"}]`, nil),
 	} {
 		if got.Code != protocol.CodeBadRequest {
-			t.Errorf("%s: %+v", what, got)
+			t.Errorf("the TTL %s: got %+v, want 400", what, got)
 		}
 	}
 	if after := k.Backend.Writes(); !slices.Equal(before, after) {
-		t.Errorf("proposed: %q", after[len(before):])
+		t.Errorf("rejected requests proposed the writes %q", after[len(before):])
 	}
 }
 
@@ -92,14 +92,14 @@ func TestServiceRequestID(t *testing.T) {
 	for what, header := range map[string]nats.Header{"empty": {protocol.HeaderRequestID: {""}}, "two": {protocol.HeaderRequestID: {"a", "b"}}} {
 		for _, subject := range []string{"kv.put.a", "kv.delete.a", "kv.batch", "kv.get.a"} {
 			if got := k.Request(subject, "[]", header); got.Code != protocol.CodeBadRequest || !strings.Contains(got.Text, protocol.HeaderRequestID) {
-				t.Errorf("%s, %s: %+v", subject, what, got)
+				t.Errorf("%s, %s: got %+v, want a 400 that mentions the header", subject, what, got)
 			}
 		}
 	}
 	k.Backend.Mu.Lock()
 	defer k.Backend.Mu.Unlock()
 	if !slices.Equal(k.Backend.Requests, want) {
-		t.Errorf("request ids are %q, want %q", k.Backend.Requests, want)
+		t.Errorf("the request IDs are %q, want %q", k.Backend.Requests, want)
 	}
 }
 
@@ -130,18 +130,18 @@ func TestForeignHeaders(t *testing.T) {
 	} {
 		got := k.Request("kv.put.a", "v", nats.Header{name: {"1"}})
 		if got.Code != protocol.CodeBadRequest || !strings.Contains(got.Text, name) || !strings.Contains(got.Text, says) {
-			t.Errorf("%s: %+v, want 400 that says %s", name, got, says)
+			t.Errorf("%s: got %+v, want a 400 that mentions the header and %s", name, got, says)
 		}
 	}
 	if got := k.Request("kv.get.a", "", nats.Header{"Nats-TTL": {"1s"}}); got.Code != protocol.CodeBadRequest || !strings.Contains(got.Text, "omit it") {
-		t.Errorf("get: %+v", got)
+		t.Errorf("get with Nats-TTL = %+v, want a 400 that advises omitting it", got)
 	}
 	if calls := k.Backend.Writes(); len(calls) != 0 {
-		t.Errorf("proposed: %v", calls)
+		t.Errorf("rejected requests proposed the writes %v", calls)
 	}
 	for _, name := range []string{"Nats-Msg-Id", "Nats-Trace-Dest", "Nats-Stream", "Nats-Sequence", "traceparent", "X-Request-Id", "Content-Type"} {
 		if got := k.Request("kv.put.a", "v", nats.Header{name: {"1"}}); got.Code != 0 {
-			t.Errorf("%s: %+v", name, got)
+			t.Errorf("put with the header %s = %+v, want success", name, got)
 		}
 	}
 }
@@ -172,16 +172,16 @@ func TestBrokenHeadersAreRejected(t *testing.T) {
 			"A:1\nB:2\n\nKv-TTL:1", strings.Repeat("X-Other: y\r\n", 40) + "X-More: y\n\r\nKv-TTL: 1"} {
 			k.SendRaw(subject, r.Prefix+".1", lines)
 			if _, a := k.Next(r); a.Code != protocol.CodeBadRequest || !strings.Contains(a.Text, "headers cannot be parsed") {
-				t.Errorf("%s with %q: %+v", subject, lines, a)
+				t.Errorf("%s with the headers %q = %+v, want a 400 about unparsable headers", subject, lines, a)
 			}
 		}
 	}
 	if len(k.Backend.Writes()) != 0 {
-		t.Error("a request was carried out")
+		t.Error("a request with broken headers was applied")
 	}
 	for name, text := range map[string]string{"service": k.Log.String(), "replica": log.String()} {
 		if n := strings.Count(text, "cannot receive"); n != 1 {
-			t.Errorf("the %s has logged %d lines, want 1:\n%s", name, n, text)
+			t.Errorf("the %s logged %d lines, want 1:\n%s", name, n, text)
 		}
 	}
 }
@@ -196,12 +196,12 @@ func TestMissingHeadersAreAccepted(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, a := k.Next(r); a.Code != 0 {
-		t.Errorf("without headers: %+v", a)
+		t.Errorf("a request without headers = %+v, want success", a)
 	}
 	for _, lines := range []string{"X-Other: y", "X-Other:y", "X-Other:\ty \r\nX-Other:    z", "X-Other: y\nX-More:z", "X-Other:"} {
 		k.SendRaw("kv.get.a", r.Prefix+".2", lines)
 		if _, a := k.Next(r); a.Code != 0 || a.Value != "v" {
-			t.Errorf("with %q: %+v", lines, a)
+			t.Errorf("get with the headers %q = %+v, want the value v", lines, a)
 		}
 	}
 }
@@ -216,32 +216,32 @@ func TestBothSpellingsOfWhiteSpace(t *testing.T) {
 	revision := k.Request("kv.put."+raw, "v", nil).Revision
 	for _, form := range []string{raw, escaped} {
 		if got := k.Request("kv.get."+form, "", nil); got != (kvtest.Answer{Value: "v", Revision: revision}) {
-			t.Errorf("get %q: %+v", form, got)
+			t.Errorf("get %q = %+v, want the value v at revision %d", form, got, revision)
 		}
 		for subject, pattern := range map[string]string{"kv.list": form, "kv.list.app": "app.>", "kv.list." + form: escaped, "kv.list." + escaped: raw} {
 			m, err := k.Client.RequestWithContext(k.Ctx, subject, []byte(pattern))
 			if err != nil || !strings.Contains(string(m.Data), " 1 "+raw+"\nv\n") {
-				t.Errorf("%q of %q: %v, %v", subject, pattern, m, err)
+				t.Errorf("%q with the pattern %q = %v, %v; want the key's entry", subject, pattern, m, err)
 			}
 		}
 		if got := k.Request("kv.batch", `[{"op":"put","key":"`+form+`","value":"v"}]`, nil); got.Code != 0 {
-			t.Errorf("a batch with %q: %+v", form, got)
+			t.Errorf("a batch with the key %q = %+v, want success", form, got)
 		}
 		revision++
 	}
 	var s protocol.Subjects
 	if got := s.Event(key); got != "watch."+escaped {
-		t.Errorf("events are on %q", got)
+		t.Errorf("Event() = %q, want the escaped spelling", got)
 	}
 	if got := s.Events(raw); got != "watch."+escaped {
-		t.Errorf("a watch subscribes to %q", got)
+		t.Errorf("Events() = %q, want the escaped spelling", got)
 	}
 	if got := s.Request("get", key); got != "kv.get."+raw {
-		t.Errorf("requests are on %q, which older nodes reject", got)
+		t.Errorf("Request() = %q, want the raw spelling, which older nodes require", got)
 	}
 	for _, form := range []string{raw, escaped} {
 		if got, err := s.DecodeEvent(protocol.EventMessage("watch."+form, &fanout.Event{Op: fanout.Put, Revision: 1})); err != nil || got.Key != key {
-			t.Errorf("an event on %q is of %+v, %v", form, got, err)
+			t.Errorf("the event on %q decodes to %+v, %v; want the key %q", form, got, err, key)
 		}
 	}
 }

@@ -44,12 +44,12 @@ func TestHeadersAreASCII(t *testing.T) {
 		for name, values := range reply.Header {
 			for _, value := range append(values, name) {
 				if strings.ContainsFunc(value, func(r rune) bool { return r < ' ' || r > '~' }) {
-					t.Errorf("%s: header %s is %q", what, name, value)
+					t.Errorf("%s: header %s is %q, want only printable ASCII", what, name, value)
 				}
 			}
 		}
 		if fails := what != "an answer" && what != "a list"; fails != (reply.Header.Get(micro.ErrorHeader) != "") {
-			t.Errorf("%s: %v", what, reply.Header)
+			t.Errorf("%s: the reply has the headers %v; want an error: %t", what, reply.Header, fails)
 		}
 	}
 }
@@ -114,7 +114,7 @@ func TestStatisticsCountErrors(t *testing.T) {
 	})
 	select {
 	case err := <-heard:
-		t.Errorf("the connection's error handler was told %v", err)
+		t.Errorf("the connection's error handler was called with %v", err)
 	default:
 	}
 }
@@ -147,7 +147,7 @@ func TestOversizedInputGetsAReply(t *testing.T) {
 		got := k.Request(c.subject, c.payload, c.header)
 		if got.Code != protocol.CodeBadRequest || !strings.HasPrefix(got.Text, c.says[0]) || !strings.HasSuffix(got.Text, c.says[1]) ||
 			!strings.Contains(got.Text, " ... ") || len(got.Text) > 512 || !utf8.ValidString(got.Text) {
-			t.Errorf("%s: got %+v", what, got)
+			t.Errorf("%s: got %+v, want a 400 shortened to 512 bytes of UTF-8 that starts with %q and ends with %q", what, got, c.says[0], c.says[1])
 		}
 	}
 }
@@ -189,7 +189,7 @@ func TestLongReplySubject(t *testing.T) {
 	for op, entries := range map[string]int{"list": 100, "stale.list": 101} {
 		listed := k.Ask("kv."+op, "", nil)
 		if failure := listed.All(); failure != nil || len(listed.Changes) != entries {
-			t.Errorf("after these requests kv.%s returns %d entries, %v", op, len(listed.Changes), failure)
+			t.Errorf("afterwards kv.%s returned %d entries, %v; want %d", op, len(listed.Changes), failure, entries)
 		}
 	}
 	sub, err := k.Client.SubscribeSync(strings.Repeat("r", maxReplyBytes))
@@ -200,14 +200,14 @@ func TestLongReplySubject(t *testing.T) {
 		t.Fatal(err)
 	}
 	if m, err := sub.NextMsgWithContext(k.Ctx); err != nil || m.Reply == "" {
-		t.Errorf("a reply subject of %d bytes gets %v, %v", maxReplyBytes, m, err)
+		t.Errorf("a request with a reply subject of %d bytes got %v, %v; want a chunk to acknowledge", maxReplyBytes, m, err)
 	}
 	if n := len(backend.Writes()); n != writes {
-		t.Errorf("%d writes without a possible answer were carried out", n-writes)
+		t.Errorf("%d writes were applied although no reply was possible", n-writes)
 	}
 	for name, text := range map[string]string{"service": k.Log.String(), "replica": log.String()} {
 		if n := strings.Count(text, "reply subject"); n != 1 {
-			t.Errorf("the %s has logged %d lines, want 1:\n%s", name, n, text)
+			t.Errorf("the %s logged %d lines, want 1:\n%s", name, n, text)
 		}
 	}
 
@@ -220,6 +220,6 @@ func TestLongReplySubject(t *testing.T) {
 		}
 	}
 	if n, _, err := tooLong.Pending(); n != 0 || err != nil {
-		t.Errorf("a reply subject of %d bytes gets %d answers, %v; want none", len(tooLong.Subject), n, err)
+		t.Errorf("a request with a reply subject of %d bytes got %d replies, %v; want none", len(tooLong.Subject), n, err)
 	}
 }

@@ -25,14 +25,14 @@ func TestServiceChecksOptions(t *testing.T) {
 	t.Parallel()
 	k := kvtest.Start(t, kvtest.NewBackend())
 	if _, err := service.Start(nil, service.Options{Conn: k.Client, Version: "1.0.0"}); !errors.Is(err, fanout.ErrBadOption) {
-		t.Errorf("no backend: error is %v, want ErrBadOption", err)
+		t.Errorf("Start without a backend = %v, want ErrBadOption", err)
 	}
 	for name, o := range map[string]service.Options{
 		"no connection": {Version: "1.0.0"},
 		"bad root":      {Conn: k.Client, Version: "1.0.0", Subjects: protocol.Subjects{KV: ">"}},
 	} {
 		if _, err := service.Start(k.Backend, o); !errors.Is(err, fanout.ErrBadOption) {
-			t.Errorf("%s: error is %v, want ErrBadOption", name, err)
+			t.Errorf("%s: Start() = %v, want ErrBadOption", name, err)
 		}
 	}
 	if _, err := service.Start(k.Backend, service.Options{Conn: k.Client, Version: "one"}); err == nil {
@@ -65,7 +65,7 @@ func TestServicePutGetDelete(t *testing.T) {
 		}
 	}
 	if e, err := k.Backend.Get("a..b \xff"); string(e.Value) != "exotic" {
-		t.Errorf("the backend has %+v, %v", e, err)
+		t.Errorf("the backend holds %+v, %v; want the value exotic", e, err)
 	}
 }
 
@@ -100,7 +100,7 @@ func TestServiceIfRev(t *testing.T) {
 		for _, op := range []string{"put", "delete"} {
 			got := k.Request("kv."+op+".a", "v", header)
 			if got.Code != protocol.CodeBadRequest || !strings.Contains(got.Text, protocol.HeaderIfRev) {
-				t.Errorf("%s %v: got %+v, want 400 that names the header", op, header, got)
+				t.Errorf("%s %v: got %+v, want a 400 that mentions the header", op, header, got)
 			}
 		}
 	}
@@ -133,7 +133,7 @@ func TestServiceRejectsUnknownHeaders(t *testing.T) {
 		t.Errorf("a read with a condition: got %+v, want 400", got)
 	}
 	if writes, proofs := k.Backend.Count(); writes+proofs > 0 {
-		t.Errorf("the backend was asked for %d writes and %d proofs", writes, proofs)
+		t.Errorf("the backend received %d writes and %d leadership checks, want none", writes, proofs)
 	}
 }
 
@@ -164,7 +164,7 @@ func TestServiceRejectsBadKeys(t *testing.T) {
 			}
 		}
 		if got := k.Request("kv."+op, "v", nil); !strings.Contains(got.Text, "kv."+op+".<key>") {
-			t.Errorf("a missing key is answered with %q", got.Text)
+			t.Errorf("the error for a missing key is %q, want it to show the subject's form", got.Text)
 		}
 	}
 	if writes, _ := k.Backend.Count(); writes != 2 {
@@ -236,14 +236,14 @@ func TestServiceIsAMicroService(t *testing.T) {
 	var ping micro.Ping
 	ask("PING", &ping)
 	if ping.Name != "watchcast" || ping.Version != "1.2.3" || ping.Metadata["node"] != "n1" {
-		t.Errorf("the reply to a ping is %+v", ping)
+		t.Errorf("the reply to a ping is %+v, want watchcast 1.2.3 on node n1", ping)
 	}
 	var info micro.Info
 	ask("INFO", &info)
 	var endpoints []string
 	for _, e := range info.Endpoints {
 		if e.QueueGroup != "" {
-			t.Errorf("endpoint %s is in queue group %q", e.Name, e.QueueGroup)
+			t.Errorf("endpoint %s is in queue group %q, want none", e.Name, e.QueueGroup)
 		}
 		endpoints = append(endpoints, e.Name+" "+e.Subject)
 	}
@@ -288,7 +288,7 @@ func FuzzService(f *testing.F) {
 			t.Fatal(err)
 		}
 		if a, err := kvtest.ReadAnswer(m); err != nil || a.Code == protocol.CodeInternal {
-			t.Fatalf("got %+v, %v", a, err)
+			t.Fatalf("got %+v, %v; want a well-formed reply and no internal error", a, err)
 		}
 	})
 }
@@ -298,22 +298,22 @@ func TestServiceBatch(t *testing.T) {
 	k := kvtest.Start(t, kvtest.NewBackend())
 	batch := `[{"op":"put","key":"a","value":"text","if_rev":0}, {"op":"put","key":"b.%2Ec","base64":"AP8="}, {"op":"put","key":"d","value":""}]`
 	if got := k.Request("kv.batch", batch, nil); got != (kvtest.Answer{Revision: 1}) {
-		t.Fatalf("a batch: %+v", got)
+		t.Fatalf("batch = %+v, want revision 1", got)
 	}
 	for key, want := range map[string]string{"a": "text", "b.%2Ec": "\x00\xff", "d": ""} {
 		if got := k.Request("kv.get."+key, "", nil); got != (kvtest.Answer{Value: want, Revision: 1}) {
-			t.Errorf("%s is %+v, want %q", key, got, want)
+			t.Errorf("get %s = %+v, want %q at revision 1", key, got, want)
 		}
 	}
 	got := k.Request("kv.batch", `[{"op":"delete","key":"d"},{"op":"put","key":"a","value":"late","if_rev":7}]`, nil)
 	if got.Code != protocol.CodeConflict {
-		t.Errorf("a condition that does not hold: %+v", got)
+		t.Errorf("a batch with a failing condition = %+v, want CodeConflict", got)
 	}
 	if got := k.Request("kv.get.d", "", nil); got.Code != 0 {
-		t.Errorf("a batch that was refused has deleted: %+v", got)
+		t.Errorf("get d = %+v, want the key to survive the rejected batch", got)
 	}
 	if got := k.Request("kv.batch", `[{"op":"delete","key":"d"}]`, nil); got != (kvtest.Answer{Revision: 2}) {
-		t.Errorf("a delete: %+v", got)
+		t.Errorf("a batch of one delete = %+v, want revision 2", got)
 	}
 }
 
@@ -355,18 +355,18 @@ func TestServiceRejectsBadBatches(t *testing.T) {
 	} {
 		got := k.Request("kv.batch", c.payload, nil)
 		if got.Code != protocol.CodeBadRequest || !strings.Contains(got.Text, c.says) || strings.Contains(got.Text, "\n") {
-			t.Errorf("%s: got %+v, want 400 that says %s", name, got, c.says)
+			t.Errorf("%s: got %+v, want a one-line 400 that mentions %s", name, got, c.says)
 		}
 	}
 	if got := k.Request("kv.batch", `[]`, nats.Header{protocol.HeaderIfRev: {"1"}}); got.Code != protocol.CodeBadRequest {
-		t.Errorf("a condition of all: %+v", got)
+		t.Errorf("a batch with a condition in its header = %+v, want 400", got)
 	}
 	if calls := k.Backend.Writes(); len(calls) != 0 {
-		t.Errorf("proposed: %v", calls)
+		t.Errorf("rejected batches proposed the writes %v", calls)
 	}
 	long := `[{"op":"delete","key":"` + strings.Repeat("k", 2000) + `"}]`
 	if got := k.Request("kv.batch", long, nil); got.Code != protocol.CodeTooLarge {
-		t.Errorf("a key too long: %+v", got)
+		t.Errorf("a batch with an oversized key = %+v, want 413", got)
 	}
 }
 
@@ -383,7 +383,7 @@ func TestServiceKeepsOrder(t *testing.T) {
 	for want := range n {
 		i, got := k.Next(r)
 		if i != want || got.Revision != uint64(want+1) {
-			t.Fatalf("reply %d is for request %d and says %+v", want, i, got)
+			t.Fatalf("got %+v for request %d, want revision %d for request %d", got, i, want+1, want)
 		}
 	}
 	for i, call := range k.Backend.Writes() {
@@ -410,7 +410,7 @@ func TestServiceBoundsWrites(t *testing.T) {
 	refused := func() {
 		t.Helper()
 		if i, got := k.Next(r); got.Code != protocol.CodeBusy || i < least {
-			t.Fatalf("the backend hangs, and request %d gets %+v", i, got)
+			t.Fatalf("while the backend hangs, request %d got %+v; want 429, and only from request %d on", i, got, least)
 		}
 		busy++
 	}
@@ -418,7 +418,7 @@ func TestServiceBoundsWrites(t *testing.T) {
 		refused()
 	}
 	if got := k.Request("kv.get.none", "", nil); got.Code != protocol.CodeNotFound {
-		t.Errorf("a read had to wait for the writes: %+v", got)
+		t.Errorf("a read while writes are pending = %+v, want 404", got)
 	}
 	k.Send(r, sent, "kv.delete.a", "")
 	refused()
@@ -428,11 +428,11 @@ func TestServiceBoundsWrites(t *testing.T) {
 		if _, got := k.Next(r); got.Code == protocol.CodeBusy {
 			busy++
 		} else if done++; got.Revision != uint64(done) {
-			t.Fatalf("write %d is answered with %+v", done, got)
+			t.Fatalf("write %d got %+v, want that number as its revision", done, got)
 		}
 	}
 	if writes, _ := backend.Count(); writes != done || done < least {
-		t.Errorf("%d writes were proposed and %d done, want %d", writes, done, service.MaxWrites)
+		t.Errorf("%d writes were proposed and %d completed, want the same number and at least %d", writes, done, least)
 	}
 }
 
@@ -464,12 +464,12 @@ func TestServiceBoundsDelayedWrites(t *testing.T) {
 		k.Send(r, i, "kv.put.a", "v")
 	}
 	if i, got := k.Next(r); got.Code != protocol.CodeBusy || i != service.MaxWrites {
-		t.Errorf("%d writes are in progress, and request %d gets %+v", service.MaxWrites, i, got)
+		t.Errorf("with %d writes in flight, request %d got %+v; want 429 for the last request only", service.MaxWrites, i, got)
 	}
 	close(b.done)
 	for range service.MaxWrites {
 		if i, got := k.Next(r); got.Revision != 1 {
-			t.Fatalf("request %d gets %+v", i, got)
+			t.Fatalf("request %d got %+v, want revision 1", i, got)
 		}
 	}
 }
@@ -494,12 +494,12 @@ func TestServiceSharesLeadershipChecks(t *testing.T) {
 	wait.Eventually(t, "the others wait", func() bool { return k.Service.WaitingReads() == sharing })
 	backend.Proof <- nil
 	if i, got := k.Next(r); i != 0 || got.Value != "old" {
-		t.Fatalf("request %d is answered by the first proof with %+v", i, got)
+		t.Fatalf("after the first leadership check, request %d got %+v; want request 0 to get the old value", i, got)
 	}
 	natstest.Receive(t, k.Ctx, "the second proof begins", backend.Entered)
 	natstest.Flush(t, k.Ctx, k.Client)
 	if len(r.Messages) > 0 {
-		t.Fatal("a read was answered by a proof that began before it came")
+		t.Fatal("a read was served by a leadership check that started before it arrived")
 	}
 	backend.Mu.Lock()
 	backend.Entries["a"] = protocol.Entry{Value: []byte("new"), Revision: 2}
@@ -507,17 +507,17 @@ func TestServiceSharesLeadershipChecks(t *testing.T) {
 	backend.Proof <- nil
 	for want := 1; want <= sharing; want++ {
 		if i, got := k.Next(r); i != want || got.Value != "new" {
-			t.Fatalf("reply %d is for request %d and says %+v", want, i, got)
+			t.Fatalf("got %+v for request %d, want the new value for request %d", got, i, want)
 		}
 	}
 	if _, proofs := backend.Count(); proofs != 2 {
-		t.Errorf("%d proofs, want 2", proofs)
+		t.Errorf("leadership was checked %d times, want 2", proofs)
 	}
 
 	k.Send(r, 0, "kv.get.a", "")
 	backend.Proof <- &protocol.Error{Code: protocol.CodeUnavailable, Description: "another node leads"}
 	if _, got := k.Next(r); got.Code != protocol.CodeUnavailable {
-		t.Errorf("without a proof a read is answered with %+v", got)
+		t.Errorf("after a failed leadership check, a read got %+v, want 503", got)
 	}
 }
 
@@ -536,14 +536,14 @@ func TestServiceBoundsReads(t *testing.T) {
 	}
 	for range extra {
 		if i, got := k.Next(r); got.Code != protocol.CodeBusy || i <= service.MaxReads {
-			t.Fatalf("the proof hangs, and request %d gets %+v", i, got)
+			t.Fatalf("while the leadership check hangs, request %d got %+v; want 429, and only past the limit", i, got)
 		}
 	}
 	backend.Proof <- nil
 	backend.Proof <- nil
 	for range 1 + service.MaxReads {
 		if i, got := k.Next(r); got.Code != protocol.CodeNotFound {
-			t.Fatalf("request %d gets %+v", i, got)
+			t.Fatalf("request %d got %+v, want 404", i, got)
 		}
 	}
 }
@@ -565,7 +565,7 @@ func TestServiceWithoutReply(t *testing.T) {
 		k.Request("kv."+op+".b", "v", nil)
 	}
 	if got := k.Request("kv.get.a", "", nil); got.Value != "v" {
-		t.Errorf("the write without a reply subject was not made: %+v", got)
+		t.Errorf("get = %+v, want the value of the write that had no reply subject", got)
 	}
 }
 
@@ -586,19 +586,19 @@ func TestServiceStopRepliesToWrites(t *testing.T) {
 		defer close(stopped)
 		k.Service.Stop()
 	}()
-	wait.Eventually(t, "clients get an error that there are no responders", func() bool {
+	wait.Eventually(t, "clients get ErrNoResponders", func() bool {
 		_, err := k.Client.RequestWithContext(k.Ctx, "kv.get.a", nil)
 		return errors.Is(err, nats.ErrNoResponders)
 	})
 	select {
 	case <-stopped:
-		t.Fatal("Stop returned before the proposed writes were answered")
+		t.Fatal("Stop returned before the proposed writes got their replies")
 	default:
 	}
 	close(backend.Applied)
 	for want := range n {
 		if i, got := k.Next(r); i != want || got.Revision != uint64(want+1) {
-			t.Fatalf("reply %d is for request %d and says %+v", want, i, got)
+			t.Fatalf("got %+v for request %d, want revision %d for request %d", got, i, want+1, want)
 		}
 	}
 	natstest.Receive(t, k.Ctx, "Stop returns", stopped)
@@ -629,7 +629,7 @@ func stopWithWaitingReads(t *testing.T) {
 	k.Service.Stop()
 	for want := range n {
 		if i, got := k.Next(r); i != want || got.Code != protocol.CodeUnavailable {
-			t.Fatalf("reply %d is for request %d and says %+v, want 503", want, i, got)
+			t.Fatalf("got %+v for request %d, want 503 for request %d", got, i, want)
 		}
 	}
 	if log := k.Log.String(); strings.Contains(log, "request failed") {
@@ -665,7 +665,7 @@ func TestServiceStopRejectsReads(t *testing.T) {
 	for range n {
 		i, got := k.Next(r)
 		if answered[i] || got.Code != protocol.CodeUnavailable {
-			t.Fatalf("request %d gets %+v, want 503", i, got)
+			t.Fatalf("request %d got %+v, want a single 503", i, got)
 		}
 		answered[i] = true
 	}
@@ -687,7 +687,7 @@ func TestServiceStopRejectsWaitingWrites(t *testing.T) {
 	natstest.Flush(t, k.Ctx, k.Service.Conn()) // all requests have arrived,
 	backend.Propose <- struct{}{}              // and one was proposed
 	if i, got := k.Next(r); i != 0 || got.Revision != 1 {
-		t.Fatalf("request %d gets %+v", i, got)
+		t.Fatalf("request %d got %+v, want revision 1 for request 0", i, got)
 	}
 	stopped := make(chan struct{})
 	go func() {
@@ -702,11 +702,11 @@ func TestServiceStopRejectsWaitingWrites(t *testing.T) {
 	for range n - 1 {
 		i, got := k.Next(r)
 		if answered[i] || (got.Code != protocol.CodeUnavailable) != (i < proposed) {
-			t.Fatalf("%d were proposed; request %d gets %+v", proposed, i, got)
+			t.Fatalf("%d writes were proposed, and request %d got %+v; want one reply each, and 503 for exactly the unproposed writes", proposed, i, got)
 		}
 		answered[i] = true
 	}
 	if after, _ := backend.Count(); after != proposed {
-		t.Errorf("%d writes were proposed when Stop returned, and %d later", proposed, after)
+		t.Errorf("%d writes had been proposed when Stop returned, but %d later", proposed, after)
 	}
 }
