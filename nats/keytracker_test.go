@@ -25,10 +25,12 @@ func TestRestoredValueAtTheSameRevision(t *testing.T) {
 			isNew, _ := keys.applyListed(entry, 9)
 			return isNew
 		}
-		if isNew(); isNew() {
+		isNew()
+		if isNew() {
 			t.Errorf("%d bytes: the same value is reported again", size)
 		}
-		if entry.Value[size-1]++; !isNew() {
+		entry.Value[size-1]++
+		if !isNew() {
 			t.Errorf("%d bytes: a value whose last byte differs is not reported", size)
 		}
 	}
@@ -213,7 +215,7 @@ func TestKeyTrackerModel(t *testing.T) {
 				found = found || lost != nil && lost.From <= old.Revision && old.Revision <= lost.To
 			}
 			if isNew != (e.Revision > base) {
-				t.Fatalf("revision %d is new: %v, but the last known revision of the key is %d", e.Revision, isNew, base)
+				t.Fatalf("revision %d: isNew = %v, but the key's last known revision is %d", e.Revision, isNew, base)
 			}
 			if !isNew {
 				return
@@ -320,7 +322,7 @@ func TestKeyTrackerModel(t *testing.T) {
 		})
 		ask()
 		if !answer() {
-			t.Fatal("a change above the newest revision is needed")
+			t.Fatal("settle() = false after a reply with the store's current state, want true")
 		}
 		for b.len() > 0 {
 			take()
@@ -331,15 +333,15 @@ func TestKeyTrackerModel(t *testing.T) {
 			want[key] = string(e.Value)
 		}
 		if !maps.Equal(given, want) {
-			t.Fatalf("the consumer has %v, the store %v", given, want)
+			t.Fatalf("the consumer's state is %v, want the store's, %v", given, want)
 		}
 		for _, key := range v.keys.where(func(keyState) bool { return true }) {
 			if k := v.keys.get(key); k.alive != (s.keys[key] != nil) {
-				t.Fatalf("key %s is alive: %v", key, k.alive)
+				t.Fatalf("key %s: alive = %v, want %v", key, k.alive, !k.alive)
 			}
 		}
 		if v.keys.len() != len(want) || len(v.deleted) != 0 {
-			t.Fatalf("%d keys are remembered, %d of them deleted; the store has %d", v.keys.len(), len(v.deleted), len(want))
+			t.Fatalf("the tracker remembers %d keys, %d of them deleted; want only the store's %d", v.keys.len(), len(v.deleted), len(want))
 		}
 	})
 }

@@ -378,7 +378,8 @@ func (c *chunker) encode() (out chunk) {
 	}
 	for c.buf = c.buf[:0]; c.more; c.advance() {
 		n := len(c.buf)
-		if c.buf = appendEntry(c.buf, c.entry); n > 0 && len(c.buf) > c.limit {
+		c.buf = appendEntry(c.buf, c.entry)
+		if n > 0 && len(c.buf) > c.limit {
 			c.buf = c.buf[:n]
 			break
 		}
@@ -406,7 +407,8 @@ func (l *listings) keep(state Listing) {
 	defer l.mu.Unlock()
 	left := &keptState{Listing: state}
 	left.end = time.AfterFunc(protocol.ListingTime, func() { l.drop(left) })
-	if l.kept = append(l.kept, left); len(l.kept) > MaxListings {
+	l.kept = append(l.kept, left)
+	if len(l.kept) > MaxListings {
 		l.kept[0].end.Stop()
 		l.kept = slices.Delete(l.kept, 0, 1)
 	}

@@ -73,7 +73,8 @@ func (s *cachedStore) open(patterns string) (read func(n int)) {
 				}
 				want = want[1:]
 			}
-			if more = next.more; more != (len(want) > 0) {
+			more = next.more
+			if more != (len(want) > 0) {
 				s.t.Fatalf("more = %v with %d entries left, want %v", more, len(want), !more)
 			}
 		}
@@ -86,7 +87,8 @@ const allChunks = 1 << 20
 func (s *cachedStore) wantEncoded(what, patterns string, want int) {
 	s.t.Helper()
 	s.read = 0
-	if s.open(patterns)(allChunks); s.read != want {
+	s.open(patterns)(allChunks)
+	if s.read != want {
 		s.t.Errorf("%s: %d entries were encoded, want %d", what, s.read, want)
 	}
 }
@@ -140,7 +142,8 @@ func TestListCacheIsBounded(t *testing.T) {
 	t.Parallel()
 	s := newCachedStore(t, 2*cacheBytes/10_000)
 	for range 2 {
-		if s.open(">")(allChunks); s.cache.bytes > cacheBytes {
+		s.open(">")(allChunks)
+		if s.cache.bytes > cacheBytes {
 			t.Errorf("the cache has %d bytes; the limit is %d", s.cache.bytes, cacheBytes)
 		}
 	}

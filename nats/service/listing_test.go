@@ -124,7 +124,8 @@ func TestListingChunks(t *testing.T) {
 		if c.Number == 2 {
 			backend.Fill(n, 10) // these changes must not be visible
 		}
-		if last = c.Last; !last {
+		last = c.Last
+		if !last {
 			reader.Ack()
 		}
 	}

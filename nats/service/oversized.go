@@ -38,7 +38,8 @@ func (o *oversized) add(e oversizedEntry) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.entries = slices.DeleteFunc(o.entries, func(old oversizedEntry) bool { return old.key == e.key && old.encoding == e.encoding })
-	if o.entries = append(o.entries, e); len(o.entries) > maxOversized {
+	o.entries = append(o.entries, e)
+	if len(o.entries) > maxOversized {
 		o.entries = slices.Delete(o.entries, 0, 1)
 	}
 }

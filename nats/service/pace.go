@@ -113,7 +113,8 @@ func (w *pacedWriter) Write(data []byte) (int, error) {
 	if w.err != nil {
 		return 0, w.err
 	}
-	if w.chunk = append(w.chunk, data...); len(w.chunk) >= streamChunk && w.flush() == nil {
+	w.chunk = append(w.chunk, data...)
+	if len(w.chunk) >= streamChunk && w.flush() == nil {
 		w.release, w.err = w.pace.Take(w.ctx)
 	}
 	return len(data), w.err

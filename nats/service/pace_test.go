@@ -31,7 +31,8 @@ func TestPace(t *testing.T) {
 			t.Errorf("%v of work took %v, want twice as long", work, took)
 		}
 		for round := range slices.Chunk(order, listings) {
-			if slices.Sort(round); len(slices.Compact(round)) != listings {
+			slices.Sort(round)
+			if len(slices.Compact(round)) != listings {
 				t.Errorf("not every list had a turn: %v", round)
 			}
 		}

@@ -63,7 +63,8 @@ func TestReplicaReads(t *testing.T) {
 		if text := got.Text; !strings.Contains(text, c.says) {
 			t.Errorf("%.40s %v: the error is %q, want one that mentions %s", c.subject, c.header, text, c.says)
 		}
-		if got.Text = ""; got != c.want {
+		got.Text = ""
+		if got != c.want {
 			t.Errorf("%.40s %v: got %+v, want %+v", c.subject, c.header, got, c.want)
 		}
 	}

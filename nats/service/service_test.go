@@ -425,9 +425,13 @@ func TestServiceBoundsWrites(t *testing.T) {
 	close(backend.Applied)
 	done := 0
 	for done+busy < sent+1 {
-		if _, got := k.Next(r); got.Code == protocol.CodeBusy {
+		_, got := k.Next(r)
+		if got.Code == protocol.CodeBusy {
 			busy++
-		} else if done++; got.Revision != uint64(done) {
+			continue
+		}
+		done++
+		if got.Revision != uint64(done) {
 			t.Fatalf("write %d got %+v, want that number as its revision", done, got)
 		}
 	}
