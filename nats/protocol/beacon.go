@@ -10,7 +10,7 @@ import (
 	"github.com/watchcast/watchcast/internal/jsonerr"
 )
 
-// The leader publishes a beacon every BeaconPeriod, and after every BeaconEvents events.
+// The leader publishes a beacon every BeaconPeriod, and after BeaconEvents events without a beacon.
 const (
 	BeaconPeriod = time.Second
 	BeaconEvents = 4096
