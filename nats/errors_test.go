@@ -376,13 +376,16 @@ func TestCloseEndsPendingCalls(t *testing.T) {
 		t.Fatal(err)
 	}
 	proxy.Stall(faultnet.ToClient)
-	ended := make(chan error, 2)
+	ended := make(chan error, 3)
+	c.inboxAllowed.Store(true) // so that this mirror gets as far as its subscriptions
 	go func() { _, err := c.Mirror(ctx, "a"); ended <- err }()
 	wait.Eventually(t, "the mirror subscribes", func() bool { return c.o.Conn.NumSubscriptions() > 1 })
+	c.inboxAllowed.Store(false)
 	go func() { _, err := c.Get(ctx, "a"); ended <- err }()
-	wait.Eventually(t, "the read has started", func() bool { return len(c.permissionCheck) > 0 })
+	go func() { _, err := c.Mirror(ctx, "b"); ended <- err }()
+	wait.Eventually(t, "a call looks for the inbox", func() bool { return len(c.permissionCheck) > 0 })
 	c.Close()
-	for range 2 {
+	for range cap(ended) {
 		if err := natstest.Receive(t, ctx, "Mirror and Get return", ended); !errors.Is(err, ErrClientClosed) {
 			t.Errorf("a pending Mirror or Get returned %v, want ErrClientClosed", err)
 		}

@@ -51,15 +51,15 @@ func newSubscription(w *Watch) subscription {
 }
 
 // start subscribes to events and waits until the NATS server has the subscription. before is the connection's last
-// error before the call.
-func (s *subscription) start(ctx context.Context, before error) (err error) {
+// error before the call, and connected is whether the client was connected when the watch was requested.
+func (s *subscription) start(ctx context.Context, before error, connected bool) (err error) {
 	c := s.w.client
 	subject := c.o.Subjects.Events(s.w.pattern)
 	s.events, err = s.open(subject, s.receive)
 	if err != nil {
 		return subscribeError(subject, err)
 	}
-	if err = c.confirmSubscriptions(ctx); err != nil {
+	if err = c.confirmSubscriptions(ctx, connected); err != nil {
 		err = subscribeError(subject, err)
 	} else {
 		err = c.checkSubscriptions(ctx, before, subject)
@@ -72,8 +72,7 @@ func (s *subscription) start(ctx context.Context, before error) (err error) {
 
 // confirmSubscriptions is flush, except that [ClientOptions.Timeout] applies only to a client without a connection. A
 // slow server is no reason to fail a watch, and neither is the reconnect with which a probe leaves a frozen one.
-func (c *Client) confirmSubscriptions(ctx context.Context) error {
-	connected := c.o.Conn.IsConnected()
+func (c *Client) confirmSubscriptions(ctx context.Context, connected bool) error {
 	for {
 		err := c.flush(ctx)
 		connected = connected || !errors.Is(err, ErrNotSent)

@@ -81,20 +81,27 @@ func (a *replyMux) subscribe(conn *nats.Conn) error {
 	return nil
 }
 
-// try creates the first subscription, to test the permission for it. It reports whether it did.
-func (a *replyMux) try(conn *nats.Conn) bool {
+// try subscribes to subject to test the permission for it, unless there is a subscription. If it did, it returns a
+// function that undoes this.
+func (a *replyMux) try(conn *nats.Conn, subject string) (withdraw func()) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return a.open == nil && !a.closing && a.subscribe(conn) == nil
-}
-
-// withdraw removes the subscription of a failed try, unless a request is using it.
-func (a *replyMux) withdraw() {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if len(a.open) == 0 {
-		a.sub.Unsubscribe() // fails only if the subscription has ended already
-		a.sub = nil
+	if a.sub != nil || a.closing {
+		return nil
+	}
+	previous := a.subject
+	a.subject = subject
+	if a.subscribe(conn) != nil {
+		a.subject = previous
+		return nil
+	}
+	return func() {
+		a.mu.Lock()
+		defer a.mu.Unlock()
+		if len(a.open) == 0 { // otherwise a request is using it
+			a.sub.Unsubscribe() // fails only if the subscription has ended already
+			a.sub, a.subject = nil, previous
+		}
 	}
 }
 
@@ -117,7 +124,9 @@ func (a *replyMux) inbox() string {
 func (a *replyMux) moveTo(conn *nats.Conn, subject string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.subject = subject; a.sub != nil {
+	moved := a.subject != subject
+	a.subject = subject
+	if moved && a.sub != nil {
 		a.subscribe(conn) // fails only if the connection is closed
 	}
 }
@@ -195,7 +204,7 @@ func (c *Client) findInbox(ctx context.Context) error {
 	}
 	tried := current
 	for _, other := range c.otherInboxes(current) {
-		if denied, err = c.probePermission(ctx, toSubscribe, other); !denied {
+		if denied, err = c.probeInbox(ctx, other); !denied {
 			if err == nil {
 				c.replies.moveTo(c.o.Conn, other)
 			}
@@ -206,14 +215,24 @@ func (c *Client) findInbox(ctx context.Context) error {
 	return inboxForbidden(tried)
 }
 
-// probeInbox is probePermission for the current inbox. The first probe is the real subscription, because every
+// findInboxEarly finds the inbox before a watch subscribes. A later denial of the default inbox could hide that of the
+// watch's subscriptions, so each of them would need a probe.
+func (c *Client) findInboxEarly(ctx context.Context) {
+	if !c.inboxAllowed.Load() {
+		c.congestion.expectBurst()
+		_ = c.ready(ctx) // the watch's first request tries again, and reports the error
+	}
+}
+
+// probeInbox is probePermission for an inbox. Until one is found, the probe is the real subscription, because every
 // subscription to a new subject, and its removal, is propagated to all NATS servers.
 func (c *Client) probeInbox(ctx context.Context, inbox string) (denied bool, err error) {
-	if before := c.o.Conn.LastError(); c.replies.try(c.o.Conn) {
+	before := c.o.Conn.LastError()
+	if withdraw := c.replies.try(c.o.Conn, inbox); withdraw != nil {
 		if err = c.flush(ctx); err == nil && !c.deniedSince(before) {
 			return false, nil
 		}
-		c.replies.withdraw()
+		withdraw()
 		if err != nil || c.lastDenied(toSubscribe, inbox) {
 			return err == nil, err
 		}

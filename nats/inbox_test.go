@@ -2,6 +2,11 @@ package nats_test
 
 import (
 	"errors"
+	"net"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
 	"testing"
 
 	"github.com/nats-io/jwt/v2"
@@ -65,5 +70,66 @@ func TestJWTUserFindsPrivateInbox(t *testing.T) {
 			t.Errorf("Put with the inbox %s = %v, want %v", inbox, err, want)
 		}
 		c.Close()
+	}
+}
+
+// recordingDialer records what a client sends.
+type recordingDialer struct {
+	mu   sync.Mutex
+	sent []byte
+}
+
+func (d *recordingDialer) Dial(network, address string) (net.Conn, error) {
+	conn, err := net.Dial(network, address)
+	return recordedConn{conn, d}, err
+}
+
+type recordedConn struct {
+	net.Conn
+	dialer *recordingDialer
+}
+
+func (c recordedConn) Write(p []byte) (int, error) {
+	c.dialer.mu.Lock()
+	c.dialer.sent = append(c.dialer.sent, p...)
+	c.dialer.mu.Unlock()
+	return c.Conn.Write(p)
+}
+
+// TestWatchWithPrivateInboxNeedsNoProbes counts subscriptions, because each one of a starting fleet reaches every NATS server.
+func TestWatchWithPrivateInboxNeedsNoProbes(t *testing.T) {
+	t.Parallel()
+	may := &server.Permissions{Subscribe: &server.SubjectPermission{Allow: []string{"watch.app.>", "_watch.>", "_INBOX_app.>"}}}
+	s, _ := natstest.Serve(t, &server.Options{Users: []*server.User{
+		{Username: "app", Password: "p", Permissions: may}, {Username: "node", Password: "p"},
+	}})
+	ctx, node := natstest.Context(t), natstest.Connect(t, s.ClientURL(), natsgo.UserInfo("node", "p"))
+	requests, err := node.SubscribeSync("kv.>")
+	if err != nil {
+		t.Fatal(err)
+	}
+	natstest.Flush(t, ctx, node)
+	dialer := new(recordingDialer)
+	c, err := nats.Dial(ctx, s.ClientURL(), natsgo.UserInfo("app", "p"), natsgo.SetCustomDialer(dialer))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	if _, err := c.Watch(ctx, "app.>", nats.WatchOptions{}); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := requests.NextMsgWithContext(ctx); err != nil {
+		t.Fatal(err)
+	}
+
+	dialer.mu.Lock()
+	defer dialer.mu.Unlock()
+	untilRequest, _, _ := strings.Cut(string(dialer.sent), "HPUB ")
+	var got []string
+	for _, match := range regexp.MustCompile(`(?m)^SUB ([^.]+)\.`).FindAllStringSubmatch(untilRequest, -1) {
+		got = append(got, match[1])
+	}
+	if want := []string{"_INBOX", "_INBOX_app", "_watch", "watch"}; !slices.Equal(got, want) {
+		t.Errorf("before its first request, Watch subscribed under %q, want %q", got, want)
 	}
 }

@@ -39,6 +39,7 @@ type leaderMonitor struct {
 	started       bool          // guarded by Client.mu
 	sub           *nats.Subscription
 	reconnects    uint64 // the connection's reconnect count before sub was created
+	connError     error  // the connection's last error before sub was created
 	cancel        context.CancelFunc
 	wg            sync.WaitGroup
 
@@ -75,7 +76,7 @@ func (l *leaderMonitor) start() error {
 }
 
 func (l *leaderMonitor) subscribe() (err error) {
-	l.reconnects, l.lastBeaconAt = l.c.o.Conn.Stats().Reconnects, time.Now()
+	l.reconnects, l.connError, l.lastBeaconAt = l.c.o.Conn.Stats().Reconnects, l.c.o.Conn.LastError(), time.Now()
 	l.sub, err = l.c.o.Conn.Subscribe(l.c.o.Subjects.Beacon(), l.receiveBeacon)
 	return err
 }
@@ -174,7 +175,7 @@ func (l *leaderMonitor) watchConnection(ctx context.Context) {
 	wake(l.checkConn) // the connection may have been replaced before
 	var probed time.Time
 	connections := l.reconnects
-	var revoked revokedSubs
+	revoked := revokedSubs{last: l.connError}
 	var wrong wrongCluster
 	for {
 		select {

@@ -298,10 +298,12 @@ func (c *Client) watch(
 	}
 	w := newWatch(ctx, c, pattern, o, newMode)
 	w.origin.onCluster = onCluster
+	connected := c.o.Conn.IsConnected()
+	c.findInboxEarly(ctx)
 	before := c.o.Conn.LastError()
 	err := c.startMonitor()
 	if err == nil {
-		err = w.sub.start(ctx, before)
+		err = w.sub.start(ctx, before, connected)
 	}
 	if err != nil {
 		w.cancel()
