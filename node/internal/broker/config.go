@@ -389,6 +389,8 @@ func serverOptions(c *Config, log *slog.Logger) *server.Options {
 			listen.YieldBeforeHandshake()
 			latest := files.Get().Clone()
 			latest.VerifyConnection = listener.VerifyConnection // nats-server sets it for ocsp_peer
+			// Small first records help a browser render early. For a list of keys, they only multiply the system calls.
+			latest.DynamicRecordSizingDisabled = true
 			return latest, nil
 		}
 	}
