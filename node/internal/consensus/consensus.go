@@ -148,7 +148,8 @@ func (p *Participant) Start(ctx context.Context, dir *datadir.Dir, state *fsm.FS
 	conf.BatchApplyCh = true
 	conf.NotifyCh = p.Leaders
 	conf.ShutdownOnRemove = false // a removed node keeps running with the data that it has
-	conf.Logger = logger
+	leading := &leader{self: conf.LocalID}
+	conf.Logger = p.withLeaseGrace(logger, leading.raft.Load)
 
 	hasState, err := p.Store.HasState()
 	if err != nil {
@@ -171,7 +172,6 @@ func (p *Participant) Start(ctx context.Context, dir *datadir.Dir, state *fsm.FS
 	if hasState && p.Store.Last == 0 && !p.Joining {
 		return dir.Unreadable("the Raft log", errors.New("it is empty, although this node has been a member of a cluster"))
 	}
-	leading := &leader{self: conf.LocalID}
 	p.Store.Lead(leading, func(took time.Duration) { p.Metrics.stored.Observe(took.Seconds()) })
 	err = p.Store.Start(ctx, func(log raft.LogStore, stable raft.StableStore, snapshots raft.SnapshotStore) (err error) {
 		p.Raft, err = raft.NewRaft(conf, machine, log, stable, snapshots, transport)
