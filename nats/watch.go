@@ -166,6 +166,7 @@ type Watch struct {
 	room    chan struct{} // closed when the backlog is at most half full; nil unless a list waits for that
 	synced  bool          // Synced was queued
 	stale   bool          // Stale was queued, and Fresh has not followed
+	cause   string        // of the last Stale
 }
 
 // watchMode is everything in which the kinds of watches differ:
@@ -479,7 +480,7 @@ func (w *Watch) notify(u Update) {
 		if w.stale {
 			return
 		}
-		w.stale = true
+		w.stale, w.cause = true, u.Cause
 	case Fresh:
 		w.stale = false
 	}
@@ -528,12 +529,23 @@ func (w *Watch) check() (verifyAt, staleAt time.Time) {
 	}
 	if !w.resync.staleAt.IsZero() && time.Now().After(w.resync.staleAt) && w.phase != overflowed {
 		w.resync.urgency = overdue
-		if !w.stale { // otherwise every beacon would format a cause that nobody gets
-			w.notify(Update{Kind: Stale, Cause: "cannot resync: " + w.resyncFailure().Error()})
-		}
+		w.reportOverdue()
 	}
 	w.notifyState()
 	return w.resync.verifyAt, w.resync.staleAt
+}
+
+// reportOverdue reports Stale because no resync succeeds. A stale watch keeps its first cause, unless a value is too
+// large: that outlasts an outage, and somebody has to learn the key.
+func (w *Watch) reportOverdue() {
+	if w.stale && !errors.Is(w.resync.failure, ErrTooLarge) {
+		return
+	}
+	cause := "cannot resync: " + w.resyncFailure().Error()
+	if cause != w.cause && !w.backlog.full() {
+		w.stale = false
+	}
+	w.notify(Update{Kind: Stale, Cause: cause})
 }
 
 // resyncFailure returns why an overdue resync has not succeeded.

@@ -169,6 +169,8 @@ func TestOversizedValue(t *testing.T) {
 	broker, _ := natstest.StartBroker(t, func(o *server.Options) { o.MaxPayload = 64 << 10 })
 	c := newCluster(t, 1, broker.ClientURL())
 	n := c.makeFirstLeader()
+	link := faultnet.NewLink(t, broker.Addr().String())
+	c.url = link.URL() // only for the client
 	c.start()
 	before := c.apply("a=1")
 	client := c.client()
@@ -177,7 +179,10 @@ func TestOversizedValue(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer m.Close()
+	link.Refuse()
+	wait.Eventually(t, "the mirror is stale for another reason", func() bool { return m.Stale() != nil })
 	c.apply("huge=" + strings.Repeat("x", 64<<10))
+	link.Allow()
 	wait.Eventually(t, "the mirror names the key", func() bool {
 		why := m.Stale()
 		return why != nil && strings.Contains(why.Error(), `"service.huge"`)
