@@ -16,6 +16,8 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
+const uwsgiCommand = "uwsgi --plugin python3 --master --processes 2 --enable-threads --py-call-uwsgi-fork-hooks --http-socket ADDRESS --module "
+
 // TestMirrorAfterAFork: servers for Python load a program once and fork it. The mirror follows the changes in each process.
 func TestMirrorAfterAFork(t *testing.T) {
 	t.Parallel()
@@ -48,7 +50,7 @@ func TestPreforkServers(t *testing.T) {
 		"gunicorn":              gunicorn + "wsgi",
 		"gevent":                gunicorn + "--worker-class gevent wsgi_gevent",
 		"gevent after the fork": gunicorn + "--worker-class gevent wsgi",
-		"uWSGI":                 "uwsgi --plugin python3 --master --processes 2 --enable-threads --http-socket ADDRESS --module wsgi",
+		"uWSGI":                 uwsgiCommand + "wsgi",
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -98,10 +100,12 @@ func TestPreforkServers(t *testing.T) {
 	}
 }
 
-// TestUWSGIWithoutThreads: the client warns when its threads cannot run between requests.
-func TestUWSGIWithoutThreads(t *testing.T) {
+// TestUWSGIWarnings: the client warns when its threads cannot run between requests, and when they can make a worker hang.
+func TestUWSGIWarnings(t *testing.T) {
 	t.Parallel()
 	env := []string{"NODE_URL=" + nodetest.Start(t).HTTPURL(), "PYTHONPATH=../python:testdata"}
-	uwsgi := start(t, env, strings.Fields("uwsgi --plugin python3 --module wsgi --http-socket"), freeport.Address(t))
-	uwsgi.awaitLog("pass --enable-threads")
+	for flags, want := range map[string]string{"": "--enable-threads", "--master --enable-threads": "--py-call-uwsgi-fork-hooks"} {
+		uwsgi := start(t, env, strings.Fields("uwsgi --plugin python3 --module wsgi "+flags+" --http-socket"), freeport.Address(t))
+		uwsgi.awaitLog("pass " + want)
+	}
 }

@@ -32,7 +32,7 @@ func examples(t *testing.T, l language, page, url string) (blocks []string) {
 // for the application around it. An endless loop must print, or change the cache, when a key changes.
 func TestManualExamples(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
-		n := nodetest.Start(t)
+		n, cache := nodetest.Start(t), t.TempDir()
 		put(t, n, "app.workers", "4")
 		source, err := filepath.Abs("../javascript/src/index.js")
 		if err != nil {
@@ -63,6 +63,7 @@ func TestManualExamples(t *testing.T) {
 		for i, block := range blocks {
 			t.Run(fmt.Sprint(i), func(t *testing.T) {
 				code := strings.NewReplacer("URL", fmt.Sprintf("%q", n.HTTPURL()), "EXAMPLE", block).Replace(prelude)
+				code = strings.ReplaceAll(code, "/var/cache/shop", cache)
 				p := start(t, nil, command, strings.ReplaceAll(code, `"watchcast"`, fmt.Sprintf("%q", source)))
 				if p.line(); strings.Contains(p.stderr.String(), "rejected") {
 					t.Errorf("the example rejects its state:\n%s", block)

@@ -60,7 +60,7 @@ export class Client extends Store {
    * @param {import("./mirror.js").MirrorOptions} options
    */
   async mirror(match = ">", options = {}) {
-    rejectUnknown(options, ["wait", "signal", "apply", "report", "name"]);
+    rejectUnknown(options, ["wait", "signal", "apply", "report", "name", "cache"]);
     return Mirror.open(this.#nodes, match, { ...options, timeout: this.#timeout, typed: this.#typed });
   }
 

@@ -1,7 +1,8 @@
 // A live copy of keys in memory.
 
 import { maxDelay, sleep } from "./background.js";
-import { decode, keyOf, storedOf, toBytes } from "./encoding.js";
+import { Cache, describeSaved } from "./cache.js";
+import { checkPattern, decode, keyOf, storedOf, toBytes } from "./encoding.js";
 import { Unavailable, rejectUnknown } from "./errors.js";
 import { Nodes } from "./nodes.js";
 import { Reporter, checksum } from "./report.js";
@@ -9,6 +10,8 @@ import { checkRevision } from "./store.js";
 import { Stream } from "./stream.js";
 
 /** @typedef {import("./encoding.js").Stored} Stored */
+/** @typedef {import("./cache.js").Snapshot} Snapshot */
+/** @typedef {import("./cache.js").Value} Value */
 
 /**
  * @typedef {object} MirrorOptions
@@ -18,11 +21,22 @@ import { Stream } from "./stream.js";
  *   it may be async, and throws to reject a state, which is then retried with growing pauses
  * @property {string} [report] a prefix under which the outcome is kept in a key, for watchcast rollout
  * @property {string} [name] of this process in the report; the host's name by default
+ * @property {string} [cache] a file for the last state that apply has accepted, which is also what the mirror then shows; it
+ *   starts from the file, and is stale, if no node responds within 3 s or apply rejects the first state
  */
 
 const firstRefresh = 200; // how long wait expects a change to the mirror's keys before it asks for the node's revision
 const firstRetry = 250, maxRetry = 30_000; // pauses before a rejected state is applied again
 const minRefusals = 3; // attempts to find the mirror's own cluster before it follows one that lacks most of the keys
+const patience = 3000; // how long a mirror waits for a node before it starts from its cache file
+const nodePatience = 1000; // its share for a silent node, so that the others get a turn
+const saveTimeout = 2000; // how long opening and closing wait for the cache file to be written
+
+/** @type {RequestCache[]} fetch also has an option named cache, and Mirror.open passes these values on to it */
+const fetchCacheModes = ["default", "force-cache", "no-cache", "no-store", "only-if-cached", "reload"];
+
+/** @type {Snapshot} */
+const empty = { values: new Map(), revision: 0, cluster: "" };
 
 /**
  * The keys that match a pattern, kept current until the mirror is closed.
@@ -30,6 +44,9 @@ const minRefusals = 3; // attempts to find the mirror's own cluster before it fo
  * A mirror moves from one state of the store to a later one, so it never shows part of a batch. It adopts the keys of
  * another cluster. While that lacks most of them, the mirror also keeps its own and is stale, because a node may have
  * been started with the wrong data directory.
+ *
+ * With a cache file, reads show the last state that the application has accepted, while the values follow the cluster.
+ * The values start as the file's, so that a node's keys are compared with those as they are with any others.
  */
 export class Mirror {
   /** The mirror contains all changes up to this revision. It is 0 until the first values have arrived. */
@@ -40,8 +57,11 @@ export class Mirror {
   #match;
   #typed;
   #timeout;
-  /** @type {Map<string, {stored: Stored, checksum: number}>} */
+  /** @type {Map<string, Value>} */
   #values = new Map();
+  #revision = 0; // of the values
+  #loaded = false; // a node has sent them
+  #confirmed = 0; // see Snapshot
   #sum = 0; // of the checksums
   /** @type {{digest: string, revision: number} | undefined} the last state that was accepted or rejected, if tracked */
   #applied;
@@ -57,6 +77,17 @@ export class Mirror {
   #waiting = new Set();
   /** @type {unknown} */
   #rejected;
+  /** @type {Promise<void> | undefined} */
+  #consuming;
+  /** @type {Cache | undefined} */
+  #cache;
+  /** @type {Snapshot | undefined} the file's state, until it is used or no longer needed */
+  #fallback;
+  /** @type {Snapshot | undefined} what reads return instead of the values */
+  #shown;
+  #accepted = false; // the application has accepted that state
+  #behind = ""; // why it is not the cluster's
+  #outage = "no node responds";
 
   /**
    * @private
@@ -64,35 +95,50 @@ export class Mirror {
    * @param {string} match
    * @param {boolean} typed
    * @param {number} timeout
+   * @param {Cache | undefined} cache
+   * @param {Snapshot | undefined} saved
    */
-  constructor(nodes, match, typed, timeout) {
+  constructor(nodes, match, typed, timeout, cache, saved) {
     this.#nodes = nodes;
-    this.#stream = new Stream(nodes, match);
+    this.#stream = new Stream(nodes, match, saved && { maxSilence: nodePatience });
     this.#match = match;
     this.#typed = typed;
     this.#timeout = timeout;
+    this.#cache = cache;
+    this.#fallback = saved;
+    if (saved) this.#reset(saved);
+    if (cache) {
+      this.#shown = empty;
+      this.#behind = "values are still arriving";
+    }
   }
 
   /**
    * Opens a mirror without a Client, and returns it when it is complete.
    * @param {string | string[] | Nodes} urls
    * @param {string} [match]
-   * @param {import("./nodes.js").Options & MirrorOptions} options a timeout of null waits forever
+   * @param {Omit<import("./nodes.js").Options, "cache"> & MirrorOptions} options a timeout of null waits forever
    */
   static async open(urls, match = ">", options = {}) {
-    const { timeout = 30_000, typed = false, wait = true, signal, apply, report, name, ...others } = options;
-    const nodes = urls instanceof Nodes ? urls : new Nodes(urls, others);
-    const mirror = new Mirror(nodes, match, typed, timeout ?? Infinity);
+    const { timeout = 30_000, typed = false, wait = true, signal, apply, report, name, cache: path, ...others } = options;
+    const mode = urls instanceof Nodes ? undefined : fetchCacheModes.find(mode => mode === path);
+    const nodes = urls instanceof Nodes ? urls : new Nodes(urls, { ...others, ...(mode && { cache: mode }) });
+    const cache = path === undefined || mode ? undefined : new Cache(path, checkPattern(match));
+    const mirror = new Mirror(nodes, match, typed, timeout ?? Infinity, cache, cache && await cache.load());
     if (report !== undefined) mirror.#reporter = new Reporter(nodes, report, name, match);
-    if (apply || report) mirror.#consume(apply);
-    mirror.#stream.persistent = !wait;
+    if (!wait) mirror.#outage = "not waiting for a node";
+    if (apply || report || cache) mirror.#consuming = mirror.#consume(apply, wait ? mirror.#timeout : 0);
+    mirror.#stream.persistent ||= !wait;
     mirror.#run();
     try {
-      if (!await mirror.#until(() => mirror.#stream.persistent || mirror.#rejected, mirror.#timeout, signal)) {
+      const deadline = performance.now() + mirror.#timeout;
+      if (wait) await mirror.#until(() => !mirror.#fallback || mirror.#rejected, Infinity, signal);
+      if (!await mirror.#until(() => mirror.#stream.persistent || mirror.#rejected, deadline - performance.now(), signal)) {
         throw new Unavailable(`${match} is not complete after ${timeout} ms: ${mirror.stale}`);
       }
       if (mirror.#rejected) throw mirror.#rejected;
-      if (wait) await mirror.#until(() => mirror.#consumed(0), Infinity, signal);
+      if (wait) await mirror.#until(() => mirror.#accepted || mirror.#consumed(0), Infinity, signal);
+      if (wait && cache) await briefly(cache.flush());
     } catch (error) {
       mirror.close();
       throw error;
@@ -102,7 +148,7 @@ export class Mirror {
 
   /** Why the mirror may be out of date, or "" while it is current. */
   get stale() {
-    return this.#stream.stale;
+    return this.#stream.stale || this.#behind;
   }
 
   /**
@@ -110,7 +156,7 @@ export class Mirror {
    * @param {string} key
    */
   get(key) {
-    const entry = this.#values.get(key);
+    const entry = this.#visible.get(key);
     return entry && decode(entry.stored, this.#typed);
   }
 
@@ -119,13 +165,13 @@ export class Mirror {
    * @param {string} key
    */
   bytes(key) {
-    const entry = this.#values.get(key);
+    const entry = this.#visible.get(key);
     return entry && toBytes(entry.stored).slice();
   }
 
   /** Returns a snapshot of all keys and values. */
   state() {
-    return new Map([...this.#values.keys()].map(key => [key, this.get(key)]));
+    return this.#decode(this.#visible);
   }
 
   /**
@@ -142,7 +188,7 @@ export class Mirror {
     for (let pause = firstRefresh; ; pause *= 2) {
       if (await this.#until(reached, Math.min(pause, deadline - performance.now()), signal)) return;
       if (this.#stream.closed || !(deadline - performance.now() > 1)) break;
-      if (this.revision < revision) this.#stream.refresh();
+      if (this.#revision < revision) this.#stream.refresh();
     }
     const reason = this.stale || `it is at revision ${this.revision}`;
     throw new Unavailable(`the mirror of ${this.#match} has not reached revision ${revision}: ${reason}`);
@@ -166,11 +212,20 @@ export class Mirror {
     return iterator;
   }
 
-  /** Disconnects, which lets Node.js exit. The values remain readable. Resolves when the report, if any, is deleted. */
+  /**
+   * Disconnects, which lets Node.js exit. The values remain readable. Resolves when the report is deleted and the cache
+   * file is saved.
+   */
   async close() {
     this.#stream.close();
     this.#wake();
-    await this.#reporter?.close();
+    await Promise.all([this.#reporter?.close(), this.#cache && this.#closeCache(this.#cache)]);
+  }
+
+  /** @param {Cache} cache */
+  async #closeCache(cache) {
+    await briefly(Promise.all([cache.close(), this.#consuming])); // apply may be about to accept a state
+    await briefly(cache.close());
   }
 
   /**
@@ -181,7 +236,7 @@ export class Mirror {
     /** @type {(ready: () => unknown) => Promise<boolean>} */
     const until = async ready => await this.#until(() => loop.left || ready(), Infinity, signal) && !loop.left;
     if (!await until(() => this.revision)) return;
-    const unseen = new Set(this.#values.keys());
+    const unseen = new Set(this.#visible.keys());
     this.#unseen.add(unseen);
     try {
       do {
@@ -193,6 +248,15 @@ export class Mirror {
     } finally {
       this.#unseen.delete(unseen);
     }
+  }
+
+  get #visible() {
+    return this.#shown?.values ?? this.#values;
+  }
+
+  /** @param {Map<string, Value>} values */
+  #decode(values) {
+    return new Map([...values].map(([key, { stored }]) => [key, decode(stored, this.#typed)]));
   }
 
   get #digest() {
@@ -210,22 +274,29 @@ export class Mirror {
   /**
    * Passes the newest state to the application, and only then reports it, so a report is never ahead.
    * @param {MirrorOptions["apply"]} apply
+   * @param {number} timeout after which the mirror falls back on the cache file at the latest
    */
-  async #consume(apply) {
-    const unseen = new Set([""]); // not empty, because the first state is applied even if it has no keys
-    this.#unseen.add(unseen);
+  async #consume(apply, timeout) {
     this.#applied = { digest: "", revision: 0 };
+    let previous = await this.#awaitCluster(apply, timeout);
     let rejection, retryAt = Infinity, pause = firstRetry;
     for (;;) {
-      await this.#until(() => this.revision && this.#applied?.digest !== this.#digest, retryAt - performance.now());
+      await this.#until(() => this.#loaded && this.#applied?.digest !== this.#digest, retryAt - performance.now());
       if (this.#stream.closed) return;
-      const digest = this.#digest, revision = this.revision;
-      const isNew = unseen.size > 0; // a put of the same value changes only the digest
-      unseen.clear();
+      const digest = this.#digest, revision = this.#revision, isMixed = this.#kept.size > 0;
+      const values = new Map(apply || this.#cache ? this.#values : []);
+      const state = { values, revision, cluster: this.#cluster, digest, confirmed: this.#confirmed };
+      const isNew = !previous || differences(previous, values).length > 0; // a put of the same value changes only the digest
+      previous = values;
       if (apply && (isNew || performance.now() >= retryAt)) {
-        rejection = await this.#call(apply, isNew ? undefined : rejection);
+        rejection = await this.#call(apply, state, isNew ? undefined : rejection);
         pause = isNew ? firstRetry : Math.min(2 * pause, maxRetry);
         retryAt = rejection === undefined ? Infinity : performance.now() + pause;
+      }
+      if (this.#cache) {
+        if (rejection === undefined && !isMixed) this.#cache.save(state);
+        if (this.#stream.closed) return;
+        await this.#settle(apply, state, rejection);
       }
       this.#reporter?.send(digest, revision, rejection);
       this.#applied = { digest, revision };
@@ -235,14 +306,85 @@ export class Mirror {
   }
 
   /**
-   * Passes the state to the application. Returns the reason if it rejects the state.
+   * Falls back on the cache file unless a node sends the keys in time. Returns the file's if they are applied.
+   * @param {MirrorOptions["apply"]} apply
+   * @param {number} timeout
+   */
+  async #awaitCluster(apply, timeout) {
+    const started = performance.now(), responded = () => this.#loaded || this.#rejected;
+    while (this.#fallback && !responded() && !this.#stream.closed) {
+      const left = Math.min(Math.max(started, this.#stream.lastReceived) + patience, started + timeout) - performance.now();
+      if (left <= 0) return this.#fallBack(apply, this.#outage);
+      await this.#until(responded, left);
+    }
+  }
+
+  /**
+   * Passes the cache file's state to the application, and shows it. Returns its values if they are accepted.
+   * @param {MirrorOptions["apply"]} apply
+   * @param {string} reason
+   */
+  async #fallBack(apply, reason) {
+    const saved = this.#fallback;
+    if (!saved) return;
+    try {
+      if (apply) await apply(this.#decode(saved.values));
+      console.warn(`${this.#match}: ${reason}; starting with ${describeSaved(saved)}`);
+      this.#show(saved);
+      this.#accepted = this.#stream.persistent = true;
+      this.#behind = `${reason}, so the keys are those of the cache file`;
+      return saved.values;
+    } catch (/** @type {any} */ error) {
+      console.warn(`ignoring the cache file ${this.#cache?.path}: its keys are rejected: ${error?.message || error}`);
+      if (!this.#loaded) this.#reset(empty); // they must not keep out a node's keys
+    } finally {
+      this.#fallback = undefined;
+      this.#wake();
+    }
+  }
+
+  /**
+   * Shows a state from a node, unless it was rejected and there is a good one.
+   * @param {MirrorOptions["apply"]} apply
+   * @param {Snapshot} state
+   * @param {string | undefined} rejection
+   */
+  async #settle(apply, state, rejection) {
+    if (rejection !== undefined) await this.#fallBack(apply, `revision ${state.revision} was rejected`);
+    if (rejection !== undefined && this.#accepted) {
+      this.#behind = `revision ${state.revision} was rejected: ${rejection}`;
+      return;
+    }
+    this.#show(state);
+    this.#accepted = rejection === undefined;
+    this.#behind = "";
+    this.#fallback = undefined;
+  }
+
+  /** @param {Snapshot} state */
+  #show(state) {
+    for (const key of differences(this.#visible, state.values)) this.#unseen.forEach(keys => keys.add(key));
+    this.#shown = state;
+    this.revision = state.digest === this.#digest ? this.#revision : state.revision;
+  }
+
+  /** @param {Snapshot} state */
+  #reset({ values, revision, cluster }) {
+    this.#values = new Map(values);
+    this.#revision = revision;
+    this.#cluster = cluster;
+  }
+
+  /**
+   * Passes a state to the application. Returns the reason if it rejects the state.
    * @param {NonNullable<MirrorOptions["apply"]>} apply
+   * @param {Snapshot} state
    * @param {string | undefined} logged why it has rejected the same state before
    */
-  async #call(apply, logged) {
-    const subject = `revision ${this.revision} of ${this.#match}`;
+  async #call(apply, { values, revision }, logged) {
+    const subject = `revision ${revision} of ${this.#match}`;
     try {
-      await apply(this.state());
+      await apply(this.#decode(values));
       if (logged !== undefined) console.warn(`applied ${subject} after a retry`);
     } catch (/** @type {any} */ error) {
       const reason = String(error?.message || error);
@@ -290,20 +432,28 @@ export class Mirror {
 
   /** @param {import("./stream.js").Update} update */
   #apply(update) {
+    if (update.stale && this.#revision && (update.cluster !== this.#cluster || update.revision < this.#revision)) {
+      this.#outage = "no node has the current keys";
+      throw new Error(update.stale);
+    }
     const changes = new Map(update.changes.map(change => {
-      const stored = storedOf(change);
-      return [keyOf(change), stored === undefined ? undefined : { stored, checksum: this.#applied ? checksum(change) : 0 }];
+      const stored = storedOf(change), { revision } = change;
+      if (stored === undefined) return [keyOf(change), undefined];
+      return [keyOf(change), { stored, revision, checksum: this.#applied ? checksum(change) : 0 }];
     }));
     for (const key of this.#obsolete(update, changes)) changes.set(key, undefined);
     for (const [key, entry] of changes) {
       const old = this.#values.get(key);
       this.#sum = (this.#sum + (entry?.checksum ?? 0) - (old?.checksum ?? 0)) >>> 0;
-      if (!same(entry?.stored, old?.stored)) this.#unseen.forEach(keys => keys.add(key));
+      if (!this.#shown && !same(entry?.stored, old?.stored)) this.#unseen.forEach(keys => keys.add(key));
       if (entry) this.#values.set(key, entry);
       else this.#values.delete(key);
     }
-    if (this.#applied && update.revision < this.revision) this.#applied.revision = 0; // another cluster's
-    this.revision = update.revision;
+    if (this.#applied && update.revision < this.#revision) this.#applied.revision = 0; // another cluster's
+    if (update.complete && !update.stale) this.#confirmed = Date.now();
+    this.#loaded = true;
+    this.#revision = update.revision;
+    if (!this.#shown || this.#shown.digest === this.#digest) this.revision = update.revision;
   }
 
   /**
@@ -327,6 +477,26 @@ export class Mirror {
     this.#kept = new Set(missing);
     return [];
   }
+}
+
+/**
+ * Waits for work on the cache file, unless the disk or the application hangs.
+ * @param {Promise<unknown>} work
+ */
+async function briefly(work) {
+  const done = new AbortController();
+  await Promise.race([work, sleep(saveTimeout, done.signal)]);
+  done.abort();
+}
+
+/**
+ * Returns the keys whose values differ.
+ * @param {Map<string, Value>} a
+ * @param {Map<string, Value>} b
+ */
+function differences(a, b) {
+  const added = [...b.keys()].filter(key => !a.has(key));
+  return [...a.keys()].filter(key => !same(a.get(key)?.stored, b.get(key)?.stored)).concat(added);
 }
 
 /**

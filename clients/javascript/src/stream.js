@@ -96,6 +96,11 @@ export class Stream {
     return this.problem || (silent ? "this process has received nothing from a node for too long" : "");
   }
 
+  /** When data last arrived on the current connection, or 0. */
+  get lastReceived() {
+    return this.#connection?.attempt.lastReceived ?? 0;
+  }
+
   /**
    * Waits for one update and applies it, or returns after a failure or when closed. Unless the stream is persistent,
    * it throws the error of a node that rejects the watch.

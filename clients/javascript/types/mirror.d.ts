@@ -1,5 +1,5 @@
 export class Mirror {
-    static open(urls: string | string[] | Nodes, match?: string | undefined, options?: import("./nodes.js").Options & MirrorOptions): Promise<Mirror>;
+    static open(urls: string | string[] | Nodes, match?: string | undefined, options?: Omit<import("./nodes.js").Options, "cache"> & MirrorOptions): Promise<Mirror>;
     private constructor();
     revision: number;
     get stale(): string;
@@ -17,11 +17,14 @@ export class Mirror {
     #private;
 }
 export type Stored = import("./encoding.js").Stored;
+export type Snapshot = import("./cache.js").Snapshot;
+export type Value = import("./cache.js").Value;
 export type MirrorOptions = {
     wait?: boolean | undefined;
     signal?: AbortSignal | null | undefined;
     apply?: ((state: Map<string, any>) => unknown) | undefined;
     report?: string | undefined;
     name?: string | undefined;
+    cache?: string | undefined;
 };
 import { Nodes } from "./nodes.js";

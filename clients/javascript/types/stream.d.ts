@@ -11,6 +11,7 @@ export class Stream {
     replaying: boolean;
     get closed(): boolean;
     get stale(): string;
+    get lastReceived(): number;
     step(apply: (update: Update) => void): Promise<void>;
     refresh(): void;
     followRequests(): void;

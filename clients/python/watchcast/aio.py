@@ -18,6 +18,7 @@ from dataclasses import replace
 from typing import Any, Generic, TypeVar
 
 from .background import Signal, spawn
+from .cache import Path
 from .client import Client
 from .errors import Error
 from .lease import Hold, Lease, Lock, OnLost
@@ -101,11 +102,11 @@ class AsyncClient:
 
     def mirror(
         self, match: str = ">", *, wait: bool = True, apply: Apply | None = None, report: str | None = None,
-        name: str = "",
+        name: str = "", cache: Path | None = None,
     ) -> Opening[AsyncMirror]:
         """Use the result with async with or await. apply runs in the event loop, and may be a coroutine function."""
         async def start() -> AsyncMirror:
-            client, consumer = self._client, Consumer(apply and _apply_in_loop(apply), report, name)
+            client, consumer = self._client, Consumer(apply and _apply_in_loop(apply), report, name, cache)
             mirror = AsyncMirror(client._nodes, match, client._typed, client._limits.timeout, wait, consumer)
             if wait:
                 await _run(mirror._open, lambda _: mirror._close())

@@ -12,10 +12,12 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from typing import Any
 
 log = logging.getLogger("watchcast")
 
 MAX_PAUSE = 5.0
+_FORK_HOOKS = {"py-call-uwsgi-fork-hooks", "py-call-fork-hooks"}  # options of uWSGI
 _random = random.SystemRandom()  # forked workers would share the state of a seeded generator, and retry in step
 
 
@@ -165,5 +167,9 @@ def spawn(target: Callable[..., object], *args: object) -> None:
 
 @functools.cache
 def _check_threads() -> None:
-    if not getattr(sys.modules.get("uwsgi"), "has_threads", True):
+    uwsgi: Any = sys.modules.get("uwsgi")
+    if not getattr(uwsgi, "has_threads", True):
         log.warning("uWSGI runs threads only during requests, so mirrors lag and leases expire; pass --enable-threads")
+    elif hasattr(uwsgi, "opt") and uwsgi.masterpid() == os.getpid() and not _FORK_HOOKS & uwsgi.opt.keys():
+        # Without the hooks, a worker can inherit a thread's request for the GIL, and wait for that thread forever.
+        log.warning("uWSGI's workers can hang if it forks while threads run; pass --py-call-uwsgi-fork-hooks")

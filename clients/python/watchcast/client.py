@@ -9,6 +9,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from .background import Signal
+from .cache import Path
 from .encoding import encode
 from .lease import Hold, Lock, OnLost
 from .mirror import Apply, Mirror
@@ -62,7 +63,7 @@ class Client(Store):
 
     def mirror(
         self, match: str = ">", *, wait: bool = True, apply: Apply | None = None, report: str | None = None,
-        name: str = "",
+        name: str = "", cache: Path | None = None,
     ) -> Mirror:
         """Returns a live copy of the keys that match a pattern, once it is complete.
 
@@ -71,10 +72,13 @@ class Client(Store):
         apply receives the first state and then the newest after each change, in another thread, and raises an
         exception to reject one, which is then retried with growing pauses. With report, the outcome is kept in a key
         under that prefix for watchcast rollout, which lists this process by name, or by its host's name.
+
+        With cache, the mirror shows the last state that apply has accepted, and keeps it in that file. It starts from
+        the file, and is stale, if no node responds within 3 s or apply rejects the first state.
         """
         return Mirror(
             self._nodes, match, timeout=self._limits.timeout, typed=self._typed, wait=wait, apply=apply, report=report,
-            name=name,
+            name=name, cache=cache,
         )
 
     def hold(self, key: str, value: Any, *, ttl: float = 15.0, on_lost: OnLost | None = None) -> Hold:

@@ -90,6 +90,11 @@ class Stream:
             return "this process has received nothing from a node for too long"
         return self.problem
 
+    @property
+    def last_received(self) -> float:
+        """When data last arrived on the current connection."""
+        return connection.last_received if (connection := self._connection) else -math.inf
+
     def step(self, apply: Callable[[Update], None], deadline: float = math.inf) -> None:
         """Waits for one update and applies it, or returns after a failure, at the deadline or when closed.
 

@@ -59,6 +59,21 @@ await assert.rejects(interrupted, { name: "AbortError" });
 assert.equal(quiet.stale, "");
 quiet.close();
 
+// The option cache is a path, except that Mirror.open passes the cache modes of fetch on.
+for (const cache of ["", true, new URL("file:///keys")]) await assert.rejects(client.mirror(">", { cache }), /path of a file/);
+const { fetch } = globalThis, modes = [];
+globalThis.fetch = (url, options) => (modes.push(options.cache), fetch(url, options));
+await (await Mirror.open(node, "quiet", { cache: "no-cache" })).close();
+assert.equal(modes[0], "no-cache");
+globalThis.fetch = fetch;
+
+// Without a file system, as in a browser, only that option fails.
+const { getBuiltinModule } = process;
+process.getBuiltinModule = undefined;
+await assert.rejects(client.mirror("quiet", { cache: "keys" }), { name: "TypeError", message: /needs the file system/ });
+await (await client.mirror("quiet")).close();
+process.getBuiltinModule = getBuiltinModule;
+
 // A mirror is stale after a long silence, even if no timer has run.
 const mirror = await client.mirror("quiet");
 assert.equal(mirror.stale, "");

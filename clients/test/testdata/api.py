@@ -6,7 +6,9 @@ import gc
 import os
 import signal
 import socket
+import pathlib
 import sys
+import tempfile
 import threading
 import time
 import unittest
@@ -37,6 +39,16 @@ class Blocking(unittest.TestCase):
             Mirror(node, "a.>.b")
         with self.assertRaises(TimeoutError):
             Mirror(nowhere, timeout=0.1)
+
+    def test_cache_is_a_path(self) -> None:
+        paths: list[Any] = ["", True, 1]
+        for path in paths:
+            with self.assertRaisesRegex((TypeError, ValueError), "path of a file"):
+                client.mirror("cached.>", cache=path)
+        with tempfile.TemporaryDirectory() as directory:
+            file = pathlib.Path(directory, "keys")
+            client.mirror("cached.>", cache=file).close()
+            eventually(file.exists)
 
     def test_with_block_reports_a_lost_lock(self) -> None:
         with self.assertRaises(LockLost), client.lock("lost", ttl=600) as lock:

@@ -4,7 +4,8 @@ import { once } from "node:events";
 import { createInterface } from "node:readline";
 import { Client } from "../../javascript/src/index.js";
 
-let client, mirror, changes, watch, applied;
+let client, mirror, changes, watch;
+const accepted = [];
 let failures = 2;
 const leases = new Map();
 const ms = seconds => (seconds === undefined ? undefined : 1000 * seconds);
@@ -38,7 +39,8 @@ const commands = {
     mirror = await client.mirror(match, options);
     changes = mirror.changes();
   },
-  report: (match, report, name) => commands.mirror(match, {
+  report: (match, report, name, options) => commands.mirror(match, {
+    ...options,
     report,
     name,
     async apply(state) {
@@ -47,10 +49,13 @@ const commands = {
         if (value === "flaky" && failures-- > 0) throw new Error("the database is down");
         if (value === "hang") await new Promise(() => console.error("hanging"));
       }
-      applied = Object.fromEntries(state);
+      accepted.push(Object.fromEntries(state));
     },
   }),
-  applied: () => applied,
+  applied: () => accepted.at(-1),
+  accepted: () => accepted,
+  changed: async () => [...(await changes.next()).value].sort(),
+  encoded: () => Object.fromEntries([...mirror.state()].map(([key]) => [key, Buffer.from(mirror.bytes(key)).toString("base64")])),
   async next() {
     await changes.next();
     return Object.fromEntries(mirror.state());

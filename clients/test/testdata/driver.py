@@ -10,6 +10,7 @@ import inspect
 import json
 import sys
 import threading
+from base64 import b64encode
 from typing import Any
 
 import watchcast
@@ -29,7 +30,7 @@ class Driver:
     copy: Any
     changes: Any
     events: Any
-    accepted: dict[str, str]
+    states: list[dict[str, str]] = []
     leases: dict[str, Any] = {}
     losses: dict[str, threading.Event] = {}
 
@@ -87,7 +88,7 @@ class Driver:
         self.copy = await done(self.client.mirror(match, **options))
         self.changes = self.copy.changes()
 
-    async def report(self, match: str, prefix: str, name: str) -> None:
+    async def report(self, match: str, prefix: str, name: str, options: dict[str, Any] = {}) -> None:
         failures = iter([True, True])
 
         def check(state: dict[str, str]) -> bool:
@@ -99,7 +100,7 @@ class Driver:
                 if value == "hang":
                     print("hanging", file=sys.stderr, flush=True)
                     return False
-            self.accepted = state
+            self.states.append(state)
             return True
 
         def apply(state: dict[str, str]) -> None:
@@ -112,10 +113,20 @@ class Driver:
 
         never = asyncio.Event()
         blocking = isinstance(self.client, watchcast.Client)
-        await self.mirror(match, {"report": prefix, "name": name, "apply": apply if blocking else apply_async})
+        options = options | {"report": prefix, "name": name, "apply": apply if blocking else apply_async}
+        await self.mirror(match, options)
 
     def applied(self) -> dict[str, str]:
-        return self.accepted
+        return self.states[-1]
+
+    def accepted(self) -> list[dict[str, str]]:
+        return self.states
+
+    async def changed(self) -> list[str]:
+        return sorted(await following(self.changes))
+
+    def encoded(self) -> dict[str, str]:
+        return {key: b64encode(value.encode(errors="surrogateescape")).decode() for key, value in self.copy.items()}
 
     async def next(self) -> Any:
         await following(self.changes)

@@ -1,0 +1,249 @@
+// The file with the last state that the application accepted. Go and Python use the same format.
+
+import { ProblemLog, sleep } from "./background.js";
+import { keyOf, storedOf, subjectForm, toBase64 } from "./encoding.js";
+
+/** @typedef {{stored: import("./encoding.js").Stored, revision: number, checksum: number}} Value */
+
+/**
+ * A state of the keys, and where it came from.
+ * @typedef {object} Snapshot
+ * @property {Map<string, Value>} values
+ * @property {number} revision
+ * @property {string} cluster
+ * @property {string} [digest] absent if the state came from the file
+ * @property {number} [confirmed] when a node with a quorum sent the complete state that this one descends from
+ * @property {number} [saved]
+ */
+
+const format = 1;
+const maxBytes = 256 << 20;
+const savePause = 1000, retryPause = 5000; // after a write, so that a burst of changes costs one; after a failed write
+const abandoned = 60_000; // the age at which a temporary file must be that of a killed process
+const clusterLength = 8; // HTTP shows only the start of a cluster's ID
+
+// Non-ASCII whitespace, which is all that a pattern can spell in two ways.
+const escapedSpace = /%C2%A0|%E1%9A%80|%E2%80%(?:8[0-9A]|A[89F])|%E2%81%9F|%E3%80%80|%EF%BB%BF/g;
+
+const { process, Buffer } = /** @type {any} */ (globalThis);
+
+/** Loads the file, and saves the newest state in the background. Several processes may share the path. */
+export class Cache {
+  // An import of these modules would upset browsers and bundlers.
+  #fs = process?.getBuiltinModule?.("node:fs/promises");
+  #paths = process?.getBuiltinModule?.("node:path");
+  #pattern;
+  #log;
+  /** @type {Snapshot | undefined} until it is written */
+  #pending;
+  /** @type {Promise<void> | undefined} */
+  #running;
+  /** @type {Promise<unknown> | undefined} */
+  #writing;
+  #closed = new AbortController();
+  #swept = false;
+  #written = 0; // the revision that this process last saved
+
+  /**
+   * @param {string} path
+   * @param {string} match
+   */
+  constructor(path, match) {
+    if (!this.#fs) throw new TypeError("the option cache needs the file system of Node.js 20.16 or later; omit it here");
+    if (typeof path !== "string" || !path || path.includes("\0")) {
+      throw new TypeError(`the cache is ${JSON.stringify(path)}; pass the path of a file as a string`);
+    }
+    /** @type {string} stays valid if the application changes its directory */
+    this.path = this.#paths.resolve(path);
+    this.#pattern = canonical(match);
+    this.#log = new ProblemLog(`cannot write the cache file ${this.path}`, `${this.path} is being written again`);
+  }
+
+  /** Returns the saved state, or undefined if the file is missing or unusable. */
+  async load() {
+    try {
+      return snapshotOf(await this.#read(), this.#pattern);
+    } catch (/** @type {any} */ error) {
+      if (error.code !== "ENOENT") console.warn(`ignoring the cache file ${this.path}: ${error.message}`);
+    }
+  }
+
+  /** @param {Snapshot} state */
+  save(state) {
+    this.#pending = state;
+    this.#running ??= this.#run();
+  }
+
+  /** Resolves when the write in flight, if any, has ended. */
+  async flush() {
+    await this.#writing;
+  }
+
+  /** Resolves when the newest state is written, or has failed to be. */
+  async close() {
+    this.#closed.abort();
+    await this.#running;
+  }
+
+  async #run() {
+    const { signal } = this.#closed;
+    for (let state; (state = this.#pending);) {
+      const isLast = signal.aborted;
+      this.#writing = this.#write(state).then(() => true, error => this.#log.fail(error.message, "failed"));
+      const written = await this.#writing;
+      if (written) this.#log.recover();
+      if (this.#pending === state && (written || isLast)) this.#pending = undefined;
+      await sleep(written ? savePause : retryPause, signal);
+    }
+    this.#running = undefined;
+  }
+
+  /** Returns the file's fields, of which the keys are not checked yet, and when it was modified. */
+  async #read() {
+    const info = await this.#fs.stat(this.path); // opening a named pipe would block
+    check(info.isFile(), info.size);
+    const data = await this.#fs.readFile(this.path);
+    let fields;
+    try {
+      fields = JSON.parse(new TextDecoder("utf-8", { fatal: true }).decode(data));
+    } catch {
+      throw new Error("it is corrupt: it is not JSON");
+    }
+    if (!Number.isInteger(fields?.format)) throw new Error("it is corrupt: it has no format");
+    if (fields.format !== format) throw new Error(`it has format ${fields.format}, and this version reads format ${format}`);
+    const { pattern, cluster = "", revision, saved, keys } = fields;
+    if (typeof pattern !== "string" || typeof cluster !== "string" || !isRevision(revision)) {
+      throw new Error("it is corrupt: its pattern, cluster or revision is invalid");
+    }
+    if (canonical(pattern) !== this.#pattern) {
+      throw new Error(`it is for the pattern ${JSON.stringify(pattern.slice(0, 100))}, not ${JSON.stringify(this.#pattern)}`);
+    }
+    return { cluster: cluster.slice(0, clusterLength), revision, saved, keys, modified: info.mtimeMs };
+  }
+
+  /** @param {Snapshot} state */
+  async #write(state) {
+    const fs = this.#fs, data = Buffer.from(encode(this.#pattern, state));
+    const path = await fs.realpath(this.path).catch(() => this.path);
+    check((await fs.stat(path).catch(() => undefined))?.isFile() ?? true, data.length);
+    const directory = this.#paths.dirname(path), prefix = `.${this.#paths.basename(path)}.`;
+    const unique = Buffer.from(crypto.getRandomValues(new Uint8Array(8))).toString("hex");
+    const temporary = this.#paths.join(directory, `${prefix}${unique}.tmp`);
+    const file = await fs.open(temporary, "wx", 0o600);
+    try {
+      await file.writeFile(data).then(() => file.sync()).finally(() => file.close());
+      if (!await this.#isOvertaken(state)) { // as late as possible, because there is no lock
+        await fs.rename(temporary, path);
+        this.#written = state.revision;
+      }
+    } finally {
+      await fs.unlink(temporary).catch(() => {});
+    }
+    if (!this.#swept) await this.#sweep(directory, prefix);
+  }
+
+  /**
+   * Reports whether the file holds the same state, or one that may be later. A leader's state replaces whatever was saved
+   * before it arrived, because a cluster can lose its later revisions.
+   * @param {Snapshot} state
+   */
+  async #isOvertaken({ cluster, revision, confirmed }) {
+    if (revision < this.#written) return false; // this process has seen that happen
+    const file = await this.#read().catch(() => undefined);
+    if (!file) return false;
+    if (file.cluster !== cluster) return !confirmed;
+    const superseded = confirmed && !(confirmed <= file.modified && file.modified <= Date.now() + 1);
+    return file.revision >= revision && !superseded;
+  }
+
+  /**
+   * Removes the temporary files of processes that were killed while they wrote.
+   * @param {string} directory
+   * @param {string} prefix
+   */
+  async #sweep(directory, prefix) {
+    this.#swept = true;
+    for (const name of await this.#fs.readdir(directory).catch(() => [])) {
+      if (!name.startsWith(prefix) || !/^[0-9a-f]{16}\.tmp$/.test(name.slice(prefix.length))) continue;
+      const path = this.#paths.join(directory, name);
+      try {
+        if (Date.now() - (await this.#fs.lstat(path)).mtimeMs > abandoned) await this.#fs.unlink(path);
+      } catch { /* another process was faster */ }
+    }
+  }
+}
+
+/**
+ * Describes a loaded state for a log.
+ * @param {Snapshot} state
+ */
+export function describeSaved({ revision, saved = 0 }) {
+  const seconds = (Date.now() - saved) / 1000;
+  const unit = Object.entries({ days: 86_400, hours: 3600, minutes: 60, seconds: 1 }).find(([, length]) => seconds >= 2 * length);
+  return `the keys of revision ${revision}, saved ${unit ? `${Math.floor(seconds / unit[1])} ${unit[0]}` : "a moment"} ago`;
+}
+
+/**
+ * @param {string} pattern
+ * @param {Snapshot} state
+ */
+function encode(pattern, { values, cluster, revision }) {
+  const keys = [...values].sort(([a], [b]) => (a < b ? -1 : 1)).map(([key, { stored, revision }]) => (
+    { key: subjectForm(key), ...(typeof stored === "string" ? { value: stored } : { base64: toBase64(stored) }), revision }
+  ));
+  return JSON.stringify({ format, pattern, cluster, revision, saved: new Date().toISOString().slice(0, 19) + "Z", keys }) + "\n";
+}
+
+/**
+ * @param {{cluster: string, revision: number, saved: any, keys: any}} fields
+ * @param {string} pattern
+ * @returns {Snapshot}
+ */
+function snapshotOf({ cluster, revision, saved, keys }, pattern) {
+  try {
+    /** @type {Map<string, Value>} */
+    const values = new Map();
+    for (const line of keys) if (matches(pattern, canonical(line.key))) values.set(keyOf(line), valueOf(line));
+    const time = typeof saved === "string" ? Date.parse(saved) : NaN;
+    const isValid = Array.isArray(keys) && values.size === keys.length && !Number.isNaN(time);
+    if (isValid) return { values, cluster, revision, saved: time };
+  } catch { /* as below */ }
+  throw new Error("it is corrupt: its keys or its time are invalid");
+}
+
+/** @param {any} line */
+function valueOf(line) {
+  const text = line.value ?? line.base64, stored = storedOf(line) ?? "";
+  const isText = typeof text === "string" && !/\p{Cs}/u.test(text);
+  if (!isText || "value" in line === "base64" in line || !isRevision(line.revision)) throw new Error();
+  return { stored, revision: line.revision, checksum: 0 };
+}
+
+/**
+ * @param {string} pattern
+ * @param {string} subject
+ */
+function matches(pattern, subject) {
+  const wanted = pattern.split("."), tokens = subject.split(".");
+  const fits = wanted.at(-1) === ">" ? tokens.length >= wanted.length : tokens.length === wanted.length;
+  return fits && wanted.every((token, i) => [tokens[i], "*", ">"].includes(token));
+}
+
+/** @param {any} number */
+function isRevision(number) {
+  return Number.isInteger(number) && number >= 0 && number <= 2 ** 64;
+}
+
+/** @param {string} pattern */
+function canonical(pattern) {
+  return pattern.replace(escapedSpace, decodeURIComponent);
+}
+
+/**
+ * @param {boolean} isRegular
+ * @param {number} size
+ */
+function check(isRegular, size) {
+  if (!isRegular) throw new Error("it is not a regular file");
+  if (size > maxBytes) throw new Error(`it is larger than ${maxBytes >> 20} MiB`);
+}
