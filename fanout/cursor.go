@@ -8,6 +8,8 @@ import (
 	"sort"
 	"sync/atomic"
 	"time"
+
+	"github.com/watchcast/watchcast/internal/timing"
 )
 
 // Cursor reads the events of a [Ring], starting above a given revision. One goroutine at a time may
@@ -323,7 +325,7 @@ func (c *Cursor) unpark(wake bool) {
 	}
 	c.ring.parked.Add(-1)
 	if wake {
-		signal(c.wake) // a no-op if the last signal is still pending
-		signal(c.kick)
+		timing.Wake(c.wake) // a no-op if the last signal is still pending
+		timing.Wake(c.kick)
 	}
 }

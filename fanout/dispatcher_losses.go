@@ -6,6 +6,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/watchcast/watchcast/internal/timing"
 )
 
 // gaps holds the ranges of revisions that the dispatcher missed because the ring wrapped around.
@@ -101,7 +103,7 @@ func (w *watcher) reportGaps(gaps *gaps) (cancel error) {
 	}
 	wake := w.pendingWake()
 	w.mu.Unlock()
-	signal(wake)
+	timing.Wake(wake)
 	return cancel
 }
 

@@ -3,6 +3,8 @@ package fanout
 import (
 	"sync/atomic"
 	"time"
+
+	"github.com/watchcast/watchcast/internal/timing"
 )
 
 // progress sends [Progress] events to the watchers that requested them. They share one ticker, which runs only
@@ -24,7 +26,7 @@ const progressSlice = 256 // watchers notified between two reads of the ring
 func (r *Registry) requestProgress() {
 	if f := r.feed.Load(); f != nil {
 		f.dispatcher.progress.requested.Store(true)
-		signal(f.dispatcher.cursor.wake)
+		timing.Wake(f.dispatcher.cursor.wake)
 	}
 }
 
@@ -103,6 +105,6 @@ func (w *watcher) noteProgress(e *Event, gaps *gaps) (cancel error) {
 	}
 	wake := w.pendingWake()
 	w.mu.Unlock()
-	signal(wake)
+	timing.Wake(wake)
 	return cancel
 }

@@ -4,6 +4,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/watchcast/watchcast/internal/timing"
 )
 
 // TestMirrorIgnoresStaleSignal: a loop over a mirror's changes iterates only when there are changes, even if it took
@@ -31,7 +33,7 @@ func TestMirrorIgnoresStaleSignal(t *testing.T) {
 			}
 			begun = true
 			for f := range m.followers {
-				signal(f.changed)
+				timing.Wake(f.changed)
 			}
 			time.AfterFunc(time.Second, func() { b.Put("k", nil) })
 		}

@@ -7,6 +7,8 @@ import (
 	"runtime"
 	"sync"
 	"sync/atomic"
+
+	"github.com/watchcast/watchcast/internal/timing"
 )
 
 // Watcher receives the events of one key or pattern through a bounded buffer. Get one from
@@ -337,7 +339,7 @@ func (w *watcher) deliver(events []*Event, gaps *gaps) (l losses) {
 	}
 	wake := w.pendingWake()
 	w.mu.Unlock()
-	signal(wake)
+	timing.Wake(wake)
 	return l
 }
 
@@ -397,7 +399,7 @@ func (w *watcher) receive(wait, waited bool) (e *Event, wake chan struct{}, err 
 	}
 	next := w.pendingWake() // for the next waiting consumer
 	w.mu.Unlock()
-	signal(next)
+	timing.Wake(next)
 	return e, nil, err
 }
 
@@ -415,7 +417,7 @@ func (w *watcher) stopWaiting() {
 	w.extra.waiting--
 	next := w.pendingWake() // pass on a signal that this consumer no longer needs; a spare one is harmless
 	w.mu.Unlock()
-	signal(next)
+	timing.Wake(next)
 }
 
 func (w *watcher) ready() <-chan struct{} {
@@ -424,7 +426,7 @@ func (w *watcher) ready() <-chan struct{} {
 	w.extra.usesReady, w.extra.armed = true, true
 	next := w.pendingWake()
 	w.mu.Unlock()
-	signal(next)
+	timing.Wake(next)
 	return wake
 }
 
@@ -505,7 +507,7 @@ func (w *watcher) finish(err error, drain bool) (toClose *replay) {
 	if unregister {
 		w.registry.remove(w)
 	}
-	signal(wake)
+	timing.Wake(wake)
 	return toClose
 }
 

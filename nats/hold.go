@@ -4,13 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"time"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nuid"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/timing"
 )
 
 const (
@@ -72,11 +72,7 @@ func (h *holder) run(ctx context.Context) error {
 	}
 	defer done()
 	err = h.create(ctx)
-	for err == nil {
-		sleep(ctx, ttl/4+rand.N(ttl/12+1))
-		if ctx.Err() != nil {
-			break
-		}
+	for err == nil && timing.Sleep(ctx, timing.Between(ttl/4, ttl/3)) {
 		err = h.renew(ctx)
 	}
 	if ctx.Err() == nil {
@@ -102,7 +98,8 @@ func (h *holder) create(ctx context.Context) error {
 // put puts the key. It retries until a node replies and, if h.retry is set, until the put is allowed.
 func (h *holder) put(ctx context.Context, o ...WriteOption) error {
 	o = append(o, TTL(h.ttl), RequestID(nuid.Next())) // the same ID each time, so that the put takes effect once
-	for backoff := steadyBackoff; ; {
+	var backoff timing.Backoff
+	for {
 		revision, err := h.client.Put(ctx, h.key, h.value, o...)
 		if errors.Is(err, ErrUnknownOutcome) {
 			h.pendingPut = o
@@ -117,11 +114,11 @@ func (h *holder) put(ctx context.Context, o ...WriteOption) error {
 		case rejected != holdOK && h.retry:
 			h.rejections++
 			h.setState(rejected, err)
-			backoff = min(2*backoff, maxHoldBackoff)
-			sleep(ctx, backoff/2+rand.N(backoff/2))
+			pause := backoff.Next(2*steadyBackoff, maxHoldBackoff)
+			timing.Sleep(ctx, timing.Between(pause/2, pause))
 		case noLeader(err) || errors.Is(err, ErrUnknownOutcome):
 			h.setState(holdUnreachable, err)
-			sleep(ctx, steadyBackoff)
+			timing.Sleep(ctx, steadyBackoff)
 		default:
 			return err
 		}
@@ -217,7 +214,7 @@ func (h *holder) awaitLeader(ctx context.Context) {
 		case ctx.Err() != nil:
 		case noLeader(err):
 			h.setState(holdUnreachable, err)
-			sleep(ctx, steadyBackoff)
+			timing.Sleep(ctx, steadyBackoff)
 		default:
 			h.setState(holdOK, nil)
 			return

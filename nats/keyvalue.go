@@ -7,7 +7,6 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"strconv"
 	"strings"
 	"time"
@@ -16,6 +15,7 @@ import (
 	"github.com/nats-io/nuid"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -165,7 +165,8 @@ func (c *Client) Update(ctx context.Context, key string, change func(old []byte)
 	}
 	ctx, cancel := c.withTimeout(ctx)
 	defer cancel()
-	for pause := time.Millisecond; ; pause = min(2*pause, steadyBackoff) {
+	var backoff timing.Backoff
+	for {
 		e, err := c.Get(ctx, key)
 		exists := err == nil
 		if err != nil && !errors.Is(err, ErrNotFound) {
@@ -186,9 +187,8 @@ func (c *Client) Update(ctx context.Context, key string, change func(old []byte)
 		if !errors.Is(err, ErrConflict) && !errors.Is(err, ErrNotFound) {
 			return revision, err
 		}
-		select {
-		case <-time.After(rand.N(pause)): // others are changing the key, too
-		case <-ctx.Done():
+		pause := backoff.Next(time.Millisecond, steadyBackoff) // others are also changing the key
+		if !timing.Sleep(ctx, timing.Between(0, pause)) {
 			return 0, err
 		}
 	}

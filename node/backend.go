@@ -8,10 +8,10 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/internal/logging"
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/nats/service"
-	"github.com/watchcast/watchcast/node/internal/lifecycle"
 )
 
 // backend serves key-value requests from NATS and HTTP. With a leaderTerm it is a [service.Backend]: it accepts
@@ -227,7 +227,7 @@ func (n *Node) startReplica() error {
 			r, err := n.newReplica()
 			if err != nil {
 				n.log.Warn("cannot serve stale reads over NATS; retrying", "error", err)
-				lifecycle.Pause(ctx, leadRetry)
+				timing.Sleep(ctx, leadRetry)
 				continue
 			}
 			close(n.reads.recovery.serving)

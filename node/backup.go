@@ -15,6 +15,7 @@ import (
 
 	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/internal/archive"
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/node/internal/backups"
 	"github.com/watchcast/watchcast/node/internal/consensus"
 	"github.com/watchcast/watchcast/node/internal/datadir"
@@ -74,7 +75,7 @@ func (n *Node) hasNoLeader(ctx context.Context) bool {
 	if n.dir == nil || n.members.Removed.Load() || n.members.Joining.Load() || len(n.servers()) == 0 {
 		return false
 	}
-	for end := time.Now().Add(recoveryTimeout + 2*n.config.ElectionTimeout); n.Leader() == ""; lifecycle.Pause(ctx, consensus.LeaderPoll) {
+	for end := time.Now().Add(recoveryTimeout + 2*n.config.ElectionTimeout); n.Leader() == ""; timing.Sleep(ctx, consensus.LeaderPoll) {
 		if ctx.Err() != nil {
 			return false
 		}

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/node/internal/errs"
-	"github.com/watchcast/watchcast/node/internal/lifecycle"
 )
 
 const (
@@ -37,10 +37,10 @@ func (t *leaderTerm) expire(ctx context.Context) {
 			if wait <= 0 {
 				err := t.recordTime()
 				if errors.Is(err, errs.ErrRestoring) {
-					lifecycle.Pause(ctx, restoringRetry)
+					timing.Sleep(ctx, restoringRetry)
 				} else if err != nil && ctx.Err() == nil {
 					n.log.Warn("cannot remove expired keys; retrying", "error", err)
-					lifecycle.Pause(ctx, expireRetry)
+					timing.Sleep(ctx, expireRetry)
 				}
 				continue
 			}
@@ -92,10 +92,7 @@ type reading struct {
 
 func (c *clock) set(now time.Duration) {
 	c.since.Store(&reading{now, time.Now()})
-	select {
-	case c.moved <- struct{}{}:
-	default: // a signal is already pending
-	}
+	timing.Wake(c.moved)
 }
 
 func (c *clock) now() time.Duration {
@@ -148,7 +145,7 @@ func (n *Node) renew(t *leaderTerm, c fsm.Command) error {
 	first := len(n.renewals.waiting) == 1
 	n.renewals.mu.Unlock()
 	if first {
-		lifecycle.Pause(t.over, renewalDelay)
+		timing.Sleep(t.over, renewalDelay)
 		n.renewals.mu.Lock()
 		all := n.renewals.waiting
 		n.renewals.waiting = nil

@@ -9,6 +9,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/node/internal/consensus"
 	"github.com/watchcast/watchcast/node/internal/errs"
@@ -299,8 +300,8 @@ const (
 // isolation decides when to disconnect clients that may have nowhere else to go. They then reconnect here, and the delay
 // before the next disconnect grows.
 type isolation struct {
-	next  time.Time     // earliest time of the next disconnect
-	pause time.Duration // delay between that disconnect and the following one
+	next    time.Time      // earliest time of the next disconnect
+	backoff timing.Backoff // between disconnects
 
 	sent atomic.Pointer[time.Time] // time of the last disconnect, or nil
 }
@@ -310,15 +311,16 @@ type isolation struct {
 func (i *isolation) due(now time.Time, serving bool, isolated func() bool) bool {
 	switch {
 	case serving:
-		i.next, i.pause = now.Add(health.ElectionTime), isolationPause
+		i.next = now.Add(health.ElectionTime)
+		i.backoff.Reset()
 		return false
-	case i.pause == 0: // the node has just started, and the other nodes may start later
-		i.next, i.pause = now.Add(isolationPause), isolationPause
+	case i.next.IsZero(): // the node has just started, and the other nodes may start later
+		i.next = now.Add(isolationPause)
 		return false
 	case now.Before(i.next) || !isolated():
 		return false
 	}
-	i.next, i.pause = now.Add(i.pause), min(2*i.pause, isolationMaxPause)
+	i.next = now.Add(i.backoff.Next(isolationPause, isolationMaxPause))
 	i.sent.Store(&now)
 	return true
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/internal/logging"
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats/service"
 	"github.com/watchcast/watchcast/node/internal/consensus"
 	"github.com/watchcast/watchcast/node/internal/errs"
@@ -101,7 +102,7 @@ func (n *Node) beginTerm(ctx context.Context) *leaderTerm {
 		for ctx.Err() == nil {
 			if err := t.run(ctx); err != nil && ctx.Err() == nil {
 				n.log.Error("cannot serve as the leader; retrying", "term", t.term, "error", err)
-				lifecycle.Pause(ctx, leadRetry)
+				timing.Sleep(ctx, leadRetry)
 			}
 		}
 	}()
@@ -133,8 +134,7 @@ func (t *leaderTerm) run(ctx context.Context) error {
 		return nil
 	}
 	if !n.publishing.HearsLeader() && n.consensus.Auth.MissesMember() {
-		lifecycle.Pause(ctx, n.config.listenTime()) // see publishingCluster.GivenUp
-		if ctx.Err() != nil {
+		if !timing.Sleep(ctx, n.config.listenTime()) { // see publishingCluster.GivenUp
 			return nil
 		}
 	}
@@ -254,7 +254,7 @@ func (t *leaderTerm) transferIfUnfit(ctx context.Context) {
 		if err := n.consensus.TransferLeadership(ctx, v.Successor); err != nil && ctx.Err() == nil {
 			n.log.Warn("leadership transfer failed; retrying", "error", err)
 		}
-		lifecycle.Pause(ctx, transferRetry)
+		timing.Sleep(ctx, transferRetry)
 	}
 }
 

@@ -11,10 +11,10 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats/service"
 	"github.com/watchcast/watchcast/node/internal/errs"
 	"github.com/watchcast/watchcast/node/internal/kvapi"
-	"github.com/watchcast/watchcast/node/internal/lifecycle"
 )
 
 // Get returns the entry of key, or [fsm.ErrNotFound]. Its [ReadOption] determines how long it may block. The
@@ -167,7 +167,7 @@ func (n *Node) linearize(ctx context.Context) error {
 func (n *Node) catchUpWithLeader() error {
 	ctx, cancel := context.WithTimeout(n.life.Context(), catchUpTimeout)
 	defer cancel()
-	lifecycle.Pause(ctx, time.Until(n.reads.lastQuery.Add(queryInterval)))
+	timing.Sleep(ctx, time.Until(n.reads.lastQuery.Add(queryInterval)))
 	n.reads.lastQuery = time.Now()
 	// List a single key, which need not exist. Every release includes its revision in the response.
 	r, err := http.NewRequestWithContext(ctx, http.MethodHead, kvapi.KVPath+"?match=-", nil)
@@ -218,10 +218,7 @@ func (g *readGate) wait(ctx context.Context) error {
 	}
 	round := g.next
 	g.mu.Unlock()
-	select {
-	case g.wake <- struct{}{}:
-	default:
-	}
+	timing.Wake(g.wake)
 	select {
 	case <-round.done:
 		return round.err

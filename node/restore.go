@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/node/internal/consensus"
 	"github.com/watchcast/watchcast/node/internal/errs"
 	"github.com/watchcast/watchcast/node/internal/lifecycle"
@@ -176,7 +177,7 @@ func (n *Node) install(b *fsm.Backup, revision uint64, settle time.Duration) err
 		if failed := n.Err(); failed != nil {
 			return fmt.Errorf("%w: the backup is restored on this node, but possibly not on the others; restore it again: %w", ErrUnknownOutcome, failed)
 		}
-		lifecycle.Pause(ctx, consensus.LeaderPoll)
+		timing.Sleep(ctx, consensus.LeaderPoll)
 	}
 	return nil
 }

@@ -15,9 +15,9 @@ import (
 	"github.com/watchcast/watchcast/internal/logging"
 	"github.com/watchcast/watchcast/internal/reload"
 	"github.com/watchcast/watchcast/internal/textfile"
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/node/internal/errs"
 	"github.com/watchcast/watchcast/node/internal/httpapi"
-	"github.com/watchcast/watchcast/node/internal/lifecycle"
 	"github.com/watchcast/watchcast/node/internal/transport"
 )
 
@@ -71,7 +71,7 @@ func (c *Config) secrets() (all []string, err error) {
 // which would otherwise delay the next connection, possibly during a failover.
 func (n *Node) followSecrets(ctx context.Context) {
 	known, _ := n.config.secrets()
-	for lifecycle.Pause(ctx, reload.Period); ctx.Err() == nil; lifecycle.Pause(ctx, reload.Period) {
+	for timing.Sleep(ctx, reload.Period) {
 		now, err := n.config.secrets()
 		if err != nil {
 			n.log.Error("cannot use the new cluster secrets; keeping the previous ones", "error", err)

@@ -15,6 +15,7 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/internal/logging"
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats/service"
 	"github.com/watchcast/watchcast/node/internal/broker"
 	"github.com/watchcast/watchcast/node/internal/consensus"
@@ -317,7 +318,7 @@ func (n *Node) reportStartup(ctx context.Context) {
 	var reported string
 	var at time.Time
 	for {
-		lifecycle.Pause(ctx, n.config.tuning.StartupReport)
+		timing.Sleep(ctx, n.config.tuning.StartupReport)
 		if ctx.Err() != nil || n.life.Closing() || n.members.Removed.Load() || n.Err() != nil { // these are logged elsewhere
 			return
 		}

@@ -12,12 +12,12 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/nats/service"
 	"github.com/watchcast/watchcast/node/internal/errs"
 	"github.com/watchcast/watchcast/node/internal/httpapi"
 	"github.com/watchcast/watchcast/node/internal/kvapi"
-	"github.com/watchcast/watchcast/node/internal/lifecycle"
 	"github.com/watchcast/watchcast/node/internal/transport"
 )
 
@@ -127,7 +127,7 @@ func (s webKeys) CatchUp(ctx context.Context) error {
 		if err == nil {
 			break
 		}
-		lifecycle.Pause(ctx, watchStartPause)
+		timing.Sleep(ctx, watchStartPause)
 		if ctx.Err() != nil || s.node.life.Closing() {
 			return &protocol.Error{Code: protocol.CodeUnavailable, Description: "this node cannot catch up with the leader; use another node"}
 		}

@@ -42,6 +42,7 @@ import (
 	"github.com/nats-io/nuid"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats"
 )
 
@@ -201,12 +202,7 @@ func (l *Lock) keepAlive(renew func(context.Context) error, until time.Time) {
 	})
 	defer expiry.Stop()
 	next := until.Add(l.ttl/4 - l.lease())
-	for {
-		select {
-		case <-time.After(time.Until(next)):
-		case <-l.ctx.Done():
-			return
-		}
+	for timing.Sleep(l.ctx, time.Until(next)) {
 		sent := time.Now()                                             // the store restarts the TTL no earlier than this
 		ctx, cancel := context.WithDeadline(l.ctx, until.Add(l.ttl/4)) // or the client's timeout would apply
 		err := renew(ctx)

@@ -1,7 +1,6 @@
 package publisher
 
 import (
-	"context"
 	"sync/atomic"
 	"time"
 
@@ -32,19 +31,6 @@ func (p *pace) observe(now time.Time, took time.Duration) {
 	}
 	p.last = now
 	p.roundTrip.Add((int64(took) - p.roundTrip.Load()) / 16) // smoothed, so that one late reply has little effect
-}
-
-// sleep waits for the given pause. It returns the cause of ctx if that ends first.
-func sleep(ctx context.Context, pause time.Duration) error {
-	if pause == 0 {
-		return context.Cause(ctx)
-	}
-	select {
-	case <-time.After(pause):
-		return nil
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	}
 }
 
 // pause returns how long to wait after publishing events, which must not be empty.

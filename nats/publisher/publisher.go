@@ -14,6 +14,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -282,7 +283,7 @@ func (p *Publisher) Acknowledge(k protocol.Ack) {
 	lost, changed := p.o.Acks.receive(k, p.confirmed.Load(), time.Now())
 	p.signalProgress()
 	if changed {
-		signal(p.urgent)
+		timing.Wake(p.urgent)
 	}
 	if lost != nil {
 		select {
@@ -448,12 +449,4 @@ func (p *Publisher) signalProgress() {
 	defer p.mu.Unlock()
 	close(p.progress)
 	p.progress = make(chan struct{})
-}
-
-// signal sends to a channel with one slot, and does nothing if the slot is taken.
-func signal(ch chan<- struct{}) {
-	select {
-	case ch <- struct{}{}:
-	default:
-	}
 }

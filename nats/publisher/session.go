@@ -12,6 +12,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -42,7 +43,7 @@ func (s *session) publishEvents(ctx context.Context) error {
 		return err
 	}
 	close(s.begun)
-	signal(s.dirty)
+	timing.Wake(s.dirty)
 	if err := s.waitForNodes(ctx); err != nil {
 		return err
 	}
@@ -54,7 +55,7 @@ func (s *session) publishEvents(ctx context.Context) error {
 		}
 		after = p.o.After
 		p.published.Store(after)
-		signal(s.dirty)
+		timing.Wake(s.dirty)
 	}
 	cursor := p.o.Ring.Cursor(after)
 	defer cursor.Close()
@@ -83,14 +84,14 @@ func (s *session) publishEvents(ctx context.Context) error {
 		p.published.Store(cursor.Last())
 		pause := p.pause(events)
 		clear(events)
-		signal(s.dirty)
+		timing.Wake(s.dirty)
 		since += len(events)
 		if since >= protocol.BeaconEvents {
 			since = 0
-			signal(s.beacons)
+			timing.Wake(s.beacons)
 		}
-		if err := sleep(ctx, pause); err != nil {
-			return err
+		if !timing.Sleep(ctx, pause) {
+			return context.Cause(ctx)
 		}
 	}
 }
@@ -121,7 +122,7 @@ func (s *session) waitForNodes(ctx context.Context) error {
 		if err := p.publishBeacon(false); err != nil { // the route may exist by now
 			return err
 		}
-		signal(s.dirty)
+		timing.Wake(s.dirty)
 	}
 }
 
@@ -190,7 +191,7 @@ func (s *session) reset(lost protocol.Range) error {
 		before := p.resets.Load()
 		swapped = p.resets.CompareAndSwap(before, &resets{count: before.count + 1, last: &lost})
 	}
-	signal(p.urgent) // the next beacon notifies the clients
+	timing.Wake(p.urgent) // the next beacon notifies the clients
 	p.o.Logger.Warn("events may not have been published", "from", lost.From, "to", lost.To)
 	return nil
 }
@@ -379,6 +380,6 @@ func (s *session) publishBeacons(ctx context.Context) error {
 		if err := p.publishBeacon(false); err != nil {
 			return err
 		}
-		signal(s.dirty)
+		timing.Wake(s.dirty)
 	}
 }

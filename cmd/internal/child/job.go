@@ -16,6 +16,8 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"github.com/watchcast/watchcast/internal/timing"
 )
 
 const (
@@ -124,7 +126,8 @@ func (j *Job) supervise() {
 func (j *Job) stopRest() {
 	// A daemon that was started on a script's last line needs a moment to leave the session.
 	start := time.Now()
-	for pause := time.Millisecond; j.alive(); pause = min(2*pause, settle/2) {
+	var backoff timing.Backoff
+	for j.alive() {
 		mu.Lock()
 		if !j.terminated && time.Since(start) >= settle {
 			j.stop(syscall.SIGTERM, j.options.Grace)
@@ -137,7 +140,7 @@ func (j *Job) stopRest() {
 		if overdue {
 			return
 		}
-		time.Sleep(pause)
+		time.Sleep(backoff.Next(time.Millisecond, settle/2))
 	}
 }
 

@@ -13,6 +13,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/cmd/internal/report"
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
@@ -119,7 +120,7 @@ func (f *fleet) watch(ctx context.Context, pattern string, maxKeys int, failed *
 				f.mu.Lock()
 				handle(u)
 				f.mu.Unlock()
-				connect.Notify(f.changed)
+				timing.Wake(f.changed)
 			}
 			err = w.Err()
 		}
@@ -129,7 +130,7 @@ func (f *fleet) watch(ctx context.Context, pattern string, maxKeys int, failed *
 		f.mu.Lock()
 		*failed = fmt.Errorf("cannot read %s: %s", pattern, connect.ErrorText(err))
 		f.mu.Unlock()
-		connect.Notify(f.changed)
+		timing.Wake(f.changed)
 	})
 }
 

@@ -11,6 +11,7 @@ import (
 	natsgo "github.com/nats-io/nats.go"
 	"github.com/nats-io/nuid"
 
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/nats/protocol"
 
@@ -122,9 +123,7 @@ func (r remote) put(ctx context.Context, key, value string) {
 			m.Header.Set(protocol.HeaderRequestID, nuid.Next())
 			began = time.Now()
 		}
-		select {
-		case <-time.After(writeRetry):
-		case <-ctx.Done():
+		if !timing.Sleep(ctx, writeRetry) {
 			return
 		}
 	}

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"time"
+
+	"github.com/watchcast/watchcast/internal/timing"
 )
 
 const (
@@ -34,9 +36,7 @@ func retry(ctx context.Context, lastReport time.Time, report func(error), try fu
 			report(err)
 			last, lastReport = err.Error(), time.Now()
 		}
-		select {
-		case <-time.After(retryDelay):
-		case <-ctx.Done():
+		if !timing.Sleep(ctx, retryDelay) {
 			return ctx.Err()
 		}
 	}

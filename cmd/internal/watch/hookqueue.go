@@ -18,6 +18,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/hook"
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/clusterid"
+	"github.com/watchcast/watchcast/internal/timing"
 )
 
 // hookBacklog is the maximum number of changed keys that can be queued for the command.
@@ -93,7 +94,7 @@ func (h *hookQueue) add(e *fanout.Event, cluster string) error {
 			return nil
 		}
 	}
-	connect.Notify(h.added)
+	timing.Wake(h.added)
 	return nil
 }
 
@@ -119,7 +120,7 @@ func (h *hookQueue) next() (e *fanout.Event, finishing bool) {
 	key := h.order[0]
 	e, h.order = h.waiting[key], h.order[1:]
 	delete(h.waiting, key)
-	connect.Notify(h.room)
+	timing.Wake(h.room)
 	return e, false
 }
 
@@ -128,7 +129,7 @@ func (h *hookQueue) finish() {
 	h.mu.Lock()
 	h.finishing = true
 	h.mu.Unlock()
-	connect.Notify(h.added)
+	timing.Wake(h.added)
 	<-h.done
 }
 

@@ -19,6 +19,7 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/internal/archive"
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/node/internal/datadir"
 	"github.com/watchcast/watchcast/node/internal/lifecycle"
 )
@@ -91,7 +92,7 @@ func (s *Schedule) Run(ctx context.Context) {
 		if err != nil {
 			next = time.Now().Add(min(s.options.Every, retryPause))
 		}
-		lifecycle.Pause(ctx, time.Until(next))
+		timing.Sleep(ctx, time.Until(next))
 	}
 }
 
@@ -133,7 +134,7 @@ func (s *Schedule) round(ctx context.Context) (next time.Time, err error) {
 	end := time.Now().Add(s.options.Every)
 	last, old, err := s.scan(cluster.ID, end)
 	if turn := s.turn(); err == nil && turn > 0 && !time.Now().Before(s.Due()) {
-		lifecycle.Pause(ctx, turn)
+		timing.Sleep(ctx, turn)
 		last, old, err = s.scan(cluster.ID, end)
 	}
 	if err != nil {

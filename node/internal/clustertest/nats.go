@@ -10,10 +10,10 @@ import (
 
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/node/internal/consensus"
-	"github.com/watchcast/watchcast/node/internal/lifecycle"
 )
 
 // Connect returns an ordinary client connection.
@@ -29,7 +29,7 @@ func Request(t *testing.T, conn *natsgo.Conn, subject string, value []byte) *nat
 	for {
 		reply, err := conn.RequestWithContext(ctx, subject, value)
 		if errors.Is(err, natsgo.ErrNoResponders) { // the leader's subscription has not arrived yet
-			lifecycle.Pause(ctx, consensus.LeaderPoll)
+			timing.Sleep(ctx, consensus.LeaderPoll)
 			continue
 		}
 		if err != nil {

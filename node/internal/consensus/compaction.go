@@ -9,6 +9,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/node/internal/raftstore"
 )
 
@@ -84,10 +85,7 @@ func (c *compaction) ApplyBatch(logs []*raft.Log) []any {
 	c.logEntries += int64(len(logs))
 	if c.logBytes >= c.dueAt {
 		c.dueAt = c.logBytes + c.limit() // when to retry if this snapshot fails
-		select {
-		case c.due <- struct{}{}:
-		default:
-		}
+		timing.Wake(c.due)
 	}
 	return results
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/node/internal/transport"
 )
 
@@ -116,10 +117,7 @@ func (p *Participant) hasExited(ctx context.Context, id string, address raft.Ser
 		if errors.Is(err, syscall.ECONNREFUSED) {
 			return true
 		}
-		select {
-		case <-time.After(deadLeaderPause):
-		case <-ctx.Done():
-		}
+		timing.Sleep(ctx, deadLeaderPause)
 	}
 	return false
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/node/internal/errs"
 	"github.com/watchcast/watchcast/node/internal/raftstore"
 )
@@ -57,10 +58,7 @@ func (m *machine) ApplyBatch(logs []*raft.Log) []any {
 	}
 	for _, l := range logs {
 		if l.Type == raft.LogConfiguration { // a follower's only notification of a change
-			select {
-			case m.membersChanged <- struct{}{}:
-			default:
-			}
+			timing.Wake(m.membersChanged)
 		}
 	}
 	began := time.Now()

@@ -8,6 +8,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
@@ -81,10 +82,7 @@ func (p *Participant) successor(ctx context.Context, to string, term, last uint6
 			}
 			return raft.Server{}, fmt.Errorf("%w: %s: %w", errs.ErrNoTransfer, lacking, context.Cause(ctx))
 		}
-		select {
-		case <-time.After(transferPoll):
-		case <-ctx.Done():
-		}
+		timing.Sleep(ctx, transferPoll)
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/node/internal/raftstore"
 	"github.com/watchcast/watchcast/node/internal/transport"
 )
@@ -106,10 +107,7 @@ func (t Transport) appendChunk(
 	if err == nil && resp.Term <= args.Term { // a node in a higher term does not follow this leader
 		t.Acks.Note(id, Heartbeat{Term: args.Term, Begun: begun, Heard: time.Now(), LastIndex: resp.LastLog})
 		if !resp.Success && args.PrevLogEntry == 0 && len(args.Entries) > 0 {
-			select {
-			case t.logRejected <- struct{}{}:
-			default:
-			}
+			timing.Wake(t.logRejected)
 		}
 	}
 	return err

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
@@ -30,10 +31,7 @@ func (s *Server) ready(w http.ResponseWriter, r *http.Request) {
 	defer cancel()
 	reason := s.backend.Unready()
 	for reason != "" && ctx.Err() == nil && !s.backend.Closing() {
-		select {
-		case <-time.After(readyPoll):
-		case <-ctx.Done():
-		}
+		timing.Sleep(ctx, readyPoll)
 		reason = s.backend.Unready()
 	}
 	if reason != "" {

@@ -21,6 +21,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/nats/service"
 )
@@ -327,9 +328,7 @@ func (h *Handler) attempt(w http.ResponseWriter, r *http.Request, body []byte, r
 				return
 			}
 		}
-		select {
-		case <-time.After(retryDelay):
-		case <-ctx.Done():
+		if !timing.Sleep(ctx, retryDelay) {
 			if admission.Err() != nil && !errors.Is(rejected, errNoResponse) {
 				rejected = context.Cause(admission)
 			}

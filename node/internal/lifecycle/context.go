@@ -4,6 +4,8 @@ import (
 	"context"
 	"io"
 	"time"
+
+	"github.com/watchcast/watchcast/internal/timing"
 )
 
 var processStart = time.Now()
@@ -14,16 +16,7 @@ func UntilTick(period time.Duration) time.Duration { return period - time.Since(
 
 // Tick waits for [UntilTick], and returns false if ctx ends before that.
 func Tick(ctx context.Context, period time.Duration) bool {
-	Pause(ctx, UntilTick(period))
-	return ctx.Err() == nil
-}
-
-// Pause waits for d, or until ctx ends.
-func Pause(ctx context.Context, d time.Duration) {
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
-	}
+	return timing.Sleep(ctx, UntilTick(period))
 }
 
 // Reader returns a reader that fails with the cause of ctx once ctx is done.

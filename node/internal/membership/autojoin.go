@@ -10,9 +10,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/node/internal/datadir"
 	"github.com/watchcast/watchcast/node/internal/errs"
-	"github.com/watchcast/watchcast/node/internal/lifecycle"
 )
 
 // autoJoinRetry is the pause between join attempts. A join may be blocked until an operator acts.
@@ -54,7 +54,7 @@ func (m *Members) autoJoin(ctx context.Context) {
 		}
 		why := errs.Text(err)
 		m.Waiting.Store(&why) // logged periodically while the node is not ready
-		lifecycle.Pause(ctx, autoJoinRetry)
+		timing.Sleep(ctx, autoJoinRetry)
 	}
 	m.Waiting.Store(nil)
 	m.log.Info("accepted by the cluster")

@@ -13,9 +13,9 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/node/internal/datadir"
 	"github.com/watchcast/watchcast/node/internal/errs"
-	"github.com/watchcast/watchcast/node/internal/lifecycle"
 )
 
 const (
@@ -65,7 +65,7 @@ func (m *Members) bootstrap(ctx context.Context) {
 				m.log.Warn(d.Why)
 			}
 		}
-		lifecycle.Pause(ctx, wait)
+		timing.Sleep(ctx, wait)
 		if d.Propose == nil {
 			wait = min(2*wait, maxBootstrapPause)
 		}
@@ -76,9 +76,9 @@ func (m *Members) bootstrap(ctx context.Context) {
 // there is a route to that leader's server, its beacon arrives within three fifths of that time, so a late route
 // extends the wait.
 func (m *Members) listenFirst(ctx context.Context) {
-	lifecycle.Pause(ctx, m.options.ListenFirst)
+	timing.Sleep(ctx, m.options.ListenFirst)
 	if newest := m.host.NewestRoute(); !newest.IsZero() {
-		lifecycle.Pause(ctx, time.Until(newest.Add(m.options.ListenFirst*3/5)))
+		timing.Sleep(ctx, time.Until(newest.Add(m.options.ListenFirst*3/5)))
 	}
 }
 

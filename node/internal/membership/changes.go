@@ -9,9 +9,9 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/watchcast/watchcast/internal/logging"
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/node/internal/consensus"
 	"github.com/watchcast/watchcast/node/internal/errs"
-	"github.com/watchcast/watchcast/node/internal/lifecycle"
 	"github.com/watchcast/watchcast/node/internal/transport"
 )
 
@@ -74,7 +74,7 @@ func (m *Members) AddVoter(ctx context.Context, id, address string) error {
 		if !errors.Is(err, errs.ErrNotCaughtUp) || ctx.Err() != nil {
 			return err
 		}
-		lifecycle.Pause(ctx, joinPoll)
+		timing.Sleep(ctx, joinPoll)
 	}
 }
 
@@ -219,7 +219,7 @@ func (m *Members) awaitLeader(ctx context.Context, id string) error {
 		} else if leader != "" {
 			return fmt.Errorf("%w: %s was elected instead of %s", errs.ErrNoTransfer, leader, id)
 		}
-		lifecycle.Pause(ctx, consensus.LeaderPoll)
+		timing.Sleep(ctx, consensus.LeaderPoll)
 	}
 	return fmt.Errorf("%w: %w", errs.ErrNoTransfer, context.Cause(ctx))
 }

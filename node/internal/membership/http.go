@@ -14,10 +14,10 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/watchcast/watchcast/internal/jsonerr"
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/node/internal/consensus"
 	"github.com/watchcast/watchcast/node/internal/errs"
 	"github.com/watchcast/watchcast/node/internal/httpapi"
-	"github.com/watchcast/watchcast/node/internal/lifecycle"
 	"github.com/watchcast/watchcast/node/internal/transport"
 )
 
@@ -152,7 +152,7 @@ func (m *Members) awaitLeaderChange(ctx context.Context, id, before string) {
 		if leader := m.Consensus.Leader(); leader != "" && (leader == id || id == "" && leader != before) {
 			return
 		}
-		lifecycle.Pause(ctx, consensus.LeaderPoll)
+		timing.Sleep(ctx, consensus.LeaderPoll)
 	}
 }
 
@@ -201,7 +201,7 @@ func (m *Members) Ask(ctx context.Context, c change) error {
 		if errors.Is(err, errs.ErrNoTransfer) && limited && time.Until(end) < m.transferTimeout() {
 			return err
 		}
-		lifecycle.Pause(ctx, consensus.LeaderPoll)
+		timing.Sleep(ctx, consensus.LeaderPoll)
 	}
 }
 

@@ -15,9 +15,9 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/watchcast/watchcast/internal/kverr"
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/node/internal/consensus"
 	"github.com/watchcast/watchcast/node/internal/errs"
-	"github.com/watchcast/watchcast/node/internal/lifecycle"
 	"github.com/watchcast/watchcast/node/internal/transport"
 )
 
@@ -78,8 +78,7 @@ func (m *Members) Join(ctx context.Context) error {
 		m.log.Debug("not admitted to the cluster yet", "error", err)
 		why := joining + ": " + errs.Text(err)
 		m.Waiting.Store(&why)
-		lifecycle.Pause(ctx, joinRetry)
-		if ctx.Err() != nil {
+		if !timing.Sleep(ctx, joinRetry) {
 			return fmt.Errorf("%w %s, not within %v: %w", errs.ErrJoin, redactURL(join), time.Since(began).Round(time.Second), err)
 		}
 	}
@@ -157,7 +156,7 @@ func (m *Members) finishJoin(ctx context.Context) {
 			}
 			return
 		}
-		lifecycle.Pause(ctx, joinPoll)
+		timing.Sleep(ctx, joinPoll)
 	}
 }
 
@@ -186,7 +185,7 @@ func (m *Members) requestPromotion(ctx context.Context) bool {
 		errors.Is(err, errs.ErrUnknownMember) || errs.Retryable(err):
 	default:
 		m.log.Warn("not promoted to voter yet; retrying", "error", err)
-		lifecycle.Pause(ctx, joinRetry)
+		timing.Sleep(ctx, joinRetry)
 	}
 	return false
 }
@@ -239,7 +238,7 @@ func (m *Members) AwaitCluster(ctx context.Context) error {
 		if err := m.Outside(); err != nil {
 			return err
 		}
-		lifecycle.Pause(ctx, consensus.LeaderPoll)
+		timing.Sleep(ctx, consensus.LeaderPoll)
 	}
 	return nil
 }

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -19,18 +20,19 @@ func (p *Publishing) announceRoutes(ctx context.Context) {
 	defer tick.Stop()
 	var announced map[string]uint64
 	var due time.Time
-	pause := routePoll
+	var backoff timing.Backoff
 	for !p.received.Known() {
 		now, routes := time.Now(), p.Routes()
 		p.since.note(routes, now)
 		if !maps.Equal(routes, announced) {
-			announced, due, pause = routes, now, routePoll
+			announced, due = routes, now
+			backoff.Reset()
 		}
 		// Resend with backoff: the other nodes may not be listening yet, and there may be no leader for a long
 		// time.
 		if cluster, ok := p.cluster.Cluster(); ok && len(routes) > 0 && !now.Before(due) {
 			p.send(protocol.Ack{Cluster: cluster.ID, Node: p.options.Node, Routes: routes})
-			due, pause = now.Add(pause), min(2*pause, protocol.BeaconPeriod)
+			due = now.Add(backoff.Next(routePoll, protocol.BeaconPeriod))
 		}
 		select {
 		case <-tick.C:

@@ -12,6 +12,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/node/internal/datadir"
 )
 
@@ -146,10 +147,7 @@ func (k *knownSnapshots) noteCorruption(id string, err error) error {
 	if k.corrupt[id] == nil {
 		k.corrupt[id] = fmt.Errorf("%w: %s: %w", ErrCorruptSnapshot, id, err)
 		k.count++
-		select {
-		case k.found <- struct{}{}:
-		default:
-		}
+		timing.Wake(k.found)
 	}
 	return k.corrupt[id]
 }

@@ -16,9 +16,9 @@ import (
 
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
-	"github.com/watchcast/watchcast/node/internal/lifecycle"
 )
 
 // brokerCluster starts an in-process cluster of three external NATS servers. again restarts one of them on the
@@ -90,7 +90,7 @@ func TestRollingRestartOfExternalNATS(t *testing.T) {
 					return
 				}
 				at = revision
-				lifecycle.Pause(ctx, 2*time.Millisecond) // leaves CPU time for other tests
+				timing.Sleep(ctx, 2*time.Millisecond) // leaves CPU time for other tests
 			}
 		})
 	}

@@ -17,11 +17,11 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 	"github.com/watchcast/watchcast/node/internal/consensus"
-	"github.com/watchcast/watchcast/node/internal/lifecycle"
 )
 
 // wantAllChanges checks that a watcher received every acknowledged change, once and in order.
@@ -223,7 +223,7 @@ func TestRollingRestart(t *testing.T) {
 		wg.Go(func() {
 			for j := 0; ctx.Err() == nil; j++ {
 				c.put(ctx, fmt.Sprintf("w%d.%d", i, j))
-				lifecycle.Pause(ctx, consensus.LeaderPoll)
+				timing.Sleep(ctx, consensus.LeaderPoll)
 			}
 		})
 	}

@@ -20,12 +20,12 @@ import (
 
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 	"github.com/watchcast/watchcast/node/internal/consensus"
 	"github.com/watchcast/watchcast/node/internal/datadir"
 	"github.com/watchcast/watchcast/node/internal/errs/errstest"
-	"github.com/watchcast/watchcast/node/internal/lifecycle"
 )
 
 // heldLog is a log handler that blocks at a certain message until it is released. It keeps all
@@ -240,7 +240,7 @@ func TestFailedStartReturnsWithHungPeerDisk(t *testing.T) {
 	})
 	// The node discovers that Join points to another cluster only once it is the leader.
 	through := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		for leads := false; !leads && r.Context().Err() == nil; lifecycle.Pause(r.Context(), consensus.LeaderPoll) {
+		for leads := false; !leads && r.Context().Err() == nil; timing.Sleep(r.Context(), consensus.LeaderPoll) {
 			leads = disk.isHung() && statusOf(r, c.HTTP).Leader == "n2"
 		}
 		json.NewEncoder(w).Encode(node.Status{Cluster: "another"})

@@ -15,9 +15,9 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
-	"github.com/watchcast/watchcast/node/internal/lifecycle"
 )
 
 const (
@@ -159,7 +159,7 @@ func TestStalledBrokerDelaysNoWrite(t *testing.T) {
 		defer close(cutting)
 		for ctx.Err() == nil {
 			clustertest.Inside(n).Broker.Publisher.ForceReconnect()
-			lifecycle.Pause(ctx, 5*time.Millisecond)
+			timing.Sleep(ctx, 5*time.Millisecond)
 		}
 	}()
 	var last uint64

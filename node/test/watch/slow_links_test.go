@@ -10,11 +10,11 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/longtest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 	"github.com/watchcast/watchcast/node/internal/consensus"
-	"github.com/watchcast/watchcast/node/internal/lifecycle"
 )
 
 // TestLargeValuesOverSlowLink: followers behind slow links store values that take more than two seconds to
@@ -67,7 +67,7 @@ func putAnywhere(t *testing.T, nodes []*node.Node, key string, value []byte) (re
 				return revision
 			}
 		}
-		lifecycle.Pause(ctx, consensus.LeaderPoll)
+		timing.Sleep(ctx, consensus.LeaderPoll)
 	}
 	t.Errorf("%s is not stored", key)
 	return 0
