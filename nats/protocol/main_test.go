@@ -24,6 +24,6 @@ func TestDocumentedNumbers(t *testing.T) {
 	page.Says("1 MiB unless it is a single chunk", MaxOpenBytes, 1<<20)
 	page.Says("no acknowledgement for 10 s", AckTime, 10*time.Second)
 	page.Says("open for a minute", ListingTime, time.Minute)
-	page.Says("once per second and every 4,096 events", BeaconPeriod, time.Second)
-	page.Says("once per second and every 4,096 events", BeaconEvents, 4096)
+	page.Says("`_watch.beacon` once per second", BeaconPeriod, time.Second)
+	page.Says("after 4,096 events without a beacon", BeaconEvents, 4096)
 }
