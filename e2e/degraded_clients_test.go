@@ -61,7 +61,7 @@ func urls(scheme string, addresses []string, first int) string {
 }
 
 func natsWriter(c *degradedCluster, at int) putFunc {
-	client, err := nats.Dial(c.t.Context(), urls("nats://", c.nats, at), natsgo.DontRandomize(), natsgo.Timeout(waitTimeout))
+	client, err := nats.Dial(c.t.Context(), urls("nats://", c.NATS, at), natsgo.DontRandomize(), natsgo.Timeout(waitTimeout))
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -91,7 +91,7 @@ const client = new Client(process.argv[1].split(","));
 // scriptWriter starts a new process for each put, so each one tries the given node first.
 func scriptWriter(command []string) func(*degradedCluster, int) putFunc {
 	return func(c *degradedCluster, at int) putFunc {
-		args := slices.Concat(command[1:], []string{urls("http://", c.http, at)})
+		args := slices.Concat(command[1:], []string{urls("http://", c.HTTP, at)})
 		return func() error {
 			put := exec.CommandContext(c.t.Context(), command[0], args...)
 			put.Stderr = c.t.Output()
@@ -121,7 +121,7 @@ var lastState = regexp.MustCompile(`(?s).*state (\w+) (stale|fresh)`)
 
 func scriptMirror(command []string) func(*degradedCluster, int) stateFunc {
 	return func(c *degradedCluster, at int) stateFunc {
-		p := start(c.t, command[0], slices.Concat(command[1:], []string{urls("http://", c.http, at)})...)
+		p := start(c.t, command[0], slices.Concat(command[1:], []string{urls("http://", c.HTTP, at)})...)
 		return func() (string, bool) {
 			state := lastState.FindStringSubmatch(p.output())
 			if state == nil {
@@ -142,7 +142,7 @@ var lastValue = regexp.MustCompile(`(?s).*"value":"(\w+)"`)
 
 // watchCommand gets only one URL, because it would shuffle several. It learns the others from the node.
 func watchCommand(c *degradedCluster, at int) stateFunc {
-	p := start(c.t, filepath.Join(bin, "watchcast"), "watch", watchedKey, "--json", "-s", "nats://"+c.nats[at])
+	p := start(c.t, filepath.Join(bin, "watchcast"), "watch", watchedKey, "--json", "-s", "nats://"+c.NATS[at])
 	return func() (value string, stale bool) {
 		if match := lastValue.FindStringSubmatch(p.output()); match != nil {
 			value = match[1]
@@ -153,7 +153,7 @@ func watchCommand(c *degradedCluster, at int) stateFunc {
 
 func syncCommand(c *degradedCluster, at int) stateFunc {
 	dir := c.t.TempDir()
-	p := start(c.t, filepath.Join(bin, "watchcast"), "sync", "app.>", dir, "-s", "nats://"+c.nats[at])
+	p := start(c.t, filepath.Join(bin, "watchcast"), "sync", "app.>", dir, "-s", "nats://"+c.NATS[at])
 	return func() (string, bool) {
 		value, _ := os.ReadFile(filepath.Join(dir, "k")) // it does not exist at first
 		return string(value), warnsStale(p)
@@ -181,7 +181,7 @@ func (s *sharedState) set(value string, stale bool) {
 
 // plainSubscriber uses nats.go with its default settings. It cannot be stale, so it has to be moved.
 func plainSubscriber(c *degradedCluster, at int) stateFunc {
-	conn, err := natsgo.Connect(urls("nats://", c.nats, at), natsgo.DontRandomize(), natsgo.Timeout(waitTimeout))
+	conn, err := natsgo.Connect(urls("nats://", c.NATS, at), natsgo.DontRandomize(), natsgo.Timeout(waitTimeout))
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -202,7 +202,7 @@ func httpWatch(c *degradedCluster, at int) stateFunc {
 		retry := time.NewTicker(200 * time.Millisecond)
 		defer retry.Stop()
 		for ctx := c.t.Context(); ctx.Err() == nil; <-retry.C {
-			readStream(ctx, fmt.Sprintf("http://%s/v1/watch?match=%s&initial", c.http[at], watchedKey), &state)
+			readStream(ctx, fmt.Sprintf("http://%s/v1/watch?match=%s&initial", c.HTTP[at], watchedKey), &state)
 			state.set("", true)
 		}
 	})

@@ -44,7 +44,7 @@ var kernelFaults = []kernelFault{
 	{name: "leader's routes are blocked", reason: "has no route",
 		inject: func(c *degradedCluster, broken int) (hostfault.Repair, error) {
 			var ports []string
-			for _, address := range c.routes {
+			for _, address := range c.Routes {
 				_, port, _ := net.SplitHostPort(address)
 				ports = append(ports, port)
 			}
@@ -54,7 +54,7 @@ var kernelFaults = []kernelFault{
 
 func delaySyncs(delay time.Duration) func(*degradedCluster, int) (hostfault.Repair, error) {
 	return func(c *degradedCluster, broken int) (hostfault.Repair, error) {
-		return hostfault.DelaySyncs(c.nodes[broken].cmd.Process.Pid, delay)
+		return hostfault.DelaySyncs(c.nodes[broken].Cmd.Process.Pid, delay)
 	}
 }
 
@@ -185,7 +185,7 @@ type degradedCluster struct {
 
 func startDegradedCluster(t *testing.T) *degradedCluster {
 	c := &degradedCluster{machines: newMachines(t)}
-	for i := range c.dirs {
+	for i := range c.Dirs {
 		host := hostfault.NewHost()
 		// With the default timeout, a busy host could change the leader, and thereby the fault.
 		command := host.Command(filepath.Join(bin, "node"), append(c.flags(i), "--election-timeout", "1s")...)
@@ -199,7 +199,7 @@ func startDegradedCluster(t *testing.T) *degradedCluster {
 
 // request returns the status and body of a node's response, or 0 and the error.
 func (c *degradedCluster) request(i int, method, path, body string) (int, string) {
-	request, err := http.NewRequest(method, "http://"+c.http[i]+path, strings.NewReader(body))
+	request, err := http.NewRequest(method, "http://"+c.HTTP[i]+path, strings.NewReader(body))
 	if err != nil {
 		return 0, err.Error()
 	}

@@ -28,7 +28,7 @@ func TestBackupWithoutQuorum(t *testing.T) {
 	found := "watchcast node --id n1 --peers n1=" + network + "1,n2=" + network + "2,n3=" + network + "3"
 	nodes := startMachines(t, "export WATCHCAST_CLUSTER_SECRET=a-secret-of-the-test\n", found, network)
 	for _, lost := range nodes[1:] {
-		lost.cmd.Process.Kill()
+		lost.Cmd.Process.Kill()
 	}
 	nodes[0].waitFor(`waiting for a leader`)
 	t.Setenv("WATCHCAST_HTTP", network+"1:8080")

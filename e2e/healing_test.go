@@ -24,16 +24,9 @@ func (c *cluster) healing() map[string]*process {
 }
 
 // pause stops a process with SIGSTOP; resume continues it.
-func (p *process) pause() { p.signal(syscall.SIGSTOP) }
+func (p *process) pause() { p.Signal(syscall.SIGSTOP) }
 
-func (p *process) resume() { p.signal(syscall.SIGCONT) }
-
-func (p *process) signal(s syscall.Signal) {
-	p.t.Helper()
-	if err := p.cmd.Process.Signal(s); err != nil {
-		p.t.Fatal(err)
-	}
-}
+func (p *process) resume() { p.Signal(syscall.SIGCONT) }
 
 // healed waits until each subscriber's output matches the state of the store.
 func (c *cluster) healed(subs map[string]*process) {

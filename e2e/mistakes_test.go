@@ -104,9 +104,7 @@ func TestNoRequestFails(t *testing.T) {
 	defer stop()
 
 	restart := func(i int, version string) {
-		if err := backends[i].cmd.Process.Signal(syscall.SIGTERM); err != nil {
-			t.Fatal(err)
-		}
+		backends[i].Signal(syscall.SIGTERM)
 		// The test ends the drain with a second signal, so that it does not depend on how fast nginx reloads.
 		awaitListed(addresses[i], false)
 		eventually(t, "the old workers exit", func() bool {

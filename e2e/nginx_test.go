@@ -134,9 +134,9 @@ func TestReloadScript(t *testing.T) {
 	wantExit(t, fmt.Sprintf(`cd conf.d && PATH=%s:$PATH watchcast-reload-nginx -p "$OLDPWD" -c nginx.conf`, filepath.Dir(nginxProgram)), 0, "")
 	wantServed("fourth")
 
-	server.cmd.Process.Signal(syscall.SIGSTOP)
+	server.Signal(syscall.SIGSTOP)
 	wantExit(t, "NGINX_RELOAD_TIMEOUT=1 watchcast-reload-nginx", 1, "has not replaced its workers within 1 s")
-	server.cmd.Process.Signal(syscall.SIGCONT)
+	server.Signal(syscall.SIGCONT)
 	wantExit(t, "NGINX_RELOAD_TIMEOUT=1m watchcast-reload-nginx", 1, "set it to a number of seconds")
 	wantExit(t, "rm nginx.pid; watchcast-reload-nginx", 1, "nginx is not running")
 }

@@ -18,9 +18,9 @@ import (
 // wantSameState waits until all nodes write the same backup, byte for byte, and checks its format.
 func (m *machines) wantSameState(when string, format int) {
 	m.t.Helper()
-	backups := make([][]byte, len(m.http))
+	backups := make([][]byte, len(m.HTTP))
 	eventually(m.t, "all nodes hold the same state "+when, func() bool {
-		for i, http := range m.http {
+		for i, http := range m.HTTP {
 			file := filepath.Join(m.t.TempDir(), "backup")
 			run(m.t, filepath.Join(bin, "watchcast"), "backup", "--stale", "--http", http, file)
 			var err error
@@ -63,12 +63,12 @@ func TestFormat4KeepsItsRules(t *testing.T) {
 	for i := range 3 {
 		m.awaitReady(i)
 	}
-	mustMatch(t, "a small budget", retention(m.http[0], "on", "--versions", "3", "--max-bytes", "8KiB"), `history is on`)
+	mustMatch(t, "a small budget", retention(m.HTTP[0], "on", "--versions", "3", "--max-bytes", "8KiB"), `history is on`)
 	file := filepath.Join(t.TempDir(), "backup")
-	run(t, watchcast, "backup", "--stale", "--http", m.http[0], file)
+	run(t, watchcast, "backup", "--stale", "--http", m.HTTP[0], file)
 	for leader := range 2 {
-		run(t, watchcast, "transfer", fmt.Sprintf("n%d", leader+1), "--http", m.http[leader])
-		run(t, watchcast, "restore", file, "--http", m.http[leader])
+		run(t, watchcast, "transfer", fmt.Sprintf("n%d", leader+1), "--http", m.HTTP[leader])
+		run(t, watchcast, "restore", file, "--http", m.HTTP[leader])
 		m.all().churn()
 		m.wantSameState(fmt.Sprintf("under n%d", leader+1), fsm.PrefixHistoryFormat)
 	}
@@ -95,28 +95,28 @@ func TestUpgradeToFormat4(t *testing.T) {
 		m.awaitReady(i)
 	}
 	all := m.all()
-	mustMatch(t, "a small budget", retention(m.http[0], "on", "--versions", "3", "--max-bytes", "8KiB"), `history is on`)
+	mustMatch(t, "a small budget", retention(m.HTTP[0], "on", "--versions", "3", "--max-bytes", "8KiB"), `history is on`)
 	_, err := all.client().Timeline(t.Context(), "app.>", nats.TimelineQuery{})
 	mustMatch(t, "the history of a pattern at a released leader", fmt.Sprint(err), `older version.*upgrade all nodes`)
 	file := filepath.Join(t.TempDir(), "backup")
-	run(t, watchcast, "backup", "--stale", "--http", m.http[0], file)
+	run(t, watchcast, "backup", "--stale", "--http", m.HTTP[0], file)
 	for i := range nodes {
 		replace(i, filepath.Join(bin, "node"))
 		for _, leader := range []int{2, 0} { // n3 is upgraded last
-			run(t, watchcast, "transfer", fmt.Sprintf("n%d", leader+1), "--http", m.http[leader])
-			run(t, watchcast, "restore", file, "--http", m.http[leader])
+			run(t, watchcast, "transfer", fmt.Sprintf("n%d", leader+1), "--http", m.HTTP[leader])
+			run(t, watchcast, "restore", file, "--http", m.HTTP[leader])
 			all.churn()
 			m.wantSameState(fmt.Sprintf("with %d upgraded, under n%d", i+1, leader+1), fsm.HistoryFormat)
 		}
 		if i < 2 {
-			mustMatch(t, "with a released member", retention(m.http[0], "on"), `still uses log format 3`)
+			mustMatch(t, "with a released member", retention(m.HTTP[0], "on"), `still uses log format 3`)
 		}
 	}
 	replace(2, released(t, "node"))
 	m.wantSameState("after a rollback", fsm.HistoryFormat)
 	replace(2, filepath.Join(bin, "node"))
 
-	if out := retention(m.http[0], "on"); !strings.Contains(out, "history is on") || strings.Contains(out, "format 3") {
+	if out := retention(m.HTTP[0], "on"); !strings.Contains(out, "history is on") || strings.Contains(out, "format 3") {
 		t.Fatalf("retention on prints %q", out)
 	}
 	all.mustPut("app.k", "first")

@@ -137,7 +137,7 @@ func TestBootstrapWithAReleasedNode(t *testing.T) {
 	m.all().mustPut("k", "1")
 	want := []string{"3", "2"}
 	if release(t) < v04 {
-		mustMatch(t, "with a released member", retention(m.http[0], "on"), `n3 runs an older version`)
+		mustMatch(t, "with a released member", retention(m.HTTP[0], "on"), `n3 runs an older version`)
 	} else {
 		want = append(want, "1")
 	}
@@ -147,7 +147,7 @@ func TestBootstrapWithAReleasedNode(t *testing.T) {
 	}
 	m.start(filepath.Join(bin, "node"), 2)
 	m.awaitReady(2)
-	eventually(t, "history can be enabled", func() bool { return strings.Contains(retention(m.http[0], "on"), "history is on") })
+	eventually(t, "history can be enabled", func() bool { return strings.Contains(retention(m.HTTP[0], "on"), "history is on") })
 	m.all().mustPut("k", "3")
 	m.all().wantHistory("k", want...)
 }

@@ -81,7 +81,7 @@ func TestRolloutWithNginx(t *testing.T) {
 			wantExit(t, push+" && watchcast rollout status.web --wait 1m --expect 2", 0, "2 of 2 are current")
 			frozen.wantServes(t, "hello")
 
-			frozen.sync.cmd.Process.Signal(syscall.SIGSTOP)
+			frozen.sync.Signal(syscall.SIGSTOP)
 			writeSite(t, "retrun 200 hi")
 			for _, step := range steps[1:] {
 				command, printed := cutCommand(step)
@@ -90,12 +90,12 @@ func TestRolloutWithNginx(t *testing.T) {
 					continue
 				}
 				wantExit(t, command, 6, printed)
-				frozen.sync.cmd.Process.Signal(syscall.SIGCONT)
+				frozen.sync.Signal(syscall.SIGCONT)
 			}
 			live.wantServes(t, "hello")
 
 			writeSite(t, "return 200 hi; listen "+strings.TrimPrefix(os.Getenv("NATS_URL"), "nats://")) // the port is taken
-			frozen.sync.cmd.Process.Signal(syscall.SIGCONT)
+			frozen.sync.Signal(syscall.SIGCONT)
 			wantExit(t, push+" && watchcast rollout status.web --wait 1m --expect 2", 6, "watchcast-reload-nginx failed")
 		})
 	}
@@ -136,14 +136,14 @@ func TestCanaryRecipe(t *testing.T) {
 	wantAllServe("fourth")
 
 	// The good deploy waits for the frozen canary, and the bad one starts in the meantime.
-	canary.sync.cmd.Process.Signal(syscall.SIGSTOP)
+	canary.sync.Signal(syscall.SIGSTOP)
 	writeExecutable(t, "good/renamed.conf", "server { include listen.inc; return 200 fifth; }")
 	writeExecutable(t, "bad/renamed.conf", "retrun")
 	good := start(t, "./deploy", "good/")
 	wantExit(t, "until watchcast get canary.nginx.renamed.conf | grep fifth; do sleep 0.05; done", 0, "")
 	bad := start(t, "./deploy", "bad/")
 	bad.waitFor("waiting for")
-	canary.sync.cmd.Process.Signal(syscall.SIGCONT)
+	canary.sync.Signal(syscall.SIGCONT)
 	if good.exit() != 0 || bad.exit() != 1 {
 		t.Fatalf("want exit codes 0 and 1:\n%s\n%s", good.output(), bad.output())
 	}

@@ -34,7 +34,7 @@ func TestSimultaneousUpgradesTakeTurns(t *testing.T) {
 	exists := func(path string) bool { _, err := os.Stat(path); return err == nil }
 	var commands []*process
 	for i := range 3 {
-		commands = append(commands, start(t, filepath.Join(bin, "watchcast"), "restart", "--http", m.http[i], "--",
+		commands = append(commands, start(t, filepath.Join(bin, "watchcast"), "restart", "--http", m.HTTP[i], "--",
 			"sh", "-c", `touch "$0"; until [ -e "$1" ]; do sleep 0.05; done`, file("ends", i), file("replaced", i)))
 	}
 	w := startWriter(t, m.all())
@@ -94,10 +94,10 @@ func TestUpgradeAboveTheQuota(t *testing.T) {
 	nodes[0].stop()
 	m.start(filepath.Join(bin, "node"), 0, "--max-data-bytes", "4KiB")
 	m.awaitReady(0)
-	run(t, watchcast, "transfer", "n1", "--http", m.http[0])
+	run(t, watchcast, "transfer", "n1", "--http", m.HTTP[0])
 	if _, err := m.all().client().Put(t.Context(), "new", nil); !errors.Is(err, nats.ErrQuotaExceeded) {
 		t.Fatalf("the store is not full: %v", err)
 	}
-	restart := start(t, watchcast, "restart", "--http", m.http[1], "--", "echo", "n2 may restart")
+	restart := start(t, watchcast, "restart", "--http", m.HTTP[1], "--", "echo", "n2 may restart")
 	restart.waitFor(`n2 may restart`)
 }

@@ -2,7 +2,6 @@ package monitoring
 
 import (
 	"encoding/json"
-	"fmt"
 	"io"
 	"log/slog"
 	"maps"
@@ -20,7 +19,7 @@ import (
 	"github.com/prometheus/prometheus/model/rulefmt"
 	"github.com/prometheus/prometheus/promql/parser"
 
-	"github.com/watchcast/watchcast/internal/testing/freeport"
+	"github.com/watchcast/watchcast/internal/testing/proctest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
@@ -41,22 +40,11 @@ func cluster(t *testing.T) (urls []string) {
 	if out, err := exec.Command("go", "build", "-C", "../..", "-buildvcs=false", "-o", program, "./cmd/watchcast").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
-	peers := fmt.Sprintf("n1=%s,n2=%s", freeport.Address(t), freeport.Address(t))
-	routes := []string{freeport.Address(t), freeport.Address(t)}
-	for i, peer := range strings.Split(peers, ",") {
-		id, raft, _ := strings.Cut(peer, "=")
-		http := freeport.Address(t)
-		n := exec.Command(program, "node", "--id", id, "--data", t.TempDir(), "--peers", peers, "--raft", raft,
-			"--routes", routes[i], "--join-routes", strings.Join(routes, ","), "--nats", freeport.Address(t), "--http", http, "--cluster-secret", "a-secret-of-the-test")
-		n.Stderr = t.Output()
-		if err := n.Start(); err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(func() {
-			n.Process.Kill()
-			n.Wait()
-		})
-		urls = append(urls, "http://"+http+"/metrics")
+	l := proctest.NewLayout(t, 2)
+	for i, address := range l.HTTP {
+		args := l.Args(i, "--cluster-secret", "a-secret-of-the-test")
+		proctest.Start(t, exec.Command(program, append([]string{"node"}, args...)...))
+		urls = append(urls, "http://"+address+"/metrics")
 	}
 	return urls
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/proctest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
@@ -53,26 +54,18 @@ func StartCluster(t *testing.T, size int, host func(i int) string, env ...string
 // NewCluster is [StartCluster] without starting the nodes, so that a test can change their arguments first.
 func NewCluster(t *testing.T, size int, host func(i int) string, env ...string) *Cluster {
 	t.Helper()
-	c := &Cluster{T: t, Env: append([]string{"WATCHCAST_CLUSTER_SECRET=not a secret"}, env...), Nodes: make([]*Process, size)}
-	var raft, routes, peers []string
+	l := proctest.NewLayout(t, size)
 	for i := range size {
-		raft, routes = append(raft, freeport.Address(t)), append(routes, freeport.Address(t))
-		c.NATS = append(c.NATS, freeport.Address(t))
-		c.Dirs = append(c.Dirs, t.TempDir())
-		known := raft[i]
+		l.HTTP[i] = "off"
 		if host != nil {
-			if name := host(i); name != "" {
-				_, port, _ := net.SplitHostPort(raft[i])
-				known = net.JoinHostPort(name, port)
-			}
+			ip, port, _ := net.SplitHostPort(l.Raft[i])
+			l.Peers[i] = net.JoinHostPort(cmp.Or(host(i), ip), port)
 		}
-		peers = append(peers, fmt.Sprintf("n%d=%s", i+1, known))
 	}
+	c := &Cluster{T: t, Dirs: l.Dirs, NATS: l.NATS, Nodes: make([]*Process, size)}
+	c.Env = append([]string{"WATCHCAST_CLUSTER_SECRET=not a secret"}, env...)
 	for i := range size {
-		c.Args = append(c.Args, []string{
-			"--id", fmt.Sprintf("n%d", i+1), "--data", c.Dirs[i], "--nats", c.NATS[i], "--http", "off", "--raft", raft[i],
-			"--peers", strings.Join(peers, ","), "--routes", routes[i], "--join-routes", strings.Join(routes, ","), "--election-timeout", ElectionTimeout,
-		})
+		c.Args = append(c.Args, slices.Clip(l.Args(i, "--election-timeout", ElectionTimeout))) // tests append to them
 	}
 	return c
 }

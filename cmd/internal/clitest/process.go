@@ -1,19 +1,15 @@
 package clitest
 
 import (
-	"bufio"
-	"fmt"
 	"os"
 	"os/exec"
-	"regexp"
 	"slices"
-	"strings"
-	"sync"
 	"testing"
 
 	natsgo "github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/proctest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
@@ -28,7 +24,8 @@ func RunAsProgram(main func()) {
 	}
 }
 
-// Spawn starts cmd with [AsProgram] and env added to its environment, and kills it when the test ends.
+// Spawn starts cmd with [AsProgram] and env added to its environment, and kills it when the test ends. Unlike
+// [StartCommand], it leaves the output and cmd.Wait to the test, so children that outlive cmd hold up neither.
 func Spawn(t *testing.T, cmd *exec.Cmd, env ...string) {
 	t.Helper()
 	cmd.Env = slices.Concat(cmd.Environ(), []string{AsProgram}, env)
@@ -42,12 +39,10 @@ func Spawn(t *testing.T, cmd *exec.Cmd, env ...string) {
 }
 
 // Process is a node or another command in its own process.
-type Process struct {
-	t              *testing.T
-	Cmd            *exec.Cmd
-	Stdout, Stderr *natstest.LogBuffer
-	done           chan struct{} // closed when the process has ended
-}
+type Process = proctest.Process
+
+// NodeArgs is [proctest.NodeArgs].
+var NodeArgs = proctest.NodeArgs
 
 // StartProcess runs the program under test with more environment variables.
 func StartProcess(t *testing.T, env []string, args ...string) *Process {
@@ -61,133 +56,15 @@ func StartAs(t *testing.T, command, env []string, args ...string) *Process {
 	return StartCommand(t, exec.Command(command[0], append(slices.Clone(command[1:]), args...)...), env)
 }
 
-// StartCommand is [Spawn], and also collects the output, which it logs if the test fails.
+// StartCommand is [proctest.Start] with [AsProgram] and env added to the environment. Unless cmd has a working
+// directory, it gets an empty one.
 func StartCommand(t *testing.T, cmd *exec.Cmd, env []string) *Process {
 	t.Helper()
-	p := &Process{t: t, Cmd: cmd, done: make(chan struct{})}
-	if p.Cmd.Dir == "" {
-		p.Cmd.Dir = t.TempDir()
+	if cmd.Dir == "" {
+		cmd.Dir = t.TempDir()
 	}
-	var readers sync.WaitGroup
-	collect := func() (*natstest.LogBuffer, *os.File) {
-		r, w, err := os.Pipe()
-		if err != nil {
-			t.Fatal(err)
-		}
-		o := new(natstest.LogBuffer)
-		readers.Go(func() {
-			defer r.Close()
-			for lines := bufio.NewScanner(r); lines.Scan(); {
-				fmt.Fprintln(o, lines.Text()) // whole lines, so that no pattern matches half of one
-			}
-		})
-		return o, w
-	}
-	var out, errs *os.File
-	p.Stdout, out = collect()
-	p.Stderr, errs = collect()
-	p.Cmd.Stdout, p.Cmd.Stderr = out, errs
-	Spawn(t, cmd, env...)
-	out.Close()
-	errs.Close()
-	go func() {
-		defer close(p.done)
-		readers.Wait()
-		p.Cmd.Wait()
-	}()
-	t.Cleanup(func() {
-		p.Kill()
-		if t.Failed() {
-			t.Logf("node %v printed:\n%s%s", cmd.Args[1:], p.Stdout, p.Stderr)
-		}
-	})
-	return p
-}
-
-// NodeArgs returns the arguments of a node that uses free ports.
-func NodeArgs(dir string, more ...string) []string {
-	return append([]string{"--data", dir, "--nats", "127.0.0.1:0", "--http", "127.0.0.1:0"}, more...)
-}
-
-// AwaitStdout waits until standard output matches pattern, and returns the submatches.
-func (p *Process) AwaitStdout(pattern string) []string {
-	p.t.Helper()
-	return p.await(p.Stdout, pattern)
-}
-
-// AwaitStderr waits until standard error matches pattern.
-func (p *Process) AwaitStderr(pattern string) {
-	p.t.Helper()
-	p.await(p.Stderr, pattern)
-}
-
-func (p *Process) await(o *natstest.LogBuffer, pattern string) []string {
-	p.t.Helper()
-	re := regexp.MustCompile(pattern)
-	var match []string
-	wait.Eventually(p.t, "the process prints "+pattern, func() bool {
-		exited := p.Exited()
-		if match = re.FindStringSubmatch(o.String()); match == nil && exited {
-			p.t.Fatalf("the process exited without printing %q", pattern)
-		}
-		return match != nil
-	})
-	return match
-}
-
-// Exited reports whether the process has exited and all its output has been collected.
-func (p *Process) Exited() bool {
-	select {
-	case <-p.done:
-		return true
-	default:
-		return false
-	}
-}
-
-// NATSURL returns the NATS URL that a node has printed.
-func (p *Process) NATSURL() string {
-	p.t.Helper()
-	return p.AwaitStdout(`NATS\s+(nats://\S+)`)[1]
-}
-
-// AwaitReady waits until the node has printed its addresses, so it can serve.
-func (p *Process) AwaitReady() { p.AwaitStdout(`Ctrl-C stops`) }
-
-// Wait waits until the process ends, and returns its exit code.
-func (p *Process) Wait() int {
-	p.t.Helper()
-	wait.Eventually(p.t, "the process exits", p.Exited)
-	return p.Cmd.ProcessState.ExitCode()
-}
-
-// WantErrorLine checks that standard error has, apart from the log, one line with the error that begins with
-// "node:".
-func (p *Process) WantErrorLine(pattern string) {
-	p.t.Helper()
-	said := ""
-	for line := range strings.Lines(p.Stderr.String()) {
-		if strings.HasPrefix(line, "node: ") {
-			said += line
-		}
-	}
-	if strings.Count(said, "\n") != 1 || !regexp.MustCompile(pattern).MatchString(said) {
-		p.t.Errorf("said %q; want one line that begins with node: and has %q", said, pattern)
-	}
-}
-
-// Signal sends a signal to the process.
-func (p *Process) Signal(s os.Signal) {
-	p.t.Helper()
-	if err := p.Cmd.Process.Signal(s); err != nil {
-		p.t.Fatal(err)
-	}
-}
-
-// Kill kills the process, and waits until it is gone.
-func (p *Process) Kill() {
-	p.Cmd.Process.Kill()
-	<-p.done
+	cmd.Env = slices.Concat(cmd.Environ(), []string{AsProgram}, env)
+	return proctest.Start(t, cmd)
 }
 
 // Dial connects to a NATS server until the test ends.
@@ -213,12 +90,6 @@ func Run(t *testing.T, args ...string) (code int, stdout, stderr string) {
 	t.Helper()
 	p := StartProcess(t, nil, args...)
 	return p.Wait(), p.Stdout.String(), p.Stderr.String()
-}
-
-// HTTPAddr returns the HTTP address that a node has printed.
-func (p *Process) HTTPAddr() string {
-	p.t.Helper()
-	return p.AwaitStdout(`HTTP\s+http://(\S+)`)[1]
 }
 
 // MustRun runs a command, checks its exit code, and returns its output.

@@ -1,7 +1,6 @@
 package clustertest
 
 import (
-	"bytes"
 	"encoding/json"
 	"flag"
 	"net"
@@ -9,14 +8,13 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
-	"sync"
-	"syscall"
 	"testing"
 
 	"github.com/nats-io/nats-server/v2/server"
 	natsgo "github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/proctest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
 )
@@ -53,20 +51,10 @@ func NATSServers(t *testing.T) func(file, addr string) *NATSServer {
 	}
 	return func(file, addr string) *NATSServer {
 		t.Helper()
-		s := &NATSServer{cmd: exec.Command(program), Addr: addr}
-		s.cmd.Env = append(os.Environ(), natsServerFile+"="+file)
-		s.cmd.Dir = t.TempDir()
-		var said bytes.Buffer
-		s.cmd.Stdout, s.cmd.Stderr = &said, &said
-		if err := s.cmd.Start(); err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(func() {
-			s.Kill()
-			if t.Failed() {
-				t.Logf("%s said:\n%s", file, &said)
-			}
-		})
+		cmd := exec.Command(program)
+		cmd.Env = append(os.Environ(), natsServerFile+"="+file)
+		cmd.Dir = t.TempDir()
+		s := &NATSServer{proctest.StartCombined(t, cmd), addr}
 		wait.Eventually(t, "nats-server listens at "+addr, func() bool {
 			conn, err := net.Dial("tcp", addr)
 			if err == nil {
@@ -80,17 +68,8 @@ func NATSServers(t *testing.T) func(file, addr string) *NATSServer {
 
 // NATSServer is a nats-server in its own process.
 type NATSServer struct {
-	cmd  *exec.Cmd
+	*proctest.Process
 	Addr string
-	once sync.Once
-}
-
-// Kill kills the process.
-func (s *NATSServer) Kill() {
-	s.once.Do(func() {
-		s.cmd.Process.Signal(syscall.SIGKILL)
-		s.cmd.Wait()
-	})
 }
 
 // ExternalBroker starts a NATS server that outlives a test's nodes, so that its subscribers receive everything

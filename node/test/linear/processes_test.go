@@ -1,15 +1,12 @@
 package linear
 
 import (
-	"bufio"
 	"context"
 	"encoding/json"
 	"io"
 	"log/slog"
 	"os"
 	"os/exec"
-	"strings"
-	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -17,6 +14,7 @@ import (
 	natsgo "github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/internal/testing/longtest"
+	"github.com/watchcast/watchcast/internal/testing/proctest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
 )
@@ -69,7 +67,7 @@ type processCluster struct {
 	t         *testing.T
 	configs   []node.Config
 	net       network
-	processes [size]*exec.Cmd // nil while the node is killed
+	processes [size]*proctest.Process // nil while the node is killed
 	pings     *natsgo.Conn
 }
 
@@ -78,13 +76,6 @@ func tryStartProcesses(t *testing.T) *processCluster {
 	t.Helper()
 	a := &processCluster{t: t}
 	a.configs, a.net = configs(t)
-	t.Cleanup(func() {
-		for i := range size {
-			if a.processes[i] != nil {
-				a.kill(i)
-			}
-		}
-	})
 	for i := range size {
 		if !a.start(i) {
 			return nil
@@ -106,37 +97,17 @@ func (a *processCluster) start(i int) bool {
 	}
 	cmd := exec.Command(os.Args[0])
 	cmd.Env = append(os.Environ(), asNode+"="+string(config))
-	stderr := &lastLines{}
-	cmd.Stderr = stderr
-	if _, err := cmd.StdinPipe(); err != nil {
+	if _, err := cmd.StdinPipe(); err != nil { // see runAsNode
 		a.t.Fatal(err)
 	}
-	out, err := cmd.StdoutPipe()
-	if err != nil {
-		a.t.Fatal(err)
-	}
-	if err := cmd.Start(); err != nil {
-		a.t.Fatal(err)
-	}
-	a.t.Cleanup(func() {
-		if a.t.Failed() {
-			a.t.Logf("%s printed at last:\n%s", c.ID, stderr)
-		}
-	})
-	if line, _ := bufio.NewReader(out).ReadString('\n'); strings.TrimSpace(line) != started {
-		cmd.Process.Kill()
-		cmd.Wait()
-		a.t.Logf("%s did not start: %s", c.ID, stderr)
+	p := proctest.Start(a.t, cmd)
+	wait.Eventually(a.t, c.ID+" starts or exits", func() bool { return p.Exited() || p.Stdout.String() == started+"\n" })
+	if p.Stdout.String() == "" {
+		a.t.Logf("%s did not start: %s", c.ID, p.Stderr)
 		return false
 	}
-	a.processes[i] = cmd
+	a.processes[i] = p
 	return true
-}
-
-func (a *processCluster) signal(i int, s syscall.Signal) {
-	if err := a.processes[i].Process.Signal(s); err != nil {
-		a.t.Errorf("%s to %s: %v", s, id(i), err)
-	}
 }
 
 // leader asks over NATS which node is the leader.
@@ -158,7 +129,7 @@ func (a *processCluster) leader() int {
 }
 
 func (a *processCluster) kill(i int) {
-	a.signal(i, syscall.SIGKILL)
+	a.processes[i].Signal(syscall.SIGKILL) // unlike Kill, fails the test if the node has crashed
 	a.processes[i].Wait()
 	a.processes[i] = nil
 }
@@ -168,33 +139,13 @@ func (a *processCluster) restart(i int) {
 }
 
 func (a *processCluster) pause(i int) bool {
-	a.signal(i, syscall.SIGSTOP)
+	a.processes[i].Signal(syscall.SIGSTOP)
 	return true
 }
 
-func (a *processCluster) resume(i int) { a.signal(i, syscall.SIGCONT) }
+func (a *processCluster) resume(i int) { a.processes[i].Signal(syscall.SIGCONT) }
 
 func (a *processCluster) hangDisk(int) (resume func()) { return nil }
-
-// lastLines keeps the last lines of a process's output.
-type lastLines struct {
-	mu   sync.Mutex
-	text []byte
-}
-
-func (l *lastLines) Write(p []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.text = append(l.text, p...)
-	l.text = l.text[max(0, len(l.text)-8<<10):]
-	return len(p), nil
-}
-
-func (l *lastLines) String() string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return string(l.text)
-}
 
 func (a *processCluster) url(i int) string { return "nats://" + a.configs[i].NATS }
 

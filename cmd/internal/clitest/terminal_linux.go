@@ -9,19 +9,6 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// LimitFileSize limits the length of the process's files, by the kernel. That has the effect of a full
-// disk, for this process only. 0 removes the limit.
-func (p *Process) LimitFileSize(bytes uint64) {
-	p.t.Helper()
-	limit := &unix.Rlimit{Cur: bytes, Max: unix.RLIM_INFINITY}
-	if bytes == 0 {
-		limit.Cur = unix.RLIM_INFINITY
-	}
-	if err := unix.Prlimit(p.Cmd.Process.Pid, unix.RLIMIT_FSIZE, limit, nil); err != nil {
-		p.t.Fatal(err)
-	}
-}
-
 // OpenTerminal returns both ends of a new pseudo-terminal. The first is its keyboard and screen; closing it is like
 // closing the window.
 func OpenTerminal(t *testing.T) (window, inside *os.File) {
