@@ -24,6 +24,7 @@ var (
 	// elsewhere lists the other tests with what they run: a page and the start of a command. Some need
 	// containers, and so have other build tags.
 	elsewhere = map[string]string{
+		"TestTutorial":             `docs/tutorial.md: `,
 		"TestNginx":                `docs/recipes.md: (watchcast node$|watchcast sync 'nginx|watchcast (put|history|revert) nginx|curl localhost:8081$)`,
 		"TestRolloutWithNginx":     `(README|docs/rollout).md: watchcast (sync .* --report|import site/|rollout|revert shop)`,
 		"TestUsers":                `docs/security.md: (watchcast node --nats-config|nats -s tls:)`,
