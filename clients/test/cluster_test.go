@@ -4,26 +4,26 @@ package clients_test
 
 import (
 	"encoding/json"
-	"fmt"
 	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/testing/freeport"
+	"github.com/watchcast/watchcast/internal/testing/proctest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
 // member is a node in its own process.
 type member struct {
-	*program
+	*proctest.Process
 	http, nats string
 	front      *front // nil if clients connect directly
 }
+
+func (m member) signal(s os.Signal) { m.Signal(s) }
 
 // front is a proxy in front of a cluster.
 type front struct {
@@ -53,21 +53,13 @@ func watchcast(t *testing.T) []string {
 }
 
 func startCluster(t *testing.T, size int, flags ...string) (c cluster) {
-	var peers, routes []string
-	for i := range size {
-		peers, routes = append(peers, fmt.Sprintf("n%d=%s", i, freeport.Address(t))), append(routes, freeport.Address(t))
+	if size > 1 { // the timeout avoids needless elections on a busy machine
+		flags = append([]string{"--election-timeout", "1s", "--cluster-secret", "the-secret-of-this-test"}, flags...)
 	}
+	l := proctest.NewLayout(t, size)
 	for i := range size {
-		m := member{http: freeport.Address(t), nats: freeport.Address(t)}
-		args := []string{"node", "--id", fmt.Sprint("n", i), "--data", t.TempDir(), "--http", m.http, "--nats", m.nats}
-		var env []string
-		if size > 1 { // the timeout avoids needless elections on a busy machine
-			args = append(args, "--peers", strings.Join(peers, ","), "--election-timeout", "1s",
-				"--routes", routes[i], "--join-routes", strings.Join(routes, ","))
-			env = []string{"WATCHCAST_CLUSTER_SECRET=the-secret-of-this-test"}
-		}
-		m.program = start(t, env, watchcast(t), append(args, flags...)...)
-		c = append(c, m)
+		cmd := exec.Command(watchcast(t)[0], append([]string{"node"}, l.Args(i, flags...)...)...)
+		c = append(c, member{Process: proctest.Start(t, cmd), http: l.HTTP[i], nats: l.NATS[i]})
 	}
 	for _, m := range c {
 		wait.Eventually(t, "the node is ready", func() bool { return m.get("/readyz", nil) })
