@@ -166,7 +166,8 @@ clients-of-%: $(WAS)/%/names build
 	cd $(WAS)/$*/upgraded/clients && /usr/bin/python3 -m mypy --strict --cache-dir ../mypy python/watchcast test/testdata/*.py
 	cd $(WAS)/$*/upgraded/clients/test && $(CLIENT_TESTS)
 
-CLIENT_TESTS = PROGRAMS=$(BIN) $(WAS)/$*/clients.test -test.parallel 6 -test.timeout 10m
+# Without these hooks, uWSGI's workers can hang on a busy host. The released tests do not pass that option.
+CLIENT_TESTS = UWSGI_PY_CALL_UWSGI_FORK_HOOKS=1 PROGRAMS=$(BIN) $(WAS)/$*/clients.test -test.parallel 6 -test.timeout 10m
 
 engine:
 	@docker info >/dev/null 2>&1 || { echo "this needs a running Docker engine, and docker info fails; it tells why"; exit 1; }
