@@ -66,7 +66,8 @@ func (c comparison) err() error {
 	var listed []string
 	wrong := 0
 	add := func(key, what string) {
-		if wrong++; wrong <= maxListed {
+		wrong++
+		if wrong <= maxListed {
 			listed = append(listed, fmt.Sprintf("%q %s", key, what))
 		}
 	}

@@ -101,7 +101,8 @@ func TestIndexModel(t *testing.T) {
 						if e.revision <= revision {
 							t.Fatalf("%s has not changed since %d, but at %d", name, revision, e.revision)
 						}
-						if delete(then, name); e.op == fanout.Put {
+						delete(then, name)
+						if e.op == fanout.Put {
 							then[name] = string(e.value)
 						}
 					}
@@ -150,7 +151,8 @@ func TestReadersDuringApply(t *testing.T) {
 					return
 				}
 				for e, ok := changed(); ok; e, ok = changed() {
-					if delete(known, e.key); e.op == fanout.Put {
+					delete(known, e.key)
+					if e.op == fanout.Put {
 						known[e.key] = string(e.value)
 					}
 				}

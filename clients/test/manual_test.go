@@ -65,7 +65,8 @@ func TestManualExamples(t *testing.T) {
 				code := strings.NewReplacer("URL", fmt.Sprintf("%q", n.HTTPURL()), "EXAMPLE", block).Replace(prelude)
 				code = strings.ReplaceAll(code, "/var/cache/shop", cache)
 				p := start(t, nil, command, strings.ReplaceAll(code, `"watchcast"`, fmt.Sprintf("%q", source)))
-				if p.line(); strings.Contains(p.stderr.String(), "rejected") {
+				p.line()
+				if strings.Contains(p.stderr.String(), "rejected") {
 					t.Errorf("the example rejects its state:\n%s", block)
 				}
 			})

@@ -138,7 +138,8 @@ func (e *External) connection(user string) (urls string, options []natsgo.Option
 	urls, login := e.URL, e.Login
 	if user == publisherUser && e.ownPublisher() {
 		login = e.PublisherLogin
-		if urls = e.PublisherURL; urls == "" {
+		urls = e.PublisherURL
+		if urls == "" {
 			urls = withoutCredentials(e.URL) // those belong to the service user
 		}
 	}

@@ -73,10 +73,12 @@ func (b *Broker) disconnectSlow(ctx context.Context) {
 			continue
 		}
 		slow := clientsWith(b, 0)
-		if waiting, sent = 0, now; len(slow) > 0 {
+		waiting, sent = 0, now
+		if len(slow) > 0 {
 			waiting = slow[0].Pending
 		}
-		if period = calmPeriod; waiting > soft {
+		period = calmPeriod
+		if waiting > soft {
 			period = slowPeriod
 		}
 		slow = slices.DeleteFunc(slow, func(c *server.ConnInfo) bool { return c.Pending <= soft })

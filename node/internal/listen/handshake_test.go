@@ -18,11 +18,13 @@ func TestHandshakesTakeTurns(t *testing.T) {
 				passed <- struct{}{}
 			}()
 		}
-		if synctest.Wait(); len(passed) != 0 {
+		synctest.Wait()
+		if len(passed) != 0 {
 			t.Errorf("handshakes without a free turn = %d, want 0", len(passed))
 		}
 		<-handshakeTurns
-		if synctest.Wait(); len(passed) != cap(passed) {
+		synctest.Wait()
+		if len(passed) != cap(passed) {
 			t.Errorf("handshakes with one free turn = %d, want %d", len(passed), cap(passed))
 		}
 	})
