@@ -17,6 +17,7 @@ import (
 	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/internal/archive"
 	"github.com/watchcast/watchcast/internal/atomicfile"
+	"github.com/watchcast/watchcast/internal/stall"
 	"github.com/watchcast/watchcast/node"
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
@@ -93,8 +94,9 @@ func (f *backupFlags) run(ctx context.Context) (info node.DirBackup, size int64,
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	stall := time.AfterFunc(stallTimeout, func() { cancel(errStalled) })
-	defer stall.Stop()
+	abort := func() { cancel(errStalled) }
+	starting := time.AfterFunc(stallTimeout, abort)
+	defer starting.Stop()
 	resp, err := untilLeader(func() (*http.Response, error) { return f.ask(ctx, http.MethodGet, path) })
 	if err != nil {
 		return info, 0, causeOr(ctx, err)
@@ -103,9 +105,10 @@ func (f *backupFlags) run(ctx context.Context) (info node.DirBackup, size int64,
 	if resp.StatusCode != http.StatusOK {
 		return info, 0, responseError(f.HTTP, resp)
 	}
+	starting.Stop()
 	term := resp.Header.Get("Watchcast-Term")
 	info.BackupInfo, size, err = f.write(func(out io.Writer) error {
-		n, err := io.Copy(out, &stallReader{resp.Body, stall})
+		n, err := io.Copy(out, stall.NewReader(resp.Body, stallTimeout, abort))
 		if err != nil {
 			return fmt.Errorf("the backup was interrupted after %d bytes: %w", n, err)
 		}
@@ -181,16 +184,4 @@ func causeOr(ctx context.Context, err error) error {
 	default:
 		return cause
 	}
-}
-
-// stallReader resets a stall timer on every read.
-type stallReader struct {
-	io.Reader
-	timer *time.Timer
-}
-
-func (w *stallReader) Read(b []byte) (int, error) {
-	n, err := w.Reader.Read(b)
-	w.timer.Reset(stallTimeout)
-	return n, err
 }

@@ -9,31 +9,9 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"testing/synctest"
-	"time"
 
 	"github.com/watchcast/watchcast/node/nodetest"
 )
-
-// TestSlowBackup: a backup may take longer than stallTimeout in total, as long as it never stalls for that
-// long.
-func TestSlowBackup(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		stalled := false
-		body := &stallReader{strings.NewReader("abc"), time.AfterFunc(stallTimeout, func() { stalled = true })}
-		for range 3 {
-			time.Sleep(stallTimeout - 1)
-			if _, err := body.Read(make([]byte, 1)); err != nil || stalled {
-				t.Fatalf("stalled: %v, %v", stalled, err)
-			}
-		}
-		time.Sleep(stallTimeout)
-		synctest.Wait()
-		if !stalled {
-			t.Error("it waits for bytes without a limit")
-		}
-	})
-}
 
 // TestRejectedRestoreUploadsNothing: a follower that rejects a restore receives none of the backup, which may
 // be gigabytes.

@@ -20,6 +20,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/keys"
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/archive"
+	"github.com/watchcast/watchcast/internal/stall"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
@@ -157,8 +158,9 @@ func (f *restoreFlags) compare(ctx context.Context, wanted map[string]nats.Chang
 func (f *restoreFlags) list(ctx context.Context, pattern string, do func(nats.Change)) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	stall := time.AfterFunc(stallTimeout, func() { cancel(errStalled) })
-	defer stall.Stop()
+	abort := func() { cancel(errStalled) }
+	starting := time.AfterFunc(stallTimeout, abort)
+	defer starting.Stop()
 	resp, err := f.ask(ctx, http.MethodGet, "/v1/kv?match="+url.QueryEscape(pattern))
 	if err != nil {
 		return causeOr(ctx, err)
@@ -168,7 +170,9 @@ func (f *restoreFlags) list(ctx context.Context, pattern string, do func(nats.Ch
 		_, err := f.keysError(resp)
 		return err
 	}
-	for lines := json.NewDecoder(&stallReader{resp.Body, stall}); ; {
+	starting.Stop()
+	lines := json.NewDecoder(stall.NewReader(resp.Body, stallTimeout, abort))
+	for {
 		var line struct {
 			Key      string  `json:"key"`
 			Value    *string `json:"value"`

@@ -5,11 +5,11 @@ import (
 	"strconv"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/hashicorp/raft"
 
 	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/internal/stall"
 	"github.com/watchcast/watchcast/node/internal/raftstore"
 	"github.com/watchcast/watchcast/node/internal/transport"
 )
@@ -19,7 +19,7 @@ import (
 //   - a commit index beyond the request's entries; see [boundCommit];
 //   - entries that follow a snapshot; see [raftstore.CoveredLog.AdjustPrevTerm];
 //   - a snapshot that arrives late; see [rpcFilter.alreadyHas];
-//   - a snapshot whose sender stalls; see [stallingReader];
+//   - a snapshot whose sender stalls;
 //   - a corrupt snapshot, which Raft would store before reading it, and then use at the next start.
 //
 // Heartbeats have none of these problems and do not wait for other requests; see [rpcFilter.heartbeats].
@@ -78,9 +78,9 @@ func (f *rpcFilter) handle(rpc raft.RPC) bool {
 			return true
 		}
 		leader := string(request.ID)
-		rpc.Reader = fsm.Checked(newStallingReader(rpc.Reader, f.layer.SnapshotStall, func() {
-			f.layer.Disconnect(leader)
-		}))
+		// Raft reads snapshots in its main loop without a timeout, so a paused or partitioned leader would keep this
+		// node from voting or following another leader.
+		rpc.Reader = fsm.Checked(stall.NewReader(rpc.Reader, f.layer.SnapshotStall, func() { f.layer.Disconnect(leader) }))
 		return f.forwardAndWait(rpc)
 	case *raft.RequestVoteRequest:
 		if request.LeadershipTransfer {
@@ -200,26 +200,4 @@ func lastOf(r *raft.Raft, what string) (index, term uint64) {
 func (f *rpcFilter) discard(rpc raft.RPC, request *raft.InstallSnapshotRequest) {
 	_, err := io.Copy(io.Discard, rpc.Reader)
 	rpc.Respond(&raft.InstallSnapshotResponse{RPCHeader: request.RPCHeader, Term: request.Term, Success: err == nil}, err)
-}
-
-// stallingReader reads a snapshot from the leader and closes the connection if the stream stalls. Raft reads snapshots
-// in its main loop without a timeout, so a paused or partitioned leader would otherwise keep this node from voting or
-// following another leader.
-type stallingReader struct {
-	in    io.Reader
-	limit time.Duration // for one Read
-	timer *time.Timer   // closes the connection
-}
-
-func newStallingReader(in io.Reader, limit time.Duration, stalled func()) *stallingReader {
-	timer := time.AfterFunc(limit, stalled)
-	timer.Stop()
-	return &stallingReader{in, limit, timer}
-}
-
-// Read implements [io.Reader].
-func (s *stallingReader) Read(b []byte) (int, error) {
-	s.timer.Reset(s.limit)
-	defer s.timer.Stop()
-	return s.in.Read(b)
 }

@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/watchcast/watchcast/internal/stall"
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
@@ -68,8 +69,8 @@ func (s *Server) backup(w http.ResponseWriter, r *http.Request) {
 	if r.Method == http.MethodHead {
 		return
 	}
-	control := http.NewResponseController(w)
-	if err := s.backend.WriteBackup(r.Context(), b, &stallWriter{w, control}); err != nil {
+	err = s.backend.WriteBackup(r.Context(), b, stall.NewWriter(w, backupStall))
+	if err != nil {
 		s.options.Logger.Warn("a backup was interrupted", "remote", r.RemoteAddr, "error", err)
 		panic(http.ErrAbortHandler) // closes the connection, so that the client does not take this for the end of the backup
 	}
@@ -139,20 +140,8 @@ func (s *Server) fail(w http.ResponseWriter, err error) {
 	http.Error(w, errs.Text(err), s.options.Code(err))
 }
 
-// stallWriter fails if the client accepts no data for backupStall.
-type stallWriter struct {
-	w       io.Writer
-	control *http.ResponseController
-}
-
-func (m *stallWriter) Write(b []byte) (int, error) {
-	if err := m.control.SetWriteDeadline(time.Now().Add(backupStall)); err != nil {
-		return 0, err
-	}
-	return m.w.Write(b)
-}
-
-// deadlineReader fails if the client sends no data for backupStall.
+// deadlineReader fails if the client sends no data for backupStall. Unlike [stall.NewReader], it leaves a deadline
+// behind, which limits the server's own read of a body that was rejected halfway.
 type deadlineReader struct {
 	r       io.Reader
 	control *http.ResponseController

@@ -7,8 +7,8 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptrace"
-	"time"
 
+	"github.com/watchcast/watchcast/internal/stall"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -69,19 +69,9 @@ func (h *Handler) forwardToLeader(ctx context.Context, w http.ResponseWriter, r 
 		}
 	}
 	w.WriteHeader(resp.StatusCode)
-	if _, err := io.Copy(newStallWriter(w), cancelingReader{resp.Body, cancel}); err != nil {
+	_, err = io.Copy(stall.NewWriter(w, stallTimeout), stall.NewReader(resp.Body, stallTimeout, cancel))
+	if err != nil {
 		panic(http.ErrAbortHandler) // closes the connection, so that the client notices that the response is incomplete
 	}
 	return nil
-}
-
-// cancelingReader reads a response, and cancels it if nothing arrives for stallTimeout.
-type cancelingReader struct {
-	io.Reader
-	cancel context.CancelFunc
-}
-
-func (s cancelingReader) Read(p []byte) (int, error) {
-	defer time.AfterFunc(stallTimeout, s.cancel).Stop()
-	return s.Reader.Read(p)
 }

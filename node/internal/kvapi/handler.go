@@ -21,6 +21,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/internal/stall"
 	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/nats/service"
@@ -251,7 +252,8 @@ func (h *Handler) reject(w http.ResponseWriter, err error) {
 func (h *Handler) respond(w http.ResponseWriter, status int, body any) {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(status)
-	if err := newEncoder(newStallWriter(w)).Encode(body); err != nil {
+	err := newEncoder(stall.NewWriter(w, stallTimeout)).Encode(body)
+	if err != nil {
 		h.log.Debug("cannot send a response", "error", err)
 	}
 }
@@ -259,7 +261,7 @@ func (h *Handler) respond(w http.ResponseWriter, status int, body any) {
 // respondPaced is like respond, for a body that is expensive to build.
 func (h *Handler) respondPaced(w http.ResponseWriter, r *http.Request, build func() any) {
 	w.Header().Set("Content-Type", "application/json")
-	err := h.pace.Stream(r.Context(), newStallWriter(w), func(out io.Writer) error { return newEncoder(out).Encode(build()) })
+	err := h.pace.Stream(r.Context(), stall.NewWriter(w, stallTimeout), func(out io.Writer) error { return newEncoder(out).Encode(build()) })
 	if err != nil {
 		h.log.Debug("cannot send a response", "error", err)
 	}
@@ -354,21 +356,6 @@ func retryable(err error) bool {
 		return false
 	}
 	return errors.Is(err, &protocol.Error{Code: protocol.CodeUnavailable}) || errors.Is(err, &protocol.Error{Code: protocol.CodeUnknown})
-}
-
-// stallWriter writes to a client, and fails if the client accepts no data for stallTimeout.
-type stallWriter struct {
-	http.ResponseWriter
-	control *http.ResponseController
-}
-
-func newStallWriter(w http.ResponseWriter) *stallWriter {
-	return &stallWriter{w, http.NewResponseController(w)}
-}
-
-func (t *stallWriter) Write(p []byte) (int, error) {
-	t.control.SetWriteDeadline(time.Now().Add(stallTimeout)) // an error means that the connection is gone
-	return t.ResponseWriter.Write(p)
 }
 
 // idOf returns a request's ID, and generates one if it has none, so that the node can retry it.

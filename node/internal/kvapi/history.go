@@ -10,6 +10,7 @@ import (
 
 	"github.com/watchcast/watchcast/internal/authorname"
 	"github.com/watchcast/watchcast/internal/jsonerr"
+	"github.com/watchcast/watchcast/internal/stall"
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/node/internal/rights"
 )
@@ -103,7 +104,7 @@ func (h *Handler) history(w http.ResponseWriter, r *http.Request) {
 		return err
 	}, func() {
 		w.Header().Set("Content-Type", "application/json")
-		newStallWriter(w).Write(append(body, '\n')) // an error means that the client is gone
+		stall.NewWriter(w, stallTimeout).Write(append(body, '\n')) // an error means that the client is gone
 	})
 }
 

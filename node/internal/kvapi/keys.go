@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/stall"
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/nats/service"
 	"github.com/watchcast/watchcast/node/internal/rights"
@@ -99,7 +100,7 @@ func (h *Handler) get(w http.ResponseWriter, r *http.Request) {
 		}
 		w.Header().Set("Content-Type", "application/octet-stream")
 		// Also handles conditional requests and ranges.
-		http.ServeContent(newStallWriter(w), r, "", time.Time{}, bytes.NewReader(e.Value))
+		http.ServeContent(stall.NewWriter(w, stallTimeout), r, "", time.Time{}, bytes.NewReader(e.Value))
 	})
 }
 
@@ -242,7 +243,7 @@ func (h *Handler) lines(w http.ResponseWriter, r *http.Request, l service.Listin
 	if r.Method == http.MethodHead {
 		return
 	}
-	err := h.pace.Stream(r.Context(), newStallWriter(w), func(out io.Writer) error {
+	err := h.pace.Stream(r.Context(), stall.NewWriter(w, stallTimeout), func(out io.Writer) error {
 		var text []byte
 		for c, ok := l.Next(); ok; c, ok = l.Next() {
 			if l.Held != nil && l.Held() > service.MaxHeldBytes {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/stall"
 	"github.com/watchcast/watchcast/nats/service"
 )
 
@@ -25,7 +26,7 @@ const (
 // stream is one watch over HTTP, as server-sent events.
 type stream struct {
 	*streams
-	out        *stallWriter
+	out        *stall.Writer
 	store      Store
 	began      time.Time         // of the request; see Store.Gone
 	cluster    string            // for event IDs
@@ -259,7 +260,7 @@ func (s *stream) send() error {
 	if err != nil {
 		return err
 	}
-	return s.out.control.Flush()
+	return s.out.Flush()
 }
 
 // wait returns when the watcher may have an event. After a long silence it adds a keepalive, so that proxies do not

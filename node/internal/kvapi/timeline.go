@@ -6,6 +6,7 @@ import (
 	"net/url"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/stall"
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/nats/service"
 	"github.com/watchcast/watchcast/node/internal/rights"
@@ -27,7 +28,7 @@ func (h *Handler) timeline(w http.ResponseWriter, r *http.Request) {
 		return err
 	}, func() {
 		w.Header().Set("Content-Type", "application/json")
-		newStallWriter(w).Write(body) // an error means that the client is gone
+		stall.NewWriter(w, stallTimeout).Write(body) // an error means that the client is gone
 	})
 }
 

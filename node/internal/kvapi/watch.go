@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/stall"
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/node/internal/rights"
 )
@@ -80,7 +81,7 @@ func (h *Handler) watch(w http.ResponseWriter, r *http.Request) {
 	}
 	s := &stream{
 		streams:   &h.streams,
-		out:       newStallWriter(w),
+		out:       stall.NewWriter(w, stallTimeout),
 		store:     h.store,
 		began:     began,
 		cluster:   cluster,
