@@ -19,7 +19,7 @@ var layers = []string{
 	// The library.
 	"fanout",
 	"fsm nats/protocol internal/lastgood internal/observe",
-	"nats/publisher nats/service internal/archive",
+	"nats/publisher nats/service internal/archive internal/batches",
 	"nats",
 	"nats/lock",
 

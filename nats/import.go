@@ -7,10 +7,8 @@ import (
 	"iter"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/batches"
 )
-
-// importBytes limits the keys and values in a batch of [Client.Import]. Larger values are written alone.
-const importBytes = 256 << 10
 
 // Import applies any number of operations. It sends them in batches, one at a time, so a watcher sees many at
 // the same revision, but not all. An operation on the same key as an earlier one takes effect after that one.
@@ -30,69 +28,23 @@ func (c *Client) Import(ctx context.Context, operations iter.Seq2[Operation, err
 	if operations == nil {
 		return 0, fmt.Errorf("%w: Import needs operations", fanout.ErrBadOption)
 	}
-	var batch []Operation
-	size, keys := 0, make(map[string]struct{}, MaxOperations)
-	flush := func() error {
-		n, err := c.importBatch(ctx, batch)
-		written += n
-		if n > 0 && progress != nil {
-			progress(written)
-		}
-		clear(batch)
-		clear(keys)
-		batch, size = batch[:0], 0
-		return err
-	}
-	for o, err := range operations {
-		if err != nil {
-			return written, err
-		}
-		length := len(o.Key) + len(o.Value)
-		if _, again := keys[o.Key]; again || len(batch) == MaxOperations || len(batch) > 0 && size+length > importBytes {
-			if err := flush(); err != nil {
-				return written, err
-			}
-		}
-		batch, size = append(batch, o), size+length
-		keys[o.Key] = struct{}{}
-	}
-	err = flush()
-	return written, err
+	send := func(batch []Operation) (batches.Retry, error) { return c.importBatch(ctx, batch) }
+	return batches.Stream(operations, send, progress)
 }
 
-// importBatch applies operations, in one batch if possible, and returns how many took effect.
-func (c *Client) importBatch(ctx context.Context, batch []Operation) (written int, err error) {
-	switch len(batch) {
-	case 0:
-		return 0, nil
-	case 1:
-		if err := c.importOne(ctx, batch[0]); err != nil {
-			return 0, err
-		}
-		return 1, nil
+func (c *Client) importBatch(ctx context.Context, batch []Operation) (batches.Retry, error) {
+	if len(batch) == 1 {
+		return batches.Never, c.importOne(ctx, batch[0])
 	}
-	_, err = c.Batch(ctx, batch)
+	_, err := c.Batch(ctx, batch)
 	switch {
-	case err == nil:
-		return len(batch), nil
 	case errors.Is(err, ErrRequestForbidden) && !errors.Is(err, ErrUnknownOutcome):
 		// The user may have no right to batches, or this one may span several of the user's prefixes.
-		for i, o := range batch {
-			if err := c.importOne(ctx, o); err != nil {
-				return i, err
-			}
-		}
-		return len(batch), nil
-	case !errors.Is(err, ErrTooLarge) && !errors.Is(err, ErrNotFound) && !errors.Is(err, ErrConflict):
-		return 0, err
+		return batches.OneByOne, err
+	case errors.Is(err, ErrTooLarge), errors.Is(err, ErrNotFound), errors.Is(err, ErrConflict):
+		return batches.InHalves, err
 	}
-	// Smaller batches fit a NATS server with a low limit, and find the operation that fails.
-	half := len(batch) / 2
-	if written, err = c.importBatch(ctx, batch[:half]); err != nil {
-		return written, err
-	}
-	more, err := c.importBatch(ctx, batch[half:])
-	return written + more, err
+	return batches.Never, err
 }
 
 func (c *Client) importOne(ctx context.Context, o Operation) (err error) {

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/batches"
 )
 
 // Reversion is the write that returns one key to an earlier state. An [Entry] with revision 0 stands for a
@@ -170,8 +171,7 @@ func (c *Client) Revert(ctx context.Context, plan []Reversion) (written int, err
 	for i, r := range plan {
 		operations[i] = Operation{Key: r.Key, Value: r.Target.Value, Delete: r.Target.Revision == 0, IfRevision: new(r.Current.Revision)}
 	}
-	for size := MaxOperations; written < len(plan); {
-		batch := operations[written:min(written+size, len(plan))]
+	return batches.Write(operations, func(batch []Operation) (_ batches.Retry, err error) {
 		switch o := batch[0]; {
 		case len(batch) > 1:
 			_, err = c.Batch(ctx, batch)
@@ -181,17 +181,12 @@ func (c *Client) Revert(ctx context.Context, plan []Reversion) (written int, err
 			_, err = c.Put(ctx, o.Key, o.Value, IfRevision(*o.IfRevision))
 		}
 		switch {
-		case err == nil:
-			written += len(batch)
-		case len(batch) == 1 || errors.Is(err, ErrUnknownOutcome):
-			return written, err
+		case errors.Is(err, ErrUnknownOutcome):
 		case errors.Is(err, ErrTooLarge):
-			size = len(batch) / 2
+			return batches.InHalves, err
 		case errors.Is(err, ErrRequestForbidden):
-			size = 1
-		default:
-			return written, err
+			return batches.OneByOne, err
 		}
-	}
-	return written, nil
+		return batches.Never, err // also after a conflict, so that an outdated plan of one batch changes nothing
+	})
 }

@@ -20,6 +20,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/keys"
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/archive"
+	"github.com/watchcast/watchcast/internal/batches"
 	"github.com/watchcast/watchcast/internal/stall"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/nats/protocol"
@@ -199,30 +200,23 @@ func (f *restoreFlags) list(ctx context.Context, pattern string, do func(nats.Ch
 	}
 }
 
-// batchBytes limits the keys and values in one request, so that other clients can write in between.
-const batchBytes = 256 << 10
-
 // write applies the changes, and removes from d those that it skipped because the key had changed.
 func (f *restoreFlags) write(ctx context.Context, d *keys.Differences, report func(string, ...any)) error {
-	skipped, made := make(map[string]bool), 0
-	for rest := d.Changes; len(rest) > 0; {
-		var batch []nats.Operation
-		for size := 0; len(batch) < min(len(rest), nats.MaxOperations); {
-			o := rest[len(batch)].Operation
-			size += len(o.Key) + len(o.Value)
-			if size > batchBytes && len(batch) > 0 {
-				break
+	operations := func(yield func(nats.Operation, error) bool) {
+		for _, c := range d.Changes {
+			if !yield(c.Operation, nil) {
+				return
 			}
-			batch = append(batch, o)
 		}
-		n, err := f.batch(ctx, batch, skipped)
-		made, rest = made+n, rest[len(batch):]
-		if err != nil {
-			if ctx.Err() != nil {
-				err = errors.New("interrupted")
-			}
-			return fmt.Errorf("%w; %d of %d changes were made; rerun the command for the rest", err, made, len(d.Changes))
+	}
+	skipped := make(map[string]bool)
+	send := func(batch []nats.Operation) (batches.Retry, error) { return f.batch(ctx, batch, skipped) }
+	done, err := batches.Stream(operations, send, nil)
+	if err != nil {
+		if ctx.Err() != nil {
+			err = errors.New("interrupted")
 		}
+		return fmt.Errorf("%w; %d of %d changes were made; rerun the command for the rest", err, done-len(skipped), len(d.Changes))
 	}
 	if len(skipped) > 0 {
 		report("keys skipped because they changed during the restore: %d; rerun the command to restore them as well", len(skipped))
@@ -231,42 +225,36 @@ func (f *restoreFlags) write(ctx context.Context, d *keys.Differences, report fu
 	return nil
 }
 
-// batch applies some changes, and returns how many. It adds the keys that have changed since the comparison to
-// skipped.
-func (f *restoreFlags) batch(ctx context.Context, batch []nats.Operation, skipped map[string]bool) (made int, err error) {
+// batch is a [batches.Sender]. If a single key has changed since the comparison, batch adds it to skipped and succeeds.
+func (f *restoreFlags) batch(ctx context.Context, batch []nats.Operation, skipped map[string]bool) (batches.Retry, error) {
 	body, err := protocol.EncodeBatch(batch)
 	if err != nil {
-		return 0, err
+		return batches.Never, err
 	}
 	req, err := f.request(ctx, http.MethodPost, "/v1/batch", bytes.NewReader(body))
 	if err != nil {
-		return 0, err
+		return batches.Never, err
 	}
 	resp, err := f.do(req)
 	if err != nil {
-		return 0, err
+		return batches.Never, err
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode == http.StatusOK {
-		return len(batch), nil
+		return batches.Never, nil
 	}
 	code, err := f.keysError(resp)
 	changed, long := code == "conflict" || code == "not_found", code == "too_large"
 	switch {
-	case len(batch) > 1 && (changed || long): // bisect to find the key
-		half := len(batch) / 2
-		if made, err = f.batch(ctx, batch[:half], skipped); err == nil {
-			half, err = f.batch(ctx, batch[half:], skipped)
-			made += half
-		}
-		return made, err
+	case len(batch) > 1 && (changed || long):
+		return batches.InHalves, err
 	case changed:
 		skipped[batch[0].Key] = true
-		return 0, nil
+		return batches.Never, nil
 	case long:
 		err = fmt.Errorf("%s: %w", fanout.SubjectForm(batch[0].Key), err)
 	}
-	return 0, err
+	return batches.Never, err
 }
 
 // keysError returns the code and the error in a response from the key endpoints.

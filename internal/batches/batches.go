@@ -1,0 +1,83 @@
+// Package batches writes any number of operations as a sequence of batches, and retries a rejected batch in smaller ones.
+package batches
+
+import (
+	"iter"
+	"slices"
+
+	"github.com/watchcast/watchcast/nats/protocol"
+)
+
+// maxBytes limits the keys and values in a batch of [Stream], so that other clients can write in between. Larger values are
+// written alone.
+const maxBytes = 256 << 10
+
+// A Sender applies one batch, which it must not retain. With an error, it returns how to retry the batch.
+type Sender func(batch []protocol.Operation) (Retry, error)
+
+// Retry is how to retry a rejected batch. A single operation is never retried.
+type Retry int
+
+const (
+	Never    Retry = iota
+	InHalves       // to fit a size limit, or to find the operation that fails
+	OneByOne       // for a user who may not send the batch
+)
+
+// Stream groups operations into batches without duplicate keys, and passes each to [Write]. It stops at the first error,
+// which may come from operations. If progress is not nil, it receives the number of written operations after each batch.
+func Stream(operations iter.Seq2[protocol.Operation, error], send Sender, progress func(written int)) (written int, err error) {
+	var batch []protocol.Operation
+	size, keys := 0, make(map[string]bool, protocol.MaxOperations)
+	flush := func() error {
+		n, err := Write(batch, send)
+		written += n
+		if n > 0 && progress != nil {
+			progress(written)
+		}
+		clear(batch)
+		clear(keys)
+		batch, size = batch[:0], 0
+		return err
+	}
+	for o, err := range operations {
+		length := len(o.Key) + len(o.Value)
+		if err == nil && (keys[o.Key] || len(batch) == protocol.MaxOperations || size+length > maxBytes) {
+			err = flush()
+		}
+		if err != nil {
+			return written, err
+		}
+		batch, size = append(batch, o), size+length
+		keys[o.Key] = true
+	}
+	err = flush()
+	return written, err
+}
+
+// Write sends operations in order, in batches of [protocol.MaxOperations] whatever their size, so that they are atomic if
+// they can be. It stops at the first error that is not retried, and returns how many operations were written before it.
+func Write(operations []protocol.Operation, send Sender) (written int, err error) {
+	return write(operations, protocol.MaxOperations, send)
+}
+
+func write(operations []protocol.Operation, length int, send Sender) (written int, err error) {
+	for batch := range slices.Chunk(operations, length) {
+		n := 0
+		retry, err := send(batch)
+		switch {
+		case err == nil:
+			n = len(batch)
+		case len(batch) == 1:
+		case retry == InHalves:
+			n, err = write(batch, (len(batch)+1)/2, send)
+		case retry == OneByOne:
+			n, err = write(batch, 1, send)
+		}
+		written += n
+		if err != nil {
+			return written, err
+		}
+	}
+	return written, nil
+}

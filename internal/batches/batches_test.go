@@ -1,0 +1,94 @@
+package batches
+
+import (
+	"errors"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/watchcast/watchcast/nats/protocol"
+)
+
+var errRejected = errors.New("rejected")
+
+// puts returns an operation for each letter of keys.
+func puts(keys string) (operations []protocol.Operation) {
+	for _, key := range keys {
+		operations = append(operations, protocol.Operation{Key: string(key)})
+	}
+	return operations
+}
+
+func TestWriteRetries(t *testing.T) {
+	tooLong := func(keys string) bool { return len(keys) > 2 }
+	hasD := func(keys string) bool { return strings.Contains(keys, "d") }
+	for _, c := range []struct {
+		retry   Retry
+		rejects func(keys string) bool
+		sent    string
+		written int
+		err     error
+	}{
+		{Never, hasD, "abcde", 0, errRejected},
+		{InHalves, tooLong, "abcde abc ab c de", 5, nil},
+		{InHalves, hasD, "abcde abc de d", 3, errRejected},
+		{OneByOne, tooLong, "abcde a b c d e", 5, nil},
+		{OneByOne, hasD, "abcde a b c d", 3, errRejected},
+	} {
+		var sent []string
+		written, err := Write(puts("abcde"), func(batch []protocol.Operation) (Retry, error) {
+			keys := ""
+			for _, o := range batch {
+				keys += o.Key
+			}
+			sent = append(sent, keys)
+			if c.rejects(keys) {
+				return c.retry, errRejected
+			}
+			return Never, nil
+		})
+		got := strings.Join(sent, " ")
+		if got != c.sent || written != c.written || !errors.Is(err, c.err) {
+			t.Errorf("Write sent %q and returned %d, %v; want %q and %d, %v", got, written, err, c.sent, c.written, c.err)
+		}
+	}
+}
+
+func TestStreamSplits(t *testing.T) {
+	var many []protocol.Operation
+	for i := range protocol.MaxOperations + 1 {
+		many = append(many, protocol.Operation{Key: strconv.Itoa(i)})
+	}
+	large := puts("abcd")
+	large[0].Value, large[1].Value = make([]byte, 2*maxBytes), make([]byte, maxBytes-2)
+	for _, c := range []struct {
+		name       string
+		operations []protocol.Operation
+		err        error // follows the operations
+		progress   []int
+		written    int
+	}{
+		{"nothing", nil, nil, nil, 0},
+		{"count", many, nil, []int{protocol.MaxOperations, len(many)}, len(many)},
+		{"bytes", large, nil, []int{1, 3, 4}, 4},
+		{"duplicate keys", puts("abab"), nil, []int{2, 4}, 4},
+		{"failing source", puts("abab"), errRejected, []int{2}, 2},
+	} {
+		source := func(yield func(protocol.Operation, error) bool) {
+			for _, o := range c.operations {
+				yield(o, nil)
+			}
+			if c.err != nil {
+				yield(protocol.Operation{}, c.err)
+			}
+		}
+		var progress []int
+		accept := func([]protocol.Operation) (Retry, error) { return Never, nil }
+		written, err := Stream(source, accept, func(n int) { progress = append(progress, n) })
+		if written != c.written || !errors.Is(err, c.err) || !slices.Equal(progress, c.progress) {
+			t.Errorf("%s: Stream returned %d, %v with progress %v; want %d, %v with %v",
+				c.name, written, err, progress, c.written, c.err, c.progress)
+		}
+	}
+}
