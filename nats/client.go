@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go"
+	"golang.org/x/time/rate"
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/authorname"
@@ -62,8 +63,9 @@ type ClientOptions struct {
 // A request returns within about 100 ms of the end of its context, even if the connection is blocked.
 type Client struct {
 	o               ClientOptions
-	warnings        *slog.Logger // the Logger, or else the default one
-	dialing         *dialing     // nil without [AllowOffline]
+	warnings        *slog.Logger   // the Logger, or else the default one
+	malformed       rate.Sometimes // limits logMalformed
+	dialing         *dialing       // nil without [AllowOffline]
 	monitor         *leaderMonitor
 	replies         replyMux                  // receives the replies to all requests
 	leaderOnly      atomic.Uint64             // number of the last connection on which only the leader serves reads; see [AnyNode]
@@ -84,10 +86,9 @@ type Client struct {
 	close   context.CancelFunc
 	holds   sync.WaitGroup // calls of Hold
 
-	mu          sync.Mutex
-	closed      bool
-	watches     map[*Watch]struct{}
-	nextWarning time.Time // earliest time for the next warning about a malformed message
+	mu      sync.Mutex
+	closed  bool
+	watches map[*Watch]struct{}
 }
 
 // ErrClientClosed is returned for requests after [Client.Close], and by watches and requests that Close has
@@ -133,6 +134,7 @@ func NewClient(o ClientOptions) (*Client, error) {
 	}
 	c := &Client{o: o, warnings: warnings, watches: make(map[*Watch]struct{}), permissionCheck: make(chan struct{}, 1)}
 	c.replies.subject, c.replies.unwanted = o.Conn.NewInbox()+".*", c.endUnwanted
+	c.malformed.Interval = time.Minute
 	c.closing, c.close = context.WithCancel(context.Background())
 	c.monitor, c.resyncer = newLeaderMonitor(c), newResyncer(c)
 	go c.rememberServers() // would block while the connection is being established
@@ -233,14 +235,5 @@ func (c *Client) eachWatch(do func(*Watch)) {
 
 // logMalformed logs a message that no node can have sent, at most once per minute.
 func (c *Client) logMalformed(err error) {
-	c.mu.Lock()
-	now := time.Now()
-	due := now.After(c.nextWarning)
-	if due {
-		c.nextWarning = now.Add(time.Minute)
-	}
-	c.mu.Unlock()
-	if due {
-		c.o.Logger.Warn("malformed message", "error", err)
-	}
+	c.malformed.Do(func() { c.o.Logger.Warn("malformed message", "error", err) })
 }

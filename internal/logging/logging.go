@@ -1,5 +1,6 @@
-// Package logging rate-limits a node's log. [Limit] suppresses repeated warnings and errors, so that no other
-// package needs a limiter. [Hclog] routes the lines of packages that use go-hclog to the same logger.
+// Package logging rate-limits a node's log. [Limit] suppresses repeated warnings and errors, so a package needs its own
+// limiter only for lines that sum up a period or follow a state. [Hclog] routes the lines of packages that use go-hclog
+// to the same logger.
 package logging
 
 import (
