@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/internal/keytree"
+	"github.com/watchcast/watchcast/internal/timing"
 )
 
 // Source is a store whose keys can be mirrored: a [Bus], a client of a cluster (nats.Client), an embedded
@@ -244,7 +245,7 @@ func (f *mirrorFollower) add(changes []*Event) {
 		f.changes[e.Key] = e
 	}
 	f.mu.Unlock()
-	signal(f.changed)
+	timing.Wake(f.changed)
 }
 
 func (f *mirrorFollower) take() []*Event {

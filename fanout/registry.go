@@ -11,6 +11,8 @@ import (
 	"sync/atomic"
 
 	"github.com/nats-io/nats-server/v2/server/gsl"
+
+	"github.com/watchcast/watchcast/internal/timing"
 )
 
 // Registry holds the watchers. Any goroutine may register watchers, and one [Dispatcher] delivers
@@ -143,7 +145,7 @@ func (r *Registry) register(ctx context.Context, w *watcher, opts []WatchOption)
 		r.byteLimits.add(w, o.bufferBytes)
 	}
 	if f := r.feed.Load(); f != nil && o.progress {
-		signal(f.dispatcher.cursor.wake) // the dispatcher may have to start its ticker
+		timing.Wake(f.dispatcher.cursor.wake) // the dispatcher may have to start its ticker
 	}
 	r.contexts.add(ctx, w)
 	if err := w.activate(r); err != nil {

@@ -464,17 +464,6 @@ func (w *watcher) updateAwaited() {
 // awaited reports whether a consumer is waiting for an event.
 func (x *extra) awaited() bool { return x.waiting > 0 || x.armed }
 
-// signal wakes one waiting consumer. It does nothing if wake is nil.
-func signal(wake chan struct{}) {
-	if wake == nil {
-		return
-	}
-	select {
-	case wake <- struct{}{}:
-	default:
-	}
-}
-
 // end closes the watcher with err. Later calls do not change the error. With drain, consumers can still receive
 // the buffered events and the rest of the history, until end is called again without drain. That happens when the
 // watcher's context ends, so that the goroutine of Chan cannot hold an event forever.

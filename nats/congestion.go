@@ -3,10 +3,10 @@ package nats
 import (
 	"context"
 	"math"
-	"math/rand/v2"
 	"sync"
 	"time"
 
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -81,12 +81,9 @@ func (c *congestion) pingTimeout(ctx context.Context) time.Duration {
 		timeout = max(timeout, burstPingTimeout)
 	}
 	c.mu.Unlock()
-	timeout += jitter(timeout / 4)
+	timeout += timing.Between(0, timeout/4)
 	if deadline, ok := ctx.Deadline(); ok {
 		timeout = min(timeout, time.Until(deadline)/3)
 	}
 	return max(timeout, minPingTimeout)
 }
-
-// jitter returns a random duration from 0 to limit.
-func jitter(limit time.Duration) time.Duration { return rand.N(max(limit, 0) + 1) }

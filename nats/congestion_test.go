@@ -97,7 +97,8 @@ func TestRecoveryEndsBackoff(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		l := newLeaderMonitor(new(Client))
-		a := attempts{background: true, since: time.Now().Add(-time.Minute), backoff: maxOverloadBackoff}
+		a := attempts{background: true, since: time.Now().Add(-time.Minute)}
+		a.backoff.Next(maxOverloadBackoff, maxOverloadBackoff)
 		time.AfterFunc(time.Second, func() { l.receiveBeacon(&nats.Msg{Data: []byte(`{"cluster":"c","term":1,"seq":1}`)}) })
 		began := time.Now()
 		a.backOff(t.Context(), nats.ErrNoResponders, l.recovery())

@@ -16,6 +16,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/internal/reload"
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -73,8 +74,7 @@ func connect(ctx context.Context, url string, options []nats.Option) (*nats.Conn
 		case failed == nil || !failed.Timeout():
 			return conn, err
 		}
-		sleep(ctx, jitter(timeout/2))
-		if ctx.Err() != nil {
+		if !timing.Sleep(ctx, timing.Between(0, timeout/2)) {
 			return nil, err
 		}
 	}
@@ -94,7 +94,8 @@ func withReconnectBackoff(o *nats.Options) error {
 		if o.Secure || o.TLSConfig != nil {
 			spread = o.ReconnectJitterTLS
 		}
-		return o.ReconnectWait + jitter(max(spread, min(spread<<min(max(rounds-1, 0), 8), maxReconnectJitter)))
+		grown := min(spread<<min(max(rounds-1, 0), 8), maxReconnectJitter)
+		return o.ReconnectWait + timing.Between(0, max(spread, grown))
 	}
 	return nil
 }

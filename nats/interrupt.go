@@ -64,22 +64,6 @@ func (c *Client) publishBestEffort(ctx context.Context, subject, data string) {
 	interruptible(ctx, func() (struct{}, error) { return struct{}{}, c.o.Conn.Publish(subject, []byte(data)) }, nil)
 }
 
-// wake sends to a channel with one slot, and does nothing if the slot is taken.
-func wake(ch chan<- struct{}) {
-	select {
-	case ch <- struct{}{}:
-	default:
-	}
-}
-
-// sleep returns after d or when ctx ends.
-func sleep(ctx context.Context, d time.Duration) {
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
-	}
-}
-
 // acquire takes a slot of a semaphore. It returns false if ctx ends first.
 func acquire(ctx context.Context, turns chan<- struct{}) bool {
 	select {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -88,7 +89,7 @@ func (l *leaderMonitor) stop() {
 }
 
 func (l *leaderMonitor) receiveBeacon(m *nats.Msg) {
-	defer wake(l.beaconArrived)
+	defer timing.Wake(l.beaconArrived)
 	b, err := protocol.DecodeBeacon(m)
 	if err != nil {
 		l.c.logMalformed(err)
@@ -172,7 +173,7 @@ func (l *leaderMonitor) watchConnection(ctx context.Context) {
 	conn := l.c.o.Conn
 	status := conn.StatusChanged(nats.CONNECTED, nats.RECONNECTING, nats.CLOSED)
 	defer conn.RemoveStatusListener(status)
-	wake(l.checkConn) // the connection may have been replaced before
+	timing.Wake(l.checkConn) // the connection may have been replaced before
 	var probed time.Time
 	connections := l.reconnects
 	revoked := revokedSubs{last: l.connError}
@@ -256,7 +257,7 @@ func (l *leaderMonitor) checkWatches(ctx context.Context) {
 		if !now.Before(silent) {
 			l.reportSilence("no beacons from the leader", false)
 		}
-		wake(l.checkConn)
+		timing.Wake(l.checkConn)
 		timer.Reset(max(time.Until(next), minCheckInterval))
 	}
 }

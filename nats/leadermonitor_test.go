@@ -10,6 +10,7 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -121,7 +122,7 @@ func TestSilenceIsNoticedInTime(t *testing.T) {
 		m := w.client.monitor
 		beat := func(n uint64) {
 			m.observe(protocol.Beacon{Cluster: "c", Term: 1, Seq: n, After: n - 1}, time.Now())
-			wake(m.beaconArrived)
+			timing.Wake(m.beaconArrived)
 		}
 		beat(1)
 		m.wg.Go(func() { m.checkWatches(ctx) })

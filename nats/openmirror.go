@@ -15,6 +15,7 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/lastgood"
 	"github.com/watchcast/watchcast/internal/observe"
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -210,7 +211,7 @@ func (c *Client) mirrorUnlessRejected(ctx context.Context, pattern string, hooks
 	waiting, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	go func() { // not awaited, because nats.go blocks it for as long as a server is silent
-		for ; waiting.Err() == nil; sleep(waiting, lastgood.CheckInterval) {
+		for ; waiting.Err() == nil; timing.Sleep(waiting, lastgood.CheckInterval) {
 			if err := c.o.Conn.LastError(); isRejection(err) && !c.o.Conn.IsConnected() {
 				cancel(fmt.Errorf("nats: cannot connect: %w", err))
 			}
@@ -233,7 +234,7 @@ func (a *applier) follow() {
 	go func() {
 		defer close(changed)
 		for range a.mirror.Changes(context.Background()) {
-			wake(changed)
+			timing.Wake(changed)
 		}
 	}()
 	var retry <-chan time.Time // nil unless the last call has failed

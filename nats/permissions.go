@@ -11,6 +11,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -125,11 +126,11 @@ func subscribeError(subject string, err error) error {
 // one again, neither the server nor nats.go restores it on the same connection. Only one goroutine uses a
 // revokedSubs.
 type revokedSubs struct {
-	last     error         // the connection's last error that was examined
-	subjects []string      // of the revoked subscriptions
-	next     time.Time     // when to probe them again
-	backoff  time.Duration // delay after that probe
-	bundles  bool          // a denied subscription may have been one to bundles, so the watches use events
+	last     error          // the connection's last error that was examined
+	subjects []string       // of the revoked subscriptions
+	next     time.Time      // when to probe them again
+	backoff  timing.Backoff // between probes
+	bundles  bool           // a denied subscription may have been one to bundles, so the watches use events
 }
 
 // maxProbedSubjects limits how many other subjects are probed after one was denied.
@@ -154,7 +155,7 @@ func (t *revokedSubs) check(ctx context.Context, c *Client) {
 		t.renew(c)
 		return
 	}
-	t.next, t.backoff = time.Now().Add(t.backoff), min(2*t.backoff, max(c.o.Verify, protocol.BeaconPeriod))
+	t.next = time.Now().Add(t.backoff.Next(protocol.BeaconPeriod, max(c.o.Verify, protocol.BeaconPeriod)))
 	c.eachWatch(func(w *Watch) {
 		w.resyncFor(resyncReason{cause: "the NATS server rejected a subscription"})
 	})
@@ -186,7 +187,8 @@ func (t *revokedSubs) examine(ctx context.Context, c *Client, subject string) {
 		}
 	}
 	if len(t.subjects) == 0 {
-		t.next, t.backoff = time.Now(), protocol.BeaconPeriod
+		t.next = time.Now()
+		t.backoff.Reset()
 	}
 	if t.subjects = refused; len(refused) == 0 {
 		return

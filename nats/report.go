@@ -18,6 +18,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -157,7 +158,7 @@ func (r *Reporter) withdraw() {
 		report.Digests[pattern] = noDigest
 	}
 	if r.newest.CompareAndSwap(outdated, new(func() protocol.Report { return report })) {
-		wake(r.changed)
+		timing.Wake(r.changed)
 	}
 }
 
@@ -167,7 +168,7 @@ func (r *Reporter) Send(report protocol.Report) { r.set(func() protocol.Report {
 func (r *Reporter) set(report func() protocol.Report) {
 	if r != nil {
 		r.newest.Store(&report)
-		wake(r.changed)
+		timing.Wake(r.changed)
 	}
 }
 
@@ -225,7 +226,7 @@ func (r *Reporter) run(ctx context.Context) {
 		default:
 			backoff = min(max(2*backoff, reportInterval), maxReportBackoff)
 		}
-		sleep(ctx, reportInterval+rand.N(backoff+1))
+		timing.Sleep(ctx, reportInterval+timing.Between(0, backoff))
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), maxAttemptTimeout)
 	defer cancel()
@@ -241,7 +242,7 @@ func (r *Reporter) run(ctx context.Context) {
 // renewalInterval returns the time until the next renewal. A young process with a shared key renews sooner, because that is
 // how it notices another one that has started with it.
 func (r *Reporter) renewalInterval() time.Duration {
-	interval := reportTTL/4 + rand.N(reportTTL/12)
+	interval := timing.Between(reportTTL/4, reportTTL/3)
 	if r.key != r.ownKey {
 		return min(interval, max(time.Since(r.started), reportInterval))
 	}

@@ -15,6 +15,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -50,7 +51,7 @@ type attempts struct {
 	any        bool           // any node may reply; see toAnyNode
 	leader     bool           // the next attempt goes to the leader, although any is set
 	timeout    time.Duration  // limit for the current attempt
-	backoff    time.Duration  // before the next attempt
+	backoff    timing.Backoff // before the next attempt
 	since      time.Time      // start of the current run of failures, or of the request
 	last       error          // why the last attempt failed
 	sent       bool           // a failed attempt may have been applied
@@ -267,7 +268,7 @@ func (a *attempts) await(ctx context.Context, o *pendingReply, recovered <-chan 
 	c, began := a.client, time.Now()
 	late := began.Add(a.timeout)
 	if a.background {
-		late = late.Add(jitter(a.timeout / 4))
+		late = late.Add(timing.Between(0, a.timeout/4))
 	}
 	tick := time.NewTimer(min(time.Until(late), connectionTick))
 	defer tick.Stop()
@@ -450,14 +451,14 @@ func (a *attempts) backOff(ctx context.Context, err error, recovered <-chan stru
 	if deadline, ok := ctx.Deadline(); ok { // leave time for another attempt
 		pause = min(pause, max(steadyBackoff, time.Until(deadline)/2))
 	}
-	timer := time.NewTimer(pause/2 + jitter(pause/2))
+	timer := time.NewTimer(timing.Between(pause/2, pause))
 	defer timer.Stop()
 	select {
 	case <-timer.C:
 	case <-ctx.Done():
 	case <-recovered:
 		a.since, a.timeout = time.Now(), 0
-		sleep(ctx, jitter(minBackoff))
+		timing.Sleep(ctx, timing.Between(0, minBackoff))
 	}
 	return ctx.Err() == nil
 }
@@ -478,8 +479,7 @@ func (a *attempts) nextBackoff(err error, failing time.Duration) time.Duration {
 	case errors.Is(err, ErrNotSent): // costs the servers nothing
 		limit = steadyBackoff
 	}
-	a.backoff = min(max(2*a.backoff, least), limit)
-	return a.backoff
+	return a.backoff.Next(least, limit)
 }
 
 // failure returns the final error of a request: either ctx has ended, or the last attempt failed permanently.

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"math/rand/v2"
 	"slices"
 	"strings"
 	"sync"
@@ -16,6 +15,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -67,7 +67,7 @@ func (r *resyncer) nextVerification() time.Time {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if now, d := time.Now(), r.c.o.Verify; !r.verifyAt.After(now) {
-		r.verifyAt = now.Add(d - d/5 + rand.N(2*d/5))
+		r.verifyAt = now.Add(timing.Between(d-d/5, d+d/5))
 	}
 	return r.verifyAt
 }
@@ -84,7 +84,7 @@ func (r *resyncer) add(w *Watch) {
 	case r.ended:
 	case w.resync.kind != fetchList || !strings.ContainsAny(w.pattern, "*>"):
 		r.waiting = append(r.waiting, w)
-		wake(r.wakeup)
+		timing.Wake(r.wakeup)
 	default: // it needs the state of a pattern
 		r.wg.Go(func() {
 			if acquire(w.running, r.lists) {
@@ -124,7 +124,7 @@ func (r *resyncer) resync(ctx context.Context, turns chan struct{}, watches []*W
 		pause = failedResyncPause
 		r.c.o.Logger.Debug("cannot resync yet", "watches", len(watches), "pattern", watches[0].pattern, "error", err)
 	}
-	sleep(ctx, pause/2+rand.N(pause))
+	timing.Sleep(ctx, timing.Between(pause/2, pause*3/2))
 	for _, w := range watches {
 		w.resynced(err)
 	}

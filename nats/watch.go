@@ -13,6 +13,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/observe"
+	"github.com/watchcast/watchcast/internal/timing"
 )
 
 // Defaults of [WatchOptions].
@@ -421,7 +422,7 @@ func (w *Watch) endWith(err error) {
 	if w.err == nil {
 		w.err = err
 		w.cancel()
-		wake(w.ready)
+		timing.Wake(w.ready)
 	}
 }
 
@@ -447,7 +448,7 @@ func (w *Watch) handle(e *fanout.Event) {
 // otherwise. None of them may block, because they run on the goroutines of nats.go and the leaderMonitor.
 func (w *Watch) push(u Update) {
 	w.backlog.push(u)
-	wake(w.ready)
+	timing.Wake(w.ready)
 }
 
 // overflow is called when the backlog has no room for an event. Events are dropped until the consumer has emptied the

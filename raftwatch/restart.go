@@ -14,6 +14,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/private"
+	"github.com/watchcast/watchcast/internal/timing"
 )
 
 // replayPollInterval is how often AwaitReplay checks the applied index.
@@ -53,7 +54,7 @@ func (m *Machine) AwaitReplay(ctx context.Context, r *raft.Raft, logs raft.LogSt
 		if r.State() == raft.Shutdown {
 			return raft.ErrRaftShutdown
 		}
-		if pause(ctx, replayPollInterval); ctx.Err() != nil {
+		if !timing.Sleep(ctx, replayPollInterval) {
 			return context.Cause(ctx)
 		}
 	}

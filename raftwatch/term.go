@@ -10,6 +10,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/logging"
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats/publisher"
 	"github.com/watchcast/watchcast/nats/service"
 )
@@ -132,7 +133,7 @@ func (t *term) awaitEarlierTerms(ctx context.Context) (begin publishStart, ok bo
 			return publishStart{}, false
 		}
 		if err != nil { // an operator is restoring a snapshot
-			pause(ctx, retryPause)
+			timing.Sleep(ctx, retryPause)
 			continue
 		}
 		begin, missing = index.lead(t.number, applied, restores, t.machine.published.get())
@@ -167,7 +168,7 @@ func barrier(ctx context.Context, r *raft.Raft, entries uint64) error {
 func (t *term) serve(ctx context.Context) {
 	for ctx.Err() == nil {
 		if !t.service.IsConnected() {
-			pause(ctx, retryPause)
+			timing.Sleep(ctx, retryPause)
 			continue
 		}
 		s, err := service.Start(backend{t.machine.index, t.raft}, service.Options{
@@ -184,7 +185,7 @@ func (t *term) serve(ctx context.Context) {
 			return
 		}
 		t.logger.Warn("cannot serve requests over NATS yet; retrying", "error", err)
-		pause(ctx, retryPause)
+		timing.Sleep(ctx, retryPause)
 	}
 }
 
@@ -199,18 +200,11 @@ func (t *term) drain(ctx context.Context, events *publisher.Publisher) {
 		if events.Confirmed() >= revision && !t.publisher.IsConnected() {
 			return // nothing is left to publish, and the other nodes cannot be notified
 		}
-		pause(ctx, retryPause)
+		timing.Sleep(ctx, retryPause)
 		err = events.Drain(ctx, revision)
 	}
 	if err != nil {
 		t.logger.Warn("stopped before everything was published; the next leader publishes the rest",
 			"published", events.Confirmed(), "revision", revision, "error", err)
-	}
-}
-
-func pause(ctx context.Context, d time.Duration) {
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
 	}
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/kverr"
+	"github.com/watchcast/watchcast/internal/timing"
 )
 
 const (
@@ -170,9 +171,7 @@ func (s Source) catchUp(ctx context.Context, w *fanout.MirrorWriter, saved *Snap
 		if live.err == nil && s.LookElsewhere != nil {
 			s.LookElsewhere()
 		}
-		select {
-		case <-time.After(pause):
-		case <-ctx.Done():
+		if !timing.Sleep(ctx, pause) {
 			return context.Cause(ctx)
 		}
 		if live.err != nil {

@@ -15,6 +15,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -95,10 +96,7 @@ func (l *listings) acknowledge(m *nats.Msg) {
 		return
 	}
 	reply.acked.Store(n)
-	select {
-	case reply.ackSignal <- struct{}{}:
-	default:
-	}
+	timing.Wake(reply.ackSignal)
 }
 
 // serve opens a list and sends it, or replies with an error. It returns when the reply is complete or ctx is done.

@@ -6,6 +6,8 @@ import (
 	"runtime"
 	"sync/atomic"
 	"time"
+
+	"github.com/watchcast/watchcast/internal/timing"
 )
 
 const (
@@ -55,10 +57,7 @@ func (p *Pace) Take(ctx context.Context) (release func(), err error) {
 	}
 	if worked >= restAfter {
 		if int(p.readers.Load()) > cap(p.turns) {
-			select {
-			case <-time.After(min(worked, longestRest)):
-			case <-ctx.Done():
-			}
+			timing.Sleep(ctx, min(worked, longestRest))
 		}
 		worked = 0
 	}

@@ -14,6 +14,8 @@ import (
 
 	"golang.org/x/crypto/bcrypt"
 	"golang.org/x/time/rate"
+
+	"github.com/watchcast/watchcast/internal/timing"
 )
 
 // The errors of [Password.Check].
@@ -193,8 +195,5 @@ func (t Throttle) Wait(ctx context.Context) {
 	if t.prompt.Allow() {
 		return
 	}
-	select {
-	case <-time.After(time.Second):
-	case <-ctx.Done():
-	}
+	timing.Sleep(ctx, time.Second)
 }
