@@ -48,12 +48,18 @@ var etcdMap = &store{
 
 // etcdPinned is etcd with clients that connect to one server at a time, like NATS clients. By default they connect to
 // all servers, which takes three times as many open files.
+//
+// A client starts with only its own server, and gets the others from [etcdClient.addServers]. Otherwise gRPC would also
+// dial those whenever a handshake takes longer than 250 ms, as most do while a fleet starts.
 var etcdPinned = &store{
 	name:    etcd.name,
 	servers: etcdMembers,
 	leader:  etcd.leader,
 	dial: func(_ context.Context, url string) (client, error) {
-		return dialEtcd(url, grpc.WithDisableServiceConfig()) // replaces round_robin with pick_first
+		own, _, _ := strings.Cut(url, ",")
+		c, err := dialEtcd(own, grpc.WithDisableServiceConfig()) // replaces round_robin with pick_first
+		c.servers = strings.Split(url, ",")
+		return c, err
 	},
 }
 
@@ -87,8 +93,12 @@ func etcdMembers(dir string, n int) ([]*member, error) {
 
 type etcdClient struct {
 	*clientv3.Client
-	values map[string][]byte // nil if the client keeps nothing
+	values  map[string][]byte // nil if the client keeps nothing
+	servers []string          // see [etcdPinned]
 }
+
+// addServers lets a client of [etcdPinned] fail over. It keeps its connection.
+func (c *etcdClient) addServers() { c.SetEndpoints(c.servers...) }
 
 func (c *etcdClient) put(ctx context.Context, key string, value []byte) error {
 	_, err := c.Put(ctx, key, string(value))

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strconv"
 	"sync"
 	"time"
@@ -98,6 +99,12 @@ func scale(ctx context.Context, s *store, members []*member, size size) ([]float
 	after, err := s.highestTerm(ctx, members)
 	if err != nil {
 		return nil, err
+	}
+
+	for _, c := range slices.Concat(f.clients, f.writers) {
+		if c, ok := c.(*etcdClient); ok {
+			c.addServers()
+		}
 	}
 
 	const changes = 10
