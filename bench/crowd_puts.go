@@ -6,13 +6,16 @@ import (
 	"time"
 )
 
-const fewWatches = 3 // with which the puts beside thousands are compared
+const (
+	fewWatches       = 3 // the baseline
+	crowdConnections = 300
+	crowdWriters     = 16
+)
 
 // crowdPuts compares the puts of Watchcast beside 3,000 idle watches with those beside 3. The watches come and go at
 // one cluster, because two clusters differ by more than the watches cost.
 var crowdPuts = &measure{
 	name:    "crowd-puts",
-	group:   "crowd",
 	figures: []figure{{"crowd-puts", "ratio", atLeast(0.95)}},
 	full:    size{samples: 12, watchers: 3000, duration: 8 * time.Second},
 	tiny:    size{samples: 1, watchers: 6, duration: 500 * time.Millisecond},
@@ -57,14 +60,14 @@ func (s *store) putsBeside(ctx context.Context, members []*member, watches int, 
 		return 0, err
 	}
 	defer hangUp(audience)
-	if _, err := watchAll(ctx, audience, watches); err != nil {
+	if err := inParallel(watches, len(audience), func(i int) error { // one goroutine per client
+		return audience[i%len(audience)].watch(ctx, "crowd.", func([]byte) {})
+	}); err != nil {
 		return 0, err
 	}
-	stop := keepPutting(ctx, putters)
+	puts, stop := keepPutting(ctx, putters)
 	await(ctx, time.After(d/2)) // the watches verify once after their start
-	begun := time.Now()
+	began, before := time.Now(), puts.Load()
 	await(ctx, time.After(d))
-	end := time.Now()
-	puts, err := stop()
-	return puts.rate(begun, end), err
+	return rate(int(puts.Load()-before), time.Since(began)), stop()
 }

@@ -4,20 +4,18 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strconv"
 	"sync"
 	"time"
 )
 
-// fleetScale starts ever larger fleets, each on new servers. The largest then receives changes, loses the leader, and
-// loses all servers. One workload does all of this, because starting that fleet takes most of the time.
+// fleetScale starts a large fleet, which then receives changes, loses the leader, and loses all servers. One workload does
+// all of this, because starting the fleet takes most of the time.
 var fleetScale = fleetMeasure(comparison{
-	name:     "fleet-scale",
-	title:    "Clients connect and read 500 keys",
-	nodes:    3,
-	stores:   scaleStores,
-	isolated: true,
-	trials: []trial{smallerFleet(900, "900"), smallerFleet(3000, "3,000"), smallerFleet(6000, "6,000"), {run: scale, columns: []column{
+	name:   "fleet-scale",
+	title:  "Clients connect and read 500 keys",
+	nodes:  3,
+	stores: scaleStores,
+	trials: []trial{{run: scale, columns: []column{
 		{"9000", "s", "9,000, s", []ratio{{watchcast, atMost(0.7), etcdPinned}, {watchcastTLS, atMost(1.5), watchcast}}},
 		{"growth", "x", "9,000 / 900", []ratio{{watchcast, atMost(12), nil}}},
 		{"longest-put", "s", "longest put, s", limitFor(0.5, watchcast, watchcastTLS)},
@@ -48,21 +46,6 @@ func knownTo(s *store, members []*member) []*member {
 		return members
 	}
 	return failoverURLs(members)
-}
-
-// smallerFleet measures only the start of a fleet.
-func smallerFleet(watchers int, title string) trial {
-	return trial{
-		only:    []*store{watchcast, httpWatch, etcdPinned},
-		columns: []column{{strconv.Itoa(watchers), "s", title + ", s", nil}},
-		run: func(ctx context.Context, s *store, members []*member, size size) ([]float64, error) {
-			if err := s.fill(ctx, members, size.count); err != nil {
-				return nil, err
-			}
-			seconds, err := s.timeStart(ctx, members, min(watchers, size.watchers), size.count)
-			return []float64{seconds}, err
-		},
-	}
 }
 
 // timeStart returns the seconds that a fleet takes to start.

@@ -27,10 +27,6 @@ const (
 	// peersOffline is the error code with which a cluster refuses to create replicas until its
 	// servers know each other.
 	peersOffline = 10005
-
-	// tooManyConsumers is the error code with which a stream refuses another consumer. Each watch is
-	// one. By default a stream may have 1,000.
-	tooManyConsumers = 10026
 )
 
 func jetStreamStore(name, setting string) *store {
@@ -65,18 +61,6 @@ func jetStreamStore(name, setting string) *store {
 			}
 		},
 		dial: func(ctx context.Context, url string) (client, error) { return dialJetStream(ctx, url) },
-		leader: func(ctx context.Context, members []*member) (string, error) {
-			c, err := dialJetStream(ctx, members[0].url)
-			if err != nil {
-				return "", err
-			}
-			defer c.close()
-			status, err := c.bucket.Status(ctx)
-			if err != nil {
-				return "", err
-			}
-			return status.(*jetstream.KeyValueBucketStatus).StreamInfo().Cluster.Leader, nil
-		},
 	}
 }
 
@@ -139,10 +123,6 @@ func (c *jetStreamClient) put(ctx context.Context, key string, value []byte) err
 func (c *jetStreamClient) watch(ctx context.Context, prefix string, received func([]byte)) error {
 	w, err := c.bucket.Watch(ctx, prefix+">", jetstream.UpdatesOnly())
 	if err != nil {
-		var refused *natsgo.APIError // what the bucket's client returns for a watch
-		if errors.As(err, &refused) && refused.ErrorCode == tooManyConsumers {
-			return noValue{fmt.Errorf("%w (error %d)", err, refused.ErrorCode)}
-		}
 		return err
 	}
 	c.watchers = append(c.watchers, w)

@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"maps"
 	"math"
 	"os"
 	"slices"
@@ -33,7 +32,7 @@ func runBench(t *testing.T, all []*measure, args ...string) (code int, stdout, s
 func TestEveryMeasure(t *testing.T) {
 	for _, m := range measures {
 		t.Run(m.name, func(t *testing.T) {
-			if m.group == "crowd" || m.group == "fleet" || m == degraded {
+			if m.group == "fleet" || m == degraded {
 				t.Parallel() // most of its time is for starting servers and waiting
 			}
 			code, stdout, stderr := runBench(t, measures, "--tiny", "--json", "--dir", t.TempDir(), m.name)
@@ -78,12 +77,6 @@ func checkLine(t *testing.T, line string, f figure, samples int) {
 		t.Errorf("value %v of samples %v; want %d around it", r.Value, r.Samples, samples)
 	}
 	positive := r.Samples
-	if f.name == "crowd-idle-leader" { // a difference, which may be negative; its operands may not
-		positive = slices.Collect(maps.Values(r.Compare))
-	}
-	if f.name == "crowd-recovery" { // a few watches can receive their changes before the writers get their replies
-		positive = []float64{r.Compare["writing the keys took"]}
-	}
 	if f.unit == incidents || strings.HasPrefix(f.name, "rollout-idle") { // normally zero, or too small to measure
 		positive = nil
 	}

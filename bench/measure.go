@@ -17,7 +17,6 @@ var measures = []*measure{
 	inprocFanout,
 	slowTax,
 	watcherMemory,
-	putsEmbedded,
 	putOverhead,
 	historyCost,
 	peersThree,
@@ -35,13 +34,6 @@ var measures = []*measure{
 	degraded,
 	region,
 	crowdPuts,
-	crowdKilled,
-	crowdRecovery,
-	crowdIdle,
-	crowd100,
-	crowd1000,
-	crowd3000,
-	crowd10000,
 }
 
 // measure determines one or several figures.
@@ -132,7 +124,6 @@ type finding struct {
 	samples []float64
 	compare map[string]float64   // other values that were measured in the same run, by description
 	rounds  map[string][]float64 // all samples of other stores, by name
-	missing map[string]string    // why others have no value, by description
 	missed  bool                 // the further condition of the goal was not met
 }
 
@@ -146,7 +137,6 @@ type result struct {
 	Samples []float64            `json:"samples"`
 	Compare map[string]float64   `json:"compare"`
 	Rounds  map[string][]float64 `json:"rounds,omitempty"`
-	Missing map[string]string    `json:"missing,omitempty"`
 }
 
 func (m *measure) size(e env) size {
@@ -191,7 +181,6 @@ func (m *measure) take(ctx context.Context, e env) ([]result, error) {
 			Samples: allRounded(found.samples),
 			Rounds:  make(map[string][]float64, len(found.rounds)),
 			Compare: make(map[string]float64, len(found.compare)),
-			Missing: found.missing,
 		}
 		for peer, samples := range found.rounds {
 			r.Rounds[peer] = allRounded(samples)

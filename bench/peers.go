@@ -21,9 +21,9 @@ var (
 		name:   "peers-3",
 		title:  "Three nodes",
 		nodes:  3,
-		stores: []*store{watchcast, watchcastPlain, etcd, jetStreamSynced, jetStreamDefault, natsRaft},
+		stores: []*store{watchcast, watchcastPlain, etcd, jetStreamSynced, jetStreamDefault},
 		trials: []trial{
-			{puts, append(storesOfThree, natsRaft), []column{
+			{puts, storesOfThree, []column{
 				{"puts", "puts/s", "puts/s, 64 writers", []ratio{{watchcast, atLeast(3.5), etcd}, {watchcast, atLeast(2), jetStreamSynced}, {watchcast, atLeast(1), jetStreamDefault}}},
 			}},
 			{latency, storesOfThree, []column{
@@ -66,8 +66,6 @@ type comparison struct {
 	nodes  int // servers of each store
 	stores []*store
 	trials []trial
-
-	isolated bool // each trial gets new servers
 }
 
 // trial is a workload for several stores, of which one is Watchcast.
@@ -79,21 +77,11 @@ type trial struct {
 
 func (t trial) has(s *store) bool { return t.only == nil || slices.Contains(t.only, s) }
 
-// workload returns a value for each column, or notApplicable. If a store cannot finish, it returns the values so far
-// with a noValue error.
+// workload returns a value for each column, or notApplicable.
 type workload func(context.Context, *store, []*member, size) ([]float64, error)
 
 // notApplicable leaves a store's cell empty.
 var notApplicable = math.NaN()
-
-// noValue explains why a store could not finish a workload. For Watchcast, it fails the benchmark like any other error.
-type noValue struct{ error }
-
-// reading is one store's result for one column.
-type reading struct {
-	value   float64
-	missing error // why there is no value, or nil
-}
 
 // column is one result, for Watchcast and the other stores.
 type column struct {
@@ -197,9 +185,9 @@ func (c comparison) run(ctx context.Context, e env, s size) ([]finding, error) {
 		}
 	}
 	stores := c.storesOf(wanted)
-	var turns []func() (map[string]reading, error)
+	var turns []func() (map[string]float64, error)
 	for _, store := range stores {
-		turns = append(turns, func() (map[string]reading, error) {
+		turns = append(turns, func() (map[string]float64, error) {
 			readings, err := c.turn(ctx, e.dir, store, wanted, s)
 			if err != nil {
 				err = fmt.Errorf("%s: %w", store.name, err)
@@ -214,21 +202,15 @@ func (c comparison) run(ctx context.Context, e env, s size) ([]finding, error) {
 	var found []finding
 	for _, t := range c.trials {
 		for _, col := range t.columns {
-			values, missing := make(map[string][]float64), make(map[string]string) // by store
+			values := make(map[string][]float64) // by store
 			for i, store := range stores {
 				for _, round := range rounds[i] {
-					r, ok := round[col.figure]
-					switch {
-					case r.missing != nil:
-						missing[store.name] = r.missing.Error()
-					case ok:
-						values[store.name] = append(values[store.name], r.value)
+					if v, ok := round[col.figure]; ok {
+						values[store.name] = append(values[store.name], v)
 					}
 				}
 			}
-			f := col.judge(values)
-			f.missing = missing
-			found = append(found, f)
+			found = append(found, col.judge(values))
 		}
 	}
 	return found, nil
@@ -245,27 +227,13 @@ func (c comparison) storesOf(trials []trial) (all []*store) {
 }
 
 // turn starts the servers of a store and runs its trials. It returns the readings by figure.
-func (c comparison) turn(ctx context.Context, dir string, s *store, trials []trial, size size) (map[string]reading, error) {
-	if c.isolated && len(trials) > 1 {
-		all := make(map[string]reading)
-		for _, t := range trials {
-			readings, err := c.turn(ctx, dir, s, []trial{t}, size)
-			if err != nil {
-				return nil, err
-			}
-			maps.Copy(all, readings)
-		}
-		return all, nil
-	}
-	if !slices.ContainsFunc(trials, func(t trial) bool { return t.has(s) }) {
-		return nil, nil
-	}
+func (c comparison) turn(ctx context.Context, dir string, s *store, trials []trial, size size) (map[string]float64, error) {
 	p, err := s.start(ctx, dir, c.nodes)
 	if err != nil {
 		return nil, err
 	}
 	defer p.stop()
-	readings := make(map[string]reading)
+	readings := make(map[string]float64)
 	for _, t := range trials {
 		if !t.has(s) {
 			continue
@@ -273,15 +241,12 @@ func (c comparison) turn(ctx context.Context, dir string, s *store, trials []tri
 		limited, cancel := context.WithTimeoutCause(ctx, trialTimeout, errors.New("the trial timed out"))
 		got, err := t.run(limited, s, p.members, size)
 		cancel()
-		var missing noValue
-		if err != nil && (!errors.As(err, &missing) || s == watchcast) {
+		if err != nil {
 			return nil, fmt.Errorf("%s: %w", t.columns[0].figure, err)
 		}
 		for i, col := range t.columns {
-			if i >= len(got) {
-				readings[col.figure] = reading{missing: missing.error}
-			} else if !math.IsNaN(got[i]) {
-				readings[col.figure] = reading{value: got[i]}
+			if !math.IsNaN(got[i]) {
+				readings[col.figure] = got[i]
 			}
 		}
 	}

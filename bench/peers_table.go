@@ -10,7 +10,7 @@ import (
 )
 
 // print prints the results as a Markdown table with the median and range for each store. Below it, it
-// prints why stores have no value, and each goal with the median and range of the rounds' ratios.
+// prints each goal with the median and range of the rounds' ratios.
 func (c comparison) print(w io.Writer, results []result) error {
 	found := make(map[string]result)
 	for _, r := range results {
@@ -21,7 +21,6 @@ func (c comparison) print(w io.Writer, results []result) error {
 		rows = append(rows, []string{s.name})
 	}
 	var goals strings.Builder
-	reasons := make(map[string]string) // by store
 	for _, t := range c.trials {
 		for _, col := range t.columns {
 			r, ok := found[c.figure(col)]
@@ -35,9 +34,6 @@ func (c comparison) print(w io.Writer, results []result) error {
 				cell := ""
 				if v := samples[s.name]; len(v) > 0 {
 					cell = summary(v)
-				}
-				if why := r.Missing[s.name]; why != "" {
-					cell, reasons[s.name] = "none", why
 				}
 				rows[i+1] = append(rows[i+1], cell)
 			}
@@ -53,11 +49,7 @@ func (c comparison) print(w io.Writer, results []result) error {
 			}
 		}
 	}
-	var below strings.Builder
-	for _, name := range slices.Sorted(maps.Keys(reasons)) {
-		fmt.Fprintf(&below, "%s: %s\n", name, reasons[name])
-	}
-	_, err := fmt.Fprintf(w, "%s\n%s%s\n", markdown(rows), below.String(), goals.String())
+	_, err := fmt.Fprintf(w, "%s\n%s\n", markdown(rows), goals.String())
 	return err
 }
 

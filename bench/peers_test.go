@@ -23,7 +23,7 @@ func TestPeersTable(t *testing.T) {
 	if err := c.print(&text, []result{
 		{Name: "peers-2-puts", Value: 300, Compare: map[string]float64{"etcd": 100}, Samples: []float64{300, 100, 400}, Rounds: map[string][]float64{"etcd": {100, 100, 80}}},
 		{Name: "peers-2-latency", Value: 3, Compare: map[string]float64{"etcd": 4, "core NATS": 2}, Samples: []float64{3}, Rounds: map[string][]float64{"etcd": {4}, "core NATS": {2}}},
-		{Name: "peers-2-watches", Value: 5, Compare: map[string]float64{"etcd": 6}, Samples: []float64{5}, Rounds: map[string][]float64{"etcd": {6}}, Missing: map[string]string{"core NATS": "no room"}},
+		{Name: "peers-2-watches", Value: 5, Compare: map[string]float64{"etcd": 6}, Samples: []float64{5}, Rounds: map[string][]float64{"etcd": {6}}},
 	}); err != nil {
 		t.Fatal(err)
 	}
@@ -31,9 +31,8 @@ func TestPeersTable(t *testing.T) {
 |-----------|---------------:|---:|--------:|
 | Watchcast | 300 (100..400) |  3 |       5 |
 | etcd      |  100 (80..100) |  4 |       6 |
-| core NATS |                |  2 |    none |
+| core NATS |                |  2 |         |
 
-core NATS: no room
 ok    peers-2-puts: Watchcast 3 (1..5) x etcd, goal >= 2
 miss  peers-2-latency: Watchcast 0.75 x etcd, goal <= 0.5
 ok    peers-2-latency: etcd 2 x core NATS, goal >= 1

@@ -82,8 +82,10 @@ func regionCosts(ctx context.Context, dir string, s size) ([]regionCost, error) 
 		return nil, err
 	}
 	defer hangUp(putters)
-	watched := &keyWatches{keys: append(keys(s.count), sharedKey), clients: putters}
-	if _, err := watched.putAll(ctx); err != nil {
+	watched := append(keys(s.count), sharedKey)
+	if err := inParallel(len(watched), len(putters), func(i int) error {
+		return putters[i%len(putters)].put(ctx, watched[i], make([]byte, peerValueBytes))
+	}); err != nil {
 		return nil, err
 	}
 	crowd := &regionClients{url: r.edge.url, conns: make([]*natsgo.Conn, s.watchers), clients: make([]*nats.Client, s.watchers)}
@@ -99,7 +101,7 @@ func regionCosts(ctx context.Context, dir string, s size) ([]regionCost, error) 
 	if err != nil {
 		return nil, err
 	}
-	watch, err := r.growth(ctx, s.count, func() error { return settled(crowd.watchEach(ctx, watched.keys[:s.count])) })
+	watch, err := r.growth(ctx, s.count, func() error { return settled(crowd.watchEach(ctx, watched[:s.count])) })
 	if err != nil {
 		return nil, err
 	}
@@ -115,7 +117,7 @@ func regionCosts(ctx context.Context, dir string, s size) ([]regionCost, error) 
 	if err != nil {
 		return nil, err
 	}
-	key, err := r.verifyKeys(ctx, crowd, watched.keys[:min(verifiedAtOnce, s.count)], s.count/200)
+	key, err := r.verifyKeys(ctx, crowd, watched[:min(verifiedAtOnce, s.count)], s.count/200)
 	if err != nil {
 		return nil, err
 	}
@@ -151,7 +153,7 @@ func (r *farRegion) growth(ctx context.Context, n int, do func() error) (c regio
 func (r *farRegion) deliver(ctx context.Context, putter client, crowd *regionClients, d time.Duration) (c regionCost, err error) {
 	changes := 0
 	use, err := r.during(func() error {
-		tick := time.NewTicker(crowdPutPause)
+		tick := time.NewTicker(20 * time.Millisecond)
 		defer tick.Stop()
 		before := crowd.received.Load()
 		for begun := time.Now(); time.Since(begun) < d; changes++ {
@@ -175,17 +177,17 @@ func (r *farRegion) deliver(ctx context.Context, putter client, crowd *regionCli
 
 // put changes keys that nobody watches for the time d.
 func (r *farRegion) put(ctx context.Context, putters []client, d time.Duration) (c regionCost, err error) {
-	var puts timedPuts
-	use, err := r.during(func() (err error) {
-		stop := keepPutting(ctx, putters)
+	var n float64
+	use, err := r.during(func() error {
+		puts, stop := keepPutting(ctx, putters)
 		await(ctx, time.After(d))
-		puts, err = stop()
+		err := stop()
+		n = float64(puts.Load())
 		return err
 	})
 	if err != nil {
 		return c, err
 	}
-	n := float64(len(puts))
 	return regionCost{use["leader"].microseconds / n, map[string]float64{
 		"follower":               use["follower"].microseconds / n,
 		"non-voter":              use["non-voter"].microseconds / n,

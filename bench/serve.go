@@ -35,7 +35,6 @@ var programs = map[string]func(args []string) int{
 		s.WaitForShutdown()
 		return exitOK
 	},
-	"nats-raft": serveNATSRaft,
 }
 
 // The writer refers to the stores, whose servers refer to programs.

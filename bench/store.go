@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -112,6 +113,32 @@ func (s *store) findLeader(ctx context.Context, members []*member) (*member, err
 	return members[i], nil
 }
 
+// killLeader kills the leader and returns the time of its death.
+func (s *store) killLeader(ctx context.Context, members []*member) (killed time.Time, err error) {
+	leader, err := s.findLeader(ctx, members)
+	if err != nil {
+		return killed, err
+	}
+	killed = time.Now()
+	leader.kill()
+	leader.wait()
+	return killed, nil
+}
+
+// failoverURLs returns a member for each of the members, with the URLs of all of them. A client of
+// it can use another server when its own has failed.
+func failoverURLs(members []*member) []*member {
+	all := make([]*member, len(members))
+	for i := range members {
+		var urls string
+		for j := range members {
+			urls += "," + members[(i+j)%len(members)].url
+		}
+		all[i] = &member{url: urls[1:]}
+	}
+	return all
+}
+
 // clients returns n clients, spread over the servers.
 func (s *store) clients(ctx context.Context, members []*member, n int) ([]client, error) {
 	all := make([]client, n)
@@ -168,6 +195,27 @@ func (s *store) putsPerSecond(ctx context.Context, members []*member, d time.Dur
 		return 0, err
 	}
 	return putRate(d, put)
+}
+
+// keepPutting makes each client put its own keys, one at a time, and counts the puts. stop waits for those in flight.
+func keepPutting(ctx context.Context, clients []client) (puts *atomic.Int64, stop func() error) {
+	var wg sync.WaitGroup
+	var ending atomic.Bool
+	puts = new(atomic.Int64)
+	errs, names := make([]error, len(clients)), keys(len(clients)*keysPerWriter)
+	for w, c := range clients {
+		wg.Go(func() {
+			for n := 0; !ending.Load() && errs[w] == nil; n++ {
+				errs[w] = putUntilDone(ctx, c, names[w*keysPerWriter+n%keysPerWriter], make([]byte, peerValueBytes), putTimeout)
+				puts.Add(1)
+			}
+		})
+	}
+	return puts, func() error {
+		ending.Store(true)
+		wg.Wait()
+		return cmp.Or(errs...)
+	}
 }
 
 // latencies puts keys for the duration d, one at a time. It returns the milliseconds from the

@@ -20,25 +20,17 @@ type chart struct {
 	file        string
 	title, x, y string
 	figures     *regexp.Regexp // matches the names of the results; its group is their x
-	logarithmic bool
 }
 
-var charts = []chart{
-	{
-		file: "latency.svg", title: "Latency to 900 watchers (lower is better)",
-		x: "changes per second", y: "median latency (ms)",
-		figures: regexp.MustCompile(`^fleet-latency-(\d+)-p50$`), logarithmic: true,
-	},
-	{
-		file: "fleet-start.svg", title: "A fleet connects and reads 500 keys (lower is better)",
-		x: "clients that start simultaneously", y: "time until all have the keys (s)",
-		figures: regexp.MustCompile(`^fleet-scale-(\d+)$`),
-	},
+var latency = chart{
+	file: "latency.svg", title: "Latency to 900 watchers (lower is better)",
+	x: "changes per second", y: "median latency (ms)",
+	figures: regexp.MustCompile(`^fleet-latency-(\d+)-p50$`),
 }
 
 const watchcast = "Watchcast"
 
-// stores gives each store the same style in all charts. Shapes tell the lines apart without color.
+// stores gives each store its style. Shapes tell the lines apart without color.
 var stores = []struct {
 	name  string
 	color color.RGBA
@@ -82,7 +74,7 @@ func (c chart) series(results []result, store string) (s series) {
 func (c chart) draw(results []result) ([]byte, error) {
 	ours := c.series(results, watchcast)
 	if len(ours.XYs) == 0 {
-		return nil, fmt.Errorf("the input has no results for %s; run bench --json fleet", c.file)
+		return nil, fmt.Errorf("the input has no results for %s; run bench --json fleet-latency", c.file)
 	}
 	p := plot.New()
 	p.Title.Text, p.X.Label.Text, p.Y.Label.Text = c.title, c.x, c.y
@@ -114,15 +106,11 @@ func (c chart) draw(results []result) ([]byte, error) {
 		xs = append(xs, tick(point.X))
 	}
 	p.X.Tick.Marker, p.X.Min, p.X.Max = xs, 0, p.X.Max*1.04
-	if c.logarithmic {
-		p.Y.Min, p.Y.Max = p.Y.Min/1.5, p.Y.Max*3
-		for y := 1.0; y < p.Y.Max; y *= 10 {
-			ys = append(ys, tick(y), tick(3*y))
-		}
-		p.Y.Scale, p.Y.Tick.Marker = plot.LogScale{}, ys
-	} else {
-		p.Y.Min = 0
+	p.Y.Min, p.Y.Max = p.Y.Min/1.5, p.Y.Max*3
+	for y := 1.0; y < p.Y.Max; y *= 10 {
+		ys = append(ys, tick(y), tick(3*y))
 	}
+	p.Y.Scale, p.Y.Tick.Marker = plot.LogScale{}, ys
 	image, err := p.WriterTo(vg.Points(480), vg.Points(280), "svg")
 	if err != nil {
 		return nil, err

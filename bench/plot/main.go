@@ -1,6 +1,6 @@
-// Command plot draws the plots of docs/performance.md from the JSON output of the fleet benchmarks.
+// Command plot draws the plot of docs/performance.md from the JSON output of fleet-latency.
 //
-//	go run -C bench . --json fleet | go run -C bench ./plot ../docs
+//	go run -C bench . --json fleet-latency | go run -C bench ./plot ../docs
 package main
 
 import (
@@ -12,7 +12,7 @@ import (
 	"path/filepath"
 )
 
-// result has the fields of a line of the benchmark's output that the plots need.
+// result has the fields of a line of the benchmark's output that the plot needs.
 type result struct {
 	Name    string
 	Samples []float64            // of Watchcast with its Go client
@@ -21,7 +21,7 @@ type result struct {
 
 func main() {
 	if len(os.Args) != 2 {
-		fmt.Fprintln(os.Stderr, "usage: go run -C bench . --json fleet | go run -C bench ./plot DIR")
+		fmt.Fprintln(os.Stderr, "usage: go run -C bench . --json fleet-latency | go run -C bench ./plot DIR")
 		os.Exit(2)
 	}
 	if err := run(os.Stdin, os.Args[1]); err != nil {
@@ -30,7 +30,7 @@ func main() {
 	}
 }
 
-// run writes all plots to dir, or none if the input lacks the results for one.
+// run writes the plot to dir.
 func run(input io.Reader, dir string) error {
 	var results []result
 	for lines := json.NewDecoder(input); ; {
@@ -42,17 +42,9 @@ func run(input io.Reader, dir string) error {
 		}
 		results = append(results, r)
 	}
-	svgs := make([][]byte, len(charts))
-	for i, c := range charts {
-		var err error
-		if svgs[i], err = c.draw(results); err != nil {
-			return err
-		}
+	svg, err := latency.draw(results)
+	if err != nil {
+		return err
 	}
-	for i, c := range charts {
-		if err := os.WriteFile(filepath.Join(dir, c.file), svgs[i], 0o644); err != nil {
-			return err
-		}
-	}
-	return nil
+	return os.WriteFile(filepath.Join(dir, latency.file), svg, 0o644)
 }

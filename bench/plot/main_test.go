@@ -7,31 +7,24 @@ import (
 	"testing"
 )
 
-const (
-	latencies = `{"name":"fleet-latency-50-p50","samples":[12,10,11],"rounds":{"bare NATS":[7,8,9]}}
+const latencies = `{"name":"fleet-latency-50-p50","samples":[12,10,11],"rounds":{"bare NATS":[7,8,9]}}
 {"name":"fleet-latency-50-p99","samples":[70,80,90]}
 {"name":"fleet-latency-200-p50","samples":[30,35,28],"rounds":{"bare NATS":[25,26,27]}}
 `
-	starts = `{"name":"fleet-scale-900","samples":[3,4,5],"rounds":{"etcd":[6,7,8]}}
-{"name":"fleet-scale-longest-put","samples":[0.1]}
-`
-)
 
-func TestPlotsNameTheirStores(t *testing.T) {
+func TestPlotNamesItsStores(t *testing.T) {
 	dir := t.TempDir()
-	if err := run(strings.NewReader(latencies+starts), dir); err != nil {
+	if err := run(strings.NewReader(latencies), dir); err != nil {
 		t.Fatal(err)
 	}
-	for file, names := range map[string][2]string{"latency.svg": {"bare NATS", "etcd"}, "fleet-start.svg": {"etcd", "bare NATS"}} {
-		data, err := os.ReadFile(filepath.Join(dir, file))
-		if svg := string(data); err != nil || !strings.Contains(svg, watchcast) || !strings.Contains(svg, names[0]) || strings.Contains(svg, names[1]) {
-			t.Errorf("%s should show %s and %s, but not %s; error: %v", file, watchcast, names[0], names[1], err)
-		}
+	data, err := os.ReadFile(filepath.Join(dir, "latency.svg"))
+	if svg := string(data); err != nil || !strings.Contains(svg, watchcast) || !strings.Contains(svg, "bare NATS") || strings.Contains(svg, "etcd") {
+		t.Errorf("the plot should show %s and bare NATS, but not etcd; error: %v", watchcast, err)
 	}
 }
 
 func TestSeriesHasMedianAndRange(t *testing.T) {
-	s := charts[0].series([]result{
+	s := latency.series([]result{
 		{Name: "fleet-latency-50-p50", Samples: []float64{15, 10, 11}},
 		{Name: "fleet-latency-50-p99", Samples: []float64{70}},
 	}, watchcast)
@@ -41,7 +34,7 @@ func TestSeriesHasMedianAndRange(t *testing.T) {
 }
 
 func TestBadInputWritesNothing(t *testing.T) {
-	for input, want := range map[string]string{latencies: "no results for fleet-start.svg", "NAME  MEDIAN": "not the output of bench --json"} {
+	for input, want := range map[string]string{`{"name":"failover"}`: "no results for latency.svg", "NAME  MEDIAN": "not the output of bench --json"} {
 		dir := t.TempDir()
 		err := run(strings.NewReader(input), dir)
 		if files, _ := os.ReadDir(dir); err == nil || !strings.Contains(err.Error(), want) || len(files) > 0 {
