@@ -33,9 +33,6 @@ type cachingHost struct {
 // newCachingHost starts a cluster in which app.color is blue, and saves that in the cache file.
 func newCachingHost(t *testing.T, nodes int) *cachingHost {
 	h := &cachingHost{Cluster: clitest.NewCluster(t, nodes, nil), t: t, cache: filepath.Join(t.TempDir(), "keys")}
-	if nodes == 1 {
-		h.Env = nil // a single node rejects the cluster secret
-	}
 	for i := range nodes {
 		h.Args[i] = slices.Insert(h.Args[i], 0, "node")
 		h.Nodes[i] = clitest.StartProcess(t, h.Env, h.Args[i]...)

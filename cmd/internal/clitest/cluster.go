@@ -62,8 +62,10 @@ func NewCluster(t *testing.T, size int, host func(i int) string, env ...string) 
 			l.Peers[i] = net.JoinHostPort(cmp.Or(host(i), ip), port)
 		}
 	}
-	c := &Cluster{T: t, Dirs: l.Dirs, NATS: l.NATS, Nodes: make([]*Process, size)}
-	c.Env = append([]string{"WATCHCAST_CLUSTER_SECRET=not a secret"}, env...)
+	c := &Cluster{T: t, Env: env, Dirs: l.Dirs, NATS: l.NATS, Nodes: make([]*Process, size)}
+	if size > 1 { // a single node rejects a secret
+		c.Env = append([]string{"WATCHCAST_CLUSTER_SECRET=not a secret"}, env...)
+	}
 	for i := range size {
 		c.Args = append(c.Args, slices.Clip(l.Args(i, "--election-timeout", ElectionTimeout))) // tests append to them
 	}
