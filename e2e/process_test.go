@@ -40,14 +40,12 @@ func TestMain(m *testing.M) {
 // process is a running program with its two streams combined, as the sessions in the docs show them.
 type process struct {
 	*proctest.Process
-	t   *testing.T
-	cmd *exec.Cmd
+	t *testing.T
 }
 
 func start(t *testing.T, name string, args ...string) *process {
 	t.Helper()
-	cmd := exec.Command(name, args...)
-	return &process{proctest.StartCombined(t, cmd), t, cmd}
+	return &process{proctest.StartCombined(t, exec.Command(name, args...)), t}
 }
 
 func (p *process) output() string                  { return p.Stdout.String() }

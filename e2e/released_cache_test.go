@@ -48,10 +48,8 @@ func TestReleasedCacheOpens(t *testing.T) {
 		wantBlue(program, file, waitTimeout.String())
 		files = append(files, file)
 	}
-	if err := n.cmd.Process.Signal(syscall.SIGSTOP); err != nil {
-		t.Fatal(err)
-	}
-	defer n.cmd.Process.Signal(syscall.SIGCONT)
+	n.Signal(syscall.SIGSTOP)
+	defer n.Signal(syscall.SIGCONT)
 	for _, program := range programs {
 		for _, file := range files {
 			wantBlue(program, file, "10ms")

@@ -111,7 +111,7 @@ func TestReleasedDataOpens(t *testing.T) {
 		end  func(node)
 	}{
 		{"stopped", func(n node) { n.stop() }},
-		{"killed", func(n node) { n.cmd.Process.Kill(); n.exit() }},
+		{"killed", func(n node) { n.Kill() }},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
