@@ -190,7 +190,8 @@ func (t *revokedSubs) examine(ctx context.Context, c *Client, subject string) {
 		t.next = time.Now()
 		t.backoff.Reset()
 	}
-	if t.subjects = refused; len(refused) == 0 {
+	t.subjects = refused
+	if len(refused) == 0 {
 		return
 	}
 	c.eachWatch(func(w *Watch) {

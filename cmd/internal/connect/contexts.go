@@ -179,7 +179,8 @@ func (c *ContextFlags) read(path, name string) error {
 		if *s.flag != "" {
 			continue
 		}
-		if *s.flag = s.text; s.file {
+		*s.flag = s.text
+		if s.file {
 			*s.flag = expand(strings.TrimPrefix(s.text, "file://"))
 		}
 	}

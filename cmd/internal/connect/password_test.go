@@ -88,7 +88,8 @@ func TestCommandsPickUpANewPassword(t *testing.T) {
 	c.holder.Cancel()
 	c.waiter.AwaitStderr("started")
 	for _, s := range all {
-		if s.Cancel(); s != c.holder {
+		s.Cancel()
+		if s != c.holder {
 			s.Wait()
 		}
 	}

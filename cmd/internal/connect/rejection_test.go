@@ -37,10 +37,12 @@ func TestRejectionIsRepeatedEveryMinute(t *testing.T) {
 	r.failed(natsgo.ErrAuthorization, start)
 	r.failed(io.EOF, start.Add(time.Hour))
 	r.connected()
-	if r.failed(natsgo.ErrAuthorization, start.Add(2*time.Hour)); reason != nil {
+	r.failed(natsgo.ErrAuthorization, start.Add(2*time.Hour))
+	if reason != nil {
 		t.Errorf("gave up after an outage or a successful login: %v", reason)
 	}
-	if r.failed(natsgo.ErrAuthorization, start.Add(2*time.Hour+rejectionTimeout)); reason == nil {
+	r.failed(natsgo.ErrAuthorization, start.Add(2*time.Hour+rejectionTimeout))
+	if reason == nil {
 		t.Error("did not give up")
 	}
 }

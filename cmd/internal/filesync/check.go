@@ -90,7 +90,8 @@ func (f *syncFlags) newChecker(stdout, stderr io.Writer) (*checker, error) {
 		return nil, connect.UsageErrorf("--check is blank; pass a command such as 'nginx -t'")
 	}
 	c := &checker{command: f.CheckCommand, timeout: cmp.Or(f.CommandTimeout, checkTimeout), stdout: stdout, stderr: stderr}
-	if c.capture = f.Report != ""; c.capture {
+	c.capture = f.Report != ""
+	if c.capture {
 		c.stdout = connect.WithoutSIGPIPE(stdout) // this process copies the output
 	}
 	if !f.Once {

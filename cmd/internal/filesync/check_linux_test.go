@@ -37,7 +37,8 @@ func TestRollbackRestoresACL(t *testing.T) {
 		}
 		got := make([]byte, 256)
 		size, _ := unix.Getxattr(dir+"/secret", access, got)
-		if got = got[:max(size, 0)]; !bytes.Equal(got, c.want) {
+		got = got[:max(size, 0)]
+		if !bytes.Equal(got, c.want) {
 			t.Errorf("with %s, the ACL is %x; want %x", c.attribute, got, c.want)
 		}
 	}

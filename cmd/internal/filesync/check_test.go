@@ -128,7 +128,8 @@ func TestUnfinishedCheckRollsBack(t *testing.T) {
 	clitest.WriteFile(t, path, "a=old\n")
 	s := startSync(t, n.NATSURL(), "app.>", path, "--check", "trap 'exit 0' TERM; echo checking >&2; while :; do sleep 0.1; done")
 	s.AwaitStderr("checking")
-	if s.Stop(); clitest.ReadFile(path) != "a=old\n" {
+	s.Stop()
+	if clitest.ReadFile(path) != "a=old\n" {
 		t.Errorf("after a stop the file contains %q", clitest.ReadFile(path))
 	}
 	if code, output := syncOnce(t, n, "app.>", path, "--check", "sleep 1000", "--command-timeout", "50ms"); code != cli.Failed || clitest.ReadFile(path) != "a=old\n" {
@@ -174,7 +175,8 @@ func TestSyncOwner(t *testing.T) {
 		return all
 	}
 	for _, step := range [][2]string{{"12:34", "{12 34}{12 34}"}, {":56", "{12 34}{12 56}"}, {"root", "{12 34}{0 56}"}} {
-		if mustSync(t, n, "app.>", dir, "--owner", step[0]); owners() != step[1] {
+		mustSync(t, n, "app.>", dir, "--owner", step[0])
+		if owners() != step[1] {
 			t.Errorf("--owner %s: the directory and the file have %s; want %s", step[0], owners(), step[1])
 		}
 	}
@@ -196,7 +198,8 @@ func TestRejectedKeyOwnsNoFile(t *testing.T) {
 	t.Parallel()
 	for _, synced := range []bool{false, true} {
 		n, dir := clitest.StartNode(t), t.TempDir()
-		if clitest.Put(t, n, "app.a", "1"); synced {
+		clitest.Put(t, n, "app.a", "1")
+		if synced {
 			mustSync(t, n, "app.>", dir)
 		}
 		clitest.Put(t, n, "app.extra", "typo")
@@ -208,7 +211,8 @@ func TestRejectedKeyOwnsNoFile(t *testing.T) {
 			t.Errorf("exit code %d: %s", code, output)
 		}
 		clitest.Delete(t, n, "app.extra")
-		if mustSync(t, n, "app.>", dir, "--check", "true"); files(t, dir) != "a=1 extra=mine " {
+		mustSync(t, n, "app.>", dir, "--check", "true")
+		if files(t, dir) != "a=1 extra=mine " {
 			t.Errorf("the files are %s", files(t, dir))
 		}
 	}

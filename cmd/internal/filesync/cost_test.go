@@ -80,7 +80,8 @@ func TestChangeCostIsIndependentOfDirectorySize(t *testing.T) {
 	if err := errors.Join(os.Remove(filepath.Join(dir, ownFiles)), os.Remove(edited), os.Remove(filepath.Join(dir, "first"))); err != nil {
 		t.Fatal(err)
 	}
-	if change(fanout.Put, "first"); clitest.ReadFile(edited) != "" {
+	change(fanout.Put, "first")
+	if clitest.ReadFile(edited) != "" {
 		t.Error("after the list was removed, a missing file was not restored")
 	}
 }

@@ -29,7 +29,8 @@ func (t *templateFile) keyFunctions(s *fanout.State) template.FuncMap {
 	var all []templateKey
 	for e := range s.All() {
 		form := fanout.SubjectForm(keyfile.Short(t.pattern, e.Key))
-		if values[form] = string(e.Value); t.typed {
+		values[form] = string(e.Value)
+		if t.typed {
 			values[form] = typedValue(e.Value)
 		}
 		all = append(all, templateKey{Key: form, Value: values[form]})
@@ -59,7 +60,8 @@ func (t *templateFile) keyFunctions(s *fanout.State) template.FuncMap {
 			for _, k := range all {
 				if key, err := fanout.ParseSubjectForm(k.Key); err == nil && filter.Match(key) {
 					short := keyfile.Short(matching, key)
-					if k.Name = fanout.SubjectForm(short); t.typed {
+					k.Name = fanout.SubjectForm(short)
+					if t.typed {
 						k.Name = typed.FlatName(short)
 					}
 					found = append(found, k)

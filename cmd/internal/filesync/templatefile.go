@@ -76,13 +76,15 @@ func (t *templateFile) watch(ctx context.Context, changed chan struct{}, reporte
 		}
 		text, err := os.ReadFile(t.path)
 		if err != nil {
-			if failures++; failures == 2 { // some editors remove the file for a moment
+			failures++
+			if failures == 2 { // some editors remove the file for a moment
 				reporter.Printf("keeping the previous template: %v", err)
 			}
 			continue
 		}
 		stable := previous != nil && bytes.Equal(text, previous)
-		if previous, failures = text, 0; !stable || bytes.Equal(text, t.text) {
+		previous, failures = text, 0
+		if !stable || bytes.Equal(text, t.text) {
 			continue
 		}
 		if err := t.parse(text); err != nil {

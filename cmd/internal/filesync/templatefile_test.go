@@ -45,7 +45,8 @@ func TestTemplateTextFunctions(t *testing.T) {
 		`{{ indent 2 "a\n\nb\n" }}`: "  a\n\n  b\n",
 	} {
 		clitest.WriteFile(t, dir+"/tmpl", template)
-		if mustSync(t, n, "app.>", dir+"/out", "--template", dir+"/tmpl"); clitest.ReadFile(dir+"/out") != want {
+		mustSync(t, n, "app.>", dir+"/out", "--template", dir+"/tmpl")
+		if clitest.ReadFile(dir+"/out") != want {
 			t.Errorf("%s returns %q; want %q", template, clitest.ReadFile(dir+"/out"), want)
 		}
 	}

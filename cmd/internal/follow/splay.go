@@ -13,7 +13,8 @@ func splayed(ctx context.Context, limit time.Duration, publish func()) func() {
 		return publish
 	}
 	return func() {
-		if sleep(ctx, rand.N(limit)); ctx.Err() == nil {
+		sleep(ctx, rand.N(limit))
+		if ctx.Err() == nil {
 			publish()
 		}
 	}

@@ -84,7 +84,8 @@ func (h *healthCheck) whilePassing(
 	failures := 0
 	for first := true; ctx.Err() == nil; first = false {
 		err := h.run(ctx, nil)
-		if failures++; err == nil {
+		failures++
+		if err == nil {
 			failures = 0
 		}
 		switch {
@@ -136,7 +137,8 @@ func (h *healthCheck) monitor(ctx context.Context, variables []string, verdicts 
 			return
 		}
 		err := h.run(ctx, variables)
-		if failures++; err == nil {
+		failures++
+		if err == nil {
 			failures = 0
 		}
 		switch {

@@ -104,7 +104,8 @@ func Hold(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io
 		release := sync.OnceFunc(func() { connect.WaitAtMost(releaseTimeout, stop) })
 		defer release()
 		drain := func() {
-			if release(); f.Drain > 0 {
+			release()
+			if f.Drain > 0 {
 				go reporter.Printf("released %s; draining for %v", f.Key, f.Drain) // a full pipe must not delay the stop
 				time.Sleep(f.Drain)
 			}

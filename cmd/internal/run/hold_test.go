@@ -55,7 +55,8 @@ func TestHoldOnlyWhileTheCheckPasses(t *testing.T) {
 				set(up)
 				c.Await("the key follows the check", func() bool { return registered(t, n) == up })
 			}
-			if c.Stop(); registered(t, n) {
+			c.Stop()
+			if registered(t, n) {
 				t.Error("the key outlived hold")
 			}
 		})
@@ -88,7 +89,8 @@ func TestHoldToleratesFailedChecks(t *testing.T) {
 	c.Await("the key exists", func() bool { return registered(t, n) })
 	for i, status := range []int{500, 500, 200, 500, 500} {
 		statuses <- status
-		if <-started; !registered(t, n) {
+		<-started
+		if !registered(t, n) {
 			t.Fatalf("the key is gone after check %d", i)
 		}
 	}
