@@ -76,7 +76,8 @@ func run(ctx context.Context, all []*measure, args []string, stdout, stderr io.W
 	}
 	code = exitOK
 	for _, m := range all {
-		if e.figures = chosen[m]; len(e.figures) == 0 {
+		e.figures = chosen[m]
+		if len(e.figures) == 0 {
 			continue
 		}
 		results, err := m.take(ctx, e)

@@ -33,7 +33,8 @@ func TestTail(t *testing.T) {
 	if got := said.String(); len(got) > tailSize+len("; ") || !strings.HasSuffix(got, "789; last") {
 		t.Errorf("%d bytes were kept, ending with %q", len(got), got[len(got)-20:])
 	}
-	if said.Write([]byte(" line\n")); !strings.HasSuffix(said.String(), "; last line") {
+	said.Write([]byte(" line\n"))
+	if !strings.HasSuffix(said.String(), "; last line") {
 		t.Errorf("the output is %q", said.String())
 	}
 }
