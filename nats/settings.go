@@ -33,7 +33,7 @@ type settingsVersion[T any] struct {
 // allows, because the defaults alone may be wrong. [OpenMirror] has the details.
 //
 // Each version gets its own copy of the maps, slices and pointers in defaults. Only what no key can set is shared, such as
-// a logger or an unexported field.
+// a logger, an unexported field, or one tagged json:"-".
 func OpenSettings[T any](
 	ctx context.Context, source fanout.Source, prefix string, defaults T, validate func(T) error, o MirrorOptions,
 ) (*Settings[T], error) {

@@ -170,6 +170,26 @@ func TestSettingsShareNothingWithTheirDefaults(t *testing.T) {
 	})
 }
 
+// TestSettingsShareWhatNoKeyCanSet: a copy of a connection or a counter would be of no use to the application.
+func TestSettingsShareWhatNoKeyCanSet(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newSettingsFixture(t)
+		type dependencies struct {
+			Log  *slog.Logger
+			Conn *nats.Conn `json:"-"`
+		}
+		defaults := dependencies{f.o.Logger, new(nats.Conn)}
+		s, err := OpenSettings(t.Context(), f.bus, "app", defaults, nil, f.o)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer s.Close()
+		if got := s.Get(); got != defaults {
+			t.Errorf("the settings point to %p and %p, want %p and %p", got.Log, got.Conn, defaults.Log, defaults.Conn)
+		}
+	})
+}
+
 func TestSettingsFailOnlyWithoutAGoodValue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newSettingsFixture(t)

@@ -32,14 +32,14 @@ type reference struct {
 }
 
 // unshare replaces the maps, slices and pointers in v with copies. private is true inside the unexported fields of a
-// type that decodes itself. The unexported fields of other types are out of a decoder's reach.
+// type that decodes itself. In other types, unexported fields and those tagged json:"-" are out of a decoder's reach.
 func (c cloner) unshare(v reflect.Value, private bool) {
 	t := v.Type()
 	switch t.Kind() {
 	case reflect.Struct:
 		private = private || decodesItself(t)
 		for f, value := range v.Fields() {
-			if private || f.IsExported() || f.Anonymous {
+			if private || (f.IsExported() || f.Anonymous) && f.Tag.Get("json") != "-" {
 				c.unshare(settable(value), private && !f.IsExported())
 			}
 		}
