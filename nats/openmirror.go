@@ -66,7 +66,7 @@ type applier struct {
 	failure      error         // what apply returned for it
 	unconfirmed  bool          // last comes from the file
 	unsaved      bool          // last was accepted, but comes from another cluster than the state before; see save
-	savedCluster string        // of the last state that was saved
+	savedCluster string        // of the last state that was saved, or else of the source's first state
 }
 
 // OpenMirror returns a mirror of the keys in source that match pattern, and calls apply with each new state. To reject a
@@ -278,6 +278,9 @@ func (a *applier) offer(s *fanout.State) {
 	if a.last != nil && s.Len() > a.last.Len() {
 		a.reporter.AddingKeys()
 	}
+	if a.savedCluster == "" {
+		a.savedCluster = a.cluster()
+	}
 	var err error
 	if !a.unconfirmed || !sameKeys(a.last, s) {
 		err = a.call(s)
@@ -312,11 +315,9 @@ func (a *applier) save() {
 	if a.file == nil {
 		return
 	}
-	cluster := a.cluster()
-	a.unsaved = a.savedCluster != "" && cluster != a.savedCluster
+	a.unsaved = a.cluster() != a.savedCluster
 	if !a.unsaved {
-		a.savedCluster = cluster
-		a.file.Save(a.last, cluster)
+		a.file.Save(a.last, a.savedCluster)
 	}
 }
 

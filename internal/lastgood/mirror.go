@@ -1,6 +1,7 @@
 package lastgood
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -51,7 +52,13 @@ type Source struct {
 // opened is the result of Source.Open.
 type opened struct {
 	*fanout.Mirror
-	err error
+	cluster string // of its first keys
+	err     error
+}
+
+func (s Source) open(ctx context.Context, progress func()) opened {
+	m, err := s.Open(ctx, progress)
+	return opened{m, s.Cluster(), err}
 }
 
 // Mirror returns a mirror of the source. If no keys arrive in time, or they must not replace the saved ones, it calls use.
@@ -68,10 +75,7 @@ func (s Source) Mirror(
 	opening, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
 	var arriving atomic.Bool
 	result := make(chan opened, 1)
-	go func() {
-		m, err := s.Open(opening, func() { arriving.Store(true) })
-		result <- opened{m, err}
-	}()
+	go func() { result <- s.open(opening, func() { arriving.Store(true) }) }()
 	// fallBack passes the result on to a mirror of the saved keys.
 	fallBack := func(why error) (*fanout.Mirror, *fanout.State, error) {
 		m, first := s.mirrorOf(saved, why, result, cancel)
@@ -92,11 +96,12 @@ func (s Source) Mirror(
 			}
 			cancel(context.Cause(ctx))
 			r := <-result
-			return r.Mirror, nil, r.err
+			r.Close() // keys that arrive only now have not been compared with the saved ones
+			return nil, nil, cmp.Or(r.err, context.Cause(ctx))
 		case r := <-result:
 			var why error
 			if r.err == nil {
-				why = s.objection(saved, r.Mirror)
+				why = objection(saved, r)
 			} else if errors.Is(r.err, kverr.ErrUnavailable) {
 				why = ErrNoNode
 			}
@@ -111,12 +116,12 @@ func (s Source) Mirror(
 }
 
 // objection returns why the keys of live must not replace the saved ones yet, or nil.
-func (s Source) objection(saved *Snapshot, live *fanout.Mirror) error {
+func objection(saved *Snapshot, live opened) error {
 	if saved == nil {
 		return nil
 	}
 	stale := live.Stale() // before the state, which may be older than the mirror's recovery otherwise
-	next := &Snapshot{State: live.State(), Cluster: s.Cluster()}
+	next := &Snapshot{State: live.State(), Cluster: live.cluster}
 	if stale != nil && next.Revision() < saved.Revision() {
 		return fmt.Errorf("the node has older keys, which may be out of date: %w", stale)
 	}
@@ -155,7 +160,7 @@ func (s Source) catchUp(ctx context.Context, w *fanout.MirrorWriter, saved *Snap
 			if err := live.Err(); err != nil {
 				return err
 			}
-			why, pause = s.objection(saved, live.Mirror), CheckInterval
+			why, pause = objection(saved, live), CheckInterval
 		}
 		switch {
 		case ctx.Err() != nil, errors.Is(why, fanout.ErrClosed):
@@ -174,8 +179,9 @@ func (s Source) catchUp(ctx context.Context, w *fanout.MirrorWriter, saved *Snap
 		if !timing.Sleep(ctx, pause) {
 			return context.Cause(ctx)
 		}
-		if live.err != nil {
-			live.Mirror, live.err = s.Open(ctx, func() {})
+		if live.err != nil || s.Cluster() != live.cluster { // the old mirror may still show the former cluster's keys
+			live.Close()
+			live = s.open(ctx, func() {})
 		}
 	}
 }

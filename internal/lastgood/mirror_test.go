@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -85,5 +86,53 @@ func TestErrorAfterTheStartIsRetried(t *testing.T) {
 		}
 		time.Sleep(time.Minute)
 		wantMirror(t, m, 11, false)
+	})
+}
+
+// TestKeysAreNotTakenForThoseOfTheNextCluster: a client learns the ID of the right cluster before its mirror shows that
+// cluster's keys. Until then, the mirror still shows the empty one.
+func TestKeysAreNotTakenForThoseOfTheNextCluster(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var found atomic.Bool
+		s := Source{
+			Open: func(ctx context.Context, _ func()) (*fanout.Mirror, error) {
+				if found.Load() {
+					return mirrorAt(ctx, 11, nil)
+				}
+				return mirrorAt(ctx, 1, nil)
+			},
+			Cluster: func() string {
+				if found.Load() {
+					return "right"
+				}
+				return "empty"
+			},
+			LookElsewhere: func() { found.Store(true) },
+			Patience:      Patience,
+			Log:           slog.New(slog.DiscardHandler),
+		}
+		m, _, err := s.Mirror(t.Context(), &Snapshot{State: stateAt(10, "app.a"), Cluster: "right"}, func(error) bool { return true })
+		must(t, err)
+		defer m.Close()
+		time.Sleep(time.Minute)
+		wantMirror(t, m, 11, false)
+	})
+}
+
+// TestKeysThatArriveAfterACancelAreDropped: nothing has checked whether they may replace the saved ones.
+func TestKeysThatArriveAfterACancelAreDropped(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := Source{Cluster: func() string { return "empty" }, Patience: Patience}
+		s.Open = func(ctx context.Context, _ func()) (*fanout.Mirror, error) {
+			<-ctx.Done()
+			return mirrorAt(context.WithoutCancel(ctx), 1, nil)
+		}
+		ctx, cancel := context.WithCancel(t.Context())
+		time.AfterFunc(time.Second, cancel)
+		m, _, err := s.Mirror(ctx, &Snapshot{State: stateAt(10, "app.a"), Cluster: "right"}, func(error) bool { return true })
+		defer m.Close()
+		if m != nil || !errors.Is(err, context.Canceled) {
+			t.Errorf("Mirror returned the error %v, want only that of the context", err)
+		}
 	})
 }

@@ -211,6 +211,51 @@ func TestKeptKeysAreNotSavedForAnotherCluster(t *testing.T) {
 	a.startFromFile(client)
 }
 
+// TestKeptKeysAreNotSavedAfterARejectedStart: the first state that the service accepts from the store contains the keys of
+// both clusters.
+func TestKeptKeysAreNotSavedAfterARejectedStart(t *testing.T) {
+	t.Parallel()
+	a, config := newApp(t), clustertest.SingleInMemory(t)
+	config.NATS = freeport.Address(t)
+	n := clustertest.StartReady(t, config)
+	for _, key := range []string{"app.a", "app.b"} {
+		clustertest.Put(t, n, key, "1")
+	}
+	client := a.dial(n.NATSURL())
+	a.runOnce(n, client)
+	clustertest.Put(t, n, "app.workers", "many")
+	s := a.startFromFile(client)
+	a.awaitLog("rejected the stored keys")
+	clustertest.Stop(t, n)
+	clustertest.Put(t, clustertest.StartReady(t, config), "app.workers", "16")
+	wait.Eventually(t, "the new cluster's key is applied", func() bool { return s.Get().Workers == 16 })
+	s.Close()
+	a.startFromFile(client)
+}
+
+// TestCachedServiceFindsTheRightCluster: the first server in the list was started with the wrong data directory.
+func TestCachedServiceFindsTheRightCluster(t *testing.T) {
+	t.Parallel()
+	a, right := newApp(t), clustertest.StartReady(t, clustertest.SingleInMemory(t))
+	a.runOnce(right, a.dial(right.NATSURL()))
+	clustertest.Put(t, right, "app.workers", "16")
+	empty := clustertest.StartReady(t, clustertest.SingleInMemory(t))
+	link := faultnet.NewLink(t, strings.TrimPrefix(right.NATSURL(), "nats://"))
+	link.Refuse()
+	s := a.startFromFile(a.dial(empty.NATSURL() + "," + link.URL()))
+	a.awaitLog("another cluster")
+	link.Allow()
+	for v := range s.Changes(wait.Bounded(t)) {
+		if v.Workers == 16 {
+			break
+		}
+		if v.Workers != 8 {
+			t.Fatalf("the service has %d workers on its way from 8 to 16", v.Workers)
+		}
+	}
+	a.awaitCurrent(s, 16)
+}
+
 func TestEmbeddedNodeStartsFromTheCacheWithoutQuorum(t *testing.T) {
 	t.Parallel()
 	a, nodes := newApp(t), clustertest.StartCluster(t, 3)
