@@ -45,8 +45,9 @@ type ClientOptions struct {
 	// malformed messages on the nodes' subjects (at most one per minute), problems with the options of Conn,
 	// and outages during which a key of [Client.Hold] may be missing. By default none of this is logged.
 	//
-	// It also receives warnings about rejected states, cache files and reports that cannot be written. By default these
-	// go to [slog.Default], because nothing else would tell the process.
+	// It also receives the messages of [Settings], [ReportingMirror] and [Reporter]: about rejected states, the cache file,
+	// reports that cannot be written, and a source that is unavailable at the start or has failed permanently. By default
+	// these go to [slog.Default], because nothing else would tell the process.
 	Logger *slog.Logger
 	// Author is sent with each write, for the history and the write log. It is at most 128 bytes of
 	// printable UTF-8. Default: the connection's user name, or else login@host.

@@ -61,7 +61,7 @@ func WithLogger(logger *slog.Logger) nats.Option {
 
 // AllowOffline returns the option that lets [Dial] succeed while no node responds, after at most 3 s. The client keeps
 // trying to connect, and requests and mirrors wait for a node or start from [MirrorOptions.Cache]. Dial still fails if a
-// server rejects the login, or if TLS is misconfigured.
+// server rejects the login or the TLS handshake within that time.
 func AllowOffline() nats.Option {
 	return func(*nats.Options) error { return dialOption(func(d *dialing) { d.allowOffline = true }) }
 }

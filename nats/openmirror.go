@@ -75,7 +75,8 @@ type applier struct {
 //
 // OpenMirror returns once apply has accepted a state: that of the source, or else that of [MirrorOptions.Cache]. If it
 // rejects both, the error wraps the first rejection. With neither, OpenMirror waits. The context limits only that wait. A
-// wrong password or a missing right is an error even if there is a cache file.
+// wrong password or a missing right is an error even if there is a cache file. If a node reports it only after the start from
+// that file, it is logged, and the mirror stays stale and keeps trying.
 //
 // Later calls of apply come from one goroutine, and skip the states that were replaced in the meantime. Until a new state
 // arrives, a failed call is retried after a pause that doubles from 250 ms to 30 s.
