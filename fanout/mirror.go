@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/internal/keytree"
+	"github.com/watchcast/watchcast/internal/private"
 	"github.com/watchcast/watchcast/internal/timing"
 )
 
@@ -38,7 +39,7 @@ type Mirror struct {
 	ended chan struct{} // closed when the feed has returned
 
 	refresh atomic.Pointer[func()] // see [MirrorWriter.OnWait]
-	relayed atomic.Pointer[Mirror] // see [MirrorWriter.Relay]
+	relayed atomic.Pointer[Mirror] // see MirrorWriter.relay
 
 	mu        sync.Mutex
 	moved     chan struct{} // closed by the next Commit; nil if nobody is waiting
@@ -383,10 +384,14 @@ func (w *MirrorWriter) publish(s *State, source *Mirror) {
 	}
 }
 
-// Relay hands a committed mirror over to source. Its readers get the differences to the keys of source, and from then on
-// the states of source and whether they are stale. Relay returns when ctx ends or source closes, and the feed must then
+func init() {
+	private.Relay = func(ctx context.Context, w, source any) error { return w.(*MirrorWriter).relay(ctx, source.(*Mirror)) }
+}
+
+// relay hands a committed mirror over to source. Its readers get the differences to the keys of source, and from then on
+// the states of source and whether they are stale. It returns when ctx ends or source closes, and the feed must then
 // return too. It does not close source.
-func (w *MirrorWriter) Relay(ctx context.Context, source *Mirror) error {
+func (w *MirrorWriter) relay(ctx context.Context, source *Mirror) error {
 	f, _ := source.follow()
 	defer source.unfollow(f)
 	for first := true; ; first = false {

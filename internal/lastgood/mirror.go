@@ -11,6 +11,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/kverr"
+	"github.com/watchcast/watchcast/internal/private"
 	"github.com/watchcast/watchcast/internal/timing"
 )
 
@@ -167,7 +168,7 @@ func (s Source) catchUp(ctx context.Context, w *fanout.MirrorWriter, saved *Snap
 			return why
 		case why == nil:
 			s.Log.Info("switching from the cached keys to the store's", "revision", live.State().Revision())
-			return w.Relay(ctx, live.Mirror)
+			return private.Relay(ctx, w, live.Mirror)
 		case kindOf(why) != logged:
 			logged = kindOf(why)
 			s.Log.Warn("keeping the cached keys", "reason", why)
