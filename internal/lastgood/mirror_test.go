@@ -130,7 +130,7 @@ func TestKeysThatArriveAfterACancelAreDropped(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		time.AfterFunc(time.Second, cancel)
 		m, _, err := s.Mirror(ctx, &Snapshot{State: stateAt(10, "app.a"), Cluster: "right"}, func(error) bool { return true })
-		defer m.Close()
+		m.Close() // accepts nil
 		if m != nil || !errors.Is(err, context.Canceled) {
 			t.Errorf("Mirror returned the error %v, want only that of the context", err)
 		}
