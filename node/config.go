@@ -497,6 +497,7 @@ func (c *Config) brokerOptions(log *slog.Logger, failed func(error)) broker.Opti
 			NoAdvertise:     c.NoAdvertise,
 			File:            c.clients,
 			RoutePing:       c.tuning.RoutePing,
+			ClientWrite:     c.tuning.ClientWrite,
 		},
 		External: c.external(),
 		Logger:   log,

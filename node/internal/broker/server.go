@@ -40,6 +40,7 @@ type Embedded struct {
 	NoAdvertise bool          // do not tell clients the addresses of the servers
 	File        *Config       // users and certificates; may be nil
 	RoutePing   time.Duration // ping interval on routes; 0 means routePing
+	ClientWrite time.Duration // write deadline for clients; 0 means clientWrite
 }
 
 // Write deadlines: how long a connection may take to accept one flush from the server. clientWrite is enough
@@ -186,7 +187,7 @@ func ServerOptions(s *Options, public map[string]string) (*server.Options, error
 	o.MaxPayload = int32(e.MaxPayload)
 	o.MaxPending = maxPending
 	o.TLSTimeout = cmp.Or(o.TLSTimeout, handshakeTimeout.Seconds())
-	o.WriteDeadline, o.Cluster.WriteDeadline = clientWrite, routeWrite
+	o.WriteDeadline, o.Cluster.WriteDeadline = cmp.Or(e.ClientWrite, clientWrite), routeWrite
 	setUsers(o, e.File, users(s.Subjects, public), public[anonymousUser], s.Subjects)
 	var err error
 	if o.Host, o.Port, err = address(e.Listen); err != nil || e.Routes == "" {

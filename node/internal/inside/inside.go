@@ -32,6 +32,7 @@ type Tuning struct {
 	RecordTimeout   time.Duration     // how long a snapshot waits for the record of published events
 	CloseTimeout    time.Duration     // how long Close waits for followers that store nothing
 	RoutePing       time.Duration     // see broker.Embedded
+	ClientWrite     time.Duration     // see broker.Embedded
 	RoutesAdvertise string            // address that other NATS servers dial for routes; default: Config.Routes
 	KeepDeadLeader  bool              // see consensus.Options
 	ReplacePeriod   time.Duration     // default: consensus.ReplacePeriod

@@ -87,44 +87,51 @@ const (
 	clogged = 8 << 20
 )
 
+// startWithoutWriteDeadline starts a node that disconnects clients only for their backlog, however slow the host is.
+func startWithoutWriteDeadline(t *testing.T) *node.Node {
+	t.Helper()
+	c := clustertest.SingleInMemory(t)
+	clustertest.Tuning(&c).ClientWrite = time.Hour
+	return clustertest.StartReady(t, c)
+}
+
+// awaitPublished waits until the NATS server has the events up to a revision.
+func awaitPublished(t *testing.T, n *node.Node, revision uint64) {
+	t.Helper()
+	wait.Eventually(t, "the events are published", func() bool { return n.Status().Publish.Confirmed >= revision })
+}
+
 // TestStuckSubscribersDelayNoOther: three subscribers stop reading, each with a backlog of half the limit. A
 // healthy subscriber receives every event, and the NATS server never stalls the publisher.
 func TestStuckSubscribersDelayNoOther(t *testing.T) {
 	t.Parallel()
-	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
+	n := startWithoutWriteDeadline(t)
 	healthy := clustertest.Subscribe(t, clustertest.Connect(t, n.NATSURL()), "small")
-	besideStuck(t, n, func() {
-		for range 20 {
-			healthy.Seen(clustertest.Put(t, n, "small", "x"))
+	for range stuckClogs {
+		natstest.NeverRead(t, n.NATSURL())
+	}
+	large := string(make([]byte, 256<<10))
+	for sent := 0; len(waitingFor(t, n)) < stuckClogs; sent += len(large) {
+		if sent > 4*clogged {
+			t.Fatalf("%d subscribers are stuck after %d bytes, want %d", len(waitingFor(t, n)), sent, stuckClogs)
 		}
-	})
+		awaitPublished(t, n, clustertest.Put(t, n, "large", large)) // so that no backlog overshoots the limit
+	}
+	stuck := waitingFor(t, n)
+
+	for range 20 {
+		healthy.Seen(clustertest.Put(t, n, "small", "x"))
+	}
+	if still := waitingFor(t, n); !slices.Equal(still, stuck) {
+		t.Errorf("connections %v are stuck after the healthy subscriber's events, want still %v", still, stuck)
+	}
 	v, err := clustertest.Inside(n).Broker.Server.Varz(nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if v.StalledClients > 0 {
-		t.Errorf("the broker made the publisher wait %d times for a stuck subscriber", v.StalledClients)
+		t.Errorf("the NATS server stalled the publisher %d times, want never", v.StalledClients)
 	}
-}
-
-// besideStuck calls f while three subscribers are stuck and still connected.
-func besideStuck(t *testing.T, n *node.Node, f func()) {
-	t.Helper()
-	large := string(make([]byte, 256<<10))
-	wait.Eventually(t, "three subscribers are stuck and connected throughout", func() bool {
-		for range stuckClogs {
-			natstest.NeverRead(t, n.NATSURL())
-		}
-		for i := 0; len(waitingFor(t, n)) < stuckClogs; i++ {
-			clustertest.Put(t, n, fmt.Sprintf("large.%d", i), large)
-			if i > 1000 {
-				return false // one was disconnected before the last one was stuck
-			}
-		}
-		held := waitingFor(t, n)
-		f()
-		return slices.Equal(held, waitingFor(t, n))
-	})
 }
 
 // waitingFor returns the IDs of the connections with a large backlog.
@@ -183,19 +190,16 @@ func TestStalledBrokerDelaysNoWrite(t *testing.T) {
 
 // TestSlowSubscriberIsDisconnected: a subscriber reads continuously, but slower than events are published. It
 // receives every event until the node closes its connection. nats-server alone would not close it before its
-// backlog reached 128 MiB, and would stall the publisher from 96 MiB. No write to the subscriber times out,
-// because nats-server writes 1024 buffers at a time, which hold at most 4 MiB of small messages.
+// backlog reached 128 MiB, and would stall the publisher from 96 MiB.
 func TestSlowSubscriberIsDisconnected(t *testing.T) {
 	t.Parallel()
 	const (
-		rate  = 2 << 20 // a write takes 2 s; the deadline is 5 s
-		size  = 3 << 10 // an event with its headers fits into a buffer of 4 KiB
+		size  = 3 << 10
 		batch = 100
 		most  = 64 << 20 // in total; too little for nats-server to close the connection
 	)
-	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
+	n := startWithoutWriteDeadline(t)
 	k := faultnet.NewLink(t, strings.TrimPrefix(n.NATSURL(), "nats://"))
-	k.Slow(0, rate)
 	cut := make(chan struct{})
 	slow := clustertest.Subscribe(t, clustertest.Connect(t, k.URL(), natsgo.NoReconnect(), natsgo.ClosedHandler(func(*natsgo.Conn) { close(cut) })), "k.>")
 	var ops []node.Op
@@ -204,27 +208,28 @@ func TestSlowSubscriberIsDisconnected(t *testing.T) {
 	}
 	published := 0
 	for n.Status().Slow == 0 && published*size <= most {
+		// The subscriber reads an eighth of what is published. At a fixed rate, it would keep up with a busy host.
+		k.StallAfter(faultnet.ToClient, int64((published+batch)*size/8))
 		revision, err := n.Batch(wait.Bounded(t), ops)
 		if err != nil {
 			t.Fatal(err)
 		}
 		published += batch
-		wait.Eventually(t, "it is published", func() bool { return n.Status().Publish.Confirmed >= revision }) // before the ring overwrites events
+		awaitPublished(t, n, revision) // before the ring overwrites events
 	}
 	// On a busy machine the node's checks are late.
-	wait.Eventually(t, "the node has cut it off", func() bool { return n.Status().Slow > 0 })
-	k.Slow(0, 0) // data in flight may arrive quickly
+	wait.Eventually(t, "the node disconnects the subscriber", func() bool { return n.Status().Slow > 0 })
+	k.Heal()
 	select {
 	case <-cut: // all events before the end of the connection have arrived
 	case <-time.After(wait.Timeout):
 		t.Fatal("its connection stays open")
 	}
-	slow.Lock()
-	defer slow.Unlock()
-	for i, e := range slow.Events {
+	events := slow.Collect(batch)
+	for i, e := range events {
 		if want := fmt.Sprintf("k.%d", i%batch); e.Key != want {
 			t.Fatalf("event %d is that of %s; want %s", i, e.Key, want)
 		}
 	}
-	t.Logf("%d of %d events came", len(slow.Events), published)
+	t.Logf("%d of %d events came", len(events), published)
 }
