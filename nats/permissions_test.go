@@ -165,17 +165,27 @@ func TestPermissionCheckHasNoEffect(t *testing.T) {
 	}
 }
 
-// TestTooManySubscriptions checks that Watch fails if the NATS server allows no more subscriptions.
+// TestTooManySubscriptions checks that Watch fails if the NATS server has no room for the subscription to the inbox,
+// to beacons or to events.
 func TestTooManySubscriptions(t *testing.T) {
 	t.Parallel()
-	broker, _ := natstest.StartBroker(t, func(o *server.Options) { o.MaxSubs = 1 })
-	c, err := NewClient(ClientOptions{Conn: natstest.Dial(t, broker.ClientURL(), ClientConn()...)})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(c.Close)
-	if _, err := c.Watch(natstest.Context(t), "k", WatchOptions{Raw: true}); !errors.Is(err, nats.ErrMaxSubscriptionsExceeded) {
-		t.Errorf("Watch() = %v, want ErrMaxSubscriptionsExceeded", err)
+	const limit = 3
+	broker, _ := natstest.StartBroker(t, func(o *server.Options) { o.MaxSubs = limit })
+	for room := range limit {
+		conn := natstest.Dial(t, broker.ClientURL(), ClientConn()...)
+		for range limit - room {
+			if _, err := conn.SubscribeSync("other"); err != nil {
+				t.Fatal(err)
+			}
+		}
+		c, err := NewClient(ClientOptions{Conn: conn})
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(c.Close)
+		if _, err := c.Watch(natstest.Context(t), "k", WatchOptions{Raw: true}); !errors.Is(err, nats.ErrMaxSubscriptionsExceeded) {
+			t.Errorf("Watch() with room for %d subscriptions = %v, want ErrMaxSubscriptionsExceeded", room, err)
+		}
 	}
 }
 

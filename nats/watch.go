@@ -300,9 +300,11 @@ func (c *Client) watch(
 	}
 	w := newWatch(ctx, c, pattern, o, newMode)
 	w.origin.onCluster = onCluster
-	connected := c.o.Conn.IsConnected()
+	connected, before := c.o.Conn.IsConnected(), c.o.Conn.LastError()
 	c.findInboxEarly(ctx)
-	before := c.o.Conn.LastError()
+	if c.deniedSince(before) { // only an inbox; any other error, such as too many subscriptions, also concerns the watch
+		before = c.o.Conn.LastError()
+	}
 	err := c.startMonitor()
 	if err == nil {
 		err = w.sub.start(ctx, before, connected)
