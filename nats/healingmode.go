@@ -1,6 +1,7 @@
 package nats
 
 import (
+	"maps"
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
@@ -15,11 +16,16 @@ const verifySoon = 2*protocol.BeaconPeriod + protocol.BeaconPeriod/4
 // healingMode is the [watchMode] of a self-healing watch. It starts with a list, and passes each new event on
 // immediately. When events may be missing, and periodically as a verification, it requests the changes since
 // keyTracker.floor and passes on those that it had missed.
-type healingMode struct{ w *Watch }
+type healingMode struct {
+	w *Watch
+	// awaited holds the changes above the floor that a verification has left to their events: the revision, by key. Such
+	// a change may hide an earlier one of its key, below the floor, whose event was lost.
+	awaited map[string]uint64
+}
 
 func newHealingMode(w *Watch) watchMode {
 	w.keys = newKeyTracker(false)
-	return &healingMode{w}
+	return &healingMode{w: w, awaited: make(map[string]uint64)}
 }
 
 func (h *healingMode) lockForEvents() { h.w.mu.Lock() }
@@ -121,6 +127,9 @@ func (h *healingMode) track(t resyncTask, c Change, revision uint64) (isNew bool
 	if t.inFlight(c) {
 		// Applying it now would skip earlier changes that are also in flight. If its event is lost, the next
 		// verification finds it.
+		if h.w.keys.keys.get(c.Key).revision <= t.until {
+			h.awaited[c.Key] = c.Revision
+		}
 		h.limitKeys()
 		return false, keyState{}
 	}
@@ -146,6 +155,7 @@ func (h *healingMode) finishReply(t resyncTask, revision uint64, healed int) {
 	if t.until > 0 {
 		revision = min(revision, t.until) // track has skipped the later changes
 	}
+	maps.DeleteFunc(h.awaited, func(_ string, at uint64) bool { return t.until == 0 || at <= revision })
 	h.settle(t, revision, healed)
 	h.w.resyncSucceeded(t)
 }
@@ -189,4 +199,13 @@ func (h *healingMode) checkKeyLimit(revision uint64) {
 
 func (h *healingMode) roomFreed() {}
 
-func (h *healingMode) fresh() (revision uint64, ok bool) { return h.w.keys.floor, h.w.phase == settled }
+func (h *healingMode) fresh() (revision uint64, ok bool) {
+	w := h.w
+	for key := range h.awaited {
+		if w.keys.keys.get(key).revision <= w.keys.floor {
+			w.scheduleResync()
+			return 0, false
+		}
+	}
+	return w.keys.floor, w.phase == settled
+}

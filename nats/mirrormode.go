@@ -37,7 +37,7 @@ type mirrorMode struct {
 func newMirrorMode(w *Watch) watchMode {
 	w.keys = newKeyTracker(false)
 	return &mirrorMode{
-		healingMode: healingMode{w}, oneKey: !strings.ContainsAny(w.pattern, "*>"),
+		healingMode: healingMode{w: w}, oneKey: !strings.ContainsAny(w.pattern, "*>"),
 		held: backlog{maxItems: w.o.MaxPending, maxBytes: w.o.MaxPendingBytes},
 	}
 }

@@ -181,16 +181,6 @@ func TestFailingVerificationIsReported(t *testing.T) {
 		l.write(Operation{Key: "big", Value: make([]byte, 5000)})
 		return l.untilTooLarge()
 	})
-	// A verification from before Stale would leave the write below to its event, so wait until that one has failed.
-	l.w.mu.Lock()
-	l.w.resync.failure = nil
-	l.w.mu.Unlock()
-	wait.Eventually(t, "another verification fails", func() bool {
-		l.beacon()
-		l.w.mu.Lock()
-		defer l.w.mu.Unlock()
-		return l.w.resync.failure != nil
-	})
 	l.w.check()
 	if n := l.w.Stats().Pending; n != 0 {
 		t.Errorf("Next() = %+v while verifications fail, want no update", l.next())
@@ -201,6 +191,58 @@ func TestFailingVerificationIsReported(t *testing.T) {
 	}
 	if u := l.next(); u.Kind != Fresh || u.Revision != l.Backend.Revision() {
 		t.Errorf("Next() = %+v, want Fresh at revision %d", u, l.Backend.Revision())
+	}
+}
+
+// TestFreshAfterSkippedChange: a key changes at revisions 2 and 3, and the first event is lost. A verification up to
+// revision 2 finds only the second change, and leaves it to its event. Fresh must not come before that change.
+func TestFreshAfterSkippedChange(t *testing.T) {
+	reply := func(t *testing.T, w *Watch, task resyncTask, revision uint64) {
+		t.Helper()
+		w.beginReply(task, revision, "c", "c")
+		healed, err := w.applyChange(task, putAt("k", revision), revision)
+		if err != nil {
+			t.Fatal(err)
+		}
+		w.finishResync(task, revision, healed)
+	}
+	for name, c := range map[string]struct{ staleFirst, eventArrives bool }{
+		"stale during the verification": {staleFirst: true},
+		"stale afterwards":              {},
+		"the event arrives":             {eventArrives: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newTestWatch(t, 10)
+			list, _ := w.due()
+			reply(t, w, list, 1)
+			wantTaken(t, w, "k", "synced")
+			w.client.monitor.observe(protocol.Beacon{Cluster: "c", Term: 1, Seq: 1, Published: 2}, time.Now())
+			past := time.Now().Add(-time.Second)
+			w.resync.verifyAt = past
+			verification, _ := w.due()
+			if c.staleFirst {
+				w.resync.staleAt = past
+				w.check()
+			}
+			reply(t, w, verification, 3)
+			if !c.staleFirst {
+				w.leaderSilent("no beacons from the leader")
+			}
+			wantTaken(t, w, "stale")
+
+			if c.eventArrives {
+				w.sub.receive(w.client.o.Subjects.EncodeEvent(&fanout.Event{Op: fanout.Put, Key: "k", Revision: 3, PrevRevision: 2, Time: past}))
+			}
+			w.check() // beacons have resumed
+			if got := w.resync.pending(); got == c.eventArrives {
+				t.Errorf("pending() = %v, want a resync only if the event is missing", got)
+			}
+			if w.resync.pending() {
+				catchUp, _ := w.due()
+				reply(t, w, catchUp, 3)
+			}
+			wantTaken(t, w, "k", "fresh")
+		})
 	}
 }
 

@@ -206,7 +206,8 @@ type watchMode interface {
 
 	// roomFreed is called when the consumer has taken an update and the backlog is at most half full.
 	roomFreed()
-	// fresh reports whether a stale watch that needs no resync is up to date, and returns the revision for [Fresh].
+	// fresh reports whether a stale watch without a pending resync is up to date, and returns the revision for [Fresh].
+	// It may schedule a resync to find out.
 	fresh() (revision uint64, ok bool)
 }
 
