@@ -177,8 +177,8 @@ type Watch struct {
 //   - [mirrorMode] is a healingMode that holds events back until they lead to a complete state.
 //
 // All of them get events from a [subscription], keep revisions in a [keyTracker], resync on a [schedule], and queue
-// updates in a [backlog]. Watch.mu guards these and the mode, and is held during every call except lockForEvents. No
-// method may block, because they run on the goroutines of nats.go and the leaderMonitor.
+// updates in a [backlog]. Watch.mu guards these and the mode, and is held during every call except lockForEvents. The
+// other methods must not block, because they run on the goroutines of nats.go and the leaderMonitor.
 type watchMode interface {
 	// lockForEvents locks Watch.mu before the events of a message are handled.
 	lockForEvents()
@@ -200,7 +200,7 @@ type watchMode interface {
 	beginReply(t resyncTask, revision uint64)
 	// track records a change of that reply, and reports whether the consumer gets it.
 	track(t resyncTask, c Change, revision uint64) (isNew bool, before keyState)
-	// finishReply is called after the last change, of which the watch had missed healed. It must call
+	// finishReply is called after the last change. healed counts those that the watch had missed. It must call
 	// [Watch.resyncSucceeded].
 	finishReply(t resyncTask, revision uint64, healed int)
 
