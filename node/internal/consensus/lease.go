@@ -23,6 +23,7 @@ type leaseGrace struct {
 	hasQuorum  func(without raft.ServerID) bool // whether enough other voters have responded recently
 	responses  *Heartbeats
 	limit      time.Duration
+	gaveUp     time.Time // when a pause last reached the limit; used only by Raft's main goroutine
 }
 
 // withLeaseGrace returns the logger for Raft's configuration. started returns nil until Raft has been created.
@@ -34,7 +35,9 @@ func (p *Participant) withLeaseGrace(logger hclog.Logger, started func() *raft.R
 			return id != without && ok && time.Since(k.Heard) <= p.options.ElectionTimeout/2 // well within the lease
 		})
 	}
-	return &leaseGrace{logger, isOverloaded, hasQuorum, p.Heartbeats, 2 * p.options.ElectionTimeout}
+	return &leaseGrace{
+		Logger: logger, overloaded: isOverloaded, hasQuorum: hasQuorum, responses: p.Heartbeats, limit: 2 * p.options.ElectionTimeout,
+	}
 }
 
 // Warn implements [hclog.Logger]. Raft warns only during the first three leases without a response, so a voter that stays
@@ -43,6 +46,9 @@ func (g *leaseGrace) Warn(msg string, args ...any) {
 	g.Logger.Warn(msg, args...)
 	if msg != lateVoter || len(args) < 2 {
 		return
+	}
+	if time.Since(g.gaveUp) < g.limit {
+		return // otherwise a partitioned leader would pause once for each voter
 	}
 	if late, ok := args[1].(raft.ServerID); ok && !g.hasQuorum(late) && g.overloaded() {
 		g.awaitQuorum(late)
@@ -55,6 +61,7 @@ func (g *leaseGrace) awaitQuorum(without raft.ServerID) {
 		select {
 		case <-next:
 		case <-limit:
+			g.gaveUp = time.Now()
 			return
 		}
 	}

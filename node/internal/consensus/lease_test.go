@@ -57,7 +57,7 @@ func TestOverloadedLeaderKeepsItsLease(t *testing.T) {
 	}{
 		{"overloaded", true, 2 * timeout, false},
 		{"idle", false, 2 * timeout, true},
-		{"overloaded and partitioned", true, 4 * timeout, true},
+		{"overloaded and partitioned", true, 10 * timeout, true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -78,7 +78,8 @@ func TestOverloadedLeaderKeepsItsLease(t *testing.T) {
 				time.Sleep(timeout)
 
 				responses.holdFor(c.delay)
-				time.Sleep(c.delay + timeout)
+				defer time.Sleep(c.delay)          // until the held responses have arrived
+				time.Sleep(3*timeout + timeout/10) // a lease and one pause, however many voters are late
 				if stepped := len(p.Raft.LeaderCh()) > 0; stepped != c.stepsDown {
 					t.Errorf("with responses %v late, the leader stepped down: %v, want %v", c.delay, stepped, c.stepsDown)
 				}
