@@ -17,10 +17,16 @@ func TestImportOfOneRenewal(t *testing.T) {
 	ctx := natstest.Context(t)
 	c, node := forUser(t, []string{">"}, []string{">"})
 	requests := make(chan string, 16)
-	if _, err := node.Subscribe("kv.>", func(m *nats.Msg) {
-		requests <- m.Subject + " " + string(m.Data)
+	last := ""
+	_, err := node.Subscribe("kv.>", func(m *nats.Msg) {
+		request := m.Subject + " " + string(m.Data)
+		if request != last { // the client retries if the reply is slow
+			requests <- request
+		}
+		last = request
 		m.RespondMsg(&nats.Msg{Header: nats.Header{protocol.HeaderRev: {"7"}}})
-	}); err != nil {
+	})
+	if err != nil {
 		t.Fatal(err)
 	}
 	natstest.Flush(t, ctx, node)
