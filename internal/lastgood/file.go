@@ -15,6 +15,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/atomicfile"
+	"github.com/watchcast/watchcast/internal/timing"
 )
 
 const (
@@ -98,10 +99,7 @@ func (f *File) Restore(s *Snapshot) {
 		return
 	}
 	f.pending.Store(s)
-	select {
-	case f.changed <- struct{}{}:
-	default:
-	}
+	timing.Wake(f.changed)
 }
 
 // Close writes the last state that was passed to Save, and waits up to 5 s for that. It is idempotent.

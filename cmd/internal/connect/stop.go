@@ -38,14 +38,6 @@ func CancelOnHangup(ctx context.Context) (context.Context, context.CancelFunc) {
 	return signal.NotifyContext(ctx, syscall.SIGHUP)
 }
 
-// Notify signals a channel of capacity one without blocking.
-func Notify(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
-}
-
 // WaitAtMost calls f, and abandons it after limit. Any call into nats.go can block for seconds on a dead connection,
 // whatever its context says, and must not delay an exit.
 func WaitAtMost(limit time.Duration, f func()) {

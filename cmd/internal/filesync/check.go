@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"runtime"
@@ -24,6 +23,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/report"
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/atomicfile"
+	"github.com/watchcast/watchcast/internal/timing"
 )
 
 const (
@@ -76,9 +76,9 @@ type checker struct {
 	stdout, stderr io.Writer
 	capture        bool // keep an excerpt of the output, which then goes through a pipe
 
-	rejection rejectedError // of the last rejected update
-	rejected  []byte        // its digest; nil after an update was accepted
-	delay     time.Duration // before its next check, without jitter
+	rejection rejectedError  // of the last rejected update
+	rejected  []byte         // its digest; nil after an update was accepted
+	backoff   timing.Backoff // between its checks
 }
 
 // newChecker returns nil without --check.
@@ -138,12 +138,12 @@ func (c *checker) apply(ctx context.Context, dir *atomicfile.Dir, u update) erro
 // nextDelay records a rejection, and returns the time until the same update is checked again. Without jitter, two
 // processes whose checks have overlapped once would overlap every time.
 func (c *checker) nextDelay(digest []byte) time.Duration {
-	if bytes.Equal(digest, c.rejected) {
-		c.delay = min(2*c.delay, maxRecheckDelay)
-	} else {
-		c.rejected, c.delay = digest, minRecheckDelay
+	if !bytes.Equal(digest, c.rejected) {
+		c.rejected = digest
+		c.backoff.Reset()
 	}
-	return min(c.delay/2+rand.N(c.delay), maxRecheckDelay)
+	delay := c.backoff.Next(minRecheckDelay, maxRecheckDelay)
+	return min(timing.Between(delay/2, delay*3/2), maxRecheckDelay)
 }
 
 // digest identifies an update and the command that checks it.

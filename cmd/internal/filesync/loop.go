@@ -12,6 +12,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/follow"
 	"github.com/watchcast/watchcast/cmd/internal/hook"
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/timing"
 )
 
 // firstRetry is the initial delay after a failed write or command.
@@ -125,7 +126,8 @@ func (s *syncLoop) runDue(ctx context.Context) error {
 // follow calls once after each change or drift, and retries after errors, until ctx ends. It returns an error only if the first
 // attempt shows that the flags are wrong for these keys.
 func (s *syncLoop) follow(ctx context.Context) error {
-	retry, failed := firstRetry, false
+	var backoff timing.Backoff
+	failed := false
 	if len(s.command) > 0 {
 		s.edits = make(commandEdits)
 	}
@@ -143,17 +145,16 @@ func (s *syncLoop) follow(ctx context.Context) error {
 		}
 		if follow.IsKept(err) {
 			s.reporter.WarnOnce(err.Error())
-			retry, polls = firstRetry, nil // there are no keys to repair the files with
+			backoff.Reset()
+			polls = nil // there are no keys to repair the files with
 		} else if rejection, ok := errors.AsType[rejectedError](err); ok {
 			s.reporter.WarnOnce(err.Error())
 			failed, again = true, time.After(time.Until(rejection.recheckAt))
 		} else if err != nil {
 			s.reporter.WarnOnce(fmt.Sprintf("%v; retrying", err))
-			failed = true
-			again = time.After(retry)
-			retry = min(2*retry, follow.MaxRetryDelay)
+			failed, again = true, time.After(backoff.Next(firstRetry, follow.MaxRetryDelay))
 		} else {
-			retry = firstRetry
+			backoff.Reset()
 			s.reporter.ClearWarning()
 			if failed {
 				s.reporter.Printf("%s", s.recoveryMessage())
@@ -161,7 +162,7 @@ func (s *syncLoop) follow(ctx context.Context) error {
 			failed = false
 		}
 		if s.await(ctx, again, polls) {
-			retry = firstRetry
+			backoff.Reset()
 		}
 		if ctx.Err() != nil {
 			return nil

@@ -11,6 +11,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/textfile"
+	"github.com/watchcast/watchcast/internal/timing"
 )
 
 // templatePoll is the time between reads of the template. Unlike notifications, polling also works on network file
@@ -68,12 +69,8 @@ func (t *templateFile) watch(ctx context.Context, changed chan struct{}, reporte
 		return // a pipe can be read only once
 	}
 	var previous []byte
-	for failures := 0; ; {
-		select {
-		case <-time.After(templatePoll):
-		case <-ctx.Done():
-			return
-		}
+	failures := 0
+	for timing.Sleep(ctx, templatePoll) {
 		text, err := os.ReadFile(t.path)
 		if err != nil {
 			failures++
@@ -92,6 +89,6 @@ func (t *templateFile) watch(ctx context.Context, changed chan struct{}, reporte
 			continue
 		}
 		reporter.Printf("reloaded the template %s", t.path)
-		connect.Notify(changed)
+		timing.Wake(changed)
 	}
 }

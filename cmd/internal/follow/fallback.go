@@ -8,6 +8,7 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/clusterid"
 	"github.com/watchcast/watchcast/internal/lastgood"
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats"
 )
 
@@ -97,9 +98,9 @@ func (f *Flags) catchUp(ctx context.Context, k *Source) *mirror {
 			delay = k.switchServer(ctx, delay)
 		case connect.IsPermanent(err):
 			k.reporter.WarnOnce(fmt.Sprintf("not receiving changes: %v; retrying", err))
-			sleep(ctx, rejectedDelay)
+			timing.Sleep(ctx, rejectedDelay)
 		default:
-			sleep(ctx, retryDelay)
+			timing.Sleep(ctx, retryDelay)
 		}
 	}
 }

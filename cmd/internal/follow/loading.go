@@ -5,6 +5,8 @@ import (
 	"errors"
 	"sync/atomic"
 	"time"
+
+	"github.com/watchcast/watchcast/internal/timing"
 )
 
 // stallTimeout is how long a node may pause while it sends the initial keys, once --wait has expired.
@@ -20,7 +22,7 @@ func whileLoading(ctx, wait context.Context, arriving *atomic.Bool) (context.Con
 		cause := context.Cause(wait)
 		for loading.Err() == nil && arriving.Swap(false) {
 			cause = errStalled
-			sleep(loading, stallTimeout)
+			timing.Sleep(loading, stallTimeout)
 		}
 		cancel(cause)
 	})

@@ -6,7 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/internal/timing"
 )
 
 // TestSettle: a burst of changes causes one notification, and an endless stream causes one at intervals.
@@ -15,7 +15,7 @@ func TestSettle(t *testing.T) {
 		changed, notified := make(chan struct{}), make(chan struct{}, 1)
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
-		go settle(ctx, changed, time.Second, func() { connect.Notify(notified) })
+		go settle(ctx, changed, time.Second, func() { timing.Wake(notified) })
 		for range 3 {
 			changed <- struct{}{}
 			time.Sleep(900 * time.Millisecond)

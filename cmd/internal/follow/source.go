@@ -14,6 +14,7 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/lastgood"
 	"github.com/watchcast/watchcast/internal/observe"
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats"
 )
 
@@ -181,7 +182,7 @@ func (f *Flags) awaitMirror(ctx, wait context.Context, k *Source) (*mirror, erro
 			return nil, err
 		case wait.Err() == nil:
 			k.reporter.WarnOnce(fmt.Sprintf("waiting for a node: %v", err))
-			sleep(wait, retryDelay)
+			timing.Sleep(wait, retryDelay)
 		}
 		if wait.Err() != nil {
 			return nil, err
@@ -191,7 +192,7 @@ func (f *Flags) awaitMirror(ctx, wait context.Context, k *Source) (*mirror, erro
 
 // switchServer waits, and then reconnects to another server if there are several. It returns the next delay.
 func (k *Source) switchServer(ctx context.Context, delay time.Duration) time.Duration {
-	sleep(ctx, delay)
+	timing.Sleep(ctx, delay)
 	if conn := k.session.Conn; ctx.Err() == nil && len(conn.Servers()) > 1 {
 		delay = min(2*delay, MaxRetryDelay)
 		conn.ForceReconnect() // fails only if the connection is closed
@@ -285,7 +286,7 @@ func (f *Flags) follow(ctx context.Context, k *Source, m *mirror) {
 			m := k.mirror.Load()
 			if s := m.keys(); s != nil {
 				k.keys.Store(s)
-				connect.Notify(k.Changed)
+				timing.Wake(k.Changed)
 			} else {
 				m.Close() // the loop below opens a new one, unless accepts rejects the cluster
 			}
@@ -301,7 +302,7 @@ func (f *Flags) follow(ctx context.Context, k *Source, m *mirror) {
 		}
 		for {
 			for range m.Changes(ctx) {
-				connect.Notify(changed)
+				timing.Wake(changed)
 			}
 			cause, delay, reported := m.Err(), rejectedDelay, false
 			m.Close()
@@ -316,12 +317,12 @@ func (f *Flags) follow(ctx context.Context, k *Source, m *mirror) {
 				if IsKept(cause) {
 					delay = k.switchServer(ctx, delay)
 				} else {
-					sleep(ctx, rejectedDelay)
+					timing.Sleep(ctx, rejectedDelay)
 				}
 				m, cause = k.openMirror(ctx)
 			}
 			k.mirror.Store(m)
-			connect.Notify(changed)
+			timing.Wake(changed)
 			if reported {
 				k.reporter.ClearWarning()
 				k.reporter.Printf("receiving changes again")
@@ -381,14 +382,6 @@ func (k *Source) disconnect() {
 				d.session.Close()
 			}
 		}()
-	}
-}
-
-// sleep waits for d, or until ctx ends.
-func sleep(ctx context.Context, d time.Duration) {
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
 	}
 }
 

@@ -2,19 +2,19 @@ package follow
 
 import (
 	"context"
-	"math/rand/v2"
 	"time"
+
+	"github.com/watchcast/watchcast/internal/timing"
 )
 
-// splayed returns a function that calls publish after a random delay below limit. Since publish reads the keys only then,
+// splayed returns a function that calls publish after a random delay up to limit. Since publish reads the keys only then,
 // a value that is reverted during the delay never takes effect on this host.
 func splayed(ctx context.Context, limit time.Duration, publish func()) func() {
 	if limit == 0 {
 		return publish
 	}
 	return func() {
-		sleep(ctx, rand.N(limit))
-		if ctx.Err() == nil {
+		if timing.Sleep(ctx, timing.Between(0, limit)) {
 			publish()
 		}
 	}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/child"
 	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
@@ -107,10 +108,7 @@ func (h *healthCheck) whilePassing(
 		} else if ctx.Err() == nil && (first || failures == h.maxFailures || failures%reasonEvery == 0) {
 			health.Send(protocol.Report{State: protocol.ReportFailing, Reason: err.Error()})
 		}
-		select {
-		case <-time.After(h.interval):
-		case <-ctx.Done():
-		}
+		timing.Sleep(ctx, h.interval)
 	}
 	if release != nil {
 		release()
@@ -130,12 +128,7 @@ func (h *healthCheck) monitor(ctx context.Context, variables []string, verdicts 
 		h = &healthCheck{probe: func(context.Context, []string) error { return nil }, interval: time.Hour}
 	}
 	var last health
-	for pause, failures := startupTime, 0; ; pause = h.interval {
-		select {
-		case <-time.After(pause):
-		case <-ctx.Done():
-			return
-		}
+	for pause, failures := startupTime, 0; timing.Sleep(ctx, pause); pause = h.interval {
 		err := h.run(ctx, variables)
 		failures++
 		if err == nil {

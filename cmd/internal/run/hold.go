@@ -14,6 +14,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/cmd/internal/report"
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats"
 )
 
@@ -167,9 +168,7 @@ func (h *heldKey) awaitGone(ctx context.Context) error {
 		if !reported {
 			h.reporter.Printf("cannot watch %s: %v; retrying", fanout.SubjectForm(h.key), connect.ErrorText(err))
 		}
-		select {
-		case <-time.After(retryDelay):
-		case <-ctx.Done():
+		if !timing.Sleep(ctx, retryDelay) {
 			return ctx.Err()
 		}
 	}
