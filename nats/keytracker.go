@@ -66,7 +66,7 @@ func (t *keyTracker) sumOf(value []byte, revision uint64, at time.Time) uint64 {
 // isSamePut reports whether a listed entry is the put that k describes. Package raftwatch lists a key that it has
 // restored from a snapshot without a time, and with only an upper bound for its revision, so then the value decides.
 func (k keyState) isSamePut(revision, sum uint64) bool {
-	if k.sum == sum {
+	if k.sum == sum && (revision <= k.revision || k.revision == 0) { // the sums of two puts of one value can collide
 		return true
 	}
 	estimated := sum&sumHasTime == 0 || k.sum&sumHasTime == 0 && revision <= k.revision

@@ -69,6 +69,24 @@ func TestListedWithoutTime(t *testing.T) {
 	}
 }
 
+// TestRepeatedPutWithTheSameSum: only 23 bits of a sum cover the revision and the time, so they must not decide whether
+// a later put of the same value is new.
+func TestRepeatedPutWithTheSameSum(t *testing.T) {
+	t.Parallel()
+	keys := newKeyTracker(false)
+	put := Change{Op: fanout.Put, Key: "k", Revision: 5, Time: time.Unix(1, 0)}
+	keys.applyChange(put)
+	known := keys.keys.get("k").sum
+	put.Revision++
+	for keys.sumOf(put.Value, put.Revision, put.Time) != known {
+		put.Revision++
+	}
+	keys.beginList(put.Revision)
+	if isNew, _ := keys.applyListed(put, put.Revision); !isNew {
+		t.Errorf("the put at revision %d was taken for the one at 5", put.Revision)
+	}
+}
+
 // modelStore is a model of the store: keys with their last changes, and a limited number of
 // remembered deletions.
 type modelStore struct {
