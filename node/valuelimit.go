@@ -18,7 +18,8 @@ func (n *Node) reportValueLimit(ctx context.Context) {
 	}
 	if cluster, ok := n.machine.Cluster(); ok && maxPayload > int64(cluster.MaxValueBytes+valueHeadroom) {
 		n.log.Warn("--max-payload does not raise the value limit, which was fixed when the cluster was bootstrapped; "+
-			"to raise it, take a backup, and start a new cluster with --from-backup and the higher --max-payload",
+			"to raise it, take a backup, and start a new cluster with --from-backup and the higher --max-payload "+
+			"(external NATS servers also need a max_payload that is at least as high)",
 			"value_limit", cluster.MaxValueBytes, "max_payload", maxPayload)
 	}
 }
