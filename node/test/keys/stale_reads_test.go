@@ -192,6 +192,18 @@ func TestStaleReadsWithoutQuorum(t *testing.T) {
 	}
 	configs[0].ElectionTimeout = 250 * time.Millisecond // a read waits for two election timeouts
 	n := clustertest.Start(t, configs[0])
+	mirrored := make(chan error, 1)
+	mirror := func(n *node.Node) {
+		m, err := n.Mirror(t.Context(), ">")
+		if err == nil {
+			if _, found := m.Get("k"); !found {
+				err = errors.New("it started without k")
+			}
+			m.Close()
+		}
+		mirrored <- err
+	}
+	go mirror(n)
 	for name, read := range staleReads {
 		wait.Eventually(t, name+" reports that the node is behind", func() bool {
 			ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
@@ -227,17 +239,13 @@ func TestStaleReadsWithoutQuorum(t *testing.T) {
 	if _, err := n.Mirror(soon, ">"); !errors.Is(err, node.ErrBehind) || !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("a mirror with a deadline: %v; want ErrBehind when it has passed", err)
 	}
-	mirrored := make(chan error, 1)
-	go func() {
-		m, err := n.Mirror(t.Context(), ">")
-		if err == nil {
-			if _, found := m.Get("k"); !found {
-				err = errors.New("it started without k")
-			}
-			m.Close()
-		}
-		mirrored <- err
-	}()
+	clustertest.Stop(t, n)
+	if err := wait.Within(t, "the mirror gives up", func() error { return <-mirrored }); !errors.Is(err, node.ErrClosed) {
+		t.Errorf("a mirror whose node has closed: %v; want ErrClosed", err)
+	}
+	n = clustertest.Start(t, configs[0])
+	client = clustertest.Connect(t, n.NATSURL())
+	go mirror(n)
 	if _, err := n.Get(context.Background(), "k", node.Stale(0)); !errors.Is(err, node.ErrBehind) {
 		t.Errorf("a read without a deadline: %v; want ErrBehind", err)
 	}
