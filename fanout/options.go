@@ -5,8 +5,6 @@ import (
 	"log/slog"
 	"strconv"
 	"time"
-
-	"github.com/watchcast/watchcast/internal/private"
 )
 
 // Defaults and limits of [RegistryOptions], [WithBuffer] and [WithBufferBytes].
@@ -74,21 +72,7 @@ type watchOptions struct {
 	initial, resume bool
 	from            uint64 // first revision, if resume is set
 	progress        bool
-	backdated       bool   // see private.StartAfter
-	after           uint64 // the start, if backdated is set
 }
-
-func init() {
-	private.StartAfter = func(revision uint64) any {
-		return WatchOption(func(o *watchOptions) error {
-			o.backdated, o.after = true, revision
-			return nil
-		})
-	}
-}
-
-// replays reports whether the watcher starts with the state or with history.
-func (o *watchOptions) replays() bool { return o.initial || o.resume || o.backdated }
 
 // check rejects conflicting options and sets defaults.
 func (o *watchOptions) check(buffer int) error {

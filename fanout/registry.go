@@ -116,11 +116,11 @@ func (r *Registry) register(ctx context.Context, w *watcher, opts []WatchOption)
 	}
 	w.buf = buffer{limit: uint32(o.buffer), byteSteps: byteSteps(o.bufferBytes), policy: o.policy, ops: o.ops}
 	w.after = math.MaxUint64 // deliver nothing until activate has set the start
-	if w.flags.has(isPattern) || o.policy == Conflate || o.replays() || o.progress {
+	if w.flags.has(isPattern) || o.policy == Conflate || o.initial || o.resume || o.progress {
 		w.ensureExtra().wantProgress = o.progress
 	}
 	begun := false
-	if o.replays() {
+	if o.initial || o.resume {
 		if err := w.prepareReplay(r, &o); err != nil {
 			return nil, err
 		}
@@ -154,7 +154,7 @@ func (r *Registry) register(ctx context.Context, w *watcher, opts []WatchOption)
 		return nil, err
 	}
 	begun = true
-	if o.policy == Conflate && o.replays() {
+	if o.policy == Conflate && (o.initial || o.resume) {
 		w.gatherHistory()
 	}
 	handle := &Watcher{inner: w}

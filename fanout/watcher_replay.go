@@ -78,8 +78,6 @@ func (w *watcher) prepareReplay(r *Registry, o *watchOptions) error {
 		w.startRevision, w.extra.resumed = max(o.from, 1)-1, true
 		c.ringRevision = f.ring.Revision()
 		c.startsAhead = w.startRevision > c.ringRevision && f.after == 0 && !f.ring.replicated.Load()
-	} else if !o.initial {
-		w.startRevision = o.after
 	} else {
 		if r.options.Snapshot == nil {
 			return fmt.Errorf("%w: WithInitial needs RegistryOptions.Snapshot, which is nil", ErrBadOption)

@@ -42,14 +42,15 @@
 // next entry, or at the revision at which the node becomes leader. A client that requests the changes since an
 // earlier revision gets an error, and must list the keys instead. The next change to a restored key has that
 // revision as its PrevRevision. Restored keys have no time, and a self-healing watch compares their values, so it does
-// not report an unchanged key again.
+// not report an unchanged key again. If it has missed a put that left the value as it was, it may not report that either.
 //
 // A change that exceeds the max_payload of the NATS server is announced as lost. Lists that contain the key fail with
 // an error that names it, so remote mirrors of that key are stale until its value is smaller.
 //
 // At startup, Raft replays the log entries after the last snapshot. A watcher that already exists receives these
 // changes again, and one that starts with the state gets an old state, so call [Machine.AwaitReplay] before
-// [Machine.Watch], on every node. A watcher that directly follows it starts with the changes that the node has missed.
+// [Machine.Watch], on every node. To learn what changed while the node was down, start the watcher with
+// [fanout.WithInitial] or [fanout.FromRevision].
 //
 // # Reading
 //

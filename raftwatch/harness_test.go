@@ -144,8 +144,7 @@ type node struct {
 	options PublishOptions // Cluster and Node are set by start
 
 	machineOptions func(*Options)
-	again          int  // number of times that the snapshot is restored before Raft starts
-	startsIsolated bool // start does not call connect
+	again          int // number of times that the snapshot is restored before Raft starts
 
 	// The stores remain when the node is restarted.
 	store interface {
@@ -284,9 +283,7 @@ func (n *node) startRaft() {
 		restore(t, n.machine, "{}")
 	}
 	_, n.transport = raft.NewInmemTransport(n.address)
-	if !n.startsIsolated {
-		n.connect()
-	}
+	n.connect()
 	conf := n.config()
 	if err := raft.BootstrapCluster(conf, n.store, n.store, n.snapshots, n.transport,
 		n.cluster.members); err != nil && err != raft.ErrCantBootstrap {

@@ -38,7 +38,6 @@ type index struct {
 	revisions       map[string]uint64
 	restoredUnknown bool      // current.restored may be too low
 	restores        uint64    // number of times that the whole state was read
-	reread          uint64    // revision of the Reset or Lagged event for the last time
 	recent          []deleted // circular buffer of the last keep keys to forget
 	next            int       // index of the oldest in recent, once that is full
 	term            uint64    // of the last change
@@ -197,7 +196,6 @@ func (i *index) Reread(revision uint64) uint64 {
 	i.current = view{keys: keys, revision: revision, changed: revision, restored: revision, oldest: revision}
 	i.restoredUnknown = true
 	i.restores++
-	i.reread = revision
 	i.recent, i.next = nil, 0
 	clear(i.revisions)
 	return revision
@@ -229,13 +227,6 @@ func (i *index) restored() uint64 {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	return i.restores
-}
-
-// lastReread returns the revision at which watchers were told that the whole state was last read.
-func (i *index) lastReread() uint64 {
-	i.mu.Lock()
-	defer i.mu.Unlock()
-	return i.reread
 }
 
 // lead returns where this node starts to publish as the leader of term.

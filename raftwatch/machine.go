@@ -53,7 +53,6 @@ type Machine struct {
 	index    *index
 
 	fsmTaken atomic.Bool // the method FSM was called
-	restart  restart
 
 	// Used only by Raft's apply goroutine.
 	entryChanges []fsm.Change // of one entry
@@ -89,7 +88,6 @@ func New(inner raft.FSM, o Options) (*Machine, error) {
 		ring:    ring,
 		index:   newIndex(o.State, ring, keptDeleted),
 		checks:  make(chan comparison, 1),
-		restart: restart{window: catchUpWindow},
 	}
 	if o.State != nil {
 		inner = m.withChecks(inner)
@@ -138,7 +136,7 @@ func (m *Machine) Watch(ctx context.Context, pattern string, options ...fanout.W
 	if m.registry == nil {
 		return nil, errZeroMachine
 	}
-	return m.registry.Watch(ctx, pattern, m.restart.withStart(options)...)
+	return m.registry.Watch(ctx, pattern, options...)
 }
 
 // WatchKey returns a watcher of one key; see [fanout.Registry.WatchKey].
@@ -146,7 +144,7 @@ func (m *Machine) WatchKey(ctx context.Context, key string, options ...fanout.Wa
 	if m.registry == nil {
 		return nil, errZeroMachine
 	}
-	return m.registry.WatchKey(ctx, key, m.restart.withStart(options)...)
+	return m.registry.WatchKey(ctx, key, options...)
 }
 
 // Mirror implements [fanout.Source]. It needs Options.State. Pass [fanout.Mirror.Wait] the index from a
@@ -189,7 +187,6 @@ func (m *Machine) changesOf(l *raft.Log, result any) []fsm.Change {
 		m.entryChanges = append(m.entryChanges, c)
 	}
 	m.entryChanges = lastChanges(m.entryChanges)
-	m.restart.noteEntry(l, m.index)
 	m.index.apply(l, m.entryChanges)
 	return m.entryChanges
 }

@@ -6,10 +6,10 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"maps"
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/hashicorp/raft"
 
@@ -370,9 +370,10 @@ func TestAwaitReplayOfReplacedEntries(t *testing.T) {
 	}
 	c.leader(c.nodes[1:]...)
 	old.changed = c.nodes[1].changed
-	last = c.apply("a=3", c.nodes[1:]...) // in place of one of the uncommitted entries
-	old.restartAndCatchUp(last)
+	old.start()
+	old.awaitReplay()
 	w := watch(t, old.machine)
+	last = c.apply("a=3")
 	if e, err := w.Next(c.ctx); err != nil || e.Revision != last {
 		t.Errorf("the first event is %v, %v; want the change at %d", e, err, last)
 	}
@@ -413,116 +414,100 @@ func TestAwaitReplayEnds(t *testing.T) {
 	}
 }
 
-// restartAndCatchUp starts a stopped node, and returns when its ring has reached the revision last. The node
-// reaches the others only after AwaitReplay has read its log.
-func (n *node) restartAndCatchUp(last uint64) {
-	n.cluster.t.Helper()
-	n.startsIsolated = true
-	n.start()
-	n.machine.restart.window = time.Hour
-	n.machine.restart.begin(n.raft.Load().Raft, n.machine.index)
-	n.connect()
-	n.awaitReplay()
-	wait.Eventually(n.cluster.t, "the node has caught up", func() bool { return n.machine.ring.Revision() >= last })
-}
-
-// wordsUntilEnd returns what a watcher receives before the change of the service "end".
-func (c *cluster) wordsUntilEnd(w *fanout.Watcher) string {
-	c.t.Helper()
-	var words []string
-	for {
-		switch e, err := w.Next(c.ctx); {
-		case err != nil:
-			c.t.Fatalf("after %v: %v", words, err)
-		case e.Control():
-			words = append(words, e.Op.String())
-		case e.Key == "service.end":
-			return strings.Join(words, " ")
-		default:
-			words = append(words, wordOf(e))
-		}
-	}
-}
-
-// TestWatchersReceiveMissedChanges: watchers that follow AwaitReplay receive what changed while their node was down,
-// although the node has already applied it. A watcher that starts much later does not.
-func TestWatchersReceiveMissedChanges(t *testing.T) {
+// TestCatchUpAfterRestart: after AwaitReplay, a mirror gets the state with the changes that the application has missed,
+// and FromRevision delivers each of them or reports a loss. A watcher without a start option gets none that the node
+// has already applied.
+func TestCatchUpAfterRestart(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct {
+		leader                      bool // it restarts after applying changes that its application has not handled
 		ownSnapshot, leaderSnapshot bool
 		slots                       int
-		want                        string
 	}{
-		"log":               {want: "b=1 c=1 d=1 -a"},
-		"own snapshot":      {ownSnapshot: true, want: "b=1 c=1 d=1 -a"},
-		"leader's snapshot": {leaderSnapshot: true, want: "reset"},
-		"both snapshots":    {ownSnapshot: true, leaderSnapshot: true, want: "reset"},
-		"small ring":        {slots: 2, want: "lagged"},
+		"follower":                {},
+		"follower with snapshot":  {ownSnapshot: true},
+		"leader sends a snapshot": {leaderSnapshot: true},
+		"both snapshots":          {ownSnapshot: true, leaderSnapshot: true},
+		"small ring":              {slots: 2},
+		"leader":                  {leader: true},
+		"leader with snapshot":    {leader: true, leaderSnapshot: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
+			size := 3
+			if test.leader {
+				size = 1
+			}
 			broker, _ := natstest.StartBroker(t)
-			c := newCluster(t, 3, broker.ClientURL())
-			leader, n := c.makeFirstLeader(), c.nodes[1]
+			c := newCluster(t, size, broker.ClientURL())
+			leader, n := c.makeFirstLeader(), c.nodes[size-1]
 			c.start()
-			c.applyOnAll("a=1", "a=2")
+			handled := c.applyOnAll("a=1", "a=2")
 			if test.ownSnapshot {
 				n.snapshot()
 			}
-			n.stop()
-			var last uint64
-			for _, words := range []string{"b=1", "c=1", "d=1", "-a"} {
-				last = c.apply(words)
+			if !test.leader {
+				n.stop()
+			}
+			missed := []string{"-a"}
+			for i := range 200 {
+				missed = append(missed, fmt.Sprintf("k%d=%d", i%50, i))
+			}
+			for _, words := range missed {
+				c.apply(words)
 			}
 			if test.leaderSnapshot {
 				leader.snapshot()
-				last = 1 // the revision of the Reset, because the node does not learn the snapshot's index
-				if test.ownSnapshot {
-					last++
-				}
 			}
+			n.stop()
 			n.machineOptions = func(o *Options) { o.Ring.Slots = test.slots }
-			n.restartAndCatchUp(last)
-			first, second, initial := watch(t, n.machine), watch(t, n.machine, fanout.WithBuffer(100)), watch(t, n.machine, fanout.WithInitial())
-			key, err := n.machine.WatchKey(c.ctx, "service.b")
+			if test.leader {
+				n.changed = func(*raft.Config) {} // an earlier election
+			}
+			n.start()
+			n.awaitReplay()
+			mirror, err := n.machine.Mirror(c.ctx, "service.>")
 			if err != nil {
 				t.Fatal(err)
 			}
-			expired := *n.machine.restart.catchUp.Load()
-			expired.until = time.Time{}
-			n.machine.restart.catchUp.Store(&expired)
-			late := watch(t, n.machine)
-			c.apply("end=1")
-			for _, w := range []*fanout.Watcher{first, second} {
-				if got := c.wordsUntilEnd(w); got != test.want && (test.slots == 0 || !strings.HasPrefix(got, test.want)) {
-					t.Errorf("a watcher received %q, want %q", got, test.want)
+			defer mirror.Close()
+			resumed, err := n.machine.Watch(c.ctx, "service.>", fanout.FromRevision(handled+1))
+			_, lost := errors.AsType[*fanout.CompactedError](err)
+			if err != nil && !lost {
+				t.Fatal(err)
+			}
+			missed = append(missed, "end=1")
+			if err := mirror.Wait(c.ctx, c.apply("end=1")); err != nil {
+				t.Fatal(err)
+			}
+			mirrored := make(map[string]string)
+			for e := range mirror.State().All() {
+				mirrored[strings.TrimPrefix(e.Key, "service.")] = string(e.Value)
+			}
+			if want := leader.services.state(); !maps.Equal(mirrored, want) {
+				t.Errorf("the mirror has %v, want %v", mirrored, want)
+			}
+			for i := 0; i < len(missed) && !lost; i++ {
+				e, err := resumed.Next(c.ctx)
+				if err != nil {
+					t.Fatal(err)
+				}
+				lost = e.Op == fanout.Reset || e.Op == fanout.Lagged
+				if !lost && wordOf(e) != missed[i] {
+					t.Fatalf("change %d after the saved revision is %v, want %s", i, e, missed[i])
 				}
 			}
-			if e, err := key.Next(c.ctx); err != nil || e.Control() == (test.want[0] == 'b') {
-				t.Errorf("the watcher of a key received %v, %v; want the start of %q", e, err, test.want)
+			if lost && !test.ownSnapshot && !test.leaderSnapshot && test.slots == 0 {
+				t.Error("FromRevision reported a loss, although the log and the ring have every change")
 			}
-			if got := c.wordsUntilEnd(initial); got != "b=1 c=1 d=1 progress" {
-				t.Errorf("the watcher with initial values received %q", got)
-			}
-			if got := c.wordsUntilEnd(late); got != "" {
-				t.Errorf("the late watcher received %q", got)
+
+			last := c.apply("before=1")
+			wait.Eventually(t, "the ring has the change", func() bool { return n.machine.ring.Revision() >= last })
+			plain := watch(t, n.machine)
+			last = c.apply("after=1")
+			if e, err := plain.Next(c.ctx); err != nil || e.Revision != last {
+				t.Errorf("a new watcher starts with %v, %v; want the change at %d", e, err, last)
 			}
 		})
-	}
-}
-
-// TestLeaderHasMissedNothing: after a restart, a watcher does not receive what its own node wrote before it started.
-func TestLeaderHasMissedNothing(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 1)
-	n := c.nodes[0]
-	last := c.applyOnAll("a=1")
-	n.stop()
-	n.restartAndCatchUp(last)
-	c.apply("a=2")
-	w := watch(t, n.machine)
-	c.apply("end=1")
-	if got := c.wordsUntilEnd(w); got != "" {
-		t.Errorf("the watcher received %q", got)
 	}
 }

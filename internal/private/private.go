@@ -4,10 +4,6 @@
 // they appear as any.
 package private
 
-// StartAfter returns a fanout.WatchOption that starts a watcher above a past revision, unless another option selects its
-// start. If the ring has evicted some of those changes, the watcher receives Lagged in their place.
-var StartAfter func(revision uint64) any
-
 // TimelineLosses is the method losses of timeline, an fsm.Timeline. revisions is a result of its method Recent.
 var TimelineLosses func(timeline, revisions any, limit int, turn func(work func()) error) (truncated []Truncation, noUndo []bool, err error)
 
