@@ -24,7 +24,8 @@ func Sizes() kong.Option {
 			text = strconv.FormatFloat(number, 'f', -1, 64)
 		}
 		size, ok := parseSize(text)
-		if target = reflect.Indirect(target); !ok || target.OverflowInt(size) {
+		target = reflect.Indirect(target)
+		if !ok || target.OverflowInt(size) {
 			return fmt.Errorf("%q is not a size; pass a number of bytes, or add a unit, as in 32MiB or 2GB", text)
 		}
 		target.SetInt(size)
