@@ -47,6 +47,8 @@ var cacheScenarios = map[string]func(*testing.T, service){
 	"older revisions":      cacheOlderRevisions,
 	"slow worker":          cacheSlowWorker,
 	"another cluster":      cacheAnotherCluster,
+	"unknown cluster":      cacheUnknownCluster,
+	"without waiting":      cacheWithoutWaiting,
 	"golden file":          cacheGoldenFile,
 	"any key and value":    cacheAnyKeyAndValue,
 	"pattern spellings":    cachePatternSpellings,
@@ -322,14 +324,19 @@ func cacheRejectedFile(t *testing.T, s service) {
 	s.start(newScriptedNode(t, noQuorum, 5, "older").URL).runsWith(values{"app.a": "older"})
 }
 
-// startsFromCluster checks that a new process never uses the file. A stalled host can make it do so.
+// startsFromCluster checks that a new mirror does not use the file. A stalled host can make it do so, and on a busy one
+// a process needs seconds for its first request, so the attempts share a process.
 func (s service) startsFromCluster(urls ...string) {
 	s.t.Helper()
+	d := startDriver(s.t, s.language, nil, urls...)
 	wait.Retry(s.t, func() error {
+		s.path = filepath.Join(s.t.TempDir(), "keys")
 		s.save("5f0c2a91", 1, values{"app.a": "saved"})
-		d := s.start(urls...)
+		before := len(result[[]values](d, "accepted"))
+		d.do("connect", urls, options{})
+		d.do("report", s.pattern, "status", "service", options{"cache": s.path})
 		defer d.do("close")
-		if first := result[[]values](d, "accepted")[0]; first["app.a"] != "current" {
+		if first := result[[]values](d, "accepted")[before]; first["app.a"] != "current" {
 			return fmt.Errorf("the service started with %v", first)
 		}
 		return nil
@@ -372,8 +379,10 @@ func cacheDenied(t *testing.T, s service) {
 	n := nodetest.Start(t, func(c *node.Config) { c.NATSConfig = users })
 	s.save("5f0c2a91", 1, values{"app.a": "saved"})
 	for password, want := range map[string]string{"wrong": "Unauthorized", "right": "Forbidden"} {
+		// The first request of a process can take seconds on a busy host, so it is made without the file.
+		d := startDriver(t, s.language, options{"user": "shop", "password": password}, n.HTTPURL())
+		d.fails(want, "mirror", s.pattern)
 		wait.Retry(t, func() error {
-			d := startDriver(t, s.language, options{"user": "shop", "password": password}, n.HTTPURL())
 			d.send("mirror", s.pattern, options{"cache": s.path})
 			if got := d.receive(); got.Error != want {
 				return fmt.Errorf("with the %s password, the error is %q, want %s", password, got.Error, want)
@@ -469,6 +478,24 @@ func cacheAnotherCluster(t *testing.T, s service) {
 	d.do("wait", write(t, n, "app.a", "2").Revision)
 	d.runsWith(values{"app.a": "2"})
 	s.awaitSaved(values{"app.a": "2"})
+}
+
+// cacheUnknownCluster: a file that names no cluster is not taken for one of another cluster.
+func cacheUnknownCluster(t *testing.T, s service) {
+	s.save("", 1, values{"app.b": "1", "app.c": "1"})
+	d := s.start(newScriptedNode(t, "", 2, "1").URL)
+	s.awaitSaved(values{"app.a": "1"})
+	d.awaitState(values{"app.a": "1"})
+}
+
+// cacheWithoutWaiting: a mirror that does not wait for a node still waits until the application has the file's state.
+func cacheWithoutWaiting(t *testing.T, s service) {
+	saved := values{"app.a": "1"}
+	s.save("5f0c2a91", 1, saved)
+	d := startDriver(t, s.language, nil, "http://"+freeport.Address(t))
+	if got := result[values](d, "slow", s.pattern, options{"cache": s.path, "wait": false}); !maps.Equal(got, saved) {
+		t.Errorf("the mirror opens with %v, want %v", got, saved)
+	}
 }
 
 // reads checks the bytes of a mirror's values.
@@ -662,7 +689,7 @@ func TestCacheInPreforkServers(t *testing.T) {
 			g := newGate(t, n)
 			g.cut()
 			env := []string{"NODE_URL=" + g.URL, "CACHE_FILE=" + s.path, "PYTHONPATH=../python:testdata"}
-			start(t, env, strings.Fields(strings.Replace(command, "ADDRESS", web.http, 1)))
+			server := start(t, env, strings.Fields(strings.Replace(command, "ADDRESS", web.http, 1)))
 			awaitWorkers := func(value, stale string) []int {
 				var pids sync.Map
 				var all []int
@@ -693,6 +720,14 @@ func TestCacheInPreforkServers(t *testing.T) {
 			awaitWorkers("1", "503")
 			g.open(t, n)
 			awaitWorkers("1", "was rejected")
+			// A master that loaded its keys any later could replace the file that this test writes below.
+			mirrors := 3
+			if name == "gunicorn, no preload" {
+				mirrors = 2
+			}
+			wait.Eventually(t, "every process has loaded the keys", func() bool {
+				return strings.Count(server.stderr.String(), "rejected revision") >= mirrors
+			})
 			put(t, n, "app.a", "2")
 			pids := awaitWorkers("2", "")
 			s.awaitSaved(values{"app.a": "2"})

@@ -23,6 +23,7 @@ import (
 //	mirror PATTERN [OPTIONS], next, peek, wait REVISION [TIMEOUT], close  next waits for a change, and returns the state
 //	report PATTERN PREFIX NAME [OPTIONS]  a mirror that rejects "bad", fails twice on "flaky" and never returns from "hang"
 //	applied, accepted  the last state that it has accepted; all of them
+//	slow PATTERN OPTIONS  opens a mirror whose callback takes a while, and returns its state
 //	changed, encoded  wait for a change, and return its keys; return the state in base64
 //	hold KEY VALUE TTL, lock NAME TTL [TIMEOUT], held NAME, release NAME
 //	lost NAME  waits until a hold or lock has ended, and fails with the reason

@@ -67,7 +67,7 @@ export class Mirror {
   #applied;
   /** @type {Reporter | undefined} */
   #reporter;
-  #cluster = ""; // that the values came from
+  #cluster = ""; // that the values came from, if it is known
   /** @type {Set<string>} keys from that cluster, while the mirror follows one that lacks them */
   #kept = new Set();
   #refusals = 0;
@@ -132,7 +132,7 @@ export class Mirror {
     mirror.#run();
     try {
       const deadline = performance.now() + mirror.#timeout;
-      if (wait) await mirror.#until(() => !mirror.#fallback || mirror.#rejected, Infinity, signal);
+      await mirror.#until(() => !mirror.#fallback || mirror.#rejected, Infinity, signal);
       if (!await mirror.#until(() => mirror.#stream.persistent || mirror.#rejected, deadline - performance.now(), signal)) {
         throw new Unavailable(`${match} is not complete after ${timeout} ms: ${mirror.stale}`);
       }
@@ -466,7 +466,7 @@ export class Mirror {
     const missing = [...(update.complete ? this.#values : this.#kept).keys()].filter(key => !changes.has(key));
     let present = this.#values.size - missing.length;
     for (const [key, entry] of changes) present += Number(Boolean(entry)) - Number(this.#values.has(key));
-    if (update.cluster === this.#cluster || missing.length <= present) {
+    if (["", update.cluster].includes(this.#cluster) || missing.length <= present) {
       this.#cluster = update.cluster;
       this.#kept.clear();
       this.#refusals = 0;

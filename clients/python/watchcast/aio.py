@@ -107,10 +107,14 @@ class AsyncClient:
         """Use the result with async with or await. apply runs in the event loop, and may be a coroutine function."""
         async def start() -> AsyncMirror:
             client, consumer = self._client, Consumer(apply and _apply_in_loop(apply), report, name, cache)
-            mirror = AsyncMirror(client._nodes, match, client._typed, client._limits.timeout, wait, consumer)
-            if wait:
-                await _run(mirror._open, lambda _: mirror._close())
-            return mirror
+
+            def create(signal: Signal | None = None) -> AsyncMirror:
+                mirror = AsyncMirror(client._nodes, match, client._typed, client._limits.timeout, wait, consumer)
+                mirror._open(wait, signal)
+                return mirror
+
+            blocks = wait or cache is not None
+            return await _run(create, AsyncMirror._close) if blocks else create()
 
         return Opening(start())
 

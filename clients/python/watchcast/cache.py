@@ -73,8 +73,9 @@ class Cache:
         self._path, self._pattern = path, _canonical(match)
         self._changed, self._closed = threading.Condition(), Signal()
         self._newest: Snapshot | None = None
-        self._tried: Snapshot | None = None
-        self._urgent = self._swept = False
+        self._saves = 0  # numbers the states
+        self._tried = self._awaited = 0  # the last of them that was written or failed to be; the one that flush needs
+        self._swept = False
         self._written = 0  # the revision that this process last saved
         _open.add(self)
         spawn(self._run)
@@ -92,17 +93,16 @@ class Cache:
 
     def save(self, state: Snapshot) -> None:
         with self._changed:
-            self._newest = state
+            self._newest, self._saves = state, self._saves + 1
             self._changed.notify_all()
 
     def flush(self) -> None:
         """Waits briefly until the newest state is written, or has failed to be."""
         if not self._closed.inherited:
             with self._changed:
-                state = self._newest
-                self._urgent = self._tried is not state
+                awaited = self._awaited = self._saves
                 self._changed.notify_all()
-                self._changed.wait_for(lambda: not self._urgent, SAVE_TIMEOUT)
+                self._changed.wait_for(lambda: self._tried >= awaited, SAVE_TIMEOUT)
 
     def close(self) -> None:
         """Ends the thread once it has written the newest state."""
@@ -117,12 +117,12 @@ class Cache:
         while not closed:
             with self._changed:
                 self._changed.wait_for(
-                    lambda: self._newest is not self._tried or self._closed.fired, RETRY_PAUSE if failed else None,
+                    lambda: self._saves > self._tried or self._closed.fired, RETRY_PAUSE if failed else None,
                 )
-                state, closed = self._newest, self._closed.fired
+                state, number, closed = self._newest, self._saves, self._closed.fired
             if self._closed.inherited:
                 return
-            if state and (failed or state is not self._tried):
+            if state and (failed or number > self._tried):
                 try:
                     self._write(state)
                     problems.recover()
@@ -131,10 +131,9 @@ class Cache:
                     problems.fail(_reason(e), "failed")
                     failed = True
             with self._changed:
-                self._tried = state
-                self._urgent &= self._newest is not state
+                self._tried = number
                 self._changed.notify_all()
-                self._changed.wait_for(lambda: self._urgent or self._closed.fired, SAVE_PAUSE)
+                self._changed.wait_for(lambda: self._awaited > self._tried or self._closed.fired, SAVE_PAUSE)
         _open.discard(self)
 
     def _read(self) -> tuple[dict[str, Any], float]:

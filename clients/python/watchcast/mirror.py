@@ -70,7 +70,7 @@ class BaseMirror(Mapping[str, Any]):
         self._sum = 0  # of the checksums
         self._uncommitted: dict[str, Stored | None] = {}  # lets a child finish the parent's last update
         self._revision = 0
-        self._cluster = ""  # that the values came from
+        self._cluster = ""  # that the values came from, if it is known
         self._kept: set[str] = set()  # keys from that cluster, while the mirror follows one that lacks them
         self._refusals = 0
         self._confirmed = 0.0  # see Snapshot
@@ -251,7 +251,7 @@ class BaseMirror(Mapping[str, Any]):
             present = len(self._values) + added - len(missing)
         else:
             return set()
-        if update.cluster == self._cluster or len(missing) <= present:
+        if self._cluster in ("", update.cluster) or len(missing) <= present:
             self._cluster, self._kept, self._refusals = update.cluster, set(), 0
             return missing
         update.doubt = "the node belongs to another cluster, which lacks many of the keys"
@@ -389,11 +389,16 @@ class BaseMirror(Mapping[str, Any]):
                         signal.check()
                     changed.wait(min(deadline - time.monotonic(), threading.TIMEOUT_MAX))
 
-    def _open(self, signal: Signal | None = None) -> None:
-        """Waits until the first values are applied, and closes the mirror if they do not arrive."""
+    def _open(self, wait: bool, signal: Signal | None = None) -> None:
+        """Waits until the first values are applied, and closes the mirror if they do not arrive.
+
+        Unless wait is set, it waits only for those of the cache file.
+        """
         deadline = deadline_after(self._timeout)
         try:
             self._await(lambda: not self._fallback or self._rejected, signal=signal)
+            if not wait:
+                return
             if not self._await(lambda: self._stream.persistent or self._rejected, deadline, signal):
                 raise Unavailable(f"{self._match} is not complete after {self._timeout} s: {self.stale}")
             if self._rejected:
@@ -486,8 +491,7 @@ class Mirror(BaseMirror):
         nodes = urls if isinstance(urls, Nodes) else Nodes(urls, token, user, password, tls)
         super().__init__(nodes, match, typed, timeout, wait, Consumer(apply, report, name, cache))
         try:
-            if wait:
-                self._open()
+            self._open(wait)
         except Error as e:
             if nodes is urls or isinstance(e, Unavailable):
                 raise

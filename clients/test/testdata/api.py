@@ -4,9 +4,9 @@ import asyncio
 import ctypes
 import gc
 import os
+import pathlib
 import signal
 import socket
-import pathlib
 import sys
 import tempfile
 import threading
@@ -39,16 +39,6 @@ class Blocking(unittest.TestCase):
             Mirror(node, "a.>.b")
         with self.assertRaises(TimeoutError):
             Mirror(nowhere, timeout=0.1)
-
-    def test_cache_is_a_path(self) -> None:
-        paths: list[Any] = ["", True, 1]
-        for path in paths:
-            with self.assertRaisesRegex((TypeError, ValueError), "path of a file"):
-                client.mirror("cached.>", cache=path)
-        with tempfile.TemporaryDirectory() as directory:
-            file = pathlib.Path(directory, "keys")
-            client.mirror("cached.>", cache=file).close()
-            eventually(file.exists)
 
     def test_with_block_reports_a_lost_lock(self) -> None:
         with self.assertRaises(LockLost), client.lock("lost", ttl=600) as lock:
@@ -185,6 +175,54 @@ class Forks(unittest.TestCase):
                 entered.wait()
                 os.register_at_fork(before=forking.set)  # runs before the package's hook
                 self.in_child(resolved.is_set)
+
+
+class CacheFile(unittest.TestCase):
+    def setUp(self) -> None:
+        directory = tempfile.TemporaryDirectory()
+        self.addCleanup(directory.cleanup)
+        self.addCleanup(eventually, threads_have_ended)
+        self.file = pathlib.Path(directory.name, "keys")
+
+    def test_option_is_a_path(self) -> None:
+        paths: list[Any] = ["", True, 1]
+        for path in paths:
+            with self.assertRaisesRegex((TypeError, ValueError), "path of a file"):
+                client.mirror("cached.>", cache=path)
+        client.mirror("cached.>", cache=self.file).close()
+        eventually(self.file.exists)
+
+    def test_writes_pause_although_keys_change_during_each(self) -> None:
+        writes, done = [], threading.Event()
+        applied: dict[str, str] = {}
+
+        def change_keys(descriptor: int) -> None:
+            writes.append(descriptor)
+            for value in "12":  # once the second is applied, the first is waiting to be saved
+                client.put("busy.a", value)
+                eventually(lambda: done.is_set() or applied.get("busy.a") == value)
+
+        started = time.monotonic()
+        with mock.patch("os.fsync", change_keys), client.mirror("busy.>", apply=applied.update, cache=self.file):
+            count, seconds = len(writes), time.monotonic() - started
+            done.set()
+        self.assertLessEqual(count, 2 + seconds)
+
+    def test_event_loop_does_not_read_the_file(self) -> None:
+        readers, stat = set(), os.stat
+
+        def record(path: Any, **options: Any) -> os.stat_result:
+            if path == str(self.file):
+                readers.add(threading.current_thread().name)
+            return stat(path, **options)
+
+        async def use() -> None:
+            async with AsyncClient(nowhere).mirror("cached.>", wait=False, cache=self.file):
+                pass
+
+        with mock.patch("os.stat", record):
+            asyncio.run(use())
+        self.assertEqual(readers, {"watchcast"})
 
 
 class Cancellation(unittest.IsolatedAsyncioTestCase):

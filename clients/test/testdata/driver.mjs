@@ -52,6 +52,10 @@ const commands = {
       accepted.push(Object.fromEntries(state));
     },
   }),
+  async slow(match, options) {
+    await commands.mirror(match, { ...options, apply: () => new Promise(resolve => setTimeout(resolve, 50)) });
+    return Object.fromEntries(mirror.state());
+  },
   applied: () => accepted.at(-1),
   accepted: () => accepted,
   changed: async () => [...(await changes.next()).value].sort(),

@@ -10,6 +10,7 @@ import inspect
 import json
 import sys
 import threading
+import time
 from base64 import b64encode
 from typing import Any
 
@@ -115,6 +116,10 @@ class Driver:
         blocking = isinstance(self.client, watchcast.Client)
         options = options | {"report": prefix, "name": name, "apply": apply if blocking else apply_async}
         await self.mirror(match, options)
+
+    async def slow(self, match: str, options: dict[str, Any]) -> Any:
+        await self.mirror(match, options | {"apply": lambda _: time.sleep(0.05)})
+        return self.copy.state()
 
     def applied(self) -> dict[str, str]:
         return self.states[-1]
