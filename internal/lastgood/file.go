@@ -20,6 +20,7 @@ import (
 
 const (
 	maxBytes     = 256 << 20
+	maxLinks     = 40              // as many as Linux follows
 	savePause    = time.Second     // between two writes, so that a burst of changes costs one
 	retryPause   = 5 * time.Second // after a failed write
 	closeTimeout = 5 * time.Second // for the last write, because a disk or the directory's lock can hang
@@ -146,10 +147,7 @@ func (f *File) run(closing <-chan struct{}) {
 }
 
 func (f *File) write(s *Snapshot) error {
-	path := f.path
-	if target, err := filepath.EvalSymlinks(path); err == nil {
-		path = target
-	}
+	path := followLinks(f.path)
 	if s.State == nil {
 		if _, _, err := f.read(); err != nil { // it was never written
 			return nil
@@ -192,6 +190,27 @@ func (f *File) write(s *Snapshot) error {
 	f.known, _ = os.Stat(path) // without it, the next write reads the file first
 	f.revision = s.Revision()
 	return nil
+}
+
+// followLinks returns the file that path refers to. Unlike with [filepath.EvalSymlinks], that file need not exist yet.
+func followLinks(path string) string {
+	for range maxLinks {
+		dir, name := filepath.Split(path)
+		dir, err := filepath.EvalSymlinks(dir)
+		if err != nil {
+			break // the write reports it
+		}
+		path = filepath.Join(dir, name)
+		target, err := os.Readlink(path)
+		if err != nil {
+			break
+		}
+		path = target
+		if !filepath.IsAbs(target) {
+			path = filepath.Join(dir, target)
+		}
+	}
+	return path
 }
 
 // overtaken reports whether another process has saved a later state than s. If this process has itself seen the revision

@@ -231,3 +231,16 @@ func TestSuccessors(t *testing.T) {
 		}
 	}
 }
+
+// A link into a volume has no target before the first save, or after a withdrawal.
+func TestLinkWithoutTargetIsKept(t *testing.T) {
+	dir := t.TempDir()
+	link := filepath.Join(dir, "link")
+	must(t, os.Mkdir(filepath.Join(dir, "volume"), 0o700))
+	must(t, os.Symlink(filepath.Join("volume", "keys"), link))
+	f, _, _ := open(t, link)
+	f.Save(stateAt(1, "app.a"), "c")
+	f.Close()
+	wantRevision(t, filepath.Join(dir, "volume", "keys"), 1)
+	wantRevision(t, link, 1)
+}
