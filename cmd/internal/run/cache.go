@@ -52,6 +52,9 @@ func (c *cache) last() settings {
 	return c.good[len(c.good)-1]
 }
 
+// hasProven reports whether the same settings as s have passed their probation.
+func (c *cache) hasProven(s settings) bool { return c.proven && c.good[0].same(s) }
+
 // accept saves s as the last good settings. If they are proven, it forgets the earlier ones.
 func (c *cache) accept(s settings, proven bool) {
 	last := c.last()
@@ -59,7 +62,7 @@ func (c *cache) accept(s settings, proven bool) {
 		c.file.Save(s.keys.State, s.keys.Cluster)
 	}
 	switch {
-	case proven:
+	case proven || c.hasProven(s):
 		c.good, c.proven = []settings{s}, true
 	case last.keys != nil && last.same(s):
 		c.good[len(c.good)-1] = s
@@ -72,7 +75,14 @@ func (c *cache) accept(s settings, proven bool) {
 
 // withdraw undoes the acceptance of s, unless they are proven. It returns the settings to use instead, if there are any.
 func (c *cache) withdraw(s settings) (instead settings, ok bool) {
-	if n := len(c.good); n > 0 && c.last().same(s) && (n > 1 || !c.proven) {
+	if c.hasProven(s) {
+		if len(c.good) > 1 { // the later ones were undone
+			c.good = c.good[:1]
+			c.file.Restore(&c.last().keys.Snapshot)
+		}
+		return settings{}, false
+	}
+	if n := len(c.good); n > 0 && c.last().same(s) {
 		c.good = c.good[:n-1]
 		if n > 1 {
 			c.file.Restore(&c.last().keys.Snapshot)
