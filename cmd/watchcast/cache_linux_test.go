@@ -213,6 +213,35 @@ func TestRunWithdrawsKeysAfterLateCrash(t *testing.T) {
 	}
 }
 
+// TestRunDoesNotBlameKeysForSignal: if a forwarded signal kills the program during its probation, run exits as it does
+// without a cache, and the new keys stay in the file.
+func TestRunDoesNotBlameKeysForSignal(t *testing.T) {
+	t.Parallel()
+	h := newCachingHost(t, 1)
+	h.put("green")
+	p := h.run(colorServer, "--probation", "1h")
+	p.AwaitStdout("green")
+	h.awaitCached("green")
+	p.Signal(syscall.SIGUSR1)
+	if code, want := p.Wait(), 128+int(syscall.SIGUSR1); code != want {
+		t.Errorf("exit code %d, want %d", code, want)
+	}
+	h.awaitCached("green")
+}
+
+// TestRunWithSignalRejectsDeletion: --signal does not make a program current that was started with deleted keys.
+func TestRunWithSignalRejectsDeletion(t *testing.T) {
+	t.Parallel()
+	h := newCachingHost(t, 1)
+	if _, err := h.client.Delete(t.Context(), "app.color"); err != nil {
+		t.Fatal(err)
+	}
+	p := h.run(colorServer, "--signal", "WINCH")
+	p.AwaitStderr("no key matches .* keeps its current values")
+	h.awaitReport(protocol.ReportFailing, "no key matches")
+	h.terminate(p, "blue\n")
+}
+
 // TestRunKeepsCacheFromEmptyCluster: neither the deletion of all keys nor an empty replacement cluster wipes the file.
 func TestRunKeepsCacheFromEmptyCluster(t *testing.T) {
 	t.Parallel()
@@ -226,9 +255,11 @@ func TestRunKeepsCacheFromEmptyCluster(t *testing.T) {
 		t.Fatal(err)
 	}
 	h.Restart(0)
-	p := h.run(colorServer)
+	connected := filepath.Join(t.TempDir(), "connected")
+	p := h.run(colorServer, "--check", "test -e "+connected)
 	p.AwaitStderr("from another cluster, and this one lacks 1 of the 1")
 	p.AwaitStdout("blue")
+	clitest.WriteFile(t, connected, "") // a verdict from before the connection would not be reported
 	h.awaitReport(protocol.ReportPending, "no leader has confirmed")
 	h.awaitCached("blue")
 	h.put("green")

@@ -282,7 +282,7 @@ func (r *runningProgram) judgeExit() {
 		return
 	}
 	switch code := r.job.ExitCode(); {
-	case r.restart || r.last || code == 128+int(syscall.SIGTERM) || code == 128+int(syscall.SIGINT): // it was stopped
+	case r.restart || r.last || killedOnRequest(code): // it was stopped
 		if r.check == nil && r.cache.last().keys == nil { // untried settings are better than none
 			r.cache.accept(r.started, false)
 		}
@@ -295,6 +295,11 @@ func (r *runningProgram) judgeExit() {
 			r.fallBack(good, fmt.Errorf("%s exited with code %d", r.command[0], code))
 		}
 	}
+}
+
+// killedOnRequest reports whether an exit code stands for a signal that people send, as opposed to one for a crash.
+func killedOnRequest(code int) bool {
+	return slices.Contains(child.Forwarded, os.Signal(syscall.Signal(code-128)))
 }
 
 // fallBack rejects the settings that the program was started with, and schedules a restart with good.
@@ -328,7 +333,7 @@ func (r *runningProgram) change() {
 	if r.failed.keys != nil && err == nil && r.failed.same(next) {
 		return // still rejected
 	}
-	if err == nil && len(next.variables) == 0 && len(r.latest.variables) > 0 && r.signal == 0 {
+	if err == nil && len(next.variables) == 0 && len(r.latest.variables) > 0 && (r.signal == 0 || r.cache != nil) {
 		err = r.errNoKeys()
 	}
 	outdated := r.rejection != nil
