@@ -630,11 +630,11 @@ func cacheUnwritableFile(t *testing.T, s service) {
 	d.loggedOnce("cannot write the cache file")
 }
 
-// cacheLinksAndLeftovers: a symbolic link stays, and the temporary file of a killed process does not.
+// cacheLinksAndLeftovers: a symbolic link stays even before its target exists, and a killed process's temporary file does not.
 func cacheLinksAndLeftovers(t *testing.T, s service) {
 	dir := filepath.Dir(s.path)
 	link, leftover := newService(t, s.language), filepath.Join(dir, ".keys.0123456789abcdef.tmp")
-	for _, path := range []string{s.path, leftover, filepath.Join(dir, ".keys.mine.tmp")} {
+	for _, path := range []string{leftover, filepath.Join(dir, ".keys.mine.tmp")} {
 		writeFile(t, path, "")
 		if err := os.Chtimes(path, time.Unix(1, 0), time.Unix(1, 0)); err != nil {
 			t.Fatal(err)

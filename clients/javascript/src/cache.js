@@ -121,10 +121,17 @@ export class Cache {
     return { cluster: cluster.slice(0, clusterLength), revision, saved, keys, modified: info.mtimeMs };
   }
 
+  /** Returns the path of the file to replace, which is that of a symbolic link's target even if it does not exist yet. */
+  async #target() {
+    const fs = this.#fs, paths = this.#paths;
+    const dangling = async () => paths.resolve(await fs.realpath(paths.dirname(this.path)), await fs.readlink(this.path));
+    return fs.realpath(this.path).catch(dangling).catch(() => this.path);
+  }
+
   /** @param {Snapshot} state */
   async #write(state) {
     const fs = this.#fs, data = Buffer.from(encode(this.#pattern, state));
-    const path = await fs.realpath(this.path).catch(() => this.path);
+    const path = await this.#target();
     check((await fs.stat(path).catch(() => undefined))?.isFile() ?? true, data.length);
     const directory = this.#paths.dirname(path), prefix = `.${this.#paths.basename(path)}.`;
     const unique = Buffer.from(crypto.getRandomValues(new Uint8Array(8))).toString("hex");
