@@ -168,7 +168,7 @@ func (d *dialing) awaitFirstRound(ctx context.Context) (rejection error) {
 	if d.dialer != nil {
 		d.dialer.postpone.Store(false)
 	}
-	timeout := time.After(lastgood.PatienceFor(ctx))
+	timeout := time.After(lastgood.StartTimeoutFor(ctx))
 	for range d.servers {
 		select {
 		case err := <-d.attempts:

@@ -180,17 +180,17 @@ func (a *applier) configure(ctx context.Context, source fanout.Source, o MirrorO
 // sourceOf adds what is known about a source: its cluster, the progress of a load, and whether the login was rejected.
 func (a *applier) sourceOf(ctx context.Context, source fanout.Source) lastgood.Source {
 	s := lastgood.Source{
-		Open:     func(ctx context.Context, _ func()) (*fanout.Mirror, error) { return source.Mirror(ctx, a.pattern) },
-		Cluster:  func() string { return lastgood.ClusterOf(source) },
-		Patience: lastgood.PatienceFor(ctx),
-		Log:      a.log,
+		Open:    func(ctx context.Context, _ func()) (*fanout.Mirror, error) { return source.Mirror(ctx, a.pattern) },
+		Cluster: func() string { return lastgood.ClusterOf(source) },
+		Timeout: lastgood.StartTimeoutFor(ctx),
+		Log:     a.log,
 	}
 	c, _ := source.(*Client)
 	if c == nil || a.lenient {
 		return s
 	}
 	if d := c.dialing; d != nil && !d.connected.Load() { // Dial has waited already
-		s.Patience = min(s.Patience, lastgood.Patience-time.Since(d.began))
+		s.Timeout = min(s.Timeout, lastgood.StartTimeout-time.Since(d.began))
 	}
 	var cluster atomic.Pointer[string]
 	cluster.Store(new(""))

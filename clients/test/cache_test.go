@@ -357,7 +357,7 @@ func cacheSlowLoad(t *testing.T, s service) {
 			w.WriteHeader(http.StatusForbidden)
 			return
 		}
-		pace := time.NewTicker(lastgood.Patience / 30)
+		pace := time.NewTicker(lastgood.StartTimeout / 30)
 		defer pace.Stop()
 		for range 40 {
 			fmt.Fprint(w, "data: {\"key\":\"app.a\",\"value\":\"current\",\"revision\":2}\n\n")

@@ -28,12 +28,12 @@ var ErrNoNode = errors.New("no node responds")
 // ClusterOf returns the ID of the cluster of an embedded node, or "" for another source. Package node sets it.
 var ClusterOf = func(fanout.Source) string { return "" }
 
-// PatienceFor returns [Patience], or half of the time that ctx has left if that is less.
-func PatienceFor(ctx context.Context) time.Duration {
+// StartTimeoutFor returns [StartTimeout], or half of the time that ctx has left if that is less.
+func StartTimeoutFor(ctx context.Context) time.Duration {
 	if deadline, ok := ctx.Deadline(); ok {
-		return min(Patience, time.Until(deadline)/2)
+		return min(StartTimeout, time.Until(deadline)/2)
 	}
-	return Patience
+	return StartTimeout
 }
 
 // Source is where [Source.Mirror] gets the current keys.
@@ -45,9 +45,9 @@ type Source struct {
 	Cluster func() string
 	// LookElsewhere is called repeatedly while the keys of the source must not replace the saved ones. It may be nil.
 	LookElsewhere func()
-	// Patience is how long to wait for the first keys.
-	Patience time.Duration
-	Log      *slog.Logger
+	// Timeout is how long to wait for the first keys.
+	Timeout time.Duration
+	Log     *slog.Logger
 }
 
 // opened is the result of Source.Open.
@@ -82,12 +82,12 @@ func (s Source) Mirror(
 		m, first := s.mirrorOf(saved, why, result, cancel)
 		return m, first, nil
 	}
-	for timeout := time.After(s.Patience); ; {
+	for timeout := time.After(s.Timeout); ; {
 		select {
 		case <-timeout:
 			timeout = nil
 			if arriving.Swap(false) {
-				timeout = time.After(Patience)
+				timeout = time.After(StartTimeout)
 			} else if use(ErrNoNode) {
 				return fallBack(ErrNoNode)
 			}

@@ -32,7 +32,7 @@ func mirrorAt(ctx context.Context, revision uint64, fresh <-chan struct{}) (*fan
 // startFrom starts with a file at revision 10.
 func startFrom(t *testing.T, open func(context.Context, func()) (*fanout.Mirror, error)) *fanout.Mirror {
 	t.Helper()
-	s := Source{Open: open, Cluster: func() string { return "c" }, Patience: Patience, Log: slog.New(slog.DiscardHandler)}
+	s := Source{Open: open, Cluster: func() string { return "c" }, Timeout: StartTimeout, Log: slog.New(slog.DiscardHandler)}
 	m, _, err := s.Mirror(t.Context(), &Snapshot{State: stateAt(10, "app.a"), Cluster: "c"}, func(error) bool { return true })
 	must(t, err)
 	t.Cleanup(m.Close)
@@ -74,7 +74,7 @@ func TestErrorAfterTheStartIsRetried(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		denied, began := errors.New("denied"), time.Now()
 		m := startFrom(t, func(ctx context.Context, _ func()) (*fanout.Mirror, error) {
-			time.Sleep(2 * Patience)
+			time.Sleep(2 * StartTimeout)
 			if time.Since(began) < time.Minute {
 				return nil, denied
 			}
@@ -108,7 +108,7 @@ func TestKeysAreNotTakenForThoseOfTheNextCluster(t *testing.T) {
 				return "empty"
 			},
 			LookElsewhere: func() { found.Store(true) },
-			Patience:      Patience,
+			Timeout:       StartTimeout,
 			Log:           slog.New(slog.DiscardHandler),
 		}
 		m, _, err := s.Mirror(t.Context(), &Snapshot{State: stateAt(10, "app.a"), Cluster: "right"}, func(error) bool { return true })
@@ -122,7 +122,7 @@ func TestKeysAreNotTakenForThoseOfTheNextCluster(t *testing.T) {
 // TestKeysThatArriveAfterACancelAreDropped: nothing has checked whether they may replace the saved ones.
 func TestKeysThatArriveAfterACancelAreDropped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := Source{Cluster: func() string { return "empty" }, Patience: Patience}
+		s := Source{Cluster: func() string { return "empty" }, Timeout: StartTimeout}
 		s.Open = func(ctx context.Context, _ func()) (*fanout.Mirror, error) {
 			<-ctx.Done()
 			return mirrorAt(context.WithoutCancel(ctx), 1, nil)

@@ -11,8 +11,8 @@ import (
 	"github.com/watchcast/watchcast/internal/clusterid"
 )
 
-// Patience is how long a process waits for the cluster before it starts from the file.
-const Patience = 3 * time.Second
+// StartTimeout is how long a process waits for the cluster before it starts from the file.
+const StartTimeout = 3 * time.Second
 
 // Snapshot is a state of the keys, and where it came from.
 type Snapshot struct {

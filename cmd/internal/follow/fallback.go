@@ -60,7 +60,7 @@ func (f *Flags) fallback(ctx context.Context, k *Source, why error) *Keys {
 
 // listStale returns the keys of any node, which may lag behind.
 func (k *Source) listStale(ctx context.Context) (*Keys, error) {
-	reply, cancel := context.WithTimeout(ctx, lastgood.Patience)
+	reply, cancel := context.WithTimeout(ctx, lastgood.StartTimeout)
 	defer cancel()
 	k.arriving.Store(false)
 	loading, end := whileLoading(ctx, reply, &k.arriving)

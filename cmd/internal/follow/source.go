@@ -161,7 +161,7 @@ func (f *Flags) awaitMirror(ctx, wait context.Context, k *Source) (*mirror, erro
 	defer slow.Stop()
 	if k.cached != nil || f.Stale {
 		var cancel context.CancelFunc
-		wait, cancel = context.WithTimeout(wait, lastgood.Patience)
+		wait, cancel = context.WithTimeout(wait, lastgood.StartTimeout)
 		defer cancel()
 	}
 	for delay := rejectedDelay; ; {
