@@ -268,33 +268,46 @@ func TestClientWatchStartsDuringDisconnect(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.Single(t))
 	clustertest.Put(t, n, "a", "1")
-	k := faultnet.NewLink(t, strings.TrimPrefix(n.NATSURL(), "nats://"), faultnet.Recording)
-	c := clustertest.ClientOn(t, clustertest.LinkConn(t, k))
-	k.Hold(false, true)
-	type made struct {
-		w   *nats.Watch
-		err error
-	}
-	done := make(chan made, 1)
-	ctx := wait.Bounded(t)
-	go func() {
-		w, err := c.Watch(ctx, ">", nats.WatchOptions{})
-		done <- made{w, err}
-	}()
-	wait.Eventually(t, "the broker is asked whether it knows", func() bool { return k.Saw("SUB watch.>  2\r\nPING\r\n") })
-	k.Hold(false, false)
-	k.Cut()
-	m := wait.Within(t, "Watch", func() made { return <-done })
-	if m.err != nil {
-		t.Fatal(m.err)
-	}
-	for {
-		u, err := m.w.Next(wait.Bounded(t))
-		if err != nil {
-			t.Fatal(err)
-		}
-		if u.Kind == nats.Synced {
-			return
-		}
+	for _, step := range []struct {
+		name     string
+		hasInbox bool
+		sent     string
+	}{
+		{"while it finds the inbox", false, ".*  1\r\nPING\r\n"},
+		{"while it subscribes", true, "SUB watch.>  3\r\nPING\r\n"},
+	} {
+		t.Run(step.name, func(t *testing.T) {
+			ctx := wait.Bounded(t)
+			k := faultnet.NewLink(t, strings.TrimPrefix(n.NATSURL(), "nats://"), faultnet.Recording)
+			c := clustertest.ClientOn(t, clustertest.LinkConn(t, k))
+			if step.hasInbox {
+				if _, err := c.Get(ctx, "a"); err != nil {
+					t.Fatal(err)
+				}
+			}
+			k.Hold(false, true)
+			var w *nats.Watch
+			done := make(chan error, 1)
+			go func() {
+				var err error
+				w, err = c.Watch(ctx, ">", nats.WatchOptions{})
+				done <- err
+			}()
+			wait.Eventually(t, "the client flushes its subscription", func() bool { return k.Saw(step.sent) })
+			k.Hold(false, false)
+			k.Cut()
+			if err := wait.Within(t, "Watch", func() error { return <-done }); err != nil {
+				t.Fatal(err)
+			}
+			for {
+				u, err := w.Next(ctx)
+				if err != nil {
+					t.Fatal(err)
+				}
+				if u.Kind == nats.Synced {
+					return
+				}
+			}
+		})
 	}
 }
