@@ -163,6 +163,8 @@ clients-of-%: $(WAS)/%/names build
 	tar -c package.json clients/python clients/javascript | tar -x -C $(WAS)/$*/upgraded
 	# The driver prints the name of an exception's class. Release 0.4 expects TimeoutError instead of its later subclass LockHeld.
 	[ $* != f38ae014 ] || sed -i 's/type(e).__name__/&.replace("LockHeld", "TimeoutError")/' $(WAS)/$*/upgraded/clients/test/testdata/driver.py
+	# The same script as in 0.4 and 0.5, without their two races in printing.
+	cp clients/test/testdata/forked.py $(WAS)/$*/upgraded/clients/test/testdata/
 	cd $(WAS)/$*/upgraded/clients && /usr/bin/python3 -m mypy --strict --cache-dir ../mypy python/watchcast test/testdata/*.py
 	cd $(WAS)/$*/upgraded/clients/test && $(CLIENT_TESTS)
 

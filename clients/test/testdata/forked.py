@@ -8,6 +8,7 @@ from watchcast import Mirror
 mirror = Mirror(sys.argv[1], "app.>")
 name = "parent" if os.fork() else "child"
 for _ in mirror.changes():
-    print(name, mirror["app.a"], flush=True)
-    if mirror["app.a"] == "end":
+    value = mirror["app.a"]
+    os.write(1, f"{name} {value}\n".encode())  # in one write, so that the lines of the two processes do not mix
+    if value == "end":
         break
