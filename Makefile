@@ -119,9 +119,9 @@ clients-lint:
 	rm -rf $(BIN)/types && tsc -p clients/javascript --outDir $(BIN)/types && diff -ru clients/javascript/types $(BIN)/types
 
 # The released versions. This one must stay compatible with them: see e2e/released_test.go.
-RELEASED := 704ce69 979dd27 31491a2 f38ae014 4ea64c6c
+RELEASED := 704ce69 979dd27 31491a2 f38ae014 4ea64c6c 3acfe4d3
 # The releases that have Python and JavaScript packages.
-PACKAGED := f38ae014 4ea64c6c
+PACKAGED := f38ae014 4ea64c6c 3acfe4d3
 WAS      := $(BIN)/released
 MODULE   := github.com/watchcast/watchcast
 # Differences that apidiff reports by mistake: it regards an alias to a type of another package as a change.

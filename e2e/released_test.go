@@ -44,13 +44,14 @@ const (
 	v03
 	v04
 	v05
+	v06
 )
 
 // release returns the release under test.
 func release(t *testing.T) int {
 	t.Helper()
 	commit := filepath.Base(released(t, ""))
-	version, ok := map[string]int{"704ce69": v01, "979dd27": v02, "31491a2": v03, "f38ae014": v04, "4ea64c6c": v05}[commit]
+	version, ok := map[string]int{"704ce69": v01, "979dd27": v02, "31491a2": v03, "f38ae014": v04, "4ea64c6c": v05, "3acfe4d3": v06}[commit]
 	if !ok {
 		t.Fatalf("%s is not a known release; add it to this function", commit)
 	}

@@ -1,0 +1,47 @@
+package watchcast_test
+
+import (
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// matches returns the groups of each match of expression in a file. There must be at least one.
+func matches(t *testing.T, file, expression string) (groups [][]string) {
+	t.Helper()
+	text, err := os.ReadFile(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, match := range regexp.MustCompile(expression).FindAllStringSubmatch(string(text), -1) {
+		groups = append(groups, match[1:])
+	}
+	if len(groups) == 0 {
+		t.Fatalf("nothing in %s matches %s", file, expression)
+	}
+	return groups
+}
+
+// TestReleasesAgree: make released checks every release that the manual lists, and the changelog and the client
+// packages carry the version of the newest one.
+func TestReleasesAgree(t *testing.T) {
+	releases := matches(t, "docs/upgrading.md", `(?m)^\| (\d+\.\d+) \| [\d-]{10} \| ([0-9a-f]+) \|$`)
+	checked := strings.Fields(matches(t, "Makefile", `(?m)^RELEASED := (.*)`)[0][0])
+	for _, r := range releases {
+		if !slices.Contains(checked, r[1]) {
+			t.Errorf("RELEASED in the Makefile lacks %s, which is release %s", r[1], r[0])
+		}
+	}
+	for file, expression := range map[string]string{
+		"CHANGELOG.md":                    `(?m)^## (\d+\.\d+) `,
+		"package.json":                    `"version": "(\d+\.\d+)\.`,
+		"clients/javascript/package.json": `"version": "(\d+\.\d+)\.`,
+		"clients/python/pyproject.toml":   `(?m)^version = "(\d+\.\d+)\.`,
+	} {
+		if got, want := matches(t, file, expression)[0][0], releases[0][0]; got != want {
+			t.Errorf("%s has version %s; want %s", file, got, want)
+		}
+	}
+}
