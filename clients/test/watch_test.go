@@ -273,6 +273,21 @@ func TestSlowWatch(t *testing.T) {
 	})
 }
 
+// TestBacklogDoesNotStarveEventLoop: other tasks run while a loop that never pauses works through pending events.
+func TestBacklogDoesNotStarveEventLoop(t *testing.T) {
+	each(t, func(t *testing.T, l language) {
+		n := nodetest.Start(t)
+		var puts []node.Op
+		for i := range 100 {
+			puts = append(puts, node.OpPut(fmt.Sprint("app.", i), []byte("x")))
+		}
+		batch(t, n, puts...)
+		if got := start(t, nil, l.script("backlog"), n.HTTPURL()).line(); got != "1" {
+			t.Errorf("the loop handled %s slow events in one turn of the event loop, want 1", got)
+		}
+	})
+}
+
 // TestMirrorWithoutWaiting: a mirror can be opened during an outage, and filled later.
 func TestMirrorWithoutWaiting(t *testing.T) {
 	eachClient(t, func(t *testing.T, l language) {
