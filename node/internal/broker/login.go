@@ -9,6 +9,9 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"reflect"
+	"runtime"
+	"strings"
 	"sync"
 	"sync/atomic"
 
@@ -25,17 +28,23 @@ type clientAuth struct {
 	server    any             // *server.Server; see [NATSServer]
 	alive     context.Context // ends logins that are waiting
 	throttle  rights.Throttle
-	reloading atomic.Bool
+	reloading atomic.Pointer[recheck] // nil except during a reload
+	sessions  sync.Map                // *session, by client ID
 
 	// Listener settings, which a reload does not change.
 	tls                       *tls.Config // may be nil
-	websocket                 bool
-	mapStandard, mapWebsocket bool // verify_and_map
+	mapStandard, mapWebsocket bool        // verify_and_map
 
 	// mu is held while a client is registered with the permissions in users. A reload therefore rechecks every client
 	// that was admitted under the previous users.
 	mu    sync.RWMutex
 	users *userTable
+}
+
+// session is a client that has logged in.
+type session struct {
+	mu          sync.Mutex          // held while the client is registered
+	permissions *server.Permissions // those that nats-server enforces for it
 }
 
 // userTable is one version of the users. It is immutable.
@@ -75,7 +84,6 @@ func installClientAuth(alive context.Context, o *server.Options, file *Config) (
 		alive:        alive,
 		throttle:     rights.NewThrottle(),
 		tls:          o.TLSConfig,
-		websocket:    o.Websocket.Port != 0,
 		mapStandard:  o.TLSMap,
 		mapWebsocket: o.Websocket.TLSMap,
 		users:        newUserTable(o, file),
@@ -100,16 +108,18 @@ func installClientAuth(alive context.Context, o *server.Options, file *Config) (
 }
 
 // reload replaces the users with those in o. The server then calls Check for each client, disconnects those that fail,
-// and cancels the subscriptions that are no longer permitted.
-func (a *clientAuth) reload(o *server.Options, file *Config) error {
-	a.reloading.Store(true)
-	defer a.reloading.Store(false)
+// and cancels the subscriptions that are no longer permitted. reload returns how many clients have to reconnect to get
+// their new permissions.
+func (a *clientAuth) reload(o *server.Options, file *Config) (reconnecting int64, err error) {
+	s := a.server.(*server.Server)
+	r := newRecheck(s, file.subjects)
+	a.reloading.Store(r)
+	defer a.reloading.Store(nil)
 	previous := a.swap(newUserTable(o, file))
-	err := a.server.(*server.Server).ReloadOptions(o)
-	if err != nil {
+	if err = s.ReloadOptions(o); err != nil {
 		a.swap(previous)
 	}
-	return err
+	return r.disconnected.Load(), err
 }
 
 func (a *clientAuth) swap(next *userTable) (previous *userTable) {
@@ -132,7 +142,7 @@ func (a *clientAuth) Check(c server.ClientAuthentication) bool {
 			_ = a.server.(*server.Server).DisconnectClientByID(c.GetID()) // an error means that it has already left
 			return false
 		case err != nil:
-			if !a.reloading.Load() { // a reload checks one client at a time
+			if a.reloading.Load() == nil { // a reload checks one client at a time
 				a.throttle.Wait(a.alive)
 			}
 			return false
@@ -143,13 +153,35 @@ func (a *clientAuth) Check(c server.ClientAuthentication) bool {
 }
 
 // register gives a client the permissions of a user, unless users has been replaced.
+//
+// WORKAROUND(nats-io/nats-server): remove [session] and [recheck] when RegisterUser keeps a client's deny filter. Version
+// 2.15.3 clears it, and delivers denied messages until a later step of the reload has rebuilt it.
 func (a *clientAuth) register(c server.ClientAuthentication, user *server.User, users *userTable) bool {
 	a.mu.RLock()
 	defer a.mu.RUnlock()
 	if a.users != users {
 		return false
 	}
+	id := c.GetID()
+	stored, known := a.sessions.LoadOrStore(id, &session{})
+	if !known { // nats-server does not report that a client has left, but the options are part of the client
+		runtime.AddCleanup(c.GetOpts(), a.sessions.Delete, any(id))
+	}
+	s := stored.(*session)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if r := a.reloading.Load(); r != nil && s.permissions != nil {
+		if reflect.DeepEqual(s.permissions, user.Permissions) {
+			return true
+		}
+		if r.needsFilter(id, s.permissions.Subscribe) {
+			r.disconnected.Add(1)
+			_ = a.server.(*server.Server).DisconnectClientByID(id) // an error means that it has already left
+			return true                                            // otherwise the server would log a failed login
+		}
+	}
 	c.RegisterUser(user)
+	s.permissions = user.Permissions
 	return true
 }
 
@@ -172,20 +204,20 @@ func (a *clientAuth) identify(c server.ClientAuthentication, users *userTable) (
 	if address == nil { // the connection is closed
 		return nil, errNoUser
 	}
-	kind := sync.OnceValue(func() string { return a.connectionType(c) })
+	kind := connectionType(c)
 	allowed := func(types map[string]struct{}) bool {
 		if len(types) == 0 {
 			return true
 		}
-		_, ok := types[kind()]
+		_, ok := types[kind]
 		return ok
 	}
 
-	if a.reloading.Load() && users.anonymous == nil && shown == beforeConnect {
+	if a.reloading.Load() != nil && users.anonymous == nil && shown == beforeConnect {
 		return nil, errTooEarly
 	}
 	// The WebSocket listener has its own CAs and pins, which are not reloaded. In-process connections have no TLS.
-	if state != nil && !acceptsCertificate(state, clientCAs(a.tls), users.pins) && kind() != jwt.ConnectionTypeWebsocket {
+	if state != nil && !acceptsCertificate(state, clientCAs(a.tls), users.pins) && kind != jwt.ConnectionTypeWebsocket {
 		return nil, errNoUser
 	}
 
@@ -203,10 +235,10 @@ func (a *clientAuth) identify(c server.ClientAuthentication, users *userTable) (
 	var u *server.User
 	switch {
 	case a.mapStandard && a.mapWebsocket,
-		a.mapStandard && kind() == jwt.ConnectionTypeStandard,
-		a.mapWebsocket && kind() == jwt.ConnectionTypeWebsocket:
+		a.mapStandard && kind == jwt.ConnectionTypeStandard,
+		a.mapWebsocket && kind == jwt.ConnectionTypeWebsocket:
 		u = users.mapCertificate(state, allowed)
-	case (a.mapStandard || a.mapWebsocket) && kind() == "": // it may need a certificate
+	case (a.mapStandard || a.mapWebsocket) && kind == "": // it may need a certificate
 	case name != "" && users.byName[name] != nil && users.byName[name].Password != "": // a user without one needs a certificate
 		u = users.byName[name]
 	}
@@ -240,17 +272,24 @@ func clientCAs(config *tls.Config) *x509.CertPool {
 	return config.ClientCAs
 }
 
-// connectionType returns a client's type as in allowed_connection_types, or "" if the client has left. It takes time
-// proportional to the number of clients. Only built-in users connect in-process, and they allow every type.
-func (a *clientAuth) connectionType(c server.ClientAuthentication) string {
-	if !a.websocket {
-		return jwt.ConnectionTypeStandard
-	}
-	z, err := a.server.(*server.Server).Connz(&server.ConnzOptions{CID: c.GetID()})
-	if err != nil || len(z.Conns) != 1 {
+// connectionType returns a client's type as in allowed_connection_types, or "" if it is neither standard nor WebSocket. Only
+// built-in users connect in-process, and they allow every type.
+//
+// WORKAROUND(nats-io/nats-server): remove when [server.ClientAuthentication] has the type. Connz has it, but takes time
+// proportional to the number of clients. A client's label in the log starts with "ADDRESS - cid:7", or with wid for
+// WebSocket, and all text that the client chooses comes later. TestLoginsAgreeWithNATSServer pins that.
+func connectionType(c server.ClientAuthentication) string {
+	label, ok := c.(fmt.Stringer)
+	if !ok {
 		return ""
 	}
-	return map[string]string{"nats": jwt.ConnectionTypeStandard, "websocket": jwt.ConnectionTypeWebsocket}[z.Conns[0].Type]
+	switch _, id, _ := strings.Cut(label.String(), " - "); {
+	case strings.HasPrefix(id, "cid:"):
+		return jwt.ConnectionTypeStandard
+	case strings.HasPrefix(id, "wid:"):
+		return jwt.ConnectionTypeWebsocket
+	}
+	return ""
 }
 
 // signed reports whether signature, in either form of base64 that clients use, is an NKey's signature of nonce.

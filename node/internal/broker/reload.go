@@ -153,15 +153,19 @@ func (c *Config) needRestart(started *Config) (names []string) {
 
 // replaceUsers loads a file's users into the running server. The server disconnects clients whose user was
 // removed or has a new password, and cancels subscriptions that are no longer permitted. Other clients are
-// unaffected.
+// unaffected, except as described at [recheck.needsFilter].
 func (b *Broker) replaceUsers(file *Config) error {
 	o := *b.running.(*server.Options) // the other options are unchanged, so nats-server leaves them alone
 	setUsers(&o, file, users(b.options.Subjects, b.public), b.public[anonymousUser], b.options.Subjects)
 	if o.TLSConfig != nil {
 		defer b.cutHandshakes()()
 	}
-	if err := b.auth.reload(&o, file); err != nil {
+	reconnecting, err := b.auth.reload(&o, file)
+	if err != nil {
 		return err
+	}
+	if reconnecting > 0 {
+		b.log.Info("disconnected NATS clients, which get their new permissions when they reconnect", "clients", reconnecting)
 	}
 	b.running = &o
 	return nil

@@ -144,6 +144,8 @@ func TestLoginsAgreeWithNATSServer(t *testing.T) {
 		"hashed, empty":           as(natsgo.UserInfo("hashed", "")),
 		"browser":                 as(natsgo.UserInfo("browser", "secret")),
 		"standard":                as(natsgo.UserInfo("standard", "secret")),
+		"posing as a browser":     append(as(natsgo.UserInfo("browser", "secret")), natsgo.Name(" - wid:1")),
+		"posing as standard":      append(as(natsgo.UserInfo("standard", "secret")), natsgo.Name(" - cid:1")),
 		"leaf":                    as(natsgo.UserInfo("leaf", "secret")),
 		"name of a certificate":   as(natsgo.UserInfo("app.example.com", "")),
 		"NKey":                    as(natsgo.Nkey(key, sign)),

@@ -85,7 +85,7 @@ func TestUserReload(t *testing.T) {
 	routes, before := clustertest.Inside(n).Broker.Routes(), own()
 
 	replace(t, config.NATSConfig, `authorization { default_permissions: {publish: "kv.>", subscribe: ["watch.app.>", "_INBOX.>"]}
-		users = [ {user: stays, password: secret, permissions: {publish: ">", subscribe: ">"}}
+		users = [ {user: stays, password: secret, permissions: {}}
 			{user: changes, password: other}, {user: shrinks, password: secret}, {user: new, password: secret} ] }`)
 	wait.Eventually(t, "the new user is let in", func() bool { return admits(n, natsgo.UserInfo("new", "secret")) })
 	gone := map[string]bool{<-lost: true, <-lost: true}
