@@ -92,7 +92,9 @@ func (s *Server) guarded(next http.Handler) (http.Handler, error) {
 			w.Header().Set("Retry-After", "1")
 			WriteJSON(w, http.StatusServiceUnavailable, errs.Body{Code: "unavailable", Text: err.Error()})
 		default:
-			throttle.Wait(r.Context())
+			if name != "" || token != "" { // wget and browsers send their credentials only after a 401
+				throttle.Wait(r.Context())
+			}
 			// This makes a browser prompt for a name and a password, which can be a token.
 			w.Header().Set("WWW-Authenticate", `Basic realm="watchcast", charset="UTF-8"`)
 			body, status := errs.ToHTTP(errs.ErrUnauthorized)

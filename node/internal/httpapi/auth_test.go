@@ -1,10 +1,17 @@
 package httpapi
 
 import (
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/watchcast/watchcast/node/internal/rights"
 )
 
 const (
@@ -32,4 +39,30 @@ func TestTokensAsSaved(t *testing.T) {
 	if _, _, err := readTokens(tokenFile(t, tokenOne+"\xfc")); err == nil || !strings.Contains(err.Error(), "save it as UTF-8") {
 		t.Errorf("a token in a code page: %v", err)
 	}
+}
+
+// TestOnlyWrongCredentialsAreThrottled: a client that sends its credentials only after a 401 gets that 401 immediately,
+// even while others are throttled.
+func TestOnlyWrongCredentialsAreThrottled(t *testing.T) {
+	file := tokenFile(t, tokenOne)
+	synctest.Test(t, func(t *testing.T) {
+		s := &Server{options: Options{Private: true, TokenFile: file, Users: &rights.Users{}, Logger: slog.New(slog.DiscardHandler)}}
+		handler, err := s.guarded(http.NotFoundHandler())
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, authorization := range []string{"", "Bearer " + tokenTwo, "", "Basic YXBwOg==", ""} { // app, with an empty password
+			start := time.Now()
+			for range 300 {
+				w, r := httptest.NewRecorder(), httptest.NewRequest("GET", "/v1/status", nil)
+				r.Header.Set("Authorization", authorization)
+				if handler.ServeHTTP(w, r); w.Code != http.StatusUnauthorized {
+					t.Fatalf("status = %d, want 401", w.Code)
+				}
+			}
+			if took := time.Since(start); (took > 0) != (authorization != "") {
+				t.Errorf("300 requests with the authorization %q took %v", authorization, took)
+			}
+		}
+	})
 }
