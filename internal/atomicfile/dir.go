@@ -64,6 +64,14 @@ func (d *Dir) Contains(f File) bool {
 
 // Save returns what [Dir.Replace] needs to recreate a regular file with the same access.
 func (d *Dir) Save(name string) (f File, err error) {
+	if f, err = d.Access(name); err == nil {
+		f.Data, err = d.ReadFile(name)
+	}
+	return f, err
+}
+
+// Access is [Dir.Save] without the data.
+func (d *Dir) Access(name string) (f File, err error) {
 	info, err := d.Lstat(name)
 	if err != nil {
 		return f, err
@@ -72,9 +80,7 @@ func (d *Dir) Save(name string) (f File, err error) {
 		return f, errors.New("it is not a regular file; move it away")
 	}
 	f = File{Name: name, Mode: info.Mode().Perm(), Owner: OwnerOf(info)}
-	if f.ACL, err = readACL(d.Path(name)); err == nil {
-		f.Data, err = d.ReadFile(name)
-	}
+	f.ACL, err = readACL(d.Path(name))
 	return f, err
 }
 

@@ -1,6 +1,7 @@
 package filesync
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -29,7 +30,11 @@ type syncedDir struct {
 	allowEmpty bool              // delete even the last files
 	owner      *atomicfile.Owner // nil without --owner
 	checker    *checker          // nil without --check
-	index      *dirIndex         // nil before the first write, and after an error
+	repairs    *repairer
+
+	index   *dirIndex     // nil before the first write, and after an error
+	written *fanout.State // by the last write that has succeeded; nil until then
+	info    fs.FileInfo   // of the directory, as last seen; nil until then
 }
 
 // fileList is the content of that list. It includes every file that belongs to a key, even if it is not written yet.
@@ -150,13 +155,13 @@ func (d *syncedDir) write(ctx context.Context, s *fanout.State, cluster string) 
 		}
 		index = &dirIndex{byFold: make(map[string]string, s.Len())}
 	} else {
-		index.inspect(&inspector{path: d.path, dir: f}, d.owner, verifyPerChange)
+		index.inspect(&inspector{path: d.path, repairs: d.repairs, dir: f}, d.owner, verifyPerChange)
 	}
 	delta := index.advance(d.pattern, s)
 	if fresh {
 		delta.gone = without(listed, d.names(s))
 	}
-	changed, err := d.changed(f, delta, listed)
+	changed, drifted, err := d.changed(f, delta, listed)
 	if err != nil {
 		return "", err
 	}
@@ -173,8 +178,8 @@ func (d *syncedDir) write(ctx context.Context, s *fanout.State, cluster string) 
 	if err == nil && cluster != "" {
 		err = replaceIfChanged(ctx, f, ownCluster, []byte(cluster+"\n"))
 	}
-	if err == nil && len(changed)+len(delta.gone) > 0 {
-		done, err = d.apply(ctx, f, changed, delta.gone)
+	if err == nil {
+		done, err = d.apply(ctx, f, update{write: changed, gone: delta.gone, marks: d.marks}, drifted)
 	}
 	if isRejected(err) && (fresh || len(delta.added) > 0) { // a file that somebody creates under a rejected name is theirs
 		if failed := restoreList(ctx, f, previousList); failed != nil {
@@ -186,42 +191,61 @@ func (d *syncedDir) write(ctx context.Context, s *fanout.State, cluster string) 
 	}
 	if err == nil {
 		if index.list, err = f.Lstat(ownFiles); err == nil {
-			d.index = index
+			d.index, d.written = index, s
 		}
 	}
 	return done, err
 }
 
-// create creates the directory unless it exists.
+// create creates the directory unless it exists. One that was deleted gets its mode and owner back.
 func (d *syncedDir) create() error {
 	err := os.Mkdir(d.path, d.mode|d.mode>>2&0o111)
 	if errors.Is(err, fs.ErrExist) {
+		d.recordAccess()
 		return nil
 	}
-	if err == nil && d.owner != nil {
-		if err = os.Lchown(d.path, d.owner.UID, d.owner.GID); err != nil {
-			os.Remove(d.path) // or the next attempt would leave it with the wrong owner
-		}
+	if err != nil {
+		return err
+	}
+	owner := d.owner
+	if d.info != nil {
+		owner = override(assignable(atomicfile.OwnerOf(d.info)), owner)
+	}
+	if owner != nil {
+		err = os.Lchown(d.path, owner.UID, owner.GID)
+	}
+	if err == nil && d.info != nil {
+		err = os.Chmod(d.path, d.info.Mode())
+	}
+	if err != nil {
+		os.Remove(d.path) // or the next attempt would leave it with the wrong access
 	}
 	return err
 }
 
-func (d *syncedDir) apply(ctx context.Context, f *atomicfile.Dir, changed []atomicfile.File, gone []string) (done string, err error) {
-	if err := d.checker.apply(ctx, f, update{write: changed, gone: gone, marks: d.marks}); err != nil {
-		return "", err
+func (d *syncedDir) recordAccess() {
+	if info, err := os.Stat(d.path); err == nil && info.IsDir() {
+		d.info = info
 	}
-	return fmt.Sprintf("%s: %d written, %d deleted", d.path, len(changed), len(gone)), nil
 }
 
-// changed returns the files in delta that differ from their keys. If the file of an added key exists and is not listed, it
-// belongs to someone else and must already contain the value.
-func (d *syncedDir) changed(f *atomicfile.Dir, delta delta, listed map[string]bool) (all []atomicfile.File, err error) {
+func (d *syncedDir) apply(ctx context.Context, f *atomicfile.Dir, u update, drifted []atomicfile.File) (done string, err error) {
+	written, err := d.repairs.apply(ctx, f, d.checker, u, drifted)
+	if err != nil || written+len(u.gone) == 0 {
+		return "", err
+	}
+	return fmt.Sprintf("%s: %d written, %d deleted", d.path, written, len(u.gone)), nil
+}
+
+// changed returns the files in delta that differ from their keys, because the key has changed or because the file has. If the
+// file of an added key exists and is not listed, it belongs to someone else and must already contain the value.
+func (d *syncedDir) changed(f *atomicfile.Dir, delta delta, listed map[string]bool) (changed, drifted []atomicfile.File, err error) {
 	var folded []string
 	for _, key := range slices.Sorted(maps.Keys(delta.folded)) {
 		folded = append(folded, keyfile.Short(d.pattern, key))
 	}
 	if err := keyfile.CheckFileNames(d.path, folded); err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	before := make(map[string]string, len(delta.gone))
 	for _, name := range delta.gone {
@@ -232,14 +256,19 @@ func (d *syncedDir) changed(f *atomicfile.Dir, delta delta, listed map[string]bo
 		old, renamed := before[strings.ToLower(k.name)]
 		switch {
 		case renamed && sameFile(f.Path(old), f.Path(k.name)): // the file system ignores case, so the file will be deleted
-		case f.Contains(file):
+		case d.repairs.intact(f, file):
 			continue
 		case i < len(delta.added) && !listed[k.name] && f.Exists(k.name):
-			return nil, connect.UsageErrorf("%s already exists and differs from the key %s; move the file away, or store its content in the key", f.Path(k.name), fanout.SubjectForm(k.event.Key))
+			return nil, nil, connect.UsageErrorf("%s already exists and differs from the key %s; move the file away, or store its content in the key", f.Path(k.name), fanout.SubjectForm(k.event.Key))
+		case d.written != nil:
+			if old, ok := d.written.Get(k.event.Key); ok && bytes.Equal(old, file.Data) {
+				drifted = append(drifted, file)
+				continue
+			}
 		}
-		all = append(all, file)
+		changed = append(changed, file)
 	}
-	return all, nil
+	return changed, drifted, nil
 }
 
 // without returns the listed files that no longer belong to a key.
@@ -260,7 +289,8 @@ func (d *syncedDir) drift() (paths []string) {
 	if d.index == nil {
 		return nil
 	}
-	in := &inspector{path: d.path}
+	d.recordAccess()
+	in := &inspector{path: d.path, repairs: d.repairs}
 	defer in.close()
 	for _, name := range d.index.inspect(in, d.owner, max(driftFiles, len(d.index.files)/driftPolls+1)) {
 		paths = append(paths, filepath.Join(d.path, name))

@@ -2,7 +2,6 @@ package filesync
 
 import (
 	"path/filepath"
-	"slices"
 	"time"
 
 	"github.com/watchcast/watchcast/internal/atomicfile"
@@ -19,9 +18,6 @@ const (
 	// timestampStep is the coarsest resolution of a file system's timestamps. A file that has changed more recently can change
 	// again and keep its stamp.
 	timestampStep = 2 * time.Second
-
-	// maxUndoneRepairs is how often in a row a repaired file must change while the command runs to count as edited by it.
-	maxUndoneRepairs = 3
 )
 
 // stamp is the metadata of a file that changes with its content.
@@ -33,9 +29,10 @@ type stamp struct {
 
 // inspector compares the files of one directory with what they should contain. It reads only those with a new stamp.
 type inspector struct {
-	path   string
-	dir    *atomicfile.Dir // nil until a file must be read
-	opened bool            // close must release dir
+	path    string
+	repairs *repairer
+	dir     *atomicfile.Dir // nil until a file must be read
+	opened  bool            // close must release dir
 }
 
 // intact reports whether a file is as wanted. *verified is the stamp with which it was last found intact.
@@ -54,7 +51,7 @@ func (in *inspector) intact(want atomicfile.File, verified *stamp) bool {
 		}
 		in.dir, in.opened = dir, true
 	}
-	if !in.dir.Contains(want) {
+	if !in.repairs.intact(in.dir, want) {
 		return false
 	}
 	if now.Sub(time.Unix(0, current.changed)).Abs() > timestampStep {
@@ -67,48 +64,4 @@ func (in *inspector) close() {
 	if in.opened {
 		in.dir.Close()
 	}
-}
-
-// commandEdits recognizes the files that the command itself edits or removes. Repairing those would run it forever. It holds
-// the paths that are being repaired, or that have changed during each run since.
-type commandEdits map[string]commandEdit
-
-type commandEdit struct {
-	runs int   // in a row that have changed the file
-	left stamp // after the last of them
-}
-
-// toRepair returns the drifted files, except for those that are as the command leaves them. It watches them from now on.
-func (c commandEdits) toRepair(drifted []string) []string {
-	return slices.DeleteFunc(drifted, func(path string) bool {
-		edit := c[path]
-		c[path] = edit
-		return edit.runs >= maxUndoneRepairs && stampOf(path) == edit.left
-	})
-}
-
-// observe calls run, and returns the files that have just turned out to be edited by it.
-func (c commandEdits) observe(run func() error) (recognized []string, err error) {
-	before := make(map[string]stamp, len(c))
-	for path := range c {
-		before[path] = stampOf(path)
-	}
-	if err := run(); err != nil {
-		return nil, err
-	}
-	for path, edit := range c {
-		after := stampOf(path)
-		if after == before[path] {
-			if after != edit.left || edit.runs == 0 { // otherwise it was not rewritten for this run
-				delete(c, path)
-			}
-			continue
-		}
-		c[path] = commandEdit{edit.runs + 1, after}
-		if edit.runs+1 == maxUndoneRepairs {
-			recognized = append(recognized, path)
-		}
-	}
-	slices.Sort(recognized)
-	return recognized, nil
 }

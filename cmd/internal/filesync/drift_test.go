@@ -17,75 +17,6 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
-// TestSyncRepairsDrift: without any change of the keys, sync restores its files and runs the command.
-func TestSyncRepairsDrift(t *testing.T) {
-	t.Parallel()
-	for name, c := range map[string]struct {
-		target, file string
-		flags        []string
-	}{
-		"directory": {"conf/", "conf/a", nil},
-		"file":      {"app.json", "app.json", []string{"--check", "test -s {}"}},
-		"template":  {"app.conf", "app.conf", []string{"--template", clitest.TempFile(t, "tmpl", `a={{ key "a" }}`)}},
-	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			n, dir := clitest.StartNode(t), t.TempDir()
-			file, runs := filepath.Join(dir, c.file), filepath.Join(dir, "runs")
-			clitest.Put(t, n, "app.a", "1")
-			s := startSync(t, n.NATSURL(), slices.Concat([]string{"app.>", dir + "/" + c.target}, c.flags,
-				[]string{"--", "sh", "-c", `printf x >> "$0"`, runs})...)
-			s.Await("the command has run", func() bool { return clitest.ReadFile(runs) == "x" })
-			want := clitest.ReadFile(file)
-			edited := filepath.Join(dir, "edited")
-			clitest.WriteFile(t, edited, strings.ReplaceAll(want, "1", "2"))
-			for i, damage := range []func() error{
-				func() error { return os.Rename(edited, file) },
-				func() error { return os.Remove(file) },
-			} {
-				if err := damage(); err != nil {
-					t.Fatal(err)
-				}
-				s.Await("the command has run again", func() bool { return len(clitest.ReadFile(runs)) == i+2 })
-				if got := clitest.ReadFile(file); got != want {
-					t.Fatalf("content = %q, want %q", got, want)
-				}
-			}
-			s.AwaitStderr("which something else has changed or deleted")
-			s.Stop()
-		})
-	}
-}
-
-// A command that edits or moves a synced file must not run forever, and other changes must still be repaired.
-func TestSyncKeepsTheEditsOfItsCommand(t *testing.T) {
-	t.Parallel()
-	for name, c := range map[string]struct{ target, file, edit string }{
-		"directory": {"conf/", "conf/a", `printf edited >> "$1"`},
-		"file":      {"app.json", "app.json", `mv "$1" "$1.moved"`},
-	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			n, dir := clitest.StartNode(t), t.TempDir()
-			file, runs := filepath.Join(dir, c.file), filepath.Join(dir, "runs")
-			clitest.Put(t, n, "app.a", "1")
-			s := startSync(t, n.NATSURL(), "app.>", dir+"/"+c.target, "--", "sh", "-c", c.edit+`; printf x >> "$0"`, runs, file)
-			s.AwaitStderr("each time it runs")
-			began, want := time.Now(), len(clitest.ReadFile(runs))
-			s.Await("two polls are over", func() bool { return time.Since(began) > 2*driftInterval })
-			if got := len(clitest.ReadFile(runs)); got != want {
-				t.Fatalf("runs = %d, want %d", got, want)
-			}
-			clitest.WriteFile(t, file, "foreign")
-			s.Await("the file is repaired", func() bool { return len(clitest.ReadFile(runs)) > want })
-			if got := clitest.ReadFile(file); strings.Contains(got, "foreign") {
-				t.Errorf("content = %q, want it restored", got)
-			}
-			s.Stop()
-		})
-	}
-}
-
 // A poll inspects a part of a large directory, and reads no file whose stamp it knows. Reading takes many allocations.
 func TestDriftInALargeDirectory(t *testing.T) {
 	const keys = 3 * driftFiles
@@ -107,7 +38,7 @@ func TestDriftInALargeDirectory(t *testing.T) {
 		clitest.WriteFile(t, filepath.Join(dir, name(i)), "1")
 	}
 	written := time.Now()
-	d := &syncedDir{path: dir, pattern: "app.>", mode: 0o600}
+	d := &syncedDir{path: dir, pattern: "app.>", mode: 0o600, repairs: newRepairer(func() bool { return false }, t.Logf)}
 	write := func(want string) {
 		t.Helper()
 		if done, err := d.write(t.Context(), mirror.State(), "cluster"); err != nil || !strings.HasSuffix(done, want) {

@@ -24,14 +24,15 @@ type syncedFile struct {
 	mode       fs.FileMode
 	owner      *atomicfile.Owner // nil without --owner
 	checker    *checker          // nil without --check
-	marks      bool              // mark that the command is due before the file changes
+	repairs    *repairer
+	marks      bool // mark that the command is due before the file changes
 	render     func(*fanout.State) ([]byte, error)
 	pattern    string
 	allowEmpty bool // replace the file even if no key matches or the output is empty
 	template   bool // render can produce output without keys, so it may create the file
-	own        bool // this process has written the file, or found it up to date
 
-	content  *atomicfile.File // as of the last write; nil if that has failed
+	content  *atomicfile.File // as of the last write that has succeeded; nil until then
+	failed   bool             // the last write has failed
 	verified stamp            // with which the file last held content
 }
 
@@ -87,7 +88,7 @@ func sameFile(a, b string) bool {
 }
 
 func (t *syncedFile) write(ctx context.Context, s *fanout.State, _ string) (done string, err error) {
-	t.content, t.verified = nil, stamp{}
+	defer func() { t.failed, t.verified = err != nil, stamp{} }()
 	data, err := t.render(s)
 	if err != nil {
 		return "", err
@@ -97,7 +98,7 @@ func (t *syncedFile) write(ctx context.Context, s *fanout.State, _ string) (done
 		return "", fmt.Errorf("cannot open %s: %w", t.dir, cause(err))
 	}
 	defer f.Close()
-	if !t.own {
+	if t.content == nil {
 		f.Sweep()
 	}
 	if err := renameLegacySideFiles(f, t.name); err != nil {
@@ -109,9 +110,17 @@ func (t *syncedFile) write(ctx context.Context, s *fanout.State, _ string) (done
 		return "", connect.UsageErrorf("%s is a key's file that another watchcast sync writes; pass another name", f.Path(t.name))
 	}
 	c := atomicfile.File{Name: t.name, Data: data, Mode: t.mode, Owner: t.owner}
-	if f.Contains(c) {
-		t.own, t.content = true, &c
+	if t.repairs.intact(f, c) {
+		t.content = &c
 		return "", nil
+	}
+	done = f.Path(t.name) + " written"
+	u := update{file: t.name, marks: t.marks}
+	if t.content != nil && bytes.Equal(t.content.Data, data) {
+		if written, err := t.repairs.apply(ctx, f, t.checker, u, []atomicfile.File{c}); written == 0 {
+			return "", err
+		}
+		return done, nil
 	}
 	info, err := f.Lstat(t.name)
 	filled := err == nil && info.Size() > 0
@@ -122,17 +131,17 @@ func (t *syncedFile) write(ctx context.Context, s *fanout.State, _ string) (done
 	case filled && len(bytes.TrimSpace(data)) == 0:
 		return "", follow.KeptErrorf("the template produced no output, so %s is left unchanged; correct the template, or pass --allow-empty", f.Path(t.name))
 	}
-	done = f.Path(t.name) + " written"
-	if old, err := f.ReadFile(t.name); err == nil && !t.own && !f.Exists(backupName(t.name)) && hasOtherLines(old, data) {
+	if old, err := f.ReadFile(t.name); err == nil && t.content == nil && !f.Exists(backupName(t.name)) && hasOtherLines(old, data) {
 		if err := f.Replace(ctx, []atomicfile.File{{Name: backupName(t.name), Data: old, Mode: 0o600}}); err != nil {
 			return "", err
 		}
 		done += " (its previous content is now in " + f.Path(backupName(t.name)) + ")"
 	}
-	if err := t.checker.apply(ctx, f, update{file: t.name, write: []atomicfile.File{c}, marks: t.marks}); err != nil {
+	u.write = []atomicfile.File{c}
+	if _, err := t.repairs.apply(ctx, f, t.checker, u, nil); err != nil {
 		return "", err
 	}
-	t.own, t.content = true, &c
+	t.content = &c
 	return done, nil
 }
 
@@ -158,9 +167,9 @@ func hasOtherLines(old, text []byte) bool {
 }
 
 func (t *syncedFile) drift() []string {
-	in := &inspector{path: t.dir}
+	in := &inspector{path: t.dir, repairs: t.repairs}
 	defer in.close()
-	if t.content == nil || in.intact(*t.content, &t.verified) {
+	if t.content == nil || t.failed || in.intact(*t.content, &t.verified) {
 		return nil
 	}
 	return []string{filepath.Join(t.dir, t.name)}

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"io/fs"
 	"os"
+	"path/filepath"
 	"strings"
 
 	"github.com/watchcast/watchcast/cmd/internal/keyfile"
@@ -49,13 +50,16 @@ func (x *dirIndex) current(list fs.FileInfo) bool {
 }
 
 // inspect looks for drift in the next n files, marks the affected ones for advance, and returns their names. If it finds
-// any, it continues with all others, so that the command runs once for a mistake that has hit many.
+// one to repair, it continues with all others, so that the command runs once for a mistake that has hit many.
 func (x *dirIndex) inspect(in *inspector, owner *atomicfile.Owner, n int) (drifted []string) {
-	for i := 0; i < len(x.files) && (i < n || drifted != nil); i++ {
+	for i := 0; i < min(n, len(x.files)); i++ {
 		x.cursor = (x.cursor + 1) % len(x.files)
 		f := &x.files[x.cursor]
 		if !in.intact(atomicfile.File{Name: f.name, Data: f.event.Value, Owner: owner}, &f.verified) {
 			f.drifted, drifted = true, append(drifted, f.name)
+			if !in.repairs.ignores(filepath.Join(in.path, f.name)) {
+				n = len(x.files)
+			}
 		}
 	}
 	return drifted

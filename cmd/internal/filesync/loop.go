@@ -1,6 +1,7 @@
 package filesync
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -21,6 +22,7 @@ const firstRetry = 250 * time.Millisecond
 // syncLoop writes files and runs the command.
 type syncLoop struct {
 	target   syncTarget
+	repairs  *repairer
 	keys     *follow.Source
 	command  []string
 	timeout  time.Duration // for one run of the command; 0 for none
@@ -32,7 +34,7 @@ type syncLoop struct {
 	reported *fanout.State // that of the last attempt, if it has succeeded
 	keep     bool          // the files may be newer than keys that no leader has confirmed
 	empty    bool          // "no key matches" has been reported
-	edits    commandEdits  // nil unless there is a command and sync is following the keys
+	missing  bool          // the last report says that a file is missing
 	lastLen  int           // number of keys in the last attempt
 }
 
@@ -55,8 +57,10 @@ func (s *syncLoop) once(ctx context.Context) error {
 	if err == nil {
 		s.reported = state
 	}
+	missing := s.repairs.missing()
+	s.missing = missing != nil
 	if ctx.Err() == nil {
-		s.keys.Report().Applied(s.keys.Pattern, state, reasonFor(err))
+		s.keys.Report().Applied(s.keys.Pattern, state, cmp.Or(reasonFor(err), missing))
 	}
 	return err
 }
@@ -110,12 +114,8 @@ func (s *syncLoop) runDue(ctx context.Context) error {
 	if err != nil || !due {
 		return err
 	}
-	edited, err := s.edits.observe(func() error { return s.run(ctx) })
-	if err != nil {
+	if err := s.run(ctx); err != nil {
 		return fmt.Errorf("%s failed: %w", s.command[0], err)
-	}
-	if len(edited) > 0 {
-		s.reporter.Printf("%s changes %s each time it runs, so sync keeps those changes; let it work on a copy", s.command[0], firstOf(edited))
 	}
 	if ctx.Err() != nil { // the command was stopped, so it runs again after the next start
 		return context.Cause(ctx)
@@ -128,9 +128,6 @@ func (s *syncLoop) runDue(ctx context.Context) error {
 func (s *syncLoop) follow(ctx context.Context) error {
 	var backoff timing.Backoff
 	failed := false
-	if len(s.command) > 0 {
-		s.edits = make(commandEdits)
-	}
 	poll := time.NewTicker(driftInterval)
 	defer poll.Stop()
 	for first := true; ; first = false {
@@ -184,12 +181,7 @@ func (s *syncLoop) await(ctx context.Context, again, poll <-chan time.Time) (cha
 			return false
 		case <-poll:
 		}
-		paths := s.target.drift()
-		if s.edits != nil {
-			paths = s.edits.toRepair(paths)
-		}
-		if len(paths) > 0 {
-			s.reporter.Printf("restoring %s, which something else has changed or deleted", firstOf(paths))
+		if len(s.repairs.permitted(s.target.drift())) > 0 || s.missing != (s.repairs.missing() != nil) {
 			return false
 		}
 	}

@@ -1,6 +1,7 @@
 package filesync
 
 import (
+	"cmp"
 	"os"
 	"os/user"
 	"runtime"
@@ -59,4 +60,19 @@ func assignable(o *atomicfile.Owner) *atomicfile.Owner {
 		return &atomicfile.Owner{UID: -1, GID: o.GID}
 	}
 	return nil
+}
+
+// override returns o with the IDs that flag sets. Either may be nil.
+func override(o, flag *atomicfile.Owner) *atomicfile.Owner {
+	if o == nil || flag == nil {
+		return cmp.Or(flag, o)
+	}
+	merged := *flag
+	if merged.UID < 0 {
+		merged.UID = o.UID
+	}
+	if merged.GID < 0 {
+		merged.GID = o.GID
+	}
+	return &merged
 }

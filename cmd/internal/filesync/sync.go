@@ -29,7 +29,7 @@ const syncText = `Keeps files in sync with the keys that match a pattern, and ru
 
 In .json, .yaml and .toml files, app.db.host is the field host of db. All values are strings unless you pass --typed.
 
-A file is replaced atomically, only when its content changes, and keeps its mode, owner, group and ACL. If a single file had other content before the first sync, it is saved as .watchcast-old-NAME.saved. Files are left unchanged while no node is reachable or no key matches; --allow-empty lets them become empty. If something else changes or deletes a file, sync restores it within 30 s, and runs the command.
+A file is replaced atomically, only when its content changes, and keeps its mode, owner, group and ACL. If a single file had other content before the first sync, it is saved as .watchcast-old-NAME.saved. Files are left unchanged while no node is reachable or no key matches; --allow-empty lets them become empty. If something else changes or deletes a file, sync restores it within 30 s, and runs the command. It restores nothing while the keys may be out of date. A file that changes again within 10 minutes is left alone until its keys change.
 
 With --stale, sync also starts from a node without quorum. That node's keys may be older than existing files, so sync uses them only if there are none yet.
 
@@ -127,7 +127,9 @@ func (f *syncFlags) run(ctx context.Context, command []string, stdout io.Writer,
 	if err != nil {
 		return err
 	}
-	target, template, err := f.open(len(command) > 0, checker, reporter)
+	var keys *follow.Source
+	repairs := newRepairer(func() bool { return keys.Stale() }, reporter.Printf)
+	target, template, err := f.open(len(command) > 0, checker, repairs, reporter)
 	if err != nil {
 		return err
 	}
@@ -139,13 +141,13 @@ func (f *syncFlags) run(ctx context.Context, command []string, stdout io.Writer,
 		accepts = d.accepts
 	}
 	f.Identify("sync", f.Path)
-	keys, err := f.Open(ctx, f.Pattern, accepts, reporter)
+	keys, err = f.Open(ctx, f.Pattern, accepts, reporter)
 	if err != nil {
 		return err
 	}
 	defer keys.Close()
 	s := &syncLoop{
-		target: target, keys: keys, path: f.Path,
+		target: target, repairs: repairs, keys: keys, path: f.Path,
 		command: command, timeout: f.CommandTimeout, stdout: stdout, reporter: reporter,
 	}
 	s.keep = !keys.Keys().Confirmed && target.exists()
@@ -168,7 +170,9 @@ func (f *syncFlags) run(ctx context.Context, command []string, stdout io.Writer,
 
 // open validates the flags, and returns the target and the template, if any. The target is a directory if the path is one
 // or ends with a slash.
-func (f *syncFlags) open(marks bool, checker *checker, reporter *connect.Reporter) (_ syncTarget, template *templateFile, _ error) {
+func (f *syncFlags) open(
+	marks bool, checker *checker, repairs *repairer, reporter *connect.Reporter,
+) (_ syncTarget, template *templateFile, _ error) {
 	if err := f.Check(f.Pattern); err != nil {
 		return nil, nil, err
 	}
@@ -197,7 +201,7 @@ func (f *syncFlags) open(marks bool, checker *checker, reporter *connect.Reporte
 	case directory:
 		d := &syncedDir{
 			path: f.Path, pattern: f.Pattern, mode: fs.FileMode(mode), owner: owner,
-			checker: checker, marks: marks, allowEmpty: f.AllowEmpty,
+			checker: checker, repairs: repairs, marks: marks, allowEmpty: f.AllowEmpty,
 		}
 		return d, nil, d.check()
 	}
@@ -216,7 +220,7 @@ func (f *syncFlags) open(marks bool, checker *checker, reporter *connect.Reporte
 		return nil, nil, err
 	}
 	file, err := newSyncedFile(f.Path, syncedFile{
-		mode: fs.FileMode(mode), owner: owner, checker: checker, marks: marks, allowEmpty: f.AllowEmpty,
+		mode: fs.FileMode(mode), owner: owner, checker: checker, repairs: repairs, marks: marks, allowEmpty: f.AllowEmpty,
 		pattern: f.Pattern, template: f.Template != "", render: render,
 	})
 	return file, template, err

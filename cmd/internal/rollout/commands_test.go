@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"os/exec"
+	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -332,6 +333,13 @@ func TestSyncIsNotCurrentUntilItHasRepairedAFile(t *testing.T) {
 	g.set("open")
 	o.await(0, "current")
 	wantFile(t, filepath.Join(dir, "a"), "1")
+
+	if err := os.Remove(filepath.Join(dir, "a")); err != nil { // too soon for another repair
+		t.Fatal(err)
+	}
+	o.await(0, "failing")
+	clitest.WriteFile(t, filepath.Join(dir, "a"), "the program's own version")
+	o.await(0, "current")
 }
 
 func TestWatchReports(t *testing.T) {
