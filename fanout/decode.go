@@ -19,7 +19,13 @@ import (
 //   - An element of a map starts from its current value, as a field does, and not from zero.
 //
 // A type with its own UnmarshalJSON or UnmarshalText method starts from a copy of its current value, and applies its own
-// rules instead of these.
+// rules instead of these, with two exceptions:
+//
+//   - If it is a slice or a map, or a struct with only such a field, it starts empty unless the value is itself a map. So a
+//     list replaces its default even if the method appends.
+//   - If the method rejects null, null counts as for a plain type: a slice or map becomes nil, and others keep their value.
+//
+// As in encoding/json, a key sets at most one field. If embedded structs share a name at the same depth, it sets neither.
 //
 // Fields without a key keep their values, so set the defaults first. To have a deleted key return to its default, decode
 // each state into a new copy of the defaults. Decode never modifies the maps, slices and pointers that such a copy shares.

@@ -32,14 +32,18 @@ func (s *section) UnmarshalJSON(data []byte) error {
 	return errors.New("the host is bad")
 }
 
-// nameSet adds to an unexported map.
-type nameSet struct{ names map[string]bool }
+// nameSet adds to an unexported map. With that as its only field, it would start empty.
+type nameSet struct {
+	names map[string]bool
+	added int
+}
 
 func (s *nameSet) UnmarshalText(text []byte) error {
 	if s.names == nil {
 		s.names = make(map[string]bool)
 	}
 	s.names[string(text)] = true
+	s.added++
 	return nil
 }
 
@@ -106,7 +110,7 @@ func randomDefaults(seed uint64) everything {
 	e := everything{
 		Proxy: &Proxy{URL: "proxy", Shadowed: 1, Twice: 2, Tie: 3}, tuning: &tuning{4, 5, 6}, point: point{7, 8},
 		Shadowed: 9, Case: 10, CASE: 11, Quoted: 12, Omitted: 14, Section: *newSection(), Pointer: newSection(),
-		Set: nameSet{map[string]bool{"a": true}}, Optional: optional{new(15)}, Big: big.NewInt(16), Number: "17", Raw: []byte("[18]"),
+		Set: nameSet{names: map[string]bool{"a": true}}, Optional: optional{new(15)}, Big: big.NewInt(16), Number: "17", Raw: []byte("[18]"),
 		ByInt: map[int]int{503: 3}, ByUint: map[uint8]bool{1: true}, ByAddr: map[netip.Addr]int{netip.IPv6Loopback(): 1},
 		ByName: map[upperName]int{"A": 1, "B": 2}, Pair: [2]point{{1, 2}, {3, 4}}, List: []int{1, 2}, Any: map[string]any{"a": 1.0}, Boxed: &point{5, 6},
 	}

@@ -2,6 +2,7 @@ package fanout_test
 
 import (
 	"bytes"
+	"encoding/json"
 	"io"
 	"log/slog"
 	"net/netip"
@@ -121,6 +122,84 @@ func TestDecodeKeepsDependencies(t *testing.T) {
 	}
 	if defaults.Host != "" {
 		t.Errorf("the default host became %q", defaults.Host)
+	}
+}
+
+// The methods of these types add to the current value.
+type (
+	textList    []string
+	jsonList    []string
+	textSet     map[string]bool
+	wrappedList struct{ items textList }
+)
+
+func (l *textList) UnmarshalText(text []byte) error {
+	*l = append(*l, strings.Split(string(text), ",")...)
+	return nil
+}
+
+func (l *jsonList) UnmarshalJSON(data []byte) error {
+	var items []string
+	if err := json.Unmarshal(data, &items); err != nil || items == nil {
+		return io.ErrUnexpectedEOF
+	}
+	*l = append(*l, items...)
+	return nil
+}
+
+func (s textSet) UnmarshalText(text []byte) error {
+	s[string(text)] = true
+	return nil
+}
+
+func (w *wrappedList) UnmarshalText(text []byte) error { return w.items.UnmarshalText(text) }
+
+// acl is a section that decodes itself.
+type acl struct{ Allow, Deny textList }
+
+func (a *acl) UnmarshalJSON(data []byte) error {
+	type plain acl
+	return json.Unmarshal(data, (*plain)(a))
+}
+
+func TestDecodeReplacesListTypes(t *testing.T) {
+	type lists struct {
+		Text    textList
+		Pointer *textList
+		JSON    jsonList
+		Set     textSet
+		Wrapped wrappedList
+		ByName  map[string]textList
+		ACL     acl
+	}
+	all := func(item string) lists {
+		return lists{
+			textList{item}, &textList{item}, jsonList{item}, textSet{item: true}, wrappedList{textList{item}},
+			map[string]textList{"x": {item}}, acl{Allow: textList{item}, Deny: textList{"default"}},
+		}
+	}
+	defaults := all("*")
+	got := defaults
+	err := stateWith(t, "text=a", "pointer=a", `json=["a"]`, "set=a", "wrapped=a", "byname.x=a", "acl.allow=a").Decode("", &got)
+	if want := all("a"); err != nil || !reflect.DeepEqual(got, want) {
+		t.Errorf("got %+v, %v; want %+v", got, err, want)
+	}
+	if !reflect.DeepEqual(defaults, all("*")) {
+		t.Errorf("the defaults became %+v", defaults)
+	}
+}
+
+func TestDecodeAcceptsNullForEveryType(t *testing.T) {
+	type settings struct {
+		Level   slog.Level
+		Pointer *slog.Level
+		Levels  []slog.Level
+		List    jsonList
+	}
+	got := settings{slog.LevelWarn, new(slog.LevelWarn), nil, jsonList{"*"}}
+	err := stateWith(t, "level=null", "pointer=null", `levels=[null,"error"]`, "list=null").Decode("", &got)
+	if want := (settings{Level: slog.LevelWarn, Levels: []slog.Level{0, slog.LevelError}}); err != nil || !reflect.DeepEqual(got, want) {
+		t.Errorf("got %+v, %v; want %+v", got, err, want)
 	}
 }
 

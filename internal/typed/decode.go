@@ -10,6 +10,7 @@ import (
 	"reflect"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 	"unicode/utf8"
 
@@ -41,12 +42,11 @@ func (n *Node) decode(v reflect.Value) error {
 	if err := n.checkClash(); err != nil {
 		return err
 	}
-	t, kind := v.Type(), Map
-	if len(n.Members) == 0 && n.Exists {
-		kind = KindOf(n.Value)
-	}
+	t, kind := v.Type(), n.kind()
 	switch {
 	case kind == Null:
+		decodeNull(v)
+		return nil
 	case t.Kind() == reflect.Pointer:
 		v.Set(copyOf(t.Elem(), v.Elem()).Addr())
 		return n.decode(v.Elem())
@@ -81,10 +81,56 @@ func (n *Node) decode(v reflect.Value) error {
 		return err
 	}
 	cloner{}.unshare(v, false)
+	n.emptyCollections(v)
 	if err := json.Unmarshal(data, v.Addr().Interface()); err != nil {
 		return fmt.Errorf("%s: %w", n.describe(), jsonerr.Plain(err))
 	}
 	return nil
+}
+
+func (n *Node) kind() Kind {
+	if len(n.Members) == 0 && n.Exists {
+		return KindOf(n.Value)
+	}
+	return Map
+}
+
+// decodeNull never fails, because a blank value in YAML is null, and many unmarshal methods, such as that of slog.Level, reject
+// it. Their types get the rule for plain ones.
+func decodeNull(v reflect.Value) {
+	result := cloner{}.clone(v, false)
+	switch {
+	case json.Unmarshal([]byte("null"), result.Addr().Interface()) == nil:
+		v.Set(result)
+	case v.Kind() == reflect.Slice, v.Kind() == reflect.Map:
+		v.SetZero()
+	}
+}
+
+// emptyCollections empties the lists and sets in v that n replaces, because their unmarshal methods may add to the default.
+// v must be unshared.
+func (n *Node) emptyCollections(v reflect.Value) {
+	for v.Kind() == reflect.Pointer && !v.IsNil() {
+		v = v.Elem()
+	}
+	if kind := n.kind(); kind == Map && v.Kind() == reflect.Struct { // a section that passes its fields to encoding/json
+		members := n.members()
+		for _, f := range fieldsOf(v.Type()) {
+			i := slices.IndexFunc(members, func(m *Node) bool { return strings.EqualFold(m.Name, f.name) })
+			if value, err := v.FieldByIndexErr(f.index); i >= 0 && err == nil {
+				members[i].emptyCollections(settable(value))
+			}
+		}
+	} else if kind != Map && kind != Null && decodesItself(v.Type()) {
+		for v.Kind() == reflect.Struct && v.NumField() == 1 { // a wrapper
+			v = settable(v.Field(0))
+		}
+		if v.Kind() == reflect.Slice {
+			v.SetZero()
+		} else if v.Kind() == reflect.Map && !v.IsNil() {
+			v.Set(reflect.MakeMap(v.Type()))
+		}
+	}
 }
 
 func (n *Node) checkClash() error {
