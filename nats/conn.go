@@ -56,7 +56,7 @@ const maxHangUps = 2
 
 // connect is nats.Connect, but retries while a server may only be busy.
 func connect(ctx context.Context, url string, options []nats.Option) (*nats.Conn, error) {
-	web := strings.HasPrefix(url, "http://") || strings.HasPrefix(url, "https://") // an HTTP server never speaks first
+	web := isHTTP(url) // an HTTP server never speaks first
 	var timeout time.Duration
 	var dialer *slowDialer
 	options = append(options, func(o *nats.Options) error {
@@ -78,6 +78,10 @@ func connect(ctx context.Context, url string, options []nats.Option) (*nats.Conn
 			return nil, err
 		}
 	}
+}
+
+func isHTTP(url string) bool {
+	return strings.HasPrefix(url, "http://") || strings.HasPrefix(url, "https://")
 }
 
 // maxReconnectJitter limits the random part of the pause between two rounds of connection attempts.

@@ -2,14 +2,11 @@ package nats
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
 	"fmt"
 	"io/fs"
 	"log/slog"
-	"net"
 	"slices"
-	"strings"
 	"sync/atomic"
 	"time"
 
@@ -17,6 +14,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/lastgood"
+	"github.com/watchcast/watchcast/internal/natserr"
 )
 
 // Dial connects to one of the NATS servers that url lists, separated by commas, and returns a client. It reconnects
@@ -42,7 +40,7 @@ func Dial(ctx context.Context, url string, options ...nats.Option) (*Client, err
 		err = RedactError(url, err)
 		if errors.Is(err, nats.ErrNoServers) {
 			err = fmt.Errorf("%w; is a node running there?", err)
-		} else if strings.HasPrefix(url, "http") {
+		} else if isHTTP(url) {
 			err = fmt.Errorf("%w; use the node's NATS address, not its HTTP address", err)
 		}
 		return nil, fmt.Errorf("nats: cannot connect to %s: %w", Redact(url), err)
@@ -189,9 +187,7 @@ func (d *dialing) awaitFirstRound(ctx context.Context) (rejection error) {
 
 // isRejection reports whether an attempt to connect has failed because of the login or TLS, so that waiting would not help.
 func isRejection(err error) bool {
-	failed, _ := errors.AsType[*net.OpError](err)
-	return failed != nil && failed.Op == "remote error" || // a TLS alert
-		errors.As(err, new(*tls.CertificateVerificationError)) || errors.As(err, new(tls.RecordHeaderError)) ||
+	return natserr.IsTLSRejection(err) ||
 		errors.As(err, new(*fs.PathError)) || // of a file with credentials
 		slices.ContainsFunc([]error{
 			nats.ErrAuthorization, nats.ErrAuthExpired, nats.ErrAuthRevoked, nats.ErrAccountAuthExpired,

@@ -8,6 +8,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/kverr"
+	"github.com/watchcast/watchcast/internal/natserr"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -80,25 +81,15 @@ func sendError(conn *nats.Conn, m *nats.Msg, err error) error {
 	return err
 }
 
-// forbidden is the error for a missing permission. Its message names the subject.
-type forbidden struct {
-	text string
-	what error // sentinel such as ErrRequestForbidden
-}
-
-func (e *forbidden) Error() string {
-	return fmt.Sprintf("nats: %s: %v", e.text, nats.ErrPermissionViolation)
-}
-func (e *forbidden) Unwrap() error { return e.what }
-
 func requestForbidden(subject string) error {
-	return &forbidden{fmt.Sprintf("this user may not request %s", subject), ErrRequestForbidden}
+	return &natserr.Forbidden{Text: "this user may not request " + subject, Subject: subject, Err: ErrRequestForbidden}
 }
 
 func inboxForbidden(inbox string) error {
-	return &forbidden{fmt.Sprintf("this user may not receive replies on %s; connect with an inbox prefix that the user may subscribe to", inbox), ErrInboxForbidden}
+	text := fmt.Sprintf("this user may not receive replies on %s; connect with an inbox prefix that the user may subscribe to", inbox)
+	return &natserr.Forbidden{Text: text, Err: ErrInboxForbidden}
 }
 
 func ackForbidden(subjects Subjects) error {
-	return &forbidden{fmt.Sprintf("this user may not publish on %s.ack.>, which a large list needs", subjects.KV), ErrAckForbidden}
+	return &natserr.Forbidden{Text: fmt.Sprintf("this user may not publish on %s.ack.>, which a large list needs", subjects.KV), Err: ErrAckForbidden}
 }

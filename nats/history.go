@@ -100,10 +100,13 @@ func (c *Client) historySince(ctx context.Context, pattern string, revision uint
 	}
 }
 
-// isHistoryOff reports whether a request failed because history is off. The code is the same as for an
-// evicted version, so only the text tells them apart.
+// isHistoryOff reports whether a request failed because history is off.
+//
+// WORKAROUND(released nodes): they use the same code for an evicted version, so only the start of the description
+// tells the two apart. TestPurgeAllIncludesDeletedKeys pins it.
 func isHistoryOff(err error) bool {
-	return errors.Is(err, ErrGone) && strings.Contains(err.Error(), "history is off")
+	e, ok := errors.AsType[*Error](err)
+	return ok && errors.Is(e, ErrGone) && strings.HasPrefix(e.Description, "not in the history: history is off")
 }
 
 // explainOldNode replaces the error with which a node without history rejects a header.
@@ -115,6 +118,8 @@ func explainOldNode(err error, header string) error {
 }
 
 // rejectsHeader reports whether a request failed because the node does not support a header.
+//
+// WORKAROUND(released nodes): they have no code for this, so only the start of the description identifies it.
 func rejectsHeader(err error, header string) bool {
 	e, ok := errors.AsType[*Error](err)
 	return ok && e.Code == CodeBadRequest && strings.HasPrefix(e.Description, "header "+strconv.Quote(header)+" is not")

@@ -5,20 +5,19 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strconv"
-	"strings"
 	"time"
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/watchcast/watchcast/internal/natserr"
 	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-// The NATS server's permission errors contain one of these actions, followed by the subject.
+// The actions that need a permission.
 const (
-	toPublish   = "Publish to "
-	toSubscribe = "Subscription to "
+	toPublish   = natserr.Publish
+	toSubscribe = natserr.Subscribe
 )
 
 const (
@@ -32,9 +31,9 @@ const (
 
 // lastDenied reports whether the connection's last error denies this action on this subject. nats.go keeps only the
 // last error.
-func (c *Client) lastDenied(what, subject string) bool {
-	last := c.o.Conn.LastError()
-	return errors.Is(last, nats.ErrPermissionViolation) && strings.Contains(last.Error(), what+strconv.Quote(subject))
+func (c *Client) lastDenied(what natserr.Action, subject string) bool {
+	action, denied := natserr.Denied(c.o.Conn.LastError())
+	return action == what && denied == subject
 }
 
 // denied reports whether the NATS server denied this action on this subject. before is the connection's last error
@@ -42,7 +41,7 @@ func (c *Client) lastDenied(what, subject string) bool {
 //
 // A newer permission error for something else may have overwritten the relevant one. In that case denied probes the
 // permission.
-func (c *Client) denied(ctx context.Context, before error, what, subject string) (denied bool) {
+func (c *Client) denied(ctx context.Context, before error, what natserr.Action, subject string) (denied bool) {
 	// An earlier denial of a subscription still applies, because nothing has renewed it. That of a publish does not.
 	isNew := c.deniedSince(before)
 	if c.lastDenied(what, subject) {
@@ -61,7 +60,7 @@ func (c *Client) denied(ctx context.Context, before error, what, subject string)
 // probePermission tests whether the user may perform an action on a subject. It retries if the NATS server denies
 // something else at the same time. The caller must hold permissionCheck. An error means that there is no connection
 // or that ctx has ended.
-func (c *Client) probePermission(ctx context.Context, what, subject string) (denied bool, err error) {
+func (c *Client) probePermission(ctx context.Context, what natserr.Action, subject string) (denied bool, err error) {
 	for range maxPermissionProbes {
 		before := c.o.Conn.LastError()
 		if err := c.tryAction(ctx, what, subject); err != nil {
@@ -85,7 +84,7 @@ func (c *Client) deniedSince(before error) bool {
 
 // tryAction publishes or subscribes without any effect, so that the NATS server reports a missing
 // permission.
-func (c *Client) tryAction(ctx context.Context, what, subject string) error {
+func (c *Client) tryAction(ctx context.Context, what natserr.Action, subject string) error {
 	if what == toPublish {
 		if err := c.o.Conn.PublishMsg(&nats.Msg{Subject: subject, Header: nats.Header{headerPermissionProbe: {""}}}); err != nil {
 			return err
@@ -117,7 +116,7 @@ func (c *Client) checkSubscriptions(ctx context.Context, before error, events st
 
 func subscribeError(subject string, err error) error {
 	if errors.Is(err, nats.ErrPermissionViolation) {
-		return fmt.Errorf("nats: this user may not subscribe to %s: %w", subject, err)
+		return &natserr.Forbidden{Text: "this user may not subscribe to " + subject, Subject: subject, Err: err}
 	}
 	return fmt.Errorf("nats: subscribe to %s: %w", subject, err)
 }
@@ -141,7 +140,7 @@ const maxProbedSubjects = 100
 func (t *revokedSubs) check(ctx context.Context, c *Client) {
 	if last := c.o.Conn.LastError(); last != t.last {
 		t.last = last
-		if subject := deniedSubscription(last); subject != "" { // nats.go knows only the last one of several
+		if action, subject := natserr.Denied(last); action == toSubscribe { // nats.go knows only the last one of several
 			t.bundles = t.bundles || !isInbox(subject) // see findInbox
 			t.examine(ctx, c, subject)
 		}
@@ -221,16 +220,6 @@ func (c *Client) deniedSubjects(ctx context.Context, subjects []string) (refused
 		}
 	}
 	return refused, nil
-}
-
-// deniedSubscription returns the subject of the subscription that err denies, or "".
-func deniedSubscription(err error) (subject string) {
-	if !errors.Is(err, nats.ErrPermissionViolation) {
-		return ""
-	}
-	_, quoted, _ := strings.Cut(err.Error(), toSubscribe)
-	fmt.Sscanf(quoted, "%q", &subject)
-	return subject
 }
 
 // subscribed returns the distinct subjects that the client and its watches subscribe to.

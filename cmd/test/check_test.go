@@ -71,6 +71,7 @@ func TestCheck(t *testing.T) {
 		{"no directory for backups", nil, []string{"--data", missing, "--backup-dir", missing}, []string{`--backup-dir: cannot keep backups in .*: no such file or directory; create the directory, or mount its disk`}},
 		{"a directory below a file", nil, []string{"--data", filepath.Join(config, "x")}, []string{`data directory .*config\.yaml/x: not writable`}},
 		{"no room for changes", nil, []string{"--dev", "--ring-events=-1", "--watch-buffer=-1"}, []string{`--ring-events is -1`, `--watch-buffer is -1`}},
+		{"a flag in a path", nil, []string{"--dev", "--config", missing + "--max-payload", "--max-payload", "5"}, []string{`no such file`, `--max-payload is 5`}},
 		{"no file", nil, []string{"--dev", "--config", missing, "--max-payload", "5"}, []string{`no such file`, `--max-payload is 5`}},
 	} {
 		t.Run(c.name, func(t *testing.T) {

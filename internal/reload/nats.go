@@ -11,6 +11,7 @@ import (
 	natsgo "github.com/nats-io/nats.go"
 	"github.com/nats-io/nkeys"
 
+	"github.com/watchcast/watchcast/internal/kverr"
 	"github.com/watchcast/watchcast/internal/textfile"
 )
 
@@ -113,10 +114,24 @@ func TLS(cert, key, ca string) natsgo.Option {
 		trusted natsgo.RootCAsHandler
 	)
 	if cert != "" {
-		own = func() (tls.Certificate, error) { return textfile.KeyPair(cert, key) }
+		own = func() (tls.Certificate, error) {
+			pair, err := textfile.KeyPair(cert, key)
+			return pair, tlsError(err)
+		}
 	}
 	if ca != "" {
-		trusted = func() (*x509.CertPool, error) { return textfile.CertPool(ca) }
+		trusted = func() (*x509.CertPool, error) {
+			pool, err := textfile.CertPool(ca)
+			return pool, tlsError(err)
+		}
 	}
 	return natsgo.ClientTLSConfig(own, trusted)
+}
+
+// tlsError makes an error match [natsgo.ErrTLS]. It returns nil for nil.
+func tlsError(err error) error {
+	if err == nil {
+		return nil
+	}
+	return kverr.New(err.Error(), errors.Join(natsgo.ErrTLS, err))
 }

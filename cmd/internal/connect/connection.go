@@ -16,6 +16,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/certs"
+	"github.com/watchcast/watchcast/internal/natserr"
 	"github.com/watchcast/watchcast/internal/reload"
 	"github.com/watchcast/watchcast/nats"
 )
@@ -148,7 +149,7 @@ func (c *ServerFlags) attemptTimeout() time.Duration {
 }
 
 // connect returns a connection that reconnects indefinitely.
-func (c *ServerFlags) connect(reporter *Reporter) (*natsgo.Conn, error) {
+func (c *ServerFlags) connect(subjects nats.Subjects, reporter *Reporter) (*natsgo.Conn, error) {
 	options, err := c.options(reporter)
 	if err != nil {
 		return nil, UsageErrorf("%s", ErrorText(err))
@@ -169,14 +170,7 @@ func (c *ServerFlags) connect(reporter *Reporter) (*natsgo.Conn, error) {
 			reporter.Printf("reconnected to %s", conn.ConnectedUrlRedacted())
 		}),
 		natsgo.ErrorHandler(func(_ *natsgo.Conn, _ *natsgo.Subscription, err error) {
-			// These errors are reported elsewhere: a watch reports what a slow consumer lost, and a rejected
-			// request returns its error, unless the client retried it on another node.
-			refused := errors.Is(err, natsgo.ErrPermissionViolation) && strings.Contains(err.Error(), "Publish to ")
-			// The client also probes the default inbox before it uses the private one, and a request fails if it has neither.
-			refused = refused || errors.Is(err, natsgo.ErrPermissionViolation) && strings.Contains(err.Error(), `Subscription to "`+defaultInbox)
-			refused = refused || errors.Is(err, natsgo.ErrPermissionViolation) && strings.Contains(err.Error(), "."+probeToken+`"`)
-			// A rejected login also fails the next attempt to reconnect.
-			if !refused && !errors.Is(err, natsgo.ErrSlowConsumer) && !errors.Is(err, natsgo.ErrAuthorization) {
+			if !reportedElsewhere(err, subjects) {
 				reporter.WarnOnce(err.Error())
 			}
 		}),
@@ -190,6 +184,18 @@ func (c *ServerFlags) connect(reporter *Reporter) (*natsgo.Conn, error) {
 		return nil, fmt.Errorf("cannot connect to %s: %w%s", nats.Redact(c.Server), err, c.hint(err))
 	}
 	return conn, nil
+}
+
+// reportedElsewhere reports whether an asynchronous error of the connection needs no warning of its own.
+func reportedElsewhere(err error, subjects nats.Subjects) bool {
+	switch action, subject := natserr.Denied(err); action {
+	case natserr.Publish: // the request returns its error, unless the client retried it on another node
+		return true
+	case natserr.Subscribe: // the client probes the default inbox before it uses the private one, and a request fails if it has neither
+		return strings.HasPrefix(subject, defaultInbox) || isProbe(subject, subjects)
+	}
+	// A watch reports what a slow consumer lost, and a rejected login also fails the next attempt to reconnect.
+	return errors.Is(err, natsgo.ErrSlowConsumer) || errors.Is(err, natsgo.ErrAuthorization)
 }
 
 // hint returns a remedy for a connection error.
@@ -221,7 +227,7 @@ func rejectionAdvice(err error) string {
 		return "; the server does not start with TLS: omit --tlsfirst"
 	case errors.Is(err, natsgo.ErrAuthorization), errors.Is(err, natsgo.ErrAuthExpired):
 		return "; pass --user and --password, --creds or --nkey"
-	case strings.Contains(err.Error(), "certificate"), strings.Contains(err.Error(), "tls:"):
+	case natserr.IsTLSRejection(err):
 		return "; see --certs, or --tlsca, --tlscert and --tlskey"
 	}
 	return ""

@@ -41,6 +41,7 @@ func ParseFlags(f any, name, text, dashes string, args []string, stdout, stderr 
 	}, durationMapper())
 	switch {
 	case err != nil:
+		// WORKAROUND(alecthomas/kong): remove when these errors have types. The user's text comes after the prefixes.
 		switch text := err.Error(); {
 		case strings.HasPrefix(text, "unknown flag"):
 			if !strings.HasPrefix(text, "unknown flag --") {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"os"
 	"strings"
 	"testing"
@@ -21,7 +22,7 @@ func init() { rejectionTimeout = time.Millisecond }
 func TestRejectionIsRepeatedEveryMinute(t *testing.T) {
 	t.Parallel()
 	start := time.Now()
-	for _, err := range []error{natsgo.ErrAuthorization, errors.New("remote error: tls: expired certificate")} {
+	for _, err := range []error{natsgo.ErrAuthorization, &net.OpError{Op: "remote error", Err: errors.New("tls: expired certificate")}} {
 		var out strings.Builder
 		r := &rejections{reporter: NewReporter("run", &out)}
 		for s := range 150 {

@@ -3,7 +3,6 @@ package connect
 import (
 	"context"
 	"errors"
-	"regexp"
 	"strings"
 	"time"
 
@@ -11,31 +10,27 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/kverr"
+	"github.com/watchcast/watchcast/internal/natserr"
+	"github.com/watchcast/watchcast/nats"
 )
-
-// denial matches the client's message for a forbidden subject, also inside the text of another error.
-var denial = regexp.MustCompile(`(?:nats: )?this user may not (?:request|subscribe to) (\S+): ` + regexp.QuoteMeta(natsgo.ErrPermissionViolation.Error()))
 
 // rightsTimeout limits the request for the user's rights, to which older nodes and external NATS do not reply.
 const rightsTimeout = 2 * time.Second
 
 // Explain restates a permission error in terms of key prefixes, if the user has keys. It returns other errors unchanged.
 func (s *Session) Explain(ctx context.Context, err error) error {
-	if err == nil {
-		return nil
-	}
-	match := denial.FindStringSubmatch(err.Error())
-	if match == nil {
+	denied, ok := errors.AsType[*natserr.Forbidden](err)
+	if !ok || denied.Subject == "" {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, rightsTimeout)
 	defer cancel()
 	rights, unknown := s.Rights(ctx)
-	reason := rights.Explain(s.subjects, match[1])
+	reason := rights.Explain(s.subjects, denied.Subject)
 	if unknown != nil || reason == "" {
 		return err
 	}
-	return kverr.New(strings.Replace(err.Error(), match[0], reason, 1), err)
+	return kverr.New(strings.Replace(err.Error(), denied.Error(), reason, 1), err)
 }
 
 // MayRead reports whether the user can probably read a key and all keys under it, for reads that are only advisory.
@@ -64,3 +59,7 @@ func (s *Session) MayRead(ctx context.Context, key string) bool {
 
 // probeToken ends the subjects that [Session.MayRead] subscribes to. Nothing is published to them.
 const probeToken = "_probe"
+
+func isProbe(subject string, s nats.Subjects) bool {
+	return strings.HasPrefix(subject, strings.TrimSuffix(s.AllBundles(), ">")) && strings.HasSuffix(subject, "."+probeToken)
+}

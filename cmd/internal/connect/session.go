@@ -42,7 +42,7 @@ func Open(c ServerFlags, s SubjectFlags, reporter *Reporter, o nats.ClientOption
 	if err != nil {
 		return nil, UsageErrorf("%s", ErrorText(err))
 	}
-	conn, err := c.connect(reporter)
+	conn, err := c.connect(roots, reporter)
 	if err != nil {
 		return nil, err
 	}

@@ -199,6 +199,8 @@ const leaderAttempts = 50
 
 // untilLeader sends a request that only the leader accepts. It retries while followers reject it, which changes nothing,
 // because --http may be a load balancer that chooses another node each time.
+//
+// WORKAROUND(released nodes): they have no code for this rejection, so only the start of the body identifies it.
 func untilLeader(send func() (*http.Response, error)) (*http.Response, error) {
 	for attempt := 1; ; attempt++ {
 		resp, err := send()
@@ -216,6 +218,7 @@ var (
 	errHungUp     = errors.New("hung up before it responded") // the request may have been applied
 )
 
+// WORKAROUND(net/http): its server reports a request without TLS only as a 400 with this body.
 const wantsTLS = "Client sent an HTTP request to an HTTPS server."
 
 // ask sends a request without a body.
@@ -251,7 +254,7 @@ func explainRequestError(addr string, err error) error {
 	switch {
 	case untrusted:
 		return fmt.Errorf("the certificate of the server at %s is not trusted: %w; see --http-ca, --http-tls-cert and --certs", addr, certErr.Err)
-	case err != nil && strings.Contains(err.Error(), "server gave HTTP response to HTTPS client"): // there is no error value for this
+	case errors.Is(err, http.ErrSchemeMismatch):
 		return fmt.Errorf("the server at %s does not use TLS; omit --http-ca and --http-tls-cert, or --certs", addr)
 	case errors.Is(err, errOtherCertificate):
 		return fmt.Errorf("the server at %s is not the node: %w; see --http-ca and --http-tls-cert", addr, urlErr.Err)

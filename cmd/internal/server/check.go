@@ -65,8 +65,10 @@ type settings struct {
 	lenient bool     // unknown keys in the file have been reported, so ignore them
 }
 
+// WORKAROUND(alecthomas/kong): remove when its errors identify the flag. The patterns match only the start of a message,
+// because a value or a path follows. TestCheck pins them.
 var (
-	flagIn     = regexp.MustCompile(`--([a-z][a-z-]*)`)
+	flagIn     = regexp.MustCompile(`^(?:unknown flag )?--([a-z][a-z-]*)`)
 	argumentIn = regexp.MustCompile(`^unexpected argument (\S+)`)
 )
 

@@ -11,6 +11,7 @@ import (
 	natsgo "github.com/nats-io/nats.go"
 	"github.com/nats-io/nuid"
 
+	"github.com/watchcast/watchcast/internal/natserr"
 	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/nats/protocol"
@@ -84,7 +85,7 @@ func hint(err error) string {
 	switch {
 	case errors.Is(err, natsgo.ErrAuthorization), errors.Is(err, natsgo.ErrAuthExpired):
 		return "; put the user and password in the --server URL"
-	case strings.Contains(err.Error(), "certificate"):
+	case natserr.IsTLSRejection(err):
 		return "; set SSL_CERT_FILE to the file with the server's CA, and check the host in --server"
 	}
 	return "; is a node running there?"

@@ -9,7 +9,6 @@ import (
 	"net/http"
 	"os/exec"
 	"regexp"
-	"strings"
 	"syscall"
 	"time"
 
@@ -59,11 +58,10 @@ func (p Program) restart(ctx context.Context, args []string, stdout, stderr io.W
 	})
 	if err != nil {
 		if ctx.Err() != nil {
-			text := "interrupted"
-			if strings.HasSuffix(err.Error(), nodeDown) {
-				text += nodeDown
+			down := errors.Is(err, errNodeDown)
+			if err = errors.New("interrupted"); down {
+				err = fmt.Errorf("%w; %w", err, errNodeDown)
 			}
-			err = errors.New(text)
 		}
 		report(err)
 		return cli.Failed
@@ -115,7 +113,7 @@ func (f httpFlags) inTurn(ctx context.Context, report func(error), restart func(
 	if askReady(asked, f) == nil {
 		t.release(ctx)
 	} else { // it may be about to exit, so it keeps its turn until the key expires
-		err = fmt.Errorf("%w%s", err, nodeDown)
+		err = fmt.Errorf("%w; %w", err, errNodeDown)
 	}
 	return err
 }
@@ -135,7 +133,7 @@ func notReadyError(err error, after time.Duration) error {
 // exitTimeout is how long the old process may keep running after the restart command has exited.
 const exitTimeout = 5 * time.Second
 
-const nodeDown = "; the node is down or not ready: make sure that it starts, because other nodes are waiting for it"
+var errNodeDown = errors.New("the node is down or not ready: make sure that it starts, because other nodes are waiting for it")
 
 var startTime = regexp.MustCompile(`(?m)^process_start_time_seconds (\S+)$`)
 

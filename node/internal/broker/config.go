@@ -127,9 +127,9 @@ func parseConfig(file string, s nats.Subjects) (*Config, error) {
 	settings := plain(parsed).(map[string]any)
 	o := &server.Options{}
 	if err := withoutKeysErrors(options(o), parsed); err != nil {
-		if text := err.Error(); strings.Contains(text, "failed to parse private key") {
+		if badKey.MatchString(err.Error()) {
 			err = fmt.Errorf("%w; the NATS server needs the key without a passphrase", err)
-		} else if strings.Contains(text, "PEM data") || strings.Contains(text, "failed to parse") {
+		} else if badPEM.MatchString(err.Error()) {
 			err = fmt.Errorf("%w; the NATS server needs certificates and keys saved as UTF-8 without a byte order mark", err)
 		}
 		return nil, err
@@ -154,6 +154,13 @@ func parseConfig(file string, s nats.Subjects) (*Config, error) {
 	}
 	return &Config{file: file, subjects: s, text: data, options: o, settings: settings, passwords: passwords}, nil
 }
+
+// WORKAROUND(nats-io/nats-server): remove when its parser wraps the errors of crypto/tls. The patterns match only the end of a
+// message, where no path appears. TestPEMAdvice pins them.
+var (
+	badKey = regexp.MustCompile(`(?m): tls: failed to parse private key$`)
+	badPEM = regexp.MustCompile(`(?m): (tls: failed to find any PEM data in (certificate|key) input|failed to parse root ca certificate)$`)
+)
 
 // configReaders returns nats-server's two parsers for the file: one into a tree of settings, and one into
 // options. nats-server rejects a byte order mark, so if the file has one, they parse the decoded text instead.

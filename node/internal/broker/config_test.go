@@ -2,12 +2,14 @@ package broker
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 	"unicode/utf16"
 
+	"github.com/watchcast/watchcast/internal/certs"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
@@ -66,6 +68,30 @@ func TestConfigEncodings(t *testing.T) {
 		_, err := ReadConfig(configFile(t, c.saved), nats.Subjects{})
 		if !errors.Is(err, errs.ErrConfig) || !strings.Contains(err.Error(), c.says) {
 			t.Errorf("%s: %v; want %q", how, err, c.says)
+		}
+	}
+}
+
+// TestPEMAdvice: the advice follows from what is wrong with a certificate or key, and never from a file's name.
+func TestPEMAdvice(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	if _, err := certs.OpenAuthority(dir); err != nil {
+		t.Fatal(err)
+	}
+	cert, key, empty := filepath.Join(dir, "ca.pem"), filepath.Join(dir, "ca.key"), configFile(t, "")
+	locked := configFile(t, "-----BEGIN ENCRYPTED PRIVATE KEY-----\nAAAA\n-----END ENCRYPTED PRIVATE KEY-----\n")
+	const encoding = "certificates and keys saved as UTF-8 without a byte order mark"
+	for _, c := range []struct{ cert, key, ca, advice string }{
+		{empty, key, cert, encoding},
+		{cert, empty, cert, encoding},
+		{cert, key, empty, encoding},
+		{cert, locked, cert, "the key without a passphrase"},
+		{cert, filepath.Join(dir, "PEM data: tls: failed to parse private key"), cert, ""},
+	} {
+		_, err := ReadConfig(configFile(t, fmt.Sprintf("tls {cert_file: %q, key_file: %q, ca_file: %q}", c.cert, c.key, c.ca)), nats.Subjects{})
+		if _, advice, _ := strings.Cut(fmt.Sprint(err), "; the NATS server needs "); err == nil || advice != c.advice {
+			t.Errorf("error = %v, want the advice %q", err, c.advice)
 		}
 	}
 }

@@ -122,6 +122,8 @@ const keysExample = `write it as keys: {write: ["shop"], read: ["flags"]}`
 // withoutKeysErrors removes the errors about users' keys settings from the result of nats-server's option
 // parser, which fills in the options regardless. It compares positions, so that keys anywhere else remains an
 // error. Warnings are dropped, as in [server.ProcessConfigFile].
+//
+// WORKAROUND(nats-io/nats-server): remove the comparison of whole messages when the parser's errors expose their field.
 func withoutKeysErrors(err error, tree map[string]any) error {
 	all, ok := err.(interface{ Errors() []error })
 	if !ok {

@@ -89,13 +89,14 @@ func natsServer(b *Broker) *server.Server { return b.Server.(*server.Server) }
 // briefly hold an address that checkFree has just released, in which case startServer retries.
 func (b *Broker) startServer() error {
 	for {
-		err := b.tryServer()
-		if err == nil || errors.Is(err, syscall.EADDRINUSE) || !strings.Contains(err.Error(), syscall.EADDRINUSE.Error()) {
-			return err // checkFree's error wraps the errno, while nats-server's has only the text
+		if err := b.tryServer(); !errors.Is(err, errAddressTaken) {
+			return err
 		}
 		b.stopServer()
 	}
 }
+
+var errAddressTaken = errors.New("node: an address of the NATS server was taken just after it was checked")
 
 func (b *Broker) tryServer() error {
 	e := &b.options.Embedded
@@ -155,6 +156,10 @@ func (b *Broker) ready(fatal <-chan string) error {
 		ok := b.Server.ReadyForConnections(startPoll)
 		select {
 		case text := <-fatal:
+			// WORKAROUND(nats-io/nats-server): remove when Start returns an error. TestAddressTakenAfterCheck pins the text.
+			if strings.HasSuffix(strings.TrimSuffix(text, `"`), ": "+syscall.EADDRINUSE.Error()) {
+				return errAddressTaken
+			}
 			return fmt.Errorf("%w: NATS server: %s", errs.ErrListen, text)
 		default:
 		}

@@ -5,13 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
 	natsgo "github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/internal/logging"
+	"github.com/watchcast/watchcast/internal/natserr"
 	"github.com/watchcast/watchcast/nats"
 )
 
@@ -57,12 +57,11 @@ func (s *rejectedSubscriptions) follow(conn *natsgo.Conn) {
 }
 
 func (s *rejectedSubscriptions) note(err error) {
-	subject := anySubject
-	if !errors.Is(err, natsgo.ErrMaxSubscriptionsExceeded) {
-		_, quoted, _ := strings.Cut(err.Error(), "Subscription to ")
-		if _, scan := fmt.Sscanf(quoted, "%q", &subject); scan != nil || !errors.Is(err, natsgo.ErrPermissionViolation) {
-			return
-		}
+	action, subject := natserr.Denied(err)
+	if errors.Is(err, natsgo.ErrMaxSubscriptionsExceeded) {
+		subject = anySubject
+	} else if action != natserr.Subscribe {
+		return
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()

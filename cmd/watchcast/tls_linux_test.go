@@ -1,0 +1,89 @@
+package main
+
+import (
+	"fmt"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/clitest"
+	"github.com/watchcast/watchcast/internal/testing/freeport"
+)
+
+// tlsNode is a node whose NATS and HTTP listeners use TLS, with the users admin and app.
+type tlsNode struct {
+	t             *testing.T
+	ca, nats, web string
+	args          []string
+}
+
+func newTLSNode(t *testing.T) *tlsNode {
+	t.Helper()
+	dir := filepath.Join(t.TempDir(), "certs")
+	clitest.MustRun(t, nil, cli.OK, "certs", dir, "--peers", "n1=127.0.0.1")
+	cert, key := filepath.Join(dir, "n1", "node.pem"), filepath.Join(dir, "n1", "node.key")
+	config := clitest.TempFile(t, "nats.conf", fmt.Sprintf(`tls {cert_file: %q, key_file: %q}
+		authorization { users = [{user: admin, password: secret}, {user: app, password: secret, keys: {write: "app"}}] }`, cert, key))
+	n := &tlsNode{t: t, ca: filepath.Join(dir, "ca.pem"), nats: freeport.Address(t), web: freeport.Address(t)}
+	n.args = []string{
+		"node", "--data", t.TempDir(), "--nats", n.nats, "--nats-config", config, "--http", n.web, "--http-tls-cert", cert, "--http-tls-key", key,
+	}
+	return n
+}
+
+func (n *tlsNode) start() *clitest.Process {
+	n.t.Helper()
+	p := clitest.StartProcess(n.t, nil, n.args...)
+	p.AwaitReady()
+	return p
+}
+
+// client returns the environment of a client, with the URL that the node recommends.
+func (n *tlsNode) client(more ...string) []string {
+	return append([]string{"NATS_URL=tls://" + n.nats, "WATCHCAST_TLSCA=" + n.ca, "WATCHCAST_USER=app", "WATCHCAST_PASSWORD=secret"}, more...)
+}
+
+// TestOutageWithTLS: with a tls:// URL, run starts from its cache file, sync, lock and hold wait for the node, and watch
+// reconnects. They still exit if the certificate is not trusted, which waiting would not change.
+func TestOutageWithTLS(t *testing.T) {
+	t.Parallel()
+	n, dir := newTLSNode(t), t.TempDir()
+	var (
+		run   = []string{"run", "app.>", "--cache", filepath.Join(dir, "cache"), "--", "printenv", "COLOR"}
+		watch = []string{"watch", "app.>"}
+		sync  = []string{"sync", "app.>", filepath.Join(dir, "app.env"), "--", "echo", "synced"}
+		lock  = []string{"lock", "app.job", "--", "echo", "locked"}
+		hold  = []string{"hold", "app.address", "here"}
+	)
+	node := n.start()
+	clitest.MustRun(t, n.client(), cli.OK, "put", "app.color", "blue")
+	clitest.MustRun(t, n.client(), cli.OK, run...)
+	watching := clitest.StartProcess(t, n.client(), watch...)
+	watching.AwaitStdout("blue")
+	node.Kill()
+
+	waiting := func(args []string) *clitest.Process {
+		p := clitest.StartProcess(t, n.client("NATS_URL=tls://"+n.nats+"/certificate"), args...) // no word in a URL matters
+		p.AwaitStderr("is a node running there")
+		return p
+	}
+	syncing, locking := waiting(sync), waiting(lock)
+	waiting(hold)
+	if out, _ := clitest.MustRun(t, n.client(), cli.OK, run...); out != "blue\n" {
+		t.Errorf("run printed %q, want blue", out)
+	}
+	n.start()
+	syncing.AwaitStdout("synced")
+	locking.AwaitStdout("locked")
+	watching.AwaitStdout("app.address")
+	syncing.Stop()
+
+	for _, ca := range []string{newTLSNode(t).ca, clitest.TempFile(t, "ca.pem", "invalid")} {
+		for _, args := range [][]string{run, watch, sync, lock, hold} {
+			if _, said := clitest.MustRun(t, n.client("WATCHCAST_TLSCA="+ca), cli.Failed, args...); !strings.Contains(said, "see --certs, or --tlsca") {
+				t.Errorf("%s printed %q, want advice about certificates", args[0], said)
+			}
+		}
+	}
+}
