@@ -11,7 +11,7 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 )
 
-// tlsNode is a node whose NATS and HTTP listeners use TLS, with the users admin and app.
+// tlsNode is a node whose NATS and HTTP listeners use TLS.
 type tlsNode struct {
 	t             *testing.T
 	ca, nats, web string
@@ -24,7 +24,8 @@ func newTLSNode(t *testing.T) *tlsNode {
 	clitest.MustRun(t, nil, cli.OK, "certs", dir, "--peers", "n1=127.0.0.1")
 	cert, key := filepath.Join(dir, "n1", "node.pem"), filepath.Join(dir, "n1", "node.key")
 	config := clitest.TempFile(t, "nats.conf", fmt.Sprintf(`tls {cert_file: %q, key_file: %q}
-		authorization { users = [{user: admin, password: secret}, {user: app, password: secret, keys: {write: "app"}}] }`, cert, key))
+		authorization { users = [{user: admin, password: secret}, {user: app, password: secret, keys: {write: "app"}},
+			{user: single, password: secret, permissions: {publish: ["kv.list.app", "kv.put.app.>", "kv.delete.app.>"]}}] }`, cert, key))
 	n := &tlsNode{t: t, ca: filepath.Join(dir, "ca.pem"), nats: freeport.Address(t), web: freeport.Address(t)}
 	n.args = []string{
 		"node", "--data", t.TempDir(), "--nats", n.nats, "--nats-config", config, "--http", n.web, "--http-tls-cert", cert, "--http-tls-key", key,
@@ -84,6 +85,49 @@ func TestOutageWithTLS(t *testing.T) {
 			if _, said := clitest.MustRun(t, n.client("WATCHCAST_TLSCA="+ca), cli.Failed, args...); !strings.Contains(said, "see --certs, or --tlsca") {
 				t.Errorf("%s printed %q, want advice about certificates", args[0], said)
 			}
+		}
+	}
+}
+
+// TestAdminCommandsShareClientSettings: admin commands accept --tlsca, and restore --only writes to the cluster in
+// NATS_URL, with the rights of its user, unless it is told to use HTTP.
+func TestAdminCommandsShareClientSettings(t *testing.T) {
+	t.Parallel()
+	n, file := newTLSNode(t), filepath.Join(t.TempDir(), "state.backup")
+	n.start()
+	admin := n.client("WATCHCAST_USER=admin")
+	overHTTP := []string{"--http", n.web, "--tlsca", n.ca}
+	for _, key := range []string{"app.a", "app.b", "other"} {
+		clitest.MustRun(t, admin, cli.OK, "put", key, "old")
+	}
+	for _, command := range [][]string{{"health"}, {"status"}, {"members"}, {"retention"}, {"backup", file}} {
+		clitest.MustRun(t, nil, cli.OK, append(command, overHTTP...)...)
+	}
+
+	nowhere := "NATS_URL=nats://" + freeport.Address(t)
+	for _, c := range []struct {
+		name string
+		env  []string
+		args []string
+	}{
+		{"NATS_URL", n.client(), nil},
+		{"WATCHCAST_SERVER", n.client(nowhere, "WATCHCAST_SERVER="+n.nats), nil},
+		{"flags", []string{"NATS_URL=" + n.nats}, []string{"--tlsca", n.ca, "--user", "app", "--password", "secret"}},
+		{"user without batches", n.client("WATCHCAST_USER=single"), nil},
+		{"--http", []string{nowhere}, overHTTP},
+		{"WATCHCAST_HTTP", []string{nowhere, "WATCHCAST_HTTP=" + n.web}, overHTTP[2:]},
+	} {
+		clitest.MustRun(t, admin, cli.OK, "put", "app.a", "new")
+		clitest.MustRun(t, admin, cli.OK, "delete", "app.b")
+		clitest.MustRun(t, admin, cli.OK, "put", "app.c", "new")
+		out, _ := clitest.MustRun(t, c.env, cli.OK, append([]string{"restore", "--only", "app.>", "--delete", file}, c.args...)...)
+		if keys, _ := clitest.MustRun(t, admin, cli.OK, "list", "app.>"); keys != "app.a  old\napp.b  old\n" {
+			t.Errorf("%s: restore printed %q, and the keys are %q; want the old ones", c.name, out, keys)
+		}
+	}
+	for want, env := range map[string][]string{"you may read only under app": n.client(), "to restore over HTTP instead, pass --http": {nowhere}} {
+		if _, said := clitest.MustRun(t, env, cli.Failed, "restore", "--only", "other", file); !strings.Contains(said, want) {
+			t.Errorf("restore printed %q, want %q", said, want)
 		}
 	}
 }

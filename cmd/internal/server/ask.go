@@ -38,7 +38,7 @@ type httpFlags struct {
 	Password     string       `env:"WATCHCAST_HTTP_PASSWORD" placeholder:"TEXT" help:"Password for --user. Prefer --password-file or WATCHCAST_HTTP_PASSWORD, which other users cannot see."`
 	PasswordFile string       `env:"WATCHCAST_HTTP_PASSWORD_FILE" placeholder:"FILE" help:"File containing the password for --user."`
 	Cert         string       `name:"http-tls-cert" placeholder:"FILE" help:"The node's --http-tls-cert. Enables TLS and accepts only this certificate."`
-	CA           string       `name:"http-ca" placeholder:"FILE" help:"CA of the node's certificate, which must be valid for the host in --http. Enables TLS."`
+	CA           string       `name:"http-ca" aliases:"tlsca" placeholder:"FILE" help:"CA of the node's certificate, which must be valid for the host in --http. Enables TLS. --tlsca means the same."`
 }
 
 // checkTimeout rejects a --timeout that is not positive. example is a valid value for the message.
@@ -255,7 +255,7 @@ func explainRequestError(addr string, err error) error {
 	case untrusted:
 		return fmt.Errorf("the certificate of the server at %s is not trusted: %w; see --http-ca, --http-tls-cert and --certs", addr, certErr.Err)
 	case errors.Is(err, http.ErrSchemeMismatch):
-		return fmt.Errorf("the server at %s does not use TLS; omit --http-ca and --http-tls-cert, or --certs", addr)
+		return fmt.Errorf("the server at %s does not use TLS; omit --http-ca and --http-tls-cert, or --tlsca, or --certs", addr)
 	case errors.Is(err, errOtherCertificate):
 		return fmt.Errorf("the server at %s is not the node: %w; see --http-ca and --http-tls-cert", addr, urlErr.Err)
 	case errors.As(err, &op) && op.Op == "dial" && !op.Timeout():

@@ -55,6 +55,12 @@ func (f *restoreFlags) restoreOnly(ctx context.Context, name string, stdout, std
 		report("no key in %s matches %s; nothing was changed", f.File, *f.Only)
 		return cli.NotFound
 	}
+	if err == nil && f.overNATS {
+		if code, done := f.connect(name, stderr); done {
+			return code
+		}
+		defer f.session.Close()
+	}
 	var d *keys.Differences
 	if err == nil {
 		d, err = f.compare(ctx, wanted, expired)
@@ -157,6 +163,9 @@ func (f *restoreFlags) compare(ctx context.Context, wanted map[string]nats.Chang
 
 // list calls do for each key of the cluster that matches a pattern.
 func (f *restoreFlags) list(ctx context.Context, pattern string, do func(nats.Change)) error {
+	if f.overNATS {
+		return f.listOverNATS(ctx, pattern, do)
+	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	abort := func() { cancel(errStalled) }
@@ -227,25 +236,15 @@ func (f *restoreFlags) write(ctx context.Context, d *keys.Differences, report fu
 
 // batch is a [batches.Sender]. If a single key has changed since the comparison, batch adds it to skipped and succeeds.
 func (f *restoreFlags) batch(ctx context.Context, batch []nats.Operation, skipped map[string]bool) (batches.Retry, error) {
-	body, err := protocol.EncodeBatch(batch)
-	if err != nil {
-		return batches.Never, err
+	send := f.sendOverHTTP
+	if f.overNATS {
+		send = f.sendOverNATS
 	}
-	req, err := f.request(ctx, http.MethodPost, "/v1/batch", bytes.NewReader(body))
-	if err != nil {
-		return batches.Never, err
-	}
-	resp, err := f.do(req)
-	if err != nil {
-		return batches.Never, err
-	}
-	defer resp.Body.Close()
-	if resp.StatusCode == http.StatusOK {
-		return batches.Never, nil
-	}
-	code, err := f.keysError(resp)
+	code, err := send(ctx, batch)
 	changed, long := code == "conflict" || code == "not_found", code == "too_large"
 	switch {
+	case code == batchForbidden:
+		return batches.OneByOne, err
 	case len(batch) > 1 && (changed || long):
 		return batches.InHalves, err
 	case changed:
@@ -255,6 +254,27 @@ func (f *restoreFlags) batch(ctx context.Context, batch []nats.Operation, skippe
 		err = fmt.Errorf("%s: %w", fanout.SubjectForm(batch[0].Key), err)
 	}
 	return batches.Never, err
+}
+
+// sendOverHTTP applies a batch. If the node rejects it, code is the name of the error's [protocol.Code].
+func (f *restoreFlags) sendOverHTTP(ctx context.Context, batch []nats.Operation) (code string, err error) {
+	body, err := protocol.EncodeBatch(batch)
+	if err != nil {
+		return "", err
+	}
+	req, err := f.request(ctx, http.MethodPost, "/v1/batch", bytes.NewReader(body))
+	if err != nil {
+		return "", err
+	}
+	resp, err := f.do(req)
+	if err != nil {
+		return "", err
+	}
+	defer resp.Body.Close()
+	if resp.StatusCode == http.StatusOK {
+		return "", nil
+	}
+	return f.keysError(resp)
 }
 
 // keysError returns the code and the error in a response from the key endpoints.

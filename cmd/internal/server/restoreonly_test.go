@@ -18,6 +18,11 @@ import (
 // TestRestoreOnlySkipsChangedKeys: a key that another client changes during the restore keeps its new value.
 func TestRestoreOnlySkipsChangedKeys(t *testing.T) {
 	t.Parallel()
+	t.Run("HTTP", func(t *testing.T) { testSkipsChangedKeys(t, false) })
+	t.Run("NATS", func(t *testing.T) { testSkipsChangedKeys(t, true) })
+}
+
+func testSkipsChangedKeys(t *testing.T, overNATS bool) {
 	n, ctx := nodetest.Start(t), t.Context()
 	var keys []string
 	for i := range 300 {
@@ -28,6 +33,12 @@ func TestRestoreOnlySkipsChangedKeys(t *testing.T) {
 	}
 	f := &restoreFlags{File: filepath.Join(t.TempDir(), "state.backup"), httpFlags: httpFlags{HTTP: n.HTTPURL()}}
 	f.Only = new("app.>")
+	if f.overNATS, f.natsArgs = overNATS, []string{"--server", n.NATSURL()}; overNATS {
+		if _, failed := f.connect("restore", t.Output()); failed {
+			t.FailNow()
+		}
+		defer f.session.Close()
+	}
 	b := backupFlags{File: f.File, httpFlags: f.httpFlags}
 	if _, _, err := b.run(ctx); err != nil {
 		t.Fatal(err)
