@@ -101,7 +101,7 @@ func rollOutLarge(ctx context.Context, s *store, members []*member, size size) (
 func startReporting(ctx context.Context, members []*member, clients []client) error {
 	err := inParallel(len(clients), dialsAtOnce, func(i int) error {
 		o := nats.ReportOptions{Prefix: reportPrefix, Name: fmt.Sprint("web-", i)}
-		_, err := clients[i].(watchcastClient).ReportingMirror(ctx, fleetPrefix+">", o, nil)
+		_, err := nats.OpenMirror(ctx, clients[i].(watchcastClient).Client, fleetPrefix+">", nil, nats.MirrorOptions{Report: o})
 		return err
 	})
 	if err != nil {

@@ -14,7 +14,6 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/internal/keytree"
-	"github.com/watchcast/watchcast/internal/private"
 	"github.com/watchcast/watchcast/internal/timing"
 )
 
@@ -39,7 +38,7 @@ type Mirror struct {
 	ended chan struct{} // closed when the feed has returned
 
 	refresh atomic.Pointer[func()] // see [MirrorWriter.OnWait]
-	relayed atomic.Pointer[Mirror] // see MirrorWriter.relay
+	relayed atomic.Pointer[Mirror] // see [MirrorWriter.Relay]
 
 	mu        sync.Mutex
 	moved     chan struct{} // closed by the next Commit; nil if nobody is waiting
@@ -190,8 +189,10 @@ func (m *Mirror) Changes(ctx context.Context) iter.Seq[[]*Event] {
 		if m.end == nil || ctx.Err() != nil {
 			return // the zero Mirror, or the caller has already canceled
 		}
-		f, all := m.follow()
+		f, s := m.follow()
 		defer m.unfollow(f)
+		all := slices.AppendSeq(make([]*Event, 0, s.Len()), s.All())
+		sortByRevision(all)
 		for yield(all) {
 			for all = nil; len(all) == 0; all = f.take() { // the signal may be for changes that were already taken
 				select {
@@ -218,20 +219,14 @@ type mirrorFollower struct {
 }
 
 // follow returns the current state, and a follower for the changes after it.
-func (m *Mirror) follow() (f *mirrorFollower, all []*Event) {
-	f = &mirrorFollower{changed: make(chan struct{}, 1), changes: make(map[string]*Event)}
+func (m *Mirror) follow() (*mirrorFollower, *State) {
+	f := &mirrorFollower{changed: make(chan struct{}, 1), changes: make(map[string]*Event)}
 	m.mu.Lock()
-	s := m.State()
+	defer m.mu.Unlock()
 	if m.followers != nil {
 		m.followers[f] = struct{}{}
 	}
-	m.mu.Unlock()
-	all = make([]*Event, 0, s.Len())
-	for e := range s.All() {
-		all = append(all, e)
-	}
-	sortByRevision(all)
-	return f, all
+	return f, m.State()
 }
 
 func (m *Mirror) unfollow(f *mirrorFollower) {
@@ -268,6 +263,8 @@ func sortByRevision(all []*Event) {
 // State is the content of a [Mirror] at one revision. It is immutable and safe for concurrent use.
 type State struct {
 	revision uint64
+	deleted  uint64 // revision of the last known deletion
+	cluster  string
 	entries  *keytree.Tree[*Event] // nil if there are none; never modified
 }
 
@@ -314,6 +311,21 @@ func (s *State) Len() int {
 // Revision returns the revision up to which the state includes every change.
 func (s *State) Revision() uint64 { return s.revision }
 
+// LastChange returns the revision of the latest put or deletion of a matching key, as the history lists it. Unlike
+// [State.Revision], writes to other keys do not advance it. Deletions from before the mirror's start are unknown, and without
+// any known change it returns the state's revision. It takes time in proportion to the keys.
+func (s *State) LastChange() uint64 {
+	last := s.deleted
+	for e := range s.All() {
+		last = max(last, e.Revision)
+	}
+	return cmp.Or(last, s.revision)
+}
+
+// ClusterID returns the ID of the cluster from which a client has loaded the state. It is empty for a source in the same
+// process, and while a mirror shows the keys of two clusters.
+func (s *State) ClusterID() string { return s.cluster }
+
 // MirrorWriter updates a [Mirror]. Commit makes the applied changes visible atomically. Only the feed's
 // goroutine may use it.
 type MirrorWriter struct {
@@ -323,7 +335,12 @@ type MirrorWriter struct {
 	before   *keytree.Tree[*Event] // what readers see, if Restart was called since the last Commit
 	complete chan struct{}         // closed by the first Commit
 	begun    bool
+	deleted  uint64
+	cluster  string
 }
+
+// SetClusterID sets [State.ClusterID] from the next Commit on.
+func (w *MirrorWriter) SetClusterID(id string) { w.cluster = id }
 
 // Apply stages a [Put], [Delete] or [Expire].
 func (w *MirrorWriter) Apply(e *Event) {
@@ -331,6 +348,9 @@ func (w *MirrorWriter) Apply(e *Event) {
 		w.entries.Set(e.Key, e.Revision, e)
 	} else {
 		w.entries.Delete(e.Key)
+		if !e.Time.IsZero() { // otherwise it was inferred from a list, and its revision is unknown
+			w.deleted = max(w.deleted, e.Revision)
+		}
 	}
 	if w.begun && w.before == nil { // nobody can follow the mirror before its first Commit
 		w.changes = append(w.changes, e)
@@ -354,7 +374,10 @@ func (w *MirrorWriter) Commit(revision uint64) {
 		w.changes = difference(w.before, &w.entries, revision)
 		w.before = nil
 	}
-	w.publish(&State{revision, new(w.entries.Copy())}, nil)
+	if w.deleted > revision { // the store was replaced
+		w.deleted = 0
+	}
+	w.publish(&State{revision, w.deleted, w.cluster, new(w.entries.Copy())}, nil)
 }
 
 // publish shows s to the readers, and passes w.changes to the followers. source is nil unless s is relayed.
@@ -384,30 +407,35 @@ func (w *MirrorWriter) publish(s *State, source *Mirror) {
 	}
 }
 
-func init() {
-	private.Relay = func(ctx context.Context, w, source any) error { return w.(*MirrorWriter).relay(ctx, source.(*Mirror)) }
-}
-
-// relay hands a committed mirror over to source. Its readers get the differences to the keys of source, and from then on
-// the states of source and whether they are stale. It returns when ctx ends or source closes, and the feed must then
-// return too. It does not close source.
-func (w *MirrorWriter) relay(ctx context.Context, source *Mirror) error {
+// Relay shows the states of source, and whether they are stale, so that a feed can move from one mirror to the next. Readers
+// get the differences to the keys that they have. Relay passes each state to check first.
+//
+// It returns the error of check, the cause of ctx, or why source has closed, and leaves the mirror stale for that reason. From
+// then on, the feed may update the keys only by calling Relay again. It does not close source.
+func (w *MirrorWriter) Relay(ctx context.Context, source *Mirror, check func(*State) error) (err error) {
 	f, _ := source.follow()
-	defer source.unfollow(f)
+	defer func() {
+		source.unfollow(f)
+		w.Stale(err)
+		w.mirror.relayed.Store(nil)
+	}()
 	for first := true; ; first = false {
 		source.mu.Lock() // so that the changes lead exactly to the state
-		s, moved, err := source.State(), source.nextCommit(), source.err
-		w.changes = f.take()
+		s, moved, closed := source.State(), source.nextCommit(), source.err
+		changes := f.take()
 		source.mu.Unlock()
-		if first {
-			none := new(keytree.Tree[*Event])
-			w.changes = difference(cmp.Or(w.mirror.State().entries, none), cmp.Or(s.entries, none), s.revision)
-			w.entries = keytree.Tree[*Event]{}
+		if err := check(s); err != nil {
+			return err
 		}
+		if first && w.begun {
+			none := new(keytree.Tree[*Event])
+			changes = difference(cmp.Or(w.mirror.State().entries, none), cmp.Or(s.entries, none), s.revision)
+		}
+		w.changes, w.entries = changes, keytree.Tree[*Event]{}
 		w.mirror.refresh.Store(source.refresh.Load())
 		w.publish(s, source)
-		if err != nil {
-			return err
+		if closed != nil {
+			return closed
 		}
 		select {
 		case <-moved:

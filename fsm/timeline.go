@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/private"
 )
 
 // Timeline is the history of the keys that match a filter, to be searched by revision or by time. It does not change,
@@ -156,16 +155,16 @@ func (t Timeline) truncatedAt(key string) *Entry {
 	return nil
 }
 
-func init() {
-	private.TimelineLosses = func(t, revisions any, limit int, turn func(func()) error) ([]private.Truncation, []bool, error) {
-		return t.(Timeline).losses(revisions.([][]KeyVersion), limit, turn)
-	}
+// Truncation is a key whose versions before a revision were dropped by the limit per key.
+type Truncation struct {
+	Key      string
+	Revision uint64 // of its oldest version
 }
 
-// losses reports what the history lacks around a result of [Timeline.Recent]. truncated lists up to limit keys that lack
+// Losses reports what the history lacks around a result of [Timeline.Recent]. truncated lists up to limit keys that lack
 // changes before their oldest version, newest first, unless that version is older than all the revisions. noUndo is true
 // for each of the revisions before which the state of some key is unknown, apart from keys that were purged since.
-func (t Timeline) losses(revisions [][]KeyVersion, limit int, turn Turn) (truncated []private.Truncation, noUndo []bool, err error) {
+func (t Timeline) Losses(revisions [][]KeyVersion, limit int, turn Turn) (truncated []Truncation, noUndo []bool, err error) {
 	if len(revisions) == 0 {
 		return nil, nil, nil
 	}
@@ -186,7 +185,7 @@ func (t Timeline) losses(revisions [][]KeyVersion, limit int, turn Turn) (trunca
 		if oldest := t.truncatedAt(key); oldest != nil && oldest.Revision >= lowest {
 			unknown(0, oldest.Revision)
 			i := sort.Search(len(truncated), func(i int) bool { return truncated[i].Revision < oldest.Revision })
-			truncated = slices.Insert(truncated, i, private.Truncation{Key: key, Revision: oldest.Revision})
+			truncated = slices.Insert(truncated, i, Truncation{Key: key, Revision: oldest.Revision})
 			truncated = truncated[:min(len(truncated), limit)]
 		}
 		var next uint64

@@ -181,7 +181,7 @@ func TestLossesPredictReverts(t *testing.T) {
 		for more := true; more; {
 			var revisions [][]KeyVersion
 			revisions, more, _ = timeline.Recent(page, inline)
-			_, noUndo, _ := timeline.losses(revisions, 1, inline)
+			_, noUndo, _ := timeline.Losses(revisions, 1, inline)
 			for i, r := range revisions {
 				page.Before = r[0].Revision
 				if want := page.Before <= timeline.Floor || !canRevert(m, timeline, page.Before-1); noUndo[i] != want {

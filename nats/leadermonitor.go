@@ -23,6 +23,10 @@ const (
 	// expired long before.
 	restoredAfter = 10 * protocol.BeaconPeriod
 
+	// frozenAfter is the time between two checks that shows that the process has not been running.
+	frozenAfter = maxSilence + 2*protocol.BeaconPeriod
+	frozenCause = "the process was suspended"
+
 	minCheckInterval = protocol.BeaconPeriod / 4 // between two checks without a beacon
 	probeInterval    = 5 * time.Second           // between two pings while beacons are missing
 )
@@ -230,11 +234,19 @@ func (l *leaderMonitor) checkWatches(ctx context.Context) {
 	timer := time.NewTimer(maxSilence)
 	defer timer.Stop()
 	for {
+		// Only the wall clock counts the time for which the whole host was suspended. A wrong guess costs one resync.
+		frozenAt := time.Now().Round(0).Add(frozenAfter + l.c.congestion.slack())
 		select {
 		case <-ctx.Done():
 			return
 		case <-l.beaconArrived:
 		case <-timer.C:
+		}
+		if time.Now().After(frozenAt) { // the beacons that have waited in the socket prove nothing about the present
+			l.c.eachWatch(func(w *Watch) {
+				w.resyncFor(resyncReason{cause: frozenCause})
+				w.leaderSilent(frozenCause)
+			})
 		}
 		silent := l.silentAt()
 		now := time.Now()

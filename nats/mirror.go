@@ -7,7 +7,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/observe"
+	"github.com/watchcast/watchcast/internal/lastgood"
 )
 
 // maxMirrorKeys is the maximum number of keys of a mirror.
@@ -38,17 +38,6 @@ const maxMirrorKeys = 1 << 24
 // [ClientOptions.Verify]. Likewise, writes that directly follow a restore can appear on top of the old state
 // until the beacon that announces the restore arrives.
 func (c *Client) Mirror(ctx context.Context, pattern string) (*fanout.Mirror, error) {
-	return c.observedMirror(ctx, pattern, observe.Hooks{})
-}
-
-func init() {
-	observe.Mirror = func(ctx context.Context, client any, pattern string, hooks observe.Hooks) (*fanout.Mirror, error) {
-		return client.(*Client).observedMirror(ctx, pattern, hooks)
-	}
-}
-
-// observedMirror is [Client.Mirror] with hooks.
-func (c *Client) observedMirror(ctx context.Context, pattern string, hooks observe.Hooks) (*fanout.Mirror, error) {
 	return newMirror(ctx, func(ctx context.Context, m *fanout.MirrorWriter) error {
 		w, err := c.watchWhenConnected(ctx, m, pattern)
 		if err != nil {
@@ -57,7 +46,7 @@ func (c *Client) observedMirror(ctx context.Context, pattern string, hooks obser
 		defer w.Stop()
 		m.Stale(nil)
 		m.OnWait(w.requestResync)
-		return (&mirrorFeed{MirrorWriter: m, watch: w, hooks: hooks}).run(ctx)
+		return (&mirrorFeed{MirrorWriter: m, watch: w, progress: lastgood.Progress(ctx)}).run(ctx)
 	})
 }
 
@@ -72,7 +61,7 @@ func (c *Client) watchWhenConnected(ctx context.Context, m *fanout.MirrorWriter,
 		if c.o.Conn != nil && !c.o.Conn.IsConnected() {
 			m.Stale(errors.New("nats: not connected to a NATS server"))
 		}
-		w, err := c.watch(ctx, pattern, WatchOptions{MaxKeys: maxMirrorKeys, KeepKeys: true}, newMirrorMode, nil)
+		w, err := c.watch(ctx, pattern, WatchOptions{MaxKeys: maxMirrorKeys, KeepKeys: true}, newMirrorMode)
 		late := errors.Is(err, nats.ErrConnectionReconnecting) || errors.Is(err, context.DeadlineExceeded)
 		if !late || ctx.Err() != nil {
 			return w, err
@@ -89,7 +78,7 @@ const commitEvery = 256
 type mirrorFeed struct {
 	*fanout.MirrorWriter
 	watch       *Watch
-	hooks       observe.Hooks
+	progress    func() // called for each key of a reply
 	complete    bool   // the applied changes add up to the store's state at revision
 	revision    uint64 // valid while complete
 	uncommitted int    // number of updates since the last commit
@@ -110,18 +99,14 @@ func (f *mirrorFeed) run(ctx context.Context) error {
 		switch u.Kind {
 		case Changed:
 			if u.Asked {
-				if f.hooks.Progress != nil {
-					f.hooks.Progress()
-				}
+				f.progress()
 				f.commit() // the rest of the reply may take a long time
 			}
 			f.Apply(u.Event)
 			f.complete, f.revision = u.Revision != 0, u.Revision
 			f.uncommitted++
 		case replyApplied:
-			if f.hooks.Cluster != nil {
-				f.hooks.Cluster(f.watch.clusterID())
-			}
+			f.SetClusterID(u.Cause)
 			f.complete, f.revision = true, u.Revision
 			f.uncommitted++
 		case Stale:

@@ -32,7 +32,7 @@ func startMirrored(t *testing.T, o WatchOptions) *mirrored {
 	m.history = append(m.history, nil)
 	m.batch("a", "b", "c", "d")
 	var err error
-	if m.w, err = m.c.watch(m.ctx, ">", o, newMirrorMode, nil); err != nil {
+	if m.w, err = m.c.watch(m.ctx, ">", o, newMirrorMode); err != nil {
 		t.Fatal(err)
 	}
 	m.await()

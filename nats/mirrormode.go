@@ -187,7 +187,7 @@ func (m *mirrorMode) finishReply(t resyncTask, revision uint64, healed int) {
 		m.verified()
 	}
 	if w.keys.mustReach <= revision { // otherwise a resumed list has mixed two states, and a catch-up follows
-		w.push(Update{Kind: replyApplied, Revision: max(revision, m.admitted)})
+		w.push(Update{Kind: replyApplied, Revision: max(revision, m.admitted), Cause: w.origin.clusterOfKeys()})
 	}
 	w.resyncSucceeded(t)
 	m.admit() // after Fresh, which another catch-up would postpone

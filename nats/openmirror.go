@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -14,7 +15,6 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/lastgood"
-	"github.com/watchcast/watchcast/internal/observe"
 	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
@@ -31,12 +31,13 @@ type MirrorOptions struct {
 	// from it if no keys arrive within 3 s, or half the time that the context has left, or if it rejects the store's state.
 	// It is then stale until it has caught up. Pass [AllowOffline] to [Dial], which otherwise fails while all nodes are down.
 	//
-	// Processes with the same pattern may share the file. If it cannot be read or written, that is only logged.
+	// Processes with the same pattern may share the file. If it cannot be read or written, that is only logged. A file that
+	// was saved for other servers is ignored, unless a node confirms that the cluster is the same.
 	Cache string
 	// Report specifies where to report the accepted or rejected state, for watchcast rollout. Only a [Client] can report.
 	// With a [fanout.Bus] this is ignored, and with any other source it causes a warning.
 	Report ReportOptions
-	// Logger receives warnings about rejected states and the cache file. Default: the client's logger, or [slog.Default].
+	// Logger receives warnings about rejected states, outages and the cache file. Default: the client's logger, or [slog.Default].
 	Logger *slog.Logger
 }
 
@@ -49,9 +50,10 @@ type ReportingMirror struct {
 
 // applier passes the states of a mirror to the application.
 type applier struct {
-	mirror *fanout.Mirror
-	behind atomic.Pointer[error] // why the application does not use the mirror's state; nil if it does
-	done   chan struct{}         // closed when apply has returned for the last time
+	mirror   *lastgood.Mirror
+	behind   atomic.Pointer[error]  // why the application does not use the mirror's state; nil if it does
+	fromFile atomic.Pointer[string] // describes the cached keys while the application uses them
+	done     chan struct{}          // closed when apply has returned for the last time
 
 	pattern  string
 	apply    func(*fanout.State) error // may be nil
@@ -59,14 +61,12 @@ type applier struct {
 	log      *slog.Logger
 	reporter *Reporter      // may be nil
 	file     *lastgood.File // may be nil
-	cluster  func() string  // returns the ID of the mirror's cluster, or ""
 
 	// Used only by open, and then by follow.
-	last         *fanout.State // the last state that was passed to apply
-	failure      error         // what apply returned for it
-	unconfirmed  bool          // last comes from the file
-	unsaved      bool          // last was accepted, but comes from another cluster than the state before; see save
-	savedCluster string        // of the last state that was saved, or else of the source's first state
+	last         *lastgood.Snapshot // the last keys of the mirror that were passed to apply
+	failure      error              // what apply returned for them
+	fileRejected bool               // apply has rejected the cached keys, which was logged
+	identified   bool               // the source names its cluster
 }
 
 // OpenMirror returns a mirror of the keys in source that match pattern, and calls apply with each new state. To reject a
@@ -74,9 +74,12 @@ type applier struct {
 // have accepted in a variable, or use [OpenSettings]. If apply is nil, every state is accepted.
 //
 // OpenMirror returns once apply has accepted a state: that of the source, or else that of [MirrorOptions.Cache]. If it
-// rejects both, the error wraps the first rejection. With neither, OpenMirror waits. The context limits only that wait. A
-// wrong password or a missing right is an error even if there is a cache file. If a node reports it only after the start from
-// that file, it is logged, and the mirror stays stale and keeps trying.
+// rejects the source's and the file does not help, the error wraps that rejection. With a Cache, OpenMirror first retries for
+// 3 s, because apply may depend on something else that is starting. Without a node, it waits and retries the file's state. The
+// context limits only that wait.
+//
+// At the start, a wrong password or a missing right is an error even if there is a cache file. Later it is logged, like an
+// outage, and the mirror is stale until it has recovered. It ends only when it or its source is closed.
 //
 // Later calls of apply come from one goroutine, and skip the states that were replaced in the meantime. Until a new state
 // arrives, a failed call is retried after a pause that doubles from 250 ms to 30 s.
@@ -91,7 +94,9 @@ func OpenMirror(
 
 // ReportingMirror is [OpenMirror] with a report and without a cache file, except that it succeeds even if apply rejects the
 // first state, and that rejected states do not make the mirror stale. The application may therefore be left without settings,
-// and with only a warning in its log. Prefer OpenMirror or [OpenSettings].
+// and with only a warning in its log.
+//
+// Deprecated: use [OpenMirror] or [OpenSettings] with [MirrorOptions.Report].
 func (c *Client) ReportingMirror(
 	ctx context.Context, pattern string, o ReportOptions, apply func(*fanout.State) error,
 ) (*ReportingMirror, error) {
@@ -102,56 +107,90 @@ func (a *applier) open(ctx context.Context, source fanout.Source, o MirrorOption
 	if err := a.configure(ctx, source, o); err != nil {
 		return nil, err
 	}
+	from, servers := a.sourceOf(ctx, source)
 	var saved *lastgood.Snapshot
 	if o.Cache != "" {
-		a.file, saved = lastgood.Open(o.Cache, a.pattern, a.log)
+		a.file, saved = lastgood.Open(o.Cache, a.pattern, a.log, servers...)
 	}
-	// useSaved offers the saved keys to the application, at most once.
-	offered := saved == nil
-	useSaved := func(why error) bool {
-		if offered {
-			return false
+	from.File, from.Saved = a.file, saved
+	from.Fallback = func(why error) *lastgood.Snapshot {
+		if a.file.Usable(saved, "") && a.useSaved(saved, why) {
+			return saved
 		}
-		offered = true
-		if err := a.call(saved.State); err != nil {
-			a.log.Warn("ignoring the cache file", "path", o.Cache, "reason", err)
-			return false
-		}
-		a.log.Warn(fmt.Sprintf("%v; starting with %v", why, saved), "pattern", a.pattern)
-		return true
+		return nil
 	}
-	from := a.sourceOf(ctx, source)
-	a.cluster = from.Cluster
-	var err error
-	a.mirror, a.last, err = from.Mirror(ctx, saved, func(why error) bool {
-		used := useSaved(why)
-		if used && a.apply != nil {
-			a.behind.Store(new(lastgood.Explain(saved, why)))
-		} else if !used && !a.lenient && errors.Is(why, lastgood.ErrNoNode) {
-			a.log.Warn("waiting for a node to respond", "pattern", a.pattern)
-		}
-		return used
-	})
+	mirror, first, err := from.Mirror(ctx)
 	if err != nil {
 		a.reporter.Close()
 		a.file.Close()
 		return nil, err
 	}
-	a.unconfirmed = a.last != nil
-	if a.unconfirmed {
+	a.mirror = mirror
+	if !first.Confirmed {
+		a.last = first
 		a.reporter.Send(protocol.Report{State: protocol.ReportPending, Reason: "running from the cache file"})
-	} else {
-		a.offer(a.mirror.State())
-	}
-	if a.failure != nil && !a.lenient && !useSaved(errors.New("the stored keys were rejected")) {
+	} else if err := a.start(ctx, first, saved); err != nil {
 		a.mirror.Close()
 		a.reporter.CloseAndKeep()
 		a.file.Close()
-		return nil, a.rejection()
+		return nil, err
+	} else if first.Len() == 0 {
+		a.suggestPattern(ctx, source)
 	}
 	a.done = make(chan struct{})
 	go a.follow()
-	return &ReportingMirror{a.mirror, a}, nil
+	return &ReportingMirror{a.mirror.Mirror, a}, nil
+}
+
+// start offers the application the first keys of the source, and then the saved ones, until it accepts either or the time is up.
+func (a *applier) start(ctx context.Context, first, saved *lastgood.Snapshot) error {
+	usable := a.file.Usable(saved, first.Cluster)
+	if usable {
+		a.warnIfEmptied(saved, first)
+	}
+	ctx, cancel := context.WithTimeout(ctx, lastgood.StartTimeoutFor(ctx))
+	defer cancel()
+	var backoff timing.Backoff
+	for keys, again := first, a.file != nil; ; keys = a.mirror.Keys() {
+		a.offer(keys)
+		if a.failure == nil || a.lenient || usable && a.useSaved(saved, errors.New("the stored keys were rejected")) {
+			return nil
+		}
+		if !again {
+			return a.rejection()
+		}
+		again = timing.Sleep(ctx, backoff.Next(minApplyBackoff, maxApplyBackoff))
+	}
+}
+
+// useSaved offers the application the keys of the file, and reports whether it has accepted them.
+func (a *applier) useSaved(saved *lastgood.Snapshot, why error) bool {
+	err := a.call(saved.State)
+	if err == nil {
+		a.fromFile.Store(new(fmt.Sprintf("using the cached keys of revision %d", saved.Revision())))
+		a.log.Warn(fmt.Sprintf("%v; starting with %v", why, saved), "pattern", a.pattern)
+	} else if !a.fileRejected {
+		a.fileRejected = true
+		a.log.Warn("rejected the cached keys", "pattern", a.pattern, "reason", err)
+	}
+	return err == nil
+}
+
+// suggestPattern warns if the pattern of an empty mirror looks like a prefix, which is what OpenSettings takes.
+func (a *applier) suggestPattern(ctx context.Context, source fanout.Source) {
+	if strings.ContainsAny(a.pattern, "*>") {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, min(time.Second, lastgood.StartTimeoutFor(ctx)))
+	defer cancel()
+	under, err := source.Mirror(ctx, a.pattern+".>")
+	if err != nil {
+		return // this is only advice
+	}
+	defer under.Close()
+	if under.State().Len() > 0 {
+		a.log.Warn(fmt.Sprintf("no key is named %q, but there are keys under it; to mirror those, use the pattern %q", a.pattern, a.pattern+".>"))
+	}
 }
 
 // configure checks the arguments, chooses the logger, and starts the reporter.
@@ -177,52 +216,69 @@ func (a *applier) configure(ctx context.Context, source fanout.Source, o MirrorO
 	return err
 }
 
-// sourceOf adds what is known about a source: its cluster, the progress of a load, and whether the login was rejected.
-func (a *applier) sourceOf(ctx context.Context, source fanout.Source) lastgood.Source {
-	s := lastgood.Source{
-		Open:    func(ctx context.Context, _ func()) (*fanout.Mirror, error) { return source.Mirror(ctx, a.pattern) },
-		Cluster: func() string { return lastgood.ClusterOf(source) },
-		Timeout: lastgood.StartTimeoutFor(ctx),
-		Log:     a.log,
+// sourceOf adds what is known about a source: its cluster, its servers, and whether those reject the login.
+func (a *applier) sourceOf(ctx context.Context, source fanout.Source) (s lastgood.Source, servers []string) {
+	s.Open = func(ctx context.Context) (*fanout.Mirror, error) { return source.Mirror(ctx, a.pattern) }
+	s.Closed = isClosed
+	s.Timeout = lastgood.StartTimeoutFor(ctx)
+	s.Log = func(level slog.Level, text string) {
+		a.log.Log(context.Background(), level, text, "pattern", a.pattern)
 	}
-	c, _ := source.(*Client)
-	if c == nil || a.lenient {
-		return s
+	if node, ok := source.(interface{ ClusterID() string }); ok {
+		s.ClusterID = node.ClusterID
+	}
+	c, ok := source.(*Client)
+	if !ok {
+		return s, nil
 	}
 	if d := c.dialing; d != nil && !d.connected.Load() { // Dial has waited already
 		s.Timeout = min(s.Timeout, lastgood.StartTimeout-time.Since(d.began))
 	}
-	var cluster atomic.Pointer[string]
-	cluster.Store(new(""))
-	s.Cluster = func() string { return *cluster.Load() }
-	var wrong wrongCluster
-	s.LookElsewhere = func() {
-		if wrong.due(time.Now(), true) && len(c.o.Conn.Servers()) > 1 {
+	if !a.lenient {
+		s.Open = func(ctx context.Context) (*fanout.Mirror, error) { return c.mirrorUnlessRejected(ctx, a.pattern) }
+	}
+	s.Diagnose = c.rejection
+	s.Reconnect = func() {
+		if len(c.o.Conn.Servers()) > 1 {
 			c.o.Conn.ForceReconnect() // fails only if the connection is closed
 		}
 	}
-	s.Open = func(ctx context.Context, progress func()) (*fanout.Mirror, error) {
-		return c.mirrorUnlessRejected(ctx, a.pattern, observe.Hooks{Cluster: func(id string) { cluster.Store(&id) }, Progress: progress})
+	if o := &c.o.Conn.Opts; o.InProcessServer == nil {
+		servers = append([]string{o.Url}, o.Servers...)
 	}
-	return s
+	return s, servers
 }
 
-// mirrorUnlessRejected is observedMirror, except that it does not wait for a server that rejects the client.
-func (c *Client) mirrorUnlessRejected(ctx context.Context, pattern string, hooks observe.Hooks) (*fanout.Mirror, error) {
+// isClosed reports whether an error means that the application has closed a mirror or its source.
+func isClosed(err error) bool {
+	return errors.Is(err, fanout.ErrClosed) || errors.Is(err, ErrClientClosed) || errors.Is(err, nats.ErrConnectionClosed)
+}
+
+// rejection returns an error if the client is disconnected because a server has rejected its login or its TLS handshake.
+func (c *Client) rejection(ctx context.Context) error {
+	// nats.go blocks these calls for as long as a server is silent.
+	rejected, _ := interruptible(ctx, func() (rejected, _ error) {
+		if err := c.o.Conn.LastError(); isRejection(err) && !c.o.Conn.IsConnected() {
+			return fmt.Errorf("nats: cannot connect: %w", err), nil
+		}
+		return nil, nil
+	}, nil)
+	return rejected
+}
+
+// mirrorUnlessRejected is [Client.Mirror], except that it does not wait for a server that rejects the client.
+func (c *Client) mirrorUnlessRejected(ctx context.Context, pattern string) (*fanout.Mirror, error) {
 	waiting, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	go func() { // not awaited, because nats.go blocks it for as long as a server is silent
-		for ; waiting.Err() == nil; timing.Sleep(waiting, lastgood.CheckInterval) {
-			if err := c.o.Conn.LastError(); isRejection(err) && !c.o.Conn.IsConnected() {
-				cancel(fmt.Errorf("nats: cannot connect: %w", err))
+	go func() {
+		for ; waiting.Err() == nil; timing.Sleep(waiting, lastgood.RetryPause) {
+			if err := c.rejection(waiting); err != nil {
+				cancel(err)
 			}
 		}
 	}()
-	m, err := c.observedMirror(waiting, pattern, hooks)
-	switch {
-	case errors.Is(err, ErrClientClosed), errors.Is(err, nats.ErrConnectionClosed):
-		err = fmt.Errorf("%w: %w", fanout.ErrClosed, err)
-	case err != nil && waiting.Err() != nil && ctx.Err() == nil:
+	m, err := c.Mirror(waiting, pattern)
+	if err != nil && waiting.Err() != nil && ctx.Err() == nil {
 		err = context.Cause(waiting)
 	}
 	return m, err
@@ -231,71 +287,68 @@ func (c *Client) mirrorUnlessRejected(ctx context.Context, pattern string, hooks
 // follow applies each new state, and retries the last one while it fails, until the mirror is closed.
 func (a *applier) follow() {
 	defer close(a.done)
-	changed := make(chan struct{}, 1)
-	go func() {
-		defer close(changed)
-		for range a.mirror.Changes(context.Background()) {
-			timing.Wake(changed)
-		}
-	}()
 	var retry <-chan time.Time // nil unless the last call has failed
-	for backoff := minApplyBackoff; ; {
+	var backoff timing.Backoff
+	for ended := false; !ended; {
 		if a.failure != nil && retry == nil {
-			retry = time.After(backoff)
-		}
-		var check <-chan time.Time // a mirror does not notify when it only stops being stale
-		if a.unconfirmed || a.unsaved {
-			check = time.After(lastgood.CheckInterval)
+			retry = time.After(backoff.Next(minApplyBackoff, maxApplyBackoff))
 		}
 		select {
-		case _, open := <-changed:
-			if !open {
-				if err := a.mirror.Err(); !errors.Is(err, fanout.ErrClosed) && !errors.Is(err, ErrClientClosed) {
-					a.log.Warn("no longer receiving changes", "pattern", a.pattern, "reason", err)
-				}
-				return
-			}
-			if a.mirror.State() == a.last {
-				continue
-			}
-			backoff = minApplyBackoff
+		case <-a.mirror.Done:
+			ended = true
+		case <-a.mirror.Changed:
 		case <-retry:
-			backoff = min(2*backoff, maxApplyBackoff)
-		case <-check:
-			if a.unsaved {
-				a.saveIfSettled()
-			}
-			if !a.unconfirmed || a.mirror.State() == a.last {
-				continue
-			}
+			retry = nil
+			a.offer(a.mirror.Keys())
+			continue
 		}
-		retry = nil
-		a.offer(a.mirror.State())
+		if keys := a.mirror.Keys(); keys.State != a.last.State && (!ended || len(a.mirror.Changed) > 0) {
+			retry = nil
+			backoff.Reset()
+			a.offer(keys)
+		}
+	}
+	if err := a.mirror.Err(); !errors.Is(err, fanout.ErrClosed) && !errors.Is(err, ErrClientClosed) {
+		a.log.Warn("no longer receiving changes", "pattern", a.pattern, "reason", err)
 	}
 }
 
-// offer passes a state of the source to the application, unless it has these keys from the file, and records the result.
-func (a *applier) offer(s *fanout.State) {
-	if a.last != nil && s.Len() > a.last.Len() {
-		a.reporter.AddingKeys()
-	}
-	if a.savedCluster == "" {
-		a.savedCluster = a.cluster()
+// offer passes keys of the source to the application, unless it has accepted the same ones, and records the result.
+func (a *applier) offer(keys *lastgood.Snapshot) {
+	same := false
+	if a.last != nil {
+		if a.failure != nil || !a.last.Confirmed || a.last.Cluster != keys.Cluster { // otherwise the cost is for nothing
+			same = sameKeys(a.last.State, keys.State)
+		}
+		a.warnIfEmptied(a.last, keys)
+		if keys.Len() > a.last.Len() {
+			a.reporter.AddingKeys()
+		}
 	}
 	var err error
-	if !a.unconfirmed || !sameKeys(a.last, s) {
-		err = a.call(s)
+	if !same || a.failure != nil {
+		err = a.call(keys.State)
 	}
-	if err != nil && (a.failure == nil || a.failure.Error() != err.Error() || !sameKeys(a.last, s)) {
-		a.log.Warn("rejected the stored keys", "pattern", a.pattern, "revision", s.Revision(), "reason", err)
+	if err != nil && (!same || a.failure.Error() != err.Error()) {
+		a.log.Warn("rejected the stored keys", "pattern", a.pattern, "revision", keys.LastChange(), "reason", err)
 	}
-	a.last, a.failure, a.unconfirmed, a.unsaved = s, err, false, false
-	a.reporter.Applied(a.pattern, s, err)
+	a.last, a.failure, a.identified = keys, err, a.identified || keys.Cluster != ""
+	a.reporter.Applied(a.pattern, keys.State, err)
 	if err == nil {
-		a.save()
+		if keys.Cluster != "" || !a.identified { // otherwise they are the keys of two clusters; see Client.Mirror
+			a.file.Save(keys.State, keys.Cluster)
+		}
+		a.fromFile.Store(nil)
 		a.behind.Store(nil)
 	} else if !a.lenient {
 		a.behind.Store(new(a.rejection()))
+	}
+}
+
+// warnIfEmptied only warns, because deleting the last key is also how an operator returns to the defaults.
+func (a *applier) warnIfEmptied(before, now *lastgood.Snapshot) {
+	if before.Len() > 0 && now.Len() == 0 {
+		a.log.Warn(fmt.Sprintf("no keys match %q any more", a.pattern))
 	}
 }
 
@@ -307,27 +360,7 @@ func (a *applier) call(s *fanout.State) error {
 }
 
 func (a *applier) rejection() error {
-	return fmt.Errorf("nats: the keys of %s at revision %d were rejected: %w", a.pattern, a.last.Revision(), a.failure)
-}
-
-// save saves the last state, unless it comes from another cluster. The mirror may then be keeping the former cluster's keys,
-// which must not be saved as those of the new one; see [Client.Mirror].
-func (a *applier) save() {
-	if a.file == nil {
-		return
-	}
-	a.unsaved = a.cluster() != a.savedCluster
-	if !a.unsaved {
-		a.file.Save(a.last, a.savedCluster)
-	}
-}
-
-// saveIfSettled saves a state of another cluster once the mirror has adopted that cluster.
-func (a *applier) saveIfSettled() {
-	if cluster := a.cluster(); a.mirror.Stale() == nil && sameKeys(a.last, a.mirror.State()) {
-		a.savedCluster = cluster
-		a.save()
-	}
+	return fmt.Errorf("nats: the keys of %s at revision %d were rejected: %w", a.pattern, a.last.LastChange(), a.failure)
 }
 
 // sameKeys reports whether two states have the same keys, with the same values and revisions.
@@ -346,19 +379,23 @@ func sameKeys(a, b *fanout.State) bool {
 // Stale is like [fanout.Mirror.Stale], but also returns an error while the application runs from the cache file, or has
 // rejected the store's state. For a mirror from [Client.ReportingMirror] there is no difference.
 func (m ReportingMirror) Stale() error { // a pointer receiver would remove the promoted method from the type itself
-	if err := m.Mirror.Stale(); err != nil || m.applier == nil {
+	err := m.Mirror.Stale()
+	if m.applier == nil {
 		return err
 	}
-	if err := m.applier.behind.Load(); err != nil {
-		return *err
+	if behind := m.applier.behind.Load(); behind != nil {
+		err = cmp.Or(err, *behind)
 	}
-	return nil
+	if cached := m.applier.fromFile.Load(); cached != nil {
+		err = fmt.Errorf("%s: %w", *cached, cmp.Or(err, errors.New("the stored keys have not been applied yet")))
+	}
+	return err
 }
 
 // Close stops the mirror, waits for apply to return, saves the last accepted state, and deletes the report. It is idempotent,
 // but apply must not call it.
 func (m *ReportingMirror) Close() {
-	m.Mirror.Close()
+	m.applier.mirror.Close()
 	<-m.applier.done
 	m.applier.file.Close()
 	m.applier.reporter.Close()

@@ -1,36 +1,41 @@
 package nats
 
-import "cmp"
+import (
+	"cmp"
+
+	"github.com/watchcast/watchcast/internal/clusterid"
+)
 
 // origin is the store that a watch's revisions belong to. Another cluster can replace it, or the same cluster after a
 // restore from older files. It is guarded by Watch.mu.
 type origin struct {
-	cluster   string          // ID of the cluster; empty until a reply or a beacon arrives
-	onCluster func(id string) // see [observe.Hooks]; may be nil
-	newest    uint64          // highest revision of an event from this store
+	cluster string // ID of the cluster; empty until a reply or a beacon arrives
+	newest  uint64 // highest revision of an event from this store
 
 	// For [WatchOptions.KeepKeys].
 	former    string // ID of an earlier cluster whose keys the consumer may still have
 	keepsKeys bool   // the cluster lacks most of those keys, and their deletion is withheld
 }
 
-// report passes the cluster's ID to a command, before any of that cluster's changes.
-func (o *origin) report() {
-	if o.onCluster != nil {
-		o.onCluster(o.cluster)
+// clusterOfKeys returns the ID of the cluster, or "" if the consumer also has keys of the former one.
+func (o *origin) clusterOfKeys() string {
+	if o.keepsKeys {
+		return ""
 	}
+	return o.cluster
 }
 
 // judgeList decides whether to keep the known keys that are missing from a list.
 func (o *origin) judgeList(missing, present int) {
-	o.keepsKeys = o.former != "" && o.former != o.cluster && missing > present
+	o.keepsKeys = clusterid.Differ(o.former, o.cluster) && clusterid.LacksMost(missing, present)
 	if !o.keepsKeys {
 		o.former = ""
 	}
 }
 
-// clusterID returns the ID of the cluster that replied last, or "" if no node has reported one. It locks w.mu.
-func (w *Watch) clusterID() string {
+// ClusterID returns the ID of the cluster that the watch follows, or "" if no node has reported one yet. It changes before
+// [Watch.Next] returns anything from another cluster's replies.
+func (w *Watch) ClusterID() string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.origin.cluster
@@ -58,7 +63,6 @@ func (w *Watch) switchCluster(cluster string) {
 		o.former = cmp.Or(o.former, o.cluster)
 	}
 	o.cluster = cluster
-	o.report()
 	w.restart()
 }
 

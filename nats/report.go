@@ -123,14 +123,17 @@ func (c *Client) newReporter(o ReportOptions, log *slog.Logger, patterns ...stri
 	return r, nil
 }
 
-// Applied reports that s, a state of the keys that match pattern, has taken effect, or that it was rejected with err. It
-// does not block.
+// Applied reports that s, a state of the keys that match pattern, has taken effect, or that it was rejected with err. A
+// rejection is reported with the revision of [fanout.State.LastChange]. Applied does not block.
 func (r *Reporter) Applied(pattern string, s *fanout.State, err error) {
 	report := protocol.Report{State: protocol.ReportOK, Revision: s.Revision()}
 	if err != nil {
 		report.State, report.Reason = protocol.ReportFailing, err.Error()
 	}
 	r.set(sync.OnceValue(func() protocol.Report {
+		if err != nil {
+			report.Revision = s.LastChange()
+		}
 		report.Digests = map[string]string{pattern: protocol.DigestOf(s).String()}
 		return report
 	}))

@@ -130,7 +130,6 @@ func (w *Watch) beginReply(t resyncTask, revision uint64, cluster, heard string)
 		w.switchCluster(cluster)
 		return false
 	}
-	w.origin.report()
 	if revision < t.newest {
 		w.restart()
 		return false

@@ -323,3 +323,94 @@ func TestOpenSettingsRejectsBadArguments(t *testing.T) {
 		t.Errorf("as an option of nats.go, AllowOffline returned %v", err)
 	}
 }
+
+// TestApplyIsRetriedAtTheStart: apply needs a database, which is two seconds late, or a minute during an outage.
+func TestApplyIsRetriedAtTheStart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newSettingsFixture(t)
+		f.put("app.workers", "8")
+		open := func(source fanout.Source, late time.Duration) {
+			t.Helper()
+			up := time.Now().Add(late)
+			ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+			defer cancel()
+			m, err := OpenMirror(ctx, source, "app.>", func(*fanout.State) error {
+				if time.Now().Before(up) {
+					return errors.New("the database is down")
+				}
+				return nil
+			}, f.o)
+			if err != nil {
+				t.Fatal(err)
+			}
+			m.Close()
+		}
+		open(f.bus, 2*time.Second)
+		open(lateSource{}, time.Minute)
+		f.wantLogged("rejected the stored keys", 1)
+		f.wantLogged("rejected the cached keys", 1)
+	})
+}
+
+func TestLosingEveryKeyIsLogged(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newSettingsFixture(t)
+		for i, running := range []bool{true, false} {
+			f.put("app.workers", "8")
+			s := f.mustOpen(f.bus, 8)
+			if !running {
+				s.Close()
+			}
+			if _, err := f.bus.Delete("app.workers"); err != nil {
+				t.Fatal(err)
+			}
+			time.Sleep(time.Minute)
+			s.Close()
+			f.mustOpen(f.bus, 4).Close()
+			f.wantLogged("no keys match", i+1)
+		}
+	})
+}
+
+// TestRejectionNamesTheChange: writes to other keys advance the mirror's revision, but the history does not list those.
+func TestRejectionNamesTheChange(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newSettingsFixture(t)
+		f.put("app.a", "1")
+		f.put("app.workers", "8")
+		s, err := OpenSettings(t.Context(), f.bus, "app", appSettings{}, appSettings.validate, f.o)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer s.Close()
+		if _, err := f.bus.Delete("app.workers"); err != nil {
+			t.Fatal(err)
+		}
+		f.put("other", "1")
+		if err := s.mirror.Wait(t.Context(), 4); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(time.Minute)
+		if err := s.Stale(); err == nil || !strings.Contains(err.Error(), "at revision 3 were rejected") {
+			t.Errorf("Stale = %v, want a rejection of the deletion at revision 3", err)
+		}
+	})
+}
+
+func TestPrefixAsPatternIsPointedOut(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newSettingsFixture(t)
+		f.put("app.workers", "8")
+		f.put("both", "1")
+		f.put("both.a", "1")
+		for _, pattern := range []string{"app", "both", "none", "app.workers", "none.>"} {
+			m, err := OpenMirror(t.Context(), f.bus, pattern, nil, MirrorOptions{Logger: f.o.Logger})
+			if err != nil {
+				t.Fatal(err)
+			}
+			m.Close()
+		}
+		f.wantLogged(`use the pattern \"app.>\"`, 1)
+		f.wantLogged("\n", 1)
+	})
+}

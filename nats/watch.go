@@ -12,7 +12,6 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/observe"
 	"github.com/watchcast/watchcast/internal/timing"
 )
 
@@ -109,7 +108,8 @@ const (
 	// describes how the loss was detected.
 	Lost
 
-	// replyApplied follows the changes of a reply in a mirror's watch. They complete the state at Revision.
+	// replyApplied follows the changes of a reply in a mirror's watch. They complete the state at Revision. Cause is
+	// its [fanout.State.ClusterID].
 	replyApplied
 )
 
@@ -247,22 +247,11 @@ type WatchStats struct {
 // The latter is returned only once, because the NATS server does not identify the subscription, and the
 // client library keeps its last error.
 func (c *Client) Watch(ctx context.Context, pattern string, o WatchOptions) (*Watch, error) {
-	return c.observedWatch(ctx, pattern, o, observe.Hooks{})
-}
-
-func init() {
-	observe.Watch = func(ctx context.Context, client any, pattern string, o any, hooks observe.Hooks) (any, error) {
-		return client.(*Client).observedWatch(ctx, pattern, o.(WatchOptions), hooks)
-	}
-}
-
-// observedWatch is [Client.Watch] with hooks.
-func (c *Client) observedWatch(ctx context.Context, pattern string, o WatchOptions, hooks observe.Hooks) (*Watch, error) {
 	newMode := newHealingMode
 	if o.Raw {
 		newMode = newRawMode
 	}
-	return interruptible(ctx, func() (*Watch, error) { return c.watch(ctx, pattern, o, newMode, hooks.Cluster) }, (*Watch).Stop)
+	return interruptible(ctx, func() (*Watch, error) { return c.watch(ctx, pattern, o, newMode) }, (*Watch).Stop)
 }
 
 // newWatch returns a watch that has not started yet.
@@ -277,10 +266,8 @@ func newWatch(ctx context.Context, c *Client, pattern string, o WatchOptions, ne
 	return w
 }
 
-// watch starts a watch. onCluster is [observe.Hooks.Cluster].
-func (c *Client) watch(
-	ctx context.Context, pattern string, o WatchOptions, newMode func(*Watch) watchMode, onCluster func(id string),
-) (*Watch, error) {
+// watch starts a watch.
+func (c *Client) watch(ctx context.Context, pattern string, o WatchOptions, newMode func(*Watch) watchMode) (*Watch, error) {
 	if err := fanout.CheckPattern(pattern); err != nil {
 		return nil, err
 	}
@@ -300,7 +287,6 @@ func (c *Client) watch(
 		return nil, notSent(nats.ErrConnectionDraining)
 	}
 	w := newWatch(ctx, c, pattern, o, newMode)
-	w.origin.onCluster = onCluster
 	connected, before := c.o.Conn.IsConnected(), c.o.Conn.LastError()
 	c.findInboxEarly(ctx)
 	if c.deniedSince(before) { // only an inbox; any other error, such as too many subscriptions, also concerns the watch

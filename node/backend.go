@@ -244,7 +244,7 @@ func (n *Node) newReplica() (*service.Replica, error) {
 		Subjects: n.config.Subjects,
 		Version:  n.config.Version,
 		Metadata: map[string]string{"node": n.config.ID},
-		Cluster:  n.clusterID,
+		Cluster:  n.ClusterID,
 		Logger:   logging.Unlimited(n.log),
 		Pace:     n.reads.pace,
 	})

@@ -165,7 +165,7 @@ func (t *leaderTerm) run(ctx context.Context) error {
 		Subjects: n.config.Subjects,
 		Version:  n.config.Version,
 		Metadata: map[string]string{"node": n.config.ID, "cluster": cluster.ID},
-		Cluster:  n.clusterID,
+		Cluster:  n.ClusterID,
 		Logger:   logging.Unlimited(n.log),
 		Pace:     n.reads.pace,
 	}

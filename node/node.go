@@ -60,8 +60,8 @@ func (n *Node) Leader() string {
 // were rejected, such as a write whose condition was not met.
 func (n *Node) Revision() uint64 { return n.machine.Revision() }
 
-// clusterID returns the cluster's ID, or "" before it is bootstrapped.
-func (n *Node) clusterID() string {
+// ClusterID returns the cluster's ID, or "" before it is bootstrapped.
+func (n *Node) ClusterID() string {
 	cluster, _ := n.machine.Cluster()
 	return cluster.ID
 }

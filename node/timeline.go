@@ -6,7 +6,6 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/fsm"
-	"github.com/watchcast/watchcast/internal/private"
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/nats/service"
 )
@@ -34,7 +33,7 @@ func (b backend) Timeline(q service.TimelineRequest, turn func(work func()) erro
 		return page, err
 	}
 	page.More = more
-	truncated, noUndo, err := private.TimelineLosses(t, revisions, protocol.MaxTimelineGaps, turn)
+	truncated, noUndo, err := t.Losses(revisions, protocol.MaxTimelineGaps, turn)
 	if err != nil {
 		return page, err
 	}

@@ -64,8 +64,12 @@ func (h *cachingHost) start(command string, args ...string) *clitest.Process {
 	return clitest.StartProcess(h.t, []string{"XDG_CONFIG_HOME=" + h.t.TempDir()}, args...)
 }
 
-// run runs a shell script with the cache file, and reports under status.
+// run runs a shell script with the cache file, and reports under status. Unless the flags set another probation, it is so short
+// that keys are proven after a second.
 func (h *cachingHost) run(script string, flags ...string) *clitest.Process {
+	if !slices.Contains(flags, "--probation") {
+		flags = append(flags, "--probation", "1ms")
+	}
 	return h.start("run", append(flags, "--cache", h.cache, "--report", "status", "--", "sh", "-c", script)...)
 }
 
@@ -189,44 +193,70 @@ func TestRunStartsDuringBadPush(t *testing.T) {
 	}
 }
 
-// TestRunWithdrawsKeysAfterLateCrash: keys that were saved because the program seemed to work are taken out of the file if it
-// fails during its probation. --once never starts it again.
-func TestRunWithdrawsKeysAfterLateCrash(t *testing.T) {
+// TestRunSavesOnlyProvenKeys: new keys with which the program seems to work do not replace the file during their probation, so
+// it does not matter that run is killed together with the program. Only a first file is written early.
+func TestRunSavesOnlyProvenKeys(t *testing.T) {
 	t.Parallel()
 	h := newCachingHost(t, 1)
-	crash := filepath.Join(t.TempDir(), "crash")
-	script := `echo "$COLOR"; until test "$COLOR" = late -a -e ` + crash + `; do sleep 0.05; done; rm ` + crash + `; exit 3`
-	h.put("late")
-	p := h.run(script, "--probation", "1h")
-	h.awaitCached("late")
-	clitest.WriteFile(t, crash, "")
-	p.AwaitStdout("late\nblue\n")
-	h.awaitCached("blue")
-	h.terminate(p, "late\nblue\n")
-
+	h.put("green")
+	p := h.run(colorServer, "--probation", "1h")
+	h.awaitReport(protocol.ReportOK, "")
+	h.terminate(p, "green\n") // which completes any write
+	if got, _ := h.cached().Get("app.color"); string(got) != "blue" {
+		t.Errorf("the file holds %s, want blue", got)
+	}
 	os.Remove(h.cache)
-	p = h.start("run", "--once", "--wait", "10m", "--cache", h.cache, "--probation", "1h", "--", "sh", "-c", script)
-	h.awaitCached("late")
-	clitest.WriteFile(t, crash, "")
-	if code := p.Wait(); code != 3 || p.Stdout.String() != "late\n" || h.cached() != nil {
-		t.Errorf("exit code %d, printed %q, cached %v; want 3, one start and no file", code, p.Stdout, h.cached())
+	h.run(colorServer, "--probation", "1h")
+	h.awaitCached("green")
+}
+
+// TestRunTriesStoredKeysTwice: at the start, the program may fail for a reason of its own. After a change, one failure is enough.
+// --once never starts it again.
+func TestRunTriesStoredKeysTwice(t *testing.T) {
+	t.Parallel()
+	h := newCachingHost(t, 1)
+	h.put("green")
+	wait.Eventually(t, "run starts with the stored keys", func() bool { // on a busy host, it may start from the file
+		up := filepath.Join(t.TempDir(), "up")
+		p := h.run(`echo "$COLOR"; test -e `+up+` || { : > `+up+`; exit 3; }; exec sleep 1000`, "--probation", "1h")
+		p.AwaitStdout("^(blue\n|green\n.*\n)")
+		if strings.HasPrefix(p.Stdout.String(), "blue") {
+			p.Kill()
+			return false
+		}
+		h.terminate(p, "green\ngreen\n")
+		return true
+	})
+	h.put("bad")
+	p := h.start("run", "--once", "--cache", h.cache, "--", "sh", "-c", `echo "$COLOR"; exit 3`)
+	if code := p.Wait(); code != 3 || strings.Count(p.Stdout.String(), "\n") != 1 {
+		t.Errorf("with --once: exit code %d, printed %q; want 3 and one start", code, p.Stdout)
+	}
+}
+
+func TestProbationWithoutCacheWarns(t *testing.T) {
+	t.Parallel()
+	url := clitest.StartNode(t).NATSURL()
+	for flags, warns := range map[string]bool{"": false, "--probation 20s": true, "--probation=1s --cache " + t.TempDir() + "/keys": false} {
+		code, _, stderr := clitest.Run(t, append([]string{"run", "app.>", "-s", url, "--once"}, strings.Fields(flags)...)...)
+		if code != cli.OK || strings.Contains(stderr, "--probation has no effect") != warns {
+			t.Errorf("%q: exit code %d, stderr %q; want a warning: %v", flags, code, stderr, warns)
+		}
 	}
 }
 
 // TestRunDoesNotBlameKeysForSignal: if a forwarded signal kills the program during its probation, run exits as it does
-// without a cache, and the new keys stay in the file.
+// without a cache.
 func TestRunDoesNotBlameKeysForSignal(t *testing.T) {
 	t.Parallel()
 	h := newCachingHost(t, 1)
 	h.put("green")
 	p := h.run(colorServer, "--probation", "1h")
 	p.AwaitStdout("green")
-	h.awaitCached("green")
 	p.Signal(syscall.SIGUSR1)
 	if code, want := p.Wait(), 128+int(syscall.SIGUSR1); code != want {
 		t.Errorf("exit code %d, want %d", code, want)
 	}
-	h.awaitCached("green")
 }
 
 // TestRunWithSignalRejectsDeletion: --signal does not make a program current that was started with deleted keys.
@@ -237,8 +267,8 @@ func TestRunWithSignalRejectsDeletion(t *testing.T) {
 		t.Fatal(err)
 	}
 	p := h.run(colorServer, "--signal", "WINCH")
-	p.AwaitStderr("no key matches .* keeps its current values")
-	h.awaitReport(protocol.ReportFailing, "no key matches")
+	p.AwaitStderr("no keys match .* keeps its current values")
+	h.awaitReport(protocol.ReportFailing, "no keys match")
 	h.terminate(p, "blue\n")
 }
 

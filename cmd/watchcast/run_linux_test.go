@@ -255,7 +255,7 @@ func TestRunKeepsTheLastValues(t *testing.T) {
 	}, "--settle", "0s")
 	p.wrote("first\n")
 	program(t, cli.OK, "delete", "k", "--server", url)
-	wait.Eventually(t, "it says that it keeps running", wrote(p.dir, "said", `no key matches "k" any more; sh keeps its current values`))
+	wait.Eventually(t, "it says that it keeps running", wrote(p.dir, "said", `no keys match "k" any more; sh keeps its current values`))
 	set(t, url, "first")
 	wait.Eventually(t, "it says that all is well again", wrote(p.dir, "said", "sh is up to date with the keys again"))
 	p.send(syscall.SIGTERM)

@@ -25,15 +25,19 @@ type Pending struct {
 	NoSync bool
 
 	path     string
-	replaces bool // a regular file exists at path
+	replaces bool // it gets the access of a regular file at path
 	renamed  bool
 }
 
 // Create starts to replace path by way of the temporary file temp, which must be in the same directory. It removes a
 // leftover file at temp. If path is not an existing regular file, it is created with mode, less the umask.
 func Create(path, temp string, mode fs.FileMode) (*Pending, error) {
+	return create(path, temp, mode, false)
+}
+
+func create(path, temp string, mode fs.FileMode, asNew bool) (*Pending, error) {
 	old, err := os.Lstat(path)
-	p := &Pending{path: path, replaces: err == nil && old.Mode().IsRegular()}
+	p := &Pending{path: path, replaces: !asNew && err == nil && old.Mode().IsRegular()}
 	if p.replaces {
 		mode = 0o600 // a descriptor opened before the access is copied would stay valid
 	}

@@ -17,6 +17,7 @@ type File struct {
 	Mode  fs.FileMode // of a new file, regardless of the umask
 	Owner *Owner      // if not nil, it also replaces the owner of an existing file
 	ACL   ACL         // of a new file; if nil, it inherits the directory's default ACL
+	AsNew bool        // an existing file does not pass on its mode, owner and ACL
 }
 
 // ACL holds the extended attributes that control access to a file. See [Dir.Save].
@@ -74,7 +75,7 @@ func Replace(ctx context.Context, dir string, files []File, gone []string, temp 
 
 // stage writes, syncs and closes the temporary file for f.
 func stage(path, temp string, f File) (*Pending, error) {
-	p, err := Create(path, temp, 0o600) // private until it has its group and ACL
+	p, err := create(path, temp, 0o600, f.AsNew) // private until it has its group and ACL
 	if err != nil {
 		return nil, err
 	}

@@ -9,12 +9,16 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/atomicfile"
+	"github.com/watchcast/watchcast/internal/clusterid"
 	"github.com/watchcast/watchcast/internal/timing"
 )
 
@@ -22,7 +26,7 @@ const (
 	maxBytes     = 256 << 20
 	maxLinks     = 40              // as many as Linux follows
 	savePause    = time.Second     // between two writes, so that a burst of changes costs one
-	retryPause   = 5 * time.Second // after a failed write
+	repairPause  = 5 * time.Second // after a failed write, and between two checks that the file exists
 	closeTimeout = 5 * time.Second // for the last write, because a disk or the directory's lock can hang
 )
 
@@ -35,7 +39,11 @@ var (
 // methods, and those of a nil File do nothing.
 type File struct {
 	path, pattern string
+	servers       []string // the addresses that the client was given
 	log           *slog.Logger
+	ignore        sync.Once   // warns that the file is for other servers
+	confirmed     atomic.Bool // it is, but a node has confirmed its cluster
+	disputed      atomic.Bool // see dispute
 
 	pending atomic.Pointer[Snapshot] // nil once it is being written
 	changed chan struct{}            // one slot: pending was set
@@ -46,27 +54,73 @@ type File struct {
 	known    fs.FileInfo // the file as this process last read or wrote it; nil if it has not
 	revision uint64      // of the state that this process last loaded or saved
 	swept    bool
+	others   []string // the loaded file's addresses of another protocol
+	cluster  string   // to which those belong
 }
 
 // Open returns the file at path, and the state that it holds for pattern. The state is nil if the file is missing, or
-// unusable, which is logged as a warning. The caller must close the file.
-func Open(path, pattern string, log *slog.Logger) (*File, *Snapshot) {
+// unusable, which is logged as a warning. servers are the client's NATS URLs; see [File.Usable]. The caller must close the file.
+func Open(path, pattern string, log *slog.Logger, servers ...string) (*File, *Snapshot) {
 	if absolute, err := filepath.Abs(path); err == nil { // the application may change its directory
 		path = absolute
 	}
 	closing := make(chan struct{})
 	f := &File{
-		path: path, pattern: fanout.PlainBlanks(pattern), log: log,
+		path: path, pattern: fanout.PlainBlanks(pattern), servers: addresses(servers), log: log,
 		changed: make(chan struct{}, 1), stop: sync.OnceFunc(func() { close(closing) }), done: make(chan struct{}),
 	}
 	s, info, err := f.read()
+	var last *Snapshot
 	if err == nil {
-		f.known, f.revision = info, s.Revision()
+		f.known, f.revision, f.cluster = info, s.Revision(), s.Cluster
+		_, f.others = f.partition(s.servers)
+		if f.otherServers(s) == nil {
+			last = s
+		}
 	} else if !errors.Is(err, fs.ErrNotExist) {
 		log.Warn("ignoring the cache file", "path", path, "reason", withoutPath(err))
 	}
-	go f.run(closing)
+	go f.run(closing, last)
 	return f, s
+}
+
+// otherServers returns the addresses of this client's protocol for which s was saved, if it shares none of them.
+func (f *File) otherServers(s *Snapshot) []string {
+	theirs, _ := f.partition(s.servers)
+	if slices.ContainsFunc(theirs, func(address string) bool { return slices.Contains(f.servers, address) }) {
+		return nil
+	}
+	return theirs
+}
+
+// Usable reports whether there are saved keys, and the client may use them. Those for other servers may be another
+// environment's, so they are ignored with a warning unless a node has confirmed their cluster. cluster is that node's, or "".
+func (f *File) Usable(saved *Snapshot, cluster string) bool {
+	if f == nil || saved == nil {
+		return saved != nil
+	}
+	theirs := f.otherServers(saved)
+	if theirs == nil || f.confirmed.Load() {
+		return true
+	}
+	if clusterid.Same(saved.Cluster, cluster) {
+		f.confirmed.Store(true)
+		f.schedule(saved) // with this client's addresses, for the next outage
+		return true
+	}
+	f.ignore.Do(func() {
+		reason := fmt.Sprintf("it was saved for other servers (%.200s)", strings.Join(theirs, ", "))
+		f.log.Warn("ignoring the cache file", "path", f.path, "reason", reason)
+	})
+	return false
+}
+
+// dispute records whether the client is keeping its keys against another cluster. A deleted file then stays deleted, because
+// that is how an operator adopts the cluster.
+func (f *File) dispute(disputed bool) {
+	if f != nil {
+		f.disputed.Store(disputed)
+	}
 }
 
 func (f *File) read() (*Snapshot, fs.FileInfo, error) {
@@ -90,12 +144,10 @@ func (f *File) read() (*Snapshot, fs.FileInfo, error) {
 // Save schedules a state that the application has accepted to be written, and does not block. It trusts the caller that
 // a lower revision than before is not merely a node that lags; see [Snapshot.Precedes].
 func (f *File) Save(s *fanout.State, cluster string) {
-	f.Restore(&Snapshot{State: s, Cluster: cluster})
+	f.schedule(&Snapshot{State: s, Cluster: cluster})
 }
 
-// Restore is like Save, for an earlier snapshot that replaces one that has turned out to be bad. The snapshot keeps its age,
-// and the zero Snapshot removes the file.
-func (f *File) Restore(s *Snapshot) {
+func (f *File) schedule(s *Snapshot) {
 	if f == nil {
 		return
 	}
@@ -116,45 +168,46 @@ func (f *File) Close() {
 	}
 }
 
-// run writes the pending state until closing is closed. It warns once per series of failures.
-func (f *File) run(closing <-chan struct{}) {
+// run writes the pending state until closing is closed, and the last one again if the file is deleted. It warns once per series
+// of failures.
+func (f *File) run(closing <-chan struct{}, last *Snapshot) {
 	defer close(f.done)
-	var pause <-chan time.Time
-	changed, failing := f.changed, false
-	for last := false; !last; {
+	changed, pause, failing := f.changed, repairPause, false
+	for closed := false; !closed; {
 		select {
 		case <-changed:
-		case <-pause:
+		case <-time.After(pause):
 		case <-closing:
-			last = true
+			closed = true
 		}
-		s := f.pending.Swap(nil)
-		if s == nil {
-			changed, pause = f.changed, nil
+		changed, pause = f.changed, repairPause
+		if s := f.pending.Swap(nil); s != nil {
+			last = s
+		} else if last == nil || !failing && !f.missing() {
 			continue
 		}
-		err := f.write(s)
-		changed, pause = nil, time.After(savePause)
-		if err != nil {
-			if !failing {
-				f.log.Warn("cannot write the cache file", "path", f.path, "reason", withoutPath(err))
-			}
-			f.pending.CompareAndSwap(nil, s)
-			pause = time.After(retryPause)
+		err := f.write(last)
+		if err == nil {
+			pause = savePause
+		} else if !failing {
+			f.log.Warn("cannot write the cache file", "path", f.path, "reason", withoutPath(err))
 		}
-		failing = err != nil
+		changed, failing = nil, err != nil
 	}
 }
 
+// missing reports whether the file has been deleted, and should be written again.
+func (f *File) missing() bool {
+	_, err := os.Stat(f.path)
+	return errors.Is(err, fs.ErrNotExist) && !f.disputed.Load()
+}
+
 func (f *File) write(s *Snapshot) error {
-	path := followLinks(f.path)
-	if s.State == nil {
-		if _, _, err := f.read(); err != nil { // it was never written
-			return nil
-		}
-		return os.Remove(path)
+	path, servers := followLinks(f.path), f.servers
+	if clusterid.Same(f.cluster, s.Cluster) {
+		servers = slices.Sorted(slices.Values(slices.Concat(servers, f.others)))
 	}
-	data, err := encode(f.pattern, s, cmp.Or(s.Saved, time.Now()))
+	data, err := encode(f.pattern, s, servers, cmp.Or(s.Saved, time.Now()))
 	if err != nil {
 		return err
 	}
@@ -170,21 +223,27 @@ func (f *File) write(s *Snapshot) error {
 		dir.Sweep()
 		f.swept = true
 	}
-	if info, err := os.Stat(path); err == nil {
-		if !info.Mode().IsRegular() {
-			return errNotRegular
-		}
-		if f.overtaken(s, info) {
-			f.revision = s.Revision()
-			return nil
-		}
-		if info.Mode().Perm() != 0o600 { // a replaced file keeps its mode
-			if err := os.Chmod(path, 0o600); err != nil {
-				return err
-			}
-		}
+	old, err := os.Stat(path)
+	switch {
+	case err != nil:
+		old = f.known
+	case !old.Mode().IsRegular():
+		return errNotRegular
+	case f.overtaken(s, old):
+		f.revision = s.Revision()
+		return nil
 	}
-	if err := dir.Replace(context.Background(), []atomicfile.File{{Name: filepath.Base(path), Data: data, Mode: 0o600}}); err != nil {
+	// One run as root must not take the file away from its service. Any other user may not keep the owner, and takes it over.
+	next := atomicfile.File{Name: filepath.Base(path), Data: data, Mode: 0o600, AsNew: true}
+	if old != nil {
+		next.Owner = atomicfile.OwnerOf(old)
+	}
+	err = dir.Replace(context.Background(), []atomicfile.File{next})
+	if errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EINVAL) { // the latter for an ID outside the user namespace
+		next.Owner = nil
+		err = dir.Replace(context.Background(), []atomicfile.File{next})
+	}
+	if err != nil {
 		return err
 	}
 	f.known, _ = os.Stat(path) // without it, the next write reads the file first

@@ -9,6 +9,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/clusterid"
 	"github.com/watchcast/watchcast/internal/jsonerr"
 	"github.com/watchcast/watchcast/internal/textfile"
 )
@@ -21,6 +22,7 @@ type document struct {
 	Format   int        `json:"format"`
 	Pattern  string     `json:"pattern"` // without escapes for non-ASCII whitespace; see [fanout.PlainBlanks]
 	Cluster  string     `json:"cluster"`
+	Servers  []string   `json:"servers,omitempty"` // see addresses
 	Revision *uint64    `json:"revision"`
 	Saved    *time.Time `json:"saved"`
 	Keys     []entry    `json:"keys"` // sorted
@@ -34,9 +36,9 @@ type entry struct {
 	Revision uint64  `json:"revision"`
 }
 
-func encode(pattern string, s *Snapshot, now time.Time) ([]byte, error) {
+func encode(pattern string, s *Snapshot, servers []string, now time.Time) ([]byte, error) {
 	d := document{
-		Format: format, Pattern: pattern, Cluster: s.clusterPrefix(), Revision: new(s.Revision()),
+		Format: format, Pattern: pattern, Cluster: clusterid.At(0, s.Cluster).Cluster, Servers: servers, Revision: new(s.Revision()),
 		Saved: new(now.UTC().Truncate(time.Second)), Keys: make([]entry, 0, s.Len()),
 	}
 	for e := range s.All() {
@@ -96,5 +98,5 @@ func decode(pattern string, data []byte) (*Snapshot, error) {
 	if s.Len() != len(puts) {
 		return nil, errors.New("it is corrupt: it lists a key twice")
 	}
-	return &Snapshot{State: s, Cluster: d.Cluster, Saved: *d.Saved}, nil
+	return &Snapshot{State: s, Cluster: d.Cluster, Saved: *d.Saved, servers: d.Servers}, nil
 }

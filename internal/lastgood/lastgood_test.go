@@ -7,6 +7,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -68,7 +69,7 @@ func TestFormat1(t *testing.T) {
 	}
 	file, err := os.ReadFile(golden)
 	must(t, err)
-	if again, err := encode("app.>", s, s.Saved); err != nil || !bytes.Equal(again, file) {
+	if again, err := encode("app.>", s, nil, s.Saved); err != nil || !bytes.Equal(again, file) {
 		t.Errorf("the state is written as %s, %v; want %s", again, err, file)
 	}
 }
@@ -232,7 +233,7 @@ func TestSuccessors(t *testing.T) {
 	}
 }
 
-// A link into a volume has no target before the first save, or after a withdrawal.
+// A link into a volume has no target before the first save.
 func TestLinkWithoutTargetIsKept(t *testing.T) {
 	dir := t.TempDir()
 	link := filepath.Join(dir, "link")
@@ -243,4 +244,63 @@ func TestLinkWithoutTargetIsKept(t *testing.T) {
 	f.Close()
 	wantRevision(t, filepath.Join(dir, "volume", "keys"), 1)
 	wantRevision(t, link, 1)
+}
+
+func TestAddresses(t *testing.T) {
+	got := addresses([]string{
+		"", "B", " tls://user:secret@b:4222/ ", "nats://token@[::1]:7", "ws://Proxy/nats/", "wss://proxy", "nats://user:bad%secret@c",
+	})
+	if want := []string{"nats://[::1]:7", "nats://b:4222", "nats://proxy:443", "nats://proxy:80/nats"}; !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+func TestFileForOtherServers(t *testing.T) {
+	const both = `"http://a:8080","nats://a:4222"`
+	for _, c := range []struct {
+		name, listed, given, cluster string
+		usable                       bool
+		written                      string // after a save
+	}{
+		{"a server in common", both, "b,a", "", true, `"nats://a:4222","nats://b:4222"`},
+		{"outage", both, "b", "", false, `"nats://b:4222"`},
+		{"another cluster", both, "b", "other", false, `"nats://b:4222"`},
+		{"the same cluster", both, "b", "c", true, `"http://a:8080","nats://b:4222"`},
+		{"another protocol", `"http://a:8080"`, "b", "c", true, `"http://a:8080","nats://b:4222"`},
+		{"no addresses", "", "b", "", true, `"nats://b:4222"`},
+		{"embedded node", both, "", "c", true, both},
+	} {
+		path, log := filepath.Join(t.TempDir(), "keys"), new(bytes.Buffer)
+		const file = `{"format":1,"pattern":"app.>","cluster":"c","servers":[%s],"revision":1,"saved":"2026-01-01T00:00:00Z","keys":[]}`
+		must(t, os.WriteFile(path, fmt.Appendf(nil, file, c.listed), 0o600))
+		f, saved := Open(path, "app.>", slog.New(slog.NewTextHandler(log, nil)), strings.Split(c.given, ",")...)
+		f.Usable(saved, c.cluster) // only this call warns
+		usable := f.Usable(saved, c.cluster)
+		f.Save(stateAt(2), c.cluster)
+		f.Close()
+		if warnings := strings.Count(log.String(), "other servers (nats://a:4222)"); usable != c.usable || (warnings == 1) == usable {
+			t.Errorf("%s: Usable = %v, want %v; log: %s", c.name, usable, c.usable, log)
+		}
+		if data, _ := os.ReadFile(path); !strings.Contains(string(data), `"servers":[`+c.written+"]") {
+			t.Errorf("%s: the file is now %s, want the servers %s", c.name, data, c.written)
+		}
+	}
+}
+
+func TestDeletedFileIsWrittenAgain(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		path := filepath.Join(t.TempDir(), "keys")
+		f, _, _ := open(t, path)
+		f.Save(stateAt(1, "app.a"), "c")
+		synctest.Wait()
+		must(t, os.Remove(path))
+		time.Sleep(time.Minute)
+		wantRevision(t, path, 1)
+		f.Close()
+
+		f, _, _ = open(t, path) // and never saves, as during an outage
+		must(t, os.Remove(path))
+		f.Close()
+		wantRevision(t, path, 1)
+	})
 }

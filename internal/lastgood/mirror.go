@@ -6,27 +6,39 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/kverr"
-	"github.com/watchcast/watchcast/internal/private"
 	"github.com/watchcast/watchcast/internal/timing"
 )
 
 const (
-	// CheckInterval is how often a condition is checked of which a mirror does not notify, such as whether it is stale.
-	CheckInterval = 250 * time.Millisecond
+	// StartTimeout is how long a process waits for the cluster before it starts from the file.
+	StartTimeout = 3 * time.Second
+	// StallTimeout is how long a node may pause while it sends the keys before the start fails.
+	StallTimeout = 10 * time.Second
+	// RetryPause separates attempts at the start and during an outage.
+	RetryPause = 250 * time.Millisecond
 
-	reopenPause = 2 * time.Second // after a source has returned an error
+	rejectedPause = 2 * time.Second // after the start, if a node rejects the client or has the wrong keys
+	checkInterval = time.Second     // for conditions of which a mirror does not notify
+
+	// The time on a server with the wrong keys doubles from firstStay to maxStay.
+	firstStay = 2 * time.Second
+	maxStay   = 30 * time.Second
 )
 
-// ErrNoNode is the reason to use the saved keys during an outage.
-var ErrNoNode = errors.New("no node responds")
-
-// ClusterOf returns the ID of the cluster of an embedded node, or "" for another source. Package node sets it.
-var ClusterOf = func(fanout.Source) string { return "" }
+var (
+	// ErrNoNode is the reason to use the saved keys during an outage.
+	ErrNoNode = errors.New("no node responds")
+	// ErrStalled ends a start whose Wait has expired in the middle of the keys.
+	ErrStalled = errors.New("a node started to send the keys, but then stopped; check its log and the network")
+	// ErrOtherCluster matches the error of [Snapshot.CheckSuccessor].
+	ErrOtherCluster = errors.New("the nodes belong to another cluster")
+)
 
 // StartTimeoutFor returns [StartTimeout], or half of the time that ctx has left if that is less.
 func StartTimeoutFor(ctx context.Context) time.Duration {
@@ -36,161 +48,372 @@ func StartTimeoutFor(ctx context.Context) time.Duration {
 	return StartTimeout
 }
 
-// Source is where [Source.Mirror] gets the current keys.
+type progressKey struct{}
+
+// Progress returns the function that a [fanout.Source] calls for each key that it loads under ctx, so that a large load is
+// not taken for an outage. It travels in the context, like an HTTP trace, because the source may be wrapped.
+func Progress(ctx context.Context) func() {
+	if progress, ok := ctx.Value(progressKey{}).(func()); ok {
+		return progress
+	}
+	return func() {}
+}
+
+// Source is where [Source.Mirror] gets the current keys. Open, Fallback, Timeout and Log are required.
 type Source struct {
-	// Open returns a mirror once its keys are loaded, and calls progress whenever some arrive. An error that matches
-	// [fanout.ErrClosed] is final.
-	Open func(ctx context.Context, progress func()) (*fanout.Mirror, error)
-	// Cluster returns the ID of the cluster that the last opened mirror follows, or "" if it is unknown.
-	Cluster func() string
-	// LookElsewhere is called repeatedly while the keys of the source must not replace the saved ones. It may be nil.
-	LookElsewhere func()
-	// Timeout is how long to wait for the first keys.
-	Timeout time.Duration
-	Log     *slog.Logger
+	// Open returns a mirror once its keys are loaded. At the start, only an error that matches [kverr.ErrUnavailable] is
+	// retried. Later every error is, unless it matches [fanout.ErrClosed] or Closed.
+	Open   func(context.Context) (*fanout.Mirror, error)
+	Closed func(error) bool
+	// ClusterID is for a source whose states do not name their cluster.
+	ClusterID func() string
+	// Reconnect moves to another server, because this one has the wrong keys.
+	Reconnect func()
+	// Diagnose returns a better reason than that of a stale mirror, or nil.
+	Diagnose func(context.Context) error
+
+	// File and Saved are the results of [Open]. The keys of another cluster do not replace Saved, or later ones, if it lacks
+	// most of them. Check replaces that rule for a caller that has other records of its keys.
+	File  *File
+	Saved *Snapshot
+	Check func(*Snapshot) error
+	// Unmixed hides the states in which a client shows the keys of two clusters.
+	Unmixed bool
+
+	// Fallback returns keys to start with, or nil. It is first called after Timeout, unless keys are arriving, and then
+	// repeatedly until the start has succeeded.
+	Fallback func(why error) *Snapshot
+	Timeout  time.Duration
+	// Wait limits the time until a node responds, but not the time to load a million keys. 0 means no limit.
+	Wait time.Duration
+	Log  func(level slog.Level, text string)
 }
 
-// opened is the result of Source.Open.
-type opened struct {
+// Mirror is a mirror that can start without a node, outlives the errors of its source, and logs while it is stale.
+type Mirror struct {
 	*fanout.Mirror
-	cluster string // of its first keys
-	err     error
+	Changed chan struct{} // one slot: Keys has changed
+	Done    chan struct{} // closed when the mirror has ended
+
+	source      Source
+	arrived     atomic.Pointer[time.Time] // the last key of a load in progress; nil if there is none
+	started     chan struct{}             // closed once the first keys are chosen, or the start has failed
+	ready       chan struct{}             // closed once unconfirmed is set
+	fallback    *Snapshot                 // the first keys, if they are not the source's
+	unconfirmed *fanout.State             // the mirror's copy of them
+	wg          sync.WaitGroup
+
+	// mu decides whether the source's keys or the fallback come first. It is held during calls of Check and Fallback.
+	mu   sync.Mutex
+	why  error     // why the source's keys are not shown yet
+	last *Snapshot // the last keys of one cluster that were shown or saved; nil if there are none
 }
 
-func (s Source) open(ctx context.Context, progress func()) opened {
-	m, err := s.Open(ctx, progress)
-	return opened{m, s.Cluster(), err}
-}
-
-// Mirror returns a mirror of the source. If no keys arrive in time, or they must not replace the saved ones, it calls use.
-// If that accepts the saved keys, the mirror shows them and is stale, until it can catch up with the source. In that case
-// Mirror also returns the mirror's first state, which no node has confirmed.
-//
-// The context limits only the wait. An error of the source is returned unless it means that there is no leader.
-func (s Source) Mirror(
-	ctx context.Context, saved *Snapshot, use func(why error) bool,
-) (m *fanout.Mirror, unconfirmed *fanout.State, err error) {
+// Mirror returns a mirror of the source, and its first keys. If those are the fallback, the mirror is stale until it has caught
+// up with the source. The context limits only the wait.
+func (s Source) Mirror(ctx context.Context) (*Mirror, *Snapshot, error) {
 	if errors.Is(ctx.Err(), context.Canceled) {
 		return nil, nil, context.Cause(ctx)
 	}
-	opening, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
-	var arriving atomic.Bool
-	result := make(chan opened, 1)
-	go func() { result <- s.open(opening, func() { arriving.Store(true) }) }()
-	// fallBack passes the result on to a mirror of the saved keys.
-	fallBack := func(why error) (*fanout.Mirror, *fanout.State, error) {
-		m, first := s.mirrorOf(saved, why, result, cancel)
-		return m, first, nil
+	m := &Mirror{
+		Changed: make(chan struct{}, 1), Done: make(chan struct{}), source: s,
+		started: make(chan struct{}), ready: make(chan struct{}), why: ErrNoNode, last: s.Saved,
 	}
-	for timeout := time.After(s.Timeout); ; {
+	fallback := s.Fallback
+	m.source.Saved, m.source.Fallback = nil, nil // so that old keys can be freed
+	var err error
+	m.Mirror, err = fanout.NewMirror(context.WithoutCancel(ctx), func(running context.Context, w *fanout.MirrorWriter) error {
+		running, stop := context.WithCancelCause(running)
+		var starting sync.WaitGroup
+		defer starting.Wait()
+		defer stop(nil)
+		starting.Go(func() { m.start(ctx, running, stop, w, fallback) })
+		return m.follow(running, w)
+	})
+	if err != nil {
+		if cause := context.Cause(ctx); cause != nil && !errors.Is(err, cause) {
+			err = fmt.Errorf("%w: %w", err, cause)
+		}
+		return nil, nil, err
+	}
+	if m.fallback != nil {
+		m.unconfirmed = m.State()
+	}
+	first, stale := m.Keys(), m.Stale()
+	close(m.ready)
+	running, stop := context.WithCancel(context.Background())
+	m.wg.Go(func() { m.monitor(running, first, stale) })
+	m.wg.Go(func() {
+		defer close(m.Done)
+		defer stop()
+		for range m.Changes(running) {
+			timing.Wake(m.Changed)
+		}
+	})
+	return m, first, nil
+}
+
+// Keys returns the keys that the mirror shows.
+func (m *Mirror) Keys() *Snapshot {
+	if s := m.State(); s != m.unconfirmed {
+		return m.snapshot(s)
+	}
+	return m.fallback
+}
+
+func (m *Mirror) snapshot(s *fanout.State) *Snapshot {
+	if m.source.ClusterID != nil {
+		return &Snapshot{State: s, Cluster: m.source.ClusterID(), Confirmed: true}
+	}
+	return &Snapshot{State: s, Cluster: s.ClusterID(), Confirmed: true}
+}
+
+// Close stops the mirror and its goroutines. It is idempotent.
+func (m *Mirror) Close() {
+	m.Mirror.Close()
+	m.wg.Wait()
+}
+
+func (m *Mirror) hasStarted() bool {
+	select {
+	case <-m.started:
+		return true
+	default:
+		return false
+	}
+}
+
+// endStart reports whether the start was still in progress. The caller must hold m.mu.
+func (m *Mirror) endStart() bool {
+	if m.hasStarted() {
+		return false
+	}
+	close(m.started)
+	return true
+}
+
+// start shows the fallback if the source's keys are late. It calls stop if ctx ends or Wait expires without any keys.
+func (m *Mirror) start(
+	ctx, running context.Context, stop context.CancelCauseFunc, w *fanout.MirrorWriter, fallback func(error) *Snapshot,
+) {
+	var backoff timing.Backoff
+	var logged string
+	deadline := time.Now().Add(m.source.Wait)
+	for pause := m.source.Timeout; ; {
+		if left := time.Until(deadline); left > 0 {
+			pause = min(pause, left)
+		}
 		select {
-		case <-timeout:
-			timeout = nil
-			if arriving.Swap(false) {
-				timeout = time.After(StartTimeout)
-			} else if use(ErrNoNode) {
-				return fallBack(ErrNoNode)
-			}
+		case <-time.After(pause):
 		case <-ctx.Done():
-			if timeout != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) && use(ErrNoNode) {
-				return fallBack(ErrNoNode)
-			}
-			cancel(context.Cause(ctx))
-			r := <-result
-			r.Close() // keys that arrive only now have not been compared with the saved ones
-			return nil, nil, cmp.Or(r.err, context.Cause(ctx))
-		case r := <-result:
-			var why error
-			if r.err == nil {
-				why = objection(saved, r)
-			} else if errors.Is(r.err, kverr.ErrUnavailable) {
-				why = ErrNoNode
-			}
-			if why != nil && timeout != nil && use(why) {
-				result <- r
-				return fallBack(why)
-			}
-			cancel(nil)
-			return r.Mirror, nil, r.err
+		case <-running.Done():
+			return
+		case <-m.started:
+			return
+		}
+		idle, expired := StallTimeout, context.DeadlineExceeded
+		if arrived := m.arrived.Load(); arrived != nil {
+			idle, expired = time.Since(*arrived), ErrStalled
+		}
+		if pause = StartTimeout - idle; pause > 0 && ctx.Err() == nil {
+			continue
+		}
+		pause = backoff.Next(RetryPause, StartTimeout)
+		m.mu.Lock()
+		switch {
+		case m.hasStarted() || running.Err() != nil:
+		case !errors.Is(ctx.Err(), context.Canceled) && m.fallBack(w, fallback(m.why)):
+		case ctx.Err() != nil:
+			stop(context.Cause(ctx))
+		case m.source.Wait > 0 && !time.Now().Before(deadline) && idle >= StallTimeout:
+			stop(expired)
+		case logged == m.why.Error():
+		case m.why == ErrNoNode:
+			m.source.Log(slog.LevelWarn, "waiting for a node to respond")
+		default:
+			m.source.Log(slog.LevelWarn, m.why.Error())
+		}
+		logged = m.why.Error()
+		m.mu.Unlock()
+	}
+}
+
+// fallBack shows keys, unless they are nil. The caller must hold m.mu, which keeps follow from using w.
+func (m *Mirror) fallBack(w *fanout.MirrorWriter, keys *Snapshot) bool {
+	if keys == nil {
+		return false
+	}
+	m.fallback = keys
+	m.endStart()
+	for e := range keys.All() {
+		w.Apply(e)
+	}
+	w.SetClusterID(keys.Cluster)
+	w.Stale(m.why)
+	w.Commit(keys.Revision())
+	return true
+}
+
+// follow shows the keys of the source whenever it can, until ctx ends or an error is final.
+func (m *Mirror) follow(ctx context.Context, w *fanout.MirrorWriter) error {
+	for {
+		live, err := m.open(ctx)
+		if err == nil {
+			err = m.relay(ctx, w, live)
+			live.Close()
+		}
+		why, pause, rejected := err, rejectedPause, false
+		switch {
+		case ctx.Err() != nil, errors.Is(err, fanout.ErrClosed), m.source.Closed != nil && m.source.Closed(err):
+			return err
+		case err == ErrOtherCluster: // a new mirror has only that cluster's keys, which can be checked
+			pause = 0
+		case errors.Is(err, kverr.ErrUnavailable):
+			why, pause = ErrNoNode, RetryPause
+		default:
+			rejected = true
+		}
+		m.mu.Lock()
+		m.why = why
+		w.Stale(why)
+		failed := rejected && m.endStart()
+		m.mu.Unlock()
+		if failed || !timing.Sleep(ctx, pause) {
+			return err
 		}
 	}
 }
 
-// objection returns why the keys of live must not replace the saved ones yet, or nil.
-func objection(saved *Snapshot, live opened) error {
-	if saved == nil {
-		return nil
+func (m *Mirror) open(ctx context.Context) (*fanout.Mirror, error) {
+	var opened atomic.Bool
+	defer m.arrived.Store(nil)
+	defer opened.Store(true)
+	return m.source.Open(context.WithValue(ctx, progressKey{}, func() {
+		if !opened.Load() {
+			m.arrived.Store(new(time.Now()))
+		}
+	}))
+}
+
+// relay shows the states of live until it closes. While they must not replace the last keys, it looks for the right cluster.
+// It returns [ErrOtherCluster] itself if live holds the keys of two clusters, and those must not be shown.
+func (m *Mirror) relay(ctx context.Context, w *fanout.MirrorWriter, live *fanout.Mirror) error {
+	identified := live.State().ClusterID() != ""
+	var stay timing.Backoff
+	var leaveAt time.Time
+	for {
+		shown := false
+		err := w.Relay(ctx, live, func(s *fanout.State) error {
+			next := m.snapshot(s)
+			err := m.admit(ctx, live, next, shown, identified && next.Cluster == "")
+			if shown = err == nil; shown {
+				leaveAt = time.Time{}
+				stay.Reset()
+			}
+			return err
+		})
+		if ctx.Err() != nil || live.Err() != nil || err == ErrOtherCluster {
+			return cmp.Or(live.Err(), err)
+		}
+		if time.Now().After(leaveAt) {
+			if !leaveAt.IsZero() && m.source.Reconnect != nil {
+				m.source.Reconnect()
+			}
+			leaveAt = time.Now().Add(stay.Next(firstStay, maxStay))
+		}
+		pause := RetryPause
+		if m.hasStarted() {
+			pause = checkInterval
+		}
+		if !timing.Sleep(ctx, pause) {
+			return err
+		}
 	}
-	stale := live.Stale() // before the state, which may be older than the mirror's recovery otherwise
-	next := &Snapshot{State: live.State(), Cluster: live.cluster}
-	if stale != nil && next.Revision() < saved.Revision() {
-		return fmt.Errorf("the node has older keys, which may be out of date: %w", stale)
+}
+
+// admit returns why next, a state of live, must not be shown, or nil. shown is true if its predecessor was.
+func (m *Mirror) admit(ctx context.Context, live *fanout.Mirror, next *Snapshot, shown, mixed bool) (err error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.fallback != nil {
+		<-m.ready
 	}
-	if err := saved.CheckSuccessor(next); err != nil {
-		return fmt.Errorf("%w (if that is intended, delete the cache file and restart)", err)
+	if m.last != nil && !m.source.File.Usable(m.last, next.Cluster) {
+		m.last = nil
 	}
+	switch {
+	case ctx.Err() != nil:
+		return context.Cause(ctx)
+	case mixed && (!shown || m.source.Unmixed):
+		err = ErrOtherCluster
+	case shown && (!m.source.Unmixed || next.Cluster == m.last.Cluster): // a client's mirror applies the same rule
+	case m.source.Check != nil:
+		err = m.source.Check(next)
+	case m.last != nil:
+		err = m.objection(live, next)
+	}
+	m.source.File.dispute(mixed || errors.Is(err, ErrOtherCluster))
+	if err != nil {
+		m.why = err
+		return err
+	}
+	if !mixed {
+		m.last = next
+	}
+	m.endStart()
 	return nil
 }
 
-// mirrorOf returns a mirror of the saved keys and its first state. It owns the call of Open whose result is pending.
-func (s Source) mirrorOf(
-	saved *Snapshot, why error, pending <-chan opened, cancel context.CancelCauseFunc,
-) (*fanout.Mirror, *fanout.State) {
-	started := make(chan struct{})
-	defer close(started)
-	m, _ := fanout.NewMirror(context.Background(), func(ctx context.Context, w *fanout.MirrorWriter) error {
-		context.AfterFunc(ctx, func() { cancel(context.Cause(ctx)) })
-		for e := range saved.All() {
-			w.Apply(e)
-		}
-		w.Stale(Explain(saved, why))
-		w.Commit(saved.Revision())
-		<-started
-		return s.catchUp(ctx, w, saved, why, <-pending)
-	}) // fails only if the feed or the context ends before the commit
-	return m, m.State()
+// objection returns why next, a state of live, must not replace the last keys, or nil.
+func (m *Mirror) objection(live *fanout.Mirror, next *Snapshot) error {
+	// A mirror that is current again, but has moved on, may have been stale at next.
+	if next.Revision() < m.last.Revision() && (live.Stale() != nil || live.State() != next.State) {
+		return errors.New("the node has older keys, which no leader has confirmed")
+	}
+	err := m.last.CheckSuccessor(next)
+	if err == nil {
+		return nil
+	}
+	adopt := "restart"
+	if f := m.source.File; f != nil {
+		adopt = "delete " + f.path + " and restart"
+	}
+	return fmt.Errorf("%w; check whether a node was started with the wrong data directory, or %s to adopt this cluster's keys", err, adopt)
 }
 
-// catchUp waits until the keys of the source can replace the saved ones, and then relays them.
-func (s Source) catchUp(ctx context.Context, w *fanout.MirrorWriter, saved *Snapshot, why error, live opened) error {
-	defer func() { live.Close() }()
-	for logged := kindOf(why); ; {
-		pause := reopenPause
-		why = live.err
-		if why == nil {
-			if err := live.Err(); err != nil {
-				return err
-			}
-			why, pause = objection(saved, live), CheckInterval
+// monitor logs when the mirror is stale and when it has recovered. It also signals Changed if only the origin of the keys has
+// changed. The caller has logged why the first keys are stale, if they are the fallback.
+func (m *Mirror) monitor(ctx context.Context, keys *Snapshot, stale error) {
+	var logged string
+	var diagnosis error
+	if !keys.Confirmed {
+		logged = stale.Error()
+	}
+	for {
+		interval := checkInterval
+		if !keys.Confirmed {
+			interval = RetryPause
+		}
+		if !timing.Sleep(ctx, interval) {
+			return
+		}
+		stale = m.Stale()
+		before := keys
+		if keys = m.Keys(); keys.Confirmed != before.Confirmed || keys.Cluster != before.Cluster {
+			timing.Wake(m.Changed)
+		}
+		if stale != nil && m.source.Diagnose != nil {
+			diagnosis = cmp.Or(m.source.Diagnose(ctx), diagnosis) // it comes and goes with the attempts to connect
+			stale = cmp.Or(diagnosis, stale)
 		}
 		switch {
-		case ctx.Err() != nil, errors.Is(why, fanout.ErrClosed):
-			return why
-		case why == nil:
-			s.Log.Info("switching from the cached keys to the store's", "revision", live.State().Revision())
-			return private.Relay(ctx, w, live.Mirror)
-		case kindOf(why) != logged:
-			logged = kindOf(why)
-			s.Log.Warn("keeping the cached keys", "reason", why)
-		}
-		w.Stale(Explain(saved, why))
-		if live.err == nil && s.LookElsewhere != nil {
-			s.LookElsewhere()
-		}
-		if !timing.Sleep(ctx, pause) {
-			return context.Cause(ctx)
-		}
-		if live.err != nil || s.Cluster() != live.cluster { // the old mirror may still show the former cluster's keys
-			live.Close()
-			live = s.open(ctx, func() {})
+		case m.Err() != nil:
+		case stale != nil && stale.Error() != logged:
+			logged = stale.Error()
+			m.source.Log(slog.LevelWarn, "may be out of date: "+logged)
+		case stale == nil && logged != "":
+			logged, diagnosis = "", nil
+			m.source.Log(slog.LevelInfo, fmt.Sprintf("up to date again, at revision %d", keys.Revision()))
 		}
 	}
-}
-
-// kindOf returns the start of an error's text, without details that change from one check to the next.
-func kindOf(err error) string { return fmt.Sprintf("%.30s", err) }
-
-// Explain returns why a process that runs from the saved keys is stale.
-func Explain(saved *Snapshot, why error) error {
-	return fmt.Errorf("using the cached keys of revision %d: %w", saved.Revision(), why)
 }

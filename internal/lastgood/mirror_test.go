@@ -3,7 +3,13 @@ package lastgood
 import (
 	"context"
 	"errors"
+	"fmt"
+	"io/fs"
 	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -12,125 +18,171 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 )
 
-// mirrorAt returns a mirror without keys. It is stale until fresh is closed, unless fresh is nil.
-func mirrorAt(ctx context.Context, revision uint64, fresh <-chan struct{}) (*fanout.Mirror, error) {
+// fakeNode is a source without keys. It is for use with synctest.
+type fakeNode struct {
+	cluster  string
+	revision uint64
+	fresh    chan struct{} // unless it is nil, mirrors are stale until it is closed
+	fail     chan error    // ends a mirror
+}
+
+func (n fakeNode) open(ctx context.Context) (*fanout.Mirror, error) {
 	return fanout.NewMirror(ctx, func(ctx context.Context, w *fanout.MirrorWriter) error {
-		if fresh != nil {
+		if n.fresh != nil {
 			w.Stale(errors.New("no leader"))
 		}
-		w.Commit(revision)
-		select {
-		case <-fresh:
-			w.Stale(nil)
-		case <-ctx.Done():
+		w.SetClusterID(n.cluster)
+		w.Commit(n.revision)
+		for fresh := n.fresh; ; fresh = nil {
+			select {
+			case <-fresh:
+				w.Stale(nil)
+			case err := <-n.fail:
+				return err
+			case <-ctx.Done():
+				return nil
+			}
 		}
-		<-ctx.Done()
-		return nil
 	})
 }
 
-// startFrom starts with a file at revision 10.
-func startFrom(t *testing.T, open func(context.Context, func()) (*fanout.Mirror, error)) *fanout.Mirror {
+// withFile returns a source that falls back to one key at revision 10 of the cluster c.
+func withFile(open func(context.Context) (*fanout.Mirror, error)) Source {
+	saved := &Snapshot{State: stateAt(10, "app.a"), Cluster: "c"}
+	return Source{
+		Open: open, Saved: saved, Fallback: func(error) *Snapshot { return saved }, Timeout: StartTimeout,
+		Log: func(slog.Level, string) {},
+	}
+}
+
+func start(t *testing.T, s Source) *Mirror {
 	t.Helper()
-	s := Source{Open: open, Cluster: func() string { return "c" }, Timeout: StartTimeout, Log: slog.New(slog.DiscardHandler)}
-	m, _, err := s.Mirror(t.Context(), &Snapshot{State: stateAt(10, "app.a"), Cluster: "c"}, func(error) bool { return true })
+	m, _, err := s.Mirror(t.Context())
 	must(t, err)
 	t.Cleanup(m.Close)
 	return m
 }
 
-func wantMirror(t *testing.T, m *fanout.Mirror, revision uint64, stale bool) {
+func wantMirror(t *testing.T, m *Mirror, revision uint64, stale bool) {
 	t.Helper()
-	if got := m.State().Revision(); got != revision || (m.Stale() != nil) != stale {
+	if got := m.Keys().Revision(); got != revision || (m.Stale() != nil) != stale {
 		t.Fatalf("the mirror is at revision %d, and Stale = %v; want revision %d, stale %v", got, m.Stale(), revision, stale)
 	}
 }
 
 func TestSlowLoadIsNoOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		wantMirror(t, startFrom(t, func(ctx context.Context, progress func()) (*fanout.Mirror, error) {
+		wantMirror(t, start(t, withFile(func(ctx context.Context) (*fanout.Mirror, error) {
 			for range 30 {
 				time.Sleep(700 * time.Millisecond)
-				progress()
+				Progress(ctx)()
 			}
-			return mirrorAt(ctx, 11, nil)
-		}), 11, false)
+			return fakeNode{cluster: "c", revision: 11}.open(ctx)
+		})), 11, false)
 	})
+}
+
+func TestWaitDoesNotLimitLoading(t *testing.T) {
+	for sending, want := range map[time.Duration]error{0: context.DeadlineExceeded, time.Minute: ErrStalled} {
+		synctest.Test(t, func(t *testing.T) {
+			began, least := time.Now(), time.Second
+			s := withFile(func(ctx context.Context) (*fanout.Mirror, error) {
+				for ; time.Since(began) < sending; time.Sleep(5 * time.Second) {
+					Progress(ctx)()
+					least = time.Since(began) + StallTimeout
+				}
+				<-ctx.Done()
+				return nil, context.Cause(ctx)
+			})
+			s.Wait, s.Fallback = time.Second, func(error) *Snapshot { return nil }
+			_, _, err := s.Mirror(t.Context())
+			if took := time.Since(began); took < least || took >= least+StartTimeout || !errors.Is(err, want) {
+				t.Errorf("the start failed after %v with %v; want %v and %v", took, err, least, want)
+			}
+		})
+	}
 }
 
 func TestOlderKeysWinOnlyOnceConfirmed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		fresh := make(chan struct{})
-		m := startFrom(t, func(ctx context.Context, _ func()) (*fanout.Mirror, error) { return mirrorAt(ctx, 5, fresh) })
+		n := fakeNode{cluster: "c", revision: 5, fresh: make(chan struct{})}
+		m := start(t, withFile(n.open))
 		time.Sleep(time.Minute)
 		wantMirror(t, m, 10, true)
-		close(fresh)
-		time.Sleep(time.Second)
+		close(n.fresh)
+		time.Sleep(time.Minute)
 		wantMirror(t, m, 5, false)
 	})
 }
 
+// TestErrorAfterTheStartIsRetried: the source fails for a while, which is logged once. It comes back with an empty cluster,
+// which must not pass for the first one merely because the mirror is new.
 func TestErrorAfterTheStartIsRetried(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		denied, began := errors.New("denied"), time.Now()
-		m := startFrom(t, func(ctx context.Context, _ func()) (*fanout.Mirror, error) {
-			time.Sleep(2 * StartTimeout)
-			if time.Since(began) < time.Minute {
-				return nil, denied
+		denied := errors.New("denied")
+		var node atomic.Pointer[fakeNode]
+		s := withFile(func(ctx context.Context) (*fanout.Mirror, error) {
+			if n := node.Load(); n != nil {
+				return n.open(ctx)
 			}
-			return mirrorAt(ctx, 11, nil)
+			time.Sleep(2 * StartTimeout)
+			return nil, denied
 		})
-		time.Sleep(time.Minute / 2)
+		var mu sync.Mutex
+		var log []string
+		s.Log = func(_ slog.Level, text string) {
+			mu.Lock()
+			defer mu.Unlock()
+			log = append(log, fmt.Sprintf("%.48s", text))
+		}
+		m := start(t, s)
+		time.Sleep(time.Minute)
 		if err := m.Stale(); !errors.Is(err, denied) {
 			t.Errorf("Stale = %v, want the source's error", err)
 		}
+		node.Store(&fakeNode{cluster: "empty", revision: 20, fail: make(chan error)})
+		time.Sleep(time.Minute)
+		wantMirror(t, m, 10, true)
+		node.Swap(&fakeNode{cluster: "c", revision: 11}).fail <- denied
 		time.Sleep(time.Minute)
 		wantMirror(t, m, 11, false)
-	})
-}
-
-// TestKeysAreNotTakenForThoseOfTheNextCluster: a client learns the ID of the right cluster before its mirror shows that
-// cluster's keys. Until then, the mirror still shows the empty one.
-func TestKeysAreNotTakenForThoseOfTheNextCluster(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var found atomic.Bool
-		s := Source{
-			Open: func(ctx context.Context, _ func()) (*fanout.Mirror, error) {
-				if found.Load() {
-					return mirrorAt(ctx, 11, nil)
-				}
-				return mirrorAt(ctx, 1, nil)
-			},
-			Cluster: func() string {
-				if found.Load() {
-					return "right"
-				}
-				return "empty"
-			},
-			LookElsewhere: func() { found.Store(true) },
-			Timeout:       StartTimeout,
-			Log:           slog.New(slog.DiscardHandler),
+		m.Close()
+		if want := []string{
+			"may be out of date: denied", "may be out of date: the last keys are from anoth", "may be out of date: denied",
+			"up to date again, at revision 11",
+		}; !slices.Equal(log, want) {
+			t.Errorf("the log is %q, want %q", log, want)
 		}
-		m, _, err := s.Mirror(t.Context(), &Snapshot{State: stateAt(10, "app.a"), Cluster: "right"}, func(error) bool { return true })
-		must(t, err)
-		defer m.Close()
-		time.Sleep(time.Minute)
-		wantMirror(t, m, 11, false)
 	})
 }
 
-// TestKeysThatArriveAfterACancelAreDropped: nothing has checked whether they may replace the saved ones.
+// TestDeletingTheFileAdoptsAnotherCluster: the process that the operator then stops must not write the file again.
+func TestDeletingTheFileAdoptsAnotherCluster(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		path := filepath.Join(t.TempDir(), "keys")
+		s := withFile(fakeNode{cluster: "new", revision: 1}.open)
+		s.File, _, _ = open(t, path)
+		s.File.Save(s.Saved.State, s.Saved.Cluster)
+		m := start(t, s)
+		must(t, os.Remove(path))
+		time.Sleep(time.Minute)
+		m.Close()
+		s.File.Close()
+		if _, err := os.Stat(path); !errors.Is(err, fs.ErrNotExist) {
+			t.Errorf("Stat = %v, want the file to stay deleted", err)
+		}
+	})
+}
+
+// TestKeysThatArriveAfterACancelAreDropped: the caller has given up, and would never close the mirror.
 func TestKeysThatArriveAfterACancelAreDropped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := Source{Cluster: func() string { return "empty" }, Timeout: StartTimeout}
-		s.Open = func(ctx context.Context, _ func()) (*fanout.Mirror, error) {
-			<-ctx.Done()
-			return mirrorAt(context.WithoutCancel(ctx), 1, nil)
-		}
 		ctx, cancel := context.WithCancel(t.Context())
 		time.AfterFunc(time.Second, cancel)
-		m, _, err := s.Mirror(ctx, &Snapshot{State: stateAt(10, "app.a"), Cluster: "right"}, func(error) bool { return true })
-		m.Close() // accepts nil
+		m, _, err := withFile(func(ctx context.Context) (*fanout.Mirror, error) {
+			<-ctx.Done()
+			return fakeNode{cluster: "c", revision: 11}.open(context.WithoutCancel(ctx))
+		}).Mirror(ctx)
 		if m != nil || !errors.Is(err, context.Canceled) {
 			t.Errorf("Mirror returned the error %v, want only that of the context", err)
 		}

@@ -1,5 +1,7 @@
 // Package lastgood keeps the last keys that an application accepted in a file, from which it can start while no node
 // responds or while a bad value is stored. The Python and JavaScript clients read and write the same format.
+//
+// [Source.Mirror] is how the library, run and sync all start, and return to the store after an error.
 package lastgood
 
 import (
@@ -9,16 +11,18 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/clusterid"
+	"github.com/watchcast/watchcast/internal/kverr"
 )
-
-// StartTimeout is how long a process waits for the cluster before it starts from the file.
-const StartTimeout = 3 * time.Second
 
 // Snapshot is a state of the keys, and where it came from.
 type Snapshot struct {
 	*fanout.State
-	Cluster string    // ID of the cluster, or its start; empty if it is unknown
-	Saved   time.Time // zero unless it was loaded from a file
+	Cluster   string // ID of the cluster, or its start; empty if it is unknown
+	Confirmed bool   // it comes from the source, not from a file or a node without quorum; only then is it reported as current
+
+	// Set only if it was loaded from a file.
+	Saved   time.Time
+	servers []string
 }
 
 // NewState returns the state that consists of these puts.
@@ -35,19 +39,16 @@ func NewState(revision uint64, puts []*fanout.Event) *fanout.State {
 	return m.State()
 }
 
-// clusterPrefix returns the part of the ID that is saved and compared, because HTTP clients never learn the rest.
-func (s *Snapshot) clusterPrefix() string { return clusterid.At(0, s.Cluster).Cluster }
-
 // Precedes reports whether next is known to be a later state of the same cluster. Only then may keys that no leader has
 // confirmed replace s.
 func (s *Snapshot) Precedes(next *Snapshot) bool {
-	return s.Cluster != "" && s.clusterPrefix() == next.clusterPrefix() && s.Revision() < next.Revision()
+	return clusterid.Same(s.Cluster, next.Cluster) && s.Revision() < next.Revision()
 }
 
 // CheckSuccessor returns an error if next comes from another cluster that lacks most of the keys of s, as it does if a node
 // was started with the wrong data directory. A running mirror keeps its keys in that case, so a restarted one must too.
 func (s *Snapshot) CheckSuccessor(next *Snapshot) error {
-	if s.Cluster == "" || next.Cluster == "" || s.clusterPrefix() == next.clusterPrefix() {
+	if !clusterid.Differ(s.Cluster, next.Cluster) {
 		return nil
 	}
 	missing := 0
@@ -56,10 +57,10 @@ func (s *Snapshot) CheckSuccessor(next *Snapshot) error {
 			missing++
 		}
 	}
-	if missing <= next.Len() {
+	if !clusterid.LacksMost(missing, next.Len()) {
 		return nil
 	}
-	return fmt.Errorf("the cached keys are from another cluster, and this one lacks %d of the %d", missing, s.Len())
+	return kverr.New(fmt.Sprintf("the last keys are from another cluster, and this one lacks %d of the %d", missing, s.Len()), ErrOtherCluster)
 }
 
 // String describes a loaded snapshot for a log: "the keys of revision 812, saved 3 hours ago".

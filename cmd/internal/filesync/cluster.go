@@ -9,6 +9,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/follow"
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/atomicfile"
+	"github.com/watchcast/watchcast/internal/clusterid"
 )
 
 // A directory records the ID of the cluster that its files came from. Otherwise, a sync that starts while only a node with
@@ -35,7 +36,7 @@ func (d *syncedDir) accepts(s *fanout.State, cluster string) error {
 	}
 	defer f.Close()
 	former, err := readCluster(f)
-	if err != nil || former == "" || cluster == "" || former == cluster {
+	if err != nil || !clusterid.Differ(former, cluster) {
 		return err
 	}
 	own, err := d.list(f)
@@ -43,7 +44,7 @@ func (d *syncedDir) accepts(s *fanout.State, cluster string) error {
 		return err
 	}
 	lacks := len(without(own, d.names(s)))
-	if lacks <= len(own)-lacks {
+	if !clusterid.LacksMost(lacks, len(own)-lacks) { // its other keys would not make up for a deleted file
 		return nil
 	}
 	return follow.KeptErrorf("the files in %s are from another cluster, and this one lacks %d of their %d keys, so they were left unchanged; check whether a node was started with the wrong data directory, or delete %s to adopt this cluster's keys", d.path, lacks, len(own), f.Path(ownCluster))

@@ -65,8 +65,9 @@ func TestAnotherClusterDeletesNothing(t *testing.T) {
 	n = start(second)
 	for _, c := range []*clitest.Command{s, w} {
 		c.AwaitStderr("the nodes now belong to another cluster")
-		c.AwaitStderr("that lacks many of the keys")
 	}
+	s.AwaitStderr("this one lacks 2 of their 2 keys")
+	w.AwaitStderr("that lacks many of the keys")
 	clitest.Put(t, n, "app.c", "by hand")
 	w.Await("the new key", func() bool { return strings.Contains(w.Stdout.String(), "put app.c\n") })
 	if got := files(t, dir); got != "a=1 b=2 " {

@@ -81,7 +81,7 @@ func (s *syncLoop) apply(ctx context.Context, state *fanout.State, cluster strin
 	}
 	summary, err := s.target.write(ctx, state, cluster)
 	if isRejected(err) {
-		err = fmt.Errorf("rejected revision %d and kept %s as it was: %w; %s", state.Revision(), s.path, err, suspects(s.good, state))
+		err = fmt.Errorf("rejected revision %d and kept %s as it was: %w; %s", state.LastChange(), s.path, err, suspects(s.good, state))
 	}
 	if follow.IsKept(err) || isRejected(err) { // the command may be due because of an earlier change
 		if failed := s.runDue(ctx); failed != nil {

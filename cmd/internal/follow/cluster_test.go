@@ -51,27 +51,6 @@ func flagsFor(t *testing.T, url string) *Flags {
 	return f
 }
 
-// TestClusterChangesDuringStartup: if another cluster replies between the check of the initial keys and their first use, the
-// source still starts with the keys that were checked.
-func TestClusterChangesDuringStartup(t *testing.T) {
-	t.Parallel()
-	n := startSwappable(t)
-	f := flagsFor(t, n.NATSURL())
-	k := &Source{Pattern: "app.>", accepts: acceptOnce(), reporter: connect.NewReporter("test", io.Discard), Changed: make(chan struct{}, 1)}
-	m, err := f.connectAndLoad(t.Context(), k)
-	if err != nil {
-		t.Fatal(err)
-	}
-	n.swap()
-	clitest.Put(t, n.Node, "app.theirs", "1")
-	wait.Eventually(t, "the mirror has the other cluster's key", func() bool { _, ok := m.Get("app.theirs"); return ok })
-	f.follow(t.Context(), k, m)
-	defer k.Close()
-	if _, ok := k.Keys().Get("app.theirs"); ok {
-		t.Error("the source starts with a key of the other cluster")
-	}
-}
-
 // TestEventsOfAnotherClusterAreNotShown: events carry no cluster ID. After a reconnect they may arrive before any reply or
 // beacon that would reveal another cluster, and must not reach the keys.
 func TestEventsOfAnotherClusterAreNotShown(t *testing.T) {

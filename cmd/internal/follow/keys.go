@@ -10,10 +10,7 @@ import (
 )
 
 // Keys are a state of the keys that match a pattern.
-type Keys struct {
-	lastgood.Snapshot
-	Confirmed bool // by a leader; the others come from a cache file or a node without quorum, and are never reported as current
-}
+type Keys = lastgood.Snapshot
 
 type keptError struct{ error }
 

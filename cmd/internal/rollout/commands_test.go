@@ -7,8 +7,8 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"os/exec"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -106,9 +106,9 @@ func TestBusyConsumerIsBehindAfterItsNewKeyIsDeleted(t *testing.T) {
 			startConsumer(t, n, watch.Watch, "cfg.>", "--", "sh", "-c", g.String())
 		},
 		"mirror": func(t *testing.T, n *node.Node, g gate) {
-			m, err := dial(t, n.NATSURL()).ReportingMirror(t.Context(), "cfg.>", nats.ReportOptions{Prefix: prefix}, func(*fanout.State) error {
+			m, err := nats.OpenMirror(t.Context(), dial(t, n.NATSURL()), "cfg.>", func(*fanout.State) error {
 				return exec.CommandContext(t.Context(), "sh", "-c", g.String()).Run()
-			})
+			}, nats.MirrorOptions{Report: nats.ReportOptions{Prefix: prefix}})
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -34,7 +34,7 @@ func startApplication(t *testing.T, client *nats.Client, name string) *applicati
 	t.Helper()
 	a := &application{}
 	var err error
-	a.ReportingMirror, err = client.ReportingMirror(wait.Bounded(t), "cfg.>", nats.ReportOptions{Prefix: prefix, Name: name},
+	a.ReportingMirror, err = nats.OpenMirror(wait.Bounded(t), client, "cfg.>",
 		func(s *fanout.State) error {
 			value, _ := s.Get("cfg.a")
 			if string(value) == "bad" {
@@ -42,7 +42,7 @@ func startApplication(t *testing.T, client *nats.Client, name string) *applicati
 			}
 			a.value.Store(string(value))
 			return nil
-		})
+		}, nats.MirrorOptions{Report: nats.ReportOptions{Prefix: prefix, Name: name}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -83,6 +83,7 @@ func TestFailedApplyIsRetried(t *testing.T) {
 	var failures atomic.Int64
 	down.Store(true)
 	began := time.Now()
+	//lint:ignore SA1019 only this method returns although its first state is rejected
 	m, err := dial(t, n.NATSURL()).ReportingMirror(t.Context(), "cfg.>", nats.ReportOptions{Prefix: prefix}, func(*fanout.State) error {
 		if down.Load() {
 			failures.Add(1)
@@ -114,7 +115,7 @@ func TestFailedApplyIsRetried(t *testing.T) {
 func TestReportKeepsItsKey(t *testing.T) {
 	t.Parallel()
 	n := clitest.StartNode(t)
-	m, err := dial(t, n.NATSURL()).ReportingMirror(t.Context(), "cfg.>", nats.ReportOptions{Prefix: prefix, ID: "shop"}, nil)
+	m, err := nats.OpenMirror(t.Context(), dial(t, n.NATSURL()), "cfg.>", nil, nats.MirrorOptions{Report: nats.ReportOptions{Prefix: prefix, ID: "shop"}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -132,13 +133,13 @@ func TestMirrorIsBehindUntilApplyReturns(t *testing.T) {
 	t.Parallel()
 	n := clitest.StartNode(t)
 	entered, proceed := make(chan struct{}), make(chan struct{})
-	m, err := dial(t, n.NATSURL()).ReportingMirror(t.Context(), "cfg.>", nats.ReportOptions{Prefix: prefix}, func(s *fanout.State) error {
+	m, err := nats.OpenMirror(t.Context(), dial(t, n.NATSURL()), "cfg.>", func(s *fanout.State) error {
 		if s.Len() > 0 {
 			close(entered)
 			<-proceed
 		}
 		return nil
-	})
+	}, nats.MirrorOptions{Report: nats.ReportOptions{Prefix: prefix}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -315,7 +316,7 @@ func TestPatternMustNotCoverItsReport(t *testing.T) {
 		">": true, "status.>": true, "*.web.>": true, "status.web.*.*": true, "*.*.*.*": true,
 		"status.web": false, "*.*": false, "status.db.>": false, "status.website.>": false,
 	} {
-		m, err := client.ReportingMirror(t.Context(), pattern, nats.ReportOptions{Prefix: prefix}, nil)
+		m, err := nats.OpenMirror(t.Context(), client, pattern, nil, nats.MirrorOptions{Report: nats.ReportOptions{Prefix: prefix}})
 		if errors.Is(err, fanout.ErrBadOption) != covers {
 			t.Errorf("%s: got %v", pattern, err)
 		}

@@ -17,6 +17,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/follow"
 	"github.com/watchcast/watchcast/cmd/internal/keyfile"
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -26,6 +27,9 @@ const signalDelay = 100 * time.Millisecond
 // startupTime is how long a program must have run before it is checked, or reported as current. Most exit sooner if they
 // cannot use their configuration, and an earlier check might pass because of what the previous run has left behind.
 const startupTime = time.Second
+
+// retryPause precedes the second attempt with the stored keys. It gives whatever else the program needs time to start.
+const retryPause = time.Second
 
 // program runs a program with keys in its environment.
 type program struct {
@@ -41,7 +45,7 @@ type program struct {
 	pattern   string
 	codec     keyfile.Codec // names the variables
 	check     *healthCheck  // nil without run's --check
-	cache     *cache        // nil without --cache
+	cache     cache
 	probation time.Duration // how long after its start a failure of the program is blamed on new settings
 
 	state     *follow.Keys // the latest keys; nil if the environment has none
@@ -68,7 +72,7 @@ func (p *program) firstSettings(convert func(*follow.Keys) (settings, error)) (s
 	}
 	p.state = p.keys.Keys()
 	s, err := convert(p.state)
-	good := p.cache.last()
+	good := p.cache.good
 	if good.keys == nil || err == nil && (p.state.Len() > 0 || good.keys.Len() == 0) {
 		if p.state.Len() == 0 {
 			p.reporter.Printf("no key matches %q", p.pattern)
@@ -76,12 +80,12 @@ func (p *program) firstSettings(convert func(*follow.Keys) (settings, error)) (s
 		return s, err
 	}
 	p.rejection = cmp.Or(err, p.errNoKeys())
-	p.reporter.Printf("%v; starting with %s", p.rejection, &good.keys.Snapshot)
+	p.reporter.Printf("%v; starting with %s", p.rejection, good.keys)
 	return good, nil
 }
 
 // errNoKeys rejects the deletion of all keys, which is usually an accident.
-func (p *program) errNoKeys() error { return fmt.Errorf("no key matches %q any more", p.pattern) }
+func (p *program) errNoKeys() error { return fmt.Errorf("no keys match %q any more", p.pattern) }
 
 // warnAboutPath warns if a key replaces PATH, because the program may then fail to find other programs.
 func (p *program) warnAboutPath(keys *follow.Keys) {
@@ -115,7 +119,7 @@ func (p *program) run(ctx context.Context) (code int, err error) {
 	if err != nil {
 		return 0, err
 	}
-	for {
+	for first := true; ; first = false {
 		p.warnAboutPath(next.keys)
 		c := exec.Command(p.command[0], p.command[1:]...)
 		c.Stdin, c.Stdout, c.Stderr = p.stdin, p.stdout, p.stderr
@@ -124,11 +128,11 @@ func (p *program) run(ctx context.Context) (code int, err error) {
 		if err != nil {
 			return 0, fmt.Errorf("%s cannot start: %w", p.command[0], err)
 		}
-		r := &runningProgram{program: p, job: job, started: next, latest: next}
+		r := &runningProgram{program: p, job: job, started: next, latest: next, first: first}
 		r.supervise(ctx, signals)
 		r.last = r.last || job.Interrupted() || ctx.Err() != nil
 		r.judgeExit()
-		if !r.restart || r.last {
+		if !r.restart || r.last || r.retry && !timing.Sleep(ctx, retryPause) {
 			return job.ExitCode(), nil
 		}
 		next = r.latest
@@ -141,6 +145,8 @@ type runningProgram struct {
 	job     *child.Job
 	started settings // in its environment
 	latest  settings // that it was notified of, or will be restarted with
+	first   bool     // it is the first run since this command started
+	retry   bool     // it has failed, and gets the same settings again
 	tried   bool     // its probation is over
 	restart bool     // it is being stopped because of a change
 	last    bool     // it is being stopped permanently
@@ -159,10 +165,10 @@ func (r *runningProgram) supervise(ctx context.Context, signals <-chan os.Signal
 	if r.keys != nil && !r.once {
 		changed = r.keys.Changed
 	}
-	if r.cache != nil {
+	if r.cache.file != nil {
 		tried = time.After(r.probation)
 	}
-	if changed != nil || r.cache != nil {
+	if changed != nil || tried != nil {
 		r.monitor()
 		defer func() { r.stopMonitor() }()
 	}
@@ -265,35 +271,31 @@ func (r *runningProgram) report() {
 // in order to return to the last good settings.
 func (r *runningProgram) judge() {
 	switch {
-	case r.cache == nil || r.restart || r.last:
+	case r.cache.file == nil || r.restart || r.last:
 	case r.health.err == nil && r.health.started:
 		r.cache.accept(r.started, r.tried)
-	case r.health.err != nil:
-		if good, ok := r.cache.withdraw(r.started); ok && r.tried && !r.once {
-			r.fallBack(good, fmt.Errorf("the check failed after %v, the --probation: %w", r.probation, r.health.err))
-			r.job.Stop(r.killAfter)
-		}
+	case r.health.err != nil && r.tried && !r.once && r.cache.hasOther(r.started):
+		r.fallBack(fmt.Errorf("the check failed after %v, the --probation: %w", r.probation, r.health.err))
+		r.job.Stop(r.killAfter)
 	}
 }
 
 // judgeExit updates the cache once the program has exited, and schedules a restart if new settings have made it fail.
 func (r *runningProgram) judgeExit() {
-	if r.cache == nil {
+	if r.cache.file == nil {
 		return
 	}
 	switch code := r.job.ExitCode(); {
 	case r.restart || r.last || killedOnRequest(code): // it was stopped
-		if r.check == nil && r.cache.last().keys == nil { // untried settings are better than none
+		if r.check == nil && r.cache.good.keys == nil { // untried settings are better than none
 			r.cache.accept(r.started, false)
 		}
 	case code == 0:
-		if r.check == nil {
+		if r.check == nil || r.health == (health{started: true}) {
 			r.cache.accept(r.started, true)
 		}
-	default:
-		if good, ok := r.cache.withdraw(r.started); ok && !r.once {
-			r.fallBack(good, fmt.Errorf("%s exited with code %d", r.command[0], code))
-		}
+	case !r.once && r.cache.hasOther(r.started):
+		r.fallBack(fmt.Errorf("%s exited with code %d", r.command[0], code))
 	}
 }
 
@@ -302,13 +304,21 @@ func killedOnRequest(code int) bool {
 	return slices.Contains(child.Forwarded, os.Signal(syscall.Signal(code-128)))
 }
 
-// fallBack rejects the settings that the program was started with, and schedules a restart with good.
-func (r *runningProgram) fallBack(good settings, why error) {
+// fallBack rejects the settings that the program was started with, and schedules a restart with the last good ones. The first
+// run gets a second attempt instead: at boot its database may be late, and nothing is being served yet.
+func (r *runningProgram) fallBack(why error) {
+	r.restart = true
+	if r.first {
+		r.reporter.Printf("%v; trying the stored keys once more", why)
+		r.retry = true
+		return
+	}
+	good := r.cache.good
 	r.reporter.Printf("%v; restarting with the last good keys, of revision %d", why, good.keys.Revision())
 	if r.rejection == nil { // otherwise the latest keys have failed before, and these were a fallback themselves
 		r.failed, r.rejection = r.latest, why
 	}
-	r.latest, r.restart = good, true
+	r.latest = good
 }
 
 // prepareStop rules out further restarts, and returns a channel that is closed when the program may be stopped.
@@ -333,8 +343,12 @@ func (r *runningProgram) change() {
 	if r.failed.keys != nil && err == nil && r.failed.same(next) {
 		return // still rejected
 	}
-	if err == nil && len(next.variables) == 0 && len(r.latest.variables) > 0 && (r.signal == 0 || r.cache != nil) {
+	switch {
+	case err != nil || len(next.variables) > 0 || len(r.latest.variables) == 0:
+	case r.signal == 0 || r.cache.file != nil:
 		err = r.errNoKeys()
+	default: // the program reads its keys elsewhere, so it gets the signal
+		r.reporter.Printf("%v", r.errNoKeys())
 	}
 	outdated := r.rejection != nil
 	r.failed, r.rejection = (settings{}), err

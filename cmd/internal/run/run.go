@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/watchcast/watchcast/cmd/internal/child"
@@ -27,7 +29,7 @@ const runText = `Runs a program with the values of keys in its environment, and 
 
 The program starts once a node has replied, and keeps running if no node is reachable. It also keeps running, with the last values, when all keys are deleted. A key takes precedence over a variable of the same name. Signals to this command go to the program. To restart or stop it, the program and the processes that it has started get SIGTERM, and SIGKILL after --kill-after. When the program exits, so does this command. Without --once, it first stops the remaining processes.
 
-With --cache, run saves the keys once the program has run for a second and has passed --check, if any. It starts with the saved keys if no node responds within 3 s, or if the stored keys cannot be variables, and catches up later. If the program fails with new keys during --probation, run restarts it with the saved ones, except with --once. With --stale, run also starts from a node without quorum, unless the saved keys may be newer.
+With --cache, run saves the keys once the program has run with them for --probation and has passed --check, if any. A first file is written after a second. run starts with the saved keys if no node responds within 3 s, or if the stored keys cannot be variables, and catches up later. If the program fails with new keys during --probation, run restarts it with the saved ones, except with --once; at the start, it first tries the new ones a second time. With --stale, run also starts from a node without quorum, unless the saved keys may be newer.
 
 With --report, run reports a change once the restarted program has run for a second, or was sent the signal. With --check, it also waits until the check passes, and reports a failure if it stops passing. A check is an HTTP status of 200 to 399, an accepted TCP connection, or exit code 0 of a command, which gets the program's variables. If the program fails, the report says so for another 30 s. See watchcast rollout --help.
 
@@ -70,12 +72,14 @@ func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 		convert = p.printable
 	}
 	if f.Cache != "" {
-		p.cache = openCache(f.Cache, f.Pattern, convert, slog.New(reporter))
+		p.cache = openCache(f.Cache, f.Pattern, strings.Split(f.Server, ","), convert, slog.New(reporter))
 		defer p.cache.file.Close()
+	} else if slices.ContainsFunc(args, func(arg string) bool { return strings.HasPrefix(arg, "--probation") }) {
+		reporter.Printf("--probation has no effect without --cache, which holds the keys to return to")
 	}
 	code := connect.Interruptible(ctx, connect.StopTimeout, cli.Failed, func() int {
-		if p.cache != nil {
-			p.keys, err = f.OpenCached(ctx, f.Pattern, f.Cache, p.cache.last().keys, reporter)
+		if f.Cache != "" {
+			p.keys, err = f.OpenCached(ctx, f.Pattern, p.cache.file, p.cache.good.keys, reporter)
 		} else {
 			p.keys, err = f.Open(ctx, f.Pattern, nil, reporter)
 		}
@@ -92,6 +96,9 @@ func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 		return code
 	}
 	defer connect.WaitAtMost(connect.StopTimeout, p.keys.Close)
+	if !p.cache.file.Usable(p.cache.good.keys, p.keys.Keys().Cluster) {
+		p.cache.good = settings{}
+	}
 	if len(command) == 0 {
 		return connect.ExitCode(name, p.print(), stderr)
 	}
@@ -122,9 +129,7 @@ func (p *program) print() error {
 	for _, warning := range warnings {
 		p.reporter.Printf("%s", warning)
 	}
-	if p.cache != nil {
-		p.cache.accept(s, true)
-	}
+	p.cache.accept(s, true)
 	_, err = p.stdout.Write(data)
 	return connect.PrintError(err)
 }

@@ -4,12 +4,10 @@ import (
 	"context"
 	"errors"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/clusterid"
-	"github.com/watchcast/watchcast/internal/observe"
 	"github.com/watchcast/watchcast/nats"
 )
 
@@ -49,18 +47,16 @@ func startWatches(
 	}()
 	var earlier []fanout.Filter
 	for i, pattern := range patterns {
-		p := &forwarder{watchSet: f, index: i, earlier: earlier[:i:i]}
-		p.cluster.Store(new(""))
-		w, err := observe.Watch(ctx, client, pattern, o, observe.Hooks{Cluster: func(id string) { p.cluster.Store(&id) }})
+		w, err := client.Watch(ctx, pattern, o)
 		if err != nil {
 			return nil, err
 		}
-		p.watch = w.(*nats.Watch)
+		p := &forwarder{watchSet: f, watch: w, index: i, earlier: earlier[:i:i]}
 		f.watches = append(f.watches, p.watch)
 		if since != nil {
 			f.positions[i], p.progress.at = *since, *since
 			p.changes = func() (*nats.Changes, error) {
-				if since.IsForeign(*p.cluster.Load()) {
+				if since.IsForeign(w.ClusterID()) {
 					return nil, errOtherCluster
 				}
 				return client.SincePosition(ctx, pattern, since.String())
@@ -87,7 +83,6 @@ type forwarder struct {
 	changes   func() (*nats.Changes, error) // the changes to start with; nil to start with the current values
 	forwarded uint64                        // revision up to which changes were forwarded
 
-	cluster  atomic.Pointer[string] // ID of the cluster that the watch follows
 	progress progress
 	synced   bool
 	held     *update // the latest change before Synced; see forward
@@ -144,7 +139,7 @@ func (p *forwarder) forward(ctx context.Context, u nats.Update) error {
 	if u.Kind == nats.Changed && matches(p.earlier, u.Event.Key) || u.Kind == nats.Lost && u.Key != "" && matches(p.earlier, u.Key) {
 		return nil
 	}
-	p.progress.record(u, *p.cluster.Load())
+	p.progress.record(u, p.watch.ClusterID())
 	p.synced = p.synced || u.Kind == nats.Synced
 	if held := p.held; held != nil {
 		p.held = nil

@@ -122,13 +122,15 @@ func awaitReport(t *testing.T, n *node.Node, state protocol.ReportState) protoco
 func TestSettingsStartWhileAllNodesAreFrozen(t *testing.T) {
 	t.Parallel()
 	a, n := newApp(t), clustertest.StartReady(t, clustertest.SingleInMemory(t))
-	a.runOnce(n, a.dial(n.NATSURL()))
 	var links []*faultnet.Link
 	var urls []string
 	for range 3 {
 		link := faultnet.NewLink(t, strings.TrimPrefix(n.NATSURL(), "nats://"))
-		link.Stall(faultnet.ToClient)
 		links, urls = append(links, link), append(urls, link.URL())
+	}
+	a.runOnce(n, a.dial(urls[0]))
+	for _, link := range links {
+		link.Stall(faultnet.ToClient)
 	}
 	a.o.Report.Prefix = "status"
 	var s *nats.Settings[pool]
@@ -161,16 +163,21 @@ func TestEmptyClusterDoesNotReplaceTheCache(t *testing.T) {
 		t.Run(fmt.Sprint("embedded=", embedded), func(t *testing.T) {
 			t.Parallel()
 			a := newApp(t)
+			address := freeport.Address(t)
 			start := func() (*node.Node, fanout.Source) {
-				n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
+				config := clustertest.SingleInMemory(t)
+				config.NATS = address
+				n := clustertest.StartReady(t, config)
 				if embedded {
 					return n, n
 				}
 				return n, a.dial(n.NATSURL())
 			}
-			a.runOnce(start())
-			a.o.Report.Prefix = "status"
 			n, source := start()
+			a.runOnce(n, source)
+			clustertest.Stop(t, n)
+			a.o.Report.Prefix = "status"
+			n, source = start()
 			a.startFromFile(source).Close()
 			s := a.startFromFile(source)
 			a.awaitLog("another cluster")
@@ -237,10 +244,10 @@ func TestKeptKeysAreNotSavedAfterARejectedStart(t *testing.T) {
 func TestCachedServiceFindsTheRightCluster(t *testing.T) {
 	t.Parallel()
 	a, right := newApp(t), clustertest.StartReady(t, clustertest.SingleInMemory(t))
-	a.runOnce(right, a.dial(right.NATSURL()))
+	link := faultnet.NewLink(t, strings.TrimPrefix(right.NATSURL(), "nats://"))
+	a.runOnce(right, a.dial(link.URL()))
 	clustertest.Put(t, right, "app.workers", "16")
 	empty := clustertest.StartReady(t, clustertest.SingleInMemory(t))
-	link := faultnet.NewLink(t, strings.TrimPrefix(right.NATSURL(), "nats://"))
 	link.Refuse()
 	s := a.startFromFile(a.dial(empty.NATSURL() + "," + link.URL()))
 	a.awaitLog("another cluster")
@@ -321,10 +328,10 @@ func TestSettingsOutliveALateRejection(t *testing.T) {
 	t.Parallel()
 	a := newApp(t)
 	n, ca := startSecured(t)
-	a.runOnce(n, a.dial(n.NATSURL(), ca, natsgo.UserInfo("app", "p")))
-	clustertest.Put(t, n, "app.workers", "16")
 	_, address, _ := strings.Cut(n.NATSURL(), "://")
 	link := faultnet.NewLink(t, address)
+	a.runOnce(n, a.dial(link.URL(), ca, natsgo.UserInfo("app", "p")))
+	clustertest.Put(t, n, "app.workers", "16")
 	link.Refuse()
 	right := a.startFromFile(a.dial(link.URL(), ca, natsgo.UserInfo("app", "p")))
 	wrong := a.startFromFile(a.dial(link.URL(), ca, natsgo.UserInfo("app", "wrong")))
@@ -342,6 +349,7 @@ func TestReportingMirrorWarns(t *testing.T) {
 	a := newApp(t)
 	n, ca := startSecured(t)
 	client := a.dial(n.NATSURL(), ca, natsgo.UserInfo("app", "p"))
+	//lint:ignore SA1019 released programs call it
 	m, err := client.ReportingMirror(wait.Bounded(t), "app.>", nats.ReportOptions{Prefix: "status"}, func(*fanout.State) error {
 		return os.ErrInvalid
 	})

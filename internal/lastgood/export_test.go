@@ -1,0 +1,4 @@
+package lastgood
+
+// ProgressKey is the context key of [Progress].
+var ProgressKey = progressKey{}
