@@ -14,11 +14,14 @@ import { keyOf, storedOf, subjectForm, toBase64 } from "./encoding.js";
  * @property {string} [digest] absent if the state came from the file
  * @property {number} [confirmed] when a node with a quorum sent the complete state that this one descends from
  * @property {number} [saved]
+ * @property {string[]} [servers] the addresses that the file lists
  */
 
 const format = 1;
 const maxBytes = 256 << 20;
-const savePause = 1000, retryPause = 5000; // after a write, so that a burst of changes costs one; after a failed write
+const savePause = 1000; // after a write, so that a burst of changes costs one
+const checkInterval = 5000; // for a write that has failed, or a file that was deleted
+const protocol = "http://"; // starts the addresses that this client can compare with its own
 const abandoned = 60_000; // the age at which a temporary file must be that of a killed process
 const clusterLength = 8; // HTTP shows only the start of a cluster's ID
 
@@ -27,34 +30,141 @@ const escapedSpace = /%C2%A0|%E1%9A%80|%E2%80%(?:8[0-9A]|A[89F])|%E2%81%9F|%E3%8
 
 const { process, Buffer } = /** @type {any} */ (globalThis);
 
-/** Loads the file, and saves the newest state in the background. Several processes may share the path. */
+/** What a mirror with a cache file shows, and whether it may still start from that file. */
 export class Cache {
+  /** @type {Snapshot} what reads return */
+  shown = { values: new Map(), revision: 0, cluster: "" };
+  accepted = false; // the application has accepted that state
+  /** @type {Snapshot | undefined} the file's state, until the application has accepted one */
+  saved;
+  /** @type {Snapshot | undefined} instead, if the file is for other servers, until a node has named its cluster */
+  foreign;
+  failures = 0; // of the application with the saved keys
+  confirmed = 0; // see Snapshot
+  outage = "no node responds";
+
+  #match;
+  #warning = ""; // about a foreign file, until it is logged
+  #using = ""; // says that some of the keys that are shown are the file's
+
+  /**
+   * @param {string} path
+   * @param {string} match
+   * @param {string[]} urls
+   */
+  constructor(path, match, urls) {
+    this.#match = match;
+    this.file = new CacheFile(path, match, urls.map(serverOf));
+  }
+
+  async load() {
+    const saved = await this.file.load(), listed = saved?.servers?.filter(server => server.startsWith(protocol)) ?? [];
+    if (listed.length === 0 || listed.some(server => this.file.servers.includes(server))) {
+      this.saved = saved;
+    } else {
+      this.foreign = saved;
+      this.#warning = `it was saved for other servers (${listed.join(", ").slice(0, 200)})`;
+    }
+  }
+
+  /** Whether the application has yet to try the saved keys. */
+  get isPending() {
+    return Boolean(this.saved) && this.failures === 0;
+  }
+
+  /**
+   * Returns the saved state if a node's cluster shows that the file is usable after all.
+   * @param {string} cluster
+   */
+  identify(cluster) {
+    if (this.foreign?.cluster === cluster) {
+      this.saved = this.foreign;
+      this.#warning = "";
+    }
+    this.foreign = undefined;
+    this.warnIfForeign();
+    return this.saved;
+  }
+
+  warnIfForeign() {
+    if (this.#warning) console.warn(`ignoring the cache file ${this.file.path}: ${this.#warning}`);
+    this.#warning = "";
+  }
+
+  /** @param {string} reason */
+  reject(reason) {
+    if (this.failures++ === 0) console.warn(`cannot use the cache file ${this.file.path} yet: its keys are rejected: ${reason}`);
+  }
+
+  /**
+   * Notes that the application runs with a state, and saves it if it is the cluster's.
+   * @param {Snapshot} state
+   * @param {string} instead why it is not
+   */
+  accept(state, instead) {
+    if (!instead) {
+      this.#using = "";
+      this.file.save(state);
+    } else if (this.saved) {
+      const keys = `keys of revision ${this.saved.revision}`;
+      console.warn(`${this.#match}: ${instead}; starting with the ${keys}, saved ${age(this.saved)} ago`);
+      this.#using = `using the cached ${keys}: `;
+      this.file.save(this.saved);
+    }
+    this.accepted = true;
+    this.saved = undefined;
+  }
+
+  /**
+   * Returns why the mirror is stale.
+   * @param {string} problem what is wrong with its node or the newest state, if anything
+   */
+  explain(problem) {
+    return this.#using + (problem || (this.shown.digest && !this.#using ? "" : "values are still arriving"));
+  }
+}
+
+/**
+ * Loads the file, and saves the newest state in the background. Several processes may share the path.
+ *
+ * A deleted file is written again, unless it is disputed: deleting it is how an operator adopts another cluster.
+ */
+class CacheFile {
+  disputed = false; // a node belongs to another cluster, which lacks most of the keys
+
   // An import of these modules would upset browsers and bundlers.
   #fs = process?.getBuiltinModule?.("node:fs/promises");
   #paths = process?.getBuiltinModule?.("node:path");
   #pattern;
   #log;
-  /** @type {Snapshot | undefined} until it is written */
-  #pending;
+  /** @type {Snapshot | undefined} */
+  #loaded;
+  /** @type {Snapshot | undefined} */
+  #newest;
+  /** @type {Snapshot | undefined} differs from the newest while a write is due */
+  #stored;
   /** @type {Promise<void> | undefined} */
   #running;
   /** @type {Promise<unknown> | undefined} */
   #writing;
   #closed = new AbortController();
+  #news = new AbortController();
   #swept = false;
   #written = 0; // the revision that this process last saved
 
   /**
    * @param {string} path
    * @param {string} match
+   * @param {string[]} servers
    */
-  constructor(path, match) {
+  constructor(path, match, servers) {
     if (!this.#fs) throw new TypeError("the option cache needs the file system of Node.js 20.16 or later; omit it here");
     if (typeof path !== "string" || !path || path.includes("\0")) {
       throw new TypeError(`the cache is ${JSON.stringify(path)}; pass the path of a file as a string`);
     }
     /** @type {string} stays valid if the application changes its directory */
     this.path = this.#paths.resolve(path);
+    this.servers = servers;
     this.#pattern = canonical(match);
     this.#log = new ProblemLog(`cannot write the cache file ${this.path}`, `${this.path} is being written again`);
   }
@@ -62,7 +172,7 @@ export class Cache {
   /** Returns the saved state, or undefined if the file is missing or unusable. */
   async load() {
     try {
-      return snapshotOf(await this.#read(), this.#pattern);
+      return this.#stored = this.#loaded = snapshotOf(await this.#read(), this.#pattern);
     } catch (/** @type {any} */ error) {
       if (error.code !== "ENOENT") console.warn(`ignoring the cache file ${this.path}: ${error.message}`);
     }
@@ -70,7 +180,8 @@ export class Cache {
 
   /** @param {Snapshot} state */
   save(state) {
-    this.#pending = state;
+    this.#newest = state;
+    this.#news.abort();
     this.#running ??= this.#run();
   }
 
@@ -82,20 +193,34 @@ export class Cache {
   /** Resolves when the newest state is written, or has failed to be. */
   async close() {
     this.#closed.abort();
+    this.#news.abort();
     await this.#running;
   }
 
   async #run() {
     const { signal } = this.#closed;
-    for (let state; (state = this.#pending);) {
-      const isLast = signal.aborted;
-      this.#writing = this.#write(state).then(() => true, error => this.#log.fail(error.message, "failed"));
-      const written = await this.#writing;
-      if (written) this.#log.recover();
-      if (this.#pending === state && (written || isLast)) this.#pending = undefined;
-      await sleep(written ? savePause : retryPause, signal);
+    for (let state, isLast = false; !isLast || state !== this.#newest;) {
+      state = this.#newest;
+      isLast = signal.aborted;
+      this.#news = new AbortController();
+      await (this.#writing = state && this.#store(state));
+      if (isLast) continue;
+      await sleep(savePause, signal);
+      await sleep(checkInterval - savePause, this.#news.signal);
     }
     this.#running = undefined;
+  }
+
+  /** @param {Snapshot} state */
+  async #store(state) {
+    if (state === this.#stored && (this.disputed || await this.#fs.stat(this.path).catch(() => false))) return;
+    try {
+      await this.#write(state);
+      this.#stored = state;
+      this.#log.recover();
+    } catch (/** @type {any} */ error) {
+      this.#log.fail(error.message, "failed");
+    }
   }
 
   /** Returns the file's fields, of which the keys are not checked yet, and when it was modified. */
@@ -118,7 +243,11 @@ export class Cache {
     if (canonical(pattern) !== this.#pattern) {
       throw new Error(`it is for the pattern ${JSON.stringify(pattern.slice(0, 100))}, not ${JSON.stringify(this.#pattern)}`);
     }
-    return { cluster: cluster.slice(0, clusterLength), revision, saved, keys, modified: info.mtimeMs };
+    const servers = fields.servers ?? [];
+    if (!Array.isArray(servers) || servers.some(server => typeof server !== "string")) {
+      throw new Error("it is corrupt: its servers are not a list of addresses");
+    }
+    return { cluster: cluster.slice(0, clusterLength), servers, revision, saved, keys, modified: info.mtimeMs };
   }
 
   /** Returns the path of the file to replace, which is that of a symbolic link's target even if it does not exist yet. */
@@ -130,14 +259,18 @@ export class Cache {
 
   /** @param {Snapshot} state */
   async #write(state) {
-    const fs = this.#fs, data = Buffer.from(encode(this.#pattern, state));
-    const path = await this.#target();
-    check((await fs.stat(path).catch(() => undefined))?.isFile() ?? true, data.length);
+    const others = this.#loaded?.cluster === state.cluster && this.#loaded.servers || [];
+    const servers = [...new Set([...this.servers, ...others.filter(server => !server.startsWith(protocol))])].sort();
+    const fs = this.#fs, data = Buffer.from(encode(this.#pattern, servers, state));
+    const path = await this.#target(), previous = await fs.stat(path).catch(() => undefined);
+    check(previous?.isFile() ?? true, data.length);
     const directory = this.#paths.dirname(path), prefix = `.${this.#paths.basename(path)}.`;
     const unique = Buffer.from(crypto.getRandomValues(new Uint8Array(8))).toString("hex");
     const temporary = this.#paths.join(directory, `${prefix}${unique}.tmp`);
     const file = await fs.open(temporary, "wx", 0o600);
     try {
+      // Only root may, and it must not take the file away from the service.
+      if (previous) await file.chown(previous.uid, previous.gid).catch(() => {});
       await file.writeFile(data).then(() => file.sync()).finally(() => file.close());
       if (!await this.#isOvertaken(state)) { // as late as possible, because there is no lock
         await fs.rename(temporary, path);
@@ -181,39 +314,47 @@ export class Cache {
 }
 
 /**
- * Describes a loaded state for a log.
- * @param {Snapshot} state
+ * Returns a URL as the file lists it.
+ * @param {string} url
  */
-export function describeSaved({ revision, saved = 0 }) {
+function serverOf(url) {
+  const { protocol: scheme, hostname, port, pathname } = new URL(url);
+  return `${protocol}${hostname}:${port || (scheme === "https:" ? 443 : 80)}${pathname.replace(/\/$/, "")}`;
+}
+
+/** @param {Snapshot} state */
+function age({ saved = 0 }) {
   const seconds = (Date.now() - saved) / 1000;
   const unit = Object.entries({ days: 86_400, hours: 3600, minutes: 60, seconds: 1 }).find(([, length]) => seconds >= 2 * length);
-  return `the keys of revision ${revision}, saved ${unit ? `${Math.floor(seconds / unit[1])} ${unit[0]}` : "a moment"} ago`;
+  return unit ? `${Math.floor(seconds / unit[1])} ${unit[0]}` : "a moment";
 }
 
 /**
  * @param {string} pattern
+ * @param {string[]} servers
  * @param {Snapshot} state
  */
-function encode(pattern, { values, cluster, revision }) {
+function encode(pattern, servers, { values, cluster, revision, saved = Date.now() }) {
   const keys = [...values].sort(([a], [b]) => (a < b ? -1 : 1)).map(([key, { stored, revision }]) => (
     { key: subjectForm(key), ...(typeof stored === "string" ? { value: stored } : { base64: toBase64(stored) }), revision }
   ));
-  return JSON.stringify({ format, pattern, cluster, revision, saved: new Date().toISOString().slice(0, 19) + "Z", keys }) + "\n";
+  const time = new Date(saved).toISOString().slice(0, 19) + "Z";
+  return JSON.stringify({ format, pattern, servers, cluster, revision, saved: time, keys }) + "\n";
 }
 
 /**
- * @param {{cluster: string, revision: number, saved: any, keys: any}} fields
+ * @param {{cluster: string, servers: string[], revision: number, saved: any, keys: any}} fields
  * @param {string} pattern
  * @returns {Snapshot}
  */
-function snapshotOf({ cluster, revision, saved, keys }, pattern) {
+function snapshotOf({ cluster, servers, revision, saved, keys }, pattern) {
   try {
     /** @type {Map<string, Value>} */
     const values = new Map();
     for (const line of keys) if (matches(pattern, canonical(line.key))) values.set(keyOf(line), valueOf(line));
     const time = typeof saved === "string" ? Date.parse(saved) : NaN;
     const isValid = Array.isArray(keys) && values.size === keys.length && !Number.isNaN(time);
-    if (isValid) return { values, cluster, revision, saved: time };
+    if (isValid) return { values, cluster, servers, revision, saved: time };
   } catch { /* as below */ }
   throw new Error("it is corrupt: its keys or its time are invalid");
 }

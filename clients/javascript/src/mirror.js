@@ -1,7 +1,7 @@
 // A live copy of keys in memory.
 
 import { maxDelay, sleep } from "./background.js";
-import { Cache, describeSaved } from "./cache.js";
+import { Cache } from "./cache.js";
 import { checkPattern, decode, keyOf, storedOf, toBytes } from "./encoding.js";
 import { Unavailable, rejectUnknown } from "./errors.js";
 import { Nodes } from "./nodes.js";
@@ -30,13 +30,14 @@ const firstRetry = 250, maxRetry = 30_000; // pauses before a rejected state is 
 const minRefusals = 3; // attempts to find the mirror's own cluster before it follows one that lacks most of the keys
 const patience = 3000; // how long a mirror waits for a node before it starts from its cache file
 const nodePatience = 1000; // its share for a silent node, so that the others get a turn
+const minAttempts = 2; // with the cache file's keys, before older ones from a node without quorum get a turn
+const emptyLogInterval = 60_000; // between warnings that all keys are gone, which is routine for a list of jobs
 const saveTimeout = 2000; // how long opening and closing wait for the cache file to be written
 
 /** @type {RequestCache[]} fetch also has an option named cache, and Mirror.open passes these values on to it */
 const fetchCacheModes = ["default", "force-cache", "no-cache", "no-store", "only-if-cached", "reload"];
 
-/** @type {Snapshot} */
-const empty = { values: new Map(), revision: 0, cluster: "" };
+const anotherCluster = "the node belongs to another cluster, which lacks many of the keys";
 
 /**
  * The keys that match a pattern, kept current until the mirror is closed.
@@ -61,7 +62,9 @@ export class Mirror {
   #values = new Map();
   #revision = 0; // of the values
   #loaded = false; // a node has sent them
-  #confirmed = 0; // see Snapshot
+  #lastChange = 0; // the revision of the last put or delete, or 0
+  #emptied = -Infinity; // when the loss of all keys was last logged
+  #rejection = ""; // why the application has rejected the newest state
   #sum = 0; // of the checksums
   /** @type {{digest: string, revision: number} | undefined} the last state that was accepted or rejected, if tracked */
   #applied;
@@ -75,19 +78,11 @@ export class Mirror {
   #unseen = new Set(); // for each iterator of changes
   /** @type {Set<() => void>} */
   #waiting = new Set();
-  /** @type {unknown} */
-  #rejected;
+  /** @type {unknown} with which a node has rejected the watch */
+  #error;
   /** @type {Promise<void> | undefined} */
   #consuming;
-  /** @type {Cache | undefined} */
   #cache;
-  /** @type {Snapshot | undefined} the file's state, until it is used or no longer needed */
-  #fallback;
-  /** @type {Snapshot | undefined} what reads return instead of the values */
-  #shown;
-  #accepted = false; // the application has accepted that state
-  #behind = ""; // why it is not the cluster's
-  #outage = "no node responds";
 
   /**
    * @private
@@ -96,21 +91,15 @@ export class Mirror {
    * @param {boolean} typed
    * @param {number} timeout
    * @param {Cache | undefined} cache
-   * @param {Snapshot | undefined} saved
    */
-  constructor(nodes, match, typed, timeout, cache, saved) {
+  constructor(nodes, match, typed, timeout, cache) {
     this.#nodes = nodes;
-    this.#stream = new Stream(nodes, match, saved && { maxSilence: nodePatience });
+    this.#stream = new Stream(nodes, match, cache?.saved && { maxSilence: nodePatience });
     this.#match = match;
     this.#typed = typed;
     this.#timeout = timeout;
     this.#cache = cache;
-    this.#fallback = saved;
-    if (saved) this.#reset(saved);
-    if (cache) {
-      this.#shown = empty;
-      this.#behind = "values are still arriving";
-    }
+    this.#adopt(cache?.saved);
   }
 
   /**
@@ -123,22 +112,23 @@ export class Mirror {
     const { timeout = 30_000, typed = false, wait = true, signal, apply, report, name, cache: path, ...others } = options;
     const mode = urls instanceof Nodes ? undefined : fetchCacheModes.find(mode => mode === path);
     const nodes = urls instanceof Nodes ? urls : new Nodes(urls, { ...others, ...(mode && { cache: mode }) });
-    const cache = path === undefined || mode ? undefined : new Cache(path, checkPattern(match));
-    const mirror = new Mirror(nodes, match, typed, timeout ?? Infinity, cache, cache && await cache.load());
+    const cache = path === undefined || mode ? undefined : new Cache(path, checkPattern(match), nodes.urls);
+    if (cache) await cache.load();
+    const mirror = new Mirror(nodes, match, typed, timeout ?? Infinity, cache);
     if (report !== undefined) mirror.#reporter = new Reporter(nodes, report, name, match);
-    if (!wait) mirror.#outage = "not waiting for a node";
+    if (cache && !wait) cache.outage = "not waiting for a node";
     if (apply || report || cache) mirror.#consuming = mirror.#consume(apply, wait ? mirror.#timeout : 0);
     mirror.#stream.persistent ||= !wait;
     mirror.#run();
     try {
       const deadline = performance.now() + mirror.#timeout;
-      await mirror.#until(() => !mirror.#fallback || mirror.#rejected, Infinity, signal);
-      if (!await mirror.#until(() => mirror.#stream.persistent || mirror.#rejected, deadline - performance.now(), signal)) {
+      await mirror.#until(() => !cache?.isPending || mirror.#error, Infinity, signal);
+      if (!await mirror.#until(() => mirror.#stream.persistent || mirror.#error, deadline - performance.now(), signal)) {
         throw new Unavailable(`${match} is not complete after ${timeout} ms: ${mirror.stale}`);
       }
-      if (mirror.#rejected) throw mirror.#rejected;
-      if (wait) await mirror.#until(() => mirror.#accepted || mirror.#consumed(0), Infinity, signal);
-      if (wait && cache) await briefly(cache.flush());
+      if (mirror.#error) throw mirror.#error;
+      if (wait) await mirror.#until(() => cache?.accepted || mirror.#consumed(0), Infinity, signal);
+      if (wait && cache) await briefly(cache.file.flush());
     } catch (error) {
       mirror.close();
       throw error;
@@ -146,9 +136,10 @@ export class Mirror {
     return mirror;
   }
 
-  /** Why the mirror may be out of date, or "" while it is current. */
+  /** Why the mirror may be out of date, or apply has rejected the newest state. It is "" otherwise. */
   get stale() {
-    return this.#stream.stale || this.#behind;
+    const problem = this.#stream.stale || this.#rejection;
+    return this.#cache && !this.#stream.closed ? this.#cache.explain(problem) : problem;
   }
 
   /**
@@ -184,7 +175,7 @@ export class Mirror {
     rejectUnknown(unknown);
     checkRevision(revision);
     const deadline = performance.now() + timeout;
-    const reached = () => this.revision >= revision && !this.stale && this.#consumed(revision);
+    const reached = () => this.revision >= revision && !(this.#cache ? this : this.#stream).stale && this.#consumed(revision);
     for (let pause = firstRefresh; ; pause *= 2) {
       if (await this.#until(reached, Math.min(pause, deadline - performance.now()), signal)) return;
       if (this.#stream.closed || !(deadline - performance.now() > 1)) break;
@@ -224,8 +215,9 @@ export class Mirror {
 
   /** @param {Cache} cache */
   async #closeCache(cache) {
-    await briefly(Promise.all([cache.close(), this.#consuming])); // apply may be about to accept a state
-    await briefly(cache.close());
+    cache.warnIfForeign();
+    await briefly(Promise.all([cache.file.close(), this.#consuming])); // apply may be about to accept a state
+    await briefly(cache.file.close());
   }
 
   /**
@@ -251,7 +243,7 @@ export class Mirror {
   }
 
   get #visible() {
-    return this.#shown?.values ?? this.#values;
+    return this.#cache?.shown.values ?? this.#values;
   }
 
   /** @param {Map<string, Value>} values */
@@ -278,27 +270,30 @@ export class Mirror {
    */
   async #consume(apply, timeout) {
     this.#applied = { digest: "", revision: 0 };
-    let previous = await this.#awaitCluster(apply, timeout);
+    const cache = this.#cache;
+    let previous = cache && await this.#awaitCluster(cache, apply, timeout);
     let rejection, retryAt = Infinity, pause = firstRetry;
     for (;;) {
       await this.#until(() => this.#loaded && this.#applied?.digest !== this.#digest, retryAt - performance.now());
       if (this.#stream.closed) return;
       const digest = this.#digest, revision = this.#revision, isMixed = this.#kept.size > 0;
-      const values = new Map(apply || this.#cache ? this.#values : []);
-      const state = { values, revision, cluster: this.#cluster, digest, confirmed: this.#confirmed };
+      const values = new Map(apply || cache ? this.#values : []), change = this.#lastChange || revision;
+      const state = { values, revision, cluster: this.#cluster, digest, confirmed: cache?.confirmed };
       const isNew = !previous || differences(previous, values).length > 0; // a put of the same value changes only the digest
       previous = values;
       if (apply && (isNew || performance.now() >= retryAt)) {
-        rejection = await this.#call(apply, state, isNew ? undefined : rejection);
+        rejection = await this.#call(apply, values, change, isNew ? undefined : rejection);
         pause = isNew ? firstRetry : Math.min(2 * pause, maxRetry);
         retryAt = rejection === undefined ? Infinity : performance.now() + pause;
       }
-      if (this.#cache) {
-        if (rejection === undefined && !isMixed) this.#cache.save(state);
+      this.#rejection = rejection === undefined ? "" : `revision ${change} was rejected: ${rejection}`;
+      if (cache) {
+        if (rejection === undefined) cache.accept(state, isMixed ? anotherCluster : "");
         if (this.#stream.closed) return;
-        await this.#settle(apply, state, rejection);
+        if (rejection !== undefined) await this.#fallBack(cache, apply, `revision ${change} was rejected`);
+        if (rejection === undefined || !cache.accepted) this.#show(cache, state);
       }
-      this.#reporter?.send(digest, revision, rejection);
+      this.#reporter?.send(digest, rejection === undefined ? revision : change, rejection);
       this.#applied = { digest, revision };
       this.#wake();
       await sleep(0); // lets more changes arrive
@@ -307,81 +302,73 @@ export class Mirror {
 
   /**
    * Falls back on the cache file unless a node sends the keys in time. Returns the file's if they are applied.
+   * @param {Cache} cache
    * @param {MirrorOptions["apply"]} apply
    * @param {number} timeout
    */
-  async #awaitCluster(apply, timeout) {
-    const started = performance.now(), responded = () => this.#loaded || this.#rejected;
-    while (this.#fallback && !responded() && !this.#stream.closed) {
-      const left = Math.min(Math.max(started, this.#stream.lastReceived) + patience, started + timeout) - performance.now();
-      if (left <= 0) return this.#fallBack(apply, this.#outage);
-      await this.#until(responded, left);
+  async #awaitCluster(cache, apply, timeout) {
+    const started = performance.now(), responded = () => this.#loaded || this.#error;
+    for (let retryAt = 0, pause = firstRetry; (cache.saved || cache.foreign) && !responded() && !this.#stream.closed;) {
+      const due = Math.max(retryAt, Math.min(Math.max(started, this.#stream.lastReceived) + patience, started + timeout));
+      if (performance.now() < due) {
+        await this.#until(responded, due - performance.now());
+      } else if (await this.#fallBack(cache, apply, cache.outage)) {
+        return cache.shown.values;
+      } else {
+        retryAt = performance.now() + pause;
+        pause = Math.min(2 * pause, maxRetry);
+      }
     }
   }
 
   /**
-   * Passes the cache file's state to the application, and shows it. Returns its values if they are accepted.
+   * Passes the cache file's state to the application, and shows it. Returns true if it is accepted.
+   * @param {Cache} cache
    * @param {MirrorOptions["apply"]} apply
    * @param {string} reason
    */
-  async #fallBack(apply, reason) {
-    const saved = this.#fallback;
-    if (!saved) return;
+  async #fallBack(cache, apply, reason) {
+    cache.warnIfForeign();
+    const { saved } = cache;
+    if (!saved) return false;
     try {
       if (apply) await apply(this.#decode(saved.values));
-      console.warn(`${this.#match}: ${reason}; starting with ${describeSaved(saved)}`);
-      this.#show(saved);
-      this.#accepted = this.#stream.persistent = true;
-      this.#behind = `${reason}, so the keys are those of the cache file`;
-      return saved.values;
+      cache.accept(saved, reason);
+      this.#show(cache, saved);
+      this.#stream.persistent = true;
     } catch (/** @type {any} */ error) {
-      console.warn(`ignoring the cache file ${this.#cache?.path}: its keys are rejected: ${error?.message || error}`);
-      if (!this.#loaded) this.#reset(empty); // they must not keep out a node's keys
-    } finally {
-      this.#fallback = undefined;
-      this.#wake();
+      cache.reject(error?.message || error);
     }
+    this.#wake();
+    return cache.accepted;
   }
 
   /**
-   * Shows a state from a node, unless it was rejected and there is a good one.
-   * @param {MirrorOptions["apply"]} apply
+   * @param {Cache} cache
    * @param {Snapshot} state
-   * @param {string | undefined} rejection
    */
-  async #settle(apply, state, rejection) {
-    if (rejection !== undefined) await this.#fallBack(apply, `revision ${state.revision} was rejected`);
-    if (rejection !== undefined && this.#accepted) {
-      this.#behind = `revision ${state.revision} was rejected: ${rejection}`;
-      return;
-    }
-    this.#show(state);
-    this.#accepted = rejection === undefined;
-    this.#behind = "";
-    this.#fallback = undefined;
-  }
-
-  /** @param {Snapshot} state */
-  #show(state) {
+  #show(cache, state) {
     for (const key of differences(this.#visible, state.values)) this.#unseen.forEach(keys => keys.add(key));
-    this.#shown = state;
+    cache.shown = state;
     this.revision = state.digest === this.#digest ? this.#revision : state.revision;
   }
 
-  /** @param {Snapshot} state */
-  #reset({ values, revision, cluster }) {
-    this.#values = new Map(values);
-    this.#revision = revision;
-    this.#cluster = cluster;
+  /** @param {Snapshot | undefined} saved */
+  #adopt(saved) {
+    if (!saved) return;
+    this.#values = new Map(saved.values);
+    this.#revision = saved.revision;
+    this.#cluster = saved.cluster;
   }
 
   /**
    * Passes a state to the application. Returns the reason if it rejects the state.
    * @param {NonNullable<MirrorOptions["apply"]>} apply
-   * @param {Snapshot} state
+   * @param {Map<string, Value>} values
+   * @param {number} revision
    * @param {string | undefined} logged why it has rejected the same state before
    */
-  async #call(apply, { values, revision }, logged) {
+  async #call(apply, values, revision, logged) {
     const subject = `revision ${revision} of ${this.#match}`;
     try {
       await apply(this.#decode(values));
@@ -394,10 +381,21 @@ export class Mirror {
   }
 
   async #run() {
-    while (!this.#stream.closed && !this.#rejected) {
-      await this.#stream.step(update => this.#apply(update)).catch(error => (this.#rejected = error));
+    while (!this.#stream.closed && !this.#error) {
+      const isFirst = !this.#loaded;
+      await this.#stream.step(update => this.#apply(update)).catch(error => (this.#error = error));
+      if (isFirst && this.#loaded) await this.#warnIfPrefix();
       this.#wake();
     }
+  }
+
+  async #warnIfPrefix() {
+    if (this.#values.size > 0 || this.#match.split(".").some(token => ["*", ">"].includes(token))) return;
+    const below = `${this.#match}.>`, path = `/v1/tree?${new URLSearchParams({ match: below, limit: "1" })}`;
+    const limits = { timeout: nodePatience, maxSilence: nodePatience };
+    const keys = this.#nodes.request(path, {}, limits, body => JSON.parse(new TextDecoder().decode(body)).keys);
+    if (!await keys.catch(() => 0)) return; // the user may not be allowed to look
+    console.warn(`no key is named "${this.#match}", but there are keys under it; to mirror those, use the pattern "${below}"`);
   }
 
   #wake() {
@@ -432,8 +430,12 @@ export class Mirror {
 
   /** @param {import("./stream.js").Update} update */
   #apply(update) {
-    if (update.stale && this.#revision && (update.cluster !== this.#cluster || update.revision < this.#revision)) {
-      this.#outage = "no node has the current keys";
+    const cache = this.#cache;
+    if (cache?.foreign) this.#adopt(cache.identify(update.cluster));
+    const hadKeys = this.#values.size > 0, isLater = update.cluster === this.#cluster && update.revision >= this.#revision;
+    const isUseless = cache && !cache.accepted && cache.failures >= minAttempts;
+    if (update.stale && this.#revision && !isLater && !isUseless) {
+      if (cache) cache.outage = "no node has the current keys";
       throw new Error(update.stale);
     }
     const changes = new Map(update.changes.map(change => {
@@ -445,15 +447,21 @@ export class Mirror {
     for (const [key, entry] of changes) {
       const old = this.#values.get(key);
       this.#sum = (this.#sum + (entry?.checksum ?? 0) - (old?.checksum ?? 0)) >>> 0;
-      if (!this.#shown && !same(entry?.stored, old?.stored)) this.#unseen.forEach(keys => keys.add(key));
+      if (!cache && !same(entry?.stored, old?.stored)) this.#unseen.forEach(keys => keys.add(key));
       if (entry) this.#values.set(key, entry);
       else this.#values.delete(key);
     }
     if (this.#applied && update.revision < this.#revision) this.#applied.revision = 0; // another cluster's
-    if (update.complete && !update.stale) this.#confirmed = Date.now();
+    if (cache && update.complete && !update.stale) cache.confirmed = Date.now();
+    if (hadKeys && this.#values.size === 0 && performance.now() - this.#emptied >= emptyLogInterval) {
+      this.#emptied = performance.now();
+      console.warn(`no keys match "${this.#match}" any more`);
+    }
+    const earlier = isLater && !update.reset ? this.#lastChange : 0;
+    this.#lastChange = update.changes.reduce((last, { revision }) => Math.max(last, revision), earlier);
     this.#loaded = true;
     this.#revision = update.revision;
-    if (!this.#shown || this.#shown.digest === this.#digest) this.revision = update.revision;
+    if (!cache || cache.shown.digest === this.#digest) this.revision = update.revision;
   }
 
   /**
@@ -466,13 +474,15 @@ export class Mirror {
     const missing = [...(update.complete ? this.#values : this.#kept).keys()].filter(key => !changes.has(key));
     let present = this.#values.size - missing.length;
     for (const [key, entry] of changes) present += Number(Boolean(entry)) - Number(this.#values.has(key));
-    if (["", update.cluster].includes(this.#cluster) || missing.length <= present) {
+    const adopts = ["", update.cluster].includes(this.#cluster) || missing.length <= present;
+    if (this.#cache) this.#cache.file.disputed = !adopts;
+    if (adopts) {
       this.#cluster = update.cluster;
       this.#kept.clear();
       this.#refusals = 0;
       return missing;
     }
-    update.doubt = "the node belongs to another cluster, which lacks many of the keys";
+    update.doubt = anotherCluster;
     if (this.#refusals++ < Math.max(minRefusals, this.#nodes.size)) throw new Error(update.doubt);
     this.#kept = new Set(missing);
     return [];

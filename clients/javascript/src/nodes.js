@@ -71,6 +71,10 @@ export class Nodes {
     return this.#endpoints.reduce((sum, endpoint) => sum + endpoint.size, 0);
   }
 
+  get urls() {
+    return this.#endpoints.map(endpoint => endpoint.url);
+  }
+
   /** @returns {Node} */
   get current() {
     const endpoint = this.#endpoints[this.#index];

@@ -32,11 +32,12 @@ const refreshInterval = 2000; // a node reports its revision within a second of 
  * @property {import("./nodes.js").Node} node
  * @property {Attempt} attempt
  * @property {AsyncGenerator<Update>} [updates]
+ * @property {() => boolean} [isSilent] the reader has waited for data for longer than the node allows
  * @property {number} [staleSince]
  * @property {boolean} [interrupted]
  */
 
-/** The node has dropped changes because the client was too slow. */
+/** The client was too slow or frozen, which is not the node's fault. */
 class FellBehind extends Error {}
 
 /** The node has been stale for a while, and a load balancer may know a healthy one. */
@@ -92,7 +93,7 @@ export class Stream {
   /** Why changes may be missing, or "". Reads the clock, so it is also correct when timers are late. */
   get stale() {
     if (this.closed) return "closed";
-    const silent = performance.now() > this.#freshUntil;
+    const silent = performance.now() > this.#freshUntil || this.#connection?.isSilent?.();
     return this.problem || (silent ? "this process has received nothing from a node for too long" : "");
   }
 
@@ -190,7 +191,10 @@ export class Stream {
     this.#backoff.fail();
     this.#servedSince = Infinity;
     if (!(error instanceof StillStale)) this.#warn(describe(node.endpoint.url, error));
-    if (error instanceof FellBehind) return;
+    if (error instanceof FellBehind) { // with everyChange, resume from the node's ring, which reaches beyond the backlog
+      if (!this.#everyChange) this.#position = "";
+      return;
+    }
     this.#nodes.leave(node);
     this.#failures++;
   }
@@ -199,6 +203,27 @@ export class Stream {
   #warn(reason) {
     this.problem = reason;
     if (!this.closed) this.#log?.fail(reason);
+  }
+
+  /**
+   * Yields the body of a response, but not after a read that should have timed out: its data may be as old, and the
+   * connection dead. If the clock has merely jumped, that costs one reconnect.
+   * @param {Connection} connection
+   * @param {Response} response
+   */
+  async *#receive(connection, response) {
+    const { attempt } = connection;
+    const listen = () => {
+      const monotonic = performance.now(), wall = Date.now(); // only the wall clock counts a suspension of the host
+      connection.isSilent = () => Math.max(performance.now() - monotonic, Date.now() - wall) > attempt.maxSilence;
+    };
+    listen();
+    for await (const chunk of attempt.read(response)) {
+      if (connection.isSilent?.()) throw new FellBehind("this process was frozen, and is catching up");
+      listen();
+      yield chunk;
+      if (this.#everyChange) listen(); // the consumer may have been busy, and needs what has arrived since
+    }
   }
 
   /**
@@ -216,12 +241,9 @@ export class Stream {
     let changes = [];
     let stale = "", first = true, reset = this.#reset;
     this.replaying = Boolean(this.#position);
-    for await (const { event, data, id } of events(attempt.read(response))) {
+    for await (const { event, data, id } of events(this.#receive(connection, response))) {
       this.#freshUntil = attempt.lastReceived + attempt.maxSilence;
-      if (event === "lost") { // the node's ring reaches further back than the backlog of a watch, so resume from it
-        if (!this.#everyChange) this.#position = "";
-        throw new FellBehind("this client was too slow, and is catching up");
-      }
+      if (event === "lost") throw new FellBehind("this client was too slow, and is catching up");
       if (event === "reset" && this.#initial) {
         this.#position = "";
         this.#reset = reset = true;

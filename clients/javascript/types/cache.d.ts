@@ -1,11 +1,20 @@
-export function describeSaved({ revision, saved }: Snapshot): string;
 export class Cache {
-    constructor(path: string, match: string);
-    path: string;
-    load(): Promise<Snapshot | undefined>;
-    save(state: Snapshot): void;
-    flush(): Promise<void>;
-    close(): Promise<void>;
+    constructor(path: string, match: string, urls: string[]);
+    shown: Snapshot;
+    accepted: boolean;
+    saved: Snapshot | undefined;
+    foreign: Snapshot | undefined;
+    failures: number;
+    confirmed: number;
+    outage: string;
+    file: CacheFile;
+    load(): Promise<void>;
+    get isPending(): boolean;
+    identify(cluster: string): Snapshot | undefined;
+    warnIfForeign(): void;
+    reject(reason: string): void;
+    accept(state: Snapshot, instead: string): void;
+    explain(problem: string): string;
     #private;
 }
 export type Value = {
@@ -20,4 +29,17 @@ export type Snapshot = {
     digest?: string | undefined;
     confirmed?: number | undefined;
     saved?: number | undefined;
+    servers?: string[] | undefined;
 };
+declare class CacheFile {
+    constructor(path: string, match: string, servers: string[]);
+    disputed: boolean;
+    path: string;
+    servers: string[];
+    load(): Promise<Snapshot | undefined>;
+    save(state: Snapshot): void;
+    flush(): Promise<void>;
+    close(): Promise<void>;
+    #private;
+}
+export {};

@@ -1,6 +1,7 @@
 export class Nodes {
     constructor(urls: string | string[], { token, user, password, author, ...init }: Options);
     get size(): number;
+    get urls(): string[];
     get current(): Node;
     isCurrent({ endpoint, address }: Node): boolean;
     leave({ endpoint, address }: Node): Promise<void>;

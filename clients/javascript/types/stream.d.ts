@@ -39,6 +39,7 @@ export type Connection = {
     node: import("./nodes.js").Node;
     attempt: Attempt;
     updates?: AsyncGenerator<Update, any, any> | undefined;
+    isSilent?: (() => boolean) | undefined;
     staleSince?: number | undefined;
     interrupted?: boolean | undefined;
 };

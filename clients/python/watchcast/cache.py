@@ -21,9 +21,11 @@ from .encoding import key_of, parse_time, subject_form, value_fields
 
 FORMAT = 1
 MAX_BYTES = 256 << 20
-SAVE_PAUSE, RETRY_PAUSE = 1.0, 5.0  # after a write, so that a burst of changes costs one; after a failed write
+SAVE_PAUSE = 1.0  # after a write, so that a burst of changes costs one
+CHECK_INTERVAL = 5.0  # for a write that has failed, or a file that was deleted
 SAVE_TIMEOUT = 2.0  # how long opening, closing and exiting wait for a write
 ABANDONED = 60.0  # the age at which a temporary file must be that of a killed process
+PROTOCOL = "http://"  # starts the addresses that this client can compare with its own
 CLUSTER_LENGTH = 8  # HTTP shows only the start of a cluster's ID
 
 # Non-ASCII whitespace, which is all that a pattern can spell in two ways.
@@ -31,7 +33,7 @@ _ESCAPED_SPACE = re.compile("%C2%A0|%E1%9A%80|%E2%80%(?:8[0-9A]|A[89F])|%E2%81%9
 
 Path = Union[str, "os.PathLike[str]"]
 
-_open: set[Cache] = set()
+_open: set[File] = set()
 
 
 class Stored(NamedTuple):
@@ -52,29 +54,98 @@ class Snapshot:
     confirmed: float = 0
     """When a node with a quorum sent the complete state that this one descends from, or 0."""
     saved: float = 0
-
-    def __str__(self) -> str:
-        return f"the keys of revision {self.revision}, saved {_age(time.time() - self.saved)} ago"
-
-
-def resolve(path: Path) -> str:
-    """Returns a path that stays valid if the application changes its directory."""
-    if not isinstance(path, (str, os.PathLike)):
-        raise TypeError(f"the cache is {path!r}; pass the path of a file")
-    if not os.fspath(path) or "\0" in os.fsdecode(path):
-        raise ValueError(f"the cache is {path!r}; pass the path of a file")
-    return os.path.abspath(os.fsdecode(path))
+    servers: frozenset[str] = frozenset()
+    """The addresses that the file lists."""
 
 
 class Cache:
-    """Loads the file, and saves the newest state from a thread of its own. Several processes may share the path."""
+    """What a mirror with a cache file shows, and whether it may still start from that file."""
 
-    def __init__(self, path: str, match: str) -> None:
-        self._path, self._pattern = path, _canonical(match)
+    def __init__(self, path: Path, match: str, servers: set[str]) -> None:
+        if not isinstance(path, (str, os.PathLike)):
+            raise TypeError(f"the cache is {path!r}; pass the path of a file")
+        if not os.fspath(path) or "\0" in os.fsdecode(path):
+            raise ValueError(f"the cache is {path!r}; pass the path of a file")
+        self._path = os.path.abspath(os.fsdecode(path))  # the application may change its directory
+        self._match, self._servers = match, servers
+        self.shown = Snapshot({})  # what reads return
+        self.accepted = False  # the application has accepted that state
+        self.confirmed = 0.0  # see Snapshot
+        self._using = ""  # says that some of those keys are the file's
+
+    def start(self, outage: str) -> None:
+        """Loads the file in this process. A forked child uses it only if it is later than what it has inherited."""
+        self.file = File(self._path, self._match, self._servers)
+        saved = self.file.load()
+        if saved and self.accepted and (saved.cluster != self.shown.cluster or saved.revision <= self.shown.revision):
+            saved = None
+        listed = sorted(server for server in saved.servers if server.startswith(PROTOCOL)) if saved else []
+        is_foreign = listed and self._servers.isdisjoint(listed) and not self.accepted
+        self.saved = None if is_foreign else saved  # until the application has accepted a state
+        self.foreign = saved if is_foreign else None  # until a node has named its cluster
+        self._warnings = [f"it was saved for other servers ({', '.join(listed)[:200]})"] if is_foreign else []
+        self.failures = 0  # of the application with the saved keys
+        self.outage = outage
+
+    @property
+    def is_pending(self) -> bool:
+        """Whether the application has yet to try the saved keys."""
+        return bool(self.saved) and not self.failures
+
+    def identify(self, cluster: str) -> bool:
+        """Reports whether a node's cluster shows that the file is usable after all."""
+        if self.foreign and self.foreign.cluster == cluster:
+            self.saved, self.foreign, self._warnings = self.foreign, None, []
+            return True
+        self.foreign = None
+        self.warn_if_foreign()
+        return False
+
+    def warn_if_foreign(self) -> None:
+        with suppress(IndexError):
+            log.warning("ignoring the cache file %s: %s", self._path, self._warnings.pop())
+
+    def reject(self, reason: str) -> None:
+        if not self.failures:
+            log.warning("cannot use the cache file %s yet: its keys are rejected: %s", self._path, reason)
+        self.failures += 1
+
+    def announce(self, reason: str) -> None:
+        """Logs that the application starts with the saved keys, unless it already has others."""
+        if saved := self.saved:
+            keys = f"keys of revision {saved.revision}"
+            age = _age(time.time() - saved.saved)
+            log.warning("%s: %s; starting with the %s, saved %s ago", self._match, reason, keys, age)
+            self._using = f"using the cached {keys}: "
+            self.file.keep(saved)
+
+    def accept(self, state: Snapshot, is_stored: bool) -> None:
+        """Notes that the application runs with a state, and saves it if it is the cluster's."""
+        self.accepted, self.saved = True, None
+        if is_stored:
+            self._using = ""
+            self.file.save(state)
+
+    def explain(self, problem: str) -> str:
+        """Returns why the mirror is stale, given what is wrong with its node or the newest state, if anything."""
+        return self._using + (problem or ("" if self.shown.digest and not self._using else "values are still arriving"))
+
+
+class File:
+    """Loads the file, and saves the newest state from a thread of its own. Several processes may share the path.
+
+    A deleted file is written again, unless it is disputed: deleting it is how an operator adopts another cluster.
+    """
+
+    def __init__(self, path: str, match: str, servers: set[str]) -> None:
+        self.disputed = False  # a node belongs to another cluster, which lacks most of the keys
+        self._path, self._pattern, self._servers = path, _canonical(match), servers
         self._changed, self._closed = threading.Condition(), Signal()
+        self._loaded = Snapshot({})
         self._newest: Snapshot | None = None
-        self._saves = 0  # numbers the states
-        self._tried = self._awaited = 0  # the last of them that was written or failed to be; the one that flush needs
+        self._stored: Snapshot | None = None  # differs from the newest while a write is due
+        self._requests = 0  # numbers the calls of save and flush
+        self._served = self._awaited = 0  # the last of them that the thread has handled; the one that flush needs
         self._swept = False
         self._written = 0  # the revision that this process last saved
         _open.add(self)
@@ -84,7 +155,8 @@ class Cache:
         """Returns the saved state, or None if the file is missing or unusable."""
         try:
             fields, _ = self._read()
-            return _snapshot(fields, self._pattern)
+            self._loaded = _snapshot(fields, self._pattern)
+            return self._loaded
         except FileNotFoundError:
             pass
         except (OSError, ValueError) as e:
@@ -93,16 +165,21 @@ class Cache:
 
     def save(self, state: Snapshot) -> None:
         with self._changed:
-            self._newest, self._saves = state, self._saves + 1
+            self._newest, self._requests = state, self._requests + 1
             self._changed.notify_all()
+
+    def keep(self, loaded: Snapshot) -> None:
+        """Is save for the state that the file already holds."""
+        with self._changed:
+            self._newest = self._stored = loaded
 
     def flush(self) -> None:
         """Waits briefly until the newest state is written, or has failed to be."""
         if not self._closed.inherited:
             with self._changed:
-                awaited = self._awaited = self._saves
+                awaited = self._awaited = self._requests = self._requests + 1
                 self._changed.notify_all()
-                self._changed.wait_for(lambda: self._tried >= awaited, SAVE_TIMEOUT)
+                self._changed.wait_for(lambda: self._served >= awaited, SAVE_TIMEOUT)
 
     def close(self) -> None:
         """Ends the thread once it has written the newest state."""
@@ -113,27 +190,24 @@ class Cache:
 
     def _run(self) -> None:
         problems = ProblemLog(f"cannot write the cache file {self._path}", f"{self._path} is being written again")
-        failed = closed = False
+        closed = False
         while not closed:
             with self._changed:
-                self._changed.wait_for(
-                    lambda: self._saves > self._tried or self._closed.fired, RETRY_PAUSE if failed else None,
-                )
-                state, number, closed = self._newest, self._saves, self._closed.fired
+                self._changed.wait_for(lambda: self._requests > self._served or self._closed.fired, CHECK_INTERVAL)
+                state, number, closed = self._newest, self._requests, self._closed.fired
             if self._closed.inherited:
                 return
-            if state and (failed or number > self._tried):
+            if state and (state is not self._stored or not (self.disputed or os.path.exists(self._path))):
                 try:
                     self._write(state)
+                    self._stored = state
                     problems.recover()
-                    failed = False
                 except (OSError, ValueError) as e:
                     problems.fail(_reason(e), "failed")
-                    failed = True
             with self._changed:
-                self._tried = number
+                self._served = number
                 self._changed.notify_all()
-                self._changed.wait_for(lambda: self._awaited > self._tried or self._closed.fired, SAVE_PAUSE)
+                self._changed.wait_for(lambda: self._awaited > self._served or self._closed.fired, SAVE_PAUSE)
         _open.discard(self)
 
     def _read(self) -> tuple[dict[str, Any], float]:
@@ -154,19 +228,25 @@ class Cache:
             raise ValueError("it is corrupt: its pattern, cluster or revision is invalid")
         if _canonical(pattern) != self._pattern:
             raise ValueError(f"it is for the pattern {pattern[:100]!r}, not {self._pattern!r}")
-        return fields | {"cluster": cluster[:CLUSTER_LENGTH]}, info.st_mtime
+        servers = [] if fields.get("servers") is None else fields["servers"]
+        if not (isinstance(servers, list) and all(isinstance(server, str) for server in servers)):
+            raise ValueError("it is corrupt: its servers are not a list of addresses")
+        return fields | {"cluster": cluster[:CLUSTER_LENGTH], "servers": frozenset(servers)}, info.st_mtime
 
     def _write(self, state: Snapshot) -> None:
-        data, path = memoryview(_encode(self._pattern, state)), os.path.realpath(self._path)
-        mode: int = stat.S_IFREG
-        with suppress(FileNotFoundError):
-            mode = os.stat(path).st_mode
-        _check(mode, len(data))
+        others = self._loaded.servers if self._loaded.cluster == state.cluster else ()
+        servers = sorted(self._servers.union(server for server in others if not server.startswith(PROTOCOL)))
+        data, path = memoryview(_encode(self._pattern, servers, state)), os.path.realpath(self._path)
+        previous = os.stat(path) if os.path.exists(path) else None
+        _check(previous.st_mode if previous else stat.S_IFREG, len(data))
         directory, name = os.path.split(path)
         temporary = os.path.join(directory, f".{name}.{secrets.token_hex(8)}.tmp")
         descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | getattr(os, "O_BINARY", 0), 0o600)
         try:
             try:
+                if previous and hasattr(os, "fchown"):
+                    with suppress(OSError):  # only root may, and it must not take the file away from the service
+                        os.fchown(descriptor, previous.st_uid, previous.st_gid)
                 while data:  # without a buffer, which a forked child would flush a second time
                     data = data[os.write(descriptor, data):]
                 os.fsync(descriptor)
@@ -201,18 +281,18 @@ class Cache:
 
 @atexit.register
 def _flush_all() -> None:
-    for cache in list(_open):
-        cache.flush()
+    for file in list(_open):
+        file.flush()
 
 
-def _encode(pattern: str, state: Snapshot) -> bytes:
+def _encode(pattern: str, servers: list[str], state: Snapshot) -> bytes:
     keys = [
         {"key": subject_form(key), **value_fields(stored.data), "revision": stored.revision}
         for key, stored in sorted(state.values.items(), key=lambda item: item[0].encode(errors="surrogateescape"))
     ]
     fields = {
-        "format": FORMAT, "pattern": pattern, "cluster": state.cluster, "revision": state.revision,
-        "saved": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()), "keys": keys,
+        "format": FORMAT, "pattern": pattern, "servers": servers, "cluster": state.cluster, "revision": state.revision,
+        "saved": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(state.saved or None)), "keys": keys,
     }
     return json.dumps(fields, ensure_ascii=False, separators=(",", ":")).encode() + b"\n"
 
@@ -221,10 +301,10 @@ def _snapshot(fields: dict[str, Any], pattern: str) -> Snapshot:
     tokens = [{"*": "[^.]+", ">": ".+"}.get(token, re.escape(token)) for token in pattern.split(".")]
     matches = re.compile(r"\.".join(tokens)).fullmatch
     try:
-        lines, saved = fields["keys"], parse_time(fields["saved"])
+        lines, saved, servers = fields["keys"], parse_time(fields["saved"]), fields["servers"]
         values = {key_of(line): _stored(line) for line in lines if matches(_canonical(line["key"]))}
         if saved and isinstance(lines, list) and len(values) == len(lines):
-            return Snapshot(values, fields["revision"], fields["cluster"], saved=saved.timestamp())
+            return Snapshot(values, fields["revision"], fields["cluster"], saved=saved.timestamp(), servers=servers)
     except (ValueError, KeyError, TypeError, AttributeError):
         pass
     raise ValueError("it is corrupt: its keys or its time are invalid")

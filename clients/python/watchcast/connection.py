@@ -20,6 +20,10 @@ from .background import Cancelled
 Address = tuple[Any, ...]  # as getaddrinfo returns it
 
 
+class FellBehind(Exception):
+    """The client was too slow or frozen, which is not the node's fault."""
+
+
 class Connection(io.RawIOBase):
     """Stands between http.client and a socket, and checks the process ID before each read and write.
 
@@ -36,6 +40,17 @@ class Connection(io.RawIOBase):
         self._socket = connected
         connected.setblocking(False)
         self.last_received = -math.inf  # the host of a frozen node still accepts connections
+        self.is_stream = False
+        self.listen()
+
+    @property
+    def silence(self) -> float:
+        """How long the reader has waited for data. Only the wall clock counts a suspension of the host."""
+        monotonic, wall = self._listening_since
+        return max(time.monotonic() - monotonic, time.time() - wall)
+
+    def listen(self) -> None:
+        self._listening_since = time.monotonic(), time.time()
 
     def start_tls(self, tls: ssl.SSLContext) -> None:
         assert self._socket
@@ -81,7 +96,12 @@ class Connection(io.RawIOBase):
 
     def readinto(self, buffer: Any) -> int:
         size = self._transfer(lambda connected: connected.recv_into(buffer), False)
+        if self.is_stream and self.silence > self.max_silence:
+            # The read should have timed out, so its data may be as old, and the connection dead. If the clock has
+            # merely jumped, this costs one reconnect.
+            raise FellBehind("this process was frozen, and is catching up")
         self.last_received = time.monotonic()
+        self.listen()
         return size
 
     def sendall(self, data: bytes) -> None:

@@ -27,6 +27,8 @@ class Endpoint:
         self.size = 1  # the number of nodes behind the name
         self._secure, self._tls = parts.scheme == "https", tls
         self._host, self._port = parts.hostname, parts.port or (443 if self._secure else 80)
+        host = f"[{self._host}]" if ":" in self._host else self._host
+        self.server = f"http://{host}:{self._port}{parts.path}"  # as a cache file lists it
         self._failed: dict[Address, float] = {}  # when each address last failed, or 0
 
     @delays_forks()

@@ -3,21 +3,23 @@
 from __future__ import annotations
 
 import inspect
+import json
 import math
 import os
 import ssl
 import threading
 import time
 from collections.abc import Callable, ItemsView, Iterable, Iterator, Mapping, ValuesView
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from typing import Any
+from urllib.parse import urlencode
 
 from .background import Signal, deadline_after, log, spawn
-from .cache import SAVE_TIMEOUT, Cache, Path, Snapshot, Stored, resolve
+from .cache import SAVE_TIMEOUT, Cache, Path, Snapshot, Stored
 from .encoding import bytes_of, check_pattern, decode, key_of
 from .errors import Error, Unavailable
-from .nodes import Nodes
+from .nodes import Limits, Nodes
 from .report import CLOSE_TIMEOUT, Reporter, check_prefix, checksum
 from .stream import Stream, Update
 
@@ -27,6 +29,10 @@ FIRST_RETRY, MAX_RETRY = 0.25, 30.0  # pauses before a rejected state is applied
 MIN_REFUSALS = 3  # attempts to find the mirror's own cluster before it follows one that lacks most of the keys
 PATIENCE = 3.0  # how long a mirror waits for a node before it starts from its cache file
 NODE_PATIENCE = 1.0  # its share for a silent node, so that the others get a turn; also a forked child's patience
+MIN_ATTEMPTS = 2  # with the cache file's keys, before older ones from a node without quorum get a turn
+EMPTY_LOG_INTERVAL = 60.0  # between warnings that all keys are gone, which is routine for a list of jobs
+
+ANOTHER_CLUSTER = "the node belongs to another cluster, which lacks many of the keys"
 
 _adopting: dict[int, threading.RLock] = {}  # by process ID, because an inherited lock may be held forever
 
@@ -64,21 +70,20 @@ class BaseMirror(Mapping[str, Any]):
         if consumer.report is not None:
             check_prefix(consumer.report, match)
         self._consumer = consumer
-        self._path = None if consumer.cache is None else resolve(consumer.cache)
+        self._cache = None if consumer.cache is None else Cache(consumer.cache, match, nodes.servers)
         self._nodes, self._match, self._typed, self._timeout = nodes, match, typed, timeout
         self._values: dict[str, Stored] = {}
         self._sum = 0  # of the checksums
         self._uncommitted: dict[str, Stored | None] = {}  # lets a child finish the parent's last update
         self._revision = 0
+        self._last_change = 0  # the revision of the last put or delete, or 0
         self._cluster = ""  # that the values came from, if it is known
         self._kept: set[str] = set()  # keys from that cluster, while the mirror follows one that lacks them
         self._refusals = 0
-        self._confirmed = 0.0  # see Snapshot
-        self._shown = Snapshot({}) if self._path else None  # what reads return instead of the values
-        self._accepted = False  # the application has accepted that state
-        self._behind = "values are still arriving" if self._path else ""  # why it is not the cluster's
+        self._emptied = -math.inf  # when the loss of all keys was last logged
+        self._rejection = ""  # why the application has rejected the newest state
         self._unseen: dict[object, set[str]] = {}  # for each iterator of changes
-        self._rejected: Error | None = None
+        self._error: Error | None = None  # with which a node has rejected the watch
         self._closed = False
         self._reloading_until = 0.0
         self._start(not wait, (math.inf if timeout is None else timeout) if wait else 0)
@@ -91,9 +96,10 @@ class BaseMirror(Mapping[str, Any]):
 
     @property
     def stale(self) -> str:
-        """Why the mirror may be out of date, or "" while it is current."""
-        self._guard()
-        return "closed" if self._closed else self._stream.stale or self._behind
+        """Why the mirror may be out of date, or apply has rejected the newest state. It is "" otherwise."""
+        with self._guard():
+            problem = self._stream.stale or self._rejection
+            return "closed" if self._closed else self._cache.explain(problem) if self._cache else problem
 
     def __getitem__(self, key: str) -> Any:
         with self._guard():
@@ -135,21 +141,21 @@ class BaseMirror(Mapping[str, Any]):
     __hash__ = object.__hash__
 
     def _visible(self) -> dict[str, Stored]:
-        return self._shown.values if self._shown else self._values
+        return self._cache.shown.values if self._cache else self._values
 
     def _visible_revision(self) -> int:
-        return self._shown.revision if self._shown else self._revision
+        return self._cache.shown.revision if self._cache else self._revision
 
     def _start(self, persistent: bool, patience: float) -> None:
         """Starts the mirror in this process. After patience at the latest, it falls back on the cache file."""
         self._changed, stop = threading.Condition(), Signal()
-        self._started, self._patience = time.monotonic(), patience
-        self._cache = Cache(self._path, self._match) if self._path and not self._closed else None
-        self._fallback = self._cache and self._adopt(self._cache.load())  # until it is used or no longer needed
-        self._outage = "no node responds" if patience else "not waiting for a node"
+        cache = None if self._closed else self._cache
+        if cache:
+            cache.start("no node responds" if patience else "not waiting for a node")
+            self._adopt(cache.saved)
         self._consumer_thread, self._consumer_done = 0, Signal()
         self._stream = (
-            Stream(self._nodes, self._match, stop, max_silence=NODE_PATIENCE) if self._fallback
+            Stream(self._nodes, self._match, stop, max_silence=NODE_PATIENCE) if cache and cache.saved
             else Stream(self._nodes, self._match, stop)
         )
         self._stream.persistent = persistent
@@ -159,25 +165,17 @@ class BaseMirror(Mapping[str, Any]):
             self._reporter = Reporter(self._nodes, self._consumer.report, self._consumer.name, self._match, stop)
         self._stop = stop  # last, because it marks the mirror as this process's
         if not self._closed:
-            if not patience and not self._consumer.apply:
-                self._fall_back(self._outage)
+            if cache and not patience and not self._consumer.apply:
+                self._fall_back(cache, cache.outage)
             spawn(self._run, self._stream, stop, self._changed)
             if self._has_consumer():
-                spawn(self._consume, stop, self._reporter, self._cache)
+                spawn(self._consume, stop, patience)
 
-    def _adopt(self, saved: Snapshot | None) -> Snapshot | None:
-        """Starts from a saved state, and returns it, unless a forked child has inherited one that is as recent."""
-        if not saved:
-            return None
-        if not self._revision or saved.cluster == self._cluster and saved.revision > self._revision:
-            self._reset(saved)
-        assert self._shown
-        is_later = saved.cluster == self._shown.cluster and saved.revision > self._shown.revision
-        return saved if is_later or not self._accepted else None
-
-    def _reset(self, state: Snapshot) -> None:
-        self._values, self._sum, self._kept = state.values.copy(), 0, set()
-        self._revision, self._cluster = state.revision, state.cluster
+    def _adopt(self, saved: Snapshot | None) -> None:
+        """Starts from a saved state, unless a forked child has inherited one that is as recent."""
+        if saved and (not self._revision or saved.cluster == self._cluster and saved.revision > self._revision):
+            self._values, self._sum, self._kept = saved.values.copy(), 0, set()
+            self._revision, self._cluster = saved.revision, saved.cluster
 
     def _guard(self) -> threading.Condition:
         """Returns the lock for the mirror's state. After a fork it first restarts the mirror in this process."""
@@ -196,16 +194,23 @@ class BaseMirror(Mapping[str, Any]):
     def _has_reloaded(self) -> bool:
         if self._stream.position:
             return self._closed or not self._cache or bool(self._applied)
-        return self._closed or self._stream.failures >= self._nodes.size and not self._fallback
+        return self._closed or self._stream.failures >= self._nodes.size and not self._awaits_file()
+
+    def _awaits_file(self) -> bool:
+        return bool(self._cache and self._cache.is_pending)
 
     def _run(self, stream: Stream, stop: Signal, changed: threading.Condition) -> None:
+        is_first = not self._reloading_until
         try:
-            while not stop.fired and not self._rejected:
+            while not stop.fired and not self._error:
                 try:
                     stream.step(self._apply)
+                    if is_first and stream.position:
+                        is_first = False
+                        self._warn_if_prefix(stop)
                 except Error as e:
                     with changed:  # the mirror may just have started from the cache file
-                        self._rejected = None if stream.persistent else e
+                        self._error = None if stream.persistent else e
                 with changed:
                     changed.notify_all()
         finally:
@@ -213,28 +218,51 @@ class BaseMirror(Mapping[str, Any]):
             with changed:
                 changed.notify_all()
 
+    def _warn_if_prefix(self, stop: Signal) -> None:
+        if self._values or {"*", ">"} & set(self._match.split(".")):
+            return
+        below = self._match + ".>"
+        with suppress(Error):  # the user may not be allowed to look
+            path, limits = "/v1/tree?" + urlencode({"match": below, "limit": 1}), Limits(NODE_PATIENCE, signal=stop)
+            if self._nodes.request("GET", path, {}, None, limits, lambda _, body: int(json.loads(body)["keys"])):
+                log.warning(
+                    'no key is named "%s", but there are keys under it; to mirror those, use the pattern "%s"',
+                    self._match, below,
+                )
+
     def _apply(self, update: Update) -> None:
-        changes = {key_of(change): _stored(change) for change in update.changes}
+        changes, cache = {key_of(change): _stored(change) for change in update.changes}, self._cache
+        is_identified = cache and cache.foreign and cache.identify(update.cluster)
         with self._changed:
             if self._closed:
                 return
+            if cache and is_identified:
+                self._adopt(cache.saved)
             is_later = update.cluster == self._cluster and update.revision >= self._revision
-            if update.stale and self._revision and not is_later:
-                self._outage = "no node has the current keys"
+            is_useless = cache and not cache.accepted and cache.failures >= MIN_ATTEMPTS
+            if update.stale and self._revision and not (is_later or is_useless):
+                if cache:
+                    cache.outage = "no node has the current keys"
                 raise ConnectionError(update.stale)
             changes |= dict.fromkeys(self._obsolete(update, changes))
-            if not self._shown:
+            if not cache:
                 self._announce(self._values, changes)
-            self._uncommitted = changes
+            had_keys, self._uncommitted = bool(self._values), changes
             self._commit()
             if update.complete:  # a fork may have interrupted the running sum
                 self._sum = sum(stored.checksum for stored in self._values.values())
-                self._confirmed = self._confirmed if update.stale else time.time()
             if update.revision < self._revision:  # another cluster's
                 self._applied_revision = 0
+            earlier = self._last_change if is_later and not update.reset else 0
+            self._last_change = max([earlier, *(change["revision"] for change in update.changes)])
             self._revision = update.revision
-            if self._shown and self._shown.digest == self._digest():
-                self._shown = replace(self._shown, revision=update.revision, cluster=self._cluster)
+            if cache and update.complete and not update.stale:
+                cache.confirmed = time.time()
+            if cache and cache.shown.digest == self._digest():
+                cache.shown = replace(cache.shown, revision=update.revision, cluster=self._cluster)
+        if had_keys and not self._values and time.monotonic() - self._emptied >= EMPTY_LOG_INTERVAL:
+            self._emptied = time.monotonic()
+            log.warning('no keys match "%s" any more', self._match)
 
     def _announce(self, old: Mapping[str, Stored], changes: Mapping[str, Stored | None]) -> None:
         changed = {key for key, new in changes.items() if _data(new) != _data(old.get(key))}
@@ -251,10 +279,13 @@ class BaseMirror(Mapping[str, Any]):
             present = len(self._values) + added - len(missing)
         else:
             return set()
-        if self._cluster in ("", update.cluster) or len(missing) <= present:
+        adopts = self._cluster in ("", update.cluster) or len(missing) <= present
+        if self._cache:
+            self._cache.file.disputed = not adopts
+        if adopts:
             self._cluster, self._kept, self._refusals = update.cluster, set(), 0
             return missing
-        update.doubt = "the node belongs to another cluster, which lacks many of the keys"
+        update.doubt = ANOTHER_CLUSTER
         if self._refusals < max(MIN_REFUSALS, self._nodes.size):
             self._refusals += 1
             raise ConnectionError(update.doubt)
@@ -276,73 +307,63 @@ class BaseMirror(Mapping[str, Any]):
         return f"{len(self._values)}-{self._sum % 2**32:08x}"
 
     def _has_consumer(self) -> bool:
-        return bool(self._consumer.apply or self._consumer.report or self._path)
+        return bool(self._consumer.apply or self._consumer.report or self._cache)
 
     def _consumed(self, revision: int) -> bool:
         """Reports whether the consumer is done with a revision that the mirror has reached."""
         return not self._has_consumer() or self._applied == self._digest() or self._applied_revision >= max(revision, 1)
 
-    def _consume(self, stop: Signal, reporter: Reporter | None, cache: Cache | None) -> None:
-        self._consumer_thread, done = threading.get_ident(), self._consumer_done
+    def _consume(self, stop: Signal, patience: float) -> None:
+        self._consumer_thread, done, cache = threading.get_ident(), self._consumer_done, self._cache
         try:
-            self._follow(self._await_cluster(stop), stop, reporter, cache)
+            self._follow(self._await_cluster(cache, patience, stop) if cache else None, stop)
         finally:
-            if cache:
-                cache.close()
+            if cache and not stop.inherited:
+                cache.warn_if_foreign()
+                cache.file.close()
             done.fire()
 
-    def _await_cluster(self, stop: Signal) -> dict[str, bytes] | None:
+    def _await_cluster(self, cache: Cache, patience: float, stop: Signal) -> dict[str, bytes] | None:
         """Falls back on the cache file unless a node sends the keys in time. Returns the file's if they are applied."""
-        while self._fallback and not (self._stream.position or self._rejected or stop.fired):
-            due = min(max(self._started, self._stream.last_received) + PATIENCE, self._started + self._patience)
-            if time.monotonic() >= due:
-                return self._fall_back(self._outage)
-            self._await(lambda: self._stream.position or self._rejected, due, stop)
+        started, retry_at, pause = time.monotonic(), 0.0, FIRST_RETRY
+        while (cache.saved or cache.foreign) and not (self._stream.position or self._error or stop.fired):
+            due = max(retry_at, min(max(started, self._stream.last_received) + PATIENCE, started + patience))
+            if time.monotonic() < due:
+                self._await(lambda: self._stream.position or self._error, due, stop)
+            elif (values := self._fall_back(cache, cache.outage)) is not None:
+                return values
+            else:
+                retry_at, pause = time.monotonic() + pause, min(2 * pause, MAX_RETRY)
         return None
 
-    def _fall_back(self, reason: str) -> dict[str, bytes] | None:
+    def _fall_back(self, cache: Cache, reason: str) -> dict[str, bytes] | None:
         """Passes the cache file's state to the application, and shows it. Returns its values if they are accepted."""
-        if not (saved := self._fallback):
+        cache.warn_if_foreign()
+        if not (saved := cache.saved):
             return None
-        apply, values = self._consumer.apply, _bytes(saved.values)
-        if (error := _call(apply, values, self._typed) if apply else None) is None:
-            log.warning("%s: %s; starting with %s", self._match, reason, saved)
-        else:
-            log.warning("ignoring the cache file %s: its keys are rejected: %s", self._path, _reason(error))
-        self._stop.check()
+        apply, values, stop = self._consumer.apply, _bytes(saved.values), self._stop
+        error = _call(apply, values, self._typed) if apply else None
+        stop.check()
+        if error is not None:
+            cache.reject(_reason(error))
+            self._wake()
+            return None
+        cache.announce(reason)
         with self._changed:
-            if error is None:
-                self._show(saved)
-                self._accepted, self._behind = True, f"{reason}, so the keys are those of the cache file"
-                self._stream.persistent = True
-            elif not (self._stream.position or self._accepted) and self._values == saved.values:
-                self._reset(Snapshot({}))  # they must not keep out a node's keys
-            self._fallback = None
+            cache.accept(saved, is_stored=False)
+            self._show(cache, saved)
+            self._stream.persistent = True
             self._changed.notify_all()
-        return values if error is None else None
+        return values
 
-    def _show(self, state: Snapshot) -> None:
-        old = self._visible()
+    def _show(self, cache: Cache, state: Snapshot) -> None:
+        old = cache.shown.values
         self._announce(old, dict.fromkeys(old) | state.values)
-        self._shown = replace(state, revision=self._revision) if state.digest == self._digest() else state
+        cache.shown = replace(state, revision=self._revision) if state.digest == self._digest() else state
 
-    def _settle(self, state: Snapshot, rejection: str | None) -> None:
-        """Shows a state from a node, unless it was rejected and there is a good one."""
-        reason = "" if rejection is None else f"revision {state.revision} was rejected: {rejection}"
-        if reason:
-            self._fall_back(f"revision {state.revision} was rejected")
-        with self._changed:
-            if reason and self._accepted:
-                self._behind = reason
-            else:
-                self._show(state)
-                self._accepted, self._behind, self._fallback = not reason, "", None
-
-    def _follow(
-        self, previous: dict[str, bytes] | None, stop: Signal, reporter: Reporter | None, cache: Cache | None,
-    ) -> None:
+    def _follow(self, previous: dict[str, bytes] | None, stop: Signal) -> None:
         """Passes the newest state to the application, and only then reports it, so a report is never ahead."""
-        apply, rejection = self._consumer.apply, None
+        apply, cache, rejection = self._consumer.apply, self._cache, None
         retry_at, pause = math.inf, FIRST_RETRY
         while True:
             self._await(lambda: self._stream.position and self._applied != self._digest(), retry_at, stop)
@@ -350,27 +371,37 @@ class BaseMirror(Mapping[str, Any]):
                 return
             with self._changed:
                 digest, revision, is_mixed = self._digest(), self._revision, bool(self._kept)
-                stored = self._values.copy() if apply or cache else {}
-                state = Snapshot(stored, revision, self._cluster, digest, self._confirmed)
+                stored, change = self._values.copy() if apply or cache else {}, self._last_change or revision
+                state = Snapshot(stored, revision, self._cluster, digest, cache.confirmed if cache else 0)
             values = _bytes(stored) if apply else {}
             is_new = values != previous  # a put of the same value changes only the digest
             if apply and (is_new or time.monotonic() >= retry_at):
                 error, logged = _call(apply, values, self._typed), None if is_new else rejection
                 previous, rejection = values, None if error is None else _reason(error)
                 if rejection is not None and rejection != logged:
-                    log.warning("rejected revision %d of %s: %s", revision, self._match, rejection, exc_info=error)
+                    log.warning("rejected revision %d of %s: %s", change, self._match, rejection, exc_info=error)
                 elif rejection is None and logged is not None:
-                    log.warning("applied revision %d of %s after a retry", revision, self._match)
+                    log.warning("applied revision %d of %s after a retry", change, self._match)
                 pause = FIRST_RETRY if is_new else min(2 * pause, MAX_RETRY)
                 retry_at = math.inf if rejection is None else time.monotonic() + pause
-            if cache and not stop.inherited:
-                if rejection is None and not is_mixed:
-                    cache.save(state)
+            if stop.inherited:
+                return
+            if rejection is not None:
+                self._rejection = f"revision {change} was rejected: {rejection}"
+                if cache:
+                    self._fall_back(cache, f"revision {change} was rejected")
+            elif cache and is_mixed:
+                cache.announce(ANOTHER_CLUSTER)
+            with self._changed:
+                if cache and rejection is None:
+                    cache.accept(state, is_stored=not is_mixed)
                 stop.check()
-                self._settle(state, rejection)
-            stop.check()
-            if reporter:
-                reporter.send(digest, revision, rejection)
+                if cache and (rejection is None or not cache.accepted):
+                    self._show(cache, state)
+                if rejection is None:
+                    self._rejection = ""
+            if self._reporter:
+                self._reporter.send(digest, revision if rejection is None else change, rejection)
             self._applied, self._applied_revision = digest, revision
             self._wake()
 
@@ -396,23 +427,23 @@ class BaseMirror(Mapping[str, Any]):
         """
         deadline = deadline_after(self._timeout)
         try:
-            self._await(lambda: not self._fallback or self._rejected, signal=signal)
+            self._await(lambda: not self._awaits_file() or self._error, signal=signal)
             if not wait:
                 return
-            if not self._await(lambda: self._stream.persistent or self._rejected, deadline, signal):
+            if not self._await(lambda: self._stream.persistent or self._error, deadline, signal):
                 raise Unavailable(f"{self._match} is not complete after {self._timeout} s: {self.stale}")
-            if self._rejected:
-                raise self._rejected
-            self._await(lambda: self._accepted or self._consumed(0), signal=signal)
+            if self._error:
+                raise self._error
+            self._await(lambda: self._cache and self._cache.accepted or self._consumed(0), signal=signal)
             if self._cache:
-                self._cache.flush()
+                self._cache.file.flush()
         except BaseException:
             self._close()
             raise
 
     def _wait(self, revision: int, timeout: float | None, signal: Signal | None = None) -> None:
         def reached() -> bool:
-            is_current = not (self._stream.stale or self._behind)
+            is_current = not (self.stale if self._cache else self._stream.stale)
             return self._visible_revision() >= revision and is_current and self._consumed(revision)
 
         deadline, pause = deadline_after(self._timeout if timeout is None else timeout), FIRST_REFRESH
@@ -440,7 +471,7 @@ class BaseMirror(Mapping[str, Any]):
         if self._cache:
             if threading.get_ident() != self._consumer_thread:
                 self._consumer_done.wait(SAVE_TIMEOUT)  # apply may be about to accept a state
-            self._cache.flush()
+            self._cache.file.flush()
         if self._reporter:
             self._reporter.join(CLOSE_TIMEOUT)
 

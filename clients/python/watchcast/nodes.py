@@ -47,6 +47,7 @@ class Nodes:
         if not urls:
             raise ValueError("the list of URLs is empty; pass one such as http://127.0.0.1:8080")
         self._endpoints = {url: Endpoint(url, tls) for url in urls}
+        self.servers = {endpoint.server for endpoint in self._endpoints.values()}
         self.current = urls[0]
         self.headers = {}
         if token:

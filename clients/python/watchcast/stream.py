@@ -12,7 +12,7 @@ from typing import Any
 from urllib.parse import urlencode
 
 from .background import Backoff, Signal, StreamLog
-from .connection import Connection
+from .connection import Connection, FellBehind
 from .encoding import check_pattern
 from .errors import Error, describe, from_response, is_outage
 from .nodes import Nodes
@@ -44,10 +44,6 @@ class Update:
     @property
     def position(self) -> str:
         return self.cluster and f"{self.revision}-{self.cluster}"
-
-
-class FellBehind(Exception):
-    """The node has dropped changes because the client was too slow."""
 
 
 class StillStale(ConnectionError):
@@ -86,7 +82,9 @@ class Stream:
     @property
     def stale(self) -> str:
         """Why changes may be missing, or "". Reads the clock, so it is also correct if the reader is stuck or dead."""
-        if not self.problem and time.monotonic() > self._silent_at():
+        connection = self._connection
+        is_silent = connection and connection.is_stream and connection.silence > connection.max_silence
+        if not self.problem and (is_silent or time.monotonic() > self._silent_at()):
             return "this process has received nothing from a node for too long"
         return self.problem
 
@@ -111,6 +109,8 @@ class Stream:
                 self._updates = self._updates or self._connect(url, deadline)
                 assert self._connection
                 self._connection.deadline = deadline
+                if self._every_change:  # the consumer may have been busy, and needs what has arrived since
+                    self._connection.listen()
                 update = next(self._updates, None)
             if not update:
                 raise ConnectionError("the node closed the watch")
@@ -182,6 +182,8 @@ class Stream:
         if not isinstance(error, FellBehind):
             self._nodes.leave(url, connection)
             self.failures += 1
+        elif not self._every_change:  # the others resume from the node's ring, which reaches beyond their backlog
+            self.position = ""
 
     def _warn(self, reason: str) -> None:
         self.problem = reason
@@ -199,6 +201,7 @@ class Stream:
         if response.status != 200:
             raise from_response(url, response.status, response.read(4096))
         connection.max_silence = float(response.headers.get("Watch-Silence", MAX_SILENCE))
+        connection.is_stream = True
         return self._parse(response)
 
     def _parse(self, lines: Iterable[bytes]) -> Iterator[Update]:
@@ -207,9 +210,7 @@ class Stream:
         self.replaying, first = bool(self.position), True
         for event in _events(lines):
             name = event.get("event")
-            if name == "lost":  # the node's ring reaches further back than the backlog of a watch, so resume from it
-                if not self._every_change:
-                    self.position = ""
+            if name == "lost":
                 raise FellBehind("this client was too slow, and is catching up")
             if name == "reset" and self._initial:
                 self.position, self._reset = "", True
