@@ -33,27 +33,22 @@ const (
 	startedLog  = "; starting with the keys of revision "
 )
 
-// cacheScenarios are what a mirror with a cache file must do in every language.
+// cacheScenarios cover what lastGoodRules cannot: the options of Python and JavaScript, their parsers, and HTTP.
 var cacheScenarios = map[string]func(*testing.T, service){
-	"nodes killed":         cacheNodesKilled,
-	"nodes frozen":         cacheNodesFrozen,
+	"short timeout":        cacheShortTimeout,
 	"behind a proxy":       cacheBehindProxy,
-	"bad value":            cacheBadValue,
 	"rejected file":        cacheRejectedFile,
 	"cluster first":        cacheClusterFirst,
 	"slow load":            cacheSlowLoad,
-	"denied":               cacheDenied,
 	"no quorum":            cacheNoQuorum,
 	"older revisions":      cacheOlderRevisions,
 	"slow worker":          cacheSlowWorker,
-	"another cluster":      cacheAnotherCluster,
 	"unknown cluster":      cacheUnknownCluster,
 	"without waiting":      cacheWithoutWaiting,
 	"golden file":          cacheGoldenFile,
 	"any key and value":    cacheAnyKeyAndValue,
 	"pattern spellings":    cachePatternSpellings,
 	"unusable file":        cacheUnusableFile,
-	"unwritable file":      cacheUnwritableFile,
 	"links and leftovers":  cacheLinksAndLeftovers,
 	"saved when it closes": cacheSavedOnClose,
 }
@@ -168,14 +163,6 @@ func (d *driver) runsFromFile(want values) {
 	d.loggedOnce(startedLog)
 }
 
-func (d *driver) loggedOnce(text string) {
-	d.t.Helper()
-	d.awaitLog(text)
-	if n := strings.Count(d.stderr.String(), text); n != 1 {
-		d.t.Errorf("%q was logged %d times, want once", text, n)
-	}
-}
-
 func (d *driver) awaitStale(reason string) {
 	d.t.Helper()
 	wait.Eventually(d.t, "the mirror is stale: "+reason, func() bool { return strings.Contains(result[mirrored](d, "peek").Stale, reason) })
@@ -215,54 +202,16 @@ func (n *scriptedNode) set(before string, revision uint64, value string) {
 	n.CloseClientConnections()
 }
 
-func (c cluster) urls() (urls []string) {
-	for _, m := range c {
-		urls = append(urls, "http://"+m.http)
-	}
-	return urls
-}
-
-func cacheNodesKilled(t *testing.T, s service) {
-	c, good := startCluster(t, 1), values{"app.a": "1"}
-	c.connect(t, golang).do("batch", good)
-	s.prime(good, c.urls()...)
-	if info, err := os.Stat(s.path); err != nil || info.Mode() != 0o600 {
-		t.Errorf("the file is %v, %v; want the mode 0600", info, err)
-	}
-	c[0].signal(syscall.SIGKILL)
-	wait.Eventually(t, "the node is down", func() bool { return !c[0].get("/readyz", nil) })
-	d := s.start(c.urls()...)
-	d.runsFromFile(good)
-	d.loggedOnce("app.>: no node responds" + startedLog)
-
-	hurried := startDriver(t, s.language, options{"timeout": 0.1}, c.urls()...)
-	hurried.do("report", s.pattern, "status", "hurried", options{"cache": s.path})
-	hurried.runsFromFile(good)
-
-	first := startDriver(t, s.language, options{"timeout": 0.1}, c.urls()...)
-	first.fails("Unavailable", "mirror", s.pattern, options{"cache": s.path + ".missing"})
-	if strings.Contains(first.stderr.String(), "cache file") {
+// cacheShortTimeout: the client's timeout also limits the wait for a node. A missing file causes no warning.
+func cacheShortTimeout(t *testing.T, s service) {
+	d := startDriver(t, s.language, options{"timeout": 0.1}, "http://"+freeport.Address(t))
+	d.fails("Unavailable", "mirror", s.pattern, options{"cache": s.path})
+	if strings.Contains(d.stderr.String(), "cache file") {
 		t.Error("a missing file caused a warning")
 	}
-}
-
-// cacheNodesFrozen: if nothing has changed when the cluster returns, the application is not called again.
-func cacheNodesFrozen(t *testing.T, s service) {
-	c, good := startCluster(t, 1), values{"app.a": "1"}
-	c.connect(t, golang).do("batch", good)
-	s.prime(good, c.urls()...)
-	c[0].signal(syscall.SIGSTOP)
-	wait.Eventually(t, "the node is frozen", func() bool { return !c[0].get("/readyz", nil) })
-	d := s.start(c.urls()...)
-	d.runsFromFile(good)
-	c[0].signal(syscall.SIGCONT)
-	d.do("wait", 0)
-	wait.Eventually(t, "the service is reported as current", func() bool {
-		return strings.HasPrefix(c.verdicts(t, "--wait", "1s")["service"], "current")
-	})
-	if got := result[[]values](d, "accepted"); len(got) != 1 {
-		t.Errorf("the service has applied %v, want only the file's state", got)
-	}
+	s.save("5f0c2a91", 1, old)
+	d.do("report", s.pattern, "status", "service", options{"cache": s.path})
+	d.runsFromFile(old)
 }
 
 // cacheBehindProxy: the mirror catches up with only the differences.
@@ -271,9 +220,9 @@ func cacheBehindProxy(t *testing.T, s service) {
 	for key, value := range good {
 		put(t, n, key, value)
 	}
-	s.prime(good, n.HTTPURL())
-	batch(t, n, node.OpPut("app.same", []byte("1")), node.OpPut("app.changed", nil), node.OpDelete("app.deleted"), node.OpPut("app.new", nil))
 	g := newGate(t, n)
+	s.prime(good, g.URL)
+	batch(t, n, node.OpPut("app.same", []byte("1")), node.OpPut("app.changed", nil), node.OpDelete("app.deleted"), node.OpPut("app.new", nil))
 	g.cut()
 	badGateway := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusBadGateway) }))
 	t.Cleanup(badGateway.Close)
@@ -288,30 +237,6 @@ func cacheBehindProxy(t *testing.T, s service) {
 	current := values{"app.same": "1", "app.changed": "", "app.new": ""}
 	d.runsWith(current)
 	s.awaitSaved(current)
-}
-
-// cacheBadValue: a running service and one that starts both keep the last good values, and are reported as failing.
-func cacheBadValue(t *testing.T, s service) {
-	c, good := startCluster(t, 1), values{"app.a": "1", "app.b": "1"}
-	writer := c.connect(t, golang)
-	writer.do("batch", good)
-	running := s.start(c.urls()...)
-	s.awaitSaved(good)
-	writer.do("batch", values{"app.a": "bad", "app.b": "2"})
-	running.awaitStale("was rejected: app.a is bad")
-	running.runsWith(good)
-	s.wantSaved(running, good)
-
-	d := startDriver(t, s.language, nil, c.urls()...)
-	d.do("report", s.pattern, "status", "restarted", options{"cache": s.path})
-	d.runsFromFile(good)
-	d.awaitStale("was rejected: app.a is bad")
-	wait.Eventually(t, "the service is reported as failing", func() bool {
-		return strings.HasPrefix(c.verdicts(t, "--wait", "1s")["restarted"], "failing")
-	})
-	d.do("wait", writer.do("put", "app.a", "2"))
-	d.runsWith(values{"app.a": "2", "app.b": "2"})
-	s.awaitSaved(values{"app.a": "2", "app.b": "2"})
 }
 
 // cacheRejectedFile: if the application also rejects the file, the mirror behaves as it does without one.
@@ -370,26 +295,6 @@ func cacheSlowLoad(t *testing.T, s service) {
 	}))
 	t.Cleanup(slow.Close)
 	s.startsFromCluster(slow.URL)
-}
-
-// cacheDenied: a wrong password or a missing right is an error, although there is a file.
-func cacheDenied(t *testing.T, s service) {
-	users := filepath.Join(t.TempDir(), "users.conf")
-	writeFile(t, users, `authorization { users = [{ user: "shop", password: "right", permissions: { publish: "kv.list.db", subscribe: "watch.db" } }] }`)
-	n := nodetest.Start(t, func(c *node.Config) { c.NATSConfig = users })
-	s.save("5f0c2a91", 1, values{"app.a": "saved"})
-	for password, want := range map[string]string{"wrong": "Unauthorized", "right": "Forbidden"} {
-		// The first request of a process can take seconds on a busy host, so it is made without the file.
-		d := startDriver(t, s.language, options{"user": "shop", "password": password}, n.HTTPURL())
-		d.fails(want, "mirror", s.pattern)
-		wait.Retry(t, func() error {
-			d.send("mirror", s.pattern, options{"cache": s.path})
-			if got := d.receive(); got.Error != want {
-				return fmt.Errorf("with the %s password, the error is %q, want %s", password, got.Error, want)
-			}
-			return nil
-		})
-	}
 }
 
 // cacheNoQuorum: a node without a quorum provides the keys only if they are at least as new as the file's.
@@ -463,23 +368,6 @@ func cacheSlowWorker(t *testing.T, s service) {
 	s.wantSaved(d, later)
 }
 
-// cacheAnotherCluster: a restart does not drop the keys that another cluster lacks, until that cluster has enough.
-func cacheAnotherCluster(t *testing.T, s service) {
-	n, good := nodetest.Start(t), values{"app.a": "1", "app.b": "1"}
-	s.save("00000000", 1000, good)
-	d := s.start(n.HTTPURL())
-	d.awaitStale("another cluster")
-	d.runsWith(good)
-	s.wantSaved(d, good)
-	if got := s.load().Cluster; got != "00000000" {
-		t.Errorf("the file is now for the cluster %q", got)
-	}
-	d = s.start(n.HTTPURL())
-	d.do("wait", write(t, n, "app.a", "2").Revision)
-	d.runsWith(values{"app.a": "2"})
-	s.awaitSaved(values{"app.a": "2"})
-}
-
 // cacheUnknownCluster: a file that names no cluster is not taken for one of another cluster.
 func cacheUnknownCluster(t *testing.T, s service) {
 	s.save("", 1, values{"app.b": "1", "app.c": "1"})
@@ -533,7 +421,8 @@ func cacheAnyKeyAndValue(t *testing.T, s service) {
 	for key, value := range want {
 		put(t, n, key, value)
 	}
-	d := startDriver(t, s.language, nil, n.HTTPURL())
+	g := newGate(t, n)
+	d := startDriver(t, s.language, nil, g.URL)
 	d.do("mirror", s.pattern, options{"cache": s.path})
 	s.awaitSaved(want)
 	for e := range s.load().All() {
@@ -543,7 +432,6 @@ func cacheAnyKeyAndValue(t *testing.T, s service) {
 	}
 	d.do("close")
 
-	g := newGate(t, n)
 	g.cut()
 	d = startDriver(t, s.language, nil, g.URL)
 	d.do("mirror", s.pattern, options{"cache": s.path, "wait": false})
@@ -571,6 +459,7 @@ func cachePatternSpellings(t *testing.T, s service) {
 		if text := readFile(t, s.path); !strings.Contains(text, `"pattern":"`+plain+`"`) {
 			t.Errorf("the file is %q, want the pattern %q", text, plain)
 		}
+		s.edit("servers", nil)
 		for _, s.pattern = range []string{plain, fanout.EscapeBlanks(plain)} {
 			s.startOffline().reads(want)
 		}
@@ -612,22 +501,6 @@ func cacheUnusableFile(t *testing.T, s service) {
 	ignored(s.path, "it is larger than 256 MiB")
 	ignored(t.TempDir(), "it is not a regular file")
 	s.prime(values{"app.a": "1"}, newScriptedNode(t, "", 1, "1").URL)
-}
-
-// cacheUnwritableFile: a failed write causes one warning and is retried, and only a regular file is replaced.
-func cacheUnwritableFile(t *testing.T, s service) {
-	if err := syscall.Mkfifo(s.path, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	n := nodetest.Start(t)
-	d := s.start(n.HTTPURL())
-	d.awaitLog("cannot write the cache file " + s.path + ": it is not a regular file")
-	d.do("wait", write(t, n, "app.a", "1").Revision)
-	if err := os.Remove(s.path); err != nil {
-		t.Fatal(err)
-	}
-	s.awaitSaved(values{"app.a": "1"})
-	d.loggedOnce("cannot write the cache file")
 }
 
 // cacheLinksAndLeftovers: a symbolic link stays even before its target exists, and a killed process's temporary file does not.
@@ -684,9 +557,9 @@ func TestCacheInPreforkServers(t *testing.T) {
 			t.Parallel()
 			n, s, web := nodetest.Start(t), newService(t, python), member{http: freeport.Address(t)}
 			put(t, n, "app.a", "1")
-			s.prime(values{"app.a": "1"}, n.HTTPURL())
-			put(t, n, "app.a", "bad")
 			g := newGate(t, n)
+			s.prime(values{"app.a": "1"}, g.URL)
+			put(t, n, "app.a", "bad")
 			g.cut()
 			env := []string{"NODE_URL=" + g.URL, "CACHE_FILE=" + s.path, "PYTHONPATH=../python:testdata"}
 			server := start(t, env, strings.Fields(strings.Replace(command, "ADDRESS", web.http, 1)))

@@ -21,7 +21,8 @@ import (
 //	batch VALUES [LOCK]  null deletes a key; LOCK fences the batch
 //	watch PATTERN [OPTIONS], event, revision, position
 //	mirror PATTERN [OPTIONS], next, peek, wait REVISION [TIMEOUT], close  next waits for a change, and returns the state
-//	report PATTERN PREFIX NAME [OPTIONS]  a mirror that rejects "bad", fails twice on "flaky" and never returns from "hang"
+//	report PATTERN PREFIX NAME [OPTIONS]  a mirror that rejects "bad" and never returns from "hang"
+//	fail N  makes it also reject the next N states that are good
 //	applied, accepted  the last state that it has accepted; all of them
 //	slow PATTERN OPTIONS  opens a mirror whose callback takes a while, and returns its state
 //	changed, encoded  wait for a change, and return its keys; return the state in base64
@@ -69,17 +70,21 @@ func startDriver(t *testing.T, l language, o options, urls ...string) *driver {
 // startDriverWith is startDriver with additional environment variables.
 func startDriverWith(t *testing.T, l language, env []string, o options, urls ...string) *driver {
 	t.Helper()
-	d := &driver{language: l}
-	if l == golang {
-		d.program = start(t, append(env, asDriver+"=1"), os.Args[:1])
-	} else {
-		d.program = start(t, env, l.driver())
-	}
+	d := launchDriver(t, l, env)
 	if o == nil {
 		o = options{}
 	}
 	d.do("connect", urls, o)
 	return d
+}
+
+// launchDriver starts a driver that has no client yet.
+func launchDriver(t *testing.T, l language, env []string) *driver {
+	t.Helper()
+	if l == golang {
+		return &driver{start(t, append(env, asDriver+"=1"), os.Args[:1]), l}
+	}
+	return &driver{start(t, env, l.driver()), l}
 }
 
 // send starts a command without waiting for its reply.

@@ -10,7 +10,7 @@ import (
 	"iter"
 	"os"
 	"strings"
-	"sync/atomic"
+	"sync"
 	"testing"
 	"time"
 
@@ -61,13 +61,15 @@ func errorName(err error) string {
 }
 
 type goDriver struct {
-	client  *nats.Client
-	mirror  *fanout.Mirror
-	change  func() ([]*fanout.Event, bool)
-	report  *nats.ReportingMirror
-	applied atomic.Value // values
-	locks   map[string]*lock.Lock
-	holds   map[string]goHold
+	client   *nats.Client
+	mirror   *fanout.Mirror
+	change   func() ([]*fanout.Event, bool)
+	report   *nats.ReportingMirror
+	mu       sync.Mutex // for the next two fields
+	accepted []values
+	failures int
+	locks    map[string]*lock.Lock
+	holds    map[string]goHold
 }
 
 type goHold struct {
@@ -78,6 +80,12 @@ type goHold struct {
 func (d *goDriver) execute(ctx context.Context, command string, args []any) (_ any, err error) {
 	text := func(i int) string { return args[i].(string) }
 	duration := func(i int) time.Duration { return time.Duration(args[i].(float64) * float64(time.Second)) }
+	option := func(i int, name string) (value string) {
+		if i < len(args) {
+			value, _ = args[i].(map[string]any)[name].(string)
+		}
+		return value
+	}
 	switch command {
 	case "connect":
 		var urls []string
@@ -85,6 +93,12 @@ func (d *goDriver) execute(ctx context.Context, command string, args []any) (_ a
 			urls = append(urls, url.(string))
 		}
 		options := []natsgo.Option{natsgo.DontRandomize()}
+		if user := option(1, "user"); user != "" {
+			options = append(options, natsgo.UserInfo(user, option(1, "password")))
+		}
+		if option(1, "offline") != "" {
+			options = append(options, nats.AllowOffline())
+		}
 		if strings.HasPrefix(urls[0], "tls://") { // a proxy
 			options = append(options, nats.TLSFirst())
 		}
@@ -135,9 +149,24 @@ func (d *goDriver) execute(ctx context.Context, command string, args []any) (_ a
 		d.change()
 		return valuesOf(d.mirror.State()), nil
 	case "report":
-		d.report, err = d.client.ReportingMirror(ctx, text(0), nats.ReportOptions{Prefix: text(1), Name: text(2)}, d.apply)
+		o := nats.MirrorOptions{Cache: option(3, "cache"), Report: nats.ReportOptions{Prefix: text(1), Name: text(2)}}
+		d.report, err = nats.OpenMirror(ctx, d.client, text(0), d.apply, o)
+	case "fail":
+		d.failures = int(args[0].(float64))
 	case "applied":
-		return d.applied.Load(), nil
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		return d.accepted[len(d.accepted)-1], nil
+	case "accepted":
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		return d.accepted, nil
+	case "peek":
+		peeked := mirrored{Values: valuesOf(d.report.State())}
+		if err := d.report.Stale(); err != nil {
+			peeked.Stale = err.Error()
+		}
+		return peeked, nil
 	case "close":
 		d.report.Close()
 	case "hold":
@@ -186,7 +215,13 @@ func (d *goDriver) apply(s *fanout.State) error {
 			select {}
 		}
 	}
-	d.applied.Store(state)
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.failures > 0 {
+		d.failures--
+		return errors.New("the database is down")
+	}
+	d.accepted = append(d.accepted, state)
 	return nil
 }
 

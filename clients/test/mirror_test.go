@@ -15,6 +15,7 @@ import (
 	"testing"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/nodetest"
 )
@@ -273,6 +274,29 @@ func TestMirrorOfSilentNode(t *testing.T) {
 		put(t, n, "app.a", "1")
 		p.expect(state{"app.a": "1"})
 	})
+}
+
+// TestMirrorOfPrefixWarns: a mirror takes a pattern, which is easily mistaken for a prefix.
+func TestMirrorOfPrefixWarns(t *testing.T) {
+	eachOf(t, func(t *testing.T, l language) {
+		n := nodetest.Start(t)
+		batch(t, n, node.OpPut("app.a", nil), node.OpPut("db", nil), node.OpPut("db.a", nil))
+		url := n.HTTPURL()
+		if l == golang {
+			url = n.NATSURL()
+		}
+		d := startDriver(t, l, nil, url)
+		wait.Eventually(t, "the mirror warns", func() bool { // on a busy host, it may give up its check
+			for _, pattern := range []string{"db", "missing", "app"} {
+				d.do("report", pattern, "status", "")
+			}
+			return strings.Contains(d.stderr.String(), "no key is named")
+		})
+		d.awaitLog("app.>")
+		if log := d.stderr.String(); strings.Contains(log, "db.>") || strings.Contains(log, "missing.>") {
+			t.Errorf("log = %q, want only a warning about app", log)
+		}
+	}, python, javascript) // TODO: golang
 }
 
 // ask sends a command to testdata/ask until the answer begins as wanted.

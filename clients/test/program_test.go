@@ -15,6 +15,7 @@ import (
 	"os"
 	"os/exec"
 	"reflect"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -113,6 +114,21 @@ func (o *output) String() string {
 func (p *program) awaitLog(text string) {
 	p.t.Helper()
 	wait.Eventually(p.t, "the program logs "+text, func() bool { return strings.Contains(p.stderr.String(), text) })
+}
+
+// awaitMatch waits until standard error matches a regular expression.
+func (p *program) awaitMatch(pattern string) {
+	p.t.Helper()
+	expression := regexp.MustCompile(pattern)
+	wait.Eventually(p.t, "the program logs "+pattern, func() bool { return expression.MatchString(p.stderr.String()) })
+}
+
+func (p *program) loggedOnce(text string) {
+	p.t.Helper()
+	p.awaitLog(text)
+	if n := strings.Count(p.stderr.String(), text); n != 1 {
+		p.t.Errorf("%q was logged %d times, want once", text, n)
+	}
 }
 
 func start(t *testing.T, env []string, command []string, args ...string) *program {

@@ -139,8 +139,9 @@ func TestRejectedReport(t *testing.T) {
 func TestApplyIsRetried(t *testing.T) {
 	eachClient(t, func(t *testing.T, l language) {
 		n := nodetest.Start(t)
-		put(t, n, "app.a", "flaky")
+		put(t, n, "app.a", "1")
 		d := startDriver(t, l, nil, n.HTTPURL())
+		d.do("fail", 2)
 		d.do("report", "app.>", "status", "web")
 		var report struct {
 			State  string

@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/testing/wait"
@@ -364,5 +365,39 @@ func TestMirrorPrefersNodeWithLeader(t *testing.T) {
 		if got := result[mirrored](d, "peek"); !maps.Equal(got.Values, values{"app.a": "1"}) || got.Stale != "" {
 			t.Errorf("the new mirror is %+v", got)
 		}
+	})
+}
+
+// TestFrozenWatch: what has waited in the socket of a frozen process does not make its watch current. A consumer that was
+// merely busy for as long keeps its connection.
+func TestFrozenWatch(t *testing.T) {
+	each(t, func(t *testing.T, l language) {
+		const pause = 1500 * time.Millisecond
+		n := nodetest.Start(t)
+		wait.Retry(t, func() error { // on a busy host, the short silence may end a healthy connection
+			g := newGate(t, n)
+			g.silence = "1"
+			d := startDriver(t, l, nil, g.URL)
+			d.do("watch", "app.>", options{"staleEvents": true})
+			want := write(t, n, "app.a", "1")
+			time.Sleep(pause)
+			if got := result[event](d, "event"); got != want {
+				return fmt.Errorf("a busy consumer receives %v, want %v", got, want)
+			}
+			d.send("event")
+			time.Sleep(pause / 5)
+			d.signal(syscall.SIGSTOP)
+			time.Sleep(pause / 5)
+			want = write(t, n, "app.a", "2")
+			time.Sleep(pause)
+			d.signal(syscall.SIGCONT)
+			if got := d.succeeded(); !strings.Contains(string(got), "frozen") {
+				return fmt.Errorf("after the thaw, the watch yields %s, want stale", got)
+			}
+			if got := result[event](d, "event"); got != want {
+				return fmt.Errorf("the watch resumes with %v, want %v", got, want)
+			}
+			return nil
+		})
 	})
 }

@@ -6,7 +6,7 @@ import { Client } from "../../javascript/src/index.js";
 
 let client, mirror, changes, watch;
 const accepted = [];
-let failures = 2;
+let failures = 0;
 const leases = new Map();
 const ms = seconds => (seconds === undefined ? undefined : 1000 * seconds);
 
@@ -46,12 +46,13 @@ const commands = {
     async apply(state) {
       for (const [key, value] of state) {
         if (value === "bad") throw new Error(`${key} is bad`);
-        if (value === "flaky" && failures-- > 0) throw new Error("the database is down");
         if (value === "hang") await new Promise(() => console.error("hanging"));
       }
+      if (failures-- > 0) throw new Error("the database is down");
       accepted.push(Object.fromEntries(state));
     },
   }),
+  fail: times => (failures = times),
   async slow(match, options) {
     await commands.mirror(match, { ...options, apply: () => new Promise(resolve => setTimeout(resolve, 50)) });
     return Object.fromEntries(mirror.state());

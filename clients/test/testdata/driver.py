@@ -32,6 +32,7 @@ class Driver:
     changes: Any
     events: Any
     states: list[dict[str, str]] = []
+    failures = 0
     leases: dict[str, Any] = {}
     losses: dict[str, threading.Event] = {}
 
@@ -90,17 +91,16 @@ class Driver:
         self.changes = self.copy.changes()
 
     async def report(self, match: str, prefix: str, name: str, options: dict[str, Any] = {}) -> None:
-        failures = iter([True, True])
-
         def check(state: dict[str, str]) -> bool:
             for key, value in state.items():
                 if value == "bad":
                     raise ValueError(f"{key} is bad")
-                if value == "flaky" and next(failures, False):
-                    raise ConnectionError("the database is down")
                 if value == "hang":
                     print("hanging", file=sys.stderr, flush=True)
                     return False
+            if self.failures:
+                self.failures -= 1
+                raise ConnectionError("the database is down")
             self.states.append(state)
             return True
 
@@ -116,6 +116,9 @@ class Driver:
         blocking = isinstance(self.client, watchcast.Client)
         options = options | {"report": prefix, "name": name, "apply": apply if blocking else apply_async}
         await self.mirror(match, options)
+
+    def fail(self, times: int) -> None:
+        self.failures = times
 
     async def slow(self, match: str, options: dict[str, Any]) -> Any:
         await self.mirror(match, options | {"apply": lambda _: time.sleep(0.05)})
