@@ -45,6 +45,16 @@ func (all gaps) check(revision uint64) error {
 	return nil
 }
 
+// RestoreTime returns the wall-clock time at which a backup was last restored, or zero if none is known.
+func (f *FSM) RestoreTime() time.Time {
+	f.mu.RLock()
+	defer f.mu.RUnlock()
+	if all := f.read().gaps; len(all) > 0 {
+		return all[len(all)-1].time
+	}
+	return time.Time{}
+}
+
 // Fields of a gap in a snapshot; see snapshot.go.
 const (
 	gapBackup   protowire.Number = 1

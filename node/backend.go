@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"errors"
 	"iter"
 	"time"
 
@@ -128,11 +129,15 @@ func (b backend) List(filter fanout.Filter) (service.Listing, error) {
 }
 
 func (b backend) Since(filter fanout.Filter, revision uint64) (service.Listing, error) {
-	return readState(b, func() (service.Listing, error) {
+	l, err := readState(b, func() (service.Listing, error) {
 		held := b.held()
 		changes, err := b.node.machine.Since(filter, revision)
 		return service.Listing{Revision: changes.Revision, Next: each(changes.All(), b.change), Held: held}, err
 	})
+	if gone, ok := errors.AsType[*protocol.GoneError](err); ok {
+		gone.Restored = b.node.machine.RestoreTime()
+	}
+	return l, err
 }
 
 // held returns the Held function for a listing that is about to be created. It reports how many bytes of

@@ -215,6 +215,7 @@ func (n *Node) askLeader(r *http.Request) (*http.Response, error) {
 // have forwarded.
 func (n *Node) withKeys(next http.Handler, forward kvapi.Forward) http.Handler {
 	keys := kvapi.New(webKeys{node: n, forPeers: forward == nil}, n.reads.pace, forward, n.config.shares.streams(), n.life.Context(), n.log)
+	keys.Restored = n.machine.RestoreTime
 	if forward != nil {
 		keys.Admission = func() context.Context { return n.health.requests.Load().ctx }
 	}

@@ -111,14 +111,26 @@ func TestRolloutViewDistrustsReportsFromABackup(t *testing.T) {
 	awaitSummary(t, openAfter, "1 of 2 is current")
 }
 
+// awaitRows returns a function that waits for the names and statuses of all rows.
+func awaitRows(t *testing.T, ctx context.Context) func(want string) {
+	return func(want string) {
+		t.Helper()
+		await(t, ctx, "the rows are: "+want, `[...document.querySelector("#rollout-rows").rows].map(({ cells: [name, status] }) =>
+			name.textContent + " " + status.textContent).join(", ") === `+quote(want))
+	}
+}
+
 // TestRolloutViewNamesLostConsumers runs the cases that TestLostConsumerIsNamedUntilReplaced runs with watchcast rollout.
 func TestRolloutViewNamesLostConsumers(t *testing.T) {
 	n, ctx := open(t)
 	visit(t, ctx, "#rollout/"+reportcases.Prefix)
-	reportcases.Lose(t, n, func(want string) {
-		t.Helper()
-		await(t, ctx, "the rows are: "+want, `[...document.querySelector("#rollout-rows").rows].map(({ cells: [name, status] }) =>
-			name.textContent + " " + status.textContent).join(", ") === `+quote(want))
-	})
+	reportcases.Lose(t, n, awaitRows(t, ctx))
 	awaitSummary(t, ctx, "3 of 4 are current")
+}
+
+// TestRolloutViewIgnoresExpiredReportsFromABackup runs the cases of TestReportFromABackupIsNoLostConsumer.
+func TestRolloutViewIgnoresExpiredReportsFromABackup(t *testing.T) {
+	n, ctx := open(t)
+	visit(t, ctx, "#rollout/"+reportcases.Prefix)
+	reportcases.Restore(t, n, awaitRows(t, ctx))
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/kverr"
+	"time"
 )
 
 // Code identifies why a request failed. Over NATS it is the value of the header Nats-Service-Error-Code, over
@@ -91,8 +92,9 @@ func KeyError(err error) *Error {
 // GoneError is the [CodeGone] error of a since request whose revision is too old. The client must request a list,
 // and can then request the changes since the list's revision.
 type GoneError struct {
-	Description string // as in an [Error]
-	Oldest      uint64 // lowest revision that a since request may specify: [HeaderOldest]
+	Description string    // as in an [Error]
+	Oldest      uint64    // lowest revision that a since request may specify: [HeaderOldest]
+	Restored    time.Time // of the last restore, or zero: [HeaderRestored]
 }
 
 func (e *GoneError) Error() string { return e.Unwrap().Error() }

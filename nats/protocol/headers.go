@@ -40,6 +40,9 @@ const (
 	HeaderLast = "Kv-Last"
 	// HeaderOldest accompanies [CodeGone]: the lowest revision that Kv-Since may specify.
 	HeaderOldest = "Kv-Oldest"
+	// HeaderRestored accompanies HeaderOldest, and a list over HTTP: when a backup was last restored, in RFC 3339. It is
+	// missing if none was.
+	HeaderRestored = "Watch-Restored"
 	// HeaderCluster in a request, with any value, requests the cluster's ID, which the first chunk returns in the
 	// same header. Revisions of different clusters are not comparable. The name does not start with Kv-, so that
 	// older nodes ignore the header instead of rejecting it.

@@ -35,7 +35,8 @@ func AnswerError(m *nats.Msg) error {
 		return &ConflictError{Description: description, Revision: present}
 	}
 	if oldest, err := strconv.ParseUint(m.Header.Get(HeaderOldest), 10, 64); err == nil && Code(code) == CodeGone {
-		return &GoneError{Description: description, Oldest: oldest}
+		restored, _ := time.Parse(time.RFC3339, m.Header.Get(HeaderRestored)) // zero if it is missing
+		return &GoneError{Description: description, Oldest: oldest, Restored: restored}
 	}
 	return &Error{Code: Code(code), Description: description}
 }

@@ -215,6 +215,9 @@ func (r *responder) fail(c caller, err error) {
 	}
 	if gone := (*protocol.GoneError)(nil); errors.As(err, &gone) {
 		header[protocol.HeaderOldest] = []string{strconv.FormatUint(gone.Oldest, 10)}
+		if !gone.Restored.IsZero() {
+			header[protocol.HeaderRestored] = []string{gone.Restored.UTC().Format(time.RFC3339Nano)}
+		}
 	}
 	if conflict := (*protocol.ConflictError)(nil); errors.As(err, &conflict) {
 		header[protocol.HeaderPresentRev] = []string{strconv.FormatUint(conflict.Revision, 10)}

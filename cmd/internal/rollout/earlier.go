@@ -43,7 +43,7 @@ func (g group) startedAfter(t time.Time) (count int) {
 // not depend on when the command starts. The others are only named: they may have been retired, and nothing would clear them.
 func (f *fleet) recall(ctx context.Context) error {
 	var expired []nats.Change
-	err := f.eachChange(ctx, f.prefix+".>", func(c nats.Change) {
+	restored, err := f.eachChange(ctx, f.prefix+".>", func(c nats.Change) {
 		if c.Op == fanout.Expire {
 			expired = append(expired, c)
 		}
@@ -56,6 +56,12 @@ func (f *fleet) recall(ctx context.Context) error {
 	lost := make(map[string]int) // by group, from the newest loss to this one
 	for _, e := range expired {
 		key, c := fanout.SubjectForm(e.Key), f.lostConsumer(e)
+		if followsRestore(e.Time, restored) {
+			f.mu.Lock()
+			f.earlier = append(f.earlier, expiry{Key: key, Time: e.Time})
+			f.mu.Unlock()
+			continue
+		}
 		g := groups[c.group]
 		lost[c.group]++
 		started, missed := g.startedAfter(c.lastHeard), false
@@ -79,7 +85,7 @@ func (f *fleet) recall(ctx context.Context) error {
 
 // lostConsumer returns what the expiry of a report shows about its consumer.
 func (f *fleet) lostConsumer(e nats.Change) *consumer {
-	c, key := &consumer{revision: e.Revision, expired: true, lastHeard: e.Time.Add(-lastHeardBeforeExpiry)}, fanout.SubjectForm(e.Key)
+	c, key := &consumer{revision: e.Revision, expired: true, examined: true, lastHeard: e.Time.Add(-lastHeardBeforeExpiry)}, fanout.SubjectForm(e.Key)
 	if tokens := strings.Split(strings.TrimPrefix(key, f.prefix+"."), "."); len(tokens) > 1 {
 		c.Name = protocol.Printable(tokens[len(tokens)-2], protocol.MaxReportName)
 	}
@@ -112,7 +118,7 @@ func (f *fleet) lastChange(ctx context.Context, patterns map[string]bool, cache 
 	for pattern := range patterns {
 		newest, known := cache[pattern]
 		if !known {
-			err := f.eachChange(ctx, pattern, func(c nats.Change) {
+			_, err := f.eachChange(ctx, pattern, func(c nats.Change) {
 				if c.Time.After(newest) {
 					newest = c.Time
 				}
@@ -129,20 +135,26 @@ func (f *fleet) lastChange(ctx context.Context, patterns map[string]bool, cache 
 	return last, nil
 }
 
-// eachChange calls visit with the last change of each key that matches pattern, as far back as the store remembers.
-func (f *fleet) eachChange(ctx context.Context, pattern string, visit func(nats.Change)) error {
+// eachChange calls visit with the last change of each key that matches pattern, as far back as the store remembers. It returns
+// the time of the last restore, if there was one.
+func (f *fleet) eachChange(ctx context.Context, pattern string, visit func(nats.Change)) (restored time.Time, _ error) {
 	changes, err := f.client.Since(ctx, pattern, 0)
 	for _, margin := range []uint64{0, 256, 4096} { // deletions can keep moving the limit
 		if tooOld, ok := errors.AsType[*protocol.GoneError](err); ok {
+			restored = tooOld.Restored
 			changes, err = f.client.Since(ctx, pattern, tooOld.Oldest+margin)
 		}
 	}
 	if errors.Is(err, nats.ErrGone) {
-		return nil
+		return restored, nil
 	}
 	if err != nil {
-		return err
+		return restored, err
 	}
+	return restored, visitAll(changes, visit)
+}
+
+func visitAll(changes *nats.Changes, visit func(nats.Change)) error {
 	defer changes.Close()
 	for c, err := range changes.All() {
 		if err != nil {

@@ -65,13 +65,16 @@ type fleet struct {
 type consumer struct {
 	protocol.Report
 	invalid  error
-	revision uint64 // of the report's key
-	expired  bool
+	revision uint64   // of the report's key
 	patterns []string // of its digests, sorted
 
 	group, id string // parts of the key; see place
 	start     start
 	lastHeard time.Time // the time of the put, until an expiry shows that it was renewed
+
+	expired   bool
+	expiredAt time.Time
+	examined  bool // since it expired, confirm has looked for a restore
 
 	lowestTTL time.Duration // that was seen since fleet.firstLook; 0 if none
 	renewed   bool          // since then
@@ -86,6 +89,9 @@ type patternHistory struct {
 	newest uint64 // highest revision of a change
 	loaded uint64 // revision of the first state
 	err    error
+
+	searched bool   // for the deletions before the first state
+	deleted  uint64 // revision of the last one after the newest put, or 0
 }
 
 // follow returns a fleet that is kept up to date until stop is called.
@@ -212,7 +218,45 @@ func (f *fleet) judge(c *consumer) (_ status, detail string) {
 	case len(c.Digests) == 0:
 		return failing, "unhealthy: " + c.Reason
 	}
-	return failing, fmt.Sprintf("revision %d rejected: %s", c.Revision, c.Reason)
+	return failing, fmt.Sprintf("revision %d rejected: %s", f.rejectedChange(c), c.Reason)
+}
+
+// rejectedChange returns the revision of the last change to the keys that a consumer has rejected. Clients up to release 0.6
+// report the position of their watch instead, which any write advances. The caller must hold f.mu.
+func (f *fleet) rejectedChange(c *consumer) uint64 {
+	var last uint64
+	for _, pattern := range c.patterns {
+		h := f.patterns[pattern]
+		if !h.searched {
+			return c.Revision
+		}
+		last = max(last, h.newest, h.deleted)
+	}
+	return min(cmp.Or(last, c.Revision), c.Revision)
+}
+
+// findDeletions completes what rejectedChange needs. If the store cannot tell, the reported revision is shown.
+func (f *fleet) findDeletions(ctx context.Context) {
+	f.mu.Lock()
+	since := make(map[string]uint64)
+	for _, c := range f.consumers {
+		for _, pattern := range c.patterns {
+			if h := f.patterns[pattern]; c.State == protocol.ReportFailing && h != nil && h.first != "" && !h.searched {
+				since[pattern] = h.newest
+			}
+		}
+	}
+	f.mu.Unlock()
+	for pattern, newest := range since {
+		var deleted uint64
+		changes, err := f.client.Since(ctx, pattern, newest)
+		if err == nil {
+			err = visitAll(changes, func(c nats.Change) { deleted = max(deleted, c.Revision) })
+		}
+		f.mu.Lock()
+		f.patterns[pattern].searched, f.patterns[pattern].deleted = err == nil, deleted
+		f.mu.Unlock()
+	}
 }
 
 func (h *patternHistory) describeLag(c *consumer) string {
@@ -237,12 +281,14 @@ func (f *fleet) confirm(ctx context.Context) error {
 	oldest, doubtful := uint64(0), false
 	for _, c := range f.consumers {
 		oldest = min(cmp.Or(oldest, c.revision), c.revision)
-		doubtful = doubtful || c.revision < f.floor && !c.renewed
+		doubtful = doubtful || c.revision < f.floor && !c.renewed && !c.expired
+		c.examined = c.expired
 	}
 	f.mu.Unlock()
 	if oldest == 0 {
 		return nil
 	}
+	f.findDeletions(ctx)
 	var reports []nats.Change
 	var listed uint64
 	if doubtful { // before the floor is read, so that a restore in between is not mistaken for a renewal
@@ -270,6 +316,7 @@ func (f *fleet) confirm(ctx context.Context) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.recordTTLs(tooOld.Oldest, listed, reports)
+	f.dropRestored(tooOld.Restored)
 	return nil
 }
 
@@ -323,7 +370,9 @@ func (f *fleet) summarize(expect int) (summary, error) {
 	s := summary{Consumers: make([]verdict, 0, len(f.consumers)), loaded: f.loaded, unsettled: !f.loaded}
 	for key, c := range f.consumers {
 		v := verdict{Name: c.Name, Key: fanout.SubjectForm(key), Revision: c.Revision, consumer: c}
-		v.Status, v.Detail = f.judge(c)
+		if v.Status, v.Detail = f.judge(c); v.Status == failing {
+			v.Revision = f.rejectedChange(c)
+		}
 		s.Consumers = append(s.Consumers, v)
 	}
 	s.Consumers = withoutReplaced(s.Consumers, expect > 0) // the count then guards against a wrong guess
@@ -335,7 +384,7 @@ func (f *fleet) summarize(expect int) (summary, error) {
 		if v.Status == current {
 			s.Current++
 		}
-		s.unsettled = s.unsettled || v.Detail == stillLoading || v.Detail == unconfirmed
+		s.unsettled = s.unsettled || v.Detail == stillLoading || v.Detail == unconfirmed || v.consumer.expired && !v.consumer.examined
 		s.failing = s.failing || v.Status == failing
 		s.rejected = s.rejected || v.Status == failing && len(v.consumer.Digests) > 0
 	}

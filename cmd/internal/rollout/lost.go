@@ -1,6 +1,7 @@
 package rollout
 
 import (
+	"fmt"
 	"slices"
 	"time"
 
@@ -13,6 +14,15 @@ import (
 // lastHeardBeforeExpiry is the TTL of a report, and a margin for a late expiry. Renewals cause no events, so the expiry is
 // what shows when the last one was.
 const lastHeardBeforeExpiry = 30*time.Second + 250*time.Millisecond
+
+// restoreWindow is how long after a restore the reports in its backup may expire: their TTL, and as much for the restore itself.
+const restoreWindow = time.Minute
+
+// followsRestore reports whether an expiry may be that of a report from a backup. Its consumer has usually left since the
+// backup was taken, so it does not count as lost. One that froze during the restore looks the same; --expect catches it.
+func followsRestore(expired, restored time.Time) bool {
+	return expired.After(restored) && expired.Before(restored.Add(restoreWindow))
+}
 
 // start is when a consumer started.
 type start struct {
@@ -49,7 +59,7 @@ func (f *fleet) remove(e *fanout.Event) {
 	case c == nil || c.invalid != nil || len(f.consumers)+len(f.left) >= maxReports:
 		delete(f.consumers, e.Key)
 	case e.Op == fanout.Expire:
-		c.expired = true
+		c.expired, c.expiredAt = true, e.Time
 		if renewed := e.Time.Add(-lastHeardBeforeExpiry); renewed.After(c.lastHeard) && !c.Exited {
 			c.lastHeard = renewed
 		}
@@ -57,6 +67,25 @@ func (f *fleet) remove(e *fanout.Event) {
 		f.left[c.host()] = c.start
 		delete(f.consumers, e.Key)
 	}
+}
+
+// dropRestored forgets the reports that came back with a backup, and have expired without being renewed. The caller must hold f.mu.
+func (f *fleet) dropRestored(restored time.Time) {
+	var keys []string
+	for key, c := range f.consumers {
+		if c.expired && c.revision < f.floor && !c.renewed && followsRestore(c.expiredAt, restored) {
+			delete(f.consumers, key)
+			keys = append(keys, shortKey(fanout.SubjectForm(key), f.prefix))
+		}
+	}
+	if len(keys) == 0 {
+		return
+	}
+	names := slices.Min(keys)
+	if len(keys) > 1 {
+		names += fmt.Sprintf(" and %d more", len(keys)-1)
+	}
+	f.reporter.Printf("ignoring reports that came back with a backup and were never renewed: %s; if those consumers should be running, count them in --expect", names)
 }
 
 // withoutReplaced omits each lost consumer for which another one of its group started after it was last heard from. Those with

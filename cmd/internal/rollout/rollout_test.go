@@ -170,6 +170,62 @@ func TestExpiryOfAFrozenConsumerIsNoSuccess(t *testing.T) {
 	wantRollout(t, n, "--expect 2", cli.Behind, "no report from 1 of the 2 expected\nthe report frozen expired at 2")
 }
 
+// awaitNames waits for the names and statuses of all consumers, as in "web3 gone, web1 current".
+func (o observer) awaitNames(want string) {
+	o.t.Helper()
+	wait.Eventually(o.t, "the consumers are: "+want, func() bool {
+		err := o.confirm(o.t.Context())
+		s, _ := o.summarize(0)
+		s.arrange(prefix)
+		var got []string
+		for _, v := range s.Consumers {
+			got = append(got, v.Name+" "+string(v.Status))
+		}
+		return err == nil && strings.Join(got, ", ") == want
+	})
+}
+
+// TestReportFromABackupIsNoLostConsumer runs the cases that TestRolloutViewIgnoresExpiredReportsFromABackup runs in the web UI.
+func TestReportFromABackupIsNoLostConsumer(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	reportcases.Restore(t, n, observe(t, n).awaitNames)
+}
+
+// The verdict is the same whether the report expires before the command starts or while it waits.
+func TestWaitSucceedsAfterARestore(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	reportcases.Report(t, n, "left", "cfg.>")
+	reportcases.Backup(t, n)(n)
+	clitest.Put(t, n, "cfg.a", "1")
+	live := protocol.Report{State: protocol.ReportOK, Digests: map[string]string{"cfg.>": reportcases.Digest(t, n, "cfg.>")}}
+	live.UptimeMillis = time.Hour.Milliseconds() // so it is no replacement
+	reportcases.Put(t, n, prefix+".live", string(live.Encode()))
+	c := clitest.Start(t, Rollout, n.NATSURL(), prefix, "--wait", "1h")
+	wantRollout(t, n, "--wait 100ms", cli.Behind, "left  behind")
+	reportcases.Expire(t, n, "left")
+	if code := c.Wait(); code != cli.OK {
+		t.Errorf("exit code %d, want 0: %s", code, c.Stdout)
+	}
+	wantRollout(t, n, "", cli.OK, "1 of 1 is current")
+	wantRollout(t, n, "--expect 2", cli.Behind, "the report left expired at")
+}
+
+// An idle consumer renews its report from before a restore indefinitely, and can still be lost.
+func TestOldRestoreDoesNotHideALoss(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	reportcases.Report(t, n, "idle", "cfg.>")
+	reportcases.Backup(t, n)(n)
+	o := observe(t, n)
+	o.await(0, "behind")
+	o.mu.Lock()
+	o.record(t.Context(), &fanout.Event{Op: fanout.Expire, Key: prefix + ".idle", Time: time.Now().Add(restoreWindow)})
+	o.mu.Unlock()
+	o.await(0, "gone")
+}
+
 // TestLostConsumerIsNamedUntilReplaced runs the cases that TestRolloutViewNamesLostConsumers runs in the web UI.
 func TestLostConsumerIsNamedUntilReplaced(t *testing.T) {
 	t.Parallel()

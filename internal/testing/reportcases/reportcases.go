@@ -74,6 +74,7 @@ func Load(t *testing.T, n *node.Node) []Verdict {
 	put := Put(t, n, "cfg.a", "1") // the same value
 	deleted, err := n.Delete(wait.Bounded(t), "shrunk.a")
 	must(t, err)
+	later := Put(t, n, "other", "1") // the position that clients up to release 0.6 report
 	values := strings.NewReplacer(
 		"$NOW", fmt.Sprintf(`"cfg.>":%q`, Digest(t, n, "cfg.>")),
 		"$OLD", fmt.Sprintf(`"cfg.>":%q`, beforePut),
@@ -92,6 +93,14 @@ func Load(t *testing.T, n *node.Node) []Verdict {
 			Verdict{"f3<b>\ufffd[2J", "failing", "unhealthy: <img src=x> \ufffd\ufffd" + strings.Repeat("😀", 286)},
 		},
 		{"f4", `{"state":"failing","revision":7,"digests":{$NOW},"reason":"crash","exited":true}`, Verdict{"", "failing", "revision 7 rejected: crash"}},
+		{
+			"f5", fmt.Sprintf(`{"state":"failing","revision":%d,"digests":{$IDLE,$NOW},"reason":"bad"}`, later),
+			Verdict{"", "failing", fmt.Sprintf("revision %d rejected: bad", put)},
+		},
+		{
+			"f6", fmt.Sprintf(`{"state":"failing","revision":%d,"digests":{"shrunk.>":%q},"reason":"bad"}`, later, Digest(t, n, "shrunk.>")),
+			Verdict{"", "failing", fmt.Sprintf("revision %d rejected: bad", deleted)},
+		},
 		{"m1", "ok", Verdict{"", "malformed", notJSON}},
 		{"m2", "null", Verdict{"", "malformed", notJSON}},
 		{"m3", "[]", Verdict{"", "malformed", notJSON}},
@@ -189,4 +198,29 @@ func Lose(t *testing.T, n *node.Node, await func(want string)) {
 	await("web1 gone, web4 gone, db1 current, web2 current")
 	report("web4.2", young)
 	await("web1 gone, db1 current, web2 current, web4 current")
+}
+
+// Restore brings back the report of a consumer that has left, and lets it expire. await is as for [Lose].
+func Restore(t *testing.T, n *node.Node, await func(want string)) {
+	t.Helper()
+	report := func(name string) {
+		t.Helper()
+		r := protocol.Report{Name: name, State: protocol.ReportOK, UptimeMillis: time.Hour.Milliseconds()}
+		Put(t, n, Prefix+"."+name+".1", string(r.Encode()))
+	}
+	report("left")
+	report("live")
+	restore := Backup(t, n)
+	_, err := n.Delete(wait.Bounded(t), Prefix+".left.1")
+	must(t, err)
+	await("live current")
+	restore(n)
+	await("left behind, live behind")
+	report("live")
+	report("later")
+	await("left behind, later current, live current")
+	Expire(t, n, "left.1")
+	await("later current, live current")
+	Expire(t, n, "later.1") // it has reported since the restore
+	await("later gone, live current")
 }

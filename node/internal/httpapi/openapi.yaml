@@ -20,7 +20,9 @@ paths:
       responses:
         "200":
           description: One JSON object per line, sorted by key
-          headers: {Watch-Revision: {schema: {type: integer}}}
+          headers:
+            Watch-Revision: {schema: {type: integer}}
+            Watch-Restored: {description: When a backup was last restored, schema: {type: string, format: date-time}}
           content: {application/jsonl: {schema: {$ref: "#/components/schemas/Key"}}}
         default: {$ref: "#/components/responses/error"}
   /v1/kv/{key}:

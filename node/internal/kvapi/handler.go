@@ -94,6 +94,8 @@ type Handler struct {
 	// Admission returns a context that is done while requests that need the leader should go to another node. Its cause
 	// is the response. nil: never.
 	Admission func() context.Context
+	// Restored returns when a backup was last restored, or zero. nil: never.
+	Restored func() time.Time
 
 	store   Store
 	pace    *service.Pace

@@ -240,6 +240,11 @@ func (h *Handler) list(w http.ResponseWriter, r *http.Request) {
 func (h *Handler) lines(w http.ResponseWriter, r *http.Request, l service.Listing) {
 	w.Header().Set("Content-Type", "application/jsonl")
 	w.Header().Set(RevisionHeader, strconv.FormatUint(l.Revision, 10))
+	if h.Restored != nil {
+		if at := h.Restored(); !at.IsZero() {
+			w.Header().Set(protocol.HeaderRestored, at.UTC().Format(time.RFC3339Nano))
+		}
+	}
 	if r.Method == http.MethodHead {
 		return
 	}

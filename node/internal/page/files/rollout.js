@@ -11,6 +11,7 @@ const maxRows = 200;
 const maxReportBytes = 4096, maxName = 63, maxReason = 300, maxShownKey = 80;
 const renewalStep = 2; // seconds by which a TTL must grow to count as a renewal
 const lastHeardBeforeExpiry = 30250; // milliseconds: the TTL of a report, and a margin for a late expiry
+const restoreWindow = 60000; // milliseconds after a restore in which the reports in its backup may expire
 const maxReports = 100000, maxUptime = 1e12;
 const statuses = ["failing", "malformed", "unknown", "gone", "behind", "current"];
 const invalidDigest = "a digest or its pattern is invalid";
@@ -46,18 +47,19 @@ async function* lines(response) {
   }
 }
 
-// list calls take for each key that matches a pattern, and returns the revision of the list.
+// list calls take for each key that matches a pattern, and returns the revision of the list and the time of the last
+// restore, which is NaN if there was none.
 async function list(pattern, signal, take) {
   const response = await request("v1/kv?match=" + encodeURIComponent(pattern), signal);
   for await (const line of lines(response)) take(JSON.parse(line));
-  return Number(response.headers.get("Watch-Revision"));
+  return { revision: Number(response.headers.get("Watch-Revision")), restored: Date.parse(response.headers.get("Watch-Restored")) };
 }
 
 // readPattern returns the digest of the keys that match a pattern, or the node's rejection.
 async function readPattern(pattern, signal) {
   let keys = 0, sum = 0, newest = 0;
   try {
-    const revision = await list(pattern, signal, e => {
+    const { revision } = await list(pattern, signal, e => {
       keys++;
       sum = sum + crc32(`${e.key} ${e.revision} ${e.time ?? ""}`) >>> 0;
       newest = Math.max(newest, e.revision);
@@ -69,17 +71,26 @@ async function readPattern(pattern, signal) {
   }
 }
 
-// replay passes the changes of reports between two revisions to take. It returns whether the node can show that there were
+// replay passes the changes of a pattern between two revisions to take. It returns whether the node can show that there were
 // no others, and that no backup was restored.
-async function replay(from, to, prefix, signal, take) {
+async function replay(from, to, pattern, signal, take) {
   if (from >= to) return true;
-  const response = await request("v1/watch?match=" + encodeURIComponent(prefix + ".>"), signal, { "Last-Event-ID": from });
+  const response = await request("v1/watch?match=" + encodeURIComponent(pattern), signal, { "Last-Event-ID": from });
   for await (const line of lines(response)) {
     if (line === "event: reset" || line === "event: lost") break;
     if (line.startsWith('data: {"op":')) take(JSON.parse(line.slice(6)));
     if (line.startsWith("id: ") && parseInt(line.slice(4)) >= to) return true;
   }
   return false;
+}
+
+// lastChange returns the revision of the last put or deletion of a pattern's keys, or Infinity if the node cannot tell.
+async function lastChange(pattern, { newest, revision }, signal) {
+  let last = newest;
+  const known = await replay(newest, revision, pattern, signal, e => {
+    if (e.revision <= revision) last = e.revision;
+  });
+  return known && last || Infinity;
 }
 
 function coversReports(pattern, prefix) {
@@ -148,7 +159,10 @@ function judge({ report: r, trusted, expired }, patterns) {
   }
   if (!trusted) return ["behind", "its report may come from a backup, and has not been renewed yet"];
   if (r.state === "ok") return ["current", ""];
-  return ["failing", r.digests.length ? `revision ${r.revision} rejected: ${r.reason}` : "unhealthy: " + r.reason];
+  if (!r.digests.length) return ["failing", "unhealthy: " + r.reason];
+  // Clients up to release 0.6 report the position of their watch, which any write advances.
+  const change = Math.min(r.revision, Math.max(...r.digests.map(([pattern]) => patterns.get(pattern).lastChange)));
+  return ["failing", `revision ${change} rejected: ${r.reason}`];
 }
 
 // readFleet reads the reports and then their keys. before is its previous result, if there is one.
@@ -156,25 +170,33 @@ function judge({ report: r, trusted, expired }, patterns) {
 // A report that has come back with a backup matches the restored keys, although its consumer may have moved on. Unless
 // the node can rule out a restore, a report is trusted only once it has been rewritten or renewed.
 async function readFleet(prefix, before, signal) {
-  const consumers = new Map(), patterns = new Map();
+  const consumers = new Map(), patterns = new Map(), rejected = new Set();
   let oldest = Infinity;
-  const revision = await list(prefix + ".>", signal, entry => {
+  const { revision, restored } = await list(prefix + ".>", signal, entry => {
     const report = parse(entry, prefix);
     consumers.set(entry.key, {
       report, revision: entry.revision, ttl: entry.ttl ? seconds(entry.ttl) : NaN, lastHeard: Date.parse(entry.time),
       ...place(entry.key, report.name, prefix),
     });
-    for (const [pattern] of report.digests ?? []) patterns.set(pattern, null);
+    for (const [pattern] of report.digests ?? []) {
+      patterns.set(pattern, null);
+      if (report.state === "failing") rejected.add(pattern);
+    }
     oldest = Math.min(oldest, entry.revision);
   });
   const unread = patterns.keys(); // shared by three workers
   await Promise.all([1, 2, 3].map(async () => {
-    for (const pattern of unread) patterns.set(pattern, await readPattern(pattern, signal));
+    for (const pattern of unread) {
+      const keys = await readPattern(pattern, signal), old = before?.patterns.get(pattern);
+      patterns.set(pattern, keys);
+      if (keys.error || !rejected.has(pattern)) continue;
+      keys.lastChange = old?.digest === keys.digest && old.lastChange || await lastChange(pattern, keys, signal);
+    }
   }));
   const latest = [...patterns.values()].reduce((highest, keys) => Math.max(highest, keys.revision ?? 0), revision);
   const from = before?.revision ?? oldest;
   const removals = new Map();
-  const continuous = !(before?.revision > revision) && await replay(from, latest, prefix, signal, e => {
+  const continuous = !(before?.revision > revision) && await replay(from, latest, prefix + ".>", signal, e => {
     if (e.op !== "put" && e.revision <= revision) removals.set(e.key, e);
   });
   for (const [key, c] of consumers) {
@@ -184,14 +206,14 @@ async function readFleet(prefix, before, signal) {
     if (same) c.ttl = Math.min(c.ttl, old.ttl);
   }
   const left = before?.left ?? new Map();
-  if (before) keepLost(consumers, before.consumers, removals, left);
+  if (before) keepLost(consumers, before.consumers, removals, left, restored);
   noteStarts(consumers, before?.consumers, left);
   return { consumers, patterns, revision, left };
 }
 
 // keepLost adds the earlier consumers whose reports are missing although they were not deleted. The start of each other one
-// goes into left.
-function keepLost(consumers, earlier, removals, left) {
+// goes into left. A report that came back with a backup and was never renewed is no lost consumer.
+function keepLost(consumers, earlier, removals, left, restored) {
   for (const [key, c] of earlier) {
     const removal = removals.get(key);
     if (consumers.has(key) || c.report.invalid || consumers.size + left.size >= maxReports) continue;
@@ -199,6 +221,7 @@ function keepLost(consumers, earlier, removals, left) {
       left.set(hostOf(c), c.started);
       continue;
     }
+    if (removal && !c.trusted && c.lastHeard < restored && Date.parse(removal.time) < restored + restoreWindow) continue;
     if (removal && !c.report.exited) c.lastHeard = Math.max(c.lastHeard, Date.parse(removal.time) - lastHeardBeforeExpiry);
     c.expired = true;
     consumers.set(key, c);
