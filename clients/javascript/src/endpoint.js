@@ -5,8 +5,11 @@ const maxLookup = 200; // how long a retry waits for the resolver, which may han
 const { process } = /** @type {any} */ (globalThis);
 
 /**
- * Moves to another address after a failure, because one name may stand for all nodes, and the host of a frozen node
- * still accepts connections. That needs Node.js 20.16; elsewhere fetch chooses the address.
+ * Lets fetch connect by name, unless that is stuck: one name may stand for all nodes, and the host of a frozen node still
+ * accepts connections. Then it pins another address, which needs Node.js 20.16.
+ *
+ * That is a guess, because a proxy's exceptions may list only the name, and a firewall may drop some of the addresses. So
+ * it returns to the name as soon as a pinned address fails.
  */
 export class Endpoint {
   /** The number of nodes behind the name, as far as it is known. */
@@ -29,12 +32,18 @@ export class Endpoint {
   }
 
   /**
-   * Chooses the address that has gone longest without a failure.
+   * Decides between the name and an address after a failure.
    * @param {string | undefined} address that has failed
+   * @param {"stuck" | "refused" | "other"} failure
    */
-  async leave(address) {
+  async leave(address, failure) {
     const dns = process?.getBuiltinModule?.("node:dns");
     if (!dns || address !== this.address) return;
+    if (address) this.#markFailed([address]);
+    if (failure !== (address ? "refused" : "stuck")) { // trying the next address after a refusal costs no time
+      this.address = undefined;
+      return;
+    }
     this.#resolving ??= new Promise(resolve => {
       const timer = setTimeout(resolve, maxLookup);
       dns.lookup(new URL(this.url).hostname, { all: true }, (/** @type {unknown} */ error, /** @type {any[]} */ found) => {
@@ -65,12 +74,23 @@ export class Endpoint {
     return { dispatcher: { dispatch } };
   }
 
-  /** @param {string[]} all */
+  /**
+   * Pins the address that has gone longest without a failure. IPv4 comes first, because IPv6 is filtered more often.
+   * @param {string[]} all
+   */
   #choose(all) {
-    const ipv6 = all.filter(address => address.includes(":")).length;
-    this.size = Math.max(1, ipv6, all.length - ipv6); // a node may have both IPv4 and IPv6
-    const last = this.address ?? all[0];
-    this.#failed = [...this.#failed.filter(address => address !== last), last].filter(address => all.includes(address));
-    this.address = this.size > 1 ? all.find(address => !this.#failed.includes(address)) ?? this.#failed[0] : undefined;
+    const ipv4 = all.filter(address => !address.includes(":")), ipv6 = all.filter(address => address.includes(":"));
+    this.size = Math.max(1, ipv4.length, ipv6.length); // a node may have both
+    if (!this.address) this.#markFailed([...ipv4.slice(0, 1), ...ipv6.slice(0, 1)]); // fetch has probably used one of them
+    this.#failed = this.#failed.filter(address => all.includes(address));
+    const candidates = ipv4.length === this.size ? ipv4 : ipv6;
+    const untried = candidates.find(address => !this.#failed.includes(address));
+    const oldest = this.address ? undefined : this.#failed.find(address => candidates.includes(address));
+    this.address = this.size > 1 ? untried ?? oldest : undefined;
+  }
+
+  /** @param {string[]} addresses */
+  #markFailed(addresses) {
+    this.#failed = [...this.#failed.filter(address => !addresses.includes(address)), ...addresses];
   }
 }

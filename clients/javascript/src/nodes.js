@@ -39,6 +39,9 @@ const fetchOptions = [
   "referrer", "referrerPolicy", "signal", "window", "agent", "cf", "client", "dispatcher", "next", "proxy", "tls",
 ];
 
+/** The node has been silent for too long. */
+class TimedOut extends Error {}
+
 /** Sends everything to one node until it fails, and then to the next. */
 export class Nodes {
   #init;
@@ -89,10 +92,13 @@ export class Nodes {
   /**
    * Moves on from a node that has failed, unless another request already has.
    * @param {Node} node
+   * @param {any} error
+   * @param {boolean} lasting the failures have outlasted an election
    */
-  leave({ endpoint, address }) {
+  leave({ endpoint, address }, error, lasting) {
     if (endpoint === this.#endpoints[this.#index]) this.#index = (this.#index + 1) % this.#endpoints.length;
-    return endpoint.leave(address);
+    const stuck = error instanceof TimedOut || lasting && !(error instanceof TypeError); // fetch's error for a failed connection
+    return endpoint.leave(address, stuck ? "stuck" : error.cause?.code === "ECONNREFUSED" ? "refused" : "other");
   }
 
   /**
@@ -132,7 +138,7 @@ export class Nodes {
       const node = this.current, { url } = node.endpoint, now = performance.now();
       const silence = Math.max(maxSilence, failures >= this.size ? now - started : 0);
       const attempt = new Attempt(Math.min(silence, deadline - now), finish ? undefined : signal);
-      let reason;
+      let failure;
       try {
         const response = await this.send(node, path, request, attempt);
         const chunks = [];
@@ -146,8 +152,8 @@ export class Nodes {
       } catch (/** @type {any} */ error) {
         if (signal?.aborted) throw signal.reason;
         if (error.status && !isOutage(error)) {
-          if (isFromProxy(error) && !rejected) {
-            rejected = true;
+          if (isFromProxy(error) && (!rejected || node.address)) { // it may reject only the pinned address
+            rejected ||= !node.address;
           } else if (maybeApplied && request.method && [401, 403].includes(error.status)) {
             throw new UnknownOutcome(`the write was not confirmed, and its retry was rejected: ${error.message}`);
           } else {
@@ -156,13 +162,13 @@ export class Nodes {
         }
         if (error.status) lastError = error;
         maybeApplied ||= error.status ? error instanceof UnknownOutcome : !neverConnected.includes(error.cause?.code);
-        reason = describe(url, error);
+        failure = error;
         busy = error.status === 429 ? busy + 1 : 0;
       } finally {
         attempt.end();
       }
       if (busy % busyAttempts === 0) {
-        await this.leave(node);
+        await this.leave(node, failure, performance.now() - started > failover);
         failures++;
       }
       if (busy || rejected || failures % this.size === 0) {
@@ -171,6 +177,7 @@ export class Nodes {
         signal?.throwIfAborted();
       }
       if (deadline - performance.now() > 1) continue;
+      const reason = describe(url, failure);
       if (maybeApplied && request.method) {
         throw new UnknownOutcome(`no node confirmed the write within ${timeout} ms; read to find out: ${reason}`);
       }
@@ -227,7 +234,7 @@ export class Attempt {
     clearTimeout(this.#timer);
     this.#timer = setTimeout(() => {
       // After the event loop was blocked, timers run before the data that has arrived is read.
-      this.#timer = setTimeout(() => this.#controller.abort(new Error("timed out")), 10);
+      this.#timer = setTimeout(() => this.#controller.abort(new TimedOut("timed out")), 10);
     }, Math.max(0, this.maxSilence));
   }
 }

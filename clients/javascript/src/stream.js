@@ -8,6 +8,7 @@ import { Attempt } from "./nodes.js";
 const defaultSilence = 20_000; // how long a stream may be silent, unless the node specifies another time
 const firstPause = 200; // before reconnecting
 const stable = 5000; // how long a connection must last for the pauses to start over, and how long a stale one is kept
+const lastingFailures = 5; // in a row, whose pauses add up to more than an election takes
 const refreshInterval = 2000; // a node reports its revision within a second of a reconnect
 
 /**
@@ -131,7 +132,8 @@ export class Stream {
     } catch (/** @type {any} */ error) {
       connection.attempt.end();
       this.#connection = undefined;
-      const rejected = error.status < 500 && !isOutage(error) && (this.#failures > 0 || !isFromProxy(error));
+      const confirmed = this.#failures > 0 && !connection.node.address; // a proxy may reject only a pinned address
+      const rejected = error.status < 500 && !isOutage(error) && (confirmed || !isFromProxy(error));
       if (rejected && !this.persistent) throw error;
       if (!this.closed && !connection.interrupted) this.#fail(connection.node, error);
     }
@@ -195,7 +197,7 @@ export class Stream {
       if (!this.#everyChange) this.#position = "";
       return;
     }
-    this.#nodes.leave(node);
+    this.#nodes.leave(node, error, error instanceof StillStale || this.#failures >= lastingFailures);
     this.#failures++;
   }
 

@@ -3,7 +3,7 @@ export class Endpoint {
     size: number;
     address: string | undefined;
     url: string;
-    leave(address: string | undefined): Promise<void>;
+    leave(address: string | undefined, failure: "stuck" | "refused" | "other"): Promise<void>;
     route(address: string | undefined, dispatcher?: any): {
         dispatcher?: undefined;
     } | {

@@ -4,7 +4,7 @@ export class Nodes {
     get urls(): string[];
     get current(): Node;
     isCurrent({ endpoint, address }: Node): boolean;
-    leave({ endpoint, address }: Node): Promise<void>;
+    leave({ endpoint, address }: Node, error: any, lasting: boolean): Promise<void>;
     send({ endpoint, address }: Node, path: string, request: Request, attempt: Attempt): Promise<Response>;
     request<T>(path: string, request: Request, { timeout, maxSilence, signal, finish, backoff }: Limits, parse: (body: Uint8Array, headers: Headers) => T): Promise<T>;
     #private;
