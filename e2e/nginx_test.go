@@ -102,7 +102,18 @@ func TestNginx(t *testing.T) {
 
 // TestReloadScript: the script succeeds only once nginx serves the new configuration.
 func TestReloadScript(t *testing.T) {
-	server, site := startNginx(t), freeport.Address(t)
+	t.Run("system tools", func(t *testing.T) { testReloadScript(t, startNginx(t)) })
+	t.Run("BusyBox", func(t *testing.T) {
+		server := startNginx(t)
+		// The wrapper keeps only the first directory of PATH, which contains nginx.
+		writeExecutable(t, "bin/watchcast-reload-nginx", fmt.Sprintf("#!/bin/sh\nPATH=${PATH%%%%:*}:%s exec sh %s/watchcast-reload-nginx \"$@\"\n",
+			busyBoxTools(t), deployDir))
+		testReloadScript(t, server)
+	})
+}
+
+func testReloadScript(t *testing.T, server *process) {
+	site := freeport.Address(t)
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
