@@ -23,7 +23,8 @@ import (
 //
 //   - If it is a slice or a map, or a struct with only such a field, it starts empty unless the value is itself a map. So a
 //     list replaces its default even if the method appends.
-//   - If the method rejects null, null counts as for a plain type: a slice or map becomes nil, and others keep their value.
+//   - null never fails. A number, string or boolean type keeps its value, as does a struct whose method rejects null. A
+//     slice or map whose method rejects it becomes nil.
 //
 // As in encoding/json, a key sets at most one field. If embedded structs share a name at the same depth, it sets neither.
 //

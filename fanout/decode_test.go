@@ -189,16 +189,25 @@ func TestDecodeReplacesListTypes(t *testing.T) {
 	}
 }
 
+// mode has a method that would turn null into a value.
+type mode string
+
+func (m *mode) UnmarshalJSON(data []byte) error {
+	*m = mode(strings.Trim(string(data), `"`))
+	return nil
+}
+
 func TestDecodeAcceptsNullForEveryType(t *testing.T) {
 	type settings struct {
 		Level   slog.Level
 		Pointer *slog.Level
 		Levels  []slog.Level
 		List    jsonList
+		Mode    mode
 	}
-	got := settings{slog.LevelWarn, new(slog.LevelWarn), nil, jsonList{"*"}}
-	err := stateWith(t, "level=null", "pointer=null", `levels=[null,"error"]`, "list=null").Decode("", &got)
-	if want := (settings{Level: slog.LevelWarn, Levels: []slog.Level{0, slog.LevelError}}); err != nil || !reflect.DeepEqual(got, want) {
+	got := settings{slog.LevelWarn, new(slog.LevelWarn), nil, jsonList{"*"}, "safe"}
+	err := stateWith(t, "level=null", "pointer=null", `levels=[null,"error"]`, "list=null", "mode=null").Decode("", &got)
+	if want := (settings{Level: slog.LevelWarn, Levels: []slog.Level{0, slog.LevelError}, Mode: "safe"}); err != nil || !reflect.DeepEqual(got, want) {
 		t.Errorf("got %+v, %v; want %+v", got, err, want)
 	}
 }

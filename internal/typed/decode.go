@@ -100,6 +100,7 @@ func (n *Node) kind() Kind {
 func decodeNull(v reflect.Value) {
 	result := cloner{}.clone(v, false)
 	switch {
+	case v.CanInt(), v.CanUint(), v.CanFloat(), v.Kind() == reflect.String, v.Kind() == reflect.Bool: // cannot hold null
 	case json.Unmarshal([]byte("null"), result.Addr().Interface()) == nil:
 		v.Set(result)
 	case v.Kind() == reflect.Slice, v.Kind() == reflect.Map:
