@@ -97,7 +97,8 @@ type Mirror struct {
 
 	source      Source
 	arrived     atomic.Pointer[time.Time] // the last key of a load in progress; nil if there is none
-	started     chan struct{}             // closed once the first keys are chosen, or the start has failed
+	starting    context.Context           // ends once the first keys are chosen, or the start has failed
+	endStart    context.CancelFunc        // called with mu held
 	ready       chan struct{}             // closed once unconfirmed is set
 	fallback    *Snapshot                 // the first keys, if they are not the source's
 	unconfirmed *fanout.State             // the mirror's copy of them
@@ -115,19 +116,17 @@ func (s Source) Mirror(ctx context.Context) (*Mirror, *Snapshot, error) {
 	if errors.Is(ctx.Err(), context.Canceled) {
 		return nil, nil, context.Cause(ctx)
 	}
-	m := &Mirror{
-		Changed: make(chan struct{}, 1), Done: make(chan struct{}), source: s,
-		started: make(chan struct{}), ready: make(chan struct{}), why: ErrNoNode, last: s.Saved,
-	}
+	m := &Mirror{Changed: make(chan struct{}, 1), Done: make(chan struct{}), source: s, ready: make(chan struct{}), why: ErrNoNode, last: s.Saved}
 	fallback := s.Fallback
 	m.source.Saved, m.source.Fallback = nil, nil // so that old keys can be freed
 	var err error
 	m.Mirror, err = fanout.NewMirror(context.WithoutCancel(ctx), func(running context.Context, w *fanout.MirrorWriter) error {
 		running, stop := context.WithCancelCause(running)
-		var starting sync.WaitGroup
-		defer starting.Wait()
+		m.starting, m.endStart = context.WithCancel(running)
+		var wg sync.WaitGroup
+		defer wg.Wait()
 		defer stop(nil)
-		starting.Go(func() { m.start(ctx, running, stop, w, fallback) })
+		wg.Go(func() { m.start(ctx, stop, w, fallback) })
 		return m.follow(running, w)
 	})
 	if err != nil {
@@ -174,28 +173,8 @@ func (m *Mirror) Close() {
 	m.wg.Wait()
 }
 
-func (m *Mirror) hasStarted() bool {
-	select {
-	case <-m.started:
-		return true
-	default:
-		return false
-	}
-}
-
-// endStart reports whether the start was still in progress. The caller must hold m.mu.
-func (m *Mirror) endStart() bool {
-	if m.hasStarted() {
-		return false
-	}
-	close(m.started)
-	return true
-}
-
 // start shows the fallback if the source's keys are late. It calls stop if ctx ends or Wait expires without any keys.
-func (m *Mirror) start(
-	ctx, running context.Context, stop context.CancelCauseFunc, w *fanout.MirrorWriter, fallback func(error) *Snapshot,
-) {
+func (m *Mirror) start(ctx context.Context, stop context.CancelCauseFunc, w *fanout.MirrorWriter, fallback func(error) *Snapshot) {
 	var backoff timing.Backoff
 	var logged string
 	deadline := time.Now().Add(m.source.Wait)
@@ -206,9 +185,7 @@ func (m *Mirror) start(
 		select {
 		case <-time.After(pause):
 		case <-ctx.Done():
-		case <-running.Done():
-			return
-		case <-m.started:
+		case <-m.starting.Done():
 			return
 		}
 		idle, expired := StallTimeout, context.DeadlineExceeded
@@ -221,7 +198,7 @@ func (m *Mirror) start(
 		pause = backoff.Next(RetryPause, StartTimeout)
 		m.mu.Lock()
 		switch {
-		case m.hasStarted() || running.Err() != nil:
+		case m.starting.Err() != nil:
 		case !errors.Is(ctx.Err(), context.Canceled) && m.fallBack(w, fallback(m.why)):
 		case ctx.Err() != nil:
 			stop(context.Cause(ctx))
@@ -262,23 +239,23 @@ func (m *Mirror) follow(ctx context.Context, w *fanout.MirrorWriter) error {
 			err = m.relay(ctx, w, live)
 			live.Close()
 		}
-		why, pause, rejected := err, rejectedPause, false
+		why, pause, final := err, rejectedPause, false
+		m.mu.Lock()
 		switch {
 		case ctx.Err() != nil, errors.Is(err, fanout.ErrClosed), m.source.Closed != nil && m.source.Closed(err):
-			return err
+			final = true
 		case err == ErrOtherCluster: // a new mirror has only that cluster's keys, which can be checked
 			pause = 0
 		case errors.Is(err, kverr.ErrUnavailable):
 			why, pause = ErrNoNode, RetryPause
-		default:
-			rejected = true
+		case m.starting.Err() == nil:
+			final = true
+			m.endStart()
 		}
-		m.mu.Lock()
 		m.why = why
 		w.Stale(why)
-		failed := rejected && m.endStart()
 		m.mu.Unlock()
-		if failed || !timing.Sleep(ctx, pause) {
+		if final || !timing.Sleep(ctx, pause) {
 			return err
 		}
 	}
@@ -322,7 +299,7 @@ func (m *Mirror) relay(ctx context.Context, w *fanout.MirrorWriter, live *fanout
 			leaveAt = time.Now().Add(stay.Next(firstStay, maxStay))
 		}
 		pause := RetryPause
-		if m.hasStarted() {
+		if m.starting.Err() != nil {
 			pause = checkInterval
 		}
 		if !timing.Sleep(ctx, pause) {

@@ -7,7 +7,6 @@ import (
 	"strings"
 
 	"github.com/watchcast/watchcast/cmd/internal/follow"
-	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/atomicfile"
 	"github.com/watchcast/watchcast/internal/clusterid"
 )
@@ -26,7 +25,7 @@ func readCluster(f *atomicfile.Dir) (string, error) {
 
 // accepts returns an error from [follow.KeptErrorf] if the files came from another cluster, and this one lacks more than
 // half of their keys.
-func (d *syncedDir) accepts(s *fanout.State, cluster string) error {
+func (d *syncedDir) accepts(keys *follow.Keys) error {
 	f, err := atomicfile.Lock(d.path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -36,14 +35,14 @@ func (d *syncedDir) accepts(s *fanout.State, cluster string) error {
 	}
 	defer f.Close()
 	former, err := readCluster(f)
-	if err != nil || !clusterid.Differ(former, cluster) {
+	if err != nil || !clusterid.Differ(former, keys.Cluster) {
 		return err
 	}
 	own, err := d.list(f)
 	if err != nil {
 		return err
 	}
-	lacks := len(without(own, d.names(s)))
+	lacks := len(without(own, d.names(keys.State)))
 	if !clusterid.LacksMost(lacks, len(own)-lacks) { // its other keys would not make up for a deleted file
 		return nil
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/hook"
 	"github.com/watchcast/watchcast/cmd/internal/keyfile"
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/lastgood"
 )
 
 const syncText = `Keeps files in sync with the keys that match a pattern, and runs a command when they change.
@@ -136,12 +137,12 @@ func (f *syncFlags) run(ctx context.Context, command []string, stdout io.Writer,
 	if err := target.restore(); err != nil { // without waiting for a node
 		return err
 	}
-	var accepts func(*fanout.State, string) error
+	var from lastgood.Source
 	if d, ok := target.(*syncedDir); ok { // a single file does not record which keys it holds
-		accepts = d.accepts
+		from.Check = d.accepts
 	}
 	f.Identify("sync", f.Path)
-	keys, err = f.Open(ctx, f.Pattern, accepts, reporter)
+	keys, err = f.Open(ctx, f.Pattern, from, reporter)
 	if err != nil {
 		return err
 	}

@@ -9,7 +9,7 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 	"github.com/watchcast/watchcast/cmd/internal/connect"
-	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/lastgood"
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/internal/testing/wait"
@@ -66,7 +66,7 @@ func TestEventsOfAnotherClusterAreNotShown(t *testing.T) {
 		return onlyEvents.Load()
 	})
 	stderr := new(clitest.Buffer)
-	k, err := flagsFor(t, link.URL()).Open(t.Context(), "app.>", acceptOnce(), connect.NewReporter("test", stderr))
+	k, err := flagsFor(t, link.URL()).Open(t.Context(), "app.>", lastgood.Source{Check: acceptOnce()}, connect.NewReporter("test", stderr))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -93,12 +93,12 @@ func TestEventsOfAnotherClusterAreNotShown(t *testing.T) {
 }
 
 // acceptOnce returns a check that accepts only the first cluster.
-func acceptOnce() func(*fanout.State, string) error {
+func acceptOnce() func(*Keys) error {
 	var once sync.Once
 	var first string
-	return func(_ *fanout.State, cluster string) error {
-		once.Do(func() { first = cluster })
-		if cluster != first {
+	return func(keys *Keys) error {
+		once.Do(func() { first = keys.Cluster })
+		if keys.Cluster != first {
 			return KeptErrorf("wrong cluster")
 		}
 		return nil

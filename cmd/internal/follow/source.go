@@ -75,32 +75,16 @@ type Source struct {
 }
 
 // Open returns once it has loaded all keys that match pattern. It retries until --wait expires, unless the server rejects
-// this client. While accepts, which may be nil, returns an error from [KeptErrorf], it looks for a node of the right cluster.
-func (f *Flags) Open(
-	ctx context.Context, pattern string, accepts func(*fanout.State, string) error, reporter *connect.Reporter,
-) (*Source, error) {
-	var from lastgood.Source
-	if accepts != nil {
-		from.Unmixed, from.Check = true, func(keys *Keys) error { return accepts(keys.State, keys.Cluster) }
-	}
-	return f.open(ctx, pattern, from, reporter)
-}
-
-// OpenCached is [Flags.Open] for a command with a cache file. If no leader responds in time, the source starts with cached,
-// unless that is nil. It never adopts another cluster that lacks most of its keys, so the file survives one.
-func (f *Flags) OpenCached(
-	ctx context.Context, pattern string, file *lastgood.File, cached *Keys, reporter *connect.Reporter,
-) (*Source, error) {
-	return f.open(ctx, pattern, lastgood.Source{File: file, Saved: cached, Unmixed: true}, reporter)
-}
-
-func (f *Flags) open(ctx context.Context, pattern string, from lastgood.Source, reporter *connect.Reporter) (*Source, error) {
+// this client. from holds the fields of [lastgood.Source] that protect what the caller has: if no leader responds in time, the
+// source starts with Saved, and while Check returns an error from [KeptErrorf], it looks for a node of the right cluster.
+func (f *Flags) Open(ctx context.Context, pattern string, from lastgood.Source, reporter *connect.Reporter) (*Source, error) {
+	from.Unmixed = from.File != nil || from.Check != nil // they record the cluster of the keys
 	k := &Source{Pattern: pattern, Changed: make(chan struct{}, 1), reporter: reporter}
 	from.Timeout, from.Wait = lastgood.StartTimeout, f.Wait
 	from.Log = func(_ slog.Level, text string) { reporter.Printf("%s", text) }
 	from.Fallback = func(why error) *Keys { return f.fallback(ctx, k, from.File, from.Saved, why) }
 	from.Open = func(ctx context.Context) (*fanout.Mirror, error) {
-		m, err := f.load(ctx, k, from.Saved != nil || k.Keys() != nil)
+		m, err := f.load(ctx, k)
 		if err == nil || connect.IsPermanent(err) {
 			return m, err
 		}
@@ -132,7 +116,7 @@ func (f *Flags) open(ctx context.Context, pattern string, from lastgood.Source, 
 	k.keys.Store(first)
 	ctx, k.cancel = context.WithCancel(ctx)
 	if f.Once {
-		m.Close()
+		go m.Close() // see Close
 		return k, nil
 	}
 	k.wg.Go(func() {
@@ -145,11 +129,12 @@ func (f *Flags) open(ctx context.Context, pattern string, from lastgood.Source, 
 }
 
 // load connects, unless there is a connection, and returns a new mirror.
-func (f *Flags) load(ctx context.Context, k *Source, hasKeys bool) (*fanout.Mirror, error) {
+func (f *Flags) load(ctx context.Context, k *Source) (*fanout.Mirror, error) {
 	s := k.session.Load()
 	if s == nil {
 		var err error
-		if s, err = f.dial(ctx, k.reporter, hasKeys); err != nil {
+		s, err = connect.Open(f.ServerFlags, f.SubjectFlags, k.reporter, nats.ClientOptions{Logger: slog.New(k.reporter)})
+		if err != nil {
 			return nil, err
 		}
 		k.session.Store(s)
@@ -166,35 +151,6 @@ func (f *Flags) load(ctx context.Context, k *Source, hasKeys bool) (*fanout.Mirr
 	return m, s.Explain(ctx, err)
 }
 
-// dial connects to a server. A frozen one holds up the attempt for seconds, which must not delay the exit of a command that has
-// keys. Any other command waits for the attempt's error even if ctx ends, because that explains more.
-func (f *Flags) dial(ctx context.Context, reporter *connect.Reporter, hasKeys bool) (*connect.Session, error) {
-	if !hasKeys {
-		ctx = context.WithoutCancel(ctx)
-	}
-	type dialed struct {
-		session *connect.Session
-		err     error
-	}
-	result := make(chan dialed)
-	go func() {
-		s, err := connect.Open(f.ServerFlags, f.SubjectFlags, reporter, nats.ClientOptions{Logger: slog.New(reporter)})
-		select {
-		case result <- dialed{s, err}:
-		case <-ctx.Done():
-			if err == nil {
-				s.Close()
-			}
-		}
-	}()
-	select {
-	case d := <-result:
-		return d.session, d.err
-	case <-ctx.Done():
-		return nil, context.Cause(ctx)
-	}
-}
-
 // Keys returns the keys as of the latest notification on Changed.
 func (k *Source) Keys() *Keys { return k.keys.Load() }
 
@@ -208,8 +164,15 @@ func (k *Source) Report() *nats.Reporter { return k.report.Load() }
 func (k *Source) Close() {
 	k.cancel()
 	k.wg.Wait()
-	k.mirror.Close()
-	k.disconnect()
+	stop := func() {
+		k.mirror.Close()
+		k.disconnect()
+	}
+	if k.session.Load() == nil { // a frozen server holds up an attempt to connect for seconds, which must not delay the exit
+		go stop()
+	} else {
+		stop()
+	}
 }
 
 func (k *Source) disconnect() {

@@ -17,6 +17,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/follow"
 	"github.com/watchcast/watchcast/cmd/internal/keyfile"
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/lastgood"
 )
 
 const runText = `Runs a program with the values of keys in its environment, and restarts it when they change.
@@ -78,11 +79,7 @@ func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 		reporter.Printf("--probation has no effect without --cache, which holds the keys to return to")
 	}
 	code := connect.Interruptible(ctx, connect.StopTimeout, cli.Failed, func() int {
-		if f.Cache != "" {
-			p.keys, err = f.OpenCached(ctx, f.Pattern, p.cache.file, p.cache.good.keys, reporter)
-		} else {
-			p.keys, err = f.Open(ctx, f.Pattern, nil, reporter)
-		}
+		p.keys, err = f.Open(ctx, f.Pattern, lastgood.Source{File: p.cache.file, Saved: p.cache.good.keys}, reporter)
 		if err != nil && ctx.Err() == nil {
 			return connect.ExitCode(name, err, stderr)
 		}
