@@ -42,10 +42,10 @@ func (c *Client) lastDenied(what natserr.Action, subject string) bool {
 // A newer permission error for something else may have overwritten the relevant one. In that case denied probes the
 // permission.
 func (c *Client) denied(ctx context.Context, before error, what natserr.Action, subject string) (denied bool) {
-	// An earlier denial of a subscription still applies, because nothing has renewed it. That of a publish does not.
+	// An earlier denial applies only to the subscription to beacons, which nothing has renewed.
 	isNew := c.deniedSince(before)
 	if c.lastDenied(what, subject) {
-		return isNew || what == toSubscribe
+		return isNew || subject == c.o.Subjects.Beacon()
 	}
 	if !isNew {
 		return false

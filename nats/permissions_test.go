@@ -423,3 +423,33 @@ func TestRevokedTogether(t *testing.T) {
 		}
 	}
 }
+
+// TestWatchAfterPermissionIsGranted: the denial is still the connection's last error, but does not concern a new subscription.
+func TestWatchAfterPermissionIsGranted(t *testing.T) {
+	t.Parallel()
+	users := func(allowed string) []*server.User {
+		subjects := &server.SubjectPermission{Allow: []string{"_watch.>", "_INBOX.>", allowed}}
+		return []*server.User{{Username: "all", Password: "x"}, {Username: "some", Password: "x", Permissions: &server.Permissions{Subscribe: subjects}}}
+	}
+	var options *server.Options
+	l := startFakeLeader(t, 0, func(o *server.Options) {
+		o.Users, o.NoAuthUser = users("watch.other"), "all"
+		options = o
+	})
+	c, err := NewClient(ClientOptions{Conn: natstest.Dial(t, strings.Replace(l.Broker.ClientURL(), "//", "//some:x@", 1), ClientConn()...)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(c.Close)
+	if _, err := c.Watch(l.ctx, "a.>", WatchOptions{}); !errors.Is(err, nats.ErrPermissionViolation) {
+		t.Fatalf("without the permission, Watch returned %v", err)
+	}
+	options = options.Clone()
+	options.Users = users("watch.a.>")
+	if err := l.Broker.ReloadOptions(options); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := c.Watch(l.ctx, "a.>", WatchOptions{}); err != nil {
+		t.Errorf("with the permission, Watch returned %v", err)
+	}
+}
