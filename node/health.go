@@ -121,6 +121,7 @@ func (n *Node) healthFacts(term uint64) health.Facts {
 		Confirmed:   *n.health.confirmed.Load(),
 		Writing:     disk.Writing,
 		LastWrite:   disk.LastWrite,
+		SlowVotes:   n.consensus.DiskSlowsElection(),
 		Replicated:  disk.Writing > 0 && n.consensus.StoredByOthers(term, disk.Index),
 		NATS:        n.natsProblem(),
 		Unpublished: n.publishingProblem(),

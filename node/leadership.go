@@ -76,7 +76,6 @@ func (n *Node) followLeadership(ctx context.Context) {
 	for {
 		select {
 		case leads := <-n.consensus.Leaders:
-			n.consensus.SetPace(leads)
 			end()
 			if leads {
 				current = n.beginTerm(ctx)

@@ -207,15 +207,15 @@ func (p *Participant) RunCompaction(ctx context.Context) {
 
 // Compact takes a snapshot, which replaces the log except for the last trailing entries.
 func (p *Participant) Compact(trailing uint64) error {
-	conf := p.Raft.ReloadableConfig()
-	conf.TrailingLogs = trailing
-	if err := p.Raft.ReloadConfig(conf); err != nil {
-		return err
-	}
+	p.setTrailing(trailing)
 	if err := p.Raft.Snapshot().Error(); err != nil && !errors.Is(err, raft.ErrNothingNewToSnapshot) {
 		return err
 	}
 	return nil
+}
+
+func (p *Participant) setTrailing(entries uint64) {
+	p.pace.reconfigure(func(c *raft.ReloadableConfig) { c.TrailingLogs = entries })
 }
 
 // sendSnapshot makes Raft send a snapshot to a follower that rejects the log from its first entry. Such a follower
@@ -245,9 +245,9 @@ func (p *Participant) dropFirst(trailing uint64) (dropped bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	before := p.Raft.ReloadableConfig()
+	defer p.setTrailing(p.Raft.ReloadableConfig().TrailingLogs)
 	err = p.Compact(min(trailing, last-1))
-	return err == nil, errors.Join(err, p.Raft.ReloadConfig(before))
+	return err == nil, err
 }
 
 const (

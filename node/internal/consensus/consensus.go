@@ -80,6 +80,7 @@ type Participant struct {
 	proving   sync.Mutex // held by Prove and Change
 	transfers transfers
 	resigned  resignation
+	pace      pace
 
 	Raft        *raft.Raft
 	Transport   raft.Transport // as Raft uses it
@@ -105,6 +106,7 @@ func New(store *raftstore.Store, o Options) *Participant {
 		log:            o.Logger.With("node", o.ID),
 		Store:          store,
 		transfers:      transfers{turn: NewTurn()},
+		pace:           pace{timeout: o.ElectionTimeout},
 		Auth:           o.Auth,
 		TLS:            o.TLS,
 		MembersChanged: make(chan struct{}, 1),
@@ -139,7 +141,7 @@ func (p *Participant) Start(ctx context.Context, dir *datadir.Dir, state *fsm.FS
 	conf := raft.DefaultConfig()
 	conf.LocalID = raft.ServerID(c.ID)
 	// An election starts after a random one to two timeouts, so at 250 ms a crashed leader is replaced within about
-	// half a second.
+	// half a second. See [pace] for how the timeouts change.
 	conf.HeartbeatTimeout = c.ElectionTimeout
 	conf.ElectionTimeout = c.ElectionTimeout
 	conf.LeaderLeaseTimeout = c.ElectionTimeout * 9 / 10 // several heartbeats, see [leaderPace]
@@ -174,7 +176,7 @@ func (p *Participant) Start(ctx context.Context, dir *datadir.Dir, state *fsm.FS
 	}
 	p.Store.Lead(leading, func(took time.Duration) { p.Metrics.stored.Observe(took.Seconds()) })
 	err = p.Store.Start(ctx, func(log raft.LogStore, stable raft.StableStore, snapshots raft.SnapshotStore) (err error) {
-		p.Raft, err = raft.NewRaft(conf, machine, log, stable, snapshots, transport)
+		p.Raft, err = raft.NewRaft(conf, machine, log, pacedVotes{stable, &p.pace}, snapshots, transport)
 		return err
 	})
 	if err != nil {
@@ -184,6 +186,7 @@ func (p *Participant) Start(ctx context.Context, dir *datadir.Dir, state *fsm.FS
 		return dir.Unreadable("the Raft log or a snapshot", err)
 	}
 	leading.raft.Store(p.Raft)
+	p.pace.start(p.Raft, conf.LocalID)
 	p.adoptKnownAddress()
 	if p.filter != nil {
 		p.filter.raft.Store(p.Raft)
@@ -222,9 +225,9 @@ func (p *Participant) Listen(logger hclog.Logger) (raft.Transport, error) {
 		Logger:          logger.Named("transport"),
 	})
 	p.filter = newRPCFilter(p.Layer, p.Store.Log, transport.Consumer())
-	p.filter.stand = p.standForElection
+	p.filter.stand, p.filter.justVotedIn = p.standForElection, p.pace.justVotedIn
 	p.closers = append(p.closers, transport, p.notices, p.filter, port)
-	t := Transport{transport, p.Heartbeats, p.notices, p.filter, p.Store, p.logRejected, &p.resigned, p.LeadsIn, p.Configuration, p.Address}
+	t := Transport{transport, p.Heartbeats, p.notices, p.filter, p.Store, p.logRejected, &p.resigned, p.LeadsIn, p.standsIn, p.Configuration, p.Address}
 	p.notices.leads = p.LeadsIn
 	p.notices.send = func(id raft.ServerID, address raft.ServerAddress, notice *raft.AppendEntriesRequest) {
 		// If this fails, Raft sends the commit index itself after its CommitTimeout.
@@ -249,7 +252,8 @@ func (p *Participant) resumeOrBootstrap(hasState bool) error {
 		if err := p.Participate(); err != nil || p.HasOtherVoter() {
 			return err
 		}
-		return p.campaign()
+		p.campaign()
+		return nil
 	case initial == nil && c.Wait:
 		p.Bootstrapping = true
 		return nil
@@ -293,7 +297,8 @@ func (p *Participant) Bootstrap(initial map[string]string) error {
 	if err := p.Participate(); err != nil || !isFirstCandidate(initial, p.options.ID) {
 		return err
 	}
-	return p.campaign()
+	p.campaign()
+	return nil
 }
 
 // initialConfiguration returns the Raft configuration of a new cluster.
@@ -371,6 +376,11 @@ func (p *Participant) Leader() string {
 // LeadsIn reports whether this node is currently the leader in term.
 func (p *Participant) LeadsIn(term uint64) bool {
 	return p.Raft.State() == raft.Leader && p.Raft.CurrentTerm() == term && !p.resigned.covers(term)
+}
+
+// standsIn reports whether this node is currently a candidate in term.
+func (p *Participant) standsIn(term uint64) bool {
+	return p.Raft.State() == raft.Candidate && p.Raft.CurrentTerm() == term
 }
 
 // Servers returns the members, with plain host:port addresses. A change takes effect as soon as it is in the log, even

@@ -19,33 +19,13 @@ import (
 // Raft has no API for this, and a node without a Raft address cannot use [Participant.standForElection]. However,
 // shortening the heartbeat timeout, even by a nanosecond, makes a follower check immediately whether it has heard from
 // a leader.
-func (p *Participant) campaign() error {
-	c := p.Raft.ReloadableConfig()
-	c.HeartbeatTimeout--
-	return p.Raft.ReloadConfig(c)
+func (p *Participant) campaign() {
+	p.pace.reconfigure(func(c *raft.ReloadableConfig) { c.HeartbeatTimeout-- })
 }
 
 // isFirstCandidate reports whether id is the one initial member that starts an election immediately.
 func isFirstCandidate(initial map[string]string, id string) bool {
 	return id == slices.Min(slices.Collect(maps.Keys(initial)))
-}
-
-// leaderPace stretches Raft's default heartbeat interval, which is a tenth to a fifth of the heartbeat timeout. Waking
-// up for heartbeats is most of an idle cluster's cost.
-const leaderPace = 2
-
-// SetPace must be called when this node gains or loses leadership. On a leader, the heartbeat timeout only sets the
-// heartbeat interval; on a follower, it detects a lost leader.
-func (p *Participant) SetPace(leads bool) {
-	conf := p.Raft.ReloadableConfig()
-	conf.HeartbeatTimeout = p.options.ElectionTimeout
-	if leads {
-		conf.HeartbeatTimeout *= leaderPace
-	}
-	conf.ElectionTimeout = conf.HeartbeatTimeout // Raft rejects a lower value
-	if err := p.Raft.ReloadConfig(conf); err != nil {
-		p.log.Error("cannot change the heartbeat interval", "error", err)
-	}
 }
 
 // A node probes the leader's port several times, because the OS may close an exiting process's connections slightly

@@ -20,6 +20,7 @@ import (
 //   - entries that follow a snapshot; see [raftstore.CoveredLog.AdjustPrevTerm];
 //   - a snapshot that arrives late; see [rpcFilter.alreadyHas];
 //   - a snapshot whose sender stalls;
+//   - a pre-vote for an election that has just started; see [rpcFilter.preVote];
 //   - a corrupt snapshot, which Raft would store before reading it, and then use at the next start.
 //
 // Heartbeats have none of these problems and do not wait for other requests; see [rpcFilter.heartbeats].
@@ -29,7 +30,8 @@ type rpcFilter struct {
 	raft        atomic.Pointer[raft.Raft] // nil while Raft starts
 	firstCommit atomic.Uint64             // see [Participant.FirstCommit]
 	stand       func()                    // starts an election immediately
-	rpcs        chan raft.RPC             // read by Raft
+	justVotedIn func(term uint64) bool
+	rpcs        chan raft.RPC // read by Raft
 	done        chan struct{}
 	end         sync.Once // closes done
 	wg          sync.WaitGroup
@@ -86,6 +88,8 @@ func (f *rpcFilter) handle(rpc raft.RPC) bool {
 		if request.LeadershipTransfer {
 			return f.vote(rpc, request)
 		}
+	case *raft.RequestPreVoteRequest:
+		return f.preVote(rpc, request)
 	}
 	return f.forward(rpc)
 }
@@ -106,6 +110,23 @@ func (f *rpcFilter) vote(rpc raft.RPC, request *raft.RequestVoteRequest) bool {
 	if leader == "" && (term > request.LastLogTerm || term == request.LastLogTerm && index > request.LastLogIndex) {
 		f.stand()
 	}
+	return true
+}
+
+// preVote forwards a pre-vote request, but denies it if this node has just voted in that term. Raft would grant it, and
+// with slow disks the rival then splits the vote, because its request has been waiting for the candidate's writes. A later
+// request is granted, since a node that has missed the election learns of the term in no other way.
+func (f *rpcFilter) preVote(rpc raft.RPC, request *raft.RequestPreVoteRequest) bool {
+	to, answer := rpc.RespChan, make(chan raft.RPCResponse, 1)
+	rpc.RespChan = answer
+	if !f.forwardAndWait(rpc) {
+		return false
+	}
+	a := <-answer
+	if response, ok := a.Response.(*raft.RequestPreVoteResponse); ok && f.justVotedIn(request.Term) {
+		response.Granted = false
+	}
+	to <- a
 	return true
 }
 

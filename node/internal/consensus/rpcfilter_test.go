@@ -107,3 +107,33 @@ func TestShutdownReleasesPendingRequests(t *testing.T) {
 		t.Error("a request still waits for Raft")
 	}
 }
+
+// TestPreVoteForARunningElectionIsDenied: a rival must not split the vote of an election that has just started, but it
+// may start that term if it has missed the election.
+func TestPreVoteForARunningElectionIsDenied(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		follower, _ := newFollower(t, 3)
+		defer follower.Shutdown()
+		p := &pace{timeout: time.Second}
+		p.start(follower, "a")
+		from := make(chan raft.RPC)
+		f := newRPCFilter(nil, &raftstore.CoveredLog{}, from)
+		defer f.Close()
+		f.justVotedIn = p.justVotedIn
+		granted := func(term uint64) bool {
+			answers := make(chan raft.RPCResponse, 1)
+			from <- raft.RPC{Command: &raft.RequestPreVoteRequest{Term: term}, RespChan: answers}
+			rpc := <-f.rpcs
+			rpc.Respond(&raft.RequestPreVoteResponse{Granted: true}, nil)
+			return (<-answers).Response.(*raft.RequestPreVoteResponse).Granted
+		}
+		p.wrote(time.Now(), true)
+		if current, next := granted(3), granted(4); current || !next {
+			t.Errorf("just after the vote, granted = %v for its term and %v for the next; want false and true", current, next)
+		}
+		time.Sleep(p.timeout)
+		if !granted(3) {
+			t.Error("a pre-vote is still denied after the election timeout")
+		}
+	})
+}

@@ -44,7 +44,9 @@ func (p *Participant) TransferLeadership(ctx context.Context, to string) error {
 	if _, err := p.successor(finding, to, term, r.LastIndex()); err != nil {
 		return err
 	}
-	ctx, cancel = context.WithTimeout(ctx, 2*p.options.ElectionTimeout)
+	// The successor stores its term and vote before this node hears of the election, and its disk is probably like this one.
+	forDisk := min(electionWrites*p.Store.Activity().LastWrite, maxElection/2)
+	ctx, cancel = context.WithTimeout(ctx, 2*p.options.ElectionTimeout+forDisk)
 	defer cancel()
 	if err := p.transfers.gate.Close(ctx); err != nil {
 		return fmt.Errorf("%w: in-flight writes did not complete in time: %w", errs.ErrNoTransfer, err)

@@ -27,6 +27,7 @@ type Transport struct {
 	logRejected chan<- struct{}
 	resigned    *resignation
 	leads       func(term uint64) bool // whether this node is currently the leader in that term
+	stands      func(term uint64) bool // whether it is currently a candidate in that term
 	members     func() []raft.Server
 	address     func() raft.ServerAddress // this node's advertised address
 }
@@ -149,11 +150,18 @@ func (t Transport) awaitResponse(id raft.ServerID, term uint64) {
 	}
 }
 
-// RequestVote implements [raft.Transport].
+// RequestVote implements [raft.Transport]. A voter with a slow disk may need longer than the transport's timeout, so the
+// request is resent while the election lasts. The voter then repeats its decision without another write.
 func (t Transport) RequestVote(
 	id raft.ServerID, target raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse,
 ) error {
-	return retryIfClosed(func() error { return t.NetworkTransport.RequestVote(id, target, args, resp) })
+	for end := time.Now().Add(maxElection); ; {
+		began := time.Now()
+		err := retryIfClosed(func() error { return t.NetworkTransport.RequestVote(id, target, args, resp) })
+		if err == nil || time.Since(began) < transport.Timeout || time.Now().After(end) || !t.stands(args.Term) {
+			return err
+		}
+	}
 }
 
 // RequestPreVote implements [raft.WithPreVote].

@@ -41,6 +41,7 @@ type Facts struct {
 	Confirmed time.Time // start of the last successful check that this node has every acknowledged write
 
 	Writing    time.Duration // how long the disk write in progress has taken; 0 if there is none
+	SlowVotes  bool          // the disk makes the election in progress longer than the election timeout
 	LastWrite  time.Duration // how long the previous one took
 	Replicated bool          // this node is the leader, and the others have committed that write's entries without it
 
@@ -62,6 +63,8 @@ type Report struct {
 	CanLead  bool `json:"can_lead,omitempty"`  // it would serve a quorum's clients as the leader
 	FastDisk bool `json:"fast_disk,omitempty"` // its recent disk writes were far from slow
 	CutOff   bool `json:"cut_off,omitempty"`   // it hears from Leader, but its own requests to it go unanswered
+
+	SlowVotes bool `json:"slow_votes,omitempty"` // see Facts
 }
 
 // Verdict is a node's condition, and what it should do about it.
@@ -121,7 +124,7 @@ func (m *Monitor) Judge(now time.Time, f Facts, peers []Peer) (v Verdict) {
 	lagging := m.lag(now, f, peers) > m.tolerance
 	switch {
 	case leaderless:
-		m.missedAt, m.missed = now, m.explainNoLeader(serving, peers)
+		m.missedAt, m.missed = now, m.explainNoLeader(f, serving, peers)
 	case lagging:
 		m.missedAt, m.missed = now, fmt.Sprintf("catching up: this node is more than %v behind the leader; check its disk, its CPU and its link to the leader", m.tolerance)
 	}
@@ -148,7 +151,7 @@ func (m *Monitor) Judge(now time.Time, f Facts, peers []Peer) (v Verdict) {
 	case unpublished:
 		v.Problem = f.Unpublished
 	}
-	v.Leader, v.Revision, v.Leaderless = f.Leader, f.Revision, leaderless
+	v.Leader, v.Revision, v.Leaderless, v.SlowVotes = f.Leader, f.Revision, leaderless, f.SlowVotes
 	v.Serving = f.Active && v.Problem == "" && f.Leader != "" && routed && f.NATS == ""
 	v.CanLead = f.Active && !slow && !v.Stale && f.RoutedQuorum && f.NATS == ""
 	v.Troubled = !v.Serving || f.Writing > m.tolerance/2
@@ -221,9 +224,16 @@ func (m *Monitor) judgeLeadership(now time.Time, f Facts, peers []Peer, hung, un
 }
 
 // explainNoLeader returns the most specific reason for a missing leader.
-func (m *Monitor) explainNoLeader(serving Peer, peers []Peer) string {
+func (m *Monitor) explainNoLeader(f Facts, serving Peer, peers []Peer) string {
 	if serving.Serving && serving.Leader != m.self {
 		return fmt.Sprintf("no leader: %s is the leader, but this node does not hear from it; check the link between their Raft ports", serving.Leader)
+	}
+	slow := find(peers, func(p Peer) bool { return p.SlowVotes }).ID
+	if f.SlowVotes {
+		slow = m.self
+	}
+	if slow != "" {
+		return fmt.Sprintf("no leader yet: the election takes long because the disk of %s is slow to store votes; check that disk", slow)
 	}
 	if slices.ContainsFunc(peers, func(p Peer) bool { return p.Distant }) {
 		return "no leader: the nodes may be too far apart for --election-timeout; see this node's log"

@@ -1,0 +1,56 @@
+package consensus
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
+)
+
+// TestElectionTimeoutFollowsTheDisk: with a fast disk, neither a split vote nor a single pause changes the timeout. A
+// slow disk or repeated failures stretch it, up to a limit and only until there is a leader.
+func TestElectionTimeoutFollowsTheDisk(t *testing.T) {
+	const timeout, fast = 250 * time.Millisecond, 5 * time.Millisecond
+	for _, c := range []struct {
+		name   string
+		terms  int
+		writes [3]time.Duration // in each term
+		want   time.Duration
+	}{
+		{"a split vote", 2, [3]time.Duration{fast, fast, fast}, timeout},
+		{"one pause", 1, [3]time.Duration{fast, fast, time.Minute}, timeout},
+		{"a slow disk", 1, [3]time.Duration{160 * time.Millisecond, 160 * time.Millisecond, 160 * time.Millisecond}, 1280 * time.Millisecond},
+		{"a very slow disk", 1, [3]time.Duration{time.Minute, time.Minute, time.Minute}, maxElection},
+		{"four failed terms", 4, [3]time.Duration{fast, fast, fast}, 4 * timeout},
+		{"a hundred failed terms", 100, [3]time.Duration{fast, fast, fast}, maxElection},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				_, transport := raft.NewInmemTransport("n1")
+				r := startVoter(t, transport, timeout, hclog.NewNullLogger())
+				p := &pace{timeout: timeout}
+				p.start(r, "n1")
+				for range c.terms {
+					for i, took := range c.writes {
+						p.wrote(time.Now().Add(-took), i == 0)
+					}
+				}
+				if got := r.ReloadableConfig(); got.ElectionTimeout != c.want || got.HeartbeatTimeout != c.want {
+					t.Errorf("during the election, the configuration is %+v; want timeouts of %v", got, c.want)
+				}
+
+				_, leader := raft.NewInmemTransport("n2")
+				leader.Connect("n1", transport)
+				header := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte("n2"), Addr: []byte("n2")}
+				if err := leader.AppendEntries("n1", "n1", &raft.AppendEntriesRequest{RPCHeader: header, Term: 2}, new(raft.AppendEntriesResponse)); err != nil {
+					t.Fatal(err)
+				}
+				if got := r.ReloadableConfig().HeartbeatTimeout; got != timeout {
+					t.Errorf("with a leader, the heartbeat timeout is %v; want %v", got, timeout)
+				}
+			})
+		})
+	}
+}
