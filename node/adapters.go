@@ -151,7 +151,7 @@ func (n membersNode) MembersChanged() { n.publishing.MembersChanged() }
 
 func (n membersNode) Serves() bool { return n.broker.Unready() == "" }
 
-func (n membersNode) ProblemOf(member string) string { return n.problemOf(member) }
+func (n membersNode) ProblemOf(member string) string { return n.reportOf(member).Problem }
 
 func (n membersNode) Unrouted() bool { return n.unrouted() }
 
@@ -170,11 +170,4 @@ func (n membersNode) RoutesAddress() string {
 		host, _, _ = net.SplitHostPort(string(n.consensus.Address()))
 	}
 	return net.JoinHostPort(host, port)
-}
-
-// routeTo reports whether the NATS server has a route to another node's server, or needs none. Without a route,
-// this node's clients get no replies while the other node is the leader.
-func (n *Node) routeTo(id string) bool {
-	routes := n.broker.Routes()
-	return routes == nil || n.unrouted() || routes[id] != 0
 }

@@ -122,7 +122,7 @@ func (n *Node) healthFacts(term uint64) health.Facts {
 		Writing:     disk.Writing,
 		LastWrite:   disk.LastWrite,
 		SlowVotes:   n.consensus.DiskSlowsElection(),
-		Replicated:  disk.Writing > 0 && n.consensus.StoredByOthers(term, disk.Index),
+		StoredBy:    func(follower string) bool { return n.consensus.StoredBy(follower, term, disk.Index) },
 		NATS:        n.natsProblem(),
 		Unpublished: n.publishingProblem(),
 		RouteTo: func(leader string) bool {
@@ -163,15 +163,26 @@ func (n *Node) report() health.Report {
 	return r
 }
 
-// problemOf returns the problem that a member has reported, or "".
-func (n *Node) problemOf(member string) string {
+// reportOf returns the latest report of a member, which is zero if it has sent none.
+func (n *Node) reportOf(member string) health.Report {
 	if member == n.config.ID {
-		return n.verdict().Problem
+		return n.verdict().Report
 	}
 	for _, p := range n.health.survey.Peers() {
 		if p.ID == member {
-			return p.Problem
+			return p.Report
 		}
+	}
+	return health.Report{}
+}
+
+// unfitToLead returns why this node's clients would get no replies if another member were the leader, or "".
+func (n *Node) unfitToLead(member string) string {
+	switch routes := n.broker.Routes(); {
+	case routes != nil && !n.unrouted() && routes[member] == 0:
+		return "the NATS server of " + member + " has no route to this one"
+	case n.reportOf(member).NoNATS && !n.verdict().NoNATS:
+		return member + " cannot use its NATS server"
 	}
 	return ""
 }

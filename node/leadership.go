@@ -97,7 +97,10 @@ func (n *Node) beginTerm(ctx context.Context) *leaderTerm {
 	}
 	go func() {
 		defer close(t.done)
+		var wg sync.WaitGroup
+		defer wg.Wait()
 		defer cancel()
+		wg.Go(func() { t.transferIfUnfit(ctx) }) // also if run cannot start the service, which needs NATS
 		for ctx.Err() == nil {
 			if err := t.run(ctx); err != nil && ctx.Err() == nil {
 				n.log.Error("cannot serve as the leader; retrying", "term", t.term, "error", err)
@@ -188,7 +191,6 @@ func (t *leaderTerm) run(ctx context.Context) error {
 	// Run fails only if it was stopped or its connection was closed, and a closed connection stops the node.
 	wg.Go(func() { t.publisher.Run(running) })
 	wg.Go(func() { t.expire(ctx) })
-	wg.Go(func() { t.transferIfUnfit(ctx) })
 	n.leadership.set(t)
 	if t.bootstrapped {
 		n.log.Info("bootstrapped a new cluster", "cluster", cluster.ID, "data", n.config.DataDir)
@@ -249,7 +251,9 @@ func (t *leaderTerm) transferIfUnfit(ctx context.Context) {
 			continue
 		}
 		n.log.Warn("this leader cannot serve clients, so it is transferring leadership", "leader", v.Successor, "reason", v.Problem)
-		t.handOverTime()
+		if serving, _ := n.currentTerm(); serving == t { // until then its clock may not be set
+			t.handOverTime()
+		}
 		if err := n.consensus.TransferLeadership(ctx, v.Successor); err != nil && ctx.Err() == nil {
 			n.log.Warn("leadership transfer failed; retrying", "error", err)
 		}

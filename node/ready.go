@@ -35,7 +35,7 @@ func (n *Node) unready() string {
 		return errs.Text(ErrRemoved)
 	case n.Err() != nil:
 		return "the node shut down after a failure: " + errs.Text(n.Err())
-	case verdict.Disk: // the cause of whatever else is wrong
+	case verdict.Disk && verdict.Withdraw: // the cause of whatever else is wrong
 		return verdict.Problem
 	case waiting != nil:
 		return *waiting
@@ -63,8 +63,10 @@ func (n *Node) unready() string {
 		return n.broker.Unready()
 	case !n.unrouted() && n.missingRoute(leader):
 		return health.NoRoute
+	case verdict.Withdraw:
+		return cmp.Or(n.publishingProblem(), verdict.Problem)
 	}
-	return cmp.Or(n.publishingProblem(), verdict.Problem)
+	return n.publishingProblem()
 }
 
 // publishingProblem returns why the events that this node publishes as the leader may reach nobody, or "".

@@ -160,7 +160,7 @@ func (n *Node) openStores() (err error) {
 		SnapshotStall:   c.tuning.SnapshotStall,
 		KeepDeadLeader:  c.tuning.KeepDeadLeader,
 		Via:             c.tuning.Via,
-		RouteTo:         n.routeTo,
+		Unfit:           n.unfitToLead,
 		Auth:            n.newPeerAuth(),
 		Logger:          c.Logger,
 	})

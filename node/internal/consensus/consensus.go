@@ -53,11 +53,11 @@ type Options struct {
 	// KeepDeadLeader makes the node wait for the election timeout even if the leader's process has exited. It is for
 	// tests that simulate a leader.
 	KeepDeadLeader bool
-	// RouteTo reports whether this node's clients would get replies if node id were the leader. Such nodes are
+	// Unfit returns why this node's clients would get no replies if node id were the leader, or "". Other nodes are
 	// preferred as the next leader. If it is nil, all nodes qualify.
-	RouteTo func(id string) bool
-	Auth    *transport.PeerAuth
-	Logger  *slog.Logger
+	Unfit  func(id string) string
+	Auth   *transport.PeerAuth
+	Logger *slog.Logger
 }
 
 // Participant is this node's Raft instance, with its store and transport.
@@ -367,10 +367,26 @@ func (p *Participant) Leader() string {
 	_, id := p.Raft.LeaderWithID()
 	// A candidate has no leader, but Raft may still report the previous one if its last heartbeat raced with a
 	// leadership transfer to this node.
-	if p.Raft.State() == raft.Candidate || id == p.self() && p.resigned.covers(p.Raft.CurrentTerm()) {
+	if p.Raft.State() == raft.Candidate || id == p.self() && p.resigned.covers(p.Raft.CurrentTerm()) || p.isSilent(id) {
 		return ""
 	}
 	return string(id)
+}
+
+// isSilent reports whether Raft would have forgotten the leader by now, if its main loop were not waiting for the disk.
+// Heartbeats bypass that loop.
+func (p *Participant) isSilent(leader raft.ServerID) bool {
+	limit := 2 * p.options.ElectionTimeout
+	switch {
+	case p.Store.Activity().Writing <= limit:
+		return false
+	case leader != p.self():
+		return time.Since(p.Raft.LastContact()) > limit
+	}
+	return !p.majority(func(id raft.ServerID) bool {
+		k, ok := p.Heartbeats.Of(id, p.Raft.CurrentTerm())
+		return ok && time.Since(k.Heard) <= limit
+	})
 }
 
 // LeadsIn reports whether this node is currently the leader in term.

@@ -21,9 +21,13 @@ type leaseGrace struct {
 	hclog.Logger
 	overloaded func() bool
 	hasQuorum  func(without raft.ServerID) bool // whether enough other voters have responded recently
+	majority   func(has func(raft.ServerID) bool) bool
 	responses  *Heartbeats
 	limit      time.Duration
-	gaveUp     time.Time // when a pause last reached the limit; used only by Raft's main goroutine
+
+	// Used only by Raft's main goroutine.
+	gaveUp time.Time                   // when a pause last reached the limit
+	down   map[raft.ServerID]time.Time // when Raft last found that a voter had been silent for three leases
 }
 
 // withLeaseGrace returns the logger for Raft's configuration. started returns nil until Raft has been created.
@@ -36,21 +40,39 @@ func (p *Participant) withLeaseGrace(logger hclog.Logger, started func() *raft.R
 		})
 	}
 	return &leaseGrace{
-		Logger: logger, overloaded: isOverloaded, hasQuorum: hasQuorum, responses: p.Heartbeats, limit: 2 * p.options.ElectionTimeout,
+		Logger: logger, overloaded: isOverloaded, hasQuorum: hasQuorum, majority: p.majority,
+		responses: p.Heartbeats, limit: 2 * p.options.ElectionTimeout, down: make(map[raft.ServerID]time.Time),
 	}
 }
 
-// Warn implements [hclog.Logger]. Raft warns only during the first three leases without a response, so a voter that stays
-// down causes no further pauses.
+// lateVoterIn returns the voter that a line of Raft's log reports as late.
+//
+// WORKAROUND(hashicorp/raft): Raft has no other hook in its lease check. TestOverloadedLeaderKeepsItsLease pins the line.
+func lateVoterIn(msg string, args []any) (id raft.ServerID, ok bool) {
+	if msg == lateVoter && len(args) >= 2 {
+		id, ok = args[1].(raft.ServerID)
+	}
+	return id, ok
+}
+
+// Debug implements [hclog.Logger]. Raft logs a late voter at this level after three leases without a response.
+func (g *leaseGrace) Debug(msg string, args ...any) {
+	g.Logger.Debug(msg, args...)
+	if id, ok := lateVoterIn(msg, args); ok {
+		g.down[id] = time.Now()
+	}
+}
+
+// Warn implements [hclog.Logger].
 func (g *leaseGrace) Warn(msg string, args ...any) {
 	g.Logger.Warn(msg, args...)
-	if msg != lateVoter || len(args) < 2 {
+	late, ok := lateVoterIn(msg, args)
+	if !ok || time.Since(g.gaveUp) < g.limit { // otherwise a partitioned leader would pause once for each voter
 		return
 	}
-	if time.Since(g.gaveUp) < g.limit {
-		return // otherwise a partitioned leader would pause once for each voter
-	}
-	if late, ok := args[1].(raft.ServerID); ok && !g.hasQuorum(late) && g.overloaded() {
+	// Raft has already counted the late voter as missing. If too many others are down, a pause only delays the election.
+	mayRespond := func(id raft.ServerID) bool { return id != late && time.Since(g.down[id]) > g.limit }
+	if !g.hasQuorum(late) && g.majority(mayRespond) && g.overloaded() {
 		g.awaitQuorum(late)
 	}
 }

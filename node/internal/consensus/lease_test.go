@@ -53,11 +53,13 @@ func TestOverloadedLeaderKeepsItsLease(t *testing.T) {
 		name       string
 		overloaded bool
 		delay      time.Duration
+		voterDown  bool
 		stepsDown  bool
 	}{
-		{"overloaded", true, 2 * timeout, false},
-		{"idle", false, 2 * timeout, true},
-		{"overloaded and partitioned", true, 10 * timeout, true},
+		{"overloaded", true, 2 * timeout, false, false},
+		{"idle", false, 2 * timeout, false, true},
+		{"overloaded and partitioned", true, 10 * timeout, false, true},
+		{"overloaded, with a voter down", true, 2 * timeout, true, true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -77,9 +79,15 @@ func TestOverloadedLeaderKeepsItsLease(t *testing.T) {
 				<-p.Raft.LeaderCh()
 				time.Sleep(timeout)
 
+				observed := 3*timeout + timeout/10 // a lease and one pause, however many voters are late
+				if c.voterDown {
+					responses.Disconnect("n3")
+					time.Sleep(4 * timeout)
+					observed = timeout + timeout/10 // no pause
+				}
 				responses.holdFor(c.delay)
-				defer time.Sleep(c.delay)          // until the held responses have arrived
-				time.Sleep(3*timeout + timeout/10) // a lease and one pause, however many voters are late
+				defer time.Sleep(c.delay) // until the held responses have arrived
+				time.Sleep(observed)
 				if stepped := len(p.Raft.LeaderCh()) > 0; stepped != c.stepsDown {
 					t.Errorf("with responses %v late, the leader stepped down: %v, want %v", c.delay, stepped, c.stepsDown)
 				}

@@ -19,11 +19,8 @@ func (r *resignation) covers(term uint64) bool { return term != 0 && term <= r.t
 // leader. Raft itself steps down when its lease expires, or when the disk responds again if that is later.
 func (p *Participant) Resign(term uint64) { p.resigned.term.Store(term) }
 
-// StoredByOthers reports whether the other voters that have stored this leader's entries up to index form a quorum. An
-// entry that the leader must store before it sends it, such as a membership change, is not expected of them.
-func (p *Participant) StoredByOthers(term, index uint64) bool {
-	index = min(index, p.Raft.LastIndex())
-	return p.LeadsIn(term) && Majority(p.Configuration(), func(id raft.ServerID) bool {
-		return id != p.self() && p.Heartbeats.storedBy(id, term) >= index
-	})
+// StoredBy reports whether a follower has stored this leader's entries up to index. An entry that the leader must store
+// before it sends it, such as a membership change, is not expected of it.
+func (p *Participant) StoredBy(follower string, term, index uint64) bool {
+	return p.LeadsIn(term) && p.Heartbeats.storedBy(raft.ServerID(follower), term) >= min(index, p.Raft.LastIndex())
 }

@@ -69,9 +69,9 @@ func (p *Participant) successor(ctx context.Context, to string, term, last uint6
 		voters := slices.DeleteFunc(slices.Clone(p.Configuration()), func(s raft.Server) bool {
 			return s.Suffrage != raft.Voter || s.ID == p.self() || to != "" && string(s.ID) != to || !p.IsResponsive(s.ID, term)
 		})
-		routed := slices.DeleteFunc(slices.Clone(voters), func(s raft.Server) bool { return !p.RouteTo(string(s.ID)) })
-		if len(routed) > 0 {
-			voters = routed
+		fit := slices.DeleteFunc(slices.Clone(voters), func(s raft.Server) bool { return p.Unfit(string(s.ID)) != "" })
+		if len(fit) > 0 {
+			voters = fit
 		}
 		i := slices.IndexFunc(voters, func(s raft.Server) bool { return p.Heartbeats.storedBy(s.ID, term) >= last })
 		if i >= 0 && p.Raft.CommitIndex() >= last {
@@ -88,9 +88,12 @@ func (p *Participant) successor(ctx context.Context, to string, term, last uint6
 	}
 }
 
-// RouteTo reports whether this node's clients would get replies if node id were the leader; see Options.RouteTo.
-func (p *Participant) RouteTo(id string) bool {
-	return p.options.RouteTo == nil || p.options.RouteTo(id)
+// Unfit returns why this node's clients would get no replies if node id were the leader, or ""; see Options.Unfit.
+func (p *Participant) Unfit(id string) string {
+	if p.options.Unfit == nil {
+		return ""
+	}
+	return p.options.Unfit(id)
 }
 
 // handOver makes next start an election immediately, and waits until this node is no longer the leader in term.

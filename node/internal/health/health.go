@@ -34,16 +34,16 @@ const (
 // Facts is what a node observes about itself at one moment.
 type Facts struct {
 	Active    bool   // it has recovered its state, and has not been removed, failed or started to close
-	Leader    string // empty if it knows none
+	Leader    string // empty if it knows none, or no longer hears from it
 	Voters    int
 	Revision  uint64    // applied by this node
 	Published uint64    // by the leader, as far as this node knows
 	Confirmed time.Time // start of the last successful check that this node has every acknowledged write
 
-	Writing    time.Duration // how long the disk write in progress has taken; 0 if there is none
-	SlowVotes  bool          // the disk makes the election in progress longer than the election timeout
-	LastWrite  time.Duration // how long the previous one took
-	Replicated bool          // this node is the leader, and the others have committed that write's entries without it
+	Writing   time.Duration          // how long the disk write in progress has taken; 0 if there is none
+	LastWrite time.Duration          // how long the previous one took
+	StoredBy  func(node string) bool // whether a follower of this node has stored the entries of the write in progress
+	SlowVotes bool                   // the disk makes the election in progress longer than the election timeout
 
 	NATS         string                 // why the node's own NATS connections do not work; empty if they do
 	Unpublished  string                 // why the events of this leader reach nobody; every leader may share that fault
@@ -64,7 +64,10 @@ type Report struct {
 	FastDisk bool `json:"fast_disk,omitempty"` // its recent disk writes were far from slow
 	CutOff   bool `json:"cut_off,omitempty"`   // it hears from Leader, but its own requests to it go unanswered
 
-	SlowVotes bool `json:"slow_votes,omitempty"` // see Facts
+	// Release 0.6 omits the rest.
+	FastQuorum bool `json:"fast_quorum,omitempty"` // without Leader, it reaches enough voters with fast disks for a quorum
+	NoNATS     bool `json:"no_nats,omitempty"`     // its connections to external NATS have not worked for a while
+	SlowVotes  bool `json:"slow_votes,omitempty"`  // see Facts
 }
 
 // Verdict is a node's condition, and what it should do about it.
@@ -78,6 +81,7 @@ type Verdict struct {
 	Troubled   bool // something may be wrong, so fresh reports are worth their cost
 
 	// The node steps aside in these ways, and only if another node can do better.
+	Withdraw        bool   // fail the readiness check with Problem; only a disk fault depends on the other nodes
 	MoveWatches     bool   // end HTTP watches
 	MoveNATSClients bool   // disconnect NATS clients
 	RejectRequests  bool   // fail HTTP requests that need the leader
@@ -94,7 +98,7 @@ type Monitor struct {
 	leader      string // the last one known
 	leaderSince time.Time
 
-	leaderless, unrouted, disconnected, unpublished, unfit timer
+	leaderless, unrouted, disconnected, unpublished, unfit, stalled timer
 
 	slowWrite, stalledWrite time.Time // when a write was last seen to take half the tolerance, and all of it
 
@@ -138,8 +142,6 @@ func (m *Monitor) Judge(now time.Time, f Facts, peers []Peer) (v Verdict) {
 	unpublished := m.unpublished.run(now, f.Unpublished != "") > m.tolerance
 
 	switch {
-	case hung, slow && v.Stale:
-		v.Disk, v.Problem = true, fmt.Sprintf("this node's disk is slow or hangs: a write to the Raft log takes more than %v; check the disk", m.tolerance)
 	case v.Stale:
 		v.Problem = m.missed
 	case v.CutOff:
@@ -151,9 +153,14 @@ func (m *Monitor) Judge(now time.Time, f Facts, peers []Peer) (v Verdict) {
 	case unpublished:
 		v.Problem = f.Unpublished
 	}
-	v.Leader, v.Revision, v.Leaderless, v.SlowVotes = f.Leader, f.Revision, leaderless, f.SlowVotes
+	// A node that is current serves reads without its disk, and a load balancer needs it if all disks have stalled.
+	v.Withdraw = v.Problem != "" || hung && serving.Serving
+	if v.Disk = hung || slow && v.Stale; v.Disk { // the cause of whatever else is wrong
+		v.Problem = fmt.Sprintf("this node's disk is slow or hangs: a write to the Raft log takes more than %v; check the disk", m.tolerance)
+	}
+	v.Leader, v.Revision, v.Leaderless, v.SlowVotes, v.NoNATS = f.Leader, f.Revision, leaderless, f.SlowVotes, disconnected
 	v.Serving = f.Active && v.Problem == "" && f.Leader != "" && routed && f.NATS == ""
-	v.CanLead = f.Active && !slow && !v.Stale && f.RoutedQuorum && f.NATS == ""
+	v.CanLead = f.Active && !slow && f.Writing <= m.tolerance/2 && !v.Stale && f.RoutedQuorum && f.NATS == ""
 	v.Troubled = !v.Serving || f.Writing > m.tolerance/2
 
 	if serving.Serving {
@@ -162,7 +169,8 @@ func (m *Monitor) Judge(now time.Time, f Facts, peers []Peer) (v Verdict) {
 		// A route may be about to reconnect, unless Raft has lost the leader as well.
 		v.MoveNATSClients = (unrouted || leaderless) && serving.Leader != m.self && !f.RouteTo(serving.Leader)
 	}
-	m.judgeLeadership(now, f, peers, hung, !routed || f.NATS != "", &v)
+	m.judgeResignation(now, f, peers, hung, slow, &v)
+	m.judgeTransfer(now, f, peers, !routed || f.NATS != "", &v)
 	return v
 }
 
@@ -202,21 +210,31 @@ func (m *Monitor) isRouted(f Facts, serving Peer) bool {
 	return !m.unrouted.running() // nothing new is known during an election
 }
 
-// judgeLeadership decides whether a leader gives up its office. unfit means that it cannot serve over NATS.
-func (m *Monitor) judgeLeadership(now time.Time, f Facts, peers []Peer, hung, unfit bool, v *Verdict) {
-	leads := f.Leader == m.self
-	isQuorum := func(has func(Peer) bool) bool {
-		return len(slices.DeleteFunc(slices.Clone(peers), func(p Peer) bool { return !p.Voter || !has(p) })) > f.Voters/2
-	}
-	// If all disks are slow, the next leader would be no better, and an election needs several more writes.
-	v.Resign = leads && hung && f.Replicated && isQuorum(func(p Peer) bool { return p.FastDisk })
+// judgeResignation decides whether a leader resigns because of its disk. It does so only if a quorum with fast disks can
+// replace it. Otherwise the next leader would be no better, or there would be none, and reads would stop as well.
+func (m *Monitor) judgeResignation(now time.Time, f Facts, peers []Peer, hung, slow bool, v *Verdict) {
+	v.FastQuorum = v.FastDisk && 1+voters(peers, func(p Peer) bool { return p.FastDisk && p.ID != f.Leader }) > f.Voters/2
 
+	// A leader that has lost links relies on a follower's view of the others, once that can reflect the same write.
+	secondHand := m.stalled.run(now, slow) > calmInterval
+	if f.Leader != m.self || !hung {
+		return
+	}
+	proven := func(p Peer) bool { return p.FastDisk && f.StoredBy(p.ID) }
+	v.Resign = voters(peers, proven) > f.Voters/2 ||
+		secondHand && voters(peers, func(p Peer) bool { return proven(p) && p.FastQuorum && p.Leader == m.self }) > 0
+}
+
+// judgeTransfer decides whether a leader transfers leadership. unfit means that it cannot serve over NATS.
+func (m *Monitor) judgeTransfer(now time.Time, f Facts, peers []Peer, unfit bool, v *Verdict) {
+	leads := f.Leader == m.self
 	// The successor must be fit for the whole time. After NATS has restarted, it may just be the first to reconnect.
 	successor := find(peers, func(p Peer) bool { return p.Voter && p.CanLead })
 	replaceable := m.unfit.run(now, leads && unfit && successor.CanLead) > m.tolerance
-	unreachable := leads && isQuorum(func(p Peer) bool { return p.CutOff && p.Leader == m.self })
+	unreachable := leads && voters(peers, func(p Peer) bool { return p.CutOff && p.Leader == m.self }) > f.Voters/2
 	if unreachable && v.Problem == "" {
-		v.Problem, v.Serving = "the other nodes cannot reach this node's Raft port; check its firewall and --raft-advertise", false
+		v.Problem = "the other nodes cannot reach this node's Raft port; check its firewall and --raft-advertise"
+		v.Serving, v.Withdraw = false, true
 	}
 	if replaceable || unreachable {
 		v.Successor = successor.ID
@@ -247,6 +265,16 @@ func find(peers []Peer, matches func(Peer) bool) Peer {
 		return peers[i]
 	}
 	return Peer{}
+}
+
+// voters counts the voters among the peers that match.
+func voters(peers []Peer, matches func(Peer) bool) (count int) {
+	for _, p := range peers {
+		if p.Voter && matches(p) {
+			count++
+		}
+	}
+	return count
 }
 
 // timer measures how long a condition has held without interruption.

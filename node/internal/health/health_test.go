@@ -16,6 +16,7 @@ type scene struct {
 	Facts
 	n2, n3   Peer
 	unrouted map[string]bool
+	stored   map[string]bool // the followers that have the write in progress
 	monitor  *Monitor
 	now      time.Time
 }
@@ -23,7 +24,8 @@ type scene struct {
 func newScene(leader string) *scene {
 	s := &scene{monitor: NewMonitor("n1", electionTimeout), now: time.Now(), unrouted: make(map[string]bool)}
 	s.Facts = Facts{Active: true, Leader: leader, Voters: 3, RoutedQuorum: true, RouteTo: func(id string) bool { return !s.unrouted[id] }}
-	well := Report{Leader: leader, Serving: true, CanLead: true, FastDisk: true}
+	s.StoredBy = func(id string) bool { return s.stored[id] }
+	well := Report{Leader: leader, Serving: true, CanLead: true, FastDisk: true, FastQuorum: true}
 	s.n2, s.n3 = Peer{ID: "n2", Voter: true, Report: well}, Peer{ID: "n3", Voter: true, Report: well}
 	s.run(5*time.Second, nil)
 	return s
@@ -62,7 +64,7 @@ func actions(v Verdict) string {
 // It decides early enough to leave half of the five seconds for an election and for clients to move.
 func TestVerdicts(t *testing.T) {
 	t.Parallel()
-	hang := func(s *scene) { s.Writing += tick; s.Replicated = true }
+	hang := func(s *scene) { s.Writing += tick; s.stored = map[string]bool{"n2": true, "n3": true} }
 	for _, c := range []struct {
 		name, leader     string
 		step             func(*scene) // before each tick
@@ -173,6 +175,48 @@ func TestNATSRestartCausesNoTransfer(t *testing.T) {
 	for _, v := range s.run(time.Second, nil) {
 		if v.Successor != "" {
 			t.Fatalf("successor = %q; want none", v.Successor)
+		}
+	}
+}
+
+// TestHungLeaderWithALostLink: the leader reaches only n2, so it resigns if n2 reports that it has a quorum without the
+// leader. If n3 is down instead, nobody could take over, and the leader keeps serving reads.
+func TestHungLeaderWithALostLink(t *testing.T) {
+	t.Parallel()
+	for _, reachesN3 := range []bool{true, false} {
+		s := newScene("n1")
+		s.n3.Report, s.n2.FastQuorum, s.stored = Report{}, reachesN3, map[string]bool{"n2": true}
+		verdicts := s.run(time.Minute, func() { s.Writing += tick })
+		for i, v := range verdicts {
+			at := time.Duration(i+1) * tick
+			if early, late := at <= minTolerance+calmInterval, at >= 3*time.Second; v.Resign && (early || !reachesN3) || !v.Resign && late && reachesN3 {
+				t.Fatalf("n2 reaches n3: %v; after %v, Resign = %v", reachesN3, at, v.Resign)
+			}
+		}
+	}
+}
+
+// TestFastQuorumExcludesTheLeader: a follower vouches only for a quorum that could elect another leader.
+func TestFastQuorumExcludesTheLeader(t *testing.T) {
+	t.Parallel()
+	s := newScene("n2")
+	if v := s.run(tick, nil)[0]; !v.FastQuorum {
+		t.Errorf("with n3 healthy, the verdict is %+v; want FastQuorum", v)
+	}
+	s.n3.FastDisk = false
+	if v := s.run(tick, nil)[0]; v.FastQuorum {
+		t.Errorf("with only the leader's disk fast, the verdict is %+v; want no FastQuorum", v)
+	}
+}
+
+// TestWithdrawsForItsDiskOnlyIfAnotherNodeServes: the node reports its disk in either case.
+func TestWithdrawsForItsDiskOnlyIfAnotherNodeServes(t *testing.T) {
+	t.Parallel()
+	for _, serving := range []bool{true, false} {
+		s := newScene("n2")
+		s.n2.Serving, s.n3.Serving, s.Writing = false, serving, time.Minute
+		if v := s.run(tick, nil)[0]; !v.Disk || v.Withdraw != serving {
+			t.Errorf("another node serves: %v; the verdict is %+v", serving, v)
 		}
 	}
 }

@@ -183,8 +183,8 @@ func (m *Members) Transfer(ctx context.Context, id string) error {
 			if err := m.checkResponsive(ctx, lead, id); err != nil {
 				return err
 			}
-			if !m.Consensus.RouteTo(id) {
-				return fmt.Errorf("%w: clients here would get no replies, because the NATS server of %s has no route to this one; the log of %[2]s shows why", errs.ErrNoTransfer, id)
+			if why := m.Consensus.Unfit(id); why != "" {
+				return fmt.Errorf("%w: clients here would get no replies, because %s; the log of %s shows why", errs.ErrNoTransfer, why, id)
 			}
 		} else if !m.Consensus.HasOtherVoter() {
 			return fmt.Errorf("%w: no other node can become the leader", errs.ErrLastVoter)
