@@ -485,6 +485,7 @@ func (c *Config) brokerOptions(log *slog.Logger, failed func(error)) broker.Opti
 	return broker.Options{
 		ID:       c.ID,
 		Subjects: c.Subjects,
+		Silence:  2 * c.ElectionTimeout,
 		Embedded: broker.Embedded{
 			Listen:          c.NATS,
 			Routes:          c.Routes,

@@ -9,6 +9,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/watchcast/watchcast/internal/natslink"
 	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/node/internal/consensus"
@@ -20,7 +21,7 @@ import (
 
 const (
 	healthPoll   = 200 * time.Millisecond
-	natsPing     = 600 * time.Millisecond // between two pings to external NATS
+	natsCheck    = 600 * time.Millisecond // between two checks of the connections to external NATS
 	pendingLines = 16
 )
 
@@ -30,7 +31,6 @@ type condition struct {
 	survey    *health.Survey
 	verdict   atomic.Pointer[health.Verdict]
 	confirmed atomic.Pointer[time.Time] // see [health.Facts]
-	pinged    atomic.Pointer[time.Time] // since when external NATS owes a reply to a ping; nil if it does not
 	natsError atomic.Pointer[string]    // why external NATS rejects the node; nil or empty if it does not
 	requests  atomic.Pointer[admission]
 	lines     chan func() // log calls; see logLater
@@ -74,7 +74,7 @@ func (n *Node) startHealth() {
 	n.life.Spawn("health", n.followHealth)
 	n.life.Spawn("freshness", n.confirmFreshness)
 	if n.broker.Server == nil {
-		n.life.Spawn("NATS pings", n.pingNATS)
+		n.life.Spawn("NATS checks", n.checkNATS)
 	}
 }
 
@@ -236,29 +236,22 @@ func (n *Node) confirmFreshness(ctx context.Context) {
 	}
 }
 
-// pingNATS checks the connections to external NATS. Their own pings take much longer to detect a silent server, because a
-// false alarm there costs a reconnect. Any call may block here, while nats.go writes to such a server or dials it.
-func (n *Node) pingNATS(ctx context.Context) {
-	for lifecycle.Tick(ctx, natsPing) {
-		n.health.pinged.CompareAndSwap(nil, new(time.Now()))
-		why := n.broker.Unready()
-		n.health.natsError.Store(&why)
-		attempt, cancel := context.WithTimeout(ctx, health.Tolerance(n.config.ElectionTimeout))
-		if why != "" || n.broker.Service.FlushWithContext(attempt) == nil {
-			n.health.pinged.Store(nil)
-		}
-		cancel()
+// checkNATS tracks the state of the connections to external NATS. That may block, while nats.go writes to a silent server
+// or dials it.
+func (n *Node) checkNATS(ctx context.Context) {
+	for lifecycle.Tick(ctx, natsCheck) {
+		n.health.natsError.Store(new(n.broker.Unready()))
 	}
 }
 
 // natsProblem returns why the node's connections to external NATS do not work, or "". An embedded server never rejects
 // its own node.
 func (n *Node) natsProblem() string {
-	if since := n.health.pinged.Load(); since != nil && time.Since(*since) > health.Tolerance(n.config.ElectionTimeout)/2 {
-		return "the NATS server at " + n.NATSURL() + " does not respond; check that server, and this node's link to it"
-	}
-	if why := n.health.natsError.Load(); why != nil {
+	if why := n.health.natsError.Load(); why != nil && *why != "" {
 		return *why
+	}
+	if natslink.Of(n.broker.Service).Silence() > health.Tolerance(n.config.ElectionTimeout)/2 {
+		return "the NATS server at " + n.NATSURL() + " does not respond; check that server, and this node's link to it"
 	}
 	return ""
 }

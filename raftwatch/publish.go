@@ -18,6 +18,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/natslink"
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/nats/publisher"
 	"github.com/watchcast/watchcast/nats/service"
@@ -139,7 +140,16 @@ func (m *Machine) publish(ctx context.Context, r *raft.Raft, url string, o Publi
 	if err := p.connect(url); err != nil {
 		return err
 	}
-	defer p.disconnect()
+	var monitors sync.WaitGroup
+	defer monitors.Wait()
+	defer p.disconnect() // first, because it releases a monitor that waits for its connection
+	connected, stop := context.WithCancel(context.WithoutCancel(ctx))
+	defer stop()
+	for _, conn := range []*nats.Conn{p.service, p.publisher} {
+		if conn.Opts.InProcessServer == nil {
+			monitors.Go(func() { natslink.Of(conn).Monitor(connected, conn, natslink.DefaultLimit, p.logger) })
+		}
+	}
 	return p.follow(ctx)
 }
 
@@ -267,6 +277,7 @@ func (p *publishing) dial(url, name string, custom, required []nats.Option) (*na
 	if dialer != nil {
 		options = append(options, nats.SetCustomDialer(protocol.FailStopDialer{Dialer: dialer}))
 	}
+	options = append(options, natslink.Wrap())
 	conn, err := nats.Connect(url, options...)
 	if err != nil && !isLoginOrTLSError(err) {
 		p.logger.Warn("cannot connect to NATS yet; retrying", "connection", name, "error", err)

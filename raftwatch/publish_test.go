@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"net"
 	"os"
 	"path/filepath"
 	"slices"
@@ -322,6 +323,30 @@ func TestPublishSurvivesNATSRestart(t *testing.T) {
 	c.apply("c=1")
 	m.equals(c.leader())
 	c.waitForBeacons()
+}
+
+// TestPublishLeavesASilentNATSServer: both connections move to the other server, and events arrive again.
+func TestPublishLeavesASilentNATSServer(t *testing.T) {
+	t.Parallel()
+	broker, _ := natstest.StartBroker(t)
+	first, second := faultnet.NewLink(t, broker.Addr().String()), faultnet.NewLink(t, broker.Addr().String())
+	c := newCluster(t, 1, broker.ClientURL())
+	n := c.nodes[0]
+	n.url, n.options.Conn = first.URL()+","+second.URL(), []natsgo.Option{natsgo.DontRandomize()}
+	moves := make(chan error, 16)
+	n.options.Conn = append(n.options.Conn, natsgo.DisconnectErrHandler(func(_ *natsgo.Conn, err error) { moves <- err }))
+	c.start()
+	c.apply("a=1")
+	m := c.mirror()
+	m.equals(n)
+	first.Hold(true, true)
+	for range 2 { // nats.go takes several times as long, and reports a stale connection
+		if err := natstest.Receive(t, c.ctx, "a connection leaves", moves); !errors.Is(err, net.ErrClosed) {
+			t.Errorf("a connection ended with %v; want its socket closed for silence", err)
+		}
+	}
+	c.apply("b=1")
+	m.equals(n)
 }
 
 // TestStopWithoutNATSServer: if everything was published, Publish returns immediately, even without a NATS server.

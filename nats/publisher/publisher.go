@@ -14,6 +14,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/natslink"
 	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
@@ -89,10 +90,14 @@ type Options struct {
 //   - abandons a NATS server within seconds if it accepts no data or does not reply to pings;
 //   - closes itself when a write fails ([protocol.FailStop]).
 //
+// They also keep it from reconnecting while events are being published, so that no event overtakes those that must be
+// republished. A later option that replaces the dialer leaves a narrow race in which one can.
+//
 // For a NATS server in the same process, add [protocol.InProcess].
 func ConnOptions() []nats.Option {
 	return []nats.Option{
 		protocol.FailStop(),
+		natslink.Wrap(),
 		nats.ReconnectBufSize(-1),
 		nats.MaxReconnects(-1),
 		nats.IgnoreAuthErrorAbort(), // the server may accept the credentials again later
@@ -110,6 +115,7 @@ func ConnOptions() []nats.Option {
 // event.
 type Publisher struct {
 	o            Options
+	link         *natslink.Link
 	pingTimeout  time.Duration // confirmTimeout, except in tests
 	beaconPeriod time.Duration // protocol.BeaconPeriod, except in tests
 	waitTimeout  time.Duration // MeetPatience, except in tests
@@ -172,6 +178,7 @@ func New(o Options) (*Publisher, error) {
 	}
 	p := &Publisher{
 		o:             o,
+		link:          natslink.Of(o.Conn),
 		began:         time.Now(),
 		nodesReached:  o.Lives == nil,
 		pingTimeout:   confirmTimeout,
@@ -237,6 +244,7 @@ func (p *Publisher) session(ctx context.Context, status <-chan nats.Status) erro
 	defer end(nil)
 	s := &session{
 		p:          p,
+		epoch:      p.link.Epoch(),
 		connection: p.o.Conn.Stats().Reconnects,
 		begun:      make(chan struct{}),
 		bundles:    make(map[string]*bundle),

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -19,6 +20,7 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/longtest"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -167,6 +169,39 @@ func TestPublisherContinuesAfterConfirmed(t *testing.T) {
 			}
 		})
 	}
+}
+
+// TestNoEventOvertakesAfterReconnect stops the publisher just before it sends an event, while its connection breaks with
+// two earlier ones unconfirmed. That event must not be the first on the next connection.
+func TestNoEventOvertakesAfterReconnect(t *testing.T) {
+	t.Parallel()
+	attempted := make(chan struct{}, 1)
+	b := newBridge(t, bridgeOptions{conn: []nats.Option{
+		nats.ReconnectHandler(func(*nats.Conn) { timing.Wake(attempted) }),
+		nats.ReconnectErrHandler(func(*nats.Conn, error) { timing.Wake(attempted) }),
+	}})
+	stopped, resume := make(chan struct{}), make(chan struct{})
+	stop := sync.OnceFunc(func() { close(stopped); <-resume })
+	b.publisher.o.Interest = func(subject string) bool {
+		if subject == "watch.key.4" {
+			stop()
+		}
+		return true
+	}
+	b.run().push(1)
+	b.waitConfirmed(1)
+	b.listener.overtaken = true
+	b.proxy.Stall(faultnet.ToServer)
+	b.push(2)
+	b.waitPublished()
+	b.push(1)
+	natstest.Receive(t, b.ctx, "the publisher has read the last event", stopped)
+	b.proxy.Cut()
+	b.proxy.Heal()
+	natstest.Receive(t, b.ctx, "the connection tries to reconnect", attempted)
+	close(resume)
+	b.listener.untilCovered(b.ctx, 4)
+	b.wantRevisions(b.listener.revisions(), 1, 4)
 }
 
 // TestPublisherManyCuts cuts the connection many times at any moment. Messages of an old

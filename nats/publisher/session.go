@@ -20,6 +20,7 @@ import (
 type session struct {
 	p          *Publisher
 	connection uint64        // the connection's reconnect count when the session started
+	epoch      uint64        // its [natslink.Link.Epoch] then
 	begun      chan struct{} // closed after the first beacon was published
 	dirty      chan struct{} // one slot: something was published since the last ping
 	beacons    chan struct{} // one slot: BeaconEvents events were published since the last beacon
@@ -72,13 +73,7 @@ func (s *session) publishEvents(ctx context.Context) error {
 			since, beacon = 0, seq
 		}
 		s.noteSent(events[len(events)-1].Revision)
-		s.bundling = p.bundling()
-		for _, e := range events {
-			if err := s.publish(e); err != nil {
-				return err
-			}
-		}
-		if err := s.publishBundles(); err != nil {
+		if err := s.publishInSession(events); err != nil {
 			return err
 		}
 		p.published.Store(cursor.Last())
@@ -94,6 +89,28 @@ func (s *session) publishEvents(ctx context.Context) error {
 			return context.Cause(ctx)
 		}
 	}
+}
+
+// publishInSession publishes events on the session's connection, and never on a later one. There they would overtake the
+// unconfirmed events that the next session republishes.
+func (s *session) publishInSession(events []*fanout.Event) (err error) {
+	if s.p.link == nil && !s.alive() { // this waits for a reconnect in progress
+		return errDisconnected
+	}
+	if !s.p.link.Hold(s.epoch, func() { err = s.publishAll(events) }) {
+		return errDisconnected
+	}
+	return err
+}
+
+func (s *session) publishAll(events []*fanout.Event) error {
+	s.bundling = s.p.bundling()
+	for _, e := range events {
+		if err := s.publish(e); err != nil {
+			return err
+		}
+	}
+	return s.publishBundles()
 }
 
 // waitForNodes delays the first event of the term until beacons have reached all running nodes, or until
@@ -345,7 +362,8 @@ func (s *session) ping(ctx context.Context) error {
 	// A server that rejects a message, for example for lack of permission, still replies to pings, but it reports
 	// the error first.
 	if err := conn.LastError(); err != nil {
-		if errors.Is(err, nats.ErrPermissionViolation) && strings.Contains(err.Error(), strconv.Quote(s.p.o.Subjects.Progress())) {
+		// WORKAROUND(nats.go): only the server's text specifies the subject.
+		if errors.Is(err, nats.ErrPermissionViolation) && strings.HasSuffix(err.Error(), "Publish to "+strconv.Quote(s.p.o.Subjects.Progress())) {
 			s.p.noProgress.Store(true)
 		}
 		return fmt.Errorf("nats: the NATS server rejects published messages: %w", err)

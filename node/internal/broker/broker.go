@@ -20,6 +20,7 @@ import (
 	natsgo "github.com/nats-io/nats.go"
 	"github.com/nats-io/nkeys"
 
+	"github.com/watchcast/watchcast/internal/natslink"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/nats/publisher"
@@ -49,6 +50,10 @@ type Options struct {
 	Embedded Embedded
 	External External // replaces Embedded if it has a URL
 	Logger   *slog.Logger
+
+	// Silence is how long an external server may be silent before the node tries another one, if that is longer than
+	// [natslink.DefaultLimit].
+	Silence time.Duration
 
 	// Failed is called when one of the node's connections is closed permanently, after an error from which
 	// nats.go does not reconnect.
@@ -127,6 +132,9 @@ func Start(ctx context.Context, o Options) (_ *Broker, err error) {
 		b.tasks.Go(func() { b.followFile(b.alive, file) })
 	}
 	b.tasks.Go(func() { b.retrySubscriptions(b.alive) })
+	for _, conn := range []*natsgo.Conn{b.Service, b.Publisher} {
+		b.tasks.Go(func() { natslink.Of(conn).Monitor(b.alive, conn, max(o.Silence, natslink.DefaultLimit), b.log) })
+	}
 	return b, nil
 }
 
@@ -160,7 +168,7 @@ func (b *Broker) Connect(user string, options ...natsgo.Option) (*natsgo.Conn, e
 		}),
 		natsgo.NoCallbacksAfterClientClose(),
 		natsgo.ClosedHandler(func(conn *natsgo.Conn) { b.closed(user, conn) }),
-	}, own, options)
+	}, own, options, []natsgo.Option{natslink.Wrap()})
 	begun := time.Now()
 	conn, err := natsgo.Connect(target, options...)
 	for err != nil && b.Server != nil && time.Since(begun) < startTimeout {

@@ -1,0 +1,113 @@
+// Package natslink works beneath the NATS connections of a node or of raftwatch, where nats.go has no hook. It keeps a
+// reconnect from interleaving with a publisher ([Link.Hold]), and it leaves a server that has gone silent
+// ([Link.Monitor]).
+package natslink
+
+import (
+	"errors"
+	"net"
+	"sync/atomic"
+
+	"github.com/nats-io/nats.go"
+)
+
+// Link is the dialer of one [nats.Conn]. A nil Link stands for a connection with another dialer, and guarantees nothing.
+type Link struct {
+	dialer   nats.CustomDialer
+	provider nats.InProcessConnProvider
+
+	dials   atomic.Uint64 // attempts, including refused ones
+	holders atomic.Int32
+	socket  atomic.Pointer[socket] // the latest one
+	silence atomic.Int64           // see [Link.Silence]
+}
+
+// Wrap returns the option that puts a Link in front of the dialer or in-process server that earlier options have set.
+func Wrap() nats.Option {
+	return func(o *nats.Options) error {
+		switch {
+		case of(o) != nil:
+		case o.InProcessServer != nil:
+			o.InProcessServer = &Link{provider: o.InProcessServer}
+		case o.CustomDialer != nil:
+			o.CustomDialer = &Link{dialer: o.CustomDialer}
+		}
+		return nil
+	}
+}
+
+// Of returns the Link of a connection, or nil if [Wrap] was not the last option to set its dialer.
+func Of(conn *nats.Conn) *Link { return of(&conn.Opts) }
+
+func of(o *nats.Options) (l *Link) {
+	if o.InProcessServer != nil { // nats.go then ignores the dialer
+		l, _ = o.InProcessServer.(*Link)
+	} else {
+		l, _ = o.CustomDialer.(*Link)
+	}
+	return l
+}
+
+// Dial implements [nats.CustomDialer].
+func (l *Link) Dial(network, address string) (net.Conn, error) {
+	return l.open(func() (net.Conn, error) { return l.dialer.Dial(network, address) })
+}
+
+// InProcessConn implements [nats.InProcessConnProvider].
+func (l *Link) InProcessConn() (net.Conn, error) { return l.open(l.provider.InProcessConn) }
+
+var errHeld = errors.New("still publishing on the previous connection")
+
+// open fails instead of waiting for a holder, because nats.go dials under the lock that the holder needs to publish.
+// nats.go then releases the lock and dials again.
+func (l *Link) open(dial func() (net.Conn, error)) (net.Conn, error) {
+	l.dials.Add(1)
+	if l.holders.Load() > 0 {
+		return nil, errHeld
+	}
+	conn, err := dial()
+	if err != nil {
+		return nil, err
+	}
+	s := &socket{Conn: conn}
+	l.socket.Store(s)
+	return s, nil
+}
+
+// Epoch identifies the current connection. It changes before each attempt to reconnect.
+func (l *Link) Epoch() uint64 {
+	if l == nil {
+		return 0
+	}
+	return l.dials.Load()
+}
+
+// Hold calls publish unless the epoch is over, and reports whether it did. No other connection opens during the call, so
+// each message goes out on the epoch's connection or fails.
+//
+// Hold and open each write their own counter before they read the other's, so at least one of them sees the other.
+func (l *Link) Hold(epoch uint64, publish func()) bool {
+	if l != nil {
+		l.holders.Add(1)
+		defer l.holders.Add(-1)
+	}
+	if l.Epoch() != epoch {
+		return false
+	}
+	publish()
+	return true
+}
+
+// socket is a connection that notes when data arrives.
+type socket struct {
+	net.Conn
+	heard atomic.Bool
+}
+
+func (s *socket) Read(p []byte) (int, error) {
+	n, err := s.Conn.Read(p)
+	if n > 0 {
+		s.heard.Store(true)
+	}
+	return n, err
+}
