@@ -27,6 +27,10 @@ func (l logger) Fatalf(format string, v ...any) { l.fatal(fmt.Sprintf(format, v.
 func (l logger) Debugf(string, ...any)          {}
 func (l logger) Tracef(string, ...any)          {}
 
+// WORKAROUND(nats-io/nats-server): remove the matching of text below when its log has typed events. Client names and
+// subjects are part of a line, so each pattern is anchored to the server's own words at its start or end.
+// TestExpectedErrorsAreNotLogged pins those that hide a line.
+
 // unverified is the start of nats-server's warning that it does not verify certificates. The node verifies them
 // itself.
 const unverified = "TLS certificate chain and hostname of solicited routes will not be verified"
@@ -41,7 +45,7 @@ const connectionLost = "Error flushing: "
 
 // expectedRejection matches the rejected subscriptions that nats-server logs as errors although clients have a fallback:
 // events instead of bundles, and the private inbox instead of the default one.
-var expectedRejection = regexp.MustCompile(`Subscription Violation.*(_bundles\.|"_INBOX\.\w+\.\*")`)
+var expectedRejection = regexp.MustCompile(`Subscription Violation - Subject "(_\S+_bundles\.\S+|_INBOX\.\w+\.\*)", SID \S+$`)
 
 // healthCheck matches the errors for a connection that is closed before its TLS handshake, as by the TCP health check of
 // a load balancer. A client that rejects the certificate sends an alert, which is still logged.

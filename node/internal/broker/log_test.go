@@ -2,13 +2,21 @@ package broker
 
 import (
 	"bytes"
+	"crypto/tls"
 	"fmt"
+	"io"
 	"log/slog"
+	"net"
 	"strings"
 	"syscall"
 	"testing"
 
+	"github.com/nats-io/nats-server/v2/server"
+	natsgo "github.com/nats-io/nats.go"
+
 	"github.com/watchcast/watchcast/internal/logging"
+	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
 // TestServerLogIsLimited: the same error about many clients is logged once. A failed route or a lost connection
@@ -29,4 +37,43 @@ func TestServerLogIsLimited(t *testing.T) {
 			t.Errorf("said %q", &out)
 		}
 	}
+}
+
+// TestExpectedErrorsAreNotLogged: a real server's errors about a health check, and about subscriptions for which clients
+// have a fallback, are debug lines. No key or client name makes another violation one of them.
+func TestExpectedErrorsAreNotLogged(t *testing.T) {
+	t.Parallel()
+	s, _ := natstest.Serve(t, &server.Options{
+		Port: server.RANDOM_PORT, AllowNonTLS: true, TLSConfig: &tls.Config{}, TLSTimeout: wait.Timeout.Seconds(),
+		Users: []*server.User{{Username: "u", Password: "p", Permissions: &server.Permissions{Subscribe: &server.SubjectPermission{Deny: []string{">"}}}}},
+	})
+	var out natstest.LogBuffer
+	s.SetLoggerV2(logger{log: slog.New(slog.NewTextHandler(&out, &slog.HandlerOptions{Level: slog.LevelDebug}))}, false, false, false)
+	want := func(level, text string) {
+		t.Helper()
+		wait.Eventually(t, "the log contains "+text, func() bool { return strings.Contains(out.String(), text) })
+		for line := range strings.Lines(out.String()) {
+			if strings.Contains(line, text) && !strings.Contains(line, " level="+level+" ") {
+				t.Errorf("logged %q, want the level %s", line, level)
+			}
+		}
+	}
+	conn := natstest.Connect(t, "nats://"+s.Addr().String(), natsgo.UserInfo("u", "p"), natsgo.Name("Subscription Violation - _watch_bundles.x"),
+		natsgo.ErrorHandler(func(*natsgo.Conn, *natsgo.Subscription, error) {}))
+	for subject, level := range map[string]string{
+		"_watch_bundles.app.*": "DEBUG", "_INBOX.abc.*": "DEBUG", "watch.js_bundles.main": "ERROR", "watch.secret": "ERROR",
+	} {
+		conn.SubscribeSync(subject)
+		want(level, subject)
+	}
+
+	check, err := net.Dial("tcp", s.Addr().String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer check.Close()
+	check.Write([]byte{22, 3, 1, 0, 1, 1}) // selects TLS, which is optional here
+	check.(*net.TCPConn).CloseWrite()
+	io.Copy(io.Discard, check)
+	want("DEBUG", "TLS handshake error")
 }
