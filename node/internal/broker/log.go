@@ -16,7 +16,13 @@ type logger struct {
 	fatal func(string) // called for a fatal error: nats-server does not report it in any other way
 }
 
-func (l logger) Noticef(format string, v ...any) { l.write(slog.LevelDebug, format, v) }
+func (l logger) Noticef(format string, v ...any) {
+	if slow := slowClient.FindStringSubmatch(format); slow != nil {
+		l.log.Warn(slowClientMessage, "client", slow[2], "address", slow[1], "reason", fmt.Sprintf(slow[3], v...))
+		return
+	}
+	l.write(slog.LevelDebug, format, v)
+}
 func (l logger) Warnf(format string, v ...any) {
 	if !strings.HasPrefix(format, unverified) {
 		l.write(slog.LevelWarn, format, v)
@@ -50,6 +56,10 @@ var expectedRejection = regexp.MustCompile(`Subscription Violation - Subject "(_
 // healthCheck matches the errors for a connection that is closed before its TLS handshake, as by the TCP health check of
 // a load balancer. A client that rejects the certificate sends an alert, which is still logged.
 var healthCheck = regexp.MustCompile(`TLS (route )?handshake error( from \S+)?: (EOF|(read|write) tcp \S+ (read|write): (connection reset by peer|broken pipe))\s*$`)
+
+// slowClient matches the format of the notice for a client that nats-server itself disconnects, because it has stopped
+// reading. The groups are its address, its name and the format of the reason. TestStalledClientIsLogged pins it.
+var slowClient = regexp.MustCompile(`^(\S+) - [cwm]id\w*:\d+(?: - "(.*?)")?(?: - ".*")? - (Slow Consumer (?:%s|Detected): [^"]+)$`)
 
 func (l logger) write(level slog.Level, format string, v []any) {
 	// nats-server puts the client's address before " - ". The rest is the same for all clients, and is the key

@@ -44,6 +44,8 @@ const (
 	messageLine = 128
 )
 
+const slowClientMessage = "disconnected a slow client; it misses events until it reconnects"
+
 // limits returns the backlog above which a client counts as slow, and the backlog above which it is
 // disconnected immediately. Both allow for the largest message, because nats-server also counts a message that
 // the client is still receiving.
@@ -96,7 +98,7 @@ func (b *Broker) disconnectSlow(ctx context.Context) {
 				continue // the client has already left
 			}
 			b.disconnected.Add(1)
-			b.log.Warn("disconnected a slow client; it misses events until it reconnects",
+			b.log.Warn(slowClientMessage,
 				"client", c.Name, "address", net.JoinHostPort(c.IP, strconv.Itoa(c.Port)), "waiting_bytes", c.Pending)
 		}
 		last := took

@@ -3,6 +3,7 @@ package watch_test
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"slices"
 	"strings"
 	"testing"
@@ -232,4 +233,25 @@ func TestSlowSubscriberIsDisconnected(t *testing.T) {
 		}
 	}
 	t.Logf("%d of %d events came", len(events), published)
+}
+
+// TestStalledClientIsLogged: nats-server disconnects a subscriber that stops reading before its backlog is large enough
+// for the node to do so. The log has the line that the runbook describes.
+func TestStalledClientIsLogged(t *testing.T) {
+	t.Parallel()
+	c, log := clustertest.SingleInMemory(t), new(clustertest.Log)
+	c.Logger = slog.New(slog.NewTextHandler(log, nil))
+	clustertest.Tuning(&c).ClientWrite = time.Second
+	n := clustertest.StartReady(t, c)
+	k := faultnet.NewLink(t, strings.TrimPrefix(n.NATSURL(), "nats://"))
+	clustertest.Subscribe(t, clustertest.Connect(t, k.URL(), natsgo.NoReconnect(), natsgo.Name("100% - stuck")), "k")
+	k.Stall(faultnet.ToClient)
+	for range 60 { // more than the kernel buffers, and less than the node's limit
+		awaitPublished(t, n, clustertest.Put(t, n, "k", string(make([]byte, 256<<10))))
+	}
+	wait.Eventually(t, "the log reports the client", func() bool {
+		return slices.ContainsFunc(log.Lines("disconnected a slow client"), func(line string) bool {
+			return strings.Contains(line, "100% - stuck") && strings.Contains(line, "address=127.0.0.1:") && strings.Contains(line, "WriteDeadline")
+		})
+	})
 }
