@@ -55,6 +55,7 @@ type attempts struct {
 	since      time.Time      // start of the current run of failures, or of the request
 	last       error          // why the last attempt failed
 	sent       bool           // a failed attempt may have been applied
+	foreign    bool           // something other than a node has replied to the write
 	sending    *atomic.Bool   // set before the first attempt is handed to the connection; see request
 
 	// Read before the current attempt is sent, so that await notices a change that follows immediately.
@@ -276,6 +277,10 @@ func (a *attempts) await(ctx context.Context, o *pendingReply, recovered <-chan 
 		select {
 		case m := <-o.messages:
 			err := protocol.AnswerError(m)
+			if err == nil && a.writes && m.Header.Get(protocol.HeaderRev) == "" {
+				a.foreign = true // such as a JetStream stream on the subject; the leader's reply may still follow
+				continue
+			}
 			if err == nil || m.Subject == o.sent || !a.mayRetry(err) { // an earlier attempt's failure does not end this one
 				o.from = m.Subject
 				return m, err
@@ -501,6 +506,9 @@ func (a *attempts) failure(ctx context.Context) error {
 // unknownOutcome returns the error of a write that may have taken effect.
 func (a *attempts) unknownOutcome(cause error, tooLong bool) error {
 	e := &Error{Code: CodeUnknown, Description: fmt.Sprintf("no reply to %s; it may have taken effect; read the key to find out", a.subject)}
+	if a.foreign {
+		e.Description += "; only something other than a node replied, such as a JetStream stream on that subject"
+	}
 	reason := a.last
 	if last, ok := errors.AsType[*unsent](a.last); ok { // this attempt was not sent, but an earlier one was
 		reason = last.why

@@ -56,6 +56,39 @@ func TestLateReplyIsAccepted(t *testing.T) {
 	}
 }
 
+// TestForeignReplyToAWrite: a stream on the subject replies before the leader does. The client waits for the leader's
+// reply, and without one it reports that the write may have taken effect.
+func TestForeignReplyToAWrite(t *testing.T) {
+	t.Parallel()
+	ctx := natstest.Context(t)
+	broker, _ := natstest.StartBroker(t)
+	servers := natstest.Dial(t, broker.ClientURL())
+	unanswered, giveUp := context.WithCancel(ctx)
+	defer giveUp()
+	var retries int
+	if _, err := servers.Subscribe("kv.put.>", func(m *nats.Msg) {
+		err := m.Respond([]byte(`{"stream":"audit","seq":1}`))
+		if m.Subject == "kv.put.served" {
+			err = errors.Join(err, m.RespondMsg(&nats.Msg{Header: nats.Header{protocol.HeaderRev: {"7"}}}))
+		} else if retries++; retries > 1 {
+			giveUp()
+		}
+		if err != nil {
+			t.Error(err)
+		}
+	}); err != nil {
+		t.Fatal(err)
+	}
+	natstest.Flush(t, ctx, servers)
+	c := clientOn(t, natstest.Dial(t, broker.ClientURL(), ClientConn()...))
+	if revision, err := c.Put(ctx, "served", nil); err != nil || revision != 7 {
+		t.Errorf("Put() = %d, %v; want the leader's revision, 7", revision, err)
+	}
+	if _, err := c.Put(unanswered, "other", nil); !errors.Is(err, ErrUnknownOutcome) || !strings.Contains(err.Error(), "other than a node") {
+		t.Errorf("Put() = %v; want ErrUnknownOutcome with a mention of the other reply", err)
+	}
+}
+
 // TestSlowWriteIsSentOnce checks that fast reads do not shorten the timeout of writes, which wait for a disk.
 func TestSlowWriteIsSentOnce(t *testing.T) {
 	t.Parallel()
