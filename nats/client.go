@@ -46,8 +46,9 @@ type ClientOptions struct {
 	// and outages during which a key of [Client.Hold] may be missing. By default none of this is logged.
 	//
 	// It also receives the messages of [Settings], [ReportingMirror] and [Reporter]: about rejected states, the cache file,
-	// reports that cannot be written, and a source that is unavailable or rejects the client. By default
-	// these go to [slog.Default], because nothing else would tell the process.
+	// reports that cannot be written, and a source that is unavailable or rejects the client. The same goes for a watch that
+	// receives beacons but no events. By default these go to [slog.Default], because nothing else would tell the
+	// process.
 	Logger *slog.Logger
 	// Author is sent with each write, for the history and the write log. It is at most 128 bytes of
 	// printable UTF-8. Default: the connection's user name, or else login@host.

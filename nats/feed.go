@@ -24,6 +24,7 @@ type subscription struct {
 	bundles        *feed         // nil if there are none
 	skipped        *fanout.Event // last event of the bundles that were ignored; nil if there is none
 	eventsAtResync uint64        // WatchStats.Events at the end of the last resync
+	silentFinds    int           // verifications that have found changes since the last event arrived
 }
 
 // feedSource is the feed that a subscription delivers. It ignores the other one.
@@ -163,18 +164,26 @@ func (s *subscription) lost() bool {
 	return bundles || events
 }
 
-// checkBundles is called after each resync. missed is true if it was a verification that found changes. If nothing has
-// arrived since the previous resync either, the bundles do not reach this client. The caller must hold Watch.mu.
-func (s *subscription) checkBundles(missed bool) {
-	received := s.w.stats.Events
-	switch {
-	case s.source == fromEvents:
-	case missed && received == s.eventsAtResync:
-		s.source = fromSilentBundles
-	default:
-		s.source = fromBundles
+// checkSilence is called after each resync. missed is true if it was a verification that found changes. If nothing has
+// arrived since the previous resync either, the feed does not reach this client. For bundles, the subscription returns to
+// events. For events, checkSilence returns true the second time, because a single loss is normal. The caller must hold
+// Watch.mu.
+func (s *subscription) checkSilence(missed bool) (warn bool) {
+	silent := s.w.stats.Events == s.eventsAtResync
+	s.eventsAtResync = s.w.stats.Events
+	if !silent {
+		s.silentFinds = 0
 	}
-	s.eventsAtResync = received
+	switch {
+	case s.source != fromEvents && missed && silent:
+		s.source = fromSilentBundles
+	case s.source != fromEvents:
+		s.source = fromBundles
+	case missed && silent:
+		s.silentFinds++
+		return s.silentFinds == 2
+	}
+	return false
 }
 
 // chooseFeed is called after each beacon, with whether bundles are available. It locks Watch.mu.

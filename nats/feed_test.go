@@ -1,8 +1,10 @@
 package nats
 
 import (
+	"log/slog"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -127,6 +129,50 @@ func TestSwitchAfterSkippedBundle(t *testing.T) {
 	if got := strings.Join(w.taken(), " "); got != "a b c" {
 		t.Errorf("taken() = %q, want a b c", got)
 	}
+}
+
+// TestWarnsIfOnlyBeaconsArrive: one lost event is repaired silently. If verification keeps finding changes whose events
+// never arrive, the client warns once.
+func TestWarnsIfOnlyBeaconsArrive(t *testing.T) {
+	t.Parallel()
+	l := startFakeLeader(t, time.Second)
+	log := new(warningCounter)
+	l.c.warnings = slog.New(slog.NewTextHandler(log, nil))
+	l.beacon()
+	l.watch()
+	l.until(Synced)
+	lose := func() { // and wait until the resync that finds it has ended
+		l.write(Operation{Key: "k"})
+		l.until(Changed)
+		wait.Eventually(t, "the resync has ended", func() bool {
+			l.w.mu.Lock()
+			defer l.w.mu.Unlock()
+			return !l.w.resync.queued
+		})
+	}
+	lose()
+	if n := log.Load(); n != 0 {
+		t.Errorf("%d warnings after one lost event; want none", n)
+	}
+	for range 5 { // on a busy host, a resync for late beacons may find a change before a verification does
+		if lose(); log.Load() > 0 {
+			break
+		}
+	}
+	lose()
+	if n := log.Load(); n != 1 {
+		t.Errorf("%d warnings after several lost events; want 1", n)
+	}
+}
+
+// warningCounter counts the log lines about missing events.
+type warningCounter struct{ atomic.Int32 }
+
+func (c *warningCounter) Write(line []byte) (int, error) {
+	if strings.Contains(string(line), "no events arrive") && strings.Contains(string(line), "watch.>") {
+		c.Add(1)
+	}
+	return len(line), nil
 }
 
 // TestBundlesForbidden checks that a watch returns to events when the permission for bundles is revoked.

@@ -226,11 +226,15 @@ func (w *Watch) unlisted(t resyncTask, revision uint64) []string {
 // finishResync records that everything up to revision is known.
 func (w *Watch) finishResync(t resyncTask, revision uint64, healed int) {
 	w.mu.Lock()
-	defer w.mu.Unlock()
 	w.stats.CatchUps++
-	w.sub.checkBundles(t.verification && healed > 0)
+	warn := w.sub.checkSilence(t.verification && healed > 0)
 	if !w.resync.obsolete(t) {
 		w.mode.finishReply(t, revision, healed)
+	}
+	w.mu.Unlock()
+	if o := &w.client.o; warn { // without w.mu, because the logger's handler may be slow, or call the watch
+		w.client.warnings.Warn("no events arrive, so changes are found late, by verification; check that this user's account imports the subject, and that the user may subscribe to it",
+			"pattern", w.pattern, "subject", o.Subjects.Events(w.pattern), "delay", o.Verify)
 	}
 }
 

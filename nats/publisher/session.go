@@ -5,13 +5,13 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"strconv"
 	"strings"
 	"time"
 
 	"github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/natserr"
 	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
@@ -362,8 +362,7 @@ func (s *session) ping(ctx context.Context) error {
 	// A server that rejects a message, for example for lack of permission, still replies to pings, but it reports
 	// the error first.
 	if err := conn.LastError(); err != nil {
-		// WORKAROUND(nats.go): only the server's text specifies the subject.
-		if errors.Is(err, nats.ErrPermissionViolation) && strings.HasSuffix(err.Error(), "Publish to "+strconv.Quote(s.p.o.Subjects.Progress())) {
+		if action, subject := natserr.Denied(err); action == natserr.Publish && subject == s.p.o.Subjects.Progress() {
 			s.p.noProgress.Store(true)
 		}
 		return fmt.Errorf("nats: the NATS server rejects published messages: %w", err)
