@@ -27,16 +27,16 @@ func TestWireErrors(t *testing.T) {
 		{&fsm.ConflictError{Key: "k", Revision: 7}, nats.CodeConflict},
 		{fsm.ErrBadBatch, nats.CodeBadRequest},
 		{fsm.ErrValueTooLarge, nats.CodeTooLarge},
-		{errs.FromRaft(raft.ErrEnqueueTimeout), nats.CodeBusy},
-		{errs.FromRaft(raft.ErrNotLeader), nats.CodeUnavailable},
-		{errs.FromRaft(raft.ErrLeadershipTransferInProgress), nats.CodeUnavailable},
+		{errs.FromRaft(raft.ErrEnqueueTimeout, errs.ErrUnknownOutcome), nats.CodeBusy},
+		{errs.FromRaft(raft.ErrNotLeader, errs.ErrUnknownOutcome), nats.CodeUnavailable},
+		{errs.FromRaft(raft.ErrLeadershipTransferInProgress, errs.ErrUnknownOutcome), nats.CodeUnavailable},
 		{ErrClosed, nats.CodeUnavailable},
 		{ErrBehind, nats.CodeUnavailable},
 		{ErrNoLeader, nats.CodeUnavailable},
-		{errs.FromRaft(raft.ErrLeadershipLost), nats.CodeUnknown},
-		{errs.FromRaft(raft.ErrRaftShutdown), nats.CodeUnknown},
-		{errs.FromRaft(raft.ErrAbortedByRestore), nats.CodeUnknown},
-		{errs.FromRaft(errors.New("disk on fire")), nats.CodeUnknown},
+		{errs.FromRaft(raft.ErrLeadershipLost, errs.ErrUnknownOutcome), nats.CodeUnknown},
+		{errs.FromRaft(raft.ErrRaftShutdown, errs.ErrUnknownOutcome), nats.CodeUnknown},
+		{errs.FromRaft(raft.ErrAbortedByRestore, errs.ErrUnknownOutcome), nats.CodeUnknown},
+		{errs.FromRaft(errors.New("disk on fire"), errs.ErrUnknownOutcome), nats.CodeUnknown},
 		{fmt.Errorf("%w: %w", ErrUnknownOutcome, context.DeadlineExceeded), nats.CodeUnknown},
 		{context.DeadlineExceeded, nats.CodeUnavailable},
 		{context.Canceled, nats.CodeInternal},
@@ -56,7 +56,7 @@ func TestWireErrors(t *testing.T) {
 			t.Errorf("%v is described as %q", c.err, e.Description)
 		}
 	}
-	if serviceError(nil) != nil || errs.FromRaft(nil) != nil {
+	if serviceError(nil) != nil || errs.FromRaft(nil, errs.ErrUnknownOutcome) != nil {
 		t.Error("no error becomes one")
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/internal/kverr"
 	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/node/internal/consensus"
 	"github.com/watchcast/watchcast/node/internal/errs"
@@ -157,6 +158,8 @@ const (
 	settleForMB = 250 * time.Millisecond // added for each MB of the backup
 )
 
+var errUnknownRestore = kverr.New("node: unknown outcome of the restore; restore it again", ErrUnknownOutcome)
+
 // install loads a backup at the given revision on this node, and then sends it to the others. A restore puts a
 // heavy load on every node, so this one may briefly lose leadership while they load it.
 func (n *Node) install(b *fsm.Backup, revision uint64, settle time.Duration) error {
@@ -166,16 +169,16 @@ func (n *Node) install(b *fsm.Backup, revision uint64, settle time.Duration) err
 	}
 	err = n.consensus.Restore(b, revision, size)
 	if err == nil || n.machine.Revision() < revision {
-		return errs.FromRaft(err)
+		return errs.FromRaft(err, errUnknownRestore)
 	}
 	ctx, cancel := context.WithTimeout(n.life.Context(), settle+time.Duration(size>>20)*settleForMB)
 	defer cancel()
 	for !n.consensus.MajorityHolds(revision + 1) {
 		if ctx.Err() != nil {
-			return fmt.Errorf("%w: the backup is restored on this node, but possibly not on the others; restore it again: %w", ErrUnknownOutcome, err)
+			return fmt.Errorf("%w: the backup is restored on this node, but possibly not on the others: %w", errUnknownRestore, err)
 		}
 		if failed := n.Err(); failed != nil {
-			return fmt.Errorf("%w: the backup is restored on this node, but possibly not on the others; restore it again: %w", ErrUnknownOutcome, failed)
+			return fmt.Errorf("%w: the backup is restored on this node, but possibly not on the others: %w", errUnknownRestore, failed)
 		}
 		timing.Sleep(ctx, consensus.LeaderPoll)
 	}

@@ -41,7 +41,7 @@ func (p Proposal) Wait() (any, error) {
 	defer p.participant.transfers.gate.Leave()
 	defer p.participant.Inflight.Leave()
 	if err := p.future.Error(); err != nil {
-		return nil, errs.FromRaft(err)
+		return nil, errs.FromRaft(err, errs.ErrUnknownOutcome)
 	}
 	p.participant.Metrics.write.Observe((time.Since(p.participant.created) - p.begun).Seconds())
 	return p.future.Response(), nil
@@ -74,7 +74,7 @@ func (p *Participant) Change(start func(timeout time.Duration) raft.IndexFuture)
 	// without that voter, Raft would never complete the proof.
 	p.proving.Lock()
 	defer p.proving.Unlock()
-	return errs.FromRaft(start(enqueueTimeout).Error()), false
+	return errs.FromRaft(start(enqueueTimeout).Error(), errs.ErrUnknownChange), false
 }
 
 const (

@@ -47,6 +47,7 @@ var (
 
 // Outcomes of membership changes.
 var (
+	ErrUnknownChange   = kverr.New("node: unknown outcome; run watchcast members to find out", ErrUnknownOutcome)
 	ErrBadMember       = errors.New("node: bad member")
 	ErrUnknownMember   = errors.New("node: no such member")
 	ErrDuplicateMember = errors.New("node: already used by a member")
@@ -71,8 +72,9 @@ func Retryable(err error) bool {
 	return false
 }
 
-// FromRaft converts the error of a Raft future. An unrecognized error becomes [ErrUnknownOutcome].
-func FromRaft(err error) error {
+// FromRaft converts the error of a Raft future. An unrecognized error wraps unknown, which is [ErrUnknownOutcome] or a
+// variant with other advice.
+func FromRaft(err, unknown error) error {
 	switch {
 	case err == nil:
 		return nil
@@ -83,7 +85,7 @@ func FromRaft(err error) error {
 	}
 	// Leadership was lost, Raft shut down, or the log could not be written. In each case the entry
 	// may be in the log.
-	return fmt.Errorf("%w: %w", ErrUnknownOutcome, err)
+	return fmt.Errorf("%w: %w", unknown, err)
 }
 
 // Text returns err's message without the package prefix, for replies and logs.

@@ -294,7 +294,7 @@ func (m *Members) configure(ctx context.Context, what, id string, start func(tim
 		}
 		return err
 	case <-ctx.Done():
-		return fmt.Errorf("%w: %w", errs.ErrUnknownOutcome, context.Cause(ctx))
+		return fmt.Errorf("%w: %w", errs.ErrUnknownChange, context.Cause(ctx))
 	}
 }
 

@@ -220,7 +220,7 @@ func (m *Members) askOnce(ctx context.Context, c change) error {
 	method, path, body := c.request()
 	err = m.Peers.Call(ctx, string(address), method, path, body, nil)
 	if remote := (*errs.Remote)(nil); err != nil && !errors.As(err, &remote) {
-		return fmt.Errorf("%w: no response from the leader, %s at %s: %w", errs.ErrUnknownOutcome, id, address, err)
+		return fmt.Errorf("%w: no response from the leader, %s at %s: %w", errs.ErrUnknownChange, id, address, err)
 	}
 	return err
 }

@@ -217,8 +217,8 @@ func abandonRemoval(t *testing.T, leader *node.Node, id string) {
 	go func() { result <- leader.Remove(ctx, id) }()
 	clustertest.AwaitGone(t, leader, id)
 	giveUp()
-	if err := wait.Within(t, "Remove", func() error { return <-result }); !errors.Is(err, node.ErrUnknownOutcome) {
-		t.Fatalf("remove without a quorum: %v; want %v", err, node.ErrUnknownOutcome)
+	if err := wait.Within(t, "Remove", func() error { return <-result }); !errors.Is(err, node.ErrUnknownOutcome) || !strings.Contains(err.Error(), "watchcast members") {
+		t.Fatalf("remove without a quorum: %v; want an unknown outcome, with the advice to list the members", err)
 	}
 }
 
