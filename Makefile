@@ -86,7 +86,7 @@ fuzz: ## every fuzz target, for $(FUZZ) each
 
 DURATION := 10m
 
-torture: ## tests of killed nodes and broken networks with new seeds, for $(DURATION)
+torture: ## tests of killed nodes and broken networks with new seeds, for $(DURATION); then every pair of faults
 	tools/torture $(DURATION)
 
 # -count=1, because Go's cache of test results ignores changes to files outside a module, such as deploy/.

@@ -30,7 +30,7 @@ func StartLinked(t *testing.T, size int, adjust ...func(*node.Config)) (nodes []
 	return nodes, links
 }
 
-// Network is a three-node cluster with a faulty link on every connection: Raft between two nodes, routes
+// Network is a cluster with a faulty link on every connection: Raft between two nodes, routes
 // between two NATS servers, and each server's clients.
 type Network struct {
 	t       *testing.T
@@ -40,18 +40,18 @@ type Network struct {
 	Clients map[string]*faultnet.Link // clients of a node's NATS server
 }
 
-// StartNetwork starts the cluster and waits for a leader. Each node knows the others by the addresses of its own links,
+// StartNetwork starts three nodes and waits for a leader. Each node knows the others by the addresses of its own links,
 // until the first leader replicates its addresses.
 func StartNetwork(t *testing.T, adjust ...func(*node.Config)) *Network {
 	t.Helper()
-	return startNetwork(t, LinkRaft, adjust)
+	return startNetwork(t, 3, LinkRaft, adjust)
 }
 
 // StartTransparentNetwork is like [StartNetwork], but the nodes do not see the Raft links. Each link therefore carries
 // exactly the traffic of its two nodes, including their HTTP requests, whichever node is the leader.
-func StartTransparentNetwork(t *testing.T, adjust ...func(*node.Config)) *Network {
+func StartTransparentNetwork(t *testing.T, size int, adjust ...func(*node.Config)) *Network {
 	t.Helper()
-	return startNetwork(t, detourRaft, adjust)
+	return startNetwork(t, size, detourRaft, adjust)
 }
 
 func detourRaft(t *testing.T, links map[string]*faultnet.Link) func(*node.Config) {
@@ -66,7 +66,7 @@ func detourRaft(t *testing.T, links map[string]*faultnet.Link) func(*node.Config
 	}
 }
 
-func startNetwork(t *testing.T, linkRaft func(*testing.T, map[string]*faultnet.Link) func(*node.Config), adjust []func(*node.Config)) *Network {
+func startNetwork(t *testing.T, size int, linkRaft func(*testing.T, map[string]*faultnet.Link) func(*node.Config), adjust []func(*node.Config)) *Network {
 	t.Helper()
 	w := &Network{
 		t:       t,
@@ -74,7 +74,7 @@ func startNetwork(t *testing.T, linkRaft func(*testing.T, map[string]*faultnet.L
 		Routes:  make(map[string]*faultnet.Link),
 		Clients: make(map[string]*faultnet.Link),
 	}
-	w.Nodes = StartCluster(t, 3, append([]func(*node.Config){LinkRoutes(t, w.Routes), linkRaft(t, w.Raft), func(c *node.Config) {
+	w.Nodes = StartCluster(t, size, append([]func(*node.Config){LinkRoutes(t, w.Routes), linkRaft(t, w.Raft), func(c *node.Config) {
 		// Long enough to survive pauses on a busy host, but short enough for quick elections.
 		c.ElectionTimeout = 1500 * time.Millisecond
 		// The default, so that the NATS servers notice a partition as soon as in production.

@@ -33,6 +33,12 @@ type client struct {
 	state func() (revision uint64, stale bool)
 }
 
+func (k client) tryPut(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
+	defer cancel()
+	return k.put(ctx)
+}
+
 // kinds are the columns of the table. Each starts a client at one node.
 var kinds = map[string]func(c *cluster, at *node.Node) client{
 	"in-process watcher": inProcessWatcher,
@@ -68,11 +74,7 @@ func isHonest(k client, written uint64) bool {
 // subscriber misses what is published while it moves, and a consumer that trails the writes is not current.
 func (c *cluster) await(clients []client, what string, condition func(k client, written uint64) bool) {
 	for _, k := range clients {
-		wait.Eventually(c.t, k.name+" can write", func() bool {
-			ctx, cancel := context.WithTimeout(c.t.Context(), attemptTimeout)
-			defer cancel()
-			return k.put == nil || k.put(ctx) == nil
-		})
+		wait.Eventually(c.t, k.name+" can write", func() bool { return k.put == nil || k.tryPut(c.t.Context()) == nil })
 	}
 	written, at := c.write(), time.Now()
 	for _, k := range clients {
@@ -85,6 +87,14 @@ func (c *cluster) await(clients []client, what string, condition func(k client, 
 			}
 			return false
 		})
+	}
+}
+
+// awaitRecovery waits until all clients are current and all nodes are healthy.
+func (c *cluster) awaitRecovery(clients []client) {
+	c.await(clients, "is current again", isCurrent)
+	for _, n := range c.Nodes {
+		wait.Eventually(c.t, n.ID()+" is ready again", func() bool { return clustertest.Inside(n).Unready() == "" })
 	}
 }
 
@@ -111,8 +121,11 @@ func (c *cluster) from(first *node.Node) []*node.Node {
 	return slices.Concat(c.Nodes[i:], c.Nodes[:i])
 }
 
-// connect opens a NATS connection that knows all nodes, and starts at one of them.
+// connect opens a NATS connection that knows all nodes, and starts at one of them, or one to external NATS.
 func (c *cluster) connect(at *node.Node) *natsgo.Conn {
+	if c.external {
+		return clustertest.Connect(c.t, c.natsURL)
+	}
 	var urls []string
 	for _, n := range c.from(at) {
 		urls = append(urls, n.NATSURL())

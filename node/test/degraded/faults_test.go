@@ -9,15 +9,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/hashicorp/raft"
+
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/longtest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
-	"github.com/watchcast/watchcast/node/internal/health"
 )
-
-const electionTimeout = 2 * time.Second // keeps the leader on a busy host
 
 // fault is a row of the table. inject breaks one node, and returns it with the function that repairs it.
 type fault struct {
@@ -96,10 +95,7 @@ func TestHalfBrokenNode(t *testing.T) {
 			c.await([]client{newcomer(c, broken)}, "is current", isCurrent)
 
 			repair()
-			c.await(clients, "is current again", isCurrent)
-			for _, n := range c.Nodes {
-				wait.Eventually(t, n.ID()+" is ready again", func() bool { return clustertest.Inside(n).Unready() == "" })
-			}
+			c.awaitRecovery(clients)
 		})
 	}
 }
@@ -146,31 +142,107 @@ func (f *blockingFile) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// TestLeaderLosesExternalNATS: the leader's link to external NATS goes silent, and another node takes over.
+// TestLeaderLosesExternalNATS: the leader's links to external NATS go silent, and another node takes over.
 func TestLeaderLosesExternalNATS(t *testing.T) {
 	t.Parallel()
-	conn := clustertest.ExternalBroker(t)
-	links := make(map[string]*faultnet.Link)
-	var nodes []*node.Node
-	wait.Eventually(t, "the cluster's ports are free", func() bool {
-		nodes = clustertest.TryStartCluster(t, 3, func(c *node.Config) {
-			links[c.ID] = faultnet.NewLink(t, conn.ConnectedAddr())
-			c.NATS, c.Routes, c.JoinRoutes, c.NATSURL, c.ElectionTimeout = "", "", nil, links[c.ID].URL(), electionTimeout
-		})
-		return nodes != nil
-	})
-	leader := clustertest.AwaitLeader(t, nodes)
-	defer hold(clustertest.Path{{Link: links[leader.ID()]}})()
-	wait.Eventually(t, "the leader reports the silent server", func() bool {
-		return strings.Contains(leader.Status().Problem, "does not respond")
-	})
-	writer := clustertest.ClientOn(t, conn)
-	if _, err := writer.Put(wait.Bounded(t), key, nil); err != nil {
+	c := layout{size: 3, external: true}.start(t)
+	defer loseNATS(c, c.leader)()
+	wait.Eventually(t, "the leader reports NATS", func() bool { return strings.Contains(c.leader.Status().Problem, "NATS server") })
+	if _, err := clustertest.ClientOn(t, c.connect(c.leader)).Put(wait.Bounded(t), key, nil); err != nil {
 		t.Errorf("Put over NATS: %v", err)
 	}
 }
 
-// TestSingleNodeReportsItsDisk: a single node has no successor, so it only reports that its disk hangs.
+// TestNodeWithoutNATSDoesNotLead: a follower cannot reach external NATS. A transfer to it is rejected, a leader that stops
+// picks the other voter, and if the follower is elected all the same, it passes leadership on.
+func TestNodeWithoutNATSDoesNotLead(t *testing.T) {
+	t.Parallel()
+	c := layout{size: 3, external: true}.start(t)
+	unfit := c.follower // the lower ID, which a leader would otherwise pick
+	defer loseNATS(c, unfit)()
+	awaitReport := func() {
+		wait.Eventually(t, "the leader knows of the fault", func() bool {
+			c.findRoles()
+			return clustertest.Inside(c.leader).Consensus.Unfit(unfit.ID()) != ""
+		})
+	}
+	awaitReport()
+	if err := c.leader.Transfer(wait.Bounded(t), unfit.ID()); err == nil || !strings.Contains(err.Error(), "cannot use its NATS server") {
+		t.Errorf("Transfer to %s returned %v; want it rejected because of NATS", unfit.ID(), err)
+	}
+
+	wait.Eventually(t, "the follower is elected", func() bool {
+		if leader, _ := clustertest.Split(t, c.Nodes); leader != unfit {
+			_ = clustertest.Inside(leader).Consensus.TransferLeadership(wait.Bounded(t), unfit.ID()) // retried
+		}
+		return clustertest.Inside(unfit).Consensus.Raft.State() == raft.Leader
+	})
+	if _, err := clustertest.ClientOn(t, c.connect(unfit)).Put(wait.Bounded(t), key, nil); err != nil {
+		t.Fatalf("Put over NATS: %v", err)
+	}
+
+	awaitReport()
+	transfers := len(c.logs[unfit.ID()].Lines("transferring leadership"))
+	clustertest.Stop(t, c.leader)
+	c.write()
+	if lines := c.logs[unfit.ID()].Lines("transferring leadership"); len(lines) > transfers {
+		t.Errorf("the leader that stopped made %s its successor: %s", unfit.ID(), lines[transfers])
+	}
+}
+
+// TestSilentNATSServerIsLeft: one of two external servers goes silent for a single node, which has no successor. Both of
+// its connections move to the other server.
+func TestSilentNATSServerIsLeft(t *testing.T) {
+	t.Parallel()
+	server := clustertest.ExternalBroker(t)
+	config, log := clustertest.OnBroker(t, server), new(clustertest.Log)
+	config.Logger = slog.New(slog.NewTextHandler(log, nil))
+	var links [2][]*faultnet.Link
+	for i, url := range []*string{&config.NATSURL, &config.NATSPublisherURL} {
+		links[i] = []*faultnet.Link{faultnet.NewLink(t, server.ConnectedAddr()), faultnet.NewLink(t, server.ConnectedAddr())}
+		*url = links[i][0].URL() + "," + links[i][1].URL()
+	}
+	n := clustertest.StartReady(t, config)
+	events := clustertest.Subscribe(t, server, key)
+	broker := clustertest.Inside(n).Broker
+	defer hold(linkOf(broker.Service, links[0]), linkOf(broker.Publisher, links[1]))()
+	revision, err := clustertest.ClientOn(t, server).Put(wait.Bounded(t), key, nil)
+	if err != nil || !events.Hears(wait.Bounded(t), revision) {
+		t.Fatalf("Put returned %d, %v; want success, followed by its event", revision, err)
+	}
+	if lines := log.Lines("reconnecting to another one"); len(lines) == 0 {
+		t.Error("the node waited for a slower timeout instead of leaving the silent server")
+	}
+}
+
+// TestAllDisksStall: no node can do better than another, so all stay ready and serve reads, although each reports its disk.
+func TestAllDisksStall(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t)
+	written := c.write()
+	var put sync.WaitGroup
+	defer put.Wait()
+	for _, n := range c.Nodes {
+		if _, err := n.Get(wait.Bounded(t), key, node.Stale(written)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, n := range c.Nodes {
+		defer hangDisk(n)()
+	}
+	put.Go(func() { _, _ = c.leader.Put(wait.Bounded(t), "other", nil) }) // it only has to reach the disks
+	for _, n := range c.Nodes {
+		wait.Eventually(t, n.ID()+" reports its disk", func() bool { return strings.Contains(n.Status().Problem, "disk") })
+	}
+	for _, n := range c.Nodes {
+		wait.Eventually(t, n.ID()+" is ready and serves a read", func() bool {
+			return clustertest.Do(t, http.MethodGet, n.HTTPURL()+"/readyz", "").Code == http.StatusOK &&
+				clustertest.Do(t, http.MethodGet, n.HTTPURL()+"/v1/kv/"+key, "").Code == http.StatusOK
+		})
+	}
+}
+
+// TestSingleNodeReportsItsDisk: a single node has no successor, so it reports that its disk hangs, and stays ready for reads.
 func TestSingleNodeReportsItsDisk(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.SingleWithHTTP(t))
@@ -181,16 +253,17 @@ func TestSingleNodeReportsItsDisk(t *testing.T) {
 		_, err := n.Put(t.Context(), "k", nil)
 		result <- err
 	}()
-	wait.Eventually(t, "/readyz and the metrics report the disk", func() bool {
-		response, body := clustertest.Fetch(t, http.MethodGet, n.HTTPURL()+"/readyz")
-		return response.StatusCode == http.StatusServiceUnavailable && strings.Contains(body, "disk") &&
-			clustertest.Metric(t, n, `watchcast_log_write_pending_seconds\S*`) > 1
+	wait.Eventually(t, "the status and the metrics report the disk", func() bool {
+		return strings.Contains(n.Status().Problem, "disk") && clustertest.Metric(t, n, `watchcast_log_write_pending_seconds\S*`) > 1
 	})
+	if response, body := clustertest.Fetch(t, http.MethodGet, n.HTTPURL()+"/readyz"); response.StatusCode != http.StatusOK {
+		t.Errorf("/readyz returned %s: %s; want 200", response.Status, body)
+	}
 	resume()
 	if err := wait.Within(t, "the put", func() error { return <-result }); err != nil {
 		t.Errorf("Put after the disk has resumed: %v", err)
 	}
-	wait.Eventually(t, "the node is ready again", func() bool { return clustertest.Inside(n).Unready() == "" })
+	wait.Eventually(t, "the node is healthy again", func() bool { return n.Status().Problem == "" })
 }
 
 // TestMembersListTheProblem: the leader knows which member is unhealthy, and why.
@@ -238,78 +311,4 @@ func TestDistantNodesNameTheSetting(t *testing.T) {
 		lines := c.logs[c.follower.ID()].Lines("--election-timeout on every node")
 		return len(lines) > 0 && strings.Contains(lines[0], "round_trip=")
 	})
-}
-
-// cluster is three nodes with faulty links. The roles are those before the fault.
-type cluster struct {
-	*clustertest.Network
-	t                       *testing.T
-	leader, follower, other *node.Node
-	logs                    map[string]*clustertest.Log
-}
-
-func startCluster(t *testing.T, adjust ...func(*node.Config)) *cluster {
-	c := &cluster{t: t, logs: make(map[string]*clustertest.Log)}
-	c.Network = clustertest.StartTransparentNetwork(t, clustertest.WithHTTP, func(config *node.Config) {
-		config.ElectionTimeout = electionTimeout
-		c.logs[config.ID] = new(clustertest.Log)
-		config.Logger = slog.New(slog.NewMultiHandler(config.Logger.Handler(), slog.NewTextHandler(c.logs[config.ID], nil)))
-		for _, f := range adjust {
-			f(config)
-		}
-	})
-	for _, n := range c.Nodes {
-		wait.Eventually(t, n.ID()+" has found itself healthy", func() bool { return clustertest.Inside(n).Verdict().Serving })
-	}
-	c.findRoles()
-	return c
-}
-
-func (c *cluster) findRoles() {
-	leader, others := clustertest.Split(c.t, c.Nodes)
-	c.leader, c.follower, c.other = leader, others[0], others[1]
-}
-
-// inbound returns the links on which the other nodes dial a node's Raft port.
-func (c *cluster) inbound(to *node.Node) clustertest.Path {
-	var path clustertest.Path
-	for _, n := range c.Nodes {
-		if n != to {
-			path = append(path, clustertest.Hop{Link: c.Raft[n.ID()+"-"+to.ID()]})
-		}
-	}
-	return path
-}
-
-// awaitProblem waits until /readyz, the status and the log of a node all mention part. It keeps writing, because a slow
-// disk shows only while there is something to store.
-func (c *cluster) awaitProblem(n *node.Node, part string) {
-	wait.Eventually(c.t, n.ID()+" reports "+part, func() bool {
-		c.write()
-		if !strings.Contains(n.Status().Problem, part) {
-			return false
-		}
-		response, body := clustertest.Fetch(c.t, http.MethodGet, n.HTTPURL()+"/readyz")
-		logged := slices.ContainsFunc(c.logs[n.ID()].Lines("unhealthy"), func(line string) bool { return strings.Contains(line, part) })
-		return response.StatusCode == http.StatusServiceUnavailable && strings.Contains(body, part) && logged
-	})
-}
-
-func hangDisk(n *node.Node) (resume func()) {
-	disk := clustertest.Inside(n).Consensus.Store.Writing()
-	disk.Lock()
-	return disk.Unlock
-}
-
-func slowDisk(n *node.Node) (repair func()) {
-	store := clustertest.Inside(n).Consensus.Store
-	store.SlowDown(health.Tolerance(electionTimeout) + time.Second)
-	return func() { store.SlowDown(0) }
-}
-
-// hold makes paths drop everything in both directions.
-func hold(paths ...clustertest.Path) (repair func()) {
-	all := slices.Concat(paths...)
-	all.Hold(true, true)
-	return all.Heal
 }

@@ -30,7 +30,7 @@ func TestIsolatedNode(t *testing.T) { // not parallel with other tests, because 
 
 // isolate partitions the leader or a follower of a new cluster, and returns how long that node's clients were out of service.
 func isolate(t *testing.T, who string) (took time.Duration) {
-	w := clustertest.StartTransparentNetwork(t, clustertest.WithHTTP, clustertest.InMemory, func(c *node.Config) {
+	w := clustertest.StartTransparentNetwork(t, 3, clustertest.WithHTTP, clustertest.InMemory, func(c *node.Config) {
 		c.ElectionTimeout = 500 * time.Millisecond
 	})
 	isolated := clustertest.AwaitLeader(t, w.Nodes)
