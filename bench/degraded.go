@@ -63,6 +63,27 @@ var partialFaults = []partialFault{
 		}
 		return hostfault.Block(leader.host, ports...)
 	}},
+	{name: "slow-election", inject: func(leader, _ hostedMember, all []*member) (hostfault.Repair, error) {
+		var repairs []hostfault.Repair
+		repair := func() (err error) {
+			for _, r := range repairs {
+				err = errors.Join(err, r())
+			}
+			return err
+		}
+		for _, m := range all {
+			if m == leader.member {
+				continue
+			}
+			r, err := hostfault.DelaySyncs(m.running.Process.Pid, 80*time.Millisecond)
+			if err != nil {
+				return nil, errors.Join(err, repair())
+			}
+			repairs = append(repairs, r)
+		}
+		leader.kill()
+		return repair, nil
+	}},
 }
 
 func (f partialFault) figures() (writes, silent string) {
