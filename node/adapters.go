@@ -95,7 +95,7 @@ func (c publishingCluster) MemberIDs() []string {
 
 func (c publishingCluster) Lives(node string, term uint64) bool {
 	_, agreed := c.n.consensus.Heartbeats.Of(raft.ServerID(node), term)
-	return agreed && c.n.consensus.Auth.Connected(node)
+	return agreed && c.n.consensus.Auth.Connected(node) && !c.n.reportOf(node).NoNATS // no beacon can reach such a node
 }
 
 func (c publishingCluster) Foreign(leader string) {

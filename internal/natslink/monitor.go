@@ -49,12 +49,16 @@ func (l *Link) Monitor(ctx context.Context, conn *nats.Conn, limit time.Duration
 // leaveSilent counts ticks instead of reading the clock, so that a pause of this process is not blamed on the server.
 func (l *Link) leaveSilent(ctx context.Context, limit time.Duration, hasOthers func() bool, log *slog.Logger) {
 	var current *socket
-	var silence, keptUp time.Duration
+	var silence, onSocket, keptUp time.Duration // the first two: since anything arrived, and of that on the current socket
 	raised := limit
 	for timing.Sleep(ctx, tick) {
-		silence, keptUp = silence+tick, keptUp+tick
-		if s := l.socket.Load(); s == nil || s.heard.Swap(false) || s != current {
-			current, silence = s, 0
+		silence, onSocket, keptUp = silence+tick, onSocket+tick, keptUp+tick
+		s := l.socket.Load()
+		if s == nil || s.heard.Swap(false) {
+			silence, onSocket = 0, 0
+		}
+		if s != current {
+			current, onSocket = s, 0
 		}
 		l.silence.Store(int64(max(silence-pingPeriod, 0)))
 		if silence >= limit {
@@ -62,14 +66,14 @@ func (l *Link) leaveSilent(ctx context.Context, limit time.Duration, hasOthers f
 		} else if keptUp > calm {
 			raised = limit
 		}
-		if silence >= raised && hasOthers() && current.Close() == nil { // it may be closed already
+		if onSocket >= raised && hasOthers() && current.Close() == nil { // it may be closed already
 			log.Warn("the NATS server does not respond, so this node is reconnecting to another one",
-				"server", current.RemoteAddr().String(), "waited", silence)
+				"server", current.RemoteAddr().String(), "waited", onSocket)
 			raised *= 2
 		}
 	}
 }
 
-// Silence returns how long the server has owed a reply without sending anything, while [Link.Monitor] runs. It does not
-// block.
+// Silence returns how long a reply has been owed without anything arriving, even across reconnects, while
+// [Link.Monitor] runs. It does not block.
 func (l *Link) Silence() time.Duration { return time.Duration(l.silence.Load()) }

@@ -88,3 +88,13 @@ func TestTheOnlyServerIsNotLeft(t *testing.T) {
 		}
 	})
 }
+
+// TestReconnectDoesNotEndTheSilence: a leader whose servers are all silent must find itself unfit in time.
+func TestReconnectDoesNotEndTheSilence(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := monitored(t, true)
+		if n := s.replyAfter(time.Hour, 4*time.Second); n != 1 || s.link.Silence() < 3*time.Second {
+			t.Errorf("%d reconnects and %v of silence; want one, and at least 3s", n, s.link.Silence())
+		}
+	})
+}

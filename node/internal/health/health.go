@@ -229,8 +229,9 @@ func (m *Monitor) judgeResignation(now time.Time, f Facts, peers []Peer, hung, s
 func (m *Monitor) judgeTransfer(now time.Time, f Facts, peers []Peer, unfit bool, v *Verdict) {
 	leads := f.Leader == m.self
 	// The successor must be fit for the whole time. After NATS has restarted, it may just be the first to reconnect.
+	// The time before the election counts, so a node that was already unfit passes leadership on immediately.
 	successor := find(peers, func(p Peer) bool { return p.Voter && p.CanLead })
-	replaceable := m.unfit.run(now, leads && unfit && successor.CanLead) > m.tolerance
+	replaceable := m.unfit.run(now, unfit && successor.CanLead) > m.tolerance && leads
 	unreachable := leads && voters(peers, func(p Peer) bool { return p.CutOff && p.Leader == m.self }) > f.Voters/2
 	if unreachable && v.Problem == "" {
 		v.Problem = "the other nodes cannot reach this node's Raft port; check its firewall and --raft-advertise"

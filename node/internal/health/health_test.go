@@ -220,3 +220,17 @@ func TestWithdrawsForItsDiskOnlyIfAnotherNodeServes(t *testing.T) {
 		}
 	}
 }
+
+// TestUnfitNodePassesLeadershipOn: its fault has already lasted, so the tolerance does not start again.
+func TestUnfitNodePassesLeadershipOn(t *testing.T) {
+	t.Parallel()
+	s := newScene("n2")
+	s.NATS = "no connection"
+	if v := s.run(time.Minute, nil); v[len(v)-1].Successor != "" {
+		t.Errorf("as a follower, the verdict is %+v; want no successor", v[len(v)-1])
+	}
+	s.Leader, s.n2.Report = "n1", Report{}
+	if v := s.run(tick, nil)[0]; v.Successor != "n3" {
+		t.Errorf("as the leader, the verdict is %+v; want n3 as the successor", v)
+	}
+}

@@ -167,15 +167,18 @@ func (p pair) run(t *testing.T) {
 	}
 	repairSecond := sync.OnceFunc(p.second.inject(c, roles[p.second.role]))
 	defer repairSecond()
-	t.Logf("all clients were served again after %v", c.awaitEach(clients).Round(100*time.Millisecond))
+	took, slowest := c.awaitEach(clients)
+	t.Logf("all clients were served again after %v, the last being %s", took.Round(100*time.Millisecond), slowest)
+	c.await(clients, "is current or stale", isHonest)
 
 	repairFirst()
 	repairSecond()
 	c.awaitRecovery(clients)
 }
 
-// awaitEach is like await with isHonest, but the clients proceed independently. It returns how long the slowest took.
-func (c *cluster) awaitEach(clients []client) (took time.Duration) {
+// awaitEach waits until each client has written, and has seen a later write or reports that it is stale. Unlike in await,
+// the clients proceed independently, so the time is that of the guarantee.
+func (c *cluster) awaitEach(clients []client) (took time.Duration, slowest string) {
 	began := time.Now()
 	ctx, stop := context.WithCancel(c.t.Context())
 	var writers sync.WaitGroup
@@ -190,16 +193,17 @@ func (c *cluster) awaitEach(clients []client) (took time.Duration) {
 			wrote.Store(k.name, true)
 		})
 	}
-	written := c.write()
+	written, slowest := c.write(), "the leader"
 	for _, k := range clients {
 		wait.Eventually(c.t, k.name+" has written, and is current or stale", func() bool {
 			_, ok := wrote.Load(k.name)
-			if ok && isHonest(k, written) {
+			if revision, stale := k.state(); ok && (revision >= written || stale) {
 				return true
 			}
+			slowest = k.name
 			c.write() // a plain subscriber misses what is published while it moves
 			return false
 		})
 	}
-	return time.Since(began)
+	return time.Since(began), slowest
 }
