@@ -16,6 +16,7 @@ import (
 
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/nodetest"
 )
@@ -54,7 +55,7 @@ func TestLastGoodSettings(t *testing.T) {
 	t.Parallel()
 	for rule, scenario := range lastGoodRules {
 		t.Run(rule, func(t *testing.T) {
-			eachOf(t, func(t *testing.T, l language) { scenario(t, newService(t, l)) }, python, asyncio, javascript) // TODO: runCommand, golang
+			eachOf(t, func(t *testing.T, l language) { scenario(t, newService(t, l)) }, runCommand, golang, python, asyncio, javascript)
 		})
 	}
 }
@@ -149,13 +150,13 @@ func startsWhileFrozen(t *testing.T, s service) {
 }
 
 // startsWithBadValue: the report names the bad change, although other writes follow it.
-func startsWithBadValue(_ *testing.T, s service) {
+func startsWithBadValue(t *testing.T, s service) {
 	at := s.newPrimedSite()
 	running := s.open(at.url, conditions{})
 	at.awaitVerdict("current")
-	rejected := fmt.Sprintf("revision %d rejected", at.put("app.a", "bad"))
+	change := at.put("app.a", "bad")
 	at.put("other", "1")
-	at.awaitVerdict(rejected)
+	at.awaitVerdict(fmt.Sprintf("revision %d rejected", change))
 	running.awaitStale("rejected")
 	running.awaitValues(old)
 	running.stop()
@@ -164,7 +165,20 @@ func startsWithBadValue(_ *testing.T, s service) {
 	restarted := s.open(at.url, conditions{})
 	restarted.usesFile(old)
 	restarted.awaitStale("rejected")
-	at.awaitVerdict(rejected)
+	reports, err := at.Mirror(wait.Bounded(t), "status.>")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer reports.Close()
+	wait.Eventually(t, fmt.Sprint("every report rejects revision ", change), func() bool {
+		all := valuesOf(reports.State())
+		for _, text := range all {
+			if r, err := protocol.ParseReport("status", []byte(text)); err != nil || r.State != protocol.ReportFailing || r.Revision != change {
+				return false
+			}
+		}
+		return len(all) > 0
+	})
 	at.put("app.a", "new")
 	restarted.awaitCurrent(changed)
 	s.awaitSaved(changed)

@@ -296,7 +296,7 @@ func TestMirrorOfPrefixWarns(t *testing.T) {
 		if log := d.stderr.String(); strings.Contains(log, "db.>") || strings.Contains(log, "missing.>") {
 			t.Errorf("log = %q, want only a warning about app", log)
 		}
-	}, python, javascript) // TODO: golang
+	}, golang, python, javascript)
 }
 
 // ask sends a command to testdata/ask until the answer begins as wanted.
