@@ -60,6 +60,12 @@ func TestLastGoodSettings(t *testing.T) {
 	}
 }
 
+// What the clients log if a node rejects them.
+const (
+	wrongPassword = `(?i)password|authorization`
+	noPermission  = `(?i)may not|may read only|permission`
+)
+
 // old is the state in the file, and changed a later one.
 var old, changed = values{"app.a": "old", "app.b": "old"}, values{"app.a": "new", "app.b": "old"}
 
@@ -205,11 +211,13 @@ func rejectedLogin(t *testing.T, s service) {
 	writeUsers(t, users, "right", "db")
 	at := s.newSite(nil, func(c *node.Config) { c.NATSConfig = users })
 	s.save("5f0c2a91", 1, old)
-	for _, password := range []string{"wrong", "right"} {
+	for password, reason := range map[string]string{"wrong": wrongPassword, "right": noPermission} {
 		wait.Retry(t, func() error { // a rejection that takes more than 3 s looks like an outage
-			if s.launch(at.url, conditions{password: password}).opened() {
+			a := s.launch(at.url, conditions{password: password})
+			if a.opened() {
 				return fmt.Errorf("the application starts with the %s password and no permission", password)
 			}
+			a.awaitMatch(reason)
 			return nil
 		})
 	}
@@ -256,6 +264,10 @@ func emptyCluster(t *testing.T, s service) {
 	a.usesFile(old)
 	a.awaitLog("another cluster")
 	a.awaitStale("another cluster")
+	wait.Eventually(t, "the application reports, but not as current", func() bool {
+		verdict := cluster{{nats: at.nats}}.verdicts(t)["service"]
+		return verdict != "" && !strings.HasPrefix(verdict, "current")
+	})
 	a.stop()
 	s.wantFile(old)
 	if got := s.load().Cluster; got != id {
@@ -479,8 +491,8 @@ func usersMistake(t *testing.T, s service) {
 	at := s.newSite(old, func(c *node.Config) { c.NATSConfig = users })
 	a := s.open(at.url, conditions{password: "right"})
 	for _, mistake := range []struct{ password, prefix, logged string }{
-		{"right", "ap", `(?i)may not|may read only|permission`},
-		{"wrong", "app", `(?i)password|authorization`},
+		{"right", "ap", noPermission},
+		{"wrong", "app", wrongPassword},
 	} {
 		writeUsers(t, users, mistake.password, mistake.prefix)
 		a.awaitMatch(mistake.logged)

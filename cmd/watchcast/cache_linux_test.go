@@ -15,8 +15,6 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/nats/protocol"
-	"github.com/watchcast/watchcast/node"
-	"github.com/watchcast/watchcast/node/nodetest"
 )
 
 // colorServer prints its color, creates a file of that name, and keeps running unless the color is "bad".
@@ -125,31 +123,16 @@ func (h *cachingHost) terminate(p *clitest.Process, want string) {
 	}
 }
 
-// TestRunStartsWithoutNodes: run starts from the file while the nodes are down or frozen, catches up, and restarts its
-// program only if a value has changed.
-func TestRunStartsWithoutNodes(t *testing.T) {
+// TestRunOnceStartsWithoutNodes: --wait shortens the wait for a node. clients/test covers the rules that all clients share.
+func TestRunOnceStartsWithoutNodes(t *testing.T) {
 	t.Parallel()
 	h := newCachingHost(t, 1)
 	h.Nodes[0].Kill()
-	p := h.run(colorServer)
-	p.AwaitStderr(`no node responds; starting with the keys of revision \d+, saved .* ago`)
 	h.once("blue", "--cache", h.cache, "--wait", "10ms")
 	printed := h.start("run", "--cache", h.cache, "--wait", "10ms", "--once")
 	if printed.Wait() != cli.OK || !strings.HasSuffix(printed.Stdout.String(), "COLOR=blue\n") {
 		t.Errorf("without a program, run printed %q", printed.Stdout)
 	}
-	h.Restart(0)
-	h.awaitReport(protocol.ReportOK, "")
-	h.terminate(p, "blue\n")
-
-	h.put("green")
-	h.Nodes[0].Signal(syscall.SIGSTOP)
-	p = h.run(colorServer)
-	p.AwaitStdout("blue")
-	h.Nodes[0].Signal(syscall.SIGCONT)
-	p.AwaitStdout("green")
-	h.awaitCached("green")
-	h.terminate(p, "blue\ngreen\n")
 }
 
 // TestRunStartsDuringBadPush: keys that cannot be variables, or with which the program fails, are reported and never
@@ -210,23 +193,10 @@ func TestRunSavesOnlyProvenKeys(t *testing.T) {
 	h.awaitCached("green")
 }
 
-// TestRunTriesStoredKeysTwice: at the start, the program may fail for a reason of its own. After a change, one failure is enough.
-// --once never starts it again.
-func TestRunTriesStoredKeysTwice(t *testing.T) {
+// TestRunOnceStartsItsProgramOnce: it tries neither the stored keys again, nor the saved ones.
+func TestRunOnceStartsItsProgramOnce(t *testing.T) {
 	t.Parallel()
 	h := newCachingHost(t, 1)
-	h.put("green")
-	wait.Eventually(t, "run starts with the stored keys", func() bool { // on a busy host, it may start from the file
-		up := filepath.Join(t.TempDir(), "up")
-		p := h.run(`echo "$COLOR"; test -e `+up+` || { : > `+up+`; exit 3; }; exec sleep 1000`, "--probation", "1h")
-		p.AwaitStdout("^(blue\n|green\n.*\n)")
-		if strings.HasPrefix(p.Stdout.String(), "blue") {
-			p.Kill()
-			return false
-		}
-		h.terminate(p, "green\ngreen\n")
-		return true
-	})
 	h.put("bad")
 	p := h.start("run", "--once", "--cache", h.cache, "--", "sh", "-c", `echo "$COLOR"; exit 3`)
 	if code := p.Wait(); code != 3 || strings.Count(p.Stdout.String(), "\n") != 1 {
@@ -270,48 +240,6 @@ func TestRunWithSignalRejectsDeletion(t *testing.T) {
 	p.AwaitStderr("no keys match .* keeps its current values")
 	h.awaitReport(protocol.ReportFailing, "no keys match")
 	h.terminate(p, "blue\n")
-}
-
-// TestRunKeepsCacheFromEmptyCluster: neither the deletion of all keys nor an empty replacement cluster wipes the file.
-func TestRunKeepsCacheFromEmptyCluster(t *testing.T) {
-	t.Parallel()
-	h := newCachingHost(t, 1)
-	if _, err := h.client.Delete(t.Context(), "app.color"); err != nil {
-		t.Fatal(err)
-	}
-	h.once("blue", "--cache", h.cache)
-	h.Nodes[0].Kill()
-	if err := os.RemoveAll(h.Dirs[0]); err != nil {
-		t.Fatal(err)
-	}
-	h.Restart(0)
-	connected := filepath.Join(t.TempDir(), "connected")
-	p := h.run(colorServer, "--check", "test -e "+connected)
-	p.AwaitStderr("from another cluster, and this one lacks 1 of the 1")
-	p.AwaitStdout("blue")
-	clitest.WriteFile(t, connected, "") // a verdict from before the connection would not be reported
-	h.awaitReport(protocol.ReportPending, "no leader has confirmed")
-	h.awaitCached("blue")
-	h.put("green")
-	h.awaitCached("green")
-	h.terminate(p, "blue\ngreen\n")
-}
-
-// TestRunWithCacheIsStillRejected: a wrong password or a missing right is no outage.
-func TestRunWithCacheIsStillRejected(t *testing.T) {
-	t.Parallel()
-	users := clitest.TempFile(t, "users.conf", `authorization { users = [{user: db, password: right, keys: {read: [db]}}] }`)
-	n := nodetest.Start(t, func(c *node.Config) { c.NATSConfig = users })
-	cache := clitest.TempFile(t, "keys",
-		`{"format":1,"pattern":"app.>","revision":1,"saved":"2026-01-01T00:00:00Z","keys":[{"key":"app.color","value":"blue"}]}`)
-	for password, want := range map[string]string{"wrong": "the password or key is wrong", "right": "you may read only under db"} {
-		// On a busy host the rejection may take longer than run waits.
-		wait.Eventually(t, "run fails with the "+password+" password", func() bool {
-			code, stdout, stderr := clitest.Run(t, "run", "app.>", "-s", n.NATSURL(), "--user", "db", "--password", password,
-				"--cache", cache, "--stale", "--once")
-			return code == cli.Failed && stdout == "" && strings.Contains(stderr, want) && !strings.Contains(stderr, "ignoring")
-		})
-	}
 }
 
 // TestStartWithoutQuorum: with --stale, run and sync start from the remaining node, but its keys never replace newer ones.
