@@ -339,7 +339,7 @@ function encode(pattern, servers, { values, cluster, revision, saved = Date.now(
     { key: subjectForm(key), ...(typeof stored === "string" ? { value: stored } : { base64: toBase64(stored) }), revision }
   ));
   const time = new Date(saved).toISOString().slice(0, 19) + "Z";
-  return JSON.stringify({ format, pattern, servers, cluster, revision, saved: time, keys }) + "\n";
+  return JSON.stringify({ format, pattern, cluster, servers, revision, saved: time, keys }) + "\n";
 }
 
 /**

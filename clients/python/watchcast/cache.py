@@ -291,7 +291,7 @@ def _encode(pattern: str, servers: list[str], state: Snapshot) -> bytes:
         for key, stored in sorted(state.values.items(), key=lambda item: item[0].encode(errors="surrogateescape"))
     ]
     fields = {
-        "format": FORMAT, "pattern": pattern, "servers": servers, "cluster": state.cluster, "revision": state.revision,
+        "format": FORMAT, "pattern": pattern, "cluster": state.cluster, "servers": servers, "revision": state.revision,
         "saved": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(state.saved or None)), "keys": keys,
     }
     return json.dumps(fields, ensure_ascii=False, separators=(",", ":")).encode() + b"\n"
