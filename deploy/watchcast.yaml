@@ -39,6 +39,9 @@ data: /var/lib/watchcast
 # Private key for --http-tls-cert.
 #http-tls-key: FILE
 
+# Serve Go's CPU and memory profiles to administrators, under /debug/pprof/.
+#http-pprof: false
+
 # Append a JSON line to this file for each write, recording who changed which key. The file can be
 # rotated by renaming it.
 #write-log: FILE

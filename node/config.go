@@ -182,6 +182,9 @@ type Config struct {
 	// certificates are then not enough. Default: a request that logs in as a user gets that user's
 	// permissions, and others need a token or a certificate as HTTPTokenFile and Certs describe.
 	HTTPUsersOnly bool
+	// HTTPPprof serves Go's profiles of the whole process under /debug/pprof/ on HTTP. Requests authenticate
+	// like those for backups, and a user needs permission to publish to kv.node.pprof. Default: off.
+	HTTPPprof bool
 
 	// WriteLog is a file to which the node appends a line of JSON for each change, recording who made it. If
 	// the file is renamed, the node starts a new one. For HTTP writes, the node that received the request

@@ -395,6 +395,9 @@ func (c *Config) checkHTTP(found *problems) {
 			found.add("%s applies to %s, which is disabled; set an address, or omit it", errs.Field("HTTPTLS"), errs.Field("HTTP"))
 		}
 	}
+	if c.HTTPPprof && c.HTTP == Off {
+		found.add("%s applies to %s, which is disabled; set an address, or omit it", errs.Field("HTTPPprof"), errs.Field("HTTP"))
+	}
 	for _, origin := range c.HTTPOrigins {
 		if err := httpapi.CheckOrigin(origin); err != nil {
 			found.add("%s: %w", errs.Field("HTTPOrigins"), err)

@@ -31,6 +31,7 @@ func (n *Node) startWeb() (err error) {
 		UsersOnly:      n.config.HTTPUsersOnly,
 		LocalOnly:      loopbackOnly(n.config.HTTP),
 		Origins:        n.config.HTTPOrigins,
+		Pprof:          n.config.HTTPPprof,
 		ForKeys:        kvapi.Serves,
 		MaxConnections: n.config.shares.http,
 		MaxRestore:     n.config.MaxRestoreBytes,

@@ -45,6 +45,7 @@ var fieldFlags = map[string]string{
 	"HTTPTokenFile":      "--http-token-file",
 	"HTTPUsersFile":      "--http-users-file",
 	"HTTPUsersOnly":      "--http-users-only",
+	"HTTPPprof":          "--http-pprof",
 	"HTTPOrigins":        "--http-origins",
 	"WriteLog":           "--write-log",
 	"Subjects":           "--watch-root, --kv-root",

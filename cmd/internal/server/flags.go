@@ -68,6 +68,7 @@ type flags struct {
 	HTTPUsers bool   `name:"http-users-only" group:"Node" help:"Require a user from --nats-config or --http-users-file for HTTP requests. Tokens and certificates no longer suffice; /healthz and /readyz stay open."`
 	HTTPCert  string `name:"http-tls-cert" placeholder:"FILE" group:"Node" help:"Serve HTTPS with this certificate (PEM). Requires --http-tls-key."`
 	HTTPKey   string `name:"http-tls-key" placeholder:"FILE" group:"Node" help:"Private key for --http-tls-cert."`
+	HTTPPprof bool   `name:"http-pprof" group:"Node" help:"Serve Go's CPU and memory profiles to administrators, under /debug/pprof/."`
 
 	WriteLog string `placeholder:"FILE" group:"Node" help:"Append a JSON line to this file for each write, recording who changed which key. The file can be rotated by renaming it."`
 
@@ -200,6 +201,7 @@ func (f *flags) config(log *slog.Logger) node.Config {
 		HTTPTokenFile:   f.HTTPToken,
 		HTTPUsersFile:   f.HTTPUsersFile,
 		HTTPUsersOnly:   f.HTTPUsers,
+		HTTPPprof:       f.HTTPPprof,
 		HTTPOrigins:     f.HTTPOrigins,
 		WriteLog:        f.WriteLog,
 		Insecure:        f.Insecure,

@@ -50,6 +50,7 @@ func (s *Server) Serve(metrics prometheus.Gatherer, add func(*http.ServeMux) htt
 	mux.HandleFunc("GET /v1/backup", s.backup)
 	mux.HandleFunc("PUT /v1/backup", s.restore)
 	mux.Handle("GET /metrics", promhttp.HandlerFor(metrics, promhttp.HandlerOpts{}))
+	s.routeProfiles(mux)
 	s.serve(add(mux))
 }
 
@@ -94,6 +95,8 @@ func permit(u *rights.User, pattern string) error {
 		return u.Do(rights.Status)
 	case path == "/metrics":
 		return u.Do(rights.Metrics)
+	case strings.HasPrefix(path, pprofPath):
+		return u.Do(rights.Pprof)
 	case path == "/v1/watchers":
 		return u.Do(rights.Watchers)
 	case path == membersPath && method == http.MethodGet:

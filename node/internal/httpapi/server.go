@@ -1,5 +1,5 @@
-// Package httpapi is the HTTP server of a node. It serves status, health, metrics and backups, and the
-// routes that other packages add.
+// Package httpapi is the HTTP server of a node. It serves status, health, metrics, profiles and backups,
+// and the routes that other packages add.
 //
 // It also limits connections and checks tokens. The content of the responses comes from a [Backend].
 package httpapi
@@ -57,6 +57,7 @@ type Options struct {
 	UsersOnly      bool                     // requests need one of Users
 	LocalOnly      bool                     // only this host can connect to Listen
 	Origins        []string                 // other origins whose pages may read, watch and write keys; see [CheckOrigin]
+	Pprof          bool                     // serve /debug/pprof/
 	ForKeys        func(*http.Request) bool // reports whether a request is about keys
 	MaxConnections int
 	MaxRestore     int64 // largest backup to restore, in bytes

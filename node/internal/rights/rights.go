@@ -21,6 +21,7 @@ import (
 const (
 	Status        = "node.status"
 	Metrics       = "node.metrics"
+	Pprof         = "node.pprof"
 	Watchers      = "node.watchers"
 	Members       = "node.members"
 	ChangeMembers = "node.members.change"
