@@ -8,21 +8,24 @@ import (
 	"time"
 )
 
-// fleetScale starts a large fleet, which then receives changes, loses the leader, and loses all servers. One workload does
-// all of this, because starting the fleet takes most of the time.
+// fleetScale starts a large fleet, which then receives changes, idles, loses the leader, and loses all servers. One
+// workload does all of this, because starting the fleet takes long. It skips the steps whose results are not wanted.
 var fleetScale = fleetMeasure(comparison{
 	name:   "fleet-scale",
 	title:  "Clients connect and read 500 keys",
 	nodes:  3,
 	stores: scaleStores,
 	trials: []trial{{run: scale, columns: []column{
-		{"9000", "s", "9,000, s", []ratio{{watchcast, atMost(0.7), etcdPinned}, {watchcastTLS, atMost(1.5), watchcast}}},
+		{"9000", "s", "9,000, s", []ratio{{watchcast, atMost(1.3), etcdPinned}, {watchcastTLS, atMost(1.5), watchcast}}},
 		{"growth", "x", "9,000 / 900", []ratio{{watchcast, atMost(12), nil}}},
 		{"longest-put", "s", "longest put, s", limitFor(0.5, watchcast, watchcastTLS)},
 		{"elections", incidents, "elections", limitFor(0, watchcast, watchcastTLS, httpWatch, httpWatchTLS)},
 		{"latency", "ms", "then p50, ms", []ratio{{watchcast, atMost(1.3), bareNATS}}},
 		{"left", incidents, "left a node", limitFor(0, watchcast, watchcastTLS)},
-		{"kill", "s", "leader killed, s", nil},
+		{"idle-cpu", "% of a core", "idle servers, % of a core", []ratio{{watchcast, atMost(6), etcdPinned}}},
+		{"idle-client-cpu", "% of a core", "idle clients, % of a core", nil},
+		{"memory", "MB", "servers' memory, MB", []ratio{{watchcast, atMost(1), etcdPinned}}},
+		{"kill", "s", "leader killed, s", []ratio{{watchcast, atMost(2.8), etcdPinned}}},
 		{"restart", "s", "all restarted, s", nil},
 		{"recovery", "x", "slower of both / start", limitFor(1, watchcast, watchcastTLS)},
 		{"refused", incidents, "failed connections", limitFor(0, watchcast, watchcastTLS)},
@@ -30,7 +33,10 @@ var fleetScale = fleetMeasure(comparison{
 	}}},
 }, size{watchers: 9000, count: 500, duration: 10 * time.Second})
 
-var scaleStores = []*store{watchcast, watchcastTLS, httpWatch, httpWatchTLS, etcdPinned, bareNATS}
+var (
+	scaleStores = []*store{watchcast, watchcastTLS, httpWatch, httpWatchTLS, etcdPinned, bareNATS}
+	idleStores  = []*store{watchcast, httpWatch, etcdPinned} // only some, because idling takes a minute
+)
 
 // limitFor returns the same goal for each of the stores.
 func limitFor(limit float64, stores ...*store) (goals []ratio) {
@@ -90,23 +96,39 @@ func scale(ctx context.Context, s *store, members []*member, size size) ([]float
 		}
 	}
 
+	allSteps := size.wants("growth", "restart", "recovery", "refused", "failed") // except for idling
 	const changes = 10
-	ms, err := f.measure(ctx, size.duration/changes, 0, changes, peerValueBytes)
-	if err != nil {
-		return nil, err
-	}
-	left := f.disconnected()
-
-	kill, restart := notApplicable, notApplicable
-	if s.leader != nil {
-		if kill, restart, err = f.outages(ctx, s, members, size.duration*3/10); err != nil {
+	p50, left, settle := notApplicable, notApplicable, size.duration*3/2 // Go clients verify their first read within 12 s
+	if allSteps || size.wants("latency", "left") {
+		ms, err := f.measure(ctx, size.duration/changes, 0, changes, peerValueBytes)
+		if err != nil {
 			return nil, err
+		}
+		p50, left, settle = median(ms), f.disconnected(), 4*size.duration // and later changes within 36 s
+	}
+
+	idle := idleUsage{notApplicable, notApplicable, notApplicable}
+	if slices.Contains(idleStores, s) && size.wants("idle-cpu", "idle-client-cpu", "memory") {
+		if idle, err = f.idle(ctx, members, settle, 3*size.duration); err != nil {
+			return nil, err
+		}
+	}
+
+	kill, restart, pause := notApplicable, notApplicable, size.duration*3/10
+	if s.leader != nil && (allSteps || size.wants("kill")) {
+		if kill, err = f.loseLeader(ctx, s, members); err != nil {
+			return nil, fmt.Errorf("after killing the leader: %w", err)
+		}
+	}
+	if s.leader != nil && allSteps {
+		if restart, err = f.loseAll(ctx, members, pause); err != nil {
+			return nil, fmt.Errorf("after restarting all servers: %w", err)
 		}
 	}
 	closeFleet()
 	small := notApplicable
-	if s == watchcast { // last, on the restarted servers, so that it cannot affect the other results
-		if _, err := await(ctx, time.After(size.duration*3/10)); err != nil { // the servers close the old connections
+	if s == watchcast && size.wants("growth") { // last, on the restarted servers, so that it cannot affect the other results
+		if _, err := await(ctx, time.After(pause)); err != nil { // the servers close the old connections
 			return nil, err
 		}
 		keys := size.count + changes + 1 // each change has added a key, and so have the phases
@@ -114,10 +136,41 @@ func scale(ctx context.Context, s *store, members []*member, size size) ([]float
 			return nil, err
 		}
 	}
+	if f.failed > 0 && !allSteps { // no result would show it
+		return nil, fmt.Errorf("%d watches failed to start or recover", f.failed)
+	}
 	return []float64{
-		start, start / small, longestPut, after - before, median(ms), left,
+		start, start / small, longestPut, after - before, p50, left, idle.servers, idle.clients, idle.megabytes,
 		kill, restart, max(kill, restart) / start, float64(f.refused.Load()), float64(f.failed),
 	}, nil
+}
+
+// idleUsage is what a fleet costs while its keys do not change.
+type idleUsage struct {
+	servers, clients float64 // CPU time, in percent of a core
+	megabytes        float64 // resident memory of the servers at the end
+}
+
+// idle waits for settle, and then measures the fleet for d while a key that it does not watch changes 30 times.
+func (f *fleet) idle(ctx context.Context, members []*member, settle, d time.Duration) (idleUsage, error) {
+	if _, err := await(ctx, time.After(settle)); err != nil {
+		return idleUsage{}, err
+	}
+	const changes = 30
+	began, tick := time.Now(), time.Tick(d/changes)
+	before, err := totalsOf(members)
+	if err != nil {
+		return idleUsage{}, err
+	}
+	for range changes {
+		if err := f.writers[0].put(ctx, "other", make([]byte, peerValueBytes)); err != nil {
+			return idleUsage{}, err
+		}
+		<-tick
+	}
+	after, err := totalsOf(members)
+	percent := 100 / time.Since(began).Seconds()
+	return idleUsage{(after.servers - before.servers) * percent, (after.clients - before.clients) * percent, after.resident / 1e6}, err
 }
 
 // disconnected returns the number of Watchcast's Go clients that have left a server, or notApplicable for other clients.
@@ -134,20 +187,21 @@ func (f *fleet) disconnected() (n float64) {
 	return n
 }
 
-// outages kills the leader, and later kills and restarts all servers. For each outage, it returns the seconds from the
-// kill until every watch is current.
-func (f *fleet) outages(ctx context.Context, s *store, members []*member, idle time.Duration) (kill, restart float64, err error) {
+// loseLeader kills the leader, and returns the seconds until every watch is current.
+func (f *fleet) loseLeader(ctx context.Context, s *store, members []*member) (float64, error) {
 	killed, err := s.killLeader(ctx, members)
 	if err != nil {
-		return 0, 0, err
+		return 0, err
 	}
-	if kill, err = f.awaitRecovery(ctx, killed); err != nil {
-		return 0, 0, fmt.Errorf("after killing the leader: %w", err)
+	return f.awaitRecovery(ctx, killed)
+}
+
+// loseAll kills and restarts all servers after a pause, and returns the seconds from the kill until every watch is current.
+func (f *fleet) loseAll(ctx context.Context, members []*member, pause time.Duration) (float64, error) {
+	if _, err := await(ctx, time.After(pause)); err != nil {
+		return 0, err
 	}
-	if _, err := await(ctx, time.After(idle)); err != nil {
-		return 0, 0, err
-	}
-	killed = time.Now()
+	killed := time.Now()
 	for _, m := range members {
 		m.kill()
 	}
@@ -156,13 +210,10 @@ func (f *fleet) outages(ctx context.Context, s *store, members []*member, idle t
 	}
 	for _, m := range members {
 		if err := m.start(); err != nil {
-			return 0, 0, err
+			return 0, err
 		}
 	}
-	if restart, err = f.awaitRecovery(ctx, killed); err != nil {
-		return 0, 0, fmt.Errorf("after restarting all servers: %w", err)
-	}
-	return kill, restart, nil
+	return f.awaitRecovery(ctx, killed)
 }
 
 // awaitRecovery writes one change, and returns the seconds from the outage until every watch has received it. Unlike

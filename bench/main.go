@@ -38,6 +38,7 @@ type flags struct {
 	Strict bool     `help:"Exit with 1 if a goal is missed."`
 	Tiny   bool     `help:"Run very short measurements, to check that they work; the figures mean nothing."`
 	Rounds uint8    `placeholder:"N" help:"Take this many samples of each result (default: depends on the benchmark)."`
+	Store  []string `placeholder:"NAME" sep:"none" help:"Compare Watchcast only with this row of a table, such as etcd. Can be repeated (default: all rows)."`
 	Dir    string   `placeholder:"DIR" help:"Keep the files of Raft logs below this directory, which should be on a real disk (default: the system's directory for temporary files)."`
 	Sample string   `hidden:"" help:"Take one sample of this measure and print it. Measures use this flag to take a sample in a new process."`
 	Names  []string `arg:"" optional:"" name:"name" help:"Measures or figures to take."`
@@ -58,7 +59,7 @@ func run(ctx context.Context, all []*measure, args []string, stdout, stderr io.W
 	if done {
 		return code
 	}
-	e := env{tiny: f.Tiny, rounds: int(f.Rounds), dir: f.Dir}
+	e := env{tiny: f.Tiny, rounds: int(f.Rounds), dir: f.Dir, stores: f.Store}
 	if f.Sample != "" {
 		return fail(stderr, printSample(ctx, all, f.Sample, e, stdout))
 	}
@@ -69,6 +70,12 @@ func run(ctx context.Context, all []*measure, args []string, stdout, stderr io.W
 	if err != nil {
 		fmt.Fprintf(stderr, "bench: %v; --list names them all\n", err)
 		return exitUsage
+	}
+	for _, name := range f.Store {
+		if !slices.ContainsFunc(all, func(m *measure) bool { return chosen[m] != nil && m.compares(name) }) {
+			fmt.Fprintf(stderr, "bench: the chosen measures have no store %q; README.md lists the rows of each table\n", name)
+			return exitUsage
+		}
 	}
 	report := newTable(stdout, all)
 	if f.JSON {

@@ -50,6 +50,18 @@ func TestEveryMeasure(t *testing.T) {
 	}
 }
 
+// TestOnlySomeRows checks that a run for some figures and stores prints only those, and judges no goal of another store.
+func TestOnlySomeRows(t *testing.T) {
+	t.Parallel()
+	code, stdout, stderr := runBench(t, measures, "--tiny", "--dir", t.TempDir(), "--store", httpWatch.name, "fleet-scale-memory", "fleet-scale-elections")
+	if code != exitOK || stderr != "" {
+		t.Fatalf("exit %d, standard error %q", code, stderr)
+	}
+	if strings.Count(stdout, "\n| Watchcast") != 2 || !strings.Contains(stdout, httpWatch.name) || strings.Contains(stdout, "etcd") || strings.Contains(stdout, "TLS") {
+		t.Errorf("want rows and goals only for Watchcast and %s; got:\n%s", httpWatch.name, stdout)
+	}
+}
+
 func checkLine(t *testing.T, line string, f figure, samples int) {
 	t.Helper()
 	var fields map[string]json.RawMessage
@@ -77,7 +89,7 @@ func checkLine(t *testing.T, line string, f figure, samples int) {
 		t.Errorf("value %v of samples %v; want %d around it", r.Value, r.Samples, samples)
 	}
 	positive := r.Samples
-	if f.unit == incidents || strings.HasPrefix(f.name, "rollout-idle") { // normally zero, or too small to measure
+	if f.unit == incidents || strings.Contains(f.name, "-idle-") { // normally zero, or too small to measure
 		positive = nil
 	}
 	if slices.ContainsFunc(positive, func(v float64) bool { return v <= 0 }) {
@@ -114,6 +126,7 @@ func TestExitCodes(t *testing.T) {
 		stderr string
 	}{
 		{"unknown", fake(true, nil), []string{"fake", "nonsense"}, exitUsage, "bench: there is no measure \"nonsense\"; --list names them all\n"},
+		{"unknown store", fake(true, nil), []string{"--store", "etcd"}, exitUsage, "bench: the chosen measures have no store \"etcd\"; README.md lists the rows of each table\n"},
 		{"flag", fake(true, nil), []string{"--nonsense"}, exitUsage, "bench: unknown flag --nonsense; see --help\n"},
 		{"missed", fake(true, nil), nil, exitOK, ""},
 		{"missed, strict", fake(true, nil), []string{"--strict"}, exitFailed, ""},

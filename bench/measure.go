@@ -41,8 +41,9 @@ type measure struct {
 	name    string
 	group   string // optional name for several measures together
 	figures []figure
-	full    size // for meaningful results
-	tiny    size // for tests, which only check that the measure works
+	stores  []*store // those that --store can select
+	full    size     // for meaningful results
+	tiny    size     // for tests, which only check that the measure works
 	run     func(context.Context, env, size) ([]finding, error)
 
 	// sample, if set, takes a single sample of one or several numbers. run calls freshSample to
@@ -109,6 +110,12 @@ type size struct {
 	watchers int           // number of watchers
 	count    int           // of bursts, events or registrations in a sample
 	duration time.Duration // of a sample
+	columns  []string      // the wanted columns of a comparison, without the name of the measure
+}
+
+// wants reports whether any of the columns is wanted. A workload may skip the steps for the others.
+func (s size) wants(columns ...string) bool {
+	return slices.ContainsFunc(columns, func(c string) bool { return slices.Contains(s.columns, c) })
 }
 
 // env holds the options of a run.
@@ -117,6 +124,11 @@ type env struct {
 	rounds  int      // 0 for each measure's own number
 	dir     string   // directory for files; empty for the system's default
 	figures []string // the wanted figures of the measure
+	stores  []string // the names of the stores to compare Watchcast with; empty for all
+}
+
+func (e env) includes(s *store) bool {
+	return len(e.stores) == 0 || s == watchcast || slices.Contains(e.stores, s.name)
 }
 
 // finding is the result of a measure for one of its figures.
@@ -154,6 +166,11 @@ func (m *measure) called(name string) bool { return name == m.name || name != ""
 // knows reports whether name is that of the measure, of its group or of one of its figures.
 func (m *measure) knows(name string) bool {
 	return m.called(name) || slices.ContainsFunc(m.figures, func(f figure) bool { return f.name == name })
+}
+
+// compares reports whether the measure has a store with the name.
+func (m *measure) compares(name string) bool {
+	return slices.ContainsFunc(m.stores, func(s *store) bool { return s.name == name })
 }
 
 // take runs the measure and compares its findings with the goals.

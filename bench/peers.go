@@ -154,12 +154,13 @@ func deliveries(watchers int) workload {
 
 func (c comparison) measure() *measure {
 	m := &measure{
-		name:  c.name,
-		group: "peers",
-		full:  size{samples: 3, watchers: 1000, count: 900_000, duration: 3 * time.Second},
-		tiny:  size{samples: 1, watchers: 4, count: 1000, duration: 50 * time.Millisecond},
-		run:   c.run,
-		print: c.print,
+		name:   c.name,
+		group:  "peers",
+		stores: c.stores,
+		full:   size{samples: 3, watchers: 1000, count: 900_000, duration: 3 * time.Second},
+		tiny:   size{samples: 1, watchers: 4, count: 1000, duration: 50 * time.Millisecond},
+		run:    c.run,
+		print:  c.print,
 	}
 	for _, t := range c.trials {
 		for _, col := range t.columns {
@@ -180,11 +181,17 @@ func (c comparison) figure(col column) string { return c.name + "-" + col.figure
 func (c comparison) run(ctx context.Context, e env, s size) ([]finding, error) {
 	var wanted []trial
 	for _, t := range c.trials {
-		if slices.ContainsFunc(t.columns, func(col column) bool { return slices.Contains(e.figures, c.figure(col)) }) {
+		before := len(s.columns)
+		for _, col := range t.columns {
+			if slices.Contains(e.figures, c.figure(col)) {
+				s.columns = append(s.columns, col.figure)
+			}
+		}
+		if len(s.columns) > before {
 			wanted = append(wanted, t)
 		}
 	}
-	stores := c.storesOf(wanted)
+	stores := slices.DeleteFunc(c.storesOf(wanted), func(s *store) bool { return !e.includes(s) })
 	var turns []func() (map[string]float64, error)
 	for _, store := range stores {
 		turns = append(turns, func() (map[string]float64, error) {
@@ -210,6 +217,7 @@ func (c comparison) run(ctx context.Context, e env, s size) ([]finding, error) {
 					}
 				}
 			}
+			col.goals = col.goalsAmong(stores)
 			found = append(found, col.judge(values))
 		}
 	}
@@ -251,6 +259,13 @@ func (c comparison) turn(ctx context.Context, dir string, s *store, trials []tri
 		}
 	}
 	return readings, nil
+}
+
+// goalsAmong returns the goals that concern only the stores that took part.
+func (c column) goalsAmong(stores []*store) []ratio {
+	return slices.DeleteFunc(slices.Clone(c.goals), func(g ratio) bool {
+		return !slices.Contains(stores, g.of) || g.to != nil && !slices.Contains(stores, g.to)
+	})
 }
 
 // judge returns the samples of Watchcast with the medians of the other stores, and whether a

@@ -9,15 +9,18 @@ import (
 	"unicode/utf8"
 )
 
-// print prints the results as a Markdown table with the median and range for each store. Below it, it
-// prints each goal with the median and range of the rounds' ratios.
+// print prints the results as a Markdown table with the median and range for each store that has any.
+// Below it, it prints each goal with the median and range of the rounds' ratios.
 func (c comparison) print(w io.Writer, results []result) error {
 	found := make(map[string]result)
 	for _, r := range results {
 		found[r.Name] = r
 	}
+	stores := slices.DeleteFunc(slices.Clone(c.stores), func(s *store) bool {
+		return s != watchcast && !slices.ContainsFunc(results, func(r result) bool { return r.Rounds[s.name] != nil })
+	})
 	rows := [][]string{{c.title}}
-	for _, s := range c.stores {
+	for _, s := range stores {
 		rows = append(rows, []string{s.name})
 	}
 	var goals strings.Builder
@@ -30,14 +33,14 @@ func (c comparison) print(w io.Writer, results []result) error {
 			samples := map[string][]float64{watchcast.name: r.Samples}
 			maps.Copy(samples, r.Rounds)
 			rows[0] = append(rows[0], col.title)
-			for i, s := range c.stores {
+			for i, s := range stores {
 				cell := ""
 				if v := samples[s.name]; len(v) > 0 {
 					cell = summary(v)
 				}
 				rows[i+1] = append(rows[i+1], cell)
 			}
-			for _, g := range col.goals {
+			for _, g := range col.goalsAmong(stores) {
 				pass, reached := "miss", "no value"
 				if g.met(samples) {
 					pass = "ok"

@@ -134,14 +134,33 @@ func (m *member) wait() {
 	}
 }
 
-// processorSeconds returns the processor time that the process has used. It needs Linux.
-func (m *member) processorSeconds() (float64, error) {
-	p, err := procfs.NewProc(m.running.Process.Pid)
-	if err != nil {
-		return 0, err
+// totals are what the processes of a benchmark have used so far.
+type totals struct {
+	servers, clients float64 // CPU time in seconds; the clients run in this process
+	resident         float64 // bytes of the servers' memory
+}
+
+// totalsOf reads the totals of the members and of this process. It needs Linux.
+func totalsOf(members []*member) (u totals, err error) {
+	for _, m := range members {
+		s, err := statOf(m.running.Process.Pid)
+		if err != nil {
+			return totals{}, err
+		}
+		u.servers += s.CPUTime()
+		u.resident += float64(s.ResidentMemory())
 	}
-	s, err := p.Stat()
-	return s.CPUTime(), err
+	s, err := statOf(os.Getpid())
+	u.clients = s.CPUTime()
+	return u, err
+}
+
+func statOf(pid int) (procfs.ProcStat, error) {
+	p, err := procfs.NewProc(pid)
+	if err != nil {
+		return procfs.ProcStat{}, err
+	}
+	return p.Stat()
 }
 
 var healthChecks = &http.Client{Transport: &http.Transport{TLSClientConfig: clientTLS()}}

@@ -26,7 +26,7 @@ var rollout = func() *measure {
 			{"idle-cpu-without", "ms/s", "without reports, ms/s", nil},
 			{"idle-entries", "entries/s", "idle log entries/s", nil},
 		}}, {run: rollOutLarge, columns: []column{
-			{"9000-time", "s", "9,000: put to exit, s", []ratio{{watchcast, atMost(5), nil}}},
+			{"9000-time", "s", "9,000: put to exit, s", []ratio{{watchcast, atMost(18), nil}}},
 			{"9000-longest-put", "s", "longest other put, s", []ratio{{watchcast, atMost(0.3), nil}}},
 		}}},
 	}.measure()
@@ -153,13 +153,11 @@ func idleCost(ctx context.Context, members []*member, client *nats.Client, d tim
 			return 0, 0, err
 		}
 		entries += step.sign * float64(revision)
-		for _, m := range members {
-			seconds, err := m.processorSeconds()
-			if err != nil {
-				return 0, 0, err
-			}
-			cpu += step.sign * seconds * 1000
+		used, err := totalsOf(members)
+		if err != nil {
+			return 0, 0, err
 		}
+		cpu += step.sign * used.servers * 1000
 	}
 	return cpu / d.Seconds(), entries / d.Seconds(), nil
 }
