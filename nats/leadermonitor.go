@@ -38,10 +38,11 @@ const (
 // once per second.
 type leaderMonitor struct {
 	c             *Client
-	beaconArrived chan struct{} // one slot
-	checkConn     chan struct{} // one slot: check the connection
-	term          atomic.Uint64 // of the last beacon
-	started       bool          // guarded by Client.mu
+	beaconArrived chan struct{}             // one slot
+	checkConn     chan struct{}             // one slot: check the connection
+	term          atomic.Uint64             // of the last beacon
+	checkDue      atomic.Pointer[time.Time] // a later check shows that the process was frozen
+	started       bool                      // guarded by Client.mu
 	sub           *nats.Subscription
 	reconnects    uint64 // the connection's reconnect count before sub was created
 	connError     error  // the connection's last error before sub was created
@@ -233,21 +234,15 @@ func (l *leaderMonitor) watchConnection(ctx context.Context) {
 func (l *leaderMonitor) checkWatches(ctx context.Context) {
 	timer := time.NewTimer(maxSilence)
 	defer timer.Stop()
+	l.checkFrozen() // sets the first deadline
 	for {
-		// Only the wall clock counts the time for which the whole host was suspended. A wrong guess costs one resync.
-		frozenAt := time.Now().Round(0).Add(frozenAfter + l.c.congestion.slack())
 		select {
 		case <-ctx.Done():
 			return
 		case <-l.beaconArrived:
 		case <-timer.C:
 		}
-		if time.Now().After(frozenAt) { // the beacons that have waited in the socket prove nothing about the present
-			l.c.eachWatch(func(w *Watch) {
-				w.resyncFor(resyncReason{cause: frozenCause})
-				w.leaderSilent(frozenCause)
-			})
-		}
+		l.checkFrozen()
 		silent := l.silentAt()
 		now := time.Now()
 		// Deadlines that have passed need no more checks, which would only add to the load that made them pass.
@@ -271,6 +266,19 @@ func (l *leaderMonitor) checkWatches(ctx context.Context) {
 		}
 		timing.Wake(l.checkConn)
 		timer.Reset(max(time.Until(next), minCheckInterval))
+	}
+}
+
+// checkFrozen makes the watches stale until they have resynced if the process has not been running, because the beacons that have
+// waited in its socket prove nothing about the present. A wrong guess costs one resync. It uses the wall clock, which also
+// counts the time for which the whole host was suspended.
+func (l *leaderMonitor) checkFrozen() {
+	now := time.Now().Round(0)
+	if due := l.checkDue.Swap(new(now.Add(frozenAfter + l.c.congestion.slack()))); due != nil && now.After(*due) {
+		l.c.eachWatch(func(w *Watch) {
+			w.resyncFor(resyncReason{cause: frozenCause})
+			w.leaderSilent(frozenCause)
+		})
 	}
 }
 

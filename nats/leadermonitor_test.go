@@ -151,3 +151,15 @@ func TestSilenceIsNoticedInTime(t *testing.T) {
 		m.wg.Wait()
 	})
 }
+
+// TestThawedWatchResyncs: the beacons of a process that has not been running may be old, although none is missing.
+func TestThawedWatchResyncs(t *testing.T) {
+	t.Parallel()
+	l := startFakeLeader(t, 0)
+	l.watch()
+	l.until(Synced)
+	for u := (Update{}); u.Cause != frozenCause; l.until(Fresh) { // on a busy host, the watch may be stale for another reason
+		l.c.monitor.checkDue.Store(new(time.Time))
+		u = l.until(Stale)
+	}
+}
