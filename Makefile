@@ -159,7 +159,7 @@ clients-of-%: $(WAS)/%/names build
 	cd $(WAS)/$*/source && go test -c -tags clients -o ../clients.test ./clients/test
 	cd $(WAS)/$*/source/clients/test && $(CLIENT_TESTS) -test.run '^TestScenarios$$'
 	rm -rf $(WAS)/$*/upgraded && mkdir -p $(WAS)/$*/upgraded
-	git archive $* clients/test docs README.md go.mod | tar -x -C $(WAS)/$*/upgraded
+	git archive $* clients/test docs README.md go.mod $(FIXTURES) | tar -x -C $(WAS)/$*/upgraded
 	tar -c package.json clients/python clients/javascript | tar -x -C $(WAS)/$*/upgraded
 	# The driver prints the name of an exception's class. Release 0.4 expects TimeoutError instead of its later subclass LockHeld.
 	[ $* != f38ae014 ] || sed -i 's/type(e).__name__/&.replace("LockHeld", "TimeoutError")/' $(WAS)/$*/upgraded/clients/test/testdata/driver.py
@@ -168,8 +168,12 @@ clients-of-%: $(WAS)/%/names build
 	cd $(WAS)/$*/upgraded/clients && /usr/bin/python3 -m mypy --strict --cache-dir ../mypy python/watchcast test/testdata/*.py
 	cd $(WAS)/$*/upgraded/clients/test && $(CLIENT_TESTS)
 
-# Without these hooks, uWSGI's workers can hang on a busy host. The released tests do not pass that option.
-CLIENT_TESTS = UWSGI_PY_CALL_UWSGI_FORK_HOOKS=1 PROGRAMS=$(BIN) $(WAS)/$*/clients.test -test.parallel 6 -test.timeout 10m
+CLIENT_TESTS = $(CLIENT_ENV) PROGRAMS=$(BIN) $(WAS)/$*/clients.test -test.parallel 6 -test.timeout 10m $(CLIENT_SKIP)
+# Without these hooks, uWSGI's workers can hang on a busy host. The tests of 0.4 and 0.5 do not pass that option.
+clients-of-f38ae014 clients-of-4ea64c6c: CLIENT_ENV := UWSGI_PY_CALL_UWSGI_FORK_HOOKS=1
+clients-of-3acfe4d3: FIXTURES := internal/lastgood/testdata
+# These expect a start from a cache file that was saved for other servers, which is wrong. clients/test has corrected copies.
+clients-of-3acfe4d3: CLIENT_SKIP := -test.skip 'TestCacheInPreforkServers|TestCache/(behind_a_proxy|any_key_and_value|pattern_spellings)'
 
 engine:
 	@docker info >/dev/null 2>&1 || { echo "this needs a running Docker engine, and docker info fails; it tells why"; exit 1; }

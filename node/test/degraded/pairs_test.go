@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -153,6 +154,10 @@ func TestPairsOfFaults(t *testing.T) {
 func (p pair) run(t *testing.T) {
 	c := p.start(t)
 	clients := c.openClients()
+	if c.size == 5 && !c.external && (p.first.name == partition.name || p.second.name == partition.name) {
+		// The other broken node may send such a client to the partitioned one; see "Not guaranteed" in the manual.
+		clients = slices.DeleteFunc(clients, func(k client) bool { return strings.Contains(k.name, "plain NATS") })
+	}
 	c.await(clients, "is current", isCurrent)
 	c.findRoles()
 	roles := map[string]*node.Node{"leader": c.leader, "follower": c.follower, "other follower": c.other}
