@@ -7,6 +7,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/node/internal/raftstore"
 )
 
@@ -28,8 +29,8 @@ const (
 // term until its leader is known, candidates and voters wait longer if they need to: as long as an election takes on
 // this node's disk, and twice as long after each failed term, because another node's disk may be the slow one.
 //
-// A missing quorum stretches nothing, because a pre-vote starts no term. If the disk was only briefly slow, the cost is
-// one late retry after a split vote.
+// The stretch ends with its round. A node that still has no leader then retries its pre-votes at the usual pace, because
+// they need no disk. If the disk was only briefly slow, the cost is one late retry.
 type pace struct {
 	timeout  time.Duration // Options.ElectionTimeout
 	slowDisk atomic.Bool   // the disk has stretched the election in progress
@@ -37,7 +38,8 @@ type pace struct {
 	mu        sync.Mutex // also held for every change of Raft's configuration
 	raft      *raft.Raft // nil while Raft starts
 	self      raft.ServerID
-	electing  bool             // a term has started, and its leader is not known yet
+	electing  bool             // a term has started, and has neither a leader nor timed out
+	roundEnd  *time.Timer      // ends electing; nil until the first term
 	rounds    int              // terms since the commit index last advanced
 	committed uint64           // the commit index at the start of the last term
 	writes    [2]time.Duration // the last two writes of a term or vote; one pause does not make a disk slow
@@ -76,6 +78,15 @@ func (p *pace) update(change func()) {
 	case p.electing:
 		doublings := min(max(p.rounds-quickRounds, 0), 8)
 		timeout = max(timeout, min(max(forDisk, timeout<<doublings), maxElection))
+	}
+	if p.roundEnd != nil {
+		p.roundEnd.Stop()
+	}
+	if written := p.written; p.electing {
+		// With jitter, because a follower stands for election as soon as its timeout is lowered.
+		p.roundEnd = time.AfterFunc(time.Until(written.Add(timing.Between(timeout, timeout*3/2))), func() {
+			p.update(func() { p.electing = p.electing && p.written != written })
+		})
 	}
 	p.slowDisk.Store(p.electing && electionWrites*p.writes[0] > p.timeout)
 

@@ -54,3 +54,26 @@ func TestElectionTimeoutFollowsTheDisk(t *testing.T) {
 		})
 	}
 }
+
+// TestStretchEndsWithItsRound: an election on a slow disk finds no quorum. When the quorum returns much later, the node
+// must not wait for seconds between its attempts, nor still blame its disk.
+func TestStretchEndsWithItsRound(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const timeout = 250 * time.Millisecond
+		_, transport := raft.NewInmemTransport("n1")
+		r := startVoter(t, transport, timeout, hclog.NewNullLogger())
+		p := &pace{timeout: timeout}
+		p.start(r, "n1")
+		for i := range 3 {
+			p.wrote(time.Now().Add(-time.Second), i == 0)
+		}
+		time.Sleep(maxElection - time.Millisecond)
+		if got := r.ReloadableConfig().ElectionTimeout; got != maxElection || !p.slowDisk.Load() {
+			t.Errorf("during the round, the timeout is %v and slowDisk is %v; want %v and true", got, p.slowDisk.Load(), maxElection)
+		}
+		time.Sleep(maxElection)
+		if got := r.ReloadableConfig().ElectionTimeout; got != timeout || p.slowDisk.Load() {
+			t.Errorf("after the round, the timeout is %v and slowDisk is %v; want %v and false", got, p.slowDisk.Load(), timeout)
+		}
+	})
+}
