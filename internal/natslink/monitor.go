@@ -3,6 +3,9 @@ package natslink
 import (
 	"context"
 	"log/slog"
+	"net"
+	"net/url"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -13,44 +16,88 @@ import (
 )
 
 const (
-	// DefaultLimit is a limit for [Link.Monitor] that leaves half of five seconds for a reconnect.
-	DefaultLimit = 2500 * time.Millisecond
+	// DefaultLimit is a limit for [Link.Monitor] that leaves enough of five seconds for a reconnect.
+	DefaultLimit = 3 * time.Second
 
-	tick       = 250 * time.Millisecond
-	pingPeriod = 2 * tick
-	calm       = time.Minute // without a late reply, after which a raised limit is lowered again
+	tick         = 250 * time.Millisecond
+	pingPeriod   = 2 * tick
+	probeTimeout = time.Second
+	calm         = time.Minute // without a late reply, after which a raised limit is lowered again
 )
 
-// Monitor pings the server of a connection over TCP until ctx ends. If nothing at all arrives for limit and the
-// connection knows another server, Monitor closes the socket, so that nats.go reconnects there.
+// Monitor pings the server of a connection over TCP until ctx ends. If nothing at all arrives for limit while another of
+// its servers responds, Monitor closes the socket, so that nats.go reconnects.
 //
 // The pings of nats.go have a fixed limit, and [nats.Conn.ForceReconnect] waits for a write that is blocked.
 //
-// A server that is merely overloaded costs a reconnect, and duplicates of the unconfirmed events. The limit doubles each
-// time, so that does not repeat until the servers have kept up for a while. A connection stays with its only server.
+// Leaving a server that is merely slow loses the requests in flight, and duplicates the unconfirmed events. The limit
+// doubles each time, so that does not repeat until the servers have kept up for a while.
 func (l *Link) Monitor(ctx context.Context, conn *nats.Conn, limit time.Duration, log *slog.Logger) {
-	var hasOthers atomic.Bool
+	var others atomic.Pointer[[]*url.URL]
+	others.Store(new([]*url.URL))
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() { // apart from the loop below, because any call of conn may block
 		for ctx.Err() == nil {
-			hasOthers.Store(len(conn.Servers()) > 1)
-			attempt, cancel := context.WithTimeout(ctx, limit)
-			if conn.IsConnected() {
+			if current, err := url.Parse(conn.ConnectedUrl()); err == nil && current.Host != "" {
+				others.Store(new(otherServers(conn, current)))
+				attempt, cancel := context.WithTimeout(ctx, limit)
 				_ = conn.FlushWithContext(attempt) // the socket notes the reply
+				cancel()
 			}
-			cancel()
 			timing.Sleep(ctx, pingPeriod)
 		}
 	})
-	l.leaveSilent(ctx, limit, hasOthers.Load, log)
+	l.leaveSilent(ctx, limit, log, func() bool {
+		servers := *others.Load()
+		results := make(chan bool, len(servers))
+		for _, server := range servers {
+			wg.Go(func() { results <- l.responds(server, conn.Opts.TLSHandshakeFirst) })
+		}
+		for range servers {
+			if <-results {
+				return true
+			}
+		}
+		return false
+	})
+}
+
+func otherServers(conn *nats.Conn, current *url.URL) (others []*url.URL) {
+	for _, server := range conn.Servers() {
+		if u, err := url.Parse(server); err == nil && u.Host != current.Host {
+			others = append(others, u)
+		}
+	}
+	return others
+}
+
+// responds reports whether a server greets a new connection. If the client would speak first, accepting it is enough.
+func (l *Link) responds(server *url.URL, tlsFirst bool) bool {
+	conn, err := l.dialer.Dial("tcp", server.Host)
+	if err != nil {
+		return false
+	}
+	defer conn.Close()
+	if tlsFirst || slices.Contains([]string{"ws", "wss"}, server.Scheme) {
+		return true
+	}
+	if err := conn.SetReadDeadline(time.Now().Add(probeTimeout)); err != nil {
+		return false
+	}
+	_, err = conn.Read(make([]byte, 1))
+	return err == nil
 }
 
 // leaveSilent counts ticks instead of reading the clock, so that a pause of this process is not blamed on the server.
-func (l *Link) leaveSilent(ctx context.Context, limit time.Duration, hasOthers func() bool, log *slog.Logger) {
-	var current *socket
-	var silence, onSocket, keptUp time.Duration // the first two: since anything arrived, and of that on the current socket
-	raised := limit
+func (l *Link) leaveSilent(ctx context.Context, limit time.Duration, log *slog.Logger, anotherResponds func() bool) {
+	var (
+		current           *socket
+		silence, onSocket time.Duration // since anything arrived; the part of that on the current socket
+		keptUp            time.Duration // since a reply was last late
+		leaving           bool          // another server has responded; the current one gets one more tick
+		raised            = limit
+	)
 	for timing.Sleep(ctx, tick) {
 		silence, onSocket, keptUp = silence+tick, onSocket+tick, keptUp+tick
 		s := l.socket.Load()
@@ -66,9 +113,14 @@ func (l *Link) leaveSilent(ctx context.Context, limit time.Duration, hasOthers f
 		} else if keptUp > calm {
 			raised = limit
 		}
-		if onSocket >= raised && hasOthers() && current.Close() == nil { // it may be closed already
-			log.Warn("the NATS server does not respond, so this node is reconnecting to another one",
-				"server", current.RemoteAddr().String(), "waited", onSocket)
+		switch {
+		case onSocket < raised || current.closed.Load():
+			leaving = false
+		case !leaving:
+			leaving = anotherResponds()
+		default:
+			log.Warn("the NATS server does not respond, so this node is reconnecting to another one", "server", current.RemoteAddr(), "waited", onSocket)
+			current.abort()
 			raised *= 2
 		}
 	}
@@ -77,3 +129,31 @@ func (l *Link) leaveSilent(ctx context.Context, limit time.Duration, hasOthers f
 // Silence returns how long a reply has been owed without anything arriving, even across reconnects, while
 // [Link.Monitor] runs. It does not block.
 func (l *Link) Silence() time.Duration { return time.Duration(l.silence.Load()) }
+
+// socket is a connection that notes when data arrives.
+type socket struct {
+	net.Conn
+	heard, closed atomic.Bool
+}
+
+func (s *socket) Read(p []byte) (int, error) {
+	n, err := s.Conn.Read(p)
+	if n > 0 {
+		s.heard.Store(true)
+	}
+	return n, err
+}
+
+func (s *socket) Close() error {
+	s.closed.Store(true)
+	return s.Conn.Close()
+}
+
+// abort closes the socket and discards what it has not sent. The kernel would otherwise keep trying for minutes, and deliver
+// old events after newer ones.
+func (s *socket) abort() {
+	if tcp, ok := s.Conn.(interface{ SetLinger(int) error }); ok {
+		_ = tcp.SetLinger(0) // this fails only if the socket is closed
+	}
+	s.Close()
+}

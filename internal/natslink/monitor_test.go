@@ -4,9 +4,14 @@ import (
 	"context"
 	"log/slog"
 	"net"
+	"net/url"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/watchcast/watchcast/internal/testing/freeport"
+	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
 // fakeSocket records whether it was closed.
@@ -18,13 +23,8 @@ type fakeSocket struct {
 func (s fakeSocket) RemoteAddr() net.Addr { return &net.TCPAddr{} }
 
 func (s fakeSocket) Close() error {
-	select {
-	case <-s.closed:
-		return net.ErrClosed
-	default:
-		close(s.closed)
-		return nil
-	}
+	close(s.closed)
+	return nil
 }
 
 // server stands for the servers of a monitored connection, which reconnects immediately.
@@ -33,12 +33,12 @@ type server struct {
 	closed chan struct{}
 }
 
-func monitored(t *testing.T, hasOthers bool) *server {
+func monitored(t *testing.T, anotherResponds bool) *server {
 	s := &server{link: new(Link)}
 	s.accept()
 	ctx, cancel := context.WithCancel(t.Context())
 	t.Cleanup(cancel)
-	go s.link.leaveSilent(ctx, DefaultLimit, func() bool { return hasOthers }, slog.New(slog.DiscardHandler))
+	go s.link.leaveSilent(ctx, DefaultLimit, slog.New(slog.DiscardHandler), func() bool { return anotherResponds })
 	return s
 }
 
@@ -67,20 +67,20 @@ func (s *server) replyAfter(delay, duration time.Duration) (reconnects int) {
 func TestOverloadCausesNoReconnectLoop(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := monitored(t, true)
-		if n := s.replyAfter(4*time.Second, time.Hour); n != 1 {
+		if n := s.replyAfter(5*time.Second, time.Hour); n != 1 {
 			t.Errorf("%d reconnects in an hour of slow replies; want 1", n)
 		}
 		if n := s.replyAfter(pingPeriod, 2*calm); n != 0 {
 			t.Errorf("%d reconnects with prompt replies; want none", n)
 		}
-		if n := s.replyAfter(time.Hour, 3*time.Second); n != 1 {
-			t.Errorf("%d reconnects in 3 s of silence; want 1", n)
+		if n := s.replyAfter(time.Hour, 4*time.Second); n != 1 {
+			t.Errorf("%d reconnects in 4 s of silence; want 1", n)
 		}
 	})
 }
 
-// TestTheOnlyServerIsNotLeft: a reconnect would gain nothing, but the silence is reported.
-func TestTheOnlyServerIsNotLeft(t *testing.T) {
+// TestServerIsNotLeftUnlessAnotherResponds: a reconnect would gain nothing, but the silence is reported.
+func TestServerIsNotLeftUnlessAnotherResponds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := monitored(t, false)
 		if n := s.replyAfter(time.Hour, time.Minute); n != 0 || s.link.Silence() < time.Minute-time.Second {
@@ -97,4 +97,23 @@ func TestReconnectDoesNotEndTheSilence(t *testing.T) {
 			t.Errorf("%d reconnects and %v of silence; want one, and at least 3s", n, s.link.Silence())
 		}
 	})
+}
+
+// TestResponds: the kernel accepts connections for a paused server, so only its greeting counts.
+func TestResponds(t *testing.T) {
+	t.Parallel()
+	paused, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer paused.Close()
+	l := &Link{dialer: new(net.Dialer)}
+	responds := func(address string) bool { return l.responds(&url.URL{Scheme: "nats", Host: address}, false) }
+	for name, address := range map[string]string{"paused": paused.Addr().String(), "stopped": freeport.Address(t)} {
+		if responds(address) {
+			t.Errorf("a %s server counts as responding", name)
+		}
+	}
+	running, _ := natstest.StartBroker(t)
+	wait.Eventually(t, "a running server counts as responding", func() bool { return responds(running.Addr().String()) })
 }

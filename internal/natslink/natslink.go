@@ -97,17 +97,3 @@ func (l *Link) Hold(epoch uint64, publish func()) bool {
 	publish()
 	return true
 }
-
-// socket is a connection that notes when data arrives.
-type socket struct {
-	net.Conn
-	heard atomic.Bool
-}
-
-func (s *socket) Read(p []byte) (int, error) {
-	n, err := s.Conn.Read(p)
-	if n > 0 {
-		s.heard.Store(true)
-	}
-	return n, err
-}

@@ -22,6 +22,14 @@ func (c failStopConn) Write(p []byte) (int, error) {
 	return n, err
 }
 
+// SetLinger is that of [net.TCPConn]. It does nothing for other connections.
+func (c failStopConn) SetLinger(seconds int) error {
+	if tcp, ok := c.Conn.(*net.TCPConn); ok {
+		return tcp.SetLinger(seconds)
+	}
+	return nil
+}
+
 // FailStopDialer dials with Dialer and returns connections that close themselves when a write
 // fails.
 type FailStopDialer struct{ Dialer nats.CustomDialer }
