@@ -53,9 +53,6 @@ func (n node) churn() {
 // whichever of them is the leader.
 func TestFormat4KeepsItsRules(t *testing.T) {
 	t.Parallel()
-	if release(t) < v05 {
-		return // it does not support format 4; see TestUpgradeToFormat4
-	}
 	m, watchcast := newMachines(t), filepath.Join(bin, "watchcast")
 	for i, program := range []string{filepath.Join(bin, "node"), released(t, "node"), released(t, "node")} {
 		m.start(program, i)
@@ -78,9 +75,6 @@ func TestFormat4KeepsItsRules(t *testing.T) {
 // The nodes never differ, and only retention on changes the rules.
 func TestUpgradeToFormat4(t *testing.T) {
 	t.Parallel()
-	if release(t) != v04 {
-		return // only 0.4 has format 3
-	}
 	m, watchcast := newMachines(t), filepath.Join(bin, "watchcast")
 	var nodes []node
 	for i := range 3 {

@@ -43,9 +43,6 @@ func (n node) wantHistory(key string, want ...string) {
 // and purges leave the data readable by that release.
 func TestMigrationToHistory(t *testing.T) {
 	t.Parallel()
-	if release(t) >= v04 {
-		return // it starts with history; see TestReleasedHistorySurvives
-	}
 	dir := t.TempDir()
 	old := startProgram(t, released(t, "node"), dir)
 	fill(old)
@@ -97,9 +94,6 @@ func TestMigrationToHistory(t *testing.T) {
 // backup.
 func TestReleasedHistorySurvives(t *testing.T) {
 	t.Parallel()
-	if release(t) < v04 {
-		return // it has no history; see TestMigrationToHistory
-	}
 	dir := t.TempDir()
 	old := startProgram(t, released(t, "node"), dir)
 	fill(old)
@@ -126,9 +120,6 @@ func TestReleasedHistorySurvives(t *testing.T) {
 // If that member predates history, history can be enabled once it is upgraded.
 func TestBootstrapWithAReleasedNode(t *testing.T) {
 	t.Parallel()
-	if release(t) == v01 {
-		return // it does not take part in the agreement on the initial members
-	}
 	m := newMachines(t)
 	nodes := []node{m.start(filepath.Join(bin, "node"), 0), m.start(filepath.Join(bin, "node"), 1), m.start(released(t, "node"), 2)}
 	for i := range nodes {

@@ -47,15 +47,36 @@ const (
 	v06
 )
 
+// releases maps the commit of each release to its number.
+var releases = map[string]int{"704ce69": v01, "979dd27": v02, "31491a2": v03, "f38ae014": v04, "4ea64c6c": v05, "3acfe4d3": v06}
+
 // release returns the release under test.
 func release(t *testing.T) int {
 	t.Helper()
 	commit := filepath.Base(released(t, ""))
-	version, ok := map[string]int{"704ce69": v01, "979dd27": v02, "31491a2": v03, "f38ae014": v04, "4ea64c6c": v05, "3acfe4d3": v06}[commit]
+	version, ok := releases[commit]
 	if !ok {
-		t.Fatalf("%s is not a known release; add it to this function", commit)
+		t.Fatalf("%s is not a known release; add it to releases", commit)
 	}
 	return version
+}
+
+// The tests that do not apply to the release under test are deselected, so that they count as neither passed nor skipped.
+func init() {
+	version := releases[filepath.Base(os.Getenv("RELEASED"))]
+	for name, applies := range map[string]bool{
+		"TestBootstrapWithAReleasedNode":    version > v01,  // 0.1 does not take part in the agreement on the initial members
+		"TestSimultaneousUpgradesTakeTurns": version > v01,  // 0.1 had no package, and does not serve keys over HTTP
+		"TestUpgradeAboveTheQuota":          version >= v03, // an older leader cannot be asked to transfer leadership
+		"TestMigrationToHistory":            version < v04,  // later releases start with history
+		"TestReleasedHistorySurvives":       version >= v04, // 0.4 added history
+		"TestUpgradeToFormat4":              version == v04, // only 0.4 has format 3
+		"TestFormat4KeepsItsRules":          version >= v05, // 0.5 added format 4
+	} {
+		if version != 0 && !applies {
+			deselected = append(deselected, "^"+name+"$")
+		}
+	}
 }
 
 // fill writes keys of every kind, and 9 MB of long values.

@@ -17,9 +17,6 @@ import (
 // client writes. Each gets the new binary, but never two at a time.
 func TestSimultaneousUpgradesTakeTurns(t *testing.T) {
 	t.Parallel()
-	if release(t) == v01 {
-		return // it had no package, and does not serve keys over HTTP
-	}
 	m := newMachines(t)
 	var nodes []node
 	for i := range 3 {
@@ -79,9 +76,6 @@ func TestSimultaneousUpgradesTakeTurns(t *testing.T) {
 // the released nodes must still get their turn.
 func TestUpgradeAboveTheQuota(t *testing.T) {
 	t.Parallel()
-	if release(t) < v03 {
-		return // its leader cannot be asked to transfer leadership
-	}
 	m, watchcast := newMachines(t), filepath.Join(bin, "watchcast")
 	var nodes []node
 	for i := range 3 {

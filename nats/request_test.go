@@ -322,30 +322,30 @@ func TestCancelKeepsNodeError(t *testing.T) {
 // for the new leader and does not resend the write.
 func TestLateRejectionByFormerLeader(t *testing.T) {
 	t.Parallel()
-	ctx := natstest.Context(t)
-	c, leaders := forUser(t, []string{">"}, []string{">"})
-	var requests []*nats.Msg
-	if _, err := leaders.Subscribe("kv.put.a", func(m *nats.Msg) {
-		requests = append(requests, m)
-		if len(requests) == 2 {
-			requests[0].RespondMsg(&nats.Msg{Header: nats.Header{micro.ErrorCodeHeader: {"503"}, micro.ErrorHeader: {"this node is no longer the leader"}}})
-			m.RespondMsg(&nats.Msg{Header: nats.Header{protocol.HeaderRev: {"7"}}})
+	wait.Retry(t, func() error { // if the host pauses for both attempts, the client is right to retry
+		ctx := natstest.Context(t)
+		c, leaders := forUser(t, []string{">"}, []string{">"})
+		var requests []*nats.Msg
+		if _, err := leaders.Subscribe("kv.put.a", func(m *nats.Msg) {
+			requests = append(requests, m)
+			if len(requests) == 2 {
+				requests[0].RespondMsg(&nats.Msg{Header: nats.Header{micro.ErrorCodeHeader: {"503"}, micro.ErrorHeader: {"this node is no longer the leader"}}})
+				m.RespondMsg(&nats.Msg{Header: nats.Header{protocol.HeaderRev: {"7"}}})
+			}
+		}); err != nil {
+			t.Fatal(err)
 		}
-	}); err != nil {
-		t.Fatal(err)
-	}
-	natstest.Flush(t, ctx, leaders)
-	began := time.Now()
-	if revision, err := c.Put(ctx, "a", nil); err != nil || revision != 7 {
-		t.Errorf("Put() = %d, %v; want 7", revision, err)
-	}
-	took := time.Since(began)
-	natstest.Flush(t, ctx, c.o.Conn)
-	natstest.Flush(t, ctx, leaders)
-	// If the machine itself has paused for both attempts, the client is right to send the write again.
-	if len(requests) != 2 && took < 3*firstAttemptTimeout {
-		t.Errorf("the write was sent %d times, want 2", len(requests))
-	}
+		natstest.Flush(t, ctx, leaders)
+		if revision, err := c.Put(ctx, "a", nil); err != nil || revision != 7 {
+			t.Errorf("Put() = %d, %v; want 7", revision, err)
+		}
+		natstest.Flush(t, ctx, c.o.Conn)
+		natstest.Flush(t, ctx, leaders)
+		if len(requests) != 2 {
+			return fmt.Errorf("the write was sent %d times, want 2", len(requests))
+		}
+		return nil
+	})
 }
 
 // TestLargeRequestWithFullSocket checks that a long request is sent again if the socket has no

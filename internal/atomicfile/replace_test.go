@@ -34,7 +34,7 @@ var writers = map[string]func(t *testing.T, path, text string) error{
 // The content is synced before the rename, and the directory after it.
 func TestSyncOrder(t *testing.T) {
 	if runtime.GOOS == "windows" {
-		return // has no fsync for directories
+		t.Skip("Windows cannot fsync a directory")
 	}
 	defer func() { fsync = (*os.File).Sync }()
 	for name, write := range writers {

@@ -1,6 +1,7 @@
 package failover_test
 
 import (
+	"errors"
 	"fmt"
 	"path/filepath"
 	"slices"
@@ -30,18 +31,19 @@ func TestFailoverRepublishesStalledEvents(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			r := newRoutedCluster(t)
-			r.stall()
-			last := r.put(r.leader, "stalled", stalledWrites)
-			wait.Eventually(t, "the near node knows that everything is published", func() bool { return clustertest.Inside(r.near).Publishing.PublishedRevision() >= last })
-			if missed, _ := r.missedAt(r.far); len(missed) < stalledWrites/2 {
-				t.Fatalf("%d changes did not arrive over the stalled route; want nearly all of %d", len(missed), stalledWrites)
-			}
-			r.crash(next(r))
-			went := time.Now()
-			r.finish()
-			r.wantNothingMissed()
-			r.noResets(went)
+			onRoutedCluster(t, func(t *testing.T, r *routedCluster) error {
+				r.stall()
+				last := r.put(r.leader, "stalled", stalledWrites)
+				wait.Eventually(t, "the near node learns that everything is published", func() bool { return clustertest.Inside(r.near).Publishing.PublishedRevision() >= last })
+				if missed, _ := r.missedAt(r.far); len(missed) < stalledWrites/2 {
+					t.Fatalf("the stalled route held back %d changes, want nearly all of %d", len(missed), stalledWrites)
+				}
+				r.crash(next(r))
+				stopped := time.Now()
+				r.finish()
+				r.wantNothingMissed()
+				return r.retryIfDisturbed(stopped, r.checkNoResets())
+			})
 		})
 	}
 }
@@ -54,7 +56,7 @@ func TestFailoverAfterLongStallPublishesReset(t *testing.T) {
 	r.stall()
 	first := r.put(r.leader, "stalled", 1)
 	last := r.put(r.leader, "stalled too", stalledWrites)
-	wait.Eventually(t, "the far node is not waited for", func() bool {
+	wait.Eventually(t, "the leader stops waiting for the far node", func() bool {
 		known, _ := clustertest.Inside(r.near).Publishing.Record.Get()
 		return known.Revision >= last
 	})
@@ -63,7 +65,7 @@ func TestFailoverAfterLongStallPublishesReset(t *testing.T) {
 	r.subscribers[r.far].Until("a reset", func(s *clustertest.Subscriber) bool { return len(s.Resets) > 0 })
 	r.wantNothingMissed()
 	if _, told := r.missedAt(r.far); !slices.Contains(told, first) || !slices.Contains(told, last) {
-		t.Errorf("the far subscriber was told of the loss of %d; want %d to %d, which it cannot have received", told, first, last)
+		t.Errorf("the far subscriber was notified of the loss of %d; want %d to %d, which it cannot have received", told, first, last)
 	}
 	wantOneRangePerNode(t, r.subscribers[r.far].Losses())
 }
@@ -85,10 +87,13 @@ func wantOneRangePerNode(t *testing.T, resets []protocol.Reset) {
 // without a leader change.
 func TestBrokenRoutePublishesReset(t *testing.T) {
 	t.Parallel()
-	r := newRoutedCluster(t)
+	onRoutedCluster(t, breakRoute)
+}
+
+func breakRoute(t *testing.T, r *routedCluster) error {
 	for _, n := range r.nodes {
 		if routes := clustertest.Inside(n).Broker.Server.NumRoutes(); routes != 2 {
-			t.Fatalf("the broker of %s has %d routes to two others; want one to each", n.ID(), routes)
+			t.Fatalf("the NATS server of %s has %d routes to its two peers; want one to each", n.ID(), routes)
 		}
 	}
 	r.cut() // nothing was on the route, so there is nothing to announce
@@ -104,51 +109,39 @@ func TestBrokenRoutePublishesReset(t *testing.T) {
 	r.stall()
 	first := r.put(r.leader, "stalled", 1)
 	last := r.put(r.leader, "stalled too", stalledWrites)
-	wait.Eventually(t, "all is published", func() bool { return clustertest.Inside(r.near).Publishing.PublishedRevision() >= last })
+	wait.Eventually(t, "all changes are published", func() bool { return clustertest.Inside(r.near).Publishing.PublishedRevision() >= last })
 	r.cut()
 	r.unstall()
 	r.subscribers[r.far].UntilLost("a reset of what was lost", first, last)
 	r.settle()
 	r.finish()
 	r.wantNothingMissed()
-	if now := nearRoute(); now != route {
-		t.Logf("the near node's routes from and to the leader were %v and are %v: a busy machine has them break", route, now)
-	} else if missed, told := r.missedAt(r.near); len(missed)+len(told) > 0 {
-		t.Errorf("the near subscriber has not received %d and %d, though its route has not broken", missed, told)
+	if missed, told := r.missedAt(r.near); len(missed)+len(told) > 0 {
+		if now := nearRoute(); now != route { // this happens on a busy host
+			return fmt.Errorf("the route between the near node and the leader also broke: its IDs changed from %v to %v", route, now)
+		}
+		t.Errorf("the near subscriber missed revisions %d, want none on an intact route", append(missed, told...))
 	}
 	before := r.leader.Status().Publish.Resets
 	r.settle()
 	if now := r.leader.Status().Publish.Resets; now != before || before == 0 {
 		t.Errorf("%d resets were announced, then %d; want no more once the next beacon has arrived", before, now)
 	}
+	return nil
 }
 
 // TestLeaderShutdownPublishesNoDuplicates: after a clean shutdown of the leader, its successor republishes nothing.
 func TestLeaderShutdownPublishesNoDuplicates(t *testing.T) {
 	t.Parallel()
-	r := newRoutedCluster(t)
-	last := r.put(r.leader, "before", stalledWrites)
-	r.leaderStopped = true
-	clustertest.Stop(t, r.leader)
-	went := time.Now()
-	r.finish()
-	r.wantNothingMissed()
-	r.noResets(went)
-	if went.Sub(r.began) >= publisher.AckPatience {
-		return // the leader did not wait for all nodes, so duplicates are expected
-	}
-	for n, s := range r.subscribers {
-		s.Lock()
-		counts := make(map[uint64]int)
-		for _, e := range s.Events {
-			counts[e.Revision]++
-			if counts[e.Revision] > 1 && e.Revision <= last {
-				t.Errorf("%s: %s of revision %d came again", n.ID(), e.Key, e.Revision)
-				break
-			}
-		}
-		s.Unlock()
-	}
+	onRoutedCluster(t, func(t *testing.T, r *routedCluster) error {
+		last := r.put(r.leader, "before", stalledWrites)
+		r.leaderStopped = true
+		clustertest.Stop(t, r.leader)
+		stopped := time.Now()
+		r.finish()
+		r.wantNothingMissed()
+		return r.retryIfDisturbed(stopped, errors.Join(r.checkNoResets(), r.checkNoDuplicates(last)))
+	})
 }
 
 // TestDeadNodeDoesNotDelaySafeRevision: the safe revision advances soon after a node has died. If the leader
@@ -175,14 +168,14 @@ func TestNewLeaderWaitsForRoutes(t *testing.T) {
 	r := newRoutedCluster(t)
 	k, _ := r.linkBetween(r.near, r.far)
 	k.Refuse()
-	wait.Eventually(t, "there is no route", func() bool { return r.between() == [2]uint64{} })
+	wait.Eventually(t, "the route is down", func() bool { return r.between() == [2]uint64{} })
 	went := time.Now()
 	r.crash(r.near)
 	clustertest.WaitReady(t, r.near)
 	last := clustertest.Put(t, r.near, "meanwhile", "x")
 	r.subscribers[r.near].Seen(last)
 	if waited := time.Since(went); waited < publisher.MeetPatience {
-		t.Errorf("the first event came after %v; want no less than %v without a route", waited, publisher.MeetPatience)
+		t.Errorf("the first event arrived after %v; want at least %v without a route", waited, publisher.MeetPatience)
 	}
 	k.Allow()
 	r.subscribers[r.far].UntilLost("a reset of what could not come", last, last)
@@ -245,26 +238,65 @@ func newRoutedCluster(t *testing.T) *routedCluster {
 	return r
 }
 
+// onRoutedCluster runs attempt on a new cluster, and retries with another one if it returns an error. Each attempt is a
+// subtest, so that its cluster stops before the next one starts.
+func onRoutedCluster(t *testing.T, attempt func(*testing.T, *routedCluster) error) {
+	t.Helper()
+	wait.Retry(t, func() (err error) {
+		t.Run("attempt", func(t *testing.T) { err = attempt(t, newRoutedCluster(t)) })
+		return err
+	})
+}
+
 // between returns the IDs of the two routes between the near and the far node.
 func (r *routedCluster) between() [2]uint64 {
 	return [2]uint64{clustertest.Inside(r.near).Publishing.Routes()[r.far.ID()], clustertest.Inside(r.far).Publishing.Routes()[r.near.ID()]}
 }
 
-// noResets checks that no reset was published. It tolerates one if the host was so slow that a node had been silent for
-// too long when the leader stopped, or that another route broke.
-func (r *routedCluster) noResets(went time.Time) {
+// retryIfDisturbed fails the test if err is not nil, unless a busy host can explain it: a node may have been silent for
+// AckPatience when the leader stopped, or another route broke. In that case it returns err for onRoutedCluster to retry.
+func (r *routedCluster) retryIfDisturbed(stopped time.Time, err error) error {
 	r.t.Helper()
-	if went.Sub(r.began) >= publisher.AckPatience || r.between() != r.routes {
-		r.t.Logf("the leader stopped %v after all nodes had acknowledged everything; the routes were %v and are %v", went.Sub(r.began), r.routes, r.between())
-		return
+	if err == nil {
+		return nil
 	}
+	if silence := stopped.Sub(r.began); silence >= publisher.AckPatience {
+		return fmt.Errorf("%w (the leader stopped %v after the last confirmed acknowledgement)", err, silence)
+	}
+	if now := r.between(); now != r.routes {
+		return fmt.Errorf("%w (the IDs of the route between the followers changed from %v to %v)", err, r.routes, now)
+	}
+	r.t.Error(err)
+	return nil
+}
+
+// checkNoResets returns an error if a subscriber received a reset.
+func (r *routedCluster) checkNoResets() error {
 	for n, s := range r.subscribers {
 		for _, reset := range s.Losses() {
 			if reset.To > r.formedAt { // the routes may break while the cluster is formed
-				r.t.Fatalf("at %s a reset was announced: %+v", n.ID(), reset)
+				return fmt.Errorf("the subscriber at %s received the reset %+v, want none", n.ID(), reset)
 			}
 		}
 	}
+	return nil
+}
+
+// checkNoDuplicates returns an error if a subscriber received a revision up to last more than once.
+func (r *routedCluster) checkNoDuplicates(last uint64) error {
+	for n, s := range r.subscribers {
+		s.Lock()
+		events := slices.Clone(s.Events)
+		s.Unlock()
+		seen := make(map[uint64]bool)
+		for _, e := range events {
+			if seen[e.Revision] && e.Revision <= last {
+				return fmt.Errorf("the subscriber at %s received %s at revision %d twice, want once", n.ID(), e.Key, e.Revision)
+			}
+			seen[e.Revision] = true
+		}
+	}
+	return nil
 }
 
 // linkBetween returns the link between two NATS servers, and whether a is the one that dials.
@@ -330,7 +362,7 @@ func (r *routedCluster) crash(next *node.Node) {
 func (r *routedCluster) finish() {
 	r.t.Helper()
 	var leader *node.Node
-	wait.Eventually(r.t, "there is a leader", func() bool {
+	wait.Eventually(r.t, "a leader is elected", func() bool {
 		i := slices.IndexFunc(r.nodes, func(n *node.Node) bool {
 			return n.Status().Publish != nil && n.Leader() == n.ID() && (n == r.far || n == r.near || !r.leaderStopped)
 		})
